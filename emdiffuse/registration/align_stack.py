@@ -1,7 +1,10 @@
 """Align the slices of a stack in any readable format, outside a workflow.
 
-See `estimation` for the method and `transforms` for the file format. ``OUT.transforms.json`` and ``OUT.png``
-are written beside the output. An output named ``OUT.json`` receives only the transforms.
+``OUT.transforms.json`` and the figure ``OUT.png`` are written beside the output. An output named ``OUT.json``
+receives only the transforms. See `stacks.estimation` for the method and `stores.transforms` for the format.
+
+* *Odd slices* are defective ones, such as blank or inverted slices. *Screening* finds and corrects them.
+* A *stamp* is a text in an output that identifies its input. It is checked before the file is replaced.
 """
 
 from __future__ import annotations
@@ -64,7 +67,7 @@ def align_stack(path: str, out: Path, options: StackOptions = StackOptions()) ->
     if options.voxel_size:
         source.voxel_size = complete_voxel_size(options.voxel_size, source.voxel_size)
 
-    # Check that all outputs may be written before any work is done.
+    # Before any work is done, check that all outputs may be written.
     transforms_only = out.suffix.lower() == ".json"
     stem = out.with_name(out.name.removesuffix(out.suffix).removesuffix(".ome"))
     transforms_file = out if transforms_only else stem.with_name(f"{stem.name}.transforms.json")
@@ -83,7 +86,8 @@ def align_stack(path: str, out: Path, options: StackOptions = StackOptions()) ->
     )
 
     # Write the aligned stack, its transforms and the figure.
-    if figure.exists() and not transforms_file.exists():  # only the transforms identify the figure's input
+    # A figure has no stamp. Without its transforms, it may belong to another input, so it is not overwritten.
+    if figure.exists() and not transforms_file.exists():
         set_aside(figure)
     outcomes = {file: write_status(file) for file in (out, transforms_file, figure)}
     if not transforms_only:
@@ -113,6 +117,8 @@ def summarise_alignment(alignment: StackAlignment, source: Source, bottom_up: bo
 
     With `bottom_up`, the rows of the result are counted from the bottom, as in an MRC file.
     """
+    # The rows must be flipped if the source counts them from the top and the result from the bottom, or vice
+    # versa.
     crop = describe_common_crop(alignment.transforms, flipped=source.upright == bottom_up)
     return f"{source.with_file_names(alignment.sentence)} {crop}".rstrip()
 
@@ -177,6 +183,7 @@ def aligned(
     motion_model = "elastic" if method == IF_NEEDED else method
 
     def load_or_estimate(stack: Source, file: Path | None) -> StackAlignment:
+        # A saved alignment is reused only if it has the same key, which is a hash of the settings.
         settings = str(
             (stack.shape, stack.correction_history, float(spacing), motion_model, float(tolerance))
         )
@@ -191,7 +198,8 @@ def aligned(
             new_alignment.save(file, key)
         return new_alignment
 
-    # A lazy restoration of an aligned stack screens only the slices that it reads.
+    # If the stack proves to be aligned already, skip the screening of all its slices. A lazy restoration
+    # then screens only the slices that it reads.
     if method == IF_NEEDED and source.odd_slices != "keep":
         alignment = load_or_estimate(source, file=None)
         if not (alignment.transforms.moved or alignment.unrelated):

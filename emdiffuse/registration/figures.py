@@ -72,7 +72,7 @@ def draw_pair_registration(
 
     # A colour wheel explains the directions.
     legend = panels[-1].inset_axes((0.01, 0.01, 0.16, 0.16))
-    grid = identity_map((65, 65)) / np.float32(32) - 1
+    grid = identity_map((65, 65)) / np.float32(32) - 1  # displacements from -1 to 1 along both axes
     legend.imshow(np.where(np.hypot(*grid)[..., None] <= 1, flow_colours(grid, 1), 1))
     legend.set_axis_off()
     heading = f"{name}: correlation {ncc['before']:.3f} before, {ncc['after']:.3f} after"
@@ -84,7 +84,7 @@ def draw_gallery(pictures: list[tuple[str, RgbImage]], path: Path) -> None:
     """Draw images (y, x, 3) with their titles, two per row."""
     from matplotlib.figure import Figure
 
-    rows = -(-len(pictures) // 2)
+    rows = (len(pictures) + 1) // 2
     height, width = _central_crop(pictures[0][1]).shape[:2]
     figure = Figure(figsize=(8.8, rows * (0.4 + 4.4 * height / width)), dpi=110, layout="constrained")
     panels = figure.subplots(rows, 2, squeeze=False)

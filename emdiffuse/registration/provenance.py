@@ -1,4 +1,8 @@
-"""The provenance of the results of the register stage, including the weights of the optical flow."""
+"""The provenance of the results of the register stage, including the weights of the optical flow.
+
+A *provenance* records the settings and the inputs of a result. Its hash decides whether a stored result is
+still up to date. `warp` and `elastic` are values of the setting `alignment.method`.
+"""
 
 from __future__ import annotations
 
@@ -13,9 +17,13 @@ from emdiffuse.stores.volume import open_volume
 
 SHIPPED_WEIGHTS = Path(__file__).parent / "weights" / "raft_small_em.safetensors"
 MAX_FLOW_SPACING = 2.0
-"""Slice spacing in pixels up to which `warp` used optical flow; stored hashes depend on it."""
+"""Largest slice spacing, in pixels, at which earlier versions used optical flow for the method `warp`.
+
+It must not change, because the hashes of stored results depend on it.
+"""
 
 XML_GLOB = "*.[xX][mM][lL]"
+"""Matches the XML files, in any letter case, in which Fiji saves the transform of each slice."""
 
 
 def weights_file(weights: str) -> Path:

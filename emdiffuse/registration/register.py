@@ -1,7 +1,8 @@
 """The register stage: dispatch volumes, separate images and pairs to their method.
 
-* The quality file records how it was made (`made`), including the settings of the check, and the hash of the
-  registered store (`registered`). If both are up to date, nothing is registered again.
+The stage writes a registered store, a JSON quality file and a figure. The quality file records its
+provenance, including the settings of the check, under the key `made`, and the hash of the registered store
+under `registered`. If both are up to date, nothing is registered again.
 """
 
 from __future__ import annotations
@@ -118,17 +119,18 @@ def _work_folder(out: Path) -> Path:
 def _restore_if_up_to_date(provenance: Provenance, out: Path, quality: Path, figure: Path) -> bool:
     """Return whether the registration is up to date; if so, restore missing outputs from their copies."""
     copies = [backup_path(path) for path in (out / "zarr.json", quality, figure)]
+    metadata_copy, _, figure_copy = copies
     if not all(copy.is_file() for copy in copies) or Manifest(out).missing():
         return False
     report = restore_from_backup(quality, provenance)
     if report is None:
         return False
-    store_provenance = read_provenance(copies[0])
+    store_provenance = read_provenance(metadata_copy)
     if store_provenance.hash != report.get("registered"):
         return False
     restore_from_backup(out / "zarr.json", store_provenance)
     if not figure.exists():
-        _copy_atomically(copies[2], figure)
+        _copy_atomically(figure_copy, figure)
     return True
 
 

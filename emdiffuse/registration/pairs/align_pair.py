@@ -1,8 +1,13 @@
 """Register one pair of image files, without a workflow.
 
-* Written beside ``OUT.tif``: ``OUT.flow.tif`` (float32 (2, y, x): displacements (y, x) in pixels of the
-  moving image, from a pixel of the result to its origin), ``OUT.mask.tif`` (uint8, 255 where both images
-  show the field), ``OUT.json`` (the quality) and ``OUT.png`` (a figure).
+The *moving* image is warped onto the *fixed* one and saved as ``OUT.tif``. Four sidecar files are written
+beside it:
+
+* ``OUT.flow.tif``: float32 (2, y, x), the displacement (y, x) from each pixel of the result to its origin, in
+  pixels of the moving image.
+* ``OUT.mask.tif``: uint8, 255 where both images show the field.
+* ``OUT.json``: the quality of the registration.
+* ``OUT.png``: a figure.
 """
 
 from __future__ import annotations
@@ -77,6 +82,7 @@ def align(
         tiff_options: dict[str, Any] = {
             "compression": "zlib",
             "software": PROGRAM,
+            # (code, type 2 for ASCII, count, value, write once); the checksum is filled in below.
             "extratags": [(IMAGE_HISTORY_TAG, 2, None, CHECKSUM_PLACEHOLDER, True)],
             **(
                 _resolution_options(voxel_size, scale=1)
@@ -104,6 +110,8 @@ def align(
         )
         draw_pair_registration(moving.name, ncc, before, after, result.displacement, folder / figure_name)
         figure = out.with_name(figure_name)
+        # Only the JSON file tells which input a figure belongs to. Without it, the old figure is kept under
+        # another name.
         if figure.exists() and not figure.with_suffix(".json").exists():
             set_aside(figure)
         for path in sorted(folder.iterdir(), key=lambda path: path.name == out.name):  # image last

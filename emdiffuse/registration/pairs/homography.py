@@ -1,9 +1,11 @@
 """The coarse part of registration: a shift by phase correlation, then a homography from ORB features.
 
-* See `warping`. Images have the same magnification and any intensity range.
-* ORB (Rublee et al. 2011) finds corners in the smoothed images at several magnifications; only mutual best
-  matches are kept, and RANSAC (Fischler & Bolles 1981) fits the homography; if that is implausible, as in
-  narrow images, a similarity.
+* Both images (y, x) have the same magnification, and may have any intensity range.
+* A homography is a 3 x 3 matrix that maps (x, y, 1) in the fixed image to the moving image, as in OpenCV.
+  `apply_homography`, however, takes and returns positions (2, ...) in the order (y, x).
+* ORB (Rublee et al. 2011) finds corners in the smoothed images at several magnifications. Only mutual best
+  matches are kept, and RANSAC (Fischler & Bolles 1981) fits the homography to them. If the result is
+  implausible, as happens in narrow images, a similarity transform is fitted instead.
 """
 
 from __future__ import annotations
@@ -53,6 +55,7 @@ class Homography:
 
 def estimate_shift(fixed: Image, moving: Image, binning: int = 2) -> NDArray[np.float64]:
     """Return the shift (y, x) at which ``moving(p + shift)`` matches ``fixed(p)``, to `binning` pixels."""
+    # Zero padding to twice the binned size keeps the correlation from wrapping around.
     padded = [2 * (max(a, b) // binning) for a, b in zip(fixed.shape, moving.shape, strict=True)]
     first, second = (
         windowed_spectrum(bin_image(normalise_contrast(image), binning), padded) for image in (fixed, moving)
@@ -87,7 +90,8 @@ def estimate_homography(
     source = np.array([fixed_keypoints[match.queryIdx].pt for match in matches])
     target = np.array([moving_keypoints[match.trainIdx].pt for match in matches])
     if prior is not None and len(source):
-        expected = apply_homography(prior, source[:, ::-1].T)[::-1].T
+        source_yx = source[:, ::-1].T  # from OpenCV's (n, 2) as (x, y) to (2, n) as (y, x)
+        expected = apply_homography(prior, source_yx)[::-1].T
         near = np.hypot(*(target - expected).T) <= max_distance
         source = source[near]
         target = target[near]
@@ -118,8 +122,9 @@ def _is_plausible(matrix: NDArray[Any], shape: tuple[int, ...]) -> bool:
     corners = apply_homography(matrix, _corners(shape)).astype(np.float64)
     sides = np.roll(corners, -1, axis=1) - corners
     lengths = np.hypot(*sides)
-    stretches = lengths / np.tile(shape[::-1], 2)
+    stretches = lengths / np.tile(shape[::-1], 2)  # the original sides are width, height, width, height
     # The cross product of two successive directions is the sine of their angle.
+    # A sine of 0.95 is 18 degrees from a right angle.
     y, x = sides / np.maximum(lengths, 1e-9)
     sines = x * np.roll(y, -1) - y * np.roll(x, -1)
     return bool(sines.min() > 0.95 and stretches.max() < MAX_STRETCH * stretches.min())

@@ -1,6 +1,8 @@
 """Register two images of one field: a coarse homography, then flow tile by tile, then a single warp.
 
-* See `warping`. Both images have the same magnification; the result has the pixels of the fixed one.
+* The *moving* image is warped onto the pixel grid of the *fixed* one. Both have the same magnification.
+* A *map* (2, y, x) gives, for each fixed pixel, the position (y, x) of the same tissue in the moving image.
+  A *flow* gives displacements instead of positions; it is estimated by the neural network RAFT.
 * The maps are composed before warping, so that the image is interpolated (cubic) only once::
 
       fixed pixel p --flow of RAFT, refined--> --homography of the tile--> --homography of the image--> moving
@@ -111,7 +113,7 @@ class RegisteredPair:
     quality: dict[str, Any]
 
     def positions(self, scale: int) -> PositionMap:
-        """Return the map for images with `scale` times as many pixels a side."""
+        """Return the map for a version of the images that is `scale` times as high and as wide."""
         displacement = scale * enlarge(self.displacement, scale)
         return identity_map(displacement.shape[1:]) + displacement
 
@@ -135,19 +137,19 @@ def register_pair(
     source = _as_valid_image(moving)
     positions = identity_map(target.shape)
     everywhere = np.ones(target.shape, np.bool_)
-    before = _warped_correlation(target, source, positions)
+    ncc_before = _warped_correlation(target, source, positions)
 
     # Fit one homography, which tells whether the images show the same field.
     coarse = coarse_homography(target, source)
     coarse_map = apply_homography(coarse.matrix, positions)
     magnification = coarse.magnification(target.shape)
-    after_coarse = _warped_correlation(target, source, coarse_map)
+    ncc_coarse = _warped_correlation(target, source, coarse_map)
     factor = max(magnification, 1 / magnification)
     if coarse.inliers and factor > MAX_MAGNIFICATION_RATIO:
         raise RegistrationError(f"the images differ in magnification by a factor of {factor:.2f}")
-    if after_coarse < limits.correlation:
+    if ncc_coarse < limits.correlation:
         raise RegistrationError(
-            f"the images do not show the same field (correlation at most {after_coarse:.2f})"
+            f"the images do not show the same field (correlation at most {ncc_coarse:.2f})"
         )
 
     # Refine it by the flow in the tissue, unless that makes the images less alike.
@@ -158,13 +160,13 @@ def register_pair(
     reasons = _describe_dropped_tiles(quality["tiles"])
     if not covered[tissue].any():
         raise RegistrationError(f"no part can be registered ({reasons})")
-    after = _warped_correlation(target, source, final_map, covered)
-    if after < after_coarse:
+    ncc_after = _warped_correlation(target, source, final_map, covered)
+    if ncc_after < ncc_coarse:
         final_map = coarse_map
         covered = everywhere
-        after = after_coarse
+        ncc_after = ncc_coarse
     mask = covered & is_inside(final_map, source.shape)
-    ncc = {"before": before, "homography": after_coarse, "after": after}
+    ncc = {"before": ncc_before, "homography": ncc_coarse, "after": ncc_after}
     quality |= {
         "ncc": ncc,
         **_displacement_summary(final_map - positions, mask, tissue),
@@ -175,14 +177,15 @@ def register_pair(
     # If noise could explain the displacements, correct at most their mean.
     min_measurable = max(MIN_DISPLACEMENT, NOISE_DISPLACEMENT_FACTOR * (quality["forward_backward"] or 0))
     is_negligible = (
-        quality["displacement"]["percentile_95"] < min_measurable or after < before + MIN_CORRELATION_GAIN
+        quality["displacement"]["percentile_95"] < min_measurable
+        or ncc_after < ncc_before + MIN_CORRELATION_GAIN
     )
     if is_negligible and target.shape == source.shape:
         shift = (final_map - positions)[:, mask].mean(1) if mask.any() else np.zeros(2)
         final_map = positions + shift.astype(np.float32)[:, None, None]
-        ncc["after"] = after = _warped_correlation(target, source, final_map)
-        if np.hypot(*shift) < MIN_SHIFT or after < before:
-            ncc["after"] = before
+        ncc["after"] = ncc_after = _warped_correlation(target, source, final_map)
+        if np.hypot(*shift) < MIN_SHIFT or ncc_after < ncc_before:
+            ncc["after"] = ncc_before
             quality |= {"changed": False, "rejected": 0.0}
             return RegisteredPair(moving.copy(), everywhere, np.zeros_like(positions), quality)
         mask = is_inside(final_map, source.shape)
@@ -290,15 +293,15 @@ def _register_tiles(
     for box in boxes:
         corner = np.array([side.start for side in box], np.float64)
         try:
-            tile_map, mismatch = _register_tile(
+            tile_map, tile_disagreement = _register_tile(
                 fixed[box], moving, tissue[box], coarse.matrix @ translation(corner), flow
             )
         except RegistrationError as error:
             dropped[str(error)] += 1
             continue
-        weight = _blending_weights(mismatch.shape)
+        weight = _blending_weights(tile_disagreement.shape)
         displacement[:, *box] += weight * (tile_map - positions[:, *box])
-        disagreement[box] += weight * mismatch
+        disagreement[box] += weight * tile_disagreement
         total_weight[box] += weight
 
     # Divide by the total weight.
@@ -343,30 +346,34 @@ def _register_tile(
     if not valid_tissue.any():
         return apply_homography(matrix, positions), np.zeros(fixed.shape, np.float32)
 
-    # Compute the flow in both directions, whose sum should vanish.
-    matrix, before = _refit_homography(fixed, moving, matrix)
+    # Compute the flow in both directions. Following one and then the other should lead back to the start.
+    matrix, ncc_without_flow = _refit_homography(fixed, moving, matrix)
     warped = warp(moving, apply_homography(matrix, positions))
     if min(np.ptp(fixed), np.ptp(warped)) == 0:
         raise RegistrationError("blank")
     forward = refine_flow(fixed, warped, flow(fixed, warped))
     backward = refine_flow(warped, fixed, flow(warped, fixed))
-    mismatch = np.hypot(*(forward + compose_maps(positions + forward, backward)))
-    mismatch = np.where(valid_tissue, mismatch, 0).astype(np.float32)
-    if np.median(mismatch[valid_tissue]) > MAX_TILE_DISAGREEMENT:
+    disagreement = np.hypot(*(forward + compose_maps(positions + forward, backward)))
+    disagreement = np.where(valid_tissue, disagreement, 0).astype(np.float32)
+    if np.median(disagreement[valid_tissue]) > MAX_TILE_DISAGREEMENT:
         raise RegistrationError("forward and backward flow disagree")
 
-    # Beyond the edge of the tissue, the flow fades into its median.
+    # Outside the tissue, the flow fades into its median. The blurred mask is 1/2 at the edge of the tissue,
+    # so doubling it leaves the flow within the tissue unchanged.
     weight = np.minimum(2 * gaussian_blur(tissue.astype(np.float32), BROAD_SIGMA), 1)
     median_flow = np.median(forward[:, valid_tissue], axis=1)[:, None, None]
     faded = (weight * forward + (1 - weight) * median_flow).astype(np.float32)
     tile_map = apply_homography(matrix, positions + faded)
-    if _warped_correlation(fixed, moving, tile_map) < before - MIN_CORRELATION_GAIN:
+    if _warped_correlation(fixed, moving, tile_map) < ncc_without_flow - MIN_CORRELATION_GAIN:
         raise RegistrationError("the flow does not make the images more similar")
-    return tile_map, mismatch
+    return tile_map, disagreement
 
 
 def _refit_homography(fixed: Image, moving: Image, matrix: Matrix) -> tuple[Matrix, float]:
-    """Return the better of the given and the tile's own homography, and the correlation with it."""
+    """Fit a homography to one tile; return it or the given one, whichever correlates better.
+
+    The second result is that correlation.
+    """
     positions = identity_map(fixed.shape)
     score = _warped_correlation(fixed, moving, apply_homography(matrix, positions))
     local = estimate_homography(
@@ -385,10 +392,10 @@ def fit_intensity(
 ) -> tuple[float, float]:
     """Fit the gain and offset that match an image to a registered one, smoothed to ignore noise."""
     valid = slice(None) if mask is None or not mask.any() else mask
-    broad, target = (
+    smoothed, target = (
         gaussian_blur(values.astype(np.float32), BROAD_SIGMA)[valid].ravel() for values in (image, other)
     )
-    contrast, brightness = np.polyfit(broad, target, 1)
+    contrast, brightness = np.polyfit(smoothed, target, 1)
     return float(contrast), float(brightness)
 
 

@@ -49,10 +49,12 @@ class OpticalFlow:
         pair = as_network_input(np.stack([normalise_contrast(image) for image in (fixed, moving)])).to(
             self.device
         )
+        # RAFT works at an eighth of the resolution, so both sides are padded to multiples of 8.
         below, right = (max(MIN_IMAGE_SIDE, round_up_to_multiple(n, 8)) - n for n in fixed.shape)
         pair = torch.nn.functional.pad(pair, (0, right, 0, below), mode="replicate")
         with torch.inference_mode():
             flow = self.network(pair[:1], pair[1:], num_flow_updates=FLOW_ITERATIONS)[-1]
+        # Remove the padding, and reorder the components from (x, y) to (y, x).
         return np.ascontiguousarray(flow[0, :, :height, :width].flip(0).cpu().numpy())
 
 
@@ -105,6 +107,7 @@ def _read_weights(path: Path) -> dict[str, Tensor]:
 def _network_from_state(state: Mapping[str, Tensor], where: str) -> torch.nn.Module:
     """Build the network that a state dictionary belongs to."""
     state = {name: value.float() for name, value in state.items()}
+    # Only the large network has a mask predictor.
     network = build_raft(large=any(name.startswith("mask_predictor") for name in state))
     try:
         network.load_state_dict(state)

@@ -6,6 +6,10 @@
 * All lengths are in pixels of the input.
 * A field whose images cannot be registered, or still disagree, is excluded with the reason, and copied
   unchanged.
+
+A *field* is one field of view with its two images. The store calls the noisy or coarse input "moving" and the
+clean image "fixed", although it is the clean one that is warped here. The `facts` of a store are its
+metadata, and ``but(...)`` returns a copy of such a record with some values changed.
 """
 
 from __future__ import annotations
@@ -61,6 +65,7 @@ def register_pairs(store: Path, alignment: Alignment, out: Path, quality: Path, 
     for path in figures.values():
         require_replaceable_file(path)
     fields: list[PairField] = []
+    # Each preview holds the displacement of a pair (infinite if it failed), and its titled overlays.
     previews: list[tuple[float, list[tuple[str, RgbImage]]]] = []
     with atomic_folder(out, [store]) as temporary:
         # Register, write and draw each pair.
@@ -87,7 +92,7 @@ def register_pairs(store: Path, alignment: Alignment, out: Path, quality: Path, 
             [picture for _, pair_pictures in previews[:PREVIEW_PAIRS] for picture in pair_pictures], figure
         )
         used = [entry for entry in fields if not entry.excluded]
-        skipped = pairs.facts.skipped.items()  # at acquisition
+        skipped = pairs.facts.skipped.items()  # the pairs that were already left out at acquisition
         all_fields = [*fields, *(PairField(group="", name=name, excluded=reason) for name, reason in skipped)]
         report = {
             "program": PROGRAM,
@@ -143,7 +148,7 @@ def bin_image(image: NDArray[Any], scale: int) -> NDArray[Any]:
 
 
 def _write_field(group: Path, pairs: PairStore, field: PairField, result: RegisteredPair | None) -> None:
-    """Write the images of a field, unchanged ones by hard links, and the mask if any."""
+    """Write the two images of a field, and a mask if one was warped. Unchanged images are hard-linked."""
     moved = result if result is not None and result.quality["changed"] else None
     for role in ("moving", "fixed"):
         image = pairs.image(field, role)
@@ -178,7 +183,7 @@ def _draw_overlays(
         return [(f"{field.name}: excluded", before)] * 2
     ncc = result.quality["ncc"]
     after = overlay(source, to_network_units(result.moving, ranges["fixed"]))
-    after[~result.mask] = 1
+    after[~result.mask] = 1  # masked pixels are white
     draw_pair_registration(field.name, ncc, before, after, result.displacement, path)
     return [
         (f"{field.name}: before ({ncc['before']:.3f})", before),

@@ -5,6 +5,8 @@
 * A stack has one size, so larger images are cut to the size of the smallest.
 * The truth records its `overlap`: the rectangle in which it covers the input in every pair.
 * A pair that cannot be registered is left out, with a warning.
+* In a store of pairs, the input has the role "moving" and the clean image the role "fixed". The `scale` is
+  the number of clean pixels per input pixel along an axis.
 """
 
 from __future__ import annotations
@@ -54,15 +56,17 @@ def split_pairs(store: Path, alignment: Alignment, inputs: Path, truths: Path) -
         # Register each pair, and keep its images on disk.
         names = []
         distances = []
-        covered = np.ones((1, 1), np.bool_)
-        for number, (field, image, truth, mask, distance) in enumerate(_registered_pairs(pairs, alignment)):
+        covered = np.ones((1, 1), np.bool_)  # broadcasts to the shape of the first mask
+        for number, (field_name, image, truth, mask, distance) in enumerate(
+            _registered_pairs(pairs, alignment)
+        ):
             np.save(Path(scratch, f"moving{number}.npy"), image)
             np.save(Path(scratch, f"fixed{number}.npy"), truth)
-            names.append(field)
+            names.append(field_name)
             distances.append(distance)
             covered = covered & mask
         # The overlap consists of whole pixels of a coarser input.
-        (top, bottom), (left, right) = inner_rectangle(covered, 0, max(pairs.scale, 2))
+        (top, bottom), (left, right) = inner_rectangle(covered, tolerance=0, step=max(pairs.scale, 2))
         overlap = (top, bottom, left, right)
         if not names or top == bottom or left == right:
             raise DataError(
@@ -127,6 +131,7 @@ def _write_stack(out: Path, files: list[Path], template: Volume, metadata: Volum
         statistics.add_image(image)
     array = create_image_array(out / "0", (len(files), *image.shape), image.dtype)
     for box in array.boxes():
+        # A box is (z, y, x): its first range selects the files, and the others a region of each.
         array[box] = np.stack([np.array(np.load(file, mmap_mode="r")[box[1:]]) for file in files[box[0]]])
     name = metadata.dataset or ""
     intensity = statistics.intensity(name, images=True, invert=template.intensity.invert)

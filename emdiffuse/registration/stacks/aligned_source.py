@@ -3,6 +3,9 @@
 Each pixel is interpolated once from the stored slice, independently of the region that is read. Unmoved
 slices are returned unchanged. Outside a slice its edge is repeated for `EDGE_MARGIN_PIXELS` pixels; beyond
 that, pixels are 0, or NaN in a masked source. Labels take the value of the nearest pixel.
+
+The *origin* of an aligned pixel is its position (y, x) in the stored slice. *Padding* is a region of constant
+value in a stored slice, and *masked* pixels are NaN.
 """
 
 from __future__ import annotations
@@ -44,7 +47,12 @@ Interpolator = Callable[[NDArray[Any]], Image]
 
 
 class AlignedSource(SourceView):
-    """A source whose slices are moved by transforms."""
+    """A source whose slices are moved by transforms.
+
+    `wrap` takes over the attributes of the unaligned source, and keeps that source as `_source`. Among them,
+    `labels` says whether it is a segmentation, `masked` whether NaN marks pixels without data, and `upright`
+    whether row 0 is at the top.
+    """
 
     def __init__(self, source: Source, transforms: SliceTransforms) -> None:
         if (len(transforms.order), *transforms.size) != source.shape:
@@ -57,6 +65,7 @@ class AlignedSource(SourceView):
         self.missing = tuple(sorted(aligned_index.get(z, z) for z in source.missing))
         self.correction_history = f"{source.correction_history}aligned {transforms.identity}"
         self._moves = cache(transforms.moves)
+        # The placement records how the voxels relate to the raw data; it counts rows from the top.
         if any(self._moves(z) for z in range(source.shape[0])):
             from_top = transforms if source.upright else transforms.flipped()
             self.placement = source.placement.then(GridStep(shape=source.shape, alignment=from_top.packed()))
@@ -82,10 +91,12 @@ class AlignedSource(SourceView):
     def _tile(self, z: int, rows: slice, columns: slice) -> NDArray[Any]:
         """Resample one tile of a moved slice."""
         origins = self.transforms.origins(z, rows, columns)
+        # The bounding box of the origins, (axis, lowest or highest, 1), is a quick test for pixels outside
+        # the slice.
         extremes = np.stack([origins.min((1, 2)), origins.max((1, 2))], 1)[..., None]
-        unknown = self._is_outside(origins) if self._is_outside(extremes).any() else np.False_
+        is_outside = self._is_outside(origins) if self._is_outside(extremes).any() else np.False_
         fill_value = np.nan if self.masked and self.dtype.kind == "f" else 0
-        if unknown.all():
+        if is_outside.all():
             return np.full(origins.shape[1:], fill_value, self.dtype)
         values, corner = self._stored_around(z, extremes)
         if self.labels:
@@ -95,14 +106,16 @@ class AlignedSource(SourceView):
             origins -= corner  # exact, so that the positions do not depend on the region
             lanczos: Interpolator = partial(resample, positions=origins)
             if (shift := self.transforms.pure_shift(z)) is not None:
-                first = (
+                # A pure shift has a faster, separable filter. The shift is rounded to the sub-pixel steps
+                # that `resample` uses.
+                first_origin = (
                     np.rint(shift * SUBPIXEL_STEPS) / SUBPIXEL_STEPS
                     + (rows.start, columns.start)
                     - corner.ravel()
                 )
-                lanczos = partial(resample_shifted, first=first, shape=origins.shape[1:])
+                lanczos = partial(resample_shifted, first=first_origin, shape=origins.shape[1:])
             tile = resample_with_padding(values, origins, lanczos)
-        tile[unknown] = fill_value
+        tile[is_outside] = fill_value
         return tile
 
     def _is_outside(self, origins: PositionMap) -> NDArray[np.bool_]:
@@ -114,7 +127,8 @@ class AlignedSource(SourceView):
         """Read the part of a slice that positions (2, y, x) need; also return its corner."""
         size = np.array(self.transforms.size)
         stored = self.transforms.order[z]
-        reach = MAX_KERNEL_RADIUS + MIN_RUN_LENGTH + 2  # of the interpolation, and of the search for padding
+        # The margin covers the interpolation kernel, and the runs of equal pixels that identify padding.
+        reach = MAX_KERNEL_RADIUS + MIN_RUN_LENGTH + 2
         low = np.clip(np.floor(positions.min((1, 2))) - reach, 0, size - 1).astype(int)
         high = np.clip(np.ceil(positions.max((1, 2))) + reach + 1, low + 1, size).astype(int)
         rows, columns = (slice(start, stop) for start, stop in zip(low, high, strict=True))
@@ -148,7 +162,11 @@ def resample_with_padding(
 
 
 def _padding(values: NDArray[Any]) -> NDArray[np.bool_]:
-    """Return the runs of zeros, and those of other values that are three pixels wide, unlike a ramp."""
+    """Return the mask of the padding, which consists of runs of equal pixels.
+
+    Runs of zeros always count. Runs of another value must be at least three pixels wide, because an intensity
+    ramp also has thin lines of equal pixels.
+    """
     runs = fill_mask(values)
     if not runs.any():
         return runs
@@ -158,4 +176,5 @@ def _padding(values: NDArray[Any]) -> NDArray[np.bool_]:
 
 
 def _touches(mask: NDArray[np.bool_], positions: PositionMap) -> NDArray[np.bool_]:
+    """Return at which positions (2, ...) linear interpolation would use a pixel of the mask."""
     return warp(mask.astype(np.float32), positions, cubic=False) > 0

@@ -1,4 +1,9 @@
-"""Check the alignment of a stack without moving it, and pass a volume on with its verdict; see `judging`."""
+"""Check the alignment of a stack without moving its slices, and store the volume with the verdict.
+
+The shifts between slices are measured as for an alignment, and `judging` turns them into the *quality*: a
+dictionary that is saved as the quality file. A *field* is a box (y, x) that is checked in all slices. The
+`facts` of a volume are its metadata.
+"""
 
 from __future__ import annotations
 
@@ -43,9 +48,9 @@ from emdiffuse.writers.footprints import require_same_tissue
 MAX_CHECKED_VOXELS = 2**30
 """Maximum number of voxels that one job checks. Of a larger stack, only some fields are checked."""
 MAX_HINT_VOXELS = 2**27
-"""The same limit for a check that only leads to a hint."""
+"""Maximum number of voxels for the quicker check of `needs_alignment`."""
 MIN_FIELD_SIDE = 256
-"""Smallest side of such a field, in pixels."""
+"""Smallest side of a field, in pixels, if a stack is checked only in part."""
 CACHE_BYTES = 2**29
 """Memory for decoded chunks, each of which holds a part of many slices."""
 
@@ -59,7 +64,7 @@ class CachedVolume(SourceView):
         self.odd_slices = "keep"  # acquisition has screened them
         self.missing = volume.facts.missing
         self.findings = volume.facts.findings or ()
-        self.bar = self.shape[1] - volume.valid[0].stop
+        self.bar = self.shape[1] - volume.valid[0].stop  # rows of the microscope's data bar
         self.evenly_spaced = not volume.facts.positions
         self.stored_digests = slice_digests(volume)
         self._cached = Array(volume.array.path, CACHE_BYTES)
@@ -95,9 +100,10 @@ def check_stack(
 
 
 def _checked_fields(source: Source, tissue: Box, pixels: int, spacing: float) -> list[Box]:
-    """Return the box of the tissue, or else its centre and as many corners as fit into a number of pixels.
+    """Return the fields to check, within a budget of `pixels` per slice.
 
-    Rotation, compression and displaced tiles show most in the corners.
+    This is the whole box of the `tissue` if it fits. Otherwise, it is a field at the centre and as many of
+    the four corners as fit, because rotation, compression and displaced tiles show most in the corners.
     """
     side = max(isqrt(pixels // 5), MIN_FIELD_SIDE, int(min_field_side(spacing)) + 1)
     if prod(shape_of(tissue)) <= max(pixels, side**2):
@@ -118,7 +124,8 @@ def needs_alignment(source: Source, spacing: float) -> bool:
     if (quality["unrelated"] or not quality["aligned"]) and not is_screened_in_parts(source):
         from emdiffuse.acquisition.defects.screening import screen_stack
 
-        corrected = screen_stack(source)  # odd slices also look displaced
+        # Defective slices also look displaced, so check again after they have been corrected.
+        corrected = screen_stack(source)
         if corrected.correction_history != source.correction_history:
             quality = check_stack(corrected, spacing, voxels=MAX_HINT_VOXELS)
     if quality["unrelated"] and quality["aligned"]:
@@ -133,7 +140,10 @@ def check_volume(volume: Volume, tolerance: float) -> AlignmentQuality:
 
 
 def check_alignment(volume: Path, alignment: Alignment, out: Path, quality: Path, figure: Path) -> None:
-    """Write a quality file and a figure, then hard-link the volume to `out`, unless it was never aligned."""
+    """Check a volume, write its quality file and a figure, and hard-link it to `out`.
+
+    Raise `DataError` instead of linking if most slices are far out of alignment.
+    """
     opened = open_volume(volume)
     report = quality_report(opened, check_volume(opened, alignment.tolerance))
     if report["unrelated"]:

@@ -16,19 +16,23 @@ def common_box(transforms: SliceTransforms) -> tuple[range, range]:
     """Return the rows and the columns of a box that lies within every aligned slice; they may be empty."""
     height, width = transforms.size
     rows, columns = (np.linspace(0, side - 1, EDGE_POINTS) for side in (height, width))
+
+    # Sample points along the top, bottom, left and right edge of a stored slice.
     start = np.zeros(EDGE_POINTS)
     y = [start, start + height - 1, rows, rows]
     x = [columns, columns, start, start + width - 1]
-    points = np.array([y, x])
+    points = np.array([y, x])  # (axis, edge, point)
+
+    # Shrink the box, given by its first and last position (y, x), to the moved edges of each slice.
     first = np.zeros(2)
     last = np.array([height - 1.0, width - 1.0])
     for z in transforms.moved:
-        # (axis, edge, point); a slice may have been rotated, so the edges are identified by where they end up
+        # A slice may have been rotated, so the edges are identified by where they end up.
         moved = transforms.destination(z, points)
         for axis, positions in enumerate(moved):
-            lowest, *_, highest = positions[np.argsort(positions.mean(axis=1))]
-            first[axis] = max(first[axis], lowest.max())
-            last[axis] = min(last[axis], highest.min())
+            low_edge, *_, high_edge = positions[np.argsort(positions.mean(axis=1))]
+            first[axis] = max(first[axis], low_edge.max())
+            last[axis] = min(last[axis], high_edge.min())
     top, left = np.ceil(first - PIXEL_RADIUS).astype(int)
     bottom, right = np.floor(last + PIXEL_RADIUS).astype(int)
     return range(top, bottom + 1), range(left, right + 1)

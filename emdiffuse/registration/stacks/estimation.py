@@ -1,6 +1,11 @@
 """Estimate the alignment of a stack: measure (`measuring`), solve (`solving`) and judge (`judging`).
 
-A small specimen is aligned by the box around it, and the canvas or resin moves with it.
+If the specimen is small, only the box around it is measured, and the surrounding canvas or resin moves with
+it.
+
+* A *link* is the match of a slice to an earlier one, usually its predecessor.
+* A slice is *bridged* if it matches no neighbour, so that the next link skips it.
+* A *bend* is the elastic part of a slice's transform.
 """
 
 from __future__ import annotations
@@ -37,7 +42,7 @@ from emdiffuse.stores.placement import known_pixel_size
 from emdiffuse.stores.transforms import SliceTransforms
 
 NOTABLE_ANGLE = 5.0
-"""Rotations above this many degrees are findings."""
+"""Rotations above this many degrees are reported to the user."""
 TOO_SMALL_NOTE = "the field is too small to tell their displacements from the motion of tissue"
 SAVED_FIELDS = ("notes", "unrelated", "drift")
 """The fields of a `StackAlignment` that are saved beside its transforms and quality."""
@@ -89,7 +94,7 @@ class StackAlignment:
 
     @property
     def warnings(self) -> list[str]:
-        """What the user must look at."""
+        """The problems that the user should check, each as a message."""
         warnings = [describe_unrelated(self.unrelated)] if self.unrelated else []
         quality = self.quality or {}
         if quality.get("mirrored") or quality.get("rotated"):
@@ -163,7 +168,9 @@ def measure_and_solve(
     y, x = box
     part = CorrectedSource(source, Corrections())
     part.crop(Crop(y=(y.start, y.stop), x=(x.start, x.stop)))
-    if journal.folder:  # it may hold records of other settings, or of the stack before its screening
+    # The journal keeps finished measurements on disk. Those made with other settings, or before defective
+    # slices were corrected, must not be reused, so each combination gets a subfolder.
+    if journal.folder:
         journal.require_current()
         folder = (
             journal.folder

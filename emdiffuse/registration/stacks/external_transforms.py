@@ -7,7 +7,11 @@
 * A TrakEM2 project must have at most one patch per layer and only affine transforms. Its matrices map the
   slice to a canvas, with the origin at the upper left corner of a pixel.
 * A SOFIMA map is an ``.npy`` array (2, z, rows, columns) of displacements (x, y) in pixels on a regular grid.
-* Other programs saw whole slices of the level that is read, whereas our own files state their size.
+* Our own files state the size of the slices. The transforms of other programs are assumed to refer to whole,
+  uncropped slices at the pyramid level that is read.
+
+The *placement* of a source lists the steps, such as cropping or binning, that lead from the *raw* stack on
+disk to the voxels that are read. A source is *upright* if its first row is the top one.
 """
 
 from __future__ import annotations
@@ -49,15 +53,16 @@ def transforms_for(path: Path, source: Source) -> SliceTransforms:
     if not (_is_foreign(path) and placement.steps):
         return read_transforms(path, source.shape, source.upright)
     depth = source.shape[0]
-    zs = nearest_voxel(CoordinateMap.backwards(placement.steps)(np.arange(depth), 0, 0)[0])
+    # Find the index in the raw stack of each slice that is read.
+    raw_slices = nearest_voxel(CoordinateMap.backwards(placement.steps)(np.arange(depth), 0, 0)[0])
     try:
         whole = read_transforms(path, placement.raw.shape, source.upright)
     except DataError:  # the file may list only the slices that are read
         whole = read_transforms(path, (depth, *placement.raw.shape[1:]), source.upright)
-        zs = np.arange(depth)
+        raw_slices = np.arange(depth)
     if source.upright:
-        return _crop_transforms(whole, zs, placement)
-    return _crop_transforms(whole.flipped(), zs, placement).flipped()
+        return _crop_transforms(whole, raw_slices, placement)
+    return _crop_transforms(whole.flipped(), raw_slices, placement).flipped()
 
 
 def warn_of_level(path: Path, level: int) -> None:
@@ -76,16 +81,17 @@ def _is_foreign(path: Path) -> bool:
 
 
 def _crop_transforms(whole: SliceTransforms, zs: NDArray[np.intp], placement: Placement) -> SliceTransforms:
-    """Return the transforms of some raw slices, in the pixels of a volume that was cut from them."""
+    """Return the transforms of the raw slices `zs`, in the pixels of a volume that was cut from them."""
     _, height, width = placement.shape
+    # The raw positions of the first two rows and columns give the offset and the scale of the crop.
     _, (top, second_row), (left, second_column) = CoordinateMap.backwards(placement.steps)(
         0, np.arange(2), np.arange(2)
     )
     scale = np.array([second_row - top, second_column - left])
-    to_raw = np.array([[scale[1], 0, left], [0, scale[0], top], [0, 0, 1]])
+    to_raw = np.array([[scale[1], 0, left], [0, scale[0], top], [0, 0, 1]])  # acts on (x, y, 1)
     matrices = np.linalg.inv(to_raw) @ whole.matrices[zs] @ to_raw
 
-    # The bends get as many nodes across the part as they had across the whole.
+    # Resample the elastic meshes (bends), with as many nodes across the crop as they had across the slice.
     rows = np.linspace(0, height - 1, whole.bends.shape[2])
     columns = np.linspace(0, width - 1, whole.bends.shape[3])
     nodes = np.stack(np.meshgrid(top + scale[0] * rows, left + scale[1] * columns, indexing="ij"))
@@ -208,7 +214,8 @@ def _read_trakem2(path: Path, shape: tuple[int, int, int]) -> SliceTransforms:
             case _:
                 raise DataError(f"{path}: the image of layer {z} has no valid matrix")
 
-    # The result is as large as a slice, so it follows the images if they lie elsewhere on a large canvas.
+    # The output is only as large as a slice. If the images lie elsewhere on a large canvas (by more than a
+    # quarter of a side), their median offset is removed, so that they stay in view.
     centre = np.array([shape[2] / 2, shape[1] / 2, 1])
     offset = np.median(forward @ centre - centre, axis=0)
     if (np.abs(offset) > centre / 2).any():
@@ -227,5 +234,6 @@ def _read_sofima(path: Path, shape: tuple[int, int, int]) -> SliceTransforms:
         )
     if not np.isfinite(values).all():
         raise DataError(f"{path}: has grid points without a position (NaN); fill them with SOFIMA first")
+    # Reorder the components from (x, y) to (y, x), and the axes to (z, 2, rows, columns).
     bends = values[::-1].transpose(1, 0, 2, 3).astype(np.float32, "C")
     return replace(SliceTransforms.unmoved(shape[0], shape[1:]), bends=bends)

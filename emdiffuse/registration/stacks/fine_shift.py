@@ -1,12 +1,15 @@
-"""Refine the common shift of small slices by their finest detail, and by the links beside them.
+"""Refine the shift between two small slices, which patch matching alone measures poorly.
 
-A small field has too few patches for the motion of its tissue to cancel. But a membrane that is cut
-obliquely, and so moves from slice to slice, looks broad, whereas an upright one is sharp and stays. In
-aligned medulla, the finest detail wanders about a third less than the patches do.
+A *link* is the match of the patches of two slices: an affine map, and each patch's residual from it. Tissue
+seems to move from slice to slice, and a small field has too few patches for this motion to average out. Two
+corrections reduce the error:
 
-Between distant slices, other patches match in each link, so their common shift jumps. But each patch keeps
-most of its own motion, which therefore cancels between two links. In medulla at a factor of 6, this leaves
-about a tenth less jitter.
+* `shift_refinement` correlates only the finest detail. A membrane that is cut obliquely moves from slice to
+  slice, but looks broad, whereas one that runs along z is sharp and stays in place. In aligned medulla (fly
+  brain), this shift wanders about a third less than that of the patches.
+* `adjust_refinements` compares consecutive links. Between distant slices, different patches match in each
+  link, so their mean shift jumps. But each patch keeps most of its motion, which therefore cancels in the
+  difference of two links. In medulla at an anisotropy of 6, this leaves about a tenth less jitter.
 """
 
 from __future__ import annotations
@@ -32,13 +35,19 @@ from emdiffuse.imaging.slice_matching.patches import (
 from emdiffuse.imaging.warping import Image, gaussian_blur, warp_affine
 
 DETAIL_SIGMAS = (0.6, 1.2)
-"""Scales of the detail within a texture, in pixels. Finer ones were better only without noise."""
+"""Sigmas of the difference of Gaussians that extracts the detail, in pixels.
+
+Smaller ones were better only without noise.
+"""
 MAX_DETAIL = 0.2
-"""Limit of the detail, at about its standard deviation. Without it, a sharp outline outweighs the tissue."""
+"""Value at which the detail is clipped, which is about its standard deviation.
+
+Without clipping, a sharp outline outweighs the tissue.
+"""
 MAX_CHANGE_IN_ERRORS = 3.0
-"""Largest change of the shift in standard errors, so that a camera's fixed pattern cannot capture it."""
+"""Largest correction of a shift, in standard errors, so that it cannot lock onto a camera's fixed pattern."""
 CHANCE_SCORE = 9.0
-"""Correlation, times the root of the number of pixels, that unrelated detail stays below."""
+"""Score that unrelated images stay below: their correlation times the square root of the pixel count."""
 
 
 def fine_detail(image: Image) -> Image:
@@ -52,22 +61,24 @@ def shift_refinement(first: Image, second: Image, matches: PatchMatches) -> Floa
     centre = matches.spread.centre
     max_change = MAX_CHANGE_IN_ERRORS * matches.spread.error
     patch = first[SEARCH_RADIUS:-SEARCH_RADIUS, SEARCH_RADIUS:-SEARCH_RADIUS]
-    is_far = (
-        np.abs(np.mgrid[-SEARCH_RADIUS : SEARCH_RADIUS + 1, -SEARCH_RADIUS : SEARCH_RADIUS + 1]).max(0)
-        > ceil(max_change) + 1
-    )
+    searched_shifts = np.mgrid[-SEARCH_RADIUS : SEARCH_RADIUS + 1, -SEARCH_RADIUS : SEARCH_RADIUS + 1]
+    is_far = np.abs(searched_shifts).max(0) > ceil(max_change) + 1
     candidates = []
-    # The linear map of the patches may be the tissue's, which upright membranes do not follow.
+    # Try both without and with the linear map of the patches: it may only describe the motion of oblique
+    # tissue, which the sharp membranes do not follow.
     for linear in (np.eye(2), matches.linear):
         shift = matches.affine(centre) - linear @ centre
+        # Warp by a whole-pixel shift; the reversals convert (y, x) to OpenCV's (x, y).
         moved = warp_affine(second, linear[::-1, ::-1], np.rint(shift[::-1]), cv2.INTER_CUBIC)
         surface = np.asarray(cv2.matchTemplate(moved, patch, cv2.TM_CCORR), np.float32)
         surface[is_far] = 0
-        (offset,), (height,) = subpixel_peaks(surface[None] / (cv2.norm(patch) * cv2.norm(second) + 1e-9))
-        candidates.append((height, linear @ offset + np.rint(shift) - shift))
-    height, change = max(candidates, key=lambda candidate: candidate[0])
+        (offset,), (peak_correlation,) = subpixel_peaks(
+            surface[None] / (cv2.norm(patch) * cv2.norm(second) + 1e-9)
+        )
+        candidates.append((peak_correlation, linear @ offset + np.rint(shift) - shift))
+    peak_correlation, change = max(candidates, key=lambda candidate: candidate[0])
     # The correction fades out as the correlation approaches that of unrelated detail.
-    confidence = np.clip(height * np.sqrt(patch.size) / CHANCE_SCORE - 1, 0, 1)
+    confidence = np.clip(peak_correlation * np.sqrt(patch.size) / CHANCE_SCORE - 1, 0, 1)
     return np.asarray(confidence * change.clip(-max_change, max_change))
 
 
@@ -81,9 +92,12 @@ def adjust_refinements(
     * links: the patch matches of each link.
     * joints: the indices of the links that end at the slice where the next link begins.
     """
+    # unknowns[n] holds the two rows (y, x) of the design matrix that select the correction of link n. The
+    # first equations keep each correction close to its measured value.
     unknowns = np.eye(refinements.size).reshape(len(links), 2, -1)
     equations = list(unknowns / errors[:, None, None])
     targets = list(refinements / errors[:, None])
+    # Further equations tie the difference of two consecutive corrections to the change of their patches.
     for n in joints:
         first, second = links[n : n + 2]
         change, error = _change_of_patches(first, second)
@@ -95,8 +109,9 @@ def adjust_refinements(
 
 
 def _change_of_patches(first: PatchMatches, second: PatchMatches) -> tuple[Float64Array, float]:
-    """Return the common change (y, x) of the residuals of the same tissue, and its standard error."""
+    """Return the common change (y, x) of the patches' residuals between two links, and its standard error."""
     grid = second.grid
+    # Pair each patch of the second link with the patch of the first that shows the same tissue.
     origins = (grid.centres - first.shift) @ np.linalg.inv(first.linear).T
     earlier = first.grid.nearest(origins)
     changes = second.residuals - first.residuals[earlier] @ second.linear.T
@@ -104,6 +119,7 @@ def _change_of_patches(first: PatchMatches, second: PatchMatches) -> tuple[Float
     usable = correlations > CHANCE_CORRELATION
     if usable.sum() <= 2 * AFFINE_FIT_PATCHES:
         return np.zeros(2), np.inf
+    # Fit an affine map to the changes. The rows of `fitted` multiply (y, x, 1), so the last is the shift.
     design = np.dstack([grid.centres - second.spread.centre, np.ones(usable.shape)])
     fitted = robust_fit(design[usable], changes[usable], correlations[usable])
     deviations = changes - design @ fitted

@@ -1,12 +1,17 @@
-"""Judge a stack by the measurements of its alignment.
+"""Judge whether a stack is aligned, from the measured matches between its slices.
 
-* A stack is already aligned if no region would move by more than the limit, relative to its neighbours.
-  After an alignment, the residuals replace these moves, and say where it failed.
+A *link* is the match of a slice to an earlier one, and its *step* is the shift between the two. Its
+*significance* is in standard deviations above chance. A *gap* is a run of blank or skipped slices. The
+*field* is the measured part of the slices, and is divided into a few *regions*.
+
+* A stack is already aligned if no region would have to move by more than a limit, relative to the
+  neighbouring slices. After an alignment, the same limit applies to the offsets that remain.
 * Tissue bends more between slices that are farther apart, so the limit is the tolerance times the square root
   of the slice spacing in pixels. Oblique tissue may drift by the tolerance times the spacing.
 * Two slices are *unmatched* if both show tissue, but do not match. They are also *unrelated* unless the stack
   matches so weakly that a miss is to be expected. Sections were then lost or misplaced.
-* A stack is called aligned only if no slice is unmatched or bridged, or has damage that was kept.
+* A slice is *bridged* if it matches no earlier slice, and a later link skips it.
+* A stack is called aligned only if no slice is unmatched or bridged, or has damage that was not repaired.
 """
 
 from __future__ import annotations
@@ -40,7 +45,7 @@ MIN_DRIFT_RATIO = 1.5
 Of 16 aligned stacks, 15 have at most 1.2.
 """
 MIN_DRIFT_RATIO_IF_DISPLACED = 0.8
-"""The same limit in a stack whose slices were displaced too."""
+"""Replaces `MIN_DRIFT_RATIO` in a stack that also has displaced slices."""
 SMALL_FIELD_CAVEAT = "In so small a field, a fold or a tear can go unnoticed."
 MIN_GAP_FIELD_SIDE = 120
 """Side of the smallest field that has enough patches for a significant match across a gap."""
@@ -49,7 +54,7 @@ RELIABLE_SIGNIFICANCE = 2 * MIN_SIGNIFICANCE
 CHANCE_LINK_FRACTION = 0.3
 """Fraction of unrelated slices that may be linked by chance."""
 UNMATCHED_FRACTION = 0.65
-"""Fraction of a region's best correlation nearby below which it is unmatched."""
+"""A region is unmatched if its correlation is below this fraction of its best in the nearby slices."""
 UNALIGNED_FACTOR = 2.0
 """Multiple of the limits by which most slices are off in a stack that was never aligned."""
 
@@ -69,7 +74,7 @@ def judge_alignment(
     correlations = [pair["ncc"] for pair in pairs] or [0.0]
     drift = np.median(steps, axis=0)
     offsets = solution.survey.residuals if is_applied else solution.survey.offsets
-    sizes = offsets.max((1, 2))
+    worst_offsets = offsets.max((1, 2))  # the offset of each slice's worst region
     # The size of the field decides which verdicts are possible.
     relative_side = float(np.sqrt(np.prod(links.size)) / min_field_side(settings.spacing))
     is_large = relative_side >= 1
@@ -80,6 +85,8 @@ def judge_alignment(
         *(z for z in unmatched if _is_unrelated(links, z, must_match)),
         *_misplaced_repairs(links, solution),
     }
+
+    scatters = [link.matches.spread.scatter for link in links if link.matches]
     quality: AlignmentQuality = {
         "conclusive": is_large and bool(pairs),
         "caveat": SMALL_FIELD_CAVEAT if relative_side < MESH_FIELD_MULTIPLE else "",
@@ -87,13 +94,11 @@ def judge_alignment(
         "limits": limits,
         "field": [[int(side.start), int(side.stop)] for side in field],
         "drift": {"y": float(drift[0]), "x": float(drift[1]), "pixels": float(np.hypot(*drift))},
-        "scatter": _size_statistics([link.matches.spread.scatter for link in links if link.matches])[
-            "median"
-        ],
-        "jitter": _size_statistics(sizes.tolist()),
+        "scatter": _size_statistics(scatters)["median"],
+        "jitter": _size_statistics(worst_offsets.tolist()),
         "shift": _size_statistics(np.hypot(*steps.T).tolist()),
         "ncc": {"median": float(np.median(correlations)), "smallest": min(correlations)},
-        "exceeding": np.flatnonzero(sizes > limits["jitter"]).tolist(),
+        "exceeding": np.flatnonzero(worst_offsets > limits["jitter"]).tolist(),
         "blank": [link.z for link in links if link.is_blank],
         "unmatched": unmatched,
         "unrelated": sorted(unrelated),
@@ -118,7 +123,7 @@ def judge_alignment(
 
 
 def is_unaligned(quality: AlignmentQuality) -> bool:
-    """Return whether most slices are far off as a whole. Any lesser misalignment is only a finding."""
+    """Return whether most slices are far out of place. A lesser misalignment is reported, but is no error."""
     limits = quality["limits"]
     offsets = [np.hypot(offset["y"], offset["x"]) for offset in quality["slices"]]
     jitters = _size_statistics(offsets)["median"] > UNALIGNED_FACTOR * limits["jitter"]
@@ -132,6 +137,7 @@ def doubtful_slices(quality: AlignmentQuality) -> list[int]:
 
 
 def _limits(settings: SolverSettings, is_evenly_spaced: bool) -> dict[str, float]:
+    """Return the largest tolerated drift per slice, and offset from the neighbours (jitter), in pixels."""
     spacing = max(settings.spacing, 1.0)
     bending = spacing**0.5
     if not is_evenly_spaced:  # oblique tissue is then not midway between its neighbours
@@ -203,10 +209,10 @@ def _unmatched_slices(
 
 
 def _is_unrelated(links: StackMatches, z: int, must_match: bool) -> bool:
-    """Return whether an unmatched slice is evidence of other tissue.
+    """Return whether the failure to match slice z to the next one shows that their tissue differs.
 
-    It is before a gap, and where the slices nearby match reliably. Where they hardly ever match, it is
-    only if the field is so large that they should (`must_match`).
+    It does if a gap follows the slice, or if the nearby slices match reliably. If those hardly ever match,
+    the answer is `must_match`: whether the field is so large that they should have.
     """
     if links[z + 1].is_blank:
         return True
@@ -225,11 +231,12 @@ def _misplaced_repairs(links: StackMatches, solution: StackSolution) -> Iterator
     """
     matches = solution.survey.matches
     for z in affected_slices(finding for finding in links.source.findings if finding.action == "filled in"):
-        usual = matches[max(z - 2, 0) : z + 4].max(0)
-        if np.any(
-            (matches[z : z + 2].max(0) < UNMATCHED_FRACTION * usual)
-            & (usual > CHANCE_CORRELATION / UNMATCHED_FRACTION)
-        ):
+        # matches[z] holds the correlation of each region with the slice before, so the links z and z + 1
+        # involve this slice. They are compared with the best link up to two slices further on either side.
+        best_nearby = matches[max(z - 2, 0) : z + 4].max(0)
+        is_unmatched = matches[z : z + 2].max(0) < UNMATCHED_FRACTION * best_nearby
+        is_matchable = best_nearby > CHANCE_CORRELATION / UNMATCHED_FRACTION
+        if np.any(is_unmatched & is_matchable):
             yield z
 
 
@@ -241,6 +248,7 @@ def _describe_excess(quality: AlignmentQuality) -> str:
     slices = []
     for z in sorted(quality["exceeding"], key=lambda z: -offsets[z].max()):
         slices.append(f"slice {z} by {offsets[z].max():.1f} pixels")
+        # If only a part of the slice is displaced, name the centre of its worst region.
         if offsets[z].min() < limits["jitter"]:
             region = np.unravel_index(offsets[z].argmax(), offsets[z].shape)
             y, x = starts + (stops - starts) * np.add(region, 0.5) / offsets[z].shape

@@ -1,11 +1,13 @@
 """Measure the displacement between neighbouring slices, from coarse to fine, over the whole field.
 
-Each slice is linked to the latest earlier one that it matches, so a ruined slice is bridged. A link describes
-two slices as they are stored, and does not depend on any alignment. Stretches of slices are therefore
-measured independently, by any number of workers, and only again if their pixels change.
-
-Overviews of a stretch are held in memory, and decide the links. The finer levels of large slices are then
-read region by region, for all slices together, because these share chunks.
+* A *link* (`SliceMatch`) says where the patches of an earlier slice lie in a slice. Each slice is linked to
+  the nearest earlier one that it matches, so a ruined slice is skipped.
+* The *similarity* of a link is the mean correlation of its patches. Its *significance* says by how many
+  standard deviations the patches agree better than by chance.
+* A *stretch* is a run of `STRETCH_SLICES` consecutive slices. Links describe the slices as they are stored,
+  so stretches are measured independently, by any number of workers, and only again if their pixels change.
+* An *overview* is a binned slice that is held in memory. The overviews decide which slices are linked. Finer
+  levels of large slices are then read region by region, for all slices together, because these share chunks.
 """
 
 from __future__ import annotations
@@ -47,9 +49,12 @@ MIN_BINNING = 2
 BINNED_SPACING_RANGE = (0.5, 4)
 """Range of the slice spacing in binned pixels. Finer detail does not continue from one slice to the next."""
 BINNED_PIXEL_NM = 20.0
-"""Side of a binned pixel in nanometers. Smaller patches share a cell, so they move together."""
+"""Preferred side of a binned pixel, in nanometers.
+
+With smaller pixels, several patches lie in one biological cell, and so do not move independently.
+"""
 MIN_BINNED_SIDE = 50
-"""Binned pixels that a field needs for patches to be compared with each other."""
+"""Smallest side of a binned slice, in pixels, that has enough patches to compare with each other."""
 LEVEL_RATIO = 4
 """Ratio of the binnings of two levels."""
 GAP_BINNING_FACTORS = (2, 4)
@@ -105,7 +110,7 @@ class SliceMatch:
         return not (self.matches or self.is_blank)
 
     def packed(self) -> dict[str, Any]:
-        """Return the link as a record for a journal."""
+        """Return the link as a dictionary that can be saved; the values of the patches are in base64."""
         if self.matches is None:
             return vars(self)
         matches = self.matches
@@ -119,6 +124,7 @@ class SliceMatch:
             return cls(**record)
         binning, linear, shift, text = record["matches"]
         grid = grids(binning)
+        # The shape is (rows, columns, 3): the residual (y, x) and the correlation of each patch.
         patches = np.frombuffer(base64.b64decode(text), np.float16).reshape(len(grid.centres), -1, 3)
         return replace(
             cls(**record), matches=PatchMatches(grid, linear, shift, patches[..., :2], patches[..., 2])
@@ -138,6 +144,8 @@ def finest_binning(size: tuple[int, int], spacing: float, pixel_size: float | No
 def pyramid_grids(size: tuple[int, int], finest: int) -> list[PatchGrid]:
     """Return the grids on which slices of a size are compared, from coarse to fine."""
     binnings = [finest]
+    # Add a coarser level while the coarsest is more than 16 patches long, and the next would still be one
+    # patch wide.
     while max(size) > 16 * PATCH_SIDE * binnings[0] and min(size) >= LEVEL_RATIO * PATCH_SIDE * binnings[0]:
         binnings.insert(0, LEVEL_RATIO * binnings[0])
     return [PatchGrid(size, binning) for binning in binnings]
@@ -167,6 +175,7 @@ class StackMatches:
         self.any_angle = any_angle
         self._journal = journal if digests else replace(journal, memory=None)
         self._grids = cache(partial(PatchGrid, self.size))
+        # Links that are saved on disk can be read again, so only a few stretches then stay in memory.
         self._stretch = lru_cache(3 if journal.folder else None)(self._load_or_measure)
         self._digests = digests or [UNKNOWN_DIGEST] * self.depth
         journal.map("measured", self._measure, self.depth, "measuring shifts", "slice", size=STRETCH_SLICES)
@@ -178,9 +187,11 @@ class StackMatches:
         return (self[z] for z in range(self.depth))
 
     def _measure(self, zs: range) -> list[None]:
+        """Measure one stretch as a task of the journal. Its links are saved separately, not returned."""
         return [None] * len(self._stretch(zs.start))
 
     def _load_or_measure(self, start: int) -> list[SliceMatch]:
+        """Return the links of the stretch that begins at slice `start`."""
         source = self.source
         zs = range(start, min(start + STRETCH_SLICES, self.depth))
         # The result is cached under the digests of all slices that it depends on.
@@ -207,7 +218,7 @@ def measure_stretch(
     * binning, any_angle: see `StackMatches`.
     """
     shorter, longer = sorted(source.shape[1:])
-    # one patch cannot be verified
+    # Slices with room for only one patch stay unlinked, since no other patch could confirm its match.
     if shorter < binning * PATCH_SIDE or longer < binning * (PATCH_SIDE + SEARCH_RADIUS):
         return [SliceMatch(z, z - 1, is_blank=z not in needed).packed() for z in zs]
     with ThreadPoolExecutor(thread_count(4)) as pool:
@@ -222,13 +233,20 @@ def measure_stretch(
 
 
 class _StretchMatcher(SliceMatcher):
-    """Some slices of a source, with their overviews."""
+    """Links the slices `zs` of a source.
+
+    It inherits the matching of two slices (`match`, `match_near`, `run`), the `overviews` and their
+    `binning`, and the `finest` binning of all levels. `finer_levels` are the grids of the levels that are too
+    large to be held in memory.
+    """
 
     def __init__(
         self, source: Source, zs: list[int], pool: ThreadPoolExecutor, finest: int, any_angle: bool
     ) -> None:
         self.source = source
         self.pool = pool
+        # `source.block` is the shape that is decoded at once. Larger regions are read if it spans only one
+        # slice.
         self.region = REGION_SIDE if source.block[0] > 1 else 4 * REGION_SIDE
         size = source.shape[1:]
         coarsest, *others = pyramid_grids(size, finest)
@@ -245,10 +263,12 @@ class _StretchMatcher(SliceMatcher):
         self.overviews = {z: image for z, image in zip(zs, overviews, strict=True) if np.ptp(image) > 0}
 
     def _read(self, z: int, binning: int, box: Box) -> Image:
+        """Read a box (y, x) of a slice, which is given in binned pixels, and bin it."""
         sides = (slice(int(side.start) * binning, int(side.stop) * binning) for side in box)
         return bin_image(self.source.read(z, z + 1, *sides)[0], binning)
 
     def _texture_within(self, z: int, binning: int, box: Box) -> Image:
+        """Return a box of the contrast-normalised slice; a level finer than the overviews is read anew."""
         if binning >= self.binning:
             return super()._texture_within(z, binning, box)
         padded = expand(box, CONTRAST_WINDOW, shape_of(self._whole_box(binning)))
@@ -261,13 +281,11 @@ class _StretchMatcher(SliceMatcher):
         with_image = list(self.overviews)
         for number, z in enumerate(with_image):
             if z >= start - 1:
-                links[z] = self._link(
-                    z,
-                    with_image[:number][::-1][:MAX_LINK_CANDIDATES],
-                    links,
-                    search_widely=failures < MAX_RECENT_FAILURES,
-                )
-                # Lone matches among many failures do not pay for more searches.
+                nearest_first = with_image[:number][::-1]
+                candidates = nearest_first[:MAX_LINK_CANDIDATES]
+                links[z] = self._link(z, candidates, links, search_widely=failures < MAX_RECENT_FAILURES)
+                # A match cancels only a quarter of a failure, so that lone matches among many failures do not
+                # restart the slow searches.
                 is_significant = links[z].significance > MIN_SIGNIFICANCE
                 failures = (
                     max(failures - 0.25, 0) if is_significant else min(failures + 1, MAX_RECENT_FAILURES + 1)
@@ -278,26 +296,35 @@ class _StretchMatcher(SliceMatcher):
     def _link(
         self, z: int, candidates: list[int], links: dict[int, SliceMatch], search_widely: bool
     ) -> SliceMatch:
-        """Link a slice to the first of the candidates that it matches, given their own `links`.
+        """Link slice z to the first of the earlier `candidates`, nearest first, that it matches.
 
-        A weak match beyond a slice that is better linked is chance, because that slice is intact and nearer.
-        Across lost sections, so is any match beyond a linked slice. A doubtful match far away is chance if
-        the slice before matches clearly better, as it does beside a mirrored one.
+        The `links` of the candidates themselves help to reject three kinds of chance matches:
+
+        * A weak match that skips a better linked slice, because that slice is intact and nearer.
+        * After lost sections, any match that skips a linked slice.
+        * A doubtful match with a large shift, if the slice before that candidate matches clearly better. This
+          happens beside a mirrored slice.
         """
         has_tissue = self.has_tissue(z)
         link = SliceMatch(z, z - 1, has_tissue=has_tissue)
         for number, earlier in enumerate(candidates if search_widely else candidates[:1]):
-            skipped = max((links[n].significance for n in candidates[:number] if n in links), default=0)
-            if skipped and z - candidates[0] > 1:
+            skipped_significance = max(
+                (links[n].significance for n in candidates[:number] if n in links), default=0
+            )
+            if skipped_significance and z - candidates[0] > 1:
                 break
             matches = self.match(earlier, z, any_angle=has_tissue and search_widely and number < 2)
-            if z - earlier > 1 and not number:
+            is_nearest = number == 0
+            if z - earlier > 1 and is_nearest:
                 matches = self._across_gap(earlier, z, matches)
             candidate = SliceMatch(z, earlier, matches)
-            is_credible = candidate.significance > min(skipped, MIN_SIGNIFICANCE)
+            is_credible = candidate.significance > min(skipped_significance, MIN_SIGNIFICANCE)
             if is_credible and candidate.similarity > MIN_CONTROL_RATIO * link.similarity:
                 link = candidate
-            if link.matches and (number or link.matches.is_convincing or not self._is_far(link.matches)):
+            # Stop at a match, unless it is a doubtful one with a large shift to the nearest candidate.
+            if link.matches and (
+                not is_nearest or link.matches.is_convincing or not self._is_far(link.matches)
+            ):
                 break
         return link
 
@@ -344,6 +371,7 @@ class _StretchMatcher(SliceMatcher):
         before, between, after = similarities
         if between < MIN_SWAP_GAIN * max(before, after):
             return False
+        # In the other order, z - 2 would be next to z, and z - 1 next to z + 1.
         crossed = (self.match(first, first + 2) for first in (z - 2, z - 1))
         exchanged = zip(crossed, (before, after), strict=True)
         return all(matches and matches.similarity > MIN_SWAP_GAIN * stored for matches, stored in exchanged)
@@ -359,7 +387,10 @@ class _StretchMatcher(SliceMatcher):
         return replace(link, refinement=change.tolist())
 
     def refined(self, links: list[SliceMatch], grid: PatchGrid) -> list[SliceMatch]:
-        """Repeat the matches on a level that is too large for the memory; very noisy slices keep theirs."""
+        """Repeat the matches on a level that is too large for the memory.
+
+        A link keeps its coarser match if the finer one is not significant, as in very noisy slices.
+        """
         searches = {n: PatchSearch(grid, link.matches) for n, link in enumerate(links) if link.matches}
 
         def run(region: Box, n: int) -> None:

@@ -1,15 +1,22 @@
-"""Decompose the steps between slices into components of motion.
+"""Decompose the measured shifts between slices into components of motion.
 
-Each component moves the slices along a random combination of its paths: jitter moves each slice alone, a
-random walk moves all later ones too, and tissue changes its direction slowly. The measured steps are then
-normally distributed::
+* A *link* is a pair of matched slices, and its *step* is the measured shift between them.
+* A *series* is one measured quantity, such as the shift along y or along x.
+* A *path* is a basis function: a displacement for each slice.
+* A *component* moves the slices by a random combination of its paths. Jitter moves each slice alone, a random
+  walk moves all later ones too, and tissue changes its direction slowly.
+* An *event* is a component, such as a jump, whose paths are admitted to the model one at a time.
+
+The steps are then normally distributed::
 
     covariance = sum over components of  variance * (steps of its paths) (steps of its paths)^T
 
 The variances maximise the marginal likelihood, by the fixed point of sparse Bayesian learning (Tipping 2001).
-A component is admitted only if it raises the log-likelihood by its penalty, so an aligned stack has none but
-tissue. The displacements of each one are then its posterior mean. Jitter is confined to the slices that need
-it, if they are a minority and explain the steps as well. Such displaced slices are finally judged one by one.
+A component is admitted only if it raises the log-likelihood by more than its penalty, so an aligned stack has
+only the components of tissue. The displacements of a component are its posterior mean.
+
+If a minority of the slices explains the jitter equally well, only these count as *displaced*, and each of
+them is finally tested on its own.
 """
 
 from __future__ import annotations
@@ -76,12 +83,18 @@ class _Posterior(NamedTuple):
 
 
 class _MotionModel:
-    """Some components, whose `variances` are fitted to steps (links, series)."""
+    """Some components, whose `variances` are fitted to steps (links, series).
+
+    * start: the components, each with the first guess of its variance.
+    * precision: the inverse (links, links) of the covariance of the steps.
+    * weighted: the steps multiplied by the precision.
+    * score: the log-likelihood minus the penalties, by which models are compared.
+    """
 
     def __init__(self, steps: Float64Array, start: dict[MotionComponent, float]) -> None:
         self.steps = steps
         series = steps.shape[1]
-        covariances = np.stack([component.covariance.ravel() for component in start])
+        covariances = np.stack([component.covariance.ravel() for component in start])  # one flat row each
         lowest, highest = np.transpose([component.limits for component in start])
         variances = np.clip(list(start.values()), lowest, highest)
         penalties = sum(component.penalty for component in start)
@@ -111,23 +124,23 @@ class _MotionModel:
         # Compare the power of the steps along each path with what the model expects there.
         observed = np.mean((component.steps.T @ self.weighted) ** 2, axis=1)
         expected = np.sum(component.steps * (self.precision @ component.steps), axis=0) + 1e-12
-        needed = 1.0
+        min_power_ratio = 1.0
         if component.is_event:
             # Of an event, only the path with the largest excess is tried.
             best = [np.argmax(observed / expected)]
             component = replace(component, paths=component.paths[:, best], steps=component.steps[:, best])
             observed, expected = observed[best], expected[best]
-            needed += component.penalty / self.steps.shape[1] / 2
+            min_power_ratio += component.penalty / self.steps.shape[1] / 2
 
         # Without an excess, a fit is not worth its time. Otherwise the excess is its first guess.
-        if component in self.variances or observed.sum() <= needed * expected.sum():
+        if component in self.variances or observed.sum() <= min_power_ratio * expected.sum():
             return self
         return _MotionModel(self.steps, self.variances | {component: observed.mean() / expected.mean() ** 2})
 
     def minus(self, component: MotionComponent) -> _MotionModel:
         """Return the model without a component."""
         return _MotionModel(
-            self.steps, {other: size for other, size in self.variances.items() if other != component}
+            self.steps, {other: variance for other, variance in self.variances.items() if other != component}
         )
 
     def motion(self, component: MotionComponent) -> Float64Array:
@@ -162,21 +175,24 @@ class _MotionModel:
         jitter = next((component for component in self.variances if component.name == "jitter"), None)
         if jitter is None or jitter.paths.shape[1] < 3:
             return self
-        zs, squares = self.ranked_paths(jitter)
-        count = len(zs)
+        ranked_slices, squares = self.ranked_paths(jitter)
+        count = len(ranked_slices)
         series = self.steps.shape[1]
 
         def penalty(outliers: int) -> float:
-            return jitter.penalty + log(comb(count, outliers))  # choosing them is a search
+            return jitter.penalty + log(comb(count, outliers))  # pays for the choice among all subsets
 
         def cost(outliers: int) -> float:
             """Return the negative log-likelihood of a split into two groups with their own variances."""
             groups = np.split(squares, [-outliers])
             return sum(len(group) * log(group.mean()) for group in groups) * series / 2 + penalty(outliers)
 
+        # Choose how many of the largest moves are outliers. Ordinary jitter may then be added again.
         outliers = min(range(1, (count + 1) // 2), key=cost)
-        displaced = jitter.of_slices(zs[-outliers:], penalty(outliers))
-        others = {component: size for component, size in self.variances.items() if component is not jitter}
+        displaced = jitter.of_slices(ranked_slices[-outliers:], penalty(outliers))
+        others = {
+            component: variance for component, variance in self.variances.items() if component is not jitter
+        }
         sparse = _MotionModel(self.steps, others | {displaced: squares[-outliers:].mean()})
         return max(sparse, sparse.plus(jitter), key=lambda other: other.score)
 
@@ -197,9 +213,13 @@ class _MotionModel:
             return self
         is_moved = moves.any(1)
         variance = float(np.mean(moves[is_moved] ** 2))
+
+        # Give the displaced slices and their neighbours a move of their own, with a fixed variance.
         suspects = np.flatnonzero(binary_dilation(is_moved))
         movable = replace(jitter.of_slices(suspects.tolist()), limits=(variance, variance))
         posterior = _MotionModel(self.steps, others | {movable: variance}).posterior(movable)
+
+        # Fix the least significant move at 0, until all that remain are significant.
         free = list(range(len(suspects)))
         while free:
             errors = np.sqrt(posterior.covariance.diagonal()[free].clip(1e-12))
@@ -225,10 +245,12 @@ def decompose(
     """
     if not steps.size:
         return {}
+    # Start with the tissue alone, each variance at the geometric mean of its limits.
     model = _MotionModel(
         steps, {component: float(np.sqrt(np.prod(component.limits))) for component in tissue}
     )
-    # The cheap components enter together, or an expensive one would pass for their sum.
+    # The two components with the lowest penalties enter together. Otherwise, one with a high penalty might be
+    # chosen because it imitates their sum.
     for component in sorted(candidates, key=lambda component: component.penalty)[:2]:
         model = model.plus(component)
     # Forward selection: admit the best candidate for as long as the score rises.

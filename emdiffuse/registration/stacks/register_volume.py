@@ -4,6 +4,12 @@ Any number of workers measure the motion between slices (see `estimation`), and 
 transforms in a work folder. Workers then write the volume shard by shard. All of this resumes after an
 interruption (`runtime.journal`). The transforms end up beside the quality file, and are not estimated again
 (`saved_transforms`).
+
+* A *shard* is one file of the Zarr array, and holds a box of voxels.
+* A *journal* records the finished tasks on disk, so that workers can share and resume them. A worker's *slot*
+  is its number and the number of workers.
+* A *provenance* records the settings and inputs of a result; its hash tells whether the result is up to date.
+  A volume has its own as `made`, and its other metadata as `facts`.
 """
 
 from __future__ import annotations
@@ -57,6 +63,7 @@ def align_volume(job: AlignmentJob, out: Path, quality: Path, figure: Path) -> N
     result = job.finished(stack)
     report = quality_report(result, alignment.quality or check_volume(result, job.tolerance))
     sentence = job.keep_transforms(alignment)
+    # If the field is too small to judge, the report already says so, and the summary would only repeat it.
     is_redundant = (
         not report["conclusive"] and alignment.notes == [TOO_SMALL_NOTE] and not alignment.unrelated
     )
@@ -78,6 +85,7 @@ def write_shards(array: Array, stack: AlignedSource, digests: Sequence[str], jou
     transforms = stack.transforms
 
     def inputs_of(box: Box) -> object:
+        """Return everything that the voxels of a shard depend on, as the key for the cache."""
         order = transforms.order[box[0]]
         # The grid of the bends depends on all slices, and matters only to those that are bent.
         bends = [bend if bend.any() else None for bend in transforms.bends[box[0]]]
@@ -101,6 +109,8 @@ def write_shards(array: Array, stack: AlignedSource, digests: Sequence[str], jou
         for index in (shards[number] for number in numbers):
             if not array.is_intact(index):
                 checksum = journal.cached_result(inputs_of(array.box(index)), partial(write_anew, index))
+                # A cached checksum means that nothing was written. Link the earlier shard if it is still the
+                # same.
                 if not (array.exists(index) or array.link_if_unchanged(index, checksum)):
                     write_anew(index)
             yield None
@@ -148,7 +158,8 @@ class AlignmentJob:
             inputs.append(transforms_provenance(self.transforms_file))
         name = self.volume.facts.dataset or volume.name.split(".")[0]
         self.provenance = stage_provenance("register", name, settings, *inputs)
-        # earlier versions kept the intensity ranges of the unaligned slices
+        # `provenance` identifies the transforms, and `result` the written volume. The additional setting sets
+        # the latter apart from those of earlier versions, which kept the unaligned slices' intensity ranges.
         self.result = stage_provenance("register", name, settings | {"ranges": "aligned"}, *inputs)
         self._records = work_folder / digest(current_build_digest(), self.provenance.hash)
         self.memory = ResultCache(self._records, earlier_store)
@@ -173,16 +184,17 @@ class AlignmentJob:
         if earlier:
             logger.info("%s: applying the transforms of its earlier alignment", self.volume.path)
             return StackAlignment(earlier)
-        if self.transforms_file:  # which may be for the whole raw slices
+        # Given transforms may refer to the uncropped slices; the placement says how the volume was cropped.
+        if self.transforms_file:
             reading: Any = self.volume.made.settings.get("reading", {})
             warn_of_level(self.transforms_file, reading.get("level", 0))
             self.source.placement = self.volume.placement
         z, _, x = self.volume.voxel_size
-        # a file of transforms that is refused leaves nothing behind
+        # Given transforms need no journal, so no work folder is left behind if their file is refused.
         journal = NO_JOURNAL if self.transforms_file else self._journal(slot)
         _, alignment = aligned(
             self.source,
-            z / x,
+            z / x,  # the slice spacing in pixels
             self.method,
             self.tolerance,
             self.transforms_file,
@@ -229,31 +241,39 @@ class AlignmentJob:
             array.earlier = self.memory.earlier / "0"
         journal = self._journal(slot)
         label = "measure aligned slices"
-        slices: list[SliceStatistics] = []
+        slice_statistics: list[SliceStatistics] = []
         digests = self.source.stored_digests
         if slices_move:
             if array.attributes.get("hash") not in (self.provenance.hash, None):  # earlier versions had none
                 raise ReplacedError(self.path)
             write_shards(array, stack, digests, journal)
-            slices, digests = measure_slices(array, self.volume.valid, label, journal, thread_count(4))
-        record = StoredCellStatistics(array, self.volume.valid, stack.missing, digests)
-        record.write(f"{label}: noise and sharpness", journal, thread_count(4))
-        return slices
+            slice_statistics, digests = measure_slices(
+                array, self.volume.valid, label, journal, thread_count(4)
+            )
+        cell_statistics = StoredCellStatistics(array, self.volume.valid, stack.missing, digests)
+        cell_statistics.write(f"{label}: noise and sharpness", journal, thread_count(4))
+        return slice_statistics
 
     def finished(self, stack: AlignedSource) -> Volume:
         """Complete the volume as `acquire` would from aligned slices, and open it."""
-        slices = self.write()
-        if not slices:  # nothing moves
+        slice_statistics = self.write()
+        if not slice_statistics:  # nothing moves
             return self.volume
         missing = stack.missing
         transforms = stack.transforms
-        ends = min(entry.lowest for entry in slices), max(entry.highest for entry in slices)
-        statistics = StackStatistics(self.source.dtype, slices, ends)
+        intensity_extremes = (
+            min(entry.lowest for entry in slice_statistics),
+            max(entry.highest for entry in slice_statistics),
+        )
+        statistics = StackStatistics(self.source.dtype, slice_statistics, intensity_extremes)
         name = str(self.volume.path)
         intensity = statistics.intensity(name, missing=missing, invert=self.volume.intensity.invert)
         fill_untrusted(Array(self.path), missing, self._journal(None))
-        zs = transforms.moved
-        moved = {"largest": max(transforms.max_displacement(z) for z in zs), "slices": len(zs)}
+        moved_slices = transforms.moved
+        moved = {
+            "largest": max(transforms.max_displacement(z) for z in moved_slices),
+            "slices": len(moved_slices),
+        }
         step = GridStep(shape=self.source.shape, alignment=transforms.packed())
         placement = self.volume.facts.placement_after(step)
         metadata = self.volume.facts.but(

@@ -1,7 +1,8 @@
-"""The transforms of a registered volume, which are a result and outlast its store.
+"""Save the transforms of a registered volume in a file that outlasts the volume's store.
 
-Another version of emdiffuse may estimate other transforms for the same slices and settings, while restored
-volumes and labels depend on the first ones. A deleted store is therefore rebuilt from the saved transforms.
+Another version of emdiffuse may estimate different transforms for the same slices and settings, but restored
+volumes and labels depend on the original ones. A deleted store is therefore rebuilt from the saved
+transforms. They are reused only if the hash of their *provenance* (the settings and inputs) is unchanged.
 """
 
 from __future__ import annotations
@@ -63,7 +64,8 @@ class SavedTransforms:
             if placement and read_provenance(self._kept_metadata).hash == store.hash:
                 step = Placement.model_validate(placement).steps[-1]
                 transforms = unpack_transforms(step.alignment, step.shape)
-                # larger meshes may have been coarsened
+                # Meshes above the limit are stored at half their resolution, which is a quarter of the size.
+                # Only those below a quarter of the limit therefore cannot have been coarsened.
                 if 4 * transforms.bends.size <= MAX_PACKED_MESH_VALUES:
                     return transforms
         return None
@@ -80,5 +82,6 @@ class SavedTransforms:
 
     @property
     def _kept_metadata(self) -> Path:
+        """The copy of the store's metadata, which a project keeps when the store is deleted."""
         results = self.quality.absolute().parent.parent
         return layout.metadata_copy(results, layout.registered_store(results, self._dataset)) / "zarr.json"

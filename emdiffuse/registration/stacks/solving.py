@@ -4,9 +4,19 @@ A position p of the aligned stack lies in the stored slice at::
 
     mirror  rotation  exp(strain)  (p + mesh(p) + shift)
 
-Each part is found from the steps that the previous ones leave; see `trajectory`. The mesh is divided into
-blocks, and these into bands of wavelengths. A band moves only if it zigzags from slice to slice, which tissue
-does not, so broad warps are removed while an oblique process keeps its slope.
+Rotation, strain, shift and mesh are solved in this order, each from the motion that the previous ones leave
+unexplained. The mesh is divided into blocks, and each block into bands of wavelengths. A band is corrected
+only if it zigzags from slice to slice, which tissue does not do. Broad warps are thus removed, while an
+oblique neurite keeps its slope.
+
+* A *link* is the match of the patches of two slices, and its *step* is the motion between them.
+* A *window* is a run of slices that is solved at once. Windows overlap, and their solutions are blended.
+* A *node* is a point of the mesh. Positions are (y, x), in pixels from the centre of the slice.
+* The *offset* of a slice is its distance from the midpoint of its two neighbours.
+* A *path* holds the parameters of all slices of a window: their `total`, the `resting` position between
+  lasting jumps, and the `isolated` moves of single displaced slices. See `trajectory`.
+
+Medulla is the fly brain tissue on which the constants were chosen, and a *factor* is its anisotropy.
 """
 
 from __future__ import annotations
@@ -75,7 +85,10 @@ REGION_NODES = 5
 MAX_REGIONS = 8
 """Largest number of such regions along a side."""
 SHIFT = slice(0, 2)
-"""Position of the shift (y, x) among the parameters of a slice, which are all in pixels at its edge."""
+"""Position of the shift (y, x) among the parameters of a slice.
+
+Every parameter is expressed as the displacement, in pixels, that it causes at the edge of the slice.
+"""
 ANGLE = slice(2, 3)
 """Position of the rotation among them."""
 STRAIN = slice(3, 7)
@@ -128,20 +141,22 @@ def min_field_side(spacing: float) -> float:
 
 def solve(links: StackMatches, settings: SolverSettings, journal: Journal) -> StackSolution:
     """Solve each window of a stack, and fade them into each other."""
-    frame = _Orientations(*journal.compute_once("frame", partial(_find_orientations, links)))
+    orientations = _Orientations(*journal.compute_once("frame", partial(_find_orientations, links)))
     windows = fading_windows(links.depth)
 
     def affine_paths() -> list[WindowPath]:
         angles = Trajectory(settings.tolerance)
         shifts = Trajectory(settings.tolerance, removes_drift=settings.drift == "remove")
-        return [_WindowSolver(links, frame, zs, settings).affine(angles, shifts) for zs, _ in windows]
+        return [_WindowSolver(links, orientations, zs, settings).affine(angles, shifts) for zs, _ in windows]
 
     paths = journal.compute_once("affine", affine_paths)
 
     def solve_window(n: int) -> tuple[Any, ...]:
         return journal.compute_once(
             f"window-{n}",
-            lambda: _WindowSolver(links, frame, windows[n][0], settings).solve_meshes(WindowPath(*paths[n])),
+            lambda: _WindowSolver(links, orientations, windows[n][0], settings).solve_meshes(
+                WindowPath(*paths[n])
+            ),
         )
 
     if journal.folder:  # workers share the windows, whose records are then read one at a time
@@ -156,14 +171,16 @@ def solve(links: StackMatches, settings: SolverSettings, journal: Journal) -> St
     survey = np.zeros((links.depth, len(RegionSurvey._fields), *region_counts))
     steps = np.zeros((links.depth, 2))
     for n, (zs, weights) in enumerate(windows):
-        text, *others = solve_window(n)
-        mesh = np.frombuffer(zlib.decompress(base64.b64decode(text)), np.float16).reshape(bends[zs].shape)
-        for total, part in zip((bends, parameters, survey, steps), (mesh, *others), strict=True):
-            total[zs] += (weights * part.T).T
+        packed_mesh, *other_parts = solve_window(n)
+        mesh_bytes = zlib.decompress(base64.b64decode(packed_mesh))
+        mesh = np.frombuffer(mesh_bytes, np.float16).reshape(bends[zs].shape)
+        for total, part in zip((bends, parameters, survey, steps), (mesh, *other_parts), strict=True):
+            total[zs] += (weights * part.T).T  # one weight per slice, along the first axis
     if len(windows) > 1:
+        # Adding 0.0 turns -0.0 into 0.0.
         parameters = np.rint(parameters / PARAMETER_PRECISION) * PARAMETER_PRECISION + 0.0
     return StackSolution(
-        _transforms(links.size, frame, parameters, bends), RegionSurvey(*survey.swapaxes(0, 1)), steps
+        _transforms(links.size, orientations, parameters, bends), RegionSurvey(*survey.swapaxes(0, 1)), steps
     )
 
 
@@ -181,7 +198,10 @@ class _Orientations(NamedTuple):
 
 
 def _find_orientations(links: StackMatches) -> _Orientations:
-    """Follow the links through a stack; a slice without one lies like most of its predecessors."""
+    """Chain the links through a stack, to find the order, mirroring and rotation of each slice.
+
+    A slice without a link is given the typical orientation of the seven slices before it.
+    """
     ranks = np.arange(links.depth)
     mirrored = np.zeros(links.depth, np.bool_)
     angles, rotations = np.zeros((2, links.depth))
@@ -204,24 +224,33 @@ def _find_orientations(links: StackMatches) -> _Orientations:
             angles[z] = angles[link.earlier] + rotations[z]
         if link.is_swapped and ranks[z - 1] == z - 1:
             ranks[[z - 1, z]] = z, z - 1
+    # Mirroring is relative to slice 0. If most of the first slices differ from it, slice 0 is the mirrored
+    # one.
     if mirrored[:STRETCH_SLICES].mean() > 0.5:
         return _Orientations(ranks, ~mirrored, -rotations)
     return _Orientations(ranks, mirrored, rotations)
 
 
 class _WindowSolver:
-    """The links among some consecutive slices of a stack, which are solved together."""
+    """The links among some consecutive slices of a stack, which are solved together.
+
+    * pairs: the indices (earlier, later) of the two slices of each link, within the window.
+    * matches, refinements, errors: for each link, its patch matches, the fine correction of its shift, and
+      the standard error of its step.
+    * chain: the links as a `LinkChain`, which provides the statistical models of their motion.
+    * is_large: whether the field is large enough to judge its alignment.
+    """
 
     def __init__(
-        self, links: StackMatches, frame: _Orientations, zs: slice, settings: SolverSettings
+        self, links: StackMatches, orientations: _Orientations, zs: slice, settings: SolverSettings
     ) -> None:
         self.size = links.size
         self.nodes = _mesh_nodes(links)
         self.settings = settings
         self.is_large = np.prod(self.size) >= min_field_side(settings.spacing) ** 2
-        self.ranks = frame.ranks[zs]
-        self.mirrored = frame.mirrored[zs]
-        self.rotations = frame.rotations[zs]
+        self.ranks = orientations.ranks[zs]
+        self.mirrored = orientations.mirrored[zs]
+        self.rotations = orientations.rotations[zs]
         self.matches: list[PatchMatches] = []
         self.refinements = []
         pairs = []
@@ -243,21 +272,21 @@ class _WindowSolver:
         chain = self.chain
         settings = self.settings
         parameters = np.zeros((len(self.ranks), STRAIN.stop))
-        half = np.divide(self.size, 2)
+        half_size = np.divide(self.size, 2)
         spreads = [matches.spread for matches in self.matches]
         errors = self.errors
         radii = np.reshape([spread.radii for spread in spreads], (-1, 2))
-        tissue = partial(
+        tissue_components = partial(
             chain.tissue, coherence=max((spread.effective_count for spread in spreads), default=1)
         )
 
         # The rotation is solved first, in pixels at the edge of the slice.
-        steps = half.max() * self.rotations[chain.later, None]
-        angle_errors = errors * half.max() / np.hypot(*radii.T)
-        rotating = angles.extend(chain, steps, tissue(angle_errors))
+        steps = half_size.max() * self.rotations[chain.later, None]
+        angle_errors = errors * half_size.max() / np.hypot(*radii.T)
+        rotating = angles.extend(chain, steps, tissue_components(angle_errors))
         parameters[:, ANGLE] = rotating.total
         if settings.method == "shift":
-            parameters[np.abs(parameters) < LARGE_ANGLE * half.max()] = 0
+            parameters[np.abs(parameters) < LARGE_ANGLE * half_size.max()] = 0
         resting = np.zeros_like(parameters)
         resting[:, ANGLE] = rotating.resting * (parameters[:, ANGLE] != 0)
         isolated = np.zeros_like(parameters)
@@ -266,12 +295,12 @@ class _WindowSolver:
         # Each entry of the strain is solved from what the rotations leave.
         if settings.method in ("affine", "elastic") and self.is_large:
             linears = _linear_maps(self.size, self.mirrored, parameters)
-            between = np.reshape([matches.linear for matches in self.matches], (-1, 2, 2))
-            change = np.linalg.solve(linears[chain.later], between @ linears[chain.earlier]) - np.eye(2)
-            strains = (change - change @ change / 2) * half  # the logarithm
+            link_linears = np.reshape([matches.linear for matches in self.matches], (-1, 2, 2))
+            change = np.linalg.solve(linears[chain.later], link_linears @ linears[chain.earlier]) - np.eye(2)
+            strains = (change - change @ change / 2) * half_size  # the matrix logarithm, to second order
             candidates = chain.candidates(DEFORMATION_PENALTY_FACTOR, "jitter", "displaced", "jump")
             for n, (row, column) in enumerate(np.ndindex(2, 2), STRAIN.start):
-                components = tissue(errors * half[column] / radii[:, column])
+                components = tissue_components(errors * half_size[column] / radii[:, column])
                 series = strains[:, row, [column]]
                 parameters[:, [n]], isolated[:, [n]] = chain.deformation(series, components, candidates)
 
@@ -284,15 +313,17 @@ class _WindowSolver:
             position = self.matches[n].affine(centre) + refinements[n]
             steps[n] = inverses[later] @ position - inverses[earlier] @ centre
         slope = chain.slope(float(np.median(errors)) if self.pairs else MIN_STEP_ERROR)
-        shifting = shifts.extend(chain, steps, [*tissue(errors), slope])
+        shifting = shifts.extend(chain, steps, [*tissue_components(errors), slope])
         parameters[:, SHIFT] = shifting.total
         resting[:, SHIFT] = shifting.resting
         isolated[:, SHIFT] = shifting.isolated
         return WindowPath(parameters, resting, isolated, rotating.wanders or shifting.wanders)
 
     def _adjusted_refinements(self) -> Float64Array:
+        """Return the fine corrections (links, 2) of the shifts; in small slices, made consistent along z."""
         refinements = np.array(self.refinements)
         chain = self.chain
+        # Two links are joined if one ends where the next begins, and both span equally many slices.
         is_joint = (chain.later[:-1] == chain.earlier[1:]) & (np.diff(chain.gaps[:, 0]) == 0)
         if np.prod(self.size) > MAX_REFINED_PIXELS or not is_joint.any():
             return refinements
@@ -313,9 +344,11 @@ class _WindowSolver:
         is_large_enough = side >= MESH_FIELD_MULTIPLE * min_field_side(self.settings.spacing)
         if self.settings.method == "elastic" and is_large_enough and self.pairs:
             # Away from the tissue, a step is only the extrapolation of an affine map.
-            nearby = gaussian_filter(1.0 * is_matched[self.chain.later], 0.7, axes=(1, 2))[..., None]
+            # There, it is faded into the mean step of its link.
+            matched_fraction = gaussian_filter(1.0 * is_matched[self.chain.later], sigma=0.7, axes=(1, 2))
+            local_weight = (3 * matched_fraction[..., None] - 0.3).clip(0, 1)
             common = self._mean_steps(steps, correlations)[:, None, None]
-            mesh, isolated_mesh = self._meshes(common + (steps - common) * (3 * nearby - 0.3).clip(0, 1))
+            mesh, isolated_mesh = self._meshes(common + (steps - common) * local_weight)
 
         # Only the moves that the evidence calls for are applied.
         errors = self._regional_errors(has_tissue)
@@ -327,6 +360,7 @@ class _WindowSolver:
         offsets = self._offsets(moves, has_tissue)
         residuals = (self._residuals(steps, is_matched) - 2 * errors).clip(0)
         survey = [_reduce_regions(np.maximum, values) for values in (_lengths(moves), offsets, residuals)]
+        # The last entry is each region's mean correlation, over the nodes that have one.
         survey.append(
             _reduce_regions(np.add, correlations) / _reduce_regions(np.add, 1.0 * (correlations != 0)).clip(1)
         )
@@ -343,10 +377,11 @@ class _WindowSolver:
         has_tissue: NDArray[np.bool_],
         errors: Float64Array,
     ) -> tuple[Float64Array, Float64Array]:
-        """Return the parameters and meshes that the evidence calls for.
+        """Return the parameters and meshes, keeping only the moves that are statistically significant.
 
-        Single displaced slices are moved back first. The others rest unless regions nearby are still off by
-        more than the tolerance, beyond doubt. Even then, all of them move only if most of them are off.
+        The *sparse* solution corrects only lasting jumps and single displaced slices. The full path replaces
+        it where nearby regions would still be significantly beyond the tolerance, and either most nearby
+        slices are off, or the slice's own remaining move is significant.
         """
         if path.wanders:
             return path.total, mesh
@@ -359,6 +394,7 @@ class _WindowSolver:
         def is_certain(
             moves: Float64Array, standard_errors: float = MIN_SHIFT_SIGNIFICANCE
         ) -> NDArray[np.bool_]:
+            """Return for each slice whether any region moves significantly more than the tolerance."""
             limits = tolerance + standard_errors * uncertainties
             return np.asarray((_regional_rms(moves, has_tissue) > limits).any((1, 2)))
 
@@ -384,9 +420,9 @@ class _WindowSolver:
         # In a small field, the motion of tissue alone puts most slices beyond the tolerance.
         is_off = self._offsets(jitter, has_tissue) > tolerance + (0 if self.is_large else errors)
         is_common = _nearby_sums(is_off) >= _nearby_sums(self.is_inner[:, None, None]) / 2
-        moves = is_evident & (is_common | is_certain(remaining))
-        parameters = np.where(moves[:, None], path.total, sparse)
-        return parameters, np.where(moves[:, None, None, None], mesh, sparse_mesh)
+        uses_full_path = is_evident & (is_common | is_certain(remaining))
+        parameters = np.where(uses_full_path[:, None], path.total, sparse)
+        return parameters, np.where(uses_full_path[:, None, None, None], mesh, sparse_mesh)
 
     def _regional_errors(self, has_tissue: NDArray[np.bool_]) -> Float64Array:
         """Return the standard errors (slices, 1, 1) of a region's offset, from each slice's worst link."""
@@ -409,6 +445,7 @@ class _WindowSolver:
         return _lengths(means) - TISSUE_SCATTER / 2 * self.chain.spacing
 
     def _mean_steps(self, steps: Float64Array, correlations: Float64Array) -> Float64Array:
+        """Return the mean step (links, 2) over the nodes, weighted by their squared correlations."""
         weights = correlations[self.chain.later, ..., None] ** 2 + 1e-9
         return np.asarray((weights * steps).sum((1, 2)) / weights.sum((1, 2)))
 
@@ -451,6 +488,7 @@ class _WindowSolver:
         for (rows, along_y), (columns, along_x) in blocks:
             # Each band of wavelengths in a block is decomposed on its own.
             coefficients = scipy.fft.dctn(steps[:, rows, columns], axes=(1, 2), norm="ortho")
+            # These are the frequencies of the cosine transform, in cycles per node.
             y, x = (np.arange(n) / (2 * n) for n in coefficients.shape[1:3])
             bands = np.digitize(np.hypot(y[:, None], x), np.divide(1, BAND_WAVELENGTHS))
             solved = np.zeros((*meshes.shape[:2], *coefficients.shape[1:]))
@@ -460,6 +498,7 @@ class _WindowSolver:
                 solved[:, :, bands == band] = motions.reshape(*meshes.shape[:2], -1, 2)
             block = scipy.fft.idctn(solved, axes=(2, 3), norm="ortho")
             meshes[:, :, rows, columns] += np.outer(along_y, along_x)[..., None] * block
+        # Drop the meshes that move no node by as much as half the tolerance.
         meshes[_lengths(meshes).max((2, 3)) < self.settings.tolerance / 2] = 0
         return meshes
 
@@ -468,6 +507,7 @@ class _WindowSolver:
         chain = self.chain
         slopes = (steps.T / chain.gaps[:, 0]).T
         offsets = np.zeros((len(self.ranks), *steps.shape[1:]))
+        # Find the slices at which one link arrives and another leaves, and the indices of these links.
         inner, arriving, leaving = np.intersect1d(chain.later, chain.earlier, return_indices=True)
         offsets[inner] = (slopes[arriving] - slopes[leaving]) / 2
         return offsets
@@ -476,6 +516,7 @@ class _WindowSolver:
 def _mesh_nodes(links: StackMatches) -> Float64Array:
     """Return the positions (rows, columns, 2) of the nodes of a mesh, which include the corners."""
     spacing = NODE_SPACING * links.binning
+    # Along a side of n pixels, ceil(n / spacing) intervals run from -(n - 1) / 2 to (n - 1) / 2.
     lines = [np.linspace(1 - n, n - 1, -(-n // spacing) + 1) / 2 for n in links.size]
     return np.stack(np.meshgrid(*lines, indexing="ij"), -1)
 
@@ -524,22 +565,25 @@ def _linear_maps(
     linears = np.hstack([np.cos(angles), np.sin(angles), -np.sin(angles), np.cos(angles)]).reshape(-1, 2, 2)
     linears[mirrored, 1] *= -1
     strains = parameters[:, STRAIN].reshape(-1, 2, 2) / np.divide(size, 2)
+    # The second factor is the matrix exponential of the strain, to second order.
     return np.asarray(linears @ (np.eye(2) + strains + strains @ strains / 2))
 
 
 def _transforms(
-    size: tuple[int, int], frame: _Orientations, parameters: Float64Array, bends: NDArray[np.float32]
+    size: tuple[int, int], orientations: _Orientations, parameters: Float64Array, bends: NDArray[np.float32]
 ) -> SliceTransforms:
     """Return the transforms for the parameters and meshes of the stored slices."""
     matrices = np.empty((len(parameters), 3, 3))
-    for z, linear in enumerate(_linear_maps(size, frame.mirrored, parameters)):
+    for z, linear in enumerate(_linear_maps(size, orientations.mirrored, parameters)):
+        # The reversals convert from (y, x) to the (x, y) of a homography.
         matrices[z] = homography_about_centre(size, linear[::-1, ::-1], (linear @ parameters[z, SHIFT])[::-1])
         bends[z] = np.rint(bends[z] / MESH_PRECISION) * MESH_PRECISION + 0.0
-    # Slices that are aligned as they lie were most likely recorded in order.
+    # Two slices are swapped only if one of them also moves. Slices that are aligned as they are stored were
+    # most likely recorded in the right order.
     moves = np.asarray(parameters.any(1))
-    order = np.where(moves | moves[frame.ranks], frame.ranks, np.arange(len(moves)))
+    order = np.where(moves | moves[orientations.ranks], orientations.ranks, np.arange(len(moves)))
     swapped = np.flatnonzero(order != np.arange(len(order)))
     bends[swapped] = bends[order[swapped]]
     if not bends.any():
-        bends = bends[..., :2, :2].copy()
+        bends = bends[..., :2, :2].copy()  # the smallest mesh is enough to hold zeros
     return SliceTransforms(size, matrices[order], bends, tuple(order.tolist()))

@@ -47,10 +47,13 @@ def slice_spacing(source: Source) -> float:
 def _equivalent_lag(source: Source, z: int, y: slice, x: slice) -> int:
     """Return the lateral shift at which slice z differs from itself as much as from slice z + 1."""
     first, second = (slice_features(image) for image in np.nan_to_num(source.read(z, z + 2, y, x)))
+    # Compare the two slices at their best shift. Absolute values also allow for inverted contrast.
     shift = integer_peak(np.abs(phase_correlation(first.spectrum, second.spectrum, band=None)))
-    axial = abs(overlap_correlation(first.texture, second.texture, shift))
+    axial_correlation = abs(overlap_correlation(first.texture, second.texture, shift))
     for lag in range(1, MAXIMUM_FACTOR):
-        lateral = [overlap_correlation(first.texture, first.texture, step) for step in ((lag, 0), (0, lag))]
-        if np.mean(lateral) <= axial:
+        lateral_correlations = [
+            overlap_correlation(first.texture, first.texture, step) for step in ((lag, 0), (0, lag))
+        ]
+        if np.mean(lateral_correlations) <= axial_correlation:
             return lag
     return MAXIMUM_FACTOR

@@ -27,6 +27,7 @@ OVERLAY_SIDE = 360
 OVERLAY_COUNT = 3
 """Number of slices that are shown on their neighbours."""
 FRAME_MS = 800
+"""Time for which each of the two frames is shown, in milliseconds."""
 
 
 def draw_alignment(before: Source, after: AlignedSource, title: str, path: Path) -> None:
@@ -68,8 +69,11 @@ def _most_moved(displacements: NDArray[np.float64], missing: set[int]) -> list[i
     """Return the slices that moved most relative to their neighbours."""
     if len(displacements) < 2:
         return []
+    # The displacements are (z, 2, rows, columns); a step is their RMS difference between adjacent slices.
     steps = np.sqrt((np.diff(displacements, axis=0) ** 2).sum(1).mean((1, 2)))
-    offsets = np.minimum(np.append(steps, np.inf), np.insert(steps, 0, np.inf))
+    to_next = np.append(steps, np.inf)
+    to_previous = np.insert(steps, 0, np.inf)
+    offsets = np.minimum(to_next, to_previous)  # a displaced slice is far from both of its neighbours
     ranked = [int(z) for z in np.argsort(-offsets) if int(z) not in missing]
     return sorted(ranked[:OVERLAY_COUNT])
 
@@ -77,12 +81,13 @@ def _most_moved(displacements: NDArray[np.float64], missing: set[int]) -> list[i
 def _plot_transforms(figure: Any, transforms: SliceTransforms, worst: list[int]) -> None:
     """Plot the shift, rotation, stretch and bend of every slice."""
     depth = len(transforms.order)
-    side = max(transforms.size) / 2
+    half_side = max(transforms.size) / 2
     shifts = np.stack([transforms.displacement(z, 3).mean((1, 2)) for z in range(depth)])
     linear = transforms.matrices[:, :2, :2]
-    mirrored = np.sign(np.linalg.det(linear))
-    angles = np.degrees(np.arctan2(linear[:, 1, 0], mirrored * linear[:, 0, 0]))
-    stretched = np.abs(np.linalg.svd(linear, compute_uv=False) - 1).max(1) * side
+    mirror_signs = np.sign(np.linalg.det(linear))
+    angles = np.degrees(np.arctan2(linear[:, 1, 0], mirror_signs * linear[:, 0, 0]))
+    # The singular values are the scale factors along the principal axes.
+    stretched = np.abs(np.linalg.svd(linear, compute_uv=False) - 1).max(1) * half_side
     bends = [np.sqrt((bend**2).sum(0).mean()) for bend in transforms.bends]
     left, right = figure.subplots(1, 2)
     for values, name, color in zip(shifts.T, "yx", ("#0072b2", "#d55e00"), strict=True):

@@ -1,11 +1,18 @@
-"""Separate the motion of the microscope from that of tissue, in a window of slices.
+"""Separate the motion of the microscope from the apparent motion of tissue, in a window of slices.
 
 Motion on which the whole field agrees is the microscope's. Tissue moves each patch in its own way, so the
-scatter of the patches limits how much of a common step it can explain. See `motion_model`.
+scatter of the patches limits how much of a common shift it can explain.
 
-Windows begin at fixed slice numbers and fade into each other. One passes on only a position in whole pixels
-to the next, and the small moves of a wandering field are forgotten again. Their errors therefore do not add
-up, and replacing or appending a slice leaves distant ones exactly as they were.
+* A *link* is a pair of matched slices, and its *step* is the measured motion between them.
+* A *series* is one measured quantity, such as the shift along y or along x.
+* A *component* is a kind of motion, with basis functions called *paths*. `motion_model.decompose` chooses the
+  components that explain the steps.
+* The *rank* of a slice is its index after swapped slices have been put in order.
+* Medulla is the fly brain tissue on which the constants were chosen, and a *factor* is its anisotropy.
+
+Windows begin at fixed slice numbers, overlap by half, and are blended. Each passes only a position in whole
+pixels on to the next, and small moves of a wandering field decay over the following windows. Errors therefore
+do not add up, and replacing or appending a slice leaves distant ones exactly as they were.
 """
 
 from __future__ import annotations
@@ -23,14 +30,17 @@ from emdiffuse.registration.stacks.measuring import STRETCH_SLICES
 from emdiffuse.registration.stacks.motion_model import MotionComponent, decompose
 
 PENALTIES = {
-    "jitter": 2.0,
-    "drift": 3.0,
-    "turn": 6.0,
-    "walk": 10.0,
-    "displaced": 9.0,
-    "jump": 11.0,
+    "jitter": 2.0,  # every slice is displaced independently
+    "drift": 3.0,  # a constant step per slice
+    "turn": 6.0,  # a change in the direction of a drift
+    "walk": 10.0,  # a random walk
+    "displaced": 9.0,  # a run of one to three slices is out of place
+    "jump": 11.0,  # all slices after some point are shifted
 }
-"""Log-likelihood that a component must gain. Those that last cost most, because their errors never end."""
+"""Gain in log-likelihood that each component needs to be admitted.
+
+Lasting motions cost most, because a wrong one displaces all later slices.
+"""
 GAP_JUMP_PENALTY = 4.0
 """Penalty of a jump where sections were lost, as the two usually come together."""
 EVENT_COMPONENTS = ("turn", "displaced", "jump")
@@ -40,7 +50,10 @@ MAX_IGNORED_WALK_STEP = 0.3
 SETTLING_TIMES = (4, 12, 36)
 """Numbers of slices within which a field settles after a disturbance."""
 SETTLING_VARIANCE_RANGE = (0.2, 1.0)
-"""Range of the variance of each such creep, in squares of its jump. A real run crept after 15 of 19 jumps."""
+"""Range of the variance of the slow creep after a jump, relative to the square of that jump.
+
+A real acquisition crept after 15 of 19 jumps.
+"""
 PERSISTENCE_LENGTH = 25.0
 """Distance along z over which tissue keeps its direction, in pixels."""
 ERRATIC_VARIANCE_RANGE = (0.4, 1.5)
@@ -123,15 +136,15 @@ class LinkChain:
         self.earlier, self.later = np.reshape(pairs, (-1, 2)).astype(int).T
         self.ranks = ranks - ranks.min()
         self.spacing = max(spacing, 1.0)
-        self.gaps = self.steps_of(self.ranks[:, None] * 1.0)
+        self.gaps = self.steps_of(self.ranks[:, None] * 1.0)  # (links, 1): how many slices a link spans
         zs = np.arange(self.ranks.max() + 1)
-        lags = self.ranks[:, None] - zs
+        lags = self.ranks[:, None] - zs  # (slices, zs): how far each slice lies after each position
         is_after = 1.0 * (lags > 0)
         # Each column of a component's paths is one way in which it can move the slices.
         paths = {
             "jitter": 1.0 * (lags == 0),
             "drift": lags[:, :1] * 1.0,
-            # A turn is a change in the direction of a drift.
+            # A turn is a kink at one slice; the first two and the last two slices cannot have one.
             "turn": np.abs(lags) * ((zs > 1) & (zs < zs[-1] - 1)) * 1.0,
             "walk": is_after,
             "displaced": np.hstack([1.0 * ((lags >= 0) & (lags < run)) for run in (1, 2, 3)]),
@@ -144,6 +157,7 @@ class LinkChain:
                 name, columns, self.steps_of(columns), PENALTIES[name], is_event
             )
         self.components["turn"] = replace(self.components["turn"], limits=(0, 2 * self.spacing**2))
+        # Where a link skips slices, a jump gets a lower penalty.
         is_gap = self.gaps[:, 0] > 1
         if is_gap.any():
             after = is_after[:, self.ranks[self.earlier[is_gap]]]
@@ -207,11 +221,12 @@ class LinkChain:
     ) -> Float64Array:
         """Return the total and the isolated displacements (2, slices, series) of a deformation.
 
-        A deformation ends with the window.
+        Unlike a shift or a rotation, a deformation is not carried over to the next window.
         """
         motions = decompose(steps, tissue, candidates)
         still = np.zeros((len(self.ranks), steps.shape[1]))
         removed = [motion for name, motion in motions.items() if name not in ("drift", "turn")]
+        # Drift and turns are attributed to the tissue, so they are not part of the total.
         return np.stack([sum(removed, still), motions.get("displaced", still)])
 
 
@@ -225,9 +240,9 @@ class Trajectory:
         self.tolerance = tolerance
         self.removes_drift = removes_drift
         self._previous: WindowPath | None = None
-        self._walked = False
-        self._jumps: dict[int, float] = {}
-        self._origin = np.zeros(1)
+        self._walked = False  # whether the previous window had a random walk
+        self._jumps: dict[int, float] = {}  # the sizes of its jumps, by rank
+        self._origin = np.zeros(1)  # the sum of the lasting moves between windows
         self._recent_moves: deque[Float64Array] = deque(maxlen=len(MOVE_DECAY_WEIGHTS))
 
     def extend(self, chain: LinkChain, steps: Float64Array, tissue: list[MotionComponent]) -> WindowPath:
@@ -235,10 +250,10 @@ class Trajectory:
 
         The `tissue` begins with the two components of `LinkChain.tissue`.
         """
-        still = np.zeros((len(chain.ranks), steps.shape[1]))
+        no_motion = np.zeros((len(chain.ranks), steps.shape[1]))
         errors = tissue[0].steps.diagonal()
         error = float(np.median(errors)) if errors.size else 0.0
-        motions = defaultdict(lambda: still, self._motions(chain, steps, tissue, error))
+        motions = defaultdict(lambda: no_motion, self._motions(chain, steps, tissue, error))
         jumps = motions["jump"]
         transient = motions["jitter"] + motions["displaced"]
         wandering = motions["walk"] + motions["settling"]
@@ -248,34 +263,36 @@ class Trajectory:
         remaining = steps - chain.steps_of(transient + jumps + wandering)
         drift = weights @ remaining / (weights @ chain.gaps).clip(1)
         max_drift = max(self.tolerance * chain.spacing, MIN_STEP_SIGNIFICANCE * error)
-        drifts = self.removes_drift or np.linalg.norm(drift) > max_drift
-        if drifts:
+        corrects_drift = self.removes_drift or np.linalg.norm(drift) > max_drift
+        if corrects_drift:
             wandering = wandering + np.outer(chain.ranks, drift)
         is_scattered = motions["jitter"].std() > WIDE_JITTER
         wanders = bool(is_scattered or np.abs(wandering - wandering.mean(0)).max() > self.tolerance)
         # Whole pixels need no interpolation, and rarely change if a slice nearby is replaced.
-        resting = np.rint(jumps) * (
-            np.linalg.norm(jumps, axis=1).max() > self.tolerance + MIN_STEP_SIGNIFICANCE * error
-        )
+        has_clear_jump = np.linalg.norm(jumps, axis=1).max() > self.tolerance + MIN_STEP_SIGNIFICANCE * error
+        resting = np.rint(jumps) * has_clear_jump
         path = WindowPath(transient + jumps + wandering, resting, motions["displaced"], wanders)
-        return self._continue_previous(path, chain, must_last=bool(drifts or is_scattered))
+        return self._continue_previous(path, chain, must_last=bool(corrects_drift or is_scattered))
 
     def _motions(
         self, chain: LinkChain, steps: Float64Array, tissue: list[MotionComponent], error: float
     ) -> dict[str, Float64Array]:
-        """Decompose steps. Smooth motion may be the microscope's only where there is abrupt motion too.
+        """Decompose the steps into the displacements (slices, series) of each component, by name.
 
-        That may have happened in the previous window, but a window passes on only what it has found itself.
+        Smooth motion is attributed to the microscope only if there is abrupt motion too, in this window or
+        the previous one. A window passes on only the walk and the jumps that it has found itself.
         """
         erratic, steady, *_ = tissue
-        calm = [erratic, replace(steady, limits=(STEADY_VARIANCE_RANGE[0], STEADY_VARIANCE_RANGE[0]))]
+        # In this stricter model, the steady motion of tissue is held at its lowest variance.
+        calm_tissue = [erratic, replace(steady, limits=(STEADY_VARIANCE_RANGE[0], STEADY_VARIANCE_RANGE[0]))]
         motions = decompose(steps, tissue, list(chain.components.values()), self.tolerance)
         if "jitter" in motions and motions["jitter"].std() > WIDE_JITTER:
             # The chance trend of such offsets is far steeper than tissue, and must not be kept as its slope.
-            tissue = calm
+            tissue = calm_tissue
             motions = decompose(steps, tissue, list(chain.components.values()), self.tolerance)
         # A small random walk is left alone, since tissue can imitate it.
-        walked = self._walked
+        previous_walked = self._walked
+        # Take over the jumps that precede this window, which begins `STRETCH_SLICES` after the previous one.
         jumps = {rank - STRETCH_SLICES: size for rank, size in self._jumps.items() if rank <= STRETCH_SLICES}
         walk = motions.pop("walk", None)
         max_quiet_step = max(
@@ -286,8 +303,8 @@ class Trajectory:
         jumps |= self._jumps
 
         # After a walk or a jump, the steps are decomposed again with the components that then become likely.
-        if walked or self._walked:
-            tissue = calm
+        if previous_walked or self._walked:
+            tissue = calm_tissue
             candidates = [chain.components[name] for name in ("jitter", "drift", "displaced", "jump")]
             candidates.append(replace(chain.components["walk"], penalty=0))
             penalty = 0.0
@@ -302,9 +319,12 @@ class Trajectory:
 
     def _continue_previous(self, path: WindowPath, chain: LinkChain, must_last: bool) -> WindowPath:
         """Move a path so that it continues the previous one, in the middle of their overlap."""
+        # The anchor is the linked slice nearest to the middle of the overlap. In the previous window, its
+        # index is higher by `STRETCH_SLICES`.
         anchor = min(chain.later, key=lambda z: abs(z - STRETCH_SLICES // 2), default=0) % STRETCH_SLICES
         previous = self._previous
         if path.wanders:
+            # Shift the path so that it passes through a round position.
             start, precision = (path.total[anchor], 1) if previous else (path.total[0], ORIGIN_STEP)
             path = path.moved(np.rint(start / precision) * precision - start)
         self._previous = path
@@ -317,6 +337,7 @@ class Trajectory:
         else:
             move = previous.resting[STRETCH_SLICES + anchor] - path.resting[anchor]
             lasts = True
+        # A lasting move is added to the origin for good. Any other decays over the next windows.
         self._origin = self._origin + move * lasts
         self._recent_moves.appendleft(move * (not lasts))
         remembered = np.dot(MOVE_DECAY_WEIGHTS[: len(self._recent_moves)], self._recent_moves)
