@@ -4,7 +4,7 @@ A network mistakes their sharp edges for strong signal, and leaves the adjacent 
 hides them from it. Boxes are recognised as runs of equal pixels (`fill_mask`) that end at straight edges,
 whereas clipped regions (vacuum, resin, charging) have ragged or soft outlines.
 
-Detection works on whole slices, so all tiles of a slice agree.
+A pixel in such a run is called *flat*. Detection works on whole slices, so all tiles of a slice agree.
 
 Text and scale bars may also be drawn directly on the image, in its darkest or brightest value (the *ink*).
 A glyph is a connected component of ink with thin strokes and a sharp outline. It counts as text if it shares
@@ -71,7 +71,11 @@ MIN_INK_FRACTION = (0.8, 0.5)
 MIN_SHARPNESS = (0.8, 0.98)
 """Sharpness that a glyph must have: (lossless image, JPEG)."""
 MIN_HEADROOM = 0.3
-"""Distance from the tissue's extreme to the ink, relative to the median's, at which the ink is distinct."""
+"""Headroom from which the ink is distinct from all tissue.
+
+The headroom is the intensity difference between the ink and the tissue's extreme values, as a fraction of
+that between the ink and the median.
+"""
 MAX_STRAY_INK = 0.1
 """Largest density of ink around a line of text, relative to that within it."""
 CELL_SIZE = 32
@@ -95,7 +99,7 @@ def find_annotations(plane: NDArray[Any]) -> Mask | None:
     # Find boxes of exactly equal pixels.
     boxes = list(_find_flat_boxes(flat, depth=1))
     if any(np.count_nonzero(mask) > MAX_FLAT_FRACTION * plane.size for _, mask in boxes):
-        return None  # little tissue on a blank canvas: as below, but without searching all of it
+        return None  # a mostly blank canvas, which the last line would also reject after a longer search
 
     # Add boxes that JPEG compression has blurred.
     if covered_fraction(flat) >= MIN_FLAT_FRACTION:
@@ -126,6 +130,7 @@ def box_inside_frame(plane: NDArray[Any]) -> Box:
 
     def count_blank_lines(lines: NDArray[Any]) -> int:
         value = lines[0, 0]
+        # Count the leading lines of one value. The edge is straight if the next line has few such pixels.
         count = next((n for n, line in enumerate(lines) if (line != value).any()), 0)
         is_straight = np.mean(np.abs(lines[count] - np.float64(value)) <= tolerance) <= MAX_FLAT_OUTSIDE
         return count if is_straight and count >= MIN_BOX_SIDE else 0
@@ -150,7 +155,8 @@ def _nearly_flat(plane: NDArray[Any], span: float) -> Mask:
     flat = np.zeros(plane.shape, np.bool_)
     for height, width in ((MIN_RUN_LENGTH, 1), (1, MIN_RUN_LENGTH)):
         line = np.ones((height, width))
-        # the window of a pixel begins at it, and is within the image
+        # Mark the first pixel of each run whose range is within the tolerance, except for runs that would
+        # leave the image. Then extend each mark over its run.
         runs = cv2.morphologyEx(values, cv2.MORPH_GRADIENT, line, anchor=(0, 0)) <= tolerance
         runs[runs.shape[0] - height + 1 :] = runs[:, runs.shape[1] - width + 1 :] = False
         flat |= cv2.dilate(runs.view(np.uint8), line, anchor=(width - 1, height - 1)) > 0
@@ -160,7 +166,8 @@ def _nearly_flat(plane: NDArray[Any], span: float) -> Mask:
 def _find_flat_boxes(flat: Mask, depth: int) -> Iterator[tuple[Box, Mask | np.bool_]]:
     """Yield boxes that are filled with runs of equal pixels, and padding around an image.
 
-    `depth` is the number of lines along a side of which one must be flat.
+    Each box comes with its mask, or with True if all of it counts. On each side of a box, at least one of the
+    outermost `depth` lines must be flat.
     """
     if not flat.any():
         return
@@ -188,6 +195,8 @@ def _has_straight_sides(flat: Mask, box: Box, depth: int) -> bool:
     if long < 2 * MIN_RUN_LENGTH or short < (MIN_BOX_SIDE if depth == 1 else JPEG_BLOCK):
         return False
     sides = []
+    # Test the top and bottom sides, and then the left and right ones in the transposed mask. Each side must
+    # be flat just inside, and not flat two lines outside.
     for mask, along, across in ((flat, box[0], box[1]), (flat.T, box[1], box[0])):
         fractions = mask[along, across].mean(1)
         for inside, outside in ((fractions[:depth], along.start - 2), (fractions[-depth:], along.stop + 1)):
@@ -203,6 +212,7 @@ def _find_frame(mask: Mask, box: Box, shape: tuple[int, ...]) -> Mask | None:
     touched = [side.start == 0 or side.stop == n for side, n in zip(box, shape, strict=True)]
     if not all(touched):
         return None
+    # A frame consists of whole rows and columns, and must agree with the mask almost everywhere.
     rows, columns = (mask.mean(axis) >= MIN_FLAT_INSIDE for axis in (1, 0))
     frame = rows[:, None] | columns
     agreement = (frame == mask).mean()
@@ -251,11 +261,11 @@ class Ink(NamedTuple):
     median: float
 
     def distance(self, box: Box) -> NDArray[np.float64]:
-        """Return the distances of the pixels in a box."""
+        """Return the distance in intensity of each pixel of a box: 0 at the ink, and 1 at the median."""
         return (self.plane[box].astype(np.float64) - self.value) / (self.median - self.value)
 
     def within(self, distance: float) -> Mask:
-        """Return the mask of the pixels within a distance."""
+        """Return the mask of the pixels whose intensity is within a `distance` of the ink."""
         limit = self.value + distance * (self.median - self.value)
         is_dark = self.value < self.median
         if self.plane.dtype.kind != "f":  # comparing with a float would convert every pixel
@@ -268,23 +278,25 @@ class Ink(NamedTuple):
         cells = self.plane[: rows * CELL_SIZE, : columns * CELL_SIZE].reshape(
             rows, CELL_SIZE, columns, CELL_SIZE
         )
+        # Take the value of each cell that is closest to the ink.
         closest = cells.min(1).min(-1) if self.value < self.median else cells.max(1).max(-1)
         return float(np.quantile((closest - self.value) / (self.median - self.value), 0.2))
 
 
 def _find_text(ink: Ink, tolerance: float) -> tuple[Mask, list[Glyph]]:
     """Return the mask of the pixels that have the value of the ink, and the glyphs that are text."""
+    _, strict_sharpness = MIN_SHARPNESS
     headroom = ink.headroom()
     inked = ink.within(tolerance)
     glyphs = [glyph for glyph in _find_glyphs(inked, ink) if _is_crisp(glyph, ink)]
-    sharp = [glyph for glyph in glyphs if glyph.sharpness >= MIN_SHARPNESS[1]]
+    sharp = [glyph for glyph in glyphs if glyph.sharpness >= strict_sharpness]
     large = [glyph for glyph in sharp if max(glyph.mask.shape) >= LARGE_GLYPH_SIZE]
     text = _glyphs_in_lines(glyphs) + [glyph for glyph in large if headroom > tolerance or glyph.is_bar]
 
-    # If no tissue comes near the ink, pixels that have only part of it are text too.
+    # If no tissue comes near the ink, search again and include partly inked (anti-aliased) pixels.
     if headroom >= MIN_HEADROOM:
         inked |= ink.within(min(0.8 * headroom, 0.5))
-        sharp = [glyph for glyph in _find_glyphs(inked, ink) if glyph.sharpness >= MIN_SHARPNESS[1]]
+        sharp = [glyph for glyph in _find_glyphs(inked, ink) if glyph.sharpness >= strict_sharpness]
         text += _glyphs_in_lines(sharp) + [glyph for glyph in sharp if glyph.is_bar]
     return inked, text
 
@@ -330,7 +342,7 @@ def _find_glyphs(inked: Mask, ink: Ink) -> Iterator[Glyph]:
         if glyph.height > MAX_GLYPH_HEIGHT or (pixels.mean() < MIN_GLYPH_DENSITY and not glyph.is_bar):
             continue
         if shape_of(expand(box, 1, inked.shape)) != tuple(side + 2 for side in pixels.shape):
-            continue  # what runs off the image is part of the scene
+            continue  # a component that touches the border of the image is part of the scene
 
         # Measure the sharpness in a ring around the component.
         padded = expand(box, 2 * ANTIALIASING_MARGIN, inked.shape)
@@ -368,6 +380,7 @@ def _glyphs_in_lines(glyphs: Sequence[Glyph]) -> list[Glyph]:
 def _line_box(inked: Mask, glyph: Glyph) -> Box:
     """Return the box of a glyph's line of text, including punctuation and glyphs that were not detected."""
     rows, columns = expand(glyph.box, max(glyph.height // 2, ANTIALIASING_MARGIN), inked.shape)
+    # Split the inked columns at spaces wider than twice the glyph's height, and take the part with the glyph.
     occupied = np.flatnonzero(inked[rows].any(0))
     words = np.split(occupied, np.flatnonzero(np.diff(occupied) > 2 * glyph.height) + 1)
     word = next(word for word in words if word[-1] >= glyph.box[1].start)

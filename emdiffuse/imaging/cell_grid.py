@@ -1,6 +1,7 @@
-"""The grid of cells in which slices are measured. It has a fixed spacing, however wide a slice is.
+"""Divide a slice into square cells of a fixed size, in which local statistics are measured.
 
-A remainder of less than half a cell belongs to the last cell, so a small field is a single one.
+At the end of an axis, a remainder of less than half a cell is added to the last cell. A small field is
+therefore a single cell. A *box* is a tuple of slices (y, x).
 """
 
 from __future__ import annotations
@@ -71,8 +72,10 @@ class CellGrid:
         * values: (rows, columns), one for each cell of the box `cells`.
         * positions: the ascending y and the ascending x coordinates of the pixels.
 
-        A pixel gets the same bits whichever cells around it are given.
+        The result at a pixel is bit-identical for any box of cells that includes its neighbouring cells.
         """
+        # Interpolate along x, then along y. Each pass transposes, so two passes restore the order of the
+        # axes.
         for axis in (1, 0):
             edges = self.edges[axis]
             centres = (edges[:-1] + edges[1:] - 1) / 2
@@ -87,7 +90,7 @@ def _interpolate_rows(rows: Values, positions: NDArray[np.float64]) -> Values:
     weights = fractions.astype(np.float32)[:, None]
     steps = np.diff(rows, axis=0, append=rows[-1:])
     result = np.empty((len(positions), rows.shape[1]), np.float32)
-    # Each band is written in place, while it is in the cache.
+    # A band is the output between two input rows. It is computed in place, while it is in the CPU's cache.
     for n, (row, step) in enumerate(zip(rows.copy(), steps.copy(), strict=True)):
         band = slice(*np.searchsorted(index, (n, n + 1)))
         np.multiply(weights[band], step, out=result[band])

@@ -40,7 +40,8 @@ def featureless_mask(image: NDArray[Any]) -> NDArray[np.bool_]:
     # Find the bins at which the local variance is low.
     average = partial(cv2.blur, ksize=(MIN_REGION_BINS, MIN_REGION_BINS), borderType=cv2.BORDER_REFLECT)
     variance = average(means**2) - average(means) ** 2
-    centres = variance < MAX_RELATIVE_VARIANCE * np.sort(variance, None)[3 * variance.size // 4]
+    upper_quartile = np.sort(variance, axis=None)[3 * variance.size // 4]
+    centres = variance < MAX_RELATIVE_VARIANCE * upper_quartile
     if not centres.any():
         return np.zeros(image.shape, np.bool_)
 

@@ -17,9 +17,9 @@ MIN_RUN_LENGTH = 16
 OPEN_CANVAS_DISTANCE = 48
 """Distance in pixels beyond which tissue no longer affects a network's output on blank canvas."""
 BLOCK_LENGTH = MIN_RUN_LENGTH // 2
-"""Length of the aligned blocks that are tested first: every run includes a whole one."""
+"""Length of the blocks in a quick first test for runs; every run contains a whole block."""
 ALL_TRUE = np.ones(BLOCK_LENGTH, np.bool_).view(np.uint64)[0]
-"""A block of true values, read as one integer, so that a block takes one comparison."""
+"""Eight true values read as one 64-bit integer, so that a whole block is tested by one comparison."""
 MAX_CANDIDATE_FRACTION = 0.1
 """Fraction of the lines up to which it is faster to search only those that may have runs."""
 
@@ -30,6 +30,8 @@ def fill_mask(plane: NDArray[Any]) -> NDArray[np.bool_]:
     The result at a pixel depends only on pixels within `MIN_RUN_LENGTH` of it.
     """
     plane, mask = np.ascontiguousarray(plane), np.zeros(plane.shape, np.bool_)
+    # Search the columns, and then the rows through transposed views. Only lines that pass a quick test are
+    # searched, unless there are many of them.
     for values, view, find_candidates in (
         (plane, mask, _candidate_columns),
         (plane.T, mask.T, _candidate_rows),
@@ -57,6 +59,7 @@ def inner_rectangle(
     The worst edge is trimmed until none has more than the fraction `tolerance` outside the mask. The bounds
     are multiples of `step`, and the rectangle may be empty.
     """
+    # The edges are top, bottom, left and right. Those at odd positions move backwards when they are trimmed.
     edges = [0, valid.shape[0] // step * step, 0, valid.shape[1] // step * step]
     while edges[0] < edges[1] and edges[2] < edges[3]:
         part = valid[edges[0] : edges[1], edges[2] : edges[3]]
@@ -85,7 +88,7 @@ def _candidate_columns(plane: NDArray[Any]) -> NDArray[np.intp]:
 
 
 def _candidate_rows(plane: NDArray[Any]) -> NDArray[np.intp]:
-    """Return the rows with such a block, perhaps several times; its comparisons fill one word of memory."""
+    """Return the rows with a block in which every pixel equals the next; a row may be listed repeatedly."""
     flat = plane.ravel()
     equal = (flat[1:] == flat[:-1])[: (flat.size - 1) // BLOCK_LENGTH * BLOCK_LENGTH].view(np.uint64)
     return np.flatnonzero(equal == ALL_TRUE) * BLOCK_LENGTH // plane.shape[1]
@@ -93,11 +96,15 @@ def _candidate_rows(plane: NDArray[Any]) -> NDArray[np.intp]:
 
 def _run_mask(values: NDArray[Any]) -> NDArray[np.bool_]:
     """Return the mask of pixels in runs along the first axis."""
-    runs = values[1:] == values[:-1]  # runs[i]: pixels from i on are equal; first 2, then 3, 5, 9, 16
+    # runs[i] says whether a run starts at pixel i. Its length is 2 at first, and grows by each shift to 3, 5,
+    # 9 and finally 16, the `MIN_RUN_LENGTH`.
+    runs = values[1:] == values[:-1]
     for shift in (1, 2, 4, 7):
         runs = runs[shift:] & runs[:-shift]
-    covered = np.zeros_like(values, np.bool_)  # in their layout: transposed copies are slow
+
+    # Extend each start over its 16 pixels. The memory layout is kept, because transposing copies are slow.
+    covered = np.zeros_like(values, np.bool_)
     covered[: len(runs)] = runs
     for shift in (1, 2, 4, 8):
-        covered[shift:] |= covered[:-shift].copy("K")
+        covered[shift:] |= covered[:-shift].copy(order="K")
     return covered

@@ -47,7 +47,8 @@ def add_background_noise(plane: NDArray[Any], ignored: Mask, seed: int) -> tuple
     tissue = _sample_blocks(plane, ~dilate(clipped | ignored, BLOCK_SIZE))
     if len(tissue) < MIN_BLOCKS * BLOCK_SIZE:
         return None
-    # the second scale shows correlated noise, but in clean images it shows the tissue
+    # The two-scale estimate also detects correlated noise. In clean images it measures the tissue instead,
+    # so it is limited to twice the estimate from the finest scale.
     sigma = min(two_scale_haar_noise(tissue), 2 * float(haar_noise(tissue)))
 
     # The background is the part of these regions that stays close to the clipped value.
@@ -59,7 +60,8 @@ def add_background_noise(plane: NDArray[Any], ignored: Mask, seed: int) -> tuple
 
     # Add noise of that strength to it.
     low, high = np.percentile(tissue, [0.5, 99.5])
-    margin = (high - low) / 2  # far beyond the tissue's range, its edge would mislead the network
+    # Keep the background near the tissue's range, since a much stronger edge would mislead the network.
+    margin = (high - low) / 2
     levels = np.clip(plane[background], low - margin, high + margin)
     noise = sigma * np.random.default_rng(seed).standard_normal(len(levels), np.float32)
     noisy = plane.copy()
@@ -68,11 +70,14 @@ def add_background_noise(plane: NDArray[Any], ignored: Mask, seed: int) -> tuple
 
 
 def _clipped_regions(clipped: Mask) -> Mask | None:
-    """Return the squares in which many pixels are clipped; None if there are none, or on a blank canvas."""
+    """Return the mask of the squares in which many pixels are clipped.
+
+    Return None if there are none, or if nearly the whole image is clipped.
+    """
     side = 2 * SQUARE_RADIUS + 1
     if not MIN_CLIPPED_FRACTION * side**2 <= np.count_nonzero(clipped) <= MAX_FLAT_FRACTION * clipped.size:
         return None
-    counts = cv2.boxFilter(clipped.view(np.uint8), -1, (side, side), normalize=False)
+    counts = cv2.boxFilter(clipped.view(np.uint8), ddepth=-1, ksize=(side, side), normalize=False)
     centres = counts >= MIN_CLIPPED_FRACTION * side**2
     return dilate(centres, SQUARE_RADIUS) if centres.any() else None
 
@@ -83,7 +88,10 @@ def _open_with_square(mask: Mask) -> Mask:
 
 
 def _sample_blocks(plane: NDArray[Any], mask: Mask) -> NDArray[np.float64]:
-    """Return an even sample of the blocks of a slice that begin in a mask, one below the other."""
+    """Return an even sample of the blocks whose first pixel lies in a mask.
+
+    The blocks are stacked vertically into one image (n * `BLOCK_SIZE`, `BLOCK_SIZE`).
+    """
     rows, columns = (side // BLOCK_SIZE for side in plane.shape)
     blocks = plane[: rows * BLOCK_SIZE, : columns * BLOCK_SIZE].reshape(rows, BLOCK_SIZE, columns, BLOCK_SIZE)
     ys, xs = np.nonzero(mask[::BLOCK_SIZE, ::BLOCK_SIZE][:rows, :columns])

@@ -62,12 +62,14 @@ def match_field(coarse: NDArray[Any], fine: NDArray[Any], expected: float) -> Fi
         template = reduced[top : top + sides[0], left : left + sides[1]]
         _, peak, _, (x, y) = cv2.minMaxLoc(cv2.matchTemplate(searched, template, cv2.TM_CCOEFF_NORMED))
         peak = min(peak, 0.999) if np.ptp(template) else 0
+        # Fisher's z-transform, divided by its standard error for this number of independent values.
         score = np.arctanh(peak) * np.sqrt(template.size / PIXELS_PER_INDEPENDENT_VALUE)
         return FieldMatch(score, peak, float(ratio), (binning * (y - top), binning * (x - left)))
 
     # Try the expected ratio first, then all others, and refine the best.
     best = match_at(expected)
     if best.correlation < CERTAIN_CORRELATION:
+        # Matches are tuples, so they compare by their first field, the score.
         best = max(best, *(match_at(ratio) for ratio in CANDIDATE_RATIOS))
         best = max(match_at(ratio) for ratio in best.ratio * np.linspace(0.98, 1.02, 9))
     preferred_ratios = [
@@ -86,5 +88,6 @@ def rescale_image(image: NDArray[Any], factor: float) -> NDArray[np.float32]:
 
 
 def _band_pass(image: NDArray[np.float32]) -> NDArray[np.float32]:
+    """Return the difference of Gaussians with sigmas of 1 and 4 pixels."""
     image = image - image.mean()
     return np.asarray(cv2.GaussianBlur(image, (0, 0), 1) - cv2.GaussianBlur(image, (0, 0), 4), np.float32)

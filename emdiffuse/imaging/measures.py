@@ -1,7 +1,10 @@
 """Measure one cell of a slice: its tissue, brightness, contrast, noise, sharpness and polarity.
 
-A cell is cut into blocks, whose spectra give most measures. Padding never counts, and featureless regions
-count only if there is nothing else.
+* A *cell* is a square region of a slice. It is cut into *blocks* of `BLOCK` pixels a side.
+* Most measures come from the cosine transforms of the blocks, which `Spectra.values` holds as (row, column, y
+  frequency, x frequency). Coefficient (0, 0) is `BLOCK` times the mean of a block.
+* A block is *imaged* if it contains no padding. Only such blocks are measured, and featureless ones, such as
+  plain resin, only if there is too little else.
 """
 
 from __future__ import annotations
@@ -22,14 +25,17 @@ as much noise as contrast about 5."""
 SMALL_SPECIMEN_FRACTION = 0.4
 """Fraction of tissue in a cell below which only the blocks of tissue are measured."""
 MIN_TISSUE_BLOCKS = 9
-"""Number of blocks of tissue that this needs."""
+"""Smallest number of blocks of tissue that are measured without the rest of their cell."""
 PART_SIDE_BLOCKS = 8
-"""Side of the parts of a cell whose median contrast counts, in blocks; shading and seams add little to it."""
+"""Side of the parts into which a cell is divided to measure its contrast, in blocks.
+
+The median over the parts is hardly affected by shading and seams.
+"""
 COARSE_FREQUENCY_COUNT = 4
 """Number of a block's lowest frequencies, along each axis, by which its contrast is compared between
 slices."""
 OUTLIER_FRACTION = 0.005
-"""Fraction of the pixels that lies beyond each end of a range, as for whole slices."""
+"""Fraction of the pixels that is ignored at each end of the intensity range, as for whole slices."""
 CLIP_CONTRASTS = 5.0
 """Multiple of the contrast to which pixels are clipped before filtering, so that hot ones do not dominate."""
 MIN_SHARPNESS_SIDE = 48
@@ -87,7 +93,7 @@ def measure_cell(
     * preceding, following: those of the same cell in the adjacent slices, if there are any.
     * with_polarity: whether to measure the darkness of membranes.
     """
-    blank = (*UNMEASURED[:-1], own.padding_value)
+    blank = (*UNMEASURED[:-1], own.padding_value)  # only the last field, the padding, is known
     if not own.imaged.any():
         return blank
 
@@ -108,6 +114,7 @@ def measure_cell(
     scaled = (own.image - brightness) / contrast
     image = scaled.clip(-CLIP_CONTRASTS, CLIP_CONTRASTS).astype(np.float32, copy=False)
     image[own.padding] = 0
+    # The highest frequencies along both axes hold mostly noise, and give its variance.
     diagonal = own.values[..., -COARSE_FREQUENCY_COUNT:, -COARSE_FREQUENCY_COUNT:][blocks] / contrast
     sharpness = _sharpness(image, blocks, float(np.mean(diagonal**2)))
     darkness = _darkness(image, blocks) if with_polarity else np.nan
@@ -144,6 +151,8 @@ def _block_statistics(spectra: Spectra) -> BlockStatistics:
         .astype(np.float64)
         / BLOCK
     )
+    # Column 0 is the mean of each block. The squares of the other columns add up to its coarse variance, and
+    # each of them contains the noise power of the finest band.
     variance = np.sum(coarse[:, 1:] ** 2, 1)
     variance[~spectra.imaged.ravel()] = np.nan
     noise = (COARSE_FREQUENCY_COUNT**2 - 1) * spectra.powers[..., 0].ravel() / BLOCK**2
@@ -158,10 +167,14 @@ def _darkness(image: Values, blocks: Mask) -> float:
 
 
 def _structured_blocks(spectra: Spectra) -> Mask:
-    """Return the blocks that show structure, by majority of 3 x 3. Stripes have no diagonal detail."""
+    """Return the blocks whose coarse detail exceeds their fine detail, by majority vote of 3 x 3 blocks.
+
+    Only diagonal frequencies are compared, because stripes have none.
+    """
     import cv2
 
     bands = (spectra.values[..., 1:3, 1:3], spectra.values[..., 4:8, 4:8])
+    # Take the mean square of each band's coefficients, for every block.
     coarse, fine = (np.einsum("rcyx,rcyx->rc", band, band) / band[0, 0].size for band in bands)
     stands_out = spectra.imaged & (coarse > MIN_STRUCTURE_RATIO * fine)
     return np.asarray(spectra.imaged & (cv2.medianBlur(stands_out.view(np.uint8), 3) > 0))
@@ -173,11 +186,14 @@ def _brightness_and_contrast(spectra: Spectra, blocks: Mask) -> tuple[float, flo
     means = coefficients[:, 0].astype(np.float64) / BLOCK
     variances = np.einsum("bc,bc->b", coefficients[:, 1:], coefficients[:, 1:]) / BLOCK**2
 
-    # Group the blocks into parts, and measure each part that has at least half as many as the fullest.
+    # Give each block the number of its part.
     rows, columns = (np.arange(count) * round(count / PART_SIDE_BLOCKS) // count for count in blocks.shape)
     parts = np.add.outer(rows * len(columns), columns)[blocks]
     brightness = float(means.mean())
     means -= brightness
+
+    # For each part, count the blocks, and sum their means and mean squares. Keep the parts that have at least
+    # half as many blocks as the fullest.
     sums = np.stack([np.bincount(parts, weights) for weights in (None, means, variances + means**2)])
     size, total, squares = sums[:, 2 * sums[0] >= sums[0].max()]
     return brightness, float(median(np.sqrt(squares / size - (total / size) ** 2)))
@@ -192,21 +208,23 @@ def _sharpness(image: Values, blocks: Mask, noise_variance: float) -> float:
 
     if min(image.shape) < MIN_SHARPNESS_SIDE:
         return np.nan
-    # Each level has half the resolution, and each Gaussian adds to the smoothing of the one before.
+    # The four images have total sigmas of 1, 2, 3 and 6 pixels. Each adds the missing variance to the one
+    # before. The sigmas are divided by 2 or 4 where the image has been subsampled by that factor.
     fine = cv2.pyrDown(image)
     medium = cv2.GaussianBlur(fine, (7, 7), np.sqrt(2**2 - 1**2) / 2)
     coarse = cv2.GaussianBlur(medium, (7, 7), np.sqrt(3**2 - 2**2) / 2)[::2, ::2]
     broad = cv2.GaussianBlur(coarse, (9, 9), np.sqrt(6**2 - 3**2) / 4)
     tissue = blocks.repeat(BLOCK // 2, 1).repeat(BLOCK // 2, 0)
-    detail = _robust_variance((fine - medium)[tissue])
-    structure = _robust_variance((coarse - broad)[tissue[::2, ::2]])
+    fine_variance = _robust_variance((fine - medium)[tissue])
+    coarse_variance = _robust_variance((coarse - broad)[tissue[::2, ::2]])
     noise = BAND_NOISE_FRACTION * noise_variance
-    if structure <= 2 * noise:
+    if coarse_variance <= 2 * noise:
         return np.nan
-    return float(np.sqrt(max(detail - noise, 0) / structure))
+    return float(np.sqrt(max(fine_variance - noise, 0) / coarse_variance))
 
 
 def _robust_variance(values: NDArray[Any]) -> float:
     """Estimate the variance of values with a mean of zero from their median absolute value."""
     middle = len(values) // 2
+    # For a Gaussian, 1.4826 times the median absolute value is the standard deviation.
     return float(1.4826 * np.partition(np.abs(values), middle)[middle]) ** 2

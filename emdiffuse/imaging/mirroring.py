@@ -1,9 +1,12 @@
-"""Hide annotations from networks by mirroring the tissue across their nearest edge.
+"""Hide annotations, such as text and scale bars, from networks by mirroring the tissue across their edges.
 
-This covers what `annotations` detects and everything outside `Volume.valid`, such as a data bar of stated
-height. Models for single images are also shown noise on a clipped background (`ground`). A slice is searched
-when it is first read. A frame around it is mirrored as separate strips, so that the cost is proportional to
-their area.
+* Hidden are the pixels that the module `annotations` detects, and everything outside the *valid* box of a
+  volume, such as a data bar of stated height.
+* For models of single images, a clipped background is also replaced, by a noisy copy (see `ground`).
+* A *frame* consists of whole rows and columns along the edges of a slice. It is mirrored as separate strips,
+  so that the cost is proportional to their area.
+
+A slice is searched when it is first read, and the result is cached.
 """
 
 from __future__ import annotations
@@ -118,11 +121,13 @@ class Annotations:
     def hide(self, values: NDArray[Any], box: Box) -> NDArray[Any]:
         """Return a box (z, y, x) of the image with tissue in place of annotations."""
         result = values
-        for z in range(box[0].start, box[0].stop):  # threads that need the same slices share the search
+        # First search the slices that no other thread has begun, so that threads share the work.
+        for z in range(box[0].start, box[0].stop):
             if z not in self._patches:
                 self.patches(z)
         for number, z in enumerate(range(box[0].start, box[0].stop)):
             for patch, in_patch, in_box in self._overlapping(z, box[1:]):
+                # Copy the input only when the first annotation is found.
                 result = values.copy() if result is values else result
                 np.copyto(result[number][in_box], patch.tissue[in_patch], where=patch.mask[in_patch])
         return result
@@ -157,6 +162,7 @@ def _frame_patches(read: Callable[[Box], NDArray[Any]], inside: Box, whole: Box)
     """Yield the strips of a slice that surround a box, with the mirror image of its pixels."""
     rows, columns = inside
     height, width = shape_of(whole)
+    # For each row and each column of the slice, find the one inside the box that it mirrors.
     sources = [
         np.pad(np.r_[side], (side.start, length - side.stop), "symmetric")
         for side, length in ((rows, height), (columns, width))
@@ -176,7 +182,7 @@ def _fill_by_mirroring(filled: NDArray[Any], hidden: Mask, box: Box) -> None:
     """Replace the hidden pixels of a box by their mirror images beyond the nearest visible one, in place."""
     from scipy.ndimage import distance_transform_edt
 
-    # visible pixels adjoin the box, unless it is at an edge of the image
+    # Grow the box by one pixel, to include the visible pixels around it.
     padded = tuple(slice(max(side.start - 1, 0), side.stop + 1) for side in box)
     corner = [side.start for side in padded]
     while hidden[padded].any():
@@ -185,16 +191,18 @@ def _fill_by_mirroring(filled: NDArray[Any], hidden: Mask, box: Box) -> None:
         # Reflect each hidden pixel across its nearest visible one.
         indices = np.nonzero(remaining)
         nearest = distance_transform_edt(remaining, return_distances=False, return_indices=True)[:, *indices]
-        steps = nearest - indices  # one less, as the nearest pixel itself comes first
+        steps = nearest - indices
+        # The mirror lies at the near edge of the visible pixel, so the step beyond it is one pixel shorter.
+        # Adding the corner converts from the padded box to the whole image.
         mirrored = [
-            np.clip(near + step - np.sign(step) + first, 0, n - 1)
-            for near, step, first, n in zip(nearest, steps, corner, filled.shape, strict=True)
+            np.clip(near + step - np.sign(step) + offset, 0, length - 1)
+            for near, step, offset, length in zip(nearest, steps, corner, filled.shape, strict=True)
         ]
 
         # Fill in those whose mirror images are visible; the others wait for the next round.
         visible = ~hidden[*mirrored]
-        if not visible.any():  # less tissue is left than is hidden
-            mirrored = [near + first for near, first in zip(nearest, corner, strict=True)]
+        if not visible.any():  # too little tissue to mirror, so repeat the nearest pixel
+            mirrored = [near + offset for near, offset in zip(nearest, corner, strict=True)]
             visible[:] = True
         targets = tuple(index[visible] for index in indices)
         origins = tuple(index[visible] for index in mirrored)

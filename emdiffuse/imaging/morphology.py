@@ -1,4 +1,7 @@
-"""Operations on masks (y, x) with OpenCV; SciPy takes ten times as long to import and on large slices."""
+"""Morphological operations on masks (y, x).
+
+They use OpenCV, because SciPy takes ten times as long, both to import and to process large slices.
+"""
 
 from __future__ import annotations
 
@@ -53,6 +56,7 @@ def connected_components(mask: Mask, min_size: int) -> Iterator[tuple[Box, Mask]
         left, top, width, height = cv2.boundingRect(outline)
         if max(height, width) >= min_size and cv2.contourArea(outline, oriented=True) <= 0:  # not a hole
             box = (slice(top, top + height), slice(left, left + width))
+            # The box may contain parts of other components; keep the one on which the outline starts.
             labels = cv2.connectedComponents(mask[box].view(np.uint8))[1]
             x, y = outline[0, 0]
             yield box, labels == labels[y - top, x - left]

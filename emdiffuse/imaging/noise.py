@@ -1,6 +1,9 @@
 """Estimate the noise level of images, and of the slices of a volume.
 
 The estimators are not interchangeable: thresholds and model descriptions depend on the arithmetic of each.
+
+*Contrast* is the standard deviation of an image. *Grain* is noise that is correlated over a few pixels, and
+so shows in the middle band of frequencies rather than in the finest.
 """
 
 from __future__ import annotations
@@ -57,6 +60,8 @@ def haar_noise(images: NDArray[Any]) -> NDArray[np.float64]:
     if not (rows and columns):
         return np.zeros(images.shape[:-2])
     a, b, c, d = (images[..., i:rows:2, j:columns:2].astype(np.float64) for i in (0, 1) for j in (0, 1))
+    # a, b, c and d are the pixels of each 2 x 2 square. Their signed sum has twice the standard deviation of
+    # the noise, and the median absolute value of a Gaussian is 0.6745 standard deviations.
     return np.asarray(np.median(np.abs(a - b - c + d), (-2, -1)) / 2 / 0.6745)
 
 
@@ -92,6 +97,7 @@ def directional_noise_ratios(images: Iterable[NDArray[Any]]) -> NDArray[np.float
 
 def _difference_noise(image: NDArray[np.float64], axis: int) -> float:
     """Return the standard deviation of the noise, from the differences along an axis."""
+    # 0.6745 converts the median absolute value to a standard deviation; for 70, see `DIFFERENCE_ORDER`.
     return float(np.median(np.abs(np.diff(image, DIFFERENCE_ORDER, axis))) / (0.6745 * 70**0.5))
 
 
@@ -115,7 +121,10 @@ def _normalised_parts(images: Iterable[NDArray[Any]]) -> Iterator[NDArray[np.flo
 
 
 def tissue_pixels(image: NDArray[Any]) -> NDArray[np.bool_]:
-    """Return the mask (y, x) of an image without padding, and without featureless regions if any is left."""
+    """Return the mask (y, x) of the pixels that are neither padding nor featureless.
+
+    Featureless regions are included if too little tissue would remain without them.
+    """
     imaged = np.isfinite(image) & ~fill_mask(image)
     tissue = imaged & ~featureless_mask(image)
     if _blocks(tissue[None]).all((2, 3)).sum() < MIN_TISSUE_BLOCKS:
@@ -178,10 +187,10 @@ def _cosine_basis() -> NDArray[np.float64]:
 def noise_power(
     own: Spectra, neighbours: Sequence[Spectra], blocks: NDArray[np.bool_]
 ) -> tuple[float, float]:
-    """Return two estimates of the noise variance in some blocks of a slice: with and without neighbours.
+    """Return two estimates of the noise variance in some `blocks` of a slice, given its spectra `own`.
 
-    In each band, noise is the power that is left without the tissue, which is estimated from what the slices
-    share.
+    Adjacent slices share tissue, but not noise. The first estimate therefore subtracts the tissue's power,
+    which is derived from the covariance with the `neighbours`. The second subtracts nothing.
     """
     covariances = []
     for other in neighbours:
@@ -189,6 +198,7 @@ def noise_power(
         if both.any():
             powers = np.stack([own.powers, other.powers, _band_powers(own.values - other.values)], 2)
             first, second, difference = median(powers[both])
+            # var(a - b) = var(a) + var(b) - 2 cov(a, b), in each band.
             covariances.append((first + second - difference) / 2)
     shared = np.min(covariances, 0) if covariances else 0.0
     power = median(own.powers[blocks])
@@ -200,7 +210,8 @@ def _highest_band_noise(power: NDArray[Any], shared: NDArray[Any] | float) -> fl
     unshared = np.clip(power - shared / SHARED_DETAIL_FRACTION, 0, power)
     fine, middle, coarse, along_y, along_x = np.maximum(unshared, MIN_NOISE_FRACTION * power)
     _, middle_weight, coarse_weight = WEIGHTED_BANDS.values()
-    # Coarse grain hardly reaches the finest band. Nor does tissue without noise, but the slices share that.
+    # Coarse grain has much more power in the middle band than in the finest. So does noise-free tissue, but
+    # adjacent slices share that, so only the unshared power of the middle band counts.
     grain_weight = min(np.sqrt(middle / (fine + EPSILON)) / FULL_GRAIN_RATIO, MAX_GRAIN_WEIGHT)
     grain = grain_weight**2 * unshared[1]
     return float(max(fine, along_y, along_x, middle_weight**2 * middle, coarse_weight**2 * coarse, grain))
@@ -208,7 +219,10 @@ def _highest_band_noise(power: NDArray[Any], shared: NDArray[Any] | float) -> fl
 
 @cache
 def _band_weights() -> NDArray[np.float64]:
-    """Return weights (coefficient, band) that average each band, then the finest along y and along x."""
+    """Return the weights (coefficient, band) that average the coefficients of each of five bands.
+
+    These are the three rings of `WEIGHTED_BANDS`, then the finest frequencies along y, and those along x.
+    """
     along_y, along_x = np.indices((BLOCK, BLOCK)) / BLOCK
     frequency = np.hypot(along_y, along_x)
     rings = [(low < frequency) & (frequency <= high) for low, high in WEIGHTED_BANDS]
@@ -237,6 +251,8 @@ def excess_over_white(images: Iterable[NDArray[Any]]) -> float:
     if not len(blocks):
         return 0.0
     power = dctn(blocks, axes=(1, 2), norm="ortho") ** 2
+    # The result is (axis, quarter): the mean power in each quarter of the frequencies, as a median over
+    # blocks.
     quarters = np.median([axis.reshape(len(power), 4, -1).mean(2) for axis in (power, power.mT)], axis=1)
     return max(float((quarters[:, 2] / (quarters[:, 3] + EPSILON)).min()) - 1, 0.0)
 
@@ -250,6 +266,7 @@ def _blocks(images: NDArray[Any]) -> NDArray[Any]:
 
 def laplacian_noise_variance(image: NDArray[np.float32]) -> float:
     """Estimate the variance of white noise from the highest frequencies (Immerkaer 1996)."""
+    # The squared weights of this 3 x 3 filter add up to 36.
     return float(np.diff(np.diff(image, 2, axis=0), 2, axis=1).var()) / 36 + EPSILON
 
 

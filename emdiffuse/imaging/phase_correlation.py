@@ -57,8 +57,13 @@ def phase_correlation(
 
 @lru_cache(maxsize=2)
 def _band_pass(shape: tuple[int, ...], fine: float, broad: float) -> NDArray[np.float32]:
-    squared = (2 * np.pi) ** 2 * (np.fft.fftfreq(shape[0])[:, None] ** 2 + np.fft.rfftfreq(shape[1]) ** 2)
-    return np.asarray(np.exp(-squared * fine**2 / 2) - np.exp(-squared * broad**2 / 2), np.float32)
+    """Return the transfer function of a difference of Gaussians with the sigmas `fine` and `broad`."""
+    squared_frequency = (2 * np.pi) ** 2 * (
+        np.fft.fftfreq(shape[0])[:, None] ** 2 + np.fft.rfftfreq(shape[1]) ** 2
+    )
+    return np.asarray(
+        np.exp(-squared_frequency * fine**2 / 2) - np.exp(-squared_frequency * broad**2 / 2), np.float32
+    )
 
 
 def crop_to_radii(surface: NDArray[np.float32], radii: NDArray[np.floating[Any]]) -> NDArray[np.float32]:
@@ -85,6 +90,7 @@ def subpixel_peaks(surfaces: NDArray[np.floating[Any]]) -> tuple[NDArray[np.floa
 
     # Refine each maximum that lies inside the surface, by the parabola through it and its neighbours.
     for axis, step in enumerate(np.eye(2, dtype=int)):
+        # The modulo only keeps the indices in range; maxima on the border are excluded by `valid`.
         below, above = (surfaces[batch, *((indices + sign * step) % sides).T] for sign in (-1, 1))
         curvature = below - 2 * heights + above
         valid = (indices[:, axis] > 0) & (indices[:, axis] < sides[axis] - 1) & (curvature < 0)
@@ -100,6 +106,7 @@ def subpixel_peak(surface: NDArray[np.floating[Any]]) -> NDArray[np.float64]:
 def patch_spectra(image: NDArray[np.float32]) -> Spectrum:
     """Transform a grid of at most 16 x 16 patches, which overlap by half or more if the image is small."""
     size = [min(PATCH_SIZE, n) for n in image.shape]
+    # Patches that overlap by half need ceil((n - side) / (side / 2)) + 1 positions along an axis of n pixels.
     ys, xs = (
         np.linspace(0, n - side, min(-(-2 * (n - side) // side) + 1, 16)).astype(int)
         for n, side in zip(image.shape, size, strict=True)
@@ -112,6 +119,7 @@ def correlate_patches(fixed: Spectrum, moving: Spectrum) -> NDArray[np.float32]:
     height, width = fixed.shape
     radius = 2 * min(SEARCH_RADIUS, height // 4, width // 4)
     rows, columns = ((np.arange(-radius, radius + 1) + n // 2) % n for n in fixed.shape)
+    # The peak of each patch's autocorrelation normalises the result.
     power = [phase_correlation(spectrum, spectrum).max((1, 2), keepdims=True) for spectrum in (fixed, moving)]
     surfaces = phase_correlation(fixed, moving)[:, rows[:, None], columns]
     return np.asarray(surfaces / (np.sqrt(power[0] * power[1]) + 1e-12), np.float32)

@@ -47,9 +47,8 @@ def _ridge_polarity(image: NDArray[np.float32], sigma: float, inner_tissue: NDAr
     from emdiffuse.imaging.warping import correlation, gaussian_blur
 
     smooth = gaussian_blur(image, sigma)
+    inner = slice(BORDER_MARGIN, -BORDER_MARGIN)
     orders = ((2, 0), (0, 2), (1, 1))
-    xx, yy, xy = (
-        cv2.Sobel(smooth, -1, *order, ksize=1)[BORDER_MARGIN:-BORDER_MARGIN, BORDER_MARGIN:-BORDER_MARGIN]
-        for order in orders
-    )
+    xx, yy, xy = (cv2.Sobel(smooth, ddepth=-1, dx=dx, dy=dy, ksize=1)[inner, inner] for dx, dy in orders)
+    # OpenCV's `xy` is four times the mixed derivative, and the difference of the eigenvalues needs twice it.
     return correlation(xx + yy, np.hypot(xx - yy, xy / 2), inner_tissue)

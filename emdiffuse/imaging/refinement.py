@@ -1,11 +1,11 @@
-"""Sub-pixel refinement of a smooth flow by least squares on the images.
+"""Refine a smooth optical flow to sub-pixel precision, by least squares on the images.
 
-* See `warping`; flows are (2, y, x) as in `raft`.
-* Least squares in Gaussian windows (Lucas & Kanade 1981), with the gradient of the fixed image only (inverse
-  compositional: Baker & Matthews 2004). That is usually the clean image; noise in the gradient would shrink
-  the steps.
-* Both images are first smoothed and locally normalised, because contrast and brightness of two scans differ.
-  Window sums and steps are computed at every `GRID_SPACING`-th pixel.
+* A flow is (2, y, x), with the components (y, x) in pixels: ``moving(p + flow(p))`` matches ``fixed(p)``.
+* The fit is made in Gaussian windows (Lucas & Kanade 1981), with the gradient of the fixed image only
+  (inverse compositional: Baker & Matthews 2004). The fixed image is usually the clean one; noise in the
+  gradient would shrink the steps.
+* Both images are first smoothed and locally normalised, because two scans differ in contrast and brightness.
+* Window sums and steps are computed only at every `GRID_SPACING`-th pixel.
 """
 
 from __future__ import annotations
@@ -62,6 +62,7 @@ def _least_squares_step(
     gradient: Sequence[Image], difference: Image, weight: Image, window: float
 ) -> PositionMap:
     """Return the least-squares step (2, rows, columns) at every `GRID_SPACING`-th pixel."""
+    # yy, yx and xx form the structure tensor, and ry and rx the right-hand side.
     yy, yx, xx = (
         _window_means(weight * gradient[a] * gradient[b], window) for a, b in ((0, 0), (0, 1), (1, 1))
     )

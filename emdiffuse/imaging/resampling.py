@@ -60,6 +60,8 @@ def enlarge_by_back_projection(image: NDArray[Any], scale: int) -> NDArray[np.fl
 def _enlarge_along(values: NDArray[np.float32], scale: int, axis: int) -> NDArray[np.float32]:
     """Enlarge along one axis, as a sum over four neighbours."""
     length = values.shape[axis]
+    # Find the centres of the output pixels in input coordinates, and the four input pixels (taps) around
+    # each.
     centres = (np.arange(length * scale) + 0.5) / scale - 0.5
     taps = np.floor(centres).astype(np.int64)[:, None] + CUBIC_TAP_OFFSETS
     weights = keys_weights(centres - np.floor(centres)) * ((taps >= 0) & (taps < length))
@@ -86,6 +88,7 @@ def weighted_sum(
     The terms are added one by one. `einsum` and matrix products choose their order by the shape of the array,
     so a region would differ from the whole in the last bit.
     """
+    # This shape broadcasts the weights along `axis`.
     shape = [-1 if other == axis % values.ndim else 1 for other in range(values.ndim)]
     total = np.zeros((), weights.dtype)
     for tap, weight in zip(taps.T, weights.T, strict=True):

@@ -3,6 +3,9 @@
 The histogram of a slice also changes with its content, as where a specimen begins in resin. Slices are
 therefore compared cell by cell. A cell in which a structure appears, or which charges, disagrees with the
 others and is left out. The scatter of the remaining cells gives the standard error of the result.
+
+A *cell* is a square region of a slice, and consists of small *blocks* of pixels. Its statistics are those of
+the means of its blocks, which have less noise than single pixels.
 """
 
 from __future__ import annotations
@@ -21,7 +24,7 @@ BLOCK_ROWS_PER_CELL = 4
 MIN_CELLS = 8
 """Number of cells that must show the same tissue in both slices."""
 MIN_CELL_FRACTION = 0.5
-"""Fraction of the usable cells that must do so."""
+"""Fraction of the usable cells that must show the same tissue in both slices."""
 MAX_CONTRAST_CHANGE = 1.6
 """Factor by which the contrast of a cell may change before it counts as showing something else."""
 GAIN_AGREEMENT_FACTOR = 1.3
@@ -83,7 +86,12 @@ def measure_cells(plane: NDArray[Any], padding: NDArray[np.bool_], step: int) ->
     rows, columns = (length // side for length in plane.shape)
 
     def sampled(image: NDArray[Any]) -> NDArray[Any]:
-        """Return the axes (y in a block, x in a block, row, column, row of blocks, column of blocks)."""
+        """Return the sampled blocks of an image, as an array with six axes.
+
+        These are (y in block, x in block, cell row, cell column, block row in cell, block column in cell).
+        """
+        # The first four axes divide y, and the last three x. Of every `step` rows of blocks, the first is
+        # kept.
         shape = (rows, BLOCK_ROWS_PER_CELL, step, BLOCK_SIZE, columns, BLOCK_ROWS_PER_CELL * step, BLOCK_SIZE)
         bands = image[: rows * side, : columns * side].reshape(shape)[:, :, 0]
         return bands.transpose(2, 5, 0, 3, 1, 4)
@@ -94,6 +102,8 @@ def measure_cells(plane: NDArray[Any], padding: NDArray[np.bool_], step: int) ->
         blocks = pixels.mean((0, 1))
         mean = blocks.mean(block_axes)
         variance = blocks.var(block_axes)
+        # The diagonal difference of 2 x 2 pixels has four times the noise variance of a pixel, and the mean
+        # of a block has that variance divided by its number of pixels.
         diagonal = pixels[0, 0] - pixels[0, 1] - pixels[1, 0] + pixels[1, 1]
         noise = np.mean(diagonal**2, block_axes) / (4 * BLOCK_SIZE**2)
     cells = np.stack([mean, variance, noise])
@@ -115,7 +125,7 @@ def measure_intensity_change(first: BlockStatistics, second: BlockStatistics) ->
     first = first.where(usable)
     second = second.where(usable)
 
-    # Keep those whose contrast changes as most do.
+    # Keep the cells whose change of contrast is close to the typical one.
     rough_gain = _rough_gain(first, second)
     contrast_ratio = np.sqrt(second.variance / first.variance) / rough_gain
     alike = (contrast_ratio < MAX_CONTRAST_CHANGE) & (contrast_ratio > 1 / MAX_CONTRAST_CHANGE)
@@ -124,7 +134,7 @@ def measure_intensity_change(first: BlockStatistics, second: BlockStatistics) ->
     first = first.where(alike)
     second = second.where(alike)
 
-    # Keep those whose brightness changes as most do, and measure the change in them.
+    # Keep the cells whose change of brightness is close to the median, and measure the change in them.
     agreeing = _inlier_cells(first, second, rough_gain)
     first = first.where(agreeing)
     second = second.where(agreeing)
@@ -136,7 +146,11 @@ def measure_intensity_change(first: BlockStatistics, second: BlockStatistics) ->
 
 
 def _rough_gain(first: BlockStatistics, second: BlockStatistics) -> float:
-    """Return the median ratio of the contrasts, or 1 if the noise shows that the content has changed."""
+    """Return the median ratio of the cells' contrasts, as a first estimate of the gain.
+
+    A change of detector gain scales the noise too. If the noise does not follow, the content has changed
+    instead, and the result is 1.
+    """
     contrast_ratio = float(np.sqrt(median(second.variance / first.variance)))
     noise_ratio = float(np.sqrt(median(second.noise / first.noise)))
     if 1 / GAIN_AGREEMENT_FACTOR < contrast_ratio / noise_ratio < GAIN_AGREEMENT_FACTOR:
@@ -145,17 +159,22 @@ def _rough_gain(first: BlockStatistics, second: BlockStatistics) -> float:
 
 
 def _inlier_cells(first: BlockStatistics, second: BlockStatistics, gain: float) -> NDArray[np.bool_]:
-    """Return which cells change their brightness as most do; those with more contrast may deviate more."""
+    """Return which cells change in brightness by about the median.
+
+    Cells with more contrast may deviate more.
+    """
     difference = second.mean - gain * first.mean
     contrast = np.sqrt(np.minimum(second.variance, gain**2 * first.variance))
     # The edge of a growing structure has more contrast than tissue, but must not gain tolerance from that.
     tissue_contrast = np.average(contrast, weights=contrast)
     deviation = np.abs(difference - median(difference)) / np.minimum(contrast, tissue_contrast)
+    # 1.4826 converts a median absolute deviation to a standard deviation.
     return np.asarray(deviation <= OUTLIER_SIGMAS * 1.4826 * median(deviation))
 
 
 def _contrast_gain(first: BlockStatistics, second: BlockStatistics) -> tuple[float, float]:
     """Return the ratio of the contrasts without the noise, and its relative error; 1 in plain resin."""
+    # Each cell contributes its variance without the noise, plus its squared distance from the common mean.
     before, after = (
         cells.variance - cells.noise + (cells.mean - cells.mean.mean()) ** 2 for cells in (first, second)
     )
@@ -166,4 +185,5 @@ def _contrast_gain(first: BlockStatistics, second: BlockStatistics) -> tuple[flo
         return 1.0, 0.0
     ratio = after.sum() / before.sum()
     ratio_error = np.sqrt(CELLS_PER_STRUCTURE * np.sum((after - ratio * before) ** 2)) / after.sum()
+    # The gain is the square root of the ratio of variances, which halves the relative error.
     return float(np.sqrt(ratio)), float(ratio_error / 2)

@@ -3,8 +3,9 @@
 * A window is (z, y, x): a slice, and ranges of its rows and columns. It depends on nothing but the voxels.
 * A window stays at its default position if that is mostly tissue. Otherwise it moves into the tissue of its
   slice, and shrinks if the tissue is small. Slices without tissue are replaced by others.
-* Tissue is recognised in cells, by their *contrast*: the diagonal detail between blocks of 8 pixels, minus
-  that between blocks of 2, which estimates the noise. Shading, stripes, padding and plain resin have none.
+* A slice is divided into a grid of *cells*, and a *survey* (`ContrastMap`) holds their contrast and noise.
+* The *noise* of a cell is its diagonal Haar detail at a scale of 2 pixels. Its *contrast* is the detail at 8
+  pixels minus that noise. Tissue has contrast, whereas shading, stripes, padding and plain resin have none.
 * Contrast is judged against the highest in the sampled slices, so that faint tissue is still tissue if there
   is nothing else. Where nothing stands out from the noise, everything but padding counts as tissue.
 """
@@ -83,6 +84,7 @@ def central_windows(
 
     The parameters are those of `tissue_windows`.
     """
+    # The denser slices are spares for those without tissue; the dictionary removes duplicates in order.
     chosen = dict.fromkeys([*_evenly_spaced(slices, count), *_evenly_spaced(slices, 3 * count)])
     return _choose_windows(array, [(z, (0.5, 0.5)) for z in chosen], side, count, valid, central=True)
 
@@ -93,6 +95,7 @@ def tissue_field(array: Voxels, side: int, valid: Box | None = None) -> Box:
     windows = central_windows(array, range(array.shape[0]), side, FIELD_SLICE_COUNT, area)
     boxes = [window[1:] for window in windows]
     centre = _centred_box(area, side)
+    # Keep the centre of the slice if it is tissue in one of the inner slices, or in all that have a window.
     if centre in boxes[1:-1] or all(box == centre for box in boxes):
         return centre
     box = bounding_box(boxes)
@@ -135,7 +138,10 @@ def expand_by_one_cell(box: Box, area: Box) -> Box:
 
 
 def spread_positions(slices: Sequence[int], count: int) -> list[tuple[int, Position]]:
-    """Return `count` slices, each with a position in it, spread over a stack; then twice as many spares."""
+    """Return candidates for windows, each as a slice and a relative position in it.
+
+    The first `count` are spread evenly over the stack. Twice as many spares follow, at depths in between.
+    """
     depths = [(n + offset) / count for offset in (0.5, 0.0, 0.25) for n in range(count)] if slices else []
     candidates = []
     for number, depth in enumerate(depths, 1):
@@ -183,6 +189,7 @@ def _choose_windows(
             _range_at_fraction(span, side, fraction) for span, fraction in zip(area, position, strict=True)
         )
         default_box = _centred_box(area, side) if central else shifted
+        # A large slice is surveyed as a whole only if the default box is not clearly tissue.
         if prod(shape_of(area)) > SMALL_SLICE_PIXELS:
             local = ContrastMap.of(array, z, default_box)
             if local.is_plainly_tissue:
@@ -240,13 +247,14 @@ class ContrastMap:
             np.linspace(s.start, s.stop, n + 1, dtype=np.intp) for s, n in zip(area, counts, strict=True)
         ]
         mosaic = _read_cell_centres(array, z, edges)
-        cells = (counts[0], len(mosaic) // counts[0], counts[1], -1)
-        padded = fill_mask(mosaic).reshape(cells).mean((1, 3))
+        cell_shape = (counts[0], len(mosaic) // counts[0], counts[1], -1)  # (row, y, column, x)
+        fill_fraction = fill_mask(mosaic).reshape(cell_shape).mean((1, 3))
         if min(mosaic.shape) < CELL_SIZE:  # too small to tell tissue from resin
-            return cls(edges, np.where(padded < 0.5, 1.0, np.nan), np.zeros(counts))
-        content = padded <= MAX_FILL_FRACTION
+            return cls(edges, np.where(fill_fraction < 0.5, 1.0, np.nan), np.zeros(counts))
+        has_content = fill_fraction <= MAX_FILL_FRACTION
         coarse, fine = (
-            _local_median(_diagonal_detail(mosaic.reshape(cells), block), content) for block in (8, 2)
+            _local_median(_diagonal_detail(mosaic.reshape(cell_shape), block), has_content)
+            for block in (8, 2)
         )
         return cls(edges, coarse - fine, fine)
 
@@ -314,8 +322,10 @@ class ContrastMap:
         # Move the window to where most tissue is, and shrink it to fit.
         tissue = self.inner(tissue)
         sides = list(zip(self.edges, shape_of(default_box), strict=True))
-        shape = [min(int(np.ceil(side / np.diff(edges).mean())), len(edges) - 1) for edges, side in sides]
-        cells = _shrink_to_tissue(tissue, _box_with_most_tissue(tissue, shape, position))
+        shape_in_cells = [
+            min(int(np.ceil(side / np.diff(edges).mean())), len(edges) - 1) for edges, side in sides
+        ]
+        cells = _shrink_to_tissue(tissue, _box_with_most_tissue(tissue, shape_in_cells, position))
         return tuple(
             central_slice(int(edges[span.stop] - edges[span.start]), side, int(edges[span.start]))
             for (edges, side), span in zip(sides, cells, strict=True)
@@ -338,9 +348,9 @@ def _read_cell_centres(array: Voxels, z: int, edges: list[NDArray[np.intp]]) -> 
 
 
 def _diagonal_detail(cells: NDArray[Any], block: int) -> NDArray[np.float64]:
-    """Return the diagonal detail between the blocks of cells (row, y, column, x).
+    """Return the mean absolute diagonal Haar detail (row, column) of cells (row, y, column, x).
 
-    For white noise it is the same for all sizes of blocks.
+    The pixels are first summed in squares of side `block`. For white noise, the result does not depend on it.
     """
     rows = np.sum([cells[:, y::block] for y in range(block)], 0)
     sums = np.sum([rows[..., x::block] for x in range(block)], 0, dtype=np.float64)

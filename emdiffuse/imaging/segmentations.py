@@ -22,7 +22,7 @@ MIN_FLAT_FRACTION = 0.5
 MAX_CLASSES = 16
 """Number of distinct values above which flat regions may be the grey levels of a smooth image."""
 MAX_UNIT_STEP_FRACTION = 0.8
-"""Fraction of steps of 1, among all steps between pixels, above which they then are."""
+"""An image with that many values is smooth if more than this fraction of its steps are one grey level."""
 
 
 def is_segmentation(planes: Iterable[NDArray[Any]]) -> bool:
@@ -35,7 +35,9 @@ def is_segmentation(planes: Iterable[NDArray[Any]]) -> bool:
         if plane.dtype.kind == "f" and (plane != np.rint(plane)).any():
             return False
         levels, counts = np.unique(plane, return_counts=True)
-        # the background does not count: it is also uniform around a specimen, and between a few counts
+
+        # Count the pixels at edges, and those of them that belong to a uniform square. The most common value
+        # is left out, because images have a uniform background too: around a specimen, or at very low counts.
         at_edge = ~_uniform_squares(np.pad(plane, 1, "edge")) & (plane != levels[counts.argmax()])
         in_square = sliding_window_view(np.pad(_uniform_squares(plane), 2), (3, 3)).any(axis=(2, 3))
         edge_pixels += int(at_edge.sum())

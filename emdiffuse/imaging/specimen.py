@@ -69,7 +69,9 @@ def simulate_specimen(shape: Shape, seed: int = 0) -> Specimen:
         stain[...] += np.clip(inside + 0.5, 0, 1) * (density - stain)
         structures[inside > 0] = structure
 
-    # Paint the organelles, and last the membranes.
+    # Paint the organelles, and last the membranes. Each shape is a field that is positive inside it. The
+    # minimum of two fields is their intersection, so `depth - n` keeps a shape n voxels inside its cell.
+    # The last argument of `paint` is the density of the stain, from 0 (unstained) to 1.
     mitochondria = ndimage.gaussian_filter(
         np.minimum(9 * (_smooth_noise(shape, 12, random) - 0.2), depth - 6), 2.5
     )
@@ -93,6 +95,7 @@ def _smooth_noise(shape: Shape, scale: float, random: np.random.Generator) -> Sc
     """
     knots = [np.arange(-3 * scale, side + 3 * scale, scale) for side in shape]
     field = random.standard_normal([len(positions) for positions in knots], np.float32)
+    # Each product replaces the first axis of knots by a last axis of voxels, so three restore the order.
     for side, positions in zip(shape, knots, strict=True):
         weights = _gaussian_profile(np.subtract.outer(positions, np.arange(side)).astype(np.float32), scale)
         field = np.tensordot(field, weights / np.linalg.norm(weights, axis=0), (0, 0))
@@ -124,6 +127,7 @@ def _voronoi_cells(shape: Shape, random: np.random.Generator) -> NDArray[np.int3
     high = warped.max(0) + CELL_SPACING
     centres = random.uniform(low, high, (round(np.prod((high - low) / CELL_SPACING)), 3))
     nearest = KDTree(centres).query(warped)[1]
+    # Number the cells that occur consecutively, from 1.
     numbers = np.cumsum(np.bincount(nearest) > 0, dtype=np.int32)
     return numbers[nearest].reshape(shape)
 
@@ -150,6 +154,7 @@ def _cristae(cells: NDArray[np.int32], random: np.random.Generator) -> ScalarFie
     axes: tuple[ScalarField, ...] = np.indices(cells.shape, np.float32, sparse=True)
     for normal, axis in zip(normals, axes, strict=True):
         height += normal[cells] * axis
+    # The sheets repeat every 6 voxels along their normal.
     return 0.5 + 0.5 * np.cos(2 * np.pi / 6 * height)
 
 
@@ -157,7 +162,7 @@ def _vesicles(cells: NDArray[np.int32], room: ScalarField, random: np.random.Gen
     """Return the signed distance into spheres that fit the `room` around them. Some cells have many."""
     # Try random centres, and keep each vesicle that has room and overlaps no other.
     inside = np.full(cells.shape, -np.inf, np.float32)
-    abundance = random.random(cells.max() + 1) ** 2.5
+    abundance = random.random(cells.max() + 1) ** 2.5  # each cell's probability of accepting a vesicle
     reach = round(3 * VESICLE_RADIUS)
     for centre in random.uniform(0, cells.shape, (cells.size // 110, 3)):
         voxel = tuple(centre.astype(int))

@@ -13,9 +13,11 @@ def uniform_value(values: NDArray[Any]) -> Any:
 
     This is nearly instant for an image of tissue, or for a broadcast value.
     """
+    # A broadcast axis has a stride of 0, and only its first entry needs to be read.
     distinct = values[tuple(slice(None) if stride else slice(1) for stride in values.strides)]
     bits = distinct.view(f"u{values.itemsize}")
     first = bits.flat[0]
+    # A sample of about 60 values rejects most arrays before all values are compared.
     sample = bits.flat[:: bits.size // 61 + 1]
     return values.flat[0] if (sample == first).all() and bits.min() == bits.max() else None
 

@@ -50,7 +50,8 @@ def identity_map(shape: tuple[int, ...]) -> PositionMap:
 def apply_homography(matrix: Matrix, positions: PositionMap) -> PositionMap:
     """Return positions (2, ...) mapped by a homography."""
     y, x = positions.astype(np.float64)
-    homogeneous = [row[0] * x + row[1] * y + row[2] for row in matrix]  # `einsum` depends on the shape
+    # The product is written out, because the rounding of `einsum` depends on the shape of the array.
+    homogeneous = [row[0] * x + row[1] * y + row[2] for row in matrix]
     return np.stack([homogeneous[1] / homogeneous[2], homogeneous[0] / homogeneous[2]]).astype(np.float32)
 
 
@@ -92,7 +93,7 @@ def warp(image: NDArray[np.floating], positions: PositionMap, cubic: bool = True
     for _, box in overlapping_cells(
         tuple(slice(0, n) for n in shape), (WARP_TILE_SIZE, WARP_TILE_SIZE), shape
     ):
-        # the edge is repeated there
+        # Positions far outside the image can be clipped, since they all take the value of its edge.
         clipped = np.clip(positions[:, *box], -MAX_KERNEL_RADIUS, ends[:, None, None] + MAX_KERNEL_RADIUS)
 
         # Warp the tile from only the part of the image that it needs.
@@ -123,6 +124,7 @@ def resample_shifted(image: NDArray[np.generic], first: NDArray[np.float64], sha
     # Filter along y, then transpose to do the same along x.
     for start, length in zip(first, shape, strict=True):
         integer_part, fraction = divmod(start, 1)
+        # Resampling an identity matrix at the fractional position yields OpenCV's weight for each tap.
         weights = resample(
             np.eye(2 * MAX_KERNEL_RADIUS), np.stack(np.meshgrid(MAX_KERNEL_RADIUS - 1 + fraction, taps))
         )

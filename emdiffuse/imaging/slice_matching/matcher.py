@@ -1,4 +1,11 @@
-"""Match two slices by their `patches`, with a search for their `poses` if they are too far apart for that."""
+"""Match two slices patch by patch, after a coarse search if they are too far apart for the patches.
+
+* A *texture* is a binned slice whose local mean and contrast are normalised.
+* A *pose* is a coarse guess of the shift, rotation and mirroring between two slices.
+* The *similarity* of a match is the mean correlation of its patches. Its *significance* says by how many
+  standard deviations their motions agree better than by chance.
+* A *control* is the same match with one slice rotated by 180 degrees, which shows what chance can reach.
+"""
 
 from __future__ import annotations
 
@@ -24,10 +31,13 @@ from emdiffuse.runtime.threads import ThreadSafeCache
 MIN_CONTROL_RATIO = 1.35
 """Factor by which a weak match must exceed its control. Neighbours at an anisotropy of 10 reach about 1.9."""
 MAX_SEARCH_ROUNDS = 3
-"""Maximum searches at one level. Each extends the match from the part of the field that was within reach."""
+"""Maximum number of searches at one level. Each is centred on the previous result, and so reaches further."""
 MIN_KEPT_SIMILARITY = 0.92
-"""Fraction of the similarity below which a further search is discarded. One that is centred on one side of a
-fold agrees better with an affine map, but loses the other side, which a mesh could move back."""
+"""Fraction of the previous similarity that a repeated search must keep, or else its result is discarded.
+
+A search that is centred on one side of a fold fits an affine map better, but loses the other side, which an
+elastic mesh could have moved back.
+"""
 MIN_TISSUE_CORRELATION = 0.65
 """Correlation between adjacent pixels of a texture that noise stays below; tissue has about 0.8."""
 CACHED_SLICES = 5
@@ -64,6 +74,7 @@ class SliceMatcher:
         return tuple(slice(0, n // binning) for n in self.size)
 
     def _texture_within(self, z: int, binning: int, box: Box) -> Image:
+        """Return a box of the cached texture of slice z; the box must lie within the binned slice."""
         ratio = binning // self.binning
         return self._textures.get(
             (z, binning), lambda: normalised_texture(bin_image(self.overviews[z], ratio))
@@ -115,7 +126,7 @@ class SliceMatcher:
         return matches if self._beats_chance(first, second, matches) else None
 
     def _beats_chance(self, first: int, second: int, matches: PatchMatches) -> bool:
-        """Judge a match by the agreement of its patches, or if that leaves a doubt, by a control."""
+        """Return whether a match is real: by its significance, or in borderline cases by a control."""
         if matches.is_convincing:
             return True
         if not MIN_SIGNIFICANCE / 4 < matches.significance < 2 * MIN_SIGNIFICANCE:
@@ -135,6 +146,7 @@ class SliceMatcher:
 
     def _refine_pose(self, first: int, second: int, pose: Pose) -> PatchMatches:
         """Refine a pose on each level of the overviews."""
+        # A pose is (x, y) in binned pixels, whereas matches are (y, x) in unbinned pixels.
         shift = self.binning * np.array(pose.shift[::-1])
         matches = PatchMatches.from_affine(self.levels[0], pose.linear[::-1, ::-1], shift)
         for grid in self.levels:
@@ -152,6 +164,8 @@ class SliceMatcher:
                 if change < slack or result.significance < MIN_SIGNIFICANCE / 2:
                     break
                 guess = result
+            # An insignificant result is kept only at the finest level, and only if no coarser level has
+            # matched.
             is_last_resort = grid.binning == self.finest and not matches.significance
             if result.significance > MIN_SIGNIFICANCE or is_last_resort:
                 matches = result

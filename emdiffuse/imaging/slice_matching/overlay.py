@@ -38,6 +38,7 @@ def matched_positions(matches: PatchMatches | None, shape: tuple[int, ...]) -> P
     pixels = identity_map(shape)
     if matches is None:
         return pixels
+    # Matches use positions relative to the centre of the image.
     y, x = (np.arange(side, dtype=np.float32) - (side - 1) / 2 for side in shape)
     nodes = np.dstack(
         np.meshgrid(y[NODE_SPACING // 2 :: NODE_SPACING], x[NODE_SPACING // 2 :: NODE_SPACING], indexing="ij")
@@ -45,9 +46,10 @@ def matched_positions(matches: PatchMatches | None, shape: tuple[int, ...]) -> P
     # The local displacements are interpolated from the nodes, and the linear part is added exactly.
     shifts = cv2.split(matches.local_displacements(nodes, WARP_SIGMA) + np.float32(matches.shift))
     strain = (matches.linear - np.eye(2)).tolist()
-    for along_axis, shift, (per_y, per_x) in zip(pixels, shifts, strain, strict=True):
-        along_axis += per_y * y[:, None] + per_x * x
-        along_axis += cv2.resize(shift, shape[::-1])
+    # Add the displacement to the y coordinates of `pixels`, and then to the x coordinates, in place.
+    for coordinates, shift, (per_y, per_x) in zip(pixels, shifts, strain, strict=True):
+        coordinates += per_y * y[:, None] + per_x * x
+        coordinates += cv2.resize(shift, shape[::-1])
     return pixels
 
 

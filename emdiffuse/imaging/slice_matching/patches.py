@@ -3,6 +3,9 @@
 * Positions and motions are (..., 2) as (y, x), in unbinned pixels from the centre of the slice.
 * Patches have a fixed spacing, so a region of a wide slice is measured as well as its crop alone.
 * A patch is located by normalised cross-correlation, around the position that a coarser match predicts.
+* Patches are cut from the *texture* of a slice: its detail with a normalised contrast, and 0 in padding.
+* A patch *matches* if its correlation exceeds `CHANCE_CORRELATION`. An affine map is fitted to the matching
+  patches, and a patch *agrees* with the map if its residual is below `AGREEMENT_RADIUS`.
 """
 
 from __future__ import annotations
@@ -31,7 +34,10 @@ SEARCH_RADIUS = 6
 PATCH_SPACING = 32
 """Distance between patches, in binned pixels."""
 SPACING_BY_FIELD_SIDE = ((32, 96, 512), (6, 14, PATCH_SPACING))
-"""Sides of small fields and their closer spacings, which leave enough patches to compare with each other."""
+"""Sides of a field, and the patch spacings for them, in binned pixels; values in between are interpolated.
+
+Small fields get closer patches, so that there are enough to compare with each other.
+"""
 NOISE_SIGMA = 0.6
 """Sigma of the smoothing that removes noise from a texture, in binned pixels."""
 CONTRAST_WINDOW = 17
@@ -45,7 +51,7 @@ MIN_SIGNIFICANCE = 4.0
 AFFINE_FIT_PATCHES = 3
 """Number of patches that an affine map fits exactly, whatever they show."""
 MIN_STEP_ERROR = 0.02
-"""Smallest standard error of a step, in pixels."""
+"""Smallest standard error of the shift between two slices, in pixels."""
 BATCH_PATCHES = 128
 """Number of patches whose search areas fit into the processor's cache."""
 Float64Array = NDArray[np.float64]
@@ -65,7 +71,7 @@ def normalised_texture(image: Image) -> Image:
     contrast = cv2.blur(np.abs(detail), window)
     is_flat = morphological_gradient(image, 5) == 0
     is_padding = cv2.dilate(is_flat.view(np.uint8), np.ones(window, np.uint8))
-    contrast[is_padding.view(np.bool_) | (contrast <= 0)] = np.inf
+    contrast[is_padding.view(np.bool_) | (contrast <= 0)] = np.inf  # gives a texture of 0
     return np.asarray(detail / contrast, np.float32)
 
 
@@ -81,8 +87,8 @@ class PatchGrid:
         """The first rows and the first columns of the patches, in binned pixels."""
         sides = np.array(self.size) // self.binning
         spacing = np.interp(np.sqrt(sides.prod()), *SPACING_BY_FIELD_SIDE)
-        free = np.maximum(sides - PATCH_SIDE, 0)
-        return [np.linspace(0, n, round(n / spacing) + 1).astype(int) for n in free]
+        last_corners = np.maximum(sides - PATCH_SIDE, 0)
+        return [np.linspace(0, n, round(n / spacing) + 1).astype(int) for n in last_corners]
 
     @cached_property
     def centres(self) -> Float64Array:
@@ -111,6 +117,7 @@ class PatchGrid:
         return tuple(np.rint(self._indices(positions)).astype(int))
 
     def _indices(self, positions: Float64Array) -> Float64Array:
+        """Return the fractional row and column (2, n, m) in the grid of positions (n, m, 2)."""
         first = self.centres[0, 0]
         last = self.centres[-1, -1]
         fractions = np.clip((positions - first) / np.maximum(last - first, 1), 0, 1)
@@ -169,7 +176,7 @@ class PatchMatches:
         radii = np.sqrt(weights @ (positions - centre) ** 2 + 1)
         scatter = float(np.sqrt(weights @ _squared_lengths(self.residuals).ravel() / 2))
         independent = 1 / np.sum(weights**2) / self.grid.overlap
-        # many patches of a weak match are false
+        # Many patches of a weak match are false, so the count is reduced as the significance falls.
         penalty = 1 + (MIN_SIGNIFICANCE / max(self.significance, 1)) ** 4
         return PatchSpread(
             centre, radii, scatter, max(independent - AFFINE_FIT_PATCHES, independent / 4) / penalty
@@ -182,10 +189,12 @@ class PatchMatches:
         later = slice(lag, None)
         earlier = slice(-lag)
         every = slice(None)
+        # Pair each patch with the one `lag` rows before it, and with the one `lag` columns before it.
         pairs = [((later, every), (earlier, every)), ((every, later), (every, earlier))]
         differences = np.vstack([(self.residuals[a] - self.residuals[b]).reshape(-1, 2) for a, b in pairs])
         weaker = np.hstack([np.minimum(self.correlations[a], self.correlations[b]).ravel() for a, b in pairs])
         weights = robust_weights(differences, weaker)
+        # A squared difference holds the variance four times: from two patches, along two axes.
         return float(np.sqrt(weights @ _squared_lengths(differences) / (4 * weights.sum() + 1e-12)))
 
     @property
@@ -203,6 +212,8 @@ class PatchMatches:
     @cached_property
     def significance(self) -> float:
         """By how many standard deviations the agreement exceeds that of chance."""
+        # A random peak agrees with this probability: the area of agreement divided by that of the search. The
+        # result is the z-score of a binomial proportion.
         chance = np.pi * AGREEMENT_RADIUS**2 / (2 * SEARCH_RADIUS - 1) ** 2
         matching = int(np.count_nonzero(self.correlations > CHANCE_CORRELATION))
         independent = max(matching - AFFINE_FIT_PATCHES, 0) / self.grid.overlap
@@ -235,6 +246,7 @@ class PatchMatches:
         residuals = self.residuals.astype(np.float32) * (self.correlations > CHANCE_CORRELATION)[..., None]
         medians = np.dstack([cv2.medianBlur(part, 3) for part in cv2.split(residuals)])
         weights = robust_weights(residuals - medians, self.correlations)
+        # Normalised convolution: blur the weighted residuals (y, x) and the weights, and then divide them.
         weighted = np.dstack([residuals * weights[..., None], weights])
         # The wider mean fills folds and resin, and fades to 0 far from any tissue.
         sums = gaussian_blur(weighted, sigma) + 0.01 * gaussian_blur(weighted, 2)
@@ -271,6 +283,7 @@ class PatchSearch:
             np.ix_(rows - rows[0], columns - columns[0])
         ]
         # Each patch is correlated with the area around its expected position in the second slice.
+        # The positions are converted to binned pixels from the corner of the slice.
         centres = (self.positions[region] + np.divide(grid.size, 2)) / grid.binning - 0.5
         areas = _search_areas(second, centres.reshape(-1, 2), self.guess.linear)
         batch_starts = range(BATCH_PATCHES, len(areas), BATCH_PATCHES)
@@ -293,7 +306,7 @@ class PatchSearch:
         centres = self.grid.centres
         motions = self.positions - self.guess.affine(centres)
         design = np.dstack([centres, np.ones(usable.shape)])
-        fitted = np.zeros((3, 2))
+        fitted = np.zeros((3, 2))  # the rows multiply (y, x, 1), so the last one is the shift
         if usable.any():
             fitted = robust_fit(design[usable], motions[usable], self.correlations[usable])
         residuals = (motions - design @ fitted).astype(np.float16)
@@ -312,10 +325,12 @@ def refined_peaks(surfaces: Image) -> tuple[Float64Array, Float64Array]:
     around = sliding_window_view(surfaces, (3, 3), (1, 2))[
         np.arange(len(shifts)), *(nearest + SEARCH_RADIUS - 1).T
     ]
-    # A quadratic with a mixed term is fitted to the 3 x 3 values around each peak.
+    # A quadratic with a mixed term is fitted to the 3 x 3 values `around` each peak, by finite differences.
+    # The curvatures (n, 2) are the negated second derivatives along y and x.
     curvatures = np.stack([around[:, :, 1], around[:, 1]], 1) @ [-1, 2, -1]
     mixed_derivative = around @ [-1, 0, 1] @ [-1, 0, 1] / 4
     coupling = mixed_derivative[:, None] / curvatures.clip(1e-6)
+    # Correct the separate estimates along y and x for their coupling, by solving the 2 x 2 system.
     fractions = shifts - nearest
     joint = (fractions + coupling * fractions[:, ::-1]) / (1 - coupling.prod(1, keepdims=True)).clip(0.2)
     is_inside = (np.abs(shifts) < SEARCH_RADIUS).all(1, keepdims=True)
@@ -325,10 +340,14 @@ def refined_peaks(surfaces: Image) -> tuple[Float64Array, Float64Array]:
 def robust_fit(
     design: Float64Array, motions: Float64Array, correlations: NDArray[np.float16]
 ) -> Float64Array:
-    """Fit by iteratively reweighted least squares, with weights so narrow that fixed edges do not pull."""
+    """Fit an affine map to the motions (n, 2) of patches, by iteratively reweighted least squares.
+
+    The rows of `design` (n, 3) are (y, x, 1), and the result is (3, 2). The weights fall off quickly, so that
+    edges that stay in place do not bias the fit.
+    """
     fitted = np.zeros((3, 2))
     fitted[2] = np.median(motions, 0)
-    ridge = np.diag([PATCH_SIDE, PATCH_SIDE, 0])  # for patches that lie on one line
+    ridge = np.diag([PATCH_SIDE, PATCH_SIDE, 0])  # keeps the fit solvable if the patches lie on one line
     for _ in range(6):
         weighted = design.T * robust_weights(motions - design @ fitted, correlations, width=0.5)
         fitted[:] = np.linalg.solve(weighted @ design + ridge, weighted @ motions)
@@ -342,7 +361,11 @@ def _squared_lengths(motions: NDArray[np.floating]) -> Float64Array:
 def robust_weights(
     residuals: NDArray[np.floating], correlations: NDArray[np.float16], width: float = 2
 ) -> Float64Array:
-    """Return Cauchy weights times the squared correlations; weak matches lean towards no motion."""
+    """Return the weight of each patch: a Cauchy weight of its residual times its squared correlation.
+
+    Weak matches count less, because they are biased towards no motion. The Cauchy weight is about 1/2 where
+    the squared residual is `width` times its median.
+    """
     usable = correlations > CHANCE_CORRELATION
     if not usable.any():
         return np.zeros(usable.shape)
@@ -359,23 +382,34 @@ def _search_areas(texture: TextureReader, centres: Float64Array, linear: Float64
     offsets = linear @ (np.indices((side, side)).reshape(2, -1) - (side - 1) / 2)
     low = np.floor(centres.min(0) + offsets.min(1)).astype(int)
     high = np.ceil(centres.max(0) + offsets.max(1)).astype(int) + 1
+    # The positions are (2, n, pixels of an area), relative to the box from `low` to `high` that is read.
     positions = (centres - low).T.astype(np.float32, "C")[..., None] + offsets.astype(np.float32)[:, None]
     return warp(texture(tuple(map(slice, low, high))), positions, cubic=False).reshape(-1, side, side)
 
 
 def correlate(patches: Image, areas: Image) -> Image:
-    """Return the normalised correlations (n, y, x) of textures; 0 where they are mostly padding."""
+    """Return the normalised cross-correlation of patches (n, y, x) with their larger search areas.
+
+    The result is (n, y shift, x shift). Pixels of 0 are padding, and a pair that is mostly padding gives 0.
+    """
     shape = areas.shape[1:]
-    count = 2 * SEARCH_RADIUS + 1
+    shift_count = 2 * SEARCH_RADIUS + 1
+
+    # Correlate by FFT, and transform back only the shifts at which the patch lies within the area.
     spectra = scipy.fft.rfft2(patches, shape).conj() * scipy.fft.rfft2(areas)
-    products = scipy.fft.irfft(scipy.fft.ifft(spectra, axis=1)[:, :count], shape[1])[..., :count]
-    windows = np.tri(count, shape[0], PATCH_SIDE - 1, np.float32) - np.tri(count, shape[0], -1, np.float32)
+    products = scipy.fft.irfft(scipy.fft.ifft(spectra, axis=1)[:, :shift_count], shape[1])[..., :shift_count]
+
+    # Row k of this band matrix selects the lines that the patch covers at shift k, so that
+    # `windows @ image @ windows.T` sums an image under the patch for every shift.
+    windows = np.tri(shift_count, shape[0], PATCH_SIDE - 1, np.float32) - np.tri(
+        shift_count, shape[0], -1, np.float32
+    )
     # Both energies must refer to the overlap, or the edge of the padding would attract the match.
-    in_areas = windows @ (areas != 0).astype(np.float32) @ windows.T + 1e-3
-    in_patches = (patches != 0).sum((1, 2), np.float32, keepdims=True) + 1e-3
-    of_areas = windows @ areas**2 @ windows.T / in_areas
-    of_patches = np.einsum("nyx,nyx->n", patches, patches)[:, None, None] / in_patches
-    overlaps = np.minimum(in_areas, in_patches)
-    is_shown = overlaps[:, SEARCH_RADIUS, SEARCH_RADIUS, None, None] > 0.6 * PATCH_SIDE**2
-    norms = overlaps.clip(PATCH_SIDE**2 / 2) * np.sqrt(of_patches * of_areas + 1e-6)
-    return np.asarray(is_shown * products / norms)
+    area_pixels = windows @ (areas != 0).astype(np.float32) @ windows.T + 1e-3
+    patch_pixels = (patches != 0).sum((1, 2), np.float32, keepdims=True) + 1e-3
+    area_power = windows @ areas**2 @ windows.T / area_pixels
+    patch_power = np.einsum("nyx,nyx->n", patches, patches)[:, None, None] / patch_pixels
+    overlaps = np.minimum(area_pixels, patch_pixels)
+    has_enough_overlap = overlaps[:, SEARCH_RADIUS, SEARCH_RADIUS, None, None] > 0.6 * PATCH_SIDE**2
+    norms = overlaps.clip(PATCH_SIDE**2 / 2) * np.sqrt(patch_power * area_power + 1e-6)
+    return np.asarray(has_enough_overlap * products / norms)

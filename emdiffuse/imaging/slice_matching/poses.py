@@ -1,11 +1,13 @@
 """Coarse alignment: find large shifts, rotations by any angle, and mirrored slices.
 
+* A *pose* is the mirroring, rotation and shift that take one slice to another.
 * Thumbnails of about `THUMBNAIL_SIDE` pixels are compared by phase correlation. The significance of a
   match is the height of its peak in standard deviations of the surface.
 * A thumbnail is rotated step by step for as long as the match improves. Without a strong peak, all
   angles are searched on smaller thumbnails, with and without mirroring.
-* Chance reaches higher peaks in a wider search. Each peak is therefore discounted by the number of poses that
-  move a slice no farther, so that a slice stays as it is unless another pose is clearly better.
+* The more poses are tried, the higher is the best peak that arises by chance. Each peak is therefore divided
+  by a *discount*, which grows with the number of poses that move a slice by no more than this one does. A
+  slice thus stays as it is unless another pose is clearly better.
 """
 
 from __future__ import annotations
@@ -89,7 +91,7 @@ class _Thumbnail:
 
     def __init__(self, image: Image) -> None:
         self.image = image
-        # This padding keeps the shifts apart at which at least half of the slices overlaps.
+        # With this padding, shifts of up to half a side do not wrap around onto each other.
         self.padded_shape = [scipy.fft.next_fast_len(3 * n // 2 + 1, real=True) for n in image.shape]
 
     @cached_property
@@ -114,6 +116,7 @@ class _Thumbnail:
         surface = phase_correlation(self.spectrum, moving.rotated(orientation).spectrum, BAND_SIGMAS)
         surface = crop_to_radii(surface, np.divide(self.image.shape, 2))
         discounted = surface / _discounts_of_shifts(surface.shape)
+        # The peak is (y, x) in the rotated thumbnail; convert it to (x, y) in the original one.
         x, y = orientation.linear @ integer_peak(discounted)[::-1]
         significance = discounted.max() / (surface.std() + 1e-12)
         return Pose(angle, mirrored, (float(x), float(y)), float(significance))
@@ -167,6 +170,7 @@ def search_all_poses(first: Image, second: Image) -> Pose | None:
     angles = np.arange(-180, 180, ANGLE_STEP).tolist()
     rough = [fixed.small.match(moving.small, angle, mirror) for mirror in (False, True) for angle in angles]
     rough.sort(key=lambda pose: pose.significance)
+    # Try the three best orientations again on the larger thumbnails.
     candidates = (fixed.match(moving, pose.angle, pose.mirrored) for pose in rough[-3:])
     pose = _refine_angle(fixed, moving, max(candidates, key=lambda pose: pose.significance))
     # A round or symmetrical structure matches about equally well in several orientations.
