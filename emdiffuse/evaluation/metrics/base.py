@@ -2,9 +2,15 @@
 
 Conventions
 -----------
-* A metric stores only *sums*, arrays with one entry per plane (or block) along their first axis, so that
-  neither the order nor the number of blocks matters, and metrics of different blocks can be added.
-* An orientation is a set of parallel planes: ``xy``, ``xz`` or ``yz``. ``xyz`` denotes the blocks themselves.
+* A *method* is a restoration that is compared with the ground truth. Both volumes are read block by block.
+* A *block* is a box of voxels with a margin. Only its *counted* voxels are scored, which excludes the margin
+  and the real (acquired) slices. `block.counted` holds their indices along each axis, and `block.own` is the
+  box without the margin.
+* A metric stores only *sums*: arrays with one entry per plane (or block) along their first axis. Neither the
+  order nor the number of blocks then matters, and metrics of different blocks can be added. `block.places`
+  holds, for each axis, the indices of the block's counted planes in these arrays.
+* An *orientation* is a set of parallel planes: ``xy``, ``xz`` or ``yz``. ``xyz`` denotes the blocks
+  themselves.
 """
 
 from __future__ import annotations
@@ -138,6 +144,7 @@ class Piece:
 
 def _centred_voxels(piece: Piece) -> NDArray[np.float32]:
     centre = piece.setting.centre
+    # Values of up to 16 bits are exact in float32. Wider ones are centred before they are converted.
     if piece.values.dtype.itemsize <= 2:
         return piece.values.astype(np.float32) - np.float32(centre)
     return (piece.values - centre).astype(np.float32)

@@ -2,6 +2,10 @@
 
 Differences between two generated slices are measured separately from those between a generated and a real
 slice. The latter reveal a restoration that jumps where it meets the real slices.
+
+*Real* slices were acquired, and *generated* ones are interpolated between them. A *step* is the summed
+absolute difference of two neighbouring slices. For each slice, the metric sums the steps of the restoration
+(`ours`) and those of the truth, and finally divides the two.
 """
 
 from __future__ import annotations
@@ -45,9 +49,10 @@ class SliceContinuity(Metric):
             return
         steps = _slice_differences(ours)
         true_steps = truth.once(_slice_differences)
+        # `row` is the index of a generated slice in the block, and `index` its position in `self.sums`.
         for row, index in zip(block.counted[0], block.places[0], strict=True):
             for neighbour in (row - 1, row + 1):
-                # A step between two generated slices is counted from the later one.
+                # Skip the end of the block. A step between two generated slices is counted at the later one.
                 if neighbour == len(block.generated) or (neighbour > row and block.generated[neighbour]):
                     continue
                 step = min(row, neighbour)

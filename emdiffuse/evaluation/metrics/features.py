@@ -1,4 +1,8 @@
-"""Feature similarity (FSIM): agreement of visible edges and lines with the truth, computed in float32."""
+"""Feature similarity (FSIM): agreement of visible edges and lines with the truth, computed in float32.
+
+A volume is scored block by block, and a *tile* is the part of a plane in one block. FSIM is slow, so it is
+measured only on the slices listed in `block.costly`.
+"""
 
 from __future__ import annotations
 
@@ -49,8 +53,8 @@ def _log_gabor_bank(shape: tuple[int, int]) -> tuple[NDArray[np.float32], FloatA
     theta = np.arctan2(-fy[:, None], fx[None])
 
     # The radial part is a Gaussian in log frequency for each scale.
-    low_pass = 1 / (1 + (radius / 0.45) ** 30)
-    radius[0, 0] = 1
+    low_pass = 1 / (1 + (radius / 0.45) ** 30)  # a Butterworth filter of order 15, with its cutoff at 0.45
+    radius[0, 0] = 1  # avoids log(0); the filters are set to 0 there below
     wavelengths = _MIN_WAVELENGTH * float(_WAVELENGTH_RATIO) ** np.arange(_SCALE_COUNT)
     radial = low_pass * np.exp(
         -(np.log(radius * wavelengths[:, None, None]) ** 2) / (2 * log(_BANDWIDTH) ** 2)
@@ -59,7 +63,7 @@ def _log_gabor_bank(shape: tuple[int, int]) -> tuple[NDArray[np.float32], FloatA
 
     # The angular part is a Gaussian around each orientation.
     angles = pi * np.arange(_ORIENTATION_COUNT)[:, None, None] / _ORIENTATION_COUNT
-    angular_distance = np.abs(np.angle(np.exp(1j * (theta - angles))))
+    angular_distance = np.abs(np.angle(np.exp(1j * (theta - angles))))  # wrapped to at most pi
     filters = np.exp(-(angular_distance**2) / (2 * _ANGULAR_SPREAD**2))[:, None] * radial
 
     even = fft.ifft2(filters.sum(axis=1)).real * sqrt(shape[0] * shape[1])
@@ -107,7 +111,9 @@ def phase_congruency(image: Image) -> NDArray[np.float32]:
         # Every second pixel suffices: the filter passes little above a quarter of the sampling frequency.
         median = float(np.median(amplitudes[0][::2, ::2]))
         tau = sqrt(median**2 / log(2) / finest_energy * summed_energy)
-        local_energy -= np.float32(tau * (sqrt(pi / 2) + _NOISE_SIGMAS * sqrt(2 - pi / 2)) / _NOISE_RESCALING)
+        # A Rayleigh distribution has the mean tau * sqrt(pi / 2), and the deviation tau * sqrt(2 - pi / 2).
+        noise_threshold = tau * (sqrt(pi / 2) + _NOISE_SIGMAS * sqrt(2 - pi / 2)) / _NOISE_RESCALING
+        local_energy -= np.float32(noise_threshold)
 
         # Subtract the deviation of each scale from the mean phase.
         for even, odd in responses:
@@ -155,6 +161,7 @@ def fsim_pool(image: FsimFeatures, truth: FsimFeatures) -> tuple[float, float]:
     """Return numerator and denominator of FSIM, to be summed over the tiles of a plane."""
     congruency_a, gradient_a = image
     congruency_b, gradient_b = truth
+    # 0.85 and 160 are the stabilising constants T1 and T2 of the publication.
     similarity = (2 * congruency_a * congruency_b + 0.85) / (congruency_a**2 + congruency_b**2 + 0.85)
     similarity *= (2 * gradient_a * gradient_b + 160) / (gradient_a**2 + gradient_b**2 + 160)
     weight = np.maximum(congruency_a, congruency_b)
@@ -198,13 +205,14 @@ class FeatureSimilarity(Metric):
 
     def __init__(self, setting: Setting) -> None:
         super().__init__(setting)
-        self.per_plane("fsim", entries=(2,))
+        self.per_plane("fsim", entries=(2,))  # each plane's numerator and denominator, in `self.sums`
 
     def add(self, ours: Piece, truth: Piece, block: EvaluationBlock) -> None:
         """Add the weighted similarity of features."""
         for row, features, true_features in zip(
             block.costly, _plane_features(ours), truth.once(_plane_features), strict=True
         ):
+            # `block.places[0]` converts a slice of the block to its index in the sums.
             self.sums["fsim"][block.places[0][row]] += fsim_pool(features, true_features)
 
     def score(self) -> Scores:

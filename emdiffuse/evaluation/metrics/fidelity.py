@@ -1,4 +1,9 @@
-"""Fidelity: voxel-wise differences in intensity from the truth."""
+"""Fidelity: voxel-wise differences in intensity from the truth.
+
+The class `Fidelity` scores a volume block by block. `per_plane` creates arrays in `self.sums` with one entry
+per plane, and `block.places` gives the indices of a block's planes in them, for each axis. `ours` is the
+restoration; its `planes` are the scored voxels (z, y, x), minus the middle of the intensity range.
+"""
 
 from __future__ import annotations
 
@@ -88,6 +93,7 @@ class Fidelity(Metric):
         """Add squared errors, summed over every plane."""
         squares = np.square(ours.planes - truth.planes)
         row_sums = squares.sum(axis=2, dtype=np.float64)
+        # These are the sums for each z, each y and each x, that is, over the xy, xz and yz planes.
         sums = row_sums.sum(axis=1), row_sums.sum(axis=0), squares.sum(axis=(0, 1), dtype=np.float64)
         for orientation, axis in self.setting.orientations.items():
             index = block.places[axis]
@@ -132,6 +138,7 @@ class Fidelity(Metric):
 
 
 def _plane_energies(truth: Piece) -> Vector:
+    """Return the sum of the squared original intensities in each plane."""
     values = truth.planes.astype(np.float64) + truth.setting.centre
     energy: Vector = np.square(values).sum(axis=(1, 2))
     return energy

@@ -1,4 +1,9 @@
-"""A test without ground truth for `check` and for training: leave out every second slice and predict it."""
+"""Helpers for a test that needs no ground truth: leave out every second slice, and predict it.
+
+The command `check` and training both use this test. A `SliceGrid` describes where the acquired slices lie
+among the output slices; its `factor` is their spacing in pixels, and its `thickness` the fraction of that
+spacing that a slice integrates over.
+"""
 
 from __future__ import annotations
 
@@ -18,8 +23,8 @@ ERROR_BLOCK_SIDE = 32
 def leave_out_grids(grid: SliceGrid, kept_count: int) -> tuple[SliceGrid, SliceGrid]:
     """Return the grid of the kept slices, and the grid that also has the left-out slices between them.
 
-    Both have the same output slices. The spacing is rounded to whole pixels, and gaps that are too wide for a
-    model are presented to it as the widest that it supports.
+    Both have the same output slices. The spacing is rounded to whole pixels, and limited so that twice the
+    spacing does not exceed the largest factor that models support.
     """
     spacing = Fraction(min(max(round(grid.factor), 1), MAXIMUM_FACTOR // 2))
     return (
@@ -38,6 +43,7 @@ def error_block_means(values: NDArray[Any]) -> NDArray[np.float64]:
     )
 
     def block_sums(images: NDArray[Any]) -> NDArray[np.float64]:
+        """Sum over all images, and then over the rows and columns of each block."""
         total = np.nansum(np.array(images, float, ndmin=3), 0)
         return np.add.reduceat(np.add.reduceat(total, row_starts), column_starts, 1)
 

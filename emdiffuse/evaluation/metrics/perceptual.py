@@ -2,8 +2,10 @@
 
 Conventions
 -----------
-* See `emdiffuse.evaluation.metrics`. Torchmetrics computes LPIPS, with AlexNet as backbone. The user supplies
-  its weights, or torchvision downloads them. If that fails, LPIPS is NaN, and the report says why.
+* Torchmetrics computes LPIPS, with AlexNet as backbone. The user supplies its weights, or torchvision
+  downloads them. If that fails, LPIPS is NaN, and the report says why.
+* A volume is scored block by block, and a *tile* is the part of a plane in one block. LPIPS is slow, so it is
+  measured only on the slices listed in `block.costly`.
 * The backbone was trained on photographs, so the distance ranks methods but guarantees nothing about tissue.
 * Torch is imported only if LPIPS is requested.
 """
@@ -68,7 +70,7 @@ class Lpips:
             ) from None
         hub_folder = torch.hub.get_dir()
         with tempfile.TemporaryDirectory() as folder:
-            # torchvision uses this file instead of downloading
+            # Put the weights into a temporary hub cache, where torchvision finds them instead of downloading.
             cached = Path(folder) / "checkpoints" / Path(ALEXNET_URL).name
             cached.parent.mkdir()
             torch.save(weights, cached)
@@ -102,7 +104,7 @@ def _fetch_backbone() -> Path:
     socket.setdefaulttimeout(DOWNLOAD_TIMEOUT_SECONDS)  # torchvision has no argument for it
     try:
         AlexNet_Weights.IMAGENET1K_V1.get_state_dict(progress=False, check_hash=True, weights_only=True)
-    except (OSError, HTTPException, RuntimeError) as error:  # the last if a proxy sends its own page instead
+    except (OSError, HTTPException, RuntimeError) as error:  # RuntimeError: a proxy sent its own page
         raise DownloadError(error) from error
     finally:
         socket.setdefaulttimeout(timeout)
@@ -139,7 +141,7 @@ class PerceptualDistance(Metric):
     def __init__(self, setting: Setting) -> None:
         super().__init__(setting)
         self.network = _load_lpips(setting.lpips) if setting.lpips else None
-        self.per_plane("lpips", entries=(2,))
+        self.per_plane("lpips", entries=(2,))  # each plane's weighted distances and weights, in `self.sums`
 
     def add(self, ours: Piece, truth: Piece, block: EvaluationBlock) -> None:
         """Add the distance of every tile, weighted by its size."""

@@ -2,8 +2,11 @@
 
 Conventions
 -----------
-* See `emdiffuse.evaluation.metrics`. SSIM and MS-SSIM share one window: a Gaussian of 1.5 pixels, cut at 11 x
-  11. Images are extended by reflection at their edges.
+* SSIM and MS-SSIM share one window: a Gaussian with a sigma of 1.5 pixels, cut at 11 x 11 pixels. Images are
+  extended by reflection at their edges.
+* A volume is scored block by block, and a *tile* is the part of an xy plane in one block. For each axis,
+  `block.counted` lists the voxels that are scored, `block.windows` those whose window lies within the plane,
+  and `block.places` the indices of the scored planes in the metric's `sums`.
 * Windows are applied in single precision to intensities minus the middle of their range, so that a mean SSIM
   is within 1e-6 of double precision.
 """
@@ -159,6 +162,7 @@ def _combine_scales(
 ) -> float:
     """Return MS-SSIM of two centred planes, given the terms of SSIM at the finest scale."""
     window = 2 * SSIM_RADIUS + 1
+    # Use the scales at which the plane, halved each time, is still as large as the window.
     scale_count = max(1, sum(min(a.shape) >> scale >= window for scale in range(len(SCALE_WEIGHTS))))
 
     # Each scale contributes its contrast factor, and the coarsest one also its luminance.
@@ -203,7 +207,8 @@ class StructuralSimilarity(Metric):
         centre_and_range = (self.setting.centre, self.setting.data_range)
         _, y, x = block.own
         for orientation, axis in self.setting.orientations.items():
-            # Along the axes of a plane only voxels with a whole window count, and across it all planes.
+            # `axis` is perpendicular to the planes, and all planes along it are scored. Within a plane, only
+            # voxels with a whole window count.
             counted = list(block.windows)
             counted[axis] = block.counted[axis]
             rows, columns = (
@@ -217,6 +222,7 @@ class StructuralSimilarity(Metric):
                 )
                 similarity = (luminance * contrast)[rows, columns]
                 if orientation != "xy":
+                    # A slice adds one line to each xz plane (summed over x) or yz plane (summed over y).
                     totals += similarity.sum(axis=2 - axis, dtype=np.float64)
                     continue
                 totals[row] = similarity.sum(dtype=np.float64)
@@ -255,9 +261,10 @@ def _window_by_orientation(values: FloatImage, piece: Piece) -> dict[str, FloatI
     counted = piece.block.counted[0]
     smoothed = {"xy": _apply_window(values[counted])}
     if not piece.setting.images:
-        along_z = _apply_window(values.reshape(1, len(values), -1), along_x=_IDENTITY_KERNEL).reshape(
-            values.shape
-        )[counted]
+        # Viewed as one image (z, y * x), the block is filtered along z by a vertical pass.
+        as_one_image = (1, len(values), -1)
+        along_z = _apply_window(values.reshape(as_one_image), along_x=_IDENTITY_KERNEL)
+        along_z = along_z.reshape(values.shape)[counted]
         smoothed |= {
             "xz": _apply_window(along_z, along_y=_IDENTITY_KERNEL),
             "yz": _apply_window(along_z, along_x=_IDENTITY_KERNEL),

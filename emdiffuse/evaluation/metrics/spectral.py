@@ -2,8 +2,10 @@
 
 Conventions
 -----------
-* See `evaluation.metrics`. Frequencies are in cycles per voxel, resolutions in voxels: the inverse of a
-  frequency, so that 2 (Nyquist) is the finest. Voxels are cubes.
+* Frequencies are in cycles per voxel. A resolution is the inverse of a frequency, in voxels, so that 2
+  (Nyquist) is the finest. Voxels are cubes.
+* A volume is scored block by block, and a *tile* is the part of an xy plane in one block. `block.places[0]`
+  holds the indices of these planes in the metric's `sums`, and `block.own` is the block without its margin.
 * Before a transform the mean is removed and a Hann window is applied along every axis, so that the jump
   between opposite faces does not count as detail.
 * A *ring* is a range of frequencies: a ring in planes, a shell in boxes. There are `RINGS` up to the Nyquist
@@ -162,6 +164,8 @@ def _ring_coefficients(
     """Return the coefficients (of the flat transform) in rings, their ring, and how often each occurs."""
     radius = _radial_frequencies(shape)
     ring = (radius * (2 * RINGS)).astype(np.int64)
+    # The window spreads the mean over the lowest frequencies, so those below two cycles per side are left
+    # out.
     indices = np.flatnonzero((ring < RINGS) & (radius >= 2 / max(shape)))
     return indices, ring.ravel()[indices], _multiplicities(shape)[indices]
 
@@ -242,6 +246,7 @@ def _peak_indices(curves: FloatArray) -> NDArray[np.int64]:
     """Return the index of each curve's highest maximum that a drop follows, or 0 if there is none."""
     highest_so_far = np.maximum.accumulate(curves, axis=1)
     has_fallen = highest_so_far - curves >= _MIN_PEAK_DROP
+    # Find the highest value from which a curve later falls, and then the first index that reaches it.
     heights = (highest_so_far * has_fallen).max(axis=1, keepdims=True)
     peaks: NDArray[np.int64] = (curves >= heights).argmax(axis=1)
     return peaks
@@ -283,8 +288,8 @@ class FourierResolution(Metric):
 
     def __init__(self, setting: Setting) -> None:
         super().__init__(setting)
-        self.per_plane("power", entries=(2,))
-        self.per_plane("rings", entries=(5, RINGS))
+        self.per_plane("power", entries=(2,))  # high-frequency power of the restoration and of the truth
+        self.per_plane("rings", entries=(5, RINGS))  # the result of `ring_sums`
         if not setting.images:
             self.per_plane("shells", orientation="xyz", entries=(5, RINGS))
 

@@ -7,6 +7,8 @@ Conventions
 * Nothing is tuned by hand: Otsu's threshold is computed for each segmented image, as a user would do. These
   are simple segmentations: their agreement between two images shows whether structures survive, not whether
   either is anatomically correct.
+* A volume is scored block by block, and a *tile* is the part of a plane in one block. Segmenting is slow, so
+  only the slices listed in `block.costly` are used; `block.places[0]` gives their indices in the `sums`.
 """
 
 from __future__ import annotations
@@ -82,6 +84,7 @@ def _dark_region_mask(values: NDArray[np.float32], voxel: float) -> Mask:
     """Return dark regions, opened by a disk."""
     radius = MIN_DARK_RADIUS_NM / voxel
     dark = _above_otsu_threshold(-gaussian_filter(values, radius / 3))
+    # Erode, and then dilate, by thresholding distance transforms.
     core = _distance_transform(dark) > radius
     return _distance_transform(~core) <= radius if core.any() else core
 
