@@ -22,7 +22,7 @@ DEMO_DATA_COMMANDS = {
     "samples/islet/": SAMPLES_COMMAND,
     "resources/demo/": "`make demo-real`",
 }
-"""How the paths of the demos' raw data begin, which a clone lacks, and the commands that write them."""
+"""How the paths of the demos' raw data begin, each with the command that writes these data."""
 
 
 @dataclass(frozen=True)

@@ -2,6 +2,10 @@
 
 These are the events of Snakemake's interface for logger plug-ins. Unlike ``onstart`` and ``onerror`` they
 also reach a module, so a Snakefile needs no lines for them.
+
+The *main* process, which the user started, has a `MainProcessListener`. On a cluster, each submitted job runs
+Snakemake again and has a `ClusterJobListener`, which requeues the job before its time limit. A *group* is a
+set of short jobs that share one cluster job.
 """
 
 from __future__ import annotations
@@ -63,7 +67,7 @@ DELETE_WARNING = (
     "hold your labels: to free the disk, use `emdiffuse clean`; to recompute, use --forceall."
 )
 FIRST_QUERY_SECONDS = 20
-"""Shorter jobs do not trouble SLURM's controller."""
+"""Time before a job first asks SLURM for its time limit, so that short jobs do not load the controller."""
 REQUEUE_MARGIN_SECONDS = 60
 """Time before its limit at which a job is requeued."""
 MAX_REQUEUE_MARGIN_FRACTION = 0.1
@@ -71,6 +75,7 @@ MAX_REQUEUE_MARGIN_FRACTION = 0.1
 MAX_REQUEUES = 200
 """Restarts after which a job other than a training job no longer requeues itself at its time limit."""
 WATCHED_VARIABLE = "EMDIFFUSE_WATCHED_JOB"
+"""Environment variable that names the SLURM job whose time limit some process already watches."""
 TEMPORARY_NAME_PATTERN = re.compile(r"\.partial-|[._]lock")
 """Parts of the names of files that hold no finished work."""
 
@@ -153,11 +158,14 @@ class MainProcessListener(EventListener):
         self._jobs: dict[int, Job] = {}  # those of the run, once it has started
         self._registered_numbers: set[int] = set()  # of the jobs of all rules that are known to run
         self._submitted: set[Job] = set()
-        self._refusals: dict[int, str] = {}
-        self._raw_files: dict[Job, RawFiles | None] = {}
+        self._refusals: dict[int, str] = {}  # the error of each conversion that lacks its raw data
+        self._raw_files: dict[Job, RawFiles | None] = {}  # the files as they were when a conversion began
 
     def reword_missing_input(self, record: logging.LogRecord) -> bool:
-        """Replace Snakemake's error about raw data that no rule makes with ours, which names the key."""
+        """Replace Snakemake's error about missing raw data with ours, which names the configuration key.
+
+        This is a logging filter, so it returns False to drop Snakemake's message.
+        """
         if getattr(record, "event", None) != LogEvent.ERROR:
             return True
         awaited = self.run.missing_input_errors
@@ -168,7 +176,7 @@ class MainProcessListener(EventListener):
         return not paths
 
     def workflow_started(self, record: Any) -> None:
-        """Say which raw data were found, and check the resources and that no test data are trained on."""
+        """Say which raw data were found; exit if resources are invalid, or test data would be trained on."""
         config = self.run.config
         self._has_begun = True
         for name in self.run.raw_names:
@@ -237,7 +245,10 @@ class MainProcessListener(EventListener):
             self.run.record.update([job], state="failed", reason=reason)
 
     def group_error(self, record: Any) -> None:
-        """Blame the job at which a group stopped. Snakemake removes the outputs of all its jobs."""
+        """Mark the job at which a group stopped as failed, and the group's other jobs as waiting.
+
+        Snakemake removes the outputs of all jobs of a failed group.
+        """
         members = [job for job in self._jobs.values() if job.group == record.groupid]
         first = sorted(members, key=lambda job: list(RULES).index(job.rule))[:1]
         failed = [job for job in members if job.has_started() and not job.has_finished()] or first
@@ -262,14 +273,15 @@ class MainProcessListener(EventListener):
             self._conclude()
         has_begun = self._has_begun
         self._has_begun = False
+        # Fail if new raw files were left out: a warning would go unread in the log of an unattended run.
         for name in self.run.left_out if has_begun else ():
-            if self.run.refusal(name) and self.run.raw(name).new_files:  # nobody reads a scheduled run's log
+            if self.run.refusal(name) and self.run.raw(name).new_files:
                 exit_with_error(f"{self.run.refusal(name)}; until then, its new files are left out")
 
     def _conclude(self) -> None:
         """Record the last jobs, and list the results and the failures."""
         for number in self._jobs.keys() - self.invocation.unfinished():
-            if self._jobs[number].state == "submitted":  # --quiet drops the event
+            if self._jobs[number].state == "submitted":  # with --quiet, `job_finished` is not called
                 self._finish(self._jobs[number])
         jobs = list(self._jobs.values())
         self._jobs = {}
@@ -343,6 +355,8 @@ class MainProcessListener(EventListener):
             elif run.confirms_loss(job.name):  # the store stays whole until its replacement is finished
                 run.raw(job.name).confirm_loss()
                 confirmed.add(number)
+
+        # The user has accepted the loss of these raw files, so the later jobs need no check of their inputs.
         given_up = with_dependent_jobs(run, confirmed)
         require_remakable(
             [job for number, job in forced.items() if number not in given_up], run.config, run.folder
@@ -361,7 +375,7 @@ class MainProcessListener(EventListener):
         hold_lock(Path.cwd())
         require_continuable(self.run.folder)
         back_up_records(self.run.folder)
-        # These become a part of the snapshot when they are computed.
+        # Evaluate these cached properties now, which adds their values to the snapshot that jobs will read.
         self.scheduling.workload, self.scheduling.gpus, self.run.last_files, self.run.left_out  # noqa: B018
         self.invocation.snapshot.save()
         if self.invocation.uses_slurm:
@@ -370,7 +384,8 @@ class MainProcessListener(EventListener):
     def _group_outcome(self, record: Any) -> tuple[str, str]:
         """Return the state in which a group has ended, and why sbatch refused it, if it did.
 
-        Snakemake drops the executor's message for a group, but logs a refusal while its error is handled.
+        Snakemake drops the executor's message for a group. But it logs a refusal from within the handler of
+        sbatch's exception, so `sys.exception` still has the output of sbatch.
         """
         if not self.invocation.uses_slurm:
             return "", ""

@@ -24,7 +24,10 @@ RUN_LOCK_FILE = Path(".snakemake/emdiffuse.lock")
 
 @contextmanager
 def enter_run_folder(folder: Path) -> Iterator[tuple[Config, Path]]:
-    """Change to the working directory of the latest run; yield its present configuration and folder."""
+    """Change to the working directory of the latest run; yield its present configuration and folder.
+
+    The two differ if the workflow is a Snakemake module with a `prefix`: `folder` is then WORKDIR/PREFIX.
+    """
     origin, prefix = JobRecord(folder).origin()
     workdir = folder if prefix.is_absolute() else folder.absolute().joinpath(*[".."] * len(prefix.parts))
     with chdir(os.path.normpath(workdir)):
@@ -63,7 +66,10 @@ def is_running(folder: Path) -> bool:
 
 
 def restore_plan_file(results: Path, dataset: str, model: str) -> None:
-    """Restore the plan that Snakemake removed for a job that then left the finished result alone."""
+    """Restore the plan of a restoration from its backup, if it still matches the finished result.
+
+    Snakemake deletes the plan before it runs the job `plan`, which may then fail without writing a new one.
+    """
     from emdiffuse.restoration.planning.plan import read_plan
 
     plan = layout.plan(results, dataset, model)

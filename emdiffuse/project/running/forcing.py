@@ -1,8 +1,12 @@
-"""Discard what forced jobs would otherwise reuse (``--forcerun``, ``--force``, ``--forceall``).
+"""Delete saved work, so that jobs forced by ``--forcerun``, ``--force`` or ``--forceall`` really recompute.
 
-A job that finds its work done does nothing, and later jobs do the same while the provenance of their inputs
-is unchanged. Data at a URL and restored voxels can change without changing their provenance, so everything
-that was made from them is discarded too. Labels and attributes that users added stay.
+Every result records its *provenance*: a hash of its settings and of the hashes of its inputs. A job that
+finds a result with the expected hash reuses it, even if Snakemake forces the job. So before a forced job
+starts, its saved work and its *record*, the JSON file that holds the provenance, are deleted here.
+
+Two kinds of results can get new voxels and yet keep their hash: data that are downloaded again from a URL,
+and restorations that are run again. Later jobs would not notice such a change, so all results that were made
+from these two are discarded as well. Labels and attributes that users added to a store are kept.
 """
 
 from __future__ import annotations
@@ -27,16 +31,18 @@ from emdiffuse.runtime.files.replacing import require_replaceable
 from emdiffuse.stores.provenance import discard_provenance, file_or_backup, metadata_file, read_provenance
 
 ALWAYS_RECOMPUTED = ("decide", "plan", "export_result", "report")
-"""Rules that keep no work."""
+"""Rules that never reuse earlier work, so that there is nothing to discard."""
 STORE_OF_RULE = {
     "keep_every": layout.acquired_store,
     "degrade": layout.acquired_store,
     "register": layout.registered_store,
     "patches": layout.patches,
 }
-"""The stores that rules make from other stores."""
+"""For each rule that makes a store (a Zarr folder) from other stores, the function that gives its path."""
 QUALITY_SUFFIX = ".quality.json"
+"""Ending of the record of an alignment, which also holds its quality metrics."""
 RESTORATION_RECORDS = (layout.plan, layout.calibration, layout.baselines, layout.evaluation, layout.check)
+"""Functions that give the paths of the records that belong to a restoration."""
 RECORD_PATTERNS = (
     *(str(path(layout.RESULTS, "*")) for path in (layout.acquired_store, layout.patches)),
     *(f"{layout.RESULTS}/registered/{name}" for name in ("*.zarr", "*/*.zarr", "*.quality.json")),
@@ -47,34 +53,40 @@ RECORD_PATTERNS = (
 
 
 def discard_forced(jobs: list[Job], config: Config, folder: Path) -> list[str]:
-    """Discard the work of some jobs and of all that depends on their voxels; return any notices."""
+    """Discard the saved work of forced jobs, and the results that would not notice their new voxels.
+
+    `folder` is the folder of the run. Returns a notice for each alignment that had to be kept.
+    """
     results = folder / layout.RESULTS
-    hashes = set[str]()
+    hashes = set[str]()  # of results whose voxels may change although their hash does not
     records: list[Path] = []
+
+    # Discard the saved work of the forced jobs themselves, and collect their records.
     for job in jobs:
-        with suppress(EmdiffuseError):  # it has not been made yet
+        with suppress(EmdiffuseError):  # the result of the job does not exist yet
             hashes.update(_hashes_hiding_changes(job, config, results))
         if job.rule in ("restore", "stitch", "pyramid"):
             _discard_restoration(plan_path(job.name, results), job.rule)
         elif job.rule == "train":
             discard_training(layout.model(folder, job.name))
-        elif job.rule == "import_weights":  # the rest of the copy tells the version of a shipped model
+        elif job.rule == "import_weights":
+            # Delete only the weights: the rest of the backup says which version of a model was imported.
             (backup_folder(layout.model(folder, job.name)) / WEIGHTS_FILE).unlink(missing_ok=True)
         elif job.rule not in ALWAYS_RECOMPUTED:
             for work in job.work_folders(folder):
                 shutil.rmtree(work, ignore_errors=True)
             records += _results_of(job, results)
 
-    # Add everything that was made from results whose hash does not show the change.
+    # Discard or collect everything that was made from the results with these hashes.
     for record in list(_records_made_from(hashes, folder)):
         if record.name == "plan.json":
             _discard_restoration(record)
-        elif record.parent.name == "best":
+        elif record.parent.name == "best":  # a trained model, whose folder is experiments/NAME/best
             discard_training(record.parent)
         else:
             records.append(record)
 
-    # Discard the records, except for alignments on which labels depend.
+    # Discard the records, except for those of alignments on which a user has drawn labels.
     notices = []
     for record in dict.fromkeys(records):
         if not record.name.endswith(QUALITY_SUFFIX):
@@ -85,10 +97,14 @@ def discard_forced(jobs: list[Job], config: Config, folder: Path) -> list[str]:
 
 
 def require_remakable(jobs: list[Job], config: Config, folder: Path) -> None:
-    """Refuse to force jobs whose inputs are incomplete and cannot be made again."""
+    """Raise `StoreError` if a forced job could not make its result again, because its inputs are lost.
+
+    Call this before `discard_forced`, which would otherwise destroy the only copy of that result.
+    """
     results = folder / layout.RESULTS
     remaking = StoreDependencies(config, folder, must_be_identical=False)
     for job in jobs:
+        # A rule that does only a part of the work, such as `align`, counts as the rule that finishes it.
         stage = PARENT_RULES.get(job.rule, job.rule)
         if stage in ("restore", "stitch", "pyramid"):
             output = layout.restored_store(results, job.wildcards["dataset"], job.wildcards["model"])
@@ -99,11 +115,16 @@ def require_remakable(jobs: list[Job], config: Config, folder: Path) -> None:
         else:
             continue
         if remaking.obstacle(output):
+            # The replacement carries the error about the lost inputs, which `require_replaceable` raises.
             require_replaceable(output, remaking.future_replacement(output))
 
 
 def _discard_alignment(quality: Path, config: Config, results: Path) -> str | None:
-    """Have a dataset aligned anew; if labels lie on its alignment, only return a notice."""
+    """Delete the transforms of a dataset and the record `quality`, so that the dataset is aligned again.
+
+    If a user has added labels to the aligned or restored volumes, new transforms could move the tissue under
+    these labels. Then nothing is deleted, and a notice for the user is returned.
+    """
     from emdiffuse.registration.stacks.saved_transforms import SavedTransforms  # which loads OpenCV
 
     dataset = quality.name.removesuffix(QUALITY_SUFFIX)
@@ -116,7 +137,7 @@ def _discard_alignment(quality: Path, config: Config, results: Path) -> str | No
 
 
 def _first_addition(dataset: str, config: Config, results: Path) -> Path | None:
-    """Return something that a user has added to the volumes that lie on the alignment of a dataset."""
+    """Return the first file or array that a user has added to a dataset's aligned or restored volumes."""
     restored = [
         layout.restored_store(results, dataset, item.label) for item in config.restorations_of(dataset)
     ]
@@ -125,10 +146,13 @@ def _first_addition(dataset: str, config: Config, results: Path) -> Path | None:
 
 
 def _results_of(job: Job, results: Path) -> list[Path]:
-    """Return the outputs of a job, or of the job that finishes the store of which it makes a part."""
+    """Return the records to discard for a job, which are usually its outputs.
+
+    A worker that writes only a part of a store has no record, so those of the whole store are returned.
+    """
     if job.rule == "convert":
         return [layout.acquired_store(results, job.name) / "zarr.json"]
-    if job.rule in PARENT_RULES:
+    if job.rule in PARENT_RULES:  # the other workers, which all do a part of the registration
         return [
             layout.registered_store(results, job.name) / "zarr.json",
             layout.alignment_quality(results, job.name),
@@ -137,7 +161,10 @@ def _results_of(job: Job, results: Path) -> list[Path]:
 
 
 def _hashes_hiding_changes(job: Job, config: Config, results: Path) -> Iterator[str]:
-    """Yield the hash of a job's result, if its voxels can change without it."""
+    """Yield the hash of a job's result if running the job again may give other voxels under the same hash.
+
+    This is so for a restoration, and for the conversion of data at a URL. Other jobs yield nothing.
+    """
     if job.rule == "restore":
         yield read_plan(plan_path(job.name, results)).hash
     elif job.rule in ("acquire", "convert") and parse_source(config.datasets[job.name].source or "").remote:
@@ -145,11 +172,17 @@ def _hashes_hiding_changes(job: Job, config: Config, results: Path) -> Iterator[
         if file.exists():
             yield read_provenance(file).hash
         else:
-            yield read_provenance(file_or_backup(layout.alignment_quality(results, job.name))).inputs[0].hash
+            # The converted store was deleted, but the alignment records it as its first input.
+            alignment = read_provenance(file_or_backup(layout.alignment_quality(results, job.name)))
+            converted = alignment.inputs[0]
+            yield converted.hash
 
 
 def _records_made_from(hashes: set[str], folder: Path) -> Iterator[Path]:
-    """Yield the records whose chain of provenance contains one of some hashes."""
+    """Yield the records of all results that have one of the `hashes`, or were made from such a result.
+
+    A record includes the provenance of all its direct and indirect inputs, so a search of its text suffices.
+    """
     if not hashes:
         return
     for path in (path for pattern in RECORD_PATTERNS for path in folder.glob(pattern)):
@@ -161,5 +194,6 @@ def _records_made_from(hashes: set[str], folder: Path) -> Iterator[Path]:
 
 
 def _discard_restoration(plan: Path, stage: str = "restore") -> None:
+    """Delete the voxels that a `stage` and the later stages have written for the restoration of a `plan`."""
     with suppress(EmdiffuseError):  # there is no plan yet
         discard_chunks(read_plan(file_or_backup(plan)), stage)

@@ -3,6 +3,10 @@
 Apart from the patch in `reruns`, only this module touches Snakemake's objects, and it changes nothing but
 the limits that an option has dropped. The options come from the settings classes of Snakemake's API, and the
 jobs from the interfaces that it publishes for scheduler and executor plug-ins.
+
+A *profile* is a YAML file of Snakemake's options. Its *sections*, such as ``set-resources`` and
+``default-resources``, correspond to the options of the same names. An option on the command line makes
+Snakemake drop the whole section of the profile; this module reads the profiles again to recover those values.
 """
 
 from __future__ import annotations
@@ -29,6 +33,7 @@ from emdiffuse.runtime.paths import make_absolute
 Instance = TypeVar("Instance")
 LOCAL_EXECUTORS = (None, "local", "dryrun", "touch")
 SITE_RESOURCES = ("slurm_account", "qos", "constraint", "clusters", "slurm_extra")
+"""Resources that describe the cluster, and stay in force when another profile replaces the defaults."""
 # Sections of a profile, under names that no rule can have.
 DEFAULTS_SECTION = "--default-resources"
 THREADS_SECTION = "--set-threads"
@@ -181,14 +186,16 @@ class Invocation:
 
     @cached_property
     def _profile_sections(self) -> dict[str, dict[str, Any]]:
-        """The resources of the profiles by rule, with their other sections, if any may be lost.
+        """The values in the profiles, by rule or section; empty if nothing can have overridden them.
 
         An option such as ``--set-resources`` replaces the whole section of a profile, and not just the values
-        that it names. The rules therefore declare these values themselves, which the option overrides.
+        that it names. Our rules therefore declare the profile's values themselves, so that the option
+        overrides only those that it names.
         """
         return dict(self.snapshot.frozen("resources of the profiles", self._read_profiles))
 
     def _read_profiles(self) -> dict[str, dict[str, Any]]:
+        """Parse the profiles without the other options of the command line; see `_profile_sections`."""
         if not self._has_overrides:
             return {}
         given = self._command_line
@@ -198,13 +205,13 @@ class Invocation:
             others.append(f"--workflow-profile={workflow_profile}")
         sections = _resources_by_rule(_parse_options(*profiles, *others))
 
-        # Of a profile that another one replaces, only the account and the like stay in force.
+        # If a later profile replaces the defaults of an earlier one, the `SITE_RESOURCES` stay in force.
         defaults = sections[DEFAULTS_SECTION]
         for profile in reversed(profiles):
             own = _resources_by_rule(_parse_options(profile, "--workflow-profile=none"))[DEFAULTS_SECTION]
             defaults = {key: own[key] for key in SITE_RESOURCES if key in own} | defaults
 
-        # What a rule declares would override the defaults that Snakemake has kept.
+        # Leave out the defaults that Snakemake still has, since a value that a rule declares overrides them.
         kept = _resources_by_rule(given)[DEFAULTS_SECTION]
         return sections | {
             DEFAULTS_SECTION: {key: value for key, value in defaults.items() if key not in kept}
@@ -254,7 +261,10 @@ class Invocation:
         return bool(self._workflow.group_settings.overwrite_groups)
 
     def forces(self, job: PlannedJob) -> bool:
-        """Return whether the user forces a job. Snakemake also calls the jobs of a killed run forced."""
+        """Return whether the user forces a job.
+
+        The options are consulted, because Snakemake's own flag is also set for the jobs of a killed run.
+        """
         is_named = job.rule in self._forced_names or any(self.forces_file(output) for output in job.outputs)
         return job.runs and (self._workflow.dag_settings.forceall or is_named)
 
@@ -311,6 +321,7 @@ class Invocation:
         return self.is_main and sources > 1
 
     def _merge_with_profiles(self, section: str, kept: Mapping[str, Any]) -> dict[str, str]:
+        """Return a section of the profiles, overridden by the values that Snakemake has `kept`, as text."""
         return _as_text({**self._profile_sections.get(section, {}), **kept})
 
     @cached_property
@@ -332,8 +343,9 @@ def _parse_options(*arguments: str) -> dict[str, Any]:
     """Return Snakemake's options with those of the profiles; none if another program has started it."""
     from snakemake.cli import parse_args
 
-    with suppress(SystemExit), redirect_stderr(io.StringIO()):  # it names the profiles again
-        return dict(vars(parse_args(list(arguments))[1]))
+    with suppress(SystemExit), redirect_stderr(io.StringIO()):  # it would print the profiles' names again
+        _, options = parse_args(list(arguments))
+        return dict(vars(options))
     return {}
 
 
@@ -383,8 +395,10 @@ def once_per_workflow(create: Callable[..., Instance]) -> Callable[..., Instance
     def cached(workflow: Any, *arguments: Hashable) -> Instance:
         key = (id(workflow), *arguments)
         if key not in instances:
-            instances[key] = workflow, create(workflow, *arguments)  # while it lives, its id is not reused
-        return instances[key][1]
+            # Keep a reference to the workflow, so that no other object can get its id.
+            instances[key] = workflow, create(workflow, *arguments)
+        _, instance = instances[key]
+        return instance
 
     return cached
 

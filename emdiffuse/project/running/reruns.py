@@ -8,6 +8,9 @@ Snakemake lacks what this needs, its own triggers decide, after a warning.
 Snakemake also reruns every job that depends on one that runs. An intermediate store that is made again only
 because it was deleted, wholly or in part, changes no result, so `DAG.update_needrun` is wrapped to hide the
 jobs that depend on it. If that is impossible, those jobs run, also after a warning.
+
+Terms: the DAG is Snakemake's graph of jobs. Each job has a `Reason` object, which is true if the job must
+run. The *judge* is our function that compares the recorded provenance of a result with the expected one.
 """
 
 from __future__ import annotations
@@ -84,6 +87,7 @@ class RerunPolicy:
         return self._originals.get(rule)
 
     def _wrap_reason(self) -> None:
+        """Patch `DAG.reason`, so that our jobs get a `Reason` that asks the judge."""
         from snakemake.dag import DAG
 
         reason_classes = _reason_classes()
@@ -94,13 +98,15 @@ class RerunPolicy:
 
         @cache
         def reason_of(job: Any) -> Any:
+            """Return our `Reason` for a job, or None if Snakemake's own one applies."""
             rule = self.original_name(job.name)
             if rule is None or self.rules[rule].changes not in reason_classes:
                 return None
             (target,) = job.get_target_spec()
             outputs = [Path(output) for output in job.output]
             judge = partial(self._judge, rule, target.wildcards_dict, outputs)
-            # Snakemake replaces the jobs of a chain, and would then forget those that --until makes the last
+            # Snakemake creates new objects for jobs that are chained into a group. They must keep their
+            # `Reason`, or Snakemake would forget those that --until makes the last; hence the key by outputs.
             return verdicts.setdefault(
                 (job.name, *job.output), reason_classes[self.rules[rule].changes](judge)
             )
@@ -109,7 +115,10 @@ class RerunPolicy:
         self._wrap_update(reason_of)
 
     def _wrap_update(self, reason_of: Callable[[Any], Any]) -> None:
-        """Let a deleted store that is made again trigger no job; `reason_of` gives the `Reason` of ours."""
+        """Patch `DAG.update_needrun`, so that making a deleted store again does not rerun later jobs.
+
+        `reason_of` returns our `Reason` for a job.
+        """
         from snakemake.dag import DAG
 
         original = getattr(DAG, "update_needrun", None)
@@ -141,6 +150,7 @@ class RerunPolicy:
                 _warn_of_dependent_reruns(f"DAG.{missing[0]}")
                 await original(dag, *arguments, **options)
                 return
+            # While Snakemake decides what must run, hide the edges from unchanged stores to later jobs.
             stores = [job for job in dag.jobs if self.original_name(job.name) in INTERMEDIATE_RULES]
             hidden = {job: dag.depending[job] for job in stores if is_unchanged(dag, job)}
             for job, followers in hidden.items():
@@ -161,7 +171,10 @@ class RerunPolicy:
         return rule is not None and self.rules[rule].changes == "nothing"
 
     def _always_reruns_after(self, job: Any, later: Any) -> bool:
-        """Return whether a job runs whenever an earlier one does: a user's, or another part of one store."""
+        """Return whether `later` must run whenever `job` does, even if the result of `job` is unchanged.
+
+        This is so if both work on the same store, or if the rule of `later` is a user's own or changed one.
+        """
         is_part = (
             self.original_name(job.name) in PARENT_RULES or self.original_name(later.name) in PARENT_RULES
         )
@@ -202,9 +215,13 @@ def _is_forced(dag: Any, job: Any) -> bool:
 
 
 def _reason_classes() -> dict[RuleChanges, type]:
-    """Return the kinds of Snakemake's `Reason` that ask a judge: without its triggers, and with them."""
+    """Return subclasses of Snakemake's `Reason` that ask a judge, by what the user has changed in a rule.
+
+    The class for "nothing" ignores Snakemake's own triggers, and that for "execution" keeps them.
+    """
     from snakemake.jobs import Reason
 
+    # Raise AttributeError now if this version of Snakemake lacks an attribute that is used below.
     for name in (*TRIGGERS, *METADATA_ATTRIBUTES, "updated_input", "finished", "get_names"):
         getattr(Reason(), name)
 
@@ -226,6 +243,8 @@ def _reason_classes() -> dict[RuleChanges, type]:
         def get_names(self) -> Iterable[str]:
             return ["changed settings or data"] if self.cause else super().get_names()
 
-    ignored = dict.fromkeys((*TRIGGERS, *METADATA_ATTRIBUTES), property(lambda _: False, lambda *_: None))
+    # Turn the triggers off with properties that always read as false, whatever Snakemake assigns to them.
+    always_false = property(fget=lambda _: False, fset=lambda *_: None)
+    ignored = dict.fromkeys((*TRIGGERS, *METADATA_ATTRIBUTES), always_false)
     ignored["updated_input"] = property(lambda _: set())
     return {"nothing": type("OnlyJudged", (Judged,), ignored), "execution": Judged}

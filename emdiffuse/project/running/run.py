@@ -1,6 +1,10 @@
 """A run of the workflow: its configuration, its raw inputs, and its jobs.
 
 `scheduling` decides what the jobs request, and `events` acts when they start and end.
+
+Snakemake evaluates the Snakefile in the *main* process, which the user started, and again in each cluster
+job. Values that all must agree on are computed by the main process and passed on in a *snapshot*
+(`data.snapshot`). "Our" rules are those of emdiffuse, as opposed to rules that the user's Snakefile adds.
 """
 
 from __future__ import annotations
@@ -73,7 +77,7 @@ class WorkflowRun:
         snapshot = self.invocation.snapshot
         key = f"configuration of {self.folder}"
         if snapshot.saved:
-            self.config = Project.model_validate(snapshot.frozen(key, dict))
+            self.config = Project.model_validate(snapshot.frozen(key, dict))  # a job never calls `dict`
         else:
             if not isinstance(values, LoadedConfig) and self.invocation.has_loaded(values):
                 values = self.invocation.configuration()  # parsed again, as the commands would
@@ -129,14 +133,16 @@ class WorkflowRun:
         """Record the jobs that Snakemake has planned so far; a user's ``checkpoint`` adds more."""
         planned = self.invocation.jobs()
         for number, job in planned.items():
+            # Keep a known job, unless it was up to date before and must now run.
             if number in self.planned and self.planned[number].runs >= job.runs:
                 continue
             self.planned[number] = job
             if rule := self.reruns.original_name(job.rule):
+                # A job is identified by the path of its first log.
                 needs = [log for earlier in job.needs for log in planned[earlier].logs[:1]]
                 self.jobs[number] = own_job = Job(rule, job.wildcards, job.outputs, job.logs[0], needs)
                 own_job.state = "waiting" if job.runs else "done"
-                if "scatteritem" in job.wildcards and not job.runs:  # it needs no marker either
+                if "scatteritem" in job.wildcards and not job.runs:  # a finished worker's marker may be gone
                     own_job.outputs = list(filter(os.path.exists, job.outputs))
 
     def raw_inputs(self, name: str) -> list[str]:
@@ -168,12 +174,14 @@ class WorkflowRun:
         return not raw.path.exists() and self.invocation.has_rule_for(raw.path)
 
     def _inputs_after_a_loss(self, raw: RawInput) -> list[str]:
+        """Return the inputs to declare for a conversion whose raw data are lost."""
         if self.can_fetch(raw):
             return self.external_inputs([raw.path])
         if not raw.can_continue():
             return []  # the job refuses to work, if anything needs it
         raw.restore_metadata()
-        # Snakemake drops a job that lacks an input, even a forced one, and continues from its output.
+        # Declare an input that never exists. Snakemake then drops the job, even a forced one, and continues
+        # from its existing output.
         return self.external_inputs([raw.store / "lost raw data"])
 
     def require_raw_data(self) -> None:
@@ -183,7 +191,7 @@ class WorkflowRun:
         self.require_producers()
 
     def require_producers(self) -> None:
-        """Exit unless jobs make all missing raw data. Snakemake would silently keep earlier results."""
+        """Exit if raw data are missing and no job makes them; Snakemake would silently keep old results."""
         awaited = self.missing_input_errors
         self.missing_input_errors = {}
         made = {output for job in self.planned.values() for output in job.outputs}
@@ -191,7 +199,7 @@ class WorkflowRun:
             exit_with_error(awaited[path])
 
     def require_extras(self) -> None:
-        """Exit if a job needs an extra that is missing, such as those that `workflow` does not include."""
+        """Exit if a job needs optional packages (a pip extra) that are not installed."""
         if self.invocation.deploys_software:
             return
         waiting = [job for job in self.jobs.values() if job.state == "waiting"]
@@ -234,7 +242,7 @@ class WorkflowRun:
 
     @cached_property
     def _staleness(self) -> StalenessChecker:
-        """The verdicts on existing results. Only the main process needs them, and imports their stages."""
+        """The checker of existing results. It is imported late, as only the main process needs it."""
         from emdiffuse.project.running.staleness import StalenessChecker
 
         return StalenessChecker(self.config, self.folder, logger.info)
@@ -248,6 +256,7 @@ class WorkflowRun:
         return None
 
     def _judge(self, rule: str, wildcards: Mapping[str, str], outputs: list[Path]) -> str | None:
+        """Return why a job must run again, or None, and remember the reason for the user."""
         if not self.invocation.is_main:
             return None
         cause = self._staleness.reason(rule, wildcards, outputs)

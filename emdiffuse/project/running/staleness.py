@@ -7,6 +7,14 @@ modification times and Snakemake's metadata play no part, and a project can be c
 A missing result is not out of date: Snakemake makes it if something needs it. An intermediate store that was
 deleted is judged by the provenance that later results keep of it. A store that has lost some of its files is
 made again, since other programs would read them as black.
+
+Terms:
+
+* provenance: the stage, settings and inputs of a result, with a hash of all three. Each input is itself a
+  provenance, so they form a chain back to the raw files; one element of this chain is a *link*. In JSON
+  metadata, the provenance has the key "made".
+* plan: the file that fixes the settings and tiles of a restoration before its workers start.
+* marker: the small file that a worker leaves as its output when it has written its part of a store.
 """
 
 from __future__ import annotations
@@ -76,7 +84,8 @@ def describe_difference(
     if recorded.hash == expected.hash:
         return None
     if keys := [key(name) for name in _different_keys(recorded.settings, expected.settings)]:
-        return f"{', '.join(keys[:4])}{' and more' if keys[4:] else ''} changed"
+        listed, unlisted = keys[:4], keys[4:]
+        return f"{', '.join(listed)}{' and more' if unlisted else ''} changed"
     known = {link.hash for link in recorded.inputs}
     changed = next((link for link in expected.inputs if link.hash not in known), None)
     return f"its input {changed.name} changed" if changed else "its inputs changed"
@@ -93,9 +102,11 @@ def _different_keys(first: Mapping[str, Any], second: Mapping[str, Any]) -> Iter
 
 
 class StalenessChecker:
-    """Checks whether the results in a `folder` are out of date; one method per rule takes its wildcards.
+    """Checks whether the results in a `folder` are out of date. `notify` shows a message to the user.
 
-    For a restoration, the wildcard `model` is its label. `notify` shows a message.
+    `reason` calls the method that is named after a rule, with the wildcards of the job as its arguments. Each
+    such method returns why the result is out of date, or None. For a restoration, the wildcard `model` is the
+    label of the restoration.
     """
 
     def __init__(self, config: Config, folder: Path, notify: Callable[[str], None]) -> None:
@@ -114,6 +125,7 @@ class StalenessChecker:
 
     def reason(self, rule: str, wildcards: Mapping[str, str], outputs: Sequence[Path]) -> str | None:
         """Return why a job must run again, or None if its outputs are up to date or do not exist."""
+        # The wildcard "scatteritem", such as "2-of-8", numbers the workers that share a stage.
         names = {key: value for key, value in wildcards.items() if key != "scatteritem"}
         exists = any(output.exists() for output in outputs)
         if not exists and (rule in PARENT_RULES or "scatteritem" in wildcards):
@@ -121,9 +133,9 @@ class StalenessChecker:
         try:
             if rule in ("restore", "stitch"):
                 return self._check_worker_marker(outputs[0], **names)
+            # The markers of other workers hold no hash, so the store that they contribute to is judged.
             stage = PARENT_RULES.get(rule, rule)
             judge: Callable[..., str | None] = getattr(self, stage)
-            # the markers of parts do not say what they were made for
             return (
                 judge(**names)
                 or self._check_lost_files(stage, names)
@@ -191,6 +203,7 @@ class StalenessChecker:
             return describe_difference(recorded, expected, "degrade.{}".format)
         raw = RawInput.of(self.config, self.folder, dataset)
         files = None if raw.refusal else raw.state()
+        # If the raw files are missing or must not be converted again, only the settings can be compared.
         if files is None and raw.has_settings_of(recorded):
             return None
         expected = conversion_provenance(settings, recorded)
@@ -211,12 +224,15 @@ class StalenessChecker:
         alignment = self.config.alignment(dataset)
         kind = "images" if self.config.holds_images(dataset) else "volume"
         kind = "pairs" if self.config.datasets[dataset].holds_pairs else kind
+        # For widely spaced slices, the method "warp" is recorded as "elastic". If the converted store was
+        # deleted, the spacing cannot be read, and the recorded method tells which case applied.
         widely_spaced = alignment.method == "warp" and kind == "volume"
         acquired = layout.acquired_store(self.results, dataset)
         if widely_spaced and is_finished(acquired):
             widely_spaced = is_widely_spaced(acquired)
         elif widely_spaced:
             widely_spaced = recorded.settings["method"] == "elastic"
+        # The quality file holds the hash of the registered store that was written with it.
         if is_finished(store) and read_provenance(store).hash != read_raw_metadata(quality)["registered"]:
             return f"{store} was replaced"
         expected = alignment_provenance(
@@ -250,7 +266,8 @@ class StalenessChecker:
         if version := recorded_starting_version(settings, model, patches, folder.parent):
             settings = with_starting_model(settings, version)
             self._offer_upgrade(model, version, NEWER_START_ADVICE)
-        return describe_difference(recorded, round_provenances(settings, model, patches, folder.parent)[-1])
+        last_round = round_provenances(settings, model, patches, folder.parent)[-1]
+        return describe_difference(recorded, last_round)
 
     def import_weights(self, model: str) -> str | None:
         """Judge an imported model."""
@@ -282,7 +299,7 @@ class StalenessChecker:
         )
 
     def plan(self, dataset: str, model: str) -> str | None:
-        """Judge the plan of a restoration. What it measured in its input is taken from the plan itself."""
+        """Judge the plan of a restoration. Values that were measured in the input are not measured again."""
         item = self._restorations[dataset, model]
         plan = self._plan(dataset, model)
         if item.decide and not layout.decision(self.results, dataset, model).exists():
@@ -401,16 +418,21 @@ class StalenessChecker:
             self._notify(f"models.{model}: {message}")
 
     def _acquired_provenance(self, dataset: str) -> Provenance:
+        """Return the provenance of a converted store, even if the store was deleted."""
         store = layout.acquired_store(self.results, dataset)
         if is_finished(store):
             return read_provenance(store)
         quality = layout.alignment_quality(self.results, dataset)
         if quality.exists():
-            return read_provenance(quality).inputs[0]
-        # only other datasets were made from it
+            return read_provenance(quality).inputs[0]  # the first input of the alignment
+        # A dataset that only served to derive others has no alignment, but its metadata were copied.
         return read_provenance(layout.metadata_copy(self.results, store))
 
     def _registered_provenance(self, dataset: str) -> Provenance:
+        """Return the provenance of a registered store, even if the store was deleted.
+
+        Held-out pairs have two stores, for which `dataset` is ``NAME/input`` or ``NAME/truth``.
+        """
         store = layout.registered_store(self.results, dataset)
         if is_finished(store):
             return read_provenance(store)
@@ -420,11 +442,11 @@ class StalenessChecker:
                 pairs, self.config.alignment(pairs), self._acquired_provenance(pairs)
             )
             return images if part == "input" else truth
-        return self._provenance_by_hash[
-            read_raw_metadata(layout.alignment_quality(self.results, dataset))["registered"]
-        ]
+        quality = layout.alignment_quality(self.results, dataset)
+        return self._provenance_by_hash[read_raw_metadata(quality)["registered"]]
 
     def _patches_provenance(self, model: str) -> Provenance:
+        """Return the provenance of a model's patches, which the model also records as its first input."""
         store = layout.patches(self.results, model)
         return (
             read_provenance(store)
@@ -449,6 +471,11 @@ class StalenessChecker:
         return masked_provenance(volume, self._tissue_provenance(self.config.tissue_mask(dataset), dataset))
 
     def _tissue_provenance(self, mask: str | None, dataset: str) -> Provenance | None:
+        """Return the provenance of a tissue mask, in the variant that applies to a dataset.
+
+        It includes the position of the mask (`placed`), unless the mask has the same extent as the volume
+        (`covering`). If the volume was deleted, the variant that later results have recorded is used.
+        """
         if not mask:
             return None
         covering, placed = self._tissue_links(mask)
@@ -467,7 +494,7 @@ class StalenessChecker:
 
     @cached_property
     def _remaking(self) -> StoreDependencies:
-        # every run asks, and deletes nothing
+        # Shards are not decoded, as this check is part of every run and no deletion depends on it.
         return StoreDependencies(self.config, self.folder, decode=False)
 
     @cached_property

@@ -115,6 +115,7 @@ def configure_apptainer(config: Config, run: Path) -> None:
     Apptainer reads these options from the environment, where commas and colons are separators unless they are
     escaped.
     """
+    # Put a backslash before each comma and colon.
     folders = [re.sub("([,:])", r"\\\1", str(folder)) for folder in bind_folders(config, run)]
     for program in ENVIRONMENT_PREFIXES:
         given = os.environ.get(f"{program}_BIND", "")  # a job inherits those of the main process
@@ -139,6 +140,7 @@ def bind_folders(config: Config, run: Path) -> list[Path]:
         if path is not None:
             folders |= _folders_and_link_targets(path)
     outermost = _outermost(folder for folder in folders if not folder.is_relative_to(Path.cwd()))
+    # If there are too many folders, replace the deepest ones with their parents until few enough remain.
     while len(outermost) > MAX_BINDS:
         depth = max(len(folder.parts) for folder in outermost)
         if depth <= 2:  # the next step would bind the root

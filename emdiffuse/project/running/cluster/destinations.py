@@ -1,4 +1,13 @@
-"""Where the jobs of each rule are submitted: to what the profile says, or else to what suits the site."""
+"""Choose the SLURM partition, account and QOS for the jobs of each rule, and check that they can run there.
+
+What the user's Snakemake profile states is kept, and the rest is chosen to suit the cluster.
+
+* site: the cluster's partitions, accounts and limits, as SLURM reports them.
+* access: a combination of partition, account and QOS that the user may use.
+* routed: a request that names no partition, so that the site chooses one.
+* obstacle: a reason why a request could never start, with the values that would work.
+* the plugin: Snakemake's executor plugin for SLURM, which submits the jobs.
+"""
 
 from __future__ import annotations
 
@@ -34,7 +43,7 @@ GPU_RULES = ("train", "restore")
 AUTOMATIC_KEYS: tuple[RequestField, ...] = ("partition", "account", "qos")
 """The parts of a request that a profile may leave open."""
 OPTIONAL_KEYS = ("constraint", "gpu_model", "reservation")
-"""Those that a job can do without."""
+"""The parts of a request that a job can do without."""
 RESOURCE_NAMES: dict[RequestField, str] = {
     "partition": "slurm_partition",
     "account": "slurm_account",
@@ -84,7 +93,10 @@ class JobDestinations:
         return replace(request, minutes=0)  # the time will follow from the limits of our choice
 
     def automatic_resources(self, rule: str) -> dict[str, Callable[[Any], str | None]]:
-        """Return a function for each resource that has no default, which gives our choice."""
+        """Return Snakemake resource functions for the partition, account and QOS that have no default.
+
+        Each function returns our choice for the rule, which is made only when Snakemake calls it.
+        """
 
         def choice(name: str, wildcards: Any) -> str | None:
             return self.chosen_resources(rule).get(name)
@@ -242,7 +254,10 @@ class JobDestinations:
             )
 
     def _complete_request(self, rule: str) -> JobRequest:
-        """Return the request of a rule, of which `GPU_RULES` take a GPU if there is one."""
+        """Return the request of a rule, with our choice for whatever the profile leaves open.
+
+        The `GPU_RULES` ask for a GPU first, and do without one if no partition is found for that request.
+        """
         request = self.stated_request(rule, gpus=int(rule in GPU_RULES))
         if not self.invocation.is_for_slurm or self._plugin_chooses_partition():
             return request

@@ -1,10 +1,15 @@
-"""Choose which short jobs share a cluster job.
+"""Choose which short jobs are submitted together, as one cluster job (a *group*).
 
-Jobs can share one if they are of the same *kind*, that is, they need the same partition and devices, and if
-they wait for the same long jobs, so that no training run or large volume delays others. A group must not
-wait for a job that in turn waits for the group, so jobs are sorted into levels: the level rises along every
-dependency that changes the kind. All stages divide the rows of a sheet in the same way, because a failure
-stops its whole group and everything that depends on it.
+* row: a raw dataset, that is, one row of the sample sheet.
+* part: a set of rows whose jobs may share groups. All stages use the same parts, because a failure stops its
+  whole group and everything that depends on it.
+* kind: the partition and devices that a job needs.
+* level: the number of changes of kind between a job and the last jobs that depend on it. A group holds only
+  one level, so that it never waits for a job that in turn waits for the group.
+* class: the kind and level of a job, and the long jobs that it waits for. Jobs that wait for different long
+  jobs are kept apart, so that no training run or large volume delays the others.
+
+A group consists of the short jobs of one class within one part. Jobs are identified by their numbers.
 """
 
 from __future__ import annotations
@@ -65,6 +70,7 @@ def form_groups(
 
     def classify(kinds: Mapping[int, Hashable]) -> dict[int, Hashable]:
         """Return the class of each job: its kind, the long jobs that it waits for, and its level."""
+        # Walk from the last jobs to the first. A job that is not in `kinds` always counts as a change.
         levels = dict.fromkeys(order, 0)
         for job in reversed(order):
             for earlier in (earlier for earlier in needs[job] if awaited[earlier] == awaited[job]):
@@ -74,7 +80,9 @@ def form_groups(
 
     # Divide the rows into parts, and group the jobs of one class within each part.
     parts = _assign_rows_to_parts(short, classify({job: short[job].kind for job in short}), max_seconds)
-    if not any(parts.values()):  # jobs that serve all rows would tie several parts together
+    # Jobs without a row, such as the report, would tie several parts together. So they are grouped only if
+    # there is a single part, whose number is 0.
+    if not any(parts.values()):
         parts[None] = 0
     groups: dict[Hashable, list[int]] = defaultdict(list)
     kinds = {number: (parts[job.row], job.kind) for number, job in short.items() if job.row in parts}
@@ -100,11 +108,10 @@ def _assign_rows_to_parts(
             len(values) <= MAX_JOBS_PER_GROUP and sum(values) <= max_seconds for values in times.values()
         )
 
+    rows_per_part = max(ceil(len(rows) / TARGET_PART_COUNT), MIN_ROWS_PER_PART)
     parts: list[list[str]] = [[]]
     for row in sorted(row for row in rows if fits_in_group([row])):
-        if len(parts[-1]) >= max(ceil(len(rows) / TARGET_PART_COUNT), MIN_ROWS_PER_PART) or not fits_in_group(
-            [*parts[-1], row]
-        ):
+        if len(parts[-1]) >= rows_per_part or not fits_in_group([*parts[-1], row]):
             parts.append([])
         parts[-1].append(row)
     return {row: number for number, part in enumerate(parts) for row in part}

@@ -1,4 +1,8 @@
-"""What sbatch gets for the resources of a job, from Snakemake's plugin or, for training, from us."""
+"""Translate the Snakemake resources of a job into a request to SLURM's ``sbatch``.
+
+Most jobs are submitted by Snakemake's plugin for SLURM ("the plugin"), and this module predicts what it will
+request. Training jobs are submitted by emdiffuse itself. `settings` are the options ``--slurm-*``.
+"""
 
 from __future__ import annotations
 
@@ -92,8 +96,10 @@ def cores_resource(resources: Mapping[str, Any]) -> str:
 
 def gpu_count(resources: Mapping[str, Any]) -> int:
     """Return the GPUs per node in the resources of a rule: by `slurm_extra`, by `gres`, or by `gpu`."""
+    # Write both resources as options of sbatch, without quotes.
     options = re.sub("['\"]", "", f"{resources.get('slurm_extra', '')} --gres={resources.get('gres', '')}")
     for name, value in re.findall(r"--(gres|gpus|gpus-per-node)[= ]+(\S+)", options):
+        # Convert the value of --gpus to the syntax of --gres: "a100:2" becomes ",gpu:a100:2".
         listed = value if name == "gres" else re.sub("^|,", ",gpu:", value)
         if counts := commands.parse_gpus(listed).values():
             nodes = str(resources.get("nodes"))
@@ -116,6 +122,7 @@ def hide_default_partition() -> None:
 def imposed_partition() -> str:
     """Return the partition that the plugin adds nevertheless, where a wrapper of sinfo ignores filters."""
     listed = commands.output("sinfo", f"--partition={NO_PARTITION_FILTER}", "-o", "%P") or ""
+    # sinfo marks the default partition with an asterisk.
     return next((name.partition("*")[0] for name in listed.split() if "*" in name), "")
 
 

@@ -121,28 +121,34 @@ class Scheduling:
         """Return the memory that a job requests. It grows with each attempt, as far as the site allows.
 
         It is 0, which requests none, if the site does not schedule memory or the default is ``mem_mb=0``.
+        `planned` is the memory of one process according to the plan of a restoration, or 0 without a plan.
         """
         largest = self.destinations.max_megabytes(rule)
         if largest == UNSCHEDULED_MB or self._resources(rule).get("mem_mb") == "0":
             return 0
         needed = planned or RULES[rule].megabytes
-        if rule == "train":
+        if rule == "train":  # one process for each GPU, or a single one on the CPU
             gpus = self.destinations.stated_request(rule, self.gpus[rule]).gpus
             return gpus * (needed + DRIVER_MB) or needed
         cores = self.workload.gpu_cores if rule == "restore" else 0
         driver = DRIVER_MB if cores else 0
-        # fewer run if memory is short
+        # Several processes may share a GPU. Fewer run if memory is short, so only the first one must fit.
         processes = min(cores, MAX_PROCESSES_PER_GPU) if cores and planned else 1
-        return max(needed + driver, min(processes * (needed * attempt + driver), largest or sys.maxsize))
+        wanted = processes * (needed * attempt + driver)
+        return max(needed + driver, min(wanted, largest or sys.maxsize))
 
     def threads(self, name: str, default: int | Callable[..., int]) -> Any:
         """Return the threads that a rule declares: those of the profile, if Snakemake has dropped them."""
         return self.invocation.declared(THREADS_SECTION).get(name, default)
 
     def resources(self, rule: str, name: str, planned: Mapping[str, Any]) -> dict[str, Any]:
-        """Return what a rule of some `name` declares: the `planned` resources, and those of the site."""
+        """Return the resources that a rule declares: our `planned` ones, and those of the site and profile.
+
+        `rule` is the name in our Snakefile, and `name` the one that it has in the user's.
+        """
 
         def per_core(wildcards: Any, input: Any, attempt: int, threads: int) -> int:
+            """Return `mem_mb_per_cpu`: the default, or more if the job needs more memory in total."""
             given = self._rule_setting(rule, "mem_mb")
             needed = int(given) if given.isdecimal() else planned["mem_mb"](wildcards, input, attempt)
             cores = self.destinations.stated_request(rule, self.gpus.get(rule, 0), threads).cores or threads
@@ -205,6 +211,7 @@ class Scheduling:
 
     def check_requests(self, jobs: Mapping[int, Job]) -> Iterator[str]:
         """Stop at requests that would fail, and yield warnings about those that may wait forever."""
+        # One unfinished job of each rule stands for all its jobs.
         examples = {job.rule: number for number, job in jobs.items() if job.state != "done"}
         if self.invocation.is_for_slurm:
             submitted = [rule for rule in examples if not self._is_local(rule)]
@@ -227,16 +234,18 @@ class Scheduling:
         """Return the resources with which a job is submitted."""
         resources = dict(self.run.planned[number].resources().items())
         threads = self.invocation.set_threads.get(self.run.name_of(rule), "")
-        if self.invocation.is_dry_run and threads.isdecimal():  # it plans for a single core
+        if self.invocation.is_dry_run and threads.isdecimal():  # a dry run assumes a single core
             resources["_cores"] = int(threads)
         minutes = resources.get("runtime")
-        if not (isinstance(minutes, int) and minutes):  # its group has it, or its plan is still to be made
+        # The time is unknown if the first job of the group requests it, or if the plan is still to be made.
+        if not (isinstance(minutes, int) and minutes):
             resources["runtime"] = self._clip_to_time_limit(rule, workload.MIN_MINUTES)
         elif sbatch.is_training(resources):
             resources["runtime"] = self._clip_to_time_limit(rule, minutes)
         return resources
 
     def _check_training(self, model: str, resources: Mapping[str, Any]) -> Iterator[str]:
+        """Yield warnings about a training job; raise `ConfigError` if its GPUs cannot share the batch."""
         request = sbatch.as_request(resources, self.invocation.slurm_settings)
         processes = per_node = max(request.gpus, 1)
         if request.is_training:
@@ -258,7 +267,7 @@ class Scheduling:
             yield f"The rule train may need {needed} MB per node; raise its `mem_mb`, or remove that setting"
 
     def may_group(self, rule: str) -> bool:
-        """Return whether a rule gets a ``group``, with which Snakemake ignores a user's ``localrules``."""
+        """Return whether a rule may declare a ``group``, which makes Snakemake ignore ``localrules``."""
         if not self.invocation.may_submit or self.invocation.has_own_groups:
             return False
         return self.run.reruns.is_unchanged() and not self._is_local(rule)
@@ -293,7 +302,9 @@ class Scheduling:
         running = {number for number, job in run.planned.items() if job.runs}
         needs = dependencies_of_run({number: job.needs for number, job in run.planned.items()}, running)
         short = self._short_jobs(new)
-        for number, job in short.items():  # a failure stops its whole group, and a check is optional
+        # The check of a model is optional, and its failure must not stop a group of other jobs. So checks,
+        # and the jobs that need them, get a kind of their own.
+        for number, job in short.items():
             if any(run.jobs[other].rule == "check" for other in (number, *needs.get(number, ()))):
                 short[number] = job._replace(kind=("check", job.kind))
 
@@ -308,7 +319,10 @@ class Scheduling:
                 seconds = 0.0
 
     def _short_jobs(self, jobs: Mapping[int, Job]) -> dict[int, ShortJob]:
-        """Return the jobs that may be grouped. A dataset that is likely to fail would stop the others."""
+        """Return the jobs that may be grouped, by number.
+
+        Datasets that are likely to fail are left out, since a failure would stop the other jobs of the group.
+        """
         run = self.run
         config = self.run.config
         short = {}
@@ -316,7 +330,7 @@ class Scheduling:
             job.wildcards.get("dataset") for job in run.record.read() if job.reason and not job.was_refused
         }
         kinds = {rule: self._grouping_kind(rule) for rule in run.rules if self._is_groupable(rule)}
-        # a group that fails loses all its outputs
+        # Conversions that lack their raw data will fail, and a group that fails loses all its outputs.
         refused = with_dependent_jobs(run, set(refused_conversions(run)))
         for number, job in jobs.items():
             has_several_workers = job.wildcards.get("scatteritem", "1-of-1") != "1-of-1"
@@ -328,7 +342,7 @@ class Scheduling:
                 short[number] = ShortJob(config.origin(name) if name else None, kinds[job.rule], seconds)
                 if job.rule == "acquire" and not run.raw(name).seems_convertible():
                     likely_to_fail.add(name)
-        if len({job.row for job in short.values()} - {None}) <= 1:
+        if len({job.row for job in short.values()} - {None}) <= 1:  # there is no other dataset to protect
             return short
         rows = {config.origin(name) for name in likely_to_fail if name in config.datasets}
         return {number: job for number, job in short.items() if job.row not in rows}
@@ -360,7 +374,9 @@ class Scheduling:
     def _local_rules(self) -> list[str]:
         """The names under ``localrules`` in the user's Snakefile, which Snakemake does not publish."""
         text = re.sub("#.*", "", self.invocation.snakefile.read_text(encoding="utf-8"))
-        return re.findall(r"\w+", " ".join(re.findall(r"(?m)^localrules:(.*(?:\n[ \t].*)*)", text)))
+        # A directive consists of the rest of its line, and of any indented lines that follow.
+        directives = re.findall(r"(?m)^localrules:(.*(?:\n[ \t].*)*)", text)
+        return re.findall(r"\w+", " ".join(directives))
 
 
 def _job_key(rule: str, wildcards: Mapping[str, str]) -> Hashable:

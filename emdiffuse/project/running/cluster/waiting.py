@@ -3,6 +3,9 @@
 Snakemake's plugin submits whatever is ready, and waits for every job that SLURM has accepted. Snakemake logs
 each job before it hands it to the plugin, so a filter on its logger can hold that job back until the queue
 has room. A thread meanwhile reads why the submitted jobs wait.
+
+A job is *stuck* if it can never start; it is then cancelled. The run is at a *standstill* if it has stuck
+jobs and no other job is queued or running; Snakemake is then stopped.
 """
 
 from __future__ import annotations
@@ -93,7 +96,7 @@ class QueueWatch:
         folder = str(Path.cwd())
         with suppress(OSError):
             earlier = SUBMISSIONS_FILE.read_text(encoding="utf-8", errors="surrogateescape").splitlines()
-            if earlier[:1] == [folder]:  # and not the folder that this one was copied from
+            if earlier[:1] == [folder]:  # in a copied project, the jobs are those of the original
                 self._cancel(earlier, "PENDING")
         with suppress(OSError):
             SUBMISSIONS_FILE.write_text(f"{folder}\n", encoding="utf-8", errors="surrogateescape")
@@ -112,6 +115,7 @@ class QueueWatch:
         if event == LogEvent.GROUP_INFO:
             self._next_job_starts_group = True
         elif event == LogEvent.JOB_INFO:
+            # A group is submitted once, with its first job. Snakemake logs the jobs of a group indented.
             is_submission = self._next_job_starts_group or not (
                 record.local or getattr(record, "indent", False)
             )
@@ -154,7 +158,11 @@ class QueueWatch:
             file.write(f"{number}\n")
 
     def _terminate(self, number: int, frame: FrameType | None) -> None:
-        """Handle SIGTERM. Snakemake would wait for its jobs, but as a job it has only seconds left."""
+        """Handle SIGTERM, on which Snakemake would normally wait for its jobs.
+
+        If Snakemake itself runs in a SLURM job, it has only seconds left; at a standstill, waiting is
+        useless. In both cases, cancel the submitted jobs and stop at once.
+        """
         if self._has_ended.is_set() or not (self._enclosing_job or self._is_giving_up):
             if callable(self._snakemakes_handler):
                 self._snakemakes_handler(number, frame)
@@ -166,6 +174,7 @@ class QueueWatch:
     # The methods below run in the thread of the watch.
 
     def _poll_until_ended(self) -> None:
+        """Check the queue at growing intervals; stop Snakemake if two checks in a row find a standstill."""
         was_at_a_standstill = False
         last_query = time.monotonic()
         while not self._has_ended.wait(1):
@@ -183,7 +192,7 @@ class QueueWatch:
             was_at_a_standstill = is_at_a_standstill
 
     def check_queue(self) -> bool:
-        """Act on the queue, and return whether only jobs that were given up are left."""
+        """Cancel stuck jobs, and return whether the run is at a standstill."""
         unfinished = []
         for cluster in self._clusters:
             queue = queued_jobs(cluster, "PENDING,CONFIGURING,RUNNING,SUSPENDED,COMPLETING,PREEMPTED")

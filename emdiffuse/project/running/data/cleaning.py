@@ -1,7 +1,8 @@
 """Free the disk space of a project's intermediate stores, for `emdiffuse clean`.
 
-Converted volumes, registered volumes and training patches follow from the raw data. A store is deleted only
-if it can be made again, if all that is made from it is finished, and if users have added nothing to it.
+Converted volumes, registered volumes and training patches can be recomputed from the raw data. Such a store
+(a Zarr folder) is deleted only if it can be made again, if all results that need it are finished, and if
+users have added nothing to it.
 """
 
 from __future__ import annotations
@@ -77,14 +78,17 @@ class StoreCleaner:
     def delete(self, stores: Sequence[Path]) -> None:
         """Delete stores, after saving what later reports and runs need of them."""
         copy_store_metadata(self.config, self.results)
-        # Each report keeps excerpts, but those of earlier versions did not, and a run may have had none.
+        # A report needs excerpts and overview images (portraits) of the stores. Writing a report saves
+        # them, but earlier versions did not, and a run may have written no report.
         without_excerpt = [
             item for item in self._finished if not has_excerpt(self.config, item, self.results)
         ]
         keep_excerpts(self.config, without_excerpt, self.results)
         for name in stack_datasets(self.config.but(restorations=tuple(self._finished))):
             load_or_make_portrait(self.results, name)
-        remaking = StoreDependencies(self.config, self.folder)  # the user may have taken long to agree
+
+        # Check again, as files may have changed while the user was asked for confirmation.
+        remaking = StoreDependencies(self.config, self.folder)
         for store in stores:
             if not store.name.startswith(TRASH_PREFIX):
                 _require_deletable(store, remaking)
@@ -117,7 +121,10 @@ class StoreCleaner:
             yield layout.patches(self.results, name), reason
 
     def _unfinished_work(self) -> dict[str, str]:
-        """Return the unfinished work on each raw dataset, including that on the datasets derived from it."""
+        """Return a reason to keep the stores of each raw dataset that unfinished work still needs.
+
+        Work on a derived dataset counts for the raw dataset from which it is derived.
+        """
         config = self.config
         waiting = {}
         for item in config.restorations:
@@ -206,7 +213,10 @@ def format_cleaning_plan(stores: Sequence[IntermediateStore]) -> str:
 
 
 def _freed_bytes(stores: Sequence[Path]) -> list[int]:
-    """Return the bytes that deleting each of the stores in turn frees; a file counts with its last link."""
+    """Return the bytes that deleting each of the stores in turn frees.
+
+    Stores may share files by hard links, and such a file is freed only when its last link is deleted.
+    """
     deleted_links: Counter[int] = Counter()
     sizes = []
     for store in stores:

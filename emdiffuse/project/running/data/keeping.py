@@ -1,7 +1,9 @@
-"""Keep a run from replacing what was made from raw data that are lost, while other datasets continue.
+"""Find the conversions that must not run because raw data are lost, and the jobs that depend on them.
 
-If the converted store fits the configuration, the run continues from it (`WorkflowRun.raw_inputs`). Otherwise
-the job of the conversion refuses to work, so no job that depends on it starts.
+What was made from lost data must not be replaced, but the other datasets of the run should continue. If the
+converted store fits the configuration, the run continues from that store (`WorkflowRun.raw_inputs`).
+Otherwise the conversion job fails with an error, so no job that depends on it starts. Jobs are identified by
+the numbers that Snakemake gives them.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """Tell raw files that were lost from those that were added, moved, renamed or replaced.
 
 Scratch file systems delete old files one by one, and archives may leave empty stubs. What was made from such
-files is then the only copy. In doubt a file counts as lost, which only costs the user a confirmation.
+files is then the only copy. A doubtful file counts as lost: at worst, the user then has to confirm a new
+conversion.
 """
 
 from __future__ import annotations
@@ -31,11 +32,13 @@ def lost_files(
 
     * recorded: the raw files of the last conversion.
     * present: the files that the dataset names now.
-    * slices: the number of slices that it had.
+    * slices: the number of slices that the dataset had at the last conversion.
     """
     listed = set(present)
     lost = {}
     absent = []
+
+    # A file that still exists is lost if it has become empty or incomplete.
     for source in recorded:
         path = Path(source.path)
         if not path.exists():
@@ -45,16 +48,16 @@ def lost_files(
         if source.bytes in (None, size):
             continue
         has_shrunk = size < (source.bytes or 0)
+        slices_per_file = slices if len(listed) == 1 else 1
         if size == 0:
             lost[source.path] = EMPTY
-        elif path in listed and not _is_complete(
-            dataset, path, has_shrunk, slices if len(listed) == 1 else 1
-        ):
+        elif path in listed and not _is_complete(dataset, path, has_shrunk, slices_per_file):
             lost[source.path] = INCOMPLETE
+
+    # A file that is absent is lost unless it was moved or renamed.
     if absent:
-        others = _possible_new_locations(dataset, absent, present) - {
-            Path(source.path) for source in recorded
-        }
+        recorded_paths = {Path(source.path) for source in recorded}
+        others = _possible_new_locations(dataset, absent, present) - recorded_paths
         gone = _files_without_copy(absent, others, moved_together=len(absent) == len(recorded))
         lost |= {source.path: GONE for source in gone}
     return lost
@@ -68,12 +71,14 @@ def sha256_of(path: Path | str) -> str:
 
 
 def _is_complete(dataset: Dataset, path: Path, has_shrunk: bool, slices: int) -> bool:
-    """Return whether a file or a store of another size was replaced, and did not merely lose a part."""
+    """Return whether a file or a folder of chunks whose size has changed still holds all its `slices`."""
     name = dataset.source if dataset.source and selection_in_file(dataset.source) else path
     if not path.is_dir():
         return not has_shrunk or count_readable_slices(name, dataset.reading) >= slices
-    if has_shrunk and dataset.reading.missing_chunks == "fill":  # otherwise its reader counts the chunks
+    # With "fill", the reader would hide missing chunks; with other settings it notices them itself.
+    if has_shrunk and dataset.reading.missing_chunks == "fill":
         return False
+    # Look for empty chunks, whose names begin with a digit.
     if any(file.name[0].isdigit() and not total_bytes(file) for file in files_in(path)):
         return False
     return count_readable_slices(name, dataset.reading) >= slices
@@ -82,7 +87,11 @@ def _is_complete(dataset: Dataset, path: Path, has_shrunk: bool, slices: int) ->
 def _possible_new_locations(
     dataset: Dataset, absent: Sequence[SourceFile], present: Sequence[Path]
 ) -> set[Path]:
-    """Return where absent files may be now. A mask, or the data beside a header, are not among `present`."""
+    """Return the paths to which the `absent` files may have been moved.
+
+    These are the `present` files, and two kinds of files that a dataset does not list among them: its damage
+    mask, and data files that lie beside a header file.
+    """
     others = {present[0].with_name(Path(source.path).name) for source in absent}
     if dataset.damage_mask:
         mask = Path(parse_source(dataset.damage_mask).path)
@@ -93,9 +102,10 @@ def _possible_new_locations(
 def _files_without_copy(
     absent: Sequence[SourceFile], others: set[Path], moved_together: bool
 ) -> list[SourceFile]:
-    """Return the files whose content none of the others has.
+    """Return those of the `absent` files that have no copy among the `others`.
 
-    If that is too much to read, name and size must do, provided that the whole dataset has moved.
+    Copies are recognised by their checksums. If there are too many bytes to hash, an equal name and size
+    count as proof, but only if all files of the dataset have `moved_together`.
     """
     sizes = {path: total_bytes(path) for path in others}
     absent_sizes = {source.bytes for source in absent}

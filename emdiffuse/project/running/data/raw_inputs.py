@@ -1,9 +1,15 @@
 """The raw data of a dataset, which may be present, archived, partly lost, or the output of a user's rule.
 
-A converted store records the size and checksum of its raw files. Their content is compared only if their
-directory entries differ from those in the dataset's *receipt*, which lists the entries that were last seen to
-match the store. Without a receipt, files count as touched if they are newer than the store. If too many bytes
-were touched, the comparison is left to a job, unless the files were merely copied together with their run.
+The first job of a dataset converts its raw files to a *store* (a Zarr folder). This module finds out whether
+the files have changed or were lost since then. It uses three terms:
+
+* record: the metadata of a store, which list the size and checksum of each raw file.
+* receipt: a JSON file with the directory entries (sizes, times, inodes) that the raw files had when their
+  content was last found to match the record.
+* touched: a file whose directory entry differs from the receipt or, without one, is newer than the record.
+
+Only touched files are read and compared with their checksums. If they are too large, the comparison is left
+to a job, unless the files were merely copied together with the folder of their run.
 """
 
 from __future__ import annotations
@@ -67,7 +73,8 @@ class RawInput:
     * files: the files that were found.
     * summary: a description of the image pairs, if the data are pairs.
     * missing: the error that says that there are no files, if so.
-    * waiting: the first new file that is incomplete or follows a gap, and all later ones.
+    * waiting: the first new file that is incomplete or whose predecessor has not arrived, and all later
+      ones. They wait for a later run.
     """
 
     def __init__(self, dataset: Dataset, name: str, store: Path) -> None:
@@ -111,6 +118,7 @@ class RawInput:
     def last_file(self) -> Path | None:
         """The file with which a stack ends at present; None for other data, or if a rule makes them."""
         ordered = ordered_files(self.location, self.inputs() + self.waiting) if self.dataset.source else {}
+        # The waiting files come last, so this is the file just before them.
         return list(ordered)[-1 - len(self.waiting)] if ordered else None
 
     @property
@@ -125,7 +133,7 @@ class RawInput:
 
     @cached_property
     def _replaced(self) -> set[str]:
-        """The files that survived a loss, but whose content has changed."""
+        """The remaining files whose content has changed; empty unless other files were lost."""
         files = self.state() if self._lost else None
         return files.replaced(self.record, self._lost) if files and self.record else set()
 
@@ -166,10 +174,11 @@ class RawInput:
     @cached_property
     def _lost(self) -> dict[str, str]:
         """What happened to each lost file, by its path."""
-        if self.record is None or not self.paths:  # or a URL
+        if self.record is None or not self.paths:  # never converted, missing altogether, or at a URL
             return {}
         has_moved = self._is_in_project and not Path(self._sources[0].path).exists()
-        if has_moved and self.difference() is None:  # its receipt saves reading the files in every run
+        # Try `difference` first: it writes a receipt, which saves reading the moved files in every run.
+        if has_moved and self.difference() is None:
             return {}
         placement = read_raw_metadata(self.record).get("placement")
         slices = placement["raw"]["shape"][0] if placement else 1
@@ -177,7 +186,10 @@ class RawInput:
 
     @cached_property
     def _loss_after_a_purge(self) -> str | None:
-        """The loss that an export or the receipt shows, if no store records the raw files any more."""
+        """The loss of raw files that an export or the receipt shows, if no record is left.
+
+        A purge is the automatic deletion of old files on a scratch file system, which also removes records.
+        """
         for out, restored in self._last_exports.items():
             if export_stamp(restored, self.paths).lost_files(Manifest(out).history):
                 return f"some of the raw files of its export {out} are gone"
@@ -200,9 +212,12 @@ class RawInput:
 
     @property
     def archived(self) -> list[Path]:
-        """The lost files, if new ones have arrived and the conversion takes their slices from its store."""
+        """The lost files whose slices a new conversion will copy from the existing store; usually none.
+
+        This lets a user archive the first files of a stack while further files are still arriving.
+        """
         dataset = self.dataset
-        # Their slices could not be told from the store again, or would be filtered twice.
+        # With these settings, the raw slices cannot be recovered from the store, or would be filtered twice.
         is_filtered = dataset.repairs_stripes or dataset.repairs_brightness or dataset.square_pixels
         if is_filtered or dataset.combines or dataset.aligned_by or dataset.pairs:
             return []
@@ -210,7 +225,7 @@ class RawInput:
         if not can_append or self._is_confirmed() or Manifest(self.store).missing():
             return []
         lost = [Path(path) for path in self._lost]
-        with suppress(DataError), silence_logging():  # unless their names continue the stack
+        with suppress(DataError), silence_logging():  # raised unless the old and new names form one stack
             sort_slices(self.location, list({*lost, *self.files}), repair=True)
             return lost
         return []
@@ -270,6 +285,7 @@ class RawInput:
     def has_settings_of(self, recorded: Provenance) -> bool:
         """Return whether a conversion had the present settings, as far as that shows without the files."""
         settings = conversion_provenance(self.dataset, recorded).settings
+        # The setting "within", which selects data inside a file, is left out of the comparison.
         return all(key == "within" or recorded.settings.get(key) == value for key, value in settings.items())
 
     def restore_metadata(self) -> None:
@@ -282,7 +298,8 @@ class RawInput:
     def inputs(self) -> list[Path]:
         """Return the inputs of the conversion: the files, or the folder in which a rule has made them."""
         folders = (self.path, *self.path.parents[:-1])
-        return [folder for folder in folders if (folder / RULE_OUTPUT_MARKER).exists()][:1] or self.files
+        rule_outputs = [folder for folder in folders if (folder / RULE_OUTPUT_MARKER).exists()]
+        return rule_outputs[:1] or self.files
 
     @property
     def path(self) -> Path:
@@ -307,7 +324,7 @@ class RawInput:
         if dataset.source is None or dataset.combines:  # only their jobs can tell
             return True
         settings = ConversionSettings.of(dataset)
-        # its job reports what is wrong
+        # Any error means "no" here; the conversion job will report the cause.
         with (
             suppress(Exception),
             silence_logging(),
@@ -340,13 +357,18 @@ class RawInput:
         )
 
     def _later_records(self) -> list[Path]:
-        """Return the kept metadata of the converted store, unless they are outdated, and the results."""
+        """Return the other folders whose metadata list the raw files, in case the converted store is gone.
+
+        These are the copy of its metadata that `emdiffuse clean` keeps, unless that is outdated, and the
+        restored volumes.
+        """
         folder = layout.restored_store(self._results, self.name, "*").parents[1]
         restored = [
             layout.restored_store(self._results, self.name, path.name) for path in sorted(folder.glob("*"))
         ]
         kept = layout.metadata_copy(self._results, self.store)
         with suppress(EmdiffuseError):
+            # The first input of the alignment is the converted store.
             converted = read_provenance(layout.alignment_quality(self._results, self.name)).inputs[0]
             if read_provenance(kept).hash != converted.hash:
                 return restored
@@ -374,16 +396,18 @@ class RawInput:
         return [
             after
             for before, after in recent_gaps(self.location, files, self.dataset.reading)
-            # a gap among the converted files is that of archived ones
+            # Numbers that are missing among the converted files belong to archived files, not to late ones.
             if not self._has_converted(before) or self._sources[-1].path.endswith(before.name)
         ]
 
 
 class DirectoryEntry(NamedTuple):
-    """The directory entry of a file, or the summary of those in a folder.
+    """The directory entry of a file, or the summary of the entries in a folder.
 
-    `modified` covers the modification times. `changed` is the time of the last status change, which unlike
-    them cannot be set back. New permissions also change it, but may hide an earlier change of the content.
+    * size: the total bytes.
+    * modified, inodes: hashes of the modification times, and of the inode numbers.
+    * changed: the time of the last status change in nanoseconds, which unlike a modification time cannot be
+      set back. New permissions also change it, but may hide an earlier change of the content.
     """
 
     size: int
@@ -415,7 +439,7 @@ class RawFiles:
         self.receipt = receipt
         self.entries = {str(path): DirectoryEntry.of(path) for path in paths}
         size = list(dataset.voxel_size.nanometers) if dataset.voxel_size else None
-        # the provenance does not always show these two settings
+        # The receipt also holds these two settings, since the provenance does not always show them.
         self.request = {"source": selection_in_file(dataset.source), "voxel_size": size}
 
     def change(self, store: Path) -> str | None:
@@ -442,11 +466,14 @@ class RawFiles:
             for path in touched:
                 if sha256_of(path) != sources[path].sha256:
                     return f"{path} changed"
-        elif not (
-            all(path in seen and entry.has_same_size_and_time(seen[path]) for path, entry in touched.items())
-            and receipt["folder"] != self.receipt.parent.stat().st_ino  # the run was copied, too
-        ):
-            return f"{next(iter(touched))} may have changed; a job will compare its content"
+        else:
+            look_like_copies = all(
+                path in seen and entry.has_same_size_and_time(seen[path]) for path, entry in touched.items()
+            )
+            # If the folder of the receipt has a new inode, the run was copied too.
+            copied_with_run = look_like_copies and receipt["folder"] != self.receipt.parent.stat().st_ino
+            if not copied_with_run:
+                return f"{next(iter(touched))} may have changed; a job will compare its content"
         if seen != self.entries:
             self.confirm(store)
         return None
@@ -471,7 +498,7 @@ class RawFiles:
         return {path for path in sizes if sha256_of(path) != remaining[path].sha256}
 
     def confirm(self, store: Path) -> None:
-        """Record that a store was made from the files as they were found."""
+        """Write the receipt, which states that the files as they are now match the record of a store."""
         with suppress(OSError, EmdiffuseError):  # a dry run must work in a read-only folder
             self.receipt.parent.mkdir(parents=True, exist_ok=True)
             receipt = {
@@ -516,6 +543,7 @@ class RawFiles:
         present = dict(zip(_relative_names(self.paths), self.entries, strict=True))
         if by_name.keys() == present.keys():
             return {path: by_name[name] for name, path in present.items()}
+        # A single listed file, such as a header, may have been recorded together with its data files.
         companions = len(self.paths) == 1 and self.paths[0] in recorded
         if same_listing or (companions and not self.receipt.exists()):
             return {source.path: source for source in sources}
@@ -523,7 +551,7 @@ class RawFiles:
 
 
 def _receipt_entries(receipt: dict[str, Any]) -> dict[str, DirectoryEntry]:
-    # earlier receipts list the permissions before the last field
+    # Skip the permissions, which receipts of earlier versions list before the last field.
     return {
         path: DirectoryEntry._make([*entry[:3], entry[-1]])
         for path, entry in receipt.get("entries", {}).items()

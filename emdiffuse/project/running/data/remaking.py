@@ -1,8 +1,8 @@
-"""Answer whether a store of a project can be made again from what exists now.
+"""Find out whether a store of a project could be made again from the files that exist now.
 
-A store that is deleted, or marked as unfinished, is only replaced by a later run.
-`StoreDependencies.future_replacement` describes that future replacement to `runtime.files.replacing`, based
-on `RawInput.loss`.
+A store is a Zarr folder with converted, registered or restored data, or with training patches. Deleting one,
+or marking it as unfinished, is safe only if a later run can recompute it. An *obstacle* is a reason why no
+run could, such as lost raw files; it is a clause for a message.
 """
 
 from __future__ import annotations
@@ -42,10 +42,11 @@ class StoreDependencies:
         self._is_whole = cache(partial(_is_whole, decode=decode))
         results = folder / layout.RESULTS
         self._raw = cache(lambda name: RawInput.of(config, folder, name))
-        self._converted: dict[Path, str] = {}
-        self._qualities: dict[Path, Path] = {}
-        self._inputs: dict[Path, list[Path]] = {}
-        self._files: dict[Path, list[str | None]] = {}
+        # All four mappings have the path of a store as their key.
+        self._converted: dict[Path, str] = {}  # the name of the raw dataset that it was converted from
+        self._qualities: dict[Path, Path] = {}  # the JSON file that describes its alignment
+        self._inputs: dict[Path, list[Path]] = {}  # the stores that it is made from
+        self._files: dict[Path, list[str | None]] = {}  # the user's transforms or masks that it needs
         for name, dataset in config.datasets.items():
             acquired = layout.acquired_store(results, name)
             if dataset.derived:
@@ -70,7 +71,7 @@ class StoreDependencies:
         self._obstacles: dict[Path, str | None] = {}
 
     def future_replacement(self, store: Path) -> Replacement:
-        """Return the replacement that a later run would make for a store."""
+        """Describe a later run's new version of a store; its `loss` is the error for any obstacle."""
         obstacle = self.obstacle(store)
         loss = StoreError(f"{store}: {_irreplaceable_message(obstacle)}", store) if obstacle else None
         return Replacement(is_folder=True, loss=loss)
@@ -78,13 +79,15 @@ class StoreDependencies:
     def obstacle(self, store: Path) -> str | None:
         """Return why a store could not be made again, or None if it could.
 
-        All stores without an obstacle can be deleted together, since each then follows from those with one.
+        All stores without an obstacle can be deleted together: each can be recomputed from the raw data, or
+        from complete stores that have an obstacle and are therefore kept.
         """
         if store not in self._obstacles:
             self._obstacles[store] = self._missing_input(store) or self._unsaved_alignment(store)
         return self._obstacles[store]
 
     def _missing_input(self, store: Path) -> str | None:
+        """Return an obstacle if an input of a store is lost, and cannot itself be made again."""
         if store in self._converted:
             raw = self._raw(self._converted[store])
             return raw.loss or (raw.difference() if self._must_be_identical else None)
@@ -97,6 +100,7 @@ class StoreDependencies:
         return None
 
     def _unsaved_alignment(self, store: Path) -> str | None:
+        """Return an obstacle if a store was aligned with transforms that are saved nowhere else."""
         if not self._must_be_identical:
             return None
         try:
@@ -120,7 +124,7 @@ def obstacle_to_repair(store: Path) -> str | None:
     with suppress(ConfigError), enter_run_folder(folder) as (config, run):
         path = run / path.relative_to(folder)
         converted = path.parents[1] / "acquired" / path.name
-        if _shares_shards(path, converted):  # and so its damage
+        if _shares_shards(path, converted):  # then the converted store has the same damage
             path = converted
         return StoreDependencies(config, run, must_be_identical=False).obstacle(path)
     return None
@@ -139,6 +143,7 @@ def _irreplaceable_message(obstacle: str) -> str:
 
 
 def _shares_shards(store: Path, other: Path) -> bool:
+    """Return whether two stores are hard links to the same files, judging by the first shard."""
     for shard in store.glob("0/c/*/*/*"):
         with suppress(OSError):
             return shard.samefile(other / shard.relative_to(store))

@@ -2,8 +2,8 @@
 
 Every cluster job evaluates the Snakefile again. Values that come from files pass through
 `RunSnapshot.frozen`: the main process computes and saves them, and jobs read them from the file that an
-environment variable names. The next run removes this file, and thereby stops the jobs that have outlived
-their run.
+environment variable names. The next run removes this file; a job of the earlier run that is still queued or
+running then finds it missing, and stops.
 """
 
 from __future__ import annotations

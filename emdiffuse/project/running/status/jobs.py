@@ -39,8 +39,8 @@ class Job:
     """A job of one of our rules.
 
     * needs: the logs of the jobs that it depends on, which identify them.
-    * group: the name of its group, if it has one.
-    * comment: that of its job in SLURM's queue; for a job in a group, the beginning of this comment.
+    * group: the name of the group of short jobs with which it shares a SLURM job, if any.
+    * comment: the comment by which it is found in SLURM's queue; in a group, only the start of that comment.
     * since: the time of its last submission.
     * reason: why it failed.
     """
@@ -116,6 +116,7 @@ class Job:
             plan = plan_path(self.name, results)
             yield from (path for path in plan.parent.glob("*") if path.is_dir())
         elif self.wildcards.keys() - {"scatteritem"} == {"dataset"}:
+            # A job on a dataset works in hidden folders beside the store that it contributes to.
             registers = PARENT_RULES.get(self.rule, self.rule) in ("register", "split_pairs")
             store = (layout.registered_store if registers else layout.acquired_store)(results, self.name)
             prefixes = (f".{store.name}.", f".{safe_name(store.name)}.")
@@ -224,9 +225,12 @@ def _relative_to_cwd(file: str) -> str:
 
 
 def with_dependents(jobs: set[Key], needs: Mapping[Key, Iterable[Key]]) -> set[Key]:
-    """Return some jobs, and all that need their results, directly or not."""
-    while more := {job for job in needs if not jobs.isdisjoint(needs[job])} - jobs:
-        jobs = jobs | more
+    """Return some jobs, and all that need their results, directly or not.
+
+    `needs` maps each job to the jobs that it depends on.
+    """
+    while new_dependents := {job for job in needs if not jobs.isdisjoint(needs[job])} - jobs:
+        jobs = jobs | new_dependents
     return jobs
 
 
@@ -236,7 +240,7 @@ def job_subject(wildcards: Mapping[str, str]) -> str:
 
 
 def plan_path(name: str, results: Path) -> Path:
-    """Return the plan of the restoration that is the `job_subject` of a job."""
+    """Return the path of the plan of a restoration, whose `name` is ``dataset/model``."""
     return layout.plan(results, *name.split("/"))
 
 

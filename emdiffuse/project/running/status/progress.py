@@ -2,6 +2,8 @@
 
 It combines the record of the latest run's jobs, their status files, SLURM's queue, and the results
 themselves, which also show work that was done outside the workflow.
+
+A *stage* is the work of one rule on one dataset, model or restoration; several jobs (*workers*) may share it.
 """
 
 from __future__ import annotations
@@ -37,14 +39,14 @@ from emdiffuse.training.curve import latest_validation
 
 StageState = Literal["failed", "running", "queued", "stopped", "stale", "waiting", "deleted", "done"]
 STATES: tuple[StageState, ...] = get_args(StageState)
-"""A stage that several workers share has the first of their states."""
+"""The states by priority: a stage shows the earliest one in this list that any of its workers has."""
 ACTIVITY_WINDOW_SECONDS = 600.0
 """Work outside the workflow counts as running if it wrote a file within this time."""
 MAX_LINES = 30
 """With more datasets and models than this, those in the same state share a line."""
 ACQUIRING_RULES = ("acquire", "keep_every", "degrade")
 StageKey = tuple[str, str]
-"""What a stage works on, and its rule."""
+"""The name of the dataset, model or restoration that a stage works on, and the name of its rule."""
 
 
 @dataclass(frozen=True)
@@ -141,9 +143,11 @@ def _job_state(job: Job, queued: QueuedJob | None, active: bool) -> StageStatus:
     stage = StageStatus(job.name, job.rule, "done", log=job.log)
     status = job.status()
     if job.state == "done":
-        is_kept = job.rule in PARENT_RULES or all(map(os.path.exists, job.outputs))  # parts leave no outputs
+        # The rules in `PARENT_RULES` write only a part of a store, and leave no outputs of their own.
+        is_kept = job.rule in PARENT_RULES or all(map(os.path.exists, job.outputs))
         return stage if is_kept else replace(stage, state="deleted")
-    if job.has_finished() and (job.rule, job.state) != ("report", "waiting"):  # else it is a partial report
+    # A report that appears while its job still waits is the partial one that is written after failures.
+    if job.has_finished() and (job.rule, job.state) != ("report", "waiting"):
         return stage
     if job.state == "waiting":
         return replace(stage, state="waiting")
@@ -188,6 +192,7 @@ def _count_states(stages: Iterable[StageStatus]) -> str:
 
 def _stages_from_files(folder: Path, results: Path, skip: set[str]) -> Iterator[StageStatus]:
     """Yield the states that the results show by themselves, except for the restorations in `skip`."""
+    # Datasets: each has a store NAME.ome.zarr, or a work folder .NAME.ome.zarr.* while that is written.
     for rule, store in (("acquire", layout.acquired_store), ("register", layout.registered_store)):
         for path in store(results, "*").parent.glob("*.ome.zarr*"):
             name = path.name.removeprefix(".").rpartition(".ome.zarr")[0]
@@ -198,6 +203,8 @@ def _stages_from_files(folder: Path, results: Path, skip: set[str]) -> Iterator[
                 yield _with_progress(
                     StageStatus(name, rule, _state_from_file_times([path, *path.rglob("*")])), status
                 )
+
+    # Models, which are trained or imported.
     for experiment in folder.glob("experiments/*"):
         rule = "train" if (experiment / "run").exists() else "import_weights"
         file = experiment / "run" / TRAINING_STATUS_FILE
@@ -209,6 +216,8 @@ def _stages_from_files(folder: Path, results: Path, skip: set[str]) -> Iterator[
             yield StageStatus(experiment.name, rule, "done")
         elif rule == "train":
             yield StageStatus(experiment.name, rule, "stopped")
+
+    # Restorations, whose plans lie in the folders DATASET/LABEL.
     for plan in results.glob(str(layout.plan(Path(), "*", "*"))):
         name = "/".join(plan.parts[-3:-1])
         if name not in skip:
@@ -278,7 +287,9 @@ def format_progress(stages: Sequence[StageStatus], disk: dict[str, int], active:
         by_name[stage.name].append(stage)
     names: dict[tuple[str, str], list[str]] = defaultdict(list)
     for name, its_stages in by_name.items():
-        names[_describe(its_stages), name if len(by_name) <= MAX_LINES else ""].append(name)
+        # Names with the same key share a line. In a short list, the key includes the name, so none do.
+        line_key = (_describe(its_stages), name if len(by_name) <= MAX_LINES else "")
+        names[line_key].append(name)
     lines = [f"{abbreviated_list(same, 1)}: {text}" for (text, _), same in names.items()]
     totals = _count_states(stages) or "none has begun"
     sizes = {name: tqdm.format_sizeof(size, "B") for name, size in disk.items()}
@@ -289,7 +300,7 @@ def format_progress(stages: Sequence[StageStatus], disk: dict[str, int], active:
 
 
 def _describe(stages: list[StageStatus]) -> str:
-    """Return the stages of one dataset in a line; those with the same state and nothing to add are listed."""
+    """Return the stages of a dataset in one line, such as "acquire, register done; restore waiting"."""
     listed: dict[str, list[str]] = defaultdict(list)
     for stage in stages:
         listed[str(stage).removeprefix(f"{stage.stage} ")].append(stage.stage)
