@@ -1,4 +1,8 @@
-"""The settings of a cluster for the profile that `init` writes."""
+"""Find the SLURM settings for the Snakemake profile that `emdiffuse init` writes.
+
+The *site* is the cluster's partitions, accounts and limits. A *trial* asks sbatch whether it would accept a
+request. An *obstacle* is a reason why a request could never start, with the values that would work.
+"""
 
 from __future__ import annotations
 
@@ -93,6 +97,8 @@ def _check_option(site: Site, trials: TrialSubmitter, request: JobRequest, optio
     request = complete_request(site, request, trials)
     verdict = trials.verdict(request)
     obstacle = find_obstacle(site, request)
+
+    # Unless the obstacle concerns one of our options, only SLURM's own message can be passed on.
     if obstacle is None or obstacle.key not in ("partition", "account", "gpus"):
         if verdict.outcome != "refused":
             return
@@ -103,6 +109,8 @@ def _check_option(site: Site, trials: TrialSubmitter, request: JobRequest, optio
             )
         logger.warning("%s; add what it needs to profiles/slurm/profile.yaml", refusal)
         return
+
+    # Otherwise name the option, and the values that would work.
     if obstacle.key == "account":
         option = "--account"
     if not obstacle.values:
@@ -128,9 +136,8 @@ def _choose_partition(
     choice = complete_request(site, request, trials)
     if request.partition or not choice.partition:
         return choice
-    names = list(
-        dict.fromkeys([choice.partition, *suitable_partitions(site, replace(choice, qos=request.qos))])
-    )
+    alternatives = suitable_partitions(site, replace(choice, qos=request.qos))
+    names = list(dict.fromkeys([choice.partition, *alternatives]))
     if ask is None or len(names) == 1 or choice.is_routed:
         logger.info("on SLURM, jobs %s", describe_choice(choice, names, option))
         return choice

@@ -1,4 +1,9 @@
-"""The restorations of a new project: what is written for each, and the steps that it will get."""
+"""The entries under `restorations` in the configuration of a new project, and the steps that they will get.
+
+An entry names a dataset, and optionally the `model` that restores it and a `denoiser` that is used with a
+gap-filling model. *Gaps* are the missing slices between those of an anisotropic volume. *Shipped* models are
+the pretrained ones that come with the package; "emdiffuse-n" is the task of denoising.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +22,7 @@ from emdiffuse.project.creation.proposal import GivenModel, ModelProposal, Model
 from emdiffuse.project.creation.survey import RawData
 
 GIVEN_DENOISER_ENTRY = "denoiser"
-"""The entry of the model that ``--denoiser`` names."""
+"""The name under `models` of the model that ``--denoiser`` names."""
 MAX_SHIPPED_ZOOM = 2
 """Largest ratio of the pixel sizes at which a shipped model restores pairs."""
 
@@ -42,15 +47,18 @@ def restoration_entry(
     entry = RestorationEntry(data.name, denoiser=GIVEN_DENOISER_ENTRY if denoiser else None)
     if isinstance(model, GivenModel):
         return replace(entry, model=proposal.model_name) if model.named else entry
-    if model.factors and not data.anisotropic:  # there are no gaps to fill
+    if model.factors and not data.anisotropic:  # a gap-filling model, but no gaps to fill
         return entry
 
-    # The published recipe is asked for by name, and no other model has a higher zoom.
+    # Use the trained model only if it beats a shipped one. The exceptions are the published recipe, which the
+    # user has asked for by name, and a zoom that no shipped model has.
     has_alternative = not model.is_published and all(
         pairs.scale <= MAX_SHIPPED_ZOOM for pairs in proposal.training
     )
     entry = replace(entry, only_if_better=has_alternative)
-    suits_chain = not (model.noisy or model.is_published)  # these work without neighbours or further steps
+
+    # Self-supervised and published models are used alone, without neighbouring slices or further steps.
+    suits_chain = not (model.noisy or model.is_published)
     denoises_slices = model.task == "emdiffuse-n" and suits_chain and data.kind == "volume"
     for part in proposal.other_proposals:
         if data in part.restored:  # its gaps are filled by a model of their own
@@ -60,13 +68,15 @@ def restoration_entry(
         return replace(entry, model=model.name)
     if data.isotropic:
         return replace(entry, model=model.name, neighbours=True)
+    # An anisotropic volume: the trained model denoises, and the workflow chooses a model to fill the gaps.
     return replace(entry, name="gaps", denoiser=entry.denoiser or model.name)
 
 
 def as_training_data(data: RawData, proposal: ModelProposal) -> RawData:
     """Return a dataset with the keys that it needs if a model is trained or tested on it.
 
-    Such data are converted as their entry says, so that no restoration can cause retraining.
+    The workflow does not choose the conversion settings of such data, since a change of a restoration could
+    then cause retraining. So the data type and the alignment are chosen here, and written to the entry.
     """
     models = [part.model for part in proposal.parts if isinstance(part.model, ModelToTrain)]
     is_trained_on = any(data.name in model.datasets for model in models)

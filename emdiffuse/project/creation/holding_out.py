@@ -1,4 +1,9 @@
-"""Hold out test data from volumes and clean images, and derive the inputs that have them as their truth."""
+"""Hold out test data from training, and derive test inputs for which the held-out data are the ground truth.
+
+Test inputs are made in two ways. An isotropic volume is *thinned*: only every `factor`-th slice is kept, and
+a model must fill each *gap* between two kept slices. Clean images are *degraded* by noise or binning. Shapes
+are (z, y, x), and `thickness` is that of a slice as a fraction of the slice spacing.
+"""
 
 from __future__ import annotations
 
@@ -61,6 +66,8 @@ def split_by_name(datasets: Sequence[RawData]) -> TrainTestSplit:
     The name of a stack counts as that of a folder does; see `find_test_names`.
     """
     paths = [make_absolute(without_wildcards(data.typed_path)) for data in datasets]
+
+    # Drop the leading folders that all paths share. A final slash makes a stack count as a folder.
     levels = zip(*(path.parts for path in paths), strict=False)
     shared = len(list(takewhile(lambda level: len(set(level)) == 1, levels)))
     names = [
@@ -98,15 +105,22 @@ def require_depth(volume: RawData, factor: int, thickness: float) -> int:
 
 
 def split_volumes(volumes: Sequence[RawData], factor: int, thickness: float) -> TrainTestSplit:
-    """Return isotropic volumes to train on, and one to test on: the last, or the end of a single one."""
+    """Return isotropic volumes to train on, and one to test on.
+
+    Of several volumes, the last is held out. Of a single one, the last slices are held out, or the last
+    quarter of its rows if too few slices would remain.
+    """
     *others, last = volumes
     if others:
         return tuple(others), (last,)
     depth, height, _ = last.shape
     needed = require_depth(last, factor, thickness)
     min_gaps, max_gaps = TEST_GAP_RANGE
-    length = factor * min(max(round(depth * HELD_OUT_FRACTION / factor), min_gaps), max_gaps) + 1
-    return _split(last, 0, length) if depth - length >= needed else _split(last, 1, height // 4)
+    test_gaps = min(max(round(depth * HELD_OUT_FRACTION / factor), min_gaps), max_gaps)
+    length = factor * test_gaps + 1  # a kept slice at both ends
+    if depth - length >= needed:
+        return _split(last, axis=0, length=length)
+    return _split(last, axis=1, length=height // 4)
 
 
 def split_images(stacks: Sequence[RawData]) -> TrainTestSplit:
@@ -114,22 +128,24 @@ def split_images(stacks: Sequence[RawData]) -> TrainTestSplit:
     *others, last = stacks
     count, height, _ = last.shape
     if count > 1:
-        training, test = _split(last, 0, _held_out_count(count))
+        training, test = _split(last, axis=0, length=_held_out_count(count))
         return (*others, *training), test
-    return (tuple(others), (last,)) if others else _split(last, 1, height // 4)
+    return (tuple(others), (last,)) if others else _split(last, axis=1, length=height // 4)
 
 
 def validation_strip(volume: RawData) -> RawData:
     """Return some slices of the last rows of an anisotropic volume, which are only used for validation."""
     depth, height, _ = volume.shape
     rows = max(int(height * HELD_OUT_FRACTION), MIN_TEST_ROWS)
-    _, (strip,) = _split(volume, 1, min(rows, height - 1))
-    return _crop(strip, 0, 0, min(depth, TEST_GAP_RANGE[1] + 1))
+    _, (strip,) = _split(volume, axis=1, length=min(rows, height - 1))
+    _, max_gaps = TEST_GAP_RANGE
+    return _crop(strip, axis=0, start=0, stop=min(depth, max_gaps + 1))
 
 
 def validation_image(images: RawData, patch: int) -> RawData:
     """Return the last of some noisy images, or the last rows of one, which are only used for validation."""
-    _, (test,) = _split(images, 0, 1) if images.shape[0] > 1 else _split(images, 1, patch)
+    axis, length = (0, 1) if images.shape[0] > 1 else (1, patch)
+    _, (test,) = _split(images, axis, length)
     return test
 
 
@@ -137,11 +153,11 @@ def _split(data: RawData, axis: int, length: int) -> TrainTestSplit:
     """Split data along an axis into a training part and a test part of the given `length`."""
     border = data.shape[axis] - length
     test = replace(_crop(data, axis, border, data.shape[axis]), name=f"{data.name}_held_out")
-    return (_crop(data, axis, 0, border),), (test,)
+    return (_crop(data, axis, start=0, stop=border),), (test,)
 
 
 def _crop(data: RawData, axis: int, start: int, stop: int) -> RawData:
-    """Crop data, which the user may have cropped already."""
+    """Crop data along an axis; `start` and `stop` are relative to any crop that the user has set."""
     crop = data.opening.reading.crop or Crop()
     key = "zyx"[axis]
     offset, _ = getattr(crop, key) or (0, 0)
@@ -163,7 +179,7 @@ def thinned_dataset(volume: RawData, factor: int, thickness: float) -> DerivedDa
 
 
 def degraded_pairs(clean: RawData, task: str, entry: str) -> DerivedDataset:
-    """Return the pairs on which a task is trained, if there are only clean images, in a dataset `entry`."""
+    """Return training pairs made by degrading clean images, whose dataset has the name `entry`."""
     every = ceil(clean.shape[0] / MAX_DEGRADED_SLICES)
     keys = {"dataset": entry, **DEGRADATIONS[task], **({"every": every} if every > 1 else {})}
     return DerivedDataset(
@@ -172,6 +188,6 @@ def degraded_pairs(clean: RawData, task: str, entry: str) -> DerivedDataset:
 
 
 def degraded_test(clean: RawData, task: str, entry: str) -> DerivedDataset:
-    """Return the degraded images on which such a model is scored."""
+    """Return test inputs made by degrading held-out clean images, whose dataset has the name `entry`."""
     keys = {"degrade": {"dataset": entry, **DEGRADATIONS[task], "seed": 1}, "images": True}
     return DerivedDataset(f"{clean.name}_degraded", keys, "held out from training, to evaluate the model")

@@ -73,7 +73,7 @@ AskFunction = Callable[[str, str], str]
 """Function that asks the user a question with a default; an empty default requires an answer."""
 Answer = TypeVar("Answer")
 PLACEHOLDER_VOXEL_SIZE: Size = (1.0, 1.0, 1.0)
-"""Size of the pixels of images that do not state it; `stores.placement.UNKNOWN_PIXEL_SIZE`."""
+"""Voxel size of images that do not state one; see `stores.placement.UNKNOWN_PIXEL_SIZE`."""
 NEARLY_ISOTROPIC_RATIO = 1.5
 """Ratio of the sides of a voxel below which the nearest whole anisotropy factor is 1."""
 MAX_LISTED_DATASETS = 4
@@ -114,7 +114,10 @@ class InitOptions:
 
     @property
     def training_factor(self) -> float | None:
-        """The factor to train for. With isotropic training data, `--factor` cannot describe these."""
+        """The anisotropy factor to train for, if `--factor` means that.
+
+        The task "vemdiffuse-i" learns from isotropic volumes, so there the option cannot describe the data.
+        """
         factor = self.opening.factor
         return float(factor) if factor and self.task == "vemdiffuse-i" and has_gaps(float(factor)) else None
 
@@ -197,7 +200,11 @@ def _training_choices(options: InitOptions) -> TrainingChoices:
 def _feasible_proposal(
     datasets: Sequence[RawData], options: InitOptions, device: DeviceKind
 ) -> tuple[InitOptions, ModelProposal]:
-    """Return the options that take effect, and their proposal; a model that cannot learn is used as it is."""
+    """Return the options that take effect, and the proposal of models for them.
+
+    If ``--train`` was given for a model that cannot be fine-tuned on these data, that option is dropped with
+    a warning, and the model is used unchanged.
+    """
     try:
         return options, _choose_models(datasets, options, device)
     except ConfigError as obstacle:
@@ -285,7 +292,12 @@ def _warn_of_ignored(options: InitOptions, datasets: Sequence[RawData]) -> None:
 
 
 def _inspect(folder: Path, options: InitOptions) -> list[RawData]:
-    """Inspect all data. An option that is given once for several paths may be meant for only some of them."""
+    """Find and describe the datasets of all paths.
+
+    An option that is given once for several paths may be meant for only some of them, so it does not keep the
+    others from being read as pairs. But if all then turn out to be pairs, although the option describes
+    images or volumes, the search is repeated with the option applied to every path.
+    """
     datasets = _survey_all(folder, options, options_are_shared=len(options.raw) > 1)
     describes_data = options.images or options.instrument or options.fills_gaps
     if len(options.raw) > 1 and describes_data and all(data.kind == "pairs" for data in datasets):
@@ -300,6 +312,7 @@ def _survey_all(folder: Path, options: InitOptions, options_are_shared: bool) ->
     sizes = _for_each_source("--voxel-size", options.sizes, options.raw)
     instruments = _for_each_source("--instrument", options.instrument, options.raw)
     thicknesses = _for_each_source("--thickness", options.thickness, options.raw)
+    # If each path has an instrument of its own, its slices may differ in size, and get a common canvas.
     canvas = len(options.instrument) == len(options.raw)
     datasets = []
     for raw, size, instrument, thickness in zip(options.raw, sizes, instruments, thicknesses, strict=True):

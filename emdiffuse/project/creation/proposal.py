@@ -1,15 +1,26 @@
 """Propose how to restore data: with which model, and on which training data; for `init` and `adapt`.
 
+Terms
+-----
+* The tasks are "emdiffuse-n" (denoising), "emdiffuse-r" (super-resolution), and two that fill the *gaps*
+  between the slices of an anisotropic volume: "vemdiffuse-i" learns from isotropic volumes, and
+  "vemdiffuse-a" from the xy planes of the anisotropic volume itself.
+* A *pair* is a noisy or coarse image and a clean one of the same field. Pairs are of one *kind* if they have
+  the same ratio of pixel sizes, and either all or none are repeated noisy scans.
+* A *shipped* model is a pretrained one that comes with the package.
+
 Conventions
 -----------
-* The user's `TrainingChoices` may name the task, the recipe and the starting model. A task is trained on all
-  data that suit it. Without one, it follows from the data (`likely_task`).
+* The user's `TrainingChoices` (`wish`) may name the task, the recipe and the starting model. A task is
+  trained on all data that suit it. If no task is named, it follows from the data (`likely_task`).
 * Pairs are training data, except for those that are held out to evaluate the model: the owner's own test
   data, or else a few. Each kind of pairs trains a model of its own, and the first restores the other data.
 * Volumes and images whose names say "test" or "validation" are not trained on either.
 * Without pairs, clean images are degraded, and a denoiser learns from noisy ones alone.
-* A shipped model is fine-tuned on every device, and kept unless the result is better.
-* A project restores all the images and volumes that it was given, except isotropic ones that teach gaps.
+* Training fine-tunes a shipped model on every device, and the shipped one is kept unless the result is
+  better.
+* A project restores all the images and volumes that it was given, except isotropic volumes that train a
+  gap-filling model.
 * A *given* model is used unchanged: its folder, or the name of a shipped one. If none is named and the data
   contain nothing to learn from, a shipped model is proposed. A named model is scored on any pairs.
 """
@@ -94,7 +105,10 @@ class TrainingChoices:
 
     @property
     def is_stated(self) -> bool:
-        """Whether the user chose more than the time; the report then always shows the shipped model too."""
+        """Whether the user has made any choice other than `minutes`.
+
+        The report then always compares the trained model with the shipped one.
+        """
         return self != TrainingChoices(minutes=self.minutes)
 
     def with_recipe_of_start(self) -> TrainingChoices:
@@ -194,6 +208,7 @@ class ModelProposal:
     def test_scales(self) -> dict[str, int]:
         """The names of the datasets that evaluate the model, each with the scale of its pairs, or 1."""
         if self.derived:
+            # The last derived datasets are the test inputs, one for each of `tests`.
             return {derived.name: 1 for derived in self.derived[-len(self.tests) :]}
         parts = {f"{data.name}_test": data.scale for data in self.tested}
         return parts | {data.name: data.scale for data in self.tests}
@@ -304,7 +319,7 @@ def suitable_shipped_model(datasets: Sequence[RawData]) -> GivenModel | None:
     if has_examples or any(data.kind == "pairs" for data in datasets):
         return None
     largest_ratio = max((volume.ratio for volume in volumes), default=1)
-    name = default_model(InputSurvey(True, largest_ratio)).name
+    name = default_model(InputSurvey(stack=True, factor=largest_ratio)).name
     return GivenModel(name, SHIPPED_TASKS[name], named=False)
 
 
@@ -340,9 +355,9 @@ def _large_enough_to_train(stacks: Sequence[RawData]) -> tuple[RawData, ...]:
     """Return the images that are large enough for training patches and separate validation patches."""
 
     def is_large(count: int, height: int, width: int) -> bool:
-        return width >= PATCH_SIZE and height >= (
-            PATCH_SIZE if count > 1 else 2 * PATCH_SIZE + VALIDATION_MARGIN
-        )
+        # A single image must hold both a training patch and a validation patch.
+        min_height = PATCH_SIZE if count > 1 else 2 * PATCH_SIZE + VALIDATION_MARGIN
+        return width >= PATCH_SIZE and height >= min_height
 
     large = tuple(data for data in stacks if is_large(*data.shape))
     if not large:
@@ -370,12 +385,15 @@ def _propose_from_noisy(images: tuple[RawData, ...], wish: TrainingChoices) -> M
 
 
 def _propose_from_clean(task: str, images: tuple[RawData, ...], wish: TrainingChoices) -> ModelProposal:
-    """Propose a model that learns from degraded copies; for super-resolution, those of the finest images."""
+    """Propose a model that learns from degraded copies of clean images."""
+    # Super-resolution learns only from the images with the smallest pixels; the others are `coarse`.
     pixels = {
         data.name: data.size[2] or 1 for data in images if data.has_voxel_size and task == "emdiffuse-r"
     }
     finest = min(pixels.values(), default=1)
     coarse = tuple(data for data in images if pixels.get(data.name, finest) > SAME_PIXEL_SIZE_RATIO * finest)
+
+    # Hold out test images: those that are named so, or else the last ones.
     training, tests = holding_out.split_by_name([_as_images(data) for data in images if data not in coarse])
     if not wish.for_project:
         tests = ()
@@ -383,6 +401,8 @@ def _propose_from_clean(task: str, images: tuple[RawData, ...], wish: TrainingCh
         training, tests = holding_out.split_images(training)
     restored = images if wish.for_project else coarse
     training = _large_enough_to_train(training)
+
+    # Derive the degraded training pairs and test inputs.
     pairs = [holding_out.degraded_pairs(data, task, _distinct_name(data, restored)) for data in training]
     model = ModelToTrain(_model_name(task), task, tuple(derived.name for derived in pairs))
     reason = f"a model learns from degraded copies of the images ({TASKS[task].title})"

@@ -1,4 +1,9 @@
-"""Give each proposed model the settings of its recipe."""
+"""Add training settings to each model that `proposal` has proposed.
+
+A *recipe* is a set of such settings: for fine-tuning, for self-supervised denoising, or as in the published
+paper. The tasks "vemdiffuse-i" and "vemdiffuse-a" fill the gaps between slices; the first learns from
+isotropic volumes, and the second from the xy planes of anisotropic ones. Shapes are (z, y, x).
+"""
 
 from __future__ import annotations
 
@@ -37,9 +42,9 @@ def with_recipe(proposal: ModelProposal, wish: TrainingChoices, device: DeviceKi
     if wish.recipe == "published":
         keys = _published_recipe(proposal, model, wish)
     elif model.noisy:
-        keys = self_supervised_recipe(
-            start if wish.start or wish.recipe else None, device, min(smallest_shape(proposal)[1:])
-        )
+        fine_tunes = wish.start or wish.recipe  # otherwise it is trained from scratch
+        shortest_side = min(smallest_shape(proposal)[1:])
+        keys = self_supervised_recipe(start if fine_tunes else None, device, shortest_side)
     else:
         keys = fine_tuning_settings(proposal, model, start, device)
     keys = fit_to_time_budget(keys, device, wish.minutes)
@@ -53,7 +58,10 @@ def with_recipe(proposal: ModelProposal, wish: TrainingChoices, device: DeviceKi
 def fine_tuning_settings(
     proposal: ModelProposal, model: ModelToTrain, start: str, device: DeviceKind
 ) -> dict[str, Any]:
-    """Return the recipe that fine-tunes a model; gaps are trained like those that will be filled."""
+    """Return the recipe that fine-tunes the model `start`.
+
+    A gap-filling model is trained with the slice thickness and the noise of the volumes that it will restore.
+    """
     shape = smallest_shape(proposal)
     side = min(shape[1:])
     keys: dict[str, Any] = fine_tuning_recipe(model.task, start, device, side)
@@ -68,6 +76,7 @@ def fine_tuning_settings(
     if model.task == "vemdiffuse-a":
         factor = max(model.factors)
         patches["size"] = fitting_patch_size(Patches(**patches), shape, factor, gap_length(factor, thick))
+    # `isotropic` holds the first training volume, or nothing if the model learns from the restored ones.
     volume, *isotropic = (
         data.open_source().voxels for data in (proposal.restored[0], *proposal.training[:1])
     )
@@ -81,7 +90,10 @@ def smallest_shape(proposal: ModelProposal) -> tuple[int, int, int]:
 
 
 def fitting_patch_size(patches: Patches, shape: Sequence[int], margin: int, fewest_rows: int = 0) -> int:
-    """Return the largest size, up to that of `patches`, that fits beside the held-out rows of a volume."""
+    """Return the largest patch size, up to that of `patches`, that fits into the training rows of a volume.
+
+    The last rows (at least `fewest_rows`) serve for validation, and `margin` rows separate the two parts.
+    """
     _, height, width = shape
     for size in CANDIDATE_PATCH_SIZES:
         rows, _ = split_bounds(height, patches.validation, max(fewest_rows, size), margin)
@@ -118,6 +130,7 @@ def _published_patch_size(proposal: ModelProposal, model: ModelToTrain) -> int:
     room: list[float] = []
     for data in proposal.sources:
         count, height, width = data.shape
+        # If validation patches come from the same images as training patches, both must fit in the height.
         divides_rows = model.task == "vemdiffuse-a" or count < 3
         room += [height // 2.5 if divides_rows else height, width]
     if any(data.kind == "pairs" for data in proposal.training):  # registration masks their edges

@@ -1,6 +1,8 @@
 """Describe the datasets that `acquisition.discovery` has found: their names, kinds and metadata.
 
-Shapes are (z, y, x), voxel sizes (z, y, x) in nanometers, None if unknown.
+Shapes are (z, y, x), voxel sizes (z, y, x) in nanometers, None if unknown. A *pair* is a noisy or coarse
+image (`moving`) and a clean one (`fixed`) of the same *field* of view. Pairs are of one *kind* if they have
+the same ratio of pixel sizes (`scale`). The workflow `folder` is that of the new project.
 """
 
 from __future__ import annotations
@@ -202,6 +204,7 @@ def _describe_kinds(directory: Path, folder: Path, listings: Sequence[PairListin
 def _divide_by_scale(directory: Path, listing: PairListing) -> list[tuple[PairListing, PairsKeys]]:
     """Divide pairs whose subfolders differ in the ratio of their sizes."""
     whole = [(listing, PairsKeys(scans=listing.scans))]
+    # Take one pair from each subfolder, and compare the widths of its two images.
     examples = {pair.name.partition("/")[0]: pair for pair in listing.pairs}
     in_subfolders = all((directory / name).is_dir() for name in examples)
     if listing.scans or not in_subfolders or len(examples) > MAX_SUBFOLDERS:
@@ -243,6 +246,7 @@ def describe_pairs(
     if listing.unpaired and all(file in marks for file in listing.unpaired):  # test images without targets
         keys = replace(keys, keep_going=True)
 
+    # For repeated scans, find the first file of each field.
     scans: dict[str, str] = {}
     for pair in listing.pairs if listing.scans else ():
         scans.setdefault(pair.field, str(pair.moving))
@@ -254,7 +258,7 @@ def describe_pairs(
         kind="pairs",
         shape=(len(listing.pairs), *target.shape),
         dtype=target.dtype.name,
-        size=typical.sources[1].voxel_size or UNKNOWN_VOXEL_SIZE,
+        size=typical.sources[1].voxel_size or UNKNOWN_VOXEL_SIZE,  # that of the clean image
         scale=typical.scale,
         groups=_independent_groups(listing.pairs),
         roles=listing.roles,
@@ -297,9 +301,8 @@ def path_for_config(path: str, folder: Path) -> str:
         return path
     target = Path(source.path).absolute()
     project_folder = folder.absolute()
-    is_nearby = target.is_relative_to(project_folder.parent) and project_folder.parent != Path(
-        project_folder.anchor
-    )
+    is_directly_under_root = project_folder.parent == Path(project_folder.anchor)
+    is_nearby = target.is_relative_to(project_folder.parent) and not is_directly_under_root
     if (Path(source.path).is_absolute() and not is_nearby) or target.drive != project_folder.drive:
         return path
     relative = os.path.relpath(target, project_folder)

@@ -1,7 +1,8 @@
 """The files of a workflow folder: configuration, sample sheet, Snakefile and profiles.
 
-Unknown settings of a cluster keep their default and the mark EDIT. The profiles in the folder ``profiles`` of
-the repository are those of a machine with two cores and of an unknown cluster.
+They are rendered from the Jinja templates in ``templates``. A cluster setting that is unknown keeps its
+default, and is marked with EDIT for the user. The folder ``profiles`` of the repository holds what this
+module writes for a machine with two cores and for an unknown cluster.
 """
 
 from __future__ import annotations
@@ -73,9 +74,11 @@ def config_text(
     supporting = (data for part in proposal.parts for data in (*part.training, *part.tests))
     training = [data for data in supporting if data not in proposal.restored]
     tested = [data for part in proposal.parts for data in part.tested]
+    # If all datasets of a sheet get the same restoration, one entry stands for all rows.
     distinct_entries = {replace(entry, dataset=EVERY_ROW) for entry in entries}
     if sheet and len(distinct_entries) == 1:
         entries = list(distinct_entries)
+    # If the user has named no model and none is trained, the workflow chooses the models itself.
     is_decided = isinstance(proposal.model, GivenModel) and not proposal.model.named
     shown = [data.name for data in (*proposal.restored, *tested)]
     shown += [data.name for part in proposal.parts for data in part.tests if data not in proposal.restored]
@@ -100,9 +103,10 @@ def config_text(
 
 
 def _baselines(proposal: ModelProposal, always: bool) -> dict[str, tuple[str, list[str]]]:
-    """Return the entries of the shipped models, each with its weights and the test data that it restores.
+    """Return the shipped models to compare with: by entry name, the weights and the datasets to restore.
 
-    With `always`, a task without test data is compared on a dataset that is restored anyway.
+    These datasets are the test data. With `always`, a task without test data is compared on a dataset that is
+    restored anyway.
     """
     baselines: dict[str, tuple[str, list[str]]] = {}
     for part in proposal.parts:
@@ -158,6 +162,7 @@ def sheet_text(restored: tuple[RawData, ...]) -> str:
 
 
 def _sheet_row(data: RawData) -> dict[str, str]:
+    """Return the cells of a dataset, with a prefix where one would be misread, as a formula for example."""
     return {
         "name": f"'{data.name}" if data.name.startswith((*FORMULA_PREFIXES, "#")) else data.name,
         "source": f"./{data.source}"
