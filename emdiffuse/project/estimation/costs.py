@@ -3,7 +3,8 @@
 Conventions
 -----------
 * Times are CPU seconds on one core of the *reference machine*, a Xeon of 2 GHz. That is slow for a cluster,
-  so jobs request these times as they are. An estimate scales them to its own machine (`Trials.slowness`).
+  so jobs request these times as they are. An estimate scales them to its own machine with
+  `SpeedTrials.slowness`.
 * ``python -m benchmarks host_costs`` measures the rates, on noisy and misaligned slices.
   ``python -m benchmarks cluster_run`` compares the model with a whole run.
 """
@@ -66,8 +67,8 @@ RATES = {
     "split_pairs": WorkRate(voxel=500, item=1),
     "flow": WorkRate(voxel=10_000, item=3),  # registering pairs
     "check_alignment": WorkRate(voxel=70, item=0.002, max_voxels=2**30),
-    "record": WorkRate(voxel=100),  # of an input that has none yet
-    "finish": WorkRate(voxel=6),  # what the workers of a dataset have done
+    "record": WorkRate(voxel=100),  # measuring the slice statistics of an input that lacks them
+    "finish": WorkRate(voxel=6),  # finishing a store that several workers have written
     "patches": WorkRate(voxel=10, item=0.003),
     "plan": WorkRate(restored=0.3),  # 5 ms for each shard, on a network file system
     "pyramid": WorkRate(restored=0.3),
@@ -78,7 +79,7 @@ RATES = {
 }
 """The rates of the kinds of work, most of which are named after their rule."""
 PROBE_SECONDS = 0.0085
-"""Time of the probe of `Trials.slowness` on the reference machine."""
+"""Time of the probe of `SpeedTrials.slowness` on the reference machine."""
 GPU_FLOPS = 18e12
 """FLOP/s that the networks reach on a modelled A100."""
 STEP_LAUNCH_SECONDS = 0.018
@@ -91,7 +92,7 @@ DEFAULT_CORES = 2
 """Cores that every node has. SLURM never starts a job that requests more than its nodes have."""
 
 CHECKED_PIXELS = 24 * 256**2
-"""Pixels that the check of a model restores."""
+"""Pixels that the rule `check` restores to test a model without ground truth."""
 MAX_CHECK_SECONDS = 600
 """Longest time that this check spends in the network."""
 MIN_WORKER_SECONDS = 600
@@ -107,9 +108,9 @@ def work_seconds(kind: str, size: WorkSize) -> float:
     if kind == "check":
         return min(size.network * CHECKED_PIXELS / max(size.voxels, 1), MAX_CHECK_SECONDS)
     rate = RATES.get(kind, WorkRate())
-    nanoseconds = rate.voxel * min(size.voxels, rate.max_voxels) + rate.restored * min(
-        size.restored, rate.max_voxels
-    )
+    read_voxels = min(size.voxels, rate.max_voxels)
+    restored_voxels = min(size.restored, rate.max_voxels)
+    nanoseconds = rate.voxel * read_voxels + rate.restored * restored_voxels
     seconds = 1e-9 * nanoseconds + rate.item * size.items
     if kind == "patches":
         seconds += size.network
@@ -160,10 +161,16 @@ def alignment_kinds(dataset: Dataset) -> tuple[str, ...]:
 
 
 def size_of_patches(model: Model, voxels: float) -> WorkSize:
-    """Return the size of storing blocks, in patches, and of restoring the blocks that need it."""
+    """Return the size of the work of cutting a model's training data, which have this many `voxels`.
+
+    The data are stored as overlapping *blocks*, from which training draws patches; `items` counts them in
+    patches. With `restored_planes`, a network must first restore the blocks, which adds `network` time.
+    """
     settings = model.patches
-    copies = BLOCK_OVERLAP**2
-    if model.volumetric:  # each kind of gap has its own blocks, and a patch counts as several slices
+    copies = BLOCK_OVERLAP**2  # how often a voxel is stored, as blocks overlap along y and x
+    if model.volumetric:
+        # Blocks also overlap along z, and each kind of gap and each factor has blocks of its own. A patch
+        # has factor + 3 slices: the factor - 1 missing ones, and the four real ones around them.
         kinds = 2 * max(model.factors) if model.task == "vemdiffuse-a" else len(settings.axes)
         copies *= BLOCK_OVERLAP * kinds * len(model.factors) / (max(model.factors) + 3)
     patches = min(ceil(copies * voxels / settings.size**2), settings.limit)
@@ -172,6 +179,7 @@ def size_of_patches(model: Model, voxels: float) -> WorkSize:
 
     from emdiffuse.patches import gaps, lateral  # slow to import
 
-    blocks = ceil(settings.limit / lateral.PATCHES_PER_BLOCK) + 2 * len(model.datasets)  # for validation
+    validation_blocks = 2 * len(model.datasets)
+    blocks = ceil(settings.limit / lateral.PATCHES_PER_BLOCK) + validation_blocks
     pixels = min(blocks * gaps.MAX_BLOCK_SIDE**3 / max(model.factors), voxels)
     return WorkSize(patches, voxels, network=network_seconds(pixels))

@@ -2,6 +2,11 @@
 
 Voxels, tiles, shards and files are counted exactly, by the code that restores them, and skipped tiles are
 estimated. `stage_costs` turns the counts into time and disk space.
+
+* gap: the space between two real slices, which a model fills with generated ones.
+* tile: the part of a gap or an image that the network restores at once. It is skipped if it is blank (of one
+  constant value), or far from the tissue of a mask.
+* shard: one file of a Zarr array.
 """
 
 from __future__ import annotations
@@ -100,7 +105,7 @@ class RestorationCost:
 
     @property
     def slices(self) -> int:
-        """Slices per evaluation: those of a gap."""
+        """Most slices that one network evaluation generates, judging by the first 64 gaps."""
         return max((len(self.grid.z.generated(gap)) for gap in range(min(self.grid.z.gaps, 64))), default=1)
 
     @property
@@ -132,11 +137,20 @@ class RestorationCost:
     def work(self, network: float = 0) -> WorkSize:
         """Return the size of the work; `network` is the seconds that the networks take per tile pixel."""
         effort = max(self.nonblank_fraction, BLANK_SHARD_COST)
-        return WorkSize(0, effort * prod(self.extent.shape), effort * self.voxels, network * self.pixels)
+        return WorkSize(
+            items=0,
+            voxels=effort * prod(self.extent.shape),
+            restored=effort * self.voxels,
+            network=network * self.pixels,
+        )
 
     @property
     def outputs(self) -> tuple[int, int]:
-        """Number of outputs in the type of the input, which includes intervals, and of those in float32."""
+        """The numbers of output arrays in the data type of the input, and in float32.
+
+        The first are the restored volume and, if it is calibrated, the lower and upper bounds of its
+        intervals. The second is the uncertainty map, if any.
+        """
         return 1 + 2 * (self.item.calibration is not None), int(self.item.sampler.has_map)
 
     @property
@@ -148,6 +162,7 @@ class RestorationCost:
     @property
     def pyramid(self) -> float:
         """Size of all levels relative to the finest; images and thick slices are only halved laterally."""
+        # The geometric series 1 + 1/8 + 1/64 + ... for three halved axes, and 1 + 1/4 + 1/16 + ... for two.
         return 8 / 7 if self.description.fills_gaps else 4 / 3
 
     @property
@@ -189,7 +204,7 @@ def _model_description(config: Config, model: Model) -> ModelDescription:
     from emdiffuse.training.state import network_spec
 
     if not model.weights:
-        network = network_spec(model, 1.0)
+        network = network_spec(model, residual_scale=1.0)
         return ModelDescription(
             task=model.task, factors=model.factors, network=network, zoom=config.zoom(model)
         )
@@ -262,15 +277,13 @@ def _restoration_cost(
                 "`voxel_size`"
             )
         factor = anisotropy_factor(extent.size, item.dataset, isotropic=True)
-        z = SliceGrid(
-            slices, factor, (), Fraction(extent.thickness).limit_denominator(1000), (), bool(item.denoiser)
-        )
+        thickness = Fraction(extent.thickness).limit_denominator(1000)
+        z = SliceGrid(slices, factor, thickness=thickness, restores_real=bool(item.denoiser))
     grid = BlockGrid(z, *tile_axes(tiling, sides), tiling.block)
     mask = config.restoration_mask(item)
     computed = 1.0
-    if not config.datasets[item.dataset].holds_pairs and (
-        mask or len(config.datasets) <= MAX_OPENED_DATASETS
-    ):
+    is_worth_reading = mask or len(config.datasets) <= MAX_OPENED_DATASETS
+    if not config.datasets[item.dataset].holds_pairs and is_worth_reading:
         computed = computed_fraction(
             grid, description.scale, extent.source, converted_store(item.dataset, folders), mask, extent.size
         )
@@ -299,7 +312,7 @@ def computed_fraction(
         fading = ceil(FADING_SLICES / grid.z.factor)
         tissue = read_tissue_mask(mask, _placement(source, shape, size, store))
         near_tissue = tiles_near_tissue(grid, scale, tissue, fading)
-    if near_tissue[0].size == 1:
+    if near_tissue[0].size == 1:  # a single tile per slice
         return float(near_tissue.mean())
 
     # Count the blank tiles in the converted store, or else estimate them from a sample of rows.
@@ -318,7 +331,10 @@ def computed_fraction(
 def _placement(
     source: Source, shape: tuple[int, int, int], size: Sequence[float] | None, store: Path | None
 ) -> Placement:
-    """Return the placement of a dataset; before its conversion, it is taken to cover what is read."""
+    """Return where a dataset's voxels lie in the raw data.
+
+    Before its conversion, the dataset is assumed to cover the same region as its `source`.
+    """
     if store and (store / "zarr.json").exists():
         volume = open_volume(store)
         if volume.array.shape == shape:
@@ -330,10 +346,13 @@ def _placement(
 def _sampled_rows(grid: BlockGrid, source: Source, near_tissue: NDArray[np.bool_]) -> Iterator[list[bool]]:
     """Yield, for rows of tiles throughout a volume, whether each tile near tissue has any content."""
     depth, height, width = source.shape
+    # The (begin, end) of each tile, scaled from the restored grid to the pixels of the source.
     rows = grid.y.supports * height // grid.y.length
     columns = grid.x.supports * width // grid.x.length
-    for number in range(min(MAX_SAMPLED_ROWS, ceil(MAX_SAMPLED_PIXELS * grid.y.count / (height * width)))):
-        position = (0.5 + number * SILVER_RATIO_STEP) % 1
+    affordable_rows = ceil(MAX_SAMPLED_PIXELS * grid.y.count / (height * width))
+    for number in range(min(MAX_SAMPLED_ROWS, affordable_rows)):
+        # A low-discrepancy sequence over (z, y), which starts at the centre.
+        position = (0.5 + number * SILVER_RATIO_STEP) % 1  # along z, as a fraction of the depth
         row = int((0.5 + number * GOLDEN_RATIO_STEP) % 1 * grid.y.count)
         z = int(position * depth)
         selected = near_tissue[int(position * grid.z.gaps), row]

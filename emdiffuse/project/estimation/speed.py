@@ -110,7 +110,8 @@ class SpeedTrials:
         training = model.training
         side = model.patches.size
         count = training.batch if self.gpu_cores else min(training.batch, CPU_TRIAL_PIXELS // side**2 + 1)
-        batch = _random_batch(description, count, (side, side), max(model.factors) - 1).to(self._device)
+        slices_per_gap = max(model.factors) - 1
+        batch = _random_batch(description, count, (side, side), slices_per_gap).to(self._device)
         clean = torch.randn(batch.shape).to(self._device)
         draws = Draws(0, count, device=self._device if self._device.type == "cuda" else "cpu")
         network = build_network(description.network, model.network.checkpointing).to(self._device)
@@ -135,6 +136,7 @@ class SpeedTrials:
         """Return the compressed size of a dataset, as a fraction."""
         if extent.source.name not in self._ratios and len(self._ratios) < MAX_COMPRESSION_TRIALS:
             self._ratios[extent.source.name] = compression_ratio(extent)
+        # A dataset that was not tried gets the ratio of the last one that was.
         return self._ratios.get(extent.source.name) or [*self._ratios.values()][-1]
 
     def _time_restoring(
@@ -158,7 +160,7 @@ class SpeedTrials:
         )
 
     def _measure_speed(self, run: Callable[[], object], pixels: float) -> NetworkSpeed:
-        """Time some work. Without a GPU, its arithmetic is counted first, to model one."""
+        """Return the time of `run` per pixel. Without a GPU, also count its FLOPs to predict an A100's."""
         by_cpu_time = self._threads == 1 and not self.gpu_cores
         counter = FlopCounterMode(display=False)
         threads = torch.get_num_threads()
@@ -183,12 +185,13 @@ def _mean_seconds(run: Callable[[], object], clock: Callable[[], float]) -> floa
 
 
 def _random_batch(description: ModelDescription, count: int, shape: tuple[int, int], slices: int) -> Batch:
-    """Return a batch of images, or of gaps with some slices."""
+    """Return `count` random inputs: images, or gaps in each of which `slices` slices are to be generated."""
     if not description.fills_gaps:
         return Batch.of_images(torch.randn(count, 1 + 2 * description.context, *shape))
-    width = max(slices, 1) + 1
-    condition = torch.randn(count, len(CONDITION_OFFSETS), *shape)
-    return Batch.of_gaps(condition, torch.arange(1, width) / width, width)
+    factor = max(slices, 1) + 1
+    condition = torch.randn(count, len(CONDITION_OFFSETS), *shape)  # the real slices around each gap
+    positions = torch.arange(1, factor) / factor  # of the generated slices, as fractions of the gap
+    return Batch.of_gaps(condition, positions, factor)
 
 
 def compression_ratio(extent: DatasetExtent) -> float:

@@ -1,4 +1,9 @@
-"""The time and the disk space of each stage of a run, from the model of costs and from trials."""
+"""The time and the disk space of each stage of a run, from the model of costs and from trials.
+
+A *stage* is a rule of the workflow. *Trials* are short measurements on this machine (`speed`). *Modelled*
+times are predictions for an A100 GPU, made on a machine that has none. Times are seconds, and sizes are
+bytes.
+"""
 
 from __future__ import annotations
 
@@ -85,6 +90,7 @@ def stage_costs(estimate: Estimate, trials: SpeedTrials, workers: int, gpus: int
         start = trials.slowness * RULES[stage].start
         on_gpu = any(work.gpu for work in works)
         available = gpus if on_gpu else workers
+        # `occupied` sums the time of all workers, and `longest` is the wall time of the slowest single work.
         cpu = occupied = longest = 0.0
         for work in works:
             max_workers = min(work.max_workers, available)
@@ -148,6 +154,7 @@ class _WorkCounter(NamedTuple):
         size = costs.size_of_patches(
             model, sum(self.estimate.extents[dataset].work.voxels for dataset in model.datasets)
         )
+        # A patch has the real slices around a gap and the missing ones in it, or else an input and a target.
         planes = len(CONDITION_OFFSETS) + max(model.factors) - 1 if description.fills_gaps else 2
         yield self._work("patches", size, size.items * planes * pixels * 2 * FLOAT_COMPRESSION)  # in float16
 
@@ -173,7 +180,8 @@ class _WorkCounter(NamedTuple):
         speed = trials.restoration(cost)
         size = cost.work(speed.seconds)
 
-        # The files of the workers are gone before the coarser levels are written.
+        # Disk space. The temporary files of the workers are deleted before the coarser pyramid levels are
+        # written, so these levels add only what exceeds those files. Maps are float32, of 4 bytes.
         images, maps = cost.outputs
         itemsize = cost.extent.source.dtype.itemsize
         voxel_bytes = images * itemsize * trials.ratio(cost.extent) + 4 * maps * FLOAT_COMPRESSION
@@ -181,6 +189,7 @@ class _WorkCounter(NamedTuple):
         temporary = max(TEMPORARY_FILE_FRACTION * stored, _checkpoint_bytes(cost, size.network, self.workers))
         levels = max(stored * (cost.pyramid - 1) - temporary, 0)
 
+        # The restoration itself, and then the other stages that belong to it.
         seconds = costs.restoring_seconds(size, trials.gpu_cores, trials.slowness)
         restoring = self._work("restore", size, stored + temporary, cost.tiles)
         if trials.gpu_cores:
@@ -216,9 +225,13 @@ def _import_work(weights: str) -> StageWork:
 
 
 def _checkpoint_bytes(cost: RestorationCost, seconds: float, workers: int) -> float:
-    """Return the size of the tiles that workers store if the first shard of each is slow to finish."""
+    """Return the bytes of the tiles that workers save as checkpoints; the networks take `seconds` in all.
+
+    Workers save none if the tiles of a shard (one file of the result) take at most `CHECKPOINT_SECONDS`.
+    """
     first_shard = tuple(slice(0, min(sides)) for sides in zip(cost.grid.volume, SHARD_SHAPE, strict=True))
     if seconds * len(tiles_in_box(cost.grid, first_shard)) <= CHECKPOINT_SECONDS * cost.tiles:
         return 0.0
     voxels = min(workers * max_held_voxels(cost.grid), cost.voxels)
-    return voxels * (cost.extent.source.dtype.itemsize + SEAM_BYTES_PER_VOXEL + 4 * cost.item.sampler.has_map)
+    map_bytes = 4 * cost.item.sampler.has_map  # float32
+    return voxels * (cost.extent.source.dtype.itemsize + SEAM_BYTES_PER_VOXEL + map_bytes)

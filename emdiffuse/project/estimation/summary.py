@@ -71,7 +71,7 @@ def format_estimate(
 
 def _format_hours(seconds: float) -> str:
     """Return a time in hours, to three digits and without an exponent."""
-    return np.format_float_positional(seconds / 3600, 3, fractional=False, trim="-")
+    return np.format_float_positional(seconds / 3600, precision=3, fractional=False, trim="-")
 
 
 def _describe_training(name: str, model: Model) -> str:

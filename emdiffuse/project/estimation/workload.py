@@ -1,7 +1,11 @@
 """Derive the number of workers and the requested time of jobs from the size of their work.
 
 The sizes are rough, and are found before any data are converted. They decide how work is shared and queued,
-never a result; a job that needs more time than it was given continues in another.
+but never affect a result: a job that runs out of time is resumed by another.
+
+A *worker* is one of several jobs that share a stage; its wildcard "scatteritem" reads like "2-of-8". A
+*helper* is a worker that converts or aligns a part of a large dataset, before one last job finishes the
+store.
 """
 
 from __future__ import annotations
@@ -61,10 +65,13 @@ HELPER_RULES = {
 class Workload:
     """The work of a run on some `datasets`.
 
-    `sizes` has each dataset, each restoration under ``dataset/model``, a model's training data under
-    ``/model``, and all restorations under an empty name. `limits` has the most workers by rule, or 0.
-    `gpu_cores` are those of a job that restores on a GPU, or 0, and `export_cores` those of a long export.
-    The inputs of the `unmeasured` restorations have no record, and the `compared` ones have `only_if_better`.
+    * sizes: the `WorkSize` of each dataset under its name, of each restoration under ``dataset/model``, of a
+      model's training data under ``/model``, and of all restorations together under "".
+    * limits: the largest number of workers for each rule, or 0 for the default.
+    * gpu_cores: the cores of a job that restores on a GPU; 0 without a GPU.
+    * unmeasured: the restorations whose input lacks slice statistics, which the job `plan` must then measure.
+    * export_cores: the cores of a long export.
+    * compared: the restorations with `only_if_better`, for which the job `decide` must compare two models.
     """
 
     datasets: Mapping[str, Dataset]
@@ -111,9 +118,12 @@ class Workload:
             kind = rule
             is_divisible = rule in costs.alignment_kinds(dataset) and not dataset.images
             workers = self.limits["align"]
+
+        # A limit of 1 lets the size of the dataset decide, provided that the size is known.
         if workers == 1 and size.voxels != ASSUMED_REMOTE_VOXELS:
             workers = costs.helper_count(kind, size)
             if rule == "motion" and (slices := int(size.items)):
+                # Use no more workers than there are tasks. Only the pixels per slice matter in this shape.
                 depth = slices_per_task((slices, int(size.voxels) // slices, 1))
                 workers = min(workers, ceil(slices / depth))
         return workers if is_divisible and workers > 1 else 0
@@ -123,9 +133,10 @@ class Workload:
         return costs.MIN_WORKER_SECONDS if self.on_cluster else LOCAL_WORKER_SECONDS
 
     def _size(self, name: str) -> WorkSize:
-        return WorkSize(*self.sizes[name])  # which is a list in a job's snapshot
+        return WorkSize(*self.sizes[name])  # a job reads it from JSON, as a plain list
 
     def _total_seconds(self, rule: str, wildcards: Mapping[str, str], skipped: float = 0.0) -> float:
+        # The key of the job in `sizes`.
         name = f"{wildcards.get('dataset', '')}/{wildcards.get('model', '')}".removesuffix("/")
         size = self._size(name)
         if rule == "restore":
@@ -205,7 +216,10 @@ def measure_workload(
 
 
 def _lacks_record(item: Restoration, folder: Path) -> bool:
-    """Return whether the input of a restoration comes from an earlier version, or from no measuring job."""
+    """Return whether the input of a restoration lacks the statistics of its slices.
+
+    That is so for a store of an earlier version, and for an input that is itself a restoration.
+    """
     if item.real_slices:
         return True
     stores = (
@@ -240,13 +254,16 @@ def _raw_size(config: Config, name: str, folder: Path, paths: Sequence[Path]) ->
             suppress(EmdiffuseError, OSError),
             silence_logging(),
         ):
-            shape = open_source(dataset.source, True, dataset.reading, dataset.images).shape
+            shape = open_source(
+                dataset.source, repair=True, reading=dataset.reading, images=dataset.images
+            ).shape
             return shape[0], prod(shape)
+    # Assume one slice per file, and one byte per voxel.
     return len(paths) if len(paths) > 1 else 0, size
 
 
 def _network_evaluations(config: Config, item: Restoration, slices: float) -> float:
-    """Return how many evaluations of a shipped network a gap of some slices, or an image, is worth."""
+    """Return the cost of restoring one image, or one gap of `slices`, in evaluations of a shipped network."""
     from emdiffuse.models.description import read_description
 
     model = config.models[item.model]
@@ -257,6 +274,9 @@ def _network_evaluations(config: Config, item: Restoration, slices: float) -> fl
             description = read_description(model_folder(model.weights))
             has_network = description.network.architecture != "linear"
             return has_network * description.calls(sampler) * (1 if description.native else published)
+
+    # Without a description, estimate from the settings. A native network gives the posterior mean in one
+    # evaluation, and needs more only if the sampler draws samples.
     calls = (sampler.steps or ASSUMED_SAMPLER_STEPS) * sampler.samples
     if model.weights or model.network.architecture != "native":
         return calls * published
