@@ -1,8 +1,16 @@
-"""Complete a configuration that states only a request, so that the workflow can build its graph.
+"""Complete a configuration with the models and settings that it leaves open, so that jobs can be planned.
 
-No pixel is read here. `decide` is called with what the configuration says about the data, which gives the
-models that may be needed, and the way in which a dataset is converted. The job `decide` calls it again with
-the survey of the data, and only its answer reaches the voxels.
+A user may merely list a dataset to restore. Snakemake, however, must know every model and conversion before
+the first job runs. So they are predicted here from the configuration alone, without reading any pixel.
+
+* request: what the user wrote about a restoration.
+* survey: the properties of the data that matter for the choice, such as their anisotropy.
+* decision: the steps and models that the function `decide` chooses for a request and a survey.
+* entry: an item under `datasets` or `models` in the configuration, or its name.
+* shipped model: a pretrained model that comes with the package.
+
+The decision made here is only the *expected* one. The job `decide` later repeats it with a survey of the real
+data, and the restoration follows that second decision.
 """
 
 from __future__ import annotations
@@ -72,9 +80,10 @@ def complete_config(config: Config, where: str = "config", folder: Path = Path()
 
 
 def _unmarked_images(config: Config, project: Project, folder: Path) -> dict[str, Dataset]:
-    """Return the entries for single images that a `project` would convert as volumes.
+    """Return corrected entries for the datasets that are single images, but would be converted as volumes.
 
-    If a model or a key asks for a volume, the entry stays, so that only its own job fails.
+    If a model or a key requires a volume, the entry is left as it is, so that only the job of that dataset
+    fails, and not the whole run.
     """
     gap_fillers = {name for name, model in project.models.items() if model.volumetric}
     volumes = {item.dataset for item in config.restorations if item.model in gap_fillers}
@@ -120,7 +129,10 @@ def _unlisted_restorations(config: Config) -> list[Restoration]:
 
 
 def _is_relied_on(item: Restoration, config: Config) -> bool:
-    """Return whether a calibration or another restoration needs the very model that a restoration names."""
+    """Return whether a restoration must use exactly the model that it names, and no fallback.
+
+    This is so if it is calibrated, or if it provides the calibration or the input of another restoration.
+    """
     return item.calibration is not None or any(
         config.calibrated_on(other) == item
         or (other.dataset, other.real_slices) == (item.dataset, item.label)
@@ -136,19 +148,19 @@ def survey_from_config(dataset: Dataset) -> InputSurvey:
     if len(dataset.positions) > 1:
         spacing = mean_spacing(dataset.positions)
     return InputSurvey(
-        True, spacing / min(pixel), uneven=bool(dataset.positions), missing=bool(dataset.without)
+        stack=True, factor=spacing / min(pixel), uneven=bool(dataset.positions), missing=bool(dataset.without)
     )
 
 
 def expected_decision(
     request: ProjectRequest, models: Mapping[str, Model], survey: InputSurvey | None = None
 ) -> Decision[Request]:
-    """Return the decision for a dataset; without a `survey`, it is as its entry says."""
+    """Return the decision for a request; without a `survey`, the configuration describes the data."""
     resolved = request.as_request(lambda name: _model_or_placeholder(models[name]))
     return _decide(resolved, survey or survey_from_config(request.dataset))
 
 
-@lru_cache(maxsize=64)  # most rows of a sheet have the same request
+@lru_cache(maxsize=64)  # most datasets of a sample sheet have the same request
 def _decide(request: Request, survey: InputSurvey) -> Decision[Request]:
     return decide(request, survey)
 
@@ -169,6 +181,7 @@ class _ConfigCompleter:
         self.models = dict(config.models)
         self.requests: dict[str, ProjectRequest] = {}
         self._expected: dict[str, list[Decision[Request]]] = {}
+        # Datasets that must be converted exactly as configured, since other work depends on them.
         self._fixed_datasets = config.supporting_datasets()
 
     def restoration(self, item: Restoration, index: int) -> Restoration:
@@ -215,29 +228,37 @@ class _ConfigCompleter:
         )
 
     def dataset(self, name: str) -> Dataset:
-        """Return a dataset as `enhance` would convert it, unless anything else depends on its conversion."""
+        """Return a dataset with the conversion settings that the command `enhance` would choose for it.
+
+        Keys that the user has set are kept, and so is the whole entry if other work depends on its
+        conversion.
+        """
         dataset = self.config.datasets[name]
         expected_decisions = self._expected.get(name)
         if not expected_decisions or name in self._fixed_datasets:
             return dataset
-        if "float32" not in dataset.model_fields_set and not dataset.frames:  # whose average is judged anyway
+        # For averaged frames, the conversion decides about float32 in any case.
+        if "float32" not in dataset.model_fields_set and not dataset.frames:
             dataset = dataset.but(float32="auto")
         if dataset.images:
             return dataset
         if all(decision.images for decision in expected_decisions) and not self._needs_volume(name):
             return dataset.but(images=True)
-        if "method" not in dataset.alignment.model_fields_set:  # which an instrument sets
+        if "method" not in dataset.alignment.model_fields_set:  # an `instrument` also sets the method
             return dataset.but(alignment=dataset.alignment.but(method=IF_NEEDED))
         return dataset
 
     def include_alignment(self, item: Restoration, alignment: Alignment) -> None:
-        """Add the alignment that a dataset has got to the request, so that the steps list it."""
+        """Copy a dataset's final alignment settings into the request, so that the steps list them."""
         key = f"{item.dataset}/{item.label}"
         request = self.requests[key]
         self.requests[key] = request.but(dataset=request.dataset.but(alignment=alignment))
 
     def _fallbacks(self, item: Restoration) -> tuple[tuple[str, str], ...]:
-        """Return each trained model of a restoration with the entry that it must beat, the denoiser first."""
+        """Return pairs (trained model, fallback) for a restoration with `only_if_better`, the denoiser first.
+
+        The fallback is the entry of the model that is used unless the trained one proves better.
+        """
         if not item.only_if_better or _is_relied_on(item, self.config):
             return ()
         fallbacks = []
@@ -294,7 +315,11 @@ class _ConfigCompleter:
         return request
 
     def _shipped_entry(self, shipped: str) -> str:
-        """Return the entry for a shipped model. One of that name replaces it, if it has `weights`."""
+        """Return the name of the entry for a shipped model, and add that entry if necessary.
+
+        A user's entry of the same name is used instead if it has `weights`. If it is a model to train, the
+        shipped model gets another name.
+        """
         name = shipped
         while name in self.models and not self.models[name].weights:
             name = f"shipped-{name}"

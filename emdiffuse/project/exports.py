@@ -1,6 +1,9 @@
 """Export the results of a project, and tell whether an export is up to date.
 
-The marker of an export has three lines: the hash of the result, the format, and the path of the file.
+* marker: the output that Snakemake sees of an export job. It is a text file of three lines: the hash of the
+  result, the format, and the path of the exported file.
+* stamp: a text in the metadata of an exported file that identifies the result and the raw files behind it.
+* manifest: what an exported file or folder records about itself: its stamp (in `history`) and checksums.
 """
 
 from __future__ import annotations
@@ -41,7 +44,7 @@ def export_result(restored: Path, out: Path, format: str, marker: Path) -> None:
     manifest = Manifest(out)
     if out.is_file() and manifest.missing():
         set_aside(out, why="is cut short")
-    # a folder that has lost its checksums
+    # A folder that has our stamp, but has lost the manifest file with its checksums.
     elif stamp.path_digest in manifest.history and not manifest.is_ours:
         set_aside(out, why="cannot be checked for changes")
     prepare_replacement(
@@ -63,8 +66,10 @@ def export_stamp(restored: Path, raw_files: Sequence[Path]) -> Stamp:
     from emdiffuse.writers.stamps import Stamp
 
     kinds = [(file.parent, file.suffix) for file in raw_files]
-    slices = [file for file, kind in zip(raw_files, kinds, strict=True) if kind == kinds[0]]  # and no mask
-    return Stamp("export", digest(restored.parts[-3:])[:12]).with_files(slices)
+    # The slices have the folder and suffix of the first file; this leaves out a mask.
+    slices = [file for file, kind in zip(raw_files, kinds, strict=True) if kind == kinds[0]]
+    path_in_project = restored.parts[-3:]  # dataset, label and name of the store
+    return Stamp("export", digest(path_in_project)[:12]).with_files(slices)
 
 
 def existing_exports(results: Path, dataset: str) -> dict[Path, Path]:
@@ -73,6 +78,7 @@ def existing_exports(results: Path, dataset: str) -> dict[Path, Path]:
     for format, ending in layout.EXPORT_EXTENSIONS.items():
         pattern = layout.exported_path(results, f"{escape(dataset)}*", format)
         for out in pattern.parent.glob(pattern.name):
+            # The name is DATASET-LABEL, or only DATASET for the default label; [1:] drops the hyphen.
             label = out.name.removesuffix(ending).removeprefix(dataset)[1:] or DEFAULT_LABEL
             restored = layout.restored_store(results, dataset, label)
             if export_stamp(restored, []).path_digest in Manifest(out).history:

@@ -1,4 +1,4 @@
-"""Say what a run leaves out of its configuration, and where a new project would do better."""
+"""Warnings at the start of a run: about unused datasets, models and keys, and about omitted denoising."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ def _missing_steps(project: Project) -> Iterator[str]:
 
 
 def _lacks_denoising(project: Project, item: Restoration) -> bool:
-    """Return whether a restoration that spells out its steps has less denoising than a decision would."""
+    """Return whether a restoration without `decide` omits denoising that the automatic choice would do."""
     dataset = project.datasets[item.dataset]
     if not dataset.instrument or item.decide is not None or item.denoiser or item.real_slices:
         return False

@@ -1,7 +1,9 @@
-"""The settings with which a project cuts a model's patches; see `patches.published`.
+"""The settings with which a project cuts the training patches of a model.
 
-They are needed before the starting model exists, and after the patches have been deleted. So they follow from
-the configuration, and from the record of any training run that has begun.
+Patches for the published network (the architecture "unet") have defaults that depend on the recipe and on the
+model that training starts from, such as the authors' intensity range; see `patches.published`. The settings
+are needed before that starting model exists, and after the patches have been deleted. So they are derived
+from the configuration, and from the provenance of any training run that has begun.
 """
 
 from __future__ import annotations
@@ -22,16 +24,18 @@ def model_with_patch_settings(config: Config, name: str, run: Path) -> Model:
     start = config.models[name].training.init_from
     current = with_published_patches(stated, _has_published_range(config, start, run))
     experiment = layout.model(run, name).parent
+    # A training run that an earlier version began without these defaults keeps its settings.
     if has_begun(stated, name, experiment) and not has_begun(current, name, experiment):
         return stated
     return current
 
 
 def _has_published_range(config: Config, start: str | None, run: Path) -> bool:
+    """Return whether the starting model `start` uses the intensity range of the published models."""
     if start is None or start not in config.models:
         return has_published_range(start)
     weights = config.models[start].weights
     if weights is None:
         return bool(model_with_patch_settings(config, start, run).patches.published_range)
-    is_checkpoint = not model_folder(weights).is_dir()
+    is_checkpoint = not model_folder(weights).is_dir()  # a single file, as the authors published them
     return is_checkpoint or has_published_range(weights)

@@ -9,7 +9,7 @@ class RuleProfile(NamedTuple):
     """What the scheduling knows about a rule.
 
     * start: CPU seconds that a job needs to start, including Snakemake's own.
-    * part_of: the rule whose work this one does a part of, if any.
+    * part_of: for a rule that does only a part of a stage, the rule that finishes this stage.
     * minutes: least time that an ungrouped job requests; otherwise see `estimation.costs`.
     * megabytes: memory that each process requests, unless a plan states it.
     """
@@ -21,7 +21,10 @@ class RuleProfile(NamedTuple):
 
 
 class IncompleteStoreReason(str):
-    """The reason to make an intermediate store again that has only lost files, which changes no result."""
+    """A reason to rerun a job, of a special type: its intermediate store has merely lost files.
+
+    Making such a store again changes no result, so the jobs that depend on it need not run again.
+    """
 
 
 RULES = {
@@ -49,8 +52,8 @@ RULES = {
     "evaluate": RuleProfile(),
     "report": RuleProfile(minutes=60),
 }
-"""In the order of the pipeline."""
+"""The profile of each rule, in the order of the pipeline."""
 PARENT_RULES = {name: rule.part_of for name, rule in RULES.items() if rule.part_of}
-"""The rules that do a part of another rule's work, each with that other rule."""
+"""Maps each rule that does only a part of a stage to the rule that finishes this stage."""
 INTERMEDIATE_RULES = ("acquire", "keep_every", "degrade", "register", "split_pairs", "patches", *PARENT_RULES)
 """The rules whose stores may be deleted once the results are finished."""

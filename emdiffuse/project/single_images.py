@@ -1,4 +1,7 @@
-"""Recognise a source that is one image, although its entry does not say so. Only its header is read."""
+"""Recognise a dataset that is a single 2D image, although the configuration lacks ``images: true``.
+
+Only the header of its file is read.
+"""
 
 from __future__ import annotations
 
@@ -15,16 +18,17 @@ from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.runtime.progress import silence_logging
 
 MAX_COMPRESSED_BYTES = 2**26
-"""Bytes of a compressed file above which it is taken for a volume, as it is unpacked to be opened."""
+"""A larger compressed file is assumed to be a volume, since reading its header would mean unpacking it."""
 INSTRUMENT_KEYS = {"instrument", "slice_thickness", "alignment"}
-"""Keys that a sheet may give to all its rows, and that mean nothing for one image."""
+"""Keys that a sample sheet may set for all its datasets, and that mean nothing for a single image."""
 
 
 def is_single_image(name: str, dataset: Dataset, folder: Path) -> bool:
     """Return whether the source of a dataset is one image.
 
-    What the run in `folder` has made of it comes first, as a raw file may have been archived or cut short.
-    A folder or a pattern is never one image, as it may hold the first slice of an acquisition.
+    A raw file may have been archived or cut short since the run in `folder` converted it. So the number of
+    slices of that conversion decides if it is above 1, or if the source cannot be read. A folder or a pattern
+    is never one image, as it may hold the first slice of an acquisition.
     """
     source = parse_source(dataset.source or "")
     path = Path(source.path)
