@@ -1,8 +1,9 @@
 """Preserve what users add to a result, such as labels in a restored volume, when the result is replaced.
 
-A folder that is written in one go lists its groups and arrays in its `manifest`. A folder without this
-list was written in steps or by an earlier version; its nodes match `STANDARD_NODES`. Every other group,
-array, file or attribute is an addition.
+A result is a folder, and its *nodes* are its Zarr groups and arrays. If it was written in one go, its
+manifest file lists the nodes that emdiffuse wrote (`written` below). If it was written in steps or by an
+earlier version, there is no list, and our nodes are those that match `STANDARD_NODES`. Every other group,
+array, file or attribute is an *addition*. "Precomputed" is the volume format of Neuroglancer.
 
 Additions refer to voxels, so they are kept only if the new images have the same shape, voxel size and
 position, or if a restored volume only gains slices at its end, and if these voxels show the same tissue
@@ -61,6 +62,7 @@ class ImageGrid(NamedTuple):
         if other is None or self.shape != other.shape:
             return False
         pairs = [*zip(self.size, other.size, strict=False), *zip(self.position, other.position, strict=False)]
+        # Allow a difference of a thousandth of the shortest side of a voxel.
         return all(abs(a - b) <= 1e-3 * min(self.size) for a, b in pairs)
 
     def continues(self, earlier: ImageGrid) -> bool:
@@ -84,7 +86,7 @@ def list_nodes(folder: Path) -> list[str]:
     paths = [path.name for path in folder.glob(SLICE_PATTERN)]
     for parent, folders, names in os.walk(folder):
         if "c" in folders or ".zarray" in names:
-            folders.clear()  # chunks
+            folders.clear()  # this is an array; do not walk through its chunks
         if parent != str(folder) and not _NODE_FILES.isdisjoint(names):
             paths.append(Path(parent).relative_to(folder).as_posix())
     return paths
@@ -129,6 +131,7 @@ def _is_named_like_a_chunk(name: str, in_chunk_folder: bool) -> bool:
 
 def _holds_chunks(relative: Path, written: Collection[str]) -> bool:
     """Return whether numbered files in a folder are our chunks, and not a user's meshes or N5 blocks."""
+    # Walk up from the folder, and stop before the root of the result.
     for path in (relative, *relative.parents)[:-1]:
         if path.as_posix() in written:
             return True
@@ -175,6 +178,7 @@ def json_or_empty(file: Path) -> dict[str, Any]:
 
 def read_grid(folder: Path) -> ImageGrid | None:
     """Return the grid of the images in a result; None if it has none, or is of another kind."""
+    # OME-Zarr: use the finest level of the image, which is the folder itself or its group "restored".
     for image in (folder, folder / "restored"):
         with contextlib.suppress(LookupError, TypeError, ValueError):
             level = _multiscale(image)["datasets"][0]
@@ -184,6 +188,8 @@ def read_grid(folder: Path) -> ImageGrid | None:
             }
             shape = (json_or_empty(array / "zarr.json") or json_or_empty(array / ".zarray"))["shape"]
             return ImageGrid(tuple(shape), transforms["scale"], transforms["translation"])
+
+    # Precomputed: its axes are (x, y, z), so they are reversed.
     with contextlib.suppress(LookupError, TypeError):
         scale = json_or_empty(folder / "info")["scales"][0]
         size = tuple(scale["resolution"])
@@ -198,7 +204,9 @@ def first_incompatible_addition(old: Path, new: Path, written: Collection[str]) 
     attributes = _attributes_by_node(old, written, added)
     grid = read_grid(old)
     same_grid = grid is not None and grid.has_same_voxels(read_grid(new))
-    for path in (*added, *(old / node / next(iter(values)) for node, values in attributes.items())):
+    # An added attribute is named by the path NODE/ATTRIBUTE; the first one of each node suffices.
+    attribute_paths = [old / node / next(iter(values)) for node, values in attributes.items()]
+    for path in (*added, *attribute_paths):
         image = next(parent for parent in path.parents if parent == old or _is_node(parent))
         if not (same_grid and (new / image.relative_to(old)).is_dir()):
             return path
@@ -251,7 +259,7 @@ def remove_own_files(folder: Path, written: Collection[str], kept: Collection[Pa
             path.rmdir()
         return removed_count
 
-    # a worker of an earlier run may rename one more file before it finds the metadata gone
+    # Repeat until nothing is left: a worker of an earlier run may add a file before it notices the deletion.
     while sum(remove(child) for child in list(folder.iterdir())):
         pass
     for node, values in attributes.items():

@@ -7,8 +7,9 @@ Conventions
 * Only files made by this program are replaced, and never an input (see `replacing`).
 * Files and folders have the permissions given by the user's umask.
 * Temporary files have unique names (`leftovers`), so writers need no locks.
-* A `check` is called between writing and renaming, and raises if the file is no longer wanted. A process
-  that makes such a check fail, and then removes all temporary files, is safe from writers that still run.
+* A `check` is called between writing and renaming, and raises if the file is no longer wanted. To shut out
+  writers that are still running, a process first makes their check fail, and then removes their temporary
+  files, so that none of them can be renamed any more.
 * A job of the workflow replaces nothing once a later run has started.
 """
 
@@ -85,7 +86,7 @@ def atomic_file(path: Path, check: WriteCheck = None) -> Iterator[Path]:
             require_latest_run()
             move(temporary, path)
     except OSError:
-        check()  # it gives the reason if another run has removed the file
+        check()  # if another run has removed the file, this raises a clearer error
         raise
 
 
@@ -118,7 +119,7 @@ def _temporary_sibling(path: Path) -> Iterator[Path]:
             if disk_error := full_disk_error(path, error):
                 raise disk_error from error
             if isinstance(error, OSError) and error.filename == str(temporary):
-                error.filename = str(path)  # which the user knows
+                error.filename = str(path)  # the user does not know the temporary name
             raise
         finally:
             _discard(temporary)
@@ -188,6 +189,8 @@ def swap_in(partial: Path, path: Path, sealed: bool = False, tissue: TissueFootp
             if not path.exists():
                 move(previous, path)
             remove(previous)
+
+        # If there is no old folder, a rename suffices.
         successor = Replacement(is_folder=True, tissue=tissue, finished=partial)
         prepare_replacement(path, successor)
         if not path.exists():
@@ -198,6 +201,8 @@ def swap_in(partial: Path, path: Path, sealed: bool = False, tissue: TissueFootp
                 if error.errno not in (errno.ENOTEMPTY, errno.EEXIST):
                     raise
             prepare_replacement(path, successor)
+
+        # Otherwise carry over what users have added to the old folder, and exchange the two.
         if not may_overwrite():
             copy_additions(path, partial, Manifest(path).nodes)
         if not system.exchange_paths(partial, path):

@@ -101,14 +101,13 @@ def is_io_error(error: BaseException | None) -> bool:
 
 def full_disk_error(path: Path, error: BaseException) -> AccessError | None:
     """Return an `AccessError` if a full disk caused the error, however the library reported it."""
+    # Some libraries give the system's error code only in the text of their message.
     match = re.search(r"os error (\d+)", str(error))
     code = system.system_errno(int(match[1])) if match else getattr(error, "errno", None) or 0
-    if code in DISK_FULL_ERRNOS or (
-        not isinstance(error, EmdiffuseError) and _free_bytes(path) < MIN_FREE_BYTES
-    ):
-        return AccessError(
-            describe_failure(path, "written", code if code in DISK_FULL_ERRNOS else errno.ENOSPC)
-        )
+    if code in DISK_FULL_ERRNOS:
+        return AccessError(describe_failure(path, "written", code))
+    if not isinstance(error, EmdiffuseError) and _free_bytes(path) < MIN_FREE_BYTES:
+        return AccessError(describe_failure(path, "written", errno.ENOSPC))
     return None
 
 

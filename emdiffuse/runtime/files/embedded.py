@@ -1,4 +1,9 @@
-"""Read the manifest that is embedded in a file: the name of the program, and any checksum and history."""
+"""Read the manifest that is embedded in a file: the name of the program, and any checksum and history.
+
+The *history* is a text that says how the file was made. Each format keeps these in another part of its
+metadata, and has a reader here, which returns the text ("" if the file only names emdiffuse as its writer),
+or None for a file of another program.
+"""
 
 from __future__ import annotations
 
@@ -80,6 +85,7 @@ def _mrc_text(file: Path) -> str | None:
     labels = header[MRC_LABELS].strip("\0 ")
     if f"{PROGRAM}: " not in labels:
         return None
+    # The methods paragraph, if any, follows the labels, in the extended header.
     methods = METHODS_PATTERN.match(header, MRC_LABELS.stop)
     return labels + methods[0] if methods else labels
 
@@ -100,12 +106,14 @@ def _json_text(file: Path) -> str | None:
     with file.open(encoding="utf-8") as text:
         content: dict[str, Any] = json.loads(text.read(2**26))
     is_named = content.get("program") == PROGRAM or content.get("format") == f"{PROGRAM}-model"
+    # Records of results do not name the program, but hold their provenance under one of these keys.
     has_provenance = any("stage" in (content.get(key) or {}) for key in ("made", "restored_by"))
     return str(content.get("stamp", "")) if is_named or has_provenance else None
 
 
 def _safetensors_text(file: Path) -> str | None:
     with file.open("rb") as weights:
+        # The file begins with the length of its JSON header, as a 64-bit integer.
         (length,) = struct.unpack("<Q", weights.read(8))
         header: dict[str, Any] = json.loads(weights.read(min(length, 2**26)))
     return "" if header["__metadata__"]["program"] == PROGRAM else None

@@ -30,6 +30,7 @@ _tokens_in_use: set[str] = set()
 @contextlib.contextmanager
 def temporary_name(name: str) -> Iterator[str]:
     """Yield a new name for a temporary version of a file, which counts as in use within the block."""
+    # Hexadecimal digits: 6 for the machine, 6 random ones, and then the process id.
     token = f"{_machine_id()}{secrets.token_hex(3)}{os.getpid():x}"
     _tokens_in_use.add(token)
     try:
@@ -65,7 +66,7 @@ def _machine_id() -> str:
 def _writer_has_ended(token: str) -> bool:
     """Return whether the writer that a token names is known to have ended."""
     machine = token[:6]
-    hex_pid = token[12:]
+    hex_pid = token[12:]  # after the 6 random digits; see `temporary_name`
     if machine != _machine_id() or not hex_pid:
         return False
     if int(hex_pid, 16) == os.getpid():

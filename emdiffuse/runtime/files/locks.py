@@ -50,9 +50,8 @@ def lock(file: IO[Any], purpose: str, wait: bool = False) -> bool:
 def lock_file(path: Path, purpose: str, wait: bool = False) -> Iterator[bool]:
     """Create a file, `lock` it, and remove it at the end; yield whether the file system has locks."""
     while True:
-        with retry_while_denied(
-            lambda: path.open("ab")
-        ) as file:  # Windows denies access to a file being deleted
+        # Windows denies access to a file that is being deleted.
+        with retry_while_denied(lambda: path.open("ab")) as file:
             locked = lock(file, purpose, wait=wait)
             if locked and not _is_still_at_path(file, path):  # the previous holder has removed it
                 continue

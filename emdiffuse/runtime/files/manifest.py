@@ -12,6 +12,8 @@ Conventions
 * Earlier versions wrote the same without checksums, as reports and models still do. What has no checksum
   counts as unchanged.
 * The stores of a project list no files, since their metadata name all shards (`shards`).
+
+A *store* is a Zarr folder, and a *shard* is one of the files that hold the chunks of its arrays.
 """
 
 from __future__ import annotations
@@ -197,13 +199,14 @@ def write_checksums(path: Path) -> None:
         file.seek(start)
         file.write(field.encode())
         if detect_suffix(path) == ".png":
+            # The field is the text of a PNG chunk, which ends with the CRC of its type and content.
             file.write(zlib.crc32(f"tEXtComment\0{field}".encode()).to_bytes(CRC_BYTES))
 
 
 def _write_folder_checksums(folder: Path) -> None:
     lines = list_nodes(folder)
     for name in _with_progress(sorted(set(_files_in(folder)) - {MANIFEST}), folder):
-        is_metadata = name.endswith("zarr.json") or "/." in f"/{name}"
+        is_metadata = name.endswith("zarr.json") or "/." in f"/{name}"  # or any hidden file
         lines.append(f"{name}\t{'' if is_metadata else _file_checksum(folder / name)}")
     write_manifest(folder, lines)
 
@@ -254,11 +257,15 @@ def _dataset_blocks(path: Path) -> Iterator[bytes]:
     spans: list[range] = []
 
     def add_span(chunk: Any) -> None:
+        """Add the bytes of a chunk, and merge them with the previous range if they follow it directly."""
         is_contiguous = spans and spans[-1].stop == chunk.byte_offset
         start = spans.pop().start if is_contiguous else chunk.byte_offset
         spans.append(range(start, chunk.byte_offset + chunk.size))
 
-    with h5py.File(path) as file, suppress(KeyError, TypeError, RuntimeError):  # the user has replaced it
+    with (
+        h5py.File(path) as file,
+        suppress(KeyError, TypeError, RuntimeError),
+    ):  # a user may have replaced "raw"
         data = file["raw"]
         yield from (bytes(data.attrs.get(key, b"")) for key in ("element_size_um", "resolution", "offset"))
         if data.chunks is not None:

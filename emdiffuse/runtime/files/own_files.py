@@ -4,7 +4,8 @@ Conventions
 -----------
 * Files whose names differ only in their numbers are a series, which is kept or skipped as a whole. So a
   denoised slice may replace its original, and a folder with a single series is listed without opening a file.
-* If emdiffuse wrote everything, the files are kept, except those that it named after the others.
+* If emdiffuse wrote all files, only those are skipped whose names mark them as results (`DERIVED_NAME`).
+* If every file would be skipped, none is.
 """
 
 from __future__ import annotations

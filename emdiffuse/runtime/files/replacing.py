@@ -5,8 +5,12 @@ the user allows it. `require_replaceable` decides this. Callers describe the `Re
 it. They check before the work, to fail early, and again before the exchange, since the user may have changed
 the output meanwhile.
 
-`overwrite_option` passes on the option ``--overwrite``. Outside such a block there is no option to advise,
-and the output follows a configuration, which may deliberately ask for a smaller region.
+A command that has the option ``--overwrite`` runs inside an `overwrite_option` block. Outside such a block,
+as in the jobs of a workflow, errors do not suggest that option. There the output is also assumed to follow a
+configuration file, which may deliberately ask for a smaller region than before.
+
+*Additions* are what users have added to an output, such as labels. Its `Manifest` says whether emdiffuse
+wrote it, and its *history* says what it was made from.
 """
 
 from __future__ import annotations
@@ -28,6 +32,7 @@ from emdiffuse.runtime.files.moving import move, unused_name
 from emdiffuse.runtime.mentions import announce
 
 _overwrite: ContextVar[bool | None] = ContextVar("overwrite", default=None)
+"""Whether ``--overwrite`` was given; None outside an `overwrite_option` block."""
 
 
 class OutputOrigin(Protocol):
@@ -98,7 +103,7 @@ def require_replaceable(output: Path, successor: Replacement) -> str | None:
     if not is_occupied or may_overwrite():
         return None
 
-    # Others' work must survive.
+    # Refuse to destroy what users or other programs have written or changed.
     manifest = Manifest(output)
     if not successor.is_folder:
         _require_closed(output)
@@ -115,7 +120,7 @@ def require_replaceable(output: Path, successor: Replacement) -> str | None:
         if mismatch := successor.origin.mismatch(manifest.history):
             raise _refusal_error(output, mismatch)
         if lost := successor.origin.lost_files(manifest.history):
-            if is_configured:  # the project has asked about this when it converted the files
+            if is_configured:  # the user confirmed this loss when the files were converted
                 return "was made from other raw files"
             raise OutputError(
                 f"{output}: {lost}, so it cannot be made again; bring them back, or choose another output"
@@ -158,7 +163,7 @@ def _is_folder_taken(folder: Path) -> bool:
         return False
     if not folder.is_dir():
         raise OutputError(f"{folder}: a file is in the way; move it, or choose another output")
-    if all(path.is_dir() and not path.is_symlink() for path in folder.rglob("*")):  # as a purge leaves it
+    if all(path.is_dir() and not path.is_symlink() for path in folder.rglob("*")):  # only empty folders
         return False
     if not is_own_folder(folder):
         raise OutputError(

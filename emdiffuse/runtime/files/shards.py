@@ -2,6 +2,8 @@
 
 A store needs no list of files in its `manifest`: its metadata name the images and levels, and the shape of
 each level gives its shards. Only the index at the end of each shard is read, and user additions are ignored.
+
+A store is a Zarr 3 folder, and a *shard* is a file that holds several chunks of an array.
 """
 
 from __future__ import annotations
@@ -38,6 +40,7 @@ def lost_files(node: Path) -> Iterator[Path]:
     if metadata["node_type"] == "array":
         yield from _lost_shards(node, metadata)
     for member in sorted(member_paths(metadata)):
+        # The member, and every group between it and this node, must have its metadata.
         files = (node / part / ZARR_METADATA for part in (Path(member), *Path(member).parents[:-1]))
         yield from (file for file in files if not file.exists())
         yield from lost_files(node / member)
@@ -65,6 +68,7 @@ def member_paths(metadata: dict[str, Any]) -> set[str]:
     images = attributes.get("ome", {}).get("multiscales", [])
     paths = {level["path"] for image in images for level in image["datasets"]}
     store_metadata = attributes.get("emdiffuse", {})
+    # A store of image pairs has a group for each field of view, with a mask if registration moved it.
     for field in store_metadata.get("fields", []):
         moved = (field.get("quality") or {}).get("changed")
         paths |= {f"{field['group']}/{role}" for role in ("moving", "fixed", *(["mask"] if moved else []))}
