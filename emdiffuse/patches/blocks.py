@@ -2,10 +2,13 @@
 
 Conventions
 -----------
-* A block holds the `planes` (depth, H, W) of all patches in a tile of a grid, so neighbouring blocks overlap.
-  Gaps run along its depth. For images, its planes are those of the condition, followed by the target.
-* The offsets at which a patch is neither blank nor flawed are listed as boxes, the *cells*. A cell is about
-  half a patch wide, and all cells are equally likely in training.
+* The positions (*origins*) at which a patch fits into a dataset form a grid, which is divided into *tiles*.
+  A *block* holds the pixels of all patches that begin in one tile, so neighbouring blocks overlap.
+* A block is a stack of 2D *planes*, (planes, H, W). For a volume, these are consecutive sections along the
+  axis that the network learns to interpolate. For images, they are the inputs, followed by the target.
+* An *offset* is the position of a patch within its block. It is valid if the patch is not blank, and avoids
+  padding and masked voxels. Valid offsets are listed as boxes, the *cells*. A cell is about half a patch
+  wide, and all cells are equally likely in training.
 * The group ``blocks`` of a patch store has the float16 ``values`` of all blocks end to end, and three tables:
   ``origin`` (`PatchOrigin`) and ``layout`` (`BlockLayout`) for each block, and ``cells``. A row of the cells
   has the number of its block, its first offset (3), and its number of offsets (3).
@@ -81,7 +84,8 @@ class Blocks:
     * origins, layouts: one entry per block.
     * cells: (N, 7), the boxes of valid offsets; see the module.
     * read: returns the values of one block.
-    * positions: only for stores of earlier versions, in which each block is a single patch at offset zero.
+    * positions: the positions of each block's target slices between its input slices. Only stores of earlier
+      versions have them; there, each block is a single patch at offset zero.
     """
 
     origins: list[PatchOrigin]
@@ -111,8 +115,10 @@ class Blocks:
             candidates = [
                 number for number, origin in enumerate(self.origins) if dataset in (None, origin.dataset)
             ]
-            numbers = candidates[part % max(len(candidates), 1) :: parts]
-            return numbers, np.flatnonzero(np.isin(self.cells[:, 0], numbers))
+            first = part % max(len(candidates), 1)  # wraps around if there are fewer blocks than partitions
+            numbers = candidates[first::parts]
+            block_of_cell = self.cells[:, 0]
+            return numbers, np.flatnonzero(np.isin(block_of_cell, numbers))
 
         return self._partitions.get((part, parts, dataset), select)
 
@@ -134,7 +140,10 @@ class Blocks:
     def of_patches(
         cls, condition: Array, target: Array, origins: NDArray[np.int64], positions: NDArray[np.float32]
     ) -> Blocks:
-        """Treat each fixed training patch of a store as a block."""
+        """Treat each training patch in the store of an earlier version as a block.
+
+        Here, the `start` of a layout is the row of the patch in `condition` and `target`.
+        """
         training = {
             row: PatchOrigin(*o)
             for row, o in enumerate(origins.tolist())
@@ -148,12 +157,13 @@ class Blocks:
             return np.nan_to_num(np.concatenate(parts))
 
         layouts = [BlockLayout(row, planes, height, width, depth=planes, step=1) for row in training]
+        # Each block has one cell, which holds only the offset (0, 0, 0).
         cells = np.array([(number, 0, 0, 0, 1, 1, 1) for number in range(len(training))])
         return cls(list(training.values()), layouts, cells, read, positions[list(training)])
 
 
 def write_blocks(store: Path, sources: Sequence[PatchSource], budget: int) -> set[int]:
-    """Write the blocks of a store, and return the factors that they cover.
+    """Write the blocks of a store, and return the anisotropy factors for which there are blocks.
 
     Writing stops at about `budget` values, but includes at least one block of each dataset and factor.
     """
@@ -190,9 +200,10 @@ def write_blocks(store: Path, sources: Sequence[PatchSource], budget: int) -> se
         table = np.array(rows, np.int64)
         create_array(folder / name, table.shape, table.dtype, chunk=table.shape)[:, :] = table
     write_group(folder, {})
-    offset_count = sum(prod(cell[4:]) for cell in cells)
+    offset_count = sum(prod(cell[4:]) for cell in cells)  # the last three columns are the shape of a cell
+    megabytes = length / 5e5  # at two bytes per value
     logger.info(
-        "stored %d blocks (%.0f MB), with %d places for a patch", len(origins), length / 5e5, offset_count
+        "stored %d blocks (%.0f MB), with %d places for a patch", len(origins), megabytes, offset_count
     )
     return {origin.factor for origin in origins}
 
@@ -200,7 +211,7 @@ def write_blocks(store: Path, sources: Sequence[PatchSource], budget: int) -> se
 def _usable_blocks(
     sources: Sequence[PatchSource], budget: int
 ) -> Iterator[tuple[PatchOrigin, BlockLayout, list[list[int]], NDArray[np.float32]]]:
-    """Yield blocks in random order, each with its cells and its planes."""
+    """Yield the origin, layout, cells and planes of blocks in random order, up to about `budget` values."""
     random = np.random.default_rng(0)
     tiles = [
         tile
@@ -216,9 +227,11 @@ def _usable_blocks(
             kind = (tile.kind.dataset, tile.kind.factor)
             is_needed = stored_values < budget or kind not in stored_kinds
             if is_needed and (block := _cut_block(sources[tile.kind.dataset], tile)):
+                layout = block[0]
                 stored_kinds.add(kind)
-                stored_values += block[0].size
+                stored_values += layout.size
                 yield tile.first, *block
+            # The work ends when either the budget or the tiles run out.
             percent = min(100 * max(stored_values / budget, tried / len(tiles)), 100)
             if percent > tracker.completed:
                 tracker.advance(percent - tracker.completed)
@@ -233,7 +246,8 @@ def _tile_shape(source: PatchSource, grid: OriginGrid) -> list[int]:
 def _origins_per_part(corners: range, voxels: float) -> int:
     """Return the origins per part when a range is split into the fewest equal parts of at most `voxels`."""
     count = max(len(corners), 1)
-    return ceil(count / ceil(count * corners.step / voxels))
+    part_count = ceil(count * corners.step / voxels)
+    return ceil(count / part_count)
 
 
 def _cut_block(
@@ -248,23 +262,29 @@ def _cut_block(
         for corners, patch_side in zip(tile.corners, extent, strict=True)
     )
     offsets = [range(0, len(corners) * corners.step, corners.step) for corners in tile.corners]
-    is_valid = source.valid_offsets(origin, box)[tuple(slice(None, None, side.step) for side in offsets)]
+    on_grid = tuple(slice(None, None, side.step) for side in offsets)
+    is_valid = source.valid_offsets(origin, box)[on_grid]
     if not is_valid.any():
         return None
     planes = source.planes(origin, box)
-    depth = len(planes) - source.to_plane_offsets(origin, offsets)[0][-1]
-    # Group these offsets into cells, and keep the cells whose central patch is not blank.
+    # The patch at the last offset ends with the last plane, which gives the number of planes in a patch.
+    depth_offsets = source.to_plane_offsets(origin, offsets)[0]
+    depth = len(planes) - depth_offsets[-1]
+    # Group the valid offsets into cells, and keep the cells whose central patch is not blank.
     cell_shape = [_origins_per_part(side, length / 2) for side, length in zip(offsets, extent, strict=True)]
     cells = []
     for part in _valid_boxes(is_valid, cell_shape):
-        cell = source.to_plane_offsets(
-            origin, [side[chosen] for side, chosen in zip(offsets, part, strict=True)]
-        )
+        voxel_offsets = [side[chosen] for side, chosen in zip(offsets, part, strict=True)]
+        cell = source.to_plane_offsets(origin, voxel_offsets)
         z, y, x = (side[len(side) // 2] for side in cell)
         if source.has_contrast(planes[z : z + depth, y : y + source.size, x : x + source.size]):
             cells.append([*(side.start for side in cell), *map(len, cell)])
     count, height, width = planes.shape
-    return (BlockLayout(0, count, height, width, depth, offsets[2].step), cells, planes) if cells else None
+    if not cells:
+        return None
+    # `write_blocks` fills in the start.
+    layout = BlockLayout(start=0, planes=count, height=height, width=width, depth=depth, step=offsets[2].step)
+    return layout, cells, planes
 
 
 def _valid_boxes(mask: NDArray[np.bool_], tile_shape: Sequence[int]) -> Iterator[Box]:
@@ -275,11 +295,15 @@ def _valid_boxes(mask: NDArray[np.bool_], tile_shape: Sequence[int]) -> Iterator
         part = mask[tuple(slice(start, start + side) for start, side in zip(corner, tile_shape, strict=True))]
         if not part.any():
             continue
-        box = [slice(int(i), int(i) + 1) for i in np.unravel_index(part.argmax(), part.shape)]
-        for axis, first in enumerate(box):  # grow it along one axis after the other
+        # Start with the first true value, and grow the box along each axis in turn while it stays all true.
+        seed = np.unravel_index(part.argmax(), part.shape)
+        box = [slice(int(i), int(i) + 1) for i in seed]
+        for axis, first in enumerate(box):
             box[axis] = slice(first.start, None)
-            is_valid = np.moveaxis(part[tuple(box)], axis, 0).all((1, 2))
-            box[axis] = slice(first.start, first.start + int(np.cumprod(is_valid).sum()))
+            is_layer_valid = np.moveaxis(part[tuple(box)], axis, 0).all(axis=(1, 2))
+            leading_valid_layers = int(np.cumprod(is_layer_valid).sum())
+            box[axis] = slice(first.start, first.start + leading_valid_layers)
+        # Convert from the coordinates of the tile to those of the mask.
         yield tuple(
             slice(start + side.start, start + side.stop) for start, side in zip(corner, box, strict=True)
         )

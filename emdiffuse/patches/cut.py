@@ -2,14 +2,18 @@
 
 Conventions
 -----------
-* Training crops its patches anew at every step, from the store's blocks (`patches.blocks`).
-* The store also has rows of fixed patches: those for validation, and a sample of training patches, from which
-  statistics are taken. A row has a `condition` and a `target`.
-* All values are float16, scaled to [-1, 1] by the range of their slice or image (`stores.intensity`), or by
-  that of the authors (`published`).
-* For volumes a patch is a gap: the condition is the real slices at `tasks.CONDITION_OFFSETS`, the target the
-  slices inside the gap with their `positions`. The target has the depth of the deepest gap; missing slices
-  are NaN. See `patches.gaps`, and `patches.images` for patches of image pairs, with a single target image.
+* A *patch* is one example: a `condition`, which the network sees, and a `target`, which it should predict.
+  A *source* is an opened dataset from which patches are cut; its `facts` are its metadata, and `made` is its
+  provenance.
+* Training crops its patches anew at every step, from larger *blocks* in the store (`patches.blocks`).
+* The store also has *fixed patches*, one per row of its arrays: those for validation, and a sample of
+  training patches, from which statistics are taken.
+* All values are float16, scaled to [-1, 1] by the range of their slice or image (`stores.intensity`), or as
+  in the EMDiffuse paper (`published`).
+* For volumes, a patch is a *gap* between two slices that lie *factor* voxels apart. The condition is the four
+  slices around the gap, and the target is the slices inside it, with their `positions`. All targets are
+  padded with NaN to the same depth. See `patches.gaps`, and `patches.images` for patches of image pairs,
+  which have a single target image.
 * Patches and blocks are drawn from each dataset and factor in proportion to the square root of their number,
   so that small volumes and large factors, with fewer gaps per volume, are not underrepresented.
 * Validation patches never share a voxel with a block. The store also holds larger regions of the validation
@@ -105,8 +109,8 @@ def cut_patches(
     training_files = _training_files(sources, supervision)
     if reuse_if_current(
         out,
-        lambda: provenance,
-        lambda: {"datasets": list(model.datasets), "sources": sources_as_json(training_files)},
+        current_provenance=lambda: provenance,
+        names=lambda: {"datasets": list(model.datasets), "sources": sources_as_json(training_files)},
     ):
         return
     restored = [source for source in sources if isinstance(source, RestoredSource)]
@@ -119,10 +123,10 @@ def cut_patches(
         _write_patches(temporary, sources, fixed_patches)
         write_regions(temporary, sources, fixed_patches)
         _write_cubes(temporary, sources, model)
-        planes = sum(Array(temporary / name).shape[1] for name in ("condition", "target"))
-        factors = write_blocks(
-            temporary, sources, budget=model.patches.limit * planes * model.patches.size**2
-        )
+        # The blocks may take as much space as `patches.limit` separate patches would.
+        planes_per_patch = sum(Array(temporary / name).shape[1] for name in ("condition", "target"))
+        budget = model.patches.limit * planes_per_patch * model.patches.size**2
+        factors = write_blocks(temporary, sources, budget=budget)
         metadata = PatchMetadata(
             made=provenance,
             task=model.task,
@@ -153,9 +157,12 @@ def _write_patches(store: Path, sources: list[PatchSource], origins: list[PatchO
         positions += shard_positions
         for name, images in (("condition", conditions), ("target", targets)):
             if name not in arrays:
-                shape, chunk, shard = ((n, *images[0].shape) for n in (len(origins), 1, PATCHES_PER_SHARD))
+                patch_shape = images[0].shape
+                shape = (len(origins), *patch_shape)
+                chunk = (1, *patch_shape)
+                shard = (PATCHES_PER_SHARD, *patch_shape)
                 arrays[name] = create_array(store / name, shape, np.float16, chunk=chunk, shard=shard)
-            arrays[name][start : len(positions), :, :, :] = np.array(images, np.float16)
+            arrays[name][start : start + len(cuts), :, :, :] = np.array(images, np.float16)
     table: NDArray[Any]
     for name, table in (("origin", np.array(origins, np.int64)), ("positions", np.array(positions))):
         create_array(store / name, table.shape, table.dtype, chunk=table.shape)[:, :] = table
@@ -222,7 +229,7 @@ def _common_zoom(sources: list[PatchSource]) -> int | None:
 
 
 def _training_files(sources: list[PatchSource], noisy: SelfSupervision | None) -> tuple[SourceFile, ...]:
-    """Return the files that the model is trained on, with noisy ones marked."""
+    """Return the raw files that the model is trained on; with self-supervision, they are marked as noisy."""
     files = [file for source in sources if not source.validation_only for file in source.facts.sources]
     if noisy:
         files = [file.but(seen_as=file.seen_as or "noisy") for file in files]
@@ -237,7 +244,7 @@ def _pixel_size_range(sources: list[PatchSource], model: Model) -> tuple[float, 
 
 
 def _describe_lateral_planes(volumes: list[RestoredSource]) -> LateralPlanes:
-    """Describe restored lateral planes, and warn if they are unlike the slices."""
+    """Describe the side views that are trained on, and warn if the tissue changes much faster along z."""
     roughness, path = max((volume.roughness(), volume.path) for volume in volumes)
     planes = LateralPlanes(spacing=round(max(volume.stretch for volume in volumes)), roughness=roughness)
     if planes.objection:
@@ -263,7 +270,7 @@ def _measure_correlation(sources: list[PatchSource]) -> NoiseCorrelation:
 
 
 def _draw_fixed_patches(sources: list[PatchSource], model: Model) -> list[PatchOrigin]:
-    """Draw the fixed patches of both splits, without blank or flawed ones; see the module."""
+    """Draw the fixed patches of both splits, leaving out blank, padded and masked ones."""
     origins = [origin for number, source in enumerate(sources) for origin in source.origins(number)]
     paths = ", ".join(str(source.path) for source in sources)
     _require_factors(paths, origins, model)
@@ -297,7 +304,7 @@ class PatchStore:
     """A finished patch store, opened for reading.
 
     * condition, target: (N, C, H, W) and (N, D, H, W), float16 in [-1, 1].
-    * positions: (N, D), of the target's slices; NaN if absent.
+    * positions: (N, D), where the target's slices lie in their gap, in slice spacings; NaN if absent.
     * factor, thickness: (N,), anisotropy factor (1 for images) and slice thickness.
     * origins: (N, 9), with the columns `ORIGIN_COLUMNS`.
     * training, validation: row indices of each split.

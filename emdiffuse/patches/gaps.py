@@ -1,26 +1,30 @@
 """Cut gaps from volumes, for vemdiffuse-i and vemdiffuse-a.
 
+A *gap* is one training example for interpolation between slices. It simulates four consecutive slices of an
+anisotropic acquisition, the *real slices*, which the network sees (the *condition*). The *target* is the
+finely spaced slices between the middle two. The *factor* is the spacing of the real slices, in voxels.
+
 Conventions
 -----------
 * A gap of factor R is cut from neighbouring slices of an isotropic stack. A real slice begins at every R-th
   slice and integrates over ``w = max(thickness * R, 1)`` slices, the last one weighted by the remaining
   fraction; its position is the centre of its thickness. The target is the slices between the centres of the
-  middle two real slices, without these if they are one voxel thick.
-* With thick slices, some gaps represent the first one of a volume: there is no slice before them, and the
-  target begins with the first slice's thickness, at a position below 0.
+  middle two real slices. It excludes these two if they are only one voxel thick.
+* With thick slices, some gaps simulate the first gap of a volume. No real slice precedes such a gap, and its
+  target also covers the front half of the first real slice, at positions below 0.
 * vemdiffuse-i takes z of an isotropic volume as depth, or the axes of `patches.axes`. vemdiffuse-a trains
-  on an anisotropic volume alone: y or x is depth, and in the remaining plane (z by x, or z by y) the coarse
-  z axis is first interpolated linearly to the pixel size of the other, so that structures have their true
-  shape, and mirrored if it is shorter than a patch. For restored planes, see `patches.lateral`.
+  on an anisotropic volume alone: y or x is depth, and the slices of the stack are *lateral planes*, (z, x)
+  or (z, y). Their coarse z axis is first interpolated linearly to the pixel size, so that structures have
+  their true shape, and is mirrored if it is shorter than a patch. For restored planes, see `patches.lateral`.
 * With `patches.measured_planes`, y is depth and each row of a plane is a slice, so structures are flattened
   (Lu et al., doi 10.1038/s41467-024-49125-z).
 * With `patches.left_out_slices`, vemdiffuse-a also trains on gaps along z, of twice the volume's factor:
   every second slice is left out and is the target between its neighbours. These planes are as sharp as those
   that the model is applied to, whereas the lateral ones are partly interpolated; but they are fewer. Slices
   must be thin: a thick slice is an average of the target slices.
-* Training and validation are separated along z (vemdiffuse-i: the far end in z; vemdiffuse-a: the far end in
-  y, since such a volume has few slices), by one gap. A volume contributes the factors that it is large enough
-  for.
+* Validation uses the far end of a volume: along z for vemdiffuse-i, and along y for vemdiffuse-a, whose
+  volumes have few slices. A margin of one gap separates it from the training region.
+* A volume contributes only the factors that it is large enough for.
 * No gap overlaps a slice that is marked as missing, which is only a copy of another one. Measured planes are
   the exception: they span most of a volume, and a repeated row does them no harm.
 """
@@ -74,6 +78,9 @@ class GapSource(VolumeSource):
     * stretch: the anisotropy factor; 1 for an isotropic volume.
     * rows_per_slice: rows of a lateral plane per slice of the volume.
     * left_out: the factor of gaps made by leaving out every second slice, or None if there are none.
+
+    It inherits the user's settings (`model`), the side of a patch (`size`), the opened `volume` with its
+    `shape` and its metadata (`facts`), and whether a part is held out for validation (`validated`).
     """
 
     def __init__(self, path: Path, model: Model, validated: bool = True, tissue_mask: Any = None) -> None:
@@ -125,14 +132,16 @@ class GapSource(VolumeSource):
         return (with_random_thickness(origin, self.model, random) for origin in super().origins(number))
 
     def grids(self, number: int, split: int) -> Iterator[OriginGrid]:
-        """Yield a grid for each factor, axis, and run of intact slices."""
+        """Yield a grid of origins in dataset `number` for each factor, axis, and run of intact slices."""
         if split != TRAINING and not self.validated:
             return
         kinds = itertools.product(self.model.factors, self._gap_axes(split))
         grids = [
             grid
             for factor, axis in kinds
-            for grid in self._grids_of_kind(PatchOrigin(number, axis, 0, 0, 0, factor, split))
+            for grid in self._grids_of_kind(
+                PatchOrigin(number, axis, z=0, y=0, x=0, factor=factor, split=split)
+            )
         ]
         if not grids:
             shape = " x ".join(map(str, self.shape))
@@ -148,7 +157,8 @@ class GapSource(VolumeSource):
             )
         yield from grids
         if self.left_out is not None:
-            yield from self._grids_of_kind(PatchOrigin(number, 0, 0, 0, 0, self.left_out, split))
+            along_z = PatchOrigin(number, axis=0, z=0, y=0, x=0, factor=self.left_out, split=split)
+            yield from self._grids_of_kind(along_z)
 
     def blocks(self) -> NDArray[np.float16]:
         """Return blocks of tissue (N, z, y, x) from the training region, in which gaps are simulated."""
@@ -158,7 +168,8 @@ class GapSource(VolumeSource):
             is_intact = not self._overlaps_missing(box[0].start, box[0].stop)
             if not (is_intact and self.volume.is_tissue(box)):
                 continue
-            if padding_mask(self.volume, box).mean((1, 2)).max() > MAX_PADDING_FRACTION:
+            padding_per_slice = padding_mask(self.volume, box).mean(axis=(1, 2))
+            if padding_per_slice.max() > MAX_PADDING_FRACTION:
                 continue
             block = self._read(box)
             if block.std() >= MIN_PATCH_STD:
@@ -170,12 +181,14 @@ class GapSource(VolumeSource):
                 f"{self.path}: no block of up to {MAX_BLOCK_SIDE} voxels on each side is all tissue without "
                 "padding or missing slices; `crop` the volume, or move it to `examples.recorded`"
             )
+        # Trimming the margins gives blocks of different shapes, but they are stored as one array.
         largest = max(blocks, key=np.size)
         return np.stack([block for block in blocks if block.shape == largest.shape])
 
     def _without_margins(self, box: Box) -> Box:
         """Return a box without the padding along its sides, unless that leaves no room for a patch."""
-        ends = zip(box[1:], inner_rectangle(padding_mask(self.volume, box).sum(0) == 0), strict=True)
+        never_padded = padding_mask(self.volume, box).sum(axis=0) == 0  # (y, x)
+        ends = zip(box[1:], inner_rectangle(never_padded), strict=True)
         sides = [slice(side.start + first, side.start + last) for side, (first, last) in ends]
         return (box[0], *sides) if min(shape_of(tuple(sides))) >= self.size else box
 
@@ -184,10 +197,13 @@ class GapSource(VolumeSource):
         ranges = self._split_ranges(split)
         if any(high <= low for low, high in ranges):
             return
-        sides = [
-            (high - low) // ceil((high - low) / n) for (low, high), n in zip(ranges, max_shape, strict=True)
-        ]
-        starts = (range(low, high - n + 1, n) for (low, high), n in zip(ranges, sides, strict=True))
+        sides = []
+        starts = []
+        for (low, high), max_side in zip(ranges, max_shape, strict=True):
+            tile_count = ceil((high - low) / max_side)
+            side = (high - low) // tile_count
+            sides.append(side)
+            starts.append(range(low, high - side + 1, side))
         for corner in np.random.default_rng(0).permutation(list(itertools.product(*starts))).tolist():
             yield tuple(slice(start, start + n) for start, n in zip(corner, sides, strict=True))
 
@@ -207,7 +223,7 @@ class GapSource(VolumeSource):
         low, high = ranges[split_axis]
         if self.validated:
             fraction = validation_fraction(self.volume, split_axis, settings.validation)
-            end, begin = split_bounds(high - low, fraction, min_length, max(self.model.factors))
+            end, begin = split_bounds(high - low, fraction, min_length, gap=max(self.model.factors))
             ranges[split_axis] = (low, low + end) if split == TRAINING else (low + begin, high)
         return ranges
 
@@ -225,13 +241,16 @@ class GapSource(VolumeSource):
         return strides
 
     def _grids_of_kind(self, kind: PatchOrigin) -> Iterator[OriginGrid]:
-        """Yield the grids of a kind of gap, if it fits; each left-out slice has its own."""
+        """Yield the grids of origins at which gaps with the axis, factor and split of `kind` fit.
+
+        Each run of intact slices has its own grid, and so has each left-out slice.
+        """
         extent = self.extent(kind)
         is_left_out = has_left_out_target(kind, self.model)
         is_lateral = self.stretch > 1 and not is_left_out
         for part in self._split_boxes(kind.split):
             stops = [side.stop for side in part]
-            if is_lateral:
+            if is_lateral:  # a volume with too few slices is mirrored along z
                 stops[0] = max(stops[0], extent[0])
             zs, ys, xs = (
                 range(side.start, stop - length + 1)
@@ -250,7 +269,7 @@ class GapSource(VolumeSource):
         return bool(self._missing[start:stop].any())
 
     def flaws(self, origin: PatchOrigin, box: Box) -> NDArray[np.uint8]:
-        """See `PatchSource`."""
+        """Mark the voxels of a box that are padding, or outside the tissue mask."""
         return voxel_flaws(self.volume, box)
 
     def planes(self, origin: PatchOrigin, box: Box) -> NDArray[np.float32]:
@@ -261,18 +280,18 @@ class GapSource(VolumeSource):
         """
         if has_left_out_target(origin, self.model):
             return self._neighbourhood(origin, box)
-        values = self._read(expand(box, 0, self.shape))
+        values = self._read(expand(box, margin=0, shape=self.shape))  # the box, clipped to the volume
         if self.model.patches.measured_planes:
             values = mirror_pad(values, self._plane_height(box))
         elif self.stretch > 1:
-            values = stretch_slices(
-                mirror_pad(values, shape_of(box)[0]), self.stretch, self._plane_height(box)
-            )
+            values = mirror_pad(values, length=shape_of(box)[0])
+            values = stretch_slices(values, self.stretch, length=self._plane_height(box))
         return np.moveaxis(values, origin.axis, 0)
 
     def _plane_height(self, box: Box) -> int:
         """Return the height of the lateral planes of a box."""
-        return self.size + floor((shape_of(box)[0] - self._slices_in_plane) * self.rows_per_slice)
+        slices_beyond_patch = shape_of(box)[0] - self._slices_in_plane
+        return self.size + floor(slices_beyond_patch * self.rows_per_slice)
 
     def to_plane_offsets(self, origin: PatchOrigin, offsets: Sequence[range]) -> Sequence[range]:
         """Convert offsets in slices to offsets in rows, and put the gaps' axis first."""
@@ -282,6 +301,7 @@ class GapSource(VolumeSource):
         return [sides.pop(origin.axis), *sides]
 
     def _neighbourhood(self, origin: PatchOrigin, box: Box) -> NDArray[np.float32]:
+        """Return seven slices: the left-out one, which is ``origin.z + 1``, and three on either side."""
         # An absent or missing outer neighbour is replaced by the inner one, as at the ends of a volume.
         before = origin.z
         after = before + 2
@@ -292,7 +312,8 @@ class GapSource(VolumeSource):
         if last >= self.shape[0] or self._overlaps_missing(after + 1, last + 1):
             last = after
         values = self._read((slice(first, last + 1), *box[1:]))
-        return values[np.arange(before - 2, after + 3).clip(first, last) - first]
+        slice_numbers = np.arange(before - 2, after + 3).clip(first, last)
+        return values[slice_numbers - first]
 
     def cut(self, origin: PatchOrigin) -> Patch:
         """Cut the gap at an origin; see `gap_from_planes`."""
@@ -321,9 +342,8 @@ def gap_from_planes(planes: NDArray[np.float32], origin: PatchOrigin, model: Mod
     depth = max(len(target_slices(f, slab_depth(f, model.thicknesses[1]), end=True)) for f in model.factors)
     if has_left_out_target(origin, model):
         return cut_gap(planes, factor=2, window=1, end=False, depth=depth)
-    return cut_gap(
-        planes, origin.factor, slab_depth(origin.factor, origin.permille / 1000), bool(origin.end), depth
-    )
+    window = slab_depth(origin.factor, thickness=origin.permille / 1000)
+    return cut_gap(planes, origin.factor, window, end=bool(origin.end), depth=depth)
 
 
 def gap_length(factor: int, thickness: float) -> int:
@@ -355,10 +375,11 @@ def cut_gap(stack: NDArray[np.float32], factor: int, window: float, end: bool, d
     """
     # Simulate the four real slices by averaging over their thickness.
     weights = slab_weights(window).astype(np.float32)
-    condition = np.stack([np.tensordot(weights, stack[i * factor :][: len(weights)], 1) for i in range(4)])
+    slabs = [stack[i * factor : i * factor + len(weights)] for i in range(4)]
+    condition = np.stack([np.tensordot(weights, slab, axes=1) for slab in slabs])
     indices = target_slices(factor, window, end)
     if end:
-        condition[0] = condition[1]
+        condition[0] = condition[1]  # the absent slice is replaced by its neighbour
     # Positions are in slice spacings, from the centre of the second real slice.
     target = np.full((depth, *stack.shape[1:]), np.nan, np.float32)
     target[: len(indices)] = stack[indices]
@@ -379,8 +400,9 @@ def left_out_factor(ratio: float) -> int | None:
 def target_slices(factor: int, window: float, end: bool) -> range:
     """Return the slices of a stack that are the target of a gap.
 
-    Real slice i starts at ``i * factor`` and integrates over `slab_depth` slices. With `end`, the gap is the
-    first of a volume, and the target starts within the slice before it.
+    Real slice i starts at ``i * factor`` and integrates over `window` slices. The target runs from the centre
+    of real slice 1 to that of real slice 2. With `end`, the gap is the first of a volume, and the target
+    already starts where real slice 1 starts.
     """
     if window <= 1:
         return range(factor + 1, 2 * factor)

@@ -1,10 +1,13 @@
 """Whole regions of the held-out data, on which a trained model is compared with its starting model.
 
-Patches are too small for that: their borders count too much, and a restoration prepares its input from more
-than a patch. A region is the group ``held_out/N`` of a patch store, with images in their raw intensities:
+Patches are too small for that comparison: border effects would weigh too much, and a restoration prepares its
+input from a larger area.
+
+A region is the group ``held_out/N`` of a patch store, with images in their raw intensities:
 
 * ``truth``: the clean image of a pair, NaN where the pair does not overlap; or a box of a volume.
-  Restored lateral planes are an isotropic volume (y, z, x) or (x, z, y), in network units.
+  A model may instead train on *lateral planes*, the side views of a volume that a pretrained model has
+  restored. Then this is an isotropic stack of such planes, (y, z, x) or (x, z, y), scaled to about [-1, 1].
 * ``slices``: for lateral planes, the measured slices in the same order and units, NaN where they are missing.
 * ``input``: for pairs, the noisy or coarse image, with the intensity range of its whole field.
 """
@@ -41,7 +44,7 @@ MAX_VOLUME_REGIONS = 6
 MAX_REGION_SIDE = 192
 """Largest height and width of a region, in input pixels."""
 MAX_REGION_GAPS = 8
-"""Largest depth of a region, in gaps."""
+"""Largest depth of a region, in gaps: the intervals between the slices that a model is given."""
 
 RegionWriter = Callable[[Path], None]
 """Writes a region into its group."""
@@ -57,7 +60,7 @@ class HeldOutRegion:
 
 
 def read_regions(store: Path) -> list[HeldOutRegion]:
-    """Return the regions of a patch store; single noisy images have none, nor have earlier versions."""
+    """Return the regions of a patch store; there are none for single noisy images, or in older stores."""
     return [
         HeldOutRegion(
             open_volume(group / "truth"), _open_if_exists(group / "input"), _open_if_exists(group / "slices")
@@ -73,10 +76,12 @@ def _open_if_exists(path: Path) -> Volume | None:
 def write_regions(store: Path, sources: Sequence[PatchSource], patches: Sequence[PatchOrigin]) -> None:
     """Write regions that are spread evenly over the validation patches."""
     restored = [source for source in sources if isinstance(source, RestoredSource)]
-    regions = (
-        partial(_lateral_regions, restored) if restored else partial(_candidate_regions, sources, patches)
-    )
-    count = sum(1 for _ in regions())  # not a list, which would hold the voxels of all datasets
+
+    def regions() -> Iterator[RegionWriter]:
+        return _lateral_regions(restored) if restored else _candidate_regions(sources, patches)
+
+    # Iterate twice, first to count and then to write, since a list would hold the voxels of all datasets.
+    count = sum(1 for _ in regions())
     (store / REGIONS_FOLDER).mkdir()
     max_count = MAX_VOLUME_REGIONS if isinstance(sources[0], GapSource) else MAX_IMAGE_REGIONS
     chosen = np.linspace(0, count - 1, min(count, max_count)).astype(int)
@@ -88,9 +93,11 @@ def write_regions(store: Path, sources: Sequence[PatchSource], patches: Sequence
 
 
 def _lateral_regions(sources: Sequence[RestoredSource]) -> Iterator[RegionWriter]:
+    """Yield the regions of each restored validation block, viewed along y and along x."""
     for source in sources:
         depth = MAX_REGION_GAPS * max(source.model.factors) + 1
         for blocks, axis in product(source.held_out(), (1, 2)):
+            # `blocks` holds the restored block and its measured slices. Both become (y, z, x) or (x, z, y).
             planes, slices = (np.moveaxis(block, axis, 0)[:, :, :MAX_REGION_SIDE] for block in blocks)
             for part in _split_evenly(slice(0, len(planes)), depth):
                 yield partial(_write_planes, source, planes[part], slices[part])
@@ -120,14 +127,17 @@ def validation_boxes(
             continue
         source = sources[origin.dataset]
         if isinstance(source, PairSource) and not source.model.patches.context:
-            boxes[origin.dataset, origin.axis].append(source.input_box(source.box(origin)))
+            field = origin.axis
+            boxes[origin.dataset, field].append(source.input_box(source.box(origin)))
         elif isinstance(source, GapSource):
-            boxes[origin.dataset, 0].append(expand(source.box(origin), 0, source.shape))
+            clipped = expand(source.box(origin), margin=0, shape=source.shape)
+            boxes[origin.dataset, 0].append(clipped)
     return boxes
 
 
 def _regions_around(patch_boxes: list[Box], source: PairSource | GapSource) -> Iterator[Box]:
     """Yield the regions that overlap some of the patches, and have no missing slice."""
+    # An anisotropic volume is evaluated by leaving out every second slice.
     gap = max(source.model.factors) if source.model.task == "vemdiffuse-i" else 2
     depth = MAX_REGION_GAPS * gap + 1
     missing = source.facts.missing if isinstance(source, GapSource) else ()

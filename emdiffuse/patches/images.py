@@ -2,21 +2,22 @@
 
 Conventions
 -----------
-* Both images of a field are scaled by the range of the moving one, the only one known when a model is
-  applied.
-* The condition is the moving image (noisy, or of low resolution and then enlarged to the pixel grid of the
-  other), the target the fixed one. Sizes and origins are in pixels of the fixed image.
+* A *field* is one field of view. In a pair, its *moving* image is noisy or of low resolution, and its *fixed*
+  image is the ground truth. The number of a patch's field is stored in `origin.axis`.
+* The *condition*, which the network sees, is the moving image, enlarged to the pixel grid of the fixed one if
+  necessary. The *target* is the fixed image. Sizes and origins are in pixels of the fixed image.
+* Both images are scaled by the intensity range of the moving one, the only one known when a model is applied.
 * For repeated scans, which are all noisy, each image of a field is once the condition and once the target,
   unless registration has interpolated one of them.
 * For noisy images alone (separate ones, or the slices of a volume), condition and target are the same image:
   the target pixels are hidden from the network in training (`training.blind_spot`).
 * A volume denoiser also sees the slices before and after (`patches.context`), in the order before, the slice
-  itself, after; see `stores.neighbours`.
+  itself, after; see `stores.context`.
 * A patch begins at a whole pixel of the moving image. Patches with a pixel outside the registration's mask,
   and fields that registration excluded, are discarded.
 * Whole fields are held out for validation, with all their noise levels; with context, their neighbours are
-  not trained on either. With too few fields the lower end is held out, `SPLIT_MARGIN` pixels away from the
-  rest.
+  not trained on either. With too few fields, the bottom rows of each image are held out instead,
+  `SPLIT_MARGIN` pixels away from the rest.
 """
 
 from __future__ import annotations
@@ -69,6 +70,9 @@ class FieldSource(PatchSource):
 
     * count: number of fields.
     * scale: target pixels per condition pixel, along each axis.
+
+    From `PatchSource` it inherits the user's settings (`model`), the side of a patch (`size`), the dataset's
+    metadata (`facts`), and whether a part (`validated`) or all of it (`validation_only`) is held out.
     """
 
     count: int
@@ -79,13 +83,13 @@ class FieldSource(PatchSource):
         """Return start and stop of a field along y and x, without its masked edges."""
 
     def grids(self, number: int, split: int) -> Iterator[OriginGrid]:
-        """Yield a grid for each field, or part of a field, that belongs to a split."""
+        """Yield a grid of patch origins for each field, or part of one, in a split of dataset `number`."""
         settings = self.model.patches
         size = self.size
         fraction = settings.validation
         margin = 2 * settings.context
         sites = self.sites()
-        training_end, validation_start = split_bounds(len(set(sites)), fraction, 1, margin)
+        training_end, validation_start = split_bounds(len(set(sites)), fraction, minimum=1, gap=margin)
         for field, site in enumerate(sites):
             # Assign the rows of the field to the splits.
             (top, bottom), (left, right) = self.area(field)
@@ -93,7 +97,7 @@ class FieldSource(PatchSource):
             if self.validation_only:
                 regions = {VALIDATION: (top, bottom)}
             elif self.validated and training_end < 1:  # too few fields to hold out whole ones
-                end, begin = split_bounds(bottom - top, fraction, size, SPLIT_MARGIN)
+                end, begin = split_bounds(bottom - top, fraction, minimum=size, gap=SPLIT_MARGIN)
                 regions = {TRAINING: (top, top + end), VALIDATION: (top + begin, bottom)}
             elif self.validated and site >= validation_start:
                 regions = {VALIDATION: (top, bottom)}
@@ -108,9 +112,8 @@ class FieldSource(PatchSource):
                 for low, high in sides
             )
             for end in self.directions(field):
-                yield OriginGrid(
-                    PatchOrigin(number, field, 0, 0, 0, 1, split, end=end), (range(1), rows, columns)
-                )
+                kind = PatchOrigin(dataset=number, axis=field, z=0, y=0, x=0, factor=1, split=split, end=end)
+                yield OriginGrid(kind, corners=(range(1), rows, columns))
 
     def sites(self) -> list[int]:
         """Return the site number of each field, from 0; fields of the same tissue have the same one."""
@@ -121,7 +124,7 @@ class FieldSource(PatchSource):
         return (0,)
 
     def extent(self, origin: PatchOrigin) -> Sequence[int]:
-        """See `PatchSource`."""
+        """Return the extent (z, y, x) of a patch, in pixels."""
         return 1, self.size, self.size
 
     def has_contrast(self, planes: NDArray[np.float32]) -> bool:
@@ -129,7 +132,7 @@ class FieldSource(PatchSource):
         return super().has_contrast(planes[-1])
 
     def cut(self, origin: PatchOrigin) -> Patch:
-        """Return the condition (C, H, W), the target (1, H, W), and the position of an image, 1/2."""
+        """Return the patch at an origin, with its condition (C, H, W) and its target (1, H, W)."""
         planes = self.planes(origin, self.box(origin))
         return Patch(planes[:-1], planes[-1:])
 
@@ -157,6 +160,7 @@ class PairSource(FieldSource):
         self.count = len(self.fields)
         self.pixel = self.image(0, "fixed").voxel_size[2]
         self.made = require_provenance(self.facts, path)
+        # Fields are adjacent slices only if they were simulated from every slice, and none is excluded.
         degraded = self.facts.degraded or {}
         has_neighbours = degraded.get("every") == 1 and len(self.fields) == len(self.pairs.fields)
         if model.patches.context and not has_neighbours:
@@ -170,7 +174,7 @@ class PairSource(FieldSource):
         return (0, 1) if self.facts.scans and not self.pairs.has_mask(self.fields[field]) else (0,)
 
     def sites(self) -> list[int]:
-        """See `FieldSource`."""
+        """Return the site number of each field; a pair that repeats another gets that one's number."""
         numbers: dict[str, int] = {}
         return [numbers.setdefault(field.repeats or field.group, len(numbers)) for field in self.fields]
 
@@ -189,11 +193,11 @@ class PairSource(FieldSource):
     def truth(self, field: int, box: Box) -> NDArray[np.float32]:
         """Return the clean image for a box of the input, matched in brightness; NaN outside the mask."""
         target_box = (box[0], *(slice(side.start * self.scale, side.stop * self.scale) for side in box[1:]))
-        entry = self.fields[field]
-        contrast, brightness = entry.likeness or (1.0, 0.0)
+        pair = self.fields[field]
+        contrast, brightness = pair.likeness or (1.0, 0.0)  # from fixed to moving intensities
         clean = self.image(field, "fixed").array[target_box].astype(np.float32)
         truth: NDArray[np.float32] = contrast * clean + brightness
-        if self.pairs.has_mask(entry):
+        if self.pairs.has_mask(pair):
             truth[self.image(field, "mask").array[target_box] == 0] = np.nan
         return truth
 
@@ -202,11 +206,11 @@ class PairSource(FieldSource):
         return box[0], *downscale_box(box[1:], self.scale)
 
     def flaws(self, origin: PatchOrigin, box: Box) -> NDArray[np.uint8]:
-        """Return the padding of either image, and what lies outside the registration's mask."""
+        """Mark the pixels of a box that are padding in either image, or outside the registration's mask."""
         field = origin.axis
         _, height, width = shape_of(box)
         coarse = voxel_flaws(self.image(field, "moving"), self.input_box(box))
-        enlarged = coarse.repeat(self.scale, 1).repeat(self.scale, 2)[:, :height, :width]
+        enlarged = coarse.repeat(self.scale, axis=1).repeat(self.scale, axis=2)[:, :height, :width]
         flaws: NDArray[np.uint8] = np.maximum(enlarged, voxel_flaws(self.image(field, "fixed"), box))
         if self.pairs.has_mask(self.fields[field]):
             flaws[self.image(field, "mask").array[box] == 0] = EXCLUDED
@@ -214,6 +218,7 @@ class PairSource(FieldSource):
 
     def planes(self, origin: PatchOrigin, box: Box) -> NDArray[np.float32]:
         """Return the images of the condition, followed by the target."""
+        # For images, `origin.axis` is the field, and `origin.end` says that the two scans swap roles.
         condition_name, target_name = ("fixed", "moving") if origin.end else ("moving", "fixed")
         scaling = self.image(origin.axis, condition_name).intensity.at([0])
         _, height, width = shape_of(box)
@@ -245,8 +250,9 @@ class NoisySource(FieldSource, VolumeSource):
             require_neighbours(self.volume)
         missing = frozenset(self.facts.missing)
         self.slices = [z for z in range(self.shape[0]) if z not in missing]
-        if tissue := self.volume.tissue_mask:  # the last slices validate, so they must hold whole patches
-            areas = tissue.profile(0) * tissue.cell[1] ** 2
+        # Drop the slices with little tissue: the last ones are used for validation, and must hold patches.
+        if tissue := self.volume.tissue_mask:
+            areas = tissue.profile(axis=0) * tissue.cell[1] ** 2  # pixels of tissue in each slice
             smallest = min(areas.max() / 2, (3 * model.patches.size) ** 2)
             self.slices = [z for z in self.slices if areas[z] >= smallest]
         self.count = len(self.slices)
@@ -262,7 +268,7 @@ class NoisySource(FieldSource, VolumeSource):
             yield self._read((slice(number, number + 1), y, x))[0]
 
     def flaws(self, origin: PatchOrigin, box: Box) -> NDArray[np.uint8]:
-        """See `PatchSource`."""
+        """Mark the pixels of a box that are padding, or outside the tissue mask."""
         z = self.slices[origin.axis]
         return voxel_flaws(self.volume, (slice(z, z + 1), *box[1:]))
 

@@ -1,13 +1,19 @@
-"""The lateral planes of an anisotropic volume, cut from a restoration of it (`patches.restored_planes`).
+"""Cut training patches from restored side views of an anisotropic volume (`patches.restored_planes`).
 
-Conventions
------------
-* Interpolated planes are blurred and noisy, whereas the model is applied to sharp slices. So blocks of
-  the volume are restored by the shipped model, each on its own, and all gaps are cut from these.
-* In every patch, z runs along the rows. The detail along z is the shipped model's guess, so only errors that
-  are averaged over a slice spacing count in training (`training.lateral`). The trained model is judged by the
-  measured slices (`training.comparison`).
-* What is learned along y and x holds along z only if the tissue changes no faster there: see `roughness`.
+Such a volume is sampled finely along y and x only. A model therefore learns to fill in left-out planes along
+y or x, and is later applied along z.
+
+* A *lateral plane* is a side view of the volume, (z, x) or (z, y), so its vertical axis is z.
+* A *gap* is one training example: a short stack of lateral planes, of which the network sees a few and
+  predicts those in between.
+* A *block* is a box of the volume that a pretrained model, the *restorer*, has made isotropic.
+
+Lateral planes that are merely interpolated along z are blurred and noisy, unlike the sharp slices to which
+the model is applied. That is why all gaps are cut from restored blocks. Their detail along z is only the
+restorer's guess, so the training loss averages the errors over one slice spacing (`training.lateral`), and
+the trained model is evaluated against the measured slices (`training.comparison`).
+
+What is learned along y and x holds along z only if the tissue changes no faster along z; see `roughness`.
 """
 
 from __future__ import annotations
@@ -39,26 +45,36 @@ from emdiffuse.stores.provenance import digest
 DEFAULT_RESTORER = "vemdiffuse@4"
 """The model used if no `restorer` is set. It is pinned, so that patches depend only on the settings."""
 PATCHES_PER_BLOCK = 750
+"""If the user sets a `restorer`, one training block is restored per this many patches of `patches.limit`."""
 MAX_BLOCKS_PER_SPLIT = {TRAINING: MAX_BLOCKS, VALIDATION: 2}
+"""Largest number of blocks per volume; for training, it applies only with the default restorer."""
 
 Images = NDArray[np.float32]
 
 
 class RestoredSource(GapSource):
-    """An anisotropic volume whose gaps along y and x are cut from restored blocks."""
+    """An anisotropic volume whose gaps along y and x are cut from restored blocks.
+
+    Boxes are (z, y, x), in voxels of the anisotropic volume. These attributes are inherited:
+
+    * model: the user's settings for the model that is to be trained.
+    * volume, facts, made: the opened volume, its metadata, and its provenance.
+    * stretch: the slice spacing, in pixels.
+    * size: the side of a patch, in pixels.
+    * validated: whether a part of the volume is held out for validation.
+    """
 
     work: Path
     """The folder that keeps restored blocks across an interruption; see `resumable_restoration`."""
 
     @cached_property
     def _blocks(self) -> dict[int, list[Box]]:
-        """Blocks with tissue in the region of each split, chosen at random."""
+        """The boxes of the blocks, chosen at random, for each split (training or validation)."""
         splits = (TRAINING, VALIDATION) if self.validated else (TRAINING,)
         max_counts = dict(MAX_BLOCKS_PER_SPLIT)
         if self.model.patches.restorer:
-            max_counts[TRAINING] = ceil(
-                self.model.patches.limit / PATCHES_PER_BLOCK / len(self.model.datasets)
-            )
+            blocks_in_all_datasets = self.model.patches.limit / PATCHES_PER_BLOCK
+            max_counts[TRAINING] = ceil(blocks_in_all_datasets / len(self.model.datasets))
         return {split: list(islice(self._tissue_boxes(split), max_counts[split])) for split in splits}
 
     @property
@@ -67,6 +83,7 @@ class RestoredSource(GapSource):
 
     @cached_property
     def _restored_files(self) -> list[tuple[Box, Path]]:
+        """The box and the file of each block. The blocks are restored on first use."""
         boxes = progress(self._boxes, len(self._boxes), "restoring lateral planes", "block")
         return [(box, self._restore(box)) for box in boxes]
 
@@ -83,7 +100,10 @@ class RestoredSource(GapSource):
         return path
 
     def held_out(self) -> Iterator[tuple[Images, Images]]:
-        """Yield each restored validation block and its slices, in network units; missing slices are NaN."""
+        """Yield each restored validation block, and the measured slices that it was made from.
+
+        Intensities are scaled to about [-1, 1], and missing slices are NaN.
+        """
         for box, path in self._restored_files:
             if box in self._blocks.get(VALIDATION, ()):
                 slices = self._read(box)
@@ -98,26 +118,41 @@ class RestoredSource(GapSource):
         return float(along_z / max(in_plane, 1e-12))
 
     def planes(self, origin: PatchOrigin, box: Box) -> Images:
-        """Return the planes of the gaps in a box, (depth, z, x or y)."""
-        corner = tuple(slice(side.start, side.start + 1) for side in box)
-        block, path = next(pair for pair in self._restored_files if overlaps(pair[0], corner))
+        """Return the lateral planes of a box, stacked along `origin.axis`: (y, z, x) or (x, z, y)."""
+        # Find the block that contains the box.
+        first_voxel = tuple(slice(side.start, side.start + 1) for side in box)
+        block, path = next(
+            (candidate, file) for candidate, file in self._restored_files if overlaps(candidate, first_voxel)
+        )
         slices, rows, columns = relative_to(box, block)
+
+        # The restored block is isotropic, so its z counts pixels instead of slices.
+        restored = np.load(path, mmap_mode="r")
+        top = floor(slices.start * self.stretch)
         height = self._plane_height(box)
-        values = np.load(path, mmap_mode="r")[floor(slices.start * self.stretch) :, rows, columns][:height]
-        return np.asarray(np.moveaxis(mirror_pad(values, height), origin.axis, 0), np.float32)
+        values = restored[top : top + height, rows, columns]
+        padded = mirror_pad(values, height)  # in case the block ends before the box does
+        return np.asarray(np.moveaxis(padded, origin.axis, 0), np.float32)
 
     def _split_boxes(self, split: int) -> list[Box]:
+        """Confine the patches of a split to its blocks; this overrides `GapSource`."""
         return self._blocks[split]
 
     def _tissue_boxes(self, split: int) -> Iterator[Box]:
-        side = max(MAX_BLOCK_SIDE, 5 * self.size // 2)  # a block may be half as large
+        """Yield, in random order, the tiles of a split that hold tissue, several slices and some contrast."""
+        # Dividing a region evenly can give tiles of only half the maximum side. With a maximum of at least
+        # 2.5 patch sides, such a tile still holds a patch.
+        max_side = max(MAX_BLOCK_SIDE, floor(2.5 * self.size))
+        max_slices = ceil(max_side / self.stretch)
         mask = self.volume.tissue_mask
-        for box in self._shuffled_tiles(split, (ceil(side / self.stretch), side, side)):
+        for box in self._shuffled_tiles(split, max_shape=(max_slices, max_side, max_side)):
             has_tissue = mask is None or mask.cells[mask.overlapping_cells(box)].any()
-            if has_tissue and shape_of(box)[0] > 1 and self._read(box).std() >= MIN_PATCH_STD:
+            slice_count = shape_of(box)[0]
+            if has_tissue and slice_count > 1 and self._read(box).std() >= MIN_PATCH_STD:
                 yield box
 
     def _slice_grid(self, box: Box) -> SliceGrid:
+        """Describe the slices of a box for the restorer: their spacing, thickness, and the missing ones."""
         start = box[0].start
         stop = box[0].stop
         missing = tuple(z - start for z in self.facts.missing if start <= z < stop)
@@ -129,10 +164,18 @@ class RestoredSource(GapSource):
 
 @contextmanager
 def resumable_restoration(sources: Sequence[RestoredSource], out: Path) -> Iterator[None]:
-    """Keep the restored blocks beside a patch store if the body is interrupted, so that it can resume."""
-    with resumable_work_folder(
-        out, "restoring", lambda work: not isinstance(sys.exception(), Exception)
-    ) as work:
+    """Give the sources a folder for their restored blocks, beside the patch store `out`.
+
+    The folder is removed after success or an error. It is kept after an interruption, so that the next run
+    can resume.
+    """
+
+    def was_interrupted(_work: Path) -> bool:
+        # This is called while an exception is handled. KeyboardInterrupt and SystemExit, unlike errors, do
+        # not derive from Exception.
+        return not isinstance(sys.exception(), Exception)
+
+    with resumable_work_folder(out, "restoring", is_resumable=was_interrupted) as work:
         for source in sources:
             source.work = work
         yield
@@ -142,12 +185,16 @@ def _mean_squared_changes(slices: Images, spacing: float, thickness: int) -> tup
     """Return the mean squared change from slice to slice, and that over the same distance along y and x.
 
     The slices are first averaged in the plane over their own thickness, so that all axes are comparable.
+    Both `spacing` and `thickness` are in pixels.
     """
     along_z = in_plane = 0.0
+    # The change in the plane is measured along axis 1, which is first y and then x. The two results add up.
     for planes in (slices, slices.swapaxes(1, 2)):
+        # Apply a box filter of `thickness` x `spacing` pixels.
         for axis, width in ((1, thickness), (2, round(spacing))):
-            planes = sliding_window_view(planes, width, axis).mean(-1)
-        along_z += np.diff(planes, axis=0).var((1, 2)).mean()  # a change of brightness does not count
+            planes = sliding_window_view(planes, width, axis).mean(axis=-1)
+        # Unlike the mean square, the variance ignores a change in the brightness of a whole slice.
+        along_z += np.diff(planes, axis=0).var(axis=(1, 2)).mean()
         # The spacing may be fractional, so interpolate between the two nearest whole distances.
         steps = [floor(spacing), floor(spacing) + 1]
         changes = [np.square(planes[:, step:] - planes[:, :-step]).mean() for step in steps]

@@ -4,8 +4,12 @@ Conventions
 -----------
 * An *origin* records where a patch was cut; its first voxel is (z, y, x), in voxels of its dataset.
 * A *grid* holds every origin at which patches of one kind fit into a part of a dataset.
-* A patch consists of condition (C, H, W) and target (D, H, W), float32 in [-1, 1], and the positions (D,) of
-  the target's slices in their gap (`core.batch`); absent slices come last, as NaN.
+* A *patch* consists of the network's input, the *condition* (C, H, W), and its *target* (D, H, W), both
+  float32 in [-1, 1]. In a volume, the target fills the *gap* between two input slices, and the patch also has
+  the positions (D,) of the target's slices in that gap (`core.batch`); absent slices come last, as NaN.
+* A *split* is the training or the validation part of the data. *Fixed patches* are cut once and stored,
+  whereas most training patches are cropped anew at each step.
+* A *flaw* makes a voxel unsuitable for training: it is padding, or a mask excludes it.
 """
 
 from __future__ import annotations
@@ -38,7 +42,7 @@ MIN_PATCH_STD = 0.02
 MAX_PADDING_FRACTION = 0.01
 """Largest fraction of any slice of a patch that may be padding; specks of clipped tissue look the same."""
 LOW_DOSE_ZERO_FRACTION = 0.05
-"""Fraction of scattered zeros from which runs of zeros occur by chance."""
+"""If at least this fraction of the voxels are scattered zeros, runs of zeros are not taken for padding."""
 PADDING = 1
 """Flaw of a voxel that was not imaged; a patch may hold a few of these."""
 EXCLUDED = 2
@@ -53,7 +57,7 @@ class Patch(NamedTuple):
 
     condition: NDArray[np.float32]
     target: NDArray[np.float32]
-    positions: NDArray[np.float32] = np.array([0.5], np.float32)  # that of an image
+    positions: NDArray[np.float32] = np.array([0.5], np.float32)  # the placeholder for 2D images
 
 
 class PatchOrigin(NamedTuple):
@@ -105,16 +109,23 @@ def sample_tiles(
     tile_shape: Callable[[OriginGrid], Sequence[int]],
     random: np.random.Generator,
 ) -> Iterator[OriginGrid]:
-    """Divide grids into tiles of origins, and yield them in order, or about `MAX_POSITIONS` of them."""
+    """Divide grids into tiles of origins, and yield the tiles in order.
+
+    If there are more than `MAX_POSITIONS`, a random subset of about that size is yielded. `tile_shape`
+    returns the number of origins in a tile along each axis.
+    """
     tilings = []
     for grid in grids:
         sides = tile_shape(grid)
         counts = [ceil(len(corners) / side) for corners, side in zip(grid.corners, sides, strict=True)]
         tilings.append((grid, sides, counts))
     # Draw a random subset of each grid's tiles, with the same probability in all grids.
-    probability = min(MAX_POSITIONS / max(sum(prod(counts) for *_, counts in tilings), 1), 1)
+    total_tiles = sum(prod(counts) for *_, counts in tilings)
+    probability = min(MAX_POSITIONS / max(total_tiles, 1), 1)
     for grid, sides, counts in tilings:
-        drawn = random.choice(prod(counts), random.binomial(prod(counts), probability), replace=False)
+        tile_count = prod(counts)
+        drawn = random.choice(tile_count, size=random.binomial(tile_count, probability), replace=False)
+        # Convert the flat tile numbers to the indices (N, 3) of each tile's first origin.
         starts = np.transpose(np.unravel_index(np.sort(drawn), counts)) * sides if len(drawn) else drawn
         for start in starts.tolist():
             parts = zip(grid.corners, start, sides, strict=True)
@@ -122,10 +133,11 @@ def sample_tiles(
 
 
 def balanced_order(origins: Sequence[PatchOrigin]) -> NDArray[np.int64]:
-    """Return a random order whose prefixes sample each dataset and factor by the square root of its count.
+    """Return a random order of the origins that favours small datasets and rare factors.
 
-    Weighted sampling without replacement by exponential keys (Efraimidis and Spirakis 2006,
-    doi 10.1016/j.ipl.2005.11.003).
+    At the start of the order, each dataset and factor occurs in proportion to the square root of its number
+    of origins. This is weighted sampling without replacement by exponential keys (Efraimidis and Spirakis
+    2006, doi 10.1016/j.ipl.2005.11.003).
     """
     kinds = np.array([(origin.dataset, origin.factor, origin.split) for origin in origins])
     _, kind_indices, counts = np.unique(kinds, axis=0, return_inverse=True, return_counts=True)
@@ -136,6 +148,9 @@ def balanced_order(origins: Sequence[PatchOrigin]) -> NDArray[np.int64]:
 class PatchSource(ABC):
     """A dataset from which patches are cut.
 
+    * model: the user's settings for the model that is to be trained.
+    * size: the side of a patch, in pixels.
+    * facts: the metadata of the dataset.
     * made: its provenance, including that of its tissue mask.
     * pixel: pixel size of the target, in nanometers.
     * validated: whether a part is held out for validation.
@@ -221,7 +236,10 @@ class PatchSource(ABC):
     def _to_model_range(
         self, unit: NDArray[np.float32], scaling: IntensityScaling, dtype: np.dtype[Any]
     ) -> NDArray[np.float32]:
-        """Convert images (z, y, x) from their measured range to the published one, if the model uses it."""
+        """Rescale images (z, y, x) as in the EMDiffuse paper, if the model asks for that.
+
+        `unit` holds the images with their measured intensity range mapped to [-1, 1].
+        """
         if not self.model.patches.published_range:
             return unit
         gain, offset = to_published_range(scaling, dtype)
@@ -243,6 +261,7 @@ class VolumeSource(PatchSource):
         self.made = masked_provenance(volume.made, volume.tissue_provenance)
 
     def _read(self, box: Box) -> NDArray[np.float32]:
+        """Return the voxels of a box, scaled as the network sees them."""
         scaling = self.volume.intensity.at(range(box[0].start, box[0].stop))
         values = self.volume.array[box]
         return self._to_model_range(network_input(values, scaling), scaling, values.dtype)
@@ -257,8 +276,12 @@ def _running_sums(values: NDArray[Any], length: int, axis: int) -> NDArray[np.in
 
 
 def padding_mask(volume: Volume, box: Box) -> NDArray[np.bool_]:
-    """Return a mask of the voxels in a box that were not imaged: NaN, and fill that is 0 or out of range."""
+    """Return a mask of the voxels in a box that were not imaged.
+
+    These are NaN, and areas of constant value (*fill*) that are 0 or outside the intensity range.
+    """
     shape = volume.array.shape
+    # Read a margin along y and x, so that fill is also recognised at the edge of the box.
     expanded = (*expand(box[:1], 0, shape[:1]), *expand(box[1:], MIN_RUN_LENGTH, shape[1:]))
     values = volume.array[expanded]
     with np.errstate(over="ignore", invalid="ignore"):
@@ -267,14 +290,16 @@ def padding_mask(volume: Volume, box: Box) -> NDArray[np.bool_]:
     # At a low dose, runs of zeros occur by chance and are not padding.
     zeros = values == 0
     black = zeros & (np.mean(zeros & ~filled) < LOW_DOSE_ZERO_FRACTION)
-    return np.asarray(np.isnan(unit) | (filled & (black | (np.abs(unit) > 1))))[relative_to(box, expanded)]
+    padding = np.isnan(unit) | (filled & (black | (np.abs(unit) > 1)))
+    return np.asarray(padding)[relative_to(box, expanded)]
 
 
 def voxel_flaws(volume: Volume, box: Box) -> NDArray[np.uint8]:
     """Return the flaws of the voxels in a box (z, y, x), as far as it lies within the volume."""
-    box = expand(box, 0, volume.array.shape)
+    box = expand(box, margin=0, shape=volume.array.shape)
     flaws = np.zeros(shape_of(box), np.uint8)
     if mask := volume.tissue_mask:
+        # The mask is coarser than the volume, so look up the cell of the mask for each voxel.
         cells = (np.arange(side.start, side.stop) // n for side, n in zip(box, mask.cell, strict=True))
         flaws[~mask.cells[np.ix_(*cells)]] = EXCLUDED
     if not flaws.all():
@@ -284,7 +309,8 @@ def voxel_flaws(volume: Volume, box: Box) -> NDArray[np.uint8]:
 
 def tissue_range(volume: Volume, axis: int) -> tuple[int, int]:
     """Return begin and end of the image along an axis, without a data bar and within any tissue mask."""
-    end = (volume.array.shape[0], *(side.stop for side in volume.valid))[axis]
+    rows, columns = volume.valid
+    end = (volume.array.shape[0], rows.stop, columns.stop)[axis]
     if volume.tissue_mask is None:
         return 0, end
     positions = np.flatnonzero(volume.tissue_mask.profile(axis))
@@ -292,7 +318,7 @@ def tissue_range(volume: Volume, axis: int) -> tuple[int, int]:
 
 
 def validation_fraction(volume: Volume, axis: int, fraction: float) -> float:
-    """Convert a fraction of the tissue into the fraction of `tissue_range`, at its far end, that holds it."""
+    """Return how much of `tissue_range` must be held out, at its far end, to get `fraction` of the tissue."""
     if volume.tissue_mask is None:
         return fraction
     cumulative = volume.tissue_mask.profile(axis)[slice(*tissue_range(volume, axis))].cumsum()

@@ -1,4 +1,8 @@
-"""The provenance of a patch store, as both its job and the workflow compute it."""
+"""The provenance of a patch store: the settings and inputs whose hash tells whether it is up to date.
+
+Both the job that cuts the patches and the workflow compute it here. `model` is the user's settings for a
+model, not a network.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +21,10 @@ def validation_flags(model: Model) -> list[bool]:
 
 
 def datasets_with_blocks(model: Model) -> list[int]:
-    """Return the numbers of the volumes in which gaps are simulated, of which the store keeps blocks."""
+    """Return the indices of the datasets of which the store keeps whole cubes.
+
+    Training simulates anisotropic stacks from these cubes (`examples.simulated`).
+    """
     simulated = model.examples.simulated if model.examples and model.task == "vemdiffuse-i" else {}
     return [number for number, name in enumerate(model.datasets) if name in simulated]
 

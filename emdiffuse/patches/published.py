@@ -1,8 +1,14 @@
 """Default patch settings for the published network.
 
-`recipe: published` follows the authors in their intensity range and in their lateral planes. Fine-tuning
-keeps the range of the starting model instead. Before version 0.5.0 there was only the measured range, and
-planes were interpolated; work begun with those defaults keeps them, and so keeps its hash.
+`recipe: published` follows the authors of the EMDiffuse paper in two settings:
+
+* `published_range`: intensities are scaled as the authors scale them, instead of by the measured range of
+  each image. Fine-tuning ignores the recipe here, and keeps the scaling of its starting model.
+* `measured_planes`: side views of an anisotropic volume have one row per slice, instead of being
+  interpolated along z.
+
+Neither setting existed before version 0.5.0. A patch store that was cut without them keeps its settings, and
+so keeps its hash.
 """
 
 from __future__ import annotations
@@ -46,7 +52,7 @@ def settings_for_store(model: Model, store: Path) -> Model:
     """Return the settings with which a store is cut, or with which it was cut before."""
     if model.network.architecture != "unet":
         return model
-    with suppress(StoreError):
+    with suppress(StoreError):  # there may be no store yet
         if matches_settings(model, read_provenance(metadata_file(store))):
             return model
     return with_published_patches(model, has_published_range(model.training.init_from))
