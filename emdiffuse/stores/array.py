@@ -1,9 +1,11 @@
 """Sharded Zarr arrays: reading and writing of pixels.
 
+* A *chunk* is compressed as a whole, and a *shard* is a file of several chunks. In a sharded array, the
+  methods of `Array` that speak of a chunk mean a shard. An *index* is its position in the grid of all shards.
 * Pixels are read and encoded by tensorstore. Each chunk or shard is written to a temporary file and renamed,
   without locks. Processes may write the same shard at once only if they write the same values.
-* A whole chunk is written only into the array that was opened: if another run has since replaced or removed
-  that, as its attribute ``hash`` shows, `ReplacedError` is raised.
+* Before a whole chunk is written, the array's attribute ``hash`` is checked. If another run has replaced or
+  removed the array since it was opened, `ReplacedError` is raised.
 * Every chunk carries a crc32c checksum.
 * Every chunk of a finished store is written, even if all zeros: a missing chunk is lost, and reading it is an
   error (`DamagedChunkError`), never zeros.
@@ -116,16 +118,23 @@ class Array:
             raise self._diagnose(box, error) from None
 
     def _bands(self, view: Any) -> list[Any]:
-        """Split a view of a few wide slices into bands of rows, since a read decodes whole chunks."""
+        """Split a view of a few wide slices into bands of rows, to bound the memory of a read.
+
+        A read decodes whole chunks, which may be much deeper than the view.
+        """
         if view.ndim != 3 or view.shape[0] >= self.read_chunk[0] or not view.size:
             return [view]
-        depth, rows, _ = self.read_chunk
+        chunk_depth, chunk_height, _ = self.read_chunk
         _, top, _ = view.origin
         _, height, width = view.shape
-        chunk_row_bytes = depth * rows * width * self.dtype.itemsize
-        rows *= max(MAX_READ_BYTES // chunk_row_bytes, 1)
-        edges = [top, *range(top // rows * rows + rows, top + height, rows), top + height]
-        return [view[:, start:stop] for start, stop in itertools.pairwise(edges)] if height > rows else [view]
+        chunk_row_bytes = chunk_depth * chunk_height * width * self.dtype.itemsize
+        band_height = chunk_height * max(MAX_READ_BYTES // chunk_row_bytes, 1)
+        if height <= band_height:
+            return [view]
+        # Cut at multiples of the band height, so that no chunk is decoded twice.
+        first_cut = (top // band_height + 1) * band_height
+        edges = [top, *range(first_cut, top + height, band_height), top + height]
+        return [view[:, start:stop] for start, stop in itertools.pairwise(edges)]
 
     def _diagnose(self, box: Box, error: ValueError) -> Exception:
         """Return a `DamagedChunkError` if a read failed on a lost chunk, and otherwise an `AccessError`."""
@@ -143,6 +152,7 @@ class Array:
         return AccessError(describe_failure(self.path, "read", os_error_number(error), first_line(error)))
 
     def __setitem__(self, box: Box, values: NDArray[Any]) -> None:
+        # A box that is exactly one chunk is encoded in memory and written by us; tensorstore writes others.
         index = [(side.start or 0) // size for side, size in zip(box, self.chunk, strict=False)]
         if len(index) == len(self.chunk) and box == self.box(index):
             self._write_chunk(index, np.broadcast_to(values, shape_of(box)))
@@ -192,7 +202,7 @@ class Array:
                 path.unlink()
                 os.link(self._earlier_chunk_path(index), path)
                 if path.read_bytes() != content:
-                    raise FileNotFoundError
+                    raise FileNotFoundError  # makes `atomic_file` discard the link
         except OSError:
             return False
         return True
@@ -210,6 +220,7 @@ class Array:
         return self._uniform_chunks.get(key, partial(self._encode, index, values))
 
     def _encode(self, index: Sequence[int], values: NDArray[Any]) -> bytes:
+        """Return the bytes of a chunk (or shard), by writing it to an empty copy of the array in memory."""
         spec = {
             "driver": "zarr3",
             "kvstore": {"driver": "memory"},
@@ -223,7 +234,10 @@ class Array:
         return bytes(store.kvstore["/".join(("c", *map(str, index)))])
 
     def uniform_value(self, index: Sequence[int]) -> Any:
-        """Return the value that fills a chunk (or shard), without decoding it; None if there is none."""
+        """Return the value that fills a chunk (or shard), or None if it is not uniform.
+
+        Instead of decoding all of it, a small file is compared with the encoding of its first voxel repeated.
+        """
         path = self.chunk_path(index)
         box = self.box(index)
         with suppress(OSError):  # reading its voxels will report this
@@ -377,7 +391,8 @@ def create_array(
     if path.exists() and not keep_chunks:
         prepare_output_folder(path)
     dtype = np.dtype(dtype)
-    # written here, as importing zarr-python would cost every job 0.3 s; a test compares the two
+    # We write the metadata ourselves, as importing zarr-python would cost every job 0.3 s. A test checks that
+    # they equal those of zarr-python.
     metadata = {
         "shape": [int(n) for n in shape],
         "data_type": dtype.name,

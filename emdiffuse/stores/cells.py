@@ -1,5 +1,8 @@
 """Measure statistics, such as noise and contrast, in a grid of cells on each slice of a volume.
 
+A *cell* is a rectangle of pixels in one slice. Its *measures* are the fields of `CellMeasures`. A box of
+cells is indexed by (z, row, column) of the grid, not by pixels.
+
 The module `record` decides when they are measured, and where they are stored.
 """
 
@@ -23,7 +26,8 @@ from emdiffuse.runtime.threads import ThreadSafeCache
 from emdiffuse.stores.array import SHARD_SHAPE
 
 POLARITY_STRIDE = 7
-"""In a wide slice, polarity is measured in every n-th cell: it is costly, and is averaged widely."""
+"""In a wide slice, the contrast polarity is measured only in every n-th cell, since it is costly and is
+averaged over many cells anyway."""
 MIN_TISSUE_FRACTION = 0.1
 """Smallest fraction of tissue for which a cell counts as tissue."""
 
@@ -49,12 +53,14 @@ class CellStatistics(ABC):
     def curves(self) -> CellMeasures:
         """Return each slice's mean tissue fraction, and the medians of the other measures in its tissue."""
         slabs = []
-        for start in range(0, self.shape[0], SHARD_SHAPE[0]):
+        for start in range(0, self.shape[0], SHARD_SHAPE[0]):  # in slabs of consecutive slices
             cells = self.read(range(start, min(start + SHARD_SHAPE[0], self.shape[0])))
             has_tissue = cells.tissue >= MIN_TISSUE_FRACTION
+            # In a slice without any tissue, all cells are included.
             included = has_tissue | ~has_tissue.any(axis=(1, 2), keepdims=True)
-            with warnings.catch_warnings(action="ignore", category=RuntimeWarning):  # of missing slices
-                medians = CellMeasures(*np.nanmedian(np.where(included, cells, np.nan), axis=(2, 3)))
+            with warnings.catch_warnings(action="ignore", category=RuntimeWarning):  # missing slices are NaN
+                measures = np.where(included, cells, np.nan)  # (measure, z, row, column)
+                medians = CellMeasures(*np.nanmedian(measures, axis=(2, 3)))
             slabs.append(medians._replace(tissue=np.nan_to_num(cells.tissue).mean(axis=(1, 2))))
         return CellMeasures(*np.concatenate(slabs, axis=1))
 
@@ -71,7 +77,7 @@ class CellStatistics(ABC):
         return values
 
     def _compared(self, zs: slice) -> range:
-        """Return a range of slices, extended by one slice on each side."""
+        """Return the slices that are needed to measure a range of slices: one more on each side."""
         return range(max(zs.start - 1, 0), min(zs.stop + 1, self.shape[0]))
 
     def _measure(self, box: Box, selected: NDArray[np.bool_] | None = None) -> Values:
@@ -84,7 +90,7 @@ class CellStatistics(ABC):
             index = (box[1].start + row, box[2].start + column)
             cell = relative_to(self.grid.box(*index), area)
             images = {z: image[cell] for z, image in zip(zs, pixels, strict=True) if z not in self.missing}
-            spectra: ThreadSafeCache[Spectra] = ThreadSafeCache(3)
+            spectra: ThreadSafeCache[Spectra] = ThreadSafeCache(3)  # for a slice and its two neighbours
             for n, z in enumerate(range(box[0].start, box[0].stop)):
                 if z in images and (selected is None or selected[n, row, column]):
                     values[n, row, column] = _measure_with_neighbours(
@@ -95,6 +101,7 @@ class CellStatistics(ABC):
     def _measures_polarity(self, z: int, row: int, column: int) -> bool:
         """Return whether polarity is measured in a cell; slices with few cells use a shorter stride."""
         _, rows, columns = self.shape
+        # The chosen cells are staggered from row to row, and from slice to slice.
         return (z + 2 * row + column) % min(rows * columns, POLARITY_STRIDE) == 0
 
 

@@ -34,11 +34,13 @@ def diagnose_chunk(path: Path, metadata: Path, box: Box, chunk_bytes: int) -> st
     try:
         content = path.read_bytes()
         metadata_content = metadata.read_bytes()
-        bytearray(2 * chunk_bytes)
+        bytearray(2 * chunk_bytes)  # only to test that the memory is available
     except OSError as error:
         raise AccessError(describe_failure(path, "read", error.errno or 0, str(error))) from None
     except MemoryError:
         raise AccessError(describe_failure(path, "read", errno.ENOMEM)) from None
+
+    # Copy the chunk into an array in memory. Its path ends with its grid position: c/z/y/x.
     index = path.parts[-len(box) :]
     context = ts.Context()
     memory_store = ts.KvStore.open({"driver": "memory"}, context=context).result()

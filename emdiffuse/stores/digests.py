@@ -1,7 +1,8 @@
 """Digests of the slices of an image, by which a later run finds the parts that have not changed.
 
-* The provenance of a store (`provenance.Provenance`) changes as a whole. Its digests change only where its
-  voxels may: equal digests mean equal voxels, also between stores of different provenance.
+* A *digest* is a short hash. The hash of a store's provenance changes with any change to its inputs, whereas
+  the digest of a slice changes only if that slice may have changed. Equal digests mean equal voxels, even in
+  stores of different provenance.
 * A converted or aligned image records a digest of the pixels of each slice. A restored image records a digest
   of the inputs of each *slab* (the slices of one layer of shards).
 * Digests are an attribute of the array. Linking the array keeps them, and recreating it drops them.
@@ -49,6 +50,7 @@ class Digests(Record):
     @property
     def input_slice_digests(self) -> tuple[str, ...]:
         """The digests of the pixels of the measured slices, if they are recorded."""
+        # Only a restored image has `settings`; in any other, the values are themselves digests of pixels.
         return self.inputs if self.settings else self.values
 
     def digest_at(self, z: int) -> str:
@@ -96,7 +98,7 @@ def record_pixel_digests(array: Array, label: str, journal: Journal, threads: in
         return (checksum.hexdigest()[:DIGEST_LENGTH] for checksum in checksums)
 
     values = journal.map("digests", digest_slab, slices, label, "slice", size=array.chunk[0], threads=threads)
-    if journal.share is None:
+    if journal.share is None:  # this process does the whole job, and is not one of several workers
         write_digests(array.path, Digests(depth=1, values=tuple(values)), journal.require_current)
     return values
 

@@ -1,7 +1,9 @@
 """The metadata of a store: the attribute ``emdiffuse`` of its group, as typed records.
 
-* The stage that creates a store writes its record, and other stages read only that. Unknown keys, wrong types
-  and numbers that are not finite are refused in one sentence: the store was edited, or is of another version.
+* A *store* is a Zarr folder that one stage of the workflow writes and later stages read. A `Record` is an
+  immutable pydantic model. An `added_field` is one that the stores of earlier versions lack.
+* Unknown keys, wrong types and numbers that are not finite raise a `StoreError`, since they mean that the
+  store was edited, or is of another version.
 * An OME-Zarr image without that attribute comes from another program. It can still be viewed, or used as a
   reference.
 """
@@ -258,7 +260,10 @@ class PairsMetadata(StoreMetadata):
 
 
 MAX_ISOTROPIC_ROUGHNESS = 1.3
-"""Largest `LateralPlanes.roughness` of tissue that counts as isotropic; at 1.5, a stated gain was false."""
+"""Largest ratio of the tissue's change along z to that in the plane at which it counts as isotropic.
+
+At a ratio of 1.5, the gain that training reported on side views (lateral planes) did not hold along z.
+"""
 
 
 class NoiseCorrelation(Record):

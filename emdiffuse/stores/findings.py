@@ -1,7 +1,8 @@
 """What is wrong with some slices of a stack, what was done about it, and what the user can do instead.
 
-A converted volume keeps its findings among its metadata. Warnings, the report, `progress` and the table of
-slices all take their words from here. Slices are counted from 0 within any crop, as `without` counts them.
+A *finding* is one such defect. A converted volume keeps its findings among its metadata. Warnings, the
+report, the command `progress` and the table of slices all take their wording from here. Slices are numbered
+from 0 within any crop, as in the setting `without`, which leaves slices out.
 """
 
 from __future__ import annotations
@@ -42,7 +43,7 @@ KIND_DESCRIPTIONS = {
 }
 """What each kind of finding says about its slices."""
 QUALITY_KINDS = ("blurred", "noisy", "brighter", "darker")
-"""Kinds that the cell statistics reveal. In a stack that is aligned, they refer to the aligned slices."""
+"""Kinds that local image statistics reveal. If a stack is aligned, they refer to the aligned slices."""
 ORIENTATION_KINDS = ("mirrored", "rotated")
 """Kinds that the alignment finds and corrects."""
 HARMLESS_KINDS = ("noisy", "brighter", "darker")
@@ -105,6 +106,7 @@ class Finding(Record):
         """What was found where, as a clause."""
         subject = describe_slices(self.slices)
         if self.files:
+            # `dict.fromkeys` drops the second name if it equals the first.
             subject += f" ({' to '.join(dict.fromkeys(self.files))})"
         verb = "is" if self.first == self.last else "are"
         statement = f"{subject} {verb} {KIND_DESCRIPTIONS[self.kind]}"

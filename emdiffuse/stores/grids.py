@@ -13,14 +13,14 @@ def whole_box(shape: Sequence[int]) -> Box:
 
 
 def covering_cells(box: Box, cell: Sequence[int]) -> Box:
-    """Return the part of the grid whose cells overlap a box."""
+    """Return the indices of the cells that overlap a box: its start is rounded down, and its stop up."""
     return tuple(
         slice(side.start // size, -(-side.stop // size)) for side, size in zip(box, cell, strict=True)
     )
 
 
 def grid_shape(shape: Sequence[int], cell: Sequence[int]) -> tuple[int, ...]:
-    """Return the number of cells along each axis."""
+    """Return the number of cells of shape `cell` along each axis, rounded up."""
     return tuple(-(-length // size) for length, size in zip(shape, cell, strict=True))
 
 

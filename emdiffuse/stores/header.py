@@ -17,6 +17,13 @@ class VolumeHeader:
     """The geometry and the pixels of a volume; the fields are those of `Volume` and `VolumeMetadata`.
 
     It has no intensity ranges and no missing slices, because these must be measured.
+
+    * voxel_size, translation: size of a voxel and position of the first, (z, y, x) in nanometers.
+    * valid: rows and columns of the image, without a data bar.
+    * made: the provenance.
+    * thickness: fraction of the slice spacing that each slice averages over.
+    * positions: position of each slice in nanometers, if the user stated them.
+    * placement: where the voxels lie in the raw data.
     """
 
     path: Path

@@ -1,14 +1,16 @@
 """Intensity scaling between stored values and the network's range, [-1, 1].
 
-* Every slice has its own range, `low` to `high`, which is mapped to -1 to 1 (or 1 to -1 for inverted
-  contrast): separate images independently, slices of a volume with ranges that vary smoothly along z (see
-  `intensities.matched_ranges`). Ranges are measured once, at acquisition, and stored as metadata, so that
-  every tile and worker scales alike.
+* Every slice has its own *range*, `low` to `high`, which is mapped to -1 to 1 (or 1 to -1 for inverted
+  contrast). Values on that scale are in *network units*. Separate images have independent ranges, whereas
+  those of a volume vary smoothly along z (see `intensities.matched_ranges`).
+* Ranges are measured once, at acquisition, and stored as metadata, so that every tile and worker scales
+  alike. An *entry* is the stored range of one measured slice; a restored volume has more slices than entries.
 * Between two slices the range is interpolated by cubics (`interpolate_ranges`), which follow wave-like
   changes of brightness; generated slices are mapped back to intensities by it. Beyond the ends it is that of
   the outermost slice.
 * Nothing is clipped, but outliers and padding are hidden from networks.
-* The authors' networks were trained on another range. Only the network sees it; see `to_published_range`.
+* The networks of the EMDiffuse paper (by "the authors") were trained with another scaling. It is applied only
+  to what the network sees; see `to_published_range`.
 """
 
 from __future__ import annotations
@@ -98,9 +100,12 @@ class Intensity(BaseModel):
         sign = -1 if self.invert else 1
         if slices is None:
             return IntensityScaling(np.array(self.low), np.array(self.high), sign)
-        if isinstance(slices, int) and (self.start, self.distance, self.centres) == (0, 1, ()):  # a shortcut
+        has_entry_per_slice = (self.start, self.distance, self.centres) == (0, 1, ())
+        if isinstance(slices, int) and has_entry_per_slice:  # nothing needs to be interpolated
             entry = min(max(slices, 0), self.ranges.shape[1] - 1)
             return IntensityScaling(self.ranges[0, entry, ...], self.ranges[1, entry, ...], sign)
+
+        # Convert slice numbers to fractional indices of entries, and interpolate there.
         numbers = slices if np.isscalar(slices) else list(slices)  # type: ignore[arg-type]
         positions = (np.asarray(numbers, np.float64) - self.start) / self.distance
         if self.centres:
@@ -193,12 +198,13 @@ def interpolate_ranges(ranges: NDArray[np.float64], positions: NDArray[np.float6
         [2 * before - secants[:, :1], before, secants, after, 2 * after - secants[:, -1:]], 1
     )
 
-    # Weight the two secants at each slice to get its slope.
+    # The slope at a slice is a weighted mean of the secants to its left and right. Each is weighted by the
+    # roughness on the opposite side.
     roughness = np.abs(np.diff(secants)) + np.abs(secants[:, 1:] + secants[:, :-1]) / 2
-    left = roughness[:, 2:]
-    right = roughness[:, :-2]
-    total_weight = np.where(left + right > 0, left + right, 1)
-    slopes = (left * secants[:, 1:-2] + right * secants[:, 2:-1]) / total_weight
+    left_weight = roughness[:, 2:]
+    right_weight = roughness[:, :-2]
+    total_weight = np.where(left_weight + right_weight > 0, left_weight + right_weight, 1)
+    slopes = (left_weight * secants[:, 1:-2] + right_weight * secants[:, 2:-1]) / total_weight
 
     # Evaluate the cubic Hermite polynomial as a straight line plus a correction.
     start = np.minimum(positions.astype(int), last - 1)
@@ -206,9 +212,8 @@ def interpolate_ranges(ranges: NDArray[np.float64], positions: NDArray[np.float6
     first = ranges[:, start]
     second = ranges[:, start + 1]
     linear = np.where(first == second, first, (1 - t) * first + t * second)  # exact at both ends
-    curvature = (1 - t) * (slopes[:, start] - (second - first)) - t * (
-        slopes[:, start + 1] - (second - first)
-    )
+    rise = second - first
+    curvature = (1 - t) * (slopes[:, start] - rise) - t * (slopes[:, start + 1] - rise)
     cubic = linear + t * (1 - t) * curvature
 
     # Fall back on the straight line where the range would become too narrow.
@@ -287,10 +292,10 @@ def to_published_range(scaling: IntensityScaling, dtype: np.dtype[Any]) -> NDArr
 
 
 def particle_mask(plane: NDArray[Any], scaling: IntensityScaling) -> NDArray[np.bool_]:
-    """Return the mask of pixels (y, x) in particles, which networks are not shown: they keep their values.
+    """Return the mask (y, x) of particles: extremely bright or dark spots that are at least 2 pixels wide.
 
-    Particles are further than `MAX_NETWORK_INPUT` from the middle and at least 2 pixels wide; single pixels
-    are defects of the detector.
+    A pixel is extreme if it exceeds `MAX_NETWORK_INPUT` in network units. Particles are hidden from networks,
+    and keep their measured values. Single extreme pixels are not included, as they are detector defects.
     """
     with np.errstate(over="ignore", invalid="ignore"):
         outliers = np.abs(to_network_units(plane, scaling)) > MAX_NETWORK_INPUT
@@ -304,9 +309,9 @@ def particle_mask(plane: NDArray[Any], scaling: IntensityScaling) -> NDArray[np.
 def network_input(values: ArrayLike, scaling: IntensityScaling) -> NDArray[np.float32]:
     """Map intensities (z, y, x) to network input: `to_network_units`, with outliers and padding inpainted.
 
-    This affects voxels that are not finite, exceed `MAX_NETWORK_INPUT`, or are fill outside the range. They
-    take the median of nearby valid pixels, repeatedly in particles. Remaining outliers are clipped; remaining
-    padding and NaN become 0.
+    This affects voxels that are not finite, exceed `MAX_NETWORK_INPUT`, or are padding (an area of constant
+    value outside the range). They take the median of nearby valid pixels, in several passes for larger spots.
+    Remaining outliers are clipped; remaining padding and NaN become 0.
     """
     with np.errstate(over="ignore", invalid="ignore"):
         scaled = to_network_units(values, scaling)
@@ -321,7 +326,7 @@ def network_input(values: ArrayLike, scaling: IntensityScaling) -> NDArray[np.fl
         return scaled
     magnitude = np.abs(scaled)
     padding = np.stack(fill_masks) & (magnitude > 1)
-    hidden = padding | ~(magnitude <= MAX_NETWORK_INPUT)
+    hidden = padding | ~(magnitude <= MAX_NETWORK_INPUT)  # the negation also catches NaN
     if not hidden.any():
         return scaled
 
@@ -354,8 +359,10 @@ def _neighbourhood_medians(
     medians = np.empty(len(indices[0]), np.float32)
     margin = (MEDIAN_RADIUS, MEDIAN_RADIUS)
     padded = np.pad(valid, ((0, 0), margin, margin), constant_values=np.nan)
-    for start in range(0, len(medians), 2**16):
-        batch = slice(start, start + 2**16)
+    batch_size = 2**16
+    for start in range(0, len(medians), batch_size):
+        batch = slice(start, start + batch_size)
         z, y, x = (axis[batch, None, None] for axis in indices)
-        medians[batch] = np.nanmedian(padded[z, y + offsets[:, None], x + offsets], (1, 2))
+        windows = padded[z, y + offsets[:, None], x + offsets]  # (pixel, window row, window column)
+        medians[batch] = np.nanmedian(windows, axis=(1, 2))
     return indices, medians

@@ -1,7 +1,10 @@
 """Estimate where a stored volume is not blank, in a time that hardly depends on its size.
 
 A blank chunk is compressed to almost nothing, and the index at the end of each shard lists the sizes of its
-chunks. On request, the others are decoded if they are few, which tells the slices of a chunk apart.
+chunks. So blank chunks are found without decoding anything. On request, the remaining chunks are decoded if
+they are few, which shows which of their slices are blank.
+
+In an `Array`, `read_chunk` is the shape of a chunk, and `chunk` is the shape of a shard (a file of chunks).
 """
 
 from __future__ import annotations
@@ -29,7 +32,7 @@ Mask = NDArray[np.bool_]
 
 
 def occupied_chunks(array: Array, decode: bool) -> Iterator[tuple[slice, Mask]]:
-    """Yield ranges of slices, and which chunks (y, x) are not blank in them."""
+    """Yield ranges of slices, each with a mask (rows, columns) of the chunks that are not blank in it."""
     depth = array.read_chunk[0]
     occupied = np.ones(grid_shape(array.shape, array.read_chunk), np.bool_)
 
@@ -38,7 +41,8 @@ def occupied_chunks(array: Array, decode: bool) -> Iterator[tuple[slice, Mask]]:
     if array.read_chunk != array.chunk:
         for index in np.ndindex(*array.grid):
             chunks = covering_cells(array.box(index), array.read_chunk)
-            occupied[chunks] = _stored_bytes(array, index)[whole_box(shape_of(chunks))] > max_blank_bytes
+            within_array = whole_box(shape_of(chunks))  # the last shards extend beyond the array
+            occupied[chunks] = _stored_bytes(array, index)[within_array] > max_blank_bytes
     voxels = occupied.sum() * min(depth, array.shape[0]) * prod(array.read_chunk[1:])
     if not decode or voxels > MAX_DECODED_VOXELS:
         yield from ((slice(n * depth, (n + 1) * depth), chunks) for n, chunks in enumerate(occupied))
@@ -57,18 +61,23 @@ def occupied_chunks(array: Array, decode: bool) -> Iterator[tuple[slice, Mask]]:
 
 
 def _stored_bytes(array: Array, index: tuple[int, ...]) -> NDArray[np.uint64]:
-    """Return the size of each chunk of a shard. The index holds offsets and sizes, and then a checksum."""
+    """Return the compressed size of each chunk of a shard, in bytes."""
     shape = grid_shape(array.chunk, array.read_chunk)
+    # A shard ends with a table of two uint64 per chunk, its offset and its size, followed by a checksum.
+    table_bytes = 16 * prod(shape)
+    checksum_bytes = 4
     try:
         with array.chunk_path(index).open("rb") as file:
-            file.seek(-16 * prod(shape) - 4, os.SEEK_END)
-            return np.frombuffer(file.read(16 * prod(shape)), "<u8")[1::2].reshape(shape)
-    except OSError:  # reading its voxels will report this
+            file.seek(-table_bytes - checksum_bytes, os.SEEK_END)
+            offsets_and_sizes = np.frombuffer(file.read(table_bytes), "<u8")
+            return offsets_and_sizes[1::2].reshape(shape)
+    except OSError:  # count the shard as occupied; reading its voxels will report the error
         return np.full(shape, np.iinfo(np.uint64).max)
 
 
 def _non_uniform_mask(array: Array, box: Box) -> Mask:
-    """Return in which slices and chunks (z, y, x) of a box the pixels differ."""
+    """Return a mask (slice, chunk row, chunk column) of where the pixels of a box are not all equal."""
+    # Compare the smallest and the largest bit pattern in each chunk; as integers, NaN compare equal too.
     lowest = highest = array[box][:, ::PIXEL_STRIDE, ::PIXEL_STRIDE].view(f"u{array.dtype.itemsize}")
     for axis in (1, 2):
         starts = np.arange(0, lowest.shape[axis], array.read_chunk[axis] // PIXEL_STRIDE)

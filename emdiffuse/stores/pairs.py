@@ -25,7 +25,7 @@ SCALES: tuple[Scale, ...] = (1, 2, 3, 4)
 
 @dataclass(frozen=True)
 class PairStore:
-    """An opened store of pairs."""
+    """An opened store of pairs; `facts` is its metadata."""
 
     path: Path
     facts: PairsMetadata

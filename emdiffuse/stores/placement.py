@@ -5,7 +5,9 @@ Conventions
 * Positions are (z, y, x) in voxels. Voxel centres have integer coordinates, and row 0 is the top of the
   picture, also for files that store it last.
 * Whatever moves voxels (a crop, an alignment, resampling, the restoration) adds a `GridStep` to the volume's
-  `Placement`. Stores and output files record it; it is not part of any hash.
+  `Placement`. Stores and output files record the placement; it is not part of any hash.
+* A step joins two grids: the *earlier* one that it starts from, and the new one. *Backward* maps positions
+  from the new grid to the earlier one, that is, towards the raw data.
 """
 
 from __future__ import annotations
@@ -69,11 +71,12 @@ class VoxelGrid(Record):
     def has_position(self) -> bool:
         """Whether a position is stated; a file without one has the first centre, or its corner, at 0."""
         sides = zip(self.origin, self.voxel_size, strict=True)
-        return any(first and not isclose(first, (size or 0.0) / 2) for first, size in sides)
+        return any(centre != 0 and not isclose(centre, (size or 0.0) / 2) for centre, size in sides)
 
     def after(self, step: GridStep) -> VoxelGrid:
         """Return the grid that results from applying a step to this one."""
         sides = list(zip(self.voxel_size, self.origin, step.start, step.scale, strict=True))
+        # A voxel size of None is unknown: it stays None, and does not move the origin.
         return VoxelGrid(
             shape=step.shape,
             voxel_size=[size and size * scale for size, _, _, scale in sides],
@@ -116,7 +119,11 @@ class GridStep(Record):
             return self._map_through_alignment(z, y, x, back=False)
         sides = zip((z, y, x), self.start, self.scale, strict=True)
         linear_z, y, x = ((position - start) / scale for position, start, scale in sides)
-        z = np.interp(z, *self._slice_positions()[::-1]) if self.knots else linear_z
+        if self.knots:
+            new_positions, earlier_positions = self._slice_positions()
+            z = np.interp(z, earlier_positions, new_positions)
+        else:
+            z = linear_z
         if self.scale[0] < 1:  # with a fractional factor, the last measured slice lies just beyond the end
             z = np.where(z < self.shape[0], np.minimum(z, self.shape[0] - 1), z)
         return z, y, x
@@ -124,11 +131,12 @@ class GridStep(Record):
     def _slice_positions(self) -> tuple[Coordinates, Coordinates]:
         """Return corresponding new and earlier positions along z, continued far beyond both ends."""
         new = np.array(self.knots)
-        earlier = np.arange(len(self.knots)) / 2 - 0.5
+        earlier = np.arange(len(self.knots)) / 2 - 0.5  # -1/2, 0, 1/2, 1, ...
+        # `np.interp` does not extrapolate, so add a distant knot at each end.
         far = _EXTRAPOLATION_DISTANCE * self.scale[0]
-        return np.r_[new[0] - _EXTRAPOLATION_DISTANCE, new, new[-1] + _EXTRAPOLATION_DISTANCE], np.r_[
-            -0.5 - far, earlier, earlier[-1] + far
-        ]
+        extended_new = np.r_[new[0] - _EXTRAPOLATION_DISTANCE, new, new[-1] + _EXTRAPOLATION_DISTANCE]
+        extended_earlier = np.r_[-0.5 - far, earlier, earlier[-1] + far]
+        return extended_new, extended_earlier
 
     def _map_through_alignment(self, z: float, y: Any, x: Any, back: bool) -> Position:
         """Map positions in the plane z through the transform of the nearest slice."""
@@ -137,6 +145,7 @@ class GridStep(Record):
         transforms = unpack_transforms(self.alignment, self.shape)
         nearest_z = int(np.clip(nearest_voxel(z), 0, self.shape[0] - 1))
         positions = np.stack(np.broadcast_arrays(*np.atleast_2d(y, x))).astype(np.float64)
+        # An alignment may also reorder the slices: `order` lists the earlier slice for each aligned one.
         if back:
             mapped_z = transforms.order[nearest_z]
             y, x = transforms.origin(nearest_z, positions)
@@ -193,6 +202,7 @@ class Placement(Record):
         """Return the placement of a volume whose voxel size the user has completed or corrected."""
         if size[2] == UNKNOWN_PIXEL_SIZE:
             return self
+        # Divide by the total scale of all steps to get the voxel size of the raw file.
         scales = np.prod([(1.0, 1.0, 1.0), *(step.scale for step in self.steps)], axis=0).tolist()
         sides = zip(size, scales, self.raw.voxel_size, strict=True)
         raw_size = tuple(side / scale if side else stated for side, scale, stated in sides)
@@ -248,4 +258,5 @@ class CoordinateMap:
 
 def nearest_voxel(positions: Any) -> NDArray[np.intp]:
     """Return the indices of the voxels that contain the positions; ties are rounded up."""
-    return np.asarray(np.floor(positions + 0.5 + 1e-6), np.intp)
+    tolerance = 1e-6  # so that rounding errors do not decide a tie
+    return np.asarray(np.floor(positions + 0.5 + tolerance), np.intp)

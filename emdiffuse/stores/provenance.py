@@ -4,9 +4,11 @@
   settings that can change a voxel, and the hashes of its inputs. The chain begins with the raw files,
   identified by the checksums of their content; paths and names of data are not part of a hash.
 * Resuming, reusing, comparing and refusing depend only on this hash.
-* Snakemake removes declared outputs before a job runs again. Therefore a backup of the file that identifies a
-  store or result is *kept* beside it (``.NAME.kept``): if it has the right hash, the stage restores the file
-  from the backup, and does nothing else.
+* The provenance is stored under the key ``made`` in an *identifying file*, such as the ``zarr.json`` of a
+  store (recognised by its key ``node_type``) or the ``model.json`` of a model.
+* Snakemake removes that file before a job runs again. Therefore a backup is kept beside it
+  (``.NAME.kept``). If the backup has the right hash, the stage restores the file from it, and does nothing
+  else.
 """
 
 from __future__ import annotations
@@ -122,6 +124,7 @@ def stage_provenance(
 def raw_provenance(sources: Sequence[SourceFile]) -> Provenance:
     """Return the provenance of raw files: their content and, if there are several, their names."""
     paths = [PurePath(source.path) for source in sources]
+    # Only the names relative to the common folder are hashed, so that the folder can be moved.
     if len({path.anchor for path in paths}) > 1:
         paths = [make_absolute(path) for path in paths]
     folder = os.path.commonpath([path.parent for path in paths]) if len(paths) > 1 else ""
@@ -200,7 +203,10 @@ def remove_with_backup(path: Path) -> None:
 
 
 def discard_provenance(path: Path) -> None:
-    """Act like `remove_with_backup`, but remove only the provenance from a store's backup."""
+    """Remove an identifying file, so that its store or result is recomputed.
+
+    A store keeps its backup, but without the provenance. Any other backup is removed.
+    """
     if path.name != "zarr.json":
         remove_with_backup(path)
     elif file_or_backup(path).exists():
@@ -231,7 +237,7 @@ def reuse_if_current(
 def reusable_store(path: Path) -> Path | None:
     """Return the path of a store if it was finished, so that its replacement may reuse unchanged parts.
 
-    A store that is forced to be made again, or was found damaged, has lost that record.
+    Return None if its backup has no provenance, as when a rerun was forced or the store was found damaged.
     """
     try:
         read_provenance(backup_path(path / "zarr.json"))

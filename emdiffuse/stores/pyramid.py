@@ -1,7 +1,9 @@
 """Coarser levels of an image, each averaged from the previous one.
 
-* See `volume`: the pixel at index i of level n averages the voxels from i to i + 1 of the level below.
-* A shard is done if it exists. A worker owns some shards of a coarse level, and all the shards below them.
+* Level 0 has the full resolution. Along each axis that is halved, voxel i of a level averages the voxels 2i
+  and 2i + 1 of the next finer level, the level *below*.
+* A *shard* is one file of a level; an `Array` calls its shape `chunk`. A shard is finished if it exists.
+* To divide the work, each worker builds some shards of a coarse level, and all the shards below them.
 """
 
 from __future__ import annotations
@@ -56,7 +58,8 @@ class Pyramid:
         """Return the coarsest level that has enough shards to divide them among the workers."""
         min_shards = 1 if workers == 1 else MIN_SHARDS_PER_WORKER * workers
         suitable = [n for n, level in enumerate(self.levels) if prod(level.grid) >= min_shards]
-        return min(max([1, *suitable]), len(self.levels) - 1)
+        coarsest = max([1, *suitable])
+        return min(coarsest, len(self.levels) - 1)  # a small image has only level 0
 
     def dependencies(self, level: int, index: Index) -> Iterator[tuple[int, Index]]:
         """Yield level and index of the shards that a shard depends on, sources first, and then its own."""
@@ -76,6 +79,7 @@ class Pyramid:
             except DamagedChunkError as error:
                 if level == 1:
                     raise
+                # Rebuild the damaged shard of the level below, whose path ends in z/y/x, and try again.
                 error.chunk.unlink(missing_ok=True)
                 damaged_index = tuple(int(name) for name in error.chunk.parts[-3:])
                 self.build(level - 1, damaged_index)
@@ -100,6 +104,7 @@ class Pyramid:
         return values
 
     def _factors(self, level: int) -> tuple[int, ...]:
+        """Return the downsampling (z, y, x) of a level relative to the level below."""
         pairs = zip(self.scales[level], self.scales[level - 1], strict=True)
         return tuple(coarse // fine for coarse, fine in pairs)
 
@@ -158,14 +163,14 @@ def average_box(source: Any, box: Box, step: tuple[int, ...]) -> NDArray[Any]:
     The source is read one row of chunks at a time.
     """
     values = np.empty(shape_of(box), source.dtype)
-    for _, cell in overlapping_cells(box, (*CHUNK_SHAPE[:2], box[2].stop), [side.stop for side in box]):
+    row_shape = (*CHUNK_SHAPE[:2], box[2].stop)  # as deep and as high as a chunk, and as wide as needed
+    for _, cell in overlapping_cells(box, row_shape, [side.stop for side in box]):
         row = intersect(cell, box)
         finer = source[_finer_box(row, step, source.shape)]
         out = values[relative_to(row, box)]
         for z in range(0, len(out), SLICES_PER_PASS):
-            out[z : z + SLICES_PER_PASS] = _average(
-                finer[z * step[0] : (z + SLICES_PER_PASS) * step[0]], step
-            )
+            finer_slices = slice(z * step[0], (z + SLICES_PER_PASS) * step[0])
+            out[z : z + SLICES_PER_PASS] = _average(finer[finer_slices], step)
     return values
 
 
@@ -176,7 +181,7 @@ def _average(values: NDArray[Any], step: tuple[int, ...]) -> NDArray[Any]:
     if any(after for _, after in padding):
         values = np.pad(values, padding, mode="edge")
     scale = np.float32(1 / prod(step))
-    if dtype.kind == "f":  # the sum of two spikes may be infinite
+    if dtype.kind == "f":  # divide first, since the sum of two huge values could overflow
         values = values * scale
         scale = np.float32(1)
     sum_dtype = np.int16 if dtype.itemsize == 1 else np.float32  # holds sums of eight integers exactly
@@ -184,6 +189,8 @@ def _average(values: NDArray[Any], step: tuple[int, ...]) -> NDArray[Any]:
 
     # Add pairs of voxels along each axis that is halved.
     for axis in np.flatnonzero(np.equal(step, 2)):
-        even, odd = (values[(*[slice(None)] * axis, slice(first, None, 2))] for first in (0, 1))
+        leading_axes = [slice(None)] * axis
+        even = values[*leading_axes, 0::2]
+        odd = values[*leading_axes, 1::2]
         values = even + odd
     return cast_to(values * scale, dtype)

@@ -1,11 +1,16 @@
-"""The cell statistics of an acquisition: the `CellMeasures` of every slice, in cells of a fixed size.
+"""Store and cache the local statistics of a volume, such as its noise and contrast.
+
+Each slice is divided into *cells* of a fixed size, and each cell has a few *measures* (`CellMeasures`). Boxes
+count cells, (z, row, column). The base class `CellStatistics` does the measuring (`_measure`), and provides
+the `grid` of cells, its `shape`, and the `missing` slices.
 
 * A cell depends only on its own pixels in its slice and the two adjacent ones, so a region that is measured
   on demand gets the same numbers as a whole volume.
-* A stack is measured once: by its conversion, or by its alignment if it has one. Separate images are not.
-* A stored image keeps its statistics in a hidden folder of its array, in *parts* that workers divide. A part
-  is named by a digest of all its inputs, so a part that exists is never out of date. It is measured when it
-  is read if it is missing or damaged, as in the stores of earlier versions.
+* A stack is measured once: when it is converted, or when it is aligned if it needs alignment. Separate images
+  are not measured in advance.
+* A stored image keeps its statistics in a hidden folder of its array. Each file there, a *part*, holds a box
+  of cells. Its name is a hash of all its inputs, so a part that exists is never out of date.
+* A part that is damaged or missing, as in the stores of earlier versions, is measured when it is read.
 """
 
 from __future__ import annotations
@@ -70,10 +75,12 @@ class LazyCellStatistics(CellStatistics):
             return self._read_in_groups(box, LAZY_READ_SHAPE, self._recall_or_measure)
 
     def _recall_or_measure(self, box: Box) -> Values:
+        """Return the measures (z, row, column, measure) of a box, measuring only the uncached cells."""
         cached = self._cache.values
         keys = []
         for z, row, column in product(*(range(side.start, side.stop) for side in box)):
-            # Missing slices are discovered as a source is read.
+            # The key includes which of the three slices are missing, since that changes the measures, and
+            # more missing slices may be discovered as a source is read.
             keys.append((z, row, column, *(n in self.missing for n in (z - 1, z, z + 1))))
         cells = [cached.get(key) for key in keys]
         is_unmeasured = np.array([cell is None for cell in cells])
@@ -94,7 +101,11 @@ class StoredCellStatistics(CellStatistics):
         self._parts: ThreadSafeCache[Values] = ThreadSafeCache(MAX_CACHED_PARTS)
 
     def write(self, label: str, journal: Journal = NO_JOURNAL, threads: int = 1) -> None:
-        """Store the absent parts, copying the unchanged ones from the earlier array."""
+        """Store the absent parts, copying the unchanged ones from the array that this one replaces.
+
+        * label: text of the progress bar.
+        * journal: lets several workers divide the work, and resume it.
+        """
         parts = self._all_parts()
         earlier = self._array.earlier
 
@@ -106,7 +117,7 @@ class StoredCellStatistics(CellStatistics):
                     if values is None:
                         values = self._measure_part(parts[number])
                     _save_part(self._array.path / name, values, journal.require_current)
-                yield None
+                yield None  # the journal expects one result per part
 
         journal.map("record", write_parts, len(parts), label, "block", threads=threads)
 
@@ -145,8 +156,9 @@ class StoredCellStatistics(CellStatistics):
 
     def _part_path(self, part: Box) -> Path:
         """Return the path of a part within the array."""
-        pixels = [(z, self._digests[z]) for z in self._compared(part[0]) if z not in self.missing]
-        key = fingerprint([MEASURES_VERSION, part, self.grid.field, self.voxels.dtype.name, pixels])
+        slices = self._compared(part[0])  # with a neighbour on each side
+        digests = [(z, self._digests[z]) for z in slices if z not in self.missing]
+        key = fingerprint([MEASURES_VERSION, part, self.grid.field, self.voxels.dtype.name, digests])
         return Path(STATISTICS_FOLDER, f"{key}.npz")
 
 

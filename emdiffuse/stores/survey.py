@@ -15,10 +15,10 @@ from pydantic import ConfigDict, with_config
 class InputSurvey:
     """What was measured of an input; see `decision.survey`.
 
-    * stack: whether there are several slices; the frames of a movie are no stack.
+    * stack: whether there are several slices; the frames of a movie do not count as a stack.
     * factor: mean distance between the slices in pixels; 1 if it is unknown.
     * uneven, missing: whether the slices have stated positions, and whether some are absent or left out.
-    * pixel_size: in nanometers, if it is known. No step depends on it, but their description does.
+    * pixel_size: in nanometers, if it is known. It is used only to describe the steps, not to choose them.
     """
 
     stack: bool = False

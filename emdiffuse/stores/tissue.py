@@ -1,6 +1,6 @@
 """The tissue mask: the part of a volume that the user wants restored, trained on and checked.
 
-* The mask may have any resolution, and is placed by `readers.placing`. It is true where it is not 0.
+* The mask may have any resolution, and `readers.placing` maps it onto the volume. Nonzero means tissue.
 * It is kept in memory on a grid of *cells* of the volume. A cell is tissue if any part of it is marked, so no
   marked voxel is lost. Cells are one slice deep and four pixels wide, and larger in huge volumes.
 * Boxes are (z, y, x), in voxels of the volume.

@@ -9,6 +9,10 @@
 * In the file, positions are (x, y) in pixels, and pixel centres have integer coordinates, as in OpenCV and
   TrakEM2. A slice may be given by its `matrix` (two rows of three numbers), or by a `shift` (x, y) and a
   `turn` in degrees about the centre; omitted keys default to the identity.
+* In memory, positions and bends are (y, x), but matrices act on (x, y, 1). The index ``1::-1`` picks the rows
+  of a matrix in the order y, x.
+* A *placement* is the record, in a result's metadata, of how its voxels map to the raw data. It holds the
+  transforms in the compact form of `SliceTransforms.packed`.
 * Large bends lie in a Zarr array beside the file, which names it under `meshes`, with its checksum.
 """
 
@@ -81,11 +85,14 @@ class SliceTransforms:
         the size of the region.
         """
         bend = self.bends[z].astype(np.float64) if self.bends[z].any() else np.zeros((2, 0, 0))
+        # `np.r_` expands a slice to its indices; tuples can serve as keys in the cache of `_basis`.
         row_positions = tuple(np.r_[rows].tolist())
         column_positions = tuple(np.r_[columns].tolist())
         y_basis = _basis(bend.shape[1], self.size[0], row_positions)
         x_basis = _basis(bend.shape[2], self.size[1], column_positions)
         origins = np.empty((2, y_basis.shape[0], x_basis.shape[0]), np.float32)
+        # Each coordinate is y_basis @ coefficients @ x_basis.T. The first two basis functions, 1 and the
+        # position, carry the affine part; the others interpolate the bend.
         coefficients = np.zeros((y_basis.shape[1], x_basis.shape[1]))
         for axis, (x_coefficient, y_coefficient, shift) in enumerate(self.matrices[z, 1::-1]):
             coefficients[:2, :2] = [[shift, x_coefficient], [y_coefficient, 0]]
@@ -101,6 +108,7 @@ class SliceTransforms:
 
     def destination(self, z: int, origins: NDArray[np.float64]) -> NDArray[np.float64]:
         """Map positions (2, ...) in the stored slice to the aligned slice z; the inverse of `origin`."""
+        # Undo the matrix exactly, and then the bend by fixed-point iteration.
         positions = bent = _apply_affine(np.linalg.inv(self.matrices[z]), origins)
         for _ in range(INVERSION_ITERATIONS if self.bends[z].any() else 0):
             positions = bent - interpolate_mesh(self.bends[z], self.size, positions)
@@ -114,6 +122,7 @@ class SliceTransforms:
     def flipped(self) -> SliceTransforms:
         """Return the transforms of the same stack with its rows in reverse order."""
         flip = np.array([[1, 0, 0], [0, -1, self.size[0] - 1], [0, 0, 1]], np.float64)
+        # Reverse the rows of each mesh, and negate the displacements along y.
         bends = self.bends[:, :, ::-1] * np.array([-1, 1], np.float32)[:, None, None]
         return SliceTransforms(self.size, flip @ self.matrices @ flip, bends, self.order)
 
@@ -126,6 +135,7 @@ class SliceTransforms:
         in_order = [*self.order] == [*range(len(bends))]
         if in_order and not bends.any() and np.allclose(self.matrices, np.eye(3)):
             return ""
+        # The layout is: rows and columns of the mesh, the order, the matrices, and the bends.
         header = np.array([*bends.shape[2:], *self.order], "<i4")
         content = header.tobytes() + self.matrices.astype("<f8").tobytes() + bends.tobytes()
         return base64.b64encode(zlib.compress(content)).decode()
@@ -142,13 +152,18 @@ class SliceTransforms:
         * corner: position (y, x) of the crop in the larger slices.
         * size: height and width of the larger slices.
         """
-        offset = rigid_matrix(size, corner[::-1])
+        offset = rigid_matrix(size, shift=corner[::-1])
         bends = self.bends
         if bends.any():
-            axes = [
-                np.clip(np.linspace(0, n - 1, min(nodes * n // side, MAX_MESH_NODES)) - start, 0, side - 1)
-                for n, side, start, nodes in zip(size, self.size, corner, bends.shape[2:], strict=True)
-            ]
+            # Lay a mesh of about the same density over the larger slice, and sample the bends at its nodes.
+            # Nodes outside the crop take the value at its nearest edge.
+            axes = []
+            for length, crop_length, start, nodes in zip(
+                size, self.size, corner, bends.shape[2:], strict=True
+            ):
+                node_count = min(nodes * length // crop_length, MAX_MESH_NODES)
+                nodes_in_crop = np.linspace(0, length - 1, node_count) - start
+                axes.append(np.clip(nodes_in_crop, 0, crop_length - 1))
             positions = np.stack(np.meshgrid(*axes, indexing="ij"))
             bends = np.stack([interpolate_mesh(bend, self.size, positions) for bend in bends])
         return SliceTransforms(size, offset @ self.matrices @ np.linalg.inv(offset), bends, self.order)
@@ -165,7 +180,8 @@ class SliceTransforms:
 
     def max_displacement(self, z: int) -> float:
         """Return by how many pixels a slice moves at most."""
-        return float(np.hypot(*self.displacement(z, max(9, *self.bends.shape[2:]))).max())
+        count = max(9, *self.bends.shape[2:])  # sample at least as finely as the mesh
+        return float(np.hypot(*self.displacement(z, count)).max())
 
     @property
     def identity(self) -> str:
@@ -186,7 +202,7 @@ class SliceTransforms:
         for z, source in enumerate(self.order):
             entry: dict[str, Any] = {"slice": source, "matrix": self.matrices[z, :2].tolist()}
             if self.bends[z].any():
-                entry["bend"] = "meshes" if is_large else self.bends[z, ::-1].tolist()
+                entry["bend"] = "meshes" if is_large else self.bends[z, ::-1].tolist()  # as (x, y)
             slices.append(entry)
         size = {"height": self.size[0], "width": self.size[1]}
         write_json(
@@ -226,9 +242,9 @@ def unpack_transforms(text: str, shape: tuple[int, int, int]) -> SliceTransforms
     depth, height, width = shape
     try:
         content = zlib.decompressobj().decompress(base64.b64decode(text), MAX_UNPACKED_BYTES)
-        header = np.frombuffer(content, "<i4", 2 + depth)
-        matrices = np.frombuffer(content, "<f8", 9 * depth, header.nbytes).reshape(depth, 3, 3)
-        bends = np.frombuffer(content, "<f4", -1, header.nbytes + matrices.nbytes)
+        header = np.frombuffer(content, "<i4", count=2 + depth)  # rows and columns of the mesh, and the order
+        matrices = np.frombuffer(content, "<f8", count=9 * depth, offset=header.nbytes).reshape(depth, 3, 3)
+        bends = np.frombuffer(content, "<f4", offset=header.nbytes + matrices.nbytes)
         bends = bends.reshape(depth, 2, *header[:2])
     except (ValueError, zlib.error):
         raise DataError("the alignment that a result records is damaged; restore it again") from None
@@ -236,6 +252,7 @@ def unpack_transforms(text: str, shape: tuple[int, int, int]) -> SliceTransforms
 
 
 def _apply_affine(matrix: NDArray[Any], positions: NDArray[np.float64]) -> NDArray[np.float64]:
+    """Apply a matrix for (x, y, 1) to positions (2, ...) that are given, and returned, as (y, x)."""
     y, x = positions
     return np.stack([row[0] * x + row[1] * y + row[2] for row in matrix[1::-1]])
 
@@ -251,12 +268,14 @@ def interpolate_mesh(
     return np.stack([warp(component, points) for component in mesh])
 
 
-@lru_cache(16)  # all slices of a shard have the same
+@lru_cache(16)  # consecutive slices are sampled at the same positions
 def _basis(nodes: int, length: int, positions: tuple[float, ...]) -> csr_array:
     """Return a row for each position on an axis: 1, the position, and the weights of the mesh's nodes."""
     terms = [np.ones(len(positions)), np.array(positions)]
     if nodes:
-        points = np.meshgrid(terms[1] * ((nodes - 1) / max(length - 1, 1)), np.arange(nodes), indexing="ij")
+        # Interpolating the rows of an identity matrix gives the weight of each node at each position.
+        mesh_positions = np.array(positions) * ((nodes - 1) / max(length - 1, 1))
+        points = np.meshgrid(mesh_positions, np.arange(nodes), indexing="ij")
         terms.append(warp(np.eye(nodes), np.stack(points, dtype=np.float32)))
     return csr_array(np.column_stack(terms), dtype=np.float32)
 
@@ -297,7 +316,7 @@ def parse_transforms(path: Path, content: Any, shape: tuple[int, int, int]) -> S
             if meshes is not None and entry.get("bend") == "meshes":
                 bend = meshes[z]
             else:
-                bend = np.array(listed_bend, np.float32, ndmin=1)[::-1]
+                bend = np.array(listed_bend, np.float32, ndmin=1)[::-1]  # from (x, y) to (y, x)
             source = int(entry.get("slice", z))
             valid = np.isfinite(matrix).all() and np.isfinite(bend).all() and 0 <= source < depth
             if not valid or bend.ndim != 3 or min(bend.shape) < 2 or abs(np.linalg.det(matrix)) < 1e-6:

@@ -2,6 +2,7 @@
 
 * The parts of a store are those named in its metadata (levels of an image, fields of pairs, arrays of
   patches) and those in its folder, so that neither a deleted level nor a deleted ``zarr.json`` is overlooked.
+* A *node* is a Zarr group or array.
 * Chunks are read completely. A machine failure (`AccessError`) ends the check, since it proves nothing about
   the data.
 * A store is repaired by the stage that made it. Only its ``zarr.json`` is removed, which marks it as
@@ -56,7 +57,8 @@ def verify_store(store: Path, repair: bool = False, share: tuple[int, int] = (1,
     unfinished, so that the next run recomputes them. For `share` see `find_lost_files`.
     """
     lost, total = find_lost_files(store, share=share)
-    if not any(loss.file.parent == store and loss.index is None for loss in lost):
+    has_lost_root_metadata = any(loss.file.parent == store and loss.index is None for loss in lost)
+    if not has_lost_root_metadata:
         metadata = _read_node_metadata(store).get("attributes", {}).get("emdiffuse", {})
         if metadata.get("stage") not in ("acquire", "register", "patches"):
             raise StoreError(
@@ -93,6 +95,7 @@ def _linked_stores(store: Path, lost: Sequence[LostFile]) -> list[Path]:
             loss.index is not None and (node / ZARR_METADATA).exists() and Array(node).loss(loss.index)
         )
 
+    # Stores lie at STAGE/NAME, so look for the same name in the folders of all stages.
     stores = sorted(store.absolute().parent.parent.glob(f"*/{store.name}"))
     others = [other for other in stores if other != store.absolute() and (other / ZARR_METADATA).exists()]
     return [other for other in others if any(has_same_loss(other, loss) for loss in lost)]
@@ -110,6 +113,7 @@ def find_lost_files(
     """
     lost: list[LostFile] = []
     chunks: list[tuple[Array, Index]] = []
+    # Check the metadata of all nodes, and list the chunks of the arrays.
     nodes = list(_walk_nodes(store, set(expected)))
     for node, problem in nodes:
         if problem is None and _read_node_metadata(node)["node_type"] == "array":
@@ -121,6 +125,8 @@ def find_lost_files(
                 chunks += [(array, index) for index in np.ndindex(*array.grid)]
         if problem is not None:
             lost.append(LostFile(node, None, node / ZARR_METADATA, problem))
+
+    # Read this worker's chunks.
     worker, workers = share
     chunks = chunks[worker - 1 :: workers]
     threads = thread_count(8)
@@ -137,7 +143,7 @@ def first_damaged_shard(array: Array, decode: bool) -> DamagedChunkError | None:
         array.require_whole()
         boxes = list(array.boxes()) if decode else []
         for box in progress(boxes, len(boxes), f"verifying {array.path.parent}", "chunk") if boxes else ():
-            array[box]
+            array[box]  # reading raises the error
     except DamagedChunkError as error:
         return error
     return None
@@ -169,6 +175,7 @@ def _walk_nodes(path: Path, expected: set[str]) -> Iterator[tuple[Path, str | No
     yield path, problem
     if path.is_dir():
         members |= {child.name for child in path.iterdir() if child.is_dir() and child.name[0] != "."}
+    # Members are relative paths. Descend into their first components, except "c", the folder of the chunks.
     for name in sorted({member.split("/")[0] for member in members} - {"c"}):
         below = {member.partition("/")[2] for member in members if member.startswith(f"{name}/")}
         yield from _walk_nodes(path / name, below)

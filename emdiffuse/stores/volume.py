@@ -3,7 +3,7 @@
 * Axes are (z, y, x); voxel sizes are (z, y, x) in nanometers, stored in the OME metadata as the scale of each
   level.
 * The *origin* of an image is the position (z, y, x) of the centre of its first voxel, in nanometers, in the
-  coordinates of its source: a cut-out or a crop keeps its origin, so that results lie on their source. It is
+  coordinates of its source: a cut-out or a crop keeps its origin, so a viewer overlays it correctly. It is
   stored as the translation of each level, and is not part of any hash.
 * The pixel at index i covers [i, i + 1) voxels; OME coordinates are those of pixel centres, so level n, whose
   pixels average 2**n voxels, is translated by another (2**n - 1) / 2 voxels along each reduced axis.
@@ -97,7 +97,8 @@ def convert_to_time_axis(image: dict[str, Any], interval: float | None) -> None:
     image["axes"][0] = {"name": "t", "type": "time"} | ({"unit": "second"} if interval is not None else {})
     for level in image["datasets"]:
         for step in level["coordinateTransformations"]:
-            step[step["type"]][0] = (interval or 1.0) if step["type"] == "scale" else 0.0
+            kind = step["type"]  # "scale" or "translation", which is also the key of the values
+            step[kind][0] = (interval or 1.0) if kind == "scale" else 0.0
 
 
 def omero_metadata(display: DisplayHints, dtype: np.dtype[Any]) -> dict[str, Any]:
@@ -120,9 +121,9 @@ class Volume:
     * voxel_size: (z, y, x) in nanometers.
     * facts: the metadata that emdiffuse stored with it.
     * translation: position (z, y, x) of the first voxel, in nanometers.
-    * annotations: set if they are to be hidden from networks.
+    * annotations: marks drawn into the image, if they are to be hidden from networks.
     * tissue_mask: set if the user gave one.
-    * record: the cell statistics, if they have been opened; see `cell_statistics`.
+    * record: local statistics such as noise and contrast, if they have been opened; see `cell_statistics`.
     """
 
     path: Path
