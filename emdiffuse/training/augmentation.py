@@ -2,10 +2,14 @@
 
 Conventions
 -----------
+* An example has a *condition*, which the network sees, and a *target*. For images, the condition is a single
+  image. For volumes, an example is a *gap*: the condition is four consecutive *real* (measured) slices, and
+  the target is the slices between the middle two, at `positions` in units of the slice spacing.
 * The changes to an example depend on its row of `RANDOM_COLUMN_COUNT` uniform numbers (on the CPU): each
   setting has its own columns, so that it does not affect the others.
 * Geometry and tone are changed in both condition and target; degradations affect only the condition.
-* Intensities are in [-1, 1]. The condition of a gap is its real slices, that of an image a single one.
+* *Disturbances* are simulated imaging faults of real slices, such as noise, flicker and warps.
+* Intensities are in [-1, 1].
 
 Scan noise
 ----------
@@ -96,8 +100,9 @@ def augment(
     * noise: returns standard normal noise in the shape of the condition; called only if needed.
     """
     is_gap = condition.shape[1] == len(CONDITION_OFFSETS)
-    # a GPU would wait for this
+    # Find these rows on the CPU, since `nonzero` on a GPU would force a synchronisation.
     blurred_rows = (choices[:, RandomColumn.BLUR] < settings.blur).nonzero().flatten()
+    # (column, N, 1, 1, 1), so that each column broadcasts against the images
     columns = to_device(choices, condition.device).T[:, :, None, None, None]
     coin_flips = columns < 0.5
 
@@ -121,6 +126,7 @@ def _flip_z(target: Tensor, positions: Tensor, flip: Tensor) -> tuple[Tensor, Te
     """Reverse the slices of the targets that `flip` (N, 1) marks; absent slices stay last."""
     count = (~positions.isnan()).sum(1, keepdim=True)
     index = torch.arange(positions.shape[1], device=positions.device)[None]
+    # Reverse the first `count` indices of each flipped example, and keep the others.
     order = torch.where(flip & (index < count), count - 1 - index, index)
     reordered = positions.gather(1, order)
     target = target.gather(1, order[:, :, None, None].expand_as(target))
@@ -140,7 +146,7 @@ def _degrade(
     condition: Tensor, is_gap: bool, settings: Augmentation, columns: Tensor, noise: Callable[[], Tensor]
 ) -> Tensor:
     """Change contrast and add noise; in gaps also brighten one real slice and drop outer ones."""
-    signed = 2 * columns - 1
+    signed = 2 * columns - 1  # uniform in [-1, 1)
     if contrast := settings.contrast:
         condition = (
             condition * (1 + contrast * signed[RandomColumn.SLOPE]) + contrast * signed[RandomColumn.OFFSET]
@@ -152,9 +158,11 @@ def _degrade(
     if settings.brightness_jump:
         count = len(CONDITION_OFFSETS)
         slices = torch.arange(count, device=condition.device)[:, None, None]
+        # Pick one of the slices of each example at random: (N, C, 1, 1).
         is_jumping = (count * columns[RandomColumn.JUMPING]).long() == slices
         condition = condition + settings.brightness_jump * signed[RandomColumn.JUMP] * is_jumping
-    first, before, after, last = condition.split(1, 1)
+    # Imitate the ends of a volume, where an outer slice is a copy of its inner neighbour.
+    first, before, after, last = condition.split(1, dim=1)
     first = torch.where(columns[RandomColumn.NO_FIRST] < MISSING_SLICE_FRACTION, before, first)
     last = torch.where(columns[RandomColumn.NO_LAST] < MISSING_SLICE_FRACTION, after, last)
     return torch.cat([first, before, after, last], 1)
@@ -176,6 +184,7 @@ def _adjust_tone(
 def add_scan_noise(condition: Tensor, settings: ScanNoise, draws: Draws) -> Tensor:
     """Add noise to images (N, C, H, W)."""
     _, channels, height, width = condition.shape
+    # Eight uniform random numbers per example, each of shape (N, 1, 1, 1).
     level, correlation_draw, weight_x, weight_y, dependence_draw, slope_draw, streak_draw, streak_strength = (
         draws.uniform(8).T[:, :, None, None, None].to(condition.device)
     )
@@ -186,16 +195,14 @@ def add_scan_noise(condition: Tensor, settings: ScanNoise, draws: Draws) -> Tens
     noise = white[..., 1:-1] + weight_x * (white[..., 2:] + white[..., :-2])
     noise = noise[..., 1:-1, :] + weight_y * (noise[..., 2:, :] + noise[..., :-2, :])
     noise = noise / ((1 + 2 * weight_x**2) * (1 + 2 * weight_y**2)).sqrt()
-    # Let the variance depend linearly on the brightness.
+    # Let the variance depend linearly on the brightness, with a slope between -0.5 and 1.
     slope = torch.where(dependence_draw < SIGNAL_DEPENDENT_FRACTION, 1.5 * slope_draw - 0.5, 0.0)
     mean = condition.mean((2, 3), keepdim=True)
     noise = noise * (1 + slope * (condition - mean)).clamp(0.25, 4).sqrt()
     # Offset whole scan lines.
     line_offsets = draws.normal(channels, height, 1).to(condition.device)
-    noise = (
-        noise
-        + torch.where(streak_draw < STREAKED_FRACTION, MAX_STREAK_RATIO * streak_strength, 0.0) * line_offsets
-    )
+    streak_std = torch.where(streak_draw < STREAKED_FRACTION, MAX_STREAK_RATIO * streak_strength, 0.0)
+    noise = noise + streak_std * line_offsets
     # Scale to a log-uniform level; the range of intensities is 2.
     low, high = settings.level
     return condition + 2 * low * (high / low) ** level * noise
@@ -214,19 +221,18 @@ def denoise_some_gaps(slices: Tensor, clean: Tensor, denoiser: str, draws: Draws
     denoise_draw, joint_draw, partial_draw = draws.uniform(3).T
     is_clean = (slices == clean).flatten(1).all(1)
     chosen = denoise_draw < torch.where(is_clean, CLEAN_DENOISED_FRACTION, NOISY_DENOISED_FRACTION)
+    # In a partly denoised gap, each slice is skipped with a probability of one half: (N, 4).
     is_skipped = (partial_draw < PARTIAL_DENOISING_FRACTION)[:, None] & (draws.uniform(slices.shape[1]) < 0.5)
     model = load_cached_model(model_folder(denoiser), str(slices.device))
     denoised = slices.clone()
     for gap in chosen.nonzero().flatten().tolist():
         stack = slices[gap]
-        distinct = [z for z in range(len(stack)) if not z or not stack[z].equal(stack[z - 1])]
-        for z in distinct:  # the later ones overwrite, so that a repeated slice stays a copy
-            others = (
-                sorted(distinct, key=lambda n: abs(n - z))
-                if joint_draw[gap] < JOINT_DENOISING_FRACTION
-                else [z]
-            )
-            denoised[gap, z:] = (
-                stack[z] if is_skipped[gap, z] else fuse_tensors(model, stack[others]).denoised
-            )
+        distinct = [z for z in range(len(stack)) if z == 0 or not stack[z].equal(stack[z - 1])]
+        is_joint = joint_draw[gap] < JOINT_DENOISING_FRACTION
+        for z in distinct:
+            # `fuse_tensors` denoises the first slice of its input with the help of the others.
+            nearest_first = sorted(distinct, key=lambda n: abs(n - z)) if is_joint else [z]
+            result = stack[z] if is_skipped[gap, z] else fuse_tensors(model, stack[nearest_first]).denoised
+            # Also fill all later slices, so that a repeated slice stays a copy; distinct ones overwrite this.
+            denoised[gap, z:] = result
     return torch.cat([denoised, slices - denoised], 1)

@@ -6,11 +6,12 @@ Conventions
   pixels learns their mean, the clean image, if the noise has zero mean and is independent beyond the blind
   spot (`core.batch`). The spread of possible clean images is not learned, so the model draws no
   samples.
-* A pixel is hidden with its whole blind spot: each of these pixels takes the value of another nearby one
-  outside the blind spot. One pixel is hidden in each cell of a grid, whose cells are `CELL_SIZE_RATIO` times
-  as high and wide as the blind spot, at a random position, such that blind spots do not overlap.
-* The hidden pixels depend only on the given random numbers. The target is NaN elsewhere, so that the loss
-  counts only hidden pixels, augmented like the rest (`training.augmentation`).
+* The *blind spot* of a pixel is the pixel itself and the neighbours that share its noise. To hide a pixel,
+  each pixel of its blind spot takes the value of a random *donor*: a nearby pixel outside the blind spot.
+* The image is divided into *cells*, `CELL_SIZE_RATIO` times as high and wide as the blind spot. One random
+  pixel, the *centre*, is hidden in each cell, such that blind spots do not overlap.
+* The hidden pixels depend only on the given random numbers. The target is NaN except at the centres, so that
+  the loss counts only these. Augmentation is applied afterwards (`training.augmentation`).
 """
 
 from __future__ import annotations
@@ -87,30 +88,32 @@ def hide_pixels(
     device = condition.device
     middle = channels // 2
     cell = [CELL_SIZE_RATIO * (2 * half_width + 1) for half_width in spot]
-    sides, cells, half_widths = to_device(torch.tensor([(height, width), cell, spot]), device)
+    sides, cell_shape, half_widths = to_device(torch.tensor([(height, width), cell, spot]), device)
 
     # Choose a centre in each cell. Positions are (N, cell, pixel of its blind spot, 2), with y first.
     rows = ceil(height / cell[0])
     columns = ceil(width / cell[1])
-    corners = cells * to_device(torch.ones(rows, columns).nonzero(), device)
-    jitter = uniform(2, rows, columns).flatten(2).mT * (cells - 2 * half_widths)
+    cell_indices = torch.ones(rows, columns).nonzero()  # (cell, 2): the row and column of every cell
+    corners = cell_shape * to_device(cell_indices, device)
+    fractions = uniform(2, rows, columns).flatten(2).mT  # (N, cell, 2)
+    jitter = fractions * (cell_shape - 2 * half_widths)  # leaves room between adjacent blind spots
     centres = (corners + jitter.long())[:, :, None]
     inside = (centres < sides).all(-1)
 
-    # Find the pixels of each blind spot, and the source of their new values.
+    # Find the pixels of each blind spot, and draw a donor for each.
     spot_offsets = to_device(_offsets_from_centre(blind_spot_mask(spot, max(spot))), device)
     hidden = centres + spot_offsets
     valid = inside & ((hidden >= 0) & (hidden < sides)).all(-1)
     radius = min(max(MIN_DONOR_RADIUS, 2 * max(spot)), (min(height, width) - 1) // 2)
     donor_offsets = to_device(_offsets_from_centre(~blind_spot_mask(spot, radius)), device)
-    sources = (
-        centres + donor_offsets[(uniform(rows * columns, len(spot_offsets)) * len(donor_offsets)).long()]
-    )
+    donor_choices = (uniform(rows * columns, len(spot_offsets)) * len(donor_offsets)).long()
+    donors = centres + donor_offsets[donor_choices]
 
-    # Replace these pixels in the condition, and keep only the centres of the target.
+    # Replace these pixels in the condition, and keep only the centres of the target. Positions that
+    # are read wrap around at the edges of the image.
     image = condition[:, middle]
     masked = condition.clone()
-    masked[:, middle] = _copy_pixels(image, sources % sides, image, hidden, valid)
+    masked[:, middle] = _copy_pixels(image, donors % sides, image, hidden, valid)
     unknown = torch.full_like(target, torch.nan)
     return masked, _copy_pixels(target, centres % sides, unknown, centres, inside)
 
@@ -131,7 +134,8 @@ def _copy_pixels(source: Tensor, origins: Tensor, images: Tensor, positions: Ten
     spare = pixels.shape[1]
     values = source.flatten(1).gather(1, indices(origins))
     destinations = torch.where(valid.flatten(1), indices(positions), spare)
-    return F.pad(pixels, (0, 1)).scatter(1, destinations, values)[:, :spare].view_as(images)
+    with_spare = F.pad(pixels, (0, 1))
+    return with_spare.scatter(1, destinations, values)[:, :spare].view_as(images)
 
 
 def _offsets_from_centre(mask: Tensor) -> Tensor:

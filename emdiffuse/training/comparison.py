@@ -1,19 +1,25 @@
 """Compare a trained model with its starting model, on held-out data that are restored as a user's would be.
 
+A *region* is a held-out part of an image or a volume. A *trial* is an input that is made from a region,
+together with the *truth* against which its restoration is scored. A *gain* is a ratio of mean squared errors,
+in dB.
+
 Conventions
 -----------
 * Both models restore the regions of `patches.held_out` with the code of the stage `restore`, and thus with
   its scaling, its corrections and its rounding.
-* An isotropic region is first turned into slices of a factor and a thickness that the model is trained for,
-  with the disturbances that its configuration states, or with typical ones for `disturbances: true`.
+* An isotropic region is first subsampled along z, with a slice spacing (*factor*) and a thickness that the
+  model is trained for. The slices get the imaging faults (*disturbances*) that the model's configuration
+  states, or typical ones for `disturbances: true`.
 * An anisotropic region has no truth between its slices, so every second slice is left out and predicted. That
   is the only test along z, and a strict one: the gaps are twice as wide, and the noise of the slices hides a
   part of any gain.
-* Restored lateral planes are subsampled like an isotropic region. The result is averaged along z as the
-  microscope did, and scored against the measured slices, because the planes themselves would reward a model
-  for imitating the one that restored them. Their difference from the slices is treated as noise. A gain there
-  need not hold along z, so the measured slices of these regions are tested by leaving some out, too.
-* A model of another zoom is followed by cubic interpolation.
+* *Lateral planes* are side views, (z, x) or (z, y), of a volume that a pretrained model has restored. A stack
+  of them is subsampled like an isotropic region. The result is averaged along z as the microscope did, and is
+  scored against the measured slices: the planes themselves would reward a model for imitating the pretrained
+  one. The difference between planes and slices is treated as noise. A gain on lateral planes need not hold
+  along z, so these regions are also tested by leaving out measured slices.
+* If a model enlarges images less than the truth requires, cubic interpolation does the rest.
 * Denoisers that see neighbouring slices, or that have no clean images, are compared on patches instead.
 * Errors are averaged in blocks, whose paired differences give the uncertainty of a gain.
 """
@@ -84,11 +90,11 @@ class Improvement(NamedTuple):
         decibels = 10 * float(np.log10(others.mean() / errors.mean()))
         if len(errors) < 2:
             return cls(decibels, abs(decibels))
+        # The standard error of the natural logarithm of the ratio of the means, by the delta method.
         standard_error = np.std(others / others.mean() - errors / errors.mean(), ddof=1) / sqrt(len(errors))
-        return cls(
-            decibels,
-            10 / log(10) * float(stdtrit(len(errors) - 1, (1 + CONFIDENCE_LEVEL) / 2) * standard_error),
-        )
+        t_quantile = stdtrit(len(errors) - 1, (1 + CONFIDENCE_LEVEL) / 2)  # of Student's t distribution
+        decibels_per_log = 10 / log(10)
+        return cls(decibels, decibels_per_log * float(t_quantile * standard_error))
 
     @property
     def is_clear(self) -> bool:
@@ -153,7 +159,7 @@ class HeldOutTrial:
 
     def _in_shape_of_truth(self, output: NDArray[Any]) -> NDArray[np.float64]:
         restored = self.enlarged(output[: self.weights.shape[1]])
-        estimate = np.tensordot(self.weights, restored, 1)
+        estimate = np.tensordot(self.weights, restored, axes=1)
         return estimate if self.row_weights is None else self.row_weights @ estimate
 
     def voxel_errors(self, estimate: NDArray[np.float64]) -> BlockErrors:
@@ -164,10 +170,15 @@ class HeldOutTrial:
         errors = estimate - self.truth
         weights = self.weights if self.row_weights is None else self.row_weights
         noise_fraction = min(self.noise / np.nanmean(errors**2), MAX_NOISE_FRACTION) if self.noise else 0.0
-        return np.asarray(errors * sqrt((1 - noise_fraction) * (2 - np.square(weights).sum(1).mean())))
+        # This factor is 1 for thin slices, with a single weight of 1, and approaches 2 for thick ones.
+        variance_factor = 2 - np.square(weights).sum(axis=1).mean()
+        return np.asarray(errors * sqrt((1 - noise_fraction) * variance_factor))
 
     def block_errors(self, errors: NDArray[np.float64], power: int = 2) -> BlockErrors:
-        """Return the mean `power` of errors (n, y, x) in the blocks with a truth, in units of the range."""
+        """Raise errors (n, y, x) to a `power`, and return their mean in each block that has a truth.
+
+        The errors are first divided by the intensity range of the input.
+        """
         means = error_block_means((errors / self.input.intensity.span) ** power)
         return means[np.isfinite(means)]
 
@@ -178,7 +189,7 @@ def region_trials(regions: Sequence[HeldOutRegion], model: Model, folder: Path) 
         volume = region.truth
         path = folder / f"{number}.ome.zarr"
         depth = volume.array.shape[0]
-        if region.input is not None:
+        if region.input is not None:  # a pair of images
             yield HeldOutTrial(
                 _with_unknown_pixel_size(region.input, factor=1), volume.array[:, :, :], np.ones((1, 1))
             )
@@ -188,7 +199,9 @@ def region_trials(regions: Sequence[HeldOutRegion], model: Model, folder: Path) 
         elif model.patches.restored_planes and region.slices is None:
             continue  # cut by an earlier version
         elif factors := [factor for factor in model.factors if 3 * factor < depth]:
-            trial = _subsampled_trial(volume, path, model, factors[-1 - number % len(factors)], number)
+            # Successive regions cycle backwards through the factors at which four slices fit.
+            factor = factors[-1 - number % len(factors)]
+            trial = _subsampled_trial(volume, path, model, factor, number)
             yield _with_measured_truth(trial, region.slices) if region.slices else trial
 
 
@@ -197,7 +210,7 @@ def trials_along_z(regions: Sequence[HeldOutRegion], folder: Path) -> Iterator[H
     for number, region in enumerate(regions):
         if region.slices is None:
             continue
-        slices = region.slices.array[:, :, :].swapaxes(0, 1)
+        slices = region.slices.array[:, :, :].swapaxes(0, 1)  # z is stored as the second axis
         if len(slices) < 3 or np.isnan(slices).any():
             continue
         pixel, spacing, _ = region.slices.voxel_size
@@ -218,6 +231,7 @@ def restoration_scores(model: RestorationModel, trials: Sequence[HeldOutTrial]) 
         estimate = trial.restore(model, Sampler())
         errors.append(trial.block_errors(estimate - trial.truth))
         truth = trial.truth if trial.denoised is None else trial.denoised
+        # The share of the noise is what the error loses when it is measured against the denoised truth.
         noise.append(errors[-1] - trial.block_errors(estimate - truth))
     return BlockScores(np.concatenate(errors), np.concatenate(noise))
 
@@ -238,8 +252,8 @@ def interpolation_scores(trials: Sequence[HeldOutTrial]) -> BlockScores:
 def denoising_scores(model: RestorationModel, patches: PatchStore, augmentation: Augmentation) -> BlockScores:
     """Return the score of a denoiser on the validation patches.
 
-    Without clean images it is Stein's estimate (see `neighbours.risk`), for noise with the measured
-    correlation. Hiding pixels is no option, because the shipped model relies on the pixel itself.
+    Without clean images it is Stein's unbiased risk estimate (see `neighbours.risk`), for noise with the
+    measured correlation. Hiding pixels is no option, because the shipped model relies on the pixel itself.
     """
     errors = []
     variances = []
@@ -253,9 +267,8 @@ def denoising_scores(model: RestorationModel, patches: PatchStore, augmentation:
             # Add twice the part of the noise that the model keeps, which a small probe reveals.
             noise = torch.from_numpy(noise_like(truth.numpy(), patches.facts.noise, row))
             stack[len(stack) // 2] += PROBE_STRENGTH * noise
-            squared_error += (
-                2 * float((noise * (_denoise_middle_slice(model, stack) - denoised)).mean()) / PROBE_STRENGTH
-            )
+            response = _denoise_middle_slice(model, stack) - denoised
+            squared_error += 2 * float((noise * response).mean()) / PROBE_STRENGTH
             variances.append(float(noise.square().mean()))
         errors.append(squared_error)
     error = np.mean(errors, keepdims=True)
@@ -266,7 +279,10 @@ def _denoise_middle_slice(model: RestorationModel, stack: torch.Tensor) -> torch
     """Denoise the middle of one or three slices (n, y, x); the outer ones may be the same."""
     if model.description.context:
         batch = Batch.of_images(stack[None])
-        return model.restore(batch, Sampler(steps=1), lambda sample, step: torch.empty(0))[0][0, 0].cpu()
+        # A single step gives the mean, so the sampler needs no noise.
+        restored = model.restore(batch, Sampler(steps=1), lambda sample, step: torch.empty(0))[0]
+        return restored[0, 0].cpu()
+    # `fuse_tensors` denoises the first slice of its input, so move the middle one to the front.
     if len(stack) == 1:
         order = [0]
     elif stack[0].equal(stack[2]):  # there is only one neighbour
@@ -289,14 +305,15 @@ def sample_errors(model: RestorationModel, trials: Sequence[HeldOutTrial]) -> Bl
 
 def _subsampled_trial(volume: Volume, path: Path, model: Model, factor: int, number: int) -> HeldOutTrial:
     """Subsample an isotropic volume into slices with `keep_every`, and return the trial that restores it."""
-    thickness = model.thicknesses[-1 - number % 2]
+    thickness = model.thicknesses[-1 - number % 2]  # regions alternate between the thickest and the thinnest
     configured = model.augmentation.disturbances
     typical = TYPICAL_DISTURBANCES if configured and slab_depth(factor, thickness) > 1 else None
     disturbances = configured if isinstance(configured, Disturbances) else typical
     keep_every(volume.path, factor, path, "held_out", thickness, disturbances=disturbances)
     slices = _with_unknown_pixel_size(open_volume(path), factor)
     grid = slice_grid(slices)
-    # The ends would count far more in a shallow region than they do in a volume.
+    # Score only the generated slices between the first and the last real one. The ends would count far more
+    # in a shallow region than they do in a volume.
     inner = range(ceil(grid.centre(0)), ceil(grid.centre(grid.slices - 1)))
     generated = [z for z in inner if grid.real(z) is None]
     return HeldOutTrial(slices, volume.array[:, :, :][generated], np.eye(grid.length)[generated])
@@ -318,16 +335,19 @@ def _left_out_trial(volume: Volume, path: Path) -> HeldOutTrial:
 
 def _with_measured_truth(trial: HeldOutTrial, slices: Volume) -> HeldOutTrial:
     """Return a trial of lateral planes in which the truth of each row is the nearest measured slice."""
-    _, height, width = slices.voxel_size
-    geometry = (height / width, slices.facts.thickness)
+    # `slices` is (plane, z, x or y), so each of its rows belongs to one measured slice.
+    _, slice_spacing, pixel_size = slices.voxel_size
+    geometry = (slice_spacing / pixel_size, slices.facts.thickness)
     spacing, thickness = (Fraction(value).limit_denominator(1000) for value in geometry)
     grid = SliceGrid(slices.array.shape[1], spacing, thickness=thickness)
     nearest = [grid.nearest(z) for z in range(grid.length)]
     weights = _slice_weights(grid, nearest, grid.length)
     planes = slices.array[:, :, :]
-    measured = planes[trial.weights.argmax(1)][:, nearest]
+    scored_planes = trial.weights.argmax(axis=1)  # each row of these weights selects one plane
+    measured = planes[scored_planes][:, nearest]
     denoised = np.where(np.isnan(measured), np.nan, weights @ trial.truth)
-    # What the restoration removed includes coarse grain, but is zero if it kept the slices.
+    # Take the larger of two estimates of the noise. The difference from the restored planes also captures
+    # coarse grain, but it is zero if the restoration left the measured slices unchanged.
     noise = max(_noise_variance(planes.swapaxes(0, 1)), float(np.nanmean((measured - denoised) ** 2)))
     return replace(trial, truth=measured, row_weights=weights, denoised=denoised, noise=noise)
 

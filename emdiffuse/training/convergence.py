@@ -4,8 +4,8 @@ Conventions
 -----------
 * A *history* lists the validations in order: `step`, `seconds`, `validation_psnr` (dB), ... Without clean
   images it has `validation_loss` instead, the squared error against noisy pixels: see `validation_score`. An
-  entry of step 0 is the score of the starting model before training. The best of the other entries is the
-  candidate, the first of equals.
+  entry of step 0 is the score of the starting model before training. The best of the other entries
+  provides the trained weights; in a tie, the earliest does.
 * The *slope* of the curve is that of a least-squares line through its last third, with its standard error
   from the residuals. Because the learning rate falls towards the end, a flat curve shows that more steps of
   this schedule would not help, not that nothing more could be learned.
@@ -147,8 +147,12 @@ def assess_convergence(history: History, ended: str, choice: WeightsChoice | Non
 
 
 def validation_score(entry: dict[str, float]) -> float:
-    """Return the score that selects weights, in dB: that of samples, or else the PSNR of the mean."""
+    """Return the score of a validation in dB, by which the best weights are selected.
+
+    It is based on the continuous ranked probability score (CRPS) of samples, if any, and else is a PSNR.
+    """
     if "validation_crps" in entry:
+        # Intensities span [-1, 1], so the peak signal is 2 here, and its square is 4 below.
         return 20 * math.log10(2 / max(entry["validation_crps"], 1e-6))
     if "validation_psnr" in entry:
         return entry["validation_psnr"]
@@ -188,13 +192,14 @@ class DurationEstimator:
     def after(self, step: int) -> str | None:
         """Return the estimate in words once, when enough steps have been timed; otherwise None."""
         self.first = self.first or (step, time.monotonic())
-        first, begin = self.first
-        elapsed = time.monotonic() - begin
-        timed_steps = step - first
+        first_step, start_time = self.first
+        elapsed = time.monotonic() - start_time
+        timed_steps = step - first_step
         if self.reported or timed_steps < 2 or elapsed < TIMED_SECONDS:
             return None
         self.reported = True
-        return describe_remaining_time(self.training, self.limit, first, self.seconds, timed_steps / elapsed)
+        rate = timed_steps / elapsed
+        return describe_remaining_time(self.training, self.limit, first_step, self.seconds, rate)
 
 
 def describe_remaining_time(training: Training, limit: int, step: int, seconds: float, rate: float) -> str:

@@ -2,10 +2,14 @@
 
 Conventions
 -----------
-* The blocks of one *pool* at a time are in the memory of the device. Most stores are a single pool. A larger
-  one is divided into pools that alternate. With the key `examples`, each has blocks of every dataset.
+* A *block* is a stack of 2D *planes* that is larger than a patch. Its *cells* are boxes of the offsets at
+  which a patch may be cropped.
+* A *pool* is the set of blocks that is in the memory of the device. Most stores are a single pool. A larger
+  store is divided into pools that take turns. With the setting `examples`, each pool has blocks of every
+  dataset.
 * The pool of a step depends only on the store and the settings, so that all devices see the same crops.
-* The images of an example are weighted sums of the planes of its crop, which also makes thick slices.
+* Each image of an example, in its input (*condition*) or its target, is a weighted sum of the planes of its
+  crop. Most weights just select one plane, but a thick slice averages several.
 """
 
 from __future__ import annotations
@@ -49,7 +53,12 @@ class PatchCrop(NamedTuple):
 
 
 class CropSampler:
-    """Draws and cuts random crops from the pool of one training step."""
+    """Draws and cuts random crops from the pool of one training step.
+
+    * model: the user's settings for the model.
+    * pool: the index of this step's pool, and the number of pools.
+    * datasets: the numbers of the datasets that are drawn from separately, or (None,) for all together.
+    """
 
     def __init__(self, patches: PatchStore, model: Model, step: int) -> None:
         self.patches = patches
@@ -72,28 +81,35 @@ class CropSampler:
             )
         # Draw a cell for each crop, and an offset within that cell.
         cells = blocks.cells[random.choice(rows, count)]
-        steps = np.array([[blocks.layouts[number].step] for number in cells[:, 0]])
-        offsets = cells[:, 1:4] + steps * random.integers(cells[:, 4:])
-        origins = [blocks.origins[number] for number in cells[:, 0]]
-        if self.model.thicknesses[1] and blocks.positions is None:
+        block_numbers = cells[:, 0]
+        first_offsets = cells[:, 1:4]
+        offset_counts = cells[:, 4:]
+        steps = np.array([[blocks.layouts[number].step] for number in block_numbers])
+        offsets = first_offsets + steps * random.integers(offset_counts)
+        origins = [blocks.origins[number] for number in block_numbers]
+        # Only stores of earlier versions have `positions`; their patches already have a slice thickness.
+        _, max_thickness = self.model.thicknesses
+        if max_thickness and blocks.positions is None:
             origins = [with_random_thickness(origin, self.model, random) for origin in origins]
-        fields = zip(cells[:, 0].tolist(), origins, offsets.tolist(), strict=True)
+        fields = zip(block_numbers.tolist(), origins, offsets.tolist(), strict=True)
         return [PatchCrop(number, origin, tuple(offset)) for number, origin, offset in fields]
 
     def cut(self, crops: Sequence[PatchCrop], device: torch.device = CPU) -> tuple[Batch, Tensor]:
         """Return the batch and the target (N, D, H, W) of some crops; absent slices are NaN."""
         planes = self._planes(crops, device)
         plane_weights = self._weights(crops, planes.shape[1])
-        condition, target, positions = (np.stack(part) for part in zip(*plane_weights, strict=True))
-        weights = np.nan_to_num(np.concatenate([condition, target], 1)[..., 0])
+        condition_weights, target_weights, positions = (np.stack(p) for p in zip(*plane_weights, strict=True))
+        channels = condition_weights.shape[1]
+        # (N, image, plane); the weights of absent slices are NaN, and become 0
+        weights = np.nan_to_num(np.concatenate([condition_weights, target_weights], axis=1)[..., 0])
         factors = [crop.block.factor for crop in crops]
         thicknesses = [crop.block.permille / 1000 for crop in crops]
         columns = [upload(np.asarray(part, np.float32), device) for part in (positions, factors, thicknesses)]
         # One matrix product turns the planes into the images of both condition and target.
         images = (upload(weights, device) @ planes.flatten(2)).unflatten(2, (self.size, self.size))
-        batch = Batch(images[:, : condition.shape[1]], *columns)
+        batch = Batch(images[:, :channels], *columns)
         absent = batch.positions.isnan()[:, :, None, None]
-        return batch, torch.where(absent, torch.nan, images[:, condition.shape[1] :])
+        return batch, torch.where(absent, torch.nan, images[:, channels:])
 
     def _planes(self, crops: Sequence[PatchCrop], device: torch.device) -> Tensor:
         """Return the planes (N, depth, H, W) of crops; a shallower one repeats its last plane."""
@@ -103,11 +119,13 @@ class CropSampler:
         table = []
         for number, _, (z, y, x) in crops:
             _, _, height, width, depth, _ = self.patches.blocks.layouts[number]
-            table.append((starts[number] + (z * height + y) * width + x, height * width, width, depth - 1))
+            first_value = starts[number] + (z * height + y) * width + x
+            table.append((first_value, height * width, width, depth - 1))
         columns = upload(np.array(table, np.int32).T, device)
-        first, plane_stride, row_stride, last_plane = columns[..., None, None, None]
-        # Gather all crops with a single index.
-        planes = torch.arange(max(row[-1] for row in table) + 1, dtype=torch.int32, device=device)
+        first, plane_stride, row_stride, last_plane = columns[..., None, None, None]  # each (N, 1, 1, 1)
+        # Gather all crops with a single index (N, depth, H, W) into the flat values of the pool.
+        max_depth = max(last for *_, last in table) + 1
+        planes = torch.arange(max_depth, dtype=torch.int32, device=device)
         pixels = torch.arange(self.size, dtype=torch.int32, device=device)
         corners = first + plane_stride * planes[:, None, None].minimum(last_plane)
         index = corners + row_stride * pixels[:, None] + pixels
@@ -115,14 +133,20 @@ class CropSampler:
         return selected.view(index.shape).float()
 
     def _weights(self, crops: Sequence[PatchCrop], depth: int) -> list[Patch]:
-        """Return the weight of each plane in the images of each crop, by cutting an identity matrix."""
+        """Return, for each crop, the weights (image, plane, 1) of the planes in its condition and target.
+
+        Cutting a patch is linear in its planes. So it yields these weights when it is applied to an identity
+        matrix, in which plane i is 1 at pixel i and 0 elsewhere.
+        """
         identity = np.eye(depth, dtype=np.float32)[..., None]
         positions = self.patches.blocks.positions
         if positions is not None or not self.model.volumetric:
+            # The planes already are the images of the condition, followed by those of the target.
             cut = Patch(*np.split(identity, [self.patches.condition.shape[1]]))
             if positions is None:
                 return [cut] * len(crops)
             return [cut._replace(positions=positions[crop.number]) for crop in crops]
+        # The weights of a volume's patch do not depend on where it lies, so compute them once for each kind.
         kinds = [crop.block._replace(dataset=0, z=0, y=0, x=0) for crop in crops]
         gaps = {kind: gap_from_planes(identity, kind, self.model) for kind in set(kinds)}
         return [gaps[kind] for kind in kinds]
@@ -130,7 +154,10 @@ class CropSampler:
     def _load(self, device: torch.device) -> tuple[Tensor, dict[int, int]]:
         """Return the values of the pool on a device, and where each block starts among them."""
         blocks = self.patches.blocks
-        numbers = [number for dataset in self.datasets for number in blocks.partition(*self.pool, dataset)[0]]
+        numbers: list[int] = []
+        for dataset in self.datasets:
+            block_numbers, _ = blocks.partition(*self.pool, dataset)
+            numbers += block_numbers
         edges = np.cumsum([0, *(blocks.layouts[number].size for number in numbers)]).tolist()
         values = np.empty(edges[-1], np.float16)
         for number, (start, stop) in zip(numbers, pairwise(edges), strict=True):

@@ -10,9 +10,9 @@ STATS_FILE = "stats.jsonl"
 
 
 def describe_validation(entry: dict[str, float]) -> str:
-    """Return the loss and the validation scores of an entry, with those of the input for comparison.
+    """Describe the loss and the scores of one validation, with the scores of the input for comparison.
 
-    For gaps and for super-resolution, the input is interpolated.
+    The latter have the prefix ``plain_``. For volumes and for super-resolution, the input is interpolated.
     """
     loss = f"loss {entry['loss']:.4g}, " if "loss" in entry else ""
     if "validation_psnr" not in entry:

@@ -2,11 +2,14 @@
 
 Conventions
 -----------
+* An example has a *condition*, which the network sees, and a *target*. Its *slot* is its row in the whole
+  batch, which several processes may share. `model` is the user's settings, and `patches.facts` is the
+  metadata of the patch store.
 * The examples of step n depend only on (seed, n), and each one on its position in the batch: neither resuming
   nor the number of processes that share a batch changes them.
 * Patches are cropped (`training.crops`) and augmented on the device of the network, whatever the size of the
   store. Only the noise of augmentation differs between devices, because of their generators.
-* With the key `examples`, threads draw them ahead on the CPU (`training.examples`) instead of cropping.
+* With the setting `examples`, threads simulate examples in advance on the CPU (`training.examples`).
 """
 
 from __future__ import annotations
@@ -51,7 +54,8 @@ SIMULATED_NOISE_STREAM = 21  # which pairs get simulated noise instead of their 
 
 def stream_seed(seed: int, step: int, stream: int) -> int:
     """Return a distinct seed for a step and a stream."""
-    return int(np.random.SeedSequence([seed, step, stream]).generate_state(1, np.uint64)[0] >> np.uint64(1))
+    state = np.random.SeedSequence([seed, step, stream]).generate_state(1, np.uint64)[0]
+    return int(state >> np.uint64(1))  # 63 bits, which also fit a signed integer
 
 
 def crops_of_step(patches: PatchStore, model: Model, step: int) -> list[PatchCrop]:
@@ -71,7 +75,7 @@ def batches(
     patches: PatchStore, model: Model, slots: NDArray[np.int64], step: int, device: torch.device = CPU
 ) -> Iterator[tuple[Batch, Tensor]]:
     """Yield the augmented examples of a process, starting at `step`; `slots` are its rows of each batch."""
-    if not model.examples:
+    if not model.examples:  # this branch never ends
         yield from (draw_batch(patches, model, number, slots, device) for number in count(step))
     workers = thread_count(MAX_WORKERS)
     with ThreadPoolExecutor(workers, "feed") as pool:
@@ -109,14 +113,13 @@ def _augment_batch(
         )
 
     spot = blind_spot_extent(patches, training)
-    axis = slice_axis(patches, model, step)
+    axis = slice_axis(patches, model, step)  # None, unless the patches are side views of a volume
     # Hide pixels, or replace some inputs by their targets, which then get simulated noise.
     if spot is not None:
         condition, target = hide_pixels(condition, target, spot, draws(MASKING_STREAM).uniform)
     elif (scan_noise := settings.scan_noise) and scan_noise.share and not patches.facts.noisy:
-        condition = torch.where(
-            draws(SIMULATED_NOISE_STREAM).uniform(1, 1, 1) < scan_noise.share, target, condition
-        )
+        is_replaced = draws(SIMULATED_NOISE_STREAM).uniform(1, 1, 1) < scan_noise.share
+        condition = torch.where(is_replaced, target, condition)
     is_clean = _is_target(condition, target)
     if axis or (spot and spot[0] != spot[1]):  # rows and columns are not interchangeable
         settings = settings.but(transposition=False)
@@ -137,7 +140,7 @@ def _augment_batch(
 
 
 def _simulate_microscope(batch: Batch, is_clean: Tensor, settings: Augmentation, draws: Draws) -> Batch:
-    """Return a batch with the disturbances of gaps, or with scan noise in the images marked by `is_clean`."""
+    """Add imaging faults to a batch: disturbances to slices, or scan noise to images marked by `is_clean`."""
     condition = batch.condition
     if settings.disturbances:
         configured = None if settings.disturbances is True else settings.disturbances
@@ -156,7 +159,7 @@ def _is_target(condition: Tensor, target: Tensor) -> Tensor:
 
 
 def read_batch(patches: PatchStore, row: int, settings: Augmentation | None = None) -> tuple[Batch, Tensor]:
-    """Return the batch of a row without augmentation, and its target (1, D, H, W), NaN in absent slices.
+    """Return one stored patch as an unaugmented batch, and its target (1, D, H, W), NaN in absent slices.
 
     Of the `settings`, only scan noise and disturbances are applied; they are seeded by the row.
     """

@@ -1,7 +1,10 @@
-"""Training on restored lateral planes (`patches.lateral`), with errors averaged as the slices were.
+"""Average the training errors along z, for models that are trained on lateral planes.
 
-The z axis of the volume runs along the rows of a patch. Every second step transposes its whole batch, so that
-the network learns fine detail in both directions.
+*Lateral planes* are side views of a volume that a pretrained model has restored (`patches.lateral`). Their
+detail along z is only that model's guess, so errors are averaged over one slice spacing before they count.
+
+In a stored patch, z is the vertical axis. Every second step transposes its whole batch, so that the network
+learns fine detail in both directions.
 """
 
 from __future__ import annotations
@@ -16,7 +19,7 @@ from emdiffuse.patches.cut import PatchStore
 
 
 class SliceAxis(NamedTuple):
-    """The z axis in lateral planes: the slice spacing in pixels, and whether it runs along the columns."""
+    """The z axis in lateral planes: the slice spacing in pixels, and whether z is horizontal."""
 
     spacing: int
     transposed: bool = False
@@ -27,13 +30,18 @@ class SliceAxis(NamedTuple):
         errors = (estimate - truth).mT if self.transposed else estimate - truth
         # Apply a box filter one slice spacing wide, normalised so that it also holds at the edges.
         rows = torch.arange(errors.shape[-2], device=errors.device)
-        weights = (self.spacing / 2 + 0.5 - (rows[:, None] - rows).abs()).clamp(0, 1).to(errors.dtype)
-        errors = weights / weights.sum(1, keepdim=True) @ errors
+        distances = (rows[:, None] - rows).abs()  # (H, H)
+        # The weight of a row is the fraction of it that the box covers.
+        weights = (self.spacing / 2 + 0.5 - distances).clamp(0, 1).to(errors.dtype)
+        errors = (weights / weights.sum(dim=1, keepdim=True)) @ errors
         return truth + (errors.mT if self.transposed else errors)
 
 
 def slice_axis(patches: PatchStore, model: Model | None = None, step: int = 0) -> SliceAxis | None:
-    """Return the z axis in the patches of a store, or in a model's examples at a step, if they have one."""
+    """Return the z axis in the patches of a store, or None if they are not lateral planes.
+
+    Given a `model` and a `step`, it refers to that step's training examples, which may be transposed.
+    """
     if patches.facts.lateral is None:
         return None
     transposed = model is not None and model.augmentation.transposition and step % 2 == 1

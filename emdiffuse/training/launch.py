@@ -2,11 +2,11 @@
 
 Conventions
 -----------
-* Before a job's time limit, SLURM sends it SIGUSR2: it saves its state and requeues itself, as long as
-  it advances, or else up to the user's limit.
-* SIGTERM comes from scancel, from scontrol requeue, and from a preemption with a grace time. After the first
-  two it saves and exits: SLURM knows whether it runs again. In a grace time it requeues itself, because SLURM
-  takes a job that ends by itself as failed.
+* Shortly before a job's time limit, SLURM sends it SIGUSR2. The job then saves its state and requeues itself:
+  up to the user's limit if there is one, and otherwise for as long as training advances.
+* SIGTERM comes from scancel, from scontrol requeue, and from a preemption with a grace time. In the first two
+  cases the job saves and exits, since SLURM knows whether it is to run again. After a preemption it requeues
+  itself, because SLURM regards a job that exits during the grace time as failed.
 * A process that fails reports why, and exits at once with an error. Then srun, or its parent, ends the
   others, which would otherwise wait for it in NCCL.
 """
@@ -109,7 +109,7 @@ class TrainingJob:
         environment = submitit.JobEnvironment()
         # address of the first node, on which srun runs; node names may not resolve
         address = os.environ.get("SLURM_LAUNCH_NODE_IPADDR") or environment.hostnames[0]
-        port = 20000 + int(environment.raw_job_id) % 12000
+        port = 20000 + int(environment.raw_job_id) % 12000  # all tasks of a job derive the same port
         _set_rank(environment.global_rank, environment.local_rank, environment.num_tasks, address, port)
         time_limit_signal = signal.Signals[f"SIG{environment.USR_SIG}"]
         requeue = signal.getsignal(time_limit_signal)  # submitit's handler
@@ -229,7 +229,8 @@ def _train_in_processes(jobs: list[TrainingJob]) -> None:
                         os.kill(process.pid, stop.number)
         except ProcessExitedException as error:
             failure = None if failures.empty() else failures.get()
-            exit_codes = {error.error_index: error.exit_code}  # the first to end comes first
+            # `_root_cause` expects the process that ended first at the front of this dictionary.
+            exit_codes = {error.error_index: error.exit_code}
             exit_codes |= {number: process.exitcode or 0 for number, process in enumerate(workers.processes)}
             raise _root_cause(failure, exit_codes, stop.number, jobs[0].run) from None
 
@@ -246,13 +247,14 @@ def _root_cause(failure: Exception | None, codes: dict[int, int], received: int,
     if failure is not None and not isinstance(failure, LostProcess):
         return failure
     rank = next(iter(codes))
-    if failure is not None:  # it is only a consequence if a process was killed
+    # A negative exit code is the number of the signal that killed a process.
+    if failure is not None:  # a lost connection is a mere consequence if some process was killed
         killed = [rank for rank, code in codes.items() if code < 0 and code != -signal.SIGTERM]
         if not killed:
             return failure
         rank = killed[0]
     code = codes[rank]
-    if code == 128 + received:
+    if code == 128 + received:  # the exit code of a process that stopped in response to this signal
         return Interrupted(received, f"{run}: the state is saved; start again to resume")
     cause = signal.Signals(-code).name if code < 0 else f"exit code {code}"
     return LaunchError(
@@ -270,7 +272,7 @@ def _train_rank(
 ) -> None:
     """Train as one of several processes on this machine, and report an error to the parent process."""
     setup_logging(log if rank == 0 else None)
-    _set_rank(rank, rank, len(jobs), "127.0.0.1", port)
+    _set_rank(rank, local_rank=rank, size=len(jobs), address="127.0.0.1", port=port)
     try:
         train(jobs[rank], signal.SIGINT, signal.SIGTERM)
     except Interrupted as interrupted:
@@ -288,6 +290,7 @@ def _report_for_job(error: Exception, environment: submitit.JobEnvironment) -> N
 
     from emdiffuse.training.parallel import LostProcess
 
+    # This is submitit's format for results. Our own errors are return values, hence "success".
     outcome = ("success", error) if isinstance(error, EmdiffuseError) else ("error", traceback.format_exc())
     logger.error("%s", outcome[1])
     result = JobPaths(environment.paths.folder, environment.job_id, 0).result_pickle

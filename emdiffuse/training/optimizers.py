@@ -30,9 +30,10 @@ NEWTON_SCHULZ_COEFFICIENTS = ((3.4445, -4.7750, 2.0315),) * 5
 
 
 def learning_rate(training: Training, step: int, fraction: float) -> float:
-    """Return the learning rate with warm-up and cosine decay; `fraction` of the round has passed."""
+    """Return the learning rate with warm-up and cosine decay; `fraction` is the progress, from 0 to 1."""
     warmup_factor = min(1.0, (step + 1) / max(training.warmup, 1))
-    return training.learning_rate * warmup_factor * (0.01 + 0.99 * 0.5 * (1 + math.cos(math.pi * fraction)))
+    decay_factor = 0.01 + 0.99 * 0.5 * (1 + math.cos(math.pi * fraction))  # falls from 1 to 0.01
+    return training.learning_rate * warmup_factor * decay_factor
 
 
 def optimizer_step(
@@ -77,6 +78,7 @@ class Muon(torch.optim.AdamW):
         self, parameters: Iterable[nn.Parameter], learning_rate: float, weight_decay: float = 0.0
     ) -> None:
         weights = list(parameters)
+        # Convolution kernels with more than four input and output channels.
         large = [p for p in weights if p.ndim > 2 and min(p.shape[:2]) > 4]
         large_ids = {id(weight) for weight in large}
         groups = [
@@ -114,9 +116,12 @@ class Muon(torch.optim.AdamW):
         gradients = [w.grad for w in weights]
         torch._foreach_lerp_(averages, gradients, 1 - MOMENTUM)
         updates = orthogonalise(torch.stack(torch._foreach_lerp(gradients, averages, MOMENTUM)))
-        longest = max(len(weights[0]), weights[0][0].numel())
+        # A semi-orthogonal matrix has a root mean square of 1 / sqrt(its longer side), which is undone here.
+        rows = len(weights[0])
+        columns = weights[0][0].numel()
+        longer_side = max(rows, columns)
         torch._foreach_mul_(weights, 1 - rate * decay)
-        torch._foreach_add_(weights, list(updates), alpha=-rate * UPDATE_RMS * longest**0.5)
+        torch._foreach_add_(weights, list(updates), alpha=-rate * UPDATE_RMS * longer_side**0.5)
 
 
 def orthogonalise(gradients: Tensor) -> Tensor:
@@ -132,6 +137,8 @@ def orthogonalise(gradients: Tensor) -> Tensor:
         gram = matrix @ matrix.mT
         identity = torch.eye(matrix.shape[1], device=matrix.device)
         result = identity
+        # Each iteration multiplies the matrix by a * I + b * gram + c * gram @ gram. These factors are
+        # collected in `result`, and applied to the large matrix only once.
         for a, b, c in NEWTON_SCHULZ_COEFFICIENTS:
             factor = torch.baddbmm(gram, gram, gram, beta=b, alpha=c).add_(identity, alpha=a)
             result = factor @ result

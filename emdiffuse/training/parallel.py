@@ -89,12 +89,13 @@ class ProcessRank:
         flat = torch.cat([*(gradient.flatten() for gradient in gradients), flags])
         dist.all_reduce(flat.div_(self.size))
         *means, mean_flags = flat.split([*(weight.numel() for weight in weights), len(used)])
-        used = used if all(used) else mean_flags.bool().tolist()  # this waits for a GPU
+        if not all(used):  # reading the flags synchronises with the GPU, so do it only if necessary
+            used = mean_flags.bool().tolist()
         for weight, gradient, mean, is_used in zip(weights, gradients, means, used, strict=True):
             weight.grad = gradient.copy_(mean.view_as(weight)) if is_used else None
 
     def gather(self, *values: float | Tensor) -> list[list[float]]:
-        """Return the values of each process, in order of rank; this waits once for a GPU."""
+        """Return the values of each process, in order of rank; this synchronises once with a GPU."""
         if self.size == 1:
             return [[float(value) for value in values]]
         local = torch.stack([to_device(torch.as_tensor(v, dtype=torch.float64), self.device) for v in values])

@@ -1,4 +1,11 @@
-"""Provenance of a training run, used to resume it and to follow its job."""
+"""Provenance of a training run, used to resume it and to follow its job.
+
+* A `Provenance` holds the settings and the inputs of a result. Its hash, the *identity*, decides whether a
+  saved state belongs to the requested run.
+* A run has one *round* for `steps`, and one more for each entry of `extra_steps`. Each has its own identity.
+* An *experiment* is the folder of a run, with the finished model in ``best`` and the saved state in ``run``.
+* `model` is the user's settings. The *starting model* is the one that is fine-tuned (`init_from`).
+"""
 
 from __future__ import annotations
 
@@ -34,8 +41,9 @@ def training_provenance(
 ) -> Provenance:
     """Return the provenance of a model.
 
-    The checkpoint interval is left out, and the keys of `UNHASHED_KEYS` count as if they had their defaults,
-    or the values in the sections of `rounding`. Datasets, plug-ins and the starting model are identified by
+    The checkpoint interval is left out. The keys of `UNHASHED_KEYS` are hashed with their default values,
+    whatever the user has set. To reproduce the hash of an earlier version, `rounding` can supply other values
+    for them, as ``{section: {key: value}}``. Datasets, plug-ins and the starting model are identified by
     their content.
     """
     start_name = model.training.init_from
@@ -69,19 +77,22 @@ def training_provenance(
 def round_provenances(model: Model, name: str, patches: Provenance, experiment: Path) -> list[Provenance]:
     """Return the provenance of the run in a folder after each of its rounds; see `training.rounds`."""
     extra_steps = model.training.rounds[1:]
+    # The training settings of a run that ends after the first round, after the second, and so on.
     sections = [model.training.but(extra_steps=extra_steps[:n]) for n in range(len(extra_steps) + 1)]
 
-    def links(rounding: Mapping[str, Any] | None = None) -> list[Provenance]:
+    def provenances(rounding: Mapping[str, Any] | None = None) -> list[Provenance]:
         models = (model.but(training=training) for training in sections)
         return [training_provenance(shorter, name, patches, rounding) for shorter in models]
 
-    as_recorded = original_round_provenance(links, _recorded_provenances(experiment))
+    # A run that the folder already records keeps its hashes.
+    as_recorded = original_round_provenance(provenances, _recorded_provenances(experiment))
     if as_recorded is not None:
         return as_recorded
 
-    # The first versions left only a state, whose hash covers the keys of `UNHASHED_KEYS` as they are set.
-    current = links()
-    earlier = links(model.model_dump(mode="json"))
+    # The first versions of emdiffuse recorded no settings, only a saved state. Its hash includes the actual
+    # values of `UNHASHED_KEYS`.
+    current = provenances()
+    earlier = provenances(model.model_dump(mode="json"))
     run = experiment / "run"
     if earlier == current or (run / SETTINGS_FILE).exists():
         return current
@@ -90,8 +101,8 @@ def round_provenances(model: Model, name: str, patches: Provenance, experiment: 
     return current
 
 
-def _hashes(links: list[Provenance]) -> list[str]:
-    return [link.hash for link in links]
+def _hashes(provenances: list[Provenance]) -> list[str]:
+    return [provenance.hash for provenance in provenances]
 
 
 def record_settings(run: Path, first_round: Provenance) -> None:
@@ -121,7 +132,10 @@ def recorded_starting_version(model: Model, name: str, patches: Provenance, expe
 def has_begun(model: Model, name: str, experiment: Path) -> bool:
     """Return whether a folder holds a finished or stopped run with these settings, on whatever data."""
     for recorded in _recorded_provenances(experiment):
-        if recorded.stage != "train" or not matches_settings(model, patches := recorded.inputs[0]):
+        if recorded.stage != "train":
+            continue
+        patches = recorded.inputs[0]
+        if not matches_settings(model, patches):
             continue
         with suppress(ModelError):  # the starting model is still to be made
             if recorded.hash in _hashes(round_provenances(model, name, patches, experiment)):
@@ -138,15 +152,13 @@ def with_starting_model(model: Model, start: Path | str) -> Model:
 def pin_starting_model(model: Model, name: str, patches: Provenance, experiment: Path) -> Model:
     """Return the settings, pinned to the starting model's version that an existing run recorded."""
     version = recorded_starting_version(model, name, patches, experiment)
-    return (
-        with_starting_model(model, version)
-        if version and warn_if_outdated(version, name, NEWER_START_ADVICE)
-        else model
-    )
+    if version and warn_if_outdated(version, name, NEWER_START_ADVICE):  # true if there is a newer version
+        return with_starting_model(model, version)
+    return model
 
 
 def _is_input(training: Provenance, model: Path) -> bool:
-    return model_provenance(model).hash in {link.hash for link in training.inputs}
+    return model_provenance(model).hash in {source.hash for source in training.inputs}
 
 
 def _recorded_provenances(experiment: Path) -> Iterator[Provenance]:

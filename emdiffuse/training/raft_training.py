@@ -1,4 +1,4 @@
-"""Train RAFT on electron micrographs with synthetic smooth deformations.
+"""Train RAFT, a network for optical flow, on electron micrographs with synthetic smooth deformations.
 
 * A sample is cut from one region of a source: ``moving`` directly (rotated, mirrored, scaled at random),
   ``fixed`` through a smooth random flow, so that ``moving(p + flow(p))`` is ``fixed(p)`` exactly.
@@ -79,6 +79,7 @@ class MicrographSource:
     def split(self) -> tuple[MicrographSource, MicrographSource]:
         """Return the training and the validation part."""
         first = self.images[0]
+        # Axis 0 is y in an image and z in a volume; axis 1 is y in a thin stack.
         axis = 0 if first.ndim == 2 or len(first) >= MIN_VOLUME_SLICES else 1
         parts = [np.split(image, [first.shape[axis] * 7 // 8], axis) for image in self.images]
         training, validation = zip(*parts, strict=True)
@@ -96,6 +97,7 @@ class MicrographSource:
 
 def smooth_flow(rng: np.random.Generator, size: int, amplitude: float, wavelength: float) -> Image:
     """Return a random flow (2, size, size) of up to `amplitude` pixels, with knots `wavelength` apart."""
+    # Enlarge a coarse grid of random values to more than the size, and crop it at a random position.
     knots = int(np.ceil(size / wavelength)) + 3
     enlarged = round(knots * wavelength)
     y, x = (rng.random(2) * (enlarged - size)).astype(int)
@@ -126,10 +128,10 @@ def draw_sample(
     cos = np.cos(angle)
     sin = np.sin(angle)
     rotation = scale * np.array([[cos, -sin], [sin, cos]])
-    rotation[0] *= rng.choice([-1, 1])
+    rotation[0] *= rng.choice([-1, 1])  # mirror half of the samples
     grid = np.indices((size, size)) - (size - 1) / 2
     flow = _random_flow(rng, grid, strength)
-    extent = scale * size / 2
+    extent = scale * size / 2  # the centre stays this far from the edges, if the plane is large enough
     centre = np.array([rng.uniform(min(extent, n / 2), max(n - extent, n / 2)) for n in planes[0].shape])
     # Interpolate each crop once, and degrade it; one of the two gets more noise.
     crops = []
@@ -137,7 +139,7 @@ def draw_sample(
     for index, (plane, positions) in enumerate(zip(planes, (grid, grid + flow), strict=True)):
         y, x = (np.einsum("ij,jyx->iyx", rotation, positions) + centre[:, None, None]).astype(np.float32)
         crop = cv2.remap(plane, x, y, cv2.INTER_CUBIC, borderMode=cv2.BORDER_REFLECT_101)
-        keep_noise = len(source.images) == 2 and rng.random() < 0.7
+        keep_noise = len(source.images) == 2 and rng.random() < 0.7  # a real pair has its own noise
         max_level = 1.4 if index == noisier else 0.3
         level = 0.0 if keep_noise else rng.uniform(0, max_level)
         crops.append(normalise_contrast(degrade_image(rng, np.asarray(crop, np.float32), level)))
@@ -159,14 +161,14 @@ def degrade_image(rng: np.random.Generator, image: Image, level: float) -> Image
     image = (image - image.mean()) / max(float(image.std()), 1e-3)
     if rng.random() < 0.5:
         image = gaussian_blur(image, rng.uniform(0.3, 1.3))
-    if rng.random() < 0.3:
+    if rng.random() < 0.3:  # a nonlinear tone curve
         bend = rng.uniform(0.05, 0.5)
         image = np.sinh(image * bend) / bend
     noise = rng.standard_normal(image.shape).astype(np.float32)
-    if rng.random() < 0.5:
+    if rng.random() < 0.5:  # correlated noise
         noise = gaussian_blur(noise, rng.uniform(0.4, 0.9))
         noise /= noise.std()
-    if rng.random() < 0.5:
+    if rng.random() < 0.5:  # a variance that grows with the brightness
         noise = noise * np.sqrt(np.clip(1 + 0.4 * image, 0.1, None))
     return np.asarray(image + level * noise, np.float32)
 
@@ -211,6 +213,8 @@ def _train(sources: Sequence[MicrographSource], recipe: RaftSettings, checkpoint
     training, held_out = zip(*(source.split() for source in sources), strict=True)
     shapes = [[image.shape for image in source.images] for source in sources]
     identity = hashlib.sha256(json.dumps([asdict(recipe), shapes]).encode()).hexdigest()
+
+    # Build the network, and resume from the checkpoint if it matches.
     network = build_raft()
     average = copy.deepcopy(network).eval()
     optimizer = torch.optim.AdamW(network.parameters(), lr=recipe.rate, weight_decay=1e-5)
@@ -227,6 +231,8 @@ def _train(sources: Sequence[MicrographSource], recipe: RaftSettings, checkpoint
         seconds = saved["seconds"]
     start_time = time.monotonic() - seconds
     last_report = seconds
+
+    # Train, with a report and a checkpoint at regular intervals.
     while (progress := seconds / total_seconds) < 1:
         rng = np.random.default_rng((recipe.seed, 1, step))
         strength = min(1.0, 0.25 + 2.25 * progress)  # full strength after a third of the time
@@ -265,7 +271,8 @@ def _draw_batch(
     chosen = [sources[int(rng.integers(len(sources)))] for _ in range(recipe.batch)]
     drawn = [draw_sample(rng, source, recipe.size, strength) for source in chosen]
     moving, fixed, flow = (np.stack(part) for part in zip(*drawn, strict=True))
-    return as_network_input(moving), as_network_input(fixed), torch.from_numpy(flow[:, ::-1].copy())
+    flow_xy = flow[:, ::-1].copy()
+    return as_network_input(moving), as_network_input(fixed), torch.from_numpy(flow_xy)
 
 
 def validate(

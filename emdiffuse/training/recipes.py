@@ -1,8 +1,10 @@
 """The settings with which `init` and `adapt` train a model, by task, device and time.
 
-On a CPU, time is short: small batches of small patches take the most steps. A GPU gets steps of at least
-0.5 TFLOP, so that it does not wait for launches. Every fine-tuning ends with a mean, a variance and a
-sampler. ``python -m benchmarks training`` measures the recipes for a CPU.
+A *recipe* holds sections of a model's configuration, such as `patches` and `training`.
+
+On a CPU, time is short, so recipes use small batches of small patches, which allow the most steps. A GPU gets
+steps of at least 0.5 TFLOP, so that it does not wait for kernel launches. Every fine-tuned model provides the
+posterior mean, its variance, and samples. ``python -m benchmarks training`` measures the recipes for a CPU.
 """
 
 from __future__ import annotations
@@ -30,7 +32,7 @@ Recipe = dict[str, RecipeSection]
 DeviceKind = Literal["cpu", "cpu with bfloat16", "gpu"]
 
 TYPICAL_DISTURBANCES = Disturbances(noise=0.04, correlation=0.3, flicker=0.02, contrast=0.04, warp=0.25)
-"""Moderate disturbances of thick slices."""
+"""Moderate imaging faults (disturbances) of thick slices."""
 RESIDUAL_DISTURBANCES = {"flicker": 0.01, "contrast": 0.02, "warp": 0.15}
 """What is typically left of them after alignment and the correction of brightness."""
 FINE_TUNING_SETTINGS = {"optimizer": "muon", "learning_rate": 1e-3, "ema": 0.99, "uncertainty_share": 0.1}
@@ -40,7 +42,7 @@ CPU_MINUTES = 10
 GPU_MINUTES = 20
 """The same for a GPU."""
 DATA_SCALE_RANGE = (0.1, 12)
-"""Range of the factor by which another time changes that amount; the upper end bounds the size of a store."""
+"""The amount of data scales with the training time, within these limits; the upper one bounds the store."""
 STEPS_PER_MINUTE = 3000
 """More steps than any device takes with these recipes, so that a run uses all its time."""
 NOISE_WINDOW_COUNT = 8
@@ -79,7 +81,7 @@ def fine_tuning_recipe(task: str, start: str, device: DeviceKind, side: int = 0)
     if task == "vemdiffuse-a":
         restorer = f"vemdiffuse@{newest_version('vemdiffuse')}"
         patches |= {"restored_planes": True, "restorer": restorer}
-        training["learning_rate"] = 4e-4  # it has little to learn, and much to forget
+        training["learning_rate"] = 4e-4  # the pretrained model has little to learn, and much to forget
     if not TASKS[task].volumetric:
         has_mean = bool(inherited.get("mean"))  # without it, a reverse process would start from scratch
         network["reverse_process"] = has_mean
@@ -94,7 +96,7 @@ def self_supervised_recipe(start: str | None, device: DeviceKind, side: int = 0)
     """Return the sections for a denoiser without clean images, from scratch if there is no `start`."""
     patches: RecipeSection = {"size": 64}
     training: RecipeSection = {"validate_every": 100}
-    network: RecipeSection = {"blocks": 1}  # half the blocks take twice the steps
+    network: RecipeSection = {"blocks": 1}  # half as many blocks allow twice as many steps
     if device == "gpu":
         patches, training = gpu_settings(side)
         network = {}
@@ -163,6 +165,9 @@ def _tissue_images(volume: Voxels) -> list[NDArray[Any]]:
 
 
 def _relative_noise(volume: Voxels) -> float:
-    images = _tissue_images(volume)
-    ratios = [haar_noise(image) / max(np.ptp(np.percentile(image, (0.5, 99.5))), 1e-12) for image in images]
+    """Return the typical noise of the tissue, as a fraction of its intensity range."""
+    ratios = []
+    for image in _tissue_images(volume):
+        low, high = np.percentile(image, (0.5, 99.5))
+        ratios.append(haar_noise(image) / max(high - low, 1e-12))
     return float(np.nan_to_num(np.median(ratios or [0])))

@@ -1,11 +1,17 @@
 """Write the result of a training run: its best state, or the starting model if that is not beaten.
 
-New weights are kept only if their mean or their samples are clearly better (`comparison`), and neither is
-clearly worse. A starting model of another zoom cannot be kept, so the gain is then stated over the best that
-the user could have done without training.
-A model trained on lateral planes must also win along z, and only that gain is stated.
-A model of simulated examples is meant for other data than those held out, and only must not be clearly worse.
-A model that loses to the shipped one records by how much, and warns whenever it is used.
+The *starting model* is the one that was fine-tuned, and the *shipped model* is the pretrained default for the
+task. A model has two outputs: the posterior *mean*, and random *samples*. A *description* is the content of
+its ``model.json``. Throughout, `model` is the user's settings, and `facts` is the patch store's metadata.
+
+* New weights are kept only if their mean or their samples are clearly better (`comparison`), and neither is
+  clearly worse.
+* A starting model with another *zoom* (super-resolution factor) cannot be kept. The gain is then stated over
+  the best that the user could have done without training.
+* A model that is trained on side views (*lateral planes*) must also win along z; only that gain is stated.
+* A model that is trained on simulated examples is meant for other data than those held out. It is kept unless
+  it is clearly worse.
+* A model that loses to the shipped one records by how much, and warns whenever it is used.
 """
 
 from __future__ import annotations
@@ -81,7 +87,7 @@ REVERSE_SAMPLER = DefaultSampler(name="ddim", steps=4)
 """The steps of a reverse process after its first; it has only one method."""
 
 MAX_FILTER_COST_DB = 0.1
-"""Loss in dB from which a denoiser gives up the filter that keeps lattices."""
+"""A denoiser keeps the filter that preserves periodic structure, unless that costs at least this many dB."""
 
 MAX_ESTIMATE_ERROR_DB = 2.0
 """Largest error in dB that we saw when two denoisers were compared without clean images."""
@@ -95,7 +101,7 @@ NOISE_QUANTILE = 0.95
 def finish(run: TrainingRun, best: Path) -> None:
     """Write the model into a folder, with a picture of the first batch; all other processes wait."""
     if run.ranks.first:
-        examples = draw_batch(run.patches, run.model, 0, np.arange(run.model.training.batch))
+        examples = draw_batch(run.patches, run.model, step=0, slots=np.arange(run.model.training.batch))
         with atomic_file(best / "batch.png") as picture:
             picture.write_bytes(imagecodecs.png_encode(batch_picture(*examples)))
         _write_model(run, best)
@@ -116,7 +122,7 @@ def _write_model(run: TrainingRun, best: Path) -> None:
     network = state.average
     description = _describe_trained_model(run)
     choice = None
-    sources = description.sources  # a description that is read back lacks a long list of them
+    sources = description.sources  # saved here, as a description that is read from disk may lack them
     start = state.start
     logger.info(
         "%s: comparing it with the %s model on the held-out data", name, "starting" if start else "shipped"
@@ -124,7 +130,7 @@ def _write_model(run: TrainingRun, best: Path) -> None:
     work = run.folder / "comparison"
     shipped = model_folder(shipped_model_for(model.task))
     deficit = None
-    remove(work)  # of a run that was killed here
+    remove(work)  # in case an earlier run was killed during the comparison
     with filter_messages(lambda record: False):  # the messages would be about temporary files
         # Keep the trained weights only if they beat the starting model.
         if start:
@@ -187,7 +193,11 @@ class _ModelComparison:
     def choose(
         self, network: nn.Module, description: ModelDescription
     ) -> tuple[ModelDescription, WeightsChoice]:
-        """Return the better description of a network, with or without its filter, and whether to keep it."""
+        """Return the description of a network, and whether to keep its weights.
+
+        The description enables the filter for periodic structure if the starting model has it, and if it
+        costs little.
+        """
         try:
             return self._compare(network, description)
         except ModelError:  # finite weights can still overflow
@@ -210,7 +220,8 @@ class _ModelComparison:
                 scores = filtered_scores
         if description.scale != self.start.description.scale:
             baseline, gain = self._gain_over_best_baseline(scores)
-            return trained.description, WeightsChoice(True, *gain, self._data_description, baseline=baseline)
+            data = self._data_description
+            return trained.description, WeightsChoice(True, *gain, data, baseline=baseline)
         gain = scores.gain_over(self._scores(self.start))
         if self.patches.facts.lateral:
             return trained.description, self._choose_along_z(trained, gain)
@@ -235,11 +246,12 @@ class _ModelComparison:
         score = self._scores
         if not self.trials and (description.context or description.learned_from == "hidden pixels"):
             score = partial(denoising_scores, patches=self.patches, augmentation=self.model.augmentation)
-        loss_db = (
-            score(self.start).gain_over(score(self._save_and_load(network, description, "trained"))).decibels
-        )
+        other_scores = score(self.start)
+        trained_scores = score(self._save_and_load(network, description, "trained"))
+        loss_db = other_scores.gain_over(trained_scores).decibels
         if loss_db > MIN_GAIN_DB:
             return round(loss_db, 2)
+        # Without clean images the scores are only estimates, so a small lead proves nothing.
         is_estimated = description.learned_from == "hidden pixels" and not self.patches.facts.measured
         return 0 if is_estimated and loss_db > -MAX_ESTIMATE_ERROR_DB else None
 
@@ -300,6 +312,7 @@ class _ModelComparison:
         """Return the squared errors of a model in blocks of the regions or, without any, in patches."""
         if self.trials:
             return restoration_scores(model, self.trials)
+        # Patches in the intensity scaling of the EMDiffuse paper are rescaled for a model that expects ours.
         stretch = self.patches.facts.published_range and not model.description.needs_published_range
         examples = restored_patches(
             model.network, model.process, self.patches, self.model.augmentation, self.published, stretch
@@ -325,7 +338,7 @@ def is_degraded(patches: Provenance) -> bool:
 
 
 def _with_periodic_filter(trained: ModelDescription, start: ModelDescription) -> ModelDescription | None:
-    """Return a description with the filter that keeps lattices, if the starting model has it."""
+    """Return the description with the filter for periodic structure, or None if the start lacks that."""
     mean, inherited = (getattr(description.network, "mean", None) for description in (trained, start))
     if not (mean and inherited and inherited.keep_periodic):
         return None
@@ -374,7 +387,7 @@ def _describe_trained_model(run: TrainingRun) -> ModelDescription:
         revision=state.revision,
         prefers_dark_membranes=start is not None and _still_prefers_dark_membranes(patches, start),
         helps_in_narrow_gaps=start is not None and start.helps_in_narrow_gaps,
-        # In super-resolution, that correction would undo the deblurring that real pairs teach.
+        # In super-resolution, keeping the texture would undo the deblurring that real pairs teach.
         keeps_texture=is_plain_denoiser and start is not None and start.keeps_texture,
         **_training_slice_keys(patches, model, start),
     )
@@ -387,7 +400,10 @@ def _default_sampler(process: Process) -> DefaultSampler:
 
 
 def _has_sampler(training: Training, state: TrainingState, zoom: int | None) -> bool:
-    """Return whether the sampler was trained, or is that of the starting model and shares no weights."""
+    """Return whether the model has a working sampler: a trained one, or that of the starting model.
+
+    An inherited sampler stays valid only if the mean has a separate network, so that they share no weights.
+    """
     start = state.start.description if state.start else None
     inherited = start is not None and not start.mean_only and start.zoom == zoom
     return training.trains_sampler or (inherited and getattr(state.spec, "mean", None) is not None)
@@ -401,11 +417,10 @@ def _is_specialised(model: Model) -> bool:
 
 
 def _input_noise(patches: PatchStore) -> list[list[float]] | None:
-    """Return the range of the noise of the training inputs along y, and that along x."""
-    ratios = directional_noise_ratios(
-        image[0] for image in _training_inputs(patches, patches.condition.shape[1] // 2)
-    )
-    return np.quantile(ratios, (0.1, 0.9), 0).T.round(4).tolist() if len(ratios) else None
+    """Return the 10th and 90th percentile of the training inputs' noise along y, and those along x."""
+    middle_channel = patches.condition.shape[1] // 2
+    ratios = directional_noise_ratios(image[0] for image in _training_inputs(patches, middle_channel))
+    return np.quantile(ratios, (0.1, 0.9), axis=0).T.round(4).tolist() if len(ratios) else None
 
 
 def _training_inputs(patches: PatchStore, channel: int) -> Iterator[NDArray[Any]]:
@@ -422,6 +437,7 @@ def _pixel_size_range(
     patch_range = patches.facts.pixels
     if patch_range and UNKNOWN_PIXEL_SIZE not in patch_range and _is_specialised(model):
         return patch_range
+    # Otherwise, cover the ranges of both the patches and the starting model.
     ranges = [patch_range, start.pixels] if start else [patch_range]
     ends = [end for pixels in ranges if pixels is not None for end in pixels]
     return None if None in ranges else (min(ends), max(ends))
@@ -438,7 +454,11 @@ def _still_prefers_dark_membranes(patches: PatchStore, start: ModelDescription) 
 
 
 def _training_slice_keys(patches: PatchStore, model: Model, start: ModelDescription | None) -> dict[str, Any]:
-    """Return the keys that say on which slices a model, or its starting model, was trained."""
+    """Return the fields of the description that say what quality of input slices the model is trained for.
+
+    They say whether it corrects disturbed slices, which denoiser it expects, or else up to which noise level
+    it was trained. What the starting model was trained for counts too.
+    """
     denoiser_of_start = start.denoiser if start and start.sees_removed else None
     denoiser = model.augmentation.denoiser or denoiser_of_start
     if denoiser:

@@ -1,12 +1,14 @@
-"""Continued training: the round of `steps`, followed by one round for each entry of `extra_steps`.
+"""Continue a finished training run in further rounds.
+
+The first *round* takes as many steps as the setting `steps`. Each entry of `extra_steps` adds another round.
 
 Conventions
 -----------
 * Every round has its own warm-up and decay of the learning rate, and its own `minutes` and `patience`. It
   starts from the weights and the optimizer with which the previous round ended.
 * A model depends on its settings alone: it is the same whether its rounds ran at once or weeks apart.
-* A round is identified by the provenance of the run that ends with it. Its final state is kept in
-  ``run/round-N``, so that the rounds after it can be changed without repeating it.
+* The *identity* of a round is the hash of the data and of the settings up to that round. Its final state is
+  kept in ``run/round-N``, so that the rounds after it can be changed without repeating it.
 """
 
 from __future__ import annotations
@@ -35,7 +37,8 @@ def restore_latest_round(run: Path, identities: Sequence[str]) -> int:
     current = checkpoints.saved_identity_in(run) if len(identities) > 1 else None
     for number in reversed(range(len(identities))):
         round_folder = run / f"round-{number}"
-        if number < len(identities) - 1 and checkpoints.saved_identity_in(round_folder) == identities[number]:
+        is_last = number == len(identities) - 1
+        if not is_last and checkpoints.saved_identity_in(round_folder) == identities[number]:
             link_files(round_folder, run, STATE_FILES)
             return number
         if current == identities[number]:

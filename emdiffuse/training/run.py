@@ -1,4 +1,9 @@
-"""The bookkeeping of a training run: checking its inputs, resuming, saving and stopping."""
+"""The bookkeeping of a training run: checking its inputs, resuming, saving and stopping.
+
+* A run consists of *rounds*, each with its own schedule of the learning rate (`training.rounds`). The
+  *identity* of a round is the hash of its settings and data, which a saved state must match.
+* Several processes may train together. `ranks` describes this one, and exchanges values with the others.
+"""
 
 from __future__ import annotations
 
@@ -65,8 +70,8 @@ def open_run(
     """Begin or resume a training run; the arguments are those of `train`."""
     patches = PatchStore(store)
     require_matching_patches(patches, model)
-    patches_link = require_provenance(patches.facts, store)
-    model = pin_starting_model(model, name, patches_link, experiment)
+    patches_provenance = require_provenance(patches.facts, store)
+    model = pin_starting_model(model, name, patches_provenance, experiment)
     for notice in width_notices(model, name):
         logger.warning("%s", notice)
     if model.training.feed != "auto":
@@ -82,8 +87,8 @@ def open_run(
         checkpoints.training_lock(folder / "lock") if ranks.first else nullcontext(),
     ):
         ranks.require_divisible_batch(model.training.batch)
-        rounds = round_provenances(model, name, patches_link, experiment)
-        identities = [link.hash for link in rounds]
+        rounds = round_provenances(model, name, patches_provenance, experiment)
+        identities = [provenance.hash for provenance in rounds]
         state = new_state(model, patches, ranks.device, saved_weight_names(folder, identities))
         run = TrainingRun(state, model, patches, folder, rounds, ranks, stop)
         run.resume()
@@ -95,6 +100,7 @@ def open_run(
 class TrainingRun:
     """A training run in one process; only the first process validates and saves.
 
+    * model: the user's settings.
     * folder: holds the saved state.
     * rounds: the provenance of the model after each round.
     * stop: records a signal that asks the run to stop.
@@ -121,10 +127,9 @@ class TrainingRun:
         """Load the latest saved state of the same settings and data, if there is one."""
         state = self.state
         ranks = self.ranks
-        identities = [link.hash for link in self.rounds]
-        self.round = int(
-            ranks.gather(restore_latest_round(self.folder, identities) if ranks.first else 0)[0][0]
-        )
+        identities = [provenance.hash for provenance in self.rounds]
+        latest_round = restore_latest_round(self.folder, identities) if ranks.first else 0
+        self.round = int(self._from_first_process(latest_round))
         load_saved_state(self.folder, identities[self.round], state)
         if ranks.first:
             record_settings(self.folder, self.rounds[0])
@@ -145,18 +150,19 @@ class TrainingRun:
     def steps(self) -> Iterator[tuple[tuple[Batch, Tensor], float]]:
         """Yield the examples of each remaining step, and the fraction of its round that has passed."""
         state = self.state
+        # Score the starting model first, unless it enlarges images by another factor (`zoom`).
         if state.start and state.start.description.zoom == self.patches.facts.zoom and state.step == 0:
             state.history.clear()
             self.validate()
         for number in range(self.round, len(self.rounds)):
             self.round = number
-            if number == len(state.round_starts):
+            if number == len(state.round_starts):  # this round has not begun yet
                 logger.info("continuing from step %d for %d more steps", state.step, self._round_length)
                 state.round_starts.append((state.step, state.seconds))
                 state.stale = 0
             yield from self._steps_of_round()
             is_validated = bool(state.history) and state.history[-1]["step"] == state.step
-            if not self.ranks.gather(is_validated)[0][0]:
+            if not self._from_first_process(is_validated):
                 self.validate()
             self._save()
             if self.ranks.first:
@@ -186,10 +192,10 @@ class TrainingRun:
     def validate(self) -> None:
         """Validate, and share the number of validations without improvement with all processes."""
         state = self.state
-        if self.board:
+        if self.board:  # only the first process has one
             validate(state, self.patches, self.model.augmentation, self.folder, self.board)
         state.losses.clear()
-        state.stale = int(self.ranks.gather(state.stale)[0][0])
+        state.stale = int(self._from_first_process(state.stale))
 
     def save_if_due(self) -> None:
         """Save the state from time to time, and after a signal, which then raises `Interrupted`."""
@@ -223,6 +229,11 @@ class TrainingRun:
     def _last_step(self) -> int:
         return self.state.round_starts[-1][0] + self._round_length
 
+    def _from_first_process(self, value: float) -> float:
+        """Return the value that the first process passes; every process must call this."""
+        (first_value,) = self.ranks.gather(value)[0]
+        return first_value
+
     def _steps_of_round(self) -> Iterator[tuple[tuple[Batch, Tensor], float]]:
         """Yield the steps of the current round until they are used up, or another limit is reached."""
         state = self.state
@@ -232,7 +243,8 @@ class TrainingRun:
         first_step, first_second = state.round_starts[-1]
         allowed_seconds = 60 * (training.minutes or math.inf)
         examples = batches(self.patches, self.model, ranks.part(training.batch), state.step, ranks.device)
-        if state.step < limit:  # the first examples may need an upload, which is not training time
+        # Fetch the first batch before the clock starts: it may need an upload, which is not training time.
+        if state.step < limit:
             examples = chain([next(examples)], examples)
         self._start_time = time.monotonic() - state.seconds
         self._last_save_time = time.monotonic()
@@ -242,9 +254,9 @@ class TrainingRun:
         timing = DurationEstimator(training, limit, seconds)
         self.stop_reason = f"all {limit} steps were completed"
         for step in bar if ranks.first else steps:
-            fraction = max(
-                (step - first_step) / self._round_length, (state.seconds - first_second) / allowed_seconds
-            )
+            fraction_of_steps = (step - first_step) / self._round_length
+            fraction_of_time = (state.seconds - first_second) / allowed_seconds
+            fraction = max(fraction_of_steps, fraction_of_time)
             if reason := _stop_reason(state, training, fraction):
                 self.stop_reason = f"{reason} after {step} steps"
                 return

@@ -116,7 +116,8 @@ class JobLog:
     def __init__(self, path: Path, whole: bool) -> None:
         self.path = path
         size = path.stat().st_size if path.exists() else 0
-        self.position = 0 if whole else max(size - 2000, 0)
+        tail_bytes = 2000
+        self.position = 0 if whole else max(size - tail_bytes, 0)
 
     def drain(self) -> None:
         """Copy new complete lines."""
@@ -128,6 +129,9 @@ class JobLog:
         lines = new[: new.rfind(b"\n") + 1]
         self.position += len(lines)
         for handler in logger.handlers:
-            if lines and (stream := getattr(getattr(handler, "stream", None), "buffer", None)):
-                stream.write(lines)
-                stream.flush()
+            # The lines are already formatted, so write them to the binary stream below each handler.
+            text_stream = getattr(handler, "stream", None)
+            binary_stream = getattr(text_stream, "buffer", None)
+            if lines and binary_stream:
+                binary_stream.write(lines)
+                binary_stream.flush()

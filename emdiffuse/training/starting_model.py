@@ -53,6 +53,7 @@ def width_notices(model: Model, name: str) -> Iterator[str]:
         return
     inherited = Network(**inherited_network_settings(start))
     for key in ("channels", "multipliers"):
+        # Warn only if the user's value is neither that of the starting model nor the default.
         if getattr(model.network, key) not in (getattr(inherited, key), getattr(Network(), key)):
             yield (
                 f"models.{name}.network.{key} has no effect, as fine-tuning keeps the width of '{start}'; to "

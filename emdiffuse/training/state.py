@@ -5,6 +5,13 @@ Conventions
 * `run/state.pt` contains weights, their moving average, the optimizer and the step. A state of other settings
   or data is not resumed from.
 * `run/best.pt` is the moving average of the weights at the validation with the highest PSNR.
+* `model` is the user's settings, and a *spec* describes the architecture of a network. `start` is the model
+  that is fine-tuned, and `initial` is its spec.
+* A *native* network is our own design, as opposed to the *published* U-Nets of the EMDiffuse paper. It may
+  have separate parts for the posterior *mean* and for the *uncertainty*. With a *reverse process*, it draws
+  samples with the mean network itself, plus small adapters.
+* The *plain estimate* is the result without a network: the input image, or linear interpolation of slices.
+  The *residual* is the target minus that estimate.
 """
 
 from __future__ import annotations
@@ -70,7 +77,7 @@ class TrainingState:
 
     * average: the network with the moving average of the weights.
     * start: the starting model, if it can be compared with this one.
-    * revision: that of the version that began the run, so that its model stays the same.
+    * revision: the model revision when the run began, kept so that an upgrade does not alter the model.
     * best: the highest validation score, in dB.
     * stale: number of validations since that score.
     * losses: those of the steps since the last validation.
@@ -109,14 +116,17 @@ def new_state(
     scale = _residual_scale(patches, spot)
     noise = model.augmentation.scan_noise
     if noise is not None:
-        scale = math.hypot(scale, 2 * math.sqrt(math.prod(noise.level)))  # what a typical example adds
+        # Add typical simulated noise: the geometric mean of its lowest and highest level, in a range of 2.
+        typical_noise = 2 * math.sqrt(math.prod(noise.level))
+        scale = math.hypot(scale, typical_noise)
     # Load any starting model.
     start = None
     if training.init_from:
         start = RestorationModel.load(model_folder(training.init_from), str(device))
     initial = start.description.network if start else None
     if start and start.description.zoom != patches.facts.zoom and isinstance(initial, NativeSpec):
-        initial = initial.but(uncertainty=False, reverse_process=False, adapter_rank=0)  # of another zoom
+        # These parts were trained for another super-resolution factor, and are not inherited.
+        initial = initial.but(uncertainty=False, reverse_process=False, adapter_rank=0)
     # Refuse data and settings that cannot be trained.
     if scale == 0 and initial is None:
         raise DataError(f"{patches.path}: every target equals its plain estimate; there is nothing to learn")
@@ -160,7 +170,8 @@ def _residual_scale(patches: PatchStore, spot: BlindSpotRadii | None) -> float:
     if spot is None and patches.facts.residual_scale:  # a saved run may have begun with it
         return patches.facts.residual_scale
     squares = []
-    for row in patches.training[:: max(len(patches.training) // RESIDUAL_SCALE_PATCHES, 1)]:
+    stride = max(len(patches.training) // RESIDUAL_SCALE_PATCHES, 1)
+    for row in patches.training[::stride]:
         batch, target = read_batch(patches, row)
         estimate = plain_estimate(batch.condition, batch.positions, spot)
         squares.append(float((target - estimate).square().nanmean()))
@@ -179,6 +190,8 @@ def _load_initial_weights(network: nn.Module, spec: NetworkSpec, start: Restorat
     if not (isinstance(spec, NativeSpec) and isinstance(initial, NativeSpec)):
         load_weights(start.directory, network)
         return
+
+    # The weights of the mean network fit only if its settings are the same, apart from its filters.
     new_mean, old_mean = (
         network_settings.mean and network_settings.mean.model_dump(exclude=MEAN_FILTER_FIELDS)
         for network_settings in (spec, initial)
@@ -189,9 +202,13 @@ def _load_initial_weights(network: nn.Module, spec: NetworkSpec, start: Restorat
             "key to fine-tune it",
             name,
         )
+
+    # A model with a reverse process has no separate sampler, so take that from an older shipped model.
     if initial.reverse_process and not spec.reverse_process:
         predecessor = RestorationModel.load(model_folder(LAST_WITH_SAMPLER[start.description.task]))
         _copy_matching_weights(predecessor.network, network, with_mean=False)
+
+    # Copy the weights of the starting model, in the way that the difference of the architectures allows.
     shape_keys = {"conditions", "channels", "multipliers"}
     if spec.reverse_process or initial.reverse_process:
         _copy_matching_weights(start.network, network, with_mean=new_mean == old_mean)
@@ -235,8 +252,9 @@ def network_spec(
 
     A fine-tuned network keeps the width and the residual scale of its starting model, and
     covers the factors and thicknesses of both. It has at least as many blocks. It also keeps a separate
-    network for the mean, unless it can no longer see the whole image. That is trained without the filter that
-    keeps periodic structure, which would put back an interference that it learns to remove (see `result`).
+    network for the mean, unless it can no longer see the whole image. The mean network is trained without the
+    filter that keeps periodic structure, which would put back any interference that the network learns to
+    remove (see `result`).
     The networks of the uncertainty are kept too, unless the training asks only for a sampler of its own.
 
     * residual_scale: standard deviation of the targets about their plain estimates.
@@ -254,6 +272,7 @@ def network_spec(
         return spec
     if isinstance(initial, Unet3dSpec):
         return spec.but(in_channels=initial.in_channels, residual_scale=initial.residual_scale)
+    # A 3-D U-Net that predicts the residual requires 7 input channels instead of 4; see `Unet3dSpec`.
     return spec.but(in_channels=7, residual_scale=residual_scale)
 
 
@@ -275,6 +294,7 @@ def _native_spec(
         factors += start.factors
         thicknesses += start.thickness
 
+    # Decide on the optional parts: a mean network, a reverse process, and the uncertainty.
     # When only a time estimate is made, the starting model is named but not loaded.
     starts_with_uncertainty = getattr(initial, "uncertainty", bool(training.init_from))
     mean = _mean_spec(model, start, blind_spot)
@@ -304,7 +324,8 @@ def _native_spec(
     )
     if start is None:
         return spec
-    if not (reverse_process or start.reverse_process):  # which takes its width from the mean network
+    # Keep the width of the starting model; a reverse process takes its width from the mean network instead.
+    if not (reverse_process or start.reverse_process):
         spec = spec.but(channels=start.channels, multipliers=start.multipliers)
     return _match_depth(spec, start)
 
@@ -326,7 +347,7 @@ def _mean_spec(model: Model, start: NativeSpec | None, blind_spot: BlindSpotRadi
 
 
 def _default_mean_spec(settings: Network, start: NativeSpec | None) -> MeanSpec:
-    """Return the network of a reverse process without the key `mean`; it has the sizes of `settings`."""
+    """Return the mean network for a reverse process if `network.mean` is unset, with the general sizes."""
     if start is not None:
         raise ConfigError(
             "network.reverse_process: the starting model has no mean network to fine-tune; remove this key, "
@@ -385,6 +406,7 @@ def saved_weight_names(run: Path, identities: Sequence[str]) -> Collection[str]:
 
 def _spec_of_saved_run(spec: NetworkSpec, model: Model, saved_weights: Collection[str]) -> NetworkSpec:
     """Return the network with which a saved run must resume, if an earlier version began it."""
+    # The names of the saved weights reveal which form of the architecture that version used.
     if model.network.kind.restores_whole_gaps and "cond_embed.0.weight" in saved_weights:
         return _published_spec(model)  # without a residual
     if isinstance(spec, NativeSpec) and saved_weights and "adapters.0.filters" not in saved_weights:
@@ -403,7 +425,7 @@ def load_saved_state(run: Path, identity: str, state: TrainingState) -> None:
     if missing := [name for name in (*STATE_DICT_FIELDS, *PROGRESS_FIELDS) if name not in saved]:
         raise StoreError(f"{path}: this saved training lacks {', '.join(missing)}; {remedy}", path)
     for name in STATE_DICT_FIELDS:
-        if name == "scaler" and not saved[name]:  # that of a device with another default precision
+        if name == "scaler" and not saved[name]:  # empty if it was saved without loss scaling
             continue
         try:
             getattr(state, name).load_state_dict(saved[name])

@@ -226,7 +226,8 @@ def _submit(work: TrainingJob, resources: Resources) -> str:
     if resources.gpus:
         overridden += ["GPUS", "GRES"]
     with slurm.submission_environment(overridden):
-        executor = submitit.SlurmExecutor(work.run / "slurm", max_num_timeout=sys.maxsize)  # the job decides
+        # submitit gets no limit on requeues, because the job enforces its own.
+        executor = submitit.SlurmExecutor(work.run / "slurm", max_num_timeout=sys.maxsize)
         executor.update_parameters(
             job_name=work.job_name,
             stderr_to_stdout=True,
@@ -274,7 +275,7 @@ class _JobMonitor:
         condition = (state.state, state.reason) if state else None
         seconds = self._watch.seconds_in_situation(self.job, condition, now)
         if state:
-            if not seconds:
+            if not seconds:  # the state has just changed
                 _log_state(self.label, state)
             self._follow_nodes(state)
             if cause := self._watch.cancellation_reason(state, seconds, self.stuck_minutes):
@@ -286,7 +287,10 @@ class _JobMonitor:
         if state and _was_preempted(state):
             raise Preempted(f"{self.label}: it {NOT_REQUEUED_MESSAGE}")
         # Its tasks may have been reported dead before the node was.
-        if loss := self._lost_nodes_message() or (state and state.state in NODE_FAILURES and reason):
+        loss = self._lost_nodes_message()
+        if not loss and state and state.state in NODE_FAILURES:
+            loss = reason
+        if loss:
             raise NodeLost(f"{self.label}: {loss}")
         self._fail(f"{reason}; its log is {self.log.path}" if self.log.path.exists() else reason)
 
@@ -335,7 +339,7 @@ def _follow_job(job: str, work: TrainingJob, log: JobLog, stop: StopRequest, stu
             )
         log.drain()
         now = time.monotonic()
-        # short at first, when most jobs start or fail
+        # Poll more often at first, when most jobs start or fail.
         interval = min(1 + (now - start_time) / 20, POLL_SECONDS)
         if now - last_poll > interval:
             last_poll = now

@@ -4,9 +4,9 @@ Conventions
 -----------
 * Every random generator is seeded anew at each step, so that a resumed run gives the same result.
 * The diffusion process (`core.process`) defines the loss of a batch, and the sampling.
-* A batch is divided among processes (`training.parallel`), and each part into accumulated ones: their numbers
-  only affect rounding.
-* A step waits for a GPU once, to read the loss, and in float16 once more, to look for overflows.
+* A batch is divided among processes (`training.parallel`), and each part into micro-batches, whose gradients
+  are accumulated. The numbers of processes and of micro-batches only affect rounding.
+* A step synchronises with a GPU once, to read the loss, and in float16 once more, to look for overflows.
 * `feed` provides the examples of a step, `run` does the bookkeeping, `state` holds the weights, and
   `validation` measures them. A last round in the same loop learns the errors of the result (`uncertainty`).
 """
@@ -93,7 +93,7 @@ def _run_steps(run: TrainingRun) -> None:
     training = run.model.training
     ranks = run.ranks
     micro_batch_size = ceil(training.batch / ranks.size / training.accumulate)
-    # released for `finish`, whose threads need the GPU
+    # These settings are released before `finish` runs, whose threads need the GPU.
     with arithmetic_settings(ranks.device, training.precision):
         for examples, fraction in run.steps():
             local_loss, micro_batch_size = _backward_within_memory(
@@ -101,7 +101,8 @@ def _run_steps(run: TrainingRun) -> None:
             )
             ranks.average_gradients(state.network)
             loss = run.mean_over_processes(local_loss)
-            rate = learning_rate(training, state.step - state.round_starts[-1][0], fraction)
+            first_step_of_round, _ = state.round_starts[-1]
+            rate = learning_rate(training, state.step - first_step_of_round, fraction)
             optimizer_step(state.network, state.optimizer, rate, state.scaler)
             update_average(state.average, state.network, training.ema, state.step)
             run.count_step(loss)
@@ -130,19 +131,20 @@ def _backward(run: TrainingRun, examples: tuple[Batch, Tensor], micro_batch_size
     state = run.state
     training = run.model.training
     ranks = run.ranks
+    # If the patches are side views of a volume, errors are averaged along their z axis (`training.lateral`).
     axis = None if isinstance(run, UncertaintyRound) else slice_axis(run.patches, run.model, state.step)
     inputs = examples[0].to(ranks.device)
     target = to_device(examples[1], ranks.device)
     device = ranks.device if ranks.device.type == "cuda" else "cpu"
     rows = torch.from_numpy(ranks.part(training.batch))
     draws = Draws(stream_seed(training.seed, state.step, DIFFUSION_STREAM), training.batch, rows, device)
+    # The diffusion process provides the arguments of the network, and the output that it should give.
     arguments, objective = state.process.example(inputs, target, draws)
     state.optimizer.zero_grad(set_to_none=True)
     torch.manual_seed(stream_seed(training.seed, state.step, DROPOUT_STREAM))
     losses = []
-    for *part, part_objective in zip(
-        *(tensor.split(micro_batch_size) for tensor in (*arguments, objective)), strict=True
-    ):
+    micro_batches = [tensor.split(micro_batch_size) for tensor in (*arguments, objective)]
+    for *part, part_objective in zip(*micro_batches, strict=True):
         with state.autocast:
             output = state.network(*part)
         output = axis.as_measured(output, part_objective) if axis else output

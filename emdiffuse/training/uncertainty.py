@@ -2,14 +2,16 @@
 
 Conventions
 -----------
-* The round learns the errors of the mean that the earlier rounds left (`result`), filters included. That
-  model waits in ``run/mean`` and does not change; the state of this round is in ``run/uncertainty``.
+* The earlier rounds have trained the *mean*: the model's best estimate of the clean image. This round learns
+  the errors of that estimate, the *residual*, after all its filters. The mean model is kept in ``run/mean``
+  and does not change; the state of this round is in ``run/uncertainty``.
 * Its networks start from those of the starting model, if it has them.
 * A mean has smaller errors on its training patches than elsewhere. The standard deviation is therefore
   scaled at the end, so that the nominal 90 % interval holds 90 % of the held-out regions, restored as a
-  user's would be.
-  Measured slices that serve as the truth are noisy and thick, which `Trial.voxel_errors` allows for.
-  It is never reduced for a model that is trained on simulated examples, since that serves other tissues too.
+  user's would be. Measured slices that serve as the truth are noisy and thick, which
+  `HeldOutTrial.voxel_errors` allows for.
+* The standard deviation is never reduced for a model that is trained on simulated examples, since such a
+  model serves other tissues too.
 """
 
 from __future__ import annotations
@@ -62,7 +64,11 @@ MAX_SCALING = 4.0
 
 @dataclass
 class UncertaintyRound(TrainingRun):
-    """The round, which is not validated: it ends with the moving average of its weights."""
+    """The round, which is not validated: it ends with the moving average of its weights.
+
+    It inherits the networks and the optimizer (`state`), the user's settings (`model`), the training data
+    (`patches`), the `folder` of its saved state, and its place among the processes (`ranks`).
+    """
 
     @classmethod
     def after(cls, run: TrainingRun) -> UncertaintyRound:
@@ -72,11 +78,15 @@ class UncertaintyRound(TrainingRun):
         finish(run, mean_folder)
         mean = RestorationModel.load(mean_folder, str(device))
         assert isinstance(mean.process, NativeProcess)
+
+        # Derive the settings of this round.
         configured = run.model.training
         training = configured.part(configured.uncertainty_share).but(**ROUND_SETTINGS)
         training = training.but(
             extra_steps=(), patience=None, mean_share=NEGLIGIBLE_MEAN_FRACTION, seed=configured.seed + 1
         )
+
+        # Build its state, and resume from a saved one if there is any.
         torch.manual_seed(training.seed)
         network = (mean.uncertainty or UncertaintyNetwork(not mean.description.fills_gaps)).to(device)
         process = UncertaintyProcess(partial(mean.process.mean, mean.network), network)
@@ -95,17 +105,17 @@ class UncertaintyRound(TrainingRun):
         load_saved_state(folder, provenance.hash, state)
         run.ranks.broadcast_weights(network)
         logger.info("%s: learning the errors of the mean, for the uncertainty", provenance.name)
-        # the variance is that of the first step, so it learns from the examples of that step
+        # In a reverse process, the variance refers to the first step, so draw only that step's examples.
         model = run.model.but(training=training, network=run.model.network.but(reverse_process=False))
         return cls(state, model, run.patches, folder, [provenance], run.ranks, run.stop)
 
     @property
     def status(self) -> Path:
-        """See `TrainingRun`."""
+        """The file from which ``emdiffuse progress`` reads, which is that of the earlier rounds."""
         return self.folder.with_name(TRAINING_STATUS_FILE)
 
     def steps(self) -> Iterator[tuple[tuple[Batch, Tensor], float]]:
-        """See `TrainingRun`."""
+        """Yield the examples of each remaining step, and the fraction of the round that has passed."""
         yield from self._steps_of_round()
         self._save()
 
@@ -118,6 +128,7 @@ class UncertaintyRound(TrainingRun):
             spec = mean.description.network.but(uncertainty=True)
             sources = training_sources(mean.directory)
             description = mean.description.but(network=spec, sources=sources)
+            # Calibrate a temporary copy; the buffer "gain" scales the predicted standard deviation.
             unscaled = self.folder / "model"
             save_model(unscaled, mean.network, description)
             network.get_buffer("gain").mul_(self._calibration_factor(unscaled))
@@ -142,6 +153,7 @@ class UncertaintyRound(TrainingRun):
                 ratios.append(np.abs(trial.voxel_errors(restored))[is_valid] / deviation[is_valid])
         remove(folder)
         errors = np.concatenate(ratios)
+        # These errors are in predicted standard deviations, so compare their quantile with a normal one.
         scaling = float(np.quantile(errors, COVERAGE)) / HALF_WIDTH_SIGMAS if len(errors) else 1.0
         smallest_scaling = 1 if self.model.simulates_examples else 1 / MAX_SCALING
         scaling = min(max(scaling, smallest_scaling), MAX_SCALING)

@@ -4,9 +4,10 @@ It selects the best state. Whether that is better than the starting model is dec
 
 Conventions
 -----------
-* A native network is validated by its posterior mean in one evaluation, like the plain estimate (the input,
-  or linear interpolation). The published one draws two samples of fewer patches, and is judged by their
-  `crps`, because the PSNR of a sample favours blur.
+* The baseline is the *plain estimate*: the input image, or linear interpolation between the input slices.
+* Our own (*native*) network is validated by its posterior mean, which takes one evaluation. The *published*
+  network of the EMDiffuse paper can only sample. It draws two samples, of fewer patches, and is judged by
+  their `crps`, because the PSNR of a sample favours blur.
 * Without clean images there is no PSNR against a truth: instead the mean squared error against hidden noisy
   pixels, or against the second scan, is measured (`validation_loss`, `plain_loss`). Both include the noise
   variance, which no model can remove; they compare models on the same pixels.
@@ -82,7 +83,10 @@ class RestoredPatch(NamedTuple):
 
     @property
     def error_of_mean(self) -> float:
-        """The squared error of the posterior mean; the spread of two samples drops out of their product."""
+        """The squared error of the posterior mean.
+
+        The product of the errors of two independent samples estimates it, since their random parts cancel.
+        """
         return float(np.nanmean((self.restored - self.target) * (self.second - self.target)))
 
     def error(self, estimate: Images) -> float:
@@ -143,7 +147,7 @@ def restored_patches(
     """Restore evenly spaced validation patches, with hidden pixels if there is no other truth.
 
     * few: restore only as many patches as a published network has time for.
-    * stretch: show the network each patch in its measured range, although the store has the authors' range.
+    * stretch: stretch the contrast of each patch to [-1, 1], for a store that is scaled as in the paper.
     """
     steps = PUBLISHED_SAMPLER.steps if isinstance(process, PublishedProcess) else 1
     sampler = Sampler(name=PUBLISHED_SAMPLER.name, steps=steps)
@@ -161,17 +165,17 @@ def restored_patches(
         network_batch = batch._replace(condition=(batch.condition - centre) / half_range).to(device)
         # Draw two samples, or compute the mean if the sampler has a single step.
         with torch.inference_mode():
-            noises = [
-                partial(_sampler_noise, row, batch, device, draw * steps) for draw in range(min(steps, 2))
-            ]
+            sample_count = 2 if steps > 1 else 1
+            noises = [partial(_sampler_noise, row, batch, device, n * steps) for n in range(sample_count)]
             samples = [process.sample(network, network_batch, sampler, noise) for noise in noises]
         is_present = ~batch.positions[0].isnan()
         plain = plain_estimate(batch.condition, batch.positions, spot)
         estimates = [plain, *(sample.float().cpu() * half_range + centre for sample in samples)]
-        if axis := slice_axis(patches):
+        if axis := slice_axis(patches):  # in side views of a volume, errors are averaged along z
             estimates = [axis.as_measured(estimate, target) for estimate in estimates]
         baseline, *restored = (image[0, is_present].numpy() for image in estimates)
-        source = batch.condition[0, min(batch.condition.shape[1] // 2, 2)].numpy()
+        shown_channel = min(batch.condition.shape[1] // 2, 2)  # the middle image, or the slice after a gap
+        source = batch.condition[0, shown_channel].numpy()
         yield RestoredPatch(source, baseline, restored[0], target[0, is_present].numpy(), restored[-1])
 
 
@@ -223,7 +227,8 @@ def batch_picture(batch: Batch, target: Tensor) -> Picture:
 
     With hidden pixels, the target is black elsewhere.
     """
-    depths = (~target.isnan()).any(3).any(2).sum(1).tolist()
+    is_slice_present = (~target.isnan()).any(dim=3).any(dim=2)  # (N, D)
+    depths = is_slice_present.sum(dim=1).tolist()
     rows = [
         [*source, truth[depth // 2].nan_to_num(-1.0).numpy()]
         for source, truth, depth in zip(batch.condition.numpy(), target, depths, strict=True)

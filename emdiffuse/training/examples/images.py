@@ -2,8 +2,12 @@
 
 Conventions
 -----------
-* Images are simulated in grey levels of 8 bits, on a canvas that is larger than the patch, so that filtered
-  noise does not wrap around within it.
+* A *scan* is a noisy input image. A *pair* is a scan and its target. A *level* is a standard deviation of
+  noise. A *field* is a Gaussian random field, and a *filter* is an amplitude spectrum on the grid of `rfft2`.
+* An example trains either the posterior *mean* (`for_mean`) or the sampler, that is, the later steps of the
+  reverse diffusion process. *Network units* are the scale on which the network sees images, about [-1, 1].
+* Images are simulated in grey levels of 8 bits, on a *canvas* that is larger than the patch, so that filtered
+  noise does not wrap around within the patch. Lengths are in pixels.
 * Noise is defined by its spectrum, unlike that of `augmentation.scan_noise`. Where the specimen is a Gaussian
   random field, the best estimate is then known exactly: it is the Wiener filter of the scan. That is used as
   the target, which teaches a network much faster than the field itself to stay linear where there is no
@@ -45,6 +49,7 @@ HEAVY_FIELD_FRACTION = 0.15
 """Fraction of random fields among the heavy-noise examples of the mean. Without them, `emdiffuse-r` invented
 up to three times as much detail in noise."""
 INTERPOLATIONS = (*(cv2.INTER_LINEAR, cv2.INTER_CUBIC) * 2, cv2.INTER_LANCZOS4, cv2.INTER_NEAREST)
+"""Methods by which a noisy image may have been enlarged; linear and cubic are drawn twice as often."""
 
 
 class ScanSimulator:
@@ -52,6 +57,8 @@ class ScanSimulator:
 
     * clean: the patch (y, x), in network units.
     * real_pair: draws a recorded scan and its target; None if there are no recorded pairs.
+    * side: the side of the canvas.
+    * fy, fx: the frequencies of its spectrum, in cycles per pixel.
     """
 
     scale = 1
@@ -88,6 +95,7 @@ class ScanSimulator:
         if for_mean and self.chance(HEAVY_FIELD_FRACTION):
             return self.in_network_units(self.fast_scan_of_field(level))
         if not for_mean and self.chance(self.resin_probability):
+            # Replace about half of the tissue by empty resin, of uniform brightness.
             resin = clean.mean() + self.random.uniform(0, 60)
             clean = resin + self.random_region_mask() * (clean - resin)
             level *= self.log_uniform(0.3, 1)
@@ -101,7 +109,7 @@ class ScanSimulator:
     def with_wiener_estimate(self, scan: Image, field: Image) -> Pair:
         """Return the scan of a Gaussian random field, and the best estimate of that field."""
         _, gain = self.wiener_filter(scan, field)
-        gain[0, 0] = 1
+        gain[0, 0] = 1  # keep the mean brightness
         return scan, irfft2(gain * rfft2(scan))
 
     def fast_scan(self, clean: Image, level: float) -> Pair:
@@ -112,7 +120,7 @@ class ScanSimulator:
     def rotated_and_zoomed(self) -> Image:
         """Return the patch rotated by any angle, and mostly enlarged a little."""
         centre = (self.side - CANVAS_MARGIN) / 2
-        zoom = 0.95 + 0.85 * self.random.random() ** 3
+        zoom = 0.95 + 0.85 * self.random.random() ** 3  # from 0.95 to 1.8, mostly near the low end
         matrix = cv2.getRotationMatrix2D((centre, centre), self.random.uniform(0, 360), zoom)
         size = (self.side, self.side)
         rotated = cv2.warpAffine(
@@ -133,6 +141,7 @@ class ScanSimulator:
 
     def specimen(self) -> Pair:
         """Return the patch with noise, which is mostly light, and sometimes heavy or strongly correlated."""
+        # Each option is the lowest and highest noise level and the widest blur of the noise, with its weight.
         low, high, widest = weighted_choice(
             self.random, {(5, 30, 0.5): 55, (2, 75, 0.6): 30, (5, 45, 0.95): 15}
         )
@@ -159,7 +168,7 @@ class ScanSimulator:
             noisy, clean = self.specimen()
         else:
             noisy, clean = (_on_canvas(image) for image in self.real_pair())
-            if self.chance(0.6):
+            if self.chance(0.6):  # put the recorded noise on this patch instead
                 noise = noisy - clean
                 clean = self.clean * self.log_uniform(0.25, 2) * noise.std() / (self.clean.std() + 1)
                 noisy = clean + noise
@@ -169,10 +178,13 @@ class ScanSimulator:
 
     def wiener_filter(self, noisy: Image, clean: Image) -> Pair:
         """Return the power spectrum of a scan, and the gains of the best linear estimate of its specimen."""
-        spectra = [_spectrum(noisy), _spectrum(clean)]
+        noisy_spectrum = _spectrum(noisy)
+        clean_spectrum = _spectrum(clean)
+        # Smooth the power and the cross spectrum, and keep the half plane that `rfft2` uses.
+        half_width = self.fx.shape[1]
         power, cross_power = (
-            gaussian_filter((spectra[0] * other.conj()).real, 1.5, mode="wrap")[:, : self.fx.shape[1]]
-            for other in spectra
+            gaussian_filter((noisy_spectrum * other.conj()).real, sigma=1.5, mode="wrap")[:, :half_width]
+            for other in (noisy_spectrum, clean_spectrum)
         )
         return power, np.maximum(cross_power / (power + 1e-3), 0)
 
@@ -182,6 +194,7 @@ class ScanSimulator:
         radius = self.log_uniform(0.7, 2.5)
         shape = self.clean.shape
         centres = self.random.random(shape) < self.log_uniform(0.002, 0.04) / radius**2
+        # Blur each centre into a Gaussian dot; the factor restores its peak to between 0.6 and 1.4.
         dots = 2 * np.pi * radius**2 * gaussian_filter(centres * self.random.uniform(0.6, 1.4, shape), radius)
         clean = level * (self.log_uniform(1.5, 8) * dots + self.random.random() * self.smooth_field(sigma=6))
         return self.scan(clean, level * self.noise_filter())
@@ -194,6 +207,7 @@ class ScanSimulator:
         angle = self.random.uniform(0, np.pi)
         count = self.random.choice([1, 1, 2, 2, 3])
         bend = self.log_uniform(0.3, 4) * self.chance(0.5)
+        # Displace the pixel coordinates smoothly, which bends the waves.
         y, x = (axis + bend * self.smooth_field(sigma=20) for axis in np.indices(self.clean.shape))
         # Sum one to three bent waves, each scaled to stand out from the noise at its frequency.
         pattern = np.zeros(self.clean.shape)
@@ -221,7 +235,7 @@ class ScanSimulator:
             method = cv2.INTER_NEAREST_EXACT
             smooth = cv2.INTER_NEAREST_EXACT
             factor = round(max(factor, 2))
-        y, x = self.random.integers(4, 12, 2)
+        y, x = self.random.integers(4, 12, 2)  # rows and columns that are cropped at the top and left
         noisy, target = (
             cv2.resize(image, None, fx=factor, fy=factor, interpolation=interpolation)[y:, x:].astype(float)
             for image, interpolation in ((noisy, method), (target, smooth))
@@ -232,11 +246,12 @@ class ScanSimulator:
         """Return the scan of a Gaussian random field, its Wiener estimate, and its noise."""
         level = self.log_uniform(5, 25)
         noise_filter = level * self.noise_filter(widest=1.2)
+        # Multiplying by `chance` makes some fields zero, so that the scan is pure noise.
         field_filter = level * self.log_uniform(0.15, 4) * self.field_filter() * self.chance(0.88)
         noise = self.filtered_noise(noise_filter)
         scan = self.filtered_noise(field_filter) + noise
         gain = field_filter**2 / (field_filter**2 + noise_filter**2)
-        gain[0, 0] = 1
+        gain[0, 0] = 1  # keep the mean brightness
         return scan, irfft2(gain * rfft2(scan)), noise
 
     def noise_filter(self, widest: float = 0.95) -> Image:
@@ -245,6 +260,7 @@ class ScanSimulator:
         first, second = self.random.uniform(0.3, widest, 2)
         widths = [(0.1, 0.1), (first, 0.1), (first, first), (first, second)]
         along, across = widths[self.random.choice(4, p=[0.4, 0.2, 0.2, 0.2])]
+        # Compute the frequency response of a Gaussian kernel of seven taps, along y and along x.
         taps = np.arange(-3, 4)
         rows, columns = (
             np.cos(2 * np.pi * frequency[..., None] * taps) @ np.exp(-0.5 * (taps / sigma) ** 2)
@@ -262,20 +278,21 @@ class ScanSimulator:
         if self.chance(0.5):
             # Use the radial average of the patch's power spectrum.
             power = np.abs(_spectrum(self.clean)).ravel() ** 2 + 1e-3
-            rings = np.rint(np.hypot(*np.meshgrid(*[fftfreq(side)] * 2)) * side).astype(int).ravel()
-            profile = gaussian_filter(np.log(np.bincount(rings, power) / np.bincount(rings)), 1.5)
-            return _unit_variance_spectrum(
-                np.exp(np.interp(np.hypot(fy, fx) * side, range(len(profile)), profile) / 2)
-            )
+            radial_frequency = np.hypot(*np.meshgrid(fftfreq(side), fftfreq(side)))
+            rings = np.rint(radial_frequency * side).astype(int).ravel()
+            ring_power = np.bincount(rings, weights=power) / np.bincount(rings)
+            profile = gaussian_filter(np.log(ring_power), sigma=1.5)
+            log_power = np.interp(np.hypot(fy, fx) * side, range(len(profile)), profile)
+            return _unit_variance_spectrum(np.exp(log_power / 2))  # the amplitude is the root of the power
         # Use a power law that is stretched in a random direction.
         angle = self.random.uniform(0, np.pi)
         stretch = self.log_uniform(1, 1.5)
         along = fx * np.cos(angle) + fy * np.sin(angle)
         across = fy * np.cos(angle) - fx * np.sin(angle)
         frequency = np.hypot(along * stretch, across)
-        return _unit_variance_spectrum(
-            np.hypot(frequency, self.log_uniform(0.01, 0.12)) ** -self.random.uniform(0.9, 2.4)
-        )
+        corner_frequency = self.log_uniform(0.01, 0.12)  # below it, the spectrum is flat
+        exponent = self.random.uniform(0.9, 2.4)
+        return _unit_variance_spectrum(np.hypot(frequency, corner_frequency) ** -exponent)
 
     def scan(self, clean: Image, amplitude: Image) -> Pair:
         """Add noise with an amplitude spectrum; some depends on brightness, and some shifts whole lines."""
@@ -293,9 +310,8 @@ class ScanSimulator:
 
     def smooth_field(self, sigma: float) -> Image:
         """Return blurred noise of unit variance."""
-        return self.filtered_noise(
-            _unit_variance_spectrum(np.exp(-2 * (np.pi * sigma) ** 2 * (self.fx**2 + self.fy**2)))
-        )
+        gaussian_response = np.exp(-2 * (np.pi * sigma) ** 2 * (self.fx**2 + self.fy**2))
+        return self.filtered_noise(_unit_variance_spectrum(gaussian_response))
 
     def random_region_mask(self) -> Image:
         """Return a mask with a soft, winding edge that covers about half of the canvas."""
@@ -318,7 +334,7 @@ class CoarseScanSimulator(ScanSimulator):
     resin_probability = 0.0  # with resin, the later steps learn to add no more than grain
 
     def example_weights(self) -> tuple[dict[Callable[[], Pair], float], dict[Callable[[], Pair], float]]:
-        """See `ScanSimulator`."""
+        """Return the weight of each kind of example: with a true target, and with a Wiener estimate."""
         truths = {
             self.specimen: 24.0,
             self.clean_specimen: 26,
@@ -394,8 +410,10 @@ class CoarseScanSimulator(ScanSimulator):
 
     def scan(self, clean: Image, amplitude: Image) -> Pair:
         """Bin an image before noise is added. A blur would teach the network to oversharpen clean images."""
+        # Noise is made for a whole canvas, so tile the binned image to that size, and keep one tile.
         coarse = np.tile(block_means(clean, 2), (2, 2))
-        return _enlarge_quarter(super().scan(coarse, amplitude)[0]), clean
+        noisy, _ = super().scan(coarse, amplitude)
+        return _enlarge_quarter(noisy), clean
 
     def fast_scan(self, clean: Image, level: float) -> Pair:
         """Scan with a wide beam, and often interpolate the result, as a registration does.
@@ -403,6 +421,7 @@ class CoarseScanSimulator(ScanSimulator):
         That blurs tissue and noise alike. A network that has not seen it assumes sharp tissue under
         correlated noise, and so weakens the membranes and keeps the noise.
         """
+        # Draw how often the scan is resampled.
         interpolations = weighted_choice(self.random, {0: 15, 1: 30, 2: 55})
         beam = self.random.uniform(1, 2.2) if interpolations else self.random.uniform(0, 0.8)
         coarse = block_means(gaussian_filter(clean, beam), 2)
@@ -450,4 +469,5 @@ def _enlarge_quarter(image: Image) -> Image:
 
 def _unit_variance_spectrum(amplitude: Image) -> Image:
     """Scale an amplitude spectrum (half plane) so that it preserves the variance of white noise."""
-    return np.asarray(amplitude / np.sqrt(irfft2(amplitude**2)[0, 0]))
+    variance = irfft2(amplitude**2)[0, 0]  # the autocovariance at lag 0
+    return np.asarray(amplitude / np.sqrt(variance))

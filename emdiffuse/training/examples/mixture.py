@@ -1,6 +1,11 @@
 """The batches of a model with the key `examples`: a mixture of recorded and simulated examples.
 
-Each example has its own random generator, so it depends only on (seed, step, slot).
+* A *recorded* example is cropped from the data as it is. A *simulated* one is made from a clean crop, and a
+  *heavy* one is simulated with heavy noise.
+* The first examples of a batch train the posterior mean (`for_mean`), and the others train the sampler.
+* The *teacher* is a shipped model whose results are blended into the targets.
+* The *slot* of an example is its row in the whole batch. Each example has its own random generator, so it
+  depends only on (seed, step, slot).
 """
 
 from __future__ import annotations
@@ -56,10 +61,12 @@ def draw_examples(
         examples.append(draw(crops, model, for_mean, random))
         if for_mean and not is_heavy:
             teacher_rows.append(row)
+    # Stack the examples into tensors.
     cuts, factors, thicknesses = zip(*examples, strict=True)
+    conditions, targets, slice_positions = zip(*cuts, strict=True)
     condition, target, positions, factor, thickness = (
         torch.from_numpy(np.array(part, np.float32))
-        for part in (*zip(*cuts, strict=True), factors, thicknesses)
+        for part in (conditions, targets, slice_positions, factors, thicknesses)
     )
     # Blend the teacher's results into the targets of the mean.
     if model.examples.teacher and teacher_rows:
@@ -106,9 +113,11 @@ def _ordinary_example(
     task = TASKS[model.task]
     if task.volumetric:
         cubes = crops.patches.cubes[weighted_choice(random, simulated)]
-        return simulated_gap(cubes[random.integers(len(cubes))], model, crops.patches.target.shape[1], random)
+        cube = cubes[random.integers(len(cubes))]
+        return simulated_gap(cube, model, depth=crops.patches.target.shape[1], random=random)
     real_pair = partial(_recorded_pair, crops, recorded, random) if recorded else None
-    scans = SIMULATORS_BY_SCALE[task.scale](_recorded_pair(crops, simulated, random)[1], real_pair, random)
+    _, clean = _recorded_pair(crops, simulated, random)
+    scans = SIMULATORS_BY_SCALE[task.scale](clean, real_pair, random)
     return _image_example(*scans.draw(for_mean))
 
 
@@ -117,7 +126,7 @@ def _weights_by_dataset_number(model: Model, weights: Mapping[str, float]) -> di
 
 
 def _image_example(scan: NDArray[np.float32], target: NDArray[np.float32]) -> Example:
-    return Patch(scan[None], target[None]), 1, 0
+    return Patch(scan[None], target[None]), 1, 0  # an image has factor 1, and no slice thickness
 
 
 def _recorded_example(
@@ -130,5 +139,5 @@ def _recorded_example(
 
 
 def _recorded_pair(crops: CropSampler, weights: Mapping[int, float], random: np.random.Generator) -> Pair:
-    (condition, target, _), _, _ = _recorded_example(crops, weights, random)
-    return condition[0], target[0]
+    patch, _, _ = _recorded_example(crops, weights, random)
+    return patch.condition[0], patch.target[0]
