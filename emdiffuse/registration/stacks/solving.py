@@ -215,8 +215,7 @@ def _find_orientations(links: StackMatches) -> _Orientations:
             linear = (
                 _mirror_matrix(mirrored[z]) @ link.matches.linear @ _mirror_matrix(mirrored[link.earlier])
             )
-            (yy, yx), (xy, xx) = linear * np.square(links.size)  # the longer side gives the better angle
-            rotation = np.arctan2(yx - xy, yy + xx)
+            rotation = _rotation_angle(linear, links.size)
             # A slice that lies upside down must not add 360 degrees to all later ones.
             rotations[z] = rotation - 2 * np.pi * np.rint(
                 (angles[link.earlier] + rotation - angles[z]) / (2 * np.pi)
@@ -229,6 +228,19 @@ def _find_orientations(links: StackMatches) -> _Orientations:
     if mirrored[:STRETCH_SLICES].mean() > 0.5:
         return _Orientations(ranks, ~mirrored, -rotations)
     return _Orientations(ranks, mirrored, rotations)
+
+
+def _rotation_angle(linear: Float64Array, size: tuple[int, int]) -> float:
+    """Return the angle of a linear map in radians, mainly from the longer side, which measures it better.
+
+    The inverse map counts as much, so that the angles into a compressed slice and out of it cancel.
+    """
+    directions = []
+    for matrix in (linear, np.linalg.inv(linear)):
+        (yy, yx), (xy, xx) = matrix * np.square(size)
+        directions.append(complex(yy + xx, yx - xy))
+    forward, backward = directions
+    return float(np.angle(forward + backward.conjugate()))
 
 
 class _WindowSolver:

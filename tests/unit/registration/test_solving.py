@@ -64,7 +64,8 @@ SHEARED = ((0.06, 0.02), (-0.01, -0.04))
         Placed((-12, 7), angle=-170),
         Placed((6, 30), angle=40, mirrored=True),
         Placed(mirrored=True),
-        Placed((9, 14), angle=-3, strain=SHEARED),
+        Placed((9, 14), angle=-12, strain=SHEARED),
+        Placed((9, 14), angle=30, strain=((-0.1, 0), (0, 0))),
     ],
 )
 def test_single_section_returns_to_its_place_and_the_others_stay(placed):
@@ -342,3 +343,10 @@ def test_slices_within_the_tolerance_move_only_if_half_of_the_stack_is_off(depth
     moves = [3 if z == 3 else 0.75 for z in range(depth)]
     expected = moves if all_move else [3 * (z == 3) for z in range(depth)]
     assert justified(moves, 0.2, "shift", spacing=spacing) == expected
+
+
+@pytest.mark.parametrize(("size", "degrees"), [((100, 3000), 1), ((3000, 100), 3), ((500, 500), 2)])
+def test_angle_of_a_sheared_strip_is_that_of_its_longer_side(size, degrees):
+    along_x, along_y = np.deg2rad([1, 3])
+    linear = np.array([[np.cos(along_y), np.sin(along_x)], [-np.sin(along_y), np.cos(along_x)]])
+    assert np.degrees(solving._rotation_angle(linear, size)) == pytest.approx(degrees, abs=0.01)
