@@ -52,8 +52,10 @@ class SliceContinuity(Metric):
         # `row` is the index of a generated slice in the block, and `index` its position in `self.sums`.
         for row, index in zip(block.counted[0], block.places[0], strict=True):
             for neighbour in (row - 1, row + 1):
-                # Skip the end of the block. A step between two generated slices is counted at the later one.
-                if neighbour == len(block.generated) or (neighbour > row and block.generated[neighbour]):
+                if not 0 <= neighbour < len(block.generated):
+                    continue
+                # A step between two generated slices is counted at the later one.
+                if neighbour > row and block.generated[neighbour]:
                     continue
                 step = min(row, neighbour)
                 name = "step_ratio" if block.generated[neighbour] else "real_step_ratio"
