@@ -115,8 +115,7 @@ class Fidelity(Metric):
                 self.sums[f"error {orientation}"], self.sums[f"voxels {orientation}"]
             )
             scores[orientation] = {"psnr": self._psnr(mean_squared_error)}
-        with np.errstate(divide="ignore", invalid="ignore"):
-            scores["xy"]["nrmse"] = np.sqrt(self.sums["error xy"] / self.sums["energy"])
+        scores["xy"]["nrmse"] = np.sqrt(safe_divide(self.sums["error xy"], self.sums["energy"]))
         if self.setting.images:
             scores["xy"]["psnr_fitted"] = self._psnr(self._error_after_linear_fit())
         return scores
