@@ -2,13 +2,15 @@
 
 import shutil
 from fractions import Fraction
+from types import SimpleNamespace
+from unittest.mock import patch
 
 import numpy as np
 from helpers import raw_file, volume_facts
 
 from emdiffuse.core.slice_grid import SliceGrid
 from emdiffuse.evaluation.baselines import interpolate
-from emdiffuse.evaluation.evaluate import evaluate
+from emdiffuse.evaluation.evaluate import evaluate, measure_methods
 from emdiffuse.stores.array import create_image_array
 from emdiffuse.stores.volume import write_image_metadata
 
@@ -58,3 +60,11 @@ class Case:
     def run(self):
         paths = (self.folder / f"{name}.ome.zarr" for name in ("restored", "thin", "truth"))
         return evaluate(*paths, self.folder / "out.json")
+
+
+def score_planes(metrics, image, truth, grid, *, low=0.0, data_range=255.0, voxel=10.0, lpips=None):
+    """Return the scores of every plane of an array, as an evaluation measures them block by block."""
+    volume = SimpleNamespace(array=truth, voxel_size=(voxel, voxel, voxel))
+    data = SimpleNamespace(truth=volume, grid=grid, shape=truth.shape, low=low, data_range=data_range)
+    with patch("emdiffuse.evaluation.evaluate.METRICS", metrics):
+        return measure_methods(data, {"image": lambda box: image[box]}, lpips)["image"]

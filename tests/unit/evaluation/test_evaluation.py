@@ -66,55 +66,15 @@ def test_linear_restoration_scores_like_the_linear_baseline(linear):
 
 
 @pytest.mark.slow
-def test_real_slices_are_excluded_from_scores(tmp_path, linear):
-    case, before = linear
-    restored = case.linear()
-    restored[::4] = 0
-    after = Case(tmp_path, case.truth, restored=restored).run()
-    ours, theirs = (dict(r["methods"]["restored"]["xy"]) for r in (after, before))
-    assert ours.pop("real_step_ratio")["mean"] > 2 * theirs.pop("real_step_ratio")["mean"]  # that alone
-    assert ours == theirs
-    for plane in ("xz", "yz"):
-        psnr = [r["methods"]["restored"][plane]["psnr"] for r in (before, after)]
-        assert psnr[0] == psnr[1]
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("tile", [20, 256])
-def test_blockwise_scores_equal_whole_plane_scores(tmp_path, monkeypatch, tile):
-    """In many blocks or one, the numbers are scikit-image's on whole planes."""
-    monkeypatch.setattr(blocks, "MAX_BLOCK_SIDE", tile)
+def test_blockwise_baselines_score_like_whole_planes(tmp_path, monkeypatch):
+    monkeypatch.setattr(blocks, "MAX_BLOCK_SIDE", 16)
     monkeypatch.setattr(blocks, "MAX_BLOCK_DEPTH", 8)
-    truth = tissue((21, 44, 50))
-    case = Case(tmp_path, truth)
+    case = Case(tmp_path, tissue((13, 24, 30)))
     linear = case.linear()
-    measured = case.run()["methods"]["linear"]
-    rows = [z for z in range(21) if z % 4]
-
-    def mean(function, values):
-        return pytest.approx(np.mean([function(*v) for v in values]), abs=1e-6)
-
-    def psnr(a, b):
-        return peak_signal_noise_ratio(a, b, data_range=255)
-
-    def xz(a, b):
-        return structural_similarity(a, b, data_range=255, full=True, **WANG)[1][rows, 5:-5].mean()
-
-    def xy(a, b):
-        return structural_similarity(a, b, data_range=255, **WANG)
-
-    pairs = list(zip(truth, linear, strict=True))
-    assert measured["xy"]["psnr"]["mean"] == mean(psnr, [pairs[z] for z in rows])
-    assert measured["xy"]["ssim"]["mean"] == mean(xy, [pairs[z] for z in rows])
-    for name, axis in (("xz", 1), ("yz", 2)):
-        planes = list(zip(np.moveaxis(truth, axis, 0), np.moveaxis(linear, axis, 0), strict=True))
-        assert measured[name]["psnr"]["mean"] == mean(psnr, [(a[rows], b[rows]) for a, b in planes])
-        assert measured[name]["ssim"]["mean"] == mean(xz, planes)
-    changes = np.abs(np.diff(np.stack([linear, truth]).astype(float), axis=1)).mean(axis=(2, 3))
-    ratio = changes[0] / changes[1]
-    for measure, places in (("step_ratio", (1, 2)), ("real_step_ratio", (0, 3))):
-        wanted = np.mean([ratio[z] for z in range(20) if z % 4 in places])
-        assert measured["xy"][measure]["mean"] == pytest.approx(wanted)
+    measured = case.run()["methods"]["linear"]["xy"]
+    for name, function in (("psnr", psnr), ("ssim", ssim)):
+        expected = np.mean([function(linear[z], case.truth[z], 255) for z in range(13) if z % 4])
+        assert measured[name]["mean"] == pytest.approx(expected, abs=1e-6)
 
 
 def test_fractional_factors_are_evaluated(tmp_path):
@@ -308,21 +268,12 @@ def test_gain_is_relative_to_the_best_baseline(linear):
         assert best["low"] <= best["mean"] <= best["high"]
 
 
-def large(tmp_path, monkeypatch, chosen):
-    """A volume treated as large: 16 blocks, of which some are measured."""
-    for name, value in {
-        "MAX_BLOCK_SIDE": 32,
-        "MAX_BLOCK_DEPTH": 8,
-        "MAX_BLOCKS": chosen,
-        "MIN_COSTLY_VOXELS": 1,
-    }.items():
-        monkeypatch.setattr(blocks, name, value)
-    return Case(tmp_path, tissue((33, 64, 64)))
-
-
 @pytest.mark.slow
 def test_large_volume_is_evaluated_on_a_reported_sample(tmp_path, monkeypatch):
-    case = large(tmp_path, monkeypatch, 3)
+    monkeypatch.setattr(blocks, "MAX_BLOCK_SIDE", 32)
+    monkeypatch.setattr(blocks, "MAX_BLOCK_DEPTH", 8)
+    monkeypatch.setattr(blocks, "MAX_BLOCKS", 3)
+    case = Case(tmp_path, tissue((33, 64, 64)))
     linear = case.linear()
     case.put("restored", linear)
     result = case.run()
@@ -345,22 +296,6 @@ def test_large_volume_is_evaluated_on_a_reported_sample(tmp_path, monkeypatch):
     assert actual["xy"]["ssim"]["mean"] == pytest.approx(np.mean(similarities), abs=1e-6)
     assert actual["xyz"]["fsc_resolution"]["mean"] is not None
     assert result["methods"]["restored"] == actual, "every method on the same sample"
-
-
-def test_costly_metrics_cycle_through_gap_positions(tmp_path, monkeypatch):
-    case = large(tmp_path, monkeypatch, 16)
-    layout = BlockLayout(case.grid, case.truth.shape)
-    looked = [
-        (block.counted[0] + block.box[0].start)[list(block.costly)]
-        for block in layout.blocks()
-        if block.own[1].start == block.own[2].start == 0
-    ]
-    places = np.concatenate(looked)
-    assert (places // 4).tolist() == list(range(8)), "one slice of each gap"
-    assert sorted(np.bincount(places % 4)[1:]) == [2, 3, 3], "each place in a gap as often as the others"
-    assert "1 of the up to 3 generated slices of each gap" in layout.sample_description
-    monkeypatch.setattr(blocks, "MIN_COSTLY_VOXELS", 10**9)
-    assert BlockLayout(case.grid, case.truth.shape).sample_description == "", "of a small volume all"
 
 
 class Brightness(Metric):

@@ -7,25 +7,38 @@ import json
 import re
 import shutil
 import socket
+import sys
+from fractions import Fraction
 from functools import cache
 from http.client import IncompleteRead
-from pathlib import Path
+from unittest.mock import Mock
 from urllib.error import URLError
 
 import numpy as np
 import pytest
 import torch
-from evaluating import Case, tissue
-from torchvision.models import AlexNet_Weights, alexnet
+from evaluating import Case, score_planes, tissue
+from torchvision.models import alexnet
 from typer.testing import CliRunner
 
 from emdiffuse.cli import app
 from emdiffuse.config import Config, validate
+from emdiffuse.config.paths import TORCHVISION_WEIGHTS
+from emdiffuse.core.slice_grid import ImageStack, SliceGrid
 from emdiffuse.evaluation import blocks
-from emdiffuse.evaluation.metrics import perceptual
-from emdiffuse.evaluation.metrics.perceptual import Lpips
+from emdiffuse.evaluation.metrics import MEASURES, perceptual
+from emdiffuse.evaluation.metrics.perceptual import Lpips, PerceptualDistance, lpips_note
 from emdiffuse.evaluation.report.methods import REFERENCES, cited_references
 from emdiffuse.runtime.errors import ConfigError
+from emdiffuse.runtime.progress import logger
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _offline():
+    """Fail, rather than reach the internet, if a test unexpectedly downloads weights."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(torch.hub, "download_url_to_file", lambda url, *_, **__: pytest.fail(f"fetched {url}"))
+        yield
 
 
 @pytest.fixture(scope="module")
@@ -64,6 +77,16 @@ def reference(backbone):
     return network
 
 
+@pytest.fixture
+def hub(tmp_path, monkeypatch):
+    """An empty cache of PyTorch, and no network loaded yet."""
+    monkeypatch.setattr(perceptual, "_load_lpips", cache(perceptual._load_lpips.__wrapped__))
+    previous = torch.hub.get_dir()
+    torch.hub.set_dir(tmp_path / "hub")
+    yield tmp_path / "hub"
+    torch.hub.set_dir(previous)
+
+
 def distance(lpips, image, truth, low=0.0, data_range=255.0):
     return lpips.distance(image, truth, low, data_range)
 
@@ -90,63 +113,85 @@ def test_lpips_is_undefined_for_small_planes(lpips):
     assert np.isnan(distance(lpips, *np.zeros((2, 30, 90), np.uint8)))
 
 
-@pytest.mark.slow
-def test_evaluation_includes_lpips_on_request(tmp_path, backbone, lpips, monkeypatch):
-    case = Case(tmp_path, tissue((9, 40, 70)))
-    case.put("restored", case.linear())
-    paths = [str(tmp_path / f"{name}.ome.zarr") for name in ("restored", "thin", "truth")]
-    ran = CliRunner().invoke(app, ["evaluate", *paths, str(tmp_path / "a.json"), "--lpips", str(backbone)])
-    assert ran.exit_code == 0, ran.output
-    methods = json.loads((tmp_path / "a.json").read_text())["methods"]
-    whole = [distance(lpips, case.linear()[z], case.truth[z]) for z in range(9) if z % 4]
-    assert methods["linear"]["xy"]["lpips"]["mean"] == pytest.approx(np.mean(whole), rel=1e-5)
-    assert methods["restored"]["xy"]["lpips"] == methods["linear"]["xy"]["lpips"]
-    assert "lpips" not in methods["linear"]["xz"]
-    monkeypatch.setattr(blocks, "MAX_BLOCK_SIDE", 35)  # of two tiles side by side
-    CliRunner().invoke(app, ["evaluate", *paths, str(tmp_path / "b.json"), "--lpips", str(backbone)])
-    result = json.loads((tmp_path / "b.json").read_text())["methods"]["linear"]["xy"]["lpips"]["mean"]
-    halves = [
-        distance(lpips, case.linear()[z, y, x], case.truth[z, y, x])
-        for z in range(9) if z % 4
-        for y in (slice(0, 20), slice(20, 40)) for x in (slice(0, 35), slice(35, 70))
-    ]  # fmt: skip
-    assert all(np.isnan(halves)) and result is None, "tiles of 20 rows are too small for the backbone"
-    case.run()
-    assert "lpips" not in json.loads((tmp_path / "out.json").read_text())["methods"]["linear"]["xy"]
+def test_lpips_clips_intensities_to_the_range(lpips):
+    image, truth = (3.0 * tissue((40, 50), seed) - 250 for seed in (0, 1))
+    assert distance(lpips, image, truth) == distance(lpips, image.clip(0, 255), truth.clip(0, 255))
+    assert not lpips.network.update_called, "it keeps no scores, which would fill the memory"
 
 
-@pytest.mark.slow
+def test_lpips_of_a_plane_is_the_mean_of_its_tiles_by_area(lpips, backbone, monkeypatch):
+    monkeypatch.setattr(perceptual, "_load_lpips", {backbone: lpips}.get)
+    monkeypatch.setattr(blocks, "MAX_BLOCK_SIDE", 33)
+    monkeypatch.setattr(blocks, "MAX_BLOCK_DEPTH", 2)
+    image, truth = (tissue((5, 31, 65), seed, np.uint16) for seed in (0, 1))
+    grid = SliceGrid(3, Fraction(2))
+    scores = score_planes([PerceptualDistance], image, truth, grid, low=100, data_range=2800, lpips=backbone)
+    expected = np.full(5, np.nan)
+    for z in (1, 3):
+        halves = [distance(lpips, image[z, :, x], truth[z, :, x], 100, 2800) for x in np.s_[:32, 32:]]
+        expected[z] = np.average(halves, weights=[32, 33])
+    np.testing.assert_allclose(scores["xy"]["lpips"], expected, rtol=1e-6)
+    assert MEASURES["lpips"].better == -1
+    assert lpips_note(backbone) is None
+
+
+def test_lpips_is_measured_only_on_request():
+    plane = tissue((1, 31, 31))
+    assert score_planes([PerceptualDistance], plane, plane, ImageStack(1)) == {}
+    assert lpips_note(None) is None
+
+
+def test_downloaded_weights_are_checked_and_cached(hub, backbone, lpips, monkeypatch):
+    downloads = []
+
+    def download(url, destination, hash_prefix, progress):
+        downloads.append((hash_prefix, progress, socket.getdefaulttimeout()))
+        shutil.copy(backbone, destination)
+
+    monkeypatch.setattr(torch.hub, "download_url_to_file", download)
+    fetched = Lpips(TORCHVISION_WEIGHTS)
+    assert downloads == [("7be5be79", False, perceptual.DOWNLOAD_TIMEOUT_SECONDS)]
+    assert [path.name for path in hub.glob("checkpoints/*")] == ["alexnet-owt-7be5be79.pth"]
+    assert (torch.hub.get_dir(), socket.getdefaulttimeout()) == (str(hub), None), "both are restored"
+    image, truth = (tissue((31, 33), seed) for seed in (0, 1))
+    assert distance(fetched, image, truth) == distance(lpips, image, truth)
+
+
 @pytest.mark.parametrize(
-    "failure", [None, URLError("no route"), TimeoutError(), IncompleteRead(b""), RuntimeError("invalid hash")]
+    "failure",
+    [URLError("no route"), TimeoutError("silence"), IncompleteRead(b""), RuntimeError("invalid hash")],
 )
-def test_torchvision_fetches_the_weights_or_only_lpips_is_left_out(tmp_path, backbone, monkeypatch, failure):
-    timeouts = []
+def test_failed_download_leaves_lpips_undefined_and_says_why(hub, monkeypatch, caplog, failure):
+    monkeypatch.setattr(torch.hub, "download_url_to_file", Mock(side_effect=failure))
+    monkeypatch.setattr(logger, "propagate", True)
+    plane = tissue((1, 31, 31))
+    with caplog.at_level("WARNING", logger="emdiffuse"):
+        scores = score_planes([PerceptualDistance], plane, plane, ImageStack(1), lpips=TORCHVISION_WEIGHTS)
+    assert np.isnan(scores["xy"]["lpips"]).all()
+    assert str(failure) in caplog.text
+    assert "LPIPS is left out" in lpips_note(TORCHVISION_WEIGHTS)
+    assert socket.getdefaulttimeout() is None
 
-    def download(weights, **options):
-        timeouts.append(socket.getdefaulttimeout())
-        if failure:
-            raise failure
-        (tmp_path / "hub/checkpoints").mkdir(parents=True, exist_ok=True)
-        shutil.copy(backbone, tmp_path / "hub/checkpoints" / Path(weights.url).name)
-        return torch.load(backbone)
 
-    monkeypatch.setattr(torch.hub, "get_dir", lambda: str(tmp_path / "hub"))
-    monkeypatch.setattr(AlexNet_Weights, "get_state_dict", download)
-    monkeypatch.setattr(torch.hub, "set_dir", lambda folder: None)
-    monkeypatch.setattr(perceptual, "_load_lpips", cache(perceptual._load_lpips.__wrapped__))
+@pytest.mark.slow
+@pytest.mark.parametrize("has_weights", [True, False])
+def test_evaluation_reports_lpips_or_its_absence(tmp_path, hub, backbone, lpips, monkeypatch, has_weights):
+    monkeypatch.setattr(torch.hub, "download_url_to_file", Mock(side_effect=URLError("no route")))
     case = Case(tmp_path, tissue((5, 40, 40)))
     case.put("restored", case.linear())
     paths = [str(tmp_path / f"{name}.ome.zarr") for name in ("restored", "thin", "truth")]
-    ran = CliRunner().invoke(app, ["evaluate", *paths, str(tmp_path / "a.json"), "--lpips", "torchvision"])
+    weights = str(backbone) if has_weights else "torchvision"
+    ran = CliRunner().invoke(app, ["evaluate", *paths, str(tmp_path / "a.json"), "--lpips", weights])
     assert ran.exit_code == 0, ran.output
     evaluation = json.loads((tmp_path / "a.json").read_text())
     scores = evaluation["methods"]["restored"]["xy"]
-    online = failure is None
-    assert scores["psnr"]["mean"] and bool(scores["lpips"]["mean"]) == online
-    assert timeouts[0] == perceptual.DOWNLOAD_TIMEOUT_SECONDS and socket.getdefaulttimeout() is None
-    assert any("LPIPS is left out" in note for note in evaluation["notes"]) != online
+    expected = np.mean([distance(lpips, case.linear()[z], case.truth[z]) for z in (1, 2, 3)])
+    assert scores["lpips"]["mean"] == (pytest.approx(expected, rel=1e-5) if has_weights else None)
+    assert scores["lpips"] == evaluation["methods"]["linear"]["xy"]["lpips"]
+    assert scores["psnr"]["mean"]
+    assert any("LPIPS is left out" in note for note in evaluation["notes"]) != has_weights
     cited = cited_references(Config.model_validate(SMALL), [evaluation])
-    assert (REFERENCES["lpips"] in cited) == online
+    assert (REFERENCES["lpips"] in cited) == has_weights
 
 
 SMALL = {
@@ -182,3 +227,21 @@ def test_wrong_lpips_weights_are_refused(tmp_path):
     path.write_bytes(b"torn")
     with pytest.raises(ConfigError, match=r"other\.pth"):
         Lpips(path)
+    with pytest.raises(ConfigError, match=r"there is no file .*absent\.pth"):
+        Lpips(tmp_path / "absent.pth")
+
+
+class Weights(dict):
+    """A class that only full unpickling, which can run code, would create."""
+
+
+def test_lpips_weights_with_python_objects_are_refused(tmp_path, backbone):
+    torch.save(Weights(torch.load(backbone)), tmp_path / "objects.pth")
+    with pytest.raises(ConfigError, match=r"objects\.pth"):
+        Lpips(tmp_path / "objects.pth")
+
+
+def test_lpips_without_torchvision_names_the_remedy(backbone, monkeypatch):
+    monkeypatch.setitem(sys.modules, "torchvision", None)
+    with pytest.raises(ConfigError, match="LPIPS needs torchvision"):
+        Lpips(backbone)

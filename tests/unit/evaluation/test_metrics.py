@@ -3,14 +3,20 @@
 from __future__ import annotations
 
 import math
+from itertools import product
 
 import numpy as np
 import pytest
+from evaluating import tissue
+from scipy.signal.windows import hann
 from skimage import data
 from skimage import metrics as oracle
 from skimage.filters import gaussian
+from skimage.transform import downscale_local_mean
 
 from emdiffuse.evaluation import metrics
+
+WANG = {"gaussian_weights": True, "sigma": 1.5, "use_sample_covariance": False, "data_range": 255}
 
 
 @pytest.fixture(scope="module")
@@ -44,10 +50,21 @@ def test_metrics_agree_with_scikit_image(pair):
         oracle.peak_signal_noise_ratio(truth, image, data_range=255), rel=1e-12
     )
     assert metrics.nrmse(image, truth) == pytest.approx(oracle.normalized_root_mse(truth, image), rel=1e-12)
-    wang = {"gaussian_weights": True, "sigma": 1.5, "use_sample_covariance": False, "data_range": 255}
-    mean, full = oracle.structural_similarity(truth, image, full=True, **wang)
+    mean, full = oracle.structural_similarity(truth, image, full=True, **WANG)
     assert metrics.ssim(image, truth, 255) == pytest.approx(mean, abs=1e-6)
     np.testing.assert_allclose(metrics.ssim_map(image, truth, 255), full, atol=5e-4)
+
+
+def test_psnr_and_nrmse_do_not_depend_on_the_unit(pair):
+    image, truth = pair
+    assert metrics.psnr(image / 255, truth / 255, 1) == pytest.approx(metrics.psnr(image, truth, 255))
+    assert metrics.nrmse(image / 255, truth / 255) == pytest.approx(metrics.nrmse(image, truth))
+
+
+def test_ssim_keeps_its_precision_far_from_zero(pair):
+    image, truth = (plane[:30, :40] + 1e9 for plane in pair)
+    contrast = oracle.structural_similarity(image - 1e9, truth - 1e9, K1=1e4, **WANG)
+    assert metrics.ssim(image, truth, 255) == pytest.approx(contrast, abs=1e-5)
 
 
 def test_ssim_of_constant_planes_matches_hand_computed_values():
@@ -73,24 +90,45 @@ def test_ssim_is_defined_on_planes_smaller_than_its_window():
     assert metrics.ssim(plane, plane, 255) == pytest.approx(1)
 
 
-@pytest.mark.parametrize("shape", [(112, 130), (111, 129)])
-def test_fsim_agrees_with_piq(pair, shape):
-    """Single against double precision, and piq's lower median: equal to 2e-4."""
+def fsim_of_piq(image, truth):
     piq, torch = pytest.importorskip("piq"), pytest.importorskip("torch")
-    image, truth = (p[: shape[0], : shape[1]] for p in pair)
-    tensors = [torch.from_numpy(p.astype(np.float64))[None, None] for p in (image, truth)]
-    expected = float(piq.fsim(*tensors, data_range=255, chromatic=False))
+    tensors = [torch.from_numpy(plane.astype(np.float64))[None, None] for plane in (image, truth)]
+    return float(piq.fsim(*tensors, data_range=255, chromatic=False))
+
+
+def test_fsim_agrees_with_piq(pair):
+    """We estimate the noise from every second pixel, and piq from all: equal to 2e-4."""
+    image, truth = (plane[:111, :129] for plane in pair)
+    expected = fsim_of_piq(image, truth)
     assert metrics.fsim(image, truth, 255) == pytest.approx(expected, abs=2e-4)
     assert 0.5 < expected < 0.99
 
 
-def test_fsim_of_large_planes_agrees_with_piq():
-    piq, torch = pytest.importorskip("piq"), pytest.importorskip("torch")
-    truth = data.camera()
-    image = gaussian(truth, 2, preserve_range=True)
-    tensors = [torch.from_numpy(p.astype(np.float64))[None, None] for p in (image, truth)]
-    expected = float(piq.fsim(*tensors, data_range=255, chromatic=False))
-    assert metrics.fsim(image, truth, 255) == pytest.approx(expected, abs=2e-4)
+@pytest.mark.parametrize("period", [(31, 37), (5, 201)])
+def test_fsim_equals_piq_where_both_estimate_the_same_noise(pair, period):
+    """If a pattern of odd size occurs twice along each axis, every second pixel holds all of it."""
+    image, truth = (np.tile(plane[: period[0], : period[1]], (2, 2)) for plane in pair)
+    assert metrics.fsim(image, truth, 255) == pytest.approx(fsim_of_piq(image, truth), abs=2e-6)
+
+
+@pytest.mark.parametrize("shape", [(45, 51), (45, 52)])
+def test_fsim_equals_piq_on_odd_sides_without_noise(pair, shape):
+    image, truth = np.zeros((2, *shape))
+    image[20:26, 20:28], truth[20:26, 20:28] = (plane[60:66, 100:108] for plane in pair)
+    assert metrics.fsim(image, truth, 255) == pytest.approx(fsim_of_piq(image, truth), abs=2e-5)
+
+
+def test_fsim_bins_large_planes():
+    truth = data.camera()[:384, :391]
+    image = np.roll(truth, 1, axis=1)
+    binned = [downscale_local_mean(plane[:, :390], 2) for plane in (image, truth)]
+    assert metrics.fsim(image, truth, 255) == pytest.approx(metrics.fsim(*binned, 255), abs=1e-7)
+
+
+@pytest.mark.filterwarnings("error")
+@pytest.mark.parametrize("shape", [(8, 9), (1, 9)])
+def test_fsim_of_black_planes_is_one(shape):
+    assert metrics.fsim(np.zeros(shape), np.zeros(shape), 255) == 1
 
 
 def test_fsim_depends_on_the_data_range_only_through_the_ratio(pair):
@@ -106,6 +144,7 @@ def test_high_frequency_ratio_of_sine_waves():
     fast, slow = np.cos(2 * np.pi * 0.4 * x), 100 * np.cos(2 * np.pi * 0.1 * y)
     assert metrics.high_frequency_power_ratio(0.5 * fast + slow, fast + slow) == pytest.approx(0.25, rel=1e-2)
     assert metrics.high_frequency_power(metrics.spectrum(fast), fast.shape) == pytest.approx(0.5, rel=1e-2)
+    assert metrics.high_frequency_power_ratio(fast, 0.5 * fast) == pytest.approx(4)
     assert math.isnan(metrics.high_frequency_power_ratio(fast, np.full((64, 64), 7)))
 
 
@@ -129,9 +168,33 @@ def test_ms_ssim_agrees_with_piq(size):
     assert metrics.ms_ssim(truth, truth, 255) == pytest.approx(1)
 
 
-def test_ms_ssim_of_a_plane_of_one_scale_is_ssim(pair):
-    image, truth = (p[:16, :20] for p in pair)
+@pytest.mark.parametrize(
+    ("shape", "scales"), [((11, 30), 1), ((50, 21), 1), ((22, 23), 2), ((47, 45), 3), ((352, 353), 5)]
+)
+def test_ms_ssim_has_up_to_five_scales_that_hold_a_window(shape, scales):
+    """With a huge K1 the luminance is 1, so that scikit-image returns the other factors of SSIM."""
+    truth = tissue(shape).astype(float)
+    image = 0.4 * truth + 0.2 * tissue(shape, seed=1)
+    result = metrics.ms_ssim(image, truth, 255)
+    factors = []
+    for scale in range(1, scales + 1):
+        factors.append(
+            oracle.structural_similarity(image, truth, K1=0.01 if scale == scales else 1e4, **WANG)
+        )
+        rows, columns = np.array(truth.shape) // 2
+        image, truth = (downscale_local_mean(plane, 2)[:rows, :columns] for plane in (image, truth))
+    weights = [0.0448, 0.2856, 0.3001, 0.2363, 0.1333][:scales]
+    assert result == pytest.approx(np.exp(np.average(np.log(factors), weights=weights)), abs=1e-5)
+
+
+def test_ms_ssim_of_a_plane_smaller_than_its_window_is_ssim(pair):
+    image, truth = (plane[:8, :20] for plane in pair)
     assert metrics.ms_ssim(image, truth, 255) == pytest.approx(metrics.ssim(image, truth, 255))
+
+
+def test_ms_ssim_of_an_inverted_plane_is_zero():
+    truth = tissue((24, 30))
+    assert metrics.ms_ssim(255 - truth, truth, 255) == 0
 
 
 def band(shape, cut, seed=0):
@@ -145,6 +208,24 @@ def band(shape, cut, seed=0):
 
 def rings(image, truth):
     return metrics.ring_sums(metrics.spectrum(image), metrics.spectrum(truth), truth.shape)
+
+
+@pytest.mark.parametrize("shape", [(16, 32), (21, 13), (1, 19), (7, 10, 9)])
+def test_sums_over_half_the_spectrum_equal_those_over_all_of_it(shape):
+    image, truth = np.random.default_rng(0).normal(100, 20, (2, *shape))
+    window = math.prod(np.ix_(*(hann(side + 2)[1:-1] for side in shape)))
+    ours, true = (np.fft.fftn((values - values.mean()) * window) for values in (image, truth))
+    frequency = np.linalg.norm(np.meshgrid(*(np.fft.fftfreq(side) for side in shape), indexing="ij"), axis=0)
+
+    terms = np.array([(ours * true.conj()).real, abs(ours) ** 2, abs(true) ** 2, abs(ours), np.ones(shape)])
+    expected = np.zeros((5, 64))
+    for ring in range(64):
+        inside = (ring / 128 <= frequency) & (frequency < (ring + 1) / 128)
+        expected[:, ring] = terms[:, inside & (frequency >= 2 / max(shape))].sum(axis=1)
+    np.testing.assert_allclose(rings(image, truth), expected, rtol=1e-3)
+
+    power = (abs(ours[frequency > 0.25]) ** 2).sum() / image.size / (window**2).sum()
+    assert metrics.high_frequency_power(metrics.spectrum(image), shape) == pytest.approx(power, rel=1e-5)
 
 
 @pytest.mark.parametrize("cut", [0.1, 0.2, 0.35])
@@ -170,6 +251,40 @@ def test_correlation_resolution_matches_hand_computed_values():
     sums = np.ones((5, 64))
     sums[0, 10:] = 0
     assert 1 / metrics.correlation_resolution(sums) == pytest.approx((9.5 + 6 / 7) / 128)
+
+
+def test_correlation_resolution_takes_the_first_crossing_between_occupied_rings():
+    """Rings 4, 8 and 12 have the correlations 3/7, 0 and 1: 1/7 is crossed 2/3 of the way from 4 to 8."""
+    sums = np.zeros((5, 64))
+    sums[:, 4] = 6, 4, 49, 2, 1
+    sums[:, 8] = 0, 0, 9, 0, 1
+    sums[:, 12] = 1, 1, 1, 1, 1
+    assert 1 / metrics.correlation_resolution(sums) == pytest.approx((4.5 + 4 * 2 / 3) / 128)
+    # Before the first ring, the correlation is 1 at the frequency 0.
+    sums[0, 4] = -14
+    assert 1 / metrics.correlation_resolution(sums) == pytest.approx(4.5 * 3 / 7 / 128)
+
+
+def test_decorrelation_takes_the_finest_peak_of_25_high_pass_filters():
+    """Descloux's method as plain loops, on spectra that fade into noise at different rates."""
+    frequencies = (np.arange(64) + 0.5) / 128
+    count = np.arange(1.0, 65)
+    filters = [1 - np.exp(-2 * (np.pi * sigma * frequencies) ** 2) for sigma in np.geomspace(0.5, 32, 24)]
+
+    def peak(amplitudes):
+        norm = np.sqrt(count @ amplitudes**2)
+        curve = (np.cumsum(count * amplitudes) / norm / np.sqrt(np.cumsum(count))).tolist()
+        # Shorten the curve until its maximum stands out from what follows.
+        while curve and max(curve) - min(curve[curve.index(max(curve)) :]) < 1e-3:
+            curve = curve[: curve.index(max(curve))]
+        return curve.index(max(curve)) if curve else 0
+
+    for width, signal in product([0.02, 0.05, 0.1, 0.2], [3, 10, 30, 100]):
+        amplitudes = 1 + signal * np.exp(-frequencies / width)
+        finest = max(peak(amplitudes * gain) for gain in [1, *filters])
+        sums = np.array([0 * count, count * amplitudes**2, 0 * count, count * amplitudes, count])
+        expected = 1 / frequencies[finest] if finest else np.nan
+        assert metrics.decorrelation_resolution(sums) == pytest.approx(expected, nan_ok=True)
 
 
 @pytest.mark.parametrize("cut", [0.1, 0.2, 0.35])
