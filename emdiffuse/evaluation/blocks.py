@@ -159,7 +159,7 @@ class BlockLayout:
         if self.is_sampled:
             return 1
         gaps = sum(bool(self.grid.generated(gap)) for gap in range(self.grid.gaps))
-        return max(ceil(MIN_COSTLY_VOXELS / max(gaps * self.shape[1] * self.shape[2], 1)), 1)
+        return ceil(MIN_COSTLY_VOXELS / max(gaps * self.shape[1] * self.shape[2], 1))
 
     def _costly_rows(self, slices: NDArray[np.int64]) -> tuple[int, ...]:
         """Return the indices of those slices that costly metrics use, cycling through a gap's positions."""
