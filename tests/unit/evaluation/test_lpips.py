@@ -61,7 +61,10 @@ def backbone(tmp_path_factory):
 
 @pytest.fixture(scope="module")
 def lpips(backbone):
-    return Lpips(backbone)
+    hub = torch.hub.get_dir()
+    network = Lpips(backbone)
+    assert torch.hub.get_dir() == hub, "other users of PyTorch's cache still find it"
+    return network
 
 
 @pytest.fixture(scope="module")
@@ -141,20 +144,21 @@ def test_lpips_is_measured_only_on_request():
     assert lpips_note(None) is None
 
 
-def test_downloaded_weights_are_checked_and_cached(hub, backbone, lpips, monkeypatch):
+def test_downloaded_weights_are_checked_and_cached(hub, monkeypatch):
     downloads = []
 
     def download(url, destination, hash_prefix, progress):
         downloads.append((hash_prefix, progress, socket.getdefaulttimeout()))
-        shutil.copy(backbone, destination)
+        torch.save({}, destination)
 
     monkeypatch.setattr(torch.hub, "download_url_to_file", download)
-    fetched = Lpips(TORCHVISION_WEIGHTS)
+    cached = hub / "checkpoints" / "alexnet-owt-7be5be79.pth"
+    for _ in range(2):
+        with pytest.raises(ConfigError, match=re.escape(f"{cached}: not torchvision's AlexNet weights")):
+            Lpips(TORCHVISION_WEIGHTS)
+    assert cached.is_file()
     assert downloads == [("7be5be79", False, perceptual.DOWNLOAD_TIMEOUT_SECONDS)]
-    assert [path.name for path in hub.glob("checkpoints/*")] == ["alexnet-owt-7be5be79.pth"]
-    assert (torch.hub.get_dir(), socket.getdefaulttimeout()) == (str(hub), None), "both are restored"
-    image, truth = (tissue((31, 33), seed) for seed in (0, 1))
-    assert distance(fetched, image, truth) == distance(lpips, image, truth)
+    assert socket.getdefaulttimeout() is None
 
 
 @pytest.mark.parametrize(
@@ -174,24 +178,28 @@ def test_failed_download_leaves_lpips_undefined_and_says_why(hub, monkeypatch, c
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("has_weights", [True, False])
-def test_evaluation_reports_lpips_or_its_absence(tmp_path, hub, backbone, lpips, monkeypatch, has_weights):
-    monkeypatch.setattr(torch.hub, "download_url_to_file", Mock(side_effect=URLError("no route")))
+@pytest.mark.parametrize("online", [True, False])
+def test_evaluation_reports_lpips_or_its_absence(tmp_path, hub, backbone, lpips, monkeypatch, online):
+    def download(url, destination, *_, **__):
+        if not online:
+            raise URLError("no route")
+        shutil.copy(backbone, destination)
+
+    monkeypatch.setattr(torch.hub, "download_url_to_file", download)
     case = Case(tmp_path, tissue((5, 40, 40)))
     case.put("restored", case.linear())
     paths = [str(tmp_path / f"{name}.ome.zarr") for name in ("restored", "thin", "truth")]
-    weights = str(backbone) if has_weights else "torchvision"
-    ran = CliRunner().invoke(app, ["evaluate", *paths, str(tmp_path / "a.json"), "--lpips", weights])
+    ran = CliRunner().invoke(app, ["evaluate", *paths, str(tmp_path / "a.json"), "--lpips", "torchvision"])
     assert ran.exit_code == 0, ran.output
     evaluation = json.loads((tmp_path / "a.json").read_text())
     scores = evaluation["methods"]["restored"]["xy"]
     expected = np.mean([distance(lpips, case.linear()[z], case.truth[z]) for z in (1, 2, 3)])
-    assert scores["lpips"]["mean"] == (pytest.approx(expected, rel=1e-5) if has_weights else None)
+    assert scores["lpips"]["mean"] == (pytest.approx(expected, rel=1e-5) if online else None)
     assert scores["lpips"] == evaluation["methods"]["linear"]["xy"]["lpips"]
     assert scores["psnr"]["mean"]
-    assert any("LPIPS is left out" in note for note in evaluation["notes"]) != has_weights
+    assert any("LPIPS is left out" in note for note in evaluation["notes"]) != online
     cited = cited_references(Config.model_validate(SMALL), [evaluation])
-    assert (REFERENCES["lpips"] in cited) == has_weights
+    assert (REFERENCES["lpips"] in cited) == online
 
 
 SMALL = {

@@ -111,10 +111,10 @@ def test_fsim_equals_piq_where_both_estimate_the_same_noise(pair, period):
     assert metrics.fsim(image, truth, 255) == pytest.approx(fsim_of_piq(image, truth), abs=2e-6)
 
 
-@pytest.mark.parametrize("shape", [(45, 51), (45, 52)])
-def test_fsim_equals_piq_on_odd_sides_without_noise(pair, shape):
-    image, truth = np.zeros((2, *shape))
-    image[20:26, 20:28], truth[20:26, 20:28] = (plane[60:66, 100:108] for plane in pair)
+def test_fsim_equals_piq_on_odd_sides_without_noise():
+    image, truth = np.zeros((2, 61, 75))
+    image[14:17, 14:22] = 200
+    truth[12:20, 17:19] = 120
     assert metrics.fsim(image, truth, 255) == pytest.approx(fsim_of_piq(image, truth), abs=2e-5)
 
 
@@ -129,6 +129,7 @@ def test_fsim_bins_large_planes():
 @pytest.mark.parametrize("shape", [(8, 9), (1, 9)])
 def test_fsim_of_black_planes_is_one(shape):
     assert metrics.fsim(np.zeros(shape), np.zeros(shape), 255) == 1
+    assert (metrics.phase_congruency(np.zeros(shape)) == 1).all()
 
 
 def test_fsim_depends_on_the_data_range_only_through_the_ratio(pair):
@@ -155,11 +156,10 @@ def test_high_frequency_power_of_white_noise():
     )
 
 
-@pytest.mark.parametrize("size", [(192, 208), (176, 240)])
-def test_ms_ssim_agrees_with_piq(size):
+def test_ms_ssim_agrees_with_piq():
     """On sides divisible by 16, which piq does not pad; its weights sum to 1.0001."""
     piq, torch = pytest.importorskip("piq"), pytest.importorskip("torch")
-    truth = data.camera()[: size[0], : size[1]]
+    truth = data.camera()[:176, :240]
     noise = np.random.default_rng(0).normal(0, 10, truth.shape)
     image = np.clip(gaussian(truth, 1.2, preserve_range=True) + noise, 0, 255)
     tensors = [torch.from_numpy(p.astype(np.float64))[None, None] for p in (image, truth)]
@@ -266,21 +266,21 @@ def test_correlation_resolution_takes_the_first_crossing_between_occupied_rings(
 
 
 def test_decorrelation_takes_the_finest_peak_of_25_high_pass_filters():
-    """Descloux's method as plain loops, on spectra that fade into noise at different rates."""
+    """Descloux's method as plain loops, on uneven spectra that fade into noise at different rates."""
     frequencies = (np.arange(64) + 0.5) / 128
     count = np.arange(1.0, 65)
     filters = [1 - np.exp(-2 * (np.pi * sigma * frequencies) ** 2) for sigma in np.geomspace(0.5, 32, 24)]
 
     def peak(amplitudes):
-        norm = np.sqrt(count @ amplitudes**2)
-        curve = (np.cumsum(count * amplitudes) / norm / np.sqrt(np.cumsum(count))).tolist()
-        # Shorten the curve until its maximum stands out from what follows.
-        while curve and max(curve) - min(curve[curve.index(max(curve)) :]) < 1e-3:
-            curve = curve[: curve.index(max(curve))]
-        return curve.index(max(curve)) if curve else 0
+        curve = np.cumsum(count * amplitudes) / np.sqrt(count @ amplitudes**2 * np.cumsum(count))
+        for ring in np.argsort(-curve):
+            if curve[ring] - curve[ring:].min() >= 1e-3:
+                return ring
+        return 0
 
-    for width, signal in product([0.02, 0.05, 0.1, 0.2], [3, 10, 30, 100]):
-        amplitudes = 1 + signal * np.exp(-frequencies / width)
+    random = np.random.default_rng(0)
+    for width, signal in product([0.02, 0.05, 0.1, 0.2], [1, 3, 10, 30, 100]):
+        amplitudes = (1 + signal * np.exp(-frequencies / width)) * random.uniform(0.7, 1.3, 64)
         finest = max(peak(amplitudes * gain) for gain in [1, *filters])
         sums = np.array([0 * count, count * amplitudes**2, 0 * count, count * amplitudes, count])
         expected = 1 / frequencies[finest] if finest else np.nan

@@ -15,7 +15,7 @@ from skimage.metrics import normalized_root_mse, peak_signal_noise_ratio, struct
 from emdiffuse.core.slice_grid import ImageStack, SliceGrid
 from emdiffuse.evaluation import blocks, metrics
 from emdiffuse.evaluation.blocks import BlockLayout
-from emdiffuse.evaluation.metrics import MEASURES, METRICS
+from emdiffuse.evaluation.metrics import MEASURES, METRICS, Piece, Setting
 from emdiffuse.evaluation.metrics.continuity import SliceContinuity
 from emdiffuse.evaluation.metrics.features import FeatureSimilarity
 from emdiffuse.evaluation.metrics.fidelity import Fidelity
@@ -63,6 +63,19 @@ def at(slices, length, score):
 
 def planes(axis, *volumes):
     return zip(*(np.moveaxis(volume, axis, 0) for volume in volumes), strict=True)
+
+
+@pytest.mark.parametrize(("dtype", "centre"), [(np.uint16, 151), (np.float32, 150.75)])
+def test_pieces_give_custom_metrics_the_counted_planes(dtype, centre):
+    layout = BlockLayout(SliceGrid(5, Fraction(3)), (13, 47, 53))
+    volume = tissue(layout.shape).astype(dtype)
+    setting = Setting(data_range=101.5, low=100, whole=dtype == np.uint16, voxel=10, lengths=layout.lengths)
+    *_, block = layout.blocks()
+    piece = Piece(volume[block.box], block, setting)
+    assert setting.centre == centre
+    assert_allclose(piece.planes, volume[[7, 8, 10, 11], 23:, 26:].astype(np.float32) - centre, strict=True)
+    assert_allclose(piece.plane(2), volume[10, 23:, 26:], strict=True)
+    assert piece.planes is piece.planes, "derived values are computed once"
 
 
 @pytest.mark.each_value_once
@@ -127,6 +140,7 @@ def test_ssim_agrees_with_scikit_image(monkeypatch, kind, dtype, low, data_range
     monkeypatch.setattr(blocks, "MAX_BLOCK_SIDE", 13)
     grid, generated = GRIDS[kind]
     image, truth = pair((grid.length, 14, 27), dtype, low, data_range)
+    image = np.asfortranarray(image)  # as a transposed volume has it
     scores = score_planes([StructuralSimilarity], image, truth, grid, low=low, data_range=data_range)
 
     def similarity(a, b):
