@@ -1,9 +1,17 @@
-"""The settings of a small gap training, and its results."""
+"""The settings of small trainings, their starting models, and their results."""
 
 import numpy as np
+import torch
 
 from emdiffuse.config import Model
+from emdiffuse.models.description import ModelDescription
 from emdiffuse.models.inference import RestorationModel
+from emdiffuse.models.networks.build import build_network
+from emdiffuse.models.networks.weights import save_model
+from emdiffuse.models.specs import NativeSpec
+from emdiffuse.patches.cut import PatchStore
+
+TINY_NETWORK = {"channels": 8, "multipliers": [1], "blocks": 1}
 
 
 def model_settings(**training):
@@ -38,3 +46,40 @@ def train_briefly(monkeypatch, steps=2, samples=False):
 
 def weights(experiment):
     return RestorationModel.load(experiment / "best").network.state_dict()
+
+
+def tiny_model(task="emdiffuse-n", *, patches=(), network=(), training=(), **keys):
+    """Return settings with which a training step takes milliseconds."""
+    return Model.model_validate(
+        {
+            "task": task,
+            "datasets": ["a"],
+            "factor": 3 if task.startswith("vemdiffuse") else None,
+            "patches": {"size": 16, "validation": 0.4, "limit": 8, **dict(patches)},
+            "network": {**TINY_NETWORK, **dict(network)},
+            "training": {"steps": 4, "batch": 2, "warmup": 2, "seed": 5, **dict(training)},
+            **keys,
+        }
+    )
+
+
+def save_tiny_model(folder, task="emdiffuse-n", network=(), **keys):
+    """Write a model with random weights, none of which is zero; `keys` go into its description."""
+    fills_gaps = task.startswith("vemdiffuse")
+    spec = {"conditions": 4 if fills_gaps else 1, "residual_scale": 0.2, **TINY_NETWORK, **dict(network)}
+    description = ModelDescription(
+        name=folder.name, task=task, factors=[3] if fills_gaps else [], network=NativeSpec(**spec), **keys
+    )
+    torch.manual_seed(0)
+    module = build_network(description.network)
+    for parameter in module.parameters():
+        torch.nn.init.normal_(parameter, std=0.05)
+    save_model(folder, module, description)
+    return folder
+
+
+def open_patches(path, **facts):
+    """Open a patch store as if it had some other metadata."""
+    patches = PatchStore(path)
+    patches.facts = patches.facts.but(**facts)
+    return patches

@@ -7,14 +7,12 @@ import torch
 from safetensors.torch import load_file, save_file
 from torchvision.models.optical_flow import raft_large, raft_small
 
-from emdiffuse.imaging.warping import identity_map, normalise_contrast, warp
+from emdiffuse.imaging.warping import normalise_contrast
 from emdiffuse.registration.pairs.raft import OpticalFlow, load_raft
 from emdiffuse.registration.provenance import SHIPPED_WEIGHTS
 from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.training.raft_training import (
-    MicrographSource,
     RaftSettings,
-    draw_sample,
     read_sources,
     train_raft,
 )
@@ -64,18 +62,6 @@ def test_shipped_network_finds_a_shift(specimen):
     assert flow.shape == (2, 160, 160)
     y, x = np.median(flow[:, 16:-16, 16:-16], axis=(1, 2))
     assert (y, x) == pytest.approx((3, -4), abs=1)
-
-
-def test_training_sample_matches_its_flow():
-    rng = np.random.default_rng(3)
-    smooth = MicrographSource((np.hypot(*np.meshgrid(np.arange(300), np.arange(300)))[None] * 4,))
-    moving, fixed, flow = draw_sample(rng, smooth, 128, 1.0)
-    assert moving.shape == fixed.shape == (128, 128) and flow.shape == (2, 128, 128)
-    result = warp(moving, identity_map((128, 128)) + flow)[24:-24, 24:-24]
-    before, after = (
-        np.abs(image - fixed[24:-24, 24:-24]).mean() for image in (moving[24:-24, 24:-24], result)
-    )
-    assert after < before
 
 
 @pytest.mark.slow

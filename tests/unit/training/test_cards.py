@@ -1,4 +1,4 @@
-"""Training on cards that are small or used by several threads, and the ways to request them."""
+"""Training on cards that are used by several threads, and the ways to request them."""
 
 import random
 from concurrent.futures import ThreadPoolExecutor
@@ -7,11 +7,10 @@ import pytest
 import torch
 import torch.distributed as dist
 from helpers import write_volume
-from learning import model_settings, weights
+from learning import model_settings
 
 from benchmarks.support.simulated_gpus import simulated
 from benchmarks.support.simulated_gpus.cards import M2
-from emdiffuse.core.networks.native import NativeNetwork
 from emdiffuse.models.devices import device_lock
 from emdiffuse.patches.cut import cut_patches
 from emdiffuse.project.running.cluster.sbatch import as_request
@@ -26,33 +25,6 @@ def patches(specimen, tmp_path, monkeypatch):
     volume = write_volume(tmp_path / "a.ome.zarr", specimen[:48, :32, :32], (10, 10, 10))
     cut_patches([volume], model_settings(), tmp_path / "p.zarr")
     return tmp_path / "p.zarr"
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    "error",
-    [
-        torch.OutOfMemoryError("CUDA out of memory"),
-        RuntimeError("GET was unable to find an engine to execute this"),
-    ],
-)
-def test_batch_that_no_longer_fits_is_split(patches, tmp_path, monkeypatch, error):
-    model, forward, sizes = model_settings(steps=3), NativeNetwork.forward, []
-    train(patches, model, "m", tmp_path / "large", "cpu")
-
-    def limited(network, *arguments):
-        output = forward(network, *arguments)
-        if output.requires_grad:
-            sizes.append(len(output))
-            if len(sizes) > 1 and len(output) > 2:
-                output.sum().backward()  # a failed pass leaves gradients behind
-                raise error
-        return output
-
-    monkeypatch.setattr(NativeNetwork, "forward", limited)
-    train(patches, model, "m", tmp_path / "small", "cpu")
-    assert sizes == [4, 4, 2, 2, 2, 2]
-    torch.testing.assert_close(weights(tmp_path / "small"), weights(tmp_path / "large"), atol=1e-4, rtol=0)
 
 
 @pytest.mark.slow

@@ -5,14 +5,14 @@ import signal
 
 import pytest
 import torch
-from learning import model_settings
+from learning import model_settings, save_tiny_model, tiny_model
 
 from emdiffuse.config import Model
 from emdiffuse.patches.cut import PatchStore
 from emdiffuse.runtime.interruption import Interrupted, StopRequest
 from emdiffuse.training import checkpoints
 from emdiffuse.training.launch import TrainingJob
-from emdiffuse.training.provenance import record_settings, training_provenance
+from emdiffuse.training.provenance import has_begun, pin_starting_model, record_settings, training_provenance
 from emdiffuse.training.train import train
 
 OTHER = {"accumulate": 2, "feed": "device", "precision": "float16"}
@@ -53,3 +53,52 @@ def test_work_of_an_earlier_version_keeps_its_identity(store, tmp_path, folder):
     shutil.rmtree(tmp_path / folder)  # the first versions left only their state
     checkpoints.write(tmp_path / "run/state.pt", {"identity": earlier.hash})
     assert identity(began) == earlier.hash
+
+
+def test_identity_covers_the_content_of_the_start_and_the_rounds_but_not_the_saving(tiny_pairs, tmp_path):
+    def identity(**training):
+        return TrainingJob(tiny_pairs, tiny_model(training=training), "m", tmp_path / "m").identity
+
+    start, other = (save_tiny_model(tmp_path / str(blocks), network={"blocks": blocks}) for blocks in (1, 2))
+    moved = shutil.copytree(start, tmp_path / "moved")
+    assert identity(init_from=str(start)) == identity(init_from=str(moved), checkpoint_minutes=9)
+    others = [
+        identity(),
+        identity(extra_steps=1),
+        identity(extra_steps=[1, 1]),
+        identity(init_from=str(other)),
+    ]
+    rounds = training_provenance(
+        tiny_model(training={"extra_steps": [3, 2]}), "m", PatchStore(tiny_pairs).facts.made
+    )
+    assert rounds.settings["extra_steps"] == [3, 2]
+    assert len({identity(init_from=str(start)), *others}) == 5
+
+
+def test_run_has_begun_if_its_folder_records_the_same_settings(tiny_pairs, tmp_path):
+    model = tiny_model()
+    assert not has_begun(model, "m", tmp_path)
+    record_settings(tmp_path / "run", training_provenance(model, "m", PatchStore(tiny_pairs).facts.made))
+    assert has_begun(model, "m", tmp_path) and has_begun(
+        tiny_model(training={"extra_steps": 1}), "m", tmp_path
+    )
+    for keys in ({"training": {"seed": 1}}, {"patches": {"size": 32}}, {"training": {"init_from": "unmade"}}):
+        assert not has_begun(tiny_model(**keys), "m", tmp_path)
+
+
+@pytest.mark.parametrize("recorded", ["settings", "state"])
+def test_run_keeps_the_version_of_the_shipped_model_that_it_began_with(tiny_gaps, tmp_path, recorded):
+    def model(start, seed=0):
+        return tiny_model("vemdiffuse-i", training={"init_from": start, "seed": seed})
+
+    patches = PatchStore(tiny_gaps).facts.made
+    version = "vemdiffuse@4"
+    made = training_provenance(model(version), "m", patches)
+    if recorded == "settings":
+        record_settings(tmp_path / "run", made)
+        assert pin_starting_model(model("vemdiffuse", seed=1), "m", patches, tmp_path) == model(
+            "vemdiffuse", seed=1
+        )
+    else:
+        checkpoints.write(tmp_path / "run/state.pt", {"identity": made.hash})
+    assert pin_starting_model(model("vemdiffuse"), "m", patches, tmp_path) == model(version)

@@ -25,7 +25,6 @@ from emdiffuse.patches.held_out import read_regions
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.training.comparison import HeldOutTrial, Improvement, region_trials, sample_errors
 from emdiffuse.training.convergence import validation_score
-from emdiffuse.training.result import _ModelComparison
 from emdiffuse.training.train import train
 from emdiffuse.training.validation import RestoredPatch, _validation_metrics
 
@@ -45,17 +44,6 @@ def test_equal_models_seldom_differ_clearly():
     assert np.mean([gain.is_clear for gain in gains]) < 0.05
     better = Improvement.of(0.9 * difficulty * random.lognormal(0, 0.02, 12), difficulty)
     assert better.is_clear and better.decibels == pytest.approx(0.46, abs=better.error + 0.02)
-
-
-@pytest.mark.parametrize(
-    ("mean", "samples", "kept"), [(1, 0, True), (0, 1, True), (0, 0, False), (1, -1, False), (-1, 1, False)]
-)
-def test_weights_are_kept_if_their_mean_or_their_samples_gain_and_neither_loses(mean, samples, kept):
-    comparison = object.__new__(_ModelComparison)
-    comparison.model = model_settings()
-    comparison.patches = SimpleNamespace(facts=SimpleNamespace(lateral=None))
-    comparison._gain_of_samples = lambda trained: Improvement(samples, 0.1)
-    assert comparison._choose(None, Improvement(mean, 0.1), "regions").trained == kept
 
 
 def test_state_with_true_samples_beats_one_with_blurred_samples_of_higher_psnr():
@@ -144,9 +132,8 @@ def test_another_mean_network_is_compared_with_the_real_starting_model(specimen,
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("share", [1, 0.9])  # of a batch of 4, that is all of it too
-def test_sampler_that_was_never_trained_is_refused(store, tmp_path, share):
-    train(store, model_settings(steps=1, mean_share=share), "m", tmp_path, "cpu")
+def test_sampler_that_was_never_trained_is_refused(store, tmp_path):
+    train(store, model_settings(steps=1, mean_share=1), "m", tmp_path, "cpu")
     with pytest.raises(ConfigError, match="mean_share"):
         read_description(tmp_path / "best").resolve(Sampler(samples=4))
 

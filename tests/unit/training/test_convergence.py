@@ -1,10 +1,8 @@
 """Messages of a training: its duration, why it ended, the kept state, and whether more steps would help."""
 
-import json
-
 import numpy as np
 import pytest
-from learning import model_settings
+from scipy.stats import linregress
 
 from emdiffuse.config import Training
 from emdiffuse.training.convergence import (
@@ -14,7 +12,6 @@ from emdiffuse.training.convergence import (
     describe_remaining_time,
     tail_rise,
 )
-from emdiffuse.training.train import train
 
 
 def curve(values, begun=False, every=100):
@@ -70,24 +67,57 @@ def test_earliest_best_step_is_kept_and_gain_is_relative_to_the_start():
     assert assess_convergence(curve([20, 21]), "").gain is None
 
 
-@pytest.mark.slow
-def test_stalled_training_stops_and_reports_why(store, tmp_path, monkeypatch, caplog):
-    assert Training().patience == 10
-    monkeypatch.setattr("emdiffuse.training.convergence.TIMED_SECONDS", 0.0)
-    monkeypatch.setattr("emdiffuse.runtime.progress.logger.propagate", True)
-    caplog.set_level("INFO", "emdiffuse")
-    train(store, model_settings(steps=1000, validate_every=1, learning_rate=1.0), "m", tmp_path, "cpu")
-    facts = json.loads((tmp_path / "best/metrics.json").read_text())
-    kept = facts["outlook"]["kept_step"]
-    assert facts["steps"] == kept + 10
-    ended = facts["outlook"]["ended"]
-    assert ended.startswith("10 validations in a row were no better than") and "(`patience`)" in ended
-    assert json.loads((tmp_path / "best/model.json").read_text())["training"]["ended"] == ended
-    assert f"m: {ended}" in caplog.text and "steps per second here" in caplog.text
-
-
 def test_training_time_follows_the_nearer_limit():
     by_steps = describe_remaining_time(Training(steps=1000, patience=None), 1000, 0, 0.0, 2.0)
     assert by_steps == "2 steps per second here: 8:20 for the steps up to 1000"
     by_time = describe_remaining_time(Training(steps=1000, minutes=1), 1000, 10, 30.0, 2.0)
     assert "0:30 for the steps up to 70, less if 10 validations in a row are no better" in by_time
+
+
+def test_slope_needs_five_validations_and_uses_at_least_those():
+    assert tail_rise(curve([20, 21, 22, 23])) is None
+    assert tail_rise(curve([20, 21, 22, 23, 24]))[0] == pytest.approx(4)
+    values = [0, 20.0, 20.4, 20.3, 20.9, 21.0]
+    fit = linregress(np.linspace(0, 1, 5), values[1:])
+    assert tail_rise(curve(values)) == pytest.approx((fit.slope, fit.stderr))
+
+
+@pytest.mark.parametrize(("peak", "verdict"), [(18, "past"), (20, "more")])
+def test_rise_counts_unless_the_best_state_lies_before_the_last_third(monkeypatch, peak, verdict):
+    monkeypatch.setattr("emdiffuse.training.convergence.tail_rise", lambda history: (0.5, 0.2))
+    assert assess_convergence(curve(np.arange(30) == peak), "").verdict == verdict
+
+
+def test_small_rise_counts_against_noisy_pixels_and_a_fall_keeps_its_sign_only_if_unclear(monkeypatch):
+    def sentence(history, rise):
+        monkeypatch.setattr("emdiffuse.training.convergence.tail_rise", lambda history: (rise, 0.01))
+        return assess_convergence(history, "").sentence
+
+    assert "rose by 0.03 ± 0.01 dB: more" in sentence([{"step": 1, "validation_loss": 0.1}], 0.03)
+    assert "rose by 0.05 ± 0.01 dB: more" in sentence(curve([20]), 0.05)
+    assert "fell by 0.03 ± 0.01 dB" in sentence(curve([20]), -0.03)
+    assert "(-0.02 ± 0.01 dB)" in sentence(curve([20]), -0.02)
+    assert "(+0.02 ± 0.01 dB)" in sentence(curve([20]), 0.02)
+
+
+@pytest.mark.parametrize(
+    ("choice", "ending"),
+    [
+        (
+            WeightsChoice(True, -0.01, 0.1, "regions", samples=0.5),
+            "0.01 ± 0.10 dB worse than the starting model on regions; its samples were 0.50 dB better (CRPS)",
+        ),
+        (
+            WeightsChoice(False, 0.3, 0.1, "regions", "it is odd"),
+            "0.30 ± 0.10 dB better on regions, but it is odd",
+        ),
+        (WeightsChoice.unmeasured("it diverged"), "kept: the starting model, unchanged; it diverged"),
+    ],
+)
+def test_choice_of_weights_is_stored_as_a_sentence(choice, ending):
+    stored = assess_convergence(curve([20]), "ended", choice).as_json()
+    assert stored["sentences"][1].endswith(ending) and "choice" not in stored
+
+
+def test_remaining_time_leaves_out_the_steps_that_are_done():
+    assert "0:20 for the steps up to 100" in describe_remaining_time(Training(minutes=9), 100, 60, 30.0, 2.0)

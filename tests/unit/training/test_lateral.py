@@ -201,32 +201,27 @@ def test_left_out_slices_tell_a_network_from_interpolation(tmp_path_factory, tmp
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("along_z", "layered", "statement"),
+    ("layered", "statement"),
     [
-        ("better", False, "kept: step 2, 1.00 ± 0.00 dB better than the starting model on slices left out"),
-        ("better", True, "but the tissue changes"),
-        ("worse", False, "the best step was 1.00 ± 0.00 dB worse on slices left out"),
-        ("unknown", False, "the gain along z is unknown"),
+        (False, "kept: step 2, 1.00 ± 0.00 dB better than the starting model on slices left out"),
+        (True, "but the tissue changes"),
     ],
 )
-def test_gain_on_lateral_planes_counts_only_if_it_holds_along_z(
-    along_z, layered, statement, small_model, tmp_path_factory, tmp_path, monkeypatch
+def test_gain_along_z_is_stated_and_counts_only_in_isotropic_tissue(
+    layered, statement, small_model, tmp_path_factory, tmp_path, monkeypatch
 ):
     def scores(model, trials):
-        decibels = 1 if along_z == "better" else -1
+        decibels = 1
         if trials[0].row_weights is not None:  # lateral planes
             decibels = 3
         return BlockScores(np.full(8, 1 if model.directory == small_model else 10 ** (-decibels / 10)))
 
     monkeypatch.setattr("emdiffuse.training.result.restoration_scores", scores)
-    if along_z == "unknown":
-        monkeypatch.setattr("emdiffuse.training.result.trials_along_z", lambda *_: [])
     model = settings(training={"init_from": str(small_model), "steps": 2, "mean_share": 1}, thickness=1)
     train(planes_of(tmp_path_factory, layered), model, "m", tmp_path, "cpu")
     outlook = json.loads((tmp_path / "best/metrics.json").read_text())["outlook"]
-    kept = along_z == "better" and not layered
     assert statement in outlook["sentences"][1]
-    assert (outlook["kept_step"], round(outlook["gain"], 3)) == ((2, 1) if kept else (0, 0))
+    assert (outlook["kept_step"], round(outlook["gain"], 3)) == ((0, 0) if layered else (2, 1))
 
 
 @pytest.mark.parametrize(

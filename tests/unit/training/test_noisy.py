@@ -7,6 +7,7 @@ import pytest
 import tifffile
 import torch
 from helpers import raw_file, write_pairs, write_volume
+from learning import open_patches
 from scipy.signal import lfilter
 
 from emdiffuse.acquisition.pairs.layouts import find_pairs
@@ -18,7 +19,8 @@ from emdiffuse.models.specs import NativeSpec
 from emdiffuse.patches.correlation import correlation_length, noise_correlation, noise_like
 from emdiffuse.patches.cut import PatchStore, cut_patches
 from emdiffuse.runtime.errors import ConfigError, DataError
-from emdiffuse.training.blind_spot import blind_spot_extent, hide_pixels
+from emdiffuse.stores.facts import NoiseCorrelation
+from emdiffuse.training.blind_spot import blind_spot_extent, hide_pixels, self_supervision_summary
 from emdiffuse.training.feed import draw_batch
 from emdiffuse.training.train import train
 
@@ -198,3 +200,47 @@ def test_description_records_a_valid_supervision_mode():
         ModelDescription(task="emdiffuse-n", network=NativeSpec(**spec, blind_spot=(0, 1)))
     with pytest.raises(ValueError, match=r"`learned_from`.*emdiffuse-n"):
         ModelDescription(task="emdiffuse-r", network=NativeSpec(**spec), learned_from="second scan")
+
+
+@pytest.mark.parametrize(
+    ("spot", "shape", "cell", "reach"),
+    [((0, 0), (18, 24), (4, 4), 4), ((0, 3), (16, 56), (4, 28), 6), ((0, 0), (6, 12), (4, 4), 2)],
+)
+def test_one_pixel_in_each_cell_takes_the_value_of_a_nearby_one(spot, shape, cell, reach):
+    height, width = shape
+    image = torch.arange(float(height * width)).view(shape)
+    condition = torch.stack([-image, image, -image]).expand(60, 3, *shape)
+    shown, target = hide_pixels(condition, condition[:, 1:2], spot, Draws(0, 60).uniform)
+    assert torch.equal(shown[:, ::2], condition[:, ::2])
+    is_hidden = ~target[:, 0].isnan()
+    assert (torch.nn.functional.avg_pool2d(is_hidden.float(), cell, divisor_override=1) == 1).all()
+    _, y, x = is_hidden.nonzero().T
+    assert set(y.tolist()) == set(range(height))
+    assert set((x % cell[1]).tolist()) == set(range(cell[1] - 2 * spot[1]))  # blind spots never overlap
+    donors = shown[:, 1][is_hidden].long()
+    for donor, own, side in ((donors // width, y, height), (donors % width, x, width)):
+        offsets = (donor - own + reach) % side - reach
+        assert set(offsets.tolist()) == set(range(-reach, reach + 1))
+
+
+@pytest.mark.parametrize(
+    ("noise", "configured", "words"),
+    [
+        (None, None, "single pixels are hidden (Noise2Void), as set by"),
+        (
+            {"y": [0.01], "x": [0.02]},
+            (0, 1),
+            "with 1 more on each side along x and 0 along y (structured Noise2Void), as set",
+        ),
+        (
+            {"y": [0.01, 0], "x": [0.02, 0]},
+            None,
+            "noise is 0.02 along x, the fast scan axis, and 0.01 along y",
+        ),
+    ],
+)
+def test_blind_spot_is_described_with_its_reason(tiny_pairs, noise, configured, words):
+    training = settings(blind_spot=configured).training
+    patches = open_patches(tiny_pairs, noisy="hidden pixels", noise=noise and NoiseCorrelation(**noise))
+    assert words in self_supervision_summary(patches, training)["learned"]
+    assert self_supervision_summary(open_patches(tiny_pairs), training) == {}

@@ -7,9 +7,10 @@ import pytest
 import tifffile
 import torch
 from helpers import write_pairs
+from learning import TINY_NETWORK, save_tiny_model
 from torch.utils.flop_counter import FlopCounterMode
 
-from emdiffuse.config import Config, Model, read_config
+from emdiffuse.config import Config, Model, Network, read_config
 from emdiffuse.config.settings import parse
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.config.tasks import TASKS
@@ -22,8 +23,11 @@ from emdiffuse.patches.cut import PatchStore, cut_patches
 from emdiffuse.project.creation.cluster import ClusterSettings
 from emdiffuse.project.creation.initialise import InitOptions, initialise
 from emdiffuse.project.workflow import WORKFLOW_ROOT
+from emdiffuse.runtime.errors import ConfigError
+from emdiffuse.training import recipes
 from emdiffuse.training.feed import draw_batch
 from emdiffuse.training.recipes import fine_tuning_recipe, measure_disturbances
+from emdiffuse.training.starting_model import width_notices
 from emdiffuse.training.state import network_spec
 
 
@@ -116,3 +120,90 @@ def test_fine_tuning_keeps_the_width_of_its_start(architecture):
 
     start = network_spec(model(channels=64, multipliers=[1, 2]), 1.0)
     assert network_spec(model(channels=96, multipliers=[1, 2, 4]), 1.0, start) == start
+
+
+@pytest.mark.parametrize(
+    ("device", "own", "minutes", "training", "limit"),
+    [
+        ("cpu", {"steps": 7}, None, {"steps": 7}, 1000),
+        ("cpu", {}, None, {"steps": 30_000, "minutes": 10}, 1000),
+        ("gpu", {"steps": 7}, 30, {"steps": 90_000, "minutes": 30}, 1500),
+        ("cpu", {}, 0.5, {"steps": 1500, "minutes": 0.5}, 100),
+        ("cpu", {}, 600, {"steps": 1_800_000, "minutes": 600}, 12_000),
+    ],
+)
+def test_steps_and_data_follow_the_time(device, own, minutes, training, limit):
+    recipe = {"patches": {"limit": 1000}, "training": own, "network": {"blocks": 1}}
+    expected = {"patches": {"limit": limit}, "training": training, "network": {"blocks": 1}}
+    assert recipes.fit_to_time_budget(recipe, device, minutes) == expected
+
+
+@pytest.mark.parametrize(("side", "size"), [(383, 64), (384, 128)])
+def test_gpu_gets_as_many_pixels_with_either_patch_and_several_gpus_can_share_them(side, size):
+    patches, training = recipes.gpu_settings(side)
+    assert patches["size"] == size and training["batch"] * size**2 == 1.5 * 2**20
+    assert training["batch"] % 24 == 0
+
+
+@pytest.mark.parametrize("task", TASKS)
+@pytest.mark.parametrize("has_mean", [False, True])
+def test_recipe_suits_its_task_and_a_starting_model_of_the_user(tmp_path, task, has_mean):
+    is_image = not TASKS[task].volumetric
+    mean = TINY_NETWORK | {"keep_periodic": True} if has_mean and is_image else None
+    start = str(save_tiny_model(tmp_path / "start", task, {"mean": mean}))
+    recipe = fine_tuning_recipe(task, start, "cpu")
+    model = Model(task=task, datasets=["a"], factor=None if is_image else 3, **recipe)
+    assert (model.training.init_from, model.network.channels, model.network.blocks) == (start, 8, 1)
+    assert model.network.reverse_process == bool(model.network.mean) == bool(mean)
+    assert model.training.trains_sampler == bool(mean or not is_image)
+    assert model.augmentation.transposition != is_image
+    assert bool(model.augmentation.scan_noise) == (task == "emdiffuse-n")
+    assert (len(model.patches.axes) == 3) == (task == "vemdiffuse-i")
+    is_gentle = model.training.learning_rate < 1e-3
+    assert is_gentle == model.patches.restored_planes == (task == "vemdiffuse-a")
+    assert model.training.batch * model.training.mean_share % 1 == 0
+
+
+@pytest.mark.parametrize(
+    "keys",
+    [{"network": {"conditions": 3}}, {"network": {"blind_spot": (0, 0)}, "learned_from": "hidden pixels"}],
+)
+def test_denoiser_of_other_inputs_is_not_fine_tuned_on_pairs(tmp_path, keys):
+    with pytest.raises(ConfigError, match="use `--model emdiffuse-n`"):
+        fine_tuning_recipe("emdiffuse-n", str(save_tiny_model(tmp_path / "start", **keys)), "cpu")
+
+
+def test_denoiser_without_clean_images_is_shallow_on_a_cpu_and_has_no_mean_network(tmp_path):
+    def model(start, device):
+        return Model(
+            task="emdiffuse-n", datasets=["a"], **recipes.self_supervised_recipe(start, device, side=500)
+        )
+
+    start = str(save_tiny_model(tmp_path / "start", network={"mean": TINY_NETWORK}))
+    on_cpu, on_gpu, tuned = model(None, "cpu"), model(None, "gpu"), model(start, "cpu")
+    assert (on_cpu.network.blocks, on_gpu.network.blocks, on_gpu.patches.size) == (1, 2, 128)
+    assert (tuned.training.init_from, tuned.network.channels, tuned.network.mean) == (start, 8, None)
+    assert model("emdiffuse-n", "cpu").network == Network()
+
+
+def test_noise_is_measured_relative_to_the_range_of_the_tissue():
+    noise = np.random.default_rng(0).normal(size=(1, 128, 128))
+    tissue = np.linspace(0, 100, 128) + 0 * noise
+    disturbances = measure_disturbances(tissue + 2 * noise, thick=True)
+    assert disturbances == {"noise": pytest.approx(0.02, abs=0.001), **recipes.RESIDUAL_DISTURBANCES}
+    assert not recipes.is_noisy(tissue + 0.5 * noise) and recipes.is_noisy(tissue + 20 * noise)
+
+
+@pytest.mark.parametrize(
+    ("network", "ignored"),
+    [({}, []), ({"channels": 8}, []), ({"channels": 16, "multipliers": [1, 2]}, ["channels", "multipliers"])],
+)
+def test_width_that_fine_tuning_ignores_is_named(tmp_path, network, ignored):
+    model = Model(
+        task="emdiffuse-n", datasets=["a"], network=network, training={"init_from": str(tmp_path / "start")}
+    )
+    assert not list(width_notices(model, "m"))  # it is still to be made
+    save_tiny_model(tmp_path / "start")
+    assert [notice.split()[0] for notice in width_notices(model, "m")] == [
+        f"models.m.network.{key}" for key in ignored
+    ]

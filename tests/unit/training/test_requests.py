@@ -100,3 +100,19 @@ def test_extra_option_may_have_its_value_in_the_next_word():
 def test_job_that_failed_in_its_grace_time_counts_as_preempted():
     line = "JobName=a JobState=FAILED PreemptEligibleTime=2026-01-01T00:00:00 PreemptTime={}"
     assert [parse_job(line.format(at)).preempted for at in ("None", "2026-01-01")] == [False, True]
+
+
+@pytest.mark.parametrize(("cpus", "threads"), [(3, 3), (0, 1)])
+def test_tasks_get_their_cores_one_log_and_no_gpus_from_the_shell(
+    submit, tmp_path, monkeypatch, cpus, threads
+):
+    monkeypatch.setenv("SBATCH_GRES", "gpu:8")
+    with (tmp_path / "sbatch").open("a") as script:
+        script.write('[ -z "$SBATCH_GRES" ]\n')
+    work = TrainingJob(tmp_path, None, "m", tmp_path)
+    submission._submit(work, submission.Resources(cpus=cpus, gpus=1))
+    script = (tmp_path / "script").read_text()
+    srun = next(line for line in script.splitlines() if line.startswith("srun"))
+    assert f"export OMP_NUM_THREADS={threads} " in script and "--job-name=emdiffuse-train-m" in script
+    assert "--kill-on-bad-exit=1" in srun and ("--cpus-per-task" in srun) == (cpus > 0)
+    assert "--error" not in script and "#SBATCH --requeue\n" in script

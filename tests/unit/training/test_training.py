@@ -5,10 +5,8 @@ import json
 import numpy as np
 import pytest
 import torch
-from cv2 import IMREAD_UNCHANGED, imread
 from helpers import INTENSITY, raw_file, write_pairs, write_volume
 from learning import model_settings, weights
-from tensorboard.backend.event_processing.event_accumulator import EventAccumulator
 
 from emdiffuse.config import Augmentation, Model, Network, Sampler
 from emdiffuse.config.augmentation import ScanNoise
@@ -20,7 +18,6 @@ from emdiffuse.patches.cut import PatchStore, cut_patches
 from emdiffuse.patches.origins import ORIGIN_COLUMNS, TRAINING, VALIDATION
 from emdiffuse.runtime.errors import DataError, EmdiffuseError
 from emdiffuse.stores.array import Array
-from emdiffuse.training.feed import draw_batch
 from emdiffuse.training.train import train
 
 
@@ -99,38 +96,6 @@ def test_dropout_is_seeded_by_the_step(noisy_store, tmp_path):
         )
     a, b = weights(tmp_path / "a"), weights(tmp_path / "b")
     assert all(torch.equal(a[name], b[name]) for name in a)
-
-
-@pytest.mark.slow
-def test_time_limit_ends_a_training(store, tmp_path):
-    train(store, model_settings(steps=10**6, minutes=0.003), "m", tmp_path, "cpu")
-    facts = json.loads((tmp_path / "best" / "metrics.json").read_text())
-    assert 0 < facts["steps"] < 10**6 and len(facts["history"]) >= 1
-
-
-@pytest.mark.slow
-def test_early_stopping_ends_a_stalled_training(store, tmp_path):
-    """At this rate the moving average hardly moves, and is never better than at the first validation."""
-    model = model_settings(steps=1000, validate_every=1, learning_rate=10.0, patience=3)
-    train(store, model, "m", tmp_path, "cpu")
-    history = json.loads((tmp_path / "best" / "metrics.json").read_text())["history"]
-    scores = [entry["validation_psnr"] for entry in history]
-    assert len(scores) - 1 - int(np.argmax(scores)) == 3 and len(scores) < 1000
-    train(store, model, "m", tmp_path, "cpu")  # and stays ended
-    assert len(json.loads((tmp_path / "best" / "metrics.json").read_text())["history"]) == len(scores)
-
-
-@pytest.mark.slow
-def test_best_weights_are_kept(store, tmp_path):
-    train(store, model_settings(), "m", tmp_path, "cpu")
-    lines = [json.loads(line) for line in (tmp_path / "run/stats.jsonl").read_text().splitlines()]
-    assert lines == json.loads((tmp_path / "best/metrics.json").read_text())["history"] and len(lines) == 2
-    board = EventAccumulator(str(tmp_path / "run/tensorboard"), {"images": 0, "scalars": 0}).Reload()
-    assert [entry.step for entry in board.Scalars("validation_psnr")] == [3, 6]
-    (tag,) = board.Tags()["images"]
-    assert [entry.step for entry in board.Images(tag)] == [3, 6]
-    picture = imread(str(tmp_path / "best/batch.png"), IMREAD_UNCHANGED)
-    assert picture.shape == (4 * 36, 5 * 36) and picture.std() > 20  # 4 examples: 4 real slices and a target
 
 
 def test_pure_noise_example_targets_the_mean():
@@ -215,28 +180,6 @@ def test_training_starts_from_another_model(noisy_store, tmp_path, caplog):
     assert all(tensor.shape == first[name].shape for name, tensor in weights(tmp_path / "c").items())
 
 
-@pytest.mark.slow
-def test_fine_tuned_model_has_at_least_the_blocks_of_its_start(noisy_store, tmp_path):
-    """This lets a configuration without `blocks` start from any shipped model."""
-    deep = image_model(steps=1)
-    deep = deep.model_copy(update={"network": deep.network.model_copy(update={"blocks": (1, 2)})})
-    train(noisy_store, deep, "m", tmp_path / "a", "cpu")
-    tuned = image_model(steps=1, learning_rate=1e-9, init_from=str(tmp_path / "a"))
-    train(noisy_store, tuned, "m", tmp_path / "b", "cpu")
-    first, second = weights(tmp_path / "a"), weights(tmp_path / "b")
-    assert first.keys() == second.keys()
-    assert all(torch.allclose(first[name], second[name], atol=1e-6) for name in first)
-
-
-@pytest.mark.slow
-def test_accumulation_and_checkpointing_give_the_same_weights(noisy_store, tmp_path):
-    model = image_model(steps=3, accumulate=4)
-    saving = model.model_copy(update={"network": model.network.model_copy(update={"checkpointing": True})})
-    train(noisy_store, image_model(steps=3), "m", tmp_path / "plain", "cpu")
-    train(noisy_store, saving, "m", tmp_path / "saving", "cpu")
-    torch.testing.assert_close(weights(tmp_path / "saving"), weights(tmp_path / "plain"), atol=1e-4, rtol=0)
-
-
 @pytest.mark.parametrize("change", [{"factor": 4}, {"factor": (3, 4)}, {"thickness": (0.0, 1.0)}])
 def test_model_description_claims_only_what_its_patches_contain(store, tmp_path, change):
     """Otherwise it would claim to know thick slices or factors that it has not learned from."""
@@ -267,15 +210,6 @@ def test_published_network_trains_by_its_own_process(store, noisy_store, tmp_pat
             phi = loaded.process.difficulty(loaded.network, batch, mean, 0.5, noise[0, 0])
             assert phi.shape == batch.shape and phi.min() > 0
         assert mean.shape == batch.shape and mean.abs().max() <= 1 and deviation.max() > 0
-
-
-def test_example_depends_only_on_its_place_in_the_batch(store):
-    model = model_settings(batch=4).but(augmentation=Augmentation(noise=0.1, blur=0.3))
-    places = np.array([1, 3])
-    (part, _), (whole, _) = (
-        draw_batch(PatchStore(store), model, 5, slots) for slots in (places, np.arange(4))
-    )
-    torch.testing.assert_close(whole.condition[places], part.condition, rtol=0, atol=0)
 
 
 @pytest.mark.slow

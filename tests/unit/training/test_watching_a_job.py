@@ -1,11 +1,17 @@
 """What follows from the states in which SLURM reports a submitted training."""
 
+import os
+import pickle
+import signal
 from contextlib import nullcontext
+from pathlib import Path
 from types import SimpleNamespace
 
+import numpy as np
 import pytest
 
-from emdiffuse.runtime.errors import LaunchError
+from emdiffuse.runtime.errors import DataError, LaunchError
+from emdiffuse.runtime.interruption import Interrupted
 from emdiffuse.runtime.slurm.jobs import JobState
 from emdiffuse.training import checkpoints, slurm, submission
 from emdiffuse.training.launch import TrainingJob
@@ -20,7 +26,7 @@ LATE = submission.GRACE_SECONDS + 2
 def cluster(tmp_path, monkeypatch):
     """A cluster whose `report` shows the watch of job 7 a state at some time."""
     cluster = SimpleNamespace(down=[], cancelled=[], warnings=[])
-    monkeypatch.setattr(submission.logger, "warning", cluster.warnings.append)
+    monkeypatch.setattr(submission.logger, "warning", lambda *parts: cluster.warnings.append(str(parts[-1])))
     watch = submission._JobMonitor("7", "job 7", SimpleNamespace(path=tmp_path / "log"), 5)
     monkeypatch.setattr(slurm, "nodes_down", lambda nodes: cluster.down)
     monkeypatch.setattr(slurm, "cancel", cluster.cancelled.append)
@@ -140,3 +146,169 @@ def test_cancelling_can_be_turned_off_without_replacing_the_job(cluster):
         cluster.report(REQUEUED._replace(reason="BadConstraints"), now)
     assert not cluster.cancelled
     assert submission.Resources(stuck_minutes=0).request() == submission.Resources().request()
+
+
+def test_each_new_state_is_logged_once_and_a_silent_controller_ends_nothing(cluster, log, monkeypatch):
+    states = [REQUEUED._replace(restarts=0), RUNNING, RUNNING, REQUEUED]
+    for now, state in enumerate(states):
+        cluster.report(state, now)
+    assert log.messages == [
+        "job 7 is waiting in the queue (None)",
+        "job 7 is running on n1",
+        "job 7 is waiting in the queue for attempt 2 (None)",
+    ]
+
+    def unreachable(job):
+        raise LaunchError("no answer")
+
+    monkeypatch.setattr(submission, "query_job", unreachable)
+    cluster.watch.poll(LATE)
+    assert "no answer" in cluster.warnings and not cluster.cancelled
+
+
+def test_lost_node_is_named_only_when_the_job_has_left_it(cluster):
+    cluster.down = ["n1"]
+    for now in (1, 2):
+        cluster.report(RUNNING, now)
+    assert not cluster.warnings
+    cluster.report(RUNNING._replace(restarts=1, nodes="n2"), 3)
+    assert cluster.warnings == ["job 7: its node n1 was lost; attempt 2 will resume"]
+
+
+@pytest.fixture
+def clock(monkeypatch):
+    """A clock that only sleeping advances."""
+    clock = SimpleNamespace(now=1000.0)
+
+    def sleep(seconds):
+        clock.now += seconds
+        assert clock.now < 2000
+
+    for module in (submission, slurm):
+        monkeypatch.setattr(module, "time", SimpleNamespace(monotonic=lambda: clock.now, sleep=sleep))
+    return clock
+
+
+@pytest.fixture
+def follow(tmp_path, monkeypatch, clock):
+    """Return a function that follows job 7, whose `outcome` appears after 300 seconds."""
+    work = TrainingJob(tmp_path, None, "my model", tmp_path)
+    (work.run / "slurm").mkdir(parents=True)
+
+    def run(outcome, signal_number=0):
+        def drain():
+            if clock.now >= 1300:
+                (work.run / "slurm/7_0_result.pkl").write_bytes(pickle.dumps(outcome))
+
+        log = SimpleNamespace(drain=drain, path="7.out")
+        submission._follow_job("7", work, log, SimpleNamespace(number=signal_number), stuck_minutes=5)
+
+    run.polls, run.cancelled = [], []
+    monkeypatch.setattr(submission._JobMonitor, "poll", lambda monitor, now: run.polls.append(now))
+    monkeypatch.setattr(slurm, "cancel", run.cancelled.append)
+    return run
+
+
+def test_job_is_polled_often_at_first_and_then_every_ten_seconds(follow):
+    follow(("success", None))
+    pauses = np.diff(follow.polls).tolist()
+    assert (follow.polls[0], pauses[0], pauses[-1]) == (1000, 1.5, 10.5) and pauses == sorted(pauses)
+    assert not follow.cancelled
+
+
+@pytest.mark.parametrize(
+    ("outcome", "number", "kind", "message"),
+    [
+        (
+            ("success", DataError("bad")),
+            0,
+            LaunchError,
+            r"^job 7 \(emdiffuse-train-my_model\): bad; its log is 7.out",
+        ),
+        (("error", "Traceback"), 0, RuntimeError, "because of a bug; its log is 7.out\nTraceback"),
+        (None, signal.SIGINT, Interrupted, "received SIGINT: job 7 .* is cancelled"),
+    ],
+)
+def test_job_is_cancelled_after_an_error_or_a_signal(follow, outcome, number, kind, message):
+    with pytest.raises(kind, match=message):
+        follow(outcome, number)
+    assert follow.cancelled == ["7"]
+
+
+@pytest.mark.parametrize(
+    ("states", "seconds"), [([RUNNING, FAILED], 0.5), ([None], 0), ([RUNNING] * 999, 60)]
+)
+def test_cancelling_waits_up_to_a_minute_for_the_end(monkeypatch, clock, states, seconds):
+    sent, remaining = [], iter(states)
+    monkeypatch.setattr(slurm.commands, "run", lambda *command, seconds: sent.append(command))
+    monkeypatch.setattr(slurm, "query_job", lambda job: next(remaining))
+    slurm.cancel("7")
+    assert (sent, clock.now - 1000) == ([("scancel", "7")], seconds)
+
+
+@pytest.mark.parametrize(
+    ("listed", "down"), [("n3 down x\nn2 idle\nn1 mixed*\nn3 down\n", ["n1", "n3"]), (None, [])]
+)
+def test_nodes_that_are_down_or_silent_are_lost(monkeypatch, listed, down):
+    monkeypatch.setattr(slurm.commands, "output", lambda *command: listed)
+    assert slurm.nodes_down("n[1-3]") == down
+
+
+def test_signal_ends_the_wait_for_a_full_queue(tmp_path, monkeypatch, clock, log):
+    stop, attempts = SimpleNamespace(number=0), []
+
+    def refuse(*_):
+        attempts.append(clock.now)
+        stop.number = signal.SIGTERM if len(attempts) == 2 else 0
+        raise submission.QueueIsFull("the queue is full")
+
+    monkeypatch.setattr(submission, "_attach_or_submit", refuse)
+    with pytest.raises(Interrupted, match=r"SIGTERM: .* was not submitted"):
+        submission._submit_when_accepted(TrainingJob(tmp_path, None, "m", tmp_path), None, stop)
+    assert (attempts, clock.now) == ([1000, 1030], 1030) and "the queue is full" in log.text
+
+
+def test_job_that_leaves_no_model_is_submitted_once_more(tmp_path, monkeypatch):
+    submitted, drained = [], []
+
+    def submit(work, *_):
+        submitted.append((work.requeues, work.store, work.experiment, os.environ["SLURM_CLUSTERS"]))
+        assert len(submitted) < 5
+        return "7", True
+
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("SLURM_CLUSTERS", "default")
+    monkeypatch.setattr(submission, "_submit_when_accepted", submit)
+    monkeypatch.setattr(submission, "_follow_job", lambda *_: None)
+    monkeypatch.setattr(slurm.JobLog, "drain", lambda log: drained.append(log.path.name))
+    resources = submission.Resources(requeues=3, cluster="other")
+    with pytest.raises(LaunchError, match="completed but left no"):
+        submission.train_on_slurm(TrainingJob(Path("p"), None, "m", Path("m")), resources)
+    assert submitted == [(3, Path("p").resolve(), Path("m").resolve(), "other")] * 2
+    assert drained == ["7_0_log.out"] * 2
+    with pytest.raises(LaunchError, match="'%'"):
+        submission.train_on_slurm(TrainingJob(Path("p"), None, "m", Path("5%")), resources)
+
+
+@pytest.mark.parametrize(
+    ("record", "state", "follows", "messages"),
+    [
+        ({"identity": "b"}, {}, False, ["other settings or data"]),
+        ({}, {}, True, ["already training"]),
+        ({}, {"time_limit": 3660}, True, ["already training", "keeps its earlier resources"]),
+        ({}, {"state": "PENDING"}, True, ["already in the queue"]),
+        ({}, {"state": "PENDING", "time_limit": 3660}, False, ["waiting with other resources"]),
+    ],
+)
+def test_job_of_an_earlier_start_is_followed_only_if_it_does_the_same(log, record, state, follows, messages):
+    work = SimpleNamespace(identity="a", job_name="m")
+    state = RUNNING._replace(**{"partition": "gpu", "time_limit": 3600, **state})
+    record = {"job": "7", "identity": "a", **record}
+    assert submission._may_follow(record, state, work, submission.Resources()) == follows
+    assert all(words in message for words, message in zip(messages, log.messages, strict=True))
+
+
+def test_log_of_a_running_job_is_followed_from_its_last_lines(tmp_path):
+    (path := tmp_path / "job.out").write_text("x" * 2500)
+    assert [slurm.JobLog(path, whole).position for whole in (True, False)] == [0, 500]
+    assert slurm.JobLog(tmp_path / "missing.out", whole=False).position == 0

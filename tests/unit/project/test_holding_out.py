@@ -1,0 +1,88 @@
+"""Test data are split off within what the user has cropped, and never overlap the training data."""
+
+import numpy as np
+import pytest
+
+from emdiffuse.config.reading import Crop, Reading
+from emdiffuse.project.creation import holding_out
+from emdiffuse.project.creation.opening import SourceOptions
+from emdiffuse.project.creation.survey import RawData
+from emdiffuse.runtime.errors import ConfigError
+
+
+def raw_data(shape, corner=None, name="a", **fields):
+    """Return data of a shape, which the user has cropped from a larger file if there is a `corner`."""
+    if corner:
+        ranges = {axis: (start, start + n) for axis, start, n in zip("zyx", corner, shape, strict=True)}
+        fields["opening"] = SourceOptions(reading=Reading(crop=Crop(**ranges)))
+    return RawData(f"{name}.tif", None, name, f"{name}.tif", "volume", shape, "uint8", **fields)
+
+
+def box_in_file(data):
+    """Return the first voxel and the shape of what is read, which the configuration must state alike."""
+    crop = data.opening.reading.crop
+    assert Crop(**data.further_keys["crop"]) == crop
+    ranges = [getattr(crop, axis) or (0, n) for axis, n in zip("zyx", data.shape, strict=True)]
+    assert tuple(stop - start for start, stop in ranges) == data.shape
+    return tuple(start for start, _ in ranges), data.shape
+
+
+def split_volume(data):
+    return holding_out.split_volumes([data], factor=4, thickness=0)
+
+
+def split_images(data):
+    return holding_out.split_images([data])
+
+
+@pytest.mark.parametrize("corner", [None, (5, 7, 11)], ids=["whole", "cropped"])
+@pytest.mark.parametrize(
+    ("split", "shape", "axis", "held_out"),
+    [
+        (split_volume, (160, 80, 60), 0, 21),  # an eighth, in whole gaps
+        (split_volume, (1000, 80, 60), 0, 65),  # at most 16 gaps
+        (split_volume, (43, 80, 60), 0, 13),  # at least 3, which leaves just enough
+        (split_volume, (42, 80, 60), 1, 20),
+        (split_volume, (30, 80, 60), 1, 20),
+        (split_images, (2, 80, 60), 0, 1),
+        (split_images, (17, 80, 60), 0, 3),
+        (split_images, (100, 80, 60), 0, 5),
+        (split_images, (1, 80, 60), 1, 20),
+    ],
+)
+def test_both_parts_together_are_what_the_user_selected(split, shape, axis, held_out, corner):
+    (training,), (test,) = split(raw_data(shape, corner, further_keys={"repair": True}))
+    start, along = np.array(corner or (0, 0, 0)), np.eye(3, dtype=int)[axis]
+    kept = shape[axis] - held_out
+    assert box_in_file(training) == (tuple(start), tuple(shape - held_out * along))
+    assert box_in_file(test) == (tuple(start + kept * along), tuple(shape - kept * along))
+    assert (training.name, test.name) == ("a", "a_held_out")
+    assert training.further_keys["repair"] and test.further_keys["repair"]
+
+
+@pytest.mark.parametrize(
+    ("shape", "box"),
+    [
+        ((40, 400, 60), ((5, 357, 11), (17, 50, 60))),
+        ((9, 100, 60), ((5, 75, 11), (9, 32, 60))),
+        ((9, 20, 60), ((5, 8, 11), (9, 19, 60))),
+    ],
+)
+def test_validation_strip_is_the_last_rows_of_the_first_slices(shape, box):
+    assert box_in_file(holding_out.validation_strip(raw_data(shape, (5, 7, 11)))) == box
+
+
+@pytest.mark.parametrize(("count", "box"), [(2, ((6, 7, 11), (1, 80, 60))), (1, ((5, 63, 11), (1, 24, 60)))])
+def test_validation_image_is_the_last_one_or_its_last_rows(count, box):
+    assert box_in_file(holding_out.validation_image(raw_data((count, 80, 60), (5, 7, 11)), 24)) == box
+
+
+def test_last_of_several_files_is_held_out_whole():
+    first, last = (raw_data((1, 80, 60), name=name) for name in "ab")
+    assert holding_out.split_volumes([first, last], factor=4, thickness=0) == ((first,), (last,))
+    assert holding_out.split_images([first, last]) == ((first,), (last,))
+
+
+def test_volume_without_room_for_two_gaps_is_refused():
+    with pytest.raises(ConfigError, match=r"a\.tif: 29 slices .* at least 30"):
+        split_volume(raw_data((29, 80, 60)))

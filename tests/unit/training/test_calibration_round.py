@@ -1,0 +1,101 @@
+"""The round of the uncertainty with a tiny network, on held-out errors that are given."""
+
+import json
+import signal
+from types import SimpleNamespace
+
+import numpy as np
+import pytest
+import torch
+from helpers import raw_file
+from learning import save_tiny_model, tiny_model, weights
+
+from emdiffuse.models.backups import backup_folder
+from emdiffuse.models.description import read_description
+from emdiffuse.runtime.interruption import Interrupted, StopRequest
+from emdiffuse.runtime.status import TRAINING_STATUS_FILE
+from emdiffuse.stores.provenance import SourceFile
+from emdiffuse.training import result, uncertainty
+from emdiffuse.training import train as training
+from emdiffuse.training.comparison import HeldOutTrial
+from emdiffuse.training.uncertainty import UncertaintyRound
+
+
+def hold_out_errors(monkeypatch, ratio):
+    """Let nine in ten errors lie within `ratio` times the interval of 90 % that the model states."""
+    deviation = np.array([[[*[2.0] * 12, 0]]])
+    errors = np.array([[[*np.arange(11) / 9 * -1.645 * ratio * 2, np.nan, 50]]])
+    trial = HeldOutTrial(None, 100 - errors, np.eye(1))
+
+    def outputs(trial, model, sampler):
+        return np.full_like(errors, 100), deviation * sampler.uncertainty
+
+    monkeypatch.setattr(uncertainty, "region_trials", lambda *_: [trial] if ratio else [])
+    monkeypatch.setattr(HeldOutTrial, "outputs", outputs)
+
+
+@pytest.mark.parametrize(
+    ("keys", "ratio", "factor"),
+    [
+        ({}, 0.5, 0.5),
+        ({}, 0.1, 0.25),
+        ({}, 9, 4),
+        ({}, 0, 1),
+        ({"examples": {"simulated": {"a": 1}}}, 0.5, 1),
+    ],
+)
+def test_uncertainty_is_scaled_to_fit_the_held_out_errors(tmp_path, monkeypatch, keys, ratio, factor):
+    hold_out_errors(monkeypatch, ratio)
+    ranks, patches = SimpleNamespace(device="cpu"), SimpleNamespace(path=tmp_path)
+    last_round = UncertaintyRound(
+        SimpleNamespace(step=1), tiny_model(**keys), patches, tmp_path, [], ranks, None
+    )
+    assert last_round._calibration_factor(save_tiny_model(tmp_path / "m")) == pytest.approx(factor)
+    assert not (tmp_path / "m").exists()
+
+
+def test_round_has_its_share_of_the_steps_resumes_and_leaves_the_mean_alone(
+    tiny_gaps, tmp_path, monkeypatch, log
+):
+    model = tiny_model("vemdiffuse-i", training={"steps": 5, "uncertainty_share": 0.4, "ema": 0.5})
+    decays, stop, update = [], StopRequest(), training.update_average
+
+    def count(average, network, decay, step):
+        update(average, network, decay, step)
+        decays.append((step, decay))
+        stop.number = signal.SIGTERM if len(decays) == 3 else 0
+
+    def write_mean(run, folder):
+        state = run.state
+        description = result._describe_trained_model(run).but(sources=(SourceFile(**raw_file("y")),))
+        result.save_model(folder, state.average, description)
+        (folder / "batch.png").write_bytes(b"picture")
+        (folder / "metrics.json").write_text(
+            json.dumps({"steps": state.step, "seconds": 1, "device": "cpu", "history": state.history})
+        )
+
+    hold_out_errors(monkeypatch, ratio=2)
+    monkeypatch.setattr("emdiffuse.training.validation.PATCHES_PER_VALIDATION", 1)
+    monkeypatch.setattr(training, "update_average", count)
+    monkeypatch.setattr(uncertainty, "finish", write_mean)
+    with pytest.raises(Interrupted):
+        training.train(tiny_gaps, model, "m", tmp_path, "cpu", stop)
+    assert not (tmp_path / "best").exists()
+    (tmp_path / "run" / TRAINING_STATUS_FILE).touch()
+    training.train(tiny_gaps, model, "m", tmp_path, "cpu")
+    assert decays == [(0, 0.5), (1, 0.5), (2, 0.5), (0, 0.98), (1, 0.98)]
+
+    mean, last = (
+        torch.load(tmp_path / f"run/{name}state.pt", weights_only=True) for name in ("", "uncertainty/")
+    )
+    expected = mean["average"] | {f"uncertainty.{name}": value for name, value in last["average"].items()}
+    expected["uncertainty.gain"] = 2 * expected["uncertainty.gain"]
+    torch.testing.assert_close(weights(tmp_path), expected)
+    assert last["step"] == 2 and not all(map(torch.equal, last["average"].values(), last["network"].values()))
+    assert "trained for 2 steps, and scaled by 2.00" in log.text
+
+    best = tmp_path / "best"
+    description = read_description(backup_folder(best))
+    assert description.has_variance and [source.path for source in description.sources] == ["y.tif"]
+    assert (best / "batch.png").read_bytes() == b"picture" and (best / "README.md").exists()
+    assert not (tmp_path / "run/mean").exists() and not (tmp_path / "run" / TRAINING_STATUS_FILE).exists()
