@@ -1,4 +1,8 @@
-"""Describe a thumbnail for the search for `damage`, and separate tissue from background."""
+"""Prepare the thumbnail of a slice for the search for damage, and separate tissue from background.
+
+Background is *padding* (a constant value where there are no data), *resin* (the featureless embedding
+medium), or the bare support beside a section.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +25,7 @@ MAX_RESIN_TEXTURE = 0.2
 FULL_TISSUE_FRACTION = 0.8
 """Fraction of tissue above which resin is not distinguished from pale tissue."""
 MAX_TEAR_RADIUS = 20
-"""Half the width up to which a gap belongs to the specimen, in pixels."""
+"""Half the width of the widest empty gap that is taken for a tear rather than for background, in pixels."""
 PADDING_EDGE_WIDTH = 2
 """Distance by which padding is widened to cover its edge, in pixels."""
 RESIN_EDGE_WIDTH = 10
@@ -52,9 +56,8 @@ class SliceAppearance(NamedTuple):
 
 def appearance_of(thumbnail: Image) -> SliceAppearance:
     """Describe a slice by its thumbnail."""
-    margin = dilate(_outside_specimen(fill_mask(thumbnail)), PADDING_EDGE_WIDTH) | _noisy_background(
-        thumbnail
-    )
+    padding = dilate(_outside_specimen(fill_mask(thumbnail)), PADDING_EDGE_WIDTH)
+    margin = padding | _noisy_background(thumbnail)
     if 0 < covered_fraction(margin) < 1:
         thumbnail = np.where(margin, np.median(thumbnail[~margin]), thumbnail)
     thumbnail = _without_spikes(thumbnail)
@@ -82,8 +85,11 @@ def _outside_specimen(empty: Mask) -> Mask:
     if not empty.any():
         return empty
     padding = 2 * MAX_TEAR_RADIUS + 1
-    wide = dilate(~dilate(~np.pad(empty, padding, constant_values=True), MAX_TEAR_RADIUS), MAX_TEAR_RADIUS)
-    labels = cv2.connectedComponents(wide.view(np.uint8))[1]
+    framed = np.pad(empty, padding, constant_values=True)
+    # A morphological opening removes narrow gaps. Of the rest, keep what is connected to the added frame.
+    eroded = ~dilate(~framed, MAX_TEAR_RADIUS)
+    opened = dilate(eroded, MAX_TEAR_RADIUS)
+    _, labels = cv2.connectedComponents(opened.view(np.uint8))
     return np.asarray(labels[padding:-padding, padding:-padding] == labels[0, 0])
 
 
@@ -99,7 +105,8 @@ def common_tissue(slices: Sequence[SliceAppearance]) -> tuple[Mask, list[Mask]]:
     if content.all() and covered_fraction(tissue) >= FULL_TISSUE_FRACTION:
         return content, [view.margin for view in slices]
 
-    # A wide fold is as plain as resin, but has another brightness than the resin of the slice before.
+    # A wide fold has as little texture as resin. So in the middle slice, a pixel counts as resin only if its
+    # brightness is close to that of the resin in the slice before.
     before, current, _ = (view.image for view in slices)
     if tissue.any() and resin[0].any():
         resin[1] &= np.abs(current - np.median(before[resin[0]])) < 2 * before[tissue].std()
@@ -111,7 +118,7 @@ def common_tissue(slices: Sequence[SliceAppearance]) -> tuple[Mask, list[Mask]]:
 
 
 def _without_spikes(image: Image) -> Image:
-    """Replace hot pixels and X-ray hits, which are no debris, by the median around them."""
+    """Replace hot pixels and X-ray hits, which must not be taken for debris, by the local median."""
     low, high = np.percentile(image[SUBSAMPLE], (1, 99)).tolist()
     bounded = np.clip(image, low - 100 * (high - low), high + 100 * (high - low))  # squares must not overflow
     median = cv2.medianBlur(bounded, 3)

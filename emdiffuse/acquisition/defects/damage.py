@@ -1,25 +1,28 @@
 """Find damage that affects only one slice of a stack: folds, tears and debris.
 
-Both neighbours are warped onto the slice, by the patch matching that also aligns a stack.
-Damage is of four kinds:
+The examined slice is the *reference*. Its two neighbours are warped onto it, by the patch matching that also
+aligns a stack, and the three are compared. Damage is of four kinds:
 
-* An *unmatched* region matches neither neighbour, although these match each other there. A fold or a
-  tear draws the tissue aside. Intact tissue is more like each neighbour than these are like each other.
-* A *covered* region is darker or brighter than both neighbours and than nearly all of their tissue,
-  and is large or lacks detail. This finds what is too narrow for a correlation. An organelle that appears in
-  only one slice is smaller and has detail, and a brighter tile still matches.
-* A *void* has no detail at all, and another brightness than the neighbours. This finds a tear or a dark fold
-  even in tissue that has the same extremes, or that is too unlike its neighbours to be matched.
+* An *unmatched region* resembles neither neighbour, although the neighbours resemble each other there. This
+  happens where a fold or a tear has displaced the tissue.
+* *Debris* is a region that is darker or brighter than both neighbours and than nearly all of their tissue. It
+  must be large or lack detail, because an organelle that appears in only one slice is small and has detail.
+  This test also finds damage that is too narrow to measure a correlation in.
+* A *void* has no detail at all, and differs in brightness from the neighbours. This test finds a tear or a
+  dark fold even if the tissue has equally extreme intensities, or cannot be matched to its neighbours.
 * A *crease* is a long, straight or gently curved line that neither neighbour has: a narrow fold or tear.
 
-The first and the last slice are compared with the next two. These lie closer to each other than to that
-slice, so more evidence is needed.
+Other terms:
 
-Damage is *certain* if the slice has a neighbour on each side, and the tissue around it matches both well.
-Where the tissue changes much from slice to slice, a sheath of myelin or an organelle may lie in only one.
+* The *texture* of a slice is its high-pass filtered image.
+* The *match* in a window is the regression slope of the reference's texture on a neighbour's: 1 if they are
+  equal, and 0 if they are unrelated. The *usual match* is its upper quartile over the tissue.
+* The *evidence* for a region is a sum over its pixels of intensity differences from the neighbours.
+* Damage is *certain* if the slice has a neighbour on each side, and the tissue around the damage correlates
+  well with both. Otherwise it might be a myelin sheath or an organelle that lies in only one slice.
 
-Intensities are in units of the tissue's contrast, and lengths in pixels of a thumbnail. Only what lies within
-the specimen in all three slices is compared.
+All images are thumbnails (binned slices), and lengths are in their pixels. Intensities are in robust standard
+deviations of the tissue. Only pixels that lie within the specimen in all three slices are compared.
 """
 
 from __future__ import annotations
@@ -50,83 +53,104 @@ from emdiffuse.imaging.warping import (
     warp,
 )
 
+# Sizes and scales
 MIN_SIDE = 48
-"""Smaller images are not examined."""
+"""Smallest side of a thumbnail that is examined."""
 SAMPLE_STRIDE = 4
-"""Distance between the pixels from which percentiles and windows are computed."""
+"""Factor by which images are subsampled or binned to compute percentiles and windowed means."""
 SURROUNDINGS_RADIUS = 9
-"""Radius of the surroundings of a pixel. They give its shading, tell a stitched tile from a fold, and must
-match the neighbours for damage to be certain."""
+"""Radius of the local neighbourhood of a pixel. It sets the size of the high-pass filter, the smallest size
+of a stitched tile, and the width of the ring of tissue that is checked around damage."""
 MOTION_RADIUS = 1
-"""Distance that tissue may move between slices, and by which a damaged region is therefore widened."""
+"""Distance that tissue may move between slices. Damaged regions are dilated by it."""
 CLOSING_RADIUS = 3
-"""Half the width of the gaps in a damaged region that are closed."""
+"""Radius of the morphological closing that fills gaps in a damaged region."""
 DETAIL_SIGMA = 2.0
-"""Scale of fine detail, which a flat region lacks, and to which a crease belongs."""
+"""Sigma of the Gaussian that separates fine detail, such as a crease, from coarser structure."""
 REGION_SIGMA = 3.0
-"""Smoothing of the difference from the neighbours, by which a region with texture holds together."""
+"""Sigma that smooths the difference from the neighbours, so that textured debris forms one connected
+region."""
+
+# Unmatched regions
 MAX_TEXTURE = 1.0
-"""Limit of a texture, so that no edge dominates a match."""
+"""Magnitude to which textures are clipped, so that a single strong edge cannot dominate a match."""
 MATCH_WINDOW_SIGMA = 7.0
-"""Sigma of the window in which textures are compared. It is divided by the usual match of the slices."""
+"""Sigma of the Gaussian window in which the match is measured. It is divided by the usual match, so slices
+that match poorly get a wider window."""
 USUAL_MATCH_RANGE = (0.25, 0.7)
-"""Limits of the usual match. A weaker one is not judged."""
+"""Below this range of the usual match, no unmatched regions are sought. Above it, the window stops
+shrinking."""
 RESIN_POWER_FRACTION = 0.02
-"""Fraction of the mean power of a texture below which a window has no tissue, and counts as matched."""
+"""Fraction of the mean squared texture that regularises the match, so that plain resin gets a match of 1."""
 UNMATCHED_FRACTION = 0.25
-"""Fraction of the usual match in the core of an unmatched region."""
+"""Fraction of the usual match below which a pixel is the seed of an unmatched region."""
 MATCHED_FRACTION = 0.55
-"""Fraction of the usual match at the outline of an unmatched region."""
+"""Fraction of the usual match from which tissue counts as matched. An unmatched region ends there."""
 MIN_UNMATCHED_AREA = 8000
-"""Smallest unmatched region. In smaller ones, intact tissue fails to match by chance."""
+"""Smallest area of an unmatched region. Smaller areas of intact tissue can fail to match by chance."""
 MIN_MISMATCH_SCORE = 20.0
 """Score that confirms an unmatched region: the neighbours' correlation with each other minus that with the
 slice, times the square root of the area."""
 MIN_MISMATCH_SCORE_NEAR_DEBRIS = 4.0
-"""The score that suffices for an unmatched region that overlaps debris, a void or a crease."""
+"""The lower score that suffices if the unmatched region overlaps debris, a void or a crease."""
 MIN_SIGNIFICANCE = 6.0
-"""Significance of a match of two slices from which an unmatched region counts by itself."""
+"""Significance of the patch matching above which a neighbour is trusted to be correctly aligned."""
 CHANCE_CORRELATION = 0.08
-"""Correlation that any region reaches if it is matched alone."""
+"""Correlation that any region reaches by chance when its best position in another slice is searched for."""
 MIN_CERTAIN_CORRELATION = 0.35
-"""Correlation with each neighbour that makes damage certain. Cortex reaches 0.33 where myelin or a dendrite
-passes for damage, and about 0.5 in consecutive sections."""
-EXTREME_PERCENTILE = 95
-"""Percentile of the tissue's intensities beyond which a region may be covered."""
-OUTLINE_DIFFERENCE = 1.0
-"""Difference from the neighbours at the outline of a covered region."""
-INTACT_DIFFERENCE = 0.4
-"""Difference from the neighbours that intact tissue has."""
-CHANGE_WINDOW = (31, 31)
-"""Window in which brightness is compared."""
-MAX_BRIGHTNESS_CHANGE = 0.8
-"""Change of brightness beyond which a window does not count for the scale."""
-DEBRIS_DETAIL_RANGE = (0.15, 0.7)
-"""Detail of a plain and of a textured covered region, relative to the tissue's."""
-MIN_DEBRIS_EVIDENCE = (120.0, 1350.0)
-"""Smallest summed difference of a plain and of a textured covered region.
+"""Correlation of the intact tissue with each neighbour above which damage is certain.
 
-Neurites that lie in one thick section reach 950.
+Cortex has about 0.5 in consecutive sections, and up to 0.33 where myelin or a dendrite is taken for damage.
+"""
+
+# Debris and voids
+EXTREME_PERCENTILE = 95
+"""Percentile of the neighbours' tissue beyond which a pixel is *extreme*: bright or dark enough for
+debris."""
+OUTLINE_DIFFERENCE = 1.0
+"""Intensity difference from the neighbours above which a pixel belongs to a candidate for debris."""
+INTACT_DIFFERENCE = 0.4
+"""Intensity difference from the neighbours that is normal for intact tissue."""
+CHANGE_WINDOW = (31, 31)
+"""Size of the box filter that averages the change of brightness between a slice and its neighbours."""
+MAX_BRIGHTNESS_CHANGE = 0.8
+"""Largest departure from the usual change of brightness, for pixels that are used to normalise the slices."""
+DEBRIS_DETAIL_RANGE = (0.15, 0.7)
+"""Amount of fine detail in plain debris and in textured debris, as fractions of the amount in the tissue."""
+MIN_DEBRIS_EVIDENCE = (120.0, 1350.0)
+"""Evidence that plain debris and textured debris need. The threshold is interpolated between the two.
+
+Intact neurites that lie in only one thick section reach 950.
 """
 SPECK_AREA = 1000
-"""Area in unbinned pixels below which a region needs twice the evidence, as real sections have specks."""
+"""Area in unbinned pixels below which debris needs twice the evidence, as real sections have small specks."""
 FLAT_GRADIENT_FRACTION = 0.4
-"""Fraction of the usual gradient below which a pixel is flat."""
+"""Fraction of the tissue's typical gradient magnitude below which a pixel is *flat*, meaning without
+detail."""
 MIN_VOID_EVIDENCE = 400.0
-"""Smallest sum of a void's differences beyond `OUTLINE_DIFFERENCE`. Intact tissue reaches 280."""
+"""Evidence that a void needs, after `OUTLINE_DIFFERENCE` is subtracted per pixel. Intact tissue reaches
+280."""
+
+# Creases
 CREASE_SIGMA = 0.7
-"""Smoothing of the noise before creases are looked for."""
+"""Sigma of the Gaussian that suppresses noise before creases are looked for."""
 CREASE_PERCENTILE = 85
-"""Percentile of the narrow differences from the neighbours that the pixels of a crease exceed."""
+"""Percentile of the high-pass filtered difference from the neighbours above which a pixel may be on a
+crease."""
 MIN_CREASE_LENGTH = 60
-"""Shortest straight part of a crease."""
+"""Length of the shortest straight segment of a crease."""
 MIN_CREASE_EVIDENCE = 70.0
-"""Smallest sum along a crease of its difference beyond `INTACT_DIFFERENCE`. Membranes reach 55."""
+"""Evidence that a crease needs: its contrast above `INTACT_DIFFERENCE` times its length. Membranes reach
+55."""
+
+# Stricter thresholds for debris, creases and unmatched regions
 END_THRESHOLD_FACTOR = 4.0
-"""Factor on the evidence that is needed in the first or the last slice."""
+"""Factor on the thresholds in the first and the last slice of a stack. Such a slice is compared with the next
+two, which lie closer to each other than to it, so it differs more from them even if it is intact."""
 UNBINNED_THRESHOLD_FACTOR = 2.0
-"""The same factor in a field that is too small to be binned, where an organelle has as many pixels as damage
-has elsewhere. Without it, 16 of 976 sections of cortex had a false alarm."""
+"""Factor on the thresholds in slices that are too small to be binned. There, an organelle covers as many
+pixels as damage does in a binned slice. Without the factor, 16 of 976 sections of cortex had a false
+alarm."""
 
 
 class DamagedRegion(NamedTuple):
@@ -140,7 +164,7 @@ class NormalisedSlice(NamedTuple):
     """A slice on a normalised intensity scale.
 
     * image: the smoothed thumbnail, minus `median` and divided by `contrast`.
-    * texture: the image without its shading.
+    * texture: the image minus its local mean, clipped to `MAX_TEXTURE`.
     * is_valid: the pixels that lie within the specimen.
     * median: the median intensity of the tissue.
     * contrast: a robust standard deviation of the tissue's intensities.
@@ -155,8 +179,9 @@ class NormalisedSlice(NamedTuple):
     @classmethod
     def normalised(cls, image: Image, tissue: Mask, outside: Mask) -> NormalisedSlice:
         """Scale a smoothed thumbnail by its `tissue`, and set what is `outside` the specimen to 0."""
-        first, median, third = (_percentile(image, tissue, q) for q in (25, 50, 75))
-        contrast = (third - first) / 1.35 or np.inf
+        lower_quartile, median, upper_quartile = (_percentile(image, tissue, q) for q in (25, 50, 75))
+        # The interquartile range of a Gaussian is 1.35 standard deviations. A constant image is scaled to 0.
+        contrast = (upper_quartile - lower_quartile) / 1.35 or np.inf
         scaled = np.where(outside, 0, (image - median) / contrast).astype(np.float32)
         texture = scaled - cv2.blur(scaled, (2 * SURROUNDINGS_RADIUS + 1,) * 2)
         return cls(scaled, texture.clip(-MAX_TEXTURE, MAX_TEXTURE), ~outside, median, contrast)
@@ -165,8 +190,8 @@ class NormalisedSlice(NamedTuple):
         """Warp this neighbour onto the reference slice, using the matches of that slice's patches."""
         positions = matched_positions(matches, self.image.shape)
         planes = (self.image, self.texture, self.is_valid.astype(np.float32))
-        image, texture, known = (warp(plane, positions, cubic=False) for plane in planes)
-        is_valid = is_inside(positions, image.shape) & (known == 1)
+        image, texture, valid_weight = (warp(plane, positions, cubic=False) for plane in planes)
+        is_valid = is_inside(positions, image.shape) & (valid_weight == 1)
         return self._replace(image=image, texture=texture, is_valid=is_valid)
 
     def on_scale_of(self, other: NormalisedSlice) -> Image:
@@ -181,38 +206,32 @@ def find_damage(
 
     * slices: three consecutive slices.
     * binning: the side of a thumbnail's pixel, in pixels of the stack.
-    * core: in a block of a wide slice, the part that a region must reach to count. Too little is seen of the
-      other regions.
-    * index: which of the three slices is examined.
+    * core: if the thumbnails show one of the overlapping blocks of a wide slice, the box (y, x) without the
+      overlap. Regions that lie wholly outside it are dropped, because too little of them is visible.
+    * index: which of the three slices is examined. It is 0 or 2 only at the ends of a stack.
     """
-    slices = slices[index - 1], slices[index], slices[index - 2]
+    # Rotate the three slices so that the examined one is in the middle, at position 1.
+    slices = slices[(index - 1) % 3], slices[index], slices[(index + 1) % 3]
     tissue, outside = common_tissue(slices)
-    if (
-        min(tissue.shape) < MIN_SIDE
-        or tissue[::SAMPLE_STRIDE, ::SAMPLE_STRIDE].sum() < (MIN_SIDE / SAMPLE_STRIDE) ** 2
-    ):
+    min_tissue_samples = (MIN_SIDE / SAMPLE_STRIDE) ** 2
+    if min(tissue.shape) < MIN_SIDE or tissue[::SAMPLE_STRIDE, ::SAMPLE_STRIDE].sum() < min_tissue_samples:
         return []
 
-    # The slices are brought to a common intensity scale.
-    usual_tissue = _typical_tissue(slices, tissue)
-    layers = [
-        NormalisedSlice.normalised(view.image, usual_tissue, background)
-        for view, background in zip(slices, outside, strict=True)
-    ]
-    sharp = slices[1].sharp
-    reference = layers[1]
+    normalised = _normalise_slices(slices, tissue, outside)
+    sharp = slices[1].sharp  # the thumbnail without smoothing
+    reference = normalised[1]
 
-    # The neighbour with the more significant match shows where the slice may be damaged.
+    # Align the neighbour that matches more significantly. Regions that do not resemble it are suspects.
     matches = {n: match_thumbnails(sharp, slices[n].sharp, any_angle=not core) for n in (0, 2)}
     weaker, stronger = sorted(matches, key=lambda n: significance_of(matches[n]))
-    first = layers[stronger].warped(matches[stronger])
+    first = normalised[stronger].warped(matches[stronger])
     suspects = list(_unmatched_regions(reference, first, tissue)) if matches[stronger] else []
 
-    # The other one is matched without these regions, or it might follow the other side of a fold.
+    # Align the other neighbour. The suspects are hidden, or it might lock onto tissue that a fold displaced.
     if suspects:
         patched = np.where(np.any(suspects, axis=0), first.image, reference.image)
-        matches[weaker] = match_thumbnails(patched, layers[weaker].image) or matches[weaker]
-    second = layers[weaker].warped(matches[weaker])
+        matches[weaker] = match_thumbnails(patched, normalised[weaker].image) or matches[weaker]
+    second = normalised[weaker].warped(matches[weaker])
     threshold_factor = UNBINNED_THRESHOLD_FACTOR if binning == 1 else 1.0
     triple = _SliceWithNeighbours(
         reference, first, second, tissue, threshold_factor if index == 1 else END_THRESHOLD_FACTOR
@@ -220,78 +239,114 @@ def find_damage(
     if not triple.tissue[::SAMPLE_STRIDE, ::SAMPLE_STRIDE].any():
         return []
 
-    # Some damage shows in the brightness.
-    gradient = gaussian_blur(morphological_gradient(sharp), DETAIL_SIGMA)
-    flat = gradient < FLAT_GRADIENT_FRACTION * _percentile(gradient, tissue, 60)
-    regions: list[Mask] = []
-    for sign in (1, -1):
-        regions += triple.debris_and_voids(sign, sharp, flat, binning)
-        regions += triple.creases(sign, sharp, np.any(regions, axis=0))
-    debris = np.any(regions, axis=0)
+    regions = _bright_and_dark_damage(triple, sharp, tissue, binning)
+    bright_or_dark = np.any(regions, axis=0)
 
-    # Without a significant match, the neighbours may be misaligned, so a mismatch alone proves nothing.
+    # If both neighbours may be misaligned, a mismatch proves nothing unless other damage overlaps it.
     if max(significance_of(match) for match in matches.values()) < MIN_SIGNIFICANCE:
-        suspects = [region for region in suspects if (region & debris).any()]
+        suspects = [region for region in suspects if (region & bright_or_dark).any()]
 
-    # Thick sections hardly match across the slice, but what a fold has drawn aside matches them elsewhere.
+    # Confirm the suspects. Thick sections hardly correlate across the examined slice, so a suspect is also
+    # confirmed if it correlates with a neighbour at another position, as tissue displaced by a fold does.
     is_significant = significance_of(matches[weaker]) > MIN_SIGNIFICANCE
     for region in suspects:
-        elsewhere = _correlation_elsewhere(reference, layers[weaker], region) if is_significant else 0.0
-        min_score = MIN_MISMATCH_SCORE_NEAR_DEBRIS if (region & debris).any() else MIN_MISMATCH_SCORE
+        elsewhere = _correlation_elsewhere(reference, normalised[weaker], region) if is_significant else 0.0
+        min_score = MIN_MISMATCH_SCORE_NEAR_DEBRIS if (region & bright_or_dark).any() else MIN_MISMATCH_SCORE
         if triple.mismatch_score(region, elsewhere) > triple.threshold_factor * min_score:
             regions.append(region)
-    regions = [region for region in regions if region[core].any()]
-    if not regions:
-        return []
 
-    # Regions that nearly touch are merged into one piece.
-    damaged = dilate(binary_closing(np.any(regions, axis=0), CLOSING_RADIUS), MOTION_RADIUS)
-    count, labels = cv2.connectedComponents(damaged.view(np.uint8))
-    masks = [(labels == label) & reference.is_valid for label in range(1, count)]
-    return [DamagedRegion(mask, index == 1 and triple.matches_around(mask, damaged)) for mask in masks]
+    regions = [region for region in regions if region[core].any()]
+    return _merge_regions(regions, triple, is_between_neighbours=index == 1) if regions else []
+
+
+def _normalise_slices(
+    slices: Sequence[SliceAppearance], tissue: Mask, outside: Sequence[Mask]
+) -> list[NormalisedSlice]:
+    """Bring three slices to a common intensity scale. `outside` holds the background mask of each."""
+    typical_tissue = _typical_tissue(slices, tissue)
+    return [
+        NormalisedSlice.normalised(view.image, typical_tissue, background)
+        for view, background in zip(slices, outside, strict=True)
+    ]
 
 
 def _typical_tissue(slices: Sequence[SliceAppearance], tissue: Mask) -> Mask:
-    """Return the tissue whose brightness changes as most does, so that large damage upsets no scale."""
+    """Return the tissue without the areas in which the middle slice is unusually bright or dark.
+
+    Such areas may be large damage, which would distort the median and the contrast of the slice.
+    """
     before, reference, after = (view.image for view in slices)
     change = np.asarray(cv2.blur(reference - (before + after) / 2, CHANGE_WINDOW), np.float32)
-    # Damage may cover half of the field, so of the common changes, the smallest is the usual one.
-    usual = np.clip(0, _percentile(change, tissue, 25), _percentile(change, tissue, 75))
-    return np.asarray(tissue & (np.abs(change - usual) <= MAX_BRIGHTNESS_CHANGE * before[tissue].std()))
+    # Damage may cover half of the field, which would shift the median. So the usual change is taken to be
+    # the value closest to zero within the interquartile range.
+    lower_quartile = _percentile(change, tissue, 25)
+    upper_quartile = _percentile(change, tissue, 75)
+    no_change = 0
+    usual_change = np.clip(no_change, lower_quartile, upper_quartile)
+    tolerance = MAX_BRIGHTNESS_CHANGE * before[tissue].std()
+    return np.asarray(tissue & (np.abs(change - usual_change) <= tolerance))
+
+
+def _bright_and_dark_damage(
+    triple: _SliceWithNeighbours, sharp: Image, tissue: Mask, binning: int
+) -> list[Mask]:
+    """Return the debris, voids and creases of the reference, whose unsmoothed thumbnail is `sharp`."""
+    gradient = gaussian_blur(morphological_gradient(sharp), DETAIL_SIGMA)
+    flat = gradient < FLAT_GRADIENT_FRACTION * _percentile(gradient, tissue, percent=60)
+    regions: list[Mask] = []
+    for sign in (1, -1):  # bright damage, then dark damage
+        regions += triple.debris_and_voids(sign, sharp, flat, binning)
+        regions += triple.creases(sign, sharp, known=np.any(regions, axis=0))
+    return regions
+
+
+def _merge_regions(
+    regions: list[Mask], triple: _SliceWithNeighbours, is_between_neighbours: bool
+) -> list[DamagedRegion]:
+    """Merge the regions that nearly touch, and decide for each resulting piece whether it is certain."""
+    damaged = dilate(binary_closing(np.any(regions, axis=0), CLOSING_RADIUS), MOTION_RADIUS)
+    count, labels = cv2.connectedComponents(damaged.view(np.uint8))
+    masks = [(labels == label) & triple.reference.is_valid for label in range(1, count)]
+    return [
+        DamagedRegion(mask, is_between_neighbours and triple.matches_around(mask, damaged)) for mask in masks
+    ]
 
 
 def _unmatched_regions(reference: NormalisedSlice, other: NormalisedSlice, tissue: Mask) -> Iterator[Mask]:
-    """Yield the regions in which a slice has much less of a neighbour's texture than it usually has."""
+    """Yield the regions in which the match with the warped neighbour `other` is far below the usual match."""
     is_valid = reference.is_valid & other.is_valid
     expected = other.texture * is_valid
     cross_power = bin_image(reference.texture * expected, SAMPLE_STRIDE)
     power = bin_image(expected**2, SAMPLE_STRIDE)
     is_judged = bin_image(is_valid & tissue, SAMPLE_STRIDE) > 0.5
-    prior = RESIN_POWER_FRACTION * power.mean() + EPSILON
+    regulariser = RESIN_POWER_FRACTION * power.mean() + EPSILON
 
     def match_within(sigma: float) -> Image:
-        return (gaussian_blur(cross_power, sigma / SAMPLE_STRIDE) + prior) / (
-            gaussian_blur(power, sigma / SAMPLE_STRIDE) + prior
-        )
+        """Return the match in a Gaussian window around each binned pixel."""
+        local_cross_power = gaussian_blur(cross_power, sigma / SAMPLE_STRIDE)
+        local_power = gaussian_blur(power, sigma / SAMPLE_STRIDE)
+        return (local_cross_power + regulariser) / (local_power + regulariser)
 
-    # A region is grown from a core that matches very poorly, out to where the match recovers.
-    usual = (
-        float(np.percentile(match_within(2 * MATCH_WINDOW_SIGMA)[is_judged], 75)) if is_judged.any() else 0.0
-    )
-    if usual < USUAL_MATCH_RANGE[0]:
+    if not is_judged.any():
         return
-    match = cv2.resize(
-        match_within(MATCH_WINDOW_SIGMA / min(usual, USUAL_MATCH_RANGE[1])) / usual, is_valid.shape[::-1]
-    )
-    _, labels = cv2.connectedComponents((match < MATCHED_FRACTION).view(np.uint8))
-    for label in np.unique(labels[(match < UNMATCHED_FRACTION) & is_valid]):
+    usual_match = float(np.percentile(match_within(2 * MATCH_WINDOW_SIGMA)[is_judged], 75))
+    min_usual_match, max_usual_match = USUAL_MATCH_RANGE
+    if usual_match < min_usual_match:
+        return
+    window_sigma = MATCH_WINDOW_SIGMA / min(usual_match, max_usual_match)
+    height, width = is_valid.shape
+    relative_match = cv2.resize(match_within(window_sigma) / usual_match, dsize=(width, height))
+
+    # Hysteresis thresholding: keep the poorly matching components that contain a very poorly matching seed.
+    _, labels = cv2.connectedComponents((relative_match < MATCHED_FRACTION).view(np.uint8))
+    for label in np.unique(labels[(relative_match < UNMATCHED_FRACTION) & is_valid]):
         region = labels == label
         if np.count_nonzero(region & is_valid) > MIN_UNMATCHED_AREA:
             yield region
 
 
 def _correlation_elsewhere(reference: NormalisedSlice, other: NormalisedSlice, region: Mask) -> float:
-    """Return the correlation that a region reaches if it is matched alone, beyond that of chance."""
+    """Align a neighbour to one region alone, and return their correlation minus `CHANCE_CORRELATION`."""
     matches = match_thumbnails(reference.image * region, other.image)
     if matches is None:
         return 0.0
@@ -303,7 +358,11 @@ class _SliceWithNeighbours:
     """A slice with both neighbours warped onto it.
 
     * compared: the pixels that are valid in all three slices.
-    * threshold_factor: multiplies the evidence that is needed.
+    * tissue: those of them that show tissue.
+    * threshold_factor: multiplies the thresholds for debris, creases and unmatched regions.
+
+    The methods look for bright damage. With a `sign` of -1, they negate the images and so find dark damage.
+    Their argument `sharp` is the unsmoothed thumbnail of the reference, and `flat` marks its flat pixels.
     """
 
     def __init__(
@@ -321,24 +380,26 @@ class _SliceWithNeighbours:
         self.tissue = tissue & self.compared
 
     def mismatch_score(self, region: Mask, elsewhere: float) -> float:
-        """Return how much better the neighbours match each other in a region than they match the slice.
+        """Return how much better the neighbours correlate with each other in a region than with the slice.
 
-        `elsewhere` is the correlation of the region at another position. It replaces that of the neighbours
-        if it is higher.
+        `elsewhere` is the correlation of the region with a neighbour at another position. If it is higher
+        than the correlation between the neighbours, it is used instead.
         """
         region = region & self.compared
         first, second = (neighbour.texture for neighbour in self.neighbours)
-        between = max(correlation(first, second, region), elsewhere)
-        # The region was chosen for its poor match, so a negative correlation is chance.
-        best = max(
-            0.0, *(correlation(self.reference.texture, neighbour, region) for neighbour in (first, second))
-        )
-        return float((between - best) * np.sqrt(region.sum())) if best < MATCHED_FRACTION * between else 0.0
+        expected = max(correlation(first, second, region), elsewhere)
+        # The region was chosen for its poor match, so a negative correlation is chance, and counts as 0.
+        with_slice = [correlation(self.reference.texture, texture, region) for texture in (first, second)]
+        observed = max(0.0, *with_slice)
+        if observed < MATCHED_FRACTION * expected:
+            return float((expected - observed) * np.sqrt(region.sum()))
+        return 0.0
 
     def matches_around(self, region: Mask, damaged: Mask) -> bool:
-        """Return whether the intact tissue matches both neighbours well, as a whole and around a region.
+        """Return whether the intact tissue correlates well with both neighbours, overall and around a region.
 
-        One large structure, such as a myelinated axon, can make the surroundings match by itself.
+        The ring around the region is not enough, because one large structure in it, such as a myelinated
+        axon, can give a high correlation. `damaged` marks all damage in the slice.
         """
         intact = self.tissue & ~dilate(damaged, CLOSING_RADIUS)
         ring = intact & dilate(region, 2 * SURROUNDINGS_RADIUS)
@@ -349,8 +410,8 @@ class _SliceWithNeighbours:
         return weakest > MIN_CERTAIN_CORRELATION
 
     def creases(self, sign: int, sharp: Image, known: Mask) -> Iterator[Mask]:
-        """Yield bright lines outside the `known` damage, or for a negative `sign` the dark ones."""
-        # Straight lines are fitted to the pixels that differ from the neighbours on a fine scale.
+        """Yield the creases that lie outside the `known` damage."""
+        # Fit straight segments to the pixels that differ from the neighbours on a fine scale.
         image = sign * (gaussian_blur(sharp, CREASE_SIGMA) - self.reference.median) / self.reference.contrast
         neighbours = [sign * neighbour.image for neighbour in self.neighbours]
         difference = image - np.add(*neighbours) / 2
@@ -358,100 +419,130 @@ class _SliceWithNeighbours:
         votes = self.compared & ~known & (narrow > _percentile(narrow, self.tissue, CREASE_PERCENTILE))
         lines = cv2.HoughLinesP(
             votes.view(np.uint8),
-            1,
-            np.pi / 90,
-            MIN_CREASE_LENGTH,
-            None,
-            MIN_CREASE_LENGTH,
-            2 * CLOSING_RADIUS,
+            rho=1,
+            theta=np.pi / 90,  # steps of 2 degrees
+            threshold=MIN_CREASE_LENGTH,
+            minLineLength=MIN_CREASE_LENGTH,
+            maxLineGap=2 * CLOSING_RADIUS,
         )
         if lines is None:
             return
 
-        # A fold is curved, so the evidence of all straight parts that touch each other is added.
-        parts = [(_line_contrast(ends, image, neighbours), *ends) for ends in lines.reshape(-1, 2, 2)]
+        # Draw each segment with its contrast as the value. Stronger segments are drawn over weaker ones.
+        end_points = lines.reshape(-1, 2, 2)  # (segment, start or stop, x or y)
+        segments = [(_line_contrast(ends, image, neighbours), *ends) for ends in end_points]
         evidence = np.zeros_like(image)
-        for excess, start, stop in sorted(parts, key=itemgetter(0)):
-            if excess > 0:
-                cv2.line(evidence, start, stop, excess, 2 * CLOSING_RADIUS)
+        for contrast, start, stop in sorted(segments, key=itemgetter(0)):
+            if contrast > 0:
+                cv2.line(evidence, start, stop, color=contrast, thickness=2 * CLOSING_RADIUS)
+
+        # A fold may be curved, so the evidence is summed over all segments that touch each other.
         _, labels = cv2.connectedComponents((evidence > 0).view(np.uint8))
-        sums = np.bincount(labels.ravel(), evidence.ravel()) / (2 * CLOSING_RADIUS + 1)
+        drawn_width = 2 * CLOSING_RADIUS + 1
+        sums = np.bincount(labels.ravel(), weights=evidence.ravel()) / drawn_width
         for label in np.flatnonzero(sums > self.threshold_factor * MIN_CREASE_EVIDENCE):
             yield labels == label
 
     def debris_and_voids(self, sign: int, sharp: Image, flat: Mask, binning: int) -> Iterator[Mask]:
-        """Yield the voids and covered regions that are bright, or for a negative `sign` the dark ones."""
-        # A change of the specimen's area upsets the scales, so the measured intensities must differ too.
+        """Yield the voids, and then the debris."""
+        # The normalisation is distorted if the specimen's area changes between slices. So damage must exceed
+        # the neighbours both on their own intensity scales and on that of the reference.
         image = sign * self.reference.image
-        scaled = [sign * neighbour.image for neighbour in self.neighbours]
-        measured = [sign * neighbour.on_scale_of(self.reference) for neighbour in self.neighbours]
-        highest = np.maximum(np.maximum(*scaled), np.maximum(*measured))
-        between = np.maximum(np.add(*scaled), np.add(*measured)) / 2
-        offset = gaussian_blur((image - between) * self.reference.is_valid, REGION_SIGMA)
+        on_own_scale = [sign * neighbour.image for neighbour in self.neighbours]
+        on_same_scale = [sign * neighbour.on_scale_of(self.reference) for neighbour in self.neighbours]
+        neighbour_max = np.maximum(np.maximum(*on_own_scale), np.maximum(*on_same_scale))
+        neighbour_mean = np.maximum(np.add(*on_own_scale), np.add(*on_same_scale)) / 2
+        offset = gaussian_blur((image - neighbour_mean) * self.reference.is_valid, REGION_SIGMA)
         tile_offset = self._tile_offsets(offset, flat)
 
-        # A void is a connected flat region that differs from the mean of the neighbours.
-        flat = flat & self.compared
-        _, labels = cv2.connectedComponents(flat.view(np.uint8), connectivity=4)
-        voids = np.bincount(labels[flat], (image - between - tile_offset - OUTLINE_DIFFERENCE)[flat])
-        for label in np.flatnonzero(voids > MIN_VOID_EVIDENCE):
-            yield dilate(labels == label, CLOSING_RADIUS)
+        yield from self._voids(image - neighbour_mean - tile_offset, flat)
 
-        # The evidence for a covered region lies in extreme pixels, unless a neighbour has some nearby.
-        limit = _percentile(np.stack(scaled), self.tissue, EXTREME_PERCENTILE)
-        is_extreme = (image > limit) & self.compared
-        nearby = cv2.dilate(highest, np.ones((2 * MOTION_RADIUS + 1,) * 2, np.uint8))
-        evidence = (image - tile_offset - nearby).clip(0) * (is_extreme & (nearby < limit))
-        if evidence.sum() <= self.threshold_factor * MIN_DEBRIS_EVIDENCE[0]:
+        # Only extreme pixels give evidence for debris, and only if no neighbour is extreme close to them.
+        extreme_level = _percentile(np.stack(on_own_scale), self.tissue, EXTREME_PERCENTILE)
+        is_extreme = (image > extreme_level) & self.compared
+        nearby_max = cv2.dilate(neighbour_max, np.ones((2 * MOTION_RADIUS + 1,) * 2, np.uint8))
+        evidence = (image - tile_offset - nearby_max).clip(0) * (is_extreme & (nearby_max < extreme_level))
+        lowest_threshold = MIN_DEBRIS_EVIDENCE[0]
+        if evidence.sum() <= self.threshold_factor * lowest_threshold:
             return
 
-        # It is summed over each connected region that differs from both neighbours.
-        excess = (image - tile_offset - highest) * self.reference.is_valid
+        # The candidates are the connected regions that exceed both neighbours, pixel by pixel or on average.
+        excess = (image - tile_offset - neighbour_max) * self.reference.is_valid
         differs = (excess > OUTLINE_DIFFERENCE) | (is_extreme & (excess > INTACT_DIFFERENCE))
-        # Where a specimen begins, a slice differs from the mean of its neighbours, but not from both.
+        # The second condition excludes the slices where a specimen begins: they differ from the mean of their
+        # neighbours, but lie between the two.
         differs_on_average = (offset - tile_offset > OUTLINE_DIFFERENCE) & (
             gaussian_blur(excess, REGION_SIGMA) > INTACT_DIFFERENCE
         )
         _, labels = cv2.connectedComponents((differs | differs_on_average).view(np.uint8))
-        sums = np.bincount(labels[differs], evidence[differs]) / self.threshold_factor
-        for label in np.flatnonzero(sums > MIN_DEBRIS_EVIDENCE[0]):
+
+        # Keep the candidates that have enough evidence.
+        sums = np.bincount(labels[differs], weights=evidence[differs]) / self.threshold_factor
+        for label in np.flatnonzero(sums > lowest_threshold):
             region = labels == label
-            extreme = region & is_extreme
-            detail = np.abs(sharp - cv2.medianBlur(sharp, 5)) + EPSILON
-            relative_detail = np.median(detail[extreme]) / _percentile(detail, self.tissue, 50)
-            min_evidence = np.interp(relative_detail, DEBRIS_DETAIL_RANGE, MIN_DEBRIS_EVIDENCE)
-            is_speck = extreme.sum() * binning**2 < SPECK_AREA
-            if sums[label] > (2 * min_evidence if is_speck else min_evidence):
-                # It ends at half of its depth, or it would run along the membranes that touch it.
+            if sums[label] > self._debris_threshold(region & is_extreme, sharp, binning):
+                # Trim the region at half of its median offset, or it would run along adjoining membranes.
                 yield region & dilate(offset > np.median(offset[region]) / 2, MOTION_RADIUS)
 
+    def _voids(self, difference: Image, flat: Mask) -> Iterator[Mask]:
+        """Yield the connected flat regions that have a large `difference` from the mean of the neighbours."""
+        flat = flat & self.compared
+        _, labels = cv2.connectedComponents(flat.view(np.uint8), connectivity=4)
+        evidence = np.bincount(labels[flat], weights=(difference - OUTLINE_DIFFERENCE)[flat])
+        for label in np.flatnonzero(evidence > MIN_VOID_EVIDENCE):
+            yield dilate(labels == label, CLOSING_RADIUS)
+
+    def _debris_threshold(self, extreme: Mask, sharp: Image, binning: int) -> float:
+        """Return the evidence that a candidate for debris needs, given the mask of its `extreme` pixels."""
+        detail = np.abs(sharp - cv2.medianBlur(sharp, ksize=5)) + EPSILON
+        relative_detail = np.median(detail[extreme]) / _percentile(detail, self.tissue, percent=50)
+        threshold = float(np.interp(relative_detail, DEBRIS_DETAIL_RANGE, MIN_DEBRIS_EVIDENCE))
+        is_speck = extreme.sum() * binning**2 < SPECK_AREA
+        return 2 * threshold if is_speck else threshold
+
     def _tile_offsets(self, offset: Image, flat: Mask) -> Image:
-        """Return the harmless brightness offset of stitched tiles: wide areas whose detail still matches."""
+        """Return the part of the brightness `offset` from the neighbours that is due to stitched tiles.
+
+        A tile of a mosaic may be brighter than the rest without being damaged. It shows as a wide area with
+        an offset, whose texture still matches the neighbours.
+        """
         tile_offset = np.zeros_like(offset)
-        interiors = ~dilate(~binary_closing(offset > INTACT_DIFFERENCE, CLOSING_RADIUS), SURROUNDINGS_RADIUS)
+        has_offset = binary_closing(offset > INTACT_DIFFERENCE, CLOSING_RADIUS)
+        interiors = ~dilate(~has_offset, SURROUNDINGS_RADIUS)  # an erosion
         _, labels = cv2.connectedComponents(interiors.view(np.uint8))
-        for label in np.flatnonzero(np.bincount(labels[interiors]) > (2 * SURROUNDINGS_RADIUS) ** 2):
+        areas = np.bincount(labels[interiors])
+        for label in np.flatnonzero(areas > (2 * SURROUNDINGS_RADIUS) ** 2):
             interior = labels == label
-            if self._match_in(interior, flat) > max(
-                MATCHED_FRACTION * self._match_in(self.tissue, flat), USUAL_MATCH_RANGE[0]
-            ):
+            min_match = max(MATCHED_FRACTION * self._match_in(self.tissue, flat), USUAL_MATCH_RANGE[0])
+            if self._match_in(interior, flat) > min_match:
                 tile_offset[dilate(interior, 2 * SURROUNDINGS_RADIUS)] = np.percentile(offset[interior], 75)
         return tile_offset
 
     def _match_in(self, region: Mask, flat: Mask) -> float:
-        """Return how much of the neighbours' texture the slice has in a region; what is flat has none."""
+        """Return the match with the neighbours' mean texture in a region. Flat pixels count as unmatched."""
         reference = self.reference.texture * ~flat
         expected = np.mean([neighbour.texture[region] for neighbour in self.neighbours], axis=0)
         return float(reference[region] @ expected / (expected @ expected + EPSILON))
 
 
 def _line_contrast(ends: NDArray[Any], image: Image, neighbours: Sequence[Image]) -> float:
-    """Return how much a line stands out from its parallels in the neighbours, minus `INTACT_DIFFERENCE`."""
+    """Return how much more a line stands out in `image` than in the neighbours, minus `INTACT_DIFFERENCE`.
+
+    `ends` holds the two end points of the line as (x, y), the order of OpenCV.
+    """
     start, stop = ends
-    line = np.linspace(start, stop, MIN_CREASE_LENGTH).T[::-1, None]
-    normal = (stop - start) * (1, -1) / dist(start, stop)
-    parallels = line + np.outer(normal, np.arange(-SURROUNDINGS_RADIUS, SURROUNDINGS_RADIUS + 1))[..., None]
-    reference, *others = (warp(plane, parallels).mean(1) for plane in (image, *neighbours))
+    points_xy = np.linspace(start, stop, num=MIN_CREASE_LENGTH).T  # (2, point)
+    points_yx = points_xy[::-1]
+    dx, dy = stop - start
+    normal_yx = np.array([dx, -dy]) / dist(start, stop)
+
+    # Sample lines parallel to this one, and average along each. This gives a profile across the line.
+    distances = np.arange(-SURROUNDINGS_RADIUS, SURROUNDINGS_RADIUS + 1)
+    shifts_yx = np.outer(normal_yx, distances)  # (2, distance)
+    parallels = points_yx[:, None, :] + shifts_yx[:, :, None]  # (2, distance, point)
+    reference, *others = (warp(plane, parallels).mean(axis=1) for plane in (image, *neighbours))
+
+    # The peak of the profile must be both higher and more prominent than in either neighbour.
     brighter = float(reference.max() - np.max(others))
     more_prominent = _prominence(reference) - max(_prominence(profile) for profile in others)
     return min(brighter, more_prominent) - INTACT_DIFFERENCE
@@ -468,5 +559,5 @@ def _percentile(images: Image, region: Mask, percent: int) -> float:
     """Estimate a percentile of images (..., y, x) in a region; sorting is faster than `np.percentile`."""
     chosen = region[::SAMPLE_STRIDE, ::SAMPLE_STRIDE].ravel()
     samples = images[..., ::SAMPLE_STRIDE, ::SAMPLE_STRIDE].reshape(-1, len(chosen))
-    values = np.sort(samples.compress(chosen, 1), None)
+    values = np.sort(samples.compress(chosen, axis=1), axis=None)
     return float(values[len(values) * percent // 100])

@@ -1,7 +1,8 @@
 """Check the user's mask of damaged regions, and say how much it marks.
 
-A mask that marks the intact tissue, or all its classes, would replace measured pixels by copies of the
-damage. Such a mask marks most of the stack, or the same region in one slice after another.
+A wrong mask, such as an inverted one or a segmentation, would cause good pixels to be replaced. It is
+recognised by marking most of the stack, or by being *persistent*: marking the same pixels in many
+consecutive slices, which real damage does not.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ MAX_MARKED_FRACTION = 0.5
 MAX_PERSISTENT_FRACTION = 0.01
 """Largest plausible fraction that is marked in `UNFILLABLE_RUN` consecutive slices."""
 UNFILLABLE_RUN = 2 * MAX_FILL_DISTANCE + 1
-"""Number of consecutive damaged slices whose middle one has no intact pixel within reach."""
+"""Number of consecutive damaged slices at which the middle one is too far from an intact one to be filled."""
 MAX_READ_VOXELS = 2**28
 """Number of voxels above which only a sample of a mask is read."""
 SAMPLE_SIDE = 256
@@ -71,6 +72,7 @@ def _measure_mask(mask: Source) -> tuple[float, float, bool, list[int]]:
     Return the marked fraction, the fraction that is marked in `UNFILLABLE_RUN` consecutive slices, whether
     the whole mask was read, and the marked slices.
     """
+    # The mask is read in boxes of this shape (z, y, x), which consist of whole chunks of its file.
     cell = [
         round_up_to_multiple(side, block)
         for side, block in zip((UNFILLABLE_RUN, SAMPLE_SIDE, SAMPLE_SIDE), mask.block, strict=True)

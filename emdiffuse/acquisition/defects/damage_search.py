@@ -1,8 +1,10 @@
-"""Search every part of the slices of a stack for `damage`.
+"""Search every part of the slices of a stack for folds, tears and debris, with `damage.find_damage`.
 
-A wide slice is examined in overlapping blocks of a fixed size, so that debris is found at any width. The
-thumbnail of the whole tissue, which `screening` reads anyway, adds what is too large for a block, and what
-lies in slices that are displaced by much of one.
+* A *thumbnail* is a binned area of a slice, and *bins* are its pixels. "Pixels" are those of the stack.
+* A wide slice is examined in overlapping *blocks* of a fixed size, each with its own thumbnail, so that small
+  debris is found however wide the slice is.
+* `screening` also searches one thumbnail of the whole tissue. That finds damage that is too large for a
+  block, and damage in slices that are displaced by a large part of a block.
 """
 
 from __future__ import annotations
@@ -33,7 +35,7 @@ MAX_BLOCK_SIDE = 1024
 OVERLAP_BINS = 16
 """Number of bins by which a block is widened on each side, so that debris on its border is seen whole."""
 TASK_DEPTH_RANGE = (8, 64)
-"""Range of the number of slices in a task. Within it, a task takes those that the source decodes at once."""
+"""Limits of the number of slices in one task of the search. Within them, it is the source's chunk depth."""
 MAX_TASK_BINS = 2**25
 """Maximum number of bins in a task, which takes fewer slices if they are very wide."""
 Outline = NDArray[Any]
@@ -67,17 +69,19 @@ class Damage(NamedTuple):
         if overlaps(box, area.box):
             bins = self.bins_in(area)
             part = intersect(box, area.box)
+            # Enlarge the mask from bins to pixels. Pixels beyond the last whole bin take its value.
             rows, columns = (np.r_[side] // area.binning for side in relative_to(part, area.box))
             mask[relative_to(part, box)] |= bins.take(rows, 0, mode="clip").take(columns, 1, mode="clip")
 
     def bins_in(self, area: BinnedArea) -> Mask:
         """Return the mask of this damage in the thumbnail of any area."""
         offset = [own.start - other.start for own, other in zip(self.area.box, area.box, strict=True)]
+        # Convert to pixels, shift, and convert to the other area's bins. The offset is reversed to (x, y).
         outline = (self.outline * self.area.binning + offset[::-1]) // area.binning
         return np.asarray(cv2.fillPoly(np.zeros(area.shape, np.uint8), [outline.astype(np.int32)], 1) > 0)
 
     def lies_within(self, others: Iterable[Damage]) -> bool:
-        """Return whether most of it is covered by other pieces."""
+        """Return whether more than half of this piece is covered by other pieces."""
         own = self.bins_in(self.area)
         remaining = own.copy()
         for other in others:
@@ -124,7 +128,9 @@ def search_thumbnails(
             continue
         recent.append((last, appearance_of(thumbnail)))
         numbers, appearances = zip(*recent, strict=True)
-        for index, z in enumerate(numbers if len(recent) == 3 else ()):
+        if len(recent) < 3:
+            continue
+        for index, z in enumerate(numbers):
             if index == 1 or z in ends:
                 for mask, is_certain in find_damage(appearances, binning, core, index):
                     damaged += [(z, outline, is_certain) for outline in _outlines(mask)]
@@ -146,6 +152,7 @@ def search_blocks(source: Source, tissue: Box, zs: range, journal: Journal | Non
     """Return the damage in the blocks that overlap the `tissue`; with a journal, progress is shown."""
     if max(shape_of(tissue)) <= MAX_BLOCK_SIDE:
         return []
+    # The whole slice (`field`) is binned by the factor that reduces one block to a thumbnail.
     block = BinnedArea.of(tuple(slice(0, min(length, MAX_BLOCK_SIDE)) for length in shape_of(source.valid)))
     field = BinnedArea(source.valid, block.binning)
     # Each task searches a few slices of one group of blocks.
@@ -176,6 +183,7 @@ def _blocks_read_together(source: Source, field: BinnedArea, tissue: Box) -> Ite
     """Yield the bins of the blocks that overlap the tissue, in groups that the source decodes at once."""
     axes = []
     for length, decoded in zip(field.shape, source.block[1:], strict=True):
+        # Split the axis into `count` equal blocks, and group as many as one chunk of the source spans.
         count = ceil(length * field.binning / MAX_BLOCK_SIDE)
         sides = [slice(n * length // count, (n + 1) * length // count) for n in range(count)]
         group_size = ceil(decoded / MAX_BLOCK_SIDE)
@@ -194,6 +202,7 @@ def _search_group(
     area = field.part(bins)
     images = dict(zip(zs, area.read(source, zs), strict=True))
     present = _present_slices(source)
+    # Add the nearest present slice on each side, so that the first and last of `zs` have two neighbours.
     numbers = present[max(bisect_left(present, zs.start) - 1, 0) : bisect_left(present, zs.stop) + 1]
     images |= {z: area.read_slice(source, z) for z in numbers if z not in zs}
     inputs = []

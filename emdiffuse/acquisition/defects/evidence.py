@@ -1,4 +1,4 @@
-"""Pictures of findings: the affected slice beside an intact one.
+"""Pictures of findings (the defects reported for a stack): an affected slice beside an intact one.
 
 They are taken during the conversion, because a store does not keep what was left out or filled in.
 """
@@ -60,6 +60,7 @@ def take_pictures(
     brief = affected_slices(finding for finding in findings if not finding.is_lasting)
     pictures = {}
     for finding in main_findings(findings):
+        # Show the middle slice of the finding, and the nearest slice that has no brief defect of its own.
         present = [z for z in finding.slices if z not in missing] or [finding.first]
         affected = present[len(present) // 2]
         others = set(range(voxels.shape[0])).difference(brief, missing, finding.slices)
@@ -67,6 +68,7 @@ def take_pictures(
         intact = min(others, key=lambda z: abs(z - adjacent), default=affected)
         window = _window(finding, voxels.shape[1:], tissue)
         images = np.stack([_binned_window(voxels, z, window) for z in (affected, intact)])
+        # Both images get the grey scale of the intact one, widened by a quarter at each end.
         black, white = display_range(images[1])
         margin = (white - black) / 4 or 1.0
         grey = np.interp(images, (black - margin, white + margin), (0, 255))
@@ -78,11 +80,12 @@ def _window(finding: Finding, size: Sequence[int], tissue: Box) -> Box:
     """Return the pixels (y, x) that show a finding."""
     centre = tissue
     side = MAX_WINDOW_SIDE
-    if finding.region:
+    if finding.region:  # (top, bottom, left, right)
         centre = (slice(*finding.region[:2]), slice(*finding.region[2:]))
         side = int(np.clip(2 * max(shape_of(centre)), PICTURE_SIDE, MAX_WINDOW_SIDE))
     if finding.kind in FULL_RESOLUTION_KINDS:
         side = PICTURE_SIDE
+    # Centre the window on `centre`, and shift it to lie inside the slice.
     window = []
     for part, length in zip(centre, size, strict=True):
         start = max(min((part.start + part.stop - side) // 2, length - side), 0)

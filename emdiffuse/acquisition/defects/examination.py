@@ -1,4 +1,9 @@
-"""Complete the findings about a converted stack from its cell statistics, and take their pictures."""
+"""Complete the findings about a converted stack, and save a picture of each.
+
+A *finding* reports a defect in some slices. Most come from screening the stack before its conversion. Changes
+of focus, noise and brightness are added here, from the *cell statistics*: measures of the squares of each
+slice, which are recorded during the conversion.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +19,10 @@ from emdiffuse.stores.volume import Volume
 
 
 def examine_stack(volume: Volume, source: Source, has_record: bool) -> VolumeMetadata:
-    """Return the metadata of a converted stack with all its findings, and save their pictures."""
+    """Return the metadata of a converted stack with all its findings, and save their pictures.
+
+    `has_record` says whether the volume has cell statistics.
+    """
     findings = findings_with_changes(volume, source) if has_record else volume.facts.findings or ()
     # A slice that the user excludes may be unreadable.
     if pictured := [finding for finding in findings if finding.kind != "excluded"]:
@@ -35,12 +43,14 @@ def findings_with_changes(volume: Volume, source: Source) -> tuple[Finding, ...]
     changes = [with_suggested_crop(entry, source.shape[0], crop) for entry in changes]
     warn_of_findings(source, [finding for finding in changes if finding not in known])
 
+    # Blur explains why a slice matches no neighbour, so such a slice is not also reported as unmatched.
     blurred = affected_slices(finding for finding in changes if finding.kind == "blurred")
     return *(entry for entry in screened if entry.kind != "unmatched" or entry.first not in blurred), *changes
 
 
 def _is_only_motion(source: Source, finding: Finding) -> bool:
     """Return whether slices are brighter or darker only because the field has moved to other content."""
+    # Compare an unaffected slice with the adjacent affected one, at the start of the finding if possible.
     zs = (finding.first - 1, finding.first) if finding.first else (finding.last + 1, finding.last)
     if finding.kind not in ("brighter", "darker") or set(zs) & {*source.missing, source.shape[0]}:
         return False
@@ -48,4 +58,5 @@ def _is_only_motion(source: Source, finding: Finding) -> bool:
     from emdiffuse.imaging.slice_matching.overlay import brightness_change
 
     usual, changed = (BinnedArea.of(source.valid).read_slice(source, z) for z in zs)
+    # It is only motion if aligning the two slices removes more than half of their difference in brightness.
     return bool(abs(brightness_change(usual, changed)) < abs(changed.mean() - usual.mean()) / 2)

@@ -1,4 +1,4 @@
-"""Name the files of findings, and warn of them; see `stores.findings`."""
+"""Add file names and a suggested crop to findings (the defects reported for a stack), and warn of them."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def slice_files(source: Source) -> tuple[str, ...]:
 
 
 def with_suggested_crop(finding: Finding, count: int, crop: Crop | None) -> Finding:
-    """Add to a lasting finding the crop that avoids it.
+    """If a finding lasts for many slices, add a crop to the longer part of the stack before or after it.
 
     * count: the number of slices in the stack.
     * crop: the crop with which the stack was read, if any.
@@ -32,7 +32,7 @@ def with_suggested_crop(finding: Finding, count: int, crop: Crop | None) -> Find
     if not finding.is_lasting or len(rest) < 2:
         return finding
     crop = crop or Crop()
-    skipped = crop.z[0] if crop.z else 0
+    skipped = crop.z[0] if crop.z else 0  # a crop counts slices from the start of the uncropped stack
     return finding.but(rest=crop.but(z=(skipped + rest.start, skipped + rest.stop)))
 
 

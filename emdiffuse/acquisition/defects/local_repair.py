@@ -1,6 +1,9 @@
 """Fill in the damaged regions of slices from the slices on both sides, and keep the rest as measured.
 
-Slices are repaired in the tiles of a fixed grid, so that any region equals the same region of the whole.
+Damage is marked by the user's mask or was detected. The nearest intact pixels before and after it are warped
+onto the slice and interpolated, and this *estimate* is blended into the surrounding pixels.
+
+Slices are repaired in the tiles of a fixed grid, so the result does not depend on which region is read.
 """
 
 from __future__ import annotations
@@ -36,7 +39,7 @@ MAX_FILL_DISTANCE = 4
 SMOOTHING_SIGMAS = (0.3, 0.7, 1.4, 2.0)
 """Sigmas of the Gaussians that are tried on the interpolated slice, in pixels."""
 BLENDING_SIGMAS = (32.0, 4.0, 1.5)
-"""Distances in pixels over which the difference between the slice and its estimate is continued inwards."""
+"""Sigmas, in pixels, with which the estimate's error at intact pixels is extrapolated into the damage."""
 
 
 class _BlankedSource(CorrectedSource):
@@ -61,6 +64,7 @@ class _BlankedSource(CorrectedSource):
                 piece.mark(damaged, box)
         if self._mask is not None:
             damaged |= self._mask.read(z, z + 1, *box)[0]
+        # The rows below `valid` are the microscope's data bar.
         damaged[max(self.valid[0].stop - box[0].start, 0) :] = False
         return damaged
 
@@ -86,7 +90,7 @@ class RepairedSource(CorrectedSource):
     def __init__(self, source: Source, corrections: Corrections, detected: Sequence[Damage] = ()) -> None:
         super().__init__(source, corrections)
         self._blanked = _BlankedSource(source, corrections, detected)
-        self._tiles: ThreadSafeCache[NDArray[Any]] = ThreadSafeCache(64)
+        self._tiles: ThreadSafeCache[NDArray[Any]] = ThreadSafeCache(64)  # the latest repaired tiles
         self.correction_history += "filled in "
 
     def _read(self, z0: int, z1: int, y: slice, x: slice) -> NDArray[Any]:
@@ -120,6 +124,7 @@ class RepairedSource(CorrectedSource):
         for other in (n for n in others if n not in self.missing):
             positions = pixels
             if matches := match_thumbnails(thumbnail, area.read_slice(self._blanked, other), any_angle=True):
+                # The affine map works in thumbnail pixels, relative to the centre of the area.
                 positions = matches.affine((pixels - centre) / area.binning) * area.binning + centre
             yield abs(other - z), self._blanked.intact_at(other, positions)
 
@@ -138,7 +143,10 @@ class RepairedSource(CorrectedSource):
 
 
 class _IntactPixels(NamedTuple):
-    """The nearest intact pixels on one side of a slice, and their inverse distances, or 0."""
+    """For each pixel, the nearest intact value on one side of a slice along z.
+
+    `weight` is 1 / the distance in slices, or 0 where no intact value was found.
+    """
 
     image: Image
     weight: Image
@@ -157,7 +165,11 @@ def _nearest_intact(image: Image, damaged: Mask, slices: Iterable[tuple[int, Ima
 
 
 def _interpolations(before: _IntactPixels, after: _IntactPixels) -> list[Image]:
-    """Interpolate linearly, with NaN where both sides are damaged, and along the flow if neither is."""
+    """Return candidates for the slice between two sides.
+
+    The first is the linear interpolation, with NaN where neither side is intact. If both sides are intact
+    everywhere, the second is the interpolation along their optical flow.
+    """
     with np.errstate(invalid="ignore"):
         position = after.weight / (before.weight + after.weight)
     linear = before.image + position * (after.image - before.image)
@@ -181,7 +193,8 @@ def _best_estimate(interpolations: list[Image], image: Image) -> Image:
         for s in SMOOTHING_SIGMAS
     )
     estimate = min(candidates, key=lambda candidate: float(np.abs(image - candidate).mean(where=known)))
-    # The remaining difference is continued into the damage, from coarse to fine, to hide the seam.
+    # To hide the seam, the remaining error is extrapolated into the damage by normalised convolution, from
+    # coarse to fine. The 0.1 makes the correction fade out far from intact pixels.
     for sigma in BLENDING_SIGMAS:
         difference = np.where(known, image - estimate, 0)
         estimate = estimate + gaussian_blur(difference, sigma) / (

@@ -1,14 +1,19 @@
-"""Classify the slices of a stack by comparing each with its neighbours.
+"""Find the *odd* slices of a stack: those that are blank, repeated, inverted or at another magnification.
 
 * Slices are compared as band-passed thumbnails. Two slices of the same tissue have a sharp peak in their
   phase correlation, whatever their shift. The peak is negative if one is inverted, and appears only after
   rescaling if their magnifications differ. Its height h is a z-score, so its log-likelihood is h**2 / 2.
-* Polarity and magnification are estimated for all slices jointly, with a penalty for each change. The
-  minority is odd. Slices that have too little in common with their neighbours are never reported.
+* Polarity (normal or inverted contrast) and magnification are estimated for all slices jointly: each slice is
+  labelled normal or odd, with a penalty for each change of label. The smaller group is the odd one. Slices
+  that have too little in common with their neighbours are never reported.
 * Blank and partly empty slices are found from the contrast in a grid of cells, and repeated block faces from
   an unusually small difference to the preceding slice.
 * A verdict depends only on the slices nearby (`PART_SLICES`), except that the majority sets the normal
   polarity.
+
+The *coarse structure* of a slice is its strongly smoothed thumbnail. *Resin* is the featureless medium around
+the specimen. Throughout, `zs` are slice numbers in order, and `reread` and `open_ends` are as described in
+`find_odd_slices`.
 """
 
 from __future__ import annotations
@@ -53,11 +58,14 @@ MAX_COARSE_CORRELATION = -0.2
 """Correlation of the coarse structure that confirms a change of polarity. Periodic detail, such as cristae,
 also gives a negative peak when it moves by half a period."""
 COARSE_PEAK_HEIGHT = 7.0
-"""Peak height that a perfect correlation of the coarse structure is worth, where there is no peak."""
+"""Factor that converts a correlation of the coarse structure to a peak height, for pairs without a peak."""
 MIN_MEDIAN_LEAP = 1.5
-"""Standard deviations of a slice by which its median must leap to suggest an inversion without a peak."""
+"""Jump of a slice's median, in standard deviations of its intensities, that suggests an inversion."""
 UNCONFIRMED_LEAP = 20.0
-"""Multiple of the coarse contrast from which a leap needs no confirmation, as there is no tissue to spoil."""
+"""Jump of the median, in standard deviations of the coarse structure, that alone proves an inversion.
+
+Such a slice is plain resin, so a wrong verdict spoils no tissue.
+"""
 MIN_IMPROVEMENT = 1.6
 """Factor by which inverting or rescaling a slice must raise its peak."""
 CHANGE_PENALTY = 12.5
@@ -73,15 +81,17 @@ PARTLY_EMPTY_FRACTION = 0.2
 BLANK_FRACTION = 0.9
 """Fraction of empty cells above which a slice is blank."""
 MARGIN_CHANGE_FACTOR = 6.0
-"""Multiple of the usual change of the margins that a slice may lose in addition."""
+"""Allowance for padding that moves between slices. This multiple of the median change of its area is added to
+`PARTLY_EMPTY_FRACTION`."""
 MAX_PARTLY_EMPTY = 0.6
 """Upper limit of the tolerated fraction of empty cells, including that allowance."""
 REPEAT_RATIO = 1 / 3
 """A slice is a repeat if its difference to the preceding one is below this fraction of the usual one."""
 MIN_SAME_DEPTH_RATIO = 0.93
-"""Least ratio between the matches of the two scans of a repeated block face with a neighbouring slice."""
+"""Two similar slices are scans of one block face if the farther one's peak with a third slice is at least
+this fraction of the nearer one's."""
 TRIAL_SCALES = np.exp(0.05 * np.delete(np.arange(-14, 15), 14))
-"""Relative magnifications to try, from 0.5 to 2."""
+"""Relative magnifications to try: from 0.5 to 2 in steps of 5 %, without 1."""
 MIN_LOG_SCALE = 0.15
 """Smaller differences of magnification are left to affine alignment."""
 RESIN_CONTRAST = 0.3
@@ -186,7 +196,8 @@ def _judge_part(
     neighbours = [pair for pair in pairwise(zs) if pair in differences]
     if not neighbours:
         return OddSlices(unusable=unusable), {}
-    # of the positive and the negative peak of a pair, one is always noise
+
+    # The lower of a pair's two peaks is always noise. All peaks are raised to just above that noise level.
     noise = 1.1 * float(np.median([min(peaks) for peaks in heights.values()]))
     heights = {pair: tuple(max(peak, noise) for peak in peaks) for pair, peaks in heights.items()}
     unchanged = _unchanged_slices({pair: differences[pair] for pair in neighbours}, contrasts)
@@ -194,7 +205,9 @@ def _judge_part(
     thin = tuple(z for z in unchanged if z not in unusable["repeated"])
     unusable["magnified"] = _magnified_slices(zs, heights, noise, reread, open_ends)
     zs = [z for z in zs if z not in unusable["magnified"]]
-    faint = EMPTY_CONTRAST * np.percentile(list(contrasts.values()), 75)  # resin has nothing to match
+
+    # Only slices with tissue are reported as unmatched, because resin has nothing to match.
+    faint = EMPTY_CONTRAST * np.percentile(list(contrasts.values()), 75)
     tissue = {z for z, cells in contrasts.items() if np.median(cells) > faint}
     # Noisy resin is not faint, but it lies before the first slice that matches another, or after the last.
     specimen = range(min(matching, default=0), max(matching, default=0))
@@ -210,13 +223,13 @@ def _empty_slices(
 
     A faint slice is not blank if it is among those that match a neighbour (`matching`).
     """
-    cells = np.stack(list(contrasts.values()))
+    cells = np.stack(list(contrasts.values()))  # (slice, row, column)
     typical = float(np.percentile(cells, 75))
     threshold = EMPTY_CONTRAST if 2 * len(matching) > len(cells) else FLAT_CONTRAST
     blank = []
     partly_empty = []
     for index, (z, contrast) in enumerate(contrasts.items()):
-        # tissue is expected where both sides have some, so the end of a specimen is not a defect
+        # Tissue is expected in cells that have some before and after, so a specimen's end is not a defect.
         sides = cells[max(index - CONTEXT_SLICES, 0) : index], cells[index + 1 : index + 1 + CONTEXT_SLICES]
         if not all(len(side) for side in sides):
             continue
@@ -224,6 +237,7 @@ def _empty_slices(
         tissue = expected > EMPTY_CONTRAST * typical
         if not tissue.any():
             continue
+        # Compare with the expected contrast. `gain` allows for a slice that is fainter as a whole.
         ratios = contrast[tissue] / expected[tissue]
         gain = min(float(np.quantile(ratios, BLANK_FRACTION)), 1.0)
         strongest, usual = (np.quantile(values[tissue], BLANK_FRACTION) for values in (contrast, expected))
@@ -244,14 +258,15 @@ def _unchanged_slices(
     unchanged = []
     for index, (_, z) in enumerate(differences):
         spans = slice(max(index - CONTEXT_SLICES, 0), index), slice(index + 1, index + 1 + CONTEXT_SLICES)
-        # slices of resin differ by all of their noise, which says nothing about the tissue
+        # Leave out pairs of much lower contrast: they are resin, and differ only by their noise.
         sides = [logs[span][contrast[span] > contrast[index] / 2] for span in spans]
         nearby = np.concatenate(sides)
         if len(nearby) < 2:
             continue
-        # the lower side counts, so a lasting change of noise or slice spacing is not a series of repeats
+        # The usual difference is the lowest median: before, after, or of both. So a lasting change of noise
+        # or slice spacing is not taken for a series of repeats. A side with few pairs is not used alone.
         usual = min(np.median(side) for side in (*sides, nearby) if len(side) > MAX_LAG or side is nearby)
-        scatter = 1.5 * np.median(np.abs(nearby - np.median(nearby)))
+        scatter = 1.5 * np.median(np.abs(nearby - np.median(nearby)))  # a robust standard deviation
         if logs[index] - usual < min(np.log(REPEAT_RATIO), -5 * scatter):
             unchanged.append(z)
     return tuple(unchanged)
@@ -271,11 +286,14 @@ def _is_at_same_depth(z: int, heights: PeakHeights) -> bool:
 
 def _weak_pairs(zs: Sequence[int], heights: PeakHeights) -> list[SlicePair]:
     """Return the consecutive slices that match much worse than is usual in the stack, worst first."""
-    links = sorted((max(heights[pair]), pair) for pair in pairwise(zs) if pair in heights)
-    if not links or links[len(links) // 2][0] < MIN_MATCH_PEAK:
+    ranked = sorted((max(heights[pair]), pair) for pair in pairwise(zs) if pair in heights)
+    if not ranked:
         return []
-    typical = links[len(links) * 2 // 3][0]
-    return [pair for height, pair in links if height < WEAK_PEAK_FRACTION * typical]
+    median_height, _ = ranked[len(ranked) // 2]
+    if median_height < MIN_MATCH_PEAK:
+        return []
+    typical_height, _ = ranked[len(ranked) * 2 // 3]
+    return [pair for height, pair in ranked if height < WEAK_PEAK_FRACTION * typical_height]
 
 
 def _inverted_slices(
@@ -292,6 +310,7 @@ def _inverted_slices(
     specimen = _specimen_range(heights, open_ends)
     zs = [z for z in slices if z in specimen and z not in opposite]
     runs = _inverted_runs(zs, heights, correlations, reread, open_ends)
+    # A slice that is opposite to an inverted predecessor is itself normal.
     singles = [z for z, predecessor in opposite.items() if predecessor not in runs]
     return tuple(sorted([*runs, *singles]))
 
@@ -347,10 +366,12 @@ def _inverted_runs(
     flips = [pair for pair, peaks in heights.items() if _looks_inverted(*peaks)]
 
     def has_peak(a: int, b: int) -> bool:
+        """Return whether a negative peak across the boundary a, b is confirmed by the coarse structure."""
         spanning = ((reread(first), reread(last)) for first, last in flips if first <= a and b <= last)
         return any(coarse_correlation(*slices) < MAX_COARSE_CORRELATION for slices in spanning)
 
     def is_confirmed(boundaries: Sequence[SlicePair]) -> bool:
+        """Return whether a run has a peak at one boundary, and at least a reversed structure at the other."""
         without_peak = [pair for pair in boundaries if not has_peak(*pair)]
         is_reversed = all(correlations.get(pair, 0.0) < MAX_COARSE_CORRELATION for pair in without_peak)
         return is_reversed and len(without_peak) < len(boundaries)
@@ -359,7 +380,8 @@ def _inverted_runs(
         pair: _peaks_with_coarse_evidence(peaks, correlations.get(pair, 0.0))
         for pair, peaks in heights.items()
     }
-    return _confirmed_runs(zs, _most_likely_labelling(zs, evidence)[1], open_ends, is_confirmed)
+    _, inverted = _most_likely_labelling(zs, evidence)
+    return _confirmed_runs(zs, inverted, open_ends, is_confirmed)
 
 
 def _peaks_with_coarse_evidence(peaks: tuple[float, ...], correlation: float) -> tuple[float, ...]:
@@ -405,10 +427,11 @@ def _unmatched_slices(zs: Sequence[int], heights: PeakHeights) -> Slices:
         return ()
     usual = np.median([max(heights[pair]) for pair in pairwise(zs) if pair in heights])
     chance = min(usual / 3, MIN_MATCH_PEAK)  # where all matches are weak, a miss proves nothing
+    # A break is a slice that does not match its predecessor. The runs lie between two breaks.
     breaks = sorted(b for a, b in weak if b == a + 1 and max(heights[a, b]) < chance)
     unmatched: list[int] = []
     for start, stop in pairwise(breaks):
-        # slices that match each other right after an unmatched one are the stack resuming
+        # Right after an unmatched slice, several slices that match each other are normal ones.
         if stop - start <= (1 if start - 1 in unmatched else MAX_LAG):
             unmatched += range(start, stop)
     return tuple(unmatched)
@@ -423,14 +446,16 @@ def _most_likely_labelling(
     odd slices costs `CHANGE_PENALTY` at an end of the stack and 1.5 times that elsewhere. A change costs a
     quarter at `breaks`, the slices that do not match their predecessor at all.
     """
+    # A state holds the latest labels, newest first, with 1 for odd. It maps to its best score and path.
     best: dict[tuple[int, ...], tuple[float, Any]] = {(0,) * MAX_LAG: (0.0, None)}
     for n, z in enumerate(zs):
         reached: dict[tuple[int, ...], tuple[float, Any]] = {}
         for (labels, (score, path)), odd in product(best.items(), (0, 1)):
-            # A label costs a penalty if it changes, and gains the likelihood of the peaks that it explains.
+            # Entering an odd run costs a full penalty (half at the first slice), and leaving one costs half.
             changes = (odd > labels[0]) * (1 if n else 0.5) + (odd < labels[0]) / 2
             score -= CHANGE_PENALTY * changes * (0.25 if z in breaks else 1)
             score -= ODD_SLICE_PENALTY * (odd if n else 1.5 * odd)
+            # Add the log-likelihood of the peaks that these labels predict; see `PeakHeights` for the index.
             for lag, earlier in enumerate(labels[:n], 1):
                 score += heights.get((zs[n - lag], z), (0.0,) * 3)[odd - earlier] ** 2 / 2
             state = (odd, *labels[:-1])
@@ -457,7 +482,8 @@ def _magnified_slices(
     if scale is None:
         return ()
 
-    # The odd slices may be the larger ones or the smaller ones, so both labellings are tried.
+    # The odd slices may be the larger ones or the smaller ones, so both labellings are tried. Each pair gets
+    # three `PeakHeights`: unscaled, and rescaled either way. Only pairs near a weak one are rescaled.
     if_larger = {pair: (max(peaks), 0.0, 0.0) for pair, peaks in heights.items()}
     for pair in heights:
         if any(abs(pair[0] - first) <= CONTEXT_SLICES for first, _ in weak):
@@ -499,7 +525,7 @@ def _best_scale(
         return None
     trials = product(unscaled, TRIAL_SCALES)
     _, scale, best = max((height(pair, trial) - unscaled[pair], trial, pair) for pair, trial in trials)
-    for step in (0.025, 0.0125):
+    for step in (0.025, 0.0125):  # refine by a half and a quarter of the step between the trial scales
         scale = max(scale * np.exp([-step, 0, step]), key=partial(height, best))
     gain = (height(best, scale) ** 2 - unscaled[best] ** 2) / 2
     if gain < CHANGE_PENALTY or abs(np.log(scale)) < MIN_LOG_SCALE:

@@ -1,9 +1,12 @@
-"""Mark the unusable slices of a volume as missing, and correct odd ones.
+"""Mark the unusable slices of a volume as missing, and correct odd ones, such as inverted slices.
 
-* Missing slices are listed in the metadata (``missing``) and hold a copy of the nearest trusted slice.
-  Restoration fills them; training and the alignment check ignore them.
-* Corrections follow from the pixels and the settings, so an existing store stays valid with those it
-  recorded, even if the version that wrote it did not look for odd slices.
+* *Doubtful* slices are blank, repeated or saturated. They are passed as lists of slice numbers, keyed by the
+  reasons in `REASON_DESCRIPTIONS`.
+* *Untrusted* slices are those that the source lacks, and the doubtful ones that are left out. They are listed
+  in the metadata as ``missing``, and hold a copy of the nearest trusted slice. Restoration fills them in;
+  training and the alignment check ignore them.
+* Corrections depend only on the pixels and the settings. So an existing store stays valid with the
+  corrections that it recorded, even if the version that wrote it did not look for odd slices.
 """
 
 from __future__ import annotations
@@ -45,7 +48,7 @@ CORRECTIONS_KEY = "corrections"
 def untrusted_slices(source: Source, doubtful: Mapping[str, Sequence[int]]) -> list[int]:
     """Return the missing slices and the doubtful ones that are left out, warning about the latter.
 
-    Two other slices must show an image.
+    Raise a `DataError` if fewer than two slices with an image would remain.
     """
     left_out = {reason: zs for reason, zs in doubtful.items() if source.auto_correct and reason != EMPTY_ENDS}
     untrusted = sorted(set(source.missing).union(*left_out.values()))
@@ -129,11 +132,11 @@ def nearest_trusted(untrusted: Sequence[int], slices: range) -> dict[int, int]:
 def fill_untrusted(array: Array, untrusted: Sequence[int], journal: Journal) -> None:
     """Overwrite each untrusted slice with the nearest trusted one."""
     nearest = nearest_trusted(untrusted, range(array.shape[0]))
-    rows = {z // array.chunk[0] for z in untrusted}
-    shards = [index for index in np.ndindex(*array.grid) if index[0] in rows]
+    shard_layers = {z // array.chunk[0] for z in untrusted}  # indices along z in the grid of shards
+    shards = [index for index in np.ndindex(*array.grid) if index[0] in shard_layers]
 
     def file_signature(number: int) -> tuple[int, int]:
-        """Return what changes if a shard is copied again, as a slow worker without locks may do."""
+        """Return a shard's size and time, which reveal if a slow worker without locks has overwritten it."""
         status = array.chunk_path(shards[number]).stat()
         return status.st_size, status.st_mtime_ns
 

@@ -1,8 +1,11 @@
 """Screen a stack for odd slices, warn about them, and decide on corrections.
 
-`odd_slices` classifies the slices and `readers.corrected` applies the corrections. A volume that is written
-is screened as a whole, whatever its size. A viewer cannot afford that for a large one, and screens only the
-slices `among` those that it reads (`on_demand`).
+*Odd* slices are blank, repeated, inverted, magnified or damaged. They are found by comparing *thumbnails*
+(binned slices, also called previews). `odd_slices` classifies them, and `readers.corrected` applies the
+corrections.
+
+A volume that is converted is screened as a whole, whatever its size. That is too slow for a viewer of a large
+volume, which passes the range of slices that it reads as `among`.
 """
 
 from __future__ import annotations
@@ -56,16 +59,21 @@ GROUP_SLICES = 32
 FULL_SCALES = 2.0 ** np.arange(8, 17) - 1
 """Maximum values of detectors with 8 to 16 bits."""
 FULL_SCALE_TOLERANCES = (0.08, 0.25)
-"""Limits of the difference from a full scale that is taken for flicker, relative to the contrast."""
+"""Smallest and largest tolerance for rounding an inversion level to a full scale, relative to the
+contrast."""
 FLICKER_MULTIPLE = 2
-"""Within these limits, a difference of up to this multiple of the measured flicker is tolerated."""
+"""Between these two, the tolerance is this multiple of the *flicker*, the brightness jitter between
+slices."""
 FLICKER_SLICES = 8
 """Number of slices on each side in which the flicker is measured."""
 NOT_JUDGED_MESSAGE = (
     "the slices are too few, too small or too unlike each other to judge, so defects can go unnoticed"
 )
 ComparedSlice = tuple[float, SliceComparison, DamageOutlines]
-"""A slice's median and its comparison with earlier slices; the last of a group has the group's damage."""
+"""A slice's median, its comparison with earlier slices, and outlines of damage.
+
+The damage of a whole group of `GROUP_SLICES` slices is attached to the group's last slice.
+"""
 
 
 def _comparison_area(source: Source, bounded: bool = False) -> BinnedArea:
@@ -148,6 +156,7 @@ def classify_slices(
     else:
         size = slices_per_task(source.shape)
         rows = journal.map("compared slices", compare, count, label, "slice", size=size)
+    # Each row is a `ComparedSlice`, or None for a missing slice.
     medians = {z: row[0] for z, row in zip(zs, rows, strict=True) if row}
     compared = {z: SliceComparison(*row[1]) for z, row in zip(zs, rows, strict=True) if row}
 
@@ -155,6 +164,7 @@ def classify_slices(
     def reread(z: int) -> SliceFeatures:
         return slice_features(region.read_slice(source, z))
 
+    # Classify the slices. An end of `zs` is open if the stack continues beyond it.
     open_ends = []
     if zs.start > 0:
         open_ends.append(present[0])
@@ -166,7 +176,7 @@ def classify_slices(
     if len(matching_slices(compared)) <= max(len(compared) / 2, 2) and not among:
         announce("%s: %s", source.name, NOT_JUDGED_MESSAGE)
 
-    # The blocks of a wide slice are compared with the nearest usable slices.
+    # Collect the damage in the thumbnails, and search wide slices block by block, skipping the odd slices.
     explained = {*odd.inverted, *chain(*odd.unusable.values())}
     usable = CorrectedSource(source, Corrections(missing=tuple(explained)))
     pieces = [piece for row in rows if row for piece in row[2]]
@@ -178,7 +188,7 @@ def classify_slices(
     else:
         damage += search_blocks(usable, region.box, zs, journal)
 
-    # Beside a fold, ordinary slices look alike, and so does what was filled in.
+    # Near damaged or filled-in slices, ordinary slices seem unusually alike, so no thin cut is reported.
     damaged = {item.z for item in damage}
     disturbed = damaged | affected_slices(item for item in source.findings if item.kind == "masked")
     thin = tuple(z for z in odd.thin if all(abs(z - other) > MAX_LAG for other in disturbed))
@@ -202,9 +212,10 @@ def _inversion_level(
     neighbours: Sequence[int],
     medians: Mapping[int, float],
 ) -> float:
-    """Estimate the sum of a value and its inverse, from the same tissue at the ends of a run of slices.
+    """Estimate the level that restores a run of inverted slices, as ``level - value``.
 
-    For integers, a full scale is preferred if it explains the slices nearly as well.
+    The level is the sum of the intensities of the same tissue in an end slice of the run and in its normal
+    neighbour. For integers, a full scale such as 255 is preferred if it fits nearly as well.
     """
     if not neighbours:
         return 0.0
@@ -230,7 +241,7 @@ def _inversion_level(
     min_tolerance, max_tolerance = np.multiply(FULL_SCALE_TOLERANCES, max(contrasts))
     if not tissue_levels:
         tolerance = max_tolerance + np.ptp(levels) / 2
-    # only then is it worth reading more slices
+    # Measuring the flicker reads more slices, so it is done only where it can change the decision.
     elif min_tolerance < abs(level - full_scale) <= max_tolerance:
         tolerance = FLICKER_MULTIPLE * _flicker(source, region, run, medians)
     else:
@@ -263,6 +274,7 @@ def _compare_slices(
     They are compared in fixed groups, so that the cached results of unchanged groups can be reused.
     """
     missing = set(source.missing)
+    # Start reading early enough to have `MAX_LAG` present slices before `zs`.
     first = min([z for z in range(zs.start) if z not in missing][-MAX_LAG:], default=zs.start)
     previews = enumerate(_read_previews(source, region, range(first, zs.stop)), first)
     preceding = [(z, preview) for z, preview in islice(previews, zs.start - first) if z not in missing]

@@ -1,10 +1,19 @@
-"""Describe a slice by its thumbnail, and compare it with the preceding ones; see `odd_slices`."""
+"""Measure how well each slice of a stack resembles the preceding ones.
+
+`odd_slices` uses these measurements to find blank, repeated, inverted and magnified slices.
+
+* A *thumbnail* is a binned slice (y, x). Its *texture* is the thumbnail after a band-pass filter.
+* *Padding* is the area without data, which is filled with a constant value.
+* *Cells* are the rectangles of a coarse grid over a thumbnail. The contrast is measured in each of them.
+* Two slices of the same tissue have a peak in their phase correlation, which is negative if one of them is
+  inverted. The *height* of a peak is in standard deviations of the correlation surface.
+"""
 
 from __future__ import annotations
 
 from collections import deque
 from collections.abc import Mapping
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import numpy as np
 from numpy.typing import ArrayLike, NDArray
@@ -23,7 +32,8 @@ from emdiffuse.imaging.phase_correlation import (
 from emdiffuse.imaging.warping import Image, gaussian_blur
 
 MAX_LAG = 3
-"""Number of preceding slices that a slice is compared with; bridges two odd slices in a row."""
+"""Number of preceding slices that a slice is compared with. Three reach past two defective slices in a
+row."""
 MIN_CELL_SIDE = 24
 """Minimum side of a contrast cell, in pixels."""
 MAX_CELLS_PER_SIDE = 8
@@ -31,11 +41,23 @@ MAX_CELLS_PER_SIDE = 8
 MAX_PADDING_FRACTION = 0.5
 """Fraction of padding above which a cell is empty."""
 MAX_EQUAL_FRACTION = 0.3
-"""Fraction of equal adjacent pixels above which runs of one value are chance, and not padding."""
+"""Fraction of pixels equal to the one above them, from which constant areas are not taken for padding."""
 COARSE_SIGMA = 6.0
 """Smoothing that leaves only the coarse structure of a thumbnail, in its pixels."""
 
+MAD_TO_DEVIATION = 1.5
+"""Approximate ratio of the standard deviation of a Gaussian to its median absolute deviation."""
+TEXTURE_CLIP = 3
+"""Standard deviations at which a texture is clipped, so that holes and folds do not dominate it."""
+CONTRAST_PERCENTILES = (20, 80)
+"""Percentiles of a cell's intensities whose difference is its contrast."""
+MAX_SHIFT_DIVISOR = 3
+"""Shifts are searched up to the side of the area with data, divided by this number."""
+SMALL_SHIFT_DIVISOR = 8
+"""A shift is small up to the side of the searched range of shifts, divided by this number."""
+
 SlicePair = tuple[int, int]
+"""The numbers of an earlier and a later slice."""
 
 
 class SliceFeatures(NamedTuple):
@@ -46,7 +68,7 @@ class SliceFeatures(NamedTuple):
     * contrast: the contrast of each cell (rows, columns).
     * extent: the side of the part that is not padding, as a fraction of the thumbnail's side.
     * thumbnail: the thumbnail minus its `median`, with 0 in the `padding`.
-    * coarse: its coarse structure, which includes hardly any noise, with a mean of 0.
+    * coarse: the strongly smoothed thumbnail, which has hardly any noise, with a mean of 0.
     """
 
     texture: Image
@@ -75,14 +97,13 @@ def slice_features(thumbnail: Image) -> SliceFeatures:
     median = float(np.median(thumbnail[~padding]))
     # The edge of the padding is the same in every slice, and must not make them look alike.
     thumbnail = np.where(padding, 0, thumbnail - median)
-    weight = (~padding).astype(np.float32)
-    fine, broad = (
-        weight * gaussian_blur(thumbnail, sigma) / (gaussian_blur(weight, sigma) + 1e-6)
-        for sigma in BAND_PASS_SIGMAS
-    )
+
+    # The band-pass filter is a difference of Gaussians.
+    fine, broad = (_blur_without_padding(thumbnail, padding, sigma) for sigma in BAND_PASS_SIGMAS)
     texture = fine - broad
-    spread = 1.5 * float(np.median(np.abs(texture[~padding]))) or 1.0
-    texture = np.clip(texture, -3 * spread, 3 * spread) / spread  # holes and folds must not dominate
+    spread = MAD_TO_DEVIATION * float(np.median(np.abs(texture[~padding]))) or 1.0
+    texture = np.clip(texture, -TEXTURE_CLIP * spread, TEXTURE_CLIP * spread) / spread
+
     extent = float(np.sqrt(1 - padding.mean()))
     spectrum = windowed_spectrum(texture, taper=0.5)
     contrast = _cell_contrasts(fine, padding)
@@ -91,11 +112,22 @@ def slice_features(thumbnail: Image) -> SliceFeatures:
     return SliceFeatures(texture, spectrum, contrast, extent, thumbnail, padding, median, coarse)
 
 
+def _blur_without_padding(thumbnail: Image, padding: Mask, sigma: float) -> Image:
+    """Smooth a thumbnail whose padding is 0 by normalised convolution, so that the padding has no effect."""
+    weight = (~padding).astype(np.float32)
+    return weight * gaussian_blur(thumbnail, sigma) / (gaussian_blur(weight, sigma) + 1e-6)
+
+
 def _padding(thumbnail: Image) -> Mask:
-    """Return the pixels without data; none in an image of a few counts, whose values are equal by chance."""
-    padding = dilate(fill_mask(thumbnail), 1)  # binning mixes it into the adjacent pixels
-    equal = (thumbnail == np.roll(thumbnail, 1, 0))[~padding]
-    return padding if equal.size and equal.mean() < MAX_EQUAL_FRACTION else np.zeros_like(padding)
+    """Return the mask of the padding.
+
+    An image with very few grey levels has constant areas by chance, so it is taken to have no padding.
+    """
+    padding = dilate(fill_mask(thumbnail), 1)  # binning mixes the padding into the adjacent pixels
+    equals_above = (thumbnail == np.roll(thumbnail, 1, axis=0))[~padding]
+    if equals_above.size and equals_above.mean() < MAX_EQUAL_FRACTION:
+        return padding
+    return np.zeros_like(padding)
 
 
 def _cell_contrasts(image: Image, padding: Mask) -> NDArray[np.float64]:
@@ -103,12 +135,15 @@ def _cell_contrasts(image: Image, padding: Mask) -> NDArray[np.float64]:
     rows, columns = (min(max(n // MIN_CELL_SIDE, 1), MAX_CELLS_PER_SIDE) for n in image.shape)
     height = image.shape[0] // rows
     width = image.shape[1] // columns
-    cells, padded = (
-        part[: rows * height, : columns * width].reshape(rows, height, columns, width)[:, ::2, :, ::2]
-        for part in (image, padding)
-    )
-    low, high = np.percentile(cells, (20, 80), axis=(1, 3))
-    return np.where(padded.mean((1, 3)) > MAX_PADDING_FRACTION, 0.0, high - low)
+
+    def split_into_cells(plane: NDArray[Any]) -> NDArray[Any]:
+        """Return every second pixel of each cell, as (row, y, column, x)."""
+        cells = plane[: rows * height, : columns * width].reshape(rows, height, columns, width)
+        return cells[:, ::2, :, ::2]
+
+    low, high = np.percentile(split_into_cells(image), CONTRAST_PERCENTILES, axis=(1, 3))
+    padding_fraction = split_into_cells(padding).mean(axis=(1, 3))
+    return np.where(padding_fraction > MAX_PADDING_FRACTION, 0.0, high - low)
 
 
 class SliceComparison(NamedTuple):
@@ -116,8 +151,8 @@ class SliceComparison(NamedTuple):
 
     * contrast: the contrast of each cell (rows, columns).
     * heights: the heights of the positive and the negative peak of the phase correlation.
-    * differences: 1 minus the absolute correlation with the slice directly before.
-    * margin_change: the area by which the padding differs from the slice before, relative to the tissue.
+    * differences: 1 minus the absolute correlation of the texture with that of the slice directly before.
+    * margin_change: the area that is padding in only one of these two slices, relative to the area with data.
     * median, deviation: the median and standard deviation of the intensities, without the padding.
     * correlations: the correlations of the coarse structure, without a shift.
     """
@@ -138,59 +173,72 @@ class SliceComparer:
         self._recent: deque[tuple[int, SliceFeatures]] = deque(maxlen=MAX_LAG)
 
     def compare(self, z: int, current: SliceFeatures) -> SliceComparison:
-        """Compare the next slice."""
-        compared = SliceComparison(current.contrast, {}, {})
-        if current.extent * min(current.texture.shape) < 2 * MIN_CELL_SIDE or not current.contrast.any():
-            return compared
-        correlations = {
-            (n, z): overlap_correlation(other.coarse, current.coarse) for n, other in self._recent
-        }
-        compared = compared._replace(
-            median=current.median, deviation=current.deviation, correlations=correlations
-        )
+        """Compare slice number `z` with the last `MAX_LAG` usable slices, and remember it if it is usable."""
+        is_too_small = current.extent * min(current.texture.shape) < 2 * MIN_CELL_SIDE
+        if is_too_small or not current.contrast.any():
+            return SliceComparison(current.contrast, heights={}, differences={})
+
+        correlations: dict[SlicePair, float] = {}
+        heights: dict[SlicePair, tuple[float, float]] = {}
+        differences: dict[SlicePair, float] = {}
+        margin_change = 0.0
         for earlier_z, earlier in self._recent:
-            surface = correlation_z_scores(
-                earlier.spectrum, current.spectrum, max(earlier.extent, current.extent)
-            )
-            compared.heights[earlier_z, z] = peak_heights(surface)
+            pair = (earlier_z, z)
+            correlations[pair] = overlap_correlation(earlier.coarse, current.coarse)
+            extent = max(earlier.extent, current.extent)
+            surface = correlation_z_scores(earlier.spectrum, current.spectrum, extent)
+            heights[pair] = peak_heights(surface)
             if earlier_z == z - 1:
                 shift = integer_peak(np.abs(surface))
-                correlation = overlap_correlation(earlier.texture, current.texture, shift)
-                compared.differences[z - 1, z] = 1 - abs(correlation)
-                changed = covered_fraction(earlier.padding != current.padding)
-                compared = compared._replace(margin_change=changed / current.extent**2)
+                differences[pair] = 1 - abs(overlap_correlation(earlier.texture, current.texture, shift))
+                margin_change = covered_fraction(earlier.padding != current.padding) / current.extent**2
         self._recent.append((z, current))
-        return compared
+        return SliceComparison(
+            contrast=current.contrast,
+            heights=heights,
+            differences=differences,
+            margin_change=margin_change,
+            median=current.median,
+            deviation=current.deviation,
+            correlations=correlations,
+        )
 
 
 def correlation_z_scores(fixed: Spectrum, moving: Spectrum, extent: float) -> Image:
-    """Return the phase correlation for shifts of up to a third of the tissue, in standard deviations."""
-    surface = crop_to_radii(phase_correlation(fixed, moving, band=None), np.divide(fixed.shape, 3 / extent))
+    """Return the phase correlation surface (y, x) in standard deviations, with zero shift at its centre.
+
+    `extent` is the side of the area with data, as a fraction of the thumbnail's side. It limits the shifts.
+    """
+    max_shifts = np.divide(fixed.shape, MAX_SHIFT_DIVISOR / extent)
+    surface = crop_to_radii(phase_correlation(fixed, moving, band=None), max_shifts)
     return np.asarray(surface / (surface.std() + 1e-12), np.float32)
 
 
 def peak_heights(surface: Image) -> tuple[float, float]:
-    """Return the heights of the positive and of the negative peak."""
-    near = crop_to_radii(surface, np.divide(surface.shape, 8))
-    same, opposite = (
-        float(max(np.max(sign * near), np.max(sign * surface) / LARGE_SHIFT_PENALTY)) for sign in (1, -1)
-    )
-    return same, opposite
+    """Return the heights of the positive and of the negative peak. Peaks at large shifts are scaled down."""
+    small_shifts = crop_to_radii(surface, np.divide(surface.shape, SMALL_SHIFT_DIVISOR))
+
+    def height(sign: int) -> float:
+        return float(max(np.max(sign * small_shifts), np.max(sign * surface) / LARGE_SHIFT_PENALTY))
+
+    return height(sign=1), height(sign=-1)
 
 
 def overlap_correlation(fixed: Image, moving: Image, shift: ArrayLike = (0, 0)) -> float:
     """Return the correlation of two zero-mean textures where they overlap at an integer shift (y, x)."""
-    overlaps = (
-        texture[tuple(slice(max(d, 0), min(d, 0) or None) for d in sign * np.asarray(shift))]
-        for texture, sign in ((fixed, -1), (moving, 1))
-    )
-    a, b = (part.astype(np.float64).ravel() for part in overlaps)
+    dy, dx = np.asarray(shift)
+    a = fixed[_overlap(-dy), _overlap(-dx)].astype(np.float64).ravel()
+    b = moving[_overlap(dy), _overlap(dx)].astype(np.float64).ravel()
     return float(a @ b) / (float(np.linalg.norm(a) * np.linalg.norm(b)) + 1e-12)
 
 
+def _overlap(shift: int) -> slice:
+    """Return the range of an axis without its first `shift` pixels, or its last ones if `shift` < 0."""
+    return slice(shift, None) if shift >= 0 else slice(0, shift)
+
+
 def coarse_correlation(first: SliceFeatures, second: SliceFeatures) -> float:
-    """Return the correlation of two slices' coarse structure, at the shift where one looks inverted."""
-    shift = integer_peak(
-        -correlation_z_scores(first.spectrum, second.spectrum, max(first.extent, second.extent))
-    )
+    """Return the correlation of two slices' coarse structure, at the shift of their negative peak."""
+    surface = correlation_z_scores(first.spectrum, second.spectrum, max(first.extent, second.extent))
+    shift = integer_peak(-surface)
     return overlap_correlation(first.coarse, second.coarse, shift)

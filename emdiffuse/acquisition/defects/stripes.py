@@ -3,8 +3,9 @@
 * *Vertical stripes* are offsets of columns (curtaining), *horizontal stripes* of lines, and *brightness
   bands* of groups of lines, all narrower than `MAX_STRIPE_WIDTH` pixels. *Line jitter* displaces lines
   along x. Amounts are standard deviations, in stored grey levels or pixels.
-* Unlike tissue and noise, an artefact is constant along a line. The image is cut into `BAND_COUNT` bands
-  across the lines, and the covariance of their profiles estimates the artefact's variance.
+* Unlike tissue and noise, an artefact is constant along a line. So the image is cut into `BAND_COUNT` bands,
+  each of which holds a part of every line. The *profile* of a band has one value for each line. The profiles
+  share only the artefact, so their covariance estimates its variance.
 * An artefact is reported if its mean over `SAMPLED_SLICES` slices exceeds `MIN_SIGNIFICANCE` standard errors,
   and `MIN_STRIPE_AMPLITUDE` of the intensity range or `MIN_JITTER` pixels.
 * Only directions with stripes are filtered, with the wavelet-Fourier filter of Münch et al. 2009 (doi
@@ -75,10 +76,11 @@ def find_artefacts(source: Source) -> tuple[Artefact, ...]:
     def read(window: TissueWindow) -> Image:
         z, y, x = window
         image = np.nan_to_num(source.read(z, z + 1, y, x)[0].astype(np.float32))
+        # A window that was moved to the tissue is trimmed, as it may include the outline of the specimen.
         edge = 0 if (y, x) == centre else min(CELL_SIZE, max(min(image.shape) - MIN_IMAGE_SIDE, 0) // 2)
         return crop_padding(image[edge : -edge or None, edge : -edge or None])  # an outline is no stripe
 
-    # one slice in memory at a time; a sixteenth of the pixels suffices for the range
+    # The windows are read twice, to keep only one in memory. The first pass samples the intensity range.
     images = enumerate(read(window) for window in windows)
     samples = {n: image[::4, ::4].ravel() for n, image in images if min(image.shape) >= MIN_IMAGE_SIDE}
     if not samples:
@@ -86,7 +88,8 @@ def find_artefacts(source: Source) -> tuple[Artefact, ...]:
         return ()
     low, high = _range_without_spikes(np.concatenate(list(samples.values())))
     clipped = (np.clip(read(windows[n]), low, high) for n in samples)
-    detected = detect_artefacts(clipped, (high - low) / (1 + 2 * SPIKE_MARGIN))
+    span = (high - low) / (1 + 2 * SPIKE_MARGIN)  # without the margin for spikes at each end
+    detected = detect_artefacts(clipped, span)
     for artefact in detected:
         logger.warning("%s: %s (standard deviation)", source.name, artefact.description)
     return detected
@@ -117,14 +120,15 @@ def detect_artefacts(images: Iterable[Image], span: float) -> tuple[Artefact, ..
             for image in images
         ]
     )
-    *by_kind, narrow = measured.swapaxes(0, 1)  # image by pair of bands
+    # Each of the four measures becomes an array (image, pair of bands). The last is of narrow stripes only.
+    *by_kind, narrow = measured.swapaxes(0, 1)
     for (kind, threshold), pairs in zip(kinds, by_kind, strict=True):
         mean = float(pairs.mean())
         is_banded = kind == "horizontal stripes" and narrow.mean() < MIN_NARROW_FRACTION * mean
         estimates = pairs.mean(1) if len(pairs) > 2 else pairs.ravel()
         # The standard error comes from the scatter among the images.
         error = float(estimates.std(ddof=1)) / sqrt(len(estimates))
-        # slices show the same tissue, so the scatter over pairs of bands within an image counts too
+        # Slices of similar tissue are not independent, so the scatter among the pairs of bands counts too.
         error = max(error, float(pairs.mean(0).std(ddof=1)) / sqrt(pairs.shape[1]))
         if mean > MIN_SIGNIFICANCE * error and sqrt(mean) >= threshold:
             unit = "pixels" if kind == "line jitter" else "grey levels"
@@ -135,7 +139,8 @@ def detect_artefacts(images: Iterable[Image], span: float) -> tuple[Artefact, ..
 
 def stripe_covariances(image: Image, sigma: float = MAX_STRIPE_WIDTH / 2) -> NDArray[np.float64]:
     """Return the covariances of the column profiles of bands, one for each pair of bands."""
-    bands = (np.sort(band, 0) for band in np.array_split(image, BAND_COUNT))  # faster than `np.median`
+    # The median of each column is the mean of its middle two sorted values. This is faster than `np.median`.
+    bands = (np.sort(band, axis=0) for band in np.array_split(image, BAND_COUNT))
     medians = [band[[(len(band) - 1) // 2, len(band) // 2]].mean(0) for band in bands]
     profiles = np.stack(medians, dtype=np.float64)
     return _covariances(profiles - _smooth_rows(profiles, sigma))
@@ -169,8 +174,8 @@ def _smooth_rows(lines: Image, sigma: float) -> Image:
 def _covariances(profiles: NDArray[np.float64]) -> NDArray[np.float64]:
     """Return the covariance of each pair of profiles, clipped against outlier lines."""
     profiles = profiles - np.median(profiles, 1, keepdims=True)
-    width = 1.4826 * np.median(np.abs(profiles), 1, keepdims=True)
-    profiles = np.clip(profiles, -4 * width, 4 * width)
+    deviation = 1.4826 * np.median(np.abs(profiles), 1, keepdims=True)  # a robust standard deviation
+    profiles = np.clip(profiles, -4 * deviation, 4 * deviation)
     matrix = profiles @ profiles.T / profiles.shape[1]
     covariances: NDArray[np.float64] = matrix[np.triu_indices(len(profiles), 1)]
     return covariances
@@ -181,7 +186,8 @@ def destripe(image: NDArray[Any], detected: Sequence[Artefact]) -> NDArray[Any]:
     kinds = {artefact.kind for artefact in detected} - {"line jitter"}
     if not kinds:
         return image
-    kept = fill_mask(image) | ~np.isfinite(image)  # padding has no stripes
+    # Padding, non-finite values and spikes are kept unchanged.
+    kept = fill_mask(image) | ~np.isfinite(image)
     if kept.all():
         return image
     low, high = _range_without_spikes(image[~kept])
@@ -205,11 +211,11 @@ def _remove_vertical_stripes(image: Image) -> Image:
     levels = min(int(np.log2(MAX_STRIPE_WIDTH)), pywt.dwt_max_level(min(padded.shape), WAVELET))
     base, *details = pywt.wavedec2(padded, WAVELET, mode="symmetric", level=levels)
     filtered = []
-    for across, along, diagonal in details:
-        spectrum = np.fft.rfft(along, axis=0)
+    for horizontal, vertical, diagonal in details:
+        spectrum = np.fft.rfft(vertical, axis=0)
         frequency = np.arange(len(spectrum))[:, None]
         spectrum *= 1 - np.exp(-(frequency**2) / (2 * DAMPING_SIGMA**2))
-        filtered.append((across, np.fft.irfft(spectrum, len(along), axis=0), diagonal))
+        filtered.append((horizontal, np.fft.irfft(spectrum, len(vertical), axis=0), diagonal))
     out: Image = pywt.waverec2([base, *filtered], WAVELET, mode="symmetric")
     return out[margin[0] : margin[0] + rows, margin[1] : margin[1] + columns]
 

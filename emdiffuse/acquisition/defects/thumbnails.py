@@ -1,4 +1,7 @@
-"""Read an area of some slices at a reduced size, in bounded memory."""
+"""Read an area of some slices at a reduced size, in bounded memory.
+
+The result is a *thumbnail*. Its pixels are called *bins*, to tell them from the pixels of the slice.
+"""
 
 from __future__ import annotations
 
@@ -49,6 +52,7 @@ class BinnedArea(NamedTuple):
     def read(self, source: Source, zs: range) -> Image:
         """Return the bins (z, y, x) of some slices."""
         images = np.empty((len(zs), *self.shape), np.float32)
+        # Read in pieces (z in slices, y and x in bins) that follow `source.block`, the shape decoded at once.
         depth = min(source.block[0], READ_DEPTH)
         sides = [ceil(max(side, READ_SIDE) / self.binning) for side in source.block[1:]]
         whole = (slice(zs.start, zs.stop), *whole_box(self.shape))
