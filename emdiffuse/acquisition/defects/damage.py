@@ -452,6 +452,7 @@ class _SliceWithNeighbours:
         on_same_scale = [sign * neighbour.on_scale_of(self.reference) for neighbour in self.neighbours]
         neighbour_max = np.maximum(np.maximum(*on_own_scale), np.maximum(*on_same_scale))
         neighbour_mean = np.maximum(np.add(*on_own_scale), np.add(*on_same_scale)) / 2
+        # `offset` is the smoothed difference from the neighbours, and `tile_offset` its harmless part.
         offset = gaussian_blur((image - neighbour_mean) * self.reference.is_valid, REGION_SIGMA)
         tile_offset = self._tile_offsets(offset, flat)
 
@@ -461,7 +462,8 @@ class _SliceWithNeighbours:
         extreme_level = _percentile(np.stack(on_own_scale), self.tissue, EXTREME_PERCENTILE)
         is_extreme = (image > extreme_level) & self.compared
         nearby_max = cv2.dilate(neighbour_max, np.ones((2 * MOTION_RADIUS + 1,) * 2, np.uint8))
-        evidence = (image - tile_offset - nearby_max).clip(0) * (is_extreme & (nearby_max < extreme_level))
+        is_newly_extreme = is_extreme & (nearby_max < extreme_level)
+        evidence = (image - tile_offset - nearby_max).clip(0) * is_newly_extreme
         lowest_threshold = MIN_DEBRIS_EVIDENCE[0]
         if evidence.sum() <= self.threshold_factor * lowest_threshold:
             return
@@ -469,8 +471,8 @@ class _SliceWithNeighbours:
         # The candidates are the connected regions that exceed both neighbours, pixel by pixel or on average.
         excess = (image - tile_offset - neighbour_max) * self.reference.is_valid
         differs = (excess > OUTLINE_DIFFERENCE) | (is_extreme & (excess > INTACT_DIFFERENCE))
-        # The second condition excludes the slices where a specimen begins: they differ from the mean of their
-        # neighbours, but lie between the two.
+        # Where a specimen begins, a slice differs from the mean of its neighbours but lies between the two.
+        # So the smoothed excess over both neighbours is required too.
         differs_on_average = (offset - tile_offset > OUTLINE_DIFFERENCE) & (
             gaussian_blur(excess, REGION_SIGMA) > INTACT_DIFFERENCE
         )

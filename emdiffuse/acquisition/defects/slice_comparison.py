@@ -32,8 +32,7 @@ from emdiffuse.imaging.phase_correlation import (
 from emdiffuse.imaging.warping import Image, gaussian_blur
 
 MAX_LAG = 3
-"""Number of preceding slices that a slice is compared with. Three reach past two defective slices in a
-row."""
+"""Number of preceding slices that a slice is compared with, enough to skip two defective ones in a row."""
 MIN_CELL_SIDE = 24
 """Minimum side of a contrast cell, in pixels."""
 MAX_CELLS_PER_SIDE = 8
@@ -41,7 +40,7 @@ MAX_CELLS_PER_SIDE = 8
 MAX_PADDING_FRACTION = 0.5
 """Fraction of padding above which a cell is empty."""
 MAX_EQUAL_FRACTION = 0.3
-"""Fraction of pixels equal to the one above them, from which constant areas are not taken for padding."""
+"""If this fraction of the pixels equal the pixel above them, constant areas are chance, and not padding."""
 COARSE_SIGMA = 6.0
 """Smoothing that leaves only the coarse structure of a thumbnail, in its pixels."""
 
