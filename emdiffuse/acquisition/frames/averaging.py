@@ -1,7 +1,11 @@
 """Align the frames (y, x) of one field and average them, weighted by the inverse of their noise variance.
 
-The average has the geometry, brightness and contrast of the first usable frame, the anchor. Frames are read
-one at a time, several times over; only thumbnails and displacements stay in memory.
+* *Frames* are repeated scans of the same field. The average has the geometry, brightness and contrast of the
+  first usable one, the *anchor*.
+* A pixel is *measured* if it holds data: it is not blank, a burnt-in label, or a hot or dead camera pixel.
+* A *fixed pattern* is an offset of each pixel that the camera adds to all frames; see `camera`.
+
+Frames are read one at a time, several times over; only thumbnails and displacements stay in memory.
 """
 
 from __future__ import annotations
@@ -44,6 +48,9 @@ BLANK_SIDE = 15
 """A square of this side with a single value, such as part of an aborted scan, holds no data."""
 MIN_SHARPNESS = 0.85
 """A frame is blurred if the contrast of its fine detail is below this fraction of the others'."""
+MAX_EQUAL_FRACTION = 0.25
+"""If this fraction of the values outside uniform regions are equal too, the regions are put down to
+chance."""
 DEFECT_THRESHOLD = 8.0
 """Local squared deviation, as a multiple of the frame's median, at which a pixel's weight is halved."""
 
@@ -99,7 +106,12 @@ class _WeightedMean:
 
 
 class _FrameReader:
-    """Reads frames together with the mask of their measured pixels; rejects blank and duplicate ones."""
+    """Reads frames together with the mask of their measured pixels; rejects blank and duplicate ones.
+
+    * correct: whether defects are looked for.
+    * rejected, usable: the reason for each rejected frame by its number, and the numbers of the others.
+    * overlay: the mask of burnt-in labels and scale bars.
+    """
 
     def __init__(self, read: Callable[[int], Image], numbers: Sequence[int], correct: bool) -> None:
         self._read = read
@@ -138,6 +150,7 @@ class _FrameReader:
         if not self.correct:
             return False
         count = len(self.usable)
+        # Two pairs are tried: the first and last frame, and those at one and two thirds of the series.
         for early, late in {(0, count - 1), (count // 3, 2 * count // 3)}:
             (first, measured), (second, also_measured) = (self.read(self.usable[n]) for n in (early, late))
             if have_common_pattern(first, second, measured & also_measured):
@@ -147,7 +160,8 @@ class _FrameReader:
     def read(self, number: int) -> tuple[Image, Mask]:
         """Return a frame, with unmeasured pixels set to its mean, and the mask of the measured ones."""
         frame = self._read(number)
-        blank = _uniform_regions(frame == np.roll(frame, (1, 1), (0, 1)), BLANK_SIDE)
+        equals_diagonal_neighbour = frame == np.roll(frame, shift=(1, 1), axis=(0, 1))
+        blank = _uniform_regions(equals_diagonal_neighbour, BLANK_SIDE)
         measured = np.isfinite(frame) & ~blank & ~self.overlay & ~self.bad_pixel_mask
         return np.where(measured, frame, frame[measured].mean() if measured.any() else 0), measured
 
@@ -158,12 +172,14 @@ class _FrameReader:
 
 
 def _uniform_regions(equal: Mask, side: int) -> Mask:
-    """Return the squares that a mask of equal values fills, with a margin for interpolation.
+    """Return where the mask `equal` fills whole squares of a given side, plus 2 pixels for interpolation.
 
     In frames of a few electron counts, values are equal by chance; the result is then empty.
     """
     solid: Mask = ndimage.maximum_filter(ndimage.minimum_filter(equal, side), side + 4)
-    return solid if not solid.all() and equal[~solid].mean() < 0.25 else np.zeros_like(equal)
+    if not solid.all() and equal[~solid].mean() < MAX_EQUAL_FRACTION:
+        return solid
+    return np.zeros_like(equal)
 
 
 def average_frames(
@@ -264,13 +280,14 @@ def _align_frames(
     mean.add(image, mask)
     first = image
     expected = NO_DISPLACEMENT.shift
+    # The frames after the anchor come first, and then those before it.
     others = sorted(set(numbers) - {anchor}, key=lambda number: (number < anchor, number))
     for number in progress(others, len(others), "aligning frames", "frame"):
         template = mean.image
         frame, measured = frames.read(number)
 
-        # Align the frame with the mean so far.
-        # the mean holds shifted copies of the pattern, so it cannot be the template
+        # Align the frame with the mean so far. With a fixed pattern, align it with the anchor instead,
+        # because the mean holds shifted copies of the pattern.
         if frames.has_fixed_pattern:
             coarse = frames.coarse_pattern
             shift = coarse.shift(first, frame) if coarse else find_shift_ignoring_pattern(first, frame)
@@ -300,7 +317,7 @@ def _match_intensities(image: Image, template: Image, overlap: Mask, fit_gain: b
         gain = relative_gain(centred[0], centred[1], overlap) if fit_gain else 1.0
         difference = image - gain * template
         offset = float(difference[overlap].mean())
-        # Exclude outlying regions from the next round.
+        # Exclude from the next round the regions that are off by more than 6 median absolute deviations.
         deviation = gaussian_blur(difference, sigma=4.0)
         deviation = np.abs(deviation - np.median(deviation[overlap]))
         overlap = overlap & (deviation <= 6 * np.median(deviation[overlap]))
@@ -315,9 +332,14 @@ def _is_blurred(frames: _FrameReader, number: int, fit: _FrameFit, mean: _Weight
     """
     image, mask = frames.read_aligned(number, fit)
     others, overlap = mean.excluding(image, mask)
-    impulse = np.pad(np.ones((1, 1), np.float32), 16)
-    band, reference, kernel = (high_pass(gaussian_blur(part, 1.2), 1.5) for part in (image, others, impulse))
-    noise = 0.8 * laplacian_noise_variance(frames.read(number)[0] / fit.gain) * float(np.sum(kernel**2))
+    # Band-pass both images. The filter's impulse response (`kernel`) tells how much white noise passes it.
+    impulse = np.pad(np.ones((1, 1), np.float32), pad_width=16)
+    band, reference, kernel = (
+        high_pass(gaussian_blur(part, sigma=1.2), sigma=1.5) for part in (image, others, impulse)
+    )
+    underestimation = 0.8
+    frame_noise = laplacian_noise_variance(frames.read(number)[0] / fit.gain)
+    noise = underestimation * frame_noise * float(np.sum(kernel**2))
     covariance = mean_product(band, reference, overlap)
     return covariance > noise and mean_product(band, band, overlap) - noise < MIN_SHARPNESS * covariance
 
@@ -336,14 +358,15 @@ def _frame_weights(
         image, mask = frames.read_aligned(number, fit)
         others, overlap = mean.excluding(image, mask)
 
-        # The noise variance gives the weight of the frame.
-        residual = high_pass(image - others, 2.0)
-        variance = mean_product(high_pass(image, 2.0), residual, overlap)
-        precisions[number] = 1 / max(variance, 0.02 * mean_product(residual, residual, overlap), EPSILON)
+        # The weight of the frame is the inverse of its noise variance, which is kept from approaching zero.
+        residual = high_pass(image - others, sigma=2.0)
+        variance = mean_product(high_pass(image, sigma=2.0), residual, overlap)
+        min_variance = 0.02 * mean_product(residual, residual, overlap)
+        precisions[number] = 1 / max(variance, min_variance, EPSILON)
 
         # The typical local deviation from the other frames sets the tolerance for defects.
         thumbnails[number] = shrink_to_grid(np.where(mask, image, mean.image))
-        energy = gaussian_blur(shrink_to_grid(image - others) ** 2, 1.5)
+        energy = gaussian_blur(shrink_to_grid(image - others) ** 2, sigma=1.5)
         tolerances[number] = (
             DEFECT_THRESHOLD * float(np.median(enlarge_from_grid(energy, image.shape)[overlap])) + EPSILON
         )
@@ -351,10 +374,10 @@ def _frame_weights(
     # Reduce the weight where a frame deviates from the median of all frames.
     votes = list(thumbnails.values())
     median = np.median(votes if len(votes) % 2 else [votes[0], *votes], axis=0)  # the anchor breaks ties
-    defect_weights = {
-        number: 1
-        / (1 + np.minimum(gaussian_blur((thumbnail - median) ** 2, 1.5) / tolerances[number], 100) ** 4)
-        for number, thumbnail in thumbnails.items()
-    }
+    defect_weights: dict[int, Image] = {}
+    for number, thumbnail in thumbnails.items():
+        # The factor falls steeply, and is 1/2 at the tolerance. The cap keeps the fourth power finite.
+        relative_deviation = gaussian_blur((thumbnail - median) ** 2, sigma=1.5) / tolerances[number]
+        defect_weights[number] = 1 / (1 + np.minimum(relative_deviation, 100) ** 4)
     total = sum(precisions.values())
     return {number: precision / total for number, precision in precisions.items()}, defect_weights

@@ -1,10 +1,15 @@
-"""Sources that present several frames, or several detectors, as one. A data bar is passed on unchanged."""
+"""Sources (lazily read stacks) that present several frames, or several detectors, as one.
+
+*Frames* are repeated scans of one field. A *data bar* is the strip of text that a microscope adds below the
+image; it is passed on unchanged.
+"""
 
 from __future__ import annotations
 
 import hashlib
 from collections.abc import Sequence
 from itertools import product
+from math import ceil
 from typing import Any
 
 import numpy as np
@@ -46,7 +51,11 @@ SAMPLED_SLICES = 4
 
 
 class _CombinedSource(SourceView):
-    """A source computed from several parts, with the metadata of one of them."""
+    """A source computed from several parts, with the metadata of the `primary` one.
+
+    `wrap` keeps the primary part as `_source`, and takes over its attributes, such as `name`, `shape` (z, y,
+    x), `valid` (the box (y, x) above the data bar) and `auto_correct` (whether defects may be corrected).
+    """
 
     def __init__(self, primary: Source, parts: Sequence[Source], reading: Reading) -> None:
         if reading.data_bar == "auto" and primary.upright:
@@ -119,7 +128,7 @@ class AveragedFrames(_CombinedSource):
 
     def _log_average(self, average: FrameAverage, names: Sequence[str]) -> None:
         for number, reason in sorted(average.rejected.items()):
-            # the others cannot be aligned
+            # Frames with any other reason cannot be aligned, so they are left out whatever the setting.
             remedy = AUTO_CORRECT_HINT if reason in ("duplicate", "blurred") else ""
             warn_once(
                 "%s: frame %d (counted from 0) is left out: %s%s", names[number], number, reason, remedy
@@ -204,7 +213,7 @@ class FusedDetectors(_CombinedSource):
     def _read(self, z0: int, z1: int, y: slice, x: slice) -> NDArray[Any]:
         window = expand((y, x), HALO, self.shape[1:])
         primary, *secondaries = (part.read(z0, z1, *window) for part in (self._source, *self._matches))
-        rows = self.valid[0].stop - window[0].start
+        rows = self.valid[0].stop - window[0].start  # the rows of the window that lie above the data bar
         for z in range(z1 - z0 if rows > 0 else 0):
             first, *others = (stack[z, :rows].astype(np.float32) for stack in (primary, *secondaries))
             primary[z, :rows] = cast_to(
@@ -216,18 +225,21 @@ class FusedDetectors(_CombinedSource):
 def _sample_patches(source: Source, region: Box) -> list[Image]:
     """Read patches on a regular grid in a region (y, x) of a few slices."""
     depth = source.shape[0]
-    tops, lefts = (
-        side.start
-        + np.linspace(0, max(n - PATCH_SIDE, 0), min(-(-n // PATCH_SIDE), PATCHES_PER_SIDE), dtype=int)
-        for side, n in zip(region, shape_of(region), strict=True)
-    )
+
+    def patch_starts(first: int, length: int) -> NDArray[Any]:
+        count = min(ceil(length / PATCH_SIDE), PATCHES_PER_SIDE)
+        return first + np.linspace(0, max(length - PATCH_SIDE, 0), count, dtype=int)
+
+    height, width = shape_of(region)
+    tops = patch_starts(region[0].start, height)
+    lefts = patch_starts(region[1].start, width)
     boxes = [
         np.s_[top : top + PATCH_SIDE, left : left + PATCH_SIDE]
         for top, left in product(tops.tolist(), lefts.tolist())
     ]
     patches = []
     for z in np.linspace(0, depth - 1, min(depth, SAMPLED_SLICES), dtype=int).tolist():
-        plane = source.plane(z) if source.decodes_whole_slices else None  # decoded whole
+        plane = source.plane(z) if source.decodes_whole_slices else None  # to decode it only once
         for box in boxes:
             patch = source.plane(z, *box) if plane is None else plane[box]
             patches.append(np.nan_to_num(patch.astype(np.float32)))

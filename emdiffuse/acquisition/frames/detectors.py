@@ -1,9 +1,10 @@
 """Reduce the noise of one detector's image (y, x) with other detectors that recorded the same scan.
 
-The result keeps the contrast of the primary detector. In each frequency band, the detectors are averaged with
-inverse-variance weights. Wherever the two differ by more than their noise in any band, the secondary detector
-is ignored in all bands, and the primary one is smoothed to a similar noise level. A constant offset between
-them, as from a slower amplifier, is corrected first.
+The result keeps the contrast of one detector, the *primary* one; the others are *secondary*. The images are
+split into frequency *bands* (differences of Gaussians), and each band is averaged with inverse-variance
+weights. Wherever a secondary detector differs from the primary one by more than noise in any band, it is
+ignored in all bands, and the primary image is smoothed to a similar noise level instead. A constant shift
+between the detectors, as from a slower amplifier, is corrected first.
 """
 
 from __future__ import annotations
@@ -49,6 +50,8 @@ HALO = int(TRUNCATE * (BAND_SIGMAS[-1] + WINDOW_SIGMA)) + MAX_OFFSET + 2
 """Distance in pixels beyond which a pixel has no influence on the result."""
 MIN_CORRELATION = 0.25
 """Smallest correlation, in the coarsest band, of a detector that is used."""
+MIN_ROW_CORRELATION = 0.03
+"""Correlation of pixels with the rows a few pixels away, above which an image shows more than noise."""
 MIN_RELATIVE_CORRELATION = 0.8
 """Fraction of the best correlation from which a patch shows the same contrast in both detectors."""
 NOISE_MARGIN = 1.3
@@ -84,6 +87,7 @@ def _blur(image: Image, sigma: float) -> Image:
 
 
 def _frequency_bands(image: Image) -> list[Image]:
+    """Return the bands of an image, from the finest to the coarsest."""
     blurred = [_blur(image, sigma) for sigma in BAND_SIGMAS]
     return [fine - coarse for fine, coarse in pairwise([image, *blurred])]
 
@@ -91,7 +95,8 @@ def _frequency_bands(image: Image) -> list[Image]:
 def shows_structure(patches: Sequence[Image]) -> bool:
     """Return whether a detector recorded more than noise."""
     details = (high_pass(patch) for patch in patches)
-    return bool(np.mean([correlation(patch, predict_from_nearby_rows(patch)) for patch in details]) > 0.03)
+    correlations = [correlation(patch, predict_from_nearby_rows(patch)) for patch in details]
+    return bool(np.mean(correlations) > MIN_ROW_CORRELATION)
 
 
 def match_detector(
@@ -147,6 +152,7 @@ def _shift_image(image: Image, offset: Sequence[float]) -> Image:
     """Sample an image at an offset (y, x) from each pixel, by cubic interpolation."""
     for axis, distance in enumerate(offset):
         if distance:
+            # Build a centred kernel that is 0 except for the four cubic weights around the offset.
             whole, fraction = divmod(distance, 1)
             weights = np.zeros(2 * (abs(int(whole)) + 2) + 1)
             weights[len(weights) // 2 + int(whole) + CUBIC_TAP_OFFSETS] = keys_weights(np.array(fraction))
@@ -192,7 +198,8 @@ def _excess_noise(primary: Image, matches: Sequence[DetectorMatch]) -> Image:
     A denoiser would mistake a small patch of stronger noise for structure, and keep it.
     """
     noise = matches[0].primary_noise
-    # Fusion divides the noise's amplitude by the root of the total weight, which limits what is removed.
+    # Fusion would divide the noise's amplitude by the root of the total weight. So at most the fraction
+    # 1 - 1 / sqrt(weight) of each band is removed.
     weight = 1 + sum(match.weights for match in matches)
     excess = np.zeros_like(primary)
     for band, variance, limit in zip(_frequency_bands(primary), noise, 1 - weight**-0.5, strict=True):

@@ -36,7 +36,10 @@ MIN_PERIODIC_SIGNIFICANCE = 30.0
 BRAGG_FRACTION = 0.005
 """Fraction of the frequencies, the strongest ones, that count as Bragg peaks."""
 MIN_PHASE_COHERENCE = 0.6
-"""Fraction of the height with perfectly matching phases that these peaks must reach; stripes do not."""
+"""Smallest ratio of the correlation peak of the Bragg peaks to its height if all their phases agreed.
+
+A lattice reaches this ratio, but stripes do not.
+"""
 BAND_SIGMAS = (0.7, 1.5, 4.0)
 """Sigmas of the bands that are compared, in pixels; coarser ones tolerate more noise and distortion."""
 MAX_DRIFT_FRACTION = 1 / 3
@@ -47,6 +50,8 @@ MIN_WINDOW_SIGMA = 12.0
 """Smallest sigma of the window in which distortion is measured, in pixels."""
 WINDOW_SIGMA_PER_NOISE = 28.0
 """Sigma of that window per unit of noise-to-signal ratio, in pixels."""
+MIN_PATTERN_FREQUENCY = 0.35
+"""Frequency, in cycles per pixel, above which two frames are taken to share only the camera's pattern."""
 Shift = NDArray[np.float32]
 CrossSpectrum = NDArray[np.complex64]
 
@@ -69,6 +74,7 @@ class Displacement:
         positions = identity_map(frame.shape) + np.stack(
             [enlarge_from_grid(axis, frame.shape) for axis in self.field]
         )
+        # A pixel counts as measured only if all pixels that it is interpolated from are.
         covered = warp(measured.astype(np.float32), positions, cubic=False) > 0.999
         return warp(frame, positions), covered & is_inside(positions, frame.shape)
 
@@ -78,7 +84,7 @@ NO_DISPLACEMENT = Displacement(np.zeros((2, 1, 1), np.float32))
 
 def shrink_to_grid(image: Image) -> Image:
     """Average an image over blocks of `GRID_SPACING` pixels."""
-    height, width = (-(-side // GRID_SPACING) for side in image.shape)
+    height, width = (-(-side // GRID_SPACING) for side in image.shape)  # rounded up
     return np.asarray(cv2.resize(image, (width, height), interpolation=cv2.INTER_AREA), np.float32)
 
 
@@ -104,18 +110,21 @@ def find_shift(template: Image, frame: Image, expected: ArrayLike = (0, 0)) -> S
 
 
 def find_shift_ignoring_pattern(template: Image, frame: Image) -> Shift | None:
-    """Return the sub-pixel drift between two frames that share a fixed pattern, or None if there is no match.
+    """Return the sub-pixel drift between two frames with a fixed camera pattern, or None without a match.
 
-    Offsets of rows and columns are subtracted. The rest of the pattern is white, so that it adds a constant
-    to the cross-power spectrum, which is measured at the highest frequencies.
+    Offsets of rows and columns are subtracted. The rest of the pattern is white noise, so it adds a constant
+    to the cross-power spectrum. That constant is measured at the highest frequencies, and subtracted too.
     """
     fixed, moving = (image - image.mean(0) - image.mean(1, keepdims=True) for image in (template, frame))
     cross, shape = _cross_spectrum(fixed, moving, taper=0.25)
     frequency = np.hypot(np.fft.fftfreq(shape[0])[:, None], np.fft.rfftfreq(shape[1]))
-    cross -= cross[frequency > 0.35].real.mean()
+    cross -= cross[frequency > MIN_PATTERN_FREQUENCY].real.mean()
     for sigma in BAND_SIGMAS[1:]:
+        # This is the filter of `_band_pass` in Fourier space: the 9th power of a Gaussian's transfer function
+        # is that of a Gaussian 3 times as wide. It is squared because it acts on both images.
         low_pass = np.exp(-2 * (np.pi * sigma * frequency) ** 2)
-        surface = _correlation_surface(cross * (low_pass * (1 - low_pass**9)) ** 2, shape, frame.shape)
+        band_pass = low_pass * (1 - low_pass**9)
+        surface = _correlation_surface(cross * band_pass**2, shape, frame.shape)
         if surface.max() > MIN_PEAK_SIGNIFICANCE * _robust_std(surface):
             return subpixel_peak(surface).astype(np.float32)
     return None
@@ -144,13 +153,10 @@ def _have_common_lattice(cross: CrossSpectrum, padded: Sequence[int], shape: Seq
     """Return whether a few frequencies dominate the correlation, and are in phase at some shift."""
     magnitude = np.abs(cross)
     bragg = magnitude > np.quantile(magnitude, 1 - BRAGG_FRACTION)
-    height, ideal = (
-        float(_correlation_surface(part * bragg, padded, shape).max()) for part in (cross, magnitude)
-    )
-    return height > max(
-        MIN_PERIODIC_SIGNIFICANCE * _robust_std(_correlation_surface(cross * ~bragg, padded, shape)),
-        MIN_PHASE_COHERENCE * ideal,
-    )
+    height = float(_correlation_surface(cross * bragg, padded, shape).max())
+    height_if_in_phase = float(_correlation_surface(magnitude * bragg, padded, shape).max())
+    noise = _robust_std(_correlation_surface(cross * ~bragg, padded, shape))
+    return height > max(MIN_PERIODIC_SIGNIFICANCE * noise, MIN_PHASE_COHERENCE * height_if_in_phase)
 
 
 def _nearest_peak(surface: Image, expected: ArrayLike, height: float) -> Shift:
@@ -158,7 +164,8 @@ def _nearest_peak(surface: Image, expected: ArrayLike, height: float) -> Shift:
     labels, count = ndimage.label(surface > height * surface.max(), np.ones((3, 3)))
     shifts = np.array(ndimage.maximum_position(surface, labels, range(1, count + 1)))
     shifts -= np.array(surface.shape) // 2
-    return np.asarray(shifts[np.hypot(*(shifts - expected).T).argmin()], np.float32)
+    distances = np.hypot(*(shifts - expected).T)
+    return np.asarray(shifts[distances.argmin()], np.float32)
 
 
 def _band_pass(image: Image, sigma: float) -> Image:
@@ -185,6 +192,7 @@ def find_displacement(template: Image, frame: Image, expected: ArrayLike = (0, 0
         agreement = correlation(
             structure, _band_pass(warp(frame, positions), 1.0), is_inside(positions, frame.shape)
         )
+        # Two noisy copies of a signal correlate by signal / (signal + noise), in terms of variances.
         noise_to_signal = np.sqrt(1 / np.clip(agreement, 0.05, 1) - 1)
         flow = refine_flow(template, frame, flow, [max(narrowest, WINDOW_SIGMA_PER_NOISE * noise_to_signal)])
     return Displacement(np.stack([shrink_to_grid(axis) for axis in flow]))

@@ -1,4 +1,8 @@
-"""Open paths and arrays as sources, combining their detectors (`channel: all`) and frames (`frames`)."""
+"""Open paths and arrays as sources, combining their detectors (`channel: all`) and frames (`frames`).
+
+A *source* is a stack of images that is read lazily. *Frames* are repeated scans of one field, which are
+aligned and averaged. Detectors are stored as channels, and are fused into one image with less noise.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +22,7 @@ def open_combined(
 ) -> Source:
     """Open a path, URL or array; with `reading.frames` also a list of them, one for each frame.
 
-    `repair`, `images` and `canvas` are those of `readers.open_source`.
+    `repair`, `images` and `canvas` are passed on to `readers.open_source`.
     """
     is_list = isinstance(data, list | tuple)
     if not reading.frames:
