@@ -5,13 +5,16 @@
 * Every slice is brought to the volume's median. A cell that deviates from the same cell in nearby slices is
   brought to their median. This removes jumps, drift and the shading of single slices, but keeps structures
   that span several slices.
-* A slice with much resin is measured as one cell, in its tissue. A slice of plain resin stays as it is.
+* *Resin* is the featureless medium around the specimen. A slice with much resin is measured as one cell, in
+  its tissue. A slice of plain resin stays as it is.
+* The *levels* of a slice are an array (2, rows, columns) with the brightness and the contrast of its cells.
 """
 
 from __future__ import annotations
 
 import warnings
 from collections.abc import Iterator
+from math import ceil
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -54,7 +57,11 @@ class BrightnessAdjustment(NamedTuple):
 
 
 class EqualisedSource(SourceView):
-    """A view of a volume with equalised slices; creating it measures every slice."""
+    """A view of a volume with equalised slices; creating it measures every slice.
+
+    `wrap` keeps the volume as `_source`, and takes over its attributes. `block` is the shape (z, y, x) that
+    is decoded at once, and `valid` is the box (y, x) above the microscope's data bar.
+    """
 
     def __init__(self, source: Source, threads: int, journal: Journal = NO_JOURNAL) -> None:
         self.wrap(source)
@@ -72,6 +79,7 @@ class EqualisedSource(SourceView):
 
     def _read_with_fill(self, z: int, box: Box) -> tuple[NDArray[Any], NDArray[np.bool_]]:
         """Return a box (y, x) of a slice, and the mask of its padding and its data bar."""
+        # Padding is recognised by runs of equal values, so a margin is read that holds a whole run.
         around = tuple(slice(max(side.start - MIN_RUN_LENGTH, 0), side.stop + MIN_RUN_LENGTH) for side in box)
         values = self._source.plane(z, *around)
         unchanged = np.ones(values.shape, np.bool_)
@@ -82,10 +90,11 @@ class EqualisedSource(SourceView):
     def _measure_levels(self, z: int) -> tuple[Levels, float]:
         """Measure a slice's levels and strongest structure on a grid of pixels, which is read in bands."""
         height, width = (side.stop for side in self.valid)
-        row_step, column_step = (
-            -(-side // (MAX_CELLS_PER_SIDE * MAX_SAMPLES_PER_SIDE)) for side in (height, width)
-        )
-        band_height = -(-max(self.block[1], BAND_PIXELS // width) // row_step) * row_step
+        max_samples = MAX_CELLS_PER_SIDE * MAX_SAMPLES_PER_SIDE
+        row_step = ceil(height / max_samples)
+        column_step = ceil(width / max_samples)
+        min_band_height = max(self.block[1], BAND_PIXELS // width)
+        band_height = ceil(min_band_height / row_step) * row_step  # so that each band starts on the grid
         samples = []
         for top in range(0, height, band_height):
             parts = self._read_with_fill(z, (slice(top, min(top + band_height, height)), slice(0, width)))
@@ -146,22 +155,23 @@ def slice_adjustments(measured: Levels) -> list[BrightnessAdjustment]:
         warnings.simplefilter("ignore", RuntimeWarning)  # slices and parts that are empty
         mean = measured[:, 0]
         contrast = np.maximum(measured[:, 1], np.finfo(np.float32).tiny)
-        per_slice = np.nanmedian(measured, (2, 3), keepdims=True)
-        typical_mean, typical_contrast = np.nanmedian(per_slice, 0)
+        per_slice = np.nanmedian(measured, axis=(2, 3), keepdims=True)  # (slices, 2, 1, 1)
+        slice_mean = per_slice[:, 0]
+        slice_contrast = per_slice[:, 1]
+        typical_mean, typical_contrast = np.nanmedian(per_slice, axis=0)
 
-        # Shading is how a cell's brightness and contrast differ from those of its slice.
-        shading = np.stack(
-            [(mean - per_slice[:, 0]) / per_slice[:, 1], np.log(contrast / per_slice[:, 1])], 1
-        )
+        # Shading is how a cell's brightness ([:, 0]) and contrast ([:, 1]) differ from those of its slice.
+        shading = np.stack([(mean - slice_mean) / slice_contrast, np.log(contrast / slice_contrast)], axis=1)
 
-        # Only the shading that nearby slices do not have is removed.
+        # Only the shading that nearby slices do not have is removed. `firm_threshold` sets a small excess to
+        # 0.
         windows = [slice(max(z - NEIGHBOUR_SLICES, 0), z + NEIGHBOUR_SLICES + 1) for z in range(len(shading))]
         excess = firm_threshold(
             shading - np.stack([np.nanmedian(shading[window], 0) for window in windows]), TISSUE_VARIATION
         )
 
         # Bring each slice to the typical levels, and fill empty cells with the median of their slice.
-        gain = typical_contrast / per_slice[:, 1] * np.exp(-excess[:, 1])
+        gain = typical_contrast / slice_contrast * np.exp(-excess[:, 1])
         target = typical_mean + (shading[:, 0] - excess[:, 0]) * typical_contrast
         return [
             BrightnessAdjustment(*(np.where(np.isnan(part), np.nanmedian(part), part) for part in adjustment))
@@ -174,6 +184,7 @@ def _interpolate_cells(cells: Levels, image_box: Box, box: Box) -> Levels:
     for axis in (1, 0):
         count = cells.shape[axis]
         side = box[axis]
+        # Convert pixel centres to cell coordinates, and split these into a cell's index and a fraction.
         positions = (np.arange(side.start, side.stop) + 0.5) * count / image_box[axis].stop - 0.5
         first, weight = np.divmod(np.expand_dims(positions.clip(0, count - 1), 1 - axis), 1)
         before, after = (cells.take(first.ravel().astype(int) + n, axis, mode="clip") for n in (0, 1))

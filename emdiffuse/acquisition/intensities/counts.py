@@ -1,4 +1,7 @@
-"""Recognise images of a few electron counts, whose restoration lies between the integers."""
+"""Recognise images with only a few electron counts per pixel.
+
+Their restored values lie between the integers, so they are processed as float32 instead of being rounded.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +13,7 @@ from emdiffuse.readers.base import Source
 from emdiffuse.runtime.mentions import announce
 
 MAX_COUNT_RANGE = 10
-"""Largest range of values for which rounding costs a noticeable part of the gain."""
+"""Largest range of values at which rounding would undo a noticeable part of the denoising."""
 WINDOW_SIDE = 128
 """Side of the windows that are examined, in pixels."""
 
@@ -22,10 +25,8 @@ def has_few_counts(source: Source) -> bool:
     depth = source.shape[0]
     height, width = (side.stop for side in source.valid)
 
-    # Windows lie at the centre and at both ends of each axis.
-    tops, lefts = (
-        dict.fromkeys(max(n - WINDOW_SIDE, 0) * k // 2 for k in (1, 0, 2)) for n in (height, width)
-    )
+    tops = _window_starts(height)
+    lefts = _window_starts(width)
     low = np.inf
     high = -np.inf
     for z, top, left in product(dict.fromkeys((0, depth // 2, depth - 1)), tops, lefts):
@@ -38,6 +39,12 @@ def has_few_counts(source: Source) -> bool:
         if high - low > MAX_COUNT_RANGE:
             return False
     return bool(high > low)
+
+
+def _window_starts(length: int) -> list[int]:
+    """Return the distinct starts of the windows at the centre and at both ends of an axis."""
+    last = max(length - WINDOW_SIDE, 0)
+    return list(dict.fromkeys((last // 2, 0, last)))
 
 
 def use_float32_for_low_counts(source: Source) -> bool:

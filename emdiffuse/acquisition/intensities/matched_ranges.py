@@ -1,11 +1,14 @@
 """Give the slices of a volume intensity ranges in which the same tissue has the same value.
 
-1. Each slice is compared with the preceding one (`same_tissue`).
-2. These changes show the flicker of each slice (`slice_flicker`).
-3. The *steady* range of a slice is that without flicker. It follows jumps of brightness or contrast at once.
-   Otherwise it covers the content of the nearby slices, and changes so slowly that a network does not notice.
-   A slice whose range is `find_locally_changed`, as by charging, does not affect it.
-4. The *matched* range is the steady range with the flicker of the slice.
+The *range* of a slice is the pair of low and high intensities by which it is normalised.
+
+1. The brightness and contrast of each slice are compared with those of the preceding one (`same_tissue`).
+2. These changes give the *flicker* of each slice: its deviation from the trend along z (`slice_flicker`).
+3. The *steady* range of a slice is its range without flicker. It follows a *jump*, a lasting change of
+   brightness or contrast, at once. Otherwise it covers the intensities of the nearby slices, and changes so
+   slowly that a network does not notice. It ignores slices whose range is widened by only a part of the
+   field, as by charging (`find_locally_changed`).
+4. The *matched* range is the steady range with the flicker of the slice put back.
 
 A network sees each slice scaled by its matched range, in training as in a restoration. Mapping the result
 back by the steady range removes the flicker. Missing and uniform slices are skipped; both ranges depend on
@@ -93,6 +96,7 @@ def matched_ranges(slices: Sequence[SliceStatistics], missing: Collection[int] =
     matched = correction.undo(steady)
 
     def for_all_slices(ranges: Values) -> Values:
+        """Interpolate the ranges of the usable slices to the skipped ones."""
         return round_ranges(np.interp(np.arange(len(slices)), indices, side) for side in ranges)
 
     return MatchedRanges(for_all_slices(matched), for_all_slices(steady))
@@ -112,7 +116,7 @@ def _measure_change(first: SliceStatistics, second: SliceStatistics) -> Intensit
     gap = max(first.low, second.low) - min(first.high, second.high)
     if gap < max(first.width, second.width):
         return _no_change(second)
-    # No range could serve both, so each keeps its own.
+    # The two ranges are too far apart for one range to serve both, so one is mapped onto the other.
     before, after = ((plane.low + plane.high) / 2 for plane in (first, second))
     return IntensityChange(before, after, second.width / first.width, 0.0, 0.0)
 
@@ -124,7 +128,7 @@ def _find_jumps(changes: SliceChanges, correction: LinearMap, contrast: Values) 
     shift = correction(changes.after) - before
     gain = changes.gain * correction.gain / preceding_correction.gain
 
-    # Ignore the changes that are small or uncertain.
+    # Ignore the changes that are small or uncertain: `firm_threshold` sets those within the tolerance to 0.
     level_tolerance = np.maximum(MIN_JUMP_SIGNIFICANCE * changes.level_error, MIN_RELATIVE_JUMP * contrast)
     gain_tolerance = np.maximum(MIN_JUMP_SIGNIFICANCE * changes.gain_error, MIN_RELATIVE_JUMP)
     shift = firm_threshold(shift, level_tolerance)
@@ -141,8 +145,9 @@ def _smooth_ranges(ranges: Values, is_changed: NDArray[np.bool_], jumps: LinearM
     """Return ranges (2, N) that cover the usual ones nearby, and change slowly except at the jumps."""
     # A locally changed slice takes the narrowest range nearby.
     nearby = _neighbour_ranges(ranges, jumps, COMPARISON_RADIUS)
-    narrowest = np.diff(nearby, axis=0).argmin(1, keepdims=True)
-    ranges = np.where(is_changed, np.take_along_axis(nearby, narrowest, 1)[:, 0], ranges)
+    widths = np.diff(nearby, axis=0)  # (1, neighbour, N)
+    narrowest = widths.argmin(axis=1, keepdims=True)
+    ranges = np.where(is_changed, np.take_along_axis(nearby, narrowest, axis=1)[:, 0], ranges)
 
     # A median filter removes unusual ranges.
     usual = np.median(_neighbour_ranges(ranges, jumps, OUTLIER_RADIUS), 1)
@@ -152,7 +157,7 @@ def _smooth_ranges(ranges: Values, is_changed: NDArray[np.bool_], jumps: LinearM
     covering = np.stack([lows.min(0), highs.max(0)])
 
     # Smooth the result with a triangular window.
-    weights = np.bartlett(2 * BLEND_RADIUS + 3)[1:-1]
+    weights = np.bartlett(2 * BLEND_RADIUS + 3)[1:-1]  # without the zeros at its ends
     candidates = _neighbour_ranges(covering, jumps, BLEND_RADIUS)
     total = np.zeros_like(ranges)
     # The order of the sum is fixed, so that a part of a volume gets the same bits.

@@ -1,8 +1,10 @@
 """Derive each slice's intensity range from its statistics, and find slices that cannot be trusted.
 
+* The *range* of a slice is the pair of low and high intensities by which it is normalised. The ranges of N
+  slices form an array (2, N).
 * A separate image has its own range, which ignores particles (gold, precipitates). The slices of a volume
-  get theirs from `matched_ranges`, which ignores one that is widened by a part of its field, as by charging
-  (`find_locally_changed`).
+  get their ranges from `matched_ranges`. That ignores a slice whose range is widened by only a part of its
+  field, as by charging (`find_locally_changed`).
 * A *doubtful* slice is identical to the previous one, uniform between slices that are not, or faint or
   saturated between slices that show the specimen. Elsewhere, such a slice may be plain resin or padding.
 * These decisions depend only on the slices nearby (`SLICES_PER_PART`), so any part of a volume can be
@@ -166,7 +168,7 @@ def image_ranges(images: Sequence[SliceStatistics]) -> NDArray[np.float64]:
     """Return the scaling range (2, N) of separate images."""
     raw = raw_ranges(images, images=True)
     extremes = np.array([(image.lowest, image.highest) for image in images]).T
-    # a uniform image has nothing to scale, but needs a range that its digits can express
+    # A uniform image has no range, so it gets one around its value that is wide enough to survive rounding.
     padding = np.where(extremes[0] == extremes[1], np.maximum(0.5, 1e-6 * np.abs(extremes[0])), 0.0)
     return round_ranges(np.where(np.isnan(raw), extremes + padding * [[-1], [1]], raw))
 
@@ -179,9 +181,9 @@ def round_ranges(ranges: Iterable[NDArray[np.float64]]) -> NDArray[np.float64]:
 def find_locally_changed(slices: Sequence[SliceStatistics], usable: Sequence[int]) -> NDArray[np.bool_]:
     """Return a mask (N,) of the slices whose range is much wider on one side than that of two nearby ones.
 
-    Brightness and contrast change both sides of the median alike. One side alone is changed by a part of the
-    field, and scaling by it would give all other tissue of the slice another brightness. Only the
-    `usable` slices are compared.
+    A change of brightness or contrast affects the halves of the range below and above the median alike. If
+    only one half grows, a part of the field has changed, and scaling by this range would give all other
+    tissue of the slice another brightness. Only the `usable` slices are compared.
     """
     levels = np.full((3, len(slices)), np.nan)
     for z in usable:
@@ -189,16 +191,20 @@ def find_locally_changed(slices: Sequence[SliceStatistics], usable: Sequence[int
 
     # How much the dark and the bright half of each range exceed those of each nearby slice.
     padded = np.pad(levels, ((0, 0), (COMPARISON_RADIUS, COMPARISON_RADIUS)), constant_values=np.nan)
-    own = levels[..., None]
-    others = sliding_window_view(padded, 2 * COMPARISON_RADIUS + 1, axis=1)
+    own = levels[..., None]  # (low, median or high; N; 1)
+    others = sliding_window_view(padded, 2 * COMPARISON_RADIUS + 1, axis=1)  # (3, N, neighbour)
     with np.errstate(all="ignore"):
-        growth = np.diff(own, axis=0) / np.diff(others, axis=0)
+        growth = np.diff(own, axis=0) / np.diff(others, axis=0)  # (dark or bright half, N, neighbour)
 
-    # One half must have grown more than the other, and by moving its own end.
-    moved = np.abs(own - others)[::2]
-    wider = (growth > MIN_ASYMMETRY * np.maximum(growth[::-1], 1)) & (moved > 2 * moved[::-1])
-    wider &= own[2] - own[0] < MAX_RANGE_GROWTH * (others[2] - others[0])
-    return np.asarray((wider.sum(2) >= 2).any(0))
+    # One half must have grown more than the other, and by moving its own end rather than the median.
+    end_movement = np.abs(own - others)[::2]  # of the low end and of the high end
+    other_half_growth = growth[::-1]
+    other_end_movement = end_movement[::-1]
+    wider = growth > MIN_ASYMMETRY * np.maximum(other_half_growth, 1)
+    wider &= end_movement > 2 * other_end_movement
+    wider &= own[2] - own[0] < MAX_RANGE_GROWTH * (others[2] - others[0])  # the widths of the whole ranges
+    neighbours_exceeded = wider.sum(axis=2)
+    return np.asarray((neighbours_exceeded >= 2).any(axis=0))
 
 
 def raw_ranges(slices: Sequence[SliceStatistics], images: bool = False) -> NDArray[np.float64]:
@@ -214,6 +220,8 @@ def apply_particle_option(
     """Widen each image's range to include its particles if they are `restored`; otherwise warn of any."""
     if restored:
         return [replace(plane, tissue=plane.extent) for plane in slices]
+    # Both ranges are (2, N). Warn if the particles, scaled so that the tissue spans -1 to 1, exceed what a
+    # network accepts.
     tissue, extent = np.array([(plane.tissue, plane.extent) for plane in slices]).transpose(1, 2, 0)
     if (2 * np.abs(extent - tissue.mean(0)) > MAX_NETWORK_INPUT * np.ptp(tissue, axis=0)).any():
         warn_once(

@@ -1,9 +1,12 @@
 """Find the flicker in a series of slices, from the changes of the same tissue between them.
 
-*Flicker* is what distinguishes a slice from the trend of those around it, so drift and lasting jumps are not
-flicker. It counts only if it clearly exceeds the error of the comparison.
+*Flicker* is the deviation of a slice's brightness or contrast from the trend of the slices around it, so slow
+drift and lasting jumps are not flicker. It is corrected only if it clearly exceeds the error of the
+measurement.
 
-The N slices are the last axis of all arrays. Any axes before it hold separate series, such as those of cells.
+The N slices are the last axis of all arrays. Axes before it hold separate series, such as those of different
+regions. Arrays of *neighbours* have an extra first axis of length 2 * reach + 1, for the slices from `reach`
+before to `reach` after each slice. The slice itself is at index `reach`.
 """
 
 from __future__ import annotations
@@ -30,7 +33,7 @@ FLICKER_LIMIT_FACTOR = 1.8
 """Multiple of the usual second difference beyond which a slice differs by more than flicker. It equals three
 standard deviations of the flicker."""
 STRUCTURE_RATIO_RANGE = (1.9, 2.4)
-"""Ratio of the structure in nearby slices from which less flicker is removed, and from which none is."""
+"""Ratios of the most to the least detail among nearby slices, between which the correction fades to zero."""
 MIN_SIGNIFICANCE = 2.0
 """Standard errors up to which flicker is ignored; it counts in full from twice as many."""
 MIN_RELATIVE_ERROR = 0.005
@@ -56,7 +59,12 @@ class LinearMap(NamedTuple):
 
 
 class SliceChanges(NamedTuple):
-    """The `Change` from the preceding slice to each slice; there is none for the first."""
+    """How the same tissue changes from the preceding slice to each slice; the first slice has no change.
+
+    * before, after: the brightness of that tissue in the preceding slice, and in this one.
+    * gain: its contrast in this slice, divided by that in the preceding one.
+    * level_error, gain_error: the standard error of `after`, and the relative one of `gain`.
+    """
 
     before: Values
     after: Values
@@ -73,12 +81,16 @@ class SliceChanges(NamedTuple):
 def neighbour_values(values: Values, reach: int) -> Values:
     """Return the values (..., N) around each slice, (2 * reach + 1, ..., N); the ends are repeated."""
     count = values.shape[-1]
-    indices = np.arange(count) + np.arange(-reach, reach + 1)[:, None]
-    return np.ascontiguousarray(np.moveaxis(values[..., indices.clip(0, count - 1)], -2, 0))
+    indices = np.arange(count) + np.arange(-reach, reach + 1)[:, None]  # (neighbour, N)
+    gathered = values[..., indices.clip(0, count - 1)]  # (..., neighbour, N)
+    return np.ascontiguousarray(np.moveaxis(gathered, -2, 0))
 
 
 def maps_from_neighbours(steps: LinearMap, reach: int) -> LinearMap:
-    """Chain the steps between slices into mappings from the neighbours to each slice."""
+    """Chain the steps between slices into mappings from the neighbours to each slice.
+
+    `steps` maps the intensities of each slice's predecessor to its own. The result has an axis of neighbours.
+    """
     count = steps.gain.shape[-1]
     # Beyond the ends, nothing changes.
     ends = [(0, 0)] * (steps.gain.ndim - 1) + [(reach, reach)]
@@ -87,10 +99,12 @@ def maps_from_neighbours(steps: LinearMap, reach: int) -> LinearMap:
     gains = np.ones((2 * reach + 1, *steps.gain.shape))
     offsets = np.zeros_like(gains)
     for distance in range(1, reach + 1):
+        # An earlier neighbour takes one step forward, and then the mapping of the next nearer neighbour.
         earlier = reach - distance
         step = slice(earlier + 1, earlier + 1 + count)
         gains[earlier] = gains[earlier + 1] * gain[..., step]
         offsets[earlier] = offsets[earlier + 1] + gains[earlier + 1] * offset[..., step]
+        # A later neighbour takes one step backward, which is the inverse of its own step.
         later = reach + distance
         step = slice(later, later + count)
         gains[later] = gains[later - 1] / gain[..., step]
@@ -137,7 +151,8 @@ def _estimate_flicker(differences: Values, errors: Values) -> Values:
     centre = FLICKER_RADIUS
     nearest = slice(centre - NEAREST_RADIUS, centre + NEAREST_RADIUS + 1)
 
-    # Estimate the flicker as if the neighbours were steady.
+    # Estimate the flicker as if the neighbours were steady. `firm_threshold` sets differences within the
+    # tolerance to zero, and keeps those beyond twice the tolerance.
     # Errors are added in full, since a growing structure biases consecutive steps in the same way.
     cumulative_errors = np.cumsum(neighbour_values(errors, FLICKER_RADIUS), 0)
     tolerance = MIN_SIGNIFICANCE * np.maximum(np.abs(cumulative_errors - cumulative_errors[centre]), errors)
@@ -149,8 +164,9 @@ def _estimate_flicker(differences: Values, errors: Values) -> Values:
     trend = _local_trend(differences, limits)
 
     # Blend the two by how significantly the nearby slices flicker.
-    significance = second_differences / neighbour_values(errors, 1)[1:].max(0)
-    significance[..., [0, -1]] = np.nan
+    _, error_from_previous, error_to_next = neighbour_values(errors, reach=1)
+    significance = second_differences / np.maximum(error_from_previous, error_to_next)
+    significance[..., [0, -1]] = np.nan  # the end slices have no second difference
     typical_significance = np.nanmedian(neighbour_values(significance, FLICKER_RADIUS), 0)
     trend_weight = np.interp(typical_significance, FLICKER_SIGNIFICANCE_RANGE, (0, 1))
     return np.asarray(isolated + trend_weight * (trend - isolated))
@@ -166,20 +182,24 @@ def _local_trend(differences: Values, limits: Values) -> Values:
     distances = np.arange(-FLICKER_RADIUS, FLICKER_RADIUS + 1).reshape(-1, *[1] * limits.ndim)
     indices = np.arange(count) + distances
     in_stack = (indices >= 0) & (indices < count)
-    median = np.nanmedian(np.where(in_stack & in_stack[::-1], differences, np.nan), 0)
+    in_symmetric_window = in_stack & in_stack[::-1]  # equally many neighbours on both sides
+    median = np.nanmedian(np.where(in_symmetric_window, differences, np.nan), axis=0)
     values = differences.clip(median - limits, median + limits)
 
     # Fit the line by weighted ridge regression, and evaluate it at distance 0.
     weights = in_stack * np.exp(-0.5 * (distances / TREND_SIGMA) ** 2) * np.ones_like(values)
-    centre = np.average(np.broadcast_to(distances, weights.shape), 0, weights)
+    centre = np.average(np.broadcast_to(distances, weights.shape), axis=0, weights=weights)
     offsets = distances - centre
-    variance = np.average(offsets**2, 0, weights)
-    slope = np.average(offsets * values, 0, weights) / (variance + SLOPE_PENALTY)
-    return np.asarray(np.average(values, 0, weights) - slope * centre)
+    variance = np.average(offsets**2, axis=0, weights=weights)
+    slope = np.average(offsets * values, axis=0, weights=weights) / (variance + SLOPE_PENALTY)
+    return np.asarray(np.average(values, axis=0, weights=weights) - slope * centre)
 
 
 def gain_to_excess(gain: Values) -> Values:
-    """Return by how much a gain exceeds 1, or minus that of its inverse: nearly the logarithm, but exact."""
+    """Put a gain on a scale that is symmetric about 0: a gain of 1.2 becomes 0.2, and 1 / 1.2 becomes -0.2.
+
+    This resembles the logarithm, but needs only basic arithmetic.
+    """
     return np.where(gain > 1, gain - 1, 1 - 1 / gain)
 
 

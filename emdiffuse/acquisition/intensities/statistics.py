@@ -2,12 +2,12 @@
 
 * A slice is measured in parts (`_measured_parts`): all of a small slice, evenly spaced windows of a large
   one. Only the pixels on a regular grid are kept: at most about `MAX_SAMPLES`.
-* Pixels without specimen are ignored: values that are not finite, fill (`imaging.fill`), and pixels outside
-  the rectangle of the image (a data bar).
+* Pixels without specimen are ignored: values that are not finite, *fill* (areas padded with a constant), and
+  the *data bar* (the microscope's strip of text below the image).
 * The range of a slice is that between the 0.5 and 99.5 percentiles of the rest. These depend on which
   structures are present rather than on how much of each, and are robust to outliers.
-* Rare bright or dark objects are particles if they lie on tissue. On an empty ground they are the specimen,
-  and the range includes them.
+* Rare bright or dark objects that lie on tissue are *particles*, such as gold. On an empty background, such
+  objects are the specimen itself, and the range includes them.
 * `ranges` interprets the measurements.
 """
 
@@ -49,7 +49,8 @@ HIGH_PERCENTILE = 99.5
 MAX_SAMPLES = 2**16
 """Approximate maximum number of pixels that are sampled from a slice."""
 MEASURED_SHARDS_PER_SIDE = 4
-"""Slices of up to this many shards a side are measured in full, larger ones in windows of equal area."""
+"""Slices of up to this many shards (files of the store) per side are measured in full. Larger ones are
+measured in windows of about the same total area."""
 MIN_SPECIMEN_FRACTION = 0.01
 """Fraction of specimen pixels from which a slice is measured."""
 MIN_SPECIMEN_SAMPLES = 64
@@ -57,7 +58,8 @@ MIN_SPECIMEN_SAMPLES = 64
 MAX_MODE_FRACTION = 0.2
 """If one value makes up this fraction of those samples or more, they show lettering rather than tissue."""
 MIN_MEDIAN_SAMPLES = 112**2
-"""Fewest samples for a median; in fewer, ordinary structures move one end of the range between slices."""
+"""Fewest samples for which a slice gets a median, which `ranges.find_locally_changed` needs. In smaller
+fields, ordinary structures move one end of the range from slice to slice."""
 PARTICLE_PERCENT = 5.0
 """Percentage of the darkest and of the brightest pixels of an image that may be particles."""
 PARTICLE_DISTANCE_FACTOR = 4.0
@@ -66,6 +68,8 @@ BLOCK_SIDE = 8
 """Side of the blocks whose means are compared to detect structure, in pixels."""
 MIN_TISSUE_STRUCTURE = 2.5
 """Factor by which these means vary more on tissue than they would with white noise alone."""
+MEDIAN_NORMAL_DIFFERENCE = 0.954
+"""Median absolute difference of two independent standard normal values."""
 FILL_EDGE_WIDTH = 8
 """Width of the zone beside fill in which an alignment may have mixed it with the tissue, in pixels."""
 
@@ -76,7 +80,7 @@ class _PartSample(NamedTuple):
     * values: the finite pixels on the sampling grid.
     * fill, edge: masks of those values that are fill, and of those that lie near fill.
     * structure: how much neighbouring blocks differ, relative to white noise.
-    * cells: see `same_tissue`.
+    * cells: the statistics of small squares, by which `same_tissue` compares consecutive slices.
     * digest: a fingerprint of values and positions; parts are combined by exclusive or.
     """
 
@@ -91,7 +95,8 @@ class _PartSample(NamedTuple):
 def _measured_parts(shape: Sequence[int]) -> list[tuple[slice, slice]]:
     """Return the parts (y, x) of every slice that are measured, for a volume of this shape (z, y, x).
 
-    Each is a shard of a small slice, or the first corner of one of the evenly spaced shards of a large one.
+    In a small slice, each part is a whole shard. In a large one, it is the top left corner of one of some
+    evenly spaced shards.
     """
     sides = []
     for length, step in zip(shape[1:], shard_shape(shape)[1:], strict=True):
@@ -100,7 +105,9 @@ def _measured_parts(shape: Sequence[int]) -> list[tuple[slice, slice]]:
         if shard_count <= MEASURED_SHARDS_PER_SIDE:
             size = step
         else:
+            # The parts share the measured length, and each is rounded down to whole chunks.
             size = MEASURED_SHARDS_PER_SIDE * step // part_count // CHUNK_SHAPE[1] * CHUNK_SHAPE[1]
+        # Divide the axis into `part_count` equal intervals, and take the shard at the middle of each.
         starts = [(2 * i + 1) * shard_count // (2 * part_count) * step for i in range(part_count)]
         sides.append([slice(start, min(start + size, length)) for start in starts])
     return [(y, x) for y in sides[0] for x in sides[1]]
@@ -148,6 +155,7 @@ def _sample_part(
     digest.update(np.ascontiguousarray(plane).data)
     rows, columns = (max(side.stop - start, 0) for side, start in zip(valid, corner, strict=True))
     plane = plane[:rows, :columns]  # the data bar follows the image
+    # The sampled pixels are those whose coordinates in the whole slice are multiples of `step`.
     grid = tuple(slice(-start % step, None, step) for start in corner)
     filled = fill_mask(plane)
     near_fill = _near_fill(filled)
@@ -172,16 +180,21 @@ def _near_fill(filled: NDArray[np.bool_]) -> NDArray[np.bool_]:
 
 
 def _structure_ratios(plane: NDArray[Any], step: int) -> NDArray[np.float64]:
-    """Return how much neighbouring blocks differ, in every `step`-th row; the median is 1 for white noise."""
+    """Return how much the means of horizontally adjacent blocks differ, relative to the noise within them.
+
+    Only every `step`-th row of blocks is used. The median of the ratios is 1 for white noise.
+    """
     rows, columns = (side // BLOCK_SIDE for side in plane.shape)
-    blocks = plane[: rows * BLOCK_SIDE, : columns * BLOCK_SIDE].reshape(
-        rows, BLOCK_SIDE, columns, BLOCK_SIDE
-    )[::step]
-    pixels = blocks.transpose(1, 3, 0, 2).astype(np.float64, "C")  # sums over the first axes are fastest
+    whole_blocks = plane[: rows * BLOCK_SIDE, : columns * BLOCK_SIDE]
+    blocks = whole_blocks.reshape(rows, BLOCK_SIDE, columns, BLOCK_SIDE)[::step]  # (row, y, column, x)
+    # Reorder to (y, x, row, column), because sums over the first axes are fastest.
+    pixels = blocks.transpose(1, 3, 0, 2).astype(np.float64, order="C")
     with np.errstate(all="ignore"):
-        means = pixels.mean((0, 1))
-        noise = pixels.std((0, 1))
-        ratios = BLOCK_SIDE * np.abs(np.diff(means)) / (0.954 * np.minimum(noise[:, 1:], noise[:, :-1]))
+        means = pixels.mean(axis=(0, 1))
+        noise = pixels.std(axis=(0, 1))
+        pair_noise = np.minimum(noise[:, 1:], noise[:, :-1])
+        # With white noise, the mean of a block has a standard deviation of noise / BLOCK_SIDE.
+        ratios = BLOCK_SIDE * np.abs(np.diff(means)) / (MEDIAN_NORMAL_DIFFERENCE * pair_noise)
     return np.asarray(ratios[np.isfinite(ratios)])
 
 
@@ -190,18 +203,18 @@ def _statistics_from_samples(samples: Sequence[_PartSample]) -> SliceStatistics:
     *arrays, digests = zip(*samples, strict=True)
     values, fill, edge, structure, cells = (np.concatenate(parts, -1) for parts in arrays)
 
-    # Find the range of the specimen. Rare objects are particles on tissue, but specimen on an empty ground.
+    # Find the range of the specimen, and its variants without particles (`tissue`) and with all (`extent`).
     low = high = np.nan
     tissue = extent = (np.nan, np.nan)
     specimen = _specimen_values(values, fill, edge)
     if len(specimen) > MIN_SPECIMEN_FRACTION * len(values) or _is_small_specimen(specimen):
-        low, high = np.percentile(specimen, [LOW_PERCENTILE, HIGH_PERCENTILE], method="inverted_cdf").astype(
-            float
-        )
+        percentiles = np.percentile(specimen, [LOW_PERCENTILE, HIGH_PERCENTILE], method="inverted_cdf")
+        low, high = percentiles.astype(float)
         extent = _range_with_particles(specimen, low, high)
         if not structure.size or np.median(structure) > MIN_TISSUE_STRUCTURE:
             tissue = _range_without_particles(specimen, low, high)
         else:
+            # The background is empty, so rare objects are the specimen. Include them if they stand far out.
             if extent[1] - extent[0] > 2 * (high - low):
                 low, high = extent
             tissue = (low, high)
@@ -245,9 +258,8 @@ def _range_with_particles(specimen: NDArray[Any], low: float, high: float) -> tu
 
 def _range_without_particles(specimen: NDArray[Any], low: float, high: float) -> tuple[float, float]:
     """Narrow an intensity range to exclude particles."""
-    dark, middle, bright = np.percentile(specimen, [PARTICLE_PERCENT, 50, 100 - PARTICLE_PERCENT]).astype(
-        float
-    )
+    percentiles = np.percentile(specimen, [PARTICLE_PERCENT, 50, 100 - PARTICLE_PERCENT])
+    dark, middle, bright = percentiles.astype(float)
     lower_limit = middle - PARTICLE_DISTANCE_FACTOR * (middle - dark)
     upper_limit = middle + PARTICLE_DISTANCE_FACTOR * (bright - middle)
     if not (dark < middle < bright) or (lower_limit <= low and high <= upper_limit):
@@ -327,6 +339,7 @@ class StackStatistics:
             intensity = Intensity(minimum=lowest, maximum=highest, low=low, high=high, invert=invert)
             return intensity if (ranges == ranges[:, :1]).all() else intensity.with_ranges(ranges)
 
+        # In a volume, `matched` ranges follow the brightness flicker of each slice, and `steady` ones do not.
         matched, steady = matched_ranges(self.slices, missing)
         raw[:, sorted(missing)] = np.nan
         warn_low_contrast(where, raw, np.maximum(matched[1] - matched[0], self.typical.width), self.dtype)
