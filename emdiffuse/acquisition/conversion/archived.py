@@ -1,5 +1,7 @@
 """Continue a stack whose earlier raw files were archived: their slices come from its converted store.
 
+A file is *archived* if the user has moved it away after its conversion.
+
 The stack keeps its numbering, and the new store records the checksums of the archived files as before. So
 the result is that of the whole stack, and the files can be brought back at any time.
 """
@@ -35,6 +37,7 @@ def open_with_archived_files(
 ) -> Source:
     """Open a dataset's present `files` together with the `archived` ones, whose slices its `store` holds."""
     metadata = parse_metadata(VolumeMetadata, read_raw_metadata(metadata_file(store)), store)
+    # `names` holds the file name of each stored slice, or "" for a slice that was absent.
     names = metadata.slice_files or [Path(source.path).name for source in metadata.sources]
     counts = Counter(names)
     depths = {file: counts[file.name] for file in archived}
@@ -101,5 +104,6 @@ class PartlyArchivedSource(SourceView):
     def _read_store(self, z0: int, z1: int, y: slice, x: slice) -> NDArray[Any]:
         if self.upright:
             return self._array[slice(z0, z1), y, x]
+        # The raw files are stored bottom-up but the store is upright, so flip its rows back.
         height = self.shape[1]
         return self._array[slice(z0, z1), mirror_range(y, height), x][:, ::-1]

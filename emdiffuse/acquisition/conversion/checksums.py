@@ -52,7 +52,7 @@ def source_checksums(
         return (SourceFile(path=source.name, bytes=len(source.metadata), sha256=source_state(source)),)
     whole = store is not None and _was_hashed_whole(store)
     files = list(file_checksums(source.files, name, source.checksums, journal, whole))
-    for position, file in source.archived.items():
+    for position, file in source.archived.items():  # files that were moved away keep their recorded checksum
         files.insert(position, file)
     return tuple(files)
 
@@ -97,11 +97,13 @@ def file_checksums(
 
     step, unit = ("checksums", "piece") if large else ("whole checksums", "file")
     results = journal.map(step, hash_pieces, len(pieces), f"checksums {name}", unit, threads=HASHING_THREADS)
+    # Concatenate the digests of each file's pieces. For a file of one piece, this is its checksum.
     hashes: dict[Path, str] = dict.fromkeys(sizes, "")
     for piece, sha256 in zip(pieces, results, strict=True):
         hashes[piece.file] += sha256
 
     def describe(path: Path) -> SourceFile:
+        """Return the checksum of a file in pieces, of a whole file, or else of a folder."""
         size = sum(sizes[file] for file in contents[path])
         if path in large:
             return SourceFile(

@@ -1,5 +1,9 @@
 """Present a source as an acquired volume without writing it.
 
+A *source* is a lazily read raw stack, which `acquire` would convert to a store. To *screen* it is to search
+for defective slices. A slice is *trusted* unless it is missing or unusable. The *range* of a slice is the
+pair of intensities by which it is normalised, and depends on the slices around it.
+
 * `SourceVolume.measured_around` returns a `Volume` whose pixels and metadata equal those that `acquire`
   would store, for the requested slices and the trusted ones around them. It is not valid for other slices.
 * Each slice is measured once; its statistics take a few hundred bytes.
@@ -53,7 +57,7 @@ CACHE_BYTES = 2**28
 SCREENED_SLICES = 32
 """Number of slices of a large stack that are screened at once."""
 SUPPORT_SLICES = matching.INFLUENCE_RADIUS + 3
-"""Usable slices on each side that affect a slice's range; three of them by its interpolation."""
+"""Number of usable slices on each side that can affect a slice's range, including three for interpolation."""
 
 
 class _LocalMetadata(NamedTuple):
@@ -88,7 +92,8 @@ class SourceVolume:
         )
         self._is_screened_in_parts = not images and is_screened_in_parts(source)
         self._screened_parts: ThreadSafeCache[Source] = ThreadSafeCache(capacity=64)
-        # Not whole volumes, which refer back to this object: such a cycle would keep the file open.
+        # Only metadata are cached. A `Volume` refers back to this object, and the cycle would keep files
+        # open.
         self._metadata_cache: ThreadSafeCache[_LocalMetadata] = ThreadSafeCache(capacity=64)
         if self._is_screened_in_parts and source.damage is not None:
             from emdiffuse.acquisition.defects.damage_mask import check_damage_mask  # loads OpenCV
@@ -126,6 +131,7 @@ class SourceVolume:
                 self._decoded_slices.get(z, partial(self._corrected_source(z).read, z, z + 1)) for z in zs
             )
             return np.stack([plane[0, y, x] for plane in planes])
+        # Consecutive slices that were screened together are read together.
         runs = ((source, list(run)) for source, run in itertools.groupby(zs, self._corrected_source))
         return np.concatenate([source.read(run[0], run[-1] + 1, y, x) for source, run in runs])
 

@@ -1,4 +1,8 @@
-"""The provenance of converted and derived datasets, as both their jobs and the workflow compute it."""
+"""The provenance of converted and derived datasets, as both their jobs and the workflow compute it.
+
+A *provenance* records the stage, settings and inputs from which a store was made. Its hash tells whether an
+existing store is still current.
+"""
 
 from __future__ import annotations
 
@@ -106,6 +110,7 @@ def conversion_provenance(dataset: Dataset, recorded: Provenance) -> Provenance:
     What a conversion finds in the files, such as corrections or their voxel size, is taken from `recorded`.
     """
     conversion = ConversionSettings.of(dataset)
+    # Sides of the voxel size that the user left open are taken from the earlier conversion.
     given = conversion.voxel_size or ()
     recorded_size: Any = recorded.settings.get("voxel_size") or given
     size = [side or recorded_side for side, recorded_side in zip(given, recorded_size, strict=False)]

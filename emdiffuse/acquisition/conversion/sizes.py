@@ -39,10 +39,13 @@ def agreed_voxel_size(
     if z is None or y is None or x is None:
         spacing, y, x = _size_from_source(source, complete_voxel_size(given, stated_size), images, square)
         z = z or spacing
+
+    # Rectangular pixels are resampled to their shorter side. If the user gave that size, the source's own
+    # sides are returned, because the resampling comes later.
     sides = [side for side in stated_size[1:] if side is not None]
     is_shorter_side = y == x and len(sides) == 2 and abs(y - min(sides)) <= SIZE_TOLERANCE * y
     if is_shorter_side and not (square or override):
-        y, x = sides  # the given size is that after resampling
+        y, x = sides
     if not override:
         _require_agreement(source.name, stated_size, (z, y, x), images)
     if square:

@@ -1,10 +1,13 @@
 """Copy pixels into an image array and measure them, in tasks for several jobs (`runtime.journal`).
 
-* The array is cut into *slabs*: the fewest whole shards that cover a block of the source, which it decodes at
-  once. A slab is written by one process, and each of its shards by one thread.
+* A *shard* is a box of the array that is stored as one file; its shape is `array.chunk`. A *block* is a box
+  that the source decodes at once.
+* The array is cut into *slabs*, each the fewest whole shards that cover a block. A slab is written by one
+  process, and each of its shards by one thread.
 * A slab of one shard is read directly. A larger one (the slices of a row of shards, for most TIFF files) is
   collected in memory up to `MAX_SLAB_BYTES`, and beyond that in a scratch file beside the store.
-* Slices are measured in the array, so that no number depends on the format, or on jobs and threads.
+* Intensities are measured in the written array, so they do not depend on the source's format, or on the
+  number of jobs and threads.
 """
 
 from __future__ import annotations
@@ -49,6 +52,7 @@ def default_thread_count() -> int:
 def open_shared_array(path: Path, shape: Sequence[int], dtype: DTypeLike, journal: Journal) -> Array:
     """Open the image array that all processes write; creating it again changes nothing."""
     array = create_image_array(path, shape, dtype, keep_chunks=True, check=journal.require_current)
+    # Chunks that equal those of an earlier version of the store are hard-linked to them, to save space.
     if journal.memory and journal.memory.earlier:
         array.earlier = journal.memory.earlier / path.name
     return array
@@ -76,6 +80,7 @@ def copy_into_array(
     is_single_shard = slab_shape == array.chunk
 
     def write_shard(shard: Box, values: NDArray[Any]) -> tuple[float, float]:
+        """Write a shard, and return its lowest and highest value."""
         array[shard] = values
         return finite_extremes(values[:, : max(valid[0].stop - shard[1].start, 0)])  # above the data bar
 
@@ -118,6 +123,7 @@ def _copy_slab(
     """Read a slab layer by layer into a buffer, and return the results of writing it shard by shard."""
     shards = [box for _, box in overlapping_cells(slab, array.chunk, array.shape)]
     itemsize = array.dtype.itemsize
+    # The buffer holds the shards one after another, each in C order. `offsets` are their starts, in bytes.
     offsets = list(accumulate((prod(shape_of(shard)) * itemsize for shard in shards), initial=0))
     zs, rows, columns = slab
     depth = block[0]

@@ -1,4 +1,7 @@
-"""Inspect a raw dataset before it is converted, in the same way as `enhance` inspects its input."""
+"""Inspect a raw dataset before it is converted, in the same way as `enhance` inspects its input.
+
+The *survey* holds the measurements of the data from which the way to restore them is decided.
+"""
 
 from __future__ import annotations
 
