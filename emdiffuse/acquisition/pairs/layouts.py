@@ -1,11 +1,15 @@
 """Find image pairs in folders: which file is which image of which field.
 
+A *pair* is two images of one *field* of view: a noisy or coarse input ("moving") and a clean target
+("fixed"). A *role* is the folder or word in a path that says which of the two an image is. A *layout* is a
+way of naming the files.
+
 * Hidden files and folders, and the case of extensions, are ignored.
 * A *pattern* names the files below a folder with placeholders: ``{role}`` (which image of the pair, by one
   of `INPUT_WORDS` or `TARGET_WORDS`), ``{field}``, and optionally ``{specimen}`` and ``{level}`` (noise or
   zoom level). A placeholder matches anything but a slash.
-* Other names are paired by `names`, if the images show the same fields. The noisier or coarser side is
-  the input, unless the user names the `roles`. Two stacks are paired page by page.
+* For other layouts, the module `names` proposes pairs, and the images must confirm them. The noisier or
+  coarser side is the input, unless the user names the `roles`. Two stacks are paired page by page.
 * In a dwell-time series (``<region>/<stem>_<number>.tif``) all numbers but the highest are noisy images of
   one field, and the highest is the clean one. The images must confirm this, since slices are numbered too.
 * If no scan is clean, the names of the noisy scans (`scans`) take the place of ``{role}``.
@@ -296,7 +300,12 @@ def _detect_layout(
 
 
 def _is_dwell_series(series: PairListing, reading: Reading) -> bool:
-    """Return whether short series begin noisier than they end, and are not pairs of each other."""
+    """Return whether numbered files are scans of increasing dwell time, rather than slices.
+
+    Each series must be short, and its first scan noisier than its last. The first scans of different fields
+    must not form pairs with each other, since that would suggest another layout.
+    """
+    # In reverse order, the first pair of each field is the one that remains in the dictionary.
     fastest_scans = tuple({pair.field: pair for pair in reversed(series.pairs)}.values())
     if not 0 < len(series.pairs) <= MAX_SERIES_LENGTH * len(fastest_scans):
         return False
@@ -361,7 +370,10 @@ def _pair_by_content(
 def _judge_candidates(
     candidates: dict[Roles, PairListing], file_count: int, reading: Reading
 ) -> tuple[list[Roles], list[Roles]]:
-    """Return the roles that show the same fields: those with a clear input (first), and those without."""
+    """Compare the images of the candidates, and return two lists of the roles that show the same fields.
+
+    In the first list, one role is clearly the input, and comes first. In the second, neither is.
+    """
     clear: list[Roles] = []
     unclear: list[Roles] = []
     for (first, second), listing in islice(candidates.items(), MAX_LAYOUTS_TRIED):
@@ -454,8 +466,8 @@ def _split_into_pages(listing: PairListing, reading: Reading) -> PairListing:
             )
         return [replace(pair, name=f"{pair.name}/{z}", field=f"{pair.field}/{z}", page=z) for z in kept]
 
-    if all(pages(pair) == [pair] for pair in listing.sample(4 * SAMPLED_PAIRS)):  # spares opening every file
-        return listing
+    if all(pages(pair) == [pair] for pair in listing.sample(4 * SAMPLED_PAIRS)):
+        return listing  # a sample has no stacks, so the other files are not opened
     return replace(listing, pairs=tuple(page for pair in listing.pairs for page in pages(pair)))
 
 

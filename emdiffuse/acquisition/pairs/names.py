@@ -41,12 +41,14 @@ class InputSide(Enum):
 
 def possible_roles(files: Sequence[str]) -> list[Roles]:
     """Return the roles by which the files could be paired, beginning with those that yield most pairs."""
+    # Try each part of each path as its role. Paths that are equal without their roles show the same field.
     roles_of_field: dict[tuple[int, str], set[str]] = defaultdict(set)
     for file in files:
         depth = file.count("/")
         for role in _roles_in(file):
             roles_of_field[depth, _field_name(file, role)].add(role)
 
+    # Count the fields that each two roles have in common, and keep the roles with over half the top count.
     counts: Counter[Roles] = Counter()
     for roles in roles_of_field.values():
         if len(roles) <= MAX_ROLES_PER_FIELD:
@@ -55,6 +57,7 @@ def possible_roles(files: Sequence[str]) -> list[Roles]:
     common = [roles for roles, count in counts.items() if 2 * count > highest_count]
     common.sort(key=lambda roles: (-counts[roles], -len("".join(roles)), roles))
 
+    # If there are exactly two subfolders, they are the likeliest roles.
     folders = sorted({dirname(file) for file in files})
     if len(folders) == 2 and all(folders):
         return [(folders[0], folders[1]), *common]

@@ -1,5 +1,6 @@
 """Read the two images of a pair, tell which is the input, and bring them onto matching pixels.
 
+* The *input* ("moving") is the noisy or coarse image, and the *target* ("fixed") is the clean one.
 * The input is only ever cropped, because a model must be trained on the noise that it will restore.
 * The target is cropped to the field of both, resampled if the ratio of the pixel sizes is not an integer, and
   given the type of the input. Registration does the rest.
@@ -103,10 +104,13 @@ def _compare_noise(first: NDArray[Any], second: NDArray[Any], corner: NDArray[An
     elif second_noise > DISTINCT_NOISE_RATIO * first_noise:
         side = InputSide.SECOND
 
-    # Noise in the second image leaves these gains equal, whereas detail that the first lacks raises one.
+    # Regress the second image on the first in a fine and a coarse band. Noise in the second image does not
+    # change these slopes, but blur in the first raises the fine one.
     fine_gain = _regression_slope(_band_pass(first, fine=1, coarse=2), _band_pass(second, fine=1, coarse=2))
     coarse_gain = _regression_slope(_band_pass(first, fine=4, coarse=8), _band_pass(second, fine=4, coarse=8))
-    one, other = np.diff([first, second], 2, axis=1)
+
+    # Second differences along y hold mostly noise, which correlates only if both images stem from one scan.
+    one, other = np.diff([first, second], n=2, axis=1)
     shared_noise = _regression_slope(one, other) * _regression_slope(other, one)  # their correlation, squared
     return PairComparison(
         side,
@@ -148,9 +152,11 @@ class PairImages(NamedTuple):
         """Read two images, or a page of two stacks; see `layouts.PairFiles`."""
         sources = [open_pair_image(path, reading) for path in paths]
         images = [_read_page(source, page, reading) for source in sources]
-        # both lose the larger of their data bars, so that they still show the same field
+        # Cut off the data bar (the microscope's strip of text). Both images lose the same fraction of their
+        # height, so that they still show the same field.
         bar = max(source.bar / source.shape[1] for source in sources)
         moving, fixed = (image[: floor(len(image) * (1 - bar))] for image in images)
+        # A `wide` input shows twice the field of the target, which lies in its middle.
         if wide and _sizes_match(moving, fixed, scale=1):
             moving = moving[tuple(central_slice(length, length // 2) for length in moving.shape)]
         coarse, fine = (source.voxel_size[2] if source.voxel_size else None for source in sources)
@@ -162,9 +168,8 @@ class PairImages(NamedTuple):
         """Pixel size of the input over that of the target; small deviations are left to registration."""
         ratio = self.match.ratio if self.match else self.fixed.shape[1] / self.moving.shape[1]
         for scale in SCALES:
-            if 1 / DISTINCT_PIXEL_RATIO <= ratio / scale <= DISTINCT_PIXEL_RATIO and _sizes_match(
-                self.moving, self.fixed, scale
-            ):
+            is_close = 1 / DISTINCT_PIXEL_RATIO <= ratio / scale <= DISTINCT_PIXEL_RATIO
+            if is_close and _sizes_match(self.moving, self.fixed, scale):
                 return scale
         return ratio
 
@@ -192,7 +197,7 @@ class PairImages(NamedTuple):
             if not _sizes_match(self.moving, self.fixed, scale):
                 raise self.scale_mismatch_error(scale)
             return self.fixed
-        same_task = (scale > 1) == (self.scale > 1)
+        same_task = (scale > 1) == (self.scale > 1)  # both super-resolution, or both denoising
         if not same_task:
             raise self.scale_mismatch_error(scale)
         if self.ratio == scale:

@@ -1,7 +1,10 @@
 """Decide whether the matching images of a folder are training pairs, and whether their sides are in order.
 
-A configuration states that its folder holds pairs. `init` and `adapt` have to find out, since matching images
-may also be two detectors of one volume, or repeated scans of which neither is clean.
+A pair has two *sides*: a noisy or coarse input ("moving") and a clean target ("fixed") of the same field of
+view. A *role* is the folder or word that marks a side, and a *listing* holds the pairs found in a folder.
+
+A project's configuration states that a folder holds pairs. The commands `init` and `adapt` have to find out,
+since matching images may also be two detectors of one volume, or repeated scans of which neither is clean.
 """
 
 from __future__ import annotations
@@ -81,6 +84,8 @@ def find_pair_listings(folder: Path, search: PairSearch) -> list[PairListing]:
     except NoPairsError:
         return []
     except DataError as error:
+        # The files look like pairs but cannot be used as such. That is an error if they lie only in
+        # subfolders, unless the user has described them as something else.
         if not own_images:
             refuse_tiles_in_subfolders(str(folder))
         needs_choice = isinstance(error, DetectorsError) and search.has_slices  # both show one volume
@@ -107,6 +112,7 @@ def _are_clearly_pairs(listing: PairListing, reading: Reading) -> bool:
 
 
 def _detect_listings(folder: Path, search: PairSearch, nested: bool) -> list[PairListing]:
+    """Detect the pairs of a folder. `nested` says that all its images lie in subfolders."""
     reading = search.reading
     for_project = search.for_project
     pair_numbers = not (search.is_declared_otherwise or search.has_slices)
@@ -145,6 +151,7 @@ def _are_consecutive(listing: PairListing, reading: Reading, min_fields: int = M
     if len(one_per_field) < min_fields:
         return False
     fields = sorted(one_per_field, key=natural_key)
+    # Compare a few consecutive fields from the middle.
     first = max(len(fields) // 2 - SAMPLED_PAIRS // 2 - 1, 0)
     pairs = [one_per_field[field] for field in fields[first : first + SAMPLED_PAIRS + 1]]
     images = [

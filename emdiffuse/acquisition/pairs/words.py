@@ -1,4 +1,7 @@
-"""Infer the purpose of matching images from the words in their names."""
+"""Infer the purpose of matching images from the words in their names.
+
+A *role* is the part of a path that tells the two images of a pair apart, such as "fast" and "slow".
+"""
 
 from __future__ import annotations
 
