@@ -1,5 +1,8 @@
 """Convert raw files to canonical OME-Zarr, and make anisotropic volumes from isotropic ones.
 
+* A *source* is a lazily read stack of raw images, and a *store* is the OME-Zarr group made from it. The
+  store's *provenance* records its inputs and settings, so that a store that is still current is not remade.
+* *Findings* are reports of defects in the slices, such as blur or folds.
 * Axes are (z, y, x), voxel sizes are in nanometers; values keep their stored type.
 * Memory does not grow with the volume: see `streaming`.
 * The intensity range of each slice is measured here, once for all stages: see `statistics` and
@@ -211,6 +214,7 @@ def convert_source(
     state = source_state(source)
     key = digest(current_build_digest(), settings, state)
     with partial_store(out, "acquiring", key, share, reusable_store(out)) as store:
+        # Checksums are slow, so they are computed only when they are first needed.
         source_files = cache(
             lambda: tuple(
                 file.but(crop=reading.crop) for file in source_checksums(source, name, store.journal, out)
@@ -230,6 +234,7 @@ def convert_source(
         # Copy and measure the voxels; several workers can divide this.
         array = open_shared_array(store.path / "0", source.shape, source.dtype, store.journal)
         threads = workers or default_thread_count()
+        # Only consecutive slices are examined for findings. The "record" holds their noise and sharpness.
         is_stack = bool(consecutive or conversion.aligned_by or not conversion.images)
         has_record = is_stack and not conversion.is_aligned_later
         journal = store.journal
@@ -245,7 +250,9 @@ def convert_source(
             metadata = metadata.but(made=provenance, survey=survey)
             if is_stack:
                 metadata = examine_stack(Volume(store.path, array, size, metadata), source, has_record)
-            if source.archived:  # only the earlier pictures show their findings as they were measured
+            # Archived slices are read from the old store, where they are already corrected. So the pictures
+            # of their findings are taken over from that store.
+            if source.archived:
                 pictures = load_arrays(store.path / PICTURES) | load_arrays(out / PICTURES)
                 save_arrays(store.path / PICTURES, pictures)
             write_image_metadata(
@@ -300,7 +307,7 @@ def _copy_and_measure(
     statistics = copy_into_array(
         array, read, source.valid, f"acquire {name}", journal, threads, filtered.block
     )
-    statistics.extremes(source.name)
+    statistics.extremes(source.name)  # raises an error if the data are constant
 
     # Find the unusable slices, and fill them in if this is a volume.
     missing = list(source.missing)
@@ -467,7 +474,8 @@ def keep_every(
         record.write(f"keep-every {name}: noise and sharpness", store.journal, threads)
         if share:
             return
-        # measured on the kept slices only: the others are ground truth and must not leak
+
+        # Intensities are measured on the kept slices only, as the others are ground truth and must not leak.
         intensity = statistics.intensity(str(volume), missing=missing, invert=original.intensity.invert)
         metadata = VolumeMetadata(
             stage="acquire",
@@ -522,6 +530,7 @@ def _read_slabs(array: Array, factor: int, weights: NDArray[Any], box: Box) -> N
     z, *sides = box
     start = z.start * factor
     stop = (z.stop - 1) * factor + 1
+    # Part i holds the i-th original slice of every slab.
     parts = (array[(slice(start + i, stop + i, factor), *sides)] for i in range(len(weights)))
     if len(weights) == 1:
         return next(parts)

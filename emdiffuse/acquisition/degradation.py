@@ -1,10 +1,13 @@
 """Make noisy, blurred or coarse images from the slices of a clean volume, for training or testing.
 
 * The order is that of a microscope: blur, then binning (the mean of `bin` x `bin` pixels), then noise.
-* Noise is Poisson noise, with `electrons` at the high end of the slice's range and none at its low end, plus
-  Gaussian noise, in units of that range; white, or correlated along x by a first-order autoregressive
-  process, like that of a detector that lags behind the scan. The brightness of lines along x may vary.
-* Ranges are drawn for every slice. All random numbers depend only on (seed, slice).
+* Intensities are scaled so that the slice's range is 0 to 1. The Poisson noise corresponds to no electrons at
+  0, and to `electrons` at 1. Gaussian noise is added in the same units.
+* The noise is white, or correlated along x by a first-order autoregressive process, like that of a detector
+  that lags behind the scan. Each scan line may also get a random offset.
+* A setting that is given as an interval is drawn anew for each slice. All random numbers depend only on the
+  seed and the slice number.
+* In a pair, the degraded image is called "moving" and the clean one "fixed", as in registration.
 * Values are rounded and clipped to the type of the volume; a slice is cropped to a multiple of `bin`.
 """
 
@@ -53,7 +56,8 @@ def degrade(
 ) -> None:
     """Make pairs (degraded, clean) from a volume's slices, or only the degraded slices if `images` is set.
 
-    `worker_slot` is the slot of this worker, as in `acquire`.
+    `worker_slot` is the number of this worker and the number of workers, if several share the work. A call
+    without it finishes the store.
     """
     original = open_volume(volume)
     provenance = degradation_provenance(name, settings, images, original.made)
@@ -146,7 +150,7 @@ def _write_images(
     statistics = copy_into_array(
         array, read, (rows, columns), label, store.journal, default_thread_count(), block
     )
-    if store.journal.share:
+    if store.journal.share:  # one of several workers, which leaves the metadata to the finishing process
         return
 
     # Each binned pixel lies at the centre of the pixels that it averages.

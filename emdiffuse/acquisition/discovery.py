@@ -1,6 +1,7 @@
 """Turn the paths and options of a call into datasets, for `init`, `enhance`, `check`, `adapt` and Python.
 
 The user's options take precedence, then the content of the files, and last their names.
+A *stack* is a set of files that are read as consecutive slices; a *series* is a set whose names are numbered.
 
 ======================  ===========================================================================
 paths                   datasets
@@ -98,6 +99,8 @@ class DiscoveryOptions:
         """Derive the options from a restoration request."""
         reading = request.reading
         model = read_description(request.given_model) if request.model else None
+        # Naming an instrument, or a model that interpolates slices, declares a volume. Other options imply
+        # one.
         explicit = bool(request.instrument or (model and request.model_named and model.fills_gaps))
         size = request.voxel_size
         has_spacing = (size and size[0] not in (None, size[1])) or request.factor or reading.positions
@@ -212,7 +215,7 @@ def _datasets_at_path(path: str, options: DiscoveryOptions) -> list[InputDataset
     if files := _select_data_paths(matched):
         return _group_files(files, options, path)
     folders = [str(folder) for folder in matched if _is_subfolder(folder)]
-    # whose reader says what is wrong
+    # If nothing is found, the path itself is returned, and its reader will say what is wrong.
     return find_datasets(folders, options) or [InputDataset.from_source(path)]
 
 
@@ -247,7 +250,7 @@ def _datasets_in_folder(
 
 
 def _list_folder(folder: Path) -> list[Path]:
-    with suppress(PermissionError):  # which the reader reports
+    with suppress(PermissionError):  # the reader reports it later
         return sorted(folder.iterdir())
     return []
 
@@ -292,9 +295,8 @@ def _group_files(
     input_files = without_own_files(files)
     series = _numbered_images(input_files, options.reading)
     source = typed_path or pattern_for(input_files)
-    if options.results == "each" and not (
-        options.kind == "volume" and (series or (typed_path and options.explicit))
-    ):
+    is_declared_volume = options.kind == "volume" and (series or (typed_path and options.explicit))
+    if options.results == "each" and not is_declared_volume:
         _suggest_stack(input_files, series, options)
     elif source is None:
         _refuse_partial_series(input_files, series, options)
@@ -323,7 +325,7 @@ def _numbered_images(files: Sequence[Path], reading: Reading) -> list[Path]:
     if 2 * sum(len(stack) for stack in stacks) <= len(files):
         return []
     single_file_reading = reading.but(crop=None, step=None, without=(), damage_mask=None)
-    with suppress(DataError):  # which the stack reports
+    with suppress(DataError):  # it is reported when the whole stack is opened
         if open_combined(str(stacks[0][0]), single_file_reading).shape[0] > 1:
             return []
     return sorted(stacks[0], key=lambda file: natural_key(file.name))

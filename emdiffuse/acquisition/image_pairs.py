@@ -1,5 +1,7 @@
 """Convert image pairs to a canonical store.
 
+* A pair shows one field twice: the *moving* image is the noisy or coarse input, and the *fixed* image is the
+  clean target. Its *scale* is the number of fixed pixels per moving pixel along an axis.
 * See `emdiffuse.stores.pairs` for the store, and `acquisition.pairs.layouts` for how files are found.
 * The voxel size is that of the fixed images; see `pairs.pixels` for how they are fitted to the moving ones.
 * Scale and type are those of the majority of pairs; others cannot be used, unless the user states a scale.
@@ -261,6 +263,7 @@ def typical_pair(
         counts[kind] += 1
     if not counts:
         raise errors[0]
+    # A kind is (scale, dtype). One with the requested scale wins, and then the most frequent.
     return examples[max(counts, key=lambda kind: (kind[0] == scale, counts[kind]))]
 
 

@@ -159,6 +159,7 @@ def _islet_samples() -> Iterator[tuple[str, SampleImage]]:
     def sample(values: Image, *simulated: str) -> SampleImage:
         return SampleImage(values, ISLET_PIXEL_SIZE, simulated=simulated, credit=ISLET_CREDIT)
 
+    # The training pair is a field of 320 x 384 pixels that ends 32 rows above the held-out ones.
     clean = image[ISLET_FIRST_HELD_OUT_ROW - 352 : ISLET_FIRST_HELD_OUT_ROW - 32, :384]
     noisy = degrade_slice(
         _simulate_drift(clean, seed=40),
@@ -168,7 +169,10 @@ def _islet_samples() -> Iterator[tuple[str, SampleImage]]:
     )
     yield "islet/pairs/noisy/0.tif", sample(noisy, DEGRADATION)
     yield "islet/pairs/clean/0.tif", sample(clean)
-    fields = image[ISLET_FIRST_HELD_OUT_ROW:][:256, :768].reshape(2, 128, 6, 128).swapaxes(1, 2)
+
+    # Cut the held-out rows into 2 x 6 fields of 128 x 128 pixels, and split these like a chessboard.
+    held_out = image[ISLET_FIRST_HELD_OUT_ROW:][:256, :768]
+    fields = held_out.reshape(2, 128, 6, 128).swapaxes(1, 2)  # (row, column, y, x)
     chequered = np.indices((2, 6)).sum(0) % 2 == 1
     yield "islet/test.tif", sample(fields[chequered])
     yield "islet/calibration.tif", sample(fields[~chequered])
@@ -193,6 +197,7 @@ def _simulate_sectioning(
     volume: Image, factor: int, disturbances: Disturbances, blurred: int | None = None
 ) -> SampleImage:
     """Return an isotropic volume as thick, noisy and imperfect slices, like those of SBF-SEM."""
+    # Each thick slice is the mean of `factor` consecutive thin ones.
     slabs = volume[: len(volume) // factor * factor].reshape(-1, factor, *volume.shape[1:]).mean(axis=1)
     if blurred is not None:
         slabs[blurred] = ndimage.gaussian_filter(slabs[blurred], DEFOCUS_SIGMA)
