@@ -1,13 +1,17 @@
 """Keep the dense texture of a coarse scan, which super-resolution takes for noise.
 
-In a coarse scan, cristae and vesicles are as fine as noise, and there is rarely a plain region by which
-`texture` could bound the noise. But a network that removes only noise removes the same spectrum everywhere.
-The cells from which it removes least therefore give the bound, and what it removed beyond that is put back.
+In a coarse scan, cristae and vesicles are as fine as noise, and there is rarely a plain region in which the
+module `texture` could measure the noise. But a network that removes only noise removes the same spectrum
+everywhere. The cells from which it removes least therefore give an upper bound of the noise, and what it
+removed beyond that bound is put back.
 
-The bound is wider the noisier the scan is, as real noise varies with the brightness and with any resampling.
-In a nearly clean scan it is close to zero, so the result averages to the measured pixels.
+The noisier the scan, the more tolerance the bound gets, as real noise varies with the brightness and with any
+resampling. In a nearly clean scan the bound is close to zero, so the result averages to the measured pixels.
 
-The conventions are those of `texture`, in pixels of the scan. The bound here includes the finest band.
+* A *cell* is a square of `CELL_SIZE` pixels of the scan.
+* *Powers* (band, row, column) are the mean squares of each cell in a few frequency bands, the finest last.
+* The noise *level* of a cell is the power of the scan in the finest band.
+* A `NoiseBound` gives each band a power relative to the level (`colour`), and a floor (`least`).
 """
 
 from __future__ import annotations
@@ -46,17 +50,18 @@ def scan_and_removed(condition: Tensor, restored: Tensor) -> tuple[Tensor, Tenso
     reach = len(DEBLURRING_KERNEL) - 1
     for _ in range(2):  # along x, and along x of the transposed result
         padded = F.pad(scan[None], (reach, reach), mode="replicate")[0]
-        shifted = padded.unfold(1, scan.shape[1], 1).unbind(1)
+        shifted = padded.unfold(1, scan.shape[1], 1).unbind(1)  # one image for each tap of the filter
         terms = (DEBLURRING_KERNEL[abs(offset)] * values for offset, values in enumerate(shifted, -reach))
         scan = sum(terms, torch.zeros_like(scan)).mT
     return scan, scan - _bin(restored)
 
 
 def least_removal(samples: Sequence[tuple[Tensor, Tensor]]) -> NoiseBound | None:
-    """Return what the least changed cells lost, or None if no cell shows noise.
+    """Return a low quantile of the power that was removed from the cells, or None if no cell shows noise.
 
     * samples: pairs of a scan (y, x) and what was removed from it.
     """
+    # `cells` is (band + 1, cell); its last row is the noise level.
     cells = torch.cat([_cell_powers(*sample).flatten(1) for sample in samples], 1).cpu()
     cells = cells[:, cells.isfinite().all(0) & (cells[-1] > EPSILON)]
     if not cells.numel():
@@ -82,6 +87,7 @@ def removal_bound(samples: Sequence[tuple[Tensor, Tensor]]) -> NoiseBound | None
 def removed_texture(scan: Tensor, removed: Tensor, bound: NoiseBound) -> Tensor:
     """Return the part of what was removed from a scan (y, x) that exceeds a bound."""
     powers = _cell_powers(scan, removed)
+    # The gain of each band and cell is the fraction of the removed power that exceeds the bound.
     gains = (1 - bound.at(powers[-1]) / (powers[:-1] + EPSILON)).clamp(min=0)
     gains = F.interpolate(gains[None].contiguous(), scale_factor=CELL_SIZE, mode="bilinear")[0]
     padded = _pad_to_cells(removed)
@@ -109,7 +115,7 @@ def _cell_powers(scan: Tensor, removed: Tensor) -> Tensor:
 
 
 def _pad_to_cells(image: Tensor) -> Tensor:
-    """Extend an image by its mirror image to whole cells; it is at least half a cell wide."""
+    """Mirror an image, which must be at least half a cell in size, so that its sides become whole cells."""
     height, width = image.shape
     rows = torch.cat([image, image.flip(0)[: -height % CELL_SIZE]])
     return torch.cat([rows, rows.flip(1)[:, : -width % CELL_SIZE]], 1)

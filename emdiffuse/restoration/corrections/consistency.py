@@ -1,5 +1,8 @@
 """Spread the residual of a thick slice over the output slices, so that these average to what was measured.
 
+A thick slice, or *section*, is a real (measured) slice that averages over several output slices. Its
+*residual* is the measurement minus the average of these output slices.
+
 The same correction in all the output slices of a section would leave a step at each of its borders. The
 residuals are therefore interpolated linearly between the centres of the sections. A parabola in each section,
 which vanishes at its borders, then restores the section's average. A residual thus reaches the two adjacent
@@ -40,7 +43,7 @@ def smooth_profile(grid: SliceGrid, real: int) -> ResidualProfile:
     for z, average in zip(adjacent, averages, strict=True):
         first, weights = grid.integration_weights(z)
         section = slice(first - affected.start, first - affected.start + len(weights))
-        position = np.cumsum(weights) - weights / 2
+        position = np.cumsum(weights) - weights / 2  # of each output slice within the section, from 0 to 1
         parabola = weights * position * (1 - position)
         shortfall = average - np.sum(weights * linear[section])
         fractions[section] += shortfall * parabola / np.sum(weights * parabola)
@@ -48,7 +51,7 @@ def smooth_profile(grid: SliceGrid, real: int) -> ResidualProfile:
 
 
 def flat_profile(grid: SliceGrid, real: int) -> ResidualProfile:
-    """Return a profile with steps. It completes restorations that version 0.4.0 began."""
+    """Return a profile that stays within one section, for restorations that version 0.4.0 began."""
     first, weights = grid.integration_weights(real)
     return first, weights / np.sum(weights**2)
 

@@ -1,5 +1,7 @@
 """Denoisers as parts of a restoration: with neighbouring slices, and ahead of a network that fills gaps.
 
+A *gap* is the space between two measured slices. A *native* model has emdiffuse's own architecture.
+
 Images are (y, x) in units of [-1, 1], with sides that are multiples of the network's stride. A tile's result
 depends only on its own pixels and its `NoiseBound`, so it is the same however the work is divided.
 """
@@ -81,7 +83,11 @@ def fuse_array(model: RestorationModel, stack: FloatArray) -> FusedSlice[FloatAr
 def fuse_tensors(
     model: RestorationModel, stack: Tensor, ensemble: int = 1, spectra: Tensor | None = None
 ) -> FusedSlice[Tensor]:
-    """Denoise the first slice of a stack (n, y, x) with the help of the others, as the model specifies."""
+    """Denoise the first slice of a stack (n, y, x) with the help of the others.
+
+    A Wiener filter averages the slices. The model's description says which of two auxiliary networks, the
+    "student" or the "refiner", improves the result; see `models.neighbours.student` and `fusion`.
+    """
     denoise_image = partial(denoise, model, ensemble=ensemble)
     if len(stack) == 1:
         return FusedSlice(denoise_image(stack[0]), stack[0], 0.0)
@@ -111,7 +117,7 @@ def restore_with_neighbours(
         restored, deviation = _restore_image(model, average, full_strength, white_noise, restored)
     elif sampler.draws:
         sample, deviation = _restore_image(model, average, full_strength, white_noise)
-        if sampler.texture or sampler.sharpen:
+        if sampler.texture or sampler.sharpen:  # add the sample's difference from its own posterior mean
             restored = restored + sample - denoise(model, average, sampler.ensemble)
 
     # At less than full strength, put a part of what was removed back.
@@ -119,9 +125,8 @@ def restore_with_neighbours(
     if strength == 1:
         return restored, deviation
     removed = stack[0] - restored
-    return restored + (1 - strength) * removed, uncertainty_at_strength(
-        deviation, removed, strength, sampler.uncertainty
-    )
+    weakened = restored + (1 - strength) * removed
+    return weakened, uncertainty_at_strength(deviation, removed, strength, sampler.uncertainty)
 
 
 def denoise_partially(
@@ -156,6 +161,7 @@ def _mean_sampler(ensemble: int) -> Sampler:
 
 
 def _no_noise(sample: int, step: int) -> Tensor:
+    """Stand in for the source of white noise where no sample is drawn."""
     return torch.empty(0)
 
 

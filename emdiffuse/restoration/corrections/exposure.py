@@ -3,8 +3,9 @@
 Under shading, a region fills only a part of its slice's range. With half the contrast and far from the
 middle, `vemdiffuse` loses 1.4 dB. The denoisers lose nothing, and need no such step.
 
-Each cell gets its own range, and interpolating between their centres leaves no seam. Pooling the ranges of
-adjacent cells cost up to 1.2 dB beside a brighter tile. Values are in network units.
+Each *cell* (a square of `imaging.cell_grid`) gets its own range, and interpolating between the centres of the
+cells leaves no seam. Pooling the ranges of adjacent cells cost up to 1.2 dB beside a brighter tile. Values
+are in *network units*, in which the range of a slice is [-1, 1].
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ from emdiffuse.stores.record import cell_statistics
 from emdiffuse.stores.volume import Volume
 
 STRETCH_FADE_RANGE = (0.65, 0.85)
-"""The stretch fades out as a region's range grows between these fractions of its slice's range."""
+"""The contrast stretch fades out as a cell's range grows between these fractions of its slice's range."""
 MIN_RANGE_FRACTION = 0.15
 """Smallest fraction of the slice's range that is stretched to the whole range."""
 
@@ -54,7 +55,8 @@ def local_exposure(
 ) -> LocalExposure | None:
     """Return the local intensity range in a tile, or None if the tile fills the range of its slices."""
     statistics = cell_statistics(volume)
-    cells = statistics.grid.cells(yx_box, 1)
+    cells = statistics.grid.cells(yx_box, margin=1)
+    # Each measure is (slice, row, column).
     measures = CellMeasures(*np.concatenate([statistics.read(range(z, z + 1), cells) for z in slices], 1))
 
     # Find the range of each cell over all the slices.
@@ -64,6 +66,8 @@ def local_exposure(
     low = np.fmin.reduce(extremes)
     high = np.fmax.reduce(extremes)
     radius = np.maximum((high - low) / 2, MIN_RANGE_FRACTION)
+
+    # Stretch only cells with tissue whose range is narrow. A weight of 0 leaves the middle 0 and radius 1.
     has_tissue = np.fmax.reduce(measures.tissue) >= MIN_TISSUE_FRACTION
     weight = np.interp(radius, STRETCH_FADE_RANGE, (1, 0)) * has_tissue
 

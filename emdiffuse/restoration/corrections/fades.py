@@ -1,7 +1,8 @@
 """The corrections that fade the network's result into a cheaper estimate: empty regions and tissue masks.
 
-Each gives the result a weight from 0 to 1 on a grid of cells, which is the same in all slices of a gap. The
-assembly blends by these weights, and strips keep full precision wherever it will do so.
+A *fade* gives the network's result a weight from 0 to 1 on a coarse grid of cells. The weight is the same in
+all slices of a gap between two input slices. `output.assembly` blends the two estimates by these weights, so
+the tiles that `running.strips` saves must keep full precision at the blended pixels.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
 """Add to the uncertainty where a part of a slice was filled in from its neighbours, and not measured.
 
-Such a part is smooth, so a network takes it for especially clean. It is recognised by lacking the grain that
-both neighbours have at the same position; no mask is needed, and it may have been cropped or aligned since.
-Its error is that of an interpolation, which grows with the difference between the neighbours, and with their
-noise.
+Such a part is smooth, so a network takes it for especially clean. It is recognised because it has less
+*grain* (local amplitude of the finest diagonal detail) than both neighbours have at the same position. No
+mask is needed, so the stack may have been cropped or aligned since. The error of the part is that of an
+interpolation, which grows with the difference between the neighbours, and with their noise.
 """
 
 from __future__ import annotations

@@ -1,11 +1,15 @@
 """Remove the bands that slices of different brightness leave in a side view.
 
-A network sees only four slices and a small field, in which it cannot tell a brighter section from brighter
-tissue. The flicker of a whole slice is therefore removed by its intensity range: the network sees the slice
-scaled by its matched range, and the result is mapped back by its steady one (`intensities.matched_ranges`).
-Without matched ranges (`Plan.matched_ranges`), a slice is scaled by the median of the ranges around it.
+*Flicker* is the jump in brightness and contrast from one slice to the next. A network sees only four slices
+and a small field, in which it cannot tell a brighter section from brighter tissue. The flicker of a whole
+slice is therefore removed with two intensity ranges (low, high); see `intensities.matched_ranges`:
 
-The cells of a wide slice then lose their own flicker (`local_flicker`). What remains is `shading`.
+* The *matched* range gives the same tissue the same value in neighbouring slices. It scales the slice to [-1,
+  1] for the network.
+* The *steady* range is the matched one without the flicker. It maps the result back to intensities.
+
+If the plan or the volume has no matched ranges, a slice is scaled by the median of the ranges around it.
+`local_flicker` then corrects the parts of a wide slice, and `shading` removes what remains.
 """
 
 from __future__ import annotations
@@ -39,6 +43,7 @@ def with_steady_ranges(plan: Plan, volume: Volume) -> Volume:
         return plan.with_network_ranges(volume)
     if not plan.corrects_slices:
         return volume
+    # The ranges are (2, slice). Only the slices that the plan corrects get the running median.
     ranges = volume.intensity.ranges
     padded = np.pad(ranges, ((0, 0), (MEDIAN_RADIUS, MEDIAN_RADIUS)), mode="edge")
     steady = np.median(sliding_window_view(padded, 2 * MEDIAN_RADIUS + 1, axis=1), -1)
@@ -52,7 +57,7 @@ def result_intensity(plan: Plan, volume: Volume) -> Intensity:
     intensity = with_steady_ranges(plan, volume).intensity
     if _removes_flicker(plan, intensity):
         intensity = intensity.with_ranges(_steady_ranges(plan, intensity))
-    if plan.matched_ranges:  # They follow each slice's flicker, which a cubic would exaggerate.
+    if plan.matched_ranges:  # Interpolate the ranges linearly: a cubic would exaggerate their flicker.
         return intensity.as_linear()
     return intensity
 
@@ -68,6 +73,7 @@ def read_without_flicker(plan: Plan, volume: Volume, z: int, yx_box: Box) -> NDA
         correction = cell_flicker.correction(
             to_network_units(values, scaling), *(np.r_[side] for side in yx_box)
         )
+        # The correction is in network units, in which the slice's range has a width of 2.
         values = values + correction * (fraction * scaling.sign * scaling.span / 2)
 
     # Remove the flicker of the whole slice.
@@ -88,7 +94,9 @@ def _removes_flicker(plan: Plan, intensity: Intensity) -> bool:
 def removed_flicker_fraction(plan: Plan) -> float:
     """Return the fraction of the flicker that is removed; none if slices must be reproduced as measured.
 
-    Cubic voxels keep their flicker, so the fraction grows with the width of narrow gaps.
+    A volume whose voxels are already cubes (anisotropy factor 1) keeps its flicker. Where interpolation is
+    blended with the network, the fraction therefore rises from 0 at that factor to its full value at
+    `MINIMUM_FACTOR`.
     """
     if not plan.matched_ranges:
         return 0.0

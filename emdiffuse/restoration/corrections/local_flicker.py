@@ -1,9 +1,13 @@
 """Remove the flicker of a part of a slice, such as that of one stitched tile.
 
-The matched ranges remove what a whole slice has in common (`intensities.matched_ranges`). The same method
-then finds what is left in each cell, from the cell statistics. Gain and offset are interpolated between the
-centres of the cells, and are in network units. As with whole slices, the network never sees this flicker, and
-it returns to the result as far as slices must stay as they were measured.
+*Flicker* is the jump in brightness and contrast from one slice to the next. Scaling each slice to [-1, 1]
+(*network units*) by its matched intensity range removes the flicker of the slice as a whole; see
+`intensities.matched_ranges`. Here, the same method finds what is left in each *cell*, a square of
+`imaging.cell_grid`. The correction is a gain and an offset in network units, which are interpolated between
+the centres of the cells.
+
+The network never sees this flicker. It is put back into the result to the extent that slices must stay as
+they were measured.
 """
 
 from __future__ import annotations
@@ -63,6 +67,7 @@ class LocalFlicker(NamedTuple):
         return np.asarray(np.stack([gain_minus_one, offset]) / -(1 + gain_minus_one))
 
     def _at_pixels(self, *positions: NDArray[Any]) -> list[NDArray[np.float32]]:
+        """Return the gain minus one, and the offset, interpolated to some rows and columns."""
         return [
             self.grid.interpolate(values, self.cells, *positions) for values in (self.gain - 1, self.offset)
         ]
@@ -76,8 +81,11 @@ def local_flicker(plan: Plan, volume: Volume, z: int, yx_box: Box) -> LocalFlick
     if not (plan.by_cell and volume.intensity.matched):
         return None
     statistics = cell_statistics(volume)
-    cells = statistics.grid.cells(yx_box, 1)
-    # A slice gets the same bits in any window that covers its reach. On demand, each further one is measured.
+    cells = statistics.grid.cells(yx_box, margin=1)
+
+    # Solve for a slab of slices at once, and cache it. A slice gets exactly the same result in any range of
+    # slices that includes its context. Without stored statistics, every further slice would have to be
+    # measured, so the slab is a single slice.
     depth = SLAB_DEPTH if isinstance(statistics, StoredCellStatistics) else 1
     first = z // depth * depth
     zs = range(max(first - CONTEXT_SLICES, 0), min(first + depth + CONTEXT_SLICES, statistics.shape[0]))
@@ -96,6 +104,7 @@ def _solve_flicker(volume: Volume, zs: range, cells: Box) -> LinearMap:
     earlier = volume.intensity.at(max(n - 1, zs.start) for n in zs)
     changes = _in_network_units(measures, earlier, volume.intensity.at(zs))
     structure = np.moveaxis(measures.contrast.astype(np.float64), 0, -1)
+    # The contrast is given in network units, in which the range of a slice has a width of 2.
     return flicker_correction(changes, np.array(2 * STD_PER_RANGE), structure)
 
 
@@ -109,6 +118,7 @@ def _in_network_units(
     before = to_network_units(measures.before, earlier)
     after = to_network_units(measures.after, own)
     gain = measures.gain * earlier.span / own.span
+    # The fields of `SliceChanges`, as (field, z, row, column).
     changes = np.stack([before, after, gain, 2 * measures.level_error / own.span, measures.gain_error])
 
     # Assume no change where none was measured, and in the first slice.

@@ -1,11 +1,14 @@
 """Find the unmeasured pixels of a slice: annotations, and the margin that an alignment leaves.
 
-The volume repeats the slice's edge there, and is blank further out. Its placement records the transforms, so
-the margins are known exactly, in slices of any size. Like annotations, they need `hide_annotations`. Only
-restorations with a denoising step use them, since a model on its own keeps its earlier results.
+The *margin* of an aligned slice consists of the pixels that come from beyond the edges of the original slice.
+The volume repeats the slice's edge there, and is blank further out. `Volume.placement` records the transforms
+of the alignment, so the margins are known exactly, in slices of any size.
 
-Around a gap, the nearest slices that show such pixels are used instead. The cost is proportional to the area
-of these pixels.
+Like annotations, margins are only hidden with the setting `hide_annotations`. They also require a separate
+denoising step, so that a model on its own gives the same results as in earlier versions.
+
+Among the slices around a gap, an unmeasured pixel is replaced from the nearest slices that measured it. The
+cost is proportional to the number of these pixels.
 """
 
 from __future__ import annotations
@@ -57,9 +60,10 @@ def _margin(transforms: SliceTransforms, z: int, rows: NDArray[np.intp], columns
     def is_outside(positions: NDArray[np.floating], axis: int) -> Mask:
         return (positions < -EDGE_TOLERANCE) | (positions > transforms.size[axis] - 1 + EDGE_TOLERANCE)
 
-    # Apart from the bends, the corners move furthest. That tells which lines may cross an edge.
-    corners = np.array([columns[[0, -1, 0, -1]], rows[[0, 0, -1, -1]], np.ones(4)])
-    moves = (transforms.matrices[z] @ corners - corners)[1::-1]  # as (y, x)
+    # Find the rows and columns that may cross an edge. The affine part of the transform moves the corners of
+    # the box furthest, and `slack` allows for the elastic displacements (bends).
+    corners = np.array([columns[[0, -1, 0, -1]], rows[[0, 0, -1, -1]], np.ones(4)])  # (x, y, 1) by corner
+    moves = (transforms.matrices[z] @ corners - corners)[1::-1]  # reordered to (y, x) by corner
     slack = 1 + 4 * abs(transforms.bends[z]).max()
     near_rows, near_columns = (
         is_outside(lines + moves[axis].min() - slack, axis)
@@ -77,12 +81,16 @@ def _margin(transforms: SliceTransforms, z: int, rows: NDArray[np.intp], columns
 
 
 def substitution_weights(slices: Sequence[int], masks: Sequence[Mask]) -> list[NDArray[np.generic]]:
-    """Return how to fill the unmeasured pixels of each slice from the nearest slices that show them.
+    """Return how to fill the unmeasured pixels of each slice from the nearest slices that measured them.
 
-    `masks` marks the unmeasured pixels (y, x) of each slice. The result holds the flat indices of the pixels,
-    their patterns, whose bits say which slices lack them, and the weights (to, from, pattern). It is empty if
-    all slices lack the same pixels. Those pass through from the input, so that the tissue which is mirrored
-    into them reaches no result.
+    `masks` marks the unmeasured pixels (y, x) of each slice. The result has three arrays:
+
+    * the flat indices of the pixels that some slices lack, but not all;
+    * the *pattern* of each of these pixels, an integer whose bit n is set if slice n lacks the pixel;
+    * the weights (target slice, source slice, pattern).
+
+    The list is empty if there is no such pixel. Pixels that all slices lack are later copied from the input,
+    so the tissue that is mirrored into them never reaches the result.
     """
     if not any(mask.any() for mask in masks):
         return []
@@ -95,8 +103,9 @@ def substitution_weights(slices: Sequence[int], masks: Sequence[Mask]) -> list[N
         return []
 
     # For each possible pattern, give equal weights to the nearest slices that have the pixel.
-    is_hidden = np.indices([2] * count).reshape(count, -1)[::-1]
+    is_hidden = np.indices([2] * count).reshape(count, -1)[::-1]  # (n, pattern): bit n of the pattern
     slice_distance = np.abs(np.subtract.outer(slices, slices))
+    # (target, source, pattern); a source that lacks the pixel is made further away than any other.
     distance = slice_distance[:, :, None] + is_hidden * (slice_distance.max() + 1)
     nearest = (distance == distance.min(1, keepdims=True)).astype(np.float32)
     return [pixels, patterns[pixels], nearest / nearest.sum(1, keepdims=True)]

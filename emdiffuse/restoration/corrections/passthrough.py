@@ -1,8 +1,9 @@
 """Pixels that pass from the input to the result unchanged.
 
-* Real slices, unless they are denoised.
+* Real (measured) slices, unless they are denoised.
 * *Fill*: NaN, and runs of equal values (`imaging.fill`) outside the intensity range of their slice. Between
-  two slices it must be the same in both. With ``empty: mark``, open canvas of any value counts too.
+  two slices it must be the same in both.
+* With the setting ``empty: mark``, also *open canvas*: a wide area of a single value, even within the range.
 * In denoised images, particles far brighter or darker than the tissue (gold, precipitates).
 * Data bars and annotations (`imaging.annotations`); between two slices, those of the first.
 """
@@ -39,7 +40,8 @@ class PassthroughPixels:
         self.scale = plan.scale
         self.passes_any_canvas = plan.sampler.empty == "mark"
         self.particles = denoised or is_denoising(plan)
-        # input pixels that the box covers, and the surroundings that decide whether they are fill
+        # `self.yx_box` is in input pixels. `self.inside` crops its enlargement to the requested output
+        # pixels.
         self.yx_box = tuple(slice(side.start // plan.scale, -(-side.stop // plan.scale)) for side in yx_box)
         self.inside = relative_to(yx_box, tuple(slice(side.start * plan.scale, None) for side in self.yx_box))
         self._fill_cache: dict[int, tuple[Plane, Mask]] = {}
@@ -51,7 +53,7 @@ class PassthroughPixels:
         (plane, mask), *others = self._fill_cache.values()
         if mask.any():
             for other, other_mask in others:
-                mask = mask & other_mask & ((other == plane) | (other != other))
+                mask = mask & other_mask & ((other == plane) | (other != other))  # equal, or NaN
         return self._upsample(plane), self._upsample(mask | self._annotation_mask(slices))
 
     def _upsample(self, part: NDArray[Any]) -> NDArray[Any]:
@@ -66,6 +68,8 @@ class PassthroughPixels:
         mask = fill_mask(plane)[inner]
         scaling = self.volume.intensity.at(z)
         if mask.any():
+            # Runs within the intensity range, which maps to [-1, 1], are not fill, unless they are open
+            # canvas.
             within_range = mask & ~(np.abs(to_network_units(plane[inner], scaling)) > 1)
             mask &= ~within_range
             if self.passes_any_canvas and within_range.any():

@@ -1,11 +1,13 @@
 """Find the blended voxels that a box of the output depends on.
 
-Three settings of the sampler reach beyond the box itself:
+*Blended* voxels are the weighted sum of the network's tiles, before any correction. *Real* slices were
+measured, and *generated* ones lie between them. Three settings of the sampler need voxels beyond the box:
 
 * `even` replaces each real slice by the mean of the generated slices on either side of it, or extrapolates it
   at the ends of the volume. Real slices keep the noise of the microscope, which would otherwise show as rows
   of dots in planes along z.
-* `consistent`, in full or in part, corrects the output slices of a thick real slice and of the two beside it.
+* `consistent`, in full or in part, makes the output slices average to the thick real slice that covers them.
+  The residual (measurement minus average) is spread over that thick slice and the two beside it.
 * `smooth_uncertainty` filters the uncertainty within each slice.
 """
 
@@ -42,7 +44,7 @@ def even_weights(grid: SliceGrid | ImageStack, z: int) -> dict[int, float]:
     if grid.real(z) is None:
         return {}
     weights = {z - 1: 0.5, z + 1: 0.5}
-    if z == 0:
+    if z == 0:  # at the ends, extrapolate linearly
         weights = {1: 2.0, 2: -1.0}
     elif z == grid.length - 1:
         weights = {z - 1: 2.0, z - 2: -1.0}
@@ -59,6 +61,7 @@ def with_even_neighbours(grid: SliceGrid | ImageStack, zs: slice) -> slice:
 
 def contributing_thick_slices(grid: SliceGrid, zs: slice) -> list[int]:
     """Return the trusted real slices whose residual reaches a range of output slices."""
+    # The real slices that cover the range, and their neighbours.
     candidates = range(
         max(grid.preceding_slice(zs.start - 1) - 1, 0), min(grid.preceding_slice(zs.stop) + 2, grid.slices)
     )

@@ -1,10 +1,11 @@
 """Remove the shading within a slice that differs from that of the slices around it.
 
 It is what remains after the flicker of whole slices (`flicker`) and of their larger parts (`local_flicker`).
-A median along z keeps a steady drift and a lasting step. A median across cells keeps structures that only
-one slice shows, if they are narrower than about 100 pixels.
+Brightness is measured in square *cells*, which lie on a global grid, so that all tiles agree. The shading is
+a cell's difference from the median along z, which leaves a steady drift or a lasting step untouched. A median
+across cells protects structures that only one slice shows, if they are narrower than about 100 pixels.
 
-The cells lie on a global grid, so that all tiles agree. Values are in network units.
+Values are in network units, in which the intensity range of a slice is [-1, 1].
 """
 
 from __future__ import annotations
@@ -56,13 +57,17 @@ def cell_means(volume: Volume, z: int, yx_box: Box, cell_flicker: LocalFlicker |
         [is_known, np.where(is_known, pixels.clip(-MAX_MAGNITUDE, MAX_MAGNITUDE), 0)], dtype=np.float64
     )
     for axis, lines in ((2, columns), (1, rows)):
-        sums = np.add.reduceat(sums, np.unique(lines // CELL_SIZE, return_index=True)[1], axis)
+        _, cell_starts = np.unique(lines // CELL_SIZE, return_index=True)
+        sums = np.add.reduceat(sums, cell_starts, axis)
     count, total = sums
     return np.asarray(total / np.maximum(count, 1))[np.ix_(row_cells, column_cells)]
 
 
 def _sampled_lines(side: slice, valid: slice) -> tuple[NDArray[np.intp], NDArray[np.intp]]:
-    """Return the lines that are measured along an axis, and which measured cell each cell uses."""
+    """Return the rows or columns to sample around a tile's `side`, and an index for each cell there.
+
+    The index counts the sampled cells. A cell outside the `valid` pixels gets that of the nearest one inside.
+    """
     cell_indices = np.arange(
         side.start // CELL_SIZE - MARGIN_CELLS, -(-side.stop // CELL_SIZE) + MARGIN_CELLS
     )
@@ -80,14 +85,17 @@ def estimate_shading(volume: Volume, means: Sequence[CellValues]) -> CellValues:
     # Compare the slice with the median along z, and take the median across cells.
     excess = means[MEDIAN_RADIUS] - median(np.stack(means))
     windows = sliding_window_view(excess, (2 * MEDIAN_RADIUS + 1,) * 2)
-    smooth = median(windows.reshape(*windows.shape[:2], -1).T).T
+    windows = windows.reshape(*windows.shape[:2], -1)  # (row, column, cell of the window)
+    smooth = median(windows.T).T  # `median` reduces the first axis
 
     # Smooth with a separable Gaussian.
     weights = np.exp(-((np.arange(-SMOOTHING_RADIUS, SMOOTHING_RADIUS + 1) / SMOOTHING_SIGMA) ** 2) / 2)
     for _ in range(2):  # along y, and along y of the transposed result
         length = len(smooth) - 2 * SMOOTHING_RADIUS
         smooth = sum(weight * smooth[i : i + length] for i, weight in enumerate(weights / weights.sum())).T
-    # Ignore small differences. A field with fewer cells than the median takes gives less evidence.
+
+    # Ignore small differences. If the image is smaller than the median's window, the estimate is less
+    # reliable, so the threshold rises.
     coverage = [
         min((side.stop - side.start) / (CELL_SIZE * (2 * MEDIAN_RADIUS + 1)), 1) for side in volume.valid
     ]

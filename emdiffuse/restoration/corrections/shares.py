@@ -1,8 +1,12 @@
-"""Turn the verdicts on cells (`trust`) into weights for each pixel, without seams.
+"""Turn the verdicts on cells into weights for each pixel, without seams.
 
-A cell is judged by most of its area, so the edge of a noisy tile may lie half a cell inside a clean one.
-Correcting clean tissue costs far less than keeping noise. A correction therefore holds in full for half a
-cell around its own, and fades over the next half. A pixel gets the same bits in every box.
+A *cell* is a square of `imaging.cell_grid`. Its *verdicts* are weights from 0 to 1 that say how far it is
+denoised, and how far its measurement is trusted; see `trust`.
+
+A cell is judged by most of its area, so the edge of a noisy tile may lie half a cell inside a clean cell.
+Correcting clean tissue costs far less than keeping noise. A correction therefore applies in full up to half a
+cell beyond the cell that needs it, and fades out over the next half. A pixel's weight does not depend on the
+box that is requested.
 """
 
 from __future__ import annotations
@@ -25,7 +29,8 @@ WeightMap = NDArray[np.float32]
 class PixelVerdicts:
     """The verdicts on each pixel of a box (y, x) of slice z.
 
-    The methods of `Plan` with the same names give their means over the slice.
+    The methods of `Plan` with the same names give their means over the slice. Unless `Plan.by_cell` is set,
+    these means apply to every pixel.
     """
 
     def __init__(self, plan: Plan, volume: Volume, z: int, yx_box: Box) -> None:
@@ -34,7 +39,7 @@ class PixelVerdicts:
         self.z = z
         self.yx_box = yx_box
         self._grid = CellGrid(volume.valid)
-        self._cells = self._grid.cells(yx_box, 1)
+        self._cells = self._grid.cells(yx_box, margin=1)
 
     @cached_property
     def _verdicts(self) -> CellVerdicts:
@@ -59,6 +64,7 @@ class PixelVerdicts:
         slice_value = self.plan.consistency(self.z)
         if not self.plan.by_cell or slice_value in (0, 1):
             return np.full((1, 1), slice_value, np.float32)
+        # The correction that spreads to adjacent pixels is the distrust.
         return np.asarray(1 - self._spread_to_pixels(1 - self._verdicts.trust))
 
     @cached_property
@@ -82,14 +88,17 @@ class PixelVerdicts:
         values = np.nan_to_num(verdicts).astype(np.float32)
         if not np.ptp(values):
             return values[:1, :1]
+        # Each pass turns the first axis from cells into pixels and moves it to the end:
+        # (row, column) becomes (column, y), and then (y, x).
         for edges, cells, side in zip(self._grid.edges, self._cells, self.yx_box, strict=True):
             weights = _cell_weights(edges, cells, side)
-            values = np.max(values[:, :, None] * weights[:, None, :], 0)  # which also swaps the axes
+            values = np.max(values[:, :, None] * weights[:, None, :], axis=0)
         return values
 
 
 def _cell_weights(edges: NDArray[np.intp], cells: slice, side: slice) -> WeightMap:
     """Return the weights (cell, pixel) of some cells along an axis."""
+    # Positions are in cells. The weight is 1 up to one cell from a centre, and 0 from one and a half.
     position = np.interp(np.arange(side.start, side.stop), edges, np.arange(len(edges)))
     centres = np.arange(cells.start, cells.stop) + 0.5
     distance = np.abs(position - centres[:, None])

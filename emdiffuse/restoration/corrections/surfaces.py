@@ -1,10 +1,11 @@
 """Keep the brightness of the measured slices where a large structure begins or ends between them.
 
-A network that was trained on flickering slices evens out their brightness. Where a specimen begins in resin,
-it takes a part of that change for flicker, and leaves a band. Where the slices around a gap differ by more
-than flicker would, the result therefore gets the coarse brightness of their linear interpolation.
+A network that was trained on slices with random jumps in brightness (flicker) evens these out. At the surface
+of a specimen in resin, the network takes a part of the true change for flicker, and leaves a band. Where the
+measured slices around a gap differ by more than flicker would, the slices generated between them therefore
+get the coarse brightness of a linear interpolation.
 
-Values are in network units.
+Values are in network units, in which the intensity range of a slice is [-1, 1].
 """
 
 from __future__ import annotations
@@ -45,8 +46,8 @@ def with_measured_brightness(restored: Tensor, gap: Batch) -> Tensor:
 
 def _upsample(bins: Tensor, height: int, width: int) -> Tensor:
     """Interpolate images bilinearly; one axis at a time, a CPU is twice as fast."""
-    wide = F.interpolate(bins, width, mode="linear")
-    columns = wide[None].permute(0, 3, 1, 2)  # each is a channel
+    wide = F.interpolate(bins, width, mode="linear")  # (slice, row, x)
+    columns = wide[None].permute(0, 3, 1, 2)  # (1, x, slice, row): each column of pixels is a channel
     return F.interpolate(columns, (len(bins), height), mode="bilinear")[0].permute(1, 2, 0)
 
 

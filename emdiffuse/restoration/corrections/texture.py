@@ -6,7 +6,7 @@ strong the noise can be (`NoiseBound`). What the denoiser removed beyond that is
 
 Conventions
 -----------
-* Images are (y, x), with sides that are multiples of `CELL_SIZE`.
+* Images are (y, x), and divide into square *cells* of `CELL_SIZE` pixels. The *scan* is the noisy image.
 * *Powers* are (band, row, column): the mean square of the orthonormal cosine transform of each cell, in the
   bands around `BAND_CENTRES`, followed by the finest band. White noise has its variance in all of them.
 * The finest band gives the local *level* of the noise, which varies with the brightness. The *colour* of the
@@ -53,10 +53,10 @@ Floats = NDArray[np.float32]
 
 
 class NoiseBound(NamedTuple):
-    """The maximum power that noise can have in each band; a bound from the scan alone lacks the finest.
+    """The maximum power that noise can have in each band. `noise_bound` leaves out the finest band.
 
     * colour: the bound relative to the local noise level.
-    * least: the bound at any level, since resampling and clipping lower the level more than the other bands.
+    * least: a floor of the bound, since resampling and clipping lower the level more than the other bands.
     """
 
     colour: Floats
@@ -71,7 +71,7 @@ class NoiseBound(NamedTuple):
 def band_powers(image: Tensor) -> Tensor:
     """Return the power (band, row, column) of an image in each band and cell."""
     transform, weights = _cell_filters(image.device)
-    cells = image.unfold(0, CELL_SIZE, CELL_SIZE).unfold(1, CELL_SIZE, CELL_SIZE)
+    cells = image.unfold(0, CELL_SIZE, CELL_SIZE).unfold(1, CELL_SIZE, CELL_SIZE)  # (row, column, y, x)
     spectra = transform @ cells @ transform.mT
     return (spectra.square().flatten(2) @ weights).permute(2, 0, 1)
 
@@ -95,7 +95,7 @@ def noise_bound(powers: Tensor) -> NoiseBound | None:
         return None
 
     # Take a low quantile of each band as its noise.
-    cells = pool_powers(powers).numpy()[:, usable]
+    cells = pool_powers(powers).numpy()[:, usable]  # (band, cell); the last band is the level
     colour = np.quantile(cells[:-1] / cells[-1], NOISE_ONLY_QUANTILE, axis=1)
     least = np.quantile(cells[:-1], NOISE_ONLY_QUANTILE, axis=1)
     fraction = _noise_fraction(colour)
@@ -103,11 +103,11 @@ def noise_bound(powers: Tensor) -> NoiseBound | None:
 
 
 def _noise_fraction(spectrum: Floats) -> Floats:
-    """Return how much of the spectrum of the plainest cells can be noise.
+    """Return, for each band, the fraction of the power of the plainest cells that can be noise.
 
-    Even these cells may show tissue, mainly in the coarse bands. But the spectrum of noise levels off
-    towards them, so it rises by no larger a factor than it did from the band before. That does not hold
-    for the noise of an enlarged image, which lies in the coarse bands alone.
+    Even these cells may show tissue, mainly in the coarse bands, which come first. But the spectrum of noise
+    flattens towards the coarse bands: from band n + 1 to band n it rises by no larger a factor than from
+    n + 2 to n + 1. The exception is the noise of an enlarged image, which lies in the coarse bands alone.
     """
     is_enlarged = spectrum[1] > ENLARGED_POWER_RATIO * spectrum[2]
     if is_enlarged:
@@ -138,10 +138,9 @@ def _restoration_gains(scan: Tensor, removed: Tensor, bound: NoiseBound) -> Tens
     removed = removed[:-1] + EPSILON
     # The coarsest band has too few coefficients to serve as evidence, and would mottle empty resin.
     excess = pool_powers(removed / noise)[1:].amax(0)
-    certainty = ((excess - EXCESS_POWER_RANGE[0]) / (EXCESS_POWER_RANGE[1] - EXCESS_POWER_RANGE[0])).clamp(
-        0, 1
-    )
-    # Wiener's gain, for a denoiser that takes the same fraction of the noise as of the whole scan
+    low, high = EXCESS_POWER_RANGE
+    certainty = ((excess - low) / (high - low)).clamp(0, 1)
+    # The Wiener gain, assuming that the denoiser removes the same fraction of the noise as of the whole scan.
     removed_noise = noise * (removed / scan).clamp(max=1).sqrt()
     return certainty * (1 - removed_noise / removed).clamp(min=0)
 
@@ -155,18 +154,18 @@ def split_into_bands(image: Tensor) -> Tensor:
 
 
 def _band_gains(frequency: NDArray[np.float64]) -> Floats:
-    """Return the gains (band, ...) of all bands at some radial frequencies."""
+    """Return the gains (band, ...) at some radial frequencies: triangles, and a ramp for the finest band."""
     gains = [1 - np.abs(frequency - centre) / BAND_SPACING for centre in BAND_CENTRES]
     finest = (frequency - BAND_CENTRES[-1]) / BAND_SPACING
     return np.clip([*gains, finest], 0, 1).astype(np.float32)
 
 
 @lru_cache(4)
-@torch.inference_mode(False)  # they outlive the call
+@torch.inference_mode(False)  # the cached tensors may later be used outside inference mode
 def _cell_filters(device: torch.device) -> tuple[Tensor, Tensor]:
     """Return the matrix of the cosine transform, and the weight of each coefficient in each band."""
     along_axis = np.arange(CELL_SIZE) / CELL_SIZE
-    # written out, so that a worker need not load SciPy
+    # The DCT-II matrix is written out, so that a worker need not load SciPy.
     cosines = np.cos(np.pi * np.outer(along_axis, np.arange(CELL_SIZE) + 0.5))
     transform = (cosines / np.linalg.norm(cosines, axis=1, keepdims=True)).astype(np.float32)
     weights = _band_gains(np.hypot(along_axis[:, None], along_axis).ravel()).T ** 2
@@ -177,5 +176,6 @@ def _cell_filters(device: torch.device) -> tuple[Tensor, Tensor]:
 @torch.inference_mode(False)
 def _image_filters(height: int, width: int, device: torch.device) -> Tensor:
     """Return the gains of all bands but the finest; the first includes all coarser structure."""
+    # Radial frequencies as fractions of the Nyquist frequency.
     frequency = 2 * np.hypot(np.fft.fftfreq(height)[:, None], np.fft.rfftfreq(width))
     return upload(_band_gains(np.maximum(frequency, BAND_CENTRES[0]))[:-1], device)

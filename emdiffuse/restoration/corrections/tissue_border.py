@@ -1,5 +1,7 @@
 """The transition from the restored tissue to the cheap estimate outside a tissue mask.
 
+The mask is stored in *cells* of several pixels. A *gap* is the space between two input slices.
+
 * The restored voxels have the weight 1 throughout the mask. Outside it, the weight falls to 0 over about 20
   pixels, and over a few slices unless these are separate images.
 * The weight is the same in all slices of a gap, and is 1 if the mask includes either slice beside the gap.
@@ -38,6 +40,7 @@ def fading_gap_count(plan: Plan) -> int:
 
 def fade_distance(tissue: TissueMask) -> int:
     """Return the distance from the mask, in input pixels, beyond which the weight is 0."""
+    # In cells: the dilation (radius + 1) and the box filter (radius) of `_smoothed_mask`, plus one.
     return (2 * (SMOOTHING_RADIUS // tissue.cell[1]) + 2) * tissue.cell[1]
 
 
@@ -65,6 +68,7 @@ class TissueBorder:
         self.tissue = tissue
         self.size = tissue.cell[1] * plan.scale
         self._fading_gaps = fading_gap_count(plan)
+        # `self._area` is the box (y, x) of cells that can affect the weights. The range along z is a dummy.
         cells = tissue.overlapping_cells((slice(0, 1), *in_input_pixels(plan, yx_box)))[1:]
         self._area = expand(cells, fade_distance(tissue) // tissue.cell[1], tissue.cells.shape[1:])
         self.yx_box = relative_to(yx_box, tuple(slice(side.start * self.size, None) for side in self._area))
@@ -78,14 +82,15 @@ class TissueBorder:
         return weights
 
     def _smoothed_mask(self, first: int, last: int) -> NDArray[np.float64]:
-        """Return 1 in the cells with tissue in a range of slices and in those next to them, then a ramp."""
+        """Return weights (y, x) for some slices: 1 in and next to cells with tissue, then a ramp to 0."""
         tissue = self.tissue
         zs = tissue.overlapping_cells((slice(first, last + 1), slice(0, 0), slice(0, 0)))[0]
         marked = np.asarray(tissue.cells[zs, *self._area].any(0))
         radius = SMOOTHING_RADIUS // tissue.cell[1]
         if marked.all() or not marked.any():
             return marked.astype(np.float64)
-        return _window_sums(_window_sums(marked, radius + 1) > 0, radius) / (2 * radius + 1) ** 2
+        dilated = _window_sums(marked, radius + 1) > 0
+        return _window_sums(dilated, radius) / (2 * radius + 1) ** 2
 
 
 def _window_sums(cells: NDArray[Any], radius: int) -> NDArray[np.int16]:

@@ -1,5 +1,8 @@
 """Decide for each cell of a slice how far it is denoised and trusted, and whether it is seen inverted.
 
+A *cell* is a square of `imaging.cell_grid`, and a *thick* slice averages over several slices of the result.
+"The network" is the one that fills the gaps between slices. Each cell gets four *verdicts*, from 0 to 1:
+
 =========  ===================================================================================================
 denoised   The network sees a noisy slice denoised. It never sees one denoised in part, because it would take
            that slice for clean, and keep the noise that is left.
@@ -13,8 +16,9 @@ inverted   A model that prefers dark membranes is shown bright ones inverted, an
 A verdict follows from the statistics of the cells nearby, so neither a local change nor further slices affect
 the rest of a stack. A plan holds the mean verdicts of each slice, and `shares` gives those of each pixel.
 
-Noise is relative to the contrast of the tissue. Clean FIB-SEM measures 0.12 to 0.2, its averaged slices 0.06
-to 0.15, and real serial sections 0.25 or more.
+*Grain* is the standard deviation of all fine detail, and *noise* that of the fine detail which adjacent
+slices do not share. The noise thresholds are relative to the contrast of the tissue. Clean FIB-SEM measures
+0.12 to 0.2, its averaged slices 0.06 to 0.15, and real serial sections 0.25 or more.
 """
 
 from __future__ import annotations
@@ -59,7 +63,7 @@ REFERENCE_PIXEL_SIZE = 10.0
 The finest detail of larger pixels is tissue that no other slice shares, and so passes for noise.
 """
 MAX_NOISE_DISCOUNT = 3.0
-"""Largest factor by which they rise. Clean cortex measures 0.5 at both 30 and 60 nm."""
+"""Largest factor by which the limits for denoising rise. Clean cortex measures 0.5 at both 30 and 60 nm."""
 WEIGHT_LEVELS = 8
 """Weights are rounded to this many steps, so that they hardly depend on which pixels were measured."""
 
@@ -107,12 +111,13 @@ def with_verdicts(plan: Plan, volume: Volume, slices: range, yx_box: Box | None 
     volume = replace(plan.with_network_ranges(volume), record=statistics)
 
     # Average the verdicts over the cells of each slice.
-    cells = statistics.grid.cells(yx_box or volume.valid, 1)
+    cells = statistics.grid.cells(yx_box or volume.valid, margin=1)
     rows = []
     for z in slices:
         if (z - slices.start) % READ_AHEAD_SLICES == 0:
             _read_around(statistics, range(z, min(z + READ_AHEAD_SLICES, slices.stop)), cells)
         rows.append([mean_verdict(verdicts) for verdicts in judge_cells(plan, volume, z, cells)])
+    # `rows` is (slice, verdict). Repeat its first and last row for the slices that were not judged.
     padding_slices = (slices.start, plan.slices - slices.stop)
     means = CellVerdicts(*np.pad(rows, (padding_slices, (0, 0)), "edge").T)
 
@@ -137,6 +142,7 @@ def judge_cells(plan: Plan, volume: Volume, z: int, cells: Box) -> CellVerdicts:
     nearby = neighbour_measures(volume, z, cells)
     noise = relative_noise(nearby, float(volume.intensity.at(z).span))
     trust = 1 - plan.sampler.strength * noise_ramp(np.nan_to_num(noise), DISTRUST_NOISE_RANGE)
+    # Large pixels overstate the noise; see `REFERENCE_PIXEL_SIZE`.
     discounted = noise / np.clip(volume.voxel_size[2] / REFERENCE_PIXEL_SIZE, 1, MAX_NOISE_DISCOUNT)
     denoised = _denoised_weight(plan, discounted)
     replaced = _replaced_weight(plan, discounted)
@@ -150,7 +156,11 @@ def mean_verdict(verdicts: Values) -> float:
 
 
 class NeighbourMeasures(NamedTuple):
-    """Measures (row, column, neighbour) of the cells around each cell; the middle neighbour is itself."""
+    """Some `CellMeasures` of the cells around each cell, in its own slice and in those nearby.
+
+    Each is (row, column, neighbour); the middle neighbour is the cell itself. `tissue` is the fraction of a
+    cell that shows structure, and `darkness` says how dark its membranes are.
+    """
 
     tissue: Values
     contrast: Values
@@ -162,9 +172,10 @@ class NeighbourMeasures(NamedTuple):
 def neighbour_measures(volume: Volume, z: int, cells: Box) -> NeighbourMeasures:
     """Return the measures that are pooled for some cells of a slice."""
     measures, padding = _read_around(cell_statistics(volume), range(z, z + 1), cells)
+    # The values are (measure, z, row, column). Each window of 3 x 3 cells in several slices is flattened.
     values = np.array([getattr(measures, name) for name in NeighbourMeasures._fields], np.float64)
     padded = np.pad(values, [(0, 0), *padding], constant_values=np.nan)
-    windows = sliding_window_view(padded, (2 * POOLING_RADIUS + 1, 3, 3), (1, 2, 3))
+    windows = sliding_window_view(padded, (2 * POOLING_RADIUS + 1, 3, 3), axis=(1, 2, 3))
     return NeighbourMeasures(*np.ascontiguousarray(windows).reshape(len(values), *shape_of(cells), -1))
 
 
@@ -176,7 +187,7 @@ def _read_around(
         slice(zs.start - POOLING_RADIUS, zs.stop + POOLING_RADIUS),
         *(slice(s.start - 1, s.stop + 1) for s in cells),
     )
-    box = expand(requested, 0, statistics.shape)
+    box = expand(requested, margin=0, shape=statistics.shape)  # only clips the box
     padding = [
         (read.start - side.start, side.stop - read.stop) for read, side in zip(box, requested, strict=True)
     ]
@@ -196,6 +207,7 @@ def relative_noise(nearby: NeighbourMeasures, span: float) -> Values:
     weights = similarity * (nearby.tissue >= MIN_TISSUE_FRACTION)
     noise_power = np.nansum(weights * nearby.noise**2, -1)
     tissue_power = np.nansum(weights * nearby.contrast**2, -1)
+    # Without tissue nearby, there is no contrast to compare with, so a fixed one is assumed.
     resin_noise = nearby.noise[..., centre] / (RESIN_CONTRAST * span)
     return np.where(tissue_power > 0, np.sqrt(noise_power / tissue_power), resin_noise)
 
@@ -219,14 +231,14 @@ def _replaced_weight(plan: Plan, noise: Values) -> Values:
         return np.zeros_like(noise)
     if step.slices == "all":
         return np.ones_like(noise)
-    # The last bit of noise that is kept shows most, so the weight levels off towards 1.
+    # Even a small remainder of the noise is visible, so the kept fraction falls quadratically towards 0.
     kept = np.interp(noise, REPLACE_NOISE_RANGE, (1, 0)) ** 2
     return quantise_weight(1 - kept)
 
 
 @np.errstate(invalid="ignore")
 def _inversion_flags(plan: Plan, nearby: NeighbourMeasures) -> Values:
-    """Return 1 where the membranes are bright, and NaN where there are none."""
+    """Return 1 where the membranes are bright, 0 where they are dark, and NaN where there are none."""
     weights = nearby.tissue * np.isfinite(nearby.darkness)
     darkness = np.nansum(weights * nearby.darkness, -1) / np.nansum(weights, -1)
     # In a small field, one organelle can outweigh the membranes.
