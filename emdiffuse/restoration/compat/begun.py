@@ -29,7 +29,8 @@ def with_earlier_defaults(
 ) -> Sampler:
     """Return a complete sampler with the defaults that the hash of a stored plan covers.
 
-    Up to commit 3dacf897, three of them differed in the plans that lack `matched_ranges`.
+    The plans that lack `matched_ranges` were made up to commit 3dacf897, with other defaults for the
+    uncertainty (`samples` and `uncertainty`), for `empty` and for `consistent`.
     """
     if plan.matched_ranges:
         return sampler

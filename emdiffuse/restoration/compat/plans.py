@@ -21,6 +21,7 @@ def had_denoising_step(restored_by: Provenance) -> bool:
 
     Up to commit 8981ede4, the plan recorded this nowhere else.
     """
+    # The first two inputs are the volume and the main model, so any further model is a denoiser.
     return any(provenance.stage == "model" for provenance in restored_by.inputs[2:])
 
 

@@ -1,8 +1,9 @@
 """Complete restorations that earlier versions began in a tile store, ``tiles.zarr``. No new plan has one.
 
-The store holds the sums of each block's tiles. It is one array (quantity, z, y, x), float32, in network
-units, with one chunk per block at the block's position in the grid of blocks. A block without generated
-slices has none.
+A *block* is a box of tiles, and its *sums* are these tiles, weighted by their blending windows and added. The
+store is one float32 array (quantity, z, y, x), in the network's range of [-1, 1]. The quantities are the
+restored values and, optionally, their uncertainty. Each block has one chunk, at the block's position in the
+grid of blocks. A block without generated slices has no chunk.
 """
 
 from __future__ import annotations
@@ -67,6 +68,7 @@ class TileStore:
         self._array[self._array.box((0, *block.index))] = chunk
 
     def _read_sums(self, quantity: int, box: Box) -> Tensor:
+        """Return the blended tiles in a box of the output, by adding the blocks that overlap it."""
         grid = self.plan.grid
         parts = (
             self._read_block(block, quantity, box)
@@ -76,7 +78,10 @@ class TileStore:
         return add_parts(torch.zeros(shape_of(box)), box, parts)
 
     def _read_block(self, block: Block, quantity: int, box: Box) -> TileValues:
+        """Return the sums of one block where it overlaps a box of the output."""
         overlap = intersect(block.box, box)
-        sides = zip(self._array.box((0, *block.index))[1:], relative_to(overlap, block.box), strict=True)
+        # Convert the overlap to the store's coordinates, in which the block begins at its chunk's corner.
+        chunk_box = self._array.box((0, *block.index))[1:]
+        sides = zip(chunk_box, relative_to(overlap, block.box), strict=True)
         stored = (slice(chunk.start + side.start, chunk.start + side.stop) for chunk, side in sides)
         return TileValues(overlap, torch.from_numpy(self._array[slice(quantity, quantity + 1), *stored][0]))
