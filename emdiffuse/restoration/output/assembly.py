@@ -1,5 +1,9 @@
 """Blend tiles and turn them into the outputs of a restoration, on the device that holds the tiles.
 
+*Real* slices were measured, and a *gap* is the space between two of them. A *thick* real slice averages over
+several output slices. Tiles are in *network units*, in which the intensity range of a slice is [-1, 1]. A
+*fade* blends the result into a cheaper estimate, in empty regions or outside a tissue mask.
+
 * Restored values are mapped back from [-1, 1], then rounded and clipped to the input's type. Real slices,
   fill and annotations are copied from the input (`passthrough`). The `margins` that are common to all nearby
   slices are 0.
@@ -8,8 +12,8 @@
 * Outside a tissue mask, the result fades to a cheap estimate, and the uncertainty to 0 (`tissue_border`).
 * The uncertainty is float32. In real slices it is 0, unless another model restored them or damage was filled
   in. The interval of a real slice is the slice itself.
-* A voxel has the same bits in every box. Therefore only elementwise operations are used, each rounded on its
-  own, and sums have a fixed order. float32 holds every stored type exactly.
+* A voxel must have exactly the same value, whichever box is requested. Therefore only elementwise operations
+  are used, each rounded on its own, and sums have a fixed order. float32 holds every stored type exactly.
 """
 
 from __future__ import annotations
@@ -52,7 +56,8 @@ SLAB_DEPTH = 16
 """Number of slices that are assembled at a time, so that they stay in a CPU's cache."""
 SMALLER_BATCH_ADVICE = "start again with a smaller `batch`, which resumes the work"
 ReadSums = Callable[[int, Box], Tensor]
-"""``read_sums(quantity, box)`` returns blended tiles (z, y, x) in network units, as a new tensor."""
+"""``read_sums(quantity, box)`` returns blended tiles (z, y, x) in network units, as a new tensor. Quantity 0
+is the restored value, and quantity 1 its uncertainty."""
 
 
 class TileValues(NamedTuple):
@@ -65,8 +70,8 @@ class TileValues(NamedTuple):
 def blend_tiles(grid: BlockGrid, parts: Mapping[Tile, TileValues], quantity: int, box: Box) -> Tensor:
     """Return the sum of tiles in a box (z, y, x); their windows add up to one.
 
-    `quantity` is an index into `Plan.quantities`. The tiles of each block are added first, as in the tile
-    store, so that both give the same bits.
+    `quantity` is an index into `Plan.quantities`. The tiles of each block (a fixed group of tiles) are added
+    first, as in `compat.tile_store`, so that both round in the same way.
     """
 
     def block_of(tile: Tile) -> tuple[int, int, int]:
@@ -79,7 +84,7 @@ def blend_tiles(grid: BlockGrid, parts: Mapping[Tile, TileValues], quantity: int
     total = torch.zeros(shape_of(box), device=device)
     for _, group in groupby(tiles, block_of):
         members = [TileValues(parts[tile].box, parts[tile].values[quantity]) for tile in group]
-        if len(members) > 1:
+        if len(members) > 1:  # replace the block's tiles by their sum
             common = intersect(bounding_box(member.box for member in members), box)
             members = [
                 TileValues(common, add_parts(torch.zeros(shape_of(common), device=device), common, members))
@@ -151,6 +156,7 @@ class _Assembly:
             return self.volume.array[(zs, *self.yx_box)].astype(np.float32) - restored.astype(np.float32)
         if name not in BOUND_OUTPUTS:
             return restored
+        # What remains is the lower or the upper bound of the calibrated interval.
         assert plan.calibration is not None
         floor = uncertainty_floor(plan.intensity.at(_indices(zs)))
         bounds = interval_bounds(restored, self.uncertainty(zs).cpu().numpy(), plan.calibration.scale, floor)
@@ -158,7 +164,10 @@ class _Assembly:
         return to_numpy(self.copy_unchanged(bound, zs), dtype)
 
     def read_evened(self, read: Callable[[slice], Tensor], zs: slice) -> Tensor:
-        """Return the slices that `read` gives, with the real ones interpolated if the sampler says so."""
+        """Return the slices that `read` gives for a range.
+
+        With `sampler.even`, each real slice is replaced by an interpolation of the generated ones beside it.
+        """
         if not self.plan.sampler.even:
             return read(zs)
         padded = with_even_neighbours(self.grid, zs)
@@ -174,6 +183,7 @@ class _Assembly:
     def restored(self, zs: slice) -> Tensor:
         """Return the rounded result, with the real slices as measured."""
         estimate = self._consistent_estimate(zs) if self.plan.has_consistency else self._estimate(zs)
+        # Outside the tissue mask, fade to the interpolated input.
         for slices, gap, weight in self._faded_runs(self.fades.border, estimate, zs):
             images = [
                 _to_device_of(estimate, read_enlarged_input(self.plan, self.volume, z, self.yx_box))
@@ -189,7 +199,7 @@ class _Assembly:
         if plan.sampler.smooths_map:
             padded = (zs, *expand(self.yx_box, UNCERTAINTY_RADIUS, plan.shape[1:]))
             values = self.read_sums(1, padded)
-            for image in values:
+            for image in values:  # smooth the variance, not the standard deviation
                 image.copy_(
                     reproducible_gaussian(image * image, UNCERTAINTY_SIGMA, UNCERTAINTY_RADIUS).sqrt_()
                 )
@@ -205,7 +215,7 @@ class _Assembly:
 
         # Pixels that are copied from the input have no uncertainty, unless another model restored them.
         for slices, gap in self._computed_runs(zs):
-            mask = self.passthrough.at(slices)[1]
+            _, mask = self.passthrough.at(slices)
             if mask.any():
                 values[gap].masked_fill_(upload(mask, values.device), 0)
         if plan.facts.real_slices is not None and (plan.input / "uncertainty").exists():
@@ -233,6 +243,7 @@ class _Assembly:
     def _estimate(self, zs: slice) -> Tensor:
         """Return the generated intensities, before rounding."""
         values = self.read_sums(0, (zs, *self.yx_box))
+        # In empty regions, fade to the fallback.
         for slices, gap, weight in self._faded_runs(self.fades.empty, values, zs):
             images = values[gap]
             fallbacks = self._fallbacks(slices, _indices(zs)[gap], values)
@@ -248,9 +259,12 @@ class _Assembly:
         values = self._estimate(padded)
         estimate = values[relative_to((zs,), (padded,))]
         correction = torch.zeros_like(estimate)
+        # Spread the residual of each thick slice over the output slices nearby, in the fractions of its
+        # profile.
         for z in contributing_thick_slices(grid, zs):
             first, weights = grid.integration_weights(z)
-            residual = self._residual(z, values[first - padded.start :][: len(weights)], weights)
+            section = values[first - padded.start :][: len(weights)]
+            residual = self._residual(z, section, weights)
             if residual is None:
                 continue
             start, fractions = profile(grid, z)
@@ -286,7 +300,11 @@ class _Assembly:
                 yield slices, gap, weights
 
     def _fallbacks(self, slices: Sequence[int], generated: range, like: Tensor) -> Tensor:
-        """Return what replaces the empty regions of the generated slices of a gap, in network units."""
+        """Return what replaces the empty regions of the generated slices of a gap, in network units.
+
+        An image is replaced by its block means. A gap gets the interpolation of the two `slices` around it,
+        each of which is replaced by its block means as far as it is denoised. `like` gives the device.
+        """
         empty = self.fades.empty
         assert empty is not None
         if isinstance(self.grid, ImageStack):
@@ -312,7 +330,10 @@ class _Assembly:
         return ((after - before) * _to_device_of(before, fractions)[:, None, None]).add_(before)
 
     def _computed_runs(self, zs: slice) -> Iterator[tuple[Sequence[int], slice]]:
-        """Yield the real slices that bound each gap, and its computed slices, counted from `zs.start`."""
+        """Yield each run of consecutive output slices that are generated or denoised within one gap.
+
+        A run is given by the numbers of the real slices around the gap, and its range relative to `zs.start`.
+        """
         generated = (
             z for z in _indices(zs) if (real := self.grid.real(z)) is None or self.plan.replaces(real)
         )
@@ -321,6 +342,7 @@ class _Assembly:
             yield slices, slice(members[0] - zs.start, members[-1] + 1 - zs.start)
 
     def _copy_real_slices(self, values: Tensor, zs: slice, source: Volume) -> None:
+        """Copy the real slices of `source` into `values`; of a denoised slice, only the pixels that stay."""
         for z, image in zip(_indices(zs), values, strict=True):
             real = self.grid.real(z)
             if real is None:
@@ -361,7 +383,7 @@ def to_intensities(values: Tensor, scaling: IntensityScaling) -> Tensor:
     """Map slices (z, y, x) from network units to intensities in place."""
     linear_maps = np.stack([scaling.sign * scaling.span / 2, scaling.low]).reshape(2, -1, 1, 1)
     gains, lows = _to_device_of(values, linear_maps)
-    step = 1 if values.is_cpu else len(values)  # one by one for a CPU's cache
+    step = 1 if values.is_cpu else len(values)  # a single slice stays in a CPU's cache
     for images, gain, low in zip(values.split(step), gains.split(step), lows.split(step), strict=True):
         images.add_(scaling.sign).mul_(gain).add_(low)
     return values
@@ -376,7 +398,7 @@ def round_to_dtype_(values: Tensor, dtype: np.dtype[Any]) -> Tensor:
 
 def to_numpy(values: Tensor, dtype: np.dtype[Any]) -> NDArray[Any]:
     """Return rounded values as an array; they leave the device in their final type."""
-    if dtype == np.uint16:  # which not every device supports
+    if dtype == np.uint16:  # not every device supports this type, so its bits travel as int16
         return values.to(torch.int32).to(torch.int16).cpu().numpy().view(np.uint16)
     if dtype == np.uint8:  # a CPU converts floats to bytes much faster in two steps
         values = values.to(torch.int16)

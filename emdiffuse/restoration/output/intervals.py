@@ -1,4 +1,4 @@
-"""The interval of every voxel, calibrated on other data."""
+"""Confidence intervals for the restored voxels: their uncertainty, times a scale calibrated on other data."""
 
 from __future__ import annotations
 

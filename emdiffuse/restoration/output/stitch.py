@@ -1,14 +1,15 @@
 """The stitch and pyramid stages: complete what the restore workers wrote to an OME-Zarr volume.
 
-* A stitch worker builds its portion of the coarser levels and of the `SummaryBuilder`: the layer of empty
-  regions and the reliability scores.
-* A missing or damaged shard removes the marker files of the stage that wrote it, so the next run recomputes
-  it.
+* A stitch worker builds its portion of the coarser levels, of the layer that marks empty regions, and of the
+  reliability scores.
+* A finished worker leaves a marker file. If a shard is missing or damaged, the marker files of the stage that
+  wrote it are removed, so that the next run recomputes the shard.
 * The pyramid stage adds the few coarsest levels, and writes the volume's ``zarr.json`` last; without it the
   volume is unfinished.
 
-A part is a shard of the layer ``empty``, which has one uint8 per block of `empty.BIN_SIZE` input pixels: 255
-if the block is empty and 0 if it is structured. Each part leaves a small summary, and `pyramid` adds them up.
+The layer ``empty`` has one uint8 per *block* of `empty.BIN_SIZE` input pixels: 255 if the block is empty and
+0 if it is structured. A *part* is the box of the volume that one shard of this layer covers. Its *summary* is
+a small file with its number of empty blocks and histograms of its uncertainty. `pyramid` adds these up.
 """
 
 from __future__ import annotations
@@ -119,7 +120,7 @@ def _assigned_to_worker(indices: list[Index], worker: int, workers: int) -> list
 def _discard_lost_shards(plan: Plan, errors: list[DamagedChunkError]) -> StoreError:
     """Have the next run recompute lost shards of level 0, and return the error that says so."""
     if input_errors := [error for error in errors if not error.chunk.is_relative_to(plan.restored)]:
-        return input_errors[0]  # of the input
+        return input_errors[0]  # damage to the input cannot be repaired here
     plan.require_current()
     for error in errors:
         error.chunk.unlink(missing_ok=True)
@@ -159,7 +160,8 @@ def pyramid(plan: Plan, description: str = "") -> None:
     # Remove the intermediate files.
     discard(plan.strips)
     remove_used_tile_store(plan)
-    # Many summaries save later runs from reading the whole volume, and `progress` reports the kept slabs.
+    # Keep the work folder if it has several summaries, which save later runs from reading the whole volume,
+    # or lists slabs that were kept from an earlier result, which `progress` reports.
     if len(summaries.parts) <= 1 and not kept_slabs(plan):
         remove(plan.work)
 
@@ -173,7 +175,8 @@ def pyramid(plan: Plan, description: str = "") -> None:
 def _temporary_files(store: Path) -> list[Path]:
     """Return the temporary files of jobs that were killed while they wrote metadata."""
     files = (file for depth in ("", "*/", "*/[0-9]*/") for file in store.glob(f"{depth}.*zarr.json.*"))
-    return [file for file in files if file != backup_path(file.with_name("zarr.json"))]  # has user attributes
+    # The backup of the metadata has a similar name, but must stay, as it holds the user's attributes.
+    return [file for file in files if file != backup_path(file.with_name("zarr.json"))]
 
 
 def _finish_image(plan: Plan, name: str, pyramid: Pyramid, description: str) -> dict[str, Any]:
@@ -289,6 +292,7 @@ class SummaryBuilder:
             summary = self.summarise_part(index)
             empty += float(summary.get("empty", 0))
             counts[box[0]] += summary.get("histograms", 0)
+        # The slices that are scored: the generated ones, or the restored real ones of a gap that has none.
         generated = [z for gap in range(grid.gaps) for z in grid.generated(gap) or grid.restored(gap)]
         fields: dict[str, EmptyRegionSummary | Reliability] = {}
         if self.marks_empty:
@@ -340,11 +344,13 @@ class SummaryBuilder:
         return (shard for _, shard in overlapping_cells(box, SHARD_SHAPE, self.plan.shape))
 
     def _in_blocks(self, box: Box) -> Box:
+        """Convert a box (z, y, x) of output voxels to the blocks that cover it; z stays as it is."""
         return (box[0], *(slice(side.start // self.block, -(-side.stop // self.block)) for side in box[1:]))
 
 
 def _reliability(counts: NDArray[np.int64], generated: list[int], threshold: float) -> Reliability:
     """Score each generated slice by a percentile of its uncertainty, as a fraction of the intensity range."""
+    # `counts` is (z, bin). The score is the upper edge of the first bin that reaches the percentile.
     below = counts.cumsum(axis=1) / counts.sum(axis=1, keepdims=True) < SCORE_PERCENTILE / 100
     scores = tuple(float(below[z].sum() + 1) / HISTOGRAM_BINS for z in generated)
     reliable = sum(score <= threshold for score in scores)

@@ -29,9 +29,10 @@ def find_plan_file(path: Path) -> Path | None:
 def verify_restoration(path: Path, repair: bool = False, share: tuple[int, int] = (1, 1)) -> None:
     """Check all chunks and metadata of the restoration planned at `path`.
 
-    Losses raise `StoreError`; with `repair` they are cleared instead, so that the next run recomputes them.
+    Missing or damaged files raise `StoreError`. With `repair` they are cleared instead, so that the next run
+    recomputes them.
 
-    With the worker slot `share` (i, n), only the i-th of every n chunks is read.
+    `share` (i, n) divides the check among n workers: only the i-th of every n chunks is read.
     """
     plan = read_plan(path)
     lost, total = find_lost_files(plan.restored, [f"{name}/0" for name in plan.outputs], share=share)
@@ -40,6 +41,7 @@ def verify_restoration(path: Path, repair: bool = False, share: tuple[int, int] 
         return
     (plan.restored / ZARR_METADATA).unlink(missing_ok=True)
     for loss in lost:
+        # An array lies at <output name>/<pyramid level>.
         name = loss.node.parent.name
         level = loss.node.name
         if level.isdigit():
@@ -47,6 +49,6 @@ def verify_restoration(path: Path, repair: bool = False, share: tuple[int, int] 
             loss.file.unlink(missing_ok=True)
         if level == "0" and name in plan.outputs:
             plan.remove_markers("restore")
-            if loss.index is None:
+            if loss.index is None:  # the array's metadata, not one of its shards
                 create_output(plan, name, open_volume(plan.input).array.dtype)
     logger.info("%s: the next run of the workflow recomputes only the lost parts", plan.restored)

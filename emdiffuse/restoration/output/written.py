@@ -1,4 +1,8 @@
-"""Measure what the workers of a restoration have written, or discard it so that they start again."""
+"""Measure what the workers of a restoration have written, or discard it so that they start again.
+
+The stage "restore" writes the shards (files of voxels) of level 0, the full resolution. The stages "stitch"
+and "pyramid" add the coarser levels. A *slab* is a layer of shards along z.
+"""
 
 from __future__ import annotations
 
@@ -46,6 +50,7 @@ def measure_progress(plan: Plan, window_seconds: float) -> RestorationProgress:
 
     # While level 0 is incomplete, weight each shard by its work.
     if len(written) < np.count_nonzero(work):
+        # The speed is measured since the start of the window, or since planning if that was later.
         since = max(now - window_seconds, (plan.folder / "plan.json").stat().st_mtime)
         done = float(sum(work[index] for index in written))
         total = float(work.sum())
@@ -73,6 +78,7 @@ def discard_chunks(plan: Plan, stage: str = "restore") -> None:
     `pyramid` builds the coarser levels itself if they are missing, so it needs no `stitch` workers for that.
     """
     discard_provenance(plan.restored / "zarr.json")
+    # Zarr keeps the voxels of an array in its folder "c".
     folders = [level / "c" for level in _coarse_levels(plan)]
     if stage != "pyramid":
         plan.remove_markers("stitch")
