@@ -43,7 +43,7 @@ def read_started_plan(path: Path) -> Plan | None:
 def with_stored_defaults(
     plan: Plan, settings: Restoration, model: ModelDescription, denoiser: ModelDescription | None
 ) -> Restoration:
-    """Complete settings with the defaults under which the stored plan would have been made for them."""
+    """Return the settings, with their defaults filled in as the version that made the stored plan did."""
     sampler = _stored_sampler(plan, settings, model, denoiser)
     return settings.but(sampler=sampler, tiling=stored_tiling(plan, settings.tiling, model))
 

@@ -1,4 +1,8 @@
-"""Decide whether a volume is too noisy for a model that was trained only on clean slices."""
+"""Decide whether a volume is too noisy for a model that was trained only on clean slices.
+
+Noise is measured in *cells*, the squares of a slice for which `stores.cells` keeps statistics. It is the
+standard deviation of the finest detail, divided by the contrast.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +21,8 @@ from emdiffuse.stores.volume import Volume
 MAX_NOISE_RATIO = 1.4
 """Noise, relative to that of a model's training data, from which denoising gains 0.1 dB or more."""
 CELL_NOISE_SCALE = 0.9
-"""Noise in the cell statistics over that in a model's description: 0.8 to 1.05 in 14 noisy stacks."""
+"""Ratio of the noise estimate of the cells to the estimate that a model's description uses. It was 0.8 to
+1.05 in 14 noisy stacks."""
 TISSUE_CELL_COUNT = 7
 """Number of tissue cells from which the noise is judged."""
 MAX_SEARCHED_CELLS = 128

@@ -1,11 +1,12 @@
 """Compute a digest of the inputs of each slab of a restored volume; see `stores.digests`.
 
-Two plans that give a slab the same digest give it the same voxels, in all outputs. A digest therefore covers
+A *slab* is a range of output slices, one shard deep. If two plans give a slab the same digest (hash), they
+must give it the same voxels, in all outputs, so that it need not be computed again. A digest therefore covers
 
 * the settings, which hold for all slabs. Every field of the plan counts as one, unless it is listed here;
 * the position of the slab;
 * its *context*: the input slices that any of its voxels may depend on, with their pixels, intensity ranges,
-  verdicts, positions, transforms and tissue mask.
+  positions, transforms, tissue mask and *verdicts* (how far each is denoised, trusted and inverted).
 
 A digest may cover too much, which only costs time. It must never cover too little.
 """
@@ -33,8 +34,8 @@ from emdiffuse.stores.volume import Volume
 MARGIN_SLICES = NEIGHBOUR_RADIUS + 2 * flicker.MEDIAN_RADIUS
 """Slices on each side that an input slice of a network depends on.
 
-It is denoised with its neighbours. Their flicker is measured against further slices, whose intensity ranges
-are medians over further ones again.
+The slice is denoised with its neighbours. The brightness of these is compared with a median over further
+slices, whose intensity ranges are medians in turn; hence twice the median's radius.
 """
 MARGIN_SLICES_BY_CELL = NEIGHBOUR_RADIUS + flicker.MEDIAN_RADIUS + local_flicker.CONTEXT_SLICES + 1
 """The same margin if local flicker is removed, which compares each slice with the next."""
@@ -69,9 +70,11 @@ def slab_context(plan: Plan, volume: Volume, slab: range) -> range:
     """Return the input slices on which some output slices may depend, also those beyond the ends."""
     grid = plan.grid.z
     plane = [slice(0, side) for side in plan.shape[1:]]
+    # The output slices from which the slab is assembled.
     blended = required_box(plan, (slice(slab.start, slab.stop), *plane))[0]
     if grid.thick and not plan.has_consistency:
-        # Otherwise the context of every slab would grow as soon as any slice of the stack is trusted.
+        # Include the slices that the correction towards thick slices would need, although it is off.
+        # Otherwise every slab's digest would change as soon as one slice of the stack turns it on.
         blended = with_thick_slices(grid, blended)
 
     # Find the input slices that the network sees for these output slices.
@@ -103,7 +106,7 @@ def _global_settings(plan: Plan, volume: Volume) -> dict[str, Any]:
     spacing = "uneven" if plan.offsets else str(plan.factor)
     return {
         "the version of emdiffuse": current_build_digest(),
-        "the model": plan.restored_by.inputs[1].hash,
+        "the model": plan.model_link.hash,
         "the denoiser": plan.denoiser_provenance.hash if plan.denoiser_provenance else None,
         "the sampler": plan.sampler,
         "the tiling": plan.tiling,
@@ -129,7 +132,8 @@ def _input_digests(plan: Plan, volume: Volume) -> list[str]:
     digests = []
     for z, pixels in enumerate(slice_digests(volume)):
         verdicts = {name: plan.verdict(name, z) for name in PER_SLICE_FIELDS}
-        # A plan names the model's own denoiser as soon as any slice needs it, which does not concern others.
+        # Use the effective weight. A plan names the model's own denoiser as soon as any slice needs it, and
+        # that must not change the digests of the other slices.
         verdicts["denoised"] = plan.denoised_weight(z)
         properties = {
             "pixels": pixels,

@@ -2,6 +2,10 @@
 
 Conventions
 -----------
+* A *tile* is what the network computes at once: a field (y, x) of an image, or of the gap between two slices.
+* A *shard* is one file of the output, and a *slab* a layer of shards along z. A *region* is a box of shards
+  that a worker restores in one pass; the tiles that other regions need are saved to disk as *strips*.
+* The *quantities* of a voxel are its restored value and, optionally, its uncertainty.
 * Estimates are upper bounds in MB (10**6 bytes), for one tile at a time on a CPU; the `memory` benchmark
   compares them with measurements. On a GPU they are for host memory, without that of the GPU driver.
 """
@@ -42,6 +46,9 @@ MAX_CONCURRENT_SHARDS = 4
 """Largest number of shards that are assembled and compressed at a time."""
 CARRIED_SLICES = 3
 """Denoised slices that two consecutive gaps share, and that are kept for each tile of a region."""
+STITCH_BYTES_PER_VOXEL = 20
+"""Bytes that the stages stitch and pyramid need for each voxel of a shard."""
+FLOAT32_BYTES = 4
 SAMPLED_GAPS = 1000
 """Maximum number of gaps that are examined to find the depth of a tile."""
 
@@ -57,6 +64,7 @@ def tile_bytes(grid: BlockGrid, description: ModelDescription) -> int:
 
 
 def _tile_depth(grid: BlockGrid) -> int:
+    """Return the largest number of slices in a tile."""
     return max(len(grid.z.restored(gap)) for gap in range(min(grid.z.gaps, SAMPLED_GAPS)))
 
 
@@ -67,16 +75,18 @@ def max_held_voxels(grid: BlockGrid) -> int:
     """
     depth = _tile_depth(grid)
     length = grid.volume[0]
+    # The extents (y, x) of the tiles that one shard, and one region, needs.
     shard = [_extent(axis, side) for axis, side in zip((grid.y, grid.x), SHARD_SHAPE[1:], strict=True)]
     region = [
         _extent(axis, n * side)
         for axis, n, side in zip((grid.y, grid.x), REGION_SHAPE[1:], SHARD_SHAPE[1:], strict=True)
     ]
+    # The tiles of the current shard, and one row of tiles across the region.
     area = min(prod(shard) + grid.y.tile * region[1], prod(region))
     # Thick slices are corrected with the section on either side.
     reach = 2 * depth if grid.z.thick else 0
     voxels = min(SHARD_SHAPE[0] + 2 * depth + reach, length) * area
-    if depth > 1:
+    if depth > 1:  # tiles may reach into the next slab, anywhere in the region
         voxels += (depth + reach) * prod(region)
     return voxels
 
@@ -102,7 +112,8 @@ def _extent(axis: TileAxis, side: int) -> int:
 def gpu_batch_size(grid: BlockGrid, description: ModelDescription, memory: int) -> int:
     """Return how many tiles a GPU restores at once: a power of two, and at most those of a block.
 
-    It follows the `memory` that the GPU has, not what is free at the moment, because rounding depends on it.
+    `memory` is the GPU's total memory, not what is free at the moment, because the batch size affects the
+    rounding of the result.
     """
     block = grid[0]
     tiles_that_fit = GPU_MEMORY_FRACTION * memory / tile_bytes(grid, description)
@@ -116,18 +127,20 @@ def memory_mb(grid: BlockGrid, quantities: int, description: ModelDescription) -
     shard_voxels = prod(min(side, length) for side, length in zip(SHARD_SHAPE, grid.volume, strict=True))
     voxels = prod(grid.volume)
     # A tile store holds four blocks of float32: summed, waiting, written and encoded.
-    block_bytes = 4 * 4 * quantities * prod(grid.chunk)
-    # One cache holds cells, and the other whole slices.
-    cache_bytes = 2 * min(CACHE_BYTES, 4 * grid.z.slices * prod(grid.volume[1:]))
-    copies = 2 if grid.z.thick or quantities > 1 else 1  # of float32, beside the result and its encoding
-    assembly_bytes = (4 * copies + 2) * min(MAX_CONCURRENT_SHARDS * shard_voxels, 2 * voxels)
+    block_bytes = 4 * FLOAT32_BYTES * quantities * prod(grid.chunk)
+    # The input has two caches: one of small pieces, and one of whole slices.
+    cache_bytes = 2 * min(CACHE_BYTES, FLOAT32_BYTES * grid.z.slices * prod(grid.volume[1:]))
+    # Assembly holds one or two copies in float32, and 2 more bytes per voxel for the result and its encoding.
+    copies = 2 if grid.z.thick or quantities > 1 else 1
+    assembly_bytes = (FLOAT32_BYTES * copies + 2) * min(MAX_CONCURRENT_SHARDS * shard_voxels, 2 * voxels)
     # Tiles count twice, because they fragment the heap.
-    held_bytes = max(2 * 4 * quantities * max_held_voxels(grid), block_bytes)
+    held_bytes = max(2 * FLOAT32_BYTES * quantities * max_held_voxels(grid), block_bytes)
     if description.fills_gaps:
-        held_bytes += 4 * quantities * CARRIED_SLICES * tiles_per_region(grid) * grid.y.tile * grid.x.tile
+        carried_pixels = CARRIED_SLICES * tiles_per_region(grid) * grid.y.tile * grid.x.tile
+        held_bytes += FLOAT32_BYTES * quantities * carried_pixels
     needed = {
         "restore": tile_bytes(grid, description) + held_bytes + cache_bytes + assembly_bytes,
-        "stitch": block_bytes + cache_bytes + 20 * shard_voxels,
-        "pyramid": cache_bytes + 20 * shard_voxels,
+        "stitch": block_bytes + cache_bytes + STITCH_BYTES_PER_VOXEL * shard_voxels,
+        "pyramid": cache_bytes + STITCH_BYTES_PER_VOXEL * shard_voxels,
     }
     return {stage: LIBRARY_MB[stage] + WARM_UP_MB + int(size / 1e6) for stage, size in needed.items()}

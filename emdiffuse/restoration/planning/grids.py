@@ -1,4 +1,8 @@
-"""The grid of slices of a stored volume, and the grid of tiles of a tiling."""
+"""The grid of slices of a stored volume, and the grid of tiles of a tiling.
+
+*Real* slices are those of the input. The *factor* is their mean spacing in pixels. If they are unevenly
+spaced, the *offsets* give the distance of each from the first, also in pixels.
+"""
 
 from __future__ import annotations
 
@@ -57,7 +61,10 @@ def _stated_spacing(volume: Volume) -> tuple[Fraction, tuple[float, ...]]:
 
 
 def restoration_step(grid: SliceGrid | ImageStack, image_shape: Sequence[int], scale: int) -> GridStep:
-    """Return the step from the input, whose slices have `image_shape`, to the output enlarged by `scale`."""
+    """Return the mapping between the voxel grids of output and input.
+
+    The input's slices have `image_shape` (y, x), and are enlarged by `scale`.
+    """
     step = GridStep.resampling(
         (grid.length, *(side * scale for side in image_shape)), (1, 1 / scale, 1 / scale)
     )
@@ -77,6 +84,7 @@ def _knots(grid: SliceGrid) -> list[float]:
     begins = centres - radii
     ends = centres + radii
     borders = np.r_[begins[0], (ends[:-1] + begins[1:]) / 2]
+    # Interleave them: border, centre, border, centre, ..., end.
     return [*np.column_stack([borders, centres]).ravel().tolist(), float(ends[-1])]
 
 

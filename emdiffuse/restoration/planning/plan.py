@@ -9,6 +9,11 @@ Conventions
 * A worker may outlive its run. Whatever it writes is therefore renamed into place only if the restored volume
   still belongs to its plan (`Plan.require_current`).
 * Beside the plan lie the restored volume, and a hidden folder of intermediate files.
+* A *gap* is the space between two input slices. A *thick* input slice averages over several output slices.
+  A *slab* is a layer of shards along z.
+* A *verdict* is a weight from 0 to 1 that says how far a slice is denoised, trusted or inverted. Wide slices
+  have one for each *cell*, a square of a few hundred pixels; see `corrections.trust`.
+* The *facts* are the metadata of the restored volume.
 * The *input* is a registered volume, or its slices restored by another model (`Restoration.real_slices`).
 * The *outputs* of a calibrated restoration include the bounds of the interval of every voxel.
 * A worker that has finished its portion leaves a *marker* file (`MARKER_PATTERNS`) beside the plan. If a
@@ -64,9 +69,9 @@ BOUND_OUTPUTS = ("lower", "upper")
 REMOVED_OUTPUT = "removed"
 """An output of denoisers that is viewed but never stored: the scan minus the result, float32."""
 INPUT_CELL_SHAPE = (CHUNK_SHAPE[0], 512, 512)
-"""Shape (z, y, x) of the cells in which the input is cached."""
+"""Shape (z, y, x) of the pieces in which the input is cached."""
 MIN_CACHED_CELLS = 18
-"""Minimum number of these cells in the cache, which is what a tile needs."""
+"""Minimum number of these pieces in the cache, which is what a tile needs."""
 MIN_CACHED_SLABS = 4
 """Slabs of whole slices that a shard may need. If the cache holds as many, tiles are read from it too."""
 WORK_PREFIX = ".work-"
@@ -208,13 +213,17 @@ class Plan(Record):
         return None if values is None else _value_at(values, z)
 
     def consistency(self, z: int) -> float:
-        """Return the fraction of a thick slice's residual that is added back to the result."""
+        """Return the fraction of a thick slice's residual that is added back to the result.
+
+        The residual is the measured slice minus the average of the output slices that it covers.
+        """
         return 1.0 if self.sampler.consistent else _value_at(self.trust or 0.0, z)
 
     @property
     def has_consistency(self) -> bool:
         """Whether any slice has a `consistency` above 0."""
-        return bool(self.sampler.consistent or self.trust)  # a tuple has different values
+        # `trust` is only a tuple if its values differ, so that at least one is above 0.
+        return bool(self.sampler.consistent or self.trust)
 
     def corrects(self, z: int) -> bool:
         """Return whether the result may depart from a thick slice, to remove its noise, flicker and warps."""
@@ -321,6 +330,7 @@ class Plan(Record):
     @property
     def grid(self) -> BlockGrid:
         """The tiles and blocks."""
+        # The arguments of `SliceGrid` after the number of slices.
         gaps = (self.factor, self.missing, self.thickness, self.offsets, self.denoising_step)
         return _block_grid(self.slices, None if self.images else gaps, self.tiling, self.shape)
 
@@ -335,7 +345,7 @@ class Plan(Record):
 
     def remove_markers(self, stage: str) -> None:
         """Remove the marker files of a stage, so that its workers check their work at the next start."""
-        # first those that are being written
+        # Remove the markers that are still being written first, so that none is renamed into place later.
         for pattern in (
             f".{MARKER_PATTERNS[stage]}.partial-*",
             MARKER_PATTERNS[stage],
@@ -384,14 +394,14 @@ def open_input(plan: Plan) -> Volume:
     array = GuardedArray(volume.array)
     annotations = None
     cached = CachedArray(array, INPUT_CELL_SHAPE, MIN_CACHED_CELLS)
-    if plan.sampler.hide_annotations:  # which are searched in whole slices
+    if plan.sampler.hide_annotations:
+        # Annotations are searched in whole slices. These get a second cache, unless one slice exceeds it.
         count, height, width = array.shape
         depth = min(CACHE_BYTES // (height * width * array.dtype.itemsize), CHUNK_SHAPE[0])
         slices = CachedArray(array, (depth, height, width)) if depth else cached
-        if depth >= min(CHUNK_SHAPE[0], count) and slices.capacity >= min(
-            MIN_CACHED_SLABS, ceil(count / depth)
-        ):
-            cached = slices  # so that no chunk is decoded twice
+        holds_whole_chunks = depth >= min(CHUNK_SHAPE[0], count)
+        if holds_whole_chunks and slices.capacity >= min(MIN_CACHED_SLABS, ceil(count / depth)):
+            cached = slices  # tiles use the same cache, so that no chunk is decoded twice
         annotations = plan.annotations(slices, volume.valid, volume.path)
     tissue = TissueMask.load(plan.tissue_file, plan.tissue) if plan.tissue else None
     return replace(
@@ -406,9 +416,9 @@ def open_input(plan: Plan) -> Volume:
 def restored_voxel_size(
     plan: Plan, volume: Volume | VolumeHeader | None = None
 ) -> tuple[float, float, float]:
-    """Return the voxel size (z, y, x) of the restored volume, in nanometers: of a volume, isotropic.
+    """Return the voxel size (z, y, x) of the restored volume, in nanometers.
 
-    `volume` is the input, if it is already open.
+    It is isotropic if gaps are filled. `volume` is the input, if it is already open.
     """
     z, y, x = (volume or open_volume(plan.input)).voxel_size
     return (z, y / plan.scale, x / plan.scale) if plan.images else (y, y, y)
@@ -425,8 +435,8 @@ def pyramid_voxel_size(plan: Plan) -> tuple[float, float, float]:
 def restored_origin(plan: Plan, volume: Volume | VolumeHeader | None = None) -> tuple[float, float, float]:
     """Return the position (z, y, x) of the restored volume: the centre of its first voxel, in nanometers.
 
-    The volume covers the same space as its input, so the centre of a smaller voxel lies nearer to the corner;
-    the first slice is the first real one, or the first of those that it averages over.
+    The volume covers the same space as its input, so the centre of a smaller voxel lies nearer to the corner.
+    The first output slice lies at the first input slice or, if that is thick, at the start of its thickness.
     """
     volume = volume or open_volume(plan.input)
     zs = plan.grid.z
@@ -472,7 +482,7 @@ def write_plan(plan: Plan, path: Path) -> None:
     content = plan.as_json()
     content["denoising"] = asdict(plan.denoising)  # even its default, or `read_plan` would infer it
     write_json(path, {**content, "checksum": digest(content)})
-    backup_path(path).unlink(missing_ok=True)  # that of the plan before; see `begun`
+    backup_path(path).unlink(missing_ok=True)  # or `begun` could read the previous plan from it
 
 
 def read_plan(path: Path) -> Plan:

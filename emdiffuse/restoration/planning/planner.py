@@ -1,11 +1,15 @@
 """Plan a restoration: check that input, model and settings match, and create the empty stores.
 
-Conventions
------------
-* `draft_plan` decides all that the provenance records, and writes nothing. Every restoration begins with it:
-  those of stores by a workflow, and those whose voxels are computed when they are read (`on_demand`).
-* The noise of the slices is judged afterwards, from their cell statistics: for a store at once
-  (`with_noise_verdicts`), otherwise when needed.
+Planning has two phases:
+
+* `draft_plan` makes all decisions that enter the hash of the result, and writes nothing. Every restoration
+  begins with it, whether a workflow stores the voxels or they are computed when they are read (`on_demand`).
+* The noise of the slices is measured afterwards, and gives the *verdicts*: how far each slice is denoised,
+  trusted and inverted. A stored restoration gets all of them at once (`with_noise_verdicts`), and any other
+  gets them when they are needed.
+
+A *gap* is the space between two input slices, and a *thick* slice averages over several output slices. The
+*facts* of a volume or plan are its metadata. ``x.but(...)`` returns a copy of x with some fields changed.
 """
 
 from __future__ import annotations
@@ -149,6 +153,8 @@ def plan_chain(
         plan = with_noise_verdicts(plan, volume)
     if warning := range_warning(plan, description):
         logger.warning("%s", warning)
+
+    # List the models' training files, each once, and create the stores.
     if not temporary:
         files = (*training_sources(chain.model), *volume.restoration.training_sources)
         if chain.denoiser and plan.facts.denoising:
@@ -209,6 +215,7 @@ def draft_plan(
         volume.tissue_provenance,
         _denoiser_provenance(chain, sampler),
     )
+    # Keep the sampler and tiling of a started restoration if its defaults reproduce its hash.
     if begun:
         earlier = with_stored_defaults(begun, settings, description, denoiser_description)
         if restoration_provenance(earlier, *inputs).hash == begun.restored_by.hash:
@@ -216,6 +223,7 @@ def draft_plan(
     settings = settings.but(sampler=sampler, tiling=tiling)
     provenance = restoration_provenance(settings, *inputs)
 
+    # If the model corrects thick slices, record how closely the result must match them until they are judged.
     trust = None
     if grid.thick and not chain.narrow_gaps and description.discounts_noisy_slices(bool(chain.denoiser)):
         trust = initial_trust(sampler)
@@ -272,7 +280,7 @@ def _check_model(model: ModelRef, volume: Volume) -> None:
         logger.warning("%s", warning)
     if description.context:
         require_neighbours(volume)
-    if not model.is_shipped:  # whose checksum is verified instead
+    if not model.is_shipped:  # shipped weights are verified by their checksum instead
         is_plugin = description.network.architecture == "plugin"
         require_finite_weights(model.folder / WEIGHTS_FILE, buffers=is_plugin)
 
@@ -359,6 +367,8 @@ def _restored_metadata(
         intervals = read_calibration(calibration, weights, sampler, volume.facts.sources)
         provenance = intervals_provenance(tile_provenance, require_provenance(intervals, calibration))
         calibrated = intervals.but(made=None)  # already part of `made`
+
+    # Describe the method. No weights are recorded if cubic interpolation alone gives the result.
     step = restoration_step(grid, volume.array.shape[1:], description.scale)
     estimator = description.estimator(sampler) + neighbours
     if cubic:
@@ -408,7 +418,7 @@ def _earlier_restoration(volume: Volume, settings: Restoration) -> RealSlices | 
 
 
 def _check_sampler(sampler: Sampler, chain: StepChain, volume: Volume, grid: SliceGrid | ImageStack) -> None:
-    """Refuse settings that no step can follow."""
+    """Refuse sampler settings that do not apply to these models or to this volume."""
     model = chain.model.folder
     description = read_description(model)
     description.require_ensemble(sampler, model)

@@ -30,7 +30,7 @@ MAX_PADDING_FRACTION = 0.5
 MIN_WINDOW_SIDE = 48
 """Smallest side of a window within a tissue mask, in pixels."""
 MAX_PROBE_SIDE = 192
-"""Largest side of a stack, in pixels."""
+"""Largest height and width of the `probe_stacks`, in pixels."""
 
 
 class ProbeWindow(NamedTuple):
@@ -80,7 +80,7 @@ def _windows_in_mask(
     volume: Volume, tissue: TissueMask, slices: Sequence[int], side: int, count: int
 ) -> list[ProbeWindow]:
     """Return windows within a mask, of the largest size that fits often enough."""
-    marked = tissue.profile(0)
+    marked = tissue.profile(0)  # which slices have tissue
     windows: list[ProbeWindow] = []
     spread = spread_positions([z for z in slices if marked[z]], count)
     while len(windows) < count and side >= MIN_WINDOW_SIDE:
@@ -99,15 +99,18 @@ def _window_in_mask(
     """
     cell_size = tissue.cell[1]
     shape = [min(side, axis_range.stop) for axis_range in valid]
+
+    # Erode the mask, which is stored in cells, to find the corners at which the whole window is in tissue.
     fits = tissue.cells[tissue.overlapping_cells((slice(z, z + 1), *valid))][0]
     for axis, length in enumerate(shape):
         fits = sliding_window_view(fits, -(-length // cell_size), axis).all(-1)
     corners = np.argwhere(fits)
     if not len(corners):
         return None
-    stops = np.minimum(
-        corners[int(fraction * len(corners))] * cell_size + shape, [axis_range.stop for axis_range in valid]
-    )
+
+    # Convert the chosen corner to pixels, and move the window back if it ends beyond the image.
+    corner = corners[int(fraction * len(corners))] * cell_size
+    stops = np.minimum(corner + shape, [axis_range.stop for axis_range in valid])
     return ProbeWindow(
         z, *(slice(stop - length, stop) for stop, length in zip(stops.tolist(), shape, strict=True))
     )
@@ -123,7 +126,7 @@ def probe_stacks(
     usable = [z for z in slices or range(volume.array.shape[0]) if z not in volume.facts.missing]
     stacks = []
     for z, y, x in spread_windows(volume, usable, MAX_PROBE_SIDE, count):
-        # for networks
+        # Networks need sides that are multiples of `TILE_MULTIPLE`.
         height, width = (round_up_to_multiple(side.stop - side.start, TILE_MULTIPLE) for side in (y, x))
         stacks.append(
             read_condition(volume, denoising_slices(volume, z), (y.start, x.start), (height, width))

@@ -7,7 +7,7 @@ from emdiffuse.models.description import ModelDescription
 from emdiffuse.stores.provenance import Provenance, stage_provenance
 
 MIN_STEPS_FOR_SPREAD = 4
-"""Minimum number of steps at which the samples of a volume differ about as much as its errors do."""
+"""Minimum number of sampling steps at which the spread of a volume's samples matches its errors."""
 
 
 def complete_sampler(
@@ -21,9 +21,11 @@ def complete_sampler(
 
     * description, denoiser: the model, and the denoiser of a separate denoising step.
     * denoised: whether the slices are denoised before the network sees them.
-    * thick: whether the slices are thick. If the model corrects them, `consistent` stays None; see
-      `corrections.trust`.
+    * thick: whether each slice averages over several output slices. If the model corrects such slices,
+      `consistent` stays None, and `corrections.trust` decides how closely the result must match each.
     """
+    # Find out whether the result has less noise than the measured slices. These are replaced by a denoising
+    # step, or by `even`, which interpolates them from the generated slices.
     sampler = settings.sampler
     has_denoising_step = bool(settings.denoiser)
     replaced_by_step = has_denoising_step and sampler.denoise_first
@@ -33,7 +35,7 @@ def complete_sampler(
     is_cleaned = replaced or denoised or weighs_slices
     gives_mean = description.native and not sampler.draws
     if is_cleaned and gives_mean and sampler.empty is None:
-        sampler = sampler.but(empty="mark")  # interpolated resin would stay noisy
+        sampler = sampler.but(empty="mark")  # only mark empty resin: interpolating it would keep its noise
     sampler = description.resolve(sampler)
 
     # Prefer the variance heads to a spread of samples that would be too small.
@@ -41,6 +43,8 @@ def complete_sampler(
     has_variance_heads = all(model.has_variance for model in models)
     if has_variance_heads and _understates_error(sampler, description):
         sampler = sampler.but(samples=1, uncertainty=True)
+
+    # Decide whether the output slices must average to the thick slices that were measured.
     leaves_consistency_open = thick and weighs_slices
     if sampler.consistent is None and not leaves_consistency_open:
         # matching the measured slices brings their noise back
@@ -49,7 +53,7 @@ def complete_sampler(
 
 
 def _understates_error(resolved: Sampler, description: ModelDescription) -> bool:
-    """Return whether a map would be the spread of samples with too few steps."""
+    """Return whether the uncertainty map would be the spread of samples that have too few steps."""
     steps = resolved.steps or 1
     return description.fills_gaps and resolved.samples > 1 and steps < MIN_STEPS_FOR_SPREAD
 

@@ -1,12 +1,15 @@
-"""Hand the restored volume over to a new plan, in place, and keep the slabs that this leaves unchanged.
+"""Prepare an existing restored volume for a new plan, in place, and keep the slabs that would not change.
 
-Level 0 of the image ``restored`` records the digests of the slabs (`dependencies`). At every moment, each
-shard of the store, in any output and level, was computed from what these digests state. So a kill is harmless
-after any of these steps:
+A *slab* is a layer of shards along z. Its *digest* is a hash of all that its voxels depend on
+(`dependencies`), and is recorded in level 0 of the image ``restored``. Each array also records the *hash* of
+the plan that it belongs to.
+
+At every moment, each shard of the store, in any output and level, was computed from what the recorded digests
+state. So a kill is harmless after any of these steps:
 
 1. The arrays lose their hash, so that late jobs of the earlier plan stop.
 2. The groups lose their metadata, so that the store counts as unfinished.
-3. All is removed that the new plan does not keep, and that users did not add.
+3. All files are removed, except those that the new plan keeps and those that users added.
 4. The arrays get the new shape and hash, and last of all the new digests are recorded.
 """
 
@@ -59,6 +62,7 @@ def renew_store(plan: Plan, volume: Volume) -> None:
     pixels = input_digests.input_slice_digests if input_digests else ()
     digests = slab_digests(plan, volume, slab_depth(plan.shape)).but(inputs=pixels)
     earlier = read_digests(plan.finest_level)
+    # The footprints tell whether the tissue lies at the same position in the old and the new result.
     old_footprint = Footprint.of_folder(plan.restored)
     new_footprint = Footprint.from_metadata(plan.facts.as_json() | {"missing": plan.missing}, pixels)
 
@@ -79,14 +83,15 @@ def renew_store(plan: Plan, volume: Volume) -> None:
     if earlier_grid is not None and grid.continues(earlier_grid):
         grid = earlier_grid  # what users have added still lies on the same voxels
     unchanged = _unchanged_slabs(earlier, digests)
-    # The result is cleared before its successor exists, and may be the last copy of its slices.
+    # The old result is deleted before the new one exists. If the raw files are gone, it may be the last copy
+    # of its slices, so the input is then decoded to make sure that it is intact.
     may_be_last_copy = not unchanged and plan.finest_level.exists() and has_lost_sources(volume.facts.sources)
     loss = first_damaged_shard(volume.array, decode=may_be_last_copy)
     require_replaceable(
         plan.restored, Replacement(is_folder=True, inputs=inputs, loss=loss, grid=grid, tissue=new_footprint)
     )
 
-    # Steps 1 to 3 of the module's docstring.
+    # Steps 1 to 3: remove the hashes, the metadata of the groups, and all files that are not kept.
     earlier_hash = _stored_hash(plan.finest_level)
     _remove_hash(plan.finest_level)
     kept = _release_arrays(plan, unchanged, digests.depth) if unchanged else []
@@ -98,7 +103,7 @@ def renew_store(plan: Plan, volume: Volume) -> None:
     for stage in MARKER_PATTERNS:
         plan.remove_markers(stage)
 
-    # Step 4.
+    # Step 4: write the metadata of the arrays; those of "restored" come last, as they hold the digests.
     finished = _finished_slabs(plan, unchanged)
     if finished:
         write_json(plan.kept_file, finished)
@@ -137,7 +142,8 @@ def _revise_digests(plan: Plan, earlier: Digests | None, digests: Digests) -> No
     """Update the digests of a resumed store, so that they stay true.
 
     The same provenance can have other digests, after an upgrade or if the data at a URL have changed. Shards
-    are never discarded for that, but their slab may end up with parts of both.
+    are never discarded for that. A slab that was already begun may then mix old and new shards, so it gets
+    the `UNKNOWN_DIGEST`.
     """
     if earlier is None or earlier == digests or earlier.depth != digests.depth:
         return
@@ -155,6 +161,7 @@ def _release_arrays(plan: Plan, unchanged: Collection[int], depth: int) -> list[
 
     These are the arrays' metadata, and their folders of `unchanged` slabs, which are `depth` slices deep.
     """
+    # Map the path of each array to its downsampling factor along z.
     scales = level_scales(plan.shape, pyramid_voxel_size(plan))
     levels = {
         plan.restored / name / str(number): scale[0]
@@ -170,7 +177,7 @@ def _release_arrays(plan: Plan, unchanged: Collection[int], depth: int) -> list[
         except StoreError:  # not yet begun, or damaged
             continue
         _remove_hash(path)
-        if path != layer:  # whose metadata are written again only if they are missing
+        if path != layer:  # the layer's metadata must go, as they are only rewritten if they are missing
             kept.append(path / "zarr.json")
         covered = level.chunk[0] * scale  # slices of level 0 that are averaged into a slab of this level
         for number, start in enumerate(range(0, plan.shape[0], covered)):

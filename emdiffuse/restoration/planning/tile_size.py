@@ -41,6 +41,7 @@ def fit_tiling(
 
         # The cost of a tiling is the number of pixels that the network computes, overlaps included.
         axes = product(*(_candidate_axes(tiling, length, max_pixels // tiling.tile) for length in shape))
+        # The keys are (area, height, width), so the smallest key is the smallest tile.
         costs = {
             (y.tile * x.tile, y.size, x.size): y.count * y.tile * x.count * x.tile
             for y, x in axes
@@ -50,7 +51,7 @@ def fit_tiling(
         candidates = (size for size, cost in costs.items() if cost <= COST_TOLERANCE * min_cost)
         _, height, width = min(candidates, default=(0, height, width))
 
-    # Let a block cover about as many pixels as before.
+    # Let a block (a group of tiles) cover about as many pixels as with the requested tile size.
     gaps, rows, columns = tiling.block
     block = (gaps, max(rows * tiling.tile // height, 1), max(columns * tiling.tile // width, 1))
     return tiling.but(fit=False, tile=height, width=None if width == height else width, block=block)
@@ -58,6 +59,7 @@ def fit_tiling(
 
 def _with_halo(tiling: Tiling, halo: int) -> Tiling:
     """Return a tiling with a wider halo, whose tiles grow so that they keep as many pixels."""
+    # Twice the added halo, rounded up to a multiple of `TILE_MULTIPLE`.
     growth = -(-2 * (halo - tiling.halo) // TILE_MULTIPLE) * TILE_MULTIPLE
     width = None if tiling.width is None else tiling.width + growth
     return tiling.but(halo=halo, tile=tiling.tile + growth, width=width)
@@ -67,4 +69,5 @@ def _candidate_axes(tiling: Tiling, length: int, longest: int) -> list[TileAxis]
     """Return, for each possible number of tiles, the shortest tiling that covers an axis."""
     sizes = range(tiling.tile, max(longest, tiling.tile) + 1, TILE_MULTIPLE)
     axes = (TileAxis(length, size, tiling.halo, tiling.blend) for size in reversed(sizes))
+    # The sizes descend, so the dictionary keeps the smallest for each number of tiles.
     return list({axis.count: axis for axis in axes}.values())
