@@ -2,6 +2,8 @@
 
 Conventions
 -----------
+* *Real* slices are those of the input, and a *gap* is the space between two of them. A slice is *trusted*
+  unless the volume lists it as missing.
 * Intensities are scaled to [-1, 1] by each slice's own range (`stores.intensity`).
 * Beyond the volume's edges the input is mirrored, and also at annotations (`Volume.tissue`).
 """

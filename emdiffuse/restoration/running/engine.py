@@ -1,5 +1,7 @@
 """The restoration engine: turn a stream of tiles into their windowed values, on the model's device.
 
+*Windowed* values are multiplied by the tile's blending weights, so that overlapping tiles can be added.
+
 Cluster workers, ``enhance``, the viewers and the Python interface all run this code, and differ only in where
 they keep the tiles. PyTorch is not imported until the first tile is computed.
 """
@@ -59,7 +61,7 @@ class Engine:
 
         description = self.model.description
         host_bytes = memory_mb(plan.grid, len(plan.quantities), description)["restore"] * 10**6
-        # What the host would need without a GPU also covers the tiles that are held, and CUDA's context.
+        # On the GPU, the host's estimate serves as an allowance for the finished tiles and CUDA's context.
         gpu_bytes = host_bytes + self._batch_size(plan) * tile_bytes(plan.grid, description)
         return min(
             free_memory(self.model.device) // gpu_bytes,
@@ -67,7 +69,11 @@ class Engine:
         )
 
     def in_best_order(self, plan: Plan, tiles: list[Tile]) -> list[Tile]:
-        """Sort tiles by depth if they must fill batches; otherwise keep their order, which suits caching."""
+        """Return tiles in the order in which to compute them.
+
+        A batch needs tiles with equally many slices, so they are sorted by that number. Without batching they
+        keep their order, which suits the caches.
+        """
         if not tiles or self._batch_size(plan) == 1:
             return tiles
         grid = plan.grid.z
@@ -93,6 +99,7 @@ class Engine:
 
         * is_stored, load: tell whether a tile is stored, and load it; `load` returns None on failure.
         """
+        # The computation reads ahead in one copy of the stream, while the loop below follows the other.
         ahead, current = tee((tile, is_stored(tile)) for tile in tiles)
         missing = (tile for tile, stored in ahead if not stored)
         with closing(self.compute(plan, volume, missing, on_progress)) as computed:
@@ -101,7 +108,7 @@ class Engine:
                     yield next(computed)
                 elif part := load(tile):
                     yield part
-                else:
+                else:  # stored, but it failed to load
                     yield from self.compute(plan, volume, [tile], on_progress)
 
     def compute(

@@ -1,4 +1,10 @@
-"""Restore the tiles of the gaps between measured slices: isotropic reconstruction."""
+"""Restore the tiles of the gaps between measured slices: isotropic reconstruction.
+
+The model generates the slices of a gap from the four measured slices around it, whose indices in the input
+are `TileSlices.numbers`. These may first be denoised, stretched to their local intensity range (`exposure`),
+and freed of local *flicker*, the jumps in brightness from slice to slice. Afterwards, the stretch is undone,
+and the flicker is put back as far as the plan keeps it.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +31,7 @@ def restore_gaps(
     source: SliceSource, tiles: Sequence[TileSlices], batch_size: int
 ) -> Iterator[SliceEstimate]:
     """Yield the restored slices of each tile of a batch."""
-    if not source.grid.z.generated(tiles[0].tile.gap):
+    if not source.grid.z.generated(tiles[0].tile.gap):  # all tiles of a batch have equally many slices
         yield from (_with_measured_slices(slices) for slices in tiles)
         return
 
@@ -39,7 +45,7 @@ def restore_gaps(
 
 
 def _model_input(slices: TileSlices, batch_size: int) -> ModelInput:
-    """Return what the model sees of the slices around a gap: denoised, and without margins."""
+    """Return what the model sees of the slices around a gap: denoised, with unmeasured pixels filled in."""
     source = slices.source
     condition = slices.stack_and_fill([slices.denoised(z).values[0] for z in slices.numbers])
 
@@ -49,13 +55,14 @@ def _model_input(slices: TileSlices, batch_size: int) -> ModelInput:
         measured = slices.stack_and_fill([slices.images[z] for z in slices.numbers])
         condition = torch.cat([condition, measured - condition])
 
+    # The slice just before the gap decides whether the network sees the tile inverted or transposed.
     before = slices.numbers[CONDITION_OFFSETS.index(0)]
     view = NetworkView(slices.verdicts(before).inverts(), slices.is_transposed(before, source.model))
     return ModelInput(slices, condition, view)
 
 
 def _sees_removed_noise(source: SliceSource) -> bool:
-    """Return whether the network also sees what the denoiser removed; a user's own denoiser is trusted."""
+    """Return whether the network also sees what the denoiser removed; never with a user's own denoiser."""
     is_user_trained = source.plan.denoiser and source.denoiser_description.input_noise is not None
     return source.model.description.sees_removed and not is_user_trained
 
@@ -85,6 +92,7 @@ def _from_local_range(estimate: SliceEstimate, model_input: ModelInput) -> Slice
 
 
 def _keep_surfaces(estimate: SliceEstimate, slices: TileSlices, gap: Batch) -> SliceEstimate:
+    """Where a large structure begins or ends, undo the model's evening out of the brightness."""
     if not slices.source.model.description.corrects_slices:
         return estimate
     return estimate._replace(values=with_measured_brightness(estimate.values, gap))
@@ -123,8 +131,12 @@ def _with_measured_slices(slices: TileSlices, generated: SliceEstimate | None = 
     for z in grid.restored(gap):
         measured = grid.real(z)
         if measured is not None:
-            pieces.append(_put_flicker_back(_measured_slice(slices, measured), slices, [measured], [[1.0]]))
+            pieces.append(
+                _put_flicker_back(_measured_slice(slices, measured), slices, [measured], weights=[[1.0]])
+            )
         elif generated and z == grid.generated(gap).start:
+            # Add all generated slices at once. Their flicker is interpolated between the two slices that
+            # bound the gap; `after` is the weight of the later one.
             after = np.clip(grid.positions(gap), 0, 1)
             pieces.append(_put_flicker_back(generated, slices, slices.numbers[1:3], [1 - after, after]))
     if len(pieces) == 1:

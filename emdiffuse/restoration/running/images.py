@@ -1,4 +1,7 @@
-"""Restore the tiles of images, or of the slices of a stack: denoising and super-resolution."""
+"""Restore the tiles of images, or of the slices of a stack: denoising and super-resolution.
+
+Here, `Tile.gap` is the number of the slice, since each image counts as a gap of its own (`ImageStack`).
+"""
 
 from __future__ import annotations
 

@@ -63,7 +63,8 @@ class TileRunner:
         calls = model.description.calls(self.source.plan.sampler)
 
         def compute(inputs: list[TileSlices]) -> list[TileValues]:
-            counts = repeat(len(inputs), calls)  # evaluations of a denoiser are not part of the total
+            # Report progress for exactly `calls` evaluations; further ones, by a denoiser, count as 0.
+            counts = repeat(len(inputs), calls)
 
             def after_evaluation() -> None:
                 if stopped.is_set():
@@ -101,7 +102,10 @@ class TileRunner:
 
 
 def apply_window(slices: TileSlices, estimate: SliceEstimate) -> TileValues:
-    """Crop the plan's quantities of a tile to its support, and weight them with its window."""
+    """Crop a tile's values and any uncertainty to the voxels that it contributes to, and weight them.
+
+    The weights are the tile's blending window; those of overlapping tiles add up to one.
+    """
     source = slices.source
     grid = source.grid
     _, row, column = slices.tile
@@ -142,13 +146,17 @@ def map_on_threads(
 
 @lru_cache(4)
 def _thread_pool(process: int, count: int) -> ThreadPoolExecutor:
-    """Return threads of this process in each of which PyTorch uses one core."""
+    """Return a pool of `count` threads, in each of which PyTorch uses one core.
+
+    The `process` ID only serves as a key of the cache, so that a forked process gets its own pool.
+    """
     pool = ThreadPoolExecutor(count, "tiles")
     barrier = threading.Barrier(count)
 
     def initialise_thread() -> None:
-        torch.get_num_threads()  # a thread's first call sets its number to the common one
-        barrier.wait()
+        # PyTorch resets a thread's core count to the global one at its first call, so make that call now.
+        torch.get_num_threads()
+        barrier.wait()  # ensures that every thread of the pool runs this function once
         torch.set_num_threads(1)
 
     default_threads = torch.get_num_threads()

@@ -48,6 +48,7 @@ SQRT_HALF = 0.70710678118654752
 Values = TypeVar("Values", NDArray[np.float32], Any)
 
 _LOW_32_BITS = 2**32 - 1
+# The constants of Philox 4x64: its multipliers, and the increments of its key in each round.
 _MULTIPLIERS = (0xD2E7470EE14C6C93, 0xCA5A826395121157)
 _WEYL = (0x9E3779B97F4A7C15, 0xBB67AE8584CAA73B)
 PHILOX_ROUNDS = 10
@@ -94,6 +95,7 @@ def _noise_cells(
     """Return the cells of a column of slices, (len(zs), 64, 64)."""
     words = np.empty((len(zs), WORDS_PER_CELL), np.uint64)
     for row, z in zip(words, zs, strict=True):
+        # The first word counts within the cell. The others identify the cell, the sample and the step.
         counter = [
             0,
             z + POSITION_OFFSET,
@@ -106,7 +108,9 @@ def _noise_cells(
     first, second = np.moveaxis(words.view("<u4").reshape(len(zs), 2, -1), 1, 0)
     mantissa, exponent = np.frexp((first.astype(np.float32) + 1) * np.float32(2**-32))
     radius = np.sqrt(-2 * logarithm(mantissa, exponent.astype(np.float32), np.where))
-    second = second + np.uint32(2**29)  # wraps around: a full turn is 2**32, and quarters are centred on 0
+    # A full turn is 2**32. Adding an eighth of a turn (with wraparound) makes the top two bits the nearest
+    # quarter turn. The other 30 bits, minus that eighth, are the remaining angle, within +-pi / 4.
+    second = second + np.uint32(2**29)
     angle = ((second & (2**30 - 1)).astype(np.int32) - 2**29).astype(np.float32)
     quarter = second >> np.uint32(30)
     cosine, sine = rotate_quarters(*cos_sin(angle * np.float32(np.pi * 2**-31)), quarter, np.where)
@@ -128,6 +132,7 @@ def logarithm(mantissa: Values, exponent: Values, where: Any) -> Values:
 
     The inputs are float32, as returned by `frexp`; `where` is ``numpy.where`` or ``torch.where``.
     """
+    # Bring the mantissa into [sqrt(1/2), sqrt(2)), and evaluate the series of log(1 + x) around 1.
     low = mantissa < SQRT_HALF
     x = where(low, mantissa + mantissa, mantissa) - 1
     exponent = where(low, exponent - 1, exponent)
@@ -171,6 +176,8 @@ def device_noise(
     device = torch.device(device)
     corners = upload(np.array(origins, np.int64) // [1, NOISE_CELL_SIZE, NOISE_CELL_SIZE], device)
     first_z, first_y, first_x = corners.T[..., None, None, None, None] + POSITION_OFFSET
+    # The four parts of the counters have the shape (box, z, row, column, draw); a draw gives four words.
+    # Draws are numbered from 1, because NumPy increments its counter before it draws.
     zs, cell_y, cell_x = (torch.arange(n, device=device) for n in (depth, rows, columns))
     counters = torch.broadcast_tensors(
         torch.arange(1, WORDS_PER_CELL // 4 + 1, device=device),
@@ -181,11 +188,11 @@ def device_noise(
 
     # Turn their words into normal values.
     words = philox(counters, (seed & (2**64 - 1), seed >> 64)).flatten(-2)
-    halves = torch.stack([words & _LOW_32_BITS, words >> 32 & _LOW_32_BITS], -1).flatten(-2)
+    halves = torch.stack([words & _LOW_32_BITS, words >> 32 & _LOW_32_BITS], -1).flatten(-2)  # 32 bits each
     first, second = halves.unflatten(-1, (2, -1)).unbind(-2)
     cells = _box_muller(first, second).unflatten(-1, (NOISE_CELL_SIZE, NOISE_CELL_SIZE))
 
-    # Join the cells of each box, and crop them to it.
+    # Join the cells (box, z, row, column, y, x) of each box, and crop them to it.
     fields = cells.transpose(3, 4).reshape(
         len(origins), depth, rows * NOISE_CELL_SIZE, columns * NOISE_CELL_SIZE
     )
@@ -201,7 +208,8 @@ def _box_muller(first: Tensor, second: Tensor) -> Tensor:
     mantissa, exponent = torch.frexp((first.float() + 1) * 2.0**-32)
     # the float32 square root of MKL may be off by one bit; the rounded float64 root is exact
     radius = torch.sqrt(-2 * logarithm(mantissa, exponent.float(), torch.where).double()).float()
-    second = second + 2**29 & _LOW_32_BITS
+    # Split the angle into quarter turns and a remainder, as `_noise_cells` does.
+    second = (second + 2**29) & _LOW_32_BITS
     angle = ((second & (2**30 - 1)) - 2**29).float()
     scale = float(np.float32(np.pi * 2**-31))  # the float32 that NumPy multiplies by
     cosine, sine = rotate_quarters(*cos_sin(angle * scale), second >> 30, torch.where)
@@ -210,13 +218,15 @@ def _box_muller(first: Tensor, second: Tensor) -> Tensor:
 
 def philox(counters: tuple[Tensor, ...], key: tuple[int, int]) -> Tensor:
     """Return the int64 words (..., 4) of Philox 4x64-10 for counters of four words each, lowest first."""
-    # Both halves of a round are computed at once.
+    # A round multiplies words 0 and 2 (`even`) and swaps the products. Both are computed at once.
     even = torch.stack(counters[::2])
     odd = torch.stack(counters[1::2])
     rounds = [
         [_signed(k + n * weyl) for k, weyl in zip(key, _WEYL, strict=True)] for n in range(PHILOX_ROUNDS)
     ]
     multipliers = [_signed(factor) for factor in _MULTIPLIERS[::-1]]
+    # Upload the multipliers and the keys of all rounds together, and shape each pair to broadcast over
+    # `even`.
     constants = upload(np.array([multipliers, *rounds], np.int64), even.device)
     factors, *keys = constants.reshape(-1, 2, *[1] * counters[0].ndim)
     parts = factors, factors & _LOW_32_BITS, factors >> 32 & _LOW_32_BITS
@@ -229,6 +239,7 @@ def philox(counters: tuple[Tensor, ...], key: tuple[int, int]) -> Tensor:
 
 def _wide_product(x: Tensor, factor: Tensor, f0: Tensor, f1: Tensor) -> tuple[Tensor, Tensor]:
     """Return the high and low word of an unsigned 64-bit product; f0 and f1 are the factor's halves."""
+    # Long multiplication with 32-bit digits. Masking after a shift removes the sign extension of int64.
     x0 = x & _LOW_32_BITS
     x1 = x >> 32 & _LOW_32_BITS
     first = x1 * f0 + (x0 * f0 >> 32 & _LOW_32_BITS)

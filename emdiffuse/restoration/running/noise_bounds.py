@@ -1,5 +1,8 @@
 """Measure the `NoiseBound` of a tile in the part of its slice that surrounds it.
 
+The bound is the largest power that noise can have in each frequency band. It follows from the *powers*
+(band, row, column) of small square *cells*; see `corrections.texture`.
+
 The surroundings are `BLOCKS_PER_SIDE` x `BLOCKS_PER_SIDE` blocks of a grid that is fixed in the slice, or all
 of a smaller slice. The bound thus depends on one slice alone, and not on which other tiles are computed.
 """
@@ -19,7 +22,7 @@ from emdiffuse.stores.intensity import to_network_units
 from emdiffuse.stores.volume import Volume
 
 BLOCK_SIZE = 512
-"""Side of a block in pixels, which is that of the cells in which the input is cached."""
+"""Side of a block in pixels, which is also that of the pieces in which the input is cached."""
 BLOCKS_PER_SIDE = 3
 """Number of blocks along each axis from which a bound is measured."""
 MAX_CACHED_BLOCKS = 1024
@@ -45,6 +48,7 @@ class NoiseBoundEstimator:
     def _of_blocks(
         self, volume: Volume, z: int, rows: list[slice], columns: list[slice]
     ) -> NoiseBound | None:
+        """Return the bound from the powers of a grid of blocks, joined into one array."""
         strips = []
         for y in rows:
             strips.append(torch.cat([self.powers(volume, z, y, x) for x in columns], 2))

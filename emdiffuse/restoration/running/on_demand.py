@@ -1,6 +1,10 @@
 """A restoration whose regions are computed when they are read: the engine with a cache in memory.
 
-The input is measured lazily too; see `LazyVolume`.
+The input is *measured* lazily too: its intensity ranges and missing slices are found only around the slices
+that are read (`LazyVolume`). The plan is therefore a draft, which each read completes with these measurements
+and with the *verdicts* on the slices: how far each is denoised, trusted and inverted.
+
+The *support* of a tile is the box of voxels that it contributes to.
 """
 
 from __future__ import annotations
@@ -97,9 +101,10 @@ class RestoredVolume:
         draft = with_tissue_mask(_draft_volume(header), tissue_mask)
         self.plan = draft_plan(draft, chain, settings, calibration)
         self.tissue_mask = tissue = draft.tissue_mask
-        # neither refers back to this object, so the tiles are freed as soon as it is
+        # The engine and the caches get partials instead of bound methods. Without a reference cycle, the
+        # tiles are freed as soon as this object is.
         self._engine = Engine(
-            partial(_load_model, self.plan.model, self.plan.restored_by.inputs[1].hash, device, precision)
+            partial(_load_model, self.plan.model, self.plan.model_link.hash, device, precision)
         )
         annotations = None
         if settings.sampler.hide_annotations:
@@ -207,6 +212,7 @@ class RestoredVolume:
         grid = self.plan.grid
         shape = shape_of(box)
         tile = (float(grid.z.factor), grid.y.tile, grid.x.tile)
+        # Bytes of float32, allowing for one more tile along each axis.
         size = 4 * len(self.plan.quantities) * prod(n + side for n, side in zip(shape, tile, strict=True))
         axis = max(range(3), key=lambda i: shape[i] / tile[i])
         return None if size <= self.cache.capacity / 2 or shape[axis] <= tile[axis] else axis
@@ -285,7 +291,9 @@ def _required_slices(plan: Plan, volume: Volume, begin: int, end: int) -> list[i
     else:  # `sampler.consistent` and `sampler.even` also read the adjacent output slices
         radius = EVEN_RADIUS if plan.sampler.even else 0
         (zs,) = expand((slice(begin, end),), radius, (grid.length,))
-        if grid.thick:  # whether their tiles are skipped depends on as many slices again
+        # Thick slices extend the range twice: for the tiles that their correction needs, and for the slices
+        # that decide whether these tiles are skipped.
+        if grid.thick:
             zs = with_thick_slices(grid, with_thick_slices(grid, zs))
         ends = (zs.start, zs.stop - 1)
         slices = [
@@ -325,7 +333,11 @@ def cache_key(support: Box) -> Bounds:
 
 
 class TileCache:
-    """A thread-safe LRU cache of `capacity` bytes, on the model's device, in which no tile is made twice."""
+    """A thread-safe LRU cache of `capacity` bytes, on the model's device.
+
+    A thread *claims* the tiles that it will compute, so that no other thread computes them too. It *pins* the
+    tiles that it is about to read, so that they are not evicted.
+    """
 
     def __init__(self, capacity: int) -> None:
         self.capacity = capacity

@@ -2,6 +2,9 @@
 
 A batch holds tiles of equal depth and is padded to its full size, so that the rounding of a tile does not
 depend on which others it is computed with.
+
+Slices arrive scaled to [-1, 1] by their own intensity range. Networks imported from the original publication
+expect the authors' scaling instead, the *published range*, to which they are converted here.
 """
 
 from __future__ import annotations
@@ -52,7 +55,8 @@ def predict(source: SliceSource, inputs: Sequence[ModelInput], batch_size: int) 
 
     def restore(oriented: Batch, noise: SampleNoiseSource) -> tuple[Tensor, Tensor]:
         mean = None
-        # Dense texture returns to the mean first, because the samples and the map are derived from it.
+        # Put the dense texture that the model took for noise back into the posterior mean first, because the
+        # samples and the uncertainty are derived from that mean.
         if model.description.keeps_texture and model.description.gives_mean(sampler):
             bounds = [slices.bounds[slices.tile.gap] for slices in tiles]
             mean = means_with_texture(model, oriented, sampler.ensemble, bounds)

@@ -1,6 +1,11 @@
 """The source of prepared slices: the input of a tile, scaled, without flicker, and denoised on request.
 
-* Slices are (y, x) in network units, on the model's working device.
+* Slices are (y, x), scaled to [-1, 1], on the model's working device. The *origin* of a tile is its first row
+  and column.
+* *Flicker* is the jump in brightness from one slice to the next, and *shading* a local remainder of it.
+* The *verdicts* on a slice say how far each pixel is denoised and trusted; see `corrections.trust`.
+* A *noise bound* is the largest power that noise can have. If a denoiser removes more, that is texture, and
+  is put back; see `corrections.texture`.
 * `SliceSource.read` runs no network, so that other threads can read ahead for a GPU. The denoiser runs when
   `TileSlices` are asked for a denoised slice.
 """
@@ -67,7 +72,7 @@ CACHE_ENTRIES_PER_THREAD = 5
 
 
 class SliceEstimate(NamedTuple):
-    """Restored slices (D, H, W), and their standard deviation, which matters only if the plan has a map."""
+    """Restored slices (D, H, W), and their standard deviation, which only an uncertainty map uses."""
 
     values: Tensor
     deviation: Tensor
@@ -83,7 +88,10 @@ class SliceEstimate(NamedTuple):
 
 
 class SliceCache:
-    """The values that the tiles of one restoration reuse; a region of shards bounds its size."""
+    """The values that the tiles of one restoration reuse.
+
+    `recent` holds slices, spectra and measurements, under keys that begin with their kind.
+    """
 
     def __init__(self, grid: BlockGrid, threads: int) -> None:
         self.recent: ThreadSafeCache[Any] = ThreadSafeCache(
@@ -97,8 +105,9 @@ class SliceCache:
     def denoised(self, z: int, origin: Origin, denoise: Callable[[], SliceEstimate]) -> SliceEstimate:
         """Return a denoised slice, which is computed only if it is not cached.
 
-        A worker visits every position in its region before it moves on to the next slab, whose first gap
-        needs the last slices of this one. These are therefore carried over for each position.
+        A worker visits every tile position (y, x) in its region of the volume before it moves on along z,
+        where the next gap needs the same slices again. By then `recent` has evicted them, so the last few
+        denoised slices are also kept for each position.
         """
         key = ("denoised", z, origin)
         carried = self._carried.get(origin, lambda: ThreadSafeCache(CARRIED_SLICES))
@@ -202,6 +211,7 @@ class SliceSource:
         return image - upsample_cells(excess, CELL_SIZE, box_in_shading(yx_box), image.device)
 
     def _substitutions(self, numbers: Sequence[int], origin: Origin) -> list[Tensor]:
+        """Return the `substitution_weights` that fill each slice's unmeasured pixels from the others."""
         masks = []
         for z in numbers:
             find = partial(unmeasured_mask, self.plan, self.volume, z, self._tile_box(origin))
@@ -212,7 +222,7 @@ class SliceSource:
         if not self.denoiser_description.keeps_texture:
             return {}
         if self.plan.scale > 1 and self.grid.y.count == self.grid.x.count == 1:
-            return dict.fromkeys(numbers)  # the tile shows the whole slice, so it needs no probes
+            return dict.fromkeys(numbers)  # the only tile is the whole slice, and gives its own bound
         new_bounds = (
             NoiseBoundEstimator if self.plan.scale == 1 else partial(RemovalBoundEstimator, self.model)
         )
@@ -253,7 +263,7 @@ class TileSlices:
         return self.source.verdicts(z, self.origin)
 
     def is_transposed(self, z: int, model: RestorationModel) -> bool:
-        """Return whether a model is shown a slice transposed."""
+        """Return whether a slice is transposed for a model, so that its scan lines become rows."""
         return self.along_columns[z] and model.description.prefers_scans_along_rows
 
     def stack_and_fill(self, images: list[Tensor]) -> Tensor:
@@ -262,6 +272,7 @@ class TileSlices:
         if self.stand_ins:
             pixels, patterns, weights = self.stand_ins
             flat = stack.flatten(1)
+            # The weights of the pixels are (target slice, source slice, pixel); sum over the sources.
             flat[:, pixels] = (weights[:, :, patterns.long()] * flat[:, pixels]).sum(1)
         return stack
 

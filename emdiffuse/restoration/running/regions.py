@@ -1,5 +1,7 @@
 """Restore a region of shards in one pass, and write each voxel once, in its final type.
 
+A *shard* is one file of the output, and a *region* a box of shards.
+
 Tiles stay on the model's device until the last shard of the region that needs them is assembled. The part of
 a tile that reaches into an unwritten shard of another region or worker is stored as a strip (`strips`).
 """
@@ -41,6 +43,7 @@ class ShardRegion:
         self.volume = volume
         self.shards = shards
         self.strips = StripStore(plan, volume)
+        # A shard that is all padding (blank canvas) has a single value, and needs no tiles. Others have None.
         self._canvas_values: dict[Index, Any] = {}
         self._tiles_of_shard: dict[Index, list[Tile]] = {}
         for index in indices:
@@ -52,6 +55,7 @@ class ShardRegion:
         self._last_shard_of_tile = {
             tile: index for index, tiles in self._tiles_of_shard.items() for tile in tiles
         }
+        # The tiles in memory, and those of them that no checkpoint has stored yet.
         self._held: dict[Tile, TileValues] = {}
         self._unsaved: set[Tile] = set()
 
@@ -69,7 +73,7 @@ class ShardRegion:
                 engine.in_best_order(self.plan, needed), key=self._belongs_elsewhere
             )
         tiles = list(dict.fromkeys(chain(*self._tiles_of_shard.values())))  # in the order of their first use
-        if not tiles:
+        if not tiles:  # the model need not even be loaded
             for index in self._tiles_of_shard:
                 self._write((index, {}))
                 advance(1 / len(self._tiles_of_shard))
@@ -105,6 +109,7 @@ class ShardRegion:
                 raise
 
     def _belongs_elsewhere(self, tile: Tile) -> bool:
+        """Return whether the centre of a tile lies in a shard that this pass does not write."""
         return self.shards.central_shard(tile) not in self._tiles_of_shard
 
     def _ready_shards(
@@ -120,13 +125,14 @@ class ShardRegion:
                 self._unsaved.add(tile)
                 if time.monotonic() > deadline:
                     self._checkpoint(save)
-                elif tile not in self.strips:
+                elif tile not in self.strips:  # store what the shards outside this pass need of the tile
                     others = [
                         other
                         for other in self.shards.shards_needing(tile)
                         if other not in self._tiles_of_shard
                     ]
                     self._save(save, tile, others)
+            # Hand the shard over, and then release the tiles that no later shard needs.
             yield index, {tile: self._held[tile] for tile in tiles}
             for tile in tiles:
                 if self._last_shard_of_tile[tile] == index:

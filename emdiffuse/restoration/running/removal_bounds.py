@@ -1,7 +1,8 @@
 """Measure what super-resolution removes around a tile, which bounds the noise in it (`coarse_texture`).
 
-The network is run on a small probe in each of the blocks of `noise_bounds`. These positions are fixed in the
-slice, so neighbouring tiles get the same or nearly the same bound, whatever their size.
+The base class divides the input slice (the *scan*) into large blocks, and selects those around a tile. Here,
+the network is run on a *probe*, a small square, in each of these blocks. The probes have fixed positions in
+the slice, so neighbouring tiles get the same or nearly the same bound, whatever their size.
 """
 
 from __future__ import annotations
@@ -44,6 +45,7 @@ class RemovalBoundEstimator(NoiseBoundEstimator):
     def _of_blocks(
         self, volume: Volume, z: int, rows: list[slice], columns: list[slice]
     ) -> NoiseBound | None:
+        """Return the bound from the probes in a grid of blocks; the base class calls and caches this."""
         probes = []
         for y, x in product(_probe_starts(rows), _probe_starts(columns)):
             probes.append(self._probes.get((z, y, x), partial(self._probe, volume, z, y, x)))

@@ -1,9 +1,12 @@
 """The shards of a restored volume: which tiles each of them needs, and which worker writes it.
 
-A *region* is a box of shards that is restored in one pass, slab by slab and row by row, so that a tile stays
-in memory only until the next row or slab. The shards are ordered region by region. Each worker owns a run of
-the *busy* shards, with an equal number of the tiles that are computed, and a run of the others, which are
-blank or were kept from an earlier plan.
+* A *shard* is one file of the output, and a *slab* is a layer of shards along z.
+* A *region* is a box of shards that is restored in one pass, slab by slab and row by row, so that a tile
+  stays in memory only until the next row or slab. The shards are ordered region by region.
+* A shard is *busy* if tiles must be computed for it. The others are blank, or were kept from an earlier plan.
+
+Each worker owns a run of consecutive busy shards, with about the same amount of computation, and a run of the
+other shards.
 """
 
 from __future__ import annotations
@@ -35,7 +38,8 @@ class OutputShards:
         self.outputs = {name: open_plan_array(plan, plan.restored / name / "0") for name in plan.outputs}
         self._array = self.outputs["restored"]
         self.box = self._array.box
-        # the required voxels along each axis depend only on the shard's position along that axis
+        # `_required_ranges[axis][n]` is the range of voxels that the n-th shard along an axis is assembled
+        # from. It does not depend on the other axes, so the shard with index 0 along these stands for all.
         self._required_ranges = [
             [required_box(plan, self.box(np.eye(3, dtype=int)[axis] * n))[axis] for n in range(count)]
             for axis, count in enumerate(self._array.grid)
@@ -53,6 +57,7 @@ class OutputShards:
         return work
 
     def _restored_voxels(self) -> NDArray[np.float64]:
+        """Return the estimated number of voxels in each shard (z, y, x) whose tiles are not skipped."""
         if not self.plan.skipped:
             return self._voxel_counts
         array = self._array
@@ -61,6 +66,8 @@ class OutputShards:
         rows = _overlap_fractions(self.grid.y, array.chunk[1])
         columns = _overlap_fractions(self.grid.x, array.chunk[2])
         fractions = []
+        # For each slab, average the mask (gap, row, column) of computed tiles over its gaps, and convert it
+        # from tiles to shards along y and x.
         for side in (self.box((n, 0, 0))[0] for n in range(array.grid[0])):
             gaps = expected[zs.gap_of(side.start) : zs.gap_of(side.stop - 1) + 1]
             fractions.append(rows @ gaps.mean(0) @ columns.T)
@@ -68,6 +75,7 @@ class OutputShards:
 
     @cached_property
     def _voxel_counts(self) -> NDArray[np.float64]:
+        """The number of voxels in each shard (z, y, x); the last along each axis may be smaller."""
         sides = zip(self._array.shape, self._array.chunk, strict=True)
         z, y, x = (np.diff([*range(0, length, size), length]).astype(np.float64) for length, size in sides)
         return z[:, None, None] * y[:, None] * x
@@ -76,6 +84,7 @@ class OutputShards:
         """Return the shards of a worker (counted from 1), in the order in which it writes them."""
         require_worker(worker, workers)
         indices = np.indices(self._array.grid, np.int32).reshape(3, -1).T  # arrays, as there may be millions
+        # Sort the indices (shard, 3) by region. The keys are reversed, as `lexsort` sorts by the last first.
         indices = indices[np.lexsort(region_index(indices.T)[::-1])]
 
         # Divide the busy shards by their work, and the others by their size.
@@ -128,7 +137,8 @@ def _overlap_fractions(axis: TileAxis, size: int) -> NDArray[np.float64]:
 
 def assign_workers(weights: NDArray[np.float64], workers: int) -> NDArray[np.int64]:
     """Return the worker (counted from 1) of each item, so that all get runs of about equal weight."""
-    return np.asarray((weights.cumsum() - weights / 2) / (weights.sum() or 1) * workers, np.int64) + 1
+    midpoints = (weights.cumsum() - weights / 2) / (weights.sum() or 1)  # of the items, from 0 to 1
+    return np.asarray(midpoints * workers, np.int64) + 1
 
 
 def region_index(index: Iterable[Any]) -> tuple[Any, Any, Any]:

@@ -1,5 +1,8 @@
 """Tiles that need no network call, because no voxel of the result depends on them.
 
+A tile covers a field (y, x) of one *gap*, the space between two input slices, or of one image. It is skipped
+in two cases:
+
 * *Blank canvas*: the input slices beside a tile's gap have one value throughout, and the result there is
   copied from the input (`passthrough`) or interpolated (`empty`).
 * *Outside the tissue*: the restored voxels have no weight (`tissue_border`).
@@ -62,14 +65,17 @@ def is_computed(plan: Plan, volume: Volume, tile: Tile) -> bool:
         return True
     if _is_padding(value, plan, volume, slices, pixels):
         return False
+    # The tile is uniform, but is not padding. With the setting "plain", it is replaced by interpolation if
+    # its surroundings are uniform too. Otherwise it is only skipped if all its pixels are copied.
     if plan.sampler.empty == "plain":
         return _common_value(volume, slices, expand(pixels, HALO_PIXELS, volume.array.shape[1:])) is None
-    return not PassthroughPixels(plan, volume, yx_box).at(slices)[1].all()
+    _, passes_through = PassthroughPixels(plan, volume, yx_box).at(slices)
+    return not passes_through.all()
 
 
 def canvas_value(plan: Plan, volume: Volume, box: Box) -> Any:
     """Return the value of a box (z, y, x) of the result if all of it is padding, and otherwise None."""
-    if plan.facts.real_slices and "uncertainty" in plan.outputs:  # which is copied from the input, too
+    if plan.facts.real_slices and "uncertainty" in plan.outputs:  # the input has its own uncertainty to copy
         return None
     slices, yx_box = _required_input(plan, box)
     pixels = in_input_pixels(plan, yx_box)
@@ -94,7 +100,11 @@ def _common_value(volume: Volume, slices: Sequence[int], pixels: Box) -> Any:
 
 
 def _is_padding(value: Any, plan: Plan, volume: Volume, slices: Sequence[int], pixels: Box) -> bool:
-    """Return whether a box of one value is the fill that passes through in all of some slices."""
+    """Return whether a box of uniform `value` is padding, which is copied from the input unchanged.
+
+    It is if the value lies outside the intensity range of all the slices. With the setting ``empty: mark``,
+    it also is if the same value extends well beyond the box.
+    """
     if max(shape_of(pixels)) < MIN_RUN_LENGTH:
         return False
     with np.errstate(over="ignore", invalid="ignore"):
@@ -134,7 +144,9 @@ def estimate_tiles(plan: Plan, volume: Volume) -> Mask:
 
     # Test the first and the last blank tile to learn whether the canvas is skipped.
     blank = (near & ~occupied).ravel()
-    for number in (blank.argmax(), len(blank) - 1 - blank[::-1].argmax()):
+    first_blank = blank.argmax()
+    last_blank = len(blank) - 1 - blank[::-1].argmax()
+    for number in (first_blank, last_blank):
         tile = Tile(*(int(index) for index in np.unravel_index(number, occupied.shape)))
         if not (blank[number] and grid.z.restored(tile.gap) and _restores_canvas(plan, volume, tile)):
             return np.asarray(occupied & near)
@@ -148,6 +160,7 @@ def _restores_canvas(plan: Plan, volume: Volume, tile: Tile) -> bool:
     statistics = cell_statistics(volume)
     cells = statistics.grid.cells(in_input_pixels(plan, yx_box))
     padding = np.concatenate([statistics.read(range(z, z + 1), cells).padding for z in slices])
+    # `padding` is the padding value of each cell, (slice, row, column).
     changes = np.abs(padding - padding[0]).max(0) > 0
     is_in_range = np.abs(to_network_units(padding, volume.intensity.at(slices))) <= 1
     return bool(changes.all() or (plan.sampler.empty == "restore" and is_in_range.any()))
@@ -162,7 +175,10 @@ def occupied_tiles(grid: BlockGrid, scale: int, array: Array, decode: bool = Tru
 
 
 def tiles_near_tissue(grid: BlockGrid, scale: int, tissue: TissueMask, fading: int) -> Mask:
-    """Return which tiles (gap, row, column) lie within the border of a mask; see `fading_gap_count`."""
+    """Return which tiles (gap, row, column) lie in a tissue mask, or in the border where it fades out.
+
+    `fading` is the width of that border along z; see `fading_gap_count`.
+    """
     in_cells = [
         _any_in_tiles(cells, grid, tissue.cell[1] * scale, fade_distance(tissue) * scale)
         for cells in tissue.cells
@@ -179,7 +195,10 @@ def _any_in_tiles(cells: Mask, grid: BlockGrid, size: int, margin: int) -> Mask:
 
 
 def _any_in_gaps(layers: Mask, grid: BlockGrid, depth: int, margin: int) -> Mask:
-    """Return for each gap the union of the layers, `depth` slices deep, that lie within `margin` of it."""
+    """Return for each gap the union of the masks that lie within `margin` slices of it.
+
+    `layers` is (layer, row, column), and each layer stands for `depth` input slices.
+    """
     slices = np.array(getattr(grid.z, "good", range(grid.z.slices)))
     first = slices[: grid.z.gaps]
     last = slices[-grid.z.gaps :]

@@ -1,12 +1,13 @@
-"""Parts of tiles that are kept on disk until the shards that need them are written.
+"""Parts of tiles that are kept on disk until the shards (output files) that need them are written.
 
-Strips only save work. Every worker computes the same tile, so a strip that is missing, damaged or too
-small is simply computed again, and no worker ever waits for another.
+Such a part is a *strip*. Strips only save work. Any worker would compute the same values for a tile, so a
+strip that is missing, damaged or too small is simply computed again, and no worker ever waits for another.
 
-A strip is packed into little more than the space of its finished voxels, without changing the result.
-Most values of a tile are only scaled and rounded when the volume is assembled, so the rounded intensity can
-replace them. Values that are first mixed with others stay float32: those in seams, in empty regions and
-at the border of a tissue mask, those that are made consistent with thick slices, and the uncertainty.
+A strip is packed into little more than the space of its finished voxels, without changing the result. Most
+values of a tile are only scaled and rounded when the volume is assembled, so the rounded intensity can
+replace them. Values that are first mixed with others stay float32: those in the seams where tiles overlap, in
+empty regions and at the border of a tissue mask, those that are corrected to average to thick slices, and the
+uncertainty.
 """
 
 from __future__ import annotations
@@ -89,7 +90,13 @@ class StripStore:
 @torch.inference_mode()
 @translate_device_errors(SMALLER_BATCH_ADVICE)
 def pack_strip(plan: Plan, volume: Volume, tile: Tile, part: TileValues) -> PackedStrip:
-    """Return the arrays that represent a part of a tile; `volume` is the plan's input."""
+    """Return the arrays that represent a part of a tile; `volume` is the plan's input.
+
+    * corner: the position (z, y, x) of the part in the output.
+    * rounded: the restored intensities (z, y, x) in their final type, if they can be packed.
+    * mixed, exact: with `rounded`, a bit mask of the pixels that need float32, and their values (z, pixel).
+    * values: the quantities that are not packed, (quantity, z, y, x) in float32.
+    """
     box, values = part
     dtype = volume.array.dtype
     packed = {"corner": np.array([side.start for side in box])}

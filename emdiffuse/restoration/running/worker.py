@@ -1,12 +1,13 @@
 """The restore stage: run the network on one worker's portion of a plan.
 
-A worker writes its shards of the restored volume (`regions`); a shard is done if it exists. If there are too
-few shards, the workers divide the tiles instead and store them as strips. The worker that stores the last
-tile of a shard writes that shard.
+A worker writes its shards (files) of the restored volume, in groups called regions; a shard is done if it
+exists. A shard is *busy* if tiles must be computed for it. If there are too few busy shards, the workers
+divide the tiles instead and save them to disk as *strips*. The worker that saves the last tile of a shard
+writes that shard.
 
-One process cannot keep a GPU busy, so a worker divides its shards among several. They use the same batches,
-and so give the same voxels. If a helper hangs or fails, as on a card in exclusive mode, the worker writes its
-shards.
+One process cannot saturate a GPU, so a worker shares its shards with *helper* processes. They use the same
+batches, and so give the same voxels. If a helper hangs or fails, as on a card in exclusive mode, the worker
+writes that helper's shards itself.
 """
 
 from __future__ import annotations
@@ -69,7 +70,7 @@ def restore(
     """
     volume = open_input(plan)
     for folder, provenance in (
-        (plan.model, plan.restored_by.inputs[1]),
+        (plan.model, plan.model_link),
         (plan.denoiser, plan.denoiser_provenance),
     ):
         if provenance and model_provenance(str(folder)).hash != provenance.hash:
@@ -135,9 +136,10 @@ class _Worker:
         self.label = "restoring" if count == 1 else f"restoring, worker {number} of {count}"
 
     def run(self, known_tiles: Mapping[Tile, TileValues]) -> None:
-        """Restore the worker's shards; `known_tiles` tiles are reused."""
+        """Restore the worker's shards, reusing the `known_tiles`."""
         assigned = self.shards.owned(self.number, self.count)
-        all_shards = self.shards.owned(1, 1)
+        all_shards = self.shards.owned(worker=1, workers=1)
+        # Finish a restoration that an earlier version began in its own format.
         if has_tile_store(self.plan) and not all(self.shards.written(index) for index in all_shards):
             store = TileStore(self.plan, self.volume)
             store.restore(self.engine, self.number, self.count, self.label)
@@ -145,6 +147,7 @@ class _Worker:
             return
         busy = [index for index in all_shards if self.shards.work[index]]
         if self.count > 1 and len(busy) < MIN_SHARDS_PER_WORKER * self.count:
+            # Divide the tiles. This worker then writes its shards that are not busy, and those it completed.
             chosen = set(assigned).difference(busy).union(self._compute_own_tiles(busy))
             assigned = [index for index in all_shards if index in chosen]
         self._write_shards(assigned, known_tiles)
@@ -185,6 +188,7 @@ class _Worker:
             for helper, portion in zip(helpers, others, strict=True):
                 helper.wait()
                 if rest := [index for index in portion if not self.shards.written(index)]:
+                    # The progress that the helper did not report is divided among its remaining shards.
                     write(dict.fromkeys(rest, (sum(portion.values()) - helper.reported) / len(rest)))
 
     def _divide_among_processes(self, progress_units: dict[Index, float]) -> list[dict[Index, float]]:
@@ -209,6 +213,8 @@ class _Worker:
         tiles = list(dict.fromkeys(chain.from_iterable(needs.values())))
         own = tiles[len(tiles) * (self.number - 1) // self.count : len(tiles) * self.number // self.count]
         self._store_tiles(own)
+        # Write the shards that this worker contributed to and that are now complete, and an equal share of
+        # those that need no tile.
         without_tiles = [index for index in indices if not needs[index]]
         served = (index for index in indices if not set(needs[index]).isdisjoint(own))
         complete = [index for index in served if self.strips.has_all(needs[index])]
