@@ -2,9 +2,9 @@
 
 Conventions
 -----------
-* A *batch* is the condition of a network: N gaps between real slices, in each of which up to D slices are
-  restored, or N images. An image has one slice, at position 1/2, factor 1 and thickness 0. The four slices of
-  a gap may be followed by what a denoiser removed from each.
+* A *batch* is the condition of a network: N images, or N *gaps* between real (measured) slices, in each of
+  which up to D slices are restored. An image counts as one slice at position 1/2, factor 1 and thickness 0.
+  A gap has two real slices on each side; four more channels may hold what a denoiser removed from them.
 * The *plain estimate* is the linear interpolation of a gap, or the image itself.
 * A *blind spot* is a cross: a pixel, and the `reach` pixels on each side along y and x with which its noise
   is correlated. (0, 0) is a single pixel.
@@ -79,7 +79,7 @@ def position_features(positions: Tensor, factor: Tensor, thickness: Tensor) -> T
     """Return smooth low-order functions of slice positions, which interpolate between trained positions.
 
     Maps (N, D) to (N, D, `POSITION_FEATURE_COUNT`): three powers of the centred position, the log distances
-    to both real slices, the factor and the thickness.
+    to both real slices, the log factor and the thickness. The divisors keep the features of order one.
     """
     centred = 2 * positions - 1
     to_before = positions * factor[:, None]
@@ -125,7 +125,7 @@ def cubic_interpolation(batch: Batch) -> Tensor:
 
     Averaging over a thickness T adds T^2 / 24 times the second derivative to a slice, which is subtracted.
     """
-    a, b, c, d, *_ = batch.condition.split(1, dim=1)
+    a, b, c, d, *_ = batch.condition.split(1, dim=1)  # the gap lies between b and c
     t = batch.positions.nan_to_num(0.0).clamp(0, 1)[:, :, None, None]
     spline = b + t / 2 * (c - a + t * (2 * a - 5 * b + 4 * c - d + t * (3 * (b - c) + d - a)))
     curvature = torch.lerp(a - 2 * b + c, b - 2 * c + d, t)
@@ -155,5 +155,5 @@ def mean_of_surroundings(images: Tensor, reach: BlindSpotRadii) -> Tensor:
     exact = images.to(torch.promote_types(images.dtype, dtype_without_tf32(images.device)))
     kernel = _surroundings_kernel(reach, exact.device, exact.dtype)
     with torch.autocast(images.device.type, enabled=False):
-        weights = F.conv2d(torch.ones_like(exact[:1]), kernel, padding=SURROUNDINGS_RADIUS)
+        weights = F.conv2d(torch.ones_like(exact[:1]), kernel, padding=SURROUNDINGS_RADIUS)  # < 1 at edges
         return (F.conv2d(exact, kernel, padding=SURROUNDINGS_RADIUS) / weights).to(images.dtype)

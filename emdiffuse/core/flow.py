@@ -1,4 +1,7 @@
-"""The process of the native network: a flow from noise to the residual of a plain estimate."""
+"""Training and sampling of emdiffuse's own (*native*) network, as a flow from noise to a residual.
+
+The *residual* is the target minus a *plain estimate*: the input image, or the interpolation of two slices.
+"""
 
 from __future__ import annotations
 
@@ -17,13 +20,10 @@ from emdiffuse.core.schedules import log_snr_levels, q_sample
 
 GAMMA_LAST = 0.998
 """Highest level at which a native network is evaluated; the remaining noise is below that of the data."""
-
 MAX_STARTING_GAMMA = 0.99
 """Highest level from which sharpening starts, so that some noise is left to remove."""
-
 POWER_FLOOR = 0.1
 """Mean square of the target, in units of the residual's variance, below which an example has less weight."""
-
 ERROR_EXPONENT = 0.65
 """Exponent with which a denoiser's error grows with the noise variance."""
 MIN_VARIANCE = 0.004
@@ -31,13 +31,13 @@ MIN_VARIANCE = 0.004
 
 
 def starting_level(time: float) -> float:
-    """Return the level at which sampling starts, for a time of the flow from 0 (data) to 1 (noise)."""
+    """Return the level gamma (1 for data, 0 for noise) at a time of the flow (0 for data, 1 for noise)."""
     return min((1 - time) ** 2 / ((1 - time) ** 2 + time**2), MAX_STARTING_GAMMA)
 
 
 def _error_and_power(output: Tensor, wanted: Tensor) -> tuple[Tensor, Tensor]:
     """Return the mean squared error and the mean squared target of each example, without absent slices."""
-    present = ~wanted[:, :, :1, :1].isnan()
+    present = ~wanted[:, :, :1, :1].isnan()  # (N, D, 1, 1); an absent slice is NaN throughout
     target = wanted.nan_to_num(0.0)
     slice_counts = present.sum((1, 2, 3))
     errors = ((output.float() - target).square() * present).mean((2, 3)).sum(1) / slice_counts
@@ -133,7 +133,7 @@ class NativeProcess:
         base = self.plain(batch)
         gamma = torch.zeros(len(base), device=base.device)
         flow = _bind_network(network, batch)(base.new_zeros(()).expand_as(base), gamma)
-        can_overwrite = base.shape[1] > 1 and not torch.is_grad_enabled()  # for an image, it is the condition
+        can_overwrite = base.shape[1] > 1 and not torch.is_grad_enabled()  # an image's base is the input
         return torch.add(base, flow.to(base.dtype), alpha=-self.scale, out=base if can_overwrite else None)
 
     def plain(self, batch: Batch) -> Tensor:
@@ -166,7 +166,7 @@ class NativeProcess:
         level = starting_level(sampler.sharpen)
 
         def noise(step: int) -> Tensor:
-            if step:
+            if step:  # only step 0, the starting state, contains the mean
                 return white(step)
             return level**0.5 * (mean - base) / self.scale + (1 - level) ** 0.5 * white(0)
 

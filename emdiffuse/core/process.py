@@ -1,9 +1,9 @@
-"""What all processes share. A process defines how a network is trained and how it restores.
+"""The interface of a *process*, which defines how a network is trained and how it restores, and its helpers.
 
 Conventions
 -----------
-* ``process.example(batch, target, draws)`` draws levels and noise, and returns the network's arguments and
-  its target output, each with N first, so that a batch can be processed in parts.
+* ``process.example(batch, target, draws)`` draws noise and its levels, and returns the network's arguments
+  and its target output. Each has the N examples as its first axis, so that a batch can be processed in parts.
 * Random numbers are drawn for a whole batch, of which each worker uses its rows (`Draws`), so splitting
   a batch among workers changes nothing.
 * ``process.sample(network, batch, sampler, white)`` draws one image of each slice, (N, D, H, W) in [-1, 1];

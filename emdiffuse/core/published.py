@@ -1,4 +1,4 @@
-"""The process of the published networks, slice by slice, and its extension to whole gaps."""
+"""Training and sampling as published by Lu et al., and the extension to all slices of a gap at once."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ class PublishedProcess:
         count = len(target)
         present = ~batch.positions.isnan()
         fraction = draws.uniform().to(target.device)
-        index = (fraction * present.sum(1)).long()
+        index = (fraction * present.sum(1)).long()  # the present slices come first
         x0 = target[torch.arange(count, device=target.device), index][:, None]
         gamma = _draw_training_levels(draws, target.device)
         eps = draws.normal(*x0.shape[1:]).to(target.device)
@@ -154,7 +154,7 @@ class JointProcess(PublishedProcess):
 
     def loss(self, output: Tensor, wanted: Tensor) -> Tensor:
         """Return the loss of `PublishedProcess`, over the present slices."""
-        present = ~wanted[:, 0, :, 0, 0].isnan()
+        present = ~wanted[:, 0, :, 0, 0].isnan()  # (N, D); below, it selects from (N, D, C, H, W)
         return super().loss(output.movedim(2, 1)[present], wanted.movedim(2, 1)[present])
 
     def _arrange(self, slices: Tensor) -> Tensor:
@@ -169,7 +169,7 @@ class JointProcess(PublishedProcess):
 def published_levels(sampler: SamplerSettings) -> Levels:
     """Return the sampling levels of a published network: its test schedule for ddpm, else log-SNR steps."""
     if sampler.name == "ddpm":
-        return linear_gammas(1e-4, 9e-2, step_count(sampler))
+        return linear_gammas(beta_start=1e-4, beta_end=9e-2, steps=step_count(sampler))
     return log_snr_levels(step_count(sampler), *PUBLISHED_GAMMA_RANGE)
 
 

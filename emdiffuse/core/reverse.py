@@ -44,7 +44,7 @@ SAMPLE_TEMPERATURE = 0.8
 NOISE_LEVEL_FACTOR = 1.2
 """Factor on the noise level that later steps receive. With 1, they keep too much correlated noise."""
 SHARPENING_GAIN = 3.1
-"""Factor of the change to the mean at `sharpen: 1`; with it, 0.3 costs up to 0.8 dB."""
+"""Gain of the difference from the mean at `sharpen: 1`. With this gain, `sharpen: 0.3` costs up to 0.8 dB."""
 FRESH_NOISE_PROBABILITY = 0.4
 """Fraction of the later states in training that have fresh noise."""
 NOISE_LEVEL_JITTER = 0.12
@@ -61,7 +61,7 @@ class ReverseProcess(NativeProcess):
         scan = batch.condition
         device = scan.device
         is_scan = draws.first(self.mean_share)
-        # early times are drawn more often, since they decide on the structure
+        # Times run from 1 down to 2 * LAST_TIME. The power 1.5 favours early ones, which decide on structure.
         time = (2 * LAST_TIME) ** (draws.uniform(1, 1, 1).to(device) ** 1.5)
 
         # Form the state at that time, in some examples with partly fresh noise.
@@ -97,7 +97,7 @@ class ReverseProcess(NativeProcess):
         """
         # Estimate the noise of the scan, and its local standard deviation.
         noise = scan - mean
-        noise = noise - periodic_part(noise)  # or an interference that the mean removed would partly return
+        noise = noise - periodic_part(noise)  # or periodic interference would partly return to the result
         noise_rms = _local_rms(noise)
         error_rms = _local_rms(deviation)
         sigma = torch.hypot(noise_rms, error_rms)
@@ -111,7 +111,7 @@ class ReverseProcess(NativeProcess):
             level = NOISE_LEVEL_FACTOR * time * sigma
             removed = self.scale * network(state, scan.new_full((len(scan),), time), level).float()
             report_evaluation()
-            # Anything beyond the noise left at this time is tissue, such as texture that the mean kept.
+            # Remove at most the noise left at this time; more would be tissue, such as the mean's texture.
             removed = removed * (time * noise_rms / _local_rms(removed)).clamp(max=1)
             state = state - (1 - next_time / time) * removed
 

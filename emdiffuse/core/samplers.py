@@ -110,7 +110,7 @@ def _ddim_step(x: Tensor, x0: Tensor, level: float, next_level: float) -> Tensor
 def _multistep(denoise: Denoiser, x: Tensor, gammas: Gammas, corrected: bool) -> Tensor:
     """Step with x0 extrapolated linearly in log-SNR to the middle of each step, optionally corrected."""
     levels = _validate_levels(gammas)
-    distances = np.diff(0.5 * log_snr(levels)).tolist()
+    distances = np.diff(0.5 * log_snr(levels)).tolist()  # the step sizes h, in log(alpha / sigma)
     previous = None
     x0 = denoise(x, _repeat_level(levels[0], x))
     for step, (level, next_level) in enumerate(pairwise(levels)):
@@ -125,7 +125,7 @@ def _multistep(denoise: Denoiser, x: Tensor, gammas: Gammas, corrected: bool) ->
 
 
 def _straight_path(level: float) -> tuple[float, float]:
-    """Return the ratio of the variance-preserving scale to that of rectified flow, and its time."""
+    """Return the divisor that converts x at a level to the path of rectified flow, and the time t there."""
     alpha = math.sqrt(level)
     sigma = math.sqrt(1.0 - level)
     return alpha + sigma, sigma / (alpha + sigma)

@@ -2,8 +2,8 @@
 
 Conventions
 -----------
-* Levels are gammas (see `emdiffuse.core`) in float64, in increasing order: noisiest first. In the
-  notation of Ho et al. (arXiv 2006.11239), x_T belongs to the first level and x_1 to the last.
+* A *level* gamma is the signal's fraction of the variance. Levels are float64, noisiest (lowest) first. In
+  the notation of Ho et al. (arXiv 2006.11239), x_T belongs to the first level and x_1 to the last.
 * The level of a transition is a number, or a tensor of shape (N,) with one level per image.
 * Coefficients are computed in float64 and only then cast to the dtype of the images, since ``1 - gamma`` in
   float32 has almost no digits left near gamma = 1.
@@ -35,7 +35,7 @@ def linear_gammas(beta_start: float, beta_end: float, steps: int) -> Levels:
     return np.array(np.cumprod(1.0 - betas)[::-1])
 
 
-PUBLISHED_TRAINING_LEVELS = linear_gammas(1e-6, 1e-2, 2000)
+PUBLISHED_TRAINING_LEVELS = linear_gammas(beta_start=1e-6, beta_end=1e-2, steps=2000)
 """Training levels of the published EMDiffuse networks (doi 10.1038/s41467-024-49125-z)."""
 
 
@@ -96,7 +96,7 @@ def posterior(x: Tensor, x0: Tensor, gamma: Level, gamma_prev: Level) -> tuple[T
     """
     level = broadcast_per_image(gamma, x)
     previous = broadcast_per_image(gamma_prev, x)
-    retention = level / previous
+    retention = level / previous  # alpha_t = 1 - beta_t in Ho et al.
     x0_weight = (1 - retention) * previous.sqrt() / (1 - level)
     x_weight = (1 - previous) * retention.sqrt() / (1 - level)
     variance = (1 - retention) * (1 - previous) / (1 - level)

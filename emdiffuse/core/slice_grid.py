@@ -37,8 +37,8 @@ class SliceGrid:
 
     * slices: number of real slices.
     * factor: (mean) spacing of the real slices in output voxels; need not be an integer.
-    * missing: untrusted real slices, in order. Those at either end of the stack cannot be interpolated, and
-      count as good.
+    * missing: untrusted real slices, in order. Those at either end of the stack cannot be interpolated, so
+      they still bound gaps.
     * thickness: fraction of the distance to the next slice that a real slice integrates over, 0 to 1.
     * offsets: for uneven spacing, the distance of each real slice from the first, in output voxels.
     * restores_real: whether the tiles of a gap also hold the thin real slices, so that they can be denoised.
@@ -97,7 +97,7 @@ class SliceGrid:
 
     @property
     def gaps(self) -> int:
-        """Number of gaps between good slices."""
+        """Number of gaps between the `bounding_slices`."""
         return len(self.bounding_slices) - 1
 
     @cached_property
@@ -133,11 +133,9 @@ class SliceGrid:
         """Return the fraction of a gap's width that a real slice integrates over; 0 if it is thin."""
         if not self.thick:
             return Fraction(0)
-        return (
-            (self.slab_depth(self.bounding_slices[gap]) + self.slab_depth(self.bounding_slices[gap + 1]))
-            / 2
-            / self.width(gap)
-        )
+        depth_before = self.slab_depth(self.bounding_slices[gap])
+        depth_after = self.slab_depth(self.bounding_slices[gap + 1])
+        return (depth_before + depth_after) / 2 / self.width(gap)
 
     def positions(self, gap: int) -> NDArray[np.float32]:
         """Return the positions of a gap's slices: 0 at the real slice before it, 1 at the one after it.
@@ -167,10 +165,11 @@ class SliceGrid:
         return self.bounding_slices[gap], self.bounding_slices[gap + 1]
 
     def _real_position(self, z: int) -> Fraction:
-        """Return the position of an output slice in real slices, counted from 0."""
+        """Return the position of an output slice as a fractional index into the real slices."""
         if not self.offsets:
             return (z - (self.window - 1) / 2) / self.factor
-        before = bisect_right(range(self.slices), Fraction(z), 1, self.slices - 1, key=self.centre) - 1
+        # Interpolate between the two nearest centres; beyond the ends, extrapolate from the outermost two.
+        before = bisect_right(range(self.slices), Fraction(z), lo=1, hi=self.slices - 1, key=self.centre) - 1
         return before + (z - self.centre(before)) / (self.centre(before + 1) - self.centre(before))
 
     def integration_weights(self, real: int) -> tuple[int, NDArray[np.float64]]:
@@ -196,14 +195,14 @@ class SliceGrid:
             index = self._real_position(z)
             following = bisect_right(self.bounding_slices, index)
             is_real = not self.thick and self.bounding_slices[following - 1] == index
-            gap = min(max(following, 1), self.gaps) - 1
+            gap = min(max(following, 1), self.gaps) - 1  # clamped to the outermost gaps
             self._location_cache[z] = (gap, int(index) if is_real else None)
         return self._location_cache[z]
 
 
 @dataclass(frozen=True)
 class ImageStack:
-    """Slices that are restored one by one: every slice is a separate gap, and none is real."""
+    """The counterpart of `SliceGrid` for images restored one by one: each is its own gap, and none real."""
 
     slices: int
     factor: Fraction = Fraction(1)

@@ -1,8 +1,8 @@
 """Blocks, tiles and windows: pure arithmetic on global voxel positions.
 
-* Axes are (z, y, x) of the restored volume (see `slice_grid`); boxes are half open.
+* Axes are (z, y, x) of the restored volume; boxes are half open. A *gap* lies between two measured slices.
 * The tile grid is global: it depends only on the volume and the tile size, not on blocks or workers. Along
-  z a tile is one gap; along y and x tiles overlap, and their windows add up to one everywhere::
+  z a tile is one gap; along y and x tiles overlap, and their *windows* (blending weights) add up to one::
 
       tile i      |h h|------------------|~~~~|h h|
       tile i + 1                     |h h|~~~~|------------------|h h|
@@ -63,11 +63,11 @@ class TileAxis:
     def count(self) -> int:
         """Number of tiles."""
         stride = (self.size - 2 * self.halo - self.blend) // TILE_MULTIPLE * TILE_MULTIPLE
-        return 1 + -(-self.last // stride)
+        return 1 + -(-self.last // stride)  # rounded up, as `stride` is the largest allowed distance
 
     @cached_property
     def starts(self) -> tuple[int, ...]:
-        """First voxel of every tile: evenly spaced, no further apart than halo and seam allow."""
+        """First voxel of every tile: evenly spaced from 0 to `last`, rounded down to a `TILE_MULTIPLE`."""
         steps = max(self.count - 1, 1)
         return tuple(self.last // TILE_MULTIPLE * i // steps * TILE_MULTIPLE for i in range(self.count))
 
@@ -149,7 +149,7 @@ class BlockGrid:
 
     @cached_property
     def chunk(self) -> tuple[int, int, int]:
-        """Largest support of any block: the shape of a chunk of the tile store."""
+        """Shape (z, y, x) that holds the support of any block; earlier versions stored blocks in it."""
         counts = self.counts
 
         # With even spacing, the depths of the blocks repeat, so one period and the last block suffice.

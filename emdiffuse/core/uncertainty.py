@@ -1,10 +1,10 @@
-"""The error of a posterior mean: its variance, and for images a diffusion model of the normalised error.
+"""Model the error of a posterior mean: its variance and, for images, its texture by a diffusion model.
 
     target = mean + deviation * residual
 
 The standard deviation is learned by the Gaussian likelihood of the error (Nix and Weigend 1994). The residual
-then has a variance near one, so its diffusion model only has to learn the grain, and samples follow every
-improvement of the mean. That model predicts the velocity, which is zero for a white residual; even a short
+then has a variance near one, so its diffusion model only has to learn the fine texture, and a better mean
+gives better samples. That model predicts the velocity, which is zero for a white residual; even a short
 training run therefore gives samples with the right variance.
 """
 
@@ -40,7 +40,7 @@ class UncertaintyProcess:
         mean = self.mean(batch)
         error = target - mean
         residual = (error / self.network.deviation(batch, mean)).clamp(-MAX_RESIDUAL, MAX_RESIDUAL)
-        gamma = (torch.pi / 2 * draws.uniform()).cos().square().to(mean.device)
+        gamma = (torch.pi / 2 * draws.uniform()).cos().square().to(mean.device)  # the cosine schedule
         eps = draws.normal(*mean.shape[1:]).to(mean.device)
         x = q_sample(residual.nan_to_num(0.0), gamma, eps)
         velocity = training_target("velocity", residual, eps, gamma)
@@ -82,7 +82,7 @@ def sample_around_mean(
     level = starting_level(time)
 
     def noise(step: int) -> Tensor:
-        return white(step) if step else (1 - level) ** 0.5 * white(0)
+        return white(step) if step else (1 - level) ** 0.5 * white(0)  # starts from a residual of zero
 
     denoise = as_denoiser(network.bind(batch, mean, deviation), "velocity")
     levels = log_snr_levels(step_count(sampler), level, GAMMA_LAST)

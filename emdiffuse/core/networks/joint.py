@@ -1,6 +1,6 @@
-"""The 3-D U-Net, which restores all slices of a gap together, by the process of the native network.
+"""The 3-D U-Net, which restores all slices of a *gap*, the space between two measured slices, together.
 
-It has the blocks of the published U-Net, but only corrects the linear interpolation of the gap (`core.flow`).
+It has the blocks of the published U-Net, but only predicts a residual to linear interpolation (`core.flow`).
 One evaluation therefore gives the posterior mean. It is local, so its tiles agree where they overlap.
 """
 
@@ -46,7 +46,7 @@ class JointNetwork(nn.Module):
         channels = torch.broadcast_tensors(
             2 * linear_interpolation(condition, positions),
             *differences.split(1, dim=1),
-            4 * positions.nan_to_num(1.0)[:, :, None, None] - 2,
+            4 * positions.nan_to_num(1.0)[:, :, None, None] - 2,  # from -2 to 2 across the gap
             thickness[:, None, None, None],
             x,
         )

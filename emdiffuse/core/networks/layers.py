@@ -1,4 +1,4 @@
-"""Layers of the native network: residual blocks and their levels, head, and space-to-depth.
+"""Layers of the native network: its U-Net (the *trunk*), and the *head* that derives each slice from that.
 
 Conventions
 -----------
@@ -62,7 +62,7 @@ def select_examples(x: Tensor, indices: Tensor) -> Tensor:
 
 def space_to_depth(x: Tensor) -> Tensor:
     """Turn 2 x 2 pixels into channels: (N, C, H, W) to (N, 4 C, H / 2, W / 2), channels last."""
-    squares = x.unflatten(3, (-1, 2)).unflatten(2, (-1, 2))
+    squares = x.unflatten(3, (-1, 2)).unflatten(2, (-1, 2))  # (N, C, H / 2, 2, W / 2, 2)
     planes = squares.permute(0, 1, 3, 5, 2, 4).flatten(1, 3)  # twice as fast as `F.pixel_unshuffle`
     return planes.contiguous(memory_format=torch.channels_last)
 
@@ -70,7 +70,7 @@ def space_to_depth(x: Tensor) -> Tensor:
 def depth_to_space(x: Tensor) -> Tensor:
     """Undo `space_to_depth`; faster from channels last than `F.pixel_shuffle`."""
     count, channels, height, width = x.shape
-    split = x.unflatten(1, (channels // 4, 2, 2)).permute(0, 1, 4, 2, 5, 3)
+    split = x.unflatten(1, (channels // 4, 2, 2)).permute(0, 1, 4, 2, 5, 3)  # (N, C / 4, H, 2, W, 2)
     return split.reshape(count, channels // 4, 2 * height, 2 * width)
 
 
@@ -90,7 +90,7 @@ class PixelNorm(nn.Module):
         faster.
         """
         norm = torch.linalg.vector_norm(x, dim=1, keepdim=True, dtype=torch.float32)
-        gain = norm.square().div_(len(self.weight)).add_(1e-6).rsqrt_()
+        gain = norm.square().div_(len(self.weight)).add_(1e-6).rsqrt_()  # 1 / root mean square
         h = x.float().mul_(gain) if overwrite and is_cpu_inference(x) else x * gain
         weight = self.weight[: x.shape[1], None, None]
         out = None if torch.is_grad_enabled() else h
@@ -121,7 +121,7 @@ class NativeBlock(nn.Module):
         if isinstance(self.skip, nn.Conv2d):
             return _add_pointwise(h, self.skip, x)
         if x.shape[1] < h.shape[1]:
-            x = F.pad(x, (0, 0, 0, 0, 0, h.shape[1] - x.shape[1]))
+            x = F.pad(x, (0, 0, 0, 0, 0, h.shape[1] - x.shape[1]))  # append the omitted zero channels
         return add_in_place(h, x)
 
 
@@ -206,8 +206,8 @@ class Bypass(nn.Module):
         assert self.gates.bias is not None
         # Unlike the convolution, a matrix product gives the channels-first layout of the images.
         weight = self.gates.weight[:count, :, 0, 0].expand(features.shape[0], -1, -1)
-        logits = torch.baddbmm(self.gates.bias[:count, None], weight, features.flatten(2))
-        gates = F.interpolate(2 * logits.sigmoid().unflatten(2, features.shape[2:]), scale_factor=2)
+        logits = torch.baddbmm(self.gates.bias[:count, None], weight, features.flatten(2))  # (N, K, pixel)
+        gates = F.interpolate(2 * logits.sigmoid().unflatten(2, features.shape[2:]), scale_factor=2)  # 0 to 2
         return torch.einsum("ndk,nkhw->ndhw", self.weights(embedding)[..., :count], gates * images)
 
 
@@ -245,13 +245,13 @@ class Head(nn.Module):
     def _forward_in_chunks(self, h: Tensor, gain: Tensor, shift: Tensor) -> Tensor:
         """Return the slices of one gap, a few pixels at a time, so that their features stay in the cache."""
         assert self.exit.bias is not None
-        gain = gain.flatten(2).mT
+        gain = gain.flatten(2).mT  # (P, 1, C), like the shift
         shift = shift.flatten(2).mT
-        weight = self.exit.weight.flatten(1).expand(len(gain), -1, -1)
-        # a multiple of any SIMD width
+        weight = self.exit.weight.flatten(1).expand(len(gain), -1, -1)  # (P, 4, C)
+        # The number of pixels in a chunk is a multiple of 32, and so of any SIMD width.
         chunk_size = round_up_to_multiple(1 + CPU_CHUNK_ACTIVATIONS // gain.numel(), 32)
         chunks = []
         for pixels in _pixel_matrix(h).split(chunk_size):
-            features = silu(torch.addcmul(shift, pixels, gain))
+            features = silu(torch.addcmul(shift, pixels, gain))  # (P, pixel, C)
             chunks.append(torch.bmm(weight, features.mT))
         return torch.cat(chunks, 2).add_(self.exit.bias[:, None]).view(len(gain), -1, *h.shape[2:])

@@ -11,13 +11,13 @@ Conventions
 
 Faint detail
 ------------
-In strong noise, a network cannot tell weak ridges from chance, and draws some that are not there. What it
-removed is therefore fitted locally as a mix of frequency bands of the image, which is a linear filter and
-cannot invent anything. The rest is the network's own contribution. It is kept where it is strong, as at
-membranes, and shrunk to zero where it is weak compared with the noise.
+In strong noise, a network cannot tell weak ridges from chance, and draws some that are not there. The
+predicted noise is therefore fitted locally as a mix of frequency bands of the image. That mix is a linear
+filter, and cannot invent anything. The residual of the fit is the network's own contribution. It is kept
+where it is strong, as at membranes, and shrunk to zero where it is weak compared with the noise.
 
-The fit is made on a grid of `FIT_CELL_SIZE` pixels, as tiles are, and reaches about 3 `FIT_CELL_SIZE` pixels
-around a pixel.
+The fit is made in square *cells* of `FIT_CELL_SIZE` pixels, on the grid at which tiles start. A pixel's
+result depends on about three cells around it.
 """
 
 from __future__ import annotations
@@ -126,7 +126,8 @@ class MeanNetwork(nn.Module):
         )
         self.narrow = nn.ModuleList(nn.Conv2d(fine, coarse, 2, 2, bias=False) for fine, coarse in width_pairs)
         self.widen = nn.ModuleList(
-            nn.ConvTranspose2d(coarse, fine, 2, 2, bias=False) for fine, coarse in width_pairs
+            nn.ConvTranspose2d(coarse, fine, kernel_size=2, stride=2, bias=False)
+            for fine, coarse in width_pairs
         )
         self.exit = zero_module(nn.Conv2d(widths[0], 4, 3, padding=1, bias=False))
         self.to(memory_format=torch.channels_last)
@@ -151,7 +152,7 @@ class MeanNetwork(nn.Module):
         # An entry kernel with a mean of zero ignores the brightness.
         entry = kernel(self.entry)
         entry = entry - entry.mean((1, 2, 3), keepdim=True)
-        # zero padding would look like an edge
+        # The padding repeats the border, since zeros would look like an edge.
         h = F.conv2d(F.pad(space_to_depth(image), (1, 1, 1, 1), mode="replicate"), entry)
 
         # Run the encoder.
@@ -173,9 +174,11 @@ class MeanNetwork(nn.Module):
 
 
 def _output_convolution(h: Tensor, kernel: Tensor) -> Tensor:
-    """Apply a 3 x 3 kernel with four outputs; a CPU computes 2 x 2 pixels at once, for SIMD."""
+    """Apply a 3 x 3 kernel with four output channels."""
     if not is_cpu_inference(h) or h.shape[2] % 2 or h.shape[3] % 2:
         return F.conv2d(h, kernel, padding=1)
+    # Four channels underuse a CPU's SIMD. So compute 2 x 2 pixels at once, as 16 channels with stride 2, by
+    # placing the kernel in each corner of a 4 x 4 one.
     shifted = [F.pad(kernel, (x, 1 - x, y, 1 - y)) for y in (0, 1) for x in (0, 1)]
     return depth_to_space(F.conv2d(h, torch.stack(shifted, 1).flatten(0, 1), stride=2, padding=1))
 
@@ -189,12 +192,12 @@ def faint_detail(images: Tensor, noise: Tensor) -> Tensor:
     # Fit the noise around each cell as a mixture of the image's octaves, by ridge regression.
     signals = torch.cat([*octave_bands(images, FIT_OCTAVES), noise], 1)
     with torch.autocast(images.device.type, enabled=False):
-        moments = _second_moments(signals)
+        moments = _second_moments(signals)  # the last row and column belong to the noise
         gram = moments[..., :FIT_OCTAVES, :FIT_OCTAVES]
         cross = moments[..., :FIT_OCTAVES, FIT_OCTAVES:]
         gram = gram + torch.diag_embed(FIT_RIDGE * gram.diagonal(dim1=-2, dim2=-1) + EPSILON)
         inverse, _ = torch.linalg.inv_ex(gram.contiguous())  # otherwise wrong on MPS (PyTorch issue 165850)
-        weights = (inverse @ cross)[..., 0].permute(0, 3, 1, 2)
+        weights = (inverse @ cross)[..., 0].permute(0, 3, 1, 2)  # (N, octave, row, column)
 
     # Select what the fit leaves unexplained, where its local power is low compared with the noise.
     unexplained = noise - (_upsample_cells(weights) * signals[:, :FIT_OCTAVES]).sum(1, keepdim=True)
@@ -224,13 +227,10 @@ def binomial_filter(images: Tensor, step: int) -> Tensor:
 
 def _second_moments(signals: Tensor) -> Tensor:
     """Return the mean products (N, row, column, C, C) of signals (N, C, H, W) around each cell."""
-    cells = (
-        signals.unfold(2, FIT_CELL_SIZE, FIT_CELL_SIZE)
-        .unfold(3, FIT_CELL_SIZE, FIT_CELL_SIZE)
-        .permute(0, 2, 3, 1, 4, 5)
-        .flatten(4)
-    )
-    products = (cells @ cells.mT / FIT_CELL_SIZE**2).permute(0, 3, 4, 1, 2)
+    squares = signals.unfold(2, FIT_CELL_SIZE, FIT_CELL_SIZE).unfold(3, FIT_CELL_SIZE, FIT_CELL_SIZE)
+    cells = squares.permute(0, 2, 3, 1, 4, 5).flatten(4)  # (N, row, column, C, pixel)
+    products = (cells @ cells.mT / FIT_CELL_SIZE**2).permute(0, 3, 4, 1, 2)  # (N, C, C, row, column)
+    # Smooth each product over the adjacent cells.
     return binomial_filter(products.flatten(1, 2), 1).view(products.shape).permute(0, 3, 4, 1, 2)
 
 

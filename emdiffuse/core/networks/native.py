@@ -2,12 +2,12 @@
 
 Conventions
 -----------
-* Diffusion acts on the *residual* to the plain estimate (`core.batch`), in units of `residual_scale`, so that
-  its variance is near one. For super-resolution, the input is upsampled first.
+* Diffusion acts on the *residual* to the input image, or to the linear interpolation of the real (measured)
+  slices. Its unit is `residual_scale`, so its variance is near one. Super-resolution upsamples the input.
 * A slice is identified only by its *position* in the gap: 0 at the centre of the real slice before it, 1 at
   that of the one after it, slightly outside at the ends of a volume of thick slices. Positions are a
-  continuous condition: the condition passes through the trunk once, and one shared head derives each slice
-  from the trunk's features, scaled and shifted by smooth features of its position. So one set of weights
+  continuous input: the real slices pass through the *trunk* (a U-Net) once, and one *head* derives each
+  slice from its features, scaled and shifted by smooth features of its position. So one set of weights
   serves every factor, integer or not, and training on any factor trains all weights. An image is a slice at
   position 1/2.
 * Noisy slices enter the trunk as a set: learned smooth functions of their positions mix them into
@@ -123,7 +123,7 @@ class NativeNetwork(nn.Module):
 
         # Embeddings of the noise level and of the slice positions.
         self.embed = nn.Sequential(
-            nn.Linear(2 * TIME_FREQUENCY_COUNT + 2, embedding_size),
+            nn.Linear(2 * TIME_FREQUENCY_COUNT + 2, embedding_size),  # see `_level_features`
             nn.SiLU(),
             nn.Linear(embedding_size, embedding_size),
         )
@@ -139,7 +139,7 @@ class NativeNetwork(nn.Module):
         # The trunk, and the head that derives each slice from it.
         widths = [channels * m for m in multipliers]
         condition_images = conditions + 1 if fills_gaps else conditions  # with the difference across the gap
-        condition_channels = 4 * condition_images
+        condition_channels = 4 * condition_images  # 2 x 2 pixels of each
         noisy_channels = 4 * mixed_images
         self.entry = nn.Conv2d(condition_channels, widths[0], 3, padding=1)
         self.noisy_entry = nn.Conv2d(noisy_channels, widths[0], 3, padding=1, bias=False)
@@ -150,7 +150,7 @@ class NativeNetwork(nn.Module):
         )
         self.head = Head(last_channels, embedding_size)
 
-        # Optional parts.
+        # Optional parts. Each removed image gives 5 channels: its 2 x 2 pixels, and its Wiener gain.
         self.removed_entry = self.bypass = None
         if sees_removed:
             self.removed_entry = zero_module(nn.Conv2d(5 * conditions, widths[0], 3, padding=1, bias=False))
@@ -230,6 +230,7 @@ class NativeNetwork(nn.Module):
             removed, tissue_gain = _estimate_removed_tissue(removed)
             features = torch.cat([space_to_depth(removed / FINE_TISSUE_AMPLITUDE), 1 - tissue_gain], 1)
             encoded = add_in_place(encoded, self.removed_entry(4 * features))
+        # The images that the bypass mixes, or None without one.
         detail = self.bypass and torch.cat([condition.diff(dim=1), removed], 1) / self.residual_scale
 
         # Embed the positions, and derive the weights that mix the noisy slices.
@@ -237,16 +238,14 @@ class NativeNetwork(nn.Module):
         position_embedding = self.place(position_features(positions.nan_to_num(0.5), factor, thickness))
         # The square root keeps the noise variance independent of the number of slices.
         weights = present / present.sum(1, keepdim=True).clamp(min=1).sqrt()
-        mixing = self.mix(F.silu(position_embedding)) * weights[:, :, None]
+        mixing = self.mix(F.silu(position_embedding)) * weights[:, :, None]  # (N, D, mixed image)
         # List the slices to compute. Absent ones are included when compiling, as shapes must not depend on
         # values, and in training on a GPU, as counting the slices would wait for it.
         if torch.compiler.is_compiling() or (self.training and present.is_cuda):
-            grid = torch.meshgrid(
-                *(torch.arange(n, device=present.device) for n in present.shape), indexing="ij"
-            )
-            gaps, slices = (axis.flatten() for axis in grid)
+            ranges = (torch.arange(n, device=present.device) for n in present.shape)
+            gaps, slices = (axis.flatten() for axis in torch.meshgrid(*ranges, indexing="ij"))
         else:
-            gaps, slices = present.nonzero(as_tuple=True)
+            gaps, slices = present.nonzero(as_tuple=True)  # the indices along N and D of each slice
 
         def flow(x: Tensor, gamma: Tensor) -> Tensor:
             # Add the noisy slices to the input of the trunk, unless all are pure noise.
@@ -271,9 +270,8 @@ class NativeNetwork(nn.Module):
                 out = out.new_zeros(x.shape).index_put((gaps, slices), out[:, 0])
             out = out.view_as(x)
             if self.bypass:
-                return add_in_place(
-                    out, self.bypass(detail, h, F.silu(level_embedding[:, None] + position_embedding))
-                )
+                bypass_embedding = F.silu(level_embedding[:, None] + position_embedding)  # (N, D, E)
+                return add_in_place(out, self.bypass(detail, h, bypass_embedding))
             return out
 
         return flow
@@ -284,6 +282,7 @@ class NativeNetwork(nn.Module):
         alpha = gamma.sqrt()
         sigma = (1 - gamma).clamp(min=0).sqrt()
         time = sigma / (alpha + sigma)
+        # The frequencies rise geometrically from 1 towards 100.
         frequencies = torch.exp(
             torch.arange(TIME_FREQUENCY_COUNT, device=gamma.device) * (math.log(100) / TIME_FREQUENCY_COUNT)
         )

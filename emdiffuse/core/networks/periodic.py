@@ -34,9 +34,8 @@ def periodic_part(images: Tensor, guides: Tensor | None = None) -> Tensor:
     height, width = images.shape[2:]
 
     # Compute the power spectra of overlapping, tapered windows.
-    taper = torch.sin(
-        torch.pi * (torch.arange(2 * WINDOW_STEP, device=images.device) + 0.5) / (2 * WINDOW_STEP)
-    )
+    pixel_centres = torch.arange(2 * WINDOW_STEP, device=images.device) + 0.5
+    taper = torch.sin(torch.pi * pixel_centres / (2 * WINDOW_STEP))
     taper = taper[:, None] * taper  # its squares add up to one where windows overlap
     windows = _sliding_windows(images)
     guide_spectra = torch.fft.rfft2(_sliding_windows(images if guides is None else guides) * taper)
@@ -56,7 +55,7 @@ def periodic_part(images: Tensor, guides: Tensor | None = None) -> Tensor:
             peaks[candidates] = filter_windows(candidates)
     else:
         peaks = filter_windows(slice(None))
-    # Add up the four windows that cover each square of the grid.
+    # Add up the four windows that cover each square of the grid, and join the squares (N, row, column, y, x).
     rows = peaks[:, :-1, :, WINDOW_STEP:] + peaks[:, 1:, :, :WINDOW_STEP]
     squares = rows[:, :, :-1, :, WINDOW_STEP:] + rows[:, :, 1:, :, :WINDOW_STEP]
     return squares.transpose(2, 3).flatten(3).flatten(1, 2)[:, None, :height, :width]
@@ -65,10 +64,9 @@ def periodic_part(images: Tensor, guides: Tensor | None = None) -> Tensor:
 def _sliding_windows(images: Tensor) -> Tensor:
     """Return the overlapping windows (N, row, column, y, x) of images (N, 1, H, W)."""
     height, width = images.shape[2:]
-    padded = F.pad(
-        images.float(),
-        (WINDOW_STEP, WINDOW_STEP + -width % WINDOW_STEP, WINDOW_STEP, WINDOW_STEP + -height % WINDOW_STEP),
-    )
+    right = WINDOW_STEP + -width % WINDOW_STEP  # one step, and the rest of an incomplete one
+    bottom = WINDOW_STEP + -height % WINDOW_STEP
+    padded = F.pad(images.float(), (WINDOW_STEP, right, WINDOW_STEP, bottom))
     return padded[:, 0].unfold(1, 2 * WINDOW_STEP, WINDOW_STEP).unfold(2, 2 * WINDOW_STEP, WINDOW_STEP)
 
 
@@ -80,6 +78,7 @@ def _average_adjacent_windows(power: Tensor) -> Tensor:
 
 def _may_have_peak(power: Tensor) -> Tensor:
     """Return which power spectra (..., fy, fx) pass a quick test for peaks, which looks only along fy."""
+    # As a matrix along fy: the power minus the lowest peak ratio times the mean of its six neighbours.
     identity = torch.eye(2 * WINDOW_STEP, device=power.device)
     excess_filter = identity - PEAK_RATIO_RANGE[0] / 6 * _sums_along_y(identity)
     with torch.autocast("cpu", enabled=False):
@@ -92,10 +91,9 @@ def _peak_gains(power: Tensor) -> Tensor:
     ratio = power / (_background_power(power) + 1e-20)
     is_resolved = torch.fft.fftfreq(2 * WINDOW_STEP, device=power.device).abs() < 1 / SHORTEST_PERIOD
     low, high = PEAK_RATIO_RANGE
-    peaks = (ratio.clamp(low, high) - low) * (
-        (is_resolved[:, None] & is_resolved[: WINDOW_STEP + 1]) / (high - low)
-    )
-    # the taper spreads a peak over its neighbours
+    may_pass = is_resolved[:, None] & is_resolved[: WINDOW_STEP + 1]  # (fy, fx)
+    peaks = (ratio.clamp(low, high) - low) * (may_pass / (high - low))
+    # Dilate the peaks by one frequency along both axes, as the taper spreads a peak over its neighbours.
     peaks = F.pad(peaks.maximum(peaks.roll(1, -2)).maximum(peaks.roll(-1, -2)), (1, 1))
     peaks = peaks[..., :-2].maximum(peaks[..., 1:-1]).maximum(peaks[..., 2:])
     return peaks - peaks / ratio.clamp(min=1)
@@ -106,15 +104,16 @@ def _background_power(power: Tensor) -> Tensor:
 
     Streaks and curtaining are ridges along an axis of the spectrum, and so count as background.
     """
+    # Extend fx by 4 on each side, using power(fy, -fx) = power(-fy, fx); flipping and rolling negates fy.
     below = power[..., 1:5].flip(-2, -1).roll(1, -2)
     above = power[..., -5:-1].flip(-2, -1).roll(1, -2)
-    wide = torch.cat([below, power, above], -1)  # the spectrum of a real image is symmetric
-    wide = wide[..., :-2] + wide[..., 1:-1] + wide[..., 2:]
+    wide = torch.cat([below, power, above], -1)
+    wide = wide[..., :-2] + wide[..., 1:-1] + wide[..., 2:]  # sums of three; those at fx - 3 and fx + 3 count
     return torch.maximum(wide[..., :-6] + wide[..., 6:], _sums_along_y(power)) / 6
 
 
 def _sums_along_y(power: Tensor) -> Tensor:
     """Return the sums of the six powers that are 2 to 4 frequencies away along fy."""
-    tall = torch.cat([power[..., -4:, :], power, power[..., :4, :]], -2)
-    tall = tall[..., :-2, :] + tall[..., 1:-1, :] + tall[..., 2:, :]
-    return tall[..., :-6, :] + tall[..., 6:, :]
+    tall = torch.cat([power[..., -4:, :], power, power[..., :4, :]], -2)  # the spectrum is periodic
+    tall = tall[..., :-2, :] + tall[..., 1:-1, :] + tall[..., 2:, :]  # sums of three adjacent frequencies
+    return tall[..., :-6, :] + tall[..., 6:, :]  # those centred on fy - 3 and fy + 3

@@ -2,7 +2,7 @@
 
 Conventions
 -----------
-* The first step sees the scan alone, so it is the plain `MeanNetwork`, at the same cost.
+* Time runs from 1 (the noisy *scan*) to 0 (clean). The first step sees only the scan, and is a `MeanNetwork`.
 * In later steps, each block scales its features by a function of the time, and shifts them in proportion to
   the noise that is left. The network thus stays equivariant to brightness and contrast.
 * Later steps also add a correction of low rank to each kernel (Hu et al. 2021, arXiv 2106.09685), and train
@@ -75,8 +75,8 @@ class ReverseNetwork(nn.Module):
     def forward(self, state: Tensor, *progress: Tensor) -> Tensor:
         """Return the difference of states (N, 1, H, W) from the clean images, in units of `residual_scale`.
 
-        `progress` holds the further arguments of `removed`. Without it, the states are scans, and the filters
-        of the mean apply.
+        `progress` holds the further arguments of `removed`. Without it, the states are scans, and the mean
+        network also applies its filters for periodic structure and faint detail.
         """
         removed = self.removed(state, *progress) if progress else state - self.mean(state)
         return removed / self.residual_scale
@@ -108,6 +108,6 @@ class ReverseNetwork(nn.Module):
         """
         features = TIME_FEATURE_GAIN * torch.stack([torch.ones_like(time), time, time.log2() / 4], 1)
         for layer, (stride, _) in zip(self.timing, self.mean.block_sizes, strict=True):
-            scale, shift = layer(features)[:, None, None].chunk(2, dim=3)
+            scale, shift = layer(features)[:, None, None].chunk(2, dim=3)  # each (N, 1, 1, C)
             shift = shift * F.avg_pool2d(noise, stride)[:, 0, :, :, None]  # channels last, like the features
             yield 1 + scale.permute(0, 3, 1, 2), shift.permute(0, 3, 1, 2)

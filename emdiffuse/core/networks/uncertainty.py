@@ -38,7 +38,9 @@ class DilatedNetwork(nn.Module):
     def __init__(self, inputs: int, channels: int, outputs: int, dilations: Sequence[int]) -> None:
         super().__init__()
         self.entry = nn.Conv2d(inputs, channels, 3, padding=1, padding_mode="replicate")
-        self.layers = nn.ModuleList(nn.Conv2d(channels, channels, 3, 1, step, step) for step in dilations)
+        self.layers = nn.ModuleList(
+            nn.Conv2d(channels, channels, 3, padding=n, dilation=n) for n in dilations
+        )
         self.exit = zero_module(nn.Conv2d(channels, outputs, 3, padding=1))
 
     def forward(self, x: Tensor) -> Tensor:
@@ -60,8 +62,9 @@ class UncertaintyNetwork(nn.Module):
 
     def __init__(self, images: bool) -> None:
         super().__init__()
-        self.variance = DilatedNetwork(6 + POSITION_FEATURE_COUNT, 24, 1, (1, 2))
-        self.sampler = DilatedNetwork(4 * 5, 40, 4, (1, 2, 1, 1)) if images else None
+        # The inputs are the 6 signals of `deviation`, and 2 x 2 pixels of the 5 images of `bind`.
+        self.variance = DilatedNetwork(6 + POSITION_FEATURE_COUNT, channels=24, outputs=1, dilations=(1, 2))
+        self.sampler = DilatedNetwork(4 * 5, 40, outputs=4, dilations=(1, 2, 1, 1)) if images else None
         self.register_buffer("gain", torch.ones(()))
 
     def forward(self, mean: Tensor, x: Tensor, gamma: Tensor, *condition: Tensor) -> Tensor:
@@ -75,39 +78,32 @@ class UncertaintyNetwork(nn.Module):
     def deviation(self, batch: Batch, mean: Tensor) -> Tensor:
         """Return the standard deviation of the error of a mean (N, D, H, W)."""
         depth, height, width = mean.shape[1:]
-        # Take the slices as measured: some of what a denoiser removed was tissue, which the mean lacks.
+        # Add back the channels that hold what a denoiser removed: some was tissue, which the mean lacks.
         slices = torch.stack(batch.condition.split(len(CONDITION_OFFSETS), 1)).sum(0)
         middle = slices.shape[1] // 2
-        before = slices[:, -middle - 1, None]
+        before = slices[:, -middle - 1, None]  # the slices beside the gap; for an image, both are the image
         after = slices[:, middle, None]
 
         # Measure local powers: of the correction by the network, the change across the gap, and fine detail.
         removed = plain_estimate(slices, batch.positions) - mean
-        signals = [
-            removed,
-            after - before,
-            binomial_filter(removed, 1),
-            *octave_bands(mean, 2),
-            *octave_bands(after, 1),
-        ]
+        changes = [removed, after - before, binomial_filter(removed, step=1)]
+        signals = [*changes, *octave_bands(mean, count=2), *octave_bands(after, count=1)]
         powers = [
             F.avg_pool2d(x * x, VARIANCE_CELL_SIZE, ceil_mode=True).expand(-1, depth, -1, -1) for x in signals
         ]
 
-        # The first two give the unit of the variance, so that the network sees only ratios.
+        # The first two powers give the unit of the variance, so that the network sees only their log ratios.
         unit = binomial_filter(binomial_filter(powers[0] + powers[1] / 16, 1), 2) + MIN_ERROR_UNIT**2
         ratios = (torch.stack(powers, 2) / unit[:, :, None] + MIN_RELATIVE_POWER).log() / 3
 
         # From these and its position in the gap, predict the deviation of each cell in that unit.
         features = position_features(batch.positions.nan_to_num(0.5), batch.factor, batch.thickness)
         inputs = torch.cat([ratios, features[..., None, None].expand(-1, -1, -1, *unit.shape[2:])], 2)
-        log_deviation = (
-            self.variance(inputs.flatten(0, 1)).view_as(unit).clamp(-MAX_LOG_DEVIATION, MAX_LOG_DEVIATION)
-        )
+        log_deviation = self.variance(inputs.flatten(0, 1)).view_as(unit)  # (N, D, row, column)
+        log_deviation = log_deviation.clamp(-MAX_LOG_DEVIATION, MAX_LOG_DEVIATION)
         cell_deviations = self.gain * unit.sqrt() * log_deviation.exp()
-        return F.interpolate(cell_deviations, scale_factor=VARIANCE_CELL_SIZE, mode="bilinear")[
-            ..., :height, :width
-        ]
+        deviations = F.interpolate(cell_deviations, scale_factor=VARIANCE_CELL_SIZE, mode="bilinear")
+        return deviations[..., :height, :width]
 
     def bind(self, batch: Batch, mean: Tensor, deviation: Tensor) -> Callable[[Tensor, Tensor], Tensor]:
         """Return ``velocity(x, gamma)`` of the noisy residuals (N, 1, H, W) around a mean."""

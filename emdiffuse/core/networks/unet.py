@@ -35,7 +35,7 @@ class UNet(nn.Module):
     """U-Net with residual blocks, conditioned on the noise level and, optionally, on the index of a slice.
 
     * in_channels: counts the condition and the noisy image.
-    * out_channels: a second channel is the difficulty map.
+    * out_channels: a second channel is the difficulty map, which predicts the error of each pixel.
     * base_channels, multipliers: level i has ``base_channels * multipliers[i]`` channels.
     * blocks: residual blocks per level; the decoder has one more.
     * head_channels: smallest width of an attention head. Only the middle block has attention.
@@ -180,7 +180,7 @@ class GroupNorm(nn.GroupNorm):
 
     def forward(self, x: Tensor, modulation: tuple[Tensor, Tensor] | None = None) -> Tensor:
         """Return ``norm(x)``, or ``norm(x) * (1 + scale) + shift`` with scale and shift (N, C)."""
-        ones = (1,) * (x.ndim - 2)
+        ones = (1,) * (x.ndim - 2)  # to broadcast (N, C) over the spatial axes
         if torch.is_grad_enabled() or x.device.type != "cpu":
             h = F.group_norm(x.float(), self.num_groups, self.weight, self.bias, self.eps).to(x.dtype)
             if modulation is None:
@@ -191,7 +191,7 @@ class GroupNorm(nn.GroupNorm):
         # Fold the normalisation and the modulation into one weight and bias per channel.
         h = x.float()
         mean = self._group_means(h).unflatten(1, (-1, *ones))
-        squares = F.mse_loss(h, mean.expand_as(h), reduction="none")
+        squares = F.mse_loss(h, mean.expand_as(h), reduction="none")  # (h - mean) ** 2 in one pass
         weight = self.weight * torch.rsqrt(self._group_means(squares) + self.eps)
         bias = self.bias - weight * mean.flatten(1)
         if modulation is not None:
@@ -286,9 +286,9 @@ class AttentionBlock(nn.Module):
 
     def forward(self, x: Tensor) -> Tensor:
         """Apply the block to an image (N, C, ...); heads are split before queries, keys and values."""
-        tokens = self.norm(x).flatten(2).transpose(1, 2)
+        tokens = self.norm(x).flatten(2).transpose(1, 2)  # (N, pixel, C)
         qkv = F.linear(tokens, self.qkv.weight[:, :, 0], self.qkv.bias)
-        query, key, value = qkv.unflatten(2, (self.heads, -1)).transpose(1, 2).chunk(3, dim=3)
+        query, key, value = qkv.unflatten(2, (self.heads, -1)).transpose(1, 2).chunk(3, dim=3)  # per head
         attended = F.scaled_dot_product_attention(query, key, value).transpose(1, 2).flatten(2)
         attended = F.linear(attended, self.proj_out.weight[:, :, 0], self.proj_out.bias)
         return x + attended.transpose(1, 2).reshape(x.shape)
@@ -305,7 +305,7 @@ def upsample_by_two(x: Tensor) -> Tensor:
 
 
 def upsampled_convolution(x: Tensor, convolve: nn.Module) -> Tensor:
-    """Return ``convolve(double(x))`` for a 2-D kernel of 3x3, with 4/9 of the multiplications.
+    """Return ``convolve(upsample_by_two(x))``, for a 2-D kernel of 3x3 with 4/9 of the multiplications.
 
     The repetition and the kernel together are one transposed convolution of stride 2, whose kernel of 4x4 is
     the sum of the four copies of the 3x3 kernel shifted by 0 or 1 along either axis.
