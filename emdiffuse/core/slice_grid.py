@@ -209,6 +209,11 @@ class ImageStack:
     thick = False
 
     @property
+    def bounding_slices(self) -> Sequence[int]:
+        """All slices."""
+        return range(self.slices)
+
+    @property
     def gaps(self) -> int:
         """Number of slices."""
         return self.slices

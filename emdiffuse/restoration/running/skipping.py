@@ -199,7 +199,7 @@ def _any_in_gaps(layers: Mask, grid: BlockGrid, depth: int, margin: int) -> Mask
 
     `layers` is (layer, row, column), and each layer stands for `depth` input slices.
     """
-    slices = np.array(getattr(grid.z, "good", range(grid.z.slices)))
+    slices = np.array(grid.z.bounding_slices)
     first = slices[: grid.z.gaps]
     last = slices[-grid.z.gaps :]
     return any_in_ranges(layers, (first - margin) // depth, (last + margin) // depth + 1, 0)

@@ -1,5 +1,6 @@
 """Blank canvas and what lies outside a tissue mask need no network, and change no voxel of the tissue."""
 
+from fractions import Fraction
 from unittest import mock
 
 import numpy as np
@@ -12,6 +13,7 @@ from restoring import image_model, settings, small_shards, volumes
 
 import emdiffuse
 from emdiffuse.config.shipped import model_folder
+from emdiffuse.core.slice_grid import SliceGrid
 from emdiffuse.imaging.resampling import enlarge
 from emdiffuse.restoration.output.stitch import pyramid, stitch
 from emdiffuse.restoration.planning.plan import open_input, read_plan
@@ -230,3 +232,9 @@ def test_changed_mask_gives_another_plan(corner, tmp_path):
     plan.tissue_file.write_bytes(b"")
     with pytest.raises(StoreError, match=r"plan\.tissue\.npz"):
         restore(read_plan(tmp_path / "plan.json"), 1, 1)
+
+
+def test_expected_tiles_follow_the_gaps_around_a_missing_slice():
+    grid = mock.Mock(z=SliceGrid(6, Fraction(4), missing=(1,)))  # the gaps are 0-2, 2-3, 3-4 and 4-5
+    has_tissue = np.arange(6)[:, None, None] == 3
+    assert skipping._any_in_gaps(has_tissue, grid, depth=1, margin=0).ravel().tolist() == [0, 1, 1, 0]
