@@ -125,8 +125,7 @@ def test_particles_are_small_balls_that_are_mostly_dark():
 def plain_gaps(monkeypatch):
     """Let every block be a ramp along z in units of its voxels, without any addition."""
 
-    def ramp(volume, shape, *others):
-        z_step = others[0] if len(others) == 2 else 1
+    def ramp(volume, shape, random, z_step=1):
         return z_step * np.indices(shape, np.float32)[0]
 
     for name in ("PARTICLE_FRACTION", "LATTICE_FRACTION", "SCRAMBLED_FRACTION"):
@@ -163,7 +162,7 @@ def test_targets_lie_at_their_stated_positions_and_wide_gaps_are_rarer(plain_gap
 
 def test_thick_slice_of_a_rotated_block_is_as_blurred_as_one_of_whole_voxels(plain_gaps, monkeypatch):
     monkeypatch.setattr(gaps, "ROTATED_FRACTION", 1)
-    monkeypatch.setattr(gaps, "cut_gap", lambda block, steps, width, *_: (steps, width))
+    monkeypatch.setattr(gaps, "cut_gap", lambda block, factor, window, **_: (factor, window))
     for (steps, width), factor, _ in plain_gaps(5, factor=[3, 6], thickness=1):
         assert (width**2 - 1) * (factor / steps) ** 2 == pytest.approx(factor**2 - 1)
 

@@ -13,8 +13,8 @@ from tensorboard.backend.event_processing.event_accumulator import EventAccumula
 
 from emdiffuse.config import Training
 from emdiffuse.core.flow import NativeProcess
-from emdiffuse.core.networks.native import NativeNetwork
 from emdiffuse.models.backups import backup_folder
+from emdiffuse.models.networks.build import build_network
 from emdiffuse.patches.cut import PatchStore
 from emdiffuse.project.running.status.progress import read_stages
 from emdiffuse.runtime.errors import DataError, EmdiffuseError
@@ -30,6 +30,16 @@ from emdiffuse.training.run import TrainingRun, require_matching_patches
 from emdiffuse.training.state import save_state
 
 STEP_SECONDS = 20
+
+
+class OneLayer(torch.nn.Conv2d):
+    """A stand-in for the native network, whose many weights take longer to save than a step takes."""
+
+    def __init__(self, *_):
+        super().__init__(2, 1, kernel_size=3, padding=1)
+
+    def forward(self, x, gamma, condition, *_):
+        return super().forward(torch.cat([x, condition], 1))
 
 
 @pytest.fixture
@@ -66,6 +76,10 @@ def train(tiny_pairs, tmp_path, monkeypatch):
             restored = truth + 2 * 10 ** (-next(remaining_scores, 20) / 20)
             yield validation.RestoredPatch(truth[0], truth + 1, restored, truth, restored)
 
+        monkeypatch.setattr(
+            "emdiffuse.training.state.build_network", build_network if "init_from" in settings else OneLayer
+        )
+        monkeypatch.setattr("emdiffuse.training.state.new_process", lambda *_, noisy: NativeProcess(0.2))
         monkeypatch.setattr(training, "_backward", timed_backward)
         monkeypatch.setattr(training, "optimizer_step", recorded_update)
         monkeypatch.setattr(training, "finish", lambda run, best: setattr(record, "run", run))
@@ -76,7 +90,7 @@ def train(tiny_pairs, tmp_path, monkeypatch):
             training.train(tiny_pairs, model, "m", tmp_path / folder, "cpu", stop)
         except Interrupted as interrupted:
             record.interrupted = interrupted
-        record.saved = torch.load(record.folder / "state.pt", weights_only=False)  # which is faster
+        record.saved = torch.load(record.folder / "state.pt", weights_only=True)
         record.validated_steps = [entry["step"] for entry in record.saved["history"]]
         return record
 
@@ -177,12 +191,12 @@ def test_losses_and_scores_can_be_watched(train, tmp_path, monkeypatch, log):
 
 def test_starting_model_is_scored_first_but_is_no_candidate(train, tmp_path, log):
     start = save_tiny_model(tmp_path / "start")
-    tuned = train(steps=1, init_from=str(start), scores=[30, 20], network={"channels": 16})
-    assert tuned.validated_steps == [0, 1] and "loss" not in tuned.saved["history"][0]
+    settings = {"steps": 2, "init_from": str(start), "network": {"channels": 16}}
+    stopped, tuned = train(scores=[30], stop_after=1, **settings), train(scores=[20], **settings)
+    assert tuned.validated_steps == [0, 2] and "loss" not in tuned.saved["history"][0]
     assert tuned.saved["best"] == pytest.approx(20)
-    torch.testing.assert_close(tuned.validated[0], tuned.run.state.start.network.state_dict())
+    torch.testing.assert_close(stopped.validated, [tuned.run.state.start.network.state_dict()])
     assert "network.channels has no effect" in log.text
-    assert train(steps=1, init_from=str(start), network={"channels": 16}).validated == []
 
 
 def test_moving_average_moves_towards_the_weights_of_each_step(train):
@@ -191,19 +205,24 @@ def test_moving_average_moves_towards_the_weights_of_each_step(train):
         torch.testing.assert_close(average, 0.15 * before["average"][name] + 0.85 * after["network"][name])
 
 
-def test_gradients_do_not_depend_on_how_memory_is_saved_or_on_the_precision(train, tmp_path):
-    settings = {"steps": 2, "batch": 3, "init_from": str(save_tiny_model(tmp_path / "start"))}
+def test_gradients_do_not_depend_on_how_memory_is_saved(train, tmp_path):
+    settings = {"steps": 1, "batch": 3, "init_from": str(save_tiny_model(tmp_path / "start"))}
     plain = train("plain", **settings)
     saving = train("saving", accumulate=2, network={"checkpointing": True}, **settings)
     assert saving.losses == pytest.approx(plain.losses, rel=1e-4)
     torch.testing.assert_close(saving.gradients, plain.gradients, atol=1e-4, rtol=0)
-    (half,) = train("half", precision="float16", stop_after=1, **settings).gradients
-    assert 0 < (half - plain.gradients[0]).norm() < 0.02 * plain.gradients[0].norm()
+
+
+def test_float16_gives_the_gradients_of_float32(train):
+    full, half = (
+        torch.cat(train(name, steps=2, precision=name).gradients) for name in ("float32", "float16")
+    )
+    assert 0 < (half - full).norm() < 0.02 * full.norm()
 
 
 def test_batch_that_no_longer_fits_is_split(train, monkeypatch):
     whole = train("whole", steps=3, batch=5)
-    forward, sizes = NativeNetwork.forward, []
+    forward, sizes = OneLayer.forward, []
 
     def limited(network, *arguments):
         output = forward(network, *arguments)
@@ -213,7 +232,7 @@ def test_batch_that_no_longer_fits_is_split(train, monkeypatch):
             raise RuntimeError("GET was unable to find an engine to execute this")
         return output
 
-    monkeypatch.setattr(NativeNetwork, "forward", limited)
+    monkeypatch.setattr(OneLayer, "forward", limited)
     split = train("split", steps=3, batch=5)
     assert sizes == [5, 5, 3, 2, 3, 2]
     torch.testing.assert_close(split.gradients, whole.gradients, atol=1e-4, rtol=0)
@@ -231,7 +250,7 @@ def test_error_that_splitting_cannot_cure_is_raised(train, monkeypatch, error, t
         assert len(sizes) < 9
         raise error
 
-    monkeypatch.setattr(NativeNetwork, "forward", fail)
+    monkeypatch.setattr(OneLayer, "forward", fail)
     with pytest.raises((EmdiffuseError, RuntimeError), match=r"`patches.size`|bug"):
         train(batch=5, accumulate=2)
     assert sizes == tried
@@ -241,7 +260,9 @@ def test_loss_that_is_not_finite_saves_the_state_before_it_and_names_its_patches
     train, tiny_pairs, tmp_path, monkeypatch
 ):
     factors = iter([1, torch.inf])
-    monkeypatch.setattr(NativeProcess, "loss", lambda _, output, wanted: next(factors) * (1 + output.mean()))
+    monkeypatch.setattr(
+        NativeProcess, "loss", lambda _, output, wanted: next(factors) * (1 + output.square().mean())
+    )
     with pytest.raises(EmdiffuseError, match=r"the loss is inf at step 1; .*failed_batch.json"):
         train(checkpoint_minutes=60)
     assert checkpoints.peek(tmp_path / "m/run/state.pt")["step"] == 1
