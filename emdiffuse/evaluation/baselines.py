@@ -2,8 +2,9 @@
 
 Conventions
 -----------
-* Axes are (z, y, x). `SliceGrid` positions the output slices relative to the real ones: thin real slices
-  are output slices, and thick ones lie at the centre of their thickness.
+* Axes are (z, y, x). *Real* slices are the acquired ones, *output* slices those of the restored volume, and a
+  *gap* is the space between two neighbouring real slices. `SliceGrid` holds their positions. A *thin* real
+  slice is itself an output slice; a *thick* one is the average of several, and lies at their centre.
 * Every interpolation passes through the real slices. An output slice depends on at most four real slices
   (twice `SPLINE_RADIUS` for the spline), so a part of a volume needs only the few slices around it.
   Beyond the ends, the outermost slice is repeated.
@@ -96,6 +97,7 @@ def interpolate(
 
 def interpolation_weights(grid: SliceGrid, z_range: range, kind: str) -> tuple[int, NDArray[np.float64]]:
     """Return the first real slice used, and the weights (output slices, real slices)."""
+    # For each output slice: the indices of the real slices that it mixes, and their weights.
     mixtures = [_slice_weights(grid, z, kind) for z in z_range]
     first = min(real[0] for real, _ in mixtures)
     last = max(real[-1] for real, _ in mixtures)
@@ -115,6 +117,7 @@ def _slice_weights(grid: SliceGrid, z: int, kind: str) -> tuple[Sequence[int], S
 
 
 def _position_in_gap(grid: SliceGrid, gap: int, z: int) -> float:
+    """Return the position of an output slice: 0 at the real slice before the gap, 1 at the one after it."""
     return min(max(float(grid.position(gap, z)), 0.0), 1.0)
 
 
@@ -122,15 +125,18 @@ def _position_in_gap(grid: SliceGrid, gap: int, z: int) -> float:
 def _spline_weights(grid: SliceGrid, gap: int) -> tuple[tuple[int, ...], NDArray[np.float64]]:
     """Return the real slices around a gap, and their weights in each of its output slices.
 
-    The slices f minimize the curvature (sum of squared second differences) subject to the averages v, and
-    solve ``[[D'D, M'], [M, 0]] [f, multipliers] = [0, v]``, where M averages over each real slice. This is
-    the discrete form of a spline through the cumulative sums.
+    The output slices f minimize the curvature |Df|^2, where D takes second differences, subject to Mf = v,
+    where M averages over the thickness of each real slice and v holds the real slices. With Lagrange
+    multipliers, this is the linear system ``[[D'D, M'], [M, 0]] [f, multipliers] = [0, v]``. It is the
+    discrete form of a spline through the cumulative sums.
     """
     # Build M, whose rows average the output slices within each nearby real slice.
     neighbours = grid.bounding_slices[max(gap + 1 - SPLINE_RADIUS, 0) : gap + 1 + SPLINE_RADIUS]
+    # Each window is the first output slice that a real slice covers, and the weights from there on.
     windows = [grid.integration_weights(real) for real in neighbours]
-    begin = windows[0][0]
-    end = windows[-1][0] + len(windows[-1][1])
+    begin, _ = windows[0]
+    last_start, last_weights = windows[-1]
+    end = last_start + len(last_weights)
     count = end - begin
     averages = np.zeros((len(neighbours), count))
     for row, (start, weights) in enumerate(windows):
@@ -140,7 +146,8 @@ def _spline_weights(grid: SliceGrid, gap: int) -> tuple[tuple[int, ...], NDArray
     curvature = np.diff(np.eye(count), 2, axis=0)
     zeros = np.zeros((len(neighbours), len(neighbours)))
     system = np.block([[curvature.T @ curvature, averages.T], [averages, zeros]])
-    solution = np.linalg.solve(system, np.eye(len(system))[:, count:])[:count]
+    right_sides = np.eye(len(system))[:, count:]  # in each column, one real slice is 1 and the others are 0
+    solution = np.linalg.solve(system, right_sides)[:count]  # (output slices, real slices)
     return tuple(neighbours), solution[grid.first(gap) - begin : grid.first(gap + 1) - begin]
 
 
@@ -153,7 +160,8 @@ def _interpolate_along_flow(
     inner = relative_to(box, outer)
     planes = []
     for gap, gap_slices in itertools.groupby(z_range, grid.gap_of):
-        before, after = (slices[(slice(z, z + 1), *outer)][0] for z in grid.around(gap)[1:3])
+        bounding_pair = grid.around(gap)[1:3]  # the middle two of the four real slices around the gap
+        before, after = (slices[(slice(z, z + 1), *outer)][0] for z in bounding_pair)
         interpolator = FlowInterpolator(before.astype(np.float32), after.astype(np.float32))
         planes += [interpolator.at(_position_in_gap(grid, gap, z))[inner] for z in gap_slices]
     return cast_to(np.stack(planes), slices.dtype)
@@ -183,6 +191,7 @@ def denoise_plane(image: NDArray[Any], kind: str) -> NDArray[np.float32]:
 
 def image_baseline(images: Voxels, box: Sequence[slice], kind: str, scale: int) -> NDArray[Any]:
     """Smooth or enlarge a box (z, y, x, in output pixels) of images, reading only what it needs."""
+    # Read the box with a margin, in input pixels; cubic interpolation reaches 2 pixels.
     margin = CONTEXT_MARGIN if kind in (*DENOISERS, "back_projection") else 2
     outer = expand(downscale_box(box[1:], scale), margin, images.shape[1:])
     values = images[(box[0], *outer)]
@@ -196,5 +205,7 @@ def image_baseline(images: Voxels, box: Sequence[slice], kind: str, scale: int) 
         values = cast_to(
             np.stack([enlarge_by_back_projection(plane, scale) for plane in values]), images.dtype
         )
+
+    # Cut off the margin, now in output pixels.
     enlarged = tuple(slice(side.start * scale, side.stop * scale) for side in outer)
     return values[:, *relative_to(tuple(box[1:]), enlarged)]

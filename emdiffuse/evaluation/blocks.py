@@ -1,14 +1,22 @@
-"""The blocks that are evaluated: all blocks of a volume, or a random sample of a large one.
+"""Divide a volume into the blocks on which metrics are computed; a large volume is only sampled.
 
 Conventions
 -----------
-* A block spans a few gaps (or images) in depth and a tile of at most `MAX_BLOCK_SIDE` pixels a side. It has a
-  margin for the windows of SSIM, so that a plane scores the same whether or not it is divided into blocks.
+* A *gap* is the space between two neighbouring acquired slices, and the slices that a restoration puts there
+  are *generated*. Only these are scored. In a stack of separate images, each image takes the role of a gap.
+* A *block* spans a few gaps in depth and at most `MAX_BLOCK_SIDE` pixels a side. It is read with a margin for
+  the sliding window of SSIM, so that a plane scores the same whether or not it is divided into blocks.
+* A metric adds its partial results, such as squared errors, to *accumulators*. These are arrays with one
+  element per plane of an orientation (``xy``, ``xz`` or ``yz``), or with one per block (``xyz``).
+* Confidence intervals come from a bootstrap that draws *groups* of planes, as neighbours are correlated.
+
+Sampling
+--------
 * If there are more than `MAX_BLOCKS` blocks, that number is drawn at random, the same for every method.
   Each sampled block counts as a separate small volume: its planes are not joined with those of other blocks,
   and the bootstrap draws whole blocks.
-* Costly metrics (FSIM, structures, LPIPS) use one or more generated slices of each gap, cycling through the
-  positions in a gap, so that they cover at least `MIN_COSTLY_VOXELS` voxels.
+* The slow, or *costly*, metrics (FSIM, overlap of structures, LPIPS) use only as many generated slices of
+  each gap as it takes to cover `MIN_COSTLY_VOXELS` voxels, and at least one.
 """
 
 from __future__ import annotations
@@ -49,17 +57,25 @@ BOOTSTRAP_RUN_LENGTH = 16
 class EvaluationBlock:
     """A block of the volume, and the voxels in it that metrics count.
 
-    User-defined metrics rely on the names of the fields. `counted`, `windows` and `own` have one entry per
-    axis (z, y, x), and are relative to the box.
+    User-defined metrics rely on the names of the fields. Tuples of index arrays have one array per axis
+    (z, y, x).
 
-    * index: the block's number among the measured blocks
-    * box: its position in the volume, including a margin for the SSIM windows
-    * counted: the indices of the voxels that count, which excludes the margin and the real slices
-    * windows: the counted indices whose SSIM window lies within the plane
+    Relative to the volume:
+
+    * box: the block with its margin for the SSIM window
+
+    Relative to `box`:
+
     * own: the block without its margin
-    * generated: whether each slice of the box is generated
-    * places: per axis, the indices of the counted planes in a metric's sums
-    * costly: the slices that costly metrics use, as indices into the counted slices
+    * generated: for each slice, whether it is generated
+    * counted: the indices of the voxels that are scored, which are those of `own` in generated slices
+    * windows: the same, without the rows and columns whose SSIM window would extend beyond the volume
+
+    Relative to other arrays:
+
+    * index: the position of the block in the list of measured blocks
+    * places: for each index in `counted`, the position of that plane in the accumulators
+    * costly: the positions in ``counted[0]`` of the slices that costly metrics use
     """
 
     index: int
@@ -74,7 +90,11 @@ class EvaluationBlock:
 
 @dataclass(frozen=True)
 class BlockLayout:
-    """The division of a volume into blocks, the sample that is measured, and the groups of the bootstrap."""
+    """The division of a volume into blocks, the sample that is measured, and the groups of the bootstrap.
+
+    * grid: the positions of the gaps along z; its `factor` is the spacing of acquired slices in the result
+    * shape: the shape (z, y, x) of the restored volume
+    """
 
     grid: OutputGrid
     shape: tuple[int, int, int]
@@ -126,17 +146,18 @@ class BlockLayout:
 
     @property
     def lengths(self) -> dict[str, int]:
-        """Number of entries of each orientation in a metric's sums."""
-        return {name: len(entries) for name, entries in self.groups.items()}
+        """The length of the accumulators, by orientation."""
+        return {orientation: len(labels) for orientation, labels in self.groups.items()}
 
     @property
     def groups(self) -> dict[str, NDArray[np.int64]]:
-        """Bootstrap group of every entry, by orientation."""
+        """The number of the bootstrap group of each element of the accumulators, by orientation."""
         blocks = np.arange(len(self.measured_boxes))
-        # The planes of a sampled block are drawn together; otherwise, those of a gap or of a run are.
         if self.is_sampled:
+            # All planes of a block form one group.
             xy, xz, yz = (blocks.repeat(sizes) for sizes in self._block_shapes.T)
         else:
+            # The slices of a gap form one group, and so does each run of neighbouring xz or yz planes.
             depth, *sides = self.shape
             xy = np.array([z // self.grid.factor for z in range(depth)])
             xz, yz = (np.arange(side) // BOOTSTRAP_RUN_LENGTH for side in sides)
@@ -161,19 +182,23 @@ class BlockLayout:
         gaps = sum(bool(self.grid.generated(gap)) for gap in range(self.grid.gaps))
         return ceil(MIN_COSTLY_VOXELS / max(gaps * self.shape[1] * self.shape[2], 1))
 
-    def _costly_rows(self, slices: NDArray[np.int64]) -> tuple[int, ...]:
-        """Return the indices of those slices that costly metrics use, cycling through a gap's positions."""
-        rows = []
-        for row, z in enumerate(slices.tolist()):
+    def _select_costly_slices(self, slices: NDArray[np.int64]) -> tuple[int, ...]:
+        """Return which of some generated slices, given by their z in the volume, costly metrics use.
+
+        The result holds indices into `slices`.
+        """
+        selected = []
+        for index, z in enumerate(slices.tolist()):
             gap = self.grid.gap_of(z)
             gap_slices = self.grid.generated(gap)
-            # Each gap takes the next positions of one shuffled order, so that all occur equally often.
+            # The positions within a gap are shuffled in a fixed order. Each gap takes the next few of them,
+            # wrapping around at the end, so that all positions are used equally often.
             order = np.random.default_rng(SAMPLING_SEED).permutation(len(gap_slices))
             begin = gap * self.costly_per_gap
             selected_positions = order.take(range(begin, begin + self.costly_per_gap), mode="wrap")
             if z - gap_slices.start in selected_positions:
-                rows.append(row)
-        return tuple(rows)
+                selected.append(index)
+        return tuple(selected)
 
     @property
     def sample_description(self) -> str:
@@ -196,27 +221,40 @@ class BlockLayout:
 
     def blocks(self) -> Iterator[EvaluationBlock]:
         """Yield the measured blocks."""
-        valid_box = tuple(valid_ssim_range(length) for length in self.shape)
+        ssim_region = tuple(valid_ssim_range(length) for length in self.shape)
         for index, core in enumerate(self.measured_boxes):
-            # Add the margin that the windows of SSIM need.
+            # `core` and `box` are the block without and with its margin, both relative to the volume.
             box = expand(core, SSIM_RADIUS, self.shape)
-            own = relative_to(core, box)
+            core_in_box = relative_to(core, box)
 
-            # Along z, only generated slices count. Along y and x, a window must lie within the plane.
+            # List the voxels that are scored, relative to the box. Along z, only generated slices are.
             generated = self.generated[box[0]]
-            slices, rows, columns = (np.r_[side] for side in own)
+            slices, rows, columns = (np.r_[side] for side in core_in_box)
             slices = slices[generated[slices]]
             counted = slices, rows, columns
-            _, y, x = relative_to(intersect(core, valid_box), box)
-            windows = slices, np.r_[y], np.r_[x]
+            _, ssim_rows, ssim_columns = relative_to(intersect(core, ssim_region), box)
+            ssim_centres = slices, np.r_[ssim_rows], np.r_[ssim_columns]
 
-            # In a metric's sums, sampled blocks follow one another, and others keep their position.
+            # Find the offsets (z, y, x) that turn indices into the box into indices into the accumulators.
+            # These are indexed like the volume, unless they hold the planes of sampled blocks end to end.
             offsets = [side.start for side in box]
             if self.is_sampled:
-                offsets = self._block_shapes[:index].sum(axis=0) - [side.start for side in own]
+                earlier_planes = self._block_shapes[:index].sum(axis=0)
+                leading_margin = [side.start for side in core_in_box]
+                offsets = earlier_planes - leading_margin
             places = tuple(indices + offset for indices, offset in zip(counted, offsets, strict=True))
-            costly = self._costly_rows(slices + box[0].start)
-            yield EvaluationBlock(index, box, counted, windows, own, generated, places, costly)
+
+            slices_in_volume = slices + box[0].start
+            yield EvaluationBlock(
+                index=index,
+                box=box,
+                counted=counted,
+                windows=ssim_centres,
+                own=core_in_box,
+                generated=generated,
+                places=places,
+                costly=self._select_costly_slices(slices_in_volume),
+            )
 
 
 def valid_ssim_range(length: int) -> slice:

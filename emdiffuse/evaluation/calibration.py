@@ -2,14 +2,17 @@
 
 Conventions
 -----------
-* An interval is the restored value plus and minus ``scale`` times the uncertainty (`output.intervals`).
+* The interval of a voxel is its restored value plus and minus ``scale`` times its uncertainty
+  (`output.intervals`). Calibration finds the smallest scale that gives the guarantee.
+* The *loss* is the fraction of voxels whose true value is outside the interval; the *risk* is the mean loss.
 * The guarantee is that of risk-controlling prediction sets: with a confidence of 1 - delta over the choice of
   the held-out data, the expected fraction of voxels outside is at most alpha. Bates, Angelopoulos, Lei, Malik
   and Jordan 2021, doi 10.1145/3478535.
-* The exchangeable *unit* of the bound is never a voxel: it is an image, if there are enough images for the
-  bound, or else a block of some pixels a side, of one image or one gap. Blocks of one field resemble each
-  other, so the guarantee then holds for other blocks of similar fields, not for other specimens.
-* Voxels of real slices, which are copied, do not count. Training data are refused (`comparison`).
+* The bound needs exchangeable samples, called *units*, which single voxels are not. A unit is a whole image,
+  if there are enough images. Otherwise it is a square block of one image, or of the slices between two
+  acquired ones (a *gap*). Blocks of one field of view resemble each other, so the guarantee then holds for
+  other blocks of similar fields, not for other specimens.
+* Acquired slices that are copied to the result do not count. Training data are refused (`comparison`).
 """
 
 from __future__ import annotations
@@ -59,8 +62,8 @@ def hoeffding_bentkus_p_value(risk: float, alpha: float, units: int) -> float:
     """
     from scipy.special import bdtr, rel_entr
 
-    low = min(risk, alpha)
-    entropy = rel_entr(low, alpha) + rel_entr(1 - low, 1 - alpha)
+    capped_risk = min(risk, alpha)
+    entropy = rel_entr(capped_risk, alpha) + rel_entr(1 - capped_risk, 1 - alpha)
     # subtract 1e-9 so that a sum that is an integer up to rounding is not rounded up
     tail = float(bdtr(ceil(units * risk - 1e-9), units, alpha))
     return min(exp(-units * entropy), exp(1) * tail)
@@ -82,6 +85,7 @@ def smallest_valid_scale(losses: NDArray[np.float64], alpha: float, delta: float
     def is_controlled(risk: float) -> bool:
         return hoeffding_bentkus_p_value(risk, alpha, len(losses)) <= delta
 
+    # The risk falls as the scale grows, so bisection finds the first scale at which it is controlled.
     first = bisect_left(losses.mean(axis=0), True, key=is_controlled)
     return float(CANDIDATE_SCALES[first]) if first < len(CANDIDATE_SCALES) else None
 
@@ -103,7 +107,7 @@ def calibrate(
       states the assumptions
     """
     require_replaceable_file(out, [restored, dataset, truth])
-    # resampling would change its noise
+    # A second scan is not shifted onto the input, because resampling would change its noise.
     comparison = open_comparison(restored, dataset, truth, move=not second_scan)
     if comparison.uncertainty is None:
         raise DataError(f"{restored}: no uncertainty to calibrate; restore with `samples` or `uncertainty`")
@@ -114,8 +118,8 @@ def calibrate(
         )
 
     # Reuse an earlier calibration on the same data.
-    inputs = [volume.made for volume in (comparison.restored, comparison.input, comparison.truth)]
-    provenance = calibration_provenance(metadata.dataset or "", settings, second_scan, *inputs)
+    input_provenances = [volume.made for volume in (comparison.restored, comparison.input, comparison.truth)]
+    provenance = calibration_provenance(metadata.dataset or "", settings, second_scan, *input_provenances)
     if cached := restore_from_backup(out, provenance, **comparison.names()):
         logger.info("%s: already calibrated on the same data; nothing to do", out)
         return parse_record(CalibrationMetadata, cached, out, StoreError)
@@ -161,12 +165,12 @@ def _choose_units(restored: Path, comparison: Comparison, settings: Calibration)
 
 
 def _scales_from_truth(comparison: Comparison, boxes: list[Box], settings: Calibration) -> dict[str, Any]:
-    """Return the scale, its risk, and the scales of other levels, from ground truth."""
+    """Return the scale, its risk, and the scales for `REPORTED_ALPHAS` (``levels``), from ground truth."""
     rows = [
         miscoverage_by_scale(normalised_errors(comparison, box))
         for box in progress(boxes, len(boxes), "calibrate", "unit")
     ]
-    losses = np.stack(rows)
+    losses = np.stack(rows)  # (units, candidate scales)
     scale = smallest_valid_scale(losses, settings.alpha, FAILURE_PROBABILITY)
     risk = None if scale is None else float(losses.mean(axis=0)[np.searchsorted(CANDIDATE_SCALES, scale)])
     levels = [
@@ -179,8 +183,9 @@ def _scales_from_truth(comparison: Comparison, boxes: list[Box], settings: Calib
 def _scales_from_second_scan(
     comparison: Comparison, boxes: list[Box], settings: Calibration
 ) -> dict[str, Any]:
-    """Return the scale, and the scales of other levels, from a second noisy scan."""
+    """Return the scale, the scales for `REPORTED_ALPHAS` (``levels``) and the noise, from a second scan."""
     errors, noise = estimate_squared_errors(comparison, boxes)
+    # An upper confidence limit of the root mean square error, in multiples of the uncertainty.
     rms = max(upper_confidence_limit(errors, FAILURE_PROBABILITY), 0.0) ** 0.5
     levels = [
         Coverage(alpha=alpha, scale=max(rms * gauss_inequality_factor(alpha), CANDIDATE_SCALES[0]))

@@ -2,10 +2,11 @@
 
 Conventions
 -----------
-* Axes are (z, y, x). The output, the input and the truth begin at the same slice. All volumes share the
-  lateral grid of the output, except that the input of emdiffuse-r has fewer pixels.
+* Axes are (z, y, x). The output, the input and the truth begin at the same slice. All have the same pixels in
+  y and x, except that the input of the super-resolution task (emdiffuse-r) has fewer.
 * A displaced truth is shifted onto the input, and all volumes are cropped to the window that it then covers
   (`truth_alignment`).
+* The `facts` of a volume are its metadata, and `restoration` gives those of a restored volume.
 * Training data are never used for evaluation: they are recognized by the checksums of the raw files.
 """
 
@@ -31,7 +32,11 @@ from emdiffuse.stores.volume import Volume, open_volume
 
 @dataclass(frozen=True)
 class EvaluationData:
-    """A matching input and ground truth, on which methods are measured."""
+    """A matching input and ground truth, on which methods are measured.
+
+    * grid: the positions of the output slices relative to those of the input
+    * alignment: the shift and the crop that have been applied to `truth` and `input`
+    """
 
     input: Volume
     truth: Volume
@@ -107,6 +112,7 @@ def open_evaluation_data(dataset: Path, truth: Path, task: str, move: bool = Tru
     grid = output_grid(source, task)
     depth, height, width = target.array.shape
     _, rows, columns = source.array.shape
+    # For super-resolution, the widths give the factor of enlargement, which is at least 2.
     scale = max(width // columns, 2) if TASKS[task].scale > 1 else 1
     expected_sides = rows * scale, columns * scale
     if (height, width) != expected_sides:
@@ -182,16 +188,18 @@ def _require_matching(restored: Volume, data: EvaluationData, truth_shape: tuple
 
 def _refuse_training_data(restored: Volume, source: Volume, truth: Volume) -> None:
     """Refuse an input or a truth whose files the model was trained on."""
-    # A model may be trained on the kept slices of a thinned volume, as only the left-out ones are measured.
+    # A thinned input keeps only every n-th slice of its files (n is `kept_every`). Training on these same
+    # slices is allowed, because only the left-out ones are measured.
     kept_every = {file.sha256: file.kept_every for file in source.facts.sources if file.kept_every}
     training_sources = restored.restoration.training_sources
     training_files = [file for file in training_sources if kept_every.get(file.sha256, 0) != file.kept_every]
-    # A model may be trained on the noisy images if it never saw the clean ones.
+    # Training on the noisy images is allowed if the model never saw the clean ones. `seen_as` is None for
+    # an ordinary training target, and else says that training saw only "noisy" pixels or "degraded" copies.
     seen_clean = [file for file in training_files if file.seen_as != "degraded"]
     seen_as_target = [file for file in training_files if file.seen_as is None]
     for volume, files in ((truth, seen_clean), (source, seen_as_target)):
         evaluated_files = {file.sha256: file for file in volume.facts.sources}
-        # It may also be trained on other pages or another part of the same files.
+        # Training on other pages or another region of the same file is allowed too.
         if any(
             file.overlaps(evaluated_files[file.sha256]) for file in files if file.sha256 in evaluated_files
         ):
@@ -199,9 +207,12 @@ def _refuse_training_data(restored: Volume, source: Volume, truth: Volume) -> No
 
 
 def volume_name(volume: Volume) -> str:
-    """Return the name of a volume's folder without its suffix, or the dataset's name for a side of pairs."""
-    is_side_of_pairs = volume.facts.made is not None and volume.facts.made.stage == "split"
-    return volume.path.parent.name if is_side_of_pairs else volume.path.name.removesuffix(".ome.zarr")
+    """Return the name of a volume's folder without its suffix.
+
+    A dataset of image pairs is split into two volumes, which both take the name of the dataset.
+    """
+    is_split_from_pairs = volume.facts.made is not None and volume.facts.made.stage == "split"
+    return volume.path.parent.name if is_split_from_pairs else volume.path.name.removesuffix(".ome.zarr")
 
 
 def _format_dimensions(numbers: tuple[float, ...]) -> str:

@@ -2,9 +2,13 @@
 
 Conventions
 -----------
-* Only *generated* slices count, since every method passes through the real ones (``real_step_ratio``, the
-  step from a generated to a real slice, is the exception). In xz and yz planes the structural similarity is
-  computed on whole planes, and its values on generated rows are counted.
+* A *method* is the restoration or a *baseline*, which is a classical interpolation or filter.
+* The *provenance* of a result, stored as ``made``, is a hash of its settings and inputs. A stored result with
+  the expected provenance is reused.
+* *Real* slices are the acquired ones; the *generated* ones fill the *gaps* between them. Only generated
+  slices count, since every method reproduces the real ones (``real_step_ratio``, the step from a generated to
+  a real slice, is the exception). In xz and yz planes the structural similarity is computed on whole planes,
+  and its values on generated rows are counted.
 * Images (emdiffuse-n, emdiffuse-r) are measured whole and separately: only xy planes count.
 * A metric is computed per plane and averaged over planes. Planes identical to the truth have no finite
   PSNR: they are counted as ``identical`` and left out of its mean, which is null if there are no others. For
@@ -78,7 +82,9 @@ BaselineResults = tuple[dict[str, Scores], Smoothing]
 MIN_BOOTSTRAP_IMAGES = 5
 """Number of images that a bootstrap interval over whole images needs."""
 TILES_PER_SIDE = 4
-"""With fewer images, the bootstrap draws tiles, of which there are this number along each side."""
+"""With fewer images, the bootstrap draws tiles; this is their number along each side of an image."""
+MAX_TILE_SIDE = 256
+"""Maximum side of such a tile, in pixels."""
 UNHASHED_BASELINES = ("back_projection",)
 """Baselines that are left out of the provenance, so that stored baselines without them remain valid."""
 MAX_THREADS = 8
@@ -182,6 +188,8 @@ def evaluate(
             _read_baselines(baselines, baseline_provenance, comparison.task) if baselines else None
         )
         classical = stored_baselines or _score_baselines(comparison, lpips)
+
+        # Write the scores together with what identifies the data on which they were measured.
         origin = {"made": provenance.model_dump(mode="json")} if provenance else {}
         voxels_hash = digest(baseline_provenance.hash, shifts) if shifts else baseline_provenance.hash
         content = {**origin, **comparison.names(), "ground": voxels_hash, **shifts}
@@ -227,7 +235,10 @@ def _measure_restoration(
 
 
 def _scores_by_image(comparison: Comparison) -> list[dict[str, Any]]:
-    """Return the name of each pair, with the PSNR and SSIM of its whole input and of its restoration."""
+    """Return the name of each image pair, with the PSNR and SSIM of its whole input and of its restoration.
+
+    The list is empty unless the metadata of the truth record the names of pairs.
+    """
     names: Any = (comparison.truth.facts.alignment or {}).get("pairs", ()) if comparison.images else ()
     input_method, *_ = available_baselines(comparison.task)
     _, height, width = comparison.shape
@@ -252,13 +263,15 @@ def _scores_by_image(comparison: Comparison) -> list[dict[str, Any]]:
 def _paired_psnr(comparison: Comparison, planes: NDArray[np.float64], layout: BlockLayout) -> dict[str, Any]:
     """Return the ``psnr`` of the planes and their bootstrap ``groups``, for paired tests of restorations.
 
-    If there are too few images for an interval, their tiles are used instead.
+    `planes` holds the PSNR of each xy plane. If there are too few images for an interval, tiles of the images
+    are scored instead, and each tile is its own group.
     """
     count, height, width = comparison.shape
     if not comparison.images or count >= MIN_BOOTSTRAP_IMAGES:
         return {"psnr": scores_to_json(planes), "groups": layout.groups["xy"].tolist()}
     rows, columns = _tile_intervals(height), _tile_intervals(width)
-    boxes = list(product(equal_parts(count, count), rows, columns))
+    single_images = equal_parts(count, count)
+    boxes = list(product(single_images, rows, columns))
     restored = comparison.restored
     truth = comparison.truth
     scores = [
@@ -268,12 +281,14 @@ def _paired_psnr(comparison: Comparison, planes: NDArray[np.float64], layout: Bl
 
 
 def _tile_intervals(side: int) -> list[slice]:
-    """Return `TILES_PER_SIDE` evenly spaced parts of the side of an image, each of at most 256 pixels."""
+    """Return `TILES_PER_SIDE` evenly spaced parts of the side of an image, which need not cover it."""
     starts = (number * side // TILES_PER_SIDE for number in range(TILES_PER_SIDE))
-    return [slice(start, start + min(max(side // TILES_PER_SIDE, 1), 256)) for start in starts]
+    length = min(max(side // TILES_PER_SIDE, 1), MAX_TILE_SIDE)
+    return [slice(start, start + length) for start in starts]
 
 
 def _score_baselines(data: EvaluationData, lpips: Path | None) -> BaselineResults:
+    """Tune the smoothing, and measure it and all other baselines against the truth."""
     for sentence in absent_baselines(data.task):
         logger.warning(sentence)
     array = data.input.array

@@ -1,5 +1,10 @@
 """Collect the findings about a project's stacks from their conversion and their alignment.
 
+A *finding* is a defect in a run of slices, such as blur or damage, together with what was done about it. It
+is *open* if the defect reaches the result, and *lasting* if the run is too long to be estimated from the
+adjacent slices. Findings come from two steps: the *conversion* of the raw files to a store, and the
+alignment, which writes the *registered* store and a JSON report of its `quality`.
+
 Only metadata are read, which are kept even after the stores are deleted.
 """
 
@@ -49,7 +54,7 @@ def dataset_findings(results: Path, dataset: str, further: Sequence[Finding] = (
     # Start with the findings of the conversion, and add missing slices that they do not explain.
     registered = stored_metadata(results, layout.registered_store(results, dataset))
     if registered and registered.made and metadata.made in registered.made.inputs:
-        # these include the findings in the aligned slices
+        # The registered store was made from this conversion, and adds the findings in the aligned slices.
         metadata = metadata.but(findings=registered.findings)
     findings = [*(metadata.findings or _recorded_corrections(metadata)), *further]
     explained = affected_slices(finding for finding in findings if finding.action == "left out")
@@ -81,33 +86,37 @@ def _recorded_corrections(metadata: VolumeMetadata) -> list[Finding]:
 
 def _update_after_alignment(findings: list[Finding], quality: Mapping[str, Any]) -> list[Finding]:
     """Drop the findings that the alignment settled, and add its failures unless a defect explains them."""
+    # A slice is "unrelated" if other tissue follows it. Slices that the alignment could match after all are
+    # no longer "unmatched".
     unrelated = set(quality.get("unrelated", ()))
     matched = {pair["slice"] for pair in quality.get("pairs", ())} - unrelated
     findings = [
         finding for finding in findings if finding.kind != "unmatched" or not matched >= set(finding.slices)
     ]
+
+    # Add breaks in the tissue and slices that remain displaced, except where a short defect explains them.
     defective = affected_slices(finding for finding in findings if finding.is_open and not finding.is_lasting)
     findings += findings_for_slices("unrelated", (z for z in unrelated if not {z, z + 1} & defective))
-    for finding in findings_for_slices(
-        "displaced", quality.get("exceeding", ()) if quality["conclusive"] else ()
-    ):
+    displaced_slices = quality.get("exceeding", ()) if quality["conclusive"] else ()
+    for finding in findings_for_slices("displaced", displaced_slices):
         if finding.is_lasting or defective.isdisjoint(finding.slices):
             findings.append(finding.but(region=_worst_region(finding, quality)))
     return findings
 
 
 def _worst_region(finding: Finding, quality: Mapping[str, Any]) -> Region | None:
-    """Return the region that is displaced most, unless all are displaced."""
-    if "regions" not in quality:  # of an earlier version
+    """Return the region (top, bottom, left, right) that is displaced most, or None if all are displaced."""
+    if "regions" not in quality:  # a report of an earlier version
         return None
+    # The field is divided into a grid of regions. Take the largest offset of each in the finding's slices.
     offsets = np.max(quality["regions"]["offsets"][finding.first : finding.last + 1], axis=0)
     if offsets.min() > quality["limits"]["jitter"]:
         return None
     row, column = np.unravel_index(offsets.argmax(), offsets.shape)
     (top, bottom), (left, right) = quality["field"]
-    ys = np.linspace(top, bottom, offsets.shape[0] + 1)
-    xs = np.linspace(left, right, offsets.shape[1] + 1)
-    return int(ys[row]), int(ys[row + 1]), int(xs[column]), int(xs[column + 1])
+    y_edges = np.linspace(top, bottom, offsets.shape[0] + 1)
+    x_edges = np.linspace(left, right, offsets.shape[1] + 1)
+    return int(y_edges[row]), int(y_edges[row + 1]), int(x_edges[column]), int(x_edges[column + 1])
 
 
 def summarise_findings(findings: Sequence[Finding]) -> str:
@@ -148,8 +157,9 @@ def finding_lines(by_dataset: Mapping[str, Sequence[Finding]]) -> list[str]:
         return []
     lines = []
     names = sorted(by_dataset, key=lambda name: not any(finding.is_open for finding in by_dataset[name]))
+    lines_per_dataset = max(MAX_LISTED_FINDINGS // len(names), 1)
     for name in names[:MAX_LISTED_FINDINGS]:
-        for finding in main_findings(by_dataset[name], max(MAX_LISTED_FINDINGS // len(names), 1)):
+        for finding in main_findings(by_dataset[name], lines_per_dataset):
             lines.append(f"  {name}: {finding.describe(by_dataset[name])}")
     all_findings = [finding for findings in by_dataset.values() for finding in findings]
     if unlisted_count := len(all_findings) - len(lines):

@@ -1,4 +1,13 @@
-"""Describe the origin of a result: in its description, its methods paragraph and its chain of provenance."""
+"""Describe how a result was made, in three forms.
+
+* The *methods paragraph* is a text for the methods section of a paper; see `procedure`.
+* The *description* is a short statement of the origin, followed by that paragraph. Outputs carry it in their
+  metadata.
+* The *provenance* (``made`` in the metadata) is the tree of all steps from the raw files to the result. Each
+  step has a stage, settings, a hash, and the steps that made its inputs.
+
+A `Plan` specifies one restoration, and its `facts` are the metadata of the result.
+"""
 
 from __future__ import annotations
 
@@ -37,21 +46,25 @@ def cited_origin(plan: Plan) -> str:
 
 def result_description(plan: Plan) -> str:
     """Return the description of a project's result, which is stored with every copy and export of it."""
-    paragraph = _earlier_paragraph(plan)  # a repeated job leaves a stored result as it was
-    if paragraph == "":
+    # A repeated job must not change the description of a stored result.
+    paragraph = _earlier_paragraph(plan)
+    if paragraph == "":  # the result was stored without a paragraph
         return describe_origin(plan.facts)
     paragraph = paragraph or methods_paragraph(plan, decided_instrument(plan.restored))
     return cited_origin(plan) + methods_entry(paragraph)
 
 
 def _earlier_paragraph(plan: Plan) -> str | None:
-    """Return the methods paragraph, perhaps empty, that an earlier version stored with this same result."""
+    """Return the methods paragraph that an earlier version stored with this same result.
+
+    Returns "" if the result was stored without one, and None if a new paragraph is to be written.
+    """
     metadata = metadata_file(plan.restored)
     with suppress(EmdiffuseError, OSError, ValueError):
         is_same = plan.facts.made is not None and read_provenance(metadata).hash == plan.facts.made.hash
         _, paragraph = split_methods(metadata.read_text(encoding="utf-8"))
         if is_same and f"emdiffuse {__version__}," not in paragraph:
-            return str(json.loads(f'"{paragraph}"'))  # it was cut from the text of a JSON file
+            return str(json.loads(f'"{paragraph}"'))  # undo the escapes of the JSON file
     return None
 
 
@@ -86,7 +99,7 @@ def describe_provenance(path: Path, everything: bool = False) -> str:
     if everything or len(list(provenance.chain())) <= MAX_FULL_CHAIN_LENGTH:
         return provenance.describe()
     weights = {}
-    with suppress(EmdiffuseError):  # it is not a volume
+    with suppress(EmdiffuseError):  # the path may not be a volume
         metadata = open_volume(path).restoration
         weights = cited_weights(metadata, cite_model_of_store(path.resolve(), metadata))
     description = shorten_provenance(provenance, weights).describe()
@@ -98,6 +111,7 @@ def cited_weights(metadata: RestoredMetadata, model: CitedModel) -> dict[str, st
     chain = [step for _, step in metadata.made.chain()] if metadata.made else []
     restoration = next((step for step in chain if step.stage == "restore"), None)
     model_steps = [step for step in restoration.inputs if step.stage == "model"] if restoration else []
+    # The restoration lists its main model first, and then the denoiser if it used one.
     cited = (model.weights, metadata.denoising.weights if metadata.denoising else None)
     return {step.hash: weights for step, weights in zip(model_steps, cited, strict=False) if weights}
 
@@ -108,6 +122,7 @@ def shorten_provenance(provenance: Provenance, weights: Mapping[str, str]) -> Pr
         checksum = {"weights": weights[provenance.hash]} if provenance.hash in weights else {}
         return provenance.but(settings=checksum, inputs=())
     settings = {key: value for key, value in provenance.settings.items() if value not in (None, "", [], {})}
+    # These stages are named "DATASET by MODEL", of which only the dataset is kept.
     name = (
         provenance.name.rpartition(" by ")[0]
         if provenance.stage in ("restore", "intervals")

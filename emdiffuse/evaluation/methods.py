@@ -6,8 +6,10 @@ Conventions
   *reference* of a task is the standard baseline.
 * Every evaluation has one more baseline, ``smoothed``, which is tuned against the ground truth by
   `emdiffuse.evaluation.smoothing`.
-* The input itself is a method. For a volume it is the nearest real slice: ``nearest`` in tables of numbers,
-  ``input`` in images.
+* The input itself is a method. For a volume it is the nearest acquired slice, which is called ``nearest`` in
+  tables of numbers and ``input`` in images.
+* The task ``emdiffuse-n`` is denoising, and ``emdiffuse-r`` is super-resolution. All others interpolate
+  between the slices of a volume.
 """
 
 from __future__ import annotations
@@ -46,7 +48,10 @@ _OTHER_MODEL_PREFIX = "restored by "
 
 
 def available_baselines(task: str, thick: bool = False) -> tuple[str, ...]:
-    """Return the baselines of a task that can be computed here, the plain input first."""
+    """Return the baselines of a task that can be computed here, the plain input first.
+
+    `thick` is whether each acquired slice averages over several slices of the output.
+    """
     if task == "emdiffuse-n":
         return ("input", "gaussian", "nlm", *(["bm3d"] if find_spec("bm3d") else []))
     if task == "emdiffuse-r":

@@ -3,6 +3,10 @@
 The first sentence names the data and the main steps in the order in which they ran. Details follow in the
 same order, and then the checksums of the weights. The text is ASCII without semicolons, as it is also written
 into file headers.
+
+The text is derived from metadata alone: those of the result and of its input, and the `Plan`, which is the
+specification of a restoration that is stored beside its result. *Measured* slices are the acquired ones, a
+*gap* is the space between two of them, and a *thick* slice averages over several slices of the result.
 """
 
 from __future__ import annotations
@@ -68,9 +72,10 @@ class CitedModel:
 def cite_model(folder: Path, name: str, weights: str | None) -> CitedModel:
     """Cite the model in a folder, given the name and the checksum of the weights that a result recorded.
 
-    A copy of a shipped model is cited by its version and the shipped file, since importing saves it anew.
+    A copy of a model that ships with emdiffuse is cited by its version and the checksum of the shipped file,
+    because importing it into a project saves the weights anew.
     """
-    with suppress(EmdiffuseError):  # the model is gone
+    with suppress(EmdiffuseError):  # the model may have been deleted
         if weights == weights_hash(folder):
             if version := shipped_version(folder):
                 return CitedModel(version, weights_hash(model_folder(version)))
@@ -100,6 +105,7 @@ class RestorationProcedure:
 
     * facts: the metadata of the result
     * source: the metadata of its input
+    * grid: the positions of the result's slices; a `SliceGrid` if gaps were filled, else an `ImageStack`
     * voxel_size: the voxel size (z, y, x) of the result, in nanometers
     * adjusted: the number of thick slices that the result was adjusted to match
     """
@@ -155,7 +161,7 @@ class RestorationProcedure:
         scale = self._scale
         if x * scale == UNKNOWN_PIXEL_SIZE:
             return ""
-        # the spacing of separate images is not always known
+        # For separate images, a z that is unknown or merely repeats the pixel size is not a true spacing.
         has_spacing = self.facts.kind == "volume" or z not in (UNKNOWN_PIXEL_SIZE, x * scale, y * scale)
         if self._is_images or not has_spacing:
             return f" ({x * scale:.4g} nm pixels)"
@@ -195,6 +201,8 @@ class RestorationProcedure:
     def _correction_sentences(self) -> Iterator[str]:
         """Describe how the input was combined, corrected and aligned."""
         source = self.source
+
+        # The options with which the raw files were read are in the provenance of the input.
         chain = [step for _, step in source.made.chain()] if source.made else []
         reading = next((step.settings["reading"] for step in chain if "reading" in step.settings), {})
         assert isinstance(reading, dict)
@@ -228,6 +236,7 @@ class RestorationProcedure:
 
     def _denoising_sentences(self) -> Iterator[str]:
         """Describe the denoising, unless it was simply applied to each slice."""
+        # Denoising is either a separate step before the main model, or the task of the main model itself.
         step = self.facts.denoising
         is_last_step = isinstance(self.grid, ImageStack) and not self._is_unchanged
         if step is None and not is_last_step:
@@ -333,14 +342,17 @@ class RestorationProcedure:
 
     @property
     def _sampler(self) -> Sampler:
+        """The settings with which the model was run."""
         return self.facts.sampler or Sampler()
 
     @property
     def _scale(self) -> int:
+        """The factor by which y and x were enlarged; only super-resolution (emdiffuse-r) enlarges them."""
         return (self.facts.zoom or 2) if self.facts.task == "emdiffuse-r" else 1
 
     @property
     def _is_images(self) -> bool:
+        """Whether the text speaks of images rather than of a stack."""
         is_stack = self.facts.kind == "volume" or self._sampler.neighbours
         return not is_stack or self.grid.length == 1
 
@@ -364,6 +376,7 @@ class RestorationProcedure:
 
     @property
     def _is_unchanged(self) -> bool:
+        """Whether the task was denoising (emdiffuse-n), but with a strength of 0."""
         return self.facts.task == "emdiffuse-n" and not self._sampler.strength
 
 
@@ -406,9 +419,9 @@ def read_procedure(store: Path) -> RestorationProcedure:
     # The result's own metadata record the alignment, but not all corrections.
     source: VolumeMetadata = metadata
     with suppress(EmdiffuseError, ValueError, IndexError):
-        source = _input_metadata(
-            _project_folder(store, plan) / plan.input, results=store.resolve().parents[3]
-        )
+        input_store = _project_folder(store, plan) / plan.input
+        results_folder = store.resolve().parents[3]
+        source = _input_metadata(input_store, results=results_folder)
     model = cite_model_of_store(store, metadata)
     return RestorationProcedure(
         metadata,
@@ -438,6 +451,7 @@ def decided_instrument(store: Path) -> Instrument | None:
 
 
 def _input_metadata(store: Path, results: Path) -> VolumeMetadata:
+    """Return the metadata of an input store, or the copy that is kept of them if the store was deleted."""
     if (store / "zarr.json").exists():
         return open_volume(store).facts
     kept_file = layout.metadata_copy(results, store.resolve())

@@ -1,4 +1,11 @@
-"""The provenance of calibrations, evaluations, checks and the report, for their jobs and the workflow."""
+"""Compute the provenance of calibrations, evaluations, checks and the report.
+
+The *provenance* of a result is a hash of its settings and of the provenance of its inputs. Both the jobs and
+the workflow use it to tell whether a stored result is up to date.
+
+A *check* tests a model without ground truth. An *excerpt* is a small file with the parts of the volumes that
+the report shows, so that the report can still be written after the large stores are deleted.
+"""
 
 from __future__ import annotations
 

@@ -10,15 +10,18 @@ Conventions
      large ones.
   If the scans are misaligned or differ in brightness, the error is overestimated: intervals are too wide,
   not too narrow.
-* By 1 and 2 the mean of ``(y2 - r)**2 - s**2`` equals the mean squared error against the clean image, with
-  ``s**2`` half the mean of ``(y1 - y2)**2``. This holds for any distribution, even if the noise is much
-  larger than the error, where voxels outside an interval could not be counted.
+* Let ``s**2`` be the noise variance, which is half the mean of ``(y1 - y2)**2``. By assumptions 1 and 2, the
+  mean of ``(y2 - r)**2 - s**2`` equals the mean squared error against the clean image. This holds for any
+  distribution, even if the noise is so much larger than the error that one could not count the voxels outside
+  an interval.
 * The noise depends on intensity. ``s**2`` is measured over all data in `INTENSITY_BINS` bins of the
-  restored intensity, and then scaled for each unit (`calibration.calibration_units`).
-* The upper confidence limit of the mean over the units is Student's. The width of an interval follows from
-  the mean square by the inequality of Gauss (1823): at most a fraction alpha of a unimodal error is beyond
-  ``2 / (3 sqrt(alpha))`` times its root mean square, 2.11 for a tenth. A Gaussian error would need 1.64:
-  intervals from a second scan are wider than those from ground truth, and contain more than they promise.
+  restored intensity, and then scaled to each *unit*, which is one of the images or blocks that the
+  calibration treats as independent samples.
+* Student's t distribution gives an upper confidence limit of the mean squared error over the units.
+* The width of an interval follows by the inequality of Gauss (1823): at most a fraction alpha of a unimodal
+  error is beyond ``2 / (3 sqrt(alpha))`` times its root mean square. For alpha = 0.1 this factor is 2.11,
+  where a normally distributed error would need 1.64. Intervals from a second scan are therefore wider than
+  those from ground truth, and contain the truth more often than they promise.
 """
 
 from __future__ import annotations
@@ -53,7 +56,7 @@ def upper_confidence_limit(values: NDArray[np.float64], delta: float) -> float:
 def estimate_squared_errors(
     comparison: Comparison, boxes: Sequence[Box]
 ) -> tuple[NDArray[np.float64], float]:
-    """Estimate each unit's squared error against the clean image, in units of its squared uncertainty.
+    """Estimate each box's mean squared error against the clean image, relative to the squared uncertainty.
 
     `comparison.truth` is the second scan. Returns one error per box, which noise may make negative, and the
     standard deviation of the noise in intensities.
@@ -63,6 +66,7 @@ def estimate_squared_errors(
     for box in boxes:
         first, second, restored, bins = _read_scans(comparison, box)
         uncertainty = comparison.floored_uncertainty(box)
+        # Predict each voxel's noise variance from its intensity, and scale it to the noise of this box.
         expected_variance = variances[bins]
         noise_scale = float((0.5 * (first - second) ** 2).mean() / max(expected_variance.mean(), 1e-12))
         squared_error = (second - restored) ** 2 - noise_scale * expected_variance
@@ -81,9 +85,8 @@ def _noise_variances(comparison: Comparison, boxes: Sequence[Box]) -> tuple[NDAr
         )
         counts += np.bincount(bins.ravel(), minlength=INTENSITY_BINS)
     overall_variance = sums.sum() / counts.sum()
-    return np.where(counts >= MIN_BIN_VOXELS, sums / np.maximum(counts, 1), overall_variance), float(
-        np.sqrt(overall_variance)
-    )
+    variances = np.where(counts >= MIN_BIN_VOXELS, sums / np.maximum(counts, 1), overall_variance)
+    return variances, float(np.sqrt(overall_variance))
 
 
 def _read_scans(comparison: Comparison, box: Box) -> tuple[NDArray[np.float64], ...]:
@@ -93,10 +96,7 @@ def _read_scans(comparison: Comparison, box: Box) -> tuple[NDArray[np.float64], 
         for volume in (comparison.input, comparison.truth, comparison.restored)
     )
     scaling = comparison.restored.intensity.at(range(box[0].start, box[0].stop))
+    # Map the intensity range onto -1 to 1, and divide that into equal bins.
     normalised = np.clip(to_network_units(restored, scaling), -1, 1)
-    return (
-        first,
-        second,
-        restored,
-        np.minimum(((normalised + 1) / 2 * INTENSITY_BINS).astype(int), INTENSITY_BINS - 1),
-    )
+    bins = np.minimum(((normalised + 1) / 2 * INTENSITY_BINS).astype(int), INTENSITY_BINS - 1)
+    return first, second, restored, bins

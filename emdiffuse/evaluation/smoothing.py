@@ -4,8 +4,8 @@ Conventions
 -----------
 * The input is smoothed first, and then enlarged or interpolated as the task requires. Widths are standard
   deviations in pixels and slices of the input.
-* The filter also works along z in a volume, and in the noisy slices that `degrade` makes of one, which a
-  denoiser can likewise restore with their neighbours.
+* In a volume, the filter also smooths along z. So it does in the noisy images that `degrade` simulates from
+  every slice of a volume, because a denoiser can use their neighbours too.
 * The widths and the interpolation are chosen for the highest mean PSNR on a few of the evaluated blocks. This
   is an oracle, which a user without ground truth could at best equal.
 """
@@ -41,7 +41,7 @@ TUNING_SLICES = 12
 
 @dataclass(frozen=True)
 class Smoothing:
-    """A Gaussian filter of the input, followed by an interpolation, which is the name of a baseline."""
+    """A Gaussian filter of the input, followed by the baseline that `interpolation` names."""
 
     interpolation: str
     sigma_xy: float = 0.0
@@ -86,13 +86,14 @@ class Smoothing:
 def tune_smoothing(data: EvaluationData) -> Smoothing:
     """Return the smoothing that brings the input closest to the ground truth."""
     scale = data.scale
-    samples = [(box, rows, read_finite(data.truth, box)[rows]) for box, rows in _tuning_boxes(data)]
+    samples = [(box, scored, read_finite(data.truth, box)[scored]) for box, scored in _tuning_boxes(data)]
 
     def mean_log_error(interpolation: str, *sigmas: float) -> float:
+        """Return the mean logarithm of the slices' squared errors, which is lowest at the best mean PSNR."""
         smoothing = Smoothing(interpolation, *sigmas)
         errors = []
-        for box, rows, truth in samples:
-            values = smoothing.compute(data.input.array, data.grid, box, scale)[rows].astype(np.float64)
+        for box, scored, truth in samples:
+            values = smoothing.compute(data.input.array, data.grid, box, scale)[scored].astype(np.float64)
             errors.append(np.square((values - truth) / data.data_range).mean(axis=(1, 2)))
         return float(np.log(np.concatenate(errors) + 1e-12).mean())
 
@@ -101,7 +102,7 @@ def tune_smoothing(data: EvaluationData) -> Smoothing:
     else:
         interpolations = ["linear", "cubic", *(["spline"] if data.grid.thick else [])]
 
-    # The filter also works along z if the slices form a complete stack.
+    # Tune a second sigma, along z, if the slices form a complete stack.
     metadata = data.input.facts
     has_every_slice = (metadata.degraded or {}).get("every") == 1
     is_stack = metadata.kind == "volume" or (has_every_slice and scale == 1)
@@ -113,8 +114,12 @@ def tune_smoothing(data: EvaluationData) -> Smoothing:
 
 
 def _tuning_boxes(data: EvaluationData) -> Iterator[tuple[Box, NDArray[np.int64]]]:
-    """Yield boxes from evenly spaced blocks, each with the indices of its generated slices."""
+    """Yield boxes from evenly spaced blocks, each with the indices of its slices that are scored.
+
+    The indices are relative to the box, and leave out acquired slices that are copied to the result.
+    """
     blocks = list(BlockLayout(data.grid, data.shape).blocks())
     for block in blocks[:: ceil(len(blocks) / TUNING_BLOCKS)]:
-        slices = block.box[0].start + block.counted[0][:TUNING_SLICES]
-        yield (slice(int(slices[0]), int(slices[-1]) + 1), *block.box[1:]), slices - slices[0]
+        z_in_volume = block.box[0].start + block.counted[0][:TUNING_SLICES]
+        z_extent = slice(int(z_in_volume[0]), int(z_in_volume[-1]) + 1)
+        yield (z_extent, *block.box[1:]), z_in_volume - z_in_volume[0]

@@ -1,4 +1,9 @@
-"""Summarise the scores of planes in tables of means, intervals and gains, and write them as CSV."""
+"""Summarise the scores of planes in tables of means, intervals and gains, and write them as CSV.
+
+Scores are nested as ``scores[method][orientation][metric]``, with one value per plane. A method is "restored"
+or a classical baseline, and an orientation is a set of parallel planes, such as "xy". A *gain* is the
+difference between the restoration and a baseline on the same planes.
+"""
 
 from __future__ import annotations
 
@@ -38,15 +43,17 @@ def mean_interval(values: NDArray[Any], groups: NDArray[np.int64]) -> tuple[floa
     sums = np.bincount(groups, weights=values)
     (present,) = counts.nonzero()
     draws = _bootstrap_counts(len(present))
-    low, high = np.percentile(draws @ sums[present] / (draws @ counts[present]), (2.5, 97.5))
+    resampled_means = draws @ sums[present] / (draws @ counts[present])
+    low, high = np.percentile(resampled_means, (2.5, 97.5))
     return float(low), float(high)
 
 
 def summarise_values(values: Vector, groups: NDArray[np.int64]) -> ScoreSummary:
     """Return the mean of the finite values, and its 95 % bootstrap interval.
 
-    Infinite values are counted as ``identical``, and NaN is ignored. `groups` labels the planes that are
-    resampled together; with fewer than two groups the interval is None.
+    An infinite value is the PSNR of a plane that equals the truth, and is counted as ``identical``. NaN is
+    ignored. `groups` labels the planes that are resampled together; with fewer than two groups the interval
+    is None.
     """
     finite = np.isfinite(values)
     mean = None
@@ -89,6 +96,7 @@ def comparison_table(
     Returns ``methods[method][orientation][metric]``, the paired ``gain`` over the ``reference``, whether the
     restoration ``beats`` it, and the ``best`` classical method per metric with the gain over it.
     """
+    # Add one more metric: the resolution (by Fourier ring correlation) relative to that of the input.
     with np.errstate(divide="ignore", invalid="ignore"):
         input_resolution = scores[baselines[0]]["xy"]["frc_resolution"]
         for entry in scores.values():
@@ -97,7 +105,7 @@ def comparison_table(
 
     def mean(method: str, measure: str) -> float:
         value = methods[method]["xy"][measure]["mean"]
-        return inf if value is None else float(value)
+        return inf if value is None else float(value)  # no finite value counts as a perfect score
 
     def gain(method: str, measure: str) -> ScoreSummary:
         restored, baseline = (scores[name]["xy"][measure] for name in ("restored", method))
@@ -125,8 +133,8 @@ def resolution_gain(
 ) -> dict[str, Any] | None:
     """Return by how many percent the restoration resolves finer detail than the best classical method.
 
-    This is by ring correlation with the truth, which mere smoothing or sharpening does not change. The result
-    is None if the images are blank.
+    The resolution is measured by Fourier ring correlation with the truth, which mere smoothing or sharpening
+    does not change. The result is None if the images are blank.
     """
     resolutions = {name: entry["xy"]["frc_resolution"] for name, entry in scores.items()}
     measured = np.isfinite(list(resolutions.values())).all(axis=0)

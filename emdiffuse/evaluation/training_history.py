@@ -25,6 +25,7 @@ def training_sentences(folder: Path) -> Iterator[str]:
         yield "Fine-tuning brought no clear gain on held-out data, so the starting model was kept."
         return
 
+    # The inputs of the training are the patches and, for fine-tuning, the starting model.
     patches, *other_inputs = provenance.inputs
     yield from _pair_sentences(patches)
     start = f"fine-tuned from {other_inputs[0].name}" if settings.get("init_from") else "trained from scratch"
@@ -38,14 +39,15 @@ def training_sentences(folder: Path) -> Iterator[str]:
 
 
 def _pair_sentences(patches: Provenance) -> Iterator[str]:
-    """Say how the training pairs were made or registered."""
+    """Say how the training pairs were made or registered, given the provenance of the training patches."""
     steps = [step for _, step in patches.chain()]
     if any(step.stage == "degrade" for step in steps):
         yield "The training pairs were simulated by degrading clean images."
     registrations = [
         step for step in steps if step.stage == "register" and step.settings.get("kind") == "pairs"
     ]
-    if any("tolerance" not in step.settings for step in registrations):  # with it, they were only checked
+    if any("tolerance" not in step.settings for step in registrations):
+        # A step with a tolerance only checked the alignment of the pairs, and moved nothing.
         yield (
             "The training pairs were registered by a homography from ORB features, followed by optical flow "
             "(RAFT, Teed and Deng 2020)."

@@ -2,11 +2,12 @@
 
 Conventions
 -----------
-* Everything is measured on data that were not used for calibration: the generated slices of the restoration's
-  own ground truth. Beyond `MAX_UNITS` calibration units, a sample is taken, and beyond
-  `MAX_VOXELS` voxels, they are thinned evenly.
-* *Coverage* is the fraction of voxels whose true value is in the interval (`output.intervals`). Its 95 %
-  intervals are bootstrapped over calibration units, of which neighbours are merged into at most
+* Everything is measured on data that were not used for calibration: the restoration's own ground truth,
+  without the acquired slices. It is read in blocks, called *units*. Beyond `MAX_UNITS` units, a sample is
+  taken, and beyond `MAX_VOXELS` voxels, only every n-th voxel is used.
+* The interval of a voxel is its restored value plus and minus a multiple of its uncertainty
+  (`output.intervals`). *Coverage* is the fraction of voxels whose true value is in the interval. Its 95 %
+  confidence interval is bootstrapped over units, after merging neighbouring ones into at most
   `MAX_BOOTSTRAP_GROUPS` groups.
 * *Sparsification*: voxels are removed in order of uncertainty, most uncertain first, and the root mean
   squared error of the rest is compared with that of an oracle that removes the largest errors first. AUSE is
@@ -76,8 +77,8 @@ class VoxelSample:
 def assess_uncertainty(comparison: Comparison) -> dict[str, Any] | None:
     """Assess a restoration's uncertainty, and its intervals if calibrated.
 
-    Returns None without an uncertainty. ``calibration_diagram`` is observed against nominal coverage;
-    ``doubtful`` lists the groups of voxels with less than the promised ``coverage_by_group``.
+    Returns None without an uncertainty. In the result, ``diagram`` is the `calibration_diagram`, and
+    ``doubtful`` names the groups of `coverage_by_group` whose coverage is clearly below the promised one.
     """
     if comparison.uncertainty is None:
         return None
@@ -110,7 +111,7 @@ def sample_voxels(comparison: Comparison, uncertainty: Volume) -> VoxelSample:
     for number, box in enumerate(progress(boxes, len(boxes), "assess", "unit")):
         truth = read_finite(comparison.truth, box)
         slopes = [gaussian_gradient_magnitude(plane.astype(np.float32), EDGE_SIGMA) for plane in truth]
-        fields = (
+        fields = (  # in the order of the fields of `VoxelSample`
             read_finite(comparison.restored, box),
             read_finite(uncertainty, box),
             truth,
@@ -174,6 +175,9 @@ def sparsification(error: NDArray[Any], uncertainty: NDArray[Any]) -> dict[str, 
     squares = error.astype(np.float64) ** 2
     total_error = np.sqrt(squares.mean())
     kept_counts = np.maximum(np.rint(len(squares) * (1 - REMOVED_FRACTIONS)).astype(int), 1)
+
+    # Sort the voxels by rising uncertainty or, for the oracle, by rising error. The root mean squared error
+    # of the first k voxels then follows from a cumulative sum. It is given relative to that of all voxels.
     curve, oracle = (
         np.sqrt(np.cumsum(squares[order])[kept_counts - 1] / kept_counts) / (total_error or 1)
         for order in (np.argsort(uncertainty, kind="stable"), np.argsort(error))
@@ -182,6 +186,7 @@ def sparsification(error: NDArray[Any], uncertainty: NDArray[Any]) -> dict[str, 
         {"share": float(fraction), "uncertainty": float(remaining), "oracle": float(best)}
         for fraction, remaining, best in zip(REMOVED_FRACTIONS, curve, oracle, strict=True)
     ]
+    # Removing voxels at random would leave the relative error at 1.
     area, random_area = (
         float(np.trapezoid(remaining - oracle, REMOVED_FRACTIONS)) for remaining in (curve, 1.0)
     )

@@ -7,6 +7,7 @@ Conventions
 * Separate images each have their own shift. A volume has one shift, measured on a few of its slices.
 * A shift is corrected only if that makes the images clearly more alike. A rotation, a distortion, or an
   offset along z is reported, but not corrected.
+* Likeness is measured by the *unexplained variance*, 1 - r^2, where r is the correlation of the two images.
 """
 
 from __future__ import annotations
@@ -53,6 +54,10 @@ MAX_RESIDUAL_RATIO = 0.9
 """A displacement counts if undoing it leaves at most this fraction of the unexplained variance."""
 MIN_CORRELATION = 0.3
 """Lowest correlation of two images of the same field."""
+MAX_UNEXPLAINED_VARIANCE = 1 - MIN_CORRELATION**2
+"""The same limit, expressed as unexplained variance."""
+WHOLE_PIXEL_TOLERANCE = 0.15
+"""A shift that is closer than this to a whole number of pixels is rounded to it."""
 SMOOTHING_SIGMA = 1.5
 """Width of the Gaussian that suppresses noise before images are compared, in pixels."""
 Z_OFFSETS = (0, -1, 1, -2, 2, -3, 3)
@@ -82,15 +87,21 @@ class TruthAlignment:
 def _read_window(
     array: Array, window: LateralBox, shifts: NDArray[np.float64] | None, box: Box
 ) -> NDArray[Any]:
-    """Read a box of a window (y, x) of an array, whose slices may be shifted first."""
+    """Read a box of an array whose slices are shifted, and then cropped to a window (y, x).
+
+    The box is relative to the window, and the window is relative to the array.
+    """
+    # Convert the box's ranges in y and x to a region of the array.
     slices, *parts = box
     spans = (range(side.start, side.stop)[part] for side, part in zip(window, parts, strict=True))
     region = tuple(slice(span.start, span.stop) for span in spans)
     if shifts is None:
         return array[slices, *region]
+
+    # Read the region with a margin for the shift, and sample it at the shifted positions.
     shifts = shifts[slices]
     outer = expand(region, ceil(abs(shifts).max()) + KERNEL_RADIUS, array.shape[1:])
-    corner = [side.start for side in relative_to(region, outer)]
+    corner = [side.start for side in relative_to(region, outer)]  # of the region, relative to `outer`
     positions = identity_map(shape_of(region))
     planes = zip(array[slices, *outer], shifts, strict=True)
     moved = [resample(plane, _shift_positions(positions, shift + corner)) for plane, shift in planes]
@@ -152,7 +163,7 @@ def align_truth(
         warning = _mismatch_warning(moved, slices, tolerated=0)
     elif _has_simulated_defects(source):
         warning = ""
-    else:  # some slices of a volume may be empty
+    else:  # some slices of a volume may be empty, so half of the sample may fail to match
         warning = _z_offset_warning(moved, sample) or _mismatch_warning(
             moved, sample, tolerated=len(sample) // 2
         )
@@ -173,7 +184,10 @@ def crop_input(source: Volume, window: LateralBox, scale: int) -> Volume:
 
 @dataclass(frozen=True)
 class _CentralWindows:
-    """The central windows of an input and of its truth, both at the resolution of the input."""
+    """The central windows of an input and of its truth, both at the resolution of the input.
+
+    `source` is the input, `target` the truth, and `scale` the number of truth pixels per input pixel.
+    """
 
     source: Volume
     target: Volume
@@ -185,14 +199,17 @@ class _CentralWindows:
         return [slice(scale * side.start, scale * side.stop) for side in box]
 
     def input(self, z: int) -> Image:
-        return bin_image(self.source.array[(slice(z, z + 1), *self._centre(scale=1))][0], 1)
+        """Return slice `z` of the input as floats."""
+        return bin_image(self.source.array[(slice(z, z + 1), *self._centre(scale=1))][0], binning=1)
 
     def truth(self, z: int, offset: int = 0) -> Image:
         """Return the truth at slice `z` of the input, after moving it by `offset` of its own slices."""
+        # A thick slice of the input corresponds to a weighted average of several slices of the truth.
         start, weights = (z, [1.0]) if isinstance(self.grid, ImageStack) else self.grid.integration_weights(z)
         start = max(min(start + offset, self.target.array.shape[0] - len(weights)), 0)
         planes = self.target.array[(slice(start, start + len(weights)), *self._centre(self.scale))]
-        return bin_image(np.tensordot(np.asarray(weights, np.float32)[: len(planes)], planes, 1), self.scale)
+        average = np.tensordot(np.asarray(weights, np.float32)[: len(planes)], planes, axes=1)
+        return bin_image(average, self.scale)
 
 
 def _shift_positions(positions: PositionMap, shift: NDArray[Any]) -> PositionMap:
@@ -203,22 +220,16 @@ def _unexplained_variance(image: Image, truth: Image, positions: PositionMap | N
     """Return the fraction of an image's variance that the truth, sampled at `positions`, does not explain."""
     valid = np.ones(image.shape, np.bool_) if positions is None else is_inside(positions, truth.shape)
     resampled = truth if positions is None else resample(truth, positions)
-    return (
-        1
-        - max(
-            correlation(
-                gaussian_blur(image, SMOOTHING_SIGMA), gaussian_blur(resampled, SMOOTHING_SIGMA), valid
-            ),
-            0,
-        )
-        ** 2
+    coefficient = correlation(
+        gaussian_blur(image, SMOOTHING_SIGMA), gaussian_blur(resampled, SMOOTHING_SIGMA), valid
     )
+    return 1 - max(coefficient, 0) ** 2
 
 
 def _fits_better(image: Image, truth: Image, positions: PositionMap) -> bool:
     """Return whether there is strong evidence that the truth belongs at `positions`."""
     after = _unexplained_variance(image, truth, positions)
-    return after < min(MAX_RESIDUAL_RATIO * _unexplained_variance(image, truth), 1 - MIN_CORRELATION**2)
+    return after < min(MAX_RESIDUAL_RATIO * _unexplained_variance(image, truth), MAX_UNEXPLAINED_VARIANCE)
 
 
 def _measure_shift(image: Image, truth: Image) -> NDArray[np.float64]:
@@ -239,7 +250,8 @@ def _measure_shift(image: Image, truth: Image) -> NDArray[np.float64]:
         shift = shift + subpixel_peak(correlate_patches(spectra, patch_spectra(resampled)).sum(axis=0))
 
     # Prefer whole pixels, because resampling at a fraction blurs the truth.
-    shift = np.where(np.abs(shift - shift.round()) < 0.15, shift.round(), shift.round(1))
+    is_nearly_whole = np.abs(shift - shift.round()) < WHOLE_PIXEL_TOLERANCE
+    shift = np.where(is_nearly_whole, shift.round(), shift.round(1))
     is_significant = np.hypot(*shift) > SHIFT_TOLERANCE and _fits_better(
         image, truth, _shift_positions(positions, shift)
     )
@@ -248,6 +260,8 @@ def _measure_shift(image: Image, truth: Image) -> NDArray[np.float64]:
 
 def _common_window(truth: Volume, shifts: NDArray[np.float64], scale: int) -> LateralBox:
     """Return the window in which all shifted slices have data, in whole pixels of the input."""
+    # The most negative shift loses pixels at the start of an axis, and the most positive one at its end.
+    # Both ends of the window are rounded inwards to multiples of `scale`.
     rows, columns = (
         slice(scale * ceil(max(-low, 0) / scale), scale * floor((length - max(high, 0)) / scale))
         for low, high, length in zip(shifts.min(0), shifts.max(0), truth.array.shape[1:], strict=True)
@@ -277,9 +291,8 @@ def _z_offset_warning(images: _CentralWindows, sample: list[int]) -> str:
         image = images.input(z)
         errors = {offset: _unexplained_variance(image, images.truth(z, offset)) for offset in Z_OFFSETS}
         best = min(errors, key=errors.__getitem__)
-        offsets.append(
-            best if errors[best] < min(MAX_RESIDUAL_RATIO * errors[0], 1 - MIN_CORRELATION**2) else 0
-        )
+        is_clearly_better = errors[best] < min(MAX_RESIDUAL_RATIO * errors[0], MAX_UNEXPLAINED_VARIANCE)
+        offsets.append(best if is_clearly_better else 0)
     offset = int(np.median(offsets))
     if not offset:
         return ""
@@ -297,9 +310,10 @@ def _mismatch_warning(images: _CentralWindows, slices: list[int], tolerated: int
     for number, z in enumerate(slices):
         image = images.input(z)
         truth = images.truth(z)
-        if np.ptp(image) and _unexplained_variance(image, truth) > 1 - MIN_CORRELATION**2:
+        if np.ptp(image) and _unexplained_variance(image, truth) > MAX_UNEXPLAINED_VARIANCE:
             mismatch_count += 1
         elif number % step == 0:
+            # On a sample of the images, measure the distortion by optical flow, starting from zero.
             flow = refine_flow(truth, image, np.zeros((2, *image.shape), np.float32), windows=(32.0,))
             rms_displacement = float(np.sqrt(np.square(flow).sum(0).mean()))
             if rms_displacement > 2 * SHIFT_TOLERANCE and _fits_better(

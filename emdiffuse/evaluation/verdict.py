@@ -1,7 +1,8 @@
 """The rule by which `check` and the report derive a verdict from measured gains.
 
-A model is better than its baseline in a measure if the whole interval of its gain lies above zero, and worse
-if it lies below zero. The interval is judged as it is printed, so that a reader can verify every verdict.
+A *gain* is the score of a model minus that of a baseline, in one measure such as PSNR. The model is better if
+the whole confidence interval of the gain lies above zero, and worse if it lies below zero. The interval is
+first rounded as it is printed, so that a reader can verify every verdict.
 """
 
 from __future__ import annotations
@@ -116,7 +117,7 @@ def verdict_sentence(subject: str, baseline: str, gains: Sequence[Gain]) -> str:
     for outcome, measures in _measures_by_outcome(gains).items():
         if outcome in OUTCOME_PHRASES:
             clauses.append(f"{OUTCOME_PHRASES[outcome]} {baseline} in {measures}")
-            baseline = "it"
+            baseline = "it"  # later clauses do not repeat the name
         else:
             clauses.append(f"equal to the ground truth in {measures}")
     conjunction = ", but " if overall_outcome(gains) == "mixed" else ", and "

@@ -1,4 +1,8 @@
-"""The base class of the results of all checks: a verdict, the numbers behind it, and advice."""
+"""The base class of the results of all checks: a verdict, the numbers behind it, and advice.
+
+A *check* tests a model on a few regions of the user's data, without ground truth. A *shipped* model is a
+pretrained one that comes with emdiffuse.
+"""
 
 from __future__ import annotations
 

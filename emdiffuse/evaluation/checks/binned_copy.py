@@ -1,10 +1,13 @@
 """Measure a model that enlarges images, without a finer image.
 
+The *scan* is the acquired image, of which one *window* is tested in two ways.
+
 * A binned copy of the scan is enlarged again, and compared with the scan. That alone would reward a method
-  for keeping the noise, which both contain. More noise is therefore added, and the part of it that a method
-  lets through counts against it (see `removed`). The sum estimates the error against an independent scan.
+  for keeping the noise, which both images contain. Synthetic noise is therefore added, and the part of it
+  that passes through the method is a penalty (see `removed`). Difference plus penalty estimate the error
+  against a scan with independent noise.
 * The scan itself is enlarged too. Binning that result should give the scan back, except for its noise. Noise
-  is lost evenly, so a region that loses much more than the others has lost tissue.
+  is removed evenly everywhere, so a region that loses much more than the others has lost tissue.
 """
 
 from __future__ import annotations
@@ -40,7 +43,7 @@ class QuarterErrors(NamedTuple):
     """The errors of a method in each quarter of a window.
 
     * against_scan: its mean squared difference from the scan.
-    * shared_noise: by how much this is too low because the method keeps the noise of the scan.
+    * shared_noise: by how much `against_scan` is too low because the method keeps the noise of the scan.
     """
 
     against_scan: NDArray[np.float64]
@@ -83,6 +86,8 @@ def measure_enlargement(
         passed_noise = (
             method(block_means(scan + ADDED_NOISE_STRENGTH * noise, scale)) - result
         ) / ADDED_NOISE_STRENGTH
+        # The penalty is twice the covariance of the passed noise with the noise. The true noise variance is
+        # 1 to 1 / removable_fraction times the synthetic one; the last factor is twice the mean of these.
         shared_noise = passed_noise * noise * usable * (1 + 1 / removable_fraction)
         return QuarterErrors(_means_of_quarters((result - scan) ** 2), _means_of_quarters(shared_noise))
 
@@ -100,20 +105,24 @@ def measure_enlargement(
 
 
 def _means_of_quarters(image: Image) -> NDArray[np.float64]:
+    """Return the mean of each quadrant of an image, without its border."""
     halves = np.array_split(image[IGNORED_BORDER:-IGNORED_BORDER, IGNORED_BORDER:-IGNORED_BORDER], 2)
     return np.array([quarter.mean() for half in halves for quarter in np.array_split(half, 2, axis=1)])
 
 
 def _lost_contrast(scan: Image, removed: Image) -> Image:
     """Return the fraction of the fine contrast around each pixel that was removed, beyond the noise."""
+    # Estimate how much of the removed part is noise, and keep only the texture beyond that.
     tensors = torch.from_numpy(scan).float(), torch.from_numpy(removed).float()
     bound = least_removal([tensors])
     if bound is None:
         return np.zeros_like(scan)
     texture = removed_texture(*tensors, bound).numpy()
+
+    # High-pass filter both images. The lost fraction is their local covariance over the scan's local power.
     detail, lost = (image - gaussian_filter(image, DETAIL_SIGMA) for image in (scan, texture))
     power = gaussian_filter(detail**2, CONTRAST_SIGMA)
-    # Without this floor, a trace of loss would count for much where there is nothing to lose.
+    # Without this floor, a tiny loss would be a large fraction in flat regions.
     floor = np.median(power) / 2 + 1e-12
     return np.asarray(
         np.clip(gaussian_filter(lost * detail, CONTRAST_SIGMA) / np.maximum(power, floor), 0, 1)

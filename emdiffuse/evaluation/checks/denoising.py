@@ -1,4 +1,16 @@
-"""Report how much noise a denoiser removes, what structure it loses, and what it invents."""
+"""Report how much noise a denoiser removes, what structure it loses, and what it invents.
+
+There is no clean image to compare with. The module `removed` therefore denoises a few regions twice, once as
+they are and once with added noise, and this module turns its measurements into a verdict.
+
+* The *scan* is the noisy image, and the *removed part* is the scan minus its restoration.
+* *Fine structure* is the high-pass filtered image without its noise. *Weakening* is its loss of contrast.
+* A *response* (`DenoiserResponse`) holds the statistics of what one method does to a region and to the added
+  noise. The methods are the model, Gaussian filters, and ``unchanged``, which is the identity.
+* The added noise is modelled on what a reference denoiser removes, which is only the `removable_fraction` of
+  the variance. The true noise is thus between 1 and ``1 / removable_fraction`` times as strong in variance.
+* A *lattice* is a periodic pattern. *Points* are percentage points.
+"""
 
 from __future__ import annotations
 
@@ -41,7 +53,7 @@ STACK_ACCURACY_DB = 0.6
 NETWORK_BIAS_POINTS = 5.0
 """Further points by which the error reduction of a network may be overestimated, unlike that of a filter."""
 DOUBT_LIMITS = (0.1, 0.5)
-"""Two values of `NoiseCheck.doubt`: that above which an undecided gain is not stated, and its maximum."""
+"""Two limits of `NoiseCheck.doubt`: above the first, inconclusive gains are hidden; the second is its cap."""
 FAULT_CONCLUSIONS = {
     "erases": "{model} erases a periodic pattern in {source}.",
     "smooths": "{model} erases dense texture in {source}.",
@@ -59,12 +71,14 @@ class NoiseCheck(CheckResult):
 
     * source, model: the names of the data and of the model.
     * removals: the measurements in the tested regions; at least one.
-    * gains: the gains in dB for a stack of close slices; see `stack_denoising.compare_denoisers`.
+    * gains: for a stack of similar slices, the gains in dB over denoising each slice alone: of the model with
+      neighbouring slices (``volume``), and of the best Gaussians (``gaussian_2d``, ``gaussian_3d``).
     * neighbours, strength: the values of these settings in the tested restoration.
     * pixel_size: in nanometres, if it is known.
     * shipped: the result of the shipped model, if the user trained this one.
     * adaptable: whether the data are a stack that `adapt` can train on.
-    * interpolator: the model that was asked for, if it denoises with this one and mainly interpolates.
+    * interpolator: the model that the user asked to check, if that one mostly just interpolates, so that the
+      denoiser which it runs first was tested instead.
     * texture: the largest loss of dense texture, if any was found.
     """
 
@@ -100,8 +114,8 @@ class NoiseCheck(CheckResult):
 
     @property
     def is_measurable(self) -> bool:
-        """Whether there is enough fine structure beside the noise."""
-        detail = sum(removal.unchanged.kept for removal in self.removals)
+        """Whether a loss of fine structure can be measured, which needs a second scan or enough structure."""
+        detail = sum(removal.unchanged.kept for removal in self.removals)  # power of structure plus noise
         structure = _structure_power(
             self.removals, [removal.unchanged for removal in self.removals], strong_noise=True
         )
@@ -111,8 +125,9 @@ class NoiseCheck(CheckResult):
     def doubt(self) -> float:
         """Fraction of the apparent noise that may be tissue; it lowers the lower limit of a gain.
 
-        Tissue that is as fine as noise deceives the model and this test alike. It shows only in a spectrum
-        that still falls at the highest frequencies, as that of coarse grain does too.
+        Neither the model nor this test can tell noise from tissue that is equally fine. The only sign of such
+        tissue is a power spectrum that still falls at the highest frequencies, where that of white noise is
+        flat. Spatially correlated noise gives the same sign.
         """
         return min(excess_over_white(removal.scan for removal in self.removals), DOUBT_LIMITS[1])
 
@@ -149,9 +164,10 @@ class NoiseCheck(CheckResult):
 
     @property
     def gaussian_sigma(self) -> float:
-        """Sigma in pixels of the Gaussian filter that removes as much noise, but at most the best one.
+        """Sigma in pixels of the Gaussian filter that removes as much noise as the model.
 
-        A wider filter would be easy to beat in contrast, and nobody would use it.
+        It is capped at `best_gaussian`: a wider filter would be easy to beat in contrast, and nobody would
+        use it.
         """
         removed = [0.0, *(_noise_removed(self.removals, sigma) for sigma in GAUSSIAN_SIGMAS)]
         return min(float(np.interp(self.noise_removed, removed, (0, *GAUSSIAN_SIGMAS))), self.best_gaussian)
@@ -190,20 +206,24 @@ class NoiseCheck(CheckResult):
     def error_reduction(self, sigma: float | None = None, strength: float = 1.0) -> float:
         """Estimate by how many percent the model, or a Gaussian, lowers the squared error of the scan.
 
-        This is Stein's formula, with the change to the scan scaled by `strength`.
+        `sigma` selects a Gaussian instead of the model, and `strength` scales the change made to the scan.
+
+        By Stein's unbiased risk estimate, the squared error grows by the mean squared change, plus twice the
+        covariance of that change with the noise. The true noise variance is taken to lie midway between its
+        two limits, so twice the variance is ``1 + 1 / removable_fraction`` times that of the added noise.
         """
-        change = sum(
+        error_increase = sum(
             strength**2 * response.change
             + strength
             * (response.noise_covariance - removal.unchanged.noise_covariance)
             * (1 + 1 / removal.removable_fraction)
             for removal, response in zip(self.removals, _responses(self.removals, sigma), strict=True)
         )
-        noise = sum(
+        noise_variance = sum(
             removal.unchanged.noise_covariance * (1 + 1 / removal.removable_fraction) / 2
             for removal in self.removals
         )
-        return -100 * change / (noise or 1)
+        return -100 * error_increase / (noise_variance or 1)
 
     @property
     def best_gaussian(self) -> float:
@@ -229,6 +249,7 @@ class NoiseCheck(CheckResult):
 
     @property
     def _error_gain(self) -> Gain:
+        """The error reduction of the model minus that of the best Gaussian, in points."""
         gain = self.error_reduction() - self.error_reduction(self.best_gaussian)
         baseline = f"the best Gaussian (sigma = {self.best_gaussian:g})"
         return _gain_with_interval(
@@ -245,6 +266,7 @@ class NoiseCheck(CheckResult):
         if self.doubt <= DOUBT_LIMITS[0]:
             return self.estimates
         clear = [gain for gain in self.estimates if gain.outcome != "same"]
+        # The first estimate is the gain in error. Unless it is clear, only a loss is stated.
         is_decided = overall_outcome(clear) == "worse" or clear[:1] == self.estimates[:1]
         return clear if is_decided else []
 
@@ -259,11 +281,14 @@ class NoiseCheck(CheckResult):
         )
         if self.gains is None:
             return [self._error_gain, contrast]
+
+        # In a stack, the error is estimated from neighbouring slices instead, and stated in dB.
         best = max(("gaussian_2d", "gaussian_3d"), key=self.gains.__getitem__)
+        dimensions = best[-2]  # "2" or "3"
         gain = (self.gains["volume"] if self.neighbours else 0) - self.gains[best]
         doubt = float(10 * np.log10(1 + self.doubt))
         return [
-            _gain_with_interval("PSNR", f"the best {best[-2]}-D Gaussian", gain, STACK_ACCURACY_DB, doubt),
+            _gain_with_interval("PSNR", f"the best {dimensions}-D Gaussian", gain, STACK_ACCURACY_DB, doubt),
             contrast,
         ]
 
@@ -332,7 +357,7 @@ class NoiseCheck(CheckResult):
 
     @property
     def _meets_unfamiliar_noise(self) -> bool:
-        """Whether the shipped model leaves noise that a Gaussian removes, which is where training gains."""
+        """Whether the shipped model leaves noise that a Gaussian removes; training helps in that case."""
         loses_to_gaussian = self.is_measurable and self.estimates[0].outcome == "worse"
         return (
             loses_to_gaussian
@@ -468,6 +493,7 @@ def _responses(removals: Sequence[RemovalMeasurement], sigma: float | None) -> l
 
 
 def _noise_removed(removals: Sequence[RemovalMeasurement], sigma: float | None = None) -> float:
+    """Return the fraction by which the model, or a Gaussian, lowers the standard deviation of the noise."""
     before = sum(removal.unchanged.remaining_noise for removal in removals)
     after = sum(response.remaining_noise for response in _responses(removals, sigma))
     return max(1 - float(np.sqrt(after / before)), 0.0) if before else 0.0
@@ -490,7 +516,7 @@ def _structure_power(
 def _lost_structure(removal: RemovalMeasurement) -> float:
     """Return the power of the fine structure that the model removes.
 
-    Unlike the fraction that is removed, this is small in empty resin.
+    Unlike the fraction that is removed, this is small in regions without tissue, such as empty resin.
     """
     before = _structure_power([removal], [removal.unchanged], strong_noise=False)
     after = _structure_power([removal], [removal.model], strong_noise=False)
@@ -498,7 +524,11 @@ def _lost_structure(removal: RemovalMeasurement) -> float:
 
 
 def _contrast_loss_bounds(removals: Sequence[RemovalMeasurement], sigma: float | None = None) -> list[float]:
-    """Return the loss of fine structure for the strongest and the weakest noise that is plausible."""
+    """Return the fraction of fine structure that is lost, for the strongest and the weakest plausible noise.
+
+    `sigma` selects a Gaussian instead of the model. A second scan measures the model's loss directly, and
+    both bounds are then equal.
+    """
     if sigma is None and (scans := [removal.second for removal in removals if removal.second]):
         return [lost_structure_fraction(scans)] * 2
     after = _responses(removals, sigma)

@@ -3,6 +3,11 @@
 The other tests of a denoiser measure the noise in the window that they test, and so mistake such texture for
 noise, as the denoiser did. This test takes an upper bound on the noise from the plainest regions of the slice
 (`corrections.texture`). The loss that it states is a lower limit.
+
+Power is measured in several frequency *bands*, and in square *cells* of `CELL_SIZE` pixels. Tensors of powers
+have the shape (band, cell row, cell column). Their last band is the finest, and serves as the local *level*
+of the noise. From that level, a `bound` gives the upper limit of the noise power in each of the other bands.
+*Network units* are intensities scaled to about -1 to 1.
 """
 
 from __future__ import annotations
@@ -61,6 +66,7 @@ class TextureTest:
 
     def densest_windows(self, slices: Sequence[int], side: int, count: int) -> list[ProbeWindow]:
         """Return up to `count` square windows around the densest texture in the given slices."""
+        # Search a fixed random sample of the blocks of these slices, which are given by their corners.
         rows, columns = self.volume.valid
         corners = [
             (z, y, x)
@@ -86,11 +92,11 @@ class TextureTest:
         if bound is None:
             return 0.0, z, y, x
         powers = self.bounds.powers(self.volume, z, *sides)
-        excess = (powers[:-1] / bound.at(pool_powers(powers)[-1]))[TEXTURE_BANDS].nan_to_num(
-            nan=0.0, posinf=0.0
-        )
-        # The weakest of nine cells counts, because a membrane does not fill them all.
-        density = -F.max_pool2d(-excess, kernel_size=3, stride=1, padding=1).amin(dim=0)
+        noise = bound.at(pool_powers(powers)[-1])
+        power_ratios = (powers[:-1] / noise)[TEXTURE_BANDS].nan_to_num(nan=0.0, posinf=0.0)
+        # Take the minimum over 3 x 3 cells, which dense texture fills but a single membrane does not, and
+        # then the maximum over the bands. The negations turn max pooling into a minimum filter.
+        density = -F.max_pool2d(-power_ratios, kernel_size=3, stride=1, padding=1).amin(dim=0)
         row, column = _centre_of_highest(density)
         return float(density.max()), z, y + row, x + column
 
@@ -122,8 +128,9 @@ class TextureTest:
         texture = (before[TEXTURE_BANDS] - noise).clamp(min=0)
 
         # The loss is the covariance of the removed part with the scan, minus the most that noise can explain.
+        # As restored = scan - removed, that covariance is (before - after + removed) / 2.
         lost = ((before - after + removed)[TEXTURE_BANDS] / 2 - noise).clamp(min=0)
-        # a ring grows with its radius
+        # Each band is a ring in the spectrum, whose area grows with its radius.
         band_weights = torch.tensor(BAND_CENTRES[TEXTURE_BANDS])[:, None, None]
         fractions = (band_weights * lost).sum(dim=0) / (band_weights * texture).sum(dim=0)
 

@@ -54,6 +54,7 @@ def draw_check_picture(
     path: str | Path, heading: str, rows: Sequence[Sequence[Panel]], pixel_size: float | None
 ) -> None:
     """Write rows of panels as a PNG, each with a scale bar; `pixel_size` is in nanometres."""
+    # The picture is a stack of full-width strips: the heading, and then the titles and images of each row.
     strips = [_render_text(heading.replace("`", ""), PICTURE_WIDTH, HEADING_FONT_SIZE)]
     for row in rows:
         width = PICTURE_WIDTH // len(row)
@@ -69,6 +70,7 @@ def draw_check_picture(
 
 
 def _render_panel(panel: Panel, width: int) -> Image.Image:
+    """Return the image of a panel with its marks, scaled to fit a column of some width."""
     grey = np.nan_to_num(np.interp(panel.image, panel.limits, (0, 255))).round().astype(np.uint8)
     rows, columns = grey.shape
     zoom = min(width / columns, MAX_PANEL_ASPECT * width / rows)
@@ -81,6 +83,7 @@ def _render_panel(panel: Panel, width: int) -> Image.Image:
 
 
 def _add_scale_bar(picture: Image.Image, bar: ScaleBar) -> None:
+    """Draw a scale bar and its label in the bottom left corner of a picture."""
     pen = ImageDraw.Draw(picture)
     left = 3 * PANEL_MARGIN
     top = picture.height - 3 * PANEL_MARGIN
@@ -92,7 +95,7 @@ def _add_scale_bar(picture: Image.Image, bar: ScaleBar) -> None:
         bar.label,
         fill="white",
         font=_font(TITLE_FONT_SIZE),
-        anchor="ld",
+        anchor="ld",  # the position is the bottom left corner of the text
         stroke_width=1,
         stroke_fill="black",
     )
@@ -104,6 +107,7 @@ def _render_text(text: str, width: int, size: int) -> Image.Image:
     picture = Image.new("RGB", (width, PANEL_MARGIN + round(len(lines) * LINE_HEIGHT * size)), "white")
     for number, line in enumerate(lines):
         top = PANEL_MARGIN + number * LINE_HEIGHT * size
+        # The anchor "ma" makes the position the top centre of the text.
         ImageDraw.Draw(picture).text((width / 2, top), line, fill="black", font=_font(size), anchor="ma")
     return picture
 

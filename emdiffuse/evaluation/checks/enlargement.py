@@ -1,4 +1,10 @@
-"""Report whether a model enlarges images better than interpolation does, and what it removes from them."""
+"""Report whether a model enlarges images better than interpolation does, and what it removes from them.
+
+The measurements come from `binned_copy`, which bins regions of the acquired image (the *scan*), enlarges them
+again, and compares the result with the scan. The error of a method has two terms: its squared difference from
+the scan, and a penalty for keeping the scan's noise. Some of the apparent noise may be fine tissue, so gains
+are computed both with the full penalty and with only its certain part.
+"""
 
 from __future__ import annotations
 
@@ -65,7 +71,10 @@ class EnlargementCheck(CheckResult):
         return min(ENLARGEMENT_BASELINES, key=log_error)
 
     def _gain_over_method(self, other: EnlargementCheck, method: str, name: str) -> Gain:
-        """Return the gain over a method of a check, with an interval that allows for the uncertain noise."""
+        """Return the gain of this model over one of the methods in `other`, which may be this same check.
+
+        `name` is that method's name in a sentence. The interval spans the intervals for both noise penalties.
+        """
         gains = []
         for weight in (1, self.certain_noise):
             ratios = other.errors(method, weight) / self.errors("restored", weight)

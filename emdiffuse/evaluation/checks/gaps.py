@@ -1,7 +1,10 @@
 """Report whether a model fills the gaps of a volume better than interpolation.
 
-* The gain in PSNR is the mean over the windows of the ratio of squared errors against the measured slices,
-  in dB. Blur does well in it, so the overlap of membranes with those of the measured slices counts too.
+A *gap* is the space between two measured slices. In a few *windows*, the module `left_out` leaves out a
+measured slice, and estimates it from the others by each method. This module turns the errors into a verdict.
+
+* The gain in PSNR is the baseline's squared error over the model's, in dB, averaged over the windows. PSNR
+  favours blur, so the overlap of the estimated membranes with the measured ones is a second measure.
 * In each measure, the baseline is the best plain or smoothed interpolation.
 * The noise of the measured slices pulls the ratio of errors towards 0 dB, so that neither a gain nor a
   loss is exaggerated. `clean_gain` is the ratio without it.
@@ -33,7 +36,7 @@ from emdiffuse.runtime.wording import format_two_digits, plural
 MIN_STANDARD_ERRORS = 2.0
 """Standard errors by which interpolation must be better in a region for the model to have failed there."""
 MIN_RELATIVE_LOSS = 0.1
-"""Fraction of the error of interpolation by which it must be better there."""
+"""The model's error must also exceed that of interpolation by this fraction."""
 UNUSUAL_ERROR_RATIO = 2.5
 """A slice is unlike its neighbours where its error exceeds the typical error by this factor."""
 UNUSUAL_CONTRAST_FRACTION = 0.8
@@ -152,14 +155,16 @@ class GapCheck(CheckResult):
         for comparison in self.compared:
             restored = comparison.errors["restored"]
             interpolated = comparison.errors[self.baseline]
+            # Test each quarter of the window; `part` selects its blocks in the arrays of errors.
             for window, part in comparison.parts():
                 excess_error = restored[part] - interpolated[part]
                 standard_error = (
                     excess_error.std(ddof=1) / np.sqrt(excess_error.size) if excess_error.size > 1 else 0.0
                 )
-                if excess_error.mean() > max(
+                threshold = max(
                     MIN_STANDARD_ERRORS * standard_error, MIN_RELATIVE_LOSS * interpolated[part].mean()
-                ):
+                )
+                if excess_error.mean() > threshold:
                     windows.append(window)
         return windows
 
@@ -167,7 +172,8 @@ class GapCheck(CheckResult):
     def unusual_regions(self) -> list[ProbeWindow]:
         """Regions where a slice is unlike its neighbours, so that no method restores it.
 
-        Smoothing does not count: it lowers the error of an unrelated slice merely by erasing the estimate.
+        Smoothed interpolation is left out: it lowers the error even for an unrelated slice, merely by
+        blurring the wrong structure away.
         """
         plain_method = self._method_with_least_error(self.errors.keys() - {"restored", "smoothed"})
         least_errors = [
@@ -175,16 +181,14 @@ class GapCheck(CheckResult):
             for comparison in self.compared
         ]
         typical_error = np.median([errors.mean() for errors in least_errors])
-        return [
-            window
-            for comparison, errors in zip(self.compared, least_errors, strict=True)
-            for window, part in comparison.parts()
-            if errors[part].mean()
-            > max(
-                UNUSUAL_ERROR_RATIO * typical_error,
-                UNUSUAL_CONTRAST_FRACTION * comparison.contrast[part].mean(),
-            )
-        ]
+        windows = []
+        for comparison, errors in zip(self.compared, least_errors, strict=True):
+            for window, part in comparison.parts():
+                variance = comparison.contrast[part].mean()
+                threshold = max(UNUSUAL_ERROR_RATIO * typical_error, UNUSUAL_CONTRAST_FRACTION * variance)
+                if errors[part].mean() > threshold:
+                    windows.append(window)
+        return windows
 
     @property
     def outcome(self) -> str:

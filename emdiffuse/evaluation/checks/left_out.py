@@ -2,11 +2,12 @@
 
 Conventions
 -----------
-* Around each window every second slice is kept, so that the gap is twice as wide as the gaps that the model
-  is to fill. A slice in the middle is restored and interpolated from the same kept slices.
+* A *window* is a rectangle in one slice. That slice is left out, and so is every second slice around it; the
+  others are *kept*. The gaps between kept slices are thus twice as wide as those that the model is to fill.
+  The model and the interpolations all estimate the window from the same kept slices.
 * Errors are mean squared differences from the measured slice, in squared grey levels. Its noise is part of
   each error, but is independent of both estimates; `gaps` explains the consequences.
-* The model sees the kept slices as the same tissue at half the number of slices (`metrics.left_out`).
+* The model is given the kept slices as a volume with twice the slice spacing (`metrics.left_out`).
 """
 
 from __future__ import annotations
@@ -61,7 +62,7 @@ class LeftOutSlice:
     * overlaps: overlap of each method's membranes with those of the measured slice, in percent.
     * contrast: variance of the measured slice in the same blocks, about the mean of the window.
     * noise: standard deviation of the measured slice's noise.
-    * smoothing: the interpolation and the sigma of the Gaussian that make up the method ``gaussian_blur``.
+    * smoothing: the interpolation and the sigma of the Gaussian that make up the method ``smoothed``.
     """
 
     window: ProbeWindow
@@ -74,7 +75,10 @@ class LeftOutSlice:
     smoothing: tuple[str, float]
 
     def parts(self) -> Iterator[tuple[ProbeWindow, tuple[slice, slice]]]:
-        """Yield the quarters of the window, and their blocks; a small window is not divided."""
+        """Yield each quarter of the window, with its index into the arrays of blocks, such as `errors`.
+
+        A small window is not divided.
+        """
         along_y, along_x = (
             _halves(blocks, pixels)
             for blocks, pixels in zip(self.contrast.shape, self.measured.shape, strict=True)
@@ -85,7 +89,7 @@ class LeftOutSlice:
 
 def compare_with_interpolation(volume: Volume, restore: StackRestorer, window: ProbeWindow) -> LeftOutSlice:
     """Leave out the slice of a window, and compare its restoration with plain and smoothed interpolation."""
-    # Keep every second slice around the window.
+    # Keep the slices at the distances 1, 3, 5, ... before and after the window.
     earlier, later = (
         _consecutive_slices(range(window.z + sign, window.z + 2 * KEPT_PER_SIDE * sign, 2 * sign), volume)
         for sign in (-1, 1)
@@ -94,7 +98,9 @@ def compare_with_interpolation(volume: Volume, restore: StackRestorer, window: P
     grid, full_grid = leave_out_grids(slice_grid(volume), len(kept))
 
     # Fill the gap, and average each estimate over the thickness of the left-out slice.
-    first, weights = full_grid.integration_weights(2 * len(earlier) - 1)
+    # `grid` holds only the kept slices, and `full_grid` also the left-out ones between them.
+    left_out_index = 2 * len(earlier) - 1
+    first, weights = full_grid.integration_weights(left_out_index)
     z_range = range(first, first + len(weights))
     _, *baselines = available_baselines("vemdiffuse-i", grid.thick)  # without the nearest slice
     estimates = {name: interpolate(kept, grid, z_range, name) for name in baselines}
@@ -130,9 +136,8 @@ def side_view(
     """Return the xz plane through a tested slice: as measured (``input``), interpolated, and restored."""
     z, y, x = left_out.window
     strip = ProbeWindow(z, slice_around((y.start + y.stop) // 2, SIDE_VIEW_ROWS, y), x)
-    slices, grid, _ = read_surrounding_slices(
-        volume, strip, ceil(SIDE_VIEW_DEPTH / 2 / slice_grid(volume).factor)
-    )
+    slices_per_side = ceil(SIDE_VIEW_DEPTH / 2 / slice_grid(volume).factor)
+    slices, grid, _ = read_surrounding_slices(volume, strip, slices_per_side)
     z_range = range(grid.length)
     kind, sigma = left_out.smoothing if baseline == "smoothed" else (baseline, 0)
     sigma /= 2  # it was tuned on gaps that are twice as wide
@@ -142,7 +147,8 @@ def side_view(
         baseline: np.stack([_optional_blur(plane, sigma) for plane in interpolated]),
         "restored": restore(slices, grid, slice(0, grid.length)),
     }
-    return {name: values[:, slices.shape[1] // 2].astype(np.float32) for name, values in volumes.items()}
+    middle_row = slices.shape[1] // 2
+    return {name: values[:, middle_row].astype(np.float32) for name, values in volumes.items()}
 
 
 def read_surrounding_slices(
@@ -153,6 +159,7 @@ def read_surrounding_slices(
     Returns the slices (z, y, x), their grid, and the index of the window's own slice among them.
     """
     z, y, x = window
+    # Go outwards in both directions, until a slice is missing or the volume ends.
     first, last = (
         _consecutive_slices(range(z, z + sign * (radius + 1), sign), volume)[-1] for sign in (-1, 1)
     )

@@ -1,4 +1,8 @@
-"""The rows of panels in the picture of a check."""
+"""Compose the rows of panels in the picture of a check, which tests a model without ground truth.
+
+Each row shows one region: as it was acquired (the *scan*, or *measured* slice), after a classical method, or
+after the model. Squares of `ERROR_BLOCK_SIDE` pixels (*blocks*) are outlined where the model does worst.
+"""
 
 from __future__ import annotations
 
@@ -28,8 +32,8 @@ SHOWN_SIDE = 128
 
 
 def left_out_row(comparison: LeftOutSlice, baseline: str, title: str) -> list[Panel]:
-    """Return the panels of a left-out slice, its interpolation and its restoration, which gets the title."""
-    errors = comparison.errors["restored"]
+    """Return the panels of a left-out slice, its interpolation and its restoration; `title` is the last's."""
+    errors = comparison.errors["restored"]  # one value per block, (rows, columns)
     limits = display_range(comparison.measured)
     worst = np.argsort(errors, axis=None)[-MARKED_BLOCK_COUNT:] if errors.size > MARKED_BLOCK_COUNT else ()
     blocks = (divmod(int(index), errors.shape[1]) for index in worst)
@@ -77,7 +81,7 @@ def enlarged_row(title: str, region: EnlargedRegion, model: str) -> list[Panel]:
     scan = region.scan[box]
     restored = region.restored[fine_box]
     limits = display_range(scan)
-    pixel = np.ones((scale, scale))
+    pixel = np.ones((scale, scale))  # the Kronecker product with this repeats each pixel of the scan
     row = [
         Panel(title, np.kron(scan, pixel), limits),
         Panel(
@@ -86,6 +90,7 @@ def enlarged_row(title: str, region: EnlargedRegion, model: str) -> list[Panel]:
         Panel(model, restored, limits),
         _difference_panel("Removed from the scan", np.kron(scan - block_means(restored, scale), pixel)),
     ]
+    # Convert the position of the largest loss from pixels of the scan to pixels of the panels.
     y, x = (scale * (centre - side.start) for centre, side in zip(region.centre, box, strict=True))
     return mark_block(row, (y, x))
 
@@ -101,6 +106,7 @@ def section_row(section: RestoredSection, model: str) -> list[Panel]:
 
 
 def _difference_panel(title: str, removed: NDArray[Any]) -> Panel:
+    """Return a panel of a difference image, which displays three standard deviations on each side of zero."""
     spread = 3 * float(np.std(removed)) or 1.0
     return Panel(f"{title} (±{format_two_digits(spread)} grey levels)", removed, (-spread, spread))
 

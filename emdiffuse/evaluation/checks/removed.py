@@ -1,11 +1,12 @@
 """Measure how much noise and how much fine structure a denoiser removes, without a clean image.
 
-* Let y be the scan, r its restoration, L the filter `fine_structure`, and <,> the mean product of pixels. Of
-  a clean image c, the denoiser keeps the fraction <Lr, Lc> / <Lc, Lc>.
+* Let y be the noisy image (the *scan*), r its restoration, and c the clean image. Let L be the high-pass
+  filter `fine_structure`, and <a, b> the mean of the product of two images. The denoiser keeps the fraction
+  <Lr, Lc> / <Lc, Lc> of the fine structure.
 * Since c is unknown, the scan is used instead. Both <Lr, Ly> and <Ly, Ly> are then too large, because the
-  noise correlates with itself. The excess is measured by adding more noise n, of which the denoiser lets d
-  through: <Ld, Ln> and <Ln, Ln> are subtracted (the Monte Carlo estimate of Ramani, Blu and Unser 2008, doi
-  10.1109/TIP.2008.2001404).
+  noise correlates with itself. The excess is measured by adding more noise n, which changes the restoration
+  by d. Then <Ld, Ln> is subtracted from the numerator, and <Ln, Ln> from the denominator (the Monte Carlo
+  estimate of Ramani, Blu and Unser 2008, doi 10.1109/TIP.2008.2001404).
 * The added noise is cut from what a reference denoiser removes where the image is flattest, so it does not
   depend on the tested model. It may be weaker than the true noise, because the reference leaves some. The
   loss is computed with and without a correction for this, which gives its two limits.
@@ -115,11 +116,13 @@ def sample_noise(scan: Image, reference: Denoiser) -> NoiseSample:
     # Make more such noise from what the reference removes where the tissue has the least slope.
     slope = gaussian_filter(np.hypot(*np.gradient(gaussian_filter(denoised, 1.5))), NOISE_PATCH_SIDE / 4)
     slope[~usable] = np.inf
+    # The noise is divided by its local level before the patches are shuffled, and multiplied by it after.
     noise = noise_level * _assemble_noise(
         remove_lattices(scan - denoised) / np.maximum(noise_level, 0.1), slope
     )
 
-    # The fraction of it that the reference removes again tells how much stronger the true noise may be.
+    # Add this noise to the scan, and measure the fraction of it that the reference removes in flat regions.
+    # If the reference removed only that fraction of the true noise too, the true noise is that much stronger.
     flat = slope <= np.quantile(slope[usable], FLAT_FRACTION)
     removed = noise - (reference(scan + ADDED_NOISE_STRENGTH * noise) - denoised) / ADDED_NOISE_STRENGTH
     removable_fraction = float(np.mean(removed[flat] ** 2) / max(np.mean(noise[flat] ** 2), 1e-30))
@@ -137,6 +140,8 @@ def measure_removal(
     fine_noise = fine_structure(noise)
 
     def response(result: Image, passed_noise: Image) -> DenoiserResponse:
+        """Summarise a method's result r, and the part d of the added noise that it lets through."""
+        # The products are in the order of the fields of `DenoiserResponse`.
         kept = fine_structure(result) * fine_scan, fine_structure(passed_noise) * fine_noise
         products = (*kept, passed_noise**2, (result - scan) ** 2, passed_noise * noise)
         return DenoiserResponse(*(float(np.mean(term * usable)) for term in products))
@@ -161,11 +166,13 @@ def measure_removal(
 
 
 def _usable_mask(roughness: Image) -> Mask:
-    """Return the mask of the pixels away from wide regions that have hardly any noise."""
+    """Return the mask of the pixels away from holes; `roughness` is the absolute Laplacian of the scan."""
     local_roughness = uniform_filter(roughness, size=5)
-    is_quiet = local_roughness < MIN_RELATIVE_NOISE * np.quantile(local_roughness, 0.6)
-    # The minimum drops quiet specks; the maximum restores the wide regions, and adds their edges.
+    typical_roughness = np.quantile(local_roughness, 0.6)
+    is_quiet = local_roughness < MIN_RELATIVE_NOISE * typical_roughness
+    # The erosion drops small quiet specks. The dilation restores the wide regions, and adds their edges.
     holes = maximum_filter(minimum_filter(is_quiet, size=7), size=11 + 2 * HOLE_EDGE_WIDTH)
+    # If holes cover nearly everything, use the whole image after all.
     return np.asarray(~holes if holes.mean() < 0.9 else np.ones_like(holes))
 
 
@@ -205,7 +212,7 @@ def _assemble_noise(removed: Image, slope: Image) -> Image:
     # Draw one of these for each position, and flip it at random, so that no pattern repeats.
     generator = np.random.default_rng(0)
     counts = len(rows), len(columns)
-    chosen = generator.choice(patches, counts)
+    chosen = generator.choice(patches, counts)  # (patch rows, patch columns, y, x)
     for axis in (2, 3):
         flipped = generator.random(counts) < 0.5
         chosen[flipped] = np.flip(chosen, axis)[flipped]

@@ -1,7 +1,7 @@
 """Evaluate a denoiser against a second scan of the same field, whose noise is independent of the first.
 
-* The fine structure that two scans have in common is tissue. Whatever part of it is missing from the restored
-  first scan was removed by the denoiser, whatever the noise is like.
+* *Fine structure* is the high-pass filtered image. The part of it that two scans have in common is tissue. If
+  some of that is missing from the restored first scan, the denoiser removed it. This holds for any noise.
 * The resolution is where the Fourier ring correlation of two images falls below 1/7. It is measured for the
   two scans and for the two restored ones. Detail that a model adds to both counts as real, so the resolution
   after restoration may be too good.
@@ -28,9 +28,10 @@ class ScanComparison:
     """A comparison of two scans of one window, and of their restorations.
 
     * displacement: the distance by which the second scan is displaced, in pixels.
-    * kept: the mean product of the fine structures of the second scan and of the restored first scan.
-    * shared: the same for the second scan and the first scan itself.
-    * rings: sums for the Fourier ring correlation of the scans, and of the restored ones.
+    * kept: the covariance of the fine structure of the second scan with that of the restored first scan.
+    * shared: the covariance of the fine structure of the two scans.
+    * rings: the sums over each ring of the spectrum, from which the Fourier ring correlation follows; one
+      array for the two scans, and one for their restorations.
     """
 
     displacement: float

@@ -1,8 +1,11 @@
 """Compare a measured slice with the result at its position, which should differ from it only by noise.
 
-The result is averaged over the thickness of the slice. Its fine structure is compared with that of the slice
-after denoising, since the noise of the slice would count as lost. On real sections of cortex, `vemdiffuse@7`
-keeps 88 % of that contrast, and two thirds of the lumen of their vesicles are gone; version 4 keeps 98 %.
+The restored volume has thinner slices, so it is averaged over the thickness of the measured one. The contrast
+of its fine structure, a difference of Gaussians, is then compared with that of the measured slice. That slice
+is denoised first, since its noise would otherwise count as lost structure.
+
+For scale: on real sections of cortex, the model `vemdiffuse@7` keeps 88 % of this contrast, and two thirds of
+the lumen of the vesicles are gone; `vemdiffuse@4` keeps 98 %.
 """
 
 from __future__ import annotations
@@ -68,6 +71,7 @@ def restore_section(
 
 def _relative_contrast(image: Image, reference: Image) -> float:
     """Return the contrast of an image's fine structure relative to a reference, or 1 if that has none."""
+    # This is the slope of a regression of the image's band-pass detail on that of the reference.
     detail, reference_detail = (
         gaussian_blur(plane, FINE_SIGMA) - gaussian_blur(plane, COARSE_SIGMA) for plane in (image, reference)
     )

@@ -1,7 +1,12 @@
 """Test in the frequency domain whether a denoiser invents detail, and whether it erases lattices.
 
-The best estimate of a Gaussian random field is a linear filter of it. So whatever a denoiser draws into such
-a field that no linear filter explains is invented. Images are (y, x).
+* Invented detail: the denoiser is given a Gaussian random field, which is noise with the spectrum of the
+  image but without any shapes. The optimal denoiser of such a field is a linear filter, so any part of the
+  result that no linear filter explains is invented.
+* A *lattice* is a periodic pattern, which shows as isolated peaks (Bragg peaks) in the power spectrum. If the
+  *removed part*, the image minus its restoration, has such peaks, the denoiser has weakened a lattice.
+
+Images are (y, x).
 """
 
 from __future__ import annotations
@@ -22,7 +27,7 @@ MIN_PEAK_RATIO = 25.0
 LONGEST_PERIOD = 20
 """Longest period that is looked for, in pixels."""
 MIN_LATTICE_FRACTION = 0.01
-"""Smallest fraction of a lattice in the variance of the removed part."""
+"""Fraction of the variance of the removed part that its peaks must exceed to count as a lattice."""
 
 
 class InventedDetail(NamedTuple):
@@ -52,8 +57,11 @@ def random_field(image: Image, seed: int = 0) -> Image:
     amplitude = np.abs(np.fft.fft2(image - image.mean()))
     power = _power_spectrum(image)
     peaks = _peak_neighbourhoods(power)
-    if peaks.any():  # without a window, they leak into the whole spectrum
+    if peaks.any():
+        # Without a window, peaks leak into the whole spectrum. So use the Hann-windowed spectrum without its
+        # peaks, and make up for the power that the window takes away.
         amplitude = np.sqrt(np.where(peaks, 0, power)) / np.sqrt(np.mean(_hann_window(image.shape) ** 2))
+    # The phases are those of white noise, whose symmetry keeps the field real.
     white = np.fft.fft2(np.random.default_rng(seed).normal(size=image.shape))
     spectrum = amplitude * np.exp(1j * np.angle(white))
     return np.asarray(np.fft.ifft2(spectrum).real + image.mean())
@@ -66,18 +74,19 @@ def measure_invention(image: Image, denoise: Callable[[Image], Image]) -> Invent
 
     # Fit the best linear filter from locally averaged spectra, and subtract what it explains.
     before, after = (np.fft.fft2(part - part.mean()) for part in (field, restored))
-    sigmas = [max(side / 64, 1) for side in image.shape]
+    sigmas = [max(side / 64, 1) for side in image.shape]  # in frequency bins
     cross_power, power = (
         gaussian_filter((spectrum * before.conj()).real, sigmas, mode="wrap") for spectrum in (after, before)
     )
-    unexplained = np.fft.ifft2(after - cross_power / np.maximum(power, 1e-30) * before).real
+    transfer_function = cross_power / np.maximum(power, 1e-30)
+    unexplained = np.fft.ifft2(after - transfer_function * before).real
 
-    # Measure the fine part of the rest, away from the edges.
+    # High-pass filter the unexplained part, and measure its contrast away from the edges.
     inner = tuple(
         slice(min(IGNORED_BORDER, length // 4), length - min(IGNORED_BORDER, length // 4))
         for length in image.shape
     )
-    detail = (unexplained - gaussian_filter(unexplained, 2))[inner]
+    detail = (unexplained - gaussian_filter(unexplained, sigma=2))[inner]
     return InventedDetail(field, restored, float(detail.std() / (field.std() or 1)))
 
 
@@ -85,7 +94,8 @@ def find_lost_lattice(scan: Image, restored: Image) -> LostLattice | None:
     """Return the strongest periodic pattern in what was removed from a scan, if there is one."""
     removed = _power_spectrum(scan - restored)
     peaks = _peak_mask(removed)
-    if removed[maximum_filter(peaks, size=3, mode="wrap")].sum() <= MIN_LATTICE_FRACTION * removed.sum():
+    peak_power = removed[maximum_filter(peaks, size=3, mode="wrap")].sum()
+    if peak_power <= MIN_LATTICE_FRACTION * removed.sum():
         return None
     strongest = np.unravel_index(np.where(peaks, removed, 0).argmax(), removed.shape)
     lost = np.sqrt(removed[strongest] / _power_spectrum(scan)[strongest])
@@ -108,15 +118,17 @@ def _power_spectrum(image: Image) -> Image:
 
 
 def _peak_neighbourhoods(power: Image) -> NDArray[np.bool_]:
+    """Return the mask of a spectrum's peaks, dilated to 5 x 5 frequency bins."""
     return np.asarray(maximum_filter(_peak_mask(power), size=5, mode="wrap"))
 
 
 def _peak_mask(power: Image) -> NDArray[np.bool_]:
     """Return the mask of a spectrum's isolated peaks, without the ridges of scan lines and stripes."""
+    # A running median along each axis follows the ridges, but not the peaks. Spectra wrap around.
     background = np.maximum(*(median_filter(power, size, mode="wrap") for size in ((1, 21), (21, 1))))
-    background = np.maximum(
-        background, gaussian_filter(np.minimum(power, 4 * background), 6, mode="wrap") * 0.7
-    )
+    # Where the medians happen to be low, raise them to 0.7 times the local mean power with its peaks clipped.
+    local_mean = gaussian_filter(np.minimum(power, 4 * background), sigma=6, mode="wrap")
+    background = np.maximum(background, local_mean * 0.7)
     return np.asarray(
         (power > MIN_PEAK_RATIO * background) & (_frequencies(power.shape) > 1 / LONGEST_PERIOD)
     )

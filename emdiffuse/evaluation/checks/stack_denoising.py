@@ -1,4 +1,9 @@
-"""Compare ways to denoise a stack by their errors, which are estimated from neighbouring slices."""
+"""Compare ways to denoise a stack by their errors, which are estimated from neighbouring slices.
+
+Here a *stack* is one slice followed by its neighbours in order of distance: the two adjacent slices, then the
+two beyond them, and so on. A method denoises the first slice. An *estimator* belongs to one stack, and
+estimates the squared error of any method on it without a clean image.
+"""
 
 from __future__ import annotations
 
@@ -32,6 +37,7 @@ def compare_denoisers(stacks: Sequence[FloatArray], model: RestorationModel) -> 
 
     The result is None if the slices differ too much to separate their noise from the tissue.
     """
+    # Use only the stacks whose neighbours help a Wiener filter, and give up if they are fewer than half.
     estimators = []
     for stack in stacks:
         wiener = WienerFilter(stack, posterior_mean(model, stack[0]))
@@ -45,8 +51,8 @@ def compare_denoisers(stacks: Sequence[FloatArray], model: RestorationModel) -> 
 
     as_volume, alone = model_errors(estimators, model)
     errors = {"volume": as_volume}
-    for axes, name in enumerate(("gaussian_2d", "gaussian_3d"), start=1):
-        errors[name] = gaussian_error(*best_sigmas(gaussian_error, axes))
+    for sigma_count, name in enumerate(("gaussian_2d", "gaussian_3d"), start=1):
+        errors[name] = gaussian_error(*best_sigmas(gaussian_error, sigma_count))
     if min(alone, *errors.values()) <= 0:
         return None
     return {name: round(10 * log10(alone / error), 2) for name, error in errors.items()}
@@ -57,8 +63,9 @@ def _total_error(estimators: Sequence[ErrorEstimator], method: StackDenoiser) ->
 
 
 def _gaussian_denoise(in_plane: float, along_z: float, stack: FloatArray) -> FloatArray:
-    """Return the first slice of a smoothed stack, whose other slices follow in pairs by their distance."""
-    distances = (np.arange(len(stack)) + 1) // 2
+    """Return the first slice of a stack after a Gaussian filter with the sigmas `in_plane` and `along_z`."""
+    distances = (np.arange(len(stack)) + 1) // 2  # 0, 1, 1, 2, 2, ...
+    # Give all slices the mean brightness of the first.
     centred = stack - stack.mean(axis=(1, 2), keepdims=True) + stack[0].mean()
     average = np.average(centred, axis=0, weights=np.exp(-0.5 * (distances / max(along_z, 0.01)) ** 2))
     return np.asarray(gaussian_filter(average, in_plane))

@@ -43,7 +43,10 @@ def restoration_name(config: Config, restoration: Restoration) -> str:
 
 
 def _weights_name(model: Model) -> str | None:
-    """Return the name of a shipped model, a file of weights or their experiment; None if it is trained."""
+    """Return the name of a model's given weights, or None if the project trains the model itself.
+
+    Weights in a folder ``best`` take the name of the training run that holds it.
+    """
     if model.weights is None:
         return None
     path = Path(model.weights)
@@ -60,12 +63,14 @@ def describe_data_kind(config: Config, datasets: Iterable[str], degraded: bool =
 
     `degraded` means that a simulated degradation is applied to them later.
     """
+    # For each dataset, the set of its simulated parts: the specimen, the degradation, both or neither.
     parts = [
         _simulated_parts_of_dataset(config, name) | ({DEGRADATION} if degraded else set())
         for name in datasets
     ]
 
     def kind(part: str) -> str:
+        """Return "real", "simulated", or "real and simulated" if the datasets differ in this part."""
         return " and ".join(sorted({"simulated" if part in simulated else "real" for simulated in parts}))
 
     acquisition = "as acquired" if kind(DEGRADATION) == "real" else f"{kind(DEGRADATION)} degradation"

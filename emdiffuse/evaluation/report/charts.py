@@ -1,4 +1,8 @@
-"""Line charts of the report, as plain values for the template."""
+"""Line charts of the report, as plain values for the HTML template, which draws them as SVG.
+
+A *depth* chart stands beside the side view of a stack, so its slices run from top to bottom. As in all of
+SVG, y points down.
+"""
 
 from __future__ import annotations
 
@@ -15,6 +19,12 @@ MAX_DEPTH_BINS = 250
 """Maximum number of bins of a curve along z. Each keeps its extremes, so that one odd slice stays visible."""
 MIN_RELATIVE_RANGE = 0.4
 """Minimum range of such a curve's axis, relative to its values, so that a steady measure looks steady."""
+PLOT_WIDTH = 300
+"""Width of a line chart, in SVG units."""
+PLOT_HEIGHT = 150
+"""Height of a line chart, in SVG units."""
+LABEL_SPACING = 12
+"""Minimum vertical distance between the labels of two lines, in SVG units."""
 
 
 def training_chart(title: str, history: list[dict[str, Any]], keys: dict[str, str]) -> dict[str, Any] | None:
@@ -30,16 +40,17 @@ def training_chart(title: str, history: list[dict[str, Any]], keys: dict[str, st
 
 
 def line_chart(title: str, lines: dict[str, list[tuple[float, float]]], end_format: str) -> dict[str, Any]:
-    """Return a line chart from x = 0, in units of a 300 x 150 plot; empty lines are omitted.
+    """Return a line chart from x = 0, in SVG units; empty lines are omitted.
 
     * lines: the (x, y) points of each line, by its label
-    * end: the format string that labels the last x
+    * end_format: the format string that labels the last x
     """
     lines = {label: points for label, points in lines.items() if points}
     xs, ys = zip(*(point for points in lines.values() for point in points), strict=True)
     last_x = max(max(xs), 1)
 
-    # Choose a round step between the ticks, and extend the y axis to whole steps.
+    # Choose the step between ticks: 1, 2, 5 or 10 times a power of ten, so that the values span at most four
+    # steps. Then extend the y axis to whole steps.
     low = min(ys)
     high = max(ys)
     step = 10.0 ** math.floor(math.log10(max(high - low, abs(high) * 1e-3, 1e-9)))
@@ -49,14 +60,15 @@ def line_chart(title: str, lines: dict[str, list[tuple[float, float]]], end_form
     digits = max(0, -math.floor(math.log10(step)))
 
     def to_pixels(x: float, y: float) -> tuple[float, float]:
-        return round(300 * x / last_x, 1), round(150 * (top - y) / (top - bottom), 1)
+        return round(PLOT_WIDTH * x / last_x, 1), round(PLOT_HEIGHT * (top - y) / (top - bottom), 1)
 
     polylines = {label: [to_pixels(*point) for point in points] for label, points in lines.items()}
 
-    # Put each label at the end of its line, but at least 12 units below the previous label.
+    # From top to bottom, put each label at the end of its line, but far enough below the previous label.
+    end_y = {label: polyline[-1][1] for label, polyline in polylines.items()}
     label_y: dict[str, float] = {}
-    for label, polyline in sorted(polylines.items(), key=lambda line: line[1][-1][1]):
-        label_y[label] = max([polyline[-1][1], *(y + 12 for y in label_y.values())])
+    for label in sorted(end_y, key=end_y.__getitem__):
+        label_y[label] = max([end_y[label], *(y + LABEL_SPACING for y in label_y.values())])
     return {
         "title": title,
         "end": end_format.format(last_x),
@@ -78,7 +90,9 @@ def depth_profile(lines: list[NDArray[Any]]) -> dict[str, Any] | None:
         return None
     low = float(values.min())
     high = float(values.max())
-    margin = max(MIN_RELATIVE_RANGE * (abs(high) or 5) - (high - low), 0) / 2
+    # Widen a narrow range on both sides, but do not extend it below zero.
+    min_range = MIN_RELATIVE_RANGE * (abs(high) or 5)
+    margin = max(min_range - (high - low), 0) / 2
     low = max(low - margin, min(low, 0))
     high += margin
     paths = [_svg_path(100 * (line - low) / (high - low)) for line in lines]
@@ -88,15 +102,15 @@ def depth_profile(lines: list[NDArray[Any]]) -> dict[str, Any] | None:
 def _svg_path(xs: NDArray[Any]) -> str:
     """Return the SVG path through the extremes of each bin of slices, with a break at bins of only NaN."""
     steps = []
-    command = "M"
+    command = "M"  # in SVG, M moves to a point, and L draws a line to it
     for bin_slices in np.array_split(np.arange(len(xs)), min(MAX_DEPTH_BINS, len(xs))):
         finite_slices = bin_slices[np.isfinite(xs[bin_slices])]
         if not finite_slices.size:
             command = "M"
             continue
-        for z in sorted(
-            {finite_slices[xs[finite_slices].argmin()], finite_slices[xs[finite_slices].argmax()]}
-        ):
+        values = xs[finite_slices]
+        extremes = {finite_slices[values.argmin()], finite_slices[values.argmax()]}
+        for z in sorted(extremes):
             steps.append(f"{command}{xs[z]:.0f} {1000 * (z + 0.5) / len(xs):.0f}")
             command = "L"
     return "".join(steps)
@@ -111,7 +125,7 @@ def depth_bands(slices: Iterable[int], count: int) -> list[tuple[float, float]]:
 
 def depth_ticks(count: int, max_ticks: int) -> dict[int, float]:
     """Return up to `max_ticks` round slice numbers, each with its position in percent."""
-    power = 10 ** max(len(str(count)) - 2, 0)
+    power = 10 ** max(len(str(count)) - 2, 0)  # the place value of the second digit of `count`
     step = next(
         power * multiple for multiple in (1, 2, 5, 10, 20, 50) if count <= max_ticks * power * multiple
     )

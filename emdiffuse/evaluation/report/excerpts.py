@@ -4,7 +4,8 @@ Conventions
 -----------
 * The *excerpt* of a restoration holds the region of its input and ground truth that the last report showed,
   with a margin for the filters of the baselines. It is valid until the result or its evaluation changes.
-* A report that is made from an excerpt shows the same region, or its middle if there is less room.
+* A *view* (`RestorationView`) is the volumes of a restoration together with the region that is shown. A
+  report that is made from an excerpt shows the same region, or its middle if its size budget is smaller.
 * Of every intermediate store, a copy of the metadata is kept as well.
 """
 
@@ -67,7 +68,7 @@ class ExcerptHeader(Section):
 def save_excerpt(config: Config, restoration: Restoration, results: Path, view: RestorationView) -> None:
     """Save the voxels of the input and the ground truth that a view can show."""
     viewer_box = view.slices(MAX_VIEWER_SLICES), *view.box[1:]
-    # side views show the whole box
+    # The slice viewer shows only some slices, but the xz and yz planes of a volume span the whole box.
     shown_box = viewer_box if view.images else bounding_box([viewer_box, view.box])
     regions = {"input": _input_region(view, shown_box)}
     if "truth" in view.volumes:
@@ -142,6 +143,7 @@ def _input_region(view: RestorationView, shown: Box) -> Box:
     slices, *window = shown
     grid = view.grid
     if isinstance(grid, SliceGrid):
+        # Take all acquired slices that the widest interpolation, the spline, needs for these output slices.
         first = max(grid.gap_of(slices.start) - SPLINE_RADIUS, 0)
         last = min(grid.gap_of(slices.stop - 1) + SPLINE_RADIUS, grid.gaps)
         slices = slice(grid.bounding_slices[first], grid.bounding_slices[last] + 1)

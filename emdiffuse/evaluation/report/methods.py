@@ -56,7 +56,10 @@ REFERENCES = {
 
 
 def methods_paragraphs(results: Path, restorations: list[RestorationRow]) -> list[tuple[str, str]]:
-    """Return each distinct methods paragraph with its tests, after the names of the datasets it describes."""
+    """Return a pair (names of datasets, text) for each distinct methods paragraph.
+
+    The text is the paragraph, followed by a sentence on how each of its restorations was tested.
+    """
     groups = defaultdict(list)
     for row in restorations:
         stored_paragraph = read_methods_paragraph(layout.restored_store(results, row.name, row.item.label))
@@ -121,12 +124,16 @@ def _describe_gain(gain: Gain) -> str:
 
 def cited_references(config: Config, evaluations: list[dict[str, Any]]) -> list[tuple[str, str, str]]:
     """Return the publications that this run is based on."""
+    # A sampler is named in the configuration, or in brackets in the description of an estimator.
     samplers: list[str] = [
         restoration.sampler.name for restoration in config.restorations if restoration.sampler.name
     ]
     samplers += [
         key for key in REFERENCES if any(f"({key})" in evaluation["estimator"] for evaluation in evaluations)
     ]
+
+    # Collect the names of the evaluations' entries, methods and measured metrics; some are keys of
+    # `REFERENCES`.
     used = {"calibration" for restoration in config.restorations if restoration.calibration}
     for evaluation in evaluations:
         used.update(evaluation, evaluation["methods"])

@@ -1,4 +1,9 @@
-"""The first screen of the report: a table of all restorations, one row each."""
+"""The first screen of the report: a table of all restorations, one row each, and a summary.
+
+A restoration is tested by an *evaluation* against ground truth, or else by a *check* without it. Its
+*outcome* is a key such as "better". A *predicate* puts the outcome in words, and completes the sentence "The
+restoration ...". The *shipped* model is the pretrained one that comes with emdiffuse.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +23,7 @@ from emdiffuse.runtime.wording import abbreviated_list, spell_count
 from emdiffuse.stores.findings import Finding
 
 IRREGULAR_PLURALS = {"is": "are", "has": "have"}
-"""The verbs of the predicates whose plural does not simply lack the final s."""
+"""The plurals of irregular verbs; all other verbs just lose their final s."""
 TRUTH_PREDICATES = {
     "better": "is better than the best classical method",
     "worse": "is worse than the best classical method",
@@ -56,6 +61,13 @@ class RestorationRow:
     * findings: the defects of its stack.
     * number: its position in the configuration, counted from 1.
     * choices: the decisions between a trained model and its fallback.
+
+    The template also reads these attributes:
+
+    * done, trust: a few words on the task, and on the uncertainty.
+    * warns: whether the outcome deserves a warning.
+    * is_open: whether a defect of the stack reaches the result.
+    * repeats: whether it scores exactly as a restoration by the shipped model does.
 
     `restorations.restoration_rows` adds what comes from the voxels: the `procedure`, and for some rows
     `thumbnails` or a `section`.
@@ -106,6 +118,8 @@ class RestorationRow:
 
 
 def _is_sample_beside_mean(config: Config, item: Restoration) -> bool:
+    """Return whether a restoration is one diffusion sample, and its model also made a mean of the dataset."""
+
     def is_sample(restoration: Restoration) -> bool:
         return restoration.sampler.draws and restoration.sampler.samples == 1
 

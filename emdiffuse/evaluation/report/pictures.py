@@ -5,8 +5,11 @@ Conventions
 * All images of a restoration show the same region, around the middle of the volume, with the same contrast:
   percentiles of the ground truth, or of the input without one. A pixel is a voxel; in xz and yz planes z
   points down.
-* The input is shown as its nearest real slice, so that the gaps are visible.
-* Images are WebP, lossless unless they would exceed their budget; nothing is burned into them.
+* *Real* or *measured* slices are the acquired ones; a restoration *generates* slices in the *gaps* between
+  them. The input is shown as its nearest real slice, so that the gaps are visible.
+* A *method* is anything that can be shown: the input, a classical baseline, a restoration, or the truth.
+* Images are WebP, lossless unless they would exceed their *budget* of bytes. Labels and scale bars are not
+  drawn into them, but added by the HTML template.
 * Memory is bounded by the region shown, not by the volume.
 """
 
@@ -48,7 +51,7 @@ WEBP_QUALITIES = (None, 98, 96, 94, 92, 90, 87, 84, 80, 75, 68, 60)
 LOSSLESS_OPTIONS: dict[str, Any] = {"lossless": True, "level": 25, "method": 2}
 """Low encoder effort: on EM images the default takes three times as long and saves 0.3 %."""
 BYTES_PER_PIXEL = 16
-"""Bytes per pixel of the region that all images together may take, with few slices in the viewer."""
+"""Bytes that all images of a restoration need together, per pixel of its region, if few slices are shown."""
 MAX_REGION_SIDE = 320
 """Largest side of the region that is shown, in pixels."""
 CARD_BYTES = 200_000
@@ -111,7 +114,7 @@ class RestorationView:
 
     @property
     def baseline(self) -> str:
-        """The classical method to show beside the result; only ground truth can tune the smoothed one."""
+        """The classical method to show beside the result: tuned smoothing if a ground truth allowed it."""
         if self.smoothing:
             return "smoothed"
         if self.images:
@@ -138,11 +141,11 @@ class RestorationView:
         return slice_around(self.middle[0], count, slice(0, self.grid.length))
 
     def read(self, name: str, box: Box) -> NDArray[np.float32]:
-        """Return a box of a volume, or of the interpolated input (nearest for `input`)."""
+        """Return a box of a method, in output voxels; baselines and the input are interpolated on demand."""
         if name == "smoothed" and self.smoothing:
             values = self.smoothing.compute(self.input.array, self.grid, box, self.scale)
         elif name == "input" or name not in self.volumes:
-            with np.errstate(invalid="ignore"):  # without ground truth, NaN voxels were never refused
+            with np.errstate(invalid="ignore"):  # only an evaluation refuses NaN, so there may be some
                 values = compute_baseline(name, self.input.array, self.grid, box, self.scale)
         else:
             values = self.volumes[name].array[box]
@@ -223,7 +226,7 @@ def _display_limits(volumes: dict[str, Volume], window: Sequence[slice]) -> tupl
     reference = volumes.get("truth", volumes["input"]).array
     scale = volumes["restored"].array.shape[1] // reference.shape[1]
     window = downscale_box(window, scale)
-    indices = np.unique(np.linspace(0, reference.shape[0] - 1, 16).astype(int))
+    indices = np.unique(np.linspace(0, reference.shape[0] - 1, 16).astype(int))  # evenly spaced slices
     sample = [reference[(slice(z, z + 1), *window)] for z in indices.tolist()]
     return display_limits(np.concatenate(sample))
 
@@ -248,7 +251,7 @@ def side_by_side(view: RestorationView, names: Sequence[str], budget: int) -> di
 def overview_pictures(view: RestorationView, evaluation: dict[str, Any] | None) -> dict[str, Any]:
     """Return the pictures of the input, the best or usual baseline, the result, a sample and the truth."""
     baseline = evaluation["best"]["psnr"]["method"] if evaluation else view.baseline
-    if baseline in ("input", "bm3d"):  # one is shown anyway, and the other may not be installed
+    if baseline in ("input", "bm3d"):  # the input is shown anyway, and BM3D may not be installed
         baseline = view.baseline
     truth = ["truth"] if "truth" in view.volumes else []
     sample = ["sample"] if view.images and view.sample is not None else []
@@ -274,6 +277,8 @@ def panel_rows(
     if view.sample is not None:
         compared = {name: xy_row.cells[name] for name in names if name in ("restored", "truth")}
         rows.append(xy_row._replace(kind="sample", cells={"sample": view.sample, **compared}))
+
+    # With a truth, add the errors and the segmentations; without one, compare with a measured slice.
     max_error = None
     if "truth" in xy_row.cells:
         differences = _row_of_differences(view, xy_row)
@@ -319,11 +324,12 @@ def _row_of_plane(view: RestorationView, names: list[str], plane: str) -> _Panel
 
 def _row_of_section(view: RestorationView, grid: SliceGrid) -> _PanelRow:
     """Return a measured slice, the result averaged over its thickness, and their difference on mid-grey."""
-    z, _ = grid.beside(view.middle[0])
+    z, _ = grid.beside(view.middle[0])  # the measured slice before the middle gap
     window = view.box[1:]
     first, weights = grid.integration_weights(z)
     (measured,) = np.nan_to_num(view.input.array[slice(z, z + 1), *window].astype(np.float32))
-    averaged = np.tensordot(weights, view.read("restored", (slice(first, first + len(weights)), *window)), 1)
+    covered_slices = slice(first, first + len(weights))
+    averaged = np.tensordot(weights, view.read("restored", (covered_slices, *window)), axes=1)
     removed = measured - averaged + np.mean(view.contrast)
     cells = {"measured": measured, "averaged": averaged, "removed": removed}
     return _PanelRow("section", f"slice {z}", cells, view.contrast)
@@ -337,7 +343,7 @@ def _row_of_differences(view: RestorationView, xy_row: _PanelRow) -> _PanelRow:
     if white > 1:
         white = float(np.ceil(white))
     if "uncertainty" in view.volumes:
-        errors["uncertainty"] = view.plane("uncertainty", 0)
+        errors["uncertainty"] = view.plane("uncertainty", axis=0)
     return _PanelRow("difference", xy_row.position, errors, (0, white or 1.0))
 
 
@@ -366,6 +372,7 @@ def encode_webp(pictures: list[NDArray[np.uint8]], budget: int) -> list[str]:
     def fits(level: int) -> bool:
         return sum(len(data) for data in encoded(level)) <= budget
 
+    # Try lossless first, and then bisect the lossy qualities. The lowest is taken even if it does not fit.
     best = 0 if fits(0) else bisect_left(range(len(WEBP_QUALITIES) - 1), True, lo=1, key=fits)
     return [data_uri(data) for data in encoded(best)]
 

@@ -2,7 +2,9 @@
 
 * ``results/benchmarks/{stage}/{what}.tsv`` is one job: its wall time in seconds (``s``) and its peak memory
   (``max_rss``, MiB). The time of an interrupted and resumed job counts from its last start.
-* Workers are ``...-1-of-4.tsv``; files of an earlier run with another number of workers are ignored.
+* If several workers share a job, each has a file such as ``{what}-1-of-4.tsv``. Files of an earlier run with
+  another number of workers are ignored.
+* A *stage*, such as "Restore", consists of one or more Snakemake *rules*.
 * For a training run, the time that it recorded itself, over all its starts and without queueing, is used.
 """
 
@@ -31,11 +33,12 @@ from emdiffuse.stores.provenance import read_raw_metadata
 MAX_LISTED_NAMES = 5
 """Maximum number of names in a list."""
 StageEntries = Iterator[tuple[str, str, str]]
-"""Entries of a stage, a sentence on what it did, and a name for the placeholder in that sentence."""
+"""Triples of a stage, a sentence on what it did, and a name to fill in for the ``{}`` in that sentence."""
 
 
 def pipeline_rows(config: Config, results: Path, times: list[dict[str, Any]]) -> list[dict[str, Any]]:
     """Return a row for each stage that had any work; `times` are the `stage_times` of the rules."""
+    # Collect the names by stage and sentence, so that each sentence appears once, with all its names.
     stages: dict[str, dict[str, list[str]]] = {stage: defaultdict(list) for stage in RULES_BY_STAGE}
     for stage, sentence, name in (
         *_preparation_entries(config, results),
@@ -150,12 +153,12 @@ def stage_times(results: Path, names: set[str], training: dict[str, float]) -> l
 
 def _benchmarked_jobs(folder: Path, names: set[str]) -> Iterator[tuple[str, dict[str, str]]]:
     """Yield the subject and the benchmark of each job of a rule; for workers only those of the newest run."""
-    newest_run: dict[str, str] = {}
+    newest_worker_count: dict[str, str] = {}
     for path in sorted(folder.glob("*.tsv"), key=os.path.getmtime, reverse=True):
         worker = re.fullmatch(r"(.+)-\d+-of-(\d+)", path.stem)
         name, workers = worker.groups() if worker else (path.stem, "1")
-        newest_run.setdefault(name, workers)
-        if name in names and workers == newest_run[name]:
+        newest_worker_count.setdefault(name, workers)
+        if name in names and workers == newest_worker_count[name]:
             lines = path.read_text(encoding="utf-8").splitlines()
             for job in csv.DictReader(lines, delimiter="\t"):
                 yield name, job

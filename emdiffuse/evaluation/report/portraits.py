@@ -1,6 +1,9 @@
-"""The *portrait* of a stack: its side view, per-slice curves and pictures of findings, for the report.
+"""Make and cache the *portrait* of a stack, which is all that the report shows of the acquired slices.
 
-It is kept among the excerpts, so that a later report reads no voxel of the store, which may be deleted.
+A portrait has a side view (an xz plane), curves of per-slice measures such as noise, and pictures of the
+*findings*, which are the detected defects. It is saved in a small file, so that a later report reads no voxel
+of the stores, which may be deleted. The *acquired* store holds the slices as they were converted from the raw
+files, and the *registered* store holds them after alignment.
 """
 
 from __future__ import annotations
@@ -83,6 +86,7 @@ def load_or_make_portrait(results: Path, dataset: str) -> StackPortrait | None:
     volumes = [open_volume(store) for store in stores if is_finished(store)]
     if not volumes:
         return None
+    # If only one of the two stores remains, it serves as both.
     portrait = _make_portrait(volumes[0], volumes[-1], dataset_findings(results, dataset), stores_hash)
     arrays = {"header": portrait.header.model_dump_json(), "side": portrait.side}
     with suppress(*WRITE_ERRORS):
@@ -101,7 +105,8 @@ def _portrait_from_arrays(arrays: dict[str, NDArray[Any]]) -> StackPortrait | No
 def _make_portrait(
     acquired: Volume, registered: Volume, findings: list[Finding], stores_hash: str
 ) -> StackPortrait:
-    # Take the curves of the slices. Stores of earlier versions still have to be examined.
+    # Take the curves of the slices. Earlier versions did not look for defects, so for their stores that is
+    # done here, unless they are too large.
     array = acquired.array
     is_examined = acquired.facts.findings is not None
     curves = dict.fromkeys(SLICE_MEASURES, np.full(array.shape[0], np.nan, np.float32))
@@ -112,8 +117,8 @@ def _make_portrait(
         curves = {name: getattr(measures, name) for name in SLICE_MEASURES}
         if not is_examined:
             with suppress(DataError):  # slices with NaN cannot be compared
-                odd, _ = classify_slices(CachedVolume(acquired))
-                changes = findings_of_damage(odd.damage)
+                odd_slices, _ = classify_slices(CachedVolume(acquired))
+                changes = findings_of_damage(odd_slices.damage)
             changes += find_changes(record, affected_slices(changes))
 
     # Collect the pictures of all findings.

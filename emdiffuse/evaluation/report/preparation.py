@@ -32,7 +32,10 @@ TRAINING_FORMATTERS: dict[str, Callable[[Any], str]] = {
 
 
 def datasets_with_alignment_section(config: Config) -> list[str]:
-    """Return the pairs, and the volumes that are only trained on; restored stacks have their own section."""
+    """Return the datasets of image pairs, and the volumes that are only used for training.
+
+    The alignment of a restored stack is shown in the section on that stack instead.
+    """
     stacks = set(stack_datasets(config))
     return [name for name in used_datasets(config) if not (config.datasets[name].images or name in stacks)]
 
@@ -43,7 +46,8 @@ def alignment_sections(config: Config, results: Path) -> list[dict[str, Any]]:
         name: read_json(layout.alignment_quality(results, name))
         for name in datasets_with_alignment_section(config)
     }
-    names = sorted(qualities, key=lambda name: (qualities[name] or {}).get("aligned") is not False)
+    misaligned = {name for name in qualities if (qualities[name] or {}).get("aligned") is False}
+    names = sorted(qualities, key=lambda name: name not in misaligned)
     return [
         {
             "name": name,

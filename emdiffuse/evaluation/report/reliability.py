@@ -1,7 +1,9 @@
 """The report's section on how far to trust a restoration: sentences and curves, as plain values.
 
-`evaluation.trust` measures coverage and sparsification, and the stage `pyramid` computes the reliability
-scores. Without ground truth, only these scores are shown.
+* The *reliability score* of a slice summarises its predicted uncertainty. It needs no ground truth, and comes
+  from the stage `pyramid`.
+* *Coverage* is the fraction of true values within the predicted intervals. *Sparsification* is the error that
+  remains as the most uncertain voxels are removed. Both need ground truth; `evaluation.trust` measures them.
 """
 
 from __future__ import annotations
@@ -88,7 +90,7 @@ def _describe_guarantee(calibration: dict[str, Any]) -> str:
 def _describe_coverage(trust: dict[str, Any], evaluation: dict[str, Any]) -> list[str]:
     """Return the promised and the observed coverage, and the groups with less than promised."""
     calibration = trust["calibration"]
-    overall = trust["coverage"][0]
+    overall = trust["coverage"][0]  # the first group is all voxels
     undercovered = "; ".join(trust["doubtful"])
     return [
         _describe_guarantee(calibration),

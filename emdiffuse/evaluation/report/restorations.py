@@ -1,4 +1,10 @@
-"""The content of the report for each restoration: text, tables and images, within a budget of bytes."""
+"""The content of the report for each restoration: text, tables and images, within a budget of bytes.
+
+Every restoration has a *row* in the overview table. Some also have a detailed *section*, with *panels* (rows
+of still images) and an interactive slice *viewer*, and a *card* of pictures on the first screen. All images
+come from a *view*, which is the restoration's volumes together with the region that is shown. An *excerpt* is
+a saved copy of that region, which stands in for stores that were deleted.
+"""
 
 from __future__ import annotations
 
@@ -84,7 +90,7 @@ def restoration_rows(
 
     # A long table has thumbnails, which take at most half of the budget.
     if len(rows) > MAX_DETAILED_SECTIONS:
-        step = math.ceil(len(rows) * THUMBNAIL_BYTES / (budget // 2))
+        step = math.ceil(len(rows) * THUMBNAIL_BYTES / (budget // 2))  # only every step-th row gets them
         for index, row in enumerate(rows):
             view = _view(config, row, results, THUMBNAIL_SIDE)
             row.procedure = procedure_from_view(config, row.item, view)
@@ -164,11 +170,12 @@ def _section(
     others = [name for name in view.volumes if is_other_model(name)][:MAX_OTHERS_PICTURED]
     truth = ["truth"] if "truth" in view.volumes else []
     names = ["input", *baseline, "restored", *others, *truth]
-    panels, white = pictures.panel_rows(view, names, (budget - used) // 4, hatch_empty_regions(view))
+    panels, max_error = pictures.panel_rows(view, names, (budget - used) // 4, hatch_empty_regions(view))
     used += sum(picture_bytes(image) for panel in panels for image in panel["cells"].values())
-    viewer_data = build_viewer_data(view, config.models[item.model].task, white, budget - used)
+    viewer_data = build_viewer_data(view, config.models[item.model].task, max_error, budget - used)
     used += sum(picture_bytes(sheet["image"]) for sheet in viewer_data["sheets"].values())
 
+    # The remaining values for the template.
     weights = cited_weights(metadata, row.procedure.model)
     unit = "image" if view.images else "slice"
     section |= {
@@ -204,16 +211,16 @@ def _describe_restoration(config: Config, row: RestorationRow, view: Restoration
     source = view.input
     name = model_name(config, item.model) if model.weights else item.model
     method = f"the model {name}, {model_origin(model)}"
-    depth, _, lateral = source.voxel_size
+    slice_spacing, _, pixel_side = source.voxel_size
     unseen = _held_out_clause(item, model)
     if isinstance(view.grid, ImageStack):
-        pixels = f" with {lateral:.4g} nm pixels" if view.pixel_size else ""
+        pixels = f" with {pixel_side:.4g} nm pixels" if view.pixel_size else ""
         action = f"({plural(view.grid.length, 'image')}{pixels}) was restored"
         clean = "the clean images of these pairs" if truth == item.dataset else truth
         compared = f"The images are compared with {clean}{unseen}."
     else:
-        spacing = format_distance(depth / lateral, view.pixel_size)
-        new_spacing = f", {lateral:.4g} nm apart," if view.pixel_size else ""
+        spacing = format_distance(slice_spacing / pixel_side, view.pixel_size)
+        new_spacing = f", {pixel_side:.4g} nm apart," if view.pixel_size else ""
         action = f"({view.grid.slices} slices, {spacing} apart) was restored to {view.grid.length} slices"
         action += new_spacing
         if row.procedure.is_cubic:
@@ -229,7 +236,7 @@ def _describe_restoration(config: Config, row: RestorationRow, view: Restoration
 
 
 def _describe_real_slices(item: Restoration, view: RestorationView) -> Iterator[str]:
-    """Say how the real slices were denoised, and what texture they have if they are in the result."""
+    """Say how the acquired slices were denoised, and what texture they have if they are in the result."""
     if first_pass := view.facts.real_slices:
         yield (
             f"Its real slices were first restored by the model {first_pass.model} ({first_pass.estimator}); "
@@ -301,15 +308,17 @@ def hatch_empty_regions(view: RestorationView) -> NDArray[np.float32] | None:
     if regions is None:
         return None
     window = view.box[1:]
+    # The mask of empty regions has one value, from 0 to 255, per block of pixels. Read the blocks that the
+    # window touches, and look up the block of each pixel among them.
     layer = open_volume(view.restored.path / EMPTY_LAYER).array
     (blocks,) = layer[view.slices(1), *downscale_box(window, regions.block)]
-    y, x = (np.r_[side] // regions.block for side in window)  # the block of each pixel
-    empty = blocks[np.ix_(y - y[0], x - x[0])] > 127
+    block_rows, block_columns = (np.r_[side] // regions.block for side in window)
+    empty = blocks[np.ix_(block_rows - block_rows[0], block_columns - block_columns[0])] > 127
     if not empty.any():
         return None
-    values = view.plane("restored", 0)
-    lines = np.indices(values.shape).sum(0) % HATCH_SPACING < 2
+    values = view.plane("restored", axis=0)
+    lines = np.indices(values.shape).sum(0) % HATCH_SPACING < 2  # diagonal, two pixels wide
     black, white = view.contrast
-    # black on resin, which is bright, and white outside of the field, which is black
+    # Draw in black on resin, which is bright, and in white outside of the field, which is black.
     ink = np.where(values > (black + white) / 2, black, white).astype(values.dtype)
     return np.where(empty & lines, ink, values)

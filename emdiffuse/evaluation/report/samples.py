@@ -1,4 +1,7 @@
-"""Draw a diffusion sample of the plane that the report shows, beside the map of its uncertainty."""
+"""Draw a diffusion sample of the plane that the report shows, beside the map of its uncertainty.
+
+A restoration is usually the smooth mean of all plausible images. A sample is one of them, with its texture.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +17,10 @@ SMALL_TILES = Tiling(tile=192, halo=16, blend=16)
 
 
 def diffusion_sample(view: RestorationView) -> NDArray[np.float32] | None:
-    """Return the xy plane as `texture: 1` restores it, if the result is a mean with a predicted error."""
+    """Restore the xy plane that is shown once more, with the full texture of a sample.
+
+    Returns None unless the result is a plain mean with a predicted error.
+    """
     used_sampler = view.facts.sampler
     if not used_sampler or not used_sampler.uncertainty or used_sampler.texture or used_sampler.sharpen:
         return None
@@ -26,7 +32,7 @@ def diffusion_sample(view: RestorationView) -> NDArray[np.float32] | None:
         model = RestorationModel.load(plan.model)
         volume = open_input(plan)
         sampler = model.description.resolve(used_sampler.but(steps=None, texture=1.0))
-    except EmdiffuseError:  # a report also describes results whose model is gone, or draws no samples
+    except EmdiffuseError:  # the model may have been deleted, or be unable to draw samples
         return None
     metadata = plan.facts.but(sampler=sampler)
     plan = plan.but(facts=metadata, tiling=SMALL_TILES)

@@ -1,7 +1,8 @@
-"""Compare each trained model with the shipped model of its task, which the user would otherwise have taken.
+"""Compare each model that the user trained with the *shipped* (pretrained) model of the same task.
 
 With ground truth, a restoration is paired with the shipped model's restoration of the same dataset, if the
-configuration lists one. Without it, `check` has run both models. Validation during training never counts.
+configuration lists one. Without it, the gain comes from the *check*, a test on the data themselves that has
+run both models. Validation during training never counts.
 """
 
 from __future__ import annotations
@@ -38,10 +39,10 @@ def gains_on_test_data(config: Config, results: Path) -> dict[str, dict[str, Gai
 def gain_over_shipped(
     config: Config, item: Restoration, test_gains: dict[str, Gain], result: dict[str, Any]
 ) -> Gain:
-    """Return the best evidence on a restoration by a trained model.
+    """Return the most relevant gain over the shipped model, for a restoration by a trained model.
 
-    Its own ground truth comes first, then its check. The model's other test data count only if that check
-    shows neither a clear gain nor a loss in PSNR.
+    The gain against the dataset's own ground truth is preferred, and then that in its check. A gain on other
+    test data is used only if the check is inconclusive, and its mean shows no loss in PSNR.
 
     * test_gains: the model's gains on test data, by dataset.
     * result: the restoration's check, if it has one.
@@ -83,6 +84,7 @@ def _gain_on_same_voxels(config: Config, item: Restoration, results: Path) -> Ga
         if other in config.beside(item):
             trained = read_evaluation(results, item)
             shipped = read_evaluation(results, other)
+            # "ground" is a hash that identifies the voxels on which an evaluation was measured.
             if trained and shipped and trained.get("ground") and trained["ground"] == shipped.get("ground"):
                 return paired_gain(trained, shipped)
     return None
@@ -95,7 +97,9 @@ def paired_gain(trained: dict[str, Any], shipped: dict[str, Any]) -> Gain | None
         return None
     mean = means[0] - means[1]
     gain = Gain("PSNR", SHIPPED_MODEL, mean)
-    if "parts" not in trained or "parts" not in shipped:  # of an earlier version
+
+    # "parts" holds the PSNR of each plane or tile, and its bootstrap group. Earlier versions lack it.
+    if "parts" not in trained or "parts" not in shipped:
         return gain
     with np.errstate(invalid="ignore"):
         differences = np.subtract(
@@ -105,5 +109,5 @@ def paired_gain(trained: dict[str, Any], shipped: dict[str, Any]) -> Gain | None
     centre, low, high = (spread[key] for key in ("mean", "low", "high"))
     if centre is None or low is None or high is None:
         return gain
-    # the mean over tiles differs a little from that over whole images, which the tables show
+    # Centre the interval on the mean that the tables show; the mean over tiles differs a little from it.
     return replace(gain, low=mean + low - centre, high=mean + high - centre)

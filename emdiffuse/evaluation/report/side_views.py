@@ -28,6 +28,7 @@ Plane = NDArray[np.float32]
 def affordable_columns(array: Array) -> slice:
     """Return the columns that the side views show: all, or the central ones of a huge volume."""
     depth, _, width = array.shape
+    # Reading a single row decodes the whole height of a chunk.
     return central_slice(width, max(MAX_ACQUIRED_VOXELS // (depth * CHUNK_SHAPE[1]), MAX_WIDTH))
 
 
@@ -49,13 +50,18 @@ def restored_side_view(volume: Volume, grid: SliceGrid | ImageStack, y: float, x
     depth, height, width = level.shape
     plane = side_view(level, int(y * height), slice(int(xs[0] * width), ceil(xs[1] * width)))
 
-    # Map evenly spaced positions among the measured slices to rows of the plane.
+    # Space the rows of the picture evenly among the measured slices, in units of these slices.
     row_count = max(depth, MAX_HEIGHT) if depth > grid.slices else depth
     input_positions = (np.arange(row_count) + 0.5) * grid.slices / row_count - 0.5
+
+    # Convert them to slices of the result, by interpolating between the centres of the measured slices. One
+    # more knot at each end covers the outer halves of the first and the last slice.
     centres = slice_centres(grid)
     spacing = grid.length / grid.slices
     knots = [centres[0] - spacing, *centres, centres[-1] + spacing]
     result_positions = np.interp(input_positions, range(-1, grid.slices + 1), knots)
+
+    # Convert these to rows of the plane, which may come from a coarser level of the pyramid.
     rows = ((result_positions + 0.5) * depth / grid.length).astype(int)
     return shrink_to_fit(plane[rows.clip(0, depth - 1)])
 
@@ -79,5 +85,5 @@ def _affordable_level(level: Array) -> Array:
 
 def shrink_to_fit(plane: Plane) -> Plane:
     """Shrink a plane by averaging, so that it is no larger than a side view may be."""
-    size = (min(plane.shape[1], MAX_WIDTH), min(plane.shape[0], MAX_HEIGHT))
+    size = (min(plane.shape[1], MAX_WIDTH), min(plane.shape[0], MAX_HEIGHT))  # OpenCV takes (width, height)
     return np.asarray(cv2.resize(plane, size, interpolation=cv2.INTER_AREA), np.float32)

@@ -28,7 +28,7 @@ def measured_columns(curves: SliceColumns, quality: Mapping[str, Any], placement
     * shift: the remaining displacement against the next slice
     * move: the largest distance by which the alignment moved a pixel
     """
-    count = len(curves["tissue"])
+    count = len(curves["tissue"])  # every curve has one value per slice
     match, shift = np.full((2, count), np.nan)
     for pair in quality.get("pairs", ()):
         match[pair["slice"]] = pair.get("ncc")
@@ -42,7 +42,10 @@ def measured_columns(curves: SliceColumns, quality: Mapping[str, Any], placement
 
 
 def damaged_fractions(findings: Sequence[Finding], shape: Sequence[int]) -> NDArray[Any]:
-    """Return the fraction of the cells in each slice that damaged regions touch."""
+    """Return the damaged fraction of each slice, as counted on a coarse grid of cells.
+
+    It is NaN for a slice whose damage has no recorded regions.
+    """
     count, *sides = shape
     grid = CellGrid(tuple(slice(0, length) for length in sides))
     fractions = np.zeros(count)

@@ -1,4 +1,8 @@
-"""The opening of the report: each stack from the side, its curves along z, and its findings."""
+"""The opening of the report: each stack from the side, its curves along z, and its findings.
+
+A *finding* is a defect in some slices; it is *open* if it reaches the result. The *portrait* of a stack holds
+its saved side view, its per-slice measures and the pictures of its findings; see `portraits`.
+"""
 
 from __future__ import annotations
 
@@ -56,7 +60,7 @@ CHART_COLUMNS = {
 }
 """The columns of the table of slices that each chart shows."""
 ASPECT_RATIO_LIMITS = (0.8, 8)
-"""Ratios of width to height between which a side view has its true proportions and its curves are legible."""
+"""Limits of a side view's width over its height; beyond them it is stretched, to keep its curves legible."""
 FindingsByDataset = dict[str, list[Finding]]
 
 
@@ -80,6 +84,8 @@ def all_findings(config: Config, results: Path) -> FindingsByDataset:
                 for change in header.changes
             ]
         by_dataset[name] = dataset_findings(results, name, changes)
+
+    # False sorts first: stacks with open findings, then those with other findings, and then the rest.
     ranks = {
         name: (not any(finding.is_open for finding in findings), not findings)
         for name, findings in by_dataset.items()
@@ -97,14 +103,12 @@ def stack_sections(
     sections: list[dict[str, Any]] = []
     for name in names:
         restorations = (row for row in rows if row.name == name)
-        stack = StackSection(
-            config, results, max(restorations, key=lambda row: isinstance(row.procedure.grid, SliceGrid))
-        )
+        shown = max(restorations, key=lambda row: isinstance(row.procedure.grid, SliceGrid))
+        stack = StackSection(config, results, shown)
         stack.write_table()
         if len(sections) < MAX_SHOWN_STACKS:
-            sections.append(
-                stack.section(min(TOTAL_PICTURE_BYTES // min(len(names), MAX_SHOWN_STACKS), MAX_STACK_BYTES))
-            )
+            equal_share = TOTAL_PICTURE_BYTES // min(len(names), MAX_SHOWN_STACKS)
+            sections.append(stack.section(budget=min(equal_share, MAX_STACK_BYTES)))
     return sections
 
 
@@ -147,6 +151,7 @@ class StackSection:
             "table": layout.slice_table(layout.RESULTS, self.row.name).as_posix(),
         }
         if portrait := self.portrait:
+            # The side views may take a third of the budget, and the findings take the rest.
             views = encode_webp_within_budget(self._side_views(portrait), budget // 3)
             budget -= sum(picture_bytes(view) for view in views)
             true_aspect = self._true_aspect(portrait.header)
@@ -177,8 +182,10 @@ class StackSection:
         """Return the stack as acquired and as restored, with the same contrast."""
         header = portrait.header
         _, height, width = header.shape
-        xs = [column / width for column in header.columns]
-        restored = restored_side_view(self.result, self.grid, (header.row + 0.5) / height, xs)
+        # The result may have other pixels, so its plane is chosen by fractions of the height and the width.
+        y_fraction = (header.row + 0.5) / height
+        x_fractions = [column / width for column in header.columns]
+        restored = restored_side_view(self.result, self.grid, y_fraction, x_fractions)
         black, white = display_limits(portrait.side)
         acquired = shrink_to_fit(np.nan_to_num(portrait.side, nan=black))
         return [to_gray(plane, black, white) for plane in (acquired, restored)]
@@ -193,6 +200,7 @@ class StackSection:
                 "treatment": finding.treatment,
                 "advice": finding.advice(self.findings),
                 "is_open": finding.is_open,
+                # The centre of the finding's slices, in percent of the depth.
                 "middle": round(50 * (finding.first + finding.last + 1) / self.grid.slices, 2),
                 "pictures": encode_webp_within_budget(
                     list(pictures.get(picture_key(finding), ())), budget // len(shown)

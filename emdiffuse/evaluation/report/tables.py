@@ -35,7 +35,8 @@ TableCell = dict[str, Any]
 def add_other_restorations(evaluation: dict[str, Any], others: list[dict[str, Any]]) -> dict[str, Any]:
     """Add other restorations, measured on the same voxels, to the table of an evaluation.
 
-    Each becomes one more method; ``other_model_method`` holds their estimators.
+    Each becomes one more method, and ``beside`` holds their estimators. Evaluations of the same voxels have
+    the same hash under ``ground``.
     """
     methods = dict(evaluation["methods"])
     restored = methods.pop("restored")
@@ -85,7 +86,7 @@ def _metric_cells(evaluation: dict[str, Any], plane: str, measure: str) -> dict[
         mean = value.get("mean")
         low = value.get("low")
         high = value.get("high")
-        text = "\u2013"
+        text = "\u2013"  # a dash, for a missing value
         if mean is not None:
             text = f"{mean:.{digits}f}"
             ranks[name] = direction * float(text)
@@ -111,11 +112,11 @@ def report_table(restorations: list[RestorationRow]) -> str:
             "open_findings": sum(finding.is_open for finding in row.findings),
             "result": row.path,
         }
-        for gain in row.gains[:1]:
+        for gain in row.gains[:1]:  # only the first gain, if there is one
             _, unit = GAIN_FORMATS.get(gain.measure, PERCENTAGE_POINT_FORMAT)
             cells |= asdict(gain) | _label_columns(f"gain in {gain.measure}", unit.strip())
         overview.append(cells)
-        if "best" in row.result:
+        if "best" in row.result:  # only an evaluation against ground truth has this key
             scores += [names | score for score in _score_rows(row.result)]
     return as_csv(REPORT_HEADING, overview + scores)
 

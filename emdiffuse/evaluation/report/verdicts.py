@@ -1,4 +1,9 @@
-"""Turn an evaluation against ground truth, or a check without it, into gains and sentences."""
+"""Turn an evaluation against ground truth, or a check without it, into gains and sentences.
+
+Both are the contents of JSON files. An evaluation is recognised by its key ``best``, which holds the best
+classical method in each metric, and a check by its key ``kind``. A *gain* is the amount by which the
+restoration scores better than a classical method.
+"""
 
 from __future__ import annotations
 
@@ -94,6 +99,7 @@ def describe_better_methods(evaluation: dict[str, Any]) -> str:
             digits, _ = GAIN_FORMATS[name]
             restored = methods["restored"]["xy"][measure]["mean"]
             baseline = methods[method]["xy"][measure]["mean"]
+            # A mean of None stands for a method that equals the truth.
             if restored is not None and (
                 baseline is None or round(baseline, digits) > round(restored, digits)
             ):
@@ -120,7 +126,7 @@ def check_section(
     contradicts = pictured_outcome is not None and pictured_outcome != overall_outcome(gains)
     sentences = [opening, *(str(gain) for gain in gains), check["sentence"], *check["remarks"]]
     advice = check.get("advice", "")
-    if not is_trained and advice != RESTORE_ADVICE:  # the workflow has already done that
+    if not is_trained and advice != RESTORE_ADVICE:  # the workflow has already restored it
         sentences.append(respell_settings(advice, _spell_as_key))
     return {
         "sentences": [sentence.replace("`", "") for sentence in sentences if sentence],

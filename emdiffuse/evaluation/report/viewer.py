@@ -6,9 +6,9 @@ Conventions
   side and row by row. The browser converts grey values back to intensities,
   ``low + grey / 255 * (high - low)``, for all planes, differences and uncertainties that it draws.
 * For volumes, nearest, linear and cubic interpolation are not embedded: the browser computes them from the
-  real slices and the embedded weights (`baselines.interpolation_weights`).
-* Grey values equal the intensities if these are 8-bit; otherwise they span the contrast plus a quarter of it
-  on either side.
+  real (acquired) slices and the embedded weights (`baselines.interpolation_weights`).
+* Grey values equal the intensities if these are 8-bit. Otherwise they span the display range (``contrast``),
+  widened by a quarter on either side.
 * Sheets are lossless if their budget allows; otherwise ``error`` is the root mean square error of an
   intensity.
 """
@@ -67,8 +67,11 @@ def build_viewer_data(view: RestorationView, task: str, white: float | None, bud
         weights, real = _interpolation_data(view, view.grid, slices)
         stacks["real"] = to_gray(np.nan_to_num(real), low, high)
     sheets, error = _encode_stacks(stacks, spans, budget)
+
+    # Without ground truth, full colour is the 99th percentile of the uncertainty, converted to intensities.
     if white is None and "uncertainty" in names:
-        white = float(np.percentile(stacks["uncertainty"], 99)) * spans["uncertainty"][1] / 255 or 1.0
+        _, max_uncertainty = spans["uncertainty"]
+        white = float(np.percentile(stacks["uncertainty"], 99)) * max_uncertainty / 255 or 1.0
     return {
         "names": [name for name in names if name != "uncertainty"],
         "overlays": [name for name in ("truth", "uncertainty") if name in names],
@@ -104,7 +107,9 @@ def _interpolation_data(
     weights = {}
     for name in BROWSER_METHODS:
         first, matrix = interpolation_weights(grid, slices, name)
+        # For each output slice, a list of the pairs [real slice, weight] whose weight is not zero.
         weights[name] = [[[int(i), round(float(row[i]), 6)] for i in np.flatnonzero(row)] for row in matrix]
+    # All methods mix the same range of real slices, so that of the last one serves for all.
     return weights, view.input.array[(slice(first, first + matrix.shape[1]), *view.box[1:])]
 
 
@@ -155,7 +160,7 @@ def tile_slices(stack: NDArray[np.uint8], columns: int) -> NDArray[np.uint8]:
     depth, height, width = stack.shape
     rows = math.ceil(depth / columns)
     padded = np.pad(stack, ((0, rows * columns - depth), (0, 0), (0, 0)))
-    grid = padded.reshape(rows, columns, height, width).swapaxes(1, 2)
+    grid = padded.reshape(rows, columns, height, width).swapaxes(1, 2)  # (row, y, column, x)
     return grid.reshape(rows * height, columns * width)
 
 

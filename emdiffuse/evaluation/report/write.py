@@ -2,9 +2,9 @@
 
 Conventions
 -----------
-* Nothing here changes a number: `evaluation`, `registration` and `training_section` measured what is shown;
-  missing results are omitted.
-* Only a limited number of restorations are shown in detail, so that a large sheet stays quick to open.
+* Nothing is measured here: the report shows what the evaluation, the registration and the training have
+  recorded. Missing results are omitted.
+* Only a limited number of restorations are shown in detail, so that a large report stays quick to open.
 * The file needs no network, and its content security policy forbids using one. It stays below 15 MB.
 """
 
@@ -76,7 +76,8 @@ def write_report(
         require_replaceable_file(out.with_suffix(suffix))
     with suppress(*WRITE_ERRORS):
         copy_store_metadata(config, results)
-    # The restorations get the bytes that the other figures leave.
+
+    # Make the other sections first, because the restorations get the bytes that their figures leave.
     aligned = alignment_sections(config, results)
     runs = _training_runs(config, results, experiments)
     test_gains = gains_on_test_data(config, results)
@@ -92,7 +93,8 @@ def write_report(
     ]
     restorations = restoration_rows(config, results, budget, test_gains, findings)
     stacks = stack_sections(config, results, findings, restorations)
-    # The numbers are saved as JSON too.
+
+    # Collect the numbers for the JSON file. Only evaluations have the key "best", and only checks "kind".
     evaluations = [row.result for row in restorations if "best" in row.result]
     checks = [row.result for row in restorations if "kind" in row.result]
     seconds = {name: entry["seconds"] for name, entry in runs.items() if "seconds" in entry}
@@ -119,10 +121,11 @@ def write_report(
         "times": times,
         "versions": installed_versions(),
     }
-    # The page shows the restorations with warnings first.
+
+    # Render the page, which shows the restorations with warnings first.
     detailed = [row for row in urgent_first(restorations) if row.section]
     used_models = [(row.name, row.procedure.model.name) for row in restorations]
-    table_first = len({item.dataset for item in config.restorations}) > 1
+    table_first = len({item.dataset for item in config.restorations}) > 1  # with several datasets
     page = _template().render(
         title=config.title,
         failures=failures,
@@ -153,7 +156,10 @@ def write_report(
 
 
 def keep_excerpts(config: Config, finished: Sequence[Restoration], results: Path) -> None:
-    """Keep the excerpts that a report of the finished restorations would, without writing it."""
+    """Save the regions that a report of the finished restorations would show, without writing the report.
+
+    With these excerpts, a later report no longer needs the stores of the inputs and the ground truth.
+    """
     shown = tuple(item for item in finished if has_stores(config, item, results))
     config = config.but(restorations=shown)
     restoration_rows(config, results, _bytes_left(used=0), test_gains={}, findings={})
@@ -168,7 +174,10 @@ def _training_runs(config: Config, results: Path, experiments: Path) -> dict[str
 
 
 def _cards(restorations: list[RestorationRow], stacks: Collection[str]) -> list[RestorationRow]:
-    """Return the restorations to picture at the top. A stack has its side views, unless it has a truth."""
+    """Return the restorations to picture at the top of the page, at most one per dataset.
+
+    A stack is already shown by its side views, so it gets a card only if there is a truth to compare with.
+    """
     cards: dict[str, RestorationRow] = {}
     for row in restorations:
         if row.name not in stacks or "truth" in row.section["card"]["pictures"]:
