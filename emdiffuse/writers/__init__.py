@@ -5,7 +5,10 @@ Conventions
 * See `output_image` for what is written. Each format imports its library only when it writes, and
   this module none, since the command line loads it before `--threads` takes effect.
 * Voxels are read box by box and written at once: memory does not grow with the volume.
-* An output appears complete, or not at all; `runtime.files.replacing` says what it may replace.
+* An output is written in a hidden work folder and then moved into place, so it appears complete, or not at
+  all. `runtime.files.replacing` says what it may replace.
+* *Additions* are what users have stored inside an earlier output, such as labels.
+* A *journal* records which parts of a large file are written, so that an interrupted call can resume.
 """
 
 from __future__ import annotations
@@ -82,6 +85,7 @@ _WRITERS = {
     VolumeFormat.precomputed: ("precomputed", "write_precomputed"),
     VolumeFormat.png: ("png", "write_png"),
 }
+"""The module and the function that write each format."""
 WRITING_ACTIVITY = "writing"
 """The suffix of an output's work folder."""
 _LIBRARIES = {VolumeFormat.mrc: "mrcfile", VolumeFormat.hdf5: "h5py"}
@@ -124,7 +128,7 @@ def require_writable(
 
 
 def require_supported_shape(path: Path, shape: Sequence[int], format: VolumeFormat | None = None) -> None:
-    """Refuse a shape (z, y, x) that the format, or users' additions to an earlier output, cannot take."""
+    """Refuse a shape (z, y, x) that the format, or the additions to an earlier output, do not fit."""
     format = format or format_of(path)
     require_library(format, path)
     holds_additions = format.folder or format is VolumeFormat.hdf5
@@ -153,11 +157,13 @@ def write(
       file resumes if it is the same.
     """
     format = format or format_of(path)
-    module, name = _WRITERS[format]
+    module, function_name = _WRITERS[format]
     require_supported_shape(path, image.voxels.shape, format)
     warn_of_lost_metadata(path, image, format)
     status = write_status(path)
-    writer = getattr(importlib.import_module(f"emdiffuse.writers.{module}"), name)
+    writer = getattr(importlib.import_module(f"emdiffuse.writers.{module}"), function_name)
+
+    # Write into the work folder, and then move the result into place.
     target = path.resolve() if format.folder else path
     is_resumable = format in (VolumeFormat.tiff, VolumeFormat.mrc, VolumeFormat.hdf5)
     with _open_work_folder(target, image, identity if is_resumable else "") as (work, journal):
@@ -178,13 +184,17 @@ def write(
 
 @contextmanager
 def _open_work_folder(path: Path, image: OutputImage, identity: str) -> Iterator[tuple[Path, Journal]]:
-    """Yield a hidden folder beside an output, and a journal; both outlast a kill or an I/O error."""
+    """Yield a hidden work folder beside an output, and a journal.
+
+    For a large image with an `identity`, both are kept after a kill or an I/O error, so that the call can
+    resume. Otherwise the folder is temporary, and the journal records nothing.
+    """
     from emdiffuse.runtime.journal import NO_JOURNAL, partial_store, record_folders
     from emdiffuse.runtime.memory import current_build_digest
     from emdiffuse.stores.provenance import digest
     from emdiffuse.writers.bands import is_large
 
-    # whether a lasting folder can be made beside the output
+    # A folder to resume from cannot be made beside a link, or if the paths within it would be too long.
     has_room = not (path.is_symlink() or system.is_path_too_long(path, 2 * NESTED_PATH_LENGTH))
     if identity and is_large(image) and has_room:
         key = digest(current_build_digest(), identity)
@@ -220,6 +230,7 @@ def _publish(result: Path, path: Path, image: OutputImage) -> None:
     """Write the checksums of a finished output, and move it to its path with the user's additions."""
     from emdiffuse.writers.footprints import Footprint
 
+    # The footprint tells whether the additions would still mark the same tissue in the new image.
     tissue = Footprint(image.placement)
     if result.is_dir():
         swap_in(result, path, sealed=True, tissue=tissue)

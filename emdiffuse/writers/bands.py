@@ -1,8 +1,11 @@
 """Copy an image into uncompressed files, band by band.
 
-A band is some rows of some slices, in their whole width. It consists of whole blocks of the source, so that
-each block is decoded once, and it is written straight to its offsets in the files. Bands are independent
-of each other, so threads share them. With a journal, the bands that an interrupted call has written are kept.
+A *band* is a range of rows in a range of slices, across the whole width. It consists of whole *blocks*, which
+are the pieces that the source decodes at once, so that each block is decoded only once. Each band is written
+straight to its byte offsets in the files, independently of the others, so several threads can copy bands.
+
+A *journal* records the finished bands, so that an interrupted call can resume. If its `folder` is None, it
+records nothing.
 """
 
 from __future__ import annotations
@@ -65,7 +68,7 @@ def band_boxes(image: OutputImage) -> list[Box]:
     # First take more rows of blocks, and then, if the slices are small, more slices.
     rows = min(rows * max(BAND_VOXELS // (depth * rows * width), 1), height)
     depth *= max(BAND_VOXELS // (depth * rows * width), 1)
-    # Very large blocks are rather decoded several times than held in memory.
+    # Limit the memory of a band, even if very deep blocks then have to be decoded several times.
     depth = min(depth, max(MAX_BAND_BYTES // (rows * width * image.voxels.dtype.itemsize), 1))
     return grid_boxes(shape, (depth, rows, width))
 
@@ -76,11 +79,11 @@ def with_whole_slice_bands(image: OutputImage) -> OutputImage:
 
 
 def begin_file(path: Path, create: Callable[[Path], object], journal: Journal) -> None:
-    """Create a file with its header and room for the voxels, unless the journal's work has begun one."""
+    """Create a file with its header and room for the voxels, unless an interrupted call left one."""
     if journal.folder is None:
         create(path)
     elif not path.exists():
-        remove(journal.folder / "bands")  # they describe a file that is gone
+        remove(journal.folder / "bands")  # any recorded bands belong to a file that is gone
         with atomic_file(path) as temporary:
             create(temporary)
 
@@ -146,8 +149,9 @@ def _write_band(
 ) -> None:
     """Write a band. If it is `durable`, it reaches the disk before the journal can record it."""
     for location, rows in zip(locations, band, strict=True):
+        bytes_per_row = rows[0].nbytes
         with location.file.open("r+b") as file:
-            file.seek(location.offset + first_row * rows[0].nbytes)
+            file.seek(location.offset + first_row * bytes_per_row)
             file.write(np.ascontiguousarray(rows).data)
             if durable and location == locations[-1]:
                 flush_to_disk(file)

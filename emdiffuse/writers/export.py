@@ -2,6 +2,10 @@
 
 Coarser levels of an OME-Zarr are copied, unless voxels are resampled or axes are rearranged. Intensities are
 changed only by `bits`.
+
+*Labels* are a segmentation, whose values are object IDs and must not be interpolated or rescaled. An output
+records its *history* (a line on how it was made), its *placement* (where its voxels lie in the raw data), and
+a *stamp* that identifies its input, so that an export replaces only its own earlier version.
 """
 
 from __future__ import annotations
@@ -91,6 +95,7 @@ def export_volume(
     inputs = [parse_source(str(path)).path for path in (source, like, drawn_on) if path is not None]
     reading = reading or Reading()
     input_stamp = input_stamp or make_stamp(source, out, reading, "export")
+    # An export of an earlier version has no stamp, and is recognised by the name of its source instead.
     require_writable(
         out, inputs, format, input_stamp._replace(evidence=lambda: unstamped_conversion_evidence(source, out))
     )
@@ -118,7 +123,7 @@ def export_volume(
     # Write it; an interrupted export resumes if the files and the request are unchanged.
     image = replace(image, history=f"{input_stamp}; {image.history}", parallel=True)
     request = repr((format, bits, span, voxel_size, reading, labels, like, drawn_on, image.history))
-    # data at a URL may have changed
+    # A source without local files, such as a URL, may have changed unnoticed, and so never resumes.
     identity = fingerprint_files(image.files) + request if image.files else ""
     outcome = write(out, image, format, keep=True, identity=identity)
     logger.info("%s: %s", out, outcome)
@@ -138,6 +143,8 @@ def _open_image(source: Path | str, reading: Reading, labels: bool | None) -> Ou
     if labels is None and (segmentation := open_segmentation(source, reading)):
         logger.info("%s: these are labels, whose values are kept; `--no-labels` reads an image", source)
         return image_of_source(segmentation, path, reading)
+
+    # An OME-Zarr store that is read whole keeps its coarser levels, if its axes are in our order.
     try:
         images = find_images(path) if path.is_dir() and reading == Reading() else []
     except EmdiffuseError:  # a folder of another format, or a store that only the readers understand
@@ -147,6 +154,8 @@ def _open_image(source: Path | str, reading: Reading, labels: bool | None) -> Ou
         if "".join(image.axes) in ("zyx", "tyx"):
             return _image_of_store(path, image)
         return image_of_source(open_source(path / image.group), path, reading)
+
+    # Anything else goes through the general readers.
     opened = open_source(source, reading=reading)
     if opened.separate and are_separate_images(opened.files):
         logger.warning(
@@ -168,15 +177,17 @@ def _labels_on_grid(
     labels = open_labels(source, reading)
     volume = open_stack(like, Reading(), repair=True)
     annotated = None if drawn_on is None else open_stack(drawn_on, Reading(), repair=True)
-    sides = None
+    voxel_size = None
     if measured_size is not None:
-        sides = [side for side in complete_voxel_size(measured_size, labels.voxel_size) if side]
-        if len(sides) < 3:
+        voxel_size = [side for side in complete_voxel_size(measured_size, labels.voxel_size) if side]
+        if len(voxel_size) < 3:
             raise DataError(
                 f"{source}: the file lacks the other sides of its voxels; give `--voxel-size Z,Y,X`"
             )
-    mapping = mapping_to_labels(volume, labels, sides, annotated)
+    mapping = mapping_to_labels(volume, labels, voxel_size, annotated)
     require_overlap(mapping, labels.placement, volume.placement, labels.name)
+
+    # The result has the geometry of the volume, and the values and the name of the labels.
     image = image_of_source(labels, Path(source), reading)
     return replace(
         image_of_source(volume, Path(like), Reading()),
@@ -251,7 +262,7 @@ def _image_of_store(path: Path, image: StoredImage) -> OutputImage:
 
 
 def _lacks_pixel_size(image: StoredImage) -> bool:
-    """Return whether the scale of our own images is only a placeholder for an unknown size."""
+    """Return whether the scale in a store that emdiffuse wrote is only a placeholder for an unknown size."""
     record = image.facts["emdiffuse"].get(PLACEMENT_ATTRIBUTE)
     with contextlib.suppress(ValueError):  # earlier versions did not record it
         return Placement.model_validate(record).raw.voxel_size[2] is None
@@ -280,7 +291,7 @@ def _open_level(group: Path, image: StoredImage, number: int) -> Voxels:
     path = group / image.levels[number]
     _, metadata = read_node(str(path), required=False)
     if metadata and metadata.get("data_type") not in DTYPES:  # Zarr 2 names its types differently
-        import zarr  # which takes long
+        import zarr  # imported here, because that is slow
 
         array = zarr.open_array(path, mode="r")
         if array.dtype.name not in DTYPES:
@@ -293,7 +304,7 @@ def resample_image(image: OutputImage, voxel_size: Sequence[float | None], sourc
     stated_sides = list(image.voxel_size)
     new_size = [float(side or 0) for side in complete_voxel_size(voxel_size, image.voxel_size)]
     single_image = image.voxels.shape[0] == 1 and stated_sides[0] is None
-    if image.display.frames or single_image:  # which have no z to resample
+    if image.display.frames or single_image:  # a movie or a single image has no z to resample
         stated_sides[0] = new_size[0] = 1.0
     old_size = [side for side in stated_sides if side]
     if len(old_size) < len(stated_sides):
@@ -307,7 +318,7 @@ def resample_image(image: OutputImage, voxel_size: Sequence[float | None], sourc
 
     resample = resample_labels if image.has_object_ids else resample_voxels
     voxels = resample(image.voxels, factors)
-    # the origin is the centre of the first voxel, whose corner stays in place
+    # The origin is the centre of the first voxel. Its corner stays in place, so the centre moves.
     axes = zip(image.origin, old_size, new_size, strict=True)
     z, y, x = (centre + (after - before) / 2 for centre, before, after in axes)
     spacing = image.voxel_size[0] if factors[0] == 1 else new_size[0]
@@ -348,7 +359,7 @@ def convert_bit_depth(image: OutputImage, bits: int, span: tuple[float, float] |
 
 
 def _intensity_range(voxels: Voxels) -> tuple[float, float]:
-    """Return the smallest and the largest value, or percentiles if dead or hot pixels set these."""
+    """Return the smallest and the largest value, or percentiles if those are dead or hot pixels."""
     random = np.random.default_rng(0)
     lowest = np.inf
     highest = -np.inf
@@ -359,6 +370,7 @@ def _intensity_range(voxels: Voxels) -> tuple[float, float]:
             continue
         lowest = min(lowest, float(values.min()))
         highest = max(highest, float(values.max()))
+        # Sample each part of the volume in proportion to its size.
         count = 1 + PERCENTILE_SAMPLES * values.size // prod(voxels.shape)
         samples.append(random.choice(values, count))
     if not samples:

@@ -1,8 +1,14 @@
 """Tell whether the voxels of a new image show the same tissue as those of the image that it replaces.
 
-Labels refer to voxels. An equal or longer grid does not keep them on their tissue: slices may have been
-inserted, removed or exchanged, or aligned in another way. Slices that are not recognised count as different.
-A slice without labels may be aligned anew, as the last ones of a growing stack are.
+Users may store *additions*, such as labels, inside an output, and these refer to voxel positions. If the
+output is replaced, they stay valid only if each position still shows the same tissue. An equal or larger
+shape does not ensure that: slices may have been inserted, removed, exchanged, or aligned in another way.
+
+A *footprint* is what an image records about its tissue. Its main part is the *placement*: the grid of the raw
+data, and the steps (crop, alignment, resampling) that lead from there to the image.
+
+Slices that cannot be identified count as different. A slice without labels may be aligned anew, which happens
+to the last slices of a stack that is still being acquired.
 """
 
 from __future__ import annotations
@@ -31,15 +37,15 @@ from emdiffuse.stores.digests import read_digests
 from emdiffuse.stores.placement import (
     PLACEMENT_ATTRIBUTE,
     VOXEL_SIZE_TOLERANCE,
+    CoordinateMap,
     Placement,
     VoxelGrid,
     nearest_voxel,
 )
-from emdiffuse.stores.placement import CoordinateMap as Moves
 from emdiffuse.stores.provenance import digest, metadata_file, read_raw_metadata
 
 MAX_SHIFT_PIXELS = 1.0
-"""Pixels by which tissue may move under its labels; the default tolerance of an alignment."""
+"""Pixels by which tissue may move relative to its labels; this is the default tolerance of an alignment."""
 MAX_SHIFT_SLICES = 0.25
 """The same along z, in raw slices: halfway to the point at which another slice is nearer."""
 POINTS_PER_SIDE = 9
@@ -72,9 +78,11 @@ class Footprint:
         files = [source["sha256"] for source in metadata.get("sources", ())]
         slice_count = placement.raw.shape[0] if placement else len(files)
         if 0 < len(files) < slice_count:
+            # The files hold several slices each, so identify a slice by all files and its number.
             stack = digest(files)
             files = [f"{stack}:{z}" for z in range(slice_count)]
-        return cls(placement, files[:slice_count], pixels, metadata.get("missing", ()))  # a mask comes last
+        # Any file beyond the slices is a mask, which is listed last.
+        return cls(placement, files[:slice_count], pixels, metadata.get("missing", ()))
 
     @classmethod
     def of_folder(cls, folder: Path) -> Footprint:
@@ -90,6 +98,7 @@ class Footprint:
         """Describe how the tissue under an output's additions would move in this image; None if it stays."""
         if output.is_dir():
             return Footprint.of_folder(output).movement(self, added)
+        # In an HDF5 file, "@name" and "raw@name" are mere attributes, which refer to no voxel.
         has_datasets = not all(addition.name.startswith(("@", f"{RAW_DATASET}@")) for addition in added)
         return Footprint(_read_placement(output)).movement(self) if has_datasets else None
 
@@ -102,6 +111,7 @@ class Footprint:
         if not earlier.all_steps and np.less_equal(earlier.shape, self.placement.shape).all():
             return True  # early versions recorded no steps
         earlier_start, earlier_stop, earlier_voxel = _region_in_raw_data(earlier)
+        # Allow for rounding by half a voxel of the coarsest grid, in raw voxels.
         rounding = np.maximum(1, np.maximum(voxel, earlier_voxel)) / 2
         return bool(((start <= earlier_start + rounding) & (stop >= earlier_stop - rounding)).all())
 
@@ -126,7 +136,7 @@ class Footprint:
         rows, columns = (np.linspace(0, side - 1, POINTS_PER_SIDE) for side in (height, width))
         points = np.meshgrid(rows, columns, indexing="ij")
         replaced = self._replaced_slices(new)
-        labels = _label_arrays(added, before)
+        labels = _label_arrays(added, before)  # if this is empty, every slice counts as labelled
         for z in range(min(depth, after.shape[0])):
             old_slice, old_points = _map_to_raw_data(before, z, points)
             new_slice, new_points = _map_to_raw_data(after, z, points)
@@ -140,21 +150,22 @@ class Footprint:
 
     def _describe_slice_changes(self, new: Footprint) -> str | None:
         """Describe how the input slices were reordered or exchanged in a new image; None if they were not."""
-        records = [(self.files, new.files), (self.pixels, new.pixels)]
-        records = [(before, after) for before, after in records if before and after]
-        for before, after in records:
+        # Slices are identified by their files and by their content, where both images record these.
+        id_lists = [(self.files, new.files), (self.pixels, new.pixels)]
+        id_lists = [(before, after) for before, after in id_lists if before and after]
+        for before, after in id_lists:
             numbers = _unique_slice_indices(after)
             for name, z in _unique_slice_indices(before).items():
                 if numbers.get(name, z) != z:
                     return f"slice {z} of the input would become slice {numbers[name]}"
-        if records and not any(_mostly_agree(before, after) for before, after in records):
+        if id_lists and not any(_mostly_agree(before, after) for before, after in id_lists):
             return "most slices of the input are different ones"
         return None
 
     def _replaced_slices(self, new: Footprint) -> set[int]:
         """Return the raw slices that were scanned again or left out, and so need another transform."""
         steps = self.placement.steps if self.placement else ()
-        first = max(round(steps[0].start[0]), 0) if steps else 0  # of a crop
+        first = max(round(steps[0].start[0]), 0) if steps else 0  # the raw slice at which a crop begins
         replaced = {first + z for z in (*self.missing, *new.missing)}
         if _mostly_agree(self.files, new.files):
             pairs = enumerate(zip(self.files, new.files, strict=False))
@@ -191,7 +202,8 @@ def _read_placement(output: Path) -> Placement | None:
 
 def _region_in_raw_data(placement: Placement) -> tuple[NDArray[Any], NDArray[Any], NDArray[Any]]:
     """Return the two corners of an image in its raw data, and the size of its voxels there."""
-    without_alignment = Moves.backwards([step for step in placement.all_steps if not step.alignment])
+    without_alignment = CoordinateMap.backwards([step for step in placement.all_steps if not step.alignment])
+    # Voxel centres have integer coordinates, so the edges of the image lie half a voxel beyond them.
     corners = without_alignment(*(np.array([-0.5, side - 0.5]) for side in placement.shape))
     start, stop = np.array(corners).T
     return start, stop, (stop - start) / placement.shape
@@ -210,8 +222,8 @@ def _label_arrays(added: Sequence[Path], image: Placement) -> list[Source]:
 
 
 def _finest_arrays(node: Path) -> Iterator[Path]:
-    """Yield the arrays below a Zarr group, without coarser levels, and whatever else it ends in."""
-    is_array = any(node.glob(".zarray")) or (node / "c").is_dir()
+    """Yield the leaves below a Zarr group, whether arrays or other files, but no coarser pyramid levels."""
+    is_array = any(node.glob(".zarray")) or (node / "c").is_dir()  # in Zarr 2, or in Zarr 3
     members = [] if is_array else [path for path in node.glob("[!.]*") if path.name != "zarr.json"]
     if not members:
         yield node
@@ -227,8 +239,10 @@ def _has_grid_of_image(labels: Source, image: Placement) -> bool:
     spacing = labels.stated_size[0]
     if spacing and grid.voxel_size[0]:
         has_its_slices = isclose(spacing, grid.voxel_size[0], rel_tol=VOXEL_SIZE_TOLERANCE)
-    else:  # they may have been drawn on the measured slices alone
-        has_its_slices = labels.shape[0] not in {other.shape[0] for other in earlier} - {grid.shape[0]}
+    else:
+        # Labels with the slice count of an earlier grid may have been drawn on the acquired slices alone.
+        earlier_counts = {other.shape[0] for other in earlier} - {grid.shape[0]}
+        has_its_slices = labels.shape[0] not in earlier_counts
     return has_its_slices and labels.shape[1:] == grid.shape[1:]
 
 
@@ -237,7 +251,7 @@ def _has_labels(labels: Source, z: int) -> bool:
 
 
 def _unique_slice_indices(names: Sequence[str]) -> dict[str, int]:
-    """Return the number of each slice that occurs once; blank and filled slices do not."""
+    """Return the slice number of each identifier that is unique; those of blank or filled slices repeat."""
     counts = Counter(names)
     return {name: z for z, name in enumerate(names) if counts[name] == 1}
 
@@ -250,5 +264,5 @@ def _map_to_raw_data(
     placement: Placement, z: float, points: Sequence[NDArray[Any]]
 ) -> tuple[float, NDArray[Any]]:
     """Return the raw slice and the raw positions (2, ...) of some points (y, x) of slice `z`."""
-    z, y, x = Moves.backwards(placement.all_steps)(z, *points)
+    z, y, x = CoordinateMap.backwards(placement.all_steps)(z, *points)
     return z, np.stack([y, x])

@@ -1,4 +1,4 @@
-"""Conversion of an opened source into an image that can be written."""
+"""Convert a `Source`, which is a file that a reader has opened, into an `OutputImage` for the writers."""
 
 from __future__ import annotations
 
@@ -22,23 +22,23 @@ def display_settings(source: Source) -> DisplayHints:
 
 
 def image_of_source(original: Source, path: Path, reading: Reading) -> OutputImage:
-    """Return the image of an opened file, with all its metadata."""
-    source = as_upright(original)
-    metadata = facts_of(original, reading)
-    size = source.stated_size
+    """Return the image of an opened file, with all its metadata; `reading` has the reader's options."""
+    source = as_upright(original)  # with the top row first
+    tiff_metadata = facts_of(original, reading)
+    voxel_size = source.stated_size
     return OutputImage(
         source.voxels,
-        size,
+        voxel_size,
         source.translation,
         volume=source.shape[0] > 1,
         display=display_settings(source),
         name=path.stem,
         has_object_ids=source.labels,
         history=f"converted from {path.name}",
-        labels=slice_labels(metadata, source.shape[0], reading),
-        tiff_metadata=metadata,
+        labels=slice_labels(tiff_metadata, source.shape[0], reading),
+        tiff_metadata=tiff_metadata,
         mrc_metadata=mrc_metadata_of(original, reading.first_slice),
-        bottom=None if original.upright or size[1] is None else original.translation[1],
+        bottom=None if original.upright or voxel_size[1] is None else original.translation[1],
         placement=source.placement.for_copy(),
         block=source.block,
         files=source.files,

@@ -8,8 +8,8 @@ Conventions
 * ``offset`` is the centre of the first voxel, as in CREMI's own library. gunpowder takes it for the corner,
   and rounds both down to whole nanometers.
 * Labels and small images are compressed. Large ones are not, so all their chunks are allocated when the
-  file is created. Bands are then written to their offsets without the library, which is neither parallel nor
-  safe against a kill.
+  file is created. *Bands* (ranges of rows and slices, across the whole width) are then written straight to
+  the chunks' byte offsets. This bypasses the HDF5 library, which is neither parallel nor safe against a kill.
 """
 
 from __future__ import annotations
@@ -81,8 +81,9 @@ def _create_uncompressed(path: Path, image: OutputImage) -> None:
     """Write the metadata, and leave room for all chunks."""
     shape = image.voxels.shape
     _, rows, columns = _chunk_shape(shape)
+    # A partly filled chunk takes as much space as a full one, so divide the slices evenly among the layers.
     layers = ceil(shape[0] / CHUNK_SHAPE[0])
-    depth = ceil(shape[0] / layers)  # the last chunks take their whole room, so they should be nearly full
+    depth = ceil(shape[0] / layers)
     settings = h5py.h5p.create(h5py.h5p.DATASET_CREATE)
     settings.set_chunk((depth, rows, columns))
     settings.set_alloc_time(h5py.h5d.ALLOC_TIME_EARLY)
@@ -113,8 +114,9 @@ class _ChunkWriter:
         self.durable = durable
         with h5py.File(path) as file:
             data = file[RAW_DATASET]
-            self.shape = data.chunks
+            self.shape = data.chunks  # of one chunk
             self.dtype = data.dtype
+            # The byte offset of each chunk in the file, by its index (z, y, x) in the grid of chunks.
             self.offsets = np.zeros(grid_shape(data.shape, self.shape), np.int64)
             data.id.chunk_iter(self._record_offset)
 
@@ -126,17 +128,22 @@ class _ChunkWriter:
     def write(self, box: Box, band: NDArray[Any]) -> None:
         """Write a band that consists of whole rows of chunks; it may have only some of their slices."""
         slices, band_rows, _ = box
-        depth, rows, columns = self.shape
+        chunk_depth, chunk_height, chunk_width = self.shape
+        bytes_per_chunk_slice = chunk_height * chunk_width * self.dtype.itemsize
         with self.path.open("r+b") as file:
-            for layer in range(slices.start // depth, ceil(slices.stop / depth)):
-                first = max(layer * depth, slices.start)
-                slab = band[first - slices.start : (layer + 1) * depth - slices.start]
-                skipped_bytes = (first - layer * depth) * rows * columns * self.dtype.itemsize
-                for top in range(0, slab.shape[1], rows):
-                    offsets = self.offsets[layer, (band_rows.start + top) // rows] + skipped_bytes
-                    for offset, chunk in zip(
-                        offsets, self._split_into_chunks(slab[:, top : top + rows]), strict=True
-                    ):
+            # A layer is all chunks at the same depth. Take the band's slices in each layer that it touches.
+            for layer in range(slices.start // chunk_depth, ceil(slices.stop / chunk_depth)):
+                layer_start = layer * chunk_depth  # this and the next are slice numbers in the volume
+                first = max(layer_start, slices.start)
+                slab = band[first - slices.start : layer_start + chunk_depth - slices.start]
+                skipped_bytes = (first - layer_start) * bytes_per_chunk_slice
+
+                # Write each row of chunks; `top` is its first row of pixels, relative to the band.
+                for top in range(0, slab.shape[1], chunk_height):
+                    chunk_row = (band_rows.start + top) // chunk_height
+                    offsets = self.offsets[layer, chunk_row] + skipped_bytes
+                    strip = slab[:, top : top + chunk_height]
+                    for offset, chunk in zip(offsets, self._split_into_chunks(strip), strict=True):
                         file.seek(offset)
                         file.write(chunk.data)
             if self.durable:
@@ -148,7 +155,8 @@ class _ChunkWriter:
         depth, height, width = strip.shape
         if height < rows or width % columns:
             strip = np.pad(strip, [(0, 0), (0, rows - height), (0, -width % columns)])
-        return np.ascontiguousarray(strip.reshape(depth, rows, -1, columns).transpose(2, 0, 1, 3), self.dtype)
+        by_chunk = strip.reshape(depth, rows, -1, columns)  # (z, y, chunk, x)
+        return np.ascontiguousarray(by_chunk.transpose(2, 0, 1, 3), self.dtype)
 
 
 def _write_attributes(file: Any, image: OutputImage) -> None:
@@ -168,7 +176,8 @@ def _write_attributes(file: Any, image: OutputImage) -> None:
         data.attrs[PLACEMENT_ATTRIBUTE] = image.record
     *_, pixel = image.voxel_size
     if pixel is not None:
-        # 0.057 micrometers times 1000 is a little less than 57
+        # Round to six digits, as converting units leaves errors: 0.057 micrometers times 1000 is not 57.
+        # An unknown side takes the size of a pixel.
         size = [float(f"{side or pixel:.6g}") for side in image.voxel_size]
         data.attrs["element_size_um"] = np.array(size) / 1000
         data.attrs["resolution"] = size

@@ -57,7 +57,7 @@ def _at_indices(voxels: Voxels, indices: Sequence[NDArray[np.intp]]) -> LazyVoxe
 
 
 def read_shards(voxels: Voxels, label: str) -> Iterator[tuple[Box, NDArray[Any]]]:
-    """Yield the box (z, y, x) and the values of each shard, and report the progress under a `label`."""
+    """Yield the box (z, y, x) and the values of each piece of `SHARD_SHAPE`; `label` names the progress."""
     boxes = grid_boxes(voxels.shape, SHARD_SHAPE)
     for box in progress(boxes, len(boxes), label, "part"):
         yield box, _read(voxels, box)
@@ -76,12 +76,15 @@ def write_levels(
     * offset: index of the first voxel in a global grid, where coarser voxels start at multiples of their
       factors.
     """
+    # Existing levels can be copied only if the offset is a whole number of voxels in each of them.
     on_grid = not any(np.mod(offset, scale).any() for scale in image.scales)
     copy_levels = bool(image.coarser_levels) and on_grid
     spacing, *sides = (side or 1.0 for side in image.voxel_size)
     if image.display.frames or not image.volume:
         spacing = inf  # frames and separate images are never averaged with each other
-    size = [spacing, *sides]
+    voxel_size = [spacing, *sides]
+
+    # `scale` is the downsampling of a level against level 0, and `step` that against the level before.
     source = image.voxels
     scale = (1, 1, 1)
     scales: list[Scale] = []
@@ -99,11 +102,12 @@ def write_levels(
             source = image.coarser_levels[number]
             scale = image.scales[number]
             continue
-        step = downsampling_step(source.shape, np.multiply(scale, size).tolist())
+        step = downsampling_step(source.shape, np.multiply(scale, voxel_size).tolist())
         if step is None:
             return scales
         # Padding in front makes the averaged blocks begin on the global grid.
-        widths = [first // factor % stride for first, factor, stride in zip(offset, scale, step, strict=True)]
+        level_offset = [first // factor for first, factor in zip(offset, scale, strict=True)]
+        widths = [first % stride for first, stride in zip(level_offset, step, strict=True)]
         written = LazyVoxels(source.shape, np.dtype(source.dtype.name), partial(_read, target))
         shrink = subsample if image.has_object_ids else downsample  # the mean of two object IDs is no object
         source = shrink(pad_front(written, widths), step)

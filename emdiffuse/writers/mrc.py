@@ -5,8 +5,8 @@ Conventions
 * The first row of an MRC file is the bottom of the image, so the rows are flipped.
 * Lengths are in angstrom. A volume has space group 1; frames and separate images have 0.
 * uint8 is stored as uint16 (mode 6), because programs disagree on whether bytes are signed.
-* The methods paragraph and the placement are text in the extended header, unless that holds the records of
-  a tilt series.
+* The text for a paper's methods section and the *placement* (the image's position in its raw data) are stored
+  as text in the extended header, unless that holds the per-slice *records* of a tilt series.
 """
 
 from __future__ import annotations
@@ -35,6 +35,7 @@ LABEL_LENGTH = 80
 MAX_LABELS = 10
 """Number of text lines in the header."""
 HEADER_BYTES = 1024
+ANGSTROM_PER_NANOMETER = 10
 
 
 def write_mrc(path: Path, image: OutputImage, destination: Path, journal: Journal = NO_JOURNAL) -> None:
@@ -47,7 +48,7 @@ def write_mrc(path: Path, image: OutputImage, destination: Path, journal: Journa
             "such as by `--bits 16`"
         )
     records = image.mrc_metadata.records if len(image.mrc_metadata.records) == shape[0] else ()
-    extended_header = np.frombuffer(b"".join(records) or _extended_text(image), "V1")
+    extended_header = np.frombuffer(b"".join(records) or _extended_text(image), "V1")  # raw bytes
     mode = MODE_BY_DTYPE[dtype.name]
     stored_dtype = mrcfile.utils.dtype_from_mode(mode)
 
@@ -67,7 +68,7 @@ def write_mrc(path: Path, image: OutputImage, destination: Path, journal: Journa
         summarise=_statistics,
     )
 
-    # Complete the header; its lengths are in angstrom.
+    # Complete the header with the statistics and the geometry.
     lows, highs, totals, squares = zip(*statistics, strict=True)
     with mrcfile.mmap(path, "r+") as file:
         if image.volume and not image.display.frames:
@@ -82,22 +83,29 @@ def write_mrc(path: Path, image: OutputImage, destination: Path, journal: Journa
         header.rms = np.sqrt(max(sum(squares) / prod(shape) - mean**2, 0))
         z_size, y_size, x_size = image.voxel_size
         if y_size is not None and x_size is not None:
-            file.voxel_size = (10 * x_size, 10 * y_size, 10 * (z_size or x_size))
+            file.voxel_size = _to_angstrom(x_size, y_size, z_size or x_size)
         z_origin, y_origin, x_origin = image.origin
         bottom = image.bottom if image.bottom is not None else y_origin
-        header.origin = (10 * x_origin, 10 * bottom, 10 * z_origin)
+        header.origin = _to_angstrom(x_origin, bottom, z_origin)
         _write_labels(header, image, has_records=bool(records))
+
+
+def _to_angstrom(*nanometers: float) -> tuple[float, ...]:
+    return tuple(ANGSTROM_PER_NANOMETER * length for length in nanometers)
 
 
 def _statistics(band: NDArray[Any]) -> tuple[float, float, float, float]:
     """Return the minimum, the maximum, the sum and the sum of the squares of some voxels."""
     values = band.ravel()
-    squares = np.einsum("i,i", values, values, dtype=np.float64)  # which needs no copy in float64
+    squares = np.einsum("i,i", values, values, dtype=np.float64)  # sums in float64 without a copy
     return float(values.min()), float(values.max()), float(values.sum(dtype=np.float64)), float(squares)
 
 
 def _extended_text(image: OutputImage) -> bytes:
-    """Return whole lines with the methods paragraph and then the placement, which is read up to the end."""
+    """Return the methods paragraph and the placement, padded with spaces to whole lines.
+
+    The placement comes last, because it is read from its prefix to the end of the text.
+    """
     _, methods = split_methods(image.history)
     text = f"{methods_entry(methods)};".encode() if methods else b""
     if image.record:
@@ -116,7 +124,9 @@ def _write_labels(header: Any, image: OutputImage, has_records: bool) -> None:
     header.nlabl = len(lines)
     if has_records:
         header.exttyp = original.kind
-        start = RECORD_COUNTS_OFFSET - header.dtype.fields["extra2"][1]
+        # The four bytes that describe the records have no field in mrcfile, but lie within "extra2".
+        extra2_offset = header.dtype.fields["extra2"][1]
+        start = RECORD_COUNTS_OFFSET - extra2_offset
         header.extra2 = bytes(start) + original.counts + bytes(header.extra2.nbytes - start - 4)
-    elif header.nsymbt:
+    elif header.nsymbt:  # the size of the extended header
         header.exttyp = b"MRCO"  # lines of text

@@ -37,8 +37,10 @@ MAX_TITLES = 4
 class MrcMetadata:
     """Metadata of an MRC file.
 
-    * extended: whether it has an extended header, even if its `records` cannot be told apart.
-    * kind, counts: the fields of the header that describe the records.
+    * titles: the header's lines of text, without those that emdiffuse wrote.
+    * extended: whether it has an extended header, even if that cannot be divided into `records`.
+    * kind: the type of the extended header (the field ``exttyp``).
+    * counts: the four bytes at `RECORD_COUNTS_OFFSET`.
     """
 
     titles: tuple[bytes, ...] = ()
@@ -70,9 +72,13 @@ def read_mrc_metadata(path: Path) -> MrcMetadata:
     ):
         header = file.header
         content = b"" if file.extended_header is None else file.extended_header.tobytes()
+
+    # Keep the titles up to the first one that emdiffuse wrote.
     labels = (bytes(label).rstrip() for label in header.label[: int(header.nlabl)])
     foreign = takewhile(lambda label: not label.startswith(PROGRAM.encode()), labels)
     titles = tuple(label for label in foreign if label)[:MAX_TITLES]
+
+    # Divide the extended header into one record per section.
     kind = bytes(header.exttyp)
     counts = header.tobytes()[RECORD_COUNTS_OFFSET : RECORD_COUNTS_OFFSET + 4]
     if not any(content) or kind in SYMMETRY_HEADER_TYPES:
@@ -89,8 +95,11 @@ def _record_size(header: Any, counts: bytes, content: bytes) -> int:
     if header.nx.dtype.byteorder == ">":
         return 0
     if bytes(header.exttyp).startswith(b"FEI"):
-        return int.from_bytes(content[:4], "little")
+        return int.from_bytes(content[:4], "little")  # each record begins with its size
+
+    # In Agard's layout, the two numbers count the 4-byte integers and reals of a record. In SerialEM's, the
+    # first is the size of a record, and the second holds flags that must add up to that size.
     integers, reals = struct.unpack("<2h", counts)
-    flagged = sum(size for bit, size in enumerate(FLAG_BYTES) if reals >> bit & 1)
-    is_serialem = bytes(header.exttyp) == b"SERI" or integers == flagged
+    size_from_flags = sum(size for bit, size in enumerate(FLAG_BYTES) if reals >> bit & 1)
+    is_serialem = bytes(header.exttyp) == b"SERI" or integers == size_from_flags
     return int(integers if is_serialem else 4 * (integers + reals))

@@ -32,14 +32,14 @@ class OutputImage:
     * has_object_ids: whether the values are object IDs.
     * history: how the voxels were made, in one line of ASCII.
     * labels: a name for each slice, or empty.
-    * coarser, scales: existing pyramid levels and their downsampling factors (z, y, x).
+    * coarser_levels, scales: existing pyramid levels and their downsampling factors (z, y, x).
     * tiff_metadata: metadata of the source TIFF, to be preserved in a TIFF output.
-    * mrc_metadata: the same of a source in MRC, such as tilt angles.
+    * mrc_metadata: metadata of the source MRC, such as tilt angles, to be preserved in an MRC output.
     * bottom: y position of the lowest row, for sources that store it first (MRC).
     * placement: where the voxels lie in their raw data.
     * block: the shape that the source decodes at once.
     * files: the files and folders that the voxels are read from.
-    * parallel: whether threads may share the reading, which suits stored voxels, but not computed ones.
+    * parallel: whether several threads may read at once; this suits stored voxels, but not computed ones.
     """
 
     voxels: Voxels

@@ -31,7 +31,7 @@ def write_png(path: Path, image: OutputImage, destination: Path) -> None:
 def save_png(path: Path, picture: Any, history: str, record: str = "") -> None:
     """Save a Pillow image with its history and a placeholder for its checksum.
 
-    `record` is its placement as JSON, if it has one.
+    `history` says how the image was made. `record` is its position in the raw data as JSON, if it has one.
     """
     from PIL.PngImagePlugin import PngInfo
 

@@ -5,7 +5,8 @@ Conventions
 * Every level becomes a scale; the axes are (x, y, z), and the resolution is in nanometers.
 * ``voxel_offset`` is the corner of the first voxel, rounded to whole voxels of level 0. Each level can only
   start at a whole voxel of its own, so coarser levels are averaged on that grid to stay registered with it.
-* A result moves as far as its raw data would in this format, so that all layers made from them overlay.
+* That rounding would shift raw data and their restoration by different amounts, as their voxels differ. A
+  result is therefore shifted as its raw data would be, so that all layers made from the same data overlay.
 * Chunks are uncompressed, 64 voxels a side; a web server may compress them in transit.
 """
 
@@ -72,6 +73,7 @@ def write_precomputed(folder: Path, image: OutputImage, destination: Path) -> No
             },
         }
         store = ts.open(spec, create=True, open=True).result()
+        # Drop the channel axis, turn (x, y, z) into (z, y, x), and let the indices start at 0.
         return store[..., 0].T.translate_to[0]
 
     write_levels(image, create, destination, offset)
@@ -84,7 +86,7 @@ def _voxel_offset(image: OutputImage, size: Sequence[float], destination: Path) 
     """Return the voxel of the format's grid that contains the centre of the first voxel."""
     origin = _origin_on_snapped_raw_grid(image, size)
     offset = [_voxel_at(centre, side) for centre, side in zip(origin, size, strict=True)]
-    shift = (offset[0] + 0.5) * size[0] - image.origin[0]
+    shift = (offset[0] + 0.5) * size[0] - image.origin[0]  # along z, in nanometers
     if abs(shift) > min(size):
         logger.warning(
             "%s: precomputed can only start at a whole slice of the raw data, so the volume moves by %.3g nm "
@@ -100,12 +102,17 @@ def _origin_on_snapped_raw_grid(image: OutputImage, size: Sequence[float]) -> Se
     if image.placement is None:
         return image.origin
     raw = image.placement.raw
-    sides = zip(raw.origin, raw.voxel_size, strict=True)
-    moved = [(_voxel_at(centre, side) + 0.5) * side if side else centre for centre, side in sides]
-    grid = image.placement.but(raw=raw.but(origin=moved)).grids[-1]
-    has_moved = np.abs(np.subtract(image.origin, grid.origin)) <= 0.501 * np.array(size)  # it is precomputed
-    return np.where(has_moved, grid.origin, np.add(image.origin, moved) - raw.origin).tolist()
+    # Snap the origin of the raw data to the centre of a voxel, and follow it to the grid of the image.
+    axes = zip(raw.origin, raw.voxel_size, strict=True)
+    snapped = [(_voxel_at(centre, side) + 0.5) * side if side else centre for centre, side in axes]
+    grid = image.placement.but(raw=raw.but(origin=snapped)).grids[-1]
+
+    # An image within half a voxel of that grid, as one read from a precomputed volume is, takes its origin.
+    # Along any other axis, the image is shifted by as much as the raw data were.
+    is_on_grid = np.abs(np.subtract(image.origin, grid.origin)) <= 0.501 * np.array(size)
+    return np.where(is_on_grid, grid.origin, np.add(image.origin, snapped) - raw.origin).tolist()
 
 
 def _voxel_at(position: float, side: float) -> int:
+    """Return the index of the voxel that contains a position, with a tolerance for rounding errors."""
     return floor(position / side + 1e-3)

@@ -1,10 +1,14 @@
 """Tell from its metadata what an output was made from, so that only its own earlier version is replaced.
 
-The history in an output's manifest has a *stamp*, such as ``result-of:0123456789ab``: its kind, and a digest
-of its input's path, which does not reveal that path. For an input in the output's own folder only the name
-counts, so that the folder can be moved. A second digest follows if the input is one of several images in a
-file. For a series of files, their number and digests of the first and the last name follow, which show later
-whether some were lost.
+Every output carries a *history*, a line of text on how it was made. It includes a *stamp* of the form::
+
+    KIND-of:PATH[/PART][+COUNT-FIRST-LAST]        for example, result-of:0123456789ab
+
+* PATH is a digest (a shortened hash) of the input's path, so that the path itself is not revealed. For an
+  input in the output's own folder only the name is hashed, so that the folder can be moved.
+* PART is a digest of the selection, if the input is one of several images in a file.
+* COUNT, FIRST and LAST are the number of files in a series, and digests of the first and the last name. They
+  show later whether some of the files were lost.
 """
 
 from __future__ import annotations
@@ -29,6 +33,7 @@ _STAMP = re.compile(
     r"(result|export|alignment)-of:([0-9a-f]{12})(?:/([0-9a-f]{6}))?(?:\+(\d+)((?:-[0-9a-f]{6})+))?"
 )
 _TASK = re.compile(rf"' \(({'|'.join(TASKS)}), ")
+"""Finds the task in a history, where it follows the quoted name of the model."""
 _EQUIVALENT_TASKS: dict[str | None, str] = {"vemdiffuse-a": "vemdiffuse-i"}
 """These tasks differ only in how they are trained."""
 _NO_PATH_DIGEST = digest("")[:12]
@@ -65,9 +70,10 @@ class Stamp(NamedTuple):
         has_same_path = old.path_digest == self.path_digest != _NO_PATH_DIGEST
         if old.part != self.part or not (has_same_path or _mentions_all(history, self.evidence())):
             return f"this is the {old.kind} of another file"
-        if self.kind == "result" and _EQUIVALENT_TASKS.get(old_task, old_task) != _EQUIVALENT_TASKS.get(
+        is_same_task = _EQUIVALENT_TASKS.get(old_task, old_task) == _EQUIVALENT_TASKS.get(
             self.task, self.task
-        ):
+        )
+        if self.kind == "result" and not is_same_task:
             return f"this is the result of another task ({old_task or 'check'})"
         return None
 
@@ -76,6 +82,7 @@ class Stamp(NamedTuple):
         old = _parse_stamp(history)
         if old.path_digest != self.path_digest or not (self.names and old.names):
             return None
+        # Nothing is lost if the earlier first and last file still exist, with as many files between them.
         positions = [number for number, name in enumerate(self.names) if name in old.names]
         if set(old.names) <= set(self.names):
             stop = max(positions) + 1 if old.names[1:] else self.files  # version 0.4.0 saved no last name
@@ -123,7 +130,7 @@ def make_stamp(
 
 
 def _files_of_series(source: ParsedSource, reading: Reading) -> list[Path]:
-    """Return those files of a source whose absence its reader would accept."""
+    """Return those files of a source whose loss would cause no error: images, or chunks that get filled."""
     with suppress(DataError, OSError):  # the reader says what is wrong
         files: Iterable[Path] = []
         if source.kind == "image":

@@ -2,10 +2,12 @@
 
 Conventions
 -----------
-* ImageJ files stay ImageJ files, and an OME-TIFF stays an OME-TIFF. Other stacks, also those of one
-  OME-TIFF for each slice, become ImageJ files, which Fiji and Bio-Formats both read; or OME-TIFF if ImageJ
-  lacks their type or size, or the name ends in ``.ome.tif``. A single image of any other format is a plain
-  TIFF.
+* A TIFF follows one of three metadata conventions, its `kind`: ImageJ, OME or plain. The output keeps the
+  kind of an ImageJ or OME source, whose metadata are called `original`.
+* Any other stack, including a series with one OME-TIFF per slice, becomes an ImageJ file, which Fiji and
+  Bio-Formats both read. It becomes an OME-TIFF instead if ImageJ does not support its data type or size, or
+  if the name ends in ``.ome.tif``. A single image of any other format is a plain TIFF.
+* A file is either compressed slice by slice, or created empty and filled in *bands* of rows (see `bands`).
 * Every file records how it was made: in the tag ImageHistory (TIFF/EP, ISO 12234-2), and where users look:
   the OME description, the ImageJ info, or an otherwise empty description.
 """
@@ -47,6 +49,10 @@ from emdiffuse.writers.tiff_facts import TiffMetadata
 ORIENTATION_TAG = 274
 X_POSITION_TAG = 286
 Y_POSITION_TAG = 287
+# TIFF's codes for the data type of a tag.
+ASCII_TYPE = 2
+SHORT_TYPE = 3
+RATIONAL_TYPE = 5
 IMAGEJ_TYPES = ("uint8", "uint16", "float32")
 OME_TYPES = (*IMAGEJ_TYPES, "int8", "int16", "int32", "uint32", "float64")
 ROUND_TRIP_TYPES = ("int8", "float16", "float64", "uint32", "int32", "uint64", "int64")
@@ -54,6 +60,7 @@ ROUND_TRIP_TYPES = ("int8", "float16", "float64", "uint32", "int32", "uint64", "
 CLASSIC_TIFF_BYTES = 2**32 - 2**25
 """Bytes of pixels up to which a file has 32-bit offsets, as ImageJ needs."""
 _NOT_XML = re.compile("[\\x00-\\x08\\x0b\\x0c\\x0e-\\x1f\\ud800-\\udfff\\ufffe\\uffff]")
+"""Characters that XML does not allow."""
 
 
 def write_tiff(path: Path, image: OutputImage, destination: Path, journal: Journal = NO_JOURNAL) -> None:
@@ -84,8 +91,11 @@ def write_slices(folder: Path, image: OutputImage, destination: Path) -> None:
     first_z, y, x = image.origin
     spacing = image.voxel_size[0]
     original = image.tiff_metadata or TiffMetadata(stored=image.voxels.dtype)
-    if spacing:  # which a plain TIFF cannot state
+    if spacing:  # a plain TIFF cannot state the spacing
         original = replace(original, kind="imagej")
+
+    # Create an empty file for each slice; its placeholder voxels give only the shape and the type.
+    digits = max(len(str(depth - 1)), 4)
     locations = []
     for z in range(depth):
         slice_image = replace(
@@ -97,10 +107,12 @@ def write_slices(folder: Path, image: OutputImage, destination: Path) -> None:
             tiff_metadata=original,
             placement=None,
         )
-        path = folder / f"slice_{z:0{max(len(str(depth - 1)), 4)}}.tif"
+        path = folder / f"slice_{z:0{digits}}.tif"
         layout = _TiffLayout(slice_image, path)
         layout.create(path)
         locations += layout.slice_locations(path)
+
+    # Fill all files with the voxels.
     _TiffLayout(image, destination).fill(locations, destination, NO_JOURNAL)
 
 
@@ -123,14 +135,15 @@ class _TiffLayout:
         image = self.image
         original = self.original
         kind = self.kind
-        tags = [*original.tags, (IMAGE_HISTORY_TAG, 2, None, CHECKSUM_PLACEHOLDER + image.history, True)]
+        # tifffile takes each tag as (code, type, count, value, whether to write it only on the first page).
+        history = CHECKSUM_PLACEHOLDER + image.history
+        tags = [*original.tags, (IMAGE_HISTORY_TAG, ASCII_TYPE, None, history, True)]
         if image.record:
-            tags.append((PLACEMENT_TIFF_TAG, 2, None, image.record, True))
-        if original.tiff_transform.orientation != 1:
-            tags.append((ORIENTATION_TAG, 3, 1, original.tiff_transform.orientation, True))
-        options = {"imagej": _imagej_options, "ome": _ome_options, "plain": _plain_options}[kind](
-            image, original
-        )
+            tags.append((PLACEMENT_TIFF_TAG, ASCII_TYPE, None, image.record, True))
+        if original.tiff_transform.orientation != 1:  # 1 means neither rotated nor mirrored
+            tags.append((ORIENTATION_TAG, SHORT_TYPE, 1, original.tiff_transform.orientation, True))
+        make_options = {"imagej": _imagej_options, "ome": _ome_options, "plain": _plain_options}[kind]
+        options = make_options(image, original)
         options["extratags"] = (*tags, *options.get("extratags", ()))
         with tifffile.TiffWriter(path, bigtiff=self.big, imagej=kind == "imagej", ome=kind == "ome") as tif:
             tif.write(
@@ -198,7 +211,7 @@ def _explain_spacing(path: Path, kind: str, dtype: np.dtype[Any]) -> None:
 
 
 def _imagej_options(image: OutputImage, original: TiffMetadata) -> dict[str, Any]:
-    """Return the options of an ImageJ file; its origin is the pixel at position 0.
+    """Return tifffile's options for an ImageJ file, whose origin is the pixel index of physical position 0.
 
     Lengths are in micrometers, because Bio-Formats takes the spacing for that whatever the unit is.
     """
@@ -206,7 +219,8 @@ def _imagej_options(image: OutputImage, original: TiffMetadata) -> dict[str, Any
     display = image.display
     properties = {**original.imagej, "axes": image.axes.upper()}
     properties["Info"] = _description(image, original)
-    if "vunit" in properties:  # it stands in the description, where ImageJ writes µ as \u00B5
+    if "vunit" in properties:
+        # The unit of the values is stored in an ASCII description, where ImageJ writes µ as \u00B5
         unit = str(properties["vunit"])
         properties["vunit"] = re.sub(r"[^ -~]", lambda match: rf"\u{ord(match[0]):04X}", unit)
     options: dict[str, Any] = {"metadata": properties}
@@ -268,7 +282,7 @@ def _plain_options(image: OutputImage, original: TiffMetadata) -> dict[str, Any]
     for code, origin in ((X_POSITION_TAG, left), (Y_POSITION_TAG, top)):
         if origin > 0 and calibrated:
             centimeters = Fraction(origin / NANOMETERS_BY_SPELLING["cm"]).limit_denominator(2**31)
-            tags.append((code, 5, 1, (centimeters.numerator, centimeters.denominator), True))
+            tags.append((code, RATIONAL_TYPE, 1, (centimeters.numerator, centimeters.denominator), True))
     return {
         "metadata": None,
         "description": (original.description or image.history).encode(errors="replace"),
@@ -277,7 +291,7 @@ def _plain_options(image: OutputImage, original: TiffMetadata) -> dict[str, Any]
 
 
 def _resolution_options(image: OutputImage, unit: str = "cm", tag: str = "CENTIMETER") -> dict[str, Any]:
-    """Return the resolution in pixels per `unit`, which TIFF calls `tag`."""
+    """Return the resolution in pixels per `unit`; `tag` is the value of TIFF's ResolutionUnit."""
     _, height, width = image.voxel_size
     if width is None or height is None:
         return {}
@@ -292,7 +306,7 @@ def _rational(value: float) -> tuple[int, int]:
 
 def without_calibration(original: TiffMetadata) -> TiffMetadata:
     """Return the metadata for a derived quantity: no intensity calibration, inversion or type conversion."""
-    calibration = ("cf", "c0", "c1", "vunit")
+    calibration = ("cf", "c0", "c1", "vunit")  # ImageJ's function, its coefficients, and the unit
     properties = {key: value for key, value in original.imagej.items() if key not in calibration}
     return replace(
         original,

@@ -29,10 +29,12 @@ from emdiffuse.readers.formats.tiff_transform import PixelTransform
 from emdiffuse.runtime.files.embedded import IMAGE_HISTORY_TAG
 from emdiffuse.stores.placement import PLACEMENT_TIFF_TAG
 
+FIRST_PRIVATE_TAG = 32768
+"""Tags from this code on are private, that is, defined by vendors."""
 KEPT_TAGS = {269, 271, 272, 285, 306, 315, 316, 33432}
-"""Tags that are kept: names, times and persons; and private tags (from 32768 on) not in `FORMAT_TAGS`."""
+"""DocumentName, Make, Model, PageName, DateTime, Artist, HostComputer and Copyright."""
 FORMAT_TAGS = {34665, 34853, 50838, 50839, IMAGE_HISTORY_TAG, PLACEMENT_TIFF_TAG}
-"""Private tags of the file's layout (Exif and GPS directories, ImageJ), the history and the placement."""
+"""The only private tags that are not kept: the Exif and GPS directories, ImageJ's two, and emdiffuse's."""
 KEPT_IMAGEJ_KEYS = ("Info", "Properties", "cf", "c0", "c1", "vunit")
 """Properties of ImageJ that are independent of the pixel grid: texts, and the calibration of intensities."""
 KEPT_OME_KEYS = ("Name", "AcquisitionDate", "Description")
@@ -45,7 +47,8 @@ class TiffMetadata:
     * kind: "imagej", "ome" or "plain".
     * labels: ImageJ's slice names.
     * tags: other tags, as tifffile's (code, type, count, value, once).
-    * stored, shown: data type and pixel transform of the file, restored on writing.
+    * stored: the data type in the file, which is restored on writing.
+    * tiff_transform: the file's orientation and inversion of intensities, which are restored too.
     """
 
     kind: str = "plain"
@@ -60,7 +63,7 @@ class TiffMetadata:
 
     def without_private_tags(self) -> TiffMetadata:
         """Return the metadata without the tags of microscopes, which refer to the pixels of the file."""
-        return replace(self, tags=tuple(tag for tag in self.tags if tag[0] < 32768))
+        return replace(self, tags=tuple(tag for tag in self.tags if tag[0] < FIRST_PRIVATE_TAG))
 
 
 def facts_of(source: Source, reading: Reading | None = None) -> TiffMetadata:
@@ -70,6 +73,7 @@ def facts_of(source: Source, reading: Reading | None = None) -> TiffMetadata:
     """
     if not source.files:
         return TiffMetadata(stored=source.stored)
+    # A `separate` source has one file per slice.
     number = reading.first_slice if source.separate and reading else 0
     first = source.files[min(number, len(source.files) - 1)]
     is_tiff = source.tiff_transform or (source.separate and _is_tiff(first))
@@ -86,7 +90,7 @@ def facts_of(source: Source, reading: Reading | None = None) -> TiffMetadata:
 
 def _is_tiff(file: Path) -> bool:
     file_type = detect_type(file)
-    return file_type is not None and file_type.remedy == ".tif"
+    return file_type is not None and file_type.remedy == ".tif"  # the suffix that such a file should have
 
 
 def slice_labels(metadata: TiffMetadata, slices: int, reading: Reading) -> tuple[str, ...]:
@@ -110,13 +114,13 @@ def read_tiff_metadata(path: Path, number: int = 0) -> TiffMetadata:
             image = {key: texts[key] for key in KEPT_OME_KEYS if key in texts}
         labels = imagej.get("Labels", ())
         return TiffMetadata(
-            kind,
-            _user_description(page) if kind == "plain" else image.pop("Description", None),
-            {key: imagej[key] for key in KEPT_IMAGEJ_KEYS if key in imagej},
-            image,
-            (labels,) if isinstance(labels, str) else tuple(labels),
-            tuple(tag.astuple() for tag in page.tags if _is_kept(tag.code)),
-            page.compression != tifffile.COMPRESSION.NONE,
+            kind=kind,
+            description=_user_description(page) if kind == "plain" else image.pop("Description", None),
+            imagej={key: imagej[key] for key in KEPT_IMAGEJ_KEYS if key in imagej},
+            ome=image,
+            labels=(labels,) if isinstance(labels, str) else tuple(labels),
+            tags=tuple(tag.astuple() for tag in page.tags if _is_kept(tag.code)),
+            compressed=page.compression != tifffile.COMPRESSION.NONE,
         )
 
 
@@ -127,7 +131,7 @@ def _kind_of(tif: tifffile.TiffFile) -> str:
 
 
 def _is_kept(code: int) -> bool:
-    return code in KEPT_TAGS or (code >= 32768 and code not in FORMAT_TAGS)
+    return code in KEPT_TAGS or (code >= FIRST_PRIVATE_TAG and code not in FORMAT_TAGS)
 
 
 def _user_description(page: Any) -> str | None:

@@ -51,6 +51,7 @@ def resample_voxels(voxels: Voxels, steps: Sequence[float]) -> LazyVoxels:
 
     def read(box: Box) -> NDArray[Any]:
         z, y, x = explicit_box(box, shape)
+        # Work in strips of rows, to limit the number of original voxels in memory.
         voxels_per_row = (z.stop - z.start) * (x.stop - x.start) * prod(steps)
         rows = max(1, int(MAX_STRIP_VOXELS / max(voxels_per_row, 1)))
         strips = [slice(top, min(top + rows, y.stop)) for top in range(y.start, y.stop, rows)]
@@ -62,11 +63,13 @@ def resample_voxels(voxels: Voxels, steps: Sequence[float]) -> LazyVoxels:
 def resample_labels(labels: Voxels, steps: Sequence[float]) -> LazyVoxels:
     """Resample labels to the grid of `resample_voxels`, by nearest neighbour."""
     sides = zip(resample_voxels(labels, steps).shape, steps, labels.shape, strict=True)
+    # The centres of the new voxels along each axis, as indices of the old ones.
     positions = [np.minimum((np.arange(new) + 0.5) * step - 0.5, old - 1) for new, step, old in sides]
     return NearestNeighbourSource(open_labels(labels, Reading(axes="zyx")), positions).voxels
 
 
 def _resample_box(voxels: Voxels, steps: Sequence[float], box: Box) -> NDArray[Any]:
+    """Compute a box of the new grid, one axis at a time; the taps are the old pixels that a new one mixes."""
     kernels = [
         _resampling_kernel(side, step, n) for side, step, n in zip(box, steps, voxels.shape, strict=True)
     ]
@@ -83,9 +86,13 @@ def _resampling_kernel(side: slice, step: float, length: int) -> tuple[NDArray[n
     """
     if step < 1:
         return cubic_kernel(side, step, length)
+
+    # A new pixel spans `begin` to `end` in old pixels. It averages these, weighted by their overlap with it.
     indices = np.arange(side.start, side.stop)[:, None]
     begin = indices * step
     end = np.minimum((indices + 1) * step, length)
-    pixels = begin.astype(int) + np.arange(ceil(step) + (step % 1 > 0))
+    tap_count = ceil(step) + (step % 1 > 0)  # a fractional step can straddle one more pixel
+    pixels = begin.astype(int) + np.arange(tap_count)
     overlap = np.maximum(np.minimum(end, pixels + 1) - np.maximum(begin, pixels), 0)
-    return np.minimum(pixels, np.ceil(end).astype(int) - 1), overlap / (end - begin)
+    last_pixel = np.ceil(end).astype(int) - 1  # taps beyond it have no weight, and must not be read
+    return np.minimum(pixels, last_pixel), overlap / (end - begin)
