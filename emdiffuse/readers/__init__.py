@@ -2,8 +2,10 @@
 
 Conventions
 -----------
-* Each module of `formats` describes the contents of a file (`contents`); `selection` turns the part that the
-  user selects into a `Source` (`base`). See `emdiffuse.config.sources` for how sources are named.
+* A *source* is what the user names as input: a file, a folder or pattern of files, or a URL; see
+  `emdiffuse.config.sources`. Once opened, it is a `base.Source`. A `Reading` holds the user's options for it.
+* Each module in `formats` describes the contents of a file with the classes in `contents`. The module
+  `selection` turns the part that the user selects into a `Source`.
 * A format imports its library when a file is opened. Importing this package, and listing the files of a
   source, imports none, because the workflow does so at every start.
 """
@@ -135,7 +137,7 @@ def open_stack(
     location = Location(
         source, as_posix(path), kind, parsed.inside, reading.raw, labels=labels, canvas=canvas
     )
-    if kind == "image":
+    if kind == "image":  # a TIFF or another picture, or a folder or pattern of files
         files = arrived_files(source, image_files(path), reading)
         if len(files) > 1 or (reading.step is not None and file.is_dir()):
             from emdiffuse.readers.series import open_series
@@ -144,6 +146,7 @@ def open_stack(
         location = replace(location, path=files[0].as_posix(), kind=format_of_file(files[0].name))
     else:
         require_source(source, parsed)
+    # What remains is a single file or store.
     if reading.step is not None:
         raise DataError(f"{source}: `step` is for numbered files, but this is a single one; remove it")
     return open_location(replace(location, canvas=canvas and reading.series is None), reading)

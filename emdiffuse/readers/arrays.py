@@ -5,7 +5,8 @@ Conventions
 * Axes that have names (xarray, Zarr) are ordered by them; others are (z, y, x) or (y, x), as in a file.
   Spacing and position of an xarray come from its coordinates, if these are evenly spaced and have a unit.
 * Nothing is computed before it is read. Memory that its owner may write to again is copied (`snapshot`).
-* A Zarr array on disk is read like its path: with the metadata of its store, and missing chunks are errors.
+* A Zarr array on disk is opened by its path, so the metadata of its store apply, and a missing chunk is an
+  error.
 """
 
 from __future__ import annotations
@@ -52,7 +53,7 @@ class ArraySource(Source):
         if _is_xarray(array):
             name = str(array.name) if getattr(array, "name", None) is not None else name
             array = array.data if array.chunks else array
-        is_unnamed = reading.axes is None and not axis_letters(axes).strip("?")
+        is_unnamed = reading.axes is None and not axis_letters(axes).strip("?")  # "?" is an unknown axis
         if is_unnamed and len(array.shape) == 3 and array.shape[-1] in (3, 4):
             raise DataError(
                 "the last axis of the array has the colours of an image; choose one: `array[..., 0]`"
@@ -103,8 +104,8 @@ def open_array(array: Any, reading: Reading) -> Source:
     from emdiffuse.readers.selection import open_location
 
     source = open_location(location, reading)
-    # an array with a single slice stays a volume
-    source.flat = source.shape[0] == 1 < array.shape[0]
+    # An array with a single slice stays a volume; only one plane out of a longer array is a flat image.
+    source.flat = source.shape[0] == 1 and array.shape[0] > 1
     return apply_reading(source, reading)
 
 
@@ -211,12 +212,14 @@ class DaskBlocks:
         self.dtype = np.dtype(array.dtype)
         self.chunks = tuple(max(lengths) for lengths in array.chunks)
         self._blocks = array.blocks
+        # For each axis, the positions at which the blocks begin, followed by the end of the last one.
         self._edges = [np.cumsum((0, *lengths)) for lengths in array.chunks]
         self._cache: LRUCache[tuple[int, ...], NDArray[Any]] = LRUCache(CACHE_BYTES, _cached_size)
         self._lock = threading.Lock()  # dask itself computes blocks in parallel
 
     def __getitem__(self, index: Index) -> NDArray[Any]:
         box = as_box(index)
+        # For each axis, the indices of the blocks that overlap the box.
         block_ranges = [
             range(bisect_right(edges, side.start) - 1, bisect_left(edges, side.stop))
             for edges, side in zip(self._edges, box, strict=True)
@@ -224,9 +227,11 @@ class DaskBlocks:
         values = np.empty(shape_of(box), self.dtype)
         with self._lock:
             for position, block in self._get_blocks(list(itertools.product(*block_ranges))).items():
-                cell = tuple(slice(*edges[n : n + 2]) for edges, n in zip(self._edges, position, strict=True))
-                overlap = intersect(cell, box)
-                values[relative_to(overlap, box)] = block[relative_to(overlap, cell)]
+                block_box = tuple(
+                    slice(edges[n], edges[n + 1]) for edges, n in zip(self._edges, position, strict=True)
+                )
+                overlap = intersect(block_box, box)
+                values[relative_to(overlap, box)] = block[relative_to(overlap, block_box)]
         # As in numpy, an integer index removes its axis.
         return values[tuple(0 if isinstance(n, int) else slice(None) for n in index)]
 

@@ -1,7 +1,10 @@
 """Determine which files of a stack are complete while the microscope is still writing.
 
-Only a project defers incomplete files, because its next run picks them up. It checks at every start, so only
-the latest files are opened. Everything else reads all files, and fails on an incomplete one.
+A file is *incomplete* if it cannot be read to its end. It is *early* if it follows a gap in the slice numbers
+that a later file may still close. Such a file and all after it are *deferred*: left out of the current run.
+
+Only a project (a Snakemake workflow) defers files, because its next run picks them up. It checks at every
+start, so it opens only the latest files. All other commands read every file, and fail on an incomplete one.
 """
 
 from __future__ import annotations
@@ -24,7 +27,7 @@ from emdiffuse.runtime.progress import silence_logging
 MAX_WRITING_SECONDS = 3600
 """Age after which an unreadable file counts as damaged, and a gap before a file as permanent."""
 MAX_COMPLETE_FILES = 16
-"""Number of complete files that ends the search for incomplete ones, which starts at the latest."""
+"""The search for incomplete files goes from new to old, and stops after this many complete ones."""
 LAST_COMPLETE = Path()
 """Sentinel for `stacks_ending_at`: end each stack before its `waiting_files`, as a project does."""
 
@@ -67,10 +70,12 @@ def waiting_files(
     ordered = list(ordered_files(source, files))
     deferred = [file for file in (*early, *_incomplete_files(ordered, reading)) if not is_converted(file)]
     first = min((ordered.index(file) for file in deferred), default=0)
+    # Defer nothing if no file would be left, or if that would drop a file that is already converted.
     if not first or any(is_converted(file) for file in ordered[first:]):
         return []
 
-    # The earlier files must be readable, or else the fault is in the settings, and must still form a stack.
+    # The files before it must still form a stack of at least two slices. If they are unreadable too, the
+    # fault is in the settings, and waiting would not help.
     previous = ordered[first - 1]
     has_stack = is_converted(previous) or first * count_readable_slices(previous, reading) > 1
     return ordered[first:] if has_stack else []
@@ -82,7 +87,8 @@ def recent_gaps(source: str, files: Sequence[Path], reading: Reading) -> Iterato
     step = reading.step or usual_step(list(numbers.values()))
     for before, after in pairwise(numbers):
         distance = numbers[after] - numbers[before]
-        # The name of a file with several slices may have the number of its first, or of its last.
+        # A file with several slices may be named after its first or its last slice. So there is no gap if the
+        # numbers differ by the depth of either file.
         depths = (count_readable_slices(file, reading) for file in (before, after))
         if distance > step and _is_recent(after) and distance not in depths:
             yield before, after

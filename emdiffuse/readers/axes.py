@@ -4,6 +4,7 @@ Conventions
 -----------
 * An axis has one letter: ``z``, ``y``, ``x``, ``c`` (channels), ``t`` (time), ``s`` (colour samples), ``o``
   (others) or ``?``. Axis names in a file are honoured; without names, the last three axes are (z, y, x).
+* A *stated* axis is one that the user (with the option `axes`) or the file names.
 * If there are several channels or time points, none is chosen silently.
 """
 
@@ -30,8 +31,9 @@ LETTER_BY_NAME = {
 LETTERS_BY_KIND = {"space": "zyx", "channel": "cs", "time": "t"}
 """Letters of the axes of each kind."""
 SPECTRAL_AXIS = re.compile(r"energy|wavelength|\b[km]?ev\b|electron ?volt", re.IGNORECASE)
+"""Names and units of the axis of a spectrum."""
 RECIPROCAL_UNIT = re.compile(r"1 ?/|.*(\^ ?-1|⁻¹)|m?rad(ian)?s?$", re.IGNORECASE)
-"""Names and units of axes that are not in space."""
+"""Units of the axes of Fourier transforms and diffraction patterns, such as 1/nm or mrad."""
 MAX_CHANNELS = 8
 """A last axis up to this length is ambiguous if the others are much longer: it may hold channels."""
 Value = TypeVar("Value")
@@ -41,9 +43,10 @@ Value = TypeVar("Value")
 class AxisLayout:
     """Position of the stack in a stored array.
 
-    * letters: axes as stored, slowest first; those in ``fixed`` are indexed, the others kept.
-    * lengths: their lengths.
-    * fixed: index along each axis that is not part of the stack, by position of the axis.
+    * letters: one letter for each stored axis, slowest first.
+    * lengths: the length of each stored axis.
+    * fixed: for each axis that is not part of the stack, such as the channels, maps its position in `letters`
+      to the one index that is read along it.
     * frames: whether the slices are time points.
     """
 
@@ -81,14 +84,17 @@ class AxisLayout:
         )
 
     def to_zyx(self, values: NDArray[Any]) -> NDArray[Any]:
-        """Return the values of a region as (z, y, x); the equal samples of a gray "colour" become one."""
+        """Reorder the values of a `region` to (z, y, x).
+
+        A gray image that is stored as RGB becomes one channel; a real colour image is refused.
+        """
         remaining = "".join(a for i, a in enumerate(self.letters) if i not in self.fixed)
         values = values.transpose([remaining.index(a) for a in "zyxs" if a in remaining])
         if "z" not in remaining:
             values = values[None]
         if "s" not in remaining:
             return values
-        has_alpha = values.shape[-1] in (2, 4)
+        has_alpha = values.shape[-1] in (2, 4)  # gray and alpha, or RGBA
         colours = values[..., :-1] if has_alpha else values
         if (colours != colours[..., :1]).any():
             raise ReadFailure(
@@ -101,12 +107,13 @@ class AxisLayout:
 def axis_letters(axes: Sequence[Axis]) -> str:
     """Return one letter per axis: ``?`` for an unknown one, ``o`` for one of another kind, such as angles.
 
-    An axis type takes precedence over its name. Spatial axes with unknown names are taken as z, y, x.
+    The `kind` of an axis takes precedence over its name. Spatial axes with unknown names become z, y, x.
     """
     letters = []
     for axis in axes:
         name = str(axis.name or "?").strip().lower()
         letter = name if name in tuple("zyxcts") else LETTER_BY_NAME.get(name, "?")
+        # If the name contradicts the kind of the axis, the kind decides.
         if axis.kind is not None and letter not in LETTERS_BY_KIND.get(axis.kind, ""):
             letter = {"space": "?", "channel": "c", "time": "t"}.get(axis.kind, "o")
         letters.append(letter)
@@ -120,11 +127,13 @@ def axis_letters(axes: Sequence[Axis]) -> str:
 def default_letters(lengths: Sequence[int]) -> str:
     """Return the axes of an array without names: the last three, ignoring axes of length 1 at either end."""
     letters = ["?"] * len(lengths)
-    candidates = list(range(len(lengths)))
+    candidates = list(range(len(lengths)))  # positions of the axes that may be z, y and x
+    # Drop leading axes of length 1, as in (1, z, y, x).
     while len(candidates) > 3 and lengths[candidates[0]] == 1:
         candidates.pop(0)
+    # Drop a single channel at the end, as in (y, x, 1).
     while len(candidates) > 2 and lengths[candidates[-1]] == 1 and lengths[candidates[0]] != 1:
-        candidates.pop()  # channel last
+        candidates.pop()
     while len(candidates) > 3 and lengths[candidates[-1]] == 1:
         candidates.pop()
     for position, letter in zip(candidates[-3:], "zyx"[-len(candidates) :], strict=True):
@@ -146,13 +155,15 @@ def find_layout(
         _refuse_one_dimensional(lengths)
     letters = _stated_or_default_letters(lengths, axes, reading)
     length_by_letter = dict(zip(letters, lengths, strict=True))
+    # If there is no z axis, the time points or a single unnamed axis are read as the slices.
     is_movie = length_by_letter.get("t", 1) > 1 and length_by_letter.get("z", 1) == 1
     frames = is_movie and reading.axes is None and reading.timepoint is None
-    if frames:  # time takes the place of z
+    if frames:
         letters = [{"z": "?", "t": "z"}.get(letter, letter) for letter in letters]
     unnamed = _unnamed_axes(letters, lengths)
     if "z" not in letters and len(unnamed) == 1:
         letters[unnamed[0]] = "z"
+    # Refuse an array without y and x, or with a further axis of unknown meaning.
     expected = "expected an array of three axes (z, y, x), but"
     if "y" not in letters or "x" not in letters:
         _refuse_one_dimensional(lengths)
@@ -182,7 +193,7 @@ def _fixed_indices(
         if letter in letters:
             position = letters.index(letter)
             fixed[position] = _select_index(option, lengths[position], choice, names)
-        elif choice not in (None, 0, *channels[:1]):
+        elif choice not in (None, 0, *channels[:1]):  # without such an axis, only the first can be chosen
             raise ReadFailure(f"`{option}` is {choice!r}, but there is only one; remove it")
     return fixed
 
@@ -227,6 +238,7 @@ def _stated_or_default_letters(lengths: tuple[int, ...], axes: Sequence[Axis], r
     if letters.strip("?") and not _has_duplicates(letters):
         return list(letters) if {"y", "x"} <= set(letters) else _complete_letters(letters, lengths)
     letters = default_letters(lengths)
+    # Without usable names, a last axis that is much shorter than the two before it may hold channels.
     if letters.endswith("zyx") and lengths[-1] <= MAX_CHANNELS and min(lengths[-3:-1]) > 8 * lengths[-1]:
         rest = letters[:-3].replace("?", "t")
         raise ReadFailure(
@@ -241,7 +253,7 @@ def _has_duplicates(letters: str) -> bool:
 
 
 def _complete_letters(letters: str, lengths: tuple[int, ...]) -> list[str]:
-    """Return the axes of a file that names some of them; its names override the usual order."""
+    """Return the letters of all axes if a file names only some; the unnamed ones get what is left of zyx."""
     unnamed = _unnamed_axes(letters, lengths)
     unused = "".join(letter for letter in "zyx" if letter not in letters)
     if unused == "zyx":  # only channels and times are named

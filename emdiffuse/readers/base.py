@@ -4,8 +4,15 @@ Conventions
 -----------
 * Axes are (z, y, x); slices are counted from 0.
 * Values are those that a viewer shows: as stored, in native byte order, but inverted if the file states that
-  0 is white, and upright if its first row is at the bottom. Other types than `DTYPES` are converted as stated
-  in `DTYPE_CONVERSIONS`, without changing values. Masks and labels keep their values and type (`labels`).
+  0 is white, and turned as the orientation tag of a TIFF or picture says. Only if `upright` is false, as in
+  MRC files, is row 0 the bottom of the picture.
+* Types that are not in `DTYPES` are converted as listed in `DTYPE_CONVERSIONS`. Masks and labels keep their
+  values and type (see the module `labels`).
+* A source may be *cropped*. Its `shape` and the coordinates of its public methods then refer to the crop,
+  whereas `_read` and `_where` take coordinates in the whole stack.
+* A *data bar* is the strip with text and a scale bar that a scanning microscope writes below an image.
+* A `Placement` records how the voxels relate to those of the raw file: by which crops, alignments and
+  resamplings they were made.
 * Opening checks all metadata; pixels are read later, by several threads at a time.
 * All errors are `DataError`: one sentence that names the file and what to do.
 """
@@ -69,9 +76,9 @@ class Source(ABC):
     * stored: type of the values in the file.
     * block: shape (z, y, x) that is decoded at once; reading less costs as much.
     * files: files of the source; empty for a URL. A folder includes all its content.
-    * archived: records of the files that are no longer on disk, by their position among all files.
+    * archived: name and checksum of each file that is no longer on disk, by its position among all files.
     * voxel_size: (z, y, x) in nanometers as stated by the file; None where unknown.
-    * missing: missing slices, for which a neighbour is read.
+    * missing: indices of the missing slices; reading one returns a neighbouring slice.
     * labels: whether it was opened as a mask or as labels.
     * declared_labels: whether the file states that it holds labels.
     * separate: whether each slice is a separate file.
@@ -86,9 +93,10 @@ class Source(ABC):
     * channel: name of the selected channel.
     * channel_count: number of channels in the file.
     * evenly_spaced: False if the user lists the positions of the slices.
-    * corrected: how many slices were "inverted" back or "repaired", and whether damage was "marked".
+    * corrected: the number of slices whose contrast was "inverted" back, and of those that were "repaired";
+      "marked" is 1 if the user gave a mask of the damage.
     * findings: the defects of its slices that are known so far.
-    * auto_correct, odd_slices, particles: see `Reading`.
+    * auto_correct, odd_slices, particles: the user's options for correcting defects; see `Reading`.
     * damage: the user's mask of damaged regions.
     * repair: whether detected damage is filled in.
     * frames: whether the slices are the frames of a movie.
@@ -151,13 +159,14 @@ class Source(ABC):
         _, height, width = shape = self.shape
         self._placement: Placement | None = None
         self.stored = self.stored.newbyteorder("=")
-        as_stored = self.labels and self.stored.kind in "iuf"
-        self.dtype = (
-            self.stored if as_stored else np.dtype(DTYPE_CONVERSIONS.get(self.stored.name, self.stored))
-        )
-        self._origin = (0, 0, 0)
+        keeps_stored_type = self.labels and self.stored.kind in "iuf"  # integers and floats
+        if keeps_stored_type:
+            self.dtype = self.stored
+        else:
+            self.dtype = np.dtype(DTYPE_CONVERSIONS.get(self.stored.name, self.stored))
+        self._origin = (0, 0, 0)  # first voxel (z, y, x) of the crop, in the whole stack
         self._uncropped_height = height
-        if not as_stored and self.dtype.name not in DTYPES:
+        if not keeps_stored_type and self.dtype.name not in DTYPES:
             raise DataError(
                 f"{name}: pixels of type {self.dtype.name} are not supported; convert them to "
                 f"{', '.join(DTYPES)}"
@@ -222,7 +231,10 @@ class Source(ABC):
         return self.compute_fingerprint()
 
     def wrap(self, source: Source) -> None:
-        """Wrap another source and inherit its metadata; subclasses transform its voxels."""
+        """Become a view of another source, which is kept as `_source`, and copy all its fields.
+
+        Subclasses that transform the voxels of another source call this instead of `__init__`.
+        """
         self._source = source
         self._origin = (0, 0, 0)
         self._uncropped_height = source.shape[1]
@@ -283,9 +295,12 @@ class Source(ABC):
         from emdiffuse.readers.data_bar import detect_data_bar
 
         _, height, width = self.shape
-        # A large slice is read in bands of rows, of which only some columns are kept.
-        column_step = -(-height * width * self.stored.itemsize // LARGE_SLICE_BYTES)
-        in_bands = column_step > 1 and self.block[::2] == (1, width) and self.cropped_rows == (0, 0)
+        # A large slice is read in bands of rows, of which only every `column_step`-th column is kept.
+        slice_bytes = height * width * self.stored.itemsize
+        column_step = -(-slice_bytes // LARGE_SLICE_BYTES)  # rounded up
+        block_depth, _, block_width = self.block
+        decodes_whole_rows = block_depth == 1 and block_width == width
+        in_bands = column_step > 1 and decodes_whole_rows and self.cropped_rows == (0, 0)
         if self.bar or not (in_bands or self.decodes_whole_slices):
             return  # microscopes write bars only below whole images
         band_height = max(self.block[1], height // column_step)
@@ -318,6 +333,7 @@ class Source(ABC):
         (z0, z1), (y0, y1), (x0, x1) = bounds
         shape = (z1 - z0, y1 - y0, x1 - x0)
         rows_after = self.shape[1] - y1
+        # A placement counts rows from the top of the picture, even if the file stores the bottom row first.
         top = y0 if self.upright else rows_after
         self.placement = self.placement.then(GridStep(shape=shape, start=(z0, top, x0)))
         z, y, x = self._origin
@@ -362,6 +378,7 @@ class Source(ABC):
         _, height, width = self.shape
         y0, y1, _ = y.indices(height)
         x0, x1, _ = x.indices(width)
+        # Convert the coordinates from the crop to the whole stack.
         front, top, left = self._origin
         values = self._read(front + z0, front + z1, slice(top + y0, top + y1), slice(left + x0, left + x1))
         if values.dtype != self.dtype:
@@ -407,11 +424,13 @@ class Source(ABC):
 
     def file_of(self, z: int) -> str:
         """Return the name of the file that holds a slice; empty if one file holds them all."""
+        # `where` returns either a path, or "PATH: slice N (counted from 0)".
         path, _, _ = self.where(z).partition(": slice ")
         return "" if path == self.name else Path(path).name
 
     def with_file_names(self, message: str) -> str:
         """Add the file name to each slice that a message mentions."""
+        # A missing slice has no file, unless a finding shows that it was left out deliberately.
         absent = set(self.missing) - affected_slices(self.findings)
         return with_file_names(
             message, lambda z: "" if z in absent or z >= self.shape[0] else self.file_of(z)

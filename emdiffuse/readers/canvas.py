@@ -57,6 +57,7 @@ def read_on_canvas(
         return np.asarray(read(y, x))
     rows = np.arange(y.start, y.stop)
     columns = np.arange(x.start, x.stop)
+    # Repeat the last row and column of the section, then blank what lies beyond the margin.
     clamped = np.minimum(rows, height - 1), np.minimum(columns, width - 1)
     plane = read_at_indices(lambda box: read(*box), clamped)
     plane[rows >= height + EDGE_MARGIN_PIXELS] = 0

@@ -2,8 +2,12 @@
 
 Conventions
 -----------
-* A missing chunk is damage, unless `missing_chunks` is ``fill``. A chunk that the index of an existing shard
-  leaves out is empty: the fill value.
+* A *chunk* is a box of an array that is compressed as a unit. A *shard* is a file that holds several chunks,
+  with an index. A *key* is the name of the file of a chunk or shard, relative to the array.
+* A missing file counts as damage, unless the option `missing_chunks` is ``fill``. A chunk that an existing
+  shard leaves out is not damage: it is read as the array's fill value.
+* Every array here has `chunks` (the shape that one file holds), `block` (the shape that is decoded at once)
+  and `fill` (whether missing files are read as the fill value); see `contents.ChunkedArray`.
 """
 
 from __future__ import annotations
@@ -36,6 +40,7 @@ from emdiffuse.runtime.threads import require_tensorstore_threads
 from emdiffuse.stores.grids import grid_shape
 
 ChunkKeys = Callable[[Sequence[int]], Sequence[str]]
+"""Returns the keys under which a chunk may be stored, given its first voxel."""
 MAX_CHUNK_BYTES = 2**30
 """Maximum bytes of a chunk, since several are in memory at a time."""
 MAX_QUERIED_CHUNKS = 2**18
@@ -47,7 +52,7 @@ class KeyedArray:
 
     * path: folder or URL of the array.
     * chunks: shape of a chunk, or of a shard.
-    * key: returns the possible keys of a chunk from its first voxel; by default they are not known.
+    * key: returns the possible keys of a chunk from its first voxel; None if the keys are not known.
     """
 
     def __init__(self, path: str, chunks: Sequence[int], key: ChunkKeys | None) -> None:
@@ -63,7 +68,7 @@ class KeyedArray:
             yield box, self._key([side.start for side in box]) if self._key else ()
 
     def absent(self, region: Index) -> Iterator[tuple[slice, ...]]:
-        """Yield the missing chunks; at a URL, where checking takes long, they are found when read."""
+        """Yield the missing chunks on disk. At a URL, checking is slow, so they are found only when read."""
         if self._key is not None and "://" not in self._path:
             for box, keys in self._chunks_with_keys(region):
                 if not any(is_stored(self._path, key) for key in keys):
@@ -136,7 +141,7 @@ class TensorstoreArray(KeyedArray):
             yield from self._find_missing(chunk_aligned)
 
     def _find_missing(self, box: Box) -> Iterator[tuple[slice, ...]]:
-        """Yield the absent chunks of a box, by halving it until a part has all or none."""
+        """Yield the missing chunks of a box, by halving it until each part is wholly present or missing."""
         counts = grid_shape(shape_of(box), self.chunks)
         if prod(counts) <= MAX_QUERIED_CHUNKS:
             with store_errors(self._path):
@@ -147,6 +152,7 @@ class TensorstoreArray(KeyedArray):
             if statistics.not_stored or prod(counts) == 1:
                 yield from chunk_boxes(box, self.chunks)
                 return
+        # Split the box between two chunks, along the first axis that has several.
         axis = next(axis for axis, count in enumerate(counts) if count > 1)
         side = box[axis]
         middle = side.start + counts[axis] // 2 * self.chunks[axis]
@@ -154,6 +160,7 @@ class TensorstoreArray(KeyedArray):
             yield from self._find_missing((*box[:axis], half, *box[axis + 1 :]))
 
     def __getitem__(self, index: Index) -> NDArray[Any]:
+        # If the keys of the shards are known, check that they exist; any chunk that they lack is then empty.
         checks_keys = self._sharded and self._key is not None
         if checks_keys:
             self.require(index)
@@ -164,7 +171,7 @@ class TensorstoreArray(KeyedArray):
             except ValueError as error:
                 if not self._sharded or fills_missing or MISSING_IN_SHARD_MESSAGE.search(str(error)) is None:
                     raise
-            # A shard may omit empty chunks, so only a missing shard is an error.
+            # A chunk was not found. A shard may omit empty chunks, so only a missing shard is an error.
             self._require_shards(index)
             return self._read(self._filling_store, index)
 
@@ -180,8 +187,11 @@ class TensorstoreArray(KeyedArray):
             try:
                 self._read(self._store, box)
             except ValueError as error:
-                shard = MISSING_IN_SHARD_MESSAGE.search(str(error))
-                if shard is None or not is_stored(*(shard[1] or shard[2]).rsplit("/", 1)):
+                match = MISSING_IN_SHARD_MESSAGE.search(str(error))
+                if match is None:
+                    raise
+                shard_path = match[1] or match[2]  # a local file, or a URL
+                if not is_stored(*shard_path.rsplit("/", 1)):
                     raise
 
 
@@ -207,6 +217,7 @@ class RepackedArray(TensorstoreArray):
         super().__init__(path, spec, view, key)
 
     def _open(self, fill: bool, chunks: Mapping[str, bytes] | None = None) -> ts.TensorStore:
+        """Open the array in a new in-memory store that holds only its metadata and the given chunks."""
         context = ts.Context()  # a separate memory store, freed with this part
         with store_errors(self._path):
             memory = wait_for(ts.KvStore.open("memory://", context=context))
@@ -269,4 +280,5 @@ def open_chunked(path: str, direct: Callable[[], Any], fallback: Callable[[], An
 
 def reverse_axes(store: ts.TensorStore) -> ts.TensorStore:
     """Reverse the axes of an N5 or precomputed array, which lists its fastest axis first."""
+    # Also let all indices begin at 0, and remove the names of the axes.
     return store.T.translate_to[0].label[("",) * store.rank]

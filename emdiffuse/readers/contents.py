@@ -5,7 +5,9 @@ Conventions
 * A format is a module of `emdiffuse.readers.formats`, named like its kind in `emdiffuse.config.sources`, with
   one function ``images(location)``. It only describes the file. Selection, unit conversion and plausibility
   checks are done once for all formats, in `selection`.
-* Axes are listed as stored, slowest first.
+* That function returns a list of `FileImage`. Each image has one or more resolutions (`Level`), and each
+  level has an array and its axes (`Axis`).
+* Axes are listed as stored, slowest first. A *box* is a tuple of slices, one per axis.
 """
 
 from __future__ import annotations
@@ -215,6 +217,7 @@ class PlanewiseArray:
         part = index[self._leading_ndim :]
         ranges = [range(side.start, side.stop) for side in as_box(leading_index)]
         planes = np.stack([self._read(position, part) for position in itertools.product(*ranges)])
+        # Restore the leading axes; as in numpy, one that is indexed by an integer disappears.
         lengths = [len(side) for side, n in zip(ranges, leading_index, strict=True) if isinstance(n, slice)]
         return planes.reshape(*lengths, *planes.shape[1:])
 

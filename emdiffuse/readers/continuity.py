@@ -1,4 +1,7 @@
-"""Tell the consecutive slices of a volume from images of unrelated fields."""
+"""Tell the consecutive slices of a volume from images of unrelated fields of view.
+
+Two images count as related if their phase correlation has a clear peak; see `similarity`.
+"""
 
 from __future__ import annotations
 
@@ -78,6 +81,6 @@ def similarity(first: NDArray[Any], second: NDArray[Any]) -> float:
     # Phase correlation, from the frequencies below 0.2 cycles per pixel.
     frequency = np.hypot(np.fft.fftfreq(height)[:, None], np.fft.rfftfreq(width))
     correlation = np.fft.irfft2(cross_power / (np.abs(cross_power) + 1e-12) * (frequency < 0.2), first.shape)
-    # The expected maximum of as many independent Gaussian values.
+    # By chance, the maximum of n independent Gaussian values is about sigma * sqrt(2 ln n).
     chance_peak = correlation.std() * np.sqrt(2 * np.log(correlation.size))
     return float(correlation.max() / chance_peak) if chance_peak > 0 else np.inf

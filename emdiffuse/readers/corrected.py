@@ -2,6 +2,9 @@
 
 Inverted slices are read with the contrast of the others. Unusable slices, and those that the user excludes,
 are marked as missing, so that alignment and restoration treat them as gaps.
+
+The classes here are views of another `Source`. They copy its fields with `Source.wrap`, and keep it as
+`_source`. A *finding* describes a defect of some slices, and what was done about it.
 """
 
 from __future__ import annotations
@@ -64,7 +67,7 @@ class SourceView(Source):
 
 
 class CorrectedSource(SourceView):
-    """A view of a stack with its odd slices corrected or marked as missing."""
+    """A view of a stack whose defective slices are corrected or marked as missing."""
 
     def __init__(self, source: Source, corrections: Corrections) -> None:
         self.wrap(source)
@@ -73,7 +76,7 @@ class CorrectedSource(SourceView):
         counts = {"inverted": len(corrections.inverted), "repaired": len(corrections.repaired)}
         counts["marked"] = int(source.damage is not None)
         self.corrected = source.corrected | {kind: count for kind, count in counts.items() if count}
-        # Later stages must not screen it again.
+        # Later stages must not search it for defects again.
         self.odd_slices = "keep"
         self.damage = None
         self.missing = tuple(sorted({*source.missing, *corrections.missing}))
@@ -82,6 +85,7 @@ class CorrectedSource(SourceView):
 
     def _read(self, z0: int, z1: int, y: slice, x: slice) -> NDArray[Any]:
         values = self._source.read(z0, z1, y, x)
+        # The microscope's data bar is not inverted. `above_bar` is a view, so `values` changes with it.
         above_bar = values[:, : max(self.valid[0].stop - y.start, 0)]
         for z, plane in enumerate(above_bar, z0):
             if z in self.corrections.inverted:
@@ -123,6 +127,8 @@ class UprightSource(Source):
     def translation_at(self, voxel_size: Any) -> tuple[float, float, float]:
         """Return the position of the top row's first voxel; rows are counted from the top of the file."""
         z, y, x = self._source.translation_at(voxel_size)
+        # The file stores the bottom row first, so the rows after the crop are above it in the picture. The
+        # position that it states counts the rows below the crop, which are replaced by those above.
         above, below = self._source.cropped_rows
         return z, y + (above - below) * (voxel_size[1] or 0.0), x
 

@@ -2,7 +2,10 @@
 
 Conventions
 -----------
-* Rows are counted from the bottom; 0 means that there is none.
+* The height of a bar is given in rows from the bottom of the image; 0 means that there is no bar.
+* The *background* is the most common grey of a bar, and *ink* is what contrasts with it. *Inner* ink pixels
+  have only ink in their 3 x 3 neighbourhood.
+* The *uniformity* of a region is the fraction of its pixels that have its most common grey.
 * Metadata take precedence (see `formats.vendors`). Without them a bar is detected by its appearance: text and
   lines of one grey on another, over the whole width, below an image with many greys.
 """
@@ -25,21 +28,21 @@ MIN_BACKGROUND_FRACTION = 0.55
 MIN_TWO_TONE_FRACTION = 0.75
 """Minimum fraction with the two most common greys; anti-aliased text has some in between."""
 MIN_LINE_UNIFORMITY = 0.98
-"""Minimum fraction of one grey in the line above a bar."""
+"""Minimum uniformity of a row of the border line above a bar."""
 MIN_INK_CONTRAST = 0.25
 """Minimum contrast of ink (text and lines), as a fraction of the range of the image."""
 MIN_INK_FRACTION = 0.002
 """Minimum fraction of a bar's pixels that are ink."""
 MAX_INNER_INK_FRACTION = 0.1
-"""Fraction of the ink that is surrounded by ink, below which it consists of thin strokes."""
+"""If less than this fraction of the ink is inner ink, the ink consists of thin strokes."""
 INK_TOLERANCE = 0.03
 """Variation within solid ink, as a fraction of the range of the image."""
 MIN_SOLID_INK_FRACTION = 0.3
 """Minimum fraction of the inner ink that is solid."""
 MIN_EDGE_STEP = 0.5
-"""Minimum step in the fraction of one grey at the top of a bar; the edge of a section is less straight."""
+"""Minimum rise in the uniformity of rows at the top of a bar; the edge of a section is less straight."""
 MAX_IMAGE_UNIFORMITY = 0.3
-"""Maximum fraction of one grey in an image."""
+"""Maximum uniformity of the image just above a bar."""
 
 
 def detect_data_bar(plane: NDArray[Any]) -> int:
@@ -67,7 +70,7 @@ def detect_data_bar(plane: NDArray[Any]) -> int:
     if rows < MIN_BAR_ROWS or rows >= max_rows:
         return 0
     # Include up to four rows of a border line, which has one grey apart from its ends.
-    rows_above = plane[: height - rows][:-5:-1]
+    rows_above = plane[: height - rows][::-1][:4]  # from the bar upwards
     rows += sum(1 for _ in takewhile(lambda row: _uniformity(row) >= MIN_LINE_UNIFORMITY, rows_above))
     # Accept the bar if it has text and a straight edge, and lies below a real image.
     image = plane[: height - rows]
@@ -88,10 +91,13 @@ def _has_ink(contrast: NDArray[np.float64]) -> bool:
     ink = contrast > MIN_INK_CONTRAST
     if ink.mean() <= MIN_INK_FRACTION:
         return False
-    inner = contrast[1:-1, 1:-1][sliding_window_view(ink, (3, 3)).all(axis=(2, 3))]
+    is_inner = sliding_window_view(ink, (3, 3)).all(axis=(2, 3))  # lacks the outermost rows and columns
+    inner = contrast[1:-1, 1:-1][is_inner]
     if inner.size < MAX_INNER_INK_FRACTION * ink.sum():
         return True
-    return bool(np.mean(inner > np.percentile(inner, 95) - INK_TOLERANCE) >= MIN_SOLID_INK_FRACTION)
+    # Thick ink must be solid: much of it has nearly the highest contrast.
+    is_solid = inner > np.percentile(inner, 95) - INK_TOLERANCE
+    return bool(np.mean(is_solid) >= MIN_SOLID_INK_FRACTION)
 
 
 def _uniformity(values: NDArray[Any], greys: int = 1) -> float:

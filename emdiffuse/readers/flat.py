@@ -31,7 +31,7 @@ class MappedArray:
 
     * stored: type of the pixels, with its byte order.
     * offset: position of the first pixel in the file, in bytes.
-    * view: slices that reverse some axes.
+    * view: an index that is applied to the stored array, to reverse some of its axes.
     """
 
     def __init__(
@@ -56,7 +56,10 @@ class MappedArray:
 
     @property
     def complete_slices(self) -> int:
-        """Number of complete entries along the first axis, if it is the slowest."""
+        """Number of slices along the first axis that the file holds completely.
+
+        In Fortran order, or with reversed axes, a truncated file counts as having none.
+        """
         if self._order == "F" or self._view:
             return self.shape[0] if self.available_bytes >= self.needed_bytes else 0
         return max(self.available_bytes - self._offset, 0) // self._slice_bytes
@@ -65,6 +68,7 @@ class MappedArray:
         first, *rest = index
         if isinstance(first, int) or self._order == "F":
             return np.array(self._map()[index], self.dtype)
+        # Copy a few slices at a time, each time through a new memory map.
         slices_per_map = max(1, MAPPED_BYTES // self._slice_bytes)
         slice_shape = [side.stop - side.start for side in rest if isinstance(side, slice)]
         values = np.empty([first.stop - first.start, *slice_shape], self.dtype)
@@ -76,7 +80,8 @@ class MappedArray:
     def _map(self) -> NDArray[Any]:
         file: Any = self._file
         shape = (min(self.complete_slices, self.shape[0]), *self.shape[1:])
-        return np.memmap(file, self._stored, "r", self._offset, shape, self._order)[self._view]
+        mapped = np.memmap(file, self._stored, mode="r", offset=self._offset, shape=shape, order=self._order)
+        return mapped[self._view]
 
 
 def uncompressed_file(location: Location) -> Path | IO[bytes]:

@@ -19,7 +19,7 @@ from emdiffuse.readers.reasons import ReadFailure
 from emdiffuse.runtime.wording import natural_key
 
 MAX_SEARCH_DEPTH = 5
-"""Depth of the search; a plate has its images at depth three."""
+"""Depth of the search, in folders; an OME-Zarr multi-well plate has its images at depth three."""
 MAX_SEARCHED_FOLDERS = 2000
 """Maximum number of folders that are searched for images."""
 ImageFinder = Callable[[Location], Sequence[FileImage]]

@@ -6,6 +6,9 @@ Conventions
   "0 is white" is applied, and nothing is detected or corrected.
 * Masks are mostly 0, and most programs do not write such chunks, so a missing chunk is the fill value.
 * The geometry is that of an image in the same format: axes, orientation, voxel size and position.
+* Labels are resampled onto the grid of a volume by nearest neighbour. A `CoordinateMap` maps the voxels of
+  the volume to positions in the labels; `placing.locate_layer` finds it.
+* The classes here are views of another `Source`, which `Source.wrap` keeps as `_source`.
 """
 
 from __future__ import annotations
@@ -81,10 +84,12 @@ def open_mask(path_or_array: Any, name: str = "the mask", gaps: bool = False) ->
     try:
         return _BooleanMask(open_labels(path_or_array, name=name, gaps=gaps))
     except DataError as error:
+        # Messages have the form "problem; remedy", and name settings in backticks. Those settings apply to
+        # the data, not to their mask, so such a remedy is replaced.
         problem, _, _ = str(error).partition("`")
         if problem == str(error):
             raise
-        raise DataError(  # the settings that the message recommends apply to the data, not to their mask
+        raise DataError(
             f"{problem.rpartition('; ')[0] or problem}; save the mask alone, as one stack (z, y, x) with one "
             "channel, or name its array, as in masks.h5:/tissue"
         ) from None
@@ -96,7 +101,9 @@ def attach_damage_mask(source: Source, path_or_array: Any) -> None:
     mapping = locate_layer(mask.placement.for_copy(), source.placement, mask.name)
     require_overlap(mapping, mask.placement, source.placement, mask.name)
     damage = warp_labels(mask, mapping, source.shape)
-    source.damage = damage if source.upright else UprightSource(damage)  # which reverses the rows
+    # The mask needs the row order of the source. `UprightSource` is used here only to reverse the rows.
+    source.damage = damage if source.upright else UprightSource(damage)
+    # A source without files, such as an array, is fingerprinted by the mask's paths and times instead.
     if source.files:
         source.files = [*source.files, *mask.files]
     else:
@@ -106,7 +113,7 @@ def attach_damage_mask(source: Source, path_or_array: Any) -> None:
 
 def open_segmentation(path: str | os.PathLike[str], reading: Reading) -> Source | None:
     """Open a file as labels if its metadata or its values show that it holds labels; else return None."""
-    with suppress(DataError):  # which the reader of images reports, too
+    with suppress(DataError):  # opening the file as an image will report the error
         labels = open_labels(path, reading)
         if labels.declared_labels or is_segmentation(_random_patches(labels)):
             return labels
@@ -153,7 +160,7 @@ class _BooleanMask(SourceView):
 
     def _read(self, z0: int, z1: int, y: slice, x: slice) -> NDArray[np.bool_]:
         values = self._source.read(z0, z1, y, x)
-        return (values > 0) | (values < 0)
+        return (values > 0) | (values < 0)  # unlike `!= 0`, this is false for NaN
 
 
 class NearestNeighbourSource(Source):
@@ -172,11 +179,13 @@ class NearestNeighbourSource(Source):
         self.voxel_size = None
         self.start = (0.0, 0.0, 0.0)
         self.placement = None
+        # A block that spans a whole axis of the labels also spans the new axis; others keep their length.
         sides = zip(self.shape, labels.shape, labels.block, strict=True)
         depth, height, width = (new if block >= old else min(block, new) for new, old, block in sides)
         self.block = (min(depth, labels.block[0]), height, width)
 
     def _read(self, z0: int, z1: int, y: slice, x: slice) -> NDArray[Any]:
+        # For each axis: the index in the labels of each requested voxel, and whether it lies within them.
         indices = [side[part] for side, part in zip(self._indices, (slice(z0, z1), y, x), strict=True)]
         values = np.zeros([len(side) for side in indices], self.dtype)
         inside = [(side >= 0) & (side < n) for side, n in zip(indices, self._source.shape, strict=True)]
@@ -205,6 +214,7 @@ class _RealignedLabels(NearestNeighbourSource):
 
     def _read(self, z0: int, z1: int, y: slice, x: slice) -> NDArray[Any]:
         rows, columns = (np.arange(side.start, side.stop, dtype=np.float64) for side in (y, x))
+        # Warp each slice in bands of rows, to bound the memory for the positions.
         bands = np.array_split(rows, min(len(rows) * len(columns) // BAND_PIXELS + 1, len(rows)))
         planes = [
             np.concatenate([self._warp_band(z, band, columns) for band in bands]) for z in range(z0, z1)
@@ -212,6 +222,7 @@ class _RealignedLabels(NearestNeighbourSource):
         return np.stack(planes)
 
     def _warp_band(self, z: int, rows: NDArray[np.float64], columns: NDArray[np.float64]) -> NDArray[Any]:
+        """Return the labels at some rows and columns of slice z of the volume; 0 outside the labels."""
         positions = self._mapping(z, rows[:, None], columns[None])
         source_z, y, x = (nearest_voxel(position) for position in positions)
         depth, height, width = self._source.shape
@@ -227,12 +238,13 @@ class _RealignedLabels(NearestNeighbourSource):
 
 def warp_labels(labels: Source, mapping: CoordinateMap, shape: Sequence[int]) -> Source:
     """Warp upright labels onto the grid of a volume, by nearest neighbour; see `locate_layer`."""
-    if mapping.aligns:
+    if mapping.aligns:  # each slice has its own transform
         return _RealignedLabels(labels, mapping, shape)
     return NearestNeighbourSource(labels, mapping.along_axes(shape)) if mapping.moves else labels
 
 
 def resize_labels(labels: Source, shape: Sequence[int]) -> Source:
     """Resize labels of any resolution to the shape (z, y, x) of a volume that covers the same region."""
+    # The outer edges of both grids coincide, and they lie half a voxel from the first and last centres.
     sides = zip(shape, labels.shape, strict=True)
     return NearestNeighbourSource(labels, [(np.arange(new) + 0.5) * old / new - 0.5 for new, old in sides])

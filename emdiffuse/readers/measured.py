@@ -1,7 +1,7 @@
-"""The measured values of a stack, for whatever is shown as raw data.
+"""The values of a stack exactly as measured, for everything that is shown as raw data.
 
-They follow crops and alignments by nearest neighbour. A slice that is missing or excluded is black, where
-other sources read a neighbour.
+Crops and alignments are applied by nearest neighbour, so no value is interpolated. A slice that is missing or
+excluded is black here, whereas other sources return a neighbouring slice in its place.
 """
 
 from __future__ import annotations
@@ -30,7 +30,8 @@ class UncorrectedSource(SourceView):
 
     def __init__(self, source: Source, raw: Source) -> None:
         self.wrap(as_upright(source))
-        self._values = measured_values(raw, source.placement.steps[len(raw.placement.steps) :])
+        processing_steps = source.placement.steps[len(raw.placement.steps) :]  # those that `raw` lacks
+        self._values = measured_values(raw, processing_steps)
 
     def _read(self, z0: int, z1: int, y: slice, x: slice) -> NDArray[Any]:
         return self._values.read(z0, z1, y, x)

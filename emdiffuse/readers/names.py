@@ -7,6 +7,9 @@ Conventions
   and rises in equal steps; if two numbers do so in different orders, the user marks the slice number with
   ``{z}`` in the source.
 * Names with a date and a time, but no slice number, are sorted by that time.
+* A name is split into alternating texts and numbers: ``run2_z010`` gives "run", "2", "_z", "010", "". So
+  ``[::2]`` selects the texts, which form its *template*, and ``[1::2]`` selects the numbers.
+* A *column* holds the number at one position of the template, with one value per file.
 * Nothing here reads a file or imports a numerical library, because the workflow lists files too.
 """
 
@@ -48,11 +51,13 @@ _DATE_FIELDS = {
     "m": r"(?P<month>0[1-9]|1[0-2])",
     "d": r"(?P<day>0[1-9]|[12]\d|3[01])",
 }
-# Without a separator, hours and minutes alone could be a slice number.
+# A time of day: hour, minute, then optionally second, fraction and AM or PM. Four digits without a separator
+# are not accepted, because they could be a slice number.
 _TIME = (
     r"(?P<hour>[01]\d|2[0-3])(?=\D|\d{4})[-_.:h]?(?P<minute>[0-5]\d)"
     r"(?:[-_.:m]?(?P<second>[0-5]\d)(?:\.?(?P<fraction>\d{3}|\d{6}))?)?(?!\d)(?:[ _-]?(?P<half>[AP]M))?"
 )
+# One pattern for each order of year, month and day; the date uses one separator, and the time follows it.
 _TIMESTAMP_PATTERNS = [
     re.compile(rf"(?<!\d){first}(?P<separator>[-_.]?){second}(?P=separator){third}[-_. T]{{0,3}}{_TIME}")
     for order in ("Ymd", "dmY", "mdY", "ymd", "dmy", "mdy")
@@ -115,7 +120,7 @@ def _has_placeholder(source: str) -> bool:
 
 
 def group_into_stacks(files: Sequence[Path]) -> list[list[Path]]:
-    """Return the groups of several files whose names differ only by slice, the largest first."""
+    """Group files into stacks of two or more whose names differ only in the slice number, largest first."""
     # Group the files by folder, extension and the text between their numbers.
     by_template = defaultdict(list)
     for file in files:
@@ -123,8 +128,9 @@ def group_into_stacks(files: Sequence[Path]) -> list[list[Path]]:
     stacks = defaultdict(list)
     for template, similar_files in by_template.items():
         columns = list(zip(*(_split_at_numbers(file)[1::2] for file in similar_files), strict=True))
-        counts = [len(set(column)) for column in columns]
-        # Unless one number tells all files apart, those with fewer values name a region or a detector.
+        counts = [len(set(column)) for column in columns]  # of distinct values
+        # If one column tells all files apart, they are one stack. Otherwise, the column with the most values
+        # is the slice number, and the others identify a region or a detector, each of which is a stack.
         region_columns = [n for n, count in enumerate(counts) if count < max(counts) < len(similar_files)]
         for row, file in enumerate(similar_files):
             stacks[template, *(columns[n][row] for n in region_columns)].append(file)
@@ -151,6 +157,7 @@ def _selection_advice(files: Sequence[Path]) -> str:
     for stack in group_into_stacks(files)[:MAX_SUGGESTED_SOURCES]:
         pattern = placeholder_pattern(stack, "*")
         name = Path(pattern).name
+        # If "*" would also match other files, use the stricter placeholder, which matches only a number.
         if sum(fnmatchcase(file.name, name) for file in files) > len(stack):
             pattern = placeholder_pattern(stack)
         if len(stack) < len(files):
@@ -204,9 +211,12 @@ def _sort_by_time(source: str, files: Sequence[Path]) -> list[Path]:
     intervals = [(later - earlier).total_seconds() for earlier, later in pairwise(times)]
     usual_seconds = median_low(intervals)
     longest_seconds = max(intervals)
-    # A slice number takes precedence over the time.
-    has_slice_number = any(len(set(column)) == len(column) >= _count_missing(column) for column in varying)
-    # in the latter case, the "time" is a slice number after a date
+    # A slice number takes precedence over the time. It differs for all files, and at most half of its
+    # sequence is missing.
+    has_slice_number = any(
+        len(set(column)) == len(column) and _count_missing(column) <= len(column) for column in varying
+    )
+    # "Times" that are one second apart are really slice numbers that follow a date.
     if has_slice_number or usual_seconds == 1:
         return []
     if 0 in intervals or any(len(set(column)) < len(column) for column in varying):
@@ -267,7 +277,10 @@ def _infer_numbers(source: str, files: Sequence[Path]) -> FileNumbers:
 
 
 def _likeliest_columns(columns: list[list[int]]) -> list[list[int]]:
-    """Return the columns that most resemble slice numbers; a column has one number per file."""
+    """Return the columns that most resemble slice numbers.
+
+    These differ for all files and rise in equal steps, preferably in steps of 1.
+    """
     distinct = [column for column in columns if len(set(column)) == len(column)]
     regular = [column for column in distinct if len(_count_steps(column)) == 1]
     if not regular:  # some slices may be missing
@@ -275,7 +288,7 @@ def _likeliest_columns(columns: list[list[int]]) -> list[list[int]]:
     if regular:
         consecutive = [column for column in regular if 1 in _count_steps(column)]
         return consecutive or regular
-    # Nothing counts evenly, so the last number that tells the files apart best is taken.
+    # No column rises evenly. Take the last one that differs for all files, or else the last one that varies.
     varying = [column for column in columns if len(set(column)) > 1]
     return (distinct or varying or columns)[-1:]
 
@@ -306,6 +319,7 @@ def _require_same_pattern(source: str, names: dict[Path, list[str]]) -> None:
 
 
 def _count_steps(column: Sequence[int]) -> Counter[int]:
+    """Return how often each difference between successive sorted numbers occurs."""
     return Counter(b - a for a, b in pairwise(sorted(column)))
 
 

@@ -29,7 +29,7 @@ class StoredImage:
     * units: for each axis "nanometer", or "pixel" if it has no unit of length.
     * factors: downsampling factor of each level along each axis.
     * contrast: intensities shown as black and white, if the store states them.
-    * facts: attributes of its group.
+    * facts: the Zarr attributes of its group.
     * axes: names of its axes, in lower case.
     """
 
@@ -65,11 +65,12 @@ def find_images(store: Path) -> list[StoredImage]:
             for group in groups
             for image in _group_image(store, group, inherited | _group_attributes(group))
         ]
+    # Drop the image at the root if its levels are those of an image in a subgroup.
     nested_levels = {f"{image.group}/{level}" for image in images if image.group for level in image.levels}
     images = [image for image in images if image.group or not nested_levels & set(image.levels)]
     if not images:
         raise StoreError(f"{store}: there is no OME-Zarr image; give the folder that ends in .ome.zarr")
-    return sorted(images, key=lambda image: image.name != "restored")
+    return sorted(images, key=lambda image: image.name != "restored")  # a restored image comes first
 
 
 def declares_image(store: Path) -> bool:

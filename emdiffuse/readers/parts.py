@@ -1,7 +1,11 @@
 """One stack that was saved in several files of many slices each.
 
-Numbered files may also be separate volumes. They are joined if their numbers count their slices, if the
-tissue continues from one to the next, or if the user marks their number with ``{z}``.
+Each such file is a *part*, and its *depth* is its number of slices. Numbered files may also be separate
+volumes, so they are joined only in one of these cases:
+
+* The numbers in their names rise by their depths, as in 0, 100, 200 for parts of 100 slices.
+* The tissue continues from one file to the next.
+* The user marks the number in the names with ``{z}``.
 """
 
 from __future__ import annotations
@@ -43,6 +47,7 @@ class JoinedParts(Source):
 
     def __init__(self, name: str, depths: Mapping[Path, int], open_part: Callable[[Path], Source]) -> None:
         self.parts = list(depths)
+        # The index in the stack of each part's first slice, followed by the total number of slices.
         self.starts = list(accumulate(depths.values(), initial=0))
         first = open_part(self.parts[0])
         shape = (self.starts[-1], *first.shape[1:])
@@ -80,10 +85,10 @@ class JoinedParts(Source):
         slabs = []
         for number, (start, stop) in enumerate(pairwise(self.starts)):
             if start < z1 and z0 < stop:
+                part_z0 = max(z0, start) - start
+                part_z1 = min(z1, stop) - start
                 with advise_cropping_on_error(start):
-                    slabs.append(
-                        self._part(number)._read(max(z0, start) - start, min(z1, stop) - start, y, x)
-                    )
+                    slabs.append(self._part(number)._read(part_z0, part_z1, y, x))
         return np.concatenate(slabs)
 
 
@@ -95,7 +100,8 @@ def require_one_stack(stack: JoinedParts, numbers: FileNumbers, was_joined: bool
     """
     steps = np.diff([numbers[file] for file in stack.parts])
     depths = np.diff(stack.starts)
-    # A name may have the number of its first slice, or of its last.
+    # If a file is named after its first slice, the number rises by the depth of the earlier file; if after
+    # its last slice, by the depth of the later file. Take the convention that fits more pairs of files.
     step_equals_depth = max(steps == depths[:-1], steps == depths[1:], key=np.count_nonzero)
     names_count_slices = step_equals_depth.mean() >= 0.5 and steps.max() > 1
     has_placeholder = SLICE_NUMBER_WILDCARD in stack.name
@@ -106,7 +112,7 @@ def require_one_stack(stack: JoinedParts, numbers: FileNumbers, was_joined: bool
         )
     is_consecutive = step_equals_depth if names_count_slices else steps == 1
     if not is_consecutive.all():
-        gap = int(is_consecutive.argmin())
+        gap = int(is_consecutive.argmin())  # the first pair of files that is not consecutive
         before, after = (file.name for file in stack.parts[gap : gap + 2])
         raise MissingPartError(
             f"{stack.name}: slices are missing or repeated between '{before}' and '{after}'; add the missing "
@@ -122,11 +128,14 @@ def _is_continuous(stack: JoinedParts) -> bool:
     box = central_box(stack.shape[1:], COMPARISON_WINDOW)
     verdicts = []
     for start, stop in list(pairwise(stack.starts[:-1]))[:COMPARED_PAIRS]:
+        # The first, second-to-last and last slice of this part, and the first slice of the next part.
         first, previous, last, following = (
             np.nan_to_num(stack._read(z, z + 1, *box)[0]) for z in (start, stop - 2, stop - 1, stop)
         )
+        # Judge only if neighbouring slices within the part resemble each other, and are not blank (infinite).
         if min(last.shape) >= MIN_COMPARABLE_SIDE and MIN_SIMILARITY <= similarity(previous, last) < np.inf:
-            # The stack of another detector resembles this one too, but from its beginning.
+            # The next part must resemble the end of this one more than its beginning. Otherwise it may be
+            # the same volume, as recorded by another detector.
             verdicts.append(similarity(last, following) > max(MIN_SIMILARITY, similarity(first, following)))
     if not verdicts:
         return not Path(stack.name).is_dir()

@@ -1,14 +1,22 @@
 """Find where a volume lies in labels or a mask, from what their files record; see `stores.placement`.
 
-Labels that emdiffuse wrote record their own placement. Others were drawn on one of the grids that the volume
-has passed through: the raw file, its crop, or the volume itself. The first grid that meets one of these
-conditions is chosen, in this order:
+* A *layer* is a stack of labels or a mask that is to be laid over a volume.
+* A *grid* (`VoxelGrid`) is a shape with a voxel size and a position. A *step* (`GridStep`) is a crop, an
+  alignment or a resampling, which makes a new grid from an earlier one.
+* A `Placement` holds the grid of a file (`raw`) and the `steps` from there to the volume. If emdiffuse wrote
+  that file, `earlier` is the placement that the file itself records.
+* A *fit* is the step that leads from the grid of a layer to one of the grids of the volume.
 
-1. It has their shape, and no stated size or position contradicts that.
-2. By their voxel size, they cover the same region.
-3. It is the raw file, in which their voxel size and position place them.
+A layer that emdiffuse wrote records its own placement. Any other was drawn on one of the grids that the
+volume has passed through: the raw file, its crop, or the volume itself. The first grid that meets one of
+these conditions is chosen, in this order:
 
-Only a tissue mask may have any resolution without stating it, and a single image of it applies to all slices.
+1. The grid has the shape of the layer, and no stated voxel size or position contradicts that.
+2. Judging by their voxel sizes, the grid and the layer cover the same region.
+3. The grid is that of the raw file, and the layer's voxel size and position place it there.
+
+Only a tissue mask may have any resolution without stating it. If such a mask is a single image, it applies to
+all slices.
 """
 
 from __future__ import annotations
@@ -67,19 +75,20 @@ def locate_layer(
     * tissue: whether it is a tissue mask, which may have any resolution without stating it.
     * remedy: the advice in the error message.
     """
-    # The layer derives from one of the volume's grids.
+    # The layer may derive from one of the volume's grids.
     original_grid = _original_placement(layer).raw
     layer_stage = GridStage(original_grid, original_grid, layer.all_steps)
     if mapping := _match_by_shape(layer_stage, volume):
         return mapping
-    # The volume derives from one of the layer's grids.
+    # Or the volume may derive from one of the layer's grids. Then map the other way, and invert the map.
     volume_stage = GridStage(volume.raw, volume.raw, volume.steps)
     if layer.earlier and (reverse := _match_by_shape(volume_stage, layer)):
         return CoordinateMap(
             tuple((step, not is_backwards) for step, is_backwards in reversed(reverse.moves))
         )
-    # They have no grid in common, so match them by voxel size, or a tissue mask by its proportions.
-    stages = list(_grid_stages(volume))[: len(volume.grids)]
+    # Otherwise they share no grid, so match them by voxel size, or a tissue mask by its proportions.
+    # `rounded` says whether the layer and the matching grid cover the same region, up to rounding.
+    stages = list(_grid_stages(volume))[: len(volume.grids)]  # without the grids of earlier files
     if layer_stage.grid.has_pixel_size and volume.raw.has_pixel_size:
         stage, fit, rounded = _match_by_voxel_size(layer_stage.grid, stages, name, tissue, remedy)
     elif tissue and not layer_stage.grid.has_position:
@@ -94,6 +103,7 @@ def locate_layer(
             f"{name}: its {format_shape(layer_stage.grid.shape)} voxels are not the "
             f"{format_shape(volume.raw.shape)} of the data, and {subject} no voxel size; {remedy}"
         )
+    # Go back from the volume to the layer's original grid, and then forwards through the layer's own steps.
     moves = CoordinateMap.backwards((fit, *stage.steps)).moves
     return CoordinateMap(moves, rounded).then(layer_stage.steps)
 
@@ -131,6 +141,7 @@ def _match_by_shape(layer_stage: GridStage, volume: Placement) -> CoordinateMap 
     matches = [stage for stage in _grid_stages(volume) if _is_same_grid(layer_stage.grid, stage)]
     if not matches:
         return None
+    # Steps that the layer and the volume have both taken cancel out, so prefer the stage with most of them.
     stage = max(matches, key=count_common_steps)
     common = count_common_steps(stage)
     return CoordinateMap.backwards(stage.steps[common:]).then(layer_stage.steps[common:])
@@ -141,6 +152,7 @@ def _is_same_grid(layer: VoxelGrid, stage: GridStage) -> bool:
         return False
     if not (layer.has_pixel_size and stage.grid.has_pixel_size):
         return True
+    # A step that states only a shape is the identity.
     return _step_if_same_region(layer, stage, tissue=False) == GridStep(shape=layer.shape)
 
 
@@ -154,6 +166,7 @@ def _match_by_voxel_size(
     for stage in stages:
         if fit := _step_if_same_region(layer, stage, tissue):
             return stage, fit, True
+    # The layer covers the same region as none of the grids, so place it in the raw file.
     raw_stage = stages[0]
     raw = raw_stage.grid
     if layer.shape == raw.shape and not layer.has_position:
@@ -171,12 +184,14 @@ def _match_by_voxel_size(
 
 
 def _step_if_same_region(layer: VoxelGrid, stage: GridStage, tissue: bool) -> GridStep | None:
-    """Return the step from a layer to a grid, if their voxel sizes and positions give them one region."""
+    """Return the step from a layer to a grid if both cover the same region, and otherwise None."""
     grid = stage.grid
+    # Along z, the numbers of slices may decide. A tissue mask is stretched if a slice spacing is unknown.
     z_map = _z_map_from_depths(layer, grid, tissue)
     if z_map is None and tissue and not (layer.voxel_size[0] and grid.voxel_size[0]):
         z_map = _resizing_map(layer.shape[0], grid.shape[0])
     axis_maps = []
+    # Along every other axis, both the extent and the position must agree.
     for axis in range(3):
         axis_map = z_map if z_map and axis == 0 else _map_if_same_extent(layer, grid, axis)
         if axis_map is None or (axis_map is not z_map and not _position_agrees(layer, stage, axis, axis_map)):
@@ -206,28 +221,38 @@ def _map_if_same_extent(layer: VoxelGrid, grid: VoxelGrid, axis: int) -> AxisMap
     coarser, finer = (layer, grid) if layer_size >= grid_size else (grid, layer)
     coarse_length = coarser.shape[axis]
     fine_length = finer.shape[axis]
-    # The fine grid must span the centres of the coarse voxels, and exceed their extent by less than one.
+    # The fine grid must span the centres of the coarse voxels, and exceed their extent by less than one
+    # coarse voxel. Lengths are in fine voxels, and 0.999 stands for "less than one".
     centre_span = (coarse_length - 1) * factor + 1
     if not centre_span - 0.999 < fine_length < (coarse_length + 0.999) * factor:
         return None
     offset = (factor - 1) / 2  # position of the first coarse centre, in fine voxels
-    if axis == 0:  # how far restored slices extend beyond the outer measured ones depends on their thickness
+    if axis == 0:
+        # How far restored slices extend beyond the outer measured ones depends on the slice thickness. So
+        # the fine slices beyond the outer coarse centres are divided equally between both ends.
         offset = min(max((fine_length - centre_span) / 2, 0), offset)
     return AxisMap(-offset / factor, 1 / factor) if layer_size >= grid_size else AxisMap(offset, factor)
 
 
 def _position_agrees(layer: VoxelGrid, stage: GridStage, axis: int, axis_map: AxisMap) -> bool:
-    """Return whether a layer's stated position agrees with a map; precomputed rounds by half a voxel."""
+    """Return whether the stated position of a layer agrees with a map along an axis.
+
+    The tolerance is just over half a voxel, because the precomputed format rounds positions to whole voxels.
+    If the layer and the raw file differ in voxel size, half a voxel of each is allowed.
+    """
     stated = _map_from_position(layer, stage.grid, axis)
     if stated is None or not layer.has_position:
         return True
-    if not stage.file.has_position and not _overlaps(layer, stage.file):  # raw position was lost
+    # If the raw file has lost its position and the layer lies outside it, the two cannot be compared.
+    if not stage.file.has_position and not _overlaps(layer, stage.file):
         return True
     scale = (_map_from_position(layer, stage.file, axis) or stated).scale
-    return abs(stated.start - axis_map.start) <= 0.501 * (1 if isclose(scale, 1) else 1 + scale)
+    tolerance = 0.501 * (1 if isclose(scale, 1) else 1 + scale)  # in voxels of the layer
+    return abs(stated.start - axis_map.start) <= tolerance
 
 
 def _overlaps(layer: VoxelGrid, grid: VoxelGrid) -> bool:
+    """Return whether a layer and a grid overlap, judging by their stated positions."""
     for axis in range(3):
         axis_map = _map_from_position(layer, grid, axis)
         if axis_map and not -axis_map.scale * grid.shape[axis] < axis_map.start < layer.shape[axis]:
@@ -244,9 +269,10 @@ def _map_from_position(layer: VoxelGrid, grid: VoxelGrid, axis: int) -> AxisMap 
     start = (grid.origin[axis] - layer.origin[axis]) / layer_size
     scale = grid_size / layer_size
     # An offset of half a voxel means that one file states a voxel's corner, and the other its centre.
+    # Then compare the indices of the voxels in which the two origins lie.
     if isclose(scale, 1, rel_tol=1e-6) and isclose(start % 1, 0.5, abs_tol=1e-3):
         start = floor(grid.origin[axis] / grid_size + 1e-3) - floor(layer.origin[axis] / layer_size + 1e-3)
-    # Both files count their rows from the bottom.
+    # If both files count their rows from the bottom, convert the start to rows that count from the top.
     if axis == 1 and not (layer.upright or grid.upright):
         start = layer.shape[1] - 1 - start - scale * (grid.shape[1] - 1)
     return AxisMap(start, scale)
@@ -257,7 +283,8 @@ def _match_by_proportions(layer: VoxelGrid, stages: list[GridStage], name: str) 
 
     Return the matching stage, and the step from the mask to its grid.
     """
-    # Keep the first stage of each distinct region that has the proportions of the mask.
+    # Keep the first stage of each distinct region that has the proportions of the mask. A region is
+    # identified by its shape after the latest step that does not rescale, since resampling keeps the region.
     regions: dict[tuple[int, ...], GridStage] = {}
     region = stages[0].grid.shape
     for stage, step in zip(stages, (None, *stages[0].steps), strict=True):
@@ -288,11 +315,16 @@ def _match_by_proportions(layer: VoxelGrid, stages: list[GridStage], name: str) 
 
 def _has_same_proportions(layer: VoxelGrid, grid: VoxelGrid) -> bool:
     """Return whether a layer has the aspect ratio of a grid, allowing for a pixel of rounding."""
-    scales = [((m - 1) / n, (m + 1) / n) for m, n in zip(layer.shape[1:], grid.shape[1:], strict=True)]
+    # The lowest and the highest possible scale, along y and along x.
+    scales = [
+        ((layer_length - 1) / length, (layer_length + 1) / length)
+        for layer_length, length in zip(layer.shape[1:], grid.shape[1:], strict=True)
+    ]
     return max(low for low, _ in scales) <= MAX_SCALE_RATIO * min(high for _, high in scales)
 
 
 def _resizing_map(layer_length: int, length: int) -> AxisMap:
+    """Return the map that stretches a layer over the whole length of a grid, edge to edge."""
     return AxisMap((layer_length / length - 1) / 2, layer_length / length)
 
 

@@ -70,7 +70,7 @@ def read_errors(subject: str, format_name: str) -> Iterator[None]:
         reason = (
             str(error) if isinstance(error, ReadFailure) else explain_error(error, format_name, Path(subject))
         )
-        error.__traceback__ = None  # whose frames would hold the file open
+        error.__traceback__ = None  # the frames of the traceback would hold the file open
         raise DataError(f"{subject}: {reason}") from None
 
 
@@ -118,7 +118,13 @@ def explain_error(error: Exception, format_name: str, file: Path) -> str:
 
 
 def _diagnose(file: Path, format_name: str, text: str, is_eof_error: bool, mentions_truncation: bool) -> str:
-    """Explain a read failure from the file's content rather than its extension."""
+    """Explain a read failure from the file's content rather than its extension.
+
+    * format_name: the format as which the file was read.
+    * text: the library's message.
+    """
+    # `name` is the detected type. `remedy` is the right extension if the type is supported, advice if it is
+    # not, and empty if the type is unknown.
     name, remedy = (detect_type(file) if file.is_file() else None) or FileType(f"a {format_name}", "")
     if not name:
         return f"the file is empty; {remedy}"

@@ -31,7 +31,7 @@ class SquarePixelSource(Source):
         self.wrap(source)
         z, y, x = voxel_size
         side = min(y, x)
-        axis = 1 if y > x else 2
+        axis = 1 if y > x else 2  # the axis (y or x) along which pixels are longer; only it is resampled
         step = side / max(y, x)  # size of an output pixel, in pixels of the source
         self._axis = axis
         self._step = step
@@ -59,6 +59,7 @@ class SquarePixelSource(Source):
         axis = self._axis
         box = [slice(z0, z1), y, x]
         taps, weights = cubic_kernel(box[axis], self._step, self._source.shape[axis])
+        # Along the resampled axis, replace the range of output pixels by that of the input pixels they need.
         (box[axis],) = bounding_box([taps])
         values = weighted_sum(self._source.voxels[box], taps - taps.min(), weights, axis)
         return cast_to(values, self.dtype)

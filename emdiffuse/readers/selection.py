@@ -3,7 +3,9 @@
 Conventions
 -----------
 * An ambiguous selection is an error that lists the choices, as is an option that does not apply to the file.
-* Labels are refused as an image, because object IDs cannot be interpolated; `labels` opens them.
+* Labels are refused as an image, because object IDs cannot be interpolated; the module `labels` opens them.
+* A file may hold several images, among which the option `series` chooses. Each image has one or more
+  resolution *levels*. A *window* is the part of a level's array that the image fills; see `contents`.
 """
 
 from __future__ import annotations
@@ -69,7 +71,7 @@ class SelectedStack(Source):
         self._layout = layout
         if image.metadata is not None:
             self.compute_fingerprint = json.dumps(image.metadata, sort_keys=True).encode
-        channel = layout.fixed.get(layout.letters.find("c"), 0)
+        channel = layout.fixed.get(layout.letters.find("c"), 0)  # the selected one; 0 without a channel axis
         if channel < len(image.channels):
             self.channel, self.display_range = image.channels[channel]
         if isinstance(array, ChunkedArray):
@@ -79,6 +81,7 @@ class SelectedStack(Source):
         """Yield the boxes (z, y, x) of the missing chunks, within the crop and counted from its corner."""
         if not isinstance(self._array, ChunkedArray):
             return
+        # The crop, in coordinates of the whole stack.
         z, y, x = (slice(first, first + n) for first, n in zip(self._origin, self.shape, strict=True))
         crop = (z, y, x)
         with read_errors(self.name, self._format_name):
@@ -130,6 +133,7 @@ def open_location(location: Location, reading: Reading) -> SelectedStack:
         if layout.frames:
             message = "%s: labelled as %d time points; read as slices (`timepoint` chooses one)"
             warn_once(message, location.name, layout.shape[0])
+        # Handle a truncated file and missing chunks.
         if isinstance(level.array, MappedArray) and level.array.available_bytes < level.array.needed_bytes:
             layout = _truncated_layout(location.name, level.array, layout, reading)
         if isinstance(level.array, ChunkedArray):
@@ -155,7 +159,10 @@ def _list_images(location: Location, kind: str) -> Sequence[FileImage]:
 
 
 def _select_series(images: Sequence[FileImage], choice: int | str | None, kind: str, labels: bool) -> int:
-    """Return the index of the selected image, or of the only main one; for labels, all images count."""
+    """Return the index of the image that the user chose, or else of the only main image.
+
+    Auxiliary images and labels are not main images, unless the file is opened as `labels`.
+    """
     names = [image.name for image in images]
     indices = range(len(images))
     if choice is not None:
@@ -168,8 +175,10 @@ def _select_series(images: Sequence[FileImage], choice: int | str | None, kind: 
         raise ReadFailure("there is no image in it; check the path, or export it again")
     if len(main) == 1:
         return main[0]
+    # There are several, so ask the user to choose.
     address = images[main[0]].address
     alternative = f", or open it as {address}" if address else ""
+    # A summary such as "5 x 24 x 32 uint8" ends with the height, the width and the type.
     same_size = len({tuple(images[i].summary.split(" x ")[-2:]) for i in main}) == 1
     remedy = "save it again: its pages differ in compression or photometric" if same_size else CANVAS_ADVICE
     hint = f"; if they are one stack, {remedy}" if kind == "tiff" and not any(names) else ""

@@ -2,9 +2,11 @@
 
 Conventions
 -----------
-* All slices have the same type and pixel size. Their shapes may differ only on a `canvas`.
-* A TIFF or image file that is read whole gives both its pixels and its checksum, unless it is so large that
-  it is read in bands.
+* All slices have the same type and pixel size. Their shapes may differ only if they are placed on a *canvas*,
+  which is as large as the largest slice; see the module `canvas`.
+* When a whole TIFF or picture is read, its checksum is computed from the same bytes. That is not done for a
+  slice so large that it is read in bands of rows.
+* An *archived* file is one that an earlier run converted, and that has since been moved off the disk.
 """
 
 from __future__ import annotations
@@ -143,7 +145,7 @@ def open_series(
     source = location.name
     labels = location.labels
     first = _open_file(files[0], reading, labels)
-    # an OME-TIFF, which states their order
+    # An OME-TIFF that spans several files lists them in order, so its first file opens the whole stack.
     if len(first.files) > 1 and format_of_file(files[0].name) == "image":
         if {path.resolve() for path in first.files} != {path.resolve() for path in files}:
             raise DataError(
@@ -180,7 +182,7 @@ def open_series(
         shapes[file] = image.shape[1:]
     first.close()
     stack = NumberedSlices(source, slices, first, reading, shapes)
-    if first.tiff_transform:  # a TIFF
+    if first.tiff_transform:  # only a TIFF has this; it may also state the slice spacing
         stack.voxel_size = _size_with_spacing(first.files[0], list(shapes), len(slices)) or stack.voxel_size
     if len(set(shapes.values())) > 1 and not labels:
         warn_of_canvas(source, stack.shape[1:])
@@ -226,7 +228,11 @@ def _have_same_spacing(*parts: Source) -> bool:
 
 
 def _size_with_spacing(tiff: Path, files: Sequence[Path], depth: int) -> Size | None:
-    """Return the voxel size of slices that emdiffuse or MIB wrote; others often state a dummy spacing."""
+    """Return the voxel size of a stack of single-slice TIFFs if its slice spacing can be trusted; else None.
+
+    It is trusted if emdiffuse or Microscopy Image Browser (MIB) wrote the files. Other programs often state a
+    dummy spacing.
+    """
     from tifffile import TiffFile
 
     from emdiffuse.readers.formats.tiff_sizes import MIB_PREFIX, voxel_size
@@ -242,6 +248,7 @@ def _size_with_spacing(tiff: Path, files: Sequence[Path], depth: int) -> Size | 
         )
         warn_once(message, tiff.parent, depth, size[0])
         return size
+    # The spacing that emdiffuse wrote holds only if none of the slices in between has been removed.
     first, last = (re.fullmatch(r"slice_(\d+)\.tif", file.name) for file in (files[0], files[-1]))
     are_successive = first and last and int(last[1]) - int(first[1]) == depth - 1
     return size if are_successive and is_own_output(tiff) else None

@@ -1,4 +1,8 @@
-"""The TIFF tag in which a sample file says what is simulated in it. Restored TIFFs keep the tag."""
+"""TIFF tags that say what is simulated in the example files of `emdiffuse samples`, and whose data they show.
+
+Either the `SPECIMEN` or only its `DEGRADATION`, such as noise, may be simulated, or both. Restored TIFFs keep
+the tag that says so.
+"""
 
 from __future__ import annotations
 
@@ -22,6 +26,7 @@ MAX_SAMPLE_FILES = 8
 
 def simulation_tag(parts: Sequence[str]) -> tuple[int, str, int, str, bool]:
     """Return the tag that names the simulated parts, for the `extratags` of tifffile."""
+    # Code, type (string), count (ignored for strings), value, and whether to write it to the first page only.
     return DOCUMENT_NAME_TAG, "s", 0, SIMULATION_PREFIX + (", ".join(parts) or "nothing"), True
 
 

@@ -22,7 +22,7 @@ SECONDS_PER_UNIT = {
     "microsecond": 1e-6, "n": 1e-9, "nanosecond": 1e-9, "min": 60.0, "minute": 60.0, "h": 3600.0,
     "hour": 3600.0, "d": 86400.0, "day": 86400.0,
 }  # fmt: skip
-"""Units of time in seconds, without the final s."""
+"""Length of each unit of time in seconds. A final "s" is removed from the names, so "m" stands for "ms"."""
 MIN_VOXEL_NM = 0.005
 """Smallest plausible voxel size; smaller ones lack their unit."""
 MAX_VOXEL_NM = 10_000.0
@@ -30,7 +30,10 @@ MAX_VOXEL_NM = 10_000.0
 
 
 def unit_in_nanometers(text: Any) -> float | None:
-    """Return a unit in nanometers, or None for pixels and unknown units."""
+    """Return the length of a unit in nanometers, or None for pixels and unknown units.
+
+    The unit is given by its name; a float is already a length in nanometers.
+    """
     if isinstance(text, float):
         return text
     if isinstance(text, bytes):
@@ -50,19 +53,21 @@ def plausible_size(nanometers: float | None) -> float | None:
 def voxel_size_from_axes(axes: Sequence[Axis]) -> Size | None:
     """Return the voxel size in nanometers from the axes z, y and x; None if no side is known."""
     steps = [_finite_float(axis.step) for axis in axes]
+    # Steps of 1 in a named unit are only a placeholder. Below, NaN marks an unknown step or unit.
     if set(steps) <= {1.0, None} and all(isinstance(axis.unit, str) for axis in axes):
         return None
     z, y, x = (
         plausible_size((step or math.nan) * (unit_in_nanometers(axis.unit) or math.nan) * axis.factor)
         for step, axis in zip(steps, axes, strict=True)
     )
-    return None if z is y is x is None else (z, y, x)
+    return None if z is None and y is None and x is None else (z, y, x)
 
 
 def origin_from_axes(axes: Sequence[Axis]) -> tuple[float, float, float]:
     """Return the position in nanometers of the first voxel from the axes z, y and x; 0 where unknown.
 
-    All levels begin at the same edge, so the centre of a larger voxel lies farther inside.
+    All resolution levels begin at the same edge, so the first centre of a level that is downsampled by a
+    factor lies (factor - 1) / 2 of the finest voxels farther inside.
     """
     positions = []
     for axis in axes:

@@ -5,7 +5,7 @@ Conventions
 * Public buckets are read anonymously, unless the environment names an account.
 * A server that sends nothing for `web.TIMEOUT_SECONDS` seconds is an error, even while reading; a slow one is
   not, as long as data arrive. "Forbidden" and "not found" are distinguished.
-* A path is a folder, a folder in a ZIP archive, or a URL.
+* A *path* names a store: a folder, a folder in a ZIP archive, or a URL. A *key* names a file in that store.
 """
 
 from __future__ import annotations
@@ -31,8 +31,8 @@ from emdiffuse.stores.array import kvstore_spec
 TENSORSTORE_RETRIES = 2
 """Retries of tensorstore itself; `retry_while_busy` adds those that a busy server asks for."""
 _RETRY_POLICY = {"max_retries": TENSORSTORE_RETRIES, "initial_delay": "100ms", "max_delay": "2s"}
-# unanswered connections and stalled transfers are aborted and retried; all tries together take less than
-# web.TIMEOUT_SECONDS seconds
+# Make tensorstore abort and retry unanswered connections and stalled transfers. The limit for each try is
+# chosen so that all tries together take less than `web.TIMEOUT_SECONDS`.
 for _limit in ("CONNECT_TIMEOUT", "LOW_SPEED_TIME"):
     os.environ.setdefault(
         f"TENSORSTORE_CURL_{_limit}_SECONDS", str(int(web.TIMEOUT_SECONDS / (TENSORSTORE_RETRIES + 2)))
@@ -40,6 +40,7 @@ for _limit in ("CONNECT_TIMEOUT", "LOW_SPEED_TIME"):
 os.environ.setdefault("TENSORSTORE_CURL_LOW_SPEED_LIMIT_BYTES", "1")
 _RETRY_POLICIES = {f"{store}_request_retries": _RETRY_POLICY for store in ("http", "gcs", "s3")}
 TENSORSTORE_CONTEXT = ts.Context({"data_copy_concurrency": {"limit": thread_count(16)}, **_RETRY_POLICIES})
+# The kind of a failure can be told only from the text of its message.
 FORBIDDEN_PHRASES = ("PERMISSION_DENIED", "HTTP Error 401", "HTTP Error 403")
 REDIRECT_MESSAGE = re.compile(r"(?:HTTP code |http_response_code=')30[12378]")
 STALL_MESSAGE = re.compile("Operation too slow|timed out")
@@ -139,6 +140,7 @@ def is_stored(path: str, key: str) -> bool:
     try:
         with store_errors(path):
             store = _open_store(path)
+            # The range from the key up to the key followed by a null character contains only that key.
             return bool(wait_for(store.list(ts.KvStore.KeyRange(key, f"{key}\0"))))
     except ForbiddenError:  # public buckets may allow reading, but not listing
         return read_file(path, key) is not None
@@ -177,7 +179,10 @@ def read_json(path: str, key: str) -> dict[str, Any] | None:
 
 
 def read_optional_json(path: str, key: str) -> dict[str, Any] | None:
-    """Return a JSON file that need not exist; buckets that forbid listing report it as forbidden then."""
+    """Return a JSON file, or None if it is missing or forbidden.
+
+    A bucket that forbids listing reports a missing file as forbidden.
+    """
     try:
         return read_json(path, key)
     except ForbiddenError:
@@ -233,7 +238,7 @@ def store_errors(path: str) -> Iterator[None]:
                 "the server does not support range requests, which a sharded store needs; download the "
                 "store, or serve it with another program, such as nginx"
             ) from None
-        reason = shorten_message(text.split(" [")[0])
+        reason = shorten_message(text.split(" [")[0])  # tensorstore appends its details in brackets
         if MISSING_CHUNK_MESSAGE.search(text):
             raise missing_chunk_error(reason.removeprefix("NOT_FOUND: ")) from None
         if any(phrase in text for phrase in FORBIDDEN_PHRASES):

@@ -1,4 +1,12 @@
-"""Read a tissue mask of any resolution onto the cells of a volume; see `emdiffuse.stores.tissue`."""
+"""Read a tissue mask of any resolution onto a coarse grid over a volume; see `emdiffuse.stores.tissue`.
+
+* The volume is divided into *cells*, which are small boxes of voxels. A cell is tissue if the mask marks any
+  part of it.
+* To bound the memory, a large mask is first max-pooled in *blocks* of its own voxels.
+* A *placement* records where a stack lies in its raw file. From the placements of the volume and the mask,
+  `placing.locate_layer` finds the *mapping* from positions in the volume to positions in the mask.
+* Positions are in voxels, whose centres are integers, so voxel i extends from i - 0.5 to i + 0.5.
+"""
 
 from __future__ import annotations
 
@@ -37,7 +45,7 @@ READ_SHAPE = (8, 2048, 2048)
 OVERLAP_EPSILON = 1e-6
 """Overlap that is only a rounding error, in voxels."""
 PROBE_INSET = 1e-3
-"""Distance from its faces at which a slice is probed, in voxels."""
+"""Distance in voxels by which the two faces of a slice are moved inwards before they are mapped to a mask."""
 
 
 def with_tissue_mask(volume: Volume, mask: Any) -> Volume:
@@ -54,7 +62,7 @@ def with_tissue_mask(volume: Volume, mask: Any) -> Volume:
 
 
 def open_tissue_mask(path_or_array: Any) -> Source:
-    """Open a mask; a slice that has no file of its own takes the nearest one."""
+    """Open a mask; a slice that has no file is read from the file of the nearest slice."""
     return as_upright(open_mask(path_or_array, "the tissue mask", gaps=True))
 
 
@@ -88,6 +96,7 @@ def needs_placement(path_or_array: Any, volume: Placement) -> bool:
 
 
 def _needs_placement(mapping: CoordinateMap) -> bool:
+    # A `rounded` mapping ends with one move that only resizes. Any other move changes the region.
     resizing_moves = 1 if mapping.rounded else 0
     return len(mapping.moves) > resizing_moves
 
@@ -126,8 +135,9 @@ def _max_pool(mask: Source, pool_shape: Sequence[int]) -> tuple[Mask, str, bool]
     for box, values in _read_blocks(mask):
         checksum.update(np.packbits(values).tobytes())
         has_zeros |= not values.all()
-        touched = covering_cells(box, pool_shape)
+        touched = covering_cells(box, pool_shape)  # the elements of `pooled` that this box contributes to
         for axis, side in enumerate(pool_shape):
+            # Where their blocks begin, relative to the box; the first may begin before it.
             starts = np.arange(touched[axis].start, touched[axis].stop) * side - box[axis].start
             values = any_in_ranges(values, starts, starts + side, axis) if side > 1 else values
         pooled[touched] |= values
@@ -146,38 +156,43 @@ def _provenances(mask: Source, checksum: str) -> tuple[Provenance, Provenance]:
     name = Path(mask.name).name
     voxels = {"shape": list(mask.shape), "sha256": checksum}
     placement = {"place": digest(mask.placement)}
-    return stage_provenance("tissue mask", name, voxels), stage_provenance(
-        "tissue mask", name, voxels | placement
-    )
+    without_placement = stage_provenance("tissue mask", name, voxels)
+    with_placement = stage_provenance("tissue mask", name, voxels | placement)
+    return without_placement, with_placement
 
 
 def _cell_shape(shape: Sequence[int], side: int) -> tuple[int, ...]:
     """Return the smallest cell shape, at least `side` pixels wide, that gives at most about `MAX_CELLS`."""
     cell = (1, side, side)
     while prod(shape) > MAX_CELLS * prod(cell):
+        # Double the width. The depth is a sixteenth of the new width, but at least one slice.
         cell = (max(cell[1] // 8, 1), 2 * cell[1], 2 * cell[2])
     return cell
 
 
 def _candidate_mappings(mapping: CoordinateMap, mask_shape: Sequence[int]) -> list[CoordinateMap]:
-    """Return all plausible mappings to a mask; a cell is tissue if it is under any of them.
+    """Return all plausible mappings to a mask; a cell is tissue if any of them maps it onto tissue.
 
     A mask that covers a grid only up to rounding may have been resized to fit, or be a level of a pyramid,
     which has lost or gained a fraction of a voxel at its end.
     """
     if not mapping.rounded:
         return [mapping]
+    # The last move, `fit`, only resizes. Compute two alternatives to its scale along each axis.
     *moves, (fit, _) = mapping.moves
     resized_scales = []
     pyramid_scales = []
     for length, mask_length in zip(fit.shape, mask_shape, strict=True):
+        resized_scale = mask_length / length
         factors = (2**level for level in range(1, int(log2(length)) + 1))
+        # A level of a pyramid has the length divided by its factor, rounded either down or up.
         fitting = (1 / n for n in factors if mask_length in (length // n, -(-length // n)))
-        resized_scales.append(mask_length / length)
-        pyramid_scales.append(next(fitting, resized_scales[-1]))
-    fits = dict.fromkeys(
+        resized_scales.append(resized_scale)
+        pyramid_scales.append(next(fitting, resized_scale))
+    fits = dict.fromkeys(  # without duplicates
         (fit, GridStep.resampling(fit.shape, resized_scales), GridStep.resampling(fit.shape, pyramid_scales))
     )
+    # True: like `fit`, each step is applied backwards.
     return [CoordinateMap((*moves, (step, True))) for step in fits]
 
 
@@ -194,8 +209,10 @@ def _overlapping_cells(
     * mappings: the plausible mappings from the volume to the mask.
     * shape, cell_shape: shapes (z, y, x) of the volume and of a cell.
     """
+    # The positions of the borders between cells, including both ends of the volume.
     _, row_edges, column_edges = (np.r_[0:n:side, n] - 0.5 for n, side in zip(shape, cell_shape, strict=True))
     cells = np.zeros(grid_shape(shape, cell_shape), np.bool_)
+    # An alignment moves each slice differently, so then the slices are mapped one at a time.
     depth = 1 if mappings[0].aligns else cell_shape[0]
     boxes = None
     for z in range(0, shape[0], depth):
@@ -208,16 +225,17 @@ def _overlapping_cells(
             continue
         # Find the bounding box of each cell in the mask; only an alignment makes it vary with z.
         if boxes is None or mappings[0].aligns:
+            # For each mapping, the positions (y, x) in the mask of the corners of all cells.
             corners = [mapping(z, row_edges[:, None], column_edges[None])[1:] for mapping in mappings]
             boxes = [
                 _block_ranges(
                     *_corner_ranges([positions[axis] for positions in corners]),
-                    pool_shape[axis + 1],
-                    plane.shape[axis],
+                    side=pool_shape[axis + 1],
+                    count=plane.shape[axis],
                 )
-                for axis in (0, 1)
+                for axis in (0, 1)  # y and x
             ]
-        (top, bottom), (left, right) = boxes
+        (top, bottom), (left, right) = boxes  # in blocks; each has one value per cell, or broadcasts to that
         # A summed-area table counts the blocks of tissue in all boxes at once.
         sums = np.pad(plane.cumsum(0, np.int32).cumsum(1, np.int32), (1, 0))
         counts = sums[bottom, right] - sums[top, right] - sums[bottom, left] + sums[top, left]
@@ -226,7 +244,12 @@ def _overlapping_cells(
 
 
 def _corner_ranges(grids: list[NDArray[np.float64]]) -> tuple[NDArray[np.float64], NDArray[np.float64]]:
-    """Return the minimum and maximum over the corners of each cell; an axis of length 1 is constant."""
+    """Return the lowest and highest value of one coordinate over the four corners of each cell.
+
+    Each of the `grids` holds that coordinate under one mapping, with shape (rows + 1, columns + 1) for rows x
+    columns cells. Along an axis on which the coordinate does not depend, the length may be 1 instead.
+    """
+    # Along each axis, these select the first and the second corner of every cell.
     rows, columns = ((np.s_[:-1], np.s_[1:]) if n > 1 else (np.s_[:],) for n in grids[0].shape)
     corners = [grid[y, x] for grid in grids for y in rows for x in columns]
     return np.min(corners, axis=0), np.max(corners, axis=0)

@@ -66,7 +66,7 @@ def download(url: str, part: slice | None = None) -> bytes | None:
     response = _request(url, "GET", part)
     if response is None:
         return None
-    if part is None or response.status == 206:
+    if part is None or response.status == 206:  # Partial Content
         return response.data
     return response.data[part]  # servers may ignore ranges
 
@@ -145,7 +145,7 @@ def _as_os_error(error: Exception) -> OSError:
         return _as_os_error(error.reason)
     if isinstance(error, exceptions.ProxyError):
         return OSError(f"the proxy cannot be reached: {_as_os_error(error.original_error)}")
-    if isinstance(error, exceptions.NewConnectionError):  # which urllib3 counts among the timeouts
+    if isinstance(error, exceptions.NewConnectionError):  # first, since urllib3 makes it a kind of timeout
         return OSError(str(error.__cause__ or error))
     if isinstance(error, exceptions.TimeoutError):
         return TimeoutError(str(error))

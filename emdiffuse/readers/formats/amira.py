@@ -3,8 +3,10 @@
 Conventions
 -----------
 * A lattice of nx x ny x nz is stored with x fastest, so the array is (z, y, x).
-* The bounding box joins the centres of the first and last voxel, so a voxel is its length over n - 1. Its
-  unit is that of the parameters; without one the size is unknown.
+* The header is text. A line such as ``Lattice { byte Data } @1(HxZip,1234)`` declares the type of the voxels,
+  the number of their data section, and optionally its compression and compressed size.
+* The bounding box joins the centres of the first and last voxel, so the voxel size is its length divided by
+  n - 1. Its unit is the parameter ``Coordinates``; without that, the size is unknown.
 * Compressed pixels (HxZip, HxByteRLE) are decompressed once, into an unnamed scratch file.
 """
 
@@ -86,7 +88,11 @@ def _decompress(file: Path, start: int, compression: str, packed_bytes: int) -> 
 
 
 def decode_run_lengths(packed: bytes) -> bytes:
-    """Decode Amira's run lengths: n and a byte repeated n times, or 128 + n and n literal bytes."""
+    """Decode Amira's run-length encoding.
+
+    Each run begins with a marker byte. A marker n below 128 is followed by one byte, which is repeated n
+    times. A marker 128 + n is followed by n bytes, which are copied.
+    """
     parts = []
     stream = io.BytesIO(packed)
     while marker := stream.read(1):
@@ -102,7 +108,9 @@ def _axes(text: str, xyz_lengths: list[int]) -> list[Axis]:
     if len(ends) != 6 or unit is None:
         return [Axis(letter) for letter in "zyx"]
     # The box lists the minimum and maximum of x, then of y, then of z.
-    sides = zip("zyx", ends[4::-2], ends[5::-2], xyz_lengths[::-1], strict=True)
+    minima = ends[0::2]
+    maxima = ends[1::2]
+    sides = zip("zyx", minima[::-1], maxima[::-1], xyz_lengths[::-1], strict=True)
     return [
         Axis(letter, (high - low) / (n - 1) if n > 1 else None, unit[1], low)
         for letter, low, high, n in sides

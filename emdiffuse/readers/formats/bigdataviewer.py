@@ -1,4 +1,7 @@
-"""Metadata in the XML file that accompanies a BigDataViewer HDF5 or N5 dataset."""
+"""Metadata in the XML file that accompanies a BigDataViewer HDF5 or N5 dataset.
+
+A *view setup* is BigDataViewer's term for one image of a dataset, such as a channel or a tile.
+"""
 
 from __future__ import annotations
 

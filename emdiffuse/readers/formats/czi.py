@@ -41,6 +41,7 @@ def images(location: Location) -> list[FileImage]:
     czi = require("pylibCZIrw.czi", "formats", f"{location.file}: reading CZI")
     file = czi.CziReader(str(location.file))
     scenes = file.scenes_bounding_rectangle_no_pyramid
+    # Only time, channels, z, scenes (S) and the tiles of a mosaic (M) may have more than one entry.
     range_by_axis = _axis_ranges(file)
     extra_axes = [
         axis for axis, (first, last) in range_by_axis.items() if axis not in "TCZSM" and last - first > 1
@@ -48,6 +49,7 @@ def images(location: Location) -> list[FileImage]:
     if extra_axes:
         raise ReadFailure(f"it has an axis {extra_axes[0]} besides z, channels and time; export one part")
     ranges = [range_by_axis.get(axis, (0, 1)) for axis in LEADING_AXES]
+    # Choose a type that holds the values of all grayscale channels.
     pixel_types = file.pixel_types.values()
     grey_types = [
         DTYPE_BY_PIXEL_TYPE[pixel_type] for pixel_type in pixel_types if pixel_type in DTYPE_BY_PIXEL_TYPE
@@ -61,6 +63,7 @@ def images(location: Location) -> list[FileImage]:
     meters = {item.get("Id"): item.findtext("Value") for item in metadata.iterfind(SCALING_XPATH)}
     axes = [Axis("t"), Axis("c"), *(Axis(axis, meters.get(axis), "m") for axis in "ZYX")]
     channels = [Channel(channel.get("Name")) for channel in metadata.iterfind(CHANNELS_XPATH)]
+    # Make an image of each scene. Its area is a rectangle with the corner x, y, the width w and the height h.
     areas = sorted(scenes.items()) if len(scenes) > 1 else [(None, file.total_bounding_rectangle_no_pyramid)]
     images = []
     for number, area in areas:
@@ -82,7 +85,7 @@ def _open_scene(
     def read(plane: tuple[int, ...], part: Any) -> NDArray[Any]:
         y, x = part
         numbers = {axis: n + first for axis, n, (first, _) in zip(LEADING_AXES, plane, ranges, strict=True)}
-        box = (area.x + x.start, area.y + y.start, *shape_of((x, y)))
+        box = (area.x + x.start, area.y + y.start, *shape_of((x, y)))  # left, top, width, height
         with lock:
             pixels = file.read(plane=numbers, roi=box, scene=scene)
         if pixels.shape[-1] != 1:
@@ -99,7 +102,7 @@ def _axis_ranges(file: Any) -> dict[str, tuple[int, int]]:
     def record_position(_: int, block: Any) -> bool:
         for axis, number in block.coordinate.to_dict().items():
             positions.setdefault(str(axis), set()).add(int(number))
-        return True
+        return True  # continue with the next block
 
     file.enumerate_subblocks(record_position)
     return {axis: (min(numbers), max(numbers) + 1) for axis, numbers in positions.items()}

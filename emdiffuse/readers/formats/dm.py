@@ -2,8 +2,9 @@
 
 Conventions
 -----------
-* Spectra accompany the images of a file. The library names their axes; it also calls an axis of a plain
-  cathodoluminescence image a wavelength, so other images get the default axis names.
+* Spectra are marked as auxiliary images, which are read only if the user chooses them.
+* Only spectra keep the library's names of axes. It also calls an axis of a plain cathodoluminescence image a
+  wavelength, so the axes of other images are named z, y, x.
 * RosettaSciIO is licensed under the GPL, so it is an extra, imported only when such a file is opened.
 """
 
@@ -43,7 +44,7 @@ def _signal_image(signal: Mapping[str, Any]) -> FileImage:
     ]
     data = signal["data"]  # a dask array
     array = LazyVoxels(data.shape, data.dtype, lambda part: data[part].compute(scheduler="synchronous"))
-    block = (*(1,) * (len(array.shape) - 2), *array.shape[-2:])
+    block = (*(1,) * (len(array.shape) - 2), *array.shape[-2:])  # one whole plane
     title = str(signal["metadata"]["General"].get("title", ""))
     return single_level_image(
         Level(array, axes, block), name=title, summary=describe_array(array), auxiliary=is_spectrum

@@ -3,8 +3,8 @@
 Conventions
 -----------
 * Velox: an image is ``Data/Image/ID/Data`` with axes (rows, columns, frames); ``Metadata`` has a JSON text
-  for each frame. Its name is that of its display; without one it is that of its detector. Element maps and
-  other computed images have no ``DetectorIndex``.
+  for each frame. An image is named as Velox displays it, or else after its detector. Element maps and other
+  computed images have no ``DetectorIndex``.
 * Berkeley: a group with the attribute ``emd_group_type`` has an array and a vector for each axis, ``dim1``
   (or ``dim0``) and so on, with its name and units. Without names, x is the first axis.
 """
@@ -62,10 +62,12 @@ def display_names(file: Any) -> dict[str, str]:
     names: dict[str, str] = {}
     groups = (file[name] for name in NAME_GROUPS if name in file and hasattr(file[name], "values"))
     for entry in (_read_json(dataset) for group in groups for dataset in group.values()):
+        # An entry gives the path of its image either directly, or through another dataset that it refers to.
         path = entry.get("dataPath")
         reference = entry.get("data")
         if path is None and isinstance(reference, str) and reference in file:
             path = _read_json(file[reference]).get("dataPath")
+        # The name is the first of these fields that is not empty.
         fields = {**entry, **(entry.get("display") or {})}
         keys = (key for key in ("label", "id", "detector", "cameraName") if fields.get(key))
         name = fields.get(next(keys, ""))
@@ -80,6 +82,7 @@ def detector_name(node: Any) -> str:
         return ""
     metadata = _velox_metadata(node)
     result = metadata.get("BinaryResult", {})
+    # If the image states neither the index nor the name of a detector, take the first detector.
     number = result.get("DetectorIndex", None if "Detector" in result else 0)
     name = metadata.get("Detectors", {}).get(f"Detector-{number}", {}).get("DetectorName")
     return str(name or result.get("Detector") or "")
@@ -111,6 +114,7 @@ def axis_from_positions(dim: Any) -> Axis:
     name, units = (attribute_text(dim.attrs.get(key)) for key in ("name", "units"))
     positions = np.asarray(dim[:2], float) if dim.dtype.kind in "iuf" else np.zeros(0)
     step = float(positions[1] - positions[0]) if len(positions) > 1 else None
+    # Units may be written with brackets and underscores, as in "[n_m]".
     unit = {"A": "angstrom"}.get(units, re.sub(r"[\[\]_]", "", units))
     return Axis(name or None, step, unit, float(positions[0]) if len(positions) else 0)
 

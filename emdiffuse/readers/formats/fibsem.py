@@ -38,7 +38,8 @@ def images(location: Location) -> list[FileImage]:
         raise ReadFailure(
             f"the header states {height} x {width} pixels in {channel_count} channels; nothing was recorded"
         )
-    # Version 3 moved the pixel size and the names of two detectors; a field is an offset and a length.
+    # Version 3 moved the pixel size and the last two of the four detector names. Each name is given by its
+    # offset and its length in bytes.
     if version < 3:
         (pixel_nm,) = struct.unpack_from(">d", header, 416)
         name_fields = [(380, 10), (390, 18), (700, 20), (720, 20)]
@@ -51,7 +52,7 @@ def images(location: Location) -> list[FileImage]:
     ]
     recorded = [name for name, flag in zip(names, header[DETECTOR_FLAGS], strict=True) if flag]
     detectors = recorded if len(recorded) == channel_count else names[:channel_count]
-    axes = Axis("y", float(pixel_nm), unit=1.0), Axis("x", float(pixel_nm), unit=1.0)
+    axes = Axis("y", float(pixel_nm), unit=1.0), Axis("x", float(pixel_nm), unit=1.0)  # the unit is 1 nm
     stored = np.dtype("u1" if eight_bit == 1 else ">i2")
     level = Level(MappedArray(file, (height, width, channel_count), stored, HEADER_BYTES), [*axes, Axis("c")])
     return [single_level_image(level, channels=[Channel(name or None) for name in detectors])]

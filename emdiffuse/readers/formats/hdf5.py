@@ -114,6 +114,7 @@ def images(location: Location) -> list[FileImage]:
     with contextlib.suppress(ImportError):  # ordinary files do not need it; others are reported when read
         import hdf5plugin  # noqa: F401  (its filters register themselves)
     file = h5py.File(location.file, "r")
+    # Imaris and BigDataViewer are recognised by their groups. In any other file, each array is an image.
     if not location.inside and "DataSetInfo" in file and "DataSet" in file:
         return [_imaris_image(file)]
     if not location.inside and "t00000" in file and "s00" in file:
@@ -125,6 +126,7 @@ def images(location: Location) -> list[FileImage]:
     is_from_emdiffuse = "program" in file.attrs
     for path, node in numeric.items():
         name = names.get(node.name) or emd.detector_name(node)
+        # Auxiliary arrays are read only if the user chooses them.
         auxiliary = (has_volumes and node.ndim == 2) or "labels" in path.split("/")
         level = partial(_open_level, node)
         address = f"{location.path}:/{path}"
@@ -147,14 +149,14 @@ def images(location: Location) -> list[FileImage]:
 def _numeric_arrays(location: Location, file: Any, array_type: type) -> dict[str, Any]:
     """Return the arrays of a file that could be images, by their paths; there is at least one."""
     nodes: dict[str, Any] = {}
-    file.visititems(nodes.__setitem__)
+    file.visititems(nodes.__setitem__)  # collects all groups and arrays by their paths
     arrays: dict[str, Any] = {name: node for name, node in nodes.items() if isinstance(node, array_type)}
     requested = file.get(location.inside) if location.inside else None
     velox_images = {name: node for name, node in arrays.items() if emd.VELOX_IMAGE_PATH.fullmatch(node.name)}
     if isinstance(requested, array_type):
         arrays = {location.inside: requested}
-    elif velox_images or emd.has_velox_spectra(file):  # whose other arrays are spectra and metadata
-        arrays = velox_images
+    elif velox_images or emd.has_velox_spectra(file):
+        arrays = velox_images  # the other arrays of a Velox file are spectra and metadata
     # NumPy's letters for booleans, integers and floats; complex numbers count only if a path is given.
     kinds = "biufc" if location.inside else "biuf"
     numeric = {name: node for name, node in arrays.items() if node.ndim >= 2 and node.dtype.kind in kinds}
@@ -169,6 +171,7 @@ def _explain_no_image(location: Location, images: dict[str, Any], arrays: dict[s
     if images:
         listed = ", ".join(f"{location.path}:/{name}" for name in list(images)[:MAX_LISTED_ARRAYS])
         return f"there is no array '/{location.inside}' in it; it contains {listed}"
+    # Velox stores Fourier transforms as complex numbers ("c") or as records ("V").
     if any(node.dtype.kind in "cV" and emd.VELOX_IMAGE_PATH.fullmatch(node.name) for node in arrays.values()):
         return "it contains only Fourier transforms; export the image itself"
     if not arrays:
@@ -190,6 +193,7 @@ def _named_axes(node: Any) -> list[Axis]:
     if tags is not None:
         with contextlib.suppress(ValueError, KeyError, TypeError):
             return named_axes([str(axis["key"]) for axis in json.loads(tags)["axes"]], node.ndim)
+    # `dim[0]` is the first dimension scale of an axis: a vector of positions.
     scales = [
         (dim.label or None, emd.axis_from_positions(dim[0]) if len(dim) else Axis()) for dim in node.dims
     ]
@@ -202,6 +206,7 @@ def _with_voxel_sizes(node: Any, axes: list[Axis]) -> list[Axis]:
     spatial = [i for i, letter in enumerate(letters) if letter in "zyx"]
     for key, default_unit in (("element_size_um", "um"), ("resolution", "nm")):
         steps = _attribute_numbers(node.attrs.get(key))
+        # The attribute has a number either for every axis, or for the spatial ones.
         positions = range(len(letters)) if len(steps) == len(letters) else spatial
         if len(steps) == 1:  # one number applies to all axes
             steps = steps * len(positions)
@@ -241,7 +246,11 @@ def _attribute_numbers(value: Any) -> list[float]:
 
 
 class StackedDatasets(PlanewiseArray):
-    """Datasets of equal shape, stacked along new leading axes."""
+    """HDF5 datasets of equal shape, stacked along new leading axes, such as time and channel.
+
+    * nodes: the datasets, in C order of the new axes.
+    * lengths: the lengths of the new axes.
+    """
 
     def __init__(self, nodes: Sequence[Any], lengths: tuple[int, ...]) -> None:
         parts = [Hdf5Array(node) for node in nodes]
@@ -261,7 +270,11 @@ class StackedDatasets(PlanewiseArray):
 
 
 def _bigdataviewer_images(location: Location, file: Any) -> list[FileImage]:
-    """Return the setups of a BigDataViewer file."""
+    """Return an image for each view setup of a BigDataViewer file.
+
+    For setup 0, ``s00/resolutions`` lists the downsampling factors (x, y, z) of each level, and the voxels
+    are in ``tTIME/s00/LEVEL/cells``.
+    """
     view_setups = read_view_setups(location.file)
     timepoints = sorted(key for key in file if re.fullmatch(r"t\d{5,}", key))
 
@@ -286,6 +299,7 @@ def _bigdataviewer_images(location: Location, file: Any) -> list[FileImage]:
 
 
 def _imaris_image(file: Any) -> FileImage:
+    """Return the image of an Imaris file, which has an array for each level, time point and channel."""
     info = {key: emd.attribute_text(value) for key, value in file["DataSetInfo/Image"].attrs.items()}
     finest_shape = _imaris_shape(file["DataSet/ResolutionLevel 0/TimePoint 0/Channel 0"])
 
@@ -300,6 +314,7 @@ def _imaris_image(file: Any) -> FileImage:
         axes = [Axis("t"), Axis("c")]
         unit = info.get("Unit", "um")
         for i, (letter, full_length, count) in enumerate(zip("zyx", finest_shape, shape, strict=True)):
+            # ExtMin and ExtMax are the outer edges of the volume. Their suffix is 0 for x, 1 for y, 2 for z.
             first, last = (float(info.get(f"Ext{end}{2 - i}", "nan")) for end in ("Min", "Max"))
             step = (last - first) / full_length
             axes.append(Axis(letter, step, unit, first + step / 2, factor=full_length / count))

@@ -3,12 +3,15 @@
 Conventions
 -----------
 * The header's ``mapc``, ``mapr`` and ``maps`` name the axes of columns, rows and sections.
-* The voxel size is that of the header, ``cella / m``. Separate images (space group 0) have no slice spacing.
-* A part of a larger volume lies at ``origin``, or without one at ``nstart`` voxels.
+* The voxel size is the size of the unit cell (``cella``) divided by its number of samples (``mx``, ``my``,
+  ``mz``). A stack of separate images (space group ``ispg`` 0) has no slice spacing.
+* A part of a larger volume lies at ``origin``; if that is 0, at the voxel ``nxstart``, ``nystart``,
+  ``nzstart``.
 * Row 0 is the bottom of the picture, except in early files of FEI's variant of MRC 2014, and if ``mapr``
   is -2.
-* Bytes are signed in MRC 2014, unless IMOD's stamp or a maximum of 128 and more states unsigned ones. Old
-  programs omit the machine stamp and the map identifier, which mrcfile's permissive mode tolerates.
+* 8-bit pixels are signed in MRC 2014. They are read as unsigned if IMOD's flags say so or, in files of other
+  programs, if the header states a maximum of 128 or more.
+* Old programs omit the machine stamp and the map identifier, which mrcfile's permissive mode tolerates.
 """
 
 from __future__ import annotations
@@ -53,11 +56,14 @@ def images(location: Location) -> list[FileImage]:
         stored = mrcfile.utils.data_dtype_from_header(header)
     if header_warnings:
         warn_once("%s: the header does not conform to MRC 2014; reading it anyway", location.name)
-    # Decide whether bytes are signed.
+    # IMOD keeps its stamp and flags in the integers 10 and 11 of the header's spare bytes.
     stamp, flags = (int(n) for n in np.frombuffer(header.extra2.tobytes(), header.nx.dtype)[10:12])
     is_from_imod = stamp == IMOD_STAMP
-    if stored == np.int8 and (not flags & SIGNED_BYTES_FLAG if is_from_imod else _has_unsigned_range(header)):
-        stored = np.dtype(np.uint8)
+    # Decide whether bytes are signed.
+    if stored == np.int8:
+        is_unsigned = not flags & SIGNED_BYTES_FLAG if is_from_imod else _has_unsigned_range(header)
+        if is_unsigned:
+            stored = np.dtype(np.uint8)
     lengths = [int(header[key]) for key in ("nz", "ny", "nx")]
     if min(lengths) < 1:
         raise ValueError(f"its header states {lengths} pixels")
@@ -72,10 +78,12 @@ def images(location: Location) -> list[FileImage]:
     ):
         lengths = [lengths[0] // volume_depth, volume_depth, *lengths[1:]]
         axes = [Axis("t"), *axes]
-    array = MappedArray(uncompressed_file(location), lengths, stored, HEADER_BYTES + int(header.nsymbt))
+    pixel_offset = HEADER_BYTES + int(header.nsymbt)  # `nsymbt` is the size of the extended header
+    array = MappedArray(uncompressed_file(location), lengths, stored, pixel_offset)
     is_early_fei = (
         not is_from_imod and bytes(header.exttyp).startswith(b"FEI") and int(header.nversion) == 20140
     )
+    # In its own outputs, emdiffuse records where they lie in the raw data; that text follows a prefix.
     placement = None if extended is None else extended.tobytes().partition(PLACEMENT_MRC_PREFIX)[2]
     return [
         single_level_image(
@@ -88,27 +96,30 @@ def _has_unsigned_range(header: Any) -> bool:
     """Return whether the minimum and maximum suggest unsigned bytes."""
     low = float(header.dmin)
     high = float(header.dmax)
+    # The maximum exceeds the signed range, and by at least as much as the minimum lies below 0.
     return high >= 128 and high - 128 >= -low
 
 
 def _axes(header: Any, lengths: list[int], origin_sign: int) -> list[Axis]:
     """Return the axes of sections, rows and columns; z, y and x if an old header has none.
 
-    Cell and samples belong to x, y and z; but some programs that permute the axes write them in the order of
-    columns, rows and sections, which the numbers of samples reveal.
+    The unit cell and its numbers of samples are normally given along x, y and z. Some programs that permute
+    the axes give them along columns, rows and sections instead. That is detected by comparing the numbers of
+    samples with the `lengths` of the array.
     """
     numbers = [abs(int(header[key])) for key in ("maps", "mapr", "mapc")]
     letters = "".join("xyz"[n - 1] for n in numbers) if sorted(numbers) == [1, 2, 3] else "zyx"
     samples = [int(header[f"m{axis}"]) for axis in "zyx"]
     length_by_axis = dict(zip(letters, lengths, strict=True))
-    is_permuted = samples == lengths != [length_by_axis[axis] for axis in "zyx"]
+    zyx_lengths = [length_by_axis[axis] for axis in "zyx"]
+    is_permuted = samples == lengths and lengths != zyx_lengths
     axes = []
     for letter, stored_letter in zip(letters, "zyx", strict=True):  # sections, rows and columns
         cell_letter = stored_letter if is_permuted else letter
         count = samples["zyx".index(cell_letter)]
         step = float(header.cella[cell_letter]) / count if count > 0 else None
-        if letter == "z" and int(header.ispg) == 0 and samples[0] == 1 < lengths[0]:
-            step = None
+        if letter == "z" and int(header.ispg) == 0 and samples[0] == 1 and lengths[0] > 1:
+            step = None  # a stack of separate images
         start = origin_sign * float(header.origin[letter])
         if not any(header.origin.tolist()):
             start = int(header[f"n{stored_letter}start"]) * (step or 0.0)

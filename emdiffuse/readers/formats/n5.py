@@ -4,9 +4,10 @@ Conventions
 -----------
 * N5 lists axes fastest first: dimensions (x, y, z) are an array (z, y, x), unless ``axes`` or COSEM's
   ``transform`` state otherwise. ``s0``, ``s1`` and so on in a group are the levels of an image.
-* An array states its own voxel size, or is downsampled by the factors that it or its group states.
-* BigDataViewer states the size in an XML file beside the store.
-* tensorstore decodes the blocks, apart from the framing that Java's LZ4 has.
+* The voxel size of a level is stated in its own attributes, or else it is that of its group times the
+  downsampling factors, which either of them may state.
+* BigDataViewer states the voxel size in an XML file beside the store.
+* N5 calls its chunks *blocks*. tensorstore decodes them, except for the framing of Java's LZ4 (see below).
 
 The framing of ``LZ4BlockOutputStream``
 ---------------------------------------
@@ -69,6 +70,7 @@ def images(location: Location) -> list[FileImage]:
 
 def _node_images(location: Location, min_rank: int = 0) -> list[FileImage]:
     """Return an array of at least `min_rank` axes, or the image whose levels are in a group."""
+    # Collect the path, number and attributes of each level. Only an array has "dimensions".
     attributes = read_json(location.path, "attributes.json") or {}
     levels = []
     if "dimensions" in attributes:
@@ -113,6 +115,7 @@ def _open_level(path: str, number: int, attributes: Metadata, group_attributes: 
     metadata = {key: attributes[key] for key in ("dimensions", "blockSize", "dataType")}
     key = partial(block_key, attributes["blockSize"])
     open_repacked = partial(RepackedArray, path, {"driver": "n5"}, reverse_axes, key)
+    # tensorstore cannot read Java's LZ4, so those blocks are decompressed here and passed on as "raw".
     if kind == "lz4":
         array = open_repacked(
             {"attributes.json": {**metadata, "compression": {"type": "raw"}}}, decompress_lz4_block
@@ -129,6 +132,7 @@ def _open_level(path: str, number: int, attributes: Metadata, group_attributes: 
 
 def decompress_lz4_block(_: str, block: bytes) -> bytes:
     """Return an N5 block with its header unchanged and its voxels decompressed; the key is not needed."""
+    # The header has the mode and the rank (2 bytes each), and then the shape (4 bytes per axis).
     mode, rank = struct.unpack_from(">2H", block)
     header_bytes = 4 + 4 * rank
     if mode == 1:  # the number of elements follows the shape
@@ -151,22 +155,22 @@ def _axes(path: str, attributes: Metadata, group_attributes: Metadata, number: i
     group_axes = _parse_axes(group_attributes, rank)
     names = [axis.name for axis in (level_axes if any(axis.name for axis in level_axes) else group_axes)]
     if any(axis.unit for axis in level_axes):
-        # as in N5 Viewer, `pixelResolution` is that before downsampling
+        # The level states its own voxel size. As in N5 Viewer, a `pixelResolution` is the size before
+        # downsampling, so only then do the level's factors apply.
         sized_axes = level_axes
         factors = _downsampling_factors(
-            attributes if "pixelResolution" in attributes else {}, {}, number=0, rank=rank
+            attributes if "pixelResolution" in attributes else {}, group_attributes={}, number=0, rank=rank
         )
     else:
         sized_axes = group_axes
         factors = _downsampling_factors(attributes, group_attributes, number, rank)
-    view = re.match(r"((.+\.n5)/setup(\d+))/", path)  # of BigDataViewer
-    if (
-        view
-        and not any(axis.unit for axis in sized_axes)
-        and (setup := read_view_setups(Path(view[2])).get(int(view[3])))
-    ):
-        sized_axes = setup[1]
-        factors = _downsampling_factors(attributes, _read_attributes(view[1]), number, rank)
+    # A BigDataViewer dataset has paths like STORE.n5/setup0/..., and its voxel size in an XML file.
+    view = re.match(r"((.+\.n5)/setup(\d+))/", path)
+    if view and not any(axis.unit for axis in sized_axes):
+        setup_folder, store, setup_number = view.groups()
+        if setup := read_view_setups(Path(store)).get(int(setup_number)):
+            _, sized_axes = setup
+            factors = _downsampling_factors(attributes, _read_attributes(setup_folder), number, rank)
     return [
         axis._replace(name=name or axis.name, factor=factor)
         for axis, name, factor in zip(sized_axes, names, factors, strict=True)
@@ -186,11 +190,14 @@ def _parse_axes(attributes: Metadata, rank: int) -> list[Axis]:
             size, unit = size.get("dimensions"), size.get("unit")
         fields = [attributes.get("axes"), size, unit, attributes.get("offset")]
         is_slowest_first = False
+    # Bring each field (names, steps, units, offsets) to one value per axis, slowest first.
     columns = []
     for values in fields:
         column = list(values) if isinstance(values, list) else [values] * rank
-        column = column[::-1] if is_slowest_first else column
-        columns.append((column + [None] * rank)[:rank][::-1])  # of four axes, the first three are x, y and z
+        fastest_first = column[::-1] if is_slowest_first else column
+        # If the number of values is not the rank, they describe the fastest axes: x, y and z.
+        padded = (fastest_first + [None] * rank)[:rank]
+        columns.append(padded[::-1])
     return [
         Axis(str(name) if name else name, step, unit, offset or 0)
         for name, step, unit, offset in zip(*columns, strict=True)
@@ -205,8 +212,9 @@ def _downsampling_factors(
     listed = scales[number] if isinstance(scales, list) and number < len(scales) else None
     factors = attributes.get("downsamplingFactors", listed)
     if factors is None:
-        factors = 1 if number == 0 else np.nan
+        factors = 1 if number == 0 else np.nan  # NaN makes the voxel size unknown
     values = np.array(factors, float, ndmin=1)[::-1].tolist()
+    # A single factor applies to all axes; a short list leaves the slowest axes as they are.
     return [1.0] * (rank - len(values)) + values if len(values) > 1 else values * rank
 
 

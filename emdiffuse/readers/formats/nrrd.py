@@ -29,7 +29,7 @@ from emdiffuse.runtime.extras import require
 
 BACKWARDS = slice(None, None, -1)
 AXIS_KINDS = {"space": "space", "domain": "space", "time": "time", "RGB-color": "s", "RGBA-color": "s"}
-"""Kinds of axes; all others are channels."""
+"""Our kind of axis for each of NRRD's ``kinds``; "s" means colour samples. All others are channels."""
 
 
 def images(location: Location) -> list[FileImage]:
@@ -38,6 +38,7 @@ def images(location: Location) -> list[FileImage]:
     with location.file.open("rb") as file:
         header = nrrd.read_header(file)
         header_end = file.tell()
+        # Find the type and shape of the pixels, and where they are: after the header, or in a data file.
         stored = np.dtype(nrrd.reader._determine_datatype(header))
         encoding = str(header.get("encoding", "raw")).lower()
         shape = [int(n) for n in header["sizes"]][::-1]
@@ -47,6 +48,7 @@ def images(location: Location) -> list[FileImage]:
         line_skip = int(header.get("line skip", header.get("lineskip", 0)))
         needs_pynrrd = byte_skip < 0 or line_skip or len(data_file.split()) > 1
         axes, view = _axes(header, shape[::-1])
+        # Map the pixels directly, or after decompressing them, or else let pynrrd read them all.
         array: Voxels
         if not pixel_file.is_file() and not needs_pynrrd:
             raise ReadFailure(f"its pixels are in '{data_file}', which is not beside it; copy it there")
@@ -55,6 +57,7 @@ def images(location: Location) -> list[FileImage]:
                 pixel_file, shape, stored, byte_skip + (0 if data_file else header_end), view=view
             )
         elif encoding in ("gzip", "gz", "bzip2", "bz2") and not needs_pynrrd and not data_file:
+            # 47 is 32 + 15: accept a gzip or a zlib header, and the largest window.
             decompressor = zlib.decompressobj(wbits=47) if encoding.startswith("g") else bz2.BZ2Decompressor()
             array = MappedArray(
                 scratch_file(decompress_stream(file, decompressor)), shape, stored, byte_skip, view=view
@@ -68,15 +71,19 @@ def images(location: Location) -> list[FileImage]:
 
 
 def _axes(header: Mapping[str, Any], lengths: Sequence[int]) -> tuple[list[Axis], tuple[slice, ...]]:
-    """Return the axes, slowest first, and the view of the array that runs along them."""
+    """Return the axes, slowest first, and the index that reverses those that are stored backwards.
+
+    `lengths` is the shape of the array, fastest axis first. The index is empty if no axis is reversed.
+    """
     rank = len(lengths)
     kinds = [str(kind).strip() for kind in header.get("kinds") or ["domain"] * rank]
     spatial = [i for i, kind in enumerate(kinds) if AXIS_KINDS.get(kind) == "space"]
     if len(kinds) != rank or len(spatial) > 3:
         return [Axis()] * rank, ()
     directions = [_direction_vector(direction) for direction in header.get("space directions", [None] * rank)]
+    # For each stored axis, the axis of space (0 for x, 1 for y, 2 for z) along which it mainly runs.
     dominant = [None if direction is None else int(np.abs(direction).argmax()) for direction in directions]
-    # The directions are used only if each spatial axis runs mainly along another one of x, y and z.
+    # The directions are used only if no two spatial axes run mainly along the same axis of space.
     is_oriented = {dominant[i] for i in spatial} == set(range(len(spatial)))
     units = header.get("units") or [None] * rank
     space_units = list(header.get("space units") or [])

@@ -3,9 +3,10 @@
 Conventions
 -----------
 * ``type`` takes precedence over the name of an axis; images up to version 0.2 have the axes (t, c, z, y, x).
-* The size of a voxel is the scale of its level, times that of the image; its position is their translation.
-* Since version 0.6, axes belong to a coordinate system. That of the levels is read; transformations of the
-  image lead to other coordinate systems, and are not applied.
+* Each level has transformations (scale, translation), and the image as a whole may have further ones. They
+  are composed: the total scale is the voxel size, and the total translation is the first voxel's position.
+* Since version 0.6, axes belong to a coordinate system. The system that the levels are mapped to is used. The
+  transformations of the whole image then lead to other coordinate systems, and are not applied.
 """
 
 from __future__ import annotations
@@ -45,12 +46,14 @@ def parse_multiscales(attributes: Metadata) -> list[OmeImage]:
     channels = [_parse_channel(entry) for entry in (ome.get("omero") or {}).get("channels") or []]
     return [
         OmeImage(
-            str(image.get("name") or ""),
-            [str(level["path"]) for level in image["datasets"]],
-            [_level_axes(image, level) for level in image["datasets"]],
-            channels,
-            "image-label" in ome or "image-label" in attributes,
-            _recorded_placement(image.get("metadata")) or _recorded_placement(attributes.get("emdiffuse")),
+            name=str(image.get("name") or ""),
+            paths=[str(level["path"]) for level in image["datasets"]],
+            axes=[_level_axes(image, level) for level in image["datasets"]],
+            channels=channels,
+            labels="image-label" in ome or "image-label" in attributes,
+            placement=(
+                _recorded_placement(image.get("metadata")) or _recorded_placement(attributes.get("emdiffuse"))
+            ),
         )
         for image in ome.get("multiscales") or []
         if isinstance(image, dict) and image.get("datasets")
@@ -62,6 +65,7 @@ def _recorded_placement(section: Any) -> Any:
 
 
 def _level_axes(image: Metadata, level: Metadata) -> list[Axis]:
+    """Return the axes of a level, each with the step and start of the finest level and a relative factor."""
     declared = _named_axes(image, level)
     if declared is None:
         return [Axis(letter) for letter in "tczyx"] if str(image.get("version", "")) in ("0.1", "0.2") else []
@@ -71,12 +75,13 @@ def _level_axes(image: Metadata, level: Metadata) -> list[Axis]:
     axes = [axis if isinstance(axis, dict) else {"name": axis} for axis in declared]
     return [
         Axis(
-            str(axis.get("name")),
-            finest_scale[i],
-            axis.get("unit"),
-            start[i] - (scale[i] - finest_scale[i]) / 2,  # stated for each level
-            axis.get("type"),
-            scale[i] / finest_scale[i] if finest_scale[i] else 1,
+            name=str(axis.get("name")),
+            step=finest_scale[i],
+            unit=axis.get("unit"),
+            # Convert the centre of this level's first voxel to that of a finest voxel at the same corner.
+            start=start[i] - (scale[i] - finest_scale[i]) / 2,
+            kind=axis.get("type"),
+            factor=scale[i] / finest_scale[i] if finest_scale[i] else 1,
         )
         for i, axis in enumerate(axes)
     ]
@@ -122,7 +127,7 @@ def _parse_transformation(step: Metadata, rank: int) -> tuple[Any, Any]:
     kind = step.get("type")
     if kind == "identity":
         return 1.0, 0.0
-    unknown = (1.0 if kind == "translation" else nan), nan
+    unknown = (1.0 if kind == "translation" else nan), nan  # an unreadable translation still keeps the scale
     try:
         values = np.array(step.get(str(kind)), float)
     except (TypeError, ValueError):
@@ -132,6 +137,7 @@ def _parse_transformation(step: Metadata, rank: int) -> tuple[Any, Any]:
     if kind == "translation" and values.shape == (rank,):
         return 1.0, values
     if kind == "affine" and values.shape == (rank, rank + 1):
+        # The last column is the translation. Accept the rest only if it is a positive diagonal matrix.
         factors = np.diagonal(values)
         if not (values[:, :-1] - np.diag(factors)).any() and (factors > 0).all():
             return factors, values[:, -1]

@@ -1,11 +1,11 @@
-"""PNG, JPEG and other common image formats: imagecodecs where Pillow loses depth, Pillow for all others.
+"""PNG, JPEG and other common formats, read by Pillow, or by imagecodecs where Pillow would lose bit depth.
 
 Conventions
 -----------
 * The format is identified by the first bytes, whatever the name. The Exif orientation is honoured.
 * JPEG and other lossy formats lose detail that a network would learn, so they are read with a warning.
-* The pixel size is that of the text that TESCAN, JEOL or Hitachi write beside a picture; dots per inch refer
-  to printing.
+* The pixel size comes from the text file that TESCAN, JEOL or Hitachi write beside a picture. Dots per inch
+  are ignored, because they refer to printing.
 """
 
 from __future__ import annotations
@@ -41,6 +41,7 @@ from emdiffuse.stores.placement import PLACEMENT_ATTRIBUTE
 SIGNATURES = (
     b"\x89PNG", b"\xff\xd8\xff", b"BM", b"GIF8", b"RIFF", b"\0\0\0\x0cjP", b"\xff\x4f\xff\x51", b"P5", b"P2",
 )  # fmt: skip
+"""First bytes of PNG, JPEG, BMP, GIF, WebP, JPEG 2000 (file and codestream) and PGM (binary and text)."""
 JPEG_2000_SIGNATURE = b"\xff\x4f\xff\x51"
 """First bytes of a codestream, which states size, channels and depth."""
 LOSSY_FORMATS = ("JPEG", "WEBP", "JPEG2000")
@@ -57,10 +58,11 @@ SAMPLES_BY_MODE = {"P": 3, "RGB": 3, "RGBA": 4, "LA": 2}
 ORIENTATION_TAG = 0x0112
 """The Exif tag that says how a picture is to be rotated or mirrored."""
 MAX_PIXELS_PER_BYTE = 40_000
-"""More pixels per byte than a blank image in Zstandard has."""
+"""Most pixels that a header may state per byte of the file; even a blank image in Zstandard has fewer."""
 MAX_UNCHECKED_PIXELS = 2**26
 """Number of pixels up to which that ratio is not checked."""
 _PGM_HEADER = re.compile(rb"P([25])(?:\s+|#[^\n]*\n)+(\d+)(?:\s+|#[^\n]*\n)+(\d+)(?:\s+|#[^\n]*\n)+(\d+)\s")
+"""The variant (2 for text, 5 for binary), width, height and maximum value, between spaces or comments."""
 Decoder = Callable[[bytes], NDArray[Any]]
 
 
@@ -89,8 +91,12 @@ def images(location: Location) -> list[FileImage]:
     start = prefix.find(JPEG_2000_SIGNATURE)
     if start >= 0 and prefix.startswith((JPEG_2000_SIGNATURE, b"\0\0\0\x0cjP")):
         warn_of_lossy_format(location.file, "JPEG 2000")
+        # The SIZ segment has the bounds of the image, four numbers about its tiles, and the samples.
         right, bottom, left, top, *_, samples, depth = struct.unpack_from(">8IHB", prefix, start + 8)
-        dtype = np.dtype(f"{'i' if depth & 128 else 'u'}{1 if (depth & 127) < 8 else 2}")
+        # The highest bit of `depth` marks signed values, and the others hold the number of bits minus 1.
+        is_signed = depth & 128
+        bits = (depth & 127) + 1
+        dtype = np.dtype(f"{'i' if is_signed else 'u'}{1 if bits <= 8 else 2}")
         return _single_image(
             location, imagecodecs.jpeg2k_decode, (bottom - top, right - left), samples, dtype
         )
@@ -103,7 +109,7 @@ def images(location: Location) -> list[FileImage]:
         size = picture.size[::-1]
         format_name = str(picture.format)
         require_plausible_shape(size, location.file.stat().st_size)  # before `getexif`, which decodes a PNG
-        raw_mode = str(picture.tile[0][3]) if picture.tile else ""
+        raw_mode = str(picture.tile[0][3]) if picture.tile else ""  # the stored layout, such as "RGB;16B"
         frame_count = getattr(picture, "n_frames", 1)
         orientation = picture.getexif().get(ORIENTATION_TAG, 1)
         # One grey value may be transparent, for which imagecodecs adds an alpha channel.
@@ -113,7 +119,8 @@ def images(location: Location) -> list[FileImage]:
         raise ReadFailure(f"this is a movie of {frame_count} images; save them as TIFF")
     if format_name in LOSSY_FORMATS:
         warn_of_lossy_format(location.file, format_name)
-    if format_name == "PNG" and ";16" in raw_mode:  # Pillow cuts colours and images with an alpha to 8 bits
+    # Pillow would reduce a 16-bit PNG with colours or an alpha channel to 8 bits.
+    if format_name == "PNG" and ";16" in raw_mode:
         samples = SAMPLES_BY_MODE.get(raw_mode.partition(";")[0], 1)
         if has_transparency:
             samples += 1
@@ -122,7 +129,7 @@ def images(location: Location) -> list[FileImage]:
         )
     if mode not in DTYPE_BY_MODE and mode not in SAMPLES_BY_MODE:
         raise ReadFailure(f"an image of mode {mode} is not a single grayscale channel; convert it")
-    keep_indices = location.labels and mode == "P"
+    keep_indices = location.labels and mode == "P"  # in a palette image, the indices are the labels
     decode = partial(_decode_with_pillow, keep_indices=keep_indices)
     samples = 1 if keep_indices else SAMPLES_BY_MODE.get(mode, 1)
     return _single_image(
@@ -165,10 +172,10 @@ def _single_image(
     plane = (columns, rows) if transform.transposed else (rows, columns)
     shape = (samples, *plane) if samples > 1 else plane
     array = LazyVoxels(shape, np.dtype(dtype), read)
-    height, width, bar = sidecar_metadata(location.file, columns, rows)
+    pixel_height, pixel_width, bar = sidecar_metadata(location.file, columns, rows)
     if transform.transposed:
-        height, width = width, height
-    axes = [Axis("s"), Axis("y", height, "nm"), Axis("x", width, "nm")][-len(shape) :]
+        pixel_height, pixel_width = pixel_width, pixel_height
+    axes = [Axis("s"), Axis("y", pixel_height, "nm"), Axis("x", pixel_width, "nm")][-len(shape) :]
     return [single_level_image(Level(array, axes, shape, bar=bar or 0), placement=placement)]
 
 

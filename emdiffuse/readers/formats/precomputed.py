@@ -6,7 +6,7 @@ Conventions
   nanometers. ``voxel_offset`` is the corner of the first voxel, not its centre.
 * A location may also be the folder of one scale, as webknossos names it.
 * On disk, cloud-volume writes compressed chunks, with the suffix ``.gz``, ``.br`` or ``.zstd``. The chunks of
-  a part are then decompressed and decoded in memory.
+  each requested region are then decompressed here, and decoded by tensorstore in memory.
 """
 
 from __future__ import annotations
@@ -34,11 +34,13 @@ def images(location: Location) -> list[FileImage]:
     scale_name = None
     info = read_json(location.path, "info")
     if info is None:
+        # The location may be the folder of one scale, whose `info` is in the parent folder.
         path, _, scale_name = location.path.rpartition("/")
         info = read_json(path, "info") if path and not path.endswith("/") else None
     try:
         metadata = info or {}
         scales = metadata["scales"]
+        # The indices of all scales, or of the one that is named, from fine to coarse.
         numbers = [
             n for n, scale in enumerate(scales) if scale_name in (None, Path(str(scale.get("key"))).name)
         ]
@@ -67,6 +69,7 @@ def _open_level(path: str, info: Metadata, number: int, scale: Metadata) -> Leve
     corner = [int(n) for n in scale.get("voxel_offset") or (0, 0, 0)]
     finest = min((other["resolution"] for other in info["scales"]), key=prod)
     sides = zip("xyz", finest, scale["resolution"], corner, strict=True)
+    # An `Axis` begins at the centre of a finest voxel, half a step from the corner.
     axes = [
         Axis(letter, float(finest_step), "nm", step * offset + finest_step / 2, factor=step / finest_step)
         for letter, finest_step, step, offset in sides
@@ -76,6 +79,7 @@ def _open_level(path: str, info: Metadata, number: int, scale: Metadata) -> Leve
 
 
 def _open_scale(path: str, info: Metadata, number: int, key: ChunkKeys) -> Any:
+    """Open the array of the scale with the given index."""
     scale = info["scales"][number]
     spec = {"driver": DRIVER, "scale_index": number}
     sharded = "sharding" in scale
@@ -88,9 +92,11 @@ def _open_scale(path: str, info: Metadata, number: int, key: ChunkKeys) -> Any:
         spec_with_store = spec | {"kvstore": key_value_store(url)}
         return TensorstoreArray(url, spec_with_store, reverse_axes, None if sharded else key, sharded)
 
-    return open_chunked(
-        path, open_direct, lambda: open_direct(redirect_target(path, "info")) if sharded else open_repacked()
-    )
+    def open_after_redirect() -> TensorstoreArray:
+        # Only tensorstore can read shards, so it is given the URL to which the server redirects.
+        return open_direct(redirect_target(path, "info")) if sharded else open_repacked()
+
+    return open_chunked(path, open_direct, open_after_redirect)
 
 
 def chunk_names(scale: Metadata, corner: Sequence[int], first_voxel: Sequence[int]) -> list[str]:
@@ -99,7 +105,9 @@ def chunk_names(scale: Metadata, corner: Sequence[int], first_voxel: Sequence[in
     * corner: the ``voxel_offset`` (x, y, z) of the scale.
     * first_voxel: index (c, z, y, x) of the chunk's first voxel.
     """
-    sides = zip(first_voxel[:0:-1], scale["chunk_sizes"][0], scale["size"], corner, strict=True)
+    # A name lists the ranges of x, y and z, such as 0-64_64-128_0-64.
+    first_xyz = first_voxel[1:][::-1]
+    sides = zip(first_xyz, scale["chunk_sizes"][0], scale["size"], corner, strict=True)
     name = "_".join(
         f"{start + offset}-{min(start + int(step), int(length)) + offset}"
         for start, step, length, offset in sides

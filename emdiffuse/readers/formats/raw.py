@@ -40,6 +40,7 @@ def images(location: Location) -> list[FileImage]:
             f"makes {array.needed_bytes} bytes, but the file has {array.available_bytes}; correct `raw`"
         )
     if "byte_order" not in raw.model_fields_set:
+        # Check the byte order on the first rows of the middle slice.
         *slices, rows, columns = raw.shape
         middle = (slice(n // 2, n // 2 + 1) for n in slices)
         sampled_rows = min(rows, max(2, SAMPLE_PIXELS // columns))
@@ -63,7 +64,9 @@ def is_byte_swapped(values: NDArray[Any]) -> bool:
         )
         return bool(plausible_as_read < 0.5 and plausible_if_swapped == 1)
     # In an image, the low byte varies more between neighbours than the high byte.
-    pixel_bytes = flat.astype(flat.dtype.newbyteorder("<")).view(np.uint8).reshape(flat.size, -1)
-    steps = np.diff(pixel_bytes[:, [0, -1]], axis=0)  # of bytes, where 255 is a neighbour of 0
+    little_endian = flat.astype(flat.dtype.newbyteorder("<"))
+    pixel_bytes = little_endian.view(np.uint8).reshape(flat.size, -1)  # (pixel, byte), the low byte first
+    # Differences of uint8 wrap around, so the smaller of d and -d is a distance in which 255 is next to 0.
+    steps = np.diff(pixel_bytes[:, [0, -1]], axis=0)
     low_byte_roughness, high_byte_roughness = np.minimum(steps, -steps).mean(axis=0)
     return bool(low_byte_roughness * ROUGHNESS_RATIO < high_byte_roughness)

@@ -7,8 +7,10 @@ Conventions
 * Values are those that a viewer shows: pages with 0 as white are inverted, grey palettes are applied, and
   images stored upside down or rotated (Orientation) are upright. `PixelTransform` records this, so that an
   output can be stored like its input.
-* Of a large page, only the strips or tiles that a window touches are decoded.
-* Windows are rows and columns of the page as it is shown; see `tiff_transform`.
+* A *window* is a range of rows and columns of a page as it is shown; see `tiff_transform`. Of a large page,
+  only the strips or tiles that a window touches are decoded.
+* A `keyframe` is tifffile's term for the page whose tags describe all pages of a series.
+* *Sections* are pages that differ a little in size. On request they are read as one stack; see `canvas`.
 * The file is opened for each part, so threads do not wait for each other.
 """
 
@@ -73,8 +75,9 @@ warnings.filterwarnings("ignore", message=".*from closed file")  # for an image 
 def images(location: Location) -> list[FileImage]:
     """Return the series of a file.
 
-    Overviews are auxiliary: pages that are marked as reduced, or show the largest image at half its size or
-    less. So are colour photographs, such as those of the sample holder.
+    Overviews are marked as auxiliary, so they are read only if the user chooses them. These are pages that
+    are flagged as reduced, or show the largest image at half its size or less, and colour photographs, such
+    as those of the sample holder.
     """
     file = _OpenFile(_open_tiff(location))
     tif = file.tif
@@ -198,10 +201,12 @@ def _open_level(
             warn_once("%s: the file states that 0 is white; read inverted, as viewers show it", location.file)
         if keyframe.compression in LOSSY_COMPRESSIONS:
             warn_of_lossy_format(location.file, "JPEG")
+        # Split the axis of alternating pages into slices and channels.
         if detector_count > 1 and len(lengths) == keyframe.ndim + 1:
             names = ["z", "c", *names[1:]]
             lengths = [plane_count // detector_count, detector_count, *lengths[1:]]
         array = _open_pages(location.name, file, series, lengths, letters, transform, dtype)
+        # What is decoded at once is one page, or a band of rows of a large page.
         block = [*(1,) * (len(lengths) - keyframe.ndim), *array.shape[-keyframe.ndim :]]
         if height := band_height(keyframe):
             # The stored rows of a transposed page are shown as columns.
@@ -215,7 +220,7 @@ def _open_level(
 def _open_contiguous(
     location: Location, tif: Any, series: Any, transform: PixelTransform, dtype: np.dtype[Any]
 ) -> Voxels:
-    """Return the planes of a series that follow each other in the file, behind a single directory."""
+    """Return a series whose planes follow each other in the file, with the tags of only a single page."""
     stored = series.dtype.newbyteorder(tif.byteorder)
     pixels = MappedArray(location.file, list(series.shape), stored, series.dataoffset or 0)
     if series.dataoffset is None or pixels.available_bytes < pixels.needed_bytes:
@@ -246,6 +251,7 @@ def _open_sections(location: Location, file: _OpenFile) -> Level:
     levels = [
         _open_level(location, file, number, level=0, detector_count=0) for number in range(len(tif.series))
     ]
+    # For each page: the array of its series, and its index in that array, which is (z,), or () in a 2D array.
     pages = {
         page.index: (level.array, (z,) * (series.ndim - 2))
         for series, level in zip(tif.series, levels, strict=True)
@@ -279,6 +285,7 @@ def _check_pages(tif: tifffile.TiffFile, series: Any, plane_count: int) -> None:
         if 0 in shape:
             raise ReadFailure(f"{subject}the image has no height or width; export it again")
         require_plausible_shape(shape, file_bytes)
+        # Count the strips or tiles that are not empty and lie within the file.
         segments = zip(page.dataoffsets, page.databytecounts, strict=False)
         present = sum(0 < offset < offset + count <= file_bytes for offset, count in segments)
         expected = prod(page.chunked)
@@ -287,7 +294,9 @@ def _check_pages(tif: tifffile.TiffFile, series: Any, plane_count: int) -> None:
                 f"{subject}only {present} of {expected} strips (or tiles) of its pixels exist: the file is "
                 "truncated, or was not completely written; copy or export it again"
             )
-    len(tif.pages)  # walks to the last one, which is marked by a next offset of zero
+    # Counting the pages makes tifffile walk to the last one. In a complete file, the offset of the page after
+    # that is zero.
+    len(tif.pages)
     tif.filehandle.seek(tif.pages.next_page_offset or 0)
     if tif.filehandle.read(tif.tiff.offsetsize) != bytes(tif.tiff.offsetsize):
         raise ReadFailure("the list of pages is incomplete: the file is truncated; copy or export it again")
@@ -321,9 +330,10 @@ def _open_pages(
                 page = series.pages[number]
             if band_height(series.keyframe):
                 values = read_window(page, part[0], part[1], transform.orientation)  # type: ignore[arg-type]
-                part = (slice(None), slice(None), *part[2:])
+                part = (slice(None), slice(None), *part[2:])  # only the samples remain to be selected
             else:
                 values = page.asarray(lock=lock, maxworkers=1).reshape(page_shape)
+            # The transform expects y and x as the last axes; move them there, and back again.
             planes = transform.apply(np.moveaxis(values, (y_axis, x_axis), (-2, -1)))
             return np.moveaxis(planes, (-2, -1), (y_axis, x_axis))[part]
 
@@ -339,11 +349,14 @@ def _axis_names(file: Path, tif: tifffile.TiffFile, series: Any) -> list[str]:
     page = series.keyframe
     if "s" in names and page.photometric in GRAY_PHOTOMETRICS:
         extra = [int(kind) for kind in page.extrasamples]
-        is_grey_with_alpha = len(extra) == series.shape[names.index("s")] - 1 == 1 and extra[0] in (1, 2)
+        sample_count = series.shape[names.index("s")]
+        # In the tag ExtraSamples, 1 and 2 are the two kinds of alpha channel.
+        is_grey_with_alpha = sample_count == 2 and len(extra) == 1 and extra[0] in (1, 2)
         if not is_grey_with_alpha:
             names[names.index("s")] = "c"  # detectors side by side, not colours
     if series.kind == "imagej":
         properties = tif.imagej_metadata or {}
+        # Unless ImageJ's metadata state channels, such an axis is only a guess of tifffile.
         if "channels" not in properties and "c" in names:
             names[names.index("c")] = "?"
         page_count = len(tif.pages)
@@ -371,7 +384,10 @@ def read_window(frame: Any, rows: slice, columns: slice, orientation: int) -> ND
     """Return the stored pixels (y, x, and any samples) that are shown in a window of a page."""
     page = frame.keyframe
     file = Path(frame.parent.filehandle.path)
-    height, width = page.shape[1::-1] if orientation >= FIRST_TRANSPOSED_ORIENTATION else page.shape[:2]
+    # Convert the window from shown to stored rows and columns: undo the flips, and then the transposition.
+    height, width = page.shape[:2]
+    if orientation >= FIRST_TRANSPOSED_ORIENTATION:
+        height, width = width, height
     if orientation in COLUMN_FLIP_ORIENTATIONS:
         columns = mirror_range(columns, width)
     if orientation in ROW_FLIP_ORIENTATIONS:
@@ -389,7 +405,7 @@ def _decode_window(frame: Any, file: Path, rows: slice, columns: slice) -> NDArr
     """Decode the strips or tiles under a stored window."""
     page = frame.keyframe
     box = (rows, columns)
-    segments_per_row = -(-page.imagewidth // page.chunks[1])
+    segments_per_row = -(-page.imagewidth // page.chunks[1])  # rounded up; a segment is a strip or a tile
     window = np.empty((*shape_of(box), page.samplesperpixel), page.dtype)
     with file.open("rb") as stream:
         for (row, column), cell in overlapping_cells(box, page.chunks[:2], page.shape[:2]):
@@ -398,5 +414,6 @@ def _decode_window(frame: Any, file: Path, rows: slice, columns: slice) -> NDArr
             stream.seek(frame.dataoffsets[number])
             encoded = stream.read(frame.databytecounts[number])
             segment = page.decode(encoded, number, jpegtables=frame.jpegtables, jpegheader=page.jpegheader)[0]
+            # The decoded segment has the shape (1, rows, columns, samples).
             window[relative_to(overlap, box)] = segment[0][relative_to(overlap, cell)]
-    return window.reshape(*window.shape[:2], *page.shape[2:])
+    return window.reshape(*window.shape[:2], *page.shape[2:])  # without an axis for a single sample

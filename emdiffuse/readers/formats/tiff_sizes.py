@@ -2,8 +2,9 @@
 
 Conventions
 -----------
-* Sizes are in nanometers, by `sizes`. Sources are tried from the most to the least specific.
-* Sizes are those of the finest level; pixels of others are larger by the ratio of the numbers of pixels.
+* Sizes are in nanometers, and the module `sizes` decides which are plausible. The kinds of metadata are tried
+  from the most to the least specific, and the first plausible value for each axis is used.
+* Sizes are those of the finest level. The pixels of other levels are larger by their downsampling factor.
 """
 
 from __future__ import annotations
@@ -57,7 +58,7 @@ def tiff_axes(
     factors = level_factors(tif, series, level)
     starts = _position(tif, series, size)
     interval = _frame_interval(tif, series)
-    order = (0, 1, 2) if orientation < 5 else (0, 2, 1)  # rows are stored as columns
+    order = (0, 1, 2) if orientation < 5 else (0, 2, 1)  # the stored axis that is shown as z, y and x
     axes = {
         letter: Axis(letter, size[i], unit=1.0, start=start, factor=factors[i])
         for letter, start, i in zip("zyx", starts, order, strict=True)
@@ -93,7 +94,7 @@ def voxel_size(tif: tifffile.TiffFile, series: int, file: Path, file_count: int 
             for axis, value in enumerate(read() or ()):
                 size[axis] = size[axis] or plausible_size(value)
     z, y, x = size
-    return z, y or x, x or y
+    return z, y or x, x or y  # if only one side of a pixel is stated, it is taken to be square
 
 
 def level_factors(tif: tifffile.TiffFile, series: int, level: int) -> tuple[float, float, float]:
@@ -145,7 +146,8 @@ def _position(tif: tifffile.TiffFile, series: int, size: Size) -> list[float]:
             unit = unit_in_nanometers(first.get(f"Position{axis}Unit", "reference frame"))
             origin[i] = float(first.get(f"Position{axis}", 0)) * (unit or 0.0)
     with contextlib.suppress(TypeError, ValueError):
-        for i, axis in enumerate("zyx"):  # ImageJ states the voxel at position 0
+        # ImageJ states the index of the voxel that lies at position 0, hence the minus sign.
+        for i, axis in enumerate("zyx"):
             origin[i] -= float((tif.imagej_metadata or {}).get(f"{axis}origin", 0)) * (size[i] or 0.0)
     return origin
 
@@ -189,6 +191,7 @@ def _mib_size(series: Any, file_count: int) -> Size | None:
     page = series.keyframe
     if not page.description.startswith(MIB_PREFIX):
         return None
+    # After the prefix come the minimum and maximum of x, then of y, then of z.
     box = [float(word) for word in page.description.replace("|", " ").split()[1:7]]
     counts = (page.imagewidth, page.imagelength, file_count * series.size // page.size)
     axes = [
@@ -225,6 +228,7 @@ def interleaved_detectors(tif: tifffile.TiffFile, series: Any) -> list[str]:
     labels = list(properties.get("Labels") or [])
     detectors = [_detector_name(page.aspage()) for page in series.pages] if not labels else []
     titles = labels or [_page_title(page.aspage()) for page in series.pages]
+    # Names of detectors count even if each occurs once; other titles must repeat to prove an alternation.
     for names, min_cycles in ((detectors, 1), (titles, 2)):
         distinct = list(dict.fromkeys(names))
         cycles = len(names) // max(len(distinct), 1)
@@ -240,6 +244,7 @@ def interleaved_detectors(tif: tifffile.TiffFile, series: Any) -> list[str]:
 
 
 def _detector_name(page: Any) -> str:
+    """Return the name of a page's detector in the metadata of FEI or Zeiss; empty if there is none."""
     with contextlib.suppress(AttributeError, TypeError):
         if fei := fei_sections(page).get("Detectors"):
             return " ".join(str(fei[key]) for key in ("Name", "Mode") if key in fei)

@@ -110,12 +110,14 @@ def _grey_palette(file: Path, page: Any) -> NDArray[Any]:
     replaced by its luminance if almost no pixel has one.
     """
     colours = np.asarray(page.colormap)
+    # `colours` has the shape (3, indices). An entry is grey if its red, green and blue are equal.
     values = colours[0].astype(np.uint32)
     coloured = (colours != colours[0]).any(axis=0)
     if coloured.any():
-        fraction = (
-            1.0 if coloured.mean() > MAX_COLOURED_INDEX_FRACTION else float(coloured[page.asarray()].mean())
-        )
+        if coloured.mean() > MAX_COLOURED_INDEX_FRACTION:
+            fraction = 1.0  # a colour palette is refused without decoding the pixels
+        else:
+            fraction = float(coloured[page.asarray()].mean())  # of the pixels that are coloured
         if fraction > MAX_COLOURED_PIXEL_FRACTION:
             raise ReadFailure("this is a colour image (indexed); convert it to one grayscale channel")
         values[coloured] = np.round(np.array(LUMINANCE_WEIGHTS) @ colours[:, coloured]).astype(np.uint32)
@@ -123,5 +125,5 @@ def _grey_palette(file: Path, page: Any) -> NDArray[Any]:
             warn_once("%s: coloured annotations are drawn over %.2g %% of its pixels", file, 100 * fraction)
     if page.bitspersample > 8:
         return values.astype(np.uint16)
-    # TIFF has 16 bits per colour; some programs write 8
+    # A TIFF palette has 16 bits per colour, though some programs write 8. Dividing by 257 maps 65535 to 255.
     return (values if values.max() < 256 else np.round(values / 257)).astype(np.uint8)

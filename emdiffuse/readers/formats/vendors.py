@@ -2,10 +2,12 @@
 
 Conventions
 -----------
-* Each reader raises an exception if the file is from another vendor. Readers are tried from the most to
-  the least specific.
-* Sizes are in nanometers. A size belongs to the image with the stated number of columns, if one is stated.
-* A sidecar file describes only the first image.
+* Each vendor has a function ``_read_...``, which raises an exception if the file is from another vendor.
+  They are tried from the most to the least specific, and the first plausible result is used.
+* Sizes are in nanometers. If the metadata state a number of columns, their pixel size holds only for an image
+  of that width.
+* A *data bar* is the strip with text and a scale bar that a microscope writes below the image.
+* A *sidecar* is a text file with metadata beside an image file. It describes only the first image.
 """
 
 from __future__ import annotations
@@ -74,6 +76,7 @@ def sidecar_metadata(file: Path, columns: int, rows: int) -> VendorMetadata:
     stem = str(file).removesuffix(file.suffix)
     extension = file.suffix.removeprefix(".")
     texts = []
+    # For scan.tif, try scan.hdr, scan-tif.hdr, scan.txt and scan-tif.txt, also with upper-case endings.
     for suffix, infix in product(SIDECAR_SUFFIXES, ("", f"-{extension}")):
         for name in (f"{infix}{suffix}", f"{infix}{suffix}".upper()):
             # Most images have none, and a stack has thousands of images, so failing must be cheap.
@@ -98,6 +101,7 @@ def decode_text(text: bytes) -> str:
 def _parse_properties(text: str, columns: int, rows: int) -> VendorMetadata:
     """Parse the key-value properties of TESCAN, Hitachi or JEOL."""
     properties = {jeol or other: value.strip() for jeol, other, value in PROPERTY_PATTERN.findall(text)}
+    # TESCAN states the height of the data bar, and JEOL the size of the image without it.
     pixel_size = None
     bar = None
     with contextlib.suppress(*METADATA_ERRORS):
@@ -114,9 +118,10 @@ def _parse_properties(text: str, columns: int, rows: int) -> VendorMetadata:
             width = properties.get("DataSize", "").partition("x")[0]
             pixel_size = float(properties["PixelSize"]) if width in ("", str(columns)) else None
         else:
-            length = re.fullmatch(r"([\d.]+)\s*(\D+)", properties["SM_MICRON_MARKER"])  # JEOL
+            # JEOL states the label of its scale bar, such as "100nm", and the length of that bar in pixels.
+            length = re.fullmatch(r"([\d.]+)\s*(\D+)", properties["SM_MICRON_MARKER"])
             pixel_size = float(length[1]) * (unit_in_nanometers(length[2]) or 0) if length else None
-            if pixel_size:  # so far the length of the scale bar
+            if pixel_size:  # so far, this is the length of the whole scale bar
                 pixel_size /= float(properties["SM_MICRON_BAR"].split()[0])
     return VendorMetadata(pixel_size, pixel_size, bar)
 
@@ -130,6 +135,7 @@ def _read_fei(page: Any) -> VendorMetadata:
     bar = page.imagelength - rows if rows else int(metadata.get("PrivateFei", {}).get("DatabarHeight") or 0)
     if "PixelWidth" not in scan:
         beam = metadata.get("IRBeam") or {}
+        # HFW is the horizontal field width, in meters.
         pixel_size = float(beam["HFW"]) / int(image["ResolutionX"]) * 1e9 if "HFW" in beam else None
         return VendorMetadata(pixel_size, pixel_size, bar)
     width = float(scan["PixelWidth"])
@@ -164,7 +170,7 @@ def _read_atlas(page: Any) -> VendorMetadata:
         return VendorMetadata()  # stale metadata of a resized image
     unit = _element_unit(field, "um")
     vx, vy, ux, uy = (_element_number(root, name) or 0 for name in ("Vx", "Vy", "Ux", "Uy"))
-    height = abs(complex(vx, vy)) * unit
+    height = abs(complex(vx, vy)) * unit  # the length of the vector
     width = abs(complex(ux, uy)) * unit
     if not width:
         height = _element_length(root, "FOV_Y", "um") / page.imagelength
@@ -175,6 +181,7 @@ def _read_atlas(page: Any) -> VendorMetadata:
 def _read_zeiss(page: Any) -> VendorMetadata:
     """Zeiss SmartSEM; "Pixel Size" is that of a display with 1024 columns, not of the image."""
     metadata = page.tags.valueof(ZEISS_TAG)
+    # tifffile gives the unnamed numbers under the key "", and every other entry as (name, value, unit).
     display_pixel_size: float | None = None
     with contextlib.suppress(KeyError, IndexError, TypeError, ValueError):
         display_pixel_size = float(metadata[""][ZEISS_PIXEL_SIZE_INDEX]) * 1e9
@@ -184,6 +191,7 @@ def _read_zeiss(page: Any) -> VendorMetadata:
         if key in metadata
     }
     if "ap_image_pixel_size" in lengths:
+        # This text is rounded, so prefer a size from the unnamed numbers that agrees with it.
         pixel_size = lengths["ap_image_pixel_size"]
         exact_sizes = (
             [display_pixel_size, display_pixel_size * ZEISS_DISPLAY_WIDTH / page.imagewidth]
@@ -238,6 +246,7 @@ def _read_jeol_tem(page: Any) -> VendorMetadata:
 
 def pixel_size_from_resolution(page: Any) -> tuple[float, float]:
     """Return height and width of a pixel in the unit of the resolution tags."""
+    # Each tag is a fraction: a number of pixels, and the length that they cover.
     (rows, height), (columns, width) = (page.tags[f"{axis}Resolution"].value for axis in "YX")
     return height / rows, width / columns
 

@@ -2,8 +2,10 @@
 
 Conventions
 -----------
-* ``datasource-properties.json`` describes the layers: an image each, whose magnifications are its levels. The
-  folder of a layer, or of one of its magnifications, is that part of the dataset, however it is opened.
+* ``datasource-properties.json`` describes the *layers* of a dataset, each of which is an image. The
+  resolution levels of a layer are called *magnifications* (``mag``), and named by their downsampling factors.
+* The folder of a layer, or of one magnification, is read with the metadata of its dataset, even if the user
+  opens it as plain Zarr or N5.
 * ``axisOrder`` and ``additionalAxes`` number the axes as the format lists them: N5 begins with the fastest.
   WKW has a fixed order. The voxel size is the dataset's ``scale`` times the magnification.
 * An array begins at the dataset's origin; the layer is the part inside its bounding box.
@@ -72,7 +74,7 @@ def layers_at(location: Location) -> list[FileImage]:
             properties = read_json(dataset, PROPERTIES_FILE)
         except NoResponseError:
             raise
-        except ReadFailure:  # it need not be readable
+        except ReadFailure:  # a parent folder need not be readable
             continue
         image = _layer_at(path, dataset, properties or {})
         if image is not None:
@@ -94,7 +96,7 @@ def _layer_at(path: str, dataset: str, properties: Metadata) -> FileImage | None
 
 
 def _folders_above(path: str) -> Iterator[str]:
-    """Yield the folders that may hold the dataset of a layer or a magnification."""
+    """Yield the two folders above a path, since it may be DATASET/LAYER or DATASET/LAYER/MAGNIFICATION."""
     for _ in range(2):
         path = posixpath.dirname(path)
         if path.endswith((":/", ":")) or path in ("", "/"):
@@ -128,6 +130,7 @@ def _magnification_path(dataset: str, layer: Metadata, mag: Metadata) -> str:
         if "://" in path:
             return path.rstrip("/")
         if "://" in dataset:
+            # `normpath` reduces the "://" of a URL to ":/", which is undone.
             return posixpath.normpath(posixpath.join(dataset, path)).replace(":/", "://")
         return as_posix(os.path.normpath(Path(dataset, path)))
     factors = _magnification_factors(mag)
@@ -142,10 +145,12 @@ def _open_level(dataset: str, properties: Metadata, layer: Metadata, mag: Metada
     kind = str(layer.get("dataFormat", "")).lower()
     factors = _magnification_factors(mag)
     bounds = _layer_bounds(layer.get("boundingBox"), factors)
-    if kind == "neuroglancerprecomputed":  # which states its own position and size
+    # Open the array in the format of the layer.
+    if kind == "neuroglancerprecomputed":  # this format states its own position and voxel size
         return precomputed.images(Location(path, path, "precomputed"))[0].levels[0]()
     if kind in ("zarr", "zarr3"):
-        metadata = zarr.read_node(path)[1] or {}
+        _, array_metadata = zarr.read_node(path)
+        metadata = array_metadata or {}
         array: Any = zarr.open_zarr_array(path, metadata)
         names = _axis_order(layer, mag, len(array.shape))
         names = names or metadata.get("dimension_names") or "cxyz"[-len(array.shape) :]
@@ -204,6 +209,7 @@ def _layer_bounds(box: Any, factors: Sequence[int]) -> dict[str, tuple[int, int]
     if not isinstance(box, Mapping):
         return {}
     lengths = (box["width"], box["height"], box["depth"])
+    # Divide by the factor; the start is rounded down, and the stop is rounded up.
     return {
         letter: (int(first) // factor, -(-(int(first) + int(length)) // factor))
         for letter, first, length, factor in zip("xyz", box["topLeft"], lengths, factors, strict=True)
@@ -265,12 +271,14 @@ class WkwArray(KeyedArray):
         channel = index[0]
         region = tuple(part for part in index[1:] if isinstance(part, slice))
         values = np.zeros(shape_of(region), self.dtype.newbyteorder("="))
+        # Copy from each block (z, y, x) that overlaps the region.
         for box in chunk_boxes(region, (side,) * 3):
             file = Path(self._path) / self._cube_names([0, *(span.start for span in box)])[0]
             if not file.is_file():
-                continue  # zeros, as set by missing_chunks
+                continue  # a missing cube stays 0; it is refused earlier unless `missing_chunks` is "fill"
             with read_errors(str(file), "WKW file"):
-                block = self._read_block(file, [span.start % self._header.cube // side for span in box])
+                position_in_cube = [span.start % self._header.cube // side for span in box]  # in blocks
+                block = self._read_block(file, position_in_cube)
             overlap = intersect(box, region)
             values[relative_to(overlap, region)] = block[..., channel][relative_to(overlap, box)]
         return values
@@ -285,7 +293,8 @@ class WkwArray(KeyedArray):
         start = header.offset + index * size
         end = start + size
         with file.open("rb") as stream:
-            # the ends of all blocks follow the offset of the first one
+            # Compressed blocks vary in size. The header ends with the offset of the first block, and is
+            # followed by the end offset of each block, 8 bytes each. So two successive offsets bound a block.
             if header.compression != UNCOMPRESSED:
                 stream.seek(WKW_HEADER.size + 8 * (index - 1))
                 start, end = struct.unpack("<2Q", stream.read(16))

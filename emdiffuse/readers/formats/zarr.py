@@ -51,7 +51,7 @@ def _node_images(
         return [_array_image(path, attributes, array)] if len(array["shape"]) >= min_rank else []
     images = []
     declared = ome.parse_multiscales(attributes)
-    # the other images of a result, such as its uncertainty, accompany the restored one
+    # In an output of emdiffuse, all images but the restored one, such as its uncertainty, are auxiliary.
     is_result = "emdiffuse" in attributes and bool(declared) and declared[0].name == "restored"
     for image in declared:
         sides = zip(image.paths, image.axes, strict=True)
@@ -74,7 +74,8 @@ def _node_images(
 
 def _nested_images(location: Location, attributes: Metadata) -> list[FileImage]:
     """Return the images in a group that is not itself an image."""
-    if location.remote:  # which cannot be listed
+    if location.remote:
+        # A URL cannot be listed, but a store from bioformats2raw names its images in the group "OME".
         if "bioformats2raw.layout" not in attributes.get("ome", attributes):
             raise ReadFailure(
                 f"this is a Zarr group, not an image; name the array in it, such as {location.path}/0"
@@ -108,6 +109,7 @@ def _array_image(path: str, attributes: Metadata, array: Metadata) -> FileImage:
         except ReadFailure:  # the parent of an array need not be readable
             pass
     summary = f"{format_shape(array['shape'])} {array.get('data_type') or array.get('dtype')}"
+    # Use the metadata of the image that lists this array as a level, or else those of an empty stand-in.
     standalone = ome.OmeImage(name="", paths=[name_in_group], axes=[[]], channels=(), labels=False)
     image = next((image for image in images if name_in_group in image.paths), standalone)
     levels = [partial(_open_level, path, image.axes[list(image.paths).index(name_in_group)])]
@@ -166,11 +168,8 @@ def chunk_keys(metadata: Metadata, first_voxel: Sequence[int]) -> list[str]:
         encoding = metadata.get("chunk_key_encoding") or {"name": "default"}
         prefix = ["c"] if encoding["name"] == "default" else []
         separator = (encoding.get("configuration") or {}).get("separator", "/" if prefix else ".")
-    return [
-        str(separator).join(
-            [*prefix, *(str(n // step) for n, step in zip(first_voxel, chunk_shape, strict=True))]
-        )
-    ]
+    chunk_indices = (str(n // step) for n, step in zip(first_voxel, chunk_shape, strict=True))
+    return [str(separator).join([*prefix, *chunk_indices])]
 
 
 def read_node(path: str, required: bool = True) -> tuple[dict[str, Any], dict[str, Any] | None]:
@@ -193,6 +192,6 @@ def read_node(path: str, required: bool = True) -> tuple[dict[str, Any], dict[st
         if required and not Path(path).exists():
             raise ReadFailure("there is no Zarr array or group; check the path")
         return {}, None
-    if key == "zarr.json":
-        return dict(node.get("attributes") or {}), node if node.get("node_type") == "array" else None
-    return read_optional_json(path, ".zattrs") or {}, node if key == ".zarray" else None
+    if key == "zarr.json":  # Zarr 3 has the attributes in the same file, and Zarr 2 in ".zattrs"
+        return dict(node.get("attributes") or {}), (node if node.get("node_type") == "array" else None)
+    return read_optional_json(path, ".zattrs") or {}, (node if key == ".zarray" else None)

@@ -120,4 +120,4 @@ def _require_codecs(metadata: Mapping[str, Any]) -> None:
             from imagecodecs.numcodecs import register_codecs
 
             register_codecs([name], verbose=False)
-        _require_codecs(codec.get("configuration") or {})  # of a shard
+        _require_codecs(codec.get("configuration") or {})  # the sharding codec contains further codecs
