@@ -67,6 +67,7 @@ def align(
         )
 
     size = None if voxel_size is None else parse_voxel_size(voxel_size, "--voxel-size")
+    # With three paths, one image is aligned to another. With two, `fixed` is the output for a stack.
     if out is not None:
         if reading.without:
             raise ConfigError("--without names slices of a stack, but these are two images; remove it")

@@ -86,7 +86,8 @@ class PlainHelpCommand(TyperCommand):
         try:
             return super().parse_args(ctx, ["--help"] if HELP_ALL_OPTION in args else list(args))
         except typer.BadParameter as error:
-            # Try again without spaces in the value of the option that was refused.
+            # Try again without spaces in the value of the option that was refused. That value is either the
+            # word after the option, or part of a word like --option=value.
             refused_options = set(error.param.opts if error.param else ())
             normalised = [
                 without_digit_groups(word) if refused_options & {previous, word.partition("=")[0]} else word
@@ -167,7 +168,7 @@ class Application(typer.Typer):
 
     def command(self, name: str | None = None, **options: Any) -> Callable[[Function], Function]:
         """Return the decorator that registers a command."""
-        any_case = {"token_normalize_func": str.lower}  # of choices
+        any_case = {"token_normalize_func": str.lower}  # choices may be typed in upper or lower case
         register = super().command(name, cls=PlainHelpCommand, context_settings=any_case, **options)
 
         def decorate(command: Function) -> Function:
@@ -192,7 +193,7 @@ def _overwrite_context(values: dict[str, Any]) -> AbstractContextManager[None]:
 
 
 def _with_local_paths(value: Any) -> Any:
-    """Return the value of an argument or option, with its paths treated as by `local_path`."""
+    """Return the value of an argument or option, with `local_path` applied to each path in it."""
     if isinstance(value, list):
         return [_with_local_paths(item) for item in value]
     return local_path(value) if isinstance(value, Path) else value
@@ -270,7 +271,8 @@ def common(
     keep_freed_memory()
     # spinning threads slow each other down severely when cores are shared
     os.environ.setdefault("OMP_WAIT_POLICY", "PASSIVE")
-    # Our own pools share the work. OpenCV's would ignore `threads`, and mostly spin between small images.
+    # Our own thread pools parallelise the work. OpenCV's pool would ignore `threads`, and would mostly
+    # busy-wait between small images.
     os.environ.setdefault("OPENCV_FOR_THREADS_NUM", "1")
     if threads is not None:
         for variable in ("OMP_NUM_THREADS", "MKL_NUM_THREADS", "OPENBLAS_NUM_THREADS"):
@@ -296,9 +298,10 @@ def main() -> None:
     threading.excepthook = _report_thread_error
     system.prepare_console()
     try:
-        app(system.command_arguments(), windows_expand_args=False)  # a pattern may name one stack
+        # Do not expand wildcards on Windows, because a pattern may name the files of a single stack.
+        app(system.command_arguments(), windows_expand_args=False)
     except SystemExit as exit_request:
-        if exit_request.code == 128 + signal.SIGTERM:
+        if exit_request.code == 128 + signal.SIGTERM:  # the shell's convention for an exit by a signal
             logger.warning("stopped by SIGTERM before the work was finished; run the same command again")
         raise
     except Exception as error:
@@ -321,7 +324,7 @@ def run_program() -> None:
     Unloading would take 0.3 s with PyTorch. Threads are still awaited, and libraries' exit handlers run.
     """
     exit_codes: list[int] = []
-    atexit.register(_exit_at_once, exit_codes)  # before all others, so it runs after them
+    atexit.register(_exit_at_once, exit_codes)  # handlers run in reverse order, so this one runs last
     try:
         main()
     except SystemExit as exit_request:
@@ -334,7 +337,8 @@ def _exit_at_once(exit_codes: list[int]) -> None:
     """Flush the output and end the process, if `run_program` has recorded an exit code."""
     if exit_codes:
         logging.shutdown()
-        with suppress(OSError, ValueError, AttributeError):  # the usual exit reports a stream that fails
+        # If a stream fails, fall back to Python's normal exit, which reports that.
+        with suppress(OSError, ValueError, AttributeError):
             sys.stdout.flush()
             sys.stderr.flush()
             os._exit(exit_codes[0])

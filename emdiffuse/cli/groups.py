@@ -2,6 +2,8 @@
 
 Typer reads options from a command's signature. A group is a function that takes options as parameters and
 returns that object; `with_options` inserts these parameters into the command's signature.
+
+A *section* is a pydantic model of one part of the configuration, and a *key* is one of its fields.
 """
 
 import functools
@@ -57,6 +59,7 @@ def with_options(**groups: Function) -> Callable[[Function], Function]:
         @functools.wraps(command)
         def run(**values: Any) -> Any:
             with rewrite_messages(lambda message: respell_settings(message, format_as_option)):
+                # Replace the values of each group's options by the object that the group builds from them.
                 for name, group in groups.items():
                     values[name] = group(**{key: values.pop(key) for key in signature(group).parameters})
                 return command(**values)

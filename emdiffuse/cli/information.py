@@ -48,6 +48,7 @@ def list_models(context: typer.Context) -> None:
             purpose, example = MODEL_PURPOSES[name]
             print(f"{name}\n  {purpose}\n  emdiffuse enhance {example}")
             licence, data_licences = read_licences(folder)
+            # List only short licence identifiers, not terms that are written out in words.
             identifiers = ", ".join(identifier for identifier in data_licences if " " not in identifier)
             data_terms = f"training data under {identifiers}" if data_licences else "no training data"
             print(
@@ -97,7 +98,8 @@ def provenance(
     path = restored_store_in(path) or path
     manifest = Manifest(path)
     if manifest.description:
-        # one line for each entry; the description of the estimator may have semicolons of its own
+        # Print one line for each step. Semicolons separate the steps, except before these two phrases, which
+        # continue the description of a step.
         steps = re.sub(r"; (?!uncertainty from |learned from )", "\n", split_methods(manifest.description)[0])
     elif path.is_file() and path.suffix.lower() in (*SUFFIXES, *FORMAT_BY_EXTENSION):
         raise DataError(f"{path}: emdiffuse did not make this file, so its provenance is not known", path)

@@ -1,4 +1,8 @@
-"""The options that several commands share, and the settings that are built from them."""
+"""The options that several commands share, and the settings that are built from them.
+
+Each ``..._options`` function is a group of options; see `groups.with_options`. It builds one object from the
+values of its options. Most build a *request*: an `Enhancement`, which says how the input is to be restored.
+"""
 
 from dataclasses import replace
 from typing import TYPE_CHECKING, Annotated, Any
@@ -319,6 +323,8 @@ def viewing_options(
             "drift",
         ]
         warn_if_given(context, restoration_options, "nothing is restored without `--instrument` or `--model`")
+    # `even` gives measured slices the texture of the new ones. Unless the user types that option, it is left
+    # to `even_if_thin`.
     even_is_unset = not was_given(context, "even")
     if uncertainty and sampler.samples == 1:
         sampler = sampler.but(uncertainty=True)
@@ -343,7 +349,10 @@ def adaptation_options(
 
 
 def _apply_typed_options(context: typer.Context, request: "Enhancement", **switches: bool) -> "Enhancement":
-    """Return a request in which only the options that were typed override those of the instrument."""
+    """Apply the defaults of the request's instrument, except where the user typed an option.
+
+    `switches` are further settings, which apply in any case.
+    """
     from emdiffuse.enhance.settings import with_settings
 
     keys = ("instrument", "thickness", "align", "drift")

@@ -134,13 +134,15 @@ def init(
     from emdiffuse.project.creation.opening import SourceOptions
     from emdiffuse.project.creation.proposal import named_model
 
+    # If the shell has expanded an unquoted pattern after --raw, its other files arrive in `more`. Refuse them
+    # if there are several --raw, or if one of the files seems to have been taken for the folder.
     if more and (len(raw) > 1 or folder.is_file() or Path(raw[0]).parent == folder.parent != Path()):
         raise ConfigError(f"{more[0]}: it is unclear where this path belongs; put each pattern in quotes")
     if raw_layout:
         reading = reading.but(raw=parse(Raw, parse_raw(raw_layout, "--raw-layout: "), "--raw-layout"))
     anisotropy = None if factor is None else parse_factor(factor)
     options = InitOptions(
-        raw=((*raw, *more),) if more else tuple(raw),
+        raw=((*raw, *more),) if more else tuple(raw),  # the files of an expanded pattern are one source
         sizes=tuple(parse_voxel_size(text, "--voxel-size") for text in voxel_size or ()),
         images=images,
         model=named_model(model, folder),
@@ -156,6 +158,7 @@ def init(
         instrument=tuple(instrument or ()),
         opening=SourceOptions(reading.but(frames=frames), repair, override, tissue_mask, anisotropy),
     )
+    # Write the folder, and tell the user how to run it.
     is_interactive = not yes and sys.stdin and sys.stdin.isatty()
     initialise(folder, options, _ask if is_interactive else None)
     print(f"{folder} is ready. Check {folder / 'config.yaml'}, then run:")

@@ -90,12 +90,14 @@ def enhance(
         raise ConfigError("--format: also name the output")
     paths = [source, *([output] if output else []), *(more or [])]
     has_default_outputs = not (uncertainty or format)
+    # The job is either several inputs with a folder for their results, or one input and its output.
     job = assign_paths(paths, out, settings, has_default_outputs)
     if isinstance(job, FolderJob):
         if not has_default_outputs:
             raise ConfigError("--out: several files take neither --uncertainty nor --format; omit them")
         _log_expected_time(enhance_several(job.datasets, job.folder, settings, dry_run))
     elif forecast := run(*job, settings, uncertainty, format=format, dry_run=dry_run):
+        # Only a dry run returns a forecast.
         _log_expected_time([forecast])
     elif Manifest(job.output).methods:
         command = shell_command(["emdiffuse", "provenance", str(job.output)])
@@ -162,6 +164,7 @@ def check(
     from emdiffuse.enhance.check_files import check_files
 
     def report(answer: str) -> None:
+        # Where the answer mentions the setting `strength`, write it as the option --strength.
         print(respell_settings(answer, lambda mention: format_option(mention, {"strength"})))
 
     check_files([source, *(more or [])], settings, report, out, json, second_scan)

@@ -1,4 +1,8 @@
-"""One thin command per stage of the pipeline, in order."""
+"""One thin command per stage of the pipeline, in order. The rules of the Snakemake workflow call them.
+
+A *store* is an OME-Zarr folder that a stage writes. Some stages can be divided among several jobs, called
+*workers*. A *worker slot* is the pair (number of this worker, number of workers), typed as ``I-of-N``.
+"""
 
 from __future__ import annotations
 
@@ -612,7 +616,7 @@ def _apply_decision(
     from emdiffuse.decision.record import read_decision
 
     restoration = read_decision(decision).applied_to(restoration)
-    run = model.parent.parent.parent
+    run = model.parent.parent.parent  # the model is in RUN/experiments/NAME/best
     denoiser = layout.model(run, restoration.denoiser) if restoration.denoiser else None
     return restoration, layout.model(run, restoration.model), denoiser
 

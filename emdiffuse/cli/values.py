@@ -24,12 +24,14 @@ def option_name(key: str) -> str:
 def format_option(mention: SettingMention, available: Collection[str]) -> str | None:
     """Format a setting as a command-line option; return None if the command has no option for it.
 
-    `available` holds the names of the command's parameters.
+    * mention: a configuration key and its value, as a message mentions them.
+    * available: the names of the command's parameters.
     """
     key, value = mention
-    if key == "byte_order" and value and "raw" in available:
+    if key == "byte_order" and value and "raw" in available:  # the byte order is a part of the option --raw
         return f"Z,Y,X,TYPE,{value}"
-    if key == "images" and key not in available and "model" in available:  # it follows from the model
+    # Without an option --images, the choice of the model decides whether the inputs are separate images.
+    if key == "images" and key not in available and "model" in available:
         return "--model emdiffuse-n"
     if key not in available:
         return None
