@@ -1,4 +1,8 @@
-"""Recover the recipe of an `adapt` run that an earlier version began without storing it."""
+"""Recover the recipe of an `adapt` run that an earlier version began without storing it.
+
+An *adaptation* is a run of `emdiffuse adapt`, which fine-tunes a model. Its *recipe* consists of the settings
+for training and for cutting the training patches.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +15,11 @@ from emdiffuse.stores.provenance import read_provenance
 
 
 def predates_recorded_settings(recorded: Container[str] | None) -> bool:
-    """Return whether an adaptation began before any settings were recorded; its planes were interpolated."""
+    """Return whether an adaptation began before emdiffuse recorded settings.
+
+    Such an adaptation keeps the first recipe, which learns to fill in slices from interpolated planes.
+    `recorded` holds the keys of its saved state, and is None if there is no interrupted adaptation.
+    """
     return recorded is not None and "settings" not in recorded
 
 
@@ -20,6 +28,6 @@ def read_original_recipe(provenance: Path) -> dict[str, Any]:
     if not provenance.is_file():
         return {}
     training = read_provenance(provenance)
-    patch_settings = training.inputs[0].settings
+    patch_settings = training.inputs[0].settings  # the first input of a training run is its store of patches
     patches = {key: value for key, value in patch_settings.items() if key in Patches.model_fields}
     return {**training.settings, "patches": patches}

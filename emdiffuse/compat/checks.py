@@ -1,23 +1,28 @@
-"""Translate the result of a check that an earlier version wrote, before it had `comparisons`."""
+"""Translate the result of a check that an earlier version wrote, before results had the key `comparisons`.
+
+A *check* tests a model without ground truth, and its result is a dictionary. The kind "removed noise" tests a
+denoiser. The kind "left-out slices" tests how well a model fills in slices, compared with a baseline.
+"""
 
 from __future__ import annotations
 
 from typing import Any
 
 WORSE_THAN_GAUSSIAN = "worse than a Gaussian"
-"""The verdict of such a check of a denoiser, which stored no numbers for that comparison."""
+"""The verdict that replaces "worse" in an old check of a denoiser, which stored no numbers for it."""
 BASELINE_NAMES = {
     "spline": "the average-preserving spline",
     "flow": "interpolation along the optical flow",
 }
-"""The baselines of such a check of gaps that are not simply called "... interpolation"."""
+"""Descriptions of the baselines of old checks; any other baseline is called "NAME interpolation"."""
 
 
 def upgrade_check(check: dict[str, Any]) -> dict[str, Any]:
     """Return the result of a check with the current keys.
 
-    An old check of gaps drew its conclusion by another rule. Its sentences are therefore dropped, and
-    `outcome_in_picture` records the outcome that its picture still shows.
+    An old check of left-out slices drew its conclusion by a rule that has since changed. Its conclusion and
+    summary sentence are therefore dropped. Its picture still shows the old outcome, which is kept as
+    `outcome_in_picture`.
     """
     if "comparisons" in check:
         return check

@@ -1,4 +1,8 @@
-"""Existing work keeps the version of a shipped model that it began with, unless the user names another."""
+"""Find the version of a shipped model with which existing work began, so that the work continues with it.
+
+A *shipped* model is a pretrained one that comes with emdiffuse. Its versions are named like ``vemdiffuse@5``.
+If the user names a version in that way, the model is *pinned*, and that version is used in any case.
+"""
 
 from __future__ import annotations
 
@@ -11,8 +15,7 @@ from emdiffuse.runtime.progress import logger
 IsRecorded = Callable[[Path], bool]
 """Tells whether existing work was made with the model in a folder."""
 LAST_STANDALONE_VERSIONS = {"emdiffuse-n": 6, "emdiffuse-r": 3, "vemdiffuse": 4}
-"""The last version of each model to which an instrument adds no steps if it is named. The numbers are
-final."""
+"""The last standalone version of each model; see `is_standalone_version`. These numbers are final."""
 KNOWN_FAULTS = {
     **{f"vemdiffuse@{number}": "erases vesicles and other detail in real sections" for number in (5, 6, 7)},
     "emdiffuse-r@5": "oversharpens some clean images",
@@ -22,7 +25,10 @@ KNOWN_FAULTS = {
 
 
 def is_standalone_version(model: ModelRef) -> bool:
-    """Return whether an instrument adds no steps to a model."""
+    """Return whether a model is pinned to an early version that is applied alone.
+
+    With later versions, naming an instrument adds steps around the model that correct and denoise a volume.
+    """
     if model.version is None or not model.pinned:
         return False
     return model.version <= LAST_STANDALONE_VERSIONS.get(model.name, 0)

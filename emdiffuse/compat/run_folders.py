@@ -1,4 +1,7 @@
-"""Protect results of earlier versions, which Snakemake would delete before a job sees them."""
+"""Protect the results of earlier versions in the folder of a workflow run.
+
+Snakemake deletes the output files of a rule before its job starts, so the job itself cannot protect them.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +23,7 @@ PROVENANCE_FILES = (
 
 
 def back_up_plans(run: Path) -> None:
-    """Keep a copy of each plan, from which its restoration continues if it is planned again."""
+    """Back up each restoration's plan.json, so that the restoration can continue if it is planned again."""
     for plan in run.glob(str(layout.plan(layout.RESULTS, "*", "*"))):
         if not backup_path(plan).exists():
             link_file(plan, backup_path(plan))
@@ -36,6 +39,7 @@ def require_continuable(run: Path = Path()) -> None:
             record = read_raw_metadata(file)
         except StoreError:
             continue  # the stage that reads it reports the error
+        # Current files keep their provenance under the key "made"; the other two keys mark the early format.
         if "made" not in record and ("stage" in record or record.get("version") == 1):
             raise ConfigError(
                 f"{file.parent}: made by an early version of emdiffuse; it can still be opened and used as "

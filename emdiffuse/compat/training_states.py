@@ -1,4 +1,10 @@
-"""Translate the training state that an earlier version saved."""
+"""Translate the training state that an earlier version saved.
+
+* A training run consists of *rounds*: the original training, and one more each time that it is extended.
+* Each round has a `Provenance`, whose hash covers its settings and inputs.
+* Some settings affect the result only through floating-point rounding. They are no longer hashed, but earlier
+  versions did hash them.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +14,7 @@ from typing import Any
 from emdiffuse.stores.provenance import Provenance
 
 RoundProvenance = Callable[[Mapping[str, Any]], list[Provenance]]
-"""Returns the provenance of each round, with the keys that affect only rounding as in the given settings."""
+"""Returns the provenance of each round, taking the settings that affect only rounding from its argument."""
 
 
 def upgrade_training_state(saved: dict[str, Any]) -> dict[str, Any]:
@@ -21,10 +27,14 @@ def original_round_provenance(
 ) -> list[Provenance] | None:
     """Return the provenance of all rounds of a training run, if one of them was `recorded`; else None.
 
-    Earlier versions also hashed the keys that affect only rounding, so their work keeps the recorded values.
+    The hashes are recomputed with the rounding settings of each recorded provenance, so that the work of
+    earlier versions keeps its hashes.
+
+    * links: computes the provenance of all rounds.
+    * recorded: the provenances that are found in the folder of the run.
     """
-    for link in recorded:
-        earlier = links(link.settings)
-        if link.hash in (round_link.hash for round_link in earlier):
-            return earlier
+    for provenance in recorded:
+        rounds = links(provenance.settings)
+        if provenance.hash in (round_provenance.hash for round_provenance in rounds):
+            return rounds
     return None

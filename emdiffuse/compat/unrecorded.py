@@ -1,4 +1,12 @@
-"""Infer what earlier versions did not record. These rules never change."""
+"""Infer what earlier versions did not record. These rules never change, since they describe old files.
+
+* The *history* of an output is the text in its metadata that says how it was made. Current versions add a
+  *stamp* to it, which names the kind of the output and identifies its input; see `writers.stamps`.
+* A `Provenance` holds the stage, the settings and the inputs of a result. Its *chain* consists of *links*:
+  that provenance, and those of all earlier stages.
+* A *placement* records where a volume lies in its raw data; see `stores.placement`.
+* An `Enhancement` holds the user's settings for restoring a file.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +35,10 @@ def unstamped_kind(history: str) -> str:
 
 
 def legacy_watch_hashes(settings: Any, model: Provenance) -> list[str]:
-    """Return the two hashes by which watches have recorded an `Enhancement`, without `repair`."""
+    """Return the hashes under which earlier versions of `emdiffuse watch` recorded an `Enhancement`.
+
+    There are two, because later versions hashed more keys. Neither includes the setting `repair`.
+    """
     keys = {
         "sampler": settings.sampler.model_dump(mode="json"),
         "factor": str(settings.factor),
@@ -63,7 +74,8 @@ def plan_matches_request(settings: Any, resolved: Sampler, sampler: Sampler, til
 def denoiser_name_from_path(recorded: str) -> str:
     """Return the name of a shipped denoiser that was recorded by its path; other text is unchanged."""
     _, separator, name = recorded.replace("\\", "/").rpartition("emdiffuse/models/weights/")
-    if pinned := re.fullmatch(r"(.+)@(\d+)/\.\./\1", name):  # the newest, reached via its predecessor
+    # The newest version was reached through the folder of its predecessor: NAME@3/../NAME means NAME@4.
+    if pinned := re.fullmatch(r"(.+)@(\d+)/\.\./\1", name):
         return f"{pinned[1]}@{int(pinned[2]) + 1}"
     return name if separator else recorded
 
@@ -90,6 +102,7 @@ def raw_voxel_size(store: Path) -> tuple[float, float, float] | None:
         chain = [
             link for _, link in read_provenance(store if store.is_dir() else store / "zarr.json").chain()
         ]
+        # The links before the conversion of the raw data ("acquire") are the stages that came after it.
         end = next(number for number, link in enumerate(chain) if link.stage == "acquire")
         settings: dict[str, Any] = chain[end].settings
         aligned = any(link.stage == "register" and link.settings for link in chain[:end])
@@ -100,12 +113,12 @@ def raw_voxel_size(store: Path) -> tuple[float, float, float] | None:
 
 
 def was_cropped(made: Provenance | None) -> bool:
-    """Return whether a store that does not record its placement was cropped."""
+    """Return whether a store that does not record its placement was cropped, judging by its provenance."""
     readings = (link.settings.get("reading") for _, link in (made.chain() if made else ()))
     return any(isinstance(reading, dict) and reading.get("crop") for reading in readings)
 
 
 def first_version(model: ModelRef) -> ModelRef:
-    """Return the model that an adaptation used before it recorded its model."""
+    """Return the oldest version of a model, which is the one that `adapt` used before it recorded that."""
     names = version_names(model)
     return model_ref(names[-1]) if names else model
