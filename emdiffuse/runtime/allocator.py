@@ -26,5 +26,11 @@ def keep_freed_memory() -> bool:
     if any(name.startswith("MALLOC_") for name in os.environ):
         return False
     mallopt = c_function("mallopt")
-    settings = {M_MMAP_MAX: 0, M_TRIM_THRESHOLD: 2**31 - 1, M_TOP_PAD: TOP_PAD_BYTES, M_ARENA_MAX: 1}
+    settings = {
+        M_MMAP_MAX: 0,  # take large blocks from the heap too, instead of mapping and unmapping each
+        M_TRIM_THRESHOLD: 2**31 - 1,  # the largest C int, so that the heap hardly ever shrinks
+        M_TOP_PAD: TOP_PAD_BYTES,
+        M_ARENA_MAX: 1,  # one heap for all threads
+    }
+    # mallopt returns 1 on success.
     return mallopt is not None and all(mallopt(name, value) == 1 for name, value in settings.items())

@@ -3,6 +3,8 @@
 Every class derives from `EmdiffuseError`, which the command line prints as ``error: <sentence>`` before it
 exits with the class's exit code. Any other exception is a defect of emdiffuse, and keeps its traceback.
 Code that handles an error checks its class and `path`; the sentence is for people.
+
+A *store* is a folder of Zarr arrays that emdiffuse has written.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Helper processes, which do part of a job's work, report their progress and warnings, and end with it."""
+"""Helper processes, which do part of a job's work, report their progress and warnings, and end with the job.
+
+A helper sends three kinds of message through a pipe: a number for progress, a log record, and None at its
+end. If it fails or hangs, the job only logs a warning, and then does that work itself.
+"""
 
 from __future__ import annotations
 
@@ -23,8 +27,8 @@ from emdiffuse.runtime.status import REPEAT_IN_WORKFLOW_LOG
 SHUTDOWN_SECONDS = 20.0
 """Seconds that a helper has to save its work after SIGTERM."""
 MAX_SILENCE_SECONDS = 60.0
-"""Seconds without progress after which a job that waits for a helper takes over; on a GPU, a step takes less
-than one."""
+"""Seconds without progress after which a waiting job ends its helper and takes over the work. On a GPU, a
+step takes less than one second."""
 TAKEOVER_WARNING = "an extra process %s, so the job does its work"
 ProgressCallback = Callable[[float], None]
 
@@ -82,6 +86,7 @@ class HelperProcess:
                     self.reported += message
                     advance(message)
             return
+        # This is reached only if the pipe broke before the final None arrived.
         if not self._is_closing:
             logger.warning(TAKEOVER_WARNING, "was killed or has crashed", extra=REPEAT_IN_WORKFLOW_LOG)
 
@@ -97,6 +102,7 @@ def _run_helper(connection: Connection) -> None:
     threading.Thread(target=_end_with_parent, daemon=True).start()
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # the parent answers Ctrl-C with SIGTERM
     signal.signal(signal.SIGTERM, _exit_on_signal)
+    # Log records go through the pipe too: `QueueHandler` needs only an object with `put_nowait`.
     queue: Any = SimpleNamespace(put_nowait=send)
     logger.addHandler(logging.handlers.QueueHandler(queue))
     keep_freed_memory()
@@ -119,4 +125,4 @@ def _end_with_parent() -> None:
 
 def _exit_on_signal(signal_number: int, frame: object) -> None:
     signal.signal(signal_number, signal.SIG_IGN)  # SLURM and the parent may both send it
-    sys.exit(128 + signal_number)
+    sys.exit(128 + signal_number)  # the shell's exit code for a process that a signal ended

@@ -1,10 +1,11 @@
-"""Handling of interrupting signals: the work saves at the next safe point, and stops.
+"""Handle interrupting signals, so that long work saves its state at the next safe point and then stops.
 
 Conventions
 -----------
 * The first signal is only recorded; the work checks it between steps, so that only complete steps are saved.
   A second signal of the same kind ends the process at once.
 * Work without safe points ends by an exception instead: see `exit_on_sigterm`.
+* The exit code is 128 plus the number of the signal, as in a shell.
 """
 
 from __future__ import annotations
@@ -61,9 +62,10 @@ def catch_signals(*signal_numbers: int) -> Iterator[StopRequest]:
 def exit_on_sigterm() -> None:
     """Make SIGTERM raise `SystemExit` in the main thread, as Ctrl-C does, so that partial files are removed.
 
-    Python discards an exception that is raised in a finaliser or a weak reference's callback, as run by every
-    import, and so do libraries with a bare ``except``. The signal is therefore repeated, and has no effect
-    only while its exception is being handled.
+    A single exception may get lost. Python discards one that is raised in a finaliser or in the callback of a
+    weak reference, and every import runs such callbacks. Libraries with a bare ``except`` discard it too. A
+    thread therefore repeats the signal until the process ends. Each repetition raises `SystemExit` again,
+    unless an earlier one is still being handled.
     """
 
     def on_first_signal(number: int, frame: FrameType | None) -> None:

@@ -8,6 +8,8 @@
   task must therefore write the same files whenever it runs, and must remove none.
 * A step returns all results to every process, and so waits only for tasks that are running. Processes may
   start at any time, and a single process can do all the work.
+* A *worker* is a process that only contributes results. The *finishing process* also moves the finished
+  *store*, a folder of Zarr arrays, to its final path; see `partial_store`.
 * Records are valid for one run. Results that should outlive a change of the input are cached with
   `Journal.cached_result`; see the module `memory`.
 * A later version may resume the run, so a step needs a new name when the form of its results changes.
@@ -41,18 +43,19 @@ from emdiffuse.runtime.threads import map_in_order
 MAX_TASKS = 1024
 """Number of tasks into which a step is cut by default."""
 TASK_VOXELS = 2**32
-"""Voxels of a task that works on whole slices."""
+"""Target number of voxels in a task that works on whole slices."""
 MIN_TASK_SLICES = 64
-"""Smallest depth of such a task. Every depth is a multiple of it, so that tasks cover whole shards."""
+"""Fewest slices in such a task. The number is always a multiple of this, so that tasks cover whole shards
+(the files of a Zarr array)."""
 MAX_TASK_SLICES = 512
-"""Largest depth of such a task."""
+"""Most slices in such a task."""
 Result = TypeVar("Result")
 WorkerSlot = tuple[int, int]
 """The number of a worker, counted from 1, and the number of workers."""
 
 
 def slices_per_task(shape: tuple[int, ...]) -> int:
-    """Return the depth of the tasks for a stack of this shape (z, y, x)."""
+    """Return the number of slices in each task for a stack of this shape (z, y, x)."""
     depth = TASK_VOXELS // (shape[1] * shape[2]) // MIN_TASK_SLICES * MIN_TASK_SLICES
     return min(max(depth, MIN_TASK_SLICES), MAX_TASK_SLICES)
 
@@ -94,7 +97,7 @@ class Journal:
         * is_intact: if `compute` also writes files, checks that those of an item still exist, given its index
           and result. Only the finishing process calls it.
         """
-        size = size or max(-(-count // MAX_TASKS), 1)
+        size = size or max(-(-count // MAX_TASKS), 1)  # rounded up
         tasks = [range(start, min(start + size, count)) for start in range(0, count, size)]
         records = _StepRecords(self, step, None if self.share else is_intact)
         results = {task: records.read(task) for task in tasks}
@@ -106,6 +109,7 @@ class Journal:
         cancelled = threading.Event()
 
         def run_task(task: range, wait: bool = False) -> list[Result] | None:
+            """Return the results of a task; without `wait`, None if another process is computing them."""
             computed: list[Result] = []
 
             def compute_here() -> list[Result]:
@@ -117,11 +121,12 @@ class Journal:
                 return computed
 
             values = records.read_or_compute(task, compute_here, wait)
-            if values is not None and not computed:
+            if values is not None and not computed:  # another process has recorded them meanwhile
                 tracker.advance(len(task))
             return values
 
         with tracker.bar:
+            # First pass: run the pending tasks, but skip those that another process has locked.
             with ThreadPoolExecutor(threads) as pool:
                 try:
                     if threads > 1:
@@ -130,11 +135,12 @@ class Journal:
                         outcomes = (run_task(task) for task in pending)
                     results.update(zip(pending, outcomes, strict=True))
                 finally:
-                    cancelled.set()
+                    cancelled.set()  # after an error, this stops the other threads
             cancelled.clear()
+
+            # Second pass: wait for the skipped tasks, and collect all results in order.
             ordered_results: list[Result] = []
             for task in tasks:
-                # A task without results was being computed by another process.
                 ordered_results += results[task] or run_task(task, wait=True) or ()
             return ordered_results
 
@@ -205,7 +211,8 @@ class _StepRecords:
 
     def _write(self, task: range, results: list[Any], path: Path) -> list[Any]:
         """Record the results of a task and return them, or those of a process that was faster."""
-        if recorded := self.read(task):  # later steps may since have changed what this process read
+        # The first record wins: later steps may since have changed the files that this slower process read.
+        if recorded := self.read(task):
             return recorded
         with atomic_file(path, self.journal.require_current) as temporary:
             temporary.write_bytes(json.dumps(encode_result(results)).encode())
@@ -222,7 +229,8 @@ class PartialStore:
 
     def finish(self) -> None:
         """Move the store to its final path."""
-        # Move it away from its records first, which must never be applied to the store that it replaces.
+        # Rename the folder with the store and its records first. Otherwise the swap would leave the old store
+        # at `self.path`, where another process could mistake it for the one that the records describe.
         folder = self.path.parent
         finished = folder.with_name("finished")
         move(folder, finished, self.out)
@@ -258,7 +266,7 @@ def partial_store(
 
     The store lies in a hidden work folder, which the finishing process removes. The folder is kept after an
     interruption, and after any error if workers have contributed to it. Workers leave the stores of other
-    keys alone, since they may themselves be late jobs of an earlier run.
+    keys alone, since a worker may itself be a late job of an earlier run.
 
     * activity: a word that names the work folder, such as "acquiring".
     * key: a hash of the inputs and settings; processes with the same key build the same store.
@@ -271,13 +279,16 @@ def partial_store(
     sibling = _with_short_name(out)
 
     def is_resumable(work: Path) -> bool:
+        """Return whether to keep the work folder after the exception that is being handled."""
         error = sys.exception()
+        # An interruption (Ctrl-C or SIGTERM) is not an `Exception`, so it does not count as a failure.
         failed = isinstance(error, Exception) and not keep_after_error(error)
         if not failed:
             time.sleep(GRACE_SECONDS)  # a library thread may still be writing a file
         progressed = any(work.glob(f"{key}/steps/*/*.json"))
         return (work / key / "shared").exists() or (progressed and not failed)
 
+    # Only the finishing process locks the work folder; workers merely join it.
     joined = nullcontext(join_work_folder(work_folder(sibling, activity))) if worker_slot else None
     with joined or resumable_work_folder(sibling, activity, is_resumable) as work:
         for other in work.iterdir():
@@ -291,7 +302,7 @@ def partial_store(
             steps.mkdir(exist_ok=True)
             write_manifest(store)
             if worker_slot:
-                (folder / "shared").touch()
+                (folder / "shared").touch()  # marks that workers have contributed
             yield PartialStore(store, out, Journal(steps, worker_slot, ResultCache(store, earlier_store)))
         except Exception as error:
             if disk_error := full_disk_error(out, error):

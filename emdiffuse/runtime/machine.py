@@ -50,7 +50,7 @@ def memory_limits(root: Path = Path("/")) -> Iterator[int]:
     SLURM sets the limit on the group of the job, whose tasks run in subgroups.
     """
     for line in _read_text(root / "proc/self/cgroup").splitlines():
-        _, controllers, name = line.split(":", 2)
+        _, controllers, name = line.split(":", 2)  # version 2 lists no controllers
         if controllers and "memory" not in controllers.split(","):
             continue
         limit_file = "memory.limit_in_bytes" if controllers else "memory.max"

@@ -1,5 +1,6 @@
 """A cache of results inside a store, so that rebuilding the store after a local change repeats little.
 
+* A *store* is a folder of Zarr arrays that emdiffuse writes.
 * A result is stored under a digest of all its inputs and of the code that computed it. A cached result is
   therefore always valid, and one that is missing or damaged is computed again.
 * The results lie in a hidden folder of the store. A new store inherits only those that it uses.
@@ -51,14 +52,16 @@ class ResultCache:
         result has tuples in place of lists and named tuples. `check` is passed to `atomic_file`.
         """
         key = fingerprint([current_build_digest(), inputs])
-        name = Path(CACHE_FOLDER, key[:2], f"{key}.json.gz")  # there may be one for each shard
+        # The files are spread over subfolders, as there may be one for each shard of a large array.
+        name = Path(CACHE_FOLDER, key[:2], f"{key}.json.gz")
         content = _read_compressed(self.earlier / name) if self.earlier else None
         if content is None:
             result = compute()
             content = json.dumps(encode_result(result)).encode()
         else:
             result = decode_result(json.loads(content))
-        # The first result is kept, as later steps may since have changed what a slow process read.
+        # If several processes compute a result, the first one is kept: later steps may since have changed
+        # the files that a slower process read.
         if not (self.store / name).exists():
             with atomic_file(self.store / name, check) as temporary:
                 temporary.write_bytes(gzip.compress(content, compresslevel=1, mtime=0))
@@ -107,6 +110,7 @@ def decode_result(value: Any) -> Any:
     if isinstance(value, dict):
         if "items" in value:
             return dict(decode_result(value["items"]))
+        # Indexing with () turns an array without axes back into a NumPy scalar.
         return np.array(value["array"], value["dtype"]).reshape(value["shape"])[()]
     if isinstance(value, list):
         return tuple(decode_result(item) for item in value)

@@ -1,7 +1,9 @@
-"""Settings that a message mentions, so that each interface can spell them its own way.
+"""Rewrite, filter and forward messages, above all so that each interface spells settings its own way.
 
 A message puts a setting in backticks, as a configuration key (`nan: mask`), an option (`--nan mask`) or a
 keyword (`nan='mask'`), with or without the value. Other text, such as a file name, is left alone.
+
+An *announcement* is an informational message that is shown even where routine ones are hidden (`announce`).
 """
 
 from __future__ import annotations
@@ -42,7 +44,9 @@ def respell_settings(message: str, spell: Callable[[SettingMention], str | None]
     def replacement(match: re.Match[str]) -> str:
         key = (match["option"] or match["key"] or match["subject"]).replace("-", "_")
         spelling = spell(SettingMention(_OPTION_NAMES.get(key, key), _parse_value(match["value"])))
-        unchanged = spelling is None or (match["key"] is None and spelling.startswith("--"))
+        is_option = match["key"] is None
+        # An option stays as it was written if the interface uses options too.
+        unchanged = spelling is None or (is_option and spelling.startswith("--"))
         return match[0] if unchanged else f"`{spelling}`"
 
     return _MENTION_PATTERN.sub(replacement, message)
@@ -91,7 +95,7 @@ def rewrite_messages(
 
 def filter_messages(keep: Callable[[logging.LogRecord], bool]) -> AbstractContextManager[None]:
     """Log only those messages of a block for which `keep` returns True."""
-    return rewrite_messages(str, keep)
+    return rewrite_messages(rewrite=str, keep=keep)  # `str` leaves the text unchanged
 
 
 @contextlib.contextmanager
@@ -105,7 +109,8 @@ def forward_messages(show: Callable[[str], object]) -> Iterator[None]:
 
     handler = Forwarder()
     level = logger.level
-    logger.setLevel(min(logger.getEffectiveLevel(), logging.INFO))  # which only the command line sets
+    # Announcements have the level INFO, which otherwise only the command line enables.
+    logger.setLevel(min(logger.getEffectiveLevel(), logging.INFO))
     logger.addHandler(handler)
     try:
         yield
@@ -127,6 +132,7 @@ def with_user_paths(names: Mapping[Path, Path | str], quiet: bool = False) -> Ab
 
     def keep(record: logging.LogRecord) -> bool:
         important = record.levelno > logging.INFO or hasattr(record, "announcement")
+        # Lines of progress carry their completed fraction as `share`.
         return not quiet or important or getattr(record, "share", 1) < 1
 
     return rewrite_messages(rename, keep)

@@ -54,7 +54,7 @@ def _collapse_parents(path: Path) -> Path:
     """Remove each ``..`` that follows a name."""
     if ".." not in path.parts:
         return path
-    if WINDOWS:  # which collapses `..` before it follows links
+    if WINDOWS:  # Windows collapses `..` before it follows links
         return Path(os.path.normpath(path))
     collapsed = Path()
     for part in path.parts:
@@ -64,6 +64,6 @@ def _collapse_parents(path: Path) -> Path:
             collapsed = Path(os.path.realpath(collapsed)).parent
         elif collapsed.is_absolute() or collapsed.name not in ("", ".."):
             collapsed = collapsed.parent
-        else:
+        else:  # at the start of a relative path, there is no name to remove
             collapsed /= ".."
     return collapsed

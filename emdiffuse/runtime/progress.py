@@ -1,8 +1,8 @@
 """Logging and progress: a bar in a terminal or notebook, plain lines in a log.
 
-All messages go through the ``emdiffuse`` logger, to standard error and the rule's log file, and appear above
+All messages go through the ``emdiffuse`` logger, to standard error and the job's log file, and appear above
 any bar. A bar appears after `BAR_DELAY_SECONDS`; a line is logged every `LOG_INTERVAL_SECONDS` and at the
-end. Networks report each evaluation, so that progress also advances within one long item.
+end. Neural networks report each forward pass, so that progress also advances within one long item.
 """
 
 from __future__ import annotations
@@ -49,12 +49,13 @@ class _LogFileHandler(logging.FileHandler):
 
     def __init__(self, log: Path) -> None:
         with suppress(FileNotFoundError):
-            earlier_log(log).replace(log)
+            earlier_log(log).replace(log)  # a requeued job continues the log of its earlier attempt
         super().__init__(log, mode="a", encoding="utf-8", errors="backslashreplace")
+        # The variable is set only in jobs of the workflow, which reads their status files.
         self._status_file = status_file(log) if SNAPSHOT_VARIABLE in os.environ else None
         self._warnings_file = warnings_file(log)
         if self._status_file:
-            Status().write(self._status_file)  # a requeued job has left one
+            Status().write(self._status_file)  # clears the status that a requeued job has left
 
     def emit(self, record: logging.LogRecord) -> None:
         super().emit(record)
@@ -62,6 +63,7 @@ class _LogFileHandler(logging.FileHandler):
         status = Status(error=record.getMessage()) if failed else getattr(record, "status", None)
         if status and self._status_file:
             status.write(self._status_file)
+        # Collect the warnings that are marked with `status.REPEAT_IN_WORKFLOW_LOG`.
         if self._status_file and getattr(record, "for_the_run", False):
             with suppress(OSError), self._warnings_file.open("a", encoding="utf-8", errors="replace") as file:
                 file.write(f"{record.getMessage()}\n")
@@ -158,7 +160,8 @@ def report_error(error: BaseException) -> None:
 
 def format_duration(seconds: float) -> str:
     """Return a duration in a suitable unit."""
-    for limit, unit_seconds, unit in ((90, 1, "s"), (5400, 60, "min"), (172800, 3600, "h")):
+    # Seconds are used below 90 s, minutes below 90 min, and hours below 48 h.
+    for limit, unit_seconds, unit in ((90, 1, "s"), (90 * 60, 60, "min"), (48 * 3600, 3600, "h")):
         if seconds < limit:
             decimals = 1 if unit == "h" else 0
             return f"{max(seconds / unit_seconds, 1):.{decimals}f} {unit}"
@@ -201,7 +204,7 @@ class Progress:
         self.unit = unit
         self.initial = done
         self.seconds = seconds
-        self.completed = 0.0
+        self.completed = 0.0  # items done in this run, without the `initial` ones
         self.is_fractional = False
         self.start = self.last_line_time = time.monotonic()
         self._lock = threading.Lock()
@@ -219,7 +222,7 @@ class Progress:
             # Estimate the time left from the rate so far. A time limit may end the task sooner.
             elapsed = max(now - self.start, 1e-9)
             pending = self.total - self.initial - self.completed
-            finished = pending < 1e-6 * self.total
+            finished = pending < 1e-6 * self.total  # allows for rounding in a sum of fractions
             fraction = 1.0 if finished else (self.initial + self.completed) / self.total
             estimate = pending * elapsed / max(self.completed, 1e-9)
             seconds_left = max(min(estimate, self.seconds - elapsed), 0)
@@ -248,7 +251,8 @@ class Progress:
         latest = Status(self.label, fraction, None if self._is_finished else seconds_left)
         if self.note is not None:
             latest.write(self.note)
-        extra = {"share": fraction, "status": latest}  # `enhance` hides finished steps
+        # `share` lets `emdiffuse enhance` hide finished steps, and `status` goes to the log's status file.
+        extra = {"share": fraction, "status": latest}
         record = logger.makeRecord(logger.name, logging.INFO, __file__, 0, text, (), None, extra=extra)
         for handler in logger.handlers:
             if not self.bar.enabled or isinstance(handler, logging.FileHandler):

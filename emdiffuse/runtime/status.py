@@ -1,4 +1,7 @@
-"""What a job and the workflow tell each other: progress, errors, and whether the job is still needed."""
+"""The files through which the Snakemake workflow and its jobs exchange progress, errors and warnings.
+
+A *run* is one start of the workflow. A job is *superseded* if a later run has started in the same folder.
+"""
 
 from __future__ import annotations
 
@@ -11,10 +14,11 @@ from typing import NamedTuple
 from emdiffuse.runtime.errors import LaunchError
 
 SNAPSHOT_VARIABLE = "EMDIFFUSE_SNAPSHOT"
-"""Environment variable that names, for the jobs of the workflow, a file that the next run removes."""
+"""Environment variable that is set in the jobs of the workflow. It names a file of their run, which the next
+run removes; a job can thus tell that it is superseded."""
 SUPERSEDED_MESSAGE = "the workflow was started again, so this job of an earlier run is no longer needed"
 TRAINING_STATUS_FILE = "progress.json"
-"""Name of the status file in the folder of a training run, which may be a job of its own."""
+"""Name of the status file in the folder of a training run. Training may run as a separate cluster job."""
 REPEAT_IN_WORKFLOW_LOG = {"for_the_run": True}
 """The logging `extra` of a warning that the workflow repeats, as nobody reads a successful job's log."""
 

@@ -72,7 +72,8 @@ def lock_descriptor(descriptor: int, wait: bool, shared: bool = False) -> None:
 
         if not filelock.lock_descriptor(descriptor, blocking=wait):
             raise BlockingIOError(errno.EAGAIN, "locked by another process")
-    else:  # filelock would poll, and GPU images often come with a version that lacks this function
+    else:
+        # filelock would poll, and container images for GPUs often have a version without `lock_descriptor`.
         import fcntl
 
         mode = fcntl.LOCK_SH if shared else fcntl.LOCK_EX

@@ -35,7 +35,7 @@ def thread_count(limit: int) -> int:
 def map_in_order(
     pool: Executor, work: Callable[[Item], Result], items: Iterable[Item], ahead: int
 ) -> Generator[Result, None, None]:
-    """Yield the results of `work` in the order of the items, submitting up to `prefetch` in advance."""
+    """Yield the results of `work` in the order of the items, submitting up to `ahead` in advance."""
     pending: deque[Future[Result]] = deque()
     try:
         for item in items:
@@ -53,6 +53,7 @@ def map_in_order(
 def prefetch(items: Iterable[Item], depth: int = 2) -> Iterator[Iterator[Item]]:
     """Produce items in a thread, up to `depth` ahead of their use, and yield them in order."""
     with ThreadPoolExecutor(max_workers=1) as pool:
+        # Each task takes one item from the same iterator, and gives `_END` once that is exhausted.
         results = map_in_order(pool, lambda source: next(source, _END), repeat(iter(items)), depth)
         with closing(results):
             yield takewhile(lambda item: item is not _END, results)
@@ -88,6 +89,7 @@ class ThreadSafeCache(Generic[Value]):
 
     def __init__(self, capacity: int) -> None:
         self.capacity = capacity
+        # Each key has its own lock, and a list that is empty until it holds the value.
         self._entries: LRUCache[Hashable, tuple[threading.Lock, list[Value]]] = LRUCache(max(capacity, 1))
         self._lock = threading.Lock()
 
@@ -122,6 +124,7 @@ def require_tensorstore_threads() -> None:
 
 
 def _after_fork() -> None:
+    """Note in a forked child whether its parent had already started tensorstore's threads."""
     global _threads_lost
     _threads_lost = _threads_started
 

@@ -1,4 +1,10 @@
-"""Fill in the fields that the user left empty in a job request, with values that suit the cluster."""
+"""Fill in the fields that the user left empty in a job request, with values that suit the cluster.
+
+* The *site* is the cluster, as its administrators have configured it.
+* A request is *routed* if it names no partition, so that a script of the site chooses one.
+* A *trial* is a test submission (``sbatch --test-only``), and its *verdict* is SLURM's answer.
+* An *access* is a combination of a partition, an account and a QOS that the user may use.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +18,8 @@ from emdiffuse.runtime.slurm.site import Site
 from emdiffuse.runtime.slurm.trials import TrialSubmitter
 
 LONG_JOB_MINUTES = 1440
-"""Time limit of a test submission that shows where a site sends long jobs, whose limit is what matters."""
+"""Time limit of the trial that shows to which partition a site sends long jobs. That partition is the one
+whose time limit matters."""
 
 
 def complete_request(site: Site, request: JobRequest, trials: TrialSubmitter) -> JobRequest:
@@ -59,11 +66,11 @@ def _candidate_requests(site: Site, request: JobRequest, trials: TrialSubmitter)
         yield routed
     for name in suitable_partitions(site, request):
         yield from _requests_in_partition(site, request, name)
-        yield routed  # a site that forbids naming its usual partition wants none named
+        yield routed  # the fallback for a site that refuses jobs which name their partition
 
 
 def _implied_partition(site: Site, request: JobRequest) -> str:
-    """Return the partition of the reservation, or that of the login shell unless it does not suit the job."""
+    """Return the partition of the reservation, or else those in ``SBATCH_PARTITION`` that suit the job."""
     if reserved_partition := site.reservations.get(request.reservation):
         return reserved_partition
     names = os.environ.get("SBATCH_PARTITION", "").split(",")
@@ -87,6 +94,7 @@ def _site_chooses_partition(site: Site, request: JobRequest, trials: TrialSubmit
         return False
     if not site.default_partition:
         return not request.gpus or bool(suitable_partitions(site, request))
+    # The script has made a choice if a trial ends up in a partition that is not a default.
     default_names = ("", site.default_partition, *os.environ.get("SBATCH_PARTITION", "").split(","))
     return any(name not in default_names for name in _routed_partitions(request, trials))
 

@@ -62,7 +62,7 @@ def output(*command: str, cluster: str = "", seconds: float = TIMEOUT_SECONDS) -
 
 def output_with_retries(*command: str) -> str | None:
     """Return the output of a command, trying three times, as a busy controller briefly refuses requests."""
-    for pause in (1, 1, 0):
+    for pause in (1, 1, 0):  # seconds after each failed attempt
         answer = output(*command)
         if answer is not None:
             return answer
@@ -71,7 +71,10 @@ def output_with_retries(*command: str) -> str | None:
 
 
 def parse_record(line: str) -> dict[str, str]:
-    """Parse a line of ``scontrol --oneliner``. Free text, which may look like a field, comes last in it."""
+    """Parse the ``Key=value`` fields in a line of ``scontrol --oneliner``.
+
+    The first occurrence of a key counts, because free text at the end of the line may look like a field.
+    """
     record: dict[str, str] = {}
     for key, value in re.findall(r"(?:^|\s)(\w+)=(\S*)", line):
         record.setdefault(key, value)
@@ -103,6 +106,7 @@ def parse_seconds(text: str) -> int | None:
     if not all(part.isdecimal() for part in (*parts, days or "0")):
         return None
     numbers = [int(part) for part in parts]
+    # After days, the clock starts with hours ("2-12"); without days, it ends with seconds ("30:00").
     hours, minutes, seconds = (*numbers, 0, 0)[:3] if dash else (0, 0, *numbers)[-3:]
     return ((int(days or 0) * 24 + hours) * 60 + minutes) * 60 + seconds
 
@@ -118,7 +122,7 @@ def parse_amounts(text: str) -> dict[str, int]:
     amounts = {}
     for name, number, unit in re.findall(r"([^,=\s]+)=(\d+(?:\.\d+)?)([KMGTP]?)", text):
         factor = MEGABYTES_PER_UNIT[unit] if unit else 1
-        if unit and name != "mem":  # a count, in which K means 1024
+        if unit and name != "mem":  # a count, not megabytes, so K means 1024
             factor *= 2**20
         amounts[name] = int(float(number) * factor)
     return amounts
@@ -127,6 +131,7 @@ def parse_amounts(text: str) -> dict[str, int]:
 def parse_gpus(resources: str) -> dict[str, int]:
     """Return the number of GPUs by type in generic resources such as ``gpu:a100:4(S:0,1),gpumem:80G``."""
     counts: dict[str, int] = {}
+    # Each resource has the form name[:model][:count]. The sockets in parentheses are dropped.
     for resource in re.sub(r"\(.*?\)", "", resources).split(","):
         name, *parts = (part for part in resource.split(":") if part != "no_consume")
         if name != "gpu":

@@ -3,8 +3,9 @@
 Conventions
 -----------
 * SLURM lists a job until some minutes after its end (MinJobAge in slurm.conf).
-* Accounting (sacct) is never used: many clusters have none, and it would wait forever.
-* The reasons are those of https://slurm.schedmd.com/job_reason_codes.html.
+* Accounting (sacct) is never used: many clusters have none, and sacct would then wait forever.
+* A *reason* is SLURM's code for why a job waits or is refused; see
+  https://slurm.schedmd.com/job_reason_codes.html.
 """
 
 from __future__ import annotations
@@ -59,7 +60,7 @@ def parse_job(text: str) -> JobState:
         nodes=record["NodeList"].replace("(null)", ""),
         exit_code=record["ExitCode"],
         restarts=int(record.get("Restarts", 0)),
-        preempted=record["PreemptTime"][:1].isdecimal(),
+        preempted=record["PreemptTime"][:1].isdecimal(),  # a date, rather than a word such as "None"
         partition=record["Partition"],
         time_limit=commands.parse_seconds(record["TimeLimit"]),
         run_time=commands.parse_seconds(record["RunTime"]),
@@ -79,7 +80,7 @@ def query_job(job: str) -> JobState | None:
 
 
 def enclosing_job_state(job: str) -> JobState:
-    """Return the state of the enclosing job; it is empty if SLURM does not respond."""
+    """Return the state of the job in which this process runs; it is empty if SLURM does not respond."""
     return parse_job(commands.output_with_retries("scontrol", "--oneliner", "show", "job", job) or "")
 
 
@@ -105,7 +106,7 @@ def requeue(job: str) -> None:
 
 
 def requeue_if_preempted() -> None:
-    """Requeue the enclosing job if it is in its grace period.
+    """Requeue the job in which this process runs, if it has been preempted and is in its grace period.
 
     SLURM would treat a job that exits by itself as failed, and not run it again.
     """

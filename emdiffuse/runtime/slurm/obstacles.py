@@ -3,6 +3,8 @@
 This is inferred from the cluster's configuration, so it is only advice; `trials` asks SLURM itself. A test
 submission alone would not do: SLURM accepts some jobs that it never starts, such as those for the partition
 of another group.
+
+An *access* is a combination of a partition, an account and a QOS that the user may use, with its limits.
 """
 
 from __future__ import annotations
@@ -41,6 +43,7 @@ def suitable_partitions(site: Site, request: JobRequest) -> list[str]:
     usual_name = "gpu" if request.gpus else "cpu"
 
     def rank(access: PartitionAccess) -> tuple[object, ...]:
+        """Return a sort key, lowest for the best: certain access, preferred, no drawbacks, longest jobs."""
         partition = access.partition
         is_usual = partition.name == usual_name
         # Where all nodes have GPUs, the partition named "gpu" is still the one meant for GPU jobs.
@@ -99,6 +102,7 @@ def find_obstacle(site: Site, request: JobRequest) -> Obstacle | None:
     accesses = [access for access in granted_accesses(site, request) if access.suits(bool(request.gpus))]
     if not accesses:
         return _access_obstacle(site, request, names)
+    # The job can start if any one of its partitions has no obstacle.
     obstacles = [next(_resource_obstacles(request, access), None) for access in accesses]
     return obstacles[0] if all(obstacles) else None
 
@@ -125,6 +129,7 @@ def _access_obstacle(site: Site, request: JobRequest, names: list[str]) -> Obsta
 
     name = names[0]
     where = f"the partition {name}"
+    # The accesses to this partition that become possible if the QOS, or the account, is changed.
     alternatives: dict[RequestField, list[PartitionAccess]] = {
         "qos": site.accesses(name, account),
         "account": site.accesses(name),
@@ -144,7 +149,7 @@ def _access_obstacle(site: Site, request: JobRequest, names: list[str]) -> Obsta
             else f"{where} accepts no jobs"
         )
 
-    # The partition is kept if another QOS or account opens it.
+    # Suggest another QOS or account if that opens this partition, and only otherwise another partition.
     for key, accesses in alternatives.items():
         if values := [getattr(access, key) for access in accesses if access.suits(bool(request.gpus))]:
             return Obstacle(key, reason, _sorted_alternatives(values))
@@ -157,7 +162,8 @@ def _resource_obstacles(request: JobRequest, access: PartitionAccess) -> Iterato
     """Yield an obstacle for hardware that the partition lacks, and for each amount outside its limits."""
     partition = access.partition
     where = f"the partition {partition.name}"
-    features = re.findall(r"[^][&|,*()]+", request.constraint)  # whichever way they are combined
+    # Take the names from a constraint such as "[a100|h100]&ib", and ignore its operators.
+    features = re.findall(r"[^][&|,*()]+", request.constraint)
     if features and set(features).isdisjoint(partition.features):
         yield Obstacle(
             "constraint",

@@ -69,7 +69,8 @@ class JobRequest:
     @property
     def megabytes(self) -> int:
         """The memory on each node, or 0."""
-        return (self.memory_mb_per_cpu or 0) * self.cores or self.memory_mb or 0
+        for_all_cores = (self.memory_mb_per_cpu or 0) * self.cores
+        return for_all_cores or self.memory_mb or 0
 
     def options(self) -> dict[str, object]:
         """Return the options for sbatch, without those in `extra`."""
@@ -95,7 +96,9 @@ class JobRequest:
         """Split `extra` into arguments, as a shell would."""
         try:
             return shlex.split(os.path.expandvars(self.extra))
-        except ValueError:  # a profile's text has lost its outer quotes; the planned job has the whole value
+        except ValueError:
+            # The quotes are unbalanced if text from a Snakemake profile has lost its outer ones. The job
+            # that Snakemake plans later has the whole value.
             return []
 
     def with_login_defaults(self) -> JobRequest:

@@ -2,6 +2,8 @@
 
 Conventions
 -----------
+* A *QOS* (quality of service, plural "qualities") is a named set of limits. An *association* is the user's
+  right to charge an account. An *access* is a partition, an account and a QOS that the user may combine.
 * Every query is open to ordinary users, and all of them together take at most `commands.TIMEOUT_SECONDS`
   seconds.
 * The answers are used to choose defaults and to explain SLURM's refusals, but never to refuse a job.
@@ -25,7 +27,11 @@ from emdiffuse.runtime.system import user_groups
 GPU_RESOURCE = "gres/gpu"
 LimitScope = Literal["job", "node", "user", "account", "group", "minimum"]
 Limits = Mapping[tuple[LimitScope, str], int]
-"""Limits by scope and resource: one of SLURM's, or "minutes", "queued" (jobs) or "running" (jobs)."""
+"""Limits by scope and resource, such as ``{("job", "cpu"): 64}``.
+
+A resource is one of SLURM's trackable resources (TRES), or "minutes", "queued" (jobs) or "running" (jobs).
+All limits are upper bounds, except for those of the scope "minimum", which each job must request.
+"""
 Query = Callable[..., str]
 COMMON_LIMITS: dict[str, tuple[LimitScope, str]] = {
     "MaxWall": ("job", "minutes"),
@@ -35,7 +41,8 @@ COMMON_LIMITS: dict[str, tuple[LimitScope, str]] = {
     "GrpJobs": ("group", "running"),
     "GrpSubmitJobs": ("group", "queued"),
 }
-"""Columns of sacctmgr, with their scope and resource. Those without a resource list several."""
+"""Columns of sacctmgr, with their scope and resource. Where the resource is "", the column lists several, as
+in ``cpu=4,mem=8G``."""
 ASSOCIATION_LIMITS: dict[str, tuple[LimitScope, str]] = {
     **COMMON_LIMITS,
     "MaxJobs": ("user", "running"),
@@ -54,8 +61,10 @@ ASSOCIATION_COLUMNS = (
     "Cluster", "Account", "DefaultAccount", "Partition", "QOS", "DefaultQOS", *ASSOCIATION_LIMITS,
 )  # fmt: skip
 SINFO_FORMAT = "%P|%l|%G|%c|%m|%f"
+"""Columns of sinfo: partition, time limit, generic resources (GPUs), cores, memory and features."""
 QOS_COLUMNS = ("Name", "Flags", *QOS_LIMITS)
 NODE_LIMITS = {"cpu": "MaxCPUsPerNode", "mem": "MaxMemPerNode"}
+"""The field of a partition that limits each of these resources on a node."""
 NESTED_ACCOUNTS_VERSION = 23
 """The version of SLURM from which a partition that admits an account also admits those below it."""
 
@@ -65,7 +74,8 @@ class Partition:
     """A SLURM partition.
 
     * minutes: its time limit, or None if it has none.
-    * nodes: the resources of each kind of node; 0 cores or megabytes mean that the amount is unknown.
+    * nodes: the resources of each kind of node, under "cpu", "mem", "gres/gpu" and "gres/gpu:MODEL". 0 cores
+      or megabytes mean that the amount is unknown.
     * features: the features of its nodes, which a constraint can name.
     * record: its fields as scontrol shows them.
     """
@@ -128,6 +138,7 @@ class Partition:
         """Return whether it admits an account or QOS that is known by any of these lower-case names."""
         allowed = self.names(f"Allow{kind}")
         is_listed = any(name.lower() in names for name in allowed or self.names(f"Deny{kind}"))
+        # If there is a list of allowed names, one must be on it; otherwise none may be on the list of denied.
         return is_listed == bool(allowed)
 
     def largest_per_node(self, resource: str) -> int | None:
@@ -284,7 +295,7 @@ class Site:
         return partition.accepts_jobs
 
     def _associations_in(self, partition: Partition, account: str) -> list[Association]:
-        """Return an association for each account. That of the partition replaces the general one."""
+        """Return one association for each account, preferring one that is specific to this partition."""
         if not self.associations:
             return [Association(account)]
         by_account = {}
@@ -297,7 +308,9 @@ class Site:
     def _accesses(
         self, partition: Partition, association: Association, qos: str
     ) -> Iterator[PartitionAccess]:
+        """Yield an access for each QOS that an association may use in a partition, or only for `qos`."""
         is_admitted = partition.admits("Accounts", association.lineage or [association.account])
+        # If the parents of the account are unknown, one of them may still be admitted: access is doubtful.
         if association.lineage and not is_admitted:
             return
         is_doubtful = not is_admitted or (bool(partition.names("AllowGroups")) and self.groups is None)
@@ -315,6 +328,7 @@ class Site:
                 yield access
 
     def _usable_qos_names(self, association: Association, requested: str) -> list[str]:
+        """Return the `requested` QOS if it is allowed; if none is requested, all, with the default first."""
         if not requested:
             names = association.qualities or ("",)
             return sorted(names, key=lambda name: name != association.default_qos)
@@ -324,7 +338,7 @@ class Site:
         return [requested]
 
     def _limits(self, partition: Partition, association: Association, qos: str) -> Limits:
-        """Return the limits in force. Where one is defined several times, the order of precedence decides."""
+        """Return the limits in force. By default, the partition's QOS overrides that of the job."""
         if not self.enforces("limits"):
             return {}
         job_qos = self._qos_named(qos)
@@ -405,11 +419,12 @@ def parse_partitions(text: str) -> dict[str, Partition]:
     for line in text.splitlines():
         if line.count("|") < 2:  # it names a cluster
             continue
+        # The last three columns may be missing, so the line is padded to six.
         label, limit, resources, cores, megabytes, features = (*line.strip().split("|"), "", "", "")[:6]
         nodes = Counter(cpu=_parse_size(cores), mem=_parse_size(megabytes))
         for model, count in commands.parse_gpus(resources).items():
             nodes.update({GPU_RESOURCE: count, f"{GPU_RESOURCE}:{model}": count})
-        name = label.removesuffix("*")
+        name = label.removesuffix("*")  # the star marks the default partition
         known = partitions.get(name, Partition(name, label.endswith("*"), parse_minutes(limit)))
         partitions[name] = replace(
             known, nodes=(*known.nodes, nodes), features=known.features + parse_names(features)
@@ -447,7 +462,8 @@ def parse_association(row: Mapping[str, str], lineage: tuple[str, ...]) -> Assoc
         is_default=row["Account"] == row["DefaultAccount"],
         partition=row["Partition"],
         qualities=qualities,
-        default_qos=default_qos if default_qos in qualities else "",  # sbatch refuses a job that names none
+        # If the user may not use the default QOS, sbatch refuses a job that names no QOS.
+        default_qos=default_qos if default_qos in qualities else "",
         limits=_parse_limits(row, ASSOCIATION_LIMITS),
         lineage=lineage,
     )
@@ -476,7 +492,7 @@ def _parse_limits(row: Mapping[str, str], columns: Mapping[str, tuple[LimitScope
 
 
 def _account_lineage(account: str, site: Site, query: Query) -> tuple[str, ...]:
-    """Return an account, followed by its parents if they matter for access; nothing if one is hidden."""
+    """Return an account, followed by its ancestors if they matter for access; () if SLURM hides one."""
     version = _parse_size(site.settings.get("SLURM_VERSION", "").partition(".")[0])
     is_restricted = any(
         partition.names("AllowAccounts") or partition.names("DenyAccounts")

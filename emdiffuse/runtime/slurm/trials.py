@@ -1,4 +1,7 @@
-"""Ask SLURM whether it would accept a job. Only this test refuses a job before it is submitted."""
+"""Ask SLURM whether it would accept a job, by a *trial*: a test submission with ``sbatch --test-only``.
+
+A trial is the only check on which emdiffuse refuses to submit a job; all others merely give advice.
+"""
 
 from __future__ import annotations
 
@@ -32,7 +35,10 @@ class TrialVerdict(NamedTuple):
     partition: str = ""
 
     def refuses(self, obstacle: Obstacle | None) -> bool:
-        """Return whether a submission would fail. Nodes may come back, unless an `obstacle` is known."""
+        """Return whether a submission would fail.
+
+        "No nodes" may be temporary, so it counts only if the cluster's configuration shows an `obstacle`.
+        """
         return self.outcome == "refused" or (self.outcome == "no nodes" and obstacle is not None)
 
 

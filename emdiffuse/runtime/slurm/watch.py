@@ -1,4 +1,8 @@
-"""Notice jobs that cannot start, both those of Snakemake and training jobs."""
+"""Notice jobs that cannot start, both those of Snakemake and training jobs.
+
+A *reason* is SLURM's code for why a job is pending. A *situation* is any value by which the caller describes
+the state of a job; the job's clock starts again whenever that value changes.
+"""
 
 from __future__ import annotations
 
@@ -73,7 +77,7 @@ class StuckJobMonitor:
         if job.state != "PENDING" or remedy is None:
             return ""
         if job.reason == "InvalidAccount" and not self._enforces_accounts(cluster):
-            minutes = 0  # SLURM 23.11 then shows this reason for as long as an ordinary job waits
+            minutes = 0  # never cancel: SLURM 23.11 then shows this reason for any job that waits
         where = f"in the partition {job.partition} ({job.reason})"
         if self.warn_and_check_timeout(f"A job is waiting {where}", remedy, seconds, minutes):
             return f"{NEVER_STARTS_MESSAGE} {where}; {remedy}"
@@ -82,7 +86,7 @@ class StuckJobMonitor:
 
 def remedy_for(reason: str, partition: str) -> str | None:
     """Return what to change if the reason of a pending job lasts, or None if waiting will do."""
-    if "," in partition:  # the reason may concern only one of them
+    if "," in partition:  # the job has several partitions, and the reason may concern only one
         return None
     return next((remedy for pattern, remedy in PERSISTENT_REASONS.items() if re.match(pattern, reason)), None)
 
