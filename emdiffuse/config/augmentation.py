@@ -1,4 +1,8 @@
-"""The `augmentation` section of a model: random changes to the training examples."""
+"""The `augmentation` section of a model: random changes to the training examples.
+
+An example consists of a *condition*, the degraded input of the network, and a *target*, the image that it
+should produce. A *gap* is the space between two measured (*real*) slices of a volume, which a model fills.
+"""
 
 from __future__ import annotations
 

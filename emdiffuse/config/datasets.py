@@ -1,4 +1,13 @@
-"""The `datasets` section of the configuration: raw and derived data, and voxel sizes."""
+"""The `datasets` section of the configuration: raw and derived data, and voxel sizes.
+
+* A *raw* dataset is read from files (`source` or `pairs`). A *derived* one is simulated from another dataset,
+  its *origin* (`keep_every` or `degrade`).
+* The *anisotropy factor* is the slice spacing divided by the pixel size. Models make a volume isotropic by
+  filling the *gaps* between its slices.
+* "Where the steps are decided" means that the workflow chooses the processing steps from the data.
+* `Dataset` inherits from `Reading` the keys that say how a source is read, such as `crop`, `frames` and
+  `without`. Its attribute `reading` holds those keys alone.
+"""
 
 from __future__ import annotations
 
@@ -35,6 +44,7 @@ MAX_FILLED_FACTOR = 20
 """Largest anisotropy factor of a volume whose gaps are filled."""
 Factor = Annotated[int, Field(ge=MINIMUM_FACTOR, le=MAXIMUM_FACTOR)]
 Thickness = Annotated[float, Field(ge=0, le=1)]
+"""The depth over which a slice averages, as a fraction of the slice spacing."""
 RepairKind = Literal["slices", "stripes", "brightness"]
 
 
@@ -78,6 +88,7 @@ class VoxelSize(Section):
             raise ValueError(
                 f"a voxel of {sides_text} {self.unit}s is implausible; correct the numbers or the `unit`"
             )
+        # Without a stated unit, a tiny size is probably not meant in nanometers.
         if self.y or self.x:
             subject = "pixels"
             min_nanometers = MIN_PIXEL_NANOMETERS
@@ -413,6 +424,7 @@ class Dataset(Reading):
         if sum(origin is not None for origin in origins) != 1:
             raise ValueError("give exactly one of `source`, `pairs`, `keep_every` and `degrade`")
         if self.derived is None and self.whole_voxel_size is None and not self.images:
+            # The format "raw" is a headerless file, which cannot state a voxel size.
             has_metadata = self.source is not None and parse_source(self.source).kind != "raw"
             if not has_metadata:
                 raise ValueError("`voxel_size` is missing, or lacks one of `z`, `y` and `x`")
@@ -480,10 +492,10 @@ class Dataset(Reading):
         """Return the settings that affect the conversion of the raw data, as canonical JSON."""
         later_stage_keys = {"alignment", "tissue_mask", "keep_every", "degrade"}
         keys = type(self).model_fields.keys() - later_stage_keys
-        if self.aligned_by:
+        if self.aligned_by:  # only then does the instrument affect the conversion
             return self.canonical(keys)
         keys.remove("instrument")
-        if self.on_canvas:  # whatever the method is
+        if self.on_canvas:  # every aligning method gives the same canvas, so one stands for all
             return self.but(alignment=Alignment(method="elastic")).canonical(keys | {"alignment"})
         return self.canonical(keys)
 

@@ -1,6 +1,14 @@
 """The entries of a configuration, and their relations: ground truth, lineage, voxel size.
 
-`emdiffuse.config.references` checks that they are consistent.
+* An *entry* is a dataset, a model, or a *restoration*: one dataset restored by one model. Parameters named
+  `item` are restorations.
+* A restoration is *decided* if the workflow chooses its steps (such as denoising and filling gaps) from the
+  data, instead of running only those that are written.
+* A *derived* dataset is simulated from a raw one, its *origin*, by `keep_every` or `degrade`.
+* *Baselines* are the scores of classical methods, with which a restoration is compared.
+* A *registered store* is the OME-Zarr copy of a dataset after alignment.
+
+`emdiffuse.config.references` checks that the entries are consistent.
 """
 
 from __future__ import annotations
@@ -155,9 +163,11 @@ class Entries(Section):
         others = self.restorations_of(item.calibration.dataset)
         by_same_model = [other for other in others if other.model == item.model]
         for other in by_same_model:
+            # The samplers must be equal, apart from their seeds.
             if other.sampler.but(seed=item.sampler.seed) == item.sampler:
                 return other
-        return next(iter(by_same_model), None)  # its sampler differs, which `references` reports
+        # This one has a different sampler, which `config.references` reports as an error.
+        return next(iter(by_same_model), None)
 
     def beside(self, item: Restoration) -> list[Restoration]:
         """Return the other restorations of the same dataset that have the same task and ground truth."""
@@ -240,12 +250,13 @@ class Entries(Section):
         dataset = self.datasets[item.dataset]
         if item.truth or dataset.pairs:
             return item.truth or item.dataset
+        # The origin of a derived dataset is its ground truth, if the task undoes the derivation.
         if self.task_of(item).volumetric:
             return dataset.keep_every.dataset if dataset.keep_every else None
         return dataset.degrade.dataset if dataset.degrade and dataset.degrade.every == 1 else None
 
     def input_store(self, item: Restoration) -> str:
-        """Return the name of the registered store that is restored; pairs are split into two."""
+        """Return the name of the registered store that is restored; for pairs, the one with the inputs."""
         return f"{item.dataset}/input" if self.datasets[item.dataset].pairs else item.dataset
 
     def truth_store(self, item: Restoration) -> str:

@@ -1,6 +1,9 @@
 """The kinds of instrument that users can name, and the defaults that each implies.
 
 An instrument only supplies defaults: a model, thickness or alignment that the user sets takes precedence.
+
+FIB-SEM and SBF-SEM image the *block face*, the surface of the specimen after each cut. Serial sections are
+cut first, and then imaged one by one.
 """
 
 from __future__ import annotations
@@ -32,6 +35,7 @@ class Instrument(StrEnum):
 
     @classmethod
     def _missing_(cls, value: object) -> Instrument | None:
+        """Accept a name in any letter case."""
         return next((instrument for instrument in cls if instrument == str(value).lower()), None)
 
     @property

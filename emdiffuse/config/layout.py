@@ -2,6 +2,7 @@
 
 Names are inserted verbatim: pass ``"*"`` for a glob pattern, or ``"{dataset}"`` for a Snakemake wildcard.
 In the paths of a restoration, `model` is its `Restoration.label`.
+A *store* is a Zarr folder, and a *restoration* is one dataset restored by one model.
 These paths are part of the public interface; see ``docs/reference/files.md``.
 """
 
@@ -65,6 +66,7 @@ def restored_store(results: Path, dataset: str, model: str) -> Path:
 def find_restored_stores(folder: Path) -> list[Path]:
     """Return the finished restored stores below the folder of a run, or of a part of its results."""
     *parent_names, store_name = restored_store(RESULTS, "*", "*").parts
+    # The folder may be any ancestor of the stores, so try ever shorter tails of results/restored/*/*.
     for start in range(len(parent_names) + 1):
         stores = (
             path.parent
@@ -121,7 +123,7 @@ def slice_table(results: Path, dataset: str) -> Path:
 
 
 def metadata_copy(results: Path, store: Path) -> Path:
-    """Return the folder with a copy of an intermediate store's ``zarr.json``, kept when it is deleted."""
+    """Return the folder with a copy of an intermediate store's ``zarr.json``, which outlives the store."""
     return results / "excerpts" / store.relative_to(results).with_suffix("").with_suffix(".metadata")
 
 

@@ -15,7 +15,7 @@ from emdiffuse.runtime.errors import EmdiffuseError, StoreError
 
 VERSION_KEY = "format_version"
 LAST_LEGACY_VERSION = 2
-"""Highest number that plans and models of version 1 carry as `version`."""
+"""Plans and models used to be numbered under the key `version`. Numbers up to this one mean format 1."""
 
 MIGRATIONS: dict[str, tuple[Callable[[FileContent], FileContent], ...]] = {
     "configuration": (),
@@ -70,7 +70,7 @@ def migrate(
             f"{current_version(kind)}); update emdiffuse"
         )
     if not has_version:
-        content = LEGACY_MIGRATIONS.get(kind, dict)(content)
+        content = LEGACY_MIGRATIONS.get(kind, dict)(content)  # `dict` only copies it
     for migration in MIGRATIONS[kind][version - 1 :]:
         content = migration(content)
     return content

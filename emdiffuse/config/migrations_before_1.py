@@ -1,7 +1,8 @@
 """Migrate files that predate format versions (commit d972d96), recognised by their keys, to version 1.
 
 Version 1 content passes through unchanged. Anything that cannot be migrated is left for validation to reject.
-Old stores have no provenance, so one is built from their sources and settings.
+Old stores have no *provenance*, the record (under the key `made`) of the stage and the settings that produced
+them, so one is built from their sources and settings.
 """
 
 from __future__ import annotations
@@ -72,7 +73,7 @@ def plan(content: FileContent) -> FileContent:
 
 
 def evaluation(content: FileContent) -> FileContent:
-    """Add the best classical method, which d972d96 did not name."""
+    """Add the best classical method, and the restoration's gain over it, which old files lack."""
     methods = content.get("methods")
     if "best" in content or not isinstance(methods, dict) or "restored" not in methods:
         return content
@@ -96,6 +97,7 @@ def configuration(content: FileContent) -> FileContent:
     """Move the keys of the former sections `report` and `evaluation`, with a warning."""
     content = dict(content)
     changes = []
+    # A dropped key has None as its new key.
     for (section, key), new_key in {**MOVED_KEYS, **dict.fromkeys(DROPPED_KEYS)}.items():
         entries = content.get(section)
         if not isinstance(entries, dict) or key not in entries:

@@ -1,4 +1,12 @@
-"""The `models` section of the configuration: task, patches, network and training; or weights."""
+"""The `models` section of the configuration: task, patches, network and training; or weights.
+
+* The tasks are denoising (emdiffuse-n), super-resolution (emdiffuse-r), and filling the *gaps* between the
+  slices of a volume, learned from an isotropic volume (vemdiffuse-i) or an anisotropic one (vemdiffuse-a).
+* The *native* network is emdiffuse's own, and the *published* one is the U-Net of Lu et al. 2024.
+* The *mean* is the posterior mean, the average of all plausible restorations. A native network predicts it in
+  one pass from pure noise. Its *sampler* draws one plausible restoration in several steps.
+* *Lateral planes* are the side views of a volume, (z, x) and (z, y), on which vemdiffuse-a is trained.
+"""
 
 from __future__ import annotations
 
@@ -293,7 +301,7 @@ class Training(Section):
 
     @property
     def trains_sampler(self) -> bool:
-        """Whether a batch holds any example that is not at pure noise."""
+        """Whether `mean_share` leaves any example of a batch for training the sampler."""
         return round(self.mean_share * self.batch) < self.batch
 
     def part(self, share: float) -> Training:

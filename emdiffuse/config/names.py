@@ -15,6 +15,7 @@ MAX_NAME_BYTES = 80
 VALID_NAME_PATTERN = (
     rf"^[^ .{FORBIDDEN_CHARACTERS}](?:[^{FORBIDDEN_CHARACTERS}]*[^ {FORBIDDEN_CHARACTERS}])?$"
 )
+"""A name has no forbidden character, does not begin with a space or a dot, and does not end with a space."""
 
 
 def sanitise_name(text: str) -> str:
@@ -22,11 +23,10 @@ def sanitise_name(text: str) -> str:
     printable = "".join(
         letter if letter.isprintable() else "_" for letter in unicodedata.normalize("NFC", text)
     )
-    shortened = (
-        re.sub(rf"[{FORBIDDEN_CHARACTERS}]+", "_", printable)
-        .encode()[: MAX_NAME_BYTES - 10]
-        .decode(errors="ignore")
-    )
+    allowed = re.sub(rf"[{FORBIDDEN_CHARACTERS}]+", "_", printable)
+    spare_bytes = 10
+    # The limit is in bytes; a character that is cut in half is dropped.
+    shortened = allowed.encode()[: MAX_NAME_BYTES - spare_bytes].decode(errors="ignore")
     return shortened.strip("_ .") or "data"
 
 
@@ -34,13 +34,14 @@ def _validate_name(name: object) -> object:
     """Refuse a name that cannot be part of a path, or that Snakemake or SLURM would split."""
     if not isinstance(name, str):
         return name
-    # accents may be separate characters (macOS) or not, so that the same name would not compare equal
+    # macOS stores accents as separate characters. Normalising makes both forms of a name compare equal.
     name = unicodedata.normalize("NFC", name)
     if len(name.encode(errors="replace")) > MAX_NAME_BYTES:
         raise ValueError(
             f"a name may have at most {MAX_NAME_BYTES} letters, as file names contain it; shorten it"
         )
-    if not (re.fullmatch(VALID_NAME_PATTERN[1:-1], name) and name.isprintable()):
+    unanchored_pattern = VALID_NAME_PATTERN[1:-1]  # without ^ and $
+    if not (re.fullmatch(unanchored_pattern, name) and name.isprintable()):
         raise ValueError(
             "a name may contain letters, digits, spaces and '_', '-', '.', '+', '#', '(' or ')', and may not "
             f"begin or end with a space, nor begin with a dot; write for instance '{sanitise_name(name)}'"

@@ -1,5 +1,6 @@
 """Parse the short text forms of `crop` and `raw`, as written on the command line.
 
+`crop` selects a box of a source, and `raw` describes the layout of a file without a header.
 Each parser takes a `prefix`, with which its error messages begin.
 """
 
@@ -35,7 +36,9 @@ def parse_raw(text: str, prefix: str = "--raw: ") -> dict[str, Any]:
             "and the header's length in bytes may follow: 100,768,1024,uint16,big,512"
         )
     raw: dict[str, Any] = {key: value for key, value in match.groupdict().items() if value}
+    # A NumPy code consists of the byte order, the kind of number, and its size in bytes.
     if code := re.fullmatch(r"([<>])([uif])([1248])", raw["dtype"]):
         kind = {"u": "uint", "i": "int", "f": "float"}[code[2]]
         raw |= {"dtype": f"{kind}{8 * int(code[3])}", "byte_order": "big" if code[1] == ">" else "little"}
+    # Every side is followed by a comma, so the last part of the split is empty.
     return raw | {"shape": match["shape"].split(",")[:-1]}

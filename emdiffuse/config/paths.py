@@ -30,7 +30,7 @@ NAMED_FLOW_WEIGHTS = (("weights", "shipped"), ("weights", "torchvision"))
 """Pairs of a key and a value that name the optical flow's weights, and are not paths."""
 ALEXNET_URL = "download.pytorch.org/models/alexnet-owt-7be5be79.pth"
 TORCHVISION_WEIGHTS = Path("torchvision")
-"""The value of `lpips` with which torchvision fetches these weights."""
+"""The value of `lpips` with which torchvision fetches the AlexNet weights, which the LPIPS metric needs."""
 
 
 def converted_store(name: str, folders: Folders) -> Path | None:
@@ -67,7 +67,7 @@ def existing_path(text: str, folders: Folders, exists: Callable[[str], bool]) ->
 
 def describe_search(text: str, folders: Folders) -> str:
     """Describe where a path was searched for, as the end of an error message."""
-    expanded = _candidate_paths(text, folders)[1]
+    _as_typed, expanded, *_ = _candidate_paths(text, folders)
     if unset := re.search(r"\$(\w+|\{\w+\})", expanded):
         return f" (the variable {unset[0]} is not set)"
     if expanded != text:
@@ -81,6 +81,7 @@ def describe_search(text: str, folders: Folders) -> str:
 def _candidate_paths(text: str, folders: Folders) -> list[str]:
     """Return the readings of a path: as typed, with variables expanded, and relative to each folder."""
     scheme, separator, rest = text.partition("://")
+    # A prefix that only states the format, such as zarr://, is set aside while the path is expanded.
     if scheme in FORMAT_BY_SCHEME and separator:
         prefix = scheme + separator
         path = rest
@@ -97,7 +98,8 @@ def _with_resolved_paths(section: SectionType, folders: Folders) -> SectionType:
     """Resolve the paths in a section and its subsections; a path that is not found stays as it is."""
     updates: dict[str, Any] = {}
     for key, value in section:
-        # A subsection that was left out must not count as given, because a decision may choose it.
+        # Updating a subsection that the user left out would mark it as given, and the workflow could then
+        # no longer choose its values.
         if isinstance(value, Section) and key in section.model_fields_set:
             updates[key] = _with_resolved_paths(value, folders)
     for key in path_keys(type(section)):
@@ -160,6 +162,7 @@ def _resolve_model(model: Model, key: str, folders: Folders, config: Entries) ->
                     f"{key}.weights: '{weights}' is not the folder of a model: it has no {name}"
                 )
         return model.but(weights=path)
+    # A model without weights is trained. Its starting model needs a path unless it is another entry.
     if init_from is None or init_from in config.models:
         return model
     if str(init_from).partition("@")[0] == "linear":

@@ -1,8 +1,8 @@
 """The recipe of the paper (Lu et al. 2024, doi 10.1038/s41467-024-49125-z), for `recipe: published`.
 
 The values are those of the authors' code, github.com/Luchixiang/EMDiffuse; their batch is 16 on each of four
-GPUs. `patches.published` adds their intensity range and their lateral planes, and
-``docs/explanation/coming-from-emdiffuse.md`` lists what still differs.
+GPUs. The module `patches.published` adds their intensity range and their way of cutting training planes from
+an anisotropic volume. ``docs/explanation/coming-from-emdiffuse.md`` lists what still differs.
 """
 
 from __future__ import annotations

@@ -49,6 +49,7 @@ class Crop(Section):
 
 def crops_are_disjoint(first: Crop | None, second: Crop | None) -> bool:
     """Return whether two crops of one source have no voxel in common."""
+    # A missing crop or interval covers the whole axis. Boxes are disjoint if they are so along any one axis.
     intervals = ((getattr(first, axis, None), getattr(second, axis, None)) for axis in "zyx")
     return any(one[1] <= other[0] or other[1] <= one[0] for one, other in intervals if one and other)
 

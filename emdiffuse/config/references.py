@@ -1,6 +1,11 @@
 """Check that the entries of a configuration are consistent: names, held-out data, matching networks.
 
-Every function raises ValueError with one sentence that begins with the key.
+Every check raises ValueError with one sentence that begins with the key.
+
+* A *restoration* is one dataset restored by one model. Its *truth* is the dataset that it is scored against.
+* A dataset is raw, or derived from a raw one (its *origin*): `keep_every` keeps every n-th slice, and
+  `degrade` adds blur and noise.
+* The task emdiffuse-n is denoising. The *volumetric* tasks (vemdiffuse) fill the gaps between slices.
 """
 
 from __future__ import annotations
@@ -120,6 +125,7 @@ def _check_sampler(config: Entries, key: str, restoration: Restoration) -> None:
             f"{key}.sampler: '{restoration.model}' {reason}, so it gives the mean and "
             "draws no samples; remove `samples`, `steps`, `texture` and `sharpen`"
         )
+    # Without several samples, the uncertainty must come from a network head that predicts the variance.
     needs_variance_head = restoration.sampler.uncertainty and restoration.sampler.samples == 1
     if not needs_variance_head:
         return
@@ -156,6 +162,8 @@ def _check_restorable(config: Entries, key: str, restoration: Restoration) -> No
     size = config.voxel_size(restoration.dataset)
     origin = config.datasets[config.origin(restoration.dataset)]
     if size is not None and not origin.positions:
+        # This call raises if the factor is out of range. An isotropic volume has gaps too if slices are
+        # repaired or left out.
         anisotropy_factor(size, f"{key}.dataset", isotropic=origin.repairs_slices or bool(origin.without))
 
 

@@ -1,11 +1,12 @@
-"""The registry of networks and losses, for the built-in ones and for plug-ins.
+"""The registry of networks and losses, for the built-in ones and for plug-ins, which users write.
 
 Conventions
 -----------
 * A name is built in, registered by a decorator, or provided by an entry point of an installed package.
 * Nothing is imported until a name is loaded, so that a configuration can be checked without PyTorch.
 * Only files that the user names are executed: those of a model's `plugins`, and those in `PLUGINS_VARIABLE`,
-  through which the workflow passes them to its jobs. A model folder holds a name, and never a path.
+  through which the workflow passes them to its jobs. A saved model records only the name of its
+  network, and never a path.
 
 The contract of a plug-in is described in ``docs/how-to/plug-ins.md``.
 """
@@ -89,6 +90,7 @@ class Registry:
             )
 
         def decorator(value: ComponentType) -> ComponentType:
+            # The same module may register a name again, but another one may not.
             if self._registered.get(name, value).__module__ != value.__module__:
                 raise ConfigError(f"two plug-ins register a {self.kind} named '{name}'; rename one of them")
             self._registered[name] = value
@@ -135,7 +137,10 @@ class Registry:
         return Path(spec.origin) if spec and spec.origin and spec.has_location else None
 
     def tracked_file(self, name: str) -> Path | None:
-        """Return the file that defines a loaded name, if the provenance of a training run covers it."""
+        """Return the plug-in file or the installed module that defines a loaded name, if there is one.
+
+        These are the files that a training run records among its inputs.
+        """
         module = getattr(self._registered.get(name), "__module__", "")
         if module.startswith(PLUGIN_MODULE_PREFIX):
             return Path(str(sys.modules[module].__file__))

@@ -1,4 +1,11 @@
-"""The `restorations` section of the configuration: sampler and tiling."""
+"""The `restorations` section of the configuration: which model restores which dataset, and how.
+
+* A *sample* is one plausible restoration, drawn by diffusion. The *posterior mean* is the average of all.
+* A *native* model has emdiffuse's own network, which predicts that mean in one pass. Its *variance head*, if
+  it has one, also predicts the variance of the error.
+* A *gap* is the space between two measured slices of a volume, which a model fills with new slices.
+* "Where the steps are decided" means that the workflow chooses the processing steps from the data.
+"""
 
 from __future__ import annotations
 
@@ -129,7 +136,7 @@ class Sampler(Section):
 
     @property
     def smooths_map(self) -> bool:
-        """Whether the uncertainty is the smoothed spread of samples; the head's is already smooth."""
+        """Whether the spread of samples is smoothed; the output of a variance head is smooth already."""
         return bool(self.smooth_uncertainty) and self.samples > 1
 
     @property

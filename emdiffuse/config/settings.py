@@ -30,10 +30,13 @@ from emdiffuse.runtime.errors import ConfigError, EmdiffuseError, SettingError, 
 
 
 class _DeferredSignature:
-    """A descriptor that builds a section's signature on request; pydantic sets it only with the validator."""
+    """A descriptor that builds the signature of a section when it is first needed.
+
+    Pydantic sets the signature only when it builds the validator, which `Section` defers.
+    """
 
     def __get__(self, instance: object, section: type[BaseModel]) -> Signature:
-        section.model_rebuild(force=True)
+        section.model_rebuild(force=True)  # replaces this descriptor with the real signature
         return section.__signature__
 
 
@@ -184,10 +187,13 @@ def _normalise_spelling(values: Any, keys: list[int | str], error_type: str) -> 
     * keys: the path to that value.
     * error_type: the type of pydantic's error for it.
     """
+    # Descend along the keys, copying each container. A list is treated as a mapping from its indices.
     if keys and isinstance(values, list | tuple):
         return type(values)(_normalise_spelling(dict(enumerate(values)), keys, error_type).values())
     if keys and keys[0] in values:
         return {**values, keys[0]: _normalise_spelling(values[keys[0]], keys[1:], error_type)}
+
+    # This is the refused value itself.
     if not isinstance(values, str):
         return values
     is_choice = error_type in ("literal_error", "enum", "string_pattern_mismatch")
@@ -202,16 +208,20 @@ def _require_storable(values: Any, where: str) -> None:
     if isinstance(values, dict):
         for key, value in values.items():
             _require_storable(key, where)
+            # The location grows as in "config: datasets.name.key".
             _require_storable(value, f"{where}: {key}" if where.count(":") == 0 else f"{where}.{key}")
     elif isinstance(values, list | tuple):
         for index, value in enumerate(values):
             _require_storable(value, f"{where}.{index}")
     elif isinstance(values, int) and abs(values) >= INT64_LIMIT:
         raise ConfigError(f"{where}: this number is too large; the largest is {INT64_LIMIT - 1}")
-    elif isinstance(values, str) and (
-        "\0" in values or values.encode("utf-8", "replace") != values.encode("utf-8", "surrogatepass")
-    ):
+    elif isinstance(values, str) and ("\0" in values or _has_surrogates(values)):
         raise ConfigError(f"{where}: {printable(values)!r} contains invalid characters; type it again")
+
+
+def _has_surrogates(text: str) -> bool:
+    """Return whether a text has surrogate code points, the only ones that UTF-8 cannot encode."""
+    return text.encode("utf-8", "replace") != text.encode("utf-8", "surrogatepass")
 
 
 def parse_record(
@@ -298,6 +308,7 @@ def _key_path(values: Any, location: tuple[int | str, ...]) -> list[int | str]:
     for depth, part in enumerate(location, 1):
         if part == "[key]":  # marks an error in the key itself, which precedes it
             continue
+        # A part that is not in the values is a tag, unless it is the last one: that may be a missing key.
         if isinstance(node, dict) and (part in node or depth == len(location)):
             keys.append(part)
             node = node.get(part)

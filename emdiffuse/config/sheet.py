@@ -2,11 +2,11 @@
 
 Conventions
 -----------
-* The sheet is read by `tables`. The columns `name` and `source` are required; the others are keys of a
+* The module `tables` splits it. The columns `name` and `source` are required; the others are keys of a
   dataset, with a dot before an inner key (`alignment.transforms`). Those of the voxel size need no prefix.
 * An empty cell omits its key, and a row that starts with ``#`` is a comment.
 * A mapping or a list is written as in the configuration, or as in the option of the same name.
-* A cell is text: ``040`` is the number 40, and the name 040. The models of the configuration check it.
+* Cells stay text until the configuration validates them, so ``040`` is 40 as a number, but 040 as a name.
 * Paths are relative to the run's folder, like those of the configuration.
 * A restoration with the dataset ``"*"`` is repeated for every row.
 """
@@ -44,7 +44,8 @@ EVERY_ROW = "*"
 VOXEL_SIZE_COLUMNS = ("z", "y", "x", "unit", "override")
 REQUIRED_COLUMNS = ("name", "source")
 ALLOWED_COLUMNS = ("name", *Dataset.model_fields, *VOXEL_SIZE_COLUMNS, "truth")
-"""Allowed column names; `alignment` is its method, and `truth` a key of the dataset's restoration."""
+"""Allowed column names. The column `alignment` holds the alignment method. `truth` names the ground truth,
+and goes to the dataset's restoration instead of the dataset."""
 NOTE_COLUMNS = ("notes", "remarks", "comments")
 """Free-text columns, which are ignored."""
 
@@ -67,7 +68,8 @@ def expand_sheet(values: Any, folders: Sequence[Path] = ()) -> Any:
     restored_datasets = {
         restoration.get("dataset") for restoration in restorations if isinstance(restoration, dict)
     }
-    # A row with a truth needs its restoration now; the other rows get theirs later.
+    # If the workflow chooses the steps (`decide`), it later adds the missing restorations itself. A row with
+    # a truth needs its restoration now, since only a restoration can hold that key.
     if values.get("decide", not values.get("models")):
         restorations += [
             {"dataset": name, "truth": truths[name]} for name in truths if name not in restored_datasets
@@ -78,6 +80,7 @@ def expand_sheet(values: Any, folders: Sequence[Path] = ()) -> Any:
 def _restored_names(folders: Sequence[Path]) -> set[str]:
     """Return the names of datasets that already have results and look like a comment, such as ``#3``."""
     pattern = layout.plan(Path(layout.RESULTS), "#*", "*").as_posix()
+    # A plan lies at results/restored/DATASET/MODEL/plan.json.
     return {plan.parents[1].name for folder in (Path(), *folders) for plan in folder.glob(pattern)}
 
 
@@ -109,7 +112,7 @@ def read_sheet(path: Path, names: Collection[str] = ()) -> dict[str, dict[str, A
     )
     datasets: dict[str, dict[str, Any]] = {}
     for line_number, row in rows.items():
-        name = row.get("name", "").removeprefix("'")  # which marks text in a spreadsheet
+        name = row.get("name", "").removeprefix("'")  # spreadsheets mark text with an apostrophe
         if not name or name in datasets:
             problem = f"a second '{name}'" if name else "no name"
             raise ConfigError(f"{path}: line {line_number} has {problem}; give each row a unique name")
@@ -167,6 +170,7 @@ def _read_table(path: Path, names: Collection[str]) -> Table:
 
 
 def _find_header(lines: Sequence[Cells]) -> int | None:
+    """Return the index of the first line that names all required columns, if there is one."""
     return next(
         (index for index, line in enumerate(lines) if set(REQUIRED_COLUMNS) <= set(_headings_as_keys(line))),
         None,
@@ -174,6 +178,7 @@ def _find_header(lines: Sequence[Cells]) -> int | None:
 
 
 def _headings_as_keys(headings: Cells) -> list[str]:
+    """Convert headings to keys: "Slice thickness" gives `slice_thickness`, and "voxel_size.z" gives `z`."""
     keys = ("_".join(heading.casefold().replace("-", " ").split()) for heading in headings)
     return [key.removeprefix("voxel_size.") for key in keys]
 
@@ -181,7 +186,7 @@ def _headings_as_keys(headings: Cells) -> list[str]:
 def _parse_row(row: dict[str, str], where: str, has_decimal_commas: bool) -> dict[str, Any]:
     """Convert a row to the entry of a dataset; its values are validated later, with the configuration."""
     dataset: dict[str, Any] = {}
-    for column, cell in sorted(row.items()):  # a key comes before those inside it
+    for column, cell in sorted(row.items()):  # so that `alignment` comes before `alignment.drift`
         if column in ("name", "voxel_size", *VOXEL_SIZE_COLUMNS, *NOTE_COLUMNS):
             continue
         value = _parse_cell(column, cell, f"{where}, column {column}")
@@ -199,6 +204,7 @@ def _parse_row(row: dict[str, str], where: str, has_decimal_commas: bool) -> dic
 
 def _parse_cell(column: str, cell: str, where: str) -> Any:
     """Convert the text of a cell to the value of its key."""
+    # `repair` may list several words, with or without brackets.
     if column == "repair" and (parts := re.findall(r"[^][\s,;]+", cell)):
         return parts[0] if len(parts) == 1 else parts
     is_bracketed = cell[0] + cell[-1] in ("[]", "{}")
@@ -208,7 +214,7 @@ def _parse_cell(column: str, cell: str, where: str) -> Any:
         return {"method": cell}
     if column == "slice_thickness":
         return with_decimal_point(cell)
-    if column in ("series", "channel") and cell.isdecimal():  # which may also be names
+    if column in ("series", "channel") and cell.isdecimal():  # these keys take a number or a name
         return int(cell)
     return cell
 
@@ -224,7 +230,7 @@ def _parse_voxel_size(row: dict[str, str], where: str, has_decimal_commas: bool)
         raise ConfigError(
             f"{where}: it has both `voxel_size` and the columns z, y and x; keep one of the two"
         )
-    has_units = any(re.search(r"\d\s*[^\W\d]+$", side) for side in size.values())
+    has_units = any(re.search(r"\d\s*[^\W\d]+$", side) for side in size.values())  # as in "40 nm"
     if has_units or "voxel_size" in row:
         try:
             size = voxel_size_keys(row.get("voxel_size", size), unit)
@@ -243,6 +249,7 @@ def _normalise_side(cell: str, where: str, has_decimal_commas: bool) -> str:
     `has_decimal_commas` says whether other cells of the sheet use a decimal comma.
     """
     number = unicodedata.normalize("NFKC", cell)
+    # In a number such as 1,250 or 1.250, the mark may separate either decimals or thousands.
     if match := re.fullmatch(r"([1-9]\d{0,2})([,.])(\d{3})", number):
         whole, mark, part = match.groups()
         if mark == "," or has_decimal_commas:

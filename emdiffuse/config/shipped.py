@@ -1,4 +1,7 @@
-"""The shipped models and their versions, which can be named wherever a model folder is expected.
+"""The *shipped* models: pretrained ones that come with the package, in numbered versions.
+
+Their names can be given wherever a model folder is expected. A model that the user trains lies in the
+subfolder ``best`` of its *experiment*, the folder of its training.
 
 The table ``weights/models.tsv`` lists every file of every version, with its checksum. Versions with the same
 weights list the same file. New work uses the newest version; existing work keeps the one that it recorded
@@ -25,7 +28,7 @@ SHIPPED_TASKS = {
 """Tasks of the shipped models, by name."""
 
 MODEL_ALIASES = {"vemdiffuse-i": "vemdiffuse"}
-"""The paper's names for shipped models. A folder of the same name comes first."""
+"""The paper's names for shipped models. An existing folder of such a name takes precedence."""
 
 SHIPPED_FOLDER = Path(__file__).parents[1] / "models" / "weights"
 MODEL_TABLE_FILE = "models.tsv"
@@ -129,7 +132,8 @@ def model_ref(name: PathLike) -> ModelRef:
     normalised = f"{MODEL_ALIASES.get(model, model)}{separator}{version}"
     if is_shipped_name(normalised) and not path.exists():
         return model_ref(normalised)
-    if is_shipped_name(str(path)) and path.is_dir():  # must not become a name again
+    # `Path` shortens ./vemdiffuse to vemdiffuse, which would later be mistaken for the shipped model.
+    if is_shipped_name(str(path)) and path.is_dir():
         path = make_absolute(path)
     is_weights_file = path.name == "model.safetensors" and (path.parent / "model.json").is_file()
     if path.name == "model.json" or is_weights_file:

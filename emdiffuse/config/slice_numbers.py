@@ -15,9 +15,12 @@ MAX_SLICE_NUMBER = 10**7
 MAX_NAMED_FILES = 3
 """Maximum number of slices or ranges in a list for which a message names the files."""
 _RANGE_PATTERN = r"\d+(?:-\d+)?\b(?!\.\d| (?:more|nm|pixels)\b)"
+"""A slice number or a range in a message, but not a quantity such as "4.5", "20 more" or "8 nm"."""
 _SLICE_MENTION = re.compile(
     rf"(\(?)(\b[Ss]lices? {_RANGE_PATTERN}(?:(?:, | and ){_RANGE_PATTERN})*)(\)| \(counted from 0\))?"
 )
+"""Text such as "slices 4, 7-9 and 12". Its three groups are an optional opening parenthesis, the text itself,
+and an optional ending: a closing parenthesis or "(counted from 0)"."""
 
 
 def parse_slice_numbers(value: Any) -> tuple[int, ...]:
@@ -86,12 +89,13 @@ def with_file_names(message: str, file_of: Callable[[int], str]) -> str:
         return " to ".join(file for file in files if file)
 
     def add_file_names(mention: re.Match[str]) -> str:
-        opening, slices, ending = mention.groups("")
+        opening, slices, ending = mention.groups(default="")
         ranges = [part.split("-") for part in re.findall(_RANGE_PATTERN, slices)]
         names = [files_of_range(ends) for ends in ranges[:MAX_NAMED_FILES]]
         if not all(names):
             return mention[0]
         files = ", ".join(names) + (", ..." if ranges[MAX_NAMED_FILES:] else "")
+        # Put the names into existing parentheses, if there are any.
         if opening and ending == ")":
             return f"({slices}, {files})"
         if "counted" in ending:

@@ -1,7 +1,12 @@
 """Positions of unevenly spaced slices, in nanometers: a list, ``0,50,110``, or a text file of numbers.
 
-A file is read by `tables`. Its header line, its title or a comment may state a unit, and its first column may
-count the slices.
+A file may hold a plain list, or a table as a spreadsheet saves it (see the module `tables`).
+
+* The *header line* holds the *headings* of the columns, and the *title* is any text above it. A heading, the
+  title or a ``#`` comment may state a unit.
+* An *index column* is a first column that only counts the slices.
+* Commas and spaces are ambiguous: either may separate two numbers, or be part of one (``12,5``, ``12 500``).
+  Most of this module serves to tell these cases apart.
 """
 
 from __future__ import annotations
@@ -29,7 +34,9 @@ _ARTICLE = re.compile(r"\ba (?=\w)")
 """The article "a", which must not be read as ångströms."""
 _PIXEL_UNITS = {"px", "pixel", "pixels", "voxel", "voxels"}
 _POSITION_HEADING = re.compile(r"(z|(slice[ _])?pos(itions?)?|depth)(?![a-z])", re.IGNORECASE)
+"""The start of a heading that names the column of positions, such as "z_nm" or "Slice position"."""
 _TWO_WORD_HEADING = re.compile(r"(z|slice|section) (pos|depth|coord|height|offset|value)\S*", re.IGNORECASE)
+"""Two words that form a single heading, such as "z position"."""
 _UNITS_IN_TITLE = (
     r"(?:\bin |[(\[]|\bunits?\W+)([^\W\d_]{2,}|å)\b",  # "in µm" or "(µm)"; "(a)" may begin a list
     r"\b(?:z|pos|positions?|depths?)(?:_| ?[(\[/] ?| (?=\w\w))([^\W\d_]+)\b",  # "z_um" or "z (A)"
@@ -43,8 +50,10 @@ def parse_positions(value: Any) -> tuple[float, ...]:
     if isinstance(value, str | Path):
         text = _read_if_file(str(value))
         try:
+            # Check the numbers by the code below. A text without any is passed on whole, to be refused there.
             return parse_positions(_read_positions(text) or [text])
-        except ValueError as error:  # a space may separate thousands instead of numbers
+        except ValueError as error:
+            # Try again with spaces as separators of thousands, unless they may separate columns.
             if _may_be_columns(text):
                 raise ValueError(
                     f"{error}; name the columns of a table in a first line, one of them z"
@@ -66,7 +75,7 @@ def parse_positions(value: Any) -> tuple[float, ...]:
 
 
 def _validate_positions(value: Any, info: ValidationInfo) -> tuple[float, ...]:
-    """Parse positions; a configuration provides the function that finds its files as the context."""
+    """Parse positions for pydantic. The validation context, if any, is a function that finds a file."""
     return parse_positions(info.context(value) if info.context and isinstance(value, str) else value)
 
 
@@ -125,7 +134,7 @@ def _column_cells(column: int, rows_by_line: Mapping[int, Sequence[str]]) -> lis
 
 def _read_positions(text: str) -> list[float]:
     """Return the positions in a list or a table, in nanometers."""
-    title, headings, rows_by_line = _parse_table(re.sub(r"#.*", "", text))
+    title, headings, rows_by_line = _parse_table(_without_comments(text))
     rows = list(rows_by_line.values())
 
     # Without other separators, the numbers or columns may be separated by spaces.
@@ -133,11 +142,10 @@ def _read_positions(text: str) -> list[float]:
         split_rows = [[number for cell in row for number in _split_numbers(cell)] for row in rows]
         if headings and not _has_index_column(split_rows):
             names = _split_heading(headings[0])
-            if len(names) < 2:  # one number in each line
+            position_column_count = sum(1 for name in names if _POSITION_HEADING.match(name))
+            if len(names) < 2:  # a single column, so spaces can only separate thousands
                 split_rows = [_split_numbers(without_digit_groups(row[0])) for row in rows]
-            elif sum(1 for name in names if _POSITION_HEADING.match(name)) == 1 and len(split_rows[0]) == len(
-                names
-            ):
+            elif position_column_count == 1 and len(split_rows[0]) == len(names):
                 headings = names
         rows = split_rows
 
@@ -157,6 +165,10 @@ def _read_positions(text: str) -> list[float]:
     return [(unit or 1.0) * _parse_number(cell) for cell in cells]
 
 
+def _without_comments(text: str) -> str:
+    return re.sub(r"#.*", "", text)
+
+
 def _split_heading(heading: str) -> list[str]:
     """Split a header line at the spaces between its columns; ``z position in nm`` names only one."""
     names: list[str] = []
@@ -171,26 +183,30 @@ def _split_heading(heading: str) -> list[str]:
 
 def _may_be_columns(text: str) -> bool:
     """Return whether the spaces in a file may separate a column of positions from others."""
-    _, headings, rows_by_line = _parse_table(re.sub(r"#.*", "", text))
+    _, headings, rows_by_line = _parse_table(_without_comments(text))
     rows = [" ".join(row).split(" ") for row in rows_by_line.values()]
     is_one_column = len(headings) == 1 and len(_split_heading(headings[0])) == 1
     if is_one_column or len(headings) > 1 or len(rows) < 2:
         return False
     if not all(len(row) > 1 and all(re.fullmatch(r"[1-9]\d*", word) for word in row) for row in rows):
-        return False  # a group of digits may begin with 0
+        return False  # a word such as the "050" of "1 050" is a group of digits, not a column
+    # Numbers such as "1 100" and "1 200" share their thousands, whereas a first column would not repeat.
     return len({row[0] for row in rows}) == len(rows)
 
 
 def _parse_table(text: str) -> Table:
     """Split a text into cells; where there is only one column, a comma is a decimal comma."""
     lines = text.strip("\r\n").splitlines()
+    # Look for a tab or a semicolon only in the last two lines, since a title may contain either.
     if separator := next((mark for mark in "\t;" if mark in "".join(lines[-2:])), None):
         return read_table(text, separator, _find_header)
     table = read_table(text, ",", _find_header)
     if table.headings:
+        # The commas have split the rows into more columns than the single heading names.
         has_decimal_commas = len(table.headings) > 1 and not any(table.headings[1:])
     else:
         has_decimal_commas = _has_decimal_commas([line.strip() for line in lines if line.strip()])
+    # The rows have no semicolons, so splitting at those keeps each number whole.
     return read_table(text, ";", _find_header) if has_decimal_commas else table
 
 
@@ -217,8 +233,10 @@ def _has_decimal_commas(lines: Sequence[str]) -> bool:
     rows = [[int(number) for number in line.split(",")] for line in lines]
     steps = [later - earlier for earlier, later in pairwise(number for row in rows for number in row)]
     in_pairs = all(len(row) == 2 for row in rows[:-1])
+    # A list with two numbers per line has a comma in every line, except perhaps the last.
     if not in_pairs:
         return True
+    # "0,50" above "110,170" is such a list, since it keeps one direction when it is read as four numbers.
     is_monotonic = min(steps) > 0 or max(steps) < 0
     return not (is_monotonic or _has_index_column([line.split(",") for line in lines]))
 
@@ -256,18 +274,13 @@ def _position_column(names: Sequence[str], rows: Sequence[Sequence[str]]) -> int
 def _nanometers_per_unit(heading: str, title: str) -> float | None:
     """Return the nanometers per unit that a heading such as ``z (µm)`` states, or else the title."""
     spaced = re.sub(r"(?<=[a-z])(?=[A-Z][a-z])", " ", heading)  # as in "depthUm"
-    words = re.findall(r"[^\W\d_]+", _ARTICLE.sub("", spaced.lower()))
+    words = re.findall(r"[^\W\d_]+", _ARTICLE.sub("", spaced.lower()))  # runs of letters
     if _PIXEL_UNITS & set(words):
         raise ValueError(f"'{heading}' is not a length; give the positions in nanometers")
     in_title = [word for pattern in _UNITS_IN_TITLE for word in re.findall(pattern, title.lower())]
-    unit = next(
-        (
-            NANOMETERS_BY_SPELLING[word]
-            for word in reversed([*in_title, *words])
-            if word in NANOMETERS_BY_SPELLING
-        ),
-        None,
-    )
+    # The last unit counts, so that the heading takes precedence over the title.
+    unit_words = [word for word in (*in_title, *words) if word in NANOMETERS_BY_SPELLING]
+    unit = NANOMETERS_BY_SPELLING[unit_words[-1]] if unit_words else None
     if unit is None and re.search(r"[(\[]", heading):
         logging.getLogger(__name__).warning("'%s' states no known unit, and is read as nanometers", heading)
     return unit

@@ -2,10 +2,12 @@
 
 Conventions
 -----------
-* The text alone decides, except for a folder without a known extension, which is searched for files that
-  identify its format. Any other file is called an image; the readers identify it by its first bytes.
-* The workflow lists the files in every one of its jobs, so they are opened only to find emdiffuse's own
-  among others (`runtime.files.own_files`).
+* A *source* is the text by which a user names input data. A *store* is a folder of chunks, such as Zarr.
+* The format follows from that text alone, except for a folder without a known extension, which is searched
+  for marker files. A file with an unknown extension gets the format "image"; the readers later identify it
+  by its first bytes.
+* Every job of the workflow lists the files of its sources, so listing must be quick. Files are opened only to
+  leave out those that emdiffuse itself wrote into the same folder (`runtime.files.own_files`).
 * A URL begins with ``http://``, ``https://``, ``gs://`` or ``s3://``. The prefix ``precomputed://``,
   ``zarr://``, ``n5://`` or ``webknossos://``, before a URL or a folder, states the format. ``file://`` names
   a local path.
@@ -52,6 +54,7 @@ MARKER_FILES: dict[SourceFormat, tuple[str, ...]] = {
 }
 """Files that identify the format of a folder, in order of precedence."""
 SUFFIXES = (".tif", ".tiff", ".btf", ".tf8", ".tf2")
+"""The extensions of TIFF and BigTIFF files."""
 PICTURE_EXTENSIONS = (".png", ".jpg", ".jpeg", ".jp2", ".bmp", ".webp", ".gif", ".pgm")
 FORMAT_BY_EXTENSION: dict[str, SourceFormat] = {
     **dict.fromkeys((*SUFFIXES, *PICTURE_EXTENSIONS), "image"),
@@ -72,6 +75,7 @@ SLICE_NUMBER_WILDCARD = "{z}"
 MAX_SUGGESTED_SOURCES = 4
 """Number of sources that a message suggests."""
 _HDF5_SOURCE = re.compile(r"(.+\.(?:h5|hdf5|hdf|ims|emd))(?::(.*))?", re.IGNORECASE | re.DOTALL)
+"""``file.h5`` or ``file.h5:/data``. Here and below, the groups are the file and the path inside it."""
 _SEPARATOR = f"[{re.escape(SEPARATORS)}]"
 _HDF5_WITH_SLASH = re.compile(rf"(.+?\.(?:h5|hdf5|hdf|ims|emd)){_SEPARATOR}(.*)", re.IGNORECASE | re.DOTALL)
 _ZIP_SOURCE = re.compile(rf"(.+?\.(?:zip|ozx))((?:{_SEPARATOR}.*)?)$", re.IGNORECASE | re.DOTALL)
@@ -199,8 +203,10 @@ def pattern_for(files: Sequence[Path]) -> str | None:
     """Return a pattern that matches exactly these images, apart from emdiffuse's own files, or None."""
     if len({len(file.parts) for file in files}) > 1:
         return None
+    # Transpose the paths: `folders` has the folder names of all files at each depth, `names` the file names.
     *folders, names = zip(*(file.parts for file in files), strict=True)
     parent = Path(*(_star_pattern(level) for level in folders))
+    # Try the simplest pattern first.
     for name in (f"*{files[0].suffix}", _star_pattern(names), _character_set_pattern(names)):
         pattern = (parent / name).as_posix()
         matched = [file for file in matching_files(pattern) if is_slice_file(file)]
@@ -214,7 +220,9 @@ def _star_pattern(names: Sequence[str]) -> str:
     if len(set(names)) == 1:
         return glob.escape(names[0])
     start = _common_prefix(names)
-    end = _common_prefix([name.removeprefix(start)[::-1] for name in names])[::-1]
+    # The common suffix is the common prefix of the reversed names.
+    reversed_rests = [name.removeprefix(start)[::-1] for name in names]
+    end = _common_prefix(reversed_rests)[::-1]
     return f"{glob.escape(start)}*{glob.escape(end)}"
 
 
@@ -226,7 +234,7 @@ def _common_prefix(names: Sequence[str]) -> str:
 def _character_set_pattern(names: Sequence[str]) -> str:
     """Return a pattern that lists, for each position, the characters that the names have there."""
     columns = ("".join(sorted(set(column))) for column in zip(*names, strict=False))
-    return "".join(f"[{column}]" if column[1:] else glob.escape(column) for column in columns)
+    return "".join(f"[{column}]" if len(column) > 1 else glob.escape(column) for column in columns)
 
 
 def without_wildcards(location: str) -> Path:

@@ -21,8 +21,10 @@ MAX_TITLE_LINES = 20
 """Maximum number of lines above the header."""
 DECIMAL_COMMA = re.compile(r"[-+]?\d+,\d+(?:[eE][-+]?\d+)?")
 _WITH_THOUSANDS_MARKS = re.compile(r"[-+]?[1-9]\d{0,2}(?:(?:,\d{3})+\.|(?:\.\d{3})+,)\d+")
+"""A number with marks for both thousands and decimals: ``1,250.5`` or ``1.250,5``."""
 _SPACE = "[ \N{NO-BREAK SPACE}\N{NARROW NO-BREAK SPACE}\N{THIN SPACE}]"
 _DIGIT_GROUPS = re.compile(rf"(?<![\d.])(?<!\d{_SPACE})[1-9]\d{{0,2}}(?:{_SPACE}\d{{3}})+(?!{_SPACE}?\d)")
+"""A number with spaces between its thousands, such as ``12 500``, that has no further digits next to it."""
 
 Cells = list[str]
 
@@ -53,7 +55,8 @@ def read_table(
     """
     try:
         lines = [
-            [cell.strip() for cell in line] for line in csv.reader(io.StringIO(text, ""), delimiter=separator)
+            [cell.strip() for cell in line]
+            for line in csv.reader(io.StringIO(text, newline=""), delimiter=separator)
         ]
     except csv.Error as error:
         raise ValueError(f"not a table ({error}); save it as text (tab delimited)") from None
@@ -68,7 +71,7 @@ def read_table(
     start = header_index or 0
     title = " ".join(cell for line in filled_lines[:start] for cell in line if cell)
 
-    # Pad the rows to the same length, and drop empty columns.
+    # Transpose to columns, which pads the rows to the same length; drop empty columns, and transpose back.
     columns = [column for column in zip_longest(*filled_lines[start:], fillvalue="") if any(column)]
     padded_rows = [list(row) for row in zip(*columns, strict=True)]
     rows = dict(zip(line_numbers[start:], padded_rows, strict=True))

@@ -1,10 +1,9 @@
-"""The four tasks: their input, their output, and how condition and target are arranged in space.
+"""The four tasks that a model can learn: denoising, super-resolution, and two ways of filling gaps.
 
 Conventions
 -----------
-* A *gap* is the space between two neighbouring real slices of an anisotropic volume; `factor` is the distance
-  between them in units of the lateral voxel size, so that a gap holds ``factor - 1`` slices when it is an
-  integer.
+* A *gap* is the space between two neighbouring real (measured) slices of an anisotropic volume. The
+  anisotropy `factor` is their distance in pixels. If it is an integer, a gap holds ``factor - 1`` new slices.
 * *Positions* within a gap run from 0 (the real slice before it) to 1 (the real slice after it).
 
 Source: Lu et al., Nature Communications 2024, doi 10.1038/s41467-024-49125-z.

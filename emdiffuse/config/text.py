@@ -4,10 +4,11 @@ Conventions
 -----------
 * All commands and the workflow use this reader. It accepts YAML and JSON, in the encodings that editors and
   spreadsheets write.
+* A *section* is a pydantic model of a part of the configuration. Its JSON schema guides the parser.
 * Where a section expects text, a value is taken as typed: a dataset may be named ``2026-03-14``, ``012`` or
   ``no``, which YAML alone reads as a date, the number 10 and false. Keys are always text.
-* Neither depth nor aliases can exhaust the machine: whatever exceeds the limits below is refused before it is
-  built.
+* Deep nesting and YAML aliases (``*name``) cannot exhaust the machine: a file that exceeds the limits below
+  is refused before its values are built.
 """
 
 from __future__ import annotations
@@ -43,7 +44,7 @@ BYTE_ORDER_MARKS = {
     codecs.BOM_UTF16_BE: "utf-16",
 }
 COMMON_SYMBOLS = bytes.fromhex("a0 91 92 93 94 96 97 85 80 a3 a7 b0 b1 b2 b3 b7 d7").decode("cp1252")
-"""Non-ASCII symbols that are plausible in such a file: quotation marks, dashes, degrees and so on."""
+"""Non-ASCII symbols that are plausible in a Windows-1252 file: quotation marks, dashes, degrees and so on."""
 
 Loader = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
 """Parser of libyaml, if PyYAML was built with it."""
@@ -55,7 +56,7 @@ def read_text_file(path: Path) -> str:
         content = read_regular_file(path, MAX_FILE_BYTES)
     except OSError as error:
         raise ConfigError(f"{path}: cannot be read ({error.strerror}); check the path") from None
-    if content.startswith(b"PK\3\4"):
+    if content.startswith(b"PK\3\4"):  # the signature of ZIP files, which include .xlsx
         raise ConfigError(f"{path}: this is a workbook or an archive; save the sheet as text (tab delimited)")
     encoding = next((name for start, name in BYTE_ORDER_MARKS.items() if content.startswith(start)), None)
     if encoding is None and b"\0" in content[:4]:  # UTF-16 without a byte order mark
@@ -82,7 +83,8 @@ def _decode_windows(content: bytes) -> str | None:
     is_plausible = all(
         letter.isalpha() or letter in COMMON_SYMBOLS for letter in set(text) if not letter.isascii()
     )
-    return None if re.search(r"[\0-\x08\x0e-\x1f\x7f]", text) or not is_plausible else text
+    has_control_characters = bool(re.search(r"[\0-\x08\x0e-\x1f\x7f]", text))
+    return text if is_plausible and not has_control_characters else None
 
 
 def parse_yaml_or_json(text: str, where: str, section: type[BaseModel] | None = None) -> Any:
@@ -95,13 +97,13 @@ def parse_yaml_or_json(text: str, where: str, section: type[BaseModel] | None = 
     except ConfigError as error:
         raise ConfigError(f"{where}: {error}") from None
     except (ValueError, RecursionError):
-        pass
+        pass  # it is not JSON, so try YAML
     try:
         _require_within_limits(yaml.parse(text, Loader))
         document = yaml.compose(text, Loader)
         if document is None:
             return None
-        return _build_value(document, SchemaNode.of(section), {})
+        return _build_value(document, SchemaNode.of(section), built={})
     except ConfigError as error:
         raise ConfigError(f"{where}: {error}") from None
     except (yaml.YAMLError, ValueError) as error:
@@ -126,8 +128,9 @@ class SchemaNode:
 
     def __init__(self, node: dict[str, Any], definitions: dict[str, Any]) -> None:
         self._definitions = definitions
-        self._options = list(self._alternatives(node))
+        self._options = list(self._alternatives(node))  # one schema for each type that the node allows
         self._keys = dict.fromkeys(key for option in self._options for key in option.get("properties", ()))
+        # For a tagged union, the reference to the schema of each member, by its tag.
         self._union_members = node.get("discriminator", {}).get("mapping", {})
         self._children: dict[str, SchemaNode] = {}
         types = {option.get("type", "any") for option in self._options} - {"null", "array", "object"}
@@ -152,12 +155,15 @@ class SchemaNode:
 
     def inside(self, key: str | None) -> SchemaNode:
         """Return the node for a key of a mapping, or for the items of a list if the key is None."""
+        # Children are cached under their key, under "" for list items, and under "*" for undeclared keys.
         name = ""
         if key is not None:
             name = key if key in self._keys else "*"
         if name not in self._children:
+            # Take the child's schema from the first alternative that has one.
             expected: Any = None
             for option in self._options:
+                # The schemas for keys that the user chooses, such as the names of datasets.
                 wildcards = [
                     *option.get("patternProperties", {}).values(),
                     option.get("additionalProperties"),
@@ -268,13 +274,13 @@ def _build_mapping(node: yaml.Node, expected: SchemaNode, built: dict[yaml.Node,
         for other in others if isinstance(others, list) else [others]:
             if not isinstance(other, dict):
                 raise _error_at(key, "`<<` merges only mappings")
-            merged = other | merged
+            merged = other | merged  # earlier mappings take precedence
     return merged | entries
 
 
 @cache
 def _build_scalar(text: str, tag: str) -> Any:
-    """Return a single value as YAML types it, except for dates and octal or sexagesimal numbers."""
+    """Convert a scalar to its YAML type. Dates, and octal (012) or base-60 (1:30) numbers, stay text."""
     octal_or_sexagesimal = tag.endswith((":int", ":float")) and re.match(r"[-+]?0\d|.*:", text)
     if octal_or_sexagesimal or tag.endswith((":str", ":timestamp", ":merge", ":value")):
         return text

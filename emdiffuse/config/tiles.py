@@ -14,6 +14,7 @@ TILE_NAME_PATTERNS = {
     "SBEMimage": re.compile(r"(_g\d+_t\d+_)s\d+"),  # grid, tile and slice
     "Janelia's FIB-SEM": re.compile(r"\d\d-\d\d-\d\d_\d{6}(_\d+-\d+-\d+)"),  # date, time, then row and column
 }
+"""The file names of each program. The group of a pattern is the part that identifies the tile."""
 MAX_SEARCHED_FOLDERS = 200
 """Maximum number of folders that are searched for tiles."""
 MAX_FILES_PER_FOLDER = 1000
@@ -35,7 +36,7 @@ def refuse_tiles_in_subfolders(folder: str) -> None:
     """Refuse a folder whose subfolders contain tiles."""
     names = list(_file_names_below(Path(folder)))
     refuse_unstitched_tiles(folder, names)
-    for tile in _find_tiles(names):
+    for tile in _find_tiles(names):  # at most one, as several were refused above
         raise DataError(
             f"{folder}: the images are in its subfolders; give the pattern '{Path(folder, '**')}/*{tile}*'"
         )

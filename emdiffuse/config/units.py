@@ -15,7 +15,8 @@ UNIT_SPELLINGS = {
     "picometer": ("pm",),
     "angstrom": ("a", "å", "ang", "ångström", "ångstrom", "angstroem"),
     "nanometer": ("nm", "nanometre"),
-    "micrometer": ("um", "µm", "μm", "âµm", "\ufffdm", "micron", "micrometre"),  # two in a wrong encoding
+    # "âµm" and "\ufffdm" are what "µm" becomes when it is read in the wrong encoding.
+    "micrometer": ("um", "µm", "μm", "âµm", "\ufffdm", "micron", "micrometre"),
     "millimeter": ("mm", "millimetre"),
     "centimeter": ("cm", "centimetre"),
     "meter": ("m", "metre"),
@@ -24,7 +25,7 @@ UNIT_BY_SPELLING = {
     name + plural: unit
     for unit, aliases in UNIT_SPELLINGS.items()
     for name in (unit, *aliases)
-    for plural in ("", "s" if len(name) > 2 else "")
+    for plural in ("", "s" if len(name) > 2 else "")  # symbols such as "nm" have no plural
 }
 """The name of a unit in OME-Zarr, by its spellings in lower case."""
 NANOMETERS_BY_SPELLING = {"inch": 2.54e7} | {

@@ -1,4 +1,9 @@
-"""Advise on an unknown key: it may be misspelt, or belong in another section."""
+"""Advise on an unknown key of the configuration: it may be misspelt, or belong in another section.
+
+A *section* is a mapping in the file, and an *entry* is one dataset, model or restoration. A *location* lists
+the actual keys that lead to a section, such as ("restorations", 0, "sampler"). A *path* does the same in the
+schema, with placeholders for indices and names: ("restorations", "N", "sampler").
+"""
 
 from __future__ import annotations
 
@@ -27,6 +32,8 @@ def unknown_key_advice(
     sections = sorted(schema.sections(), key=lambda section: _distance(section[0], location))
     valid_paths = [path for path, keys in sections if key in keys]
     advice = []
+    # Prefer the same key in another section and a similar key here, then a similar key in another section,
+    # and last a loosely similar key here.
     if valid_paths:
         advice.append(f"it belongs {_describe_sections(valid_paths, location)}")
     elif not intended_key:
@@ -60,6 +67,7 @@ def _distance(path: SectionPath, location: Sequence[int | str]) -> tuple[bool, i
 def _describe_sections(paths: Sequence[SectionPath], location: Sequence[int | str]) -> str:
     """Describe the nearest sections in words; if one is in the same entry, name only that one."""
     if _is_in_same_entry(paths[0], location):
+        # The first two parts of the location name the entry, for which the path has only a placeholder.
         return f"under {'.'.join(map(str, [*location[:2], *paths[0][2:]]))}"
     descriptions = [
         f"under {'.'.join(path)}" if path else "at the top, without indentation" for path in paths

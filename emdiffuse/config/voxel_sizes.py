@@ -3,7 +3,8 @@
 Conventions
 -----------
 * A size is three numbers (z, y, x), or one for cubic voxels; a sequence may also be (y, x).
-* Sides may be named, as in ``z=40``. Those that are left out are None, and are taken from the file.
+* A *side* is one of these numbers. Sides may be named, as in ``z=40``. Those that are left out are None,
+  and are taken from the file.
 * A unit may follow the size or each side, as in ``0.06,0.01,0.01um``; the default is nanometers.
 * A comma is a decimal one if the sides are named, or are separated by something else.
 """
@@ -29,12 +30,20 @@ LIKELY_UNIT_NANOMETERS = (1e3, 1e6, 1e9)
 """Nanometers in a micrometer, a millimeter and a meter."""
 STORED_UNITS = ("nanometer", "micrometer", "angstrom")
 """The units that a configuration keeps; others are converted."""
-SIDE_SEPARATORS = (r"[;x\N{MULTIPLICATION SIGN}]", r",\s", r"\s+(?=[\d.])", r"\s*[,;x]\s*|\s+(?=[\d.])", ",")
+SIDE_SEPARATORS = (
+    r"[;x\N{MULTIPLICATION SIGN}]",  # 40x4x4
+    r",\s",  # 40, 4, 4
+    r"\s+(?=[\d.])",  # 40 4 4, or 40 nm 4 nm 4 nm
+    r"\s*[,;x]\s*|\s+(?=[\d.])",  # a mixture of these
+    ",",
+)
 """Patterns that may separate three sides. A bare comma comes last, as it may be a decimal one."""
 PartialVoxelSize = tuple[float | None, float | None, float | None]
 """Sizes along (z, y, x), None where unknown."""
 UNKNOWN_SIZE: PartialVoxelSize = (None, None, None)
 SidesByAxis = dict[str, float]
+_MIN_ELONGATION = 1.5
+"""Ratio of two sides above which the plausibility checks take a voxel to be anisotropic."""
 
 
 def parse_voxel_size(value: Any, name: str = "voxel_size") -> PartialVoxelSize:
@@ -92,11 +101,12 @@ def _split_sides(value: Any) -> dict[str, Any]:
         return dict(value)
     if not isinstance(value, str):
         parts = list(value) if hasattr(value, "__len__") else [value]
-        if len(parts) in (1, 2):
+        if len(parts) in (1, 2):  # one number serves for all sides; for (y, x), z is set to y
             parts = [parts[0], parts[0], parts[-1]]
         return dict(zip("zyx", parts, strict=True))
 
-    text = re.sub(r"""[][(){}"']""", "", value).strip().lower()
+    text = re.sub(r"""[][(){}"']""", "", value).strip().lower()  # without brackets and quotes
+    # Splitting "z=40, y=4" at the names gives alternating keys and values: ["", "z", "40, ", "y", "4"].
     leading_text, *named_parts = re.split(r"\b([zyx]|unit)\s*[:=]", text)
     if named_parts:
         keys = named_parts[::2]
@@ -120,7 +130,8 @@ def _convert_to_one_unit(parts: dict[str, Any], unit: str) -> tuple[SidesByAxis,
     lengths = {axis: _parse_length(part) for axis, part in parts.items() if part not in (None, "")}
 
     # A side without a unit takes that of the last side, or else the default.
-    *_, (_, last_unit) = lengths.values()
+    *_, last_length = lengths.values()
+    _, last_unit = last_length
     units = {axis: own_unit or last_unit or unit for axis, (_, own_unit) in lengths.items()}
     sides = {axis: lengths[axis][0] for axis in "zyx" if axis in lengths}
     if not any(units.values()):
@@ -140,19 +151,19 @@ def _parse_length(part: Any) -> tuple[float, str]:
         raise TypeError(part)
     if not isinstance(part, str):
         return float(part), ""
-    match = re.fullmatch(r"(.*[\d.])\s*([^\W\d]*)", part.strip().lower())
-    if match is None or re.fullmatch(r"[1-9]\d{0,2},\d{3}", match[1]):  # 1,250 may be either of two numbers
+    match = re.fullmatch(r"(.*[\d.])\s*([^\W\d]*)", part.strip().lower())  # a number, and then letters
+    if match is None or re.fullmatch(r"[1-9]\d{0,2},\d{3}", match[1]):  # 1,250 may be 1.25 or 1250
         raise ValueError(part)
     return float(with_decimal_point(match[1])), match[2]
 
 
 def _require_plausible(sides: SidesByAxis, unit: str) -> None:
-    # Two equal sides followed by a longer one suggest the order x, y, z.
     """Refuse a size that is probably in another unit or in the order x, y, z, or is out of range."""
+    # Two equal sides followed by a longer one suggest the order x, y, z.
     ordered = sides
     if len(sides) == 3:
         z, y, x = sides.values()
-        if math.isclose(z, y, rel_tol=1e-3) and x > 1.5 * y:
+        if math.isclose(z, y, rel_tol=1e-3) and x > _MIN_ELONGATION * y:
             ordered = {"z": x, "y": y, "x": z}
     scale = NANOMETERS_PER_UNIT[unit] if unit else _likely_scale(ordered)
     nanometers = {axis: side * scale for axis, side in ordered.items()}
@@ -171,7 +182,8 @@ def _likely_scale(sides: SidesByAxis) -> float:
     """Return 1 for a size in nanometers, or the nanometers of the unit that it is probably in."""
     spacing = sides.get("z", math.inf)
     pixel = sides.get("y") or sides.get("x", 0)
-    is_too_thin = 1.5 * pixel < spacing < MIN_SPACING_NANOMETERS
+    # Only cubic voxels may be thinner than the smallest plausible slice spacing.
+    is_too_thin = _MIN_ELONGATION * pixel < spacing < MIN_SPACING_NANOMETERS
     smallest = pixel or spacing
     if smallest >= MIN_PIXEL_NANOMETERS and not is_too_thin:
         return 1.0

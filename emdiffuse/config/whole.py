@@ -1,4 +1,8 @@
-"""The whole configuration: reading, validation, and JSON schema."""
+"""The whole configuration: reading, validation, and JSON schema.
+
+`Config` inherits its keys (`datasets`, `models`, `restorations` and others) from `Entries`, and adds the
+checks that involve several of them.
+"""
 
 from __future__ import annotations
 
@@ -62,10 +66,11 @@ class Config(Entries):
         require_distinct_names(self)
         for name in self.models:
             check_model(self, name)
+        # While the workflow still has to choose models or steps, restorations can be checked only in part.
         awaits_completion = self.has_requests and not self.is_complete
-        require_fits = check_incomplete_restoration if awaits_completion else check_restoration
+        check = check_incomplete_restoration if awaits_completion else check_restoration
         for index in range(len(self.restorations)):
-            require_fits(self, index)
+            check(self, index)
         return self
 
 
