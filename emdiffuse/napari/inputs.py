@@ -3,6 +3,7 @@
 * A layer's scale is its voxel size. If its unit is not a length, only the ratio of z to y counts.
 * A layer that still equals its file is restored from that file, exactly as `emdiffuse enhance` would do it,
   and with its metadata. Any other layer is restored as an array.
+* A `Scan` is a file that emdiffuse has opened as a lazy array. *Geometry* means scale, position and units.
 """
 
 from __future__ import annotations
@@ -28,6 +29,7 @@ PROBE_SHAPE = (1, 256, 256)
 
 def restore_layer(layer: Image, **settings: Any) -> Restored:
     """Restore a layer with its voxel size; `settings` are keywords of `restore`."""
+    # Pass on the voxel size if the layer has a unit of length, and otherwise only its anisotropy.
     size, origin = geometry_in_nanometers(layer) or (None, None)
     size_settings: dict[str, Any]
     if size is not None:
@@ -35,11 +37,14 @@ def restore_layer(layer: Image, **settings: Any) -> Restored:
     else:
         spacing = layer_anisotropy(layer)
         size_settings = {"factor": spacing if spacing > 1 else None}
+
+    # Restore the layer's own voxels unless they equal those of its file.
     scan = _open_layer_file(layer)
     if scan is None or not _matches_file(layer, scan):
         return Restored.of(
             _finest_level(layer), place=origin[-3:] if origin else None, **size_settings, **settings
         )
+    # Restore the file. If the layer has another voxel size, that overrides any that the file states.
     if np.allclose(size or layer.scale, scan_geometry(scan)["scale"]):
         return Restored.of(scan, **settings)
     size_settings["override"] = any(scan.source.voxel_size or ())
@@ -48,7 +53,7 @@ def restore_layer(layer: Image, **settings: Any) -> Restored:
 
 def layer_anisotropy(layer: Image) -> float:
     """Return the distance between the slices of a layer in pixels; 1 for an image."""
-    size = (geometry_in_nanometers(layer) or (layer.scale,))[0]
+    size, _ = geometry_in_nanometers(layer) or (layer.scale, None)
     return float(size[-3] / size[-2]) if layer.ndim > 2 else 1.0
 
 
@@ -77,7 +82,7 @@ def set_voxel_size(
         size[-3] = spacing
     if stated and np.allclose(size, old_size):
         return
-    # a position without a unit counts pixels
+    # A position without a unit is rescaled with the voxels, so that it stays the same number of pixels.
     origin = old_origin if stated else np.multiply(old_origin, size) / old_size
     set_geometry(viewer, layer, scale=size.tolist(), translate=origin, units=("nanometer",) * layer.ndim)
 
@@ -93,15 +98,16 @@ def set_geometry(viewer: napari.Viewer, layer: Image, **geometry: Sequence[Any])
     old_origin = layer.translate.copy()
     new_origin = geometry.get("translate", layer.translate)
     for moved in (layer, *annotations):
-        for name, value in (
-            geometry | {"translate": new_origin + (moved.translate - old_origin) * scale_ratio}
-        ).items():
+        # An annotation keeps its offset from the layer, measured in voxels.
+        translation = new_origin + (moved.translate - old_origin) * scale_ratio
+        for name, value in (geometry | {"translate": translation}).items():
             setattr(moved, name, value)
     viewer.reset_view()
 
 
 def _open_layer_file(layer: Image) -> Scan | None:
     """Return the file that a layer was read from, if emdiffuse can read it too."""
+    # Our own reader records the path and the settings; for other readers, napari knows only the path.
     path, settings = layer.metadata.get(SOURCE_METADATA_KEY) or (layer.source.path, None)
     try:
         return Scan(path, replace(settings or Enhancement(None), sampler=Sampler())) if path else None
@@ -112,12 +118,12 @@ def _open_layer_file(layer: Image) -> Scan | None:
 def _matches_file(layer: Image, scan: Scan) -> bool:
     """Return whether a layer has the position and voxels of a file; of a lazy one, a part is compared."""
     voxels = _finest_level(layer)
-    origin = (geometry_in_nanometers(layer) or (None, layer.translate))[1]
+    _, origin = geometry_in_nanometers(layer) or (None, layer.translate)
     if voxels.shape != scan.shape or not np.allclose(origin, scan_geometry(scan)["translate"]):
         return False
-    if isinstance(voxels, np.ndarray):
+    if isinstance(voxels, np.ndarray):  # compare everything, one slice at a time
         parts: list[Any] = list(range(len(voxels))) if scan.ndim == 3 else [...]
-    else:
+    else:  # compare one box that starts at the centre
         sides = zip(scan.shape, PROBE_SHAPE[-scan.ndim :], strict=True)
         parts = [tuple(slice(length // 2, length // 2 + side) for length, side in sides)]
     try:

@@ -1,6 +1,11 @@
 """Layers that show a restoration, aligned with their source and styled like it.
 
-napari reads them in its drawing thread, so they never wait for the network (`viewing.live`).
+napari reads them in its drawing thread, so they never wait for the neural network (`viewing.live`).
+
+* Each *output* of a restoration gets a layer: the restored voxels, their uncertainty, and for a denoiser the
+  *removed* part, which is the input minus the result.
+* A box is a tuple of slices (z, y, x), even for a single image. `LazyArray` implements indexing by calling
+  `_read` of its subclass with a box.
 """
 
 from __future__ import annotations
@@ -29,7 +34,7 @@ from emdiffuse.stores.grids import whole_box
 from emdiffuse.viewing.live import REMOVED_DISPLAY_FRACTION, LiveView
 
 MIN_DOWNSAMPLING = 4
-"""From this downsampling on, the source's own levels are shown: restored detail would be invisible."""
+"""Downsampling factor from which the source's own pyramid is shown, as restored detail would be invisible."""
 READ_TIMEOUT = 0.1
 """Seconds that a read may block, so that cached tiles appear without flicker."""
 
@@ -47,9 +52,9 @@ class LiveArray(LazyArray):
         self.dtype = self.live.dtype
 
     def __getitem__(self, key: Any) -> Any:
-        """Return voxels; an index of slices only gives a lazy crop.
+        """Return voxels, or a lazy crop if the index has a plain `slice` for every axis.
 
-        napari cuts out what is in view before it chooses a slice, which must not read all slices.
+        napari crops to the visible area before it chooses a z, and that crop must not read the whole depth.
         """
         keys = key if isinstance(key, tuple) else (key,)
         if len(keys) == self.ndim and all(isinstance(k, slice) and k.step in (None, 1) for k in keys):
@@ -61,7 +66,7 @@ class LiveArray(LazyArray):
         return np.asarray(values.reshape(self.shape), dtype)
 
     def _read(self, box: Box) -> NDArray[Any]:
-        self.live.retain([box])
+        self.live.retain([box])  # cancels the work on whatever is no longer in view
         return self.live.request(box, READ_TIMEOUT)
 
 
@@ -73,6 +78,7 @@ class _LazyCrop(LazyArray):
         self.parent = parent
         self.dtype = parent.dtype
         self.shape = tuple(len(indices) for indices in ranges)
+        # The start (z, y, x) of the crop in its parent; z is 0 for a single image.
         self.origin = (0,) * (3 - len(ranges)) + tuple(indices.start for indices in ranges)
 
     def _read(self, box: Box) -> NDArray[Any]:
@@ -84,7 +90,8 @@ def add_restored(viewer: napari.Viewer, layer: Image, restored: Restored) -> Ima
     """Add a live restored layer, above hidden layers for the removed part and the uncertainty."""
     plan = restored.volume.plan
     source = restored.volume.source.header
-    if not plan.images:  # the options of `view` may give another spacing
+    # For a volume, the options of `emdiffuse view` may have set another slice spacing than the layer has.
+    if not plan.images:
         spacing = source.voxel_size[0] / source.voxel_size[1]
         if not np.isclose(spacing, layer_anisotropy(layer)):
             set_geometry(viewer, layer, scale=layer.scale * (spacing / layer_anisotropy(layer), 1, 1))
@@ -98,6 +105,8 @@ def add_restored(viewer: napari.Viewer, layer: Image, restored: Restored) -> Ima
         "translate": translation_at(layer, origin),
         "rgb": False,
     }
+
+    # Add the hidden layers first, so that the restored one ends up on top.
     low, high = layer.contrast_limits
     if is_denoising(plan):
         limit = REMOVED_DISPLAY_FRACTION * (high - low)
@@ -118,7 +127,7 @@ def _add_output(
     levels = []
     if layer.multiscale:
         levels = [level for level in layer.data if MIN_DOWNSAMPLING * level.shape[-1] <= array.shape[-1]]
-    if output != "restored":
+    if output != "restored":  # the source's levels cannot stand in for these outputs, so show zeros
         levels = [np.broadcast_to(np.zeros((), array.dtype), level.shape) for level in levels]
     data = [array, *levels] if levels else array
     metadata = {"emdiffuse": restored.volume.plan.facts.as_json()}
@@ -140,5 +149,6 @@ def live_array(layer: Layer) -> Any:
 def translation_at(layer: Layer, pixel: NDArray[np.float64]) -> NDArray[np.float64]:
     """Return the translation for a new layer whose first pixel lies at the given pixel of this layer."""
     shift = np.subtract(layer.data_to_world(pixel), layer.data_to_world(np.zeros_like(pixel)))
+    # `shift` is in world coordinates, but napari applies `translate` before `affine`, so undo the latter.
     translation: NDArray[np.float64] = layer.translate + np.linalg.solve(layer.affine.linear_matrix, shift)
     return translation

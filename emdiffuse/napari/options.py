@@ -1,4 +1,7 @@
-"""The form of the dock widget: the voxel size, and the settings that apply to the chosen model."""
+"""The form of the dock widget: the voxel size, and the settings that apply to the chosen model.
+
+A model either restores single images, or *fills gaps*: it generates slices between those of a volume.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +32,7 @@ def sampler_presets(model: ModelDescription) -> dict[str, dict[str, float]]:
     """Return the sampler settings of each result that a model offers, the default first."""
     if model.mean_only:
         return {CLOSEST_LABEL: {}}
-    if model.native:
+    if model.native:  # emdiffuse's own network, which predicts the mean without averaging samples
         uncertain: dict[str, float] = (
             {"uncertainty": True} if model.has_variance else {"samples": ENSEMBLE_SAMPLES}
         )
@@ -46,6 +49,7 @@ class LengthBox(qt.QDoubleSpinBox):
 
     def __init__(self) -> None:
         super().__init__(maximum=MAX_LENGTH_NM, suffix=" nm", specialValueText="unknown")
+        # The box rounds what it shows, so the unrounded length is kept for as long as it is not edited.
         self._exact_length: float | None = None
         self._displayed_length = 0.0
 
@@ -82,7 +86,7 @@ class OptionsForm(qt.QFormLayout):
         self.spacing.setToolTip("The distance from one slice to the next.")
         self.thickness = qt.QDoubleSpinBox(maximum=1, singleStep=0.5, suffix=" of the spacing")
         self.thickness.setToolTip("0 for thin slices, as in FIB-SEM, and 1 if they fill the whole spacing.")
-        self.choices = qt.QComboBox()
+        self.choices = qt.QComboBox()  # the kinds of result; see `sampler_presets`
         self.strength = qt.QDoubleSpinBox(maximum=1, singleStep=0.1, value=1)
         self.strength.setToolTip("0 leaves the noise in the image, and 1 gives the full denoising.")
         self.align = qt.QCheckBox("Align the slices if they need it")

@@ -29,8 +29,10 @@ def read(path: str | list[str]) -> list[LayerData]:
     """Return layers in napari's form: data, arguments and kind. A list of images becomes one stack."""
     paths = [path] if isinstance(path, str) else path
     layers = [layer for source in paths for layer in _channel_layers(source)]
-    shapes = {layer["data"][0].shape for layer in layers}
-    if len(layers) == len(paths) > 1 and len(shapes) == 1 and len(shapes.pop()) == 2:
+    shapes = {layer["data"][0].shape for layer in layers}  # "data" lists pyramid levels, the finest first
+    has_one_layer_per_path = len(layers) == len(paths)
+    are_equal_2d_images = len(shapes) == 1 and len(shapes.pop()) == 2
+    if len(paths) > 1 and has_one_layer_per_path and are_equal_2d_images:
         layers = [_stack_layers(layers)]
     return [(layer.pop("data"), layer, "image") for layer in layers]
 
@@ -40,6 +42,8 @@ def _channel_layers(source: str) -> list[dict[str, Any]]:
     try:
         return napari_layers(source)
     except DataError as error:
+        # A source with several channels is refused until one is chosen. If choosing one does not help, the
+        # original error stands.
         try:
             channel_count = open_source(source, reading=Reading(channel=0), images=True).channel_count
         except DataError:
@@ -52,7 +56,7 @@ def _channel_layers(source: str) -> list[dict[str, Any]]:
 
 
 def _stack_layers(images: list[dict[str, Any]]) -> dict[str, Any]:
-    """Return the layer of a stack of images, whose spacing is unknown."""
+    """Return the layer of a stack of images. Their spacing is unknown, so it is set to the pixel height."""
     import dask.array
 
     first = images[0]

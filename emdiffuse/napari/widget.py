@@ -66,10 +66,10 @@ class RestoreWidget(qt.QWidget):
         super().__init__()
         self.viewer = napari_viewer
         self.description: ModelDescription | None = None
-        self._pair: tuple[Image, Image] | None = None  # before and after
+        self._pair: tuple[Image, Image] | None = None  # the original layer and the restored one
         self._worker: FunctionWorker[Any] | None = None
         self._cancelled = False
-        # None once the user has chosen a model
+        # The folder of the model that the widget chose by itself; None once the user has chosen one.
         self._preselected_model: str | None = str(SHIPPED_DENOISER.folder)
 
         self.layers = qt.QComboBox()
@@ -101,7 +101,7 @@ class RestoreWidget(qt.QWidget):
         self.command.setFixedHeight(4 * self.fontMetrics().lineSpacing())
         self.command.setToolTip("This command writes what you see.")
         self.command.setPlaceholderText("No command writes this result, as its input is no file. Use Save.")
-        for menu in (self.layers, self.models):  # whose entries may be long
+        for menu in (self.layers, self.models):  # long entries must not widen the widget
             menu.setSizeAdjustPolicy(qt.QComboBox.SizeAdjustPolicy.AdjustToMinimumContentsLengthWithIcon)
         self.models.setMinimumContentsLength(MODEL_MENU_CHARACTERS)
         self.options.insertRow(0, "Layer", self.layers)
@@ -177,7 +177,7 @@ class RestoreWidget(qt.QWidget):
 
     def _on_model_activated(self, index: int) -> None:
         self._preselected_model = None
-        if self.models.itemData(index) == "":
+        if self.models.itemData(index) == "":  # the entry `OTHER_MODEL_LABEL`
             folder = qt.QFileDialog.getExistingDirectory(self, "Folder of a model (with model.json)")
             if folder:
                 self.add_model(Path(folder))
@@ -195,6 +195,7 @@ class RestoreWidget(qt.QWidget):
         chosen = self.layers.currentText()
         layers = self.viewer.layers
         if self._pair is not None and not all(layer in layers for layer in self._pair):
+            # One of the two layers was removed, so cancel the background work on the restored one.
             live_array(self._pair[1]).live.retain([])
             self._pair = None
         scans = [
@@ -268,6 +269,7 @@ class RestoreWidget(qt.QWidget):
                 return "This model fills gaps between slices: choose a volume, or another model."
             return ""
 
+        # A volume may need its anisotropy factor, the ratio of the slice spacing to the pixel size.
         options = self.options
         if options.factor is not None:
             is_cubic = np.isclose(options.factor, 1)
@@ -306,8 +308,10 @@ class RestoreWidget(qt.QWidget):
         if layer is None or not model:
             return
         settings = self.options.settings()
+        # The default model is not named in the settings, because only then may a denoiser also use the
+        # neighbouring slices.
         default = self._preselected_model if self.options.instrument else str(SHIPPED_DENOISER.folder)
-        if model != default:  # an unnamed denoiser may also use neighbouring slices
+        if model != default:
             settings["model"] = model
         set_voxel_size(self.viewer, layer, self.options.pixel_size.length, self.options.spacing.length)
 
@@ -318,7 +322,7 @@ class RestoreWidget(qt.QWidget):
             return restored
 
         self.messages.clear()
-        if settings["align"]:  # which reads many slices
+        if settings["align"]:  # aligning reads many slices, which would freeze the window
             self._run_in_background(prepare, partial(self.show_restored, layer), "Cancelled.")
             return
         try:
@@ -347,6 +351,7 @@ class RestoreWidget(qt.QWidget):
 
     @property
     def _is_top_view(self) -> bool:
+        """Whether the two displayed axes, which come last in napari's order, are y and x."""
         order = self.viewer.dims.order
         return set(order[-2:]) == {len(order) - 2, len(order) - 1}
 
@@ -391,6 +396,7 @@ class RestoreWidget(qt.QWidget):
             show(stage, fraction, seconds_left)
 
         def run() -> Callable[[], None]:
+            """Do the work, and return a function that shows its outcome, for the main thread to call."""
             try:
                 with observe_progress(on_progress):
                     return partial(finish, work())
