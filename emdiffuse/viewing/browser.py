@@ -3,6 +3,9 @@
 * The server listens on the loopback address unless the user chooses another. Its address contains a secret
   token, new at each start.
 * Neuroglancer's axes are x, y, z, in this order, so that x points to the right and y down.
+* A *scan* is the input of a restoration. A *live* restoration is computed as it is viewed (`viewing.live`).
+* The *plan* of a restoration describes its output grid. A *gap* is the space between two measured slices.
+* The *removed* output of a denoiser is the scan minus the result.
 """
 
 from __future__ import annotations
@@ -93,7 +96,7 @@ def show(
     with viewer.txn() as state:
         for number, layer in enumerate(layers):
             units = ["nm" if unit == "nanometer" else "" for unit in layer["units"]]
-            names = "tczyx"[-len(units) :]
+            names = "tczyx"[-len(units) :]  # the trailing axes, such as "zyx"
             on_error = partial(_set_status, viewer, "reading")
             volume = PyramidVolume(layer["data"], layer["scale"], units, names, layer["translate"], on_error)
             if number == 0:
@@ -112,21 +115,25 @@ def show_restored(viewer: neuroglancer.Viewer, restored: Restored) -> None:
     volume = restored.volume
     plan = volume.plan
     shape = plan.shape
+
     # Centre the view on a generated slice in the middle of the volume.
     gap = plan.grid.z.gaps // 2
     generated = plan.grid.z.restored(gap)  # between two measured slices
     centre = ((generated.start + generated.stop) // 2, shape[1] // 2, shape[2] // 2)
+
+    # Find the grid of the result, from the metadata of the scan around that slice.
     scan = volume.source.measured_around(gap, gap)
     voxel_size = restored_voxel_size(plan, scan)
     origin = restored_origin(plan, scan)
     units = ["nm" if restored.voxel_size else ""] * 3
-    corner = np.divide(origin, voxel_size)
-    assert isinstance(volume.source, SourceVolume)
+    origin_in_voxels = np.divide(origin, voxel_size)
+
     # The raw layer has the measured values, without any correction.
+    assert isinstance(volume.source, SourceVolume)
     uncorrected = UncorrectedSource(volume.source.source, restored.measured.source)
-    cached = SourceVolume(uncorrected, scan.voxel_size, scan.made, images=True).header.array
+    raw_array = SourceVolume(uncorrected, scan.voxel_size, scan.made, images=True).header.array
     raw = PyramidVolume(
-        [cached],
+        [raw_array],
         scan.voxel_size,
         units,
         position=scan.translation,
@@ -134,22 +141,26 @@ def show_restored(viewer: neuroglancer.Viewer, restored: Restored) -> None:
     )
     if restored.command:
         _set_status(viewer, "command", f"To write what you see: {restored.command}")
-    # Add the layers, with one column of panels for each.
+
+    # Add the layers, with one column of panels for each, and one row for each plane.
     buffers = _live_levels(viewer, LiveView(volume), voxel_size, units, origin)
-    extra_outputs = [*([REMOVED_OUTPUT] if is_denoising(plan) else []), *plan.quantities[1:]]
+    extra_outputs = [REMOVED_OUTPUT] if is_denoising(plan) else []
+    extra_outputs += plan.quantities[1:]  # the uncertainty, if there is one
     names = ["raw", "restored", *extra_outputs]
     contrast = (scan.intensity.low, scan.intensity.high)
     planes = ["xy"] if restored.ndim == 2 or plan.images else ["xy", "xz"]
     with viewer.txn() as state:
         state.dimensions = _view_axes(buffers[0])
-        state.position = np.add(centre, corner)[::-1]
-        state.cross_section_scale = _fit_zoom(shape[-1 - len(planes) :], rows=len(planes), columns=len(names))
+        state.position = np.add(centre, origin_in_voxels)[::-1]  # (x, y, z)
+        shown_shape = shape[-1 - len(planes) :]  # (y, x), or (z, y, x) with a side view
+        state.cross_section_scale = _fit_zoom(shown_shape, rows=len(planes), columns=len(names))
         state.title = "emdiffuse"
         state.show_axis_lines = False
         state.show_default_annotations = False
         _add_layer(state, "raw", contrast, [raw])
-        # the scan shows through while the restoration loads
-        _add_layer(state, "restored", contrast, [*([raw] if plan.images else _inner_slices(raw)), *buffers])
+        # The scan lies beneath the restoration, and shows through while that loads.
+        background = [raw] if plan.images else _inner_slices(raw)
+        _add_layer(state, "restored", contrast, [*background, *buffers])
         for name in extra_outputs:
             limit = REMOVED_DISPLAY_FRACTION * scan.intensity.span
             levels = _live_levels(viewer, LiveView(volume, name), voxel_size, units, origin)
@@ -187,6 +198,7 @@ def _live_levels(
             _set_status(viewer, "restoring", live.status())
         reload_buffers(buffers)
 
+    # Convert the viewer's position (x, y, z) to indices (z, y, x) of the restored array.
     live.centre = lambda: np.subtract(viewer.state.position[::-1], np.divide(origin, voxel_size)).tolist()
     live.on_change = update
     return buffers
@@ -230,7 +242,8 @@ def _add_layer(
     """Add a layer of superimposed volumes, the last on top."""
     sources = []
     for volume in volumes:
-        shift = np.divide(volume.position, volume.voxel_size) - 0.5  # counted from an edge, not a centre
+        # Our position is the centre of the first voxel, but Neuroglancer counts from its edge.
+        shift = np.divide(volume.position, volume.voxel_size) - 0.5
         transform = neuroglancer.CoordinateSpaceTransform(
             output_dimensions=volume.dimensions, matrix=np.column_stack([np.eye(len(shift)), shift])
         )

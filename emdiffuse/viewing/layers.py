@@ -2,6 +2,10 @@
 
 A layer is a dictionary of arguments for napari's ``add_image``. Voxels go through our own readers, so a
 missing chunk is an error rather than a black region.
+
+* A *source* is any input that emdiffuse can read, and a `Scan` is one that is opened as a lazy array.
+* A *result* is a source that emdiffuse has restored; its *raw data* are the measurements behind it.
+* `Enhancement` holds the settings for reading and restoring; ``Enhancement(None)`` is the default.
 """
 
 from __future__ import annotations
@@ -66,6 +70,7 @@ def source_layers(source: Path | str | Scan, settings: Enhancement | None = None
     """Return the layers of a source, without reading voxels: the images of an OME-Zarr store, or one scan."""
     if isinstance(source, Scan):
         return [_scan_layer([source])]
+    # An OME-Zarr store is shown as it is stored, unless the user selects a part or gives a voxel size.
     is_customised = settings is not None and (
         settings.reading != Reading() or settings.voxel_size is not None
     )
@@ -83,15 +88,17 @@ def source_layers(source: Path | str | Scan, settings: Enhancement | None = None
 
 
 def layers_with_raw(source: Path | str | Scan, settings: Enhancement | None = None) -> list[dict[str, Any]]:
-    """Return the layers of a source; for a whole result, its raw data follow as a hidden second layer."""
+    """Return the layers of a source; an uncropped result gets its raw data as a hidden second layer."""
     layers = source_layers(source, settings)
     first, *others = layers
     is_whole = settings is None or settings.reading == Reading()
     if isinstance(source, Scan) or not (is_whole and is_result(Path(source))):
         return layers
     raw_layer = first | {"name": "raw", "visible": False, "metadata": {}}
+
+    # The raw data come from the original files, or from the project's OME-Zarr copy of them. The copy is
+    # quicker to read in side views, so it is preferred unless an alignment has interpolated its slices.
     store = registered_input(Path(source))
-    # A store is quicker to read from the side, but an alignment has interpolated its slices.
     raw_source = raw_on_grid(Path(source)) if store is None or store.facts.slices_moved else None
     if store and not raw_source:
         raw_source = raw_in_store(store)
@@ -100,7 +107,7 @@ def layers_with_raw(source: Path | str | Scan, settings: Enhancement | None = No
     if not raw_source:
         announce("%s: its raw data were not found, so it is shown alone", source)
         return layers
-    raw_source.flat = len(raw_layer["scale"]) == 2
+    raw_source.flat = len(raw_layer["scale"]) == 2  # a single image has no z axis
     raw_layer["data"] = [Scan(raw_source.name, Enhancement(None), raw_source)]
     announce("%s: the second layer has the raw data; switch it on to compare", source)
     return [first, raw_layer, *others]
@@ -117,7 +124,7 @@ def _open_levels(source: Path | str, settings: Enhancement) -> Iterator[Scan]:
         reading = reading.but(level=reading.level + 1)
         try:
             yield Scan(str(source), replace(settings, reading=reading))
-        except DataError:
+        except DataError:  # there is no coarser level
             return
 
 
@@ -136,9 +143,10 @@ def _scan_layer(levels: list[Scan]) -> dict[str, Any]:
 def scan_geometry(scan: Scan) -> dict[str, tuple[Any, ...]]:
     """Return the scale, position and units of a scan; if its voxel size is unknown, pixels are the unit."""
     size = scan.voxel_size or (float(scan.settings.factor or 1), 1.0, 1.0)[-scan.ndim :]
+    size_zyx = (0.0, *size)[-3:]  # a single image gets a slice spacing of 0
     return {
         "scale": size,
-        "translate": scan.source.translation_at((0.0, *size)[-3:])[-scan.ndim :],
+        "translate": scan.source.translation_at(size_zyx)[-scan.ndim :],
         "units": ("nanometer" if scan.voxel_size else "pixel",) * scan.ndim,
     }
 
@@ -160,6 +168,7 @@ def napari_layers(
 ) -> list[dict[str, Any]]:
     """Return the layers as dask arrays: napari crops to the view before it selects a slice."""
     layers = layers_with_raw(source, settings) if with_raw else source_layers(source, settings)
+    # Record how the source was opened, so that the plugin can open it again to restore it.
     origin = (source.given, source.settings) if isinstance(source, Scan) else (str(source), settings)
     for layer in layers:
         levels = [level.dask for level in layer["data"]]

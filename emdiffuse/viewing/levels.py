@@ -1,7 +1,10 @@
-"""Volumes as Neuroglancer reads them: a part at a time, as coarse as it is shown.
+"""Serve volumes to Neuroglancer, which requests them in chunks, at the resolution of its current zoom.
 
+* A *part* is such a chunk. Its *factor* is its downsampling along each axis, relative to the finest level.
+* A *level* is one array of an image pyramid.
 * Axes are (z, y, x), in nanometers; the position of an image is the centre of its first voxel.
-* Coarse views of a restoration are interpolated: restored detail could not be seen in them.
+* Coarse views of a restoration show only a *preview*, the interpolated input, since restored detail could
+  not be seen in them.
 """
 
 from __future__ import annotations
@@ -27,9 +30,9 @@ from emdiffuse.viewing.live import LiveView
 CHUNK_PIXELS_LOG2 = 16
 """Binary logarithm of the pixels of a part, 256 x 256: small enough to appear one by one."""
 MAX_AVERAGED_VOXELS = 64
-"""Largest number of voxels that are averaged when a part is read."""
+"""Largest number of voxels of the coarsest level that are averaged into one voxel of a part."""
 MAX_RESTORED_DOWNSAMPLING = 4
-"""Largest number of voxels in a pixel of the screen for which voxels are restored."""
+"""Largest product of the downsampling factors at which a part is restored, and not only previewed."""
 PREVIEW_TIMEOUT = 0.3
 """Seconds that a request waits for the preview of a part."""
 RELOAD_TIMEOUT = 3.0
@@ -45,7 +48,7 @@ CONTRAST_SAMPLE_SIDE = 512
 
 
 class PyramidVolume(neuroglancer.LocalVolume):
-    """An image whose resolution levels Neuroglancer reads in flat parts.
+    """An image whose resolution levels Neuroglancer reads in parts; those of a volume are planar.
 
     * levels: finest first; anything that slices like a numpy array.
     * voxel_size: size of the finest voxels along each axis.
@@ -73,6 +76,7 @@ class PyramidVolume(neuroglancer.LocalVolume):
         if stored_dtype not in DISPLAY_DTYPES:
             raise DataError(f"values of type {stored_dtype} cannot be shown; convert them to float32")
         self.dtype = np.dtype(DISPLAY_DTYPES[stored_dtype])
+        # The downsampling of each level along each axis.
         self.factors = [
             tuple(
                 max(round(full_length / length), 1)
@@ -96,7 +100,7 @@ class PyramidVolume(neuroglancer.LocalVolume):
     ) -> tuple[bytes, str]:
         """Return a part of an image that is coarsened by factors such as "1,2,2"."""
         factor = tuple(int(n) for n in scale_key.split(","))
-        shape = [-(-length // step) for length, step in zip(self.shape, factor, strict=True)]
+        shape = [-(-length // step) for length, step in zip(self.shape, factor, strict=True)]  # rounded up
         inside = all(
             0 <= first < stop <= length for first, stop, length in zip(start, end, shape, strict=True)
         )
@@ -104,7 +108,7 @@ class PyramidVolume(neuroglancer.LocalVolume):
             raise ValueError("there is no such part")
         try:
             values = self.part(start.tolist(), end.tolist(), factor)
-        except EmdiffuseError as error:  # Neuroglancer would not display it
+        except EmdiffuseError as error:  # Neuroglancer would not display the message
             self.on_error(str(error))
             raise
         return encode_npz(values), "application/octet-stream"
@@ -115,6 +119,7 @@ class PyramidVolume(neuroglancer.LocalVolume):
         * start, end: corners of the part, in downsampled voxels.
         * factor: downsampling factor along each axis.
         """
+        # Take the coarsest level whose own downsampling divides the requested one along every axis.
         level, level_factor = next(
             (level, level_factor)
             for level, level_factor in zip(self.levels[::-1], self.factors[::-1], strict=True)
@@ -123,19 +128,24 @@ class PyramidVolume(neuroglancer.LocalVolume):
         remaining = tuple(
             wanted_step // level_step for wanted_step, level_step in zip(factor, level_factor, strict=True)
         )
+
+        # Convert the corners to voxels of that level, keeping at least its last voxel, and read them.
         sides = [
             slice(min(first * step, length - 1), min(stop * step, length))
             for first, stop, step, length in zip(start, end, remaining, level.shape, strict=True)
         ]
         values = _downsample(np.asarray(level[tuple(sides)]).astype(self.dtype, copy=False), remaining)
+
+        # A level whose size was rounded down lacks the last voxel, so its edge is repeated.
         padding = [
             (0, stop - first - length) for first, stop, length in zip(start, end, values.shape, strict=True)
         ]
-        return np.pad(values, padding, mode="edge")  # a level whose last voxel was left out
+        return np.pad(values, padding, mode="edge")
 
     def contrast(self) -> tuple[float, float] | None:
         """Return intensities to show as black and white, from the tissue in the coarsest level."""
         level = self.levels[-1]
+        # Only the middle plane is read: one index along each axis other than y and x.
         sides = [slice(n // 2, n // 2 + 1) for n in level.shape[:-2]]
 
         def read(box: Sequence[slice]) -> NDArray[Any]:
@@ -143,7 +153,8 @@ class PyramidVolume(neuroglancer.LocalVolume):
             return values.reshape(1, *values.shape[-2:])
 
         middle = LazyVoxels((1, *level.shape[-2:]), np.dtype(np.float64), read)
-        low, high = display_range(read(tissue_field(middle, CONTRAST_SAMPLE_SIDE)))
+        tissue_box = tissue_field(middle, CONTRAST_SAMPLE_SIDE)
+        low, high = display_range(read(tissue_box))
         return (low, high) if low < high else None
 
 
@@ -157,10 +168,11 @@ class LiveVolume(PyramidVolume):
         template = np.broadcast_to(np.zeros((), live.dtype), live.shape)
         super().__init__([template], voxel_size, units, position=position)
         self.live = live
-        self.requested: list[Box] = []
+        self.requested: list[Box] = []  # the boxes that Neuroglancer has asked for since the last reload
 
     def part(self, start: list[int], end: list[int], factor: tuple[int, ...]) -> NDArray[Any]:
         """Schedule a part for restoration, and return the best values available now."""
+        # The box of the part in full-resolution voxels; `sides` are its ranges along y and x.
         z, *sides = (
             slice(first * step, min(stop * step, length))
             for first, stop, step, length in zip(start, end, factor, self.shape, strict=True)
@@ -169,7 +181,8 @@ class LiveVolume(PyramidVolume):
             values = _downsample(self.live.request((z, *sides), PREVIEW_TIMEOUT), factor)
             self.requested.append((z, *sides))
             return values
-        planes = [  # subsampled along z
+        # A coarse view is only previewed. It is subsampled along z, and averaged along y and x.
+        planes = [
             self.live.volume.preview(self.live.output, (slice(n, n + 1), *sides))
             for n in range(z.start, z.stop, factor[0])
         ]
@@ -187,6 +200,7 @@ def reload_buffers(buffers: Sequence[LiveVolume]) -> None:
         previous_count = len(buffer.requested)
         buffer.requested = []
         buffer.invalidate()
+        # Wait until this copy has been requested again and drawn, before the other one goes blank.
         deadline = time.monotonic() + RELOAD_TIMEOUT
         while len(buffer.requested) < previous_count and time.monotonic() < deadline:
             time.sleep(DRAW_SECONDS)

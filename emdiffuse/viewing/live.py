@@ -4,7 +4,8 @@ The view is divided into parts. Each shows the nearest measured voxels first, th
 then the result. Background threads work outwards from the centre of the view, and cancel parts that have left
 it. A viewer only takes what is ready, so it may call from its drawing thread.
 
-Boxes are (z, y, x), in restored voxels.
+A *box* is a tuple of slices (z, y, x), in restored voxels. An *output* is one image of a restoration:
+"restored", "uncertainty", or "removed", which is the input of a denoiser minus its result.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ PART_SIDE = 256
 REDRAW_SECONDS = 0.25
 """Seconds between updates of the view."""
 REMOVED_DISPLAY_FRACTION = 0.25
-"""Display range of the removed part on either side of 0, as a fraction of the scan's display range."""
+"""Display range of the output "removed" on either side of 0, as a fraction of the input's display range."""
 
 
 @dataclass(eq=False)
@@ -70,12 +71,14 @@ class LiveView:
         self.dtype = volume.source.header.array.dtype if output == "restored" else np.dtype(np.float32)
         self.centre: Callable[[], Sequence[float]] = lambda: [n / 2 for n in self.shape]
         self.on_change: Callable[[], object] = lambda: None
+        # A part is as deep as the distance between two measured slices.
         self._part_shape = (ceil(volume.plan.grid.z.factor), PART_SIDE, PART_SIDE)
         self._visible: dict[Bounds, ViewRegion] = {}
+        # The number of running threads, by their function and its arguments; see `_spawn`.
         self._thread_counts: Counter[tuple[Any, ...]] = Counter()
         self._error = ""
         self._needs_redraw = False
-        self._condition = threading.Condition()
+        self._condition = threading.Condition()  # its lock guards the parts and the thread counts
         _OPEN_VIEWS.add(self)
 
     def request(self, box: Box, timeout: float) -> NDArray[Any]:
@@ -91,6 +94,8 @@ class LiveView:
                 self._spawn(self._redraw)
             parts = [self._visible[key] for key in boxes]
             self._condition.wait_for(lambda: all(part.values is not None for part in parts), timeout)
+
+        # Assemble the box from its parts.
         result = np.empty(shape_of(box), self.dtype)
         for part in parts:
             values = self._placeholder(part.box) if part.values is None else part.values
@@ -119,7 +124,7 @@ class LiveView:
         return self._error or "What you see is restored."
 
     def _split(self, box: Box) -> dict[Bounds, Box]:
-        """Cover a box with parts on a fixed grid; along an axis of length 1 they are not extended."""
+        """Cover a box with parts on a fixed grid. If the box is a single plane, so are its parts."""
         lengths = zip(shape_of(box), self._part_shape, strict=True)
         cell = [1 if length == 1 else side for length, side in lengths]
         return {cache_key(part): part for _, part in overlapping_cells(box, cell, self.shape)}
@@ -130,8 +135,10 @@ class LiveView:
             return np.zeros(shape_of(box), self.dtype)
         plan = self.volume.plan
         source = self.volume.source.header.array
+        # Along each axis, find the index of the measured voxel that is nearest to each restored one.
         slices = np.array([plan.grid.z.nearest(z) for z in range(box[0].start, box[0].stop)])
         indices = [slices, *(np.arange(side.start, side.stop) // plan.scale for side in box[1:])]
+        # Read the bounding box of these voxels, and repeat them to fill the restored grid.
         values = source[tuple(slice(int(index[0]), int(index[-1]) + 1) for index in indices)]
         return values[np.ix_(*(index - index[0] for index in indices))]
 
@@ -147,6 +154,7 @@ class LiveView:
             centre = self.centre()
             with self._condition:
                 unclaimed = (part for part in self._visible.values() if not part.claimed)
+                # A part without values waits for its preview, and one with a preview for its final values.
                 waiting = [part for part in unclaimed if (part.values is None) == preview]
                 if not waiting:
                     self._thread_counts[self._compute_parts, preview] -= 1
@@ -158,7 +166,7 @@ class LiveView:
             with self._condition:
                 part.values = values
                 part.final = final
-                part.claimed = final
+                part.claimed = final  # an unfinished part is released for the next stage
                 self._needs_redraw = True
                 self._condition.notify_all()
                 self._spawn(self._redraw)
@@ -168,7 +176,7 @@ class LiveView:
     def _compute(self, part: ViewRegion, preview: bool) -> tuple[NDArray[Any] | None, bool]:
         """Return new values for a part, and whether they are final."""
         try:
-            missing = self.volume.missing(part.box)
+            missing = self.volume.missing(part.box)  # the boxes of the network's tiles that are not cached
             if preview and missing:
                 return self.volume.preview(self.output, part.box), False
             on_progress = partial(self._cancel_if_hidden, [part.box, *missing])
@@ -181,6 +189,7 @@ class LiveView:
             return self._placeholder(part.box), True
 
     def _cancel_if_hidden(self, boxes: Sequence[Box], tiles: int) -> None:
+        """Cancel the work if none of the boxes is still in view. As a progress callback, it gets `tiles`."""
         with self._condition:
             if not any(overlaps(box, part.box) for box in boxes for part in self._visible.values()):
                 raise WorkCancelled

@@ -1,4 +1,11 @@
-"""Find the measured slices that a result was restored from, as far as they still exist."""
+"""Find the measured slices that a result was restored from, as far as they still exist.
+
+* A *store* is an OME-Zarr volume that emdiffuse wrote. Its metadata (`facts`) list its source files, and its
+  provenance (`made`) lists the stages that led to it, each with a hash.
+* A project keeps an aligned copy of each dataset, its *registered store*.
+* A result in another format has only a line of text, its *history*. This holds the name of the input, and a
+  *stamp* with a digest of the input's path.
+"""
 
 from __future__ import annotations
 
@@ -25,12 +32,11 @@ def registered_input(result: Path) -> Volume | None:
     """Return the project's store from which a result was restored, unless its slices were corrected."""
     with suppress(EmdiffuseError, IndexError):
         restored = open_volume(result)
-        store = open_volume(layout.registered_store(result.resolve().parents[3], str(restored.facts.dataset)))
+        results_folder = result.resolve().parents[3]  # results/restored/DATASET/MODEL/restored.ome.zarr
+        store = open_volume(layout.registered_store(results_folder, str(restored.facts.dataset)))
         is_corrected = store.facts.corrected or store.facts.destriped or store.facts.evened
-        if (
-            store.made.hash in {provenance.hash for _, provenance in restored.made.chain()}
-            and not is_corrected
-        ):
+        is_ancestor = store.made.hash in {provenance.hash for _, provenance in restored.made.chain()}
+        if is_ancestor and not is_corrected:
             return store
     return None
 
@@ -46,6 +52,7 @@ def raw_on_grid(result: Path) -> Source | None:
     """Return the raw files of a result on its grid: cropped, aligned and repeated along z."""
     for path in (*_recorded_sources(result), *_stamped_sources(result)):
         with suppress(EmdiffuseError, OSError):
+            # The placement holds the shape of the raw file, and the steps from its grid to the result's.
             placement = open_stack(result, Reading()).placement.for_copy()
             raw = open_stack(path, _recorded_reading(result), repair=True, canvas=True)
             if raw.shape == placement.raw.shape:
@@ -69,8 +76,8 @@ def _recorded_sources(store: Path) -> Iterator[Path]:
         for folder in store.resolve().parents:
             first = folder / sources[0].path
             if first.is_dir() or (first.is_file() and first.stat().st_size == sources[0].bytes):
-                yield first  # the other sources may be its mask
-                yield first.parent
+                yield first  # a single file or store, in which case any other source is its mask
+                yield first.parent  # a folder of slices
 
 
 def _stamped_sources(result: Path) -> Iterator[Path]:
@@ -82,6 +89,7 @@ def _stamped_sources(result: Path) -> Iterator[Path]:
     for name in _FIRST_SOURCE.findall(history):
         for folder in (result.parent, Path()):
             subfolders = [path.parent for path in folder.glob(f"*/{glob.escape(Path(name).name)}")]
+            # The input may be the named file itself, or a folder of slices that contains it.
             for path in (folder / name, *subfolders, *(subfolder / name for subfolder in subfolders)):
                 if path.exists() and make_stamp(path, result).path_digest in history:
                     yield path
