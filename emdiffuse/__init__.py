@@ -192,6 +192,8 @@ def check(
     from emdiffuse.enhance.lazy import Restored
     from emdiffuse.runtime.mentions import python_wording
 
+    # A result of `restore` is tested as it is, unless another model or other settings are given. Its input is
+    # then restored again, by default with the model that was named for it.
     if isinstance(source, Restored) and (settings or model is not DEFAULT_MODEL):
         if model is DEFAULT_MODEL and source.settings.named_model:
             model = source.settings.named_model.as_typed

@@ -12,12 +12,13 @@ PACKAGE_FOLDER = Path(__file__).resolve().parent
 DIGEST_PATTERNS = ("**/*.py", "**/*.j2", "**/*.css", "**/*.js", "**/model.json", "**/*.safetensors")
 """The files on which results depend. A clone may hold others, such as the backups of an editor."""
 BUNDLED_FOLDERS = ("workflow", "profiles")
-"""Folders that lie inside an installed package, but beside that of a clone. No job reads them."""
+"""Folders that pip installs inside the package, although a clone keeps them outside it. They are left out of
+the digest, as no job reads them."""
 
 
 def find_version(package: Path = PACKAGE_FOLDER) -> str:
     """Return the version of the package in a folder, whatever other copies are installed."""
-    # The metadata of an editable installation keep their version when the clone is updated.
+    # Prefer pyproject.toml: the metadata of an editable installation go stale when the clone is updated.
     project_file = package.parent / "pyproject.toml"
     if project_file.is_file():
         project = tomllib.loads(project_file.read_text(encoding="utf-8")).get("project", {})
