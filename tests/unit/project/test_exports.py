@@ -17,8 +17,16 @@ import emdiffuse
 from emdiffuse.cli import app
 from emdiffuse.config import Restoration, layout, validate
 from emdiffuse.project.completion import complete_config
-from emdiffuse.project.exports import export_result, reason_to_export, unit_notice
+from emdiffuse.project.exports import (
+    existing_exports,
+    export_result,
+    export_stamp,
+    exported_file,
+    reason_to_export,
+    unit_notice,
+)
 from emdiffuse.runtime.errors import ConfigError, OutputError
+from emdiffuse.stores.provenance import digest
 from emdiffuse.writers import tiff
 
 
@@ -48,6 +56,42 @@ def test_export_has_the_voxels_and_is_replaced_in_a_moved_project(format, projec
     exported = emdiffuse.open(out)
     np.testing.assert_array_equal(exported[:], emdiffuse.open(RESTORED)[:])
     assert exported.voxel_size == pytest.approx((10, 10, 10))
+
+
+def test_export_is_out_of_date_for_another_result_or_format(project):
+    out = layout.exported_path(layout.RESULTS, "a-m", "tiff")
+    marker = Path("done")
+    export_result(RESTORED, out, "tiff", marker)
+    assert exported_file(marker) == out and reason_to_export(RESTORED, out, "tiff", marker) is None
+    assert reason_to_export(RESTORED, out, "mrc", marker) == "export changed"
+    assert reason_to_export(direct_project.ACQUIRED, out, "tiff", marker) == "its result changed"
+    out.unlink()
+    assert reason_to_export(RESTORED, out, "tiff", marker) == f"{out} was deleted"
+
+
+def test_exports_are_found_by_their_stamps_and_leave_labels_out(project):
+    unnamed = shutil.copytree(RESTORED, layout.restored_store(layout.RESULTS, "a", "restorer"))
+    other = shutil.copytree(RESTORED, layout.restored_store(layout.RESULTS, "a-b", "m"))
+    direct_project.add_labels()
+    exports = {}
+    for store, name, format in (
+        (RESTORED, "a-m", "ome-zarr"),
+        (unnamed, "a", "mrc"),
+        (other, "a-b-m", "tiff"),
+    ):
+        out = layout.exported_path(layout.RESULTS, name, format)
+        export_result(store, out, format, Path("done"))
+        exports[out] = store
+    assert existing_exports(layout.RESULTS, "a-b") == dict([exports.popitem()])
+    assert existing_exports(layout.RESULTS, "a") == exports
+    assert not list(layout.RESULTS.glob("exported/**/labels"))
+
+
+def test_stamp_counts_the_slices_but_no_mask():
+    slices = [Path("stack/0.tif"), Path("stack/1.tif")]
+    stamp = export_stamp(Path("moved") / RESTORED, [*slices, Path("stack/mask.png"), Path("mask.tif")])
+    assert stamp == export_stamp(RESTORED, slices) and stamp.files == 2
+    assert stamp.path_digest == digest(["a", "m", "restored.ome.zarr"])[:12]
 
 
 def test_file_that_another_program_has_saved_stays(project):
@@ -84,7 +128,7 @@ def test_project_says_if_its_tiff_has_the_old_unit(project, monkeypatch, format)
 
     purged = RESTORED.rename("purged")
     remedy = unit_notice(config, layout.RESULTS).split("`")[1]
-    assert remedy.startswith(f"emdiffuse export {out} ") and remedy.endswith(f"--format {format}")
+    assert remedy == f"emdiffuse export {out} {out.parent}/a-m-micron{out.suffix} --format {format}"
     assert CliRunner().invoke(app, shlex.split(remedy)[1:]).exit_code == 0
     purged.rename(RESTORED)
     export_result(RESTORED, out, format, Path("done"))

@@ -35,6 +35,16 @@ def test_renamed_attribute_is_named_once_and_snakemake_decides(name, warnings, m
     assert len(warnings) == 1 and f"DAG.{name} has changed" in warnings[0]
 
 
+def test_workflow_without_a_modifier_is_left_to_snakemake(warnings, monkeypatch):
+    monkeypatch.setattr(DAG, "update_needrun", DAG.update_needrun)
+    policy = reruns.RerunPolicy(SimpleNamespace(), judge=None)
+    assert not policy.is_unchanged() and not warnings
+    for _ in range(2):
+        policy.adopt(rules=None)
+    assert len(warnings) == 1 and "modifier" in warnings[0]
+    assert policy.rules["plan"] == ("plan", "result")
+
+
 def test_method_that_is_no_longer_a_coroutine_is_left_alone(warnings, monkeypatch):
     monkeypatch.setattr(DAG, "update_needrun", print)
     reruns.RerunPolicy(None, judge=None)
