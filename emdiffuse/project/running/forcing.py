@@ -79,9 +79,9 @@ def discard_forced(jobs: list[Job], config: Config, folder: Path) -> list[str]:
 
     # Discard or collect everything that was made from the results with these hashes.
     for record in list(_records_made_from(hashes, folder)):
-        if record.name == "plan.json":
+        if record.match(str(layout.plan(layout.RESULTS, "*", "*"))):
             _discard_restoration(record)
-        elif record.parent.name == "best":  # a trained model, whose folder is experiments/NAME/best
+        elif record.parent.match(str(layout.model(Path(), "*"))):
             discard_training(record.parent)
         else:
             records.append(record)
