@@ -1,12 +1,15 @@
 """A stopped restoration continues from its stored plan, whatever a new plan would choose."""
 
 import json
+import shutil
+from pathlib import Path
 
 import numpy as np
 import pytest
 import simulated
+import zarr
 from helpers import write_volume
-from restoring import settings, shard_files, small_shards, volumes
+from restoring import add_tile_store, settings, shard_files, small_shards, volumes
 
 from emdiffuse.config import Restoration
 from emdiffuse.config.shipped import model_folder
@@ -14,10 +17,12 @@ from emdiffuse.project.running.folder import back_up_records
 from emdiffuse.restoration.corrections import trust
 from emdiffuse.restoration.output.written import discard_chunks
 from emdiffuse.restoration.planning import provenance
+from emdiffuse.restoration.planning.begun import read_started_plan, with_stored_choices
 from emdiffuse.restoration.planning.plan import read_plan, write_plan
 from emdiffuse.restoration.planning.planner import make_plan
 from emdiffuse.restoration.running.worker import restore
-from emdiffuse.stores.provenance import digest
+from emdiffuse.stores.array import Array
+from emdiffuse.stores.provenance import digest, stage_provenance
 
 MEAN = {"steps": 1, "samples": 1, "texture": None}
 PLAN = "results/restored/a/m/plan.json"
@@ -82,9 +87,38 @@ def test_stopped_run_keeps_the_tiles_that_an_earlier_version_fitted(tmp_path):
 
     assert planned(fit=True).tiling.tile == 768
     begun = planned(tile=432, width=768, block=(4, 1, 1))
-    restore(begun, 1, 1, "cpu")
+    finest = Array(begun.finest_level)
+    finest[finest.box((0, 0, 0))] = np.zeros((), finest.dtype)
     assert planned(fit=True).hash == begun.hash
     assert planned(fit=True, halo=48).tiling.tile == 768
+
+
+def test_plan_has_started_once_it_has_a_shard_a_strip_or_a_tile_store(reference, tmp_path):
+    path = shutil.copytree(reference.folder, tmp_path / "copy") / "plan.json"
+    plan = read_plan(path)
+    assert read_started_plan(path) == plan
+    zarr.open_array(plan.finest_level, mode="r+").attrs["hash"] = "of another plan"
+    assert read_started_plan(path) is None
+    (plan.strips / "0").mkdir(parents=True)
+    assert read_started_plan(path) is None
+    (plan.strips / "0/tile").touch()
+    assert read_started_plan(path) == plan
+    shutil.rmtree(plan.strips)
+    add_tile_store(plan)
+    assert read_started_plan(path) == plan
+
+
+def test_every_choice_of_a_stored_plan_is_kept_but_not_the_path_of_a_denoiser(reference):
+    switches = ["by_cell", "cubic", "blended", "published_range", "weakened_by_trust", "smooth_consistency"]
+    choices = dict.fromkeys(switches, True) | dict.fromkeys(
+        ("denoised", "replaced", "trust", "inverted"), 0.5
+    )
+    stored = reference.but(**choices, matched_ranges=False, denoiser="earlier")
+    assert with_stored_choices(stored.but(input=Path("moved")), reference) == stored
+
+    inputs = (*reference.restored_by.inputs, stage_provenance("model", "denoiser", {}))
+    with_step = reference.but(restored_by=stage_provenance("restore", "", {}, *inputs), denoiser="here")
+    assert with_stored_choices(stored, with_step).denoiser == "here"
 
 
 def test_plan_with_retired_fields_is_read(planned, tmp_path):

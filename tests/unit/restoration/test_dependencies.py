@@ -6,14 +6,14 @@ from unittest import mock
 
 import numpy as np
 import pytest
-from helpers import write_volume
+from helpers import INTENSITY, write_volume
 
 from emdiffuse.config import Dataset, Restoration, Sampler
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.decision.in_project import ProjectRequest, decision_provenance
 from emdiffuse.restoration.planning import dependencies
 from emdiffuse.restoration.planning.planner import make_plan
-from emdiffuse.stores.facts import CalibrationMetadata
+from emdiffuse.stores.facts import CalibrationMetadata, RealSlices
 from emdiffuse.stores.intensity import Intensity
 from emdiffuse.stores.placement import GridStep, Placement, VoxelGrid
 from emdiffuse.stores.provenance import stage_provenance
@@ -50,14 +50,21 @@ def ranges(third=None):
 
 
 @pytest.fixture(scope="module")
-def digests(tmp_path_factory, specimen):
-    """Return the digests of a plan after some changes, each of which names a record and its new fields."""
+def planned(tmp_path_factory, specimen):
+    """A plan that puts three slices into each gap, and its input."""
     path = tmp_path_factory.mktemp("digests") / "a.ome.zarr"
     write_volume(path, specimen[:60, :16, :16], (40, 10, 10))
     volume = open_volume(path)
     plan = make_plan(
         path, model_folder("linear"), Restoration(dataset="a", model="m"), path.parent / "plan.json"
     )
+    return plan, volume
+
+
+@pytest.fixture(scope="module")
+def digests(planned):
+    """Return the digests of a plan after some changes, each of which names a record and its new fields."""
+    plan, volume = planned
     usual = {
         "volume": {"tissue_mask": mask()},
         "facts": {"placement": alignment()},
@@ -92,6 +99,7 @@ def digests(tmp_path_factory, specimen):
 
 OF_ONE_SLICE = {
     "pixels": {"pixels": "other"},
+    "no shift": {"facts": {"placement": alignment(shift=0.0)}},
     "tissue": {"volume": {"tissue_mask": mask(False)}},
     "shift": {"facts": {"placement": alignment(shift=2.0)}},
     "bend": {"facts": {"placement": alignment(bend=1.0)}},
@@ -116,6 +124,9 @@ OF_ALL_SLICES = {
     "contrast": {"intensity": {"invert": True}},
     "cells of the mask": {"volume": {"tissue_mask": mask(cell=(1, 32, 32))}},
     "trust": {"plan": {"trust": 0.5}},
+    "real slices": {"result": {"real_slices": RealSlices(model="n", estimator="", weights="", hash="")}},
+    "low end of the result": {"result": {"intensity": Intensity(**INTENSITY | {"low": 30.0})}},
+    "high end of the result": {"result": {"intensity": Intensity(**INTENSITY | {"high": 220.0})}},
     "any other field": {"plan": {"cubic": True}},
 }
 
@@ -133,6 +144,94 @@ def test_each_setting_changes_every_digest(digests, name):
 
 def test_fields_that_change_no_voxel_change_no_digest(digests):
     assert digests(plan={"reliable": 0.123, "skipped": 0.5, "memory_mb": {"restore": 1}}) == digests()
+
+
+def test_ranges_count_only_where_the_plan_uses_them(digests):
+    unmatched = {"plan": {"matched_ranges": False}}
+    assert digests(**unmatched) == digests(**unmatched, intensity={"matched": ranges(220.0)})
+    before, after = (
+        digests(**unmatched, intensity=dict(zip(("lows", "highs"), ranges(third), strict=True)))
+        for third in (None, 220.0)
+    )
+    assert before[0] != after[0] and before[1:] == after[1:]
+    assert digests(intensity={"steady": None}) == digests()
+
+
+def test_only_the_last_alignment_counts_and_only_for_moved_slices(digests):
+    unmoved = alignment(shift=0.0)
+    assert digests(facts={"placement": unmoved}) == digests(facts={"placement": unmoved.but(steps=())})
+    cropped = alignment().but(steps=(GridStep(shape=SHAPE), *alignment().steps))
+    assert digests(facts={"placement": cropped}) == digests()
+    assert digests(facts={"placement": alignment(2.0, 1.0)}) != digests(
+        facts={"placement": alignment(1.0, 1.0)}
+    )
+
+
+def test_verdicts_on_one_thick_slice_change_no_distant_digest(digests):
+    thick = {"thickness": Fraction(1), "offsets": ()}
+    first = per_slice(0.0, 1.0)
+    before = digests(plan=thick | {"trust": 0.0, "denoiser": None})
+    after = digests(plan=thick | {"trust": first, "denoised": first})
+    assert before[0] != after[0] and before[1:] == after[1:]
+
+
+def test_spacing_counts_unless_the_slices_have_their_own_positions(digests):
+    other = {"factor": Fraction(401, 100)}
+    assert digests(result=other) == digests()
+    assert set(digests(plan={"offsets": ()}, result=other)).isdisjoint(digests(plan={"offsets": ()}))
+
+
+def test_mask_of_deep_cells_concerns_the_slices_in_each_cell(digests):
+    cells = np.ones((2, 1, 1), bool)
+    before, after = (
+        digests(volume={"tissue_mask": TissueMask(each, (30, 16, 16), OTHER)})
+        for each in (cells, cells * np.reshape([True, False], (2, 1, 1)))
+    )
+    assert [old == new for old, new in zip(before, after, strict=True)] == [True, False, False, False]
+
+
+def test_digest_ends_exactly_where_the_context_does(planned):
+    """The second slab fills the gaps between the slices 16 and 32, and the last one has 45 slices."""
+    plan, volume = planned
+
+    def changed_slabs(z):
+        inverted = tuple(float(each == z) for each in range(SHAPE[0]))
+        before, after = (
+            dependencies.slab_digests(each, volume, 64).values for each in (plan, plan.but(inverted=inverted))
+        )
+        return [slab for slab in range(4) if before[slab] != after[slab]]
+
+    assert [changed_slabs(z) for z in (7, 8, 40, 41, 59)] == [[0], [0, 1], [1, 2, 3], [2, 3], [3]]
+
+
+IMAGES = {"images": True, "shape": SHAPE}
+NETWORK_SLICES = {
+    "two slices on each side of a gap": ({}, range(81, 100), (19, 26)),
+    "first slice of the next gap": ({}, range(81, 101), (19, 27)),
+    "missing slices are passed over": ({"missing": (19, 26)}, range(81, 100), (18, 27)),
+    "beginning": ({}, range(4), (0, 2)),
+    "thick slices": ({"thickness": Fraction(1)}, range(80, 100), (17, 27)),
+    "trusted thick slices": ({"thickness": Fraction(1), "trust": 0.5}, range(80, 100), (17, 27)),
+    "images": (IMAGES, range(20, 25), (20, 24)),
+    "missing images": (IMAGES | {"missing": (19, 20, 24)}, range(20, 25), (18, 25)),
+    "images with their neighbours": (IMAGES | {"context": 1, "missing": (25,)}, range(20, 25), (19, 26)),
+}
+"""Fields of a plan, some output slices, and the first and the last input slice that the network sees."""
+
+
+@pytest.mark.parametrize("name", NETWORK_SLICES)
+def test_context_adds_a_margin_to_the_slices_that_the_network_sees(planned, name):
+    fields, slab, (first, last) = NETWORK_SLICES[name]
+    plan, volume = planned
+    volume = replace(volume, facts=volume.facts.but(missing=fields.get("missing", ())))
+    # Denoising reaches 3 slices. Flicker reaches 2 medians of 2 more, or by cell one of them and 6 slices.
+    for by_cell, margin in ((False, 7), (True, 11)):
+        context = dependencies.slab_context(plan.but(**fields, by_cell=by_cell), volume, slab)
+        assert context == range(first - margin, last + margin + 1)
+
+
+def test_every_field_with_a_value_for_each_slice_is_found():
+    assert set(dependencies.PER_SLICE_FIELDS) == {"denoised", "replaced", "trust", "inverted"}
 
 
 REQUEST = ProjectRequest(dataset=Dataset(source="a.tif"))

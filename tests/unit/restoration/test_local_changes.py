@@ -31,16 +31,14 @@ from emdiffuse.registration.register import register
 from emdiffuse.registration.stacks import measuring
 from emdiffuse.restoration.output.stitch import pyramid, stitch
 from emdiffuse.restoration.output.written import describe_kept
-from emdiffuse.restoration.planning import dependencies
 from emdiffuse.restoration.planning.plan import kept_slabs, read_plan
 from emdiffuse.restoration.planning.planner import make_plan
 from emdiffuse.restoration.running.engine import Engine
 from emdiffuse.restoration.running.worker import restore
 from emdiffuse.runtime import journal
-from emdiffuse.runtime.errors import DataError, OutputError, ReplacedError
+from emdiffuse.runtime.errors import DataError, OutputError
 from emdiffuse.stores import array, cells, record
 from emdiffuse.stores.array import Array
-from emdiffuse.stores.digests import DIGESTS_ATTRIBUTE
 from emdiffuse.stores.provenance import discard_provenance
 from emdiffuse.stores.volume import open_volume
 
@@ -372,14 +370,6 @@ def test_workers_share_the_remaining_tiles_evenly(project):
     assert sum(tiles) < 40 and min(tiles) > 0.5 * max(tiles)
 
 
-def test_the_log_says_why_nothing_is_kept(project, caplog):
-    project.sampler = {"even": True}
-    with caplog.at_level(logging.INFO, "emdiffuse"):
-        assert kept_slabs(project.plan()) == []
-    assert "all is restored again, because the sampler changed" in caplog.text
-    assert project.shards() == {}
-
-
 def test_a_kill_at_any_step_of_planning_keeps_labels_and_slabs_and_never_looks_finished(project, tmp_path):
     labels = project.add_labels()
     earlier = content(project.store)
@@ -402,63 +392,6 @@ def test_a_kill_at_any_step_of_planning_keeps_labels_and_slabs_and_never_looks_f
     project.run()
     assert 10 < changes < 900 and kept and labels.exists()
     project.require_like_new()
-
-
-def test_labels_outlast_a_second_change_during_an_unfinished_run(project):
-    labels = project.add_labels()
-    project.append(3).plan()
-    project.append(3).plan()
-    project.sampler = {"even": True}
-    project.append(3).run()
-    assert labels.exists()
-
-
-def test_labels_prevent_a_shorter_volume(project):
-    project.add_labels()
-    before = content(project.store)
-    project.shorten(3)
-    with pytest.raises(OutputError, match="labels: emdiffuse did not write this"):
-        project.plan()
-    assert content(project.store) == before
-
-
-def test_a_late_worker_of_the_earlier_plan_writes_nothing(project):
-    finest = Array(project.store / "restored/0")
-    coarser = Array(project.store / "restored/1")
-    project.without = (2,)
-    project.plan()
-    for level in (finest, coarser):
-        with pytest.raises(ReplacedError):
-            level[level.box((0, 0, 0))] = np.zeros((), np.uint8)
-        assert not level.exists((0, 0, 0))
-
-
-def test_a_result_without_digests_stays_until_its_first_change(project, caplog):
-    for metadata in project.store.parent.glob("*.ome.zarr/**/0/zarr.json"):
-        record = json.loads(metadata.read_bytes())
-        record["attributes"].pop(DIGESTS_ATTRIBUTE, None)
-        metadata.write_text(json.dumps(record))
-    before = project.shards()
-    project.run()
-    assert project.shards() == before
-    project.without = (50,)
-    with caplog.at_level(logging.INFO, "emdiffuse"):
-        assert kept_slabs(project.run()) == []
-    assert "does not record what it was computed from" in caplog.text
-    project.require_like_new()
-
-
-def test_an_upgrade_redoes_nothing_until_the_first_change(project, caplog):
-    before = project.shards()
-    with (
-        mock.patch.object(dependencies, "current_build_digest", lambda: "99"),
-        caplog.at_level(logging.INFO, "emdiffuse"),
-    ):
-        project.run()
-        assert project.shards() == before
-        project.without = (50,)
-        assert kept_slabs(project.plan()) == []
-    assert "because the version of emdiffuse changed" in caplog.text
 
 
 def convert_counting(project: Project) -> tuple[int, int, int]:
@@ -507,22 +440,6 @@ def test_only_the_slices_around_a_change_are_measured_again(tmp_path):
     volume = open_volume(project.acquired)
     anew = record.LazyCellStatistics(volume.array, volume.valid, volume.facts.missing, record.CellCache())
     np.testing.assert_array_equal(record.cell_statistics(volume).read(range(134)), anew.read(range(134)))
-
-
-def test_one_slice_with_other_verdicts_changes_no_distant_digest(tmp_path):
-    # Slices that are 5 pixels thick straddle the borders of the slabs.
-    project = Project(tmp_path, model_folder("vemdiffuse"), thickness=1.0, spacing=50.0).append(70)
-    plan = project.plan()
-    volume = open_volume(project.acquired)
-
-    def digests(**verdicts) -> tuple[str, ...]:
-        return dependencies.slab_digests(plan.but(**verdicts), volume, 64).values
-
-    only_first = (1.0, *[0.0] * 69)
-    before = digests(trust=0.0, denoiser=None)
-    after = digests(trust=only_first, denoiser="emdiffuse-n", denoised=only_first)
-    assert before[0] != after[0]
-    assert before[1:] == after[1:]
 
 
 def test_the_log_names_a_correction_that_depends_on_the_whole_stack(tmp_path, caplog):
@@ -584,7 +501,3 @@ def test_alignment_repeats_only_the_stretches_and_shards_that_changed(tmp_path):
     assert ours == theirs
     ours, theirs = ((tmp_path / name / "a.quality.json").read_text() for name in ("results", "new"))
     assert ours == theirs
-
-
-def test_every_field_with_a_value_for_each_slice_is_found():
-    assert {"denoised", "replaced", "trust"} <= set(dependencies.PER_SLICE_FIELDS)

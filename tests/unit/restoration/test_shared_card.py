@@ -8,7 +8,7 @@ import numpy as np
 import psutil
 import pytest
 from helpers import write_volume
-from restoring import settings, volumes
+from restoring import plan_in_small_shards, settings, shard_files, volumes
 from sharing_a_card import load_exclusively, load_in_any_process
 
 from benchmarks.support.simulated_gpus import simulated
@@ -64,6 +64,39 @@ def test_voxels_and_progress_are_those_of_one_process(alone, tmp_path, monkeypat
     assert max(shares) == 1 and shares.count(1) <= 2
     assert (launches < 0.7 * alone[2]) == is_shared
     assert ("busy or unavailable" in caplog.text) != is_shared
+
+
+@pytest.mark.parametrize("finished_shards", [0, 1, 2])
+def test_job_writes_the_shards_that_a_helper_has_left(tmp_path, monkeypatch, finished_shards):
+    values = np.random.default_rng(0).integers(40, 200, (9, 8, 12), np.uint8)
+    volume = write_volume(tmp_path / "a.ome.zarr", values, (159, 10, 10))
+    plan = plan_in_small_shards(volume, model_folder("linear"), tmp_path, steps=1, samples=1, texture=None)
+    lost = {}
+
+    class DyingHelper:
+        """Leaves only the first of its two shards, both or none, as if it had been killed."""
+
+        def __init__(self, work, advance):
+            reports = []
+            work(reports.append)
+            for file in shard_files(plan)[2 + finished_shards :]:
+                lost[file] = file.read_bytes()
+                file.unlink()
+            self.reported = sum(reports) * finished_shards / 2
+            advance(self.reported)
+
+        def wait(self):
+            pass
+
+        close = wait
+
+    monkeypatch.setattr(worker, "HelperProcess", DyingHelper)
+    monkeypatch.setattr(worker.Engine, "copies_that_fit", lambda engine, plan: 2)
+    advances = []
+    monkeypatch.setattr(worker.Progress, "advance", lambda tracker, units: advances.append(units))
+    worker.restore(plan, 1, 1, "cpu", processes=2)
+    assert len(lost) == 2 - finished_shards and {file: file.read_bytes() for file in lost} == lost
+    assert all(file.exists() for file in shard_files(plan)) and sum(advances) == pytest.approx(4)
 
 
 @pytest.mark.slow

@@ -1,6 +1,9 @@
 """The chain of hashes: it depends on every setting that can change a voxel, and nothing else."""
 
+import hashlib
 import json
+import logging
+from pathlib import Path
 
 import numpy as np
 import pytest
@@ -14,14 +17,21 @@ from emdiffuse.config.augmentation import ScanNoise
 from emdiffuse.config.models import MeanNetwork
 from emdiffuse.config.settings import Section, added_field, parse
 from emdiffuse.restoration.planning.planner import chain_from_settings, draft_plan
-from emdiffuse.runtime.errors import StoreError
+from emdiffuse.runtime.errors import ReplacedError, StoreError
 from emdiffuse.stores.provenance import (
     Provenance,
     SourceFile,
+    backup_path,
+    digest,
+    discard_provenance,
+    metadata_file,
     raw_provenance,
     read_provenance,
     remove_with_backup,
+    restore_from_backup,
+    reusable_store,
     reuse_if_current,
+    sources_as_json,
     stage_provenance,
     write_with_backup,
 )
@@ -114,6 +124,108 @@ def test_hash_depends_on_content_and_order_but_not_on_names_or_paths():
     assert len({stage_provenance("train", "", {}, link).hash for link in links}) == 2
 
 
+def test_stored_hashes_follow_from_sorted_json():
+    assert digest({"b": 1, "a": [2]}, None) == hashlib.sha256(b'[{"a": [2], "b": 1}, null]').hexdigest()[:32]
+    assert digest(Tiling()) == digest(json.loads(Tiling().model_dump_json()))
+
+
+def test_raw_files_are_identified_by_their_names_below_their_common_folder():
+    def provenance(*paths):
+        return raw_provenance(
+            [SourceFile(path=str(path), sha256=f"{n}" * 64) for n, path in enumerate(paths)]
+        )
+
+    assert provenance("scans/a.tif").settings == {"sha256": "0" * 64}
+    pair = provenance("scans/noisy/a.tif", "scans/clean/b.tif")
+    assert pair.settings == {"sha256": digest([["noisy/a.tif", "0" * 64], ["clean/b.tif", "1" * 64]])}
+    assert provenance(Path.cwd() / "scans/noisy/a.tif", "scans/clean/b.tif") == pair
+    assert (pair.name, provenance().name) == ("a.tif and 1 more", "nothing")
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "overlap"),
+    [
+        ({}, {}, True),
+        ({}, raw_file("other"), False),
+        ({"pages": (0, 1)}, {}, True),
+        ({"pages": (0, 1)}, {"pages": (1, 2)}, True),
+        ({"pages": (0, 1)}, {"pages": (2, 3)}, False),
+        ({"crop": {"z": (0, 4)}}, {"crop": {"z": (3, 8)}}, True),
+        ({"crop": {"z": (0, 4)}}, {"crop": {"z": (4, 8)}}, False),
+    ],
+)
+def test_sources_overlap_unless_their_content_pages_or_crops_differ(first, second, overlap):
+    one, other = (SourceFile.model_validate(raw_file("a") | fields) for fields in (first, second))
+    assert one.overlaps(other) is other.overlaps(one) is overlap
+
+
+@pytest.mark.parametrize(("key", "least"), [("bytes", 0), ("kept_every", 2), ("piece_bytes", 1)])
+def test_source_records_only_the_numbers_that_it_has(key, least):
+    assert sources_as_json([SourceFile(**raw_file("a"), **{key: least})]) == [raw_file("a") | {key: least}]
+    with pytest.raises(ValidationError):
+        SourceFile(**raw_file("a"), **{key: least - 1})
+
+
+def test_chain_is_described_with_one_indented_line_for_each_stage():
+    raw = stage_provenance("raw", "a.tif", {"fits": "x" * 60, "long": "y" * 61})
+    acquired = stage_provenance("acquire", "a", {"size": [1, None]}, raw)
+    model = stage_provenance("model", "m", {})
+    restored = stage_provenance("restore", "a by m", {}, acquired, model)
+    assert restored.describe().splitlines() == [
+        f"{restored.hash[:12]}  restore a by m",
+        f"    {acquired.hash[:12]}  acquire a  (size [1, null])",
+        f"        {raw.hash[:12]}  raw a.tif  (fits {'x' * 60}, long {'y' * 57}...)",
+        f"    {model.hash[:12]}  model m",
+    ]
+
+
+def test_restored_record_takes_the_present_names(tmp_path):
+    file = tmp_path / "check.json"
+    made, renamed = (stage_provenance("check", name, {}) for name in "ab")
+    assert restore_from_backup(file, made) is None
+    write_with_backup(file, {"made": made.model_dump(mode="json"), "dataset": "a", "score": 3})
+    written = file.stat().st_ino
+    assert restore_from_backup(file, made, dataset="a")["score"] == 3 and file.stat().st_ino == written
+    for provenance, dataset in ((made, "b"), (renamed, "b")):
+        expected = {"made": provenance.model_dump(mode="json"), "dataset": dataset, "score": 3}
+        assert restore_from_backup(file, provenance, dataset=dataset) == expected
+        assert [json.loads(each.read_bytes()) for each in (file, backup_path(file))] == [expected] * 2
+
+
+def test_discarded_store_keeps_the_attributes_of_users_but_is_not_reused(tmp_path):
+    file = tmp_path / "zarr.json"
+    made = stage_provenance("acquire", "a", {})
+    ours = {"node_type": "group", "attributes": {"emdiffuse": {"made": made.model_dump(mode="json")}}}
+    discard_provenance(file)
+    assert not list(tmp_path.iterdir())
+    (tmp_path / ".added.json").write_text(json.dumps({"attributes": {"note": "mine"}}), encoding="utf-8")
+    write_with_backup(file, ours)
+    assert sorted(path.name for path in tmp_path.iterdir()) == [".zarr.json.kept", "zarr.json"]
+    assert reusable_store(tmp_path) == tmp_path and metadata_file(tmp_path) == file
+
+    for _ in range(2):
+        discard_provenance(file)
+    assert reusable_store(tmp_path) is None and not reuse_if_current(tmp_path, lambda: made)
+    assert metadata_file(tmp_path) == backup_path(file)
+    write_with_backup(file, ours)
+    assert json.loads(file.read_bytes())["attributes"] == ours["attributes"] | {"note": "mine"}
+
+
+def test_nothing_is_written_once_the_check_fails(tmp_path):
+    file = tmp_path / "a.json"
+
+    def fail_after_the_backup():
+        if backup_path(file).exists():
+            raise ReplacedError(file)
+
+    with pytest.raises(ZeroDivisionError):
+        write_with_backup(file, {}, check=lambda: 1 / 0)
+    assert not list(tmp_path.iterdir())
+    with pytest.raises(ReplacedError):
+        write_with_backup(file, {}, check=fail_after_the_backup)
+    assert not file.exists()
+
+
 def test_edited_provenance_is_refused():
     content = stage_provenance("acquire", "a", {"size": 1}).model_dump(mode="json")
     assert Provenance.model_validate(content).hash == content["hash"]
@@ -121,7 +233,8 @@ def test_edited_provenance_is_refused():
         Provenance.model_validate({**content, "settings": {"size": 2}})
 
 
-def test_kept_metadata_are_restored_only_if_current(tmp_path):
+def test_kept_metadata_are_restored_only_if_current(tmp_path, caplog):
+    caplog.set_level(logging.INFO, "emdiffuse")
     made, other = (stage_provenance("acquire", "a", {"size": size}) for size in (1, 2))
     assert not reuse_if_current(tmp_path, lambda: pytest.fail("nothing is there to be compared with"))
     metadata = {"node_type": "group", "attributes": {"emdiffuse": {"made": made.model_dump(mode="json")}}}
@@ -129,6 +242,7 @@ def test_kept_metadata_are_restored_only_if_current(tmp_path):
     (tmp_path / "zarr.json").unlink()  # as Snakemake does before a job
     assert not reuse_if_current(tmp_path, lambda: other) and not (tmp_path / "zarr.json").exists()
     assert reuse_if_current(tmp_path, lambda: made)
+    assert [message.rpartition("; ")[2] for message in caplog.messages] == ["recomputing it", "nothing to do"]
     assert json.loads((tmp_path / "zarr.json").read_text()) == metadata
     remove_with_backup(tmp_path / "zarr.json")
     assert not reuse_if_current(tmp_path, lambda: made)
