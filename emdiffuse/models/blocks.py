@@ -1,4 +1,8 @@
-"""Fill the gaps of a small block in memory, without tiles and without the corrections of a restoration."""
+"""Compute the slices between the measured slices of a small volume, in memory.
+
+Unlike a full restoration, this uses no tiles and applies no corrections. A *gap* is the space between two
+adjacent measured ("real") slices; a `SliceGrid` says which output slices lie in each gap.
+"""
 
 from __future__ import annotations
 
@@ -19,13 +23,14 @@ from emdiffuse.models.inference import RestorationModel
 def restore_block(folder: Path, slices: NDArray[np.float32], grid: SliceGrid) -> NDArray[np.float32]:
     """Fill the gaps between slices (z, y, x) with the posterior mean of the native model in `folder`.
 
-    The slices and the result are in network units.
+    A native model is one of emdiffuse's own architecture, which gives this mean in one evaluation. The
+    intensities of the slices and of the result are scaled to [-1, 1].
     """
     model = RestorationModel.load(folder)
     _, height, width = slices.shape
     assert isinstance(model.process, NativeProcess) and isinstance(model.network, NativeNetwork)
     stride = model.network.stride
-    padding = [(0, 0), (0, -height % stride), (0, -width % stride)]
+    padding = [(0, 0), (0, -height % stride), (0, -width % stride)]  # up to multiples of the stride
     padded = torch.from_numpy(np.pad(slices, padding, "edge"))
 
     # Start with the nearest real slice everywhere, then replace the generated slices.
@@ -34,7 +39,7 @@ def restore_block(folder: Path, slices: NDArray[np.float32], grid: SliceGrid) ->
         if not grid.generated(gap):
             continue
         batch = Batch.of_gaps(
-            padded[None, grid.around(gap)],
+            padded[None, grid.around(gap)],  # (1, 4, y, x): two real slices on each side of the gap
             torch.from_numpy(grid.positions(gap)),
             factor=float(grid.width(gap)),
             thickness=float(grid.relative_thickness(gap)),

@@ -111,6 +111,7 @@ def _results_section(description: ModelDescription, metrics: dict[str, Any] | No
     if metrics is None:
         return "Not measured here: the weights were imported."
     history = metrics["history"]
+    # The outlook is the final assessment of the training run; it names the step whose weights were kept.
     outlook = metrics.get("outlook") or {}
     kept = next((entry for entry in history if entry["step"] == outlook.get("kept_step")), None)
     if "validation_psnr" in history[-1]:
@@ -126,7 +127,10 @@ def _results_section(description: ModelDescription, metrics: dict[str, Any] | No
 
 
 def _score_table(description: ModelDescription, best: dict[str, float], initial: dict[str, float]) -> str:
-    """Return the caption and the table of a validation against clean images."""
+    """Return the caption and the table of a validation against clean images.
+
+    `best` and `initial` are the validation results of the weights that were kept, and the first of the run.
+    """
     baseline = "linear interpolation" if description.fills_gaps else "the (enlarged) input"
     entries = {"this model": best}
     if initial["step"] == 0:
@@ -134,7 +138,8 @@ def _score_table(description: ModelDescription, best: dict[str, float], initial:
     text = "On held-out patches of its datasets:\n\n| | PSNR (dB) | SSIM |\n| --- | --- | --- |\n"
     for name, entry in entries.items():
         text += f"| {name} | {entry['validation_psnr']:.2f} | {entry['validation_ssim']:.3f} |\n"
-    # infinite if an earlier version validated only on pairs of identical images
+    # The "plain" scores are those of the baseline. Its PSNR is infinite if an earlier version validated only
+    # on pairs of identical images.
     return f"{text}| {baseline} | {best['plain_psnr'] or inf:.2f} | {best['plain_ssim']:.3f} |"
 
 

@@ -33,7 +33,10 @@ class TorchBuild(NamedTuple):
     newest: ComputeCapability
 
 
-TORCH_BUILDS = (TorchBuild("cu130", 580, (7, 5), (99, 0)), TorchBuild("cu126", 525, (5, 0), (9, 0)))
+TORCH_BUILDS = (
+    TorchBuild("cu130", driver=580, oldest=(7, 5), newest=(99, 0)),  # no upper limit
+    TorchBuild("cu126", driver=525, oldest=(5, 0), newest=(9, 0)),
+)
 """The builds that can be recommended, in the order of preference."""
 
 
@@ -59,13 +62,15 @@ class GpuInfo(NamedTuple):
         if not builds:
             return "no build of PyTorch supports it any longer, so use another GPU"
 
-        # Prefer a build that the present driver supports.
+        # Prefer a build that the present driver supports. An unknown driver is assumed to be recent enough.
         driver = int(self.driver.partition(".")[0] or TORCH_BUILDS[0].driver)
         build = next((option for option in builds if option.driver <= driver), builds[-1])
         packages = "torch torchvision" if find_spec("torchvision") else "torch"
         index = f"https://download.pytorch.org/whl/{build.name}"
         command = f"pip install --force-reinstall {packages} --index-url {index}"
         install = f"install the build {build.name} with `{command}`"
+
+        # Advise to update the driver, to install the build, or both.
         is_installed = build.name == f"cu{installed_cuda}".replace(".", "")
         if driver < build.driver:
             update = f"have the driver updated to {build.driver} or later"

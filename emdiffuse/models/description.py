@@ -1,14 +1,24 @@
-"""The description of a model, ``model.json``: a typed record, read strictly and without loading a network.
+"""The description of a model, ``model.json``: read and validated without loading a network.
+
+Terms:
+
+* A *native* network gives the posterior mean in one evaluation. The *published* networks, those of the
+  EMDiffuse paper, can only draw samples. A *shipped* model is one that comes with the package.
+* A *gap* is the space between two measured slices, which a volume model fills. The anisotropy *factor* is the
+  slice spacing divided by the pixel size.
+* A `Sampler` holds the user's settings for running a model. It is *resolved* once the model's defaults are
+  filled in. Its `texture` is the fraction of a sample's deviation from the mean that is added to the mean.
 
 Conventions
 -----------
-* A model is a folder with ``model.safetensors`` (the weights) and ``model.json`` (this record: everything
+* A model is a folder with ``model.safetensors`` (the weights) and ``model.json`` (the description: everything
   needed to rebuild and run the network). `models.networks.weights` writes them.
 * A long list of training files is kept beside it, in ``sources.json``, which is read only where it is needed:
   see `training_sources`.
-* The record is checked as strictly as the configuration, including sizes, before anything is allocated: an
-  edited or foreign file is refused in one sentence.
-* The kind of network is determined only from the record (`ModelDescription.native`).
+* The description is checked as strictly as the configuration, including sizes, before anything is allocated:
+  an edited or foreign file is refused in one sentence.
+* The kind of network is determined only from the description (`ModelDescription.native`).
+* A field that is declared with `added_field` is written and hashed only if it differs from its default.
 """
 
 from __future__ import annotations
@@ -83,11 +93,12 @@ CURRENT_REVISION = 2
 """The `ModelDescription.revision` of new models."""
 
 SLICE_CORRECTION_KEYS: dict[str, Any] = {"corrects_slices": True, "noise": None, "denoiser": "emdiffuse-n@4"}
-"""Keys of the description of a volume model that was trained on disturbed slices."""
+"""Keys of the description of a volume model that was trained with simulated noise, flicker and warps."""
 
 UNHASHED_KEYS = {"format", "name", "factors", "objective", "sampler", "training", "augmentation", "sources"}
 UNHASHED_KEYS |= {"emdiffuse", "made", "pixels", "noise", "input_noise", "shortfall"}
-"""Keys of a description that change no voxel; a restoration records its sampler itself."""
+"""Keys that are left out of a model's hash, because they do not affect the restored voxels. The default
+sampler is among them, as each restoration records the sampler that it uses."""
 
 
 class ModelDescription(Record):
@@ -212,7 +223,8 @@ class ModelDescription(Record):
         """Whether a denoiser was trained on the noise of recorded scans, in their own direction."""
         if self.input_noise or self.learned_from:
             return True
-        # Not every such model has recorded its `input_noise`.
+        # Not every such model has recorded its `input_noise`, so look at the settings of its training: it
+        # was trained on recorded scans if the images were never transposed, and no noise was simulated.
         training: dict[str, Any] = self.made.settings if self.made else {}
         augmentation = training.get("augmentation", {})
         has_simulated_noise = "examples" in training or "scan_noise" in augmentation
@@ -229,7 +241,7 @@ class ModelDescription(Record):
     def interpolates(self, factor: Fraction | float, sampler: Sampler) -> bool:
         """Return whether the gaps are so narrow that interpolation is used, alone or with the network.
 
-        It is not used if the sampler asks for texture.
+        Interpolation is not used if the sampler asks for texture or sharpening.
         """
         exact = Fraction(factor).limit_denominator(1000)
         wants_texture = bool(sampler.texture or sampler.sharpen)
@@ -264,7 +276,7 @@ class ModelDescription(Record):
 
     @property
     def context(self) -> int:
-        """Number of neighbouring slices on each side that it sees beside an image."""
+        """Number of neighbouring slices on each side that the network gets with an image."""
         return 1 if isinstance(self.network, NativeSpec) and self.network.conditions == 3 else 0
 
     def resolve(self, sampler: Sampler) -> Sampler:
@@ -274,7 +286,7 @@ class ModelDescription(Record):
         """
         self._require_supported(sampler)
         name = sampler.name or self.sampler.name
-        if self.has_reverse_process:  # it has only one method
+        if self.has_reverse_process:  # such a model has only one sampling method
             name = self.sampler.name
         steps = sampler.steps or self._default_steps(sampler, name)
         texture = self._texture_fraction(sampler, steps)
@@ -283,6 +295,8 @@ class ModelDescription(Record):
             resolved = resolved.but(samples=1)
         if sampler.samples > 1:  # their spread is the uncertainty
             resolved = resolved.but(uncertainty=False)
+        # Empty regions, such as resin, are only marked if the result is a smooth mean. Otherwise they get the
+        # plain estimate, which is an interpolation or average without generated detail.
         if sampler.empty is None:
             has_grain = bool(texture or sampler.sharpen)
             is_smooth = self.native and not self.fills_gaps and not has_grain
@@ -367,10 +381,10 @@ class ModelDescription(Record):
     def calls(self, sampler: Sampler) -> int:
         """Return the number of network evaluations per tile."""
         resolved = self.resolve(sampler)
-        trajectories = self.samples_drawn(resolved) + bool(resolved.sharpen)
-        return _evaluations_per_sample(resolved) * trajectories + resolved.ensemble * self.gives_mean(
-            resolved
-        )
+        sampler_runs = self.samples_drawn(resolved) + bool(resolved.sharpen)  # sharpening takes one run
+        sampling_calls = _evaluations_per_sample(resolved) * sampler_runs
+        mean_calls = resolved.ensemble if self.gives_mean(resolved) else 0
+        return sampling_calls + mean_calls
 
     def estimator(self, sampler: Sampler) -> str:
         """Describe the estimate that a sampler produces, for reports and metadata."""
@@ -476,7 +490,7 @@ class ModelDescription(Record):
 
 
 def _evaluations_per_sample(resolved: Sampler) -> int:
-    """Return the number of network evaluations for one sample; Heun's method needs one at the last level."""
+    """Return the network evaluations per sample; Heun's method needs two per step, but one in the last."""
     steps = resolved.steps or 1
     return 2 * steps - 1 if resolved.name == "heun" else steps
 
@@ -525,7 +539,7 @@ def training_sources(directory: PathLike) -> tuple[SourceFile, ...]:
 
 
 def weights_hash(directory: PathLike) -> str:
-    """Return the SHA-256 of a model's weights; those of a shipped model must match its table."""
+    """Return the SHA-256 of a model's weights; for a shipped model, verify it against the listed one."""
     path = model_file(directory, WEIGHTS_FILE)
     shipped = shipped_file(directory, WEIGHTS_FILE)
     return verified_sha256(path, shipped.sha256 if shipped else None)
@@ -545,6 +559,7 @@ def verified_sha256(path: Path, expected: str | None) -> str:
 
 @lru_cache(8)  # a run asks about ten times
 def _installed_sha256(path: Path, _modified: int) -> str:
+    """Return the cached checksum of a file; its modification time only serves as part of the cache key."""
     return file_sha256(path)
 
 

@@ -4,9 +4,9 @@ Conventions
 -----------
 * A GPU is used only if the installed PyTorch has kernels for its generation ("compute capability").
 * One thread at a time runs networks on a GPU (`device_lock`).
-* An Apple GPU runs only networks (`RestorationModel.working_device`): two threads that use it at once crash
-  the process (PyTorch issue 197805), and it has no float64.
-* Sizes are in bytes. Free memory includes the reserve of PyTorch's allocator.
+* On an Apple GPU, only the networks run; all other work stays on the CPU (`RestorationModel.working_device`).
+  Two threads that use such a GPU at once crash the process (PyTorch issue 197805), and it has no float64.
+* Sizes are in bytes. Free memory includes what PyTorch's allocator has reserved but does not use.
 """
 
 from __future__ import annotations
@@ -123,6 +123,8 @@ def _unusable_gpu_message(card: GpuInfo) -> str:
 
 def explain_unusable_gpu(number: int) -> str | None:
     """Explain why PyTorch cannot use an NVIDIA GPU, and how to fix it; return None if it can."""
+    # PyTorch lists its kernels by names such as "sm_86", which is machine code for compute capability 8.6,
+    # and "compute_90", which is intermediate code for 9.0.
     architectures = [
         re.fullmatch(r"(sm|compute)_(\d+)(\d)[a-z]*", name) for name in torch.cuda.get_arch_list()
     ]

@@ -20,6 +20,8 @@ from safetensors import SafetensorError, safe_open
 
 from emdiffuse.runtime.errors import ModelError
 
+LENGTH_FIELD_BYTES = 8
+"""Size of the number at the start of a file that gives the length of its header."""
 EXPONENT_MASKS = {"F16": ("<u2", 0x7C00), "BF16": ("<u2", 0x7F80), "F32": ("<u4", 0x7F800000)}
 """For each type, the integer type of its bits, and the mask of the exponent."""
 BUFFER_TYPES = ("BOOL", "U8", "I8", "I16", "I32", "I64")
@@ -28,13 +30,13 @@ BUFFER_TYPES = ("BOOL", "U8", "I8", "I16", "I32", "I64")
 
 def require_finite_weights(path: Path, buffers: bool = False) -> None:
     """Refuse non-finite weights or an unsupported type; with `buffers`, counters and masks are accepted."""
-    # which validates the header
+    # `safe_open` is called only to validate the header, which is then parsed here.
     with (
         translate_read_errors(path),
         path.open("rb") as file,
         safe_open(path, "np"),
     ):
-        header_length = int.from_bytes(file.read(8), "little")
+        header_length = int.from_bytes(file.read(LENGTH_FIELD_BYTES), "little")
         header = json.loads(file.read(header_length))
         header.pop("__metadata__", None)
         for name, entry in header.items():
@@ -42,9 +44,9 @@ def require_finite_weights(path: Path, buffers: bool = False) -> None:
             begin, end = entry["data_offsets"]
             if dtype in EXPONENT_MASKS:
                 integer_type, exponent_mask = EXPONENT_MASKS[dtype]
-                file.seek(8 + header_length + begin)
+                file.seek(LENGTH_FIELD_BYTES + header_length + begin)
                 bits = np.frombuffer(file.read(end - begin), integer_type)
-                if count := np.count_nonzero(bits & exponent_mask == exponent_mask):
+                if count := np.count_nonzero((bits & exponent_mask) == exponent_mask):
                     raise invalid_weight_error(
                         path, name, f"NaN or infinite in {count} of {len(bits)} values"
                     )

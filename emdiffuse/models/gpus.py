@@ -1,4 +1,8 @@
-"""Assign different GPUs to the restorations and training runs on a workstation."""
+"""Assign different GPUs to the restorations and training runs on a workstation.
+
+Each GPU has a number of *slots*, which are lock files in the temporary folder. A process holds one slot while
+it uses the GPU, so independent programs can see how busy each GPU is.
+"""
 
 from __future__ import annotations
 
@@ -22,8 +26,8 @@ SLOTS_PER_GPU = 16
 def claimed_devices(device: str, processes: int, worker: int = 1) -> Iterator[list[str]]:
     """Yield the device of each process; "auto" becomes a different GPU for each, if there are enough.
 
-    A worker, counted from 1, takes the GPU with the fewest workers, and among equals the one with its own
-    number, or the next.
+    Each process gets the GPU with the fewest workers. To break ties, the GPUs are tried in cyclic order,
+    beginning with the first for `worker` 1, with the second for worker 2, and so on.
     """
     usable = usable_gpus() if device == "auto" and torch.cuda.device_count() > 1 else []
     if len(usable) < processes:
@@ -43,9 +47,11 @@ def claimed_devices(device: str, processes: int, worker: int = 1) -> Iterator[li
 def _claim_gpu(numbers: list[int], locks: ExitStack) -> int:
     """Lock the first free worker slot of these GPUs, and return the number of its GPU."""
     visible = os.environ.get("CUDA_VISIBLE_DEVICES", "").replace("/", "_").split(",")
+    # Try slot 0 of all GPUs, then slot 1, and so on, which finds the least busy GPU.
     for slot, number in itertools.product(range(SLOTS_PER_GPU), numbers):
+        # PyTorch numbers only the visible GPUs, so name the lock after the identifier that all jobs share.
         name = visible[number] if number < len(visible) and visible[number] else number
-        with suppress(OSError):  # it is in use
+        with suppress(OSError):  # another process holds this slot
             locks.enter_context(
                 lock_file(Path(tempfile.gettempdir(), f"emdiffuse-gpu-{name}-{slot}"), "GPUs")
             )

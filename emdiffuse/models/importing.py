@@ -1,4 +1,7 @@
-"""Import models that were trained elsewhere: published checkpoints, and model folders."""
+"""Import models that were trained elsewhere: published checkpoints, and model folders.
+
+A *shipped* model is one that comes with the package. It has numbered versions, such as ``emdiffuse-n@3``.
+"""
 
 from __future__ import annotations
 
@@ -50,13 +53,14 @@ from emdiffuse.stores.provenance import Provenance, raw_provenance, stage_proven
 def import_model(model: PathLike, task: str, out: Path) -> None:
     """Import a ``.pth`` checkpoint or a model folder, writing its weights, description and card.
 
-    A folder that holds an earlier version of a shipped model keeps this version, unless another is given by
-    its number.
+    If `out` already holds an earlier version of the same shipped model, that version is kept, unless `model`
+    names another by its number.
     """
     reference = continued_model(model_ref(model), partial(_holds_model, out), out, "give `{}`")
     source = reference.folder
     if reference.is_shipped:
-        weights_hash(source)  # refuses a damaged installation, whose copy would pass for a lab's own model
+        # Verify the checksum. A copy of damaged weights would later be mistaken for the user's own model.
+        weights_hash(source)
     if source.is_dir() and restore_backup(
         out, lambda backup: is_copy(backup, source) and read_description(backup).task == task
     ):
@@ -65,7 +69,7 @@ def import_model(model: PathLike, task: str, out: Path) -> None:
 
     # Convert a published checkpoint.
     if not source.is_dir():
-        # the workflow reads this module, and must not wait for PyTorch
+        # Imported here, because the workflow imports this module and must not wait for PyTorch to load.
         from emdiffuse.models.networks.weights import import_published, save_model
 
         published, description = import_published(source, task)
@@ -112,7 +116,7 @@ def _shipped_saver(source: Path) -> Callable[..., None]:
 
 
 def _set_aside_other_model(out: Path, replaceable: Callable[[], bool]) -> None:
-    """Keep a copy of the model in a folder, unless it is damaged or may be replaced."""
+    """Save the existing model in `out` under another name, unless it is damaged or `replaceable`."""
     with suppress(ModelError, SafetensorError):
         if not replaceable():
             set_aside(out, partial(link_files, names=(CARD_FILE, *MODEL_FILES)))
@@ -150,14 +154,16 @@ def _holds_model(out: Path, source: Path) -> bool:
 
 
 def is_copy(folder: Path, source: Path) -> bool:
-    """Return whether a model was imported from another: they agree in all that can change a voxel.
+    """Return whether the model in `folder` was imported from `source`.
 
-    Weights that are missing or truncated are not compared. The backup of an import that is forced to run
-    again has none, but still identifies the version.
+    That is so if they agree in everything that affects the restored voxels. Missing or truncated weights are
+    not compared: when an import is forced to run again, its backup has no weights, but its description still
+    identifies the version.
     """
     copy = read_description(folder)
     original = _for_task(read_description(source), copy.task)
-    keys = {*ModelDescription.model_fields} - UNHASHED_KEYS | {"made"}
+    hashed_keys = {*ModelDescription.model_fields} - UNHASHED_KEYS
+    keys = hashed_keys | {"made"}  # "made" is the provenance
     if any(getattr(copy, key) != getattr(original, key) for key in keys):
         return False
     return not has_complete_weights(folder) or have_same_weights(folder, source)
@@ -169,10 +175,8 @@ def have_same_weights(folder: Path, source: Path, ignored: str | tuple[()] = ())
         safe_open(folder / WEIGHTS_FILE, "np") as copied,
         safe_open(model_file(source, WEIGHTS_FILE), "np") as reference,
     ):
-        names, reference_names = (
-            {name for name in keys if not name.startswith(ignored)}
-            for keys in (copied.keys(), reference.keys())
-        )
+        names = {name for name in copied.keys() if not name.startswith(ignored)}  # noqa: SIM118
+        reference_names = {name for name in reference.keys() if not name.startswith(ignored)}  # noqa: SIM118
         return names == reference_names and all(  # the copy may have another precision
             np.array_equal(copied.get_tensor(name), reference.get_tensor(name)) for name in names
         )

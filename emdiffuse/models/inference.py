@@ -1,5 +1,9 @@
 """A trained model, ready to restore: the network, its process, and the averaging of samples.
 
+A *process* defines how a network is called to get a mean or a sample. A *batch* holds the network's input,
+the *condition*: N noisy images, or the measured slices around N gaps in a volume. A result has the shape
+(N, D, H, W), with D restored slices for each. A *native* network is one of emdiffuse's own architecture.
+
 Conventions
 -----------
 * Images are scaled to [-1, 1]; see `core.batch` and `core.process` for batches and samples.
@@ -52,7 +56,8 @@ _MODEL_CACHE: ThreadSafeCache[RestorationModel] = ThreadSafeCache(3)
 class RestorationModel:
     """A trained network in eval mode, with its diffusion process and description.
 
-    `memory` is the total memory of its NVIDIA GPU in bytes, and 0 on other devices.
+    * memory: the total memory of its NVIDIA GPU in bytes, and 0 on other devices.
+    * uncertainty: the variance head, which predicts the error of the mean, if the network has one.
     """
 
     network: nn.Module
@@ -65,7 +70,7 @@ class RestorationModel:
     uncertainty: UncertaintyNetwork | None = None
 
     @classmethod
-    @torch.inference_mode(False)  # a denoiser is loaded in the middle of a restoration
+    @torch.inference_mode(False)  # a denoiser may be loaded during a restoration, in inference mode
     def load(cls, directory: Path, device: str = "cpu", precision: str = "auto") -> RestorationModel:
         """Open a model written by training or `import-weights`."""
         description = read_description(directory)
@@ -139,6 +144,8 @@ class RestorationModel:
     def _restore(
         self, batch: Batch, sampler: Sampler, white: SampleNoiseSource, mean: Tensor | None
     ) -> tuple[Tensor, Tensor]:
+        """Do the work of `restore`, with all tensors on the model's device."""
+        # Start from the posterior mean, sharpened if requested, and an uncertainty of zero.
         if mean is None and self.description.gives_mean(sampler):
             mean = self._mean(batch, sampler)
         restored = mean
@@ -151,6 +158,7 @@ class RestorationModel:
             drawn = (self._draw(batch, sampler, mean, partial(white, number)) for number in range(samples))
             first, average, deviation = _sample_statistics(drawn)
             if self.description.has_reverse_process:
+                # This process draws samples with a scaled spread, so undo that scaling.
                 deviation = deviation / SAMPLE_TEMPERATURE
             restored = average if restored is None else restored
             if sampler.texture:
@@ -162,7 +170,7 @@ class RestorationModel:
 
         # Blend the result with the scan.
         if sampler.strength != 1 and not self.description.fills_gaps:
-            scan = batch.condition[:, batch.condition.shape[1] // 2, None]
+            scan = batch.condition[:, batch.condition.shape[1] // 2, None]  # the middle channel
             deviation = uncertainty_at_strength(
                 deviation, scan - restored, sampler.strength, sampler.uncertainty
             )
@@ -190,7 +198,7 @@ class RestorationModel:
                 return self.process.run_later_steps(
                     self.network, batch.condition, mean, deviation, sampler, noise
                 )
-            time = sampler.sharpen if sharpen else 1.0
+            time = sampler.sharpen if sharpen else 1.0  # the noise level to start from; 1 is pure noise
             return sample_around_mean(self.uncertainty, batch, mean, sampler, white, time)
         if sharpen:
             assert isinstance(self.process, NativeProcess) and mean is not None
@@ -243,7 +251,11 @@ def uncertainty_at_strength(
 
 
 def _has_student(folder: Path) -> bool:
-    """Return whether a denoiser has shipped weights, for only those may be replaced by the student."""
+    """Return whether the student network may stand in for the denoiser in a folder.
+
+    The student (`neighbours.student`) is a small network for stacks. It may replace only a denoiser that has
+    the weights of a shipped one.
+    """
     shipped = (model_folder(version) for version in version_names("emdiffuse-n"))
     if folder.is_relative_to(SHIPPED_FOLDER):
         return True
@@ -262,5 +274,6 @@ def ensemble_mean(network: Callable[[Tensor], Tensor], images: Tensor, count: in
         rotated = torch.rot90(images, rotation, (-2, -1))
         values = network(rotated.flip(-1) if flip else rotated).float()
         report_evaluation()
+        # Undo the flip and the rotation.
         total += torch.rot90(values.flip(-1) if flip else values, -rotation, (-2, -1))
     return total / count if count > 1 else total

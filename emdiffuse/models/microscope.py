@@ -8,8 +8,9 @@ slice is scanned once: its noise does not average out. Each slice is disturbed o
 3. A *jump* of the brightness of the whole slice, and *flicker*, a smooth change of brightness within it.
 4. Gaussian *noise*, white or correlated between neighbouring pixels.
 
-Slices are (N, S, H, W): S slices of each of N volumes. `python -m benchmarks real_stacks` measures real
-stacks in the same terms.
+Slices are (N, S, H, W): S slices of each of N volumes. *Network units* are intensities scaled to [-1, 1].
+`Draws` gives random numbers whose first axis is N: ``draws.uniform()`` is (N,), and ``draws.normal(a, b)`` is
+(N, a, b). `python -m benchmarks real_stacks` measures real stacks in the same terms.
 """
 
 from __future__ import annotations
@@ -86,17 +87,21 @@ def disturb_slice(
 def disturb_gaps(
     condition: Tensor, thickness: Tensor, draws: Draws, stated: Disturbances | None = None
 ) -> Tensor:
-    """Return the slices (N, 4, H, W) around gaps, in network units, with random disturbances.
+    """Add random disturbances to the measured slices around gaps, for training.
 
-    They are about as strong as the `stated` ones, if given, or else vary as widely as those of real stacks.
-    An outer slice that repeats the inner one, as at the end of a volume, still does so afterwards.
+    * condition: (N, 4, H, W), the two slices before and the two after each gap, in network units.
+    * thickness: (N,), the thickness of these slices; 0 for thin ones.
+    * stated: the disturbances of a stack. If given, those drawn are about as strong; otherwise they vary as
+      widely as those of real stacks.
+
+    At the end of a volume, the outer slice is a copy of the inner one. It is still a copy in the result.
     """
     strengths = _similar_strengths(stated, draws) if stated else _random_strengths(draws, thickness > 0)
     return _repeat_end_slices(_disturb(condition, strengths, draws), condition)
 
 
 def _repeat_end_slices(slices: Tensor, condition: Tensor) -> Tensor:
-    """Repeat the inner slices of gaps in place of the outer ones, wherever the condition does so."""
+    """Copy a disturbed inner slice to the outer one beside it, wherever they are equal in `condition`."""
     for outer, inner in ((0, 1), (3, 2)):
         repeated = (condition[:, outer] == condition[:, inner]).all((1, 2), keepdim=True)
         slices[:, outer] = torch.where(repeated, slices[:, inner], slices[:, outer])
@@ -109,6 +114,7 @@ def _similar_strengths(stated: Disturbances, draws: Draws) -> DisturbanceStrengt
     def vary(strength: float) -> Tensor:
         return strength * (0.7 + 0.6 * draws.uniform())
 
+    # Noise and flicker are stated as fractions of the intensity range, which is 2 in network units.
     return DisturbanceStrengths(
         noise=vary(2 * stated.noise),
         correlation_y=vary(0),
@@ -125,30 +131,34 @@ def _similar_strengths(stated: Disturbances, draws: Draws) -> DisturbanceStrengt
 def _random_strengths(draws: Draws, thick: Tensor) -> DisturbanceStrengths:
     """Draw the disturbances of training examples in network units; `thick` (N,) says which have thick slices.
 
-    Many examples stay undisturbed, or get noise alone: a network that always expects flicker and warps takes
-    tissue for them. Thin slices mostly come from FIB-SEM, which is steadier, and are disturbed less often.
+    Many examples stay undisturbed, or get noise alone: a network that always expects flicker and warps
+    mistakes real changes of the tissue for them. Thin slices mostly come from FIB-SEM, which is steadier, and
+    are disturbed less often.
     """
+    # Choose the examples that get noise, and among them those that may also get the other disturbances.
     disturbed = draws.uniform() < torch.where(thick, 0.7, 0.35)
     unsteady = disturbed & (draws.uniform() < 0.6)
 
     def sometimes(probability: float, highest: float, among: Tensor = unsteady) -> Tensor:
+        """Draw strengths up to `highest` for a random fraction of the examples `among`; others get 0."""
         return (among & (draws.uniform() < probability)) * highest * draws.uniform()
 
     def log_uniform(lowest: float, highest: float) -> Tensor:
         return lowest * torch.exp(draws.uniform() * log(highest / lowest))
 
+    # Strengths of noise, jump and flicker are drawn relative to the contrast of tissue.
     heavy = draws.uniform() < 0.2
     noise = disturbed * torch.where(heavy, log_uniform(0.3, 1.2), log_uniform(0.1, 0.4))
-    along_scan = sometimes(0.35, 0.65, disturbed)
+    along_scan = sometimes(probability=0.35, highest=0.65, among=disturbed)  # correlation of the noise
     return DisturbanceStrengths(
         noise=TISSUE_CONTRAST * noise,
-        correlation_y=along_scan * sometimes(0.5, 1.0, disturbed),
+        correlation_y=along_scan * sometimes(probability=0.5, highest=1.0, among=disturbed),
         correlation_x=along_scan,
-        jump=TISSUE_CONTRAST * sometimes(0.35, 0.3),
-        flicker=TISSUE_CONTRAST * sometimes(0.6, 0.25),
+        jump=TISSUE_CONTRAST * sometimes(probability=0.35, highest=0.3),
+        flicker=TISSUE_CONTRAST * sometimes(probability=0.6, highest=0.25),
         flicker_width=log_uniform(8, 40),
-        contrast=sometimes(0.35, 0.08),
-        warp=sometimes(0.4, 1.3),
+        contrast=sometimes(probability=0.35, highest=0.08),
+        warp=sometimes(probability=0.4, highest=1.3),
         warp_width=log_uniform(12, 48),
     )
 
@@ -170,7 +180,7 @@ def _disturb(slices: Tensor, strengths: DisturbanceStrengths, draws: Draws) -> T
     slices = slices + jump * draws.normal(count, 1, 1)
     slices = slices + flicker * _smooth_field(slices, flicker_width, draws)
 
-    # Add noise, correlated along x and then along y.
+    # Add noise, correlated along x and then, by transposing it, along y. Each filter removes two pixels.
     white = draws.normal(count, height + 2, width + 2)
     return slices + noise * _correlate_noise(_correlate_noise(white, along_x).mT, along_y).mT
 
@@ -179,11 +189,14 @@ def _smooth_field(like: Tensor, sigma: Tensor, draws: Draws) -> Tensor:
     """Return a smooth random field of unit variance for each slice; `sigma` (N, 1, 1, 1) is in pixels."""
 
     def gaussians(side: int) -> Tensor:
+        """Return the weights (N, 1, pixel, node) along one axis; their squares sum to 1 for each pixel."""
         nodes = torch.arange(-NODE_MARGIN, side + NODE_MARGIN, NODE_SPACING, device=like.device)
         distances = torch.arange(side, device=like.device)[:, None] - nodes
         weights = torch.exp(-0.5 * (distances / sigma).square().clamp(max=60))
         return F.normalize(weights, dim=-1)
 
+    # Draw one value per node of a coarse grid, and spread these over the pixels:
+    # (y, nodes along y) @ (nodes along y, nodes along x) @ (nodes along x, x).
     rows, columns = (gaussians(side) for side in like.shape[2:])
     return rows @ draws.normal(like.shape[1], rows.shape[-1], columns.shape[-1]) @ columns.mT
 
@@ -193,8 +206,9 @@ def _warp_slices(slices: Tensor, shift_y: Tensor, shift_x: Tensor) -> Tensor:
     height, width = slices.shape[2:]
     y = torch.arange(height, device=slices.device)[:, None] + shift_y
     x = torch.arange(width, device=slices.device) + shift_x
+    # `grid_sample` takes positions as (x, y), scaled so that the edges of the image are at -1 and 1.
     grid = torch.stack([(2 * x + 1) / width - 1, (2 * y + 1) / height - 1], -1).flatten(0, 1)
-    images = slices.flatten(0, 1)[:, None]
+    images = slices.flatten(0, 1)[:, None]  # (N * S, 1, H, W)
     return F.grid_sample(images, grid, "bicubic", "reflection", align_corners=False).view_as(slices)
 
 

@@ -1,4 +1,8 @@
-"""The process of each kind of model; those of our own networks are in `emdiffuse.core`."""
+"""Choose the process and the loss function for each kind of model.
+
+A *process* defines how a network is trained and how it restores (see `core.process.Process`). Those of the
+built-in networks are in `emdiffuse.core`; that of plug-in networks, which users supply, is defined here.
+"""
 
 from __future__ import annotations
 
@@ -73,7 +77,7 @@ class DirectProcess:
     """The process of plug-in networks: regression from the condition to the target, without noise."""
 
     def example(self, batch: Batch, target: Tensor, draws: Draws) -> tuple[tuple[Tensor, ...], Tensor]:
-        """See `Process`."""
+        """Return the network's arguments and its target output for training; no noise is drawn."""
         return tuple(batch), target
 
     def loss(self, output: Tensor, wanted: Tensor) -> Tensor:
@@ -83,7 +87,7 @@ class DirectProcess:
     def sample(
         self, network: nn.Module, batch: Batch, sampler: SamplerSettings, white: NoiseSource
     ) -> Tensor:
-        """See `Process`; the result is always the same."""
+        """Return the mean, as a plug-in network draws no random samples."""
         return self.mean(network, batch)
 
     def mean(self, network: nn.Module, batch: Batch) -> Tensor:
@@ -103,6 +107,7 @@ def loss_function(name: str, process: Process) -> Loss:
     function = LOSSES.load(name)
 
     def loss(output: Tensor, target: Tensor) -> Tensor:
+        # Make each slice a separate image. A target is NaN where it is unknown.
         output, target = (images.flatten(0, -3)[:, None].float() for images in (output, target))
         known = ~target.isnan()
         present = known.flatten(1).any(1)

@@ -32,6 +32,7 @@ def write_model(directory: Path, save_weights: Callable[..., None], description:
         sources = ",\n".join(json.dumps(source.as_json()) for source in description.sources)
         write_atomically(directory / SOURCES_FILE, f"[\n{sources}\n]\n")
         description = description.but(sources=())
+    # Format the description with one line for each top-level key.
     lines = (f"  {json.dumps(key)}: {json.dumps(value)}" for key, value in description.as_json().items())
     text = "{\n" + ",\n".join(lines) + "\n}\n"
     with atomic_file(directory / DESCRIPTION_FILE) as new_description:  # renamed last
@@ -45,7 +46,8 @@ def write_model(directory: Path, save_weights: Callable[..., None], description:
 def require_model_folder(directory: Path, inputs: Iterable[Path] = ()) -> None:
     """Refuse a folder in which a model's files would replace an input or foreign files."""
     inputs = list(inputs)
-    is_own_model = is_own_output(directory / DESCRIPTION_FILE)  # then emdiffuse wrote the other files too
+    # If emdiffuse wrote the description, it wrote the other files too, so they may be replaced.
+    is_own_model = is_own_output(directory / DESCRIPTION_FILE)
     with overwrite_option(is_allowed=True) if is_own_model else nullcontext():
         for name in (WEIGHTS_FILE, DESCRIPTION_FILE, CARD_FILE):
             require_replaceable_file(directory / name, inputs)

@@ -1,5 +1,8 @@
 """Export for other programs: a graph of the one-evaluation mean, and a BioImage Model Zoo package.
 
+A *native* model is one of emdiffuse's own architecture. Its input, the *condition*, is an image, or the
+measured ("real") slices around a *gap* in a volume, which the model fills.
+
 Conventions
 -----------
 * The exported quantity is the *posterior mean in one evaluation* of a native model. Sampling, tiling and the
@@ -7,7 +10,7 @@ Conventions
 * Images are (N, C, H, W) and float32. For a graph they are in [-1, 1], where -1 and 1 are the 0.5 and 99.5
   percentiles of a dataset. A package takes and returns the grey values of the data.
   A gap's channels are the real slices at `CONDITION_OFFSETS`, and its output's the slices of the gap.
-* H and W are multiples of the network's stride (before enlarging, of half of it for super-resolution).
+* H and W are multiples of the network's stride. For super-resolution, that applies to the enlarged image.
 """
 
 from __future__ import annotations
@@ -68,7 +71,9 @@ class PosteriorMean(nn.Module):
         self.network = network
         self.factor = factor
         self.scale = scale
-        self.multiple = network.stride // gcd(network.stride, scale)  # of the sides of an input
+        # The height and width of an input must be multiples of this.
+        self.multiple = network.stride // gcd(network.stride, scale)
+        # The positions of the restored slices in a gap, from 0 to 1; an image counts as one slice at 1/2.
         positions = torch.arange(1, factor) / factor if factor > 1 else torch.tensor([0.5])
         self.register_buffer("positions", positions)
 
@@ -76,13 +81,17 @@ class PosteriorMean(nn.Module):
         """Restore (N, C, H, W) to (N, D, scale * H, scale * W)."""
         if self.scale > 1:  # like `resampling.enlarge`
             condition = F.interpolate(condition, scale_factor=self.scale, mode="bicubic", antialias=True)
-        if self.network.mean is not None:
+        if self.network.mean is not None:  # the model has a separate network for the mean
             restored: Tensor = self.network.mean(condition)
             return restored
+
+        # Otherwise the mean is the plain estimate (the image, or the linear interpolation of the gap),
+        # corrected by the flow that the network predicts without any signal.
         assert isinstance(self.network, NativeNetwork)
-        zeros = torch.zeros_like(condition[:, 0, 0, 0])
+        zeros = torch.zeros_like(condition[:, 0, 0, 0])  # (N,)
         positions = self.positions.expand(condition.shape[0], -1)
         base = plain_estimate(condition, positions, self.network.blind_spot)
+        # The arguments are: noisy residual, signal level, condition, positions, factor, slice thickness.
         flow = self.network(torch.zeros_like(base), zeros, condition, positions, zeros + self.factor, zeros)
         mean: Tensor = base - self.network.residual_scale * flow
         return mean
@@ -102,7 +111,7 @@ class GreyValueWrapper(nn.Module):
 
     def forward(self, images: Tensor) -> Tensor:
         """Restore (N, C, H, W) to (N, D, scale * H, scale * W)."""
-        if self.mean.network.mean is not None:
+        if self.mean.network.mean is not None:  # a separate network for the mean is equivariant
             restored: Tensor = self.mean(images)
             return restored
         brightness = _local_mean(images)
@@ -120,7 +129,8 @@ class GreyValueWrapper(nn.Module):
 def _local_mean(images: Tensor) -> Tensor:
     """Return the mean (N, 1, H, W) of all channels in the `CONTRAST_WINDOW` around each pixel."""
     padded = F.pad(images.mean(1, keepdim=True), (CONTRAST_WINDOW // 2,) * 4, mode="reflect")
-    return F.avg_pool2d(F.avg_pool2d(padded, (CONTRAST_WINDOW, 1), 1), (1, CONTRAST_WINDOW), 1)
+    along_y = F.avg_pool2d(padded, (CONTRAST_WINDOW, 1), stride=1)
+    return F.avg_pool2d(along_y, (1, CONTRAST_WINDOW), stride=1)
 
 
 def load_posterior_mean(model: Path, factor: int | None = None) -> PosteriorMean:
@@ -159,7 +169,10 @@ def export_torch(model: Path, out: Path, factor: int | None = None, side: int = 
 
 
 def _stamp_archive(zip_file: Path, model: Path, out: Path) -> None:
-    """Record the model in a new ZIP file, and set aside an export of another model that it would replace."""
+    """Write the model's hash into the comment of a new ZIP file, which is to become `out`.
+
+    If `out` exists and holds the export of another model, it is kept under another name.
+    """
     with ZipFile(zip_file, "a") as archive:
         archive.comment = signature = f"{PROGRAM} {model_provenance(model).hash}".encode()
     if out.exists() and not may_overwrite():
@@ -200,9 +213,10 @@ def _write_package(model: Path, out: Path, factor: int | None, license_id: str) 
 
     mean = load_posterior_mean(model, factor)
     in_grey_values = GreyValueWrapper(mean).eval()
-    condition = (example_input(mean) + 1) / 2
+    condition = (example_input(mean) + 1) / 2  # grey values from 0 to 1
     with torch.no_grad(), warnings.catch_warnings():
-        # the zoo supports no newer graph format; fixed branches on the number of channels are intended
+        # TorchScript is deprecated, but the zoo supports no newer graph format. The tracer also warns that
+        # it fixes the branches on the number of channels, which is intended.
         warnings.simplefilter("ignore", FutureWarning)
         warnings.simplefilter("ignore", torch.jit.TracerWarning)
         restored = in_grey_values(condition)
@@ -298,5 +312,5 @@ def _draw_cover(path: Path, condition: Tensor, restored: Tensor) -> None:
     from matplotlib import image
 
     pictures = [F.interpolate(values[:, :1], (256, 256), mode="nearest") for values in (condition, restored)]
-    pixels = torch.cat(pictures, 3)[0, 0].clamp(0, 1).numpy()
+    pixels = torch.cat(pictures, dim=3)[0, 0].clamp(0, 1).numpy()
     image.imsave(path, pixels, cmap="gray", vmin=0, vmax=1)

@@ -1,4 +1,4 @@
-"""The shipped models, and verification of their files.
+"""The models that come with the package: their licences, and verification of their files.
 
 Conventions
 -----------
@@ -22,6 +22,7 @@ from emdiffuse.models.description import verified_sha256
 def read_licences(folder: Path) -> tuple[str, list[str]]:
     """Return the licence of a shipped model and those of its training data, as its card states them."""
     card = folder / CARD_FILE
+    # The card begins with YAML front matter between two lines of "---".
     parts = card.read_text(encoding="utf-8").split("---\n", 2) if card.is_file() else []
     front_matter = yaml.safe_load(parts[1]) if len(parts) == 3 else {}
     data_licences = {str(data["license"]) for data in front_matter.get("training_data", [])}

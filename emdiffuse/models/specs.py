@@ -1,4 +1,12 @@
-"""Network specifications, as ``model.json`` stores them: everything needed to build a network."""
+"""Network specifications, as ``model.json`` stores them: everything needed to build a network.
+
+The *native* network is emdiffuse's own, and the *published* U-Net is that of the EMDiffuse paper. A
+*volumetric* task fills the gaps between the measured slices of a volume; the other tasks restore images.
+
+`conditions` is the number of input images of a native network: 1 for an image, 3 for an image with its two
+neighbouring slices, and 4 for the slices around a gap. A field that is declared with `added_field` is written
+and hashed only if it differs from its default.
+"""
 
 from __future__ import annotations
 

@@ -1,9 +1,12 @@
 """Denoise a slice with its neighbours where they agree with it, and alone where they do not.
 
-The Wiener filter along z (`wiener`) is the best linear estimate, but knows nothing of membranes. A denoiser
-of images does. It is shown the average of the slices, and the part of its result that no linear filter
-gives is added to the estimate. A small network then corrects this draft pixel by pixel, as it sees how
-structures move from slice to slice. It was trained on drafts made with these constants.
+1. The Wiener filter along z (`wiener`) gives the best linear estimate, but knows nothing of membranes.
+2. A denoiser of single images, which does know them, is applied to the average of the slices. The part of
+   its result that no linear filter can give is added to the Wiener estimate. The sum is the *draft*.
+3. A small network, the *refiner*, corrects the draft pixel by pixel. Its input, the *context*, shows how
+   structures move from slice to slice. It was trained on drafts made with the constants below.
+
+The *removed part* is the noisy slice minus a denoised version of it. Ideally it contains only noise.
 """
 
 from __future__ import annotations
@@ -22,7 +25,8 @@ from emdiffuse.models.neighbours.networks import NEIGHBOUR_COUNT
 from emdiffuse.models.neighbours.wiener import WienerFilter
 
 AVERAGING_STRENGTH = 0.7
-"""Strength of the average that the denoiser sees; at 1, what is left of the noise no longer looks like it."""
+"""Blend between the slice (0) and the average of the slices (1) that the denoiser gets. At 1, the remaining
+noise would no longer look like noise."""
 NONLINEAR_WEIGHT = 0.8
 """Weight of the nonlinear part of the denoiser's result."""
 GAIN_RAMP_DB = (0.08, 0.2)
@@ -75,6 +79,7 @@ def fuse_by_refiner(
     * refine: maps the context of a draft to its predicted error.
     """
     image = wiener.image
+    # Use the neighbours only as far as the Wiener filter expects to gain from them.
     neighbour_weight = float(np.interp(wiener.gain, GAIN_RAMP_DB, (0, 1)))
     if not neighbour_weight:
         return FusedSlice(alone, image, 0.0)
@@ -90,7 +95,9 @@ def make_draft(wiener: WienerFilter, alone: Tensor, denoise: ImageOperator) -> D
     denoised = denoise(average)
     estimate = linear + NONLINEAR_WEIGHT * wiener.nonlinear_part(denoised - linear)
     tissue = linear - linear.mean()
-    # the factors give all channels similar amplitudes
+
+    # The context describes the slice, the three estimates, and the neighbours. The factors 1/2 and 3 give all
+    # channels similar amplitudes.
     slice_channels = torch.stack(
         [tissue / 2, torch.full_like(tissue, wiener.level / 2), wiener.image - linear]
     )
@@ -101,9 +108,10 @@ def make_draft(wiener: WienerFilter, alone: Tensor, denoise: ImageOperator) -> D
 
 
 def _neighbour_channels(tissue: Tensor, wiener: WienerFilter) -> Tensor:
-    """Return how each of the nearest neighbours differs at equal contrast, and its noise.
+    """Return two channels (y, x) for each of the nearest neighbours: how its tissue differs, and its noise.
 
-    Both are weighted by the neighbour's correlation with the tissue, and are zero if it is missing.
+    `tissue` is the linear estimate of the slice, without its mean. A neighbour is scaled to the same
+    contrast, and weighted by its correlation with `tissue`. The channels of a missing neighbour are zero.
     """
     pairs = tissue.new_zeros((NEIGHBOUR_COUNT, 2, *tissue.shape))
     count = min(len(wiener.slices) - 1, NEIGHBOUR_COUNT)
@@ -113,17 +121,21 @@ def _neighbour_channels(tissue: Tensor, wiener: WienerFilter) -> Tensor:
         variance = (neighbours * neighbours).mean((1, 2), keepdim=True)
         slope = covariance / (variance + EPSILON)
         correlation = covariance.abs() / ((variance * tissue.square().mean()).sqrt() + EPSILON)
+        # The difference is `slope * neighbours - correlation * tissue`, computed in place.
         torch.addcmul(neighbours.mul_(slope), correlation, tissue, value=-1, out=pairs[:count, 0])
         torch.mul(noise, slope, out=pairs[:count, 1])
     return pairs.flatten(0, 1)
 
 
 def agreement_weight(removed: Tensor, removed_alone: Tensor) -> Tensor:
-    """Return 1 where no more than noise was removed, and 0 where the neighbours add or erase structure."""
+    """Return 1 where no more than noise was removed, and 0 where the neighbours add or erase structure.
+
+    Both images (y, x) are removed parts: of the result with neighbours, and of the slice denoised alone.
+    """
+    # Smoothing suppresses noise more than structure, so removed structure stands out in the local power.
     power, power_alone = fast_gaussian(
         fast_gaussian(torch.stack([removed, removed_alone]), DETAIL_SIGMA).square(), POWER_WINDOW_SIGMA
     )
     noise = torch.maximum(power.median(), power_alone) + EPSILON  # noise may vary with the brightness
-    return ((EXCESS_POWER_RAMP[1] - power / noise) / (EXCESS_POWER_RAMP[1] - EXCESS_POWER_RAMP[0])).clamp(
-        0, 1
-    )
+    ramp_start, ramp_end = EXCESS_POWER_RAMP
+    return ((ramp_end - power / noise) / (ramp_end - ramp_start)).clamp(0, 1)

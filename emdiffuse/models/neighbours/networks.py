@@ -1,8 +1,11 @@
-"""The small networks of volume denoising, which ``pretraining/neighbours.py`` trains.
+"""The small networks that denoise a slice with its neighbours; ``pretraining/neighbours.py`` trains them.
 
-The refiner works with any denoiser of images (`fusion`), and the student without one (`student`). Each has
-its own network that estimates the noise spectrum. Interrupted runs depend on these weights, so new ones need
-new files and a new version of the denoiser.
+* The *refiner* corrects a first estimate (the *draft*) that was made with any denoiser of images (`fusion`).
+* The *student* corrects a draft that was made without such a denoiser (`student`).
+* Each has its own `NoiseNetwork`, which estimates the noise power in a grid of frequency *bands* (`bands`).
+
+The input channels of the refiner or the student are called its *context*. Interrupted runs depend on these
+weights, so new weights need new files and a new version of the denoiser.
 """
 
 from __future__ import annotations
@@ -60,12 +63,17 @@ class NoiseNetwork(nn.Module):
     def forward(self, features: Tensor, precision: Tensor, coupling: Tensor) -> tuple[Tensor, Tensor]:
         """Map a batch of `NoiseFeatures` to the noise power (N, band) and its coupling (N, band, slice).
 
-        The power never exceeds what the measured covariance allows.
+        The coupling says how strongly the noise of each slice follows that of the first. The power never
+        exceeds what the measured covariance allows.
         """
+        # Arrange the features as (N, feature, y band, x band), and predict two numbers in [0, 1] per band.
         grid = self.entry(features.unflatten(2, (len(BAND_CENTRES), -1))) + self.position
         fraction, shared = self.body(grid).flatten(2).sigmoid().unbind(1)
+        # Scale the measured coupling of the neighbours; that of the first slice with itself is 1.
         coupling = F.pad(shared[:, :, None] * coupling[:, None, 1:], (1, 0), value=1)
-        return fraction / (coupling[..., None] * precision * coupling[:, :, None]).sum((2, 3)), coupling
+        # With coupling c and precision P, the largest possible noise power is 1 / (c^T P c).
+        inverse_max_power = (coupling[..., None] * precision * coupling[:, :, None]).sum((2, 3))
+        return fraction / inverse_max_power, coupling
 
 
 class Refiner(MeanNetwork):
@@ -76,6 +84,7 @@ class Refiner(MeanNetwork):
         return self.residual(image)
 
 
+# The `inputs` are the channels that `fusion.make_draft` and `student.linear_draft` assemble.
 NETWORK_BUILDERS: dict[str, Callable[[], nn.Module]] = {
     "noise": partial(NoiseNetwork, COVARIANCE_FEATURE_COUNT + DENOISER_FEATURE_COUNT),
     "refiner": partial(Refiner, 48, (1, 1, 1), blocks=1, inputs=6 + 2 * NEIGHBOUR_COUNT),
@@ -87,6 +96,7 @@ NETWORK_BUILDERS: dict[str, Callable[[], nn.Module]] = {
 @torch.inference_mode()
 def estimate_noise(evidence: NoiseFeatures) -> tuple[FloatArray, FloatArray]:
     """Return the noise power (band,) of a slice, and the coupling (band, n) of each slice's noise to it."""
+    # The features lack those of a denoiser exactly when they are meant for the student.
     name = "student_noise" if len(evidence.features) == COVARIANCE_FEATURE_COUNT else "noise"
     network = _load_network(name, torch.device("cpu"), torch.float64)
     power, coupling = network(*(torch.from_numpy(array)[None] for array in evidence))
@@ -102,7 +112,7 @@ def estimate_error(model: RestorationModel, name: str, context: Tensor) -> Tenso
 
 
 @cache
-@torch.inference_mode(False)  # it outlives the call that loads it
+@torch.inference_mode(False)  # the cached network may later be used outside inference mode
 def _load_network(name: str, device: torch.device, dtype: torch.dtype) -> nn.Module:
     network = NETWORK_BUILDERS[name]()
     network.load_state_dict(load_file(WEIGHTS_FOLDER / f"{name}.safetensors"))

@@ -23,7 +23,8 @@ StackDenoiser = Callable[[FloatArray], FloatArray]
 
 def error_estimator(stack: FloatArray, wiener: WienerFilter) -> Callable[[StackDenoiser], float]:
     """Return the function that gives the mean squared error of a method on the first slice of a stack."""
-    # Perturb the slice with a little noise of its own spectrum.
+    # Perturb the slice with a little noise like its own: random signs, filtered so that their power in each
+    # frequency band equals the noise power that the Wiener filter has estimated.
     bands = wiener.bands
     signs = np.random.default_rng(0).choice([-1.0, 1.0], (1, *stack[0].shape))
     white = bands.spectra(as_tensor(signs, bands.device))
@@ -34,7 +35,7 @@ def error_estimator(stack: FloatArray, wiener: WienerFilter) -> Callable[[StackD
 
     def error(method: StackDenoiser) -> float:
         denoised = method(stack)
-        response = (method(perturbed) - denoised) / PROBE_STRENGTH
+        response = (method(perturbed) - denoised) / PROBE_STRENGTH  # f'(y) n, by a finite difference
         return float(np.mean((denoised - stack[0]) ** 2) - variance + 2 * np.mean(noise * response))
 
     return error

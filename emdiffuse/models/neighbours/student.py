@@ -2,6 +2,10 @@
 
 The network, the *student*, corrects the Wiener estimate. It was trained to give the result of `fusion`, which
 takes three larger networks. The denoiser of images runs only if the neighbours are of no use.
+
+`wiener` is the filter of a stack: `wiener.image` is the slice to denoise, `wiener.slices` are that slice and
+its neighbours, and `wiener.level` is the standard deviation of its noise. The *removed part* is the noisy
+slice minus a denoised version of it, and ideally contains only noise.
 """
 
 from __future__ import annotations
@@ -29,8 +33,8 @@ MIN_GAIN_DB = 0.03
 TRUSTED_REMOVED_FRACTION = 0.63
 """Fraction of the noise power that the denoiser of images must remove to be trusted without comparison."""
 MIN_REMOVED_RATIO = 0.75
-"""Power that it must otherwise remove, relative to what the student removes. It usually reaches 0.85 or
-more."""
+"""Power that the denoiser of images must otherwise remove, relative to what the student removes. It usually
+reaches 0.85 or more."""
 EXCESS_POWER_RAMP = (2.5, 4.0)
 """Local power of the removed part, relative to that of noise, at which it starts to be put back, and at which
 it is put back in full."""
@@ -41,14 +45,14 @@ def fuse_by_student(
 ) -> FusedSlice[Tensor]:
     """Denoise the first slice of a stack, given its filter, a denoiser of images and the student.
 
-    The denoiser of images takes noise for tissue if an alignment has resampled it, and then loses up to 9 dB.
-    Its result is therefore dropped if it removes much less than the student. The same holds if it takes
-    tissue for noise, as when chromatin fills the whole field.
+    The denoiser of images mistakes noise for tissue if an alignment has resampled the slice, and then loses
+    up to 9 dB. Its result is therefore dropped if it removes much less than the student. It is also dropped
+    if the denoiser mistakes tissue for noise, as when chromatin fills the whole field.
     """
     if wiener.gain >= MIN_GAIN_DB:
         return _denoise_with_student(wiener, student)
     image = wiener.image
-    alone = FusedSlice(denoise(image), image, 0.0)
+    alone = FusedSlice(denoise(image), average=image, share=0.0)
 
     # The neighbours promise little, so use them only if the denoiser of images has failed.
     has_neighbours = len(wiener.slices) > 1
@@ -75,8 +79,9 @@ def _denoise_with_student(wiener: WienerFilter, student: ImageOperator) -> Fused
     image = wiener.image
     linear, average, context = linear_draft(wiener)
     denoised = linear - student(context)
+    # Find periodic structure in the removed part, with the less noisy average as a guide to its peaks.
     denoised += periodic_part((image - denoised)[None, None], (average - denoised)[None, None])[0, 0]
-    return FusedSlice(denoised + _removed_structure(image - denoised), average, 1.0)
+    return FusedSlice(denoised + _removed_structure(image - denoised), average, share=1.0)
 
 
 def linear_draft(wiener: WienerFilter) -> DraftEstimate:
@@ -88,11 +93,14 @@ def linear_draft(wiener: WienerFilter) -> DraftEstimate:
     linear, average = wiener.estimates(AVERAGING_STRENGTH)
     context = linear.new_zeros((4 + NEIGHBOUR_COUNT, *linear.shape))
     tissue = linear - linear.mean()
-    # the factors give all channels similar amplitudes
+
+    # Four channels describe the slice itself. Halving the first two gives all similar amplitudes.
     torch.mul(tissue, 0.5, out=context[0])
     context[1].fill_(wiener.level / 2)
     torch.sub(wiener.image, linear, out=context[2])
     torch.sub(average, linear, out=context[3])
+
+    # One channel for each neighbour holds `slope * (neighbour - its mean) - correlation * tissue`.
     covariance = np.average(wiener.covariance, axis=0, weights=wiener.bands.sizes)
     for n, neighbour in enumerate(wiener.slices[1 : NEIGHBOUR_COUNT + 1], 1):
         slope = covariance[0, n] / covariance[n, n]
@@ -107,9 +115,11 @@ def _removed_structure(removed: Tensor) -> Tensor:
 
     Noise may vary with the brightness, so its local power is measured in the finest detail.
     """
+    # Split the removed part into coarse and fine detail, and measure the local power of both.
     coarse = fast_gaussian(removed[None], DETAIL_SIGMA)[0]
     power, fine = fast_gaussian(torch.stack([coarse, removed - coarse]).square_(), POWER_WINDOW_SIGMA)
+    # Noise alone would have about the mean coarse power, and more where the fine power exceeds its mean.
     noise = power.mean() * (fine / (fine.mean() + EPSILON)).clamp_(min=1) + EPSILON
-    return coarse * (
-        (power / noise - EXCESS_POWER_RAMP[0]) / (EXCESS_POWER_RAMP[1] - EXCESS_POWER_RAMP[0])
-    ).clamp_(0, 1)
+    ramp_start, ramp_end = EXCESS_POWER_RAMP
+    weight = ((power / noise - ramp_start) / (ramp_end - ramp_start)).clamp_(0, 1)
+    return coarse * weight

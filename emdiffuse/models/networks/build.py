@@ -1,7 +1,8 @@
 """Build networks, load them from models, and deepen them.
 
 A network is called as ``network(x, gamma)``, some with more conditions; images are (N, C, ...), float32 and
-scaled to [-1, 1], with the condition first and the noisy image last (see `emdiffuse.core` for gamma).
+scaled to [-1, 1], with the condition (the measured input) first and the noisy image last. Gamma is the
+diffusion's signal level, from 0 for pure noise to 1; see `emdiffuse.core`.
 """
 
 from __future__ import annotations
@@ -55,7 +56,8 @@ def load_network(model_dir: Path | str, device: torch.device | str = "cpu") -> n
     """Load a model's network, in eval mode."""
     description = read_description(model_dir)
     spec = description.network
-    if isinstance(spec, PluginSpec):  # its code may need real tensors, in the usual layout
+    if isinstance(spec, PluginSpec):
+        # A plug-in's code may not work on the "meta" device, or in the channels-last layout.
         network = build_network(spec)
         warn_if_edited(spec, description.made, model_dir)
         load_weights(model_dir, network)
@@ -101,9 +103,10 @@ def copy_into_deeper_network(small: NativeNetwork, large: NativeNetwork, with_me
             for source, target in zip(stage, deeper, strict=False):
                 target.load_state_dict(source.state_dict())
             for added in deeper[len(stage) :]:
+                # With its last convolution at zero, a residual block passes its input on unchanged.
                 zero_module(added.get_submodule("conv2"))
 
 
 def _stages(path: nn.ModuleList) -> list[list[nn.Module]]:
-    """Return the blocks of each level, and between them the layers that change the resolution."""
+    """Split an encoder or decoder into groups: the blocks of a level, or the layers between two levels."""
     return [list(modules) for _, modules in groupby(path, lambda module: isinstance(module, NativeBlock))]

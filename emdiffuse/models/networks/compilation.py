@@ -16,7 +16,8 @@ from torch import Tensor, nn
 from emdiffuse.runtime.errors import ConfigError
 
 RECOMPILE_LIMIT = 64
-"""Number of graphs after which PyTorch stops compiling. Gaps of several depths exceed its default of 8."""
+"""Number of graphs after which PyTorch stops compiling. Each number of slices in a gap between measured
+slices needs its own graph, so the default of 8 is too low."""
 
 
 class CompiledNetwork(nn.Module):

@@ -1,5 +1,8 @@
 """The adapter between a plug-in's network, which maps images to images, and the batches of emdiffuse.
 
+A *plug-in* is a network that the user supplies. A *gap* is the space between two measured ("real") slices of
+a volume, in which up to D slices are restored.
+
 Conventions
 -----------
 * The network is built as ``Network(in_channels, **options)`` and maps (N, in_channels, H, W) to the restored
@@ -46,15 +49,21 @@ class PluginNetwork(nn.Module):
             )
 
     def forward(self, condition: Tensor, positions: Tensor, factor: Tensor, thickness: Tensor) -> Tensor:
-        """Return the restored slices (N, D, H, W); absent slices keep the plain estimate."""
+        """Return the restored slices (N, D, H, W).
+
+        * condition: (N, C, H, W), one image or the four real slices around each gap.
+        * positions: (N, D), of the slices in their gaps. NaN marks an absent slice, in a gap with fewer than
+          D; such a slice keeps the plain estimate.
+        * factor: (N,), the anisotropy factors.
+        """
         plain = plain_estimate(condition, positions)
         if condition.shape[1] == 1:
             return self._restore(plain)
 
         # Make each present slice a separate image, with its position and factor as constant planes.
         gap, index = (~positions.isnan()).nonzero(as_tuple=True)
-        scalars = torch.stack([positions[gap, index], 1 / factor[gap]], 1)
-        planes = scalars[:, :, None, None].expand(-1, -1, *plain.shape[2:])
+        scalars = torch.stack([positions[gap, index], 1 / factor[gap]], 1)  # (slices, 2)
+        planes = scalars[:, :, None, None].expand(-1, -1, *plain.shape[2:])  # (slices, 2, H, W)
         restored = self._restore(torch.cat([plain[gap, index, None], condition[gap], planes], 1))
         return plain.index_put((gap, index), restored[:, 0])
 
@@ -76,6 +85,7 @@ class PluginNetwork(nn.Module):
 def warn_if_edited(spec: PluginSpec, training: Provenance | None, model: Path | str) -> None:
     """Warn if the source file of a plug-in network has changed since the model was trained."""
     file = NETWORKS.tracked_file(spec.name)
+    # The provenance of the training run lists the hashes of the raw files that it depended on.
     recorded = {link.hash for link in training.inputs if link.stage == "raw"} if training else set()
     if file and recorded and raw_file_provenance(file).hash not in recorded:
         logger.warning(

@@ -9,8 +9,8 @@ Conventions
 * The scaler always exists, but has no effect unless the precision is float16, so the training loop needs no
   branch.
 * PyTorch's settings for float32 belong to the whole process, so `arithmetic_settings` restores them. They
-  have two interfaces, ``allow_tf32`` and ``fp32_precision``. Reading the first fails while they disagree, and
-  PyTorch's compiler reads it, so both are set.
+  have two interfaces, the older ``allow_tf32`` and the newer ``fp32_precision``. PyTorch's compiler reads
+  ``allow_tf32``, which raises an error while the two disagree, so both are set.
 """
 
 from __future__ import annotations
@@ -69,8 +69,9 @@ def arithmetic_settings(
 ) -> Iterator[None]:
     """Lock a GPU for this thread, and set how it computes in float32 until the block ends.
 
-    Matrix products are exact. Convolutions use TF32 or not if `precision` says so, and with `reproducible`
-    only algorithms that give the same bits in every run.
+    Matrix products use full float32. Convolutions use TF32 if `precision` is "tf32", and full float32 if it
+    is "float32"; otherwise their setting stays. With `reproducible`, cuDNN uses only deterministic
+    algorithms.
     """
     with device_lock(device), ExitStack() as undo:
         if device.type == "cuda":
@@ -86,6 +87,7 @@ def arithmetic_settings(
 
 
 def _use_exact_products(undo: ExitStack) -> None:
+    """Turn off TF32 in matrix products; `undo` restores the earlier settings when it closes."""
     backends: Any = torch.backends
     matmul = backends.cuda.matmul
     if matmul.fp32_precision == "tf32":
@@ -96,6 +98,7 @@ def _use_exact_products(undo: ExitStack) -> None:
 
 
 def _set_convolutions(undo: ExitStack, tf32: bool) -> None:
+    """Turn TF32 on or off in convolutions; `undo` restores the earlier settings when it closes."""
     cudnn: Any = torch.backends.cudnn
     if (cudnn.conv.fp32_precision == "tf32") != tf32:
         _restore_on_exit(undo, cudnn.conv, cudnn.rnn)
@@ -110,7 +113,8 @@ def _set_convolutions(undo: ExitStack, tf32: bool) -> None:
 def _restore_on_exit(undo: ExitStack, *operations: Any) -> None:
     """Arrange for `undo` to restore the present `fp32_precision` of some operations.
 
-    An operation is reset to inherit its setting, if that gives the same value.
+    The value "none" makes an operation inherit PyTorch's general setting. It is preferred to an explicit
+    value if it has the same effect.
     """
 
     def restore(operation: Any, precision: str) -> None:
