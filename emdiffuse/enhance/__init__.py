@@ -1,8 +1,14 @@
-"""Restore single files or a watched folder, without a workflow. Start at `decision`."""
+"""Restore single files or a watched folder, without a workflow.
+
+Start reading at the package `emdiffuse.decision`, which chooses the steps of a restoration.
+"""
 
 
 class DefaultModel(str):
-    """The name of the model that is used if the caller names none; the data then decide how it is run."""
+    """A model name that marks the default, so that it can be told from the same name given by the caller.
+
+    With the default, the data determine how the model is run.
+    """
 
 
 DEFAULT_MODEL = DefaultModel("emdiffuse-n")

@@ -1,15 +1,19 @@
-"""Fine-tune a model on the user's own data in one call: propose, acquire, cut, train, keep the best.
+"""Fine-tune a model on the user's own data in one call (`emdiffuse adapt`).
+
+The stages are those of a project: propose a task for the data, *acquire* them (convert them to OME-Zarr), cut
+patches, train, and keep the better of the trained and the starting model. A *pair* is an input image with its
+ground truth. A *recipe* is the settings for the patches, the augmentation, the network and the training.
 
 Conventions
 -----------
 * The task and its data are those that `init` proposes (`project.creation.proposal`); for the recipes, see
   `adapt_settings`. The recipe is stored when the work begins, and an interrupted call resumes with it.
-* Only as many pairs are taken as the time can use, and none that their owner keeps for testing.
+* Only as many pairs are taken as training can use in its time, and none whose names mark them as test data.
 * The starting model is kept unless the trained one is clearly better on held-out data (`training.result`).
   It must not lose on the data that it is to restore either (`adapt_choice`), nor on stacks (`adapt_stacks`).
-* The stages work in ``.NAME.adapting`` beside the model; see `runtime.files.work_folders`.
+* All stages work in ``.NAME.adapting`` beside the model; see `runtime.files.work_folders`.
 * The model folder is moved into place by renaming: whenever the work is killed, `out` is the earlier model,
-  missing, or the new one. An earlier model of other data is kept next to it.
+  missing, or the new one. An earlier model that was trained on other data is kept next to it.
 * From a volume, a denoiser is trained with the neighbouring slices (`distillation`). One that was itself
   trained on noisy images continues to predict hidden pixels (`training.blind_spot`).
 """
@@ -94,7 +98,7 @@ from emdiffuse.training.provenance import SETTINGS_FILE
 STATE_FILE = "adapting.json"
 """File that marks an interrupted adaptation, and records its settings and starting model."""
 NESTED_PATH_LENGTH = 135
-"""Characters that training adds to the path of the work folder, at most."""
+"""Largest number of characters by which the paths of training files exceed that of the work folder."""
 MAX_TARGETS = 3
 """Number of datasets on which the trained model is tested; each takes up to a minute."""
 RECIPE_SECTIONS = ("patches", "augmentation", "network", "training")
@@ -135,7 +139,7 @@ def adapt(
         datasets = _survey(discovered, settings)
     proposal = _proposal(datasets, settings)
 
-    # Choose the starting model and the recipe; interrupted work keeps its own.
+    # Choose the starting model and the recipe; interrupted work resumes with those that it began with.
     start = settings.named_model or model_ref(shipped_model_for(proposal.model.task))
     settings = resumed_adaptation(replace(settings, model=start), out)
     recorded = _interrupted_state(out)
@@ -147,13 +151,15 @@ def adapt(
         "recipe": model.model_dump(mode="json"),
     }
 
-    # Check the inputs and the output, and train in the work folder.
+    # Check the inputs and the output, and decide how many pairs to take.
     inputs = [] if pairs else [_open_dataset(data, settings, proposal) for data in proposal.sources]
     _require_free(out, [*(Path(path) for path in paths), *(path for data in inputs for path in data.inputs)])
     if recorded is not None:
         state["pairs"] = recorded.get("pairs")  # earlier versions took all
     elif pairs:
         state["pairs"] = usable_pair_count(minutes, prod(datasets[0].shape[1:]), settings)
+
+    # Train in the work folder. Messages name the user's files instead of the temporary stores.
     with _adaptation_folder(out, state) as work:
         job = TrainingJob(
             work / "patches.zarr", model, ascii_name(out.name, "adapted"), work / "model", settings.device
@@ -174,7 +180,7 @@ def adapt(
 
 
 def usage_option(model: Path) -> str:
-    """Return the option that replaces the shipped model of a task, and keeps all other steps."""
+    """Return the command-line option that uses a model in place of the shipped one, with the same steps."""
     description = read_description(model)
     is_step = description.denoises_images and not description.learned_from
     return shell_command(["--denoiser" if is_step else "--model", str(model)])
@@ -213,7 +219,7 @@ def _find_datasets(
 
 
 def _survey(discovered: Sequence[InputDataset], settings: Enhancement) -> list[RawData]:
-    """Describe datasets as `init` does, with the geometry that `enhance` would give them."""
+    """Describe datasets as `init` does, but with the voxel size that `enhance` would use for them."""
     canvas = DiscoveryOptions.from_request(settings).kind == "volume"
     opening = SourceOptions(
         settings.reading, settings.repair, settings.override, size=settings.voxel_size, canvas=canvas
@@ -223,7 +229,8 @@ def _survey(discovered: Sequence[InputDataset], settings: Enhancement) -> list[R
         opened = OpenedInput(data.typed_path, replace(settings, model=settings.named_model))
         pixel = min(opened.size[1:])
         factor = opened.survey.factor
-        # Slices whose spacing is unknown, or below their pixel size, teach nothing about gaps.
+        # `factor` is the slice spacing over the pixel size. If it is unknown or below 1, a volume cannot be
+        # used to learn how to fill the gaps between slices, and so counts as having no voxel size.
         is_isotropic = factor == 1 and all(opened.known)
         is_sized = data.kind != "volume" or factor > 1 or is_isotropic
         data = replace(data, size=(max(factor, 1) * pixel, pixel, pixel), has_voxel_size=is_sized)
@@ -232,7 +239,7 @@ def _survey(discovered: Sequence[InputDataset], settings: Enhancement) -> list[R
 
 
 def _proposal(datasets: Sequence[RawData], settings: Enhancement) -> ModelProposal:
-    """Return the proposal of `init`, and say what it is."""
+    """Return the task and the training data that `init` would propose, and log the reason."""
     named = settings.named_model
     start = GivenModel(str(named), read_description(named).task) if named else None
     proposal = propose(datasets, TrainingChoices(start=start, for_project=False).with_recipe_of_start())
@@ -243,7 +250,7 @@ def _proposal(datasets: Sequence[RawData], settings: Enhancement) -> ModelPropos
 
 
 def _open_dataset(data: RawData, settings: Enhancement, proposal: ModelProposal) -> OpenedInput:
-    """Open a dataset as the starting model restores it, and warn of whatever keeps it from learning."""
+    """Open a dataset with the settings of the starting model, and warn of problems for the training."""
     path = data.typed_path
     opened = OpenedInput(path, settings)
     for option, reason in opened.decision.unused:
@@ -261,12 +268,13 @@ def _open_dataset(data: RawData, settings: Enhancement, proposal: ModelProposal)
 
 
 def _uses_distillation(proposal: ModelProposal, settings: Enhancement) -> bool:
+    """Return whether a denoiser is trained on targets that are estimated from neighbouring slices."""
     is_noisy = isinstance(proposal.model, ModelToTrain) and proposal.model.noisy
     return is_noisy and read_description(settings.given_model).learned_from != "hidden pixels"
 
 
 def _store_paths(job: TrainingJob, number: int) -> tuple[Path, Path]:
-    """Return where a dataset is acquired, and where any pairs are made of it; the first has no number."""
+    """Return the paths of the converted dataset with this index, and of any pairs that are made from it."""
     prefix = f"{number}-" if number else ""
     return job.store.with_name(f"{prefix}input.ome.zarr"), job.store.with_name(f"{prefix}pairs.zarr")
 
@@ -294,7 +302,10 @@ def _register_pairs(
 
 
 def _select_pairs(data: RawData, pairs: PairListing, count: int) -> dict[str, list[str]]:
-    """Select at most `count` pairs, the same ones each time, from those that are not kept for testing."""
+    """Select at most `count` pairs, the same ones each time, from those that are not kept for testing.
+
+    Return the selection as `acquire_pairs` takes it; an empty one means all pairs.
+    """
     names = [pair.name for pair in pairs.pairs]
     tests = find_test_names(names)
     chosen = [name for name in names if name not in tests]
@@ -312,19 +323,19 @@ def _train_without_pairs(
     volumes, pairs = zip(*(_store_paths(job, number) for number in range(len(inputs))), strict=True)
     for data, volume in zip(inputs, volumes, strict=True):
         data.acquire(volume)
-    if proposal.derived:
+    if proposal.derived:  # clean data, whose degraded copies are the inputs
         for derived, clean, out in zip(proposal.derived, volumes, pairs, strict=True):
             degrade(clean, parse(Degrade, derived.keys["degrade"]), out, derived.name, images=False)
         _train(job, pairs)
         choose_on_targets(_targets(inputs, proposal, job, settings), job)
         prepare_for_stacks(job)
-    elif _uses_distillation(proposal, settings):
+    elif _uses_distillation(proposal, settings):  # a noisy volume, whose targets are estimated
         noisy = [with_tissue_mask(open_volume(volume), settings.tissue_mask) for volume in volumes]
         start = RestorationModel.load(settings.given_model.folder, resolve_device(settings.device))
         with with_user_paths({}, quiet=True):
             _train(job, [write_pairs(volume, start, out) for volume, out in zip(noisy, pairs, strict=True)])
         logger.info("%s: %s", job.name, keep_better_model(noisy, start, job.experiment / "best"))
-    else:
+    else:  # self-supervised training on the data themselves
         _train(job, volumes, settings.tissue_mask)
         if job.model.volumetric:
             choose_on_targets(_targets(inputs, proposal, job, settings), job)
@@ -333,7 +344,10 @@ def _train_without_pairs(
 def _targets(
     inputs: Sequence[OpenedInput], proposal: ModelProposal, job: TrainingJob, settings: Enhancement
 ) -> Iterator[TargetData]:
-    """Yield the first datasets that the model is to restore; a denoiser may meet its own training images."""
+    """Yield up to `MAX_TARGETS` datasets on which the trained model is compared with the starting one.
+
+    These are the datasets that the model is to restore. A denoiser is tested on its own training datasets.
+    """
     sources = [data.typed_path for data in proposal.sources]
     restored = [data.typed_path for data in proposal.restored]
     for path in (sources if job.model.task == "emdiffuse-n" else restored)[:MAX_TARGETS]:
@@ -363,7 +377,7 @@ def _adaptation_folder(out: Path, state: dict[str, Any]) -> Iterator[Path]:
         if (out / DESCRIPTION_FILE).exists() and _data_identity(out) != _data_identity(best):
             set_aside(out)
         if out.exists():
-            remove(work / "earlier")  # of a run killed below
+            remove(work / "earlier")  # left by a run that was killed after the next line
             move(out, work / "earlier", output=out)
         move(best, out)
 
@@ -377,7 +391,10 @@ def _data_identity(model: Path) -> list[str]:
 
 
 def _with_recorded_recipe(proposed: Model, settings: Enhancement, out: Path) -> Model:
-    """Return a model with the recipe with which the same work began, if it did."""
+    """Return the proposed model, with the recorded recipe if the same work was interrupted before.
+
+    The time limit, the seed and the starting model are always taken from the proposal.
+    """
     recorded = _interrupted_state(out)
     if not recorded or _recorded_settings(recorded, out) != ResolvedSettings.of(settings, settings):
         return proposed
@@ -398,7 +415,7 @@ def _recorded_settings(recorded: dict[str, Any], out: Path) -> ResolvedSettings:
 
 
 def _interrupted_state(out: Path) -> dict[str, Any] | None:
-    """Return what an interrupted adaptation has recorded, or None if there is none."""
+    """Return the state that an interrupted adaptation has saved, or None if none was interrupted."""
     state = work_folder(out, "adapting") / STATE_FILE
     if state.is_file():
         return migrate("adaptation", json.loads(state.read_text(encoding="utf-8")), state)
@@ -412,6 +429,7 @@ def resumed_adaptation(settings: Enhancement, out: Path) -> Enhancement:
         return settings
     if "settings" in recorded:
         return _recorded_settings(recorded, out).continued(settings, out, OTHER_MODEL_ADVICE) or settings
+    # Earlier versions recorded only the hash of the starting model, and the first version nothing.
     model = recorded.get("model") or model_provenance(first_version(settings.given_model)).hash
     return replace(settings, model=model_with_hash(settings.given_model, model, out))
 

@@ -1,7 +1,8 @@
 """Keep the model that `adapt` has trained only if it also wins on the data that it is to restore.
 
-Training compares it with its starting model on held-out training data, and without the other steps. Here both
-restore the user's own data, with all steps (`choosing`).
+The training run has already compared the trained network with the starting one, but only on held-out training
+data. Here both models restore the *targets*, which are the user's own datasets, with all the steps that
+`enhance` would run around them. The tests are in `choosing`.
 """
 
 from __future__ import annotations
@@ -47,7 +48,8 @@ def has_new_weights(job: TrainingJob) -> bool:
 def choose_on_targets(targets: Iterable[TargetData], job: TrainingJob) -> None:
     """Replace a trained model by its starting model if it loses on any of the targets."""
     description = read_description(job.experiment / "best")
-    if not (description.native and has_new_weights(job)):  # the published networks are too slow for this
+    # Only emdiffuse's own ("native") networks are compared; the published ones are too slow for this.
+    if not (description.native and has_new_weights(job)):
         return
     gains = []
     for target in targets:
@@ -63,15 +65,19 @@ def choose_on_targets(targets: Iterable[TargetData], job: TrainingJob) -> None:
             )
             return
         gains.append((comparison.gain, name))
+
+    # The trained model has lost nowhere. If it fills gaps between slices, report its smallest gain.
     if gains and description.fills_gaps:
         gain, name = min(gains, key=lambda entry: entry[0].mean or 0)
         mean = gain.mean or 0.0
         data = f"slices left out of {name} (the gain at the real spacing, which is half as wide, is unknown)"
-        apply_choice(WeightsChoice(True, mean, (gain.high or 2 * mean) - mean, data), job)
+        # The error is half the width of the confidence interval; without one, it equals the gain.
+        error = (gain.high or 2 * mean) - mean
+        apply_choice(WeightsChoice(trained=True, gain=mean, error=error, data=data), job)
 
 
 def _compare(target: TargetData, job: TrainingJob, description: ModelDescription) -> Comparison:
-    """Compare the steps with the option that `adapt` advises, and those with the starting model."""
+    """Compare the trained model, used with the option that `adapt` recommends, with the starting model."""
     model = model_in_folder(job.experiment / "best")
     settings = target.opened.settings
     if description.denoises_images:
@@ -85,7 +91,9 @@ def _compare(target: TargetData, job: TrainingJob, description: ModelDescription
 
 
 def _has_lost(comparison: Comparison, volume: Volume, model: ModelDescription) -> bool:
-    if model.denoises_images:  # it was trained on these images, and may be meant for noisier ones
+    """Return whether a comparison speaks against the trained model."""
+    # A denoiser is tested on its training images, but may be meant for noisier ones, so it need not win.
+    if model.denoises_images:
         return bool(comparison.fault) or comparison.gain.outcome == "worse"
     return not verdict_on(comparison, volume, model).use_trained
 

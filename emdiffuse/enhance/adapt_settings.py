@@ -1,7 +1,11 @@
-"""The training recipes of `adapt`, which are limited only by time.
+"""Choose the training recipe of `adapt`, for a training run that is limited only by time.
 
-The recipe of `init` is used wherever it applies. There are two more: one for the published networks, whose
-own recipe needs days, and one for denoisers that are trained on noisy slices.
+A *recipe* is a dictionary with the sections `patches`, `augmentation`, `network` and `training` of a model's
+configuration. The recipe of `emdiffuse init` is used wherever it applies. This module has two extra recipes:
+one for the networks of the EMDiffuse paper (the *published* ones), whose own recipe needs days, and one for
+denoisers that are trained on noisy slices.
+
+In a recipe, `mean_share` is the fraction of examples that train the posterior mean, rather than sampling.
 """
 
 from __future__ import annotations
@@ -24,7 +28,7 @@ from emdiffuse.training.recipes import DeviceKind, fit_to_time_budget, gpu_setti
 from emdiffuse.training.starting_model import inherited_network_settings
 
 DEFAULT_PATCHES = Patches(size=64, limit=4000)
-"""Largest patch size of the two extra recipes; the limit exceeds what one core uses in ten minutes."""
+"""Largest size and number of patches in the two extra recipes. One core uses fewer in ten minutes."""
 TRAINING_SCHEDULE = {
     "learning_rate": 3e-4,
     "warmup": 50,
@@ -47,21 +51,30 @@ CPU_PIXELS_PER_SECOND = 100_000
 def proposed_model(
     proposal: ModelProposal, settings: Enhancement, minutes: float, seed: int, is_first_recipe: bool
 ) -> Model:
-    """Return the proposed model with its recipe; see `compat.adaptations` for `is_first_recipe`."""
+    """Return the configuration of the proposed model, with its recipe.
+
+    `is_first_recipe` says that the call resumes work of an early version of emdiffuse, and must keep to the
+    recipe of that version (see `compat.adaptations`).
+    """
     model = proposal.model
     assert isinstance(model, ModelToTrain)
     start = str(settings.given_model)
     description = read_description(settings.given_model)
     network = inherited_network_settings(start)
     device: DeviceKind = "gpu" if _has_gpu(settings) else local_cpu_kind()
+
+    # Choose one of the three recipes. Only a model that fills the gaps between slices has `factors`.
     if model.noisy:
         keys = _noisy_slices_recipe(proposal, description, start)
         if device == "gpu" and not is_first_recipe:
-            keys["training"] |= gpu_settings(DEFAULT_PATCHES.size)[1]
+            _, gpu_training = gpu_settings(DEFAULT_PATCHES.size)
+            keys["training"] |= gpu_training
     elif model.factors and (is_first_recipe or network["architecture"] != "native"):
         keys = _interpolated_planes_recipe(proposal, model.factors, description, settings.thickness)
     else:
         keys = fine_tuning_settings(proposal, model, start, device)
+
+    # Add the settings that all recipes share.
     if model.factors:
         keys["factor"] = model.factors
     keys["network"] = network | keys.get("network", {})
@@ -86,7 +99,11 @@ def _has_gpu(settings: Enhancement) -> bool:
 
 
 def _noisy_slices_recipe(proposal: ModelProposal, start: ModelDescription, name: str) -> dict[str, Any]:
-    """Return the recipe of a denoiser that continues to predict hidden pixels, or else of `distillation`."""
+    """Return the recipe of a denoiser that is trained without clean images.
+
+    A starting model that was trained to predict hidden pixels continues to do so. Any other is trained on
+    targets that are estimated from neighbouring slices (`distillation`).
+    """
     size = fitting_patch_size(DEFAULT_PATCHES, smallest_shape(proposal), SPLIT_MARGIN_ROWS)
     patches = {"size": size, "limit": DEFAULT_PATCHES.limit, "context": start.context}
     if start.learned_from == "hidden pixels":
@@ -105,7 +122,9 @@ def _noisy_slices_recipe(proposal: ModelProposal, start: ModelDescription, name:
 def _interpolated_planes_recipe(
     proposal: ModelProposal, factors: tuple[int, ...], start: ModelDescription, thickness: float
 ) -> dict[str, Any]:
-    """Return the recipe of the published networks for gaps, which earlier versions used for all networks."""
+    """Return the recipe of a published network that fills gaps; earlier versions used it for all networks."""
+    # Training may also leave out every second slice and predict it. That doubles the anisotropy factor, so
+    # the network must support this factor, and the slices must be thin.
     ratio = proposal.sources[0].ratio
     doubled_factor = left_out_factor(ratio)
     covers_doubled_factor = (

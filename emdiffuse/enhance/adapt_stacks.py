@@ -1,8 +1,11 @@
-"""Make a denoiser that `adapt` trained on single slices fit for stacks.
+"""Prepare a denoiser that `adapt` has trained on single slices for use on stacks.
 
-By default, a stack is denoised with the help of neighbouring slices, which gains more than most training. The
-adapted model therefore uses them too. They also leave it less to gain, so if the pairs are pages of stacks,
-the two models are compared once more, on the held-out pages together with their neighbours.
+By default, a stack is denoised with the help of neighbouring slices, which gains more than most training
+does. The adapted model therefore uses the neighbours too. With them, however, the training makes less of a
+difference. So if the training pairs are *pages*, that is, slices of stack files, the trained and the starting
+model are compared once more: on the held-out pages, together with their neighbours.
+
+The "moving" image of a pair is the noisy one. A *field* is the index of a pair among the registered pairs.
 """
 
 from __future__ import annotations
@@ -77,13 +80,15 @@ def held_out_pages(
 def _read_pages(
     job: TrainingJob, source: PairSource, pages: dict[str, PairFiles], reading: Reading
 ) -> Iterator[HeldOutPage]:
+    """Yield a region of each held-out page, whose neighbours are copied to a temporary store."""
     folder = job.store.with_name("pages")
-    remove(folder)  # of a run that was killed
+    remove(folder)  # left by a run that was killed
     patches = [PatchOrigin(*row) for row in PatchStore(job.store).origins.tolist()]
     for (_, field), boxes in validation_boxes([source], patches).items():
         pair = pages.get(source.fields[field].name)
         if pair is None or pair.page is None:
             continue
+        # Take the bounding box (z, y, x) of the validation patches, with a limited size.
         box = tuple(
             slice(side.start, min(side.stop, side.start + MAX_REGION_SIDE)) for side in bounding_box(boxes)
         )
@@ -92,7 +97,8 @@ def _read_pages(
         slices = file.read(neighbours.start, neighbours.stop, *box[1:])
         z = pair.page - neighbours.start
         scan = source.image(field, "moving")
-        if not np.array_equal(slices[z], scan.array[box][0]):  # it was cut to the field of its partner
+        # Skip an image that was cropped to match its ground truth, as the box is then elsewhere in the file.
+        if not np.array_equal(slices[z], scan.array[box][0]):
             continue
         path = folder / f"{field}.ome.zarr"
         write_region_image(path, slices, (UNKNOWN_PIXEL_SIZE,) * 3, kind="images", intensity=scan.intensity)
@@ -111,7 +117,10 @@ def prepare_for_stacks(job: TrainingJob, pages: Sequence[HeldOutPage] = ()) -> N
 
 
 def _choose(job: TrainingJob, pages: Sequence[HeldOutPage]) -> WeightsChoice:
-    """Compare on the pages with the most neighbours; near the end of a stack, training gains more."""
+    """Choose between the trained and the starting model, on the pages that have the most neighbours.
+
+    Pages near the end of a stack have fewer neighbours, and would overstate the gain from training.
+    """
     depth = max(page.stack.array.shape[0] for page in pages)
     deepest_pages = [page for page in pages if page.stack.array.shape[0] == depth]
     folders = (job.experiment / "best", model_folder(str(job.model.training.init_from)))
@@ -121,7 +130,7 @@ def _choose(job: TrainingJob, pages: Sequence[HeldOutPage]) -> WeightsChoice:
     data = "held-out slices of the stacks, with their neighbours"
     if depth - 1 < 2 * NEIGHBOUR_RADIUS:
         data += f" (only {depth - 1} of {2 * NEIGHBOUR_RADIUS}; expect less in a deeper stack)"
-    return WeightsChoice(gain.decibels > 0, *gain, data)
+    return WeightsChoice(trained=gain.decibels > 0, gain=gain.decibels, error=gain.error, data=data)
 
 
 def _page_errors(model: RestorationModel, pages: Sequence[HeldOutPage]) -> BlockErrors:

@@ -34,12 +34,13 @@ def _eager_method(name: str) -> Callable[..., Any]:
 class NDArrayMethodsMixin:
     """Adds the methods of `numpy.ndarray`, as `numpy.lib.mixins.NDArrayOperatorsMixin` adds its operators.
 
-    They cannot come from `__getattr__`, which checks against a protocol ignore since Python 3.12.
+    They must be real attributes: since Python 3.12, `isinstance` with a protocol ignores `__getattr__`.
     """
 
     def __setitem__(self, *arguments: Any, **options: Any) -> None:
         raise TypeError("these voxels are read from a source; change a copy: `np.array(...)`")
 
+    # The methods that change an array in place raise the same error.
     fill = partition = put = resize = setfield = setflags = sort = __setitem__
 
     if TYPE_CHECKING:
@@ -47,6 +48,7 @@ class NDArrayMethodsMixin:
         def __getattr__(self, name: str) -> Callable[..., Any]: ...
 
 
+# Add all other public methods of `numpy.ndarray` to the mixin.
 for _name, _value in vars(np.ndarray).items():
     if callable(_value) and not (_name.startswith("_") or hasattr(NDArrayMethodsMixin, _name)):
         setattr(NDArrayMethodsMixin, _name, _eager_method(_name))
@@ -79,6 +81,7 @@ class LazyArray(NDArrayOperatorsMixin, NDArrayMethodsMixin, ABC):
 
     def __getitem__(self, key: Any) -> Any:
         keys = key if isinstance(key, tuple) else (key,)
+        # Advanced indexing, by arrays or lists, reads the whole array.
         if not all(
             part is None or isinstance(part, int | np.integer | slice | EllipsisType) for part in keys
         ):
@@ -87,23 +90,27 @@ class LazyArray(NDArrayOperatorsMixin, NDArrayMethodsMixin, ABC):
         template = np.broadcast_to(np.zeros((), self.dtype), self.shape)[key]
         if not template.size:
             return template.copy()
-        # Expand any ellipsis, read the positions that each axis needs, and index within them.
+
+        # Replace the ellipsis, or the missing keys at the end, by full slices.
         ellipsis = keys.index(Ellipsis) if Ellipsis in keys else len(keys)
         omitted = self.ndim - sum(part is not None and part is not Ellipsis for part in keys)
+        full_keys = (*keys[:ellipsis], *[slice(None)] * omitted, *keys[ellipsis + 1 :])
+
+        # Turn each key into the positions to read, and a key that applies to what is read. None adds an axis.
         lengths = iter(self.shape)
-        sides = [
-            (None, None) if part is None else _positions_for_key(part, next(lengths))
-            for part in (*keys[:ellipsis], *[slice(None)] * omitted, *keys[ellipsis + 1 :])
+        selections = [
+            (None, None) if part is None else _positions_for_key(part, next(lengths)) for part in full_keys
         ]
-        values = self._read_positions([positions for positions, _ in sides if positions is not None])
-        return values[tuple(local_key for _, local_key in sides)]
+        values = self._read_positions([positions for positions, _ in selections if positions is not None])
+        return values[tuple(local_key for _, local_key in selections)]
 
     def _read_positions(self, positions: list[range]) -> NDArray[Any]:
         """Return the voxels at the positions along each axis; slices in between are not read."""
-        first = range(1) if self.ndim == 2 else positions[0]
-        sides = [slice(side[0], side[-1] + 1) for side in positions[-2:]]
-        zs = [slice(first[0], first[-1] + 1)] if first.step == 1 else [slice(z, z + 1) for z in first]
-        values = np.concatenate([self._read((z, *sides)) for z in zs])
+        zs = range(1) if self.ndim == 2 else positions[0]
+        # Read consecutive slices at once, and others one by one. Along y and x, read all and subsample.
+        yx_box = [slice(side[0], side[-1] + 1) for side in positions[-2:]]
+        z_ranges = [slice(zs[0], zs[-1] + 1)] if zs.step == 1 else [slice(z, z + 1) for z in zs]
+        values = np.concatenate([self._read((z_range, *yx_box)) for z_range in z_ranges])
         values = values[:, :: positions[-2].step, :: positions[-1].step]
         return values[0] if self.ndim == 2 else values
 
@@ -123,7 +130,7 @@ class LazyArray(NDArrayOperatorsMixin, NDArrayMethodsMixin, ABC):
 
     def __array_ufunc__(self, ufunc: np.ufunc, method: str, *inputs: Any, **options: Any) -> Any:
         if any(isinstance(out, LazyArray) for out in options.get("out", ())):
-            self.__setitem__()
+            self.__setitem__()  # raises the error for writing
         arrays = [np.asarray(value) if isinstance(value, LazyArray) else value for value in inputs]
         return getattr(ufunc, method)(*arrays, **options)
 
@@ -136,7 +143,8 @@ class LazyArray(NDArrayOperatorsMixin, NDArrayMethodsMixin, ABC):
         import dask.array
 
         token = dask.base.tokenize(self)
-        regions = LazyVoxels(self.shape, self.dtype, self.__getitem__)  # dask would call `self.copy()`
+        # Given `self`, dask would call `self.copy()`, which reads all voxels.
+        regions = LazyVoxels(self.shape, self.dtype, self.__getitem__)
         return dask.array.from_array(
             regions, self._dask_chunks(), name=f"emdiffuse-{token}", asarray=False, fancy=False
         )
@@ -150,20 +158,26 @@ class LazyArray(NDArrayOperatorsMixin, NDArrayMethodsMixin, ABC):
 
 
 def dask_chunk_shape(shape: Sequence[int], block: Sequence[int], itemsize: int) -> tuple[int, ...]:
-    """Return the shape of a chunk for dask: several blocks that are decoded at once, along y and x first."""
+    """Return the shape of a chunk for dask, by doubling the `block` that a file decodes at once."""
     chunk = [min(side, length) for side, length in zip(block, shape, strict=True)]
+    # A huge array gets up to 8 times larger chunks, to keep their number near 2**15.
     max_bytes = min(max(DASK_CHUNK_BYTES, prod(shape) * itemsize // 2**15), 8 * DASK_CHUNK_BYTES)
     while 2 * prod(chunk) * itemsize <= max_bytes:
         growable_axes = [axis for axis in range(len(shape))[-3:] if chunk[axis] < shape[axis]]
         if not growable_axes:
             break
+        # Double the shorter of y and x, and z only once these two span the whole array.
         axis = min(growable_axes, key=lambda axis: (axis < len(shape) - 2, chunk[axis]))
         chunk[axis] = min(2 * chunk[axis], shape[axis])
     return tuple(chunk)
 
 
 def _positions_for_key(key: Any, length: int) -> tuple[range, Any]:
-    """Return the positions that a key of an axis needs, ascending, and its key within them."""
+    """Return the ascending positions that an index or a slice selects along an axis of this length.
+
+    Also return the key that turns the values at these positions into the result: it drops the axis for an
+    index, and reverses it for a negative step.
+    """
     if not isinstance(key, slice):
         position = range(length)[key]  # IndexError if outside
         return range(position, position + 1), 0

@@ -1,4 +1,15 @@
-"""Check a model on the user's own data: choose the test and run it."""
+"""Test a model on the user's own data, for which there is no ground truth (`emdiffuse check`).
+
+The test depends on the task. Each restores a few *windows*, or regions, which are small parts of slices.
+
+* Filling the gaps between slices: leave out measured slices, and compare their restoration with
+  interpolation.
+* Denoising: examine the *removal*, the image minus its denoised version, which should contain only noise.
+* Enlarging: enlarge a binned copy of the image, and compare the result with interpolation.
+
+A *decision* holds the steps of a restoration, with their models and settings. A *shipped* model is one that
+comes with the package. `volume.facts` is the metadata of a volume, and `name` is what messages call the data.
+"""
 
 from __future__ import annotations
 
@@ -55,11 +66,13 @@ from emdiffuse.stores.volume import Volume
 LEFT_OUT_WINDOW_COUNT = 12
 """Number of regions in which a slice is left out."""
 DENOISED_WINDOW_RANGE = (2, 6)
-"""Range of the number of denoised regions. As many again, the most densely textured, test texture loss."""
+"""Smallest and largest number of regions that are denoised. The same number of densely textured regions is
+added to test for a loss of texture."""
 MAX_ENLARGED_WINDOWS = 8
 """Largest number of regions that are enlarged."""
 TESTED_FRACTION = 1 / 48
-"""Fraction of the pixels in these regions. A tested pixel costs 20 restored ones, and 40 in a stack."""
+"""Fraction of all pixels that the denoised regions should cover. Testing a pixel takes as long as restoring
+20, or 40 in a stack."""
 MAX_SCAN_DISPLACEMENT = 0.75
 """Largest displacement of a second scan, in pixels."""
 WINDOW_SIDE = 256
@@ -67,7 +80,7 @@ WINDOW_SIDE = 256
 REFERENCE_DENOISER = "emdiffuse-n@3"
 """The denoiser that separates noise from tissue in images; it is pinned, so that results stay comparable."""
 SECTION_REFERENCE_DENOISER = "emdiffuse-n@9"
-"""The same for the slices around gaps."""
+"""The denoiser that separates noise from tissue in the slices around gaps."""
 MAX_SCREENED_VOXELS = 2**28
 """Number of voxels up to which all slices are examined before the test."""
 Result = TypeVar("Result")
@@ -93,7 +106,11 @@ def volume_to_test(restored: Restored) -> Volume:
 
 
 def _measured_input(restored: Restored) -> Volume:
-    """Return the input of a restoration with its missing slices; of a large one, only the stated ones."""
+    """Return the input of a restoration, with metadata that list its missing slices.
+
+    Only a small input is searched for missing slices as a whole. For a large one, the list has those that its
+    source declares, and any at its very beginning.
+    """
     source = restored.volume.source
     shape = source.header.array.shape
     if prod(shape) <= MAX_SCREENED_VOXELS:
@@ -123,7 +140,10 @@ def check_volume(
 
 
 def _uses_own_network_in_narrow_gaps(volume: Volume, decision: EnhancementDecision) -> bool:
-    """Return whether a user's network contributes in narrow gaps, where otherwise only denoising matters."""
+    """Return whether a network that the user trained helps to fill gaps of less than two pixels.
+
+    Otherwise such gaps are mostly interpolated, so that only the denoising is worth testing.
+    """
     is_own = shipped_version(decision.model.folder) is None
     factor = volume.voxel_size[0] / volume.voxel_size[2]
     return is_own and read_description(decision.model).helps_in_narrow_gaps and has_gaps(factor)
@@ -132,12 +152,12 @@ def _uses_own_network_in_narrow_gaps(volume: Volume, decision: EnhancementDecisi
 def _decision_variant(
     decision: EnhancementDecision, model: ModelRef, denoiser: ModelRef | None, sampler: Sampler
 ) -> EnhancementDecision:
-    """Return other networks or settings to test on the same data."""
+    """Return a decision for the same data, but with other models or sampler settings."""
     return Decision(explicit_chain(model, denoiser, sampler, InputSurvey()).steps, decision.request, sampler)
 
 
 def check_interpolation(volume: Volume, decision: EnhancementDecision, name: str) -> NoiseCheck:
-    """Test the denoiser of a model for slices that are so close that interpolation does most of the rest."""
+    """Test only the denoiser, for slices that are so close that their gaps are mostly interpolated."""
     if decision.sampler.denoise_first is False:
         raise DataError(
             f"{name}: there is nothing to test, because for slices that are less than two pixels apart only "
@@ -152,7 +172,10 @@ def check_interpolation(volume: Volume, decision: EnhancementDecision, name: str
 def _test_windows(
     volume: Volume, usable: list[int], count: int, name: str, slices: str, side: int = WINDOW_SIDE
 ) -> list[ProbeWindow]:
-    """Return the regions to test, or say why there are none."""
+    """Return up to `count` regions in the `usable` slices, or raise a `DataError` if there are none.
+
+    `slices` is the word for the slices in that error.
+    """
     if windows := spread_windows(volume, usable, side, count):
         return windows
     if volume.tissue_provenance is None:
@@ -171,7 +194,8 @@ def _model_name(decision: EnhancementDecision) -> str:
 
 def _with_shipped_model(decision: EnhancementDecision, task: str, **switches: bool) -> EnhancementDecision:
     """Return the steps with which the user would restore the same data without training."""
-    kept = {"hide_annotations", "texture", "sharpen"}  # a sample always has a larger error than a mean
+    # Keep texture and sharpening for a fair comparison, because a sample has a larger error than a mean.
+    kept = {"hide_annotations", "texture", "sharpen"}
     if decision.denoiser:
         kept |= {"denoise_first", "neighbours", "strength"}
     sampler = Sampler.model_validate(decision.sampler.model_dump(include=kept) | switches)
@@ -222,9 +246,9 @@ def _usable_slices(volume: Volume) -> list[int]:
 
 
 def _affordable_regions(pixels: int) -> tuple[int, int]:
-    """Return the number and side of regions whose test costs less than denoising all `pixels` of the data."""
+    """Return the number and the width of regions whose test costs less than denoising all `pixels`."""
     min_count, max_count = DENOISED_WINDOW_RANGE
-    if pixels <= WINDOW_SIDE**2:  # which are tested whole
+    if pixels <= WINDOW_SIDE**2:  # such small data are tested whole
         return min_count, WINDOW_SIDE
     tested = TESTED_FRACTION * pixels
     side = WINDOW_SIDE if tested >= max_count * WINDOW_SIDE**2 else WINDOW_SIDE // 2
@@ -236,7 +260,8 @@ def _with_invention_test(
 ) -> tuple[RemovalMeasurement, ...]:
     """Add the test for invented detail to the plainest region, in which such detail would show most."""
 
-    def denoise_alone(field: Image) -> Image:  # neighbours would lend it real structure
+    def denoise_alone(field: Image) -> Image:
+        # Real neighbours would add real structure, so a model that needs neighbours gets random ones.
         if read_description(decision.model).context:
             return _restore([random_field(field, 1), field, random_field(field, 2)], 1, decision, volume)
         return _restore([field], 0, decision, volume)
@@ -270,7 +295,7 @@ def _lost_texture(
 def _measure(
     texture: TextureTest, second: Volume | None, decision: EnhancementDecision, window: ProbeWindow
 ) -> RemovalMeasurement:
-    """Measure what is removed from a window of ``texture.volume``."""
+    """Denoise a window of ``texture.volume`` and measure what is removed; compare with any `second` scan."""
     volume = texture.volume
     image = _read(window, volume)
     denoise = partial(_denoise, texture, decision, window)
@@ -297,9 +322,9 @@ def _denoise(
     image: Image,
     scan: Volume | None = None,
 ) -> Image:
-    """Denoise an image as if it were at a window's position, with the slices that its restoration uses.
+    """Denoise an image in place of a window of ``texture.volume``, with the neighbours that the model uses.
 
-    These come from ``texture.volume``, unless another `scan` of it is given.
+    The neighbouring slices come from that volume, or from `scan` if this other scan of it is given.
     """
     volume = texture.volume
     description = read_description(decision.model)
@@ -330,7 +355,9 @@ def _restore(stack: list[Image], z: int, decision: EnhancementDecision, volume: 
 def _read(window: ProbeWindow, volume: Volume) -> Image:
     """Return the pixels of a window, with the mean in place of NaN."""
     image = window.read(volume).astype(float)
-    return np.nan_to_num(image, nan=float(np.nan_to_num(image).sum() / max(np.isfinite(image).sum(), 1)))
+    finite_count = max(np.isfinite(image).sum(), 1)
+    mean = float(np.nan_to_num(image).sum() / finite_count)
+    return np.nan_to_num(image, nan=mean)
 
 
 def _denoiser_gains(
@@ -342,10 +369,12 @@ def _denoiser_gains(
         return None
     stacks = []
     for window in windows:
+        # Stack the window's slice and its neighbours, the nearest first.
         slices = sorted(
             set(neighbourhood(window.z, count)) - set(volume.facts.missing), key=lambda z: abs(z - window.z)
         )
         stack = np.nan_to_num(np.stack([window._replace(z=z).read(volume) for z in slices]).astype(float))
+        # Scale three standard deviations to 1, and pad y and x to the multiple that the network needs.
         padding = [(0, 0), *((0, -side % TILE_MULTIPLE) for side in stack.shape[1:])]
         stacks.append(np.pad((stack - stack.mean()) / (3 * stack.std() or 1), padding, mode="symmetric"))
     return compare_denoisers(stacks, RestorationModel.load(decision.model.folder))
@@ -439,26 +468,29 @@ def _fill_gaps(
 
 
 def _quiet() -> AbstractContextManager[None]:
-    """Hide the messages of the small restorations, which repeat those of the whole.
+    """Hide the messages of the small test restorations, which repeat those about the whole input.
 
-    The progress remains, and so do warnings about the model, which only they load.
+    Errors, progress and warnings about the model remain; only these restorations load the model.
     """
-    shown = {"share", "about_model"}
+    shown = {"share", "about_model"}  # attributes that mark log records; "share" marks progress
     return filter_messages(
         lambda record: record.levelno >= logging.ERROR or not shown.isdisjoint(vars(record))
     )
 
 
 def _for_region(decision: EnhancementDecision, reading: Reading, **geometry: Any) -> EnhancementDecision:
-    """Return the same networks for a bare array, which is aligned already and lies within the tissue mask."""
+    """Return a decision with the same networks, for an array that was cut from the input.
+
+    The array needs no alignment and no tissue mask. `geometry` has more settings, such as its `factor`.
+    """
     original = decision.request
     request = Enhancement(decision.model, reading=reading, tiling=original.tiling, **geometry)
     request = replace(request, device=original.device, precision=original.precision, memory=original.memory)
     steps: list[RestorationStep] = [
         step for step in decision.steps if isinstance(step, Denoise | DenoiseForNetwork | Enlarge)
     ]
-    if decision.fills_gaps:  # which are wider where slices are left out
-        survey = InputSurvey(True, float(geometry["factor"]))
+    if decision.fills_gaps:  # make this step anew, because leaving out slices widens the gaps
+        survey = InputSurvey(stack=True, factor=float(geometry["factor"]))
         steps.append(filling_step(decision.model, decision.sampler, survey, bool(decision.denoiser)))
     if decision.fills_gaps or read_description(decision.model).context:
         steps.insert(0, correction_for(request))
@@ -484,7 +516,7 @@ def negative(values: NDArray[Any]) -> NDArray[Any]:
 
 def map_in_threads(test: Callable[[ProbeWindow], Result], windows: list[ProbeWindow]) -> Iterator[Result]:
     """Yield the results of a test in the order of the windows."""
-    yield test(windows[0])  # alone, as it loads the model for all
-    count = thread_count(8)
+    yield test(windows[0])  # before the threads start, as the first test loads the model for all
+    count = thread_count(limit=8)
     with ThreadPoolExecutor(count) as pool:
         yield from map_in_order(pool, test, windows[1:], count)

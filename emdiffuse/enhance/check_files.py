@@ -1,4 +1,8 @@
-"""Check files and datasets, and write the pictures and numbers of the results."""
+"""Check files and datasets, and write the pictures and numbers of the results.
+
+A *check* tests a model on data without ground truth (see `check`). Each output carries a *stamp* that
+identifies its input, so that it is not overwritten by the result of another input.
+"""
 
 from __future__ import annotations
 
@@ -58,7 +62,7 @@ def check_files(
     figures: Path | None = None,
     second_scan: str | None = None,
 ) -> None:
-    """Check a model on each dataset; with `frames`, all files show one field.
+    """Check a model on each dataset. With the setting `frames`, all files are scans of one image.
 
     * report: is called with the answer for each dataset.
     * out: the PNG file of the picture; by default next to the source.
@@ -68,7 +72,14 @@ def check_files(
     """
     frames = settings.reading.frames
     names_one_output = second_scan or any(_is_file(path) for path in (out, figures) if path)
-    results: ResultGrouping = "each" if len(sources) > 1 else "one" if names_one_output else None
+    # Whether each source gets its own result, or there is only one; None leaves that to the data.
+    results: ResultGrouping
+    if len(sources) > 1:
+        results = "each"
+    elif names_one_output:
+        results = "one"
+    else:
+        results = None
     # Frames are checked together, under the name of the first.
     datasets = without_results(
         find_datasets(sources[:1] if frames else sources, DiscoveryOptions.from_request(settings, results))
@@ -76,17 +87,23 @@ def check_files(
     has_several = len(datasets) > 1
     if has_several and second_scan:
         raise ConfigError("--second-scan: this belongs to one image; check the files one by one")
+
+    # Give each dataset its own output files, and make sure that they can be written.
     names = [["/".join([*data.subfolders(), _stem(data.source)])] for data in datasets]
     datasets = with_distinct_names(datasets, names)
     outputs = {data.source: _check_outputs(data, out, figures, has_several) for data in datasets}
     files = list(outputs)
-    _require_free(outputs, [*(sources if frames else files), *([second_scan] if second_scan else [])])
+    inputs = list(sources if frames else files)
+    if second_scan:
+        inputs.append(second_scan)
+    _require_free(outputs, inputs)
 
     def check_one(file: str) -> None:
         picture, json = outputs[file]
         source = tuple(sources) if frames and len(sources) > 1 else file
         restored = Restored(source, settings)
         result = check(restored, second_scan or None)
+        # An earlier picture without a stamp may belong to other data, so keep it under another name.
         if picture.exists() and not names_its_input(picture):
             set_aside(picture)
         result.save(picture)
@@ -174,7 +191,7 @@ def check_dataset(
     tissue_mask: str | None = None,
     denoiser: Path | None = None,
 ) -> None:
-    """Write the result of a check as JSON, and its picture next to it.
+    """Check a model on a dataset of a project; write the result as JSON, and its picture next to it.
 
     Too little data gives a "not tested" result rather than an error, because it can still be restored.
     """
@@ -187,9 +204,13 @@ def check_dataset(
     provenance = check_provenance(
         restoration, masked_provenance(volume.made, volume.tissue_provenance), *models
     )
+
+    # Skip the check if its result for the same data, models and settings has been saved before.
     if restore_from_backup(out, provenance, **names):
         logger.info("%s: already checked on the same data; nothing to do", out)
         return
+
+    # Run the check with the steps of the restoration.
     chain = chain_from_settings(volume, model, restoration, denoiser)
     request = Enhancement(chain.model, device=device, tiling=restoration.tiling)
     decision = Decision(chain.steps, request, restoration.sampler)

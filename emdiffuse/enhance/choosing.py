@@ -1,22 +1,23 @@
 """Decide whether a trained model restores a dataset better than the model that it would replace.
 
-Both run on the dataset itself, with their own steps. There is no truth, so the tests are those of `check`:
+Both models run on the dataset itself, each with its own restoration steps. There is no ground truth, so the
+tests are those of `check`. Each gives a *gain*, and may find a *fault* that the other model does not have:
 
 =====================  ==========================================  ===================================
-task                   the gain comes from                         the model also loses if it alone
+task                   the gain comes from                         faults that make a model lose
 =====================  ==========================================  ===================================
 filling gaps           slices that are left out                    erases detail of measured slices
-denoising a stack      the noise that close slices reveal
+denoising a stack      errors estimated from neighbouring slices
 denoising images       the noise that is removed                   erases texture, or invents detail
 enlarging images       a binned copy                               erases texture
 =====================  ==========================================  ===================================
 
-A clear gain or loss decides. If it is unclear, a model needs a positive estimate, and must have won against a
-measured truth in its training.
+A significant gain or loss decides. Otherwise the trained model is used only if its estimated gain is
+positive, and it also won in its training, on held-out data with a measured ground truth.
 
-The two tests of single images rely on the shipped denoiser to tell noise from tissue. They call a model worse
-that has learned to remove streaks, although it gains 0.4 dB. If the images have the noise of the pairs that a
-model was trained on, the held-out pairs therefore decide, and these tests only look for faults.
+The two tests of single images rely on the shipped denoiser to tell noise from tissue, and can be wrong: they
+rate a model that has learned to remove streaks as worse, although it gains 0.4 dB. So if the images have the
+same noise as the model's training pairs, the held-out pairs decide, and these tests only look for faults.
 """
 
 from __future__ import annotations
@@ -69,7 +70,8 @@ DENOISER_FAULTS = {
     "invents": "it invents detail",
     "ineffective": "it leaves most of the noise",
 }
-"""The outcomes of `NoiseCheck` that disqualify a model. A pattern that it erases may be an interference."""
+"""The outcomes of `NoiseCheck` that disqualify a model. Erasing a periodic pattern is not among them, because
+the pattern may be interference."""
 
 
 class Comparison(NamedTuple):
@@ -91,7 +93,7 @@ def judge(volume: Volume, model: ModelRef, trained: Decision[Any], default: Deci
     """Return whether the steps with a `trained` model restore a volume better than the `default` ones."""
     trained_steps, default_steps = (relevant_steps(model, decision) for decision in (trained, default))
     if have_same_weights(model.folder, default_steps.model.folder, UNCERTAINTY_PREFIX):
-        # if so, its own uncertainty is worth having
+        # With the same weights and steps, prefer the trained model for its own uncertainty network.
         has_same_steps = trained_steps.denoising == default_steps.denoising
         return Verdict(has_same_steps, "training brought no gain, so the two have the same weights")
     try:
@@ -104,7 +106,7 @@ def judge(volume: Volume, model: ModelRef, trained: Decision[Any], default: Deci
 
 
 def verdict_on(comparison: Comparison, volume: Volume, model: ModelDescription) -> Verdict:
-    """Return what follows from a comparison on a volume, and from how the model did in its training."""
+    """Decide whether to use a trained model, from a comparison on a volume and the result of its training."""
     gain = comparison.gain
     if comparison.fault:
         return Verdict(False, str(comparison))
@@ -120,7 +122,10 @@ def verdict_on(comparison: Comparison, volume: Volume, model: ModelDescription) 
 
 
 def relevant_steps(model: ModelRef, decision: Decision[Request]) -> EnhancementDecision:
-    """Return the steps of a decision that a model affects; for a denoiser, later ones do not count."""
+    """Return the steps of a decision that are needed to test a model.
+
+    If the model is a denoiser, any later filling of gaps is left out, and all slices are denoised.
+    """
     original = decision.request
     request = Enhancement(None, device=original.device, precision=original.precision, tiling=original.tiling)
     denoise = decision.step(Denoise)
@@ -134,7 +139,7 @@ def compare(
     volume: Volume, trained_steps: EnhancementDecision, default_steps: EnhancementDecision
 ) -> Comparison:
     """Test two ways to restore a volume on the same regions; too little data raises `DataError`."""
-    # only the progress; one of the two is not used
+    # Log only the progress, whose records have a "share". Other messages may concern the model that loses.
     with filter_messages(lambda record: hasattr(record, "share")):
         if trained_steps.fills_gaps:
             return _compare_on_left_out_slices(volume, trained_steps, default_steps)
@@ -153,6 +158,7 @@ def _compare_on_left_out_slices(
     )
     window = default.compared[default.typical].window
     section = measure_section(volume, trained_steps, window)
+    # `kept` measures how much detail of a measured slice survives the restoration.
     erases_detail = section.is_smoothed and section.kept < measure_section(volume, default_steps, window).kept
     fault = "it erases detail of the measured slices" if erases_detail else ""
     return Comparison(trained.gain_over(default, ALTERNATIVE), "on left-out slices", fault)
@@ -191,16 +197,16 @@ def _compare_by_neighbours(
         replace(candidate.request, model=candidate.model).load_model() for candidate in decisions
     )
 
-    # An estimate favours the model whose noise spectrum it assumes, so assume the trained
-    # model's only if it has won on real pairs with this noise.
+    # The error estimates need the noise spectrum, and favour the model that helped to measure it. So let the
+    # trained model help only if it has won on real pairs with this kind of noise.
     is_trained_for_noise = _is_trained_for_noise(trained.description, volume)
     stacks = [stack for stack in probe_stacks(volume, STACK_WINDOWS) if len(stack) > 1]
     estimators = []
     for stack in stacks:
         wiener = WienerFilter(stack, posterior_mean(trained, stack[0]) if is_trained_for_noise else None)
-        if wiener.gain > GAIN_RAMP_DB[0]:
+        if wiener.gain > GAIN_RAMP_DB[0]:  # the neighbours are similar enough to help in denoising
             estimators.append(error_estimator(stack, wiener))
-    if 2 * len(estimators) <= len(stacks):
+    if 2 * len(estimators) <= len(stacks):  # more than half of the regions must be usable
         return None
 
     def errors(model: RestorationModel, decision: EnhancementDecision) -> NDArray[np.float64]:
@@ -217,9 +223,10 @@ def _denoise_stack(model: RestorationModel, stack: FloatArray, neighbours: bool)
 
 def _has_won_against_truth(model: ModelDescription) -> bool:
     """Return whether a model has not lost on held-out data whose input and truth were both measured."""
+    # `made` is the provenance of the training; a `shortfall` means that the model did not win.
     if model.made is None or model.shortfall is not None:
         return False
-    patches, *_ = model.made.inputs
+    patches, *_ = model.made.inputs  # "degraded" patches have simulated inputs
     return model.learned_from != "hidden pixels" and not is_degraded(patches)
 
 

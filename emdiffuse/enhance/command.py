@@ -30,9 +30,9 @@ def enhance_command(source: Any, settings: Enhancement, dtype: np.dtype[Any]) ->
         return None
     output = default_output(str(source))
     would_be_rounded = output.suffix.lower() == ".png" and dtype.kind == "f"
-    return command_line(
-        "enhance", [source, *([output.with_suffix(".tif")] if would_be_rounded else [])], settings
-    )
+    # PNG cannot hold floats, so name a TIFF instead of the default output.
+    paths = [source, output.with_suffix(".tif")] if would_be_rounded else [source]
+    return command_line("enhance", paths, settings)
 
 
 def command_line(name: str, paths: Sequence[Any], settings: Enhancement, *more: str) -> str | None:
@@ -45,10 +45,10 @@ def command_line(name: str, paths: Sequence[Any], settings: Enhancement, *more: 
     changes = _non_default_settings(settings)
     if not all(isinstance(path, str | Path) for path in paths):
         return None
-    # only Python can give arrays, and the `name` of the sampler
+    # The command line has no way to give a mask as an array, or to set the `name` of the sampler.
     if "name" in changes or any(isinstance(value, InMemoryMask) for value in changes.values()):
         return None
-    if changes.pop("uncertainty", False) and name == "enhance":  # whose option names a file
+    if changes.pop("uncertainty", False) and name == "enhance":  # there, `--uncertainty` takes a file name
         changes["uncertainty"] = f"{ascii_name(Path(paths[0]).stem, 'image')}.uncertainty.tif"
     arguments = [f"./{path}" if str(path).startswith("-") else str(path) for path in paths]
     options = [word for key, value in changes.items() for word in _option_words(key, value)]
@@ -66,7 +66,9 @@ def _non_default_settings(settings: Enhancement) -> dict[str, Any]:
         if getattr(settings, key) != getattr(default, key):
             changes[key] = getattr(settings, key)
     changes |= _changed_keys(settings.reading) | _changed_keys(settings.sampler)
-    return changes | ({} if settings.tiling == Tiling(fit=True) else {"tile": settings.tiling.tile})
+    if settings.tiling != Tiling(fit=True):
+        changes["tile"] = settings.tiling.tile
+    return changes
 
 
 def _changed_keys(section: Section) -> dict[str, Any]:

@@ -2,9 +2,12 @@
 
 Conventions
 -----------
-* The target of a slice is its estimate from all its neighbours (`neighbours.fusion`). The mean of that
-  estimate, given the slice, is the mean of the clean slice, so the network learns what clean targets would
-  teach it. Its inputs are both images that it is shown in use: the slice, and the average along z.
+* The training target of a slice is that slice, denoised with its neighbours (`neighbours.fusion`). Given the
+  noisy slice, this target has the same expected value as the clean slice, so the network learns what clean
+  targets would teach it.
+* Each target is paired with both inputs that the network later gets: the slice, and the average along z.
+* A *window* is a small region of a slice. Its *stack* (n, y, x) is that region, followed by the same region
+  of the neighbouring slices.
 * The last slices are held out. On them the errors of both models are estimated (`neighbours.risk`), and the
   starting weights are kept unless the new ones are clearly better on the volume.
 """
@@ -48,12 +51,14 @@ HELD_OUT_FRACTION = 0.25
 MIN_SLICES = 8
 """Smallest number of slices that allows this split."""
 MIN_ESTIMATED_GAIN_DB = 0.1
-"""Estimated gain in dB from which the trained model is kept; smaller ones may well be losses."""
+"""Estimated gain in dB above which the trained model is kept; a smaller estimate may hide a loss."""
 
 
 def write_pairs(volume: Volume, start: RestorationModel, out: Path) -> Path:
     """Write a store of training pairs from windows of a volume, and return its path."""
-    stacks = probe_stacks(volume, TRAINING_WINDOWS, _split_slices(volume)[0])
+    # Denoise each window with its neighbours. The `share` of a result is the weight that they were given.
+    training_slices, _ = _split_slices(volume)
+    stacks = probe_stacks(volume, TRAINING_WINDOWS, training_slices)
     windows = progress(stacks, len(stacks), "comparing slices", "window")
     fusions = [fuse_array(start, stack) for stack in windows]
     if not fusions or np.median([fusion.share for fusion in fusions]) == 0:
@@ -66,6 +71,8 @@ def write_pairs(volume: Volume, start: RestorationModel, out: Path) -> Path:
         for stack, fusion in zip(stacks, fusions, strict=True)
         for image in (stack[0], fusion.average)
     ]
+
+    # Write each pair as a group, in which "moving" is the input and "fixed" is the target.
     fields = tuple(PairField(group=f"{number:04d}") for number in range(len(pairs)))
     image_metadata = VolumeMetadata(stage="acquire", kind="images", intensity=Intensity(low=-1, high=1))
     source = masked_provenance(volume.made, volume.tissue_provenance)
@@ -94,12 +101,18 @@ def keep_better_model(volumes: Sequence[Volume], start: RestorationModel, folder
     """Compare a trained model with the starting one, leave the better in its folder, and say which."""
     trained = RestorationModel.load(folder, str(start.device))
     count = ceil(TEST_WINDOWS / len(volumes))
-    stacks = [stack for volume in volumes for stack in probe_stacks(volume, count, _split_slices(volume)[1])]
-    # An estimate favours the method whose noise spectrum it assumes, so assume that of the starting model.
+    stacks = []
+    for volume in volumes:
+        _, held_out_slices = _split_slices(volume)
+        stacks.extend(probe_stacks(volume, count, held_out_slices))
+
+    # The error estimates need the noise spectrum, and favour the model that helped to measure it. To be
+    # cautious, measure it as the starting model does.
     estimators = []
     for stack in stacks:
         denoised = None if start.description.student else posterior_mean(start, stack[0])
         estimators.append(error_estimator(stack, WienerFilter(stack, denoised)))
+    # Each model has two errors: when it denoises with the neighbours, and when it denoises single slices.
     start_errors, trained_errors = np.maximum(
         [model_errors(estimators, model) for model in (start, trained)], EPSILON
     )
@@ -127,6 +140,6 @@ def keep_better_model(volumes: Sequence[Volume], start: RestorationModel, folder
 
 def _split_slices(volume: Volume) -> tuple[range, range]:
     """Return the slices to train on, and the held-out ones."""
-    first, last = tissue_range(volume, 0)
+    first, last = tissue_range(volume, 0)  # along z
     end = first + round((last - first) * (1 - HELD_OUT_FRACTION))
     return range(first, end), range(end, last)

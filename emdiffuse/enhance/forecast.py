@@ -28,10 +28,12 @@ MAX_FULL_READ_BYTES = 2**28
 
 
 class Forecast:
-    """The plan of a restoration, made from the headers alone; an alignment changes no shape.
+    """The plan of a restoration, made from the file headers alone.
 
-    Creating one reads no voxel, and raises what planning would raise after the conversion.
+    A real run first converts the input to OME-Zarr, and then plans. Creating a forecast reads no voxel, but
+    raises the errors that this planning would raise. Any alignment is skipped, as it changes no shape.
 
+    * data: the opened input; `data.raw` are its slices as they are stored.
     * volume: the input, before any alignment.
     * restoration: the settings of the restoration.
     """
@@ -56,7 +58,7 @@ class Forecast:
         self.plan: Plan = RestoredVolume(self.volume, decision, self.restoration).plan
 
     def check_voxels(self) -> None:
-        """Raise what the conversion would raise about the voxels; of a large stack, read only the ends."""
+        """Raise the errors that converting the voxels would raise; of a large stack, read only the ends."""
         raw = self.data.raw
         depth = raw.shape[0]
         is_small = prod(raw.shape) * raw.dtype.itemsize <= MAX_FULL_READ_BYTES
@@ -65,9 +67,10 @@ class Forecast:
             for z in range(0, depth, raw.block[0]):
                 for image in raw.read(z, min(z + raw.block[0], depth)):
                     statistics.add_image(image)
-            statistics.extremes(raw.name)
+            statistics.extremes(raw.name)  # called for its error about data without an image
         else:
-            for z in (0, depth - 1):  # a truncated file lacks its end
+            # Read the last row of the first and of the last slice, which a truncated file would lack.
+            for z in (0, depth - 1):
                 raw.read(z, z + 1, slice(raw.shape[1] - 1, raw.shape[1]))
         if raw.damage is not None:
             from emdiffuse.acquisition.defects.damage_mask import check_damage_mask  # loads OpenCV
@@ -77,7 +80,7 @@ class Forecast:
             self._require_gaps()
 
     def _require_gaps(self) -> None:
-        """Refuse cubic voxels, unless some slices turn out to be missing."""
+        """Refuse cubic voxels, which leave no gaps to fill, unless some slices turn out to be missing."""
         volume = self.volume
         try:
             anisotropy_factor(volume.voxel_size, volume.source.name)
@@ -86,7 +89,7 @@ class Forecast:
                 raise
 
     def log_output(self, quantity: str, path: Path) -> None:
-        """Say what would be written for the restored volume or its uncertainty."""
+        """Log the shape and size that a file would have; `quantity` is "restored" or "uncertainty"."""
         dtype = self.data.raw.dtype if quantity == "restored" else np.dtype(np.float32)
         size = tqdm.format_sizeof(prod(self.plan.shape) * dtype.itemsize, "B")
         verb = "replaced" if path.exists() else "written"

@@ -1,4 +1,9 @@
-"""Estimate the time of `enhance` for its dry run, from the stages' rates and a trial of the networks."""
+"""Estimate how long `enhance` would take, for its dry run.
+
+The networks are timed in a short trial on this machine. The other stages, such as "acquire" (the conversion
+of the input) and "stitch", have known rates. These are scaled by the *slowness* of this machine, which the
+trial also measures.
+"""
 
 from __future__ import annotations
 
@@ -23,11 +28,13 @@ def describe_time(forecasts: Sequence[Forecast]) -> str:
     other_seconds = RULES["restore"].start  # to load the libraries and the models
     for forecast in forecasts:
         cost = _restoration_cost(forecast)
-        size = cost.work(trials.restoration(cost).seconds)
-        network_seconds += restoring_seconds(size, trials.gpu_cores, trials.slowness)
-        other_seconds += work_seconds("acquire", cost.extent.work) + work_seconds("stitch", size)
+        output_work = cost.work(trials.restoration(cost).seconds)
+        network_seconds += restoring_seconds(output_work, trials.gpu_cores, trials.slowness)
+        input_work = cost.extent.work
+        other_seconds += work_seconds("acquire", input_work) + work_seconds("stitch", output_work)
 
-        alignment_seconds = work_seconds("motion", cost.extent.work) + work_seconds("align", cost.extent.work)
+        # An alignment that is done only if needed is reported separately.
+        alignment_seconds = work_seconds("motion", input_work) + work_seconds("align", input_work)
         if forecast.data.decision.alignment == IF_NEEDED:
             optional_seconds += trials.slowness * alignment_seconds
         elif forecast.data.decision.alignment:
@@ -43,6 +50,7 @@ def describe_time(forecasts: Sequence[Forecast]) -> str:
 
 
 def _restoration_cost(forecast: Forecast) -> RestorationCost:
+    """Return what determines the cost of a restoration, such as the fraction that its mask leaves to do."""
     plan = forecast.plan
     source = forecast.volume.source
     mask = forecast.data.settings.tissue_mask

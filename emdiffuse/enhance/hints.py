@@ -1,4 +1,8 @@
-"""The lines with which every run starts: its steps, the unused options, and a hint to name the instrument."""
+"""The lines with which every run starts: its steps, the unused options, and a hint to name the instrument.
+
+The option `--instrument` says how a stack was acquired, such as by FIB-SEM. It sets the slice thickness, and
+lets emdiffuse align the slices and fill the gaps between them.
+"""
 
 from __future__ import annotations
 
@@ -27,12 +31,17 @@ def log_steps(data: OpenedInput) -> None:
 
 
 def log_hint(data: OpenedInput, command: CommandBuilder | None = None, displaced: bool = False) -> None:
-    """Log what a result lacks, and the command that does better; `displaced` slices make it a warning."""
+    """Log what a result lacks because no instrument is named, and suggest a better command.
+
+    If the slices are `displaced` against each other, the message is a warning.
+    """
     problems = _shortcomings(data, displaced)
     if not problems:
         return
     request = data.settings
-    instrument = guess_instrument(data.size[0] if all(data.known) else None, request.thickness > 0, displaced)
+    slice_spacing = data.size[0] if all(data.known) else None
+    instrument = guess_instrument(slice_spacing, request.thickness > 0, displaced)
+    # Move a named denoiser from `--model` to `--denoiser`, so that the instrument can add the other steps.
     if request.model_named and not data.decision.fills_gaps:
         request = replace(request, model_named=False, denoiser=data.decision.model)
     better_settings = with_settings(

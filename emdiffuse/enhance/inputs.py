@@ -1,5 +1,9 @@
 """Open the user's file or array and survey it, and carry out the steps that precede the networks.
 
+To *survey* an input is to collect its geometry without reading pixels. From the survey follows the
+*decision*, which lists the steps of the restoration. To *acquire* or *convert* an input is to write it as
+OME-Zarr, upright and with square pixels. The anisotropy *factor* is the slice spacing over the pixel size.
+
 Voxel sizes are (z, y, x) in nanometers. For a volume the ratio z/y must be known, from the file or the user.
 """
 
@@ -54,10 +58,11 @@ class OpenedInput:
 
     * given: the path, URL or array.
     * lazy: whether it is restored on demand instead of written.
-    * raw: the slices as stored. Data with few counts are read as float32, unless the output can hold only
+    * raw: the slices as stored. Data with low counts are read as float32, unless the output can hold only
       `integers`.
     * size: the voxel size (z, y, x).
-    * known: whether the slice spacing and the pixel size are known; if not, only their ratio is.
+    * known: two flags: whether the slice spacing is known, and whether the pixel size is. Unknown sizes have
+      placeholders in `size`.
     * inputs: paths that outputs must not replace.
     * work: the folder that keeps the alignment of files for a resumed run, if there is one.
     * bottom_up: whether the output counts its rows from the bottom, as an MRC file does.
@@ -80,11 +85,15 @@ class OpenedInput:
         self.lazy = lazy
         self.work: Path | None = None
         self.bottom_up = False
+
+        # Open the data. They count as separate images if the model works on single images.
         as_images = bool(description and not (is_volumetric or description.context))
         raw = open_input_source(given, settings, images=as_images)
         self.raw = raw
         if not integers:
             use_float32_for_low_counts(raw)
+
+        # Find the voxel size, and survey the geometry.
         is_movie = raw.frames and not description
         needs_spacing = is_volumetric and raw.shape[0] > 1 and not is_movie
         self.size, self.known = _voxel_size(raw, settings, needs_spacing)
@@ -92,6 +101,8 @@ class OpenedInput:
         _, is_pixel_known = self.known
         pixel_size = min(self.size[1:]) if is_pixel_known else None
         self.survey = survey_source(raw, factor, pixel_size)
+
+        # Decide on the steps, and check that the input suits them.
         decision = decision or decide(settings, self.survey)
         self.decision = decision
         self.name = ascii_name(Path(raw.name).stem, "image" if decision.images else "volume")
@@ -114,6 +125,7 @@ class OpenedInput:
                 "emdiffuse-n"
             )
         if decision.fills_gaps and not reading.positions:
+            # This call refuses a slice spacing for which no gaps can be filled.
             pixel = min(self.size[1:])
             anisotropy_factor(
                 (self.size[0], pixel, pixel), raw.name, isotropic=self.survey.missing or not self.lazy
@@ -128,7 +140,7 @@ class OpenedInput:
 
     @cached_property
     def source(self) -> Source:
-        """The slices, aligned if that is a step; acquisition corrects those that are not."""
+        """The slices, aligned if that is a step. Otherwise they are raw, and `acquire` corrects them."""
         source = self.raw
         reading = self.settings.reading
         method = self.decision.alignment
@@ -139,9 +151,12 @@ class OpenedInput:
 
         journal, saved = alignment_records(self.work, source, self.size, reading)
         if self._is_converted_first:
-            source, _ = canonical_source(source, self.size, False, reading, override=True, log_shape=False)
+            # Make the slices upright and their pixels square, and screen them for defective slices.
+            source, _ = canonical_source(
+                source, self.size, images=False, reading=reading, override=True, log_shape=False
+            )
             if not (self.lazy and is_screened_in_parts(source)):
-                source = screen_stack(source, method != IF_NEEDED, journal)
+                source = screen_stack(source, aligning=method != IF_NEEDED, journal=journal)
         z, _, x = self.source_size
         stack, alignment = aligned(
             source,
@@ -153,7 +168,8 @@ class OpenedInput:
             any_angle=searches_large_rotations(self.settings.instrument, method),
             pixel_size=known_pixel_size(x),
         )
-        if self.decision.step(Enlarge):  # the crop would be in other pixels than the result
+        # The full summary gives a crop in input pixels, which would be wrong for an enlarged result.
+        if self.decision.step(Enlarge):
             announce("%s: %s", source.name, source.with_file_names(alignment.sentence))
         else:
             announce("%s: %s", source.name, summarise_alignment(alignment, source, self.bottom_up))
@@ -172,7 +188,10 @@ class OpenedInput:
         return square_voxel_size(self.size) if self._is_converted_first else self.size
 
     def is_displaced(self) -> bool:
-        """Check, in seconds, whether gaps are filled between misaligned slices without the user's consent."""
+        """Return whether gaps would be filled between misaligned slices; finding out takes seconds.
+
+        It is False if the user has asked for an alignment, or has named the instrument.
+        """
         if not self.decision.fills_gaps or self.settings.align or self.settings.instrument:
             return False
         if not self.raw.files:  # remote or lazily computed pixels are too expensive to check
@@ -182,7 +201,7 @@ class OpenedInput:
         return needs_alignment(self.raw, self.survey.factor)
 
     def stamp_for(self, output: Path) -> Stamp:
-        """Return the stamp by which an output names this input."""
+        """Return the stamp that is written into an output, and identifies this input."""
         return make_stamp(self.given, output, self.settings.reading)
 
     def require_output(self, output: Path, format: VolumeFormat | None = None) -> None:
@@ -204,7 +223,7 @@ class OpenedInput:
             images=self.decision.images,
             repair=self.settings.repair,
             reading=self.settings.reading,
-            override=True,  # `size` already includes the file's
+            override=True,  # the voxel size was already checked against that of the file
             thickness=self.settings.thickness,
             consecutive=self.settings.instrument is not None,
         )
@@ -217,7 +236,11 @@ def alignment_records(
     reading: Reading,
     share: WorkerSlot | None = None,
 ) -> tuple[Journal, Path | None]:
-    """Return the journal and the result file, in a `work` folder, that let an alignment of files resume."""
+    """Return the journal of partial results and the result file that let an interrupted alignment resume.
+
+    Both are in a subfolder of `work`. An input without files, or without a `work` folder, gets neither.
+    `share` identifies this worker if several divide the alignment among them.
+    """
     if not (work and source.files):
         return NO_JOURNAL, None
     folder = work / f"alignment-{digest(source_state(source), source.name, size, reading.canonical())}"
@@ -235,7 +258,7 @@ def aligned_images(dataset: Dataset, work: Path, share: WorkerSlot | None) -> So
     if dataset.float32:
         source.dtype = source.stored = np.dtype(np.float32)
     size = agreed_voxel_size(
-        source, conversion.voxel_size, conversion.override, False, not dataset.square_pixels
+        source, conversion.voxel_size, conversion.override, images=False, square=not dataset.square_pixels
     )
     z, _, x = size
     journal, saved = alignment_records(work, source, size, dataset.reading, share)
@@ -272,27 +295,31 @@ def _pixel_size_with_positions(source: Source, settings: Enhancement) -> tuple[f
     _, y, x = complete_voxel_size(settings.voxel_size, in_file)
     if y is None or x is None:
         raise DataError(f"{source.name}: slice positions need the pixel size; add `--voxel-size`")
-    stated = (in_file[0] or y, y, x)  # its spacing is not used, so it need only agree with the file
-    _, y, x = agreed_voxel_size(source, stated, settings.override, False, not settings.reading.square_pixels)
+    stated = (in_file[0] or y, y, x)  # the spacing is not used, so it need only agree with the file
+    _, y, x = agreed_voxel_size(
+        source, stated, settings.override, images=False, square=not settings.reading.square_pixels
+    )
     return y, x
 
 
 def _voxel_size(
     source: Source, settings: Enhancement, volumetric: bool
 ) -> tuple[tuple[float, float, float], tuple[bool, bool]]:
-    """Return the voxel size for restoring a file, and which of it is known; see `OpenedInput`.
+    """Return the voxel size of a file, and whether its slice spacing and its pixel size are known.
 
-    Pixels of unknown size count as 1 nm, which affects no voxel, except through the ratio given by `factor`.
+    Pixels of unknown size count as 1 nm. That has no effect on the result, which depends only on the ratio of
+    the spacing to the pixel size. With `volumetric`, this ratio must be known.
     """
     if settings.factor is not None and settings.voxel_size is not None:
         raise ConfigError("give either `--factor` or `--voxel-size`, not both")
+    # The size along z, y and x, from the settings or else from the file; None where it is unknown.
     spacing, height, pixel = complete_voxel_size(settings.voxel_size, source.voxel_size)
     positions = settings.reading.slice_positions(source.shape[0], source.name) if volumetric else ()
     if positions:
         return (mean_spacing(positions), *_pixel_size_with_positions(source, settings)), (True, True)
     stated = settings.voxel_size
     is_pixel_known = pixel is not None
-    if settings.factor is not None:
+    if settings.factor is not None:  # the spacing is the factor times the pixel size
         sides = (height or 1.0, pixel or 1.0)
         stated = (float(settings.factor * Fraction(min(sides)).limit_denominator(10**6)), *sides)
     elif volumetric and None in (pixel, spacing):
@@ -300,7 +327,7 @@ def _voxel_size(
     elif pixel is None:
         return (spacing or 1.0, 1.0, 1.0), (spacing is not None, False)
     z, y, x = agreed_voxel_size(
-        source, stated, settings.override, not volumetric, not settings.reading.square_pixels
+        source, stated, settings.override, images=not volumetric, square=not settings.reading.square_pixels
     )
     if spacing and not settings.factor:
         z = spacing
@@ -310,7 +337,11 @@ def _voxel_size(
 def open_input_source(given: Any, settings: Enhancement, images: bool) -> Source:
     """Open a path, a URL or an array as a stack of slices."""
     source = open_combined(
-        given, settings.reading, settings.repair and not images, images, canvas=bool(settings.align)
+        given,
+        settings.reading,
+        repair=settings.repair and not images,
+        images=images,
+        canvas=bool(settings.align),
     )
     if not isinstance(given, str | Path):
         source.start = settings.place or source.start

@@ -2,9 +2,11 @@
 
 Conventions
 -----------
-* Both are arrays whose voxels are read or computed when they are needed (`arrays`), with the defaults of
-  `Enhancement`, like every other way to restore a file.
-* They are small when sent to another process: the source is opened there again, and the model loaded once.
+* A `Scan` reads its voxels, and a `Restored` computes them, only when they are indexed (see `arrays`).
+* Their settings are an `Enhancement`, with the same defaults as in every other way to restore a file.
+* A restoration is computed in overlapping *tiles* along y and x. Along z, its unit is the *gap* between two
+  measured slices, or the slice itself if no gaps are filled. Its *plan* holds this layout and the models.
+* Both arrays are cheap to send to another process, which opens the source again and loads the model once.
 """
 
 from __future__ import annotations
@@ -65,7 +67,7 @@ READING_KEYS = (
 )  # fmt: skip
 """The settings that affect a `Scan`."""
 COMBINING_KEYS = ("without", "auto_correct", "data_bar")
-"""The settings that affect it only if it combines frames or detectors."""
+"""The settings that affect a `Scan` only if it combines frames or detectors."""
 
 
 def source_fingerprint(source: Source) -> Provenance:
@@ -127,19 +129,16 @@ class Scan(_OpenedArray):
 
     @classmethod
     def of(cls, source: Any, **overrides: Any) -> Scan:
-        """See `emdiffuse.open`."""
+        """Open a source with the keywords of `emdiffuse.open`, and warn of those that have no effect."""
         with python_wording():
             settings = with_settings(_default_settings(source), overrides)
             effective_keys = (*READING_KEYS, *(COMBINING_KEYS if settings.reading.combines else ()))
             given_keys = [key for key, value in overrides.items() if value is not None and value is not False]
             reason = "`emdiffuse.open` only reads voxels; pass this array to `emdiffuse.restore` to apply it"
             warn_no_effect((key for key in given_keys if key not in effective_keys), reason)
-            return cls(
-                _resolve_dataset(
-                    _snapshot_of(source), replace(DiscoveryOptions.from_request(settings), kind="images")
-                ),
-                settings,
-            )
+            given = _snapshot_of(source)
+            options = replace(DiscoveryOptions.from_request(settings), kind="images")
+            return cls(_resolve_dataset(given, options), settings)
 
     def _read(self, box: Box) -> NDArray[Any]:
         return self.source.read(box[0].start, box[0].stop, *box[1:])
@@ -163,7 +162,7 @@ class Restored(_OpenedArray):
     ) -> None:
         self.given = given
         self.settings = settings
-        self.output = "restored"
+        self.output = "restored"  # the quantity that the array holds; "uncertainty" is the other one
         self._decided = decision
         if not quiet:
             log_steps(self._data)
@@ -173,7 +172,7 @@ class Restored(_OpenedArray):
 
     @classmethod
     def of(cls, source: Any, model: str | Path = DEFAULT_MODEL, **overrides: Any) -> Restored:
-        """Return what `emdiffuse.restore` does, without a hint."""
+        """Do the work of `emdiffuse.restore`, but without logging the hint to name the instrument."""
         with python_wording():
             if isinstance(source, Scan):
                 given = source.given
@@ -211,12 +210,14 @@ class Restored(_OpenedArray):
         viewed.settings = data.settings
         data.decision = replace(self.decision, request=replace(self.decision.request, tiling=Tiling()))
         viewed._data = data
-        with filter_messages(lambda record: False):  # planning would repeat its warnings
+        # Evaluate the cached property now, and silently, because planning would repeat its warnings.
+        with filter_messages(lambda record: False):
             _ = viewed.volume
         return viewed
 
     @cached_property
     def _data(self) -> OpenedInput:
+        """The opened input, with the decision on its steps."""
         return OpenedInput(self.given, self.settings, lazy=True, decision=self._decided)
 
     @property
@@ -231,12 +232,12 @@ class Restored(_OpenedArray):
 
     @cached_property
     def volume(self) -> RestoredVolume:
-        """The restoration; that of a file is shared by all copies in this process."""
+        """The object that computes and caches the tiles; for a file, equal restorations share one."""
         settings = self.settings
         data = self._data
         decision = self.decision
         token = repr((source_fingerprint(data.source).hash, settings, _mask_identity(settings)))
-        is_file = isinstance(self.given, str | Path)  # the values of an array may change
+        is_file = isinstance(self.given, str | Path)  # an array is not shared, as its values may change
         if is_file and (shared := _OPEN_RESTORATIONS.get(token)) is not None:
             return shared
         source, size = canonical_source(
@@ -284,13 +285,17 @@ class Restored(_OpenedArray):
         """Return the lengths of chunks, which begin where tiles do."""
         grid = self.volume.plan.grid
         shape = self.volume.plan.shape
-        gaps = [grid.z.first(gap) for gap in range(0, grid.z.gaps, GAPS_PER_CHUNK)]
-        tiles = (
+        starts_z = [grid.z.first(gap) for gap in range(0, grid.z.gaps, GAPS_PER_CHUNK)]
+        # `support` gives the begin and end of the pixels to which a tile contributes.
+        starts_y, starts_x = (
             [axis.support(n, n + 1)[0] for n in range(0, len(axis.starts), TILES_PER_CHUNK)]
             for axis in (grid.y, grid.x)
         )
-        sides = [np.diff([*starts, end]) for starts, end in zip((gaps, *tiles), shape, strict=True)]
-        return tuple(tuple(side[side > 0].tolist()) for side in sides)[-self.ndim :]
+        chunks = []
+        for starts, end in zip((starts_z, starts_y, starts_x), shape, strict=True):
+            lengths = np.diff([*starts, end])
+            chunks.append(tuple(lengths[lengths > 0].tolist()))
+        return tuple(chunks[-self.ndim :])
 
     @property
     def uncertainty(self) -> Restored:
@@ -327,6 +332,8 @@ class Restored(_OpenedArray):
             if self.output == "restored":
                 enhance(self.given, path, self.settings, computed=self.volume)
                 return
+
+            # This array is the uncertainty, which is written directly.
             self._data.require_output(path)
             size = self.voxel_size or (None,) * self.ndim
             z, y, x = size if self.ndim == 3 else (None, *size)
@@ -365,12 +372,13 @@ GAPS_PER_CHUNK = 4
 TILES_PER_CHUNK = 4
 """Number of tiles along y and along x in such a chunk."""
 SCREEN_PIXELS = 2048**2
-"""Pixels of a slice above which a viewer prefers a quick first view to the least total work."""
+"""Number of pixels in a slice above which a viewer gets small tiles. They show a first view sooner, but take
+longer in total."""
 _OPEN_RESTORATIONS: WeakValueDictionary[str, RestoredVolume] = WeakValueDictionary()
 
 
 def _snapshot_of(source: Any) -> Any:
-    """Return a path, an array whose voxels can be read later, or a tuple of such frames."""
+    """Prepare a source for being read later: a path as text, an array as a snapshot, frames as a tuple."""
     if isinstance(source, list | tuple) and all(
         isinstance(item, str | PathLike) or hasattr(item, "shape") for item in source
     ):
@@ -405,9 +413,10 @@ def _open_image_or_labels(given: Any, settings: Enhancement) -> Source:
             if labels.declared_labels:
                 return labels
         raise
+    # Only integers of more than 16 bits may have been converted in a way that changes labels.
     if image.stored.kind not in "iu" or image.stored.itemsize <= 2:
         return image
-    if "export-of:" in Manifest(Path(given)).history:  # which may have been given `--labels`
+    if "export-of:" in Manifest(Path(given)).history:  # `emdiffuse export` may have written labels
         return open_labels(given, settings.reading)
     return open_segmentation(given, settings.reading) or image
 

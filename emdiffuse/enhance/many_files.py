@@ -2,6 +2,9 @@
 
 By default, ``scan.png`` becomes ``scan_restored.png`` in the same folder. In an output folder, files keep
 their names and subfolders. JPEG becomes PNG, and formats that emdiffuse cannot write become TIFF.
+
+Several input files may be separate datasets, the *slices* of one volume, or *frames*: repeated scans of one
+image, which are combined.
 """
 
 from __future__ import annotations
@@ -59,6 +62,7 @@ def assign_paths(
     * plain: whether the call has no option that works only for a single result.
     """
     frames = settings.reading.frames
+    # Find the path of a single output, if the user gave one. Any other `--out` is a folder for several.
     output = None
     if out is None and len(paths) > 1 and _ends_with_output(paths, frames):
         output = local_path(paths[-1])
@@ -70,6 +74,7 @@ def assign_paths(
     elif out:
         return FolderJob(find_datasets(paths, DiscoveryOptions.from_request(settings, "each")), out)
 
+    # Interpret the remaining paths as inputs.
     if frames:
         sources = [
             data.source for data in without_results([InputDataset.from_source(path) for path in paths])
@@ -77,6 +82,7 @@ def assign_paths(
         return SingleJob(
             tuple(sources) if len(sources) > 1 else sources[0], output or default_output(paths[0])
         )
+    # One folder as the input and one as the output: the input may hold several datasets.
     if output and plain and _is_new_folder(output) and len(paths) == 1 and Path(paths[0]).is_dir():
         datasets = find_datasets(paths, DiscoveryOptions.from_request(settings))
         return FolderJob(datasets, output) if len(datasets) > 1 else SingleJob(datasets[0].source, output)
@@ -85,7 +91,10 @@ def assign_paths(
 
 
 def _is_new_folder(output: Path) -> bool:
-    """Return whether an output is a folder, but no earlier stack, which is replaced or resumed as such."""
+    """Return whether an output names a folder for several results.
+
+    A folder that holds an earlier or interrupted stack does not count; it is replaced or resumed as a stack.
+    """
     return not (output.suffix or is_own_folder(output) or work_folder(output, "restoring").exists())
 
 
@@ -105,6 +114,7 @@ def _ends_with_output(paths: Sequence[str], frames: bool) -> bool:
 
 
 def _is_single_image(source: str, reading: Reading) -> bool:
+    """Return whether a file holds just one image, rather than all the frames."""
     channel = 0 if reading.channel == ALL_CHANNELS else reading.channel
     as_stored = reading.but(channel=channel, frames=False, without=())
     return open_source(source, reading=as_stored, images=True).shape[0] == 1
@@ -131,7 +141,9 @@ def enhance_several(
                     f"{data.source}: {out / name} would also be the result of {other}; rename one of them"
                 )
             owners[name] = data.source
-    model = settings.load_model() if settings.model and not dry_run else None  # or each gets its own
+
+    # Load a given model once. Without one, each dataset gets the model that suits it.
+    model = settings.load_model() if settings.model and not dry_run else None
     by_source = {data.source: data for data in datasets}
     forecasts = []
 
@@ -139,6 +151,7 @@ def enhance_several(
         data = by_source[source]
         output = out.joinpath(*data.subfolders(), output_name(source))
         slices = {file.name: out / name for file, name in zip(data.slices, _output_names(data), strict=False)}
+        # A series whose slices each give one output slice is written file by file.
         if slices and keeps_slices(opened := open_series(source, slices, settings)):
             forecast = enhance_series(opened, slices, output, model, dry_run)
         else:

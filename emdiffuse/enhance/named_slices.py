@@ -1,7 +1,10 @@
 """Restore a series of slices as one stack, and write each slice under the name of its file.
 
-Each result is an output of its own, with the format and the metadata of its file, as if that had been
-restored alone. The output folder may therefore hold other files too.
+A *series* is a stack that is stored with one file per slice. Each restored slice is a separate output, with
+the format and the metadata of its input file, as if that file had been restored alone. The output folder may
+therefore hold other files too.
+
+A *quantity* is "restored" or "uncertainty". A *stamp* in each output identifies the input that it came from.
 """
 
 from __future__ import annotations
@@ -53,6 +56,8 @@ if TYPE_CHECKING:
 
 
 class _SliceOutputs(NamedTuple):
+    """The input file of a slice, and the path and format of each of its outputs, by quantity."""
+
     file: Path
     outputs: OutputFiles
 
@@ -68,7 +73,8 @@ def keeps_slices(data: OpenedInput) -> bool:
     """Return whether the result has one slice for each file that is read, and no others."""
     with filter_messages(lambda record: False):  # planning will give its warnings
         depth = Forecast(data).plan.shape[0]
-    return depth == len(set(slice_files(data.raw)) - {""}) == data.raw.shape[0]
+    file_names = set(slice_files(data.raw)) - {""}  # a slice without a file has an empty name
+    return depth == len(file_names) == data.raw.shape[0]
 
 
 def enhance_series(
@@ -78,9 +84,16 @@ def enhance_series(
     model: RestorationModel | None,
     dry_run: bool,
 ) -> Forecast | None:
-    """Restore a series that `keeps_slices`. `stack` is not written, but names the work folder."""
+    """Restore a series for which `keeps_slices` holds; a dry run only returns its forecast.
+
+    * paths: the output path for the name of each input file.
+    * stack: the path that the result would have as one file. It is not written, but names the work folder.
+    * model: the model, if it is already loaded.
+    """
     start = time.monotonic()
     data.decision = resumed_decision(data, stack) or data.decision
+
+    # Find the outputs of each slice, and check them before any work is done.
     files = {file.name: file for file in data.raw.files}
     slices = [
         _SliceOutputs(files[name], outputs_for(paths[name], None, None, data.settings))
@@ -88,16 +101,19 @@ def enhance_series(
     ]
     for slice_outputs in slices:
         _require_free(slice_outputs, data)
-    output_names = abbreviated_list([slice_outputs.outputs["restored"][0] for slice_outputs in slices], 1)
+    restored_paths = [slice_outputs.outputs["restored"][0] for slice_outputs in slices]
+    output_names = abbreviated_list(restored_paths, most=1)
     log_steps(data)
     log_hint(data, displaced=data.is_displaced())
     if dry_run:
-        require_creatable(slices[0].outputs["restored"][0])
+        require_creatable(restored_paths[0])
         with with_user_paths({}, quiet=True):
             forecast = Forecast(data)
             forecast.check_voxels()
         logger.info("%s: would be written, %s", output_names, describe_shape(forecast.plan))
         return forecast
+
+    # Restore the whole stack in the work folder, and then write it slice by slice.
     with computed_plan(data, outputs_for(stack, None, None, data.settings), model) as plan:
         image = restored_image(plan, data, data.stamp_for(stack))
         if "uncertainty" in slices[0].outputs:
@@ -133,6 +149,7 @@ def _write_slices(
     planes = progress(_planes(image), len(slices), f"writing {data.name}", "slice")
     for z, ((file, outputs), plane) in enumerate(zip(slices, planes, strict=True)):
         path, format = outputs[quantity]
+        # Take the metadata of the input file. Its private tags are valid only for unchanged pixel geometry.
         with closing(open_stack(file, file_reading)) as original:
             tiff_metadata = replace(facts_of(original), stored=data.raw.stored)
         tiff_metadata = tiff_metadata if keeps_pixels(plan, reading) else tiff_metadata.without_private_tags()

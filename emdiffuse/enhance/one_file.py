@@ -2,7 +2,10 @@
 
 Conventions
 -----------
-* The voxels are those of a project with the same decision, because the stages are the same.
+* The *decision* lists the steps that restore the input, and the *plan* says in detail how they are computed.
+  With the same decision, a project gives the same voxels, because its workflow runs the same stages.
+* There are up to two outputs, one for each *quantity*: "restored" and "uncertainty". Each carries a *stamp*
+  that identifies its input. `plan.facts` is the metadata of the result.
 * The stages work in a folder beside the output (`runtime.files.work_folders`), from which the same call
   resumes after an interruption. The output appears complete, or not at all.
 """
@@ -68,6 +71,7 @@ if TYPE_CHECKING:
     from emdiffuse.restoration.running.on_demand import RestoredVolume
 
 OutputFiles = dict[str, tuple[Path, VolumeFormat]]
+"""The path and the format of the output of each quantity."""
 
 
 def enhance(
@@ -109,40 +113,49 @@ def _enhance(
     dry_run: bool,
 ) -> Forecast | None:
     start = time.monotonic()
+
+    # Open the input, and check the outputs. Interrupted work keeps the decision that it began with.
     source = source_text(source) if isinstance(source, str | Path) else source
     output = local_path(output)
     if uncertainty and settings.sampler.samples == 1:
         settings = with_settings(settings, {"uncertainty": True})
     outputs = outputs_for(output, format, local_path(uncertainty) if uncertainty else None, settings)
-    data = OpenedInput(source, settings, integers=outputs["restored"][1] is VolumeFormat.png)
-    data.bottom_up = outputs["restored"][1] is VolumeFormat.mrc
+    _, restored_format = outputs["restored"]
+    data = OpenedInput(source, settings, integers=restored_format is VolumeFormat.png)
+    data.bottom_up = restored_format is VolumeFormat.mrc
     earlier_decision = resumed_decision(data, output)
     data.decision = earlier_decision or data.decision
     for path, output_format in outputs.values():  # fail before the computation
         data.require_output(path, output_format)
     outcomes = {name: f"{path}: {write_status(path)}" for name, (path, _) in outputs.items()}
+
+    # Log the steps, and any hint at a better command.
     paths = [source, _isotropic_output_path(output)]
     format_option = ("--format", format) if format else ()
     if computed is None:
         log_steps(data)
     is_displaced = data.is_displaced()
-    if is_displaced or computed is None:  # `restore` has given the other hints
+    if is_displaced or computed is None:  # `emdiffuse.restore` has already logged any other hint
         log_hint(data, lambda better: command_line("enhance", paths, better, *format_option), is_displaced)
     if dry_run:
         return _dry_run(data, outputs)
+
+    # Restore the input and write the outputs, unless a forecast shows that their formats do not suit.
     with filter_messages(lambda record: False):  # planning will give its warnings
         _require_outputs(Forecast(data).plan, outputs)
     reusable = None if earlier_decision or is_screened_in_parts(data.raw) else computed
     with computed_plan(data, outputs, model, reusable) as plan:
         methods = methods_paragraph(plan, data.settings.instrument)
         _write_outputs(plan, data, outputs, methods_entry(methods))
-    if outputs["restored"][1] is VolumeFormat.mrc:  # of which other programs show only the titles
+
+    # Report the result.
+    if restored_format is VolumeFormat.mrc:  # other programs show only the titles of such a file
         logger.info("for a methods section: %s", methods)
     elapsed = format_duration(time.monotonic() - start)
     logger.info("%s, %s, restored in %s", outcomes["restored"], describe_shape(plan), elapsed)
     if "uncertainty" in outcomes:
         logger.info("%s, with the map of the uncertainty", outcomes["uncertainty"])
-    is_renumbered = outputs["restored"][1] is VolumeFormat.tiff_slices and data.raw.separate
+    is_renumbered = restored_format is VolumeFormat.tiff_slices and data.raw.separate
     if is_renumbered and plan.shape[0] == data.raw.shape[0]:
         logger.info("to keep the names of the files instead, use `--out FOLDER --neighbours`")
     return None
@@ -179,7 +192,7 @@ def _dry_run(data: OpenedInput, outputs: OutputFiles) -> Forecast:
 
 
 def _isotropic_output_path(output: Path) -> Path:
-    """Return the output of the command in a hint, which must not replace this one."""
+    """Return the output for the command that a hint suggests; it must not replace the present output."""
     suffix = ".ome.zarr" if output.name.lower().endswith(".ome.zarr") else output.suffix
     stem = output.name.removesuffix(suffix).removesuffix("_restored")
     return output.with_name(f"{stem}_isotropic{suffix}")
@@ -193,7 +206,7 @@ def outputs_for(
     outputs = {"restored": (output, format)}
     if uncertainty is None and settings.sampler.has_map and format is not VolumeFormat.ome_zarr:
         name = f"{output.stem}.uncertainty{output.suffix}"
-        if format is VolumeFormat.png:  # which cannot hold floats
+        if format is VolumeFormat.png:  # PNG cannot hold floats
             name = f"{output.name}.uncertainty.tif"
         elif not output.suffix:
             name = f"{output.name}_uncertainty"
@@ -243,8 +256,9 @@ def _compute(
     reuse = None
     if computed is not None and (computed.plan.tiling, computed.plan.sampler) == (plan.tiling, plan.sampler):
         reuse = computed.computed_tiles(plan)
-    OutputShards(plan).remove_damaged()  # of an interrupted call; `verify` does not see the work folder
-    restore(plan, 1, 1, model=model, reuse=reuse)
+    # An interrupted call may have left damaged files, and `emdiffuse verify` does not see the work folder.
+    OutputShards(plan).remove_damaged()
+    restore(plan, 1, 1, model=model, reuse=reuse)  # as worker 1 of 1
 
 
 def _write_outputs(plan: Plan, data: OpenedInput, outputs: OutputFiles, methods: str) -> None:
@@ -258,9 +272,12 @@ def _write_outputs(plan: Plan, data: OpenedInput, outputs: OutputFiles, methods:
     if output_format is not VolumeFormat.ome_zarr:
         write(path, replace(image, history=image.history + methods), output_format, identity=plan.hash)
         return
-    stitch(plan, 1, 1)
+
+    # The result in the work folder is already an OME-Zarr. Complete it, and move it into place.
+    stitch(plan, 1, 1)  # as worker 1 of 1
     pyramid(plan, cited_origin(plan))
-    if not data.known[1]:
+    _, is_pixel_known = data.known
+    if not is_pixel_known:
         _remove_length_unit(plan.restored)
     stamp_store(plan.restored, input_stamp, methods)
     warn_of_lost_metadata(path, image, output_format)
@@ -268,7 +285,7 @@ def _write_outputs(plan: Plan, data: OpenedInput, outputs: OutputFiles, methods:
 
 
 def _has_results(work: Path) -> bool:
-    """Return whether an interrupted restoration has shards, strips or blocks to resume from."""
+    """Return whether the work folder holds computed voxels from which a restoration can resume."""
     patterns = ("restored.ome.zarr/*/0/c/*/*/*", f"{WORK_PREFIX}*/strips/*/*", "tiles.zarr/c/*/*/*/*")
     return any(any(work.glob(pattern)) for pattern in patterns)
 
@@ -292,9 +309,17 @@ def restored_image(plan: Plan, data: OpenedInput, input_stamp: Stamp) -> OutputI
     spacing_known, pixel_known = data.known
     z, y, x = restored_voxel_size(plan)
     tiff_metadata = facts_of(source, reading)
-    source_slices = [z if plan.images else plan.grid.z.real(z) for z in range(plan.shape[0])]  # in the source
+    # For each output slice, the index of the same slice in the source; None if it is newly generated.
+    source_slices = [index if plan.images else plan.grid.z.real(index) for index in range(plan.shape[0])]
     spacing = z if spacing_known else None
-    _, height, _ = open_volume(plan.input).voxel_size
+    _, input_y, _ = open_volume(plan.input).voxel_size
+
+    # Find the y position of the lowest row, if the source stores that row first. Positions refer to pixel
+    # centres, so they shift by half the difference between the input's and the output's pixel size.
+    bottom = None
+    if not source.upright:
+        _, input_bottom, _ = source.translation_at((z, input_y, input_y))
+        bottom = input_bottom - (input_y - y) / 2
     return OutputImage(
         Array(plan.restored / "restored" / "0"),
         (spacing, y, x) if pixel_known else UNKNOWN_SIZE,
@@ -306,21 +331,21 @@ def restored_image(plan: Plan, data: OpenedInput, input_stamp: Stamp) -> OutputI
         labels=labels_of_output_slices(slice_labels(tiff_metadata, source.shape[0], reading), source_slices),
         mrc_metadata=mrc_metadata_of(source, reading.first_slice),
         tiff_metadata=tiff_metadata if keeps_pixels(plan, reading) else tiff_metadata.without_private_tags(),
-        bottom=None if source.upright else source.translation_at((z, height, height))[1] - (height - y) / 2,
+        bottom=bottom,
         placement=plan.facts.placement,
         parallel=True,
     )
 
 
 def keeps_pixels(plan: Plan, reading: Reading) -> bool:
-    """Return whether a result has the pixels of its source, to which the tags of a microscope refer."""
+    """Return whether a result has the pixel grid of its source, so that the microscope's tags stay valid."""
     crop = reading.crop
     is_cropped = crop is not None and (crop.y is not None or crop.x is not None)
     return plan.images and plan.scale == 1 and not (is_cropped or reading.square_pixels)
 
 
 def uncertainty_image(plan: Plan, picture: OutputImage, input_stamp: Stamp) -> OutputImage:
-    """Return the uncertainty of a restored picture, which has its pixels, but other intensities."""
+    """Return the uncertainty map of a restored picture, with its geometry but not its intensity scale."""
     return replace(
         picture,
         voxels=Array(plan.restored / "uncertainty" / "0"),

@@ -21,11 +21,14 @@ DPI = 100
 
 def preview(plan: Plan, scan: LazyArray, restored: LazyArray, title: str) -> bytes:
     """Return a PNG of the middle region: the nearest measured slice, and the result."""
+    # Show the middle slice of the middle gap between measured slices, and the middle of one tile.
     gap = plan.grid.z.gaps // 2
-    generated = plan.grid.z.restored(gap)  # between two measured slices
+    generated = plan.grid.z.restored(gap)
     z = (generated.start + generated.stop) // 2
     y, x = (_central_tile(axis.starts, axis.tile, axis.length) for axis in (plan.grid.y, plan.grid.x))
     result = restored[y, x] if restored.ndim == 2 else restored[z, y, x]
+
+    # Read the same region of the scan, whose pixels are `plan.scale` times as large.
     sides = downscale_box((y, x), plan.scale)
     nearest = plan.grid.z.nearest(z)
     image = scan[sides] if scan.ndim == 2 else scan[(nearest, *sides)]
@@ -34,7 +37,11 @@ def preview(plan: Plan, scan: LazyArray, restored: LazyArray, title: str) -> byt
 
 
 def _central_tile(starts: tuple[int, ...], tile: int, length: int) -> slice:
-    """Return the middle of the tile nearest to the middle of an axis, which needs one evaluation."""
+    """Return the range to show along an axis: the middle of its most central tile.
+
+    The image is restored in tiles of size `tile` that begin at `starts`. A region within one tile needs only
+    one evaluation of the network.
+    """
     centre = min((start + tile // 2 for start in starts), key=lambda centre: abs(centre - length // 2))
     return slice_around(centre, PREVIEW_SIDE, slice(0, length))
 

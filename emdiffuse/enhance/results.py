@@ -1,4 +1,7 @@
-"""Name, stamp and recognise emdiffuse's results, so that none is restored again by accident."""
+"""Name, stamp and recognise emdiffuse's results, so that none is restored again by accident.
+
+A *stamp* is a short text in the metadata of an output that identifies the input from which it was made.
+"""
 
 from __future__ import annotations
 
@@ -30,7 +33,8 @@ def output_name(source: str, tag: str = "") -> str:
     """Return the output's file name for a source, with `tag` before the extension."""
     name = source_path(source).name
     if name.lower().endswith(".ome.zarr"):
-        return f"{name[:-9]}{tag}.ome.zarr"
+        store_name = name[: -len(".ome.zarr")]
+        return f"{store_name}{tag}.ome.zarr"
     path = Path(name)
     is_writable = has_output_suffix(path)
     suffix = path.suffix
@@ -53,7 +57,7 @@ def source_path(source: str) -> Path:
 
 
 def stamp_picture(picture: Path, input_stamp: Stamp) -> None:
-    """Give a PNG figure a manifest with a stamp."""
+    """Write a stamp and checksums into the metadata of a PNG figure."""
     from PIL import Image
 
     with atomic_file(picture) as temporary, Image.open(picture) as image:
@@ -62,7 +66,7 @@ def stamp_picture(picture: Path, input_stamp: Stamp) -> None:
 
 
 def stamp_store(store: Path, input_stamp: Stamp, methods: str = "") -> None:
-    """Add a stamp, and a `methods_entry`, to the descriptions of the images of an OME-Zarr."""
+    """Append a stamp, and a paragraph on the `methods`, to the image descriptions of an OME-Zarr."""
     metadata = read_metadata(store, "group")
     for image in metadata["attributes"]["ome"]["multiscales"]:
         image["metadata"]["description"] += f"; {input_stamp}{methods}"
@@ -75,4 +79,5 @@ def is_result(path: Path) -> bool:
         if path.is_dir() and read_raw_metadata(path).get("stage") == "restored":
             return True
     history = Manifest(path).history
+    # The first text is part of a stamp. Earlier versions wrote no stamps, but can be told by the phrase.
     return "result-of:" in history or RESTORED_PHRASE in history

@@ -1,7 +1,8 @@
 """Continue stopped work with the versions of the models that it began with, and from its stored plan.
 
-A folder that can be resumed records what the user asked for (`ResolvedSettings`). While that stays the same,
-nothing is decided again, so a new default or a new version of a model needs no code here.
+A work folder stores the *request*, which is the settings that the user changed (`ResolvedSettings`), and the
+*plan*, which fixes the models and steps of the restoration. As long as the request stays the same, the stored
+plan is used. Later changes to defaults, or new versions of models, therefore need no special handling here.
 """
 
 from __future__ import annotations
@@ -32,12 +33,12 @@ from emdiffuse.runtime.files.atomic import write_json
 from emdiffuse.runtime.files.work_folders import work_folder
 
 UNRECORDED_FIELDS = ("model", "default_switches", "device", "precision", "memory")
-"""Fields of `Enhancement` that are recorded otherwise, or change voxels at most by rounding."""
+"""Fields of `Enhancement` that are recorded elsewhere, or change voxels at most by rounding."""
 SETTINGS_FILE = "settings.json"
 OTHER_MODEL_ADVICE = "add `--model {}`"
 """How to get the newest version of a model for an output."""
 OTHER_FOLDER_ADVICE = "choose another folder"
-"""How to get it for a watched folder."""
+"""How to get the newest version of a model for a watched folder."""
 
 
 class ResolvedSettings(Record):
@@ -73,7 +74,7 @@ class ResolvedSettings(Record):
 
 
 def _non_default_settings(settings: Enhancement) -> dict[str, JsonValue]:
-    """Return every setting that differs from its default, so that a new one cannot be forgotten."""
+    """Return the settings that differ from their defaults; settings added later are covered too."""
     settings = replace(settings, denoiser=settings.named_denoiser)
     default = Enhancement(None)
     request = dict[str, JsonValue]()
@@ -103,7 +104,7 @@ def record_request(settings: Enhancement, plan: Plan) -> None:
 
 
 def resumed_decision(data: OpenedInput, output: Path) -> Decision[Enhancement] | None:
-    """Return the decision in the plan of the stopped work on an output; None if the work is new."""
+    """Return the steps with which the interrupted work on an output began; None if there is no such work."""
     plan = read_started_plan(work_folder(output, "restoring") / "plan.json")
     current = data.decision
     if plan is None or not _is_plan_for(plan, data):
@@ -135,6 +136,7 @@ def _is_plan_for(plan: Plan, data: OpenedInput) -> bool:
     if plan.slices != data.raw.shape[0]:
         return False
     file = plan.folder / SETTINGS_FILE
+    # Earlier versions did not record the request, so compare it with the plan itself.
     if not file.exists():
         sampler = read_description(data.decision.model).resolve(data.settings.sampler)
         return not plan.denoiser_provenance and plan_matches_request(
@@ -148,7 +150,11 @@ def _is_plan_for(plan: Plan, data: OpenedInput) -> bool:
 
 
 def resumed_watch(settings: Enhancement, recorded: str, file: Path) -> Enhancement | None:
-    """Return the settings for a watched folder by the record in its `file`; None if it has other ones."""
+    """Return the settings with which a watch continues; None if its folder was made with other settings.
+
+    `recorded` is the text in the marker `file` of the output folder: `ResolvedSettings` as JSON, or, from
+    earlier versions, a hash of the settings and the model.
+    """
     if recorded.startswith("{"):
         record = parse_record(ResolvedSettings, recorded, file, StoreError, OTHER_FOLDER_ADVICE)
         return record.continued(settings, file.parent, OTHER_FOLDER_ADVICE)

@@ -30,7 +30,10 @@ class Enhancement(Request):
     """How a file is restored: a `Request`, with the fields that are described there."""
 
     def settings(self, dataset: str, stack: bool = False) -> Restoration:
-        """Return the entry of a configuration for a dataset, of which only `stack` is known."""
+        """Return these settings as a restoration in a project's configuration.
+
+        The data are not opened; `stack` says whether the dataset has several slices.
+        """
         return decide(self, InputSurvey(stack)).restoration(dataset)
 
 
@@ -49,7 +52,8 @@ def _parse_thickness(value: Any) -> Any:
     (thickness,) = _parse_numbers("thickness", value)
     if not 0 <= thickness <= 1:
         raise ConfigError(f"`thickness` is {value!r}, but must be a fraction of the slice spacing, 0 to 1")
-    return value if isinstance(value, int) else thickness  # resumed work has recorded it as it was given
+    # An integer stays one, so that it still matches the text that interrupted work has recorded.
+    return value if isinstance(value, int) else thickness
 
 
 def _parse_choice(name: str, choices: type[StrEnum], value: Any) -> StrEnum:
@@ -78,6 +82,7 @@ CONVERTERS: dict[str, Callable[[Any], Any]] = {
     "voxel_size": parse_voxel_size,
     "factor": lambda value: Fraction(*_parse_numbers("factor", value)).limit_denominator(10**6),
     "memory": lambda value: int(*_parse_numbers("memory", value)),
+    # A position (y, x) gets z = 0.
     "place": lambda value: (0.0, *_parse_numbers("place", value, 2, 3))[-3:],
     "precision": lambda value: str(_parse_choice("precision", Precision, value)),
     "instrument": lambda value: _parse_choice("instrument", Instrument, value),

@@ -47,7 +47,7 @@ from emdiffuse.runtime.progress import logger
 from emdiffuse.writers.stamps import make_stamp, stamp_to_check
 
 MARKER_FILE = ".emdiffuse-watch"
-"""File in the output folder with the settings in one line, and the version of its format."""
+"""File in the output folder. Its first line holds the settings, and its second the version of this format."""
 RETRY_SECONDS = 30
 """Seconds until work is retried after a machine failure."""
 MACHINE_ERRORS = (*DISK_FULL_ERRNOS, errno.EMFILE, errno.ENFILE, errno.EIO, errno.EROFS, errno.ESTALE)
@@ -138,10 +138,10 @@ def _claim_folder(out: Path, settings: Enhancement) -> Iterator[Enhancement]:
             file.write(f"{record}\n{current_version('watch')}\n")
             file.flush()
         try:
-            remove_leftovers(out)  # of a killed watch
+            remove_leftovers(out)  # temporary files of a watch that was killed
             yield resolved
         finally:
-            remove_leftovers(out)  # of this watch, if its own cleanup was interrupted
+            remove_leftovers(out)  # those of this watch, if its own cleanup was interrupted
 
 
 def _images_in(folder: Path) -> list[FolderEntry]:
@@ -166,13 +166,14 @@ def _is_done(out: Path, image: FolderEntry) -> bool:
         with contextlib.suppress(OSError):
             status = path.stat()
             is_current = _is_same_time(status.st_mtime_ns, image.modified)
+            # A file in `out` itself counts only if emdiffuse wrote it; a failure file is in a subfolder.
             if is_current and (path.parent != out or _is_output(path, status.st_mtime_ns, status.st_size)):
                 return True
     return False
 
 
 def _is_same_time(stored: int, modified: int) -> bool:
-    """Return whether a file system stored this time, in nanoseconds, perhaps in a coarser unit."""
+    """Return whether `stored` is `modified`, perhaps rounded by a file system; both are in nanoseconds."""
     return any(stored % unit == 0 and abs(stored - modified) < unit for unit in TIMESTAMP_RESOLUTIONS_NS)
 
 
@@ -211,8 +212,11 @@ class _Watcher:
         self.set_aside = 0
         self._model_hash = model_provenance(self.settings.given_model).hash
         self._model = self.settings.load_model()
+        # When each version of an image was first seen; a changed time or size makes a new version.
         self._first_seen: dict[FolderEntry, float] = {}
+        # By file name, the version that was last restored or set aside.
         self._handled: dict[str, FolderEntry] = {}
+        # By file name, the version whose output cannot be replaced, as another program has it open.
         self._blocked: dict[str, FolderEntry] = {}
 
     def run(self, once: bool, poll: float) -> None:
@@ -250,8 +254,9 @@ class _Watcher:
         return bool(pending)
 
     def _is_pending(self, image: FolderEntry) -> bool:
-        # Where file times are coarse, the output's time cannot tell two versions of a live image apart.
-        return self._handled.get(image.name, image) != image or not _is_done(self.out, image)
+        # If file times are coarse, the time of the output may also match a newer version of the image.
+        has_changed_since_handled = self._handled.get(image.name, image) != image
+        return has_changed_since_handled or not _is_done(self.out, image)
 
     def _process(self, image: FolderEntry, may_be_incomplete: bool) -> None:
         """Restore an image or set it aside. Machine failures, such as a full disk, are raised."""
@@ -286,10 +291,12 @@ class _Watcher:
     def _restore(self, path: Path, image: FolderEntry) -> None:
         """Write the outputs of an image atomically, with the image's modification time."""
         restored = self.out / output_name(image.name)
-        targets = {}
+        targets = {}  # the final path for each file name in the scratch folder
         if self.settings.sampler.has_map:  # moved first, since the restored image marks completion
             targets[f"result.uncertainty{restored.suffix}"] = self.out / "uncertainty" / restored.name
         targets[f"result{restored.suffix}"] = restored
+
+        # Refuse to replace a file that is not an earlier result of this image and task.
         origin = make_stamp(path, restored, self.settings.reading)._replace(
             task=read_description(self.settings.given_model).task,
             evidence=lambda: [file_checksums([path], path.name)[0].sha256],
@@ -313,7 +320,7 @@ class _Watcher:
         self._blocked.pop(image.name, None)
 
     def _is_finished(self, restored: Path, image: FolderEntry) -> bool:
-        """Return whether the outputs of this version of an image only wait to be moved."""
+        """Return whether the outputs of this version of an image are staged, and only need to be moved."""
         waiting = _staging_path(restored)
         unchanged = self._blocked.get(image.name, image) == image
         return unchanged and waiting.exists() and _is_same_time(waiting.stat().st_mtime_ns, image.modified)
