@@ -10,8 +10,14 @@ Fill     slices are far apart, uneven or left out     `model`, or vemdiffuse
 Enlarge  the `model` does so                          `model`
 =======  ===========================================  ====================================
 
-The decision depends on the request, the descriptions of its models, and the survey. It reads no pixel.
-Decisions about single slices are made later, within the steps.
+The decision depends on the *request* (the user's settings), the descriptions of its models, and the *survey*
+(the geometry of the input). It reads no pixel. Decisions about single slices are made later, within the
+steps.
+
+* A *gap* is the space between two measured slices. The survey's `factor` is its width in pixels.
+* The *sampler* is the part of the request that says how the models are run.
+* emdiffuse-n is the shipped denoiser, and also the name of its task. vemdiffuse is the shipped gap filler.
+* An *instrument* is the kind of microscope. Naming one adds steps around the model (`Request.adds_steps`).
 """
 
 from __future__ import annotations
@@ -113,7 +119,8 @@ def explicit_chain(
     description = read_description(model)
     if denoising is None:
         denoising = denoising_from_keys(sampler, description.fills_gaps, has_denoiser=denoiser is not None)
-    # A model that was trained only on clean slices gets its denoiser only on request.
+    # A gap filler that was trained on disturbed slices (`corrects_slices`) comes with its own denoiser. One
+    # that was trained only on clean slices, whose `noise` level is known, gets its denoiser only on request.
     has_own_denoiser = description.corrects_slices or (description.noise and sampler.denoise_first)
     steps: list[RestorationStep] = []
     if denoiser:
@@ -143,7 +150,7 @@ def default_model(survey: InputSurvey) -> ModelRef:
 
 
 def default_denoiser(request: Request) -> ModelRef:
-    """Return the shipped denoiser; a numbered version of vemdiffuse keeps the one that it came with."""
+    """Return the shipped denoiser: the newest, or that which belongs to a named version of vemdiffuse."""
     model = request.named_model
     if model and model.pinned and model.name == SHIPPED_GAP_FILLER.name and request.adds_steps:
         return model_ref(read_description(model).denoiser)
@@ -154,13 +161,12 @@ def filling_step(model: ModelRef, sampler: Sampler, survey: InputSurvey, denoise
     """Return the step that fills the gaps between slices.
 
     `denoised` says whether a denoising step comes first. Only then can the gaps of unevenly spaced or
-    isotropic slices count as narrow.
+    isotropic slices count as narrow, which means that interpolation is used in them.
     """
-    factor = Fraction(survey.factor).limit_denominator(1000)  # as the grid of the result rounds it
+    factor = Fraction(survey.factor).limit_denominator(1000)  # rounded as for the grid of the result
     has_regular_gaps = factor > 1 and not survey.uneven
-    return FillGaps(
-        model, (has_regular_gaps or denoised) and read_description(model).interpolates(factor, sampler)
-    )
+    narrow_gaps = (has_regular_gaps or denoised) and read_description(model).interpolates(factor, sampler)
+    return FillGaps(model, narrow_gaps)
 
 
 def correction_for(request: Request) -> CorrectDefects:
@@ -175,7 +181,7 @@ def correction_for(request: Request) -> CorrectDefects:
 
 
 def _last_model(request: Request, survey: InputSurvey, defaults: DefaultModels) -> ModelRef:
-    """Return the model that sets the grid of the result."""
+    """Return the model of the last step, which determines the voxel grid of the result."""
     if request.model:
         model = request.given_model
     else:
@@ -186,7 +192,11 @@ def _last_model(request: Request, survey: InputSurvey, defaults: DefaultModels) 
 
 
 def _apply_even_if_thin(request: RequestType) -> RequestType:
-    """Turn on `sampler.even` if the request has `even_if_thin`, and raw thin slices would stand out."""
+    """Turn on `sampler.even` if the request has `even_if_thin`, and raw thin slices would stand out.
+
+    `even` gives the measured slices the texture of the generated ones. Without it, thin slices that are not
+    denoised keep their noise in the result.
+    """
     keeps_raw_slices = request.thickness != 1 and not (request.instrument or request.denoiser)
     if request.even_if_thin and keeps_raw_slices:
         return replace(request, sampler=request.sampler.but(even=True))
@@ -197,7 +207,7 @@ def _complete_sampler(sampler: Sampler, chain: StepChain) -> Sampler:
     """Return the user's sampler settings, completed by the defaults and by the keys for a chain's steps."""
     if sampler.hide_annotations is None:
         sampler = sampler.but(hide_annotations=True)
-    # The uncertainty maps of models that users have trained must not change.
+    # Smoothing is the default only for shipped models, so that the maps of users' own models do not change.
     if sampler.smooth_uncertainty is None and sampler.samples > 1 and chain.model.is_shipped:
         sampler = sampler.but(smooth_uncertainty=True)
     return with_denoising_keys(chain, sampler)
@@ -208,9 +218,9 @@ def _correction_step(
 ) -> CorrectDefects | None:
     """Return the correction step if the input is treated as a volume."""
     reading = request.reading
-    has_volume_options = bool(reading.without or reading.damage_mask)
+    has_volume_options = bool(reading.without or reading.damage_mask)  # `without` lists slices to leave out
     is_volume = survey.stack and (request.adds_steps or has_volume_options)
-    model_needs_volume = description.fills_gaps or description.context
+    model_needs_volume = description.fills_gaps or description.context  # the latter sees neighbouring slices
     if not (is_volume or model_needs_volume):
         return None
     return correction_for(request)
@@ -225,7 +235,7 @@ def _alignment_step(request: Request, survey: InputSurvey, description: ModelDes
 
 
 def _denoising_step(request: Request, survey: InputSurvey, model: ModelRef) -> Denoise:
-    """Return the denoising step for an input that keeps its grid."""
+    """Return the denoising step for an input whose gaps are not filled."""
     sampler = request.sampler
     if sampler.denoise_first is False and request.adds_steps:
         return Denoise(model, "none", neighbours=bool(sampler.neighbours))

@@ -1,4 +1,9 @@
-"""The stage `decide`: pass the entries of a configuration to `decide`, and save its answer."""
+"""The workflow's stage `decide`: choose the steps of a restoration in a project, and save them.
+
+A project's configuration lists its models under names, which are called *entries* here. This module turns the
+configuration into a request for `decision.decide`, and writes the answer to ``steps.json``. A trained model
+may have a *fallback*: another entry that is used instead, unless the trained one does better on the data.
+"""
 
 from __future__ import annotations
 
@@ -58,7 +63,10 @@ class ProjectRequest(Section):
         return list(dict.fromkeys(name for name in names if name))
 
     def falling_back(self, trained: str, fallback: str, denoises: bool) -> ProjectRequest:
-        """Return the request without a trained model; named as `denoiser`, its fallback keeps all steps."""
+        """Return the request with a trained model replaced by its fallback.
+
+        If it `denoises`, the fallback is named as the `denoiser`, so that all other steps stay the same.
+        """
         request = self.but(model=fallback) if self.model == trained else self
         return request.but(denoiser=fallback) if denoises else request
 
@@ -95,9 +103,10 @@ class ProjectRequest(Section):
 def decision_provenance(
     name: str, request: ProjectRequest, source: Provenance, models: list[Provenance]
 ) -> Provenance:
-    """Return the provenance of a decision. That of its `source` covers the other keys of the dataset.
+    """Return the provenance of a decision, whose hash changes whenever the decision must be made again.
 
-    The record of how the `models` were trained is left out: it is long, and no step depends on it.
+    Most settings of the dataset are left out, because the provenance of the `source` covers them. So is the
+    training history of the `models`: it is long, and no step depends on it.
     """
     settings = request.model_dump(mode="json", exclude={"dataset"})
     settings["instrument"] = request.dataset.instrument
@@ -183,6 +192,7 @@ def _survey_of(volume: Volume, request: ProjectRequest) -> InputSurvey:
     metadata = volume.facts
     spacing, pixel_size, _ = volume.voxel_size
     if metadata.kind == "images":
+        # Data that are stored as separate images may still be consecutive slices of a stack.
         are_slices = bool(request.dataset.instrument) or not request.dataset.images
         return InputSurvey(
             stack=are_slices and volume.array.shape[0] > 1, pixel_size=known_pixel_size(pixel_size)

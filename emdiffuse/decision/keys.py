@@ -1,7 +1,14 @@
-"""Translate between the denoising step and the keys of a sampler.
+"""Translate between the denoising step of a restoration and the keys of its `Sampler` settings.
 
-A configuration may describe the step with these keys, and the hash of every result covers it in this form,
-so the translation must never change.
+A configuration may describe the step with these keys, and the hash of every result covers it in this form, so
+the translation must never change. The keys are:
+
+* neighbours: whether slices are denoised together with their neighbours.
+* strength: from 0, which keeps the slices as they were measured, to 1.
+* denoise_first: which slices are denoised before the gaps between them are filled. False means none. True
+  means all, if there is a `Denoise` step. In any other case, only the noisy ones are denoised.
+
+A *chain* is the list of steps. ``sampler.but(...)`` returns a copy with some keys changed.
 """
 
 from __future__ import annotations
@@ -21,7 +28,7 @@ def with_denoising_keys(chain: StepChain, sampler: Sampler) -> Sampler:
         sampler = sampler.but(neighbours=True)
     if chain.fills_gaps and denoise.slices == "all":
         return sampler.but(denoise_first=True)
-    if sampler.denoise_first:  # nothing follows the denoising
+    if sampler.denoise_first:  # the key does not apply, as no gaps are filled afterwards
         return sampler.but(denoise_first=None)
     return sampler
 
@@ -32,7 +39,7 @@ def _keys_without_denoising(chain: StepChain, sampler: Sampler) -> Sampler:
         sampler = sampler.but(neighbours=None)
     if not chain.fills_gaps:
         return sampler
-    if sampler.strength == 0:  # which also forbids the network to smooth thick slices
+    if sampler.strength == 0:  # this also forbids the gap filler to smooth thick slices
         return sampler.but(denoise_first=False)
     return sampler.but(denoise_first=sampler.denoise_first is not False, strength=1.0)
 

@@ -1,6 +1,8 @@
 """The decision for a restoration of a project, as the job `decide` saves it for the later jobs.
 
-A saved decision stays in force until its request or its data change, so an upgrade repeats no finished work.
+A *decision* lists the steps and models that restore a dataset. Once saved, it stays in force until the user's
+settings or the data change, so an upgrade of emdiffuse repeats no finished work. Models are named by their
+entries in the section `models` of the configuration.
 """
 
 from __future__ import annotations
@@ -94,6 +96,7 @@ def _apply_saved_decision(restoration: Restoration, config: Config, results: Pat
     with suppress(StoreError):
         decision = read_decision(layout.decision(results, restoration.dataset, restoration.label))
         decided = decision.applied_to(restoration)
-        if all(name in config.models for name in decided.models):  # or else the request has changed
+        # A decision that names a model which is no longer in the configuration is outdated.
+        if all(name in config.models for name in decided.models):
             return decided
     return restoration

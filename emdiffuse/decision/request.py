@@ -30,7 +30,7 @@ DEFAULT_SWITCHES = (
     "chain",
     "same_by_name",
 )
-"""Part of the public signature of a request; nothing reads it."""
+"""Default of `Request.default_switches`, which has no effect and is kept only for earlier programs."""
 
 
 @dataclass(frozen=True)
@@ -128,7 +128,10 @@ class Request:
 
     @property
     def adds_steps(self) -> bool:
-        """Whether an instrument adds steps around the model, which correct a volume and denoise it."""
+        """Whether a named instrument adds steps around the model, which correct a volume and denoise it.
+
+        Some early versions of models run without these steps, unless a denoiser is named too.
+        """
         if self.named_model and is_standalone_version(self.named_model) and not self.denoiser:
             return False
         return self.instrument is not None

@@ -80,7 +80,7 @@ class Enlarge:
 class DenoisingStep:
     """A `Denoise` or `DenoiseForNetwork` step without its model, as a plan stores it for the workers.
 
-    `shown_in_result` is true for the former, and false for the latter.
+    `shown_in_result` is true for `Denoise`, and false for `DenoiseForNetwork`.
     """
 
     slices: Literal["all", "noisy", "none"]

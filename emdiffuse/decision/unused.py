@@ -1,4 +1,8 @@
-"""Find the options that have no effect in a decision, so that none is silently ignored."""
+"""Find the options that have no effect in a decision, so that none is silently ignored.
+
+A *decision* holds the steps of a restoration, and the *request* (the user's settings) that they were chosen
+for. The *survey* describes the input: whether it is a `stack`, and its `factor`, the slice spacing in pixels.
+"""
 
 from __future__ import annotations
 
@@ -37,7 +41,8 @@ def _unused_volume_options(decision: Decision[RequestType], survey: InputSurvey)
     default_align = request.instrument.align if request.instrument else False
 
     if not decision.fills_gaps:
-        # Voxels that are nearly cubic keep their grid, which the user need not foresee.
+        # No gaps are filled if the voxels are nearly cubic. The user could not foresee that, so a thickness
+        # gets no warning then.
         is_nearly_cubic = survey.factor > 1 and not request.model_named
         yield from _unused_if_set(
             f"{decision.model.label} fills no gaps between slices; vemdiffuse does",
@@ -56,7 +61,7 @@ def _unused_volume_options(decision: Decision[RequestType], survey: InputSurvey)
     no_volume_reason = "only a volume is corrected and aligned"
     if survey.stack:
         no_volume_reason += "; set `--instrument`"
-    if decision.images:
+    if decision.images:  # the slices are treated as separate images
         yield from _unused_if_set(
             no_volume_reason, repair=request.repair, odd_slices=reading.odd_slices == "correct"
         )
@@ -100,7 +105,7 @@ def _unused_model_options(decision: Decision[RequestType]) -> UnusedOptions:
             ensemble=sampler.ensemble > 1,
             precision=request.precision != "auto",
         )
-    if description.native and not sampler.draws:
+    if description.native and not sampler.draws:  # the network computes the mean, and draws no samples
         yield from _unused_if_set("the result is not random; see `--samples`", seed=sampler.seed)
     if description.has_reverse_process:
         is_only_sharpened = sampler.sharpen and sampler.samples == 1

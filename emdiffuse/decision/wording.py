@@ -1,6 +1,7 @@
 """The steps of a decision in words, one line each.
 
-The lines are for microscopists. Lengths are in nanometres if the voxel size is known.
+The lines are for microscopists. Lengths are in nanometres if the voxel size is known. The *request* holds the
+user's settings, and the *survey* the geometry of the input; its `factor` is the slice spacing in pixels.
 """
 
 from __future__ import annotations
@@ -115,7 +116,7 @@ def _describe_measured_slices(thickness: float, survey: InputSurvey) -> str:
 
 
 def _filling_remarks(step: FillGaps, request: Request, survey: InputSurvey) -> list[str]:
-    """Return remarks on where the result is not the model's own, and on changes to measured slices."""
+    """Return remarks on where interpolation replaces the model, and on changes to the measured slices."""
     description = read_description(step.model)
     sampler = request.sampler
     remarks = []
@@ -126,6 +127,8 @@ def _filling_remarks(step: FillGaps, request: Request, survey: InputSurvey) -> l
         else:
             remarks.append(f"in {gaps}, use interpolation instead")
 
+    # Empty regions are interpolated if `empty` is "plain". That is also the default, except for the mean of a
+    # model that was trained on disturbed slices.
     restores_resin = description.corrects_slices and not sampler.draws
     skips_resin = sampler.empty == "plain" or (sampler.empty is None and not restores_resin)
     if skips_resin and not isinstance(description.network, LinearSpec):
