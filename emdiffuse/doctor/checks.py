@@ -56,7 +56,7 @@ EXTRA_PURPOSES = {
     "remote": "Zarr stores with rare codecs on s3:// and gs://",
     "pairs": "registering pairs of images",
 }
-"""What each extra is for."""
+"""What each extra, an optional group of dependencies, is for."""
 QT_LIBRARIES = {
     "libGL.so.1": "libgl1",
     "libEGL.so.1": "libegl1",
@@ -283,7 +283,7 @@ def _check_default_partitions(site: Site) -> Check:
 
 
 def _check_partitions(site: Site) -> Iterator[Check]:
-    """Say what each partition allows, for every account and QOS."""
+    """Say what each partition allows; an *access* is an account and QOS with which the user may use it."""
     for name, partition in site.partitions.items():
         by_limits: dict[str, list[PartitionAccess]] = defaultdict(list)
         for access in site.accesses(name):
@@ -314,6 +314,8 @@ def _describe_limits(access: PartitionAccess) -> str:
 
 
 def _check_accounting(site: Site) -> Check:
+    """Check that Snakemake can still see a finished job when it next polls SLURM."""
+    # MinJobAge is the number of seconds for which squeue lists a finished job; 0 means forever.
     min_job_age = re.match(r"\d+", site.settings.get("MinJobAge", ""))
     forgets_soon = min_job_age is not None and 0 < int(min_job_age[0]) < MAX_POLL_SECONDS
     if site.has_accounting:

@@ -15,11 +15,14 @@ from emdiffuse.imaging.specimen import simulate_specimen
 from emdiffuse.runtime.mentions import filter_messages
 
 SLICE_SIDES = (128, 288, 576, 1152)
-"""Sides of the slices in pixels: the first is compared, and the others are timed if the device is fast."""
+"""Widths of the square test slices, in pixels. The result for the first is compared with that of the CPU. The
+larger ones are timed only if the device is fast."""
 MIN_TIMED_SECONDS = 0.2
-"""Time of a restoration from which no larger one is tried."""
+"""Duration that is long enough to measure the speed, so that no larger slices are tried."""
 MAX_GREY_DIFFERENCE = 4
 """Largest difference from the CPU that is put down to rounding, in grey levels of 255."""
+RESIN_GREY_LEVEL = 215
+"""Brightness of the empty resin beside the simulated tissue."""
 
 
 class ModelTrial(NamedTuple):
@@ -57,10 +60,13 @@ def run_trial(trial: ModelTrial, device: str) -> tuple[NDArray[np.int16] | None,
     first, _ = _timed_restore(trial, SLICE_SIDES[0], device)  # also loads the model
     differences = None
     if device != "cpu":
-        differences = np.abs(first.astype(np.int16) - _timed_restore(trial, SLICE_SIDES[0], "cpu")[0])
+        on_cpu, _ = _timed_restore(trial, SLICE_SIDES[0], "cpu")
+        differences = np.abs(first.astype(np.int16) - on_cpu)
+
+    # Time ever larger slices, until a restoration takes long enough.
     for side in SLICE_SIDES:
         if side != SLICE_SIDES[0] and device != "cpu":
-            _timed_restore(trial, side, device)  # a GPU chooses its kernels for each new shape
+            _timed_restore(trial, side, device)  # warm up, as a GPU chooses kernels for each new shape
         result, seconds = _timed_restore(trial, side, device)
         if seconds >= MIN_TIMED_SECONDS:
             break
@@ -70,7 +76,8 @@ def run_trial(trial: ModelTrial, device: str) -> tuple[NDArray[np.int16] | None,
 def _timed_restore(trial: ModelTrial, side: int, device: str) -> tuple[NDArray[np.uint8], float]:
     """Return a restored specimen, and the seconds that it took."""
     slices = _noisy_scan(trial, side)
-    with filter_messages(lambda record: record.module == "engine"):  # advice on the specimen would confuse
+    # Log only the messages of the engine that runs the networks; advice about the specimen would confuse.
+    with filter_messages(lambda record: record.module == "engine"):
         start = time.perf_counter()
         result = np.asarray(emdiffuse.restore(slices, trial.model, device=device, **trial.options))
     return result, time.perf_counter() - start
@@ -80,7 +87,7 @@ def _noisy_scan(trial: ModelTrial, side: int) -> NDArray[np.uint8]:
     """Return noisy slices of tissue beside bright resin, on which rounding errors do the most harm."""
     padding = (0, side - SLICE_SIDES[0])
     slices = np.pad(_tissue()[: trial.slices], [(0, 0), padding, padding], "symmetric")
-    slices[..., 2 * side // 3 :] = 215
+    slices[..., 2 * side // 3 :] = RESIN_GREY_LEVEL  # the right third
     return np.random.default_rng(0).normal(slices, trial.noise).clip(1, 254).astype(np.uint8)
 
 
