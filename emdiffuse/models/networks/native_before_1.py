@@ -97,7 +97,6 @@ class FirstNativeNetwork(nn.Module):
         frequencies = torch.exp(
             torch.arange(FREQUENCY_COUNT, device=gamma.device) * (math.log(100) / FREQUENCY_COUNT)
         )
-        angles = (
-            torch.stack([time * math.pi, factor.log2()], 1)[:, :, None] * frequencies
-        )  # (N, 2, frequency)
+        scalars = torch.stack([time * math.pi, factor.log2()], 1)  # (N, 2)
+        angles = scalars[:, :, None] * frequencies  # (N, 2, frequency)
         return torch.cat([angles.cos(), angles.sin()], 1).flatten(1)
