@@ -110,3 +110,39 @@ def test_each_pixel_follows_the_affine_map_and_the_local_motion():
 def test_brightness_is_compared_in_the_same_tissue():
     shaded = TISSUE + np.linspace(0, 6, 300, dtype=np.float32)
     assert brightness_change(shaded[:60, :100], shaded[:60, 20:120] + 3) == pytest.approx(3, abs=0.01)
+
+
+def test_discount_grows_with_the_number_of_shifts_that_are_no_larger():
+    discounts = poses._discounts_of_shifts((9, 13))
+    counts = np.exp((discounts[[4, 4, 1, 7], [6, 12, 6, 0]] ** 2 - 1) / poses.SEARCH_COST)
+    np.testing.assert_allclose(counts, [1, 1 + 2**2, 1 + 1, 1 + 1 + 2**2])  # in peaks that are 3 pixels wide
+
+
+def test_rotated_thumbnail_is_filled_with_its_mean():
+    rotated = poses._Thumbnail(np.full((20, 40), 7, np.float32)).rotated(Pose(40))
+    np.testing.assert_allclose(rotated.image, 7, rtol=1e-6)
+
+
+@pytest.mark.parametrize(("peak", "steps"), [(9, [-1, 0, 1, 2, 3]), (-5, [-2, -1, 0, 1])])
+def test_angle_climbs_in_steps_of_the_longer_side_to_the_vertex_of_the_peak(monkeypatch, peak, steps):
+    angles = []
+
+    def match(self, moving, angle=0, mirrored=False):
+        angles.append(angle)
+        return Pose(angle, mirrored, significance=90 - (angle - peak) ** 2)
+
+    monkeypatch.setattr(poses._Thumbnail, "match", match)
+    assert find_nearby_pose(TISSUE[:40, :100], TISSUE[:40, :100]).angle == pytest.approx(peak)
+    np.testing.assert_allclose(sorted(angles), np.rad2deg(3.5 / 50) * np.array(steps))
+
+
+@pytest.mark.parametrize(("best", "expected"), [(-180, -180), (30, 30), (174, 174), (90, None)])
+def test_three_best_rough_angles_are_tried_on_the_larger_thumbnails(monkeypatch, best, expected):
+    def match(self, moving, angle=0, mirrored=False):
+        is_rough = self.image.size < 100 * 200
+        significances = {-180: 9, 30: 8, 174: 7, 90: 6} if is_rough else {best: 20}
+        return Pose(angle, mirrored, significance=significances.get(angle, 1) * mirrored)
+
+    monkeypatch.setattr(poses._Thumbnail, "match", match)
+    pose = search_all_poses(TISSUE[:100, :200], TISSUE[:100, :200])
+    assert (pose and pose.angle) == expected

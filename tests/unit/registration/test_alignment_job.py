@@ -2,10 +2,11 @@
 
 import json
 from dataclasses import replace
+from unittest import mock
 
 import numpy as np
 import pytest
-from helpers import write_volume
+from helpers import INTENSITY, write_volume
 
 from emdiffuse.config import Alignment
 from emdiffuse.config.instruments import Instrument
@@ -14,10 +15,11 @@ from emdiffuse.registration.stacks import alignment_check, register_volume
 from emdiffuse.registration.stacks.aligned_source import AlignedSource
 from emdiffuse.registration.stacks.estimation import TOO_SMALL_NOTE, StackAlignment
 from emdiffuse.registration.stacks.register_volume import AlignmentJob, align_volume, write_shards
-from emdiffuse.runtime.errors import DataError, ReplacedError, StoreError
+from emdiffuse.runtime.errors import DamagedChunkError, DataError, ReplacedError, StoreError
 from emdiffuse.runtime.journal import Journal
 from emdiffuse.runtime.memory import ResultCache
 from emdiffuse.stores.array import Array, create_array
+from emdiffuse.stores.findings import Finding
 from emdiffuse.stores.placement import Placement, VoxelGrid
 from emdiffuse.stores.transforms import SliceTransforms, rigid_matrix, unpack_transforms
 from emdiffuse.stores.volume import open_volume
@@ -30,14 +32,17 @@ QUALITY |= {"pairs": [], "slices": [], "limits": {"jitter": 1, "drift": 1}, "dri
 
 
 def written(folder, values=VALUES, transforms=SHIFTED, earlier=None):
-    """Write four shards, and require the voxels of the aligned stack."""
+    """Write four shards with the voxels of the aligned stack; return their files and the slices read."""
     array = create_array(folder / "0", values.shape, values.dtype, chunk=(2, 20, 12))
     array.earlier = earlier and earlier / "0"
-    stack = AlignedSource(ArraySource(values), transforms)
+    source = ArraySource(values)
+    source.read = mock.Mock(side_effect=source.read)
+    stack = AlignedSource(source, transforms)
     digests = [image.tobytes().hex() for image in values]
     write_shards(array, stack, digests, Journal(folder, memory=ResultCache(folder, earlier)))
+    zs = {call.args[0] for call in source.read.call_args_list}
     np.testing.assert_array_equal(array[:, :, :], stack.read(0, 4))
-    return [array.chunk_path(index) for index in np.ndindex(*array.grid)]
+    return [array.chunk_path(index) for index in np.ndindex(*array.grid)], zs
 
 
 @pytest.mark.parametrize("change", ["pixels", "matrices", "bends", "order"])
@@ -50,15 +55,16 @@ def test_only_the_shards_of_a_changed_slice_are_written_again(tmp_path, change):
         "bends": {"transforms": replace(SHIFTED, bends=bends)},
         "order": {"transforms": replace(SHIFTED, order=(0, 1, 3, 2))},
     }
-    before = written(tmp_path / "a")
-    after = written(tmp_path / "b", earlier=tmp_path / "a", **changes[change])
+    before, _ = written(tmp_path / "a")
+    after, zs = written(tmp_path / "b", earlier=tmp_path / "a", **changes[change])
     assert [old.samefile(new) for old, new in zip(before, after, strict=True)] == [True, True, False, False]
+    assert zs == {2, 3}
 
 
 def test_damaged_shard_is_neither_inherited_nor_kept(tmp_path):
-    first, *_ = written(tmp_path / "a")
+    (first, *_), _ = written(tmp_path / "a")
     first.write_bytes(first.read_bytes()[:-9])
-    *_, last = written(tmp_path / "b", earlier=tmp_path / "a")
+    (*_, last), _ = written(tmp_path / "b", earlier=tmp_path / "a")
     last.write_bytes(last.read_bytes()[:-9])
     array = Array(tmp_path / "b/0")
     stack = AlignedSource(ArraySource(VALUES), SHIFTED)
@@ -71,6 +77,7 @@ def volume(tmp_path):
     values = VALUES.copy()
     values[1, 5, :2] = 255, 1  # a shift moves these out of the field
     facts = {"stage": "acquire", "missing": (3,), "placement": Placement(raw=VoxelGrid(shape=values.shape))}
+    facts["intensity"] = INTENSITY | {"invert": True}
     return write_volume(tmp_path / "v.ome.zarr", values, (30, 5, 4), **facts)
 
 
@@ -110,7 +117,7 @@ def test_moved_volume_records_its_moves_its_gaps_and_its_new_range(job_with, tmp
     np.testing.assert_array_equal(voxels[3, :, 1:], VALUES[2, :, :-1])
     assert result.facts.missing == (2,) and any((voxels[2] == voxels[z]).all() for z in (1, 3))
     assert result.facts.slices_moved == {"largest": 3, "slices": 3}
-    assert (result.intensity.minimum, result.intensity.maximum) == (50, 199)
+    assert (result.intensity.minimum, result.intensity.maximum, result.intensity.invert) == (50, 199, True)
     step = result.placement.steps[-1]
     assert unpack_transforms(step.alignment, step.shape).identity == alignment.transforms.identity
     assert result.made == job.result and result.made.settings["drift"] == "remove"
@@ -184,3 +191,14 @@ def test_check_adds_its_remarks_and_refuses_a_volume_that_was_never_aligned(
     assert conclusion.startswith("Judged. However, the tissue does not continue after slice 1 ")
     assert "drifts by 80 nm" in conclusion and conclusion.endswith(" Caveat.")
     assert "v: the tissue does not continue" in caplog.text
+
+
+def test_stored_volume_passes_what_acquisition_has_found_to_the_alignment(tmp_path):
+    finding = Finding(kind="damaged", first=1, last=1)
+    facts = {"valid": (0, 17, 0, 24), "positions": (0, 30, 70, 90), "findings": (finding,)}
+    volume = open_volume(write_volume(tmp_path / "v.ome.zarr", VALUES, (30, 5, 4), **facts))
+    source = alignment_check.CachedVolume(volume)
+    assert (source.bar, source.evenly_spaced, source.findings) == (3, False, (finding,))
+    volume.array.chunk_path((0, 0, 0)).unlink()
+    with pytest.raises(DamagedChunkError):
+        alignment_check.CachedVolume(volume)

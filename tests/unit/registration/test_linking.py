@@ -1,5 +1,7 @@
 """Which slices are linked, and when a link is measured again."""
 
+from unittest import mock
+
 import numpy as np
 import pytest
 from scipy.ndimage import gaussian_filter
@@ -7,6 +9,7 @@ from simulated_links import stated_matches
 
 from emdiffuse.readers.arrays import ArraySource
 from emdiffuse.registration.stacks import measuring
+from emdiffuse.registration.stacks.fine_shift import fine_detail, shift_refinement
 from emdiffuse.registration.stacks.measuring import SliceMatch, StackMatches, finest_binning, pyramid_grids
 from emdiffuse.runtime.journal import NO_JOURNAL, Journal
 from emdiffuse.runtime.memory import ResultCache, fingerprint
@@ -248,6 +251,8 @@ def test_gap_is_matched_at_the_finest_binning_that_is_significant(
     )
     source = ArraySource(np.random.default_rng(0).random((3, side, 300), np.float32))
     assert measuring._StretchMatcher(source, [0, 2], None, 2, False).links(0)[2].matches.binning == binning
+    adjacent = measuring._StretchMatcher(source, [0, 1], None, 2, False).links(0)[1]
+    assert adjacent.significance == significances.get(2, 0)
 
 
 @pytest.mark.parametrize(("blank", "expected"), [((), 2), ((2,), 1)])
@@ -266,3 +271,35 @@ def test_noise_keeps_the_match_of_the_overview_and_tissue_is_refined_in_regions(
     _, refined, coarse = StackMatches(ArraySource(np.stack([image, moved, moved + checks])), NO_JOURNAL)
     assert (refined.matches.grid.binning, coarse.matches.grid.binning) == (2, 8)
     np.testing.assert_allclose([refined.matches.shift, coarse.matches.shift], [(8, -16), (0, 0)], atol=0.1)
+
+
+@pytest.mark.parametrize(("max_pixels", "is_refined"), [(72 * 88, True), (72 * 88 - 1, False)])
+def test_shift_of_a_small_field_is_refined_by_its_finest_detail(monkeypatch, max_pixels, is_refined):
+    monkeypatch.setattr(measuring, "MAX_REFINED_PIXELS", max_pixels)
+    values = np.stack([TISSUE[:72, :88], np.zeros((72, 88), np.float32), TISSUE[3:75, 1:89]])
+    first, blank, link = StackMatches(ArraySource(values), NO_JOURNAL)
+    expected = shift_refinement(fine_detail(values[0]), fine_detail(values[2]), link.matches)
+    assert expected.any() and list(link.refinement) == (expected * is_refined).tolist()
+    assert blank == SliceMatch(1, 0, is_blank=True, has_tissue=False)
+    assert [each.is_unmatched for each in (first, blank, link)] == [True, False, False]
+
+
+@pytest.mark.parametrize(("chunk_depth", "side"), [(2, 16), (1, 64)])
+def test_overviews_are_read_in_regions_that_are_smaller_if_slices_share_chunks(
+    monkeypatch, chunk_depth, side
+):
+    monkeypatch.setattr(measuring, "REGION_SIDE", 16)
+    values = stack_of(2)
+    source = ArraySource(values)
+    source.block = (chunk_depth, 8, 8)
+    source.read = mock.Mock(side_effect=source.read)
+    overviews = measuring._StretchMatcher(source, [0, 1], None, 2, True).overviews
+    np.testing.assert_allclose(overviews[1], values[1].reshape(36, 2, 44, 2).mean((1, 3)), atol=1e-6)
+    assert max(call.args[-1].stop - call.args[-1].start for call in source.read.call_args_list) == side
+
+
+@pytest.mark.parametrize(("max_pixels", "in_memory"), [(120 * 328, [8, 2]), (120 * 328 - 1, [8])])
+def test_level_stays_in_memory_if_its_overview_fits(monkeypatch, max_pixels, in_memory):
+    monkeypatch.setattr(measuring, "MAX_OVERVIEW_PIXELS", max_pixels)
+    matcher = measuring._StretchMatcher(ArraySource(np.zeros((2, 240, 656), np.uint8)), [], None, 2, True)
+    assert [grid.binning for grid in matcher.levels] == in_memory

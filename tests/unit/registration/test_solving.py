@@ -1,6 +1,7 @@
 """Links that are computed from known displacements give these displacements back."""
 
 from dataclasses import dataclass, replace
+from types import SimpleNamespace
 
 import numpy as np
 import pytest
@@ -142,8 +143,8 @@ def test_slice_without_a_link_lies_like_most_of_the_seven_before(count, is_mirro
     assert solving._find_orientations(links).mirrored[10] == is_mirrored
 
 
-def test_slice_that_lies_upside_down_adds_no_full_turn_to_the_later_ones():
-    angles = [0, 0, 0, 175, -10, 0]
+@pytest.mark.parametrize("angles", [[0, 0, 0, 175, -10, 0], [0, 0, 0, 95, -95, 0]])
+def test_slice_that_lies_upside_down_adds_no_full_turn_to_the_later_ones(angles):
     rotations = solving._find_orientations(linked(SIZE, [Placed(angle=angle) for angle in angles])).rotations
     np.testing.assert_allclose(np.degrees(rotations).cumsum(), angles, atol=0.1)
 
@@ -311,23 +312,24 @@ def test_mean_step_weights_the_nodes_by_their_squared_correlation():
     np.testing.assert_allclose(found, [(4, 2)], atol=1e-5)
 
 
-def justified(moves, error, kind, is_isolated=False, spacing=1):
+def justified(moves, error, kind, isolated=(), spacing=1):
     """Return which of some moves along x, as a `kind` "shift" or "mesh", are made at a tolerance of 1."""
     window = window_of(linked(SIZE, stack(len(moves), {})), spacing)
     parameters, mesh = np.zeros((len(moves), 7)), np.zeros((len(moves), *window.nodes.shape))
     (parameters if kind == "shift" else mesh).T[1] = moves
-    path = WindowPath(parameters, 0 * parameters, is_isolated * parameters)
+    is_isolated = np.isin(range(len(moves)), isolated)
+    path = WindowPath(parameters, 0 * parameters, (is_isolated * parameters.T).T)
     has_tissue = np.ones(mesh.shape[1:3], bool)
     errors = np.full((len(moves), 1, 1), float(error))
-    parameters, mesh = window._justified_moves(path, mesh, is_isolated * mesh, has_tissue, errors)
+    parameters, mesh = window._justified_moves(path, mesh, (is_isolated * mesh.T).T, has_tissue, errors)
     return (parameters[:, 1] + mesh[:, 0, 0, 1]).tolist()
 
 
 @pytest.mark.parametrize(("z", "kind", "error"), [(3, "shift", 1), (0, "shift", 0.5), (3, "mesh", 0.5)])
 def test_single_slice_needs_twice_the_evidence_at_an_end_or_for_a_deformation(z, kind, error):
     moves = [4 * (n == z) for n in range(7)]
-    assert justified(moves, 0.99 * error, kind, is_isolated=True) == moves
-    assert justified(moves, 1.01 * error, kind, is_isolated=True) == [0] * 7
+    assert justified(moves, 0.99 * error, kind, isolated=[z]) == moves
+    assert justified(moves, 1.01 * error, kind, isolated=[z]) == [0] * 7
 
 
 @pytest.mark.parametrize(("kind", "error"), [("shift", 5 / 5.5), ("mesh", 2.5 / 5.5)])
@@ -350,3 +352,102 @@ def test_angle_of_a_sheared_strip_is_that_of_its_longer_side(size, degrees):
     along_x, along_y = np.deg2rad([1, 3])
     linear = np.array([[np.cos(along_y), np.sin(along_x)], [-np.sin(along_y), np.cos(along_x)]])
     assert np.degrees(solving._rotation_angle(linear, size)) == pytest.approx(degrees, abs=0.01)
+
+
+@pytest.mark.parametrize("kind", ["shift", "mesh"])
+def test_single_displaced_slice_does_not_count_towards_common_jitter(kind):
+    moves = [0.75, 0.75, 3, 0.75, 0.75, 0.75, 6, 0.75, 0.75]
+    assert justified(moves, 0.1, kind, isolated=[6]) == [0, 0, 3, 0, 0, 0, 6, 0, 0]
+
+
+@pytest.mark.parametrize(
+    ("method", "angle", "is_undone"), [("rigid", 1.5, True), ("shift", 1.5, False), ("shift", 4, True)]
+)
+def test_lasting_rotation_is_undone_in_all_later_slices(method, angle, is_undone):
+    truth = [Placed(angle=angle * (z > 3)) for z in range(8)]
+    transforms = solved(linked(SIZE, truth), method=method).transforms
+    assert transforms.moved == ([4, 5, 6, 7] if is_undone else [])
+    assert (errors(transforms, truth).max() < 0.4) == is_undone
+
+
+def test_errors_of_rotation_and_strain_are_those_at_the_edge_of_the_slice():
+    """An error at the distance of the patches from their centre grows in proportion towards the edge."""
+    links = linked(SIZE, stack(2, {}), scatter=1)
+    window = window_of(links, spacing=100 / 24)
+    found = []
+
+    def extend(chain, steps, tissue):
+        found.append(tissue[0].steps.item())
+        return WindowPath(*np.zeros((3, 2, steps.shape[1])), wanders=len(found) == 1)
+
+    def deformation(steps, tissue, candidates):
+        return extend(None, steps, tissue)[:2]
+
+    window.chain.deformation = deformation
+    assert window.affine(*[SimpleNamespace(extend=extend)] * 2).wanders
+    spread = links[1].matches.spread
+    along_y, along_x = (150, 240) / spread.radii
+    expected = np.hypot(spread.error, 0.02) * np.array(
+        [240 / np.hypot(*spread.radii), *[along_y, along_x] * 2, 1]
+    )
+    np.testing.assert_allclose(found, expected)
+
+
+def test_field_with_little_tissue_is_not_bent():
+    links = linked(SIZE, stack(7, {3: Placed(bend=9)}), correlations=np.where(np.arange(13) < 9, 0.8, 0))
+    assert solved(links, spacing=4).transforms.bends.any()
+    solution = solved(links, spacing=6)
+    assert not solution.transforms.bends.any()
+    assert solution.survey.matches[1].item() > 0.6  # nodes without any image do not count
+
+
+def test_residual_is_the_mean_zigzag_of_the_matched_nodes_beyond_that_of_tissue():
+    steps = np.zeros((2, 9, 11, 2))
+    steps[0, 4, 5], steps[0, 4, 6] = (120, -160), (500, 0)
+    is_matched = np.ones((3, 9, 11), bool)
+    is_matched[2, 4, 6] = False
+    expected = np.full((3, 9, 11), -0.15 * 4)
+    expected[1, 2:7, 3:8] += 200 / 2 / 25
+    found = window_of(linked(SIZE, stack(3, {})), spacing=4)._residuals(steps, is_matched)
+    np.testing.assert_allclose(found, expected, atol=1e-9)
+
+
+def meshes_of(window, steps):
+    """Return the meshes if all steps are warps and half of them isolated, and what each band was given."""
+    bands = []
+
+    def deformation(series, tissue, candidates):
+        bands.append((series.shape[1] // 2, tissue))
+        path = np.vstack([0 * series[:1], series.cumsum(0)])
+        return np.stack([path, path / 2])
+
+    window.chain.deformation = deformation
+    return window._meshes(steps), bands
+
+
+def test_blocks_and_bands_add_up_to_the_mesh_unless_it_stays_below_half_the_tolerance():
+    path = np.zeros((4, 18, 27, 2))
+    path[1] = np.random.default_rng(0).normal(0, 3, path.shape[1:])
+    path[2, 17, 3], path[3, 5, 26] = (0, 1.4), (1, -1.2)
+    (total, isolated), _ = meshes_of(
+        window_of(linked(SIZE, stack(4, {})), tolerance=3), np.diff(path, axis=0)
+    )
+    np.testing.assert_allclose(total, path * np.reshape([1, 1, 0, 1], (4, 1, 1, 1)), atol=1e-9)
+    np.testing.assert_allclose(isolated, path * np.reshape([0, 0.5, 0, 0], (4, 1, 1, 1)), atol=1e-9)
+
+
+@pytest.mark.parametrize("shape", [(1, 16), (16, 1)])
+def test_bands_divide_the_wavelengths_of_a_block(shape):
+    """Sixteen nodes have the wavelengths 32 / k, and the borders lie at 20, 10, 6.5, 4.5 and 3."""
+    _, bands = meshes_of(window_of(linked(SIZE, stack(2, {}))), np.zeros((1, *shape, 2)))
+    assert [count for count, _ in bands] == [2, 2, 1, 3, 3, 5]
+
+
+@pytest.mark.parametrize(("scatter", "bend", "expected"), [(2, 0, 2), (0.5, 0, 0.5), (0.1, 12, 1.2)])
+def test_scatter_of_patches_counts_as_tissue_unless_it_is_a_smooth_warp(scatter, bend, expected):
+    links = linked((400, 480), stack(2, {1: Placed(bend=bend)}), scatter)
+    _, [(_, (erratic, steady))] = meshes_of(window_of(links, spacing=4), np.zeros((1, 1, 1, 2)))
+    error = erratic.steps.item()
+    assert error == pytest.approx(0.4 * expected, rel=0.2)
+    assert erratic.limits[1] == pytest.approx(3 * links[1].matches.grid.overlap)
+    assert steady.limits[1] == pytest.approx(0.3 * 64 * (4 / error) ** 2)

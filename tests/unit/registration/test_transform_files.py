@@ -183,6 +183,7 @@ def test_result_follows_images_that_lie_more_than_a_quarter_aside_on_the_canvas(
     [
         ("a.xf", None, "no such file"),
         ("a.json", b"{", "not readable as JSON"),
+        ("a.xf", b"1 0 0 1 0 0\n" * 2, "has 2 transforms; give one for each of the 1 slices"),
         ("a.xf", b"1 0 0 1 0", "slice 0 needs six numbers"),
         ("a.xf", b"1 0 0 1 0 1e9", "slice 0 needs six numbers"),
         ("a.xf", b"1 2 2 4 0 0", "cannot be inverted"),
@@ -223,3 +224,20 @@ def test_transforms_follow_a_volume_that_is_cut_and_binned(tmp_path, depth):
     for name in ("a.npy", "a.xf"):
         transforms = transforms_for(tmp_path / name, source)
         assert transforms.moved == [1] and moved(transforms, 5, 4, z=1) == (3, 6)
+
+
+def test_one_mosaic_among_single_images_is_refused(tmp_path):
+    (tmp_path / "a.xml").write_bytes(trakem2("1,0,0,1,0,0") + b"<t2_layer><t2_patch ><t2_patch ></t2_layer>")
+    with pytest.raises(DataError, match="expected 2 layers with one image each"):
+        read_transforms(tmp_path / "a.xml", (2, 21, 41))
+
+
+def test_mesh_of_a_crop_has_its_outer_nodes_on_the_corners_of_the_crop(tmp_path):
+    values = np.random.default_rng(0).normal(0, 2, (2, 1, 3, 5))
+    np.save(tmp_path / "a.npy", values)
+    source = ArraySource(np.zeros((1, 11, 21), np.uint8))
+    source.placement = Placement(raw=VoxelGrid(shape=SHAPE)).then(
+        GridStep(shape=source.shape, start=(0, 10, 10))
+    )
+    bends = transforms_for(tmp_path / "a.npy", source).bends
+    np.testing.assert_allclose(bends[0, ::-1, ::2, ::2], values[:, 0, 1:, 1:4], atol=1e-5)
