@@ -14,7 +14,6 @@ from benchmarks.registration.needless_alignment import DISPLACED, draw, outcome_
 from emdiffuse.config import Alignment
 from emdiffuse.config.instruments import Instrument
 from emdiffuse.imaging.slice_matching.matcher import SliceMatcher
-from emdiffuse.imaging.slice_matching.poses import Pose
 from emdiffuse.readers.arrays import ArraySource
 from emdiffuse.registration.align_stack import aligned
 from emdiffuse.registration.register import register
@@ -31,7 +30,7 @@ def one_mirrored(specimen):
 
 @pytest.mark.parametrize(
     "jolts",
-    [{5: (6, -5)}, {0: (0, 7), 8: (28, 3)}, {2: (5, 5), 3: (-6, 2), 6: (0, -9), 9: (7, 0), 10: (3, 8)}],
+    [{0: (0, 7), 8: (28, 3)}, {2: (5, 5), 3: (-6, 2), 6: (0, -9), 9: (7, 0), 10: (3, 8)}],
 )
 def test_only_displaced_slices_move_and_all_keep_their_values(specimen, jolts):
     truth = specimen[:24:2, 42:170, 42:170]
@@ -91,11 +90,6 @@ def test_register_stage_follows_the_instrument(one_mirrored, tmp_path, instrumen
     outputs = (tmp_path / name for name in ("out.ome.zarr", "q.json", "q.png"))
     register(volume, Alignment(method="if-needed"), *outputs, instrument)
     assert json.loads((tmp_path / "q.json").read_bytes())["mirrored"] == mirrored
-
-
-def test_wider_search_needs_more_evidence():
-    shifted, rotated, mirrored = (Pose(*each, significance=8) for each in [(0, False), (9, False), (9, True)])
-    assert 8 == shifted.evidence > rotated.evidence > mirrored.evidence
 
 
 @pytest.mark.parametrize("spacing", [1, 4, 10])

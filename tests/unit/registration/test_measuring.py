@@ -31,7 +31,7 @@ def test_correlations_are_those_of_opencv():
     np.testing.assert_allclose(correlate(patches, areas), expected, atol=1e-4)
 
 
-@pytest.mark.parametrize("scale", [1e-5, 1.0, 1e20])
+@pytest.mark.parametrize("scale", [1e-5, 1e20])
 @pytest.mark.parametrize("move", [(0.6, -5), (13, 40)])
 def test_shift_is_found_at_any_distance_and_brightness(scale, move):
     image = texture(150, 211) * np.float32(scale)

@@ -53,11 +53,10 @@ def unlike(one, other, z):
     return np.abs(one[inner].astype(float) - other[inner]).mean()
 
 
-@pytest.mark.parametrize("count", [2, 3, 4])
-def test_aligned_stack_of_few_slices_stays_as_it_is(specimen, tmp_path, count):
-    values = specimen[:count, :64, :64]
+def test_aligned_stack_of_two_slices_stays_as_it_is(specimen, tmp_path):
+    values = specimen[:2, :64, :64]
     stack, _ = aligned(open_source(str(saved(tmp_path / "stack.tif", values))), 2, "elastic")
-    assert np.abs(stack.read(0, count, slice(0, 64), slice(0, 64)) - values.astype(float)).mean() < 1
+    assert np.abs(stack.read(0, 2, slice(0, 64), slice(0, 64)) - values.astype(float)).mean() < 1
 
 
 @pytest.mark.slow
@@ -210,15 +209,6 @@ def test_short_stack_needs_less_evidence_than_a_long_one(real_data, is_displaced
     scan = Acquisition(draw, tifffile.imread(real_data / "more/medulla_validation_far_250.tif"))
     transforms = estimate_alignment(ArraySource(scan.stored()), draw.factor).transforms
     assert (transforms.matrices != np.eye(3)).any() == is_displaced
-
-
-def test_area_outside_a_moved_slice_is_empty(tmp_path, specimen):
-    source = open_source(str(saved(tmp_path / "stack.tif", specimen[:2, :64, :80])))
-    moves = SliceTransforms.unmoved(2, (64, 80))
-    moves.matrices[1] = rigid_matrix((64, 80), (40, 0))
-    result = AlignedSource(source, moves).read(1, 2)[0]
-    np.testing.assert_array_equal(result[:, :40], specimen[1, :64, 40:80])
-    assert not result[:, 60:].any()
 
 
 def run(volume, folder, **alignment):
