@@ -90,6 +90,8 @@ def _is_tiff_truncated(file: Path, size: int) -> bool:
         silence_logging(),
         tifffile.TiffFile(file) as tif,
     ):
+        if not tif.pages:
+            return True
         last_page = tif.pages[-1]
         segments = zip(last_page.dataoffsets, last_page.databytecounts, strict=False)
         end = max((offset + length for offset, length in segments), default=size + 1)
