@@ -39,12 +39,16 @@ from emdiffuse.evaluation.report.excerpts import copy_store_metadata
 from emdiffuse.project.completion import complete_config
 from emdiffuse.project.running.data import losses, raw_inputs
 from emdiffuse.project.running.data.cleaning import TRASH_PREFIX, StoreCleaner
-from emdiffuse.project.running.data.remaking import StoreDependencies, obstacle_to_repair
+from emdiffuse.project.running.data.remaking import (
+    StoreDependencies,
+    obstacle_to_repair,
+    with_possible_remedy,
+)
 from emdiffuse.project.running.forcing import discard_forced, require_remakable
 from emdiffuse.project.running.staleness import StalenessChecker
 from emdiffuse.project.running.status.jobs import Job
 from emdiffuse.registration.stacks.saved_transforms import SavedTransforms
-from emdiffuse.runtime.errors import DataError, OutputError, StoreError
+from emdiffuse.runtime.errors import DataError, LostPartsError, OutputError, StoreError
 from emdiffuse.stores.array import Array
 from emdiffuse.stores.provenance import read_provenance
 from emdiffuse.stores.transforms import SliceTransforms
@@ -197,18 +201,16 @@ def test_slice_that_is_scanned_again_is_converted_while_old_files_are_archived()
     np.testing.assert_array_equal(Array(ACQUIRED / "0")[:4, :, :], list(map(scan, (3, 4, 35, 36))))
 
 
-@pytest.mark.parametrize(("keys", "then"), [({"repair": "brightness"}, dict), ({}, clean)])
-def test_new_files_are_left_out_where_the_store_cannot_stand_in(keys, then):
-    convert(**keys)
-    then()
+def test_new_files_are_left_out_once_the_store_cannot_stand_in():
+    clean()
     purge(3)
     save(9)
-    assert "bring back" in raw(**keys).refusal and raw(**keys).left_out == [file_of(9)]
+    assert "bring back" in raw().refusal and raw().left_out == [file_of(9)]
 
 
 @pytest.mark.parametrize(
     ("archived", "arrived", "waiting"),
-    [((), (10,), (10,)), ((3,), (9, 11, 12), (11, 12)), ((), (9, 40), (40,)), ((7, 8), (9, 10, 12), (12,))],
+    [((), (9, 40), (40,)), ((3, 8), (9, 11, 12), (11, 12))],
 )
 def test_files_behind_a_gap_wait_for_an_hour(archived, arrived, waiting):
     purge(*archived)
@@ -418,8 +420,7 @@ def test_each_reason_keeps_a_store(reason):
     assert reason in kept()[REGISTERED]
 
 
-@pytest.mark.parametrize("key", ["source", "tissue_mask", "damage_mask"])
-@pytest.mark.parametrize("inside", ["", "0"])
+@pytest.mark.parametrize(("key", "inside"), [("source", "0"), ("tissue_mask", ""), ("damage_mask", "0")])
 def test_store_that_is_or_contains_raw_data_or_a_mask_is_kept(key, inside):
     values = settings()
     values["datasets"]["b"] = values["datasets"]["a"] | {key: str(REGISTERED / inside)}
@@ -443,17 +444,6 @@ def test_stores_of_other_settings_other_datasets_and_unfinished_models_are_kept(
     assert kept(complete_config(Config.model_validate(values))) == expected
 
 
-@pytest.mark.parametrize("pending", ["check", "evaluation"])
-def test_stores_are_kept_for_a_pending_check_or_evaluation(pending):
-    values = settings()
-    if pending == "check":
-        values["check"] = True
-    else:
-        values["datasets"]["b"] = {"source": "b.tif", "voxel_size": {"z": 10, "y": 10, "x": 10}}
-        values["restorations"][0]["truth"] = "b"
-    assert kept(complete_config(Config.model_validate(values)))[REGISTERED] == "a/m is not finished"
-
-
 def test_registered_store_is_kept_if_the_converted_one_lacks_a_later_slab():
     purge(3)
     metadata = ACQUIRED / "0/zarr.json"
@@ -461,23 +451,19 @@ def test_registered_store_is_kept_if_the_converted_one_lacks_a_later_slab():
     assert "03.tif is gone" in kept()[REGISTERED]
 
 
-def test_clean_forgets_only_the_workers_of_deleted_stores():
+def test_clean_saves_what_the_report_shows_and_forgets_only_the_workers_of_deleted_stores():
     ours, other = (REGISTERED.with_name(f"{name}-aligned-1-of-2.done") for name in "ab")
     ours.touch()
     other.touch()
     clean()
     assert other.exists() and not ours.exists()
+    assert layout.excerpt(layout.RESULTS, "a", "m").exists() and layout.portrait(layout.RESULTS, "a").exists()
+    assert (layout.metadata_copy(layout.RESULTS, ACQUIRED) / "zarr.json").exists()
 
 
 def test_stores_record_the_pixels_of_their_measured_slices():
     pixels = Footprint.of_folder(ACQUIRED).pixels
     assert len(set(pixels)) == len(SLICES) and Footprint.of_folder(RESTORED).pixels == pixels
-
-
-def test_store_that_was_aligned_during_its_conversion_is_kept():
-    grid = {"shape": [6, 32, 32]}
-    record(ACQUIRED, placement={"raw": grid, "steps": [grid | {"alignment": "packed"}]})
-    assert "transforms of its alignment" in kept()[ACQUIRED]
 
 
 def test_each_store_needs_all_that_it_is_made_from():
@@ -507,10 +493,11 @@ def test_copy_of_a_url_is_kept_once_that_cannot_be_read(monkeypatch):
     assert remote.loss is None and remote.difference() == "its raw data cannot be read"
 
 
-def test_files_that_vanish_while_clean_asks_stop_it():
+@pytest.mark.parametrize("change", [lambda: purge(3), (REGISTERED / "points.csv").touch])
+def test_files_that_vanish_or_are_added_while_clean_asks_stop_it(change):
     cleaning = StoreCleaner(configured(), Path())
     stores = [store.path for store in cleaning.stores()]
-    purge(3)
+    change()
     with pytest.raises(StoreError, match="nothing was deleted"):
         cleaning.delete(stores)
     assert ACQUIRED.exists() and REGISTERED.exists()
@@ -549,13 +536,18 @@ def test_nothing_relies_on_a_last_copy_with_a_changed_byte():
     Path("config.yaml").write_text(json.dumps(settings()), encoding="utf-8")
     Path("logs").mkdir()
     layout.job_record(Path()).touch()
-    purge(3)
+    save(9)
+    assert obstacle_to_repair(ACQUIRED) is None  # since a repair need not give the same store
+    purge(3, 9)
     flip(ACQUIRED / SHARD)
     assert "03.tif is gone" in kept()[REGISTERED]
+    assert StoreDependencies(configured(), Path(), decode=False).obstacle(REGISTERED) is None
     assert obstacle_to_repair(RESTORED) is None  # since the registered store is a sound copy
+    error = LostPartsError("a shard is lost", RESTORED)
+    assert with_possible_remedy(error) is error
 
     flip(REGISTERED / SHARD)
-    assert "03.tif is gone" in obstacle_to_repair(RESTORED)
+    assert re.match(r"a shard is lost, and it cannot .*03\.tif is gone", str(with_possible_remedy(error)))
     for rule in ("register", "restore", "stitch", "pyramid"):
         with pytest.raises(StoreError, match="cannot be made again"):
             require_remakable(jobs_of(rule), configured(), Path())

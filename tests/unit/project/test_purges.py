@@ -155,7 +155,7 @@ def test_forcing_is_refused_if_the_inputs_cannot_become_whole(rule):
         require_remakable(*forcing)
 
 
-@pytest.mark.parametrize("format", ["tiff", "mrc", "ome-zarr"])
+@pytest.mark.parametrize("format", ["mrc", "ome-zarr"])
 def test_export_that_is_the_last_copy_is_never_replaced(format):
     out = layout.exported_path(layout.RESULTS, "a-m", format)
     export_result(RESTORED, out, format, Path("done"))

@@ -11,7 +11,7 @@ from emdiffuse.acquisition.conversion.checksums import file_checksums
 from emdiffuse.config import Dataset
 from emdiffuse.config.sources import source_files
 from emdiffuse.project.running.data import raw_inputs
-from emdiffuse.project.running.data.raw_inputs import RawFiles
+from emdiffuse.project.running.data.raw_inputs import DirectoryEntry, RawFiles
 from emdiffuse.stores.provenance import sources_as_json
 
 
@@ -110,3 +110,88 @@ def test_large_files_are_trusted_only_if_their_run_was_copied_too(raw, tmp_path,
     assert "may have changed" in change()
     monkeypatch.chdir(copy)
     assert change() is None
+
+
+def record(*files, **changes):
+    """Record that the store was made from some files, which no run has compared yet."""
+    sources = [source.but(**changes) for source in file_checksums(list(map(Path, files)), "")]
+    Path("store/zarr.json").write_text(json.dumps({"sources": sources_as_json(sources)}), "utf-8")
+    Path("receipt.json").unlink()
+
+
+@pytest.mark.parametrize(
+    ("limit", "reason"), [(5, "changed"), (4, "may have changed; a job will compare its content")]
+)
+def test_only_touched_files_count_towards_what_is_read(raw, monkeypatch, limit, reason):
+    monkeypatch.setattr(raw_inputs, "MAX_HASHED_BYTES", limit)
+    (raw / "2.tif").write_bytes(b"other")
+    assert change() == f"raw/2.tif {reason}"
+    (raw / "2.tif").write_bytes(b"longer")
+    assert change() == "raw/2.tif changed"
+
+
+@pytest.mark.parametrize("changes", [{}, {"bytes": None}])
+def test_without_a_receipt_only_files_newer_than_the_store_are_read(raw, monkeypatch, changes):
+    record("raw/1.tif", "raw/2.tif", **changes)
+    monkeypatch.setattr(raw_inputs, "MAX_HASHED_BYTES", 0)
+    (raw / "2.tif").write_bytes(b"other")
+    later = (raw / "2.tif").stat().st_ctime_ns + 10**12
+    os.utime(raw / "2.tif", ns=(later, later))
+    os.utime("store/zarr.json", ns=(later, later - 1000))
+    assert change().startswith("raw/2.tif may have changed")
+    os.utime("store/zarr.json", ns=(later, later))
+    shutil.copytree(raw, "copy")
+    assert change("copy").startswith("copy/1.tif may have changed")
+    assert change() is None
+
+
+def test_older_file_of_another_size_is_a_change(raw):
+    record("raw/1.tif", "raw/2.tif", bytes=4)
+    assert change() == "raw/1.tif changed"
+
+
+def test_receipt_of_another_conversion_is_ignored(raw):
+    receipt = Path("receipt.json").read_bytes()
+    record("raw/1.tif", "raw/2.tif", sha256="0" * 64)
+    os.utime("store/zarr.json", (0, 0))
+    Path("receipt.json").write_bytes(receipt)
+    assert change() == "raw/1.tif changed"
+
+
+def test_receipt_is_not_written_again_while_nothing_changes(raw):
+    inode = Path("receipt.json").stat().st_ino
+    assert change() is None and Path("receipt.json").stat().st_ino == inode
+
+
+def test_single_file_may_be_renamed(raw):
+    record("raw/1.tif")
+    (raw / "1.tif").rename("renamed.tif")
+    assert change("renamed.tif") is None
+
+
+def test_file_that_the_reader_opens_beside_the_source_is_compared_too(raw):
+    record("raw/1.tif", "raw/2.tif")
+    shutil.copy(raw / "1.tif", "another.tif")
+    assert change("another.tif") == "raw files were added, removed or renamed"
+    assert change("raw/1.tif") is None and change("raw/1.tif") is None
+    (raw / "2.tif").write_bytes(b"longer")
+    assert change("raw/1.tif") == "raw/2.tif changed"
+
+
+def test_one_of_the_converted_files_is_not_taken_for_all(raw):
+    assert change("raw/1.tif") == "raw files were added, removed or renamed"
+
+
+def test_copy_of_a_run_does_not_hide_a_file_with_another_time(raw, tmp_path, monkeypatch):
+    monkeypatch.setattr(raw_inputs, "MAX_HASHED_BYTES", 0)
+    monkeypatch.chdir(shutil.copytree(tmp_path, tmp_path.with_name(f"{tmp_path.name}-copy")))
+    os.utime("raw/2.tif", (2e9, 2e9))
+    assert "may have changed" in change()
+
+
+def test_entry_of_a_folder_covers_all_its_files(raw):
+    os.utime(raw / "2.tif", (4e9, 4e9))
+    entry = DirectoryEntry.of(raw)
+    assert (entry.size, entry.changed) == (10, 4 * 10**18)
+    Path("empty").mkdir()
+    assert DirectoryEntry.of(Path("empty")).changed == 0

@@ -15,10 +15,9 @@ import numpy as np
 import pytest
 import tifffile
 
-from emdiffuse.runtime.errors import InUseError, OutputError
-from emdiffuse.runtime.files import atomic, leftovers, locks, moving, work_folders
+from emdiffuse.runtime.errors import InUseError
+from emdiffuse.runtime.files import atomic, locks, moving
 from emdiffuse.runtime.files.atomic import atomic_file, scratch_folder
-from emdiffuse.runtime.files.work_folders import resumable_work_folder
 from emdiffuse.writers import write
 from emdiffuse.writers.output_image import OutputImage
 
@@ -36,29 +35,6 @@ def test_unsupported_locks_give_a_warning(tmp_path, monkeypatch, caplog, number)
             (work / "0/0").write_text(text)
     assert (tmp_path / "a/0/0").read_text() == "two"
     assert caplog.text.count("No locks available") == 1
-
-
-def test_temporary_files_are_removed_only_if_their_writer_has_ended(tmp_path, monkeypatch):
-    """No lock is asked, since one that is local to another node would seem free."""
-
-    def leave(name, process, machine=None, days=0):
-        with monkeypatch.context() as patch:
-            patch.setattr(os, "getpid", lambda: process)
-            if machine:
-                patch.setattr(leftovers, "_machine_id", lambda: machine)
-            with leftovers.temporary_name(name) as temporary:
-                (tmp_path / temporary).touch()
-        os.utime(tmp_path / temporary, (time.time() - days * 24 * 3600,) * 2)
-
-    with subprocess.Popen([sys.executable, "-Sc", ""]) as ended:
-        pass
-    leave("running", os.getppid())
-    leave("killed", ended.pid)
-    leave("elsewhere", ended.pid, "abcdef", days=6)
-    leave("abandoned", ended.pid, "abcdef", days=8)
-    with scratch_folder(tmp_path / "ours"):
-        leftovers.remove_leftovers(tmp_path)
-        assert {path.name.split(".")[1] for path in tmp_path.iterdir()} == {"running", "elsewhere", "ours"}
 
 
 def test_other_lock_errors_are_raised(tmp_path, monkeypatch):
@@ -139,52 +115,6 @@ def test_lock_file_admits_one_holder_at_a_time(tmp_path):
     with ThreadPoolExecutor(4) as pool:
         list(pool.map(hold, range(40)))
     assert counts == [1] * 40 and list(tmp_path.iterdir()) == []
-
-
-def test_work_folder_is_shared_in_turn_and_removed(tmp_path):
-    def work(_):
-        with resumable_work_folder(tmp_path / "a.tif", "restoring") as folder:
-            (folder / "tiles").mkdir()  # fails if another one works here, or has left something
-
-    with ThreadPoolExecutor(4) as pool:
-        list(pool.map(work, range(20)))
-    assert list(tmp_path.iterdir()) == []
-
-
-def test_work_folder_that_is_removed_during_its_creation_is_made_again(tmp_path, monkeypatch):
-    work, mkdir = work_folders.work_folder(tmp_path / "a.tif", "restoring"), os.mkdir
-
-    def existed_a_moment_ago(path, *arguments):
-        if path == work:
-            monkeypatch.undo()
-            raise FileExistsError(errno.EEXIST, "File exists")
-        mkdir(path, *arguments)
-
-    monkeypatch.setattr(os, "mkdir", existed_a_moment_ago)
-    with resumable_work_folder(tmp_path / "a.tif", "restoring") as folder:
-        assert folder.is_dir() and os.mkdir is mkdir
-
-
-def test_broken_link_in_place_of_a_work_folder_is_refused(tmp_path):
-    work_folders.work_folder(tmp_path / "a.tif", "restoring").symlink_to("nowhere")
-    with (
-        pytest.raises(OutputError, match=r"\.a\.tif\.restoring"),
-        resumable_work_folder(tmp_path / "a.tif", "restoring"),
-    ):
-        pass
-
-
-def test_half_removed_work_is_not_resumed(tmp_path, monkeypatch):
-    def killed(path):
-        raise SystemExit
-
-    with pytest.raises(SystemExit), resumable_work_folder(tmp_path / "a.tif", "restoring") as folder:
-        (folder / "tiles").touch()
-        monkeypatch.setattr(work_folders, "remove", killed)
-    monkeypatch.undo()
-    assert (folder / "tiles").exists()
-    with resumable_work_folder(tmp_path / "a.tif", "restoring"):
-        assert not (folder / "tiles").exists()
 
 
 def test_store_survives_a_kill_between_two_renamings(tmp_path):

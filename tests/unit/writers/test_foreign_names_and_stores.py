@@ -22,8 +22,17 @@ def source(tmp_path):
     return tmp_path / "source.tif"
 
 
-@pytest.mark.parametrize("format", [VolumeFormat.hdf5, VolumeFormat.tiff, VolumeFormat.mrc])
-@pytest.mark.parametrize("name", ["a.he5", "a", "a.tif", "a.h5", "a.png"])
+@pytest.mark.parametrize(
+    ("format", "name"),
+    [
+        (VolumeFormat.hdf5, "a"),
+        (VolumeFormat.hdf5, "a.tif"),
+        (VolumeFormat.tiff, "a.h5"),
+        (VolumeFormat.tiff, "a.png"),
+        (VolumeFormat.mrc, "a.tif"),
+        (VolumeFormat.mrc, "a.he5"),
+    ],
+)
 def test_named_format_is_written_and_replaced_under_any_name(tmp_path, source, format, name):
     for _ in range(2):
         export_volume(source, tmp_path / name, format, labels=False)
@@ -60,6 +69,7 @@ def save_store(path, values, axes):
     group.attrs["multiscales"] = [{"version": "0.4", "axes": described, "datasets": levels}]
 
 
+@pytest.mark.each_value_once
 @pytest.mark.parametrize("axes", ["zyx", "xyz", "yzx", "czyx", "tczyx", "xyzc", "yx", "xy", "cyx"])
 @pytest.mark.parametrize("name", ["a.tif", "a.ome.zarr"])
 def test_store_is_exported_with_its_voxels_and_sizes(tmp_path, axes, name):

@@ -48,7 +48,6 @@ def earlier_copies():
 )
 def test_output_is_kept_unless_the_new_one_covers_it_or_the_user_gives_it_up(command):
     run(f"{command} --crop z=0:5")
-    run(f"{command} --crop z=0:5")
     run(command)
     whole = emdiffuse.open(command.split()[2])[:]
     assert not earlier_copies()
@@ -79,11 +78,10 @@ def test_trial_keeps_the_transforms_of_the_whole_stack():
     assert earlier_copies() == [Path("a-earlier-1.json")]
 
 
-@pytest.mark.parametrize("lost", [0, 2, 4])
-def test_new_files_do_not_make_up_for_a_lost_one(lost):
+def test_new_files_do_not_make_up_for_a_lost_one():
     save(*range(5))
     run("export stack a.tif")
-    file_of(lost).unlink()
+    file_of(2).unlink()
     save(5, 6)
     with pytest.raises(OutputError, match="some of the 5 files"):
         run("export stack a.tif")

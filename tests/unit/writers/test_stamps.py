@@ -1,0 +1,161 @@
+"""A stamp tells whether an earlier output was made from the same input, with all its files."""
+
+import json
+import re
+from pathlib import Path
+
+import numpy as np
+import pytest
+
+from emdiffuse.config.reading import Reading
+from emdiffuse.writers.stamps import (
+    make_stamp,
+    methods_entry,
+    names_its_input,
+    split_methods,
+    stamp_to_check,
+    unstamped_conversion_evidence,
+)
+
+OUT = Path("out.json")
+ANOTHER_FILE = "this is the result of another file"
+
+
+@pytest.fixture(autouse=True)
+def _in_an_empty_folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
+
+def stamp_of(source, out=OUT, **keys):
+    return make_stamp(source, Path(out), Reading(**keys))
+
+
+def series(letters, folder="stack"):
+    """Return the stamp of a folder that has a file for each letter."""
+    return stamp_of(folder).with_files(Path(f"{letter}.tif") for letter in letters)
+
+
+def write_output(history):
+    OUT.write_text(json.dumps({"program": "emdiffuse", "stamp": history}), encoding="utf-8")
+
+
+def test_stamp_has_the_form_that_earlier_outputs_have():
+    assert re.fullmatch(r"result-of:[0-9a-f]{12}", str(series("a")))
+    assert re.fullmatch(r"result-of:[0-9a-f]{12}\+2(-[0-9a-f]{6}){2}", str(series("ab")))
+    assert re.fullmatch(r"result-of:[0-9a-f]{12}/[0-9a-f]{6}", str(stamp_of("a.tif", channel=0)))
+    assert str(series("cab")) == str(series("ac")).replace("+2", "+3")
+
+
+def test_input_is_known_by_its_path_or_by_its_name_beside_the_output():
+    Path("link.tif").symlink_to("raw/a.tif")
+    assert stamp_of("raw/a.tif") == stamp_of("link.tif") == stamp_of(Path("raw/a.tif").absolute())
+    assert stamp_of("raw/a.tif") == stamp_of(["raw/a.tif", "raw/b.tif"]) != stamp_of("other/a.tif")
+    assert stamp_of("raw/a.tif", "raw/out.tif") == stamp_of("moved/a.tif", "moved/out.tif")
+    assert stamp_of("raw/a.tif", "raw/out.tif") != stamp_of("raw/b.tif", "raw/out.tif")
+
+
+def test_url_is_known_without_its_query():
+    url = "https://example.invalid/a.zarr"
+    assert stamp_of(f"{url}?token=1") == stamp_of(url) != stamp_of(url.replace("a.zarr", "b.zarr"))
+
+
+def test_each_image_in_a_file_is_another_input():
+    selections = [{}, {"series": 0}, {"series": 1}, {"channel": 0}, {"timepoint": 0}]
+    stamps = [stamp_of("a.h5", **keys) for keys in selections] + [stamp_of("a.h5:/raw")]
+    for new in stamps:
+        for old in stamps:
+            assert new.mismatch(f"text; {old}; text") == (None if new is old else ANOTHER_FILE)
+
+
+def test_output_of_another_kind_is_not_an_earlier_version():
+    export = make_stamp("a.tif", OUT, kind="export")
+    assert export.mismatch(str(export)) is None
+    for history in (str(stamp_of("a.tif")), ""):
+        assert export.mismatch(history) == "this is not an earlier export of the same input"
+
+
+@pytest.mark.parametrize("source", ["moved.tif", np.zeros(1)])
+@pytest.mark.parametrize(("evidence", "is_known"), [("", False), ("X", True), ("XY", True), ("XZ", False)])
+def test_input_without_its_earlier_path_needs_all_the_evidence(source, evidence, is_known):
+    earlier = stamp_of("a.tif" if isinstance(source, str) else source)
+    new = stamp_of(source)._replace(evidence=lambda: evidence)
+    assert new.mismatch(f"{earlier}; X and Y") == (None if is_known else ANOTHER_FILE)
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "named"),
+    [
+        ("emdiffuse-n", "emdiffuse-n", None),
+        ("vemdiffuse-a", "vemdiffuse-i", None),
+        ("vemdiffuse-i", "vemdiffuse-a", None),
+        ("emdiffuse-n", "emdiffuse-r", "emdiffuse-n"),
+        ("emdiffuse-n", None, "emdiffuse-n"),
+        (None, "emdiffuse-n", "check"),
+    ],
+)
+def test_result_of_another_task_is_kept(old, new, named):
+    model = f"; by the model 'own' ({old}, 4 steps)" if old else ""
+    stamp = stamp_of("a.tif")._replace(task=new)
+    assert stamp.mismatch(f"{stamp}{model}") == (named and f"this is the result of another task ({named})")
+    export = stamp._replace(kind="export")
+    assert export.mismatch(f"{export}{model}") is None
+
+
+@pytest.mark.parametrize(
+    ("present", "is_lost", "is_lost_for_version_0_4"),
+    [
+        ("cdef", False, False),
+        ("abcdefgh", False, False),
+        ("def", True, True),
+        ("abdefgh", True, True),
+        ("cde", True, True),
+        ("abcde", True, True),
+        ("cef", True, True),
+        ("abcefgh", True, False),
+        ("cdegh", True, False),
+        ("", False, False),
+    ],
+)
+def test_series_must_have_as_many_files_between_its_former_ends(present, is_lost, is_lost_for_version_0_4):
+    history = str(series("cdef"))
+    message = "some of the 4 files that this was made from are gone"
+    assert series(present).lost_files(history) == (message if is_lost else None)
+    without_last_name = history.rpartition("-")[0]
+    assert series(present).lost_files(without_last_name) == (message if is_lost_for_version_0_4 else None)
+
+
+def test_other_folder_and_shortest_series_have_lost_nothing():
+    assert series("ab").lost_files(str(series("ab"))) is None
+    assert series("ab", "other").lost_files(str(series("cdef"))) is None
+    assert series("ab").lost_files(str(series("c"))) is None
+
+
+def test_empty_files_do_not_count_and_chunks_only_if_they_may_be_missing():
+    for folder, names in {"stack": ("1.tif", "2.tif", "3.tif"), "a.zarr": (".zarray", "0/0", "0/1")}.items():
+        for name, content in zip(names, (b"{}", b"1", b""), strict=True):
+            Path(folder, name).parent.mkdir(parents=True, exist_ok=True)
+            Path(folder, name).write_bytes(content)
+    assert stamp_of("stack").files == stamp_of("a.zarr", missing_chunks="fill").files == 2
+    assert stamp_of("a.zarr").files == stamp_of("gone").files == 0
+
+
+@pytest.mark.parametrize(
+    ("history", "has_input", "evidence"),
+    [
+        ("export-of:0123456789ab; converted from a.tif", True, []),
+        ("converted from a.tif", True, ["converted from a.tif"]),
+        ("", False, ["converted from a.tif"]),
+    ],
+)
+def test_output_without_a_stamp_is_known_by_the_name_of_its_input(history, has_input, evidence):
+    write_output(history)
+    new = stamp_of("raw/a.tif")
+    assert unstamped_conversion_evidence("raw/a.tif", OUT) == evidence
+    assert names_its_input(OUT) == has_input
+    assert stamp_to_check(OUT, new) == (new if has_input else None)
+
+
+def test_paragraph_of_methods_is_taken_out_of_a_history_whole():
+    history = f"before{methods_entry('It ran; twice.')}; after"
+    assert split_methods(history) == ("before; after", "It ran, twice.")
+    assert split_methods("before; after") == ("before; after", "")
