@@ -131,6 +131,14 @@ def test_deleted_store_is_made_again_without_its_readers():
     assert running(target="register") == {"register"}
 
 
+@pytest.mark.parametrize("is_deleted", [False, True])
+def test_store_counts_as_changed_if_it_follows_a_result_that_is_made_again(monkeypatch, is_deleted):
+    monkeypatch.setattr(reruns, "INTERMEDIATE_RULES", ["register"])
+    if is_deleted:
+        Path("acquire").unlink()
+    assert running({"register": LOST}) == ({*INPUTS} - {"convert"} if is_deleted else {"register"})
+
+
 def test_changed_input_reaches_the_results_through_the_stores():
     assert running({"acquire": "raw files changed"}) == {"acquire", "register", "plan", "pyramid"}
 

@@ -35,6 +35,19 @@ def test_renamed_attribute_is_named_once_and_snakemake_decides(name, warnings, m
     assert len(warnings) == 1 and f"DAG.{name} has changed" in warnings[0]
 
 
+@pytest.mark.parametrize("attributes", [reruns.DAG_ATTRIBUTES, ()])
+def test_new_arguments_reach_snakemake(attributes, warnings, monkeypatch):
+    received = []
+
+    async def update_needrun(dag, first, *, second):
+        received.extend((first, second))
+
+    monkeypatch.setattr(DAG, "update_needrun", update_needrun)
+    reruns.RerunPolicy(None, judge=None)
+    asyncio.run(DAG.update_needrun(SimpleNamespace(**{name: {} for name in attributes}), 1, second=2))
+    assert received == [1, 2]
+
+
 def test_workflow_without_a_modifier_is_left_to_snakemake(warnings, monkeypatch):
     monkeypatch.setattr(DAG, "update_needrun", DAG.update_needrun)
     policy = reruns.RerunPolicy(SimpleNamespace(), judge=None)

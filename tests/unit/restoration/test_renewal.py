@@ -14,6 +14,7 @@ import zarr
 from helpers import write_volume
 from restoring import content, cut, settings
 
+from emdiffuse.config import Restoration
 from emdiffuse.restoration.output.stitch import pyramid, stitch
 from emdiffuse.restoration.planning import dependencies
 from emdiffuse.restoration.planning.plan import kept_slabs
@@ -41,7 +42,7 @@ def write_input(slices=SLICES, changed=(), **facts):
 
 def fill(plan):
     for name in plan.outputs:
-        array = Array(STORE / name / "0")
+        array = Array(plan.restored / name / "0")
         for box in array.boxes():
             array[box] = np.ones((), array.dtype)
 
@@ -118,6 +119,26 @@ def test_slab_that_lacks_a_shard_of_one_output_does_not_count_as_kept(planned):
     write_input(changed=[0])
     assert kept_slabs(planned()) == [3, 5, 6]
     assert slabs_in(STORE / "uncertainty/1/c") == [2, 3] and not (STORE / "restored/zarr.json").exists()
+
+
+def test_coarser_levels_of_separate_images_keep_the_same_slabs(image_models):
+    def planned():
+        request = Restoration(dataset="a", model="n")
+        return make_plan(INPUT, image_models / "emdiffuse-n", request, Path("images/plan.json"))
+
+    write_input(130, kind="images")
+    plan = planned()
+    fill(plan)
+    stitch(plan, 1, 1)
+    write_input(130, changed=[0], kind="images")
+    assert kept_slabs(planned()) == slabs_in(plan.restored / "restored/1/c") == [1, 2]
+
+
+def test_planning_that_was_killed_between_two_outputs_is_completed(planned):
+    plan = planned(seed=4)
+    del zarr.open_array(STORE / "restored/0", mode="r+").attrs["hash"]
+    planned(seed=4)
+    plan.require_current()
 
 
 def test_late_workers_of_the_earlier_plan_write_nothing(planned):
