@@ -11,13 +11,14 @@ from helpers import raw_file
 from learning import save_tiny_model, tiny_model, weights
 
 from emdiffuse.models.backups import backup_folder
-from emdiffuse.models.description import read_description
+from emdiffuse.models.description import read_description, training_sources
 from emdiffuse.runtime.interruption import Interrupted, StopRequest
 from emdiffuse.runtime.status import TRAINING_STATUS_FILE
 from emdiffuse.stores.provenance import SourceFile
 from emdiffuse.training import result, uncertainty
 from emdiffuse.training import train as training
 from emdiffuse.training.comparison import HeldOutTrial
+from emdiffuse.training.parallel import ProcessRank
 from emdiffuse.training.uncertainty import UncertaintyRound
 
 
@@ -76,6 +77,7 @@ def test_round_has_its_share_of_the_steps_resumes_and_leaves_the_mean_alone(
 
     hold_out_errors(monkeypatch, ratio=2)
     monkeypatch.setattr("emdiffuse.training.validation.PATCHES_PER_VALIDATION", 1)
+    monkeypatch.setattr("emdiffuse.models.saving.MAX_INLINE_SOURCES", 0)
     monkeypatch.setattr(training, "update_average", count)
     monkeypatch.setattr(uncertainty, "finish", write_mean)
     with pytest.raises(Interrupted):
@@ -96,6 +98,24 @@ def test_round_has_its_share_of_the_steps_resumes_and_leaves_the_mean_alone(
 
     best = tmp_path / "best"
     description = read_description(backup_folder(best))
-    assert description.has_variance and [source.path for source in description.sources] == ["y.tif"]
+    assert description.has_variance and [source.path for source in training_sources(best)] == ["y.tif"]
     assert (best / "batch.png").read_bytes() == b"picture" and (best / "README.md").exists()
     assert not (tmp_path / "run/mean").exists() and not (tmp_path / "run" / TRAINING_STATUS_FILE).exists()
+
+
+def test_round_learns_from_the_first_step_of_a_reverse_process_with_its_own_seed_and_minutes(
+    tmp_path, monkeypatch
+):
+    settings = {"steps": 100, "extra_steps": 7, "minutes": 8, "uncertainty_share": 0.25}
+    model = tiny_model(network={"reverse_process": True}, training=settings)
+    monkeypatch.setattr(uncertainty, "finish", lambda run, folder: save_tiny_model(folder))
+    run = SimpleNamespace(
+        model=model, folder=tmp_path, ranks=ProcessRank(torch.device("cpu")), patches=None, stop=None
+    )
+    last_round = UncertaintyRound.after(run)
+    derived = last_round.model.training
+    assert (derived.rounds, derived.minutes, derived.patience, derived.optimizer) == ((25,), 2, None, "muon")
+    assert derived.seed > model.training.seed and round(derived.mean_share * derived.batch) == 0
+    assert not last_round.model.network.reverse_process
+    assert last_round.state.network.sampler is not None  # which only a model of images has
+    assert not any(weight.requires_grad for weight in last_round.state.average.parameters())

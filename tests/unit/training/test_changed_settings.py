@@ -10,6 +10,7 @@ from learning import model_settings, save_tiny_model, tiny_model
 from emdiffuse.config import Model
 from emdiffuse.patches.cut import PatchStore
 from emdiffuse.runtime.interruption import Interrupted, StopRequest
+from emdiffuse.stores.provenance import stage_provenance
 from emdiffuse.training import checkpoints
 from emdiffuse.training.launch import TrainingJob
 from emdiffuse.training.provenance import has_begun, pin_starting_model, record_settings, training_provenance
@@ -77,6 +78,7 @@ def test_identity_covers_the_content_of_the_start_and_the_rounds_but_not_the_sav
 
 def test_run_has_begun_if_its_folder_records_the_same_settings(tiny_pairs, tmp_path):
     model = tiny_model()
+    save_tiny_model(tmp_path / "best", made=stage_provenance("import", "m", {}))
     assert not has_begun(model, "m", tmp_path)
     record_settings(tmp_path / "run", training_provenance(model, "m", PatchStore(tiny_pairs).facts.made))
     assert has_begun(model, "m", tmp_path) and has_begun(

@@ -2,18 +2,20 @@
 
 import json
 from itertools import product
+from types import SimpleNamespace
 
 import numpy as np
 import pytest
 import torch
-from helpers import write_pairs, write_volume
-from learning import model_settings
+from helpers import INTENSITY, write_pairs, write_volume
+from learning import model_settings, open_patches, tiny_model
 
 from emdiffuse.config import Model
 from emdiffuse.config.models import Examples
 from emdiffuse.core.boxes import overlaps
 from emdiffuse.patches.cut import PatchStore, _open_source, cut_patches
 from emdiffuse.patches.origins import PatchOrigin
+from emdiffuse.runtime.errors import DataError
 from emdiffuse.training import crops
 from emdiffuse.training.crops import CropSampler
 from emdiffuse.training.feed import crops_of_step, draw_batch
@@ -153,3 +155,29 @@ def test_steps_and_seeds_have_other_crops(store):
     patches = PatchStore(store)
     runs = [crops_of_step(patches, model_settings(seed=seed), step) for seed in (0, 1) for step in range(10)]
     assert len({crop for crops_of_one in runs for crop in crops_of_one}) > 75
+
+
+def test_dataset_of_examples_without_a_training_patch_is_named(tiny_pairs):
+    patches = open_patches(tiny_pairs, datasets=("a", "empty"))
+    with pytest.raises(DataError, match="`examples` names empty"):
+        CropSampler(patches, tiny_model(), step=0).choose(np.random.default_rng(0), count=1, dataset=1)
+
+
+def test_pool_is_replaced_when_twice_its_size_has_been_cropped(monkeypatch):
+    monkeypatch.setattr(crops, "VALUES_PER_POOL", 700)
+    patches = SimpleNamespace(blocks=SimpleNamespace(size=1500), target=np.zeros((1, 1, SIZE, SIZE)))
+    pools = [CropSampler(patches, tiny_model(), step).pool for step in range(10)]  # each takes 512 values
+    assert pools == [(number, 3) for number in (0, 0, 0, 1, 1, 1, 2, 2, 2, 0)]
+
+
+def test_crop_holds_the_slices_at_its_place(tiny_gaps, specimen):
+    sampler = CropSampler(PatchStore(tiny_gaps), tiny_model("vemdiffuse-i"), step=0)
+    chosen = sampler.choose(np.random.default_rng(0), 8)
+    batch, target = sampler.cut(chosen)
+    for row, (_, block, offset) in enumerate(chosen):
+        z, y, x = np.add((block.z, block.y, block.x), offset)
+        grey = specimen[z : z + 10, y : y + SIZE, x : x + SIZE].astype(float)
+        slices = 2 * (grey - INTENSITY["low"]) / (INTENSITY["high"] - INTENSITY["low"]) - 1
+        np.testing.assert_allclose(batch.condition[row], slices[::3], atol=2e-3)
+        np.testing.assert_allclose(target[row], slices[4:6], atol=2e-3)
+    assert (batch.factor == 3).all() and len({crop.offset for crop in chosen}) > 4

@@ -78,6 +78,13 @@ def test_slices_of_a_trial_are_disturbed_like_those_of_the_training(
         comparison._subsampled_trial(SimpleNamespace(path=None), tmp_path, model, factor=3, number=0)
 
 
+def test_widest_gaps_are_tried_first(tmp_path, monkeypatch):
+    monkeypatch.setattr(comparison, "_subsampled_trial", lambda volume, path, model, factor, number: factor)
+    volume = SimpleNamespace(array=np.zeros((13, 1, 1)))
+    model = tiny_model("vemdiffuse-i", factor=[2, 3, 4])
+    assert list(region_trials(regions(*[volume] * 4), model, tmp_path)) == [4, 3, 2, 4]
+
+
 @pytest.mark.parametrize(("thickness", "centres"), [(0, [3, 9]), (1, [4, 10])])
 def test_anisotropic_region_predicts_its_odd_slices_from_the_even_ones(tmp_path, thickness, centres):
     volume = ramp(tmp_path / "a", 5, (30, 10, 10), thickness=thickness)
@@ -93,7 +100,9 @@ def test_regions_that_cannot_be_tested_are_passed_over(tmp_path):
     assert len(list(region_trials(regions(two, three), tiny_model("vemdiffuse-a"), tmp_path / "work"))) == 1
     lateral = tiny_model("vemdiffuse-a", patches={"restored_planes": True})
     pair = HeldOutRegion(three, three, None)
-    (trial,) = region_trials([*regions(three), pair], lateral, tmp_path / "work")
+    (trial,) = region_trials(
+        [*regions(ramp(tmp_path / "without slices", 12)), pair], lateral, tmp_path / "work"
+    )
     assert trial.input.path == three.path and trial.input.voxel_size == (1, 1, 1)
 
 
@@ -211,15 +220,21 @@ def test_denoiser_is_scored_against_clean_patches(tiny_pairs, shrinking_denoiser
     assert (*scores.errors, *scores.noise) == pytest.approx((np.mean((0.75 * scans - truth) ** 2), 0))
 
 
-def test_score_without_clean_patches_estimates_the_true_error(shrinking_denoiser, monkeypatch):
-    scan = torch.from_numpy(np.random.default_rng(7).normal(0.8, 0.2, (1, 1, 160, 160))).float()
+@pytest.mark.parametrize(("brightness", "true_error"), [(0.8, 0.2**2 + 0.15**2), (0, 0.15**2)])
+def test_score_without_clean_patches_estimates_the_true_error(
+    shrinking_denoiser, monkeypatch, brightness, true_error
+):
+    scan = torch.from_numpy(np.random.default_rng(7).normal(brightness, 0.2, (1, 1, 160, 160))).float()
     stack = torch.cat([0 * scan, scan, 0 * scan], 1)
     monkeypatch.setattr(comparison, "read_batch", lambda *_: (SimpleNamespace(condition=stack), scan))
     facts = SimpleNamespace(measured=False, noise=NoiseCorrelation(y=(0,), x=(0,)))
     patches = SimpleNamespace(facts=facts, validation=[0])
     scores = comparison.denoising_scores(shrinking_denoiser, patches, Augmentation())
     assert scores.noise == pytest.approx([0.2**2], rel=0.05)
-    assert scores.errors - scores.noise == pytest.approx([0.2**2 + 0.15**2], rel=0.03)
+    assert scores.errors - scores.noise == pytest.approx([true_error], rel=0.05)
+    monkeypatch.setattr(comparison, "MAX_NOISE_FRACTION", 0.25)
+    scores = comparison.denoising_scores(shrinking_denoiser, patches, Augmentation())
+    assert scores.noise == pytest.approx(scores.errors / 4)
 
 
 @pytest.mark.parametrize(
@@ -230,3 +245,12 @@ def test_denoiser_sees_the_middle_slice_first_and_each_neighbour_once(
 ):
     monkeypatch.setattr(comparison, "fuse_tensors", lambda _, stack: SimpleNamespace(denoised=stack))
     assert comparison._denoise_middle_slice(shrinking_denoiser, torch.tensor(slices)).tolist() == shown
+
+
+def test_denoiser_with_context_sees_all_slices_in_one_evaluation():
+    def restore(batch, sampler, white):
+        return batch.condition * sampler.steps, None
+
+    model = SimpleNamespace(description=SimpleNamespace(context=1), restore=restore)
+    stack = torch.arange(12.0).view(3, 2, 2)
+    assert torch.equal(comparison._denoise_middle_slice(model, stack), stack[0])

@@ -200,6 +200,7 @@ def test_requeue_that_kills_scontrol_is_awaited(tmp_path, monkeypatch, scontrol,
     try:
         with pytest.raises(outcome):
             work()
+        assert signal.getsignal(signal.SIGTERM) == signal.SIG_DFL  # by which SLURM ends the job
     finally:
         for number, handler in handlers.items():
             signal.signal(number, handler)

@@ -204,7 +204,7 @@ def test_description_records_a_valid_supervision_mode():
 
 @pytest.mark.parametrize(
     ("spot", "shape", "cell", "reach"),
-    [((0, 0), (18, 24), (4, 4), 4), ((0, 3), (16, 56), (4, 28), 6), ((0, 0), (6, 12), (4, 4), 2)],
+    [((0, 0), (18, 24), (4, 4), 4), ((0, 3), (16, 56), (4, 28), 6), ((0, 0), (7, 12), (4, 4), 3)],
 )
 def test_one_pixel_in_each_cell_takes_the_value_of_a_nearby_one(spot, shape, cell, reach):
     height, width = shape

@@ -6,7 +6,7 @@ import sys
 import pytest
 import torch
 from helpers import ROOT
-from learning import model_settings
+from learning import model_settings, open_patches, tiny_model
 
 import emdiffuse
 from emdiffuse.config import Model, Sampler, Tiling
@@ -19,6 +19,7 @@ from emdiffuse.restoration.planning.tile_size import fit_tiling
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.stores.provenance import stage_provenance
 from emdiffuse.training.provenance import training_provenance
+from emdiffuse.training.state import new_state
 from emdiffuse.training.train import train
 
 EXAMPLE = ROOT / "examples/residual_cnn.py"
@@ -160,3 +161,10 @@ def test_plugin_mistakes_get_one_sentence(tmp_path, old, new, message):
 def test_configuration_refuses_what_an_architecture_lacks(network, plugins, loss, message):
     with pytest.raises(ConfigError, match=message):
         settings(network, *plugins, loss=loss)
+
+
+def test_training_takes_its_loss_from_the_file_of_a_plugin(tiny_pairs, tmp_path):
+    text = "import emdiffuse\nemdiffuse.register_loss('eight')(lambda output, _: 8 + 0 * output.sum())"
+    model = tiny_model(plugins=[str(plugin_file(tmp_path, text))], training={"loss": "eight"})
+    state = new_state(model, open_patches(tiny_pairs, residual_scale=0.3), torch.device("cpu"))
+    assert state.loss(torch.zeros(1, 1, 2, 2), torch.ones(1, 1, 2, 2)) == 8

@@ -1,4 +1,4 @@
-"""The processes of a training and the causes of their end; no process is started, and nothing connects."""
+"""The processes of a training and the causes of their end; no process is started, and none connects."""
 
 import os
 import pickle
@@ -276,3 +276,7 @@ def test_removed_model_is_restored_and_stays_usable_while_its_successor_is_train
     (best / "model.json").unlink()
     assert not successor.restore_from_copy() and "previous model stays usable" in log.text
     assert weights_hash(best) == weights_hash(tmp_path / "run/previous") == before
+
+
+def test_free_port_is_chosen_by_the_system():
+    assert launch.free_port() >= 1024

@@ -256,3 +256,8 @@ def test_stacks_are_read_whole_and_pairs_must_have_one_size(tmp_path):
     np.testing.assert_array_equal(pair.images, stack[[3, 0]])
     with pytest.raises(DataError, match=r"image\.tif: its size differs"):
         raft_training.read_sources([], [(tmp_path / "image.tif", tmp_path / "narrow.tif")])
+
+
+def test_image_that_is_smaller_than_a_crop_is_mirrored(noise_levels):
+    moving, fixed, _ = draw_sample(np.random.default_rng(0), MicrographSource((np.ones((1, 6, 8)),)), 32, 1)
+    np.testing.assert_allclose([moving, fixed], 1, atol=1e-5)

@@ -188,7 +188,7 @@ def test_denoiser_without_clean_images_is_shallow_on_a_cpu_and_has_no_mean_netwo
 
 def test_noise_is_measured_relative_to_the_range_of_the_tissue():
     noise = np.random.default_rng(0).normal(size=(1, 128, 128))
-    tissue = np.linspace(0, 100, 128) + 0 * noise
+    tissue = np.linspace(50, 150, 128) + 0 * noise
     disturbances = measure_disturbances(tissue + 2 * noise, thick=True)
     assert disturbances == {"noise": pytest.approx(0.02, abs=0.001), **recipes.RESIDUAL_DISTURBANCES}
     assert not recipes.is_noisy(tissue + 0.5 * noise) and recipes.is_noisy(tissue + 20 * noise)

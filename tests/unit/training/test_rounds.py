@@ -8,8 +8,10 @@ import torch
 from learning import model_settings
 
 from emdiffuse.models.description import read_description, weights_hash
+from emdiffuse.training import checkpoints
 from emdiffuse.training import train as training
 from emdiffuse.training.launch import TrainingJob
+from emdiffuse.training.rounds import restore_latest_round
 
 
 @pytest.fixture
@@ -52,3 +54,25 @@ def test_previous_model_stays_usable(run, store, tmp_path):
     assert job.is_finished()
     assert weights_hash(tmp_path / "run/previous") == before
     assert json.loads((tmp_path / "best/metrics.json").read_text())["steps"] == 6
+
+
+@pytest.mark.parametrize(
+    ("identities", "current", "number", "resumed"),
+    [
+        ("a", "x", 0, "x"),
+        ("ab", "x", 0, "a"),
+        ("ab", "b", 1, "b"),
+        ("abc", "c", 2, "c"),
+        ("abc", "x", 1, "b"),
+        ("ay", "b", 0, "a"),
+        ("xy", "c", 0, "c"),
+    ],
+)
+def test_training_continues_from_the_last_round_that_it_shares(
+    tmp_path, log, identities, current, number, resumed
+):
+    for folder, identity in {"round-0": "a", "round-1": "b", ".": current}.items():
+        checkpoints.write(tmp_path / folder / "state.pt", {"identity": identity})
+    assert restore_latest_round(tmp_path, list(identities)) == number
+    assert checkpoints.saved_identity_in(tmp_path) == resumed
+    assert ("starts with its first round" in log.text) == (identities == "xy")

@@ -174,5 +174,5 @@ def test_each_addition_changes_its_fraction_of_the_gaps(plain_gaps, monkeypatch,
     monkeypatch.setattr(gaps, "_grain", lambda shape, random: random.choice([-1, 1], shape))
     monkeypatch.setattr(gaps, "_noise_with_same_spectrum", lambda block, random: random.random(block.shape))
     contrasts = np.array([cut.condition.std((1, 2)).max() for cut, _, _ in plain_gaps(60)])
-    assert np.mean(contrasts > 0) == pytest.approx(0.25, abs=0.13)
+    assert np.mean(contrasts > 1e-4) == pytest.approx(0.25, abs=0.13)
     assert addition != "ROTATED" or contrasts.max() < 0.161

@@ -156,7 +156,8 @@ def test_state_is_saved_whenever_its_minutes_have_passed(train, monkeypatch):
 
 def test_other_settings_begin_anew_and_leave_nothing_of_the_old_curve(train, log):
     train(steps=1)
-    again = train(steps=2, stop_after=1)
+    again = train(steps=2, stop_after=1, feed="device")
+    assert "`training.feed` has no effect" in log.text
     assert again.saved["step"] == 1 and latest_validation(again.folder) == ""
     assert "was made with other settings or data" in log.text
 
@@ -306,3 +307,16 @@ def test_other_changes_do_not_point_to_extra_steps(tmp_path, log, changes):
     finished = save_tiny_model(tmp_path / "m", training=Training(steps=4).model_dump(mode="json"))
     warn_of_raised_steps(tiny_model().but(training=Training(**changes)), finished)
     assert not log.text
+
+
+def test_path_that_would_grow_too_long_is_refused_before_any_step(train, tmp_path, monkeypatch):
+    monkeypatch.setattr("emdiffuse.runtime.system.is_path_too_long", lambda folder, nested: nested > 100)
+    with pytest.raises(EmdiffuseError, match="cannot be written"):
+        train()
+    assert not (tmp_path / "m").exists()
+
+
+def test_processes_that_found_different_states_do_not_train(train, monkeypatch):
+    monkeypatch.setattr(ProcessRank, "gather", lambda ranks, value: [[value], [value + 1]])
+    with pytest.raises(EmdiffuseError, match="all nodes must share this folder"):
+        train()

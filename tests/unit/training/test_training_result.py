@@ -3,12 +3,14 @@
 import json
 from types import SimpleNamespace
 
+import imagecodecs
 import numpy as np
 import pytest
 import torch
 from helpers import raw_file
 from learning import TINY_NETWORK, open_patches, save_tiny_model, tiny_model
 
+from emdiffuse.core.published import PublishedProcess
 from emdiffuse.models.backups import backup_folder
 from emdiffuse.models.description import ModelDescription, read_description, weights_hash
 from emdiffuse.models.inference import RestorationModel
@@ -50,7 +52,7 @@ def run_of(tiny_pairs, tiny_gaps, tmp_path):
         state.step, state.seconds = 3, 1.26
         others = {"validation_ssim": 0.8, "plain_psnr": 19, "plain_ssim": 0.7}
         state.history = [{"step": step, "validation_psnr": 23 - step, **others} for step in (2, 3)]
-        rounds = [stage_provenance("train", name, {}) for name in ("earlier round", "mine")]
+        rounds = [stage_provenance("train", name, {}) for name in ("first round", "second round", "mine")]
         folder = tmp_path / "m/run"
         return TrainingRun(
             state, model, patches, folder, rounds, ProcessRank(CPU), StopRequest(), None, 1, "ended"
@@ -68,6 +70,7 @@ def finish(tmp_path, monkeypatch):
 
     def run_finish(run, best_weight=0.5, shipped_name="shipped", **decibels):
         def scores(model, trials):
+            assert not (run.folder / "comparison/left by a kill").exists()
             if decibels[model.directory.name] is None:
                 raise ModelError("its output is not finite")
             return scores_of(decibels[model.directory.name])
@@ -101,7 +104,8 @@ def test_best_weights_are_written_with_their_history_and_their_deficit(run_of, f
     assert written.description.shortfall == 1.23 and "mine was 1.23 dB worse" in log.text
     assert "mine: kept: the state after step 2" in log.text and "extra_steps" not in log.text
     assert "with the shipped model" in log.text
-    assert {"README.md", "batch.png"} < {file.name for file in written.folder.iterdir()}
+    assert (written.folder / "README.md").exists()
+    assert imagecodecs.imread(written.folder / "batch.png").shape == (40, 40)  # 2 scans and their targets
     assert weights_hash(backup_folder(written.folder)) == weights_hash(written.folder)
     assert [file.name for file in run.folder.iterdir()] == ["best.pt"]
 
@@ -336,7 +340,7 @@ def test_description_claims_what_the_training_and_its_start_justify(run_of, keys
     description = result._describe_trained_model(run)
     assert {key: getattr(description, key) for key in expected} == expected
     assert description.objective.prediction == ("flow" if description.native else "epsilon")
-    assert (description.name, description.made, description.revision) == ("mine", run.rounds[1], 2)
+    assert (description.name, description.made, description.revision) == ("mine", run.rounds[2], 2)
     assert (description.training["ended"], description.training["seed"]) == ("ended", 5)
     assert description.augmentation == run.model.augmentation.model_dump(mode="json")
     assert description.emdiffuse == result.__version__
@@ -409,3 +413,47 @@ def test_sources_include_those_of_the_model_that_restored_the_patches(monkeypatc
     monkeypatch.setattr(result, "training_sources", lambda folder: [folder])
     model = tiny_model("vemdiffuse-a", patches={"restored_planes": True, "restorer": restorer})
     assert result._inherited_sources(model) == (result.model_folder(restorer or "vemdiffuse@4"),)
+
+
+def test_rising_curve_points_to_extra_steps(run_of, finish, log):
+    run = run_of(start={})
+    run.state.history = [
+        run.state.history[0] | {"step": step, "validation_psnr": step} for step in range(1, 6)
+    ]
+    assert finish(run, shipped_name="start", trained=21, start=20).verdict == "more"
+    assert "add `training.extra_steps`" in log.text
+
+
+@pytest.mark.parametrize(
+    ("architecture", "start_draws", "store_range", "model_range", "shown", "score"),
+    [
+        ("native", True, True, False, (False, True), 3),
+        ("unet", False, True, True, (True, False), 3),
+        ("unet", True, False, False, (True, False), 4),
+    ],
+)
+def test_without_regions_models_are_scored_on_patches_in_their_own_range(
+    monkeypatch, architecture, start_draws, store_range, model_range, shown, score
+):
+    def restored_patches(network, process, patches, augmentation, few, stretch):
+        assert (few, stretch) == shown
+        return [SimpleNamespace(crps=2, error_of_mean=3)]
+
+    monkeypatch.setattr(result, "restored_patches", restored_patches)
+    monkeypatch.setattr(result, "read_regions", lambda path: [] if architecture == "native" else ["too slow"])
+    start = SimpleNamespace(process=object.__new__(PublishedProcess) if start_draws else None)
+    patches = SimpleNamespace(path=None, facts=SimpleNamespace(published_range=store_range))
+    settings = tiny_model(network={"architecture": architecture, "channels": 32})
+    model = SimpleNamespace(
+        network=None, process=None, description=SimpleNamespace(needs_published_range=model_range)
+    )
+    assert result._ModelComparison(start, settings, patches, None)._scores(model).errors.tolist() == [score]
+
+
+def test_comparison_takes_the_rule_for_lateral_planes_if_the_patches_are_such():
+    description = SimpleNamespace(scale=1, network=None)
+    start, trained = SimpleNamespace(description=description), SimpleNamespace(description=description)
+    comparison = comparison_for(start=start, lateral=LateralPlanes(spacing=3, roughness=1))
+    comparison._scores = lambda model: scores_of(20 if model is start else 22)
+    _, choice = comparison.choose(trained, description)
+    assert not choice.trained and "the gain along z is unknown" in choice.objection

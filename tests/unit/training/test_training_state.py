@@ -1,5 +1,7 @@
 """The network with which a training begins, the weights that it inherits, and its saved state."""
 
+from types import SimpleNamespace
+
 import numpy as np
 import pytest
 import torch
@@ -8,8 +10,10 @@ from learning import TINY_NETWORK, open_patches, save_tiny_model, tiny_model
 from emdiffuse.config import Model
 from emdiffuse.core.batch import mean_of_surroundings
 from emdiffuse.core.networks.reverse import ADAPTER_RANK
+from emdiffuse.models.description import ModelDescription
 from emdiffuse.models.inference import RestorationModel
-from emdiffuse.models.specs import MeanSpec, NativeSpec, Unet3dSpec, UnetSpec
+from emdiffuse.models.networks.weights import save_model
+from emdiffuse.models.specs import MeanSpec, NativeSpec, PluginSpec, Unet3dSpec, UnetSpec
 from emdiffuse.patches.cut import PatchStore
 from emdiffuse.runtime.errors import ConfigError, DataError, StoreError
 from emdiffuse.training import checkpoints, state
@@ -285,3 +289,29 @@ def test_unreadable_checkpoint_is_not_used(tmp_path, log, content):
         torch.save(content, path)
     assert (checkpoints.read(path, "a"), checkpoints.peek(path)) == (None, {})
     assert checkpoints.saved_steps(tmp_path) == {} and "is damaged" in log.text
+
+
+def test_second_training_in_a_folder_waits_for_the_first(tmp_path, monkeypatch, log):
+    attempts = []
+
+    def lock(file, purpose, wait=False):
+        attempts.append(wait)
+        if not wait:
+            raise BlockingIOError
+
+    monkeypatch.setattr(checkpoints, "lock", lock)
+    with checkpoints.training_lock(tmp_path / "lock"):
+        assert attempts == [False, True] and "another process is training here" in log.text
+
+
+def test_published_network_inherits_all_weights_and_a_plugin_none_of_another_kind(tmp_path):
+    before, network = torch.nn.Linear(2, 2), torch.nn.Linear(2, 2)
+    spec = UnetSpec(in_channels=2)
+    start = SimpleNamespace(
+        directory=tmp_path, description=ModelDescription(task="emdiffuse-n", network=spec)
+    )
+    save_model(tmp_path, before, start.description)
+    state._load_initial_weights(network, spec, start)
+    assert torch.equal(network.weight, before.weight)
+    with pytest.raises(ConfigError, match="has another architecture"):
+        state._load_initial_weights(network, PluginSpec(name="mine", in_channels=1, stride=1, halo=0), start)
