@@ -23,7 +23,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.imaging.mirroring import Annotations
-from emdiffuse.runtime.errors import StoreError
+from emdiffuse.runtime.errors import LostPartsError, StoreError
 from emdiffuse.runtime.files.atomic import WriteCheck, write_json
 from emdiffuse.stores.array import Array, Box
 from emdiffuse.stores.facts import (
@@ -35,7 +35,7 @@ from emdiffuse.stores.facts import (
     require_provenance,
 )
 from emdiffuse.stores.intensity import Intensity
-from emdiffuse.stores.metadata import read_attributes
+from emdiffuse.stores.metadata import is_finished, read_attributes
 from emdiffuse.stores.placement import Placement, VoxelGrid
 from emdiffuse.stores.provenance import Provenance, write_with_backup
 from emdiffuse.stores.tissue import TissueMask
@@ -198,6 +198,8 @@ def open_volume(path: Path) -> Volume:
         raise StoreError(f"{path}: invalid voxel size ({z:g}, {y:g}, {x:g}); recreate the store")
     if level_path.is_absolute() or ".." in level_path.parts:
         raise StoreError(f"{path}: the level '{level_path}' is outside the store; recreate the store")
+    if "emdiffuse" in attributes and not is_finished(path / level_path):
+        raise LostPartsError(f"{path / level_path}/zarr.json: this part of {path} is missing", path)
     array = Array(path / level_path)
     if len(array.shape) != 3:
         raise StoreError(f"{array.path}: expected three axes (z, y, x), not {len(array.shape)}")

@@ -13,6 +13,7 @@ CHOSEN = [
     "tiff archive:6 corrupt force:restore run",
     "tiff:trained retrain kill:1 run",
     "tiff:workers purge:55 run",
+    "mrc:two:aligned retile purge:25 run",
     "tiff single:enhance:ome-zarr trial append repeat archive:2 repeat",
 ]
 
