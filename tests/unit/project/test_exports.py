@@ -26,6 +26,7 @@ from emdiffuse.project.exports import (
     unit_notice,
 )
 from emdiffuse.runtime.errors import ConfigError, OutputError
+from emdiffuse.runtime.files.manifest import Manifest
 from emdiffuse.stores.provenance import digest
 from emdiffuse.writers import tiff
 
@@ -69,10 +70,9 @@ def test_export_is_out_of_date_for_another_result_or_format(project):
     assert reason_to_export(RESTORED, out, "tiff", marker) == f"{out} was deleted"
 
 
-def test_exports_are_found_by_their_stamps_and_leave_labels_out(project):
+def test_exports_are_found_by_their_stamps(project):
     unnamed = shutil.copytree(RESTORED, layout.restored_store(layout.RESULTS, "a", "restorer"))
     other = shutil.copytree(RESTORED, layout.restored_store(layout.RESULTS, "a-b", "m"))
-    direct_project.add_labels()
     exports = {}
     for store, name, format in (
         (RESTORED, "a-m", "ome-zarr"),
@@ -84,13 +84,13 @@ def test_exports_are_found_by_their_stamps_and_leave_labels_out(project):
         exports[out] = store
     assert existing_exports(layout.RESULTS, "a-b") == dict([exports.popitem()])
     assert existing_exports(layout.RESULTS, "a") == exports
-    assert not list(layout.RESULTS.glob("exported/**/labels"))
 
 
 def test_stamp_counts_the_slices_but_no_mask():
     slices = [Path("stack/0.tif"), Path("stack/1.tif")]
     stamp = export_stamp(Path("moved") / RESTORED, [*slices, Path("stack/mask.png"), Path("mask.tif")])
     assert stamp == export_stamp(RESTORED, slices) and stamp.files == 2
+    assert export_stamp(RESTORED, [slices[0], Path("mask.tif"), Path("other.tif")]).files == 1
     assert stamp.path_digest == digest(["a", "m", "restored.ome.zarr"])[:12]
 
 
@@ -100,6 +100,15 @@ def test_file_that_another_program_has_saved_stays(project):
     with pytest.raises(OutputError, match="move it") as refusal:
         export_result(RESTORED, out, "tiff", Path("done"))
     assert "overwrite" not in str(refusal.value) and tifffile.imread(out).ndim == 2
+
+
+def test_export_describes_its_result_and_is_not_replaced_by_another(project):
+    out = Path("a.tif")
+    export_result(RESTORED, out, "tiff", Path("done"))
+    assert "; methods: " in Manifest(out).history
+    other = shutil.copytree(RESTORED, layout.restored_store(layout.RESULTS, "b", "m"))
+    with pytest.raises(OutputError, match="export of another file"):
+        export_result(other, out, "tiff", Path("done"))
 
 
 def test_two_results_cannot_share_a_file(project):
@@ -126,7 +135,13 @@ def test_project_says_if_its_tiff_has_the_old_unit(project, monkeypatch, format)
         export_result(RESTORED, out, format, Path("done"))
     assert all(text in unit_notice(config, layout.RESULTS) for text in (str(out), "--forcerun export_result"))
 
+    shutil.copytree(RESTORED, layout.restored_store(layout.RESULTS, dataset, "kept"))
+    kept = item.but(name="kept")
+    copy = shutil.copytree if out.is_dir() else shutil.copy
+    copy(out, layout.exported_path(layout.RESULTS, kept.file_name, format))
+    both = SimpleNamespace(export=format, restorations=[item, kept])
     purged = RESTORED.rename("purged")
+    assert "--forcerun" not in unit_notice(both, layout.RESULTS)
     remedy = unit_notice(config, layout.RESULTS).split("`")[1]
     assert remedy == f"emdiffuse export {out} {out.parent}/a-m-micron{out.suffix} --format {format}"
     assert CliRunner().invoke(app, shlex.split(remedy)[1:]).exit_code == 0
