@@ -21,7 +21,9 @@ from typing import Annotated, Any
 import numpy as np
 import tifffile
 import torch
+from scipy.ndimage import gaussian_filter, map_coordinates
 from scipy.signal import lfilter
+from skimage.registration import optical_flow_ilk
 
 from benchmarks.support.data import Images, acquired, temporary_folder, to_uint8
 from benchmarks.support.tables import Table
@@ -41,6 +43,8 @@ from emdiffuse.training import run as bookkeeping
 from emdiffuse.training.train import train
 
 Row = tuple[Any, ...]
+SHARED_FIELD = np.s_[8:-8, 8:-8]
+"""The part of a real pair that both scans show."""
 
 
 @dataclass
@@ -89,14 +93,17 @@ class Trial:
     def gain(
         self, scans: Iterable[Images], truths: Iterable[Images], fit: bool = False, **options: Any
     ) -> float:
-        """Return the gain of the advice; with `fit`, brightness and contrast are fitted to the truth."""
+        """Return the gain of the advice. Real pairs need a `fit` of brightness and contrast to the truth."""
         errors = np.zeros(2)
         for scan, truth in zip(scans, truths, strict=True):
             for trained in (False, True):
                 result = np.asarray(self.restored(scan, trained, **options), float)
+                expected = truth[: len(result)]
                 if fit:
-                    result = np.polyval(np.polyfit(result.ravel(), truth.ravel(), 1), result)
-                errors[int(trained)] += np.square(result - truth[: len(result)]).sum()
+                    result = result[SHARED_FIELD]
+                    expected = expected[SHARED_FIELD]
+                    result = np.polyval(np.polyfit(result.ravel(), expected.ravel(), 1), result)
+                errors[int(trained)] += np.square(result - expected).sum()
         return float(10 * np.log10(errors[0] / errors[1]))
 
     def row(self, name: str, gain: float) -> Row:
@@ -115,11 +122,20 @@ class Trial:
         return name, self.metrics["steps"], used, reason, gain if used else 0.0, gain
 
 
+def registered_truths(scans: Images, truths: Images) -> Iterator[Images]:
+    """Warp slow scans onto their fast ones, from which they have drifted by up to 5 pixels."""
+    for scan, truth in zip(scans, truths, strict=True):
+        fixed, moving = (gaussian_filter(image / 255, 1.5) for image in (scan, truth))
+        flow = optical_flow_ilk(fixed, moving, radius=40, gaussian=True)
+        yield map_coordinates(truth.astype(float), np.indices(scan.shape) + flow, mode="nearest")
+
+
 def denoising(trial: Trial) -> Iterator[Row]:
     """Real pairs of fast and slow scans of metal spheres."""
     noisy, clean = (trial.read(f"kriss_sem_dwell_{role}")[:, :256, :256] for role in ("noisy", "clean"))
     trial.adapt_to_pairs(noisy[:9], clean[:9])
-    yield trial.row("emdiffuse-n", trial.gain(noisy[9:], clean[9:], fit=True))
+    truths = registered_truths(noisy[9:], clean[9:])
+    yield trial.row("emdiffuse-n", trial.gain(noisy[9:], truths, fit=True))
 
 
 def with_streaks(clean: Images) -> Images:
@@ -184,7 +200,7 @@ def noisy_alone(trial: Trial) -> Iterator[Row]:
     store = acquired(noisy, trial.folder / "scans.ome.zarr", (1, 1, 1), images=True)
     cut_patches([store], model, trial.folder / "patches.zarr")
     train(trial.folder / "patches.zarr", model, "denoise", trial.model.parent, "cpu")
-    gain = trial.gain(noisy[:4], clean[:4], fit=True)
+    gain = trial.gain(noisy[:4], registered_truths(noisy[:4], clean[:4]), fit=True)
     name, steps, used, reason, *gains = trial.judged_row("noisy images alone", noisy[0], gain)
     yield name, steps, used, f"{read_description(trial.model).underperformance_warning}; {reason}", *gains
 
