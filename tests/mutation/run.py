@@ -179,7 +179,8 @@ class MutationRun:
             for (item, seconds), successor in zip(tests, successors, strict=True):
                 if time.process_time() > self.seconds:
                     return 3
-                signal.alarm(round(60 + 10 * seconds))
+                signal.setitimer(signal.ITIMER_PROF, 15 + 3 * seconds)  # ends an endless loop
+                signal.alarm(round(90 + 10 * seconds))  # ends an endless wait
                 if self.fails(item, successor):
                     return 1
             return 0
