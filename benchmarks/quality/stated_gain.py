@@ -12,7 +12,7 @@ import json
 import logging
 import re
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from types import SimpleNamespace
@@ -214,7 +214,7 @@ TRIALS: dict[str, Callable[[Trial], Iterator[Row]]] = {
 def main(
     data: Path,
     *,
-    trials: Annotated[Iterable[str], "names from TRIALS"] = tuple(TRIALS),
+    trials: Annotated[Sequence[str], "names from TRIALS"] = tuple(TRIALS),
     seconds: float = 120,
 ) -> None:
     torch.set_num_threads(1)
