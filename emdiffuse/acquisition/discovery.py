@@ -101,10 +101,13 @@ class DiscoveryOptions:
         model = read_description(request.given_model) if request.model else None
         # Naming an instrument, or a model that interpolates slices, declares a volume. Other options imply
         # one.
-        explicit = bool(request.instrument or (model and request.model_named and model.fills_gaps))
+        names_gap_filler = model is not None and request.model_named and model.fills_gaps
+        explicit = bool(request.instrument or names_gap_filler)
         size = request.voxel_size
-        has_spacing = (size and size[0] not in (None, size[1])) or request.factor or reading.positions
-        selects_slices = reading.without or reading.step or (reading.crop and reading.crop.z)
+        is_anisotropic = size and size[0] not in (None, size[1])
+        has_spacing = is_anisotropic or request.factor or reading.positions
+        crops_slices = reading.crop is not None and reading.crop.z is not None
+        selects_slices = reading.without or reading.step or crops_slices
         corrects_slices = request.align or request.repair or reading.damage_mask
         relates_slices = request.sampler.neighbours or request.thickness
         is_volume = explicit or has_spacing or selects_slices or corrects_slices or relates_slices
@@ -295,7 +298,8 @@ def _group_files(
     input_files = without_own_files(files)
     series = _numbered_images(input_files, options.reading)
     source = typed_path or pattern_for(input_files)
-    is_declared_volume = options.kind == "volume" and (series or (typed_path and options.explicit))
+    is_named_as_volume = typed_path and options.explicit
+    is_declared_volume = options.kind == "volume" and (series or is_named_as_volume)
     if options.results == "each" and not is_declared_volume:
         _suggest_stack(input_files, series, options)
     elif source is None:
@@ -340,7 +344,8 @@ def _open_as_stack(
     * is_pattern: whether the user typed a pattern, which declares the files to be a stack.
     """
     in_one_folder = len({file.parent for file in files}) == 1
-    any_names = options.any_names and in_one_folder and not (options.explicit or options.results)
+    is_grouping_stated = options.explicit or options.results
+    any_names = options.any_names and in_one_folder and not is_grouping_stated
     try:
         stack = open_combined(
             source, options.reading, options.repair and not any_names, any_names, options.canvas

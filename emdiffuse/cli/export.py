@@ -121,7 +121,6 @@ def export(
 ) -> None:
     """Convert a volume or a model for use in other programs."""
     format = format or MODEL_FORMATS.get(out.suffix.lower())
-    # Export a model.
     if format in MODEL_FORMATS.values():
         if reading != Reading() or labels is not None or like or drawn_on:
             raise ConfigError(f"{out}: options for reading a volume do not apply to a model; omit them")
@@ -135,7 +134,7 @@ def export(
         else:
             sharing.export_torch(Path(source), out, factor, side)
         return
-    # Otherwise export a volume.
+
     from emdiffuse.evaluation.history import missing_description
     from emdiffuse.writers.export import export_volume
 

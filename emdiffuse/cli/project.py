@@ -136,8 +136,10 @@ def init(
 
     # If the shell has expanded an unquoted pattern after --raw, its other files arrive in `more`. Refuse them
     # if there are several --raw, or if one of the files seems to have been taken for the folder.
-    if more and (len(raw) > 1 or folder.is_file() or Path(raw[0]).parent == folder.parent != Path()):
-        raise ConfigError(f"{more[0]}: it is unclear where this path belongs; put each pattern in quotes")
+    if more:
+        is_beside_raw_file = folder.parent != Path() and folder.parent == Path(raw[0]).parent
+        if len(raw) > 1 or folder.is_file() or is_beside_raw_file:
+            raise ConfigError(f"{more[0]}: it is unclear where this path belongs; put each pattern in quotes")
     if raw_layout:
         reading = reading.but(raw=parse(Raw, parse_raw(raw_layout, "--raw-layout: "), "--raw-layout"))
     anisotropy = None if factor is None else parse_factor(factor)

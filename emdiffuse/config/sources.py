@@ -247,7 +247,9 @@ def without_wildcards(location: str) -> Path:
         return path
     folder = Path(*takewhile(lambda part: not is_pattern(part), path.parent.parts))
     stem = _WILDCARDS.sub("", path.stem).strip("_-. ")
-    return folder / stem if stem else Path(folder if folder.name else Path.cwd().name)
+    if stem:
+        return folder / stem
+    return folder if folder.name else Path(Path.cwd().name)
 
 
 def _strip_file_scheme(source: str) -> str:

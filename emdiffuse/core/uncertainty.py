@@ -6,6 +6,9 @@ The standard deviation is learned by the Gaussian likelihood of the error (Nix a
 then has a variance near one, so its diffusion model only has to learn the fine texture, and a better mean
 gives better samples. That model predicts the velocity, which is zero for a white residual; even a short
 training run therefore gives samples with the right variance.
+
+`gamma` is the share of signal in the variance of a noisy residual: 1 for data, 0 for noise. `draws` gives
+the random numbers of a training batch, and ``white(step)`` the standard normal noise of a sampling step.
 """
 
 from __future__ import annotations
@@ -36,7 +39,7 @@ class UncertaintyProcess:
 
     @torch.no_grad()
     def example(self, batch: Batch, target: Tensor, draws: Draws) -> tuple[tuple[Tensor, ...], Tensor]:
-        """Return the arguments of the network, and the error and the velocity (N, 2, D, H, W)."""
+        """Return the network's arguments, and its target (N, 2, D, H, W): error and velocity, stacked."""
         mean = self.mean(batch)
         error = target - mean
         residual = (error / self.network.deviation(batch, mean)).clamp(-MAX_RESIDUAL, MAX_RESIDUAL)
@@ -44,10 +47,11 @@ class UncertaintyProcess:
         eps = draws.normal(*mean.shape[1:]).to(mean.device)
         x = q_sample(residual.nan_to_num(0.0), gamma, eps)
         velocity = training_target("velocity", residual, eps, gamma)
-        return (mean, x, gamma, *batch), torch.stack([error, velocity], 1)
+        arguments = (mean, x, gamma, *batch)
+        return arguments, torch.stack([error, velocity], 1)
 
     def loss(self, output: Tensor, wanted: Tensor) -> Tensor:
-        """Return the negative log-likelihood of the error, plus the squared error of any velocity."""
+        """Return the error's negative log-likelihood, plus the velocity's MSE if the network can sample."""
         loss = gaussian_nll_loss(output[:, 0], wanted[:, 0])
         return loss if self.network.sampler is None else loss + masked_mse(output[:, 1], wanted[:, 1])
 
@@ -76,14 +80,14 @@ def sample_around_mean(
 ) -> Tensor:
     """Draw an image around its mean (N, 1, H, W).
 
-    `time` is where the flow starts: 1 gives a sample, and smaller values only sharpen the mean.
+    Sampling starts at `time` (1 is pure noise, 0 is data): 1 gives a sample; less only sharpens the mean.
     """
     deviation = network.deviation(batch, mean)
-    level = starting_level(time)
+    first_gamma = starting_level(time)
 
     def noise(step: int) -> Tensor:
-        return white(step) if step else (1 - level) ** 0.5 * white(0)  # starts from a residual of zero
+        return white(step) if step else (1 - first_gamma) ** 0.5 * white(0)  # a noised residual of zero
 
     denoise = as_denoiser(network.bind(batch, mean, deviation), "velocity")
-    levels = log_snr_levels(step_count(sampler), level, GAMMA_LAST)
+    levels = log_snr_levels(step_count(sampler), first_gamma, GAMMA_LAST)
     return mean + deviation * run_sampler(sampler, denoise, levels, noise)

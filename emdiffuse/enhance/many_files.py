@@ -67,7 +67,7 @@ def assign_paths(
     if out is None and len(paths) > 1 and _ends_with_output(paths, frames):
         output = local_path(paths[-1])
         paths = paths[:-1]
-    elif out and has_output_suffix(out) and (is_own_folder(out) or not out.is_dir()):
+    elif out and _names_one_output(out):
         output = out
     elif out and frames and _is_single_image(paths[0], settings.reading):
         output = out / output_name(paths[0])
@@ -98,12 +98,19 @@ def _is_new_folder(output: Path) -> bool:
     return not (output.suffix or is_own_folder(output) or work_folder(output, "restoring").exists())
 
 
+def _names_one_output(out: Path) -> bool:
+    """Return whether a path has the suffix of an output, and is not an existing folder of the user's."""
+    return has_output_suffix(out) and (is_own_folder(out) or not out.is_dir())
+
+
 def _ends_with_output(paths: Sequence[str], frames: bool) -> bool:
     """Return whether the last of several paths is the output, and not one more slice or frame."""
     last = parse_source(paths[-1])
     if not frames:
         *_, previous, final = (Path(path) for path in paths)
-        return len(paths) == 2 or not last.exists or (is_result(final) and not is_result(previous))
+        if len(paths) == 2 or not last.exists:
+            return True
+        return is_result(final) and not is_result(previous)
     if not is_own_output(Path(paths[-1])):
         return not last.remote and not Path(last.path).exists()
     if len(paths) > 2:
@@ -152,7 +159,8 @@ def enhance_several(
         output = out.joinpath(*data.subfolders(), output_name(source))
         slices = {file.name: out / name for file, name in zip(data.slices, _output_names(data), strict=False)}
         # A series whose slices each give one output slice is written file by file.
-        if slices and keeps_slices(opened := open_series(source, slices, settings)):
+        opened = open_series(source, slices, settings) if slices else None
+        if opened is not None and keeps_slices(opened):
             forecast = enhance_series(opened, slices, output, model, dry_run)
         else:
             forecast = enhance(source, output, settings, model=model, dry_run=dry_run)

@@ -341,7 +341,7 @@ def keeps_pixels(plan: Plan, reading: Reading) -> bool:
     """Return whether a result has the pixel grid of its source, so that the microscope's tags stay valid."""
     crop = reading.crop
     is_cropped = crop is not None and (crop.y is not None or crop.x is not None)
-    return plan.images and plan.scale == 1 and not (is_cropped or reading.square_pixels)
+    return plan.images and plan.scale == 1 and not is_cropped and not reading.square_pixels
 
 
 def uncertainty_image(plan: Plan, picture: OutputImage, input_stamp: Stamp) -> OutputImage:

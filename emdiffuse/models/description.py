@@ -164,8 +164,10 @@ class ModelDescription(Record):
             raise ValueError("`zoom` is for emdiffuse-r")
         if self.published_range and self.native:
             raise ValueError("`published_range` is for the published network")
-        if self.keeps_texture and (self.fills_gaps or self.context or self.zoom or not self.native):
-            raise ValueError("`keeps_texture` is for native networks that denoise or double one image")
+        if self.keeps_texture:
+            cannot_keep_texture = self.fills_gaps or self.context or self.zoom or not self.native
+            if cannot_keep_texture:
+                raise ValueError("`keeps_texture` is for native networks that denoise or double one image")
         if self.learned_from and not (self.native and self.task == "emdiffuse-n"):
             raise ValueError("`learned_from` is for native networks of emdiffuse-n")
         if (self.learned_from == "hidden pixels") != (getattr(self.network, "blind_spot", None) is not None):

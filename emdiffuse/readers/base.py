@@ -14,7 +14,8 @@ Conventions
 * A `Placement` records how the voxels relate to those of the raw file: by which crops, alignments and
   resamplings they were made.
 * Opening checks all metadata; pixels are read later, by several threads at a time.
-* All errors are `DataError`: one sentence that names the file and what to do.
+* A fault in the data raises `DataError`: one sentence that names the file and what to do. Reading slices
+  outside the stack is a fault of the caller, and raises `IndexError`.
 """
 
 from __future__ import annotations
@@ -72,42 +73,54 @@ class Source(ABC):
     """A stack of slices (z, y, x) on disk or on the web.
 
     * name: how messages refer to it.
-    * dtype: type of the values that are read: one of `DTYPES`, in native byte order.
-    * stored: type of the values in the file.
+    * stored: data type of the values in the file. The attribute `dtype` is that of the values that are read:
+      one of `DTYPES` (except for labels), in native byte order.
     * block: shape (z, y, x) that is decoded at once; reading less costs as much.
     * files: files of the source; empty for a URL. A folder includes all its content.
-    * archived: name and checksum of each file that is no longer on disk, by its position among all files.
     * voxel_size: (z, y, x) in nanometers as stated by the file; None where unknown.
     * missing: indices of the missing slices; reading one returns a neighbouring slice.
     * labels: whether it was opened as a mask or as labels.
-    * declared_labels: whether the file states that it holds labels.
-    * separate: whether each slice is a separate file.
-    * flat: whether it is one image (y, x) rather than a stack; None if the number of slices decides.
+
+    What the files state:
+
+    * start: position (z, y, x) of the whole image's first voxel in nanometers; 0 if not stated.
+    * upright: whether row 0 is the top of the picture; in MRC files it is the bottom.
     * bar: rows of the microscope's data bar at the bottom.
-    * chunks: number of chunks of a complete store.
-    * masked: whether NaN marks voxels without data, and is kept.
-    * checksums: size and SHA-256 of each file that was read completely.
-    * start: position (z, y, x) of the whole image's first voxel in nanometers; 0 if not stated. See
-      `translation`.
-    * display_range: values that viewers show as black and white, as stated by the file.
+    * series: the number of the image in its file.
     * channel: name of the selected channel.
     * channel_count: number of channels in the file.
+    * display_range: values that viewers show as black and white.
+    * frames: whether the slices are the frames of a movie.
+    * interval: seconds between two frames.
+    * declared_labels: whether the file states that it holds labels.
+    * tiff_transform: for a TIFF, how its stored pixels were converted to those that are read.
+    * placement_record: the placement that an output of emdiffuse records, as JSON; see `placement`.
+    * separate: whether the stack is a series of files, one for each slice.
+    * flat: whether it is one image (y, x) rather than a stack; None if the number of slices decides.
+    * chunks: number of chunks of a complete store.
+
+    What the user asks for:
+
+    * masked: whether NaN marks voxels without data, and is kept.
     * evenly_spaced: False if the user lists the positions of the slices.
+    * auto_correct, odd_slices, particles: the options for correcting defects; see `Reading`.
+    * repair: whether detected damage is filled in.
+    * damage: the user's mask of damaged regions.
+
+    What identifies the voxels, and what was done to them:
+
+    * compute_fingerprint: returns bytes that change with the data; see the property `metadata`.
+    * checksums: size and SHA-256 of each file that was read completely.
+    * archived: name and checksum of each file that is no longer on disk, by its position among all files.
+    * stored_digests: the digest of each whole slice before any correction, if its store records them.
+    * correction_history: fingerprint of the corrections applied to the stored slices, such as an alignment.
     * corrected: the number of slices whose contrast was "inverted" back, and of those that were "repaired";
       "marked" is 1 if the user gave a mask of the damage.
     * findings: the defects of its slices that are known so far.
-    * auto_correct, odd_slices, particles: the user's options for correcting defects; see `Reading`.
-    * damage: the user's mask of damaged regions.
-    * repair: whether detected damage is filled in.
-    * frames: whether the slices are the frames of a movie.
-    * interval: seconds between two frames.
-    * upright: whether row 0 is the top of the picture; in MRC files it is the bottom.
-    * series: the number of the image in its file.
-    * tiff_transform: for a TIFF, how its stored pixels were converted to those that are read.
-    * stored_digests: the digest of each whole slice before any correction, if its store records them.
-    * correction_history: fingerprint of the corrections applied to the stored slices, such as an alignment.
-    * placement_record: the placement that an output of emdiffuse records, as JSON; see `placement`.
-    * compute_fingerprint: computes the fingerprint that `metadata` returns.
+
+    Four attributes describe positions. `start` locates the whole image, in nanometers, and `_origin` locates
+    the crop within it, in voxels. `translation` combines both into the position of the crop, in nanometers.
+    `placement` is more than a position: it maps each voxel back to the raw data.
     """
 
     name: str
@@ -227,7 +240,10 @@ class Source(ABC):
 
     @property
     def metadata(self) -> bytes:
-        """Fingerprint of data without files, to detect changes: a URL's metadata or an array's checksum."""
+        """A fingerprint by which changes are detected in a source that has no local files.
+
+        For a URL it is made from the metadata of the store, hence the name; for an array it is a checksum.
+        """
         return self.compute_fingerprint()
 
     def wrap(self, source: Source) -> None:

@@ -3,8 +3,10 @@
 Conventions
 -----------
 * Public buckets are read anonymously, unless the environment names an account.
-* A server that sends nothing for `web.TIMEOUT_SECONDS` seconds is an error, even while reading; a slow one is
-  not, as long as data arrive. "Forbidden" and "not found" are distinguished.
+* A server that sends nothing for `web.TIMEOUT_SECONDS` seconds is an error. A slow download over HTTP, or of
+  an array's voxels, may take longer as long as data arrive. For whatever goes through `wait_for`, such as
+  opening an array or `read_file` in a bucket, these seconds limit the total time.
+* "Forbidden" and "not found" are distinguished.
 * A *path* names a store: a folder, a folder in a ZIP archive, or a URL. A *key* names a file in that store.
 """
 

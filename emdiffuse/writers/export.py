@@ -1,7 +1,7 @@
 """Export a volume, an image or a movie of any readable format for other programs.
 
-Coarser levels of an OME-Zarr are copied, unless voxels are resampled or axes are rearranged. Intensities are
-changed only by `bits`.
+Coarser levels of an OME-Zarr are copied, unless a reading option is given, it is opened as labels, labels are
+cast to another type, voxels are resampled, or axes are rearranged. Intensities are changed only by `bits`.
 
 *Labels* are a segmentation, whose values are object IDs and must not be interpolated or rescaled. An output
 records its *history* (a line on how it was made), its *placement* (where its voxels lie in the raw data), and
@@ -63,7 +63,7 @@ PERCENTILE_SAMPLES = 2**20
 CLIPPED_PERCENT = 0.1
 """Percentage of the voxels beyond each percentile."""
 OUTLIER_RANGE_RATIO = 3
-"""Ratio of the full range to that between the percentiles above which the extremes are outliers."""
+"""The extremes are outliers if the full range exceeds the range between the percentiles by this factor."""
 
 
 def export_volume(
@@ -85,7 +85,8 @@ def export_volume(
     * format: by default, that of the extension of `out`.
     * bits: 8 or 16, to map the intensities to unsigned integers.
     * span: the intensities that are mapped to the ends of that range; by default, the display range.
-    * voxel_size: (z, y, x) in nanometers to resample to. With `like`, it is that of the measured slices.
+    * voxel_size: (z, y, x) in nanometers. Without `like`, the output is resampled to it. With `like`, it
+      only states the voxel size of the stack as the microscope acquired it, for files that do not record it.
     * labels: whether the values are labels, which are kept; by default, this is detected.
     * like: a volume onto whose grid the labels are resampled.
     * drawn_on: the volume whose grid the labels have.
@@ -95,10 +96,10 @@ def export_volume(
     inputs = [parse_source(str(path)).path for path in (source, like, drawn_on) if path is not None]
     reading = reading or Reading()
     input_stamp = input_stamp or make_stamp(source, out, reading, "export")
-    # An export of an earlier version has no stamp, and is recognised by the name of its source instead.
-    require_writable(
-        out, inputs, format, input_stamp._replace(evidence=lambda: unstamped_conversion_evidence(source, out))
-    )
+    # An existing output may be replaced if it was made from the same input. Earlier versions of emdiffuse
+    # wrote no stamp, so `evidence` supplies the text by which their history names the source.
+    stamp_with_evidence = input_stamp._replace(evidence=lambda: unstamped_conversion_evidence(source, out))
+    require_writable(out, inputs, format, stamp_with_evidence)
 
     # Open the source as labels on another grid, or as an image.
     if like is not None:
@@ -170,7 +171,7 @@ def _labels_on_grid(
     source: Path | str,
     reading: Reading,
     like: Path | str,
-    measured_size: Sequence[float | None] | None,
+    acquired_voxel_size: Sequence[float | None] | None,
     drawn_on: Path | str | None,
 ) -> OutputImage:
     """Return labels on the grid of a volume, by nearest neighbour."""
@@ -178,8 +179,8 @@ def _labels_on_grid(
     volume = open_stack(like, Reading(), repair=True)
     annotated = None if drawn_on is None else open_stack(drawn_on, Reading(), repair=True)
     voxel_size = None
-    if measured_size is not None:
-        voxel_size = [side for side in complete_voxel_size(measured_size, labels.voxel_size) if side]
+    if acquired_voxel_size is not None:
+        voxel_size = [side for side in complete_voxel_size(acquired_voxel_size, labels.voxel_size) if side]
         if len(voxel_size) < 3:
             raise DataError(
                 f"{source}: the file lacks the other sides of its voxels; give `--voxel-size Z,Y,X`"
@@ -235,26 +236,28 @@ def _image_of_store(path: Path, image: StoredImage) -> OutputImage:
         block = source.block
     history = str(image_metadata(group).get("description", f"exported from {path.name}"))
 
+    # A store that emdiffuse wrote may hold unrelated images, whose spacing along z is only a placeholder.
+    is_separate_images = (image.facts.get("emdiffuse") or {}).get("kind") == "images"
+
     # Keep the voxel size and the position only along axes that have a physical unit.
-    is_separate_images = (image.facts.get("emdiffuse") or {}).get("kind") == "images"  # z spacing is a dummy
-    z, y, x = (
+    size_z, size_y, size_x = (
         side if unit == "nanometer" else None for side, unit in zip(image.scale, image.units, strict=True)
     )
     if is_separate_images and _lacks_pixel_size(image):
-        z = y = x = None
-    sides = zip(image.translation, (z, y, x), strict=True)
-    front, top, left = (position if side else 0.0 for position, side in sides)
+        size_z = size_y = size_x = None
+    positions_and_sides = zip(image.translation, (size_z, size_y, size_x), strict=True)
+    front, top, left = (position if side else 0.0 for position, side in positions_and_sides)
     return OutputImage(
         finest,
-        (None if is_separate_images else z, y, x),
-        (front, top, left),
+        voxel_size=(None if is_separate_images else size_z, size_y, size_x),
+        origin=(front, top, left),
         volume=not (is_separate_images or display.frames),
         display=display.but(window=display.window or image.contrast),
         name=image.name,
-        has_object_ids=finest.dtype.kind in "iu" and finest.dtype.itemsize > 2,
+        has_object_ids=finest.dtype.kind in "iu" and finest.dtype.itemsize > 2,  # integers over 16 bits
         history=history,
         coarser_levels=coarser_levels,
-        scales=[(z, y, x) for z, y, x in image.factors[1:]],
+        scales=[(z, y, x) for z, y, x in image.factors[1:]],  # downsampling of each coarser level
         placement=placement,
         block=block,
         files=[group / image.levels[0]],

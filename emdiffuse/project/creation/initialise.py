@@ -208,7 +208,9 @@ def _feasible_proposal(
     try:
         return options, _choose_models(datasets, options, device)
     except ConfigError as obstacle:
-        if not (options.train and options.model) or options.task or options.recipe or options.minutes:
+        asks_to_fine_tune = options.train and options.model
+        has_training_options = options.task or options.recipe or options.minutes
+        if not asks_to_fine_tune or has_training_options:
             raise
         without_training = replace(options, train=False)
         proposal = _choose_models(datasets, without_training, device)

@@ -504,7 +504,8 @@ def _propose_gap_filling(
         tests = (holding_out.validation_strip(training[-1]),) if wish.is_stated else ()
         return ModelProposal(model, anisotropic, reason=reason, tests=tests)
     reason = "a model learns to fill gaps from isotropic volumes"
-    if not wish.for_project or (anisotropic and not (wish.is_stated or tests)):
+    needs_no_test = anisotropic and not wish.is_stated and not tests
+    if not wish.for_project or needs_no_test:
         return ModelProposal(model, anisotropic, training, reason=reason)
 
     # Thin some held-out isotropic data, so that the omitted slices are the ground truth.

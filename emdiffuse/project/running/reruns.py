@@ -1,4 +1,4 @@
-"""The one change to Snakemake's internals: provenance decides which of our jobs run again.
+"""Patch two methods of Snakemake, so that provenance decides which of our jobs run again.
 
 Snakemake's own triggers compare modification times and the metadata in ``.snakemake``. They would train again
 in a copied project, rerun everything after an upgrade, and miss a changed setting once ``.snakemake`` is
@@ -46,16 +46,22 @@ class UsedRule(NamedTuple):
 
 
 class RerunPolicy:
-    """Lets a `judge` decide on the jobs of our `rules`, which are kept under their original names.
+    """Lets a `judge` decide which jobs of our rules run again.
 
-    If a user has changed a rule, Snakemake's triggers stay on; if its result, they alone decide.
+    Who decides depends on what the user has changed in a rule (see `RuleChanges`):
+
+    * "nothing": the judge replaces Snakemake's triggers.
+    * "execution", such as the resources: the judge and the triggers can each cause a rerun.
+    * "result": only the triggers decide.
+
+    A user's Snakefile may rename our rules. The keys of `rules` are their names in our own Snakefile.
     """
 
     def __init__(self, workflow: Any, judge: RerunCheck) -> None:
         self._workflow = workflow
         self._judge = judge
         self.rules: dict[str, UsedRule] = {}
-        self._originals: dict[str, str] = {}
+        self._originals: dict[str, str] = {}  # our name of each rule, by the user's name for it
         try:
             self._wrap_reason()
             self._is_known_version = True
@@ -77,7 +83,7 @@ class RerunPolicy:
             self.fall_back(UNKNOWN_VERSION_MESSAGE.format(error))
 
     def is_unchanged(self) -> bool:
-        """Return whether the current ``use rule`` statement takes the rules as they are."""
+        """Return whether the current ``use rule`` statement imports our rules without changing them."""
         with suppress(AttributeError):  # `adopt` reports it
             return self._is_known_version and self._changes() == "nothing"
         return False
@@ -94,7 +100,10 @@ class RerunPolicy:
         original = DAG.reason
         if list(inspect.signature(original).parameters)[1:] != ["job"]:
             raise TypeError("DAG.reason has other parameters")
-        verdicts: dict[tuple[str, ...], Any] = {}
+        # Snakemake creates new objects for the jobs that it chains into a group. A new object must get the
+        # `Reason` of the old one, or Snakemake would forget the jobs at which --until stops. So a `Reason` is
+        # stored under the rule and the outputs of its job; `cache` only saves repeating this look-up.
+        reasons: dict[tuple[str, ...], Any] = {}
 
         @cache
         def reason_of(job: Any) -> Any:
@@ -105,11 +114,8 @@ class RerunPolicy:
             (target,) = job.get_target_spec()
             outputs = [Path(output) for output in job.output]
             judge = partial(self._judge, rule, target.wildcards_dict, outputs)
-            # Snakemake creates new objects for jobs that are chained into a group. They must keep their
-            # `Reason`, or Snakemake would forget those that --until makes the last; hence the key by outputs.
-            return verdicts.setdefault(
-                (job.name, *job.output), reason_classes[self.rules[rule].changes](judge)
-            )
+            reason_class = reason_classes[self.rules[rule].changes]
+            return reasons.setdefault((job.name, *job.output), reason_class(judge))
 
         DAG.reason = lambda dag, job: original(dag, job) if reason_of(job) is None else reason_of(job)
         self._wrap_update(reason_of)
@@ -125,34 +131,37 @@ class RerunPolicy:
         if not inspect.iscoroutinefunction(original):
             _warn_of_dependent_reruns("DAG.update_needrun")
             return
-        # The first verdict stands: Snakemake asks again once it has chained unrelated jobs into groups.
-        unchanged: dict[tuple[str, ...], bool] = {}
+        # The first answer of `reproduces_result` for each job. It is kept, because Snakemake asks again once
+        # it has chained unrelated jobs into groups.
+        first_answers: dict[tuple[str, ...], bool] = {}
 
         def lacks_a_result(job: Any) -> bool:
+            """Return whether an output is missing that is not an intermediate store."""
             may_be_deleted = self.original_name(job.name) in INTERMEDIATE_RULES
             return not may_be_deleted and not all(os.path.exists(output) for output in job.output)  # noqa: PTH110
 
-        def is_unchanged(dag: Any, job: Any) -> bool:
-            """Return whether a job would make what it has made before."""
+        def reproduces_result(dag: Any, job: Any) -> bool:
+            """Return whether a job would write the same result as before, and so would all jobs before it."""
             key = (job.name, *job.output)
-            if key not in unchanged:
-                unchanged[key] = (
+            if key not in first_answers:
+                first_answers[key] = (
                     self._is_left_to_judge(job)
                     and not _is_forced(dag, job)
                     and not lacks_a_result(job)
-                    and all(is_unchanged(dag, earlier) for earlier in dag.job_dependencies(job))
+                    and all(reproduces_result(dag, earlier) for earlier in dag.job_dependencies(job))
+                    # The judge finds no cause for a rerun, or only that the store has lost files.
                     and isinstance(reason_of(job).judge(), IncompleteStoreReason | None)
                 )
-            return unchanged[key]
+            return first_answers[key]
 
         async def update_needrun(dag: Any, *arguments: Any, **options: Any) -> None:
             if missing := [name for name in DAG_ATTRIBUTES if not hasattr(dag, name)]:
                 _warn_of_dependent_reruns(f"DAG.{missing[0]}")
                 await original(dag, *arguments, **options)
                 return
-            # While Snakemake decides what must run, hide the edges from unchanged stores to later jobs.
+            # While Snakemake decides what must run, hide the edges from these stores to later jobs.
             stores = [job for job in dag.jobs if self.original_name(job.name) in INTERMEDIATE_RULES]
-            hidden = {job: dag.depending[job] for job in stores if is_unchanged(dag, job)}
+            hidden = {job: dag.depending[job] for job in stores if reproduces_result(dag, job)}
             for job, followers in hidden.items():
                 dag.depending[job] = {
                     later: files

@@ -4,6 +4,7 @@ Conventions
 -----------
 * The format's (x, y, z, channel) become (channel, z, y, x); scales are levels, whose resolution is in
   nanometers. ``voxel_offset`` is the corner of the first voxel, not its centre.
+* A *scale* is an entry of the file ``info``. Its field ``key`` names the folder that holds its chunks.
 * A location may also be the folder of one scale, as webknossos names it.
 * On disk, cloud-volume writes compressed chunks, with the suffix ``.gz``, ``.br`` or ``.zstd``. The chunks of
   each requested region are then decompressed here, and decoded by tensorstore in memory.
@@ -74,29 +75,45 @@ def _open_level(path: str, info: Metadata, number: int, scale: Metadata) -> Leve
         Axis(letter, float(finest_step), "nm", step * offset + finest_step / 2, factor=step / finest_step)
         for letter, finest_step, step, offset in sides
     ]
-    array = _open_scale(path, info, number, partial(chunk_names, scale, corner))
-    return Level(array, [*axes, Axis("c")][::-1], array.block)
+    array = _open_scale(path, info, number, names_of_chunk=partial(chunk_names, scale, corner))
+    axes_czyx = [Axis("c"), *reversed(axes)]
+    return Level(array, axes_czyx, array.block)
 
 
-def _open_scale(path: str, info: Metadata, number: int, key: ChunkKeys) -> Any:
-    """Open the array of the scale with the given index."""
+def _open_scale(path: str, info: Metadata, number: int, names_of_chunk: ChunkKeys) -> Any:
+    """Open the array of the scale with the given index.
+
+    Normally tensorstore reads the files directly. If they are compressed on disk, or if a server redirects,
+    the array is *repacked*: we fetch and decompress the chunks, and tensorstore only decodes them.
+    """
     scale = info["scales"][number]
     spec = {"driver": DRIVER, "scale_index": number}
-    sharded = "sharding" in scale
+    sharded = "sharding" in scale  # many chunks share a file, so a chunk has no file name
     folder = Path(path) / str(scale.get("key"))
-    open_repacked = partial(RepackedArray, path, spec, reverse_axes, key, {"info": info}, _decompress_chunk)
-    if "://" not in path and folder.is_dir() and any(file.suffix in DECODERS for file in folder.iterdir()):
-        return open_repacked()
+
+    def open_repacked() -> RepackedArray:
+        return RepackedArray(
+            path,
+            spec,
+            view=reverse_axes,
+            key=names_of_chunk,
+            metadata={"info": info},
+            unpack=_decompress_chunk,
+        )
 
     def open_direct(url: str = path) -> TensorstoreArray:
         spec_with_store = spec | {"kvstore": key_value_store(url)}
-        return TensorstoreArray(url, spec_with_store, reverse_axes, None if sharded else key, sharded)
+        known_names = None if sharded else names_of_chunk
+        return TensorstoreArray(url, spec_with_store, reverse_axes, known_names, sharded)
 
     def open_after_redirect() -> TensorstoreArray:
         # Only tensorstore can read shards, so it is given the URL to which the server redirects.
         return open_direct(redirect_target(path, "info")) if sharded else open_repacked()
 
-    return open_chunked(path, open_direct, open_after_redirect)
+    is_local_folder = "://" not in path and folder.is_dir()
+    if is_local_folder and any(file.suffix in DECODERS for file in folder.iterdir()):
+        return open_repacked()
+    return open_chunked(path, direct=open_direct, fallback=open_after_redirect)
 
 
 def chunk_names(scale: Metadata, corner: Sequence[int], first_voxel: Sequence[int]) -> list[str]:
@@ -115,8 +132,8 @@ def chunk_names(scale: Metadata, corner: Sequence[int], first_voxel: Sequence[in
     return [f"{scale['key']}/{name}{suffix}" for suffix in ("", *DECODERS)]
 
 
-def _decompress_chunk(key: str, content: bytes) -> bytes:
+def _decompress_chunk(file_name: str, content: bytes) -> bytes:
     import imagecodecs
 
-    decoder_name = DECODERS.get(Path(key).suffix)
+    decoder_name = DECODERS.get(Path(file_name).suffix)
     return content if decoder_name is None else bytes(getattr(imagecodecs, decoder_name)(content))

@@ -322,9 +322,9 @@ class _StretchMatcher(SliceMatcher):
             if is_credible and candidate.similarity > MIN_CONTROL_RATIO * link.similarity:
                 link = candidate
             # Stop at a match, unless it is a doubtful one with a large shift to the nearest candidate.
-            if link.matches and (
-                not is_nearest or link.matches.is_convincing or not self._is_far(link.matches)
-            ):
+            if not link.matches:
+                continue
+            if not is_nearest or link.matches.is_convincing or not self._is_far(link.matches):
                 break
         return link
 

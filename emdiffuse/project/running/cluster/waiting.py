@@ -38,7 +38,6 @@ from emdiffuse.runtime.slurm.trials import TrialSubmitter
 from emdiffuse.runtime.slurm.watch import NOT_REQUEUED_MESSAGE, StuckJobMonitor, remedy_for
 
 SUBMITTED_MESSAGE = re.compile(r"Job \S+ has been submitted with SLURM jobid (\d+)")
-"""The message of the plugin."""
 MIN_POLL_SECONDS = 5.0
 """Seconds between two queries of the queue after a submission."""
 MAX_POLL_SECONDS = 60.0
@@ -52,22 +51,32 @@ SUBMISSIONS_FILE = layout.workflow_state(Path()) / "submissions.txt"
 
 
 class QueueWatch:
-    """Watches the SLURM jobs of one Snakemake process; each module calls `add` for those of its run."""
+    """Watches the SLURM jobs of one Snakemake process.
+
+    A Snakefile may import our workflow as several modules, each of which is a *run*. A run registers by
+    passing its `JobDestinations` to `add`. That object knows where the jobs are sent, and its attribute `run`
+    gives access to the jobs and to the record of their states.
+    """
 
     def __init__(self, invocation: Invocation) -> None:
-        self._enclosing_job = os.environ.get("SLURM_JOB_ID", "")  # the plugin will remove the variable
+        # The SLURM job in which Snakemake itself runs, if any. The plugin will remove the variable.
+        self._enclosing_job = os.environ.get("SLURM_JOB_ID", "")
         self._invocation = invocation
-        self._destinations: list[JobDestinations] = []
-        self._clusters: set[str] = set()
-        self._submitted: set[str] = set()
-        self._has_submitted = threading.Event()
+        self._destinations: list[JobDestinations] = []  # one for each run
+        self._clusters: set[str] = set()  # "" is the default cluster
+
+        # Used by Snakemake's threads, to hold jobs back.
+        self._checks_queue_limit = False  # whether a submission is first tried out, as the queue may be full
+        self._no_submission_pending = threading.Event()  # clear while the plugin is submitting a job
+        self._next_job_starts_group = False  # whether a group was logged, but none of its jobs yet
+
+        # Shared between Snakemake's threads and the thread that polls the queue.
+        self._submitted: set[str] = set()  # SLURM's numbers of the submitted jobs
+        self._full_queue_reason = ""  # empty unless a job is being held back
+        self._poll_seconds = MIN_POLL_SECONDS
+        self._monitor = StuckJobMonitor(logger.warning)
+        self._is_giving_up = False  # tells the handler of SIGTERM that a standstill caused the signal
         self._has_ended = threading.Event()
-        self._next_job_starts_group = False
-        self._checks_queue_limit = False
-        self._full_queue = ""  # the reason, while a job is held back
-        self._pause = MIN_POLL_SECONDS
-        self._watch = StuckJobMonitor(logger.warning)
-        self._is_giving_up = False
 
     def add(self, destinations: JobDestinations) -> None:
         """Watch the jobs of a run, which is about to start."""
@@ -77,11 +86,11 @@ class QueueWatch:
         self._clusters |= destinations.clusters()
         self._checks_queue_limit |= destinations.limits_the_queue()
         if len(self._destinations) > 1:
-            return
+            return  # the rest is set up once, for the first run
         if len(self._clusters) == 1 and "" not in self._clusters:  # the plugin's squeue names no cluster
             os.environ["SLURM_CLUSTERS"] = min(self._clusters)
         self._cancel_earlier_jobs()
-        self._has_submitted.set()
+        self._no_submission_pending.set()
         logger.addFilter(self._handle_record)
         if threading.current_thread() is threading.main_thread():
             self._snakemakes_handler = signal.signal(signal.SIGTERM, self._terminate)
@@ -102,7 +111,7 @@ class QueueWatch:
             SUBMISSIONS_FILE.write_text(f"{folder}\n", encoding="utf-8", errors="surrogateescape")
 
     def _cancel(self, numbers: Collection[str], states: str = "") -> None:
-        """Cancel those of some jobs that are unfinished, or in some states."""
+        """Cancel the unfinished jobs among `numbers`; `states`, such as "PENDING", narrows the choice."""
         for cluster in self._clusters:
             if jobs := [job.number for job in _submitted_jobs(queued_jobs(cluster, states), numbers)]:
                 commands.run("scancel", *jobs, cluster=cluster)
@@ -126,7 +135,7 @@ class QueueWatch:
             refusal = f"{getattr(record, 'rule_msg', '')} {getattr(sys.exception(), 'output', '')}"
             if FULL_QUEUE_REASONS.search(refusal):  # a limit that we could not see; the retry waits
                 self._checks_queue_limit = True
-            self._has_submitted.set()
+            self._no_submission_pending.set()
         elif record.levelno == logging.INFO and (submission := SUBMITTED_MESSAGE.match(str(record.msg))):
             self._record_submission(submission[1])
         return True
@@ -134,15 +143,15 @@ class QueueWatch:
     def _wait_for_room(self, resources: Mapping[str, Any]) -> None:
         """Return when SLURM would accept another job with these resources."""
         if self._checks_queue_limit:
-            self._has_submitted.wait(SUBMISSION_SECONDS)  # the previous job counts too
-        self._has_submitted.clear()
+            self._no_submission_pending.wait(SUBMISSION_SECONDS)  # it counts towards the limit
+        self._no_submission_pending.clear()
         pause = MIN_POLL_SECONDS
         while self._checks_queue_limit and (limit := self._limit_reached(resources)):
-            self._full_queue = limit
-            self._watch.warn_once(f"The queue is full ({limit}); further jobs are submitted as others end.")
+            self._full_queue_reason = limit
+            self._monitor.warn_once(f"The queue is full ({limit}); further jobs are submitted as others end.")
             time.sleep(pause)
             pause = min(pause + 1, MAX_POLL_SECONDS)
-        self._full_queue = ""
+        self._full_queue_reason = ""
 
     def _limit_reached(self, resources: Mapping[str, Any]) -> str:
         """Return the limit on queued jobs by which sbatch would refuse a job now, if any."""
@@ -152,8 +161,8 @@ class QueueWatch:
 
     def _record_submission(self, number: str) -> None:
         self._submitted.add(number)
-        self._pause = MIN_POLL_SECONDS
-        self._has_submitted.set()
+        self._poll_seconds = MIN_POLL_SECONDS
+        self._no_submission_pending.set()
         with suppress(OSError), SUBMISSIONS_FILE.open("a", encoding="utf-8") as file:
             file.write(f"{number}\n")
 
@@ -171,16 +180,16 @@ class QueueWatch:
         self._cancel(self._submitted)
         raise KeyboardInterrupt
 
-    # The methods below run in the thread of the watch.
+    # The methods below run in the thread that polls the queue.
 
     def _poll_until_ended(self) -> None:
         """Check the queue at growing intervals; stop Snakemake if two checks in a row find a standstill."""
         was_at_a_standstill = False
         last_query = time.monotonic()
         while not self._has_ended.wait(1):
-            if time.monotonic() - last_query < self._pause:
+            if time.monotonic() - last_query < self._poll_seconds:
                 continue
-            self._pause = min(1.2 * self._pause, MAX_POLL_SECONDS)
+            self._poll_seconds = min(1.2 * self._poll_seconds, MAX_POLL_SECONDS)
             is_at_a_standstill = self.check_queue()
             last_query = time.monotonic()
             if is_at_a_standstill and was_at_a_standstill:
@@ -188,7 +197,7 @@ class QueueWatch:
                 signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGTERM)
                 return
             if is_at_a_standstill:
-                self._pause = MIN_POLL_SECONDS
+                self._poll_seconds = MIN_POLL_SECONDS
             was_at_a_standstill = is_at_a_standstill
 
     def check_queue(self) -> bool:
@@ -210,19 +219,19 @@ class QueueWatch:
     def _cancel_if_stuck(self, queued: QueuedJob, cluster: str) -> bool:
         """Say why a job waits; cancel it and return True once it is clear that it cannot start."""
         destinations, members = self._members(queued.comment)
-        seconds = self._watch.seconds_in_situation(
+        seconds = self._monitor.seconds_in_situation(
             queued.number, (queued.state, queued.reason), time.monotonic()
         )
         minutes = destinations.stuck_minutes(members[0].rule if members else "")
-        cause = self._watch.cancellation_reason(queued, seconds, minutes, cluster)
+        cause = self._monitor.cancellation_reason(queued, seconds, minutes, cluster)
         if queued.state == "PREEMPTED":
-            self._pause = MIN_POLL_SECONDS
+            self._poll_seconds = MIN_POLL_SECONDS
             if seconds:  # two queries in a row have shown it
                 cause = f"{NOT_REQUEUED_MESSAGE}; start again to resume, or change `slurm_partition`"
         elif queued.state == "PENDING" and not remedy_for(queued.reason, queued.partition):
             reason = queued.reason.partition(",")[0]  # without a list of nodes
             if reason not in TRANSIENT_REASONS:
-                self._watch.warn_once(f"Jobs are waiting in the partition {queued.partition} ({reason}).")
+                self._monitor.warn_once(f"Jobs are waiting in the partition {queued.partition} ({reason}).")
         if not cause:
             return False
 
@@ -236,7 +245,7 @@ class QueueWatch:
         return True
 
     def _members(self, comment: str) -> tuple[JobDestinations, list[Job]]:
-        """Return the destinations of a run and its jobs, in order, for the SLURM job with this comment."""
+        """Return the run of the SLURM job with this comment, and the jobs in it, in the order of `RULES`."""
         for destinations in self._destinations:
             jobs = list(destinations.run.jobs.values())
             if members := [job for job in jobs if job.state == "submitted" and job.runs_in(comment)]:
@@ -246,14 +255,14 @@ class QueueWatch:
     def _cancel_own_job_if_blocking(self, queue: list[QueuedJob]) -> None:
         """Cancel the job that runs Snakemake if it alone uses up the user's limits."""
         others = [job for job in queue if job.number != self._enclosing_job and job.state != "PREEMPTED"]
-        reasons = [job.reason for job in others] or [self._full_queue]
+        reasons = [job.reason for job in others] or [self._full_queue_reason]
         is_blocked = all(job.state == "PENDING" for job in others) and all(
             OWN_JOB_LIMIT_REASONS.match(reason) for reason in reasons
         )
-        seconds = self._watch.seconds_in_situation(self._enclosing_job, is_blocked, time.monotonic())
+        seconds = self._monitor.seconds_in_situation(self._enclosing_job, is_blocked, time.monotonic())
         problem = f"Snakemake's own job holds up the others ({reasons[0]})"
         remedy = "run Snakemake on the login node, or lower the resources of its jobs"
-        if is_blocked and self._watch.warn_and_check_timeout(
+        if is_blocked and self._monitor.warn_and_check_timeout(
             problem, remedy, seconds, self._destinations[0].stuck_minutes()
         ):
             logger.error(
@@ -263,7 +272,10 @@ class QueueWatch:
 
 
 def _submitted_jobs(queue: list[QueuedJob], numbers: Collection[str]) -> list[QueuedJob]:
-    """Return the jobs with some numbers that Snakemake has submitted; another cluster may repeat a number."""
+    """Return the jobs of a queue that have one of the `numbers` and were submitted by Snakemake.
+
+    Another cluster may use the same number for an unrelated job, so Snakemake's comment is checked too.
+    """
     return [job for job in queue if job.number in numbers and job.comment.startswith("rule_")]
 
 

@@ -179,7 +179,9 @@ class StoreCleaner:
 
 def _require_deletable(store: Path, remaking: StoreDependencies) -> None:
     try:
-        require_replaceable(store, replace(remaking.future_replacement(store), grid=NO_GRID))
+        # The store is only deleted, so there is no new voxel grid on which a user's additions could be kept.
+        deletion = replace(remaking.future_replacement(store), grid=NO_GRID)
+        require_replaceable(store, deletion)
     except (StoreError, OutputError) as error:
         raise StoreError(f"nothing was deleted, because of a change meanwhile: {error}", store) from None
 

@@ -42,36 +42,45 @@ class StoreDependencies:
         self._is_whole = cache(partial(_is_whole, decode=decode))
         results = folder / layout.RESULTS
         self._raw = cache(lambda name: RawInput.of(config, folder, name))
-        # All four mappings have the path of a store as their key.
-        self._converted: dict[Path, str] = {}  # the name of the raw dataset that it was converted from
-        self._qualities: dict[Path, Path] = {}  # the JSON file that describes its alignment
-        self._inputs: dict[Path, list[Path]] = {}  # the stores that it is made from
-        self._files: dict[Path, list[str | None]] = {}  # the user's transforms or masks that it needs
+        # What each store is made from, by its path. A store appears only in the mappings that apply to it.
+        # A converted store is made from a raw dataset, and every other one from earlier stores.
+        self._raw_dataset_names: dict[Path, str] = {}
+        self._input_stores: dict[Path, list[Path]] = {}
+        # A registered store may also need the user's transforms, and patches the user's masks.
+        self._user_files: dict[Path, list[str | None]] = {}
+        # The transforms that aligned a registered store are found through its JSON file of alignment quality.
+        self._quality_files: dict[Path, Path] = {}
         for name, dataset in config.datasets.items():
             acquired = layout.acquired_store(results, name)
             if dataset.derived:
-                self._inputs[acquired] = [layout.acquired_store(results, config.origin(name))]
+                self._input_stores[acquired] = [layout.acquired_store(results, config.origin(name))]
             else:
-                self._converted[acquired] = name
+                self._raw_dataset_names[acquired] = name
             registered = layout.registered_store(results, name)
-            self._qualities[registered] = layout.alignment_quality(results, name)
-            self._files[registered] = [config.alignment(name).transforms]
+            self._quality_files[registered] = layout.alignment_quality(results, name)
+            self._user_files[registered] = [config.alignment(name).transforms]
             for store in (name, f"{name}/input", f"{name}/truth"):
-                self._inputs[layout.registered_store(results, store)] = [acquired]
+                self._input_stores[layout.registered_store(results, store)] = [acquired]
         for name, model in config.models.items():
             volumes = [layout.registered_store(results, dataset) for dataset in model.datasets]
-            self._inputs[layout.patches(results, name)] = volumes
-            self._files[layout.patches(results, name)] = [
+            self._input_stores[layout.patches(results, name)] = volumes
+            self._user_files[layout.patches(results, name)] = [
                 config.tissue_mask(dataset_name) for dataset_name in model.datasets
             ]
-            self._inputs[layout.model(folder, name)] = [layout.patches(results, name)] if volumes else []
+            self._input_stores[layout.model(folder, name)] = (
+                [layout.patches(results, name)] if volumes else []
+            )
         for item in config.restorations:
             source = layout.registered_store(results, config.input_store(item))
-            self._inputs[layout.restored_store(results, item.dataset, item.label)] = [source]
+            self._input_stores[layout.restored_store(results, item.dataset, item.label)] = [source]
         self._obstacles: dict[Path, str | None] = {}
 
     def future_replacement(self, store: Path) -> Replacement:
-        """Describe a later run's new version of a store; its `loss` is the error for any obstacle."""
+        """Return the argument with which `require_replaceable` checks that a store may be deleted.
+
+        It stands for the store that a later run would write instead. If there is an obstacle to that, its
+        `loss` is the error to raise.
+        """
         obstacle = self.obstacle(store)
         loss = StoreError(f"{store}: {_irreplaceable_message(obstacle)}", store) if obstacle else None
         return Replacement(is_folder=True, loss=loss)
@@ -88,13 +97,13 @@ class StoreDependencies:
 
     def _missing_input(self, store: Path) -> str | None:
         """Return an obstacle if an input of a store is lost, and cannot itself be made again."""
-        if store in self._converted:
-            raw = self._raw(self._converted[store])
+        if store in self._raw_dataset_names:
+            raw = self._raw(self._raw_dataset_names[store])
             return raw.loss or (raw.difference() if self._must_be_identical else None)
-        for file in self._files.get(store, ()):
+        for file in self._user_files.get(store, ()):
             if file and not parse_source(file).exists:
                 return f"{file} is gone"
-        for earlier in self._inputs.get(store, ()):
+        for earlier in self._input_stores.get(store, ()):
             if self.obstacle(earlier) and not self._is_whole(earlier):
                 return self.obstacle(earlier)
         return None
@@ -107,11 +116,14 @@ class StoreDependencies:
             metadata = read_raw_metadata(metadata_file(store))
         except StoreError:
             return None
-        if store in self._converted:
+        if store in self._raw_dataset_names:
+            # `placement.steps` lists the operations that moved the voxels. The entry `alignment` of a step
+            # holds its transforms, if the slices were aligned during the conversion.
             steps = (metadata.get("placement") or {}).get("steps", ())
             return NO_TRANSFORMS_REASON if any(step.get("alignment") for step in steps) else None
-        if store in self._qualities and metadata.get("slices_moved"):
-            return None if _has_transforms(store, self._qualities[store]) else NO_TRANSFORMS_REASON
+        # A registered store has the entry `slices_moved` if the registration moved its slices.
+        if store in self._quality_files and metadata.get("slices_moved"):
+            return None if _has_transforms(store, self._quality_files[store]) else NO_TRANSFORMS_REASON
         return None
 
 
