@@ -97,7 +97,8 @@ def score(parts: Sequence[Image], truths: Sequence[Image], draw: Draw) -> Score:
         if draw.is_displaced and len(motions):
             common = np.median(motions, 0)
             moved = [cv2.warpAffine(plane, common, plane.shape, flags=cv2.INTER_LANCZOS4) for plane in truth]
-            part, truth = (each[:, 8:-8, 8:-8] for each in (part, np.stack(moved)))
+            part = part[:, 8:-8, 8:-8]
+            truth = np.array(moved, np.float32)[:, 8:-8, 8:-8]
         errors.append(part - truth)
     error = np.concatenate(errors)
     return Score(

@@ -27,6 +27,7 @@ Conventions
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
@@ -89,7 +90,7 @@ def _noise_variances(comparison: Comparison, boxes: Sequence[Box]) -> tuple[NDAr
     return variances, float(np.sqrt(overall_variance))
 
 
-def _read_scans(comparison: Comparison, box: Box) -> tuple[NDArray[np.float64], ...]:
+def _read_scans(comparison: Comparison, box: Box) -> tuple[NDArray[Any], ...]:
     """Return both scans and the restoration in a box, and the intensity bin of each restored voxel."""
     first, second, restored = (
         read_finite(volume, box).astype(np.float64)

@@ -170,4 +170,4 @@ def _relative_noise(volume: Voxels) -> float:
     for image in _tissue_images(volume):
         low, high = np.percentile(image, (0.5, 99.5))
         ratios.append(haar_noise(image) / max(high - low, 1e-12))
-    return float(np.nan_to_num(np.median(ratios or [0])))
+    return float(np.nan_to_num(np.median(ratios))) if ratios else 0.0

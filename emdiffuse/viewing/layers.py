@@ -94,7 +94,7 @@ def layers_with_raw(source: Path | str | Scan, settings: Enhancement | None = No
     is_whole = settings is None or settings.reading == Reading()
     if isinstance(source, Scan) or not (is_whole and is_result(Path(source))):
         return layers
-    raw_layer = first | {"name": "raw", "visible": False, "metadata": {}}
+    raw_layer: dict[str, Any] = first | {"name": "raw", "visible": False, "metadata": {}}
 
     # The raw data come from the original files, or from the project's OME-Zarr copy of them. The copy is
     # quicker to read in side views, so it is preferred unless an alignment has interpolated its slices.

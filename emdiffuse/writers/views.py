@@ -32,7 +32,7 @@ MAX_STRIP_VOXELS = 2**25
 
 def rescale_intensity(voxels: Voxels, low: float, high: float, dtype: DTypeLike) -> LazyVoxels:
     """Map [low, high] to the full range of an unsigned type, clipping values outside."""
-    target = np.dtype(dtype)
+    target: np.dtype[Any] = np.dtype(dtype)
 
     def read(box: Box) -> NDArray[Any]:
         values = np.asarray(voxels[box])

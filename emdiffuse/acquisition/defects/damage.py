@@ -196,7 +196,8 @@ class NormalisedSlice(NamedTuple):
 
     def on_scale_of(self, other: NormalisedSlice) -> Image:
         """Return the image on the intensity scale of another slice."""
-        return (self.image * self.contrast + self.median - other.median) / other.contrast
+        intensities = self.image * self.contrast + self.median
+        return np.asarray((intensities - other.median) / other.contrast)
 
 
 def find_damage(
@@ -412,7 +413,8 @@ class _SliceWithNeighbours:
     def creases(self, sign: int, sharp: Image, known: Mask) -> Iterator[Mask]:
         """Yield the creases that lie outside the `known` damage."""
         # Fit straight segments to the pixels that differ from the neighbours on a fine scale.
-        image = sign * (gaussian_blur(sharp, CREASE_SIGMA) - self.reference.median) / self.reference.contrast
+        blurred = gaussian_blur(sharp, CREASE_SIGMA)
+        image: NDArray[Any] = sign * (blurred - self.reference.median) / self.reference.contrast
         neighbours = [sign * neighbour.image for neighbour in self.neighbours]
         difference = image - np.add(*neighbours) / 2
         narrow = np.asarray(difference - gaussian_blur(difference, DETAIL_SIGMA), np.float32)
@@ -430,9 +432,9 @@ class _SliceWithNeighbours:
 
         # Draw each segment with its contrast as the value. Stronger segments are drawn over weaker ones.
         end_points = lines.reshape(-1, 2, 2)  # (segment, start or stop, x or y)
-        segments = [(_line_contrast(ends, image, neighbours), *ends) for ends in end_points]
+        segments = [(_line_contrast(ends, image, neighbours), ends) for ends in end_points]
         evidence = np.zeros_like(image)
-        for contrast, start, stop in sorted(segments, key=itemgetter(0)):
+        for contrast, (start, stop) in sorted(segments, key=itemgetter(0)):
             if contrast > 0:
                 cv2.line(evidence, start, stop, color=contrast, thickness=2 * CLOSING_RADIUS)
 
@@ -447,7 +449,7 @@ class _SliceWithNeighbours:
         """Yield the voids, and then the debris."""
         # The normalisation is distorted if the specimen's area changes between slices. So damage must exceed
         # the neighbours both on their own intensity scales and on that of the reference.
-        image = sign * self.reference.image
+        image: NDArray[Any] = sign * self.reference.image
         on_own_scale = [sign * neighbour.image for neighbour in self.neighbours]
         on_same_scale = [sign * neighbour.on_scale_of(self.reference) for neighbour in self.neighbours]
         neighbour_max = np.maximum(np.maximum(*on_own_scale), np.maximum(*on_same_scale))

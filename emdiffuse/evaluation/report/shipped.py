@@ -54,7 +54,8 @@ def gain_over_shipped(
         else "a check without ground truth"
     )
     values: dict[str, Any] = result.get("over_shipped") or {"measure": "PSNR", "mean": None}
-    checked = Gain(**values | {"rival": f"{SHIPPED_MODEL} in {test}"})
+    values = {**values, "rival": f"{SHIPPED_MODEL} in {test}"}
+    checked = Gain(**values)
     if item.dataset in test_gains:
         return test_gains[item.dataset]
     has_lost = checked.measure == "PSNR" and (checked.mean or 0) < 0

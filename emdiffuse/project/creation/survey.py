@@ -250,13 +250,14 @@ def describe_pairs(
     scans: dict[str, str] = {}
     for pair in listing.pairs if listing.scans else ():
         scans.setdefault(pair.field, str(pair.moving))
+    height, width = target.shape
     return RawData(
         typed_path=path,
         found=InputDataset.from_source(path),
         name=_dataset_name(path),
         source=path_for_config(path, folder),
         kind="pairs",
-        shape=(len(listing.pairs), *target.shape),
+        shape=(len(listing.pairs), height, width),
         dtype=target.dtype.name,
         size=typical.sources[1].voxel_size or UNKNOWN_VOXEL_SIZE,  # that of the clean image
         scale=typical.scale,

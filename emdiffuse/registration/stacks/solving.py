@@ -170,11 +170,12 @@ def solve(links: StackMatches, settings: SolverSettings, journal: Journal) -> St
     region_counts = [len(starts) for starts in _region_starts(nodes.shape[:2])]
     survey = np.zeros((links.depth, len(RegionSurvey._fields), *region_counts))
     steps = np.zeros((links.depth, 2))
+    totals: list[NDArray[Any]] = [bends, parameters, survey, steps]
     for n, (zs, weights) in enumerate(windows):
         packed_mesh, *other_parts = solve_window(n)
         mesh_bytes = zlib.decompress(base64.b64decode(packed_mesh))
         mesh = np.frombuffer(mesh_bytes, np.float16).reshape(bends[zs].shape)
-        for total, part in zip((bends, parameters, survey, steps), (mesh, *other_parts), strict=True):
+        for total, part in zip(totals, (mesh, *other_parts), strict=True):
             total[zs] += (weights * part.T).T  # one weight per slice, along the first axis
     if len(windows) > 1:
         # Adding 0.0 turns -0.0 into 0.0.

@@ -92,7 +92,8 @@ def estimate_shading(volume: Volume, means: Sequence[CellValues]) -> CellValues:
     weights = np.exp(-((np.arange(-SMOOTHING_RADIUS, SMOOTHING_RADIUS + 1) / SMOOTHING_SIGMA) ** 2) / 2)
     for _ in range(2):  # along y, and along y of the transposed result
         length = len(smooth) - 2 * SMOOTHING_RADIUS
-        smooth = sum(weight * smooth[i : i + length] for i, weight in enumerate(weights / weights.sum())).T
+        terms = (weight * smooth[i : i + length] for i, weight in enumerate(weights / weights.sum()))
+        smooth = np.transpose(sum(terms))
 
     # Ignore small differences. If the image is smaller than the median's window, the estimate is less
     # reliable, so the threshold rises.

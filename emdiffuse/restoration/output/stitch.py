@@ -186,7 +186,8 @@ def _finish_image(plan: Plan, name: str, pyramid: Pyramid, description: str) -> 
         level.remove_temporary_files()
         if plan.facts.display.frames:
             _name_time_axis(level)
-    image = _multiscale(plan, name, pyramid.scales) | {"metadata": {"description": description}}
+    image = _multiscale(plan, name, pyramid.scales)
+    image["metadata"] = {"description": description}
     _write_image_metadata(
         plan, name, {"multiscales": [image]} | _display_metadata(plan, name, pyramid.levels[0])
     )
