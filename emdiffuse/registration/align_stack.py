@@ -164,7 +164,7 @@ def aligned(
 
     Returns
     -------
-    stack : Aligned
+    stack : AlignedSource
         Resamples the source when it is read.
     alignment : StackAlignment
         The `transforms`, and a `sentence` that summarises them.
