@@ -30,6 +30,6 @@ models:
 restorations:
   - {dataset: scans, model: mine}
   - {dataset: test_pairs, model: mine}
-  - {dataset: test_pairs, model: shipped}  # so that the report says whether training paid
+  - {dataset: test_pairs, model: shipped}  # so that the report says whether training helped
 
 title: My denoiser

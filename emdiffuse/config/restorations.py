@@ -85,7 +85,7 @@ class Sampler(Section):
         None,
         description="In empty regions (resin, charging), `plain` generates nothing: "
         "slices are interpolated, images averaged. `mark` changes nothing, but marks them, as `plain` does. "
-        "`restore` treats all regions alike. The default is `mark` for the posterior mean of the shipped "
+        "`restore` treats all regions alike. The default is `mark` for the posterior mean of the pretrained "
         "models, which is smooth there, and `plain` for samples.",
     )
     strength: float = added_field(

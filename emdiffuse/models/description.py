@@ -482,7 +482,7 @@ class ModelDescription(Record):
             return None
         outcome = f"{self.shortfall:.2f} dB worse" if self.shortfall else "not clearly better"
         return (
-            f"{self.name} was {outcome} than the shipped {shipped_model_for(self.task)} on its held-out "
+            f"{self.name} was {outcome} than the pretrained {shipped_model_for(self.task)} on its held-out "
             "data; use that model, or fine-tune it for longer"
         )
 
