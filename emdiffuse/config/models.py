@@ -138,7 +138,7 @@ class Examples(Section):
     )
 
 
-class Mean(Section):
+class MeanNetwork(Section):
     """A separate network for the posterior mean, without biases and norms."""
 
     channels: ChannelCount = Field(32, description="Channels at half resolution.")
@@ -178,7 +178,7 @@ class Network(Section):
         False,
         description="Recompute activations in the backward pass: less memory, more time.",
     )
-    mean: Mean | None = added_field(
+    mean: MeanNetwork | None = added_field(
         None,
         description="Adds a separate network for the posterior mean of images, which preserves brightness "
         "and contrast. The native network then only draws samples. By default, fine-tuning keeps the mean "
@@ -201,7 +201,7 @@ class Network(Section):
 
     @model_validator(mode="after")
     def _check_sizes(self) -> Network:
-        levels = len(self.multipliers or Mean().multipliers)
+        levels = len(self.multipliers or MeanNetwork().multipliers)
         if self.mean and len(self.mean.multipliers) > levels:
             raise ValueError("`mean.multipliers` lists more levels than `multipliers`; shorten it")
         if not isinstance(self.blocks, int) and (self.architecture != "native" or len(self.blocks) != levels):

@@ -14,7 +14,7 @@ from typer.testing import CliRunner
 from emdiffuse.cli import app
 from emdiffuse.config import Augmentation, Model, Network, Restoration, Sampler, Tiling, Training
 from emdiffuse.config.augmentation import ScanNoise
-from emdiffuse.config.models import Mean
+from emdiffuse.config.models import MeanNetwork
 from emdiffuse.config.settings import Section, added_field, parse
 from emdiffuse.restoration.planning.planner import chain_from_settings, draft_plan
 from emdiffuse.runtime.errors import ReplacedError, StoreError
@@ -56,7 +56,7 @@ OTHER = {
     Network: {
         "options": {"width": 8},
         "architecture": "unet", "channels": 16, "multipliers": (1, 2), "blocks": 1, "dropout": 0.5,
-        "checkpointing": True, "mean": Mean(), "reverse_process": True,
+        "checkpointing": True, "mean": MeanNetwork(), "reverse_process": True,
     },
 }  # fmt: skip
 """Another value of every key of a training."""

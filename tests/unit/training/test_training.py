@@ -10,7 +10,7 @@ from learning import model_settings, weights
 
 from emdiffuse.config import Augmentation, Model, Network, Sampler
 from emdiffuse.config.augmentation import ScanNoise
-from emdiffuse.config.models import Mean
+from emdiffuse.config.models import MeanNetwork
 from emdiffuse.core.process import Draws
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.processes import Batch, NativeProcess
@@ -148,7 +148,7 @@ def test_mean_network_trains_beside_the_sampling_network(noisy_store, tmp_path):
         steps=80, learning_rate=5e-3, ema=0.9, validate_every=80, init_from=str(tmp_path / "a/best"), **recipe
     )
     small = {"channels": 8, "multipliers": (1, 2), "blocks": 1}
-    network = model.network.model_copy(update={"mean": Mean(**small)})
+    network = model.network.model_copy(update={"mean": MeanNetwork(**small)})
     noise = Augmentation(scan_noise=ScanNoise(level=(0.005, 0.05)))
     model = model.model_copy(update={"network": network, "augmentation": noise})
     train(noisy_store, model, "m", tmp_path / "b", "cpu")
