@@ -62,6 +62,11 @@ REFERENCE_PIXEL_SIZE = 10.0
 
 The finest detail of larger pixels is tissue that no other slice shares, and so passes for noise.
 """
+CUBIC_REFERENCE_PIXEL_SIZE = 15.0
+"""The same size for slices that are interpolated.
+
+Noise that is missed in them reaches the result whole, whereas a false alarm denoises them only in part.
+"""
 MAX_NOISE_DISCOUNT = 3.0
 """Largest factor by which the limits for denoising rise. Clean cortex measures 0.5 at both 30 and 60 nm."""
 WEIGHT_LEVELS = 8
@@ -143,7 +148,8 @@ def judge_cells(plan: Plan, volume: Volume, z: int, cells: Box) -> CellVerdicts:
     noise = relative_noise(nearby, float(volume.intensity.at(z).span))
     trust = 1 - plan.sampler.strength * noise_ramp(np.nan_to_num(noise), DISTRUST_NOISE_RANGE)
     # Large pixels overstate the noise; see `REFERENCE_PIXEL_SIZE`.
-    discounted = noise / np.clip(volume.voxel_size[2] / REFERENCE_PIXEL_SIZE, 1, MAX_NOISE_DISCOUNT)
+    reference_size = CUBIC_REFERENCE_PIXEL_SIZE if plan.cubic else REFERENCE_PIXEL_SIZE
+    discounted = noise / np.clip(volume.voxel_size[2] / reference_size, 1, MAX_NOISE_DISCOUNT)
     denoised = _denoised_weight(plan, discounted)
     replaced = _replaced_weight(plan, discounted)
     return CellVerdicts(denoised, replaced, trust, _inversion_flags(plan, nearby))

@@ -236,3 +236,12 @@ def test_detail_of_large_pixels_is_not_taken_for_noise(monkeypatch, pixel, noise
     restored = emdiffuse.restore(sections()[:4, :48, :48], instrument="fib-sem", voxel_size=size, align=False)
     plan, _ = restored.volume.around(0, len(restored))
     assert plan.replaces(1) == is_denoised
+
+
+@pytest.mark.parametrize(("pixel", "weight"), [(15, 1), (20, 0.625), (30, 0)])
+def test_interpolated_slices_of_large_pixels_are_denoised_sooner(monkeypatch, pixel, weight):
+    monkeypatch.setattr(trust, "relative_noise", lambda *_: np.full((1, 1), 0.16))
+    size = (1.5 * pixel, pixel, pixel)
+    restored = emdiffuse.restore(sections()[:4, :48, :48], instrument="sbf-sem", voxel_size=size, align=False)
+    plan, _ = restored.volume.around(0, len(restored))
+    assert plan.denoised_weight(1) == weight
