@@ -28,13 +28,12 @@ markdown_extensions:
 nav:
   - Home: index.md
   - Install: how-to/install.md
-  - First questions: explanation/questions.md
+  - Questions and problems: explanation/questions.md
   - Tutorials:
       - Fill the gaps of a volume: tutorials/first-volume.md
       - Denoise or enlarge an image: tutorials/first-image.md
       - From Python: tutorials/python.md
       - Train the four models: tutorials/training.md
-      - Train without ground truth: tutorials/noisy-images.md
       - Train and restore on a cluster: tutorials/cluster.md
   - How to:
       - Judge a result: how-to/check.md
@@ -48,11 +47,9 @@ nav:
       - View volumes: how-to/viewing.md
       - Use the workflow in your own Snakefile: how-to/snakemake.md
       - Conda and containers: how-to/containers.md
-      - Common problems: how-to/problems.md
   - Explanation:
       - The method: explanation/method.md
       - The rules of the workflow: explanation/pipeline.md
-      - The main objects: explanation/objects.md
       - Diffusion samples and uncertainty: explanation/uncertainty.md
       - Coming from EMDiffuse: explanation/coming-from-emdiffuse.md
   - Reference:
@@ -66,17 +63,12 @@ nav:
   - Benchmarks:
       - Overview: benchmarks/README.md
       - Isotropic reconstruction: benchmarks/isotropic.md
-      - Unusual voxel sizes: benchmarks/voxel-sizes.md
-      - Denoising: benchmarks/denoising.md
-      - Texture and fine detail: benchmarks/texture.md
-      - Diffusion: benchmarks/diffusion.md
+      - Denoising and super-resolution: benchmarks/denoising.md
       - Uncertainty: benchmarks/uncertainty.md
-      - Does a restoration help?: benchmarks/usefulness.md
       - Training: benchmarks/training.md
       - Registration and alignment: benchmarks/alignment.md
       - Artefacts: benchmarks/artefacts.md
       - Speed: benchmarks/speed.md
-      - Projects on a cluster: benchmarks/projects.md
   - Development:
       - Contributing: contributing.md
       - Changelog: changelog.md

@@ -46,12 +46,7 @@ def configuration() -> str:
         heading = (
             f"{'###' if '.' in path.replace('.NAME', '') else '##'} `{path}`" if path else "## Top level"
         )
-        lines += [
-            "",
-            heading,
-            "",
-            _table_text(section.get("description", "")),
-        ]
+        lines += ["", heading]
         lines += ["", "| key | type | default | meaning |", "| --- | --- | --- | --- |"]
         inherited = Reading.model_fields if name == "Dataset" else ()  # less important than `source`
         for key, value in sorted(section["properties"].items(), key=lambda item: item[0] in inherited):
@@ -124,6 +119,7 @@ def commands() -> str:
     lines = ["", "## Commands for users"]
     explained: dict[str, str] = {}
     panels: dict[str, dict[str, str]] = {}
+    listed_by: dict[str, str] = {}
     for name, command in leaves.items():
         if name in stages:
             continue
@@ -133,7 +129,9 @@ def commands() -> str:
         lines += _basic_options(name, [p for p in parameters if not p.rich_help_panel], explained)
         for panel in dict.fromkeys(p.rich_help_panel for p in parameters if p.rich_help_panel):
             members = [p for p in parameters if p.rich_help_panel == panel]
-            lines += ["", f"[{panel}](#{panel.lower().replace(' ', '-')}): {_names(members)}."]
+            first = listed_by.setdefault(_names(members), name)
+            names = _names(members) if first == name else f"as for [{first}](#{first})"
+            lines += ["", f"[{panel}](#{panel.lower().replace(' ', '-')}): {names}."]
             for parameter in members:
                 panels.setdefault(panel, {}).setdefault(parameter.name, _option_row(parameter))
     for panel, rows in panels.items():

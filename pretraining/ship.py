@@ -10,7 +10,7 @@ The new version takes over what no training run sets: the filters of the mean ne
 was never released. To ship new behaviour with the same weights, ship emdiffuse/models/weights/NAME again and
 then edit its `model.json`; the weights are then stored only once.
 
-The card, `emdiffuse/models/weights/NAME/README.md`, is not generated: update its results with
+The card, `emdiffuse/models/weights/NAME/README.md`, is not generated: update it and the benchmarks with
 `python -m benchmarks shipped_models` and `python -m benchmarks faithfulness`. Add a row for NAME@N to the
 card of the earlier versions, `emdiffuse/models/weights/README.md`.
 """
