@@ -156,7 +156,7 @@ class Finding(Record):
         excluded = affected_slices(finding for finding in findings if finding.kind == "excluded")
         setting = f"`without: {format_ranges(excluded.union(self.slices))}`"
         if self.kind == "blurred":
-            reason = "An estimate is worse than a moderate blur"
+            reason = "A replaced slice is less accurate than a slightly blurred one"
             return f"{reason}, so use {setting} only if no membranes are visible."
         return f"To leave {them} out, use {setting}."
 

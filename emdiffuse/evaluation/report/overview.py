@@ -20,7 +20,7 @@ from emdiffuse.evaluation.report.shipped import shipped_restorations
 from emdiffuse.evaluation.report.verdicts import check_warning, result_gains, summary_verdict
 from emdiffuse.evaluation.verdict import Gain, format_percent, overall_outcome
 from emdiffuse.runtime.wording import abbreviated_list, spell_count
-from emdiffuse.stores.findings import Finding
+from emdiffuse.stores.findings import KIND_DESCRIPTIONS, Finding, affected_slices
 
 IRREGULAR_PLURALS = {"is": "are", "has": "have"}
 """The plurals of irregular verbs; all other verbs just lose their final s."""
@@ -28,7 +28,7 @@ TRUTH_PREDICATES = {
     "better": "is better than the best classical method",
     "worse": "is worse than the best classical method",
     "same": "is not clearly different from the best classical method",
-    "mixed": "is better than the best classical method in one measure but worse in another",
+    "mixed": "has mixed scores",
     "equal": "equals the ground truth",
     "unknown": "has too little data for a verdict",
     "sample": "is a diffusion sample beside the mean",
@@ -39,13 +39,13 @@ INTERPOLATION_PHRASES = {
     "better": "better than interpolation",
     "worse": "worse than interpolation",
     "same": "about as well as interpolation",
-    "mixed": "better than interpolation in one measure but worse in another",
+    "mixed": "with mixed scores",
 }
 REMOVED_NOISE_PREDICATES = {
     "better": "is estimated to be better than a Gaussian filter",
     "worse": "is estimated to be worse than a Gaussian filter",
     "same": "is estimated to be about as good as a Gaussian filter",
-    "mixed": "is better than a Gaussian filter in one measure but worse in another",
+    "mixed": "has mixed scores",
     "warning": "has a warning about the denoising",
     "unmeasured": "shows no fault in a check of the removed noise",
 }
@@ -151,8 +151,13 @@ def describe_data_quality(findings: dict[str, list[Finding]]) -> str:
     """Return one sentence on the findings of all stacks, if there are any stacks."""
     if not findings:
         return ""
-    if names := [name for name in findings if any(finding.is_open for finding in findings[name])]:
-        return f"Some defects of {abbreviated_list(names, 5)} are still in the result; they are listed below."
+    uncorrected = {name: [finding for finding in findings[name] if finding.is_open] for name in findings}
+    if names := [name for name in findings if uncorrected[name]]:
+        count = sum(len(affected_slices(uncorrected[name])) for name in names)
+        kinds = {finding.kind for name in names for finding in uncorrected[name]}
+        state = KIND_DESCRIPTIONS[kinds.pop()] if len(kinds) == 1 else "faulty"
+        slices = "One slice" if count == 1 else f"{spell_count(count).capitalize()} slices"
+        return f"{slices} of {abbreviated_list(names, 5)} {_conjugated(f'is {state}', count)}."
     if any(findings.values()):
         return "The defects that were found in the slices are corrected or harmless."
     return "No defect was found in the slices."
