@@ -339,7 +339,8 @@ def with_given_model(datasets: Sequence[RawData], given: GivenModel) -> ModelPro
         raise ConfigError(
             f"--model {given.weights}: this model restores {supported}, but --raw has none; add one"
         )
-    reason = f"the data are restored by {given.weights} ({TASKS[given.task].title})"
+    treatment = "interpolated linearly" if given.weights == "linear" else f"restored by {given.weights}"
+    reason = f"the data are {treatment}"
     if tests:
         reason += ", which is scored on the pairs"
     return ModelProposal(given, restored, reason=reason, tests=tests)

@@ -10,6 +10,7 @@ from tqdm import tqdm
 
 from emdiffuse.config import Model
 from emdiffuse.config.instruments import IF_NEEDED
+from emdiffuse.config.restorations import DEFAULT_LABEL
 from emdiffuse.project.estimation.costs import MAX_GPU_THREADS
 from emdiffuse.project.estimation.estimate import Estimate, RestorationCost
 from emdiffuse.project.estimation.stage_costs import StageCost
@@ -89,8 +90,10 @@ def _describe_restoration(cost: RestorationCost) -> str:
     skipped = f" (about {100 * (1 - cost.computed):.3g} % are skipped)" if cost.computed < 1 else ""
     files = ceil(cost.shards * cost.pyramid) * sum(cost.outputs)
     memory = ", ".join(f"{stage} {mb / 1000:.1f} GB" for stage, mb in cost.memory.items())
+    label = cost.item.label
+    model = (cost.description.name or label) if label == DEFAULT_LABEL else label
     return (
-        f"restore {cost.item.dataset} by {cost.item.label}: {' x '.join(map(str, cost.grid.volume))} voxels, "
+        f"restore {cost.item.dataset} by {model}: {' x '.join(map(str, cost.grid.volume))} voxels, "
         f"{cost.tiles} tiles{skipped}, {cost.evaluations} network evaluations\n"
         f"  workers that can share it: {cost.tiles}; files of the result: about {files}\n"
         f"  memory per worker: {memory}"
