@@ -1,5 +1,7 @@
 """The commands that apply a model to the user's files: enhance, watch, check, view and adapt."""
 
+import sys
+from itertools import pairwise
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -206,7 +208,7 @@ def adapt(
     out: Annotated[Path, typer.Option(metavar="MODEL", help="Folder for the adapted model.")],
     settings: "Enhancement",
     minutes: Annotated[
-        float, typer.Option(min=0.01, help="Training time; a restart resumes with the remaining time.")
+        float, typer.Option(min=0.01, help="Total training time; change it to continue or to end a training.")
     ] = 10,
     seed: Annotated[int, typer.Option(min=0, help="Random seed of the training.")] = 0,
     roles: RolesOption = None,
@@ -218,4 +220,18 @@ def adapt(
     """
     from emdiffuse.enhance.adapt import adapt as run
 
-    run([volume, *(more or [])], out, settings, minutes, seed, parse_roles(roles))
+    run([volume, *(more or [])], out, settings, minutes, seed, parse_roles(roles), _finishing_command())
+
+
+def _finishing_command() -> str | None:
+    """Return the command line of this `adapt` with the shortest time; None if another program called it."""
+    from emdiffuse.models.unfinished import SHORTEST_MINUTES
+
+    if "adapt" not in sys.argv:
+        return None
+    words = [
+        word for previous, word in pairwise(sys.argv) if "--minutes" not in (previous, word.partition("=")[0])
+    ]
+    end_of_options = words.index("--") if "--" in words else len(words)
+    words[end_of_options:end_of_options] = ["--minutes", str(SHORTEST_MINUTES)]
+    return shell_command(["emdiffuse", *words])

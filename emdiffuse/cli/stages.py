@@ -323,7 +323,7 @@ def train(
     """Train a model from a patch store, or resume an interrupted training.
 
     To watch the curves in TensorBoard, run `tensorboard --logdir EXPERIMENT/run/tensorboard`.
-    To continue a finished run, add `training.extra_steps` to the settings.
+    To continue a finished run, or to end a stopped one, change `training.steps` or `training.minutes`.
     """
     from emdiffuse.training import launch, submission
 

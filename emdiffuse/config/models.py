@@ -220,7 +220,8 @@ class Training(Section):
     steps: int = Field(
         20000,
         ge=1,
-        description="Optimiser steps. Changing them starts a new training run; see `extra_steps`.",
+        description="Optimiser steps. Like `minutes` and `patience`, they can be raised or lowered at any "
+        "time: the training continues from its saved state, or finishes at once if it is past the limit.",
     )
     extra_steps: StepCount | tuple[StepCount, ...] = added_field(
         (),

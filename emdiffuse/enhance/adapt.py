@@ -8,12 +8,14 @@ Conventions
 -----------
 * The task and its data are those that `init` proposes (`project.creation.proposal`); for the recipes, see
   `adapt_settings`. The recipe is stored when the work begins, and an interrupted call resumes with it.
+* The model keeps that recipe and the state of its training in its folder ``run``, so that a call with more
+  time continues the training.
 * Only as many pairs are taken as training can use in its time, and none whose names mark them as test data.
 * The starting model is kept unless the trained one is clearly better on held-out data (`training.result`).
   It must not lose on the data that it is to restore either (`adapt_choice`), nor on stacks (`adapt_stacks`).
 * All stages work in ``.NAME.adapting`` beside the model; see `runtime.files.work_folders`.
 * The model folder is moved into place by renaming: whenever the work is killed, `out` is the earlier model,
-  missing, or the new one. An earlier model that was trained on other data is kept next to it.
+  missing, or the new one. An earlier model is kept next to it, unless the new one continues it.
 * From a volume, a denoiser is trained with the neighbouring slices (`distillation`). One that was itself
   trained on noisy images continues to predict hidden pixels (`training.blind_spot`).
 """
@@ -26,6 +28,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 from math import prod
+from os.path import realpath
 from pathlib import Path
 from typing import Any
 
@@ -60,6 +63,7 @@ from emdiffuse.models.description import DESCRIPTION_FILE, model_provenance, rea
 from emdiffuse.models.devices import resolve_device
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.saving import require_model_folder
+from emdiffuse.models.unfinished import ADAPTATION_FILE, FINISHING_ADVICE, advice_to_finish_adaptation
 from emdiffuse.patches.cut import cut_patches
 from emdiffuse.project.creation.opening import SourceOptions
 from emdiffuse.project.creation.proposal import (
@@ -80,23 +84,25 @@ from emdiffuse.readers.tissue import with_tissue_mask
 from emdiffuse.registration.register import register
 from emdiffuse.runtime.errors import DataError, OutputError, StoreError
 from emdiffuse.runtime.extras import require, require_torchvision
+from emdiffuse.runtime.files.additions import json_or_empty
 from emdiffuse.runtime.files.atomic import write_json
 from emdiffuse.runtime.files.moving import move, remove
 from emdiffuse.runtime.files.outputs import is_own_output
 from emdiffuse.runtime.files.replacing import may_overwrite, set_aside
 from emdiffuse.runtime.files.work_folders import require_short_path, resumable_work_folder, work_folder
-from emdiffuse.runtime.mentions import warn_no_effect, with_user_paths
+from emdiffuse.runtime.mentions import rewrite_messages, warn_no_effect, with_user_paths
 from emdiffuse.runtime.progress import logger
 from emdiffuse.runtime.system import shell_command
 from emdiffuse.runtime.wording import abbreviated_list
 from emdiffuse.stores.placement import UNKNOWN_PIXEL_SIZE
-from emdiffuse.stores.provenance import read_provenance
+from emdiffuse.stores.provenance import digest, read_provenance
 from emdiffuse.stores.volume import open_volume
 from emdiffuse.training.launch import TrainingJob, train_locally
-from emdiffuse.training.provenance import SETTINGS_FILE
+from emdiffuse.training.provenance import SETTINGS_FILE, training_identity
+from emdiffuse.training.resuming import copy_states
 
-STATE_FILE = "adapting.json"
-"""File that marks an interrupted adaptation, and records its settings and starting model."""
+STATE_FOLDER = "run"
+"""The folder in a model from which its training continues."""
 NESTED_PATH_LENGTH = 135
 """Largest number of characters by which the paths of training files exceed that of the work folder."""
 MAX_TARGETS = 3
@@ -112,14 +118,16 @@ def adapt(
     minutes: float = 10,
     seed: int = 0,
     roles: tuple[str, str] | None = None,
+    finishing_command: str | None = None,
 ) -> None:
     """Fine-tune a model on image pairs, on clean images, or on volumes without ground truth.
 
-    An interrupted call resumes.
+    An interrupted call resumes, and a finished one continues, until `minutes` have passed in all.
 
     * out: the folder of the new model.
     * minutes: wall time of training, without reading and cutting.
     * roles: the words in file names that mark the inputs and the targets of pairs.
+    * finishing_command: the command to advise for ending this training early.
     """
     require("tensorboard", "workflow", "Training")
     resolve_device(settings.device)  # check before the work begins
@@ -142,13 +150,18 @@ def adapt(
     # Choose the starting model and the recipe; interrupted work resumes with those that it began with.
     start = settings.named_model or model_ref(shipped_model_for(proposal.model.task))
     settings = resumed_adaptation(replace(settings, model=start), out)
-    recorded = _interrupted_state(out)
+    data_digest = digest(roles, [(realpath(data.typed_path), data.shape, data.size) for data in datasets])
+    interrupted = _interrupted_state(out)
+    finished = _finished_state(out, settings, data_digest)
+    recorded = finished if interrupted is None else interrupted
     model = proposed_model(proposal, settings, minutes, seed, predates_recorded_settings(recorded))
-    if not predates_recorded_settings(recorded):
-        model = _with_recorded_recipe(model, settings, out)
+    if recorded and not predates_recorded_settings(recorded):
+        model = _with_recorded_recipe(model, recorded, settings, out)
     state: dict[str, Any] = {
         "settings": ResolvedSettings.of(settings, settings).as_json(),
         "recipe": model.model_dump(mode="json"),
+        "data": data_digest,
+        "finish": finishing_command,
     }
 
     # Check the inputs and the output, and decide how many pairs to take.
@@ -160,7 +173,7 @@ def adapt(
         state["pairs"] = usable_pair_count(minutes, prod(datasets[0].shape[1:]), settings)
 
     # Train in the work folder. Messages name the user's files instead of the temporary stores.
-    with _adaptation_folder(out, state) as work:
+    with _adaptation_folder(out, state, continues=finished is not None) as work:
         job = TrainingJob(
             work / "patches.zarr", model, ascii_name(out.name, "adapted"), work / "model", settings.device
         )
@@ -169,7 +182,8 @@ def adapt(
             for number, data in enumerate(proposal.sources)
             for store in _store_paths(job, number)
         }
-        with with_user_paths(names):
+        advice = advice_to_finish_adaptation(finishing_command)
+        with with_user_paths(names), rewrite_messages(lambda text: text.replace(FINISHING_ADVICE, advice)):
             if pairs:
                 registered = _register_pairs(datasets[0], pairs, state["pairs"], job, settings)
                 _train(job, [registered])
@@ -367,36 +381,47 @@ def _train(job: TrainingJob, stores: Sequence[Path], tissue_mask: str | None = N
 
 
 @contextmanager
-def _adaptation_folder(out: Path, state: dict[str, Any]) -> Iterator[Path]:
-    """Yield the work folder, with its `state` recorded, and afterwards move its model into place."""
+def _adaptation_folder(out: Path, state: dict[str, Any], continues: bool) -> Iterator[Path]:
+    """Yield the work folder, with its `state` recorded, and afterwards move its model into place.
+
+    If it `continues` the training of the model `out`, it begins with the saved state of that model.
+    """
     with resumable_work_folder(out, "adapting") as work:
-        write_json(work / STATE_FILE, with_format_version("adaptation", state))
+        best, run = work / "model" / "best", work / "model" / "run"
+        write_json(work / ADAPTATION_FILE, with_format_version("adaptation", state))
+        if continues and not (run / "state.pt").exists():
+            copy_states(out / STATE_FOLDER, run)
         yield work
-        best = work / "model" / "best"
+        copy_states(run, best / STATE_FOLDER)
+        # The command names the user's folders, and the model may be passed on.
+        kept_state = with_format_version("adaptation", state | {"finish": None})
+        write_json(best / STATE_FOLDER / ADAPTATION_FILE, kept_state)
         _require_free(out, inputs=[])  # the user may have added to it meanwhile
-        if (out / DESCRIPTION_FILE).exists() and _data_identity(out) != _data_identity(best):
-            set_aside(out)
+        if (out / DESCRIPTION_FILE).exists() and not _is_continuation(best, out):
+            set_aside(out, why="comes from another training")
         if out.exists():
             remove(work / "earlier")  # left by a run that was killed after the next line
             move(out, work / "earlier", output=out)
         move(best, out)
 
 
-def _data_identity(model: Path) -> list[str]:
-    """Return the task of a model and the hashes of its datasets, or nothing if they are unknown."""
-    with suppress(StoreError, LookupError):
-        patches = read_provenance(model).inputs[0]
-        return [str(patches.settings["task"]), *(dataset.hash for dataset in patches.inputs)]
-    return []
+def _is_continuation(new: Path, earlier: Path) -> bool:
+    """Return whether a model comes from the same training as an earlier one, and has at least its steps."""
+    with suppress(StoreError):
+        new_identity, identity = (training_identity(read_provenance(model)) for model in (new, earlier))
+        new_steps, steps = (json_or_empty(model / "metrics.json").get("steps", 0) for model in (new, earlier))
+        return new_identity == identity and bool(new_steps >= steps)
+    return False
 
 
-def _with_recorded_recipe(proposed: Model, settings: Enhancement, out: Path) -> Model:
-    """Return the proposed model, with the recorded recipe if the same work was interrupted before.
+def _with_recorded_recipe(
+    proposed: Model, recorded: dict[str, Any], settings: Enhancement, out: Path
+) -> Model:
+    """Return the proposed model, with the recorded recipe if the same work has begun before.
 
     The time limit, the seed and the starting model are always taken from the proposal.
     """
-    recorded = _interrupted_state(out)
-    if not recorded or _recorded_settings(recorded, out) != ResolvedSettings.of(settings, settings):
+    if _recorded_settings(recorded, out) != ResolvedSettings.of(settings, settings):
         return proposed
     work = work_folder(out, "adapting")
     recorded_recipe = recorded.get("recipe") or read_original_recipe(work / "model" / "run" / SETTINGS_FILE)
@@ -406,20 +431,37 @@ def _with_recorded_recipe(proposed: Model, settings: Enhancement, out: Path) -> 
     if recipe["training"].get("minutes") != proposed.training.minutes:
         recipe["training"]["steps"] = proposed.training.steps
     recipe["training"] |= proposed.training.model_dump(include={"minutes", "seed", "init_from"})
-    return parse(Model, proposed.model_dump(mode="json") | recipe, str(work / STATE_FILE))
+    model = parse(Model, proposed.model_dump(mode="json") | recipe, str(work / ADAPTATION_FILE))
+    if proposed.patches.limit > 2 * model.patches.limit:
+        logger.warning(
+            "%s: its training continues with the patches that were cut for less time; to use more of the "
+            "data, begin anew with another `--out`",
+            out,
+        )
+    return model
 
 
 def _recorded_settings(recorded: dict[str, Any], out: Path) -> ResolvedSettings:
-    state = work_folder(out, "adapting") / STATE_FILE
+    state = work_folder(out, "adapting") / ADAPTATION_FILE
     return parse_record(ResolvedSettings, recorded["settings"], state, StoreError)
 
 
 def _interrupted_state(out: Path) -> dict[str, Any] | None:
     """Return the state that an interrupted adaptation has saved, or None if none was interrupted."""
-    state = work_folder(out, "adapting") / STATE_FILE
+    state = work_folder(out, "adapting") / ADAPTATION_FILE
     if state.is_file():
         return migrate("adaptation", json.loads(state.read_text(encoding="utf-8")), state)
     return {} if state.with_name("model").is_dir() else None  # the first version recorded nothing
+
+
+def _finished_state(out: Path, settings: Enhancement, data_digest: str) -> dict[str, Any] | None:
+    """Return the state of a finished adaptation if this call continues it; `--overwrite` begins anew."""
+    file = out / STATE_FOLDER / ADAPTATION_FILE
+    recorded = json_or_empty(file)
+    if may_overwrite() or recorded.get("data") != data_digest:
+        return None
+    recorded = migrate("adaptation", recorded, file)
+    return recorded if _recorded_settings(recorded, out) == ResolvedSettings.of(settings, settings) else None
 
 
 def resumed_adaptation(settings: Enhancement, out: Path) -> Enhancement:
@@ -440,8 +482,11 @@ def _require_free(out: Path, inputs: list[Path]) -> None:
     if out.exists() and not out.is_dir():
         raise OutputError(f"{out}: a file is in the way; move it, or choose another output")
     replaceable = may_overwrite() or is_own_output(out / DESCRIPTION_FILE)
+    model_files = [*MODEL_FILES, CARD_FILE]
+    if (out / STATE_FOLDER / ADAPTATION_FILE).is_file():
+        model_files.append(STATE_FOLDER)
     for file in sorted(out.iterdir()) if out.exists() else []:
-        if not (replaceable and file.name in (*MODEL_FILES, CARD_FILE)):
+        if not (replaceable and file.name in model_files):
             raise OutputError(
                 f"{file}: this file is not part of a model written by emdiffuse; move it, or choose another "
                 "output"

@@ -96,4 +96,5 @@ def link_files(source: Path, target: Path, names: Sequence[str] = MODEL_FILES) -
         (target / name).unlink(missing_ok=True)
     for name in names:
         if (source / name).exists():
+            (target / name).parent.mkdir(exist_ok=True)
             link_file(source / name, target / name)

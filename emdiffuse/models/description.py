@@ -38,6 +38,7 @@ from emdiffuse.config.settings import Record, added_field, parse_record
 from emdiffuse.config.shipped import SHIPPED_TASKS, model_file, shipped_file, shipped_model_for
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.models.specs import LinearSpec, NativeSpec, NetworkSpec, PluginSpec, has_direct_mean
+from emdiffuse.models.unfinished import unfinished_training_message
 from emdiffuse.runtime.errors import ConfigError, ModelError
 from emdiffuse.runtime.files.disks import read_regular_file
 from emdiffuse.runtime.paths import PathLike
@@ -510,6 +511,8 @@ def read_description(directory: PathLike) -> ModelDescription:
     try:
         text = read_regular_file(path)
     except OSError as error:
+        if isinstance(error, FileNotFoundError) and (message := unfinished_training_message(Path(directory))):
+            raise ModelError(message, path) from None
         if not Path(directory).exists():
             raise ModelError(
                 f"there is no model '{directory}'{_suggest_model(str(directory))}", path

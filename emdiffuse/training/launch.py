@@ -29,6 +29,7 @@ from typing import TYPE_CHECKING, Any, NoReturn
 
 from emdiffuse.config import Model
 from emdiffuse.models.backups import keep_previous_model, restore_backup
+from emdiffuse.models.unfinished import RESUMING_ADVICE
 from emdiffuse.runtime.allocator import keep_freed_memory
 from emdiffuse.runtime.errors import EmdiffuseError, LaunchError
 from emdiffuse.runtime.files.atomic import atomic_file
@@ -38,10 +39,10 @@ from emdiffuse.runtime.progress import logger, setup_logging
 from emdiffuse.runtime.slurm.jobs import is_preempted
 from emdiffuse.runtime.status import SNAPSHOT_VARIABLE
 from emdiffuse.stores.facts import PatchMetadata, parse_metadata, require_provenance
-from emdiffuse.stores.provenance import read_provenance
+from emdiffuse.stores.provenance import Provenance, read_provenance
 from emdiffuse.stores.volume import read_store_metadata
 from emdiffuse.training.checkpoints import saved_steps
-from emdiffuse.training.provenance import pin_starting_model, round_provenances
+from emdiffuse.training.provenance import expected_provenance, has_unfinished_state, pin_starting_model
 
 if TYPE_CHECKING:  # submitit is only installed for clusters
     import submitit
@@ -78,22 +79,32 @@ class TrainingJob:
 
     @property
     def identity(self) -> str:
-        """Hash of settings and data that a running job must match to be followed."""
+        """Hash of the settings, limits and data that a running job must match to be followed."""
+        return self._provenance.hash
+
+    @property
+    def _provenance(self) -> Provenance:
         facts = parse_metadata(PatchMetadata, read_store_metadata(self.store), self.store)
         patches = require_provenance(facts, self.store)
         model = pin_starting_model(self.model, self.name, patches, self.experiment)
-        return round_provenances(model, self.name, patches, self.experiment)[-1].hash
+        return expected_provenance(model, self.name, patches, self.experiment)
+
+    def _is_current(self, model: Path) -> bool:
+        """Return whether a finished model has these settings, and its training has not continued since."""
+        provenance = self._provenance
+        is_continued = has_unfinished_state(self.experiment, provenance)
+        return read_provenance(model).hash == provenance.hash and not is_continued
 
     def is_finished(self) -> bool:
         """Return whether ``best`` holds the complete model of this run, and not a previous one."""
         best = self.experiment / "best"
         complete = all((best / name).exists() for name in ("metrics.json", "model.json"))
-        return complete and read_provenance(best).hash == self.identity
+        return complete and self._is_current(best)
 
     def restore_from_copy(self) -> bool:
         """Restore the finished model from its backup if Snakemake removed it; return True on success."""
         best = self.experiment / "best"
-        if not restore_backup(best, lambda backup: read_provenance(backup).hash == self.identity):
+        if not restore_backup(best, self._is_current):
             if keep_previous_model(best, self.run / "previous"):
                 logger.info("%s: the previous model stays usable in %s", self.name, self.run / "previous")
             return False
@@ -149,7 +160,7 @@ class TrainingJob:
         if self.requeues is not None and restarts >= self.requeues:
             return (
                 f"the training was requeued {restarts} times, which is the limit that `requeues` sets; the "
-                "state is saved; start again to resume"
+                f"state is saved; {RESUMING_ADVICE}"
             )
         return ""
 
@@ -255,7 +266,7 @@ def _root_cause(failure: Exception | None, codes: dict[int, int], received: int,
         rank = killed[0]
     code = codes[rank]
     if code == 128 + received:  # the exit code of a process that stopped in response to this signal
-        return Interrupted(received, f"{run}: the state is saved; start again to resume")
+        return Interrupted(received, f"{run}: the state is saved; {RESUMING_ADVICE}")
     cause = signal.Signals(-code).name if code < 0 else f"exit code {code}"
     return LaunchError(
         f"{run}: process {rank + 1} of {len(codes)} ended with {cause}; start again to resume from the "

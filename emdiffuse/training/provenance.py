@@ -1,8 +1,9 @@
 """Provenance of a training run, used to resume it and to follow its job.
 
-* A `Provenance` holds the settings and the inputs of a result. Its hash, the *identity*, decides whether a
-  saved state belongs to the requested run.
-* A run has one *round* for `steps`, and one more for each entry of `extra_steps`. Each has its own identity.
+* A `Provenance` holds the settings and the inputs of a result. That of a model includes its *limits*: the
+  settings that say when its training ends.
+* The *identity* of a training is the hash of all else. It decides whether a saved state belongs to the
+  requested training, so the limits may change at any time.
 * An *experiment* is the folder of a run, with the finished model in ``best`` and the saved state in ``run``.
 * `model` is the user's settings. The *starting model* is the one that is fine-tuned (`init_from`).
 """
@@ -12,11 +13,11 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from functools import partial
+from math import inf
 from pathlib import Path
 from typing import Any
 
 from emdiffuse.compat.model_versions import version_used, warn_if_outdated
-from emdiffuse.compat.training_states import original_round_provenance
 from emdiffuse.compat.unrecorded import find_starting_version
 from emdiffuse.config import Model, Network, Training
 from emdiffuse.config.registry import LOSSES, NETWORKS
@@ -26,11 +27,21 @@ from emdiffuse.models.description import model_provenance
 from emdiffuse.patches.provenance import matches_settings
 from emdiffuse.runtime.errors import ModelError, StoreError
 from emdiffuse.runtime.files.atomic import write_json
-from emdiffuse.stores.provenance import Provenance, raw_file_provenance, read_provenance, stage_provenance
+from emdiffuse.stores.provenance import (
+    Provenance,
+    digest,
+    raw_file_provenance,
+    read_provenance,
+    stage_provenance,
+)
 from emdiffuse.training import checkpoints
 
 SETTINGS_FILE = "settings.json"
-"""The file next to the saved state that records the provenance of its first round."""
+"""The file next to the saved state that records its provenance."""
+UNFINISHED_MARKER = "unfinished"
+"""The file next to the saved state that exists until a model is made from that state."""
+LIMIT_KEYS = ("steps", "minutes", "patience")
+"""The limits in the section `training`. The last one, `extra_steps`, is recorded outside of it."""
 NEWER_START_ADVICE = "set `init_from: {}`"
 UNHASHED_KEYS = {"training": ("accumulate", "feed", "precision"), "network": ("checkpointing",)}
 """Keys that affect only rounding, memory or speed, and may therefore change during a training run."""
@@ -74,40 +85,60 @@ def training_provenance(
     return stage_provenance("train", name, settings, patches, *start, *code)
 
 
-def round_provenances(model: Model, name: str, patches: Provenance, experiment: Path) -> list[Provenance]:
-    """Return the provenance of the run in a folder after each of its rounds; see `training.rounds`."""
-    extra_steps = model.training.rounds[1:]
-    # The training settings of a run that ends after the first round, after the second, and so on.
-    sections = [model.training.but(extra_steps=extra_steps[:n]) for n in range(len(extra_steps) + 1)]
+def training_identity(provenance: Provenance) -> str:
+    """Return the hash of a training without its limits, and without the keys of `UNHASHED_KEYS`."""
+    settings: dict[str, Any] = {**provenance.settings, "extra_steps": None}
+    for section, keys in UNHASHED_KEYS.items():
+        settings[section] = settings.get(section, {}) | dict.fromkeys((*keys, *LIMIT_KEYS))
+    return digest(provenance.stage, settings, [source.hash for source in provenance.inputs])
 
-    def provenances(rounding: Mapping[str, Any] | None = None) -> list[Provenance]:
-        models = (model.but(training=training) for training in sections)
-        return [training_provenance(shorter, name, patches, rounding) for shorter in models]
 
-    # A run that the folder already records keeps its hashes.
-    as_recorded = original_round_provenance(provenances, _recorded_provenances(experiment))
-    if as_recorded is not None:
-        return as_recorded
+def expected_provenance(model: Model, name: str, patches: Provenance, experiment: Path) -> Provenance:
+    """Return the provenance of the model that these settings give in a folder.
+
+    A finished model keeps its provenance unless a limit is raised, because nothing more would be trained.
+    """
+    current = training_provenance(model, name, patches)
+    identity = training_identity(current)
+    for finished in _readable_provenances(*_finished_folders(experiment)):
+        is_same = training_identity(finished) == identity and not has_unfinished_state(experiment, current)
+        if is_same and not _raises_a_limit(current, finished):
+            return finished.but(name=name)
+    for recorded in recorded_provenances(experiment):
+        if training_identity(recorded) == identity:
+            return training_provenance(model, name, patches, recorded.settings)
 
     # The first versions of emdiffuse recorded no settings, only a saved state. Its hash includes the actual
     # values of `UNHASHED_KEYS`.
-    current = provenances()
-    earlier = provenances(model.model_dump(mode="json"))
+    earlier = training_provenance(model, name, patches, model.model_dump(mode="json"))
     run = experiment / "run"
     if earlier == current or (run / SETTINGS_FILE).exists():
         return current
-    if checkpoints.saved_identity_in(run) in _hashes(earlier):
-        return earlier
-    return current
+    return earlier if checkpoints.saved_identity_in(run) == earlier.hash else current
 
 
-def _hashes(provenances: list[Provenance]) -> list[str]:
-    return [provenance.hash for provenance in provenances]
+def _raises_a_limit(requested: Provenance, finished: Provenance) -> bool:
+    new, old = _limits(requested), _limits(finished)
+    return len(new) > len(old) or any(value > before for value, before in zip(new, old, strict=False))
 
 
-def record_settings(run: Path, first_round: Provenance) -> None:
+def _limits(provenance: Provenance) -> list[float]:
+    settings: dict[str, Any] = provenance.settings
+    return [*(settings["training"][key] or inf for key in LIMIT_KEYS), *settings.get("extra_steps", ())]
+
+
+def has_unfinished_state(experiment: Path, provenance: Provenance) -> bool:
+    """Return whether a training has run in a folder since its last model was made, with any limits."""
+    run = experiment / "run"
+    begun = _readable_provenances(run / SETTINGS_FILE)
+    return (run / UNFINISHED_MARKER).exists() and training_identity(provenance) in map(
+        training_identity, begun
+    )
+
+
+def record_settings(run: Path, provenance: Provenance) -> None:
     """Record the settings, the data and the starting model of the run whose state is in `run`."""
-    write_json(run / SETTINGS_FILE, {"made": first_round.as_json()})
+    write_json(run / SETTINGS_FILE, {"made": provenance.as_json()})
 
 
 def recorded_starting_version(model: Model, name: str, patches: Provenance, experiment: Path) -> str | None:
@@ -118,11 +149,12 @@ def recorded_starting_version(model: Model, name: str, patches: Provenance, expe
         return None
 
     def identities(version: str) -> list[str]:
-        return _hashes(round_provenances(with_starting_model(model, version), name, patches, experiment))
+        provenance = expected_provenance(with_starting_model(model, version), name, patches, experiment)
+        return [training_identity(provenance), provenance.hash]  # the first versions saved the latter
 
-    for recorded in _recorded_provenances(experiment):
+    for recorded in recorded_provenances(experiment):
         version = version_used(initial, partial(_is_input, recorded))
-        if version and recorded.hash in identities(version):
+        if version and training_identity(recorded) in identities(version):
             return version
     if (run / SETTINGS_FILE).exists():
         return None
@@ -131,14 +163,14 @@ def recorded_starting_version(model: Model, name: str, patches: Provenance, expe
 
 def has_begun(model: Model, name: str, experiment: Path) -> bool:
     """Return whether a folder holds a finished or stopped run with these settings, on whatever data."""
-    for recorded in _recorded_provenances(experiment):
+    for recorded in recorded_provenances(experiment):
         if recorded.stage != "train":
             continue
         patches = recorded.inputs[0]
         if not matches_settings(model, patches):
             continue
         with suppress(ModelError):  # the starting model is still to be made
-            if recorded.hash in _hashes(round_provenances(model, name, patches, experiment)):
+            if training_identity(recorded) == training_identity(training_provenance(model, name, patches)):
                 return True
     return False
 
@@ -161,9 +193,17 @@ def _is_input(training: Provenance, model: Path) -> bool:
     return model_provenance(model).hash in {source.hash for source in training.inputs}
 
 
-def _recorded_provenances(experiment: Path) -> Iterator[Provenance]:
+def recorded_provenances(experiment: Path) -> Iterator[Provenance]:
     """Yield the provenance of the finished and of the interrupted run in a folder."""
-    best, run = experiment / "best", experiment / "run"
-    for path in (best, backup_folder(best), run / SETTINGS_FILE, run / "previous"):
+    run = experiment / "run"
+    return _readable_provenances(*_finished_folders(experiment), run / SETTINGS_FILE, run / "previous")
+
+
+def _finished_folders(experiment: Path) -> tuple[Path, Path]:
+    return experiment / "best", backup_folder(experiment / "best")
+
+
+def _readable_provenances(*paths: Path) -> Iterator[Provenance]:
+    for path in paths:
         with suppress(StoreError):
             yield read_provenance(path)

@@ -114,7 +114,7 @@ def _write_model(run: TrainingRun, best: Path) -> None:
     model = run.model
     patches = run.patches
     state = run.state
-    name = run.rounds[-1].name
+    name = run.provenance.name
     weights = torch.load(run.folder / "best.pt", map_location="cpu", weights_only=True)
     state.average.load_state_dict(weights)
     if not all(bool(torch.isfinite(value).all()) for value in weights.values()):
@@ -168,7 +168,7 @@ def _write_model(run: TrainingRun, best: Path) -> None:
     if description.underperformance_warning:
         logger.warning("%s", description.underperformance_warning)
     if assessment.verdict == "more":
-        logger.info("%s: to continue this training in a project, add `training.extra_steps`", name)
+        logger.info("%s: to continue this training, raise the limit that ended it, and start again", name)
 
 
 class _ModelComparison:
@@ -357,7 +357,7 @@ def _describe_trained_model(run: TrainingRun) -> ModelDescription:
     model = run.model
     patches = run.patches
     state = run.state
-    provenance = run.rounds[-1]
+    provenance = run.provenance
     is_native = isinstance(state.process, NativeProcess)
     zoom = patches.facts.zoom
     init_from = model.training.init_from

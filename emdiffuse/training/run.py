@@ -1,7 +1,9 @@
 """The bookkeeping of a training run: checking its inputs, resuming, saving and stopping.
 
-* A run consists of *rounds*, each with its own schedule of the learning rate (`training.rounds`). The
-  *identity* of a round is the hash of its settings and data, which a saved state must match.
+* A run consists of *rounds*: one for `steps`, and one more for each entry of `extra_steps`. Each has its own
+  warm-up and decay of the learning rate, and its own `minutes` and `patience`.
+* These limits may change between two starts. The current round then continues at the learning rate that its
+  new length gives, or ends at once if it is past a limit.
 * Several processes may train together. `ranks` describes this one, and exchanges values with the others.
 """
 
@@ -24,9 +26,9 @@ from torch import Tensor
 from emdiffuse.config import Model, Training
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.batch import Batch
-from emdiffuse.models.backups import backup_folder
 from emdiffuse.models.devices import translate_device_errors
 from emdiffuse.models.saving import require_model_folder
+from emdiffuse.models.unfinished import RESUMING_ADVICE
 from emdiffuse.patches.cut import PatchStore
 from emdiffuse.runtime.errors import DataError, EmdiffuseError, StoreError
 from emdiffuse.runtime.extras import require
@@ -42,8 +44,8 @@ from emdiffuse.training.convergence import DurationEstimator
 from emdiffuse.training.curve import STATS_FILE
 from emdiffuse.training.feed import batches, crops_of_step
 from emdiffuse.training.parallel import ProcessRank, process_group
-from emdiffuse.training.provenance import pin_starting_model, record_settings, round_provenances
-from emdiffuse.training.rounds import keep_round, restore_latest_round, warn_of_raised_steps
+from emdiffuse.training.provenance import expected_provenance, pin_starting_model, training_identity
+from emdiffuse.training.resuming import prepare_run_folder
 from emdiffuse.training.starting_model import width_notices
 from emdiffuse.training.state import (
     TrainingState,
@@ -87,10 +89,12 @@ def open_run(
         checkpoints.training_lock(folder / "lock") if ranks.first else nullcontext(),
     ):
         ranks.require_divisible_batch(model.training.batch)
-        rounds = round_provenances(model, name, patches_provenance, experiment)
-        identities = [provenance.hash for provenance in rounds]
-        state = new_state(model, patches, ranks.device, saved_weight_names(folder, identities))
-        run = TrainingRun(state, model, patches, folder, rounds, ranks, stop)
+        provenance = expected_provenance(model, name, patches_provenance, experiment)
+        if ranks.first:
+            prepare_run_folder(folder, provenance)
+        ranks.wait()
+        state = new_state(model, patches, ranks.device, saved_weight_names(folder))
+        run = TrainingRun(state, model, patches, folder, provenance, ranks, stop)
         run.resume()
         with _open_tensorboard(folder, state) if ranks.first else nullcontext() as run.board:
             yield run
@@ -102,21 +106,19 @@ class TrainingRun:
 
     * model: the user's settings.
     * folder: holds the saved state.
-    * rounds: the provenance of the model after each round.
+    * provenance: that of the model.
     * stop: records a signal that asks the run to stop.
     * board: the TensorBoard writer, in the first process only.
-    * round: number of the current round.
     """
 
     state: TrainingState
     model: Model
     patches: PatchStore
     folder: Path
-    rounds: list[Provenance]
+    provenance: Provenance
     ranks: ProcessRank
     stop: StopRequest
     board: SummaryWriter | None = None
-    round: int = 0
     stop_reason: str = ""
     _signal: int = 0
     _start_time: float = 0.0
@@ -127,14 +129,7 @@ class TrainingRun:
         """Load the latest saved state of the same settings and data, if there is one."""
         state = self.state
         ranks = self.ranks
-        identities = [provenance.hash for provenance in self.rounds]
-        latest_round = restore_latest_round(self.folder, identities) if ranks.first else 0
-        self.round = int(self._from_first_process(latest_round))
-        load_saved_state(self.folder, identities[self.round], state)
-        if ranks.first:
-            record_settings(self.folder, self.rounds[0])
-        if ranks.first and state.step == 0:
-            warn_of_raised_steps(self.model, backup_folder(self.folder.parent / "best"))
+        load_saved_state(self.folder, self.identity, state, self._training.rounds)
         if len({step for (step,) in ranks.gather(state.step)}) > 1:
             raise StoreError(
                 f"{self.folder}: the processes found different states; all nodes must share this folder"
@@ -142,7 +137,7 @@ class TrainingRun:
         ranks.broadcast_weights(state.network)
         logger.info(
             "training %s on %s, process %d of %d: %d weights, %d training blocks, %d validation patches",
-            self.rounds[0].name, ranks.device, ranks.rank + 1, ranks.size,
+            self.provenance.name, ranks.device, ranks.rank + 1, ranks.size,
             sum(p.numel() for p in state.network.parameters()),
             len(self.patches.blocks.origins), len(self.patches.validation),
         )  # fmt: skip
@@ -154,19 +149,14 @@ class TrainingRun:
         if state.start and state.start.description.zoom == self.patches.facts.zoom and state.step == 0:
             state.history.clear()
             self.validate()
-        for number in range(self.round, len(self.rounds)):
-            self.round = number
-            if number == len(state.round_starts):  # this round has not begun yet
-                logger.info("continuing from step %d for %d more steps", state.step, self._round_length)
-                state.round_starts.append((state.step, state.seconds))
-                state.stale = 0
-            yield from self._steps_of_round()
-            is_validated = bool(state.history) and state.history[-1]["step"] == state.step
-            if not self._from_first_process(is_validated):
-                self.validate()
-            self._save()
-            if self.ranks.first:
-                keep_round(self.folder, number)
+        yield from self._validated_round()
+        rounds = self._training.rounds
+        for number in range(len(state.round_starts), len(rounds)):
+            logger.info("continuing from step %d for %d more steps", state.step, rounds[number])
+            state.round_starts.append((state.step, state.seconds))
+            state.unused_steps = sum(rounds[:number]) - state.step
+            state.stale = 0
+            yield from self._validated_round()
 
     def mean_over_processes(self, local_loss: Tensor) -> float:
         """Return the loss of the whole batch, which must be finite; signals and the time are shared too."""
@@ -201,15 +191,22 @@ class TrainingRun:
         """Save the state from time to time, and after a signal, which then raises `Interrupted`."""
         is_interrupted = self._signal and self.state.step < self._last_step
         is_due = time.monotonic() - self._last_save_time > 60 * self.model.training.checkpoint_minutes
-        if is_interrupted or is_due:
+        # A run that is killed and then shortened must know the step of its best weights.
+        has_new_best = self.state.step % self.model.training.validate_every == 0 and not self.state.stale
+        if is_interrupted or is_due or has_new_best:
             self._save()
         if is_interrupted:
             self.ranks.wait()  # until it is saved
             raise Interrupted(
                 self._signal,
                 f"{self.folder}: received {signal.Signals(self._signal).name}; the state after step "
-                f"{self.state.step} is saved; start again to resume",
+                f"{self.state.step} is saved; {RESUMING_ADVICE}",
             )
+
+    @property
+    def identity(self) -> str:
+        """What the saved state must match."""
+        return training_identity(self.provenance)
 
     @property
     def status(self) -> Path:
@@ -222,24 +219,30 @@ class TrainingRun:
         return self.model.training.part(1 - self.model.training.uncertainty_share)
 
     @property
-    def _round_length(self) -> int:
-        return self._training.rounds[self.round]
-
-    @property
     def _last_step(self) -> int:
-        return self.state.round_starts[-1][0] + self._round_length
+        """The step at which the current round ends, unless another limit ends it earlier."""
+        return sum(self._training.rounds[: len(self.state.round_starts)]) - self.state.unused_steps
 
     def _from_first_process(self, value: float) -> float:
         """Return the value that the first process passes; every process must call this."""
         (first_value,) = self.ranks.gather(value)[0]
         return first_value
 
+    def _validated_round(self) -> Iterator[tuple[tuple[Batch, Tensor], float]]:
+        """Yield the steps of the current round, and validate and save its final state."""
+        state = self.state
+        yield from self._steps_of_round()
+        is_validated = bool(state.history) and state.history[-1]["step"] == state.step
+        if not self._from_first_process(is_validated):
+            self.validate()
+        self._save()
+
     def _steps_of_round(self) -> Iterator[tuple[tuple[Batch, Tensor], float]]:
         """Yield the steps of the current round until they are used up, or another limit is reached."""
         state = self.state
         ranks = self.ranks
         training = self._training
-        limit = self._last_step
+        limit = max(self._last_step, state.step)
         first_step, first_second = state.round_starts[-1]
         allowed_seconds = 60 * (training.minutes or math.inf)
         examples = batches(self.patches, self.model, ranks.part(training.batch), state.step, ranks.device)
@@ -254,7 +257,7 @@ class TrainingRun:
         timing = DurationEstimator(training, limit, seconds)
         self.stop_reason = f"all {limit} steps were completed"
         for step in bar if ranks.first else steps:
-            fraction_of_steps = (step - first_step) / self._round_length
+            fraction_of_steps = (step - first_step) / (limit - first_step)
             fraction_of_time = (state.seconds - first_second) / allowed_seconds
             fraction = max(fraction_of_steps, fraction_of_time)
             if reason := _stop_reason(state, training, fraction):
@@ -266,7 +269,7 @@ class TrainingRun:
 
     def _save(self) -> None:
         if self.ranks.first:
-            save_state(self.folder, self.rounds[self.round].hash, self.state)
+            save_state(self.folder, self.identity, self.state)
         self._last_save_time = time.monotonic()
 
     def _fail(self, loss: float) -> None:

@@ -3,7 +3,7 @@
 Conventions
 -----------
 * `run/state.pt` contains weights, their moving average, the optimizer and the step. A state of other settings
-  or data is not resumed from.
+  or data is not resumed from; see `training.resuming`.
 * `run/best.pt` is the moving average of the weights at the validation with the highest PSNR.
 * `model` is the user's settings, and a *spec* describes the architecture of a network. `start` is the model
   that is fine-tuned, and `initial` is its spec.
@@ -62,7 +62,17 @@ from emdiffuse.training.examples.gaps import MAX_GAP_NARROWING
 from emdiffuse.training.feed import read_batch
 from emdiffuse.training.optimizers import new_optimizer
 
-PROGRESS_FIELDS = ("step", "seconds", "best", "stale", "losses", "history", "round_starts", "revision")
+PROGRESS_FIELDS = (
+    "step",
+    "seconds",
+    "best",
+    "stale",
+    "losses",
+    "history",
+    "round_starts",
+    "unused_steps",
+    "revision",
+)
 RESIDUAL_SCALE_PATCHES = 256
 """Number of patches on which the scale of the residual is measured."""
 STATE_DICT_FIELDS = ("network", "average", "optimizer", "scaler")
@@ -82,7 +92,8 @@ class TrainingState:
     * stale: number of validations since that score.
     * losses: those of the steps since the last validation.
     * history: one entry per validation; see `training.convergence`.
-    * round_starts: the step and the seconds at which each round began; see `training.rounds`.
+    * round_starts: the step and the seconds at which each round began; see `training.run`.
+    * unused_steps: the steps that earlier rounds were allowed, but did not take.
     """
 
     process: Process
@@ -102,6 +113,7 @@ class TrainingState:
     losses: list[float] = field(default_factory=list)
     history: list[dict[str, float]] = field(default_factory=list)
     round_starts: list[tuple[int, float]] = field(default_factory=lambda: [(0, 0.0)])
+    unused_steps: int = 0
 
 
 def new_state(
@@ -394,14 +406,10 @@ def save_state(run: Path, identity: str, state: TrainingState) -> None:
     )
 
 
-def saved_weight_names(run: Path, identities: Sequence[str]) -> Collection[str]:
-    """Return the names of the weights of a saved run, if it has one of the `identities`."""
-    for folder in (run, run / "round-0"):
-        saved = checkpoints.peek(folder / "state.pt")
-        if saved.get("identity") in identities:
-            weights = saved.get("network")
-            return set(weights) if isinstance(weights, dict) else ()
-    return ()
+def saved_weight_names(run: Path) -> Collection[str]:
+    """Return the names of the weights of the state that is saved in a folder, if any."""
+    weights = checkpoints.peek(run / "state.pt").get("network")
+    return set(weights) if isinstance(weights, dict) else ()
 
 
 def _spec_of_saved_run(spec: NetworkSpec, model: Model, saved_weights: Collection[str]) -> NetworkSpec:
@@ -414,13 +422,13 @@ def _spec_of_saved_run(spec: NetworkSpec, model: Model, saved_weights: Collectio
     return spec
 
 
-def load_saved_state(run: Path, identity: str, state: TrainingState) -> None:
-    """Resume from the saved state of the same settings and data, if there is one."""
+def load_saved_state(run: Path, identity: str, state: TrainingState, round_steps: Sequence[int] = ()) -> None:
+    """Resume from the saved state with an identity, if there is one; `round_steps` are as configured."""
     path = run / "state.pt"
     saved = checkpoints.read(path, identity)
     if saved is None:
         return
-    saved = upgrade_training_state(migrate("training", saved, path))
+    saved = upgrade_training_state(migrate("training", saved, path), round_steps)
     remedy = "restore the file from a backup, or delete it to train from the beginning"
     if missing := [name for name in (*STATE_DICT_FIELDS, *PROGRESS_FIELDS) if name not in saved]:
         raise StoreError(f"{path}: this saved training lacks {', '.join(missing)}; {remedy}", path)

@@ -33,6 +33,7 @@ from emdiffuse.runtime.progress import logger
 from emdiffuse.training.feed import DIFFUSION_STREAM, DROPOUT_STREAM, stream_seed
 from emdiffuse.training.lateral import slice_axis
 from emdiffuse.training.optimizers import learning_rate, optimizer_step, update_average
+from emdiffuse.training.provenance import UNFINISHED_MARKER
 from emdiffuse.training.result import finish
 from emdiffuse.training.run import TrainingRun, open_run
 from emdiffuse.training.uncertainty import UncertaintyRound
@@ -49,7 +50,8 @@ def train(
     """Train a model from a patch store, or resume an interrupted training.
 
     In fine-tuning, the starting model is scored first, and its weights are kept if nothing better on the
-    held-out part is learned.
+    held-out part is learned. The settings `steps`, `minutes` and `patience` may change between two calls.
+    If one of them is already reached, the model is finished with the best weights so far.
 
     Parameters
     ----------
@@ -86,6 +88,8 @@ def train(
             last_round.finish(best)
         else:
             finish(run, best)
+        if run.ranks.first:
+            (run.folder / UNFINISHED_MARKER).unlink(missing_ok=True)
 
 
 def _run_steps(run: TrainingRun) -> None:

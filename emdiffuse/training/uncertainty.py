@@ -20,20 +20,21 @@ from collections.abc import Iterator
 from copy import deepcopy
 from dataclasses import dataclass
 from functools import partial
+from math import inf
 from pathlib import Path
 
 import numpy as np
 import torch
 from torch import Tensor
 
-from emdiffuse.config import Sampler
+from emdiffuse.config import Sampler, Training
 from emdiffuse.core.batch import Batch
 from emdiffuse.core.flow import NativeProcess
 from emdiffuse.core.networks.uncertainty import UncertaintyNetwork
 from emdiffuse.core.uncertainty import UncertaintyProcess
 from emdiffuse.models.backups import back_up_model
 from emdiffuse.models.card import write_card
-from emdiffuse.models.description import model_provenance, training_sources
+from emdiffuse.models.description import training_sources, weights_hash
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.networks.precision import autocast_for
 from emdiffuse.models.networks.weights import save_model
@@ -54,6 +55,8 @@ NEGLIGIBLE_MEAN_FRACTION = 1e-9
 """A `mean_share` that rounds to no example of any batch; the key does not allow 0."""
 ROUND_SETTINGS = {"optimizer": "muon", "learning_rate": 3e-3, "warmup": 10, "weight_decay": 0.01, "ema": 0.98}
 """The settings of the round that do not depend on those of the mean."""
+SHORTENED_MINUTES = 2
+"""Longest time of the round after the limits were lowered; the recipes for a GPU give it as much."""
 COVERAGE = 0.9
 """Fraction of the errors that the calibrated interval must contain."""
 HALF_WIDTH_SIGMAS = 1.645
@@ -70,6 +73,8 @@ class UncertaintyRound(TrainingRun):
     (`patches`), the `folder` of its saved state, and its place among the processes (`ranks`).
     """
 
+    mean_hash: str = ""
+
     @classmethod
     def after(cls, run: TrainingRun) -> UncertaintyRound:
         """Write the mean model of a run whose steps are done, and begin or resume the round that follows."""
@@ -81,7 +86,7 @@ class UncertaintyRound(TrainingRun):
 
         # Derive the settings of this round.
         configured = run.model.training
-        training = configured.part(configured.uncertainty_share).but(**ROUND_SETTINGS)
+        training = _with_limits_of_round(configured, run.state).but(**ROUND_SETTINGS)
         training = training.but(
             extra_steps=(), patience=None, mean_share=NEGLIGIBLE_MEAN_FRACTION, seed=configured.seed + 1
         )
@@ -100,14 +105,21 @@ class UncertaintyRound(TrainingRun):
             *autocast_for(device, training.precision, training=True),
         )
         folder = run.folder / "uncertainty"
-        provenance = model_provenance(mean.directory)
         folder.mkdir(exist_ok=True)
-        load_saved_state(folder, provenance.hash, state)
+        mean_hash = weights_hash(mean_folder)
+        load_saved_state(folder, mean_hash, state)
         run.ranks.broadcast_weights(network)
-        logger.info("%s: learning the errors of the mean, for the uncertainty", provenance.name)
+        logger.info("%s: learning the errors of the mean, for the uncertainty", run.provenance.name)
         # In a reverse process, the variance refers to the first step, so draw only that step's examples.
         model = run.model.but(training=training, network=run.model.network.but(reverse_process=False))
-        return cls(state, model, run.patches, folder, [provenance], run.ranks, run.stop)
+        return cls(
+            state, model, run.patches, folder, run.provenance, run.ranks, run.stop, mean_hash=mean_hash
+        )
+
+    @property
+    def identity(self) -> str:
+        """What the saved state must match: the weights whose errors it learns."""
+        return self.mean_hash
 
     @property
     def status(self) -> Path:
@@ -160,3 +172,17 @@ class UncertaintyRound(TrainingRun):
         message = "%s: the uncertainty was trained for %s, and scaled by %.2f to fit the held-out data"
         logger.info(message, model.description.name, plural(self.state.step, "step"), scaling)
         return scaling
+
+
+def _with_limits_of_round(configured: Training, state: TrainingState) -> Training:
+    """Return the settings with the round's share of the limits.
+
+    If the mean alone has used up the limits, they were lowered to end the training. The round then gets its
+    share of the steps that were taken, for a short time.
+    """
+    share = configured.uncertainty_share
+    round_ends = [*state.round_starts[1:], (state.step, state.seconds)]
+    steps, seconds = round_ends[0]
+    if steps >= configured.steps or seconds >= 60 * (configured.minutes or inf):
+        return configured.part(share).but(steps=max(round(share * steps), 1), minutes=SHORTENED_MINUTES)
+    return configured.part(share)

@@ -101,8 +101,8 @@ def test_finished_model_is_not_trained_again(store, tmp_path, caplog):
 @pytest.mark.usefixtures("two_versions")
 @pytest.mark.parametrize("remaining", ["settings.json", "state.pt"])  # earlier versions wrote only the second
 def test_interrupted_training_keeps_its_starting_model(store, tmp_path, remaining):
-    def job(start, steps=2):
-        settings = model_settings(steps=steps, validate_every=2, init_from=start)
+    def job(start, steps=2, seed=0):
+        settings = model_settings(steps=steps, seed=seed, validate_every=2, init_from=start)
         return TrainingJob(store, settings, "mine", tmp_path / "mine", "cpu")
 
     train_locally(job("vemdiffuse@1"))
@@ -110,7 +110,8 @@ def test_interrupted_training_keeps_its_starting_model(store, tmp_path, remainin
         if file.is_file() and file.name != remaining:
             file.unlink()
     assert job("vemdiffuse").identity == job("vemdiffuse@1").identity
-    assert job("vemdiffuse", steps=4).identity == job("vemdiffuse@2", steps=4).identity, "this is new work"
+    assert job("vemdiffuse", steps=4).identity == job("vemdiffuse@1", steps=4).identity, "it is continued"
+    assert job("vemdiffuse", seed=1).identity == job("vemdiffuse@2", seed=1).identity, "this is new work"
 
 
 @pytest.mark.usefixtures("two_versions")

@@ -68,8 +68,9 @@ from emdiffuse.stores.tissue import masked_provenance
 from emdiffuse.stores.volume import open_volume
 from emdiffuse.training.provenance import (
     NEWER_START_ADVICE,
+    expected_provenance,
+    has_unfinished_state,
     recorded_starting_version,
-    round_provenances,
     with_starting_model,
 )
 
@@ -266,8 +267,9 @@ class StalenessChecker:
         if version := recorded_starting_version(settings, model, patches, folder.parent):
             settings = with_starting_model(settings, version)
             self._offer_upgrade(model, version, NEWER_START_ADVICE)
-        last_round = round_provenances(settings, model, patches, folder.parent)[-1]
-        return describe_difference(recorded, last_round)
+        expected = expected_provenance(settings, model, patches, folder.parent)
+        unfinished = "its training is unfinished" if has_unfinished_state(folder.parent, expected) else None
+        return describe_difference(recorded, expected) or unfinished
 
     def import_weights(self, model: str) -> str | None:
         """Judge an imported model."""

@@ -18,6 +18,7 @@ from learning import model_settings, train_briefly, weights
 from typer.testing import CliRunner
 
 from emdiffuse.cli import app
+from emdiffuse.cli.restore import _finishing_command
 from emdiffuse.config import Model
 from emdiffuse.config.shipped import model_folder, newest_version
 from emdiffuse.enhance.adapt import adapt
@@ -87,8 +88,12 @@ def test_interrupted_adaptation_resumes(thin, small_model, tmp_path, monkeypatch
 
     monkeypatch.setattr(training, "update_average", interrupted)
     train_briefly(monkeypatch, steps=6)
-    with pytest.raises(Interrupted, match="step 4"):
-        adapt(thin, tmp_path / "mine", settings)
+    monkeypatch.setattr("sys.argv", ["emdiffuse", "adapt", "my data", "--minutes", "3", "--minutes=4"])
+    advice = "run `emdiffuse adapt 'my data' --minutes 0.01`"
+    with pytest.raises(Interrupted, match=f"step 4.*{advice}"):
+        adapt(thin, tmp_path / "mine", settings, finishing_command=_finishing_command())
+    with pytest.raises(EmdiffuseError, match=f"its training is unfinished.*{advice}"):
+        read_description(tmp_path / "mine")
     assert not (tmp_path / "mine").exists() and (tmp_path / ".mine.adapting").is_dir()
     monkeypatch.setattr(training, "update_average", update)
     monkeypatch.setattr("emdiffuse.runtime.progress.logger.propagate", True)
@@ -96,6 +101,12 @@ def test_interrupted_adaptation_resumes(thin, small_model, tmp_path, monkeypatch
     adapt(thin, tmp_path / "mine", settings)
     assert "resumes from step 4" in caplog.text and "nothing to do" in caplog.text
     assert read_description(tmp_path / "mine").task == "vemdiffuse-a"
+
+    train_briefly(monkeypatch, steps=8)
+    adapt(thin, tmp_path / "mine", settings, minutes=20)
+    assert "resumes from step 5" in caplog.text and not list(tmp_path.glob("*earlier*"))
+    adapt(thin, tmp_path / "mine", settings, minutes=20, seed=1)
+    assert json.loads((tmp_path / "mine-earlier-1/metrics.json").read_text())["steps"] == 7
 
 
 PLACES = ["acquire", "cut_patches", "train_locally", "step 3", "earlier", "mine", "removal"]
@@ -124,7 +135,7 @@ def test_killed_adaptation_leaves_no_broken_model_and_resumes(
         assert not new or RestorationModel.load(out)
     adapt(thin, out, Enhancement(small_model, voxel_size=(60, 10, 10), device="cpu"))
     assert read_description(out).task == "vemdiffuse-a" and RestorationModel.load(out)
-    files = {"model.safetensors", "model.json", "metrics.json", "batch.png", "README.md"}
+    files = {"model.safetensors", "model.json", "metrics.json", "batch.png", "README.md", "run"}
     assert {path.name for path in out.iterdir()} == files
     assert not list(tmp_path.glob(".mine*"))
 

@@ -11,11 +11,11 @@ from helpers import raw_file
 from learning import save_tiny_model, tiny_model, weights
 
 from emdiffuse.models.backups import backup_folder
-from emdiffuse.models.description import read_description, training_sources
+from emdiffuse.models.description import model_provenance, read_description, training_sources, weights_hash
 from emdiffuse.runtime.interruption import Interrupted, StopRequest
 from emdiffuse.runtime.status import TRAINING_STATUS_FILE
 from emdiffuse.stores.provenance import SourceFile
-from emdiffuse.training import result, uncertainty
+from emdiffuse.training import checkpoints, result, uncertainty
 from emdiffuse.training import train as training
 from emdiffuse.training.comparison import HeldOutTrial
 from emdiffuse.training.parallel import ProcessRank
@@ -84,7 +84,12 @@ def test_round_has_its_share_of_the_steps_resumes_and_leaves_the_mean_alone(
         training.train(tiny_gaps, model, "m", tmp_path, "cpu", stop)
     assert not (tmp_path / "best").exists()
     (tmp_path / "run" / TRAINING_STATUS_FILE).touch()
-    training.train(tiny_gaps, model, "m", tmp_path, "cpu")
+    # Earlier versions identified this round by the provenance of its mean. Its steps count under new limits.
+    mean = tmp_path / "run/mean"
+    checkpoints.relabel(
+        tmp_path / "run/uncertainty/state.pt", weights_hash(mean), model_provenance(mean).hash
+    )
+    training.train(tiny_gaps, model.but(training=model.training.but(minutes=5)), "m", tmp_path, "cpu")
     assert decays == [(0, 0.5), (1, 0.5), (2, 0.5), (0, 0.98), (1, 0.98)]
 
     mean, last = (
@@ -103,18 +108,25 @@ def test_round_has_its_share_of_the_steps_resumes_and_leaves_the_mean_alone(
     assert not (tmp_path / "run/mean").exists() and not (tmp_path / "run" / TRAINING_STATUS_FILE).exists()
 
 
-def test_round_learns_from_the_first_step_of_a_reverse_process_with_its_own_seed_and_minutes(
-    tmp_path, monkeypatch
+@pytest.mark.parametrize(
+    ("steps", "seconds", "limits"),
+    [(99, 359, ((25,), 1.5)), (400, 60, ((100,), 2)), (40, 360, ((10,), 2))],
+    ids=["within the limits", "steps were lowered", "minutes were lowered"],
+)
+def test_round_learns_from_the_first_step_of_a_reverse_process_with_its_own_seed_and_limits(
+    tmp_path, monkeypatch, steps, seconds, limits
 ):
-    settings = {"steps": 100, "extra_steps": 7, "minutes": 8, "uncertainty_share": 0.25}
+    settings = {"steps": 100, "extra_steps": 7, "minutes": 6, "uncertainty_share": 0.25}
     model = tiny_model(network={"reverse_process": True}, training=settings)
     monkeypatch.setattr(uncertainty, "finish", lambda run, folder: save_tiny_model(folder))
     run = SimpleNamespace(
         model=model, folder=tmp_path, ranks=ProcessRank(torch.device("cpu")), patches=None, stop=None
     )
+    run.state = SimpleNamespace(step=steps + 7, seconds=999, round_starts=[(0, 0), (steps, seconds)])
+    run.provenance = SimpleNamespace(name="m")
     last_round = UncertaintyRound.after(run)
     derived = last_round.model.training
-    assert (derived.rounds, derived.minutes, derived.patience, derived.optimizer) == ((25,), 2, None, "muon")
+    assert (derived.rounds, derived.minutes, derived.patience, derived.optimizer) == (*limits, None, "muon")
     assert derived.seed > model.training.seed and round(derived.mean_share * derived.batch) == 0
     assert not last_round.model.network.reverse_process
     assert last_round.state.network.sampler is not None  # which only a model of images has

@@ -2,16 +2,17 @@
 
 import json
 import shutil
+import signal
 
 import pytest
 import torch
 from learning import model_settings
 
 from emdiffuse.models.description import read_description, weights_hash
-from emdiffuse.training import checkpoints
+from emdiffuse.runtime.errors import ModelError
+from emdiffuse.runtime.interruption import Interrupted, StopRequest
 from emdiffuse.training import train as training
 from emdiffuse.training.launch import TrainingJob
-from emdiffuse.training.rounds import restore_latest_round
 
 
 @pytest.fixture
@@ -34,9 +35,8 @@ def run(store, monkeypatch):
 @pytest.mark.slow
 def test_extra_steps_continue_a_training_of_an_earlier_version(run, tmp_path):
     run(tmp_path)
-    shutil.rmtree(tmp_path / "run/round-0")
     state = torch.load(tmp_path / "run/state.pt", weights_only=True)
-    del state["round_starts"], state["revision"]
+    del state["round_starts"], state["revision"], state["unused_steps"]
     torch.save(state, tmp_path / "run/state.pt")
     assert run(tmp_path, extra_steps=2) == [4, 5]
     assert read_description(tmp_path / "best").revision == 0, "its restorations would lose their identity"
@@ -56,23 +56,23 @@ def test_previous_model_stays_usable(run, store, tmp_path):
     assert json.loads((tmp_path / "best/metrics.json").read_text())["steps"] == 6
 
 
-@pytest.mark.parametrize(
-    ("identities", "current", "number", "resumed"),
-    [
-        ("a", "x", 0, "x"),
-        ("ab", "x", 0, "a"),
-        ("ab", "b", 1, "b"),
-        ("abc", "c", 2, "c"),
-        ("abc", "x", 1, "b"),
-        ("ay", "b", 0, "a"),
-        ("xy", "c", 0, "c"),
-    ],
-)
-def test_training_continues_from_the_last_round_that_it_shares(
-    tmp_path, log, identities, current, number, resumed
-):
-    for folder, identity in {"round-0": "a", "round-1": "b", ".": current}.items():
-        checkpoints.write(tmp_path / folder / "state.pt", {"identity": identity})
-    assert restore_latest_round(tmp_path, list(identities)) == number
-    assert checkpoints.saved_identity_in(tmp_path) == resumed
-    assert ("starts with its first round" in log.text) == (identities == "xy")
+@pytest.mark.slow
+def test_finished_model_stands_until_its_training_continues(run, store, tmp_path):
+    def job(**limits):
+        return TrainingJob(store, model_settings(**limits), "m", tmp_path)
+
+    run(tmp_path)
+    assert job(steps=4).is_finished() and job(steps=3, minutes=1, patience=1).is_finished()
+    assert not job(steps=5).is_finished() and not job(steps=3, patience=None).is_finished()
+
+    stop = StopRequest()
+    stop.number = signal.SIGTERM
+    with pytest.raises(Interrupted):
+        training.train(store, model_settings(steps=9), "m", tmp_path, "cpu", stop)
+    shutil.rmtree(tmp_path / "best")  # as Snakemake does
+    for folder in (tmp_path, tmp_path / "best"):
+        with pytest.raises(ModelError, match=r"its training is unfinished; .*`training.minutes: 0.01`"):
+            read_description(folder)
+    assert not job(steps=4).restore_from_copy() and not job(steps=4).is_finished()
+    assert run(tmp_path) == [] and job(steps=4).is_finished()
+    assert json.loads((tmp_path / "best/metrics.json").read_text())["steps"] == 5

@@ -11,9 +11,7 @@ import torch
 from learning import open_patches, save_tiny_model, tiny_model
 from tensorboard.backend.event_processing.event_accumulator import EventAccumulator
 
-from emdiffuse.config import Training
 from emdiffuse.core.flow import NativeProcess
-from emdiffuse.models.backups import backup_folder
 from emdiffuse.models.networks.build import build_network
 from emdiffuse.patches.cut import PatchStore
 from emdiffuse.project.running.status.progress import read_stages
@@ -25,7 +23,7 @@ from emdiffuse.training import train as training
 from emdiffuse.training.curve import latest_validation
 from emdiffuse.training.feed import crops_of_step
 from emdiffuse.training.parallel import ProcessRank
-from emdiffuse.training.rounds import warn_of_raised_steps
+from emdiffuse.training.provenance import record_settings, training_provenance
 from emdiffuse.training.run import TrainingRun, require_matching_patches
 from emdiffuse.training.state import save_state
 
@@ -106,8 +104,7 @@ def test_each_round_has_its_own_warm_up_and_decay_however_it_is_resumed(train):
     assert at_once.run.stop_reason == "all 8 steps were completed"
 
     assert train(validate_every=3).rates == at_once.rates[:4]
-    assert train(extra_steps=1, validate_every=3).rates == [0.005]
-    stopped = train(extra_steps=3, validate_every=3, stop_after=1)  # the second round begins anew
+    stopped = train(extra_steps=3, validate_every=3, stop_after=1)
     continued = train(extra_steps=[3, 1], validate_every=3)
     assert stopped.rates + continued.rates == at_once.rates[4:]
     for part in ("network", "average"):
@@ -154,12 +151,90 @@ def test_state_is_saved_whenever_its_minutes_have_passed(train, monkeypatch):
     assert steps == [3, 6, 7]
 
 
-def test_other_settings_begin_anew_and_leave_nothing_of_the_old_curve(train, log):
-    train(steps=1)
-    again = train(steps=2, stop_after=1, feed="device")
+def test_state_is_saved_with_each_new_best_weights(train, monkeypatch):
+    steps = []
+    monkeypatch.setattr(
+        "emdiffuse.training.run.save_state",
+        lambda folder, identity, state: (steps.append(state.step), save_state(folder, identity, state)),
+    )
+    train(steps=4, validate_every=1, scores=[20, 19, 21, 20], checkpoint_minutes=60)
+    assert steps == [1, 3, 4]
+
+
+@pytest.mark.parametrize(
+    ("limits", "further_steps"),
+    [
+        ({"steps": 1}, 0),
+        ({"steps": 3}, 0),
+        ({"steps": 4}, 1),
+        ({"steps": 8}, 5),
+        ({"minutes": 0.01}, 0),
+        ({"minutes": 1.5}, 2),
+        ({"patience": 2}, 0),
+        ({"patience": 3}, 1),
+        ({"steps": 1, "extra_steps": 2}, 2),
+    ],
+)
+def test_stopped_training_continues_up_to_its_new_limits(train, limits, further_steps):
+    settings = {"steps": 6, "validate_every": 1}
+    stopped = train(scores=[22, 21, 20], stop_after=3, **settings)
+    assert "set `training.minutes: 0.01`" in str(stopped.interrupted)
+    resumed = train(**settings | limits)
+    assert len(resumed.rates) == further_steps and resumed.validated_steps == [*range(1, 4 + further_steps)]
+    best = torch.load(resumed.folder / "best.pt", weights_only=True)
+    torch.testing.assert_close(best, stopped.validated[0], rtol=0, atol=0)
+
+
+@pytest.mark.parametrize(
+    ("ended", "raised", "further_steps"),
+    [
+        ({"steps": 2}, {"steps": 5}, 3),
+        ({"minutes": 0.5}, {"minutes": 1}, 1),
+        ({"patience": 1}, {"patience": None}, 2),
+        ({"steps": 2, "extra_steps": 1}, {"steps": 4, "extra_steps": 1}, 2),
+        ({"steps": 2, "extra_steps": 1}, {"steps": 2, "extra_steps": 2}, 1),
+        ({"steps": 2, "extra_steps": 1}, {"steps": 5}, 2),
+        ({"steps": 2, "extra_steps": 1}, {"steps": 2}, 0),
+    ],
+)
+def test_finished_training_continues_when_its_limit_is_raised(train, ended, raised, further_steps):
+    finished = train(validate_every=1, **ended)
+    continued = train(validate_every=1, **raised)
+    assert len(continued.rates) == further_steps
+    assert continued.saved["step"] == finished.saved["step"] + further_steps
+
+
+@pytest.mark.parametrize("extra_steps", [(), (3,)])
+def test_training_that_an_earlier_version_began_can_be_shortened(train, tiny_pairs, extra_steps):
+    """Those versions saved the hash of each round, and kept the final state of the first."""
+
+    def provenance(**limits):
+        model = tiny_model(training={"learning_rate": 0.01, **limits})
+        return training_provenance(model, "m", PatchStore(tiny_pairs).facts.made)
+
+    stopped = train(extra_steps=extra_steps, stop_after=2 + len(extra_steps) * 3)
+    del stopped.saved["unused_steps"]
+    record_settings(stopped.folder, provenance())
+    checkpoints.write(stopped.folder / "round-0/state.pt", {"identity": provenance().hash})
+    identity = provenance(extra_steps=extra_steps).hash
+    checkpoints.write(stopped.folder / "state.pt", stopped.saved | {"identity": identity})
+    shortened = train(minutes=0.01)
+    assert not shortened.rates and shortened.saved["step"] == stopped.saved["step"]
+
+
+def test_other_settings_begin_anew_and_the_old_ones_find_their_state_again(train, log):
+    first = train(validate_every=2, stop_after=3)
+    other = train(seed=1, stop_after=1, feed="device")
     assert "`training.feed` has no effect" in log.text
-    assert again.saved["step"] == 1 and latest_validation(again.folder) == ""
-    assert "was made with other settings or data" in log.text
+    assert other.saved["step"] == 1 and latest_validation(other.folder) == ""
+    assert "was made with other settings or data; it is kept in" in log.text
+    assert not (other.folder / "best.pt").exists()
+
+    again = train(validate_every=2, scores=[19])
+    assert len(again.rates) == 1 and again.validated_steps == [2, 4]
+    best = torch.load(again.folder / "best.pt", weights_only=True)
+    torch.testing.assert_close(best, first.validated[0], rtol=0, atol=0)
+    assert len(train(seed=1).rates) == 3
 
 
 def test_losses_and_scores_can_be_watched(train, tmp_path, monkeypatch, log):
@@ -275,7 +350,7 @@ def test_loss_that_is_not_finite_saves_the_state_before_it_and_names_its_patches
 
 def test_processes_share_their_mean_loss_any_signal_and_the_first_clock(tmp_path, monkeypatch):
     monkeypatch.setattr(ProcessRank, "gather", lambda *_: [[1.0, 0, 50], [2.0, signal.SIGINT, 70]])
-    state = SimpleNamespace(step=0, losses=[], round_starts=[(0, 0)])
+    state = SimpleNamespace(step=0, losses=[], round_starts=[(0, 0)], unused_steps=0, stale=0)
     second = ProcessRank(torch.device("cpu"), rank=1, size=2)
     run = TrainingRun(state, tiny_model(), None, tmp_path, [], second, StopRequest())
     run.count_step(run.mean_over_processes(torch.tensor(2.0)))
@@ -290,23 +365,6 @@ def test_patches_in_the_published_range_are_only_for_the_published_network(tiny_
     require_matching_patches(patches, tiny_model(network={"architecture": "unet", "channels": 32}))
     with pytest.raises(DataError, match="range of the published network"):
         require_matching_patches(patches, tiny_model())
-
-
-def test_raised_steps_point_to_extra_steps(train, tmp_path, log):
-    finished = tiny_model(training={"steps": 1, "learning_rate": 0.01}).training
-    save_tiny_model(backup_folder(tmp_path / "m/best"), training=finished.model_dump(mode="json"))
-    train(steps=3, stop_after=1)
-    assert "set `steps: 1` and `extra_steps: 2`" in log.text
-    log.clear()
-    train(steps=3, stop_after=1)
-    assert "was raised" not in log.text
-
-
-@pytest.mark.parametrize("changes", [{"steps": 4}, {"steps": 3}, {"steps": 5, "seed": 1}])
-def test_other_changes_do_not_point_to_extra_steps(tmp_path, log, changes):
-    finished = save_tiny_model(tmp_path / "m", training=Training(steps=4).model_dump(mode="json"))
-    warn_of_raised_steps(tiny_model().but(training=Training(**changes)), finished)
-    assert not log.text
 
 
 def test_path_that_would_grow_too_long_is_refused_before_any_step(train, tmp_path, monkeypatch):

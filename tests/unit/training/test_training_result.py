@@ -52,10 +52,10 @@ def run_of(tiny_pairs, tiny_gaps, tmp_path):
         state.step, state.seconds = 3, 1.26
         others = {"validation_ssim": 0.8, "plain_psnr": 19, "plain_ssim": 0.7}
         state.history = [{"step": step, "validation_psnr": 23 - step, **others} for step in (2, 3)]
-        rounds = [stage_provenance("train", name, {}) for name in ("first round", "second round", "mine")]
+        made = stage_provenance("train", "mine", {})
         folder = tmp_path / "m/run"
         return TrainingRun(
-            state, model, patches, folder, rounds, ProcessRank(CPU), StopRequest(), None, 1, "ended"
+            state, model, patches, folder, made, ProcessRank(CPU), StopRequest(), None, "ended"
         )
 
     return make
@@ -102,7 +102,7 @@ def test_best_weights_are_written_with_their_history_and_their_deficit(run_of, f
     assert (written.metrics["steps"], written.metrics["seconds"]) == (3, 1.3)
     assert (written.metrics["history"], written.kept_step, written.gain) == (run.state.history, 2, None)
     assert written.description.shortfall == 1.23 and "mine was 1.23 dB worse" in log.text
-    assert "mine: kept: the state after step 2" in log.text and "extra_steps" not in log.text
+    assert "mine: kept: the state after step 2" in log.text and "raise the limit" not in log.text
     assert "with the shipped model" in log.text
     assert (written.folder / "README.md").exists()
     assert imagecodecs.imread(written.folder / "batch.png").shape == (40, 40)  # 2 scans and their targets
@@ -340,7 +340,7 @@ def test_description_claims_what_the_training_and_its_start_justify(run_of, keys
     description = result._describe_trained_model(run)
     assert {key: getattr(description, key) for key in expected} == expected
     assert description.objective.prediction == ("flow" if description.native else "epsilon")
-    assert (description.name, description.made, description.revision) == ("mine", run.rounds[2], 2)
+    assert (description.name, description.made, description.revision) == ("mine", run.provenance, 2)
     assert (description.training["ended"], description.training["seed"]) == ("ended", 5)
     assert description.augmentation == run.model.augmentation.model_dump(mode="json")
     assert description.emdiffuse == result.__version__
@@ -415,13 +415,13 @@ def test_sources_include_those_of_the_model_that_restored_the_patches(monkeypatc
     assert result._inherited_sources(model) == (result.model_folder(restorer or "vemdiffuse@4"),)
 
 
-def test_rising_curve_points_to_extra_steps(run_of, finish, log):
+def test_rising_curve_points_to_a_higher_limit(run_of, finish, log):
     run = run_of(start={})
     run.state.history = [
         run.state.history[0] | {"step": step, "validation_psnr": step} for step in range(1, 6)
     ]
     assert finish(run, shipped_name="start", trained=21, start=20).verdict == "more"
-    assert "add `training.extra_steps`" in log.text
+    assert "raise the limit that ended it" in log.text
 
 
 @pytest.mark.parametrize(

@@ -245,11 +245,10 @@ def test_run_that_began_without_a_residual_gets_none(saved, channels):
     assert state._spec_of_saved_run(spec_for(UNET3D), model, saved).in_channels == channels
 
 
-@pytest.mark.parametrize("folder", [".", "round-0"])
-def test_weights_of_a_saved_run_count_only_with_its_identity(tmp_path, folder):
-    checkpoints.write(tmp_path / folder / "state.pt", {"identity": "a", "network": {"weight": 1}})
-    assert saved_weight_names(tmp_path, ["b", "a"]) == {"weight"}
-    assert not saved_weight_names(tmp_path, ["b"])
+def test_saved_run_gives_the_names_of_its_weights(tmp_path):
+    assert not saved_weight_names(tmp_path)
+    checkpoints.write(tmp_path / "state.pt", {"identity": "a", "network": {"weight": 1}})
+    assert saved_weight_names(tmp_path) == {"weight"}
 
 
 def test_saved_state_is_loaded_with_any_precision_and_refused_if_incomplete(patches, tmp_path):

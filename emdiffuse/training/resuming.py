@@ -1,0 +1,103 @@
+"""Find the saved state that a training continues from, and keep those of other trainings.
+
+Conventions
+-----------
+* A state belongs to a training if it has its identity, which leaves out the limits (`training.provenance`).
+* A state of other settings or data is never overwritten. It moves to a folder in ``run/earlier``, and
+  returns when those settings do.
+* Earlier versions saved the hash of the whole provenance instead. Such a state gets its identity here.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from pathlib import Path
+
+from emdiffuse.models.backups import link_files
+from emdiffuse.models.description import model_provenance, weights_hash
+from emdiffuse.runtime.errors import ModelError, StoreError
+from emdiffuse.runtime.files.moving import remove
+from emdiffuse.runtime.progress import logger
+from emdiffuse.stores.provenance import Provenance, digest, read_provenance
+from emdiffuse.training import checkpoints
+from emdiffuse.training.curve import STATS_FILE
+from emdiffuse.training.provenance import (
+    SETTINGS_FILE,
+    UNFINISHED_MARKER,
+    record_settings,
+    recorded_provenances,
+    training_identity,
+)
+
+STATE_FILES = (SETTINGS_FILE, STATS_FILE, "uncertainty/state.pt", "best.pt", "state.pt")
+"""The files from which a training continues; the last one identifies it. They hold no image."""
+EARLIER_FOLDER = "earlier"
+
+
+def prepare_run_folder(run: Path, provenance: Provenance) -> None:
+    """Leave the state of this training in a folder, or none, and mark the training as unfinished."""
+    _upgrade_uncertainty_state(run)
+    if (saved := checkpoints.saved_identity_in(run)) and not _adopt_state(run, provenance):
+        kept = run / EARLIER_FOLDER / digest(saved)[:12]
+        _move_state(run, kept)
+        logger.warning(
+            "%s was made with other settings or data; it is kept in %s, and resumes if you return to them",
+            run / "state.pt",
+            kept,
+        )
+    if not checkpoints.saved_identity_in(run):
+        for kept in sorted(run.glob(f"{EARLIER_FOLDER}/*")):
+            if _adopt_state(kept, provenance):
+                _move_state(kept, run)
+                remove(kept)
+                break
+    record_settings(run, provenance)
+    (run / UNFINISHED_MARKER).touch()
+
+
+def copy_states(source: Path, target: Path) -> None:
+    """Copy the states in one folder to another: that of the current training, and those that were kept."""
+    for kept in source.glob(f"{EARLIER_FOLDER}/*"):
+        link_files(kept, target / EARLIER_FOLDER / kept.name, STATE_FILES)
+    link_files(source, target, STATE_FILES)
+
+
+def _move_state(source: Path, target: Path) -> None:
+    """Move a state so that one of the two folders holds all of it, whenever the process is killed."""
+    link_files(source, target, STATE_FILES)
+    for name in reversed(STATE_FILES):
+        (source / name).unlink(missing_ok=True)
+
+
+def _adopt_state(folder: Path, provenance: Provenance) -> bool:
+    """Return whether the state in a folder belongs to a training, and if so, give it that identity."""
+    identity = training_identity(provenance)
+    saved = checkpoints.saved_identity_in(folder)
+    if saved == identity:
+        return True
+    if saved is None or not _was_saved_by_earlier_version(folder, provenance):
+        return False
+    checkpoints.relabel(folder / "state.pt", saved, identity)
+    return True
+
+
+def _was_saved_by_earlier_version(folder: Path, provenance: Provenance) -> bool:
+    """Return whether a state has the hash of this training, with any limits that are on record."""
+    records = [provenance, *recorded_provenances(folder.parent)]
+    with suppress(StoreError):
+        records.append(read_provenance(folder / SETTINGS_FILE))
+    hashes = {record.hash for record in records if training_identity(record) == training_identity(provenance)}
+    saved = checkpoints.peek(folder / "state.pt")
+    # The hash of a later round is not on record, but the final state of the first round was kept.
+    is_later_round = len(saved.get("round_starts", ())) > 1
+    first_round = checkpoints.saved_identity_in(folder / "round-0")
+    return saved["identity"] in hashes or (is_later_round and first_round in hashes)
+
+
+def _upgrade_uncertainty_state(run: Path) -> None:
+    """Identify the state of the last round by the weights of its mean, and not by their provenance."""
+    with suppress(ModelError):  # the mean exists only while that round is unfinished
+        mean = run / "mean"
+        earlier = model_provenance(mean).hash
+        if checkpoints.saved_identity_in(run / "uncertainty") == earlier:
+            checkpoints.relabel(run / "uncertainty" / "state.pt", earlier, weights_hash(mean))
