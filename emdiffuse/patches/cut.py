@@ -71,6 +71,8 @@ FIXED_PATCHES = 256
 """Largest number of fixed patches of each split."""
 CORRELATION_IMAGES = 16
 """Images per dataset in which the noise correlation is measured."""
+MAX_DECODED_POOLS = 4
+"""Pools of blocks that a process keeps: 2 GB, of the 6 GB that a training job requests for it."""
 SelfSupervision = Literal["hidden pixels", "second scan"]
 
 
@@ -308,7 +310,8 @@ class PatchStore:
     * factor, thickness: (N,), anisotropy factor (1 for images) and slice thickness.
     * origins: (N, 9), with the columns `ORIGIN_COLUMNS`.
     * training, validation: row indices of each split.
-    * pool: holds the blocks that training currently crops from; see `training.crops`.
+    * pool: holds the blocks that training currently crops from, on its device; see `training.crops`.
+    * decoded_pools: holds the latest pools and the next one, on the host.
     """
 
     def __init__(self, path: Path) -> None:
@@ -326,6 +329,7 @@ class PatchStore:
         self.training = np.flatnonzero(split == TRAINING)
         self.validation = np.flatnonzero(split == VALIDATION)
         self.pool: ThreadSafeCache[Any] = ThreadSafeCache(1)
+        self.decoded_pools: ThreadSafeCache[Any] = ThreadSafeCache(MAX_DECODED_POOLS)
 
     @cached_property
     def blocks(self) -> Blocks:

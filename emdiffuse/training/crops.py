@@ -7,6 +7,8 @@ Conventions
 * A *pool* is the set of blocks that is in the memory of the device. Most stores are a single pool. A larger
   store is divided into pools that take turns. With the setting `examples`, each pool has blocks of every
   dataset.
+* Decoding a pool takes seconds. The latest pools therefore stay in the memory of the host, and the next one
+  is decoded in the background.
 * The pool of a step depends only on the store and the settings, so that all devices see the same crops.
 * Each image of an example, in its input (*condition*) or its target, is a weighted sum of the planes of its
   crop. Most weights just select one plane, but a thick slice averages several.
@@ -15,6 +17,7 @@ Conventions
 from __future__ import annotations
 
 from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from itertools import pairwise
 from math import ceil
@@ -35,7 +38,7 @@ from emdiffuse.runtime.errors import DataError
 VALUES_PER_POOL = 2**28
 """Approximate number of values in a pool, which then takes half a gigabyte."""
 PASSES_PER_POOL = 2
-"""A pool is replaced after this many times its size has been cropped, so that loading time is negligible."""
+"""A pool is replaced after this many times its size has been cropped."""
 CPU = torch.device("cpu")
 
 
@@ -153,13 +156,30 @@ class CropSampler:
 
     def _load(self, device: torch.device) -> tuple[Tensor, dict[int, int]]:
         """Return the values of the pool on a device, and where each block starts among them."""
+        index, count = self.pool
+        values, starts = self._decoded(index)
+        if count > 1:
+            # If this fails, the step that needs the pool decodes it again, and raises the error.
+            background = ThreadPoolExecutor(1, "next pool")
+            background.submit(self._decoded, (index + 1) % count)
+            background.shutdown(wait=False)
+        return values.to(device), starts
+
+    def _decoded(self, index: int) -> tuple[Tensor, dict[int, int]]:
+        """Return a pool in the memory of the host, waiting for it if another thread is decoding it."""
+        pool: tuple[Tensor, dict[int, int]]
+        pool = self.patches.decoded_pools.get((index, self.datasets), partial(self._decode, index))
+        return pool
+
+    def _decode(self, index: int) -> tuple[Tensor, dict[int, int]]:
+        _, count = self.pool
         blocks = self.patches.blocks
         numbers: list[int] = []
         for dataset in self.datasets:
-            block_numbers, _ = blocks.partition(*self.pool, dataset)
+            block_numbers, _ = blocks.partition(index, count, dataset)
             numbers += block_numbers
         edges = np.cumsum([0, *(blocks.layouts[number].size for number in numbers)]).tolist()
         values = np.empty(edges[-1], np.float16)
         for number, (start, stop) in zip(numbers, pairwise(edges), strict=True):
             values[start:stop] = blocks.read(blocks.layouts[number])
-        return torch.from_numpy(values).to(device), dict(zip(numbers, edges, strict=False))
+        return torch.from_numpy(values), dict(zip(numbers, edges, strict=False))

@@ -1,7 +1,9 @@
 """Training crops fresh patches from the blocks of a store."""
 
 import json
+import threading
 from itertools import product
+from math import ceil
 from types import SimpleNamespace
 
 import numpy as np
@@ -127,6 +129,26 @@ def test_pools_of_a_large_store_take_turns_and_need_no_history(specimen, tmp_pat
     slots = np.arange(4)
     *_, continued = (draw_batch(patches, model, step, slots)[0].condition for step in range(3))
     assert torch.equal(continued, draw_batch(PatchStore(tmp_path / "p"), model, 2, slots)[0].condition)
+
+
+@pytest.mark.parametrize(("pools", "decodings"), [(3, 3), (5, 11)])
+def test_next_pool_is_decoded_in_the_background_and_few_are_kept(tiny_gaps, monkeypatch, pools, decodings):
+    patches, model = PatchStore(tiny_gaps), tiny_model("vemdiffuse-i")
+    monkeypatch.setattr(crops, "VALUES_PER_POOL", ceil(patches.blocks.size / pools))
+    monkeypatch.setattr(crops, "PASSES_PER_POOL", 1e-9)
+    decode, threads = CropSampler._decode, []
+
+    def recorded(sampler, index):
+        threads.append(threading.current_thread())
+        return decode(sampler, index)
+
+    monkeypatch.setattr(CropSampler, "_decode", recorded)
+    for step in range(10):
+        draw_batch(patches, model, step, np.arange(2))
+        for thread in threading.enumerate():
+            if thread.name.startswith("next pool"):
+                thread.join()
+    assert [thread is threading.main_thread() for thread in threads] == [True] + [False] * (decodings - 1)
 
 
 @pytest.mark.parametrize("kind", ["thick", "pairs"])
