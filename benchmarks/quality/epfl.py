@@ -1,49 +1,159 @@
 """The protocol by which other methods of isotropic reconstruction are scored on the EPFL hippocampus.
 
-    python -m benchmarks epfl VOLUME.tif [--factors 4 8 10] [--side 512]
+    python -m benchmarks epfl Lucchi++/Test_In [--factors 4 8 10] [--side 512] [--model vemdiffuse]
 
 The volume is the isotropic FIB-SEM of hippocampus from EPFL (Lucchi et al.), with voxels of 5 nm, or a crop
-of it. It is not shipped; give one TIFF (z, y, x), or a folder of its slices.
+of it. It is not shipped; give the folder of its slices, or one TIFF (z, y, x). It is scored slab by slab.
 
 Groups of `factor` slices are averaged, and the volume is restored from these averages alone, with all the
 default steps. PSNR and SSIM are those against the original voxels, for a range of 255; SSIM is the mean over
-the xy planes. The "best interpolation" has the kind and the smoothing that score best against the original.
+the xy planes. The "best interpolation" has the kind and the smoothing that score best against the original in
+the centre of the field. The last columns give the membranes that are found (see `membranes`), in six evenly
+spaced blocks of each slab.
 
 The original is noisy, and a quarter of its noise variance survives the mean of four slices. The protocol thus
-rewards a method that keeps this noise, as `consistent` does.
+rewards a method that keeps this noise, as `consistent` does. To save a second restoration, that row applies
+the option's correction to the default result.
 """
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from fractions import Fraction
+from itertools import product
+from math import ceil
 from pathlib import Path
+from statistics import fmean
 from typing import Annotated
 
 import numpy as np
+from scipy.ndimage import gaussian_filter
 
 import emdiffuse
-from benchmarks.support.data import Images, best_interpolation, mean_score, to_uint8
+from benchmarks.support.data import SIGMAS, Images, central_box, to_uint8
+from benchmarks.support.membranes import KINDS, MembraneTally
 from benchmarks.support.tables import Table
 from emdiffuse.core.slice_grid import SliceGrid
-from emdiffuse.evaluation.baselines import interpolate
-from emdiffuse.evaluation.metrics import psnr, ssim
-from emdiffuse.readers import open_source
+from emdiffuse.enhance.arrays import LazyArray
+from emdiffuse.evaluation.baselines import interpolation_weights
+from emdiffuse.evaluation.metrics import psnr_of, ssim
+from emdiffuse.restoration.corrections.consistency import smooth_profile
 
 PIXEL = 5
 """Side of the volume's voxels, in nanometers."""
+SLAB_DEPTH = 48
+"""Largest number of slices that are scored at once."""
+TILE_MEMORY = 2**29
+"""Bytes for the restored tiles, which suffice for a slab."""
+TUNING_SIDE = 192
+"""Side of the field in which the best interpolation is chosen."""
+BLOCK_SIDE, BLOCK_GRID = 128, (2, 3)
+"""Side of the blocks in which membranes are counted, and their rows and columns in a wide field."""
 
 
-def restorations(truth: Images, factor: int, model: str) -> Iterator[tuple[str, Images]]:
-    """Yield each method's volume from the averages of a truth, whose depth is a multiple of the factor."""
-    slices = to_uint8(truth.reshape(-1, factor, *truth.shape[1:]).mean(1))
-    grid = SliceGrid(len(slices), Fraction(factor), thickness=Fraction(1))
-    yield "cubic interpolation", interpolate(slices, grid, range(grid.length), "cubic")
-    yield "best interpolation", best_interpolation(slices, grid, truth)
-    size = (factor * PIXEL, PIXEL, PIXEL)
-    for name, options in (("default", {}), ("consistent", {"consistent": True})):
-        restored = emdiffuse.restore(slices, model, instrument="sbf-sem", voxel_size=size, **options)
-        yield name, np.asarray(restored)
+class Reconstructions:
+    """The averaged slices of a volume, and what each method makes of them.
+
+    A *section* is one such average, and a *slab* is a run of sections.
+    """
+
+    def __init__(self, volume: LazyArray, factor: int, side: int | None, model: str) -> None:
+        self.volume = volume
+        self.factor = factor
+        self.field = np.s_[:side, :side]
+        count = len(volume) // factor
+        self.slices = np.stack([to_uint8(self.truth(range(z, z + 1)).mean(0)) for z in range(count)])
+        self.grid = SliceGrid(count, Fraction(factor), thickness=Fraction(1))
+        self.best = self._best_interpolation()
+        size = (factor * PIXEL, PIXEL, PIXEL)
+        self.restored = emdiffuse.restore(
+            self.slices, model, instrument="sbf-sem", voxel_size=size, memory=TILE_MEMORY
+        )
+
+    def slabs(self) -> list[range]:
+        """Return slabs of about equal depth that cover the volume."""
+        count = len(self.slices)
+        parts = np.array_split(range(count), ceil(count / max(SLAB_DEPTH // self.factor, 1)))
+        return [range(part[0], part[-1] + 1) for part in parts]
+
+    def truth(self, slab: range) -> Images:
+        """Return the original voxels of a slab."""
+        return np.asarray(self.volume[self._planes(slab), *self.field])
+
+    def results(self, slab: range) -> dict[str, Images]:
+        """Return each method's voxels of a slab."""
+        planes = self._planes(slab)
+        return {
+            "cubic interpolation": self._interpolated(self.slices, planes, "cubic", sigma=0),
+            "best interpolation": self._interpolated(self.slices, planes, *self.best),
+            "default": self.restored[planes],
+            "consistent": self._consistent(slab),
+        }
+
+    def _planes(self, slab: range) -> slice:
+        return slice(slab.start * self.factor, slab.stop * self.factor)
+
+    def _interpolated(self, slices: Images, planes: slice, kind: str, sigma: float) -> Images:
+        first, weights = interpolation_weights(self.grid, range(planes.start, planes.stop), kind)
+        nearby = slices[first : first + weights.shape[1]].astype(np.float32)
+        smoothed = gaussian_filter(nearby, (0, sigma, sigma))
+        return to_uint8(np.tensordot(weights.astype(np.float32), smoothed, axes=1))
+
+    def _best_interpolation(self) -> tuple[str, float]:
+        """Return the kind and the sigma of the interpolation with the least error."""
+        centre = central_box(self.slices.shape[1:], (TUNING_SIDE, TUNING_SIDE))
+        planes = slice(0, self.grid.length)
+        slices, truth = self.slices[:, *centre], self.volume[planes, *centre]
+        return min(
+            product(("linear", "cubic", "spline"), SIGMAS),
+            key=lambda method: squared_error(self._interpolated(slices, planes, *method), truth),
+        )
+
+    def _consistent(self, slab: range) -> Images:
+        """Return the default result, corrected so that it averages to the sections."""
+        planes = self._planes(slab)
+        result = self.restored[planes].astype(np.float32)
+        for section in range(max(slab.start - 1, 0), min(slab.stop + 1, len(self.slices))):
+            average = self.restored[self._planes(range(section, section + 1))].mean(0, dtype=np.float32)
+            residual = self.slices[section] - average
+            first, fractions = smooth_profile(self.grid, section)
+            for z, fraction in enumerate(fractions.tolist(), first - planes.start):
+                if 0 <= z < len(result):
+                    result[z] += fraction * residual
+        return to_uint8(result)
+
+
+def squared_error(result: Images, truth: Images) -> float:
+    return float(np.square(result.astype(np.float32) - truth).mean(dtype=np.float64))
+
+
+def membrane_blocks(field: Sequence[int]) -> Iterator[tuple[slice, ...]]:
+    """Yield evenly spaced boxes (z, y, x) within a field (y, x); a small field gets fewer of them."""
+    sides = []
+    for length, most in zip(field, BLOCK_GRID, strict=True):
+        count = np.clip(length // BLOCK_SIDE, 1, most)
+        starts = [max((2 * n + 1) * length // (2 * count) - BLOCK_SIDE // 2, 0) for n in range(count)]
+        sides.append([slice(start, start + BLOCK_SIDE) for start in starts])
+    return product([slice(None)], *sides)
+
+
+def scores(reconstructions: Reconstructions) -> dict[str, tuple[float, float, list[str]]]:
+    """Return each method's PSNR, its SSIM, and the table's cells for its membranes."""
+    errors, similarities = defaultdict(list), defaultdict(list)
+    membranes = MembraneTally()
+    for slab in reconstructions.slabs():
+        truth, results = reconstructions.truth(slab), reconstructions.results(slab)
+        for method, result in results.items():
+            for plane, true_plane in zip(result, truth, strict=True):
+                errors[method].append(squared_error(plane, true_plane))
+                similarities[method].append(ssim(plane, true_plane, 255))
+        for block in membrane_blocks(truth.shape[1:]):
+            membranes.add(truth[block], {method: result[block] for method, result in results.items()})
+    return {
+        method: (psnr_of(fmean(errors[method]), 255), fmean(similarities[method]), membranes.cells(method))
+        for method in errors
+    }
 
 
 def main(
@@ -53,15 +163,9 @@ def main(
     side: Annotated[int | None, "use only so many rows and columns"] = None,
     model: Annotated[str, "a shipped model or a folder"] = "vemdiffuse",
 ) -> None:
-    source = open_source(volume)
-    whole = source.read(0, source.shape[0])[:, :side, :side]
-    table = Table("factor", "method", "PSNR", "over cubic", "SSIM")
+    table = Table("factor", "method", "PSNR", "over cubic", "SSIM", *KINDS)
     for factor in factors:
-        truth = whole[: len(whole) // factor * factor]
-        scores = {
-            name: (psnr(to_uint8(result), truth, 255), mean_score(ssim, result, truth))
-            for name, result in restorations(truth, factor, model)
-        }
-        cubic, _ = scores["cubic interpolation"]
-        for name, (decibels, similarity) in scores.items():
-            table.row(factor, name, decibels, f"{decibels - cubic:+.2f}", f"{similarity:.3f}")
+        by_method = scores(Reconstructions(emdiffuse.open(volume), factor, side, model))
+        cubic, *_ = by_method["cubic interpolation"]
+        for method, (decibels, similarity, membranes) in by_method.items():
+            table.row(factor, method, decibels, f"{decibels - cubic:+.2f}", f"{similarity:.3f}", *membranes)

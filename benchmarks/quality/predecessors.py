@@ -14,15 +14,17 @@ because the truth shares their noise. Coarse grain and smooth tissue have passed
 together, they have the spectrum of a real block-face stack. `gap_structures` describes the invented detail.
 The last two columns give the model's gain in each volume, and the mean gain of plain cubic interpolation.
 
-The last rows give the contrast that the structures of real sections keep (`ultrastructure`).
+Further tables give the membranes that are found at a factor of 8 in all the volumes together (`membranes`),
+and the contrast that the structures of real sections keep (`ultrastructure`).
 
 The exit code is 1 if a row of images falls more than 0.5 dB below the best predecessor. For a volume model,
-the limits are 0.05 dB and 3 points of contrast, and a tenth more time or invented detail than before.
+the limits are 0.05 dB and 3 points of contrast. Beside the last predecessor, it may also miss 1 point of the
+oblique or flat membranes, and take a tenth more time or invent a tenth more detail.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from fractions import Fraction
 from pathlib import Path
 from typing import Annotated, Any, NamedTuple
@@ -34,8 +36,10 @@ from scipy.ndimage import gaussian_filter
 import emdiffuse
 from benchmarks.quality import diffusion, ultrastructure
 from benchmarks.quality.faithfulness import invented, scrambled, white
+from benchmarks.quality.membranes import INSTRUMENTS, INTERPOLATIONS, count_membranes
 from benchmarks.quality.thick_slices import CONDITIONS, LARGEST, VOLUMES
 from benchmarks.support.data import Images, best_interpolation, thick_slices, to_uint8
+from benchmarks.support.membranes import KINDS
 from benchmarks.support.tables import Table
 from benchmarks.support.timing import timed
 from emdiffuse.config.datasets import Disturbances
@@ -67,6 +71,9 @@ FACTOR = 6
 THIN = ((2, 0.0), (4, 0.0), (8, 0.0), (4, 0.3))
 """Anisotropy factors of thin slices, and their added noise relative to the contrast."""
 MAX_LOSS, MAX_CONTRAST_LOSS, MAX_RATIO = 0.05, 0.03, 1.1
+MEMBRANE_FACTOR = 8
+MAX_MEMBRANE_LOSS = 1
+"""In percentage points. Upright membranes have no limit, because interpolation finds them well."""
 MAX_IMAGE_LOSS = 0.5
 """A tighter limit would reward copying an old model, with its faults."""
 
@@ -92,7 +99,10 @@ def main(
     description = read_description(model_folder(model))
     models = (*(predecessors or PREDECESSORS[shipped_model_for(description.task)]), model)
     if description.fills_gaps:
-        failed = compare_on_simulated_stacks(held_out, volumes, models) + compare_on_sections(data, models)
+        truths = {name: tifffile.imread(held_out / f"{name}.tif")[LARGEST] for name in volumes}
+        failed = compare_on_simulated_stacks(truths, models)
+        failed += compare_on_membranes(list(truths.values()), models)
+        failed += compare_on_sections(data, models)
     else:
         failed = compare_on_images(data, description.scale, models)
     if failed:
@@ -143,9 +153,24 @@ def compare_on_sections(data: Path, models: Sequence[str]) -> list[str]:
     return failed
 
 
-def compare_on_simulated_stacks(held_out: Path, volumes: Sequence[str], models: Sequence[str]) -> list[str]:
+def compare_on_membranes(truths: Sequence[Images], models: Sequence[str]) -> list[str]:
+    """Print the percentage of the membranes that are found, and return those that the model misses more."""
+    methods = (*INTERPOLATIONS, *models)
+    table = Table("membranes found (%)", *methods)
+    failed = []
+    for slices in INSTRUMENTS:
+        tally = count_membranes(truths, slices, MEMBRANE_FACTOR, models)
+        for kind in KINDS:
+            name = f"{kind} membranes, {slices} slices"
+            row = [tally.percent(method)[kind] for method in methods]
+            table.row(name, *(f"{percent:.1f}" for percent in row))
+            failed += [name] * bool(kind != "upright" and row[-1] < row[-2] - MAX_MEMBRANE_LOSS)
+    return failed
+
+
+def compare_on_simulated_stacks(volumes: Mapping[str, Images], models: Sequence[str]) -> list[str]:
     """Print the table of a volume model, and return the rows in which it is behind."""
-    truths = [tifffile.imread(held_out / f"{name}.tif")[LARGEST] for name in volumes]
+    truths = list(volumes.values())
     table = Table("slices", *models, ", ".join(volumes), "plain cubic")
     seconds = np.zeros(len(models))
     failed = []

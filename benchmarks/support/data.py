@@ -61,6 +61,12 @@ def to_uint8(values: Images) -> NDArray[np.uint8]:
     return np.clip(np.rint(values), 0, 255).astype(np.uint8)
 
 
+def central_box(shape: Sequence[int], largest: Sequence[int]) -> tuple[slice, ...]:
+    """Return the box in the centre of a shape whose sides are at most the `largest` ones."""
+    starts = np.maximum(np.subtract(shape, largest), 0) // 2
+    return tuple(slice(start, start + side) for start, side in zip(starts.tolist(), largest, strict=True))
+
+
 def mean_score(metric: Callable[[Images, Images, float], float], images: Images, truth: Images) -> float:
     """Return the mean of a metric over the planes of a stack (z, y, x), for a data range of 255."""
     pairs = zip(np.clip(images, 0, 255).astype(np.float32), truth.astype(np.float32), strict=True)
