@@ -17,11 +17,27 @@ IsRecorded = Callable[[Path], bool]
 LAST_STANDALONE_VERSIONS = {"emdiffuse-n": 6, "emdiffuse-r": 3, "vemdiffuse": 4}
 """The last standalone version of each model; see `is_standalone_version`. These numbers are final."""
 KNOWN_FAULTS = {
+    **{f"vemdiffuse@{number}": "invents more detail than later versions" for number in (3, 4)},
     **{f"vemdiffuse@{number}": "erases vesicles and other detail in real sections" for number in (5, 6, 7)},
+    "emdiffuse-n@2": "turns noise into fine detail, and erases fine lattices",
+    **{f"emdiffuse-n@{number}": "can draw faint ridges into very noisy scans" for number in (3, 4, 5, 6)},
+    "emdiffuse-n@7": "can turn dense filaments and granules into smooth grey",
+    "emdiffuse-r@2": "turns noise into fine detail, and weakens fine lattices",
     "emdiffuse-r@5": "oversharpens some clean images",
     "emdiffuse-r@6": "can erase cristae and vesicles in clean images",
 }
-"""The versions whose results should be made again, and why."""
+"""The versions that erase or invent detail, as their card says. Their results should be made again."""
+
+
+def fault_notices(*models: ModelRef | str | None) -> list[str]:
+    """Return a warning for each of the named models that is a version with a known fault."""
+    versions = dict.fromkeys(model_ref(model).as_typed for model in models if model)
+    return [
+        f"{version} {KNOWN_FAULTS[version]}; name {version_names(model_ref(version).name)[0]} instead, "
+        "unless you need to reproduce an earlier result"
+        for version in versions
+        if version in KNOWN_FAULTS
+    ]
 
 
 def is_standalone_version(model: ModelRef) -> bool:

@@ -333,7 +333,7 @@ class Model(Section):
         None,
         description="Use existing weights instead of training: a pretrained model (emdiffuse-n, emdiffuse-r, "
         "vemdiffuse), a model folder, or a published checkpoint (.pth). A project keeps the version of a "
-        "pretrained model that it first used, until you name another, such as emdiffuse-n@2.",
+        "pretrained model that it first used, until you name another, such as emdiffuse-n@9.",
     )
     recipe: Literal["published"] | None = added_field(
         None,

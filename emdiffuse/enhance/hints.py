@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import replace
 
+from emdiffuse.compat.model_versions import fault_notices
 from emdiffuse.config import MAX_FILLED_FACTOR
 from emdiffuse.config.instruments import Instrument, guess_instrument, has_gaps
 from emdiffuse.decision.steps import Enlarge
@@ -24,10 +25,12 @@ INSTRUMENT_CHOICES = f"{Instrument.fib_sem}, {Instrument.sbf_sem} or {Instrument
 
 
 def log_steps(data: OpenedInput) -> None:
-    """List the steps, and warn of each option that has no effect."""
+    """List the steps, and warn of each option that has no effect, and of a faulty version of a model."""
     announce("%s: the steps are\n  %s", data.raw.name, "\n  ".join(data.decision.lines))
     for option, reason in data.decision.unused:
         warn_no_effect([option], reason)
+    for notice in fault_notices(data.settings.named_model, data.settings.named_denoiser):
+        logger.warning("%s", notice)
 
 
 def log_hint(data: OpenedInput, command: CommandBuilder | None = None, displaced: bool = False) -> None:

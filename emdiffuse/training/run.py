@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING
 import numpy as np
 from torch import Tensor
 
+from emdiffuse.compat.model_versions import fault_notices
 from emdiffuse.config import Model, Training
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.batch import Batch
@@ -73,8 +74,9 @@ def open_run(
     patches = PatchStore(store)
     require_matching_patches(patches, model)
     patches_provenance = require_provenance(patches.facts, store)
+    faults = fault_notices(model.training.init_from)
     model = pin_starting_model(model, name, patches_provenance, experiment)
-    for notice in width_notices(model, name):
+    for notice in (*faults, *width_notices(model, name)):
         logger.warning("%s", notice)
     if model.training.feed != "auto":
         logger.info("`training.feed` has no effect, because batches are always prepared on the device")
