@@ -125,7 +125,11 @@ def _image_samples() -> Iterator[tuple[str, SampleImage]]:
             f"pairs/noisy/{number}.tif",
             SampleImage(_simulate_scan(_simulate_drift(clean, 20 + number), FAST_SCAN, 20 + number)),
         )
-        yield f"pairs/clean/{number}.tif", SampleImage(_simulate_scan(clean, SLOW_SCAN, 30 + number))
+        slow = SampleImage(_simulate_scan(clean, SLOW_SCAN, 30 + number))
+        yield f"pairs/clean/{number}.tif", slow
+        coarse = _simulate_scan(_simulate_drift(clean, 50 + number), COARSE_SCAN, 50 + number)
+        yield f"zoom_pairs/coarse/{number}.tif", SampleImage(coarse, pixel=2 * VOXEL_SIZE)
+        yield f"zoom_pairs/fine/{number}.tif", slow
 
 
 def _volume_samples() -> Iterator[tuple[str, SampleImage]]:
