@@ -38,6 +38,8 @@ HERE = Path(__file__).resolve().parent
 DATA = Path(os.environ.get("EMDIFFUSE_DATA", "")).resolve()
 CORTEX_VOXEL, BRAIN_PIXEL, SAMPLE_PIXEL = (30.0, 6.0, 6.0), 3.3, 10.0
 """Nanometres."""
+NEUROPIL = np.s_[4:22, :224, 256:]
+"""The block of cortex that the README shows."""
 CORTEX_CREDIT = (
     "Mouse cortex, serial sections with voxels of 30 x 6 x 6 nm. "
     "Computed from data of Kasthuri et al., Cell 162:648, 2015 (ODC-By 1.0)."
@@ -89,25 +91,22 @@ def typical_plane(difference: Image, axis: int) -> int:
 
 
 def draw_sections() -> None:
-    """Draw side views of real serial sections: repeated, interpolated and restored.
+    """Draw side views of real serial sections, interpolated and restored.
 
-    The place is not chosen by eye. The block is the centre of a stack that `vemdiffuse` was not trained on,
-    and each view is the plane in which the result differs from the interpolation by the median amount.
+    The block was chosen by eye for its dense neuropil, in a stack that `vemdiffuse` was not trained on. The
+    views were not: each is the plane in which the result differs from the interpolation by the median amount.
     """
-    stack = tifffile.imread(DATA / "more/mouse_cortex_atum_se_63x480.tif")
-    centre = stack[17:46, 124:-124, 124:-124]
-    restored = emdiffuse.restore(centre, instrument="serial-sections", voxel_size=CORTEX_VOXEL)
+    neuropil = tifffile.imread(DATA / "more/mouse_cortex_atum_se_63x480.tif")[NEUROPIL]
+    restored = emdiffuse.restore(neuropil, instrument="serial-sections", voxel_size=CORTEX_VOXEL)
 
-    # All panels start from the same aligned sections, and leave out the margins that the alignment empties.
+    # Both panels start from the same aligned sections, and leave out the margins that the alignment empties.
     aligned = np.asarray(restored.measured, np.float32)
     grid = restored.volume.plan.grid.z
-    depth = range(restored.shape[0])
     inside = np.s_[:, 16:-16, 16:-16]
-    repeated = interpolate(aligned[inside], grid, depth, "nearest")
-    cubic = interpolate(equalised(aligned[inside]), grid, depth, "cubic")
+    cubic = interpolate(equalised(aligned[inside]), grid, range(restored.shape[0]), "cubic")
     result = np.asarray(restored, np.float32)[inside]
 
-    volumes = {"Raw sections": repeated, "Cubic, equalised brightness": cubic, "emdiffuse": result}
+    volumes = {"Cubic interpolation": cubic, "emdiffuse": result}
     rows = []
     for view, axis in (("xz", 1), ("yz", 2)):
         plane = typical_plane(result - cubic, axis)
