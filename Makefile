@@ -63,9 +63,8 @@ $(REAL): | demo-env bytecode
 	@python resources/real_demo.py
 
 define run_demo
+	@echo "To use emdiffuse in this shell afterwards: source $(BIN)/activate"
 	@python resources/run_demo.py --profile profiles/local $(1)
-	@echo "The report is $(CURDIR)/results/report.html"
-	@echo "To use emdiffuse in this shell: source $(BIN)/activate"
 endef
 
 demo: $(SAMPLES)  ## A simulated stack, and a short training on a real image, offline.

@@ -1,4 +1,4 @@
-"""Run Snakemake with the given arguments, show its stages and findings, and keep its output in a log.
+"""Run Snakemake with the given arguments, show its stages, findings and gains, and keep its output in a log.
 
 The progress comes from the workflow's record of its jobs, which `emdiffuse progress` reads too.
 """
@@ -13,17 +13,22 @@ from collections.abc import Iterator
 from contextlib import suppress
 from itertools import takewhile
 from pathlib import Path
+from typing import Any
 
 from tqdm import tqdm
 
-from emdiffuse.config.layout import RESULTS
+from emdiffuse.config.layout import RESULTS, report
 from emdiffuse.config.stages import RULES_BY_STAGE
 from emdiffuse.evaluation.findings import finding_lines, findings_by_dataset
+from emdiffuse.evaluation.report.files import evaluation_label, read_json
+from emdiffuse.evaluation.report.verdicts import result_gains
+from emdiffuse.evaluation.verdict import Gain, verdict_against_shipped
 from emdiffuse.project.running.status.jobs import Job, JobRecord
 from emdiffuse.runtime.progress import format_clock
 from emdiffuse.runtime.wording import plural
 
 LOG = Path("logs/demo.log")
+REPORT = report(RESULTS)
 POLL_SECONDS, LAST_LINES = 0.5, 20
 
 
@@ -41,14 +46,30 @@ def main(arguments: list[str]) -> int:
     if process.returncode:
         print(*errors(LOG.read_bytes()[offset:].decode(errors="replace")), sep="\n", file=sys.stderr)
         print(f"The workflow did not finish; see {LOG}. Start it again to continue.", file=sys.stderr)
-    elif not had_jobs:
-        print("Nothing to do: all results are up to date.")
-    else:
+        return process.returncode
+    if had_jobs:
         jobs = JobRecord(Path()).read()
         datasets = [job.name for job in jobs if job.rule == "acquire"]
         for line in finding_lines(findings_by_dataset(RESULTS, datasets)):
             print(line)
-    return process.returncode
+    else:
+        print("Nothing to do: all results are up to date.")
+    if numbers := read_json(REPORT.with_suffix(".json")):
+        print("", *gain_lines(numbers), sep="\n")
+        print(f"To see the images before and after, open {REPORT.resolve()}")
+    return 0
+
+
+def gain_lines(numbers: dict[str, Any]) -> Iterator[str]:
+    """Yield what the restorations and the training have gained, from the numbers of the report."""
+    if numbers["evaluations"]:
+        yield "Gains over the best classical method, measured against the ground truth:"
+    for evaluation in numbers["evaluations"]:
+        psnr, *_ = result_gains(evaluation)
+        yield f"  {evaluation['dataset']}, by {evaluation_label(evaluation)}: {psnr}"
+    for row in numbers["against_shipped"]:
+        dataset, model = row.pop("dataset"), row.pop("model")
+        yield f"Training {model}, tested on {dataset}: {verdict_against_shipped(Gain(**row))}."
 
 
 def snapshots(process: subprocess.Popen[bytes], start: float) -> Iterator[list[Job]]:

@@ -5,6 +5,7 @@ import json
 import re
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 import yaml
@@ -41,7 +42,10 @@ def psnr_by_method(table):
 def test_demo_leads_with_its_volume_and_shows_each_task_with_its_gain(tmp_path, samples, commands):
     with_figures = {name: value for name, value in commands.items() if name != BLANK}
     output = run_on_samples("config.yaml", tmp_path, samples, with_figures)
-    (finding,) = re.findall(r"(?m)^  block: .*", output)
+    progress, ending = output.split("\n\n")
+    (finding,) = re.findall(r"(?m)^  block: .*", progress)
+    assert len(re.findall(r"(?m)^  \w+, by .*: \+\d.* dB", ending)) == 4
+    assert re.search(r"streak_denoiser.* dB better than the pretrained model", ending)
     assert "09.tif" in finding and "out of focus" in finding
     tuned = psnr_by_method(tmp_path / "results/evaluation/islet_noisy/streak_denoiser.csv")
     shipped = psnr_by_method(tmp_path / "results/evaluation/islet_noisy/emdiffuse-n.csv")
@@ -89,8 +93,11 @@ def test_each_stage_has_one_line_and_a_second_run_has_nothing_to_do(project):
     outcomes = re.findall(r"(?m)^ *\d+:\d\d  (\w+): (.*)", first.stdout)
     current = [(stage, "up to date") for stage in RULES_BY_STAGE if stage not in ("Calibrate", "Report")]
     assert outcomes == [*current, ("Report", "done (1 job)")]
-    assert len(first.stdout.splitlines()) == 1 + len(outcomes)
-    assert ["up to date" in line for line in second.stdout.splitlines()[1:]] == [True]
+    (stages, ending), (no_stages, same_ending) = (done.stdout.split("\n\n") for done in (first, second))
+    assert len(stages.splitlines()) == 1 + len(outcomes)
+    assert ["up to date" in line for line in no_stages.splitlines()[1:]] == [True]
+    assert ending == same_ending and re.search(r"(?m)^  \w+, by .*: [+-]\d.* dB", ending)
+    assert Path(ending.split(" open ")[-1].strip()).samefile(project.folder / "results/report.html")
     assert "rule report:" in (project.folder / "logs/demo.log").read_text(encoding="utf-8")
 
 
