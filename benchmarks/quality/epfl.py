@@ -34,6 +34,7 @@ import emdiffuse
 from benchmarks.support.data import SIGMAS, Images, central_box, to_uint8
 from benchmarks.support.membranes import KINDS, MembraneTally
 from benchmarks.support.tables import Table
+from emdiffuse.core.boxes import relative_to
 from emdiffuse.core.slice_grid import SliceGrid
 from emdiffuse.enhance.arrays import LazyArray
 from emdiffuse.evaluation.baselines import interpolation_weights
@@ -44,8 +45,6 @@ PIXEL = 5
 """Side of the volume's voxels, in nanometers."""
 SLAB_DEPTH = 48
 """Largest number of slices that are scored at once."""
-TILE_MEMORY = 2**29
-"""Bytes for the restored tiles, which suffice for a slab."""
 TUNING_SIDE = 192
 """Side of the field in which the best interpolation is chosen."""
 BLOCK_SIDE, BLOCK_GRID = 128, (2, 3)
@@ -67,9 +66,7 @@ class Reconstructions:
         self.grid = SliceGrid(count, Fraction(factor), thickness=Fraction(1))
         self.best = self._best_interpolation()
         size = (factor * PIXEL, PIXEL, PIXEL)
-        self.restored = emdiffuse.restore(
-            self.slices, model, instrument="sbf-sem", voxel_size=size, memory=TILE_MEMORY
-        )
+        self.restored = emdiffuse.restore(self.slices, model, instrument="sbf-sem", voxel_size=size)
 
     def slabs(self) -> list[range]:
         """Return slabs of about equal depth that cover the volume."""
@@ -84,11 +81,15 @@ class Reconstructions:
     def results(self, slab: range) -> dict[str, Images]:
         """Return each method's voxels of a slab."""
         planes = self._planes(slab)
+        # The correction of `consistent` reaches one section further.
+        padded = range(max(slab.start - 1, 0), min(slab.stop + 1, len(self.slices)))
+        restored = self.restored[self._planes(padded)]
+        inside = relative_to((planes,), (self._planes(padded),))
         return {
             "cubic interpolation": self._interpolated(self.slices, planes, "cubic", sigma=0),
             "best interpolation": self._interpolated(self.slices, planes, *self.best),
-            "default": self.restored[planes],
-            "consistent": self._consistent(slab),
+            "default": restored[inside],
+            "consistent": self._consistent(restored, padded)[inside],
         }
 
     def _planes(self, slab: range) -> slice:
@@ -110,15 +111,14 @@ class Reconstructions:
             key=lambda method: squared_error(self._interpolated(slices, planes, *method), truth),
         )
 
-    def _consistent(self, slab: range) -> Images:
-        """Return the default result, corrected so that it averages to the sections."""
-        planes = self._planes(slab)
-        result = self.restored[planes].astype(np.float32)
-        for section in range(max(slab.start - 1, 0), min(slab.stop + 1, len(self.slices))):
-            average = self.restored[self._planes(range(section, section + 1))].mean(0, dtype=np.float32)
+    def _consistent(self, restored: Images, slab: range) -> Images:
+        """Return the voxels of a slab, corrected so that they average to its sections."""
+        result = restored.astype(np.float32)
+        averages = result.reshape(len(slab), self.factor, *result.shape[1:]).mean(1)
+        for section, average in zip(slab, averages, strict=True):
             residual = self.slices[section] - average
             first, fractions = smooth_profile(self.grid, section)
-            for z, fraction in enumerate(fractions.tolist(), first - planes.start):
+            for z, fraction in enumerate(fractions.tolist(), first - self._planes(slab).start):
                 if 0 <= z < len(result):
                     result[z] += fraction * residual
         return to_uint8(result)
