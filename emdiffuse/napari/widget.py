@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import ExitStack
 from functools import partial
+from math import isfinite
 from pathlib import Path
 from typing import Any
 
@@ -417,7 +418,9 @@ class RestoreWidget(qt.QWidget):
     def _show_progress(self, stage: str, fraction: float, seconds_left: float) -> None:
         if self.running and not self._cancelled:
             self.bar.setValue(round(100 * fraction))
-            remaining = f": {format_clock(seconds_left)} left" if fraction else " …"
+            remaining = (
+                f": {format_clock(seconds_left)} left" if fraction and isfinite(seconds_left) else " …"
+            )
             self.state.setText(f"{stage.capitalize()}{remaining}")
 
     def stop(self) -> None:

@@ -168,6 +168,10 @@ def format_duration(seconds: float) -> str:
     return f"{seconds / 86400:.1f} days"
 
 
+def _describe_time_left(seconds: float) -> str:
+    return f"{format_duration(seconds)} left" if math.isfinite(seconds) else "estimating the time"
+
+
 def format_clock(seconds: float) -> str:
     """Return a duration as m:ss or h:mm:ss."""
     minutes, second = divmod(round(seconds), 60)
@@ -211,6 +215,7 @@ class Progress:
         self._observer = getattr(_THREAD_STATE, "follower", None)
         self.bar = _ProgressBar(label)
         self._is_finished = False
+        self._first_advance: tuple[float, float] | None = None  # its time, and what was completed by then
 
     def advance(self, items: float = 1) -> None:
         """Count items that are done, or a fraction of one."""
@@ -224,14 +229,14 @@ class Progress:
             pending = self.total - self.initial - self.completed
             finished = pending < 1e-6 * self.total  # allows for rounding in a sum of fractions
             fraction = 1.0 if finished else (self.initial + self.completed) / self.total
-            estimate = pending * elapsed / max(self.completed, 1e-9)
+            estimate = 0 if finished else pending * self._seconds_per_item(now)
             seconds_left = max(min(estimate, self.seconds - elapsed), 0)
             is_time_limited = not finished and elapsed / self.seconds > fraction
             if is_time_limited:
                 fraction = min(elapsed / self.seconds, 1.0)
 
             # Update the bar, and log a line if one is due.
-            status = "done" if finished else f"{format_duration(seconds_left)} left"
+            status = "done" if finished else _describe_time_left(seconds_left)
             if self.bar.enabled and elapsed >= BAR_DELAY_SECONDS:
                 self.bar.show(fraction, status)
             if not self._is_finished and (finished or now - self.last_line_time >= LOG_INTERVAL_SECONDS):
@@ -243,12 +248,28 @@ class Progress:
         if self._observer is not None:
             self._observer(self.label, fraction, seconds_left)
 
+    def _seconds_per_item(self, now: float) -> float:
+        """Return the time that an item takes; infinity while that is unknown.
+
+        The first item also pays for the start, such as loading a model, so the rate is measured after it.
+        """
+        if self._first_advance is None:
+            self._first_advance = (now, self.completed) if self.completed else None
+            return math.inf
+        first_time, first_items = self._first_advance
+        seconds = now - first_time
+        items = self.completed - first_items
+        # Threads finish their first items together, so a short measurement would promise too much.
+        is_long_enough = seconds >= min(first_time - self.start, LOG_INTERVAL_SECONDS)
+        return seconds / items if items and is_long_enough else math.inf
+
     def _write_line(self, fraction: float, seconds_left: float, status: str, show_count: bool) -> None:
         """Write a line with the count or the percentage, unless a bar shows the same."""
         count = f"{self.initial + self.completed:.0f} of {plural(self.total, self.unit)}"
         amount = count if show_count else f"{fraction:.0%}"
         text = f"{self.label}: {amount}, {status}"
-        latest = Status(self.label, fraction, None if self._is_finished else seconds_left)
+        has_estimate = math.isfinite(seconds_left) and not self._is_finished
+        latest = Status(self.label, fraction, seconds_left if has_estimate else None)
         if self.note is not None:
             latest.write(self.note)
         # `share` lets `emdiffuse enhance` hide finished steps, and `status` goes to the log's status file.
@@ -284,7 +305,8 @@ ProgressObserver = Callable[[str, float, float], None]
 def observe_progress(observer: ProgressObserver) -> Iterator[None]:
     """Report the progress of tasks started in this thread to a callback, which may raise to cancel them.
 
-    It receives the label, the completed fraction and the remaining seconds, from any thread.
+    It receives the label, the completed fraction and the remaining seconds (infinite until they are
+    known), from any thread.
     """
     _THREAD_STATE.follower = observer
     try:

@@ -42,6 +42,18 @@ def test_progress_is_logged_as_lines(log, clock_of_steps):
     ]
 
 
+def test_slow_start_does_not_enter_the_estimate(log, monkeypatch):
+    clock = iter([0, 11, 30, 31, 41])
+    monkeypatch.setattr(progress_module.time, "monotonic", lambda: next(clock))
+    work = Progress(22, "restoring", "tile")
+    for tiles in (0, 1, 1, 10):
+        work.advance(tiles)
+    assert [line.rpartition(", ")[2] for line in lines(log)[1:]] == [
+        *["estimating the time"] * 2,
+        "10 s left",
+    ]
+
+
 def test_progress_advances_within_a_long_item(log, clock_of_steps):
     """As for one image with several samples: each network evaluation is a part of it."""
     for total, some in ((1, "50%"), (8, "6%")):
