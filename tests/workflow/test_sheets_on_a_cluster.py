@@ -268,6 +268,7 @@ def test_profile_of_a_site_gets_gpus_and_keeps_its_account(sheet, gres):
     output = snakemake("--dry-run", profile="site.yaml")
     assert output.count("gpu=1") == (gres == "gpu:1")
     assert ("restore:slurm_partition=fast" in output) == (gres != "gpu:1")
+    assert output.count("--set-resources") == (gres != "gpu:1")
     output = snakemake("--dry-run", "--workflow-profile", "profiles/slurm", profile="site.yaml")
     requests = re.findall(r"resources: .*", output.partition("rule all")[0])
     assert requests and all("slurm_account=lab" in line and "slurm_partition" in line for line in requests)

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import io
 import os
+import shlex
 import sys
 from collections.abc import Callable, Collection, Hashable, Iterable, Mapping
 from contextlib import redirect_stderr, suppress
@@ -245,6 +246,20 @@ class Invocation:
             LIMITS_SECTION,
         }
         return {rule: self._merge_with_profiles(rule, kept.get(rule, {})) for rule in rules}
+
+    def set_resources_option(self, changes: Mapping[str, Mapping[str, str]]) -> str:
+        """Return ``--set-resources`` with some changes by rule, and with what the user has typed there.
+
+        It has to be one option, because Snakemake keeps only the last of several.
+        """
+        is_typed = any(word.startswith("--set-resources") for word in sys.argv)
+        typed = self._settings.overwrite_resources if is_typed else {}
+        words = [
+            f"{rule}:{name}={value}"
+            for rule in {**typed, **changes}
+            for name, value in {**_as_written(typed.get(rule, {})), **changes.get(rule, {})}.items()
+        ]
+        return shlex.join(["--set-resources", *words])
 
     @cached_property
     def set_threads(self) -> dict[str, str]:

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from functools import cache, partial
@@ -38,6 +38,7 @@ from emdiffuse.runtime.slurm.requests import JobRequest
 from emdiffuse.runtime.slurm.site import PartitionAccess, Site, common_time_limit, query_clusters, query_site
 from emdiffuse.runtime.slurm.trials import TrialSubmitter
 from emdiffuse.runtime.slurm.watch import STUCK_MINUTES
+from emdiffuse.runtime.wording import join_with_and
 
 GPU_RULES = ("train", "restore")
 AUTOMATIC_KEYS: tuple[RequestField, ...] = ("partition", "account", "qos")
@@ -195,27 +196,35 @@ class JobDestinations:
         if refusals:
             raise ConfigError("; ".join(refusals.values()))
 
-    def notices(self, rule: str) -> Iterator[str]:
-        """Yield what the user should know about our choice for a rule, and about GPUs that stay unused."""
-        request = self._request(rule)
+    def notices(self, rules: Iterable[str]) -> Iterator[str]:
+        """Yield what the user should know about our choices for rules, and about GPUs that stay unused."""
+        remedies: dict[str, dict[str, str]] = {}
+        for rule in rules:
+            request = self._request(rule)
+            site = self._site(request.cluster)
+            if request.is_routed or "slurm_partition" in self.chosen_resources(rule):
+                choice = describe_choice(request, suitable_partitions(site, request), "`slurm_partition`")
+                yield f"Jobs {choice}."
+            if rule not in GPU_RULES or "gpu" in self.given(rule) or not self.lacks_gpus(rule):
+                continue
+            if resources := self._resources_for_gpu(request):
+                remedies[self.run.name_of(rule)] = resources
+            elif any(partition.gpu_models for partition in site.partitions.values()):
+                yield f"The rule {rule} runs without a GPU, as no partition with GPUs is open to you."
+        if remedies:
+            yield (
+                f"There is no GPU in the partition of {join_with_and(list(remedies))}; to use one, run with "
+                f"`{self.invocation.set_resources_option(remedies)}`"
+            )
+
+    def _resources_for_gpu(self, request: JobRequest) -> dict[str, str]:
+        """Return the resources that take a job to a partition with GPUs; none if there is no such one."""
         site = self._site(request.cluster)
-        if request.is_routed or "slurm_partition" in self.chosen_resources(rule):
-            yield f"Jobs {describe_choice(request, suitable_partitions(site, request), '`slurm_partition`')}."
-        if rule not in GPU_RULES or "gpu" in self.given(rule) or not self.lacks_gpus(rule):
-            return
         for account in (request.account, *site.accounts):
             if with_gpus := suitable_partitions(site, replace(request, account=account, gpus=1)):
-                name = self.run.name_of(rule)
-                settings = f"{name}:slurm_partition={with_gpus[0]}"
-                if account != request.account:
-                    settings += f" {name}:slurm_account={account}"
-                yield (
-                    f"The rule {rule} runs without a GPU, as its partition has none; to use one, add "
-                    f"`--set-resources {settings}`"
-                )
-                return
-        if any(partition.gpu_models for partition in site.partitions.values()):
-            yield f"The rule {rule} runs without a GPU, as no partition with GPUs is open to you."
+                other_account = {"slurm_account": account} if account != request.account else {}
+                return {"slurm_partition": with_gpus[0], **other_account}
+        return {}
 
     def _can_be_tried(self, request: JobRequest) -> bool:
         """Return whether SLURM answers, and the request is the one that it will get."""

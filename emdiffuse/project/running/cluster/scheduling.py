@@ -225,7 +225,7 @@ class Scheduling:
             limit = self.time_limit(rule)
             if rule != "train" and minutes.isdecimal() and limit and int(minutes) > limit:
                 yield f"`runtime` of the rule {rule} exceeds the limit of {limit} minutes; lower or remove it"
-            yield from self.destinations.notices(rule)
+        yield from self.destinations.notices(examples)
         for number, job in jobs.items():
             if job.rule == "train" and job.state != "done":
                 yield from self._check_training(job.name, self.run.planned[number].resources())
