@@ -21,6 +21,7 @@ from typing import Annotated, Any, TypeVar
 import typer
 from typer.core import TyperCommand, TyperGroup
 
+from emdiffuse.cli.values import join_lists
 from emdiffuse.config.sources import FORMAT_BY_EXTENSION, source_text
 from emdiffuse.config.tables import without_digit_groups
 from emdiffuse.config.text import read_text_file
@@ -65,6 +66,12 @@ COMMAND_SYNONYMS = {
     **dict.fromkeys(("status", "list"), "progress"),
 }
 """Commands that users are likely to guess, and the real equivalent."""
+STAGE_EQUIVALENTS = {
+    "acquire": "`emdiffuse export {}` to convert a file",
+    "register": "`emdiffuse align {}`",
+    "train": "`emdiffuse adapt {} --out model`, or `emdiffuse init` with `--train` for a project",
+}
+"""Stages whose names users are likely to guess, and what to use instead; {} stands for the arguments."""
 
 
 def _write_sections(formatter: Any, rows: Iterable[tuple[str, str, str]]) -> None:
@@ -81,7 +88,8 @@ class PlainHelpCommand(TyperCommand):
     """A command with plain help in sections; Rich's tables truncate long option names at 80 columns."""
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
-        """Parse the arguments, accepting `HELP_ALL_OPTION` and numbers with spaces, such as ``10 000``."""
+        """Parse the arguments, accepting `HELP_ALL_OPTION`, and lists and numbers with spaces."""
+        args = join_lists(args)
         ctx.meta[HELP_ALL_OPTION] = HELP_ALL_OPTION in args
         try:
             return super().parse_args(ctx, ["--help"] if HELP_ALL_OPTION in args else list(args))
@@ -156,11 +164,20 @@ class CommandGroup(TyperGroup):
         if word in COMMAND_SYNONYMS and word not in self.commands:
             command = f"emdiffuse {COMMAND_SYNONYMS[word]} {shlex.join(args[1:])}".rstrip()
             raise ConfigError(f"there is no command `{args[0]}`; use `{command}`")
-        if word == "restore" and args[1:] and args[1].lower().endswith((*FORMAT_BY_EXTENSION, ".zarr")):
-            raise ConfigError(
-                f"`restore` is a stage of the workflow; use `emdiffuse enhance {shlex.join(args[1:])}`"
-            )
+        if equivalent := _equivalent_of_stage(word, args[1:]):
+            raise ConfigError(f"`{word}` is a stage of the workflow; use {equivalent}")
         return super().resolve_command(ctx, args)
+
+
+def _equivalent_of_stage(name: str, arguments: list[str]) -> str | None:
+    """Return what to use instead of a stage that was given the user's own data; None for a proper call."""
+    if name == "restore" and arguments:
+        is_data = arguments[0].lower().endswith((*FORMAT_BY_EXTENSION, ".zarr", "/"))
+        return f"`emdiffuse enhance {shlex.join(arguments)}`" if is_data else None
+    is_proper = any(word.startswith(("--settings", "--help", "-h")) for word in arguments)
+    if name in STAGE_EQUIVALENTS and not is_proper:
+        return STAGE_EQUIVALENTS[name].format(shlex.join(arguments) or "DATA")
+    return None
 
 
 class Application(typer.Typer):

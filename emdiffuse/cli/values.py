@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import math
+import os
 import re
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from fractions import Fraction
 from pathlib import Path
 
@@ -14,6 +15,28 @@ from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.mentions import SettingMention
 from emdiffuse.runtime.progress import logger
 from emdiffuse.runtime.wording import abbreviated_list
+
+_NUMBERS = r"[\d.]+(-\d+)?(,[\d.]+(-\d+)?)*,?"
+LIST_OPTIONS = {
+    "--voxel-size": (" ", r"(([zyx]=)?[\d.]++( ?[nuµ]m)?(,| [x\N{MULTIPLICATION SIGN}](?!=))? ?){1,3}"),
+    "--crop": (",", r"([zyx]=\d+:\d+,?)+"),
+    **dict.fromkeys(("--without", "--positions", "--range"), (",", _NUMBERS)),
+}
+"""Options whose value is a list: what joins items that were typed apart, and the form of the joined list."""
+
+
+def join_lists(words: Sequence[str]) -> list[str]:
+    """Return the words of a command, with each list that was typed with spaces joined into one value."""
+    joined: list[str] = []
+    for word in words:
+        if len(joined) > 1 and joined[-2] in LIST_OPTIONS:
+            separator, form = LIST_OPTIONS[joined[-2]]
+            value = joined[-1].removesuffix(separator) + separator + word
+            if re.fullmatch(form, value) and not os.path.lexists(word):
+                joined[-1] = value
+                continue
+        joined.append(word)
+    return joined
 
 
 def option_name(key: str) -> str:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Sequence
+from itertools import islice
 from typing import Annotated, Any
 
 from pydantic import BeforeValidator
@@ -11,7 +12,9 @@ from pydantic import BeforeValidator
 from emdiffuse.config.tables import without_digit_groups
 
 MAX_SLICE_NUMBER = 10**7
-"""Upper limit, so that a mistyped range cannot exhaust memory."""
+"""Highest number of a slice."""
+MAX_LISTED_SLICES = 100_000
+"""Most slices in one list, so that a mistyped range cannot exhaust time and memory."""
 MAX_NAMED_FILES = 3
 """Maximum number of slices or ranges in a list for which a message names the files."""
 _RANGE_PATTERN = r"\d+(?:-\d+)?\b(?!\.\d| (?:more|nm|pixels)\b)"
@@ -28,24 +31,34 @@ def parse_slice_numbers(value: Any) -> tuple[int, ...]:
     if isinstance(value, str):
         value = value.split(",")
     parts = value if isinstance(value, Iterable) else [value]
-    numbers: set[int] = set()
-    for part in parts:
-        text = str(part).strip()
-        if re.search(r"\d +\d", text):
-            raise ValueError(
-                f"'{text}' may be one number or several; separate slices by commas, and use no spaces"
-            )
-        text = without_digit_groups(text)  # a spreadsheet's narrow or no-break spaces
-        match = re.fullmatch(r"(\d{1,9})(?:\s*-\s*(\d{1,9}))?", text)
-        if match is None:
-            raise ValueError(f"'{text}' is neither the number of a slice nor a range, such as 17,40-42")
-        first, last = int(match[1]), int(match[2] or match[1])
-        if last < first:
-            raise ValueError(f"the range {text} is reversed; write {last}-{first}")
-        if last > MAX_SLICE_NUMBER:
-            raise ValueError(f"{last} is too large for the number of a slice")
-        numbers.update(range(first, last + 1))
-    return tuple(sorted(numbers))
+    ranges = [_parse_range(part) for part in islice(parts, MAX_LISTED_SLICES + 1)]
+    if sum(map(len, ranges)) > MAX_LISTED_SLICES:
+        raise ValueError(
+            f"at most {MAX_LISTED_SLICES:,} slices can be listed; correct the numbers, or select a part of "
+            "the stack with `crop`"
+        )
+    return tuple(sorted(set().union(*ranges)))
+
+
+def _parse_range(part: Any) -> range:
+    """Parse a number or an inclusive range."""
+    if type(part) is int and 0 <= part <= MAX_SLICE_NUMBER:  # settings are validated again with each copy
+        return range(part, part + 1)
+    text = str(part).strip()
+    if re.search(r"\d +\d", text):
+        raise ValueError(
+            f"'{text}' may be one number or several; separate slices by commas, and use no spaces"
+        )
+    text = without_digit_groups(text)  # a spreadsheet's narrow or no-break spaces
+    match = re.fullmatch(r"(\d{1,9})(?:\s*-\s*(\d{1,9}))?", text)
+    if match is None:
+        raise ValueError(f"'{text}' is neither the number of a slice nor a range, such as 17,40-42")
+    first, last = int(match[1]), int(match[2] or match[1])
+    if last < first:
+        raise ValueError(f"the range {text} is reversed; write {last}-{first}")
+    if last > MAX_SLICE_NUMBER:
+        raise ValueError(f"{last} is too large for the number of a slice")
+    return range(first, last + 1)
 
 
 SliceNumbers = Annotated[tuple[int, ...], BeforeValidator(parse_slice_numbers)]

@@ -45,6 +45,9 @@ BYTE_ORDER_MARKS = {
 }
 COMMON_SYMBOLS = bytes.fromhex("a0 91 92 93 94 96 97 85 80 a3 a7 b0 b1 b2 b3 b7 d7").decode("cp1252")
 """Non-ASCII symbols that are plausible in a Windows-1252 file: quotation marks, dashes, degrees and so on."""
+LIST_ITEM = re.compile(r"[\d.]|[zyx]=|(u?int|float)\d|(big|little)$")
+"""How an item begins in values such as ``70,10,10``, ``z=0:8,y=0:64`` or ``8,64,64,uint16,big``."""
+TEXT_TAG = "tag:yaml.org,2002:str"
 
 Loader = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
 """Parser of libyaml, if PyYAML was built with it."""
@@ -253,16 +256,18 @@ def _build_value(node: yaml.Node, expected: SchemaNode, built: dict[yaml.Node, A
         raise _error_at(node, f"the tag {node.tag} is not supported; remove it")
     elif isinstance(node, yaml.SequenceNode):
         built[node] = [_build_value(item, expected.inside(None), built) for item in node.value]
-    else:
+    elif isinstance(node, yaml.MappingNode):
         built[node] = _build_mapping(node, expected, built)
     return built[node]
 
 
-def _build_mapping(node: yaml.Node, expected: SchemaNode, built: dict[yaml.Node, Any]) -> dict[str, Any]:
+def _build_mapping(
+    node: yaml.MappingNode, expected: SchemaNode, built: dict[yaml.Node, Any]
+) -> dict[str, Any]:
     """Return a mapping, whose own keys override those merged with ``<<``."""
     entries: dict[str, Any] = {}
     merged: dict[str, Any] = {}
-    for key, value_node in node.value:
+    for key, value_node in _rejoin_lists(node):
         if not isinstance(key, yaml.ScalarNode):
             raise _error_at(key, "a key must be text, not a list or a mapping")
         if key.value in entries:
@@ -276,6 +281,23 @@ def _build_mapping(node: yaml.Node, expected: SchemaNode, built: dict[yaml.Node,
                 raise _error_at(key, "`<<` merges only mappings")
             merged = other | merged  # earlier mappings take precedence
     return merged | entries
+
+
+def _rejoin_lists(mapping: yaml.MappingNode) -> list[tuple[yaml.Node, yaml.Node]]:
+    """Return the entries of a mapping, with the lists restored that braces have split at their commas.
+
+    YAML reads ``{voxel_size: 70,10,10}`` as the value 70, followed by two keys without a value.
+    """
+    entries: list[tuple[yaml.Node, yaml.Node]] = []
+    for key, value in mapping.value:
+        is_bare_word = isinstance(key, yaml.ScalarNode) and value.value == "" and value.tag.endswith(":null")
+        if mapping.flow_style and entries and is_bare_word and LIST_ITEM.match(key.value):
+            name, start = entries[-1]
+            if isinstance(start, yaml.ScalarNode) and start.value:
+                entries[-1] = name, yaml.ScalarNode(TEXT_TAG, f"{start.value},{key.value}")
+                continue
+        entries.append((key, value))
+    return entries
 
 
 @cache
