@@ -5,25 +5,31 @@ are the pieces that the source decodes at once, so that each block is decoded on
 straight to its byte offsets in the files, independently of the others, so several threads can copy bands.
 
 A *journal* records the finished bands, so that an interrupted call can resume. If its `folder` is None, it
-records nothing.
+records nothing. A record has the checksum of its band, and counts only if the file still matches it: a file
+system may lose writes and report this to another thread, as Lustre does.
 """
 
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import replace
+from functools import cache
+from itertools import groupby
 from math import prod
+from operator import attrgetter
 from pathlib import Path
 from typing import IO, Any, NamedTuple
 
 import numpy as np
+import xxhash
 from numpy.typing import NDArray
 
 from emdiffuse.core.boxes import Box, shape_of
 from emdiffuse.runtime.files.atomic import atomic_file
 from emdiffuse.runtime.files.moving import remove
 from emdiffuse.runtime.journal import Journal
+from emdiffuse.runtime.progress import Progress
 from emdiffuse.runtime.threads import thread_count
 from emdiffuse.stores.grids import grid_boxes
 from emdiffuse.writers.output_image import OutputImage
@@ -34,6 +40,7 @@ MAX_BAND_BYTES = 2**28
 """Bytes of a band, unless a single slice of it has more."""
 MAX_CORES = 8
 """Cores that copy bands; more would wait for the disk."""
+JOURNAL_STEP = "bands"
 
 
 class SliceLocation(NamedTuple):
@@ -41,6 +48,18 @@ class SliceLocation(NamedTuple):
 
     file: Path
     offset: int
+
+
+class Extent(NamedTuple):
+    """Contiguous `values` that belong at a byte `offset` of a `file`."""
+
+    file: Path
+    offset: int
+    values: NDArray[Any]
+
+
+BandLayout = Callable[[Box, NDArray[Any]], Iterable[Extent]]
+"""Divides a band into the extents of the files, given its box and its voxels."""
 
 
 def consecutive_locations(
@@ -83,28 +102,52 @@ def begin_file(path: Path, create: Callable[[Path], object], journal: Journal) -
     if journal.folder is None:
         create(path)
     elif not path.exists():
-        remove(journal.folder / "bands")  # any recorded bands belong to a file that is gone
+        remove(journal.folder / JOURNAL_STEP)  # any recorded bands belong to a file that is gone
         with atomic_file(path) as temporary:
             create(temporary)
 
 
 def copy_bands(
-    image: OutputImage, write: Callable[[Box, NDArray[Any]], Any], destination: Path, journal: Journal
+    image: OutputImage,
+    layout: BandLayout,
+    destination: Path,
+    journal: Journal,
+    summarise: Callable[[NDArray[Any]], Any] = len,
 ) -> list[Any]:
-    """Read each band of an image and pass it to `write`; return the results of these calls.
+    """Read each band of an image and write it to its extents; return a summary of each band.
 
-    * write: function of a band's box and its voxels.
     * destination: the name of the output in progress messages.
     * journal: records the finished bands, so that an interrupted call resumes.
+    * summarise: computes the summary from a band's voxels.
     """
     bands = band_boxes(image)
+    records = list(journal.folder.glob(f"{JOURNAL_STEP}/*.json")) if journal.folder else []
+    checking = Progress(len(records), f"checking what was written of {destination}", "part")
 
-    def copy_range(numbers: range) -> Iterator[Any]:
+    def copy_range(numbers: range) -> Iterator[tuple[int, Any]]:
         for number in numbers:
-            yield write(bands[number], np.asarray(image.voxels[bands[number]]))
+            values = np.asarray(image.voxels[bands[number]])
+            checksum = _write_extents(layout(bands[number], values), durable=journal.folder is not None)
+            yield checksum, summarise(values)
 
-    threads = _band_thread_count(image, bands[0])
-    return journal.map("bands", copy_range, len(bands), f"writing {destination}", "part", threads=threads)
+    @cache
+    def stored_checksum(number: int) -> int:
+        placeholder = np.zeros(shape_of(bands[number]), image.voxels.dtype)
+        checksum = _read_checksum(layout(bands[number], placeholder))
+        checking.advance()
+        return checksum
+
+    with checking.bar:
+        results = journal.map(
+            JOURNAL_STEP,
+            copy_range,
+            len(bands),
+            f"writing {destination}",
+            "part",
+            threads=_band_thread_count(image, bands[0]),
+            is_intact=lambda number, result: stored_checksum(number) == result[0],
+        )
+    return [summary for _, summary in results]
 
 
 def _band_thread_count(image: OutputImage, band: Box) -> int:
@@ -129,32 +172,43 @@ def write_bands(
 
     * locations: the file and offset of each slice.
     * as_stored: converts a band to the type and orientation of the file.
-    * destination, journal: see `copy_bands`.
+    * destination, journal, summarise: see `copy_bands`.
     * upright: whether the top row is stored first.
-    * summarise: computes the summary from a band's voxels.
     """
     height = image.voxels.shape[1]
 
-    def write(box: Box, values: NDArray[Any]) -> Any:
+    def layout(box: Box, values: NDArray[Any]) -> Iterator[Extent]:
         slices, rows, _ = box
         first_row = rows.start if upright else height - rows.stop
-        _write_band(as_stored(values), locations[slices], first_row, durable=journal.folder is not None)
-        return summarise(values)
+        for (file, offset), stored in zip(locations[slices], as_stored(values), strict=True):
+            yield Extent(file, offset + first_row * stored[0].nbytes, np.ascontiguousarray(stored))
 
-    return copy_bands(image, write, destination, journal)
+    return copy_bands(image, layout, destination, journal, summarise)
 
 
-def _write_band(
-    band: NDArray[Any], locations: Sequence[SliceLocation], first_row: int, durable: bool
-) -> None:
-    """Write a band. If it is `durable`, it reaches the disk before the journal can record it."""
-    for location, rows in zip(locations, band, strict=True):
-        bytes_per_row = rows[0].nbytes
-        with location.file.open("r+b") as file:
-            file.seek(location.offset + first_row * bytes_per_row)
-            file.write(np.ascontiguousarray(rows).data)
-            if durable and location == locations[-1]:
+def _write_extents(extents: Iterable[Extent], durable: bool) -> int:
+    """Write extents, and return their checksum. If they are `durable`, wait until they reach the disk."""
+    checksum = xxhash.xxh3_64()
+    for path, in_one_file in groupby(extents, attrgetter("file")):
+        with path.open("r+b") as file:
+            for extent in in_one_file:
+                file.seek(extent.offset)
+                file.write(extent.values.data)
+                checksum.update(extent.values.data)
+            if durable:
                 flush_to_disk(file)
+    return checksum.intdigest()
+
+
+def _read_checksum(extents: Iterable[Extent]) -> int:
+    """Return the checksum of what the files hold in the place of some extents."""
+    checksum = xxhash.xxh3_64()
+    for path, in_one_file in groupby(extents, attrgetter("file")):
+        with path.open("rb") as file:
+            for extent in in_one_file:
+                file.seek(extent.offset)
+                checksum.update(file.read(extent.values.nbytes))
+    return checksum.intdigest()
 
 
 def flush_to_disk(file: IO[bytes]) -> None:

@@ -15,6 +15,7 @@ Conventions
 from __future__ import annotations
 
 import json
+from collections.abc import Iterator
 from dataclasses import replace
 from functools import partial
 from math import ceil
@@ -32,7 +33,7 @@ from emdiffuse.runtime.journal import NO_JOURNAL, Journal
 from emdiffuse.stores.array import CHUNK_SHAPE
 from emdiffuse.stores.grids import grid_shape
 from emdiffuse.stores.placement import PLACEMENT_ATTRIBUTE
-from emdiffuse.writers.bands import begin_file, copy_bands, flush_to_disk, is_large
+from emdiffuse.writers.bands import Extent, begin_file, copy_bands, is_large
 from emdiffuse.writers.levels import read_shards
 from emdiffuse.writers.output_image import OutputImage
 
@@ -48,12 +49,11 @@ def write_hdf5(path: Path, image: OutputImage, destination: Path, journal: Journ
     if path.exists() and not _is_resumable(path):
         path.unlink()
     begin_file(path, partial(_create_uncompressed, image=image), journal)
-    chunks = _ChunkWriter(path, durable=journal.folder is not None)
     # A band has whole rows of chunks, and their whole depth if memory allows.
     block = tuple(
         round_up_to_multiple(side, chunk) for side, chunk in zip(image.block, CHUNK_SHAPE, strict=False)
     )
-    copy_bands(replace(image, block=block), chunks.write, destination, journal)
+    copy_bands(replace(image, block=block), _ChunkLayout(path).extents, destination, journal)
 
 
 def _chunk_shape(shape: tuple[int, ...]) -> tuple[int, ...]:
@@ -106,12 +106,11 @@ def _is_resumable(path: Path) -> bool:
         return False
 
 
-class _ChunkWriter:
-    """Writes the uncompressed chunks of an HDF5 file. If `durable` is set, writes wait for the disk."""
+class _ChunkLayout:
+    """The places of the uncompressed chunks in an HDF5 file."""
 
-    def __init__(self, path: Path, durable: bool) -> None:
+    def __init__(self, path: Path) -> None:
         self.path = path
-        self.durable = durable
         with h5py.File(path) as file:
             data = file[RAW_DATASET]
             self.shape = data.chunks  # of one chunk
@@ -125,29 +124,25 @@ class _ChunkWriter:
         depth, rows, columns = self.shape
         self.offsets[z // depth, y // rows, x // columns] = chunk.byte_offset
 
-    def write(self, box: Box, band: NDArray[Any]) -> None:
-        """Write a band that consists of whole rows of chunks; it may have only some of their slices."""
+    def extents(self, box: Box, band: NDArray[Any]) -> Iterator[Extent]:
+        """Divide a band that consists of whole rows of chunks; it may have only some of their slices."""
         slices, band_rows, _ = box
         chunk_depth, chunk_height, chunk_width = self.shape
         bytes_per_chunk_slice = chunk_height * chunk_width * self.dtype.itemsize
-        with self.path.open("r+b") as file:
-            # A layer is all chunks at the same depth. Take the band's slices in each layer that it touches.
-            for layer in range(slices.start // chunk_depth, ceil(slices.stop / chunk_depth)):
-                layer_start = layer * chunk_depth  # this and the next are slice numbers in the volume
-                first = max(layer_start, slices.start)
-                slab = band[first - slices.start : layer_start + chunk_depth - slices.start]
-                skipped_bytes = (first - layer_start) * bytes_per_chunk_slice
+        # A layer is all chunks at the same depth. Take the band's slices in each layer that it touches.
+        for layer in range(slices.start // chunk_depth, ceil(slices.stop / chunk_depth)):
+            layer_start = layer * chunk_depth  # this and the next are slice numbers in the volume
+            first = max(layer_start, slices.start)
+            slab = band[first - slices.start : layer_start + chunk_depth - slices.start]
+            skipped_bytes = (first - layer_start) * bytes_per_chunk_slice
 
-                # Write each row of chunks; `top` is its first row of pixels, relative to the band.
-                for top in range(0, slab.shape[1], chunk_height):
-                    chunk_row = (band_rows.start + top) // chunk_height
-                    offsets = self.offsets[layer, chunk_row] + skipped_bytes
-                    strip = slab[:, top : top + chunk_height]
-                    for offset, chunk in zip(offsets, self._split_into_chunks(strip), strict=True):
-                        file.seek(offset)
-                        file.write(chunk.data)
-            if self.durable:
-                flush_to_disk(file)
+            # Take each row of chunks; `top` is its first row of pixels, relative to the band.
+            for top in range(0, slab.shape[1], chunk_height):
+                chunk_row = (band_rows.start + top) // chunk_height
+                offsets = self.offsets[layer, chunk_row] + skipped_bytes
+                strip = slab[:, top : top + chunk_height]
+                for offset, chunk in zip(offsets, self._split_into_chunks(strip), strict=True):
+                    yield Extent(self.path, offset, chunk)
 
     def _split_into_chunks(self, strip: NDArray[Any]) -> NDArray[Any]:
         """Cut a row of chunks (z, y, x) into contiguous ones (chunk, z, y, x), padded with zeros."""

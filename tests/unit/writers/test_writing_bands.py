@@ -20,7 +20,7 @@ from emdiffuse.readers.formats.tiff_transform import PixelTransform
 from emdiffuse.runtime.errors import DataError, EmdiffuseError
 from emdiffuse.runtime.files import manifest
 from emdiffuse.runtime.files.manifest import Manifest
-from emdiffuse.writers import bands, hdf5, write
+from emdiffuse.writers import bands, write
 from emdiffuse.writers.export import export_volume
 from emdiffuse.writers.output_image import OutputImage
 from emdiffuse.writers.tiff_facts import TiffMetadata
@@ -55,7 +55,6 @@ def written(monkeypatch):
         log.append(file.name)
 
     monkeypatch.setattr(bands, "flush_to_disk", flush_or_stop)
-    monkeypatch.setattr(hdf5, "flush_to_disk", flush_or_stop)
     monkeypatch.setenv("OMP_NUM_THREADS", "1")
     monkeypatch.setattr("emdiffuse.runtime.journal.GRACE_SECONDS", 0)
     return log
@@ -133,6 +132,21 @@ def test_bands_are_kept_after_an_error_of_the_disk_but_not_of_the_data(tmp_path,
     np.testing.assert_array_equal(read(out), VALUES)
 
 
+@pytest.mark.parametrize("name", FILES)
+@pytest.mark.parametrize("stop", [OSError(errno.EIO, "I/O error"), KeyboardInterrupt()], ids=["error", "kill"])
+def test_recorded_band_is_written_again_if_the_disk_has_lost_some_of_it(tmp_path, written, name, stop):
+    source, out = tmp_path / "a.ome.zarr", tmp_path / name
+    write(source, IMAGE)
+    written.append(stop)
+    with pytest.raises((OSError, EmdiffuseError, KeyboardInterrupt)):
+        export_volume(source, out, labels=False)
+    (begun,) = tmp_path.glob(".*/*/store/output.*")
+    begun.write_bytes(begun.read_bytes().replace(VALUES[1, 70, :8].tobytes(), bytes(8)))
+    export_volume(source, out, labels=False)
+    assert len(written) == BANDS - 3 + 1
+    np.testing.assert_array_equal(read(out), VALUES)
+
+
 def test_bands_are_kept_if_the_source_cannot_be_read_for_a_while(tmp_path, written, monkeypatch):
     def fail_after_two(array, store, index, read=TensorstoreArray._read):
         if len(written) == 2:
@@ -172,8 +186,7 @@ def test_two_threads_write_bands_at_the_same_time(tmp_path, monkeypatch, name):
     source, meeting = tmp_path / "a.ome.zarr", threading.Barrier(2, timeout=60)
     write(source, IMAGE)
     monkeypatch.setenv("OMP_NUM_THREADS", "2")
-    for module in (bands, hdf5):
-        monkeypatch.setattr(module, "flush_to_disk", lambda file: meeting.wait())
+    monkeypatch.setattr(bands, "flush_to_disk", lambda file: meeting.wait())
     monkeypatch.setattr(bands, "BAND_VOXELS", 32 * 150 * 70)  # two bands
     export_volume(source, tmp_path / name, labels=False)
     np.testing.assert_array_equal(read(tmp_path / name), VALUES)
