@@ -30,6 +30,7 @@ from emdiffuse.readers.base import Source
 from emdiffuse.readers.labels import open_labels
 from emdiffuse.runtime.errors import DataError, EmdiffuseError, StoreError
 from emdiffuse.runtime.files.additions import image_metadata, json_or_empty
+from emdiffuse.runtime.files.hdf5 import open_hdf5
 from emdiffuse.runtime.files.hdf5_additions import RAW_DATASET, is_hdf5
 from emdiffuse.runtime.files.replacing import Replacement, require_replaceable
 from emdiffuse.runtime.progress import silence_logging
@@ -187,9 +188,7 @@ def _read_placement(output: Path) -> Placement | None:
     if output.is_dir() and (placement := Footprint.of_folder(output).placement):
         return placement
     if is_hdf5(output):
-        import h5py
-
-        with h5py.File(output) as file:
+        with open_hdf5(output) as file:
             record = file[RAW_DATASET].attrs.get(PLACEMENT_ATTRIBUTE)
             if record:
                 return Placement.model_validate_json(record)

@@ -28,6 +28,7 @@ from numpy.typing import NDArray
 
 from emdiffuse.core.boxes import Box, round_up_to_multiple
 from emdiffuse.runtime.files.embedded import PROGRAM
+from emdiffuse.runtime.files.hdf5 import open_hdf5
 from emdiffuse.runtime.files.hdf5_additions import RAW_DATASET, added_names
 from emdiffuse.runtime.journal import NO_JOURNAL, Journal
 from emdiffuse.stores.array import CHUNK_SHAPE
@@ -62,7 +63,7 @@ def _chunk_shape(shape: tuple[int, ...]) -> tuple[int, ...]:
 
 def _write_compressed(path: Path, image: OutputImage, destination: Path) -> None:
     voxels = image.voxels
-    with h5py.File(path, "w") as file:
+    with open_hdf5(path, "w") as file:
         data = file.create_dataset(
             RAW_DATASET,
             voxels.shape,
@@ -89,7 +90,7 @@ def _create_uncompressed(path: Path, image: OutputImage) -> None:
     settings.set_alloc_time(h5py.h5d.ALLOC_TIME_EARLY)
     settings.set_fill_time(h5py.h5d.FILL_TIME_NEVER)
     settings.set_obj_track_times(False)
-    with h5py.File(path, "w") as file:
+    with open_hdf5(path, "w") as file:
         hdf5_type = h5py.h5t.py_create(image.voxels.dtype)
         h5py.h5d.create(file.id, RAW_DATASET.encode(), hdf5_type, h5py.h5s.create_simple(shape), settings)
         _write_attributes(file, image)
@@ -98,7 +99,7 @@ def _create_uncompressed(path: Path, image: OutputImage) -> None:
 def _is_resumable(path: Path) -> bool:
     """Return whether a partial file is intact; stopping the library during a write can damage it."""
     try:
-        with h5py.File(path) as file:
+        with open_hdf5(path) as file:
             return not added_names(file)
     except (OSError, KeyError, RuntimeError) as error:
         if getattr(error, "errno", None):  # the disk has failed, which says nothing about the file
@@ -111,7 +112,7 @@ class _ChunkLayout:
 
     def __init__(self, path: Path) -> None:
         self.path = path
-        with h5py.File(path) as file:
+        with open_hdf5(path) as file:
             data = file[RAW_DATASET]
             self.shape = data.chunks  # of one chunk
             self.dtype = data.dtype

@@ -42,6 +42,7 @@ from emdiffuse.readers.formats import emd
 from emdiffuse.readers.formats.bigdataviewer import read_view_setups
 from emdiffuse.readers.reasons import ReadFailure
 from emdiffuse.runtime.extras import install_advice, require
+from emdiffuse.runtime.files.hdf5 import open_hdf5
 from emdiffuse.stores.grids import grid_shape, whole_box
 from emdiffuse.stores.placement import PLACEMENT_ATTRIBUTE
 
@@ -113,7 +114,7 @@ def images(location: Location) -> list[FileImage]:
     h5py = require("h5py", "formats", f"{location.file}: reading HDF5")
     with contextlib.suppress(ImportError):  # ordinary files do not need it; others are reported when read
         import hdf5plugin  # noqa: F401  (its filters register themselves)
-    file = h5py.File(location.file, "r")
+    file = open_hdf5(location.file)
     # Imaris and BigDataViewer are recognised by their groups. In any other file, each array is an image.
     if not location.inside and "DataSetInfo" in file and "DataSet" in file:
         return [_imaris_image(file)]

@@ -16,6 +16,8 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from emdiffuse.runtime.files.hdf5 import open_hdf5
+
 PROGRAM = "emdiffuse"
 IMAGE_HISTORY_TAG = 37395
 """The TIFF tag ImageHistory, which lists what has been done to an image."""
@@ -94,7 +96,7 @@ def _hdf5_text(file: Path) -> str | None:
     import h5py
 
     try:
-        opened = h5py.File(file)
+        opened = open_hdf5(file)
     except BlockingIOError:  # another program has it open, which does not make it that program's
         opened = h5py.File(file, locking=False)
     with opened as hdf5:

@@ -7,6 +7,7 @@ from typing import Any
 
 from emdiffuse.runtime.files.additions import ImageGrid
 from emdiffuse.runtime.files.embedded import HDF5_SUFFIXES, detect_suffix
+from emdiffuse.runtime.files.hdf5 import open_hdf5
 
 RAW_DATASET = "raw"
 DATASET_ATTRIBUTES = {"axistags", "description", "element_size_um", "resolution", "offset", "display_range"}
@@ -25,9 +26,7 @@ def is_being_written(path: Path) -> bool:
     if not is_hdf5(path):
         return False
     try:
-        import h5py
-
-        with h5py.File(path) as file:
+        with open_hdf5(path) as file:
             return bool(file.mode != "r")  # the handles of one process share their mode
     except (ImportError, OSError) as error:
         return "unable to lock" in str(error) or "already open" in str(error)
@@ -45,9 +44,7 @@ def added_names(file: Any) -> list[str]:
 
 def find_additions(path: Path) -> list[Path]:
     """Return what users added to a file, as paths below it."""
-    import h5py
-
-    with h5py.File(path) as file:
+    with open_hdf5(path) as file:
         return [path / name for name in added_names(file)]
 
 
@@ -57,7 +54,7 @@ def read_grid(path: Path) -> ImageGrid | None:
 
     if not is_hdf5(path):
         return None
-    with h5py.File(path) as file:
+    with open_hdf5(path) as file:
         data = file.get(RAW_DATASET)
         if not isinstance(data, h5py.Dataset):
             return None
@@ -72,7 +69,7 @@ def copy_additions(old: Path, new: Path) -> None:
 
     if not find_additions(old):
         return
-    with h5py.File(old) as old_file, h5py.File(new, "a") as new_file:
+    with open_hdf5(old) as old_file, open_hdf5(new, "a") as new_file:
         for name in set(old_file) - {RAW_DATASET}:
             link = old_file.get(name, getlink=True)
             if isinstance(link, h5py.HardLink):

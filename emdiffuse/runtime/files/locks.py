@@ -20,7 +20,9 @@ from typing import IO, Any
 from emdiffuse.runtime.files.moving import retry_while_denied
 from emdiffuse.runtime.system import lock_descriptor
 
-LOCKS_UNSUPPORTED = (errno.ENOLCK, errno.ENOSYS, errno.EOPNOTSUPP, errno.ENOTSUP, errno.EINVAL)
+ENOTSUPP = 524
+"""A code of the Linux kernel that Python does not name; Cray's file systems answer locks with it."""
+LOCKS_UNSUPPORTED = (errno.ENOLCK, errno.ENOSYS, errno.EOPNOTSUPP, errno.ENOTSUP, ENOTSUPP, errno.EINVAL)
 _warned_purposes: set[str] = set()
 logger = logging.getLogger(__name__)
 

@@ -42,6 +42,7 @@ from emdiffuse.runtime.files.additions import (
     read_attributes,
 )
 from emdiffuse.runtime.files.embedded import HDF5_SUFFIXES, METHODS_PATTERN, detect_suffix, embedded_text
+from emdiffuse.runtime.files.hdf5 import open_hdf5
 from emdiffuse.runtime.files.shards import ZARR_METADATA, first_lost_file, lost_files
 from emdiffuse.runtime.files.truncation import is_truncated
 from emdiffuse.runtime.paths import make_absolute
@@ -189,9 +190,7 @@ def write_checksums(path: Path) -> None:
     earlier = Manifest(path)._checksum  # an interrupted call may have written one
     field = f"checksum:{_file_checksum(path, earlier)}; "
     if detect_suffix(path) in HDF5_SUFFIXES:
-        import h5py
-
-        with h5py.File(path, "r+") as hdf5:
+        with open_hdf5(path, "r+") as hdf5:
             hdf5.attrs["manifest"] = field
         return
     start = _checksum_position(path, earlier)
@@ -252,8 +251,6 @@ def _dataset_blocks(path: Path) -> Iterator[bytes]:
 
     The library would read them one by one, and in a single thread, so it is only asked for their offsets.
     """
-    import h5py
-
     spans: list[range] = []
 
     def add_span(chunk: Any) -> None:
@@ -263,7 +260,7 @@ def _dataset_blocks(path: Path) -> Iterator[bytes]:
         spans.append(range(start, chunk.byte_offset + chunk.size))
 
     with (
-        h5py.File(path) as file,
+        open_hdf5(path) as file,
         suppress(KeyError, TypeError, RuntimeError),
     ):  # a user may have replaced "raw"
         data = file["raw"]

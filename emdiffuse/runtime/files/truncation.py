@@ -13,6 +13,7 @@ from contextlib import suppress
 from math import prod
 from pathlib import Path
 
+from emdiffuse.runtime.files.hdf5 import open_hdf5
 from emdiffuse.runtime.files.hdf5_additions import is_hdf5
 from emdiffuse.runtime.progress import silence_logging
 
@@ -64,10 +65,8 @@ def is_shard_truncated(shard: Path, chunks: int) -> bool:
 
 
 def _is_hdf5_truncated(file: Path) -> bool:
-    import h5py
-
     try:
-        h5py.File(file).close()
+        open_hdf5(file).close()
     except OSError as error:
         return "truncated file" in str(error)
     return False

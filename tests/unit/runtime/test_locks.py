@@ -4,6 +4,7 @@ import errno
 import fcntl
 import json
 import os
+import shutil
 import signal
 import subprocess
 import sys
@@ -11,6 +12,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext
 
+import h5py
 import numpy as np
 import pytest
 import tifffile
@@ -35,6 +37,38 @@ def test_unsupported_locks_give_a_warning(tmp_path, monkeypatch, caplog, number)
             (work / "0/0").write_text(text)
     assert (tmp_path / "a/0/0").read_text() == "two"
     assert caplog.text.count("No locks available") == 1
+
+
+REFUSING_FLOCK = "#include <errno.h>\nint flock(int file, int operation) { errno = ERROR; return -1; }"
+HDF5_LIFE = """
+import h5py, numpy as np
+import emdiffuse
+from emdiffuse.writers import bands
+from emdiffuse.writers.export import export_volume
+from pathlib import Path
+
+given = emdiffuse.open("given.h5")  # stays open while the export opens it again
+export_volume("given.h5", Path("a.h5"))
+with h5py.File("a.h5", "r+", locking=False) as file:
+    file["labels"] = np.ones(given.shape, np.uint8)
+bands.BAND_VOXELS = 100  # uncompressed, and resumable
+export_volume("given.h5", Path("a.h5"))
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(not shutil.which("cc") or sys.platform != "linux", reason="needs Linux and cc")
+def test_hdf5_is_read_written_and_replaced_where_locks_are_refused(tmp_path):
+    flags = ["-shared", "-fPIC", f"-DERROR={errno.ENOLCK}", "-o", tmp_path / "locks.so", "-xc", "-"]
+    subprocess.run(["cc", *flags], input=REFUSING_FLOCK, text=True, check=True)
+    values = np.random.default_rng(0).integers(0, 255, (4, 16, 16), np.uint8)
+    with h5py.File(tmp_path / "given.h5", "w") as file:
+        file["raw"] = values
+    environment = os.environ | {"LD_PRELOAD": str(tmp_path / "locks.so")}
+    subprocess.run([sys.executable, "-c", HDF5_LIFE], cwd=tmp_path, env=environment, check=True)
+    with h5py.File(tmp_path / "a.h5") as file:
+        assert file["raw"].compression is None and file["labels"][:].all()
+        np.testing.assert_array_equal(file["raw"], values)
 
 
 def test_other_lock_errors_are_raised(tmp_path, monkeypatch):

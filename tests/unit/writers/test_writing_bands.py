@@ -133,7 +133,9 @@ def test_bands_are_kept_after_an_error_of_the_disk_but_not_of_the_data(tmp_path,
 
 
 @pytest.mark.parametrize("name", FILES)
-@pytest.mark.parametrize("stop", [OSError(errno.EIO, "I/O error"), KeyboardInterrupt()], ids=["error", "kill"])
+@pytest.mark.parametrize(
+    "stop", [OSError(errno.EIO, "I/O error"), KeyboardInterrupt()], ids=["error", "kill"]
+)
 def test_recorded_band_is_written_again_if_the_disk_has_lost_some_of_it(tmp_path, written, name, stop):
     source, out = tmp_path / "a.ome.zarr", tmp_path / name
     write(source, IMAGE)
