@@ -59,6 +59,7 @@ from emdiffuse.readers import open_source
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.corrected import as_upright
 from emdiffuse.readers.resampled import SquarePixelSource
+from emdiffuse.readers.stores import is_unavailable
 from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.runtime.files.inputs import require_not_an_input
 from emdiffuse.runtime.files.outputs import require_replaceable_folder
@@ -213,7 +214,9 @@ def convert_source(
     # Work in a partial store that is specific to this code, these settings and the state of the files.
     state = source_state(source)
     key = digest(current_build_digest(), settings, state)
-    with partial_store(out, "acquiring", key, share, reusable_store(out)) as store:
+    with partial_store(
+        out, "acquiring", key, share, reusable_store(out), keep_after_error=is_unavailable
+    ) as store:
         # Checksums are slow, so they are computed only when they are first needed.
         source_files = cache(
             lambda: tuple(

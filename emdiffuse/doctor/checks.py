@@ -53,7 +53,6 @@ EXTRA_PURPOSES = {
     "bioimageio": "packages of the BioImage Model Zoo",
     "lpips": "the metric LPIPS",
     "bm3d": "the baseline BM3D, licensed for non-commercial use",
-    "remote": "Zarr stores with rare codecs on s3:// and gs://",
     "pairs": "registering pairs of images",
 }
 """What each extra, an optional group of dependencies, is for."""

@@ -14,7 +14,6 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from functools import cached_property
 from math import prod
 from typing import Any
 
@@ -26,7 +25,6 @@ from emdiffuse.readers.contents import Index, as_box, chunk_boxes, format_shape
 from emdiffuse.readers.reasons import ReadFailure, read_errors
 from emdiffuse.readers.stores import (
     MISSING_IN_SHARD_MESSAGE,
-    TENSORSTORE_CONTEXT,
     RedirectError,
     is_http,
     is_stored,
@@ -34,7 +32,6 @@ from emdiffuse.readers.stores import (
     read_file,
     retry_while_busy,
     store_errors,
-    wait_for,
 )
 from emdiffuse.runtime.threads import require_tensorstore_threads
 from emdiffuse.stores.grids import grid_shape
@@ -105,7 +102,9 @@ class TensorstoreArray(KeyedArray):
         self._spec = spec
         self._view = view
         self._sharded = sharded
-        store = self._open(fill=False)
+        self._opened: dict[tuple[bool, ts.Context], ts.TensorStore] = {}
+        with store_errors(path):
+            store = retry_while_busy(path, lambda context: self._open(context, fill=False))
         self._store = store
         self.shape = store.shape
         self.dtype = store.dtype.numpy_dtype
@@ -118,18 +117,12 @@ class TensorstoreArray(KeyedArray):
             )
         super().__init__(path, layout.write_chunk.shape or (), key)
 
-    def _open(self, fill: bool) -> ts.TensorStore:
-        with store_errors(self._path):
+    def _open(self, context: ts.Context, fill: bool) -> ts.TensorStore:
+        """Return the array in a context; with `fill`, it reads missing chunks as the fill value."""
+        if (fill, context) not in self._opened:
             spec = {**self._spec, "fill_missing_data_reads": fill}
-            store = retry_while_busy(
-                self._path, lambda: wait_for(ts.open(spec, read=True, context=TENSORSTORE_CONTEXT))
-            )
-            return self._view(store)
-
-    @cached_property
-    def _filling_store(self) -> ts.TensorStore:
-        """The same array, which reads missing chunks as the fill value."""
-        return self._open(fill=True)
+            self._opened[fill, context] = self._view(ts.open(spec, read=True, context=context).result())
+        return self._opened[fill, context]
 
     def absent(self, region: Index) -> Iterator[tuple[slice, ...]]:
         """Yield the missing chunks, by their keys or by listing the folder."""
@@ -146,7 +139,7 @@ class TensorstoreArray(KeyedArray):
         if prod(counts) <= MAX_QUERIED_CHUNKS:
             with store_errors(self._path):
                 part = self._store[box]
-                statistics = wait_for(part.storage_statistics(query_fully_stored=True, query_not_stored=True))
+                statistics = part.storage_statistics(query_fully_stored=True, query_not_stored=True).result()
             if statistics.fully_stored:
                 return
             if statistics.not_stored or prod(counts) == 1:
@@ -167,25 +160,24 @@ class TensorstoreArray(KeyedArray):
         fills_missing = self.fill or checks_keys
         with store_errors(self._path):
             try:
-                return self._read(self._filling_store if fills_missing else self._store, index)
+                return self._read(index, fill=fills_missing)
             except ValueError as error:
                 if not self._sharded or fills_missing or MISSING_IN_SHARD_MESSAGE.search(str(error)) is None:
                     raise
             # A chunk was not found. A shard may omit empty chunks, so only a missing shard is an error.
             self._require_shards(index)
-            return self._read(self._filling_store, index)
+            return self._read(index, fill=True)
 
-    def _read(self, store: ts.TensorStore, index: Index) -> NDArray[Any]:
+    def _read(self, index: Index, fill: bool) -> NDArray[Any]:
         """Read a region without a deadline; only a stalled transfer times out."""
         require_tensorstore_threads()
-        values: NDArray[Any] = retry_while_busy(self._path, lambda: store[index].read().result())
-        return values
+        return retry_while_busy(self._path, lambda context: self._open(context, fill)[index].read().result())
 
     def _require_shards(self, index: Index) -> None:
         """Refuse a region with a missing shard; tensorstore's error for a chunk names its shard."""
         for box in chunk_boxes(index, self.block):
             try:
-                self._read(self._store, box)
+                self._read(box, fill=False)
             except ValueError as error:
                 match = MISSING_IN_SHARD_MESSAGE.search(str(error))
                 if match is None:
@@ -216,15 +208,19 @@ class RepackedArray(TensorstoreArray):
         self._unpack = unpack
         super().__init__(path, spec, view, key)
 
-    def _open(self, fill: bool, chunks: Mapping[str, bytes] | None = None) -> ts.TensorStore:
+    def _open(self, context: ts.Context, fill: bool) -> ts.TensorStore:
+        """Return the array without any chunks, which needs no request."""
+        return self._open_in_memory({}, fill)
+
+    def _open_in_memory(self, chunks: Mapping[str, bytes], fill: bool) -> ts.TensorStore:
         """Open the array in a new in-memory store that holds only its metadata and the given chunks."""
+        require_tensorstore_threads()
         context = ts.Context()  # a separate memory store, freed with this part
-        with store_errors(self._path):
-            memory = wait_for(ts.KvStore.open("memory://", context=context))
-            for key, content in {**self._files, **(chunks or {})}.items():
-                wait_for(memory.write(key, content))
-            spec = {**self._spec, "kvstore": "memory://", "fill_missing_data_reads": fill}
-            return self._view(wait_for(ts.open(spec, read=True, context=context)))
+        memory = ts.KvStore.open("memory://", context=context).result()
+        for key, content in {**self._files, **chunks}.items():
+            memory[key] = content
+        spec = {**self._spec, "kvstore": "memory://", "fill_missing_data_reads": fill}
+        return self._view(ts.open(spec, read=True, context=context).result())
 
     def __getitem__(self, index: Index) -> NDArray[Any]:
         chunks = {}
@@ -236,7 +232,8 @@ class RepackedArray(TensorstoreArray):
                         chunks[keys[0]] = self._unpack(key, content)
                     break
         with store_errors(self._path):
-            return self._read(self._open(self.fill, chunks), index)
+            values: NDArray[Any] = self._open_in_memory(chunks, self.fill)[index].read().result()
+        return values
 
 
 class RedirectableArray:

@@ -3,9 +3,8 @@
 Conventions
 -----------
 * Public buckets are read anonymously, unless the environment names an account.
-* A server that sends nothing for `web.TIMEOUT_SECONDS` seconds is an error. A slow download over HTTP, or of
-  an array's voxels, may take longer as long as data arrive. For whatever goes through `wait_for`, such as
-  opening an array or `read_file` in a bucket, these seconds limit the total time.
+* A server that sends nothing for `web.TIMEOUT_SECONDS` seconds is an error. A slow download may take longer
+  as long as data arrive. A server or a bucket may be busy for about two minutes.
 * "Forbidden" and "not found" are distinguished.
 * A *path* names a store: a folder, a folder in a ZIP archive, or a URL. A *key* names a file in that store.
 """
@@ -24,29 +23,37 @@ from urllib.parse import quote, urlsplit, urlunsplit
 import tensorstore as ts
 
 from emdiffuse.readers import web
-from emdiffuse.readers.reasons import ReadFailure, shorten_message
+from emdiffuse.readers.reasons import ReadFailure, shorten_message, warn_once
 from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.runtime.paths import make_absolute
 from emdiffuse.runtime.threads import require_tensorstore_threads, thread_count
 from emdiffuse.stores.array import kvstore_spec
 
-TENSORSTORE_RETRIES = 2
-"""Retries of tensorstore itself; `retry_while_busy` adds those that a busy server asks for."""
-_RETRY_POLICY = {"max_retries": TENSORSTORE_RETRIES, "initial_delay": "100ms", "max_delay": "2s"}
-# Make tensorstore abort and retry unanswered connections and stalled transfers. The limit for each try is
-# chosen so that all tries together take less than `web.TIMEOUT_SECONDS`.
+# Make tensorstore abort unanswered connections and stalled transfers.
 for _limit in ("CONNECT_TIMEOUT", "LOW_SPEED_TIME"):
-    os.environ.setdefault(
-        f"TENSORSTORE_CURL_{_limit}_SECONDS", str(int(web.TIMEOUT_SECONDS / (TENSORSTORE_RETRIES + 2)))
-    )
+    os.environ.setdefault(f"TENSORSTORE_CURL_{_limit}_SECONDS", str(int(web.TIMEOUT_SECONDS)))
 os.environ.setdefault("TENSORSTORE_CURL_LOW_SPEED_LIMIT_BYTES", "1")
-_RETRY_POLICIES = {f"{store}_request_retries": _RETRY_POLICY for store in ("http", "gcs", "s3")}
-TENSORSTORE_CONTEXT = ts.Context({"data_copy_concurrency": {"limit": thread_count(16)}, **_RETRY_POLICIES})
+
+
+def context_with_retries(count: int, first_pause: str, longest_pause: str) -> ts.Context:
+    """Return a context in which tensorstore retries each failed request, with pauses that double."""
+    policy = {"max_retries": count, "initial_delay": first_pause, "max_delay": longest_pause}
+    policies = {f"{store}_request_retries": policy for store in ("http", "gcs", "s3")}
+    return ts.Context({"data_copy_concurrency": {"limit": thread_count(16)}, **policies})
+
+
+TENSORSTORE_CONTEXT = context_with_retries(1, "100ms", "100ms")
+"""Gives up early, since tensorstore retries a silent or unreachable server just like a busy one."""
+PATIENT_CONTEXT = context_with_retries(13, "250ms", "15s")
+"""Retries for two minutes, once a server is known to be busy."""
 # The kind of a failure can be told only from the text of its message.
 FORBIDDEN_PHRASES = ("PERMISSION_DENIED", "HTTP Error 401", "HTTP Error 403")
 REDIRECT_MESSAGE = re.compile(r"(?:HTTP code |http_response_code=')30[12378]")
 STALL_MESSAGE = re.compile("Operation too slow|timed out")
-RETRIES_FAILED_MESSAGE = re.compile(r"(https?://\S+): All \d+ retry attempts failed")
+RETRIES_FAILED_MESSAGE = re.compile(r"(\S+): All \d+ retry attempts failed")
+UNREACHABLE_MESSAGE = re.compile(r"curl_code='(?:5|6|7|28)'")
+"""A name that cannot be resolved, a refused connection, or silence."""
+UNAVAILABLE_MESSAGE = re.compile(r"retry attempts failed|HTTP Error (?:429|503)|is busy|Connection refused")
 RANGE_IGNORED_MESSAGE = re.compile(r"Requested byte range .* was ignored by server")
 MISSING_CHUNK_MESSAGE = re.compile(r"NOT_FOUND: chunk .* is missing")
 MISSING_IN_SHARD_MESSAGE = re.compile(
@@ -56,29 +63,29 @@ MISSING_IN_SHARD_MESSAGE = re.compile(
 Result = TypeVar("Result")
 
 
-def wait_for(future: ts.Future[Result]) -> Result:
-    """Wait for a tensorstore future, for at most `web.TIMEOUT_SECONDS` seconds."""
-    return future.result(timeout=web.TIMEOUT_SECONDS)
+def retry_while_busy(path: str, action: Callable[[ts.Context], Result]) -> Result:
+    """Run a tensorstore action in a context, and run it again patiently if the server turns out to be busy.
 
-
-def retry_while_busy(path: str, action: Callable[[], Result]) -> Result:
-    """Run a tensorstore action, and retry it as a busy server's ``Retry-After`` asks.
-
-    tensorstore itself ignores that header.
+    Over HTTP, this also honours ``Retry-After``, which tensorstore ignores.
     """
-    if not is_http(path):
-        return action()
-    for _ in range(web.MAX_RETRIES):
+    context = TENSORSTORE_CONTEXT
+    for _ in range(web.MAX_RETRIES if is_http(path) else 1):
         try:
-            return action()
+            return action(context)
         except ValueError as error:
-            busy = RETRIES_FAILED_MESSAGE.search(str(error))
-            if busy is None or STALL_MESSAGE.search(str(error)):
+            failed = RETRIES_FAILED_MESSAGE.search(str(error))
+            if failed is None or UNREACHABLE_MESSAGE.search(str(error)):
                 raise
+        if is_http(path):
             # The message omits the query, which may hold a signature.
-            file = urlsplit(busy[1])._replace(query=urlsplit(path).query)
+            file = urlsplit(failed[1])._replace(query=urlsplit(path).query)
             web.wait_until_served(file.geturl())
-    return action()
+        else:
+            warn_once(
+                "%s://%s: the bucket is busy; each request is retried for two minutes", *urlsplit(path)[:2]
+            )
+        context = PATIENT_CONTEXT
+    return action(context)
 
 
 def split_archive_path(path: str) -> tuple[Path | None, str]:
@@ -105,18 +112,23 @@ def key_value_store(path: str) -> dict[str, Any]:
     return {"driver": "http", "base_url": file_url(path, "")}
 
 
-def _open_store(path: str) -> ts.KvStore:
-    return wait_for(ts.KvStore.open(key_value_store(path), context=TENSORSTORE_CONTEXT))
+def _ask_store(path: str, request: Callable[[ts.KvStore], ts.Future[Result]]) -> Result:
+    """Open a store, and return its answer to a request."""
+
+    def ask(context: ts.Context) -> Result:
+        return request(ts.KvStore.open(key_value_store(path), context=context).result()).result()
+
+    return retry_while_busy(path, ask)
 
 
 def _s3_options() -> dict[str, Any]:
-    options: dict[str, Any] = {} if has_aws_account() else {"aws_credentials": {"type": "anonymous"}}
+    options: dict[str, Any] = {} if _has_aws_account() else {"aws_credentials": {"type": "anonymous"}}
     if endpoint := os.environ.get("AWS_ENDPOINT_URL"):
         options |= {"endpoint": endpoint.rstrip("/"), "aws_region": os.environ.get("AWS_REGION", "us-east-1")}
     return options
 
 
-def has_aws_account() -> bool:
+def _has_aws_account() -> bool:
     """Return whether the environment names an AWS account."""
     return any(key in os.environ for key in ("AWS_ACCESS_KEY_ID", "AWS_PROFILE"))
 
@@ -141,9 +153,8 @@ def is_stored(path: str, key: str) -> bool:
             return web.resolve(file_url(path, key)) is not None
     try:
         with store_errors(path):
-            store = _open_store(path)
             # The range from the key up to the key followed by a null character contains only that key.
-            return bool(wait_for(store.list(ts.KvStore.KeyRange(key, f"{key}\0"))))
+            return bool(_ask_store(path, lambda store: store.list(ts.KvStore.KeyRange(key, f"{key}\0"))))
     except ForbiddenError:  # public buckets may allow reading, but not listing
         return read_file(path, key) is not None
 
@@ -157,12 +168,12 @@ def redirect_target(path: str, key: str) -> str:
     return target.removesuffix(f"/{key}")
 
 
-def read_file(path: str, key: str) -> bytes | None:
-    """Return the content of a file of a store, or None if it does not exist."""
+def read_file(path: str, key: str, part: slice | None = None) -> bytes | None:
+    """Return a file of a store, or a range of its bytes; None if it does not exist."""
     with store_errors(path):
         if is_http(path):
-            return web.download(file_url(path, key))
-        result = wait_for(_open_store(path).read(key))
+            return web.download(file_url(path, key), part)
+        result = _ask_store(path, lambda store: store.read(key, byte_range=part))
         return bytes(result.value) if result.state == "value" else None
 
 
@@ -202,7 +213,11 @@ class ForbiddenError(ReadFailure):
     """Raised if reading is forbidden, which buckets also report for missing files."""
 
 
-class NoResponseError(ReadFailure):
+class UnavailableError(ReadFailure):
+    """Raised if a server is busy or gone, which says nothing about its files."""
+
+
+class NoResponseError(UnavailableError):
     """Raised if a server does not respond in time."""
 
     def __init__(self) -> None:
@@ -210,6 +225,11 @@ class NoResponseError(ReadFailure):
             f"no response within {web.TIMEOUT_SECONDS:.0f} seconds; check the URL and the network, and start "
             "again"
         )
+
+
+def is_unavailable(error: BaseException | None) -> bool:
+    """Return whether an error goes back to an `UnavailableError`, so that the same call may succeed later."""
+    return error is not None and (isinstance(error, UnavailableError) or is_unavailable(error.__context__))
 
 
 def missing_chunk_error(chunk: str) -> ReadFailure:
@@ -247,6 +267,10 @@ def store_errors(path: str) -> Iterator[None]:
             raise ForbiddenError(
                 f"reading it is forbidden, or it does not exist ({reason}); check the path, and the "
                 "permissions or the account (AWS_PROFILE, GOOGLE_APPLICATION_CREDENTIALS)"
+            ) from None
+        if UNAVAILABLE_MESSAGE.search(text):
+            raise UnavailableError(
+                f"the server is not available ({reason}); check the network, or start again later"
             ) from None
         remedy = (
             "check the path and the network" if "://" in path else "copy the store again, if it is damaged"

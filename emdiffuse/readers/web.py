@@ -14,16 +14,22 @@ from urllib.request import getproxies, proxy_bypass
 from urllib3 import BaseHTTPResponse, PoolManager, ProxyManager, Retry, exceptions, make_headers
 from urllib3.util import parse_url
 
-TIMEOUT_SECONDS = 30.0
-"""Seconds within which a server must respond."""
+TIMEOUT_SECONDS = 35.0
+"""Seconds within which a server must respond: the 30 that we promise, and a margin for the way."""
 MAX_RETRIES = 4
 """Retries of a request, for each kind of transient failure."""
+MAX_BUSY_RETRIES = 9
+"""Retries if the server says that it is busy. With their pauses, they take about two minutes."""
 BACKOFF_SECONDS = 0.4
-"""Half the seconds before the second retry. Later waits double, and ``Retry-After`` takes precedence."""
+"""Half the seconds before the second retry. Later waits double, and ``Retry-After`` may lengthen them."""
+MAX_BACKOFF_SECONDS = 30
 MAX_WAIT_SECONDS = 300
 """Seconds of ``Retry-After`` beyond which we give up at once."""
+MENTIONED_WAIT_SECONDS = 10
+"""Seconds of a wait beyond which a warning explains it."""
 MAX_REDIRECTS = 10
-TRANSIENT_STATUSES = (408, 429, 500, 502, 503, 504)
+BUSY_STATUSES = (429, 503)
+TRANSIENT_STATUSES = (408, 500, 502, 504, *BUSY_STATUSES)
 """Responses of a server that is busy, or briefly out of order."""
 NOT_FOUND_STATUSES = (404, 410)
 HEAD_REJECTED_STATUSES = (400, 403, 405, 501)
@@ -49,14 +55,20 @@ class _RetryWhileBusy(Retry):
             raise error
         return super().increment(*arguments, **options)
 
+    def is_retry(self, method: str, status_code: int, has_retry_after: bool = False) -> bool:
+        failures = sum(attempt.status == status_code for attempt in self.history)
+        is_broken = status_code not in BUSY_STATUSES and failures >= MAX_RETRIES
+        return not is_broken and super().is_retry(method, status_code, has_retry_after)
+
     def get_retry_after(self, response: BaseHTTPResponse) -> float | None:
         try:
             seconds = super().get_retry_after(response) or 0
         except exceptions.InvalidHeader:
-            return None
+            seconds = 0
         if seconds > MAX_WAIT_SECONDS:
             raise OSError(f"the server is busy, and asks to wait for more than {MAX_WAIT_SECONDS} seconds")
-        if seconds > TIMEOUT_SECONDS:
+        seconds = max(seconds, self.get_backoff_time())
+        if seconds > MENTIONED_WAIT_SECONDS:
             logger.warning("the server is busy; waiting for %.0f seconds", seconds)
         return seconds
 
@@ -97,12 +109,13 @@ def _request(url: str, method: str, part: slice | None = None, body: bool = True
     headers = {} if part is None else {"Range": _range_header(part)}
     retries = _RetryWhileBusy(
         total=None,
-        status=MAX_RETRIES,
+        status=MAX_BUSY_RETRIES,
         read=MAX_RETRIES,
         other=MAX_RETRIES,
         redirect=MAX_REDIRECTS,
         status_forcelist=TRANSIENT_STATUSES,
         backoff_factor=BACKOFF_SECONDS,
+        backoff_max=MAX_BACKOFF_SECONDS,
         raise_on_status=False,
     )
     try:

@@ -17,7 +17,6 @@ EXTRAS: dict[str, tuple[str, ...]] = {
     "bioimageio": ("bioimageio.spec",),
     "lpips": ("torchmetrics",),
     "bm3d": ("bm3d",),
-    "remote": ("s3fs", "gcsfs"),
     "pairs": ("torchvision",),
 }
 """Extras of ``pyproject.toml``, and modules that indicate whether each is installed."""

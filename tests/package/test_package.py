@@ -157,7 +157,7 @@ def test_lock_file_is_within_the_ranges_of_the_project():
     ]
     for requirement in map(Requirement, asked):
         name = canonicalize_name(requirement.name)
-        if name not in ("emdiffuse", "bm3d", "gcsfs"):  # the tests install neither
+        if name not in ("emdiffuse", "bm3d"):  # the tests do not install BM3D
             assert entries[name] is None or requirement.specifier.contains(entries[name]), requirement
 
 

@@ -14,7 +14,7 @@ TOO_OLD = {
     "opencv-python-headless": "4.10.0.82",  # built for NumPy 1
     "pynrrd": "1.0.0",
     "snakemake": "9.18.99",  # does not find profile.yaml
-    "tensorstore": "0.1.71",
+    "tensorstore": "0.1.80",  # cannot read a range of bytes
     "typer": "0.15.4",
     "zarr": "3.0.8",
 }

@@ -32,7 +32,7 @@ from emdiffuse.runtime.progress import logger
 
 MIN_PLANE_SIDE = 31
 """Side in pixels of the smallest plane that has features at every stage of AlexNet."""
-DOWNLOAD_TIMEOUT_SECONDS = 15
+DOWNLOAD_TIMEOUT_SECONDS = 35
 """Seconds without an answer after which the download is given up; a firewall may never refuse it."""
 LPIPS_SKIPPED_MESSAGE = (
     "LPIPS is left out, because its weights could not be downloaded. To measure it without internet access, "

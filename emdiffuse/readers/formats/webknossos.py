@@ -41,7 +41,7 @@ from emdiffuse.readers.contents import Axis, FileImage, Index, Level, Location, 
 from emdiffuse.readers.flat import read_head
 from emdiffuse.readers.formats import n5, precomputed, zarr
 from emdiffuse.readers.reasons import ReadFailure, read_errors
-from emdiffuse.readers.stores import NoResponseError, read_json, read_optional_json
+from emdiffuse.readers.stores import UnavailableError, read_json, read_optional_json
 from emdiffuse.runtime.system import as_posix
 
 PROPERTIES_FILE = "datasource-properties.json"
@@ -72,7 +72,7 @@ def layers_at(location: Location) -> list[FileImage]:
     for dataset in _folders_above(path):
         try:
             properties = read_json(dataset, PROPERTIES_FILE)
-        except NoResponseError:
+        except UnavailableError:
             raise
         except ReadFailure:  # a parent folder need not be readable
             continue

@@ -24,7 +24,7 @@ from emdiffuse.readers.groups import images_at, images_below
 from emdiffuse.readers.reasons import ReadFailure
 from emdiffuse.readers.stores import (
     ForbiddenError,
-    NoResponseError,
+    UnavailableError,
     key_value_store,
     read_json,
     read_optional_json,
@@ -104,7 +104,7 @@ def _array_image(path: str, attributes: Metadata, array: Metadata) -> FileImage:
     if parent and not parent.endswith(":/"):
         try:
             images = ome.parse_multiscales(read_node(parent, required=False)[0])
-        except NoResponseError:
+        except UnavailableError:
             raise
         except ReadFailure:  # the parent of an array need not be readable
             pass

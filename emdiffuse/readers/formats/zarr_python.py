@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
 from collections.abc import Mapping
 from importlib.util import find_spec
 from typing import Any, NoReturn
@@ -12,21 +11,17 @@ import numpy as np
 import zarr
 from numpy.typing import NDArray
 from zarr.abc.store import ByteRequest, Store, SuffixByteRequest
-from zarr.storage import FsspecStore, LocalStore, StorePath, ZipStore
+from zarr.storage import LocalStore, StorePath, ZipStore
 
-from emdiffuse.readers import web
 from emdiffuse.readers.chunked import ChunkKeys, KeyedArray
 from emdiffuse.readers.contents import Index
 from emdiffuse.readers.reasons import ReadFailure
 from emdiffuse.readers.stores import (
-    file_url,
-    has_aws_account,
-    is_http,
     is_stored,
+    read_file,
     split_archive_path,
     store_errors,
 )
-from emdiffuse.runtime.extras import require
 
 CODEC_PACKAGES = ("zfpy", "pcodec")
 """Codecs of numcodecs that need the package of the same name."""
@@ -50,8 +45,8 @@ class ZarrPythonArray(KeyedArray):
             return np.asarray(self._array[index])
 
 
-class HttpStore(Store):
-    """A read-only store on a web server; unlike that of fsspec, it retries and needs no other package."""
+class RemoteStore(Store):
+    """A read-only store on a web server or in a bucket; unlike those of fsspec, it waits for a busy one."""
 
     supports_writes = supports_partial_writes = supports_deletes = supports_listing = False
 
@@ -60,11 +55,11 @@ class HttpStore(Store):
         self.url = url
 
     def __eq__(self, other: object) -> bool:
-        return isinstance(other, HttpStore) and other.url == self.url
+        return isinstance(other, RemoteStore) and other.url == self.url
 
     async def get(self, key: str, prototype: Any, byte_range: ByteRequest | None = None) -> Any:
         """Return a file or a byte range of it; None if it is missing."""
-        content = await asyncio.to_thread(web.download, file_url(self.url, key), _as_slice(byte_range))
+        content = await asyncio.to_thread(read_file, self.url, key, _as_slice(byte_range))
         return None if content is None else prototype.buffer.from_bytes(content)
 
     async def exists(self, key: str) -> bool:
@@ -72,7 +67,7 @@ class HttpStore(Store):
         return await asyncio.to_thread(is_stored, self.url, key)
 
     def _unsupported(self, *arguments: Any, **options: Any) -> NoReturn:
-        raise OSError("a web server only provides single files")
+        raise OSError("a remote store only provides single files")
 
     set = set_partial_values = get_partial_values = delete = list = list_dir = list_prefix = _unsupported
 
@@ -86,23 +81,12 @@ def _as_slice(byte_range: Any) -> slice | None:
 
 
 def _store_path(path: str) -> StorePath:
-    if is_http(path):
-        return StorePath(HttpStore(path))
     if "://" in path:
-        return StorePath(FsspecStore.from_url(path, _bucket_options(path), read_only=True))
+        return StorePath(RemoteStore(path))
     archive, inside = split_archive_path(path)
     if archive is None:
         return StorePath(LocalStore(path, read_only=True))
     return StorePath(ZipStore(archive, mode="r"), inside)
-
-
-def _bucket_options(url: str) -> dict[str, Any]:
-    """Return the fsspec options of a bucket: anonymous, unless the environment names an account."""
-    is_s3 = url.startswith("s3://")
-    require("s3fs" if is_s3 else "gcsfs", "remote", f"{url}: reading this codec from a bucket")
-    if is_s3:
-        return {"anon": not has_aws_account()}
-    return {} if "GOOGLE_APPLICATION_CREDENTIALS" in os.environ else {"token": "anon"}
 
 
 def _require_codecs(metadata: Mapping[str, Any]) -> None:

@@ -5,8 +5,9 @@ import os
 import re
 import sys
 from collections import Counter
+from contextlib import contextmanager, nullcontext
 from pathlib import Path
-from types import ModuleType, SimpleNamespace
+from types import SimpleNamespace
 
 import numcodecs
 import numpy as np
@@ -14,13 +15,15 @@ import pytest
 import tensorstore as ts
 import urllib3
 import zarr
+import zarr.codecs.numcodecs
 from microscope_files import n5
 from serving import Files, served_folder
 
+from emdiffuse.acquisition.acquire import acquire
 from emdiffuse.config.reading import Reading
 from emdiffuse.readers import open_source, stores, web
-from emdiffuse.readers.formats import zarr_python
-from emdiffuse.runtime.errors import ConfigError, DataError
+from emdiffuse.readers.web import BACKOFF_SECONDS
+from emdiffuse.runtime.errors import DataError
 
 VOLUME = np.random.default_rng(0).integers(1, 255, (8, 16, 16)).astype(np.uint8)
 METADATA = re.compile(r"(json|info|\.z[a-z]+)$")
@@ -43,6 +46,9 @@ def root(tmp_path_factory):
     data, array = root / "data", {"data": VOLUME, "chunks": (8, 8, 8)}
     for name in ("plain.zarr", "incomplete.zarr"):
         zarr.create_array(data / name, **array)
+    zarr.create_array(
+        data / "rare.zarr", shards=(8, 8, 16), compressors=zarr.codecs.numcodecs.LZMA(), **array
+    )
     (data / "incomplete.zarr/c/0/1/0").unlink()
     zarr.create_array(data / "sharded.zarr", shards=(8, 8, 16), **array)
     zarr.create_array(data / "lzma.zarr", compressors=numcodecs.LZMA(), zarr_format=2, **array)
@@ -59,8 +65,10 @@ def root(tmp_path_factory):
 def no_account_and_no_waiting(monkeypatch):
     monkeypatch.setattr(web, "MAX_RETRIES", 2)
     monkeypatch.setattr(web, "BACKOFF_SECONDS", 0)
+    monkeypatch.setattr(stores, "PATIENT_CONTEXT", stores.context_with_retries(8, "1ms", "1ms"))
     for name in [name for name in os.environ if name.startswith(("AWS_", "GOOGLE_"))]:
         monkeypatch.delenv(name)
+    monkeypatch.setenv("AWS_EC2_METADATA_DISABLED", "true")
 
 
 @pytest.fixture
@@ -80,7 +88,9 @@ def serve(root, status_of=lambda request: None):
         def do_GET(self):
             self.file, self.count = Path(self.translate_path(self.path)), requests[self.command, self.path]
             requests[self.command, self.path] += 1
-            status = status_of(self) or (200 if self.file.is_file() else 404)
+            # As a bucket, it refuses to list its files.
+            missing = 403 if "list-type" in self.path else 404
+            status = status_of(self) or (200 if self.file.is_file() else missing)
             body = self.file.read_bytes() if status == 200 else b""
             headers = {"Location": self.path.replace("/data/", "/mirror/"), "ETag": '"1"'}
             headers["Retry-After"] = self.retry_after
@@ -150,7 +160,7 @@ def test_retries_honour_the_server_and_are_limited(root, delays):
 
     with served_folder(root, Busy) as address, pytest.raises(DataError, match=r"plain\.zarr: .*503"):
         open_source(f"{address}/data/plain.zarr")
-    assert delays == [7, 7]
+    assert delays == [7] * web.MAX_BUSY_RETRIES
 
 
 @pytest.mark.parametrize(("retry_after", "message"), [("3600", "asks to wait"), ("soon", "HTTP Error 503")])
@@ -206,23 +216,69 @@ def test_s3_works_anonymously_and_with_a_custom_endpoint(monkeypatch):
     assert (spec["endpoint"], spec["aws_credentials"]) == ("http://127.0.0.1:9000", {"type": "anonymous"})
 
 
-@pytest.mark.parametrize(
-    ("scheme", "package", "anonymous"), [("s3", "s3fs", {"anon": True}), ("gs", "gcsfs", {"token": "anon"})]
-)
-def test_rare_codec_in_a_bucket_needs_an_extra_but_no_credentials(
-    root, monkeypatch, scheme, package, anonymous
-):
-    def local_store(url, options, read_only):
-        assert options == anonymous
-        return zarr.storage.LocalStore(root / "data/lzma.zarr", read_only=read_only)
+@contextmanager
+def served_data(root, scheme, status_of):
+    """Yield the URL of the folder ``data``, on a web server or as an S3 bucket."""
+    with serve(root, status_of) as address, pytest.MonkeyPatch.context() as patch:
+        patch.setenv("AWS_ENDPOINT_URL", address)
+        yield "s3://data" if scheme == "s3" else f"{address}/data"
 
-    monkeypatch.setattr(zarr_python.FsspecStore, "from_url", local_store)
-    arguments = f"{scheme}://data/lzma.zarr", json.loads((root / "data/lzma.zarr/.zarray").read_text()), None
-    monkeypatch.setitem(sys.modules, package, None)
-    with pytest.raises(ConfigError, match=rf"{package}.*\[remote\]"):
-        zarr_python.ZarrPythonArray(*arguments)
-    monkeypatch.setitem(sys.modules, package, ModuleType(package))
-    assert zarr_python.ZarrPythonArray(*arguments).shape == VOLUME.shape
+
+@pytest.mark.each_value_once
+@pytest.mark.parametrize("store", [*STORES, "rare.zarr"])
+@pytest.mark.parametrize("scheme", ["s3", "http"])
+def test_every_request_outlasts_a_busy_server(root, scheme, store):
+    def status_of(request):
+        return request.count < 5 and 503
+
+    with served_data(root, scheme, status_of) as data:
+        np.testing.assert_array_equal(open_source(f"{data}/{store}").read(0, 8), VOLUME)
+
+
+@pytest.mark.parametrize("retry_after", ["1", "soon"])
+@pytest.mark.parametrize(
+    ("status", "seconds", "is_read"),
+    [(503, 100, True), (429, 100, True), (503, 130, False), (500, 10, False)],
+)
+def test_busy_server_gets_two_minutes_but_a_broken_one_does_not(
+    root, delays, monkeypatch, retry_after, status, seconds, is_read
+):
+    def status_of(request):
+        request.retry_after = retry_after
+        return sum(delays) < seconds and status
+
+    monkeypatch.setattr(web, "BACKOFF_SECONDS", BACKOFF_SECONDS)
+    with serve(root, status_of) as address, nullcontext() if is_read else pytest.raises(OSError):
+        assert web.download(f"{address}/data/plain.zarr/zarr.json")
+
+
+@pytest.mark.parametrize("scheme", ["s3", "http"])
+def test_busy_parent_is_not_taken_for_one_without_metadata(root, scheme):
+    def status_of(request):
+        return "plain.zarr" not in request.path and 503
+
+    with served_data(root, scheme, status_of) as data, pytest.raises(DataError, match="not available"):
+        open_source(f"{data}/plain.zarr")
+
+
+@pytest.mark.slow
+def test_conversion_keeps_its_work_while_a_bucket_is_unavailable(tmp_path, monkeypatch):
+    def status_of(request):
+        fetched.append(request.path)
+        return is_down and "/c/5/" in request.path and 503
+
+    values = np.random.default_rng(0).integers(1, 255, (192, 16, 16), np.uint8)
+    zarr.create_array(tmp_path / "data/a.zarr", data=values, chunks=(32, 16, 16))
+    monkeypatch.setattr("emdiffuse.runtime.journal.MAX_TASK_SLICES", 64)
+    monkeypatch.setattr("emdiffuse.runtime.journal.GRACE_SECONDS", 0)
+    out, fetched, is_down = tmp_path / "a.ome.zarr", [], True
+    with served_data(tmp_path, "s3", status_of) as data:
+        with pytest.raises(DataError, match="not available"):
+            acquire(f"{data}/a.zarr", (10, 10, 10), out, "a", reading=Reading(odd_slices="keep"))
+        fetched, is_down = [], False
+        acquire(f"{data}/a.zarr", (10, 10, 10), out, "a", reading=Reading(odd_slices="keep"))
+    assert not any("/c/1/" in path for path in fetched)
+    np.testing.assert_array_equal(open_source(str(out)).read(0, 192), values)
 
 
 @pytest.mark.parametrize(

@@ -143,17 +143,18 @@ def test_recorded_band_is_written_again_if_the_disk_has_lost_some_of_it(tmp_path
     with pytest.raises((OSError, EmdiffuseError, KeyboardInterrupt)):
         export_volume(source, out, labels=False)
     (begun,) = tmp_path.glob(".*/*/store/output.*")
-    begun.write_bytes(begun.read_bytes().replace(VALUES[1, 70, :8].tobytes(), bytes(8)))
+    lost = VALUES[1, 70, :8].astype(np.uint16 if name == "a.mrc" else np.uint8).tobytes()
+    begun.write_bytes(begun.read_bytes().replace(lost, bytes(len(lost))))
     export_volume(source, out, labels=False)
     assert len(written) == BANDS - 3 + 1
     np.testing.assert_array_equal(read(out), VALUES)
 
 
 def test_bands_are_kept_if_the_source_cannot_be_read_for_a_while(tmp_path, written, monkeypatch):
-    def fail_after_two(array, store, index, read=TensorstoreArray._read):
+    def fail_after_two(array, index, fill, read=TensorstoreArray._read):
         if len(written) == 2:
             raise ValueError("UNKNOWN: Error reading local file [os_error_code='5']")  # as tensorstore does
-        return read(array, store, index)
+        return read(array, index, fill)
 
     source, out = tmp_path / "a.ome.zarr", tmp_path / "a.tif"
     write(source, IMAGE)
