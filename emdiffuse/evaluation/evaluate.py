@@ -17,7 +17,8 @@ Conventions
   bootstrap draws groups of them (`BlockLayout.groups`), the same for every method.
 * Shell correlation (``xyz``) uses whole blocks including real slices, because a single gap is too thin.
 * Baselines are measured once per input and truth and stored plane by plane; each restoration is measured
-  separately, and compared with them on the same planes.
+  separately, and compared with them on the same planes. If they were stored with other methods, metrics or
+  samples, the evaluation measures them again.
 * Memory depends only on the block size. The numbers do not depend on blocks, except for FSIM, MS-SSIM, LPIPS
   and the spectra, which are computed on tiles, and the exceptions that the module `baselines` names.
 * Each thread takes a block, and reads its ground truth once for all methods. Blocks are summed in order, so
@@ -51,7 +52,12 @@ from emdiffuse.evaluation.comparison import (
     read_finite,
     volume_name,
 )
-from emdiffuse.evaluation.methods import absent_baselines, available_baselines, reference_baseline
+from emdiffuse.evaluation.methods import (
+    absent_baselines,
+    available_baselines,
+    hashed_baselines,
+    reference_baseline,
+)
 from emdiffuse.evaluation.metrics import MEASURES, METRICS, Metric, Piece, Scores, Setting, psnr, ssim
 from emdiffuse.evaluation.metrics.perceptual import lpips_note
 from emdiffuse.evaluation.provenance import baselines_provenance, evaluation_provenance, lpips_provenance
@@ -85,8 +91,6 @@ TILES_PER_SIDE = 4
 """With fewer images, the bootstrap draws tiles; this is their number along each side of an image."""
 MAX_TILE_SIDE = 256
 """Maximum side of such a tile, in pixels."""
-UNHASHED_BASELINES = ("back_projection",)
-"""Baselines that are left out of the provenance, so that stored baselines without them remain valid."""
 MAX_THREADS = 8
 """Maximum number of threads; each holds one block per method, about 250 MB."""
 
@@ -115,21 +119,28 @@ def measure_baselines(dataset: Path, truth: Path, task: str, out: Path, lpips: P
     write_with_backup(out, with_format_version("evaluation", content))
 
 
-def _read_baselines(path: Path, expected_provenance: Provenance, task: str) -> BaselineResults | None:
-    """Read a file of `measure_baselines`; return None if an earlier version wrote it with fewer methods."""
+def _read_baselines(path: Path, expected: Provenance, task: str) -> tuple[Provenance, BaselineResults | None]:
+    """Read a file of `measure_baselines`, and refuse one of other data.
+
+    Returns the provenance by which an evaluation refers to the file, and the results; None in their place if
+    they were measured in another way than is `expected`.
+    """
     try:
         content = migrate("evaluation", json.loads(path.read_text(encoding="utf-8")), path)
-        stored_provenance = Provenance.model_validate(content["made"])
+        stored = Provenance.model_validate(content["made"])
         scores = map_scores(lambda values, _: scores_from_json(values), content["planes"])
         is_complete = "smoothing" in content and scores.keys() >= set(available_baselines(task))
-        baselines = (scores, Smoothing(**content["smoothing"])) if is_complete else None
+        is_usable = is_complete and stored.hash == expected.hash
+        baselines = (scores, Smoothing(**content["smoothing"])) if is_usable else None
     except StoreError:
         raise
     except (ValueError, KeyError, TypeError, AttributeError):
         raise DataError(f"{path}: not a file of baselines; delete it and start again") from None
-    if stored_provenance.hash != expected_provenance.hash:
+    # The first two inputs are the data. A third is the weights of LPIPS.
+    if [link.hash for link in stored.inputs[:2]] != [link.hash for link in expected.inputs[:2]]:
         raise DataError(f"{path}: these baselines were measured on other data; delete it and start again")
-    return baselines
+    # The stored settings are kept, or the workflow would find the evaluation out of date in every run.
+    return stage_provenance(expected.stage, expected.name, stored.settings, *expected.inputs), baselines
 
 
 def evaluate(
@@ -165,7 +176,10 @@ def evaluate(
     require_replaceable_file(out.with_suffix(".csv"), inputs)
     comparison = open_comparison(restored, dataset, truth)
     baseline_provenance = _provenance_of_baselines(comparison, lpips)
-    provenance = _provenance_of_evaluation(comparison, baseline_provenance)
+    baseline_link, stored_baselines = baseline_provenance, None
+    if baselines:
+        baseline_link, stored_baselines = _read_baselines(baselines, baseline_provenance, comparison.task)
+    provenance = _provenance_of_evaluation(comparison, baseline_link)
     alignment = comparison.alignment
     shifts = {"truth_shifts": alignment.shifts.tolist()} if alignment.shifts.any() else {}
 
@@ -184,9 +198,6 @@ def evaluate(
         for sentence in (alignment.correction if shifts else "", alignment.warning):
             if sentence:
                 logger.warning("%s: %s", truth, sentence)
-        stored_baselines = (
-            _read_baselines(baselines, baseline_provenance, comparison.task) if baselines else None
-        )
         classical = stored_baselines or _score_baselines(comparison, lpips)
 
         # Write the scores together with what identifies the data on which they were measured.
@@ -308,9 +319,7 @@ def _provenance_of_baselines(data: EvaluationData, lpips: Path | None) -> Proven
     settings = {
         # The tasks that fill gaps have the same baselines, whatever the model was trained on.
         "task": "gaps" if TASKS[data.task].volumetric else data.task,
-        "methods": [
-            name for name in available_baselines(data.task, data.grid.thick) if name not in UNHASHED_BASELINES
-        ],
+        "methods": hashed_baselines(data.task, data.grid.thick),
         "sample": layout.sample_description,
         "measures": list(MEASURES),
     }

@@ -44,6 +44,8 @@ BM3D_MISSING_MESSAGE = (
     "BM3D is not among the baselines, as its library is licensed for non-commercial use only; to add it, "
     f"{install_advice('bm3d')}."
 )
+UNHASHED_BASELINES = ("back_projection",)
+"""Baselines that are left out of the provenance, so that stored baselines without them remain valid."""
 _OTHER_MODEL_PREFIX = "restored by "
 
 
@@ -57,6 +59,11 @@ def available_baselines(task: str, thick: bool = False) -> tuple[str, ...]:
     if task == "emdiffuse-r":
         return ("nearest", "cubic", "back_projection")
     return ("nearest", "linear", "cubic", *(["spline"] if thick else []), "flow")
+
+
+def hashed_baselines(task: str, thick: bool = False) -> list[str]:
+    """Return the `available_baselines` that a provenance lists."""
+    return [name for name in available_baselines(task, thick) if name not in UNHASHED_BASELINES]
 
 
 def absent_baselines(task: str) -> list[str]:

@@ -245,7 +245,7 @@ class WorkflowRun:
         """The checker of existing results. It is imported late, as only the main process needs it."""
         from emdiffuse.project.running.staleness import StalenessChecker
 
-        return StalenessChecker(self.config, self.folder, logger.info)
+        return StalenessChecker(self.config, self.folder, logger.info, self.invocation.deploys_software)
 
     def _left_out_files_changed(self) -> str | None:
         """Return why the report is out of date, if it names other files as left out."""

@@ -41,7 +41,9 @@ from emdiffuse.evaluation.provenance import (
     calibration_provenance,
     check_provenance,
     evaluation_provenance,
+    has_stores,
     lpips_provenance,
+    missing_from_baselines,
     report_hash,
 )
 from emdiffuse.models.backups import has_complete_weights
@@ -108,9 +110,14 @@ class StalenessChecker:
     `reason` calls the method that is named after a rule, with the wildcards of the job as its arguments. Each
     such method returns why the result is out of date, or None. For a restoration, the wildcard `model` is the
     label of the restoration.
+
+    With `deploys_software`, jobs have an environment of their own, whose packages are unknown here.
     """
 
-    def __init__(self, config: Config, folder: Path, notify: Callable[[str], None]) -> None:
+    def __init__(
+        self, config: Config, folder: Path, notify: Callable[[str], None], deploys_software: bool = False
+    ) -> None:
+        self._deploys_software = deploys_software
         self.folder = folder
         self.results = folder / layout.RESULTS
         self.config = with_decisions(complete_config(config), self.results)
@@ -371,7 +378,7 @@ class StalenessChecker:
         return describe_difference(read_provenance(recorded), expected, "calibration.{}".format)
 
     def baselines(self, dataset: str, baselines: str) -> str | None:
-        """Judge the scores of classical methods. They are kept when an upgrade brings further methods."""
+        """Judge the scores of classical methods. New methods and metrics renew them, if the data are at hand."""
         recorded = read_provenance(layout.baselines(self.results, dataset, baselines))
         item = self.config.restoration_with(dataset, baselines)
         truth = self._registered_provenance(self.config.truth_store(item))
@@ -379,6 +386,10 @@ class StalenessChecker:
         expected = baselines_provenance(
             dataset, recorded.settings, self._input_provenance(item), truth, lpips
         )
+        missing = missing_from_baselines(recorded, self.config.task_of(item).name)
+        additions = [name for name in missing if not (name == "bm3d" and self._deploys_software)]
+        if additions and has_stores(self.config, item, self.results):
+            return f"{', '.join(additions)} can now be measured"
         return describe_difference(recorded, expected)
 
     def evaluate(self, dataset: str, model: str) -> str | None:

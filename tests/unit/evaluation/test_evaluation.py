@@ -24,6 +24,7 @@ from emdiffuse.imaging.resampling import enlarge, enlarge_by_back_projection
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.progress import logger
 from emdiffuse.stores.intensity import cast_to
+from emdiffuse.stores.provenance import read_provenance, stage_provenance
 
 WANG = {"gaussian_weights": True, "sigma": 1.5, "use_sample_covariance": False}
 
@@ -257,6 +258,28 @@ def test_baselines_are_measured_once_for_all_restorations(tmp_path, monkeypatch,
     known.write_text("torn")
     with pytest.raises(DataError, match=r"baselines\.json: not a file"):
         evaluate(restored, given, truth, out, known)
+
+
+@pytest.mark.parametrize("setting", ["methods", "measures", "sample", "lpips"])
+def test_baselines_of_the_same_data_with_other_settings_are_measured_again(tmp_path, linear, setting):
+    first, alone = linear
+    Case(tmp_path, first.truth, restored=first.linear())
+    given, truth = tmp_path / "thin.ome.zarr", tmp_path / "truth.ome.zarr"
+    known = tmp_path / "baselines.json"
+    measure_baselines(given, truth, "vemdiffuse-i", known)
+    made = read_provenance(known)
+    if setting == "lpips":
+        other = stage_provenance(
+            "baselines", "", made.settings, *made.inputs, stage_provenance("raw", "", {})
+        )
+    else:
+        other = made = stage_provenance("baselines", "", made.settings | {setting: ["other"]}, *made.inputs)
+    content = json.loads(known.read_bytes())
+    content["planes"]["linear"]["xy"]["psnr"][0] = 0
+    known.write_text(json.dumps(content | {"made": other.as_json()}))
+    result = evaluate(tmp_path / "restored.ome.zarr", given, truth, tmp_path / "e.json", known)
+    assert result["methods"] == alone["methods"]
+    assert result["made"]["inputs"][1]["hash"] == made.hash, "or the workflow would repeat it for ever"
 
 
 def test_gain_is_relative_to_the_best_baseline(linear):

@@ -22,6 +22,7 @@ from restoring import cut
 from emdiffuse.config import layout
 from emdiffuse.config.layout import RESULTS
 from emdiffuse.config.shipped import model_folder, newest_version
+from emdiffuse.evaluation.metrics import MEASURES
 from emdiffuse.evaluation.provenance import evaluation_provenance
 from emdiffuse.evaluation.report.excerpts import copy_store_metadata
 from emdiffuse.models.description import PUBLISHED_SCHEDULE
@@ -226,6 +227,24 @@ def test_evaluation_follows_its_baselines_and_a_threshold_only_if_it_has_one(cop
     assert reasons({"restorations.thin/m.reliable": 0.5}, ["evaluate thin/m"]) == {}
     edit(output("baselines thin"), made=stage_provenance("baselines", "new", {}).as_json())
     assert reasons(jobs=["evaluate thin/m"]) == {"evaluate thin/m": "its input new changed"}
+
+
+def test_baselines_are_renewed_for_a_new_method_or_metric_while_their_data_exist(copied_project, monkeypatch):
+    def reason(methods, measures, **options):
+        settings = {"methods": ["input", "gaussian", "nlm", *methods], "measures": measures}
+        edit(file, made=stage_provenance("baselines", "", settings, *inputs).as_json())
+        checker = StalenessChecker(configured(None), Path(), pytest.fail, **options)
+        return checker.reason("baselines", job("baselines pairs").wildcards, [file])
+
+    file = output("baselines pairs")
+    inputs = read_provenance(file).inputs
+    monkeypatch.setattr("emdiffuse.evaluation.methods.find_spec", lambda name: name == "bm3d")
+    assert reason(["bm3d", "uninstalled"], [*MEASURES, "retired"]) is None
+    assert reason(["bm3d"], [name for name in MEASURES if name != "ssim"]) == "ssim can now be measured"
+    assert reason([], list(MEASURES)) == "bm3d can now be measured"
+    assert reason([], list(MEASURES), deploys_software=True) is None
+    delete_intermediate_stores()
+    assert reason([], list(MEASURES)) is None
 
 
 def test_markers_count_only_for_their_own_plan(copied_project):
