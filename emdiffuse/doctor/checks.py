@@ -49,6 +49,7 @@ EXTRA_PURPOSES = {
     "workflow": "the whole pipeline, with training",
     "cluster": "SLURM",
     "formats": "HDF5, MRC and microscope formats",
+    "czi": "Zeiss CZI files (from Python 3.14 on, this needs a C++ compiler)",
     "napari": "the plugin, and `view --napari`",
     "bioimageio": "packages of the BioImage Model Zoo",
     "lpips": "the metric LPIPS",

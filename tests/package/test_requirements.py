@@ -40,6 +40,12 @@ def test_neuroglancer_is_required_only_where_it_has_wheels(machine, needed):
     assert REQUIREMENTS["neuroglancer"].marker.evaluate({"platform_machine": machine}) is needed
 
 
+@pytest.mark.parametrize(("python", "has_wheel"), [("3.11", True), ("3.13", True), ("3.14", False)])
+def test_formats_bring_czi_only_where_it_has_wheels(python, has_wheel):
+    (czi,) = (each for each in asked(frozenset({"formats"})) if each.name == "pylibCZIrw")
+    assert czi.marker.evaluate({"python_version": python}) is has_wheel
+
+
 def test_conda_environment_has_the_locked_version_of_all_that_jobs_need():
     python, _, others = yaml.safe_load(CONDA.read_text())["dependencies"]
     assert python == "python =" + re.search(r"Python (3\.\d+)", LOCK.read_text())[1]

@@ -112,7 +112,7 @@ dependencies:
       - "pydantic==2.12.5"
       - "pydantic-core==2.41.5"
       - "pygments==2.21.1"
-      - "pylibczirw==6.1.0"
+      - "pylibczirw==6.1.0 ; python_version < '3.14'"
       - "pynrrd==1.1.4"
       - "pyparsing==3.3.4"
       - "python-box==7.4.1"

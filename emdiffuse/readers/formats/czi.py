@@ -38,7 +38,7 @@ CHANNELS_XPATH = "Metadata/Information/Image/Dimensions/Channels/Channel"
 
 def images(location: Location) -> list[FileImage]:
     """Return the scenes of a CZI file."""
-    czi = require("pylibCZIrw.czi", "formats", f"{location.file}: reading CZI")
+    czi = require("pylibCZIrw.czi", "czi", f"{location.file}: reading CZI")
     file = czi.CziReader(str(location.file))
     scenes = file.scenes_bounding_rectangle_no_pyramid
     # Only time, channels, z, scenes (S) and the tiles of a mosaic (M) may have more than one entry.
