@@ -378,7 +378,7 @@ class StalenessChecker:
         return describe_difference(read_provenance(recorded), expected, "calibration.{}".format)
 
     def baselines(self, dataset: str, baselines: str) -> str | None:
-        """Judge the scores of classical methods. New methods and metrics renew them, if the data are at hand."""
+        """Judge the scores of classical methods. New methods and metrics renew them if the stores exist."""
         recorded = read_provenance(layout.baselines(self.results, dataset, baselines))
         item = self.config.restoration_with(dataset, baselines)
         truth = self._registered_provenance(self.config.truth_store(item))
@@ -386,7 +386,7 @@ class StalenessChecker:
         expected = baselines_provenance(
             dataset, recorded.settings, self._input_provenance(item), truth, lpips
         )
-        missing = missing_from_baselines(recorded, self.config.task_of(item).name)
+        missing = missing_from_baselines(recorded, self.config.baselines_task(item))
         additions = [name for name in missing if not (name == "bm3d" and self._deploys_software)]
         if additions and has_stores(self.config, item, self.results):
             return f"{', '.join(additions)} can now be measured"

@@ -263,21 +263,19 @@ def test_busy_parent_is_not_taken_for_one_without_metadata(root, scheme):
 
 @pytest.mark.slow
 def test_conversion_keeps_its_work_while_a_bucket_is_unavailable(tmp_path, monkeypatch):
-    def status_of(request):
-        fetched.append(request.path)
-        return is_down and "/c/5/" in request.path and 503
+    def copied_blocks():
+        return list(tmp_path.glob(".*/*/steps/copy/*.json"))
 
     values = np.random.default_rng(0).integers(1, 255, (192, 16, 16), np.uint8)
     zarr.create_array(tmp_path / "data/a.zarr", data=values, chunks=(32, 16, 16))
-    monkeypatch.setattr("emdiffuse.runtime.journal.MAX_TASK_SLICES", 64)
     monkeypatch.setattr("emdiffuse.runtime.journal.GRACE_SECONDS", 0)
-    out, fetched, is_down = tmp_path / "a.ome.zarr", [], True
-    with served_data(tmp_path, "s3", status_of) as data:
+    out, reading, is_overloaded = tmp_path / "a.ome.zarr", Reading(odd_slices="keep"), True
+    with served_data(tmp_path, "s3", lambda request: is_overloaded and copied_blocks() and 503) as data:
         with pytest.raises(DataError, match="not available"):
-            acquire(f"{data}/a.zarr", (10, 10, 10), out, "a", reading=Reading(odd_slices="keep"))
-        fetched, is_down = [], False
-        acquire(f"{data}/a.zarr", (10, 10, 10), out, "a", reading=Reading(odd_slices="keep"))
-    assert not any("/c/1/" in path for path in fetched)
+            acquire(f"{data}/a.zarr", (10, 10, 10), out, "a", reading=reading, workers=1)
+        assert copied_blocks()
+        is_overloaded = False
+        acquire(f"{data}/a.zarr", (10, 10, 10), out, "a", reading=reading, workers=1)
     np.testing.assert_array_equal(open_source(str(out)).read(0, 192), values)
 
 
