@@ -15,16 +15,7 @@ import torch
 from torch import Tensor
 
 from emdiffuse.core.networks.periodic import periodic_part
-from emdiffuse.models.filters import fast_gaussian
-from emdiffuse.models.neighbours.covariance import EPSILON
-from emdiffuse.models.neighbours.fusion import (
-    AVERAGING_STRENGTH,
-    DETAIL_SIGMA,
-    POWER_WINDOW_SIGMA,
-    DraftEstimate,
-    FusedSlice,
-    ImageOperator,
-)
+from emdiffuse.models.neighbours.fusion import AVERAGING_STRENGTH, DraftEstimate, FusedSlice, ImageOperator
 from emdiffuse.models.neighbours.networks import NEIGHBOUR_COUNT
 from emdiffuse.models.neighbours.wiener import WienerFilter
 
@@ -35,9 +26,6 @@ TRUSTED_REMOVED_FRACTION = 0.63
 MIN_REMOVED_RATIO = 0.75
 """Power that the denoiser of images must otherwise remove, relative to what the student removes. It usually
 reaches 0.85 or more."""
-EXCESS_POWER_RAMP = (2.5, 4.0)
-"""Local power of the removed part, relative to that of noise, at which it starts to be put back, and at which
-it is put back in full."""
 
 
 def fuse_by_student(
@@ -75,13 +63,13 @@ def _erases_tissue(wiener: WienerFilter, removed: Tensor) -> bool:
 
 
 def _denoise_with_student(wiener: WienerFilter, student: ImageOperator) -> FusedSlice[Tensor]:
-    """Correct the Wiener estimate by the student, and put back periodic and strong structure."""
+    """Correct the Wiener estimate by the student, and put back periodic structure."""
     image = wiener.image
     linear, average, context = linear_draft(wiener)
     denoised = linear - student(context)
     # Find periodic structure in the removed part, with the less noisy average as a guide to its peaks.
     denoised += periodic_part((image - denoised)[None, None], (average - denoised)[None, None])[0, 0]
-    return FusedSlice(denoised + _removed_structure(image - denoised), average, share=1.0)
+    return FusedSlice(denoised, average, share=1.0)
 
 
 def linear_draft(wiener: WienerFilter) -> DraftEstimate:
@@ -108,18 +96,3 @@ def linear_draft(wiener: WienerFilter) -> DraftEstimate:
         difference = torch.sub(neighbour, neighbour.mean(), out=context[3 + n])
         difference.mul_(slope).sub_(tissue, alpha=correlation)
     return DraftEstimate(linear, average, context)
-
-
-def _removed_structure(removed: Tensor) -> Tensor:
-    """Return what is too strong to be noise in the removed part (y, x), so that it can be put back.
-
-    Noise may vary with the brightness, so its local power is measured in the finest detail.
-    """
-    # Split the removed part into coarse and fine detail, and measure the local power of both.
-    coarse = fast_gaussian(removed[None], DETAIL_SIGMA)[0]
-    power, fine = fast_gaussian(torch.stack([coarse, removed - coarse]).square_(), POWER_WINDOW_SIGMA)
-    # Noise alone would have about the mean coarse power, and more where the fine power exceeds its mean.
-    noise = power.mean() * (fine / (fine.mean() + EPSILON)).clamp_(min=1) + EPSILON
-    ramp_start, ramp_end = EXCESS_POWER_RAMP
-    weight = ((power / noise - ramp_start) / (ramp_end - ramp_start)).clamp_(0, 1)
-    return coarse * weight

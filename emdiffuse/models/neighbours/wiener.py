@@ -7,8 +7,9 @@ Conventions
   slices, N the noise power of the first, and e0 the vector (1, 0, ..., 0). The weights of the slices with the
   least squared error are ``e0 - N C^-1 e0`` (Wiener). As C is measured, a neighbour that is displaced,
   blurred, inverted or of another contrast is weighted accordingly.
-* N is estimated from C, and from what a denoiser removes if that is known (`networks.NoiseNetwork`). Where
-  slices share noise, as a camera's fixed pattern or after resampling along z, the e0 after ``C^-1`` is
+* N is estimated from C, and from what a denoiser removes if that is known (`networks.NoiseNetwork`). It is
+  at most what the plainest tissue of the slice shows (`plainest`).
+* Where slices share noise, as a camera's fixed pattern or after resampling along z, the e0 after ``C^-1`` is
   replaced by the *coupling*: how strongly the noise of each slice follows that of the first.
 * In the subscripts of `einsum`, b counts the bands, and n and m the slices.
 """
@@ -23,6 +24,7 @@ from torch import Tensor
 from emdiffuse.models.neighbours.bands import FloatArray
 from emdiffuse.models.neighbours.covariance import EPSILON, RIDGE, StackCovariance
 from emdiffuse.models.neighbours.networks import estimate_noise
+from emdiffuse.models.neighbours.plainest import plainest_power
 
 
 class WienerFilter(StackCovariance):
@@ -35,7 +37,8 @@ class WienerFilter(StackCovariance):
     `StackCovariance` provides `image` (the first slice), the usable `slices`, their `spectra`, the `bands`,
     and `covariance` and `precision` (band, n, n), which are C and its inverse. This class adds:
 
-    * noise: (band,), the noise power N.
+    * unshared: (band,), the noise power as a comparison of the slices alone gives it.
+    * noise: (band,), the noise power N, which is that, bounded by the plainest tissue.
     * removal_weights: (band, n); times N, they mix the slices into the noise that is subtracted.
     * max_noise: (band,), the largest noise power that is consistent with C.
     """
@@ -47,7 +50,8 @@ class WienerFilter(StackCovariance):
         spectra: Tensor | None = None,
     ) -> None:
         super().__init__(stack, spectra)
-        self.noise, coupling = estimate_noise(self.noise_features(alone))
+        self.unshared, coupling = estimate_noise(self.noise_features(alone))
+        self.noise = np.minimum(self.unshared, plainest_power(self.image))
         self.removal_weights = np.einsum("bnm,bm->bn", self.precision, coupling)
         self.max_noise = 1 / np.einsum("bn,bn->b", self.removal_weights, coupling)
 
@@ -58,14 +62,19 @@ class WienerFilter(StackCovariance):
 
     @property
     def gain(self) -> float:
-        """Expected gain in dB over the best linear filter of the slice alone."""
+        """Expected gain in dB over the best linear filter of the slice alone.
+
+        Tissue that passes for noise counts too. It misleads a denoiser of single images even more, which
+        cannot be told the bound, so it speaks for this filter.
+        """
         with_neighbours = self._expected_error(self.max_noise)
         alone = self._expected_error(self.covariance[:, 0, 0])
         return float(10 * np.log10(alone / with_neighbours))
 
     def _expected_error(self, power: FloatArray) -> np.floating[Any]:
         """Return the summed squared error of a filter, given the power (band,) that it cannot predict."""
-        return np.sum(self.bands.sizes * self.noise * np.maximum(1 - self.noise / power, RIDGE)) + EPSILON
+        errors = self.unshared * np.maximum(1 - self.unshared / power, RIDGE)
+        return np.sum(self.bands.sizes * errors) + EPSILON
 
     def estimates(self, strength: float) -> Tensor:
         """Return the linear estimate of the slice without its noise, and an average of the slices (2, y, x).

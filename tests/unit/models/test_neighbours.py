@@ -10,7 +10,6 @@ import pytest
 import simulated
 import tifffile
 import torch
-import torch.nn.functional as F
 from scipy.fft import dctn, idctn
 from scipy.ndimage import correlate1d, gaussian_filter
 
@@ -28,7 +27,7 @@ from emdiffuse.models.importing import import_model, imported_version
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.neighbours.bands import BAND_CENTRES, FrequencyBands, as_tensor
 from emdiffuse.models.neighbours.fusion import make_draft
-from emdiffuse.models.neighbours.student import fuse_by_student, linear_draft
+from emdiffuse.models.neighbours.student import linear_draft
 from emdiffuse.models.neighbours.wiener import WienerFilter
 from emdiffuse.restoration.corrections.denoising import denoise, fuse_array, fuse_tensors, posterior_mean
 from emdiffuse.runtime.errors import DataError
@@ -206,17 +205,6 @@ def test_chromatin_that_fills_a_nearly_clean_field_is_not_erased():
     restored = np.asarray(emdiffuse.restore(scan, "emdiffuse-n", neighbours=True, align=False))
     kept = np.mean((restored - 150) * texture, (1, 2)) / texture.var((1, 2))
     assert kept.min() > 0.9
-
-
-def test_student_keeps_structure_that_its_network_removes():
-    stack = as_tensor(noisy(TISSUE[[3, 2, 4, 1, 5, 0, 6]], 16))
-    stack[0, 40:48, 40:48] -= 90
-
-    def erase(context):
-        return F.pad(torch.full((8, 8), -60.0), (40, 48, 40, 48))
-
-    denoised = fuse_by_student(WienerFilter(stack), pytest.fail, erase).denoised
-    assert abs((denoised - stack[0])[42:46, 42:46].mean()) < 12
 
 
 @pytest.mark.slow
