@@ -2,10 +2,10 @@
 
     python -m benchmarks stated_gain DATA --seconds 120
 
-DATA is the folder of public files. `adapt` trains each task, and the option that it prints is added to the
-usual call of `enhance`. Noisy images alone are trained as `init` proposes. Times are CPU seconds on one
-thread, and gains are in dB over the same call without that option. The last column is the gain of the model
-when it is named, whatever was chosen.
+DATA is the folder of public files. `adapt` trains each task, and the option in the model's card is added to
+the usual call of `enhance`. The denoisers of projects are trained as `init` proposes. Times are CPU seconds
+on one thread, and gains are in dB over the same call without that option. The last column is the gain of the
+model when it is named, whatever was chosen.
 """
 
 import json
@@ -27,9 +27,10 @@ from skimage.registration import optical_flow_ilk
 
 from benchmarks.support.data import Images, acquired, temporary_folder, to_uint8
 from benchmarks.support.tables import Table
-from emdiffuse.config import read_config
+from emdiffuse.acquisition.image_pairs import acquire_pairs
+from emdiffuse.config import Alignment, read_config
 from emdiffuse.config.shipped import model_in_folder, model_ref
-from emdiffuse.enhance.adapt import adapt, usage_option
+from emdiffuse.enhance.adapt import adapt
 from emdiffuse.enhance.check import volume_to_test
 from emdiffuse.enhance.choosing import judge
 from emdiffuse.enhance.lazy import Restored
@@ -37,6 +38,7 @@ from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.models.description import read_description
 from emdiffuse.patches.cut import cut_patches
 from emdiffuse.project.creation.initialise import InitOptions, initialise
+from emdiffuse.registration.register import register
 from emdiffuse.runtime.allocator import keep_freed_memory
 from emdiffuse.runtime.progress import logger
 from emdiffuse.training import run as bookkeeping
@@ -76,16 +78,28 @@ class Trial:
         self.model.parent.mkdir()
         adapt(source, self.model, Enhancement(settings.pop("model", None), **settings), self.minutes)
 
-    def adapt_to_pairs(self, inputs: Iterable[Images], targets: Iterable[Images]) -> None:
+    def write_pairs(self, inputs: Iterable[Images], targets: Iterable[Images]) -> Path:
         for number, (scan, clean) in enumerate(zip(inputs, targets, strict=True)):
             self.write(f"noisy/{number}", scan)
             self.write(f"clean/{number}", clean)
-        self.adapt(self.folder / "raw")
+        return self.folder / "raw"
+
+    def adapt_to_pairs(self, inputs: Iterable[Images], targets: Iterable[Images]) -> None:
+        self.adapt(self.write_pairs(inputs, targets))
+
+    def train_in_project(self, raw: Path, store: Path, images: bool = False) -> None:
+        """Train the denoiser that `init` proposes for some raw data, on their converted `store`."""
+        options = InitOptions((str(raw),), images=images, task="emdiffuse-n", minutes=self.minutes)
+        initialise(self.folder / "run", options)
+        model = read_config(self.folder / "run" / "config.yaml").models["denoise"]
+        cut_patches([store], model, self.folder / "patches.zarr")
+        train(self.folder / "patches.zarr", model, "denoise", self.model.parent, "cpu")
 
     def restored(self, scan: Images, trained: bool, **options: Any) -> Restored:
         """Return the usual restoration, or that with the advised option."""
         if trained:
-            key = re.match(r"--(\w+)", usage_option(self.model))
+            card = (self.model / "README.md").read_text(encoding="utf-8")
+            key = re.search(r"--(\w+) FOLDER", card)
             assert key is not None
             options |= {key[1]: self.model}
         return Restored.of(scan, **options)
@@ -162,6 +176,21 @@ def stacks(trial: Trial) -> Iterator[Row]:
     yield trial.row("emdiffuse-n on stacks", trial.gain(noisy[1:], clean[1:]))
 
 
+def project(trial: Trial) -> Iterator[Row]:
+    """The pairs of `streaks` in a project, whose denoiser then restores single images, and a stack."""
+    clean = trial.read("medulla_validation_far_250")
+    noisy = with_streaks(clean)
+    raw = trial.write_pairs(noisy[:120:10], clean[:120:10])
+    acquired_pairs, registered = trial.folder / "acquired.zarr", trial.folder / "registered.zarr"
+    acquire_pairs(str(raw), (10, 10, 10), acquired_pairs, "pairs")
+    reports = (trial.folder / "registration.json", trial.folder / "registration.png")
+    register(acquired_pairs, Alignment(method="check"), registered, *reports)
+    trial.train_in_project(raw, registered)
+    yield trial.row("a project's denoiser on images", trial.gain(noisy[200::12], clean[200::12]))
+    stack = np.s_[200:224, :128, :128]
+    yield trial.row("the same on a stack", trial.gain([noisy[stack]], [clean[stack]]))
+
+
 def enlarging(trial: Trial) -> Iterator[Row]:
     """Sections of cortex, and copies that are binned and given noise; the test is another field."""
     fine = np.stack(
@@ -194,12 +223,8 @@ def anisotropic(trial: Trial) -> Iterator[Row]:
 def noisy_alone(trial: Trial) -> Iterator[Row]:
     """The fast scans of the spheres; the slow ones only score the result."""
     noisy, clean = (trial.read(f"kriss_sem_dwell_{role}")[:9, :256, :256] for role in ("noisy", "clean"))
-    raw = (str(trial.write("scans", noisy)),)
-    initialise(trial.folder / "run", InitOptions(raw, images=True, task="emdiffuse-n", minutes=trial.minutes))
-    model = read_config(trial.folder / "run" / "config.yaml").models["denoise"]
     store = acquired(noisy, trial.folder / "scans.ome.zarr", (1, 1, 1), images=True)
-    cut_patches([store], model, trial.folder / "patches.zarr")
-    train(trial.folder / "patches.zarr", model, "denoise", trial.model.parent, "cpu")
+    trial.train_in_project(trial.write("scans", noisy), store, images=True)
     gain = trial.gain(noisy[:4], registered_truths(noisy[:4], clean[:4]), fit=True)
     name, steps, used, reason, *gains = trial.judged_row("noisy images alone", noisy[0], gain)
     yield name, steps, used, f"{read_description(trial.model).underperformance_warning}; {reason}", *gains
@@ -207,7 +232,7 @@ def noisy_alone(trial: Trial) -> Iterator[Row]:
 
 TRIALS: dict[str, Callable[[Trial], Iterator[Row]]] = {
     trial.__name__: trial
-    for trial in (streaks, denoising, isotropic, anisotropic, noisy_alone, enlarging, stacks)
+    for trial in (streaks, denoising, isotropic, anisotropic, noisy_alone, enlarging, stacks, project)
 }
 
 

@@ -47,11 +47,17 @@ from emdiffuse.config.reading import PAIR_READING_KEYS, Reading
 from emdiffuse.config.settings import parse, parse_record
 from emdiffuse.config.shipped import model_ref, shipped_model_for
 from emdiffuse.decision.request import ascii_name
-from emdiffuse.enhance.adapt_choice import TargetData, choose_on_targets
+from emdiffuse.enhance.adapt_choice import (
+    TargetData,
+    apply_choice,
+    choose_on_targets,
+    has_new_weights,
+    log_choice,
+)
 from emdiffuse.enhance.adapt_settings import proposed_model, usable_pair_count
-from emdiffuse.enhance.adapt_stacks import held_out_pages, prepare_for_stacks
+from emdiffuse.enhance.adapt_stacks import choose_on_pages, held_out_pages
 from emdiffuse.enhance.check import volume_to_test
-from emdiffuse.enhance.distillation import MIN_SLICES, keep_better_model, write_pairs
+from emdiffuse.enhance.distillation import MIN_SLICES, estimate_gain, write_pairs
 from emdiffuse.enhance.hints import log_hint
 from emdiffuse.enhance.inputs import OpenedInput
 from emdiffuse.enhance.lazy import Restored
@@ -97,6 +103,7 @@ from emdiffuse.runtime.wording import abbreviated_list
 from emdiffuse.stores.placement import UNKNOWN_PIXEL_SIZE
 from emdiffuse.stores.provenance import digest, read_provenance
 from emdiffuse.stores.volume import open_volume
+from emdiffuse.training.choice import choose
 from emdiffuse.training.launch import TrainingJob, train_locally
 from emdiffuse.training.provenance import SETTINGS_FILE, training_identity
 from emdiffuse.training.resuming import copy_states
@@ -187,17 +194,10 @@ def adapt(
             if pairs:
                 registered = _register_pairs(datasets[0], pairs, state["pairs"], job, settings)
                 _train(job, [registered])
-                prepare_for_stacks(job, held_out_pages(job, registered, pairs.pairs, reading))
+                choose_on_pages(held_out_pages(job, registered, pairs.pairs, reading), job)
             else:
                 _train_without_pairs(inputs, proposal, job, settings)
-    logger.info("%s: use it with `%s`", out, usage_option(out))
-
-
-def usage_option(model: Path) -> str:
-    """Return the command-line option that uses a model in place of the shipped one, with the same steps."""
-    description = read_description(model)
-    is_step = description.denoises_images and not description.learned_from
-    return shell_command(["--denoiser" if is_step else "--model", str(model)])
+    logger.info("%s: use it with `%s`", out, shell_command([read_description(out).usage_option, str(out)]))
 
 
 def _warn_of_volume_options(settings: Enhancement, stacks: bool) -> None:
@@ -342,13 +342,15 @@ def _train_without_pairs(
             degrade(clean, parse(Degrade, derived.keys["degrade"]), out, derived.name, images=False)
         _train(job, pairs)
         choose_on_targets(_targets(inputs, proposal, job, settings), job)
-        prepare_for_stacks(job)
     elif _uses_distillation(proposal, settings):  # a noisy volume, whose targets are estimated
         noisy = [with_tissue_mask(open_volume(volume), settings.tissue_mask) for volume in volumes]
         start = RestorationModel.load(settings.given_model.folder, resolve_device(settings.device))
         with with_user_paths({}, quiet=True):
             _train(job, [write_pairs(volume, start, out) for volume, out in zip(noisy, pairs, strict=True)])
-        logger.info("%s: %s", job.name, keep_better_model(noisy, start, job.experiment / "best"))
+        if has_new_weights(job):
+            apply_choice(choose("noisy stack", estimate_gain(noisy, start, job.experiment / "best")), job)
+        else:
+            log_choice(job)
     else:  # self-supervised training on the data themselves
         _train(job, volumes, settings.tissue_mask)
         if job.model.volumetric:

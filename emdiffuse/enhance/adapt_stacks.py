@@ -1,9 +1,8 @@
-"""Prepare a denoiser that `adapt` has trained on single slices for use on stacks.
+"""Test a denoiser that `adapt` has trained on single slices as it will be used on stacks.
 
-By default, a stack is denoised with the help of neighbouring slices, which gains more than most training
-does. The adapted model therefore uses the neighbours too. With them, however, the training makes less of a
-difference. So if the training pairs are *pages*, that is, slices of stack files, the trained and the starting
-model are compared once more: on the held-out pages, together with their neighbours.
+A stack is denoised with the help of neighbouring slices, and the training then makes less of a difference. So
+if the training pairs are *pages*, that is, slices of stack files, the trained and the starting model are
+compared once more: on the held-out pages, together with their neighbours.
 
 The "moving" image of a pair is the noisy one. A *field* is the index of a pair among the registered pairs.
 """
@@ -26,11 +25,9 @@ from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.boxes import bounding_box
 from emdiffuse.enhance.adapt_choice import apply_choice, has_new_weights
 from emdiffuse.evaluation.metrics.left_out import error_block_means
-from emdiffuse.models.description import read_description, training_sources
+from emdiffuse.models.description import read_description
 from emdiffuse.models.devices import resolve_device
 from emdiffuse.models.inference import RestorationModel
-from emdiffuse.models.networks.build import load_network
-from emdiffuse.models.networks.weights import save_model
 from emdiffuse.patches.cut import PatchStore
 from emdiffuse.patches.held_out import (
     MAX_IMAGE_REGIONS,
@@ -47,8 +44,7 @@ from emdiffuse.runtime.files.moving import remove
 from emdiffuse.runtime.mentions import filter_messages
 from emdiffuse.stores.placement import UNKNOWN_PIXEL_SIZE
 from emdiffuse.stores.volume import Volume, open_volume
-from emdiffuse.training.comparison import BlockErrors, Improvement
-from emdiffuse.training.convergence import WeightsChoice
+from emdiffuse.training.choice import BlockErrors, Improvement, Measurement, choose
 from emdiffuse.training.launch import TrainingJob
 
 
@@ -105,19 +101,14 @@ def _read_pages(
         yield HeldOutPage(open_volume(path), z, source.truth(field, box))
 
 
-def prepare_for_stacks(job: TrainingJob, pages: Sequence[HeldOutPage] = ()) -> None:
-    """Let a trained denoiser use neighbouring slices, or revert to its starting model if it loses."""
-    folder = job.experiment / "best"
-    if not read_description(folder).denoises_images:
-        return
-    if pages and has_new_weights(job):
-        apply_choice(_choose(job, pages), job)
-    description = read_description(folder).but(neighbours=True, sources=training_sources(folder))
-    save_model(folder, load_network(folder), description)
+def choose_on_pages(pages: Sequence[HeldOutPage], job: TrainingJob) -> None:
+    """Replace a trained denoiser by its starting model if it loses on the held-out pages."""
+    if pages and read_description(job.experiment / "best").replaces_denoiser and has_new_weights(job):
+        apply_choice(choose("held-out stacks", _measure(job, pages)), job)
 
 
-def _choose(job: TrainingJob, pages: Sequence[HeldOutPage]) -> WeightsChoice:
-    """Choose between the trained and the starting model, on the pages that have the most neighbours.
+def _measure(job: TrainingJob, pages: Sequence[HeldOutPage]) -> Measurement:
+    """Compare the trained and the starting model on the pages that have the most neighbours.
 
     Pages near the end of a stack have fewer neighbours, and would overstate the gain from training.
     """
@@ -130,7 +121,7 @@ def _choose(job: TrainingJob, pages: Sequence[HeldOutPage]) -> WeightsChoice:
     data = "held-out slices of the stacks, with their neighbours"
     if depth - 1 < 2 * NEIGHBOUR_RADIUS:
         data += f" (only {depth - 1} of {2 * NEIGHBOUR_RADIUS}; expect less in a deeper stack)"
-    return WeightsChoice(trained=gain.decibels > 0, gain=gain.decibels, error=gain.error, data=data)
+    return Measurement(gain, "measured", data)
 
 
 def _page_errors(model: RestorationModel, pages: Sequence[HeldOutPage]) -> BlockErrors:

@@ -13,7 +13,8 @@ enlarging images       a binned copy                               erases textur
 =====================  ==========================================  ===================================
 
 A significant gain or loss decides. Otherwise the trained model is used only if its estimated gain is
-positive, and it also won in its training, on held-out data with a measured ground truth.
+positive, and it also won in its training, on held-out data with a measured ground truth; see
+`training.choice`.
 
 The two tests of single images rely on the shipped denoiser to tell noise from tissue, and can be wrong: they
 rate a model that has learned to remove streaks as worse, although it gains 0.4 dB. So if the images have the
@@ -24,7 +25,8 @@ from __future__ import annotations
 
 from dataclasses import replace
 from functools import partial
-from typing import Any, NamedTuple
+from math import inf
+from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
@@ -51,20 +53,20 @@ from emdiffuse.models.neighbours.fusion import GAIN_RAMP_DB
 from emdiffuse.models.neighbours.risk import error_estimator
 from emdiffuse.models.neighbours.wiener import WienerFilter
 from emdiffuse.models.specs import UNCERTAINTY_PREFIX
+from emdiffuse.patches.provenance import Reference, reference_of
 from emdiffuse.restoration.corrections.denoising import fuse_array, posterior_mean
 from emdiffuse.restoration.planning.probes import probe_stacks
 from emdiffuse.restoration.running.unfamiliar_noise import unfamiliar_noise
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.mentions import filter_messages
 from emdiffuse.stores.volume import Volume
-from emdiffuse.training.comparison import Improvement
-from emdiffuse.training.result import is_degraded
+from emdiffuse.training.choice import Improvement, Measurement, WeightsChoice, choose
 
 STACK_WINDOWS = 8
 """Number of regions of a stack in which the errors of two denoisers are estimated."""
 ALTERNATIVE = "the alternative"
-REMOVED_NOISE_TEST = "judged by the noise that it removes"
-BINNED_COPY_TEST = "on a binned copy"
+REMOVED_NOISE_TEST = "these images, judged by the noise that it removes"
+BINNED_COPY_TEST = "a binned copy"
 DENOISER_FAULTS = {
     "smooths": "it erases dense texture",
     "invents": "it invents detail",
@@ -72,21 +74,6 @@ DENOISER_FAULTS = {
 }
 """The outcomes of `NoiseCheck` that disqualify a model. Erasing a periodic pattern is not among them, because
 the pattern may be interference."""
-
-
-class Comparison(NamedTuple):
-    """The `gain` of a trained model in some `test`, and any `fault` that only this model has."""
-
-    gain: Gain
-    test: str
-    fault: str = ""
-
-    def __str__(self) -> str:
-        gain = self.gain
-        numbers = (
-            f"{self.test}, its gain in {gain.measure} is {gain.amount} ({gain.interval or 'no interval'})"
-        )
-        return f"{self.fault}; {numbers}" if self.fault else numbers
 
 
 def judge(volume: Volume, model: ModelRef, trained: Decision[Any], default: Decision[Any]) -> Verdict:
@@ -97,28 +84,38 @@ def judge(volume: Volume, model: ModelRef, trained: Decision[Any], default: Deci
         has_same_steps = trained_steps.denoising == default_steps.denoising
         return Verdict(has_same_steps, "training brought no gain, so the two have the same weights")
     try:
-        comparison = compare(volume, trained_steps, default_steps)
+        measurement = compare(volume, trained_steps, default_steps)
     except DataError:
         is_proven = _has_won_against_truth(read_description(model))
         held_out = "it did better on held-out data" if is_proven else "nothing shows that it is better"
         return Verdict(is_proven, f"these data are too few for a test, and {held_out}")
-    return verdict_on(comparison, volume, read_description(model))
+    return _verdict(choose_on_new_data(measurement, volume, read_description(model)))
 
 
-def verdict_on(comparison: Comparison, volume: Volume, model: ModelDescription) -> Verdict:
-    """Decide whether to use a trained model, from a comparison on a volume and the result of its training."""
-    gain = comparison.gain
-    if comparison.fault:
-        return Verdict(False, str(comparison))
-    if comparison.test in (REMOVED_NOISE_TEST, BINNED_COPY_TEST) and _is_trained_for_noise(model, volume):
+def choose_on_new_data(measurement: Measurement, volume: Volume, model: ModelDescription) -> WeightsChoice:
+    """Decide whether to use a trained model, from a test on a volume and the result of its training."""
+    if measurement.data in (REMOVED_NOISE_TEST, BINNED_COPY_TEST) and _is_trained_for_noise(model, volume):
+        return choose("familiar noise", measurement)
+    return choose("new data, after a win" if _has_won_against_truth(model) else "new data", measurement)
+
+
+def _verdict(choice: WeightsChoice) -> Verdict:
+    """Return a choice in words. A model that is used without a significant gain has won in its training."""
+    gain, error = choice.measurement.gain
+    if choice.trained and gain <= 0:
         return Verdict(
             True, "it did better on held-out pairs with the same noise, and shows no new fault here"
         )
-    if gain.outcome in ("better", "worse"):
-        return Verdict(gain.outcome == "better", str(comparison))
-    if (gain.mean or 0) > 0 and _has_won_against_truth(model):
-        return Verdict(True, f"{comparison}, and it also did better on held-out data")
-    return Verdict(False, f"{comparison}, which is no clear gain")
+    confirmation = ", and it also did better on held-out data" if choice.trained and gain <= error else ""
+    return Verdict(choice.trained, f"it is {choice.reason}{confirmation}")
+
+
+def _measurement(gain: Gain, reference: Reference, data: str, fault: str) -> Measurement:
+    """Return the gain that a check has found as a measurement."""
+    mean = gain.mean or 0.0
+    improvement = Improvement(mean, inf if gain.high is None else gain.high - mean)
+    unit = "dB" if gain.measure == "PSNR" else "points"
+    return Measurement(improvement, reference, data, fault, baseline=ALTERNATIVE, unit=unit)
 
 
 def relevant_steps(model: ModelRef, decision: Decision[Request]) -> EnhancementDecision:
@@ -137,7 +134,7 @@ def relevant_steps(model: ModelRef, decision: Decision[Request]) -> EnhancementD
 
 def compare(
     volume: Volume, trained_steps: EnhancementDecision, default_steps: EnhancementDecision
-) -> Comparison:
+) -> Measurement:
     """Test two ways to restore a volume on the same regions; too little data raises `DataError`."""
     # Log only the progress, whose records have a "share". Other messages may concern the model that loses.
     with filter_messages(lambda record: hasattr(record, "share")):
@@ -152,7 +149,7 @@ def compare(
 
 def _compare_on_left_out_slices(
     volume: Volume, trained_steps: EnhancementDecision, default_steps: EnhancementDecision
-) -> Comparison:
+) -> Measurement:
     trained, default = (
         measure_gaps(volume, candidate, volume.path.name) for candidate in (trained_steps, default_steps)
     )
@@ -161,33 +158,33 @@ def _compare_on_left_out_slices(
     # `kept` measures how much detail of a measured slice survives the restoration.
     erases_detail = section.is_smoothed and section.kept < measure_section(volume, default_steps, window).kept
     fault = "it erases detail of the measured slices" if erases_detail else ""
-    return Comparison(trained.gain_over(default, ALTERNATIVE), "on left-out slices", fault)
+    return _measurement(trained.gain_over(default, ALTERNATIVE), "measured", "left-out slices", fault)
 
 
 def _compare_on_binned_copy(
     volume: Volume, trained_steps: EnhancementDecision, default_steps: EnhancementDecision
-) -> Comparison:
+) -> Measurement:
     trained, default = (
         measure_binned_copy(volume, candidate, volume.path.name)
         for candidate in (trained_steps, default_steps)
     )
     fault = "it erases dense texture" if trained.erases_detail and not default.erases_detail else ""
-    return Comparison(trained.gain_over(default, ALTERNATIVE), BINNED_COPY_TEST, fault)
+    return _measurement(trained.gain_over(default, ALTERNATIVE), "degraded", BINNED_COPY_TEST, fault)
 
 
 def _compare_on_removed_noise(
     volume: Volume, trained_steps: EnhancementDecision, default_steps: EnhancementDecision
-) -> Comparison:
+) -> Measurement:
     trained, default = (
         measure_noise(volume, candidate, volume.path.name) for candidate in (trained_steps, default_steps)
     )
     fault = DENOISER_FAULTS.get(trained.outcome, "") if trained.outcome != default.outcome else ""
-    return Comparison(trained.gain_over(default, ALTERNATIVE), REMOVED_NOISE_TEST, fault)
+    return _measurement(trained.gain_over(default, ALTERNATIVE), "estimated", REMOVED_NOISE_TEST, fault)
 
 
 def _compare_by_neighbours(
     volume: Volume, trained_steps: EnhancementDecision, default_steps: EnhancementDecision
-) -> Comparison | None:
+) -> Measurement | None:
     """Compare two denoisers on a stack; None if its slices differ too much to tell noise from tissue."""
     decisions = (trained_steps, default_steps)
     is_stack = default_steps.denoising.neighbours and volume.array.shape[0] > 1
@@ -213,8 +210,8 @@ def _compare_by_neighbours(
         method = partial(_denoise_stack, model, neighbours=decision.denoising.neighbours)
         return np.array([error(method) for error in estimators])
 
-    gain, error = Improvement.of(errors(trained, trained_steps), errors(default, default_steps))
-    return Comparison(Gain("PSNR", ALTERNATIVE, gain, gain - error, gain + error), "judged by close slices")
+    gain = Improvement.of(errors(trained, trained_steps), errors(default, default_steps))
+    return Measurement(gain, "estimated", "this stack, judged by close slices", baseline=ALTERNATIVE)
 
 
 def _denoise_stack(model: RestorationModel, stack: FloatArray, neighbours: bool) -> FloatArray:
@@ -226,8 +223,8 @@ def _has_won_against_truth(model: ModelDescription) -> bool:
     # `made` is the provenance of the training; a `shortfall` means that the model did not win.
     if model.made is None or model.shortfall is not None:
         return False
-    patches, *_ = model.made.inputs  # "degraded" patches have simulated inputs
-    return model.learned_from != "hidden pixels" and not is_degraded(patches)
+    patches, *_ = model.made.inputs
+    return model.learned_from != "hidden pixels" and reference_of(patches) == "measured"
 
 
 def _is_trained_for_noise(model: ModelDescription, volume: Volume) -> bool:

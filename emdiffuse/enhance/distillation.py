@@ -15,24 +15,23 @@ Conventions
 from __future__ import annotations
 
 from collections.abc import Sequence
-from math import ceil
+from math import ceil, inf
 from pathlib import Path
 
 import numpy as np
 
 from emdiffuse.evaluation.checks.stack_denoising import model_errors
-from emdiffuse.models.card import CARD_FILE
-from emdiffuse.models.description import model_provenance, training_sources
+from emdiffuse.models.description import model_provenance
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.neighbours.covariance import EPSILON
 from emdiffuse.models.neighbours.risk import error_estimator
 from emdiffuse.models.neighbours.wiener import WienerFilter
-from emdiffuse.models.networks.weights import save_model
 from emdiffuse.patches.origins import tissue_range
+from emdiffuse.patches.provenance import ESTIMATED_TARGETS
 from emdiffuse.restoration.corrections.denoising import fuse_array, posterior_mean
 from emdiffuse.restoration.planning.probes import probe_stacks
 from emdiffuse.runtime.errors import DataError
-from emdiffuse.runtime.files.atomic import atomic_folder, write_atomically
+from emdiffuse.runtime.files.atomic import atomic_folder
 from emdiffuse.runtime.progress import progress
 from emdiffuse.stores.array import write_plane
 from emdiffuse.stores.facts import PairField, PairsMetadata, VolumeMetadata
@@ -41,6 +40,7 @@ from emdiffuse.stores.pairs import finish_pairs
 from emdiffuse.stores.provenance import stage_provenance
 from emdiffuse.stores.tissue import masked_provenance
 from emdiffuse.stores.volume import Volume, write_image_metadata
+from emdiffuse.training.choice import Improvement, Measurement
 
 TRAINING_WINDOWS = 48
 """Number of windows of a volume from which training pairs are made."""
@@ -50,8 +50,6 @@ HELD_OUT_FRACTION = 0.25
 """Fraction of the slices that is held out."""
 MIN_SLICES = 8
 """Smallest number of slices that allows this split."""
-MIN_ESTIMATED_GAIN_DB = 0.1
-"""Estimated gain in dB above which the trained model is kept; a smaller estimate may hide a loss."""
 
 
 def write_pairs(volume: Volume, start: RestorationModel, out: Path) -> Path:
@@ -76,9 +74,7 @@ def write_pairs(volume: Volume, start: RestorationModel, out: Path) -> Path:
     fields = tuple(PairField(group=f"{number:04d}") for number in range(len(pairs)))
     image_metadata = VolumeMetadata(stage="acquire", kind="images", intensity=Intensity(low=-1, high=1))
     source = masked_provenance(volume.made, volume.tissue_provenance)
-    provenance = stage_provenance(
-        "acquire", "estimated targets", {}, source, model_provenance(start.directory)
-    )
+    provenance = stage_provenance("acquire", ESTIMATED_TARGETS, {}, source, model_provenance(start.directory))
     with atomic_folder(out, [volume.path]) as store:
         for field, images in zip(fields, pairs, strict=True):
             for role, image in zip(("moving", "fixed"), images, strict=True):
@@ -97,8 +93,8 @@ def write_pairs(volume: Volume, start: RestorationModel, out: Path) -> Path:
     return out
 
 
-def keep_better_model(volumes: Sequence[Volume], start: RestorationModel, folder: Path) -> str:
-    """Compare a trained model with the starting one, leave the better in its folder, and say which."""
+def estimate_gain(volumes: Sequence[Volume], start: RestorationModel, folder: Path) -> Measurement:
+    """Compare the trained model in a folder with the starting one, on the held-out slices."""
     trained = RestorationModel.load(folder, str(start.device))
     count = ceil(TEST_WINDOWS / len(volumes))
     stacks = []
@@ -117,25 +113,8 @@ def keep_better_model(volumes: Sequence[Volume], start: RestorationModel, folder
         [model_errors(estimators, model) for model in (start, trained)], EPSILON
     )
     volume_gain, slice_gain = 10 * np.log10(start_errors / trained_errors)
-    if volume_gain > MIN_ESTIMATED_GAIN_DB:
-        better = trained
-        gain = f"about {volume_gain:.2f} dB on the volume, and {slice_gain:.2f} dB on single slices"
-    else:
-        better = start
-        gain = "little or nothing on the volume, so the starting weights are kept"
-    sentence = f"judged by the neighbours of held-out slices, training gained {gain}"
-    # Save the better weights under the description of the trained model, and add the result to its card.
-    keys = {
-        key: getattr(better.description, key)
-        for key in ("network", "student", "pixels", "input_noise", "shortfall")
-    }
-    keys |= {"neighbours": True, "sources": training_sources(folder)}
-    save_model(folder, better.network, trained.description.but(**keys))
-    card = (folder / CARD_FILE).read_text(encoding="utf-8")
-    write_atomically(
-        folder / CARD_FILE, f"{card}\nThe targets were estimated from a noisy volume; {sentence}.\n"
-    )
-    return sentence
+    data = f"held-out slices with their neighbours, and {slice_gain:+.2f} dB on single slices"
+    return Measurement(Improvement(float(volume_gain), inf), "estimated", data)
 
 
 def _split_slices(volume: Volume) -> tuple[range, range]:

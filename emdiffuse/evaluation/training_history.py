@@ -7,10 +7,15 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from emdiffuse.models.description import read_description
+from emdiffuse.patches.provenance import data_history, reference_of
 from emdiffuse.runtime.wording import plural
 from emdiffuse.stores.provenance import Provenance
 
 OPTIMIZER_NAMES = {"adamw": "AdamW", "muon": "Muon"}
+REFERENCE_SENTENCES = {
+    "degraded": "The training pairs were simulated by degrading clean images.",
+    "estimated": "The training targets were estimated from the neighbouring slices of the noisy volume.",
+}
 
 
 def training_sentences(folder: Path) -> Iterator[str]:
@@ -40,9 +45,9 @@ def training_sentences(folder: Path) -> Iterator[str]:
 
 def _pair_sentences(patches: Provenance) -> Iterator[str]:
     """Say how the training pairs were made or registered, given the provenance of the training patches."""
-    steps = [step for _, step in patches.chain()]
-    if any(step.stage == "degrade" for step in steps):
-        yield "The training pairs were simulated by degrading clean images."
+    steps = list(data_history(patches))
+    if sentence := REFERENCE_SENTENCES.get(reference_of(patches)):
+        yield sentence
     registrations = [
         step for step in steps if step.stage == "register" and step.settings.get("kind") == "pairs"
     ]

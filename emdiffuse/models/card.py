@@ -26,6 +26,19 @@ from emdiffuse.stores.provenance import SourceFile
 
 CARD_FILE = "README.md"
 MAX_LISTED_SOURCES = 10
+PICTURE_NOTICE = """
+
+The training wrote the file `batch.png` beside this card. It shows patches of these images, and the model does
+not need it. No other file holds any of their pixels, so leave this one out if they are unpublished:
+
+    hf upload REPOSITORY FOLDER . --exclude batch.png"""
+SCORE_CAPTIONS = {
+    "measured": "On held-out patches of its datasets:",
+    "degraded": "On degraded copies of held-out patches of its datasets; real scans may score otherwise:",
+    "estimated": "On held-out patches of its datasets, against targets that a model has estimated. These "
+    "scores only compare the rows, and are higher than those against the truth would be:",
+}
+"""The caption of the scores, by what the targets of the training were."""
 CARD_TEMPLATE = """\
 ---
 library_name: emdiffuse
@@ -40,7 +53,7 @@ Task {task}.
 
 ## Training data
 
-{sources}
+{sources}{picture}
 
 ## Results
 
@@ -72,6 +85,7 @@ def card_text(directory: Path, metrics: dict[str, Any] | None) -> str:
         task=f"`{description.task}`: {task.title}{zoom}",
         usage=_usage_section(description),
         sources=_sources_section(training_sources(directory)),
+        picture=PICTURE_NOTICE if metrics else "",
         results=_results_section(description, metrics),
         limits=_limits_section(description),
     )
@@ -92,7 +106,7 @@ def _usage_section(description: ModelDescription) -> str:
     if isinstance(description.network, PluginSpec):
         sampling = f"Its plug-in must be installed, or named in the variable {PLUGINS_VARIABLE}."
     sizes = ", ".join(f"{key} {value}" for key, value in network.items())
-    command = f"emdiffuse enhance INPUT.tif OUTPUT.tif {factor_option}--model FOLDER"
+    command = f"emdiffuse enhance INPUT.tif OUTPUT.tif {factor_option}{description.usage_option} FOLDER"
     return f"    {command}\n\nNetwork: {sizes}. {sampling}"
 
 
@@ -116,7 +130,7 @@ def _results_section(description: ModelDescription, metrics: dict[str, Any] | No
     kept = next((entry for entry in history if entry["step"] == outlook.get("kept_step")), None)
     if "validation_psnr" in history[-1]:
         best = kept or max(history, key=lambda entry: entry["validation_psnr"])
-        scores = _score_table(description, best, history[0])
+        scores = _score_table(description, best, history[0], metrics.get("targets", "measured"))
     else:
         best = kept or min(history, key=lambda entry: entry["validation_loss"])
         scores = _noisy_error_table(description, best)
@@ -126,8 +140,10 @@ def _results_section(description: ModelDescription, metrics: dict[str, Any] | No
     return text
 
 
-def _score_table(description: ModelDescription, best: dict[str, float], initial: dict[str, float]) -> str:
-    """Return the caption and the table of a validation against clean images.
+def _score_table(
+    description: ModelDescription, best: dict[str, float], initial: dict[str, float], targets: str
+) -> str:
+    """Return the caption and the table of a validation against clean or estimated `targets`.
 
     `best` and `initial` are the validation results of the weights that were kept, and the first of the run.
     """
@@ -135,9 +151,11 @@ def _score_table(description: ModelDescription, best: dict[str, float], initial:
     entries = {"this model": best}
     if initial["step"] == 0:
         entries["the starting model"] = initial
-    text = "On held-out patches of its datasets:\n\n| | PSNR (dB) | SSIM |\n| --- | --- | --- |\n"
+    text = f"{SCORE_CAPTIONS[targets]}\n\n| | PSNR (dB) | SSIM |\n| --- | --- | --- |\n"
     for name, entry in entries.items():
         text += f"| {name} | {entry['validation_psnr']:.2f} | {entry['validation_ssim']:.3f} |\n"
+    if targets == "estimated" and len(entries) > 1:  # the gain over the input would be far too high
+        return text.rstrip()
     # The "plain" scores are those of the baseline. Its PSNR is infinite if an earlier version validated only
     # on pairs of identical images.
     return f"{text}| {baseline} | {best['plain_psnr'] or inf:.2f} | {best['plain_ssim']:.3f} |"
@@ -169,6 +187,11 @@ def _limits_section(description: ModelDescription) -> str:
     ]
     if description.underperformance_warning:
         limits.append(f"* {description.underperformance_warning}.")
+    if description.neighbours:
+        limits.append(
+            "* On a stack, it also uses the neighbouring slices, as the pretrained model does. Unless the "
+            "results mention them, they hold only for single images; a stack usually gains less."
+        )
     if description.learned_from:
         limits.append(
             f"* It was trained on noisy images alone ({description.learned_from}). It gives the mean of the "

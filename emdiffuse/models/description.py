@@ -212,6 +212,16 @@ class ModelDescription(Record):
         return self.task == "emdiffuse-n" and self.native and not self.context
 
     @property
+    def replaces_denoiser(self) -> bool:
+        """Whether the model can take the place of the shipped denoiser in every step, also on stacks."""
+        return self.denoises_images and not self.learned_from
+
+    @property
+    def usage_option(self) -> str:
+        """The option that uses the model in place of the shipped one, with the same steps."""
+        return "--denoiser" if self.replaces_denoiser else "--model"
+
+    @property
     def prefers_scans_along_rows(self) -> bool:
         """Whether slices that were scanned along columns are transposed for this model.
 

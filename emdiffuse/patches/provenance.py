@@ -6,11 +6,16 @@ model, not a network.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from typing import Literal
 
 from emdiffuse.config import Model
 from emdiffuse.stores.provenance import Provenance, stage_provenance
 
+Reference = Literal["measured", "degraded", "estimated"]
+"""What a restoration is scored against: a measured truth, the original of a degraded copy, or an estimate."""
+ESTIMATED_TARGETS = "estimated targets"
+"""The name in the provenance of pairs whose targets a model has estimated."""
 KEYS_HASHED_IF_ON = ("measured_planes", "published_range")
 """Keys that are hashed only if they are on, so that switching one off gives the hash of earlier versions."""
 
@@ -42,6 +47,22 @@ def patches_provenance(model: Model, datasets: Sequence[Provenance]) -> Provenan
     if blocks := datasets_with_blocks(model):
         settings["blocks"] = blocks
     return stage_provenance("patches", " and ".join(model.datasets), settings, *datasets)
+
+
+def data_history(provenance: Provenance) -> Iterator[Provenance]:
+    """Yield the steps that made some data, without those that made any model that was applied to them."""
+    if provenance.stage != "model":
+        yield provenance
+        for source in provenance.inputs:
+            yield from data_history(source)
+
+
+def reference_of(patches: Provenance) -> Reference:
+    """Return what the targets of some patches are."""
+    steps = list(data_history(patches))
+    if any((step.stage, step.name) == ("acquire", ESTIMATED_TARGETS) for step in steps):
+        return "estimated"
+    return "degraded" if any(step.stage == "degrade" for step in steps) else "measured"
 
 
 def matches_settings(model: Model, patches: Provenance) -> bool:

@@ -29,7 +29,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from fractions import Fraction
-from math import ceil, log, sqrt
+from math import ceil, sqrt
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -37,7 +37,6 @@ import numpy as np
 import torch
 from numpy.typing import NDArray
 from scipy.ndimage import gaussian_filter, zoom
-from scipy.special import stdtrit
 
 from emdiffuse.acquisition.acquire import keep_every
 from emdiffuse.config import Augmentation, Model, Restoration, Sampler, Tiling
@@ -59,52 +58,13 @@ from emdiffuse.restoration.planning.planner import chain_from_settings, draft_pl
 from emdiffuse.restoration.running.in_memory import restore_box
 from emdiffuse.stores.placement import UNKNOWN_PIXEL_SIZE
 from emdiffuse.stores.volume import Volume, open_volume
+from emdiffuse.training.choice import BlockErrors, Improvement
 from emdiffuse.training.feed import read_batch
 from emdiffuse.training.recipes import TYPICAL_DISTURBANCES
 from emdiffuse.training.validation import crps, validation_rows
 
-BlockErrors = NDArray[np.float64]
-
-CONFIDENCE_LEVEL = 0.95
-"""Level of the two-sided interval around a gain."""
-MIN_GAIN_DB = 0.05
-"""Gain in dB below which a model is not replaced: gains differ by as much between parts of one volume."""
 MAX_NOISE_FRACTION = 0.9
 """Largest fraction of an error against noisy pixels that is attributed to their (uncertain) noise level."""
-
-
-class Improvement(NamedTuple):
-    """The gain of one model over another.
-
-    * decibels: the gain in dB.
-    * error: half width of its 95 % confidence interval, in dB.
-    """
-
-    decibels: float
-    error: float
-
-    @classmethod
-    def of(cls, errors: BlockErrors, others: BlockErrors) -> Improvement:
-        """Return the gain of a model over another, from their squared errors on the same blocks."""
-        errors, others = (np.maximum(values, np.finfo(np.float32).tiny) for values in (errors, others))
-        decibels = 10 * float(np.log10(others.mean() / errors.mean()))
-        if len(errors) < 2:
-            return cls(decibels, abs(decibels))
-        # The standard error of the natural logarithm of the ratio of the means, by the delta method.
-        standard_error = np.std(others / others.mean() - errors / errors.mean(), ddof=1) / sqrt(len(errors))
-        t_quantile = stdtrit(len(errors) - 1, (1 + CONFIDENCE_LEVEL) / 2)  # of Student's t distribution
-        decibels_per_log = 10 / log(10)
-        return cls(decibels, decibels_per_log * float(t_quantile * standard_error))
-
-    @property
-    def is_clear(self) -> bool:
-        """Whether the gain exceeds both its uncertainty and `MIN_GAIN_DB`."""
-        return self.decibels > max(self.error, MIN_GAIN_DB)
-
-    @property
-    def reversed(self) -> Improvement:
-        """The gain of the other model."""
-        return Improvement(-self.decibels, self.error)
 
 
 class BlockScores(NamedTuple):

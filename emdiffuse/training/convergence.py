@@ -16,14 +16,16 @@ from __future__ import annotations
 import math
 import time
 from dataclasses import dataclass
-from typing import Any, Literal, NamedTuple
+from typing import Any, Literal
 
 import numpy as np
 from pydantic import Field, JsonValue
 
 from emdiffuse.config import Training
 from emdiffuse.config.settings import Record, added_field
+from emdiffuse.patches.provenance import Reference
 from emdiffuse.runtime.progress import format_clock
+from emdiffuse.training.choice import WeightsChoice
 
 History = list[dict[str, float]]
 CurveVerdict = Literal["more", "little", "past", "enough", "unclear"]
@@ -47,38 +49,14 @@ TIMED_SECONDS = 10.0
 """Seconds of training after which its total time is estimated."""
 
 
-class WeightsChoice(NamedTuple):
-    """The decision between the trained weights and the starting model.
-
-    * trained: whether the trained weights are kept.
-    * gain, error: their gain over the baseline, and its uncertainty, in dB.
-    * data: the data on which they were compared, in words; empty if there were none.
-    * objection: why they are not kept despite a clear gain.
-    * baseline: what they were compared with, in words.
-    * samples: the gain of their samples in dB, if it is clear.
-    """
-
-    trained: bool
-    gain: float
-    error: float
-    data: str
-    objection: str = ""
-    baseline: str = "the starting model"
-    samples: float = 0.0
-
-    @classmethod
-    def unmeasured(cls, reason: str) -> WeightsChoice:
-        """Return the choice of the starting model when no comparison is possible."""
-        return cls(trained=False, gain=0.0, error=0.0, data="", objection=reason)
-
-
 class Convergence(Record):
     """Assessment of a training curve, for ``metrics.json``, the card and the report.
 
     * ended: why training stopped.
     * kept_step: step of the saved weights; 0 is the starting model.
     * gain: gain of the saved weights over the starting model or, at another zoom, the best baseline, in dB.
-    * choice: the comparison that measured the gain.
+    * reference: what that gain was scored against.
+    * reason: the outcome of the comparison with a starting model, in words.
     * rise, error: rise of the last third of the curve in dB, and its standard error.
     """
 
@@ -88,7 +66,8 @@ class Convergence(Record):
     rise: float | None = None
     error: float | None = None
     verdict: CurveVerdict = "unclear"
-    choice: WeightsChoice | None = added_field(None)
+    reference: Reference | None = added_field(None)
+    reason: str = added_field("")
 
     @property
     def sentences(self) -> list[str]:
@@ -97,23 +76,16 @@ class Convergence(Record):
 
     def as_json(self) -> dict[str, JsonValue]:
         """Return the assessment for ``metrics.json``, with its sentences."""
-        return {**self.model_dump(mode="json", exclude={"choice"}), "sentences": list(self.sentences)}
+        return {**self.model_dump(mode="json", exclude={"reason"}), "sentences": list(self.sentences)}
 
     @property
     def kept(self) -> str:
         """Return which weights were kept, and why."""
-        choice = self.choice
-        if choice is None:
+        if not self.reason:
             return f"kept: the state after step {self.kept_step}, the best on the held-out part"
-        if not choice.data:
-            return f"kept: the starting model, unchanged; {choice.objection}"
-        direction = "better" if choice.gain > 0 else "worse"
-        measured = f"{abs(choice.gain):.2f} ± {choice.error:.2f} dB {direction}"
-        if choice.trained:
-            samples = f"; its samples were {choice.samples:.2f} dB better (CRPS)" if choice.samples else ""
-            return f"kept: step {self.kept_step}, {measured} than {choice.baseline} on {choice.data}{samples}"
-        reason = f"but {choice.objection}" if choice.objection else "which is no clear gain"
-        return f"kept: the starting model, unchanged; the best step was {measured} on {choice.data}, {reason}"
+        if self.kept_step:
+            return f"kept: step {self.kept_step}, {self.reason}"
+        return f"kept: the starting model, unchanged; {self.reason}"
 
     @property
     def sentence(self) -> str:
@@ -128,9 +100,12 @@ def assess_convergence(history: History, ended: str, choice: WeightsChoice | Non
     """Assess a training curve; `choice` is the outcome of the comparison with a starting model."""
     best = max((entry for entry in history if entry["step"]), key=validation_score)
     trend = tail_rise(history)
-    fields: dict[str, Any] = {"ended": ended, "kept_step": int(best["step"]), "choice": choice}
+    fields: dict[str, Any] = {"ended": ended, "kept_step": int(best["step"])}
     if choice:
-        fields |= {"gain": choice.gain} if choice.trained else {"gain": 0.0, "kept_step": 0}
+        measured = {"gain": choice.measurement.gain.decibels, "reference": choice.measurement.reference}
+        fields |= measured if choice.trained else {"gain": 0.0, "kept_step": 0}
+        has_lost = choice.measurement.data and not choice.trained
+        fields["reason"] = f"the best step was {choice.reason}" if has_lost else choice.reason
     if trend is None:
         return Convergence(**fields)
     rise, error = trend

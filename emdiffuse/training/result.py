@@ -4,19 +4,17 @@ The *starting model* is the one that was fine-tuned, and the *shipped model* is 
 task. A model has two outputs: the posterior *mean*, and random *samples*. A *description* is the content of
 its ``model.json``. Throughout, `model` is the user's settings, and `facts` is the patch store's metadata.
 
-* New weights are kept only if their mean or their samples are clearly better (`comparison`), and neither is
-  clearly worse.
+* The comparison with the starting model (`comparison`) decides which weights are kept (`choice`).
 * A starting model with another *zoom* (super-resolution factor) cannot be kept. The gain is then stated over
   the best that the user could have done without training.
 * A model that is trained on side views (*lateral planes*) must also win along z; only that gain is stated.
-* A model that is trained on simulated examples is meant for other data than those held out. It is kept unless
-  it is clearly worse.
 * A model that loses to the shipped one records by how much, and warns whenever it is used.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import replace
 from functools import partial
 from math import sqrt
 from pathlib import Path
@@ -37,8 +35,6 @@ from emdiffuse.core.published import PublishedProcess
 from emdiffuse.core.reverse import ReverseProcess
 from emdiffuse.imaging.noise import directional_noise_ratios, haar_noise_ratio, tissue_pixels
 from emdiffuse.imaging.polarity import BRIGHT_MEMBRANE_THRESHOLD, membrane_darkness
-from emdiffuse.models.backups import back_up_model
-from emdiffuse.models.card import write_card
 from emdiffuse.models.description import (
     PUBLISHED_SAMPLER,
     SLICE_CORRECTION_KEYS,
@@ -55,18 +51,18 @@ from emdiffuse.models.specs import PluginSpec
 from emdiffuse.patches.cut import PatchStore
 from emdiffuse.patches.held_out import read_regions
 from emdiffuse.patches.lateral import DEFAULT_RESTORER
+from emdiffuse.patches.provenance import Reference, reference_of
 from emdiffuse.runtime.errors import DataError, ModelError
-from emdiffuse.runtime.files.atomic import atomic_file, write_json
+from emdiffuse.runtime.files.atomic import atomic_file
 from emdiffuse.runtime.files.moving import remove
 from emdiffuse.runtime.mentions import filter_messages
 from emdiffuse.runtime.progress import logger
 from emdiffuse.stores.placement import UNKNOWN_PIXEL_SIZE
-from emdiffuse.stores.provenance import Provenance, SourceFile, read_provenance
+from emdiffuse.stores.provenance import SourceFile, read_provenance
 from emdiffuse.training.blind_spot import self_supervision_summary
+from emdiffuse.training.choice import MIN_GAIN_DB, Improvement, Measurement, WeightsChoice, choose
 from emdiffuse.training.comparison import (
-    MIN_GAIN_DB,
     BlockScores,
-    Improvement,
     denoising_scores,
     interpolation_scores,
     region_trials,
@@ -74,8 +70,9 @@ from emdiffuse.training.comparison import (
     sample_errors,
     trials_along_z,
 )
-from emdiffuse.training.convergence import WeightsChoice, assess_convergence
+from emdiffuse.training.convergence import assess_convergence
 from emdiffuse.training.feed import draw_batch
+from emdiffuse.training.finishing import TrainedModel
 from emdiffuse.training.run import TrainingRun
 from emdiffuse.training.state import TrainingState
 from emdiffuse.training.validation import batch_picture, restored_patches
@@ -111,64 +108,62 @@ def finish(run: TrainingRun, best: Path) -> None:
 
 def _write_model(run: TrainingRun, best: Path) -> None:
     """Write the chosen weights with their description, history and card, and log the assessment."""
-    model = run.model
-    patches = run.patches
     state = run.state
     name = run.provenance.name
     weights = torch.load(run.folder / "best.pt", map_location="cpu", weights_only=True)
     state.average.load_state_dict(weights)
     if not all(bool(torch.isfinite(value).all()) for value in weights.values()):
         raise DataError(f"{run.folder.parent}: the weights are not finite; lower `training.learning_rate`")
-    network = state.average
-    description = _describe_trained_model(run)
-    choice = None
-    sources = description.sources  # saved here, as a description that is read from disk may lack them
-    start = state.start
-    logger.info(
-        "%s: comparing it with the %s model on the held-out data", name, "starting" if start else "shipped"
-    )
-    work = run.folder / "comparison"
-    shipped = model_folder(shipped_model_for(model.task))
-    deficit = None
-    remove(work)  # in case an earlier run was killed during the comparison
-    with filter_messages(lambda record: False):  # the messages would be about temporary files
-        # Keep the trained weights only if they beat the starting model.
-        if start:
-            description, choice = _ModelComparison(start, model, patches, work).choose(network, description)
-            if not choice.trained:
-                network = start.network
-                description = as_starting_model(description, start.description)
-        # Measure any deficit against the shipped model, unless that was just compared.
-        starts_from_shipped = (
-            start is not None and model_provenance(start.directory).hash == model_provenance(shipped).hash
-        )
-        if not starts_from_shipped or description.zoom:
-            baseline = RestorationModel.load(shipped, str(run.ranks.device))
-            deficit = _ModelComparison(baseline, model, patches, work / "shipped", step=3).deficit(
-                network, description
-            )
-    remove(work)
-    # Write the model, its metrics and its card.
-    description = description.but(shortfall=deficit, sources=sources)
-    save_model(best, network, description)
-    assessment = assess_convergence(state.history, run.stop_reason, choice)
     metrics = {
         "steps": state.step,
         "seconds": round(state.seconds, 1),
         "device": str(run.ranks.device),
-        **self_supervision_summary(patches, model.training),
-        "outlook": assessment.as_json(),
+        **self_supervision_summary(run.patches, run.model.training),
+        # The targets of lateral planes were restored by a model.
+        "targets": "estimated" if run.patches.facts.lateral else _reference(run.patches),
+        "outlook": assess_convergence(state.history, run.stop_reason).as_json(),
         "history": state.history,
     }
-    write_json(best / "metrics.json", metrics)
-    write_card(best)
-    back_up_model(best)
-    for message in assessment.sentences:
+    other = "starting" if state.start else "shipped"
+    logger.info("%s: comparing it with the %s model on the held-out data", name, other)
+    work = run.folder / "comparison"
+    remove(work)  # in case an earlier run was killed during the comparison
+    with filter_messages(lambda record: False):  # the messages would be about temporary files
+        kept = _compared(TrainedModel(state.average, _describe_trained_model(run), metrics), run, work)
+    remove(work)
+    kept.write(best)
+
+    outlook = kept.metrics["outlook"]
+    for message in outlook["sentences"]:
         logger.info("%s: %s", name, message)
-    if description.underperformance_warning:
-        logger.warning("%s", description.underperformance_warning)
-    if assessment.verdict == "more":
+    if kept.description.underperformance_warning:
+        logger.warning("%s", kept.description.underperformance_warning)
+    if outlook["verdict"] == "more":
         logger.info("%s: to continue this training, raise the limit that ended it, and start again", name)
+
+
+def _compared(trained: TrainedModel, run: TrainingRun, work: Path) -> TrainedModel:
+    """Return the better of a trained model and its starting model, with any deficit to the shipped one."""
+    kept = trained
+    start = run.state.start
+    if start:
+        comparison = _ModelComparison(start, run.model, run.patches, work)
+        description, choice = comparison.choose(trained.network, trained.description)
+        description = description.but(sources=trained.description.sources)  # it was read from disk
+        kept = replace(trained, description=description).with_choice(choice, start.directory)
+
+    deficit = None
+    shipped = model_folder(shipped_model_for(run.model.task))
+    starts_from_shipped = start and model_provenance(start.directory).hash == model_provenance(shipped).hash
+    if not starts_from_shipped or kept.description.zoom:
+        baseline = RestorationModel.load(shipped, str(run.ranks.device))
+        comparison = _ModelComparison(baseline, run.model, run.patches, work / "shipped", step=3)
+        deficit = comparison.deficit(kept.network, kept.description)
+    return replace(kept, description=kept.description.but(shortfall=deficit))
+
+
+def _reference(patches: PatchStore) -> Reference:
+    return reference_of(read_provenance(patches.path))
 
 
 class _ModelComparison:
@@ -220,26 +215,21 @@ class _ModelComparison:
                 scores = filtered_scores
         if description.scale != self.start.description.scale:
             baseline, gain = self._gain_over_best_baseline(scores)
-            data = self._data_description
-            return trained.description, WeightsChoice(True, *gain, data, baseline=baseline)
+            measurement = self._measurement(gain)._replace(baseline=baseline)
+            return trained.description, choose("another zoom", measurement)
         gain = scores.gain_over(self._scores(self.start))
         if self.patches.facts.lateral:
             return trained.description, self._choose_along_z(trained, gain)
-        return trained.description, self._choose(trained, gain, self._data_description)
+        return trained.description, self._choose(trained, self._measurement(gain))
 
-    def _choose(self, trained: RestorationModel, gain: Improvement, data: str) -> WeightsChoice:
-        """Choose by the `gain` of the mean on some `data`, and by that of the samples."""
-        if gain.reversed.is_clear:
-            return WeightsChoice(False, *gain, data)
-        samples = self._gain_of_samples(trained)
-        # a model of simulated examples is meant for other data too, so it need only be no worse here
-        is_good_enough = gain.is_clear or self.model.simulates_examples
-        if not (is_good_enough or samples.is_clear):
-            return WeightsChoice(False, *gain, data)
-        objection = self._objection() or ("its samples were worse" if samples.reversed.is_clear else "")
-        return WeightsChoice(
-            not objection, *gain, data, objection, samples=samples.decibels if samples.is_clear else 0.0
-        )
+    def _choose(self, trained: RestorationModel, measurement: Measurement) -> WeightsChoice:
+        """Add any fault and the gain of the samples to the measurement of the mean, and choose."""
+        measurement = measurement._replace(fault=measurement.fault or self._objection())
+        if not (measurement.fault or measurement.gain.reversed.is_clear):  # samples take long
+            samples = self._gain_of_samples(trained)
+            fault = "its samples were worse" if samples.reversed.is_clear else ""
+            measurement = measurement._replace(samples=samples, fault=fault)
+        return choose("simulated examples" if self.model.simulates_examples else "held-out data", measurement)
 
     def deficit(self, network: nn.Module, description: ModelDescription) -> float | None:
         """Return by how many dB a network is worse than the other model; 0 if unclear, None if not worse."""
@@ -266,11 +256,9 @@ class _ModelComparison:
         # the planes along y and those along x hold the same voxels, so half of the blocks are repeats
         gain = Improvement(gain.decibels, sqrt(2) * gain.error)
         data = "slices left out along z (the gain at the real spacing, which is half as wide, is unknown)"
-        if lateral.reversed.is_clear or (gain.is_clear and not lateral.is_clear):
-            return WeightsChoice(
-                False, *gain, data, "it was no better in lateral planes" if gain.is_clear else ""
-            )
-        return self._choose(trained, gain, data)
+        is_contradicted = lateral.reversed.is_clear or (gain.is_clear and not lateral.is_clear)
+        fault = "it was no better in lateral planes" if is_contradicted else ""
+        return self._choose(trained, Measurement(gain, "measured", data, fault))
 
     def _gain_over_best_baseline(self, scores: BlockScores) -> tuple[str, Improvement]:
         """Return the strongest baseline of a model with another zoom than its start, and the gain over it."""
@@ -284,16 +272,15 @@ class _ModelComparison:
         baseline = min(baselines, key=lambda name: baselines[name].errors.mean())
         return baseline, scores.gain_over(baselines[baseline])
 
-    @property
-    def _data_description(self) -> str:
-        anisotropic = self.model.task == "vemdiffuse-a"
-        if self.trials and is_degraded(read_provenance(self.patches.path)):
-            return "degraded copies of held-out regions (the gain on real scans is unknown)"
-        if self.trials:
-            return "left-out slices" if anisotropic else "held-out regions"
-        if anisotropic and not self.model.patches.left_out_slices:
-            return "held-out patches of lateral planes (the gain along z is unknown)"
-        return "held-out patches"
+    def _measurement(self, gain: Improvement) -> Measurement:
+        """Return a gain on the held-out data, with what these data are."""
+        data = "held-out regions" if self.trials else "held-out patches"
+        if self.model.task == "vemdiffuse-a" and self.trials:
+            data = "left-out slices"
+        elif self.model.task == "vemdiffuse-a" and not self.model.patches.left_out_slices:
+            data = "held-out patches of lateral planes (the gain along z is unknown)"
+        reference = _reference(self.patches)
+        return Measurement(gain, reference, f"degraded copies of {data}" if reference == "degraded" else data)
 
     def _objection(self) -> str:
         """Return why weights that score well enough are not kept, if there is such a reason."""
@@ -332,11 +319,6 @@ class _ModelComparison:
         return Improvement.of(sample_errors(trained, self.trials), sample_errors(self.start, self.trials))
 
 
-def is_degraded(patches: Provenance) -> bool:
-    """Return whether the inputs of some patches were simulated by degrading clean images."""
-    return any(link.stage == "degrade" for _, link in patches.chain())
-
-
 def _with_periodic_filter(trained: ModelDescription, start: ModelDescription) -> ModelDescription | None:
     """Return the description with the filter for periodic structure, or None if the start lacks that."""
     mean, inherited = (getattr(description.network, "mean", None) for description in (trained, start))
@@ -344,12 +326,6 @@ def _with_periodic_filter(trained: ModelDescription, start: ModelDescription) ->
         return None
     network = trained.network.but(mean=mean.but(keep_periodic=True))
     return trained.but(network=network)
-
-
-def as_starting_model(trained: ModelDescription, start: ModelDescription) -> ModelDescription:
-    """Return the description of the starting model, with the name and the history of a trained one."""
-    kept_keys = ("name", "made", "task", "training", "augmentation", "emdiffuse")
-    return start.but(**{key: getattr(trained, key) for key in kept_keys})
 
 
 def _describe_trained_model(run: TrainingRun) -> ModelDescription:

@@ -18,7 +18,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from copy import deepcopy
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from math import inf
 from pathlib import Path
@@ -32,9 +32,7 @@ from emdiffuse.core.batch import Batch
 from emdiffuse.core.flow import NativeProcess
 from emdiffuse.core.networks.uncertainty import UncertaintyNetwork
 from emdiffuse.core.uncertainty import UncertaintyProcess
-from emdiffuse.models.backups import back_up_model
-from emdiffuse.models.card import write_card
-from emdiffuse.models.description import training_sources, weights_hash
+from emdiffuse.models.description import weights_hash
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.networks.precision import autocast_for
 from emdiffuse.models.networks.weights import save_model
@@ -46,6 +44,7 @@ from emdiffuse.runtime.progress import logger
 from emdiffuse.runtime.status import TRAINING_STATUS_FILE
 from emdiffuse.runtime.wording import plural
 from emdiffuse.training.comparison import region_trials
+from emdiffuse.training.finishing import TrainedModel
 from emdiffuse.training.optimizers import new_optimizer
 from emdiffuse.training.result import finish
 from emdiffuse.training.run import TrainingRun
@@ -134,23 +133,19 @@ class UncertaintyRound(TrainingRun):
     def finish(self, out: Path) -> None:
         """Write the mean and its uncertainty as one model."""
         if self.ranks.first:
-            mean = RestorationModel.load(self.folder.with_name("mean"), str(self.ranks.device))
+            mean_folder = self.folder.with_name("mean")
+            mean = TrainedModel.read(mean_folder)
             network = self.state.average
             mean.network.uncertainty = network
-            spec = mean.description.network.but(uncertainty=True)
-            sources = training_sources(mean.directory)
-            description = mean.description.but(network=spec, sources=sources)
+            description = mean.description.but(network=mean.description.network.but(uncertainty=True))
             # Calibrate a temporary copy; the buffer "gain" scales the predicted standard deviation.
             unscaled = self.folder / "model"
             save_model(unscaled, mean.network, description)
             network.get_buffer("gain").mul_(self._calibration_factor(unscaled))
-            for name in ("batch.png", "metrics.json"):
-                with atomic_file(out / name) as copy:
-                    copy.write_bytes((mean.directory / name).read_bytes())
-            save_model(out, mean.network, description)
-            write_card(out)
-            back_up_model(out)
-            remove(mean.directory)
+            with atomic_file(out / "batch.png") as picture:
+                picture.write_bytes((mean_folder / "batch.png").read_bytes())
+            replace(mean, description=description).write(out)
+            remove(mean_folder)
             self.status.unlink(missing_ok=True)
         self.ranks.wait()
 

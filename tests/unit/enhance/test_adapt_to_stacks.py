@@ -15,6 +15,7 @@ from emdiffuse.enhance.adapt import adapt
 from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.models.importing import import_model
 from emdiffuse.runtime.files.atomic import write_json
+from emdiffuse.training.finishing import TrainedModel
 
 pytestmark = pytest.mark.slow
 
@@ -35,7 +36,9 @@ def test_denoiser_is_judged_and_used_with_the_neighbours(
         import_model(trained, "emdiffuse-n", job.experiment / "best")
         scores = dict.fromkeys(("validation_psnr", "validation_ssim", "plain_psnr", "plain_ssim"), 1.0)
         metrics = {"steps": 1, "seconds": 1, "device": "cpu", "history": [{"step": 1, **scores}]}
-        write_json(job.experiment / "best/metrics.json", metrics | {"outlook": {"ended": "it was replaced"}})
+        outlook = {"ended": "it was replaced", "sentences": []}
+        write_json(job.experiment / "best/metrics.json", metrics | {"outlook": outlook})
+        TrainedModel.read(job.experiment / "best").write(job.experiment / "best")
 
     monkeypatch.setattr("emdiffuse.enhance.adapt.train_locally", train)
     out = tmp_path / "my model"

@@ -1,32 +1,39 @@
-"""Each task learns, and the option that `adapt` advises gives the gain that it states, on new data."""
+"""However a model is trained, the command in its card gives the gain that the card states, on new data."""
 
 import json
-import logging
 import re
-import shlex
+from types import SimpleNamespace
 
 import numpy as np
 import pytest
 import tifffile
 import torch
+from helpers import write_pairs as write_pair_store
 from learning import train_briefly
 from scipy.ndimage import gaussian_filter
 from typer.testing import CliRunner
 
+import emdiffuse
+from emdiffuse.acquisition.degradation import degrade_slice
 from emdiffuse.cli.app import app
+from emdiffuse.config import Model
+from emdiffuse.config.datasets import Degrade
 from emdiffuse.core.networks.native import NativeNetwork
 from emdiffuse.enhance.adapt import adapt
 from emdiffuse.enhance.adapt_settings import proposed_model
-from emdiffuse.enhance.choosing import Comparison
 from emdiffuse.enhance.settings import Enhancement
-from emdiffuse.evaluation.verdict import Gain
 from emdiffuse.models.description import ModelDescription
 from emdiffuse.models.importing import have_same_weights
 from emdiffuse.models.networks.weights import save_model
 from emdiffuse.models.specs import UNCERTAINTY_PREFIX
+from emdiffuse.patches.cut import cut_patches
+from emdiffuse.stores.provenance import read_provenance
+from emdiffuse.training.choice import Improvement, Measurement
+from emdiffuse.training.train import train
 
 pytestmark = pytest.mark.slow
 FACTOR = 3
+HURRIED = {"learning_rate": 0.01, "warmup": 1, "ema": 0.5, "uncertainty_share": 0}
 
 
 @pytest.fixture(autouse=True)
@@ -40,7 +47,7 @@ def _brief(monkeypatch):
 
     def hurried(*arguments):
         model = proposed_model(*arguments)
-        training = model.training.but(learning_rate=0.01, warmup=1, ema=0.5, uncertainty_share=0)
+        training = model.training.but(**HURRIED)
         return model.but(training=training)
 
     monkeypatch.setattr("emdiffuse.enhance.adapt.proposed_model", hurried)
@@ -98,32 +105,102 @@ def write_volumes(folder, tissue, task):
     return new
 
 
-def error_with(options, folder, truth, slices):
-    out = folder / "restored.tif"
-    done = CliRunner().invoke(app, ["enhance", str(folder / "new.tif"), str(out), *options])
-    assert done.exit_code == 0, done.output
-    return np.mean((tifffile.imread(out)[slices] - truth[slices]) ** 2)
+def write_noisy_stack(path, clean):
+    save(path, np.random.default_rng(0).normal(clean, 20), 10)
 
 
-@pytest.mark.parametrize("task", ["emdiffuse-n", "emdiffuse-r", "vemdiffuse-i", "vemdiffuse-a"])
-def test_task_learns_and_its_advice_gives_the_stated_gain(task, tissue, tmp_path, caplog):
-    start = poor_model(tmp_path / "start", task)
-    if task.startswith("vem"):
-        truth = write_volumes(tmp_path, tissue, task)
-        generated = [z for z in range(len(truth)) if z % (2 * FACTOR)]
-        slices = generated if task == "vemdiffuse-i" else np.s_[FACTOR :: 2 * FACTOR]
-    else:
-        truth = write_pairs(tmp_path, tissue, 1 + (task == "emdiffuse-r"))
-        slices = np.s_[:]
-    with caplog.at_level(logging.INFO, "emdiffuse"):
-        adapt(tmp_path / "data", tmp_path / "mine", Enhancement(start), minutes=1)
-    option, model = shlex.split(re.search(r"use it with `(.*)`", caplog.text)[1])
-    stated = float(re.findall(r"kept: step \d+, (\S+) ± \S+ dB better", caplog.text)[-1])
+def adapt_to_pairs(folder, tissue, task):
+    truth = write_pairs(folder, tissue, 1 + (task == "emdiffuse-r"))
+    adapt(folder / "data", folder / "best", Enhancement(folder / "start"), minutes=1)
+    return truth, np.s_[:]
 
-    before, after = (error_with([option, str(each)], tmp_path, truth, slices) for each in (start, model))
-    gain = 10 * np.log10(before / after)
-    assert json.loads((tmp_path / "mine/model.json").read_text())["task"] == task
-    assert gain > 0.5 and stated == pytest.approx(gain, rel=1 / 3)
+
+def adapt_to_clean_images(folder, tissue, task):
+    """The new scan is degraded as the training images are, since the card claims nothing for real ones."""
+    new, *fields = tissue[::30]
+    for number, clean in enumerate(fields):
+        save(folder / f"data/{number}.tif", clean)
+    adapt(folder / "data", folder / "best", Enhancement(folder / "start"), minutes=1)
+    step = next(step for _, step in read_provenance(folder / "best").chain() if step.stage == "degrade")
+    keys = {key: value for key, value in step.settings.items() if key in Degrade.model_fields}
+    scaling = SimpleNamespace(low=np.percentile(new, 0.5), high=np.percentile(new, 99.5))
+    save(folder / "new.tif", degrade_slice(new, Degrade(**keys | {"dataset": "new"}), scaling, number=0))
+    return new, np.s_[:]
+
+
+def adapt_to_volume(folder, tissue, task):
+    truth = write_volumes(folder, tissue, task)
+    adapt(folder / "data", folder / "best", Enhancement(folder / "start"), minutes=1)
+    generated = [z for z in range(len(truth)) if z % (2 * FACTOR)]
+    return truth, generated if task == "vemdiffuse-i" else np.s_[FACTOR :: 2 * FACTOR]
+
+
+def adapt_to_noisy_stack(folder, tissue, task):
+    write_noisy_stack(folder / "data.tif", tissue[:16, :96, :96])
+    write_noisy_stack(folder / "new.tif", truth := tissue[40:48, :96, :96])
+    adapt(folder / "data.tif", folder / "best", Enhancement(folder / "start"), minutes=1)
+    return truth, np.s_[:]
+
+
+def train_in_project(folder, tissue, task):
+    truth = write_pairs(folder, tissue, scale=1)
+    files = zip(*(sorted(folder.glob(f"data/{role}/*")) for role in ("noisy", "clean")), strict=True)
+    store = write_pair_store(folder / "pairs.zarr", [tuple(map(tifffile.imread, pair)) for pair in files])
+    training = {"init_from": str(folder / "start"), "steps": 20, "batch": 4, "mean_share": 1, **HURRIED}
+    network = {"channels": 8, "multipliers": [1, 2], "blocks": 1}
+    model = Model(task=task, datasets=["a"], patches={"size": 48}, network=network, training=training)
+    cut_patches([store], model, folder / "patches.zarr")
+    train(folder / "patches.zarr", model, "mine", folder, "cpu")
+    return truth, np.s_[:]
+
+
+def card_of(model):
+    return (model / "README.md").read_text(encoding="utf-8")
+
+
+def gain_of_advice(folder, truth, slices):
+    """Run the command in the card with the trained and the starting model, and return the gain in dB."""
+    _, *command = re.search(r"emdiffuse enhance .*", card_of(folder / "best"))[0].split()
+    errors = []
+    for model in ("start", "best"):
+        values = {"INPUT.tif": folder / "new.tif", "OUTPUT.tif": folder / f"{model}.tif"}
+        values |= {"FOLDER": folder / model, "N": 2 * FACTOR}
+        done = CliRunner().invoke(app, [str(values.get(word, word)) for word in command])
+        assert done.exit_code == 0, done.output
+        errors.append(np.mean((tifffile.imread(values["OUTPUT.tif"])[slices] - truth[slices]) ** 2))
+    return 10 * np.log10(errors[0] / errors[1])
+
+
+@pytest.mark.parametrize(
+    ("way", "task", "reference"),
+    [
+        (adapt_to_pairs, "emdiffuse-n", "measured"),
+        (adapt_to_pairs, "emdiffuse-r", "measured"),
+        (adapt_to_clean_images, "emdiffuse-r", "degraded"),
+        (adapt_to_volume, "vemdiffuse-i", "measured"),
+        (adapt_to_volume, "vemdiffuse-a", "measured"),
+        (adapt_to_noisy_stack, "emdiffuse-n", "estimated"),
+        (train_in_project, "emdiffuse-n", "measured"),
+    ],
+)
+def test_command_in_the_card_gives_the_stated_gain(way, task, reference, tissue, tmp_path):
+    poor_model(tmp_path / "start", task)
+    truth, slices = way(tmp_path, tissue, task)
+    card = card_of(tmp_path / "best")
+    stated, statement = re.search(r"kept: step \d+, (?:about )?(\S+) (.*dB better.*)", card).groups()
+    assert json.loads((tmp_path / "best/model.json").read_text())["task"] == task
+    assert ("estimate" in statement, "degraded" in card) == (
+        reference == "estimated",
+        reference == "degraded",
+    )
+    gain = gain_of_advice(tmp_path, truth, slices)
+    assert gain > 0.5 and float(stated) == pytest.approx(gain, rel=1 / 3)
+
+    if way is train_in_project:  # on a stack, the card states no figure, but the neighbours help
+        write_noisy_stack(tmp_path / "new.tif", truth := tissue[40:48, :96, :96])
+        assert "only for single images" in card and gain_of_advice(tmp_path, truth, slices) > 0
+        alone = np.asarray(emdiffuse.restore(tmp_path / "new.tif", tmp_path / "best", neighbours=False))
+        assert np.std(tifffile.imread(tmp_path / "best.tif") - truth) < 0.9 * np.std(alone - truth)
 
 
 def test_start_is_kept_if_the_model_loses_on_the_volume_to_restore(tissue, tmp_path, monkeypatch):
@@ -134,10 +211,10 @@ def test_start_is_kept_if_the_model_loses_on_the_volume_to_restore(tissue, tmp_p
 
     def compare(volume, ours, theirs):
         tested.append((volume.array.shape, ours.model.folder.name, theirs.model.folder))
-        return Comparison(Gain("PSNR", "", -0.5, -0.6, -0.4), "on left-out slices")
+        return Measurement(Improvement(-0.5, 0.1), "measured", "left-out slices")
 
     monkeypatch.setattr("emdiffuse.enhance.adapt_choice.compare", compare)
     adapt(tmp_path / "data", tmp_path / "mine", Enhancement(start), minutes=1)
     assert tested == [((5, 64, 64), "best", start)]
     assert have_same_weights(tmp_path / "mine", start, UNCERTAINTY_PREFIX)
-    assert "no better on sections.tif" in (tmp_path / "mine/README.md").read_text(encoding="utf-8")
+    assert "worse than the starting model on slices left out of sections.tif" in card_of(tmp_path / "mine")

@@ -11,10 +11,10 @@ from emdiffuse.config.shipped import model_in_folder
 from emdiffuse.enhance import choosing
 from emdiffuse.enhance.check import volume_to_test
 from emdiffuse.enhance.check_files import check_dataset
-from emdiffuse.enhance.choosing import REMOVED_NOISE_TEST, Comparison, judge, verdict_on
+from emdiffuse.enhance.choosing import REMOVED_NOISE_TEST, choose_on_new_data, judge
 from emdiffuse.enhance.lazy import Restored
-from emdiffuse.evaluation.verdict import Gain
 from emdiffuse.stores.provenance import stage_provenance
+from emdiffuse.training.choice import Improvement, Measurement
 
 
 @pytest.mark.slow
@@ -75,6 +75,6 @@ def test_only_a_measured_truth_settles_what_the_data_leave_open(
     model, mean, test, fault, is_used, monkeypatch
 ):
     monkeypatch.setattr(choosing, "unfamiliar_noise", lambda *_: None)
-    comparison = Comparison(Gain("PSNR", "", mean, mean - 1, mean + 1), test, fault)
+    measurement = Measurement(Improvement(mean, 1), "estimated", test, fault)
     volume = SimpleNamespace(array=np.zeros((1, 1, 1)))
-    assert verdict_on(comparison, volume, model).use_trained == is_used
+    assert choose_on_new_data(measurement, volume, model).trained == is_used

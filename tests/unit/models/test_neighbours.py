@@ -319,7 +319,9 @@ def test_denoiser_adapted_to_a_noisy_volume_is_not_worse(tmp_path, caplog, monke
     tifffile.imwrite(tmp_path / "fib.tif", scan := noisy(truth))
     with caplog.at_level(logging.INFO, "emdiffuse"):
         adapt(tmp_path / "fib.tif", tmp_path / "mine", settings, minutes=0.02)
-    assert re.search("neighbours.*held-out", caplog.text)
+    assert re.search("in the end, kept: .*held-out.*an estimate", caplog.text)
+    card = (tmp_path / "mine/README.md").read_text(encoding="utf-8")
+    assert "has estimated" in card and "degraded" not in card and "input |" not in card
     assert gain(emdiffuse.restore(scan, tmp_path / "mine"), emdiffuse.restore(scan), truth) > -0.03
     tifffile.imwrite(tmp_path / "far.tif", np.stack([np.rot90(image, n) for n, image in enumerate(scan)]))
     with pytest.raises(DataError, match=r"differ.*noise"):

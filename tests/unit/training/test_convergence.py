@@ -5,9 +5,9 @@ import pytest
 from scipy.stats import linregress
 
 from emdiffuse.config import Training
+from emdiffuse.training.choice import Improvement, Measurement, WeightsChoice
 from emdiffuse.training.convergence import (
     MIN_SLOPE_SIGNIFICANCE,
-    WeightsChoice,
     assess_convergence,
     describe_remaining_time,
     tail_rise,
@@ -58,11 +58,15 @@ def test_assessment_reports_whether_more_steps_would_help(values, verdict, sente
         assert (abs(result.rise) > MIN_SLOPE_SIGNIFICANCE * result.error) == (verdict != "unclear")
 
 
+def choice_of(trained, gain, error, reference="measured", **others):
+    return WeightsChoice(trained, Measurement(Improvement(gain, error), reference, "regions", **others))
+
+
 def test_earliest_best_step_is_kept_and_gain_is_relative_to_the_start():
     history = curve([21, 20.5, 20.5], begun=True)  # the comparison decides, not these patches
-    better = assess_convergence(history, "", WeightsChoice(True, 0.3, 0.1, "held-out regions"))
+    better = assess_convergence(history, "", choice_of(True, 0.3, 0.1))
     assert (better.kept_step, better.gain) == (100, 0.3) and "0.30 ± 0.10 dB better" in better.kept
-    same = assess_convergence(history, "", WeightsChoice(False, 0.3, 0.4, "held-out regions"))
+    same = assess_convergence(history, "", choice_of(False, 0.3, 0.4))
     assert (same.kept_step, same.gain) == (0, 0) and "unchanged" in same.kept
     assert assess_convergence(curve([20, 21]), "").gain is None
 
@@ -104,19 +108,24 @@ def test_small_rise_counts_against_noisy_pixels_and_a_fall_keeps_its_sign_only_i
     ("choice", "ending"),
     [
         (
-            WeightsChoice(True, -0.01, 0.1, "regions", samples=0.5),
+            choice_of(True, -0.01, 0.1, samples=Improvement(0.5, 0.1)),
             "0.01 ± 0.10 dB worse than the starting model on regions; its samples were 0.50 dB better (CRPS)",
         ),
         (
-            WeightsChoice(False, 0.3, 0.1, "regions", "it is odd"),
-            "0.30 ± 0.10 dB better on regions, but it is odd",
+            choice_of(False, 0.3, 0.1, fault="it is odd"),
+            "better than the starting model on regions, but it is odd",
+        ),
+        (
+            choice_of(True, 0.3, np.inf, "estimated"),
+            "about 0.30 dB better than the starting model on regions (an estimate, as there is no ground "
+            "truth)",
         ),
         (WeightsChoice.unmeasured("it diverged"), "kept: the starting model, unchanged; it diverged"),
     ],
 )
 def test_choice_of_weights_is_stored_as_a_sentence(choice, ending):
     stored = assess_convergence(curve([20]), "ended", choice).as_json()
-    assert stored["sentences"][1].endswith(ending) and "choice" not in stored
+    assert stored["sentences"][1].endswith(ending) and "reason" not in stored
 
 
 def test_remaining_time_leaves_out_the_steps_that_are_done():

@@ -21,7 +21,8 @@ from emdiffuse.stores.facts import LateralPlanes
 from emdiffuse.stores.placement import UNKNOWN_PIXEL_SIZE
 from emdiffuse.stores.provenance import SourceFile, stage_provenance
 from emdiffuse.training import checkpoints, result
-from emdiffuse.training.comparison import BlockScores, Improvement
+from emdiffuse.training.choice import Improvement, Measurement
+from emdiffuse.training.comparison import BlockScores
 from emdiffuse.training.parallel import ProcessRank
 from emdiffuse.training.run import TrainingRun
 from emdiffuse.training.state import new_state
@@ -104,7 +105,9 @@ def test_best_weights_are_written_with_their_history_and_their_deficit(run_of, f
     assert written.description.shortfall == 1.23 and "mine was 1.23 dB worse" in log.text
     assert "mine: kept: the state after step 2" in log.text and "raise the limit" not in log.text
     assert "with the shipped model" in log.text
-    assert (written.folder / "README.md").exists()
+    card = (written.folder / "README.md").read_text(encoding="utf-8")
+    assert "--denoiser FOLDER" in card and written.description.neighbours
+    assert "--exclude batch.png" in card
     assert imagecodecs.imread(written.folder / "batch.png").shape == (40, 40)  # 2 scans and their targets
     assert weights_hash(backup_folder(written.folder)) == weights_hash(written.folder)
     assert [file.name for file in run.folder.iterdir()] == ["best.pt"]
@@ -119,7 +122,7 @@ def test_weights_that_are_not_finite_are_not_written(run_of, finish, tmp_path):
 @pytest.mark.parametrize(
     ("trained", "sentence"),
     [
-        (20.04, "unchanged; the best step was 0.04 ± 0.00 dB better on held-out regions, which is no clear"),
+        (20.04, "0.04 ± 0.00 dB better than the starting model on held-out regions, which is no clear gain"),
         (None, "unchanged; the training diverged"),
     ],
 )
@@ -184,10 +187,10 @@ def test_weights_are_kept_if_their_mean_or_their_samples_gain_and_neither_loses(
     keys, mean, samples, expected
 ):
     choice = comparison_for(tiny_model(**keys), samples=samples)._choose(
-        None, Improvement(mean, 0.1), "regions"
+        None, Measurement(Improvement(mean, 0.1), "measured", "regions")
     )
-    assert (choice.trained, choice.objection, choice.samples) == expected
-    assert (choice.gain, choice.error, choice.data) == (mean, 0.1, "regions")
+    assert (choice.trained, choice.measurement.fault, choice.measurement.samples.is_clear) == expected
+    assert choice.measurement.gain == (mean, 0.1)
 
 
 @pytest.mark.parametrize(
@@ -197,7 +200,7 @@ def test_weights_are_kept_if_their_mean_or_their_samples_gain_and_neither_loses(
         (1, 1, 2, False, "the tissue changes 2.0 times as much along z as sideways"),
         (1, -1, 1, False, ""),
         (0, 1, 1, False, "it was no better in lateral planes"),
-        (-1, 0, 1, False, ""),
+        (-1, 0, 1, False, "it was no better in lateral planes"),
         (1, None, 1, False, "the gain along z is unknown, because too few slices could be left out"),
     ],
 )
@@ -212,10 +215,10 @@ def test_gain_on_lateral_planes_counts_only_if_it_holds_along_z(
     comparison = comparison_for(lateral=LateralPlanes(spacing=3, roughness=roughness))
     trained = 20.001 + (along_z or 0)
     choice = comparison._choose_along_z(trained, Improvement(lateral, 0.1))
-    assert (choice.trained, choice.objection) == (kept, objection)
+    assert (choice.trained, choice.measurement.fault) == (kept, objection)
     if along_z is not None:  # every voxel counts twice
         once = scores(trained, None).gain_over(scores(20, None))
-        assert (choice.gain, choice.error) == pytest.approx((once.decibels, 2**0.5 * once.error))
+        assert choice.measurement.gain == pytest.approx((once.decibels, 2**0.5 * once.error))
 
 
 @pytest.mark.parametrize(
@@ -277,7 +280,7 @@ def test_samples_are_compared_only_if_both_models_have_a_sampler(
             "degrade",
             "degraded copies of held-out regions (the gain on real scans is unknown)",
         ),
-        ({}, [], "degrade", "held-out patches"),
+        ({}, [], "register", "held-out patches"),
         ({"task": "vemdiffuse-a"}, ["regions"], "register", "left-out slices"),
         (
             {"task": "vemdiffuse-a"},
@@ -291,7 +294,9 @@ def test_samples_are_compared_only_if_both_models_have_a_sampler(
 def test_gain_names_the_data_on_which_it_was_measured(monkeypatch, keys, trials, stage, words):
     made = stage_provenance("patches", "m", {}, stage_provenance(stage, "a", {}))
     monkeypatch.setattr(result, "read_provenance", lambda path: made)
-    assert comparison_for(tiny_model(**keys), trials=trials)._data_description == words
+    assert str(comparison_for(tiny_model(**keys), trials=trials)._measurement(Improvement(1, 0))).endswith(
+        f" on {words}"
+    )
 
 
 @pytest.mark.parametrize(
@@ -456,4 +461,4 @@ def test_comparison_takes_the_rule_for_lateral_planes_if_the_patches_are_such():
     comparison = comparison_for(start=start, lateral=LateralPlanes(spacing=3, roughness=1))
     comparison._scores = lambda model: scores_of(20 if model is start else 22)
     _, choice = comparison.choose(trained, description)
-    assert not choice.trained and "the gain along z is unknown" in choice.objection
+    assert not choice.trained and "the gain along z is unknown" in choice.measurement.fault
