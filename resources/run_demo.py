@@ -63,10 +63,11 @@ def main(arguments: list[str]) -> int:
 def gain_lines(numbers: dict[str, Any]) -> Iterator[str]:
     """Yield what the restorations and the training have gained, from the numbers of the report."""
     if numbers["evaluations"]:
-        yield "Gains over the best classical method, measured against the ground truth:"
+        yield "Gains in PSNR over the best classical method, measured against the ground truth:"
     for evaluation in numbers["evaluations"]:
         psnr, *_ = result_gains(evaluation)
-        yield f"  {evaluation['dataset']}, by {evaluation_label(evaluation)}: {psnr}"
+        dataset, model = evaluation["dataset"], evaluation_label(evaluation)
+        yield f"  {dataset}, by {model}: {psnr.amount} over {psnr.rival}"
     for row in numbers["against_shipped"]:
         dataset, model = row.pop("dataset"), row.pop("model")
         yield f"Training {model}, tested on {dataset}: {verdict_against_shipped(Gain(**row))}."
