@@ -38,7 +38,7 @@ HERE = Path(__file__).resolve().parent
 DATA = Path(os.environ.get("EMDIFFUSE_DATA", "")).resolve()
 CORTEX_VOXEL, BRAIN_PIXEL, SAMPLE_PIXEL = (30.0, 6.0, 6.0), 3.3, 10.0
 """Nanometres."""
-NEUROPIL = np.s_[4:22, :224, 256:]
+NEUROPIL = np.s_[4:22, 20:148, 240:480]
 """The block of cortex that the README shows."""
 CORTEX_CREDIT = (
     "Mouse cortex, serial sections with voxels of 30 x 6 x 6 nm. "
@@ -94,7 +94,7 @@ def draw_sections() -> None:
     """Draw side views of real serial sections, interpolated and restored.
 
     The block was chosen by eye for its dense neuropil, in a stack that `vemdiffuse` was not trained on. The
-    views were not: each is the plane in which the result differs from the interpolation by the median amount.
+    views were not: in each half of it, they are the plane in which the methods differ by the median amount.
     """
     neuropil = tifffile.imread(DATA / "more/mouse_cortex_atum_se_63x480.tif")[NEUROPIL]
     restored = emdiffuse.restore(neuropil, instrument="serial-sections", voxel_size=CORTEX_VOXEL)
@@ -108,9 +108,9 @@ def draw_sections() -> None:
 
     volumes = {"Cubic interpolation": cubic, "emdiffuse": result}
     rows = []
-    for view, axis in (("xz", 1), ("yz", 2)):
-        plane = typical_plane(result - cubic, axis)
-        rows.append({f"{name}, {view}": volume.take(plane, axis) for name, volume in volumes.items()})
+    for half in np.array_split(range(result.shape[1]), 2):
+        y = half[typical_plane((result - cubic)[:, half], axis=1)]
+        rows.append({f"{name}, xz": volume[:, y] for name, volume in volumes.items()})
     figure = panels(rows, CORTEX_VOXEL[2])
     figure.supxlabel(CORTEX_CREDIT, fontsize=8)
     figure.savefig(HERE / "sections.png")
