@@ -23,7 +23,6 @@ from benchmarks.support.tables import Table
 
 OFF = {
     "flicker of whole slices": ("corrections.flicker.removed_flicker_fraction", lambda _: 0.0),
-    "shading within a slice": ("running.prepared.estimate_shading", lambda *_: np.zeros(1)),
     "surfaces of large structures": ("running.gaps.with_measured_brightness", lambda values, _: values),
     "direction of the scan": ("running.prepared.is_scanned_along_columns", lambda _: False),
     "dense texture": ("running.noise_bounds.noise_bound", lambda _: None),

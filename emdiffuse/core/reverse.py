@@ -29,10 +29,12 @@ from torch import Tensor, nn
 from emdiffuse.core.batch import Batch
 from emdiffuse.core.devices import to_device
 from emdiffuse.core.flow import NativeProcess
-from emdiffuse.core.networks.mean import EPSILON, binomial_filter
+from emdiffuse.core.networks.mean import binomial_filter
 from emdiffuse.core.networks.periodic import periodic_part
 from emdiffuse.core.process import Draws, NoiseSource, SamplerSettings, report_evaluation, step_count
 
+EPSILON = 1e-12
+"""Keeps the gradient of a root finite on flat images."""
 FIRST_TIME = 1 / 2
 """Time of the state after the first step."""
 LAST_TIME = 1 / 32

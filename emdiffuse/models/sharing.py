@@ -32,7 +32,6 @@ from torch import Tensor, nn
 from emdiffuse.config.shipped import model_file
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.core.batch import plain_estimate
-from emdiffuse.core.networks.mean import FIT_CELL_SIZE
 from emdiffuse.core.networks.native import NativeNetwork
 from emdiffuse.core.networks.reverse import ReverseNetwork
 from emdiffuse.core.slice_grid import CONDITION_OFFSETS
@@ -48,7 +47,9 @@ from emdiffuse.runtime.files.replacing import may_overwrite, overwrite_option, s
 
 PACKAGE_HALO = 48
 """Input pixels at each side of a tile that a package tells other programs to discard."""
-TEST_IMAGE_SIDE = 2 * PACKAGE_HALO + FIT_CELL_SIZE
+SIDE_MULTIPLE = 16
+"""The height and width of the images of a package are multiples of this, and of the network's stride."""
+TEST_IMAGE_SIDE = 2 * PACKAGE_HALO + SIDE_MULTIPLE
 """Height and width of the test image in a package, and minimum image size of a package."""
 MAX_GRAPH_SIDE = 8192
 """Maximum height and width of the images of a graph."""
@@ -281,7 +282,7 @@ def _describe_input(mean: PosteriorMean, channels: list[str], example: Any) -> A
     """Return the description of the input tensor, whose tiles lie on the grids that the network uses."""
     from bioimageio.spec.model import v0_5
 
-    size = v0_5.ParameterizedSize(min=TEST_IMAGE_SIDE, step=lcm(mean.multiple, FIT_CELL_SIZE))
+    size = v0_5.ParameterizedSize(min=TEST_IMAGE_SIDE, step=lcm(mean.multiple, SIDE_MULTIPLE))
     space = [v0_5.SpaceInputAxis(id=axis, size=size) for axis in "yx"]
     return v0_5.InputTensorDescr(
         id="input",

@@ -36,6 +36,7 @@ class MeanSpec(Record):
     blocks: BlockCount = 2
     keep_periodic: bool = added_field(False)
     drop_faint: bool = added_field(False)
+    """Has no effect; stored models have it, and it is part of their hash."""
 
 
 class NativeSpec(Record):

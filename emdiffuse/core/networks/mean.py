@@ -8,16 +8,6 @@ Conventions
 * The first layer sees only differences between pixels, so it is also equivariant to brightness offsets.
 * No convolution runs at full resolution: 2 x 2 pixels become channels at the input (space to depth).
 * Every convolution is local, so a tile with enough halo gives the same result as the whole image.
-
-Faint detail
-------------
-In strong noise, a network cannot tell weak ridges from chance, and draws some that are not there. The
-predicted noise is therefore fitted locally as a mix of frequency bands of the image. That mix is a linear
-filter, and cannot invent anything. The residual of the fit is the network's own contribution. It is kept
-where it is strong, as at membranes, and shrunk to zero where it is weak compared with the noise.
-
-The fit is made in square *cells* of `FIT_CELL_SIZE` pixels, on the grid at which tiles start. A pixel's
-result depends on about three cells around it.
 """
 
 from __future__ import annotations
@@ -46,17 +36,6 @@ KernelLookup = Callable[[nn.Module], Tensor]
 
 INITIAL_GAIN = 0.1
 """Size of the output of a new block, relative to its input."""
-
-FIT_CELL_SIZE = 16
-"""Side of the cells in which the fit is made, in pixels. Each fit also uses the adjacent cells."""
-FAINT_DETAIL_THRESHOLD = 0.08
-"""Amplitude, relative to the removed noise, below which the network's own detail is removed."""
-FIT_OCTAVES = 4
-"""Number of frequency bands in the fit."""
-FIT_RIDGE = 1e-3
-"""Fraction of each band's power that is added to it, to make the fit stable."""
-EPSILON = 1e-12
-"""Keeps divisions and solutions finite on flat images."""
 
 
 def stored_kernel(layer: nn.Module) -> Tensor:
@@ -97,7 +76,6 @@ class MeanNetwork(nn.Module):
     * inputs: the number of input images.
     * keep_periodic: whether periodic structure in the predicted noise stays in the image
       (`networks.periodic`).
-    * drop_faint: whether faint detail that the network adds is removed, except in training (`faint_detail`).
 
     The attribute `block_sizes` lists the stride and the channels of each block, in the order in which they
     run.
@@ -110,11 +88,9 @@ class MeanNetwork(nn.Module):
         blocks: int = 2,
         inputs: int = 1,
         keep_periodic: bool = False,
-        drop_faint: bool = False,
     ) -> None:
         super().__init__()
         self.keep_periodic = keep_periodic
-        self.drop_faint = drop_faint
         widths = [channels * m for m in multipliers]
         width_pairs = list(pairwise(widths))
         encoder_sizes = [(2 << level, width) for level, width in enumerate(widths) for _ in range(blocks)]
@@ -135,8 +111,6 @@ class MeanNetwork(nn.Module):
     def forward(self, image: Tensor) -> Tensor:
         """Return the posterior mean of images (N, 1, H, W), whose sides are multiples of the stride."""
         noise = self.residual(image)
-        if self.drop_faint and not self.training:
-            noise = noise - faint_detail(image, noise)
         return image - noise + periodic_part(noise) if self.keep_periodic else image - noise
 
     def residual(
@@ -183,29 +157,6 @@ def _output_convolution(h: Tensor, kernel: Tensor) -> Tensor:
     return depth_to_space(F.conv2d(h, torch.stack(shifted, 1).flatten(0, 1), stride=2, padding=1))
 
 
-def faint_detail(images: Tensor, noise: Tensor) -> Tensor:
-    """Return the faint part of the noise removed from images (N, 1, H, W) that no linear filter gives."""
-    height, width = images.shape[2:]
-    padding = (0, -width % FIT_CELL_SIZE, 0, -height % FIT_CELL_SIZE)
-    images, noise = (F.pad(tensor.float(), padding, mode="replicate") for tensor in (images, noise))
-
-    # Fit the noise around each cell as a mixture of the image's octaves, by ridge regression.
-    signals = torch.cat([*octave_bands(images, FIT_OCTAVES), noise], 1)
-    with torch.autocast(images.device.type, enabled=False):
-        moments = _second_moments(signals)  # the last row and column belong to the noise
-        gram = moments[..., :FIT_OCTAVES, :FIT_OCTAVES]
-        cross = moments[..., :FIT_OCTAVES, FIT_OCTAVES:]
-        gram = gram + torch.diag_embed(FIT_RIDGE * gram.diagonal(dim1=-2, dim2=-1) + EPSILON)
-        inverse, _ = torch.linalg.inv_ex(gram.contiguous())  # otherwise wrong on MPS (PyTorch issue 165850)
-        weights = (inverse @ cross)[..., 0].permute(0, 3, 1, 2)  # (N, octave, row, column)
-
-    # Select what the fit leaves unexplained, where its local power is low compared with the noise.
-    unexplained = noise - (_upsample_cells(weights) * signals[:, :FIT_OCTAVES]).sum(1, keepdim=True)
-    power = binomial_filter(binomial_filter(binomial_filter(unexplained * unexplained, 1), 2), 4)
-    limit = FAINT_DETAIL_THRESHOLD**2 * _upsample_cells(moments[:, None, ..., FIT_OCTAVES, FIT_OCTAVES])
-    return (unexplained * (limit / (power + EPSILON)).clamp(max=1))[..., :height, :width]
-
-
 def octave_bands(images: Tensor, count: int) -> list[Tensor]:
     """Return the finest `count` bands of a Laplacian pyramid of images, all at full resolution."""
     bands = []
@@ -223,17 +174,3 @@ def binomial_filter(images: Tensor, step: int) -> Tensor:
     x = x[..., :-step] + x[..., step:]
     x = x[..., :-step, :] + x[..., step:, :]
     return (x[..., :-step, :] + x[..., step:, :]) / 16
-
-
-def _second_moments(signals: Tensor) -> Tensor:
-    """Return the mean products (N, row, column, C, C) of signals (N, C, H, W) around each cell."""
-    squares = signals.unfold(2, FIT_CELL_SIZE, FIT_CELL_SIZE).unfold(3, FIT_CELL_SIZE, FIT_CELL_SIZE)
-    cells = squares.permute(0, 2, 3, 1, 4, 5).flatten(4)  # (N, row, column, C, pixel)
-    products = (cells @ cells.mT / FIT_CELL_SIZE**2).permute(0, 3, 4, 1, 2)  # (N, C, C, row, column)
-    # Smooth each product over the adjacent cells.
-    return binomial_filter(products.flatten(1, 2), 1).view(products.shape).permute(0, 3, 4, 1, 2)
-
-
-def _upsample_cells(cells: Tensor) -> Tensor:
-    """Interpolate values of cells bilinearly to the pixels."""
-    return F.interpolate(cells.contiguous(), scale_factor=FIT_CELL_SIZE, mode="bilinear")

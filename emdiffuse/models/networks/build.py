@@ -44,8 +44,10 @@ def build_network(spec: NetworkSpec, checkpointing: bool = False) -> nn.Module:
     if isinstance(spec, FirstNativeSpec):
         return FirstNativeNetwork(spec)
     if isinstance(spec, NativeSpec) and spec.mean and spec.reverse_process:
-        return ReverseNetwork(dict(spec.mean), spec.residual_scale, spec.adapter_rank)
-    sizes = spec.model_dump(exclude={"architecture"})
+        return ReverseNetwork(
+            spec.mean.model_dump(exclude={"drop_faint"}), spec.residual_scale, spec.adapter_rank
+        )
+    sizes = spec.model_dump(exclude={"architecture": True, "mean": {"drop_faint"}})
     if isinstance(spec, Unet3dSpec) and spec.residual_scale:
         return JointNetwork(**sizes, checkpointing=checkpointing)
     network: nn.Module = NETWORKS.load(spec.architecture)(**sizes, checkpointing=checkpointing)

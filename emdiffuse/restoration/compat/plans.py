@@ -7,7 +7,7 @@ from typing import Any
 from emdiffuse.config.settings import Record
 from emdiffuse.stores.provenance import Provenance, digest
 
-RETIRED_FIELDS = ("evened", "denoises_empty", "finds_far_padding")
+RETIRED_FIELDS = ("evened", "denoises_empty", "finds_far_padding", "smooth_consistency", "weakened_by_trust")
 """Fields of stored plans for corrections that now always apply."""
 
 

@@ -50,12 +50,6 @@ def smooth_profile(grid: SliceGrid, real: int) -> ResidualProfile:
     return affected.start, fractions
 
 
-def flat_profile(grid: SliceGrid, real: int) -> ResidualProfile:
-    """Return a profile that stays within one section, for restorations that version 0.4.0 began."""
-    first, weights = grid.integration_weights(real)
-    return first, weights / np.sum(weights**2)
-
-
 def _with_adjacent(grid: SliceGrid, real: int) -> range:
     """Return a real slice and those on either side of it."""
     return range(max(real - 1, 0), min(real + 2, grid.slices))

@@ -8,58 +8,31 @@ slice is therefore removed with two intensity ranges (low, high); see `intensiti
   1] for the network.
 * The *steady* range is the matched one without the flicker. It maps the result back to intensities.
 
-If the plan or the volume has no matched ranges, a slice is scaled by the median of the ranges around it.
-`local_flicker` then corrects the parts of a wide slice, and `shading` removes what remains.
+A volume without matched ranges is scaled by its ordinary ones. `local_flicker` then corrects the parts of a
+wide slice.
 """
 
 from __future__ import annotations
 
-from dataclasses import replace
 from typing import Any
 
 import numpy as np
-from numpy.lib.stride_tricks import sliding_window_view
 from numpy.typing import NDArray
 
 from emdiffuse.config import MINIMUM_FACTOR
 from emdiffuse.core.boxes import Box
 from emdiffuse.restoration.corrections.local_flicker import local_flicker
-from emdiffuse.restoration.planning.plan import Plan
+from emdiffuse.restoration.planning.plan import Plan, with_matched_ranges
 from emdiffuse.stores.intensity import Intensity, to_network_units
 from emdiffuse.stores.volume import Volume
-
-MEDIAN_RADIUS = 2
-"""Number of slices, and of cells, on each side that a median is taken over."""
-
-
-def reference_slices(z: int, count: int) -> list[int]:
-    """Return the window of slices around z whose median brightness that slice is given."""
-    return [min(max(n, 0), count - 1) for n in range(z - MEDIAN_RADIUS, z + MEDIAN_RADIUS + 1)]
-
-
-def with_steady_ranges(plan: Plan, volume: Volume) -> Volume:
-    """Return the input volume with the intensity ranges that scale it for the network."""
-    if plan.matched_ranges and volume.intensity.matched:
-        return plan.with_network_ranges(volume)
-    if not plan.corrects_slices:
-        return volume
-    # The ranges are (2, slice). Only the slices that the plan corrects get the running median.
-    ranges = volume.intensity.ranges
-    padded = np.pad(ranges, ((0, 0), (MEDIAN_RADIUS, MEDIAN_RADIUS)), mode="edge")
-    steady = np.median(sliding_window_view(padded, 2 * MEDIAN_RADIUS + 1, axis=1), -1)
-    lows, highs = np.where([plan.corrects(z) for z in range(ranges.shape[1])], steady, ranges).tolist()
-    intensity = Intensity.model_validate(volume.intensity.as_json() | {"lows": lows, "highs": highs})
-    return replace(volume, facts=volume.facts.but(intensity=intensity))
 
 
 def result_intensity(plan: Plan, volume: Volume) -> Intensity:
     """Return the intensity ranges, at the input slices, that map the result back to intensities."""
-    intensity = with_steady_ranges(plan, volume).intensity
+    intensity = with_matched_ranges(volume).intensity
     if _removes_flicker(plan, intensity):
         intensity = intensity.with_ranges(_steady_ranges(plan, intensity))
-    if plan.matched_ranges:  # Interpolate the ranges linearly: a cubic would exaggerate their flicker.
-        return intensity.as_linear()
-    return intensity
+    return intensity.as_linear()  # a cubic between the ranges would exaggerate their flicker
 
 
 def read_without_flicker(plan: Plan, volume: Volume, z: int, yx_box: Box) -> NDArray[Any]:
@@ -98,8 +71,6 @@ def removed_flicker_fraction(plan: Plan) -> float:
     blended with the network, the fraction therefore rises from 0 at that factor to its full value at
     `MINIMUM_FACTOR`.
     """
-    if not plan.matched_ranges:
-        return 0.0
     if plan.trust is not None:
         return plan.sampler.strength
     if plan.blended and plan.grid.z.thick and not plan.sampler.consistent:

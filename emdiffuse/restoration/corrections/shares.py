@@ -72,11 +72,6 @@ class PixelVerdicts:
         """Whether the network sees any pixel denoised."""
         return bool(self.denoised_weight().any())
 
-    @cached_property
-    def corrects(self) -> bool:
-        """Whether the result may depart from a thick slice anywhere."""
-        return self.plan.corrects(self.z) and bool(self.consistency().min() < 1)
-
     def inverts(self) -> bool:
         """Return whether most of the tissue has bright membranes, which the network then sees inverted."""
         if not (self.plan.by_cell and self.plan.verdict("inverted", self.z)):

@@ -36,7 +36,7 @@ from emdiffuse.core.boxes import Box, expand, shape_of
 from emdiffuse.imaging.measures import CellMeasures
 from emdiffuse.imaging.polarity import BRIGHT_MEMBRANE_THRESHOLD
 from emdiffuse.models.description import read_description
-from emdiffuse.restoration.planning.plan import PerSlice, Plan
+from emdiffuse.restoration.planning.plan import PerSlice, Plan, with_matched_ranges
 from emdiffuse.restoration.running.conditions import nearest_trusted_slices
 from emdiffuse.stores.cells import MIN_TISSUE_FRACTION, CellStatistics
 from emdiffuse.stores.record import StoredCellStatistics, cell_statistics
@@ -113,7 +113,7 @@ def with_verdicts(plan: Plan, volume: Volume, slices: range, yx_box: Box | None 
     statistics = cell_statistics(volume)
     if isinstance(statistics, StoredCellStatistics):
         statistics.complete(f"measuring the slices of {volume.path.name}")
-    volume = replace(plan.with_network_ranges(volume), record=statistics)
+    volume = replace(with_matched_ranges(volume), record=statistics)
 
     # Average the verdicts over the cells of each slice.
     cells = statistics.grid.cells(yx_box or volume.valid, margin=1)
@@ -132,7 +132,6 @@ def with_verdicts(plan: Plan, volume: Volume, slices: range, yx_box: Box | None 
         fields["inverted"] = compact_per_slice(means.inverted)
     if plan.trust is not None and plan.sampler.consistent is None:
         fields["trust"] = compact_per_slice(means.trust)
-        fields["weakened_by_trust"] = 0 < plan.sampler.strength < 1
     if plan.denoising_step or means.denoised.any():
         fields["denoiser"] = plan.denoiser or description.denoiser
         fields["denoised"] = compact_per_slice(means.denoised)

@@ -32,7 +32,7 @@ from emdiffuse.core.slice_grid import ImageStack, SliceGrid
 from emdiffuse.core.tiles import BlockGrid, Tile
 from emdiffuse.models.devices import translate_device_errors, upload
 from emdiffuse.models.filters import reproducible_gaussian, upsample_cells
-from emdiffuse.restoration.corrections.consistency import flat_profile, smooth_profile
+from emdiffuse.restoration.corrections.consistency import smooth_profile
 from emdiffuse.restoration.corrections.fades import Fade, Fades, pixel_weights
 from emdiffuse.restoration.corrections.flicker import read_without_flicker
 from emdiffuse.restoration.corrections.margins import common_margin_mask, unmeasured_mask
@@ -48,7 +48,7 @@ from emdiffuse.restoration.corrections.reach import (
 from emdiffuse.restoration.corrections.shares import PixelVerdicts
 from emdiffuse.restoration.corrections.tissue_border import read_enlarged_input
 from emdiffuse.restoration.output.intervals import interval_bounds, uncertainty_floor
-from emdiffuse.restoration.planning.plan import BOUND_OUTPUTS, REMOVED_OUTPUT, Plan
+from emdiffuse.restoration.planning.plan import BOUND_OUTPUTS, REMOVED_OUTPUT, Plan, with_matched_ranges
 from emdiffuse.stores.intensity import IntensityScaling
 from emdiffuse.stores.volume import Volume, open_volume
 
@@ -110,7 +110,7 @@ def assemble(plan: Plan, volume: Volume, read_sums: ReadSums, name: str, box: Bo
     * read_sums: returns the blended tiles.
     * name: one of `Plan.outputs`, or `REMOVED_OUTPUT`.
     """
-    assembly = _Assembly(plan, plan.with_network_ranges(volume), read_sums, box[1:])
+    assembly = _Assembly(plan, with_matched_ranges(volume), read_sums, box[1:])
     zs = box[0]
     result = np.empty(
         shape_of(box), np.float32 if name in ("uncertainty", REMOVED_OUTPUT) else volume.array.dtype
@@ -254,7 +254,6 @@ class _Assembly:
         """Return the estimate, corrected towards one that averages to the thick slices."""
         grid = self.grid
         assert isinstance(grid, SliceGrid)
-        profile = smooth_profile if self.plan.smooth_consistency else flat_profile
         padded = with_thick_slices(grid, zs)
         values = self._estimate(padded)
         estimate = values[relative_to((zs,), (padded,))]
@@ -267,7 +266,7 @@ class _Assembly:
             residual = self._residual(z, section, weights)
             if residual is None:
                 continue
-            start, fractions = profile(grid, z)
+            start, fractions = smooth_profile(grid, z)
             for output, fraction in enumerate(fractions.tolist(), start):
                 if zs.start <= output < zs.stop:
                     correction[output - zs.start].add_(fraction * residual)

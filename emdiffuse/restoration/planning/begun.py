@@ -21,8 +21,7 @@ from emdiffuse.stores.provenance import file_or_backup
 
 UNHASHED_FIELDS = (
     *PER_SLICE_FIELDS,
-    *("by_cell", "denoising", "weakened_by_trust", "smooth_consistency"),
-    *("matched_ranges", "published_range", "cubic", "blended"),
+    *("by_cell", "denoising", "matched_ranges", "published_range", "cubic", "blended"),
 )
 """Fields of a plan that change voxels, but that its hash does not cover."""
 

@@ -20,7 +20,7 @@ import numpy as np
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.slice_grid import SliceGrid
 from emdiffuse.models.description import model_provenance
-from emdiffuse.restoration.corrections import flicker, local_flicker
+from emdiffuse.restoration.corrections import local_flicker
 from emdiffuse.restoration.corrections.reach import required_box, with_thick_slices
 from emdiffuse.restoration.corrections.tissue_border import fading_gap_count
 from emdiffuse.restoration.planning.plan import PerSlice, Plan, restored_voxel_size
@@ -31,13 +31,9 @@ from emdiffuse.stores.digests import Digests, slice_digests
 from emdiffuse.stores.provenance import digest
 from emdiffuse.stores.volume import Volume
 
-MARGIN_SLICES = NEIGHBOUR_RADIUS + 2 * flicker.MEDIAN_RADIUS
-"""Slices on each side that an input slice of a network depends on.
-
-The slice is denoised with its neighbours. The brightness of these is compared with a median over further
-slices, whose intensity ranges are medians in turn; hence twice the median's radius.
-"""
-MARGIN_SLICES_BY_CELL = NEIGHBOUR_RADIUS + flicker.MEDIAN_RADIUS + local_flicker.CONTEXT_SLICES + 1
+MARGIN_SLICES = NEIGHBOUR_RADIUS
+"""Slices on each side that an input slice of a network depends on: those that it is denoised with."""
+MARGIN_SLICES_BY_CELL = NEIGHBOUR_RADIUS + local_flicker.CONTEXT_SLICES + 1
 """The same margin if local flicker is removed, which compares each slice with the next."""
 PER_SLICE_FIELDS = [
     name for name, field in Plan.model_fields.items() if field.annotation in (PerSlice, PerSlice | None)
@@ -137,7 +133,7 @@ def _input_digests(plan: Plan, volume: Volume) -> list[str]:
         verdicts["denoised"] = plan.denoised_weight(z)
         properties = {
             "pixels": pixels,
-            "range": _range_limits(plan, volume, z),
+            "range": _range_limits(volume, z),
             "missing": z in missing,
             "bounds a gap": z in bounding_gaps,
             "position": plan.offsets[z] if plan.offsets else None,
@@ -150,10 +146,10 @@ def _input_digests(plan: Plan, volume: Volume) -> list[str]:
     return digests
 
 
-def _range_limits(plan: Plan, volume: Volume, z: int) -> list[float]:
-    """Return the ends of all intensity ranges of a slice that a plan uses."""
+def _range_limits(volume: Volume, z: int) -> list[float]:
+    """Return the ends of all intensity ranges of a slice that a restoration uses."""
     intensity = volume.intensity
-    if not (plan.matched_ranges and intensity.matched):
+    if not intensity.matched:
         scaling = intensity.at(z)
         return [float(scaling.low), float(scaling.high)]
     steady = intensity.steady or intensity.matched

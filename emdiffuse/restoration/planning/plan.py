@@ -98,12 +98,9 @@ class Plan(Record):
     * denoising: which slices are denoised, and how; `read_plan` adds it to the plans of earlier versions.
     * denoised: if there is a denoiser, the weight of its result in what the network sees.
     * trust: for thick slices that the model corrects, how far they are trusted; see `corrections.trust`.
-    * smooth_consistency: whether that correction is spread without steps, as in every new plan.
-    * weakened_by_trust: whether the trust alone applies `sampler.strength`, and not the denoiser as well.
-    * matched_ranges: whether slices are scaled by `Intensity.matched`, if the input has these ranges. Every
-      new plan says so; a stored one may not, and its remaining shards must have the same brightness.
+    * matched_ranges: true in every plan after commit 3dacf897, so that `compat.begun` knows earlier ones.
     * published_range: whether the network sees the authors' range. A stored plan may lack it although its
-      model needs it, and then keeps its contrast for the same reason.
+      model needs it, and then keeps its contrast, so that its shards match.
     * inverted: 1 for the slices with bright membranes, whose following gap the network sees inverted.
     * by_cell: whether each cell has its own verdicts, of which the fields above are the slice means; see
       `values`.
@@ -135,8 +132,6 @@ class Plan(Record):
     denoised: PerSlice = added_field(1.0)
     replaced: PerSlice = added_field(0.0)
     trust: PerSlice | None = added_field(None)
-    smooth_consistency: bool = added_field(False)
-    weakened_by_trust: bool = added_field(False)
     inverted: PerSlice = added_field(0.0)
     by_cell: bool = added_field(False)
     cubic: bool = added_field(False)
@@ -225,15 +220,6 @@ class Plan(Record):
         # `trust` is only a tuple if its values differ, so that at least one is above 0.
         return bool(self.sampler.consistent or self.trust)
 
-    def corrects(self, z: int) -> bool:
-        """Return whether the result may depart from a thick slice, to remove its noise, flicker and warps."""
-        return self.trust is not None and _value_at(self.trust, z) < 1
-
-    @property
-    def corrects_slices(self) -> bool:
-        """Whether the plan `corrects` any slice."""
-        return self.trust not in (None, 1)
-
     def denoised_weight(self, z: int) -> float:
         """Return the weight of the denoiser's result in what the network sees of a slice."""
         return self.denoiser_strength * _value_at(self.denoised, z) if self.denoiser else 0.0
@@ -241,7 +227,10 @@ class Plan(Record):
     @property
     def denoiser_strength(self) -> float:
         """The largest `denoised_weight`."""
-        return 1.0 if self.weakened_by_trust else self.sampler.strength
+        strength = self.sampler.strength
+        # Where the trust applies the strength, the denoiser must not apply it a second time.
+        is_applied_by_trust = self.trust is not None and self.sampler.consistent is None and strength > 0
+        return 1.0 if is_applied_by_trust else strength
 
     def replaces(self, z: int) -> bool:
         """Return whether the result shows a slice denoised, in full or in part."""
@@ -254,14 +243,6 @@ class Plan(Record):
     def inverts(self, z: int) -> bool:
         """Return whether the network sees the gap after a slice with inverted contrast."""
         return _value_at(self.inverted, z) > 0.5
-
-    def with_network_ranges(self, volume: Volume) -> Volume:
-        """Return the input with the intensity ranges by which the model sees it."""
-        measured = volume.intensity
-        if not self.matched_ranges or measured.matched in (None, (measured.lows, measured.highs)):
-            return volume
-        intensity = measured.with_ranges(np.array(measured.matched))
-        return replace(volume, facts=volume.facts.but(intensity=intensity))
 
     def annotations(self, array: Voxels, valid: tuple[slice, slice], path: Path) -> Annotations:
         """Return the annotations of the input, which are hidden from the network."""
@@ -354,6 +335,15 @@ class Plan(Record):
                 marker.unlink(missing_ok=True)
 
 
+def with_matched_ranges(volume: Volume) -> Volume:
+    """Return the input volume with the intensity ranges that scale it for the network."""
+    measured = volume.intensity
+    if measured.matched in (None, (measured.lows, measured.highs)):
+        return volume
+    intensity = measured.with_ranges(np.array(measured.matched))
+    return replace(volume, facts=volume.facts.but(intensity=intensity))
+
+
 def work_folder(folder: Path, plan_hash: str) -> Path:
     """Return the folder of intermediate files of the plan with a hash."""
     return folder / f"{WORK_PREFIX}{plan_hash[:12]}"
@@ -405,7 +395,7 @@ def open_input(plan: Plan) -> Volume:
         annotations = plan.annotations(slices, volume.valid, volume.path)
     tissue = TissueMask.load(plan.tissue_file, plan.tissue) if plan.tissue else None
     return replace(
-        plan.with_network_ranges(volume),
+        with_matched_ranges(volume),
         array=cast(Array, cached),
         annotations=annotations,
         tissue_mask=tissue,

@@ -244,7 +244,6 @@ def draft_plan(
         denoiser=denoiser,
         denoising=chain.denoising,
         trust=trust,
-        smooth_consistency=grid.thick,
         cubic=chain.narrow_gaps,
         matched_ranges=True,
         published_range=description.needs_published_range,

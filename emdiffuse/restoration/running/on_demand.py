@@ -32,7 +32,6 @@ from emdiffuse.imaging.mirroring import Annotations
 from emdiffuse.models.description import read_description
 from emdiffuse.readers.tissue import with_tissue_mask
 from emdiffuse.restoration.corrections import local_flicker
-from emdiffuse.restoration.corrections.flicker import reference_slices
 from emdiffuse.restoration.corrections.reach import (
     EVEN_RADIUS,
     UNCERTAINTY_RADIUS,
@@ -40,7 +39,7 @@ from emdiffuse.restoration.corrections.reach import (
     with_thick_slices,
 )
 from emdiffuse.restoration.corrections.trust import with_verdicts
-from emdiffuse.restoration.planning.plan import REMOVED_OUTPUT, Plan, is_denoising
+from emdiffuse.restoration.planning.plan import REMOVED_OUTPUT, Plan, is_denoising, with_matched_ranges
 from emdiffuse.restoration.planning.planner import draft_plan, with_measurements
 from emdiffuse.restoration.running.conditions import (
     nearest_trusted_slices,
@@ -262,7 +261,7 @@ def _measure_around(
         needed = _required_slices(plan, volume, begin, end)
         if first <= min(needed) and max(needed) <= last:
             hidden = annotations.with_array(volume.array) if annotations else None
-            scaled = replace(plan.with_network_ranges(volume), annotations=hidden, tissue_mask=tissue)
+            scaled = replace(with_matched_ranges(volume), annotations=hidden, tissue_mask=tissue)
             return plan, scaled, range(first, last + 1)
         first = min(first, *needed)
         last = max(last, *needed)
@@ -303,8 +302,6 @@ def _required_slices(plan: Plan, volume: Volume, begin: int, end: int) -> list[i
         slices = [n for z in slices for n in neighbourhood(z, plan.slices)]
     if plan.context:
         slices = [n for z in slices for n in context_slices(z, plan.slices, volume.facts.missing)]
-    if plan.trust is not None:
-        slices = [n for z in slices for n in reference_slices(z, plan.slices)]
     return slices
 
 

@@ -2,7 +2,7 @@
 
 * Slices are (y, x), scaled to [-1, 1], on the model's working device. The *origin* of a tile is its first row
   and column.
-* *Flicker* is the jump in brightness from one slice to the next, and *shading* a local remainder of it.
+* *Flicker* is the jump in brightness from one slice to the next.
 * The *verdicts* on a slice say how far each pixel is denoised and trusted; see `corrections.trust`.
 * A *noise bound* is the largest power that noise can have. If a denoiser removes more, that is texture, and
   is put back; see `corrections.texture`.
@@ -29,7 +29,6 @@ from emdiffuse.core.tiles import BlockGrid, Tile
 from emdiffuse.imaging.noise import is_scanned_along_columns
 from emdiffuse.models.description import ModelDescription, read_description
 from emdiffuse.models.devices import upload
-from emdiffuse.models.filters import upsample_cells
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.neighbours.bands import cached_bands
 from emdiffuse.restoration.corrections.denoising import (
@@ -40,20 +39,12 @@ from emdiffuse.restoration.corrections.denoising import (
 )
 from emdiffuse.restoration.corrections.exposure import LocalExposure, local_exposure
 from emdiffuse.restoration.corrections.filled_in import filling_error
-from emdiffuse.restoration.corrections.flicker import reference_slices, with_steady_ranges
 from emdiffuse.restoration.corrections.local_flicker import LocalFlicker, local_flicker
 from emdiffuse.restoration.corrections.margins import substitution_weights, unmeasured_mask
-from emdiffuse.restoration.corrections.shading import (
-    CELL_SIZE,
-    MARGIN_PIXELS,
-    box_in_shading,
-    cell_means,
-    estimate_shading,
-)
 from emdiffuse.restoration.corrections.shares import PixelVerdicts
 from emdiffuse.restoration.corrections.texture import NoiseBound
 from emdiffuse.restoration.planning.footprint import CARRIED_SLICES, tiles_per_region
-from emdiffuse.restoration.planning.plan import Plan
+from emdiffuse.restoration.planning.plan import Plan, with_matched_ranges
 from emdiffuse.restoration.running.conditions import denoising_slices, read_image
 from emdiffuse.restoration.running.noise import tile_noise
 from emdiffuse.restoration.running.noise_bounds import NoiseBoundEstimator
@@ -126,7 +117,7 @@ class SliceSource:
         self.recent = cache.recent
         self.grid = plan.grid
         self.shape = (self.grid.y.tile, self.grid.x.tile)
-        self._scaled = with_steady_ranges(plan, volume)
+        self._scaled = with_matched_ranges(volume)
 
     def read(self, tile: Tile) -> TileSlices:
         """Read and measure all that a tile needs, and send it to the device."""
@@ -189,26 +180,12 @@ class SliceSource:
         if cell_flicker := self.flicker_around(z, origin):
             rows, columns = self._tile_box(origin)
             pixels += cell_flicker.correction(pixels, np.r_[rows], np.r_[columns])
-        image = self.upload(pixels)
-        if self.verdicts(z, origin).corrects:
-            image = self._without_shading(image, z, origin)
-        return image, is_scanned_along_columns(pixels)
+        return self.upload(pixels), is_scanned_along_columns(pixels)
 
     def flicker_around(self, z: int, origin: Origin) -> LocalFlicker | None:
-        """Return the local flicker that is removed from a slice in and around a tile."""
-        yx_box = expand(self._tile_box(origin), MARGIN_PIXELS, self.plan.shape[1:])
-        return local_flicker(self.plan, self._scaled, z, yx_box)
-
-    def _without_shading(self, image: Tensor, z: int, origin: Origin) -> Tensor:
-        yx_box = self._tile_box(origin)
-        means = []
-        for n in reference_slices(z, self.plan.slices):
-            measure = partial(cell_means, self._scaled, n, yx_box, self.flicker_around(n, origin))
-            means.append(self.recent.get(("cells", n, origin), measure))
-        excess = estimate_shading(self.volume, means)
-        if not excess.any():
-            return image
-        return image - upsample_cells(excess, CELL_SIZE, box_in_shading(yx_box), image.device)
+        """Return the local flicker that is removed from a slice in a tile."""
+        inside = expand(self._tile_box(origin), 0, self.plan.shape[1:])  # a tile may overhang the slice
+        return local_flicker(self.plan, self._scaled, z, inside)
 
     def _substitutions(self, numbers: Sequence[int], origin: Origin) -> list[Tensor]:
         """Return the `substitution_weights` that fill each slice's unmeasured pixels from the others."""

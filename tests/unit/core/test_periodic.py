@@ -70,7 +70,7 @@ def test_tiled_output_equals_the_whole_image():
 @torch.no_grad()
 def test_exported_networks_keep_periodic_structure():
     torch.manual_seed(0)
-    network = MeanNetwork(8, (1, 2), 1, keep_periodic=True, drop_faint=True).eval()
+    network = MeanNetwork(8, (1, 2), 1, keep_periodic=True).eval()
     torch.nn.init.normal_(network.exit.weight, std=0.1)
     image = batch(fringes(3, 0.3) + WHITE)[..., :72, :104]  # no multiples of the distance between windows
     expected = network(image)

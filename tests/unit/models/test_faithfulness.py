@@ -52,6 +52,25 @@ def test_lattices_keep_their_contrast_in_noisy_stacks(options):
     assert 0.75 < kept(emdiffuse.restore(stack, **options)[3], truth) < 1.1
 
 
+@pytest.mark.parametrize(
+    ("module", "slices"),
+    [("core.networks.mean", 1), ("models.neighbours.student", 5)],
+    ids=["image", "stack"],
+)
+def test_faint_lattice_needs_the_filter_for_periodic_structure(monkeypatch, module, slices):
+    truth = lattice(2.5, 0.5)[1][:96, :96]
+    scan = (128 + NOISE * white((slices, 96, 96))).astype(np.float32)
+    scan[slices // 2] += truth
+
+    def contrast():
+        restored = emdiffuse.restore(scan, "emdiffuse-n", neighbours=slices > 1, align=False)
+        return kept(np.asarray(restored).reshape(scan.shape)[slices // 2], truth)
+
+    with_filter = contrast()
+    monkeypatch.setattr(f"emdiffuse.{module}.periodic_part", lambda images, *_: 0 * images)
+    assert with_filter > 0.7 > contrast() + 0.2
+
+
 @pytest.mark.parametrize("order", [1, 3])
 def test_enlarged_noise_is_removed(specimen, order):
     clean = specimen[40, :64, :64].astype(float)

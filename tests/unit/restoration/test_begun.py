@@ -109,7 +109,7 @@ def test_plan_has_started_once_it_has_a_shard_a_strip_or_a_tile_store(reference,
 
 
 def test_every_choice_of_a_stored_plan_is_kept_but_not_the_path_of_a_denoiser(reference):
-    switches = ["by_cell", "cubic", "blended", "published_range", "weakened_by_trust", "smooth_consistency"]
+    switches = ["by_cell", "cubic", "blended", "published_range"]
     choices = dict.fromkeys(switches, True) | dict.fromkeys(
         ("denoised", "replaced", "trust", "inverted"), 0.5
     )
@@ -123,6 +123,7 @@ def test_every_choice_of_a_stored_plan_is_kept_but_not_the_path_of_a_denoiser(re
 
 def test_plan_with_retired_fields_is_read(planned, tmp_path):
     plan = planned(**MEAN)
-    content = plan.as_json() | {"evened": False, "denoises_empty": True, "finds_far_padding": True}
+    retired = ("evened", "denoises_empty", "finds_far_padding", "smooth_consistency", "weakened_by_trust")
+    content = plan.as_json() | dict.fromkeys(retired, True)
     (tmp_path / PLAN).write_text(json.dumps(content | {"checksum": digest(content)}))
     assert read_plan(tmp_path / PLAN).as_json() == plan.as_json()

@@ -11,6 +11,7 @@ from emdiffuse.imaging.resampling import block_means, enlarge
 from emdiffuse.models.description import read_description
 from emdiffuse.models.networks.build import load_network
 from emdiffuse.models.networks.weights import save_model
+from emdiffuse.restoration.corrections import denoising
 from emdiffuse.restoration.corrections.coarse_texture import keep_coarse_texture, scan_and_removed
 
 FORGETFUL = "emdiffuse-r@6"
@@ -58,6 +59,15 @@ def test_granules_survive(guarded, granular):
     scan, granules = granular
     before, after = (kept(emdiffuse.restore(scan, model), granules) for model in (FORGETFUL, guarded))
     assert before < 0.65 and after > 0.75
+
+
+def test_pretrained_model_needs_the_correction_for_the_finest_granules(granular, monkeypatch):
+    scan, coarser = granular
+    granules = np.where(coarser, 16 * grain(SHAPE, 0.5, 1), 0)
+    scan = np.float32(scan - coarser + granules)
+    with_correction = kept(emdiffuse.restore(scan, "emdiffuse-r"), granules)
+    monkeypatch.setattr(denoising, "keep_coarse_texture", lambda scan, restored, bound: restored)
+    assert with_correction > kept(emdiffuse.restore(scan, "emdiffuse-r"), granules) + 0.1
 
 
 @pytest.mark.slow

@@ -147,10 +147,9 @@ def test_fields_that_change_no_voxel_change_no_digest(digests):
 
 
 def test_ranges_count_only_where_the_plan_uses_them(digests):
-    unmatched = {"plan": {"matched_ranges": False}}
-    assert digests(**unmatched) == digests(**unmatched, intensity={"matched": ranges(220.0)})
+    unmatched = {"matched": None, "steady": None}
     before, after = (
-        digests(**unmatched, intensity=dict(zip(("lows", "highs"), ranges(third), strict=True)))
+        digests(intensity=unmatched | dict(zip(("lows", "highs"), ranges(third), strict=True)))
         for third in (None, 220.0)
     )
     assert before[0] != after[0] and before[1:] == after[1:]
@@ -201,7 +200,7 @@ def test_digest_ends_exactly_where_the_context_does(planned):
         )
         return [slab for slab in range(4) if before[slab] != after[slab]]
 
-    assert [changed_slabs(z) for z in (7, 8, 40, 41, 59)] == [[0], [0, 1], [1, 2, 3], [2, 3], [3]]
+    assert [changed_slabs(z) for z in (11, 12, 36, 37, 59)] == [[0], [0, 1], [1, 2], [2], [3]]
 
 
 IMAGES = {"images": True, "shape": SHAPE}
@@ -224,8 +223,8 @@ def test_context_adds_a_margin_to_the_slices_that_the_network_sees(planned, name
     fields, slab, (first, last) = NETWORK_SLICES[name]
     plan, volume = planned
     volume = replace(volume, facts=volume.facts.but(missing=fields.get("missing", ())))
-    # Denoising reaches 3 slices. Flicker reaches 2 medians of 2 more, or by cell one of them and 6 slices.
-    for by_cell, margin in ((False, 7), (True, 11)):
+    # Denoising reaches 3 slices, and the flicker of cells 6 more.
+    for by_cell, margin in ((False, 3), (True, 9)):
         context = dependencies.slab_context(plan.but(**fields, by_cell=by_cell), volume, slab)
         assert context == range(first - margin, last + margin + 1)
 

@@ -17,7 +17,6 @@ from benchmarks.support.simulated_gpus import simulated
 from benchmarks.support.simulated_gpus.cards import A100, GTX, M2
 from emdiffuse.config import Sampler
 from emdiffuse.config.shipped import model_folder
-from emdiffuse.core.networks.mean import faint_detail
 from emdiffuse.core.tiles import tiles_in_box
 from emdiffuse.decision.decision import decide
 from emdiffuse.enhance.settings import Enhancement
@@ -147,13 +146,6 @@ def test_apple_gpu_is_used_by_one_thread_at_a_time(plan, specimen, small_model):
             assert len(list(pool.map(lambda z: np.asarray(lazy[z]), (3, 9, 15)))) == 3 and usage.launches
     finally:
         torch.set_num_threads(threads)
-
-
-def test_faint_detail_is_found_on_an_apple_gpu():
-    images, noise = torch.randn(2, 2, 1, 48, 48)
-    with simulated(M2):
-        result = faint_detail(images.to("mps"), noise.to("mps")).cpu()
-    assert torch.allclose(result, faint_detail(images, noise), atol=1e-5)
 
 
 def test_error_of_cudnn_is_quoted(plan, small_model, caplog):

@@ -12,6 +12,7 @@ from emdiffuse.imaging.annotations import find_annotations
 from emdiffuse.models.filters import fast_gaussian
 from emdiffuse.restoration.corrections.filled_in import filling_error
 from emdiffuse.restoration.corrections.surfaces import with_measured_brightness
+from emdiffuse.restoration.running import gaps
 
 
 def noisy(slices, noise):
@@ -27,6 +28,21 @@ def corrected(slices):
 def test_a_surface_gets_the_brightness_of_the_slices_beside_it():
     levels = torch.tensor([0.8, 0.6, 0.2, 0.0])
     np.testing.assert_allclose(corrected(levels[:, None, None].expand(4, 96, 64)), 0.4, atol=1e-5)
+
+
+def test_surface_of_a_specimen_leaves_no_band_in_a_restoration(monkeypatch):
+    slices = sections()[:6, :64, :64].astype(np.float32)
+    slices[:3] = slices.mean() + 2 * slices.std()
+    scan = noisy(slices, slices[3:].std() / 3)
+    expected = np.interp(np.arange(24), 4 * np.arange(6) + 1.5, scan.mean((1, 2)))
+
+    def band():
+        restored = emdiffuse.restore(scan, instrument="sbf-sem", factor=4, align=False, consistent=False)
+        return np.abs(np.asarray(restored).mean((1, 2)) - expected).max()
+
+    with_correction = band()
+    monkeypatch.setattr(gaps, "with_measured_brightness", lambda restored, gap: restored)
+    assert with_correction < 0.5 * band()
 
 
 def test_flicker_and_organelles_are_left_to_the_network():

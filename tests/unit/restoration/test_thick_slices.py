@@ -16,10 +16,8 @@ from emdiffuse.models.inference import RestorationModel
 from emdiffuse.restoration.corrections.consistency import smooth_profile
 from emdiffuse.restoration.corrections.reach import contributing_thick_slices
 from emdiffuse.restoration.output.assembly import assemble, blend_tiles
-from emdiffuse.restoration.planning.plan import write_plan
 from emdiffuse.restoration.planning.planner import make_plan
 from emdiffuse.restoration.running.engine import Engine
-from emdiffuse.restoration.running.worker import restore
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.stores.array import Array
 from emdiffuse.stores.volume import open_volume
@@ -114,16 +112,6 @@ def test_correction_keeps_the_averages_without_steps(grid):
     np.testing.assert_allclose(shares.sum(0), 1, err_msg="an offset of all slices is added evenly")
     for z in range(grid.length):
         assert set(np.flatnonzero(shares[:, z])) <= set(contributing_thick_slices(grid, slice(z, z + 1)))
-
-
-def test_stopped_run_keeps_the_correction_that_it_began_with(thick, small_model, reference, tmp_path):
-    assert reference.smooth_consistency
-    begun = make_plan(thick, small_model, settings(), tmp_path / "plan.json").but(smooth_consistency=False)
-    write_plan(begun, tmp_path / "plan.json")
-    restore(begun, 1, 1, "cpu")
-    assert (restored(begun) != restored(reference)).mean() > 0.1
-    resumed = make_plan(thick, small_model, settings(), tmp_path / "plan.json")
-    assert resumed.hash == begun.hash and not resumed.smooth_consistency
 
 
 @pytest.mark.slow
