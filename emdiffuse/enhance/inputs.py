@@ -157,6 +157,8 @@ class OpenedInput:
             )
             if not (self.lazy and is_screened_in_parts(source)):
                 source = screen_stack(source, aligning=method != IF_NEEDED, journal=journal)
+        elif reading.data_bar == "auto" and source.upright:
+            source.look_for_data_bar()
         z, _, x = self.source_size
         stack, alignment = aligned(
             source,
@@ -260,6 +262,8 @@ def aligned_images(dataset: Dataset, work: Path, share: WorkerSlot | None) -> So
     size = agreed_voxel_size(
         source, conversion.voxel_size, conversion.override, images=False, square=not dataset.square_pixels
     )
+    if dataset.reading.data_bar == "auto" and source.upright:
+        source.look_for_data_bar()
     z, _, x = size
     journal, saved = alignment_records(work, source, size, dataset.reading, share)
     stack, alignment = aligned(

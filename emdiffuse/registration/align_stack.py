@@ -64,6 +64,8 @@ def align_stack(path: str, out: Path, options: StackOptions = StackOptions()) ->
         warn_of_level(options.transforms, options.reading.level)
     labels = open_segmentation(path, options.reading) if options.transforms else None
     source = labels or open_source(path, repair=True, reading=options.reading, canvas=True)
+    if options.reading.data_bar == "auto" and source.upright and not labels:
+        source.look_for_data_bar()
     if options.voxel_size:
         source.voxel_size = complete_voxel_size(options.voxel_size, source.voxel_size)
 
@@ -119,7 +121,7 @@ def summarise_alignment(alignment: StackAlignment, source: Source, bottom_up: bo
     """
     # The rows must be flipped if the source counts them from the top and the result from the bottom, or vice
     # versa.
-    crop = describe_common_crop(alignment.transforms, flipped=source.upright == bottom_up)
+    crop = describe_common_crop(alignment.transforms, flipped=source.upright == bottom_up, bar=source.bar)
     return f"{source.with_file_names(alignment.sentence)} {crop}".rstrip()
 
 

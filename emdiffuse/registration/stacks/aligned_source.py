@@ -2,7 +2,8 @@
 
 Each pixel is interpolated once from the stored slice, independently of the region that is read. Unmoved
 slices are returned unchanged. Outside a slice its edge is repeated for `EDGE_MARGIN_PIXELS` pixels; beyond
-that, pixels are 0, or NaN in a masked source. Labels take the value of the nearest pixel.
+that, pixels are 0, or NaN in a masked source. Labels take the value of the nearest pixel. A data bar is no
+part of the slice in this sense, and stays where it is.
 
 The *origin* of an aligned pixel is its position (y, x) in the stored slice. *Padding* is a region of constant
 value in a stored slice, and *masked* pixels are NaN.
@@ -18,7 +19,7 @@ import cv2
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.core.boxes import intersect, overlapping_cells, relative_to
+from emdiffuse.core.boxes import intersect, overlapping_cells, relative_to, shape_of
 from emdiffuse.imaging.fill import MIN_RUN_LENGTH, fill_mask
 from emdiffuse.imaging.morphology import dilate
 from emdiffuse.imaging.warping import (
@@ -60,6 +61,7 @@ class AlignedSource(SourceView):
         self.wrap(source)
         self.unaligned = source
         self.transforms = transforms
+        self._image = source.valid
         self.stored = self.dtype = source.dtype
         aligned_index = {stored: z for z, stored in enumerate(transforms.order)}
         self.missing = tuple(sorted(aligned_index.get(z, z) for z in source.missing))
@@ -78,14 +80,19 @@ class AlignedSource(SourceView):
         if not any(moved):
             return self._source.read(z0, z1, y, x)
         out = np.empty((z1 - z0, y.stop - y.start, x.stop - x.start), self.dtype)
-        cells = overlapping_cells((y, x), (TILE_SIDE, TILE_SIDE), self.transforms.size)
-        tiles = [intersect(cell, (y, x)) for _, cell in cells if out.size]
+        image = intersect((y, x), self._image)
+        cells = overlapping_cells(image, (TILE_SIDE, TILE_SIDE), self.transforms.size)
+        tiles = [intersect(cell, image) for _, cell in cells if min(shape_of(image)) > 0]
+        bar = slice(max(y.start, self._image[0].stop), y.stop)
         for z, plane, moves in zip(range(z0, z1), out, moved, strict=True):
-            if moves:
-                for tile in tiles:
-                    plane[relative_to(tile, (y, x))] = self._tile(z, *tile)
-            else:
+            if not moves:
                 plane[:] = self._source.read(z, z + 1, y, x)[0]
+                continue
+            for tile in tiles:
+                plane[relative_to(tile, (y, x))] = self._tile(z, *tile)
+            if bar.start < bar.stop:
+                stored = self.transforms.order[z]
+                plane[bar.start - y.start :] = self._source.read(stored, stored + 1, bar, x)[0]
         return out
 
     def _tile(self, z: int, rows: slice, columns: slice) -> NDArray[Any]:
@@ -120,12 +127,12 @@ class AlignedSource(SourceView):
 
     def _is_outside(self, origins: PositionMap) -> NDArray[np.bool_]:
         """Return which positions (2, y, x) lie beyond the margin of a stored slice."""
-        last = np.array(self.transforms.size, np.float32)[:, None, None] - 1
+        last = np.array(shape_of(self._image), np.float32)[:, None, None] - 1
         return np.asarray(((origins < -EDGE_MARGIN_PIXELS) | (origins > last + EDGE_MARGIN_PIXELS)).any(0))
 
     def _stored_around(self, z: int, positions: PositionMap) -> tuple[NDArray[Any], PositionMap]:
         """Read the part of a slice that positions (2, y, x) need; also return its corner."""
-        size = np.array(self.transforms.size)
+        size = np.array(shape_of(self._image))
         stored = self.transforms.order[z]
         # The margin covers the interpolation kernel, and the runs of equal pixels that identify padding.
         reach = MAX_KERNEL_RADIUS + MIN_RUN_LENGTH + 2

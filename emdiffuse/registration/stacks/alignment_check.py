@@ -83,7 +83,7 @@ def check_stack(
     * voxels: the maximum number of voxels to read.
     """
     settings = SolverSettings(spacing, tolerance=tolerance, pixel_size=pixel_size_of(source))
-    tissue = tissue_region(source.voxels)
+    tissue = tissue_region(source.voxels, source.valid)
     fields = _checked_fields(source, tissue, voxels // source.shape[0], spacing)
     qualities = [
         judge_alignment(*measure_and_solve(source, field, settings), settings, field, is_applied=False)
@@ -110,7 +110,7 @@ def _checked_fields(source: Source, tissue: Box, pixels: int, spacing: float) ->
         return [tissue]
     top, left = (slice(axis.start, min(axis.start + side, axis.stop)) for axis in tissue)
     bottom, right = (slice(max(axis.stop - side, axis.start), axis.stop) for axis in tissue)
-    fields = [tissue_field(source.voxels, side), (top, left), (bottom, right)]
+    fields = [tissue_field(source.voxels, side, source.valid), (top, left), (bottom, right)]
     if top != bottom and left != right:
         fields += [(top, right), (bottom, left)]
     return fields[: max(pixels // side**2, 1)]

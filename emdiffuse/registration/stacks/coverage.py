@@ -12,9 +12,12 @@ PIXEL_RADIUS = 0.5
 """Distance by which the data of a pixel reach beyond its centre, in pixels."""
 
 
-def common_box(transforms: SliceTransforms) -> tuple[range, range]:
-    """Return the rows and the columns of a box that lies within every aligned slice; they may be empty."""
-    height, width = transforms.size
+def common_box(transforms: SliceTransforms, bar: int = 0) -> tuple[range, range]:
+    """Return the rows and the columns of a box that lies within every aligned slice; they may be empty.
+
+    The last `bar` rows are a data bar, which does not belong to the slices.
+    """
+    height, width = transforms.size[0] - bar, transforms.size[1]
     rows, columns = (np.linspace(0, side - 1, EDGE_POINTS) for side in (height, width))
 
     # Sample points along the top, bottom, left and right edge of a stored slice.
@@ -38,14 +41,14 @@ def common_box(transforms: SliceTransforms) -> tuple[range, range]:
     return range(top, bottom + 1), range(left, right + 1)
 
 
-def describe_common_crop(transforms: SliceTransforms, flipped: bool = False) -> str:
+def describe_common_crop(transforms: SliceTransforms, flipped: bool = False, bar: int = 0) -> str:
     """Return a sentence with the crop that all slices cover, if that is less than the whole.
 
-    With `flipped`, the rows are counted from the other end.
+    With `flipped`, the rows are counted from the other end. The last `bar` rows are a data bar.
     """
     height, width = transforms.size
-    rows, columns = common_box(transforms)
-    if (len(rows), len(columns)) == (height, width):
+    rows, columns = common_box(transforms, bar)
+    if (len(rows), len(columns)) == (height - bar, width):
         return ""
     if not (rows and columns):
         return "No region is covered by all slices."

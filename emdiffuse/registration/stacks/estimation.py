@@ -138,7 +138,7 @@ def estimate_alignment(
     settings = SolverSettings(
         spacing, method, tolerance, drift, any_angle, pixel_size or pixel_size_of(source)
     )
-    y, x = box = tissue_region(source.voxels)
+    y, x = box = tissue_region(source.voxels, source.valid)
     links, solution = measure_and_solve(source, box, settings, journal)
     quality = judge_alignment(links, solution, settings, box, is_applied=True)
     transforms = solution.transforms

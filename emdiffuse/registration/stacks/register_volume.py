@@ -68,7 +68,7 @@ def align_volume(job: AlignmentJob, out: Path, quality: Path, figure: Path) -> N
         not report["conclusive"] and alignment.notes == [TOO_SMALL_NOTE] and not alignment.unrelated
     )
     report["conclusion"] += f" {report['caveat'] if is_redundant else sentence}"
-    if crop := describe_common_crop(alignment.transforms):
+    if crop := describe_common_crop(alignment.transforms, bar=stack.bar):
         report["conclusion"] += f" {crop}"
     write_json(quality, report)
     draw_alignment(job.source, stack, sentence, figure)
@@ -93,7 +93,7 @@ def write_shards(array: Array, stack: AlignedSource, digests: Sequence[str], jou
         return (
             "aligned",
             box,
-            transforms.size,
+            stack.valid,
             array.dtype.name,
             stack.masked,
             [digests[z] for z in order],

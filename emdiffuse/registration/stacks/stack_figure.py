@@ -47,7 +47,7 @@ def draw_alignment(before: Source, after: AlignedSource, title: str, path: Path)
 
     # The second frame covers the pictures of the first, and keeps its layout.
     canvas = FigureCanvasAgg(figure)
-    field = tissue_field(before.voxels, OVERLAY_SIDE)
+    field = tissue_field(before.voxels, OVERLAY_SIDE, before.valid)
     frames = []
     for name, stack in (("before", before), ("after", after)):
         for axis, z in zip(panels, worst, strict=False):

@@ -46,19 +46,26 @@ def common_margin_mask(plan: Plan, volume: Volume, slices: Sequence[int], yx_box
     from emdiffuse.stores.transforms import unpack_transforms  # which loads OpenCV
 
     transforms = unpack_transforms(steps[-1].alignment, steps[-1].shape)
-    lines = [np.r_[side].clip(0, n - 1) for side, n in zip(yx_box, transforms.size, strict=True)]
+    size = shape_of(volume.valid)  # a data bar is not moved, so the slice ends above it
+    lines = [np.r_[side].clip(0, n - 1) for side, n in zip(yx_box, size, strict=True)]
     in_all = np.ones(shape_of(yx_box), np.bool_)
     for z in slices:
         if in_all.any():
-            in_all &= _margin(transforms, z, *lines)
+            in_all &= _margin(transforms, size, z, *lines)
     return in_all
 
 
-def _margin(transforms: SliceTransforms, z: int, rows: NDArray[np.intp], columns: NDArray[np.intp]) -> Mask:
+def _margin(
+    transforms: SliceTransforms,
+    size: Sequence[int],
+    z: int,
+    rows: NDArray[np.intp],
+    columns: NDArray[np.intp],
+) -> Mask:
     """Return which pixels of some rows and columns come from beyond the edges of a slice."""
 
     def is_outside(positions: NDArray[np.floating], axis: int) -> Mask:
-        return (positions < -EDGE_TOLERANCE) | (positions > transforms.size[axis] - 1 + EDGE_TOLERANCE)
+        return (positions < -EDGE_TOLERANCE) | (positions > size[axis] - 1 + EDGE_TOLERANCE)
 
     # Find the rows and columns that may cross an edge. The affine part of the transform moves the corners of
     # the box furthest, and `slack` allows for the elastic displacements (bends).

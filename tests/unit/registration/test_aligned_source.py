@@ -38,6 +38,19 @@ def test_edge_is_repeated_for_sixteen_pixels_and_the_rest_is_empty(kind, shift, 
     np.testing.assert_array_equal(stack.read(1, 3, slice(7, 31), slice(13, 40)), expected[1:, 7:31, 13:40])
 
 
+@pytest.mark.parametrize("shift", [(9.5, -3), (-20, 4)])
+def test_data_bar_stays_below_its_slice_and_out_of_the_tissue(shift):
+    source = ArraySource(VALUES)
+    source.bar = 12
+    shifts, order = [(0, 0), shift, (0, 0)], (0, 2, 1)
+    stack = AlignedSource(source, shifted(*shifts, order=order))
+    without_bar = AlignedSource(ArraySource(VALUES[:, :38]), shifted(*shifts, size=(38, 70), order=order))
+    expected = np.concatenate([without_bar.read(0, 3), VALUES[list(order), 38:]], axis=1)
+    for rows in (slice(0, 50), slice(30, 41), slice(40, 45), slice(3, 38)):
+        np.testing.assert_array_equal(stack.read(0, 3, rows, slice(5, 60)), expected[:, rows, 5:60])
+    assert describe_common_crop(stack.transforms, bar=12) == describe_common_crop(without_bar.transforms)
+
+
 def test_swapped_slices_keep_their_names_and_their_gaps():
     source = ArraySource(VALUES)
     source.missing = (2,)

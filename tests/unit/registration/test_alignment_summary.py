@@ -149,7 +149,7 @@ def jolted():
 
 
 def test_small_specimen_is_aligned_by_its_box_and_the_canvas_follows(monkeypatch):
-    monkeypatch.setattr(estimation, "tissue_region", lambda _: np.s_[30:130, 200:320])
+    monkeypatch.setattr(estimation, "tissue_region", lambda *_: np.s_[30:130, 200:320])
     source = ArraySource(np.pad(jolted(), [(0, 0), (30, 9), (200, 50)]))
     links, _ = measure_and_solve(source, np.s_[30:90, 200:270], SolverSettings(1, "shift", any_angle=False))
     assert links.size == (60, 70)

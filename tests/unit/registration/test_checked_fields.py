@@ -28,7 +28,7 @@ def checked(monkeypatch):
             fields.append(field)
             return {"aligned": is_applied or field != displaced, "conclusion": "Judged.", "field": field}
 
-        monkeypatch.setattr(alignment_check, "tissue_region", lambda _: tissue)
+        monkeypatch.setattr(alignment_check, "tissue_region", lambda *_: tissue)
         monkeypatch.setattr(alignment_check, "tissue_field", lambda *_: CENTRE)
         monkeypatch.setattr(alignment_check, "measure_and_solve", lambda *_: (None, None))
         monkeypatch.setattr(alignment_check, "judge_alignment", judge)

@@ -20,7 +20,7 @@ def test_margin_is_that_of_all_pixels(seed):
     origins = transforms.origins(0, rows, columns)
     last = np.reshape(SIZE, (2, 1, 1)) - 1
     expected = ((origins < -EDGE_TOLERANCE) | (origins > last + EDGE_TOLERANCE)).any(0)
-    np.testing.assert_array_equal(_margin(transforms, 0, rows, columns), expected)
+    np.testing.assert_array_equal(_margin(transforms, SIZE, 0, rows, columns), expected)
 
 
 def test_nearest_slices_stand_in_only_where_some_show_the_pixel():
