@@ -251,7 +251,8 @@ class Alignment(Section):
     drift: Literal["keep", "remove"] = added_field(
         "keep",
         description="What to do with a steady drift of a volume, which looks like oblique tissue. `remove` "
-        "needs a `method` that aligns the slices.",
+        "needs a `method` that aligns the slices, and also undoes the jumps of a field that is too "
+        "small to judge.",
     )
     equal_brightness: bool = added_field(
         False,

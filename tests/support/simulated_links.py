@@ -21,7 +21,8 @@ class SimulatedLinks(list):
 
 def stated_matches(significance=20.0, similarity=0.8, shift=(0, 0), **others):
     """Return matches that consist only of the statistics by which they are judged."""
-    stated = {"is_convincing": False, "is_broad": True, "spread": SimpleNamespace(scatter=0.5)} | others
+    spread = SimpleNamespace(scatter=0.5, error=0.25)
+    stated = {"is_convincing": False, "is_broad": True, "spread": spread} | others
     return SimpleNamespace(significance=significance, similarity=similarity, shift=np.array(shift), **stated)
 
 

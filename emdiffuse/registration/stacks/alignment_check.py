@@ -26,12 +26,12 @@ from emdiffuse.readers.reasons import warn_once
 from emdiffuse.registration.stacks.estimation import measure_and_solve, pixel_size_of
 from emdiffuse.registration.stacks.judging import (
     AlignmentQuality,
-    describe_drift,
+    describe_lasting_motion,
     describe_unrelated,
     is_unaligned,
     judge_alignment,
 )
-from emdiffuse.registration.stacks.solving import SolverSettings, min_field_side
+from emdiffuse.registration.stacks.solving import SolverSettings, can_be_judged, min_field_side
 from emdiffuse.registration.stacks.stack_figure import draw_quality
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.files.atomic import atomic_folder, write_json
@@ -118,7 +118,7 @@ def _checked_fields(source: Source, tissue: Box, pixels: int, spacing: float) ->
 
 def needs_alignment(source: Source, spacing: float) -> bool:
     """Return whether a stack needs alignment; if not, warn of slices that show unrelated tissue."""
-    if prod(source.shape[1:]) < min_field_side(spacing) ** 2:
+    if not can_be_judged(source.shape[1:], spacing):
         return False
     quality = check_stack(source, spacing, voxels=MAX_HINT_VOXELS)
     if (quality["unrelated"] or not quality["aligned"]) and not is_screened_in_parts(source):
@@ -150,7 +150,7 @@ def check_alignment(volume: Path, alignment: Alignment, out: Path, quality: Path
         unrelated = opened.facts.with_file_names(describe_unrelated(report["unrelated"]))
         logger.warning("%s: %s", report["dataset"], unrelated)
         report["conclusion"] += f" However, {describe_unrelated(report['unrelated'])}."
-    for remark in (describe_drift(report, known_pixel_size(opened.voxel_size[2])), report["caveat"]):
+    for remark in (describe_lasting_motion(report, known_pixel_size(opened.voxel_size[2])), report["caveat"]):
         if remark:
             report["conclusion"] += f" {remark}"
     write_json(quality, report)

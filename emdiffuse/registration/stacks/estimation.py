@@ -27,14 +27,15 @@ from emdiffuse.readers.base import Source
 from emdiffuse.readers.corrected import CorrectedSource, Corrections
 from emdiffuse.registration.stacks.judging import (
     AlignmentQuality,
-    describe_drift,
+    describe_jumps,
+    describe_lasting_motion,
     describe_reoriented,
     describe_unrelated,
     doubtful_slices,
     judge_alignment,
 )
 from emdiffuse.registration.stacks.measuring import StackMatches, finest_binning
-from emdiffuse.registration.stacks.solving import SolverSettings, StackSolution, min_field_side, solve
+from emdiffuse.registration.stacks.solving import SolverSettings, StackSolution, can_be_judged, solve
 from emdiffuse.runtime.files.atomic import atomic_file
 from emdiffuse.runtime.journal import NO_JOURNAL, Journal
 from emdiffuse.runtime.memory import current_build_digest, fingerprint
@@ -54,7 +55,7 @@ class StackAlignment:
 
     * notes: remarks on single slices, or the reason why none was moved.
     * unrelated: the slices that show other tissue than the next one.
-    * drift: a sentence on the drift that remains.
+    * drift: a sentence on the lasting motion that was removed or remains.
     * quality: the content of the quality file; None if the transforms were given.
     """
 
@@ -99,6 +100,8 @@ class StackAlignment:
         quality = self.quality or {}
         if quality.get("mirrored") or quality.get("rotated"):
             warnings.append(describe_reoriented(quality["mirrored"], quality["rotated"]))
+        if quality.get("jumps"):
+            warnings.append(describe_jumps(quality["jumps"]))
         if quality and not quality["aligned"]:
             warnings.append(f"some slices remain displaced: {quality['reason']}")
         return warnings
@@ -151,14 +154,14 @@ def estimate_alignment(
     notes = []
     if transforms.moved:
         notes = _slice_notes(transforms, quality["bridged"])
-    elif np.prod(links.size) < min_field_side(spacing) ** 2:
+    elif not can_be_judged(links.size, spacing):
         notes = [TOO_SMALL_NOTE]
     elif not quality["aligned"]:
         notes = ["no transform explains their displacements"]
     elif doubtful_slices(quality) or not quality["pairs"]:
         notes = ["not all of them could be matched"]
-    remaining = describe_drift(quality, settings.pixel_size) if drift == "keep" else ""
-    return StackAlignment(transforms, notes, quality["unrelated"], remaining, quality)
+    lasting_motion = describe_lasting_motion(quality, settings.pixel_size, drift)
+    return StackAlignment(transforms, notes, quality["unrelated"], lasting_motion, quality)
 
 
 def measure_and_solve(

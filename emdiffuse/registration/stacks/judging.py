@@ -11,6 +11,7 @@ A *link* is the match of a slice to an earlier one, and its *step* is the shift 
 * Two slices are *unmatched* if both show tissue, but do not match. They are also *unrelated* unless the stack
   matches so weakly that a miss is to be expected. Sections were then lost or misplaced.
 * A slice is *bridged* if it matches no earlier slice, and a later link skips it.
+* In a field that is too small to judge, lasting motion is not removed, and its *jumps* are reported.
 * A stack is called aligned only if no slice is unmatched or bridged, or has damage that was not repaired.
 """
 
@@ -28,10 +29,12 @@ from emdiffuse.imaging.slice_matching.patches import CHANCE_CORRELATION, MIN_SIG
 from emdiffuse.registration.stacks.measuring import STRETCH_SLICES, StackMatches
 from emdiffuse.registration.stacks.solving import (
     MESH_FIELD_MULTIPLE,
+    SMALL_FIELD_ERROR_FACTOR,
     SolverSettings,
     StackSolution,
     min_field_side,
 )
+from emdiffuse.registration.stacks.trajectory import MIN_STEP_SIGNIFICANCE
 from emdiffuse.runtime.wording import abbreviated_list
 from emdiffuse.stores.findings import affected_slices
 
@@ -47,6 +50,7 @@ Of 16 aligned stacks, 15 have at most 1.2.
 MIN_DRIFT_RATIO_IF_DISPLACED = 0.8
 """Replaces `MIN_DRIFT_RATIO` in a stack that also has displaced slices."""
 SMALL_FIELD_CAVEAT = "In so small a field, a fold or a tear can go unnoticed."
+DRIFT_REMEDY = "add `--drift remove`, or set `alignment.drift` in a project"
 MIN_GAP_FIELD_SIDE = 120
 """Side of the smallest field that has enough patches for a significant match across a gap."""
 RELIABLE_SIGNIFICANCE = 2 * MIN_SIGNIFICANCE
@@ -94,6 +98,8 @@ def judge_alignment(
         "limits": limits,
         "field": [[int(side.start), int(side.stop)] for side in field],
         "drift": {"y": float(drift[0]), "x": float(drift[1]), "pixels": float(np.hypot(*drift))},
+        "removed_drift": solution.removed_drift if is_applied else 0.0,
+        "jumps": _jumps(links, pairs, limits["jitter"]) if settings.keeps_course(links.size) else [],
         "scatter": _size_statistics(scatters)["median"],
         "jitter": _size_statistics(worst_offsets.tolist()),
         "shift": _size_statistics(np.hypot(*steps.T).tolist()),
@@ -155,6 +161,19 @@ def _pair_entries(links: StackMatches, solution: StackSolution, is_applied: bool
         y, x = (step / (link.z - link.earlier)).tolist()
         pairs.append({"slice": link.earlier, "y": y, "x": x, "ncc": link.matches.similarity})
     return pairs
+
+
+def _jumps(links: StackMatches, pairs: list[dict[str, float]], tolerance: float) -> list[dict[str, float]]:
+    """Return the slices whose step from the earlier one clearly differs from the typical step."""
+    matched = [(link, link.matches) for link in links if link.matches]
+    if not matched:
+        return []
+    steps = np.array([(pair["y"], pair["x"]) for pair in pairs])
+    gaps = [link.z - link.earlier for link, _ in matched]
+    sizes = np.hypot(*(steps - np.median(steps, axis=0)).T) * gaps
+    errors = SMALL_FIELD_ERROR_FACTOR * np.array([matches.spread.error for _, matches in matched])
+    limits = tolerance + MIN_STEP_SIGNIFICANCE * errors.clip(np.median(errors))
+    return [{"slice": matched[n][0].z, "pixels": float(sizes[n])} for n in np.flatnonzero(sizes > limits)]
 
 
 def _verdict(quality: AlignmentQuality, reason: str) -> str:
@@ -265,6 +284,25 @@ def _describe_excess(quality: AlignmentQuality) -> str:
     return "; ".join(reasons)
 
 
+def describe_lasting_motion(quality: AlignmentQuality, pixel_size: float | None, drift: str = "keep") -> str:
+    """Return a sentence on the drift that was removed, or else on the jumps or the drift that remain."""
+    if removed := quality["removed_drift"]:
+        return f"A steady drift of up to {removed:.2f} pixels per slice was removed."
+    if quality["jumps"]:
+        return f"However, {describe_jumps(quality['jumps'])}."
+    return describe_drift(quality, pixel_size) if drift == "keep" else ""
+
+
+def describe_jumps(jumps: Sequence[dict[str, Any]]) -> str:
+    """Return the warning for the jumps that remain in a field that is too small to judge."""
+    slices = describe_slices([jump["slice"] for jump in jumps])
+    largest = max(jump["pixels"] for jump in jumps)
+    return (
+        f"the content jumps by up to {largest:.0f} pixels at {slices} (counted from 0), which was left "
+        f"because tissue can do the same in so small a field; if the microscope has moved, {DRIFT_REMEDY}"
+    )
+
+
 def describe_drift(quality: AlignmentQuality, pixel_size: float | None) -> str:
     """Return a sentence on the drift that remains, if it is notable; the pixel size is in nanometers."""
     pairs = quality["pairs"]
@@ -277,8 +315,8 @@ def describe_drift(quality: AlignmentQuality, pixel_size: float | None) -> str:
     if total / len(pairs) < min_ratio * quality["scatter"]:
         return f"{statement}, probably because the tissue is oblique."
     return (
-        f"{statement} as a whole, which oblique tissue may do too; if the microscope has drifted, add "
-        "`--drift remove`, or set `alignment.drift` in a project."
+        f"{statement} as a whole, which oblique tissue may do too; if the microscope has drifted, "
+        f"{DRIFT_REMEDY}."
     )
 
 

@@ -67,7 +67,8 @@ def align_volume(job: AlignmentJob, out: Path, quality: Path, figure: Path) -> N
     is_redundant = (
         not report["conclusive"] and alignment.notes == [TOO_SMALL_NOTE] and not alignment.unrelated
     )
-    report["conclusion"] += f" {report['caveat'] if is_redundant else sentence}"
+    remarks = (alignment.drift, report["caveat"]) if is_redundant else (sentence,)
+    report["conclusion"] = " ".join(filter(None, (report["conclusion"], *remarks)))
     if crop := describe_common_crop(alignment.transforms, bar=stack.bar):
         report["conclusion"] += f" {crop}"
     write_json(quality, report)

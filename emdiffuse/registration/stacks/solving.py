@@ -7,7 +7,7 @@ A position p of the aligned stack lies in the stored slice at::
 Rotation, strain, shift and mesh are solved in this order, each from the motion that the previous ones leave
 unexplained. The mesh is divided into blocks, and each block into bands of wavelengths. A band is corrected
 only if it zigzags from slice to slice, which tissue does not do. Broad warps are thus removed, while an
-oblique neurite keeps its slope.
+oblique neurite keeps its slope. In a field that is too small to judge, the same holds for the whole field.
 
 * A *link* is the match of the patches of two slices, and its *step* is the motion between them.
 * A *window* is a run of slices that is solved at once. Windows overlap, and their solutions are blended.
@@ -23,6 +23,7 @@ from __future__ import annotations
 
 import base64
 import zlib
+from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial
 from itertools import product
@@ -31,10 +32,12 @@ from typing import Any, NamedTuple
 import numpy as np
 import scipy.fft
 from numpy.typing import NDArray
-from scipy.ndimage import binary_erosion, convolve1d, gaussian_filter, uniform_filter
+from scipy.ndimage import binary_erosion, binary_propagation, convolve1d, gaussian_filter, uniform_filter
 
 from emdiffuse.imaging.slice_matching.patches import (
+    AFFINE_FIT_PATCHES,
     CHANCE_CORRELATION,
+    MIN_SIGNIFICANCE,
     MIN_STEP_ERROR,
     Float64Array,
     PatchMatches,
@@ -106,6 +109,10 @@ class SolverSettings:
     any_angle: bool = True
     pixel_size: float | None = None
 
+    def keeps_course(self, size: Sequence[int]) -> bool:
+        """Return whether all lasting motion stays in a field (y, x), because one organelle can imitate it."""
+        return self.drift == "keep" and not can_be_judged(size, self.spacing)
+
 
 class RegionSurvey(NamedTuple):
     """What the measurements say about each region (z, rows, columns) of the slices, in pixels.
@@ -127,16 +134,23 @@ class StackSolution(NamedTuple):
 
     * survey: the displacements and correlations of each region of each slice.
     * steps: the shifts (z, 2) that remain between each slice and the earlier one that it is linked to.
+    * removed_drift: the fastest steady drift that the transforms undo, in pixels per slice.
     """
 
     transforms: SliceTransforms
     survey: RegionSurvey
     steps: Float64Array
+    removed_drift: float = 0.0
 
 
 def min_field_side(spacing: float) -> float:
     """Return the minimum field side at which alignment can be judged, for a slice spacing in pixels."""
     return 24 * max(spacing, 1.0) + 40
+
+
+def can_be_judged(size: Sequence[int], spacing: float) -> bool:
+    """Return whether a field (y, x) is large enough to tell the microscope's motion from that of tissue."""
+    return bool(np.prod(size) >= min_field_side(spacing) ** 2)
 
 
 def solve(links: StackMatches, settings: SolverSettings, journal: Journal) -> StackSolution:
@@ -145,8 +159,9 @@ def solve(links: StackMatches, settings: SolverSettings, journal: Journal) -> St
     windows = fading_windows(links.depth)
 
     def affine_paths() -> list[WindowPath]:
-        angles = Trajectory(settings.tolerance)
-        shifts = Trajectory(settings.tolerance, removes_drift=settings.drift == "remove")
+        keeps_course = settings.keeps_course(links.size)
+        angles = Trajectory(settings.tolerance, keeps_course=keeps_course)
+        shifts = Trajectory(settings.tolerance, settings.drift == "remove", keeps_course)
         return [_WindowSolver(links, orientations, zs, settings).affine(angles, shifts) for zs, _ in windows]
 
     paths = journal.compute_once("affine", affine_paths)
@@ -180,9 +195,9 @@ def solve(links: StackMatches, settings: SolverSettings, journal: Journal) -> St
     if len(windows) > 1:
         # Adding 0.0 turns -0.0 into 0.0.
         parameters = np.rint(parameters / PARAMETER_PRECISION) * PARAMETER_PRECISION + 0.0
-    return StackSolution(
-        _transforms(links.size, orientations, parameters, bends), RegionSurvey(*survey.swapaxes(0, 1)), steps
-    )
+    transforms = _transforms(links.size, orientations, parameters, bends)
+    removed_drift = max(WindowPath(*path).drift for path in paths)
+    return StackSolution(transforms, RegionSurvey(*survey.swapaxes(0, 1)), steps, removed_drift)
 
 
 class _Orientations(NamedTuple):
@@ -260,7 +275,7 @@ class _WindowSolver:
         self.size = links.size
         self.nodes = _mesh_nodes(links)
         self.settings = settings
-        self.is_large = np.prod(self.size) >= min_field_side(settings.spacing) ** 2
+        self.is_large = can_be_judged(self.size, settings.spacing)
         self.ranks = orientations.ranks[zs]
         self.mirrored = orientations.mirrored[zs]
         self.rotations = orientations.rotations[zs]
@@ -305,12 +320,10 @@ class _WindowSolver:
         isolated = np.zeros_like(parameters)
         isolated[:, ANGLE] = rotating.isolated * (parameters[:, ANGLE] != 0)
 
-        # Each entry of the strain is solved from what the rotations leave.
-        if settings.method in ("affine", "elastic") and self.is_large:
-            linears = _linear_maps(self.size, self.mirrored, parameters)
-            link_linears = np.reshape([matches.linear for matches in self.matches], (-1, 2, 2))
-            change = np.linalg.solve(linears[chain.later], link_linears @ linears[chain.earlier]) - np.eye(2)
-            strains = (change - change @ change / 2) * half_size  # the matrix logarithm, to second order
+        # Each entry of the strain is solved from what the rotations leave. A few patches fit any strain.
+        spare_patches = np.median([spread.effective_count for spread in spreads] or [0])
+        if settings.method in ("affine", "elastic") and self.is_large and spare_patches >= AFFINE_FIT_PATCHES:
+            strains = self._remaining_strains(parameters) * half_size
             candidates = chain.candidates(DEFORMATION_PENALTY_FACTOR, "jitter", "displaced", "jump")
             for n, (row, column) in enumerate(np.ndindex(2, 2), STRAIN.start):
                 components = tissue_components(errors * half_size[column] / radii[:, column])
@@ -325,12 +338,35 @@ class _WindowSolver:
             centre = spreads[n].centre
             position = self.matches[n].affine(centre) + refinements[n]
             steps[n] = inverses[later] @ position - inverses[earlier] @ centre
+        errors = self._shift_errors(parameters)
         slope = chain.slope(float(np.median(errors)) if self.pairs else MIN_STEP_ERROR)
         shifting = shifts.extend(chain, steps, [*tissue_components(errors), slope])
         parameters[:, SHIFT] = shifting.total
         resting[:, SHIFT] = shifting.resting
         isolated[:, SHIFT] = shifting.isolated
-        return WindowPath(parameters, resting, isolated, rotating.wanders or shifting.wanders)
+        return WindowPath(parameters, resting, isolated, rotating.wanders or shifting.wanders, shifting.drift)
+
+    def _remaining_strains(self, parameters: Float64Array) -> Float64Array:
+        """Return the strain (links, 2, 2) of each link that the parameters leave, including any rotation."""
+        linears = _linear_maps(self.size, self.mirrored, parameters)
+        link_linears = np.reshape([matches.linear for matches in self.matches], (-1, 2, 2))
+        earlier, later = linears[self.chain.earlier], linears[self.chain.later]
+        change = np.linalg.solve(later, link_linears @ earlier) - np.eye(2)
+        return np.asarray(change - change @ change / 2)  # the matrix logarithm, to second order
+
+    def _shift_errors(self, parameters: Float64Array) -> Float64Array:
+        """Return the standard errors (links,) of the shifts, given the deformations that are undone.
+
+        A strain that is not the slice's own is scatter too. Patches that slide along parallel fibres fit an
+        affine map well, but only by such a strain, and do not agree on a shift.
+        """
+        errors = self.errors.copy()
+        for n, strain in enumerate(self._remaining_strains(parameters)):
+            spread = self.matches[n].spread
+            stretch = (strain + strain.T) / 2
+            scatter = np.linalg.norm(stretch * spread.radii) / np.sqrt(2)
+            errors[n] = max(errors[n], scatter / np.sqrt(spread.effective_count))
+        return errors
 
     def _adjusted_refinements(self) -> Float64Array:
         """Return the fine corrections (links, 2) of the shifts; in small slices, made consistent along z."""
@@ -400,9 +436,7 @@ class _WindowSolver:
             return path.total, mesh
         origins = partial(self._origins, nodes=self.nodes)
         tolerance = self.settings.tolerance
-        # A slice with a single link has no second neighbour to confirm its move.
-        link_counts = np.bincount(np.ravel(self.pairs).astype(int), minlength=len(errors))[:, None, None]
-        uncertainties = np.where(link_counts > 1, errors, 2 * errors)
+        uncertainties = self._uncertainties(path, errors.ravel())[:, None, None]
 
         def is_certain(
             moves: Float64Array, standard_errors: float = MIN_SHIFT_SIGNIFICANCE
@@ -436,6 +470,24 @@ class _WindowSolver:
         uses_full_path = is_evident & (is_common | is_certain(remaining))
         parameters = np.where(uses_full_path[:, None], path.total, sparse)
         return parameters, np.where(uses_full_path[:, None, None, None], mesh, sparse_mesh)
+
+    def _uncertainties(self, path: WindowPath, errors: Float64Array) -> Float64Array:
+        """Return the errors (slices,) by which single moves are judged. A step back must confirm each.
+
+        Without two significant links, a move is judged like a jump, by twice the typical error or more. A
+        missing link refutes it, except at the end of the tissue, where jumps are removed.
+        """
+        pairs = np.reshape(self.pairs, (-1, 2)).astype(int)
+        is_significant = np.array([matches.significance > MIN_SIGNIFICANCE for matches in self.matches], bool)
+        link_counts = np.bincount(pairs.ravel(), minlength=len(errors))
+        significant_counts = np.bincount(pairs[is_significant].ravel(), minlength=len(errors))
+        uncertainties = np.where(significant_counts > 1, errors, 2 * errors.clip(np.median(errors)))
+
+        must_return = self.is_inner | self.settings.keeps_course(self.size)
+        is_displaced = path.isolated.any(1)
+        is_refuted = is_displaced & must_return & (link_counts == 1)
+        uncertainties[binary_propagation(is_refuted, mask=is_displaced)] = np.inf  # a run stays as a whole
+        return uncertainties
 
     def _regional_errors(self, has_tissue: NDArray[np.bool_]) -> Float64Array:
         """Return the standard errors (slices, 1, 1) of a region's offset, from each slice's worst link."""

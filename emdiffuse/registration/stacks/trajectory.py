@@ -79,7 +79,7 @@ Aligned medulla has up to 6. With 12, less than 5 % of such a slope is taken for
 MAX_TISSUE_SLOPE = 0.5
 """Upper limit of that slope, in pixels per pixel of spacing."""
 MIN_STEP_SIGNIFICANCE = 6.0
-"""Standard errors of a step from which a jump lasts, and a drift can be too fast for tissue."""
+"""Standard errors of a step by which a jump or a drift must exceed what is tolerated, to be removed."""
 WIDE_JITTER = 12.0
 """Jitter in pixels above which windows differ so much in their mean that fading would shear the tissue."""
 ORIGIN_STEP = 8
@@ -112,12 +112,14 @@ class WindowPath(NamedTuple):
     * resting: the positions at which the field rests between its jumps.
     * isolated: the part of the total that belongs to single displaced slices among aligned ones.
     * wanders: whether the field has no resting position to return to.
+    * drift: the speed of the steady drift that is part of the total, in pixels per slice.
     """
 
     total: Float64Array
     resting: Float64Array
     isolated: Float64Array
     wanders: bool = False
+    drift: float = 0.0
 
     def moved(self, offset: Float64Array) -> WindowPath:
         """Return the path with the same offset added to all slices."""
@@ -233,12 +235,14 @@ class LinkChain:
 class Trajectory:
     """The path of a shift or a rotation, which lasts from one window to the next.
 
-    A drift is kept, unless it is too fast for tissue or the trajectory `removes_drift`.
+    A drift is kept, unless it is too fast for tissue or the trajectory `removes_drift`. If it `keeps_course`,
+    then drifts, jumps and walks are all left to the tissue, and only slices that leave their course move.
     """
 
-    def __init__(self, tolerance: float, removes_drift: bool = False) -> None:
+    def __init__(self, tolerance: float, removes_drift: bool = False, keeps_course: bool = False) -> None:
         self.tolerance = tolerance
         self.removes_drift = removes_drift
+        self.keeps_course = keeps_course
         self._previous: WindowPath | None = None
         self._walked = False  # whether the previous window had a random walk
         self._jumps: dict[int, float] = {}  # the sizes of its jumps, by rank
@@ -262,8 +266,12 @@ class Trajectory:
         weights = (error / errors.clip(error)) ** 2  # a doubtful step must not tilt the stack
         remaining = steps - chain.steps_of(transient + jumps + wandering)
         drift = weights @ remaining / (weights @ chain.gaps).clip(1)
-        max_drift = max(self.tolerance * chain.spacing, MIN_STEP_SIGNIFICANCE * error)
-        corrects_drift = self.removes_drift or np.linalg.norm(drift) > max_drift
+        speed = float(np.linalg.norm(drift))
+        max_speed = self.tolerance * chain.spacing + MIN_STEP_SIGNIFICANCE * error
+        corrects_drift = self.removes_drift or speed > max_speed
+        if self.keeps_course:
+            jumps = wandering = no_motion
+            corrects_drift = False
         if corrects_drift:
             wandering = wandering + np.outer(chain.ranks, drift)
         is_scattered = motions["jitter"].std() > WIDE_JITTER
@@ -271,7 +279,10 @@ class Trajectory:
         # Whole pixels need no interpolation, and rarely change if a slice nearby is replaced.
         has_clear_jump = np.linalg.norm(jumps, axis=1).max() > self.tolerance + MIN_STEP_SIGNIFICANCE * error
         resting = np.rint(jumps) * has_clear_jump
-        path = WindowPath(transient + jumps + wandering, resting, motions["displaced"], wanders)
+        removed_speed = speed if corrects_drift and wanders else 0.0
+        path = WindowPath(
+            transient + jumps + wandering, resting, motions["displaced"], wanders, removed_speed
+        )
         return self._continue_previous(path, chain, must_last=bool(corrects_drift or is_scattered))
 
     def _motions(

@@ -176,6 +176,7 @@ def test_check_adds_its_remarks_and_refuses_a_volume_that_was_never_aligned(
     def check_stack(source, spacing, tolerance):
         assert (source.missing, spacing, tolerance) == ((3,), 7.5, 2)
         drifting = {"pairs": [{"y": 0, "x": 20}], "scatter": 1, "regions": {"moves": [0]}, "reason": "why"}
+        drifting |= {"jumps": [], "removed_drift": 0}
         return QUALITY | drifting | {"aligned": False, "unrelated": [1], "drift": {"pixels": drift}}
 
     monkeypatch.setattr(alignment_check, "check_stack", check_stack)

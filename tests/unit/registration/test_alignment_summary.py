@@ -23,7 +23,13 @@ from emdiffuse.stores.transforms import SliceTransforms, rigid_matrix
 SIZE = (32, 128)
 STILL = SliceTransforms.unmoved(5, SIZE)
 SOUND = {"aligned": True, "unmatched": [], "unrelated": [], "damaged": [], "bridged": [], "caveat": ""}
-SOUND |= {"pairs": [{"y": 0, "x": 0}], "scatter": 1, "regions": {"moves": [0]}}
+SOUND |= {
+    "pairs": [{"y": 0, "x": 0}],
+    "scatter": 1,
+    "regions": {"moves": [0]},
+    "jumps": [],
+    "removed_drift": 0,
+}
 TISSUE = gaussian_filter(np.random.default_rng(0).standard_normal((100, 120), np.float32), 3)
 
 

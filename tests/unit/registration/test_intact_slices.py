@@ -125,13 +125,53 @@ def test_hippocampus_continues_without_a_pixel_size(real_data, caplog, side, y, 
     assert not alignment.transforms.moved and "does not continue" not in caplog.text
 
 
+@pytest.mark.parametrize(
+    ("name", "spacing"), [("hippocampus_oblique_14x205", 10), ("hippocampus_dendrite_14x231", 6)]
+)
+def test_oblique_and_parallel_structures_are_no_motion_of_the_microscope(real_data, name, spacing):
+    source = ArraySource(tifffile.imread(real_data / f"more/{name}.tif"))
+    alignment = estimate_alignment(source, spacing, any_angle=False, pixel_size=5)
+    assert not alignment.transforms.moved and "removed" not in alignment.sentence
+
+
+@pytest.mark.parametrize(
+    ("side", "drift", "is_removed"), [(112, "keep", True), (110, "keep", False), (110, "remove", True)]
+)
+@pytest.mark.parametrize(
+    ("path", "report"),
+    [
+        ([0] * 4 + [14] * 4, "jumps by up to 14 pixels at slice 4"),
+        ([0] * 7 + [14], "jumps by up to 14 pixels at slice 7"),
+        (range(0, 64, 8), "drifts by 5"),
+    ],
+    ids=["jump", "last slice", "drift"],
+)
+def test_lasting_motion_in_a_small_field_is_reported_and_removed_only_on_request(
+    specimen, path, report, side, drift, is_removed
+):
+    """At a spacing of 3 pixels, fields are judged from 112 pixels on."""
+    stack = np.stack([specimen[z, y : y + side, :side] for z, y in enumerate(path)])
+    alignment = estimate_alignment(ArraySource(stack), 3, any_angle=False, drift=drift)
+    moves = alignment.transforms.matrices[:, 1, 2]
+    assert np.ptp(moves + path) < 3 if is_removed else not alignment.transforms.moved
+    assert (report in alignment.sentence) == ("--drift remove" in alignment.sentence) == (not is_removed)
+    assert any("jumps" in warning for warning in alignment.warnings) == ("jumps" in alignment.sentence)
+
+
+def test_displaced_slice_in_a_small_field_is_put_back(specimen):
+    stack = np.stack([specimen[z, 14 * (z == 4) :][:110, :110] for z in range(8)])
+    alignment = estimate_alignment(ArraySource(stack), 3, any_angle=False)
+    assert alignment.transforms.moved == [4] and not alignment.warnings
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("displaced", DISPLACED)
 def test_seeded_part_of_the_benchmark(real_data, displaced):
     volume = tifffile.imread(real_data / "more/hippocampus_5nm_80x160.tif")
     outcomes = [outcome_of(draw(volume, 5, 1, seed, displaced)) for seed in range(8)]
-    harmed = [seed for seed, outcome in enumerate(outcomes) if outcome.is_harmed or outcome.has_warning]
-    assert not harmed
+    assert not [seed for seed, outcome in enumerate(outcomes) if outcome.is_harmed]
+    # A warning is right if a displaced slice remains far from its place.
+    assert all(max(outcome.errors, default=0) > 4 for outcome in outcomes if outcome.has_warning)
 
 
 @pytest.mark.slow

@@ -39,6 +39,22 @@ def judged(links, size=(300, 400), settings=SETTINGS, is_applied=False, steps=No
     return judging.judge_alignment(stack, StackSolution(None, survey, steps), settings, field, is_applied)
 
 
+@pytest.mark.parametrize(
+    ("side", "drift", "step", "jumps"),
+    [
+        (135, "keep", 7.5, [{"slice": 3, "pixels": 5.5}]),
+        (135, "keep", 7, []),
+        (136, "keep", 20, []),
+        (135, "remove", 20, []),
+    ],
+)
+def test_jump_that_a_small_field_keeps_is_reported(side, drift, step, jumps):
+    """It must differ from the typical step by the limit of 3 pixels, and by six errors of 0.375."""
+    links = chain(7, shift=(2, 0))
+    links[3] = SliceMatch(3, 2, stated_matches(shift=(step, 0)))
+    assert judged(links, (side, side), replace(SETTINGS, drift=drift))["jumps"] == jumps
+
+
 def test_quality_states_the_steps_per_slice_and_their_statistics():
     links = with_gap(chain(6), 4, shift=(-8, 6), similarity=0.4)
     links[1] = SliceMatch(1, 0, stated_matches(shift=(2.5, 5), similarity=0.9), refinement=(0.5, -1))

@@ -103,6 +103,14 @@ def test_small_field_is_neither_bent_nor_stretched(spacing, is_stretched, is_ben
     assert transforms.bends.any() == is_bent
 
 
+@pytest.mark.parametrize(("unmatched", "moved"), [([], [3, 4]), ([5], [])])
+def test_displaced_slices_stay_if_no_step_leads_back(unmatched, moved):
+    links = linked(SIZE, stack(9, dict.fromkeys([3, 4], Placed((20, 0)))))
+    for z in unmatched:
+        links[z] = replace(links[z], matches=None)
+    assert solved(links).transforms.moved == moved
+
+
 def test_swapped_sections_take_their_meshes_with_them():
     truth = stack(8, {3: Placed((8, -5), angle=3, bend=5), 4: Placed((-6, 11))})
     links = linked(WIDE, truth)

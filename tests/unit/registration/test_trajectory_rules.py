@@ -94,13 +94,27 @@ def test_deformation_keeps_the_drift_and_the_turns_of_tissue(window, monkeypatch
 
 
 @pytest.mark.parametrize(
-    ("error", "slope", "is_removed"), [(0.125, 2, False), (0.125, 2.1, True), (1, 6, False), (1, -6.1, True)]
+    ("error", "slope", "is_removed"),
+    [(0.125, 2.7, False), (0.125, 2.8, True), (1, 7.9, False), (1, -8.1, True)],
 )
 def test_drift_is_removed_if_it_is_too_fast_for_tissue_and_for_the_errors(extended, error, slope, is_removed):
     jitter = Z % 3
     path = extended(Trajectory(0.5), error, slope, jitter=jitter)
     np.testing.assert_allclose(path.total, jitter + is_removed * slope * Z, atol=1e-9)
-    assert path.wanders == is_removed
+    assert path.wanders == is_removed and path.drift == pytest.approx(is_removed * abs(slope))
+
+
+@pytest.mark.parametrize(
+    "lasting",
+    [{"tissue_steps": 9}, {"jump": 30.0 * (Z > 20)}, {"walk": 9 * np.sin(Z / 2)}],
+    ids=["drift", "jump", "walk"],
+)
+def test_trajectory_that_keeps_its_course_removes_only_passing_displacements(extended, lasting):
+    passing = {"jitter": Z % 3, "displaced": 9.0 * (Z == 7)}
+    path = extended(Trajectory(1, keeps_course=True), **passing, **lasting)
+    np.testing.assert_array_equal(path.total, sum(passing.values()))
+    assert not (path.resting.any() or path.wanders or path.drift)
+    assert np.ptp(extended(Trajectory(1), **passing, **lasting).total - path.total) > 9
 
 
 def test_drift_is_a_mean_in_which_doubtful_steps_count_by_their_variance(extended):

@@ -71,7 +71,8 @@ def test_steady_drift_is_stated_in_nanometers_or_removed(specimen):
     assert "--drift remove" in kept.sentence
     removed = estimate_alignment(source, 2, drift="remove")
     np.testing.assert_allclose(np.diff(removed.transforms.matrices[:, 1, 2]), -1, atol=0.05)
-    assert "drift" not in removed.sentence and "none needed elastic warping" in removed.sentence
+    assert re.search(r"drift of up to (0\.9|1\.0)\d pixels per slice was removed", removed.sentence)
+    assert "--drift" not in removed.sentence and "none needed elastic warping" in removed.sentence
 
 
 def test_restoration_removes_a_drift_on_request(specimen, tmp_path):
