@@ -92,6 +92,7 @@ def move_slices(
     * measure: whether to measure the motion instead of writing slices
     """
     from emdiffuse.registration.stacks.register_volume import AlignmentJob
+    from emdiffuse.registration.stacks.saved_transforms import without_checksum
 
     if not alignment.moves_slices:
         raise ConfigError(
@@ -100,7 +101,7 @@ def move_slices(
     quality = out.with_name(f"{out.name.removesuffix('.ome.zarr')}.quality.json")  # as in a project
     job = AlignmentJob(store, alignment, _work_folder(out), reusable_store(out), quality, instrument)
     is_complete = is_finished(out) and not Manifest(out).missing()
-    if is_complete and read_provenance(out).hash in (job.result.hash, job.provenance.hash):
+    if is_complete and without_checksum(read_provenance(out)).hash in (job.result.hash, job.provenance.hash):
         logger.info("%s: the slices are aligned already; nothing to do", out)
     elif measure:
         job.measure(share)

@@ -39,7 +39,7 @@ from emdiffuse.registration.stacks.alignment_check import (
 from emdiffuse.registration.stacks.coverage import describe_common_crop
 from emdiffuse.registration.stacks.estimation import TOO_SMALL_NOTE, StackAlignment
 from emdiffuse.registration.stacks.external_transforms import warn_of_level
-from emdiffuse.registration.stacks.saved_transforms import SavedTransforms
+from emdiffuse.registration.stacks.saved_transforms import CHECKSUM_KEY, SavedTransforms, with_checksum
 from emdiffuse.registration.stacks.stack_figure import draw_alignment
 from emdiffuse.runtime.errors import ReplacedError, StoreError
 from emdiffuse.runtime.files.atomic import write_json
@@ -60,9 +60,9 @@ def align_volume(job: AlignmentJob, out: Path, quality: Path, figure: Path) -> N
     """Finish a job and write the volume, its quality file and a figure; an aligned one is hard-linked."""
     alignment = job.alignment()
     stack = AlignedSource(job.source, alignment.transforms)
+    sentence = job.keep_transforms(alignment)
     result = job.finished(stack)
     report = quality_report(result, alignment.quality or check_volume(result, job.tolerance))
-    sentence = job.keep_transforms(alignment)
     # If the field is too small to judge, the report already says so, and the summary would only repeat it.
     is_redundant = (
         not report["conclusive"] and alignment.notes == [TOO_SMALL_NOTE] and not alignment.unrelated
@@ -73,7 +73,8 @@ def align_volume(job: AlignmentJob, out: Path, quality: Path, figure: Path) -> N
         report["conclusion"] += f" {crop}"
     write_json(quality, report)
     draw_alignment(job.source, stack, sentence, figure)
-    link_registered(result, report, out, None if result is job.volume else job.result, job.memory)
+    provenance = None if result is job.volume else with_checksum(job.result, job.checksum)
+    link_registered(result, report, out, provenance, job.memory)
 
 
 def write_shards(array: Array, stack: AlignedSource, digests: Sequence[str], journal: Journal) -> None:
@@ -166,6 +167,11 @@ class AlignmentJob:
         self.memory = ResultCache(self._records, earlier_store)
         self._registration = registration_provenance("volume", volume, alignment)
         self._saved_transforms = SavedTransforms(quality or work_folder / f"{name}.quality.json")
+
+    @property
+    def checksum(self) -> str:
+        """What identifies the saved transforms; empty for given ones, which are an input of the job."""
+        return "" if self.transforms_file else self._saved_transforms.checksum
 
     def _journal(self, slot: WorkerSlot | None) -> Journal:
         join_work_folder(self.work_folder)
@@ -274,6 +280,7 @@ class AlignmentJob:
         moved = {
             "largest": max(transforms.max_displacement(z) for z in moved_slices),
             "slices": len(moved_slices),
+            **({CHECKSUM_KEY: self.checksum} if self.checksum else {}),
         }
         step = GridStep(shape=self.source.shape, alignment=transforms.packed())
         placement = self.volume.facts.placement_after(step)

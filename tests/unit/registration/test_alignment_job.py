@@ -116,11 +116,12 @@ def test_moved_volume_records_its_moves_its_gaps_and_its_new_range(job_with, tmp
     np.testing.assert_array_equal(voxels[1, :, :-3], VALUES[1, :, 3:])
     np.testing.assert_array_equal(voxels[3, :, 1:], VALUES[2, :, :-1])
     assert result.facts.missing == (2,) and any((voxels[2] == voxels[z]).all() for z in (1, 3))
-    assert result.facts.slices_moved == {"largest": 3, "slices": 3}
+    assert result.facts.slices_moved == {"largest": 3, "slices": 3, "transforms": job.checksum}
     assert (result.intensity.minimum, result.intensity.maximum, result.intensity.invert) == (50, 199, True)
     step = result.placement.steps[-1]
     assert unpack_transforms(step.alignment, step.shape).identity == alignment.transforms.identity
-    assert result.made == job.result and result.made.settings["drift"] == "remove"
+    assert result.made.settings == job.result.settings | {"transforms": alignment.transforms.identity[:16]}
+    assert result.made.inputs == job.result.inputs and result.made.settings["drift"] == "remove"
     assert report["conclusion"].startswith(f"Judged. {alignment.sentence} To keep only the region")
     assert (tmp_path / "v.png").read_text() == alignment.sentence
 
