@@ -49,7 +49,7 @@ from emdiffuse.readers.continuity import (
 from emdiffuse.readers.names import group_into_stacks
 from emdiffuse.readers.parts import MissingPartError
 from emdiffuse.runtime.errors import ConfigError, DataError
-from emdiffuse.runtime.files.manifest import is_own_folder
+from emdiffuse.runtime.files.manifest import Manifest, is_own_folder
 from emdiffuse.runtime.files.outputs import is_own_output
 from emdiffuse.runtime.files.own_files import without_own_files
 from emdiffuse.runtime.mentions import announce
@@ -57,6 +57,7 @@ from emdiffuse.runtime.paths import make_absolute
 from emdiffuse.runtime.progress import logger, silence_logging
 from emdiffuse.runtime.system import shell_command
 from emdiffuse.runtime.wording import abbreviated_list, natural_key, plural
+from emdiffuse.writers.stamps import is_made_from
 
 if TYPE_CHECKING:
     from emdiffuse.acquisition.pairs.layouts import PairListing
@@ -234,6 +235,9 @@ def _datasets_in_folder(
     folder = Path(parse_source(source).path)
     entries = _list_folder(folder)
     files = _select_data_paths(entries)
+    if files and _are_results_of_subfolders(files, entries, options):
+        logger.info("%s: skipped, because emdiffuse wrote it", abbreviated_list(files, MAX_NAMES_IN_MESSAGE))
+        files = []
     if files and options.results == "one":
         return _group_files(files, options, source, root)
     subfolders = [path for path in entries if _is_subfolder(path) and any(_data_paths_below(path, depth + 1))]
@@ -255,6 +259,21 @@ def _datasets_in_folder(
         for path in input_folders
         for dataset in _datasets_in_folder(str(path), options, root, depth + 1)
     ]
+
+
+def _are_results_of_subfolders(
+    files: Sequence[Path], entries: Sequence[Path], options: DiscoveryOptions
+) -> bool:
+    """Return whether the files among a folder's entries are only outputs of the data in its subfolders."""
+    subfolders = [path for path in entries if _is_subfolder(path)]
+    if not subfolders or not all(is_own_output(file) for file in files):
+        return False
+    raw_folders = [path for path in subfolders if not _holds_only_outputs(path)]
+    if any(is_made_from(file, folder) for file in files for folder in raw_folders):
+        return True
+    # The input may have been a pattern, or have moved. Restored slices are data, as when labels lie below.
+    has_result = any(Manifest(file).kind == "result" for file in files)
+    return bool(raw_folders) and has_result and not _numbered_images(files, options.reading)
 
 
 def _list_folder(folder: Path) -> list[Path]:

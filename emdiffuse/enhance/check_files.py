@@ -38,7 +38,7 @@ from emdiffuse.restoration.planning.planner import chain_from_settings
 from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.runtime.files.atomic import write_json
 from emdiffuse.runtime.files.embedded import PROGRAM
-from emdiffuse.runtime.files.manifest import CHECKSUM_PLACEHOLDER, write_checksums
+from emdiffuse.runtime.files.manifest import CHECKSUM_PLACEHOLDER, Manifest, write_checksums
 from emdiffuse.runtime.files.outputs import require_replaceable_file
 from emdiffuse.runtime.files.replacing import set_aside
 from emdiffuse.runtime.progress import logger
@@ -46,7 +46,13 @@ from emdiffuse.stores.placement import known_pixel_size
 from emdiffuse.stores.provenance import restore_from_backup, write_with_backup
 from emdiffuse.stores.tissue import masked_provenance
 from emdiffuse.stores.volume import open_volume
-from emdiffuse.writers.stamps import make_stamp, names_its_input, stamp_to_check
+from emdiffuse.writers.stamps import (
+    has_other_content,
+    make_stamp,
+    names_its_input,
+    quick_checksums,
+    stamp_to_check,
+)
 
 
 class _CheckOutputs(NamedTuple):
@@ -103,17 +109,21 @@ def check_files(
         source = tuple(sources) if frames and len(sources) > 1 else file
         restored = Restored(source, settings)
         result = check(restored, second_scan or None)
-        # An earlier picture without a stamp may belong to other data, so keep it under another name.
+        # Earlier outputs without a stamp, or of another content, may belong to other tissue, and are kept.
+        checksums = quick_checksums(restored.scan.source.files)
+        for path in (picture, json):
+            if path and has_other_content(Manifest(path).history, checksums):
+                set_aside(path)
         if picture.exists() and not names_its_input(picture):
             set_aside(picture)
         result.save(picture)
-        stamp_picture(picture, make_stamp(file, picture))
+        stamp_picture(picture, make_stamp(file, picture).with_content(checksums))
         if json is not None:
             write_json(
                 json,
                 {
                     "program": PROGRAM,
-                    "stamp": f"{CHECKSUM_PLACEHOLDER}{make_stamp(file, json)}",
+                    "stamp": f"{CHECKSUM_PLACEHOLDER}{make_stamp(file, json).with_content(checksums)}",
                     **result.as_json(),
                 },
             )

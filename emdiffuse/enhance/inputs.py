@@ -208,10 +208,12 @@ class OpenedInput:
 
     def require_output(self, output: Path, format: VolumeFormat | None = None) -> None:
         """Refuse an output that cannot be written, or holds the result of another input or task."""
-        origin = self.stamp_for(output)._replace(
-            task=read_description(self.decision.model).task,
-            evidence=lambda: (file.sha256 for file in source_checksums(self.raw, self.name)),
-        )
+
+        def checksums() -> list[str]:
+            return [file.sha256 for file in source_checksums(self.raw, self.name)]
+
+        task = read_description(self.decision.model).task
+        origin = self.stamp_for(output)._replace(task=task, evidence=checksums, checksums=checksums)
         require_writable(output, self.inputs, format, origin)
 
     def acquire(self, volume: Path) -> None:

@@ -29,10 +29,12 @@ from emdiffuse.enhance.one_file import enhance
 from emdiffuse.enhance.results import default_output, has_output_suffix, is_result, output_name
 from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.readers import open_source
-from emdiffuse.runtime.errors import ConfigError
+from emdiffuse.runtime.errors import ConfigError, OutputError
 from emdiffuse.runtime.files.disks import as_user_error
 from emdiffuse.runtime.files.manifest import is_own_folder
 from emdiffuse.runtime.files.outputs import is_own_output
+from emdiffuse.runtime.files.own_files import series_name
+from emdiffuse.runtime.files.replacing import may_overwrite, require_closed
 from emdiffuse.runtime.files.work_folders import work_folder
 from emdiffuse.runtime.paths import local_path
 from emdiffuse.runtime.progress import logger, report_error
@@ -108,6 +110,8 @@ def _ends_with_output(paths: Sequence[str], frames: bool) -> bool:
     last = parse_source(paths[-1])
     if not frames:
         *_, previous, final = (Path(path) for path in paths)
+        if len(paths) == 2:
+            _refuse_second_scan(previous, final)
         if len(paths) == 2 or not last.exists:
             return True
         return is_result(final) and not is_result(previous)
@@ -118,6 +122,21 @@ def _ends_with_output(paths: Sequence[str], frames: bool) -> bool:
             f"{paths[-1]}: this could be a frame or an earlier result; name the output with --out"
         )
     return True  # if it was a frame, the remaining single frame is rejected later
+
+
+def _refuse_second_scan(first: Path, second: Path) -> None:
+    """Refuse an output that seems to be a second input, as after the shell has expanded ``*.tif``."""
+    if not (first.is_file() and second.is_file()) or first.samefile(second) or first.suffix != second.suffix:
+        return
+    is_one_series = first.parent == second.parent and series_name(first) == series_name(second)
+    if may_overwrite() and not is_one_series:
+        return
+    require_closed(second)
+    if not is_result(second):
+        raise OutputError(
+            f"{second}: this may be raw data, and is not replaced by the result of {first}; to restore both, "
+            "add `--out restored`, or else choose another output"
+        )
 
 
 def _is_single_image(source: str, reading: Reading) -> bool:
@@ -215,7 +234,8 @@ def for_each_file(files: Sequence[str], process: Callable[[str], None], particip
 def without_results(datasets: Sequence[InputDataset]) -> list[InputDataset]:
     """Return the datasets that are not earlier results of emdiffuse, or all if there is nothing else."""
     results = {data.source for data in datasets if is_result(Path(data.source))}
-    results |= {data.source for data in datasets if data.source.endswith(".check.png")}
+    pictures = (data.source for data in datasets if data.source.endswith(".check.png"))
+    results |= {source for source in pictures if is_own_output(Path(source))}  # early ones have no stamp
     others = [data for data in datasets if data.source not in results]
     for source in sorted(results) if others else ():
         logger.warning(

@@ -163,7 +163,8 @@ def _write_slices(
             labels=(),
             tiff_metadata=tiff_metadata if quantity == "restored" else without_calibration(tiff_metadata),
             mrc_metadata=mrc_metadata_of(original),
-            placement=None,
+            placement=image.placement and image.placement.for_averaged_frames(),
+            checksums=[sources[file.name].sha256],
             parallel=False,
         )
         write(path, slice_image, format)

@@ -59,12 +59,12 @@ from emdiffuse.writers import (
     write,
     write_status,
 )
-from emdiffuse.writers.footprints import Footprint
 from emdiffuse.writers.mrc_metadata import mrc_metadata_of
 from emdiffuse.writers.output_image import OutputImage
 from emdiffuse.writers.stamps import Stamp, methods_entry
 from emdiffuse.writers.tiff import without_calibration
 from emdiffuse.writers.tiff_facts import facts_of, labels_of_output_slices, slice_labels
+from emdiffuse.writers.tissue_changes import replacement_by
 
 if TYPE_CHECKING:
     from emdiffuse.models.inference import RestorationModel
@@ -281,7 +281,7 @@ def _write_outputs(plan: Plan, data: OpenedInput, outputs: OutputFiles, methods:
         _remove_length_unit(plan.restored)
     stamp_store(plan.restored, input_stamp, methods)
     warn_of_lost_metadata(path, image, output_format)
-    swap_in(plan.restored, path, sealed=True, tissue=Footprint.of_folder(plan.restored))
+    swap_in(plan.restored, path, sealed=True, successor=replacement_by(plan.restored))
 
 
 def _has_results(work: Path) -> bool:
@@ -333,6 +333,7 @@ def restored_image(plan: Plan, data: OpenedInput, input_stamp: Stamp) -> OutputI
         tiff_metadata=tiff_metadata if keeps_pixels(plan, reading) else tiff_metadata.without_private_tags(),
         bottom=bottom,
         placement=plan.facts.placement,
+        checksums=[file.sha256 for file in plan.facts.sources],
         parallel=True,
     )
 
@@ -357,9 +358,9 @@ def uncertainty_image(plan: Plan, picture: OutputImage, input_stamp: Stamp) -> O
 
 def history_of_result(plan: Plan, quantity: str, input_stamp: Stamp, files: Sequence[SourceFile] = ()) -> str:
     """Return the provenance of a quantity: the `files` of its input (by default all), model and settings."""
-    sources = ", ".join(
-        f"{Path(file.path).name} SHA-256 {file.sha256}" for file in files or plan.facts.sources
-    )
+    files = files or plan.facts.sources
+    sources = ", ".join(f"{Path(file.path).name} SHA-256 {file.sha256}" for file in files)
+    input_stamp = input_stamp.with_content([file.sha256 for file in files])
     prefix = "" if quantity == "restored" else f"{quantity} of data "
     sampler = plan.sampler.model_dump_json(exclude_none=True)
     parts = (

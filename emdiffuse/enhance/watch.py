@@ -41,10 +41,12 @@ from emdiffuse.runtime.files.locks import lock
 from emdiffuse.runtime.files.moving import move
 from emdiffuse.runtime.files.outputs import is_own_output, require_replaceable_file
 from emdiffuse.runtime.files.own_files import without_own_files
+from emdiffuse.runtime.files.replacing import prepare_replacement
 from emdiffuse.runtime.interruption import accept_sigterm
 from emdiffuse.runtime.mentions import with_user_paths
 from emdiffuse.runtime.progress import logger
 from emdiffuse.writers.stamps import make_stamp, stamp_to_check
+from emdiffuse.writers.tissue_changes import replacement_by
 
 MARKER_FILE = ".emdiffuse-watch"
 """File in the output folder. Its first line holds the settings, and its second the version of this format."""
@@ -302,15 +304,14 @@ class _Watcher:
             evidence=lambda: [file_checksums([path], path.name)[0].sha256],
         )
         for target in targets.values():
-            require_replaceable_file(
-                target, [path], stamp_to_check(target, origin) if target == restored else None
-            )
+            require_replaceable_file(target, [path], stamp_to_check(target, origin))
         # Stage the outputs under hidden names first, since the earlier ones may be open elsewhere.
         if not self._is_finished(restored, image):
             with scratch_folder(restored) as work:
                 with with_user_paths({work / name: target for name, target in targets.items()}):
                     enhance(path, work / f"result{restored.suffix}", self.settings, model=self._model)
                 for name, target in targets.items():
+                    prepare_replacement(target, replacement_by(work / name))
                     target.parent.mkdir(exist_ok=True)
                     os.utime(work / name, ns=(image.modified, image.modified))
                     move(work / name, _staging_path(target))

@@ -9,7 +9,7 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from glob import escape
 from pathlib import Path
@@ -21,7 +21,7 @@ from emdiffuse.runtime.files.additions import SLICE_PATTERN
 from emdiffuse.runtime.files.atomic import write_atomically
 from emdiffuse.runtime.files.embedded import PROGRAM
 from emdiffuse.runtime.files.manifest import Manifest, describe_loss
-from emdiffuse.runtime.files.replacing import Replacement, prepare_replacement, set_aside
+from emdiffuse.runtime.files.replacing import Replacement, require_replaceable, set_aside
 from emdiffuse.runtime.wording import abbreviated_list
 from emdiffuse.stores.metadata import is_finished
 from emdiffuse.stores.provenance import digest, read_provenance, recorded_sources
@@ -40,16 +40,17 @@ def export_result(restored: Path, out: Path, format: str, marker: Path) -> None:
     from emdiffuse.writers.export import export_volume  # the workflow need not import the readers
 
     result_hash = read_provenance(restored).hash
-    stamp = export_stamp(restored, [Path(source.path) for source in recorded_sources(restored)])
+    checksums = {Path(source.path): source.sha256 for source in recorded_sources(restored)}
+    stamp = export_stamp(restored, list(checksums), checksums)
     manifest = Manifest(out)
     if out.is_file() and manifest.missing():
         set_aside(out, why="is cut short")
     # A folder that has our stamp, but has lost the manifest file with its checksums.
     elif stamp.path_digest in manifest.history and not manifest.is_ours:
         set_aside(out, why="cannot be checked for changes")
-    prepare_replacement(
-        out, Replacement(is_folder=VolumeFormat(format).folder, inputs=[restored], origin=stamp)
-    )
+    successor = Replacement(is_folder=VolumeFormat(format).folder, inputs=[restored], origin=stamp)
+    if reason := require_replaceable(out, successor):
+        set_aside(out, why=reason)
     export_volume(
         restored,
         out,
@@ -61,15 +62,20 @@ def export_result(restored: Path, out: Path, format: str, marker: Path) -> None:
     write_atomically(marker, f"{result_hash}\n{format}\n{out}\n")
 
 
-def export_stamp(restored: Path, raw_files: Sequence[Path]) -> Stamp:
+def export_stamp(
+    restored: Path, raw_files: Sequence[Path], checksums: Mapping[Path, str] | None = None
+) -> Stamp:
     """Return the stamp of the export of a result, which stays the same if the project moves."""
-    from emdiffuse.writers.stamps import Stamp
+    from emdiffuse.writers.stamps import Stamp, quick_checksums
 
     kinds = [(file.parent, file.suffix) for file in raw_files]
     # The slices have the folder and suffix of the first file; this leaves out a mask.
     slices = [file for file, kind in zip(raw_files, kinds, strict=True) if kind == kinds[0]]
     path_in_project = restored.parts[-3:]  # dataset, label and name of the store
-    return Stamp("export", digest(path_in_project)[:12]).with_files(slices)
+    stamp = Stamp("export", digest(path_in_project)[:12]).with_files(slices)
+    if checksums:
+        return stamp.with_content([checksums[file] for file in slices])
+    return stamp._replace(checksums=lambda: quick_checksums(slices))
 
 
 def existing_exports(results: Path, dataset: str) -> dict[Path, Path]:

@@ -27,7 +27,8 @@ from emdiffuse.registration.stacks.external_transforms import transforms_for, wa
 from emdiffuse.registration.stacks.spacing import slice_spacing
 from emdiffuse.registration.stacks.stack_figure import draw_alignment
 from emdiffuse.runtime.errors import ConfigError
-from emdiffuse.runtime.files.manifest import CHECKSUM_PLACEHOLDER, write_checksums
+from emdiffuse.runtime.files.manifest import CHECKSUM_PLACEHOLDER, Manifest, write_checksums
+from emdiffuse.runtime.files.moving import unused_name
 from emdiffuse.runtime.files.outputs import require_replaceable_file
 from emdiffuse.runtime.files.replacing import Replacement, prepare_replacement, set_aside
 from emdiffuse.runtime.journal import NO_JOURNAL, Journal
@@ -37,7 +38,7 @@ from emdiffuse.stores.provenance import digest
 from emdiffuse.writers import VolumeFormat, format_of, require_writable, write, write_status
 from emdiffuse.writers.footprints import Footprint
 from emdiffuse.writers.from_source import image_of_source
-from emdiffuse.writers.stamps import make_stamp, stamp_to_check
+from emdiffuse.writers.stamps import has_other_content, make_stamp, quick_checksums, stamp_to_check
 
 
 @dataclass(frozen=True)
@@ -92,14 +93,23 @@ def align_stack(path: str, out: Path, options: StackOptions = StackOptions()) ->
     if figure.exists() and not transforms_file.exists():
         set_aside(figure)
     outcomes = {file: write_status(file) for file in (out, transforms_file, figure)}
+    checksums = quick_checksums(source.files)
+    input_stamp = input_stamp.with_content(checksums)
+    aside = unused_name(out, tag="-earlier", first=1)
     if not transforms_only:
         image = image_of_source(stack, Path(path), options.reading)
         header = image.mrc_metadata.of_slices(alignment.transforms.order)
         image = replace(image, mrc_metadata=header, history=f"{input_stamp}; {image.history}")
-        write(out, image, keep=True)
-    prepare_replacement(
-        transforms_file, Replacement(tissue=Footprint(Placement(raw=VoxelGrid(shape=stack.shape))))
-    )
+        write(out, replace(image, checksums=checksums), keep=True)
+
+    def has_tissue_of(transforms: Path) -> bool:
+        """Judge earlier transforms, which have no voxels, by their stack or else by checksums."""
+        if not transforms_only:
+            return not aside.exists()
+        return not has_other_content(Manifest(transforms).history, checksums)
+
+    tissue = Footprint(Placement(raw=VoxelGrid(shape=stack.shape)))
+    prepare_replacement(transforms_file, Replacement(tissue=tissue, has_tissue_of=has_tissue_of))
     alignment.transforms.write(
         transforms_file,
         stamp=f"{CHECKSUM_PLACEHOLDER}{input_stamp}",

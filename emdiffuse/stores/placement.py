@@ -36,6 +36,8 @@ VOXEL_SIZE_TOLERANCE = 0.01
 """Relative difference up to which two voxel sizes are the same."""
 PLACEMENT_ATTRIBUTE = "placement"
 """Name of the attribute that holds the placement in an output."""
+PLACEMENT_FILE = ".placement.json"
+"""The file that holds the placement in a folder of slices."""
 PLACEMENT_TIFF_TAG = 65420
 """The private tag that holds the placement in a TIFF file."""
 PLACEMENT_MRC_PREFIX = b"emdiffuse placement: "

@@ -228,15 +228,14 @@ def warn_of_lost_metadata(path: Path, image: OutputImage, format: VolumeFormat) 
 
 def _publish(result: Path, path: Path, image: OutputImage) -> None:
     """Write the checksums of a finished output, and move it to its path with the user's additions."""
-    from emdiffuse.writers.footprints import Footprint
+    from emdiffuse.writers.tissue_changes import replacement_by
 
-    # The footprint tells whether the additions would still mark the same tissue in the new image.
-    tissue = Footprint(image.placement)
+    successor = replacement_by(result, image.placement, image.checksums)
     if result.is_dir():
-        swap_in(result, path, sealed=True, tissue=tissue)
+        swap_in(result, path, sealed=True, successor=successor)
         return
     write_checksums(result)
-    prepare_replacement(path, Replacement(tissue=tissue, finished=result))
+    prepare_replacement(path, successor)
     if not may_overwrite() and hdf5_additions.is_hdf5(path):
         hdf5_additions.copy_additions(path, result)
     move(result, path)

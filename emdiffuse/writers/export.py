@@ -50,6 +50,7 @@ from emdiffuse.writers.stamps import (
     Stamp,
     make_stamp,
     methods_entry,
+    quick_checksums,
     split_methods,
     unstamped_conversion_evidence,
 )
@@ -122,7 +123,9 @@ def export_volume(
         image = _cast_labels(image, bits, source) if keeps_values else convert_bit_depth(image, bits, span)
 
     # Write it; an interrupted export resumes if the files and the request are unchanged.
-    image = replace(image, history=f"{input_stamp}; {image.history}", parallel=True)
+    checksums = input_stamp.checksums() if input_stamp.content else quick_checksums(image.files)
+    history = f"{input_stamp.with_content(checksums)}; {image.history}"
+    image = replace(image, history=history, checksums=checksums, parallel=True)
     request = repr((format, bits, span, voxel_size, reading, labels, like, drawn_on, image.history))
     # A source without local files, such as a URL, may have changed unnoticed, and so never resumes.
     identity = fingerprint_files(image.files) + request if image.files else ""

@@ -16,7 +16,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from math import isclose
 from pathlib import Path
 from typing import Any
@@ -25,18 +25,24 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.config.reading import Reading
+from emdiffuse.config.sources import format_of_file
 from emdiffuse.readers import open_stack
 from emdiffuse.readers.base import Source
+from emdiffuse.readers.contents import Location
 from emdiffuse.readers.labels import open_labels
+from emdiffuse.readers.selection import open_location
 from emdiffuse.runtime.errors import DataError, EmdiffuseError, StoreError
 from emdiffuse.runtime.files.additions import image_metadata, json_or_empty
+from emdiffuse.runtime.files.embedded import detect_suffix
 from emdiffuse.runtime.files.hdf5 import open_hdf5
 from emdiffuse.runtime.files.hdf5_additions import RAW_DATASET, is_hdf5
+from emdiffuse.runtime.files.manifest import Manifest
 from emdiffuse.runtime.files.replacing import Replacement, require_replaceable
 from emdiffuse.runtime.progress import silence_logging
 from emdiffuse.stores.digests import read_digests
 from emdiffuse.stores.placement import (
     PLACEMENT_ATTRIBUTE,
+    PLACEMENT_FILE,
     VOXEL_SIZE_TOLERANCE,
     CoordinateMap,
     Placement,
@@ -44,6 +50,7 @@ from emdiffuse.stores.placement import (
     nearest_voxel,
 )
 from emdiffuse.stores.provenance import digest, metadata_file, read_raw_metadata
+from emdiffuse.writers.stamps import listed_checksums
 
 MAX_SHIFT_PIXELS = 1.0
 """Pixels by which tissue may move relative to its labels; this is the default tolerance of an alignment."""
@@ -93,7 +100,17 @@ class Footprint:
             if metadata.get("sources"):
                 digests = read_digests(folder / "restored" / "0") or read_digests(folder / "0")
                 return cls.from_metadata(metadata, digests.input_slice_digests if digests else ())
-        return cls.from_metadata({PLACEMENT_ATTRIBUTE: image_metadata(folder).get(PLACEMENT_ATTRIBUTE)})
+        record = image_metadata(folder).get(PLACEMENT_ATTRIBUTE) or json_or_empty(folder / PLACEMENT_FILE)
+        return cls.from_metadata({PLACEMENT_ATTRIBUTE: record})
+
+    @classmethod
+    def of_output(cls, output: Path) -> Footprint:
+        """Return the footprint of any file or folder that emdiffuse wrote."""
+        placement = _read_placement(output)
+        if output.is_dir() and (footprint := cls.of_folder(output)).files:
+            return replace(footprint, placement=placement)
+        sources = [{"sha256": checksum} for checksum in listed_checksums(Manifest(output).history)]
+        return cls.from_metadata({PLACEMENT_ATTRIBUTE: placement and placement.as_json(), "sources": sources})
 
     def movement_in(self, output: Path, added: Sequence[Path]) -> str | None:
         """Describe how the tissue under an output's additions would move in this image; None if it stays."""
@@ -104,17 +121,14 @@ class Footprint:
         return Footprint(_read_placement(output)).movement(self) if has_datasets else None
 
     def covers(self, output: Path) -> bool:
-        """Return whether this image shows the whole region that an output shows, as far as that is known."""
+        """Return whether this image shows the whole region that an output shows; not if that is unknown."""
         earlier = _read_placement(output)
         if earlier is None or self.placement is None:
-            return True
-        start, stop, voxel = _region_in_raw_data(self.placement)
+            return False
+        # Early versions recorded no steps, so their output may show any part of the raw data.
         if not earlier.all_steps and np.less_equal(earlier.shape, self.placement.shape).all():
-            return True  # early versions recorded no steps
-        earlier_start, earlier_stop, earlier_voxel = _region_in_raw_data(earlier)
-        # Allow for rounding by half a voxel of the coarsest grid, in raw voxels.
-        rounding = np.maximum(1, np.maximum(voxel, earlier_voxel)) / 2
-        return bool(((start <= earlier_start + rounding) & (stop >= earlier_stop - rounding)).all())
+            earlier = Placement(raw=self.placement.for_copy().raw)
+        return _contains(self.placement, earlier)
 
     def movement(self, new: Footprint, added: Sequence[Path] = ()) -> str | None:
         """Describe how the tissue, or only that under the additions, moves in a new image, if it does."""
@@ -193,10 +207,30 @@ def _read_placement(output: Path) -> Placement | None:
             if record:
                 return Placement.model_validate_json(record)
             return Placement(raw=VoxelGrid(shape=file[RAW_DATASET].shape))
-    for open_file in (open_stack, open_labels):
+    source = open_output(output)
+    return None if source is None else source.placement.for_copy()
+
+
+def open_output(output: Path) -> Source | None:
+    """Open the image or the labels in an output, whatever its name; None if that fails."""
+    for labels in (False, True):
         with suppress(EmdiffuseError), silence_logging():
-            return open_file(output, Reading()).placement.for_copy()
+            if not output.is_file():
+                return open_stack(output, Reading(), labels=labels)
+            format = format_of_file(f"output{detect_suffix(output)}")
+            inside = RAW_DATASET if is_hdf5(output) else ""
+            location = Location(str(output), output.as_posix(), format, inside, None, labels=labels)
+            return open_location(location, Reading())
     return None
+
+
+def _contains(outer: Placement, inner: Placement) -> bool:
+    """Return whether one image shows all the raw data that another one shows."""
+    start, stop, voxel = _region_in_raw_data(outer)
+    inner_start, inner_stop, inner_voxel = _region_in_raw_data(inner)
+    # Allow for rounding by half a voxel of the coarsest grid, in raw voxels.
+    rounding = np.maximum(1, np.maximum(voxel, inner_voxel)) / 2
+    return bool(((start <= inner_start + rounding) & (stop >= inner_stop - rounding)).all())
 
 
 def _region_in_raw_data(placement: Placement) -> tuple[NDArray[Any], NDArray[Any], NDArray[Any]]:

@@ -39,6 +39,7 @@ class OutputImage:
     * placement: where the voxels lie in their raw data.
     * block: the shape that the source decodes at once.
     * files: the files and folders that the voxels are read from.
+    * checksums: those of the files that it is made from, unless its history lists them.
     * parallel: whether several threads may read at once; this suits stored voxels, but not computed ones.
     """
 
@@ -59,6 +60,7 @@ class OutputImage:
     placement: Placement | None = None
     block: tuple[int, ...] = CHUNK_SHAPE
     files: Sequence[Path] = ()
+    checksums: Sequence[str] = ()
     parallel: bool = False
 
     def __post_init__(self) -> None:

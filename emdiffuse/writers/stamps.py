@@ -2,20 +2,22 @@
 
 Every output carries a *history*, a line of text on how it was made. It includes a *stamp* of the form::
 
-    KIND-of:PATH[/PART][+COUNT-FIRST-LAST]        for example, result-of:0123456789ab
+    KIND-of:PATH[/PART][+COUNT-FIRST-LAST][=CONTENT]        for example, result-of:0123456789ab
 
 * PATH is a digest (a shortened hash) of the input's path, so that the path itself is not revealed. For an
   input in the output's own folder only the name is hashed, so that the folder can be moved.
 * PART is a digest of the selection, if the input is one of several images in a file.
 * COUNT, FIRST and LAST are the number of files in a series, and digests of the first and the last name. They
   show later whether some of the files were lost.
+* CONTENT is a digest of the checksums of the input's files, where these are known. It shows that files were
+  only renamed, and that an input is still the same.
 """
 
 from __future__ import annotations
 
 import os
 import re
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, Literal, NamedTuple
@@ -24,14 +26,21 @@ from emdiffuse.compat.unrecorded import CONVERTED_PHRASE, unstamped_kind
 from emdiffuse.config.reading import Reading
 from emdiffuse.config.sources import ParsedSource, image_files, parse_source
 from emdiffuse.config.tasks import TASKS
+from emdiffuse.readers.state import files_in
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.files.embedded import METHODS_PATTERN
 from emdiffuse.runtime.files.manifest import Manifest
-from emdiffuse.stores.provenance import digest
+from emdiffuse.runtime.wording import natural_key
+from emdiffuse.stores.provenance import digest, file_sha256
 
+MAX_HASHED_BYTES = 2**28
+"""Size of the largest input that is read only for the checksums in a stamp."""
 _STAMP = re.compile(
     r"(result|export|alignment)-of:([0-9a-f]{12})(?:/([0-9a-f]{6}))?(?:\+(\d+)((?:-[0-9a-f]{6})+))?"
+    r"(?:=(\d+-[0-9a-f]{6}-[0-9a-f]{16}))?"
 )
+_SOURCES = re.compile("; sources: (.*?); sampler: ")
+"""Finds the list of a result's input files, unless an MRC header has cut it short."""
 _TASK = re.compile(rf"' \(({'|'.join(TASKS)}), ")
 """Finds the task in a history, where it follows the quoted name of the model."""
 _EQUIVALENT_TASKS: dict[str | None, str] = {"vemdiffuse-a": "vemdiffuse-i"}
@@ -51,6 +60,8 @@ class Stamp(NamedTuple):
     * task: that of the model.
     * evidence: returns texts such as the checksums of the files. An input that was moved, or has no path, is
       recognised if the earlier output mentions all of them.
+    * content: a digest of the checksums of the input's files, if they are known.
+    * checksums: returns these checksums, or none if that would take too long.
     """
 
     kind: str
@@ -60,6 +71,8 @@ class Stamp(NamedTuple):
     names: tuple[str, ...] = ()
     task: str | None = None
     evidence: Callable[[], Iterable[str]] = tuple
+    content: str = ""
+    checksums: Callable[[], Sequence[str]] = tuple
 
     def mismatch(self, history: str) -> str | None:
         """Return why the output with this history was not made from the same input for the same purpose."""
@@ -88,6 +101,8 @@ class Stamp(NamedTuple):
             stop = max(positions) + 1 if old.names[1:] else self.files  # version 0.4.0 saved no last name
             if stop - min(positions) >= old.files:
                 return None
+        if is_made_from_content(history, self.checksums()):
+            return None
         return f"some of the {old.files} files that this was made from are gone"
 
     def with_files(self, files: Iterable[Path]) -> Stamp:
@@ -95,10 +110,15 @@ class Stamp(NamedTuple):
         names = tuple(digest(file.name)[:6] for file in sorted(files))
         return self._replace(files=len(names), names=names)
 
+    def with_content(self, checksums: Sequence[str]) -> Stamp:
+        """Return the stamp for an input whose files have these checksums, in the order of their slices."""
+        return self._replace(content=_content_digest(checksums), checksums=lambda: checksums)
+
     def __str__(self) -> str:
         series = f"+{self.files}-{self.names[0]}-{self.names[-1]}" if self.files > 1 else ""
         selection = f"/{self.part}" if self.part else ""
-        return f"{self.kind}-of:{self.path_digest}{selection}{series}"
+        content = f"={self.content}" if self.content else ""
+        return f"{self.kind}-of:{self.path_digest}{selection}{series}{content}"
 
 
 def make_stamp(
@@ -126,7 +146,49 @@ def make_stamp(
             location = str(path)
     selection = [inside or None, reading.series, reading.channel, reading.timepoint]
     selected = any(choice is not None for choice in selection)
-    return Stamp(kind, digest(location)[:12], digest(selection)[:6] if selected else "").with_files(files)
+    part = digest(selection)[:6] if selected else ""
+    return Stamp(kind, digest(location)[:12], part, checksums=lambda: quick_checksums(files)).with_files(
+        files
+    )
+
+
+def quick_checksums(paths: Iterable[Path]) -> list[str]:
+    """Return the checksums of the files at or below some paths; none if there is too much to read."""
+    files = []
+    size = 0
+    for file in (file for path in paths for file in files_in(path)):
+        size += file.stat().st_size
+        if size > MAX_HASHED_BYTES:
+            return []
+        files.append(file)
+    return [file_sha256(file) for file in sorted(files, key=lambda file: natural_key(file.as_posix()))]
+
+
+def listed_checksums(history: str) -> list[str]:
+    """Return the checksums of the input's files, if a history lists all of them."""
+    return re.findall("SHA-256 ([0-9a-f]{64})", "".join(_SOURCES.findall(history)))
+
+
+def is_made_from_content(history: str, checksums: Sequence[str]) -> bool:
+    """Return whether all the files that an output was made from are among those with these checksums."""
+    if listed := listed_checksums(history):
+        return set(listed) <= set(checksums)
+    content = _parse_stamp(history).content
+    if not content:
+        return False
+    count, first, _ = content.split("-")
+    starts = (start for start, checksum in enumerate(checksums) if checksum.startswith(first))
+    return any(_content_digest(checksums[start : start + int(count)]) == content for start in starts)
+
+
+def has_other_content(history: str, checksums: Sequence[str]) -> bool:
+    """Return whether checksums prove that an output was made from a file that is not among these."""
+    return bool(checksums and _parse_stamp(history).content) and not is_made_from_content(history, checksums)
+
+
+def _content_digest(checksums: Sequence[str]) -> str:
+    """Return the number of some files, the start of the first checksum, and a digest of all checksums."""
+    return f"{len(checksums)}-{checksums[0][:6]}-{digest(list(checksums))[:16]}" if checksums else ""
 
 
 def _files_of_series(source: ParsedSource, reading: Reading) -> list[Path]:
@@ -144,8 +206,8 @@ def _files_of_series(source: ParsedSource, reading: Reading) -> list[Path]:
 def _parse_stamp(history: str) -> Stamp:
     """Return the stamp of an output, or only its kind if it has none."""
     if match := _STAMP.search(history):
-        kind, path_digest, part, files, names = match.groups("")
-        return Stamp(kind, path_digest, part, int(files or 0), tuple(names.split("-")[1:]))
+        kind, path_digest, part, files, names, content = match.groups("")
+        return Stamp(kind, path_digest, part, int(files or 0), tuple(names.split("-")[1:]), content=content)
     return Stamp(unstamped_kind(history), "")
 
 
@@ -167,6 +229,11 @@ def stamp_to_check(path: Path, new: Stamp) -> Stamp | None:
 def names_its_input(path: Path) -> bool:
     """Return whether a file says what it was made from; figures, and checks of earlier versions, do not."""
     return bool(_parse_stamp(Manifest(path).history).kind)
+
+
+def is_made_from(output: Path, source: Path) -> bool:
+    """Return whether the stamp of an output names a path as its input."""
+    return _parse_stamp(Manifest(output).history).path_digest == make_stamp(source, output).path_digest
 
 
 def methods_entry(paragraph: str) -> str:

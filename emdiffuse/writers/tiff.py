@@ -33,7 +33,7 @@ from emdiffuse.runtime.journal import NO_JOURNAL, Journal
 from emdiffuse.runtime.mentions import announce
 from emdiffuse.runtime.progress import logger, progress
 from emdiffuse.stores.intensity import cast_to
-from emdiffuse.stores.placement import PLACEMENT_TIFF_TAG
+from emdiffuse.stores.placement import PLACEMENT_FILE, PLACEMENT_TIFF_TAG
 from emdiffuse.writers.bands import (
     SliceLocation,
     band_boxes,
@@ -111,6 +111,9 @@ def write_slices(folder: Path, image: OutputImage, destination: Path) -> None:
         layout = _TiffLayout(slice_image, path)
         layout.create(path)
         locations += layout.slice_locations(path)
+
+    if image.record:
+        (folder / PLACEMENT_FILE).write_text(image.record, encoding="utf-8")
 
     # Fill all files with the voxels.
     _TiffLayout(image, destination).fill(locations, destination, NO_JOURNAL)

@@ -191,7 +191,10 @@ def test_foreign_file_is_not_replaced(workspace, maker):
     for content in ("years of work", (workspace / "scan.tif").read_bytes().decode("latin-1"), ""):
         out.write_text(content, encoding="latin-1")
         before = snapshot(workspace)
-        with pytest.raises(OutputError, match=f"{out.name}: .*`--overwrite`"), overwrite_option(False):
+        with (
+            pytest.raises(OutputError, match=f"{out.name}: .*choose another output"),
+            overwrite_option(False),
+        ):
             make(workspace, out)
         assert snapshot(workspace) == before
 

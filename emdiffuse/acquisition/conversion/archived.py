@@ -21,12 +21,13 @@ from emdiffuse.config import Dataset
 from emdiffuse.readers import apply_reading
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.contents import Location, mirror_range
-from emdiffuse.readers.corrected import SourceView
+from emdiffuse.readers.corrected import SourceView, as_upright
 from emdiffuse.readers.series import open_series
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.stores.array import Array
 from emdiffuse.stores.facts import VolumeMetadata, parse_metadata
 from emdiffuse.stores.provenance import metadata_file, read_raw_metadata
+from emdiffuse.writers.tissue_changes import PlacedVoxels, show_same_tissue
 
 CACHE_BYTES = 2**29
 """Memory for decoded chunks, each of which holds a part of many slices."""
@@ -61,6 +62,16 @@ def open_with_archived_files(
             "any other archived files"
         )
     return PartlyArchivedSource(stack, array, metadata, earlier_indices, archived)
+
+
+def shows_stored_tissue(
+    dataset: Dataset, files: Sequence[Path], archived: Collection[Path], store: Path, names: Collection[str]
+) -> bool:
+    """Return whether the files with these `names` show the same tissue as their slices in the store."""
+    stack = as_upright(open_with_archived_files(dataset, files, archived, store))
+    changed = [z for z in range(stack.shape[0]) if stack.file_of(z) in names]
+    stored = Array(store / "0", CACHE_BYTES)
+    return show_same_tissue(PlacedVoxels.unmoved(stored), PlacedVoxels.unmoved(stack.voxels), changed)
 
 
 class PartlyArchivedSource(SourceView):

@@ -37,6 +37,7 @@ from emdiffuse.runtime.files.outputs import require_replaceable_file
 from emdiffuse.runtime.files.replacing import set_aside
 from emdiffuse.runtime.progress import logger
 from emdiffuse.writers.stamps import make_stamp, stamp_to_check
+from emdiffuse.writers.tissue_changes import has_tissue_of
 
 SIDECAR_SUFFIXES = ("flow.tif", "mask.tif", "json", "png")
 """Suffixes of the files written beside the warped image."""
@@ -114,6 +115,10 @@ def align(
         # another name.
         if figure.exists() and not figure.with_suffix(".json").exists():
             set_aside(figure)
+        if out.exists() and not has_tissue_of(folder / out.name, out):
+            for file in (out, *(out.with_name(name) for name in sidecars)):
+                if file.exists():
+                    set_aside(file, why="may show other tissue")
         for path in sorted(folder.iterdir(), key=lambda path: path.name == out.name):  # image last
             move(path, out.with_name(path.name))
     logger.info(

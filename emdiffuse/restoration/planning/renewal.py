@@ -18,6 +18,7 @@ from __future__ import annotations
 import shutil
 from collections.abc import Collection
 from contextlib import suppress
+from functools import partial
 from math import ceil
 from pathlib import Path
 
@@ -36,11 +37,11 @@ from emdiffuse.restoration.planning.plan import (
 )
 from emdiffuse.runtime.errors import StoreError
 from emdiffuse.runtime.files.additions import MANIFEST, ImageGrid, read_grid
-from emdiffuse.runtime.files.atomic import write_json
-from emdiffuse.runtime.files.manifest import write_manifest
+from emdiffuse.runtime.files.atomic import write_atomically, write_json
+from emdiffuse.runtime.files.manifest import Manifest, manifest_text, write_manifest
 from emdiffuse.runtime.files.moving import move
 from emdiffuse.runtime.files.outputs import prepare_output_folder
-from emdiffuse.runtime.files.replacing import Replacement, require_replaceable
+from emdiffuse.runtime.files.replacing import Replacement, prepare_replacement
 from emdiffuse.runtime.files.shards import lost_files
 from emdiffuse.runtime.progress import logger
 from emdiffuse.runtime.wording import plural
@@ -48,11 +49,18 @@ from emdiffuse.stores.array import Array, slab_depth
 from emdiffuse.stores.digests import UNKNOWN_DIGEST, Digests, read_digests, write_digests
 from emdiffuse.stores.facts import EMPTY_LAYER
 from emdiffuse.stores.metadata import read_metadata
-from emdiffuse.stores.provenance import backup_path, discard_provenance, metadata_file, read_provenance
+from emdiffuse.stores.provenance import (
+    backup_path,
+    discard_provenance,
+    metadata_file,
+    read_provenance,
+    reusable_store,
+)
 from emdiffuse.stores.pyramid import level_scales
 from emdiffuse.stores.verification import first_damaged_shard
 from emdiffuse.stores.volume import Volume
 from emdiffuse.writers.footprints import Footprint
+from emdiffuse.writers.tissue_changes import has_tissue_of
 
 
 def renew_store(plan: Plan, volume: Volume) -> None:
@@ -87,11 +95,25 @@ def renew_store(plan: Plan, volume: Volume) -> None:
     # of its slices, so the input is then decoded to make sure that it is intact.
     may_be_last_copy = not unchanged and plan.finest_level.exists() and has_lost_sources(volume.facts.sources)
     loss = first_damaged_shard(volume.array, decode=may_be_last_copy)
-    require_replaceable(
-        plan.restored, Replacement(is_folder=True, inputs=inputs, loss=loss, grid=grid, tissue=new_footprint)
+    nodes = _nodes_of(plan)
+    successor = Replacement(
+        is_folder=True,
+        inputs=inputs,
+        loss=loss,
+        grid=grid,
+        nodes=nodes,
+        tissue=new_footprint,
+        has_tissue_of=partial(_has_tissue_of, volume),
+        is_intermediate=reusable_store(plan.restored) is None,
     )
+    prepare_replacement(plan.restored, successor)
+    if not plan.restored.exists():  # it was set aside
+        earlier = None
+        unchanged = set()
 
     # Steps 1 to 3: remove the hashes, the metadata of the groups, and all files that are not kept.
+    if Manifest(plan.restored).is_ours:  # afterwards, nothing else shows which arrays are ours
+        _list_in_manifest(plan, Manifest(plan.restored).written)
     earlier_hash = _stored_hash(plan.finest_level)
     _remove_hash(plan.finest_level)
     kept = _release_arrays(plan, unchanged, digests.depth) if unchanged else []
@@ -99,6 +121,7 @@ def renew_store(plan: Plan, volume: Volume) -> None:
         kept += _grid_files(plan)
     _mark_unfinished(plan)
     prepare_output_folder(plan.restored, inputs, grid, kept)
+    _list_in_manifest(plan, nodes)
     _renew_work_folder(plan, earlier_hash, unchanged)
     for stage in MARKER_PATTERNS:
         plan.remove_markers(stage)
@@ -112,6 +135,25 @@ def renew_store(plan: Plan, volume: Volume) -> None:
     create_output(plan, "restored", volume.array.dtype, digests)
     if earlier is not None or earlier_hash is not None:
         logger.info("%s: %s", plan.restored, _describe_kept(earlier, digests, len(finished), volume))
+
+
+def _has_tissue_of(volume: Volume, result: Path) -> bool:
+    """Return whether a volume has the raw data of a finished result, or shows the same tissue."""
+    earlier = {link.hash for _, link in read_provenance(backup_path(result / "zarr.json")).chain()}
+    raw = {link.hash for _, link in volume.made.chain() if not link.inputs}
+    return raw <= earlier or has_tissue_of(volume.path, result)
+
+
+def _nodes_of(plan: Plan) -> list[str]:
+    """Return the relative paths of the groups and arrays that a plan writes."""
+    level_count = len(level_scales(plan.shape, pyramid_voxel_size(plan)))
+    levels = [f"{name}/{number}" for name in plan.outputs for number in range(level_count)]
+    layer = [] if plan.sampler.empty == "restore" else [EMPTY_LAYER, f"{EMPTY_LAYER}/0"]
+    return [*plan.outputs, *levels, *layer]
+
+
+def _list_in_manifest(plan: Plan, nodes: Collection[str]) -> None:
+    write_atomically(plan.restored / MANIFEST, manifest_text(sorted(nodes)))
 
 
 def _repair_finished_store(plan: Plan, volume: Volume) -> None:

@@ -1,9 +1,8 @@
 """Preserve what users add to a result, such as labels in a restored volume, when the result is replaced.
 
-A result is a folder, and its *nodes* are its Zarr groups and arrays. If it was written in one go, its
-manifest file lists the nodes that emdiffuse wrote (`written` below). If it was written in steps or by an
-earlier version, there is no list, and our nodes are those that match `STANDARD_NODES`. Every other group,
-array, file or attribute is an *addition*. "Precomputed" is the volume format of Neuroglancer.
+A result is a folder, and its *nodes* are its Zarr groups and arrays. `written` holds the relative paths of
+the nodes and files that emdiffuse has recorded as its own (`Manifest.written`). Every other group, array,
+file or attribute is an *addition*, whatever its name. "Precomputed" is the volume format of Neuroglancer.
 
 Additions refer to voxels, so they are kept only if the new images have the same shape, voxel size and
 position, or if a restored volume only gains slices at its end, and if these voxels show the same tissue
@@ -25,21 +24,18 @@ from emdiffuse.runtime.files.links import link_tree
 MANIFEST = ".emdiffuse"
 """File that marks a folder as written by emdiffuse, and lists its contents."""
 SLICE_PATTERN = "slice_*.tif"
-STANDARD_NODES = re.compile(
-    r"\d+|restored|uncertainty|lower|upper|empty|fixed|moving|mask|condition|target|origin|positions"
-)
-"""Names of the groups and arrays that emdiffuse writes."""
-RESERVED_ATTRIBUTES = {"ome", "emdiffuse", "hash", "digests", "multiscales", "omero"}
-"""Attributes that emdiffuse writes."""
+OWN_ATTRIBUTES = {"group": {"ome", "emdiffuse"}, "array": {"hash", "digests"}}
+"""Attributes that emdiffuse writes in Zarr 3, by the type of the node."""
+OWN_ZARR_2_ATTRIBUTES = {"multiscales", "omero"}
 _STORE_FILE = re.compile(
-    r"\.emdiffuse|\.added\.json|zarr\.json|\.zarr\.json\..*|slab\.scratch|\.zgroup|\.zattrs|\.zarray|info"
+    r"\.emdiffuse|\.added\.json|zarr\.json|\.zarr\.json\..*|slab\.scratch|\.zgroup|\.zattrs|\.zarray"
     r"|\..+\.partial-[0-9a-f]+|[0-9a-f]{32}\.(json\.gz|npz)|\.findings\.npz"
 )
 """Names of the metadata, caches and temporary files that emdiffuse writes in a store."""
 _CHUNK_NAME = re.compile(r"\d+|\d+-\d+_\d+-\d+_\d+-\d+")
 """Names of chunks in Zarr 2 and in precomputed."""
-_CHUNK_FOLDER = re.compile(r"c|\d[\d._e+-]*")
-"""Names of the folders of chunks, including precomputed scales such as 8_8_30."""
+_CHUNK_FOLDER = re.compile(r"c|\d+")
+"""Names of the folders of chunks within an array."""
 _SYSTEM_FILE = re.compile(r"\.DS_Store|\._.*|Thumbs\.db|desktop\.ini|\.nfs[0-9a-f]+|\.snakemake_timestamp")
 _NODE_FILES = {"zarr.json", ".zgroup", ".zarray", "info"}
 """Files that make a folder a node, that is a Zarr group, a Zarr array or a precomputed volume."""
@@ -77,7 +73,8 @@ NO_GRID = ImageGrid(())
 """Grid of results without images."""
 
 
-def _is_node(folder: Path) -> bool:
+def is_node(folder: Path) -> bool:
+    """Return whether a folder is a Zarr group, a Zarr array or a precomputed volume."""
     return any((folder / name).exists() for name in _NODE_FILES)
 
 
@@ -93,34 +90,27 @@ def list_nodes(folder: Path) -> list[str]:
 
 
 def find_additions(folder: Path, written: Collection[str]) -> Iterator[Path]:
-    """Yield the top-level path of each group, array, file or link that a user added to a result.
-
-    `written` lists the relative paths of the nodes that emdiffuse wrote; it is empty if they were not
-    recorded.
-    """
+    """Yield the top-level path of each group, array, file or link that a user added to a result."""
     for directory, folders, names in os.walk(folder):
         parent = Path(directory)
         relative = parent.relative_to(folder)
-        is_chunk_folder = "c" in relative.parts  # Zarr 3 keeps the chunks of an array below "c"
+        holds_chunks = _holds_chunks(relative, written)
+        is_chunk_folder = holds_chunks and "c" in relative.parts  # where Zarr 3 keeps the chunks of an array
         if not is_chunk_folder:
             added = [name for name in folders if _is_added_folder(folder, relative / name, written)]
             folders[:] = [name for name in folders if name not in added]  # they are not entered
             yield from (parent / name for name in added)
-        holds_chunks = _holds_chunks(relative, written)
         for name in names:
-            is_recorded = not relative.parts and name in written
             is_chunk = holds_chunks and _is_named_like_a_chunk(name, is_chunk_folder)
-            if not (is_recorded or is_chunk or _STORE_FILE.fullmatch(name) or _SYSTEM_FILE.fullmatch(name)):
+            is_ours = is_chunk or (relative / name).as_posix() in written or _STORE_FILE.fullmatch(name)
+            if not (is_ours or _SYSTEM_FILE.fullmatch(name)):
                 yield parent / name
 
 
 def _is_added_folder(result: Path, relative: Path, written: Collection[str]) -> bool:
     """Return whether a folder in a result is a link, or a group or array that emdiffuse did not write."""
     path = result / relative
-    if path.is_symlink():
-        return True
-    is_ours = relative.as_posix() in written if written else STANDARD_NODES.fullmatch(path.name)
-    return _is_node(path) and not is_ours
+    return path.is_symlink() or (is_node(path) and relative.as_posix() not in written)
 
 
 def _is_named_like_a_chunk(name: str, in_chunk_folder: bool) -> bool:
@@ -131,13 +121,14 @@ def _is_named_like_a_chunk(name: str, in_chunk_folder: bool) -> bool:
 
 def _holds_chunks(relative: Path, written: Collection[str]) -> bool:
     """Return whether numbered files in a folder are our chunks, and not a user's meshes or N5 blocks."""
-    # Walk up from the folder, and stop before the root of the result.
+    # Walk up from the folder to one of our arrays, and stop before the root of the result.
     for path in (relative, *relative.parents)[:-1]:
         if path.as_posix() in written:
-            return True
-        if not (_CHUNK_FOLDER.fullmatch(path.name) or STANDARD_NODES.fullmatch(path.name)):
-            return False
-    return bool(relative.parts)
+            is_image = f"{path.as_posix()}/0" in written
+            return not is_image or "c" in relative.relative_to(path).parts[:1]
+        if not _CHUNK_FOLDER.fullmatch(path.name):
+            break
+    return False
 
 
 def read_attributes(node: Path) -> dict[str, Any]:
@@ -153,7 +144,9 @@ def read_attributes(node: Path) -> dict[str, Any]:
 
 def added_attributes(node: Path) -> dict[str, Any]:
     """Return the attributes of a group or array that emdiffuse did not write."""
-    return {key: value for key, value in read_attributes(node).items() if key not in RESERVED_ATTRIBUTES}
+    node_type = json_or_empty(node / "zarr.json").get("node_type", "group")
+    own = OWN_ZARR_2_ATTRIBUTES if (node / ".zattrs").exists() else OWN_ATTRIBUTES.get(node_type, set())
+    return {key: value for key, value in read_attributes(node).items() if key not in own}
 
 
 def _multiscale(image: Path) -> Any:
@@ -201,14 +194,15 @@ def read_grid(folder: Path) -> ImageGrid | None:
 def first_incompatible_addition(old: Path, new: Path, written: Collection[str]) -> Path | None:
     """Return the first addition to the result `old` that fits no image of its replacement `new`, if any."""
     added = list(find_additions(old, written))
-    attributes = _attributes_by_node(old, written, added)
+    attributes = _attributes_by_node(old, added)
     grid = read_grid(old)
     same_grid = grid is not None and grid.has_same_voxels(read_grid(new))
     # An added attribute is named by the path NODE/ATTRIBUTE; the first one of each node suffices.
     attribute_paths = [old / node / next(iter(values)) for node, values in attributes.items()]
     for path in (*added, *attribute_paths):
-        image = next(parent for parent in path.parents if parent == old or _is_node(parent))
-        if not (same_grid and (new / image.relative_to(old)).is_dir()):
+        image = next(parent for parent in path.parents if parent == old or is_node(parent))
+        is_taken = path in added and os.path.lexists(new / path.relative_to(old))
+        if is_taken or not (same_grid and (new / image.relative_to(old)).is_dir()):
             return path
     return None
 
@@ -220,15 +214,15 @@ def copy_additions(old: Path, new: Path, written: Collection[str]) -> None:
         target = new / path.relative_to(old)
         target.parent.mkdir(parents=True, exist_ok=True)
         link_tree(path, target)
-    for node, values in _attributes_by_node(old, written, added).items():
+    for node, values in _attributes_by_node(old, added).items():
         _add_attributes(new / node, values)
 
 
-def _attributes_by_node(folder: Path, written: Collection[str], added: Collection[Path]) -> dict[str, Any]:
+def _attributes_by_node(folder: Path, added: Collection[Path]) -> dict[str, Any]:
     """Return the attributes that users added to our own groups and arrays."""
     return {
         node: values
-        for node in ("", *(written or list_nodes(folder)))
+        for node in ("", *list_nodes(folder))
         if (values := added_attributes(folder / node)) and not _is_below(folder / node, added)
     }
 

@@ -38,7 +38,6 @@ from emdiffuse.runtime.files.moving import move, remove
 from emdiffuse.runtime.files.outputs import require_replaceable_folder
 from emdiffuse.runtime.files.replacing import (
     Replacement,
-    TissueFootprint,
     may_overwrite,
     overwrite_option,
     prepare_replacement,
@@ -164,7 +163,7 @@ def atomic_folder(path: Path, inputs: Iterable[Path | str] = ()) -> Iterator[Pat
         swap_in(partial, path)
 
 
-def swap_in(partial: Path, path: Path, sealed: bool = False, tissue: TissueFootprint | None = None) -> None:
+def swap_in(partial: Path, path: Path, sealed: bool = False, successor: Replacement | None = None) -> None:
     """Move a folder to `path` atomically, even while other processes do the same.
 
     The old folder ends up at `partial`, for the caller to remove. User additions are carried over. A folder
@@ -172,7 +171,7 @@ def swap_in(partial: Path, path: Path, sealed: bool = False, tissue: TissueFootp
 
     * partial: the finished folder, under its temporary name.
     * sealed: whether its manifest gets a checksum of each file, as in folders meant for the user.
-    * tissue: where the new voxels lie in the raw data.
+    * successor: what is known of such a folder; any other is an intermediate store.
     """
     if sealed:
         write_checksums(partial)
@@ -191,7 +190,7 @@ def swap_in(partial: Path, path: Path, sealed: bool = False, tissue: TissueFootp
             remove(previous)
 
         # If there is no old folder, a rename suffices.
-        successor = Replacement(is_folder=True, tissue=tissue, finished=partial)
+        successor = successor or Replacement(is_folder=True, is_intermediate=not sealed, finished=partial)
         prepare_replacement(path, successor)
         if not path.exists():
             try:
@@ -204,7 +203,7 @@ def swap_in(partial: Path, path: Path, sealed: bool = False, tissue: TissueFootp
 
         # Otherwise carry over what users have added to the old folder, and exchange the two.
         if not may_overwrite():
-            copy_additions(path, partial, Manifest(path).nodes)
+            copy_additions(path, partial, Manifest(path).written)
         if not system.exchange_paths(partial, path):
             _exchange_in_steps(partial, path, previous)
 

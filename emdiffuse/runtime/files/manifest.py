@@ -11,7 +11,8 @@ Conventions
   none, because users add attributes to them.
 * Earlier versions wrote the same without checksums, as reports and models still do. What has no checksum
   counts as unchanged.
-* The stores of a project list no files, since their metadata name all shards (`shards`).
+* The stores of a project list no files, since their metadata name all shards (`shards`). A restored volume
+  is written in place, and lists its groups and arrays before they are created.
 
 A *store* is a Zarr folder, and a *shard* is one of the files that hold the chunks of its arrays.
 """
@@ -43,6 +44,7 @@ from emdiffuse.runtime.files.additions import (
 )
 from emdiffuse.runtime.files.embedded import HDF5_SUFFIXES, METHODS_PATTERN, detect_suffix, embedded_text
 from emdiffuse.runtime.files.hdf5 import open_hdf5
+from emdiffuse.runtime.files.members import recorded_members
 from emdiffuse.runtime.files.shards import ZARR_METADATA, first_lost_file, lost_files
 from emdiffuse.runtime.files.truncation import is_truncated
 from emdiffuse.runtime.paths import make_absolute
@@ -56,6 +58,7 @@ MANIFEST_HEADING = (
 NO_CHECKSUM = "0" * 16
 CHECKSUM_PLACEHOLDER = f"checksum:{NO_CHECKSUM}; "
 _CHECKSUM = re.compile("checksum:([0-9a-f]{16}); ?")
+_KIND = re.compile("(result|export|alignment)-of:")
 CRC_BYTES = 4
 """Length of the CRC that follows the checksum in a PNG, and depends on it."""
 READ_BLOCK_BYTES = 2**24
@@ -86,17 +89,22 @@ class Manifest:
         """The part of its metadata that says how it was made."""
         if not self.path.is_dir():
             return _CHECKSUM.sub("", self._text or "")
-        if first_slice := min(self.path.glob(SLICE_PATTERN), default=None):
-            return Manifest(first_slice).history
+        if self._first_slice:
+            return Manifest(self._first_slice).history
         with suppress(OSError, ValueError):
             files = (self.path / name for name in ("zarr.json", ".zattrs", "info"))
             return "".join(file.read_text(encoding="utf-8") for file in files if file.is_file())
         return ""
 
     @property
+    def kind(self) -> str:
+        """What its stamp calls it: "result", "export" or "alignment"; empty if it has no stamp."""
+        return next(iter(_KIND.findall(self.history)), "")
+
+    @property
     def description(self) -> str:
         """The history as a text for people; empty for a store that has a chain of provenance instead."""
-        if self.path.is_file() or any(self.path.glob(SLICE_PATTERN)):
+        if self.path.is_file() or self._first_slice:
             return self.history
         has_chain = "made" in read_attributes(self.path).get("emdiffuse", {})
         return str(image_metadata(self.path).get("description", "")) if self.is_ours and not has_chain else ""
@@ -109,11 +117,16 @@ class Manifest:
     @property
     def additions(self) -> list[Path]:
         """The groups, arrays and files that users have added to a folder."""
-        return list(find_additions(self.path, self.nodes))
+        return list(find_additions(self.path, self.written))
 
     @property
+    def written(self) -> set[str]:
+        """The relative paths of what emdiffuse has recorded as its own in a folder."""
+        return {*self.nodes, *self._file_checksums, *recorded_members(self.path)}
+
+    @cached_property
     def nodes(self) -> set[str]:
-        """The groups, arrays and slices that emdiffuse wrote in a folder; none if that was not recorded."""
+        """The groups, arrays and slices that the manifest of a folder lists, if any."""
         return {line for line in self._lines if "\t" not in line}
 
     def first_changed_file(self) -> Path | None:
@@ -142,6 +155,12 @@ class Manifest:
         if part.name in JSON_FILES:
             return not json_or_empty(part)
         return part in self._lost_shards if (self.path / ZARR_METADATA).exists() else is_truncated(part)
+
+    @cached_property
+    def _first_slice(self) -> Path | None:
+        """The first file of a folder of slices; users may have added others of such names."""
+        slices = sorted(self.path.glob(SLICE_PATTERN))
+        return next((file for file in slices if file.name in self.nodes or not self._lines), None)
 
     @cached_property
     def _lost_shards(self) -> set[Path]:
@@ -179,7 +198,12 @@ def is_own_folder(folder: Path) -> bool:
 
 def write_manifest(folder: Path, lines: Iterable[str] = ()) -> None:
     """Write the manifest of a folder."""
-    (folder / MANIFEST).write_text("\n".join([MANIFEST_HEADING, *lines, ""]), encoding="utf-8")
+    (folder / MANIFEST).write_text(manifest_text(lines), encoding="utf-8")
+
+
+def manifest_text(lines: Iterable[str]) -> str:
+    """Return the content of the manifest of a folder."""
+    return "\n".join([MANIFEST_HEADING, *lines, ""])
 
 
 def write_checksums(path: Path) -> None:

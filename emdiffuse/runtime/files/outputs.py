@@ -4,17 +4,34 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 from pathlib import Path
+from typing import NamedTuple
 
 from emdiffuse.runtime.files.additions import NO_GRID, ImageGrid, remove_own_files
 from emdiffuse.runtime.files.manifest import Manifest, is_own_folder, write_manifest
 from emdiffuse.runtime.files.replacing import OutputOrigin, Replacement, require_replaceable
 
 
+class _UnknownOrigin(NamedTuple):
+    """The origin of a record or a figure, which has no stamp, and is to be written to a `file`."""
+
+    file: Path
+
+    def mismatch(self, history: str) -> str | None:
+        kind = Manifest(self.file).kind
+        return f"this is the {kind} of another command" if kind else None
+
+    def lost_files(self, history: str) -> None:
+        return None
+
+
 def require_replaceable_file(
     file: Path, inputs: Iterable[Path | str] = (), origin: OutputOrigin | None = None
 ) -> None:
-    """Raise an error unless a file may be replaced by one that is made from `inputs`."""
-    require_replaceable(file, Replacement(inputs=inputs, origin=origin))
+    """Raise an error unless a file may be replaced by one that is made from `inputs`.
+
+    Without an `origin`, nothing shows that it is an earlier version of a file that has a stamp.
+    """
+    require_replaceable(file, Replacement(inputs=inputs, origin=origin or _UnknownOrigin(file)))
 
 
 def require_replaceable_folder(folder: Path, inputs: Iterable[Path | str] = ()) -> None:
@@ -37,7 +54,7 @@ def prepare_output_folder(
     """
     require_replaceable(folder, Replacement(is_folder=True, inputs=inputs, grid=grid or NO_GRID))
     folder.mkdir(parents=True, exist_ok=True)
-    remove_own_files(folder, Manifest(folder).nodes, kept)
+    remove_own_files(folder, Manifest(folder).written, kept)
     if not is_own_folder(folder):
         write_manifest(folder)
     return folder

@@ -20,15 +20,15 @@ from emdiffuse.runtime.files.outputs import is_own_output
 from emdiffuse.runtime.mentions import announce
 from emdiffuse.runtime.wording import abbreviated_list
 
-DERIVED_NAME = re.compile(r"(_restored|\.check|\.uncertainty)\.")
-"""What emdiffuse adds to the name of an input."""
+DERIVED_NAME = re.compile(r"(_restored|\.check|\.uncertainty|-earlier-\d+)\.")
+"""What emdiffuse adds to the name of an input, or of an output that it sets aside."""
 
 
 def without_own_files(paths: Sequence[Path], is_own: Callable[[Path], bool] = is_own_output) -> list[Path]:
     """Return the paths, in their order, without the files that emdiffuse wrote among them."""
     series: dict[str, list[Path]] = defaultdict(list)
     for path in paths:
-        series[re.sub(r"\d+", "0", path.name)].append(path)
+        series[series_name(path)].append(path)
     if len(series) < 2:
         return list(paths)
     own = {path for files in series.values() if all(is_own(file) for file in files) for path in files}
@@ -38,6 +38,11 @@ def without_own_files(paths: Sequence[Path], is_own: Callable[[Path], bool] = is
         return list(paths)
     _announce_once(abbreviated_list(sorted(own), 1), "them" if len(own) > 1 else "it")
     return [path for path in paths if path not in own]
+
+
+def series_name(path: Path) -> str:
+    """Return what the names of the files of a series have in common."""
+    return re.sub(r"\d+", "0", path.name)
 
 
 @cache

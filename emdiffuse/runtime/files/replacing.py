@@ -1,13 +1,14 @@
 """The one rule for clearing or replacing a store or a file.
 
-An output may be replaced only if the inputs of the replacement are complete and cover the same region, or if
-the user allows it. `require_replaceable` decides this. Callers describe the `Replacement` as far as they know
-it. They check before the work, to fail early, and again before the exchange, since the user may have changed
-the output meanwhile.
+An output may be replaced only if the inputs of the replacement are complete and show the same region of the
+same tissue, or if the user allows it. Callers describe the `Replacement` as far as they know it. They call
+`require_replaceable` before the work, to fail early, and `prepare_replacement` before the exchange, since the
+user may have changed the output meanwhile. The latter keeps an output unless it is known to be covered.
 
 A command that has the option ``--overwrite`` runs inside an `overwrite_option` block. Outside such a block,
 as in the jobs of a workflow, errors do not suggest that option. There the output is also assumed to follow a
-configuration file, which may deliberately ask for a smaller region than before.
+configuration file, which may deliberately ask for a smaller region than before. No error suggests the option
+for what may be raw data.
 
 *Additions* are what users have added to an output, such as labels. Its `Manifest` says whether emdiffuse
 wrote it, and its *history* says what it was made from.
@@ -16,7 +17,7 @@ wrote it, and its *history* says what it was made from.
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass
@@ -30,6 +31,7 @@ from emdiffuse.runtime.files.inputs import require_not_an_input
 from emdiffuse.runtime.files.manifest import Manifest, is_own_folder
 from emdiffuse.runtime.files.moving import move, unused_name
 from emdiffuse.runtime.mentions import announce
+from emdiffuse.runtime.paths import make_absolute
 
 _overwrite: ContextVar[bool | None] = ContextVar("overwrite", default=None)
 """Whether ``--overwrite`` was given; None outside an `overwrite_option` block."""
@@ -63,7 +65,10 @@ class Replacement:
     * loss: the error to raise because its inputs are incomplete, if they are.
     * origin: what it is made from.
     * grid: the grid of its images; `NO_GRID` if it has none, or if the output is only deleted.
+    * nodes: the relative paths of its groups and arrays, if it is written in place.
     * tissue: where its voxels lie in the raw data.
+    * has_tissue_of: returns whether it shows the same tissue as an output; see `writers.tissue_changes`.
+    * is_intermediate: whether the output is no finished result, but partial or only an input of later stages.
     * finished: its temporary path, once it is complete.
     """
 
@@ -72,7 +77,10 @@ class Replacement:
     loss: EmdiffuseError | None = None
     origin: OutputOrigin | None = None
     grid: ImageGrid | None = None
+    nodes: Collection[str] = ()
     tissue: TissueFootprint | None = None
+    has_tissue_of: Callable[[Path], bool] | None = None
+    is_intermediate: bool = False
     finished: Path | None = None
 
 
@@ -99,40 +107,51 @@ def require_replaceable(output: Path, successor: Replacement) -> str | None:
     require_not_an_input(output, successor.inputs)
     if successor.loss and not may_overwrite():
         raise successor.loss
-    is_occupied = _is_folder_taken(output) if successor.is_folder else _is_file_taken(output)
-    if not is_occupied or may_overwrite():
+    if not _is_taken(output, successor) or may_overwrite():
         return None
 
     # Refuse to destroy what users or other programs have written or changed.
     manifest = Manifest(output)
     if not successor.is_folder:
-        _require_closed(output)
+        require_closed(output)
         if not manifest.is_ours:
-            raise _refusal_error(output, "this file was not written by emdiffuse")
+            raise _refusal_error(output, "this file was not written by emdiffuse", may_be_raw=True)
+    is_unfinished = successor.is_folder and not manifest.history
+    origin = None if is_unfinished else successor.origin
+    if origin and (mismatch := origin.mismatch(manifest.history)):
+        # A converted or aligned copy may be all that is left of its raw data.
+        raise _refusal_error(output, mismatch, may_be_raw=manifest.kind != "result")
     _require_additions_fit(output, successor)
     if file := manifest.first_changed_file():
         raise _refusal_error(file, "this was changed after emdiffuse wrote it")
 
     # The replacement must cover what the output covered.
     is_configured = _overwrite.get() is None
-    is_unfinished = successor.is_folder and not (successor.origin and manifest.history)
-    if successor.origin and not is_unfinished:
-        if mismatch := successor.origin.mismatch(manifest.history):
-            raise _refusal_error(output, mismatch)
-        if lost := successor.origin.lost_files(manifest.history):
-            if is_configured:  # the user confirmed this loss when the files were converted
-                return "was made from other raw files"
-            raise OutputError(
-                f"{output}: {lost}, so it cannot be made again; bring them back, or choose another output"
-            )
-    if successor.tissue and not is_configured and not successor.tissue.covers(output):
+    if origin and (lost := origin.lost_files(manifest.history)):
+        if is_configured:  # the user confirmed this loss when the files were converted
+            return "was made from other raw files"
+        raise OutputError(
+            f"{output}: {lost}, so it cannot be made again; bring them back, or choose another output"
+        )
+    must_cover = not (is_configured or successor.is_intermediate)
+    if must_cover and successor.tissue and not successor.tissue.covers(output):
         return "shows a region that the new one lacks"
     return None
 
 
 def prepare_replacement(output: Path, successor: Replacement) -> None:
-    """Check an output just before it is replaced, and keep it under another name if that is required."""
-    if reason := require_replaceable(output, successor):
+    """Check an output just before it is replaced, and keep it under another name if that is required.
+
+    At this point, what the caller does not know of the tissue permits nothing.
+    """
+    reason = require_replaceable(output, successor)
+    is_at_stake = _is_taken(output, successor) and not (successor.is_intermediate or may_overwrite())
+    if is_at_stake and not reason:
+        if successor.tissue is None or successor.has_tissue_of is None:
+            reason = "cannot be compared with the new one"
+        elif not successor.has_tissue_of(output):
+            reason = "may show other tissue"
+    if reason:
         set_aside(output, why=reason)
 
 
@@ -151,6 +170,10 @@ def set_aside(
     announce("%s: the earlier one %s, and is kept as %s", path, why, aside)
 
 
+def _is_taken(output: Path, successor: Replacement) -> bool:
+    return _is_folder_taken(output) if successor.is_folder else _is_file_taken(output)
+
+
 def _is_file_taken(file: Path) -> bool:
     if file.is_dir() or not file.name:
         raise OutputError(f"{file}: a folder is in the way; choose another output")
@@ -165,7 +188,7 @@ def _is_folder_taken(folder: Path) -> bool:
         raise OutputError(f"{folder}: a file is in the way; move it, or choose another output")
     if all(path.is_dir() and not path.is_symlink() for path in folder.rglob("*")):  # only empty folders
         return False
-    if not is_own_folder(folder):
+    if not is_own_folder(folder) or _is_in_an_addition(folder):
         raise OutputError(
             f"{folder}: this folder was not made by emdiffuse and will not be replaced; move it, or choose "
             "another output"
@@ -173,7 +196,16 @@ def _is_folder_taken(folder: Path) -> bool:
     return True
 
 
-def _require_closed(file: Path) -> None:
+def _is_in_an_addition(folder: Path) -> bool:
+    """Return whether a folder without a manifest is, or lies in, what a user added to a finished result."""
+    path = make_absolute(folder)
+    owner = next(parent for parent in (path, *path.parents) if Manifest(parent).is_ours)
+    if owner == path or not Manifest(owner).history:
+        return False
+    return path.relative_to(owner).as_posix() not in Manifest(owner).written
+
+
+def require_closed(file: Path) -> None:
     """Refuse a file that another program holds, since nobody can tell whose it is and what it contains."""
     try:
         if file.is_file():
@@ -194,13 +226,17 @@ def _require_additions_fit(output: Path, successor: Replacement) -> None:
     old_grid = find_grid(output)
     new_grid = (find_grid(successor.finished) or NO_GRID) if successor.finished else successor.grid
     keeps_grid = old_grid is not None and (new_grid is None or old_grid.has_same_voxels(new_grid))
-    if (successor.tissue or not keeps_grid) and (added := _additions_to(output)):  # this walks a folder
+    may_conflict = successor.tissue or successor.nodes or not keeps_grid
+    if may_conflict and (added := _additions_to(output)):  # this walks a folder
         if not keeps_grid:
             raise _misfit_error(added[0], output)
+        for node in sorted(set(successor.nodes) - Manifest(output).written):
+            if any(addition.is_relative_to(output / node) for addition in added):
+                raise _misfit_error(output / node, output, ", because that has a part of the same name")
         if successor.tissue and (movement := successor.tissue.movement_in(output, added)):
             raise _misfit_error(added[0], output, f", because {movement}")
     finished = successor.finished if successor.is_folder else None
-    if finished and (misfit := first_incompatible_addition(output, finished, Manifest(output).nodes)):
+    if finished and (misfit := first_incompatible_addition(output, finished, Manifest(output).written)):
         raise _misfit_error(misfit, output)
 
 
@@ -208,8 +244,8 @@ def _additions_to(output: Path) -> list[Path]:
     return Manifest(output).additions if output.is_dir() else hdf5_additions.find_additions(output)
 
 
-def _refusal_error(path: Path, problem: str) -> OutputError:
-    remedy = "move it" if _overwrite.get() is None else "add `--overwrite` to replace it"
+def _refusal_error(path: Path, problem: str, may_be_raw: bool = False) -> OutputError:
+    remedy = "move it" if may_be_raw or _overwrite.get() is None else "add `--overwrite` to replace it"
     return OutputError(f"{path}: {problem}; {remedy}, or choose another output")
 
 

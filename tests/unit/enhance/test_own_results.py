@@ -10,6 +10,7 @@ from helpers import snapshot
 from typer.testing import CliRunner
 
 import emdiffuse
+from emdiffuse.acquisition.discovery import DiscoveryOptions, find_datasets
 from emdiffuse.acquisition.pairs.layouts import find_pairs
 from emdiffuse.cli import app
 from emdiffuse.enhance.results import is_result
@@ -108,8 +109,9 @@ def test_only_the_same_command_replaces_an_output(run, specimen, first, suffix):
     run(f"{COMMANDS[first]} out/x{suffix}")
     before = snapshot(Path("out"))
     for other in COMMANDS.keys() - {first}:
-        with pytest.raises(OutputError, match="--overwrite"):
+        with pytest.raises(OutputError, match="choose another output") as refusal:
             run(f"{COMMANDS[other]} out/x{suffix}")
+        assert first == "denoise" or "--overwrite" not in str(refusal.value)  # a copy may be raw data
     assert snapshot(Path("out")) == before
     assert "replaced" in run(f"{COMMANDS[first]} out/x{suffix}")
 
@@ -129,6 +131,43 @@ def test_result_of_an_array_is_replaced_only_by_that_of_equal_values(specimen, t
 def test_provenance_is_read_from_every_kind_of_file(run, suffix):
     run(f"enhance day1/scan_0.tif a{suffix}")
     assert "\nsources: scan_0.tif SHA-256 " in run(f"provenance a{suffix}")
+
+
+@pytest.mark.parametrize("option", ["", "--overwrite"])
+def test_second_of_two_scans_is_not_taken_for_the_output(run, option):
+    run("export day2/scan_0.tif day1/scan_3.tif")
+    before = snapshot(Path("day1"))
+    for second in ("scan_1.tif", "scan_3.tif"):
+        with pytest.raises(OutputError, match=r"may be raw data.*`--out restored`") as refusal:
+            run(f"enhance day1/scan_0.tif day1/{second} {option}")
+        assert "overwrite" not in str(refusal.value)
+    assert snapshot(Path("day1")) == before
+
+
+@pytest.mark.parametrize(
+    "trial",
+    [
+        "enhance all/day1 --model linear --factor 2",
+        "enhance all/day1/*.tif --model linear --factor 2",
+        "export all/day1 all/day1.ome.zarr",
+    ],
+)
+def test_trial_on_one_subfolder_does_not_hide_the_subfolders(run, trial):
+    Path("all").mkdir()
+    for day in ("day1", "day2"):
+        shutil.move(day, "all")
+    options = DiscoveryOptions(kind="volume", explicit=True, results="each")
+    before = find_datasets(["all"], options)
+    run(trial)
+    assert len(list(Path("all").iterdir())) == 3
+    assert find_datasets(["all"], options) == before and len(before) == 2
+
+
+def test_restored_slices_are_not_hidden_by_a_subfolder(run):
+    run("enhance day1 --out cleaned")
+    shutil.move("day2", "cleaned/labels")
+    (dataset,) = find_datasets(["cleaned"], DiscoveryOptions(kind="volume"))
+    assert dataset.source == "cleaned"
 
 
 def test_moved_folder_is_restored_again(run):

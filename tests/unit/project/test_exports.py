@@ -70,6 +70,18 @@ def test_export_is_out_of_date_for_another_result_or_format(project):
     assert reason_to_export(RESTORED, out, "tiff", marker) == f"{out} was deleted"
 
 
+@pytest.mark.parametrize("format", ["mrc", "tiff-slices"])
+def test_renamed_raw_files_leave_no_second_export(project, format):
+    out = layout.exported_path(layout.RESULTS, "a-m", format)
+    export_result(RESTORED, out, format, Path("done"))
+    direct_project.save(6)
+    for z in range(7):
+        direct_project.file_of(z).rename(f"stack/renamed_{z}.tif")
+    direct_project.run()
+    export_result(RESTORED, out, format, Path("done"))
+    assert emdiffuse.open(out).shape[0] == 13 and not list(layout.RESULTS.rglob("*-earlier-*"))
+
+
 def test_exports_are_found_by_their_stamps(project):
     unnamed = shutil.copytree(RESTORED, layout.restored_store(layout.RESULTS, "a", "restorer"))
     other = shutil.copytree(RESTORED, layout.restored_store(layout.RESULTS, "a-b", "m"))
@@ -89,7 +101,7 @@ def test_exports_are_found_by_their_stamps(project):
 def test_stamp_counts_the_slices_but_no_mask():
     slices = [Path("stack/0.tif"), Path("stack/1.tif")]
     stamp = export_stamp(Path("moved") / RESTORED, [*slices, Path("stack/mask.png"), Path("mask.tif")])
-    assert stamp == export_stamp(RESTORED, slices) and stamp.files == 2
+    assert str(stamp) == str(export_stamp(RESTORED, slices)) and stamp.files == 2
     assert export_stamp(RESTORED, [slices[0], Path("mask.tif"), Path("other.tif")]).files == 1
     assert stamp.path_digest == digest(["a", "m", "restored.ome.zarr"])[:12]
 

@@ -47,8 +47,12 @@ from emdiffuse.project.running.data.remaking import (
 from emdiffuse.project.running.forcing import discard_forced, require_remakable
 from emdiffuse.project.running.staleness import StalenessChecker
 from emdiffuse.project.running.status.jobs import Job
+from emdiffuse.registration.stacks import register_volume, saved_transforms
+from emdiffuse.registration.stacks.estimation import StackAlignment
 from emdiffuse.registration.stacks.saved_transforms import SavedTransforms
 from emdiffuse.runtime.errors import DataError, LostPartsError, OutputError, StoreError
+from emdiffuse.runtime.files.manifest import write_manifest
+from emdiffuse.runtime.files.replacing import Replacement, require_replaceable
 from emdiffuse.stores.array import Array
 from emdiffuse.stores.provenance import read_provenance
 from emdiffuse.stores.transforms import SliceTransforms
@@ -194,11 +198,62 @@ def test_stack_grows_from_its_store_while_old_files_are_archived(layout, keys):
 def test_slice_that_is_scanned_again_is_converted_while_old_files_are_archived():
     for z in (5, 6):
         purge(z - 2)
-        tifffile.imwrite(file_of(z), scan(30 + z))
+        tifffile.imwrite(file_of(z), scan(z) // 2)
         assert reason_to_convert()
         convert()
         assert reason_to_convert() is None
-    np.testing.assert_array_equal(Array(ACQUIRED / "0")[:4, :, :], list(map(scan, (3, 4, 35, 36))))
+    np.testing.assert_array_equal(
+        Array(ACQUIRED / "0")[:4, :, :], [scan(3), scan(4), scan(5) // 2, scan(6) // 2]
+    )
+
+
+@pytest.mark.parametrize("most_bytes", [0, 2**28])
+def test_other_tissue_under_the_names_of_archived_files_is_left_out(most_bytes, monkeypatch):
+    monkeypatch.setattr(raw_inputs, "MAX_HASHED_BYTES", most_bytes)
+    purge(*SLICES)
+    for z in (3, 4):
+        tifffile.imwrite(file_of(z), scan(30 + z))
+    assert "number any new slices after" in raw().refusal and file_of(3) in raw().left_out
+    with pytest.raises(DataError, match="so it keeps what it has"):
+        convert()
+
+
+@pytest.mark.parametrize(
+    ("image", "is_kept"), [(scan(35), True), (255 - scan(5), False), (scan(6) // 2, False)]
+)
+def test_result_is_kept_if_other_tissue_takes_the_name_of_a_raw_file(image, is_kept):
+    before = Array(RESTORED / "restored/0")[:, :, :]
+    tifffile.imwrite(file_of(5), image)
+    run()
+    np.testing.assert_array_equal(measured_slices()[2], image)
+    copies = [Array(store / "restored/0")[:, :, :] for store in RESTORED.parent.glob("*-earlier-*")]
+    np.testing.assert_array_equal(copies, [before] * is_kept)
+
+
+@pytest.mark.parametrize("has_list", [True, False])
+def test_additions_with_our_own_names_stay_when_a_result_grows(has_list):
+    if not has_list:  # as earlier versions left it
+        write_manifest(RESTORED)
+    names = ("mask", "target", "positions", "uncertainty", "0", "c", "restored/7", "restored/lower")
+    for name in names:
+        zarr.create_array(RESTORED / name, data=scan(0))
+    files = [RESTORED / name for name in ("origin/0/0/0", "restored/17", "slice_0000.tif")]
+    for file in files:
+        file.parent.mkdir(parents=True, exist_ok=True)
+        file.touch()
+    zarr.open_group(RESTORED).attrs["hash"] = "mine"
+    for z in (9, 10):
+        save(z)
+        run()
+    assert len(measured_slices()) == len(SLICES) + 2 and all(file.exists() for file in files)
+    assert all(np.array_equal(zarr.open_array(RESTORED / name)[:], scan(0)) for name in names)
+    assert zarr.open_group(RESTORED).attrs["hash"] == "mine"
+
+
+def test_addition_stops_a_result_that_needs_its_name():
+    zarr.create_array(RESTORED / "uncertainty", data=scan(0))
+    with pytest.raises(OutputError, match=r"uncertainty: .* a part of the same name"):
+        require_replaceable(RESTORED, Replacement(is_folder=True, nodes=["restored", "uncertainty"]))
 
 
 def test_new_files_are_left_out_once_the_store_cannot_stand_in():
@@ -625,6 +680,29 @@ def test_result_follows_an_alignment_that_changes_under_the_same_hash():
     shutil.rmtree(REGISTERED)
     run(**keys)
     np.testing.assert_array_equal(measured_slices()[0, :, :20], scan(3)[:, 6:26])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_from_earlier_version", [False, True])
+def test_hash_of_an_aligned_store_follows_its_transforms(is_from_earlier_version, monkeypatch):
+    keys = {"alignment": {"method": "shift"}}
+
+    def hash_with_shift(pixels):
+        transforms = SliceTransforms.unmoved(6, (32, 32))
+        transforms.matrices[:, 0, 2] = pixels
+        monkeypatch.setattr(register_volume, "aligned", lambda *_, **__: (None, StackAlignment(transforms)))
+        run(**keys)
+        return read_provenance(RESTORED).hash
+
+    with monkeypatch.context() as patch:
+        if is_from_earlier_version:
+            patch.setattr(saved_transforms, "CHECKSUM_LENGTH", 0)
+        first = hash_with_shift(3)
+    shutil.rmtree(REGISTERED)
+    assert hash_with_shift(6) == first  # the saved transforms are applied
+    for pixels in (3, 6):
+        discard_forced(jobs_of("register"), configured(**keys), Path())
+        assert (hash_with_shift(pixels) == first) == (pixels == 3)
 
 
 @pytest.mark.slow

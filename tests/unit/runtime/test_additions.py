@@ -101,6 +101,15 @@ def test_numbered_user_files_are_not_mistaken_for_chunks(tmp_path):
     assert all(file.exists() for file in files)
 
 
+def test_folder_that_a_user_added_to_a_result_is_no_output_of_ours(tmp_path):
+    write(tmp_path / "a.ome.zarr", picture(1))
+    write(tmp_path / "a.ome.zarr/mask.zarr", picture(2))
+    write(tmp_path / "a.ome.zarr/mask.zarr", picture(3))
+    (tmp_path / "a.ome.zarr/mask.zarr" / MANIFEST).unlink()  # as if another program had written it
+    with pytest.raises(OutputError, match="not made by emdiffuse"):
+        write(tmp_path / "a.ome.zarr/mask.zarr", picture(4))
+
+
 def test_in_place_result_keeps_additions_on_the_same_grid(tmp_path):
     path = tmp_path / "a.ome.zarr"
     write(path, picture(1))

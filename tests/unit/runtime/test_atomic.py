@@ -45,7 +45,7 @@ def make_store(folder, content):
     (folder / "0").mkdir(parents=True)
     (folder / "0/.zarray").write_text("{}", encoding="utf-8")
     (folder / "0/0").write_text(content, encoding="utf-8")
-    write_manifest(folder)
+    write_manifest(folder, ["0"])
     return folder
 
 

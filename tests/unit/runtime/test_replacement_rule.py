@@ -12,6 +12,7 @@ import pytest
 from emdiffuse.runtime.errors import DataError, InUseError, OutputError
 from emdiffuse.runtime.files.additions import NO_GRID, ImageGrid
 from emdiffuse.runtime.files.manifest import CHECKSUM_PLACEHOLDER, write_checksums, write_manifest
+from emdiffuse.runtime.files.outputs import require_replaceable_file
 from emdiffuse.runtime.files.replacing import (
     Replacement,
     may_overwrite,
@@ -79,8 +80,8 @@ def verdicts(output, **known):
     return results
 
 
-def refusals(path, problem):
-    remedies = ("move it", "add `--overwrite` to replace it")
+def refusals(path, problem, may_be_raw=True):
+    remedies = ("move it", "move it" if may_be_raw else "add `--overwrite` to replace it")
     return [*(f"error: {path}: {problem}; {remedy}, or choose another output" for remedy in remedies), None]
 
 
@@ -105,7 +106,7 @@ def test_foreign_or_edited_file_needs_overwrite():
     for name in ("link.tif", "mine.json"):
         assert verdicts(Path(name)) == refusals(name, "this file was not written by emdiffuse")
     FILE.write_bytes(FILE.read_bytes() + b"\n")
-    assert verdicts(FILE) == refusals(FILE, "this was changed after emdiffuse wrote it")
+    assert verdicts(FILE) == refusals(FILE, "this was changed after emdiffuse wrote it", may_be_raw=False)
 
 
 def test_lost_inputs_need_overwrite_even_without_an_earlier_output():
@@ -198,10 +199,35 @@ def test_addition_needs_the_array_that_it_lies_in():
     (FOLDER / "0").mkdir()
     for name in ("info", "points.csv"):
         (FOLDER / "0" / name).touch()
+    write_manifest(FOLDER, ["0", "0/info"])
     finished = make_volume(Path("same"))
     assert "0/points.csv: emdiffuse did not write" in verdicts(FOLDER, is_folder=True, finished=finished)[0]
     (finished / "0").mkdir()
     assert verdicts(FOLDER, is_folder=True, finished=finished) == [None] * 3
+
+
+@pytest.mark.parametrize(
+    ("known", "is_kept"),
+    [
+        ({}, True),
+        ({"tissue": Tissue()}, True),
+        ({"has_tissue_of": lambda output: True}, True),
+        ({"tissue": Tissue(), "has_tissue_of": lambda output: False}, True),
+        ({"tissue": Tissue(), "has_tissue_of": lambda output: True}, False),
+        ({"is_intermediate": True}, False),
+    ],
+)
+def test_what_the_caller_leaves_out_permits_nothing(known, is_kept):
+    prepare_replacement(FILE, Replacement(**known))
+    assert Path("a-earlier-1.json").exists() == is_kept != FILE.exists()
+
+
+@pytest.mark.parametrize("kind", ["result", "export", "alignment"])
+def test_overwrite_is_advised_only_for_a_result_and_no_record_replaces_an_output(kind):
+    FILE.write_text(json.dumps({"program": "emdiffuse", "stamp": f"{kind}-of:0"}), encoding="utf-8")
+    assert verdicts(FILE, origin=Origin(problem="another")) == refusals(FILE, "another", kind != "result")
+    with pytest.raises(OutputError, match=f"the {kind} of another command"):
+        require_replaceable_file(FILE)
 
 
 def test_output_is_set_aside_with_its_reason_unless_the_user_gives_it_up(caplog):
@@ -209,7 +235,7 @@ def test_output_is_set_aside_with_its_reason_unless_the_user_gives_it_up(caplog)
     content = FILE.read_bytes()
     with overwrite_option(is_allowed=True):
         set_aside(FILE)
-    prepare_replacement(FILE, Replacement(origin=Origin()))
+    prepare_replacement(FILE, Replacement(tissue=Tissue(), has_tissue_of=lambda output: True))
     set_aside(FILE, keep_as=shutil.copy)
     prepare_replacement(FILE, Replacement(origin=Origin(loss="some are gone")))
     assert caplog.messages == [

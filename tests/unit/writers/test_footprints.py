@@ -96,7 +96,7 @@ def test_labels_stop_an_export_with_another_alignment(tmp_path, name):
         with overwrite_option(overwrite):
             write(path, image, VolumeFormat[name])
 
-    export(None)
+    export(placed())
     if name == "hdf5":
         with h5py.File(path, "a") as file:
             file["labels"] = [1]
@@ -174,7 +174,7 @@ def test_finer_voxels_allow_half_a_raw_voxel_and_an_alignment_uncovers_nothing(t
 
 
 @pytest.mark.parametrize("kind", ["folder", "transforms", "hdf5"])
-def test_output_without_steps_is_covered_by_one_that_is_no_smaller(tmp_path, kind):
+def test_output_without_steps_is_covered_by_an_uncropped_one_that_is_no_smaller(tmp_path, kind):
     if kind == "folder":
         earlier = exported(tmp_path, RAW)
     elif kind == "transforms":
@@ -184,14 +184,16 @@ def test_output_without_steps_is_covered_by_one_that_is_no_smaller(tmp_path, kin
         earlier = tmp_path / "a.h5"
         with h5py.File(earlier, "w") as file:
             file["raw"] = np.zeros(RAW.shape, np.uint8)
-    assert Footprint(region(start=(1, 2, 3))).covers(earlier) and Footprint().covers(earlier)
+    assert Footprint(region(shape=(12, 20, 30), start=(-0.25, 0, 0), scale=(0.5, 1, 1))).covers(earlier)
+    assert not Footprint(region(shape=(12, 20, 30), scale=(0.25, 1, 1))).covers(earlier)
+    assert not Footprint(region(start=(1, 2, 3))).covers(earlier) and not Footprint().covers(earlier)
     for shape in ((5, 20, 30), (6, 30, 20)):
         assert not Footprint(region(shape=shape)).covers(earlier)
 
 
-def test_output_of_unknown_shape_counts_as_covered(tmp_path):
+def test_output_of_unknown_shape_is_not_covered(tmp_path):
     (tmp_path / "a.json").write_text(json.dumps({"height": 20, "width": 30}), encoding="utf-8")
-    assert Footprint(region(shape=(1, 1, 1))).covers(tmp_path / "a.json")
+    assert not Footprint(region()).covers(tmp_path / "a.json")
 
 
 @pytest.mark.parametrize(

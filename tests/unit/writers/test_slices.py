@@ -34,7 +34,7 @@ def test_slices_replace_only_their_earlier_version(tmp_path):
     export_volume(source, out)
     export_volume(source, out, voxel_size=(60, 10, 10))
     assert len(list(out.glob("*.tif"))) == 2
-    with pytest.raises(OutputError, match="--overwrite"), overwrite_option(False):
+    with pytest.raises(OutputError, match="another file; move it"), overwrite_option(False):
         export_volume(volume(tmp_path / "b.ome.zarr")[0], out)
     Path(out, "slice_0001_labels.tif").touch()
     with pytest.raises(OutputError, match="slice_0001_labels"):

@@ -176,7 +176,7 @@ def test_invalid_output_is_refused_and_leaves_nothing(tmp_path):
     assert not list(tmp_path.iterdir())
     (tmp_path / "mine.h5").write_bytes(b"mine")
     tifffile.imwrite(tmp_path / "raw.tif", VALUES)
-    with pytest.raises(OutputError, match="--overwrite"), overwrite_option(False):
+    with pytest.raises(OutputError, match="not written by emdiffuse; move it"), overwrite_option(False):
         export_volume(tmp_path / "raw.tif", tmp_path / "mine.h5")
     assert (tmp_path / "mine.h5").read_bytes() == b"mine"
 

@@ -227,8 +227,19 @@ class RawInput:
         lost = [Path(path) for path in self._lost]
         with suppress(DataError), silence_logging():  # raised unless the old and new names form one stack
             sort_slices(self.location, list({*lost, *self.files}), repair=True)
-            return lost
+            return [] if self._has_reused_names else lost
         return []
+
+    @cached_property
+    def _has_reused_names(self) -> bool:
+        """Whether files show other tissue than those that had their names, as when a count restarts."""
+        if not self._replaced:
+            return False
+        from emdiffuse.acquisition.conversion.archived import shows_stored_tissue
+
+        lost = [Path(path) for path in self._lost]
+        replaced = {Path(path).name for path in self._replaced}
+        return not shows_stored_tissue(self.dataset, [*self.files, *self.waiting], lost, self.store, replaced)
 
     @property
     def loss(self) -> str | None:
@@ -263,6 +274,8 @@ class RawInput:
         if self.loss is None or self._is_confirmed() or self.archived:
             return None
         remedy = f"bring back '{self.location}' as it was"
+        if self._replaced:
+            remedy += " and number any new slices after its last one"
         if self._conversion_provenance() and not self.can_continue():
             remedy += ", or undo the change of its settings"
         if not self.missing:
@@ -481,7 +494,7 @@ class RawFiles:
     def replaced(self, record: Path, lost: Collection[str]) -> set[str]:
         """Return the recorded files that are not `lost`, but whose content has changed.
 
-        If there is too much to read, only their sizes are compared.
+        If there is too much to read, only the first is read, and the others are compared by their sizes.
         """
         recorded = recorded_sources(record)
         remaining = {
@@ -493,9 +506,10 @@ class RawFiles:
             remaining, _receipt_entries(self._read_receipt(recorded)), record.stat().st_mtime_ns
         )
         sizes = {path: entry.size for path, entry in touched.items() if path in remaining}
-        if sum(sizes.values()) > MAX_HASHED_BYTES:
-            return {path for path, size in sizes.items() if remaining[path].bytes not in (None, size)}
-        return {path for path in sizes if sha256_of(path) != remaining[path].sha256}
+        unread = list(sizes)[1:] if sum(sizes.values()) > MAX_HASHED_BYTES else []
+        resized = {path for path, size in sizes.items() if remaining[path].bytes not in (None, size)}
+        to_read = sizes.keys() - resized - set(unread)
+        return resized | {path for path in to_read if sha256_of(path) != remaining[path].sha256}
 
     def confirm(self, store: Path) -> None:
         """Write the receipt, which states that the files as they are now match the record of a store."""
