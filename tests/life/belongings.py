@@ -45,6 +45,13 @@ class Belongings:
             (output / "notes.txt").write_text("a synapse in slice 12", encoding="utf-8")
             self._remember(output / "notes.txt")
 
+    def add_array(self, output, name):
+        """Add an array to a store, under a name that emdiffuse may use elsewhere."""
+        voxels = read(output)
+        if output.suffix == ".zarr" and voxels.size and not (output / name).exists():
+            zarr.create_array(output / name, data=voxels[:2] // 2 + len(name), attributes={"name": name})
+            self._remember(*files_in(output / name))
+
     def edit(self, output):
         """Retouch an output in place."""
         piece = first_piece(output)

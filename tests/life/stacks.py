@@ -23,6 +23,7 @@ ALIGNABLE = Geometry(120, 2, 3)
 SHIFT = 5
 """Pixels by which a displaced slice lies beside the others."""
 DISPLACED = 2
+DEEPER = 30
 WITHOUT = 5
 CROPPED = 8
 """Columns that the key `crop` leaves out."""
@@ -39,6 +40,7 @@ class Stack:
 
     def __init__(self, name, number, model, geometry=SMALL):
         self.name = name
+        self.prefix = ""  # of the names of its files
         self.model = model
         self.geometry = geometry
         self.keys = set()
@@ -52,12 +54,16 @@ class Stack:
     def scan(self, z, shift=0):
         return self._tissue[z, :, shift : shift + self.geometry.side]
 
+    def deeper(self, z):
+        """Return a slice of tissue far below the stack."""
+        return self.scan(DEEPER + z)
+
     def displace(self):
         self.is_displaced = True
         self.slices[DISPLACED] = self.scan(DISPLACED, SHIFT)
 
     def file(self, project, z):
-        return project / f"raw/{self.name}/{z:04}.tif"
+        return project / f"raw/{self.name}/{self.prefix}{z:04}.tif"
 
     def save(self, project, numbers):
         for z in numbers:

@@ -2,7 +2,7 @@
 
 kept    What the user made, and every raw file, is unchanged. Labels stay on their grid.
 spared  A failed run takes nothing from a result or an export whose raw files are away. A single command
-        replaces an output only by one that covers it.
+        replaces an output only by one that covers it, and nothing replaces one by other tissue.
 true    After exit code 0, results and exports are those of a fresh project, for other programs' readers.
 idle    A further run has nothing to do.
 free    A deliberate change just runs, and leaves no second copy.
@@ -22,6 +22,7 @@ import tifffile
 import yaml
 from life.belongings import Belongings
 from life.machine import files_in, first_piece, read, require, times_in
+from life.namesakes import reuse_names
 from life.stacks import ALIGNABLE, DISPLACED, SMALL, Stack, interpolated, tissue
 
 SUFFIXES = {"tiff": ".tif", "mrc": ".mrc", "hdf5": ".h5", "tiff-slices": "", "ome-zarr": ".ome.zarr"}
@@ -105,6 +106,44 @@ class Life:
         self.stack.displace()
         self._save(DISPLACED)
 
+    def rename(self):
+        """Give all raw files other names, between two runs that know their content."""
+        if self.is_harmed or self.stack.away:
+            return
+        self.repeat()
+        self.run()
+        files = [self.stack.file(self.project, z) for z in self.stack.present]
+        self.stack.prefix += "slice_"
+        for z, file in enumerate(files):
+            file.rename(self.stack.file(self.project, z))
+        self.repeat()
+        self.run()
+
+    def recount(self, count):
+        """Archive the raw files, let the microscope count from 0 again, and undo that after a run."""
+        stack = self.stack
+        if stack.away or not stack.explains(read(self.project / stack.result)):
+            return
+        folder = stack.file(self.project, 0).parent
+        outputs = [self.project / stack.result, self._exported(stack)]
+        if self.command and self.command[1] is stack:
+            outputs.append(self.command[2])
+        before = {output: read(output) for output in outputs}
+        shutil.rmtree(folder)
+        folder.mkdir()
+        for z in range(min(count, len(stack.slices))):
+            tifffile.imwrite(stack.file(self.project, z), stack.deeper(z))
+        self.machine.call(self._snakemake(), self.project)
+        if len(outputs) > 2:
+            self.machine.call(self._single_command(), self.project)
+        for output, voxels in before.items():
+            is_kept = any(np.array_equal(read(other), voxels) for other in output.parent.iterdir())
+            require(is_kept or not voxels.size, f"spared: {output.name} was replaced by other tissue")
+        stack.save(self.project, stack.present)
+        stack.converted.clear()
+        self.is_harmed = True
+        self._require_kept()
+
     def remove(self, z):
         if z in self.stack.converted - self.stack.away:
             self.stack.file(self.project, z).unlink()
@@ -144,6 +183,9 @@ class Life:
         if where == "result" and read(output).size:
             self.labelled[self.stack.result] = read(output).shape
         self.belongings.label(output)
+
+    def name(self, where, name):
+        self.belongings.add_array(self._output(where), str(name))
 
     def edit(self, where):
         self.belongings.edit(self._output(where))
@@ -210,10 +252,15 @@ class Life:
     def force(self, rule):
         self._attempt(self._snakemake("--forceall" if rule == "all" else f"--forcerun {rule}"))
 
+    def force_only(self, rule):
+        """Force a rule, and stop after it."""
+        self.machine.call(self._snakemake(f"--forcerun {rule} --until {rule}"), self.project)
+        self._require_kept()
+
     def run(self):
         """Run the project, and follow its advice until it succeeds."""
         is_deliberate = not (self.is_harmed or self.belongings or any(stack.away for stack in self.stacks))
-        copies = self._earlier_exports()
+        copies = self._earlier_outputs()
         errors = []
         for _ in range(MAX_REMEDIES):
             outcome = self._attempt(self._snakemake())
@@ -225,7 +272,7 @@ class Life:
             followed = [self._follow(error) for error in errors]
             require(any(followed), f"helped: there is no remedy to follow in {errors}")
         require(outcome.code == 0, f"helped: the remedies do not end {outcome.errors}")
-        require(not is_deliberate or self._earlier_exports() == copies, "free: an export was set aside")
+        require(not is_deliberate or self._earlier_outputs() == copies, "free: an output was set aside")
         for stack in self.stacks:
             stack.converted = set(range(len(stack.slices)))
         if "Finished job" in outcome.output:
@@ -242,6 +289,9 @@ class Life:
         self.belongings.give_up(self.command[2])
         self._run_single("--overwrite")
 
+    def namesake(self, command):
+        reuse_names(self.machine, self.home, command)
+
     def repeat(self):
         self._run_single()
 
@@ -253,8 +303,9 @@ class Life:
         if self.command is None:
             return
         name, stack, output = self.command
-        command = f"emdiffuse {COMMANDS[name].format(f'raw/{stack.name}', output)} {option}"
+        command = f"{self._single_command()} {option}"
         before = read(output)
+        copies = self._earlier_outputs()
         for _ in range(MAX_REMEDIES):
             outcome = self.machine.call(command, self.project)
             self._require_kept()
@@ -279,7 +330,13 @@ class Life:
         if "--overwrite" not in command and not self.covered[output] <= set(zs):
             is_kept = any(np.array_equal(read(other), before) for other in output.parent.iterdir())
             require(is_kept, f"spared: {output.name} was replaced by one of fewer slices")
+        elif not (self.is_harmed or stack.away):
+            require(self._earlier_outputs() == copies, f"free: {output.name} was set aside")
         self.covered[output] = set(zs)
+
+    def _single_command(self):
+        name, stack, output = self.command
+        return f"emdiffuse {COMMANDS[name].format(f'raw/{stack.name}', output)}"
 
     # Laws and remedies
 
@@ -409,8 +466,8 @@ class Life:
     def _exported(self, stack):
         return self.project / f"results/exported/{stack.name}-{stack.model}{SUFFIXES[self.export]}"
 
-    def _earlier_exports(self):
-        return sorted(self.project.glob("results/exported/*-earlier-*"))
+    def _earlier_outputs(self):
+        return sorted([*self.project.glob("results/**/*-earlier-*"), *self.home.glob("single/*-earlier-*")])
 
     def _output(self, where):
         if where == "single":

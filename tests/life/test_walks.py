@@ -15,6 +15,7 @@ CHOSEN = [
     "tiff:workers purge:55 run",
     "mrc:two:aligned retile purge:25 run",
     "tiff single:enhance:ome-zarr trial append repeat archive:2 repeat",
+    "tiff name:result:mask append run recount:3 recount:99 run",
 ]
 
 

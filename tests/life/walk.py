@@ -21,6 +21,7 @@ sys.path[:0] = [str(Path(__file__).parents[1]), str(Path(__file__).parents[1] / 
 
 from forking import forked_commands
 from life.machine import Machine, Violation
+from life.namesakes import WRITERS
 from life.stacks import KEYS
 from life.story import COMMANDS, FILES, SUFFIXES, Life
 
@@ -28,11 +29,15 @@ SHORTCUTS = Path(__file__).with_name("shortcuts.py")
 FEATURES = {"two": 0.2, "workers": 0.2, "aligned": 0.25, "trained": 0.08, "report": 0.05}
 """The share of the projects that have each."""
 FORCED_RULES = ("acquire", "register", "decide", "plan", "restore", "stitch", "pyramid", "export_result")
+OUR_NAMES = ("mask", "target", "positions", "origin", "fixed", "uncertainty", "lower", "c", "9")
+"""Names that emdiffuse gives to groups and arrays in some store."""
 EVENTS = {
     "switch": (4, [""]),
     "append": (5, [""]),
     "rescan": (2, [1, 6]),
     "displace": (1, [""]),
+    "rename": (1, [""]),
+    "recount": (3, [3, 99]),
     "remove": (1, [3, 6]),
     "archive": (5, [2, 6, 99]),
     "bring_back": (1, [""]),
@@ -41,6 +46,8 @@ EVENTS = {
     "retrain": (6, [""]),
     "format": (1, [*SUFFIXES]),
     "label": (3, ["result", "export", "single"]),
+    "name": (3, [f"{where}:{name}" for where in ("result", "export", "single") for name in OUR_NAMES]),
+    "namesake": (1, [*WRITERS]),
     "edit": (2, ["export", "single"]),
     "delete_export": (1, [""]),
     "purge": (4, range(5, 100, 10)),
@@ -53,11 +60,12 @@ EVENTS = {
     "kill": (3, range(1, 20)),
     "quota": (1, [5_000, 12_000, 60_000, 150_000]),
     "force": (2, ["all", *FORCED_RULES]),
+    "force_only": (1, [*FORCED_RULES]),
 }
 """How often each event is drawn, and its arguments."""
 NEEDS = {"switch": "two", "retrain": "trained"}
 """The events that would do nothing in a project without some feature."""
-INTERRUPTED_RUNS = ("kill", "quota", "force")
+INTERRUPTED_RUNS = ("kill", "quota", "force", "force_only")
 SINGLE_SHARE = 0.35
 """The share of the walks in which a single command is run, and repeated after each round."""
 
