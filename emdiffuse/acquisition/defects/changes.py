@@ -50,10 +50,10 @@ BLUR_THRESHOLDS = ChangeThresholds(whole=-log(0.72), part=-log(0.62), gradual=-l
 
 In intact real stacks, single cells drop to 0.73. A Gaussian blur with a sigma of 2 pixels gives 0.5 to 0.65.
 """
-NOISE_THRESHOLDS = ChangeThresholds(whole=log(2.0), part=log(2.3), gradual=log(3.0))
-"""Thresholds on log(grain): a whole slice is noisy if its grain doubles.
+NOISE_THRESHOLDS = ChangeThresholds(whole=log(1.5), part=log(2.3), gradual=log(3.0))
+"""Thresholds on log(grain): a whole slice is noisy if its grain rises by half.
 
-In intact real stacks, the grain jumps by factors of up to 2.1.
+In intact real stacks, the grain of single cells jumps by factors of up to 2.1.
 """
 BRIGHTNESS_THRESHOLDS = ChangeThresholds(whole=1.25, part=np.inf)
 """Thresholds on the brightness, in units of the median contrast. Only jumps of whole slices are reported.

@@ -40,6 +40,8 @@ class GivenRecord(CellStatistics):
         ("sharpness", np.s_[70:150, :, :2], 0.5, [("blurred", 70, 149, (0, 512, 0, 512))]),
         ("grain", np.s_[30, :, 2], 3, [("noisy", 30, 30, (0, 512, 512, 768))]),
         ("grain", np.s_[30:40], 0.3, []),
+        ("grain", np.s_[156], 1.6, [("noisy", 156, 156, None)]),
+        ("grain", np.s_[156], 1.4, []),
         ("brightness", np.s_[30:40], -1, [("darker", 30, 39, None)]),
         ("brightness", np.s_[:], np.linspace(1, 9, 200)[:, None, None], []),
         ("sharpness", np.s_[:, 0, 0], np.linspace(1, 0.3, 200), []),
