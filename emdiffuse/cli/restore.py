@@ -166,8 +166,12 @@ def check(
     from emdiffuse.enhance.check_files import check_files
 
     def report(answer: str) -> None:
-        # Where the answer mentions the setting `strength`, write it as the option --strength.
-        print(respell_settings(answer, lambda mention: format_option(mention, {"strength"})))
+        # Where the answer mentions a setting of the sampler, write it as an option.
+        print(
+            respell_settings(
+                answer, lambda mention: format_option(mention, {"strength", "consistent", "even"})
+            )
+        )
 
     check_files([source, *(more or [])], settings, report, out, json, second_scan)
 

@@ -464,11 +464,14 @@ def stitch(plan: Path, worker: WorkerSlotOption = "1-of-1", done: DoneMarkerOpti
 def pyramid(plan: Path) -> None:
     """Add the coarsest levels and the metadata, which finishes the restored volume."""
     from emdiffuse.evaluation.history import result_description
+    from emdiffuse.evaluation.own_result import load_or_compare
     from emdiffuse.restoration.output.stitch import pyramid as run
     from emdiffuse.restoration.planning.plan import read_plan
 
     planned = read_plan(plan)
     run(planned, result_description(planned))
+    if comparison := load_or_compare(planned):
+        comparison.log(str(planned.restored))
 
 
 @app.command(rich_help_panel=STAGES_PANEL)

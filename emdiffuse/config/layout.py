@@ -63,6 +63,11 @@ def restored_store(results: Path, dataset: str, model: str) -> Path:
     return plan(results, dataset, model).with_name("restored.ome.zarr")
 
 
+def comparison(restored: Path) -> Path:
+    """Return the file that records how much of the measured detail a restored store has kept."""
+    return restored.with_name("kept_detail.npz")
+
+
 def find_restored_stores(folder: Path) -> list[Path]:
     """Return the finished restored stores below the folder of a run, or of a part of its results."""
     *parent_names, store_name = restored_store(RESULTS, "*", "*").parts

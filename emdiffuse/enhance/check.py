@@ -44,15 +44,16 @@ from emdiffuse.evaluation.checks.denoising import NoiseCheck
 from emdiffuse.evaluation.checks.dense_texture import LostTexture, TextureTest
 from emdiffuse.evaluation.checks.enlargement import EnlargementCheck
 from emdiffuse.evaluation.checks.gaps import GapCheck
-from emdiffuse.evaluation.checks.left_out import compare_with_interpolation, side_view
+from emdiffuse.evaluation.checks.left_out import compare_with_interpolation, restore_section, side_view
 from emdiffuse.evaluation.checks.removed import RemovalMeasurement, measure_removal
 from emdiffuse.evaluation.checks.second_scan import Image, compare_scans, median_displacement
-from emdiffuse.evaluation.checks.section import RestoredSection, restore_section
+from emdiffuse.evaluation.checks.section import RestoredSection, worst_section
 from emdiffuse.evaluation.checks.spectra import measure_invention, random_field
 from emdiffuse.evaluation.checks.stack_denoising import compare_denoisers
 from emdiffuse.models.description import read_description
 from emdiffuse.models.importing import shipped_version
 from emdiffuse.models.inference import RestorationModel
+from emdiffuse.restoration.planning.grids import slice_grid
 from emdiffuse.restoration.planning.probes import MIN_WINDOW_SIDE, ProbeWindow, spread_windows
 from emdiffuse.restoration.running.conditions import neighbourhood
 from emdiffuse.runtime.errors import ConfigError, DataError
@@ -65,6 +66,8 @@ from emdiffuse.stores.volume import Volume
 
 LEFT_OUT_WINDOW_COUNT = 12
 """Number of regions in which a slice is left out."""
+SECTION_WINDOW_COUNT = 8
+"""Number of regions in which a measured slice is compared with the result."""
 DENOISED_WINDOW_RANGE = (2, 6)
 """Smallest and largest number of regions that are denoised. The same number of densely textured regions is
 added to test for a loss of texture."""
@@ -79,8 +82,6 @@ WINDOW_SIDE = 256
 """Height and width of a region, in pixels: one tile."""
 REFERENCE_DENOISER = "emdiffuse-n@3"
 """The denoiser that separates noise from tissue in images; it is pinned, so that results stay comparable."""
-SECTION_REFERENCE_DENOISER = "emdiffuse-n@9"
-"""The denoiser that separates noise from tissue in the slices around gaps."""
 MAX_SCREENED_VOXELS = 2**28
 """Number of voxels up to which all slices are examined before the test."""
 Result = TypeVar("Result")
@@ -425,7 +426,11 @@ def check_gaps(volume: Volume, decision: EnhancementDecision, name: str) -> GapC
     typical = result.compared[result.typical]
     with _quiet():
         side = side_view(volume, partial(_fill_gaps, volume, decision), typical, result.baseline)
-    return replace(result, side=side, section=measure_section(volume, decision, typical.window))
+    sections = measure_sections(volume, decision, typical.window)
+    worst = worst_section(sections)
+    wiped = tuple(section.window.z for section in sections if section.is_smoothed)
+    remedy = worst.remedy(decision.sampler, slice_grid(volume).thick, shipped_version(decision.model.folder))
+    return replace(result, side=side, section=worst, wiped=wiped, remedy=remedy)
 
 
 def measure_gaps(volume: Volume, decision: EnhancementDecision, name: str) -> GapCheck:
@@ -447,10 +452,18 @@ def measure_gaps(volume: Volume, decision: EnhancementDecision, name: str) -> Ga
 
 
 def measure_section(volume: Volume, decision: EnhancementDecision, window: ProbeWindow) -> RestoredSection:
-    """Return what becomes of a measured slice when the gaps around it are filled."""
-    denoise = partial(_denoise_with_reference, SECTION_REFERENCE_DENOISER, decision, volume)
+    """Return the worst of `measure_sections`."""
+    return worst_section(measure_sections(volume, decision, window))
+
+
+def measure_sections(
+    volume: Volume, decision: EnhancementDecision, window: ProbeWindow
+) -> tuple[RestoredSection, ...]:
+    """Return what filling the gaps does to measured slices: in a window, and all over the volume."""
+    windows = [window, *spread_windows(volume, _usable_slices(volume), WINDOW_SIDE, SECTION_WINDOW_COUNT)]
+    restore = partial(restore_section, volume, partial(_fill_gaps, volume, decision))
     with _quiet():
-        return restore_section(volume, partial(_fill_gaps, volume, decision), denoise, window)
+        return tuple(progress(map_in_threads(restore, windows), len(windows), "check", "section"))
 
 
 def _fill_gaps(

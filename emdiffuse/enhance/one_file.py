@@ -35,6 +35,7 @@ from emdiffuse.enhance.resuming import (
 )
 from emdiffuse.enhance.settings import Enhancement, with_settings
 from emdiffuse.evaluation.history import cited_origin
+from emdiffuse.evaluation.own_result import compare_result
 from emdiffuse.evaluation.procedure import methods_paragraph
 from emdiffuse.readers.tissue import with_tissue_mask
 from emdiffuse.restoration.output.stitch import pyramid, stitch
@@ -175,6 +176,8 @@ def computed_plan(
         with with_user_paths({work / "input.ome.zarr": data.source.name, work: output}, quiet=True):
             plan = _convert_and_plan(data, work, outputs)
             _compute(plan, data.settings, model, computed)
+            if comparison := compare_result(plan):
+                comparison.log(data.source.name)
             yield plan
 
 

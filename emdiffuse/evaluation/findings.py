@@ -17,15 +17,16 @@ from pathlib import Path
 from typing import Any
 
 import numpy as np
+from numpy.typing import NDArray
 
-from emdiffuse.acquisition.defects.evidence import main_findings
-from emdiffuse.config import layout
+from emdiffuse.acquisition.defects.evidence import load_arrays, main_findings
+from emdiffuse.config import Restoration, layout
 from emdiffuse.evaluation.report.files import read_json
 from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.runtime.wording import plural
 from emdiffuse.stores.facts import VolumeMetadata, parse_metadata
 from emdiffuse.stores.findings import ORIENTATION_KINDS, Finding, Region, affected_slices, findings_for_slices
-from emdiffuse.stores.provenance import read_raw_metadata
+from emdiffuse.stores.provenance import read_provenance, read_raw_metadata
 
 MAX_LISTED_FINDINGS = 12
 """Maximum number of findings that are listed in the terminal."""
@@ -140,6 +141,29 @@ def findings_by_dataset(results: Path, datasets: Iterable[str]) -> dict[str, lis
             if findings := dataset_findings(results, dataset):
                 by_dataset[dataset] = findings
     return by_dataset
+
+
+def saved_comparison(restored: Path) -> dict[str, NDArray[Any]]:
+    """Return the arrays that `own_result` has saved for a restored store, unless it was replaced since."""
+    saved = load_arrays(layout.comparison(restored))
+    with suppress(EmdiffuseError, OSError):
+        if saved and saved.get("hash") == read_provenance(restored).hash:
+            return saved
+    return {}
+
+
+def loss_warnings(results: Path, restorations: Iterable[Restoration]) -> list[str]:
+    """Return a line for each finished restoration that has erased measured detail."""
+    lines = []
+    for item in restorations:
+        saved = saved_comparison(layout.restored_store(results, item.dataset, item.label))
+        if warning := str(saved.get("warning", "")):
+            lines.append(f"Warning: {item.dataset}/{item.label}: {warning}")
+    if len(lines) > MAX_LISTED_FINDINGS:
+        lines[MAX_LISTED_FINDINGS:] = [
+            f"  and {len(lines) - MAX_LISTED_FINDINGS} more, which the report lists"
+        ]
+    return lines
 
 
 def findings_as_json(by_dataset: Mapping[str, Sequence[Finding]]) -> list[dict[str, Any]]:

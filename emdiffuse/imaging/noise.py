@@ -153,7 +153,7 @@ class Spectra:
         else:
             self.image = image.astype(np.float32)
         self.imaged = ~_any_in_blocks(self.padding)
-        basis = _cosine_basis().astype(self.image.dtype)
+        basis = cosine_basis().astype(self.image.dtype)
         blocks = self.image.reshape(rows, BLOCK, columns, BLOCK).swapaxes(1, 2)
         self.values = basis @ blocks @ basis.T.copy()
         self.powers = _band_powers(self.values)
@@ -178,7 +178,7 @@ def _any_in_blocks(mask: NDArray[np.bool_]) -> NDArray[np.bool_]:
 
 
 @cache
-def _cosine_basis() -> NDArray[np.float64]:
+def cosine_basis() -> NDArray[np.float64]:
     """Return the orthonormal basis (frequency, pixel) of the cosine transform of a block."""
     basis = np.cos(np.pi / BLOCK * np.outer(np.arange(BLOCK), np.arange(BLOCK) + 0.5))
     return np.asarray(basis / np.linalg.norm(basis, axis=1, keepdims=True))

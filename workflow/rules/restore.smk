@@ -114,7 +114,7 @@ rule pyramid:
     """Finish a restored volume.
 
     The few coarsest levels are averaged from those of `stitch`. The metadata are written last, so a store that has
-    them is complete.
+    them is complete. A stack is then compared with its measured slices, to see whether any detail was erased.
 
     Output: results/restored/{dataset}/{model}/restored.ome.zarr.
     """

@@ -30,7 +30,7 @@ from emdiffuse.evaluation.checks.left_out import Image, LeftOutSlice
 from emdiffuse.evaluation.checks.pictures import left_out_row, section_row, side_row
 from emdiffuse.evaluation.checks.section import RestoredSection
 from emdiffuse.evaluation.methods import method_phrase
-from emdiffuse.evaluation.verdict import Gain, format_percent, overall_outcome, verdict_sentence
+from emdiffuse.evaluation.verdict import Gain, overall_outcome, verdict_sentence
 from emdiffuse.restoration.planning.probes import ProbeWindow
 from emdiffuse.runtime.wording import format_two_digits, plural
 
@@ -59,7 +59,8 @@ class GapCheck(CheckResult):
     * pixel_size: in nanometres, if it is known.
     * displaced: whether the slices need an alignment that they did not get.
     * shipped: the result of the shipped model, if the user trained this one.
-    * section: a measured slice beside the result at the real spacing, if there are gaps to fill.
+    * section: the measured slice that has lost most at the real spacing, if there are gaps to fill.
+    * wiped, remedy: the tested slices that have lost more than noise, and the advice for that case.
     """
 
     source: str
@@ -71,6 +72,8 @@ class GapCheck(CheckResult):
     displaced: bool = False
     shipped: GapCheck | None = None
     section: RestoredSection | None = None
+    wiped: tuple[int, ...] = ()
+    remedy: str = ""
 
     @cached_property
     def errors(self) -> dict[str, NDArray[np.float64]]:
@@ -206,8 +209,8 @@ class GapCheck(CheckResult):
         """The first sentence of the result: whether the model helps."""
         sentence = verdict_sentence(self.model, f"the best interpolation of {self.source}", self.comparisons)
         if self.section and self.erases_detail:
-            kept = format_percent(self.section.kept)
-            return f"{sentence} It erases measured detail: fine structure keeps only {kept} of its contrast."
+            loss = self.section.describe_loss([*self.wiped, self.section.window.z])
+            return f"{sentence} But it erases measured detail, as {loss}."
         return sentence
 
     @property
@@ -233,7 +236,7 @@ class GapCheck(CheckResult):
         if self.model == "linear":
             return "This model only interpolates: try `--model vemdiffuse`."
         if self.erases_detail:
-            return "Look at what was removed; the newest `vemdiffuse`, or `--consistent`, keeps more."
+            return f"Look at what was removed. {self.remedy}".rstrip()
         if self.outcome == "better":
             return RESTORE_ADVICE
         if self.outcome == "worse" and self.over_linear.outcome == "worse":

@@ -25,6 +25,7 @@ from numpy.typing import NDArray
 from emdiffuse.core.boxes import slice_around
 from emdiffuse.core.slice_grid import SliceGrid
 from emdiffuse.evaluation.baselines import interpolate
+from emdiffuse.evaluation.checks.section import RestoredSection
 from emdiffuse.evaluation.methods import available_baselines
 from emdiffuse.evaluation.metrics.left_out import ERROR_BLOCK_SIDE, error_block_means, leave_out_grids
 from emdiffuse.evaluation.metrics.structures import membrane_overlap
@@ -47,6 +48,8 @@ SIDE_VIEW_DEPTH = 96
 """Height of a side view, in voxels."""
 SIDE_VIEW_ROWS = 64
 """Number of rows around a side view that the methods are given."""
+SECTION_NEIGHBOURS = 3
+"""Number of slices on each side that are restored with a measured slice."""
 Image = NDArray[np.float32]
 StackRestorer = Callable[[NDArray[Any], SliceGrid, slice], NDArray[Any]]
 """A function that restores the kept slices (z, y, x) on a grid, and returns the requested output slices."""
@@ -149,6 +152,16 @@ def side_view(
     }
     middle_row = slices.shape[1] // 2
     return {name: values[:, middle_row].astype(np.float32) for name, values in volumes.items()}
+
+
+def restore_section(volume: Volume, restore: StackRestorer, window: ProbeWindow) -> RestoredSection:
+    """Restore the slices around a window at their real spacing, and average the result over its slice."""
+    slices, grid, middle = read_surrounding_slices(volume, window, SECTION_NEIGHBOURS)
+    first, weights = grid.integration_weights(middle)
+    if len(slices) == 1:  # both neighbours are missing, so there is no gap to test
+        return RestoredSection(window, slices[middle], slices[middle])
+    restored = np.tensordot(weights, restore(slices, grid, slice(first, first + len(weights))), 1)
+    return RestoredSection(window, slices[middle], restored)
 
 
 def read_surrounding_slices(

@@ -97,11 +97,12 @@ def enlarged_row(title: str, region: EnlargedRegion, model: str) -> list[Panel]:
 
 def section_row(section: RestoredSection, model: str) -> list[Panel]:
     """Return the panels of a measured slice, the result at the same position, and their difference."""
-    limits = display_range(section.measured)
+    measured, restored = np.nan_to_num(np.array([section.measured, section.restored], np.float32))
+    limits = display_range(measured)
     return [
-        Panel(f"Measured ({describe_window(section.window)})", section.measured, limits),
-        Panel(f"{model}, averaged over the thickness of that slice", section.restored, limits),
-        _difference_panel("Removed, which should show no anatomy", section.measured - section.restored),
+        Panel(f"Measured ({describe_window(section.window)})", measured, limits),
+        Panel(f"{model}, averaged over the thickness of that slice", restored, limits),
+        _difference_panel("Removed, which should show no anatomy", measured - restored),
     ]
 
 

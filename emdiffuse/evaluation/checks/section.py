@@ -1,79 +1,133 @@
-"""Compare a measured slice with the result at its position, which should differ from it only by noise.
+"""Judge whether a result has kept the detail of a measured slice, from which it should differ only by noise.
 
-The restored volume has thinner slices, so it is averaged over the thickness of the measured one. The contrast
-of its fine structure, a difference of Gaussians, is then compared with that of the measured slice. That slice
-is denoised first, since its noise would otherwise count as lost structure.
-
-For scale: on real sections of cortex, the model `vemdiffuse@7` keeps 88 % of this contrast, and two thirds of
-the lumen of the vesicles are gone; `vemdiffuse@4` keeps 98 %.
+A result with thinner slices is first averaged over the thickness of the measured one. `imaging.kept_detail`
+gives the *unexplained* loss, which is that beyond the noise. It is judged in a whole *section*, a window of
+up to a few hundred pixels, and in each small *region* of it.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Iterable
 from dataclasses import dataclass
+from functools import cached_property
+from math import floor, inf
 from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.evaluation.checks.left_out import Image, StackRestorer, read_surrounding_slices
-from emdiffuse.imaging.warping import gaussian_blur
+from emdiffuse.config import Sampler
+from emdiffuse.config.shipped import version_names
+from emdiffuse.config.slice_numbers import describe_slices
+from emdiffuse.core.boxes import slice_around
+from emdiffuse.core.former_names import FormerName
+from emdiffuse.evaluation.verdict import format_percent
+from emdiffuse.imaging.kept_detail import CELL_SIDE, Detail, compare_detail
 from emdiffuse.restoration.planning.probes import ProbeWindow
-from emdiffuse.stores.volume import Volume
 
-FINE_SIGMA = 1
-"""Sigma in pixels of the narrow Gaussian; a difference of Gaussians shows vesicles and double membranes."""
-COARSE_SIGMA = 3
-"""Sigma in pixels of the wide Gaussian."""
-MIN_KEPT_CONTRAST = 0.91
-"""The loss is visible if less than this fraction of the contrast of that fine structure is kept."""
-MIN_SIGNAL_FRACTION = 0.8
-"""Fraction of the slice's fine structure that must be signal for a loss to be detectable."""
-NEIGHBOURS_PER_SIDE = 3
-"""Number of slices on each side that are restored with the measured slice."""
+REGION_SIDE = 96
+"""Side of a region, in pixels."""
+MAX_SECTION_LOSS = 0.05
+"""Largest unexplained loss in a section. Sound results of real stacks reach 0.02, and wiped ones 0.2."""
+MAX_REGION_LOSS = 0.3
+"""Largest unexplained loss in a region. Sound results of real stacks reach 0.2, and wiped ones 0.4."""
 
 
 @dataclass(frozen=True)
 class RestoredSection:
-    """A window of a slice (y, x): as it was measured, denoised alone, and in the result."""
+    """A window of a slice (y, x), as it was measured and in the result; NaN is not compared."""
 
     window: ProbeWindow
-    measured: Image
-    denoised: Image
-    restored: Image
+    measured: NDArray[Any]
+    restored: NDArray[Any]
+
+    @cached_property
+    def cells(self) -> Detail | None:
+        """The detail in each cell, unless the window holds too little to compare."""
+        return compare_detail(self.measured, self.restored)
+
+    @cached_property
+    def whole(self) -> Detail:
+        """The detail of the whole window."""
+        return self.cells.total() if self.cells else Detail(power=1.0, lost=0.0, noise=0.0)
+
+    @cached_property
+    def worst_region(self) -> tuple[Detail, tuple[int, int]]:
+        """The detail of the region with the largest unexplained loss, and its central pixel in the window."""
+        regions = self.cells and self.cells.in_squares(REGION_SIDE // CELL_SIDE)
+        if not regions or not regions.power.any():
+            return self.whole, (self.measured.shape[0] // 2, self.measured.shape[1] // 2)
+        row, column = np.unravel_index(np.nanargmax(regions.unexplained), regions.power.shape)
+        y, x = (int(index) * CELL_SIDE + REGION_SIDE // 2 for index in (row, column))
+        return Detail(*(float(values[row, column]) for values in regions)), (y, x)
 
     @property
-    def kept(self) -> float:
-        """Fraction of the contrast of fine structure that the result keeps."""
-        return _relative_contrast(self.restored, self.denoised)
+    def severity(self) -> float:
+        """The largest unexplained loss, relative to its limit."""
+        if self.cells is None:
+            return -inf
+        region, _ = self.worst_region
+        return float(max(self.whole.unexplained / MAX_SECTION_LOSS, region.unexplained / MAX_REGION_LOSS))
 
     @property
     def is_smoothed(self) -> bool:
-        """Whether the result has visibly less fine structure than was measured."""
+        """Whether the result has lost more detail than noise can explain."""
+        return self.severity > 1
+
+    @property
+    def kept(self) -> float:
+        """Fraction of the detail that the result keeps in the worst region."""
+        region, _ = self.worst_region
+        return float(region.kept)
+
+    def around_worst_region(self, side: int) -> RestoredSection:
+        """Return a part of at most `side` pixels a side."""
+        _, centre = self.worst_region
+        y, x = (
+            slice_around(middle, side, slice(0, length))
+            for middle, length in zip(centre, self.measured.shape, strict=True)
+        )
+        return RestoredSection(self.window.part(y, x), self.measured[y, x], self.restored[y, x])
+
+    def describe_worst_region(self) -> str:
+        """Return a clause on where the most detail is lost, and how much."""
+        region, (y, x) = self.worst_region
+        window = self.window
         return (
-            self.kept < MIN_KEPT_CONTRAST
-            and _relative_contrast(self.denoised, self.measured) > MIN_SIGNAL_FRACTION
+            f"around x = {window.x.start + x} and y = {window.y.start + y} in slice {window.z}, the result "
+            f"keeps {format_percent(region.kept)} of the fine detail, of which at most "
+            f"{format_percent(region.explained)} is noise"
         )
 
+    def describe_loss(self, slices: Iterable[int]) -> str:
+        """Return a clause on the loss in some slices, of which this section is the worst."""
+        named = describe_slices(sorted(set(slices)))
+        return f"more was removed from {named} than noise can explain: {self.describe_worst_region()}"
 
-def restore_section(
-    volume: Volume, restore: StackRestorer, denoise: Callable[[Any], NDArray[Any]], window: ProbeWindow
-) -> RestoredSection:
-    """Restore the slices around a window at their real spacing, and average the result over its slice."""
-    slices, grid, middle = read_surrounding_slices(volume, window, NEIGHBOURS_PER_SIDE)
-    first, weights = grid.integration_weights(middle)
-    restored = np.tensordot(weights, restore(slices, grid, slice(first, first + len(weights))), 1)
-    measured = np.nan_to_num(slices[middle])
-    images = (np.nan_to_num(image).astype(np.float32) for image in (measured, denoise(measured), restored))
-    return RestoredSection(window, *images)
+    def remedy(self, sampler: Sampler, is_thick: bool, version: str | None) -> str:
+        """Return how to keep what this section has lost; a shipped model has a `version`."""
+        if is_thick and not sampler.consistent:
+            advice = "To keep all that was measured, with its noise, use `sampler.consistent: true`."
+        elif sampler.even:
+            advice = "To keep the measured slices, use `sampler.even: false`."
+        else:
+            strength = floor(20 * sampler.strength * self._safe_fraction()) / 20
+            advice = f"To keep more, with some of the noise, use `sampler.strength: {strength:g}`."
+        newest, *_ = version_names(version.partition("@")[0]) if version else [None]
+        return advice if version == newest else f"Try the newer model {newest}. {advice}"
+
+    def _safe_fraction(self) -> float:
+        """Return the fraction of the present loss that is well within the limits."""
+        region, _ = self.worst_region
+        fractions = [
+            (detail.explained + MAX_SECTION_LOSS / 2) / max(1 - detail.kept, MAX_SECTION_LOSS)
+            for detail in (self.whole, region)
+        ]
+        return float(min(fractions))
+
+    denoised = FormerName("restored")
 
 
-def _relative_contrast(image: Image, reference: Image) -> float:
-    """Return the contrast of an image's fine structure relative to a reference, or 1 if that has none."""
-    # This is the slope of a regression of the image's band-pass detail on that of the reference.
-    detail, reference_detail = (
-        gaussian_blur(plane, FINE_SIGMA) - gaussian_blur(plane, COARSE_SIGMA) for plane in (image, reference)
-    )
-    power = np.sum(reference_detail**2)
-    return float(np.sum(detail * reference_detail) / power) if power else 1.0
+def worst_section(sections: Iterable[RestoredSection]) -> RestoredSection:
+    """Return the section with the largest unexplained loss."""
+    return max(sections, key=lambda section: section.severity)

@@ -14,10 +14,12 @@ from typing import Any
 from emdiffuse.config import Config, Restoration, layout
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.decision.record import ModelChoice
+from emdiffuse.evaluation.findings import summarise_findings
+from emdiffuse.evaluation.own_result import ResultComparison
 from emdiffuse.evaluation.procedure import RestorationProcedure
 from emdiffuse.evaluation.report.captions import describe_data_kind, restoration_name
 from emdiffuse.evaluation.report.shipped import shipped_restorations
-from emdiffuse.evaluation.report.verdicts import check_warning, result_gains, summary_verdict
+from emdiffuse.evaluation.report.verdicts import ERASES_DETAIL, check_warning, result_gains, summary_verdict
 from emdiffuse.evaluation.verdict import Gain, format_percent, overall_outcome
 from emdiffuse.runtime.wording import abbreviated_list, spell_count
 from emdiffuse.stores.findings import KIND_DESCRIPTIONS, Finding, affected_slices
@@ -61,11 +63,14 @@ class RestorationRow:
     * findings: the defects of its stack.
     * number: its position in the configuration, counted from 1.
     * choices: the decisions between a trained model and its fallback.
+    * comparison: how much of the measured detail it has kept, if it restores a stack.
 
     The template also reads these attributes:
 
     * done, trust: a few words on the task, and on the uncertainty.
     * warns: whether the outcome deserves a warning.
+    * loss: the warning that it has erased measured detail, if any.
+    * tally: a few words on the findings and on that loss.
     * is_open: whether a defect of the stack reaches the result.
     * repeats: whether it scores exactly as a restoration by the shipped model does.
 
@@ -85,6 +90,7 @@ class RestorationRow:
         findings: Sequence[Finding] = (),
         number: int = 1,
         choices: Sequence[ModelChoice] = (),
+        comparison: ResultComparison | None = None,
     ) -> None:
         self.item = item
         self.result = result
@@ -92,6 +98,7 @@ class RestorationRow:
         self.findings = list(findings)
         self.number = number
         self.choices = choices
+        self.comparison = comparison
         self.section: dict[str, Any] = {}
 
         self.name = item.dataset
@@ -112,6 +119,13 @@ class RestorationRow:
             if self.outcome == "worse":
                 self.outcome = "sample"
                 self.verdict = "A sample, which trades PSNR for texture"
+        self.loss = comparison.warning if comparison else ""
+        self.tally = summarise_findings(findings)
+        if self.loss:
+            self.outcome = "warning"
+            self.verdict = ERASES_DETAIL
+        if self.verdict == ERASES_DETAIL:
+            self.tally = f"{self.tally}; detail erased" if findings else "Detail erased"
         self.warns = self.outcome in ("worse", "warning")
         self.is_open = any(finding.is_open for finding in findings)
         self.repeats = bool(shipped and shipped.identical and shipped_restorations(config, item))
@@ -147,6 +161,13 @@ def summarise_restorations(rows: list[RestorationRow]) -> str:
     return " ".join([sentence, *_choice_summary(rows), *_training_summary(rows)])
 
 
+def describe_soundness(findings: dict[str, list[Finding]], rows: Sequence[RestorationRow]) -> str:
+    """Return `describe_data_quality`, but nothing that reassures the reader if a result has erased detail."""
+    has_open = any(row.is_open for row in rows)
+    is_wiped = any(row.verdict == ERASES_DETAIL for row in rows)
+    return "" if is_wiped and not has_open else describe_data_quality(findings)
+
+
 def describe_data_quality(findings: dict[str, list[Finding]]) -> str:
     """Return one sentence on the findings of all stacks, if there are any stacks."""
     if not findings:
@@ -165,6 +186,8 @@ def describe_data_quality(findings: dict[str, list[Finding]]) -> str:
 
 def _predicate(row: RestorationRow) -> str:
     """Return what is known about a restoration. One that repeats the shipped model's is no new evidence."""
+    if row.loss:
+        return TRUTH_PREDICATES["warning"]
     if row.repeats:
         return "is identical to that of the pretrained model"
     test = row.result.get("kind")

@@ -173,9 +173,7 @@ def open_view(
 
     The shifts of the truth and the tuned filter are taken from the `scores`, if these are an evaluation.
     """
-    source = layout.registered_store(results, config.input_store(restoration))
-    if restoration.real_slices:
-        source = layout.restored_store(results, restoration.dataset, restoration.real_slices)
+    source = input_store(config, restoration, results)
     volumes = {"input": open_volume(source), **open_results(config, restoration, results)}
     if config.truth(restoration):
         unshifted_truth = open_volume(layout.registered_store(results, config.truth_store(restoration)))
@@ -193,6 +191,13 @@ def open_view(
     return RestorationView(
         volumes, grid, box, middle, _display_limits(volumes, window), tuned_smoothing(scores)
     )
+
+
+def input_store(config: Config, restoration: Restoration, results: Path) -> Path:
+    """Return the store that a restoration reads."""
+    if restoration.real_slices:
+        return layout.restored_store(results, restoration.dataset, restoration.real_slices)
+    return layout.registered_store(results, config.input_store(restoration))
 
 
 def open_results(config: Config, restoration: Restoration, results: Path) -> dict[str, Volume]:

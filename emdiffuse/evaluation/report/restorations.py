@@ -25,6 +25,7 @@ from emdiffuse.core.slice_grid import ImageStack
 from emdiffuse.decision.record import choices_of, read_decision
 from emdiffuse.evaluation.history import cited_weights, shorten_provenance
 from emdiffuse.evaluation.methods import is_other_model
+from emdiffuse.evaluation.own_result import ResultComparison, load_or_compare
 from emdiffuse.evaluation.provenance import needs_excerpt
 from emdiffuse.evaluation.report import pictures
 from emdiffuse.evaluation.report.captions import model_name, strip_version
@@ -41,6 +42,8 @@ from emdiffuse.evaluation.report.verdicts import check_section, describe_better_
 from emdiffuse.evaluation.report.viewer import build_viewer_data
 from emdiffuse.evaluation.verdict import Gain, capitalise_first, format_percent
 from emdiffuse.imaging import figures
+from emdiffuse.restoration.planning.plan import read_plan
+from emdiffuse.runtime.errors import StoreError
 from emdiffuse.runtime.wording import format_distance, plural
 from emdiffuse.stores.facts import EMPTY_LAYER, RestoredMetadata, VolumeMetadata
 from emdiffuse.stores.findings import Finding
@@ -83,9 +86,9 @@ def restoration_rows(
         shipped = (
             gain_over_shipped(config, item, test_gains[item.model], result) if compare_with_shipped else None
         )
-        rows.append(
-            RestorationRow(config, item, result, shipped, findings.get(item.dataset, ()), number, choices)
-        )
+        defects = findings.get(item.dataset, ())
+        comparison = _comparison(config, item, results)
+        rows.append(RestorationRow(config, item, result, shipped, defects, number, choices, comparison))
     budget -= MAX_CARDS * pictures.CARD_BYTES
 
     # A long table has thumbnails, which take at most half of the budget.
@@ -110,6 +113,14 @@ def restoration_rows(
         row.section, used = _section(config, row, results, view, allowance)
         budget -= used
     return rows
+
+
+def _comparison(config: Config, item: Restoration, results: Path) -> ResultComparison | None:
+    """Return the comparison of a stack with its result; it is made here if an earlier version left none."""
+    with suppress(StoreError):
+        plan = read_plan(layout.plan(results, item.dataset, item.label))
+        return load_or_compare(plan.but(input=pictures.input_store(config, item, results)))
+    return None
 
 
 def _view(config: Config, row: RestorationRow, results: Path, side: int) -> RestorationView:

@@ -16,8 +16,8 @@ from emdiffuse.stores.volume import Volume
 
 MAX_HEIGHT = 1000
 """Maximum height of a side view, in pixels."""
-MAX_WIDTH = 480
-"""Maximum width of a side view, in pixels."""
+WIDTH_RANGE = (480, 1280)
+"""Maximum width of a side view in pixels: for `MAX_HEIGHT` slices or more, and for a shallow stack."""
 MAX_ACQUIRED_VOXELS = 2**33
 """Maximum number of voxels decoded for a plane of the input, which has no pyramid; enough for a teravoxel."""
 MAX_RESTORED_VOXELS = 2**29
@@ -29,15 +29,17 @@ def affordable_columns(array: Array) -> slice:
     """Return the columns that the side views show: all, or the central ones of a huge volume."""
     depth, _, width = array.shape
     # Reading a single row decodes the whole height of a chunk.
-    return central_slice(width, max(MAX_ACQUIRED_VOXELS // (depth * CHUNK_SHAPE[1]), MAX_WIDTH))
+    return central_slice(width, max(MAX_ACQUIRED_VOXELS // (depth * CHUNK_SHAPE[1]), min(WIDTH_RANGE)))
 
 
 def side_view(array: Array, row: int, columns: slice) -> Plane:
     """Return a row of every slice, binned along x."""
+    narrowest, widest = WIDTH_RANGE
+    width = int(np.clip(narrowest * MAX_HEIGHT // array.shape[0], narrowest, widest))
     slabs = []
     for z in range(0, array.shape[0], SHARD_SHAPE[0]):
         slab = array[z : min(z + SHARD_SHAPE[0], array.shape[0]), row : row + 1, columns][:, 0]
-        slabs.append(shrink_to_fit(np.nan_to_num(slab.astype(np.float32), posinf=0, neginf=0)))
+        slabs.append(_shrink(np.nan_to_num(slab.astype(np.float32), posinf=0, neginf=0), len(slab), width))
     return np.concatenate(slabs)
 
 
@@ -63,7 +65,7 @@ def restored_side_view(volume: Volume, grid: SliceGrid | ImageStack, y: float, x
 
     # Convert these to rows of the plane, which may come from a coarser level of the pyramid.
     rows = ((result_positions + 0.5) * depth / grid.length).astype(int)
-    return shrink_to_fit(plane[rows.clip(0, depth - 1)])
+    return limit_height(plane[rows.clip(0, depth - 1)])
 
 
 def slice_centres(grid: SliceGrid | ImageStack) -> list[float]:
@@ -83,7 +85,12 @@ def _affordable_level(level: Array) -> Array:
     return level
 
 
-def shrink_to_fit(plane: Plane) -> Plane:
-    """Shrink a plane by averaging, so that it is no larger than a side view may be."""
-    size = (min(plane.shape[1], MAX_WIDTH), min(plane.shape[0], MAX_HEIGHT))  # OpenCV takes (width, height)
+def limit_height(plane: Plane) -> Plane:
+    """Shrink a plane along z, so that it is no higher than a side view may be."""
+    return _shrink(plane, MAX_HEIGHT, plane.shape[1])
+
+
+def _shrink(plane: Plane, height: int, width: int) -> Plane:
+    """Shrink a plane by averaging, so that it is no larger than a size."""
+    size = (min(plane.shape[1], width), min(plane.shape[0], height))  # OpenCV takes (width, height)
     return np.asarray(cv2.resize(plane, size, interpolation=cv2.INTER_AREA), np.float32)

@@ -35,7 +35,7 @@ from emdiffuse.evaluation.report.portraits import (
     load_or_make_portrait,
     stack_datasets,
 )
-from emdiffuse.evaluation.report.side_views import restored_side_view, shrink_to_fit, slice_centres
+from emdiffuse.evaluation.report.side_views import limit_height, restored_side_view, slice_centres
 from emdiffuse.evaluation.report.slices import damaged_fractions, measured_columns, slice_table
 from emdiffuse.evaluation.verdict import capitalise_first
 from emdiffuse.runtime.files.atomic import write_atomically
@@ -57,10 +57,13 @@ CHART_COLUMNS = {
     "Noise": ("noise",),
     "Sharpness": ("sharpness",),
     "Movement": ("move", "shift"),
+    "Detail kept": ("kept_detail", "least_expected"),
 }
 """The columns of the table of slices that each chart shows."""
 ASPECT_RATIO_LIMITS = (0.8, 8)
 """Limits of a side view's width over its height; beyond them it is stretched, to keep its curves legible."""
+SHALLOW_ASPECT_RATIO = 2.5
+"""Ratio of width to depth from which each side view gets the width of the page."""
 FindingsByDataset = dict[str, list[Finding]]
 
 
@@ -98,12 +101,13 @@ def stack_sections(
 ) -> list[dict[str, Any]]:
     """Write the table of each stack, and return the sections of the first ones.
 
-    A stack is shown with its first restoration that fills gaps, or else with its first.
+    A stack is shown with a restoration that has erased detail, or else preferably with one that fills gaps.
     """
     sections: list[dict[str, Any]] = []
-    for name in names:
+    wiped = {row.name for row in rows if row.loss}
+    for name in sorted(names, key=lambda name: name not in wiped):
         restorations = (row for row in rows if row.name == name)
-        shown = max(restorations, key=lambda row: isinstance(row.procedure.grid, SliceGrid))
+        shown = max(restorations, key=lambda row: (bool(row.loss), isinstance(row.procedure.grid, SliceGrid)))
         stack = StackSection(config, results, shown)
         stack.write_table()
         if len(sections) < MAX_SHOWN_STACKS:
@@ -130,6 +134,10 @@ class StackSection:
         if self.portrait:
             self.columns = measured_columns(self.portrait.curves, self.quality, self.result.placement)
             self.columns["damage"] = damaged_fractions(self.findings, self.portrait.header.shape)
+        unmeasured = np.full(self.grid.slices, np.nan)
+        comparison = row.comparison
+        self.columns["kept_detail"] = 100 * comparison.kept if comparison else unmeasured
+        self.columns["least_expected"] = 100 * (1 - comparison.explained) if comparison else unmeasured
 
     def write_table(self) -> None:
         """Write the table of slices, unless the results are read-only or a user's file has its name."""
@@ -150,6 +158,13 @@ class StackSection:
             "alignment": self.quality.get("conclusion", "").replace("`", ""),
             "table": layout.slice_table(layout.RESULTS, self.row.name).as_posix(),
         }
+        marked = affected_slices(self.findings)
+        if comparison := self.row.comparison:
+            marked.update(comparison.wiped.tolist())
+            limits = display_limits(comparison.pictures[0])
+            pictures = [to_gray(np.nan_to_num(image), *limits) for image in comparison.pictures]
+            section["worst_region"] = encode_webp_within_budget(pictures, budget // 4)
+            budget -= sum(picture_bytes(picture) for picture in section["worst_region"])
         if portrait := self.portrait:
             # The side views may take a third of the budget, and the findings take the rest.
             views = encode_webp_within_budget(self._side_views(portrait), budget // 3)
@@ -164,9 +179,10 @@ class StackSection:
                 "header": portrait.header,
                 "views": views,
                 "aspect": aspect,
+                "is_shallow": true_aspect >= SHALLOW_ASPECT_RATIO,
                 "stretch": true_aspect / aspect,
-                "ticks": depth_ticks(self.grid.slices, max_ticks=8 if aspect < 3 else 3),
-                "bands": depth_bands(affected_slices(self.findings), self.grid.slices),
+                "ticks": depth_ticks(self.grid.slices, max_ticks=8 if aspect < SHALLOW_ASPECT_RATIO else 4),
+                "bands": depth_bands(marked, self.grid.slices),
                 "curves": curves,
             }
         cards = self._finding_cards(budget)
@@ -187,7 +203,7 @@ class StackSection:
         x_fractions = [column / width for column in header.columns]
         restored = restored_side_view(self.result, self.grid, y_fraction, x_fractions)
         black, white = display_limits(portrait.side)
-        acquired = shrink_to_fit(np.nan_to_num(portrait.side, nan=black))
+        acquired = limit_height(np.nan_to_num(portrait.side, nan=black))
         return [to_gray(plane, black, white) for plane in (acquired, restored)]
 
     def _finding_cards(self, budget: int) -> list[dict[str, Any]]:

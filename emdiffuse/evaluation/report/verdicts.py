@@ -36,6 +36,7 @@ CHECK_SUFFIXES = {
 """The words that follow the verdict of each kind of check."""
 CHECK_PICTURE_QUALITY = 80
 """WebP quality of the picture of a check."""
+ERASES_DETAIL = "Erases measured detail"
 FAULT_WARNINGS = {
     "invents": "Invents detail in pure noise",
     "erases": "Erases periodic structure",
@@ -62,7 +63,7 @@ def result_gains(result: dict[str, Any]) -> list[Gain]:
 def check_warning(result: dict[str, Any]) -> str | None:
     """Return the fault that a check found, if any."""
     if result.get("smooths"):
-        return "Erases measured detail"
+        return ERASES_DETAIL
     if result.get("kind") != "removed noise":
         return None
     return FAULT_WARNINGS.get(result.get("verdict", ""))

@@ -2,7 +2,7 @@
 
 Conventions
 -----------
-* Nothing is measured here: the report shows what the evaluation, the registration and the training have
+* The report shows what the evaluation, the registration and the training have
   recorded. Missing results are omitted.
 * Only a limited number of restorations are shown in detail, so that a large report stays quick to open.
 * The file needs no network, and its content security policy forbids using one. It stays below 15 MB.
@@ -21,14 +21,14 @@ import jinja2
 
 from emdiffuse.config import Config, Restoration
 from emdiffuse.decision.record import choices_of
-from emdiffuse.evaluation.findings import findings_as_json, summarise_findings
+from emdiffuse.evaluation.findings import findings_as_json
 from emdiffuse.evaluation.methods import method_label
 from emdiffuse.evaluation.provenance import has_stores, report_hash
 from emdiffuse.evaluation.report.captions import faulty_version_warnings, sample_data_caveats
 from emdiffuse.evaluation.report.excerpts import WRITE_ERRORS, copy_store_metadata
 from emdiffuse.evaluation.report.files import read_json
 from emdiffuse.evaluation.report.methods import cited_references, describe_model_origin, methods_paragraphs
-from emdiffuse.evaluation.report.overview import RestorationRow, describe_data_quality, summarise_restorations
+from emdiffuse.evaluation.report.overview import RestorationRow, describe_soundness, summarise_restorations
 from emdiffuse.evaluation.report.pipeline import pipeline_rows, stage_times
 from emdiffuse.evaluation.report.preparation import (
     MAX_SHOWN_DATASETS,
@@ -105,6 +105,11 @@ def write_report(
         **({"failures": failures} if failures else {"inputs": report_hash(config, results)}),
         **({"left_out": left_out} if left_out else {}),
         "findings": findings_as_json(findings),
+        "kept_detail": [
+            {"dataset": row.name, "model": row.item.label, **row.comparison.as_json()}
+            for row in restorations
+            if row.comparison
+        ],
         "evaluations": evaluations,
         **({"checks": checks} if checks else {}),
         "against_shipped": [
@@ -133,7 +138,7 @@ def write_report(
         overview=urgent_first(restorations),
         stacks=stacks,
         findings=findings,
-        soundness=describe_data_quality(findings),
+        soundness=describe_soundness(findings, restorations),
         summary=summarise_restorations(restorations),
         caveats=faulty_version_warnings(used_models) + sample_data_caveats(config),
         warnings=[row for row in restorations if row.warns],
@@ -206,5 +211,4 @@ def _template() -> jinja2.Template:
         "against_shipped": verdict_against_shipped,
         "number": "{:.4g}".format,
     }
-    environment.filters |= {"tally": summarise_findings}
     return environment.get_template("report.html.j2")

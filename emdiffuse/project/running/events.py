@@ -291,7 +291,7 @@ class MainProcessListener(EventListener):
             elif job.rule == "plan" and job.state == "failed":
                 restore_plan_file(self.run.results, **job.wildcards)
         print_results(jobs, self._submitted)
-        print_findings(self.run.results, self.run.config.datasets)
+        print_findings(self.run.results, self.run.config.datasets, self.run.config.restorations)
         # A job that failed in the same way in several attempts is listed once.
         failures = {(job.name, job.reason): job for job in jobs if job.state == "failed"}
         if failed := list(failures.values()):

@@ -39,14 +39,16 @@ _SCORE_COLUMNS = f"dataset,model,truth,{_MEASURE_COLUMNS}"
 REPORT_HEADING = f"{_SCORE_COLUMNS},verdict,findings,open_findings,result"
 SLICES_HEADING = (
     "slice,file,tissue,brightness,contrast,noise,sharpness,damage,match,shift,move,"
-    "finding,action,result_slice"
+    "finding,action,result_slice,kept_detail,least_expected"
 )
+_EARLIER_SLICES_HEADING = SLICES_HEADING.removesuffix(",kept_detail,least_expected")
 CSV_HEADINGS = (
     _MEASURE_COLUMNS,
     _SCORE_COLUMNS,
     REPORT_HEADING,
     SLICES_HEADING,
-    SLICES_HEADING.replace("damage,", ""),
+    _EARLIER_SLICES_HEADING,
+    _EARLIER_SLICES_HEADING.replace("damage,", ""),
 )
 """First lines of the tables that emdiffuse writes or once wrote; the first is that of an evaluation."""
 

@@ -8,7 +8,8 @@ import sys
 from collections.abc import Collection, Iterable
 from pathlib import Path
 
-from emdiffuse.evaluation.findings import finding_lines, findings_by_dataset
+from emdiffuse.config import Restoration
+from emdiffuse.evaluation.findings import finding_lines, findings_by_dataset, loss_warnings
 from emdiffuse.project.exports import exported_file
 from emdiffuse.project.running.status.jobs import Job
 
@@ -36,9 +37,9 @@ def print_results(jobs: Iterable[Job], submitted: Collection[Job]) -> None:
         print(line, file=sys.stderr)
 
 
-def print_findings(results: Path, datasets: Iterable[str]) -> None:
-    """List what was found in the slices of some datasets."""
-    for line in finding_lines(findings_by_dataset(results, datasets)):
+def print_findings(results: Path, datasets: Iterable[str], restorations: Iterable[Restoration] = ()) -> None:
+    """List what was found in the slices of some datasets, and which restorations have erased detail."""
+    for line in finding_lines(findings_by_dataset(results, datasets)) + loss_warnings(results, restorations):
         print(line, file=sys.stderr)
 
 

@@ -1,0 +1,59 @@
+"""Removing noise is no loss of detail, whatever its kind; removing tissue is."""
+
+import numpy as np
+import pytest
+from scipy.ndimage import gaussian_filter
+from scipy.signal import lfilter
+
+from emdiffuse.imaging.kept_detail import compare_detail
+
+SHAPE = (256, 256)
+
+
+def random_field(seed, sigma=0.0):
+    field = gaussian_filter(np.random.default_rng(seed).normal(size=SHAPE), sigma)
+    return field / field.std()
+
+
+TISSUE = 128 + 30 * random_field(0, 12) + 20 * random_field(1, 1.5) * (random_field(2, 16) > -0.5)
+RIGHT_HALF = np.indices(SHAPE)[1] >= 128
+NOISES = {
+    "none": 0 * TISSUE,
+    "white": 10 * random_field(3),
+    "heavy": 60 * random_field(3),
+    "grain": 20 * random_field(3, 0.8),
+    "scan lines": 30 * lfilter([1], [1, -0.55], random_field(3)),
+    "stripes": 5 * random_field(3) + 20 * random_field(4)[0],
+    "a noisier tile": np.where(RIGHT_HALF, 40, 8) * random_field(3),
+    "shot noise": 2 * np.sqrt(TISSUE.clip(0)) * random_field(3),
+}
+
+
+@pytest.mark.parametrize("kind", NOISES)
+def test_noise_explains_what_a_perfect_denoiser_removes(kind):
+    cells = compare_detail(TISSUE + NOISES[kind], TISSUE)
+    assert cells.total().unexplained < 0.02 and np.nanmax(cells.in_squares(6).unexplained) < 0.15
+
+
+@pytest.mark.parametrize("unit", [1e-9, 1, 300])
+def test_blur_is_not_explained(unit):
+    whole = compare_detail(unit * (TISSUE + NOISES["white"]), unit * gaussian_filter(TISSUE, 2)).total()
+    assert 0.3 < whole.kept < 0.6 and whole.unexplained > 0.3
+
+
+@pytest.mark.parametrize(("gain", "kept"), [(1, 1), (0.75, 1), (1.3, 1), (1 / 3, 0.5), (0, 0)])
+def test_only_a_moderate_change_of_contrast_is_flicker(gain, kept):
+    assert compare_detail(TISSUE, gain * TISSUE + 9).total().kept == pytest.approx(kept)
+
+
+@pytest.mark.parametrize("filling", [0, np.nan, 255 + 0.3 * random_field(5)], ids=["padding", "NaN", "hole"])
+def test_region_without_noise_does_not_lower_the_bound(filling):
+    measured, restored = (
+        np.where(RIGHT_HALF, image, filling) for image in (TISSUE + NOISES["heavy"], TISSUE)
+    )
+    assert compare_detail(measured, restored).total().unexplained < 0.02
+
+
+@pytest.mark.parametrize("image", [np.zeros(SHAPE), np.full(SHAPE, np.nan), TISSUE[:48, :48], TISSUE[:8]])
+def test_too_little_tissue_is_not_compared(image):
+    assert compare_detail(image, image) is None
