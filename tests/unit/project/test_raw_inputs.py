@@ -260,7 +260,7 @@ def test_files_that_were_replaced_beside_a_loss_are_new(monkeypatch, is_hashed):
     emptied.write_bytes(b"")
     touched_bytes = same_size.stat().st_size + larger.stat().st_size
     monkeypatch.setattr(raw_inputs, "MAX_HASHED_BYTES", touched_bytes if is_hashed else touched_bytes - 1)
-    assert raw().new_files == ([same_size, larger] if is_hashed else [larger])
+    assert raw().new_files == [same_size, larger]  # the first touched file is always read
 
 
 @pytest.mark.parametrize(("slices", "is_lost"), [(None, False), (2, False), (3, True)])

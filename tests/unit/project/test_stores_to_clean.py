@@ -129,6 +129,8 @@ def test_store_with_files_needs_a_manifest():
     touch(store / "0/c/0")
     assert kept(configured()) == {store: "it is not marked as made by emdiffuse"}
     write_manifest(store)
+    assert kept(configured()) == {store: "emdiffuse did not write 0/c/0"}
+    write_manifest(store, ["0"])
     assert not kept(configured())
 
 

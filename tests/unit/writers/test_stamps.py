@@ -27,7 +27,7 @@ def _in_an_empty_folder(tmp_path, monkeypatch):
 
 
 def stamp_of(source, out=OUT, **keys):
-    return make_stamp(source, Path(out), Reading(**keys))
+    return make_stamp(source, Path(out), Reading(**keys))._replace(checksums=tuple)  # functions differ
 
 
 def series(letters, folder="stack"):
