@@ -29,6 +29,7 @@ from dataclasses import asdict, replace
 from fractions import Fraction
 from functools import lru_cache
 from math import ceil, inf
+from contextlib import suppress
 from pathlib import Path
 from typing import Annotated, Any, Literal, cast
 
@@ -323,6 +324,16 @@ class Plan(Record):
         """Write the marker file of a worker that has finished, if it was given one."""
         if marker is not None:
             write_atomically(marker, f"{self.hash}\n", self.require_current)
+
+    def finished_workers(self, stage: str, workers: int) -> list[int]:
+        """Return those of a stage's `workers`, counted from 1, whose marker file belongs to this plan."""
+        numbers = []
+        for number in range(1, workers + 1):
+            marker = self.folder / MARKER_PATTERNS[stage].replace("*", f"{number}-of-{workers}")
+            with suppress(OSError):
+                if marker.read_bytes().strip() == self.hash.encode():
+                    numbers.append(number)
+        return numbers
 
     def remove_markers(self, stage: str) -> None:
         """Remove the marker files of a stage, so that its workers check their work at the next start."""

@@ -3,7 +3,8 @@
 A worker writes its shards (files) of the restored volume, in groups called regions; a shard is done if it
 exists. A shard is *busy* if tiles must be computed for it. If there are too few busy shards, the workers
 divide the tiles instead and save them to disk as *strips*. The worker that saves the last tile of a shard
-writes that shard.
+writes that shard. It also makes up for what finished workers lack: their strips may be lost, or come from a
+version whose shards needed fewer tiles.
 
 One process cannot saturate a GPU, so a worker shares its shards with *helper* processes. They use the same
 batches, and so give the same voxels. If a helper hangs or fails, as on a card in exclusive mode, the worker
@@ -211,14 +212,24 @@ class _Worker:
         """Store this worker's portion of the shards' tiles, and return the shards that it can now write."""
         needs = {index: needed_tiles(self.plan, self.volume, self.shards.box(index)) for index in indices}
         tiles = list(dict.fromkeys(chain.from_iterable(needs.values())))
-        own = tiles[len(tiles) * (self.number - 1) // self.count : len(tiles) * self.number // self.count]
-        self._store_tiles(own)
-        # Write the shards that this worker contributed to and that are now complete, and an equal share of
-        # those that need no tile.
         without_tiles = [index for index in indices if not needs[index]]
-        served = (index for index in indices if not set(needs[index]).isdisjoint(own))
+
+        def portion(number: int) -> list[Tile]:
+            return tiles[len(tiles) * (number - 1) // self.count : len(tiles) * number // self.count]
+
+        # A finished worker does not run again. As a rule, nothing of its portion is left to do.
+        finished = self.plan.finished_workers("restore", self.count)
+        inherited = [tile for number in finished for tile in portion(number)]
+        self._store_tiles(portion(self.number))
+        self._store_tiles(inherited)
+
+        # Write the shards that these tiles belong to and that are now complete, and an equal share of those
+        # that need no tile.
+        own = {*portion(self.number), *inherited}
+        served = (index for index in indices if not own.isdisjoint(needs[index]))
         complete = [index for index in served if self.strips.has_all(needs[index])]
-        return complete + without_tiles[self.number - 1 :: self.count]
+        shares = (without_tiles[number - 1 :: self.count] for number in (self.number, *finished))
+        return [*complete, *chain.from_iterable(shares)]
 
     def _store_tiles(self, tiles: Sequence[Tile]) -> None:
         """Store those parts of tiles as strips that unwritten shards need."""
