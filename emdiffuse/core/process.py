@@ -125,11 +125,12 @@ _THREAD_STATE = threading.local()
 @contextmanager
 def after_each_evaluation(callback: Callable[[], None]) -> Iterator[None]:
     """Run a callback after each network evaluation in this thread; it may raise to cancel the work."""
+    outer = getattr(_THREAD_STATE, "call", None)
     _THREAD_STATE.call = callback
     try:
         yield
     finally:
-        del _THREAD_STATE.call
+        _THREAD_STATE.call = outer
 
 
 def report_evaluation() -> None:

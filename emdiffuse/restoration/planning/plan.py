@@ -29,7 +29,6 @@ from dataclasses import asdict, replace
 from fractions import Fraction
 from functools import lru_cache
 from math import ceil, inf
-from contextlib import suppress
 from pathlib import Path
 from typing import Annotated, Any, Literal, cast
 

@@ -58,7 +58,7 @@ def predict(source: SliceSource, inputs: Sequence[ModelInput], batch_size: int) 
         # Put the dense texture that the model took for noise back into the posterior mean first, because the
         # samples and the uncertainty are derived from that mean.
         if model.description.keeps_texture and model.description.gives_mean(sampler):
-            bounds = [slices.bounds[slices.tile.gap] for slices in tiles]
+            bounds = [slices.noise_bound(slices.tile.gap) for slices in tiles]
             mean = means_with_texture(model, oriented, sampler.ensemble, bounds)
         return model.restore(oriented, sampler, noise, mean)
 

@@ -148,6 +148,14 @@ class SliceSource:
         """Return a slice, followed by those that it is denoised with."""
         return denoising_slices(self.volume, z) if self.plan.denoising.neighbours else [z]
 
+    def removal_bound(self, z: int, yx_box: Box) -> NoiseBound | None:
+        """Return the noise bound of a tile that is enlarged. This runs the network, so `read` must not."""
+        if self.grid.y.count == self.grid.x.count == 1:
+            return None  # the only tile is the whole slice, and gives its own bound
+        new_bounds = partial(RemovalBoundEstimator, self.model)
+        bounds: RemovalBoundEstimator = self.recent.get("removal bounds", new_bounds)
+        return bounds.around(self._scaled, z, yx_box)
+
     def upload(self, array: NDArray[Any]) -> Tensor:
         """Return an array on the device of the slices."""
         return upload(array, self.model.working_device)
@@ -196,14 +204,9 @@ class SliceSource:
         return [self.upload(array) for array in substitution_weights(numbers, masks)]
 
     def _noise_bounds(self, numbers: Sequence[int], yx_box: Box) -> dict[int, NoiseBound | None]:
-        if not self.denoiser_description.keeps_texture:
+        if self.plan.scale > 1 or not self.denoiser_description.keeps_texture:
             return {}
-        if self.plan.scale > 1 and self.grid.y.count == self.grid.x.count == 1:
-            return dict.fromkeys(numbers)  # the only tile is the whole slice, and gives its own bound
-        new_bounds = (
-            NoiseBoundEstimator if self.plan.scale == 1 else partial(RemovalBoundEstimator, self.model)
-        )
-        bounds: NoiseBoundEstimator = self.recent.get("noise bounds", new_bounds)
+        bounds: NoiseBoundEstimator = self.recent.get("noise bounds", NoiseBoundEstimator)
         return {z: bounds.around(self._scaled, z, yx_box) for z in numbers}
 
 
@@ -216,7 +219,7 @@ class TileSlices:
     * along_columns: whether each image was scanned along its columns.
     * stand_ins: how the unmeasured pixels of each are filled from the others; see
       `margins.substitution_weights`.
-    * bounds: the bounds of the noise of those slices whose dense texture is kept.
+    * bounds: the bounds of the noise of those slices whose dense texture is kept, unless they are enlarged.
     * exposure: the local range in which the model sees them, unless it is that of the whole slices.
     """
 
@@ -238,6 +241,10 @@ class TileSlices:
     def verdicts(self, z: int) -> PixelVerdicts:
         """Return the verdicts on a slice."""
         return self.source.verdicts(z, self.origin)
+
+    def noise_bound(self, z: int) -> NoiseBound | None:
+        """Return the bound of the noise of a slice whose dense texture is kept."""
+        return self.bounds[z] if self.source.plan.scale == 1 else self.source.removal_bound(z, self.yx_box)
 
     def is_transposed(self, z: int, model: RestorationModel) -> bool:
         """Return whether a slice is transposed for a model, so that its scan lines become rows."""

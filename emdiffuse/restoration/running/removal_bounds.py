@@ -14,6 +14,7 @@ import torch
 from torch import Tensor
 
 from emdiffuse.core.boxes import Box, downscale_box, slice_around
+from emdiffuse.core.process import after_each_evaluation
 from emdiffuse.models.devices import upload
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.restoration.corrections.coarse_texture import SCALE, removal_bound, scan_and_removed
@@ -58,7 +59,8 @@ class RemovalBoundEstimator(NoiseBoundEstimator):
             volume, z, (SCALE * y, SCALE * x), (SCALE * PROBE_SIZE, SCALE * PROBE_SIZE), SCALE
         )
         condition = upload(pixels, self.model.working_device)
-        return scan_and_removed(condition, denoise(self.model, condition))
+        with after_each_evaluation(lambda: None):  # a probe is not a step of the tile's progress
+            return scan_and_removed(condition, denoise(self.model, condition))
 
 
 def _probe_starts(blocks: list[slice]) -> list[int]:

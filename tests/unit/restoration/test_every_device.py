@@ -16,7 +16,7 @@ import torch
 from exhaustive import marked
 from helpers import write_volume
 from learning import model_settings, train_briefly
-from restoring import settings, volumes
+from restoring import image_model, settings, volumes
 
 import emdiffuse
 from benchmarks.support.simulated_gpus import simulated
@@ -24,13 +24,17 @@ from benchmarks.support.simulated_gpus.cards import A100, GTX, H100, M2, T4, V10
 from emdiffuse.cli import app
 from emdiffuse.config import Sampler
 from emdiffuse.config.shipped import model_folder
+from emdiffuse.models.description import read_description
 from emdiffuse.models.devices import pin_if_cuda, ran_out_of_memory, resolve_device
 from emdiffuse.models.inference import RestorationModel
+from emdiffuse.models.networks.build import load_network
 from emdiffuse.models.networks.precision import dtype_for
+from emdiffuse.models.networks.weights import save_model
 from emdiffuse.models.processes import Batch, NativeProcess
 from emdiffuse.restoration.output.stitch import stitch
 from emdiffuse.restoration.planning.plan import read_plan
 from emdiffuse.restoration.planning.planner import make_plan
+from emdiffuse.restoration.running.removal_bounds import RemovalBoundEstimator
 from emdiffuse.restoration.running.worker import restore
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.interruption import Interrupted, StopRequest
@@ -325,3 +329,24 @@ def test_simulated_nvidia_card_rounds_and_differentiates_like_a_real_one():
             with torch.autocast("cuda"):
                 result = moved(x.to("cuda"))
                 assert (result.dtype, result.exp().dtype) == (torch.float16, torch.float32)
+
+
+@pytest.mark.slow
+def test_threads_that_read_for_a_gpu_run_no_probe_of_super_resolution(specimen, tmp_path, monkeypatch):
+    """A reader that waits for the GPU would hold a probe that the tiles of a missing slice wait for."""
+
+    def record(estimator, volume, z, y, x):
+        probed.add((z, threading.current_thread()))
+        return probe(estimator, volume, z, y, x)
+
+    probed, probe = set(), RemovalBoundEstimator._probe
+    monkeypatch.setattr(RemovalBoundEstimator, "_probe", record)
+    model = image_model(tmp_path / "model", "emdiffuse-r")
+    save_model(tmp_path / "guarded", load_network(model), read_description(model).but(keeps_texture=True))
+    stack = write_volume(tmp_path / "a", specimen[:3, :32, :56], (10, 10, 10), missing=(1,))
+    mean = settings(name=None, steps=1, samples=1, texture=None)
+    plan = make_plan(stack, tmp_path / "guarded", mean, tmp_path / "plan.json")
+    with simulated(A100):
+        restore(plan, 1, 1, "cuda", batch=1)
+    assert plan.missing and probed >= {(z, threading.current_thread()) for z in (0, 2)}
+    assert {thread for _, thread in probed} == {threading.current_thread()}
