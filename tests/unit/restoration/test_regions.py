@@ -193,14 +193,13 @@ def test_only_the_damaged_block_of_an_old_tile_store_is_recomputed(stack, undist
     assert content(plan.restored) == content(undisturbed.restored)
 
 
-def test_last_worker_makes_up_for_one_whose_shards_needed_fewer_tiles(specimen, tmp_path, monkeypatch):
+def test_last_worker_makes_up_for_a_strip_that_a_finished_one_lacks(specimen, tmp_path):
     """Version 0.4.0 corrected a thick slice without its neighbours, and so deleted strips earlier."""
     values = np.tile(specimen[:48:4, :48, :48], (2, 1, 1))  # gives three shards
     thick = write_volume(tmp_path / "a.ome.zarr", values, (40, 10, 10), thickness=1.0)
     plan = make_plan(thick, LINEAR, settings(**MEAN, consistent=True), tmp_path / "plan.json")
-    with monkeypatch.context() as patch:
-        patch.setattr(OutputShards, "shards_needing", lambda shards, tile: [shards.central_shard(tile)])
-        restore(plan, 1, 2, done=tmp_path / "restored-1-of-2.done")
+    restore(plan, 1, 2, done=tmp_path / "restored-1-of-2.done")
+    min(plan.strips.glob("*/*.npz"), key=lambda strip: int(strip.parent.name)).unlink()
     restore(plan, 2, 2)
     result = Array(plan.finest_level)
     result.require_whole()
