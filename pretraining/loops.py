@@ -6,15 +6,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from pathlib import Path
 from typing import NamedTuple
 
 import torch
 from torch import Tensor, nn
 
-from emdiffuse.models.description import read_description, training_sources
-from emdiffuse.models.networks.weights import save_model
-from emdiffuse.stores.provenance import SourceFile, file_sha256
 from emdiffuse.training.optimizers import MAX_GRADIENT_NORM
 
 
@@ -51,13 +47,3 @@ def take_steps(
         optimizer.step()
         losses.append(loss.item())
     return sum(losses) / len(losses)
-
-
-def save_like(start: Path, network: nn.Module, files: Iterable[Path], out: Path) -> None:
-    """Write a network with the description of its starting model, and further `files` as sources."""
-    added = (
-        SourceFile(path=file.as_posix(), bytes=file.stat().st_size, sha256=file_sha256(file))
-        for file in files
-    )
-    description = read_description(start).but(sources=(*training_sources(start), *added))
-    save_model(out, network.half(), description)

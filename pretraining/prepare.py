@@ -33,7 +33,6 @@ from scipy.ndimage import gaussian_filter, map_coordinates, zoom
 from skimage.transform import downscale_local_mean
 from skimage.util import montage
 
-import emdiffuse
 from emdiffuse.registration.align_stack import StackOptions, align_stack
 from emdiffuse.registration.pairs.pair import match_intensity, register_pair
 from emdiffuse.registration.pairs.raft import OpticalFlow
@@ -135,7 +134,7 @@ def write_stained_volume(raw: Path) -> None:
 
 
 def write_serial_sections(data: Path, raw: Path) -> None:
-    """Write real sections of cortex, aligned, as they were measured and denoised."""
+    """Write real sections of cortex, aligned."""
     for corner in ("nw", "ne"):
         file = raw / "serial" / f"{corner}.tif"
         write(file, tifffile.imread(data / "more" / f"mouse_cortex_atum_{corner}_63x480.tif")[:, :320])
@@ -144,7 +143,6 @@ def write_serial_sections(data: Path, raw: Path) -> None:
             align_stack(str(file), aligned, StackOptions(voxel_size=(30, 6, 6)))
         sections = tifffile.imread(aligned)[:, 2 * MARGIN : -2 * MARGIN, 2 * MARGIN : -2 * MARGIN]
         write(file, sections)
-        write(file.with_stem(f"{corner}_denoised"), emdiffuse.restore(sections, neighbours=False)[:])
 
 
 def swept(images: NDArray[np.uint8], random: np.random.Generator, side: int = 192) -> NDArray[np.uint8]:

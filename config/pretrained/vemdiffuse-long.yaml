@@ -10,6 +10,8 @@ datasets:
   hela: {source: raw/hela_swept.tif, voxel_size: {z: 30, y: 30, x: 30}}
   islet: {source: raw/islet_swept.tif, voxel_size: *ten}
   stained: {source: raw/stained.tif, voxel_size: {z: 5, y: 5, x: 5}, auto_correct: false}
+  cortex_nw: {source: raw/serial/nw.tif, voxel_size: &cortex {z: 30, y: 6, x: 6}, slice_thickness: 1}
+  cortex_ne: {source: raw/serial/ne.tif, voxel_size: *cortex, slice_thickness: 1}
   # isotropic as measured; their voxel sizes are not documented
   gala: {source: raw/gala.tif, voxel_size: *ten}
   celegans: {source: raw/celegans.tif, voxel_size: *ten}
@@ -23,11 +25,11 @@ models:
     examples:
       simulated:
         {medulla_1: 28, medulla_2: 24, coarse_1: 6, coarse_2: 5, hemibrain: 13, gala: 12, celegans: 8, fibroblast: 4, hela: 7, islet: 7, stained: 56}
-    # the patches only validate
-    patches: {size: 64, overlap: 0, limit: 600, validation: 0.16, validation_datasets: [medulla_2, stained]}
+    patches:  # they only validate, apart from the sections
+      {size: 64, overlap: 0, limit: 600, validation: 0.16, validation_datasets: [medulla_2, stained], sections: [cortex_nw, cortex_ne]}
     augmentation: {gain: 0.3, disturbances: true, denoiser: emdiffuse-n@9}
     training:
-      init_from: vemdiffuse@7  # or the stage before
+      init_from: vemdiffuse@8  # or the stage before
       seed: 5  # another one for each stage, or it would see the same examples again
       steps: 40000
       minutes: 28

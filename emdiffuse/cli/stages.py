@@ -291,15 +291,21 @@ def patches(
         list[str] | None,
         typer.Option(metavar="DATASET=FILE", help="The tissue mask of one of the model's datasets."),
     ] = None,
+    sections: Annotated[
+        list[str] | None,
+        typer.Option(metavar="DATASET=STORE", help="A registered volume of thick slices to learn from too."),
+    ] = None,
 ) -> None:
     """Cut training patches from registered volumes into a store."""
     from emdiffuse.patches.cut import cut_patches
 
     model = parse(Model, settings, "model")
     masks = {name: source_text(file) for name, _, file in (text.partition("=") for text in tissue_mask or ())}
-    if unknown := [name for name, file in masks.items() if name not in model.datasets or not file]:
+    stacks = {name: Path(store) for name, _, store in (text.partition("=") for text in sections or ())}
+    known = {*model.datasets, *stacks}
+    if unknown := [name for name, file in masks.items() if name not in known or not file]:
         raise ConfigError(f"--tissue-mask {unknown[0]}: give DATASET=FILE, with one of the model's datasets")
-    cut_patches(volumes, model, out, masks)
+    cut_patches(volumes, model, out, masks, stacks)
 
 
 @app.command(rich_help_panel=STAGES_PANEL)

@@ -122,6 +122,7 @@ class Entries(Section):
     def supporting_datasets(self) -> set[str]:
         """Return the datasets that serve as training data, as a reference, or as the origin of another."""
         names = {name for model in self.models.values() for name in model.datasets}
+        names |= {name for model in self.models.values() for name in model.patches.sections or ()}
         names |= {dataset.derived.dataset for dataset in self.datasets.values() if dataset.derived}
         names |= {
             name
@@ -147,6 +148,22 @@ class Entries(Section):
         settings = self.models[model]
         has_clean_images = (self.datasets[name].holds_clean_images for name in settings.datasets)
         return settings.task == "emdiffuse-n" and not all(has_clean_images)
+
+    def sections_to_learn(self, model: str) -> list[str]:
+        """Return the datasets whose thick slices a fine-tuned model must return; see `training.sections`.
+
+        By default, these are the raw datasets that it restores, unless they take part in any evaluation.
+        """
+        settings = self.models[model]
+        if settings.patches.sections is not None:
+            return list(settings.patches.sections)
+        is_native = settings.network.architecture == "native"
+        if not (settings.task == "vemdiffuse-i" and is_native and settings.training.init_from):
+            return []
+        evaluated = {item.dataset for item in self.restorations if item.truth or item.second_scan}
+        excluded = evaluated | self.supporting_datasets()
+        restored = dict.fromkeys(item.dataset for item in self.restorations if item.model == model)
+        return [name for name in restored if self.datasets[name].source and name not in excluded]
 
     def task_of(self, item: Restoration) -> Task:
         """Return the task of the model of a restoration."""

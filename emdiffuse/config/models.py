@@ -99,6 +99,12 @@ class Patches(Section):
         description="Datasets from which a part is held out for validation; by default all. The others are "
         "used entirely for training.",
     )
+    sections: tuple[Name, ...] | None = added_field(
+        None,
+        description="For fine-tuning vemdiffuse-i: datasets of thick slices, which the result must return "
+        "when it is averaged over their depth. By default, those that the model restores and that have no "
+        "ground truth; `[]` for none. A later change to these data does not repeat the training.",
+    )
     context: Literal[0, 1] = Field(
         0,
         description="Number of neighbouring slices on each side that a native volume denoiser "
@@ -172,6 +178,14 @@ class Network(Section):
         2,
         description="Residual blocks per level. For the native network this may be a list, finest level "
         "first. Fine-tuning uses at least as many as the starting model has.",
+    )
+    detail_channels: int = added_field(
+        0,
+        ge=0,
+        le=2048,
+        multiple_of=8,
+        description="For gaps: run the levels on slices that are binned 2 x 2, and add the fine detail with "
+        "a path of this many channels, which is faster. Fine-tuning keeps the path of the starting model.",
     )
     dropout: float = Field(0.0, ge=0, lt=1, description="Dropout in the residual blocks (of the U-Nets).")
     checkpointing: bool = Field(
@@ -455,6 +469,8 @@ class Model(Section):
             raise ValueError("`patches.measured_planes` is for vemdiffuse-a; remove it")
         if patches.restorer and not patches.restored_planes:
             raise ValueError("`patches.restorer` is for `restored_planes`; remove it")
+        if patches.sections and self.task != "vemdiffuse-i":
+            raise ValueError("`patches.sections` is for vemdiffuse-i; remove it")
         if patches.context and self.task != "emdiffuse-n":
             raise ValueError("`patches.context` is for emdiffuse-n; remove it")
 
@@ -472,6 +488,8 @@ class Model(Section):
             raise ValueError("`training.blind_spot` is for emdiffuse-n; remove it")
         if self.network.mean and not sees_single_images:
             raise ValueError("`network.mean` is for single images; remove it")
+        if self.network.detail_channels and not self.volumetric:
+            raise ValueError("`network.detail_channels` is for volumes; remove it")
         if self.network.reverse_process and not sees_single_images:
             raise ValueError("`network.reverse_process` is for single images; remove it")
 

@@ -64,6 +64,13 @@ def check_model(config: Entries, name: str) -> None:
         if needs_pairs != config.datasets[dataset].holds_pairs and model.task != "emdiffuse-n":
             kind = "image pairs" if needs_pairs else "volumes"
             raise ValueError(f"models.{name}.datasets: {model.task} learns from {kind}, not '{dataset}'")
+    for dataset in model.patches.sections or ():
+        _require_known(f"models.{name}.patches.sections", dataset, config.datasets)
+        if config.datasets[dataset].holds_pairs or not model.training.init_from:
+            raise ValueError(
+                f"models.{name}.patches.sections: it needs volumes, and `training.init_from`; "
+                f"remove '{dataset}'"
+            )
     _check_noisy_training(config, name)
     _check_init_from(config, name)
 
@@ -207,7 +214,7 @@ def _network_structure(model: Model) -> tuple[object, ...]:
     """Return the settings that must match for fine-tuning; a native network may differ in its blocks."""
     network = model.network
     blocks = None if network.architecture == "native" else network.blocks
-    sizes = (network.channels, network.multipliers, blocks, network.options)
+    sizes = (network.channels, network.multipliers, network.detail_channels, blocks, network.options)
     return (model.volumetric, model.patches.context, network.architecture, *sizes)
 
 
@@ -231,7 +238,7 @@ def _check_held_out(config: Entries, key: str, restoration: Restoration, truth: 
     training_origins: set[str] = set()  # the raw datasets behind them, apart from the two exceptions
     for model_name in models:
         exempt_dataset = restoration.dataset if config.learns_from_noisy(model_name) else kept_slices
-        datasets = config.models[model_name].datasets
+        datasets = (*config.models[model_name].datasets, *config.sections_to_learn(model_name))
         training_datasets.update(datasets)
         training_origins.update(config.origin(name) for name in datasets if name != exempt_dataset)
 

@@ -59,6 +59,7 @@ class NativeSpec(Record):
     sees_removed: bool = added_field(False)
     reverse_process: bool = added_field(False)
     adapter_rank: int = added_field(0, ge=0, le=1024)
+    detail_channels: int = added_field(0, ge=0, le=2048, multiple_of=8)
 
     @model_validator(mode="after")
     def _check_consistency(self) -> NativeSpec:
@@ -70,6 +71,8 @@ class NativeSpec(Record):
             raise ValueError("`adapter_rank` needs `reverse_process`")
         if self.sees_removed and not (self.architecture == "native" and self.fits(volumetric=True)):
             raise ValueError("`sees_removed` is for native networks that fill gaps")
+        if self.detail_channels and not (self.architecture == "native" and self.fits(volumetric=True)):
+            raise ValueError("`detail_channels` is for native networks that fill gaps")
         if self.uncertainty and (self.architecture != "native" or self.blind_spot):
             raise ValueError("`uncertainty` is for native networks that learned from clean targets")
         if self.mean and len(self.mean.multipliers) > len(self.multipliers):

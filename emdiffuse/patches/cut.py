@@ -22,6 +22,7 @@ Conventions
   reaches into padding or beyond a tissue mask.
 * Gaps that are simulated during training (`training.examples`) need whole cubes of a volume. Those of
   dataset n are in the array ``blocks_n``.
+* The store may also hold blocks of real, thick `sections`.
 """
 
 from __future__ import annotations
@@ -54,6 +55,8 @@ from emdiffuse.patches.origins import (
 )
 from emdiffuse.patches.provenance import datasets_with_blocks, patches_provenance, validation_flags
 from emdiffuse.patches.published import settings_for_store
+from emdiffuse.patches.sections import SectionBlocks, read_sections, write_sections
+from emdiffuse.readers.tissue import with_tissue_mask
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.files.atomic import atomic_folder
 from emdiffuse.runtime.paths import local_path
@@ -63,7 +66,7 @@ from emdiffuse.stores.array import Array, create_array
 from emdiffuse.stores.facts import LateralPlanes, NoiseCorrelation, PatchMetadata, parse_metadata
 from emdiffuse.stores.pairs import holds_pairs
 from emdiffuse.stores.provenance import SourceFile, reuse_if_current, sources_as_json
-from emdiffuse.stores.volume import read_store_metadata, write_group
+from emdiffuse.stores.volume import open_volume, read_store_metadata, write_group
 
 PATCHES_PER_SHARD = 64
 """Patches in one file of the store."""
@@ -77,7 +80,11 @@ SelfSupervision = Literal["hidden pixels", "second scan"]
 
 
 def cut_patches(
-    stores: list[Path], model: Model, out: Path, tissue_masks: Mapping[str, Any] | None = None
+    stores: list[Path],
+    model: Model,
+    out: Path,
+    tissue_masks: Mapping[str, Any] | None = None,
+    sections: Mapping[str, Path] | None = None,
 ) -> None:
     """Cut the patches of a model from registered datasets into a store.
 
@@ -93,6 +100,9 @@ def cut_patches(
         the columns `ORIGIN_COLUMNS`.
     tissue_masks : mapping, optional
         For some of ``model.datasets``, a mask (a path or an array) within which all patches lie.
+    sections : mapping, optional
+        Registered volumes of thick slices, by name, which the model must also return (`patches.sections`).
+        They may have masks too.
 
     Raises
     ------
@@ -115,6 +125,10 @@ def cut_patches(
         names=lambda: {"datasets": list(model.datasets), "sources": sources_as_json(training_files)},
     ):
         return
+    stacks = [
+        with_tissue_mask(open_volume(local_path(path)), (tissue_masks or {}).get(name))
+        for name, path in (sections or {}).items()
+    ]
     restored = [source for source in sources if isinstance(source, RestoredSource)]
     with (
         resumable_restoration(restored, out) if restored else nullcontext(),
@@ -125,6 +139,7 @@ def cut_patches(
         _write_patches(temporary, sources, fixed_patches)
         write_regions(temporary, sources, fixed_patches)
         _write_cubes(temporary, sources, model)
+        section_files = write_sections(temporary, stacks)
         # The blocks may take as much space as `patches.limit` separate patches would.
         planes_per_patch = sum(Array(temporary / name).shape[1] for name in ("condition", "target"))
         budget = model.patches.limit * planes_per_patch * model.patches.size**2
@@ -136,6 +151,7 @@ def cut_patches(
             datasets=model.datasets,
             columns=ORIGIN_COLUMNS,
             sources=training_files,
+            section_sources=section_files,
             noisy=supervision,
             measured=not supervision or any(source.validation_only for source in sources),
             noise=_measure_correlation(sources) if supervision == "hidden pixels" else None,
@@ -343,6 +359,11 @@ class PatchStore:
         """The cubes (N, z, y, x) in which gaps are simulated, by dataset number."""
         paths = enumerate(self.path / f"blocks_{number}" for number in range(len(self.facts.datasets)))
         return {number: Array(path)[:, :, :, :].astype(np.float32) for number, path in paths if path.exists()}
+
+    @cached_property
+    def sections(self) -> SectionBlocks | None:
+        """The blocks of real, thick sections, if there are any."""
+        return read_sections(self.path)
 
     def read(self, rows: NDArray[np.int64]) -> tuple[NDArray[np.float32], NDArray[np.float32]]:
         """Return the condition and target of rows, (N, C, H, W) and (N, D, H, W), float32."""

@@ -292,6 +292,7 @@ class PatchMetadata(StoreMetadata):
 
     * noisy: the self-supervision scheme, if any.
     * measured: whether the validation patches have ground truth.
+    * section_sources: the raw files of the thick sections in the store, which its hash does not cover.
     * pixels: the range of pixel sizes, in nanometers.
     * zoom: the scale of the pairs, if above 2.
     * blocks: whether the store holds blocks to crop from; earlier versions stored a grid of training patches.
@@ -304,6 +305,7 @@ class PatchMetadata(StoreMetadata):
     datasets: tuple[str, ...]
     columns: tuple[str, ...]
     sources: tuple[SourceFile, ...] = ()
+    section_sources: tuple[SourceFile, ...] = added_field(())
     residual_scale: float | None = None  # only earlier versions stored it
     noisy: Literal["hidden pixels", "second scan"] | None = None
     measured: bool = True

@@ -48,6 +48,7 @@ AUGMENTATION_STREAM = 5
 MASKING_STREAM = 6  # hidden pixels
 MICROSCOPE_STREAM = 7  # disturbances and scan noise
 CROPS_STREAM = 8  # positions of crops
+SECTIONS_STREAM = 9  # `training.sections`
 EXAMPLES_STREAM = 20  # `training.examples`
 SIMULATED_NOISE_STREAM = 21  # which pairs get simulated noise instead of their own
 

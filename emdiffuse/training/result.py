@@ -354,7 +354,11 @@ def _describe_trained_model(run: TrainingRun) -> ModelDescription:
         and not _has_sampler(model.training, state, zoom),
         training={**model.training.model_dump(mode="json"), "ended": run.stop_reason},
         augmentation=model.augmentation.model_dump(mode="json"),
-        sources=tuple(dict.fromkeys((*patches.facts.sources, *_inherited_sources(model)))),
+        sources=tuple(
+            dict.fromkeys(
+                (*patches.facts.sources, *patches.facts.section_sources, *_inherited_sources(model))
+            )
+        ),
         emdiffuse=__version__,
         pixels=_pixel_size_range(patches, model, start),
         zoom=zoom,

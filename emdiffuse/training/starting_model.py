@@ -38,7 +38,9 @@ def inherited_network_settings(start: str) -> dict[str, Any]:
         "architecture": spec.architecture,
         "channels": spec.channels if isinstance(spec, NativeSpec) else spec.base_channels,
         **spec.model_dump(
-            mode="json", include={"multipliers", "blocks", "mean"}, exclude={"mean": MEAN_FILTER_FIELDS}
+            mode="json",
+            include={"multipliers", "blocks", "mean", "detail_channels"},
+            exclude={"mean": MEAN_FILTER_FIELDS},
         ),
     }
 
@@ -52,7 +54,7 @@ def width_notices(model: Model, name: str) -> Iterator[str]:
     if not isinstance(spec, NativeSpec | UnetSpec | Unet3dSpec):
         return
     inherited = Network(**inherited_network_settings(start))
-    for key in ("channels", "multipliers"):
+    for key in ("channels", "multipliers", "detail_channels"):
         # Warn only if the user's value is neither that of the starting model nor the default.
         if getattr(model.network, key) not in (getattr(inherited, key), getattr(Network(), key)):
             yield (

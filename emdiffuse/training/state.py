@@ -33,6 +33,7 @@ from emdiffuse.config.registry import PLUGIN_ARCHITECTURE, import_plugins
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.core.batch import BlindSpotRadii, plain_estimate
+from emdiffuse.core.flow import NativeProcess
 from emdiffuse.core.networks.native import NativeNetwork, blocks_per_level
 from emdiffuse.core.networks.reverse import ADAPTER_RANK
 from emdiffuse.core.process import Process
@@ -61,6 +62,7 @@ from emdiffuse.training.blind_spot import blind_spot_extent, self_supervision_su
 from emdiffuse.training.examples.gaps import MAX_GAP_NARROWING
 from emdiffuse.training.feed import read_batch
 from emdiffuse.training.optimizers import new_optimizer
+from emdiffuse.training.sections import SectionLoss
 
 PROGRESS_FIELDS = (
     "step",
@@ -87,6 +89,7 @@ class TrainingState:
 
     * average: the network with the moving average of the weights.
     * start: the starting model, if it can be compared with this one.
+    * section_loss: the loss on real sections, if the patch store has any.
     * revision: the model revision when the run began, kept so that an upgrade does not alter the model.
     * best: the highest validation score, in dB.
     * stale: number of validations since that score.
@@ -105,6 +108,7 @@ class TrainingState:
     autocast: torch.autocast
     scaler: torch.amp.GradScaler
     start: RestorationModel | None = None
+    section_loss: SectionLoss | None = None
     revision: int = CURRENT_REVISION
     step: int = 0
     seconds: float = 0.0
@@ -171,7 +175,10 @@ def new_state(
     process = new_process(network, training, noisy=patches.facts.noisy is not None)
     autocast, scaler = autocast_for(device, training.precision, training=True)
     loss = loss_function(training.loss, process)
-    return TrainingState(process, loss, spec, network, average, optimizer, autocast, scaler, start)
+    state = TrainingState(process, loss, spec, network, average, optimizer, autocast, scaler, start)
+    if start and patches.sections and isinstance(process, NativeProcess):
+        state.section_loss = SectionLoss(patches.sections, start, process)
+    return state
 
 
 def _residual_scale(patches: PatchStore, spot: BlindSpotRadii | None) -> float:
@@ -326,6 +333,7 @@ def _native_spec(
         thickness=(min(thicknesses), max(thicknesses)),
         channels=settings.channels,
         blocks=settings.blocks,
+        detail_channels=settings.detail_channels,
         residual_scale=residual_scale,
         mean=mean,
         uncertainty=blind_spot is None and has_uncertainty,
@@ -338,7 +346,9 @@ def _native_spec(
         return spec
     # Keep the width of the starting model; a reverse process takes its width from the mean network instead.
     if not (reverse_process or start.reverse_process):
-        spec = spec.but(channels=start.channels, multipliers=start.multipliers)
+        spec = spec.but(
+            channels=start.channels, multipliers=start.multipliers, detail_channels=start.detail_channels
+        )
     return _match_depth(spec, start)
 
 

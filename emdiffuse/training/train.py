@@ -30,7 +30,7 @@ from emdiffuse.models.networks.precision import arithmetic_settings
 from emdiffuse.runtime.interruption import StopRequest
 from emdiffuse.runtime.paths import local_path
 from emdiffuse.runtime.progress import logger
-from emdiffuse.training.feed import DIFFUSION_STREAM, DROPOUT_STREAM, stream_seed
+from emdiffuse.training.feed import DIFFUSION_STREAM, DROPOUT_STREAM, SECTIONS_STREAM, stream_seed
 from emdiffuse.training.lateral import slice_axis
 from emdiffuse.training.optimizers import learning_rate, optimizer_step, update_average
 from emdiffuse.training.provenance import UNFINISHED_MARKER
@@ -153,6 +153,11 @@ def _backward(run: TrainingRun, examples: tuple[Batch, Tensor], micro_batch_size
             output = state.network(*part)
         output = axis.as_measured(output, part_objective) if axis else output
         loss = state.loss(output, part_objective) * (len(part_objective) / len(objective))
+        state.scaler.scale(loss).backward()
+        losses.append(loss.detach())
+    if state.section_loss:  # the same in every process, so that their number does not matter
+        with state.autocast:
+            loss = state.section_loss(state.network, stream_seed(training.seed, state.step, SECTIONS_STREAM))
         state.scaler.scale(loss).backward()
         losses.append(loss.detach())
     return torch.stack(losses).sum()

@@ -183,6 +183,7 @@ MODELS: dict[str, tuple[Values, Any]] = {
     "patches.validation": (MODEL, 0.45),
     "patches.validation_datasets": (OF_TWO, ["iso"]),
     "patches.limit": (MODEL, 6),
+    "patches.sections": (MODEL, []),
     "patches.context": (OF_NOISE, 1),
     "patches.left_out_slices": (OF_PLANES, True),
     "patches.restored_planes": (OF_PLANES, True),

@@ -31,6 +31,19 @@ def training_volumes(wildcards):
     return [registered(name) for name in CONFIG.models[wildcards.model].datasets]
 
 
+def section_datasets(model):
+    """Return the thick sections to learn from. A dataset that is added later does not repeat the training."""
+    names = CONFIG.sections_to_learn(model)
+    is_stated = CONFIG.models[model].patches.sections is not None
+    if is_stated or not layout.model(RUN_FOLDER, model).exists():
+        return names
+    return [name for name in names if Path(registered(name)).exists()]
+
+
+def section_volumes(wildcards):
+    return [ancient(registered(name)) for name in section_datasets(wildcards.model)]
+
+
 def initial_model(wildcards):
     """Return the files of the starting model, if it is in the configuration."""
     initial = CONFIG.models[wildcards.model].training.init_from

@@ -90,11 +90,20 @@ def patch_settings(wildcards):
     return as_argument(model.canonical(keys))
 
 
+def patch_volumes(wildcards, input):
+    """Return the inputs without the sections, which follow the volumes."""
+    files = own_inputs(wildcards, input)
+    return files[: len(files) - len(input.get("sections", []))]
+
+
+def patch_sections(wildcards, input):
+    stores = zip(section_datasets(wildcards.model), input.get("sections", []))
+    return [f"--sections={name}={store}" for name, store in stores]
+
+
 def patch_masks(wildcards):
-    masks = {
-        name: CONFIG.tissue_mask(name)
-        for name in CONFIG.models[wildcards.model].datasets
-    }
+    names = (*CONFIG.models[wildcards.model].datasets, *section_datasets(wildcards.model))
+    masks = {name: CONFIG.tissue_mask(name) for name in names}
     return [f"--tissue-mask={name}={mask}" for name, mask in masks.items() if mask]
 
 

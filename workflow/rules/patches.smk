@@ -5,12 +5,14 @@ rule patches:
     """Store the data on which a model is trained and validated.
 
     Training crops its patches anew from blocks, wherever they are neither blank nor masked. The patches for
-    validation are fixed, and share no voxel with the blocks.
+    validation are fixed, and share no voxel with the blocks. A fine-tuned vemdiffuse-i also gets blocks of the thick
+    sections that it will restore.
 
     Output: results/patches/{model}.zarr.
     """
     input:
         training_volumes,
+        sections=section_volumes,
         after=previous_job("patches"),
     output:
         PATCHES,
@@ -27,9 +29,10 @@ rule patches:
     resources:
         **requests("patches"),
     params:
-        volumes=own_inputs,
+        volumes=patch_volumes,
         settings=patch_settings,
         masks=patch_masks,
+        sections=patch_sections,
     shell:
         "emdiffuse --log {log:q} --threads {threads} patches {params.volumes:q} --out {output:q}"
-        " --settings {params.settings:q} {params.masks:q}"
+        " --settings {params.settings:q} {params.masks:q} {params.sections:q}"

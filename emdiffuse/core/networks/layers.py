@@ -189,6 +189,23 @@ def run_levels(
     return h
 
 
+class DetailPath(nn.Module):
+    """A narrow block that adds the fine detail of the input to the features of a trunk that saw it binned."""
+
+    def __init__(self, inputs: int, trunk_channels: int, channels: int, embedding: int) -> None:
+        super().__init__()
+        self.norm = PixelNorm(trunk_channels)
+        self.widen = nn.ConvTranspose2d(trunk_channels, channels, 2, stride=2)
+        self.entry = nn.Conv2d(inputs, channels, 3, padding=1)
+        self.block = NativeBlock(channels, channels, embedding)
+
+    def forward(self, features: Tensor, fine: Tensor, embedding: Tensor) -> Tensor:
+        """Join features (N, C, H, W) with the input (N, K, 2 H, 2 W), whose last channels may be left out."""
+        h = add_in_place(self.widen(self.norm(features)), _convolve(self.entry, fine))
+        out: Tensor = self.block(h, embedding)
+        return out
+
+
 class Bypass(nn.Module):
     """A weighted sum of input images, which carries their finest detail past the trunk. It starts at zero.
 

@@ -21,6 +21,8 @@ Conventions
 * At pure noise (gamma = 0) the noisy slices carry no information and are not shown: the output is a function
   of the condition alone, the posterior mean.
 * No convolution runs at full resolution: 2 x 2 pixels become channels at the input (space to depth).
+* With `detail_channels`, the trunk sees the slices binned 2 x 2, which takes a quarter of the work. A narrow
+  *detail path* then joins its features with the slices at their own resolution, for the head.
 * Values that depend only on the condition and the positions are computed once for all evaluations of a
   sampler (`NativeNetwork.bind`). Absent slices cost nothing, except in training on a GPU.
 * A denoiser may have a second network for the posterior mean (`networks.mean`), which is then used at pure
@@ -47,6 +49,7 @@ from emdiffuse.core.batch import POSITION_FEATURE_COUNT, BlindSpotRadii, positio
 from emdiffuse.core.devices import to_device
 from emdiffuse.core.networks.layers import (
     Bypass,
+    DetailPath,
     Head,
     NativeBlock,
     add_in_place,
@@ -93,6 +96,7 @@ class NativeNetwork(nn.Module):
     * mean: arguments of a separate `MeanNetwork`, for images.
     * uncertainty: whether it carries an `UncertaintyNetwork`, which `forward` does not use.
     * sees_removed: whether the slices of a gap may be followed by what a denoiser removed from them.
+    * detail_channels: width of the detail path; with 0 there is none, and the trunk sees the slices unbinned.
     * checkpointing: recompute activations in the backward pass.
     """
 
@@ -110,6 +114,7 @@ class NativeNetwork(nn.Module):
         checkpointing: bool = False,
         uncertainty: bool = False,
         sees_removed: bool = False,
+        detail_channels: int = 0,
     ) -> None:
         super().__init__()
         self.mean = None if mean is None else MeanNetwork(**mean)
@@ -118,7 +123,7 @@ class NativeNetwork(nn.Module):
         self.residual_scale = residual_scale
         self.factors = factors
         self.thickness = thickness
-        self.stride = 2 ** len(multipliers)
+        self.stride = 2 ** (len(multipliers) + bool(detail_channels))
         embedding_size = 4 * channels
 
         # Embeddings of the noise level and of the slice positions.
@@ -148,13 +153,17 @@ class NativeNetwork(nn.Module):
         self.last = NativeBlock(
             widths[0] + condition_channels + noisy_channels, last_channels, embedding_size
         )
-        self.head = Head(last_channels, embedding_size)
+        head_channels = detail_channels or last_channels
+        self.head = Head(head_channels, embedding_size)
 
         # Optional parts. Each removed image gives 5 channels: its 2 x 2 pixels, and its Wiener gain.
-        self.removed_entry = self.bypass = None
+        self.removed_entry = self.bypass = self.detail = None
         if sees_removed:
             self.removed_entry = zero_module(nn.Conv2d(5 * conditions, widths[0], 3, padding=1, bias=False))
-            self.bypass = Bypass(2 * conditions - 1, last_channels, embedding_size)
+            self.bypass = Bypass(2 * conditions - 1, head_channels, embedding_size)
+        if detail_channels:
+            fine_channels = condition_channels + 4 * conditions * sees_removed
+            self.detail = DetailPath(fine_channels, last_channels, detail_channels, embedding_size)
         self.uncertainty = UncertaintyNetwork(images=not fills_gaps) if uncertainty else None
         self.to(memory_format=torch.channels_last)
 
@@ -224,14 +233,16 @@ class NativeNetwork(nn.Module):
         inputs = [condition]
         if condition.shape[1] == len(CONDITION_OFFSETS):
             inputs.append((condition[:, 2:3] - condition[:, 1:2]) / self.residual_scale)
-        context = space_to_depth(torch.cat(inputs, 1))
+        context = space_to_depth(self._for_trunk(torch.cat(inputs, 1)))
         encoded = self.entry(context)
         if self.removed_entry and removed.shape[1]:
             removed, tissue_gain = _estimate_removed_tissue(removed)
-            features = torch.cat([space_to_depth(removed / FINE_TISSUE_AMPLITUDE), 1 - tissue_gain], 1)
-            encoded = add_in_place(encoded, self.removed_entry(4 * features))
+            inputs.append(removed / FINE_TISSUE_AMPLITUDE)
+            features = [space_to_depth(self._for_trunk(inputs[-1])), 1 - self._for_trunk(tissue_gain)]
+            encoded = add_in_place(encoded, self.removed_entry(4 * torch.cat(features, 1)))
+        fine_context = self.detail and space_to_depth(torch.cat(inputs, 1))
         # The images that the bypass mixes, or None without one.
-        detail = self.bypass and torch.cat([condition.diff(dim=1), removed], 1) / self.residual_scale
+        bypassed = self.bypass and torch.cat([condition.diff(dim=1), removed], 1) / self.residual_scale
 
         # Embed the positions, and derive the weights that mix the noisy slices.
         present = ~positions.isnan()
@@ -254,7 +265,7 @@ class NativeNetwork(nn.Module):
             noisy = None
             if not is_cpu_inference(gamma) or gamma.any():
                 x = x * (gamma > 0).to(x.dtype)[:, None, None, None]
-                mixed = space_to_depth(torch.einsum("ndm,ndhw->nmhw", mixing, x))
+                mixed = space_to_depth(self._for_trunk(torch.einsum("ndm,ndhw->nmhw", mixing, x)))
                 h = self.noisy_entry(mixed) + encoded
                 skip_inputs.append(mixed)
                 noisy = space_to_depth(x[gaps, slices][:, None])
@@ -263,6 +274,8 @@ class NativeNetwork(nn.Module):
             embedding = F.silu(level_embedding)
             h = run_levels(self.down, self.up, h, embedding, self.checkpointing)
             h = call_layer(self.last, self.checkpointing, torch.cat([h, *skip_inputs], 1), embedding)
+            if self.detail:
+                h = call_layer(self.detail, self.checkpointing, h, fine_context, embedding)
             # Run the head once for each slice, and leave absent slices at zero.
             slice_embedding = F.silu(level_embedding[gaps] + position_embedding[gaps, slices])
             out = depth_to_space(call_layer(self.head, self.checkpointing, h, noisy, slice_embedding, gaps))
@@ -271,10 +284,14 @@ class NativeNetwork(nn.Module):
             out = out.view_as(x)
             if self.bypass:
                 bypass_embedding = F.silu(level_embedding[:, None] + position_embedding)  # (N, D, E)
-                return add_in_place(out, self.bypass(detail, h, bypass_embedding))
+                return add_in_place(out, self.bypass(bypassed, h, bypass_embedding))
             return out
 
         return flow
+
+    def _for_trunk(self, images: Tensor) -> Tensor:
+        """Return images (N, C, H, W) at the resolution at which the trunk sees them."""
+        return F.avg_pool2d(images, 2) if self.detail else images
 
     @staticmethod
     def _level_features(gamma: Tensor, factor: Tensor, thickness: Tensor) -> Tensor:

@@ -205,3 +205,24 @@ def test_shortcuts_of_inference_give_the_mean_that_was_trained(conditions, chann
     with torch.no_grad():
         inferred = network(*inputs)
     torch.testing.assert_close(inferred, network(*inputs))
+
+
+@pytest.mark.parametrize("conditions", [4, 8], ids=["slices", "and what was removed"])
+@pytest.mark.parametrize("gamma", [0.0, 0.4], ids=["mean", "sample"])
+def test_detail_path_sees_what_binning_hides_from_the_trunk(conditions, gamma):
+    network = healthy(channels=8, multipliers=(1, 2), blocks=1, detail_channels=8, sees_removed=True).eval()
+    x, _, condition, *geometry = inputs(count=1)
+    condition = condition.repeat(1, conditions // 4, 1, 1)
+    level = torch.full((1,), gamma)
+    trunk_outputs = []
+    network.last.register_forward_hook(lambda module, arguments, output: trunk_outputs.append(output.clone()))
+    network.bypass = None
+    chequered = condition.clone()
+    chequered[:, :4] += (-1) ** (torch.arange(32) + torch.arange(32)[:, None])
+    with torch.no_grad():
+        plain, changed = (network(x, level, each, *geometry) for each in (condition, chequered))
+
+    assert network.stride == 8 and trunk_outputs[0].shape[2:] == (8, 8)
+    torch.testing.assert_close(*trunk_outputs, atol=1e-3, rtol=1e-3)
+    assert (plain - changed).std() > 0.05 * plain.std()
+    torch.testing.assert_close(network(x, level, condition, *geometry), plain, atol=1e-4, rtol=1e-4)
