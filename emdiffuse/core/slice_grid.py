@@ -70,7 +70,7 @@ class SliceGrid:
     @property
     def widest_window(self) -> Fraction:
         """Largest number of output slices that any real slice integrates over."""
-        return self.slab_depth(int(np.diff(self.offsets).argmax())) if self.offsets else self.window
+        return self.slab_depth(int(np.argmax(np.diff(self.offsets)))) if self.offsets else self.window
 
     def slab_depth(self, real: int) -> Fraction:
         """Return how many output slices a real slice integrates over; the last is like its predecessor."""
