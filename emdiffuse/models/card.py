@@ -190,7 +190,8 @@ def _limits_section(description: ModelDescription) -> str:
     if description.neighbours:
         limits.append(
             "* On a stack, it also uses the neighbouring slices, as the pretrained model does. Unless the "
-            "results mention them, they hold only for single images; a stack usually gains less."
+            "results mention them, they hold only for single images: on a stack, the training gains less, "
+            "and sometimes nothing."
         )
     if description.learned_from:
         limits.append(

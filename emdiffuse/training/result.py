@@ -279,6 +279,8 @@ class _ModelComparison:
             data = "left-out slices"
         elif self.model.task == "vemdiffuse-a" and not self.model.patches.left_out_slices:
             data = "held-out patches of lateral planes (the gain along z is unknown)"
+        elif self.model.task == "emdiffuse-n" and not self.model.patches.context:
+            data += " of single images"
         reference = _reference(self.patches)
         return Measurement(gain, reference, f"degraded copies of {data}" if reference == "degraded" else data)
 

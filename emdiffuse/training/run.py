@@ -258,6 +258,8 @@ class TrainingRun:
         bar = progress(steps, limit, "training", "step", state.step, allowed_seconds - seconds, self.status)
         timing = DurationEstimator(training, limit, seconds)
         self.stop_reason = f"all {limit} steps were completed"
+        if limit > self._last_step:
+            self.stop_reason = f"its limit was lowered after {limit} steps"
         for step in bar if ranks.first else steps:
             fraction_of_steps = (step - first_step) / (limit - first_step)
             fraction_of_time = (state.seconds - first_second) / allowed_seconds

@@ -1,14 +1,20 @@
 """The whole pipeline on a real cluster, as an ordinary user and with the shipped profile unedited."""
 
 import json
+import os
 import re
 import shutil
+import signal
 import subprocess
+import time
 
 import pytest
 from jobs import run, submit, wait_until
 from ordinary_user import ordinary_user
 from small_project import Project
+
+from emdiffuse.models.description import read_description
+from emdiffuse.training import checkpoints
 
 OFTEN = ("--slurm-init-seconds-before-status-checks", "4")
 WORKERS = [f"results/restored/-5deg/gap v1.2/restored-{number}-of-2.done" for number in (1, 2)]
@@ -92,6 +98,42 @@ def test_short_jobs_share_submissions(on_slurm):
     )
     assert submitted[:4] == ["group", "rule_plan", "rule_restore", "rule_restore"]
     assert submitted[4:] == ["rule_restore", "group"]
+
+
+def test_stopped_training_is_shortened_and_reaches_the_report_without_repeating_a_step(
+    cluster, tmp_path, specimen
+):
+    project = Project(tmp_path / "project", specimen)
+    training = project.config["models"]["gap v1.2"]["training"]
+    training |= {"steps": 10**6, "patience": None, "uncertainty_share": 0.1}
+    experiment, log = project.folder / "experiments/gap v1.2", tmp_path / "snakemake.log"
+    with log.open("w") as file:
+        command = project.command(*OFTEN, profile="slurm")
+        workflow = subprocess.Popen(
+            command, cwd=project.folder, env=project.environment(), stderr=file, start_new_session=True
+        )
+
+    def has_validated():
+        assert workflow.poll() is None, log.read_text()[-3000:]
+        return (experiment / "run/best.pt").exists()
+
+    try:
+        wait_until(has_validated, 500, "the first validation")
+        time.sleep(3)  # so that it has passed the shortest limit
+        os.killpg(workflow.pid, signal.SIGINT)  # as Ctrl-C does
+        assert workflow.wait(180) != 0
+    finally:
+        workflow.kill()
+    advice = wait_until(lambda: re.search(r"`training\.minutes: (\S+)`", log.read_text()), 90, "the advice")
+    stopped = checkpoints.peek(experiment / "run/state.pt")
+
+    training["minutes"] = float(advice[1])
+    project.run(*OFTEN, profile="slurm")
+    metrics = json.loads((experiment / "best/metrics.json").read_text())
+    assert metrics["steps"] == stopped["step"] >= 10
+    assert metrics["history"][: len(stopped["history"])] == stopped["history"]
+    assert read_description(experiment / "best").has_variance
+    assert (experiment / "best/README.md").exists() and (project.folder / "results/report.html").exists()
 
 
 def test_preempted_group_is_requeued_and_continues_its_logs(cluster, tmp_path, specimen):

@@ -18,12 +18,13 @@ from emdiffuse.acquisition.degradation import degrade_slice
 from emdiffuse.cli.app import app
 from emdiffuse.config import Model
 from emdiffuse.config.datasets import Degrade
+from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.networks.native import NativeNetwork
 from emdiffuse.enhance.adapt import adapt
 from emdiffuse.enhance.adapt_settings import proposed_model
 from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.models.description import ModelDescription
-from emdiffuse.models.importing import have_same_weights
+from emdiffuse.models.importing import have_same_weights, import_model
 from emdiffuse.models.networks.weights import save_model
 from emdiffuse.models.specs import UNCERTAINTY_PREFIX
 from emdiffuse.patches.cut import cut_patches
@@ -135,13 +136,6 @@ def adapt_to_volume(folder, tissue, task):
     return truth, generated if task == "vemdiffuse-i" else np.s_[FACTOR :: 2 * FACTOR]
 
 
-def adapt_to_noisy_stack(folder, tissue, task):
-    write_noisy_stack(folder / "data.tif", tissue[:16, :96, :96])
-    write_noisy_stack(folder / "new.tif", truth := tissue[40:48, :96, :96])
-    adapt(folder / "data.tif", folder / "best", Enhancement(folder / "start"), minutes=1)
-    return truth, np.s_[:]
-
-
 def train_in_project(folder, tissue, task):
     truth = write_pairs(folder, tissue, scale=1)
     files = zip(*(sorted(folder.glob(f"data/{role}/*")) for role in ("noisy", "clean")), strict=True)
@@ -179,7 +173,6 @@ def gain_of_advice(folder, truth, slices):
         (adapt_to_clean_images, "emdiffuse-r", "degraded"),
         (adapt_to_volume, "vemdiffuse-i", "measured"),
         (adapt_to_volume, "vemdiffuse-a", "measured"),
-        (adapt_to_noisy_stack, "emdiffuse-n", "estimated"),
         (train_in_project, "emdiffuse-n", "measured"),
     ],
 )
@@ -187,12 +180,9 @@ def test_command_in_the_card_gives_the_stated_gain(way, task, reference, tissue,
     poor_model(tmp_path / "start", task)
     truth, slices = way(tmp_path, tissue, task)
     card = card_of(tmp_path / "best")
-    stated, statement = re.search(r"kept: step \d+, (?:about )?(\S+) (.*dB better.*)", card).groups()
+    stated, statement = re.search(r"kept: step \d+, (\S+) (.*dB better.*)", card).groups()
     assert json.loads((tmp_path / "best/model.json").read_text())["task"] == task
-    assert ("estimate" in statement, "degraded" in card) == (
-        reference == "estimated",
-        reference == "degraded",
-    )
+    assert "estimate" not in card and ("degraded" in statement) == (reference == "degraded")
     gain = gain_of_advice(tmp_path, truth, slices)
     assert gain > 0.5 and float(stated) == pytest.approx(gain, rel=1 / 3)
 
@@ -201,6 +191,18 @@ def test_command_in_the_card_gives_the_stated_gain(way, task, reference, tissue,
         assert "only for single images" in card and gain_of_advice(tmp_path, truth, slices) > 0
         alone = np.asarray(emdiffuse.restore(tmp_path / "new.tif", tmp_path / "best", neighbours=False))
         assert np.std(tifffile.imread(tmp_path / "best.tif") - truth) < 0.9 * np.std(alone - truth)
+
+
+def test_card_after_a_noisy_stack_states_an_estimate_that_its_command_bears_out(tissue, tmp_path):
+    """This estimate needs a real denoiser to start from. A model that is no better states no gain."""
+    import_model(model_folder("emdiffuse-n"), "emdiffuse-n", tmp_path / "start")
+    write_noisy_stack(tmp_path / "data.tif", tissue[:8, :96, :64])
+    write_noisy_stack(tmp_path / "new.tif", truth := tissue[40:44, :64, :64])
+    adapt(tmp_path / "data.tif", tmp_path / "best", Enhancement(tmp_path / "start"), minutes=0.02)
+    card = card_of(tmp_path / "best")
+    assert "(an estimate" in card and "degraded" not in card
+    stated = json.loads((tmp_path / "best/metrics.json").read_text())["outlook"]["gain"]
+    assert gain_of_advice(tmp_path, truth, np.s_[:]) == pytest.approx(stated, abs=0.1)
 
 
 def test_start_is_kept_if_the_model_loses_on_the_volume_to_restore(tissue, tmp_path, monkeypatch):

@@ -122,7 +122,10 @@ def test_weights_that_are_not_finite_are_not_written(run_of, finish, tmp_path):
 @pytest.mark.parametrize(
     ("trained", "sentence"),
     [
-        (20.04, "0.04 ± 0.00 dB better than the starting model on held-out regions, which is no clear gain"),
+        (
+            20.04,
+            "0.04 ± 0.00 dB better than the starting model on held-out regions of single images, which is no",
+        ),
         (None, "unchanged; the training diverged"),
     ],
 )
@@ -278,9 +281,10 @@ def test_samples_are_compared_only_if_both_models_have_a_sampler(
             {},
             ["regions"],
             "degrade",
-            "degraded copies of held-out regions (the gain on real scans is unknown)",
+            "degraded copies of held-out regions of single images (the gain on real scans is unknown)",
         ),
-        ({}, [], "register", "held-out patches"),
+        ({}, [], "register", "held-out patches of single images"),
+        ({"task": "emdiffuse-r"}, [], "register", "held-out patches"),
         ({"task": "vemdiffuse-a"}, ["regions"], "register", "left-out slices"),
         (
             {"task": "vemdiffuse-a"},
