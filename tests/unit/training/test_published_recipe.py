@@ -106,7 +106,8 @@ def test_training_keeps_its_range_and_hands_it_on(tmp_path, volume, monkeypatch,
         return bool(patches.published_range), bool(patches.measured_planes)
 
     assert switches(m=GAPS) == switches(m=continued(extra_steps=5)) == (is_new, is_new)
-    assert switches(m=continued(steps=2)) == (True, True), "other steps make a new training"
+    assert switches(m=continued(steps=2)) == (is_new, is_new)
+    assert switches(m=continued(seed=9)) == (True, True), "another seed makes a new training"
     assert switches(tuned=continued(init_from="m"), m=GAPS) == (is_new, True)
     adapted = {**continued(init_from=str(experiment / "best")), "recipe": None}
     assert cut(volume, adapted, tmp_path / "q").facts.published_range == is_new
