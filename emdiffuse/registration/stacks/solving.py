@@ -31,7 +31,7 @@ from typing import Any, NamedTuple
 
 import numpy as np
 import scipy.fft
-from numpy.typing import NDArray
+from numpy.typing import ArrayLike, NDArray
 from scipy.ndimage import binary_erosion, binary_propagation, convolve1d, gaussian_filter, uniform_filter
 
 from emdiffuse.imaging.slice_matching.patches import (
@@ -401,7 +401,8 @@ class _WindowSolver:
 
         # Only the moves that the evidence calls for are applied.
         errors = self._regional_errors(has_tissue)
-        parameters, mesh = self._justified_moves(path, mesh, isolated_mesh, has_tissue, errors)
+        mean_steps = self._mean_steps(steps, correlations) + np.reshape(self.refinements, (-1, 2))
+        parameters, mesh = self._justified_moves(path, mesh, isolated_mesh, has_tissue, errors, mean_steps)
         moves = self._origins(parameters, nodes) + mesh - nodes
         steps += self.chain.steps_of(origins - nodes - moves)
 
@@ -425,18 +426,21 @@ class _WindowSolver:
         isolated_mesh: Float64Array,
         has_tissue: NDArray[np.bool_],
         errors: Float64Array,
+        steps: Float64Array,
     ) -> tuple[Float64Array, Float64Array]:
         """Return the parameters and meshes, keeping only the moves that are statistically significant.
 
         The *sparse* solution corrects only lasting jumps and single displaced slices. The full path replaces
         it where nearby regions would still be significantly beyond the tolerance, and either most nearby
-        slices are off, or the slice's own remaining move is significant.
+        slices are off, or the slice's own remaining move is significant. The `steps` (links, 2) are those
+        that the full path leaves.
         """
         if path.wanders:
             return path.total, mesh
         origins = partial(self._origins, nodes=self.nodes)
         tolerance = self.settings.tolerance
-        uncertainties = self._uncertainties(path, errors.ravel())[:, None, None]
+        uncertainties = self._uncertainties(errors)
+        uncertainties[self._lacks_step_back(path, steps)] = np.inf
 
         def is_certain(
             moves: Float64Array, standard_errors: float = MIN_SHIFT_SIGNIFICANCE
@@ -471,23 +475,35 @@ class _WindowSolver:
         parameters = np.where(uses_full_path[:, None], path.total, sparse)
         return parameters, np.where(uses_full_path[:, None, None, None], mesh, sparse_mesh)
 
-    def _uncertainties(self, path: WindowPath, errors: Float64Array) -> Float64Array:
-        """Return the errors (slices,) by which single moves are judged. A step back must confirm each.
+    def _uncertainties(self, errors: Float64Array) -> Float64Array:
+        """Return the errors (slices, 1, 1) by which the moves of single slices are judged.
 
-        Without two significant links, a move is judged like a jump, by twice the typical error or more. A
-        missing link refutes it, except at the end of the tissue, where jumps are removed.
+        Without two significant links, a move is judged like a jump, by twice the typical error or more.
         """
-        pairs = np.reshape(self.pairs, (-1, 2)).astype(int)
-        is_significant = np.array([matches.significance > MIN_SIGNIFICANCE for matches in self.matches], bool)
-        link_counts = np.bincount(pairs.ravel(), minlength=len(errors))
-        significant_counts = np.bincount(pairs[is_significant].ravel(), minlength=len(errors))
-        uncertainties = np.where(significant_counts > 1, errors, 2 * errors.clip(np.median(errors)))
+        is_significant = [matches.significance > MIN_SIGNIFICANCE for matches in self.matches]
+        is_supported = self._link_counts(is_significant)[:, None, None] > 1
+        return np.where(is_supported, errors, 2 * errors.clip(np.median(errors)))
 
+    def _lacks_step_back(self, path: WindowPath, remaining: Float64Array) -> NDArray[np.bool_]:
+        """Return the displaced slices of the runs that lack one of their two opposite steps.
+
+        A step is missing if its link is, or if it shows less than half of the displacement; `remaining` holds
+        the steps (links, 2) that the path leaves. At the end of the tissue, a single step is a jump.
+        """
+        shifts = path.isolated[:, SHIFT]
+        expected = self.chain.steps_of(shifts)
+        is_border = self.chain.steps_of(1.0 * shifts.any(1)) != 0
+        unexplained = remaining - np.median(remaining, axis=0) if self.pairs else remaining
+        is_contrary = np.sum((unexplained + expected / 2) * expected, axis=1) < 0
+        has_both_steps = self._link_counts(~(is_border & is_contrary)) > 1
         must_return = self.is_inner | self.settings.keeps_course(self.size)
         is_displaced = path.isolated.any(1)
-        is_refuted = is_displaced & must_return & (link_counts == 1)
-        uncertainties[binary_propagation(is_refuted, mask=is_displaced)] = np.inf  # a run stays as a whole
-        return uncertainties
+        return np.asarray(binary_propagation(is_displaced & must_return & ~has_both_steps, mask=is_displaced))
+
+    def _link_counts(self, is_counted: ArrayLike) -> NDArray[np.intp]:
+        """Return how many of the chosen links each slice has."""
+        ends = np.stack([self.chain.earlier, self.chain.later])[:, np.asarray(is_counted, np.bool_)]
+        return np.bincount(ends.ravel(), minlength=len(self.ranks))
 
     def _regional_errors(self, has_tissue: NDArray[np.bool_]) -> Float64Array:
         """Return the standard errors (slices, 1, 1) of a region's offset, from each slice's worst link."""

@@ -111,6 +111,17 @@ def test_displaced_slices_stay_if_no_step_leads_back(unmatched, moved):
     assert solved(links).transforms.moved == moved
 
 
+@pytest.mark.parametrize(("unexplained", "is_refuted"), [(9.9, False), (10.1, True)])
+def test_step_back_must_show_half_of_the_displacement(unexplained, is_refuted):
+    isolated = np.zeros((7, 7))
+    isolated[3, 0] = 20
+    remaining = np.full((6, 2), 15.0)  # the slope of the tissue
+    remaining[3, 0] += unexplained
+    window = window_of(linked(SIZE, stack(7, {})))
+    refuted = window._lacks_step_back(WindowPath(isolated, 0 * isolated, isolated), remaining)
+    assert np.flatnonzero(refuted).tolist() == [3] * is_refuted
+
+
 def test_swapped_sections_take_their_meshes_with_them():
     truth = stack(8, {3: Placed((8, -5), angle=3, bend=5), 4: Placed((-6, 11))})
     links = linked(WIDE, truth)
@@ -329,7 +340,10 @@ def justified(moves, error, kind, isolated=(), spacing=1):
     path = WindowPath(parameters, 0 * parameters, (is_isolated * parameters.T).T)
     has_tissue = np.ones(mesh.shape[1:3], bool)
     errors = np.full((len(moves), 1, 1), float(error))
-    parameters, mesh = window._justified_moves(path, mesh, (is_isolated * mesh.T).T, has_tissue, errors)
+    steps = np.zeros((len(moves) - 1, 2))
+    parameters, mesh = window._justified_moves(
+        path, mesh, (is_isolated * mesh.T).T, has_tissue, errors, steps
+    )
     return (parameters[:, 1] + mesh[:, 0, 0, 1]).tolist()
 
 

@@ -75,6 +75,22 @@ def test_steady_drift_is_stated_in_nanometers_or_removed(specimen):
     assert "--drift" not in removed.sentence and "none needed elastic warping" in removed.sentence
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "command", [["align"], ["enhance", "--align", "--model", "linear"]], ids=["align", "enhance"]
+)
+def test_data_bar_is_detected_before_its_slice_is_moved(specimen, tmp_path, command):
+    bar = np.zeros((24, 128), np.uint8)
+    bar[8:16, 10:100:4] = 255
+    slices = [np.vstack([specimen[2 * z, 9 * (z != 2) :][:128, :128], bar]) for z in range(5)]
+    raw, out = tmp_path / "raw.tif", tmp_path / "out.tif"
+    tifffile.imwrite(raw, np.stack(slices))
+    result = CliRunner().invoke(app, [*command, str(raw), str(out), "--voxel-size", "20,10,10"])
+    assert "1 of 5 slices were moved" in result.output
+    aligned = tifffile.imread(out)
+    assert (aligned[:, 128:] == bar).all() and (aligned[:, :128] == 0).mean(2).max() < 0.5
+
+
 def test_restoration_removes_a_drift_on_request(specimen, tmp_path):
     raw, out = tmp_path / "raw.tif", tmp_path / "out.tif"
     tifffile.imwrite(raw, np.stack([specimen[0, z : z + 128] for z in range(9)]))
