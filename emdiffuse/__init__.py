@@ -136,11 +136,15 @@ def restore(
     >>> restored[3, :64, :64].shape
     (64, 64)
     """
+    from emdiffuse.enhance.command import python_call
     from emdiffuse.enhance.lazy import Restored
     from emdiffuse.runtime.mentions import python_wording
+    from emdiffuse.runtime.remedies import advising
 
-    settings |= {"instrument": instrument, "samples": samples, "voxel_size": voxel_size, "factor": factor}
-    restored = Restored.of(source, model, denoiser=denoiser, **settings)
+    settings |= {"instrument": instrument, "denoiser": denoiser, "voxel_size": voxel_size, "factor": factor}
+    typed = settings if samples == 1 else settings | {"samples": samples}
+    with advising(python_call("restore", source, model, typed)):
+        restored = Restored.of(source, model, samples=samples, **settings)
     with python_wording():
         restored.log_hint(quick=True)
     return restored
@@ -189,8 +193,10 @@ def check(
     'better'
     """
     from emdiffuse.enhance.check import check
+    from emdiffuse.enhance.command import python_call
     from emdiffuse.enhance.lazy import Restored
     from emdiffuse.runtime.mentions import python_wording
+    from emdiffuse.runtime.remedies import advising
 
     # A result of `restore` is tested as it is, unless another model or other settings are given. Its input is
     # then restored again, by default with the model that was named for it.
@@ -198,7 +204,8 @@ def check(
         if model is DEFAULT_MODEL and source.settings.named_model:
             model = source.settings.named_model.as_typed
         source = source.scan
-    restored = source if isinstance(source, Restored) else Restored.of(source, model, **settings)
+    with advising(python_call("check", source, model, settings)):
+        restored = source if isinstance(source, Restored) else Restored.of(source, model, **settings)
     with python_wording():
         return check(restored, second_scan)
 

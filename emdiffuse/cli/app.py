@@ -21,6 +21,7 @@ from typing import Annotated, Any, TypeVar
 import typer
 from typer.core import TyperCommand, TyperGroup
 
+from emdiffuse.cli.correction import typed_call
 from emdiffuse.cli.values import join_lists
 from emdiffuse.config.sources import FORMAT_BY_EXTENSION, source_text
 from emdiffuse.config.tables import without_digit_groups
@@ -32,6 +33,7 @@ from emdiffuse.runtime.files.disks import as_user_error
 from emdiffuse.runtime.interruption import accept_sigterm, exit_on_sigterm
 from emdiffuse.runtime.paths import local_path
 from emdiffuse.runtime.progress import logger, preserve_logger, report_error, setup_logging
+from emdiffuse.runtime.remedies import advising
 
 Function = TypeVar("Function", bound=Callable[..., Any])
 
@@ -41,6 +43,8 @@ PROJECTS_PANEL = "Large projects"
 TOOLS_PANEL = "More tools"
 STAGES_PANEL = "Stages that the workflow runs"
 HELP_ALL_OPTION = "--help-all"
+TYPED_WORDS = "typed words"
+"""The key under which the context keeps the words that follow the name of the command."""
 FIRST_COMMANDS = (
     "samples",
     "enhance",
@@ -89,7 +93,7 @@ class PlainHelpCommand(TyperCommand):
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
         """Parse the arguments, accepting `HELP_ALL_OPTION`, and lists and numbers with spaces."""
-        args = join_lists(args)
+        args = ctx.meta[TYPED_WORDS] = join_lists(args)
         ctx.meta[HELP_ALL_OPTION] = HELP_ALL_OPTION in args
         try:
             return super().parse_args(ctx, ["--help"] if HELP_ALL_OPTION in args else list(args))
@@ -104,6 +108,11 @@ class PlainHelpCommand(TyperCommand):
             if normalised == args:
                 raise
             return self.parse_args(ctx, normalised)
+
+    def invoke(self, ctx: Any) -> Any:
+        """Run the command, whose messages then give their remedies as whole commands."""
+        with advising(typed_call(ctx, ctx.meta[TYPED_WORDS])):
+            return super().invoke(ctx)
 
     def collect_usage_pieces(self, ctx: Any) -> list[str]:
         """Return the arguments for the usage line, optional ones in brackets."""

@@ -92,8 +92,8 @@ def export(
         str | None,
         typer.Option(
             metavar="NM",
-            help="For a volume: resample to this voxel size, such as 16 or 30,8,8. With --like: the voxel "
-            "size of the measured slices, if no file states it.",
+            help="For a volume: resample to this voxel size, such as 16, 30,8,8 or 1,2,2px. With --like: the "
+            "voxel size of the measured slices, if no file states it.",
         ),
     ] = None,
     labels: Annotated[
@@ -145,6 +145,9 @@ def export(
         raise ConfigError("--range: this sets the limits for `--bits`; add `--bits 8` or `--bits 16`")
     volume_format = None if format is None else VolumeFormat(format)
     limits = None if span is None else parse_range(span)
+    in_pixels = bool(voxel_size and voxel_size.endswith("px") and not like)
+    if voxel_size and in_pixels:  # parsed like lengths
+        voxel_size = f"{voxel_size.removesuffix('px')}nm"
     size = None if voxel_size is None else parse_voxel_size(voxel_size, "--voxel-size")
     source = restored_store_in(source) or source
     description = missing_description(Path(source))
@@ -160,4 +163,5 @@ def export(
         like,
         drawn_on,
         description=description,
+        in_pixels=in_pixels,
     )

@@ -109,7 +109,9 @@ def _acquire(
     from emdiffuse.acquisition.conversion.provenance import ConversionSettings
     from emdiffuse.acquisition.conversion.surveying import inspect_dataset
     from emdiffuse.acquisition.image_pairs import acquire_pairs
+    from emdiffuse.compat.voxel_sizes import keep_recorded_size
     from emdiffuse.project.running.data.raw_inputs import RawInput
+    from emdiffuse.registration.stacks.geometry import warn_of_geometry
     from emdiffuse.runtime.files.replacing import Replacement, require_replaceable
 
     # Refuse what cannot be converted, and an output that must not be replaced.
@@ -147,12 +149,15 @@ def _acquire(
         alignment_folder = work_folder(out, "aligning")
         findings = inspect_dataset(dataset, survey and worker_slot is None, raw_input.open_source)
         dataset = dataset.but(float32=findings.float32)
+        if worker_slot is None:
+            warn_of_geometry(dataset, raw_input.open_source)
         if dataset.aligned_by:
             from emdiffuse.enhance.inputs import aligned_images
 
             source = aligned_images(dataset, alignment_folder, worker_slot)
         else:
             source = raw_input.open_source()
+        keep_recorded_size(source, raw_input.record)
         convert_source(source, ConversionSettings.of(dataset), out, name, worker_slot, findings.survey)
         if dataset.aligned_by and worker_slot is None:
             shutil.rmtree(alignment_folder, ignore_errors=True)

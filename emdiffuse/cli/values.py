@@ -62,6 +62,10 @@ def format_option(mention: SettingMention, available: Collection[str]) -> str | 
         return option_name(f"no_{key}")
     if isinstance(value, dict) and key == "crop":
         value = [f"{axis}={start}:{stop}" for axis, (start, stop) in value.items()]
+    elif isinstance(value, dict) and key == "voxel_size":
+        value = (
+            list(value.values()) if len(value) == 3 else [f"{axis}={side}" for axis, side in value.items()]
+        )
     elif isinstance(value, dict) and key == "raw":
         value = [*(str(side).upper() for side in value["shape"]), value["dtype"]]
     if key == "raw" and "raw_layout" in available:  # `init` has its sources in --raw

@@ -569,9 +569,18 @@ def anisotropy_factor(
         raise ConfigError(f"{key}: pixels must be square, but y is {float(y):g} and x is {float(x):g}")
     factor = (z / y).limit_denominator(1000)
     if not 1 < factor <= MAX_FILLED_FACTOR and not (isotropic and factor == 1):
+        remedy = "correct the voxel size, or denoise the slices with emdiffuse-n"
+        if factor > 1:
+            binning = pixel_binning(float(factor))
+            export = f"emdiffuse export --voxel-size 1,{binning},{binning}px"
+            remedy = f"bin the pixels first, with `{export}`, or {remedy}"
         raise ConfigError(
             f"{key}: the anisotropy factor z/y is {float(factor):g}, but gaps are filled only if it is above "
-            f"1 and at most {MAX_FILLED_FACTOR}; correct the voxel size, or denoise the slices with "
-            "emdiffuse-n"
+            f"1 and at most {MAX_FILLED_FACTOR}; {remedy}"
         )
     return factor
+
+
+def pixel_binning(factor: float) -> int:
+    """Return the binning of pixels that takes too large an anisotropy factor to about `MAXIMUM_FACTOR`."""
+    return round(factor / MAXIMUM_FACTOR)

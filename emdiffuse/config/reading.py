@@ -17,6 +17,8 @@ from emdiffuse.config.slice_positions import SlicePositions, match_positions
 
 Interval = tuple[int, int]
 ALL_CHANNELS = "all"
+SELECTING_KEYS = ("series", "channel", "timepoint", "level", "axes", "crop", "raw", "step", "missing_chunks")
+"""The keys that choose what is read of a source, and so no longer apply to an exported copy."""
 PAIR_READING_KEYS = ("series", "channel", "timepoint", "level", "axes", "crop", "raw", "data_bar", "without")
 """The keys that also apply to image pairs."""
 

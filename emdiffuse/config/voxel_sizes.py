@@ -19,6 +19,7 @@ from typing import Any
 from emdiffuse.config.tables import with_decimal_point
 from emdiffuse.config.units import NANOMETERS_PER_UNIT, UNIT_BY_SPELLING
 from emdiffuse.runtime.errors import ConfigError
+from emdiffuse.runtime.remedies import Remedy, corrected_call
 
 MIN_PIXEL_NANOMETERS = 0.05
 """Smallest plausible pixel size in nanometers; a smaller one without a unit is probably in micrometers."""
@@ -93,6 +94,20 @@ def format_voxel_size(size: PartialVoxelSize) -> str:
     """Return a size as it is typed, with its unit."""
     sides = {axis: side for axis, side in zip("zyx", size, strict=True) if side}
     return f"{_format_sides(sides, digits=15)}nm"
+
+
+def size_setting(*sides: float | str | None) -> dict[str, float | str]:
+    """Return sides (z, y, x) in nanometers as `voxel_size` for a message; text stands for an unknown one."""
+    return {
+        axis: side if isinstance(side, str) else _shortest_number(side)
+        for axis, side in zip("zyx", sides, strict=False)
+        if side
+    }
+
+
+def _shortest_number(value: float) -> float:
+    rounded = float(f"{value:.6g}")
+    return int(rounded) if rounded.is_integer() else rounded
 
 
 def _split_sides(value: Any) -> dict[str, Any]:
@@ -170,12 +185,18 @@ def _require_plausible(sides: SidesByAxis, unit: str) -> None:
     if scale != 1 and not unit:
         raise ValueError(
             f"{_format_sides(sides)} nm would be smaller than atoms; "
-            f"did you mean {_format_sides(nanometers)}? Otherwise add the unit: {_format_sides(sides)}nm"
+            f"did you mean {_format_sides(nanometers)}?{_call_with(nanometers, ' Then use {}.')} Otherwise "
+            f"add the unit: {_format_sides(sides)}nm"
         )
     if ordered != sides:
-        raise ValueError(f"the order is Z,Y,X; did you mean {_format_sides(ordered)}?")
+        call = _call_with(nanometers, " Then use {}")
+        raise ValueError(f"the order is Z,Y,X; did you mean {_format_sides(ordered)}?{call}")
     if not all(PLAUSIBLE_NANOMETERS[0] <= side <= PLAUSIBLE_NANOMETERS[1] for side in nanometers.values()):
         raise ValueError(f"voxels of {_format_sides(nanometers)} nm are implausible; correct the numbers")
+
+
+def _call_with(nanometers: SidesByAxis, wording: str) -> str:
+    return corrected_call(Remedy({"voxel_size": size_setting(*map(nanometers.get, "zyx"))}), wording)
 
 
 def _likely_scale(sides: SidesByAxis) -> float:

@@ -2,19 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+import os
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
 import numpy as np
 
 from emdiffuse.config import Tiling
-from emdiffuse.config.reading import Crop, InMemoryMask, Raw
+from emdiffuse.config.reading import SELECTING_KEYS, Crop, InMemoryMask, Raw
 from emdiffuse.config.settings import Section
 from emdiffuse.config.voxel_sizes import format_voxel_size
 from emdiffuse.decision.request import ascii_name
+from emdiffuse.enhance import DefaultModel
 from emdiffuse.enhance.results import default_output
 from emdiffuse.enhance.settings import Enhancement, instrument_defaults
+from emdiffuse.runtime.remedies import Call, Remedy
 from emdiffuse.runtime.system import shell_command
 
 INPUT_OPTIONS = ("factor", "voxel_size", "override", "thickness", "repair", "align", "drift", "tissue_mask")
@@ -53,6 +56,33 @@ def command_line(name: str, paths: Sequence[Any], settings: Enhancement, *more: 
     arguments = [f"./{path}" if str(path).startswith("-") else str(path) for path in paths]
     options = [word for key, value in changes.items() for word in _option_words(key, value)]
     return shell_command(["emdiffuse", name, *arguments, *options, *more])
+
+
+def python_call(function: str, source: Any, model: Any, keywords: Mapping[str, Any]) -> Call:
+    """Return the call of a function of the package, such as `emdiffuse.restore`, with its arguments."""
+
+    def corrected(remedy: Remedy) -> str | None:
+        given = os.fspath(source) if isinstance(source, os.PathLike) else source
+        values = {**keywords, **remedy.settings}
+        export = remedy.export
+        if export and any(keywords.get(key) is not None for key in SELECTING_KEYS):
+            return None
+        given = export.target if export else given
+        words = [repr(given) if isinstance(given, str) else "data"]
+        if model and not isinstance(model, DefaultModel):
+            words.append(repr(str(model)))
+        words += [f"{key}={_python_value(key, value)}" for key, value in values.items() if value is not None]
+        call = f"emdiffuse.{function}({', '.join(words)})"
+        return f"{export.command()}` in a shell, and then `{call}" if export else call
+
+    return Call(corrected, wants_volume=bool(keywords.get("instrument")))
+
+
+def _python_value(key: str, value: Any) -> str:
+    """Return a value as it is typed in Python; the name of its keyword stands for an array."""
+    if isinstance(value, str | os.PathLike):
+        return repr(str(value))
+    return key if getattr(value, "ndim", 0) > 1 else repr(value)
 
 
 def _non_default_settings(settings: Enhancement) -> dict[str, Any]:

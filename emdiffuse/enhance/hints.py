@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import replace
+from pathlib import Path
 
 from emdiffuse.compat.model_versions import fault_notices
 from emdiffuse.config import MAX_FILLED_FACTOR
@@ -24,11 +25,17 @@ CommandBuilder = Callable[[Enhancement], str | None]
 INSTRUMENT_CHOICES = f"{Instrument.fib_sem}, {Instrument.sbf_sem} or {Instrument.serial_sections}"
 
 
-def log_steps(data: OpenedInput) -> None:
-    """List the steps, and warn of each option that has no effect, and of a faulty version of a model."""
+def log_steps(data: OpenedInput, outputs: tuple[Path, Path] | None = None) -> None:
+    """List the steps, and warn of options without effect, of a faulty model, and of a doubtful geometry.
+
+    For `outputs` see `Remedy`.
+    """
     announce("%s: the steps are\n  %s", data.raw.name, "\n  ".join(data.decision.lines))
     for option, reason in data.decision.unused:
         warn_no_effect([option], reason)
+    if doubt := data.doubt():
+        # The result of another task would not be replaced, so the corrected command needs another output.
+        logger.warning("%s", doubt.message(None if data.decision.fills_gaps else outputs))
     for notice in fault_notices(data.settings.named_model, data.settings.named_denoiser):
         logger.warning("%s", notice)
 

@@ -20,10 +20,16 @@ import numpy as np
 from emdiffuse.acquisition.acquire import acquire, canonical_source, sized_placement
 from emdiffuse.acquisition.conversion.checksums import source_checksums, source_state
 from emdiffuse.acquisition.conversion.provenance import ConversionSettings
-from emdiffuse.acquisition.conversion.sizes import agreed_voxel_size, square_voxel_size, unknown_size_error
+from emdiffuse.acquisition.conversion.sizes import (
+    agreed_voxel_size,
+    require_fillable,
+    square_voxel_size,
+    unknown_size_error,
+)
 from emdiffuse.acquisition.defects.repair import is_screened_in_parts
 from emdiffuse.acquisition.frames.sources import open_combined
 from emdiffuse.acquisition.intensities.counts import use_float32_for_low_counts
+from emdiffuse.compat.voxel_sizes import as_recorded
 from emdiffuse.config import Dataset, anisotropy_factor
 from emdiffuse.config.instruments import IF_NEEDED, searches_large_rotations
 from emdiffuse.config.reading import Reading
@@ -43,6 +49,7 @@ from emdiffuse.readers.base import Source
 from emdiffuse.readers.labels import SAMPLE_SIDE
 from emdiffuse.readers.reasons import warn_once
 from emdiffuse.readers.tissue import locate_tissue, open_tissue_mask
+from emdiffuse.registration.stacks.geometry import Doubt, doubt_about_geometry
 from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.runtime.journal import NO_JOURNAL, Journal, WorkerSlot
 from emdiffuse.runtime.mentions import announce
@@ -125,7 +132,8 @@ class OpenedInput:
                 "emdiffuse-n"
             )
         if decision.fills_gaps and not reading.positions:
-            # This call refuses a slice spacing for which no gaps can be filled.
+            # These calls refuse a slice spacing for which no gaps can be filled.
+            require_fillable(raw, self.size)
             pixel = min(self.size[1:])
             anisotropy_factor(
                 (self.size[0], pixel, pixel), raw.name, isotropic=self.survey.missing or not self.lazy
@@ -189,6 +197,15 @@ class OpenedInput:
         """The voxel size of `source`."""
         return square_voxel_size(self.size) if self._is_converted_first else self.size
 
+    def doubt(self) -> Doubt | None:
+        """Return what speaks against the geometry of a stack that is to become a volume, if anything."""
+        instrument = self.settings.instrument
+        if not (instrument or self.decision.fills_gaps):
+            return None
+        # Remote or lazily computed pixels are too expensive to check, unless an alignment reads them anyway.
+        reads_images = bool(self.raw.files or isinstance(self.given, np.ndarray) or self.decision.alignment)
+        return doubt_about_geometry(self.raw, self.size, instrument, reads_images)
+
     def is_displaced(self) -> bool:
         """Return whether gaps would be filled between misaligned slices; finding out takes seconds.
 
@@ -221,7 +238,7 @@ class OpenedInput:
         is_unaltered_file = isinstance(self.given, str | Path) and not self.source.correction_history
         acquire(
             str(self.given) if is_unaltered_file else self.source,
-            self.source_size,
+            as_recorded(self.source_size, volume),
             volume,
             self.name,
             images=self.decision.images,

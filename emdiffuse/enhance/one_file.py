@@ -134,7 +134,7 @@ def _enhance(
     paths = [source, _isotropic_output_path(output)]
     format_option = ("--format", format) if format else ()
     if computed is None:
-        log_steps(data)
+        log_steps(data, (output, _isotropic_output_path(output)))
     is_displaced = data.is_displaced()
     if is_displaced or computed is None:  # `emdiffuse.restore` has already logged any other hint
         log_hint(data, lambda better: command_line("enhance", paths, better, *format_option), is_displaced)

@@ -75,6 +75,7 @@ class ArraySource(Source):
             [],
             voxel_size_from_axes(zyx_axes),
             labels=labels,
+            stored_axes=layout.setting,
             start=origin_from_axes(zyx_axes),
             frames=layout.frames,
             channel_count=layout.channel_count,

@@ -22,6 +22,8 @@ from numpy.typing import NDArray
 from emdiffuse.config.reading import Reading
 from emdiffuse.readers.contents import Axis, format_shape
 from emdiffuse.readers.reasons import ReadFailure
+from emdiffuse.runtime.remedies import Remedy, advise, corrected_call
+from emdiffuse.runtime.wording import abbreviated_list
 
 LETTER_BY_NAME = {
     "plane": "z", "slice": "z", "depth": "z", "section": "z", "row": "y", "height": "y", "column": "x",
@@ -59,6 +61,12 @@ class AxisLayout:
     def shape(self) -> tuple[int, int, int]:
         """Shape (z, y, x) of the stack; one slice without a z axis."""
         return self.zyx_lengths(self.lengths)
+
+    @property
+    def setting(self) -> str:
+        """The value of `axes` that gives this layout; empty if one of the inner axes has no name."""
+        letters = self.letters.lstrip("?o")
+        return "" if set(letters) & set("?o") else letters
 
     @property
     def channel_count(self) -> int:
@@ -142,13 +150,18 @@ def default_letters(lengths: Sequence[int]) -> str:
 
 
 def find_layout(
-    lengths: Sequence[int], axes: Sequence[Axis], reading: Reading, channels: Sequence[str] = ()
+    lengths: Sequence[int],
+    axes: Sequence[Axis],
+    reading: Reading,
+    channels: Sequence[str] = (),
+    is_slice: bool = False,
 ) -> AxisLayout:
     """Locate the stack (z, y, x) in a stored array.
 
     * lengths, axes: shape and axes of the array, as stored.
     * reading: the user's choice of axes, channel and time point.
     * channels: names of the channels, if the file states them.
+    * is_slice: whether the array is one slice of a stack, so that its channels cannot be the slices.
     """
     lengths = tuple(int(n) for n in lengths)
     if len(lengths) < 2:
@@ -174,8 +187,25 @@ def find_layout(
         example = "tczyx"[-len(lengths) :]
         raise ReadFailure(
             f"{expected} its shape is {format_shape(lengths)}; state the axes, such as `axes: {example}`"
+            + corrected_call(Remedy({"axes": example}))
         )
+    channel_count = length_by_letter.get("c", 1)
+    has_slices = is_slice or dict(zip(letters, lengths, strict=True)).get("z", 1) > 1
+    if channel_count > 1 and reading.channel is None and reading.axes is None and not has_slices:
+        _refuse_channels_without_slices(AxisLayout("".join(letters), lengths, {}), channels)
     return AxisLayout("".join(letters), lengths, _fixed_indices(letters, lengths, reading, channels), frames)
+
+
+def _refuse_channels_without_slices(layout: AxisLayout, names: Sequence[str]) -> None:
+    """Refuse one image of several channels, which is how `tifffile` labels a stack for ImageJ by default."""
+    axes = layout.setting.translate(str.maketrans("cz", "zc"))
+    remedies = [Remedy({"channel": 0}, wording="choose one with `channel`, such as 0", keeps_volume=False)]
+    if axes:
+        as_slices = Remedy({"axes": axes}, "if they are the slices of a volume")
+        remedies.insert(0 if layout.channel_count > MAX_CHANNELS else 1, as_slices)
+    raise ReadFailure(
+        f"there {_describe_choices('channel', layout.channel_count, names)}; {advise(*remedies)}"
+    )
 
 
 def _unnamed_axes(letters: Sequence[str], lengths: Sequence[int]) -> list[int]:
@@ -282,15 +312,20 @@ def _select_index(option: str, length: int, choice: int | str | None, names: Seq
     """Return the index of the chosen channel or time point, and refuse an absent or invalid choice."""
     if choice is None and length == 1:
         return 0
-    listed = f" ({', '.join(names)})" if len(names) == length else ""
-    available = f"are {length} {'channels' if option == 'channel' else 'time points'}{listed}"
+    available = _describe_choices(option, length, names)
     if choice is None:
-        raise ReadFailure(f"there {available}; choose one with `{option}`, such as 0")
+        example = corrected_call(Remedy({option: 0}))
+        raise ReadFailure(f"there {available}; choose one with `{option}`, such as 0{example}")
     number = resolve_choice(choice, names, length)
     if number is None or number < 0:
         available = f"{available}, counted from 0" if length > 1 else "is only one"
         raise ReadFailure(f"`{option}` is {choice!r}, but there {available}")
     return number
+
+
+def _describe_choices(option: str, length: int, names: Sequence[str]) -> str:
+    listed = f" ({abbreviated_list(names, MAX_CHANNELS)})" if len(names) == length else ""
+    return f"are {length} {'channels' if option == 'channel' else 'time points'}{listed}"
 
 
 def _format_axes(letters: Sequence[str], lengths: Sequence[int]) -> str:

@@ -41,6 +41,7 @@ from emdiffuse.readers.reasons import warn_once
 from emdiffuse.readers.sizes import Size
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.mentions import announce
+from emdiffuse.runtime.remedies import Remedy, advise
 from emdiffuse.stores.findings import Finding, affected_slices
 from emdiffuse.stores.placement import GridStep, Placement, VoxelGrid
 
@@ -84,6 +85,8 @@ class Source(ABC):
 
     What the files state:
 
+    * nominal_sides: which sides of `voxel_size` are only nominal; see `contents.Axis`.
+    * stored_axes: the value of `axes` that describes how the array is read; empty for several files.
     * start: position (z, y, x) of the whole image's first voxel in nanometers; 0 if not stated.
     * upright: whether row 0 is the top of the picture; in MRC files it is the bottom.
     * bar: rows of the microscope's data bar at the bottom.
@@ -134,6 +137,8 @@ class Source(ABC):
     labels: bool = False
 
     # what the files state
+    nominal_sides: tuple[bool, ...] = (False, False, False)
+    stored_axes: str = ""
     start: tuple[float, float, float] = (0.0, 0.0, 0.0)
     upright: bool = True
     bar: int = 0
@@ -205,6 +210,7 @@ class Source(ABC):
 
     def copy_common_metadata(self, first: Source) -> None:
         """Copy the metadata that all files of a stack have in common from its first file."""
+        self.nominal_sides = first.nominal_sides
         self.bar = first.bar
         self.upright = first.upright
         self.display_range = first.display_range
@@ -379,10 +385,8 @@ class Source(ABC):
             more = " and so on"
         problem = f"{self.name}: {count} of {self.chunks} chunks are missing ({listed}{more})"
         if not fill:
-            raise DataError(
-                f"{problem}; copy the store again, or set `missing_chunks: fill` if they stand for its fill "
-                "value"
-            )
+            remedy = Remedy({"missing_chunks": "fill"}, "if they stand for its fill value")
+            raise DataError(f"{problem}; copy the store again, or {advise(remedy)}")
         warn_once("%s; they are read as the fill value, as set by `missing_chunks`", problem)
 
     def read(self, z0: int, z1: int, y: slice = WHOLE_AXIS, x: slice = WHOLE_AXIS) -> NDArray[Any]:
@@ -429,7 +433,8 @@ class Source(ABC):
         for z, plane in enumerate(values, z0):
             if (np.isinf(plane) if self.masked else ~np.isfinite(plane)).any():
                 problem = "infinite values" if self.masked else "NaN or infinite values"
-                remedy = "" if self.masked else ", or set `nan: mask` if NaN marks voxels without data"
+                masking = Remedy({"nan": "mask"}, "if NaN marks voxels without data")
+                remedy = "" if self.masked else f", or {advise(masking)}"
                 raise DataError(f"{self.where(z)}: there are {problem}; replace them by numbers{remedy}")
 
     def close(self) -> None:  # noqa: B027

@@ -44,6 +44,7 @@ class Location:
     * content: bytes of the file, if already read.
     * labels: whether it is opened as a mask or as labels, which keep their stored values (see `labels`).
     * canvas: whether pages of different sizes are the slices of one stack (see `canvas`).
+    * is_slice: whether the file is one of the many that hold a stack.
     """
 
     name: str
@@ -54,6 +55,7 @@ class Location:
     content: bytes | None = None
     labels: bool = False
     canvas: bool = False
+    is_slice: bool = False
 
     @property
     def file(self) -> Path:
@@ -121,6 +123,8 @@ class Axis(NamedTuple):
     * start: position of the first voxel of the finest level.
     * kind: "space", "channel" or "time", which takes precedence over the name; anything else is unknown.
     * factor: downsampling factor of this level.
+    * is_nominal: whether the step is only a setting of the microscope or a leftover, which may not hold for
+      these data. A voxel size that the user gives then replaces it without `override`.
     """
 
     name: str | None = None
@@ -129,6 +133,7 @@ class Axis(NamedTuple):
     start: Any = 0
     kind: str | None = None
     factor: float = 1
+    is_nominal: bool = False
 
 
 def named_axes(names: Sequence[str | None], rank: int) -> list[Axis]:

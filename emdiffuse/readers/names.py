@@ -37,6 +37,7 @@ from emdiffuse.config.sources import (
 from emdiffuse.config.tiles import refuse_unstitched_tiles
 from emdiffuse.readers.reasons import warn_once
 from emdiffuse.runtime.errors import DataError
+from emdiffuse.runtime.remedies import Remedy, advise
 from emdiffuse.runtime.wording import natural_key
 
 _DIGITS = re.compile(r"(\d+)")
@@ -189,7 +190,7 @@ def _missing_slices_error(
     listed = ", ".join(map(str, first_few))
     if missing_count > 5:
         listed += f" and {missing_count - 5} more"
-    ending = ": more are missing than exist" if repair else ", or set `repair: true`"
+    ending = ": more are missing than exist" if repair else f", or {advise(Remedy({'repair': True}))}"
     return DataError(
         f"{source}: slices are missing between '{by_number[min(by_number)].name}' and "
         f"'{by_number[max(by_number)].name}': number {listed}; add them, renumber the files{ending}"

@@ -29,6 +29,7 @@ from emdiffuse.readers.contents import Axis, ChunkedArray, FileImage, Level, Loc
 from emdiffuse.readers.flat import MappedArray
 from emdiffuse.readers.reasons import ReadFailure, read_errors, warn_once
 from emdiffuse.readers.sizes import frame_interval, origin_from_axes, voxel_size_from_axes
+from emdiffuse.runtime.remedies import Remedy, corrected_call
 from emdiffuse.stores.grids import grid_shape
 
 FORMAT_NAMES = {
@@ -57,6 +58,8 @@ class SelectedStack(Source):
             image.files or ([] if location.remote else [location.file]),
             voxel_size_from_axes(axes),
             labels=location.labels,
+            nominal_sides=tuple(axis.is_nominal for axis in axes),
+            stored_axes=layout.setting,
             start=origin_from_axes(axes),
             declared_labels=image.labels,
             frames=layout.frames,
@@ -129,7 +132,7 @@ def open_location(location: Location, reading: Reading) -> SelectedStack:
         if reading.axes is None:
             require_spatial(level.axes, level.array.shape)
         channels = [channel.name or str(i) for i, channel in enumerate(image.channels)]
-        layout = find_layout(level.array.shape, level.axes, reading, channels)
+        layout = find_layout(level.array.shape, level.axes, reading, channels, location.is_slice)
         if layout.frames:
             message = "%s: labelled as %d time points; read as slices (`timepoint` chooses one)"
             warn_once(message, location.name, layout.shape[0])
@@ -184,7 +187,7 @@ def _select_series(images: Sequence[FileImage], choice: int | str | None, kind: 
     hint = f"; if they are one stack, {remedy}" if kind == "tiff" and not any(names) else ""
     raise ReadFailure(
         f"contains {len(main)} images ({_format_images(images, main)}); choose one with `series`, such as "
-        f"{main[0]}{alternative}{hint}"
+        f"{main[0]}{corrected_call(Remedy({'series': main[0]}))}{alternative}{hint}"
     )
 
 
@@ -204,6 +207,7 @@ def _truncated_layout(name: str, array: MappedArray, layout: AxisLayout, reading
         warn_once("%s: the file is truncated after %d of %d slices", name, complete, layout.lengths[0])
         return replace(layout, lengths=(complete, *layout.lengths[1:]))
     alternative = f", or keep the {complete} slices that are there by `crop: {{z: [0, {complete}]}}`"
+    alternative += corrected_call(Remedy({"crop": {"z": [0, complete]}}))
     raise ReadFailure(
         f"the file is truncated: its header states {format_shape(layout.lengths)} pixels of "
         f"{array.dtype.name}, which are {array.needed_bytes} bytes, but there are {array.available_bytes}; "

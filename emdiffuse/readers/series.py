@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import hashlib
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping, Sequence, Set
 from contextlib import closing
 from pathlib import Path
 from typing import Any
@@ -34,7 +34,7 @@ from emdiffuse.readers.canvas import (
     warn_of_canvas,
 )
 from emdiffuse.readers.contents import Location, format_shape
-from emdiffuse.readers.names import number_parts, sort_slices
+from emdiffuse.readers.names import number_parts, number_slices, sort_slices, usual_step
 from emdiffuse.readers.reasons import advise_cropping_on_error, read_errors, warn_once
 from emdiffuse.readers.selection import SelectedStack, open_location
 from emdiffuse.readers.sizes import Size
@@ -112,7 +112,13 @@ def _read_slice_on_canvas(image: SelectedStack, y: slice, x: slice) -> NDArray[A
 
 def _open_file(file: Path, reading: Reading, labels: bool, content: bytes | None = None) -> SelectedStack:
     location = Location(
-        str(file), str(file), format_of_file(file.name), raw=reading.raw, content=content, labels=labels
+        str(file),
+        str(file),
+        format_of_file(file.name),
+        raw=reading.raw,
+        content=content,
+        labels=labels,
+        is_slice=True,
     )
     return open_location(location, reading)
 
@@ -167,6 +173,7 @@ def open_series(
     lowest_file = next(file for file in slices if file)
     first = _open_file(substitutes.get(lowest_file, lowest_file), reading, labels)
     shapes = {}
+    nominal_sizes = set()
     for z, file in enumerate(slices):
         if file is None:
             continue
@@ -180,13 +187,34 @@ def open_series(
             )
         _require_same_format(image, first, canvas=location.canvas)
         shapes[file] = image.shape[1:]
+        nominal_sizes.add(_nominal_size(image))
     first.close()
     stack = NumberedSlices(source, slices, first, reading, shapes)
     if first.tiff_transform:  # only a TIFF has this; it may also state the slice spacing
         stack.voxel_size = _size_with_spacing(first.files[0], list(shapes), len(slices)) or stack.voxel_size
+    if any(first.nominal_sides):
+        skips_cuts = (
+            not images and (reading.step or usual_step(list(number_slices(source, files).values()))) > 1
+        )
+        stack.voxel_size = _without_doubtful_sides(stack, nominal_sizes, skips_cuts)
     if len(set(shapes.values())) > 1 and not labels:
         warn_of_canvas(source, stack.shape[1:])
     return stack
+
+
+def _nominal_size(image: Source) -> tuple[float | None, ...]:
+    sides = zip(image.stated_size, image.nominal_sides, strict=True)
+    return tuple(side if is_nominal else None for side, is_nominal in sides)
+
+
+def _without_doubtful_sides(stack: Source, sizes: Set[tuple[float | None, ...]], skips_cuts: bool) -> Size:
+    """Return a stack's voxel size without the nominal sides on which the `sizes` of its files disagree.
+
+    The thickness of a cut is not the slice spacing either if the numbers of the files skip some cuts.
+    """
+    sides = zip(stack.stated_size, zip(*sizes, strict=True), strict=True)
+    z, y, x = (side if len(set(values)) == 1 else None for side, values in sides)
+    return None if skips_cuts and stack.nominal_sides[0] else z, y, x
 
 
 def _open_parts(
@@ -266,6 +294,8 @@ def _require_same_format(candidate: Source, first: Source, canvas: bool) -> None
             "the same shape and type"
         )
         raise UnequalSectionsError(f"{problem}, but {CANVAS_ADVICE}") if fits_canvas else DataError(problem)
+    if any(candidate.nominal_sides[1:] + first.nominal_sides[1:]):
+        return
     sizes = (source.stated_size[1:] for source in (candidate, first))
     for size, expected in zip(*sizes, strict=True):
         if size and expected and abs(size - expected) > PIXEL_SIZE_TOLERANCE * expected:

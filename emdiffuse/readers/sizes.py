@@ -27,6 +27,8 @@ MIN_VOXEL_NM = 0.005
 """Smallest plausible voxel size; smaller ones lack their unit."""
 MAX_VOXEL_NM = 10_000.0
 """Largest plausible voxel size; larger ones refer to printing (72 dots per inch)."""
+FLOAT32_ROUNDING = 2e-7
+"""Relative error of a length that a header has stored as float32."""
 
 
 def unit_in_nanometers(text: Any) -> float | None:
@@ -57,10 +59,19 @@ def voxel_size_from_axes(axes: Sequence[Axis]) -> Size | None:
     if set(steps) <= {1.0, None} and all(isinstance(axis.unit, str) for axis in axes):
         return None
     z, y, x = (
-        plausible_size((step or math.nan) * (unit_in_nanometers(axis.unit) or math.nan) * axis.factor)
+        plausible_size(
+            _as_typed((step or math.nan) * (unit_in_nanometers(axis.unit) or math.nan)) * axis.factor
+        )
         for step, axis in zip(steps, axes, strict=True)
     )
     return None if z is None and y is None and x is None else (z, y, x)
+
+
+def _as_typed(length: float) -> float:
+    """Return the short number that a length was before it was stored as float32, if there is one."""
+    short = float(f"{length:.5g}")
+    is_precise = math.isclose(length, short, rel_tol=1e-12)  # its last bits enter the hashes of stored work
+    return short if math.isclose(length, short, rel_tol=FLOAT32_ROUNDING) and not is_precise else length
 
 
 def origin_from_axes(axes: Sequence[Axis]) -> tuple[float, float, float]:

@@ -24,7 +24,7 @@ from emdiffuse.registration.stacks.aligned_source import AlignedSource
 from emdiffuse.registration.stacks.coverage import describe_common_crop
 from emdiffuse.registration.stacks.estimation import StackAlignment, estimate_alignment
 from emdiffuse.registration.stacks.external_transforms import transforms_for, warn_of_level
-from emdiffuse.registration.stacks.spacing import slice_spacing
+from emdiffuse.registration.stacks.spacing import slice_spacing, spacing_for_alignment
 from emdiffuse.registration.stacks.stack_figure import draw_alignment
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.files.manifest import CHECKSUM_PLACEHOLDER, Manifest, write_checksums
@@ -154,7 +154,7 @@ def aligned(
     source : Source
         The stack as stored.
     spacing : float
-        Slice spacing, in pixels.
+        Slice spacing, in pixels. It is raised if the images clearly show a wider one.
     method : str
         The most flexible model that a slice may use: "shift", "rigid", "affine" or "elastic". "if-needed"
         equals "elastic", but does not correct the odd slices of an aligned stack.
@@ -192,6 +192,7 @@ def aligned(
         source = screen_stack(source)
         alignment = StackAlignment(transforms_for(transforms, source))
         return AlignedSource(source, alignment.transforms), alignment
+    spacing = spacing_for_alignment(source, spacing)
     motion_model = "elastic" if method == IF_NEEDED else method
 
     def load_or_estimate(stack: Source, file: Path | None) -> StackAlignment:

@@ -80,6 +80,7 @@ def export_volume(
     drawn_on: Path | str | None = None,
     input_stamp: Stamp | None = None,
     description: str = "",
+    in_pixels: bool = False,
 ) -> None:
     """Write anything that ``enhance`` reads, or labels, in another format, atomically.
 
@@ -93,6 +94,7 @@ def export_volume(
     * drawn_on: the volume whose grid the labels have.
     * input_stamp: identifies the source instead of its path.
     * description: replaces that of the source.
+    * in_pixels: whether `voxel_size` counts voxels of the source, which then need not state their size.
     """
     inputs = [parse_source(str(path)).path for path in (source, like, drawn_on) if path is not None]
     reading = reading or Reading()
@@ -115,7 +117,7 @@ def export_volume(
         image = _open_image(source, reading, labels)
         image = replace(image, history=description or _with_methods(image.history, Path(source)))
         if voxel_size is not None:
-            image = resample_image(image, voxel_size, source)
+            image = (bin_image if in_pixels else resample_image)(image, voxel_size, source)
 
     # Convert the data type.
     if bits is not None:
@@ -127,6 +129,7 @@ def export_volume(
     history = f"{input_stamp.with_content(checksums)}; {image.history}"
     image = replace(image, history=history, checksums=checksums, parallel=True)
     request = repr((format, bits, span, voxel_size, reading, labels, like, drawn_on, image.history))
+    request += " in pixels" if in_pixels else ""
     # A source without local files, such as a URL, may have changed unnoticed, and so never resumes.
     identity = fingerprint_files(image.files) + request if image.files else ""
     outcome = write(out, image, format, keep=True, identity=identity)
@@ -314,7 +317,10 @@ def resample_image(image: OutputImage, voxel_size: Sequence[float | None], sourc
         stated_sides[0] = new_size[0] = 1.0
     old_size = [side for side in stated_sides if side]
     if len(old_size) < len(stated_sides):
-        raise DataError(f"{source}: does not state its voxel size, so it cannot be resampled to another one")
+        raise DataError(
+            f"{source}: does not state its voxel size, so it cannot be resampled to another one; give the "
+            "size in pixels, such as `--voxel-size 1,2,2px`"
+        )
     factors = [after / before for before, after in zip(old_size, new_size, strict=True)]
     if not all(1 / MAX_RESAMPLING_FACTOR <= factor <= MAX_RESAMPLING_FACTOR for factor in factors):
         stated_size = format_sides(old_size)
@@ -340,6 +346,17 @@ def resample_image(image: OutputImage, voxel_size: Sequence[float | None], sourc
         coarser_levels=(),
         labels=(),
         tiff_metadata=image.tiff_metadata.without_private_tags() if image.tiff_metadata else None,
+    )
+
+
+def bin_image(image: OutputImage, binning: Sequence[float | None], source: Path | str) -> OutputImage:
+    """Return an image whose voxels span `binning` (z, y, x) of its own; unknown sizes stay unknown."""
+    z, y, x = old_size = [side or 1.0 for side in image.voxel_size]
+    new_size = [side * (count or 1) for side, count in zip(old_size, binning, strict=True)]
+    binned = resample_image(replace(image, voxel_size=(z, y, x)), new_size, source)
+    spacing, height, width = (old and new for old, new in zip(image.voxel_size, new_size, strict=True))
+    return replace(
+        binned, voxel_size=(spacing, height, width), origin=binned.origin if width else image.origin
     )
 
 

@@ -186,8 +186,11 @@ def nrrd(path, values, gzipped=False, nanometers=(8.0, 8.0, 40.0)):
     return path
 
 
-def digital_micrograph(path, images, version=3, sizes=(8.0, 8.0, 40.0)):
-    """Write a DM3 or DM4 file: a thumbnail, and images (z, y, x) or (y, x), with voxels in nanometers."""
+def digital_micrograph(path, images, version=3, sizes=(8.0, 8.0, 40.0), cut=None):
+    """Write a DM3 or DM4 file: a thumbnail, and images (z, y, x) or (y, x), with voxels in nanometers.
+
+    `cut` is the slice thickness that a 3View records.
+    """
     wide = version == 4
     count = ">q" if wide else ">i"
 
@@ -233,7 +236,8 @@ def digital_micrograph(path, images, version=3, sizes=(8.0, 8.0, 40.0)):
         image_data = group(
             "ImageData", [calibrations, pixels, number("DataType", dm_type, "I", 5), lengths, depth]
         )
-        return group("", [image_data, group("ImageTags", []), text("Name", title)])
+        record = [group("SBFSEM", [group("Record", [number("Slice thickness", cut, "f", 6)])])] if cut else []
+        return group("", [image_data, group("ImageTags", record), text("Name", title)])
 
     listed = [image(np.zeros((4, 4), np.uint8), "thumbnail")]
     listed += [image(values, f"image {i}") for i, values in enumerate(images)]

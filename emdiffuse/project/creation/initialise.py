@@ -31,6 +31,7 @@ from emdiffuse.project.creation.entries import (
     restoration_entry,
     surveyed_decision,
 )
+from emdiffuse.project.creation.geometry import checked_volume
 from emdiffuse.project.creation.opening import DEFAULT_SOURCE_OPTIONS, SourceOptions
 from emdiffuse.project.creation.proposal import (
     GivenModel,
@@ -143,7 +144,10 @@ def initialise(folder: Path, options: InitOptions, ask: AskFunction | None = Non
         require_extra("pairs", "Registering image pairs")
     for data in datasets:
         logger.info("%s", data)
-    datasets = [_with_square_pixels(_complete_metadata(data, options, ask)) for data in datasets]
+    datasets = [_complete_metadata(data, options, ask) for data in datasets]
+    if options.fills_gaps is not False:
+        datasets = [checked_volume(data, folder, options.trains) for data in datasets]
+    datasets = [_with_square_pixels(data) for data in datasets]
     if options.task == "vemdiffuse-i" and not suitable_training_data(datasets, options.task):
         datasets = [_as_isotropic(data) for data in datasets]
     _warn_of_ignored(options, datasets)
@@ -407,8 +411,7 @@ def _ask_choice(ask: AskFunction, question: str, answers: Mapping[str, Answer]) 
 
 def _with_square_pixels(data: RawData) -> RawData:
     """Mark rectangular pixels for resampling to their shorter side."""
-    z, y, x = data.size
-    assert z is not None and y is not None and x is not None
+    z, y, x = data.whole_size
     if data.kind == "pairs" or abs(y - x) <= SQUARE_TOLERANCE * y:
         return data
     message = "%s: pixels are %g nm high and %g nm wide; they will be resampled to %g nm"

@@ -101,10 +101,16 @@ class RawData:
         return self.opening.open(self.typed_path)
 
     @property
-    def ratio(self) -> float:
-        """Slice spacing over the shorter side of a pixel; the voxel size must be known."""
+    def whole_size(self) -> tuple[float, float, float]:
+        """The voxel size, once all its sides are known."""
         z, y, x = self.size
         assert z is not None and y is not None and x is not None
+        return z, y, x
+
+    @property
+    def ratio(self) -> float:
+        """Slice spacing over the shorter side of a pixel; the voxel size must be known."""
+        z, y, x = self.whole_size
         return round(z / min(y, x), 6)  # so that 19.8 / 3.3 is whole
 
     @property

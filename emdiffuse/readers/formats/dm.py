@@ -16,6 +16,7 @@ from typing import Any
 from emdiffuse.imaging.voxels import LazyVoxels
 from emdiffuse.readers.contents import Axis, FileImage, Level, Location, describe_array, single_level_image
 from emdiffuse.readers.reasons import ReadFailure
+from emdiffuse.readers.sizes import unit_in_nanometers
 from emdiffuse.runtime.extras import require
 
 
@@ -43,6 +44,13 @@ def _signal_image(signal: Mapping[str, Any]) -> FileImage:
         for name, axis in zip(names, calibrations, strict=True)
     ]
     data = signal["data"]  # a dask array
+    # A 3View states the thickness of its cuts in nanometers, also in a file with a single slice.
+    thickness = ((tags.get("SBFSEM") or {}).get("Record") or {}).get("Slice thickness")
+    if thickness and names == ["y", "x"]:
+        data = data[None]
+        axes.insert(0, Axis("z"))
+    if thickness and axes[0].name == "z" and unit_in_nanometers(axes[0].unit) is None:
+        axes[0] = Axis("z", thickness, "nm", is_nominal=True)
     array = LazyVoxels(data.shape, data.dtype, lambda part: data[part].compute(scheduler="synchronous"))
     block = (*(1,) * (len(array.shape) - 2), *array.shape[-2:])  # one whole plane
     title = str(signal["metadata"]["General"].get("title", ""))

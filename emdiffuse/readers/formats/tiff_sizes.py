@@ -19,9 +19,11 @@ from xml.etree import ElementTree
 import tifffile
 
 from emdiffuse.config.units import NANOMETERS_BY_SPELLING
+from emdiffuse.config.voxel_sizes import UNKNOWN_SIZE
 from emdiffuse.readers.contents import Axis, Channel
 from emdiffuse.readers.formats.vendors import (
     ZEISS_TAG,
+    amt_pixel_size,
     fei_sections,
     is_jeol_tem,
     pixel_size_from_resolution,
@@ -59,14 +61,19 @@ def tiff_axes(
     starts = _position(tif, series, size)
     interval = _frame_interval(tif, series)
     order = (0, 1, 2) if orientation < 5 else (0, 2, 1)  # the stored axis that is shown as z, y and x
+    nominal = (None, *amt_pixel_size(tif.series[series].keyframe)) if size[1] is None else UNKNOWN_SIZE
     axes = {
-        letter: Axis(letter, size[i], unit=1.0, start=start, factor=factors[i])
+        letter: Axis(
+            letter, size[i] or nominal[i], 1.0, start, factor=factors[i], is_nominal=bool(nominal[i])
+        )
         for letter, start, i in zip("zyx", starts, order, strict=True)
     }
     if interval is not None:
         axes["t"] = Axis("t", interval, "s")
     elif "z" not in names:  # slices that are labelled as time points
         axes["t"] = axes["z"]._replace(name="t")
+    if "z" not in names:  # for slices that are labelled as channels
+        axes["c"] = Axis("c", size[0], unit=1.0, is_nominal=True)
     # MIB does not name the axis of its pages
     if tif.series[series].keyframe.description.startswith(MIB_PREFIX):
         axes.setdefault(names[0], axes["z"]._replace(name=names[0]))

@@ -36,6 +36,7 @@ DESCRIPTION_TAG = 270
 """The standard tag ImageDescription, which some makers use instead."""
 PROPERTY_PATTERN = re.compile(r"(?:^\$+(\w+)[ \t]+|(\w+)=)([^\r\n\0]+)", re.MULTILINE)
 """As JEOL writes it (``$$SM_MICRON_BAR 120``), or TESCAN and Hitachi (``PixelSize=9.9``)."""
+AMT_PATTERN = re.compile(r"XpixCal=(?P<x>[\d.]+)\s*YpixCal=(?P<y>[\d.]+)\s*Unit=(?P<unit>\w+)")
 SIDECAR_SUFFIXES = (".hdr", ".txt")
 ZEISS_PIXEL_SIZE_INDEX = 3
 """Index of the display's pixel size, in meters, in the unnamed numbers of Zeiss files."""
@@ -220,6 +221,15 @@ def _read_olympus(page: Any) -> VendorMetadata:
     for code in OLYMPUS_TAGS:
         metadata = {**(page.tags.valueof(code) or {}), **metadata}
     return VendorMetadata(float(metadata["pixelsizey"]) * 1e9, float(metadata["pixelsizex"]) * 1e9)
+
+
+def amt_pixel_size(page: Any) -> tuple[float | None, float | None]:
+    """Return the height and width of a pixel of a TEM camera by AMT, which states the pixels per unit."""
+    with contextlib.suppress(*METADATA_ERRORS):
+        if match := AMT_PATTERN.search(tag_text(page, DESCRIPTION_TAG)):
+            unit = NANOMETERS_BY_SPELLING[match["unit"].lower()]
+            return plausible_size(unit / float(match["y"])), plausible_size(unit / float(match["x"]))
+    return None, None
 
 
 def is_jeol_tem(page: Any) -> bool:

@@ -32,6 +32,7 @@ from emdiffuse.registration.stacks.judging import (
     judge_alignment,
 )
 from emdiffuse.registration.stacks.solving import SolverSettings, can_be_judged, min_field_side
+from emdiffuse.registration.stacks.spacing import spacing_for_alignment
 from emdiffuse.registration.stacks.stack_figure import draw_quality
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.files.atomic import atomic_folder, write_json
@@ -136,7 +137,8 @@ def needs_alignment(source: Source, spacing: float) -> bool:
 def check_volume(volume: Volume, tolerance: float) -> AlignmentQuality:
     """Return the quality of a stored volume."""
     z, _, x = volume.voxel_size
-    return check_stack(CachedVolume(volume), z / x, tolerance)
+    source = CachedVolume(volume)
+    return check_stack(source, spacing_for_alignment(source, z / x), tolerance)
 
 
 def check_alignment(volume: Path, alignment: Alignment, out: Path, quality: Path, figure: Path) -> None:

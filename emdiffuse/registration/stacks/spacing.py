@@ -1,15 +1,19 @@
 """Find the slice spacing of a stack in pixels, which limits how far tissue can move between slices.
 
-If the file does not state it, it is estimated as the lateral distance at which a slice correlates with itself
-as well as it does with the next slice. Too small a spacing would make alignment mistake oblique tissue for
-drift.
+It is estimated as the lateral distance at which a slice correlates with itself as well as it does with the
+next slice. The estimate serves where the file states no spacing, and as a test of a stated one. Too small a
+spacing would make alignment mistake oblique tissue for drift, and the changes of tissue for distortions.
 """
 
 from __future__ import annotations
 
-import numpy as np
+import math
+from collections.abc import Callable
 
-from emdiffuse.acquisition.defects.slice_comparison import overlap_correlation, slice_features
+import numpy as np
+from numpy.typing import ArrayLike
+
+from emdiffuse.acquisition.defects.slice_comparison import SliceFeatures, overlap_correlation, slice_features
 from emdiffuse.config.datasets import MAXIMUM_FACTOR
 from emdiffuse.imaging.phase_correlation import integer_peak, phase_correlation
 from emdiffuse.imaging.sampling import central_windows
@@ -22,6 +26,10 @@ FIELD_SIDE = 192
 """Side of the field in which they are compared, in pixels."""
 MIN_ESTIMATED_SPACING = 3
 """Smaller estimates count as 1, since noise alone produces them in isotropic volumes."""
+CONTRADICTION_RATIO = 2.5
+"""Ratio between the estimate and a stated spacing from which they contradict each other."""
+NOISELESS_LAG_SCALE = 1.5
+"""Factor by which the estimate from three slices may fall short of the true spacing."""
 
 
 def slice_spacing(source: Source) -> float:
@@ -29,11 +37,7 @@ def slice_spacing(source: Source) -> float:
     z, _, x = source.stated_size
     if z and x:
         return z / x
-    depth, *sides = source.shape
-    if depth < 2 or min(sides) < 4 * MAXIMUM_FACTOR:
-        return 1.0
-    windows = central_windows(source.voxels, range(depth - 1), FIELD_SIDE, SAMPLED_PAIRS)
-    spacing = float(np.median([_equivalent_lag(source, *window) for window in windows] or [1]))
+    spacing = float(math.ceil(_median_lag(source, _equivalent_lag) or 1))
     if spacing < MIN_ESTIMATED_SPACING:
         return 1.0
     logger.info(
@@ -44,16 +48,70 @@ def slice_spacing(source: Source) -> float:
     return spacing
 
 
-def _equivalent_lag(source: Source, z: int, y: slice, x: slice) -> int:
+def contradicting_spacing(source: Source, stated: float) -> int | None:
+    """Return the spacing in pixels that the images suggest, if it clearly contradicts the stated one."""
+    estimate = _median_lag(source, _equivalent_lag)
+    if estimate is None:
+        return None
+    is_narrower = estimate <= min(stated / CONTRADICTION_RATIO, MIN_ESTIMATED_SPACING)
+    limit = CONTRADICTION_RATIO * max(stated, 1)
+    is_wider = estimate >= limit and NOISELESS_LAG_SCALE * (_median_lag(source, _noiseless_lag) or 0) >= limit
+    return max(round(estimate), 1) if is_wider or is_narrower else None
+
+
+def spacing_for_alignment(source: Source, stated: float) -> float:
+    """Return the stated spacing in pixels, unless the images show that the slices are much farther apart."""
+    if CONTRADICTION_RATIO * stated > MAXIMUM_FACTOR:  # no estimate is that large
+        return stated
+    return max(stated, contradicting_spacing(source, stated) or stated)
+
+
+def _median_lag(source: Source, measure: Callable[[Source, int, slice, slice], float]) -> float | None:
+    """Return the median of a measure in some windows; None if the slices are too small, or show no tissue."""
+    depth, *sides = source.shape
+    missing = set(source.missing)
+    slices = [z for z in range(depth - 1) if missing.isdisjoint((z, z + 1))]
+    if not slices or min(sides) < 4 * MAXIMUM_FACTOR:
+        return None
+    windows = central_windows(source.voxels, slices, FIELD_SIDE, SAMPLED_PAIRS)
+    return float(np.median([measure(source, *window) for window in windows])) if windows else None
+
+
+def _equivalent_lag(source: Source, z: int, y: slice, x: slice) -> float:
     """Return the lateral shift at which slice z differs from itself as much as from slice z + 1."""
     first, second = (slice_features(image) for image in np.nan_to_num(source.read(z, z + 2, y, x)))
-    # Compare the two slices at their best shift. Absolute values also allow for inverted contrast.
+    _, correlation = _best_match(first, second)
+    return _distance_at(correlation, first, first, shift=(0, 0))
+
+
+def _noiseless_lag(source: Source, z: int, y: slice, x: slice) -> float:
+    """Return the spacing from three slices around z, which noise and distortions do not raise.
+
+    Slices z and z + 2 are as far apart as z and z + 1 with a lateral shift of sqrt(3) times the spacing. Both
+    correlations are between different slices, so these defects lower them alike.
+    """
+    start = min(z, source.shape[0] - 3)
+    if start < 0:
+        return 0
+    first, second, third = map(slice_features, np.nan_to_num(source.read(start, start + 3, y, x)))
+    shift, _ = _best_match(first, second)
+    _, correlation = _best_match(first, third)
+    return _distance_at(correlation, first, second, shift) / math.sqrt(3)
+
+
+def _best_match(first: SliceFeatures, second: SliceFeatures) -> tuple[ArrayLike, float]:
+    """Return the shift between two slices, and their correlation there; the contrast may be inverted."""
     shift = integer_peak(np.abs(phase_correlation(first.spectrum, second.spectrum, band=None)))
-    axial_correlation = abs(overlap_correlation(first.texture, second.texture, shift))
-    for lag in range(1, MAXIMUM_FACTOR):
-        lateral_correlations = [
-            overlap_correlation(first.texture, first.texture, step) for step in ((lag, 0), (0, lag))
-        ]
-        if np.mean(lateral_correlations) <= axial_correlation:
-            return lag
-    return MAXIMUM_FACTOR
+    return shift, abs(overlap_correlation(first.texture, second.texture, shift))
+
+
+def _distance_at(correlation: float, first: SliceFeatures, second: SliceFeatures, shift: ArrayLike) -> float:
+    """Return how far from their best `shift` the correlation of two slices has fallen to a value."""
+
+    def correlation_at(lag: int) -> float:
+        shifts = np.add(shift, [(lag, 0), (0, lag), (-lag, 0), (0, -lag)])
+        return float(np.mean([overlap_correlation(first.texture, second.texture, each) for each in shifts]))
+
+    curve = np.array([correlation_at(lag) for lag in range(MAXIMUM_FACTOR + 1)])
+    falling = np.minimum.accumulate(curve * np.sign(curve[0]))
+    return float(np.interp(-correlation, -falling, np.arange(len(curve))))

@@ -1,17 +1,15 @@
 """Every entrance gives the same voxels, and the steps combine."""
 
-import contextlib
 import shlex
 
 import numpy as np
 import pytest
 import tifffile
 import yaml
-from typer.testing import CliRunner
+from project_stages import run, run_stages
 
 import emdiffuse
 from emdiffuse.acquisition.conversion.provenance import conversion_provenance
-from emdiffuse.cli import app
 from emdiffuse.config import read_config
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.models.description import weights_hash
@@ -19,12 +17,6 @@ from emdiffuse.project.completion import complete_config
 from emdiffuse.stores.provenance import read_provenance
 
 pytestmark = pytest.mark.slow
-
-
-def run(*words):
-    result = CliRunner().invoke(app, list(map(str, words)), catch_exceptions=False)
-    assert result.exit_code == 0, result.output
-    return result.output
 
 
 def noisy(values, sigma=25):
@@ -38,35 +30,14 @@ def errors(result, truth):
 def project(folder, *options):
     """Return the result of a new project."""
     run("init", folder, "--yes", *options)
-    return run_stages(folder)
+    return np.asarray(emdiffuse.open(run_stages(folder)))
 
 
 def by_hand(folder, **dataset):
     """Return the result of a configuration that names only a dataset."""
     folder.mkdir()
     (folder / "config.yaml").write_text(yaml.safe_dump({"datasets": {"a": dataset}}))
-    return run_stages(folder)
-
-
-def run_stages(folder):
-    """Run the stages of a project as its rules do, with two workers, and return the result."""
-    with contextlib.chdir(folder):
-        config = complete_config(read_config("config.yaml"))
-        (item,) = config.restorations
-        dataset = config.datasets[item.dataset]
-        for name, model in config.models.items():
-            run("import-weights", model.weights, "--task", model.task, "--out", f"experiments/{name}/best")
-        run("acquire", item.dataset, "a.ome.zarr", "--survey", "--settings", dataset.for_conversion())
-        alignment = dataset.alignment.canonical()
-        run("register", "a.ome.zarr", "b.ome.zarr", "b.json", "b.png", "--settings", alignment)
-        run("decide", "b.ome.zarr", ".", "steps.json", "--settings", config.request_of(item).canonical())
-        settings = ["--settings", item.canonical(), "--decision", "steps.json"]
-        run("plan", "b.ome.zarr", f"experiments/{item.model}/best", "out/plan.json", *settings)
-        for worker in ("2-of-2", "1-of-2"):
-            run("restore", "out/plan.json", "--worker", worker)
-        run("stitch", "out/plan.json")
-        run("pyramid", "out/plan.json")
-        return np.asarray(emdiffuse.open("out/restored.ome.zarr"))
+    return np.asarray(emdiffuse.open(run_stages(folder)))
 
 
 @pytest.mark.parametrize(

@@ -1,5 +1,7 @@
 """Voxel sizes: read from every format that states them, consistent with the config, and never invented."""
 
+import json
+
 import h5py
 import mrcfile
 import numpy as np
@@ -9,7 +11,9 @@ import zarr
 from microscope_files import amira, czi, digital_micrograph, fibsem, imaris, n5, nrrd, sem, webknossos
 
 from emdiffuse.acquisition.acquire import acquire
+from emdiffuse.acquisition.conversion.sizes import agreed_voxel_size
 from emdiffuse.acquisition.image_pairs import acquire_pairs
+from emdiffuse.cli import stages
 from emdiffuse.config.reading import Reading
 from emdiffuse.readers import open_source
 from emdiffuse.readers.resampled import SquarePixelSource
@@ -51,6 +55,48 @@ def test_sidecar_of_another_image_is_ignored(tmp_path, text):
     tifffile.imwrite(tmp_path / "a.tif", IMAGE, metadata=None)
     (tmp_path / "a.txt").write_text(text)
     assert size_of(tmp_path / "a.tif") is None or set(size_of(tmp_path / "a.tif")) == {None}
+
+
+def amt(path, pixels_per_micrometer):
+    lines = ["AMT Camera System", f"XpixCal={pixels_per_micrometer}", f"YpixCal={pixels_per_micrometer}"]
+    tifffile.imwrite(path, IMAGE, description="\r".join([*lines, "Unit=micron"]), metadata=None)
+    return path
+
+
+@pytest.mark.parametrize(("numbers", "spacing"), [((0, 1, 2), 50), ((0, 2, 4), None)])
+def test_cuts_of_a_3view_are_the_spacing_unless_some_were_not_imaged(tmp_path, numbers, spacing):
+    for number in numbers:
+        digital_micrograph(tmp_path / f"slice_{number}.dm4", [IMAGE], 4, sizes=(4.6, 4.6), cut=50)
+    assert size_of(tmp_path) == (spacing, 4.6, 4.6)
+    np.testing.assert_array_equal(open_source(tmp_path).plane(1), IMAGE)
+
+
+def test_pixel_size_of_an_amt_camera_is_read_but_yields_to_the_user(tmp_path, caplog):
+    for number in range(2):
+        amt(tmp_path / f"s_{number}.tif", 125)
+    assert size_of(tmp_path) == (None, 8, 8)
+    assert agreed_voxel_size(open_source(tmp_path), (50, 4, 4)) == (50, 4, 4)
+    assert "? x 8 x 8 nm" in caplog.text
+    amt(tmp_path / "s_2.tif", 250)
+    assert size_of(tmp_path) == (None, None, None)
+
+
+@pytest.mark.parametrize("vendor", ["gatan", "amt"])
+def test_size_that_is_now_read_better_does_not_convert_again(tmp_path, monkeypatch, vendor):
+    if vendor == "amt":
+        source = amt(tmp_path / "a.tif", 125)
+    else:
+        source = digital_micrograph(tmp_path / "a.dm4", [IMAGE], 4, sizes=(4.6, 4.6))
+
+    def convert(name):
+        stages.acquire("a", tmp_path / name, json.dumps({"source": str(source), "images": True}))
+        return open_volume(tmp_path / name).made.hash
+
+    with monkeypatch.context() as earlier_version:
+        earlier_version.setattr("emdiffuse.readers.sizes._as_typed", lambda length: length)
+        earlier_version.setattr("emdiffuse.readers.formats.tiff_sizes.amt_pixel_size", lambda _: (None, None))
+        finished = convert("old.ome.zarr")
+    assert convert("old.ome.zarr") == finished != convert("new.ome.zarr")
 
 
 def test_slice_spacing_is_read_from_imagej_and_ome(tmp_path):

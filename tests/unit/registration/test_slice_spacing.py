@@ -2,11 +2,13 @@
 
 import numpy as np
 import pytest
+import tifffile
 from scipy.ndimage import gaussian_filter
 
 from emdiffuse.readers.arrays import ArraySource
+from emdiffuse.registration.align_stack import aligned
 from emdiffuse.registration.stacks import spacing
-from emdiffuse.registration.stacks.spacing import slice_spacing
+from emdiffuse.registration.stacks.spacing import contradicting_spacing, slice_spacing, spacing_for_alignment
 
 VOLUME = gaussian_filter(np.random.default_rng(0).standard_normal((13, 100, 120), np.float32), 3, mode="wrap")
 
@@ -40,3 +42,35 @@ def test_spacing_is_not_estimated_from_too_few_pixels(shape, expected, monkeypat
 def test_distance_in_isotropic_tissue_is_found_despite_a_shift_and_an_inverted_slice(distance, sign):
     pair = np.stack([VOLUME[0], sign * np.roll(VOLUME[distance], (6, -9), (0, 1))])
     assert distance <= slice_spacing(ArraySource(pair)) <= distance + 1
+
+
+@pytest.mark.parametrize(
+    ("step", "stated", "expected"),
+    [
+        (1, 1, None),
+        (2, 1, None),
+        (3, 1, 3),
+        (4, 2, None),
+        (4, 1.2, 4),
+        (2, 4, None),
+        (2, 6, 2),
+        (4, 20, None),
+    ],
+)
+def test_only_a_clear_contradiction_gives_an_estimate(step, stated, expected):
+    source = ArraySource(VOLUME[::step][:4])
+    assert contradicting_spacing(source, stated) == expected
+    assert spacing_for_alignment(source, stated) == max(stated, expected or 0)
+
+
+def test_noise_is_not_taken_for_distance():
+    noisy = ArraySource(VOLUME[:5] + np.random.default_rng(1).normal(0, 5 * VOLUME.std(), VOLUME[:5].shape))
+    assert slice_spacing(noisy) >= 3
+    assert contradicting_spacing(noisy, 1) is None
+
+
+@pytest.mark.slow
+def test_sections_that_are_stated_to_be_thin_are_not_bent(real_data):
+    sections = ArraySource(tifffile.imread(real_data / "more/vnc_sections_13x512.tif")[:6, :256, :256])
+    _, alignment = aligned(sections, spacing=1)
+    assert not alignment.transforms.bends.any()

@@ -1,0 +1,36 @@
+"""Run the stages of a project in this process, without Snakemake."""
+
+import contextlib
+
+from typer.testing import CliRunner
+
+from emdiffuse.cli import app
+from emdiffuse.config import read_config
+from emdiffuse.project.completion import complete_config
+
+
+def run(*words):
+    result = CliRunner().invoke(app, list(map(str, words)), catch_exceptions=False)
+    assert result.exit_code == 0, result.output
+    return result.output
+
+
+def run_stages(folder):
+    """Run the stages of a project as its rules do, with two workers, and return the path of the result."""
+    with contextlib.chdir(folder):
+        config = complete_config(read_config("config.yaml"))
+        (item,) = config.restorations
+        dataset = config.datasets[item.dataset]
+        for name, model in config.models.items():
+            run("import-weights", model.weights, "--task", model.task, "--out", f"experiments/{name}/best")
+        run("acquire", item.dataset, "a.ome.zarr", "--survey", "--settings", dataset.for_conversion())
+        alignment = dataset.alignment.canonical()
+        run("register", "a.ome.zarr", "b.ome.zarr", "b.json", "b.png", "--settings", alignment)
+        run("decide", "b.ome.zarr", ".", "steps.json", "--settings", config.request_of(item).canonical())
+        settings = ["--settings", item.canonical(), "--decision", "steps.json"]
+        run("plan", "b.ome.zarr", f"experiments/{item.model}/best", "out/plan.json", *settings)
+        for worker in ("2-of-2", "1-of-2"):
+            run("restore", "out/plan.json", "--worker", worker)
+        run("stitch", "out/plan.json")
+        run("pyramid", "out/plan.json")
+    return folder / "out/restored.ome.zarr"
