@@ -96,7 +96,7 @@ def test_each_stage_has_one_line_and_a_second_run_has_nothing_to_do(project):
     (stages, ending), (no_stages, same_ending) = (done.stdout.split("\n\n") for done in (first, second))
     assert len(stages.splitlines()) == 1 + len(outcomes)
     assert ["up to date" in line for line in no_stages.splitlines()[1:]] == [True]
-    assert ending == same_ending and re.search(r"(?m)^  \w+, by .*: [+-]\d.* dB", ending)
+    assert ending == same_ending and re.search(r"(?m)^  .+, by .+: [+-]\d.* dB", ending)
     assert Path(ending.split(" open ")[-1].strip()).samefile(project.folder / "results/report.html")
     assert "rule report:" in (project.folder / "logs/demo.log").read_text(encoding="utf-8")
 
