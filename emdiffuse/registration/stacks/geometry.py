@@ -77,7 +77,7 @@ def _doubt_about_spacing(
     if estimate:
         fact += f", but the images suggest about {format_distance(estimate, pixel_size)}"
         settings = _spacing_settings(source, size, estimate * pixel if pixel_size else estimate)
-        return Doubt(fact, Remedy(settings, "with the true spacing, or else with this rough estimate"))
+        return Doubt(fact, Remedy(settings, "(a rough estimate, so prefer the true spacing)"))
     is_cut_by_knife = instrument in (Instrument.sbf_sem, Instrument.serial_sections)
     if is_cut_by_knife and not has_gaps(factor):
         return Doubt(fact, Remedy(_spacing_settings(source, size, "SPACING"), "if they are farther apart"))
@@ -88,6 +88,7 @@ def _spacing_settings(
     source: Source, size: tuple[float, float, float], spacing: float | str
 ) -> dict[str, Any]:
     """Return the settings for another spacing: in nanometers, or in pixels if their size is unknown."""
+    settings: dict[str, Any]
     if known_pixel_size(min(size[1:])):
         settings = {"voxel_size": size_setting(spacing, *size[1:]), "factor": None}
     else:
