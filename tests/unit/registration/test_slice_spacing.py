@@ -51,7 +51,7 @@ def test_distance_in_isotropic_tissue_is_found_despite_a_shift_and_an_inverted_s
         (2, 1, None),
         (3, 1, 3),
         (4, 2, None),
-        (4, 1.2, 4),
+        (3, 1.5, None),
         (2, 4, None),
         (2, 6, 2),
         (4, 20, None),
