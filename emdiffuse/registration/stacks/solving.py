@@ -492,7 +492,7 @@ class _WindowSolver:
         """
         shifts = path.isolated[:, SHIFT]
         expected = self.chain.steps_of(shifts)
-        is_border = self.chain.steps_of(1.0 * shifts.any(1)) != 0
+        is_border = self.chain.steps_of(np.where(shifts.any(1), 1.0, 0.0)) != 0
         unexplained = remaining - np.median(remaining, axis=0) if self.pairs else remaining
         is_contrary = np.sum((unexplained + expected / 2) * expected, axis=1) < 0
         has_both_steps = self._link_counts(~(is_border & is_contrary)) > 1
