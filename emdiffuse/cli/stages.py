@@ -306,7 +306,7 @@ def patches(
 
     model = parse(Model, settings, "model")
     masks = {name: source_text(file) for name, _, file in (text.partition("=") for text in tissue_mask or ())}
-    stacks = {name: Path(store) for name, _, store in (text.partition("=") for text in sections or ())}
+    stacks = {name: folder(store) for name, _, store in (text.partition("=") for text in sections or ())}
     known = {*model.datasets, *stacks}
     if unknown := [name for name, file in masks.items() if name not in known or not file]:
         raise ConfigError(f"--tissue-mask {unknown[0]}: give DATASET=FILE, with one of the model's datasets")
