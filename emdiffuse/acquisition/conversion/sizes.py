@@ -149,7 +149,8 @@ def require_fillable(source: Source, size: Sequence[float]) -> None:
         remedy = f"bin the pixels first, by averaging {binning} x {binning} of them"
     raise ConfigError(
         f"{source.name}: the anisotropy factor z/y is {factor:g}, but gaps are filled only if it is at most "
-        f"{MAX_FILLED_FACTOR}; {remedy}, or correct `voxel_size` if it is wrong"
+        f"{MAX_FILLED_FACTOR}; {remedy}, or correct `voxel_size` if it is wrong, or only denoise with "
+        "`--model emdiffuse-n`"
     )
 
 

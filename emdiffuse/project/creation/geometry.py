@@ -6,23 +6,18 @@ from dataclasses import replace
 from itertools import count
 from pathlib import Path
 
-from emdiffuse.acquisition.conversion.sizes import require_fillable, reslicing_remedy
+from emdiffuse.acquisition.conversion.sizes import reslicing_remedy
 from emdiffuse.project.creation.survey import RawData
 from emdiffuse.readers.base import Source
 from emdiffuse.registration.stacks.geometry import doubt_about_geometry
 from emdiffuse.runtime.progress import logger
 
 
-def checked_volume(data: RawData, folder: Path, trains: bool) -> RawData:
-    """Return a dataset with its gaps along z, and warn if its geometry is doubtful.
-
-    Slices that are too far apart are refused, unless the project `trains` a model, which may be a denoiser.
-    """
+def checked_volume(data: RawData, folder: Path) -> RawData:
+    """Return a dataset with its gaps along z, and warn if its geometry is doubtful."""
     if data.kind != "volume":
         return data
     data, source = _with_gaps_along_z(data, data.found.opened or data.open_source())
-    if not (trains or data.opening.reading.positions):
-        require_fillable(source, data.whole_size)
     if doubt := doubt_about_geometry(source, data.whole_size, data.instrument, bool(source.files)):
         # The project is written all the same, so a corrected command needs another folder.
         names = (folder.parent / f"{folder.name or 'project'}-{number}" for number in count(2))

@@ -146,7 +146,7 @@ def initialise(folder: Path, options: InitOptions, ask: AskFunction | None = Non
         logger.info("%s", data)
     datasets = [_complete_metadata(data, options, ask) for data in datasets]
     if options.fills_gaps is not False:
-        datasets = [checked_volume(data, folder, options.trains) for data in datasets]
+        datasets = [checked_volume(data, folder) for data in datasets]
     datasets = [_with_square_pixels(data) for data in datasets]
     if options.task == "vemdiffuse-i" and not suitable_training_data(datasets, options.task):
         datasets = [_as_isotropic(data) for data in datasets]

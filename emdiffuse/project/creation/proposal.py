@@ -33,6 +33,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
+from emdiffuse.acquisition.conversion.sizes import require_fillable
 from emdiffuse.acquisition.pairs.words import is_test_name
 from emdiffuse.config.datasets import MAX_FILLED_FACTOR, training_factors
 from emdiffuse.config.shipped import SHIPPED_TASKS, model_ref, shipped_model_for
@@ -302,7 +303,9 @@ def other_tasks(datasets: Sequence[RawData], *tasks: str) -> list[str]:
 
 def _require_supported_ratios(datasets: Sequence[RawData]) -> None:
     for volume in datasets:
-        if volume.anisotropic and not 1 < volume.ratio <= MAX_FILLED_FACTOR:
+        if volume.anisotropic and volume.ratio > MAX_FILLED_FACTOR:
+            require_fillable(volume.open_source(), volume.whole_size)
+        if volume.anisotropic and volume.ratio < 1:
             raise ConfigError(
                 f"{volume.typed_path}: voxels are {volume.ratio:g} times as long as wide, but gaps can only "
                 f"be filled at 1 to {MAX_FILLED_FACTOR} times; correct --voxel-size, or denoise the "
