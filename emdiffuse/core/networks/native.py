@@ -240,7 +240,7 @@ class NativeNetwork(nn.Module):
             inputs.append(removed / FINE_TISSUE_AMPLITUDE)
             features = [space_to_depth(self._for_trunk(inputs[-1])), 1 - self._for_trunk(tissue_gain)]
             encoded = add_in_place(encoded, self.removed_entry(4 * torch.cat(features, 1)))
-        fine_context = self.detail and space_to_depth(torch.cat(inputs, 1))
+        fine_context = space_to_depth(torch.cat(inputs, 1)) if self.detail else None
         # The images that the bypass mixes, or None without one.
         bypassed = self.bypass and torch.cat([condition.diff(dim=1), removed], 1) / self.residual_scale
 
