@@ -105,7 +105,8 @@ def compare_result(plan: Plan) -> ResultComparison | None:
         warning = f"{loss}. {worst.remedy(plan.sampler, plan.grid.z.thick, _model_version(plan))}"
     slices = Detail(*sums.T)
     shown = worst.around_worst_region(PICTURE_SIDE)
-    pictures = np.float32([shown.measured, shown.restored])
+    pictures = np.array([shown.measured, shown.restored], np.float32)
+    pictures[:, np.isnan(shown.restored)] = np.nan  # outside a mask, neither is shown
     return ResultComparison(
         slices.kept,
         slices.explained,

@@ -92,7 +92,7 @@ def compare_detail(measured: NDArray[Any], restored: NDArray[Any]) -> Detail | N
 
     Padding and NaN are left out. Where only the result is NaN, the slice still helps to bound the noise.
     """
-    is_imaged = _cells(np.isfinite(measured) & ~fill_mask(measured)).all((2, 3))
+    is_imaged = np.asarray(_cells(np.isfinite(measured) & ~fill_mask(measured)).all((2, 3)))
     is_compared = is_imaged & _cells(np.isfinite(restored)).all((2, 3))
     if is_compared.sum() < MIN_CELLS:
         return None
