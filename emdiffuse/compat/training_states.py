@@ -14,6 +14,7 @@ def upgrade_training_state(saved: dict[str, Any], round_steps: Sequence[int]) ->
 
     The first versions had one round, and revision 0.
     """
-    saved = {"round_starts": [(0, 0.0)], "revision": 0} | saved
-    *ended_rounds, (first_step, _) = saved["round_starts"]
-    return {"unused_steps": sum(round_steps[: len(ended_rounds)]) - first_step} | saved
+    round_starts: list[tuple[int, float]] = saved.get("round_starts", [(0, 0.0)])
+    *ended_rounds, (first_step, _) = round_starts
+    unused_steps = sum(round_steps[: len(ended_rounds)]) - first_step
+    return {"round_starts": round_starts, "revision": 0, "unused_steps": unused_steps} | saved
