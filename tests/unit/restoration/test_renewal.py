@@ -26,7 +26,7 @@ from emdiffuse.stores.digests import DIGESTS_ATTRIBUTE, read_digests, record_pix
 
 SLICES = 28
 FACTOR = 16
-"""A slab of 64 slices then has four gaps, and depends on 8 slices before its first and 12 after that."""
+"""A slab of 64 slices then has four gaps, and depends on 4 slices before its first and 8 after that."""
 SLABS = range(7)
 INPUT = Path("a.ome.zarr")
 STORE = Path("result/restored.ome.zarr")
@@ -93,9 +93,9 @@ def add_labels():
 @pytest.mark.parametrize(
     ("change", "slabs", "coarse_slabs", "summary"),
     [
-        ({"changed": [0]}, [3, 4, 5, 6], [2, 3], "4 of 7 slabs of 64 slices (57 %)"),
-        ({"changed": [24]}, [0, 1, 2], [0], "3 of 7 slabs of 64 slices (42 %)"),
-        ({"slices": 30}, [0, 1, 2, 3], [0, 1], "4 of 8 slabs of 64 slices (50 %)"),
+        ({"changed": [4]}, [3, 4, 5, 6], [2, 3], "4 of 7 slabs of 64 slices (57 %)"),
+        ({"changed": [20]}, [0, 1, 2], [0], "3 of 7 slabs of 64 slices (42 %)"),
+        ({"slices": 30}, [0, 1, 2, 3, 4], [0, 1], "5 of 8 slabs of 64 slices (62 %)"),
     ],
 )
 def test_slabs_away_from_a_change_are_kept_in_all_levels(
@@ -116,7 +116,7 @@ def test_slab_that_lacks_a_shard_of_one_output_does_not_count_as_kept(planned):
     (STORE / "uncertainty/0/c/4/0/0").unlink()
     shutil.rmtree(STORE / "restored/1")
     (STORE / "restored/zarr.json").write_text("damaged", encoding="utf-8")
-    write_input(changed=[0])
+    write_input(changed=[4])
     assert kept_slabs(planned()) == [3, 5, 6]
     assert slabs_in(STORE / "uncertainty/1/c") == [2, 3] and not (STORE / "restored/zarr.json").exists()
 
@@ -214,7 +214,7 @@ def test_resumed_slabs_of_mixed_origin_lose_their_digests(planned):
         for slab in slabs:
             shutil.rmtree(STORE / name / "0/c" / str(slab))
     array = Array(INPUT / "0")
-    array[0:1, :, :] = array[0:1, :, :] // 2
+    array[4:5, :, :] = array[4:5, :, :] // 2
     record_pixel_digests(array, "digests", NO_JOURNAL, threads=1)
     planned()
     unwritten, *after = read_digests(STORE / "restored/0").values
