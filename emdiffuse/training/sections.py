@@ -1,7 +1,7 @@
 """The loss by which a model of gaps keeps the anatomy of real, thick sections.
 
-A model that learns only from gaps in an isotropic volume smooths the vesicles of real sections away. So each
-step also fills the two gaps around a real section (`patches.sections`). Averaged over the depth of that
+A model that learns only from gaps in an isotropic volume smooths the vesicles of real sections away. So some
+steps also fill the two gaps around a real section (`patches.sections`). Averaged over the depth of that
 section, the result must return it, denoised. Nothing is learned about slices that the network is not shown,
 so a test on left-out sections stays fair.
 """
@@ -24,8 +24,10 @@ from emdiffuse.models.inference import RestorationModel, load_cached_model
 from emdiffuse.patches.sections import BLOCK_DEPTH, SectionBlocks
 from emdiffuse.restoration.corrections.denoising import fuse_tensors
 
-WEIGHT = 0.45
-"""Weight of this loss beside that of the gaps with a truth."""
+STEPS_PER_EXAMPLE = 4
+"""Every n-th step has an example of sections, which costs as much as eight small patches."""
+WEIGHT = 0.3
+"""Weight of its loss beside that of the gaps with a truth."""
 DENOISED_FRACTION = 0.5
 """Fraction of the examples whose sections the network sees denoised, as it does those of a noisy stack."""
 FLICKER_SIGMA = 10

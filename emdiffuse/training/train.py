@@ -36,6 +36,7 @@ from emdiffuse.training.optimizers import learning_rate, optimizer_step, update_
 from emdiffuse.training.provenance import UNFINISHED_MARKER
 from emdiffuse.training.result import finish
 from emdiffuse.training.run import TrainingRun, open_run
+from emdiffuse.training.sections import STEPS_PER_EXAMPLE
 from emdiffuse.training.uncertainty import UncertaintyRound
 
 
@@ -155,7 +156,8 @@ def _backward(run: TrainingRun, examples: tuple[Batch, Tensor], micro_batch_size
         loss = state.loss(output, part_objective) * (len(part_objective) / len(objective))
         state.scaler.scale(loss).backward()
         losses.append(loss.detach())
-    if state.section_loss:  # the same in every process, so that their number does not matter
+    # This example is the same in every process, so that their number does not matter.
+    if state.section_loss and state.step % STEPS_PER_EXAMPLE == 0:
         with state.autocast:
             loss = state.section_loss(state.network, stream_seed(training.seed, state.step, SECTIONS_STREAM))
         state.scaler.scale(loss).backward()

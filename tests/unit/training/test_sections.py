@@ -88,7 +88,7 @@ def test_training_learns_from_the_sections_and_names_them(specimen, small_model,
     monkeypatch.setattr(SectionLoss, "__call__", recorded)
     model = Model(**MODEL | {"training": MODEL["training"] | {"init_from": str(small_model)}})
     train(patches.path, model, "mine", tmp_path / "mine", "cpu")
-    assert len(losses) == 2 and all(loss.requires_grad for loss in losses)
+    assert [loss.requires_grad for loss in losses] == [True]
     assert RAW.but(seen_as="noisy") in training_sources(tmp_path / "mine/best")
 
 
