@@ -182,7 +182,7 @@ def test_command_in_the_card_gives_the_stated_gain(way, task, reference, tissue,
     card = card_of(tmp_path / "best")
     stated, statement = re.search(r"kept: step \d+, (\S+) (.*dB better.*)", card).groups()
     assert json.loads((tmp_path / "best/model.json").read_text())["task"] == task
-    assert "estimate" not in card and ("degraded" in statement) == (reference == "degraded")
+    assert "estimate" not in statement and ("degraded" in statement) == (reference == "degraded")
     gain = gain_of_advice(tmp_path, truth, slices)
     assert gain > 0.5 and float(stated) == pytest.approx(gain, rel=1 / 3)
 

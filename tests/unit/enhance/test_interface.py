@@ -154,7 +154,7 @@ def test_arrays_are_restored_with_their_own_voxel_size(specimen, small_model, tm
     zarr.save(str(tmp_path / "a.zarr"), values)
     for array in (values, dask.array.from_array(values), zarr.open_array(str(tmp_path / "a.zarr"))):
         np.testing.assert_array_equal(emdiffuse.restore(array, small_model, factor=6)[7], known[7])
-    with pytest.raises(DataError, match=r"`factor`.*`voxel_size`"):
+    with pytest.raises(DataError, match=r"`voxel_size`.*`factor`"):
         emdiffuse.restore(values, small_model)
     with pytest.raises(ConfigError, match=r"`factr`.*`factor`"):
         emdiffuse.restore(values, small_model, factr=6)
