@@ -126,7 +126,7 @@ def test_patches_from_which_nothing_can_be_simulated_are_refused():
 def test_every_seed_step_and_purpose_has_its_own_random_numbers():
     streams = [value for name, value in vars(feed).items() if name.endswith("_STREAM")]
     seeds = [feed.stream_seed(seed, step, stream) for seed in (0, 1) for step in (0, 1) for stream in streams]
-    assert len(set(seeds)) == len(seeds) == 40 and 2**62 < max(seeds) < 2**63
+    assert len(set(seeds)) == len(seeds) == 44 and 2**62 < max(seeds) < 2**63
 
 
 @pytest.mark.parametrize("examples", [None, {"recorded": {"a": 1}}])
