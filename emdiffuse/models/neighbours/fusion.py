@@ -127,15 +127,15 @@ def _neighbour_channels(tissue: Tensor, wiener: WienerFilter) -> Tensor:
     return pairs.flatten(0, 1)
 
 
-def agreement_weight(removed: Tensor, removed_alone: Tensor) -> Tensor:
-    """Return 1 where no more than noise was removed, and 0 where the neighbours add or erase structure.
+def agreement_weight(removed: Tensor, removed_by_other: Tensor) -> Tensor:
+    """Return 1 where a method has removed no more than noise, and 0 where it adds or erases structure.
 
-    Both images (y, x) are removed parts: of the result with neighbours, and of the slice denoised alone.
+    Both images (y, x) are removed parts: of that method, and of the one that would take its place.
     """
     # Smoothing suppresses noise more than structure, so removed structure stands out in the local power.
-    power, power_alone = fast_gaussian(
-        fast_gaussian(torch.stack([removed, removed_alone]), DETAIL_SIGMA).square(), POWER_WINDOW_SIGMA
+    power, other_power = fast_gaussian(
+        fast_gaussian(torch.stack([removed, removed_by_other]), DETAIL_SIGMA).square(), POWER_WINDOW_SIGMA
     )
-    noise = torch.maximum(power.median(), power_alone) + EPSILON  # noise may vary with the brightness
+    noise = torch.maximum(power.median(), other_power) + EPSILON  # noise may vary with the brightness
     ramp_start, ramp_end = EXCESS_POWER_RAMP
     return ((ramp_end - power / noise) / (ramp_end - ramp_start)).clamp(0, 1)

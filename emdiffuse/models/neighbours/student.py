@@ -15,14 +15,20 @@ import torch
 from torch import Tensor
 
 from emdiffuse.core.networks.periodic import periodic_part
-from emdiffuse.models.neighbours.fusion import AVERAGING_STRENGTH, DraftEstimate, FusedSlice, ImageOperator
+from emdiffuse.models.neighbours.fusion import (
+    AVERAGING_STRENGTH,
+    DraftEstimate,
+    FusedSlice,
+    ImageOperator,
+    agreement_weight,
+)
 from emdiffuse.models.neighbours.networks import NEIGHBOUR_COUNT
 from emdiffuse.models.neighbours.wiener import WienerFilter
 
 MIN_GAIN_DB = 0.03
 """Expected gain in dB below which a slice may be denoised alone."""
 TRUSTED_REMOVED_FRACTION = 0.63
-"""Fraction of the noise power that the denoiser of images must remove to be trusted without comparison."""
+"""Fraction of the noise power that the denoiser of images must remove to be trusted."""
 MIN_REMOVED_RATIO = 0.75
 """Power that the denoiser of images must otherwise remove, relative to what the student removes. It usually
 reaches 0.85 or more."""
@@ -34,26 +40,26 @@ def fuse_by_student(
     """Denoise the first slice of a stack, given its filter, a denoiser of images and the student.
 
     The denoiser of images mistakes noise for tissue if an alignment has resampled the slice, and then loses
-    up to 9 dB. Its result is therefore dropped if it removes much less than the student. It is also dropped
-    if the denoiser mistakes tissue for noise, as when chromatin fills the whole field.
+    up to 9 dB. Its result is therefore dropped if it removes much less than the student. It also mistakes
+    dense tissue for noise, such as chromatin or a cloud of vesicles, and gives way to the student there.
     """
-    if wiener.gain >= MIN_GAIN_DB:
-        return _denoise_with_student(wiener, student)
     image = wiener.image
-    alone = FusedSlice(denoise(image), average=image, share=0.0)
-
-    # The neighbours promise little, so use them only if the denoiser of images has failed.
-    has_neighbours = len(wiener.slices) > 1
-    if not has_neighbours:
-        return alone
-    if _erases_tissue(wiener, image - alone.denoised):
-        return _denoise_with_student(wiener, student)
-    removed_variance = (image - alone.denoised).var()
-    if removed_variance > TRUSTED_REMOVED_FRACTION * wiener.level**2:
-        return alone
+    if len(wiener.slices) == 1:
+        return FusedSlice(denoise(image), average=image, share=0.0)
     fused = _denoise_with_student(wiener, student)
-    has_failed = removed_variance < MIN_REMOVED_RATIO * (image - fused.denoised).var()
-    return fused if has_failed else alone
+    if wiener.gain >= MIN_GAIN_DB:
+        return fused
+
+    # The neighbours promise little, so use them only where the denoiser of images has failed.
+    alone = denoise(image)
+    removed, removed_by_student = image - alone, image - fused.denoised
+    expected_variance = min(
+        TRUSTED_REMOVED_FRACTION * wiener.level**2, MIN_REMOVED_RATIO * float(removed_by_student.var())
+    )
+    if removed.var() < expected_variance or _erases_tissue(wiener, removed):
+        return fused
+    weight = agreement_weight(removed, removed_by_student)
+    return FusedSlice(torch.lerp(fused.denoised, alone, weight), average=image, share=0.0)
 
 
 def _erases_tissue(wiener: WienerFilter, removed: Tensor) -> bool:
