@@ -20,6 +20,7 @@ import tifffile
 from emdiffuse.runtime.errors import InUseError
 from emdiffuse.runtime.files import atomic, locks, moving
 from emdiffuse.runtime.files.atomic import atomic_file, scratch_folder
+from emdiffuse.runtime.files.manifest import write_manifest
 from emdiffuse.writers import write
 from emdiffuse.writers.output_image import OutputImage
 
@@ -34,7 +35,9 @@ def test_unsupported_locks_give_a_warning(tmp_path, monkeypatch, caplog, number)
     for text in ("one", "two"):
         with atomic.atomic_folder(tmp_path / "a") as work:
             (work / "0").mkdir()
+            (work / "0/.zarray").write_text("{}")
             (work / "0/0").write_text(text)
+            write_manifest(work, ["0"])
     assert (tmp_path / "a/0/0").read_text() == "two"
     assert caplog.text.count("No locks available") == 1
 

@@ -56,7 +56,7 @@ OTHER = {
     Network: {
         "options": {"width": 8},
         "architecture": "unet", "channels": 16, "multipliers": (1, 2), "blocks": 1, "dropout": 0.5,
-        "checkpointing": True, "mean": MeanNetwork(), "reverse_process": True,
+        "checkpointing": True, "mean": MeanNetwork(), "reverse_process": True, "detail_channels": 8,
     },
 }  # fmt: skip
 """Another value of every key of a training."""
