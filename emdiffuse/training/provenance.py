@@ -58,6 +58,7 @@ def training_provenance(
     their content.
     """
     start_name = model.training.init_from
+    _, *extra_steps = model.training.rounds
     settings: dict[str, Any] = {
         "task": model.task,
         "factors": list(model.factors),
@@ -67,7 +68,7 @@ def training_provenance(
             mode="json", exclude={"init_from", "checkpoint_minutes", "extra_steps"}
         ),
         # a key of its own, so that `emdiffuse provenance` shows it
-        **model.training.model_dump(mode="json", include={"extra_steps"}),
+        **({"extra_steps": extra_steps} if extra_steps else {}),
     }
     rounding = rounding or {"training": Training().model_dump(), "network": Network().model_dump()}
     for section, keys in UNHASHED_KEYS.items():
