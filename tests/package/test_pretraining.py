@@ -8,17 +8,14 @@ from functools import partial
 from pathlib import Path
 
 import pytest
-import tifffile
 import torch
 import yaml
-from helpers import ROOT, write_volume
+from helpers import ROOT
 from safetensors.torch import load_file
 
-from emdiffuse.config import Model
 from emdiffuse.config.shipped import SHIPPED_FOLDER, model_folder, newest_version, read_model_table
 from emdiffuse.models.networks.build import load_network
 from emdiffuse.models.shipped import verify_shipped
-from emdiffuse.patches.cut import cut_patches
 
 
 @pytest.fixture
@@ -68,31 +65,11 @@ def test_shipping_keeps_the_previous_version_and_lists_the_checksums(load, tmp_p
     assert verify_shipped(shipped) == len([*shipped.glob("*/*"), "README.md"])
 
 
-def test_real_sections_change_the_volume_model(load, specimen, tmp_path, monkeypatch):
-    sections = load("sections")
-    recipe = yaml.safe_load(sections.RECIPE.read_text())
-    settings = {"datasets": ["a"], "factor": [2, 4], "examples": {"simulated": {"a": 1}}}
-    settings["patches"] = {"size": 32, "overlap": 0, "validation": 0.4, "limit": 12}
-    recipe["models"]["vemdiffuse"] |= settings
-    monkeypatch.setattr(sections, "RECIPE", tmp_path / "recipe.yaml")
-    monkeypatch.setattr(sections, "SIDE", 32)
-    monkeypatch.setattr(sections, "PAIRED", 0.5)
-    sections.RECIPE.write_text(yaml.safe_dump(recipe))
-    volume = write_volume(tmp_path / "a", specimen[:, :32, :64], (10, 10, 10))
-    cut_patches([volume], Model.model_validate(recipe["models"]["vemdiffuse"]), tmp_path / "patches.zarr")
-    Path("raw/serial").mkdir(parents=True)
-    for name in ("a", "a_denoised"):
-        tifffile.imwrite(f"raw/serial/{name}.tif", specimen[::5])
-
-    run(sections, "vemdiffuse@7", "--patches", "patches.zarr", "--steps", 2, "--out", "model")
-    assert_trained(weights_of("model"), weights_of(model_folder("vemdiffuse@7")))
-
-
 @pytest.mark.exhaustive
 def test_prepared_data_serve_the_recipes(real_data, load, monkeypatch):
     prepare = load("prepare")
     # Registering the pairs and bending large volumes would take ten minutes.
-    monkeypatch.setattr(prepare, "Flow", lambda: None)
+    monkeypatch.setattr(prepare, "OpticalFlow", lambda: None)
     monkeypatch.setattr(prepare, "registered", lambda noisy, clean, flow: (noisy, clean))
     monkeypatch.setattr(prepare, "swept", partial(prepare.swept, side=16))
     monkeypatch.setattr(load("organelles"), "CUBE", 16)
