@@ -19,7 +19,6 @@ from numpy.typing import NDArray
 
 from emdiffuse.imaging.fill import fill_mask
 from emdiffuse.imaging.noise import BLOCK, cosine_basis
-from emdiffuse.imaging.warping import gaussian_blur
 
 CELL_SIDE = BLOCK
 """Side of a cell in pixels; even dense neuropil has plain regions of this size."""
@@ -32,8 +31,8 @@ TISSUE_RINGS = slice(0, 5)
 """The rings by whose power the plainest cells are chosen."""
 PLAINEST_CELLS = 10
 """Number of cells that bound the noise."""
-POOLING_SIGMA = 0.6
-"""Sigma, in cells, of the surroundings that must be plain too."""
+POOLING_WEIGHTS = (0.25, 1.0, 0.25)
+"""Weights of a cell and its neighbours along each axis, since its surroundings must be plain too."""
 MIN_CELLS = 16
 """Smallest number of cells in which a slice is compared."""
 MIN_RELATIVE_LEVEL = 0.25
@@ -147,13 +146,19 @@ def _plainest(powers: Floats, has_noise: NDArray[np.bool_]) -> Floats:
 
     Each half of the coefficients chooses the cells for the other, or noise that is weak by chance would win.
     """
-    weights = gaussian_blur(has_noise.astype(np.float32), POOLING_SIGMA)[has_noise]
+    weights = _pooled(has_noise)[has_noise]
     means = []
     for choosing, measured in (powers, powers[::-1]):
         texture = has_noise * np.log(choosing[..., TISSUE_RINGS]).sum(2)
-        pooled = gaussian_blur(texture, POOLING_SIGMA)[has_noise] / weights
+        pooled = _pooled(texture)[has_noise] / weights
         means.append(measured[has_noise][np.argsort(pooled)[:PLAINEST_CELLS]].mean(0))
     return np.asarray(np.mean(means, 0))
+
+
+def _pooled(cells: NDArray[Any]) -> Floats:
+    """Return the weighted sum of each cell (row, column) and those around it."""
+    surroundings = sliding_window_view(np.pad(cells, 1, mode="symmetric"), (3, 3))
+    return np.asarray(surroundings @ np.array(POOLING_WEIGHTS) @ np.array(POOLING_WEIGHTS))
 
 
 def _noise_in(plainest: Floats) -> Floats:
