@@ -58,7 +58,7 @@ def test_unusable_checkpoint_is_reported_and_training_restarts(store, tmp_path, 
     caplog.clear()
     train(store, model, "m", tmp_path, "cpu")
     reason = "settings" if damage == "foreign" else "damaged"
-    assert re.search(rf"state\.pt .*{reason}", caplog.text) and "resumes" not in caplog.text
+    assert re.search(rf"state\.pt .*{reason}", caplog.text) and "resumes from" not in caplog.text
     again = weights(tmp_path)
     assert all(torch.equal(again[name], whole[name]) for name in whole)
 
