@@ -102,7 +102,10 @@ def patch_sections(wildcards, input):
 
 
 def patch_masks(wildcards):
-    names = (*CONFIG.models[wildcards.model].datasets, *section_datasets(wildcards.model))
+    names = (
+        *CONFIG.models[wildcards.model].datasets,
+        *section_datasets(wildcards.model),
+    )
     masks = {name: CONFIG.tissue_mask(name) for name in names}
     return [f"--tissue-mask={name}={mask}" for name, mask in masks.items() if mask]
 
