@@ -176,7 +176,8 @@ def evaluate(
     require_replaceable_file(out.with_suffix(".csv"), inputs)
     comparison = open_comparison(restored, dataset, truth)
     baseline_provenance = _provenance_of_baselines(comparison, lpips)
-    baseline_link, stored_baselines = baseline_provenance, None
+    baseline_link = baseline_provenance
+    stored_baselines = None
     if baselines:
         baseline_link, stored_baselines = _read_baselines(baselines, baseline_provenance, comparison.task)
     provenance = _provenance_of_evaluation(comparison, baseline_link)

@@ -1,4 +1,4 @@
-"""Find the saved state that a training continues from, and keep those of other trainings.
+"""Find the saved state that a training run continues from, and keep those of other runs.
 
 Conventions
 -----------

@@ -64,8 +64,8 @@ class WienerFilter(StackCovariance):
     def gain(self) -> float:
         """Expected gain in dB over the best linear filter of the slice alone.
 
-        Tissue that passes for noise counts too. It misleads a denoiser of single images even more, which
-        cannot be told the bound, so it speaks for this filter.
+        The gain is computed without the bound on the noise. It is therefore also high for tissue that looks
+        like noise, which this filter keeps better than a denoiser of single images does.
         """
         with_neighbours = self._expected_error(self.max_noise)
         alone = self._expected_error(self.covariance[:, 0, 0])

@@ -17,7 +17,8 @@ def common_box(transforms: SliceTransforms, bar: int = 0) -> tuple[range, range]
 
     The last `bar` rows are a data bar, which does not belong to the slices.
     """
-    height, width = transforms.size[0] - bar, transforms.size[1]
+    height = transforms.size[0] - bar
+    width = transforms.size[1]
     rows, columns = (np.linspace(0, side - 1, EDGE_POINTS) for side in (height, width))
 
     # Sample points along the top, bottom, left and right edge of a stored slice.

@@ -66,7 +66,8 @@ def _doubt_about_spacing(
 ) -> Doubt | None:
     from emdiffuse.registration.stacks.spacing import contradicting_spacing  # loads OpenCV
 
-    spacing, pixel = size[0], min(size[1:])
+    spacing = size[0]
+    pixel = min(size[1:])
     factor = spacing / pixel
     pixel_size = known_pixel_size(pixel)
     fact = f"{source.name}: the slices are stated to be {format_distance(factor, pixel_size)} apart"
