@@ -51,7 +51,7 @@ class SectionLoss:
 
     def __call__(self, network: nn.Module, seed: int) -> Tensor:
         """Return the loss of one example, which depends only on the seed."""
-        batch, section = self._example(np.random.default_rng(seed))
+        batch, section = self.example(np.random.default_rng(seed))
         planes = self.process.mean(network, batch).flatten(0, 1).float()
         with torch.no_grad():
             at_start = self.process.mean(self.start.network, batch).flatten(0, 1)
@@ -65,7 +65,7 @@ class SectionLoss:
         # Much of the error of a noisy example cannot be avoided, so each counts relative to its own.
         return WEIGHT * torch.log1p(loss / (ERROR_FLOOR * self.process.scale**2))
 
-    def _example(self, random: np.random.Generator) -> tuple[Batch, Tensor]:
+    def example(self, random: np.random.Generator) -> tuple[Batch, Tensor]:
         """Return the two gaps around a section, and that section (y, x), denoised."""
         number = int(random.integers(len(self.sections.blocks)))
         block = self._measured_and_denoised(number)

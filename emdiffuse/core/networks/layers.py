@@ -190,18 +190,41 @@ def run_levels(
 
 
 class DetailPath(nn.Module):
-    """A narrow block that adds the fine detail of the input to the features of a trunk that saw it binned."""
+    """A narrow path for the fine detail of the input, around a trunk that sees it binned.
 
-    def __init__(self, inputs: int, trunk_channels: int, channels: int, embedding: int) -> None:
+    * inputs, noisy_inputs: the channels of the condition and of the noisy slices.
+    * trunk_inputs, trunk_outputs: the channels with which the trunk begins and ends.
+    """
+
+    def __init__(
+        self,
+        inputs: int,
+        noisy_inputs: int,
+        channels: int,
+        trunk_inputs: int,
+        trunk_outputs: int,
+        embedding: int,
+    ) -> None:
         super().__init__()
-        self.norm = PixelNorm(trunk_channels)
-        self.widen = nn.ConvTranspose2d(trunk_channels, channels, 2, stride=2)
         self.entry = nn.Conv2d(inputs, channels, 3, padding=1)
+        self.narrow = zero_module(nn.Conv2d(channels, trunk_inputs, 2, stride=2, bias=False))
+        self.noisy_entry = zero_module(nn.Conv2d(noisy_inputs, channels, 1, bias=False))
+        self.norm = PixelNorm(trunk_outputs)
+        self.widen = nn.ConvTranspose2d(trunk_outputs, channels, 2, stride=2)
         self.block = NativeBlock(channels, channels, embedding)
 
-    def forward(self, features: Tensor, fine: Tensor, embedding: Tensor) -> Tensor:
-        """Join features (N, C, H, W) with the input (N, K, 2 H, 2 W), whose last channels may be left out."""
-        h = add_in_place(self.widen(self.norm(features)), _convolve(self.entry, fine))
+    def encode(self, condition: Tensor) -> tuple[Tensor, Tensor]:
+        """Return the fine features of a condition, and what they add to the input of the trunk.
+
+        The last channels of the condition may be left out.
+        """
+        fine = _convolve(self.entry, condition)
+        return fine, self.narrow(F.silu(fine))
+
+    def forward(self, features: Tensor, fine: Tensor, noisy: Tensor | None, embedding: Tensor) -> Tensor:
+        """Join the trunk's features (N, C, H, W) with the fine ones and any noisy slices, (N, K, 2 H, 2 W)."""
+        h = add_in_place(self.widen(self.norm(features)), fine)
+        h = h if noisy is None else add_in_place(h, self.noisy_entry(noisy))
         out: Tensor = self.block(h, embedding)
         return out
 

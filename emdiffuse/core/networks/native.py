@@ -22,7 +22,7 @@ Conventions
   of the condition alone, the posterior mean.
 * No convolution runs at full resolution: 2 x 2 pixels become channels at the input (space to depth).
 * With `detail_channels`, the trunk sees the slices binned 2 x 2, which takes a quarter of the work. A narrow
-  *detail path* then joins its features with the slices at their own resolution, for the head.
+  *detail path* sees them at their own resolution, informs the trunk, and refines its features for the head.
 * Values that depend only on the condition and the positions are computed once for all evaluations of a
   sampler (`NativeNetwork.bind`). Absent slices cost nothing, except in training on a GPU.
 * A denoiser may have a second network for the posterior mean (`networks.mean`), which is then used at pure
@@ -163,7 +163,9 @@ class NativeNetwork(nn.Module):
             self.bypass = Bypass(2 * conditions - 1, head_channels, embedding_size)
         if detail_channels:
             fine_channels = condition_channels + 4 * conditions * sees_removed
-            self.detail = DetailPath(fine_channels, last_channels, detail_channels, embedding_size)
+            self.detail = DetailPath(
+                fine_channels, noisy_channels, detail_channels, widths[0], last_channels, embedding_size
+            )
         self.uncertainty = UncertaintyNetwork(images=not fills_gaps) if uncertainty else None
         self.to(memory_format=torch.channels_last)
 
@@ -240,7 +242,10 @@ class NativeNetwork(nn.Module):
             inputs.append(removed / FINE_TISSUE_AMPLITUDE)
             features = [space_to_depth(self._for_trunk(inputs[-1])), 1 - self._for_trunk(tissue_gain)]
             encoded = add_in_place(encoded, self.removed_entry(4 * torch.cat(features, 1)))
-        fine_context = space_to_depth(torch.cat(inputs, 1)) if self.detail else None
+        fine = None
+        if self.detail:
+            fine, narrowed = self.detail.encode(space_to_depth(torch.cat(inputs, 1)))
+            encoded = add_in_place(encoded, narrowed)
         # The images that the bypass mixes, or None without one.
         bypassed = self.bypass and torch.cat([condition.diff(dim=1), removed], 1) / self.residual_scale
 
@@ -262,10 +267,12 @@ class NativeNetwork(nn.Module):
             # Add the noisy slices to the input of the trunk, unless all are pure noise.
             h = encoded
             skip_inputs = [context]
-            noisy = None
+            noisy = fine_noisy = None
             if not is_cpu_inference(gamma) or gamma.any():
                 x = x * (gamma > 0).to(x.dtype)[:, None, None, None]
-                mixed = space_to_depth(self._for_trunk(torch.einsum("ndm,ndhw->nmhw", mixing, x)))
+                mixed_images = torch.einsum("ndm,ndhw->nmhw", mixing, x)
+                mixed = space_to_depth(self._for_trunk(mixed_images))
+                fine_noisy = space_to_depth(mixed_images) if self.detail else None
                 h = self.noisy_entry(mixed) + encoded
                 skip_inputs.append(mixed)
                 noisy = space_to_depth(x[gaps, slices][:, None])
@@ -275,7 +282,7 @@ class NativeNetwork(nn.Module):
             h = run_levels(self.down, self.up, h, embedding, self.checkpointing)
             h = call_layer(self.last, self.checkpointing, torch.cat([h, *skip_inputs], 1), embedding)
             if self.detail:
-                h = call_layer(self.detail, self.checkpointing, h, fine_context, embedding)
+                h = call_layer(self.detail, self.checkpointing, h, fine, fine_noisy, embedding)
             # Run the head once for each slice, and leave absent slices at zero.
             slice_embedding = F.silu(level_embedding[gaps] + position_embedding[gaps, slices])
             out = depth_to_space(call_layer(self.head, self.checkpointing, h, noisy, slice_embedding, gaps))

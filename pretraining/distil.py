@@ -1,0 +1,184 @@
+"""Give a volume model with a detail path its start, by letting it imitate one without.
+
+    python pretraining/distil.py PATCHES OUT [--minutes 60]
+
+PATCHES is the patch store of `config/pretrained/vemdiffuse-long.yaml`, and OUT the model folder to write. The
+trunk starts from the weights of the teacher. Simulating and denoising an example takes several times as long
+as learning from it, so a pool of examples is made once, and each step takes flipped crops from it.
+"""
+
+from __future__ import annotations
+
+import argparse
+import copy
+import time
+from pathlib import Path
+from typing import NamedTuple
+
+import numpy as np
+import torch
+from torch import Tensor, nn
+
+from emdiffuse.config import Model, read_config
+from emdiffuse.config.shipped import model_folder
+from emdiffuse.core.batch import Batch
+from emdiffuse.core.flow import NativeProcess
+from emdiffuse.core.networks.native import TIME_FREQUENCY_COUNT
+from emdiffuse.core.process import Draws
+from emdiffuse.core.slice_grid import CONDITION_OFFSETS
+from emdiffuse.models.inference import RestorationModel
+from emdiffuse.models.networks.build import build_network
+from emdiffuse.models.networks.weights import save_model
+from emdiffuse.patches.cut import PatchStore
+from emdiffuse.training.feed import draw_batch
+from emdiffuse.training.optimizers import Muon, optimizer_step, update_average
+from emdiffuse.training.sections import SectionLoss
+
+RECIPE = Path(__file__).parents[1] / "config" / "pretrained" / "vemdiffuse-long.yaml"
+TEACHER = "vemdiffuse@8"
+STUDENT = {"multipliers": (1, 2), "detail_channels": 32}
+DROPPED_LAYERS = 3
+"""Layers with which the teacher's decoder begins, and which the student lacks."""
+EXAMPLE_SIDE = 96
+CROP_SIDE = 64
+CROP_SLICES = 4
+"""Number of slices of a gap that a step learns from."""
+BATCH = 8
+"""The last example of a batch trains the sampler."""
+SECTION_FRACTION = 0.12
+"""Fraction of the examples that are real sections, which have no truth."""
+TRUTH_WEIGHT = 0.3
+"""Weight of the truth in the target of the mean; the rest is the teacher's result."""
+LEARNING_RATE = 1.5e-3
+WARMUP_STEPS = 200
+WEIGHT_DECAY = 0.02
+AVERAGE_DECAY = 0.998
+STEPS_PER_SAVE = 500
+
+
+class Example(NamedTuple):
+    """A gap with the teacher's result, and the truth if there is one; images are in half precision."""
+
+    condition: Tensor
+    positions: Tensor
+    factor: Tensor
+    thickness: Tensor
+    taught: Tensor
+    truth: Tensor | None
+
+
+def main() -> None:
+    """Read the command line."""
+    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
+    parser.add_argument("patches", type=Path, help="The patch store of the recipe.")
+    parser.add_argument("out", type=Path, help="The model folder to write.")
+    parser.add_argument("--minutes", type=float, default=60, help="CPU time of the training.")
+    parser.add_argument("--examples", type=int, default=8000, help="Size of the pool; each takes 0.4 MB.")
+    options = parser.parse_args()
+    teacher = RestorationModel.load(model_folder(TEACHER), "cpu")
+    recipe = read_config(RECIPE).models["vemdiffuse"]
+    pool = make_pool(PatchStore(options.patches), recipe, teacher, options.examples)
+    distil(pool, teacher, options.minutes, options.out)
+
+
+@torch.no_grad()
+def make_pool(patches: PatchStore, recipe: Model, teacher: RestorationModel, count: int) -> list[Example]:
+    """Return about `count` examples of the recipe, and of its real sections."""
+    recipe = recipe.but(patches=recipe.patches.but(size=EXAMPLE_SIDE))
+    process = NativeProcess(teacher.network.residual_scale)
+    sections = SectionLoss(patches.sections, teacher, process)
+    random = np.random.default_rng(0)
+    pool: list[Example] = []
+    while len(pool) < SECTION_FRACTION * count:
+        batch, _ = sections.example(random)
+        pool += examples_of(batch, process.mean(teacher.network, batch), None)
+    while len(pool) < count:
+        batch, truth = draw_batch(patches, recipe, len(pool), np.arange(BATCH))
+        pool += examples_of(batch, process.mean(teacher.network, batch), truth)
+    return pool
+
+
+def examples_of(batch: Batch, taught: Tensor, truth: Tensor | None) -> list[Example]:
+    """Split a batch into its gaps, without the absent slices."""
+    examples = []
+    for row, (condition, positions, factor, thickness) in enumerate(zip(*batch, strict=True)):
+        present = ~positions.isnan()
+        results = [None if slices is None else slices[row, present].half() for slices in (taught, truth)]
+        examples.append(Example(condition.half(), positions[present], factor, thickness, *results))
+    return examples
+
+
+def distil(pool: list[Example], teacher: RestorationModel, minutes: float, out: Path) -> None:
+    """Train the student for some minutes, and save the moving average of its weights from time to time."""
+    description = teacher.description.but(network=teacher.description.network.but(**STUDENT))
+    torch.manual_seed(0)
+    network = build_network(description.network)
+    inherit_weights(teacher.network, network)
+    average = copy.deepcopy(network).requires_grad_(False)
+    optimizer = Muon(network.parameters(), LEARNING_RATE, WEIGHT_DECAY)
+    process = NativeProcess(network.residual_scale, mean_share=1 - 1 / BATCH)
+    compiled = torch.compile(network)
+    random = np.random.default_rng(1)
+    start = time.process_time()
+    step = 0
+    while (fraction := (time.process_time() - start) / (60 * minutes)) < 1:
+        examples = [pool[n] for n in random.integers(len(pool), size=BATCH)]
+        while examples[-1].truth is None:  # the sampler learns only from the truth
+            examples[-1] = pool[random.integers(len(pool))]
+        crops = [crop(example, TRUTH_WEIGHT, random) for example in examples[:-1]]
+        crops.append(crop(examples[-1], 1.0, random))
+        *fields, target = (torch.stack(parts) for parts in zip(*crops, strict=True))
+        arguments, wanted = process.example(Batch(*fields), target, Draws(step, BATCH))
+        optimizer.zero_grad()
+        process.loss(compiled(*arguments), wanted).backward()
+        rate = LEARNING_RATE * min((step + 1) / WARMUP_STEPS, 1.03 - fraction)
+        optimizer_step(network, optimizer, rate)
+        update_average(average, network, AVERAGE_DECAY, step)
+        step += 1
+        if step % STEPS_PER_SAVE == 0:
+            print(f"step {step}, {fraction:.0%} of the time", flush=True)
+            save_model(out, average, description)
+    save_model(out, average, description)
+
+
+@torch.no_grad()
+def inherit_weights(teacher: nn.Module, student: nn.Module) -> None:
+    """Copy the teacher's weights into the trunk of the student, whose pixels are twice as large."""
+    taught = teacher.state_dict()
+    for name, weight in student.state_dict().items():
+        part, *rest = name.split(".")
+        if part in ("detail", "head") or name.startswith("bypass.gates"):
+            continue
+        if part == "up":
+            rest[0] = str(int(rest[0]) + DROPPED_LAYERS)
+        source = taught[".".join([part, *rest])]
+        if source.shape != weight.shape:  # its first half of the inputs came from the dropped level
+            source = source.chunk(2, dim=min(source.ndim - 1, 1))[1]
+        weight.copy_(source)
+    # In its own pixels, the trunk's gaps are half as wide.
+    first = student.embed[0]
+    first.bias -= 0.5 * first.weight[:, 2 * TIME_FREQUENCY_COUNT]
+
+
+def crop(example: Example, truth_weight: float, random: np.random.Generator) -> tuple[Tensor, ...]:
+    """Return the fields of a batch for a flipped part of an example, followed by its target."""
+    y, x = random.integers(EXAMPLE_SIDE - CROP_SIDE + 1, size=2)
+    box = np.s_[:, y : y + CROP_SIDE, x : x + CROP_SIDE]
+    chosen = torch.from_numpy(np.resize(random.permutation(len(example.positions)), CROP_SLICES))
+    condition = example.condition[box].float()
+    positions = example.positions[chosen]
+    target = example.taught[box][chosen].float()
+    if example.truth is not None:
+        target = torch.lerp(target, example.truth[box][chosen].float(), truth_weight)
+    if random.random() < 0.5:
+        condition = condition.unflatten(0, (-1, len(CONDITION_OFFSETS))).flip(1).flatten(0, 1)
+        positions = 1 - positions
+    flipped_axes = [axis for axis in (1, 2) if random.random() < 0.5]
+    condition, target = condition.flip(flipped_axes), target.flip(flipped_axes)
+    if random.random() < 0.5:
+        condition, target = condition.mT, target.mT
+    return condition, positions, example.factor, example.thickness, target
+
+
+if __name__ == "__main__":
+    main()
