@@ -222,7 +222,7 @@ class DetailPath(nn.Module):
         return fine, self.narrow(F.silu(fine))
 
     def forward(self, features: Tensor, fine: Tensor, noisy: Tensor | None, embedding: Tensor) -> Tensor:
-        """Join the trunk's features (N, C, H, W) with the fine ones and any noisy slices, (N, K, 2 H, 2 W)."""
+        """Join the trunk's features (N, C, H, W) with the fine ones and any noisy slices, twice as large."""
         h = add_in_place(self.widen(self.norm(features)), fine)
         h = h if noisy is None else add_in_place(h, self.noisy_entry(noisy))
         out: Tensor = self.block(h, embedding)

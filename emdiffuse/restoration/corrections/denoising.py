@@ -31,6 +31,7 @@ from emdiffuse.models.neighbours.networks import estimate_error
 from emdiffuse.models.neighbours.student import fuse_by_student
 from emdiffuse.models.neighbours.wiener import WienerFilter
 from emdiffuse.restoration.corrections.coarse_texture import keep_coarse_texture
+from emdiffuse.restoration.corrections.dense_tissue import keep_dense_tissue
 from emdiffuse.restoration.corrections.texture import NoiseBound, keep_texture
 from emdiffuse.restoration.planning.plan import Plan
 
@@ -108,7 +109,7 @@ def restore_with_neighbours(
     """
     stack, spectra, bound = noisy
     restored, average, _ = fuse_tensors(model, stack, sampler.ensemble, spectra)
-    restored = keep_texture(stack[0], restored, bound)
+    restored = _with_texture(stack, restored, bound)
 
     # Add sampled detail and estimate the uncertainty, if the sampler asks for them.
     deviation = torch.zeros_like(restored)
@@ -140,7 +141,7 @@ def denoise_partially(
     """
     stack, spectra, bound = noisy
     denoised, average, _ = fuse_tensors(model, stack, spectra=spectra)
-    denoised = keep_texture(stack[0], denoised, bound)
+    denoised = _with_texture(stack, denoised, bound)
     image = torch.lerp(stack[0], denoised, weight)
     if not (uncertainty and model.uncertainty):
         return [image, image.new_zeros(()).expand_as(image)]
@@ -154,6 +155,12 @@ def load_denoiser(plan: Plan, reference_model: RestorationModel) -> RestorationM
     return load_cached_model(
         model_folder(str(plan.denoiser)), str(reference_model.device), reference_model.precision, identity
     )
+
+
+def _with_texture(stack: Tensor, denoised: Tensor, bound: NoiseBound | None) -> Tensor:
+    """Put back the texture of the first slice of a stack; a model that keeps none has no `bound`."""
+    denoised = keep_texture(stack[0], denoised, bound)
+    return keep_dense_tissue(stack[0], denoised) if bound and len(stack) > 1 else denoised
 
 
 def _mean_sampler(ensemble: int) -> Sampler:

@@ -81,16 +81,18 @@ def pool_powers(powers: Tensor) -> Tensor:
     return binomial_filter(powers[None], 1)[0]
 
 
+def noisy_cells(level: Floats) -> NDArray[np.bool_]:
+    """Return which cells (row, column) have noise, as their neighbours do, unlike holes and padding."""
+    has_noise = np.isfinite(level) & (level > EPSILON)
+    if has_noise.any():
+        has_noise &= level > MIN_RELATIVE_LEVEL * np.quantile(level[has_noise], 0.75)
+    surroundings = sliding_window_view(np.pad(has_noise, 1, mode="edge"), (3, 3))
+    return np.asarray(surroundings.all((2, 3)))
+
+
 def noise_bound(powers: Tensor) -> NoiseBound | None:
     """Return the bound that the plainest cells give, or None if none shows noise; `powers` are on the CPU."""
-    # Use only noisy cells whose neighbours are noisy too, which excludes holes and padding.
-    level = powers[-1].numpy()
-    has_noise = np.isfinite(level) & (level > EPSILON)
-    if not has_noise.any():
-        return None
-    has_noise &= level > MIN_RELATIVE_LEVEL * np.quantile(level[has_noise], 0.75)
-    surroundings = sliding_window_view(np.pad(has_noise, 1, mode="edge"), (3, 3))
-    usable = surroundings.all((2, 3))
+    usable = noisy_cells(powers[-1].numpy())
     if not usable.any():
         return None
 
@@ -125,7 +127,12 @@ def keep_texture(scan: Tensor, denoised: Tensor, bound: NoiseBound | None) -> Te
         return denoised
     removed = scan - denoised
     gains = _restoration_gains(pool_powers(band_powers(scan)), pool_powers(band_powers(removed)), bound)
-    if scan.device.type == "cpu" and not gains.any():  # on a GPU, waiting for the answer would cost more
+    return put_back(denoised, removed, gains)
+
+
+def put_back(denoised: Tensor, removed: Tensor, gains: Tensor) -> Tensor:
+    """Add a fraction (band, row, column) of the removed part to a denoised image."""
+    if gains.device.type == "cpu" and not gains.any():  # on a GPU, waiting for the answer would cost more
         return denoised
     gains = F.interpolate(gains[None].contiguous(), scale_factor=CELL_SIZE, mode="bilinear")[0]
     return denoised + (gains * split_into_bands(removed)).sum(0)
@@ -137,12 +144,16 @@ def _restoration_gains(scan: Tensor, removed: Tensor, bound: NoiseBound) -> Tens
     scan = scan[:-1] + EPSILON
     removed = removed[:-1] + EPSILON
     # The coarsest band has too few coefficients to serve as evidence, and would mottle empty resin.
-    excess = pool_powers(removed / noise)[1:].amax(0)
-    low, high = EXCESS_POWER_RANGE
-    certainty = ((excess - low) / (high - low)).clamp(0, 1)
+    certainty = certainty_of_excess(pool_powers(removed / noise)[1:].amax(0))
     # The Wiener gain, assuming that the denoiser removes the same fraction of the noise as of the whole scan.
     removed_noise = noise * (removed / scan).clamp(max=1).sqrt()
     return certainty * (1 - removed_noise / removed).clamp(min=0)
+
+
+def certainty_of_excess(excess: Tensor) -> Tensor:
+    """Return how sure it is, from 0 to 1, that a multiple of the expected power is no chance."""
+    low, high = EXCESS_POWER_RANGE
+    return ((excess - low) / (high - low)).clamp(0, 1)
 
 
 def split_into_bands(image: Tensor) -> Tensor:
