@@ -19,9 +19,10 @@ WRITERS = {
     "export": "export scans out/a.h5",
     "align": f"align scans out/a.mrc --method shift {SIZE}",
     "pair": "align scans/s_0.tif scans/s_1.tif out/a.tif",
+    "adapt": "adapt scans --out out/m --minutes 0.01",
 }
 """Each command that turns raw files into outputs."""
-KNOWN_BY_CHECKSUMS = ("check",)
+KNOWN_BY_CHECKSUMS = ("check", "adapt")
 """The commands whose outputs have no voxels by which a new scan could be told from other tissue."""
 SIDE = 96
 
@@ -33,8 +34,10 @@ def reuse_names(machine, home, name):
         (folder / subfolder).mkdir()
     command = f"emdiffuse {WRITERS[name]}"
 
+    depth = 12 if name == "adapt" else 3
+
     def scan(first, noise):
-        for z, image in enumerate(tissue(0, SIDE)[first : first + 3, :, :SIDE]):
+        for z, image in enumerate(tissue(0, SIDE)[first : first + depth, :, :SIDE]):
             noisy = np.random.default_rng(z).normal(image, noise).clip(0, 255).astype(np.uint8)
             tifffile.imwrite(folder / f"scans/s_{z}.tif", noisy)
             os.utime(folder / f"scans/s_{z}.tif", (1000 * (first + noise),) * 2)
@@ -57,7 +60,7 @@ def reuse_names(machine, home, name):
     scan(30, noise=6)
     other = run()
     require_kept(whole, other, "other tissue")
-    if name not in ("watch", "check", "pair"):
+    if name not in ("watch", "check", "pair", "adapt"):
         require_kept(other, run("--crop x=0:64"), "a crop")
 
     if name in ("enhance", "export", "align"):  # as after the shell has expanded *.tif
