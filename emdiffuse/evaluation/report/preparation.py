@@ -40,6 +40,16 @@ def datasets_with_alignment_section(config: Config) -> list[str]:
     return [name for name in used_datasets(config) if not (config.datasets[name].images or name in stacks)]
 
 
+def spacing_caveats(config: Config, results: Path) -> list[str]:
+    """Return a sentence for each of the first datasets whose images contradict their slice spacing."""
+    caveats = [
+        f"In {name}, {doubt}; check its voxel size."
+        for name in config.datasets
+        if (doubt := (read_json(layout.alignment_quality(results, name)) or {}).get("doubt"))
+    ]
+    return caveats[:MAX_SHOWN_DATASETS]
+
+
 def alignment_sections(config: Config, results: Path) -> list[dict[str, Any]]:
     """Return the sections on the alignment of the first few datasets, misaligned ones first."""
     qualities = {

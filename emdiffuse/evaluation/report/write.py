@@ -34,6 +34,7 @@ from emdiffuse.evaluation.report.preparation import (
     MAX_SHOWN_DATASETS,
     alignment_sections,
     datasets_with_alignment_section,
+    spacing_caveats,
     training_section,
 )
 from emdiffuse.evaluation.report.restorations import MAX_CARDS, restoration_rows, urgent_first
@@ -131,6 +132,7 @@ def write_report(
     detailed = [row for row in urgent_first(restorations) if row.section]
     used_models = [(row.name, row.procedure.model.name) for row in restorations]
     table_first = len({item.dataset for item in config.restorations}) > 1  # with several datasets
+    caveats = faulty_version_warnings(used_models) + spacing_caveats(config, results)
     page = _template().render(
         title=config.title,
         failures=failures,
@@ -140,7 +142,7 @@ def write_report(
         findings=findings,
         soundness=describe_soundness(findings, restorations),
         summary=summarise_restorations(restorations),
-        caveats=faulty_version_warnings(used_models) + sample_data_caveats(config),
+        caveats=caveats + sample_data_caveats(config),
         warnings=[row for row in restorations if row.warns],
         table_first=table_first,
         cards=_cards(detailed, findings) or (detailed[:1] if table_first else []),

@@ -32,13 +32,14 @@ from emdiffuse.registration.stacks.judging import (
     judge_alignment,
 )
 from emdiffuse.registration.stacks.solving import SolverSettings, can_be_judged, min_field_side
-from emdiffuse.registration.stacks.spacing import spacing_for_alignment
+from emdiffuse.registration.stacks.spacing import contradicting_spacing, spacing_for_alignment
 from emdiffuse.registration.stacks.stack_figure import draw_quality
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.files.atomic import atomic_folder, write_json
 from emdiffuse.runtime.files.embedded import PROGRAM
 from emdiffuse.runtime.memory import ResultCache
 from emdiffuse.runtime.progress import logger
+from emdiffuse.runtime.wording import format_distance
 from emdiffuse.stores.array import Array, link_array
 from emdiffuse.stores.digests import slice_digests
 from emdiffuse.stores.placement import known_pixel_size
@@ -168,7 +169,18 @@ def check_alignment(volume: Path, alignment: Alignment, out: Path, quality: Path
 
 def quality_report(volume: Volume, quality: AlignmentQuality) -> dict[str, Any]:
     """Return the content of the quality file."""
-    return {"program": PROGRAM, "dataset": volume.facts.dataset or volume.path.name.split(".")[0], **quality}
+    dataset = volume.facts.dataset or volume.path.name.split(".")[0]
+    return {"program": PROGRAM, "dataset": dataset, **quality, "doubt": _doubt_about_spacing(volume)}
+
+
+def _doubt_about_spacing(volume: Volume) -> str:
+    """Return a clause on a slice spacing that the images contradict, or else nothing."""
+    z, _, x = volume.voxel_size
+    estimate = contradicting_spacing(CachedVolume(volume), z / x) if volume.facts.kind == "volume" else None
+    if estimate is None:
+        return ""
+    stated, suggested = (format_distance(pixels, known_pixel_size(x)) for pixels in (z / x, estimate))
+    return f"the slices are stated to be {stated} apart, but the images suggest about {suggested}"
 
 
 def link_registered(

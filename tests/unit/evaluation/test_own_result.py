@@ -161,3 +161,20 @@ def test_enhance_warns_of_a_loss(folder, options, warns):
     done = CliRunner().invoke(app, command.split(), catch_exceptions=False)
     assert ("than noise can explain" in done.output) == warns == ("use `--consistent`" in done.output)
     assert ("each slice keeps at least" in done.output) != warns
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_contradicted", [False, True])
+def test_report_names_a_spacing_that_the_images_contradict(tmp_path, monkeypatch, is_contradicted):
+    monkeypatch.chdir(tmp_path)
+    tissue = gaussian_filter(np.random.default_rng(0).standard_normal((48, 160, 160)), 4)
+    slices = tissue[:6] if is_contradicted else tissue[::8]
+    tifffile.imwrite("a.tif", np.uint8(128 + 25 * slices / tissue.std()))
+    dataset = DATASET | {"voxel_size": {"z": 80, "y": 10, "x": 10}}
+    run("acquire", "a", STORES[0], "--settings", json.dumps(dataset))
+    quality = layout.alignment_quality(RESULTS, "a")
+    run("register", *STORES, quality, quality.with_suffix(".png"), "--settings", '{"tolerance": 9}')
+    run("import-weights", "linear", "--task", "vemdiffuse-i", "--out", "experiments/m/best")
+    report(tmp_path, restore({}) | {"datasets": {"a": dataset}})
+    page = (tmp_path / "report.html").read_text()
+    assert ("In a, the slices are stated to be 80 nm apart, but" in page) == is_contradicted
