@@ -1,6 +1,6 @@
 """Plant small bugs in source files, and list those that no quick test notices.
 
-    python tests/mutation/run.py --count 100 --seed 1     # a random sample from the areas of `AREAS`
+    python tests/mutation/run.py --count 100 --seed 1     # a random sample from the whole package
     python tests/mutation/run.py emdiffuse/stores/digests.py --tests tests/unit/stores/test_digests.py
 
 The tests first run once, to record which lines each one reaches. The record is kept in `build/mutation`, and
@@ -27,38 +27,6 @@ import coverage
 import pytest
 from mutants import mutants_of
 
-AREAS = {
-    "staleness": (
-        "project/running/staleness.py",
-        "project/running/reruns.py",
-        "project/running/forcing.py",
-        "project/exports.py",
-        "stores/provenance.py",
-        "stores/digests.py",
-        "restoration/planning/renewal.py",
-        "restoration/planning/dependencies.py",
-        "restoration/planning/begun.py",
-        "restoration/planning/provenance.py",
-        "runtime/memory.py",
-    ),
-    "alignment": ("registration/stacks/*.py", "imaging/slice_matching/*.py"),
-    "training": ("training/**/*.py",),
-    "metrics": ("evaluation/metrics/*.py",),
-    "deleting": (
-        "project/running/data/*.py",
-        "runtime/files/replacing.py",
-        "runtime/files/manifest.py",
-        "runtime/files/atomic.py",
-        "runtime/files/leftovers.py",
-        "runtime/files/work_folders.py",
-        "runtime/files/own_files.py",
-        "runtime/files/truncation.py",
-        "runtime/files/moving.py",
-        "writers/stamps.py",
-        "writers/footprints.py",
-    ),
-}
-"""The files of the package in which a wrong line does the most harm."""
 RECORDS = Path("build/mutation")
 VERDICTS = {0: "survived", 1: "caught", 2: "not applied", 3: "out of time"}
 """The exit codes of a mutant's fork. A mutant that crashes or hangs its fork is caught."""
@@ -99,7 +67,7 @@ class MutationRun:
     def pytest_runtestloop(self, session):
         if session.testsfailed:
             return True
-        for path in self.sources:
+        for path in {mutant.path for mutant in self.mutants}:
             importlib.import_module(".".join(path.with_suffix("").parts).removesuffix(".__init__"))
         tests = self.recorded_tests(session.items)
         verdicts = Counter()
@@ -207,7 +175,7 @@ def in_fork(function):
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
-    parser.add_argument("sources", nargs="*", type=Path, help="source files; by default those of all areas")
+    parser.add_argument("sources", nargs="*", type=Path, help="source files; by default the whole package")
     parser.add_argument("--tests", nargs="+", default=["tests/unit"], help="the tests, as for pytest")
     parser.add_argument("--count", type=int, help="the size of a random sample of the mutants")
     parser.add_argument("--seed", type=int, default=0, help="the seed of that sample")
@@ -216,8 +184,7 @@ def main():
         "--seconds", type=float, default=60, help="the CPU time after which a mutant is given up"
     )
     options = parser.parse_args()
-    patterns = [pattern for area in AREAS.values() for pattern in area]
-    sources = options.sources or sorted(path for each in patterns for path in Path("emdiffuse").glob(each))
+    sources = options.sources or sorted(Path("emdiffuse").rglob("*.py"))
     mutants = [mutant for path in sources for mutant in mutants_of(path)]
     if options.lines:
         mutants = [mutant for mutant in mutants if mutant.original.lineno in options.lines]
