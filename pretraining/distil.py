@@ -1,6 +1,6 @@
 """Give a volume model with a detail path its start, by letting it imitate one without.
 
-    python pretraining/distil.py PATCHES OUT [--minutes 60]
+    python pretraining/distil.py PATCHES OUT [--minutes 80]
 
 PATCHES is the patch store of `config/pretrained/vemdiffuse-long.yaml`, and OUT the model folder to write. The
 trunk starts from the weights of the teacher. Simulating and denoising an example takes several times as long
@@ -30,6 +30,7 @@ from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.networks.build import build_network
 from emdiffuse.models.networks.weights import save_model
 from emdiffuse.patches.cut import PatchStore
+from emdiffuse.runtime.allocator import keep_freed_memory
 from emdiffuse.training.feed import draw_batch
 from emdiffuse.training.optimizers import Muon, optimizer_step, update_average
 from emdiffuse.training.sections import SectionLoss
@@ -72,9 +73,10 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("patches", type=Path, help="The patch store of the recipe.")
     parser.add_argument("out", type=Path, help="The model folder to write.")
-    parser.add_argument("--minutes", type=float, default=60, help="CPU time of the training.")
-    parser.add_argument("--examples", type=int, default=8000, help="Size of the pool; each takes 0.4 MB.")
+    parser.add_argument("--minutes", type=float, default=80, help="CPU time of the training.")
+    parser.add_argument("--examples", type=int, default=5500, help="Size of the pool; each takes 0.4 MB.")
     options = parser.parse_args()
+    keep_freed_memory()
     teacher = RestorationModel.load(model_folder(TEACHER), "cpu")
     recipe = read_config(RECIPE).models["vemdiffuse"]
     pool = make_pool(PatchStore(options.patches), recipe, teacher, options.examples)
@@ -110,9 +112,10 @@ def examples_of(batch: Batch, taught: Tensor, truth: Tensor | None) -> list[Exam
 
 def distil(pool: list[Example], teacher: RestorationModel, minutes: float, out: Path) -> None:
     """Train the student for some minutes, and save the moving average of its weights from time to time."""
-    description = teacher.description.but(network=teacher.description.network.but(**STUDENT))
+    spec = teacher.description.network.but(**STUDENT)
+    description = teacher.description.but(network=spec, made=None, training={"init_from": TEACHER})
     torch.manual_seed(0)
-    network = build_network(description.network)
+    network = build_network(spec)
     inherit_weights(teacher.network, network)
     average = copy.deepcopy(network).requires_grad_(False)
     optimizer = Muon(network.parameters(), LEARNING_RATE, WEIGHT_DECAY)
