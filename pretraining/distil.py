@@ -23,7 +23,7 @@ from emdiffuse.config import Model, read_config
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.batch import Batch
 from emdiffuse.core.flow import NativeProcess
-from emdiffuse.core.networks.native import TIME_FREQUENCY_COUNT
+from emdiffuse.core.networks.native import TIME_FREQUENCY_COUNT, NativeNetwork
 from emdiffuse.core.process import Draws
 from emdiffuse.core.slice_grid import CONDITION_OFFSETS
 from emdiffuse.models.inference import RestorationModel
@@ -87,7 +87,8 @@ def main() -> None:
 def make_pool(patches: PatchStore, recipe: Model, teacher: RestorationModel, count: int) -> list[Example]:
     """Return about `count` examples of the recipe, and of its real sections."""
     recipe = recipe.but(patches=recipe.patches.but(size=EXAMPLE_SIDE))
-    process = NativeProcess(teacher.network.residual_scale)
+    process = NativeProcess(native_network(teacher.network).residual_scale)
+    assert patches.sections is not None, "the recipe names real sections"
     sections = SectionLoss(patches.sections, teacher, process)
     random = np.random.default_rng(0)
     pool: list[Example] = []
@@ -105,8 +106,9 @@ def examples_of(batch: Batch, taught: Tensor, truth: Tensor | None) -> list[Exam
     examples = []
     for row, (condition, positions, factor, thickness) in enumerate(zip(*batch, strict=True)):
         present = ~positions.isnan()
-        results = [None if slices is None else slices[row, present].half() for slices in (taught, truth)]
-        examples.append(Example(condition.half(), positions[present], factor, thickness, *results))
+        result = taught[row, present].half()
+        target = None if truth is None else truth[row, present].half()
+        examples.append(Example(condition.half(), positions[present], factor, thickness, result, target))
     return examples
 
 
@@ -115,7 +117,7 @@ def distil(pool: list[Example], teacher: RestorationModel, minutes: float, out: 
     spec = teacher.description.network.but(**STUDENT)
     description = teacher.description.but(network=spec, made=None, training={"init_from": TEACHER})
     torch.manual_seed(0)
-    network = build_network(spec)
+    network = native_network(build_network(spec))
     inherit_weights(teacher.network, network)
     average = copy.deepcopy(network).requires_grad_(False)
     optimizer = Muon(network.parameters(), LEARNING_RATE, WEIGHT_DECAY)
@@ -144,6 +146,12 @@ def distil(pool: list[Example], teacher: RestorationModel, minutes: float, out: 
     save_model(out, average, description)
 
 
+def native_network(network: nn.Module) -> NativeNetwork:
+    """Return the network, which must be a native one."""
+    assert isinstance(network, NativeNetwork)
+    return network
+
+
 @torch.no_grad()
 def inherit_weights(teacher: nn.Module, student: nn.Module) -> None:
     """Copy the teacher's weights into the trunk of the student, whose pixels are twice as large."""
@@ -159,8 +167,8 @@ def inherit_weights(teacher: nn.Module, student: nn.Module) -> None:
             source = source.chunk(2, dim=min(source.ndim - 1, 1))[1]
         weight.copy_(source)
     # In its own pixels, the trunk's gaps are half as wide.
-    first = student.embed[0]
-    first.bias -= 0.5 * first.weight[:, 2 * TIME_FREQUENCY_COUNT]
+    factor_weights = student.get_parameter("embed.0.weight")[:, 2 * TIME_FREQUENCY_COUNT]
+    student.get_parameter("embed.0.bias").sub_(0.5 * factor_weights)
 
 
 def crop(example: Example, truth_weight: float, random: np.random.Generator) -> tuple[Tensor, ...]:
