@@ -223,6 +223,12 @@ def test_detail_path_sees_what_binning_hides_from_the_trunk(conditions, gamma):
         plain, changed = (network(x, level, each, *geometry) for each in (condition, chequered))
 
     assert network.stride == 8 and trunk_outputs[0].shape[2:] == (8, 8)
+    assert not torch.allclose(*trunk_outputs, atol=1e-2, rtol=1e-2), "the detail path informs the trunk"
+    torch.testing.assert_close(network(x, level, condition, *geometry), plain, atol=1e-4, rtol=1e-4)
+
+    trunk_outputs.clear()
+    with torch.no_grad():
+        network.detail.narrow.weight.zero_()
+        plain, changed = (network(x, level, each, *geometry) for each in (condition, chequered))
     torch.testing.assert_close(*trunk_outputs, atol=1e-3, rtol=1e-3)
     assert (plain - changed).std() > 0.05 * plain.std()
-    torch.testing.assert_close(network(x, level, condition, *geometry), plain, atol=1e-4, rtol=1e-4)
