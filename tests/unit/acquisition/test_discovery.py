@@ -1,0 +1,225 @@
+"""Which datasets a call finds in untidy folders, and which options change that."""
+
+from dataclasses import replace
+from pathlib import Path
+
+import numpy as np
+import pytest
+import simulated
+import tifffile
+
+from emdiffuse.acquisition.discovery import (
+    DiscoveryOptions,
+    InputDataset,
+    find_datasets,
+    find_single_source,
+    with_distinct_names,
+)
+from emdiffuse.config import Sampler
+from emdiffuse.config.reading import Reading
+from emdiffuse.config.shipped import model_ref
+from emdiffuse.decision.request import Request
+from emdiffuse.runtime.errors import ConfigError, DataError
+
+pytestmark = pytest.mark.usefixtures("_in_empty_folder")
+NO_OPTIONS = DiscoveryOptions()
+VOLUME = DiscoveryOptions(kind="volume", explicit=True, canvas=True)
+
+
+@pytest.fixture
+def _in_empty_folder(tmp_path, monkeypatch, caplog):
+    monkeypatch.chdir(tmp_path)
+    caplog.set_level("INFO")
+
+
+def save(name, values, **keys):
+    Path(name).parent.mkdir(parents=True, exist_ok=True)
+    tifffile.imwrite(name, values, photometric="minisblack", **keys)
+    return str(name)
+
+
+def slices(folder, side=64, count=3):
+    """Save consecutive slices."""
+    return [save(f"{folder}/s{z}.tif", simulated.tissue()[z, :side, :side]) for z in range(count)]
+
+
+def fields(folder, side=64):
+    """Save numbered images of unrelated fields."""
+    images = np.random.default_rng(0).integers(1, 255, (3, side, side), np.uint8)
+    return [save(f"{folder}/s{number}.tif", image) for number, image in enumerate(images)]
+
+
+def stacks(*names):
+    return [save(name, simulated.tissue()[:3, :16, :16]) for name in names]
+
+
+def sources(*paths, options=NO_OPTIONS, **changes):
+    return [dataset.source for dataset in find_datasets(paths, replace(options, **changes))]
+
+
+@pytest.mark.parametrize(
+    ("keys", "is_volume", "is_explicit"),
+    [
+        ({}, False, False),
+        ({"voxel_size": (5, 5, 5)}, False, False),
+        ({"voxel_size": (None, 5, 5)}, False, False),
+        ({"reading": Reading(crop={"y": [0, 9]})}, False, False),
+        ({"model": model_ref("vemdiffuse"), "model_named": False}, False, False),
+        ({"voxel_size": (30, 5, 5)}, True, False),
+        ({"factor": 3}, True, False),
+        ({"reading": Reading(crop={"z": [0, 9]})}, True, False),
+        ({"reading": Reading(without=(2,))}, True, False),
+        ({"align": True}, True, False),
+        ({"repair": True}, True, False),
+        ({"thickness": 1.0}, True, False),
+        ({"sampler": Sampler(neighbours=True)}, True, False),
+        ({"instrument": "fib-sem"}, True, True),
+        ({"model": model_ref("vemdiffuse")}, True, True),
+    ],
+)
+def test_options_declare_or_imply_a_volume(keys, is_volume, is_explicit):
+    options = DiscoveryOptions.from_request(Request(**{"model": None} | keys))
+    assert (options.kind == "volume", options.explicit) == (is_volume, is_explicit)
+    assert options.canvas == bool(keys.keys() & {"align", "instrument"})
+
+
+@pytest.mark.parametrize(
+    ("keys", "is_alone"),
+    [
+        ({}, True),
+        ({"voxel_size": (None, 5, 5)}, True),
+        ({"voxel_size": (5, 5, 5)}, False),
+        ({"factor": 3}, False),
+        ({"reading": Reading(without=(2,))}, False),
+        ({"sampler": Sampler(neighbours=True)}, False),
+    ],
+)
+def test_instrument_is_alone_unless_an_option_speaks_of_slices(keys, is_alone):
+    options = DiscoveryOptions.from_request(Request(None, instrument="sbf-sem", **keys))
+    assert options.instrument_alone == ("sbf-sem" if is_alone else None)
+
+
+@pytest.mark.parametrize(
+    ("model", "neighbours", "any_names", "uses_neighbours"),
+    [
+        ("emdiffuse-n", None, True, True),
+        ("emdiffuse-n", False, True, False),
+        ("emdiffuse-r", None, True, False),
+        ("vemdiffuse", None, False, True),
+    ],
+)
+def test_model_decides_whether_names_and_neighbours_matter(model, neighbours, any_names, uses_neighbours):
+    options = DiscoveryOptions.from_request(Request(model_ref(model), Sampler(neighbours=neighbours)))
+    assert (options.any_names, options.uses_neighbours) == (any_names, uses_neighbours)
+
+
+def test_slices_are_one_stack_however_they_are_named(caplog):
+    files = slices("raw")
+    save("raw/.hidden.tif", np.ones((8, 8), np.uint8))
+    Path("raw/notes.txt").touch()
+    for paths, source, root in (["raw"], "raw", "raw"), (["raw/s*.tif"], "raw/s*.tif", "raw"):
+        [dataset] = find_datasets(paths, NO_OPTIONS)
+        assert (dataset.source, dataset.root, dataset.opened.shape) == (source, Path(root), (3, 64, 64))
+    [expanded] = find_datasets(files, NO_OPTIONS)
+    assert expanded.opened.shape == (3, 64, 64) and "its 3 files are taken as one stack" in caplog.text
+
+
+def test_unrelated_fields_are_separate_unless_something_declares_a_stack(caplog):
+    files = fields("raw")
+    assert sources("raw") == files and "consecutive files show different fields" in caplog.text
+    assert sources("raw", kind="volume") == ["raw"]
+    assert sources("raw/s*.tif") == ["raw/s*.tif"]
+
+    caplog.clear()
+    assert sources("raw", results="one", kind="volume") == ["raw"] and "their names" not in caplog.text
+    assert sources("raw", results="one") == ["raw"] and "one stack without their names" in caplog.text
+
+
+def test_fields_that_are_too_small_to_compare_are_one_stack():
+    fields("raw", side=63)
+    assert sources("raw") == ["raw"]
+
+
+def test_slices_with_a_result_for_each_get_advice_only_if_neighbours_would_help(caplog):
+    files = slices("raw")
+    assert sources("raw", results="each", uses_neighbours=False) == files
+    assert sources("raw", results="each", kind="images") == files
+    assert "consecutive slices" not in caplog.text
+    assert sources("raw", results="each") == files and "look like consecutive slices" in caplog.text
+    assert sources("raw", results="each", kind="volume") == ["raw"]
+
+
+def test_numbered_images_without_a_spacing_cannot_be_the_volume_of_an_instrument(caplog):
+    files = slices("raw")
+    assert sources(*files, options=VOLUME, results="each", instrument_alone="sbf-sem") == files
+    assert "--instrument sbf-sem --voxel-size Z,Y,X" in caplog.text
+    assert len(sources(*files, options=VOLUME, results="each")) == 1
+
+
+def test_part_of_a_declared_series_is_refused():
+    some = slices("raw", side=16, count=13)[8:12]
+    with pytest.raises(DataError, match="these are only some"):
+        sources(*some, options=VOLUME)
+    assert sources(*some) == some
+
+
+def test_numbered_volumes_with_a_result_for_each_stay_apart(caplog):
+    files = stacks("raw/part1.tif", "raw/part2.tif")
+    assert sources(*files, options=VOLUME, results="each") == files
+    assert "each of these files is taken as a volume" in caplog.text
+
+
+def test_subfolders_count_only_if_the_folder_has_no_images_of_its_own(caplog):
+    slices("raw/b/scan", side=16)
+    stacks("raw/a/cell.tif", "raw/.trash/cell.tif")
+    Path("raw/empty/deeper").mkdir(parents=True)
+    found = find_datasets(["raw"], NO_OPTIONS)
+    assert [(each.source, each.subfolders()) for each in found] == [("raw/a", ()), ("raw/b/scan", ("b",))]
+    assert caplog.text.count("the data are taken from") == 1 and "2 subfolders (a" in caplog.text
+    assert sources("raw/*") == ["raw/a", "raw/b/scan", "raw/empty"]
+
+    stacks("raw/overview.tif")
+    assert sources("raw") == ["raw"] and "skipped, because raw has images of its own" in caplog.text
+
+
+def test_own_results_are_no_inputs():
+    slices("raw/specimen", side=16)
+    save("raw/restored/cell.tif", np.ones((8, 8), np.uint8), software="emdiffuse")
+    assert sources("raw") == ["raw/specimen"]
+
+
+@pytest.mark.parametrize(("depth", "is_found"), [(6, True), (7, False)])
+def test_search_ends_at_some_depth(depth, is_found):
+    folder = "raw" + "/d" * depth
+    stacks(f"{folder}/cell.tif")
+    assert sources("raw") == [folder if is_found else "raw"]
+
+
+def test_files_of_several_folders_are_grouped_by_folder():
+    files = [*slices("a", side=16), *slices("b", side=24)]
+    found = find_datasets(files, NO_OPTIONS)
+    assert [(each.root, each.opened.shape) for each in found] == [
+        (Path("a"), (3, 16, 16)),
+        (Path("b"), (3, 24, 24)),
+    ]
+
+
+@pytest.mark.parametrize("path", ["https://example.invalid/cell.zarr", "gone.tif", "gone/*.tif"])
+def test_what_cannot_be_listed_is_left_to_its_reader(path):
+    assert sources(path) == [path]
+
+
+def test_single_source_refuses_several():
+    stacks("raw/a/cell.tif", "raw/b/cell.tif")
+    assert find_single_source(["raw/a"], NO_OPTIONS) == "raw/a"
+    with pytest.raises(ConfigError, match=r"^raw: these are 2 datasets"):
+        find_single_source(["raw"], NO_OPTIONS)
+    with pytest.raises(ConfigError, match=r"^2 paths: these are 2 datasets"):
+        find_single_source(["raw/a", "raw/b"], NO_OPTIONS)
+
+
+def test_only_datasets_whose_names_clash_are_told_apart_by_their_folders():
+    datasets = [InputDataset.from_source(path) for path in ("x/a/cell.tif", "x/b/c/Cell.tif", "y/other.tif")]
+    renamed = with_distinct_names(datasets, [["cell"], ["Cell"], ["other"]])
+    assert [dataset.subfolders() for dataset in renamed] == [("a",), ("b", "c"), ()]
+    assert with_distinct_names(datasets, [["a"], ["b"], ["c"]]) == datasets

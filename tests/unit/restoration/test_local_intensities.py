@@ -1,0 +1,80 @@
+"""The corrections that vary across a wide slice: the flicker of a part, and its exposure."""
+
+from types import SimpleNamespace
+
+import numpy as np
+import pytest
+import simulated
+import tifffile
+import torch
+
+from emdiffuse.acquisition.acquire import acquire
+from emdiffuse.imaging.cell_grid import CellGrid
+from emdiffuse.restoration.corrections.exposure import local_exposure
+from emdiffuse.restoration.corrections.local_flicker import local_flicker
+from emdiffuse.stores.intensity import to_network_units
+from emdiffuse.stores.volume import open_volume
+
+ROWS, WIDTH = 32, 1024
+LAST_CELL = (slice(0, ROWS), slice(WIDTH - 128, WIDTH))
+FIRST_CELL = (slice(0, ROWS), slice(0, 128))
+
+
+def strip():
+    """Return seven slices that show the same tissue in every cell, each with its own noise."""
+    cell = np.pad(simulated.tissue()[30, :ROWS, :128], ((0, 0), (0, 128)), "symmetric")
+    return simulated.with_noise(np.tile(cell, (7, 1, WIDTH // 256)), 2).astype(np.float32)
+
+
+def stored(values, folder):
+    tifffile.imwrite(folder / "a.tif", values, photometric="minisblack")
+    acquire(folder / "a.tif", (30, 10, 10), folder / "a.ome.zarr", "a", thickness=1)
+    return open_volume(folder / "a.ome.zarr")
+
+
+def in_network_units(volume, z, box):
+    return to_network_units(volume.array[(slice(z, z + 1), *box)], volume.intensity.at([z]))[0]
+
+
+def test_values_are_interpolated_between_the_centres_of_cells():
+    grid = CellGrid((slice(10, 522), slice(0, 900)))
+    assert grid.shape == (2, 4)
+    values = np.float32([[0, 1, 2, 3], [10, 11, 12, 13]])
+    rows, columns = np.array([10, 137.5, 201.5, 521]), np.array([0, 255.5, 639.5, 736.5, 899])
+    expected = np.add.outer([0, 0, 2.5, 10], [0, 0.5, 2, 2.5, 3])
+    assert grid.interpolate(values, grid.whole, rows, columns) == pytest.approx(expected)
+    part = (slice(0, 2), slice(2, 4))
+    assert grid.interpolate(values[part], part, rows, columns[2:]) == pytest.approx(expected[:, 2:])
+
+
+def test_flicker_of_one_tile_is_removed_and_can_be_put_back(tmp_path):
+    values = strip()
+    values[3, :, -256:] = 0.85 * values[3, :, -256:] + 45
+    volume = stored(values, tmp_path)
+    pixels = [np.r_[side] for side in LAST_CELL]
+    measured, neighbour = (in_network_units(volume, z, LAST_CELL) for z in (3, 2))
+
+    flicker = local_flicker(SimpleNamespace(by_cell=True), volume, 3, LAST_CELL)
+    corrected = measured + flicker.correction(measured, *pixels)
+    assert (corrected - neighbour).std() < 0.8 * (measured - neighbour).std()
+    assert abs((corrected - neighbour).mean()) < 0.2 * abs((measured - neighbour).mean())
+    factor, offset = flicker.inverse(*pixels)
+    assert corrected + factor * corrected + offset == pytest.approx(measured, abs=1e-5)
+    assert local_flicker(SimpleNamespace(by_cell=False), volume, 3, LAST_CELL) is None
+
+
+def test_dim_region_is_stretched_to_the_whole_range_and_back(tmp_path):
+    values = strip()
+    values[..., -512:] = 0.4 * values[..., -512:] + 30
+    volume = stored(values, tmp_path)
+    device = torch.device("cpu")
+    assert local_exposure(volume, [2, 3], FIRST_CELL, device) is None
+
+    exposure = local_exposure(volume, [2, 3], LAST_CELL, device)
+    dim = torch.from_numpy(in_network_units(volume, 2, LAST_CELL))
+    stretched, difference = exposure.stretch(torch.stack([dim, dim]), slices=1)
+    assert np.percentile(stretched, [1, 99]) == pytest.approx([-1, 1], abs=0.25)
+    torch.testing.assert_close(difference, dim / exposure.radius)
+    restored, deviation = exposure.undo(stretched, difference)
+    torch.testing.assert_close(restored, dim)
+    torch.testing.assert_close(deviation, dim)
