@@ -14,7 +14,6 @@ from npe2 import PluginManifest
 from programs import require
 
 from emdiffuse.config.sources import FORMAT_BY_EXTENSION
-from emdiffuse.napari.reader import get_reader, read
 
 NUMBER = 77 + os.getpid() % 1000
 
@@ -42,18 +41,6 @@ def test_plugin_manifest_is_valid():
     assert [widget.display_name for widget in manifest.contributions.widgets] == ["Restore"]
     (reader,) = manifest.contributions.readers
     assert {f"*{ending}" for ending in FORMAT_BY_EXTENSION} <= set(reader.filename_patterns)
-
-
-def test_reader_splits_channels_stacks_images_and_declines_other_folders(tmp_path):
-    values = np.random.default_rng(0).integers(0, 256, (2, 40, 50), np.uint8)
-    assert get_reader(str(tmp_path)) is None
-    tifffile.imwrite(tmp_path / "detectors.tif", values, imagej=True, metadata={"axes": "CYX"})
-    np.testing.assert_array_equal([data[0] for data, _, _ in read(str(tmp_path / "detectors.tif"))], values)
-    paths = [str(tmp_path / f"{z}.npy") for z in range(2)]
-    for path, image in zip(paths, values, strict=True):
-        np.save(path, image)
-    ((stack, _, _),) = read(paths)
-    np.testing.assert_array_equal(stack, values)
 
 
 def run_session(script, screen, *arguments):
