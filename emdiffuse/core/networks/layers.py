@@ -74,6 +74,12 @@ def depth_to_space(x: Tensor) -> Tensor:
     return split.reshape(count, channels // 4, 2 * height, 2 * width)
 
 
+def halve(x: Tensor) -> Tensor:
+    """Average each 2 x 2 pixels of (N, C, H, W); this gives the bits of `F.avg_pool2d`, faster on a CPU."""
+    upper, lower = x[:, :, ::2], x[:, :, 1::2]
+    return (upper[..., ::2] + upper[..., 1::2] + lower[..., ::2] + lower[..., 1::2]) / 4
+
+
 class PixelNorm(nn.Module):
     """Normalisation over the channels of each pixel, with a learned scale."""
 

@@ -56,6 +56,7 @@ from emdiffuse.core.networks.layers import (
     build_levels,
     call_layer,
     depth_to_space,
+    halve,
     is_cpu_inference,
     run_levels,
     space_to_depth,
@@ -80,7 +81,7 @@ def blocks_per_level(blocks: int | Sequence[int], levels: int) -> tuple[int, ...
 
 def _estimate_removed_tissue(removed: Tensor) -> tuple[Tensor, Tensor]:
     """Return the Wiener estimate of the tissue in what was removed, and its gain at half resolution."""
-    power = binomial_filter(binomial_filter(binomial_filter(F.avg_pool2d(removed.square(), 2), 1), 2), 4)
+    power = binomial_filter(binomial_filter(binomial_filter(halve(removed.square()), 1), 2), 4)
     gain = FINE_TISSUE_AMPLITUDE**2 / (FINE_TISSUE_AMPLITUDE**2 + power)
     return removed * F.interpolate(gain, scale_factor=2), gain
 
@@ -298,7 +299,7 @@ class NativeNetwork(nn.Module):
 
     def _for_trunk(self, images: Tensor) -> Tensor:
         """Return images (N, C, H, W) at the resolution at which the trunk sees them."""
-        return F.avg_pool2d(images, 2) if self.detail else images
+        return halve(images) if self.detail else images
 
     @staticmethod
     def _level_features(gamma: Tensor, factor: Tensor, thickness: Tensor) -> Tensor:
