@@ -26,6 +26,7 @@ from torch import Tensor
 
 from emdiffuse.config.datasets import Disturbances
 from emdiffuse.core.process import Draws
+from emdiffuse.models.filters import reproducible_gaussian
 
 NODE_SPACING = 8
 """Spacing of the grid of Gaussians whose sum is a smooth field, in pixels."""
@@ -37,6 +38,10 @@ WARP_WIDTH = 32
 """Sigma of the Gaussian that smooths their warp, in pixels."""
 TISSUE_CONTRAST = 0.5
 """Typical standard deviation of tissue in network units."""
+COARSE_GRAIN_FRACTION = 0.2
+"""Fraction of the training examples with thick slices that get a coarse grain."""
+COARSE_GRAIN_SIGMAS = (0.7, 1.4)
+"""Sigmas of the Gaussians between which the width of that grain varies, in pixels."""
 
 
 class DisturbanceStrengths(NamedTuple):
@@ -92,12 +97,26 @@ def disturb_gaps(
     * condition: (N, 4, H, W), the two slices before and the two after each gap, in network units.
     * thickness: (N,), the thickness of these slices; 0 for thin ones.
     * stated: the disturbances of a stack. If given, those drawn are about as strong; otherwise they vary as
-      widely as those of real stacks.
+      widely as those of real stacks, and some thick slices get a coarse grain.
 
     At the end of a volume, the outer slice is a copy of the inner one. It is still a copy in the result.
     """
-    strengths = _similar_strengths(stated, draws) if stated else _random_strengths(draws, thickness > 0)
-    return _repeat_end_slices(_disturb(condition, strengths, draws), condition)
+    if stated:
+        slices = _disturb(condition, _similar_strengths(stated, draws), draws)
+    else:
+        slices = _disturb(condition, _random_strengths(draws, thickness > 0), draws)
+        slices = slices + _coarse_grain(slices, thickness > 0, draws)
+    return _repeat_end_slices(slices, condition)
+
+
+def _coarse_grain(like: Tensor, thick: Tensor, draws: Draws) -> Tensor:
+    """Return noise that is a few pixels wide, as in a block face, for some examples with `thick` slices."""
+    is_grainy = thick & (draws.uniform() < COARSE_GRAIN_FRACTION)
+    strength = is_grainy * TISSUE_CONTRAST * (0.1 + 0.3 * draws.uniform())
+    white = draws.normal(*like.shape[1:])
+    fine, coarse = (reproducible_gaussian(white, sigma) for sigma in COARSE_GRAIN_SIGMAS)
+    grain = torch.lerp(fine, coarse, draws.uniform(1, 1, 1))
+    return strength.view(-1, 1, 1, 1) * grain / grain.std((1, 2, 3), keepdim=True)
 
 
 def _repeat_end_slices(slices: Tensor, condition: Tensor) -> Tensor:
