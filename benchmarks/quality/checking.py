@@ -49,7 +49,7 @@ GAPS = (
 )
 """Volumes, with the anisotropy factor and whether the slices are thick."""
 SECTIONS: dict[str, tuple[str, Any, tuple[float, float, float]]] = {
-    "mouse cortex": ("mouse_cortex_atum_nw_63x480.tif", np.s_[20:44, 112:368, 112:368], (30, 6, 6)),
+    "mouse cortex": ("mouse_cortex_atum_se_63x480.tif", np.s_[20:44, 112:368, 112:368], (30, 6, 6)),
     "fly nerve cord": ("vnc_sections_20x96x256.tif", np.s_[:], (46, 4.6, 4.6)),
     "brain, SBF-SEM": ("brain_sbfsem_20x640.tif", np.s_[:], (70, 10, 10)),
 }
@@ -84,8 +84,7 @@ def main(
         table = Table("stack", "options", "verdict", "PSNR", "membrane overlap")
         for (name, (file, box, size)), align in product(SECTIONS.items(), (False, True)):
             stack = tifffile.imread(data / "more" / file)[box]
-            instrument = "sbf-sem" if "SBF-SEM" in name else "serial-sections"
-            options = {"instrument": instrument} if align else {"thickness": 1}
+            options = {"instrument": instrument_of(name)} if align else {"thickness": 1}
             result = emdiffuse.check(stack, "vemdiffuse", voxel_size=size, **options)
             assert isinstance(result, GapCheck)
             typed = " ".join(f"--{key} {value}" for key, value in options.items())
@@ -134,6 +133,10 @@ def denoising_row(truth: Images, sigma: float) -> tuple[str, ...]:
 
 def psnr(values: Images, truth: Images) -> float:
     return float(10 * np.log10(255**2 / np.mean((values.astype(float) - truth) ** 2)))
+
+
+def instrument_of(stack: str) -> str:
+    return "sbf-sem" if "SBF-SEM" in stack else "serial-sections"
 
 
 def figures(gain: Gain) -> str:

@@ -15,7 +15,8 @@ together, they have the spectrum of a real block-face stack. `gap_structures` de
 The last two columns give the model's gain in each volume, and the mean gain of plain cubic interpolation.
 
 Further tables give the membranes that are found at a factor of 8 in all the volumes together (`membranes`),
-and the contrast that the structures of real sections keep (`ultrastructure`).
+the gain of `check` on real sections that are left out, and the contrast that the structures of real sections
+keep (`ultrastructure`).
 
 The exit code is 1 if a row of images falls more than 0.5 dB below the best predecessor. For a volume model,
 the limits are 0.05 dB and 3 points of contrast. Beside the last predecessor, it may also miss 1 point of the
@@ -26,6 +27,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from fractions import Fraction
+from functools import partial
 from pathlib import Path
 from typing import Annotated, Any, NamedTuple
 
@@ -35,6 +37,7 @@ from scipy.ndimage import gaussian_filter
 
 import emdiffuse
 from benchmarks.quality import diffusion, ultrastructure
+from benchmarks.quality.checking import SECTIONS, instrument_of
 from benchmarks.quality.faithfulness import invented, scrambled, white
 from benchmarks.quality.membranes import INSTRUMENTS, INTERPOLATIONS, count_membranes
 from benchmarks.quality.thick_slices import CONDITIONS, LARGEST, VOLUMES
@@ -46,6 +49,7 @@ from emdiffuse.config.datasets import Disturbances
 from emdiffuse.config.shipped import model_folder, shipped_model_for
 from emdiffuse.core.slice_grid import SliceGrid
 from emdiffuse.evaluation.baselines import interpolate
+from emdiffuse.evaluation.checks.gaps import GapCheck
 from emdiffuse.evaluation.metrics import psnr
 from emdiffuse.imaging.resampling import enlarge
 from emdiffuse.imaging.warping import bin_image
@@ -54,7 +58,7 @@ from emdiffuse.models.description import read_description
 PREDECESSORS = {
     "emdiffuse-n": ("emdiffuse-n@8",),
     "emdiffuse-r": ("emdiffuse-r@6",),
-    "vemdiffuse": ("vemdiffuse@4", "vemdiffuse@7"),
+    "vemdiffuse": ("vemdiffuse@8",),
 }
 CLEAN: dict[str, tuple[str, Any]] = {
     "axons": ("more/axon_sem_rat7_1024.tif", np.s_[300:524, 300:524]),
@@ -102,6 +106,7 @@ def main(
         truths = {name: tifffile.imread(held_out / f"{name}.tif")[LARGEST] for name in volumes}
         failed = compare_on_simulated_stacks(truths, models)
         failed += compare_on_membranes(list(truths.values()), models)
+        failed += compare_on_left_out_sections(data, models)
         failed += compare_on_sections(data, models)
     else:
         failed = compare_on_images(data, description.scale, models)
@@ -135,6 +140,20 @@ def gain_in_image(scan: Images, truth: Images, model: str) -> float:
     result = np.asarray(emdiffuse.restore(scan.astype(np.float32), model), float)
     after, before = (psnr(image[diffusion.INNER], truth[diffusion.INNER], 255) for image in (result, plain))
     return after if np.array_equal(plain, truth) else after - before
+
+
+def compare_on_left_out_sections(data: Path, models: Sequence[str]) -> list[str]:
+    """Print the gains on real sections that are left out, and return where the model is behind."""
+    table = Table("left-out sections", *models)
+    failed = []
+    for name, (file, box, size) in SECTIONS.items():
+        stack = tifffile.imread(data / "more" / file)[box]
+        check = partial(emdiffuse.check, stack, voxel_size=size, instrument=instrument_of(name))
+        results = [check(model) for model in models]
+        gains = np.array([result.gains.mean() for result in results if isinstance(result, GapCheck)])
+        table.row(name, *(f"{gain:+.2f}" for gain in gains))
+        failed += [name] * bool(gains[-1] < gains[:-1].max() - MAX_LOSS)
+    return failed
 
 
 def compare_on_sections(data: Path, models: Sequence[str]) -> list[str]:

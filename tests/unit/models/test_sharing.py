@@ -156,3 +156,24 @@ def test_model_card_states_data_scores_and_baseline(tmp_path):
     for part in ("raw/a.tif", "0123456789abcdef…", "| this model | 27.39 | 0.700 |", "factors from 4 to 6"):
         assert part in card
     assert "| linear interpolation | 25.78 | 0.600 |" in card
+
+
+@pytest.mark.parametrize(
+    ("name", "factor", "shape"), [("vemdiffuse", 4, (1, 3, 64, 64)), ("emdiffuse-r", None, (1, 1, 128, 128))]
+)
+def test_package_follows_the_grey_values_of_its_input(name, factor, shape):
+    mean = sharing.load_posterior_mean(model_folder(name), factor)
+    wrapped = sharing.GreyValueWrapper(mean)
+    images = sharing.example_input(mean, side=64)
+    with torch.no_grad():
+        restored, brighter = wrapped(images), wrapped(300 * images + 1000)
+    assert restored.shape == shape
+    assert (brighter - (300 * restored + 1000)).abs().max() < 0.5
+
+
+def test_local_mean_is_that_of_all_channels_in_a_centred_window():
+    images = torch.zeros(1, 2, 99, 99)
+    images[0, 0, 49, 49] = 2 * 49**2
+    expected = torch.zeros(1, 1, 99, 99)
+    expected[..., 25:74, 25:74] = 1
+    torch.testing.assert_close(sharing._local_mean(images), expected)

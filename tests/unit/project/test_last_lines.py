@@ -1,0 +1,50 @@
+"""The last lines of a run list its finished results, and the overview counts the disk space once."""
+
+import os
+from pathlib import Path
+
+import pytest
+
+from emdiffuse.project.running.status.ending import print_results
+from emdiffuse.project.running.status.jobs import Job
+from emdiffuse.project.running.status.progress import disk_use
+
+
+@pytest.fixture(autouse=True)
+def _in_empty_folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
+
+def finished(rule, name, state="done"):
+    Path(name).mkdir()
+    Path(name, "output.json").touch()
+    job = Job(rule, {"dataset": name, "model": "m"}, [f"{name}/output.json"], log=name)
+    job.state = state
+    return job
+
+
+def test_new_results_come_first_and_unfinished_ones_are_left_out(capsys):
+    old, new, deleted = (finished("pyramid", name) for name in ("a", "new one", "deleted"))
+    Path(deleted.outputs[0]).unlink()
+    others = [finished("pyramid", "failed", "failed"), finished("train", "model"), finished("report", "page")]
+    print_results([old, new, deleted, *others], submitted=[new])
+    lines = capsys.readouterr().err.splitlines()
+    assert lines[:5] == ["Trained models:", "  model", "Restored data:", "  new one", "  a"]
+    assert lines[6] == "  page/output.html" and lines[-2] == "  emdiffuse view 'new one'"
+
+
+@pytest.mark.parametrize(("count", "last"), [(10, "  m9"), (12, "  and 2 more")])
+def test_long_list_is_cut_short(count, last, capsys):
+    print_results([finished("train", f"m{number}") for number in range(count)], submitted=[])
+    lines = capsys.readouterr().err.splitlines()
+    assert lines[-1] == last and len(lines) == 1 + min(count, 11)
+
+
+def test_hard_links_count_once():
+    for folder in ("results/acquired", "results/registered", "experiments/m"):
+        Path(folder).mkdir(parents=True)
+        Path(folder, "own").write_bytes(b"123")
+    os.link("results/acquired/own", "results/registered/linked")
+    Path("results/report.html").write_bytes(b"1")
+    sizes = disk_use(Path(), Path("results"))
+    assert sizes.pop("free") > 0 and sizes == {"acquired": 3, "registered": 3, "experiments": 3}
