@@ -1,0 +1,65 @@
+"""Flicker is told from drift, jumps and errors of measurement, in series of made-up slices."""
+
+import numpy as np
+import pytest
+
+from emdiffuse.acquisition.intensities.slice_flicker import (
+    LinearMap,
+    SliceChanges,
+    flicker_correction,
+    maps_from_neighbours,
+)
+
+COUNT = 21
+Z = np.arange(COUNT)
+ONE_SLICE = Z == 10
+
+
+def correction(levels, gains=1.0, error=0.1, structure=1.0):
+    """Return the correction for slices in which the same tissue has these levels and contrasts."""
+    levels, gains, error, structure = np.broadcast_arrays(levels, gains, error, structure, Z * 1.0)[:4]
+    before, gains_before = (np.r_[values[0], values[:-1]] for values in (levels, gains))
+    changes = SliceChanges(before, levels, gains / gains_before, error, np.zeros(COUNT))
+    return flicker_correction(changes, np.array(20.0), structure)
+
+
+def corrected(levels, **keys):
+    return correction(levels, **keys)(levels)
+
+
+def test_maps_chain_the_steps_in_both_directions():
+    gains, offsets = np.array([1, 2, 0.5, 4]), np.array([0.0, 3, -1, 7])
+    levels = np.array([10, 23, 10.5, 49])
+    maps = maps_from_neighbours(LinearMap(gains, offsets), reach=2)
+    neighbours = levels[(np.arange(4) + np.arange(-2, 3)[:, None]).clip(0, 3)]
+    assert maps(neighbours) == pytest.approx(np.tile(levels, (5, 1)))
+    assert maps.undo(levels) == pytest.approx(neighbours)
+
+
+@pytest.mark.parametrize("levels", [100 + 3.0 * Z, 100 + 30.0 * (Z > 9)], ids=["drift", "jump"])
+def test_lasting_changes_are_no_flicker(levels):
+    assert corrected(levels) == pytest.approx(levels)
+
+
+@pytest.mark.parametrize("gain", [1.3, 1 / 1.3])
+def test_single_slice_gets_the_brightness_and_contrast_of_its_neighbours(gain):
+    mapping = correction(100 + 15.0 * ONE_SLICE, np.where(ONE_SLICE, gain, 1))
+    assert mapping(100 + 15.0 * ONE_SLICE) == pytest.approx(np.full(COUNT, 100))
+    assert mapping.gain == pytest.approx(np.where(ONE_SLICE, 1 / gain, 1))
+
+
+@pytest.mark.parametrize(("step", "left"), [(2, 2), (3, 3), (8, 0)])
+def test_flicker_must_exceed_the_error_of_its_measurement(step, left):
+    assert corrected(100.0 + step * ONE_SLICE, error=1.0)[10] == pytest.approx(100 + left)
+
+
+@pytest.mark.parametrize(("ratio", "left"), [(1.9, 0), (2.15, 7.5), (2.4, 15)])
+def test_correction_fades_where_the_amount_of_structure_changes(ratio, left):
+    structure = np.where(Z > 13, ratio, 1)
+    assert corrected(100 + 15.0 * ONE_SLICE, structure=structure)[10] == pytest.approx(100 + left)
+
+
+def test_slices_that_all_flicker_are_brought_to_their_trend():
+    trend = 100 + 2.0 * Z
+    errors = corrected(trend + 6 * (-1.0) ** Z) - trend
+    assert np.abs(errors[4:-4]).max() < 0.3 and np.abs(errors).max() < 3.5

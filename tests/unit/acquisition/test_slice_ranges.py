@@ -1,0 +1,96 @@
+"""Which slices are doubtful or locally changed, given their statistics."""
+
+import numpy as np
+import pytest
+
+from emdiffuse.acquisition.intensities import ranges
+from emdiffuse.acquisition.intensities.ranges import SliceStatistics, TypicalSlice
+
+
+def plane(low=0.0, high=100.0, clipped=0.0, digest=None, median=50.0, extent=None):
+    digest = object() if digest is None else digest
+    return SliceStatistics(low, high, low, high, clipped, digest, (low, high), extent or (low, high), median)
+
+
+def doubts(odd, count=12, missing=()):
+    slices = {z: odd.get(z) or plane() for z in range(count)}
+
+    def typical_of(part):
+        return TypicalSlice.of({z: slices[z] for z in ranges.typical_slices(part)})
+
+    found = ranges.find_doubtful_slices(slices, count, typical_of, missing)
+    return {reason: numbers for reason, numbers in found.items() if numbers}
+
+
+@pytest.mark.parametrize(
+    ("odd", "found"),
+    [
+        ({5: plane(high=5)}, {"blank": [5]}),
+        ({5: plane(high=5.1)}, {}),
+        ({5: plane(high=5), 6: plane(high=19)}, {}),
+        ({5: plane(high=5), 6: plane(high=20)}, {"blank": [5]}),
+        ({0: plane(high=0), 5: plane(high=0), 11: plane(high=0)}, {"ends": [0, 11], "blank": [5]}),
+        ({11: plane(high=5)}, {}),
+        ({4: plane(digest=1), 5: plane(digest=1), 7: plane(digest=1)}, {"repeated": [5]}),
+        ({5: plane(clipped=0.51)}, {"saturated": [5]}),
+        ({5: plane(clipped=0.5)}, {}),
+        ({5: plane(clipped=0.9), 6: plane(clipped=0.9)}, {}),
+    ],
+)
+def test_slice_is_doubtful_only_between_slices_that_show_the_specimen(odd, found):
+    assert doubts(odd) == found
+
+
+def test_missing_slices_are_not_judged():
+    assert doubts({5: plane(high=0)}, missing=(5,)) == {}
+
+
+def test_slice_is_judged_by_the_adjacent_parts_of_a_long_stack_only():
+    faint = {z: plane(high=10) for z in range(192)} | {30: plane(high=2), 100: plane(high=0.5)}
+    assert doubts(faint | {400: plane(high=2)}, count=640) == {"blank": [100, 400]}
+
+
+@pytest.mark.parametrize(
+    ("odd", "usable", "is_local"),
+    [
+        (plane(high=116), range(7), True),
+        (plane(high=114), range(7), False),
+        (plane(low=-16), range(7), True),
+        (plane(-30, 130), range(7), False),
+        (plane(high=249), range(7), True),
+        (plane(high=251), range(7), False),
+        (plane(median=30), range(7), False),
+        (plane(high=150), [0, 3, 6], True),
+        (plane(high=150), [2, 3], False),
+    ],
+)
+def test_change_is_local_if_only_one_end_of_the_range_has_moved(odd, usable, is_local):
+    slices = [*[plane()] * 3, odd, *[plane()] * 3]
+    assert np.flatnonzero(ranges.find_locally_changed(slices, usable)).tolist() == [3] * is_local
+
+
+def test_uniform_image_gets_a_range_around_its_value():
+    found = ranges.image_ranges([plane(3, 9), plane(7, 7), plane(4e6, 4e6)])
+    assert found.T.tolist() == [[3, 9], [6.5, 7.5], [4e6 - 4, 4e6 + 4]]
+
+
+@pytest.mark.parametrize(("excess", "warns"), [(0.99, False), (1.01, True)])
+def test_particles_beyond_what_a_network_accepts_get_a_warning(excess, warns, caplog):
+    extent = (0, 50 + 50 * excess * ranges.MAX_NETWORK_INPUT)
+    [kept] = ranges.apply_particle_option([plane(extent=extent)], restored=False, where=f"scan {excess}")
+    assert kept.tissue == (0, 100) and ("particles: restore" in caplog.text) == warns
+    assert ranges.apply_particle_option([kept], restored=True, where="")[0].tissue == extent
+
+
+@pytest.mark.parametrize(
+    ("width", "used", "dtype", "advice"),
+    [
+        (19, 100, "u1", "check their contrast"),
+        (20, 100, "u1", ""),
+        (23, 23, "u1", "rounded"),
+        (23, 23, "f4", ""),
+    ],
+)
+def test_little_contrast_gets_a_warning(width, used, dtype, advice, caplog):
+    ranges.warn_low_contrast("a", np.array([[5.0], [5 + width]]), np.array([used]), np.dtype(dtype))
+    assert bool(caplog.text) == bool(advice) and advice in caplog.text
