@@ -31,10 +31,7 @@ def keep_dense_tissue(scan: Tensor, denoised: Tensor) -> Tensor:
     """Put back what dense cells have lost beyond the typical cell."""
     removed = scan - denoised
     scan_powers = band_powers(scan)
-    usable = noisy_cells(scan_powers[-1].cpu().numpy())
-    if not usable.any():
-        return denoised
-    cells = torch.from_numpy(usable).to(scan.device)
+    cells = noisy_cells(scan_powers[-1])
     powers = pool_powers(scan_powers) + EPSILON
     level = powers[-1]
     covariance = (scan_powers + band_powers(removed) - band_powers(denoised)) / 2
@@ -44,12 +41,13 @@ def keep_dense_tissue(scan: Tensor, denoised: Tensor) -> Tensor:
     is_dense = pool_powers(powers / _typical(powers, level, cells))[DENSITY_BAND] > 1
     excess = loss / _typical(loss, level, cells)
     certainty = is_dense * certainty_of_excess(pool_powers(excess)[TISSUE_BANDS].mean(0))
-    return put_back(denoised, removed, certainty * (1 - 1 / excess).clamp(min=0))
+    gains = certainty * (1 - 1 / excess).clamp(min=0)
+    return put_back(denoised, removed, gains.nan_to_num())  # NaN if no cell has noise
 
 
 def _typical(powers: Tensor, level: Tensor, cells: Tensor) -> Tensor:
     """Return the median of some cells in each band, raised where the level of the noise is higher."""
-    median, relative = (
-        values[:, cells].median(1).values[:, None, None] for values in (powers, powers / level)
-    )
+    # Indexing by the cells would make a GPU wait for their number.
+    chosen = torch.stack([powers, powers / level]).where(cells, torch.nan)
+    median, relative = chosen.flatten(2).nanmedian(2).values[..., None, None]
     return torch.maximum(median, relative * level)

@@ -23,7 +23,6 @@ from typing import NamedTuple
 import numpy as np
 import torch
 import torch.nn.functional as F
-from numpy.lib.stride_tricks import sliding_window_view
 from numpy.typing import NDArray
 from torch import Tensor
 
@@ -81,18 +80,17 @@ def pool_powers(powers: Tensor) -> Tensor:
     return binomial_filter(powers[None], 1)[0]
 
 
-def noisy_cells(level: Floats) -> NDArray[np.bool_]:
+def noisy_cells(level: Tensor) -> Tensor:
     """Return which cells (row, column) have noise, as their neighbours do, unlike holes and padding."""
-    has_noise = np.isfinite(level) & (level > EPSILON)
-    if has_noise.any():
-        has_noise &= level > MIN_RELATIVE_LEVEL * np.quantile(level[has_noise], 0.75)
-    surroundings = sliding_window_view(np.pad(has_noise, 1, mode="edge"), (3, 3))
-    return np.asarray(surroundings.all((2, 3)))
+    has_noise = level.isfinite() & (level > EPSILON)
+    upper_quartile = level.where(has_noise, torch.nan).nanquantile(0.75)
+    is_flat = ~(has_noise & (level > MIN_RELATIVE_LEVEL * upper_quartile))
+    return F.max_pool2d(is_flat[None].float(), 3, stride=1, padding=1)[0] == 0
 
 
 def noise_bound(powers: Tensor) -> NoiseBound | None:
     """Return the bound that the plainest cells give, or None if none shows noise; `powers` are on the CPU."""
-    usable = noisy_cells(powers[-1].numpy())
+    usable = noisy_cells(powers[-1]).numpy()
     if not usable.any():
         return None
 

@@ -64,3 +64,8 @@ def test_restoration_keeps_granules_that_sections_do_not_share(monkeypatch):
     with_guard = kept()
     monkeypatch.setattr(denoising, "keep_dense_tissue", lambda scan, denoised: denoised)
     assert with_guard > kept() + 0.05
+
+
+def test_slice_without_noise_stays_as_it_was_denoised():
+    scan = torch.zeros(64, 64)
+    assert torch.equal(keep_dense_tissue(scan, scan + 1), scan + 1)
