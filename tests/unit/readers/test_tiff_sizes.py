@@ -1,0 +1,87 @@
+"""What the metadata of a TIFF say about the size, the position and the detectors of its pages."""
+
+import numpy as np
+import pytest
+import tifffile
+
+from emdiffuse.readers.formats import tiff_sizes
+
+STACK = np.zeros((5, 11, 21), np.uint8)
+
+
+@pytest.fixture
+def saved(tmp_path):
+    """Write a TIFF, and return it opened."""
+    path = tmp_path / "a.tif"
+    opened = []
+
+    def save(pages, **keys):
+        with tifffile.TiffWriter(path, **keys) as file:
+            for page in pages:
+                file.write(**{"data": STACK, "photometric": "minisblack"} | page)
+        opened.append(tifffile.TiffFile(path))
+        return opened[-1], path
+
+    yield save
+    for file in opened:
+        file.close()
+
+
+def axes_of(file, path, names="zyx", orientation=1):
+    return tiff_sizes.tiff_axes(file, names, 0, 0, path, orientation)
+
+
+def test_imagej_has_a_unit_for_each_axis_and_counts_its_origin_in_voxels(saved):
+    metadata = {"axes": "ZYX", "unit": "nm", "zunit": "um", "spacing": -0.03, "xorigin": -4, "zorigin": 2}
+    stated = saved(
+        [{"resolution": (1 / 5, 1 / 8), "metadata": metadata | {"min": 3, "max": 90}}], imagej=True
+    )
+    assert [axis[:4] for axis in axes_of(*stated)] == [("z", 30, 1, -60), ("y", 8, 1, 0), ("x", 5, 1, 20)]
+    assert [axis[1] for axis in axes_of(*stated, orientation=5)] == [30, 5, 8]
+    assert [axis[1] for axis in axes_of(*stated, orientation=4)] == [30, 8, 5]
+    time, channel = axes_of(*stated, names="tc")
+    assert (time[1], time.is_nominal, channel[1], channel.is_nominal) == (30, False, 30, True)
+    assert tiff_sizes.tiff_channels(stated[0], 0) == [(None, (3, 90))]
+
+
+def test_ome_states_sizes_positions_and_intervals_with_their_units(saved):
+    metadata = {"axes": "TYX", "PhysicalSizeX": 0.004, "TimeIncrement": 50, "TimeIncrementUnit": "ms"}
+    plane = {"PositionX": [2] * 5, "PositionXUnit": ["µm"] * 5, "PositionY": [7] * 5}
+    time, y, x = axes_of(*saved([{"metadata": metadata | {"Plane": plane}}], ome=True), names="tyx")
+    assert (time[1:3], y[1:4], x[1:4]) == ((0.05, "s"), (4, 1, 0), (4, 1, 2000))
+
+
+@pytest.mark.parametrize(("files", "spacing"), [(1, 90), (2, 40)])
+def test_bounding_box_of_mib_spans_the_centres_of_the_whole_stack(saved, files, spacing):
+    file, path = saved([{"description": "BoundingBox 1 1.1 2 2.07 3 3.36|log", "metadata": None}])
+    assert tiff_sizes.voxel_size(file, 0, path, files) == pytest.approx((spacing, 7, 5))
+    assert axes_of(file, path, names="iyx")[0][:2] == ("i", 90)
+
+
+@pytest.mark.parametrize(("unit", "pixel"), [("centimeter", 5), ("inch", 12.7), ("none", None)])
+def test_resolution_counts_only_with_a_unit(saved, unit, pixel):
+    file, path = saved([{"resolution": (2e6, 2e6), "resolutionunit": unit}])
+    assert tiff_sizes.voxel_size(file, 0, path) == pytest.approx((None, pixel, pixel))
+
+
+@pytest.mark.parametrize(("length", "reduced", "factor"), [(101, 51, 2), (103, 25, 4), (104, 25, 4.16)])
+def test_rounded_lengths_give_a_whole_factor(length, reduced, factor):
+    assert tiff_sizes._downsampling_factor(length, reduced) == factor
+
+
+@pytest.mark.parametrize(
+    ("titles", "detectors"),
+    [
+        ("SE BSE SE BSE", ["SE", "BSE"]),
+        ("SE BSE", []),
+        ("SE BSE SE BSE SE", []),
+        ("SE BSE BSE SE", []),
+        ("SE SE SE SE", []),
+        ("a b c d e f g h " * 2, list("abcdefgh")),
+        ("a b c d e f g h i " * 2, []),
+        (f"SE {'long' * 26} " * 2, []),
+    ],
+)
+def test_titles_that_alternate_are_detectors(saved, titles, detectors):
+    file, _ = saved([{"data": STACK[0], "description": title, "metadata": None} for title in titles.split()])
+    assert tiff_sizes.interleaved_detectors(file, file.series[0]) == detectors

@@ -1,0 +1,62 @@
+"""The weight of the restored voxels falls from a tissue mask outwards, in every direction."""
+
+from types import SimpleNamespace
+
+import numpy as np
+import pytest
+
+from emdiffuse.restoration.corrections import tissue_border
+from emdiffuse.restoration.corrections.tissue_border import TissueBorder
+from emdiffuse.stores.tissue import TissueMask
+
+CELLS = np.zeros((20, 30, 30), bool)
+CELLS[10, :, :10] = True
+MASK = TissueMask(CELLS, cell=(1, 4, 4), made=None)
+
+
+def plan(kind="volume", neighbours=False, factor=1.5, scale=1):
+    facts, denoising = SimpleNamespace(kind=kind), SimpleNamespace(neighbours=neighbours)
+    return SimpleNamespace(facts=facts, denoising=denoising, factor=factor, scale=scale)
+
+
+@pytest.mark.parametrize(
+    ("keys", "count"),
+    [({}, 2), ({"factor": 2.9}, 2), ({"kind": "images"}, 0), ({"kind": "images", "neighbours": True}, 2)],
+)
+def test_only_separate_images_do_not_fade_along_z(keys, count):
+    assert tissue_border.fading_gap_count(plan(**keys)) == count
+
+
+def test_weight_is_whole_beside_the_tissue_and_then_falls_linearly():
+    border = TissueBorder(plan(), MASK, np.s_[0:120, 0:120])
+    assert border.weights([9, 10])[5, 8:17] == pytest.approx([1, 1, 1, 0.8, 0.6, 0.4, 0.2, 0, 0])
+    along_z = [border.weights([z, z + 1])[5, 0] for z in range(6, 14)]
+    assert along_z == pytest.approx([0, 1 / 3, 2 / 3, 1, 1, 2 / 3, 1 / 3, 0])
+
+
+def test_box_has_the_weights_of_the_whole_field():
+    whole = TissueBorder(plan(scale=2), MASK, np.s_[0:240, 0:240]).weights([10])
+    border = TissueBorder(plan(scale=2), MASK, np.s_[80:96, 104:120])
+    assert (border.size, border.yx_box) == (8, np.s_[48:64, 48:64])
+    assert np.array_equal(border.weights([10])[6:8, 6:8], whole[10:12, 13:15])
+
+
+@pytest.mark.parametrize(
+    ("z", "x", "is_near"),
+    [(7, 0, True), (6, 0, False), (12, 0, True), (13, 0, False), (9, 127, True), (9, 128, False)],
+)
+def test_tile_is_near_as_far_as_the_weight_may_reach(z, x, is_near):
+    assert tissue_border.is_near_tissue(plan(scale=2), MASK, [z, z + 1], np.s_[0:16, x : x + 16]) == is_near
+
+
+def test_enlarged_part_of_the_input_equals_that_of_the_whole_and_has_no_nan():
+    values = np.random.default_rng(0).random((2, 20, 20), np.float32)
+    values[1, 9, 9] = np.nan
+    intensity = SimpleNamespace(at=lambda z: SimpleNamespace(low=2, high=8))
+    volume = SimpleNamespace(array=values, intensity=intensity)
+    assert tissue_border.read_enlarged_input(plan(), volume, 1, np.s_[9:10, 9:10]) == 5
+    whole, part = (
+        tissue_border.read_enlarged_input(plan(scale=2), volume, 1, box)
+        for box in (np.s_[0:40, 0:40], np.s_[13:21, 10:19])
+    )
+    assert part == pytest.approx(whole[13:21, 10:19], abs=1e-5)
