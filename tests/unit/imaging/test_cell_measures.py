@@ -1,0 +1,69 @@
+"""The measures of a cell agree with the same quantities computed from its pixels."""
+
+import numpy as np
+import pytest
+import simulated
+from scipy.ndimage import gaussian_filter
+
+from emdiffuse.imaging.measures import CellMeasures, measure_cell
+from emdiffuse.imaging.noise import Spectra
+
+TISSUE = gaussian_filter(simulated.tissue()[30, :128, :128].astype(float), 1)
+
+
+def noisy(image, sigma=3, seed=0):
+    return np.random.default_rng(seed).normal(image, sigma)
+
+
+def measured(image, preceding=None, with_polarity=False):
+    neighbour = None if preceding is None else Spectra(preceding)
+    return CellMeasures(*measure_cell(Spectra(image), neighbour, None, with_polarity))
+
+
+def test_brightness_contrast_noise_and_range_are_those_of_the_pixels():
+    image = noisy(TISSUE)
+    found = measured(image)
+    assert (found.brightness, found.contrast) == pytest.approx((image.mean(), image.std()), rel=0.02)
+    assert (found.finest, found.grain) == pytest.approx((3, 3), rel=0.15) and found.noise == found.grain
+    assert (found.low, found.high) == pytest.approx(np.percentile(image, [0.5, 99.5]), abs=4)
+    assert found.tissue > 0.9 and np.isnan([found.darkness, found.gain, found.padding]).all()
+
+
+def test_shading_between_the_parts_of_a_cell_is_no_contrast():
+    tiles = np.block([[TISSUE, TISSUE + 60], [TISSUE + 120, 3 * TISSUE]])
+    assert measured(noisy(tiles)).contrast == pytest.approx(TISSUE.std(), rel=0.1)
+
+
+def test_padding_is_left_out_and_named():
+    image = np.pad(noisy(TISSUE), ((0, 0), (0, 64)), constant_values=7)
+    found = measured(image)
+    assert (found.padding, found.brightness) == (7, pytest.approx(TISSUE.mean(), rel=0.02)) and found.low > 7
+    blank = measured(np.full((64, 64), 7.0))
+    assert blank.padding == 7 and np.isnan(blank[:-1]).all()
+
+
+def test_small_specimen_is_measured_without_its_resin():
+    image = np.full((256, 256), 230.0)
+    image[:128, :128] = TISSUE
+    found = measured(noisy(image, 6))
+    assert found.tissue == pytest.approx(0.25, abs=0.04)
+    assert found.brightness == pytest.approx(TISSUE.mean(), rel=0.03)
+
+
+@pytest.mark.parametrize("noise", [0, 3])
+def test_sharpness_compares_two_bands_without_the_noise(noise):
+    field = gaussian_filter(noisy(np.zeros((256, 256)), 30, seed=5), 2)
+    fine, coarse = (gaussian_filter(field, sigma) - gaussian_filter(field, 2 * sigma) for sigma in (1, 3))
+    assert measured(noisy(field, noise)).sharpness == pytest.approx(fine.std() / coarse.std(), rel=0.08)
+
+
+def test_noise_and_narrow_cells_have_no_sharpness():
+    assert np.isnan([measured(noisy(0 * TISSUE)).sharpness, measured(noisy(TISSUE[:47])).sharpness]).all()
+    assert measured(noisy(TISSUE[:48])).sharpness > 0
+
+
+def test_change_from_the_preceding_slice_and_the_polarity_are_measured():
+    found = measured(noisy(1.2 * TISSUE + 5, 3.6), preceding=noisy(TISSUE, seed=1), with_polarity=True)
+    assert (found.gain, found.after) == pytest.approx((1.2, 1.2 * found.before + 5), rel=0.005)
+    assert found.before == pytest.approx(TISSUE.mean(), rel=0.03)
+    assert found.darkness > 0 > measured(noisy(255 - TISSUE), with_polarity=True).darkness
