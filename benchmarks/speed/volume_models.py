@@ -26,7 +26,8 @@ from benchmarks.support.tables import Table
 from benchmarks.support.timing import cpu_seconds, in_new_process, peak_memory, timed
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.batch import Batch
-from emdiffuse.models.inference import RestorationModel
+from emdiffuse.core.flow import NativeProcess
+from emdiffuse.models.networks.build import load_network
 from emdiffuse.runtime.allocator import keep_freed_memory
 
 FACTOR, SLICES, SIGMA = 8, 12, 12
@@ -61,8 +62,8 @@ def network_minutes(names: Sequence[str]) -> list[float]:
     torch.set_num_threads(1)
     positions = (torch.arange(FACTOR) + 0.5) / FACTOR
     batch = Batch.of_gaps(0.3 * torch.randn(1, 8, TILE_SIDE, TILE_SIDE), positions, FACTOR, thickness=1.0)
-    models = [RestorationModel.load(model_folder(name)) for name in names]
-    calls = [partial(model.process.mean, model.network, batch) for model in models]
+    networks = [load_network(model_folder(name)).eval() for name in names]
+    calls = [partial(NativeProcess(scale=1).mean, network, batch) for network in networks]
     with torch.inference_mode():
         seconds = np.median([[cpu_seconds(call) for call in calls] for _ in range(REPEATS)], axis=0)
     return [minutes_per_gigavoxel(each, batch.shape) for each in seconds]
