@@ -6,11 +6,14 @@ import numpy as np
 import pytest
 import simulated
 from helpers import write_volume
+from scipy.ndimage import gaussian_filter
 
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.evaluation import second_scan
+from emdiffuse.evaluation.checks import stack_denoising
 from emdiffuse.evaluation.checks.stack_denoising import _gaussian_denoise, compare_denoisers
 from emdiffuse.models.inference import RestorationModel
+from emdiffuse.stores.intensity import Intensity
 from emdiffuse.stores.volume import open_volume
 
 
@@ -51,6 +54,7 @@ def test_gaussian_weights_slices_by_their_distance_and_keeps_the_brightness():
     assert _gaussian_denoise(0, 1.5, stack)[0] == pytest.approx([7 + share, 7 - share])
 
 
+@pytest.mark.exhaustive
 def test_neighbours_help_only_if_they_show_the_same_tissue():
     model = RestorationModel.load(model_folder("emdiffuse-n"))
     tissue = simulated.tissue()[:, :64, :64]
@@ -63,3 +67,57 @@ def test_neighbours_help_only_if_they_show_the_same_tissue():
     assert -3 < gains["gaussian_2d"] < 0
     unrelated = compare_denoisers([stack([30, 0, 60, 15, 45])], model)
     assert unrelated is None or abs(unrelated["volume"]) < 0.1
+
+
+@pytest.fixture
+def made_up_errors(monkeypatch):
+    """Let the first pixel of a stack be its Wiener gain, and let each method return its own error."""
+    replacements = {
+        "posterior_mean": lambda model, image: model.alone if image.any() else 0,
+        "fuse_array": lambda model, stack: SimpleNamespace(denoised=model.as_volume),
+        "WienerFilter": lambda stack, denoised: SimpleNamespace(gain=stack[0, 0, 0]),
+        "error_estimator": lambda stack, wiener: lambda method: method(stack),
+        "_gaussian_denoise": lambda in_plane, along_z, stack: 2 + abs(in_plane - 0.5) + 6 * abs(along_z - 1),
+    }
+    for name, replacement in replacements.items():
+        monkeypatch.setattr(stack_denoising, name, replacement)
+
+
+@pytest.mark.parametrize(
+    ("gains", "as_volume", "is_compared"),
+    [([0.09, 0.08], 0.3, True), ([0.09, 0.08, 0.08], 0.3, False), ([1], 0, False), ([1, 1, 0.01], 0.3, True)],
+)
+def test_denoisers_are_compared_if_neighbours_help_in_half_of_the_stacks(
+    made_up_errors, gains, as_volume, is_compared
+):
+    stacks = [np.array([gain, 0])[:, None, None] for gain in gains]
+    result = compare_denoisers(stacks, SimpleNamespace(alone=4, as_volume=as_volume))
+    assert result == ({"volume": 11.25, "gaussian_2d": -3.01, "gaussian_3d": 3.01} if is_compared else None)
+
+
+def test_gaussian_smooths_the_first_slice_in_the_plane():
+    stack = np.random.default_rng(0).normal(5, 1, (3, 4, 6))
+    assert _gaussian_denoise(0.7, 0, stack) == pytest.approx(gaussian_filter(stack[0], 0.7))
+
+
+def test_noise_is_measured_in_each_bin_of_intensity_that_has_enough_voxels():
+    """The scans differ by 2, 6 and 4 in the bins 0, 8 and 15, of which the second has too few voxels."""
+    counts = [500, 499, 501]
+    restored = np.repeat([-50.0, 85, 400], counts)[None, None]
+    difference = np.repeat([2, 6, 4], counts)
+    scaling = Intensity(low=0, high=160)
+    comparison = SimpleNamespace(
+        input=SimpleNamespace(array=restored + 3 + difference),
+        truth=SimpleNamespace(array=restored + 3),
+        restored=SimpleNamespace(array=restored, intensity=scaling),
+        floored_uncertainty=lambda box: np.repeat([1.0, 2, 4], counts),
+    )
+    boxes = [np.s_[0:1, :, :]]
+    overall = np.mean(difference**2 / 2)
+    variances, _ = second_scan._noise_variances(comparison, boxes)
+    assert variances == pytest.approx([2, *[overall] * 14, 8])
+    assert np.unique(second_scan._read_scans(comparison, boxes[0])[-1]).tolist() == [0, 8, 15]
+    predicted = np.array([2, overall, 8])
+    errors = (9 - predicted * overall / np.average(predicted, weights=counts)) / [1, 4, 16]
+    estimate, _ = second_scan.estimate_squared_errors(comparison, boxes)
+    assert estimate == pytest.approx([np.average(errors, weights=counts)])

@@ -1,11 +1,15 @@
 """The test on a left-out slice and its pictures, with an interpolation in the place of the model."""
 
+from dataclasses import replace
+from pathlib import Path
+
 import numpy as np
 import pytest
 import simulated
-from helpers import write_volume
+from helpers import INTENSITY
 
 from emdiffuse.evaluation.baselines import interpolate
+from emdiffuse.evaluation.checks import left_out as leaving_out
 from emdiffuse.evaluation.checks import pictures
 from emdiffuse.evaluation.checks.drawing import Panel
 from emdiffuse.evaluation.checks.left_out import (
@@ -15,8 +19,11 @@ from emdiffuse.evaluation.checks.left_out import (
     side_view,
 )
 from emdiffuse.evaluation.metrics.left_out import ERROR_BLOCK_SIDE
+from emdiffuse.evaluation.metrics.structures import membrane_overlap
+from emdiffuse.imaging.warping import gaussian_blur
 from emdiffuse.restoration.planning.probes import ProbeWindow
-from emdiffuse.stores.volume import open_volume
+from emdiffuse.stores.facts import VolumeMetadata
+from emdiffuse.stores.volume import Volume
 
 SLICES = simulated.with_noise(simulated.tissue()[:60:3], 8)
 WINDOW = ProbeWindow(9, slice(0, 128), slice(40, 168))
@@ -31,13 +38,13 @@ class Linear:
         return interpolate(slices.astype(np.float32), grid, range(wanted.start, wanted.stop), "linear")
 
 
-def stack(folder, **facts):
-    return open_volume(write_volume(folder / "a.ome.zarr", SLICES, (30, 10, 10), **facts))
+def stack(**facts):
+    return Volume(Path("a"), SLICES, (30, 10, 10), VolumeMetadata(**{"intensity": INTENSITY} | facts))
 
 
 @pytest.fixture(scope="module")
-def volume(tmp_path_factory):
-    return stack(tmp_path_factory.mktemp("stack"))
+def volume():
+    return stack()
 
 
 @pytest.fixture(scope="module")
@@ -49,9 +56,9 @@ def left_out(volume):
     ("z", "missing", "shown"),
     [(9, (), range(2, 17, 2)), (3, (), range(0, 11, 2)), (16, (11,), range(13, 20, 2))],
 )
-def test_model_sees_every_second_slice_up_to_an_end_or_a_missing_one(z, missing, shown, tmp_path):
+def test_model_sees_every_second_slice_up_to_an_end_or_a_missing_one(z, missing, shown):
     model = Linear()
-    compare_with_interpolation(stack(tmp_path, missing=missing), model, ProbeWindow(z, *np.s_[0:32, 0:32]))
+    compare_with_interpolation(stack(missing=missing), model, ProbeWindow(z, *np.s_[0:32, 0:32]))
     assert np.array_equal(model.slices, SLICES[list(shown), :32, :32]) and model.factor == 6
 
 
@@ -83,8 +90,8 @@ def test_side_view_passes_through_the_window(volume, left_out):
     assert titles[1:] == ["Smoothed interpolation", "ours"]
 
 
-def test_section_is_restored_with_the_neighbours_that_exist(tmp_path):
-    volume = stack(tmp_path, missing=(7, 13, 15))
+def test_section_is_restored_with_the_neighbours_that_exist():
+    volume = stack(missing=(7, 13, 15))
     slices, grid, middle = read_surrounding_slices(volume, WINDOW, 2)
     assert np.array_equal(slices, SLICES[8:12, :128, 40:168]) and (grid.factor, middle) == (3, 1)
     for z in (9, 14):
@@ -113,3 +120,70 @@ def test_removed_noise_is_shown_within_three_deviations():
     removed = pictures.denoised_row("scan", 100 + noise, np.full((32, 32), 100.0), 1, "ours")[-1]
     assert removed.title == "Removed noise (±12 grey levels)" and removed.limits == (-12, 12)
     assert np.array_equal(removed.image, noise)
+
+
+@pytest.mark.parametrize(
+    ("side", "compared"),
+    [(slice(30, 94), slice(0, 64)), (slice(30, 95), slice(16, 49)), (slice(10, 200), slice(0, 190))],
+)
+def test_border_is_ignored_unless_the_window_is_small_or_the_image_ends(side, compared):
+    assert leaving_out._compared_range(side, slice(10, 200)) == compared
+
+
+def test_window_is_divided_along_each_side_of_at_least_six_blocks(left_out):
+    wide = replace(left_out, measured=np.zeros((170, 230)), contrast=np.zeros((5, 7)))
+    assert list(wide.parts()) == [
+        ((9, slice(0, 170), slice(56, 152)), np.s_[:5, :3]),
+        ((9, slice(0, 170), slice(152, 286)), np.s_[:5, 3:7]),
+    ]
+    assert leaving_out._halves(6, 200) == [np.s_[:3, 0:96], np.s_[3:6, 96:200]]
+
+
+@pytest.mark.parametrize(("invert", "sign"), [(False, 1), (True, -1)])
+def test_membranes_are_compared_as_dark_ridges(invert, sign):
+    volume = stack(intensity=INTENSITY | {"invert": invert})
+    result = compare_with_interpolation(volume, Linear(), ProbeWindow(9, *np.s_[0:24, 0:32]))
+    assert list(result.images) == ["linear", "cubic", "flow", "restored", "smoothed"]
+    overlap = membrane_overlap(sign * result.images["restored"], sign * result.measured)
+    assert result.overlaps["restored"] == pytest.approx(100 * overlap)
+
+
+def test_smoothing_is_limited_even_if_the_slices_are_pure_noise():
+    noise = np.random.default_rng(0).normal(100, 20, (3, 32, 32)).astype(np.float32)
+    result = compare_with_interpolation(
+        replace(stack(), array=noise), Linear(), ProbeWindow(1, *np.s_[0:32, 0:32])
+    )
+    assert result.smoothing[1] == 2.8
+
+
+def test_side_view_is_96_voxels_deep_and_smoothed_half_as_much(left_out):
+    volume = replace(stack(), voxel_size=(100, 10, 10))
+    tested = replace(left_out, window=ProbeWindow(9, *np.s_[20:120, 5:15]), smoothing=("linear", 2))
+    plane = side_view(volume, Linear(), tested, "smoothed")["smoothed"]
+    assert plane.shape == (101, 10)
+    assert plane[0] == pytest.approx(gaussian_blur(np.float32(SLICES[4, 38:102, 5:15]), 1)[32])
+
+
+def test_result_is_averaged_over_a_thick_slice():
+    def numbered(slices, grid, wanted):
+        return np.arange(grid.length)[wanted, None, None]
+
+    section = restore_section(stack(thickness=1), numbered, WINDOW)
+    assert section.restored.item() == pytest.approx(10), "the mean of the output slices 9 to 11"
+
+
+def test_section_with_one_neighbour_is_restored():
+    section = restore_section(stack(missing=(10, 7)), lambda slices, *_: 0 * slices[:1], WINDOW)
+    assert not section.restored.any()
+
+
+def test_best_interpolation_is_the_one_that_is_smoothed():
+    """Along z the intensity has a plateau, which only cubic interpolation overshoots."""
+    slices = np.float32([0, 0, 90, 90, 90, 0, 0])[:, None, None] * np.ones((32, 32), np.float32)
+    result = compare_with_interpolation(
+        replace(stack(), array=slices), Linear(), ProbeWindow(3, *np.s_[0:32, 0:32])
+    )
+    assert (
+        result.smoothing[0] != "cubic"
+        and result.errors["smoothed"].max() < 1e-6 < result.errors["cubic"].min()
+    )

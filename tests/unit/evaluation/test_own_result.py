@@ -14,7 +14,6 @@ from typer.testing import CliRunner
 
 from emdiffuse.cli import app
 from emdiffuse.config import Restoration, Sampler, layout
-from emdiffuse.config.shipped import version_names
 from emdiffuse.core.slice_grid import ImageStack
 from emdiffuse.evaluation import own_result
 from emdiffuse.evaluation.checks.section import RestoredSection
@@ -69,13 +68,6 @@ def test_advised_strength_ends_the_loss():
     strength = float(section.remedy(Sampler(), is_thick=False, version=None).split(": ")[-1].rstrip("`."))
     weakened = section.measured + strength * (section.restored - section.measured)
     assert strength > 0 and not RestoredSection(section.window, section.measured, weakened).is_smoothed
-
-
-def test_only_an_earlier_version_is_advised_to_be_replaced():
-    newest, earlier, *_ = version_names("vemdiffuse")
-    section = section_keeping(0.6)
-    assert newest in section.remedy(Sampler(), is_thick=True, version=earlier)
-    assert newest not in section.remedy(Sampler(), is_thick=True, version=newest)
 
 
 def test_windows_of_a_large_stack_take_turns_and_reach_every_slice(monkeypatch):

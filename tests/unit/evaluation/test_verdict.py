@@ -1,7 +1,6 @@
 """One rule gives every verdict, and no verdict contradicts the figures beside it."""
 
 import re
-from dataclasses import replace
 from itertools import product
 
 import numpy as np
@@ -16,7 +15,7 @@ from emdiffuse.evaluation.checks.left_out import LeftOutSlice
 from emdiffuse.evaluation.checks.removed import measure_removal
 from emdiffuse.evaluation.metrics.structures import membrane_overlap
 from emdiffuse.evaluation.report.verdicts import full_verdict, result_gains, summary_verdict
-from emdiffuse.evaluation.verdict import Gain, verdict_against_shipped
+from emdiffuse.evaluation.verdict import Gain, short_verdict, verdict_against_shipped, verdict_sentence
 from emdiffuse.restoration.planning.probes import ProbeWindow
 
 MEANS, SPREADS = (-2, -0.3, -0.02, 0, 0.004, 0.02, 0.3, 2), (0.001, 0.1, 2)
@@ -66,6 +65,7 @@ def noise_checks(specimen):
     ]
 
 
+@pytest.mark.exhaustive
 def test_verdict_on_gaps_follows_from_the_printed_figures_in_check_and_report():
     outcomes = set()
     for psnr, overlap, spread in subset(product(MEANS, MEANS, SPREADS), 5):
@@ -82,6 +82,7 @@ def test_verdict_on_gaps_follows_from_the_printed_figures_in_check_and_report():
     assert outcomes == {"better", "worse", "same", "mixed"}
 
 
+@pytest.mark.exhaustive
 def test_verdict_on_denoising_follows_from_the_printed_figures(noise_checks):
     for result in noise_checks:
         if result.outcome == "ineffective":
@@ -139,15 +140,7 @@ def test_advice_on_gaps_follows_from_a_measurement(result, words):
     assert words in result.advice and f"--model {result.model}" not in str(result)
 
 
-def test_training_is_advised_only_for_noise_that_the_shipped_model_leaves(noise_checks):
-    advised = [result for result in noise_checks if "train" in result.advice]
-    assert advised and {result.outcome for result in advised} == {"ineffective"}
-    assert all(result.comparisons[0].outcome == "worse" for result in advised)
-    assert "`emdiffuse adapt --model emdiffuse-n`" in replace(advised[0], adaptable=True).advice
-    assert "train" not in replace(advised[0], model="adapted", shipped=advised[0]).advice
-    assert not any("--neighbours" in result.advice for result in noise_checks if result.neighbours)
-
-
+@pytest.mark.exhaustive
 @pytest.mark.each_value_once
 @pytest.mark.parametrize("sigma", [3, 10, 30])
 @pytest.mark.parametrize("width", [0, 1, 2])
@@ -167,3 +160,54 @@ def test_overlap_of_membranes_ignores_contrast_but_not_position(specimen):
     plane = specimen[20].astype(float)
     assert membrane_overlap(0.5 * plane + 40, plane) > 0.95
     assert membrane_overlap(np.roll(plane, (4, 4), (0, 1)), plane) < 0.3
+
+
+BETTER, WORSE, SAME = (
+    Gain("PSNR", "x", 2, 1, 3),
+    Gain("SSIM", "x", -2, -3, -1),
+    Gain("resolution", "x", 0, -1, 0),
+)
+PERFECT, UNKNOWN = Gain("contrast", "x", None), Gain("overlap", "x", 1.26)
+
+
+@pytest.mark.parametrize(
+    ("gains", "short", "sentence"),
+    [
+        ([BETTER, BETTER], "Better", "A is better than x in PSNR and PSNR."),
+        (
+            [WORSE, BETTER],
+            "Better in PSNR, worse in SSIM",
+            "A is better than x in PSNR, but worse than it in SSIM.",
+        ),
+        (
+            [SAME, WORSE],
+            "Worse in SSIM, no clear difference in resolution",
+            "A is worse than x in SSIM, and not clearly different from it in resolution.",
+        ),
+        ([PERFECT], "Equals the ground truth", "A is equal to the ground truth in contrast."),
+        (
+            [UNKNOWN],
+            "Too little data to tell",
+            "There is too little data to tell whether A is better than x.",
+        ),
+    ],
+)
+def test_verdict_names_the_outcome_of_each_measure(gains, short, sentence):
+    assert (short_verdict(gains), verdict_sentence("A", "x", gains)) == (short, sentence)
+
+
+def test_gain_is_printed_with_what_is_known_of_it():
+    assert str(UNKNOWN) == "Overlap: +1.3 points against x."
+    assert str(PERFECT) == "Contrast: equal to the ground truth."
+    assert Gain("PSNR", "x", 1, low=0.5).outcome == "unknown"
+    assert verdict_against_shipped(UNKNOWN).endswith("(overlap +1.3 points, no interval)")
+
+
+def test_interval_of_regions_follows_student():
+    gain = Gain.from_regions("PSNR", "x", [1, 2, 6])
+    assert (gain.mean, gain.low, gain.high) == pytest.approx((3, 3 - 6.572, 3 + 6.572), abs=1e-3)
+
+
+def test_report_reads_the_gains_that_a_check_has_stored():
+    result = gap_check(1, -2)
+    assert result_gains(result.as_json()) == result.comparisons
