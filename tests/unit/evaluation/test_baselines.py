@@ -9,9 +9,11 @@ from fractions import Fraction
 import numpy as np
 import pytest
 from scipy.ndimage import gaussian_filter
+from skimage.restoration import denoise_nl_means
 
-from emdiffuse.core.slice_grid import SliceGrid
+from emdiffuse.core.slice_grid import ImageStack, SliceGrid
 from emdiffuse.evaluation.baselines import (
+    compute_baseline,
     denoise_plane,
     interpolate,
     interpolation_kernel,
@@ -19,6 +21,7 @@ from emdiffuse.evaluation.baselines import (
 )
 from emdiffuse.evaluation.methods import available_baselines
 from emdiffuse.imaging.noise import two_scale_haar_noise
+from emdiffuse.imaging.resampling import enlarge, enlarge_by_back_projection
 from emdiffuse.imaging.slice_flow import FlowInterpolator, slice_flow
 
 KINDS = available_baselines("vemdiffuse-i")
@@ -192,3 +195,46 @@ def test_bm3d_receives_the_noise_level(monkeypatch):
     noisy = np.random.default_rng(0).normal(100, 15, (64, 64)).astype(np.float32)
     np.testing.assert_allclose(denoise_plane(noisy, "bm3d"), noisy / 2)
     assert calls == [two_scale_haar_noise(noisy)]
+
+
+@pytest.mark.parametrize(
+    ("kind", "scale", "method"),
+    [
+        ("input", 1, lambda image: image),
+        ("gaussian", 1, lambda image: gaussian_filter(image, 1)),
+        ("nearest", 3, lambda image: np.kron(image, np.ones((3, 3)))),
+        ("cubic", 3, lambda image: enlarge(image, 3)),
+        ("back_projection", 2, lambda image: enlarge_by_back_projection(image, 2)),
+    ],
+)
+def test_baseline_of_a_box_equals_that_of_the_whole_image(kind, scale, method):
+    images = np.random.default_rng(0).uniform(0, 255, (2, 50, 20)).astype(np.float32)
+    (part,) = compute_baseline(kind, images, ImageStack(2), np.s_[1:2, 37:47, 9:17], scale)
+    np.testing.assert_allclose(part, method(images[1])[37:47, 9:17], atol=1e-3)
+
+
+def test_non_local_means_compares_patches_of_five_pixels_within_six():
+    noisy = np.random.default_rng(0).normal(100, 15, (20, 24)).astype(np.float32)
+    noise = two_scale_haar_noise(noisy)
+    expected = denoise_nl_means(noisy, 5, 6, h=0.8 * noise, sigma=noise)
+    np.testing.assert_allclose(denoise_plane(noisy, "nlm"), expected, rtol=1e-6)
+
+
+def test_spline_of_a_gap_uses_six_real_slices_on_each_side():
+    grid = SliceGrid(30, Fraction(4), thickness=Fraction(1))
+    first, weights = interpolation_weights(grid, range(42, 46), "spline")
+    assert (first, weights.shape) == (5, (4, 12))
+    np.testing.assert_allclose(weights, weights[::-1, ::-1], atol=1e-9)
+
+
+def test_spline_has_the_least_curvature_that_the_slices_allow():
+    """Any change that keeps the averages is orthogonal to the gradient of the curvature."""
+    grid = SliceGrid(4, Fraction(3), thickness=Fraction(1))
+    values = interpolate(column(0, 9, 2, 5, dtype="float64"), grid, range(12), "spline").ravel()
+    gradient = np.convolve(np.diff(values, 2), [1, -2, 1])
+    np.testing.assert_allclose(np.diff(gradient.reshape(4, 3)), 0, atol=1e-9)
+
+
+def test_wide_integers_are_interpolated_without_loss():
+    slices = column(2**30 + 1, 2**30 + 5, dtype="uint32")
+    assert whole(slices, Fraction(2), "linear")[1].item() == 2**30 + 3

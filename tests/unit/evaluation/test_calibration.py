@@ -4,6 +4,9 @@ from __future__ import annotations
 
 import json
 import math
+from fractions import Fraction
+from types import SimpleNamespace
+from unittest.mock import Mock
 
 import numpy as np
 import pytest
@@ -11,6 +14,8 @@ from helpers import raw_file, write_volume
 from scipy.stats import binom, norm
 
 from emdiffuse.config import Calibration, Sampler
+from emdiffuse.core.slice_grid import ImageStack, SliceGrid
+from emdiffuse.evaluation import calibration as calibrating
 from emdiffuse.evaluation.calibration import (
     CANDIDATE_SCALES,
     calibrate,
@@ -21,7 +26,7 @@ from emdiffuse.evaluation.calibration import (
 )
 from emdiffuse.evaluation.second_scan import gauss_inequality_factor
 from emdiffuse.restoration.output.intervals import interval_bounds, read_calibration
-from emdiffuse.runtime.errors import DataError, StoreError
+from emdiffuse.runtime.errors import DataError, EmdiffuseError, StoreError
 from emdiffuse.stores.provenance import SourceFile
 
 SETTINGS = Calibration(dataset="held_out", block=32)
@@ -65,6 +70,7 @@ def units(rng: np.random.Generator, count: int, understated: float) -> np.ndarra
     return np.stack(rows)
 
 
+@pytest.mark.exhaustive
 def test_scale_converges_to_the_gaussian_quantile():
     """Errors are twice the stated: 90 % are within 2 x 1.645 stated deviations, up to units' spread."""
     rng = np.random.default_rng(0)
@@ -118,6 +124,7 @@ def test_calibration_finds_the_scale_and_counts_blocks(tmp_path):
     assert calibration.levels[4].scale == calibration.scale
 
 
+@pytest.mark.exhaustive
 def test_images_are_the_units_when_there_are_enough(tmp_path):
     calibration = calibrate(*held_out(tmp_path, count=22, side=32), tmp_path / "c.json", SETTINGS)
     assert (calibration.units, calibration.unit) == (22, "image")
@@ -222,3 +229,55 @@ def test_gauss_inequality_matches_known_values():
     assert gauss_inequality_factor(1 / 3) == pytest.approx(2 / np.sqrt(3)), "where its two forms meet"
     # for a uniform error the second form holds: a fraction 1 - x / sqrt(3) exceeds x root mean squares
     assert gauss_inequality_factor(0.5) == pytest.approx(np.sqrt(3) / 2)
+
+
+def test_bentkus_bound_decides_for_many_units():
+    assert hoeffding_bentkus_p_value(0.07, 0.3, 100) == pytest.approx(math.e * binom.cdf(7, 100, 0.3))
+    assert hoeffding_bentkus_p_value(0.4, 0.1, 50) == 1
+
+
+def test_error_that_equals_the_scale_is_inside():
+    assert miscoverage_by_scale(CANDIDATE_SCALES[:4][::-1].reshape(2, 2))[:4].tolist() == [0.75, 0.5, 0.25, 0]
+
+
+@pytest.mark.parametrize(
+    ("grid", "count", "unit"),
+    [
+        (ImageStack(22), 22, "image"),
+        (ImageStack(21), 21 * 3, "block of 32 x 32 pixels"),
+        (SliceGrid(23, Fraction(2)), 22 * 3, "block of 32 x 32 pixels"),
+    ],
+)
+def test_units_are_whole_images_if_there_are_enough(grid, count, unit):
+    comparison = SimpleNamespace(grid=grid, images=isinstance(grid, ImageStack), shape=(grid.length, 10, 90))
+    boxes, kind = calibrating._choose_units("a", comparison, SETTINGS)
+    assert (len(boxes), kind) == (count, unit)
+
+
+@pytest.mark.parametrize(("squared_error", "scale"), [(9, 6.3246), (-1, 0.01), (3e5, None)])
+def test_second_scan_gives_the_scale_by_the_inequality_of_gauss(monkeypatch, squared_error, scale):
+    monkeypatch.setattr(
+        calibrating, "estimate_squared_errors", lambda *_: (np.full(3, float(squared_error)), 7)
+    )
+    scales = calibrating._scales_from_second_scan(None, [], SETTINGS)
+    assert (scales["scale"], scales["noise"]) == (scale and pytest.approx(scale, rel=1e-4), 7)
+    if scale:
+        assert scales["levels"][4].scale == scales["scale"]
+
+
+def test_calibration_is_reused_and_needs_a_scale_and_a_known_sampler(tmp_path, monkeypatch):
+    paths, out = held_out(tmp_path, count=22, side=2), tmp_path / "c.json"
+    monkeypatch.setattr(calibrating, "open_comparison", opened := Mock(wraps=calibrating.open_comparison))
+    monkeypatch.setattr(calibrating, "_scales_from_truth", Mock(side_effect=[{"scale": 2.5, "risk": 0.05}]))
+    monkeypatch.setattr(calibrating, "_scales_from_second_scan", lambda *_: {"scale": None})
+    first = calibrate(*paths, out, SETTINGS.model_copy(update={"alpha": 0.2}))
+    assert (first.scale, first.alpha, first.floor, first.made.name) == (2.5, 0.2, 1 / 255, "held_out")
+    out.unlink()
+    assert calibrate(*paths, out, SETTINGS.model_copy(update={"alpha": 0.2})) == first and out.exists()
+    with pytest.raises(DataError, match="even intervals of 1000 times the uncertainty"):
+        calibrate(*paths, out, SETTINGS, second_scan=True)
+    assert [call.kwargs["move"] for call in opened.call_args_list] == [True, True, False]
+    with pytest.raises(EmdiffuseError):
+        calibrate(*paths, tmp_path, SETTINGS)
+    with pytest.raises(DataError, match="do not state how it was restored"):
+        calibrate(*held_out(tmp_path, count=1, side=2, weights=None), out, SETTINGS)

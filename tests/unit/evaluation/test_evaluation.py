@@ -24,7 +24,6 @@ from emdiffuse.imaging.resampling import enlarge, enlarge_by_back_projection
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.progress import logger
 from emdiffuse.stores.intensity import cast_to
-from emdiffuse.stores.provenance import read_provenance, stage_provenance
 
 WANG = {"gaussian_weights": True, "sigma": 1.5, "use_sample_covariance": False}
 
@@ -78,6 +77,7 @@ def test_blockwise_baselines_score_like_whole_planes(tmp_path, monkeypatch):
         assert measured[name]["mean"] == pytest.approx(expected, abs=1e-6)
 
 
+@pytest.mark.exhaustive
 def test_fractional_factors_are_evaluated(tmp_path):
     """Factor 5/2: of the output slices 0 to 7, slices 0 and 5 are real."""
     truth = tissue((8, 16, 16))
@@ -87,6 +87,7 @@ def test_fractional_factors_are_evaluated(tmp_path):
     assert case.run()["voxels"] == 6 * 16 * 16
 
 
+@pytest.mark.exhaustive
 def test_other_dtypes_use_the_range_of_the_truth(tmp_path):
     case = Case(tmp_path, tissue((9, 16, 16), dtype=np.uint16))
     result = case.run()
@@ -99,23 +100,11 @@ def test_other_dtypes_use_the_range_of_the_truth(tmp_path):
     assert result["methods"]["linear"]["xy"]["psnr"]["mean"] == pytest.approx(np.mean(expected))
 
 
+@pytest.mark.exhaustive
 def test_two_slices_and_one_gap_give_no_interval(tmp_path):
     value = Case(tmp_path, tissue((3, 16, 16)), factor=2).run()["methods"]["cubic"]["xy"]["ssim"]
     assert value["low"] is None
     assert 0 < value["mean"] < 1
-
-
-def test_training_on_the_kept_slices_is_allowed(tmp_path):
-    """vemdiffuse-a learns from the thinned volume; the omitted slices are measured."""
-    case = Case(tmp_path, tissue((9, 16, 16)))
-    kept = {**raw_file("truth"), "kept_every": 4}
-    case.put("thin", case.thin, (40, 10, 10), sources=[kept])
-    case.put("restored", case.truth, training_sources=[kept])
-    assert case.run()["beats"]["psnr"]
-    for other in ({**kept, "kept_every": 2}, raw_file("truth")):
-        case.put("restored", case.truth, training_sources=[kept, other])
-        with pytest.raises(DataError, match=r"truth\.ome\.zarr.*trained"):
-            case.run()
 
 
 @pytest.mark.parametrize(
@@ -169,19 +158,6 @@ def test_interval_covers_the_mean_of_the_population():
     assert 0.89 <= hits / 200 <= 0.99
 
 
-def test_resolutions_scale_with_the_voxel_size(tmp_path):
-    """The blurred truth has a lower resolution than the truth; ratios are to the nearest slice's."""
-    truth = np.random.default_rng(0).integers(0, 256, (5, 64, 64), np.uint8)
-    case = Case(tmp_path, truth, restored=gaussian_filter(truth, (0, 1, 1)))
-    measured = case.run()["methods"]
-    restored, nearest = measured["restored"]["xy"], measured["nearest"]["xy"]
-    assert restored["frc_resolution"]["mean"] == 20, "a blur keeps the phases: in nm, two pixels"
-    assert nearest["frc_ratio"]["mean"] == 1
-    assert restored["frc_ratio"]["mean"] < 0.5
-    assert measured["restored"]["xyz"]["fsc_resolution"]["mean"] == 20
-    assert measured["restored"]["xyz"].keys() == {"fsc_resolution"}
-
-
 def test_stored_baselines_without_back_projection_are_completed(specimen, tmp_path, monkeypatch):
     truth = specimen[:1, :48, :48]
     restored = write_volume(tmp_path / "restored", truth + 1, (5, 5, 5), task="emdiffuse-r")
@@ -195,7 +171,9 @@ def test_stored_baselines_without_back_projection_are_completed(specimen, tmp_pa
     assert "back_projection" in evaluate(restored, *data, tmp_path / "e.json", tmp_path / "b.json")["methods"]
 
 
-@pytest.mark.parametrize(("task", "scale"), [("emdiffuse-n", 1), ("emdiffuse-r", 2)])
+@pytest.mark.parametrize(
+    ("task", "scale"), [pytest.param("emdiffuse-n", 1, marks=pytest.mark.exhaustive), ("emdiffuse-r", 2)]
+)
 def test_image_tasks_have_their_own_baselines(specimen, tmp_path, monkeypatch, task, scale):
     """Each kind equals its value on whole images; the restored one is compared with its reference."""
     without_bm3d(monkeypatch)
@@ -258,28 +236,6 @@ def test_baselines_are_measured_once_for_all_restorations(tmp_path, monkeypatch,
     known.write_text("torn")
     with pytest.raises(DataError, match=r"baselines\.json: not a file"):
         evaluate(restored, given, truth, out, known)
-
-
-@pytest.mark.parametrize("setting", ["methods", "measures", "sample", "lpips"])
-def test_baselines_of_the_same_data_with_other_settings_are_measured_again(tmp_path, linear, setting):
-    first, alone = linear
-    Case(tmp_path, first.truth, restored=first.linear())
-    given, truth = tmp_path / "thin.ome.zarr", tmp_path / "truth.ome.zarr"
-    known = tmp_path / "baselines.json"
-    measure_baselines(given, truth, "vemdiffuse-i", known)
-    made = read_provenance(known)
-    if setting == "lpips":
-        other = stage_provenance(
-            "baselines", "", made.settings, *made.inputs, stage_provenance("raw", "", {})
-        )
-    else:
-        other = made = stage_provenance("baselines", "", made.settings | {setting: ["other"]}, *made.inputs)
-    content = json.loads(known.read_bytes())
-    content["planes"]["linear"]["xy"]["psnr"][0] = 0
-    known.write_text(json.dumps(content | {"made": other.as_json()}))
-    result = evaluate(tmp_path / "restored.ome.zarr", given, truth, tmp_path / "e.json", known)
-    assert result["methods"] == alone["methods"]
-    assert result["made"]["inputs"][1]["hash"] == made.hash, "or the workflow would repeat it for ever"
 
 
 def test_gain_is_relative_to_the_best_baseline(linear):

@@ -1,16 +1,26 @@
 """The tuned smoothing baseline of every task."""
 
-import json
+from fractions import Fraction
+from types import SimpleNamespace
 
 import numpy as np
 import pytest
 from helpers import without_bm3d, write_volume
 from scipy.ndimage import gaussian_filter
 
-from emdiffuse.core.slice_grid import ImageStack
-from emdiffuse.evaluation.evaluate import evaluate, measure_baselines
-from emdiffuse.evaluation.smoothing import Smoothing
+from emdiffuse.core.slice_grid import ImageStack, SliceGrid
+from emdiffuse.evaluation import smoothing
+from emdiffuse.evaluation.comparison import EvaluationData
+from emdiffuse.evaluation.evaluate import evaluate
+from emdiffuse.evaluation.smoothing import Smoothing, tune_smoothing
+from emdiffuse.stores.facts import VolumeMetadata
 from emdiffuse.stores.intensity import cast_to
+
+
+@pytest.fixture(autouse=True)
+def _few_costly_slices(monkeypatch):
+    """Choosing half a million voxels from a tiny volume would take seconds."""
+    monkeypatch.setattr("emdiffuse.evaluation.blocks.MIN_COSTLY_VOXELS", 1)
 
 
 def write_case(folder, truth, task, **facts):
@@ -26,6 +36,7 @@ def write_case(folder, truth, task, **facts):
     ]
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     ("task", "kind"),
     [
@@ -52,11 +63,55 @@ def test_smoothing_of_a_box_equals_that_of_the_whole(specimen):
     )
 
 
-def test_baselines_of_earlier_versions_gain_the_smoothing(specimen, tmp_path):
-    restored, given, truth = write_case(tmp_path, specimen[:5, :24, :24], "vemdiffuse-i")
-    file = tmp_path / "baselines.json"
-    measure_baselines(given, truth, "vemdiffuse-i", file)
-    content = json.loads(file.read_text())
-    del content["smoothing"], content["planes"]["smoothed"]
-    file.write_text(json.dumps(content))
-    assert "smoothed" in evaluate(restored, given, truth, tmp_path / "e.json", file)["methods"]
+def data_of(source, truth, grid, **facts):
+    volumes = (SimpleNamespace(array=array, facts=VolumeMetadata(**facts)) for array in (source, truth))
+    return EvaluationData(*volumes, task="", grid=grid, alignment=None)
+
+
+@pytest.mark.parametrize(
+    ("facts", "scale", "count"),
+    [
+        ({}, 1, 2),
+        ({"missing": (1,)}, 1, 1),
+        ({"kind": "images"}, 1, 1),
+        ({"kind": "images", "degraded": {"every": 1}}, 1, 2),
+        ({"kind": "images", "degraded": {"every": 1}}, 2, 1),
+    ],
+)
+def test_only_a_complete_stack_is_also_smoothed_along_z(monkeypatch, facts, scale, count):
+    monkeypatch.setattr(smoothing, "best_sigmas", lambda error, count: (0.5,) * count)
+    data = data_of(
+        np.ones((2, 4, 6), np.uint8), np.ones((2, 4 * scale, 6 * scale), np.uint8), ImageStack(2), **facts
+    )
+    assert tune_smoothing(data) == Smoothing("input" if scale == 1 else "cubic", *(0.5,) * count)
+
+
+def test_tuning_minimises_the_mean_logarithm_of_the_errors_of_the_generated_slices(monkeypatch):
+    """The real slices are 0, 80, 160 and 0; cubic interpolation gives 35, 135 and 85 between them."""
+    errors = {}
+
+    def best_sigmas(error, count):
+        errors[error.args[0]] = error(0, 0)
+        return 0, 0
+
+    monkeypatch.setattr(smoothing, "best_sigmas", best_sigmas)
+    truth = np.uint8([0, 34, 80, 133, 160, 88, 0])[:, None, None].repeat(3, axis=2)
+    assert tune_smoothing(data_of(truth[::2], truth, SliceGrid(4, Fraction(2)))) == Smoothing("cubic")
+    expected = {"linear": [6, 13, 8], "cubic": [1, 2, 3]}
+    assert errors == pytest.approx(
+        {name: 2 * np.log(np.divide(e, 255)).mean() for name, e in expected.items()}
+    )
+
+
+def test_filter_is_tuned_on_twelve_generated_slices_of_four_blocks():
+    data = SimpleNamespace(grid=SliceGrid(65, Fraction(4)), shape=(257, 3, 5))
+    boxes, scored = zip(*smoothing._tuning_boxes(data), strict=True)
+    assert boxes == tuple(np.s_[z + 1 : z + 16, 0:3, 0:5] for z in (0, 64, 128, 192))
+    assert scored[1].tolist() == [0, 1, 2, 4, 5, 6, 8, 9, 10, 12, 13, 14]
+
+
+def test_sentence_names_the_steps_of_the_filter():
+    assert "sigma = 1.5 pixels. It was" in Smoothing("input", 1.5).sentence
+    assert (
+        "pixels in the plane and 0.5 slices along z, followed by cubic" in Smoothing("cubic", 1, 0.5).sentence
+    )

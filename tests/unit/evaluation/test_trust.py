@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import itertools
+from types import SimpleNamespace
 
 import numpy as np
 import pytest
 from helpers import INTENSITY, write_volume
 
+from emdiffuse.core.slice_grid import ImageStack
+from emdiffuse.evaluation import trust
 from emdiffuse.evaluation.comparison import open_comparison
 from emdiffuse.evaluation.trust import assess_uncertainty, sparsification
 
@@ -98,3 +101,36 @@ def test_gaussian_intervals_are_judged_without_a_calibration(tmp_path):
     result = assessed(tmp_path, None)
     assert "coverage" not in result
     assert result["diagram"][-1]["gaussian"] == pytest.approx(0.95, abs=0.01)
+
+
+def test_sparsification_keeps_at_least_one_voxel_and_integrates_the_curves():
+    """Both voxels remain up to a fraction of 0.25; the less uncertain one has 7/5 of their error."""
+    result = sparsification(np.array([7, 1]), np.array([1, 2]))
+    assert [row["uncertainty"] for row in result["sparsification"]] == pytest.approx([1] * 6 + [1.4] * 14)
+    assert (result["ause"], result["ause_random"]) == pytest.approx((1.2 * 0.675, 0.8 * 0.675))
+
+
+def test_coverage_is_given_by_edge_intensity_and_uncertainty():
+    values = np.arange(10.0)
+    error = np.where(values < 8, (-1) ** values, 1.5)
+    sample = trust.VoxelSample(values, np.ones(10), values + error, np.zeros(10), values, np.zeros(10, int))
+    rows = trust.coverage_by_group(sample, sample.covered(1))
+    assert [(row["group"], row["voxels"], row["mean"]) for row in rows] == [
+        ("all voxels", 10, 0.8),
+        ("at structure edges", 2, 0),
+        ("away from edges", 8, 1),
+        *((f"intensity {low:g} to {low + 1.8:g}", 2, 1) for low in (0, 1.8, 3.6, 5.4)),
+        ("intensity 7.2 to 9", 2, 0),
+    ]
+
+
+def test_large_comparison_is_thinned_and_its_units_are_grouped(monkeypatch):
+    monkeypatch.setattr(trust, "MAX_VOXELS", 16)
+    monkeypatch.setattr(trust, "MAX_BOOTSTRAP_GROUPS", 2)
+    volume = SimpleNamespace(array=np.arange(40.0).reshape(5, 2, 4))
+    comparison = SimpleNamespace(
+        grid=ImageStack(5), shape=(5, 2, 4), truth=volume, restored=volume, floor=lambda box: 1
+    )
+    sample = trust.sample_voxels(comparison, volume)
+    assert sample.truth.tolist() == [8 * z + offset for z in range(5) for offset in (0, 3, 6)]
+    assert sample.unit.tolist() == [0] * 9 + [1] * 6

@@ -69,6 +69,7 @@ def test_displaced_truth_scores_like_an_aligned_one(real_medulla, tmp_path, monk
         assert psnr == pytest.approx(scores["xy"]["psnr"]["mean"], abs=0.3), method
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     ("task", "spoil", "words"),
     [
