@@ -1,11 +1,13 @@
 """RAFT: its weights, its flow, and its training."""
 
+from unittest import mock
+
 import numpy as np
 import pytest
 import tifffile
 import torch
 from safetensors.torch import load_file, save_file
-from torchvision.models.optical_flow import raft_large, raft_small
+from torchvision.models.optical_flow import Raft_Small_Weights, raft_large, raft_small
 
 from emdiffuse.imaging.warping import normalise_contrast
 from emdiffuse.registration.pairs.raft import OpticalFlow, load_raft
@@ -96,3 +98,51 @@ def test_missing_or_incompatible_torchvision_is_reported_with_a_remedy(monkeypat
     monkeypatch.setattr(torch, "__version__", "2.13.0+cpu")
     with pytest.raises(ConfigError, match=r"'torchvision==0\.28\.\*' --index-url https://\S+/cpu$"):
         OpticalFlow()
+
+
+class Subtraction(torch.nn.Module):
+    """A network whose last flow is (x, y) = (first image, second image - first image)."""
+
+    def forward(self, first, second, num_flow_updates):
+        self.inputs = (first, second, num_flow_updates)
+        return [None, None, torch.stack([first[:, 0], (second - first)[:, 2]], 1)]
+
+
+@pytest.mark.parametrize(("shape", "padded"), [((5, 129), (128, 136)), ((136, 7), (136, 128))])
+def test_images_are_padded_for_the_network_and_its_flow_is_cut_and_reordered(monkeypatch, shape, padded):
+    monkeypatch.setattr("emdiffuse.registration.pairs.raft.load_raft", lambda weights: Subtraction())
+    images = np.random.default_rng(0).normal(90, 9, (2, *shape)).astype(np.float32)
+    fixed, moving = map(normalise_contrast, images)
+    flow = OpticalFlow()
+    np.testing.assert_allclose(flow(*images), [moving - fixed, fixed], atol=1e-6)
+    first, second, updates = flow.network.inputs
+    assert first.shape == second.shape == (1, 3, *padded) and updates == 12 and not flow.network.training
+    assert first[0, 1, -1, -1].item() == fixed[-1, -1]
+
+
+@pytest.mark.parametrize(
+    ("state", "reason"),
+    [
+        ([torch.zeros(1)], "not a state dictionary"),
+        ({"weight": torch.zeros(1), "epoch": 3}, "not a state dictionary"),
+        ({"weight": torch.zeros(2, 3), "gain": torch.zeros(2)}, "2 names or shapes differ, such as bias"),
+        ({"weight": torch.zeros(2, 3), "bias": torch.zeros(5)}, "1 names or shapes differ, such as bias"),
+    ],
+)
+def test_refusal_of_weights_says_what_differs(tmp_path, monkeypatch, state, reason):
+    monkeypatch.setattr("emdiffuse.registration.pairs.raft.build_raft", lambda large: torch.nn.Linear(3, 2))
+    torch.save(state, tmp_path / "a.pth")
+    with pytest.raises(DataError, match=rf"a\.pth: .*{reason}"):
+        load_raft(str(tmp_path / "a.pth"))
+
+
+@pytest.mark.parametrize(("name", "is_large"), [("mask_predictor", True), ("update_block", False)])
+def test_published_weights_are_verified_and_choose_their_network(monkeypatch, name, is_large):
+    network = torch.nn.ModuleDict({name: torch.nn.Linear(1, 1), "encoder": torch.nn.Linear(1, 1)})
+    download = mock.Mock(return_value={key: 0 * value + 2 for key, value in network.state_dict().items()})
+    build = mock.Mock(return_value=network)
+    monkeypatch.setattr(Raft_Small_Weights, "get_state_dict", download)
+    monkeypatch.setattr("emdiffuse.registration.pairs.raft.build_raft", build)
+    assert load_raft("torchvision")[name].weight.item() == 2
+    download.assert_called_once_with(progress=False, check_hash=True)
+    build.assert_called_once_with(large=is_large)
