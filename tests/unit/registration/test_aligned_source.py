@@ -122,3 +122,13 @@ def test_common_box_avoids_the_corners_of_a_rotated_slice():
 def test_crop_is_advised_only_if_it_is_smaller_than_the_stack(shift, flipped, ending):
     assert describe_common_crop(shifted(shift), flipped).endswith(ending)
     assert describe_common_crop(shifted((0, 0)), flipped) == ""
+
+
+def test_no_crop_is_advised_for_a_data_bar_alone():
+    assert describe_common_crop(shifted((0.2, 0)), bar=12) == ""
+
+
+def test_slice_that_is_rotated_by_half_a_turn_keeps_its_values():
+    transforms = replace(shifted((0, 0)), matrices=rigid_matrix(SIZE, degrees=180)[None])
+    result = AlignedSource(ArraySource(VALUES[:1]), transforms).read(0, 1)
+    np.testing.assert_array_equal(result, VALUES[:1, ::-1, ::-1])

@@ -233,7 +233,7 @@ def test_fine_image_is_warped_onto_the_coarse_one(scans, tmp_path):
     assert np.std(image[12:-12, 12:-12] - clean[21:-3, 5:-19]) < 2
 
 
-@pytest.mark.parametrize("scale", [1, 2])
+@pytest.mark.parametrize("scale", [pytest.param(1, marks=pytest.mark.exhaustive), 2])
 def test_check_only_mode_excludes_shifted_and_unrelated_pairs(specimen, tmp_path, scale, monkeypatch):
     # which takes most of the time
     monkeypatch.setattr(register_pairs, "draw_pair_registration", lambda *_: None)

@@ -30,7 +30,12 @@ def one_mirrored(specimen):
 
 @pytest.mark.parametrize(
     "jolts",
-    [{0: (0, 7), 8: (28, 3)}, {2: (5, 5), 3: (-6, 2), 6: (0, -9), 9: (7, 0), 10: (3, 8)}],
+    [
+        {0: (0, 7), 8: (28, 3)},
+        pytest.param(
+            {2: (5, 5), 3: (-6, 2), 6: (0, -9), 9: (7, 0), 10: (3, 8)}, marks=pytest.mark.exhaustive
+        ),
+    ],
 )
 def test_only_displaced_slices_move_and_all_keep_their_values(specimen, jolts):
     truth = specimen[:24:2, 42:170, 42:170]

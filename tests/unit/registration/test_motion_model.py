@@ -148,3 +148,8 @@ def test_slices_are_split_into_the_two_groups_that_are_most_likely(monkeypatch, 
 
     _, displaced, *_ = _MotionModel(STEPS, {noise(8): 1, JITTER: 9}).with_sparse_jitter().variances
     assert displaced.paths.shape[1] == max(range(1, 5), key=likelihood) == count
+
+
+def test_jitter_takes_over_the_moves_that_are_within_the_tolerance():
+    model = _MotionModel(STEPS, {noise(8): 1, JITTER.of_slices([2, 6]): 9})
+    assert [each.name for each in model.without_doubtful_moves(JITTER, 50).variances] == ["tissue", "jitter"]

@@ -78,6 +78,7 @@ def test_tiles_cover_an_axis_with_their_overlap(length, starts):
     assert pair._tile_ranges(length) == [slice(start, min(start + 384, length)) for start in starts]
 
 
+@pytest.mark.exhaustive
 def test_tiles_are_blended_into_the_true_map(small_tiles):
     matrix = similarity(2, shift=(5, -4))
     registered = register_pair(scan(), moved_by(matrix).round().clip(0, 255).astype(np.uint8), no_flow)

@@ -132,7 +132,7 @@ def test_chance_match_with_a_farther_slice_hides_no_jump(real_data):
     assert all(across_gap(sections, 10, lost, random)[1] for lost in (1, 2, 3, 1, 2, 3, 1))
 
 
-@pytest.mark.parametrize("first", [0, 8, 16, 24])
+@pytest.mark.parametrize("first", [0, *(pytest.param(z, marks=pytest.mark.exhaustive) for z in (8, 16, 24))])
 def test_chance_agreement_of_coarse_patches_hides_no_jump(real_data, first):
     volume = tifffile.imread(real_data / "medulla_training2_250.tif")
     stack = np.zeros((3, 209, 220), np.uint8)

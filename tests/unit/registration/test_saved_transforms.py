@@ -67,7 +67,14 @@ def require_as_before(first):
     assert volume.made == read_provenance(first / STORE)
 
 
-@pytest.mark.parametrize("situation", ["one job", "workers", "file of an earlier version"])
+@pytest.mark.parametrize(
+    "situation",
+    [
+        "workers",
+        pytest.param("one job", marks=pytest.mark.exhaustive),
+        pytest.param("file of an earlier version", marks=pytest.mark.exhaustive),
+    ],
+)
 def test_deleted_store_is_rebuilt_from_its_transforms(first, situation):
     if situation == "workers":
         move_slices(ACQUIRED, ELASTIC, STORE, (1, 1), measure=True)

@@ -203,6 +203,7 @@ def test_drift_is_removed_on_request(drift, slope):
     np.testing.assert_allclose(solution.steps[1:], [(0.6 - slope, 0)] * 7, atol=0.06)
 
 
+@pytest.mark.exhaustive
 def test_windows_are_blended_into_one_stack_by_any_worker(tmp_path):
     truth = [Placed((7, -4) if z >= 40 else (0, 0)) for z in range(70)]
     truth[5], truth[50], truth[66] = Placed((3, 9)), Placed((20, 0), angle=5), Placed((-5, -4))

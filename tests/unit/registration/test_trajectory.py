@@ -41,7 +41,9 @@ def test_windows_add_up_and_fade_towards_their_inner_ends(length):
     np.testing.assert_allclose(total, 1)
 
 
-@pytest.mark.parametrize(("draw", "size"), [("normal", 0.5), ("laplace", 4)])
+@pytest.mark.parametrize(
+    ("draw", "size"), [("normal", 0.5), pytest.param("laplace", 4, marks=pytest.mark.exhaustive)]
+)
 def test_errors_of_jitter_do_not_add_up(draw, size):
     rng = np.random.default_rng(0)
     jitter = getattr(rng, draw)(0, size, (500, 2))
@@ -137,7 +139,14 @@ def test_jump_across_a_gap_is_removed_but_a_turn_is_kept(size, missing):
     assert np.ptp(np.delete(result - jump, missing, 0), axis=0).max() < 1.5
 
 
-@pytest.mark.parametrize(("jitter", "walk"), [(1, 0), (100, 0), (0, 0.7)])
+@pytest.mark.parametrize(
+    ("jitter", "walk"),
+    [
+        (1, 0),
+        pytest.param(100, 0, marks=pytest.mark.exhaustive),
+        pytest.param(0, 0.7, marks=pytest.mark.exhaustive),
+    ],
+)
 def test_distant_slices_stay_exactly_the_same_after_a_local_change(jitter, walk):
     rng = np.random.default_rng(0)
     path = rng.normal(0, jitter, (300, 2)) + rng.normal(0, walk, (300, 2)).cumsum(0)
@@ -149,6 +158,7 @@ def test_distant_slices_stay_exactly_the_same_after_a_local_change(jitter, walk)
     assert 96 <= changed.min() <= 150 <= changed.max() < 192
 
 
+@pytest.mark.exhaustive
 def test_changed_step_of_a_wandering_field_is_forgotten():
     """The two steps through a replaced slice never add up to quite the same as before."""
     path = np.random.default_rng(0).normal(0, 0.44, (352, 2)).cumsum(0)

@@ -201,3 +201,53 @@ def test_wandering_window_joins_the_previous_one_in_the_middle_of_their_overlap(
     first = extended(path, walk=Z + zigzag(2) + 0.25)
     second = extended(path, walk=3 * Z + zigzag(2) + 5.4)
     np.testing.assert_allclose([first.total, second.total], np.add([Z, 3 * Z], zigzag(2)), atol=1e-9)
+
+
+def test_slow_drift_within_the_tolerance_is_not_reported_as_removed(extended):
+    assert extended(Trajectory(9, removes_drift=True), tissue_steps=0.125).drift == 0
+    assert extended(Trajectory(1), tissue_steps=0.125, walk=zigzag(5)).drift == 0
+
+
+def test_jump_that_two_windows_see_is_removed_once(extended):
+    path = Trajectory(1)
+    extended(path, jump=9.0 * (Z >= 40))
+    np.testing.assert_array_equal(extended(path, jump=9.0 * (Z >= 8)).total, 9 * (Z >= 8))
+
+
+@pytest.mark.parametrize(
+    ("motions", "refit"),
+    [
+        ({"jitter": 12 * (-1) ** Z}, None),
+        ({"jitter": 13 * (-1) ** Z}, ((2, 2), {"walk": 10})),
+        ({"walk": zigzag(5)}, ((2, 2), {"walk": 0})),
+        ({"jump": 9.0 * (Z > 20)}, ((2, 30), {"settling": 11})),
+        ({"walk": zigzag(5), "jump": 9.0 * (Z > 20)}, ((2, 2), {"walk": 0, "settling": 0})),
+    ],
+)
+def test_abrupt_motion_makes_smooth_motion_of_the_microscope_more_likely(window, monkeypatch, motions, refit):
+    """A second fit has these limits for steady tissue, and these penalties for walking and settling."""
+    fits = []
+
+    def decompose(steps, tissue, candidates, tolerance):
+        penalties = {each.name: each.penalty for each in candidates if each.name in ("walk", "settling")}
+        fits.append((tissue[1].limits, penalties))
+        return dict(motions)
+
+    monkeypatch.setattr(trajectory, "decompose", decompose)
+    Trajectory(1).extend(window, np.zeros((63, 1)), window.tissue(np.full(63, 0.125), coherence=100))
+    assert fits == [((2, 30), {"walk": 10}), *([refit] if refit else [])]
+
+
+def test_window_without_links_stays_where_the_previous_one_ends(extended):
+    path = Trajectory(1)
+    extended(path, jump=9.0 * (Z >= 32))
+    unlinked = LinkChain([], np.arange(40), spacing=4)
+    tissue = unlinked.tissue(np.zeros(0), coherence=1)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(trajectory, "decompose", lambda *_: {})
+        assert (path.extend(unlinked, np.zeros((0, 1)), tissue).total == 9).all()
+
+
+def test_settling_starts_from_zero_in_a_window_after_the_jump(gapped):
+    expected = 5 * np.exp(-2 / 4) * np.expm1(-np.arange(6) / 4)
+    np.testing.assert_allclose(gapped.settling({-2: 5}, penalty=0).paths[:, 0], expected)

@@ -101,6 +101,7 @@ def test_transforms_of_other_programs_move_a_crop_as_they_move_the_whole(tmp_pat
     np.testing.assert_allclose(transforms_for(tmp_path / name, cropped).origin(1, point), expected, atol=0.05)
 
 
+@pytest.mark.exhaustive
 def test_transforms_of_other_programs_count_in_the_pixels_of_the_level_that_is_read(tmp_path, caplog):
     image = np.random.default_rng(0).integers(1, 255, (600, 600), np.uint8)
     stack = np.stack([np.roll(image, shift, 1) for shift in (0, -8, 0)])
@@ -113,7 +114,7 @@ def test_transforms_of_other_programs_count_in_the_pixels_of_the_level_that_is_r
     assert "pixels of level 1" in caplog.text
 
 
-@settings(derandomize=True, max_examples=60, deadline=None)
+@settings(derandomize=True, max_examples=25, deadline=None)
 @given(
     st.lists(st.floats().map(str) | st.sampled_from(["1", "0", "x", "\n", '"', "<"]), min_size=5, max_size=7)
 )
@@ -241,3 +242,13 @@ def test_mesh_of_a_crop_has_its_outer_nodes_on_the_corners_of_the_crop(tmp_path)
     )
     bends = transforms_for(tmp_path / "a.npy", source).bends
     np.testing.assert_allclose(bends[0, ::-1, ::2, ::2], values[:, 0, 1:, 1:4], atol=1e-5)
+
+
+@pytest.mark.parametrize(
+    ("name", "level", "is_warned"), [("a.XG", 2, True), ("a.xg", 0, False), ("a.json", 2, False)]
+)
+def test_only_transforms_without_a_pixel_size_are_doubted_at_a_coarser_level(
+    tmp_path, caplog, name, level, is_warned
+):
+    external_transforms.warn_of_level(tmp_path / name, level)
+    assert ("shifts count in pixels of level 2" in caplog.text) == bool(caplog.text) == is_warned

@@ -49,7 +49,7 @@ def test_real_tissue_counts_as_aligned(request, name, distance):
     assert report["jitter"]["largest"] < (0.4 if distance == 1 else 2.0)
 
 
-@pytest.mark.parametrize("displaced", [0, 4])
+@pytest.mark.parametrize("displaced", [pytest.param(0, marks=pytest.mark.exhaustive), 4])
 def test_resin_is_not_judged_but_the_tissue_after_it_is(specimen, displaced):
     z, _, x = np.indices(specimen[:10].shape)
     values = np.where(x < 70 * (z - 3), specimen[:10], 190) + np.random.default_rng(0).normal(0, 4, x.shape)
@@ -84,6 +84,7 @@ def test_jitter_is_found_at_60_nm_spacing(request, name):
     assert {2, 5, 8} & set(report["exceeding"])
 
 
+@pytest.mark.exhaustive
 def test_jump_beyond_the_search_range_does_not_count_as_aligned(specimen):
     values = specimen[:12].copy()
     values[5] = np.roll(values[5], 40, axis=1)
@@ -125,7 +126,7 @@ def test_small_fields_are_not_judged(specimen, shape, distance):
     assert "too few to judge" in report["conclusion"]
 
 
-@pytest.mark.parametrize(("distance", "count"), [(4, 12), (6, 4)])
+@pytest.mark.parametrize(("distance", "count"), [pytest.param(4, 12, marks=pytest.mark.exhaustive), (6, 4)])
 def test_uneven_real_tissue_is_not_refused_for_its_corners(real_data, distance, count):
     values = tifffile.imread(real_data / "medulla_training2_250.tif")[121::distance][:count]
     report = looked_at(values, distance)
@@ -197,13 +198,15 @@ def test_volume_is_copied_across_file_systems(tmp_path, acquired, specimen, monk
 
 @pytest.mark.usefixtures("no_figure")
 def test_volume_with_one_displaced_slice_is_passed_on_with_a_warning(tmp_path, specimen, caplog):
-    shifts = np.zeros((12, 2), int)
-    shifts[7] = (4, -3)
-    volume = write_volume(tmp_path / "bad.ome.zarr", shifted(specimen[:12], shifts), (10.0, 10.0, 10.0))
+    shifts = np.zeros((9, 2), int)
+    shifts[3] = (4, -3)
+    volume = write_volume(
+        tmp_path / "bad.ome.zarr", shifted(specimen[:9, :100, :100], shifts), (10.0, 10.0, 10.0)
+    )
     out, quality, figure = paths(tmp_path)
     check_alignment(volume, Alignment(), out, quality, figure)
-    assert 7 in open_volume(out).facts.alignment["exceeding"]
-    assert "not aligned: slice 7 by" in caplog.text
+    assert 3 in open_volume(out).facts.alignment["exceeding"]
+    assert "not aligned: slice 3 by" in caplog.text
 
 
 @pytest.mark.slow
