@@ -2,10 +2,11 @@
 
 import pytest
 
-from emdiffuse.config import validate
-from emdiffuse.project.completion import Project, complete_config
+from emdiffuse.config import Dataset, validate
+from emdiffuse.project.completion import Project, complete_config, survey_from_config
 from emdiffuse.project.notices import startup_notices
 from emdiffuse.runtime.errors import ConfigError
+from emdiffuse.stores.survey import InputSurvey
 
 CUBES, SLABS = {"z": 10, "y": 10, "x": 10}, {"z": 40, "y": 10, "x": 10}
 GAPS = {"gaps": {"task": "vemdiffuse-i", "weights": "vemdiffuse"}}
@@ -131,3 +132,101 @@ def test_tiles_fit_the_image_unless_a_tiling_is_given():
     chosen, given = project(restorations=restorations).restorations
     assert chosen.tiling.fit
     assert not given.tiling.fit
+
+
+@pytest.mark.parametrize(
+    ("keys", "survey"),
+    [
+        ({}, {"stack": True, "factor": 6}),
+        ({"voxel_size": SLABS, "without": "2"}, {"stack": True, "factor": 4, "missing": True}),
+        ({"voxel_size": SLABS | {"x": 5}, "square_pixels": True}, {"stack": True, "factor": 8}),
+        ({"voxel_size": SLABS, "positions": [0, 30]}, {"stack": True, "factor": 3, "uneven": True}),
+        ({"images": True}, {"stack": False}),
+    ],
+)
+def test_configuration_stands_in_for_the_survey(keys, survey):
+    assert survey_from_config(Dataset(source="a.tif", **keys)) == InputSurvey(**survey)
+
+
+@pytest.mark.parametrize(
+    "keys",
+    [
+        {"repair": True},
+        {"alignment": {"method": "shift", "transforms": "a.json"}},
+        {"alignment": {"method": "check"}},
+        {"slice_thickness": 1},
+    ],
+)
+def test_key_about_slices_keeps_a_denoised_dataset_a_volume(keys):
+    restorations = [{"dataset": "a", "model": "emdiffuse-n"}]
+    dataset = project({"instrument": None, "voxel_size": CUBES} | keys, restorations=restorations).datasets[
+        "a"
+    ]
+    assert not dataset.images
+
+
+def test_dataset_is_a_volume_if_any_restoration_needs_one():
+    restorations = [{"dataset": "a"}, {"dataset": "a", "model": "emdiffuse-n"}]
+    config = project({"instrument": None, "float32": False}, restorations=restorations)
+    assert (config.datasets["a"].images, config.datasets["a"].float32) == (False, False)
+    assert config.requests["a/restorer"].dataset.alignment.method == "if-needed"
+
+
+def test_restoration_without_decide_fixes_the_conversion_of_its_dataset():
+    restorations = [{"dataset": "a"}, {"dataset": "a", "model": "gaps", "decide": False}]
+    dataset = project({"instrument": None}, models=GAPS, restorations=restorations).datasets["a"]
+    assert dataset == Dataset(source="a.tif", voxel_size=SLABS)
+
+
+def compared(start=None, more=(), **item):
+    models = GAPS | {"own": OWN["own"] | {"training": {"init_from": start}}}
+    restoration = {"dataset": "a", "model": "own", "only_if_better": True, **item}
+    return project(models=models, restorations=[restoration, *more], decide=True)
+
+
+@pytest.mark.parametrize(
+    ("start", "fallback"), [(None, "vemdiffuse"), ("gaps", "gaps"), ("vemdiffuse@5", "vemdiffuse@5")]
+)
+def test_trained_model_falls_back_on_its_start(start, fallback):
+    config = compared(start, [{"dataset": "a", "model": "gaps"}], denoiser="emdiffuse-n")
+    assert config.requests["a/own"].fallbacks == (("own", fallback),)
+    assert "only_if_better" not in "".join(startup_notices(config))
+
+
+def test_start_in_a_folder_gets_an_entry(small_model):
+    config = compared(str(small_model))
+    assert config.requests["a/own"].fallbacks == (("own", "own-start"),)
+    assert config.models["own-start"].weights == str(small_model)
+
+
+def test_model_that_is_not_trained_has_no_fallback_and_gets_a_notice():
+    assert (
+        "`only_if_better` has no effect on a, because it needs `decide`, and a trained model that another "
+        "one can replace."
+    ) in list(startup_notices(compared(model="gaps")))
+
+
+@pytest.mark.parametrize(
+    ("dataset", "task", "item", "is_warned"),
+    [
+        ({"voxel_size": CUBES}, "emdiffuse-n", {}, True),
+        ({"voxel_size": CUBES}, "emdiffuse-n", {"sampler": {"neighbours": True}}, False),
+        ({"voxel_size": CUBES}, "emdiffuse-r", {}, False),
+        ({"instrument": None}, "vemdiffuse-i", {}, False),
+        ({}, "vemdiffuse-i", {"sampler": {"denoise_first": False}}, False),
+    ],
+)
+def test_omitted_denoising_is_reported_only_where_enhance_would_do_it(dataset, task, item, is_warned):
+    models = {"m": {"task": task, "weights": task.removesuffix("-i")}}
+    config = project(dataset, models=models, restorations=[{"dataset": "a", "model": "m", **item}])
+    assert ("leave out denoising" in "".join(startup_notices(config))) == is_warned
+
+
+def test_notices_suggest_the_first_unused_entry():
+    others = {name: {"source": f"{name}.tif"} for name in "bc"}
+    models = GAPS | OWN | {"next": OWN["own"]}
+    config = project(
+        others=others, models=models, restorations=[{"dataset": "a", "model": "gaps", "decide": False}]
+    )
+    datasets, unused_models = startup_notices(config)
+    assert "add `- dataset: b`" in datasets and "'experiments/own/best/model.json'" in unused_models

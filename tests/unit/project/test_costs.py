@@ -1,18 +1,18 @@
 """The arithmetic behind `estimate` and the jobs' requests, with made-up speeds in place of trials."""
 
 from pathlib import Path
+from types import SimpleNamespace
 
 import numpy as np
 import pytest
-import simulated
 import tifffile
 
-from emdiffuse.config import Config, Model, Training
+from emdiffuse.config import Config, Dataset, Model, Training
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.project.completion import complete_config
 from emdiffuse.project.estimation import costs, stage_costs, workload
 from emdiffuse.project.estimation.costs import WorkSize, work_seconds
-from emdiffuse.project.estimation.estimate import estimate
+from emdiffuse.project.estimation.estimate import DatasetExtent, Estimate, estimate
 from emdiffuse.project.estimation.speed import NetworkSpeed, SpeedTrials, compression_ratio
 from emdiffuse.project.estimation.stage_costs import StageCost
 from emdiffuse.project.estimation.summary import format_estimate
@@ -46,8 +46,9 @@ class KnownSpeeds:
 @pytest.fixture(autouse=True)
 def _raw_files(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    tifffile.imwrite("a.tif", simulated.tissue()[:15:3, :40, :48], photometric="minisblack")
-    tifffile.imwrite("iso.tif", simulated.tissue()[:24, :40, :48])
+    values = np.random.default_rng(0).integers(256, size=(24, 40, 48), dtype=np.uint8)
+    tifffile.imwrite("a.tif", values[:5])
+    tifffile.imwrite("iso.tif", values)
 
 
 def restoring(item=None, model=SHIPPED, **keys):
@@ -236,3 +237,43 @@ def test_trials_give_a_speed_per_pixel(monkeypatch):
     assert plain.seconds > 0
     assert 1e4 < plain.modelled * costs.GPU_FLOPS < 1e6, "the shipped network's operations per pixel"
     assert 3 < sampled.modelled / plain.modelled < 8
+
+
+def test_stage_of_several_works_lasts_as_long_as_the_longest_or_all_together(monkeypatch):
+    works = [stage_costs.StageWork("acquire", seconds, bytes=3, modelled=2) for seconds in (90, 30, 20)]
+    monkeypatch.setattr(stage_costs._WorkCounter, "works", lambda self: works)
+    one, two = (stage_costs.stage_costs(None, KnownSpeeds(), workers, 0)["acquire"] for workers in (1, 2))
+    assert (one, two) == (StageCost(170, 0, 170, 9, 6), StageCost(170, 0, 100, 9, 6))
+
+
+def works_of_dataset(keys):
+    config = SimpleNamespace(datasets={"a": Dataset.model_validate(keys)})
+    extent = DatasetExtent((10, 10**5, 10**4), SimpleNamespace(dtype=np.dtype("uint16")), None)
+    counter = stage_costs._WorkCounter(Estimate(config, {"a": extent}, (), {}), KnownSpeeds(), 1)
+    return [(work.stage, work.max_workers, work.bytes) for work in counter._dataset("a")]
+
+
+def test_conversion_and_alignment_write_a_store_each_and_pairs_two():
+    moved = works_of_dataset({"source": "a.tif", "alignment": {"method": "elastic"}})
+    assert moved == [("acquire", 3, 1e10), ("motion", 1, 0), ("align", 5, 1e10)]
+    pairs = works_of_dataset({"pairs": {"folder": "p"}, "voxel_size": 4})
+    assert pairs == [("acquire", 1, 2e10), ("register", 1, 2e10)]
+
+
+def test_sixteen_bits_take_twice_the_space_and_checkpoints_hold_the_map():
+    tifffile.imwrite("a.tif", tifffile.imread("a.tif").astype(np.uint16))
+    stages = costs_of(restoring({"sampler": {"uncertainty": True}}, export="tiff"), seconds=1)
+    assert stages["restore"].bytes == pytest.approx(13 * SLICE * (1 + 3.4 + 2 + 0.3 + 4))
+    assert (stages["stitch"].bytes, stages["export_result"].bytes) == (0, 2 * 13 * SLICE)
+
+
+@pytest.mark.parametrize(("limit", "threads"), [(0, 8), (30, 1)])
+def test_only_a_long_export_is_shared_by_threads(limit, threads, monkeypatch):
+    monkeypatch.setattr(stage_costs, "LOCAL_WORKER_SECONDS", limit)
+    works = stage_costs._WorkCounter(estimate(restoring(export="tiff")), KnownSpeeds(), 1).works()
+    assert [work.max_workers for work in works if work.stage == "export_result"] == [threads]
+
+
+def test_imported_weights_keep_their_size_unless_they_are_shipped():
+    Path("own.pth").write_bytes(bytes(7))
+    assert stage_costs._import_work("own.pth") == stage_costs.StageWork("import_weights", 0, bytes=7)

@@ -70,7 +70,7 @@ def test_export_is_out_of_date_for_another_result_or_format(project):
     assert reason_to_export(RESTORED, out, "tiff", marker) == f"{out} was deleted"
 
 
-@pytest.mark.parametrize("format", ["mrc", "tiff-slices"])
+@pytest.mark.parametrize("format", ["mrc", pytest.param("tiff-slices", marks=pytest.mark.exhaustive)])
 def test_renamed_raw_files_leave_no_second_export(project, format):
     out = layout.exported_path(layout.RESULTS, "a-m", format)
     export_result(RESTORED, out, format, Path("done"))

@@ -86,3 +86,27 @@ def test_last_of_several_files_is_held_out_whole():
 def test_volume_without_room_for_two_gaps_is_refused():
     with pytest.raises(ConfigError, match=r"a\.tif: 29 slices .* at least 30"):
         split_volume(raw_data((29, 80, 60)))
+
+
+@pytest.mark.parametrize(("groups", "held_out"), [(1, []), (2, [1]), (9, [7, 8]), (50, [45, 46, 47, 48, 49])])
+def test_last_groups_of_pairs_are_held_out_unless_the_owner_chose(groups, held_out):
+    names = tuple((number,) for number in range(groups))
+    assert holding_out.held_out_names(raw_data((9, 8, 8), groups=names)) == held_out
+    assert holding_out.held_out_names(raw_data((9, 8, 8), groups=names, reserved_for_testing=("t",))) == ["t"]
+
+
+def test_folder_that_all_data_share_does_not_reserve_them(caplog):
+    caplog.set_level("INFO", "emdiffuse")
+    first, second = (raw_data((2, 8, 8), name=f"test/{name}") for name in ("a", "a_test"))
+    assert holding_out.split_by_name([first, second]) == ((first,), (second,))
+    assert caplog.messages == ["test/a_test.tif: not trained on, as the name asks"]
+
+
+def test_derived_datasets_state_only_the_keys_that_they_need():
+    thinned = [holding_out.thinned_dataset(raw_data((9, 8, 8)), 4, thickness).keys for thickness in (0, 1)]
+    keys = {"dataset": "a", "factor": 4}
+    assert thinned == [{"keep_every": keys}, {"keep_every": keys | {"thickness": 1}}]
+    pairs = [holding_out.degraded_pairs(raw_data((depth, 8, 8)), "emdiffuse-r", "b") for depth in (200, 201)]
+    assert [each.keys["degrade"].get("every") for each in pairs] == [None, 2]
+    test = holding_out.degraded_test(raw_data((9, 8, 8)), "emdiffuse-r", "b")
+    assert test.keys == {"degrade": pairs[0].keys["degrade"] | {"seed": 1}, "images": True}

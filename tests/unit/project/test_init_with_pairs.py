@@ -61,7 +61,7 @@ def files_of(config, *datasets):
     ("form", "names", "noises"),
     [
         ("run/{role}/slice_{z}.tif", ("ESB", "SE2"), (12, 3)),
-        ("run/{role}/slice_{z}.tif", ("BSD", "InLens"), (8, 8)),
+        pytest.param("run/{role}/slice_{z}.tif", ("BSD", "InLens"), (8, 8), marks=pytest.mark.exhaustive),
         ("run/s{z}_{role}.tif", ("ch0", "ch1"), (12, 3)),
         ("run/{role}/slice_{z}.tif", ("upper", "lower"), (12, 3)),
     ],
@@ -103,9 +103,11 @@ def test_pairs_of_each_detector_are_found():
     ("form", "raw"),
     [
         ("data/{part}/{{role}}/{{n}}.tif", ["data"]),
-        ("data/{{role}}/{part}/{{n}}.tif", ["data"]),
-        ("data/{{role}}/{part}_{{n}}.tif", ["data"]),
-        ("data/{part}/{{role}}/{{n}}.tif", ["data/test", "data/train"]),
+        pytest.param("data/{{role}}/{part}/{{n}}.tif", ["data"], marks=pytest.mark.exhaustive),
+        pytest.param("data/{{role}}/{part}_{{n}}.tif", ["data"], marks=pytest.mark.exhaustive),
+        pytest.param(
+            "data/{part}/{{role}}/{{n}}.tif", ["data/test", "data/train"], marks=pytest.mark.exhaustive
+        ),
     ],
 )
 def test_own_test_data_are_scored_and_not_trained_on(form, raw):
@@ -146,6 +148,7 @@ def test_equally_noisy_scans_predict_each_other(form, scans):
     assert len(config.restorations) == 3
 
 
+@pytest.mark.exhaustive
 def test_scans_in_one_folder_are_restored_by_a_given_model():
     for number, scan in np.ndindex(2, 2):
         save(f"data/f{number}-{'ab'[scan]}.tif", field(number), 10)
@@ -171,7 +174,9 @@ def test_inputs_with_finer_pixels_are_refused():
         project("data", roles=("clean", "noisy"))
 
 
-@pytest.mark.parametrize("raw", [["data/dwell", "data/zoom"], ["data"]])
+@pytest.mark.parametrize(
+    "raw", [pytest.param(["data/dwell", "data/zoom"], marks=pytest.mark.exhaustive), ["data"]]
+)
 def test_each_kind_of_pairs_trains_its_own_model(raw):
     save_pairs("data/dwell/{role}/{n}.tif")
     save_pairs("data/zoom/{role}/{n}.tif", zoom=2)

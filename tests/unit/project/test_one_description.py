@@ -141,8 +141,15 @@ def by_configuration(source, keys):
     return of_project(validate({"datasets": {"a": {"source": source} | keys}}))
 
 
-@pytest.mark.parametrize("entry_point", [by_enhance, by_init, by_sheet, by_configuration])
-@pytest.mark.parametrize("case", SOURCES)
+def cases():
+    """Yield each source with each entry point. `init` takes long to survey a volume, so few of them do."""
+    for case, (_, _, expected) in SOURCES.items():
+        is_further_volume = expected[1] == THICK and case != "slices"
+        yield from ((case, entry_point) for entry_point in (by_enhance, by_sheet, by_configuration))
+        yield pytest.param(case, by_init, marks=pytest.mark.exhaustive if is_further_volume else ())
+
+
+@pytest.mark.parametrize(("case", "entry_point"), list(cases()))
 def test_entry_points_agree(case, entry_point, volume):
     source, keys, expected = SOURCES[case]
     if case == "a subfolder" and entry_point is by_init:  # a command looks there, but a `source` does not

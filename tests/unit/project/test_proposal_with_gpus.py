@@ -32,7 +32,3 @@ def test_gpu_does_not_change_what_is_delivered(project):
     assert config["restorations"] == plain["restorations"]
     assert config["models"]["gaps"]["training"]["init_from"] == "vemdiffuse"
     assert profile["resources"]["gpu"] == 2
-
-
-def test_unusable_gpu_is_left_out(project):
-    assert project(1, 0) == project(0, 0)

@@ -1,12 +1,15 @@
 """What `init` proposes for data of given shapes and voxel sizes."""
 
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
+from emdiffuse.config.instruments import Instrument
 from emdiffuse.project.creation import proposal
+from emdiffuse.project.creation.opening import SourceOptions
 from emdiffuse.project.creation.proposal import GivenModel, TrainingChoices, propose
-from emdiffuse.project.creation.survey import RawData
+from emdiffuse.project.creation.survey import PairsKeys, RawData
 from emdiffuse.runtime.errors import ConfigError
 
 GAP_MODEL = GivenModel("vemdiffuse", "vemdiffuse-i")
@@ -151,3 +154,165 @@ def test_each_kind_of_examples_trains_its_own_model():
 def test_task_without_its_data_is_refused_with_one_that_suits():
     with pytest.raises(ConfigError, match=r"learns from an isotropic volume.*`--task vemdiffuse-a`"):
         propose([SECTIONS], TrainingChoices("vemdiffuse-i"))
+
+
+def test_only_minutes_leave_the_choices_unstated():
+    assert not TrainingChoices(minutes=3).is_stated and TrainingChoices(recipe="fine-tune").is_stated
+
+
+def test_starting_model_decides_the_recipe_and_must_suit_the_task(monkeypatch):
+    assert TrainingChoices("vemdiffuse-a", start=GAP_MODEL).with_recipe_of_start().recipe == "fine-tune"
+    with pytest.raises(ConfigError, match="it was trained for vemdiffuse-i"):
+        TrainingChoices("emdiffuse-n", start=GAP_MODEL).with_recipe_of_start()
+    monkeypatch.setattr(proposal, "inherited_network_settings", lambda path: {"architecture": "unet"})
+    with pytest.raises(ConfigError, match="needs `--recipe published`"):
+        TrainingChoices(recipe="fine-tune", start=GAP_MODEL).with_recipe_of_start()
+
+
+def test_change_reaches_all_data_of_all_models():
+    part = proposal.ModelProposal(DENOISER, (CUBES,), (PAIRS,), tests=(IMAGES,))
+    changed = replace(part, other_proposals=(part,)).with_data(lambda each: replace(each, typed_path="new"))
+    assert changed.used_paths == {"new"}
+
+
+@pytest.mark.parametrize(("depth", "task"), [(44, "vemdiffuse-i"), (43, "emdiffuse-n")])
+def test_single_isotropic_volume_trains_a_gap_model_if_it_is_deep_enough(depth, task):
+    assert proposal.likely_task([data("a", shape=(depth, 256, 256))], None) == task
+
+
+def test_isotropic_volumes_of_a_named_instrument_are_denoised():
+    named = data("named", instrument=Instrument("fib-sem"))
+    assert proposal.likely_task([named, CUBES], None) == "emdiffuse-n"
+    assert proposal.suitable_shipped_model([named, named]).weights == "emdiffuse-n"
+    assert proposal.suitable_shipped_model([named, CUBES]) is None
+    assert proposal.suitable_shipped_model([IMAGES]).weights == "emdiffuse-n"
+    assert proposal.suitable_shipped_model([SECTIONS, SECTIONS]).weights == "vemdiffuse"
+
+
+@pytest.mark.parametrize(("spacing", "checked"), [(200, []), (201, [(201, 10, 10)])])
+def test_very_wide_gaps_are_checked_against_the_source(spacing, checked, monkeypatch):
+    sizes = []
+    monkeypatch.setattr(RawData, "open_source", lambda self: None)
+    monkeypatch.setattr(proposal, "require_fillable", lambda source, size: sizes.append(size))
+    volume = data("a", size=(spacing, 10, 10))
+    proposal.with_given_model([volume], GAP_MODEL)
+    propose([PAIRS, volume], TrainingChoices())
+    assert sizes == checked * 2
+
+
+def test_given_model_is_scored_on_the_pairs_that_are_named_for_testing():
+    pairs = replace(PAIRS, reserved_for_testing=("test",), keys=PairsKeys(only=("all",)))
+    proposed = proposal.with_given_model([pairs], DENOISER)
+    assert proposed.tests == (replace(PAIRS, keys=PairsKeys(only=("test",))),)
+    assert proposed.reason == "the data are restored by emdiffuse-n, which is scored on the pairs"
+
+
+@pytest.mark.parametrize(
+    ("others", "scales"),
+    [
+        ([], {"pairs_test": 1}),
+        ([data("own", "pairs", reserved_for_testing=("t",))], {"own_test": 1}),
+        ([data("test", "pairs")], {"test": 1}),
+    ],
+)
+def test_pairs_are_held_out_only_if_the_owner_has_no_test_data(others, scales):
+    pairs = replace(PAIRS, groups=(("a",), ("b",)))
+    assert propose([pairs, *others], TrainingChoices()).test_scales == scales
+
+
+def test_only_pairs_are_trained_on_whatever_their_name():
+    assert propose([data("test", "pairs")], TrainingChoices("emdiffuse-n")).model.datasets == ("test",)
+
+
+def test_repeated_scans_train_a_model_of_their_own_that_is_not_scored():
+    scans = data("scans", "pairs", keys=PairsKeys(scans=("A", "B")), groups=(("a",), ("b",)))
+    proposed = propose([PAIRS, scans, CUBES], TrainingChoices())
+    second = proposed.parts[1]
+    assert (second.model, second.test_scales) == (
+        proposal.ModelToTrain("denoise_scans", "emdiffuse-n", ("scans",), noisy=True),
+        {},
+    )
+    assert proposed.restored == (CUBES,)
+    assert proposed.reason.endswith("from the other (Noise2Noise); 'denoise' restores the other data")
+    for datasets in ([PAIRS, scans], [PAIRS, CUBES]):
+        assert "restores the other data" not in propose(datasets, TrainingChoices()).reason
+
+
+def test_clean_images_are_degraded_and_their_last_ones_are_the_test():
+    proposed = propose([IMAGES], TrainingChoices())
+    assert [(each.name, each.shape[0]) for each in (*proposed.training, *proposed.tests)] == [
+        ("images_clean", 8),
+        ("images_held_out", 2),
+    ]
+    assert [each.keys["degrade"]["dataset"] for each in proposed.derived] == [
+        "images_clean",
+        "images_held_out",
+    ]
+    assert (proposed.restored, proposed.test_scales) == ((IMAGES,), {"images_held_out_degraded": 1})
+
+
+def test_images_with_a_test_name_are_the_test_and_the_others_keep_their_names():
+    proposed = propose([IMAGES, replace(IMAGES, name="test", typed_path="test.tif")], TrainingChoices())
+    assert (names(proposed.training), names(proposed.tests)) == (["images"], ["test"])
+
+
+def test_slices_count_as_images_unless_an_option_needs_the_volume():
+    volume = replace(SECTIONS, instrument=Instrument("sbf-sem"))
+    repaired = replace(volume, opening=SourceOptions(repair=True))
+    assert proposal._as_images(volume) == data("sections", "images", size=(45, 10, 10))
+    assert proposal._as_images(repaired) is repaired
+
+
+def test_noisy_images_are_tested_only_if_the_user_chose():
+    noisy = data("noisy", "images", (10, 256, 256))
+    plain, chosen = (propose([noisy], wish) for wish in (TrainingChoices(), TrainingChoices("emdiffuse-n")))
+    assert (plain.tests, names(chosen.tests)) == ((), ["noisy_held_out"])
+    assert "from the noisy images alone" in plain.reason
+
+
+def test_outside_a_project_only_volumes_learn_from_their_neighbours_at_any_size():
+    wish = TrainingChoices("emdiffuse-n", for_project=False)
+    assert propose([data("small", shape=(9, 32, 32))], wish).model.noisy
+    assert not propose([CUBES, IMAGES], wish).model.noisy
+    assert not propose([CUBES], TrainingChoices("emdiffuse-n")).model.noisy
+
+
+def test_test_volumes_are_thinned_like_the_thickest_slices():
+    thin = data("thin", size=(20, 10, 10))
+    proposed = propose([CUBES, data("b"), SECTIONS, thin], TrainingChoices("vemdiffuse-i"))
+    assert proposed.model.datasets == ("cubes",)
+    assert proposed.derived[0].keys == {"keep_every": {"dataset": "b", "factor": 5, "thickness": 1}}
+    assert proposed.reason.endswith("; b is thinned by a factor of 5, restored, and compared with itself")
+    assert propose([CUBES], TrainingChoices()).derived[0].keys == {
+        "keep_every": {"dataset": "cubes_held_out", "factor": 6}
+    }
+    with pytest.raises(ConfigError, match="9 slices are too few"):
+        propose([data("a", shape=(9, 256, 256)), CUBES], TrainingChoices("vemdiffuse-i"))
+
+
+def test_data_without_a_purpose_are_restored():
+    proposed = proposal.ModelProposal(GAP_MODEL, (SECTIONS,), (CUBES,))
+    completed = proposal.with_unused_data_restored(proposed, [CUBES, IMAGES, PAIRS, SECTIONS])
+    assert completed.restored == (SECTIONS, IMAGES)
+
+
+def test_each_test_volume_is_thinned_and_scored():
+    tests = [data("a_test"), data("b_test")]
+    assert propose([CUBES, *tests], TrainingChoices()).test_scales == {"a_test_thin": 1, "b_test_thin": 1}
+
+
+def test_named_task_counts_before_pairs_and_gaps_may_be_narrow():
+    narrow = data("narrow", size=(15, 10, 10))
+    assert propose([PAIRS, narrow], TrainingChoices("vemdiffuse-a")).model.datasets == ("narrow",)
+
+
+def test_denoiser_learns_from_images_of_any_pixel_size():
+    coarse = data("coarse", "images", (10, 256, 256), (50, 50, 50))
+    proposed = propose([IMAGES, coarse], TrainingChoices(for_project=False))
+    assert proposed.model.datasets == ("images_pairs", "coarse_pairs")
+
+
+def test_version_of_a_shipped_model_is_no_path(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(proposal, "read_description", lambda reference: GAP_MODEL)
+    assert proposal.named_model("vemdiffuse@5", tmp_path) == GivenModel("vemdiffuse@5", "vemdiffuse-i")

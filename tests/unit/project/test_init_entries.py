@@ -1,0 +1,92 @@
+"""The restorations that `init` lists, and the keys that it gives to training data."""
+
+from dataclasses import replace
+from types import SimpleNamespace
+
+import pytest
+
+from emdiffuse.config.instruments import Instrument
+from emdiffuse.project.creation import entries
+from emdiffuse.project.creation.entries import RestorationEntry
+from emdiffuse.project.creation.opening import SourceOptions
+from emdiffuse.project.creation.proposal import GivenModel, ModelProposal, ModelToTrain
+from emdiffuse.project.creation.survey import RawData
+
+GIVEN = GivenModel("emdiffuse-n", "emdiffuse-n")
+DENOISE = ModelToTrain("denoise", "emdiffuse-n", ("a",))
+NOISY = replace(DENOISE, noisy=True)
+GAPS = ModelToTrain("gaps", "vemdiffuse-i", ("a",), (4,))
+PUBLISHED = replace(DENOISE, settings={"recipe": "published"})
+
+
+def data(kind="volume", spacing=40, name="a", **fields):
+    return RawData(name, None, name, name, kind, (9, 64, 64), "uint8", (spacing, 10, 10), **fields)
+
+
+@pytest.mark.parametrize(
+    ("restored", "model", "expected"),
+    [
+        (data(), GIVEN, {"model": "restorer"}),
+        (data(), replace(GIVEN, named=False), {}),
+        (data(spacing=10), GAPS, {}),
+        (data(), GAPS, {"model": "gaps", "only_if_better": True}),
+        (data(), PUBLISHED, {"model": "denoise"}),
+        (data(), NOISY, {"model": "denoise", "only_if_better": True}),
+        (data("images", 10), DENOISE, {"model": "denoise", "only_if_better": True}),
+        (data(spacing=10), DENOISE, {"model": "denoise", "neighbours": True, "only_if_better": True}),
+        (data(spacing=200), DENOISE, {"name": "gaps", "denoiser": "denoise", "only_if_better": True}),
+        (data(spacing=201), DENOISE, {"model": "denoise", "only_if_better": True}),
+    ],
+)
+def test_entry_uses_the_model_where_it_suits(restored, model, expected):
+    proposal = ModelProposal(model, (restored,))
+    assert entries.restoration_entry(restored, proposal, None) == RestorationEntry("a", **expected)
+    assert entries.restoration_entry(restored, proposal, GIVEN).denoiser == "denoiser"
+
+
+@pytest.mark.parametrize(("scale", "is_compared"), [(2, True), (3, False)])
+def test_model_is_compared_only_at_a_zoom_that_a_shipped_one_has(scale, is_compared):
+    proposal = ModelProposal(DENOISE, (), (data("pairs"), data("pairs", scale=scale)))
+    assert entries.restoration_entry(data("images"), proposal, None).only_if_better == is_compared
+
+
+@pytest.mark.parametrize(
+    ("model", "given", "denoiser"),
+    [(DENOISE, None, "denoise"), (NOISY, None, None), (DENOISE, GIVEN, "denoiser")],
+)
+def test_gaps_are_filled_by_their_own_model_after_the_trained_denoiser(model, given, denoiser):
+    proposal = ModelProposal(model, (data(),), other_proposals=(ModelProposal(GAPS, (data(),)),))
+    expected = RestorationEntry("a", model="gaps", denoiser=denoiser, only_if_better=True)
+    assert entries.restoration_entry(data(), proposal, given) == expected
+
+
+@pytest.mark.parametrize(
+    ("given", "models", "role", "keys"),
+    [
+        (data(), [GAPS], "training", {"alignment": "if-needed"}),
+        (data(), [GAPS], "restored", {"alignment": "if-needed", "float32": True}),
+        (data(name="b"), [GAPS], "restored", {}),
+        (data(name="b"), [GAPS, GIVEN], "tests", {"alignment": "if-needed"}),
+        (data("pairs"), [DENOISE], "restored", {}),
+        (data("images"), [DENOISE], "restored", {"float32": True}),
+        (data(instrument=Instrument("fib-sem")), [GAPS], "training", {}),
+        (data(), [NOISY], "training", {}),
+        (data(), [NOISY, replace(GAPS, datasets=("b",))], "training", {"alignment": "if-needed"}),
+        (data(opening=SourceOptions(repair=True)), [NOISY], "training", {"alignment": "if-needed"}),
+    ],
+)
+def test_training_data_state_their_conversion(given, models, role, keys, monkeypatch):
+    monkeypatch.setattr(RawData, "open_source", lambda self: None)
+    monkeypatch.setattr(entries, "has_few_counts", lambda source: True)
+    first, *others = (ModelProposal(model, ()) for model in models)
+    proposal = replace(first, other_proposals=tuple(others), **{role: (given,)})
+    assert entries.as_training_data(given, proposal) == replace(given, **keys)
+
+
+def test_steps_name_the_trained_model_in_place_of_its_start():
+    decision = SimpleNamespace(lines=["denoise\x1b with emdiffuse-n", "again with emdiffuse-n@6"])
+    given, trained = (
+        entries.describe_steps(decision, ModelProposal(model, ())) for model in (GIVEN, DENOISE)
+    )
+    assert given == ["denoise with emdiffuse-n", "again with emdiffuse-n@6"]
+    assert trained == ["denoise with the trained model", "again with emdiffuse-n@6"]

@@ -1,0 +1,171 @@
+"""How `init` describes and names the datasets that it has found."""
+
+from dataclasses import replace
+from pathlib import Path
+
+import numpy as np
+import pytest
+import tifffile
+
+from emdiffuse.acquisition.discovery import InputDataset
+from emdiffuse.acquisition.pairs.layouts import PairFiles, PairListing
+from emdiffuse.config.instruments import Instrument
+from emdiffuse.project.creation import survey
+from emdiffuse.project.creation.opening import SourceOptions
+from emdiffuse.project.creation.survey import PairsKeys, RawData
+
+
+@pytest.fixture(autouse=True)
+def _folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(survey, "check_sides", lambda directory, listing: None)
+
+
+def data(kind="volume", size=(None, None, None), name="a", **fields):
+    return RawData(name, InputDataset.from_source(name), name, name, kind, (3, 5, 7), "uint8", size, **fields)
+
+
+def pair(name, scale=1, specimen="", field=None):
+    """Save a pair whose clean image has 24 x 36 pixels."""
+    files = Path("data", f"{name}_in.tif"), Path("data", f"{name}_out.tif")
+    files[0].parent.mkdir(parents=True, exist_ok=True)
+    values = np.random.default_rng(0).integers(256, size=(24, 36), dtype=np.uint8)
+    tifffile.imwrite(files[0], values[::scale, ::scale])
+    tifffile.imwrite(files[1], values)
+    return PairFiles(name, specimen, "", *files, field or name)
+
+
+def describe(*listings, **options):
+    found = InputDataset("data", Path(), pairs=listings)
+    return survey.describe_dataset(found, Path("run"), SourceOptions(**options))
+
+
+def test_data_describe_themselves():
+    assert [str(each) for each in (data(), data("images", (None, 4.5, 4)), data("pairs", (1, 2, 3)))] == [
+        "a: a volume of 3 slices of 5 x 7 pixels, uint8, voxel size unknown",
+        "a: 3 images of 5 x 7 pixels, uint8, voxels of ? x 4.5 x 4 nm",
+        "a: 3 pairs of images of 5 x 7 pixels, uint8, voxels of 1 x 2 x 3 nm",
+    ]
+
+
+def test_ratio_refers_to_the_shorter_side_and_tolerates_five_percent():
+    assert data(size=(19.8, 5, 3.3)).ratio == 6
+    assert [data(size=(z, 100, 100)).isotropic for z in (95, 96, 105, 106)] == [False, True, True, False]
+
+
+def test_stated_thickness_counts_before_that_of_the_instrument():
+    sbf = Instrument("sbf-sem")
+    cases = [data(), data(instrument=sbf), data(instrument=sbf, thickness=0)]
+    assert [each.slice_thickness for each in cases] == [0, 1, 0]
+
+
+@pytest.mark.parametrize(
+    ("depth", "images", "kind"), [(1, False, "images"), (2, False, "volume"), (2, True, "images")]
+)
+def test_several_slices_are_a_volume_unless_they_are_declared_images(depth, images, kind):
+    tifffile.imwrite("a.ome.tif", np.ones((depth, 5, 7), np.uint16), metadata={"axes": "ZYX"})
+    Path("mask.tif").touch()
+    opening = SourceOptions(images=images, tissue_mask="mask.tif", size=(9, 4, 4))
+    found = InputDataset.from_source("a.ome.tif")
+    expected = RawData("a.ome.tif", found, "a", "../a.ome.tif", kind, (depth, 5, 7), "uint16", (9, 4, 4))
+    keys = {"tissue_mask": "../mask.tif"}
+    assert survey.describe_dataset(found, Path("run"), opening) == [
+        replace(expected, opening=opening, further_keys=keys)
+    ]
+
+
+@pytest.mark.parametrize(("scale", "stated"), [(2, None), (3, 3)])
+def test_pairs_are_described_by_their_clean_images(scale, stated):
+    listing = PairListing((pair("a", scale), pair("b", scale)), (), roles=("in", "out"))
+    found = InputDataset.from_source("data")
+    assert describe(listing, size=(4, 4, 4)) == [
+        RawData(
+            *("data", found, "data", "../data", "pairs", (2, 24, 36), "uint8", (4, 4, 4), scale),
+            groups=(("a",), ("b",)),
+            roles=("in", "out"),
+            keys=PairsKeys(scale=stated),
+            opening=SourceOptions(size=(4, 4, 4)),
+        )
+    ]
+
+
+def test_subfolders_of_different_scales_become_datasets_of_their_own(monkeypatch):
+    listing = PairListing((pair("zoom/a", 2), pair("dwell/a"), pair("fast/a")), ())
+    monkeypatch.setattr(survey, "MAX_SUBFOLDERS", 3)
+    assert [(each.name, each.keys.only, each.shape[0]) for each in describe(listing)] == [
+        ("data_1x", ("dwell", "fast"), 2),
+        ("data_2x", ("zoom",), 1),
+    ]
+    same_scale = replace(listing, pairs=listing.pairs[1:])
+    partly_loose = replace(listing, pairs=(listing.pairs[0], pair("loose")))
+    for whole in (same_scale, partly_loose, replace(listing, scans=("in", "out"))):
+        assert survey._divide_by_scale(Path("data"), whole) == [(whole, PairsKeys(scans=whole.scans))]
+
+
+def test_series_with_two_magnifications_states_both_scales():
+    listings = (PairListing((pair(name, scale),), ()) for name, scale in (("a", 1), ("b", 2)))
+    assert [(each.name, each.keys.scale) for each in describe(*listings)] == [("data_1x", 1), ("data_2x", 2)]
+
+
+@pytest.mark.parametrize(
+    ("names", "unpaired", "reserved", "keep_going"),
+    [
+        (["train/a", "test/a", "test/b"], (), ("test",), False),
+        (["train/a"], ("test/x.tif",), (), True),
+        (["train/a"], ("test/x.tif", "train/y.tif"), (), False),
+        (["test/a"], ("train/y.tif",), (), False),
+    ],
+)
+def test_names_reserve_pairs_for_testing(names, unpaired, reserved, keep_going, caplog):
+    caplog.set_level("INFO", "emdiffuse")
+    listing = PairListing(tuple(pair(name) for name in names), unpaired)
+    found = survey.describe_pairs(Path("data"), Path(), listing, PairsKeys())
+    assert (found.reserved_for_testing, found.keys.keep_going) == (reserved, keep_going)
+    assert ("data: test will not be trained on" in caplog.text) == bool(reserved)
+
+
+def test_first_scan_of_each_field_is_an_image_to_restore():
+    pairs = (pair("a1", field="a"), pair("a2", field="a"), pair("b1", field="b"))
+    (scans,) = describe(PairListing(pairs, (), scans=("in", "out")), size=(4, 4, 4))
+    assert [(scan.source, scan.kind, scan.size) for scan in survey.first_scans(scans, Path())] == [
+        ("data/a1_in.tif", "images", (4, 4, 4)),
+        ("data/b1_in.tif", "images", (4, 4, 4)),
+    ]
+
+
+def test_pairs_are_grouped_by_specimen_from_three_specimens_on():
+    pairs = [PairFiles(f"{cell}{n}", cell, "", Path(), Path(), cell) for cell in "abc" for n in (1, 2)]
+    assert survey._independent_groups(pairs) == (("a",), ("b",), ("c",))
+    assert survey._independent_groups(pairs[:4]) == (("a1", "a2"), ("b1", "b2"))
+
+
+@pytest.mark.parametrize(
+    ("path", "name"),
+    [("x/a.ome.zarr/", "a"), ("x/liver/*.tif", "liver"), ("x/liver/*", "liver"), ("a.h5:em/raw", "raw")],
+)
+def test_dataset_is_named_after_its_file_folder_or_array(path, name):
+    Path("a.h5").touch()
+    assert survey._dataset_name(path) == name
+
+
+def test_equal_names_are_numbered_whatever_their_case():
+    named = survey.with_unique_names([data(name=name) for name in ("a", "A", "a", "b")])
+    assert [each.name for each in named] == ["a", "A_2", "a_3", "b"]
+
+
+def test_subfolders_come_before_the_name():
+    found = InputDataset("x/day1/a.tif", Path("x"))
+    assert [each.name for each in survey.with_unique_names([replace(data(), found=found)])] == ["day1_a"]
+
+
+def test_paths_are_relative_if_typed_so_or_near_the_project(tmp_path):
+    Path("a.tif").touch()
+    Path("far/away").mkdir(parents=True)
+    Path("link").symlink_to("far/away")
+    absolute = str(tmp_path / "a.tif")
+    assert survey.path_for_config(absolute, Path("run")) == "../a.tif"
+    assert survey.path_for_config("a.tif", Path("far/run")) == "../../a.tif"
+    assert survey.path_for_config(absolute, Path("far/run")) == absolute
+    assert survey.path_for_config(absolute, Path("/run-of-a-test")) == absolute
+    assert survey.path_for_config("a.tif", Path("link")) == absolute
+    assert survey.path_for_config("missing.tif", Path("run")) == "missing.tif"
