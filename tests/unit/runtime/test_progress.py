@@ -82,10 +82,11 @@ def test_message_appears_above_a_bar_which_ends_at_100_percent(monkeypatch, cloc
     terminal = io.StringIO()
     monkeypatch.setattr(terminal, "isatty", lambda: True)
     monkeypatch.setattr("sys.stderr", terminal)
-    setup_logging()
-    for _ in progress("abc", 3, "restoring", "block"):
+    with progress_module.preserve_logger():
+        setup_logging()
+        for _ in progress("abc", 3, "restoring", "block"):
+            logger.info("a message")
         logger.info("a message")
-    logger.info("a message")
     shown = terminal.getvalue().splitlines()
     messages = [line for line in shown if "a message" in line]
     assert len(messages) == 4 and not any("|" in line for line in messages)

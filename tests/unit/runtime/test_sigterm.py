@@ -37,7 +37,7 @@ main()
 """
 
 
-@pytest.mark.parametrize("where", ["finaliser", "bare_except"])
+@pytest.mark.parametrize("where", ["finaliser", pytest.param("bare_except", marks=pytest.mark.exhaustive)])
 def test_sigterm_is_not_lost_where_exceptions_are_discarded(where):
     done = subprocess.run([sys.executable, "-c", PROGRAM, "work", where], capture_output=True, text=True)
     assert (done.returncode, done.stdout) == (128 + signal.SIGTERM, "cleaned up\n")

@@ -2,10 +2,13 @@
 
 import threading
 import time
+from unittest.mock import Mock
 
 import pytest
 
-from emdiffuse.runtime.threads import background_writer, prefetch
+from emdiffuse.runtime import threads
+from emdiffuse.runtime.errors import DataError
+from emdiffuse.runtime.threads import ThreadSafeCache, background_writer, map_in_order, prefetch
 
 
 def test_items_come_in_order_at_most_two_ahead():
@@ -63,3 +66,28 @@ def test_background_writer_error_is_raised(last):
         put(1)
         if not last:
             put(2)
+
+
+def test_work_is_submitted_ahead_and_cancelled_when_the_reader_stops():
+    futures = [Mock() for _ in range(3)]
+    results = map_in_order(Mock(**{"submit.side_effect": futures}), abs, range(9), ahead=2)
+    assert next(results) is futures[0].result()
+    results.close()
+    assert [future.cancel.called for future in futures] == [False, True, True]
+
+
+@pytest.mark.parametrize(("capacity", "kept"), [(0, "b"), (1, "b"), (2, "ab")])
+def test_cache_computes_once_and_keeps_the_latest_values(capacity, kept):
+    cache = ThreadSafeCache(capacity)
+    assert [cache.get("a", lambda: 1), cache.get("a", pytest.fail), cache.get("b", lambda: 2)] == [1, 1, 2]
+    assert "".join(key for key in "ab" if key in cache) == kept
+
+
+def test_fork_is_refused_only_after_tensorstore_was_used(monkeypatch):
+    monkeypatch.setattr(threads, "_threads_started", False)
+    monkeypatch.setattr(threads, "_threads_lost", False)
+    threads._after_fork()
+    threads.require_tensorstore_threads()
+    threads._after_fork()
+    with pytest.raises(DataError, match="was forked after"):
+        threads.require_tensorstore_threads()
