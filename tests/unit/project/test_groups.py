@@ -7,7 +7,12 @@ import pytest
 
 from emdiffuse.project.estimation.costs import WorkSize
 from emdiffuse.project.estimation.workload import Workload
-from emdiffuse.project.running.cluster.groups import MAX_JOBS_PER_GROUP, ShortJob, form_groups
+from emdiffuse.project.running.cluster.groups import (
+    MAX_JOBS_PER_GROUP,
+    ShortJob,
+    dependencies_of_run,
+    form_groups,
+)
 
 
 @pytest.mark.parametrize("seed", range(20))
@@ -26,6 +31,7 @@ def test_groups_never_wait_for_each_other(seed):
     order.prepare()  # raises if there is a cycle
 
 
+@pytest.mark.exhaustive
 def test_thousand_rows_need_tens_of_groups():
     needs = {job: [job - 1] if job % 6 else [] for job in range(6000)}
     short = {job: ShortJob(str(job // 6), "gpu" if job % 6 == 3 else "cpu", 6) for job in needs}
@@ -61,3 +67,26 @@ def test_workers_follow_from_the_size_of_the_work(seconds, percent_of_all_voxels
     }
     work = Workload({}, sizes, {"restore": 8}, on_cluster=on_cluster)
     assert work.workers("restore", {"dataset": "0", "model": "m"}) == workers
+
+
+def test_finished_job_counts_only_if_it_follows_one_that_runs():
+    needs = {0: [], 1: [0], 2: [1], 3: [2, 0], 4: []}
+    assert dependencies_of_run(needs, running={1, 3}) == {1: [], 2: [1], 3: [2]}
+
+
+@pytest.mark.parametrize(
+    ("rows", "seconds", "sizes"),
+    [(8, 1, [9]), (10, 1, [8, 2]), (41, 1, [9, 9, 9, 9, 5]), (7, 25, [4, 3]), (7, 26, [3, 3]), (2, 101, [])],
+)
+def test_rows_are_divided_into_five_parts_that_fit_and_a_single_part_takes_the_report(rows, seconds, sizes):
+    needs = {job: [] for job in range(rows)} | {rows: range(rows)}
+    short = {job: ShortJob(f"{job:02}", "cpu", seconds) for job in range(rows)} | {
+        rows: ShortJob(None, "cpu", 0)
+    }
+    assert [len(group) for group in form_groups(needs, short, max_seconds=100)] == sizes
+
+
+@pytest.mark.parametrize(("jobs", "sizes"), [(150, [150]), (151, [])])
+def test_row_with_too_many_jobs_is_not_grouped(jobs, sizes):
+    needs = {job: [] for job in range(jobs)}
+    assert list(map(len, form_groups(needs, dict.fromkeys(needs, ShortJob("a", "cpu", 0)), 1))) == sizes

@@ -4,6 +4,7 @@ import math
 import threading
 import time
 from types import SimpleNamespace
+from unittest.mock import Mock, call
 
 import pytest
 
@@ -48,12 +49,13 @@ def test_job_is_requeued_a_minute_before_its_limit(limit, restarts, file, requeu
 
 def test_steps_of_a_job_leave_the_watching_to_its_first_process(monkeypatch):
     watched = []
-    monkeypatch.setattr(threading.Thread, "start", lambda thread: watched.append(thread))
+    monkeypatch.setattr(events, "watch_time_limit", lambda *arguments: watched.append(arguments))
+    monkeypatch.setattr(threading.Thread, "start", lambda thread: thread.daemon and thread.run())
     monkeypatch.setenv(events.WATCHED_VARIABLE, "")
     for job in ("7", "7", "8"):
         monkeypatch.setenv("SLURM_JOB_ID", job)
         events.requeue_before_time_limit(bool)
-    assert len(watched) == 2
+    assert watched == [("7", bool, 200), ("8", bool, 200)]
 
 
 def run_in(folder, **resources):
@@ -87,3 +89,17 @@ def test_export_has_saved_work_once_it_has_recorded_a_band_of_its_own(tmp_path):
 )
 def test_only_the_user_limits_the_requeues_of_a_training(tmp_path, rule, resources, limit):
     assert events.requeue_limit(run_in(tmp_path, **resources), [Job(rule, {}, [], "")]) == limit
+
+
+@pytest.mark.parametrize(("run_times", "pauses"), [([538, 539], [20, 2]), ([20, 400, 540], [20, 520, 140])])
+def test_time_left_is_read_again_after_each_pause(monkeypatch, run_times, pauses):
+    calls = Mock()
+    calls.enclosing_job_state.side_effect = [Mock(time_limit=600, run_time=t, restarts=0) for t in run_times]
+    for name in ("enclosing_job_state", "time", "logger", "requeue"):
+        monkeypatch.setattr(events, name, getattr(calls, name))
+    events.watch_time_limit("7", lambda: True)
+    assert calls.time.sleep.mock_calls == list(map(call, pauses))
+    assert calls.mock_calls[-2:] == [
+        call.logger.warning("SLURM job 7 is close to its time limit, and continues after it is requeued"),
+        call.requeue("7"),
+    ]

@@ -1,0 +1,424 @@
+"""The memory, time and GPUs that jobs request from a cluster, and the groups in which short ones run."""
+
+from dataclasses import replace
+from itertools import count
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+from slurm_answers import answer
+
+from emdiffuse.config import Config
+from emdiffuse.project.rules import RULES
+from emdiffuse.project.running.cluster import scheduling
+from emdiffuse.project.running.cluster.scheduling import GroupMember, Scheduling
+from emdiffuse.project.running.invocation import DEFAULTS_SECTION, THREADS_SECTION, PlannedJob
+from emdiffuse.project.running.reruns import UsedRule
+from emdiffuse.project.running.status.jobs import REFUSED_PHRASE, Job
+from emdiffuse.runtime.errors import ConfigError, LaunchError
+
+CPU = "cpu*|2:00:00|(null)|6|30000"
+GPU = "gpu|4:00:00|gpu:2|12|40000"
+TRAINED = {"task": "vemdiffuse-a", "datasets": ["a"], "factor": 2}
+CONFIG = Config.model_validate(
+    {
+        "datasets": {name: {"source": name, "voxel_size": {"z": 10, "y": 10, "x": 10}} for name in "abc"}
+        | {"thin": {"keep_every": {"dataset": "a", "factor": 2}}},
+        "models": {
+            "own": TRAINED | {"training": {"batch": 9, "minutes": 50}},
+            "tuned": TRAINED | {"training": {"batch": 9, "init_from": "own"}},
+        },
+    }
+)
+OWN = {"model": "own"}
+
+
+@pytest.fixture
+def schedule(monkeypatch, tmp_path):
+    """A function that returns the scheduling of a run, given its resources by rule and its invocation."""
+    monkeypatch.setattr(scheduling.workload, "measure_workload", lambda *_: {"sizes": {}})
+    monkeypatch.setattr(scheduling, "refused_conversions", lambda run: {})
+
+    def make(given=None, partitions=(CPU, GPU), snakefile="", declared=None, **changes):
+        answer(monkeypatch, {"sbatch": "", "sinfo --all": "\n".join(partitions)})
+        (tmp_path / "Snakefile").write_text(snakefile, encoding="utf-8")
+        invocation = SimpleNamespace(
+            **dict.fromkeys(("is_main", "submits", "may_submit", "is_for_slurm"), True),
+            **dict.fromkeys(("is_dry_run", "uses_slurm", "has_own_groups"), False),
+            **{name: {} for name in ("slurm_settings", "limits", "set_threads", "default_resources")},
+            set_resources=given or {},
+            resources=lambda name: invocation.default_resources | invocation.set_resources.get(name, {}),
+            declared=lambda name: (declared or {}).get(name, {}),
+            snapshot=SimpleNamespace(frozen=lambda key, compute: compute()),
+            snakefile=tmp_path / "Snakefile",
+            profile_files=[],
+            group_numbers=count(1),
+        )
+        vars(invocation).update(changes)
+        run = SimpleNamespace(
+            invocation=invocation,
+            config=CONFIG,
+            folder=Path(),
+            name_of=str,
+            rules={name: UsedRule(name, "nothing") for name in RULES},
+            reruns=SimpleNamespace(is_unchanged=lambda: True),
+            record=SimpleNamespace(read=list),
+            raw=lambda name: SimpleNamespace(seems_convertible=lambda: True),
+        )
+        return Scheduling(run)
+
+    return make
+
+
+@pytest.mark.parametrize(
+    ("settings", "gpus", "gpu_cores", "on_cluster"),
+    [
+        ({}, 1, 6, True),
+        ({"set_threads": {"restore": "3"}}, 1, 3, True),
+        ({"set_threads": {"restore": "2 * attempt"}}, 1, 6, True),
+        ({"partitions": [CPU]}, 0, 0, True),
+        ({"default_resources": {"gres": "gpu:1"}}, 0, 6, True),
+        ({"submits": False}, 1, 0, False),
+        ({"submits": False, "given": {"restore": {"gpu": "1"}}}, 1, 1, False),
+    ],
+)
+def test_gpus_and_their_cores_follow_the_site_and_the_profile(
+    schedule, settings, gpus, gpu_cores, on_cluster
+):
+    requests = schedule(**settings)
+    requests.limits["restore"] = 5
+    assert requests.gpus == {"train": gpus, "restore": gpus}
+    work = requests.workload
+    assert (work.gpu_cores, work.on_cluster, work.limits) == (gpu_cores, on_cluster, {"restore": 5})
+
+
+@pytest.mark.parametrize(
+    ("format", "submits", "cores"),
+    [(None, True, 2), ("ome-zarr", True, 2), ("mrc", True, 6), ("mrc", False, 8)],
+)
+def test_only_an_export_in_bands_gets_more_cores(schedule, format, submits, cores):
+    requests = schedule(submits=submits)
+    requests.run.config = CONFIG.but(export=format)
+    assert requests.workload.export_cores == cores
+
+
+@pytest.mark.parametrize(
+    ("settings", "job", "megabytes"),
+    [
+        ({}, ("plan", 3), 3000),
+        ({}, ("stitch", 2, 700), 1400),
+        ({}, ("acquire", 10), 30000),
+        ({"submits": False}, ("acquire", 10), 40000),
+        ({"partitions": [CPU.replace("30000", "3000")]}, ("acquire", 2), 4000),
+        ({"partitions": [CPU.replace("30000", "1")]}, ("acquire", 1), 0),
+        ({"default_resources": {"mem_mb": "0"}}, ("acquire", 1), 0),
+        ({}, ("train", 2), 6000 + 2000),
+        ({"given": {"train": {"gpu": "2"}}}, ("train", 1), 2 * (6000 + 2000)),
+        ({"partitions": [CPU]}, ("train", 1), 6000),
+        ({}, ("restore", 2), 2 * 4000 + 2000),
+        ({}, ("restore", 2, 3000), 4 * (2 * 3000 + 2000)),
+        ({"set_threads": {"restore": "3"}}, ("restore", 1, 3000), 3 * (3000 + 2000)),
+        ({}, ("restore", 1, 50000), 50000 + 2000),
+        ({"partitions": [CPU]}, ("restore", 2, 3000), 6000),
+    ],
+)
+def test_memory_grows_with_each_attempt_as_far_as_the_site_allows(schedule, settings, job, megabytes):
+    assert schedule(**settings).megabytes(*job) == megabytes
+
+
+def test_profile_overrides_our_resources_and_these_override_its_defaults(schedule):
+    declared = {
+        DEFAULTS_SECTION: {"disk_mb": 5, "mem_mb": 6},
+        THREADS_SECTION: {"my_plan": 7},
+        "my_plan": {"runtime": 8},
+    }
+    requests = schedule(declared=declared, may_submit=False, default_resources={"mem_mb_per_cpu": "500"})
+    resources = requests.resources("plan", "my_plan", {"mem_mb": 1, "runtime": 2})
+    assert resources == {"disk_mb": 5, "mem_mb": 1, "runtime": 8}
+    assert (requests.threads("my_plan", 1), requests.threads("report", 3)) == (7, 3)
+    assert set(schedule().resources("plan", "plan", {})) == {"slurm_partition", "slurm_account", "qos"}
+
+
+@pytest.mark.parametrize(
+    ("rule", "given", "attempt", "per_core"),
+    [
+        ("plan", {}, 1, 500),
+        ("plan", {}, 2, 667),
+        ("plan", {"mem_mb": "9000"}, 2, 3000),
+        ("plan", {"cpus_per_task": "2"}, 2, 1000),
+        ("plan", {"cpus_per_task": "-1"}, 2, 667),
+        ("plan", {"cpus_per_gpu": "2"}, 2, 667),
+        ("restore", {"cpus_per_gpu": "2"}, 2, 1000),
+    ],
+)
+def test_default_memory_per_core_is_raised_to_what_a_job_needs(schedule, rule, given, attempt, per_core):
+    requests = schedule({rule: given}, default_resources={"mem_mb_per_cpu": "500"})
+    resources = requests.resources(rule, rule, {"mem_mb": lambda wildcards, input, attempt: 1000 * attempt})
+    assert resources["mem_mb_per_cpu"]({}, [], attempt, threads=3) == per_core
+
+
+@pytest.mark.parametrize(
+    ("job", "minutes"),
+    [
+        (("plan", {}, 1), 10 + 30),
+        (("plan", {}, 2), 80),
+        (("plan", {}, 4), 120),
+        (("restore", {}, 1, 0.5), 10 + 15),
+        (("report", {}, 1), 60),
+        (("train", OWN, 3), 3 * (50 + 20)),
+    ],
+)
+def test_time_grows_with_each_attempt_up_to_the_limit(schedule, job, minutes):
+    requests = schedule()
+    requests.workload = SimpleNamespace(seconds=lambda rule, wildcards, skipped: 600 * (1 - skipped))
+    assert requests.minutes(*job) == minutes
+
+
+@pytest.mark.parametrize(
+    ("settings", "limit"),
+    [
+        ({"submits": False}, None),
+        ({"limits": {"time_limit": "1h"}}, 60),
+        ({"limits": {"time_limit": "3h"}}, 120),
+        ({"limits": {"time_limit": "1h"}, "given": {"plan": {"time_limit": "90"}}}, 90),
+    ],
+)
+def test_time_limit_is_the_tighter_of_the_profile_and_the_site(schedule, settings, limit):
+    assert schedule(**settings).time_limit("plan") == limit
+
+
+def test_training_that_is_submitted_stays_within_the_time_limit(schedule):
+    requests = schedule({"plan": {}, "my_train": {"launcher": "submitit"}}, limits={"stuck_minutes": "7"})
+    assert requests.submits_training and not schedule({"train": {"launcher": "local"}}).submits_training
+    request = requests.training_request({"gpu": 2, "runtime": 999}, threads=3)
+    assert request == {"nodes": 1, "gpus": 2, "cpus": 3, "minutes": 240, "stuck_minutes": 7}
+
+
+@pytest.mark.parametrize(
+    ("name", "valid", "invalid", "advice"),
+    [
+        ("group_minutes", "2h", "soon", "is not a time; give minutes, or a unit as in 4h"),
+        ("launcher", "local", "locale", "is not valid; give local or submitit"),
+        ("batch", "10", "0", "is not valid; give auto or a whole number"),
+    ],
+)
+def test_meaningless_resources_are_refused(schedule, name, valid, invalid, advice):
+    schedule({"train": {name: valid, "constraint": "soon"}}).require_valid_resources()
+    for settings in ({"given": {"train": {name: invalid}}}, {"limits": {name: invalid}}):
+        with pytest.raises(ConfigError, match=f"^resource `{name}`: '{invalid}' {advice}$"):
+            schedule(**settings).require_valid_resources()
+
+
+def checked(requests, *jobs):
+    """Check jobs, given as (rule, wildcards, resources, state); return the warnings and the trial jobs."""
+    trials = {}
+    requests.destinations.check = lambda planned: trials.update(planned) or []
+    requests.destinations.notices = lambda rules: []
+    requests.run.planned = [SimpleNamespace(resources=resources.copy) for _, _, resources, _ in jobs]
+    own = [Job(rule, wildcards, [], "", state=state) for rule, wildcards, _, state in jobs]
+    return list(requests.check_requests(dict(enumerate(own)))), trials
+
+
+@pytest.mark.parametrize(("is_dry_run", "cores"), [(False, 1), (True, 4)])
+def test_each_rule_with_work_for_the_cluster_is_tried_with_its_real_request(schedule, is_dry_run, cores):
+    requests = schedule(snakefile="localrules: my_report", set_threads={"plan": "4"}, is_dry_run=is_dry_run)
+    _, trials = checked(
+        requests,
+        ("acquire", {}, {}, "done"),
+        ("report", {}, {}, "waiting"),
+        ("plan", {}, {"runtime": 500, "_cores": 1}, "waiting"),
+        ("restore", {}, {"runtime": "<TBD>"}, "waiting"),
+        ("stitch", {}, {"runtime": 0}, "waiting"),
+        ("train", OWN, {"runtime": 500, "launcher": "submitit"}, "waiting"),
+    )
+    assert trials == {
+        "plan": {"runtime": 500, "_cores": cores},
+        "restore": {"runtime": 10},
+        "stitch": {"runtime": 10},
+        "train": {"runtime": 240, "launcher": "submitit"},
+    }
+
+
+def test_runtime_beyond_the_limit_is_a_warning_unless_the_job_trains(schedule):
+    minutes = {"plan": "121", "stitch": "120", "report": "9h", "train": "999"}
+    requests = schedule({rule: {"runtime": value} for rule, value in minutes.items()})
+    warnings, _ = checked(requests, *((rule, OWN, {}, "waiting") for rule in minutes))
+    assert warnings == ["`runtime` of the rule plan exceeds the limit of 120 minutes; lower or remove it"]
+
+
+def test_what_the_plugin_would_not_submit_is_refused_at_the_start(schedule):
+    job = ("plan", {}, {"gres": "a gpu"}, "waiting")
+    assert checked(schedule(), job)[0] == []
+    with pytest.raises(LaunchError, match="the jobs cannot be submitted"):
+        checked(schedule(uses_slurm=True), job)
+
+
+@pytest.mark.parametrize(
+    ("resources", "problem"),
+    [
+        ({"gpu": 2, "nodes": 3}, "batch: 2 processes cannot share a batch of 9"),
+        ({"gpu": 2, "nodes": 3, "launcher": "submitit"}, "batch: 6 processes cannot share a batch of 9"),
+        ({"launcher": "submitit", "slurm_extra": "-x"}, "'-x' is not of the form"),
+    ],
+)
+def test_training_that_cannot_start_is_refused(schedule, resources, problem):
+    assert checked(schedule(), ("train", OWN, resources, "done")) == ([], {})
+    with pytest.raises(ConfigError, match=problem):
+        checked(schedule(), ("train", OWN, resources, "waiting"))
+
+
+LITTLE_MEMORY = "The rule train may need 8000 MB per node; raise its `mem_mb`, or remove that setting"
+
+
+@pytest.mark.parametrize(
+    ("resources", "submits", "warnings"),
+    [
+        ({"gpu": 3, "mem_mb": 18000}, True, []),
+        ({"gpu": 3, "mem_mb": 17999}, True, [LITTLE_MEMORY]),
+        ({"mem_mb": 1}, True, [LITTLE_MEMORY]),
+        ({"mem_mb": 1}, False, []),
+        (
+            {"launcher": "submitit", "mpi": "srun"},
+            True,
+            ["Training jobs are submitted by emdiffuse, which does not pass on mpi"],
+        ),
+    ],
+)
+def test_doubtful_request_of_a_training_is_a_warning(schedule, resources, submits, warnings):
+    assert checked(schedule(submits=submits), ("train", OWN, resources, "waiting"))[0] == warnings
+
+
+def test_width_is_not_compared_with_a_starting_model_of_the_same_run(schedule, monkeypatch):
+    monkeypatch.setattr(scheduling, "width_notices", lambda settings, model: [model])
+    jobs = [("train", {"model": name}, {}, "waiting") for name in ("own", "tuned")]
+    assert checked(schedule(), *jobs)[0] == ["own"]
+
+
+def test_local_and_changed_rules_and_those_in_a_users_groups_declare_no_group(schedule):
+    snakefile = "localrules: em_plan,  # not check\n    report\nrule stitch:\n    input: restore"
+    requests = schedule(snakefile=snakefile)
+    assert [rule for rule in RULES if not requests.may_group(rule)] == ["plan", "report"]
+    requests.run.reruns.is_unchanged = lambda: False
+    assert not requests.may_group("check")
+    assert not schedule(may_submit=False).may_group("check")
+    assert not schedule(has_own_groups=True).may_group("check")
+
+
+def chain(*rules, dataset="a"):
+    return [Job(rule, {"dataset": dataset}, [f"{rule} {dataset}", "other output"], "") for rule in rules]
+
+
+def plan_jobs(requests, *chains, seconds=100):
+    """Let the run find chains of jobs, in which each job needs the one before it."""
+    run = requests.run
+    jobs = [job for jobs in chains for job in jobs]
+    firsts = [jobs[0] for jobs in chains]
+
+    def find_jobs():
+        run.jobs = dict(enumerate(jobs))
+        run.planned = {
+            number: PlannedJob(
+                "", {}, [], [], [] if job in firsts else [number - 1], job.state != "done", dict
+            )
+            for number, job in run.jobs.items()
+        }
+
+    run.find_jobs = find_jobs
+    requests.workload = SimpleNamespace(seconds=lambda *_: seconds)
+    return jobs
+
+
+def groups(requests, *chains, seconds=100):
+    """Return the groups of some chains of jobs, as lists of their first outputs."""
+    members = {}
+    for job in plan_jobs(requests, *chains, seconds=seconds):
+        if member := requests.member(job.rule, job.wildcards, decide=True):
+            members.setdefault(member.group, []).append(job.outputs[0])
+    return list(members.values())
+
+
+def test_group_is_a_chain_whose_first_job_requests_the_time_of_all(schedule):
+    requests = schedule()
+    jobs = plan_jobs(requests, chain("acquire", "register", "plan"))
+    assert requests.member("plan", {"dataset": "a"}) is None
+    assert [requests.member(job.rule, job.wildcards, decide=True) for job in jobs] == [
+        GroupMember("short-1", [], 300),
+        GroupMember("short-1", ["acquire a"], 0),
+        GroupMember("short-1", ["register a"], 0),
+    ]
+    assert [requests.minutes(job.rule, job.wildcards, attempt=2) for job in jobs] == [2 * (10 + 15), 0, 0]
+
+    # Jobs that a checkpoint adds get a group of their own.
+    plan_jobs(requests, jobs, chain("acquire", "register", dataset="b"))
+    assert requests.member("acquire", {"dataset": "b"}, decide=True) == GroupMember("short-2", [], 200)
+    assert requests.member("acquire", {"dataset": "a"}) == GroupMember("short-1", [], 300)
+
+
+@pytest.mark.parametrize(
+    ("settings", "seconds", "is_grouped"),
+    [
+        ({}, 660, True),
+        ({}, 661, False),
+        ({"submits": False}, 1, False),
+        ({"limits": {"group_minutes": "0"}}, 0, False),
+        ({"default_resources": {"group_minutes": "4"}}, 120, True),
+        ({"default_resources": {"group_minutes": "4"}}, 121, False),
+        ({"given": {"report": {"time_limit": "12"}}}, 120, True),
+        ({"given": {"report": {"time_limit": "12"}}}, 121, False),
+        ({"given": {"train": {"time_limit": "12"}}}, 121, True),
+        ({"partitions": []}, 660, True),
+        ({"given": {"register": {"runtime": "30"}}}, 1, False),
+        ({"given": {"register": {"mem_mb": "9000", "disk_mb": "1"}}}, 1, True),
+        ({"given": {"register": {"constraint": "amd"}}}, 1, False),
+        ({"snakefile": "localrules: register"}, 1, False),
+    ],
+)
+def test_jobs_are_grouped_if_they_are_short_and_request_the_same(schedule, settings, seconds, is_grouped):
+    expected = [["acquire a", "register a"]] if is_grouped else []
+    assert groups(schedule(**settings), chain("acquire", "register"), seconds=seconds) == expected
+
+
+@pytest.mark.parametrize("change", ["trains", "helps", "has several workers", "is done", "is changed"])
+def test_job_that_cannot_be_grouped_leaves_the_others_their_group(schedule, change):
+    requests = schedule()
+    rule = {"trains": "train", "helps": "align"}.get(change, "stitch")
+    others = chain(rule) + chain(rule, dataset="b")
+    for job in others:
+        job.wildcards["scatteritem"] = "1-of-2" if change == "has several workers" else "1-of-1"
+        job.state = "done" if change == "is done" else "waiting"
+    if change == "is changed":
+        requests.run.rules[rule] = UsedRule(rule, "execution")
+    assert groups(requests, others, chain("acquire", "register")) == [["acquire a", "register a"]]
+
+
+def test_optional_checks_cannot_stop_a_group_of_other_jobs(schedule):
+    assert groups(schedule(), chain("acquire", "register", "check", "report")) == [
+        ["acquire a", "register a"],
+        ["check a", "report a"],
+    ]
+
+
+@pytest.mark.parametrize(
+    ("cause", "grouped"), [("unreadable", "bc"), ("failed", "bc"), ("lost", "bc"), ("refused", "abc")]
+)
+def test_dataset_that_is_likely_to_fail_runs_on_its_own(schedule, monkeypatch, cause, grouped):
+    requests = schedule()
+    earlier = Job("keep_every", {"dataset": "thin"}, [], "")
+    reasons = {"failed": "it crashed", "refused": REFUSED_PHRASE}
+    record = [replace(earlier, reason=reasons.get(cause, "")), Job("report", {}, [], "", reason="it crashed")]
+    requests.run.record.read = lambda: record
+    requests.run.raw = lambda name: SimpleNamespace(
+        seems_convertible=lambda: (name, cause) != ("a", "unreadable")
+    )
+    monkeypatch.setattr(scheduling, "refused_conversions", lambda run: {0: "lost"} if cause == "lost" else {})
+    (group,) = groups(requests, *(chain("acquire", "register", dataset=name) for name in "abc"))
+    assert sorted(group) == [f"{rule} {name}" for rule in ("acquire", "register") for name in grouped]
+
+
+@pytest.mark.parametrize(("others", "expected"), [("", "a"), ("b", "b")])
+def test_only_dataset_is_grouped_even_if_it_is_likely_to_fail(schedule, others, expected):
+    requests = schedule()
+    requests.run.raw = lambda name: SimpleNamespace(seems_convertible=lambda: name != "a")
+    chains = [chain("acquire", "register", dataset=name) for name in "a" + others]
+    chains[-1].append(Job("report", {}, ["report"], ""))
+    assert groups(requests, *chains) == [[f"acquire {expected}", f"register {expected}", "report"]]
