@@ -1,6 +1,8 @@
 """Only SLURM refuses a job; what we read of the site chooses defaults, warns and explains."""
 
 import shlex
+from contextlib import nullcontext
+from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
@@ -10,6 +12,9 @@ from snakemake_executor_plugin_slurm.utils import set_gres_string
 
 from emdiffuse.project.running.cluster.destinations import JobDestinations
 from emdiffuse.runtime.errors import ConfigError
+from emdiffuse.runtime.slurm.obstacles import Obstacle
+from emdiffuse.runtime.slurm.requests import JobRequest
+from emdiffuse.runtime.slurm.site import Association, Site, parse_partitions
 
 PARTITIONS = "cpu*|1:00:00|(null)|8|8000\ngpu|4:00:00|gpu:2|8|8000\nspare|2:00:00|gpu:2|8|8000"
 NO_NODES = "allocation failure: Requested node configuration is not available"
@@ -180,3 +185,167 @@ def test_trial_has_the_options_that_the_plugin_submits(site, resources):
     tried, submitted = (set(shlex.split(line.replace("=", " "))) for line in (trial, real))
     assert tried - submitted == {"--test-only", "--wrap", "true"}
     assert submitted - tried == {"--parsable", "--output", "--export", "ALL"}
+
+
+def test_limits_of_a_rule_are_those_of_all_its_partitions(site):
+    listed = "cpu*|1:00:00|(null)|6|8000\nbig|4:00:00|(null)|32|64000\nunknown|4:00:00|(null)"
+    for names, megabytes, cores in (("cpu,big", 64000, 6), ("unknown", 0, 2), ("alias", None, 2)):
+        destinations, _ = site(accepting, given={"slurm_partition": names}, listed=listed)
+        assert (destinations.max_megabytes("plan"), destinations.max_cores("plan")) == (megabytes, cores)
+    assert not destinations.limits_the_queue() and not destinations.lacks_gpus("restore")
+    accesses = {"plan": [], "restore": [SimpleNamespace(total={"queued": 5}.get)]}
+    destinations._accesses = accesses.get
+    assert destinations.limits_the_queue()
+
+
+def test_only_resources_without_a_default_are_chosen(site):
+    destinations, _ = site(without_routing)
+    destinations.invocation.may_submit = True
+    destinations.invocation.default_resources = {"qos": "long"}
+    functions = destinations.automatic_resources("restore")
+    chosen = {name: function({}) for name, function in functions.items()}
+    assert chosen == {"slurm_partition": "gpu", "slurm_account": None}
+
+
+@pytest.mark.parametrize(("no_account", "account"), [(False, {"slurm_account": "lab"}), (True, {})])
+def test_only_account_is_chosen_unless_the_user_wants_none(site, no_account, account):
+    destinations, _ = site(accepting, no_account=no_account)
+    destinations._site = lambda cluster: Site(
+        parse_partitions(PARTITIONS), associations=(Association("lab"),)
+    )
+    assert destinations.chosen_resources("plan") == {"slurm_partition": "cpu", **account}
+
+
+def test_default_gpu_does_not_apply_to_the_rules_that_declare_their_own(site):
+    destinations, _ = site(accepting, given={"gpu": "0", "runtime": "30"})
+    assert [destinations.stated_request(rule, gpus=1).gpus for rule in ("plan", "restore")] == [0, 1]
+    assert destinations.stated_request("restore") == JobRequest(gpus=0, cpus=1, minutes=0)
+
+
+@pytest.mark.parametrize("settings", [{"partition_config": "partitions.yaml"}, {}])
+def test_nothing_is_chosen_or_tried_if_the_plugin_chooses_the_partition(site, monkeypatch, settings):
+    if not settings:
+        monkeypatch.setenv("SNAKEMAKE_SLURM_PARTITIONS", "partitions.yaml")
+    destinations, _ = site(forbidding("sbatch"), **settings)
+    assert partitions(destinations) == [None, None] and destinations.most_minutes("plan") is None
+    with pytest.raises(ConfigError, match=r"^SLURM refuses the rule report [^;]*$"):
+        list(destinations.check({"plan": {}, "stitch": {"slurm_partition": "<TBD>"}, "report": FITS}))
+
+
+def test_job_on_the_cluster_asks_slurm_nothing(site):
+    destinations, calls = site(accepting)
+    destinations.invocation.is_main = False
+    assert (
+        partitions(destinations) == [None, None] and list(destinations.check({"plan": FITS})) == calls == []
+    )
+
+
+def with_profile(destinations, folder, text):
+    """Give the run a profile, after one that cannot be read; return its file."""
+    file = folder / "config.yaml"
+    file.write_bytes(text.encode() + b"\n# caf\xe9")
+    destinations.invocation.profile_files = [folder / "gone.yaml", file]
+    return file
+
+
+OF_THE_RULE = "(under `set-resources`, for `plan`)"
+
+
+@pytest.mark.parametrize(
+    ("resources", "advice"),
+    [
+        ({"mem_mb": 9000}, "set `mem_mb` to at most 8000 (FILE, lines 2 and 4)"),
+        ({"mem_mb": 9001}, f"set `mem_mb` to at most 8000 {OF_THE_RULE}"),
+        ({"_cores": 9, "gpu": 1}, "under `set-threads`, set `plan` to at most 8 (FILE, line 5)"),
+        (
+            {"cpus_per_gpu": 5, "gpu": 2},
+            f"set `cpus_per_gpu` to at most 8, divided by the number of GPUs {OF_THE_RULE}",
+        ),
+        ({"gpu": 4}, f"set `gpu` to at most 2 {OF_THE_RULE}"),
+        ({"gres": "gpu:3"}, "set the number in `gres` to at most 2 (FILE, line 6)"),
+        ({"gres": "gpu:t4:1"}, "set the type in `gres` to a100"),
+        ({"gres": "gpu:1", "runtime": 241}, f"set `runtime` to at most 240 {OF_THE_RULE}"),
+        ({"constraint": "amd"}, "remove `constraint`"),
+    ],
+)
+def test_advice_names_the_setting_and_its_lines_in_the_profile(site, tmp_path, resources, advice):
+    destinations, _ = site(accepting, listed=PARTITIONS.replace("gpu:2", "gpu:a100:2"))
+    lines = ["# mem_mb: 9000", "mem_mb: 9000", "mem_mb: 90000", "- mem_mb=9000", "plan: 9", "gres: 'gpu:3'"]
+    file = with_profile(destinations, tmp_path, "\n".join(lines))
+    (warning,) = destinations.check({"plan": {"slurm_partition": "gpu", **resources}, "stitch": FITS})
+    assert warning.partition(": ")[2] == advice.replace("FILE", str(file))
+
+
+@pytest.mark.parametrize(("settings", "key"), [({}, "qos"), ({"qos": "long"}, "slurm-qos")])
+def test_advice_on_the_qos_names_the_setting_that_gave_it(site, settings, key):
+    destinations, _ = site(accepting, **settings)
+    assert destinations._advice("plan", {}, Obstacle("qos", "", "short")).startswith(f"set `{key}` to short")
+    assert destinations._advice("plan", {}, Obstacle("account", "", "")) == "ask your administrator"
+
+
+def test_job_without_a_partition_is_judged_in_the_one_that_slurm_gives_it(site):
+    destinations, calls = site(lambda line: started_in("spare"), filtered="cpu*")
+    (warning,) = destinations.check({"train": {"runtime": 999, "launcher": "submitit"}})
+    assert "the partition spare allows you 120 minutes" in warning and "--partition" not in calls[-1]
+
+
+def test_unknown_cluster_is_refused_with_the_names_of_the_others(site, monkeypatch):
+    destinations, _ = site(accepting)
+    answer(monkeypatch, {"sbatch": forbidding("sbatch"), "show cluster": "hpc\nannex"})
+    own = Site(parse_partitions(PARTITIONS), {"AccountingStorageType": "slurmdbd"})
+    destinations._site = lambda cluster: Site() if cluster == "typo" else own
+    with pytest.raises(ConfigError, match=r"\(not allowed\): set `clusters` to hpc or annex$"):
+        list(destinations.check({"plan": FITS | {"clusters": "typo"}}))
+    for cluster in ({"clusters": "annex"}, {}):
+        with pytest.raises(ConfigError, match=r"\(not allowed\): change its resources"):
+            list(destinations.check({"plan": FITS | cluster}))
+
+
+@pytest.mark.parametrize(
+    ("plan", "restore", "command", "is_refused"),
+    [
+        ({"clusters": "a"}, {"clusters": "a"}, "squeue", False),
+        ({"clusters": "a"}, {}, "squeue", True),
+        ({"clusters": "a"}, {}, "sacct", False),
+        ({"clusters": "a,b"}, {"launcher": "submitit"}, "squeue", True),
+        ({"clusters": "a"}, {"launcher": "submitit"}, "squeue", False),
+    ],
+)
+def test_squeue_cannot_follow_several_clusters(site, plan, restore, command, is_refused):
+    destinations, _ = site(accepting, status_command=command)
+    destinations.invocation.resources = {"plan": plan, "restore": restore}.get
+    with pytest.raises(ConfigError, match=r"to sacct$") if is_refused else nullcontext():
+        assert list(destinations.check({})) == []
+
+
+def notices(destinations):
+    destinations.invocation.set_resources_option = str
+    return list(destinations.notices(["plan", "restore"]))
+
+
+def test_our_choices_are_announced_with_their_alternatives(site):
+    assert notices(site(without_routing)[0]) == [
+        "Jobs without a GPU run in the partition cpu; `slurm_partition` can also be gpu or spare.",
+        "Jobs with a GPU run in the partition gpu; `slurm_partition` can also be spare.",
+    ]
+    assert notices(site(routing)[0])[1] == "Jobs with a GPU name no partition, so that the site chooses it."
+
+
+@pytest.mark.parametrize(
+    ("gpu_record", "notice"),
+    [
+        ({}, "run with `{'restore': {'slurm_partition': 'gpu'}}`"),
+        ({"AllowAccounts": "grant"}, "{'slurm_partition': 'gpu', 'slurm_account': 'grant'}}`"),
+        ({"State": "DRAIN"}, "restore runs without a GPU, as no partition with GPUs is open to you."),
+    ],
+)
+def test_restoring_without_a_gpu_is_announced_unless_the_user_asks_for_it(site, gpu_record, notice):
+    destinations, _ = site(accepting, given={"slurm_partition": "cpu", "slurm_account": "lab", "gpu": "0"})
+    cpu, gpu, _ = parse_partitions(PARTITIONS).values()
+    accounts = tuple(Association(name, name == "lab", lineage=(name,)) for name in ("grant", "lab"))
+    known = Site({"cpu": cpu, "gpu": replace(gpu, record=gpu_record)}, associations=accounts)
+    destinations._site = lambda cluster: known
+    (line,) = notices(destinations)
+    assert line.endswith(notice)
+    destinations.invocation.set_resources = {"restore": {"gpu": "0"}}
+    assert notices(destinations) == []

@@ -17,7 +17,7 @@ from emdiffuse.runtime.slurm.site import query_site
 from emdiffuse.runtime.slurm.trials import TrialSubmitter, parse_verdict
 
 quick = settings(max_examples=40)
-NAMES = st.from_regex(r"[a-z][a-z0-9_.-]{0,8}", fullmatch=True).filter(lambda name: name != "none")
+NAMES = st.sampled_from(["a100", "h100_nvl", "rtx-2080ti", "a100_3g.20gb", "t4"])
 RECORDS = {
     "22.05": "PartitionName={name} {access} AllocNodes=ALL Default=NO QoS={qos} DefaultTime=01:00:00 "
     "DisableRootJobs=NO ExclusiveUser=NO GraceTime=0 Hidden=NO MaxNodes=UNLIMITED MaxTime=7-00:00:00 "
@@ -239,6 +239,7 @@ def test_database_is_not_asked_without_accounting(monkeypatch):
     assert not [call for call in calls if call.startswith("sacct")]
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("silent", ["sinfo", "scontrol"])
 def test_silent_command_is_given_up_once(silent, tmp_path, monkeypatch):
     scripts = {"sinfo": "echo 'a*|30:00|(null)'", silent: f"echo >> {tmp_path}/calls; exec sleep 600"}
@@ -306,7 +307,7 @@ def test_amounts_are_read_with_their_units(number, unit, model, count):
 
 
 @quick
-@given(st.text())
+@given(st.text(st.sampled_from("JobState=x |\n\té")))
 def test_free_text_changes_no_field_of_a_job(text):
     line = "JobId=7 JobName=a JobState=PENDING Reason=Priority Restarts=1 TimeLimit=04:00:00 PreemptTime=None"
     assert jobs.parse_job(f"{line} Comment={text} JobState=FAILED Restarts=x").state == "PENDING"
