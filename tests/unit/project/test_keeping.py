@@ -230,7 +230,7 @@ def test_result_is_kept_if_other_tissue_takes_the_name_of_a_raw_file(image, is_k
     np.testing.assert_array_equal(copies, [before] * is_kept)
 
 
-@pytest.mark.parametrize("has_list", [True, False])
+@pytest.mark.parametrize("has_list", [pytest.param(True, marks=pytest.mark.exhaustive), False])
 def test_additions_with_our_own_names_stay_when_a_result_grows(has_list):
     if not has_list:  # as earlier versions left it
         write_manifest(RESTORED)
@@ -265,7 +265,7 @@ def test_new_files_are_left_out_once_the_store_cannot_stand_in():
 
 @pytest.mark.parametrize(
     ("archived", "arrived", "waiting"),
-    [((), (9, 40), (40,)), ((3, 8), (9, 11, 12), (11, 12))],
+    [pytest.param((), (9, 40), (40,), marks=pytest.mark.exhaustive), ((3, 8), (9, 11, 12), (11, 12))],
 )
 def test_files_behind_a_gap_wait_for_an_hour(archived, arrived, waiting):
     purge(*archived)
@@ -359,6 +359,7 @@ def test_data_that_were_never_converted_are_not_lost():
     assert raw(source="typo").loss is None and raw(source="typo").difference() == "its raw data are missing"
 
 
+@pytest.mark.exhaustive
 def test_outdated_copy_of_the_metadata_is_passed_over():
     copy_store_metadata(configured(), layout.RESULTS)
     save(9)

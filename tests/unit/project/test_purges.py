@@ -1,12 +1,13 @@
 """A scratch file system deletes the oldest files. What is lost is noticed, and only that is made again."""
 
 import shutil
+from contextlib import chdir
 from pathlib import Path
 
 import direct_project
 import pytest
 from direct_project import ACQUIRED, LABELS, REGISTERED, RESTORED
-from helpers import snapshot
+from helpers import made_once, snapshot
 from restoring import cut, flip
 
 from emdiffuse.config import Tiling, layout
@@ -24,18 +25,19 @@ NAMES = {"acquire": {"dataset": "a"}, "register": {"dataset": "a"}, "plan": {"da
 FIRST_SHARD = "0/c/0/0/0"
 
 
-@pytest.fixture(scope="module")
-def finished(tmp_path_factory):
-    folder = tmp_path_factory.mktemp("finished")
-    with pytest.MonkeyPatch.context() as patch:
-        patch.chdir(folder)
-        direct_project.save(*range(34))  # two shards of the result
-        direct_project.run()
-    return folder
+@pytest.fixture
+def slices():
+    return 4
 
 
 @pytest.fixture(autouse=True)
-def project(finished, tmp_path, monkeypatch):
+def project(slices, tmp_path_factory, tmp_path, monkeypatch):
+    def fill(folder):
+        with chdir(folder):
+            direct_project.save(*range(slices))
+            direct_project.run()
+
+    finished = made_once(tmp_path_factory, f"purges-{slices}", fill)
     monkeypatch.chdir(shutil.copytree(finished, tmp_path / "project"))
 
 
@@ -49,6 +51,7 @@ def visible_files(store: Path) -> list[Path]:
     return [path for path in store.rglob("*") if path.is_file() and "/." not in path.as_posix()]
 
 
+@pytest.mark.parametrize("slices", [34])
 def test_every_lost_file_of_a_store_is_noticed_without_reading_voxels(monkeypatch):
     monkeypatch.delattr(Array, "__getitem__")
     assert not reasons()
@@ -59,8 +62,13 @@ def test_every_lost_file_of_a_store_is_noticed_without_reading_voxels(monkeypatc
             hidden.rename(file)
 
 
+@pytest.mark.parametrize("slices", [34])  # two shards of the result
 @pytest.mark.parametrize(
-    "bookkeeping", [(), (".emdiffuse", "restored/0/zarr.json", "../plan.json", "../.plan.json.kept")]
+    "bookkeeping",
+    [
+        pytest.param((), marks=pytest.mark.exhaustive),
+        (".emdiffuse", "restored/0/zarr.json", "../plan.json", "../.plan.json.kept"),
+    ],
 )
 def test_only_the_lost_shard_of_a_result_is_restored_again(bookkeeping):
     direct_project.add_labels()
@@ -77,9 +85,9 @@ def test_only_the_lost_shard_of_a_result_is_restored_again(bookkeeping):
 
 def test_result_that_has_lost_its_manifest_is_renewed_for_more_slices():
     (RESTORED / ".emdiffuse").unlink()
-    direct_project.save(34)
+    direct_project.save(4)
     direct_project.run()
-    assert len(direct_project.measured_slices()) == 35 and not reasons()
+    assert len(direct_project.measured_slices()) == 5 and not reasons()
 
 
 def test_intermediate_stores_are_made_again_without_changing_the_result():
@@ -162,7 +170,7 @@ def test_export_that_is_the_last_copy_is_never_replaced(format):
     for store in (ACQUIRED, REGISTERED, RESTORED):
         shutil.rmtree(store)
     direct_project.file_of(0).unlink()
-    direct_project.save(34, 35)
+    direct_project.save(4, 5)
     with pytest.raises(DataError, match=r"its export .* bring back"):
         direct_project.convert()
     direct_project.save(0)  # which might as well show another specimen
