@@ -78,7 +78,8 @@ def test_small_field_needs_more_evidence_of_bright_membranes(side, evidence, mon
 
 
 @pytest.mark.parametrize(
-    ("tissue", "grain", "weight"), [(1, 1.3, 1), (1, 1.5, 0.5), (1, 1 / 1.5, 0.5), (1, 1.7, 0), (0, 1, 0)]
+    ("tissue", "grain", "weight"),
+    [(1, 1.3, 1), (1, 1.5, 0.5), (1, 1 / 1.5, 0.5), (1, 1.7, 0), (0.09, 1, 0), (0.1, 1, 1)],
 )
 def test_noise_is_pooled_with_tissue_of_a_similar_grain(tissue, grain, weight):
     columns = [(tissue, 20, 6, 2 * grain, 0), (1, 10, 2, 2, 0), (np.nan,) * 5]

@@ -1,0 +1,246 @@
+"""Blended tiles become the outputs: scaled, faded, corrected, and completed with the measured pixels."""
+
+from dataclasses import replace
+from types import SimpleNamespace
+
+import numpy as np
+import pytest
+import torch
+from helpers import raw_file, write_volume
+from made_up_plans import DENOISING, MODEL, RANGE, mask_of, plan_for, tissue, volume_of
+from scipy.ndimage import gaussian_filter
+
+from emdiffuse.config import Sampler, Tiling
+from emdiffuse.core.tiles import Tile
+from emdiffuse.restoration.corrections.consistency import smooth_profile
+from emdiffuse.restoration.output import assembly, intervals
+from emdiffuse.restoration.output.assembly import TileValues
+from emdiffuse.runtime.errors import DataError, StoreError
+from emdiffuse.stores.facts import CalibrationMetadata, RealSlices
+from emdiffuse.stores.provenance import SourceFile
+
+MAP = {"uncertainty": True}
+MEASURED = np.float32(tissue(7, 6, 8))
+GENERATED = np.float32(tissue(28, 8, 6).transpose(0, 2, 1)) + 0.25
+"""The intensities that the tiles give; their uncertainty is a tenth of these."""
+
+
+def assembled(volume, name="restored", box=None, generated=GENERATED, **fields):
+    plan = plan_for(volume, **fields)
+    sums = torch.from_numpy(np.float32([(generated - 120) / 100, generated / 1000]))
+    box = box or tuple(slice(0, side) for side in plan.shape)
+    return assembly.assemble(plan, volume, lambda quantity, part: sums[quantity][part].clone(), name, box)
+
+
+def with_real_slices(generated, real=MEASURED):
+    result = np.array(generated[:25])
+    result[::4] = real
+    return result
+
+
+def assert_close(actual, expected):
+    np.testing.assert_allclose(actual, expected, atol=1e-3)
+
+
+def interpolated(values):
+    return np.apply_along_axis(lambda line: np.interp(np.arange(25) / 4, np.arange(7), line), 0, values)
+
+
+@pytest.mark.parametrize("block", [(1, 1, 1), (1, 2, 1), (4, 2, 2)])
+def test_tiles_are_added_where_they_overlap_the_box(block):
+    grid = plan_for(volume_of(MEASURED), tiling=Tiling(block=block)).grid
+    boxes = {
+        Tile(1, 0, 0): np.s_[5:8, 0:4, 0:5],
+        Tile(1, 1, 0): np.s_[5:8, 2:6, 0:5],
+        Tile(1, 1, 1): np.s_[5:8, 2:6, 3:8],
+        Tile(2, 0, 0): np.s_[9:12, 0:4, 0:5],
+        Tile(3, 0, 0): np.s_[13:16, 0:4, 0:5],
+    }
+    values = torch.from_numpy(np.stack([0 * GENERATED, GENERATED]))
+    parts = {tile: TileValues(box, values[:, *box]) for tile, box in boxes.items()}
+    expected = np.zeros_like(GENERATED)
+    for box in boxes.values():
+        expected[box] += GENERATED[box]
+    box = np.s_[7:10, 1:5, 2:7]
+    assert_close(assembly.blend_tiles(grid, parts, 1, box), expected[box])
+
+
+@pytest.mark.parametrize("dtype", [np.uint8, np.uint16, np.int16, np.float32])
+def test_generated_slices_are_scaled_and_rounded_between_the_real_ones(dtype):
+    box = np.s_[3:24, 1:5, 2:8]
+    result = assembled(volume_of(MEASURED.astype(dtype)), box=box)
+    assert result.dtype == dtype
+    assert_close(result, with_real_slices(GENERATED).astype(dtype)[box])
+
+
+def test_each_slice_is_mapped_by_its_own_inverted_range():
+    intensity = volume_of(
+        MEASURED, intensity=RANGE | {"lows": (0, 10), "highs": (40, 90), "invert": True}
+    ).intensity
+    values = assembly.to_intensities(torch.tensor([[[-1.0, 0.5]]] * 2), intensity.at([0, 1]))
+    assert values.tolist() == [[[40, 10]], [[90, 30]]]
+
+
+@pytest.mark.parametrize(("dtype", "expected"), [("u1", [0, 8, 255, 255]), ("u2", [0, 8, 40000, 65535])])
+def test_values_are_clipped_to_their_type(dtype, expected):
+    values = assembly.round_to_dtype_(torch.tensor([-3, 7.6, 40000, 70000]), np.dtype(dtype))
+    assert assembly.to_numpy(values, np.dtype(dtype)).tolist() == expected
+
+
+def test_removed_part_is_the_scan_minus_the_result():
+    removed = assembled(volume_of(np.uint8(MEASURED)), "removed", images=True)
+    assert removed.dtype == np.float32
+    assert_close(removed, MEASURED - np.round(GENERATED[:7]))
+
+
+def test_data_bar_is_copied_and_has_no_uncertainty():
+    volume = volume_of(MEASURED, valid=(0, 5, 0, 8))
+    restored, uncertainty = (
+        assembled(volume, name, images=True, sampler=MAP) for name in ("restored", "uncertainty")
+    )
+    assert_close(restored, np.concatenate([GENERATED[:7, :5], MEASURED[:, 5:]], 1))
+    assert_close(uncertainty, np.concatenate([GENERATED[:7, :5] / 10, 0 * MEASURED[:, 5:]], 1))
+
+
+def test_variance_of_samples_is_smoothed_with_the_pixels_around_the_box():
+    generated = np.float32(tissue(1, 60, 64))
+    keys = {"generated": generated, "images": True, "sampler": {"samples": 2, "smooth_uncertainty": True}}
+    result = assembled(volume_of(generated), "uncertainty", np.s_[0:1, 26:30, 25:35], **keys)
+    assert_close(result[0], np.sqrt(gaussian_filter(generated[0] ** 2, 8, radius=24))[26:30, 25:35] / 10)
+
+
+def test_real_slices_of_another_model_bring_their_uncertainty(tmp_path):
+    write_volume(tmp_path / "uncertainty", MEASURED / 50, (40, 10, 10))
+    facts = {"real_slices": RealSlices(model="n", estimator="", weights="", hash="")}
+    result = assembled(volume_of(MEASURED), "uncertainty", sampler=MAP, facts=facts, input=tmp_path)
+    assert_close(result, with_real_slices(GENERATED / 10, MEASURED / 50))
+    assert_close(assembled(volume_of(MEASURED), "uncertainty", sampler=MAP, facts=facts), GENERATED[:25] / 10)
+
+
+@pytest.mark.parametrize(("name", "factor"), [("lower", 0.8), ("upper", 1.2)])
+def test_interval_of_a_real_slice_is_the_slice_itself(name, factor):
+    facts = {"calibration": CalibrationMetadata(scale=2, sampler=Sampler(), weights="")}
+    assert_close(
+        assembled(volume_of(MEASURED), name, sampler=MAP, facts=facts), with_real_slices(factor * GENERATED)
+    )
+
+
+def test_intervals_have_a_least_width_and_are_rounded_outwards():
+    floor = intervals.uncertainty_floor(volume_of(MEASURED, intensity={"low": 5, "high": 515}).intensity.at())
+    lower, upper = intervals.interval_bounds(np.uint8([2, 100, 250]), np.float32([0, 2.1, 4]), 2, floor)
+    assert (lower.tolist(), upper.tolist()) == ([0, 95, 242], [6, 105, 255])
+
+
+def test_calibration_must_match_the_restoration_but_not_its_data(tmp_path):
+    path = tmp_path / "calibration.json"
+    own, other = SourceFile(**raw_file("a")), SourceFile(**raw_file("b"))
+    calibration = CalibrationMetadata(
+        made=MODEL, scale=2, sampler=Sampler(seed=1), weights="w", sources=[other]
+    )
+    path.write_text(calibration.model_dump_json())
+    assert intervals.read_calibration(path, "w", Sampler(seed=2), [own]).scale == 2
+    for weights, sampler in (("x", Sampler()), ("w", Sampler(steps=3))):
+        with pytest.raises(StoreError, match="other weights or another sampler"):
+            intervals.read_calibration(path, weights, sampler, [own])
+    with pytest.raises(DataError, match="computed on the data being restored"):
+        intervals.read_calibration(path, "w", Sampler(), [own, other])
+
+
+def test_evened_slices_are_interpolated_but_keep_their_annotations():
+    label = np.eye(6, 8, dtype=bool)
+    annotations = SimpleNamespace(patches=lambda z: [], mask=lambda z, *box: label[box])
+    volume = replace(volume_of(np.uint8(MEASURED)), annotations=annotations)
+    values = np.round(GENERATED)
+    evened = [2 * values[1] - values[2], *(values[3:20:4] + values[5:22:4]) / 2, 2 * values[23] - values[22]]
+    expected = with_real_slices(values, np.where(label, MEASURED, np.round(evened).clip(0, 255)))
+    for zs in (slice(0, 25), slice(4, 9)):
+        assert_close(assembled(volume, box=np.s_[zs, 0:6, 0:8], sampler={"even": True}), expected[zs])
+
+
+def test_extrapolated_uncertainty_is_not_negative():
+    generated = np.broadcast_to(np.float32(np.arange(28) ** 2)[:, None, None], GENERATED.shape)
+    result = assembled(volume_of(MEASURED), "uncertainty", generated=generated, sampler=MAP | {"even": True})
+    assert_close(result[:5, 0, 0], [0, 0.1, 0.4, 0.9, 1.7])
+
+
+def test_denoised_slices_replace_the_real_ones_except_where_these_stay(monkeypatch):
+    weight = np.float32(np.arange(8) > 2)[None] / 2
+    monkeypatch.setattr(assembly.PixelVerdicts, "replaced_weight", lambda self: weight)
+    values = MEASURED.copy()
+    values[1, :3, 4:7] += 2000  # a particle
+    result = assembled(volume_of(values), replaced=(0, 1, 0, 0, 0, 0, 0), **DENOISING)
+    expected = with_real_slices(GENERATED, values)
+    expected[4] = np.where((weight == 0) | (values[1] > 2000), values[1], GENERATED[4])
+    assert_close(result, expected)
+
+
+def test_pixels_that_no_nearby_slice_has_imaged_are_blank(monkeypatch):
+    asked = []
+
+    def common_margin_mask(plan, volume, slices, yx_box):
+        asked.append(slices)
+        return np.eye(6, 8, dtype=bool) & (slices == range(1, 5))
+
+    monkeypatch.setattr(assembly, "common_margin_mask", common_margin_mask)
+    expected = with_real_slices(GENERATED)
+    expected[8:12, np.eye(6, 8, dtype=bool)] = 0
+    assert_close(assembled(volume_of(MEASURED), box=np.s_[2:25, 0:6, 0:8]), expected[2:])
+    assert asked == [range(3), range(4), range(1, 5), range(2, 6), range(3, 7), range(4, 7)]
+
+
+@pytest.mark.parametrize("images", [False, True])
+def test_result_fades_to_the_input_outside_the_tissue(images, monkeypatch):
+    monkeypatch.setattr(assembly, "pixel_weights", lambda fade, *_: fade and torch.tensor(0.25))
+    volume = replace(volume_of(MEASURED), tissue_mask=mask_of(np.ones((7, 2, 2))))
+    cheap = MEASURED if images else interpolated(MEASURED)
+    expected = 0.25 * GENERATED[: len(cheap)] + 0.75 * cheap
+    assert_close(assembled(volume, images=images), expected if images else with_real_slices(expected))
+    uncertainty = assembled(volume, "uncertainty", np.s_[5:7, 0:6, 0:8], images=images, sampler=MAP)
+    assert_close(uncertainty, GENERATED[5:7] / 40)
+
+
+@pytest.mark.parametrize("denoised", [0, 0.25, "image"])
+def test_empty_regions_fade_to_the_input_or_to_its_block_means(denoised, monkeypatch):
+    monkeypatch.setattr(assembly, "pixel_weights", lambda fade, *_: fade and torch.tensor(0.25))
+    means = np.broadcast_to(10.0 * np.arange(10, 17)[:, None, None], MEASURED.shape)
+    grain = 8 * (-1) ** np.arange(8)
+    volume = volume_of(np.float32(means + grain))
+    if denoised == "image":
+        assert_close(
+            assembled(volume, sampler={"empty": "plain"}, images=True), GENERATED[:7] / 4 + 0.75 * means
+        )
+    else:
+        result = assembled(volume, sampler={"empty": "plain"}, denoiser="n", denoised=denoised)
+        expected = GENERATED[:25] / 4 + 0.75 * interpolated(means + (1 - denoised) * grain)
+        assert_close(result, with_real_slices(expected, volume.array))
+
+
+def test_trusted_part_of_the_residuals_of_thick_slices_is_added(monkeypatch):
+    hidden = np.eye(6, 8, dtype=bool)
+    monkeypatch.setattr(assembly, "unmeasured_mask", lambda *_: hidden)
+    volume = volume_of(MEASURED, thickness=1)
+    trust = (0, 0, 0, 0.5, 1, 0, 0)
+    expected = GENERATED.copy()
+    for z in (3, 4):
+        residual = (MEASURED[z] - GENERATED[4 * z : 4 * z + 4].mean(0)) * ~hidden
+        start, fractions = smooth_profile(plan_for(volume).grid.z, z)
+        expected[start : start + 12] += trust[z] * fractions[:, None, None] * residual
+    assert_close(assembled(volume, box=np.s_[10:19, 0:6, 0:8], trust=trust), expected[10:19])
+
+
+def test_residual_is_added_only_at_the_pixels_that_are_trusted(monkeypatch):
+    trusted = np.float32(np.arange(8) > 2)[None]
+    monkeypatch.setattr(assembly.PixelVerdicts, "consistency", lambda self: trusted)
+    result = assembled(volume_of(MEASURED, thickness=1), trust=0.5)
+    assert_close(result[..., :3], GENERATED[..., :3])
+    assert_close(result.reshape(7, 4, 6, 8).mean(1)[..., 3:], MEASURED[..., 3:])
+
+
+def test_tiles_are_summed_block_by_block_so_that_rounding_never_changes():
+    grid = plan_for(volume_of(MEASURED), tiling=Tiling(block=(1, 2, 2))).grid
+    box = np.s_[1:2, 0:1, 0:1]
+    values = {(1, 3): -1e8, (1, 1): 2, (0, 2): 1e8, (0, 1): 1}  # float32 rounds 1e8 + 3 to 1e8
+    parts = {
+        Tile(0, *at): TileValues(box, torch.full((1, 1, 1, 1), float(value))) for at, value in values.items()
+    }
+    assert assembly.blend_tiles(grid, parts, 0, box).item() == 3

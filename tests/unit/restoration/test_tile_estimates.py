@@ -1,0 +1,335 @@
+"""What happens to a tile before and after its networks, which are replaced by simple formulas here."""
+
+from types import SimpleNamespace
+
+import numpy as np
+import pytest
+import torch
+from made_up_plans import DENOISING, plan_for, record_calls, tissue, volume_of
+
+from emdiffuse.config import Sampler
+from emdiffuse.core.batch import Batch, cubic_interpolation, plain_estimate
+from emdiffuse.core.tiles import Tile
+from emdiffuse.decision.steps import DenoisingStep
+from emdiffuse.imaging.cell_grid import CellGrid
+from emdiffuse.models.neighbours.fusion import FusedSlice
+from emdiffuse.restoration.corrections import denoising
+from emdiffuse.restoration.corrections.denoising import NoisyStack
+from emdiffuse.restoration.corrections.exposure import LocalExposure
+from emdiffuse.restoration.corrections.filled_in import filling_error, interpolation_error
+from emdiffuse.restoration.corrections.local_flicker import LocalFlicker
+from emdiffuse.restoration.running import gaps, images, prediction, prepared
+from emdiffuse.restoration.running.inference import TileRunner
+from emdiffuse.restoration.running.noise import noise_field
+from emdiffuse.restoration.running.prepared import SliceCache, SliceSource
+from emdiffuse.restoration.running.views import NetworkView, restore_in_views
+
+VALUES = tissue(6, 16, 48)
+SEEN = torch.from_numpy(VALUES[..., 16:]) / 100 - 1.2
+"""The slices of the second column of tiles, in network units."""
+MAP = {"uncertainty": True}
+CPU = torch.device("cpu")
+
+
+def assert_close(actual, expected):
+    np.testing.assert_allclose(actual, np.broadcast_to(expected, actual.shape), atol=1e-5)
+
+
+def between(slices, positions=(0.25, 0.5, 0.75)):
+    return torch.stack([torch.lerp(*slices, position) for position in positions])
+
+
+class Model:
+    """Adds 0.1 to the interpolated slices or to the image, with a deviation of 0.03."""
+
+    device = working_device = CPU
+
+    def __init__(self, **description):
+        flags = ("keeps_texture", "sees_removed", "corrects_slices", "prefers_scans_along_rows", "mean_only")
+        self.description = SimpleNamespace(
+            **dict.fromkeys(flags, False) | {"input_noise": None} | description
+        )
+        self.calls = []
+
+    def restore(self, batch, sampler, noise, mean=None):
+        self.calls.append(SimpleNamespace(batch=batch, sampler=sampler, noise=noise, mean=mean))
+        values = plain_estimate(batch.condition, batch.positions) + 0.1
+        return values, torch.full_like(values, 0.03)
+
+
+@pytest.fixture
+def source(monkeypatch):
+    """Return a function that makes a source. Its denoiser halves a slice, and its samples are a quarter."""
+
+    def denoise_partially(model, noisy, weight, uncertainty):
+        return noisy.slices[0] * (1 - weight / 2), torch.full_like(noisy.slices[0], 0.04 * uncertainty)
+
+    def restore_with_neighbours(model, noisy, sampler, noise):
+        return noisy.slices[0] / 4, torch.full_like(noisy.slices[0], 0.12)
+
+    monkeypatch.setattr(prepared, "denoise_partially", denoise_partially)
+    monkeypatch.setattr(prepared, "restore_with_neighbours", restore_with_neighbours)
+    monkeypatch.setattr(prepared, "filling_error", lambda before, image, after: 0 * image)
+
+    def create(volume=None, model=None, **fields):
+        volume = volume or volume_of(VALUES)
+        plan = plan_for(volume, **fields)
+        made = SliceSource(plan, volume, Model(**model or {}), SliceCache(plan.grid, 1))
+        made.denoiser, made.denoiser_description = made.model, made.model.description
+        return made
+
+    return create
+
+
+def estimate(source, gap=1, batch_size=1):
+    restore = images.restore_images if source.plan.images else gaps.restore_gaps
+    (result,) = restore(source, [source.read(Tile(gap, 0, 1))], batch_size)
+    return result
+
+
+def test_batch_is_padded_and_has_the_geometry_and_noise_of_its_gap(source):
+    made = source(volume_of(VALUES, thickness=0.5), sampler={"seed": 7})
+    values, deviation = estimate(made, batch_size=3)
+    (call,) = made.model.calls
+    assert call.batch.condition.shape == (3, 4, 16, 32) and call.mean is None
+    assert [part[2].tolist() for part in call.batch[1:]] == [[0.125, 0.375, 0.625, 0.875], 4, 0.5]
+    assert_close(call.noise(1, 2), noise_field(7, 1, 2, (5, 0, 16), (4, 16, 32)))
+    assert_close(values, between(SEEN[1:3], (0.125, 0.375, 0.625, 0.875)) + 0.1)
+    assert_close(deviation, 0.03)
+
+
+def test_imported_network_works_in_the_published_range(source):
+    made = source(published_range=True)
+    values, deviation = estimate(made, batch_size=2)
+    assert_close(made.model.calls[0].batch.condition, VALUES[:4, :, 16:] / 127.5 - 1)
+    assert_close(values, between(SEEN[1:3]) + 0.1275)
+    assert_close(deviation, 0.03 * 1.275)
+
+
+@pytest.mark.parametrize(("inverted", "added"), [((0, 1, 0, 0, 0, 0), -0.1), ((1, 0.5, 1, 1, 1, 1), 0.1)])
+def test_slice_before_a_gap_decides_whether_it_is_inverted(inverted, added, source):
+    assert_close(estimate(source(inverted=inverted)).values, between(SEEN[1:3]) + added)
+
+
+@pytest.mark.parametrize(("along_columns", "prefers_rows"), [(True, True), (True, False), (False, True)])
+@pytest.mark.parametrize("of_images", [False, True])
+def test_scan_along_columns_is_transposed_for_a_model_that_prefers_rows(
+    along_columns, prefers_rows, of_images, source, monkeypatch
+):
+    monkeypatch.setattr(prepared, "is_scanned_along_columns", lambda pixels: along_columns)
+    made = source(model={"prefers_scans_along_rows": prefers_rows}, images=of_images)
+    assert estimate(made).values.shape[1:] == (16, 32)
+    assert made.model.calls[0].batch.shape[2:] == ((32, 16) if along_columns and prefers_rows else (16, 32))
+
+
+def test_each_tile_of_a_batch_gets_the_result_of_its_view():
+    def restore(batch, noise):
+        return batch.condition + 1, batch.condition + 10
+
+    batch = Batch.of_images(torch.tensor([2.0, 5.0]).reshape(2, 1, 1, 1))
+    results = restore_in_views(restore, batch, None, [NetworkView(), NetworkView(inverted=True)])
+    assert [part.ravel().tolist() for part in results] == [[3, 4], [12, 5]]
+
+
+def test_network_works_in_the_local_range_of_a_tile(source, monkeypatch):
+    record_calls(monkeypatch, prepared, "local_exposure", LocalExposure(torch.tensor(0.2), torch.tensor(0.5)))
+    made = source(by_cell=True)
+    assert_close(estimate(made).values, between(SEEN[1:3]) + 0.05)
+    assert_close(made.model.calls[0].batch.condition, 2 * SEEN[:4] - 0.4)
+    assert source(by_cell=True, published_range=True).read(Tile(1, 0, 1)).exposure is None
+
+
+@pytest.mark.parametrize(
+    ("denoised", "batch_size", "input_noise", "channels"),
+    [(0, 1, None, 4), (0, 2, None, 8), (1, 1, None, 8), (1, 1, 0.1, 4)],
+)
+def test_network_also_sees_what_a_shipped_denoiser_removed(
+    denoised, batch_size, input_noise, channels, source
+):
+    model = {"sees_removed": True, "input_noise": input_noise}
+    made = source(model=model, denoiser="n", denoised=(0, 0, denoised, 0, 0, 0))
+    estimate(made, batch_size=batch_size)
+    removed = SEEN[:4] * torch.tensor([0, 0, denoised / 2, 0])[:, None, None]
+    assert_close(made.model.calls[0].batch.condition, torch.cat([SEEN[:4] - removed, removed])[:channels])
+
+
+@pytest.mark.parametrize(("sees_removed", "errors"), [(False, [0.03, 0.02, 0.01]), (True, [0, 0, 0])])
+def test_error_of_denoising_enters_the_map_unless_the_network_knows_it(sees_removed, errors, source):
+    made = source(
+        model={"sees_removed": sees_removed}, sampler=MAP, denoiser="n", denoised=(0, 1, 0, 0, 0, 0)
+    )
+    assert_close(estimate(made).deviation, np.hypot(0.03, errors)[:, None, None])
+
+
+def test_error_of_filled_in_parts_comes_from_the_nearest_slices_on_both_sides(source, monkeypatch):
+    monkeypatch.setattr(prepared, "filling_error", lambda before, image, after: after - before)
+    errors = between([SEEN[2] - SEEN[0], SEEN[3] - SEEN[1]])
+    assert_close(estimate(source(sampler=MAP)).deviation, np.hypot(0.03, errors))
+    assert_close(source().read(Tile(0, 0, 1)).filling_error(0), 0)
+    stack = source(images=True, sampler=MAP, denoising=DenoisingStep("all", True, True))
+    assert_close(estimate(stack, 3).deviation, np.hypot(0.12, SEEN[4] - SEEN[2]))
+
+
+def test_blank_slices_have_only_the_error_of_their_difference():
+    assert_close(interpolation_error(torch.zeros(16, 16), torch.full((16, 16), 0.25)), 0.15)
+    assert_close(filling_error(torch.zeros(16, 16), torch.zeros(16, 16), torch.ones(16, 16)), 0)
+
+
+@pytest.mark.parametrize(
+    ("keys", "weight", "calls"),
+    [({}, 0, 0), ({"blended": True}, 2 / 3, 1), ({"sampler": MAP}, 0, 1), ({"sampler": {"steps": 2}}, 0, 1)],
+)
+def test_narrow_gap_is_interpolated_by_cubics(keys, weight, calls, source):
+    made = source(volume_of(VALUES, spacing=15), cubic=True, **keys)
+    cubic = cubic_interpolation(Batch.of_gaps(SEEN[None, :4], torch.tensor([1 / 3]), 1.5))[0]
+    assert_close(estimate(made).values, torch.lerp(cubic, between(SEEN[1:3], [1 / 3]) + 0.1, weight))
+    assert len(made.model.calls) == calls
+
+
+def test_model_that_evens_out_slices_is_corrected_at_surfaces(source, monkeypatch):
+    monkeypatch.setattr(gaps, "with_measured_brightness", lambda values, gap: values + 1)
+    assert_close(estimate(source(model={"corrects_slices": True})).values, between(SEEN[1:3]) + 1.1)
+
+
+@pytest.mark.parametrize(
+    ("replaced", "sampler", "mean_only", "factor", "error"),
+    [
+        (1, MAP, False, 0.5, 0.04),
+        (0, MAP, False, 0.5, 0),
+        (0.75, MAP, False, 0.625, np.hypot(0.04, SEEN[4:] / 8)),
+        (0.5, {"steps": 4, "samples": 2}, False, 0.625, 0.06),
+        (1, {"steps": 4, "samples": 2}, True, 0.5, 0),
+        (1, {}, False, 0.5, 0),
+    ],
+)
+def test_last_gap_holds_both_of_its_denoised_slices(replaced, sampler, mean_only, factor, error, source):
+    made = source(model={"mean_only": mean_only}, sampler=sampler, replaced=replaced, **DENOISING)
+    values, deviation = estimate(made, gap=4)
+    assert_close(values[::4], factor * SEEN[4:])
+    assert_close(values[1:4], between(SEEN[4:] / 2) + 0.1)
+    assert_close(deviation[::4], error)
+
+
+def test_gap_without_generated_slices_needs_no_network(source):
+    made = source(volume_of(VALUES, spacing=10), replaced=1.0, **DENOISING)
+    assert_close(estimate(made).values, SEEN[1:2] / 2)
+    assert not made.model.calls
+
+
+@pytest.mark.parametrize(("keys", "kept"), [({}, 1), ({"trust": 0.0, "sampler": {"strength": 0.25}}, 0.75)])
+def test_local_flicker_is_hidden_from_the_network_and_put_back(keys, kept, source, monkeypatch):
+    grid = CellGrid(np.s_[0:16, 0:48])
+    flicker = LocalFlicker(grid, grid.whole, np.float32([[2]]), np.float32([[0.5]]))
+    monkeypatch.setattr(prepared, "local_flicker", lambda plan, volume, z, box: flicker if z == 1 else None)
+    steady = 2 * SEEN[1] + 0.5
+    values = torch.cat([steady[None], between([steady, SEEN[2]]) + 0.1])
+    weights = kept * torch.tensor([1, 0.75, 0.5, 0.25])[:, None, None]
+    expected = torch.lerp(values, (values - 0.5) / 2, weights)
+    assert_close(estimate(source(denoised=0.0, **DENOISING | keys)).values, expected)
+
+
+def test_unmeasured_pixels_are_filled_from_the_adjacent_slices(source, monkeypatch):
+    hidden = np.eye(16, 32, 3, dtype=bool)
+    monkeypatch.setattr(prepared, "unmeasured_mask", lambda plan, volume, z, box: hidden & (z == 1))
+    expected = SEEN[:4].clone()
+    expected[1, hidden] = (SEEN[0, hidden] + SEEN[2, hidden]) / 2
+    assert_close(source().read(Tile(1, 0, 1)).stack_and_fill(list(SEEN[:4])), expected)
+
+
+@pytest.mark.parametrize("sampler", [{}, MAP])
+def test_missing_image_is_interpolated_between_the_restored_ones(sampler, source):
+    made = source(volume_of(VALUES, missing=(2, 3, 5)), images=True, sampler=sampler)
+    values, deviation = estimate(made, gap=2)
+    assert_close(values, between(SEEN[[1, 4]], [1 / 3]) + 0.1)
+    assert_close(deviation, np.hypot(0.03, interpolation_error(SEEN[1], SEEN[4])) if sampler else 0)
+    assert_close(estimate(made, gap=5).values, SEEN[4] + 0.1)
+
+
+@pytest.mark.parametrize(
+    ("scale", "side", "bound"), [(1, 48, "of noise"), (2, 48, "of removal"), (2, 16, None)]
+)
+def test_texture_is_put_back_with_the_bound_that_suits_the_model(scale, side, bound, source, monkeypatch):
+    record_calls(monkeypatch, prepared.NoiseBoundEstimator, "around", "of noise")
+    record_calls(
+        monkeypatch, prepared, "RemovalBoundEstimator", SimpleNamespace(around=lambda *_: "of removal")
+    )
+    calls = record_calls(monkeypatch, prediction, "means_with_texture", "mean")
+    model = {"keeps_texture": True, "gives_mean": lambda sampler: True}
+    made = source(volume_of(VALUES[..., :side]), model, images=True, scale=scale)
+    list(images.restore_images(made, [made.read(Tile(1, 0, 0))], 1))
+    assert calls[0][2:] == (1, [bound]) and made.model.calls[0].mean == "mean"
+
+
+def test_denoised_slices_are_carried_for_each_position(source):
+    cache = SliceCache(source().grid, threads=2)
+    assert cache.recent.capacity == 62
+    assert cache.denoised(1, (0, 16), lambda: "first") == "first"
+    for number in range(62):
+        cache.recent.get(number, int)
+    assert [cache.denoised(1, origin, lambda: "again") for origin in ((0, 0), (0, 16))] == ["again", "first"]
+
+
+@pytest.fixture
+def fused(monkeypatch):
+    """A noisy stack of 0.9, whose average is 0.7 and whose fusion is 0.5; putting back texture adds 0.1."""
+    monkeypatch.setattr(denoising, "keep_texture", lambda scan, denoised, bound: denoised + (scan - 0.8))
+    result = FusedSlice(torch.full((1, 1), 0.5), torch.full((1, 1), 0.7), 0.0)
+    record_calls(monkeypatch, denoising, "fuse_tensors", result)
+    return NoisyStack(torch.tensor([[[0.9]], [[0.0]]]), None, None)
+
+
+@pytest.mark.parametrize(
+    ("draws_residuals", "sampler", "expected"),
+    [
+        (False, {}, (0.6, 0)),
+        (False, {"samples": 2}, (0.6, 0.03)),
+        (False, {"texture": 0.5}, (0.6 + 0.8 - 0.75, 0.03)),
+        (False, {"sharpen": 0.5}, (0.6 + 0.8 - 0.75, 0.03)),
+        (True, {"strength": 0.6, "uncertainty": True}, (0.84, 0.05)),
+        (True, {"strength": 0.6, "samples": 2}, (0.84, 0.018)),
+    ],
+)
+def test_sampler_adds_its_detail_to_the_fused_slice(draws_residuals, sampler, expected, fused, monkeypatch):
+    record_calls(monkeypatch, denoising, "denoise", 0.75)
+    model = Model(draws_residuals=draws_residuals)
+    result = denoising.restore_with_neighbours(model, fused, Sampler(**sampler), None)
+    assert [part.item() for part in result] == pytest.approx(expected)
+    assert all(call.sampler.strength == 1 for call in model.calls)
+
+
+@pytest.mark.parametrize(("asked", "has_head"), [(True, True), (True, False), (False, True)])
+def test_partly_denoised_slice_counts_its_remaining_noise_as_error(asked, has_head, fused):
+    model = Model()
+    model.uncertainty = has_head
+    image, error = denoising.denoise_partially(model, fused, torch.tensor(0.75), asked)
+    assert_close(image, 0.675)
+    assert_close(error, np.hypot(0.03, 0.075) * (asked and has_head))
+    assert [call.sampler for call in model.calls] == [Sampler(steps=1, uncertainty=True)] * (
+        asked and has_head
+    )
+
+
+def test_single_slice_is_denoised_alone():
+    model = Model()
+    denoised, average, fraction = denoising.fuse_tensors(model, SEEN[:1], ensemble=8)
+    assert_close(torch.stack([denoised - 0.1, average]), SEEN[0])
+    assert fraction == 0 and model.calls[0].sampler == Sampler(steps=1, ensemble=8)
+
+
+@pytest.mark.parametrize(
+    ("count", "bound", "kept"), [(2, "bound", True), (1, "bound", False), (2, None, False)]
+)
+def test_dense_tissue_is_kept_only_in_a_stack_with_a_bound(count, bound, kept, monkeypatch):
+    record_calls(monkeypatch, denoising, "keep_texture", "texture")
+    calls = record_calls(monkeypatch, denoising, "keep_dense_tissue")
+    denoising._with_texture([3, 4][:count], "denoised", bound)
+    assert calls == [(3, "texture")] * kept
+
+
+def test_tile_is_cropped_to_its_support_and_weighted_by_its_window(source):
+    made = source(sampler=MAP)
+    ((box, values),) = TileRunner(made, 1).restore([made.read(Tile(1, 0, 1))])
+    window = torch.from_numpy(made.grid.x.window(1))
+    assert box == np.s_[5:8, 0:16, 20:48]
+    assert_close(values[0], (between(SEEN[1:3])[..., 4:] + 0.1) * window)
+    assert_close(values[1], 0.03 * window)
