@@ -55,6 +55,7 @@ def test_scan_is_recovered_from_its_enlargement():
     assert torch.equal(removed, recovered)
 
 
+@pytest.mark.exhaustive
 def test_granules_survive(guarded, granular):
     scan, granules = granular
     before, after = (kept(emdiffuse.restore(scan, model), granules) for model in (FORGETFUL, guarded))

@@ -51,6 +51,7 @@ def test_blank_tile_is_unchanged():
     assert keep_dense_tissue(blank, blank).equal(blank)
 
 
+@pytest.mark.exhaustive
 def test_restoration_keeps_granules_that_sections_do_not_share(monkeypatch):
     granules = np.stack([10 * grain(z, 1) for z in range(3)])
     granules[:, *CLOUD] *= 1.6

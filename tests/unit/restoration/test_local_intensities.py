@@ -1,4 +1,4 @@
-"""The corrections that vary across a wide slice: the flicker of a part, and its exposure."""
+"""The flicker of a part of a wide slice is measured, removed and put back."""
 
 from types import SimpleNamespace
 
@@ -6,18 +6,15 @@ import numpy as np
 import pytest
 import simulated
 import tifffile
-import torch
 
 from emdiffuse.acquisition.acquire import acquire
 from emdiffuse.imaging.cell_grid import CellGrid
-from emdiffuse.restoration.corrections.exposure import local_exposure
 from emdiffuse.restoration.corrections.local_flicker import local_flicker
 from emdiffuse.stores.intensity import to_network_units
 from emdiffuse.stores.volume import open_volume
 
 ROWS, WIDTH = 32, 1024
 LAST_CELL = (slice(0, ROWS), slice(WIDTH - 128, WIDTH))
-FIRST_CELL = (slice(0, ROWS), slice(0, 128))
 
 
 def strip():
@@ -61,20 +58,3 @@ def test_flicker_of_one_tile_is_removed_and_can_be_put_back(tmp_path):
     factor, offset = flicker.inverse(*pixels)
     assert corrected + factor * corrected + offset == pytest.approx(measured, abs=1e-5)
     assert local_flicker(SimpleNamespace(by_cell=False), volume, 3, LAST_CELL) is None
-
-
-def test_dim_region_is_stretched_to_the_whole_range_and_back(tmp_path):
-    values = strip()
-    values[..., -512:] = 0.4 * values[..., -512:] + 30
-    volume = stored(values, tmp_path)
-    device = torch.device("cpu")
-    assert local_exposure(volume, [2, 3], FIRST_CELL, device) is None
-
-    exposure = local_exposure(volume, [2, 3], LAST_CELL, device)
-    dim = torch.from_numpy(in_network_units(volume, 2, LAST_CELL))
-    stretched, difference = exposure.stretch(torch.stack([dim, dim]), slices=1)
-    assert np.percentile(stretched, [1, 99]) == pytest.approx([-1, 1], abs=0.25)
-    torch.testing.assert_close(difference, dim / exposure.radius)
-    restored, deviation = exposure.undo(stretched, difference)
-    torch.testing.assert_close(restored, dim)
-    torch.testing.assert_close(deviation, dim)

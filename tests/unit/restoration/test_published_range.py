@@ -74,7 +74,9 @@ def test_imported_checkpoint_maps_0_and_255_to_the_ends_of_its_range(tmp_path, s
     np.testing.assert_array_equal(result, 255 - stack[0])
 
 
-@pytest.mark.parametrize("keys", [IMPORTED_EARLIER, {"published_range": True}])
+@pytest.mark.parametrize(
+    "keys", [IMPORTED_EARLIER, pytest.param({"published_range": True}, marks=pytest.mark.exhaustive)]
+)
 def test_gaps_are_filled_from_the_grey_values_as_measured(tmp_path, stack, seen, keys):
     model = tiny_model(tmp_path / "model", "vemdiffuse-a", **keys)
     result = enhanced(tmp_path, stack, model, "--factor", 3)

@@ -39,6 +39,7 @@ def filled(denoised, small_model, tmp_path_factory):
     return fill(denoised, small_model, tmp_path_factory.mktemp("filled"))
 
 
+@pytest.mark.exhaustive
 def test_real_slices_are_the_denoised_ones_with_their_uncertainty(dataset, denoised, filled, reference):
     slices, spread = volumes(denoised)
     given = open_volume(dataset).array[:, :, :]
@@ -60,6 +61,7 @@ def test_real_slices_without_samples_have_zero_uncertainty(dataset, denoiser, sm
     assert (uncertainty[::6] == 0).all() and (uncertainty[1] > 0).all()
 
 
+@pytest.mark.exhaustive
 def test_volume_records_the_denoiser_of_its_real_slices(denoised, filled):
     facts = open_volume(filled.restored).facts
     assert facts.real_slices == RealSlices(

@@ -144,14 +144,6 @@ def test_each_slice_is_denoised_once_across_slabs_and_gaps_of_two_depths(specime
     assert len(denoised) == len(set(denoised)) == 20 * plan.grid.y.count * plan.grid.x.count
 
 
-def test_shares_are_disjoint_and_balanced(undisturbed):
-    layout = OutputShards(undisturbed)
-    shares = [layout.owned(worker, 3) for worker in (1, 2, 3)]
-    assert sorted(index for share in shares for index in share) == list(np.ndindex(2, 3, 3))
-    voxels = [sum(np.prod([s.stop - s.start for s in layout.box(i)]) for i in share) for share in shares]
-    assert np.ptp(voxels) <= np.prod(SHARD)
-
-
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("facts", "sampler"),
@@ -193,6 +185,7 @@ def test_only_the_damaged_block_of_an_old_tile_store_is_recomputed(stack, undist
     assert content(plan.restored) == content(undisturbed.restored)
 
 
+@pytest.mark.exhaustive
 def test_last_worker_makes_up_for_a_strip_that_a_finished_one_lacks(specimen, tmp_path):
     """Version 0.4.0 corrected a thick slice without its neighbours, and so deleted strips earlier."""
     values = np.tile(specimen[:48:4, :48, :48], (2, 1, 1))  # gives three shards

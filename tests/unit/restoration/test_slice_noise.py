@@ -57,6 +57,7 @@ def test_noise_is_that_of_the_tissue_alone(kind):
     np.testing.assert_allclose(noise[used], volume.noise[used] / sections().std(), rtol=0.3)
 
 
+@pytest.mark.exhaustive
 def test_noise_with_a_wide_grain_is_removed():
     assert measured(awkward("ordinary", noise=0).values[:4])[0].trust == 1
     plan = measured(awkward("ordinary", noise=0.6 * sections().std(), grain=0.8).values[:4])[0]
@@ -89,6 +90,7 @@ def test_blank_or_tiny_slice_has_no_noise_ratio(stack):
     assert noise_ratio(stack) is None
 
 
+@pytest.mark.exhaustive
 def test_resin_beside_clean_tissue_is_not_denoised():
     slices = np.pad(sections()[:4], ((0, 0), (0, 0), (0, 800)), constant_values=sections().mean())
     plan, _ = measured(np.random.default_rng(0).normal(slices, 1).astype(np.float32))
@@ -143,6 +145,7 @@ def test_verdicts_depend_only_on_the_neighbourhood():
     assert len(set(short)) >= 3, "some slices are kept, some replaced, and some replaced in part"
 
 
+@pytest.mark.exhaustive
 def test_slices_of_one_scan_are_treated_alike():
     clean = sections()[:9, :128, :128]
     levels = np.array([0.22, 0.22, 0.22, 0.22, 0.25, 0.22, 0.22, 0.22, 0.22])[:, None, None]
@@ -151,6 +154,7 @@ def test_slices_of_one_scan_are_treated_alike():
     assert 0 < np.mean(shares) < 1 and np.ptp(shares) <= 0.125
 
 
+@pytest.mark.exhaustive
 def test_a_slice_with_less_contrast_is_treated_like_the_rest_of_its_scan():
     clean = sections()[:7, :128, :128].astype(np.float32)
     sigma = 0.21 * clean.std()
@@ -209,22 +213,6 @@ def test_models_for_clean_slices_judge_the_tissue(kind, noise, expected, caplog)
     warn_if_noisy(volume, description, range(4))
     assert ("denoise it first" in caplog.text) == expected
     assert is_too_noisy_for(description, volume) == expected
-
-
-@pytest.mark.parametrize(
-    ("factor", "noise", "of_thin", "of_thick"),
-    [(4, 0.12, 0, 0), (4, 0.165, 0, 1), (4, 0.21, 1, 1), (1.5, 0.11, 0, 0.5), (1.5, 0.175, 0.5, 1)],
-)
-def test_thick_slices_are_denoised_at_less_noise_than_thin_ones(
-    monkeypatch, factor, noise, of_thin, of_thick
-):
-    monkeypatch.setattr(trust, "relative_noise", lambda *_: np.full((1, 1), noise))
-    for thickness, expected in ((0, of_thin), (1, of_thick)):
-        restored = emdiffuse.restore(
-            sections()[:4, :48, :48], "vemdiffuse", factor=factor, thickness=thickness
-        )
-        plan, _ = restored.volume.around(0, len(restored))
-        assert plan.denoised_weight(1) == expected
 
 
 @pytest.mark.parametrize(

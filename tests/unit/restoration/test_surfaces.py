@@ -30,6 +30,7 @@ def test_a_surface_gets_the_brightness_of_the_slices_beside_it():
     np.testing.assert_allclose(corrected(levels[:, None, None].expand(4, 96, 64)), 0.4, atol=1e-5)
 
 
+@pytest.mark.exhaustive
 def test_surface_of_a_specimen_leaves_no_band_in_a_restoration(monkeypatch):
     slices = sections()[:6, :64, :64].astype(np.float32)
     slices[:3] = slices.mean() + 2 * slices.std()

@@ -35,6 +35,7 @@ def kept(result, granules):
     return np.sum((result - result.mean()) * granules[INNER]) / np.sum(granules[INNER] ** 2)
 
 
+@pytest.mark.exhaustive
 def test_granules_survive_in_an_image():
     (scan,), (granules,) = specimen()
     before, after = (np.asarray(emdiffuse.restore(scan, model)) for model in (OLD, NEW))

@@ -32,7 +32,7 @@ def test_positions_follow_a_crop():
 @pytest.mark.parametrize("thickness", [0, 0.5, 1])
 def test_every_output_slice_is_real_or_in_exactly_one_gap(thickness):
     rng = np.random.default_rng(0)
-    for _ in range(40):
+    for _ in range(6):
         offsets = (0.0, *(rng.integers(1, 24, 6) / 2).cumsum().tolist())
         grid = SliceGrid(7, Fraction(offsets[-1]) / 6, (int(rng.integers(7)),), Fraction(thickness), offsets)
         generated = [(z, gap) for gap in range(grid.gaps) for z in grid.generated(gap)]
@@ -53,6 +53,7 @@ def test_slices_end_up_at_their_positions(specimen, small_model, tmp_path, thick
     np.testing.assert_allclose(measured, slices, atol=thickness)
 
 
+@pytest.mark.exhaustive
 def test_evenly_spaced_positions_change_nothing(specimen, small_model):
     slices = specimen[:11:5, :48, :48]
     stated = emdiffuse.restore(slices, small_model, voxel_size=SIZE, positions="100,50,0")

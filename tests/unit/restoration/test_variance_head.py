@@ -61,6 +61,7 @@ def test_map_leaves_the_voxels_alone_and_ignores_how_the_work_is_split(
     assert not spread[::6].any() and np.delete(spread, np.s_[::6], 0).min() > 0
 
 
+@pytest.mark.exhaustive
 def test_map_hardly_depends_on_the_tiles(denoiser, specimen):
     image = np.random.default_rng(0).normal(specimen[0], 10).astype(np.float32)
     tiled, whole = (
@@ -69,7 +70,7 @@ def test_map_hardly_depends_on_the_tiles(denoiser, specimen):
     np.testing.assert_allclose(tiled, whole, rtol=0.02)
 
 
-@pytest.mark.parametrize("neighbours", [False, True])
+@pytest.mark.parametrize("neighbours", [False, pytest.param(True, marks=pytest.mark.exhaustive)])
 def test_samples_lie_around_the_mean_as_far_as_the_map_says(denoiser, stack, neighbours):
     settings = {"neighbours": neighbours, "empty": "restore", "uncertainty": True}
     mean, sample = (emdiffuse.restore(stack, denoiser, texture=t, name="unipc", **settings) for t in (0, 1))

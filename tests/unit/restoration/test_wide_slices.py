@@ -69,7 +69,14 @@ def test_planning_reads_no_pixels(store, tmp_path, monkeypatch):
     assert 0 < plan.denoised_weight(2) < 0.5
 
 
-@pytest.mark.parametrize(("noise", "is_denoised"), [(0, False), (20, True), (500, True)])
+@pytest.mark.parametrize(
+    ("noise", "is_denoised"),
+    [
+        (20, True),
+        pytest.param(0, False, marks=pytest.mark.exhaustive),
+        pytest.param(500, True, marks=pytest.mark.exhaustive),
+    ],
+)
 def test_planning_for_a_model_of_clean_slices_reads_no_pixels(noise, is_denoised, tmp_path, monkeypatch):
     values = np.random.default_rng(0).normal(sections()[:3], noise).astype(np.float32)
     tifffile.imwrite(tmp_path / "a.tif", values, photometric="minisblack")
@@ -95,7 +102,7 @@ def test_planning_knows_the_canvas_from_the_record(model, canvas, tmp_path, monk
     assert (plan.skipped > 0.5) == (len(set(canvas)) == 1)
 
 
-@pytest.mark.parametrize("loss", ["earlier version", "damage"])
+@pytest.mark.parametrize("loss", [pytest.param("earlier version", marks=pytest.mark.exhaustive), "damage"])
 def test_lost_record_is_measured_again_and_kept(store, loss):
     expected = cell_statistics(open_volume(store)).read(range(5))
     (part,) = (store / "0" / STATISTICS_FOLDER).iterdir()
