@@ -6,6 +6,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 import tifffile
+from exhaustive import marked
 from helpers import write_volume
 from typer.testing import CliRunner
 
@@ -157,7 +158,9 @@ def save_slices(slices):
         tifffile.imwrite(f"block/slice_{number:04}.tif", image)
 
 
-@pytest.mark.parametrize("command", ["enhance block a.tif --model linear", "init run --yes --raw block"])
+@pytest.mark.parametrize(
+    "command", marked(["enhance block a.tif --model linear", "init run --yes --raw block"], 2)
+)
 def test_file_that_is_left_out_is_named(command, specimen, monkeypatch):
     monkeypatch.setattr("emdiffuse.readers.reasons._already_logged", set())
     save_slices(specimen[:5, :32, :32])

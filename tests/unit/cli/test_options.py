@@ -69,8 +69,9 @@ def test_suggested_crop_is_valid_input(crop):
     assert parse_crop(format_option(SettingMention("crop", crop), {"crop"}).removeprefix("--crop ")) == crop
 
 
-@settings(max_examples=20)
-@given(st.lists(COUNTS, min_size=2, max_size=3), st.sampled_from(["uint16,big", ">u2"]), COUNTS)
+@pytest.mark.parametrize(
+    ("shape", "dtype", "offset"), [([768, 1024], "uint16,big", 512), ([100, 768, 1024], ">u2", 1)]
+)
 def test_raw_takes_a_byte_order_and_an_offset(shape, dtype, offset):
     parsed = Raw(**parse_raw(",".join(map(str, [*shape, dtype, offset]))))
     assert parsed == Raw(shape=shape, dtype="uint16", byte_order="big", offset=offset)

@@ -232,6 +232,7 @@ def test_adapt_trains_the_task_that_init_proposes(
     assert adapted.factors == (proposed.factors or (1,)) == ((1,) if noise else (6,))
 
 
+@pytest.mark.exhaustive
 def test_preparation_follows_the_minutes_and_the_stored_recipe_is_resumed(thin, tmp_path, monkeypatch):
     settings = Enhancement(model_folder("vemdiffuse"), factor=Fraction(6))
     _, short = recipe_of(monkeypatch, thin, tmp_path / "short", settings, 1)

@@ -300,7 +300,9 @@ def test_advice_on_strength_lowers_the_true_error(specimen):
     assert np.var(scan + strength * (smooth - scan) - clean) < 0.8 * np.var(smooth - clean)
 
 
-@pytest.mark.parametrize(("level", "noise"), [(255, 0), (5, 2)], ids=["hole", "grid bar"])
+@pytest.mark.parametrize(
+    ("level", "noise"), [(255, 0), pytest.param(5, 2, marks=pytest.mark.exhaustive)], ids=["hole", "grid bar"]
+)
 def test_empty_regions_do_not_change_the_loss(scan, level, noise):
     covered = scan.copy()
     covered[:, 60:120] = np.random.default_rng(1).normal(level, noise, (184, 60))

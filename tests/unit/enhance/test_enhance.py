@@ -54,6 +54,7 @@ def test_enhance_equals_the_pipeline(specimen, small_model, tmp_path):
     assert not [name for name in left if name.startswith(".")]
 
 
+@pytest.mark.exhaustive
 def test_factor_comes_from_the_file_or_is_required(specimen, small_model, tmp_path):
     raw = tmp_path / "raw.tif"
     tifffile.imwrite(raw, specimen[:3, :40, :40], photometric="minisblack")

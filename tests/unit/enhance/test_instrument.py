@@ -161,7 +161,9 @@ def test_key_of_a_dataset_supplies_defaults():
         settings(instrument="sbf-sem", images=True, alignment={"method": "check"})
 
 
-@pytest.mark.parametrize("options", ["", "--sheet", "--instrument sbf-sem", "--instrument sbf-sem --sheet"])
+@pytest.mark.parametrize(
+    "options", marked(["--sheet", "", "--instrument sbf-sem", "--instrument sbf-sem --sheet"], 2)
+)
 def test_new_project_aligns_displaced_slices(options, displaced, tmp_path, monkeypatch):
     output = run("init", tmp_path / "run", "--raw", displaced, *options.split())
     monkeypatch.chdir(tmp_path / "run")
@@ -196,7 +198,7 @@ def test_network_improves_on_the_interpolation_of_nearly_cubic_voxels(thickness,
 
 @pytest.mark.each_value_once
 @pytest.mark.parametrize("thickness", [0, 1])
-@pytest.mark.parametrize("factor", [1.01, 1.14, 1.6, 12.5, 16, 20])
+@pytest.mark.parametrize("factor", [1.01, 1.14, 1.6, *marked([12.5, 16, 20], 3)])
 def test_any_factor_gives_cubic_voxels_at_the_right_depth(factor, thickness):
     """A volume whose brightness rises steadily along z is restored to the same ramp."""
     centres = np.arange(9) * factor + (max(thickness * factor, 1) - 1) / 2

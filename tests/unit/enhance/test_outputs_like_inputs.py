@@ -103,7 +103,7 @@ def test_file_of_any_format_is_restored(specimen, image_models, tmp_path, write)
     assert size == (None if write in (png, zarr, bare) else (None, pytest.approx(8), pytest.approx(8)))
 
 
-@pytest.mark.parametrize("vendor", marked(["fei", "tescan", "zeiss"], 2))
+@pytest.mark.parametrize("vendor", marked(["fei", "tescan", "zeiss"], 3))
 def test_crop_is_restored_and_data_bar_is_kept(specimen, image_models, tmp_path, vendor):
     image = specimen[0, :100, :64].copy()
     image[-40:] = 0
@@ -120,6 +120,7 @@ def test_crop_is_restored_and_data_bar_is_kept(specimen, image_models, tmp_path,
     assert of_part.bar == 0 and of_part.voxel_size[2] == pytest.approx(8)
 
 
+@pytest.mark.exhaustive
 def test_unknown_voxel_sizes_are_not_invented(specimen, image_models, small_model, tmp_path):
     tifffile.imwrite(tmp_path / "raw.tif", specimen[:3, :40, :40], photometric="minisblack", metadata=None)
     for model, options in ((image_models / "emdiffuse-n", {}), (small_model, {"factor": Fraction(6)})):
@@ -142,6 +143,7 @@ def test_unsupported_factor_error_names_the_input_file(specimen, small_model, tm
     assert str(caught.value).startswith(f"{path}: ") and "factor" in str(caught.value)
 
 
+@pytest.mark.exhaustive
 def test_stated_voxel_size_must_match_the_file(specimen, small_model, tmp_path):
     metadata = {"axes": "ZYX", "spacing": 0.06, "unit": "um"}
     path = tmp_path / "raw.tif"
@@ -167,6 +169,7 @@ def test_file_names_become_valid_dataset_names(text, plain):
 
 @pytest.mark.parametrize("name", ["out.tif", "out.mrc", "out.ome.zarr"])
 @pytest.mark.parametrize("kind", ["ome.zarr", "mrc"])
+@pytest.mark.each_value_once
 def test_output_keeps_the_origin_of_its_source(specimen, small_model, tmp_path, kind, name):
     source = tmp_path / f"cut.{kind}"
     picture = OutputImage(specimen[:4, :72, :60].astype(np.int16), (60, 10, 10), (3000, 1000, 2000))

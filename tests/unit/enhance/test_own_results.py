@@ -59,6 +59,7 @@ def test_own_files_are_passed_over_wherever_a_folder_is_read(run):
     assert find_pairs(Path("pairs")).unpaired == ()
 
 
+@pytest.mark.exhaustive
 def test_results_are_read_where_they_are_meant(run):
     run("enhance day1 --out cleaned")
     run("enhance cleaned/scan_0.tif")
@@ -148,7 +149,7 @@ def test_second_of_two_scans_is_not_taken_for_the_output(run, option):
     "trial",
     [
         "enhance all/day1 --model linear --factor 2",
-        "enhance all/day1/*.tif --model linear --factor 2",
+        pytest.param("enhance all/day1/*.tif --model linear --factor 2", marks=pytest.mark.exhaustive),
         "export all/day1 all/day1.ome.zarr",
     ],
 )
@@ -163,6 +164,7 @@ def test_trial_on_one_subfolder_does_not_hide_the_subfolders(run, trial):
     assert find_datasets(["all"], options) == before and len(before) == 2
 
 
+@pytest.mark.exhaustive
 def test_restored_slices_are_not_hidden_by_a_subfolder(run):
     run("enhance day1 --out cleaned")
     shutil.move("day2", "cleaned/labels")

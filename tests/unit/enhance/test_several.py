@@ -78,7 +78,7 @@ def names_in(folder):
     return sorted(path.relative_to(folder).as_posix() for path in Path(folder).rglob("*") if path.is_file())
 
 
-@pytest.mark.parametrize("paths", ["study", "study/control study/treated", "study/*/*.tif"])
+@pytest.mark.parametrize("paths", marked(["study", "study/control study/treated", "study/*/*.tif"], 3))
 def test_subfolders_are_mirrored(paths, denoiser, specimen, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     names = ["control/img_1.tif", "treated/img_1.tif", "treated/img_2.tif"]
@@ -169,7 +169,7 @@ def test_frames_are_never_mistaken_for_the_output(denoiser, specimen, tmp_path, 
     np.testing.assert_array_equal(tifffile.imread("b.tif"), frames[1])
 
 
-@pytest.mark.parametrize("suffix", marked([".tif", ".png", ".mrc", ".h5", ".ome.zarr"], 2))
+@pytest.mark.parametrize("suffix", marked([".tif", ".png", ".mrc", ".h5", ".ome.zarr"], 4))
 def test_earlier_results_are_not_restored_again(denoiser, specimen, tmp_path, caplog, suffix):
     scan, result = tmp_path / "scan.tif", tmp_path / f"earlier{suffix}"
     tifffile.imwrite(scan, specimen[0, :32, :32])

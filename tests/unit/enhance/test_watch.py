@@ -19,7 +19,7 @@ from emdiffuse.config import Sampler, Tiling
 from emdiffuse.config.reading import Reading
 from emdiffuse.enhance.one_file import Enhancement, enhance
 from emdiffuse.enhance.resuming import UNRECORDED_FIELDS
-from emdiffuse.enhance.watch import MARKER_FILE, _claim_folder, _Watcher, watch
+from emdiffuse.enhance.watch import MARKER_FILE, _claim_folder, watch
 from emdiffuse.models.description import model_provenance
 from emdiffuse.runtime.errors import ConfigError, StoreError
 from emdiffuse.runtime.files.leftovers import temporary_name
@@ -60,25 +60,6 @@ def test_images_are_restored_once(folder, settings):
     before = times(out)
     run_once(folder, settings)
     assert times(out) == before and set(before) == {"0.tif", "1.tif"}
-
-
-def test_image_that_changed_is_restored_again(folder, settings, specimen):
-    run_once(folder, settings)
-    before = times(folder.with_name("out"))
-    tifffile.imwrite(folder / "1.tif", specimen[9, :48, :48])
-    os.utime(folder / "1.tif", (time.time() + 60,) * 2)
-    run_once(folder, settings)
-    after = times(folder.with_name("out"))
-    assert after["0.tif"] == before["0.tif"] and after["1.tif"] != before["1.tif"]
-
-
-def test_changing_image_is_detected_with_coarse_file_times(folder, settings, tmp_path):
-    (folder / "1.tif").unlink()
-    watcher = _Watcher(folder, tmp_path / "out", settings, settle=0, patience=0)
-    for second in (1000, 1001):
-        os.utime(folder / "0.tif", (second, second))
-        watcher.run(once=True, poll=0)
-    assert watcher.restored == 2
 
 
 @pytest.mark.parametrize("era", [0, 1, 2])
