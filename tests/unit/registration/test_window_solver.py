@@ -184,3 +184,31 @@ def test_windows_are_solved_once_blended_and_rounded_to_an_eighth_of_a_pixel(mon
     assert solution.transforms.bends[:, 0, 0, 0].tolist() == [0, 0, 9 / 16, 55 / 16, 4]
     np.testing.assert_allclose(solution.steps[:, 0], [1, 1, 1.293, 2.707, 3], atol=1e-3)
     np.testing.assert_allclose(solution.survey, np.ones((4, 5, 1, 1)))
+
+
+@pytest.mark.parametrize(
+    ("drift", "side", "expected"), [("keep", 63, True), ("keep", 64, False), ("remove", 63, False)]
+)
+def test_only_a_small_field_keeps_its_course_unless_drift_is_removed(drift, side, expected):
+    assert SolverSettings(1, drift=drift).keeps_course((side, side)) == expected
+
+
+def test_slice_without_a_link_is_not_mirrored_if_only_half_of_those_before_it_are():
+    links = links_of(np.eye(2), np.diag([1, -1]), np.eye(2))
+    links[2] = SliceMatch(2, 1)
+    assert solving._find_orientations(links).mirrored.tolist() == [False, True, False]
+
+
+def test_slice_is_bent_if_a_single_region_is_certainly_displaced():
+    window = still_window(5)
+    mesh = np.zeros((5, *window.nodes.shape))
+    mesh[2, :, :2] = 20
+    path = WindowPath(*np.zeros((3, 5, 7)))
+    has_tissue, errors = np.ones((3, 10), bool), np.full((5, 1, 1), 0.5)
+    _, meshes = window._justified_moves(path, mesh, mesh, has_tissue, errors, np.zeros((4, 2)))
+    np.testing.assert_array_equal(meshes, mesh)
+
+
+def test_stack_without_links_stays_as_it_is():
+    links = SimulatedLinks([SliceMatch(z, z - 1) for z in range(3)], SIZE)
+    assert solving.solve(links, SolverSettings(1), Journal()).transforms.moved == []
