@@ -15,18 +15,20 @@ from emdiffuse.stores.findings import Finding, findings_for_slices
 
 
 class GivenRecord(CellStatistics):
-    """A record of 200 slices with 2 x 8 cells, whose measures scatter by 4 %."""
+    """A record, by default of 200 slices with 2 x 8 cells whose measures scatter by 4 %."""
 
-    def __init__(self):
-        super().__init__(np.empty((200, 0, 0)), (slice(0, 512), slice(0, 2048)), ())
-        self.values = np.random.default_rng(0).normal(1, 0.04, (*self.shape, len(CellMeasures._fields)))
+    def __init__(self, count=200, size=(512, 2048), scatter=0.04):
+        super().__init__(np.empty((count, 0, 0)), (slice(0, size[0]), slice(0, size[1])), ())
+        self.values = np.random.default_rng(0).normal(1, scatter, (*self.shape, len(CellMeasures._fields)))
         self.measures = CellMeasures(*np.moveaxis(self.values, -1, 0))
 
     def _values(self, box):
         return self.values[box]
 
-    def found(self):
-        return [(each.kind, each.first, each.last, each.region) for each in changes.find_changes(self)]
+    def found(self, explained=()):
+        return [
+            (each.kind, each.first, each.last, each.region) for each in changes.find_changes(self, explained)
+        ]
 
 
 @pytest.mark.parametrize(
@@ -93,3 +95,96 @@ def test_field_that_moves_off_a_bright_cap_is_not_darker(specimen, dimming):
     stack = np.stack([block[0, :150], block[1, 30:180] - dimming])
     finding = Finding(kind="darker", first=1, last=1)
     assert _is_only_motion(ArraySource(stack), finding) == (not dimming)
+
+
+@pytest.mark.parametrize(
+    ("values", "raised"),
+    [
+        ([0] * 5 + [4.1, 4.1, 0], [5, 6]),
+        ([0] * 5 + [4, 4, 0], []),
+        ([0] * 5 + [5, 2, 1.9, 5], [5, 6, 8]),
+        ([0] * 5 + [2, 4, 6], []),
+        ([0] * 5 + [2, 4.1], [6]),
+        ([0] * 5 + [-10, -10, 0], []),
+        ([0] * 6 + [-20, -20, -15, -20, -20, 0], [8]),
+        ([0] * 6 + [-20, -20, -15, -20, 0], []),
+        ([0] * 9 + [2, 4, 6, 8, 10, 10, 10, 13], []),
+        ([0] * 5 + [9] * 5 + [0, 5], [5, 6, 7, 8, 9, 11]),
+        ([5, 0, 0, 0, 0], [0]),
+        ([2, 2, 6.5, 5, 5], [2, 3, 4]),
+        ([2, 6.5, 5, 5, 5], []),
+    ],
+)
+def test_episode_lasts_from_a_jump_until_the_measure_is_half_way_back(values, raised):
+    assert np.flatnonzero(changes._in_episodes(np.add(values, 7.0), jump=4)).tolist() == raised
+
+
+@pytest.mark.parametrize(
+    ("series", "runs"),
+    [
+        ([0, 0, 0, 11, 0], [(3, 3)]),
+        ([0, 0, 0, 11, np.nan], []),
+        ([0, np.nan, 0, 0, 11, np.nan, 11, 0], [(4, 6)]),
+        ([0, 2] * 5 + [14.1, 2], [(10, 10)]),
+        ([0, 2] * 5 + [13.9, 2], []),
+        ([0] * 20 + [1, 2, 2.1, 4, 5, 5, 5, 5], [(22, 27)]),
+        ([0] * 20 + [1, 2, 2.1, 4, 5, 5, 5], []),
+        ([0] * 20 + [4, 5, 5, 5, 2, 5], []),
+    ],
+)
+def test_measure_is_too_high_after_a_jump_beyond_its_scatter_or_after_a_lasting_drift(series, runs):
+    assert changes._elevated_runs(np.add(series, 7.0), jump=10, gradual=4) == runs
+
+
+@pytest.mark.parametrize(
+    ("size", "measure", "value", "kind"),
+    [
+        ((64, 64), "grain", 1.92, "noisy"),
+        ((64, 64), "grain", 1.88, None),
+        ((256, 256), "sharpness", 0.716, "blurred"),
+        ((256, 256), "sharpness", 0.718, None),
+        ((256, 256), "brightness", 6.1, "brighter"),
+        ((256, 256), "brightness", 5.9, None),
+    ],
+)
+def test_thresholds_follow_the_size_of_the_field_and_its_contrast(size, measure, value, kind):
+    record = GivenRecord(9, size, scatter=0)
+    record.measures.contrast[:] = 4
+    getattr(record.measures, measure)[6] = value
+    assert record.found() == ([(kind, 6, 6, None)] if kind else [])
+
+
+def test_slices_with_a_known_defect_or_blurred_as_a_whole_get_no_further_finding():
+    record = GivenRecord(20, scatter=0)
+    record.measures.sharpness[6] = record.measures.sharpness[9, 1, 1] = 0.5
+    record.measures.grain[[6, 9, 12]] = 2
+    assert record.found(explained=[12]) == [
+        ("blurred", 6, 6, None),
+        ("blurred", 9, 9, (256, 512, 256, 512)),
+        ("noisy", 9, 9, None),
+    ]
+
+
+def test_brief_and_lasting_changes_are_separate_findings_with_their_largest_region():
+    record = GivenRecord(20, scatter=0)
+    record.measures.grain[6:9, 0, 0] = record.measures.grain[8, 1, 2:4] = record.measures.grain[
+        7:11, 0, 6
+    ] = 3
+    assert record.found() == [("noisy", 6, 8, (256, 512, 512, 1024)), ("noisy", 7, 10, (0, 256, 1536, 1792))]
+
+
+def test_pooled_regions_average_the_cells_with_tissue_up_to_the_edge(monkeypatch):
+    monkeypatch.setattr(changes, "MAX_REGIONS", 20)
+    record = GivenRecord(9, scatter=0)
+    record.measures.grain[:] = np.arange(16).reshape(2, 8)
+    record.measures.tissue[:, 0, :2] = 0.29, 0.3
+    np.testing.assert_allclose(changes._RegionMeasures(record).measures.grain, [[[6, 8, 10.5]]] * 9)
+
+
+@pytest.mark.parametrize("count", [4, 5])
+def test_focus_is_not_judged_in_fewer_than_five_slices(caplog, count):
+    record = GivenRecord(count)
+    record.measures.sharpness[:, 0] = np.nan
+    with caplog.at_level("INFO"):
+        record.found()
+    assert ("the focus was not judged" in caplog.text) == (count == 4)
