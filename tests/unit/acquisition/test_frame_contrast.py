@@ -1,0 +1,35 @@
+"""The contrast of two noisy images is compared through the rows nearby."""
+
+import numpy as np
+import pytest
+
+from emdiffuse.acquisition.frames import contrast
+
+
+def test_pixel_is_predicted_from_the_rows_three_above_and_below():
+    image = np.float32(np.arange(1, 9) ** 2)[:, None]
+    assert contrast.predict_from_nearby_rows(image).tolist() == [
+        [8],
+        [12.5],
+        [18],
+        [25],
+        [34],
+        [4.5],
+        [8],
+        [12.5],
+    ]
+
+
+def test_products_are_averaged_within_the_mask():
+    first, second = np.float32([1, 2, 3]), np.float32([4, -5, 6])
+    masks = (True, first != 2, first > 3)
+    assert [contrast.mean_product(first, second, mask) for mask in masks] == [4, 11, 0]
+
+
+@pytest.mark.parametrize(("amplitude", "gain"), [(3, -2), (0, 1)])
+def test_gain_is_unbiased_by_noise_and_shading_and_is_one_without_structure(amplitude, gain):
+    y, x = np.indices((200, 200))
+    first, second = np.random.default_rng(0).normal(amplitude * np.sin(x), 2, (2, 200, 200))
+    assert contrast.relative_gain(-2 * first + y, second + 50, abs(y - 100) < 70) == pytest.approx(
+        gain, abs=0.05
+    )
