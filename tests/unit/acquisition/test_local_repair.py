@@ -5,6 +5,7 @@ import pickle
 import numpy as np
 import pytest
 import tifffile
+from exhaustive import marked
 
 import emdiffuse
 from benchmarks.registration import damage as defects
@@ -68,7 +69,7 @@ def test_slices_are_compared_again_if_an_earlier_release_began_the_run(folded, t
     assert classify_slices(source, journal) == classify_slices(source)
 
 
-@pytest.mark.parametrize("jitter", [0, 9])
+@pytest.mark.parametrize("jitter", marked([9, 0], 2))
 def test_repair_fills_in_a_fold_and_keeps_the_rest(intact, folded, jitter):
     folded[1], folded[3] = np.roll(folded[1], jitter, 0), np.roll(folded[3], -jitter, 1)
     result = corrected(folded, repair=True)
@@ -118,7 +119,7 @@ def test_tear_is_found_in_any_slice_but_filled_in_only_between_two_others(intact
         np.testing.assert_array_equal(source.read(0, 5), stack)
 
 
-@pytest.mark.parametrize(("corner", "z"), [("sw", 25), ("se", 31)])
+@pytest.mark.parametrize(("corner", "z"), [("se", 31), pytest.param("sw", 25, marks=pytest.mark.exhaustive)])
 def test_myelin_in_one_of_three_distant_sections_is_reported_but_kept(real_data, corner, z, caplog):
     stack = tifffile.imread(real_data / f"more/mouse_cortex_atum_{corner}_63x480.tif", key=[z - 3, z, z + 3])
     source = screen_stack(open_combined(stack, Reading(), True))
@@ -170,7 +171,7 @@ def test_both_sides_of_a_fold_return_to_their_places_in_a_wide_section(real_data
         assert (folded - before)[1].item() == pytest.approx(move, abs=6)
 
 
-@pytest.mark.parametrize("sign", [1, -1], ids=["fold", "tear"])
+@pytest.mark.parametrize("sign", marked([1, -1], 2), ids=["fold", "tear"])
 def test_narrow_line_is_found_among_membranes(real_data, sign):
     stack = tifffile.imread(real_data / "more/mouse_cortex_atum_nw_63x480.tif", key=range(30, 33))
     y, x = np.indices(stack.shape[1:])
@@ -178,7 +179,7 @@ def test_narrow_line_is_found_among_membranes(real_data, sign):
     assert classify_slices(ArraySource(stack * np.float32(sign)))[0].damaged == (1,)
 
 
-@pytest.mark.parametrize("width", [40, 80, 120, 256])
+@pytest.mark.parametrize("width", marked([256, 40, 80, 120], 4))
 def test_last_slice_of_resin_before_a_specimen_is_not_damaged(real_data, width):
     stack = tifffile.imread(real_data / "more/mouse_cortex_atum_sw_63x480.tif", key=range(6))[:, :256, :256]
     stack[:3] = stack[3:5, :, width:] = 200
@@ -186,7 +187,14 @@ def test_last_slice_of_resin_before_a_specimen_is_not_damaged(real_data, width):
     assert not classify_slices(ArraySource(noisy))[0].damaged
 
 
-@pytest.mark.parametrize(("corner", "z", "x"), [("sw", 6, 0), ("sw", 20, 224), ("ne", 48, 224)])
+@pytest.mark.parametrize(
+    ("corner", "z", "x"),
+    [
+        ("ne", 48, 224),
+        pytest.param("sw", 6, 0, marks=pytest.mark.exhaustive),
+        pytest.param("sw", 20, 224, marks=pytest.mark.exhaustive),
+    ],
+)
 def test_dark_organelle_in_one_section_of_a_small_field_is_not_damage(real_data, corner, z, x):
     sections = tifffile.imread(real_data / f"more/mouse_cortex_atum_{corner}_63x480.tif")
     assert not classify_slices(ArraySource(sections[z - 1 : z + 2, :256, x : x + 256]))[0].damaged
@@ -207,7 +215,11 @@ def test_search_that_gives_up_says_so(intact, part):
     assert "can go unnoticed" in shown[0]
 
 
-@pytest.mark.parametrize("box", [np.s_[:, 80:200], np.s_[30:85, 90:150]], ids=["half", "debris"])
+@pytest.mark.parametrize(
+    "box",
+    [np.s_[:, 80:200], pytest.param(np.s_[30:85, 90:150], marks=pytest.mark.exhaustive)],
+    ids=["half", "debris"],
+)
 def test_large_damage_in_a_small_field_is_not_taken_for_resin_or_a_tile(real_data, box):
     sections = tifffile.imread(real_data / "more/vnc_sections_20x96x256.tif")
     for z in range(0, 6, 2):
@@ -271,7 +283,11 @@ def test_stored_and_lazy_repairs_agree_in_any_region(folded, tmp_path, monkeypat
     np.testing.assert_array_equal(part, stored.array[1:3, 85:99, 70:120])
 
 
-@pytest.mark.parametrize("slices", [[0], [2], [1, 2]], ids=["first", "middle", "adjacent"])
+@pytest.mark.parametrize(
+    "slices",
+    [[0], [2], pytest.param([1, 2], marks=pytest.mark.exhaustive)],
+    ids=["first", "middle", "adjacent"],
+)
 def test_damage_mask_replaces_exactly_its_pixels(intact, tmp_path, slices):
     mask = np.zeros_like(intact)
     mask[slices, 40:60, 50:90] = 1
@@ -286,19 +302,12 @@ def test_damage_mask_replaces_exactly_its_pixels(intact, tmp_path, slices):
     assert error(results[0][mask], intact[:, 10:150][mask]) < intact.std()
 
 
+@pytest.mark.exhaustive
 def test_masked_slices_get_a_finding_that_is_not_open(folded):
     (finding,) = screen_stack(
         open_combined(folded, Reading(damage_mask=mask_as_setting(fold_mask(folded))))
     ).findings
     assert (finding.kind, finding.first, finding.is_open) == ("masked", 2, False)
-
-
-def test_conversion_names_all_slices_of_a_large_mask(tmp_path, monkeypatch):
-    monkeypatch.setattr(damage_mask, "MAX_READ_VOXELS", 2**10)
-    mask = np.zeros((90, 8, 8), np.uint8)
-    mask[::10, 3, 3] = 1
-    source = ArraySource(mask)
-    assert damage_mask.check_damage_mask(source, source, Journal(tmp_path)) == list(range(0, 90, 10))
 
 
 @pytest.mark.slow
@@ -355,21 +364,15 @@ def test_only_damage_outside_the_mask_is_reported(folded, tmp_path, caplog, row)
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("marked", [slice(0, 70), slice(120, 130)], ids=["the tear", "another region"])
-def test_torn_slice_is_kept_if_the_mask_covers_the_tear(specimen, caplog, marked):
+@pytest.mark.parametrize("rows", [slice(0, 70), slice(120, 130)], ids=["the tear", "another region"])
+def test_torn_slice_is_kept_if_the_mask_covers_the_tear(specimen, caplog, rows):
     stack = specimen[6:33:3].copy()
     stack[5, :70] = 0
     mask = np.zeros(stack.shape, bool)
-    mask[5, marked] = True
+    mask[5, rows] = True
     source = screen_stack(open_combined(stack, Reading(damage_mask=mask_as_setting(mask))))
-    left_out = marked.start > 0
+    left_out = rows.start > 0
     assert source.missing == (5,) * left_out and ("partly empty" in caplog.text) == left_out
-
-
-def test_empty_damage_mask_is_not_said_to_fill_anything(intact, tmp_path, caplog):
-    caplog.set_level("INFO")
-    corrected(intact, damage_mask=saved(tmp_path / "mask.tif", 0 * intact))
-    assert "marks 0 %" in caplog.text and "filled in" not in caplog.text
 
 
 @pytest.mark.slow

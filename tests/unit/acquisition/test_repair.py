@@ -53,6 +53,7 @@ def spoilt():
     return values
 
 
+@pytest.mark.exhaustive
 def test_volume_without_two_usable_slices_is_refused(tmp_path):
     values = tissue()
     values[1:] = 0
@@ -76,7 +77,7 @@ def test_gap_in_the_numbers_is_refused_or_repaired(tmp_path):
     np.testing.assert_array_equal(volume.array[:, :, :], expected)
 
 
-@pytest.mark.parametrize("form", ["slices", "pages", "zarr"])
+@pytest.mark.parametrize("form", marked(["pages", "slices", "zarr"], 3))
 def test_repaired_slices_copy_a_neighbour_and_are_excluded_from_statistics(tmp_path, caplog, form):
     values, clean = spoilt(), tissue()
     source = str(tmp_path / "raw.tif")
@@ -197,7 +198,7 @@ def test_repair_and_invert_apply_only_to_suitable_datasets():
         parse(Dataset, {"keep_every": {"dataset": "a", "factor": 2}, "invert": True})
 
 
-@pytest.mark.parametrize("dtype", ["uint8", "uint16", "float32"])
+@pytest.mark.parametrize("dtype", marked(["uint8", "uint16", "float32"], 2))
 def test_inverted_contrast_round_trips(tmp_path, dtype):
     values = tissue().astype(dtype)
     tifffile.imwrite(tmp_path / "raw.tif", values, photometric="minisblack")

@@ -79,6 +79,7 @@ def test_data_without_stripes_are_unchanged(images):
     assert all(destripe(image, detected) is image for image in images)
 
 
+@pytest.mark.exhaustive
 def test_tissue_seldom_passes_for_stripes(real_data):
     images = tifffile.imread(real_data / "more/mouse_cortex_atum_nw_63x480.tif")[:60, :200, :200]
     assert sum(bool(detected_amounts(image[None])) for image in images) <= 2
