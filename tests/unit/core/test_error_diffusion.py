@@ -1,5 +1,7 @@
 """The variance head, and the diffusion of residuals around a mean."""
 
+from types import SimpleNamespace
+
 import numpy as np
 import pytest
 import torch
@@ -106,3 +108,34 @@ def test_stored_heads_get_the_features_that_they_were_trained_on(model, slices, 
     )
     outputs = head(mean, values[:, 4:], torch.tensor([0.5]), *batch)[0, :, 0, [0, 9, 17], [0, 11, 21]]
     assert outputs.flatten().tolist() == pytest.approx(expected, rel=2e-3)
+
+
+def test_training_example_is_the_clipped_residual_on_the_cosine_schedule():
+    ones = torch.ones(1, 1, 1, 3)
+    network = SimpleNamespace(deviation=lambda batch, mean: 0.5 * ones)
+    draws = SimpleNamespace(
+        uniform=lambda: torch.tensor([1 / 3]), normal=lambda *shape: torch.full((1, *shape), 2.0)
+    )
+    process = UncertaintyProcess(lambda batch: ones, network)
+    target, residual = torch.tensor([2.0, 9, -9]) * ones, torch.tensor([2.0, 6, -6]) * ones
+    (_, x, gamma, *_), wanted = process.example(Batch.of_images(ones), target, draws)
+    assert gamma.item() == pytest.approx(0.75)
+    torch.testing.assert_close(x, 0.75**0.5 * residual + 1)
+    torch.testing.assert_close(wanted, torch.stack([target - 1, 2 * 0.75**0.5 - residual / 2], 1))
+
+
+@pytest.mark.parametrize(("images", "velocity_loss"), [(False, 0), (True, 9)])
+def test_loss_adds_the_error_of_the_velocity_only_for_images(images, velocity_loss):
+    output = torch.tensor([[[2.0, 2, 2], [5, 5, 5]]])[..., None]
+    wanted = torch.tensor([[[6, torch.nan, torch.nan], [2, 8, 2]]])[..., None]
+    loss = UncertaintyProcess(None, UncertaintyNetwork(images)).loss(output, wanted)
+    assert loss.item() == pytest.approx(np.log(2) + 4.5 + velocity_loss)
+
+
+@pytest.mark.parametrize(("bias", "factor"), [(0, 1), (-9, np.exp(-5)), (9, np.exp(5))])
+def test_deviation_of_a_blank_image_is_a_bounded_multiple_of_the_smallest_unit(network, bias, factor):
+    torch.nn.init.constant_(network.variance.exit.bias, bias)
+    network.gain.fill_(3)
+    blank = torch.zeros(1, 1, 6, 9)
+    deviation = network.deviation(Batch.of_images(blank), blank)
+    torch.testing.assert_close(deviation, blank + 3e-3 * factor, rtol=1e-4, atol=0)

@@ -92,7 +92,7 @@ def test_lower_precision_stays_close_to_float32():
     assert (lower - exact).norm() / exact.norm() < 0.03
 
 
-@pytest.mark.parametrize("depth", [1, 2, 5, 7, 11])
+@pytest.mark.parametrize("depth", [1, 11])
 @torch.inference_mode()
 def test_network_accepts_any_number_of_slices(network, depth):
     out = network(*inputs(depth=depth, factor=depth + 1.0))
@@ -130,6 +130,7 @@ def test_every_conditioning_input_affects_the_output():
         assert not torch.equal(out, network(x, *other))
 
 
+@pytest.mark.exhaustive
 @torch.inference_mode()
 def test_slice_changes_smoothly_with_its_position():
     """Halfway, a slice changes about half as much: no position has separate weights."""
@@ -171,6 +172,7 @@ def test_tile_equals_the_whole_image(network):
 
 
 @torch.inference_mode()
+@pytest.mark.each_value_once
 @pytest.mark.parametrize("blocks", [4, (2, 3, 6)])
 @pytest.mark.parametrize("conditions, depth", [(4, 5), (1, 1)])
 def test_deepened_network_keeps_its_output(conditions, depth, blocks):

@@ -48,7 +48,7 @@ def test_prediction_is_exact_at_pure_noise():
 
 def test_epsilon_prediction_is_refused_at_pure_noise():
     with pytest.raises(ValueError, match="gamma = 0"):
-        as_denoiser(lambda x, level: x, "epsilon")(torch.zeros(1, 1), torch.zeros(1))
+        as_denoiser(lambda x, level: x, "epsilon")(torch.zeros(2, 1), torch.tensor([0.5, 0]))
 
 
 def test_unknown_predictions_are_refused():
@@ -91,6 +91,7 @@ def test_difficulty_aware_loss_of_a_known_pixel():
     assert difficulty_aware_loss(torch.full((1, 1, 1, 1), 3.0), output).item() == pytest.approx(expected)
 
 
+@pytest.mark.exhaustive
 def test_difficulty_is_learned_from_the_errors():
     generator = torch.Generator().manual_seed(0)
     spread = torch.tensor([0.1, 1.0]).reshape(1, 1, 1, 2)
@@ -109,3 +110,16 @@ def test_difficulty_is_learned_from_the_errors():
 def test_squared_error_weighs_examples_equally_and_ignores_absent_slices():
     target = torch.tensor([[2.0, math.nan, math.nan], [1.0, 1.0, 4.0]])[..., None]
     assert masked_mse(torch.zeros_like(target), target) == (4 + 18 / 3) / 2
+
+
+def test_example_with_one_known_pixel_counts_in_full_and_one_without_adds_nothing():
+    target = torch.tensor([[3.0, math.nan], [math.nan, math.nan]])
+    assert masked_mse(torch.ones_like(target), target) == 4 / 2
+
+
+def test_velocity_leads_back_to_the_clean_image():
+    x0, eps, gamma = torch.tensor([[2.0]]), torch.tensor([[10.0]]), torch.tensor([0.36])
+    velocity = training_target("velocity", x0, eps, gamma)
+    assert velocity.item() == pytest.approx(0.6 * 10 - 0.8 * 2)
+    denoise = as_denoiser(lambda x, level: velocity, "velocity")
+    torch.testing.assert_close(denoise(q_sample(x0, gamma, eps), gamma), x0)

@@ -1,12 +1,15 @@
 """The filter that finds periodic structure in what a denoiser removed."""
 
 import warnings
+from unittest.mock import Mock
 
 import numpy as np
 import pytest
 import torch
-from scipy.ndimage import gaussian_filter
+from numpy.lib.stride_tricks import sliding_window_view
+from scipy.ndimage import gaussian_filter, uniform_filter
 
+from emdiffuse.core.networks import periodic
 from emdiffuse.core.networks.mean import MeanNetwork
 from emdiffuse.core.networks.periodic import WINDOW_STEP, periodic_part
 
@@ -80,3 +83,57 @@ def test_exported_networks_keep_periodic_structure():
         traced = torch.jit.trace(network, image[..., :64, :64])
     torch.testing.assert_close(traced(image), expected)
     torch.testing.assert_close(torch.export.export(network, (image,)).module()(image), expected)
+
+
+@pytest.mark.parametrize("guided", [False, True])
+@pytest.mark.parametrize("shape", [(16, 32), (21, 37)])
+def test_windows_add_up_to_the_image_if_every_frequency_passes(shape, guided, monkeypatch):
+    monkeypatch.setattr(periodic, "_peak_gains", torch.ones_like)
+    image = batch(WHITE[: shape[0], : shape[1]])
+    torch.testing.assert_close(periodic_part(image, 2 * image if guided else None), image)
+
+
+def test_power_of_the_guide_is_measured_in_tapered_windows_and_averaged_over_nine(monkeypatch):
+    monkeypatch.setattr(periodic, "_peak_gains", gains := Mock(side_effect=torch.ones_like))
+    guide = WHITE[:21, :37]
+    periodic_part(batch(0 * guide), batch(guide))
+    taper = np.sin(np.linspace(1, 63, 32) * np.pi / 64)
+    windows = sliding_window_view(np.pad(guide, ((16, 27), (16, 27))), (32, 32))[::16, ::16]
+    powers = np.abs(np.fft.rfft2(windows * np.outer(taper, taper))) ** 2
+    expected = uniform_filter(powers, (3, 3, 1, 1), mode="constant")
+    np.testing.assert_allclose(gains.call_args.args[0][0], expected, rtol=1e-3, atol=1e-3)
+
+
+def test_background_is_the_larger_mean_of_six_frequencies_along_either_axis():
+    power = np.abs(np.fft.fft2(WHITE[:32, :32])) ** 2
+    means = [np.mean([np.roll(power, n, axis) for n in (-4, -3, -2, 2, 3, 4)], 0) for axis in (0, 1)]
+    background = periodic._background_power(batch(power[:, :17]))[0, 0]
+    np.testing.assert_allclose(background, np.maximum(*means)[:, :17], rtol=1e-5)
+
+
+@pytest.mark.parametrize(("ratio", "passed"), [(4.9, 0), (5.3, 0.1), (6.5, 0.5), (20, 1)])
+def test_peak_and_its_adjacent_frequencies_get_wiener_gains(ratio, passed):
+    power = torch.full((1, 32, 17), 3.0)
+    power[0, 8:11:2, 5:8:2] = 6  # the diagonal neighbours raise each other's background to 3.5
+    power[0, 9, 6] = 3 * ratio
+    expected = torch.zeros_like(power)
+    expected[0, 8:11:2, 5:8:2] = passed * (1 - 3.5 / 6)
+    expected[0, 9, 6] = passed * (1 - 1 / ratio)
+    torch.testing.assert_close(periodic._peak_gains(power), expected)
+    assert periodic._may_have_peak(power).tolist() == [passed > 0]
+
+
+@pytest.mark.parametrize(
+    ("frequency", "passes"), [((14, 3), True), ((15, 3), False), ((3, 14), True), ((3, 15), False)]
+)
+def test_peaks_near_the_nyquist_frequency_do_not_pass(frequency, passes):
+    power = torch.ones(32, 17)
+    power[frequency] = 100
+    assert periodic._peak_gains(power).any() == passes
+
+
+def test_quick_test_for_peaks_is_exact_under_autocast():
+    power = torch.ones(2, 32, 17)
+    power[:, 9, 6] = torch.tensor([4.999, 5.001])
+    with torch.autocast("cpu", torch.bfloat16):
+        assert periodic._may_have_peak(power).tolist() == [False, True]

@@ -3,7 +3,13 @@
 import pytest
 import torch
 
-from emdiffuse.core.batch import Batch, blind_spot_mask, cubic_interpolation, mean_of_surroundings
+from emdiffuse.core.batch import (
+    Batch,
+    blind_spot_mask,
+    cubic_interpolation,
+    mean_of_surroundings,
+    plain_estimate,
+)
 
 
 def test_image_counts_as_the_middle_of_a_gap_of_one_thin_slice():
@@ -34,3 +40,32 @@ def test_surroundings_leave_out_exactly_the_blind_spot():
 def test_cubic_interpolation_passes_through_thin_slices_and_stays_there():
     slices, positions = torch.tensor([5.0, 1, 4, -7]).view(1, 4, 1, 1), torch.tensor([0, 1, 1.5])
     assert cubic_interpolation(Batch.of_gaps(slices, positions, 5)).flatten().tolist() == [1, 4, 4]
+
+
+def test_cubic_interpolation_of_thick_slices_follows_the_curvature_on_both_sides():
+    slices, positions = torch.tensor([5.0, 1, 4, -7]).view(1, 4, 1, 1), torch.tensor([-1, 0.5, 1])
+    restored = cubic_interpolation(Batch.of_gaps(slices, positions, 5, thickness=1))
+    assert restored.flatten().tolist() == pytest.approx([1 - 7 / 24, 47 / 16 + 3.5 / 24, 4 + 14 / 24])
+
+
+def test_surroundings_have_gaussian_weights_also_under_autocast():
+    images = torch.rand(3, 1, 5, 7, generator=torch.Generator().manual_seed(0))
+    y, x = torch.meshgrid(torch.arange(5) - 1, torch.arange(7) - 2, indexing="ij")
+    weights = torch.exp(-(y**2 + x**2) / (2 * 1.2**2))
+    weights[1, 1:4] = 0
+    with torch.autocast("cpu", torch.bfloat16):
+        means = plain_estimate(images, torch.full((3, 1), 0.5), blind_spot=(0, 1))
+    torch.testing.assert_close(means[:, 0, 1, 2], (images * weights).sum((1, 2, 3)) / weights.sum())
+
+
+@pytest.mark.parametrize(("slices", "expected"), [([7], [7]), ([1, 7, 2], [7]), ([9, 1, 5, 9], [1, 2, 5, 1])])
+def test_plain_estimate_is_the_middle_image_or_the_clamped_interpolation(slices, expected):
+    condition = torch.tensor(slices).float().view(1, -1, 1, 1)
+    positions = torch.tensor([[-0.5, 0.25, 1.5, torch.nan]])
+    assert plain_estimate(condition, positions).flatten().tolist() == expected
+
+
+def test_batch_is_made_on_the_device_of_its_condition():
+    condition = torch.zeros(2, 4, 5, 6, device="meta")
+    for batch in (Batch.of_images(condition), Batch.of_gaps(condition, torch.tensor([0.5]), 2)):
+        assert batch.shape == (2, 1, 5, 6) and all(part.is_meta for part in batch)

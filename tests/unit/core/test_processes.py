@@ -121,6 +121,7 @@ class GaussianFlow(torch.nn.Module):
         return (x - level.sqrt() * clean) / (1 - level).sqrt() - clean
 
 
+@pytest.mark.each_value_once
 @pytest.mark.parametrize("name", ["unipc", "heun"])
 @pytest.mark.parametrize("level_of_noise", [0.05, 0.3, 0.5, 0.8, 1.0])
 def test_sharpening_follows_the_requested_amount(name, level_of_noise):

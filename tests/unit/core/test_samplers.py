@@ -143,6 +143,7 @@ def test_unipc_reproduces_coarse_and_fine_variance_in_eight_steps():
     assert (abs(plain - 1) > 2 * abs(ratio - 1))[0]
 
 
+@pytest.mark.exhaustive
 def test_ancestral_sampling_converges_at_first_order():
     variance = np.array([0.05, 0.3])
     errors = [

@@ -57,7 +57,9 @@ def test_levels_increase_from_end_to_end_in_equal_steps_of_log_snr(steps, gamma_
         np.testing.assert_allclose(np.diff(log_snr), (log_snr[-1] - log_snr[0]) / (steps - 1))
 
 
-@pytest.mark.parametrize("arguments", [(0, 0.1, 0.9), (3, 0.9, 0.1), (3, -0.1, 0.9), (3, 0.1, 1.0)])
+@pytest.mark.parametrize(
+    "arguments", [(0, 0.1, 0.9), (3, 0.9, 0.1), (3, -0.1, 0.9), (3, 0.1, 1.0), (3, 0.5, 0.5)]
+)
 def test_invalid_noise_levels_are_refused(arguments):
     with pytest.raises(ValueError, match=r"step|gamma_min"):
         schedules.log_snr_levels(*arguments)

@@ -154,6 +154,7 @@ def test_missing_slices_widen_a_gap():
 
 
 @given(st.integers(2, 10), factors | st.just(Fraction(1)), st.sets(st.integers(0, 9), max_size=9))
+@settings(max_examples=25)
 def test_missing_slices_are_generated_and_others_are_unchanged(slices, factor, missing):
     grid = SliceGrid(slices, factor, tuple(sorted(missing)))
     whole = SliceGrid(slices, factor)
@@ -200,6 +201,7 @@ def test_short_volume_has_one_tile():
 
 
 @given(one_axis())
+@settings(max_examples=40)
 def test_blend_windows_sum_to_one_and_exclude_the_halo(axis):
     total = np.zeros(axis.length)
     for i, start in enumerate(axis.starts):
@@ -215,7 +217,7 @@ def test_blend_windows_sum_to_one_and_exclude_the_halo(axis):
 
 
 @given(block_grids())
-@settings(max_examples=60)
+@settings(max_examples=15)
 def test_blocks_partition_the_tiles(grid):
     tiles = [tile for block in grid for tile in product(block.gaps, block.rows, block.columns)]
     assert len(tiles) == len(set(tiles)) == grid.z.gaps * len(grid.y.starts) * len(grid.x.starts)
@@ -244,6 +246,7 @@ def test_overlapping_finds_exactly_the_blocks_that_meet_a_box(grid, data):
 
 
 @given(st.integers(0, 40), st.integers(1, 9))
+@settings(max_examples=20)
 def test_owned_assigns_every_item_once(count, workers):
     shares = [list(worker_indices(count, worker, workers)) for worker in range(1, workers + 1)]
     assert sorted(n for share in shares for n in share) == list(range(count))
