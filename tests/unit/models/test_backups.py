@@ -57,3 +57,10 @@ def test_discarded_training_keeps_its_model_however_often_it_is_discarded(model,
         assert [path.name for path in run.iterdir()] == ["previous"]
         assert weights(run / "previous") == weights(small_model) and (run / "previous/model.json").exists()
         assert not (model / "model.json").exists() and not backup_folder(model).exists()
+
+
+def test_files_in_a_subfolder_are_linked_too(tmp_path):
+    (tmp_path / "source/part").mkdir(parents=True)
+    (tmp_path / "source/part/file").write_text("content")
+    backups.link_files(tmp_path / "source", tmp_path / "target", ["part/file"])
+    assert (tmp_path / "target/part/file").read_text() == "content"

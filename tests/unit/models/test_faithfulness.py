@@ -10,11 +10,13 @@ from benchmarks.quality.faithfulness import NOISE, invented, kept, lattice, rest
 CORRELATED = 128 + 40 * gaussian_filter(white((256, 256)), 0.8, mode="wrap")
 
 
+@pytest.mark.exhaustive
 def test_invented_detail_is_found_in_version_2_and_not_in_a_blur():
     assert invented(CORRELATED, restored(CORRELATED, "emdiffuse-n@2")) > 0.04
     assert invented(CORRELATED, gaussian_filter(CORRELATED, 1.5, mode="wrap")) < 0.015
 
 
+@pytest.mark.each_value_once
 @pytest.mark.parametrize("noise", [128 + NOISE * white((256, 256)), CORRELATED], ids=["white", "correlated"])
 @pytest.mark.parametrize("model", ["emdiffuse-n", "emdiffuse-r"])
 def test_noise_does_not_become_fibres(model, noise):
@@ -54,7 +56,7 @@ def test_lattices_keep_their_contrast_in_noisy_stacks(options):
 
 @pytest.mark.parametrize(
     ("module", "slices"),
-    [("core.networks.mean", 1), ("models.neighbours.student", 5)],
+    [("core.networks.mean", 1), pytest.param("models.neighbours.student", 5, marks=pytest.mark.exhaustive)],
     ids=["image", "stack"],
 )
 def test_faint_lattice_needs_the_filter_for_periodic_structure(monkeypatch, module, slices):

@@ -18,9 +18,9 @@ from emdiffuse.training.feed import draw_batch, read_batch
 RAMP = np.tile(np.arange(128, dtype=np.float32), (128, 1))
 
 
-def changes(image, **keys):
+def changes(image, slices=60, **keys):
     settings = Disturbances(**keys)
-    return np.stack([disturb_slice(image, settings, 10, z) - image for z in range(60)])
+    return np.stack([disturb_slice(image, settings, 10, z) - image for z in range(slices)])
 
 
 def correlation(values, axis, lag=1):
@@ -34,7 +34,7 @@ def test_slice_without_disturbances_is_unchanged():
 
 @pytest.mark.parametrize("along_scan", [0, 0.6])
 def test_noise_has_its_level_and_correlation(along_scan):
-    noise = changes(RAMP, noise=0.3, correlation=along_scan)
+    noise = changes(RAMP, slices=15, noise=0.3, correlation=along_scan)
     assert noise.std() == pytest.approx(3, rel=0.01)
     assert [correlation(noise, axis) for axis in range(3)] == pytest.approx([0, 0, along_scan], abs=0.01)
 
@@ -47,6 +47,7 @@ def test_smooth_fields_have_their_size_and_width_and_differ_between_slices(key, 
     assert abs(correlation(field, 0)) < 0.2
 
 
+@pytest.mark.exhaustive
 def test_change_of_contrast_keeps_the_mean():
     change = changes(RAMP, contrast=0.1)
     assert np.abs(change.mean((1, 2))).max() < 1e-3

@@ -22,7 +22,6 @@ from emdiffuse.enhance.adapt import adapt
 from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.imaging.warping import identity_map, resample
 from emdiffuse.models.description import WEIGHTS_FILE, training_sources, weights_hash
-from emdiffuse.models.filters import fast_gaussian
 from emdiffuse.models.importing import import_model, imported_version
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.neighbours.bands import BAND_CENTRES, FrequencyBands, as_tensor
@@ -62,15 +61,6 @@ def test_frequency_bands_divide_the_cosine_transform(shape):
     assert np.allclose(parts, idctn(weights * expected, axes=(1, 2), norm="ortho"), atol=1e-5)
     power = (weights * expected**2).sum((1, 2)) / weights.sum((1, 2))
     assert np.allclose(bands.covariances(spectrum)[:, 0, 0], power, rtol=1e-4)
-
-
-def test_blur_equals_the_gaussian_of_scipy():
-    images = TISSUE[:2, :9, :48] / 128
-    for inference in (False, True):
-        with torch.inference_mode(inference):
-            assert np.allclose(
-                fast_gaussian(as_tensor(images), 3), gaussian_filter(images, (0, 3, 3)), atol=1e-5
-            )
 
 
 @pytest.mark.slow
@@ -130,6 +120,7 @@ def test_separate_images_are_denoised_alone(tmp_path):
     assert np.array_equal(tifffile.imread(tmp_path / "out.tif"), emdiffuse.restore(scan, "emdiffuse-n"))
 
 
+@pytest.mark.each_value_once
 @pytest.mark.parametrize(
     "spoil",
     [

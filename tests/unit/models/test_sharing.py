@@ -55,7 +55,7 @@ def options(model):
 
 def test_exported_mean_equals_the_restoration(model):
     mean = sharing.load_posterior_mean(model, **options(model))
-    condition = sharing.example_input(mean)
+    condition = sharing.example_input(mean, side=32)
     large = condition
     if mean.scale > 1:
         large = torch.from_numpy(enlarge(condition.numpy(), mean.scale))

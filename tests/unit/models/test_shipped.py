@@ -133,6 +133,7 @@ def test_correlated_noise_on_fine_tissue_is_removed_better_than_by_version_6(rea
     assert new < 0.97 * old
 
 
+@pytest.mark.each_value_once
 @pytest.mark.parametrize("across", [0, 0.25])
 @pytest.mark.parametrize("along", [0, 0.1, 0.2, 0.35])
 def test_correlated_detector_noise_is_removed(real_medulla, along, across):

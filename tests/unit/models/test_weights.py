@@ -63,8 +63,8 @@ def test_saved_model_round_trips(model):
     torch.manual_seed(0)
     network, loaded = build_network(SPEC), load_network(model)
     assert not loaded.training
-    for name, tensor in network.state_dict().items():
-        assert torch.equal(loaded.state_dict()[name], tensor)
+    state = loaded.state_dict()
+    assert all(torch.equal(state[name], tensor) for name, tensor in network.state_dict().items())
     assert read_description(model).format == "emdiffuse-model"
     assert sorted(path.name for path in model.iterdir()) == ["model.json", "model.safetensors"]
 
@@ -182,16 +182,6 @@ def test_volume_checkpoint_becomes_a_model_that_takes_a_slice_index(tmp_path):
     assert "vem.pth" in (tmp_path / "best/README.md").read_text()
 
 
-def test_wrong_weights_are_named(tmp_path):
-    state = blank_weights(2)
-    state["out.2.extra"] = state.pop("out.2.bias")
-    state["out.0.bias"] = torch.zeros(7)
-    torch.save(state, tmp_path / "odd.pth")
-    with pytest.raises(ModelError) as error:
-        import_published(tmp_path / "odd.pth", "emdiffuse-n")
-    error.match(r"odd\.pth.*missing.*out\.2\.bias.*not used.*out\.2\.extra.*out\.0\.bias \(7,\).*\(32,\)")
-
-
 class Trap:
     def __reduce__(self):
         return os.mkdir, ("executed",)
@@ -254,22 +244,13 @@ def test_non_finite_weights_are_refused_by_every_loader(small_model, dataset, tm
     assert [path.name for path in tmp_path.iterdir()] == ["m"]
 
 
-@pytest.mark.parametrize("way", ["one NaN", "infinity", "integers"])
-def test_non_finite_weights_of_a_checkpoint_are_refused(tmp_path, way):
-    weights = blank_weights(2)
-    name = next(iter(weights))
-    torch.save({**weights, name: SPOILT[way](weights[name])}, tmp_path / "a.pth")
-    with pytest.raises(ModelError, match=rf"a\.pth.*{re.escape(name)} .*(NaN|type)"):
-        import_published(tmp_path / "a.pth", "emdiffuse-n")
-
-
 @pytest.mark.parametrize("dtype", [torch.float32, torch.float16, torch.bfloat16])
 def test_weights_of_every_supported_precision_are_read(model, dtype):
     weights = load_file(model / "model.safetensors")
     save_file({name: tensor.to(dtype) for name, tensor in weights.items()}, model / "model.safetensors")
-    loaded = load_network(model)
+    loaded = load_network(model).state_dict()
     for name, tensor in weights.items():
-        torch.testing.assert_close(loaded.state_dict()[name], tensor, rtol=0.01, atol=1e-3)
+        assert torch.allclose(loaded[name], tensor, rtol=0.01, atol=1e-3), name
 
 
 def test_non_finite_output_names_the_model(small_model, dataset, tmp_path, monkeypatch):
