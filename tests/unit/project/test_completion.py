@@ -230,3 +230,9 @@ def test_notices_suggest_the_first_unused_entry():
     )
     datasets, unused_models = startup_notices(config)
     assert "add `- dataset: b`" in datasets and "'experiments/own/best/model.json'" in unused_models
+
+
+def test_single_image_is_marked_unless_its_gaps_are_to_be_filled(monkeypatch):
+    monkeypatch.setattr("emdiffuse.project.completion.is_single_image", lambda *_: True)
+    for model, is_image in (("emdiffuse-n", True), ("linear", False)):
+        assert project(restorations=[{"dataset": "a", "model": model}]).datasets["a"].images == is_image

@@ -127,9 +127,12 @@ def test_gpus_and_not_workers_limit_a_restoration_on_gpus():
 
 def test_training_costs_its_pixels_unless_the_minutes_end_it(monkeypatch):
     monkeypatch.setattr(stage_costs, "available_cores", lambda: 3)
+    network = SimpleNamespace(parameters=lambda: [np.zeros(5, np.float32)])
+    monkeypatch.setattr(stage_costs, "build_network", lambda settings: network)
     work = 100 * 4 * 32**2 * 1e-3
     stage = costs_of(training(), workers=2)["train"]
     assert (stage.cpu, stage.wall) == pytest.approx((work + start("train"), work / 2 + start("train")))
+    assert stage.bytes == 6 * 20
     assert stage.modelled == pytest.approx(work / 100 + 100 * costs.STEP_LAUNCH_SECONDS)
 
     assert costs_of(training(minutes=1))["train"].cpu == pytest.approx(3 * 60 + start("train"))
@@ -277,3 +280,9 @@ def test_only_a_long_export_is_shared_by_threads(limit, threads, monkeypatch):
 def test_imported_weights_keep_their_size_unless_they_are_shipped():
     Path("own.pth").write_bytes(bytes(7))
     assert stage_costs._import_work("own.pth") == stage_costs.StageWork("import_weights", 0, bytes=7)
+
+
+def test_patches_have_room_for_the_largest_factor():
+    model = TRAINED | {"factor": [2, 5], "patches": {"size": 32, "limit": 10}}
+    config = Config.model_validate({"datasets": {"iso": CUBIC}, "models": {"m": model}})
+    assert costs_of(config)["patches"].bytes == pytest.approx(10 * (4 + 4) * 32**2 * 2 * 0.85)
