@@ -2,6 +2,7 @@
 
 from contextlib import nullcontext
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import numpy as np
 import pytest
@@ -278,3 +279,18 @@ def test_tile_store_of_an_earlier_version_is_completed(tmp_path, engine):
 def test_blocks_without_generated_slices_are_no_work():
     plan = plan_for(volume_of(tissue(3, 8, 8), spacing=10), offsets=(0, 1, 3), tiling=Tiling(block=(1, 1, 1)))
     assert block_workload(plan).tolist() == [[[[0]], [[1]]]]
+
+
+def test_strip_keeps_the_pixels_that_fade_in_its_own_gap(monkeypatch):
+    fades = SimpleNamespace(blended_mask=lambda slices: torch.arange(28) == slices[1])
+    record_calls(monkeypatch, strips.Fades, "of", fades)
+    mixed = strips._blended_mask(plan_for(VOLUME), VOLUME, TILES[3], np.s_[5:8, 0:16, 0:28])
+    assert np.flatnonzero(mixed[0]).tolist() == [2, *range(20, 28)]
+
+
+def test_tile_store_is_used_until_the_last_shard_is_written(plan, engine, monkeypatch):
+    restore_region(plan, engine, [(2, 0, 0)])
+    record_calls(monkeypatch, worker, "has_tile_store", True)
+    stores = record_calls(monkeypatch, worker, "TileStore", Mock())
+    run(plan, engine, 1, 1)
+    assert len(stores) == 1 and written(plan) == [(2, 0, 0)]

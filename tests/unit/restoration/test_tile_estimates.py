@@ -333,3 +333,17 @@ def test_tile_is_cropped_to_its_support_and_weighted_by_its_window(source):
     assert box == np.s_[5:8, 0:16, 20:48]
     assert_close(values[0], (between(SEEN[1:3])[..., 4:] + 0.1) * window)
     assert_close(values[1], 0.03 * window)
+
+
+def test_measured_pixels_beside_replaced_ones_have_no_error(source, monkeypatch):
+    weight = np.float32(np.arange(32) > 9)[None]
+    monkeypatch.setattr(prepared.PixelVerdicts, "replaced_weight", lambda self: weight)
+    values, deviation = estimate(source(sampler=MAP, **DENOISING))
+    assert_close(values[0], SEEN[1].numpy() * (1 - weight / 2))
+    assert_close(deviation[0], 0.04 * weight)
+
+
+def test_denoiser_gets_the_noise_at_the_position_of_its_slice(source, monkeypatch):
+    calls = record_calls(monkeypatch, prepared, "restore_with_neighbours", (SEEN[0], SEEN[0]))
+    source(sampler={"seed": 7}).read(Tile(1, 0, 1)).restored(2)
+    assert np.array_equal(calls[0][3](1, 3), noise_field(7, 1, 3, (2, 0, 16), (1, 16, 32))[None])
