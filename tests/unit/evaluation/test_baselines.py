@@ -238,3 +238,8 @@ def test_spline_has_the_least_curvature_that_the_slices_allow():
 def test_wide_integers_are_interpolated_without_loss():
     slices = column(2**30 + 1, 2**30 + 5, dtype="uint32")
     assert whole(slices, Fraction(2), "linear")[1].item() == 2**30 + 3
+
+
+def test_flow_interpolation_starts_from_the_two_slices_around_each_gap():
+    slices = column(0, 40, 200, 120) * np.ones((8, 8), np.float32)
+    assert whole(slices, Fraction(2), "flow")[:, 4, 4] == pytest.approx([0, 20, 40, 120, 200, 160, 120])

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import math
+import shutil
 from fractions import Fraction
 from types import SimpleNamespace
 from unittest.mock import Mock
@@ -272,11 +273,14 @@ def test_calibration_is_reused_and_needs_a_scale_and_a_known_sampler(tmp_path, m
     monkeypatch.setattr(calibrating, "_scales_from_second_scan", lambda *_: {"scale": None})
     first = calibrate(*paths, out, SETTINGS.model_copy(update={"alpha": 0.2}))
     assert (first.scale, first.alpha, first.floor, first.made.name) == (2.5, 0.2, 1 / 255, "held_out")
+    assert (first.model, first.truth, first.unit, first.units) == ("m", "truth", "image", 22)
     out.unlink()
     assert calibrate(*paths, out, SETTINGS.model_copy(update={"alpha": 0.2})) == first and out.exists()
+    renamed = shutil.copytree(paths[2], tmp_path / "renamed")
+    assert calibrate(*paths[:2], renamed, out, SETTINGS.model_copy(update={"alpha": 0.2})).truth == "renamed"
     with pytest.raises(DataError, match="even intervals of 1000 times the uncertainty"):
         calibrate(*paths, out, SETTINGS, second_scan=True)
-    assert [call.kwargs["move"] for call in opened.call_args_list] == [True, True, False]
+    assert [call.kwargs["move"] for call in opened.call_args_list] == [True, True, True, False]
     with pytest.raises(EmdiffuseError):
         calibrate(*paths, tmp_path, SETTINGS)
     with pytest.raises(DataError, match="do not state how it was restored"):
