@@ -154,3 +154,13 @@ def test_values_may_be_typed_loosely(number, invoke):
 def test_sources_are_parsed_as_such():
     declared = (application.source_argument("IN"), application.source_option("FILE", "A file."))
     assert [each.parser for each in declared] == [application.source_text] * 2
+
+
+def test_stage_with_its_own_arguments_is_not_redirected():
+    assert application._equivalent_of_stage("restore", ["plan.json"]) is None
+    assert application._equivalent_of_stage("stitch", ["a.tif"]) is None
+
+
+def test_help_lists_commands_by_their_first_line_and_names_the_stages_whole():
+    output = CliRunner().invoke(application.app, ["--help"]).output
+    assert "Write a workflow folder for your data" in output and "keep-every," in output.split()

@@ -65,3 +65,10 @@ def test_cubic_voxels_are_refused_unless_a_slice_is_missing():
 def test_output_is_described_with_the_sizes_that_are_known(values, voxel_size, quantity, description, log):
     forecast_of(values, voxel_size).log_output(quantity, Path("new.tif"))
     assert log.messages[-1] == f"new.tif: would be written, {description} before any compression"
+
+
+@pytest.mark.parametrize(("positions", "is_checked"), [((), True), ((0, 4, 9), False)])
+def test_gaps_are_required_only_of_evenly_spaced_slices(positions, is_checked):
+    planned = Mock(data=Mock(raw=forecast_of().data.raw), volume=Mock(positions=positions))
+    Forecast.check_voxels(planned)
+    assert planned._require_gaps.called is is_checked

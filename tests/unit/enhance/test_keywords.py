@@ -9,7 +9,7 @@ import pytest
 from emdiffuse.config.instruments import Instrument
 from emdiffuse.config.shipped import model_ref
 from emdiffuse.enhance import DEFAULT_MODEL
-from emdiffuse.enhance.command import command_line, python_call
+from emdiffuse.enhance.command import command_line, enhance_command, python_call
 from emdiffuse.enhance.settings import Enhancement, with_settings
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.remedies import Export, Remedy
@@ -95,3 +95,11 @@ def test_python_call_reads_an_exported_copy_unless_it_selects_a_part():
         == "emdiffuse export a.tif b.tif` in a shell, and then `emdiffuse.restore('b.tif', 'linear')"
     )
     assert python_call("restore", "a.tif", "linear", {"channel": 0}).corrected(remedy) is None
+
+
+@pytest.mark.parametrize(
+    ("source", "dtype", "paths"),
+    [("a.png", "f4", "a.png a_restored.tif"), ("a.png", "u1", "a.png"), ("a.mrc", "f4", "a.mrc")],
+)
+def test_command_names_a_tiff_if_a_png_would_round_the_result(source, dtype, paths):
+    assert enhance_command(source, PLAIN, np.dtype(dtype)) == f"emdiffuse enhance {paths}"

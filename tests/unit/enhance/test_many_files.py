@@ -151,3 +151,9 @@ def test_model_is_loaded_once_for_all_files_and_not_for_a_dry_run(dry_run, model
 )
 def test_output_keeps_the_name_and_gets_a_format_that_can_be_written(source, name):
     assert output_name(source, "_x") == name
+
+
+def test_single_path_is_the_input(stub):
+    stub("find_single_source", "s1.tif")
+    job = many_files.assign_paths(["s1.tif"], None, Enhancement(None), True)
+    assert job == SingleJob("s1.tif", Path("s1_restored.tif"))

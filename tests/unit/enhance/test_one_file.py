@@ -272,3 +272,17 @@ def test_earlier_writer_of_tiffs_passes_on_the_geometry_and_the_metadata(monkeyp
     assert written.call_args == call(
         "a.tif", OutputImage(ANY, (30, 4, 4), history="steps", tiff_metadata="tags"), "a.tif"
     )
+
+
+def test_model_of_the_plan_is_loaded_if_there_is_no_other(stub, monkeypatch):
+    monkeypatch.setattr("emdiffuse.restoration.running.worker.restore", restore := Mock())
+    monkeypatch.setattr(Enhancement, "load_model", lambda request: request.model)
+    stub("OutputShards", Mock())
+    one_file._compute(Mock(model=model_ref("emdiffuse-n@3")), SETTINGS, None, None)
+    assert restore.call_args.kwargs["model"] == model_ref("emdiffuse-n@3")
+
+
+def test_format_must_hold_the_shape_of_the_result(stub):
+    required = stub("require_supported_shape")
+    one_file._require_outputs(Mock(shape=(3, 8, 9)), {"restored": ("a.png", VolumeFormat.png)})
+    required.assert_called_once_with("a.png", (3, 8, 9), VolumeFormat.png)

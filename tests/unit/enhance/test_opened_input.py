@@ -293,3 +293,16 @@ def test_hint_moves_a_named_denoiser_out_of_the_way_of_the_instrument(log):
     (better,) = command.call_args.args
     assert (better.model, better.named_denoiser) == (None, DENOISING.model) and better.instrument
     assert log.messages[-1].endswith("For example, run: the command")
+
+
+def test_hint_keeps_a_named_model_that_fills_gaps_and_ends_once_the_instrument_is_named():
+    command = Mock(return_value=None)
+    hints.log_hint(OpenedInput(VALUES, FILLING), command)
+    assert command.call_args.args[0].named_model == FILLING.model
+    assert not hints._shortcomings(OpenedInput(VALUES, replace(FILLING, instrument=Instrument.fib_sem)), True)
+
+
+def test_positions_do_not_contradict_the_spacing_in_the_file(stub):
+    agreed = stub("agreed_voxel_size", (30, 5, 4))
+    inputs._pixel_size_with_positions(Mock(stated_size=(30, 5, 4)), Enhancement(None))
+    assert agreed.call_args.args[1] == (30, 5, 4)
