@@ -129,6 +129,7 @@ def test_episode_lasts_from_a_jump_until_the_measure_is_half_way_back(values, ra
         ([0, 2] * 5 + [13.9, 2], []),
         ([0] * 20 + [1, 2, 2.1, 4, 5, 5, 5, 5], [(22, 27)]),
         ([0] * 20 + [1, 2, 2.1, 4, 5, 5, 5], []),
+        ([0] * 20 + [3, 5, 5, 5, 5, 3, 1], [(20, 25)]),
         ([0] * 20 + [4, 5, 5, 5, 2, 5], []),
     ],
 )
@@ -188,3 +189,18 @@ def test_focus_is_not_judged_in_fewer_than_five_slices(caplog, count):
     with caplog.at_level("INFO"):
         record.found()
     assert ("the focus was not judged" in caplog.text) == (count == 4)
+
+
+def test_change_in_one_of_two_regions_is_found():
+    record = GivenRecord(9, (256, 512), scatter=0)
+    record.measures.grain[:] = 9, 1
+    record.measures.grain[6, 0] = 9 / 1.5, 2.5
+    assert record.found() == [("noisy", 6, 6, (0, 256, 256, 512))]
+
+
+@pytest.mark.filterwarnings("error")
+def test_slice_is_not_noisy_because_only_its_grainy_regions_have_tissue():
+    record = GivenRecord(9, scatter=0)
+    record.measures.grain[:, :, :2] = 5
+    record.measures.tissue[6, :, 2:] = record.measures.tissue[:, :, 7] = 0
+    assert record.found() == []

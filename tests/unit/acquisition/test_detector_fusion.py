@@ -99,3 +99,13 @@ def test_detectors_that_agree_are_averaged_and_the_primary_image_is_smoothed_wit
     secondaries = [-2 * (10 + difference) * CHECKS for difference in differences]
     fused = fuse_detectors(10 * CHECKS, secondaries, [match(1, 4, gain=-2)] * len(differences))
     np.testing.assert_allclose(fused[CENTRE], (10 + change) * CHECKS[CENTRE], atol=0.005)
+
+
+def test_weights_do_not_depend_on_the_unit_of_the_intensities():
+    fused = fuse_detectors(30 * CHECKS, [33 * CHECKS], [match(9, 36)])
+    np.testing.assert_allclose(fused[CENTRE], 30.75 * CHECKS[CENTRE], atol=0.02)
+
+
+def test_offset_is_found_from_all_patches_together():
+    moved = np.roll(noise(1), (2, -3), (0, 1))
+    assert detectors._find_offset([0 * X, noise(1)], [0 * X, moved]) == pytest.approx((2, -3), abs=0.2)

@@ -106,7 +106,16 @@ def test_fine_pattern_is_sought_in_the_outer_and_in_an_inner_pair(monkeypatch, c
 
 @pytest.mark.parametrize(
     ("fields", "anchor"),
-    [("aabab", 0), ("abb", 1), ("abbca", 0), ("abcdbec", 1), ("abbbab", 1), ("abc", None), ("aaaabbbbb", 0)],
+    [
+        ("aabab", 0),
+        ("abb", 1),
+        ("abbca", 0),
+        ("abcdbec", 1),
+        ("abbbab", 1),
+        ("abc", None),
+        ("aaaabbbbb", 0),
+        ("abxbba", 1),
+    ],
 )
 def test_anchor_matches_half_of_the_next_five_frames_or_else_any(monkeypatch, fields, anchor):
     monkeypatch.setattr(averaging, "find_shift", lambda first, second: 0 if first == second else None)
@@ -233,3 +242,13 @@ def test_frames_are_aligned_again_beneath_a_coarse_pattern_whose_streaks_are_rem
     ]
     assert (result.image - TISSUE)[:15].mean() == pytest.approx(7, abs=0.3)
     np.testing.assert_array_equal(result.image[18:25, 28:36], frames[0][18:25, 28:36])
+
+
+def test_intensities_are_matched_where_both_the_frame_and_the_mean_have_data(still, monkeypatch):
+    frames, overlaps = scans(2), []
+    frames[0][3], frames[1][7] = np.nan, np.nan
+    monkeypatch.setattr(
+        averaging, "_match_intensities", lambda *given, fit_gain: overlaps.append(given[2]) or (1, 0)
+    )
+    averaging._align_frames(reader(frames, correct=False), range(2), anchor=0)
+    np.testing.assert_array_equal(overlaps, [~mask(3, 7)])

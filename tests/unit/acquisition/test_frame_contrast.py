@@ -33,3 +33,8 @@ def test_gain_is_unbiased_by_noise_and_shading_and_is_one_without_structure(ampl
     assert contrast.relative_gain(-2 * first + y, second + 50, abs(y - 100) < 70) == pytest.approx(
         gain, abs=0.05
     )
+
+
+def test_faint_structure_in_strong_noise_gives_no_gain():
+    reference = np.random.default_rng(0).normal(10 * np.sin(np.arange(200)), 100, (400, 200))
+    assert contrast.relative_gain(3 * reference, reference) == 1

@@ -269,3 +269,18 @@ def test_slices_match_only_when_the_larger_one_is_shrunk():
 
     assert height((0, 1), 1.5) == pytest.approx(height((1, 0), 1 / 1.5)) and height((0, 1), 1.5) > 10
     assert height((0, 1), 1 / 1.5) == height((1, 0), 1.5) == 7
+
+
+def test_stack_in_which_nothing_matches_has_no_odd_slices(verdict):
+    assert verdict(stack(apart=ZS)) == OddSlices()
+
+
+def test_repeat_is_found_after_a_pair_with_too_few_others_of_its_contrast():
+    contrasts = {z: np.array(9.0 if z < 2 else 1.0) for z in range(7)}
+    differences = dict(zip(pairwise(contrasts), [9, 9, 9, 2, 9, 9], strict=True))
+    assert rules._unchanged_slices(differences, contrasts) == (4,)
+
+
+@pytest.mark.parametrize(("plain", "shows_resin"), [(14, True), (16, False)])
+def test_resin_is_judged_relative_to_the_contrast_of_the_tissue(plain, shows_resin):
+    assert rules._shows_resin(SimpleNamespace(contrast=np.array([plain, 50, 50, 50]))) == shows_resin
