@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 
+from emdiffuse.project.running.status import ending
 from emdiffuse.project.running.status.ending import print_results
 from emdiffuse.project.running.status.jobs import Job
 from emdiffuse.project.running.status.progress import disk_use
@@ -48,3 +49,12 @@ def test_hard_links_count_once():
     Path("results/report.html").write_bytes(b"1")
     sizes = disk_use(Path(), Path("results"))
     assert sizes.pop("free") > 0 and sizes == {"acquired": 3, "registered": 3, "experiments": 3}
+
+
+def test_exports_and_then_the_findings_and_losses_are_listed(capsys, monkeypatch):
+    monkeypatch.setattr(ending, "exported_file", lambda marker: marker.with_name("a.mrc"))
+    monkeypatch.setattr(ending, "finding_lines", lambda findings: ["a slice is dark"])
+    monkeypatch.setattr(ending, "loss_warnings", lambda results, restorations: ["detail is lost"])
+    print_results([finished("export_result", "a")], submitted=[])
+    ending.print_findings(Path("results"), [])
+    assert capsys.readouterr() == ("", "Exported files:\n  a/a.mrc\na slice is dark\ndetail is lost\n")

@@ -131,6 +131,7 @@ def test_workers_of_a_stage_are_averaged(world):
     workers = [job("align", "a", "submitted", status, worker=str(n)) for n, status in enumerate(statuses)]
     assert shown(*workers) == ["a: align running, 40 %, 10 min left (workers: 3 running, 1 done)"]
     assert shown(workers[0], workers[3]) == ["a: align running, 50 % (workers: 1 running, 1 done)"]
+    assert stages(workers[0], workers[3])[0].percent == 50
     workers[3].state, workers[3].reason = "failed", "broken"
     assert shown(*workers) == ["a: align failed: broken (see align3.log)"]
 

@@ -2,7 +2,7 @@
 
 import logging
 import os
-from contextlib import nullcontext
+from contextlib import suppress
 from itertools import pairwise
 from pathlib import Path
 from subprocess import CalledProcessError
@@ -79,6 +79,8 @@ def test_stuck_job_is_given_up_and_the_run_ends_after_the_others(
     assert not watch.check_queue(), "Snakemake has yet to notice the end of the other job"
     jobs[1].state = "done"
     assert watch.check_queue()
+    answer(monkeypatch, {"squeue": "3|RUNNING|main|None|/run|rule_of_the_user"})
+    assert not watch.check_queue(), "a job of another rule is still running"
 
 
 @pytest.mark.parametrize(
@@ -113,6 +115,8 @@ def test_reason_is_reported_at_once_and_must_last(
         (["2|PENDING|main|QOSMaxJobsPerUserLimit|/run|rule_a"], True),
         (["2|PENDING|main|QOSMaxJobsPerUserLimit|/run|rule_a", "9|RUNNING|main|None|/other|"], False),
         (["2|PENDING|main|Priority|/run|rule_a"], False),
+        (["2|PENDING|main|AssocMaxJobsLimit|/run|rule_a", "9|PENDING|main|Priority|/other|"], False),
+        (["2|PENDING|main|AssocMaxJobsLimit|/run|rule_a", "9|RUNNING|main|AssocMaxJobsLimit|/other|"], False),
         ([], False),
     ],
 )
@@ -236,8 +240,11 @@ def test_sigterm_cancels_the_jobs_if_snakemake_is_itself_a_job(
     watch._enclosing_job, watch._snakemakes_handler = enclosing_job, Mock()
     if has_ended:
         watch.end()
-    with pytest.raises(KeyboardInterrupt) if stops else nullcontext():
+    has_returned = False
+    with suppress(KeyboardInterrupt):  # an unexpected one would end the whole test run
         watch._terminate(15, None)
+        has_returned = True
+    assert has_returned != stops
     assert cancelled(calls) == ["3"] * stops and watch._has_ended.is_set() == (stops or has_ended)
     assert watch._snakemakes_handler.mock_calls == [call(15, None)] * (not stops)
 
