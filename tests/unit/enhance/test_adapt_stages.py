@@ -348,3 +348,9 @@ def test_interrupted_adaptation_resumes_with_the_version_of_its_model(has_settin
     (work := work_folder(tmp_path / "mine", "adapting")).mkdir()
     (work / ADAPTATION_FILE).write_text(json.dumps(state))
     assert adapt.resumed_adaptation(SETTINGS, tmp_path / "mine").model.folder == earlier.model.folder
+
+
+def test_device_is_checked_before_the_data_are_searched(stub, tmp_path):
+    stub("resolve_device", side_effect=DataError("no such device"))
+    with pytest.raises(DataError, match="no such device"):
+        adapt.adapt("missing", tmp_path / "mine", SETTINGS)

@@ -231,3 +231,12 @@ def test_result_is_checked_as_it_is_or_with_its_own_model_and_new_settings(monke
 
 def test_only_the_version_is_looked_up_on_demand():
     assert emdiffuse.__version__ == __version__ and not hasattr(emdiffuse, "unknown")
+
+
+@pytest.mark.parametrize(("values", "voxel_size"), [(VALUES, (24, 4, 4)), (VALUES[0], (4, 4))])
+def test_restoration_has_a_voxel_size_for_its_axes_and_starts_with_a_quick_hint(
+    values, voxel_size, monkeypatch
+):
+    monkeypatch.setattr(Restored, "log_hint", hinted := Mock())
+    assert emdiffuse.restore(values, voxel_size=voxel_size).voxel_size == voxel_size
+    hinted.assert_called_once_with(quick=True)
