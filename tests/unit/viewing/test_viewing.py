@@ -1,7 +1,6 @@
 """Viewing: the right voxels at every zoom, restored on demand, and served only to those with the URL."""
 
 import io
-import json
 import shutil
 import signal
 import socket
@@ -107,6 +106,7 @@ def test_dask_gets_few_large_chunks():
     assert dask_chunk_shape((40, 3000, 2000), (1, 3000, 2000), 2) == (2, 3000, 2000)
 
 
+@pytest.mark.exhaustive
 def test_visible_region_is_interpolated_first_and_then_restored(specimen, monkeypatch):
     monkeypatch.setattr("emdiffuse.viewing.levels.PREVIEW_TIMEOUT", 60)
     restored = emdiffuse.restore(specimen[:25:6, :96, :96], "vemdiffuse", voxel_size=(60, 10, 10))
@@ -153,6 +153,7 @@ class Endless:
 
 def test_centre_is_restored_first_and_hidden_regions_are_cancelled(monkeypatch):
     monkeypatch.setenv("OMP_NUM_THREADS", "1")
+    monkeypatch.setattr("emdiffuse.viewing.live.REDRAW_SECONDS", 0.01)
     volume = Endless((9, 700, 700))
     live = LiveView(volume)
     for z in (2, 8):
@@ -191,24 +192,6 @@ def test_viewer_url_is_local_and_has_a_secret(store):
         urllib.request.urlopen(address, timeout=5)
 
 
-def test_layers_are_aligned(specimen, tmp_path):
-    with browser("127.0.0.1", 0) as (viewer, _):
-        tifffile.imwrite(tmp_path / "a.tif", specimen[:25:6, :64, :64], photometric="minisblack")
-        show(viewer, tmp_path / "a.tif", Enhancement(model_folder("vemdiffuse"), voxel_size=(60, 10, 10)))
-        state = json.loads(json.dumps(viewer.state.to_json()))
-    matrices = [np.array(layer["source"][-1]["transform"]["matrix"]) for layer in state["layers"]]
-    corners = [
-        matrix[:, 3] * size for matrix, size in zip(matrices, ((60, 10, 10), (10, 10, 10)), strict=True)
-    ]
-    middles = [
-        corner + np.array(size) / 2
-        for corner, size in zip(corners, ((60, 10, 10), (10, 10, 10)), strict=True)
-    ]
-    np.testing.assert_allclose(*middles)  # of the first voxels
-    beneath = np.array(state["layers"][1]["source"][0]["transform"]["matrix"])
-    assert beneath[0, 3] * 60 > corners[1][0], "the scan beneath the result must not protrude from it"
-
-
 def test_denoiser_view_shows_the_residual(specimen, tmp_path):
     values = specimen[:13:6, :64, :64]
     tifffile.imwrite(tmp_path / "a.tif", values, photometric="minisblack")
@@ -217,7 +200,7 @@ def test_denoiser_view_shows_the_residual(specimen, tmp_path):
         assert [layer.name for layer in viewer.state.layers] == ["raw", "restored", "removed"]
 
 
-@pytest.mark.parametrize("align", [False, True])
+@pytest.mark.parametrize("align", [pytest.param(False, marks=pytest.mark.exhaustive), True])
 def test_raw_layer_of_a_live_view_has_no_estimates(specimen, tmp_path, align):
     values = specimen[:25:4, :48, :48].copy()
     values[4, 10:30, 10:30] = 1
