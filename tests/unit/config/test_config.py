@@ -338,11 +338,14 @@ def test_restorations_with_colliding_log_paths_are_refused():
         validate(config)
 
 
+@pytest.mark.exhaustive
+def test_schema_follows_its_standard():
+    jsonschema.Draft202012Validator.check_schema(json_schema())
+
+
 @pytest.fixture(scope="module")
 def schema_validator():
-    schema = json_schema()
-    jsonschema.Draft202012Validator.check_schema(schema)
-    return jsonschema.Draft202012Validator(schema)
+    return jsonschema.Draft202012Validator(json_schema())
 
 
 @pytest.mark.parametrize(

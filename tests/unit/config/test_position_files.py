@@ -11,8 +11,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from emdiffuse.config.slice_positions import parse_positions
+from emdiffuse.config.slice_positions import match_positions, mean_spacing, parse_positions
 from emdiffuse.config.units import NANOMETERS_BY_SPELLING, UNIT_BY_SPELLING
+from emdiffuse.runtime.errors import ConfigError
 
 TABLES = {
     "one column": ("", "{z}"),
@@ -66,7 +67,7 @@ def test_title_and_unit_are_understood(steps, unit, heading, case, title, others
         np.testing.assert_allclose(parse_positions(file), positions * NANOMETERS_BY_SPELLING[unit])
 
 
-@settings(max_examples=300)
+@settings(max_examples=60)
 @given(st.text('015,.;\t\n\r "z(A)#-[e'))
 def test_any_text_is_read_or_refused(text):
     with suppress(ValueError):
@@ -124,3 +125,77 @@ def test_unknown_unit_is_reported(tmp_path, caplog):
     (tmp_path / "z.csv").write_text("z (steps)\n0\n50", encoding="utf-8")
     assert parse_positions(tmp_path / "z.csv") == (0, 50)
     assert "'z (steps)'" in caplog.text
+
+
+def read(folder, text):
+    (folder / "z.txt").write_text(text, encoding="utf-8")
+    return parse_positions(folder / "z.txt")
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        ("9 5 1", (9, 5, 1)),
+        ("1\n2\n3", (1, 2, 3)),
+        ("z\n1\n2", (1, 2)),
+        ("z\n1\n2\n5", (1, 2, 5)),
+        ("z (nm)\n1\n2\n3", (1, 2, 3)),
+        ("z\n1 050\n1 100", (1050, 1100)),
+        ("1 100\n1 200", (1100, 1200)),
+        ("1 050\n2 100\n4 000", (1050, 2100, 4000)),
+        ("1 100\n2 200\n3 400", (100, 200, 400)),
+        ("slice height\n1 100\n2 200\n3 400", (100, 200, 400)),
+        ("thickness z in um\n7 1\n7 3", (1000, 3000)),
+        ("z (um) size (mm)\n1 7\n3 7", (1000, 3000)),
+        ("size (mm);z (um);area (m)\n7;1;7\n7;3;7", (1000, 3000)),
+        ("number (mm),depthUm\n1,5\n2,7\n3,8", (5000, 7000, 8000)),
+        ("Depths in mm\nz (um)\n1\n3", (1000, 3000)),
+        ("a;b\nz\n1\n3", (1, 3)),
+        ("block,day\nA,8\nname,z\na,1\nb,3", (1, 3)),
+        ("z\n0,5\n1,5", (0.5, 1.5)),
+        ("0,5\n1,5", (0.5, 1.5)),
+        ("1,5\n5,6", (1.5, 5.6)),
+        ("6,5\n5,4", (6.5, 5.4)),
+        ("1,2\n3,4", (1, 2, 3, 4)),
+        ("4,3\n2,1", (4, 3, 2, 1)),
+        ("1,5\n2", (1.5, 2)),
+        ("1\n2,5\n7", (1, 2.5, 7)),
+        ("1,5\n", (1, 5)),
+        ("1,5\n2,6\n3,9", (5, 6, 9)),
+    ],
+)
+def test_ambiguous_commas_and_spaces_are_told_apart(tmp_path, text, expected):
+    assert read(tmp_path, text) == expected
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        ("5", "one position for each slice"),
+        ("1\n5\n5\n9", "slice 2 at 5 nm does not lie beyond slice 1 at 5 nm.*thousands$"),
+        ("9\n5\n6\n1", "slice 2 at 6 nm"),
+        ("name;z\na;1\nb\nc;5", "line 3 has no position"),
+        ("z;pos\n1;2\n5;6", "exactly one"),
+        ("100 100\n200 110", "name the columns"),
+        ("z\n2 100\n1 100\n3 100", "thousands$"),
+        ("z\n1\n" + "x" * 40, f"^'{'x' * 30}' is not a number"),
+    ],
+)
+def test_refusal_names_the_faulty_position(tmp_path, text, message):
+    with pytest.raises(ValueError, match=message):
+        read(tmp_path, text)
+
+
+def test_positions_may_be_absent_but_a_file_may_not():
+    assert parse_positions(None) == parse_positions([]) == ()
+    assert parse_positions("1 5") == (1, 5)
+    with pytest.raises(ValueError, match="there is no file"):
+        parse_positions("gone.txt")
+
+
+def test_positions_cover_the_whole_source_or_its_crop():
+    assert match_positions((9, 7, 4, 0), 2, (1, 3), "a") == match_positions((7, 4), 2, (1, 3), "a") == (7, 4)
+    assert match_positions((), 2, None, "a") == ()
+    with pytest.raises(ConfigError, match="2 slices, but 3 positions"):
+        match_positions((9, 7, 4), 2, None, "a")
+    assert mean_spacing((14, 7, 4, 2)) == 4

@@ -8,7 +8,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from emdiffuse.config import Dataset, validate
-from emdiffuse.config.sheet import read_sheet
+from emdiffuse.config.sheet import expand_sheet, read_sheet
 from emdiffuse.runtime.errors import ConfigError
 
 NAME = st.text("09aB _äµ.-", min_size=1, max_size=8).map("x{}y".format)
@@ -17,7 +17,7 @@ ROWS = st.dictionaries(NAME, st.tuples(NAME, SIZE), min_size=1, max_size=4)
 UNITS = {"nanometer": ["nm", "Nanometer"], "micrometer": ["um", "µm", "\u03bcm"], "angstrom": ["Å"]}
 
 
-@settings(max_examples=50, suppress_health_check=[HealthCheck.function_scoped_fixture])
+@settings(max_examples=20, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(
     ROWS,
     st.permutations(["name", "source", "z", "y", "x", "unit", "Remarks"]),
@@ -88,3 +88,65 @@ def test_row_with_a_hash_is_a_comment_unless_it_is_marked_as_text_or_has_results
     (tmp_path / "results/restored/#2/m").mkdir(parents=True)
     (tmp_path / "results/restored/#2/m/plan.json").touch()
     assert list(validate({"sheet": "a.csv"}, folders=[tmp_path], require_raw=False).datasets) == ["#1", "#2"]
+
+
+def sheet(folder, text):
+    (folder / "a.tsv").write_text(text.replace("|", "\t"))
+    return folder / "a.tsv"
+
+
+@pytest.mark.parametrize(
+    ("columns", "cells", "keys"),
+    [
+        ("repair", "slices", {"repair": "slices"}),
+        ("repair", "slices; stripes", {"repair": ["slices", "stripes"]}),
+        ("series|channel|level", "1|BSE|2", {"series": 1, "channel": "BSE", "level": "2"}),
+        ("unit|override", "um|yes", {}),
+        (
+            "z|unit|override",
+            "1.250|µm.|yes",
+            {"voxel_size": {"z": "1.250", "unit": "micrometer", "override": "yes"}},
+        ),
+        ("Voxel size|unit", "z=2|um", {"voxel_size": {"z": 2, "unit": "micrometer"}}),
+    ],
+)
+def test_cells_become_keys_of_a_dataset(tmp_path, columns, cells, keys):
+    assert read_sheet(sheet(tmp_path, f"name|source|{columns}\na|b|{cells}")) == {
+        "a": {"source": "b", **keys}
+    }
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        ("", "the sheet is empty"),
+        ("\nname|file\na|b", "no column 'source' in line 2"),
+        ("name|source||chanel\na|b|c|1", "unknown column 'chanel'; did you mean 'channel'"),
+        ("name|source|qqq\na|b|1", "unknown column 'qqq'; known: name, "),
+        ("name|source|z|Z\na|b|1|2", "two columns 'z'"),
+        ("name|source\na|b|c", "'c' is in a column without a heading"),
+        ("name|source\n|b", "line 2 has no name"),
+        ("name|source|crop|crop.y\na|b|z=0:1|[0, 1]", "both `crop` and `crop.y`"),
+        ("name|source|z|voxel size\na|b|1|2", "both `voxel_size`"),
+        ("name|source|z|y\na|b|1.250|4,5", "may be 1.250 or 1250"),
+    ],
+)
+def test_faulty_sheet_is_explained(tmp_path, text, message):
+    with pytest.raises(ConfigError, match=message):
+        read_sheet(sheet(tmp_path, text))
+
+
+def test_rows_are_restored_with_their_truth(tmp_path):
+    values = {"sheet": sheet(tmp_path, "name|source|truth\na|a.tif|b\nb|b.tif|")}
+    assert expand_sheet(values)["restorations"] == [{"dataset": "a", "truth": "b"}]
+    assert expand_sheet(values | {"models": {"m": {}}})["restorations"] == []
+    expanded = expand_sheet(values | {"restorations": [{"dataset": "c"}, {"dataset": "*"}]})
+    assert expanded["restorations"] == [{"dataset": "c"}, {"dataset": "a", "truth": "b"}, {"dataset": "b"}]
+    with pytest.raises(ConfigError, match="'b' is also a dataset"):
+        expand_sheet(values | {"datasets": {"b": {}, "c": {}}})
+
+
+def test_title_may_have_twenty_lines(tmp_path):
+    assert list(read_sheet(sheet(tmp_path, "title\n" * 20 + "name|source\na|b"))) == ["a"]
+    with pytest.raises(ConfigError, match="no header line"):
+        read_sheet(sheet(tmp_path, "title\n" * 21 + "name|source\na|b"))

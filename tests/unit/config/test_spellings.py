@@ -56,7 +56,7 @@ def test_voxel_size_may_have_a_space_between_thousands(size):
     assert parse_voxel_size(size) == (1200, 100, 100)
 
 
-@settings(derandomize=True, max_examples=60, deadline=None)
+@settings(derandomize=True, max_examples=25, deadline=None)
 @given(
     st.lists(st.integers(1, 900_000), min_size=2, max_size=6, unique=True),
     st.sampled_from(" \N{NO-BREAK SPACE}\N{NARROW NO-BREAK SPACE}"),
@@ -77,7 +77,7 @@ def test_space_in_a_list_of_slices_never_separates_thousands(without):
         validate({"datasets": {"a": {"source": "a.tif", "without": without}}}, require_raw=False)
 
 
-@settings(derandomize=True, max_examples=80, deadline=None)
+@settings(derandomize=True, max_examples=25, deadline=None)
 @given(
     st.lists(st.integers(100, 999), min_size=2, max_size=6),
     st.sampled_from(

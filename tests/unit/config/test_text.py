@@ -9,7 +9,13 @@ from hypothesis import strategies as st
 
 from emdiffuse.config import Config
 from emdiffuse.config.settings import parse
-from emdiffuse.config.text import MAX_NESTING_DEPTH, MAX_VALUE_COUNT, parse_yaml_or_json, read_text_file
+from emdiffuse.config.text import (
+    MAX_NESTING_DEPTH,
+    MAX_VALUE_COUNT,
+    SchemaNode,
+    parse_yaml_or_json,
+    read_text_file,
+)
 from emdiffuse.runtime.errors import ConfigError
 
 LETTERS = st.text(
@@ -91,3 +97,77 @@ def test_config_beyond_a_size_limit_is_refused_early(name):
     with pytest.raises(ConfigError, match=message) as caught:
         parse(Config, text, "my.yaml")
     assert re.fullmatch(r"my\.yaml: .+", str(caught.value))
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        ("", None),
+        ("{size: 70,10,10, crop: z=0:8,y=0:6, a}", {"size": "70,10,10", "crop": "z=0:8,y=0:6", "a": None}),
+        (
+            "{1, a: [2], 3, b: 4, 5: 6, c: , 7}",
+            {"1": None, "a": [2], "3": None, "b": 4, "5": 6, "c": None, "7": None},
+        ),
+        ("{a: 1, 2: ''}", {"a": 1, "2": ""}),
+        ("a: 1\n2:", {"a": 1, "2": None}),
+        ("[012, 1:30, 2026-03-14, 0.5, no, '<<']", ["012", "1:30", "2026-03-14", 0.5, False, "<<"]),
+        ("{<<: [{a: 1}, {a: 2, b: 3}], c: 4}", {"a": 1, "b": 3, "c": 4}),
+    ],
+)
+def test_yaml_is_read_as_it_was_meant(text, expected):
+    assert parse_yaml_or_json(text, "it") == expected
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        ('{"a": 1, "a": 2}', "^it: the key 'a' appears twice"),
+        ("a:\n\tb: 1", "not tabs$"),
+        ("a: 1\n[b]: 1", "line 2: a key must be text"),
+        ("<<: 1", "merges only mappings"),
+    ],
+)
+def test_invalid_yaml_is_explained(text, message):
+    with pytest.raises(ConfigError, match=message):
+        parse_yaml_or_json(text, "it")
+
+
+@pytest.mark.parametrize(("limit", "needed"), [("MAX_VALUE_COUNT", 10), ("MAX_NESTING_DEPTH", 2)])
+def test_limits_count_an_alias_like_its_value(monkeypatch, limit, needed):
+    text = "[&one 1, *one, &two [2, 3], *two, 4]"
+    monkeypatch.setattr(f"emdiffuse.config.text.{limit}", needed)
+    assert parse_yaml_or_json(text, "it") == [1, 1, [2, 3], [2, 3], 4]
+    monkeypatch.setattr(f"emdiffuse.config.text.{limit}", needed - 1)
+    with pytest.raises(ConfigError, match=f"more than {needed - 1}"):
+        parse_yaml_or_json(text, "it")
+
+
+def test_guessed_encoding_is_reported_with_its_line(tmp_path, caplog):
+    (tmp_path / "a").write_bytes("ab".encode("utf-16-be"))
+    assert read_text_file(tmp_path / "a") == "ab"
+    (tmp_path / "a").write_bytes(f"\nb\n{'µ' * 90}\nc".encode("cp1252"))
+    read_text_file(tmp_path / "a")
+    assert f"(line 3: '{'µ' * 80}')" in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("content", "message"),
+    [(b"PK\3\4", "workbook"), (b"\xfc\xa4", "unknown"), (b"\xfcabc\0", "unknown"), (b"\xff\xfea", "unknown")],
+)
+def test_file_that_is_no_plausible_text_is_refused(tmp_path, content, message):
+    (tmp_path / "a").write_bytes(content)
+    with pytest.raises(ConfigError, match=message):
+        read_text_file(tmp_path / "a")
+
+
+def test_schema_lists_its_sections_down_to_a_depth():
+    leaf = {"type": "object", "properties": {"x": {"type": "string"}}}
+    keys = {
+        "list": {"items": leaf},
+        "names": {"type": "object", "additionalProperties": {"$ref": "#/a/Leaf"}},
+    }
+    schema = SchemaNode({"properties": keys | {"one": {"anyOf": [leaf, {"type": "null"}]}}}, {"Leaf": leaf})
+    shallow = {(): ["list", "names", "one"], ("one",): ["x"]}
+    assert dict(schema.sections(1)) == shallow
+    assert dict(schema.sections(2)) == shallow | {("list", "N"): ["x"], ("names", "NAME"): ["x"]}
+    assert schema.at(["list", 0, "x"]).text and not schema.at(["list", 0]).text

@@ -1,0 +1,136 @@
+"""What earlier versions left behind is recognised, although their files do not state it."""
+
+import json
+from unittest.mock import Mock
+
+import pytest
+
+from emdiffuse.compat import model_versions, unrecorded
+from emdiffuse.compat.adaptations import predates_recorded_settings, read_original_recipe
+from emdiffuse.compat.checks import upgrade_check
+from emdiffuse.compat.run_folders import back_up_plans, require_continuable
+from emdiffuse.compat.training_states import upgrade_training_state
+from emdiffuse.config import Sampler, Tiling
+from emdiffuse.config.shipped import model_ref
+from emdiffuse.enhance.settings import Enhancement
+from emdiffuse.runtime.errors import ConfigError
+from emdiffuse.stores.provenance import stage_provenance
+
+
+def write(path, content):
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_text(json.dumps(content))
+    return path
+
+
+def test_recipe_of_an_adaptation_is_read_from_its_provenance(tmp_path):
+    made = stage_provenance("train", "", {"a": 1}, stage_provenance("patches", "", {"size": 32, "b": 2}))
+    assert read_original_recipe(tmp_path / "run.json") == {}
+    write(tmp_path / "run.json", {"made": made.as_json()})
+    assert read_original_recipe(tmp_path / "run.json") == {"a": 1, "patches": {"size": 32}}
+    assert [predates_recorded_settings(keys) for keys in (None, [], ["settings"])] == [False, True, False]
+
+
+def test_old_checks_get_the_current_keys():
+    verdicts = [
+        upgrade_check({"kind": "removed noise", "verdict": old})["verdict"] for old in ("worse", "ok")
+    ]
+    assert verdicts == ["worse than a Gaussian", "ok"]
+    old = {"kind": "left-out slices", "verdict": "worse", "interval": [1, 3], "gain": 2, "outcome": "better"}
+    psnr = {"measure": "PSNR", "rival": "linear interpolation", "mean": 2, "low": 1, "high": 3}
+    added = {"comparisons": [psnr], "conclusion": None, "sentence": None, "outcome_in_picture": "better"}
+    assert upgrade_check(old) == old | added
+
+
+def test_old_training_state_counts_the_steps_that_ended_rounds_left_unused():
+    assert upgrade_training_state({}, [9]) == {"round_starts": [(0, 0)], "revision": 0, "unused_steps": 0}
+    assert upgrade_training_state({"round_starts": [(0, 0), (7, 1)]}, [9, 5])["unused_steps"] == 2
+
+
+def test_plan_is_backed_up_once(tmp_path):
+    plan = tmp_path / "results/restored/a/m/plan.json"
+    for content in (1, 2):
+        write(plan, content)
+        back_up_plans(tmp_path)
+        plan.unlink()
+    assert plan.with_name(".plan.json.kept").read_text() == "1"
+
+
+@pytest.mark.parametrize("early", [{"stage": "train"}, {"version": 1}])
+def test_folder_with_early_results_is_not_continued(tmp_path, early):
+    for name, record in {"a": 0, "b": early | {"made": {}}, "c": {"version": 2}}.items():
+        write(tmp_path / f"experiments/{name}/best/model.json", record)
+    require_continuable(tmp_path)
+    write(tmp_path / "experiments/d/best/model.json", early)
+    with pytest.raises(ConfigError, match="best: made by an early version"):
+        require_continuable(tmp_path)
+
+
+@pytest.mark.parametrize(
+    ("request_keys", "planned", "matches"),
+    [
+        ({}, Sampler(name="ddim"), True),
+        ({}, Sampler(seed=1), False),
+        ({}, Sampler(steps=4), False),
+        ({"tiling": Tiling()}, Sampler(), True),
+        ({"tiling": Tiling(tile=512)}, Sampler(), False),
+        ({"denoiser": model_ref("emdiffuse-n")}, Sampler(), False),
+    ],
+)
+def test_old_plan_matches_a_request_that_leaves_its_other_keys_open(request_keys, planned, matches):
+    request = Enhancement(None, **request_keys)
+    assert unrecorded.plan_matches_request(request, Sampler(), planned, Tiling()) == matches
+
+
+@pytest.mark.parametrize(
+    ("tiling", "tiles"),
+    [(Tiling(), [None, None]), (Tiling(tile=512), [512, 512]), (Tiling(fit=True), [None, "fit"])],
+)
+def test_watch_hashed_the_tile_unless_it_was_the_default(monkeypatch, tiling, tiles):
+    monkeypatch.setattr(unrecorded, "stage_provenance", lambda stage, name, keys, model: Mock(hash=keys))
+    hashed = unrecorded.legacy_watch_hashes(Enhancement(None, tiling=tiling), None)
+    assert [keys.get("tile") for keys in hashed] == tiles
+
+
+def test_versions_of_shipped_models_are_inferred():
+    paths = ["C:\\emdiffuse\\models\\weights\\n@3", "emdiffuse/models/weights/n@3/../n", "mine"]
+    assert [unrecorded.denoiser_name_from_path(path) for path in paths] == ["n@3", "n@4", "mine"]
+    assert unrecorded.first_version(model_ref("vemdiffuse")).as_typed == "vemdiffuse@1"
+    assert (
+        unrecorded.find_starting_version("vemdiffuse", "vemdiffuse@2", lambda name: [name]) == "vemdiffuse@2"
+    )
+    names = ("vemdiffuse@4", "vemdiffuse@5", "linear", "linear@1")
+    assert [model_versions.is_standalone_version(model_ref(name)) for name in names] == [
+        True,
+        False,
+        False,
+        False,
+    ]
+
+
+@pytest.mark.parametrize(
+    ("acquired", "registered", "size"),
+    [
+        ({}, {}, (30, 4, 5)),
+        ({}, {"method": "rigid"}, None),
+        ({"altered": "aligned"}, {}, None),
+        ({"reading": {"positions": [0, 9]}}, {}, None),
+    ],
+)
+def test_raw_voxel_size_locates_only_slices_that_were_not_moved(tmp_path, acquired, registered, size):
+    made = stage_provenance("acquire", "", {"reading": {}, "voxel_size": [30, 4, 5]} | acquired)
+    made = stage_provenance("restore", "", {"steps": 1}, stage_provenance("register", "", registered, made))
+    write(tmp_path / "zarr.json", {"made": made.as_json()})
+    assert unrecorded.raw_voxel_size(tmp_path) == size
+    assert unrecorded.raw_voxel_size(tmp_path / "gone") is None
+
+
+@pytest.mark.parametrize("crop", [None, {"z": [0, 1]}])
+def test_crop_is_found_in_an_earlier_stage(crop):
+    made = stage_provenance("restore", "", {}, stage_provenance("acquire", "", {"reading": {"crop": crop}}))
+    assert unrecorded.was_cropped(made) == bool(crop)
+
+
+def test_output_without_a_stamp_is_recognised_by_its_history():
+    histories = ("restored from the dataset a, converted from b", "converted from b", "drawn by hand")
+    assert [unrecorded.unstamped_kind(history) for history in histories] == ["result", "export", ""]

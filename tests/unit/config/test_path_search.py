@@ -1,0 +1,112 @@
+"""Where the files and models that a configuration names are searched for."""
+
+import os
+from pathlib import Path
+
+import pytest
+
+from emdiffuse.config import read_config, validate
+from emdiffuse.config.paths import describe_search, existing_path
+from emdiffuse.config.shipped import model_file, model_in_folder, model_ref, newest_version, version_names
+from emdiffuse.runtime.errors import ConfigError
+
+
+@pytest.fixture(autouse=True)
+def _in_empty_folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("SCRATCH", "/scratch")
+    monkeypatch.delenv("UNSET", raising=False)
+
+
+def touch(names):
+    for file in map(Path, names.split()):
+        file.parent.mkdir(parents=True, exist_ok=True)
+        file.touch()
+
+
+@pytest.mark.parametrize(
+    ("text", "candidates"),
+    [
+        ("a", ["a", "a", "beside/a"]),
+        ("zarr://$SCRATCH/a", ["zarr://$SCRATCH/a", "zarr:///scratch/a"]),
+        ("gs://a", ["gs://a", "gs://a"]),
+        ("zarr", ["zarr", "zarr", "beside/zarr"]),
+    ],
+)
+def test_path_is_tried_as_typed_expanded_and_beside_the_configuration(text, candidates):
+    tried = []
+    assert existing_path(text, [Path("beside")], tried.append) is None
+    assert tried == candidates
+
+
+def test_search_is_described(tmp_path):
+    assert [describe_search(text, [Path("b")]) for text in ("$UNSET/a", "$SCRATCH/a", "/a", "a")] == [
+        " (the variable $UNSET is not set)", " (/scratch/a)", "", f" in {tmp_path} or {tmp_path / 'b'}"
+    ]  # fmt: skip
+
+
+def test_paths_are_found_beside_the_file_and_unset_sections_stay_unset():
+    touch("b/a.tif b/t.json b/shipped b/mine.py b/start/model.json")
+    Path("b/z.txt").write_text("0\n9", encoding="utf-8")
+    text = """
+datasets: {a: {source: a.tif, positions: z.txt, alignment: {transforms: t.json}}}
+models: {m: {task: emdiffuse-n, datasets: [a], plugins: [mine.py], training: {init_from: start}}}
+restorations: [{dataset: a}]
+"""
+    Path("b/config.yaml").write_text(text, encoding="utf-8")
+    config = read_config("b/config.yaml")
+    dataset, model = config.datasets["a"], config.models["m"]
+    found = [dataset.source, dataset.alignment.transforms, *model.plugins, model.training.init_from]
+    assert [os.path.relpath(path) for path in found] == ["b/a.tif", "b/t.json", "b/mine.py", "b/start"]
+    assert (dataset.positions, dataset.alignment.weights) == ((0, 9), "shipped")
+    assert "sampler" not in config.restorations[0].model_fields_set
+
+
+@pytest.mark.parametrize("dataset", [{"source": "a.tif"}, {"pairs": {"folder": "a"}, "voxel_size": 4}])
+def test_raw_data_may_be_gone_once_they_are_converted(dataset):
+    with pytest.raises(ConfigError, match="there is no"):
+        validate({"datasets": {"a": dataset}})
+    touch("results/acquired/a.ome.zarr/zarr.json")
+    validate({"datasets": {"a": dataset}})
+
+
+def checked_model(**keys):
+    values = {"datasets": {"a": {"source": "a"}}, "models": {"m": {"task": "vemdiffuse-i", **keys}}}
+    return validate(values, require_raw=False).models["m"]
+
+
+def test_name_from_the_paper_means_the_shipped_model_unless_a_folder_has_it():
+    tuned = {"datasets": ["a"], "factor": 6, "training": {"init_from": "vemdiffuse-i"}}
+    assert checked_model(weights="vemdiffuse-i").weights == "vemdiffuse"
+    assert checked_model(**tuned).training.init_from == "vemdiffuse"
+    touch("vemdiffuse-i/model.json vemdiffuse-i/model.safetensors")
+    assert checked_model(weights="vemdiffuse-i").weights == "vemdiffuse-i"
+    with pytest.raises(ConfigError, match="`linear` has no weights"):
+        checked_model(**tuned | {"training": {"init_from": "linear@1"}})
+    with pytest.raises(ConfigError, match=r"no file 'gone\.py'"):
+        checked_model(weights="vemdiffuse", plugins=["gone.py"])
+
+
+@pytest.mark.parametrize(
+    ("text", "name", "folder"),
+    [
+        ("run", "run", "run/best"),
+        ("run/best/model.json", "run", "run/best"),
+        ("run/best/model.safetensors", "run", "run/best"),
+        ("both", "both", "both"),
+        ("model.safetensors", "model.safetensors", "model.safetensors"),
+    ],
+)
+def test_own_model_is_named_by_its_folder_its_experiment_or_a_file(text, name, folder):
+    touch("run/best/model.json both/model.json both/best/model.json")
+    model = model_ref(text)
+    assert (model.name, str(model), model.as_typed) == (name, folder, os.path.realpath(folder))
+    assert version_names(model) == [] and model_file(model, "a") == Path(folder, "a")
+
+
+def test_own_folder_is_not_mistaken_for_a_shipped_model(tmp_path):
+    touch("vemdiffuse/model.json")
+    assert model_ref("./vemdiffuse").folder == tmp_path / "vemdiffuse"
+    shipped = model_ref("vemdiffuse")
+    assert model_in_folder(shipped.folder) == shipped and not shipped.pinned
+    assert len(version_names(shipped)) == newest_version("vemdiffuse") == shipped.version
