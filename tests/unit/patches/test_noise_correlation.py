@@ -5,7 +5,14 @@ import pytest
 import simulated
 
 from emdiffuse.imaging.noise import haar_noise
-from emdiffuse.patches.correlation import correlation_length, noise_correlation, noise_like
+from emdiffuse.patches.correlation import (
+    _autocovariance,
+    _flat_blocks,
+    correlation_length,
+    noise_correlation,
+    noise_like,
+)
+from emdiffuse.stores.facts import NoiseCorrelation
 
 
 def lagging_scan():
@@ -36,3 +43,33 @@ def test_blank_image_has_no_correlation():
 @pytest.mark.parametrize(("values", "length"), [((0.09, 0.5), 0), ((0.5, 0.1, 0.09, 0.3), 2)])
 def test_length_ends_at_the_first_weak_correlation(values, length):
     assert correlation_length(values) == length
+
+
+@pytest.mark.parametrize(("rows", "flattest"), [(1, [2]), (2, [2, 5]), (3, [2, 5, 9])])
+def test_quarter_of_the_blocks_with_the_evenest_means_is_used(rows, flattest):
+    steps = np.array([4, 5, 1, 6, 7, 2, 8, 9, 10, 3, 11, 12])[: 4 * rows, None, None]
+    y, x = np.indices((32, 32))
+    blocks = np.float32(steps * (x >= 16) + 100 / steps * (-1) ** (y + x))  # fine detail does not count
+    image = np.block([list(row) for row in blocks.reshape(rows, 4, 32, 32)])
+    np.testing.assert_array_equal(_flat_blocks(np.pad(image, (0, 5))), blocks[flattest])
+    assert len(_flat_blocks(image[:32, :32])) == 1
+
+
+def test_autocovariance_is_the_mean_over_the_pairs_at_each_lag():
+    alternating = 3 * (-1) ** np.arange(12).reshape(1, 1, 12).repeat(2, 1)
+    assert _autocovariance(alternating).tolist() == [18, -18] * 4 + [18]
+
+
+def test_correlation_ignores_the_scale_of_an_image_and_its_slopes():
+    image = lagging_scan()[-32:, -32:].astype(float)
+    plain = noise_correlation([image])
+    assert noise_correlation([1e-5 * image]).x == pytest.approx(plain.x, abs=2e-4)
+    assert noise_correlation([image + 50 * np.arange(32)[:, None]]).x == pytest.approx(plain.x, abs=2e-4)
+
+
+def test_imitated_noise_has_no_correlation_beyond_the_first_weak_one():
+    image = np.random.default_rng(0).normal(size=(160, 128)).astype(np.float32)
+    imitation = noise_like(image, NoiseCorrelation(y=(0.4, 0.2, 0.09), x=(0.09, 0.3)), seed=1)
+    lags = [(1, 0), (2, 0), (3, 0), (1, 1), (2, 1)]
+    products = [np.mean(imitation * np.roll(imitation, lag, axis)) for lag, axis in lags]
+    assert products / imitation.var() == pytest.approx([0.4, 0.2, 0, 0, 0], abs=0.03)

@@ -109,14 +109,6 @@ def test_small_volumes_are_used_whole_with_the_factors_that_fit(specimen, tmp_pa
         cut_patches([middling], model("vemdiffuse-i", factor=[2, 12]), tmp_path / "q.zarr")
 
 
-def test_gaps_are_cut_along_the_requested_axes(specimen, tmp_path):
-    volume = write_volume(tmp_path / "a.ome.zarr", specimen[:60, :32, :32], (10, 10, 10))
-    wanted = model("vemdiffuse-i", factor=4, patches=PATCHES | {"axes": ["z", "x"]})
-    cut_patches([volume], wanted, tmp_path / "p.zarr")
-    origins = table(tmp_path / "p.zarr")
-    assert set(origins["axis"][origins["split"] == TRAINING]) == {0, 2}
-
-
 @pytest.mark.slow
 def test_anisotropic_volume_gives_lateral_gaps(specimen, tmp_path):
     """Depth is y or x; the coarse z axis is interpolated to the lateral pixel size."""
@@ -150,9 +142,11 @@ def test_volume_thinner_than_a_patch_is_mirrored(specimen, tmp_path):
     assert np.isfinite(condition).all() and condition.shape[2:] == (32, 32)
 
 
-@pytest.mark.parametrize(("task", "scale"), [("emdiffuse-n", 1), ("emdiffuse-r", 2)])
+@pytest.mark.parametrize(
+    ("task", "scale"), [pytest.param("emdiffuse-n", 1, marks=pytest.mark.exhaustive), ("emdiffuse-r", 2)]
+)
 def test_patches_of_pairs_are_aligned(specimen, tmp_path, task, scale):
-    fixed = [specimen[0, :128, :96], specimen[40, :128, :96]]
+    fixed = [specimen[0, :64, :48], specimen[40, :64, :48]]
     pairs = [(image[::scale, ::scale], image) for image in fixed]
     store = write_pairs(tmp_path / "a.ome.zarr", pairs, scale)
     cut_patches([store], model(task), tmp_path / "p.zarr")

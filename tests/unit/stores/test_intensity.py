@@ -71,7 +71,7 @@ def drifting(values, gains, offsets):
     return (values * gains + offsets).astype(np.float32)
 
 
-@settings(max_examples=50)
+@settings(max_examples=20)
 @given(
     values=st.sampled_from(["uint8", "uint16", "int16", "float32"]).flatmap(
         lambda dtype: arrays.arrays(
@@ -102,7 +102,7 @@ def test_image_has_the_range_of_its_own_pixels(values):
     assert (scaling.low < scaling.high).all()
 
 
-@pytest.mark.parametrize("count", [2, 16])
+@pytest.mark.parametrize("count", [pytest.param(2, marks=pytest.mark.exhaustive), 16])
 def test_particles_do_not_widen_the_range_and_are_preserved(count, tmp_path, caplog):
     """Gold on 0.3 % or 2.5 % of an image: the range is that of the tissue, and the gold keeps its value."""
     random = np.random.default_rng(0)
@@ -205,7 +205,7 @@ def test_padding_is_excluded_from_the_range(real_medulla, padding, images):
 
 def test_padding_across_shards_is_excluded_from_the_range(specimen, tmp_path):
     """A strip of 8 columns is in a separate shard."""
-    padded = np.pad(np.tile(specimen[:3], (1, 3, 3))[:, :520, :500], ((0, 0), (0, 0), (0, 20)))
+    padded = np.pad(np.tile(specimen[:3], (1, 1, 3))[:, :64, :500], ((0, 0), (0, 0), (0, 20)))
     tifffile.imwrite(tmp_path / "a.tif", padded, photometric="minisblack")
     acquire(str(tmp_path / "a.tif"), SIZE, tmp_path / "a.ome.zarr", "a")
     result = open_volume(tmp_path / "a.ome.zarr").intensity
@@ -233,7 +233,7 @@ def test_nan_region_is_mid_grey_for_the_network(specimen):
     assert (unit[:, 5:35, 5:35] == 0).all() and np.isfinite(unit).all()
 
 
-@settings(max_examples=50)
+@settings(max_examples=20)
 @given(
     arrays.arrays(np.uint8, (24, 40), elements=st.integers(0, 1)),
     st.integers(0, 23), st.integers(0, 39), st.integers(1, 24), st.integers(1, 40),

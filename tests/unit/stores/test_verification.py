@@ -26,7 +26,7 @@ MODEL = {
     "task": "vemdiffuse-i",
     "datasets": ["a"],
     "factor": 2,
-    "patches": {"size": 16, "validation": 0.2},
+    "patches": {"size": 16, "validation": 0.2, "limit": 8},
 }
 
 
@@ -181,7 +181,7 @@ def test_repaired_store_counts_as_unfinished(made, tmp_path, kind):
     assert gone == {store / "zarr.json", store / ".zarr.json.kept"}
 
 
-@pytest.mark.parametrize("damaged", ["acquired", "registered"])
+@pytest.mark.parametrize("damaged", [pytest.param("acquired", marks=pytest.mark.exhaustive), "registered"])
 def test_store_sharing_a_damaged_chunk_is_rebuilt_too(specimen, tmp_path, damaged):
     """Hard links share one file: linking a registered volume to the same damage again would not help."""
     acquired(tmp_path, specimen)
