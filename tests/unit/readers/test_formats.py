@@ -178,7 +178,7 @@ def test_remote_volume_is_read(tmp_path, address, write):
     source = open_source(location)
     assert (source.shape, source.files) == (VOLUME.shape, [])
     assert source.voxel_size == pytest.approx(SIZE)
-    np.testing.assert_array_equal(source.read(2, 7, slice(5, 9)), VOLUME[2:, 5:9])
+    np.testing.assert_array_equal(source.read(2, 7, slice(5, 9), slice(9, 15)), VOLUME[2:, 5:9, 9:15])
     assert source_files(location) == []
 
 

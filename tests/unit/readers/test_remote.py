@@ -65,6 +65,7 @@ def root(tmp_path_factory):
 def no_account_and_no_waiting(monkeypatch):
     monkeypatch.setattr(web, "MAX_RETRIES", 2)
     monkeypatch.setattr(web, "BACKOFF_SECONDS", 0)
+    monkeypatch.setattr(stores, "TENSORSTORE_CONTEXT", stores.context_with_retries(1, "1ms", "1ms"))
     monkeypatch.setattr(stores, "PATIENT_CONTEXT", stores.context_with_retries(8, "1ms", "1ms"))
     for name in [name for name in os.environ if name.startswith(("AWS_", "GOOGLE_"))]:
         monkeypatch.delenv(name)

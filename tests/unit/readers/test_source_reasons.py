@@ -250,7 +250,7 @@ def server():
 def test_http_errors_are_distinguished(server, ending, monkeypatch):
     assert "permissions" in error_of(f"{server}/forbidden{ending}")
     assert "forbidden" not in error_of(f"{server}/nowhere{ending}")
-    monkeypatch.setattr(web, "TIMEOUT_SECONDS", 0.5)
+    monkeypatch.setattr(web, "TIMEOUT_SECONDS", 0.1)
     start = time.monotonic()
     assert "no response" in error_of(f"{server}/silent{ending}")
     assert time.monotonic() - start < 15
