@@ -2,6 +2,7 @@
 
 import os
 import re
+from types import SimpleNamespace
 
 import mrcfile
 import numpy as np
@@ -10,7 +11,7 @@ import tifffile
 from PIL import Image
 
 from emdiffuse.config.reading import Reading
-from emdiffuse.readers import open_source
+from emdiffuse.readers import arrivals, open_source
 from emdiffuse.readers.arrivals import LAST_COMPLETE, stacks_ending_at
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.writers.export import export_volume
@@ -43,14 +44,14 @@ def cut(file, share=0.5):
 @pytest.mark.parametrize("share", [0, 0.01, 0.5, 0.95])
 @pytest.mark.parametrize("kind", WRITERS)
 def test_incomplete_file_is_refused_with_advice_that_leaves_it_out(kind, share, tmp_path):
-    last = save(tmp_path, kind)[-1]
+    last = save(tmp_path, kind, STACK[:3])[-1]
     cut(last, share)
     with pytest.raises(DataError, match=last.name) as refusal:
         read(tmp_path)
     crop = re.search("`crop: (.*)`", str(refusal.value))[1]
-    np.testing.assert_array_equal(read(tmp_path, crop=crop), STACK[:-1])
+    np.testing.assert_array_equal(read(tmp_path, crop=crop), STACK[:2])
     with stacks_ending_at(LAST_COMPLETE):
-        np.testing.assert_array_equal(read(tmp_path), STACK[:-1])
+        np.testing.assert_array_equal(read(tmp_path), STACK[:2])
 
 
 @pytest.mark.parametrize("count", [2, 6])
@@ -99,3 +100,73 @@ def test_output_keeps_a_slice_whose_file_was_cut_short_later(tmp_path_factory, t
     with pytest.raises(DataError, match=files[-1].name):
         export_volume(tmp_path, out)
     np.testing.assert_array_equal(tifffile.imread(out), STACK)
+
+
+def arrived(folder, depths):
+    """Write a file for each number; one without slices is unfinished. The last is the latest."""
+    files = [folder / f"s{number}.npy" for number in depths]
+    for file, depth in zip(files, depths.values(), strict=True):
+        np.save(file, STACK[:depth])
+    return files
+
+
+@pytest.mark.parametrize(
+    ("depths", "converted", "early", "first"),
+    [
+        ([1, 1, 1, 1], [], [], 4),
+        ([1, 1, 0, 1], [], [3], 2),
+        ([1, 1, 1, 1], [], [3], 3),
+        ([1, 1, 0, 1], [2], [], 4),
+        ([1, 1, 0, 1], [3], [], 4),
+        ([1, 0, 1, 1], [], [], 4),
+        ([1, 0, 1, 1], [0], [], 1),
+        ([2, 0, 2, 2], [], [], 1),
+    ],
+)
+def test_files_wait_only_if_a_stack_remains_and_none_was_converted(tmp_path, depths, converted, early, first):
+    files = arrived(tmp_path, dict(enumerate(depths)))
+    waiting = arrivals.waiting_files(
+        "stack", files, Reading(), lambda file: files.index(file) in converted, [files[n] for n in early]
+    )
+    assert waiting == files[first:]
+
+
+@pytest.mark.parametrize(
+    ("depths", "step", "gaps"),
+    [
+        ({1: 1, 2: 1, 4: 1, 5: 1}, None, [1]),
+        ({2: 1, 4: 1, 6: 1}, None, []),
+        ({2: 1, 4: 1, 6: 1}, 1, [0, 1]),
+        ({0: 2, 2: 1, 5: 3, 9: 1}, None, [2]),
+    ],
+)
+def test_gap_is_a_distance_that_neither_the_step_nor_a_depth_explains(tmp_path, depths, step, gaps):
+    files = arrived(tmp_path, depths)
+    assert list(arrivals.recent_gaps("stack", files, Reading(step=step))) == [
+        (files[n], files[n + 1]) for n in gaps
+    ]
+
+
+@pytest.mark.parametrize(("complete", "now", "found"), [(3, 3600, True), (2, 3600, False), (3, 3601, False)])
+def test_search_for_unfinished_files_ends_at_old_or_many_complete_ones(
+    tmp_path, monkeypatch, complete, now, found
+):
+    files = arrived(tmp_path, {0: 0, 1: 1, 2: 1})
+    for seconds, file in enumerate(files):
+        os.utime(file, (seconds, seconds))
+    monkeypatch.setattr(arrivals, "MAX_COMPLETE_FILES", complete)
+    monkeypatch.setattr(arrivals, "time", SimpleNamespace(time=lambda: now))
+    assert list(arrivals._incomplete_files(files, Reading())) == files[:found]
+
+
+def test_warning_counts_the_later_files():
+    assert arrivals.describe_waiting(["a"]).endswith("waits for the next run")
+    assert arrivals.describe_waiting(["a", "b"]).startswith("a: ")
+    assert arrivals.describe_waiting(["a", "b"]).endswith("as do the 1 after it")
+
+
+def test_file_with_nan_or_several_detectors_is_complete(tmp_path):
+    np.save(tmp_path / "a.npy", np.full((1, 3, 5, 6), np.nan))
+    assert (
+        arrivals.count_readable_slices(tmp_path / "a.npy", Reading(axes="czyx", channel="all", step=2)) == 3
+    )

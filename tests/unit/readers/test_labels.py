@@ -8,10 +8,13 @@ import tifffile
 import zarr
 from PIL import Image
 
+from emdiffuse.config.reading import Reading
 from emdiffuse.readers import labels as reader
 from emdiffuse.readers import open_source
 from emdiffuse.readers.labels import NearestNeighbourSource, open_labels, open_mask, resize_labels
 from emdiffuse.runtime.errors import DataError
+from emdiffuse.stores.placement import CoordinateMap, GridStep
+from emdiffuse.stores.transforms import SliceTransforms
 
 OBJECTS = np.zeros((5, 24, 32), np.uint8)
 OBJECTS[1, 2:7, 3:9], OBJECTS[3, 9:14, 1:5] = 1, 2
@@ -136,3 +139,106 @@ def test_nearest_reads_bounded_regions_and_is_zero_outside(monkeypatch):
     )
     np.testing.assert_array_equal(view.read(0, 8), np.pad(values[:, ::3, ::-2], [(1, 1), (0, 0), (0, 0)]))
     assert max(sizes) <= 200
+
+
+def test_labels_are_cropped_but_never_corrected():
+    source = open_labels(OBJECTS, Reading(crop={"z": (1, 4)}), name="cells")
+    assert (source.name, source.shape, source.labels) == ("cells", (3, 24, 32), True)
+    assert (source.bar, source.auto_correct, source.odd_slices) == (0, False, "keep")
+
+
+def test_missing_file_of_labels_is_refused_unless_gaps_are_allowed(tmp_path):
+    for z in (0, 1, 3):
+        np.save(tmp_path / f"{z}.npy", OBJECTS[z, z:])
+    with pytest.raises(DataError, match=r"no file for slice 2 .* may be 0 everywhere$"):
+        open_mask(tmp_path)
+    assert open_mask(tmp_path, gaps=True).missing == (2,)
+
+
+@pytest.mark.parametrize(
+    ("block", "shape", "expected"),
+    [
+        ((2, 24, 8), (10, 48, 6), (2, 48, 6)),
+        ((5, 8, 32), (10, 12, 64), (5, 8, 64)),
+        ((5, 8, 8), (3, 9, 9), (3, 8, 8)),
+    ],
+)
+def test_resized_labels_keep_their_blocks_but_not_their_geometry(block, shape, expected):
+    source = open_labels(OBJECTS)
+    source.block, source.voxel_size, source.start = block, (30, 4, 4), (1, 2, 3)
+    resized = resize_labels(source, shape)
+    assert (resized.block, resized.voxel_size, resized.translation) == (expected, None, (0, 0, 0))
+    assert (resized.placement.shape, resized.cropped_rows) == (shape, (0, 0))
+
+
+def test_region_beside_the_labels_is_zero():
+    mapping = CoordinateMap.backwards([GridStep(shape=(2, 3, 4), start=(0, 24, 0))])
+    labels = open_labels(OBJECTS + 1)
+    assert not reader.warp_labels(labels, mapping, (2, 3, 4)).read(0, 2).any()
+    assert reader.warp_labels(labels, CoordinateMap(), OBJECTS.shape) is labels
+
+
+@pytest.mark.parametrize(("band_pixels", "bands"), [(1, 6), (20, 3), (49, 1)])
+def test_labels_follow_the_alignment_of_each_slice(monkeypatch, band_pixels, bands):
+    monkeypatch.setattr(reader, "BAND_PIXELS", band_pixels)
+    values = np.arange(1, 97).reshape(2, 6, 8)
+    transforms = SliceTransforms.unmoved(4, (6, 8))
+    transforms.matrices[1:3, :2, 2] = [(2, -1), (-3, 2)]  # x and y
+    steps = [
+        GridStep(shape=(4, 6, 8), start=(-1, 0, 0)),
+        GridStep(shape=(4, 6, 8), alignment=transforms.packed()),
+    ]
+    warped = reader.warp_labels(open_labels(values), CoordinateMap.backwards(steps), (4, 6, 8))
+    expected = np.zeros((4, 6, 8), int)
+    expected[1, 1:, :6], expected[2, :4, 3:] = values[0, :5, 2:], values[1, 2:, :5]
+    np.testing.assert_array_equal(warped.read(0, 4), expected)
+    np.testing.assert_array_equal(warped.read(1, 3, slice(2, 5), slice(4, 7)), expected[1:3, 2:5, 4:7])
+    calls, warp = [], warped._warp_band
+    warped._warp_band = lambda *band: calls.append(band) or warp(*band)
+    warped.plane(1)
+    assert len(calls) == bands
+
+
+def test_random_cells_cover_the_shape_once():
+    cells = list(reader.random_cells((5, 7), (2, 4), 99))
+    expected = [(rows, columns) for rows in np.s_[0:2, 2:4, 4:5] for columns in np.s_[0:4, 4:7]]
+    assert sorted(cells) == expected and cells == list(reader.random_cells((5, 7), (2, 4), 99))
+    assert len(list(reader.random_cells((5, 7), (2, 4), 2))) == 2
+
+
+@pytest.mark.parametrize(("missing", "count"), [([], 20), ([np.s_[0:1, 0:8, 0:8]], 3)])
+def test_search_for_labels_is_limited_only_if_chunks_are_missing(monkeypatch, missing, count):
+    monkeypatch.setattr(reader, "SAMPLE_SIDE", 16)
+    monkeypatch.setattr(reader, "MAX_SEARCHED_VOXELS", 600)
+    source = open_labels(OBJECTS)
+    source.missing_chunks = lambda: iter(missing)
+    assert len(list(reader._random_patches(source))) == count
+
+
+def test_segmentation_is_recognised_by_its_metadata_or_its_values(tmp_path, monkeypatch):
+    np.save(tmp_path / "a.npy", OBJECTS)
+    for verdict in (True, False):
+        monkeypatch.setattr(reader, "is_segmentation", lambda patches, verdict=verdict: verdict)
+        assert (reader.open_segmentation(tmp_path / "a.npy", Reading()) is not None) == verdict
+    assert reader.open_segmentation(precomputed_segmentation(tmp_path)[0], Reading()).declared_labels
+    assert reader.open_segmentation(tmp_path / "absent.npy", Reading()) is None
+
+
+def test_array_as_a_setting_is_named_by_its_values():
+    setting = reader.mask_as_setting(OBJECTS)
+    assert len(setting.removeprefix("the array ")) == 16 and setting != reader.mask_as_setting(OBJECTS[::-1])
+    np.testing.assert_array_equal(open_labels(setting).read(0, 5), OBJECTS)
+    assert reader.mask_as_setting("mask.tif") == "mask.tif"
+
+
+@pytest.mark.parametrize("upright", [True, False])
+def test_damage_mask_has_the_rows_of_its_source_and_enters_its_fingerprint(tmp_path, upright):
+    mask = tmp_path / "mask.npy"
+    np.save(mask, OBJECTS)
+    in_memory, on_disk = open_labels(OBJECTS), open_labels(OBJECTS)
+    on_disk.upright, on_disk.files = upright, [tmp_path / "raw.mrc"]
+    for source in (in_memory, on_disk):
+        reader.attach_damage_mask(source, mask)
+    np.testing.assert_array_equal(on_disk.damage.read(0, 5), OBJECTS[:, :: 1 if upright else -1] > 0)
+    assert (on_disk.files, on_disk.correction_history) == ([tmp_path / "raw.mrc", mask], "")
+    assert str(mask.stat().st_mtime_ns) in in_memory.correction_history

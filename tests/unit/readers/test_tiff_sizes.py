@@ -85,3 +85,38 @@ def test_rounded_lengths_give_a_whole_factor(length, reduced, factor):
 def test_titles_that_alternate_are_detectors(saved, titles, detectors):
     file, _ = saved([{"data": STACK[0], "description": title, "metadata": None} for title in titles.split()])
     assert tiff_sizes.interleaved_detectors(file, file.series[0]) == detectors
+
+
+def test_level_of_a_pyramid_has_a_factor_for_rows_and_columns(saved):
+    full = {"data": np.zeros((12, 24), np.uint8), "subifds": 1}
+    file, path = saved([full, {"data": np.zeros((6, 8), np.uint8), "subfiletype": 1}], ome=True)
+    assert [axis.factor for axis in tiff_sizes.tiff_axes(file, "zyx", 0, 1, path, 1)] == [1, 2, 3]
+
+
+def test_amt_pixel_size_is_nominal_and_only_a_last_resort(saved):
+    page = {"description": "XpixCal=250 YpixCal=200 Unit=um", "metadata": None}
+    axes = axes_of(*saved([page]))
+    assert [(axis.step, axis.is_nominal) for axis in axes] == [(None, False), (5, True), (4, True)]
+    axes = axes_of(*saved([page | {"resolution": (1e6, 1e6), "resolutionunit": "centimeter"}]))
+    assert [(axis.step, axis.is_nominal) for axis in axes] == [(None, False), (10, False), (10, False)]
+
+
+def test_imagej_states_an_interval_and_a_range_for_each_channel(saved):
+    metadata = {"axes": "TCYX", "finterval": 0.5, "Ranges": (1.0, 2.0, 3.0, 4.0), "Labels": ["a", "b"] * 2}
+    file, path = saved([{"data": STACK[:4].reshape(2, 2, 11, 21), "metadata": metadata}], imagej=True)
+    assert axes_of(file, path, names="tcyx")[0][:3] == ("t", 0.5, "s")
+    assert tiff_sizes.tiff_channels(file, 0) == [(None, (1, 2)), (None, (3, 4))]
+    assert tiff_sizes.interleaved_detectors(file, file.series[0]) == []
+
+
+@pytest.mark.parametrize(("depth", "spacing"), [(1, None), (2, 360)])
+def test_mib_needs_two_slices_for_a_spacing(saved, depth, spacing):
+    page = {"data": STACK[:depth], "description": "BoundingBox 1 1.1 2 2.07 3 3.36 note", "metadata": None}
+    file, path = saved([page])
+    assert tiff_sizes.voxel_size(file, 0, path) == pytest.approx((spacing, 7, 5))
+
+
+def test_two_pages_are_detectors_if_their_maker_names_them(saved):
+    tags = [[(34682, "s", 0, f"[Detectors]\r\nName={name}\r\n")] for name in ("ETD", "TLD")]
+    file, _ = saved([{"data": STACK[0], "extratags": each, "metadata": None} for each in tags])
+    assert tiff_sizes.interleaved_detectors(file, file.series[0]) == ["ETD", "TLD"]

@@ -1,0 +1,167 @@
+"""The files in which the chunks of a store lie, and which of them are missing."""
+
+import json
+
+import numpy as np
+import pytest
+import tensorstore as ts
+from zarr.abc.store import OffsetByteRequest, RangeByteRequest, SuffixByteRequest
+
+from emdiffuse.readers import chunked, groups
+from emdiffuse.readers.contents import Axis, FileImage, Location
+from emdiffuse.readers.formats import precomputed, zarr, zarr_python
+from emdiffuse.readers.reasons import ReadFailure
+from emdiffuse.readers.stores import RedirectError
+
+GRID = {"zarr_format": 3, "chunk_grid": {"configuration": {"chunk_shape": [2, 3]}}}
+
+
+@pytest.fixture
+def spec(tmp_path):
+    """A Zarr array of 4 x 15 ones in chunks of 2 x 3, two of which are missing."""
+    spec = {"driver": "zarr", "kvstore": {"driver": "file", "path": f"{tmp_path}/"}}
+    metadata = {"shape": [4, 15], "chunks": [2, 3], "dtype": "<u2", "fill_value": 0}
+    ts.open(spec | {"metadata": metadata, "context": {"file_io_sync": False}}, create=True).result()[...] = 1
+    for key in ("0.4", "1.2"):
+        (tmp_path / key).unlink()
+    return spec
+
+
+@pytest.mark.parametrize(
+    ("metadata", "key"),
+    [
+        ({"chunks": [2, 3]}, "5.2"),
+        ({"chunks": [2, 3], "dimension_separator": "/"}, "5/2"),
+        (GRID, "c/5/2"),
+        (GRID | {"chunk_key_encoding": {"name": "v2"}}, "5.2"),
+        (GRID | {"chunk_key_encoding": {"name": "default", "configuration": {"separator": "."}}}, "c.5.2"),
+    ],
+)
+def test_zarr_key_follows_the_encoding(metadata, key):
+    assert zarr.chunk_keys(metadata, [10, 6]) == [key]
+
+
+def test_precomputed_name_is_the_range_of_a_chunk_up_to_the_edge():
+    scale = {"key": "8nm", "chunk_sizes": [[4, 5, 6]], "size": [20, 12, 30]}
+    names = precomputed.chunk_names(scale, [100, 200, 300], [0, 6, 10, 8])
+    assert names == [f"8nm/108-112_210-212_306-312{suffix}" for suffix in ("", ".gz", ".br", ".zstd")]
+
+
+def test_precomputed_scales_are_sorted_and_may_be_opened_alone(tmp_path):
+    common = {"encoding": "raw", "chunk_sizes": [[4, 4, 4]]}
+    coarse = {"key": "coarse", "size": [3, 2, 2], "resolution": [8, 15, 30], "voxel_offset": [1, 2, 3]}
+    fine = {"key": "fine", "size": [6, 5, 2], "resolution": [4, 5, 30]}
+    info = {"type": "image", "data_type": "uint8", "num_channels": 1, "placement": "{}"}
+    info["scales"] = [coarse | common, fine | common]
+    (tmp_path / "info").write_text(json.dumps(info))
+    whole, alone = (
+        precomputed.images(Location("a", path, "precomputed"))[0]
+        for path in (str(tmp_path), f"{tmp_path}/coarse")
+    )
+    assert (whole.summary, whole.metadata, whole.placement, whole.labels) == (
+        "2 x 5 x 6 uint8",
+        info,
+        "{}",
+        False,
+    )
+    assert [axis.start for axis in whole.levels[0]().axes] == [0, 15, 2.5, 2]
+    assert alone.levels[0]().axes[1:] == [
+        Axis("z", 30, "nm", 105),
+        Axis("y", 5, "nm", 32.5, factor=3),
+        Axis("x", 4, "nm", 10, factor=2),
+    ]
+
+
+@pytest.mark.parametrize("limit", [1, 3, 99])
+def test_missing_chunks_of_a_region_are_found_by_halving(tmp_path, spec, monkeypatch, limit):
+    monkeypatch.setattr(chunked, "MAX_QUERIED_CHUNKS", limit)
+    array = chunked.TensorstoreArray(str(tmp_path), spec)
+    assert list(array.absent(np.s_[1:4, 4:15])) == [np.s_[0:2, 12:15], np.s_[2:4, 6:9]]
+    assert list(array.absent(np.s_[3, 9:15])) == []
+
+
+def test_missing_chunk_is_read_only_as_the_fill_value_on_request(tmp_path, spec):
+    array = chunked.TensorstoreArray(str(tmp_path), spec)
+    with pytest.raises(ReadFailure, match="a chunk is missing"):
+        array[np.s_[3, 5:7]]
+    array.fill = True
+    assert array[np.s_[3, 5:7]].tolist() == [1, 0]
+
+
+def test_chunk_must_be_smaller_than_the_limit(tmp_path, spec, monkeypatch):
+    monkeypatch.setattr(chunked, "MAX_CHUNK_BYTES", 12)
+    with pytest.raises(ReadFailure, match="chunks of 2 x 3 voxels"):
+        chunked.TensorstoreArray(str(tmp_path), spec)
+
+
+def test_chunk_may_have_any_of_its_keys_and_is_looked_up_once(tmp_path):
+    array = chunked.KeyedArray(str(tmp_path), (2,), lambda first: [f"{first[0]}", f"{first[0]}.gz"])
+    for name in ("0", "2.gz"):
+        (tmp_path / name).touch()
+    assert list(array.absent(np.s_[0:6,])) == [np.s_[4:6,]]
+    array.require(np.s_[0:4,])
+    (tmp_path / "0").unlink()
+    with pytest.raises(ReadFailure, match="'4' with the voxels 4-6"):
+        array.require(np.s_[0:6,])
+    array.fill = True
+    array.require(np.s_[0:6,])
+
+
+def test_reader_is_replaced_at_the_first_redirect_and_told_whether_to_fill():
+    class Reader:
+        shape = dtype = block = chunks = fill = None
+
+        def __getitem__(self, index):
+            if self is direct:
+                raise RedirectError
+            return index, self.fill
+
+    direct = Reader()
+    array = chunked.RedirectableArray(lambda: direct, Reader)
+    assert array[7] == (7, False)
+    array.fill = True
+    assert array[8] == (8, True)
+
+
+def test_remote_store_is_read_only_and_translates_ranges():
+    store = zarr_python.RemoteStore("a")
+    assert (
+        store.read_only
+        and store == zarr_python.RemoteStore("a")
+        and store not in (zarr_python.RemoteStore("b"), "a")
+    )
+    requests = None, SuffixByteRequest(3), OffsetByteRequest(3), RangeByteRequest(3, 5)
+    assert tuple(map(zarr_python._as_slice, requests)) == np.s_[None, -3:, 3:, 3:5]
+
+
+@pytest.mark.parametrize(
+    "metadata",
+    [
+        {"filters": [{"id": "pickle"}]},
+        {"codecs": [{"configuration": {"codecs": [{"name": "numcodecs.pickle"}]}}]},
+    ],
+)
+def test_pickled_chunks_are_refused_at_any_depth(metadata):
+    with pytest.raises(ReadFailure, match="pickled"):
+        zarr_python._require_codecs(metadata)
+
+
+def test_search_of_a_group_skips_hidden_deep_and_nested_images(tmp_path, monkeypatch):
+    for path in (".hidden/image", "image/image", "a/b/c/d/image", "a/b/c/d/e/image", "labels/image", "z"):
+        (tmp_path / path).mkdir(parents=True, exist_ok=True)
+    (tmp_path / "z/image").touch()
+    location, searched = Location("store/", str(tmp_path), "zarr"), []
+
+    def find(child):
+        searched.append(child)
+        return [FileImage([])] if child.path.endswith("image") else []
+
+    assert [(image.address, image.auxiliary) for image in groups.images_below(location, tmp_path, find)] == [
+        ("store/a/b/c/d/image", False),
+        ("store/image", False),
+        ("store/labels/image", True),
+    ]
+    searched.clear()
+    monkeypatch.setattr(groups, "MAX_SEARCHED_FOLDERS", 4)
+    groups.images_below(location, tmp_path, find)
+    assert len(searched) == 4

@@ -1,0 +1,128 @@
+"""Files of several slices each are joined if their names or their tissue show that they are one stack."""
+
+from pathlib import Path
+
+import numpy as np
+import pytest
+
+from emdiffuse.readers import continuity, parts
+from emdiffuse.readers.arrays import ArraySource
+from emdiffuse.runtime.errors import DataError
+
+VALUES = np.arange(9 * 5 * 6, dtype=np.uint16).reshape(9, 5, 6)
+FIELDS = dict(
+    zip("abcdefg", np.random.default_rng(0).normal(0, 1, (7, 64, 64)).astype(np.float32), strict=True)
+)
+FIELDS["0"] = np.zeros((64, 64), np.float32)
+
+
+def fields(letters):
+    return np.stack([FIELDS[letter] for letter in letters])
+
+
+def joined(volumes, name="s*.tif", **keys):
+    sources = {Path(f"s{n}.tif"): ArraySource(values, **keys) for n, values in enumerate(volumes)}
+    return parts.JoinedParts(name, {file: part.shape[0] for file, part in sources.items()}, sources.get)
+
+
+def test_only_the_parts_under_a_region_are_opened():
+    volumes = dict(zip(map(Path, "abc"), np.split(VALUES, [2, 6]), strict=True))
+    opened = []
+
+    def open_part(file):
+        opened.append(file.name)
+        part = ArraySource(volumes[file], labels=True)
+        part.start, part.tiff_transform, part.series, part.bar = (1, 2, 3), "rotated", 4, 2
+        return part
+
+    stack = parts.JoinedParts("stack", {file: len(values) for file, values in volumes.items()}, open_part)
+    assert (stack.labels, stack.start, stack.tiff_transform, stack.series, stack.bar) == (
+        True,
+        (1, 2, 3),
+        "rotated",
+        4,
+        2,
+    )
+    for z0, z1 in ((0, 1), (2, 6), (3, 5), (5, 8)):
+        np.testing.assert_array_equal(stack.read(z0, z1, slice(1, 3)), VALUES[z0:z1, 1:3])
+    assert opened == ["a", "b", "c"]
+    assert [stack.where(z)[:10] for z in (1, 2, 8)] == ["a: slice 1", "b: slice 0", "c: slice 2"]
+    volumes[Path("b")] = VALUES[:3]
+    with pytest.raises(DataError, match="changed while being read"):
+        stack.plane(2)
+
+
+@pytest.mark.parametrize(
+    ("numbers", "reason"),
+    [
+        ([0, 2, 6], None),
+        ([2, 6, 9], None),
+        ([0, 2, 7], "missing or repeated between 's1.tif' and 's2.tif'"),
+        ([0, 3, 7], "missing or repeated between 's0.tif' and 's1.tif'"),
+        ([1, 2, 3], "separate volumes; .* with 's{z}.tif'"),
+    ],
+)
+def test_names_may_count_the_first_or_the_last_slice(tmp_path, numbers, reason):
+    stack = joined(np.split(VALUES, [2, 6]), str(tmp_path))
+    numbers = dict(zip(stack.parts, numbers, strict=True))
+    if reason is None:
+        assert parts.require_one_stack(stack, numbers) is None
+    else:
+        with pytest.raises(DataError, match=reason):
+            parts.require_one_stack(stack, numbers)
+
+
+def test_labels_and_parts_that_were_joined_before_only_need_consecutive_numbers(tmp_path):
+    for labels, was_joined in ((True, False), (False, True)):
+        stack = joined(np.split(VALUES, 3), str(tmp_path), labels=labels)
+        parts.require_one_stack(stack, dict(zip(stack.parts, (1, 2, 3), strict=True)), was_joined)
+        with pytest.raises(parts.MissingPartError):
+            parts.require_one_stack(stack, dict(zip(stack.parts, (1, 2, 4), strict=True)), was_joined)
+
+
+@pytest.mark.parametrize(
+    ("volumes", "verdict"),
+    [
+        ("abb bc", True),
+        ("abb cb", False),
+        ("bab bc", None),
+        ("a00 0c", None),
+        ("bbb bc", False),
+        ("abb bcc dd", True),
+        ("abb bcc dee ff", False),
+    ],
+)
+def test_parts_are_continuous_if_half_of_them_begin_where_the_previous_ends(tmp_path, volumes, verdict):
+    for name, undecided in (("s*.tif", True), (str(tmp_path), False)):
+        stack = joined(map(fields, volumes.split()), name)
+        assert parts._is_continuous(stack) == (undecided if verdict is None else verdict)
+
+
+def test_similarity_depends_on_structure_and_not_on_shift_brightness_or_fine_noise():
+    first, second = FIELDS["a"], FIELDS["b"]
+    # A perfect peak of n frequencies stands sqrt(n) standard deviations high.
+    perfect = np.sqrt(np.pi * 0.2**2 * first.size / (2 * np.log(first.size)))
+    assert continuity.similarity(first, first) == pytest.approx(perfect, rel=0.02)
+    assert continuity.similarity(first, np.roll(first, (2, -3), (0, 1))) > 0.9 * perfect
+    unrelated = continuity.similarity(first, second)
+    assert 0.7 < unrelated < 1.3
+    assert continuity.similarity(first + 100, 3 * second + 50) == pytest.approx(unrelated, rel=1e-3)
+    assert continuity.similarity(first, FIELDS["0"]) == np.inf
+
+
+@pytest.mark.parametrize(
+    ("letters", "unrelated"), [("ab", True), ("aa", False), ("a", False), ("aabc", True), ("aaab", False)]
+)
+def test_most_neighbours_decide_whether_images_are_related(tmp_path, letters, unrelated):
+    assert continuity.are_unrelated(ArraySource(fields(letters))) == unrelated
+    files = [tmp_path / f"{number}.npy" for number in range(9, 9 + len(letters))]
+    for file, letter in zip(files, letters, strict=True):
+        np.save(file, FIELDS[letter])
+    assert continuity.are_separate_images(files[::-1]) == unrelated
+
+
+@pytest.mark.parametrize("other", [FIELDS["b"][1:], FIELDS["b"][:, 1:], fields("bc"), np.zeros(3)])
+def test_small_images_volumes_and_unreadable_files_are_not_compared(tmp_path, other):
+    np.save(tmp_path / "1.npy", FIELDS["a"])
+    np.save(tmp_path / "2.npy", other)
+    assert continuity.show_same_field([tmp_path / "1.npy", tmp_path / "2.npy"]) is None
