@@ -61,7 +61,7 @@ def test_autocovariance_is_the_mean_over_the_pairs_at_each_lag():
 
 
 def test_correlation_ignores_the_scale_of_an_image_and_its_slopes():
-    image = lagging_scan()[-32:, -32:].astype(float)
+    image = np.random.default_rng(0).normal(size=(32, 32)).cumsum(axis=1)
     plain = noise_correlation([image])
     assert noise_correlation([1e-5 * image]).x == pytest.approx(plain.x, abs=2e-4)
     assert noise_correlation([image + 50 * np.arange(32)[:, None]]).x == pytest.approx(plain.x, abs=2e-4)

@@ -13,6 +13,7 @@ from emdiffuse.patches.images import NoisySource
 from emdiffuse.patches.origins import VALIDATION, OriginGrid
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.progress import observe_progress
+from emdiffuse.stores.array import Array
 from emdiffuse.stores.metadata import is_finished
 
 
@@ -35,6 +36,7 @@ def test_blocks_are_read_back_across_shards(tmp_path, caplog, width, offsets):
     size = 2 * 16 * width
     assert written.layouts == [(start, 2, 16, width, 2, 1) for start in (0, size, 2 * size)]
     assert written.size == 3 * size and is_finished(tmp_path / "blocks")
+    assert Array(tmp_path / "blocks/values").chunk == (512,)
     for origin, layout in zip(written.origins, written.layouts, strict=True):
         assert_close(written.read(layout), values[[origin.axis] * 2].ravel(), 1e-3)
     assert f"stored 3 blocks (0 MB), with {offsets} places for a patch" in caplog.messages

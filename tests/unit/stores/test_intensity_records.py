@@ -39,6 +39,7 @@ def test_slices_beyond_the_ends_have_the_outermost_range():
         (40, 140),
         (40, 140),
     ]
+    assert [ends(RANGES.at(z)) for z in (-0.5, 2.5)] == [(0, 100), (40, 140)]
     assert ends(RANGES.at()) == (5, 45) and RANGES.span == RANGES.at().span == 40
     assert ends(RANGES.at([2, 1])[1]) == ([[10]], [[110]])
     inverted = RANGES.model_copy(update={"invert": True})
@@ -80,9 +81,10 @@ def test_range_stays_flat_beside_a_jump():
     ]
 
 
+@pytest.mark.parametrize("direction", [1, -1])
 @pytest.mark.parametrize(("excess", "is_cubic"), [(-0.01, True), (0.01, False)])
-def test_cubic_gives_way_to_a_line_where_it_halves_the_range(excess, is_cubic):
-    highs = np.array([90, 42, 10, 10.4, 42, 90])
+def test_cubic_gives_way_to_a_line_where_it_halves_the_range(excess, is_cubic, direction):
+    highs = np.array([90, 42, 10, 10.4, 42, 90])[::direction]
     cubic = float(Akima1DInterpolator(range(6), highs, method="makima")(2.5))
     lows = np.full(6, 2 * cubic - 10 + excess)  # without the excess, the cubic is halfway from there to 10
     result = interpolate_ranges(np.stack([lows, highs]), np.array([2.5]))

@@ -79,3 +79,8 @@ def test_fill_outside_the_range_is_mid_grey_beyond_its_edge(fill, row):
     seen = network_input(values, UNIT)
     assert seen[1].tolist() == [[0.5, *row]]
     np.testing.assert_allclose(seen[0], values[0], atol=1e-6)
+
+
+def test_each_pass_builds_on_the_pixels_that_earlier_passes_filled():
+    seen = network_input([[[0, 0.8, 9, 9, 9, 9]]], UNIT)
+    assert seen.ravel() == pytest.approx([0, 0.8, 0.4, 0.8, 0.6, 0.8], abs=1e-6)

@@ -152,6 +152,7 @@ def test_large_bends_lie_beside_the_file_and_must_be_unchanged(tmp_path, monkeyp
     content = json.loads(path.read_bytes())
     assert [entry.get("bend") for entry in content["slices"]] == [None, "meshes"]
     assert_same(parse_transforms(path, content, SHAPE), original)
+    assert not parse_transforms(path, content | {"slices": [{}, {}]}, SHAPE).bends.any()
     with pytest.raises(DataError, match="meshes are missing or were changed"):
         parse_transforms(path, content | {"slices": [{}]}, (1, *SIZE))
     Array(meshes)[:, :, :, :] = BENDS
@@ -198,3 +199,9 @@ def test_file_for_another_stack_is_refused(tmp_path, content, message):
 def test_unusable_transform_is_refused_with_its_slice(tmp_path, entry):
     with pytest.raises(DataError, match="the transform of slice 1 cannot be used"):
         parse_transforms(tmp_path, {"slices": [{}, entry]}, SHAPE)
+
+
+def test_rows_of_a_mesh_are_halved_even_if_its_columns_cannot_be(monkeypatch):
+    monkeypatch.setattr(transforms, "MAX_PACKED_MESH_VALUES", 1)
+    narrow = replace(STILL, bends=np.ones((2, 2, 3, 2), np.float32))
+    assert unpack_transforms(narrow.packed(), SHAPE).bends.shape == (2, 2, 2, 2)
