@@ -3,6 +3,7 @@
 import json
 import signal
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import numpy as np
 import pytest
@@ -12,6 +13,7 @@ from learning import save_tiny_model, tiny_model, weights
 
 from emdiffuse.models.backups import backup_folder
 from emdiffuse.models.description import model_provenance, read_description, training_sources, weights_hash
+from emdiffuse.models.inference import RestorationModel
 from emdiffuse.runtime.interruption import Interrupted, StopRequest
 from emdiffuse.runtime.status import TRAINING_STATUS_FILE
 from emdiffuse.stores.provenance import SourceFile
@@ -45,16 +47,17 @@ def hold_out_errors(monkeypatch, ratio):
         ({"examples": {"simulated": {"a": 1}}}, 0.5, 1),
     ],
 )
-def test_uncertainty_is_scaled_to_fit_the_held_out_errors(tmp_path, monkeypatch, keys, ratio, factor):
+def test_uncertainty_is_scaled_to_fit_the_held_out_errors(tmp_path, monkeypatch, log, keys, ratio, factor):
     hold_out_errors(monkeypatch, ratio)
     ranks, patches = SimpleNamespace(device="cpu"), SimpleNamespace(path=tmp_path)
     last_round = UncertaintyRound(
         SimpleNamespace(step=1), tiny_model(**keys), patches, tmp_path, [], ranks, None
     )
     assert last_round._calibration_factor(save_tiny_model(tmp_path / "m")) == pytest.approx(factor)
-    assert not (tmp_path / "m").exists()
+    assert not (tmp_path / "m").exists() and f"trained for 1 step, and scaled by {factor:.2f}" in log.text
 
 
+@pytest.mark.exhaustive
 def test_round_has_its_share_of_the_steps_resumes_and_leaves_the_mean_alone(
     tiny_gaps, tmp_path, monkeypatch, log
 ):
@@ -131,3 +134,57 @@ def test_round_learns_from_the_first_step_of_a_reverse_process_with_its_own_seed
     assert not last_round.model.network.reverse_process
     assert last_round.state.network.sampler is not None  # which only a model of images has
     assert not any(weight.requires_grad for weight in last_round.state.average.parameters())
+
+
+@pytest.mark.parametrize(
+    ("minutes", "step", "seconds", "limits"),
+    [(6, 100, 60, (25, 2)), (6, 1, 360, (1, 2)), (None, 99, 10**6, (25, None))],
+)
+def test_round_is_shortened_once_a_single_round_of_the_mean_reaches_a_limit(minutes, step, seconds, limits):
+    configured = tiny_model(training={"steps": 100, "minutes": minutes, "uncertainty_share": 0.25}).training
+    state = SimpleNamespace(step=step, seconds=seconds, round_starts=[(0, 0)])
+    derived = uncertainty._with_limits_of_round(configured, state)
+    assert (derived.steps, derived.minutes) == limits
+
+
+@pytest.fixture
+def begin_round(tmp_path, monkeypatch):
+    """Return a function that begins or resumes the round, after a mean that has been written."""
+    mean = save_tiny_model(tmp_path / "mean", sources=[raw_file("y")])
+    (mean / "batch.png").write_bytes(b"picture")
+    history = [{"step": 3, "validation_loss": 0.1, "plain_loss": 0.2}]
+    metrics = {"steps": 3, "seconds": 1, "device": "cpu", "history": history}
+    (mean / "metrics.json").write_text(json.dumps(metrics))
+    monkeypatch.setattr(uncertainty, "finish", lambda run, folder: None)
+    run = SimpleNamespace(folder=tmp_path, patches=None, stop=None, provenance=SimpleNamespace(name="m"))
+    run.model = tiny_model(training={"uncertainty_share": 0.25})
+    run.state = SimpleNamespace(step=3, seconds=1, round_starts=[(0, 0)])
+    run.ranks = Mock(device=torch.device("cpu"), first=True)
+    return lambda: UncertaintyRound.after(run)
+
+
+def test_round_has_seeded_weights_that_all_processes_share_and_resumes_from_its_last_step(begin_round, log):
+    first, again = begin_round(), begin_round()
+    torch.testing.assert_close(first.state.network.state_dict(), again.state.network.state_dict())
+    again.ranks.broadcast_weights.assert_called_with(again.state.network)
+    assert first.model.training.seed == 6 and "m: learning the errors of the mean" in log.text
+
+    first._steps_of_round = lambda: ["a step"]
+    first.state.step = 2
+    assert list(first.steps()) == ["a step"]
+    assert begin_round().state.step == 2
+
+
+def test_mean_is_written_with_its_calibrated_uncertainty(begin_round, tmp_path):
+    last_round = begin_round()
+    expected = RestorationModel.load(tmp_path / "mean").network.state_dict()
+    for name, value in last_round.state.average.state_dict().items():
+        expected[f"uncertainty.{name}"] = value * (2 if name == "gain" else 1)
+    last_round._calibration_factor = lambda folder: 2 * read_description(folder).has_variance
+    (tmp_path / TRAINING_STATUS_FILE).touch()
+    last_round.finish(best := tmp_path / "best")
+
+    torch.testing.assert_close(weights(tmp_path), expected)
+    assert [source.path for source in training_sources(best)] == ["y.tif"]
+    assert (best / "batch.png").read_bytes() == b"picture" and last_round.ranks.wait.call_count == 1
+    assert not (tmp_path / "mean").exists() and not (tmp_path / TRAINING_STATUS_FILE).exists()

@@ -10,8 +10,9 @@ from emdiffuse.config.shipped import model_folder
 from emdiffuse.models.description import training_sources
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.patches.cut import PatchStore, cut_patches
-from emdiffuse.patches.sections import SectionBlocks
+from emdiffuse.patches.sections import SectionBlocks, read_sections, write_sections
 from emdiffuse.stores.provenance import SourceFile
+from emdiffuse.stores.volume import open_volume
 from emdiffuse.training.sections import SectionLoss
 from emdiffuse.training.train import train
 
@@ -29,11 +30,15 @@ def thick(specimen, count=6, side=40):
     return specimen[: 4 * count, :side, :side].reshape(count, 4, side, side).mean(1).astype(np.uint8)
 
 
-def store_with(specimen, folder, slices, thickness=1, depth=40, mask=None):
-    iso = write_volume(folder / "iso.ome.zarr", specimen[:32, :32, :32], (10, 10, 10))
-    stack = write_volume(
+def write_stack(folder, slices, thickness=1, depth=40):
+    return write_volume(
         folder / "stack.ome.zarr", slices, (depth, 10, 10), thickness=thickness, sources=[RAW]
     )
+
+
+def store_with(specimen, folder, slices, mask=None):
+    iso = write_volume(folder / "iso.ome.zarr", specimen[:32, :32, :32], (10, 10, 10))
+    stack = write_stack(folder, slices)
     cut_patches([iso], Model(**MODEL), folder / "patches.zarr", {"stack": mask}, {"stack": stack})
     return PatchStore(folder / "patches.zarr")
 
@@ -49,11 +54,13 @@ def store_with(specimen, folder, slices, thickness=1, depth=40, mask=None):
     ],
 )
 def test_only_stacks_of_thick_sections_are_stored(specimen, tmp_path, options, count, side, is_used):
-    patches = store_with(specimen, tmp_path, thick(specimen, count, side), **options)
-    assert (patches.sections is not None) == is_used
+    stack = write_stack(tmp_path, thick(specimen, count, side), **options)
+    write_sections(tmp_path / "p.zarr", [open_volume(stack)])
+    assert (read_sections(tmp_path / "p.zarr") is not None) == is_used
 
 
-def test_sections_outside_the_mask_stay_out(specimen, tmp_path):
+def test_sections_outside_the_mask_stay_out(specimen, tmp_path, monkeypatch):
+    monkeypatch.setattr("emdiffuse.patches.sections.MAX_BLOCKS", 24)
     slices = np.tile(thick(specimen, side=32), 8)
     slices[..., 160:] = 255 - slices[..., 160:] // 8
     mask = np.zeros(slices.shape, np.uint8)
@@ -63,6 +70,7 @@ def test_sections_outside_the_mask_stay_out(specimen, tmp_path):
     assert blocks.mean((1, 2, 3)).max() < 0.2
 
 
+@pytest.mark.exhaustive
 def test_loss_rises_if_the_network_loses_the_detail_of_sections(specimen):
     start = RestorationModel.load(model_folder("vemdiffuse"))
     blocks = SectionBlocks(np.float32(thick(specimen, 5)[None] / 128 - 1), np.float32([4]))

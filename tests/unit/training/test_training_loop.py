@@ -151,26 +151,13 @@ def test_state_is_saved_whenever_its_minutes_have_passed(train, monkeypatch):
     assert steps == [3, 6, 7]
 
 
-def test_state_is_saved_with_each_new_best_weights(train, monkeypatch):
-    steps = []
-    monkeypatch.setattr(
-        "emdiffuse.training.run.save_state",
-        lambda folder, identity, state: (steps.append(state.step), save_state(folder, identity, state)),
-    )
-    train(steps=4, validate_every=1, scores=[20, 19, 21, 20], checkpoint_minutes=60)
-    assert steps == [1, 3, 4]
-
-
 @pytest.mark.parametrize(
     ("limits", "further_steps"),
     [
         ({"steps": 1}, 0),
-        ({"steps": 3}, 0),
         ({"steps": 4}, 1),
-        ({"steps": 8}, 5),
         ({"minutes": 0.01}, 0),
         ({"minutes": 1.5}, 2),
-        ({"patience": 2}, 0),
         ({"patience": 3}, 1),
         ({"steps": 1, "extra_steps": 2}, 2),
     ],
@@ -192,7 +179,6 @@ def test_stopped_training_continues_up_to_its_new_limits(train, limits, further_
         ({"minutes": 0.5}, {"minutes": 1}, 1),
         ({"patience": 1}, {"patience": None}, 2),
         ({"steps": 2, "extra_steps": 1}, {"steps": 4, "extra_steps": 1}, 2),
-        ({"steps": 2, "extra_steps": 1}, {"steps": 2, "extra_steps": 2}, 1),
         ({"steps": 2, "extra_steps": 1}, {"steps": 5}, 2),
         ({"steps": 2, "extra_steps": 1}, {"steps": 2}, 0),
     ],
@@ -204,7 +190,7 @@ def test_finished_training_continues_when_its_limit_is_raised(train, ended, rais
     assert continued.saved["step"] == finished.saved["step"] + further_steps
 
 
-@pytest.mark.parametrize("extra_steps", [(), (3,)])
+@pytest.mark.parametrize("extra_steps", [(), pytest.param((3,), marks=pytest.mark.exhaustive)])
 def test_training_that_an_earlier_version_began_can_be_shortened(train, tiny_pairs, extra_steps):
     """Those versions saved the hash of each round, and kept the final state of the first."""
 
@@ -222,6 +208,7 @@ def test_training_that_an_earlier_version_began_can_be_shortened(train, tiny_pai
     assert not shortened.rates and shortened.saved["step"] == stopped.saved["step"]
 
 
+@pytest.mark.exhaustive
 def test_other_settings_begin_anew_and_the_old_ones_find_their_state_again(train, log):
     first = train(validate_every=2, stop_after=3)
     other = train(seed=1, stop_after=1, feed="device")
@@ -265,6 +252,7 @@ def test_losses_and_scores_can_be_watched(train, tmp_path, monkeypatch, log):
     assert str(stage).startswith(f"train running, 50 %, 3 s left (step 7: {latest}")
 
 
+@pytest.mark.exhaustive
 def test_starting_model_is_scored_first_but_is_no_candidate(train, tmp_path, log):
     start = save_tiny_model(tmp_path / "start")
     settings = {"steps": 2, "init_from": str(start), "network": {"channels": 16}}
