@@ -238,3 +238,19 @@ def test_gaps_are_denoised_alone_jointly_partly_or_not_at_all(monkeypatch):
     draws = GivenDraws(numbers, [[0.4, 0.6, 0.6, 0.4]] * len(cases))
     denoised, removed = denoise_some_gaps(slices, clean, "emdiffuse-n@7", draws).split(4, 1)
     assert denoised.flatten(1).tolist() == list(expected) and torch.equal(denoised + removed, slices)
+
+
+def test_each_image_gets_noise_by_its_own_mean_brightness():
+    condition = torch.tensor([-0.5, 0.25, 0.75]).view(3, 1, 1, 1).expand(3, 2, 3, 4)
+
+    def noisy(dependence):
+        draws = GivenDraws([[0.5, 0.9, 0.5, 0.5, dependence, 1.0, 0.9, 0.5]] * 3)
+        return add_scan_noise(condition, ScanNoise(), draws)
+
+    torch.testing.assert_close(noisy(dependence=0.4), noisy(dependence=0.9))
+
+
+@pytest.mark.parametrize(("column", "slices"), [("NO_FIRST", [1, 1, 2, 3]), ("NO_LAST", [0, 1, 2, 2])])
+def test_missing_outer_slice_is_a_copy_of_its_inner_neighbour(column, slices):
+    condition, _ = with_choices(gap(), {}, **{column: 0.07})
+    np.testing.assert_array_equal(condition, gap()[0][slices])

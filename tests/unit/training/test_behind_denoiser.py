@@ -61,6 +61,7 @@ def shown(monkeypatch, slices, model, **options):
     return conditions
 
 
+@pytest.mark.exhaustive
 def test_some_gaps_are_denoised_and_the_condition_adds_up_to_the_slices(specimen):
     clean = torch.from_numpy(specimen[:48, :32, :32].astype(np.float32) / 128 - 1).view(12, 4, 32, 32)
     noisy = clean + 0.3 * Draws(0, 12).normal(4, 32, 32)

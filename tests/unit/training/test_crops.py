@@ -104,15 +104,16 @@ def test_every_offset_is_cropped_except_at_missing_slices_and_beyond_the_mask(sp
     assert places == set(product([*range(4), *range(11, 28)], range(37), range(5)))
 
 
-def test_limit_sets_the_amount_of_data(specimen, tmp_path):
+@pytest.mark.parametrize("limit", [100, pytest.param(400, marks=pytest.mark.exhaustive)])
+def test_limit_sets_the_amount_of_data(specimen, tmp_path, limit):
     path = dataset("thick", specimen[:80, :128, :128], tmp_path / "a")
-    for limit in (100, 400):
-        cut_patches([path], settings("thick", limit=limit), tmp_path / "p")
-        patches = PatchStore(tmp_path / "p")
-        planes = patches.condition.shape[1] + patches.target.shape[1]
-        assert 1 <= patches.blocks.size / (limit * planes * SIZE**2) < 1.4
+    cut_patches([path], settings("thick", limit=limit), tmp_path / "p")
+    patches = PatchStore(tmp_path / "p")
+    planes = patches.condition.shape[1] + patches.target.shape[1]
+    assert 1 <= patches.blocks.size / (limit * planes * SIZE**2) < 1.4
 
 
+@pytest.mark.exhaustive
 def test_pools_of_a_large_store_take_turns_and_need_no_history(specimen, tmp_path, monkeypatch):
     model = settings("thick", datasets=("large", "small"), validation_datasets=["large"])
     volumes = {"large": specimen[:60, :80, :80], "small": specimen[:20, :20, :20]}
@@ -203,3 +204,35 @@ def test_crop_holds_the_slices_at_its_place(tiny_gaps, specimen):
         np.testing.assert_allclose(batch.condition[row], slices[::3], atol=2e-3)
         np.testing.assert_allclose(target[row], slices[4:6], atol=2e-3)
     assert (batch.factor == 3).all() and len({crop.offset for crop in chosen}) > 4
+
+
+def test_each_pool_holds_its_share_of_the_blocks_of_every_dataset():
+    sizes = [2, 1, 3, 2]
+    blocks = SimpleNamespace(size=2 * crops.VALUES_PER_POOL)
+    blocks.layouts = [SimpleNamespace(size=size, value=number) for number, size in enumerate(sizes)]
+    blocks.partition = lambda index, count, dataset: ([count * dataset + index], None)
+    blocks.read = lambda layout: np.full(layout.size, layout.value)
+    patches = SimpleNamespace(blocks=blocks, target=np.zeros((1, 1, SIZE, SIZE)))
+    sampler = CropSampler(patches, tiny_model(datasets=["a", "b"], examples={"recorded": {"b": 1}}), step=0)
+    pools = [(values.tolist(), starts) for values, starts in map(sampler._decode, (0, 1))]
+    assert pools == [([0, 0, 2, 2, 2], {0: 0, 2: 2}), ([1, 3, 3], {1: 0, 3: 1})]
+
+
+def test_offsets_cover_their_cell_in_the_steps_of_their_block():
+    origin = PatchOrigin(*[0] * len(PatchOrigin._fields))
+    blocks = SimpleNamespace(size=1, origins=[None, origin], positions=None, partition=lambda *_: (None, [0]))
+    blocks.cells = np.array(
+        [[1, 3, 5, 7, 1, 2, 3]]
+    )  # the block, the first offset, and the numbers of offsets
+    blocks.layouts = [None, SimpleNamespace(step=2)]
+    patches = SimpleNamespace(blocks=blocks, target=np.zeros((1, 1, SIZE, SIZE)))
+    chosen = CropSampler(patches, tiny_model(), step=0).choose(np.random.default_rng(0), 50)
+    assert set(chosen) == {(1, origin, offset) for offset in product([3], [5, 7], [7, 9, 11])}
+
+
+def test_each_crop_draws_a_slice_thickness_that_its_batch_states(tiny_gaps):
+    sampler = CropSampler(PatchStore(tiny_gaps), tiny_model("vemdiffuse-i", thickness=[0, 1]), step=0)
+    chosen = sampler.choose(np.random.default_rng(0), 12)
+    assert len({crop.block.permille for crop in chosen}) > 2
+    thin = chosen[0]._replace(block=chosen[0].block._replace(permille=250))
+    assert sampler.cut([thin])[0].thickness.tolist() == [0.25]

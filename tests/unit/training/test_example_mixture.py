@@ -8,6 +8,7 @@ import pytest
 import torch
 from learning import TINY_NETWORK, open_patches, tiny_model
 
+from emdiffuse.config import Augmentation
 from emdiffuse.core.batch import Batch
 from emdiffuse.core.networks.mean import MeanNetwork
 from emdiffuse.patches.cut import PatchStore
@@ -197,3 +198,24 @@ def test_errors_are_averaged_over_exactly_one_slice_spacing():
     truth = torch.full_like(impulse, torch.nan)
     for spacing, expected in ((3, [6, 4, 0, 0, 4, 4, 4, 0, 0]), (2, [8, 3, 0, 0, 3, 6, 3, 0, 0])):
         assert SliceAxis(spacing).as_measured(impulse, truth).flatten().tolist() == pytest.approx(expected)
+
+
+def test_share_of_the_recorded_scans_is_replaced_by_simulated_ones(tiny_pairs):
+    target = torch.zeros(200, 1, 4, 4)
+    model = tiny_model(augmentation={"scan_noise": {"share": 0.25}})
+    result, _ = augmented(target + 9, target, open_patches(tiny_pairs), model)
+    is_recorded = result == 9
+    assert torch.equal(is_recorded.flatten(1).all(1), is_recorded.flatten(1).any(1))
+    assert is_recorded.float().mean() == pytest.approx(0.75, abs=0.08)
+
+
+@pytest.mark.parametrize("disturbances", [True, {"noise": 0.1}])
+def test_gaps_are_disturbed_as_configured_and_then_denoised(monkeypatch, disturbances):
+    settings = Augmentation(disturbances=disturbances, denoiser="emdiffuse-n@7")
+    monkeypatch.setattr(
+        feed, "disturb_gaps", lambda slices, thickness, draws, given: (slices, thickness, given)
+    )
+    monkeypatch.setattr(feed, "denoise_some_gaps", lambda slices, clean, name, draws: (slices, clean, name))
+    batch = feed._simulate_microscope(Batch("slices", None, None, 0.5), None, settings, None)
+    given = None if disturbances is True else settings.disturbances
+    assert batch.condition == (("slices", 0.5, given), "slices", "emdiffuse-n@7")

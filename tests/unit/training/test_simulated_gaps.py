@@ -1,5 +1,7 @@
 """Simulated gaps show the geometry that they state, and each addition has its documented effect."""
 
+from types import SimpleNamespace
+
 import numpy as np
 import pytest
 import torch
@@ -176,3 +178,67 @@ def test_each_addition_changes_its_fraction_of_the_gaps(plain_gaps, monkeypatch,
     contrasts = np.array([cut.condition.std((1, 2)).max() for cut, _, _ in plain_gaps(60)])
     assert np.mean(contrasts > 1e-4) == pytest.approx(0.25, abs=0.13)
     assert addition != "ROTATED" or contrasts.max() < 0.161
+
+
+@pytest.mark.parametrize(("quantile", "density", "count", "radius"), [(0, -0.6, 2, 1.5), (1, 2, 7, 4)])
+def test_particles_span_their_range_of_density_number_and_radius(quantiles, quantile, density, count, radius):
+    block = np.ones((9, 6, 7))
+    gaps._add_particles(block, quantiles(quantile))
+    centre = quantile * np.array([8, 5, 6])
+    distance = np.linalg.norm(np.moveaxis(np.indices(block.shape), 0, -1) - centre, axis=-1)
+    np.testing.assert_allclose(block, 1 + count * density * np.clip(radius - distance, 0, 1))
+
+
+@pytest.mark.parametrize(
+    ("quantile", "degrees", "tilt", "strength"), [(0.25, [45], 0, 0.1375), (0.75, [135, 225], 0.015, 0.3125)]
+)
+def test_lattice_has_the_direction_tilt_and_strength_that_were_drawn(
+    quantiles, quantile, degrees, tilt, strength
+):
+    z, y, x = np.indices(SHAPE)
+    period = 2.5 * 4**quantile
+    distances = [np.cos(a) * y + np.sin(a) * x + tilt * z for a in np.radians(degrees)]
+    lattice = sum(np.cos(2 * np.pi * (distance / period + quantile)) for distance in distances)
+    result = gaps._with_lattice(np.full(SHAPE, 2.0), quantiles(quantile))
+    np.testing.assert_allclose(result, 2 * quantile + strength * lattice, atol=1e-5)
+
+
+def test_tone_curve_is_a_bend_and_a_ripple(quantiles):
+    values = np.array([-2, 0, np.pi / 6])
+    expected = values + 0.25 * np.array([1.2, -0.3, -0.025844]) - 0.15 * np.array([0.279415, 0, 1])
+    np.testing.assert_allclose(gaps._apply_tone_curve(values, quantiles(1, 0, 0.1)), expected, atol=1e-5)
+
+
+@pytest.mark.parametrize("quantile", [0, 1])
+def test_rotated_block_reaches_the_edges_of_the_volume_and_is_mirrored_beyond_them(
+    quantiles, monkeypatch, quantile
+):
+    upright = SimpleNamespace(as_matrix=lambda: np.eye(3))
+    monkeypatch.setattr(gaps, "Rotation", SimpleNamespace(random=lambda rng: upright))
+    monkeypatch.setattr(gaps, "BLOCK_SCALE_RANGE", (1, 1))
+    volume = np.random.default_rng(0).random((11, 12, 5), np.float32)
+    block = gaps._rotated_block(torch.from_numpy(volume), (5, 7, 7), 1, quantiles(0, 0, quantile))
+    box = volume[-5:, -7:] if quantile else volume[:5, :7]
+    np.testing.assert_allclose(block, box[:, :, [1, 0, 1, 2, 3, 4, 3]], atol=1e-5)
+
+
+@pytest.mark.parametrize("is_first_gap", [False, True])
+def test_rotated_block_is_narrowed_grainy_and_just_deep_enough_for_its_gap(
+    plain_gaps, quantiles, monkeypatch, is_first_gap
+):
+    def cut_gap(block, **arguments):
+        cuts.append((block[:, 0, 0], arguments))
+        raise LookupError
+
+    cuts = []
+    monkeypatch.setattr(gaps, "weighted_choice", lambda random, weights: 5)
+    monkeypatch.setattr(gaps, "draw_thickness", lambda *_: (500, is_first_gap))
+    monkeypatch.setattr(gaps, "_grain", lambda shape, random: 1)
+    monkeypatch.setattr(gaps, "cut_gap", cut_gap)
+    model = tiny_model("vemdiffuse-i", factor=5)
+    with pytest.raises(LookupError):
+        gaps.simulated_gap(np.zeros(1), model, 12, quantiles(0.25, 0.25, 0.25, 1))
+    ((slices, arguments),) = cuts
+    np.testing.assert_allclose(slices, 0.04 + 4.8 / 5 * np.arange(18), atol=1e-5)
+    window = pytest.approx(np.sqrt(1 + (2.4**2 - 1) * (5 / 4.8) ** 2))
+    assert arguments == {"factor": 5, "window": window, "end": is_first_gap, "depth": 12}

@@ -485,3 +485,130 @@ def test_target_of_coarse_grain_keeps_its_field_and_a_fifth_of_the_grain():
     grain = simulator().smooth_field(sigma=0.775) + 0.075 * white_noise(seed=1)
     field = 0.4 * white_noise(seed=2)
     assert_close(scans.coarse_grain(), [45 * enlarged_quarter(field + kept * grain) for kept in (1, 0.2)])
+
+
+def test_coarse_examples_have_their_weights():
+    truths, estimates = simulator(CoarseScanSimulator).example_weights()
+    assert (sum(truths.values()), sum(estimates.values())) == (73, 31)
+
+
+@pytest.mark.parametrize(
+    ("kind", "example"),
+    [
+        (ScanSimulator, lambda scans: scans.specimen()),
+        (CoarseScanSimulator, lambda scans: scans.fast_scan(scans.clean, 10)),
+        (CoarseScanSimulator, lambda scans: scans.warp_noise(np.zeros((32, 32)))),
+    ],
+    ids=["noise", "interpolations", "method"],
+)
+def test_weights_of_the_options_of_a_scan_are_percentages(monkeypatch, kind, example):
+    totals = []
+
+    def first_option(random, weights):
+        totals.append(sum(weights.values()))
+        return next(iter(weights))
+
+    monkeypatch.setattr(images, "weighted_choice", first_option)
+    example(simulator(kind))
+    assert totals == [100]
+
+
+@pytest.mark.parametrize(
+    ("example", "sigmas"),
+    [
+        (lambda scans: scans.random_region_mask(), (8, 20)),
+        (lambda scans: scans.lattice(), (20, 20)),
+        (lambda scans: scans.dense_texture(), (10, 24)),
+        (lambda scans: scans.warp_noise(np.zeros((32, 32))), (20, 20)),
+    ],
+    ids=["region", "bend", "outline", "warp"],
+)
+def test_outlines_and_bends_are_smooth_on_their_scale(example, sigmas):
+    def smooth_field(sigma):
+        raise LookupError(sigma)
+
+    for quantile, expected in enumerate(sigmas):
+        scans = simulator(CoarseScanSimulator, quantile)
+        scans.smooth_field = smooth_field
+        with pytest.raises(LookupError) as drawn:
+            example(scans)
+        assert drawn.value.args == pytest.approx((expected,))
+
+
+def test_noise_is_most_often_white_and_has_four_kinds_of_blur():
+    scans = simulator()
+    offered = []
+    scans.random.choice = lambda count, p: offered.append((count, p)) or 0
+    scans.noise_filter()
+    assert offered == [(4, [0.4, 0.2, 0.2, 0.2])]
+
+
+def test_noise_of_a_random_field_may_be_blurred_more_than_that_of_tissue():
+    _, _, noise = simulator(quantile=1, option=1).random_field()
+    assert correlation(noise) == pytest.approx(correlation_after_blur(1.2))
+
+
+def test_estimate_of_a_random_field_keeps_only_the_mean_of_pure_noise():
+    scan, estimate, _ = simulator().random_field()
+    assert abs(scan.mean()) > 0.1
+    assert_close(estimate, scan.mean())
+
+
+@pytest.mark.parametrize(("option", "count"), [(1, 1), (2, 2), (3, 2)])
+def test_lattice_most_often_has_one_or_two_waves(option, count):
+    scans = simulator(quantile=0.25, option=option)
+    scans.noise_filter = lambda: np.ones((64, 33))
+    amplitude = 5 * 5**0.25 * 0.9 * (4 / 0.9) ** 0.25
+    assert (rms(scans.lattice()[1]) / amplitude) ** 2 == pytest.approx(count / 2, rel=0.1)
+
+
+@pytest.mark.parametrize(("period", "has_harmonic"), [(5, False), (5.1, True)])
+def test_only_a_period_of_more_than_five_pixels_gets_a_harmonic(period, has_harmonic):
+    def lattice(harmonic):
+        scans = simulator(quantile=0.8, events=[False, False, harmonic], clean=0 * TISSUE)
+        scans.log_uniform = lambda low, high: period
+        scans.random_region_mask = lambda: 1
+        return scans.lattice()[1]
+
+    assert np.array_equal(lattice(True), lattice(False)) != has_harmonic
+
+
+def test_spectrum_of_the_wiener_filter_is_smoothed_across_the_zero_frequency():
+    power, _ = simulator().wiener_filter(10 * white_noise(), white_noise())
+    assert_close(power[1:, 0], power[:0:-1, 0])
+
+
+def test_wiener_filter_does_not_amplify_a_faint_scan():
+    faint = 0.04 * white_noise()
+    _, gain = simulator().wiener_filter(faint, faint)
+    assert 0 < gain.min() <= gain.max() < 1
+
+
+def test_rotation_and_warps_mirror_the_edges():
+    flat = np.ones((SIDE, SIDE))
+    assert_close(simulator(quantile=0.125, clean=flat).rotated_and_zoomed(), 100)
+    assert_close(simulator(CoarseScanSimulator).warp_noise(np.ones((32, 32))), 1)
+
+
+def test_rotation_keeps_most_of_the_fine_grain():
+    grain = white_noise((SIDE, SIDE)) / 100
+    assert rms(simulator(quantile=0.1, clean=grain).rotated_and_zoomed()) > 0.8  # 0.67 if it were linear
+
+
+def test_tissue_beside_a_field_differs_in_brightness():
+    scans = simulator()
+    scans.random_field = lambda: (0, 0, 0)
+    scans.random_region_mask = lambda: 1
+    scans.random.normal = lambda mean, std: mean + std
+    assert scans.field()[1].mean() == pytest.approx(20)
+
+
+@pytest.mark.parametrize("example", ["particles", "lattice", "enlarged"])
+def test_noise_is_proportional_to_its_spectrum(example):
+    def noise(amplitude):
+        scans = simulator()
+        scans.noise_filter = lambda **_: np.full((64, 33), amplitude)
+        scan, target = getattr(scans, example)()
+        return scan - target
+
+    assert_close(noise(0.5), noise(1.0) / 2)
