@@ -254,3 +254,17 @@ def test_denoiser_with_context_sees_all_slices_in_one_evaluation():
     model = SimpleNamespace(description=SimpleNamespace(context=1), restore=restore)
     stack = torch.arange(12.0).view(3, 2, 2)
     assert torch.equal(comparison._denoise_middle_slice(model, stack), stack[0])
+
+
+def test_noise_of_lateral_planes_is_measured_within_each_slice():
+    values = np.random.default_rng(0).normal(0, 5, (32, 1, 64)).repeat(2, 1)  # both slices are the same
+    slices = SimpleNamespace(array=values, voxel_size=(10, 20, 10), facts=SimpleNamespace(thickness=1))
+    trial = HeldOutTrial(None, values[:1].repeat(2, 1), np.eye(32)[:1])
+    assert comparison._with_measured_truth(trial, slices).noise == pytest.approx(25, rel=0.2)
+
+
+def test_samples_get_the_noise_of_the_truth(monkeypatch):
+    monkeypatch.setattr(HeldOutTrial, "restore", lambda trial, model, sampler: trial.truth)
+    errors = comparison.sample_errors(None, [trial_of(np.zeros((1, 64, 64)), noise=9)])
+    crps_of_normal = (np.sqrt(2) - 1) / np.sqrt(np.pi)  # at its mean, per standard deviation
+    assert np.sqrt(errors).mean() == pytest.approx(3 * crps_of_normal, rel=0.1)

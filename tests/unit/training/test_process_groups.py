@@ -1,9 +1,12 @@
 """The processes of a training and the causes of their end; no process is started, and none connects."""
 
+import logging
 import os
 import pickle
+import shutil
 import signal
 from contextlib import nullcontext
+from functools import partial
 from pathlib import Path
 from queue import SimpleQueue
 from types import SimpleNamespace
@@ -23,7 +26,7 @@ from emdiffuse.runtime.status import SNAPSHOT_VARIABLE
 from emdiffuse.training import launch, parallel
 from emdiffuse.training.launch import TrainingJob
 from emdiffuse.training.parallel import LostProcess, ProcessRank, process_group
-from emdiffuse.training.provenance import training_provenance
+from emdiffuse.training.provenance import record_settings, training_provenance
 
 CPU = torch.device("cpu")
 RANK_VARIABLES = ("RANK", "LOCAL_RANK", "WORLD_SIZE", "MASTER_ADDR", "MASTER_PORT")
@@ -280,3 +283,100 @@ def test_removed_model_is_restored_and_stays_usable_while_its_successor_is_train
 
 def test_free_port_is_chosen_by_the_system():
     assert launch.free_port() >= 1024
+
+
+@pytest.fixture
+def two_processes(tmp_path, monkeypatch):
+    """Return a function that ends two processes with exit codes, of which the second comes first."""
+
+    def run(exit_codes, failure=None):
+        def join(timeout, grace_period):
+            ended = torch.multiprocessing.ProcessExitedException
+            raise ended("", error_index=1, error_pid=12, exit_code=exit_codes[1])
+
+        def start_processes(function, arguments, count, join, start_method):
+            _, _, run.log, failures = arguments
+            if failure:
+                failures.put(failure)
+            return workers
+
+        workers = SimpleNamespace(join=join, processes=[SimpleNamespace(exitcode=c) for c in exit_codes])
+        monkeypatch.setattr(torch.multiprocessing, "start_processes", start_processes)
+        with pytest.raises(LaunchError) as raised:
+            launch._train_in_processes([TrainingJob(tmp_path, None, name, tmp_path / name) for name in "ab"])
+        return str(raised.value)
+
+    monkeypatch.setattr(launch, "free_port", lambda: 0)
+    monkeypatch.setattr(
+        torch.multiprocessing, "get_context", lambda _: SimpleNamespace(SimpleQueue=SimpleQueue)
+    )
+    return run
+
+
+def test_killed_process_is_named_even_if_another_ended_first(two_processes, tmp_path):
+    assert two_processes([-9, 1], LOST).startswith(f"{tmp_path / 'a/run'}: process 1 of 2 ended with SIGKILL")
+    assert two_processes([None, 1], LOST) == "a lost connection"
+
+
+@pytest.mark.parametrize(("cores", "threads"), [(6, "3"), (None, "1")])
+def test_processes_share_the_cores_and_the_log_file(
+    two_processes, tmp_path, monkeypatch, environment, cores, threads
+):
+    handlers = [logging.NullHandler(), logging.FileHandler(tmp_path / "log", delay=True)]
+    monkeypatch.setattr(launch.logger, "handlers", handlers)
+    monkeypatch.setattr(os, "cpu_count", lambda: cores)
+    two_processes([0, 1])
+    assert (environment["OMP_NUM_THREADS"], two_processes.log) == (threads, tmp_path / "log")
+
+
+def test_stopped_process_or_task_logs_why(task, monkeypatch, log):
+    with pytest.raises(SystemExit):
+        task(Interrupted(signal.SIGTERM, "the task has saved"))
+    monkeypatch.setattr(
+        launch, "train", lambda *_: fail(Interrupted(signal.SIGTERM, "the process has saved"))
+    )
+    with pytest.raises(SystemExit):
+        launch._train_rank(0, [None], 1234, None, None)
+    assert log.messages == ["the task has saved", "the process has saved"]
+
+
+def test_failing_process_writes_out_its_last_messages(monkeypatch):
+    flushed = []
+    streams = {name: SimpleNamespace(flush=partial(flushed.append, name)) for name in ("stdout", "stderr")}
+    monkeypatch.setattr(launch, "sys", SimpleNamespace(**streams))
+    with pytest.raises(SystemExit, match="at once with 1"):
+        launch._exit_at_once()
+    assert flushed == ["stdout", "stderr"]
+
+
+def test_single_process_trains_on_its_claimed_device_and_keeps_freed_memory(tmp_path, monkeypatch):
+    events = []
+    monkeypatch.setattr("emdiffuse.models.gpus.claimed_devices", lambda *_: nullcontext(["cuda:2"]))
+    monkeypatch.setattr(launch, "keep_freed_memory", lambda: events.append("memory"))
+    monkeypatch.setattr(launch, "catch_signals", lambda *signals: nullcontext(signals))
+    monkeypatch.setattr("emdiffuse.training.train.train", lambda *arguments: events.append(arguments))
+    launch.train_locally(TrainingJob(Path("p"), "settings", "m", tmp_path))
+    assert events == [
+        "memory",
+        (Path("p"), "settings", "m", tmp_path, "cuda:2", (signal.SIGINT, signal.SIGTERM)),
+    ]
+
+
+def test_model_is_not_finished_while_its_training_continues(tiny_pairs, tmp_path):
+    job = TrainingJob(tiny_pairs, tiny_model(), "m", tmp_path)
+    made = training_provenance(job.model, "m", PatchStore(tiny_pairs).facts.made)
+    record_settings(job.run, made)
+    (tmp_path / "best").mkdir()
+    for name in ("model.json", "metrics.json"):
+        shutil.copy(job.run / "settings.json", tmp_path / "best" / name)
+    assert job.is_finished()
+    (job.run / "unfinished").touch()
+    assert not job.is_finished()
+
+
+def test_waiting_is_an_exchange_with_all_processes(monkeypatch):
+    exchanges = []
+    monkeypatch.setattr(dist, "all_gather", lambda gathered, local: exchanges.append(len(gathered)))
+    for size in (1, 3):
+        ProcessRank(CPU, 0, size).wait()
+    assert exchanges == [3]

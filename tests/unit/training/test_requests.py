@@ -11,6 +11,7 @@ import snakemake_executor_plugin_slurm_jobstep as jobstep
 
 from emdiffuse.config import Model
 from emdiffuse.project.running.cluster import sbatch
+from emdiffuse.runtime.errors import ConfigError, LaunchError
 from emdiffuse.runtime.slurm.jobs import parse_job
 from emdiffuse.training import slurm, submission
 from emdiffuse.training.launch import TrainingJob
@@ -116,3 +117,15 @@ def test_tasks_get_their_cores_one_log_and_no_gpus_from_the_shell(
     assert f"export OMP_NUM_THREADS={threads} " in script and "--job-name=emdiffuse-train-m" in script
     assert "--kill-on-bad-exit=1" in srun and ("--cpus-per-task" in srun) == (cpus > 0)
     assert "--error" not in script and "#SBATCH --requeue\n" in script
+
+
+@pytest.mark.parametrize("text", ["END", "--a=1 END", "--a 1 END", "--a -w", "--"])
+def test_extra_word_that_belongs_to_no_option_is_refused(text):
+    with pytest.raises(ConfigError, match=f"slurm_extra: '{text.split()[-1]}' is not of the form"):
+        slurm.sbatch_options(text)
+
+
+def test_refusal_of_sbatch_is_quoted_in_one_line(submit, tmp_path):
+    (tmp_path / "sbatch").write_text("#!/bin/sh\nprintf 'sbatch: error: no such\\npartition' >&2; exit 1\n")
+    with pytest.raises(LaunchError, match=r"^emdiffuse-train-m: sbatch refused the job: no such partition$"):
+        submit({}, {})

@@ -2,6 +2,7 @@
 
 import json
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import imagecodecs
 import numpy as np
@@ -69,7 +70,7 @@ def finish(tmp_path, monkeypatch):
     Its keywords are the scores of the models in dB, by the names of their folders.
     """
 
-    def run_finish(run, best_weight=0.5, shipped_name="shipped", **decibels):
+    def run_finish(run, shipped_name="shipped", **decibels):
         def scores(model, trials):
             assert not (run.folder / "comparison/left by a kill").exists()
             if decibels[model.directory.name] is None:
@@ -80,12 +81,9 @@ def finish(tmp_path, monkeypatch):
             save_tiny_model(tmp_path / "shipped", run.model.task)
         monkeypatch.setattr(result, "shipped_model_for", lambda task: str(tmp_path / shipped_name))
         monkeypatch.setattr(result, "restoration_scores", scores)
-        monkeypatch.setattr(result, "interpolation_scores", lambda trials: scores_of(decibels["cubic"]))
         monkeypatch.setattr(result, "sample_errors", lambda model, trials: np.ones(2))
         weights = run.state.average.state_dict()
-        checkpoints.write(
-            run.folder / "best.pt", {k: torch.full_like(w, best_weight) for k, w in weights.items()}
-        )
+        checkpoints.write(run.folder / "best.pt", {k: torch.full_like(w, 0.5) for k, w in weights.items()})
         result.finish(run, best := tmp_path / "m/best")
         metrics = json.loads((best / "metrics.json").read_text())
         description = read_description(best)
@@ -113,12 +111,6 @@ def test_best_weights_are_written_with_their_history_and_their_deficit(run_of, f
     assert [file.name for file in run.folder.iterdir()] == ["best.pt"]
 
 
-def test_weights_that_are_not_finite_are_not_written(run_of, finish, tmp_path):
-    with pytest.raises(DataError, match="not finite"):
-        finish(run_of(), best_weight=np.nan)
-    assert not (tmp_path / "m/best/model.json").exists()
-
-
 @pytest.mark.parametrize(
     ("trained", "sentence"),
     [
@@ -139,19 +131,11 @@ def test_start_that_is_not_beaten_is_written_under_the_new_name(run_of, finish, 
     assert description.sources == (SourceFile(**raw_file("x")), SourceFile(**raw_file("y")))
 
 
-@pytest.mark.parametrize(("filtered", "keeps_filter", "gain"), [(21.95, True, 1.95), (21.8, False, 2)])
-def test_filter_for_lattices_is_kept_unless_it_costs_much(run_of, finish, filtered, keeps_filter, gain):
+def test_filter_for_lattices_is_written_with_the_weights(run_of, finish):
     run = run_of(start={"network": {"mean": MEAN.but(keep_periodic=True)}})
-    written = finish(run, shipped_name="start", trained=22, filtered=filtered, start=20)
-    assert written.description.network.mean.keep_periodic == keeps_filter
-    assert (written.kept_step, written.gain) == (2, pytest.approx(gain))
-
-
-@pytest.mark.parametrize(("cubic", "baseline", "gain"), [(19, "the starting model", 2), (21, "smoothed", 1)])
-def test_gain_at_another_zoom_is_stated_over_the_stronger_baseline(run_of, finish, cubic, baseline, gain):
-    run = run_of(start={}, facts={"zoom": 3}, task="emdiffuse-r")
-    written = finish(run, shipped_name="start", trained=22, start=20, cubic=cubic)
-    assert written.gain == pytest.approx(gain) and f"better than {baseline}" in written.sentences[1]
+    written = finish(run, shipped_name="start", trained=22, filtered=21.95, start=20)
+    assert written.description.network.mean.keep_periodic
+    assert (written.kept_step, written.gain) == (2, pytest.approx(1.95))
 
 
 def comparison_for(model=None, *, trials=("regions",), samples=0.0, start=None, **facts):
@@ -466,3 +450,101 @@ def test_comparison_takes_the_rule_for_lateral_planes_if_the_patches_are_such():
     comparison._scores = lambda model: scores_of(20 if model is start else 22)
     _, choice = comparison.choose(trained, description)
     assert not choice.trained and "the gain along z is unknown" in choice.measurement.fault
+
+
+def compare(monkeypatch, start, trained, trials=("regions",), /, **decibels):
+    """Compare two descriptions; the keywords are the scores in dB of the models of these names."""
+    monkeypatch.setattr(result, "_reference", lambda patches: "measured")
+    monkeypatch.setattr(result, "interpolation_scores", lambda trials: scores_of(decibels["cubic"]))
+    comparison = comparison_for(start=SimpleNamespace(description=start, name="start"), trials=trials)
+    comparison._save_and_load = lambda _, keys, name: SimpleNamespace(description=keys, name=name)
+    comparison._scores = lambda model: BlockScores(10 ** (-np.ones(4) * decibels[model.name] / 10))
+    return comparison.choose(None, trained)
+
+
+def denoiser_with(task="emdiffuse-n", zoom=None, **filters):
+    return ModelDescription(task=task, zoom=zoom, network=NativeSpec(conditions=1, mean=MEAN.but(**filters)))
+
+
+@pytest.mark.parametrize(
+    ("start_has_it", "filtered", "keeps_it"),
+    [(True, 21.91, True), (True, 21.89, False), (True, [21.5, 22.1, 21.5, 22.1], True), (False, 23, False)],
+)
+def test_filter_for_lattices_is_kept_unless_it_clearly_costs_much(
+    monkeypatch, start_has_it, filtered, keeps_it
+):
+    start = denoiser_with(keep_periodic=start_has_it)
+    description, choice = compare(
+        monkeypatch, start, denoiser_with(), start=20, trained=22, filtered=filtered
+    )
+    assert description == denoiser_with(keep_periodic=keeps_it)
+    assert choice.measurement.gain.decibels == pytest.approx(
+        np.mean(filtered) - 20 if keeps_it else 2, abs=0.02
+    )
+
+
+@pytest.mark.parametrize(
+    ("trials", "cubic", "baseline", "gain"),
+    [
+        (["regions"], 19, "the starting model followed by interpolation", -2),
+        (["regions"], 21, "smoothed cubic interpolation", -3),
+        ([], 21, "the starting weights", -2),
+    ],
+)
+def test_model_of_another_zoom_is_kept_and_compared_with_the_stronger_baseline(
+    monkeypatch, trials, cubic, baseline, gain
+):
+    start, trained = (denoiser_with("emdiffuse-r", zoom) for zoom in (None, 3))
+    _, choice = compare(monkeypatch, start, trained, trials, start=20, trained=18, cubic=cubic)
+    assert choice.trained and choice.measurement.baseline == baseline
+    assert choice.measurement.gain.decibels == pytest.approx(gain)
+
+
+def test_diverged_model_of_another_zoom_has_no_substitute():
+    comparison = comparison_for(start=SimpleNamespace(description=SimpleNamespace(scale=2)))
+    comparison._compare = Mock(side_effect=ModelError("its output is not finite"))
+    with pytest.raises(ModelError):
+        comparison.choose(None, SimpleNamespace(scale=3))
+
+
+@pytest.mark.parametrize(
+    ("start", "zoom", "regions"),
+    [("shipped", None, None), ("shipped", 3, [0, 3, 6]), ("own", None, [0, 3, 6])],
+)
+def test_shipped_model_is_compared_on_every_third_region_unless_it_was_the_start(
+    tmp_path, monkeypatch, start, zoom, regions
+):
+    def choose(comparison, network, description):
+        assert comparison.regions == [*range(7)]
+        return description, None
+
+    for name, function in {
+        "read_regions": lambda path: [*range(7)],
+        "region_trials": lambda *_: [],
+        "model_folder": lambda name: "shipped",
+        "model_provenance": lambda folder: SimpleNamespace(hash=folder),
+        "RestorationModel": SimpleNamespace(load=lambda *_: None),
+    }.items():
+        monkeypatch.setattr(result, name, function)
+    compared = []
+    monkeypatch.setattr(result._ModelComparison, "choose", choose)
+    monkeypatch.setattr(result._ModelComparison, "deficit", lambda self, *_: compared.append(self.regions))
+    monkeypatch.setattr(result.TrainedModel, "with_choice", lambda trained, *_: trained)
+    run = SimpleNamespace(model=tiny_model(), patches=SimpleNamespace(path=None), ranks=ProcessRank(CPU))
+    run.state = SimpleNamespace(start=SimpleNamespace(directory=start))
+    result._compared(result.TrainedModel(None, denoiser_with("emdiffuse-r", zoom), {}), run, tmp_path)
+    assert compared == ([regions] if regions else [])
+
+
+def test_other_processes_only_wait_for_the_model(tmp_path):
+    ranks = Mock(first=False)
+    result.finish(SimpleNamespace(ranks=ranks), tmp_path / "best")
+    assert ranks.wait.call_count == 1 and not list(tmp_path.iterdir())
+
+
+def test_single_weight_that_is_not_finite_is_enough_to_refuse_them(tmp_path):
+    checkpoints.write(tmp_path / "best.pt", {"weight": torch.tensor([[1, np.inf]]), "bias": torch.ones(1)})
+    state = SimpleNamespace(average=torch.nn.Linear(2, 1))
+    run = SimpleNamespace(state=state, folder=tmp_path, provenance=SimpleNamespace(name="m"))
+    with pytest.raises(DataError, match="not finite"):
+        result._write_model(run, tmp_path / "best")

@@ -314,3 +314,28 @@ def test_published_network_inherits_all_weights_and_a_plugin_none_of_another_kin
     assert torch.equal(network.weight, before.weight)
     with pytest.raises(ConfigError, match="has another architecture"):
         state._load_initial_weights(network, PluginSpec(name="mine", in_channels=1, stride=1, halo=0), start)
+
+
+@pytest.mark.parametrize(("has_start", "sections"), [(True, "blocks"), (True, None), (False, "blocks")])
+def test_only_a_fine_tuned_model_learns_from_sections(tiny_gaps, tmp_path, has_start, sections):
+    patches = open_patches(tiny_gaps, residual_scale=0.3)
+    patches.sections = sections
+    start = {"init_from": str(save_tiny_model(tmp_path / "start", "vemdiffuse-i"))} if has_start else {}
+    loss = new_state(tiny_model("vemdiffuse-i", training=start), patches, CPU).section_loss
+    assert (loss and loss.sections) == (sections if has_start else None)
+
+
+@pytest.mark.parametrize(
+    ("training", "start", "message"),
+    [({}, None, "needs the variance"), ({"uncertainty_share": 0.1}, denoiser(), "has no mean network")],
+)
+def test_reverse_process_needs_a_variance_and_a_mean_network(training, start, message):
+    with pytest.raises(ConfigError, match=message):
+        spec_for({"network": {"reverse_process": True}, "training": training}, start)
+
+
+def test_width_of_the_detail_is_that_of_the_settings_or_of_the_start():
+    keys = GAPS | {"network": {"detail_channels": 8}}
+    assert spec_for(keys).detail_channels == 8
+    start = NativeSpec(channels=16, detail_channels=24)
+    assert (spec_for(keys, start).channels, spec_for(keys, start).detail_channels) == (16, 24)

@@ -1,6 +1,8 @@
 """What a validation restores, measures and draws."""
 
+from contextlib import nullcontext
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import numpy as np
 import pytest
@@ -164,3 +166,54 @@ def test_pixels_that_are_not_hidden_are_black_in_the_picture_of_a_batch():
     target[0, 1, 0, 0] = 0.6
     picture = validation.batch_picture(Batch.of_images(torch.ones(1, 1, 2, 2)), target)
     assert picture[2:4, 8:10].tolist() == [[204, 0], [0, 0]]
+
+
+@pytest.mark.parametrize(("spread", "expected"), [(4, (3, 2)), (0, (1, validation.MIN_PATCH_STD))])
+def test_range_of_a_patch_has_a_least_width(spread, expected):
+    images = 1 + spread * torch.tensor([0.0, 1]).repeat(50)
+    assert validation._measured_range(images) == pytest.approx(expected)
+
+
+@pytest.fixture
+def one_image(monkeypatch):
+    """Return a store whose 64 validation patches are one image, with values of 1 and 5."""
+    image = torch.tensor([1.0, 5]).repeat(1, 1, 10, 5)
+    monkeypatch.setattr(validation, "read_batch", lambda *_: (Batch.of_images(image), image))
+    return SimpleNamespace(validation=np.arange(64), facts=SimpleNamespace(measured=True, lateral=None))
+
+
+def test_stretched_patch_is_scaled_back_after_its_restoration(one_image):
+    process = SimpleNamespace(sample=lambda network, batch, *_: batch.condition + 3)
+    example = next(validation.restored_patches(NETWORK, process, one_image, Augmentation(), stretch=True))
+    np.testing.assert_allclose(example.restored - example.plain, 6)
+
+
+def test_comparison_with_a_published_network_takes_as_few_patches_as_that(one_image):
+    process = SimpleNamespace(sample=lambda network, batch, *_: batch.condition)
+    examples = validation.restored_patches(NETWORK, process, one_image, Augmentation(), few=True)
+    assert len(list(examples)) == 64 // validation.PUBLISHED_SAMPLER.steps
+
+
+@pytest.mark.parametrize(
+    ("step", "best", "scored", "outcome"),
+    [(0, 10, "start", (10, 2)), (3, 20, "average", (20, 3)), (3, 19.9, "average", (20, 0))],
+)
+def test_validation_keeps_only_trained_weights_that_beat_the_best(
+    tmp_path, monkeypatch, step, best, scored, outcome
+):
+    def restored_patches(network, process, *_):
+        assert process == scored
+        return []
+
+    metrics = {"validation_psnr": 20, "plain_psnr": 18, "validation_ssim": 0.8, "plain_ssim": 0.7}
+    monkeypatch.setattr(validation, "restored_patches", restored_patches)
+    monkeypatch.setattr(validation, "_validation_metrics", lambda *_: metrics)
+    monkeypatch.setattr(validation, "_preview", lambda examples: "picture")
+    state = SimpleNamespace(step=step, seconds=1.26, best=best, stale=2, losses=[1, 2], history=[])
+    state.start = SimpleNamespace(network=None, process="start")
+    state.average, state.process, state.autocast = NETWORK, "average", nullcontext()
+    board = Mock()
+    validation.validate(state, SimpleNamespace(facts=SimpleNamespace(measured=True)), None, tmp_path, board)
+    assert state.history == [{"step": step, "seconds": 1.3, "loss": 1.5, **metrics}]
+    assert (state.best, state.stale) == outcome and (tmp_path / "best.pt").exists() == (state.stale == 0)
+    assert [name for name, *_ in board.mock_calls] == [*["add_scalar"] * 4, "add_image", "flush"]

@@ -1,5 +1,6 @@
 """What follows from the states in which SLURM reports a submitted training."""
 
+import io
 import os
 import pickle
 import signal
@@ -312,3 +313,69 @@ def test_log_of_a_running_job_is_followed_from_its_last_lines(tmp_path):
     (path := tmp_path / "job.out").write_text("x" * 2500)
     assert [slurm.JobLog(path, whole).position for whole in (True, False)] == [0, 500]
     assert slurm.JobLog(tmp_path / "missing.out", whole=False).position == 0
+
+
+def test_grace_time_of_a_result_includes_its_last_second(cluster):
+    cluster.watch.log.path.touch()
+    for now in (1, 1 + submission.GRACE_SECONDS):
+        cluster.report(FAILED, now)
+    with pytest.raises(LaunchError, match="exit code 3; its log is "):
+        cluster.report(FAILED, LATE)
+
+
+@pytest.mark.parametrize(
+    ("exit_code", "reason"),
+    [
+        ("128:0", "it failed with exit code 128"),
+        ("129:0", "it was killed by signal 1"),
+        ("", "it failed with exit code 0"),
+    ],
+)
+def test_only_exit_codes_above_128_are_signals(exit_code, reason):
+    assert slurm.failure_reason(FAILED._replace(exit_code=exit_code)) == reason
+
+
+def test_each_resubmission_is_explained(tmp_path, monkeypatch, log):
+    errors = [submission.NodeLost("a node was lost"), submission.Preempted("it was preempted")]
+
+    def follow(*_):
+        if errors:
+            raise errors.pop()
+
+    monkeypatch.setattr(submission, "_submit_when_accepted", lambda *_: ("7", True))
+    monkeypatch.setattr(submission, "_follow_job", follow)
+    monkeypatch.setattr(TrainingJob, "is_finished", lambda work: True)
+    submission.train_on_slurm(TrainingJob(tmp_path, None, "m", tmp_path), submission.Resources())
+    assert log.messages == [
+        "it was preempted; submitting it again, to resume",
+        "a node was lost; submitting it again, to resume",
+    ]
+
+
+@pytest.mark.parametrize(
+    ("state", "job"),
+    [
+        (RUNNING, ("7", False)),
+        (None, ("8", True)),
+        (FAILED, ("8", True)),
+        (RUNNING._replace(name="x"), ("8", True)),
+    ],
+    ids=["running", "forgotten", "ended", "number reused"],
+)
+def test_job_is_submitted_unless_the_recorded_one_still_runs(cluster, tmp_path, monkeypatch, log, state, job):
+    numbers = iter("78")
+    work = SimpleNamespace(run=tmp_path / "m/run", job_name="m", identity="a")
+    monkeypatch.setattr(submission, "_submit", lambda *_: next(numbers))
+    monkeypatch.setattr(submission, "query_job", lambda job: state)
+    assert submission._attach_or_submit(work, submission.Resources()) == ("7", True)
+    assert log.messages == [f"submitted job 7 (m); its files are in {work.run / 'slurm'}"]
+    assert submission._attach_or_submit(work, submission.Resources()) == job and not cluster.cancelled
+
+
+def test_log_of_a_job_skips_handlers_without_a_file(tmp_path, monkeypatch):
+    copy = io.BytesIO()
+    buffered = SimpleNamespace(stream=SimpleNamespace(buffer=io.BufferedWriter(copy)))
+    monkeypatch.setattr(slurm, "logger", SimpleNamespace(handlers=[SimpleNamespace(), buffered]))
+    (path := tmp_path / "job.out").write_bytes(b"one\ntw")
+    slurm.JobLog(path, whole=True).drain()
+    assert copy.getvalue() == b"one\n"
