@@ -93,6 +93,7 @@ def test_last_axis_of_three_or_four_must_be_named():
     source = arrays.ArraySource(VALUES[..., :3], reading=Reading(axes="yxc", channel=2))
     assert (source.shape, source.channel_count, source.flat, source.labels) == ((1, 5, 6), 3, True, False)
     assert arrays.ArraySource(Labelled(VALUES[..., :3], "zyx")).name == "the array"
+    assert arrays.ArraySource(VALUES.astype(np.int32), labels=True).dtype == np.int32
     assert [arrays.ArraySource(part).shape for part in (VALUES[..., :5], VALUES[0, :, :3])] == [
         (5, 6, 5),
         (1, 6, 3),

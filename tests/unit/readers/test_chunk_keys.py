@@ -146,6 +146,13 @@ def test_pickled_chunks_are_refused_at_any_depth(metadata):
         zarr_python._require_codecs(metadata)
 
 
+def test_tables_in_a_zarr_group_are_no_images(tmp_path):
+    for name, shape in (("a/plane", [4, 6]), ("table", [4])):
+        (tmp_path / name).mkdir(parents=True)
+        (tmp_path / name / ".zarray").write_text(json.dumps({"shape": shape}))
+    assert [image.name for image in zarr.images(Location("a", str(tmp_path), "zarr"))] == ["a/plane"]
+
+
 def test_search_of_a_group_skips_hidden_deep_and_nested_images(tmp_path, monkeypatch):
     for path in (".hidden/image", "image/image", "a/b/c/d/image", "a/b/c/d/e/image", "labels/image", "z"):
         (tmp_path / path).mkdir(parents=True, exist_ok=True)
@@ -165,3 +172,34 @@ def test_search_of_a_group_skips_hidden_deep_and_nested_images(tmp_path, monkeyp
     monkeypatch.setattr(groups, "MAX_SEARCHED_FOLDERS", 4)
     groups.images_below(location, tmp_path, find)
     assert len(searched) == 4
+
+
+@pytest.mark.parametrize(
+    "key", [None, lambda first: [f"c/{first[0] // 4}"]], ids=["unknown keys", "known keys"]
+)
+def test_shard_may_omit_a_chunk_but_must_exist(tmp_path, key):
+    spec = {"driver": "zarr3", "kvstore": {"driver": "file", "path": f"{tmp_path}/"}}
+    layout = ts.ChunkLayout(read_chunk_shape=[2], write_chunk_shape=[4])
+    store = ts.open(spec, create=True, dtype="uint8", shape=[8], chunk_layout=layout).result()
+    store[0:2] = 7
+    array = chunked.TensorstoreArray(str(tmp_path), spec, key=key, sharded=True)
+    assert array[np.s_[1:4,]].tolist() == [7, 0, 0]
+    assert list(array.absent(np.s_[0:8,])) == ([np.s_[4:8,]] if key else [])
+    with pytest.raises(ReadFailure, match="a chunk is missing"):
+        array[np.s_[2:6,]]
+
+
+def test_repacked_chunk_is_taken_from_the_first_of_its_files(tmp_path):
+    for name, content in (("0", b"\1\2"), ("0.gz", b"\7\7"), ("1.gz", b"\3\4")):
+        (tmp_path / name).write_bytes(content)
+    metadata = {"zarr_format": 2, "shape": [4], "chunks": [2], "dtype": "|u1", "order": "C"}
+    metadata |= dict.fromkeys(("compressor", "filters", "fill_value"))
+    array = chunked.RepackedArray(
+        str(tmp_path),
+        {"driver": "zarr"},
+        view=lambda store: store,
+        key=lambda first: [f"{first[0] // 2}{suffix}" for suffix in ("", ".gz")],
+        metadata={".zarray": metadata},
+        unpack=lambda key, content: content[::-1] if key.endswith(".gz") else content,
+    )
+    assert array[np.s_[0:4,]].tolist() == [1, 2, 4, 3]

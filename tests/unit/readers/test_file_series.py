@@ -12,6 +12,7 @@ from emdiffuse.config.reading import Reading
 from emdiffuse.readers import open_source, open_stack, series
 from emdiffuse.readers.canvas import UnequalSectionsError, have_similar_shapes, read_on_canvas
 from emdiffuse.readers.contents import Location
+from emdiffuse.readers.parts import MissingPartError
 from emdiffuse.runtime.errors import DataError
 
 PLANE = np.arange(1, 25, dtype=np.uint16).reshape(4, 6)
@@ -202,3 +203,62 @@ def test_step_is_for_folders_of_single_slices(tmp_path):
     assert not open_source(tmp_path).separate
     with pytest.raises(DataError, match="`step` is for numbered files"):
         open_source(file, reading=Reading(step=2))
+
+
+def test_every_slice_is_compared_with_the_first_and_every_part_must_exist(tmp_path):
+    save(tmp_path, {0: PLANE, 1: PLANE, 2: PLANE[1:]})
+    with pytest.raises(UnequalSectionsError, match=r"s2\.npy: 3 x 6"):
+        open_source(tmp_path)
+    save(tmp_path, dict.fromkeys((1, 2, 5), np.stack([PLANE] * 2)), "part{}.npy")
+    with pytest.raises(MissingPartError):
+        open_source(tmp_path / "part{z}.npy")
+
+
+def test_options_reach_each_file(tmp_path):
+    for name in ("axon.raw", "soma.raw"):
+        (tmp_path / name).write_bytes(PLANE.astype(np.int32).tobytes())
+    reading = Reading(raw={"shape": (4, 6), "dtype": "int32"})
+    source = open_stack(tmp_path / "*.raw", reading, images=True, labels=True)
+    np.testing.assert_array_equal(source.read(0, 2), np.array([PLANE] * 2, np.int32), strict=True)
+
+
+def test_channels_of_a_slice_are_not_taken_for_slices(tmp_path):
+    for z in range(2):
+        tifffile.imwrite(tmp_path / f"{z}.tif", np.stack([PLANE] * 2), imagej=True)
+    with pytest.raises(DataError, match=r"2 channels.* such as 0$"):
+        open_source(tmp_path)
+
+
+def test_files_are_closed_and_their_bytes_are_read_once(tmp_path, monkeypatch):
+    save(tmp_path, {0: PLANE, 1: PLANE}, "s{}.tif")
+    source, closed = open_source(tmp_path), []
+    monkeypatch.setattr(series.SelectedStack, "close", lambda image: closed.append(image.name))
+    content = (tmp_path / "s1.tif").read_bytes()
+    monkeypatch.setattr(Path, "read_bytes", lambda file: content)
+    save(tmp_path, {1: PLANE + 1}, "s{}.tif")
+    np.testing.assert_array_equal(source.plane(1), PLANE)
+    assert closed == [str(tmp_path / "s1.tif")]
+
+
+@pytest.mark.parametrize(
+    ("numbers", "options", "spacing"),
+    [
+        ((1, 2, 3), {}, 30),
+        ((2, 4, 6), {}, None),
+        ((2, 4, 6), {"images": True}, 30),
+        ((2, 4), {"reading": Reading(step=2)}, None),
+    ],
+)
+def test_thickness_of_a_cut_is_no_spacing_if_cuts_are_skipped(
+    tmp_path, monkeypatch, numbers, options, spacing
+):
+    open_file = series._open_file
+
+    def with_thickness(*arguments):
+        image = open_file(*arguments)
+        image.voxel_size, image.nominal_sides = (30, 4, 5), (True, False, False)
+        return image
+
+    monkeypatch.setattr(series, "_open_file", with_thickness)
+    save(tmp_path, dict.fromkeys(numbers, PLANE))
+    assert open_source(tmp_path, **options).voxel_size == (spacing, 4, 5)

@@ -55,6 +55,8 @@ def test_complete_slices_of_a_truncated_file_are_counted(size, options, complete
 
 
 def test_compressed_stream_must_reach_its_end():
+    pieces = flat.decompress_stream(io.BytesIO(zlib.compress(b"pixels")), zlib.decompressobj())
+    assert flat.read_head(flat.scratch_file(pieces), 3) == b"pix"
     with pytest.raises(EOFError):
         list(flat.decompress_stream(io.BytesIO(zlib.compress(b"pixels")[:-2]), zlib.decompressobj()))
 

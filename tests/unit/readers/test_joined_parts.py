@@ -126,3 +126,11 @@ def test_small_images_volumes_and_unreadable_files_are_not_compared(tmp_path, ot
     np.save(tmp_path / "1.npy", FIELDS["a"])
     np.save(tmp_path / "2.npy", other)
     assert continuity.show_same_field([tmp_path / "1.npy", tmp_path / "2.npy"]) is None
+
+
+def test_data_bar_is_left_out_of_the_comparison():
+    images = np.concatenate([fields("ab"), fields("cc")], axis=1)
+    source = ArraySource(images)
+    assert not continuity.are_unrelated(source)
+    source.look_for_data_bar = lambda: setattr(source, "bar", 64)
+    assert continuity.are_unrelated(source)

@@ -242,3 +242,11 @@ def test_damage_mask_has_the_rows_of_its_source_and_enters_its_fingerprint(tmp_p
     np.testing.assert_array_equal(on_disk.damage.read(0, 5), OBJECTS[:, :: 1 if upright else -1] > 0)
     assert (on_disk.files, on_disk.correction_history) == ([tmp_path / "raw.mrc", mask], "")
     assert str(mask.stat().st_mtime_ns) in in_memory.correction_history
+
+
+def test_damage_mask_beside_its_source_is_refused():
+    source, mask = open_labels(OBJECTS), np.ones((5, 24, 32))
+    shift = GridStep(shape=(5, 24, 32), start=(0, 24, 0))
+    source.placement = source.placement.then(shift)
+    with pytest.raises(DataError, match="outside the volume"):
+        reader.attach_damage_mask(source, mask)

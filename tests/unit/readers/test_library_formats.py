@@ -98,3 +98,12 @@ def test_thickness_of_a_cut_is_the_spacing_unless_that_is_calibrated(rank, unit,
     level = dm._signal_image(signal(rank, {"SBFSEM": {"Record": {"Slice thickness": 50}}}, unit)).levels[0]()
     assert (level.array.shape, level.axes[0], len(level.axes)) == ((depth, 4, 5), z, 3)
     assert [axis.name for axis in level.axes] == ["z", "y", "x"]
+
+
+def test_dm_file_is_opened_lazily_which_fails_for_colours(monkeypatch):
+    def file_reader(path, lazy=False):
+        raise NotImplementedError(f"{path} is RGB" if lazy else "everything was read")
+
+    monkeypatch.setattr(dm, "require", lambda *_: SimpleNamespace(file_reader=file_reader))
+    with pytest.raises(ReadFailure, match="this is a colour image"):
+        dm.images(Location("a.dm4", "a.dm4", "dm"))

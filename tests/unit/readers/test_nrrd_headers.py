@@ -84,3 +84,12 @@ def test_axes_without_usable_directions_keep_their_order(header, axes):
 
 def test_four_spatial_axes_have_no_names():
     assert nrrd._axes({}, [2, 3, 4, 5]) == ([Axis()] * 4, ())
+
+
+@pytest.mark.parametrize(
+    ("encoding", "encode"), [("raw", bytes), ("gzip", gzip.compress), ("text", lambda _: b"0 1 2 3 4 5")]
+)
+def test_reversed_axis_is_read_forwards_in_every_encoding(tmp_path, encoding, encode):
+    header = f"{HEADER}encoding: {encoding}\nspace dimension: 2\nspace directions: (-4,0) (0,5)\n\n"
+    (tmp_path / "a.nrrd").write_bytes(header.encode() + encode(PIXELS))
+    assert open_source(tmp_path / "a.nrrd").plane(0).tolist() == [[2, 1, 0], [5, 4, 3]]

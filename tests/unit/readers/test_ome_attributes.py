@@ -77,6 +77,7 @@ def test_axes_are_those_of_the_coordinate_system_of_a_level(output, name):
         (step("affine", [[2, 0, 5], [0, 0, 6]]), NAN, NAN),
         (step("affine", [[2, 0], [0, 3]]), NAN, NAN),
         (step("scale", [1, 2, 3]), NAN, NAN),
+        (step("scale", [[2, 0, 5], [0, 3, 6]]), NAN, NAN),
         (step("translation", [1]), 1, NAN),
         (step("translation", "file"), 1, NAN),
     ],

@@ -1,11 +1,14 @@
 """What the headers of PNG, JPEG 2000, PGM and other pictures state."""
 
+import struct
+
 import imagecodecs
 import numpy as np
 import pytest
 from PIL import Image, PngImagePlugin
 
-from emdiffuse.readers import open_source
+from emdiffuse.config.reading import Reading
+from emdiffuse.readers import open_source, open_stack
 from emdiffuse.readers.contents import Location
 from emdiffuse.readers.formats import pictures
 from emdiffuse.readers.reasons import ReadFailure
@@ -86,3 +89,22 @@ def test_movies_and_inks_are_refused(tmp_path):
     for name, reason in (("a.gif", "a movie of 2 images"), ("a.jpg", "mode CMYK")):
         with pytest.raises(DataError, match=reason):
             open_source(tmp_path / name)
+
+
+def test_jpeg_2000_image_may_begin_inside_its_grid(tmp_path):
+    size_segment = struct.pack(">2H8IHB", 41, 0, 16, 24, 10, 20, 16, 24, 0, 0, 3, 7)
+    (tmp_path / "a.j2k").write_bytes(b"\xff\x4f\xff\x51" + size_segment)
+    assert image_of(tmp_path / "a.j2k").levels[0]().array.shape == (3, 4, 6)
+
+
+@pytest.mark.parametrize(("labels", "value"), [(False, 200), (True, 1)])
+def test_palette_is_applied_except_to_labels(tmp_path, labels, value):
+    picture = Image.new("P", (3, 2), 1)
+    picture.putpalette([0] * 3 + [200] * 3)
+    picture.save(tmp_path / "a.png")
+    assert open_stack(tmp_path / "a.png", Reading(), labels=labels).plane(0).tolist() == [[value] * 3] * 2
+
+
+def test_picture_without_an_orientation_is_read_as_stored(tmp_path):
+    Image.fromarray(PLANE).save(tmp_path / "a.bmp")
+    np.testing.assert_array_equal(open_source(tmp_path / "a.bmp").plane(0), PLANE)

@@ -1,5 +1,7 @@
 """Tissue masks of any resolution, on the cells of a volume."""
 
+from dataclasses import dataclass
+from types import SimpleNamespace
 from unittest import mock
 
 import numpy as np
@@ -178,3 +180,23 @@ def test_tissue_outside_the_crop_is_refused_and_a_fine_mask_gets_no_warning(capl
     cropped = Placement(raw=VoxelGrid(shape=(1, 16, 16)), steps=[GridStep(shape=(1, 8, 8), start=(0, 1, 1))])
     with pytest.raises(DataError, match="the tissue that it marks lies outside"):
         tissue.read_tissue_mask(1 - drawn, cropped)
+
+
+@dataclass
+class Volume:
+    facts: object
+    path: str = "a.zarr"
+    placement = Placement(raw=VoxelGrid(shape=(1, 8, 8)))
+    tissue_mask: object = None
+
+
+@pytest.mark.parametrize(
+    ("record", "cropped", "warns"), [(None, True, True), (None, False, False), ("{}", True, False)]
+)
+def test_mask_of_a_volume_with_an_unrecorded_crop_gets_a_warning(monkeypatch, caplog, record, cropped, warns):
+    monkeypatch.setattr(reasons, "_already_logged", set())
+    monkeypatch.setattr(tissue, "was_cropped", lambda made: cropped)
+    volume = Volume(SimpleNamespace(placement=record, made=None))
+    assert tissue.with_tissue_mask(volume, None) is volume
+    assert tissue.with_tissue_mask(volume, np.eye(8)).tissue_mask.cells.tolist() == [[[1, 0], [0, 1]]]
+    assert ("an earlier version cropped this" in caplog.text) == warns

@@ -1,5 +1,6 @@
 """Requests to a web server and the wording of their failures. Responses are made up, so nothing is sent."""
 
+from base64 import b64encode
 from contextlib import nullcontext
 from ssl import SSLEOFError
 from types import SimpleNamespace
@@ -150,3 +151,13 @@ def test_unavailable_server_is_recognised_behind_later_errors():
     assert not stores.is_unavailable(error)
     error.__context__ = stores.NoResponseError()
     assert stores.is_unavailable(error)
+
+
+def test_account_of_a_proxy_is_sent_as_a_header(monkeypatch):
+    monkeypatch.setattr(web, "getproxies", lambda: {"http": "a%40b:c@127.0.0.1:8"})
+    monkeypatch.setattr(web, "proxy_bypass", lambda host: False)
+    client = web._connections_for(URL)
+    assert client.proxy.url == "http://127.0.0.1:8"
+    assert client.proxy_headers == {"proxy-authorization": f"Basic {b64encode(b'a@b:c').decode()}"}
+    monkeypatch.setattr(web, "proxy_bypass", lambda host: True)
+    assert web._connections_for(URL).proxy is None
