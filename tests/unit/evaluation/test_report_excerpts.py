@@ -2,6 +2,9 @@
 
 import re
 import shutil
+from dataclasses import asdict, replace
+from fractions import Fraction
+from unittest.mock import Mock
 
 import numpy as np
 import pytest
@@ -9,9 +12,15 @@ from reporting import CONFIG, measure, report, restored_of, run, write
 
 from emdiffuse.config import Config, layout
 from emdiffuse.config.settings import parse
+from emdiffuse.core.slice_grid import ImageStack, SliceGrid
 from emdiffuse.evaluation import blocks
 from emdiffuse.evaluation.provenance import needs_excerpt
 from emdiffuse.evaluation.report import excerpts, pictures, viewer
+from emdiffuse.runtime.errors import StoreError
+
+PROJECT = parse(Config, CONFIG)
+ITEM = PROJECT.restorations[0]
+TRUTH = np.random.default_rng(0).integers(0, 200, (121, 24, 160), np.uint8)
 
 
 def delete_stores(folder):
@@ -25,11 +34,11 @@ def folder(tmp_path, monkeypatch):
     monkeypatch.setattr(pictures, "MAX_REGION_SIDE", 16)
     monkeypatch.setattr(viewer, "MAX_VIEWER_SLICES", 5)
     monkeypatch.setattr(excerpts, "MAX_VIEWER_SLICES", 5)
-    truth = np.random.default_rng(0).integers(0, 200, (121, 24, 160), np.uint8)
-    run(tmp_path, restored_of(truth), truth)
+    run(tmp_path, restored_of(TRUTH), TRUTH)
     return tmp_path
 
 
+@pytest.mark.exhaustive
 def test_report_is_the_same_without_the_stores(folder, monkeypatch):
     monkeypatch.setattr(blocks, "MAX_BLOCK_DEPTH", 4)  # any scores will do, so two gaps are measured
     monkeypatch.setattr(blocks, "MAX_BLOCKS", 2)
@@ -42,21 +51,54 @@ def test_report_is_the_same_without_the_stores(folder, monkeypatch):
     assert report(folder) == before
 
 
-def test_excerpt_is_narrowed_if_the_report_has_less_room(folder, monkeypatch):
-    report(folder)
-    delete_stores(folder)
-    monkeypatch.setattr(pictures, "MAX_REGION_SIDE", 8)
-    assert '"shape": [5, 8, 8]' in report(folder)
+@pytest.fixture
+def view(folder):
+    """The view of the run with a sample, saved as its excerpt."""
+    scores = {"smoothing": {"interpolation": "linear", "sigma_xy": 0.5}}
+    view = pictures.open_view(PROJECT, ITEM, folder / "results", scores, 16)
+    view = replace(view, sample=np.arange(256, dtype=np.float32).reshape(16, 16))
+    excerpts.save_excerpt(PROJECT, ITEM, folder / "results", view)
+    return view
 
 
-@pytest.mark.parametrize("content", [b"", b"PK\x03\x04 torn"])
-def test_damaged_excerpt_counts_as_missing(folder, content):
-    config, results = parse(Config, CONFIG), folder / "results"
-    report(folder)
+@pytest.mark.parametrize("side", [16, 8])
+def test_excerpt_shows_the_same_voxels_and_is_narrowed_if_there_is_less_room(folder, view, side):
     delete_stores(folder)
-    assert needs_excerpt(config, config.restorations[0], results)
-    layout.excerpt(results, "thin", "net").write_bytes(content)
-    assert not needs_excerpt(config, config.restorations[0], results)
+    scores = {"smoothing": asdict(view.smoothing)}
+    again = excerpts.open_excerpt(PROJECT, ITEM, folder / "results", scores, side)
+    margin = (16 - side) // 2
+    assert again.box[1:] == np.s_[4 + margin : 20 - margin, 72 + margin : 88 - margin]
+    assert (again.middle, again.contrast, again.smoothing) == (view.middle, view.contrast, view.smoothing)
+    np.testing.assert_array_equal(again.sample, view.sample[margin : 16 - margin, margin : 16 - margin])
+    np.testing.assert_array_equal(again.read("truth", view.box), TRUTH[view.box])
+    np.testing.assert_array_equal(again.input.array[9:22, 0:24, 38:122], TRUTH[36:88:4, :, 38:122])
+    assert (again.input.array.shape, again.input.facts.stage) == ((31, 24, 160), "register")
+    with pytest.raises(StoreError, match="lacks voxels"):
+        again.input.array[9:22, 0:24, 37:122]
+
+
+@pytest.mark.parametrize(
+    ("grid", "shown", "needed"),
+    [
+        (SliceGrid(31, Fraction(4)), slice(52, 65), slice(7, 23)),
+        (SliceGrid(31, Fraction(4)), slice(52, 64), slice(7, 22)),
+        (SliceGrid(31, Fraction(4)), slice(4, 120), slice(0, 31)),
+        (ImageStack(31), slice(3, 5), slice(3, 5)),
+    ],
+)
+def test_excerpt_has_the_input_that_the_widest_baseline_reads(grid, shown, needed):
+    view = Mock(grid=grid, scale=2, smoothing=None)
+    view.input.array.shape = (31, 60, 160)
+    assert excerpts._input_region(view, (shown, *np.s_[80:90, 100:120])) == (needed, *np.s_[8:60, 18:92])
+
+
+def test_damaged_excerpt_counts_as_missing(folder, view):
+    results = folder / "results"
+    delete_stores(folder)
+    assert needs_excerpt(PROJECT, ITEM, results)
+    for content in (b"", b"PK\x03\x04 torn"):
+        layout.excerpt(results, "thin", "net").write_bytes(content)
+        assert not needs_excerpt(PROJECT, ITEM, results)
 
 
 def test_two_settings_are_shown_side_by_side_without_ground_truth(folder):
@@ -74,3 +116,11 @@ def test_two_settings_are_shown_side_by_side_without_ground_truth(folder):
     assert re.findall(r'<option value="restored by (\w+)" selected', text) == ["sharp", "net"]
     assert 'alt="Restored by sharp, xz plane' in text
     assert "results/restored/thin/sharp/restored.ome.zarr" in text
+
+
+def test_metadata_of_the_stores_that_exist_are_copied(tmp_path):
+    store = layout.registered_store(tmp_path, "thin")
+    store.mkdir(parents=True)
+    (store / "zarr.json").write_text("{}")
+    excerpts.copy_store_metadata(PROJECT, tmp_path)
+    assert (layout.metadata_copy(tmp_path, store) / "zarr.json").read_text() == "{}"

@@ -192,7 +192,17 @@ def test_report_shows_mirrored_and_rotated_slices(specimen, tmp_path, monkeypatc
     assert page.count('<img class="of-finding"') == 4
 
 
-@pytest.mark.parametrize("name", ["a.tif", "a.mrc", "a.h5", "a.ome.zarr", "a.precomputed", "slices"])
+@pytest.mark.parametrize(
+    "name",
+    [
+        "a.tif",
+        "a.mrc",
+        "a.h5",
+        "a.ome.zarr",
+        "a.precomputed",
+        pytest.param("slices", marks=pytest.mark.exhaustive),
+    ],
+)
 def test_exported_file_carries_the_paragraph_of_the_report(folder, name):
     paragraph = run("provenance", RESULT).splitlines()[1]
     assert (

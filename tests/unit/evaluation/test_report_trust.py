@@ -8,6 +8,7 @@ import json
 
 import pytest
 from reporting import (
+    CALIBRATION,
     report_with_calibration,
 )
 
@@ -68,3 +69,32 @@ def test_second_scan_calibration_is_reported_with_its_assumption():
     (*_, message) = trust_section({}, scores, "image", made)["sentences"]
     assert "a second noisy scan (second) stood in for it" in message and "12.5" in message
     assert "assumes that the noise of the second scan has zero mean" in message
+
+
+def test_score_at_the_threshold_is_reliable_and_only_images_count_from_one():
+    scores = Reliability(scores=(0.12, 0.3), threshold=0.12, slices=(1, 5), reliable=1)
+    for unit, number in (("slice", 5), ("image", 6)):
+        (sentence,) = trust_section({}, scores, unit)["sentences"]
+        assert sentence.endswith(f"The largest score is 0.300. Not reliable: {unit} {number}.")
+
+
+def test_promise_is_compared_with_the_observed_coverage():
+    trust = {
+        "calibration": CALIBRATION | {"delta": 0.05},
+        "coverage": [{"mean": 0.91, "low": 0.9, "high": 0.92}, {}],
+        "doubtful": [],
+        "width": 7,
+        "ause": 0.1,
+        "ause_random": 0.4,
+        "diagram": [{"nominal": 0.5, "gaussian": 0.25}, {"nominal": 1, "gaussian": 0.75, "calibrated": 1}],
+        "sparsification": [{"share": 0.5, "uncertainty": 0.75, "oracle": 0.25}],
+    }
+    section = trust_section({"trust": trust, "data_range": 255}, None, "slice")
+    promise, observed, groups, ranking = section["sentences"]
+    assert "with 95 % confidence, that at least 90 % of" in promise and "second" not in promise
+    assert "91.0 % lie inside (95 % interval 90.0 % to 92.0 %)" in observed
+    assert groups.startswith("In no group") and "(AUSE) is 0.100" in ranking
+    assert [(chart["end"], chart["ends"]) for chart in section["charts"]] == [
+        ("100 % promised", {"calibrated": "100", "Gaussian": "75", "promised": "100"}),
+        ("50 % removed", {"uncertainty": "0.75", "oracle": "0.25"}),
+    ]
