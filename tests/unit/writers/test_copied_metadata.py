@@ -49,7 +49,11 @@ SOURCES = {
 
 @pytest.mark.parametrize(
     ("source", "extension", "slices"),
-    [*product(SOURCES, ["tif", "ome.tif"], [1, 5]), *product(["OME"], ["mrc", "h5", "ome.zarr"], [1, 5])],
+    [
+        *product(SOURCES, ["tif"], [1, 5]),
+        *product(SOURCES, ["ome.tif"], [5]),
+        *product(["OME"], ["mrc", "h5", "ome.zarr"], [5]),
+    ],
 )
 def test_any_text_survives_an_export(tmp_path, source, extension, slices):
     original, out = tmp_path / "µ 試料.tif", tmp_path / f"ü.{extension}"

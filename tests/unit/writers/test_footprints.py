@@ -274,3 +274,8 @@ def test_one_of_several_label_images_is_enough_to_hold_a_slice(tmp_path, labelle
         tifffile.imwrite(tmp_path / name, values, photometric="minisblack")
     movement = Footprint(placed()).movement(Footprint(placed(3.0)), sorted(tmp_path.iterdir()))
     assert (movement is None) == may_move
+
+
+def test_output_without_steps_that_is_larger_along_one_axis_keeps_its_own_extent(tmp_path):
+    earlier = exported(tmp_path, Placement(raw=VoxelGrid(shape=(7, 20, 30))))
+    assert not Footprint(RAW).covers(earlier)

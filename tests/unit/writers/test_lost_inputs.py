@@ -14,7 +14,7 @@ from emdiffuse.runtime.errors import OutputError
 
 COMMANDS = [
     "export stack out/a.mrc",
-    "export stack out/a.ome.zarr",
+    pytest.param("export stack out/a.ome.zarr", marks=pytest.mark.exhaustive),
     pytest.param("enhance stack out/a.tif --model linear --voxel-size 20,10,10", marks=pytest.mark.slow),
     pytest.param("align stack out/a.tif --method shift --voxel-size 20,10,10", marks=pytest.mark.slow),
 ]

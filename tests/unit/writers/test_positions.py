@@ -90,6 +90,7 @@ RESTORED = {  # the measured slice that is nearest to each restored one, and the
 
 @pytest.mark.parametrize("stated", ["size and position", "size", "nothing"])
 @pytest.mark.parametrize("slices", RESTORED)
+@pytest.mark.each_value_once
 def test_labels_go_onto_the_restored_grid_and_back(tmp_path, slices, stated):
     nearest, lead = RESTORED[slices]
     fine, centre = (10.0, 10.0, 10.0), (CENTRE[0] + lead, *CENTRE[1:])

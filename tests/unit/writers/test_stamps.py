@@ -2,6 +2,7 @@
 
 import json
 import re
+from hashlib import sha256
 from pathlib import Path
 
 import numpy as np
@@ -9,9 +10,13 @@ import pytest
 
 from emdiffuse.config.reading import Reading
 from emdiffuse.writers.stamps import (
+    has_other_content,
+    is_made_from,
+    is_made_from_content,
     make_stamp,
     methods_entry,
     names_its_input,
+    quick_checksums,
     split_methods,
     stamp_to_check,
     unstamped_conversion_evidence,
@@ -159,3 +164,51 @@ def test_paragraph_of_methods_is_taken_out_of_a_history_whole():
     history = f"before{methods_entry('It ran; twice.')}; after"
     assert split_methods(history) == ("before; after", "It ran, twice.")
     assert split_methods("before; after") == ("before; after", "")
+
+
+@pytest.mark.parametrize(
+    ("letters", "is_among", "is_other"),
+    [
+        ("bc", True, False),
+        ("abcd", True, False),
+        ("bdbc", True, False),
+        ("cb", False, True),
+        ("", False, False),
+    ],
+)
+def test_content_is_recognised_in_a_longer_series(letters, is_among, is_other):
+    checksums = [64 * letter for letter in letters]
+    history = str(stamp_of("stack").with_content([64 * "b", 64 * "c"]))
+    assert is_made_from_content(history, checksums) == is_among
+    assert has_other_content(history, checksums) == is_other
+    unknown = str(stamp_of("stack"))
+    assert not is_made_from_content(unknown, checksums) and not has_other_content(unknown, checksums)
+
+
+def test_listed_files_are_recognised_in_any_order():
+    first, second = 64 * "a", 64 * "b"
+    history = f"made; sources: 1 SHA-256 {first}, 2 SHA-256 {second}; sampler: none"
+    assert is_made_from_content(history, [second, first]) and not is_made_from_content(history, [first])
+
+
+def test_renamed_files_are_known_by_their_content():
+    checksums = [64 * "a", 64 * "b"]
+    assert series("cd").with_content(checksums).lost_files(str(series("ab").with_content(checksums))) is None
+
+
+@pytest.mark.parametrize(("limit", "contents"), [(3, [b"c", b"ab"]), (2, [])])
+def test_only_a_small_input_is_hashed_in_the_order_of_its_slices(monkeypatch, limit, contents):
+    monkeypatch.setattr("emdiffuse.writers.stamps.MAX_HASHED_BYTES", limit)
+    Path("10.tif").write_bytes(b"ab")
+    Path("9.tif").write_bytes(b"c")
+    assert quick_checksums([Path("10.tif"), Path("9.tif")]) == [sha256(each).hexdigest() for each in contents]
+
+
+def test_output_is_made_from_the_path_in_its_stamp():
+    write_output(str(stamp_of("a.tif")))
+    assert is_made_from(OUT, Path("a.tif")) and not is_made_from(OUT, Path("b.tif"))
+
+
+def test_stamp_finds_the_checksums_of_its_files_on_request():
+    Path("a.tif").write_bytes(b"a")
+    assert make_stamp("a.tif", OUT).checksums() == [sha256(b"a").hexdigest()]

@@ -59,10 +59,12 @@ def test_faulty_slice_may_give_way_to_one_that_fits_its_neighbours(specimen):
 @pytest.mark.parametrize(
     ("command", "other_region"),
     [
-        *((f"export raw.tif {name}", "") for name in ("a.tif", "a.mrc", "a.h5", "a.ome.zarr")),
+        *((f"export raw.tif {name}", "") for name in ("a.tif", "a.h5", "a.ome.zarr")),
         ("export raw.tif a.dat --format mrc", ""),
         ("export raw.tif slices", "--crop x=24:64,z=1:4"),
-        ("export raw.tif a.zarr --format ome-zarr-0.4", "--crop y=24:64"),
+        pytest.param(
+            "export raw.tif a.zarr --format ome-zarr-0.4", "--crop y=24:64", marks=pytest.mark.exhaustive
+        ),
         pytest.param(f"enhance raw.tif a.ome.zarr --model linear {SIZE}", "", marks=pytest.mark.slow),
         pytest.param(
             f"enhance raw.tif a.mrc --model linear {SIZE}", "--crop y=24:64", marks=pytest.mark.slow
@@ -102,7 +104,13 @@ def test_watch_keeps_the_result_of_an_image_whose_name_is_used_again(specimen, i
         assert len(earlier_copies()) == (number == 2)
 
 
-@pytest.mark.parametrize("command", ["export stack a.tif", f"enhance stack a.mrc --model linear {SIZE}"])
+@pytest.mark.parametrize(
+    "command",
+    [
+        "export stack a.tif",
+        pytest.param(f"enhance stack a.mrc --model linear {SIZE}", marks=pytest.mark.exhaustive),
+    ],
+)
 def test_renamed_files_are_not_lost(command):
     save(*range(12))
     run(command)

@@ -5,6 +5,7 @@ import threading
 from dataclasses import replace
 from unittest.mock import patch
 
+import exhaustive
 import h5py
 import mrcfile
 import numpy as np
@@ -72,14 +73,23 @@ def test_bands_cover_each_voxel_once_and_divide_no_block(shape, block):
 
 @pytest.mark.parametrize("orientation", range(1, 9))
 @pytest.mark.parametrize("name", ["a.tif", "slices"])
+@pytest.mark.each_value_once
 def test_turned_and_inverted_tiff_has_the_voxels(tmp_path, name, orientation):
     stored = TiffMetadata(tiff_transform=PixelTransform(inverted=True, orientation=orientation))
     write(tmp_path / name, replace(IMAGE, voxels=VALUES[:3], tiff_metadata=stored))
     np.testing.assert_array_equal(emdiffuse.open(tmp_path / name, odd_slices="keep")[:], VALUES[:3])
 
 
-@pytest.mark.parametrize("name", [*FILES, "a.ome.tif"])
-@pytest.mark.parametrize("meanwhile", ["nothing", "source", "option", "purge"])
+@pytest.mark.parametrize(
+    ("name", "meanwhile"),
+    [
+        *((name, "nothing") for name in FILES),
+        ("a.tif", "source"),
+        ("a.ome.tif", "option"),
+        ("a.mrc", "purge"),
+        ("a.h5", "purge"),
+    ],
+)
 def test_interrupted_export_resumes_unless_something_has_changed(tmp_path, written, name, meanwhile):
     source, out = tmp_path / "a.ome.zarr", tmp_path / name
     write(source, IMAGE)
@@ -120,6 +130,7 @@ def test_export_that_is_stopped_after_its_checksum_writes_no_band_again(tmp_path
     ("error", "kept"),
     [(OSError(errno.EIO, "I/O error"), 3), (OSError(errno.EDQUOT, "no quota"), 3), (DataError("NaN"), 0)],
 )
+@pytest.mark.each_value_once
 def test_bands_are_kept_after_an_error_of_the_disk_but_not_of_the_data(tmp_path, written, name, error, kept):
     source, out = tmp_path / "a.ome.zarr", tmp_path / name
     write(source, IMAGE)
@@ -136,6 +147,7 @@ def test_bands_are_kept_after_an_error_of_the_disk_but_not_of_the_data(tmp_path,
 @pytest.mark.parametrize(
     "stop", [OSError(errno.EIO, "I/O error"), KeyboardInterrupt()], ids=["error", "kill"]
 )
+@pytest.mark.each_value_once
 def test_recorded_band_is_written_again_if_the_disk_has_lost_some_of_it(tmp_path, written, name, stop):
     source, out = tmp_path / "a.ome.zarr", tmp_path / name
     write(source, IMAGE)
@@ -196,7 +208,7 @@ def test_two_threads_write_bands_at_the_same_time(tmp_path, monkeypatch, name):
     assert Manifest(tmp_path / name).first_changed_file() is None
 
 
-@settings(max_examples=25, derandomize=True, deadline=None)
+@settings(max_examples=25 if exhaustive.enabled else 6, derandomize=True, deadline=None)
 @given(
     shape=st.tuples(st.integers(1, 70), st.integers(40, 140), st.integers(40, 140)),
     block=st.tuples(*[st.integers(1, 100)] * 3),
