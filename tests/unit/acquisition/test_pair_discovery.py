@@ -5,6 +5,7 @@ from itertools import product
 import numpy as np
 import pytest
 import tifffile
+from exhaustive import marked
 from scipy.ndimage import gaussian_filter
 
 from emdiffuse.acquisition.image_pairs import acquire_pairs
@@ -89,7 +90,7 @@ def test_missing_file_shifts_no_partner(tmp_path):
     assert all(pair.moving.name == pair.fixed.name for pair in listing.pairs)
 
 
-@pytest.mark.parametrize("missing", [["fast/scan1"], ["fast/scan1", "slow/ref4"]])
+@pytest.mark.parametrize("missing", marked([["fast/scan1"], ["fast/scan1", "slow/ref4"]], 2))
 def test_missing_file_shifts_no_partner_of_another_name(tmp_path, missing):
     for number in range(5):
         save(tmp_path / f"fast/scan{number}.tif", noisy(image := 0.7 * field(9) + 0.3 * field(number)))
@@ -164,7 +165,8 @@ def test_init_takes_the_roles_of_the_folders_that_have_them(tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("ratio", "scale"), [(1, 1), (1.5, 2), (2.6, 3), pytest.param(3, 3, marks=pytest.mark.exhaustive), (4, 4)]
+    ("ratio", "scale"),
+    [(1, 1), (1.5, 2), *(pytest.param(r, round(r), marks=pytest.mark.exhaustive) for r in (2.6, 3, 4))],
 )
 def test_trimmed_target_of_another_type_and_zoom_is_fitted(tmp_path, ratio, scale):
     tissue = rescale_image(field(0), ratio)
@@ -187,7 +189,9 @@ def test_stacks_are_paired_by_page_with_the_reading_options(tmp_path):
     np.testing.assert_array_equal(target, clean[1, 1, :, 8:72])
 
 
-@pytest.mark.parametrize("form", ["cell/level_{level}/{role}_{field}.tif", "{role}/{level}-{field}.tif"])
+@pytest.mark.parametrize(
+    "form", marked(["cell/level_{level}/{role}_{field}.tif", "{role}/{level}-{field}.tif"], 2)
+)
 def test_noise_levels_of_a_field_stay_in_one_split(tmp_path, form):
     for level, number in np.ndindex(2, 3):
         for role, image in (("wf", noisy(field(number), 5 + level)), ("gt", field(number))):

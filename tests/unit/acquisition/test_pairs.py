@@ -59,11 +59,9 @@ def test_known_layouts_are_found(tmp_path, layout):
     assert first.name == name and moving in str(first.moving) and fixed in str(first.fixed)
 
 
-def test_detected_layout_is_reported(tmp_path, caplog):
-    write(tmp_path / "raw", published("noise_level", images=1))
-    with caplog.at_level(logging.INFO):
-        acquire_pairs(str(tmp_path / "raw"), VOXEL, tmp_path / "a.ome.zarr", "a")
-    assert "found 2 cells x 2 noise levels, 4 pairs" in caplog.text
+def test_summary_counts_specimens_and_levels(tmp_path):
+    listing = find_pairs(write(tmp_path, published("noise_level", images=1)))
+    assert listing.summary() == "found 2 cells x 2 noise levels, 4 pairs"
 
 
 def test_series_of_two_magnifications_are_paired(tmp_path):
@@ -190,6 +188,7 @@ def spoil(folder, fault):
         tifffile.imwrite(bad, np.random.default_rng(0).integers(0, 99, (5, 20, 24)).astype(np.uint8))
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     ("fault", "message"),
     [
