@@ -1,5 +1,7 @@
 """Which slices are doubtful or locally changed, given their statistics."""
 
+from dataclasses import replace
+
 import numpy as np
 import pytest
 
@@ -94,3 +96,59 @@ def test_particles_beyond_what_a_network_accepts_get_a_warning(excess, warns, ca
 def test_little_contrast_gets_a_warning(width, used, dtype, advice, caplog):
     ranges.warn_low_contrast("a", np.array([[5.0], [5 + width]]), np.array([used]), np.dtype(dtype))
     assert bool(caplog.text) == bool(advice) and advice in caplog.text
+
+
+def test_typical_slices_include_both_ends():
+    assert ranges.typical_slices(range(100, 131)) == list(range(100, 131, 2))
+    assert ranges.typical_slices(range(4, 7)) == [4, 5, 6]
+
+
+def test_slice_is_flanked_by_the_nearest_others_with_contrast():
+    sampled = {z: plane(high=0 if z == 3 else 10 + z) for z in range(8)}
+    assert TypicalSlice.of(sampled).flanking_slices(4) == [sampled[2], sampled[5]]
+
+
+def test_each_part_is_judged_by_itself_and_its_neighbours():
+    asked = []
+
+    def typical_of(part):
+        asked.append(part)
+        return TypicalSlice.of({0: plane()})
+
+    ranges.find_doubtful_slices({z: plane() for z in (0, 63, 64, 128, 299)}, 300, typical_of)
+    assert asked == [range(128), range(192), range(64, 256), range(192, 300)]
+
+
+def test_slice_that_repeats_the_one_before_a_gap_is_doubtful():
+    assert doubts({4: plane(digest=1), 6: plane(digest=1)}, missing=(5,)) == {"repeated": [6]}
+
+
+@pytest.mark.parametrize(
+    ("odd", "is_local"),
+    [
+        (plane(1000, 1115, median=1050), False),
+        (plane(1000, 1116, median=1050), True),
+        (plane(1000, 1250, median=1050), False),
+        (plane(1000, 1249, median=1050), True),
+        (plane(1020, 1140, median=1060), False),
+        (plane(1020, 1141, median=1060), True),
+        (plane(980, 1140, median=1050), False),
+        (plane(980, 1142, median=1050), True),
+        (plane(1010, 1114, median=1050), False),
+    ],
+)
+def test_local_change_does_not_depend_on_the_brightness(odd, is_local):
+    usual = plane(1000, 1100, median=1050)
+    assert ranges.find_locally_changed([usual, odd, usual], range(3)).tolist() == [False, is_local, False]
+
+
+def test_particles_count_in_the_range_of_a_slice_but_not_in_that_of_an_image():
+    gold = replace(plane(0.0, 900), tissue=(5.0, 80))
+    assert ranges.raw_ranges([gold]).T.tolist() == [[0, 900]]
+    assert ranges.image_ranges([gold]).T.tolist() == [[5, 80]]
+
+
+def test_warning_gives_the_widest_of_the_faint_ranges(caplog):
+    raw = np.array([[10.0, 10, 10, 10], [13, 34, 14, 90]])
+    ranges.warn_low_contrast("a", raw, np.array([100, 24, 100, 100]), np.dtype("u1"))
+    assert "0, 2 (counted from 0) use little of the intensity range: 4 at most; unless" in caplog.text
