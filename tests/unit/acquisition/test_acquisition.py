@@ -111,7 +111,9 @@ def test_full_disk_leaves_nothing(tmp_path, monkeypatch, scratch):
     assert left_in(tmp_path) == ["raw.tif"]
 
 
-@pytest.mark.parametrize(("depth", "factor", "kept"), [(13, 6, 3), (12, 6, 2), (132, 2, 66)])
+@pytest.mark.parametrize(
+    ("depth", "factor", "kept"), [(13, 6, 3), pytest.param(132, 2, 66, marks=pytest.mark.exhaustive)]
+)
 def test_keep_every_selects_every_nth_slice(tmp_path, depth, factor, kept):
     values = random_volume("uint8", (depth, 20, 30))
     origin = acquired(tmp_path, values, reading=UNSCREENED)

@@ -61,9 +61,11 @@ def test_islet_keeps_its_credit_and_is_tested_on_held_out_rows(samples):
         np.testing.assert_array_equal(tif.asarray()[0], sampling.load_islet()[704:832, 128:256])
 
 
-@pytest.mark.usefixtures("flat_specimen")
-def test_samples_replace_only_earlier_samples(tmp_path):
-    sampling.write_samples(tmp_path)
+def test_samples_replace_only_earlier_samples(tmp_path, monkeypatch):
+    sample = sampling.SampleImage(np.ones((8, 8), np.uint8))
+    for kind, name in (("image", "scan.tif"), ("volume", "sbf.tif"), ("islet", "islet/test.tif")):
+        monkeypatch.setattr(sampling, f"_{kind}_samples", lambda name=name: [(name, sample)])
+    assert [path.name for path in sampling.write_samples(tmp_path)] == ["scan.tif", "sbf.tif", "test.tif"]
     first = snapshot(tmp_path)
     sampling.write_samples(tmp_path)
     assert snapshot(tmp_path) == first

@@ -1,0 +1,168 @@
+"""The voxel size on which a file and its user agree, and the advice if they do not."""
+
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from emdiffuse.acquisition.conversion import recorded_size, sizes
+from emdiffuse.acquisition.conversion.sizes import agreed_voxel_size
+from emdiffuse.runtime.errors import ConfigError, DataError
+from emdiffuse.runtime.remedies import Export
+from emdiffuse.stores.provenance import stage_provenance
+
+
+def source(stated, **keys):
+    usual = {
+        "name": "raw/cell.ome.tif",
+        "shape": (2, 8, 8),
+        "nominal_sides": (False,) * 3,
+        "stored_axes": "zyx",
+    }
+    return SimpleNamespace(stated_size=stated, **usual | {"files": [Path("cell")]} | keys)
+
+
+@pytest.fixture
+def remedies(monkeypatch):
+    given = []
+    monkeypatch.setattr(sizes, "advise", given.append)
+    return given
+
+
+@pytest.mark.parametrize(
+    ("stated", "given", "options", "expected"),
+    [
+        ((30, 100, 101), None, {}, (30, 100.5, 100.5)),
+        ((30, 100, 102), None, {"square": False}, (30, 100, 102)),
+        ((30, 6, 4), None, {"square": False, "images": True}, (4, 6, 4)),
+        ((None, 6, None), None, {"images": True}, (1, 1, 1)),
+        ((None, 5, 5), (40, None, None), {}, (40, 5, 5)),
+        ((None, 5, 5), (40, None, None), {"images": True}, (40, 5, 5)),
+        ((30, None, 5), (None, 5, 5), {}, (30, 5, 5)),
+        ((30, None, 5), (30, 5, None), {}, (30, 5, 5)),
+        ((30, 5, None), (30, None, 5), {}, (30, 5, 5)),
+        ((100, 100, 100), (101, 100, 101), {}, (101, 100, 101)),
+        ((30, 5, 5), (90, 5, 5), {"images": True}, (90, 5, 5)),
+        ((30, 150, 101), (30, 100, 100), {"square": False}, (30, 150, 101)),
+        ((30, 150, 101), (30, 100, 100), {"square": False, "override": True}, (30, 100, 100)),
+        ((30, None, 100), (30, 100, 100), {"square": False}, (30, 100, 100)),
+    ],
+)
+def test_given_sides_are_completed_by_the_file(stated, given, options, expected):
+    assert agreed_voxel_size(source(stated), given, **options) == expected
+
+
+@pytest.mark.parametrize(
+    ("stated", "given", "options", "message"),
+    [
+        ((None, 4, 5), None, {}, "slice spacing, only pixels of 5 nm"),
+        ((30, None, 5), None, {}, "does not state its voxel size"),
+        ((30, 100, 102), None, {}, "100 nm high and 102 nm wide.* to resample them to 100 nm"),
+        ((None, None, None), (30, 100, 102), {}, "100 nm high and 102 nm wide"),
+        ((100, None, 5), (102, 5, 5), {}, r"100 x \? x 5 nm \(z, y, x\), but `voxel_size` is 102 x 5 x 5"),
+        ((30, 6, 5), (30, 5, 5), {"images": True}, "the file states"),
+        ((30, 150, 102), (30, 100, 100), {"square": False}, "the file states"),
+        ((30, 100, 150), (30, 100, 140), {"square": False}, "the file states"),
+    ],
+)
+def test_unknown_contradictory_or_rectangular_size_is_refused(stated, given, options, message):
+    with pytest.raises(DataError, match=message):
+        agreed_voxel_size(source(stated), given, **options)
+
+
+def test_only_nominal_sides_may_be_contradicted(caplog, remedies, tmp_path):
+    nominal = source((30, 5, 5), nominal_sides=(True, False, False), name=str(tmp_path))
+    assert agreed_voxel_size(nominal, (40, 5, 5)) == (40, 5, 5) and "the latter is used" in caplog.text
+    with pytest.raises(DataError):
+        agreed_voxel_size(nominal, (40, 6, 6))
+    assert remedies[0].settings == {"override": True}
+
+
+@pytest.mark.parametrize(
+    ("known", "size"),
+    [((30, None, 5), {"z": 30, "y": "HEIGHT", "x": "WIDTH"}), ((None, 5, 5), {"z": "SPACING"})],
+)
+def test_advice_on_an_unknown_size_keeps_the_known_spacing(monkeypatch, known, size):
+    monkeypatch.setattr(sizes, "corrected_call", lambda remedy: str(remedy.settings["voxel_size"]))
+    assert str(sizes.unknown_size_error("a", known, "denoise")).endswith(f"{size}, or denoise")
+
+
+@pytest.mark.parametrize(
+    ("stated", "given", "keys", "settings"),
+    [
+        ((101, 190, 100), None, {}, {"axes": "yzx"}),
+        ((100, 100, 190), None, {}, {"axes": "xyz"}),
+        ((100, 189, 100), None, {}, {"square_pixels": True}),
+        ((102, 190, 100), None, {}, {"square_pixels": True}),
+        ((100, 190, 100), None, {"shape": (1, 8, 8)}, {"square_pixels": True}),
+        (
+            (5, 30, 5),
+            (5, 30, 5),
+            {},
+            {"axes": "yzx", "voxel_size": {"z": 30, "y": 5, "x": 5}, "factor": None},
+        ),
+        (
+            (None, 30, 5),
+            (5, None, None),
+            {},
+            {"axes": "yzx", "voxel_size": {"z": 30, "y": 5, "x": 5}, "factor": None},
+        ),
+    ],
+)
+def test_resliced_stack_is_advised_to_exchange_its_axes(remedies, stated, given, keys, settings):
+    with pytest.raises(DataError):
+        agreed_voxel_size(source(stated, **keys), given)
+    assert remedies[0].settings == settings
+
+
+def test_resliced_files_must_be_exported_first():
+    remedy = sizes.reslicing_remedy(source(None, stored_axes="", name="/"), (5, 5, 30), False)
+    assert remedy.export == Export("/", "volume_stack.ome.zarr")
+    assert remedy.wording.endswith("along x by setting `axes: xyz`")
+
+
+@pytest.mark.parametrize(
+    ("stated", "size", "settings", "resampling"),
+    [
+        ((72, 2, 2), (72, 2, 2), {"voxel_size": {"z": 72, "y": 6, "x": 6}, "factor": None}, "72,6,6"),
+        (None, (42, 3, 2), {"voxel_size": {"z": 42, "y": 6, "x": 4}, "factor": None}, "1,2,2px"),
+        (None, (37, 1, 1), {"voxel_size": None, "factor": 12.333333}, "1,3,3px"),
+    ],
+)
+def test_pixels_must_be_binned_if_the_slices_are_too_far_apart(remedies, stated, size, settings, resampling):
+    with pytest.raises(ConfigError, match="at most 20; None, or correct"):
+        sizes.require_fillable(source(stated), size)
+    export = Export("raw/cell.ome.tif", "cell_binned.ome.zarr", resampling)
+    assert (remedies[0].settings, remedies[0].export) == (settings, export)
+    assert remedies[0].wording == "bin the pixels first"
+
+
+def test_factor_of_twenty_is_filled_despite_rounding():
+    array = source(None, files=[], name="the array")
+    sizes.require_fillable(array, (40.0008, 2, 2))
+    with pytest.raises(ConfigError, match="by averaging 2 x 2 of them"):
+        sizes.require_fillable(array, (40.002, 2, 2))
+
+
+@pytest.mark.parametrize(("size", "square"), [((9, 100, 101), (9, 100, 101)), ((9, 100, 102), (9, 100, 100))])
+def test_rectangular_pixels_get_their_shorter_side(size, square):
+    assert sizes.square_voxel_size(size) == square
+
+
+@pytest.mark.parametrize(
+    ("recorded", "nominal", "expected"),
+    [
+        ([30, 4.0000001, 5], (False, True, True), (None, 4.0000001, 4)),
+        ([1, 1, 1], (False, True, False), None),
+        ([1, 1, 1], (True, False, False), (None, 4, 4)),
+        (None, (False, False, False), (None, 4, 4)),
+    ],
+)
+def test_size_of_an_earlier_conversion_is_kept_if_it_was_only_read_differently(
+    monkeypatch, recorded, nominal, expected
+):
+    made = stage_provenance("register", "a", {}, stage_provenance("acquire", "a", {"voxel_size": recorded}))
+    monkeypatch.setattr(recorded_size, "read_provenance", lambda path: made)
+    opened = SimpleNamespace(voxel_size=(None, 4, 4), nominal_sides=nominal)
+    recorded_size.keep_recorded_size(opened, Path("store"))
+    assert opened.voxel_size == expected
