@@ -2,12 +2,14 @@
 
 from dataclasses import replace
 from pathlib import Path
+from types import SimpleNamespace
 
 import numpy as np
 import pytest
 import simulated
 import tifffile
 
+from emdiffuse.acquisition import discovery
 from emdiffuse.acquisition.discovery import (
     DiscoveryOptions,
     InputDataset,
@@ -15,6 +17,7 @@ from emdiffuse.acquisition.discovery import (
     find_single_source,
     with_distinct_names,
 )
+from emdiffuse.acquisition.pairs.purpose import PairSearch
 from emdiffuse.config import Sampler
 from emdiffuse.config.reading import Reading
 from emdiffuse.config.shipped import model_ref
@@ -223,3 +226,182 @@ def test_only_datasets_whose_names_clash_are_told_apart_by_their_folders():
     renamed = with_distinct_names(datasets, [["cell"], ["Cell"], ["other"]])
     assert [dataset.subfolders() for dataset in renamed] == [("a",), ("b", "c"), ()]
     assert with_distinct_names(datasets, [["a"], ["b"], ["c"]]) == datasets
+
+
+def test_reading_options_are_passed_on():
+    request = Request(None, reading=Reading(step=2), repair=True)
+    assert DiscoveryOptions.from_request(request, "each") == DiscoveryOptions(
+        kind="volume", results="each", reading=request.reading, repair=True
+    )
+
+
+def test_dataset_outside_its_root_has_no_subfolders():
+    dataset = InputDataset.from_source("raw/a/*.tif", Path("raw"))
+    assert (
+        dataset.subfolders(Path("raw/a/b/c.tif")) == ("a", "b") and dataset.subfolders(Path("x/c.tif")) == ()
+    )
+
+
+def test_frames_and_numbered_patterns_are_left_to_their_reader():
+    files = slices("raw", side=16)
+    assert sources(*files, reading=Reading(frames=True)) == files
+    assert find_datasets(["raw/s{z}.tif"], NO_OPTIONS)[0].opened is None
+
+
+def test_stack_lists_its_files_only_if_each_is_a_slice():
+    files = slices("raw", side=16)
+    assert find_datasets(["raw"], NO_OPTIONS)[0].slices == tuple(map(Path, files))
+    stacks("one/cell.tif")
+    assert find_datasets(["one"], NO_OPTIONS)[0].slices == ()
+
+
+def test_single_file_keeps_its_name_unless_its_folder_is_declared_a_volume(caplog):
+    files = stacks("raw/cell.tif")
+    assert sources("raw", results="each") == files
+    assert sources("raw", options=VOLUME, results="each") == ["raw"]
+    assert not caplog.text
+
+
+def test_store_in_a_folder_is_a_dataset_and_an_archive_counts_only_alone():
+    Path("raw").mkdir()
+    Path("raw/cell.zarr.zip").touch()
+    assert sources("raw") == ["raw/cell.zarr.zip"]
+    Path("raw/cell.zarr").mkdir()
+    Path("raw/cell.zarr/zarr.json").write_bytes(b"{}")
+    assert sources("raw") == ["raw/cell.zarr"]
+
+
+@pytest.mark.parametrize(
+    ("own", "made_from", "kind", "names", "are_results"),
+    [
+        (True, "raw/scans", None, "a", True),
+        (True, "elsewhere", "result", "a", True),
+        (True, "elsewhere", "export", "a", False),
+        (True, "elsewhere", "result", "s1 s2", False),
+        (False, "raw/scans", "result", "a", False),
+    ],
+)
+def test_results_beside_their_inputs_are_skipped(
+    monkeypatch, caplog, own, made_from, kind, names, are_results
+):
+    stacks("raw/scans/cell.tif", "raw/tests/cell.tif")
+    for name in names.split():
+        save(f"raw/{name}.tif", simulated.tissue()[0, :16, :16])
+    monkeypatch.setattr(discovery, "is_own_output", lambda path: own and path.suffix and len(path.parts) == 2)
+    monkeypatch.setattr(discovery, "is_made_from", lambda file, folder: folder == Path(made_from))
+    monkeypatch.setattr(discovery, "Manifest", lambda file: SimpleNamespace(kind=kind))
+    assert sources("raw") == (["raw/scans", "raw/tests"] if are_results else ["raw"])
+    assert ("skipped, because emdiffuse wrote it" in caplog.text) == are_results
+
+
+@pytest.mark.parametrize(
+    ("related", "options", "is_refused"),
+    [
+        (True, {}, True),
+        (False, {"kind": "volume"}, False),
+        (False, {"canvas": True}, True),
+        (True, {"kind": "images"}, False),
+        (None, {}, False),
+        (None, {"kind": "volume"}, True),
+        (None, {"any_names": True}, True),
+        (True, {"kind": "volume", "results": "each"}, False),
+        (True, {"kind": "volume", "results": "each", "explicit": True}, True),
+    ],
+)
+def test_slices_that_do_not_open_are_refused_unless_they_may_be_separate(
+    monkeypatch, caplog, related, options, is_refused
+):
+    files = slices("raw", side=16)
+    save(files[1], np.ones((16, 16), np.float32))
+    monkeypatch.setattr(discovery, "show_same_field", lambda series: related)
+    if is_refused:
+        with pytest.raises(DataError, match=r"s1\.tif"):
+            sources("raw", **options)
+    else:
+        assert sources("raw", **options) == files
+        assert ("each file is taken alone" in caplog.text) == ("results" in options)
+        assert "raw: each of its 3 files is taken as a dataset" in caplog.text
+
+
+def test_files_of_different_sizes_get_advice_on_a_canvas(caplog):
+    files = slices("raw", side=16)
+    save(files[1], simulated.tissue()[1, :17, :16])
+    assert sources("raw") == files and "the files differ in size" in caplog.text
+
+
+def test_only_file_of_a_folder_must_open():
+    Path("raw").mkdir()
+    Path("raw/cell.tif").write_bytes(b"no image")
+    with pytest.raises(DataError, match="not a readable TIFF"):
+        sources("raw")
+
+
+@pytest.mark.parametrize(
+    ("options", "is_stack"),
+    [({}, False), ({"any_names": True}, True), ({"any_names": True, "explicit": True}, False)],
+)
+def test_denoiser_may_stack_files_of_any_names(options, is_stack):
+    files = [save(f"raw/{name}.tif", simulated.tissue()[0, :16, :16]) for name in ("cell", "tissue")]
+    assert sources("raw", **options) == (["raw"] if is_stack else files)
+
+
+def test_gap_in_the_numbers_is_filled_only_on_request():
+    Path(slices("raw", side=16, count=4)[2]).unlink()
+    assert find_datasets(["raw"], DiscoveryOptions(repair=True))[0].opened.missing == (2,)
+
+
+@pytest.mark.parametrize(("names", "series"), [("s10 s9 other", "s9 s10"), ("s1 s2 one other", "")])
+def test_most_files_must_be_numbered_to_be_a_series(names, series):
+    files = [Path(save(f"{name}.tif", np.ones((8, 8), np.uint8))) for name in names.split()]
+    reading = Reading(crop={"z": (1, 2)}, without=(5,), step=2, damage_mask="mask.tif")
+    assert [file.stem for file in discovery._numbered_images(files, reading)] == series.split()
+
+
+def test_first_file_tells_volumes_from_slices_whatever_is_selected():
+    files = [Path(save(f"s{n}.tif", np.ones((2, 8, 8), np.uint8))) for n in (1, 2)]
+    for keys in ({"crop": {"z": (1, 2)}}, {"without": (5,)}, {"step": 2}, {"damage_mask": "mask.tif"}):
+        assert discovery._numbered_images(files, Reading(**keys)) == []
+
+
+@pytest.mark.parametrize(
+    ("stated", "lacks"),
+    [({"raw": 30}, False), ({"raw": None}, True), ({"raw/s0.tif": None}, True), ({}, False)],
+)
+def test_spacing_is_that_of_the_stack_or_else_of_its_first_file(monkeypatch, stated, lacks):
+    def open_source(name, reading, canvas):
+        if name not in stated:
+            raise DataError("unreadable")
+        return SimpleNamespace(stated_size=(stated[name], 5, 5))
+
+    monkeypatch.setattr(discovery, "open_combined", open_source)
+    options = replace(VOLUME, results="each", instrument_alone="sbf-sem")
+    series = [Path("raw/s0.tif"), Path("raw/s1.tif")]
+    assert discovery._lacks_spacing("raw", series, options) == lacks
+    assert not discovery._lacks_spacing("raw", series, replace(options, results=None))
+
+
+def test_advice_on_a_missing_spacing_names_the_folder_of_a_partial_series(caplog):
+    some = slices("raw", side=16, count=13)[8:12]
+    assert sources(*some, options=VOLUME, results="each", instrument_alone="fib-sem") == some
+    assert "run: emdiffuse enhance raw --instrument fib-sem" in caplog.text
+    assert sources("raw", options=VOLUME, results="each", instrument_alone="fib-sem") == ["raw"]
+
+
+def test_volumes_that_form_no_stack_get_no_advice_to_stack_them(caplog):
+    files = [save(f"raw/part{n}.tif", np.ones((2, 8 + n, 8), np.uint8)) for n in (1, 2)]
+    assert sources(*files, options=VOLUME, results="each") == files
+    assert sources(*stacks(*files), results="each") == files
+    assert "taken as a volume" not in caplog.text
+
+
+def test_folder_of_pairs_is_one_dataset_if_the_command_can_use_it():
+    for role in ("noisy", "clean"):
+        save(f"raw/{role}/a.tif", np.ones((8, 8), np.uint8))
+    [dataset] = find_datasets(["raw"], DiscoveryOptions(pairs=PairSearch()))
+    assert (dataset.source, len(dataset.pairs[0].pairs)) == ("raw", 1)
+
+
+def test_one_common_name_is_a_clash():
+    datasets = [InputDataset.from_source(path) for path in ("x/a/s*.tif", "x/b/s*.tif")]
+    renamed = with_distinct_names(datasets, [["s1", "s2"], ["s2", "s3"]])
+    assert renamed[0].root == renamed[1].root

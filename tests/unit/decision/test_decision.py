@@ -10,6 +10,7 @@ import pytest
 from emdiffuse.config.shipped import model_folder, model_ref, newest_version
 from emdiffuse.decision.decision import decide, explicit_chain
 from emdiffuse.decision.keys import denoising_from_keys
+from emdiffuse.decision.request import ascii_name
 from emdiffuse.decision.steps import Align, CorrectDefects, Denoise, DenoiseForNetwork, FillGaps
 from emdiffuse.enhance.settings import Enhancement, with_settings
 from emdiffuse.runtime.errors import ConfigError
@@ -257,3 +258,114 @@ def test_denoiser_must_denoise():
 def test_request_still_gives_the_settings_of_a_restoration():
     assert request().settings("a", stack=True).sampler.neighbours
     assert request("vemdiffuse").settings("a").sampler.denoise_first
+
+
+@pytest.mark.parametrize(
+    ("options", "survey", "number", "line"),
+    [
+        (FIB | {"auto_correct": False}, stack(1), 1, "measure the intensity range of each slice"),
+        (
+            FIB | {"repair": True, "damage_mask": "a.tif", "odd_slices": "keep"},
+            stack(1),
+            1,
+            "look for blank slices, and fill in folds, debris and the marked damage",
+        ),
+        (FIB, stack(1), 2, "check the alignment, and correct it if necessary"),
+        (FIB | {"align": True}, stack(1), 2, "align the slices"),
+        (
+            FIB | {"denoise_first": False},
+            stack(1),
+            3,
+            "keep the slices as they were measured, without denoising",
+        ),
+        ({}, InputSurvey(), 1, "denoise the image with emdiffuse-n"),
+        ({}, stack(4), 1, "denoise all slices with emdiffuse-n, using their neighbours"),
+        ({"model": "emdiffuse-n"}, stack(4), 1, "denoise all slices with emdiffuse-n"),
+        (
+            SBF | {"model": "emdiffuse-n", "neighbours": False},
+            stack(4),
+            3,
+            "denoise all slices with emdiffuse-n; to fill the gaps too, name this model with `--denoiser`",
+        ),
+        (
+            SBF | {"model": "emdiffuse-n", "neighbours": False},
+            stack(1),
+            3,
+            "denoise all slices with emdiffuse-n",
+        ),
+        (
+            {"model": "vemdiffuse@5"},
+            stack(4),
+            2,
+            "denoise the noisy slices with emdiffuse-n@7, but only as the input of the next step",
+        ),
+        (
+            {"model": "linear"},
+            stack(1, missing=True),
+            2,
+            "reconstruct the missing slices by linear interpolation",
+        ),
+        (
+            {"model": "linear"},
+            stack(2, missing=True, pixel_size=4),
+            2,
+            "reconstruct 4 nm slices from thin slices (8 nm apart) by linear interpolation, and fill in the "
+            "missing ones",
+        ),
+        ({"model": "emdiffuse-r"}, stack(1), 1, "enlarge all slices 2-fold with emdiffuse-r"),
+    ],
+)
+def test_wording_of_a_step(options, survey, number, line):
+    assert decide(request(**options), survey).lines[number - 1] == f"{number}. {line}"
+
+
+def test_early_version_leaves_narrow_gaps_to_interpolation():
+    line = decide(request("vemdiffuse@2"), stack(1.5, pixel_size=4)).lines[-1]
+    assert "in gaps of less than 8 nm, use interpolation instead; only interpolate empty regions" in line
+
+
+@pytest.mark.parametrize(
+    ("options", "survey", "unused"),
+    [
+        ({"thickness": 0.5, "positions": "0,9", "even": True}, stack(1), "even positions thickness"),
+        (FIB | {"thickness": 0.5}, stack(1.02), ""),
+        ({"model": "emdiffuse-n", "thickness": 1}, stack(1.02), "thickness"),
+        ({"factor": 2, "neighbours": True}, InputSurvey(), "factor neighbours"),
+        ({"model": "linear", "strength": 0, "denoise_first": False}, stack(4), ""),
+        ({"voxel_size": (5, 5, 5), "override": True}, stack(1), ""),
+    ],
+)
+def test_unused_options_depend_on_the_input(options, survey, unused):
+    assert sorted(dict(decide(request(**options), survey).unused)) == unused.split()
+
+
+@pytest.mark.parametrize(("survey", "advice"), [(stack(1), "; set `--instrument`"), (InputSurvey(), "")])
+def test_corrections_need_a_volume(survey, advice):
+    decision = decide(replace(request(repair=True), drift="remove"), survey)
+    assert dict(decision.unused) == {
+        "repair": f"only a volume is corrected and aligned{advice}",
+        "drift": "the slices are not aligned",
+    }
+
+
+@pytest.mark.parametrize(
+    ("keys", "unused"),
+    [({"sharpen": 0.5}, ["seed"]), ({"sharpen": 0.5, "samples": 2}, []), ({"samples": 2}, [])],
+)
+def test_seed_has_no_effect_on_sharpening_by_a_reverse_process(keys, unused):
+    assert list(dict(decide(request("emdiffuse-n", seed=1, **keys), stack(1)).unused)) == unused
+
+
+def test_defaults_of_the_sampler_yield_to_the_user():
+    plain = decide(request(), stack(1)).sampler
+    assert plain.hide_annotations and not plain.smooth_uncertainty
+    chosen = decide(request(hide_annotations=False, smooth_uncertainty=False, samples=2), stack(1)).sampler
+    assert chosen.hide_annotations is chosen.smooth_uncertainty is False
+
+
+def test_restoration_records_the_models_and_the_tiling():
+    decision = decide(request("linear", denoiser=OWN), stack(4))
+    restoration = decision.restoration("a")
+    assert (restoration.model, restoration.denoiser) == ("linear", "emdiffuse-n_3")
+    assert (restoration.sampler, restoration.tiling) == (decision.sampler, decision.request.tiling)
+    assert ascii_name("é" * 99, "") == "e" * 70 and ascii_name("_図", "model") == "model"
