@@ -65,7 +65,7 @@ def test_top_edge_of_a_bar_is_sharp(uniform, found):
 @pytest.mark.parametrize(("columns", "found"), [(24, 20), (32, 0)])
 def test_three_quarters_of_a_bar_have_two_greys(columns, found):
     image = scan()
-    image[-19:, -columns:] = np.arange(19 * columns).reshape(19, -1) % 40 + 11
+    image[-19:, -columns:] = np.arange(19 * columns).reshape(19, -1) % 6 + 11
     assert detect_data_bar(image) == found
 
 

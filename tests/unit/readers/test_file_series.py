@@ -262,3 +262,9 @@ def test_thickness_of_a_cut_is_no_spacing_if_cuts_are_skipped(
     monkeypatch.setattr(series, "_open_file", with_thickness)
     save(tmp_path, dict.fromkeys(numbers, PLANE))
     assert open_source(tmp_path, **options).voxel_size == (spacing, 4, 5)
+
+
+def test_single_slice_without_an_extent_along_z_states_no_spacing(tmp_path, caplog):
+    tifffile.imwrite(tmp_path / "a.tif", PLANE, description="BoundingBox 0 .05 0 .03 0 0", metadata=None)
+    assert series._size_with_spacing(tmp_path / "a.tif", [tmp_path / "a.tif"], 3) is None
+    assert not caplog.messages
