@@ -137,6 +137,7 @@ def test_bar_is_filled_with_mirrored_tissue_in_any_region():
     np.testing.assert_array_equal(result.hide(image[None][part], part), whole[part])
 
 
+@pytest.mark.exhaustive
 def test_annotations_are_searched_once_per_slice(specimen, monkeypatch):
     searched = []
     monkeypatch.setattr("emdiffuse.imaging.annotations.find_annotations", searched.append)

@@ -3,6 +3,7 @@
 import numpy as np
 import pytest
 from awkward import DEPTH, KINDS, awkward
+from simulated import with_noise
 
 from emdiffuse.core.boxes import central_box
 from emdiffuse.imaging import sampling
@@ -25,8 +26,8 @@ def test_windows_lie_in_the_tissue(kind, noise, grain):
 
 
 @pytest.mark.parametrize("noise", [0, 8, 40])
-def test_windows_of_an_ordinary_volume_stay_in_place(noise):
-    values = awkward("ordinary", noise=noise).values
+def test_windows_of_an_ordinary_volume_stay_in_place(specimen, noise):
+    values = with_noise(specimen[:DEPTH], noise)
     centre = central_box(values.shape[1:], 100)
     assert central_windows(values, range(DEPTH), 100, 3) == [(z, *centre) for z in (0, 5, 11)]
 
@@ -45,16 +46,13 @@ def test_a_small_image_is_one_window(shape):
     assert tissue_windows(values, [0], 512, 3) == [(0, *central_box(shape, 512))]
 
 
-def test_windows_avoid_the_data_bar():
-    volume = awkward("ordinary")
-    assert all(
-        y.stop <= 120 for _, y, _ in tissue_windows(volume.values, [0, 1], 100, 4, np.s_[0:120, 0:192])
-    )
+def test_windows_avoid_the_data_bar(specimen):
+    assert all(y.stop <= 120 for _, y, _ in tissue_windows(specimen, [0, 1], 100, 4, np.s_[0:120, 0:184]))
 
 
-def test_large_slices_are_surveyed_only_where_needed_and_in_bands(monkeypatch):
+def test_large_slices_are_surveyed_only_where_needed_and_in_bands(specimen, monkeypatch):
     monkeypatch.setattr(sampling, "MAX_READ_PIXELS", 2**19)
-    tissue, sizes = np.tile(awkward("ordinary").values[:1], (1, 13, 13)), []
+    tissue, sizes = np.tile(specimen[:1], (1, 13, 13)), []
 
     def read(box):
         sizes.append(tissue[box].size)

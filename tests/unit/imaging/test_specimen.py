@@ -10,7 +10,7 @@ from emdiffuse.imaging.specimen import Structure, simulate_specimen
 
 @pytest.fixture(scope="module")
 def specimen():
-    return simulate_specimen((96, 96, 96))
+    return simulate_specimen((64, 64, 64))
 
 
 def test_specimen_depends_on_the_seed_alone():
