@@ -30,7 +30,7 @@ def test_pale_cell_among_tissue_counts_but_padding_does_not(centre, around, is_t
 
 @pytest.mark.parametrize(("clear", "is_plain"), [(9, True), (8, False)])
 def test_box_is_plainly_tissue_if_nearly_all_its_cells_are(clear, is_plain):
-    assert survey(np.where(np.arange(10) < clear, 2.1, 2)).is_plainly_tissue == is_plain
+    assert survey(np.where(np.arange(10) < clear, 6.1, 6), noise=3).is_plainly_tissue == is_plain
 
 
 def test_inner_cells_do_not_touch_resin_unless_too_few_would_be_left():

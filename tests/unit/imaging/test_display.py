@@ -2,9 +2,12 @@
 
 import numpy as np
 import pytest
+from matplotlib.figure import Figure
+from PIL import Image
 
 from emdiffuse.core.boxes import central_box, central_slice
-from emdiffuse.imaging.figures import display_range, scale_bar
+from emdiffuse.imaging.figures import display_range, draw_panel, draw_scale_bar, save_figure, scale_bar
+from emdiffuse.runtime.files.embedded import PROGRAM
 
 
 def test_central_slice_is_centred_and_within_the_axis():
@@ -27,3 +30,38 @@ def test_display_range_ignores_outliers_and_non_finite_values():
 )
 def test_scale_bar_has_a_round_length(width, pixel_size, fraction, label):
     assert scale_bar(width, pixel_size) == (pytest.approx(fraction), label)
+
+
+@pytest.mark.parametrize(
+    ("width", "pixel_size", "label"),
+    [(299, 1, "50 nm"), (300, 10, "1 µm"), (299, 10, "500 nm"), (3, 0.1, "0.1 nm")],
+)
+def test_scale_bar_spans_at_most_a_third(width, pixel_size, label):
+    assert scale_bar(width, pixel_size).label == label
+
+
+def test_panel_shows_pixels_in_grey_under_a_literal_title_with_an_outlined_scale_bar():
+    axis = Figure().add_subplot()
+    draw_panel(axis, np.eye(3), "$a$.tif", (-2, 7), alpha=0.5)
+    draw_scale_bar(axis, 1000, 8.0)
+    (image,), (bar,), (label,) = axis.images, axis.lines, axis.texts
+    assert (image.get_clim(), image.get_cmap().name, image.get_alpha()) == ((-2, 7), "gray", 0.5)
+    assert axis.get_title() == "$a$.tif" and not axis.title.get_parse_math() and not axis.axison
+    assert axis.title.get_fontsize() < 10
+
+    np.testing.assert_allclose(bar.get_xydata(), [(0.04, 0.05), (0.29, 0.05)])
+    assert bar.get_transform() is axis.transAxes and bar.get_solid_capstyle() == "butt"
+    assert (label.get_text(), label.xy, label.xycoords) == ("2 µm", (0.04, 0.05), "axes fraction")
+    assert (label.xyann, label.anncoords) == ((0, 5), "offset points")
+    assert (bar.get_linewidth(), label.get_fontsize()) == (3, 8)
+    for part, width in ((bar, 5), (label, 2)):
+        assert part.get_color() == "white"
+        assert [effect._gc for effect in part.get_path_effects()] == [
+            {"linewidth": width, "foreground": "black"}
+        ]
+
+
+def test_figure_is_a_png_that_names_this_program(tmp_path):
+    save_figure(Figure((1, 1)), tmp_path / "figure")
+    with Image.open(tmp_path / "figure") as image:
+        assert (image.format, image.info["Software"]) == ("PNG", PROGRAM)

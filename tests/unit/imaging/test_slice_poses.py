@@ -146,3 +146,14 @@ def test_three_best_rough_angles_are_tried_on_the_larger_thumbnails(monkeypatch,
     monkeypatch.setattr(poses._Thumbnail, "match", match)
     pose = search_all_poses(TISSUE[:100, :200], TISSUE[:100, :200])
     assert (pose and pose.angle) == expected
+
+
+def test_thumbnail_is_padded_by_more_than_half_its_side():
+    assert poses._Thumbnail(TISSUE[:16, :33]).padded_shape == [25, 50]
+
+
+def test_smaller_thumbnail_is_smoothed_by_half_of_its_pixels(monkeypatch):
+    monkeypatch.setattr(poses, "ANGLE_SEARCH_SIDE", 15)
+    image = TISSUE[:40, :90]
+    expected = ndimage.gaussian_filter(image, 2).reshape(10, 4, 90).mean(1)[:, :88].reshape(10, 22, 4).mean(2)
+    np.testing.assert_allclose(poses._Thumbnail(image).small.image[:, :22], expected, atol=1e-4)

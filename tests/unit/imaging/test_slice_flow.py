@@ -1,0 +1,46 @@
+"""Structures move in straight lines from one slice to the next."""
+
+import numpy as np
+import pytest
+from scipy import ndimage
+
+from emdiffuse.imaging.slice_flow import FlowInterpolator, slice_flow
+
+TISSUE = ndimage.gaussian_filter(np.random.default_rng(0).standard_normal((70, 90), np.float32), 2.5)
+
+
+def view(y, x):
+    return TISSUE[10 - y : 58 - y, 10 - x : 74 - x]
+
+
+@pytest.mark.parametrize(("gain", "offset"), [(1, 0), (5000, 30000)])
+def test_flow_is_x_and_y_at_any_range_of_intensities(gain, offset):
+    flow = slice_flow(gain * view(0, 0) + offset, gain * view(2, -3) + offset)
+    np.testing.assert_allclose(np.median(flow, (0, 1)), (-3, 2), atol=0.1)
+
+
+def test_flow_is_zero_in_narrow_or_blank_slices():
+    first, second = view(0, 0)[:, :24], view(0, 1)[:, :24]
+    assert slice_flow(first[:16], second[:16]).any()
+    np.testing.assert_array_equal(slice_flow(first[:15], second[:15]), np.zeros((15, 24, 2)))
+    assert not slice_flow(0 * first, 0 * first).any()
+
+
+def test_both_slices_are_scaled_to_eight_bits_together(monkeypatch):
+    class Method:
+        create = classmethod(lambda cls, preset: cls)
+        calc = staticmethod(lambda first, second, flow: np.dstack([first, second]))
+
+    monkeypatch.setattr("cv2.DISOpticalFlow", Method)
+    first, second = (np.resize(np.float32(values), (16, 16)) for values in ([10, 30], [50, 61]))
+    assert slice_flow(first, second)[0, :2].tolist() == [[0, 200], [100, 255]]
+    assert slice_flow(second, first)[0, :2].tolist() == [[200, 0], [255, 100]]
+
+
+def test_intermediate_slice_is_moved_and_blended_by_its_position():
+    first, second = view(0, 0), view(4, -8) + 8
+    slices = FlowInterpolator(first, second)
+    forward = np.broadcast_to(np.float32([-8, 4]), (*first.shape, 2))
+    slices._flows = forward, -forward
+    np.testing.assert_allclose(slices.at(0.25)[8:-8, 8:-8], view(1, -2)[8:-8, 8:-8] + 2, atol=1e-4)
+    assert slices.at(0) is first and slices.at(1) is second

@@ -1,0 +1,119 @@
+"""Maps and warps follow their conventions of axes, signs and pixel centres."""
+
+import cv2
+import numpy as np
+import pytest
+from numpy.testing import assert_allclose, assert_array_equal
+from scipy import ndimage
+
+from emdiffuse.imaging import warping
+from emdiffuse.imaging.warping import identity_map, resample, warp
+from emdiffuse.runtime.errors import DataError
+
+IMAGE = np.random.default_rng(0).uniform(0, 100, (24, 37)).astype(np.float32)
+
+
+def shifted(shape, y, x):
+    return identity_map(shape) + np.float32([y, x])[:, None, None]
+
+
+def test_contrast_is_scaled_by_the_median_and_the_middle_two_thirds():
+    image = np.arange(101.0)[None] ** 2
+    spread = (84**2 - 16**2) / 2
+    assert_allclose(warping.normalise_contrast(image), (image - 50**2) / (3 * spread), atol=1e-6)
+    image[0, [0, -1]] = -1e6, 1e6
+    assert warping.normalise_contrast(image)[0, [0, -1]].tolist() == [-1, 1]
+    assert not warping.normalise_contrast(np.full((2, 3), 5.0)).any()
+
+
+def test_homography_acts_on_x_and_y_with_perspective():
+    matrix = np.array([[2, 3, 5], [7, -1, 4], [0.5, 0.25, 2.25]])
+    assert warping.apply_homography(matrix, np.float32([3, 2])).tolist() == [15 / 4, 18 / 4]
+    assert warping.translation(np.array([3, -2])).tolist() == [[1, 0, -2], [0, 1, 3], [0, 0, 1]]
+
+
+def test_linear_map_leaves_the_centre_in_place_before_the_shift():
+    matrix = warping.homography_about_centre((5, 9), np.array([[2, 1], [-1, 3]]), (10, 20))
+    assert matrix.tolist() == [[2, 1, 4], [-1, 3, 20], [0, 0, 1]]
+
+
+def test_affine_warp_reads_at_the_mapped_position_and_fills_the_rest():
+    image = np.float32([[1, 2, 3, 4], [5, 6, 7, 8]])
+    assert warping.warp_affine(image, np.eye(2), (1.5, 1), beyond=9).tolist() == [[6.5, 7.5, 8.5, 9], [9] * 4]
+    mirrored = warping.warp_affine(image, np.diag([-1.0, 1]), (0.25, 0), cv2.INTER_NEAREST)
+    assert_array_equal(mirrored, image[:, ::-1])
+
+
+def test_warp_is_cubic_or_linear_and_repeats_the_edge():
+    image = np.float32([[3, 0, 32, 0, 0, 5]])
+    positions = np.float32([[[0, 0, 0, 7]], [[-4, 2.5, 3.5, 9]]])
+    assert_allclose(warp(image, positions, cubic=False), [[3, 16, 0, 5]], atol=1e-4)
+    assert_allclose(warp(image, positions), [[3, 19, -3 / 32 * (32 + 5), 5]], atol=1e-4)
+
+
+@pytest.fixture
+def warped_shapes(monkeypatch):
+    """The shapes of the images that OpenCV is given, if it can warp only 20 pixels a side."""
+    shapes = []
+    monkeypatch.setattr(warping, "MAX_REMAP_SIDE", 20)
+    monkeypatch.setattr(warping, "WARP_TILE_SIZE", 8)
+    monkeypatch.setattr(
+        warping, "resample", lambda image, *rest: shapes.append(image.shape) or resample(image, *rest)
+    )
+    return shapes
+
+
+@pytest.mark.parametrize("shift", [(1.25, -2.5), (-40, 0.5), (0.75, 90)])
+@pytest.mark.parametrize(("cubic", "kernel"), [(True, cv2.INTER_CUBIC), (False, cv2.INTER_LINEAR)])
+def test_image_too_large_for_opencv_is_warped_alike_in_tiles(warped_shapes, shift, cubic, kernel):
+    positions = shifted((19, 30), *shift)
+    assert_allclose(warp(IMAGE, positions, cubic), resample(IMAGE, positions, kernel), atol=1e-3)
+    assert len(warped_shapes) == 3 * 4 and np.max(warped_shapes) <= 20
+
+
+def test_tile_reads_only_its_surroundings(warped_shapes):
+    warp(IMAGE[:20, :20], shifted((20, 20), 0, 0))
+    warp(IMAGE, shifted((3, 5), 8.5, 10.5))
+    warp(IMAGE, shifted((3, 5), -50, 50))
+    assert warped_shapes == [(20, 20), (11, 13), (1, 1)]
+
+
+def test_tile_that_reaches_too_far_is_refused(warped_shapes):
+    assert warp(IMAGE, np.float32([[[5, 5]], [[10, 22]]])) == pytest.approx(IMAGE[5:6, [10, 22]])
+    with pytest.raises(DataError, match="differ too much"):
+        warp(IMAGE, np.float32([[[5, 5]], [[10, 23]]]))
+
+
+@pytest.mark.parametrize("first", [(5.25, 7.5), (-2.75, 30.125), (3, 4)])
+def test_shifted_region_equals_the_general_resampling(first):
+    expected = resample(IMAGE, shifted((6, 9), *first))
+    assert_allclose(warping.resample_shifted(IMAGE, np.float64(first), (6, 9)), expected, atol=1e-3)
+
+
+def test_positions_are_inside_up_to_the_centres_of_the_outer_pixels():
+    positions = np.float32([(0, 0), (3, 6), (-0.1, 2), (3.1, 2), (2, -0.1), (2, 6.1)]).T
+    assert warping.is_inside(positions, (4, 7)).tolist() == [True, True, False, False, False, False]
+
+
+def test_maps_are_composed_in_order_and_linearly():
+    composed = warping.compose_maps(shifted((1, 2), 0.5, 1.25), identity_map((4, 5)) ** 2)
+    assert_allclose(composed, [[[0.5, 0.5]], [[1.75, 5.25]]])
+
+
+def test_filters_agree_with_scipy():
+    assert_allclose(warping.gaussian_blur(IMAGE, 1.5), ndimage.gaussian_filter(IMAGE, 1.5), atol=1e-3)
+    assert_allclose(warping.morphological_gradient(IMAGE, 5), ndimage.morphological_gradient(IMAGE, 5))
+
+
+def test_correlation_is_pearsons_on_the_valid_pixels():
+    first, second = np.float32([[1, 2, 6, 50]]), np.float32([[9, 3, 4, 70]])
+    assert warping.correlation(first, second) == pytest.approx(np.corrcoef(first, second)[0, 1])
+    assert warping.correlation(first, second, first < 3) == pytest.approx(-1)
+    assert warping.correlation(first, second, first < 0) == warping.correlation(first, 0 * second) == 0
+
+
+def test_binning_averages_and_counts_nan_as_zero():
+    image = np.float32([[9, 0, 0, 1, 1, 1], [0, 0, 0, 1, np.nan, 1], [0, 0, 9, 1, 1, 10]])
+    assert_allclose(warping.bin_image(image, 3), [[2, 17 / 9]], rtol=1e-6)
+    assert_array_equal(warping.bin_image(image, 1), np.nan_to_num(image))
+    assert np.isnan(image[1, 4])
