@@ -44,7 +44,7 @@ from emdiffuse.stores.facts import PairField, PairsMetadata, VolumeMetadata
 from emdiffuse.stores.intensity import IntensityScaling, cast_to
 from emdiffuse.stores.pairs import finish_pairs
 from emdiffuse.stores.placement import GridStep
-from emdiffuse.stores.provenance import digest, reuse_if_current, sources_as_json
+from emdiffuse.stores.provenance import SourceFile, digest, reuse_if_current, sources_as_json
 from emdiffuse.stores.volume import Volume, open_volume, write_image_metadata
 
 CommonMetadata = dict[str, Any]
@@ -63,9 +63,8 @@ def degrade(
     provenance = degradation_provenance(name, settings, images, original.made)
     parent = original.facts.dataset or original.path.name
     labels = {"dataset": name, "derived_from": parent, "degraded": settings.model_dump(mode="json")}
-    if reuse_if_current(
-        out, lambda: provenance, lambda: {**labels, "sources": sources_as_json(original.facts.sources)}
-    ):
+    sources = _degraded_sources(original) if images else original.facts.sources
+    if reuse_if_current(out, lambda: provenance, lambda: {**labels, "sources": sources_as_json(sources)}):
         return
     missing = original.facts.missing
     slices = [z for z in range(0, original.array.shape[0], settings.every) if images or z not in missing]
@@ -77,6 +76,10 @@ def degrade(
         write(original, slices, settings, store, name, {**labels, "stage": "acquire", "made": provenance})
         if worker_slot is None:
             store.finish()
+
+
+def _degraded_sources(original: Volume) -> tuple[SourceFile, ...]:
+    return tuple(file.but(seen_as="degraded") for file in original.facts.sources)
 
 
 def degrade_slice(
@@ -161,7 +164,7 @@ def _write_images(
     metadata = VolumeMetadata(
         **common,
         kind="images",
-        sources=tuple(file.but(seen_as="degraded") for file in original.facts.sources),
+        sources=_degraded_sources(original),
         intensity=statistics.intensity(name, images=True, invert=original.intensity.invert),
         valid=None if original.facts.valid is None else (0, rows.stop, 0, columns.stop),
         placement=original.facts.placement_after(step),

@@ -135,7 +135,8 @@ def origin(monkeypatch):
 
 
 def test_binned_images_lie_at_the_centres_of_their_pixels(origin, tmp_path):
-    degrade(origin, settings(every=2, bin=3), tmp_path / "i.zarr", "i", images=True)
+    for name in ("first", "i"):  # the second call only renames the store
+        degrade(origin, settings(every=2, bin=3), tmp_path / "i.zarr", name, images=True)
     images = open_volume(tmp_path / "i.zarr")
     facts = images.facts
     np.testing.assert_array_equal(images.array[:, :, :], RAMP[::2, 1::3, 1:6:3])
