@@ -11,7 +11,7 @@
 from __future__ import annotations
 
 import hashlib
-from collections import Counter, defaultdict
+from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from functools import cache
 from pathlib import Path
@@ -247,9 +247,11 @@ def _pair_field(
 def typical_pair(
     listing: PairListing, reading: Reading = DEFAULT_READING, scale: int | None = None
 ) -> PairImages:
-    """Return a pair with the most common scale and data type, preferably one of the given `scale`."""
-    counts: Counter[tuple[int, np.dtype[Any]]] = Counter()
-    examples = {}
+    """Return a pair with the most common scale and data type, preferably one of the given `scale`.
+
+    Among those pairs, it has the median ratio of the pixel sizes.
+    """
+    kinds: defaultdict[tuple[int, np.dtype[Any]], list[tuple[float, PairFiles]]] = defaultdict(list)
     errors = []
     for pair in listing.sample(SAMPLED_PAIRS):
         try:
@@ -258,13 +260,14 @@ def typical_pair(
         except DataError as error:
             errors.append(error)
             continue
-        kind = images.scale, images.moving.dtype
-        examples[kind] = images
-        counts[kind] += 1
-    if not counts:
+        kinds[images.scale, images.moving.dtype].append((images.ratio, pair))
+    if not kinds:
         raise errors[0]
     # A kind is (scale, dtype). One with the requested scale wins, and then the most frequent.
-    return examples[max(counts, key=lambda kind: (kind[0] == scale, counts[kind]))]
+    commonest = max(kinds, key=lambda kind: (kind[0] == scale, len(kinds[kind])))
+    by_ratio = sorted(kinds[commonest], key=lambda entry: entry[0])
+    _, pair = by_ratio[len(by_ratio) // 2]
+    return PairImages.read((pair.moving, pair.fixed), pair.page, pair.wide, reading)
 
 
 def _read_pair(

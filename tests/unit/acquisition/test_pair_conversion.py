@@ -138,6 +138,14 @@ def test_pair_of_another_zoom_is_refused_unless_a_scale_is_stated(width, scale, 
             image_pairs._read_pair(*arguments)
 
 
+@pytest.mark.parametrize("odd", range(3))
+def test_pair_of_an_odd_zoom_is_never_the_typical_one(odd):
+    for number in range(3):
+        save(f"wf/{number}")
+        save(f"gt/{number}", (13, 16) if number == odd else (16, 20))
+    assert typical().ratio == 2
+
+
 def test_field_is_recognised_by_its_name_or_its_target():
     seen = {}
     fields = [
