@@ -194,8 +194,7 @@ class BlockLayout:
             # The positions within a gap are shuffled in a fixed order. Each gap takes the next few of them,
             # wrapping around at the end, so that all positions are used equally often.
             order = np.random.default_rng(SAMPLING_SEED).permutation(len(gap_slices))
-            begin = gap * self.costly_per_gap
-            selected_positions = order.take(range(begin, begin + self.costly_per_gap), mode="wrap")
+            selected_positions = np.roll(order, -gap * self.costly_per_gap)[: self.costly_per_gap]
             if z - gap_slices.start in selected_positions:
                 selected.append(index)
         return tuple(selected)
