@@ -32,7 +32,7 @@ class ZarrPythonArray(KeyedArray):
 
     def __init__(self, path: str, metadata: Mapping[str, Any], key: ChunkKeys) -> None:
         _require_codecs(metadata)
-        array = zarr.Array.from_dict(_store_path(path), dict(metadata))
+        array = _open_array(path, metadata)
         super().__init__(path, array.shards or array.chunks, key)
         self.shape = array.shape
         self.dtype = array.dtype
@@ -80,13 +80,14 @@ def _as_slice(byte_range: Any) -> slice | None:
     return None if byte_range is None else slice(byte_range.start, byte_range.end)
 
 
-def _store_path(path: str) -> StorePath:
+def _open_array(path: str, metadata: Mapping[str, Any]) -> zarr.Array[Any]:
     if "://" in path:
-        return StorePath(RemoteStore(path))
+        return zarr.Array.from_dict(StorePath(RemoteStore(path)), dict(metadata))
     archive, inside = split_archive_path(path)
     if archive is None:
-        return StorePath(LocalStore(path, read_only=True))
-    return StorePath(ZipStore(archive, mode="r"), inside)
+        return zarr.Array.from_dict(StorePath(LocalStore(path, read_only=True)), dict(metadata))
+    # `from_dict` would leave the archive unopened.
+    return zarr.open_array(ZipStore(archive, mode="r"), path=inside, mode="r")
 
 
 def _require_codecs(metadata: Mapping[str, Any]) -> None:

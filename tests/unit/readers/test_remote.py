@@ -3,6 +3,7 @@
 import json
 import os
 import re
+import shutil
 import sys
 from collections import Counter
 from contextlib import contextmanager, nullcontext
@@ -298,6 +299,13 @@ def test_codec_is_loaded_or_reported_missing(tmp_path, monkeypatch, codec, messa
     else:
         with pytest.raises(DataError, match=message):
             open_source(str(file.parent))
+
+
+@pytest.mark.parametrize("top", [".", "a.zarr"])
+def test_zipped_array_with_a_rare_codec_is_read(tmp_path, top):
+    zarr.create_array(tmp_path / "in" / top, data=VOLUME, compressors=numcodecs.LZMA(), zarr_format=2)
+    archive = shutil.make_archive(tmp_path / "a.zarr", "zip", tmp_path / "in")
+    np.testing.assert_array_equal(open_source(archive).read(0, 8), VOLUME)
 
 
 @pytest.mark.parametrize("store", STORES)
