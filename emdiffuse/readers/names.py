@@ -58,9 +58,11 @@ _TIME = (
     r"(?P<hour>[01]\d|2[0-3])(?=\D|\d{4})[-_.:h]?(?P<minute>[0-5]\d)"
     r"(?:[-_.:m]?(?P<second>[0-5]\d)(?:\.?(?P<fraction>\d{3}|\d{6}))?)?(?!\d)(?:[ _-]?(?P<half>[AP]M))?"
 )
+# What lies between the date and the time. A date with separators does not end within a number such as 2021.
+_GAP = r"(?!(?<=[-_.]\d\d)\d)[-_. T]{0,3}"
 # One pattern for each order of year, month and day; the date uses one separator, and the time follows it.
 _TIMESTAMP_PATTERNS = [
-    re.compile(rf"(?<!\d){first}(?P<separator>[-_.]?){second}(?P=separator){third}[-_. T]{{0,3}}{_TIME}")
+    re.compile(rf"(?<!\d){first}(?P<separator>[-_.]?){second}(?P=separator){third}{_GAP}{_TIME}")
     for order in ("Ymd", "dmY", "mdY", "ymd", "dmy", "mdy")
     for first, second, third in [[_DATE_FIELDS[field] for field in order]]
 ]

@@ -206,3 +206,8 @@ def test_times_count_the_slices_only_without_a_slice_number(files, step, numbers
 def test_times_of_several_detectors_are_refused(times, reason):
     with pytest.raises(DataError, match=reason):
         names._sort_by_time("a", timed(*times))
+
+
+def test_century_is_not_taken_for_a_day():
+    stamps = names.parse_timestamps(["23-05-2021_10-57.tif", "23-05-2021_11-01.tif"])
+    assert [stamp.time for stamp in stamps] == [datetime(2021, 5, 23, 10, 57), datetime(2021, 5, 23, 11, 1)]
