@@ -364,9 +364,13 @@ def _register_tile(
     median_flow = np.median(forward[:, valid_tissue], axis=1)[:, None, None]
     faded = (weight * forward + (1 - weight) * median_flow).astype(np.float32)
     tile_map = apply_homography(matrix, positions + faded)
-    if _warped_correlation(fixed, moving, tile_map) < ncc_without_flow - MIN_CORRELATION_GAIN:
+    if _warped_correlation(fixed, moving, tile_map) >= ncc_without_flow - MIN_CORRELATION_GAIN:
+        return tile_map, disagreement
+
+    # A flow that is no larger than its own error confirms the homography.
+    if np.median(np.hypot(*forward)[valid_tissue]) > MAX_TILE_DISAGREEMENT:
         raise RegistrationError("the flow does not make the images more similar")
-    return tile_map, disagreement
+    return apply_homography(matrix, positions), disagreement
 
 
 def _refit_homography(fixed: Image, moving: Image, matrix: Matrix) -> tuple[Matrix, float]:

@@ -273,6 +273,14 @@ def test_tile_follows_its_flow_if_the_backward_flow_leads_back(tile_with):
         tile_with([field(1, -2), field(-1, 0.4)])
 
 
+def test_flow_that_does_not_help_confirms_the_homography_only_if_it_is_small(tile_with, monkeypatch):
+    monkeypatch.setattr(pair, "_warped_correlation", lambda *_: 0.49)
+    positions, _ = tile_with([field(0, 1.5), field(0, -1.5)], shift=(2, 0))
+    np.testing.assert_array_equal(positions, POSITIONS + field(2, 0))
+    with pytest.raises(RegistrationError, match="does not make the images more similar"):
+        tile_with([field(1, 1.2), field(-1, -1.2)])
+
+
 def test_flow_fades_into_the_median_of_the_tissue_outside_it(tile_with, monkeypatch):
     monkeypatch.setattr(pair, "gaussian_blur", lambda *_: np.select([X < 5, X < 7], [0.75, 0.125], 0))
     flow = field(np.select([X < 4, X < 5], [0.5, 1], 4.5), 0)
