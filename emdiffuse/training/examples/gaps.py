@@ -4,8 +4,9 @@ A *gap* is one training example: four slices that lie *factor* pixels apart, and
 between the middle two as the target. It is cut from a *block*, a stack (z, y, x) of such fine slices.
 
 There are only a few isotropic volumes, so blocks are rotated freely, scaled, and given other tone curves and
-grain. Some get particles or lattices, which a network must not mistake for noise, and some are replaced by
-Gaussian noise with their spectrum, in which it must not find structure. Values lie in about [-1, 1].
+grain. Some are smoothed, like tissue that is scanned with pixels smaller than the beam. Some get particles or
+lattices, which a network must not mistake for noise, and some are replaced by Gaussian noise with their
+spectrum, in which it must not find structure. Values lie in about [-1, 1].
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ import numpy as np
 import torch
 import torch.nn.functional as F
 from numpy.typing import NDArray
-from scipy import fft
+from scipy import fft, ndimage
 from scipy.spatial.transform import Rotation
 from torch import Tensor
 
@@ -35,6 +36,10 @@ LATTICE_FRACTION = 0.04
 """Fraction of the examples that get a lattice."""
 SCRAMBLED_FRACTION = 0.04
 """Fraction of the examples that are replaced by noise with the same spectrum."""
+SMOOTHED_FRACTION = 0.2
+"""Fraction of the examples that are smoothed."""
+SMOOTHING_SIGMAS = (0.6, 1.3)
+"""Range of the sigma of that smoothing, in pixels."""
 MAX_GAP_NARROWING = 0.8
 """A rotated block gets a fractional slice spacing, up to this many pixels less than its whole factor."""
 MIN_GAP_STEPS = 4
@@ -75,6 +80,9 @@ def simulated_gap(
         block = _with_lattice(block, random)
     if random.random() < PARTICLE_FRACTION:
         _add_particles(block, random)
+    if random.random() < SMOOTHED_FRACTION:
+        sigma = random.uniform(*SMOOTHING_SIGMAS)
+        block = ndimage.gaussian_filter(block, (sigma * steps / spacing, sigma, sigma))
     gap = cut_gap(block.astype(np.float32), factor=steps, window=width, end=bool(is_first_gap), depth=depth)
     return gap, spacing, permille / 1000
 

@@ -78,6 +78,7 @@ def test_some_gaps_are_denoised_and_the_condition_adds_up_to_the_slices(specimen
 def test_simulated_gaps_have_the_factor_that_they_state(monkeypatch):
     """In a linear ramp, the slope along z and that within a slice add up to the same in every direction."""
     monkeypatch.setattr(gaps, "ROTATED_FRACTION", 1)
+    monkeypatch.setattr(gaps, "SMOOTHED_FRACTION", 0)
     for name in ("PARTICLE_FRACTION", "LATTICE_FRACTION", "SCRAMBLED_FRACTION", "LOG_STRETCH_STD"):
         monkeypatch.setattr(gaps, name, 0)
     monkeypatch.setattr(gaps, "_apply_tone_curve", lambda block, random: block)

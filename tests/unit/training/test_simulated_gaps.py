@@ -130,7 +130,7 @@ def plain_gaps(monkeypatch):
     def ramp(volume, shape, random, z_step=1):
         return z_step * np.indices(shape, np.float32)[0]
 
-    for name in ("PARTICLE_FRACTION", "LATTICE_FRACTION", "SCRAMBLED_FRACTION"):
+    for name in ("PARTICLE_FRACTION", "LATTICE_FRACTION", "SCRAMBLED_FRACTION", "SMOOTHED_FRACTION"):
         monkeypatch.setattr(gaps, name, 0)
     monkeypatch.setattr(gaps, "_upright_block", ramp)
     monkeypatch.setattr(gaps, "_rotated_block", ramp)
@@ -178,6 +178,23 @@ def test_each_addition_changes_its_fraction_of_the_gaps(plain_gaps, monkeypatch,
     contrasts = np.array([cut.condition.std((1, 2)).max() for cut, _, _ in plain_gaps(60)])
     assert np.mean(contrasts > 1e-4) == pytest.approx(0.25, abs=0.13)
     assert addition != "ROTATED" or contrasts.max() < 0.161
+
+
+def test_smoothing_is_as_wide_along_z_as_within_the_slices(plain_gaps, monkeypatch):
+    def point(volume, shape, random, z_step):
+        block = np.zeros(shape)
+        block[tuple(np.array(shape) // 2)] = 1
+        return block
+
+    for name in ("ROTATED_FRACTION", "SMOOTHED_FRACTION"):
+        monkeypatch.setattr(gaps, name, 1)
+    monkeypatch.setattr(gaps, "SMOOTHING_SIGMAS", (1.1, 1.1))
+    monkeypatch.setattr(gaps, "_rotated_block", point)
+    monkeypatch.setattr(gaps, "cut_gap", lambda block, factor, **_: (block, factor))
+    for (block, steps), factor, _ in plain_gaps(3, factor=6):
+        distances = np.indices(block.shape) - np.array(block.shape)[:, None, None, None] // 2
+        sigmas = np.sqrt((block * distances**2).sum((1, 2, 3)))
+        assert sigmas * [factor / steps, 1, 1] == pytest.approx([1.1] * 3, rel=0.01)
 
 
 @pytest.mark.parametrize(("quantile", "density", "count", "radius"), [(0, -0.6, 2, 1.5), (1, 2, 7, 4)])
