@@ -41,6 +41,8 @@ CPU_MINUTES = 10
 """Default training time on a CPU, to which the amount of data in a recipe is matched."""
 GPU_MINUTES = 20
 """The same for a GPU."""
+DETAIL_PATH_SPEED_UP = 2.5
+"""A network with a detail path does so much less work that a GPU needs a batch this many times as large."""
 DATA_SCALE_RANGE = (0.1, 12)
 """The amount of data scales with the training time, within these limits; the upper one bounds the store."""
 STEPS_PER_MINUTE = 3000
@@ -73,6 +75,8 @@ def fine_tuning_recipe(task: str, start: str, device: DeviceKind, side: int = 0)
         )
 
     patches, training = gpu_settings(side) if device == "gpu" else _cpu_settings(task)
+    if device == "gpu" and getattr(description.network, "detail_channels", 0):
+        training["batch"] = round(DETAIL_PATH_SPEED_UP * training["batch"])
     training = {"init_from": start, **training, **FINE_TUNING_SETTINGS}
     network = {} if is_shipped_name(start) else inherited
     augmentation: dict[str, Any] = {}
