@@ -1,10 +1,13 @@
 """Give a volume model with a detail path its start, by letting it imitate one without.
 
-    python pretraining/distil.py PATCHES OUT [--minutes 80]
+    python pretraining/distil.py PATCHES OUT [--minutes 80] [--start STAGE]
 
 PATCHES is the patch store of `config/pretrained/vemdiffuse-long.yaml`, and OUT the model folder to write. The
 trunk starts from the weights of the teacher. Simulating and denoising an example takes several times as long
 as learning from it, so a pool of examples is made once, and each step takes flipped crops from it.
+
+With `--start`, an earlier student learns further. It sees more of the truth, and most often the examples on
+which it is furthest behind the teacher.
 """
 
 from __future__ import annotations
@@ -17,6 +20,8 @@ from typing import NamedTuple
 
 import numpy as np
 import torch
+import torch.nn.functional as F
+from numpy.typing import NDArray
 from torch import Tensor, nn
 
 from emdiffuse.config import Model, read_config
@@ -27,7 +32,7 @@ from emdiffuse.core.networks.native import TIME_FREQUENCY_COUNT, NativeNetwork
 from emdiffuse.core.process import Draws
 from emdiffuse.core.slice_grid import CONDITION_OFFSETS
 from emdiffuse.models.inference import RestorationModel
-from emdiffuse.models.networks.build import build_network
+from emdiffuse.models.networks.build import build_network, load_network
 from emdiffuse.models.networks.weights import save_model
 from emdiffuse.patches.cut import PatchStore
 from emdiffuse.runtime.allocator import keep_freed_memory
@@ -48,13 +53,23 @@ BATCH = 8
 """The last example of a batch trains the sampler."""
 SECTION_FRACTION = 0.12
 """Fraction of the examples that are real sections, which have no truth."""
-TRUTH_WEIGHT = 0.3
-"""Weight of the truth in the target of the mean; the rest is the teacher's result."""
-LEARNING_RATE = 1.5e-3
+LAG_RANGE = (0.03, 0.3)
+"""An example is drawn in proportion to the dB by which the student is behind on it, within these limits."""
 WARMUP_STEPS = 200
 WEIGHT_DECAY = 0.02
 AVERAGE_DECAY = 0.998
 STEPS_PER_SAVE = 500
+
+
+class Schedule(NamedTuple):
+    """The learning rate, and the weight of the truth in the target; the rest is the teacher's result."""
+
+    learning_rate: float
+    truth_weight: float
+
+
+FIRST_STAGE = Schedule(learning_rate=1.5e-3, truth_weight=0.3)
+LATER_STAGE = Schedule(learning_rate=6e-4, truth_weight=0.5)
 
 
 class Example(NamedTuple):
@@ -75,12 +90,13 @@ def main() -> None:
     parser.add_argument("out", type=Path, help="The model folder to write.")
     parser.add_argument("--minutes", type=float, default=80, help="CPU time of the training.")
     parser.add_argument("--examples", type=int, default=5500, help="Size of the pool; each takes 0.4 MB.")
+    parser.add_argument("--start", type=Path, help="The folder of an earlier student.")
     options = parser.parse_args()
     keep_freed_memory()
     teacher = RestorationModel.load(model_folder(TEACHER), "cpu")
     recipe = read_config(RECIPE).models["vemdiffuse"]
     pool = make_pool(PatchStore(options.patches), recipe, teacher, options.examples)
-    distil(pool, teacher, options.minutes, options.out)
+    distil(pool, teacher, options.start, options.minutes, options.out)
 
 
 @torch.no_grad()
@@ -112,31 +128,54 @@ def examples_of(batch: Batch, taught: Tensor, truth: Tensor | None) -> list[Exam
     return examples
 
 
-def distil(pool: list[Example], teacher: RestorationModel, minutes: float, out: Path) -> None:
+@torch.no_grad()
+def chances_by_lag(pool: list[Example], student: NativeNetwork) -> NDArray[np.float64]:
+    """Return the probability with which each example is drawn; real sections keep their share."""
+    process = NativeProcess(student.residual_scale)
+    lags = np.full(len(pool), np.nan)
+    for number, (condition, positions, factor, thickness, taught, truth) in enumerate(pool):
+        if truth is not None:
+            batch = Batch(condition.float()[None], positions[None], factor[None], thickness[None])
+            error = F.mse_loss(process.mean(student, batch)[0], truth.float())
+            lags[number] = 10 * torch.log10(error / F.mse_loss(taught.float(), truth.float()))
+    weights = lags.clip(*LAG_RANGE)
+    weights[np.isnan(weights)] = np.nanmean(weights)
+    return np.asarray(weights / weights.sum())
+
+
+def distil(
+    pool: list[Example], teacher: RestorationModel, stage: Path | None, minutes: float, out: Path
+) -> None:
     """Train the student for some minutes, and save the moving average of its weights from time to time."""
     spec = teacher.description.network.but(**STUDENT)
     description = teacher.description.but(network=spec, made=None, training={"init_from": TEACHER})
     torch.manual_seed(0)
     network = native_network(build_network(spec))
-    inherit_weights(teacher.network, network)
+    if stage is None:
+        inherit_weights(teacher.network, network)
+        schedule, chances = FIRST_STAGE, None
+    else:
+        network.load_state_dict(load_network(stage).state_dict(), strict=False)  # it may lack a variance head
+        schedule, chances = LATER_STAGE, chances_by_lag(pool, network)
     average = copy.deepcopy(network).requires_grad_(False)
-    optimizer = Muon(network.parameters(), LEARNING_RATE, WEIGHT_DECAY)
+    optimizer = Muon(network.parameters(), schedule.learning_rate, WEIGHT_DECAY)
     process = NativeProcess(network.residual_scale, mean_share=1 - 1 / BATCH)
     compiled = torch.compile(network)
     random = np.random.default_rng(1)
     start = time.process_time()
     step = 0
     while (fraction := (time.process_time() - start) / (60 * minutes)) < 1:
-        examples = [pool[n] for n in random.integers(len(pool), size=BATCH)]
+        examples = [pool[n] for n in random.choice(len(pool), BATCH - 1, p=chances)]
+        examples.append(pool[random.integers(len(pool))])
         while examples[-1].truth is None:  # the sampler learns only from the truth
             examples[-1] = pool[random.integers(len(pool))]
-        crops = [crop(example, TRUTH_WEIGHT, random) for example in examples[:-1]]
+        crops = [crop(example, schedule.truth_weight, random) for example in examples[:-1]]
         crops.append(crop(examples[-1], 1.0, random))
         *fields, target = (torch.stack(parts) for parts in zip(*crops, strict=True))
         arguments, wanted = process.example(Batch(*fields), target, Draws(step, BATCH))
         optimizer.zero_grad()
         process.loss(compiled(*arguments), wanted).backward()
-        rate = LEARNING_RATE * min((step + 1) / WARMUP_STEPS, 1.03 - fraction)
+        rate = schedule.learning_rate * min((step + 1) / WARMUP_STEPS, 1.03 - fraction)
         optimizer_step(network, optimizer, rate)
         update_average(average, network, AVERAGE_DECAY, step)
         step += 1
