@@ -31,6 +31,7 @@ from emdiffuse.core.flow import NativeProcess
 from emdiffuse.core.networks.native import TIME_FREQUENCY_COUNT, NativeNetwork
 from emdiffuse.core.process import Draws
 from emdiffuse.core.slice_grid import CONDITION_OFFSETS
+from emdiffuse.models.filters import reproducible_gaussian
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.networks.build import build_network, load_network
 from emdiffuse.models.networks.weights import save_model
@@ -55,6 +56,9 @@ SECTION_FRACTION = 0.12
 """Fraction of the examples that are real sections, which have no truth."""
 LAG_RANGE = (0.03, 0.3)
 """An example is drawn in proportion to the dB by which the student is behind on it, within these limits."""
+MEMBRANE_SIGMA = 1.3
+"""In pixels."""
+MEMBRANE_WEIGHT = 0.5
 WARMUP_STEPS = 200
 WEIGHT_DECAY = 0.02
 AVERAGE_DECAY = 0.998
@@ -174,7 +178,7 @@ def distil(
         *fields, target = (torch.stack(parts) for parts in zip(*crops, strict=True))
         arguments, wanted = process.example(Batch(*fields), target, Draws(step, BATCH))
         optimizer.zero_grad()
-        process.loss(compiled(*arguments), wanted).backward()
+        membrane_loss(process, compiled(*arguments), wanted).backward()
         rate = schedule.learning_rate * min((step + 1) / WARMUP_STEPS, 1.03 - fraction)
         optimizer_step(network, optimizer, rate)
         update_average(average, network, AVERAGE_DECAY, step)
@@ -183,6 +187,12 @@ def distil(
             print(f"step {step}, {fraction:.0%} of the time", flush=True)
             save_model(out, average, description)
     save_model(out, average, description)
+
+
+def membrane_loss(process: NativeProcess, output: Tensor, wanted: Tensor) -> Tensor:
+    """Return the loss with more weight on the scale of membranes, since finer errors are mostly noise."""
+    smoothed = (reproducible_gaussian(images, MEMBRANE_SIGMA) for images in (output, wanted))
+    return process.loss(output, wanted) + MEMBRANE_WEIGHT * process.loss(*smoothed)
 
 
 def native_network(network: nn.Module) -> NativeNetwork:

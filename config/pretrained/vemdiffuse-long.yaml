@@ -29,7 +29,7 @@ models:
       {size: 64, overlap: 0, limit: 600, validation: 0.16, validation_datasets: [medulla_2, stained], sections: [cortex_nw, cortex_ne]}
     augmentation: {gain: 0.3, disturbances: true, denoiser: emdiffuse-n@9}
     training:
-      init_from: vemdiffuse@8  # or the stage before
+      init_from: vemdiffuse@9  # or the stage before
       seed: 5  # another one for each stage, or it would see the same examples again
       steps: 40000
       minutes: 28

@@ -31,6 +31,7 @@ VERSIONS = {
     "vemdiffuse@6": ("dffc21ba856dea52", "d372e6c780302763"),
     "vemdiffuse@7": ("dffc21ba856dea52", "d11788ef126fde9d"),
     "vemdiffuse@8": ("f9fa99d9e0d608a3", "6729f63bf2661531"),
+    "vemdiffuse@9": ("9993c3583765e614", "7482a08eb83c7947"),
     "linear@1": ("100d85f9c25a8b8f", "164cca613d8cbf31"),
 }
 """The beginning of the checksum of the weights, and of the hash of everything that can change a voxel."""
