@@ -75,7 +75,7 @@ def fine_tuning_recipe(task: str, start: str, device: DeviceKind, side: int = 0)
         )
 
     patches, training = gpu_settings(side) if device == "gpu" else _cpu_settings(task)
-    if device == "gpu" and getattr(description.network, "detail_channels", 0):
+    if device == "gpu" and getattr(description.network, "detail_channels", None):
         training["batch"] = round(DETAIL_PATH_SPEED_UP * training["batch"])
     training = {"init_from": start, **training, **FINE_TUNING_SETTINGS}
     network = {} if is_shipped_name(start) else inherited
