@@ -23,8 +23,9 @@ SETTINGS = {
     "factor": 3,
     "patches": {"size": 32, "validation": 0.25},
     "network": {"channels": 8, "multipliers": [1, 2], "blocks": 1},
-    "training": {"steps": 10**6, "batch": 4, "warmup": 2, "validate_every": 10},
+    "training": {"steps": 10**6, "patience": None, "batch": 4, "warmup": 2, "validate_every": 10},
 }
+"""A training that lasts until it is stopped, however fast the machine is."""
 BRIEF = {"minutes": 0.2}
 """A training that ends soon, but reports a step before that even on a busy machine."""
 

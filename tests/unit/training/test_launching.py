@@ -103,7 +103,8 @@ def test_two_processes_equal_one_and_resume_after_a_kill(store, tmp_path):
 @pytest.mark.slow
 @pytest.mark.parametrize("processes", [1, 2])
 def test_terminated_training_saves_its_state_and_resumes(store, tmp_path, processes):
-    command = Command(store, tmp_path / "stopped", processes, steps=10**6, checkpoint_minutes=60)
+    endless = {"steps": 10**6, "patience": None}
+    command = Command(store, tmp_path / "stopped", processes, **endless, checkpoint_minutes=60)
     command.wait_for("run/best.pt")
     command.process.terminate()
     text = command.output(143)
