@@ -44,6 +44,8 @@ BAND_SIGMAS = (0.7, 1.5, 4.0)
 """Sigmas of the bands that are compared, in pixels; coarser ones tolerate more noise and distortion."""
 MAX_DRIFT_FRACTION = 1 / 3
 """Search range, as a fraction of the frame's size."""
+MAX_MARGIN_FRACTION = 1 / 8
+"""Fraction of a frame's size that may be left out at each edge; what remains must exceed the search range."""
 GRID_SPACING = 4
 """Spacing, in pixels, at which displacements are stored."""
 MIN_WINDOW_SIGMA = 12.0
@@ -169,9 +171,17 @@ def _nearest_peak(surface: Image, expected: ArrayLike, height: float) -> Shift:
 
 
 def _band_pass(image: Image, sigma: float) -> Image:
-    """Band-pass an image, and clip it so that a few bright particles cannot dominate a correlation."""
-    band = high_pass(gaussian_blur(image - image.mean(), sigma), 3 * sigma)
-    return np.asarray(np.clip(band / (band.std() + EPSILON), -2, 2), np.float32)
+    """Band-pass an image, and clip it so that a few bright particles cannot dominate a correlation.
+
+    A margin is set to zero. The blur does not remove a fine lattice there, and if the band holds nothing
+    else, that remainder would match at a wrong shift.
+    """
+    margin = min(int(3 * sigma), int(MAX_MARGIN_FRACTION * min(image.shape)))
+    inner = tuple(slice(margin, side - margin) for side in image.shape)
+    smooth = gaussian_blur(image - image.mean(), sigma)
+    band = high_pass(smooth[inner], 3 * sigma)
+    clipped = np.clip(band / (band.std() + EPSILON), -2, 2)
+    return np.pad(clipped, margin).astype(np.float32)
 
 
 def find_displacement(template: Image, frame: Image, expected: ArrayLike = (0, 0)) -> Displacement | None:

@@ -34,6 +34,17 @@ def test_lattice_is_matched_nearest_to_the_expected_drift(expected, found):
     assert drift.find_shift(noisy(lattice, 5, 0), noisy(moved, 5, 1), expected).tolist() == found
 
 
+@pytest.mark.parametrize("period", [6, 8, 12])
+@pytest.mark.parametrize("angle", [0, 0.3])
+def test_edges_of_a_clean_lattice_do_not_decide_the_drift(period, angle):
+    def lattice(shift, seed):
+        y, x = np.indices((96, 96)) - np.reshape(shift, (2, 1, 1))
+        phases = (x + 1j * y) * np.exp(1j * angle) * 2 * np.pi / period
+        return noisy(40 * np.cos(phases.real) + 40 * np.cos(phases.imag), 3, seed)
+
+    assert drift.find_shift(lattice((0, 0), 0), lattice((1, -2), 1)).tolist() == [1, -2]
+
+
 def test_pattern_of_the_camera_does_not_hide_the_drift():
     random = np.random.default_rng(5)
     pattern = random.normal(0, 40, (96, 96)) + random.normal(0, 60, 96) + random.normal(0, 60, (96, 1))

@@ -92,12 +92,12 @@ def test_peak_includes_its_diagonal_neighbours():
     assert drift._nearest_peak(values, (-4, 5), 0.5).tolist() == [-6, 9]
 
 
-def test_band_is_clipped_at_two_standard_deviations():
-    smooth = gaussian_filter(NOISE, 1.5)
-    band = smooth - gaussian_filter(smooth, 4.5)
-    np.testing.assert_allclose(
-        drift._band_pass(5 * NOISE + 80, 1.5), (band / band.std()).clip(-2, 2), atol=1e-3
-    )
+@pytest.mark.parametrize(("sigma", "margin"), [(0.7, 2), (1.5, 3)])
+def test_band_is_clipped_at_two_standard_deviations_and_has_a_blank_margin(sigma, margin):
+    smooth = gaussian_filter(NOISE, sigma)[margin:-margin, margin:-margin]
+    band = smooth - gaussian_filter(smooth, 3 * sigma)
+    expected = np.pad((band / band.std()).clip(-2, 2), margin)
+    np.testing.assert_allclose(drift._band_pass(5 * NOISE + 80, sigma), expected, atol=1e-3)
 
 
 @pytest.mark.parametrize(
