@@ -3,7 +3,6 @@
 import contextlib
 import json
 import multiprocessing
-import os
 import resource
 
 import numpy as np
@@ -107,19 +106,13 @@ def test_damaged_chunk_is_found(tmp_path, damage):
 
 @contextlib.contextmanager
 def no_more_files(chunk):
-    """Raise the process's limit of open files to the maximum."""
+    """Let the process open no further file, even if the garbage collector closes one meanwhile."""
     limits = resource.getrlimit(resource.RLIMIT_NOFILE)
-    held = [os.open(os.devnull, os.O_RDONLY) for _ in range(3)]
-    resource.setrlimit(resource.RLIMIT_NOFILE, (max(held) + 1, limits[1]))
+    resource.setrlimit(resource.RLIMIT_NOFILE, (0, limits[1]))
     try:
-        with contextlib.suppress(OSError):
-            while True:
-                held.append(os.open(os.devnull, os.O_RDONLY))
         yield
     finally:
         resource.setrlimit(resource.RLIMIT_NOFILE, limits)
-        for handle in held:
-            os.close(handle)
 
 
 @contextlib.contextmanager
