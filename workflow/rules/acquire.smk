@@ -61,11 +61,10 @@ rule acquire:
         **requests("acquire"),
     params:
         settings=acquisition_settings,
-        survey=survey_option,
         last_file=last_file_option,
     shell:
         "emdiffuse --log {log:q} --threads {threads} acquire"
-        " --settings {params.settings:q} {params.survey} {params.last_file:q} -- {wildcards.dataset:q} {output:q}"
+        " --settings {params.settings:q} --survey {params.last_file:q} -- {wildcards.dataset:q} {output:q}"
 
 
 rule keep_every:

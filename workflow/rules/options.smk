@@ -10,11 +10,6 @@ def acquisition_settings(wildcards):
     return as_argument(CONFIG.datasets[wildcards.dataset].for_conversion())
 
 
-def survey_option(wildcards):
-    is_decided = any(item.decide for item in CONFIG.restorations_of(wildcards.dataset))
-    return "--survey" if is_decided else ""
-
-
 def last_file_option(wildcards):
     file = RUN.last_files.get(wildcards.dataset)
     return [f"--last-file={file}"] if file else []
