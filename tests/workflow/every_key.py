@@ -205,7 +205,7 @@ MODELS: dict[str, tuple[Values, Any]] = {
     "augmentation.denoiser": (MODEL, "emdiffuse-n@7"),
     "network.channels": (MODEL, 16),
     "network.mean.channels": (OF_MEAN, 16),
-    "training.steps": (MODEL, 3),
+    "training.batch": (MODEL, 3),  # not `steps`: more of them continue a training, whose rate has decayed
     "training.checkpoint_minutes": (MODEL, 1.0),
     "training.init_from": (MODEL, "begun"),
     "training.blind_spot": (OF_NOISE, [1, 1]),
