@@ -66,7 +66,8 @@ def adapt_and_die(source: Path, out: Path, model: Path, place: str) -> None:
         setattr(adapt, place, kill)
     elif place == "removal":
         remove = shutil.rmtree
-        shutil.rmtree = lambda path, **more: (remove(path, **more), path.name == "model" and kill())
+        trained = out.with_name(f".{out.name}.adapting") / "model"
+        shutil.rmtree = lambda path, **more: (remove(path, **more), path == trained and kill())
     elif place == "step 3":
         backward = training._backward
         training._backward = lambda run, *more: kill() if run.state.step == 3 else backward(run, *more)

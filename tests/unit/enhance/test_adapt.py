@@ -109,7 +109,7 @@ def test_interrupted_adaptation_resumes(thin, small_model, tmp_path, monkeypatch
     assert json.loads((tmp_path / "mine-earlier-1/metrics.json").read_text())["steps"] == 7
 
 
-PLACES = ["acquire", "cut_patches", "train_locally", "step 3", "earlier", "mine", "removal"]
+PLACES = ["acquire", "cut_patches", "train_locally", "step 3", "mine-earlier-1", "mine", "removal"]
 
 
 @pytest.mark.slow
@@ -117,7 +117,7 @@ PLACES = ["acquire", "cut_patches", "train_locally", "step 3", "earlier", "mine"
 def test_killed_adaptation_leaves_no_broken_model_and_resumes(
     thin, small_model, tmp_path, monkeypatch, before
 ):
-    """`earlier` and `mine` are the renamings of the previous model and of the new one."""
+    """`mine-earlier-1` and `mine` are the renamings of the previous model and of the new one."""
     context = fork_server()
     out = tmp_path / "mine"
     train_briefly(monkeypatch, steps=6)
