@@ -19,6 +19,7 @@ models:
       simulated: {medulla_1: 32, medulla_2: 26, hemibrain: 14, gala: 14, celegans: 9, fibroblast: 5}
     # the patches only validate, and set the scale of the network's output
     patches: {size: 64, overlap: 0, limit: 1500, validation: 0.2, validation_datasets: [medulla_2]}
+    network: {multipliers: [1, 2], detail_channels: 32}
     augmentation: {gain: 0.3, disturbances: true}
     training:
       steps: 10500
