@@ -145,15 +145,15 @@ def time_copy(project: Path) -> float:
     """Return the CPU time of copying as many voxels as a project's input has, in shards that are full."""
     arrays = import_module("emdiffuse.stores.array")
     values = tifffile.imread(project / "raw.tif")
-    source = arrays.create_image_array(project / "shard" / "0", arrays.SHARD, values.dtype)
-    source[source.box((0, 0, 0))] = np.resize(values, arrays.SHARD)
+    source = arrays.create_image_array(project / "shard" / "0", arrays.SHARD_SHAPE, values.dtype)
+    source[source.box((0, 0, 0))] = np.resize(values, arrays.SHARD_SHAPE)
 
     def copy() -> None:
         target = arrays.create_image_array(Path(mkdtemp(dir=project), "0"), source.shape, source.dtype)
         for box in target.boxes():
             target[box] = source[box]
 
-    return cpu_seconds(copy, repeats=3) * values.size / prod(arrays.SHARD)
+    return cpu_seconds(copy, repeats=3) * values.size / prod(arrays.SHARD_SHAPE)
 
 
 def time_projects(checkout: Path, projects: list[Path], barrier: threading.Barrier) -> list[Seconds]:
@@ -199,7 +199,7 @@ def restoring_speed(plan: Path, project: Path, cores: int) -> float:
     with (
         instant_card(),
         patch("emdiffuse.restoration.running.worker._load_model", load_model),
-        import_module("emdiffuse.runtime.progress").followed(
+        import_module("emdiffuse.runtime.progress").observe_progress(
             lambda label, share, left: reports.append((share, time.monotonic()))
         ),
     ):
