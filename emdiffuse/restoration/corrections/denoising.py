@@ -89,15 +89,18 @@ def fuse_tensors(
     A Wiener filter averages the slices. The model's description says which of two auxiliary networks, the
     "student" or the "refiner", improves the result; see `models.neighbours.student` and `fusion`.
     """
+    stack = stack.to(model.working_device)
     denoise_image = partial(denoise, model, ensemble=ensemble)
-    if len(stack) == 1:
-        return FusedSlice(denoise_image(stack[0]), stack[0], 0.0)
-    if model.description.student:
-        student = partial(ensemble_mean, partial(estimate_error, model, "student"), count=ensemble)
-        return fuse_by_student(WienerFilter(stack, spectra=spectra), denoise_image, student)
-    single_slice = denoise_image(stack[0])
-    refiner = partial(estimate_error, model, "refiner")
-    return fuse_by_refiner(WienerFilter(stack, single_slice, spectra), single_slice, denoise_image, refiner)
+    with torch.autocast(stack.device.type, enabled=False):  # the filter needs float32, whoever calls it
+        if len(stack) == 1:
+            return FusedSlice(denoise_image(stack[0]), stack[0], 0.0)
+        if model.description.student:
+            student = partial(ensemble_mean, partial(estimate_error, model, "student"), count=ensemble)
+            return fuse_by_student(WienerFilter(stack, spectra=spectra), denoise_image, student)
+        single_slice = denoise_image(stack[0])
+        refiner = partial(estimate_error, model, "refiner")
+        wiener = WienerFilter(stack, single_slice, spectra)
+        return fuse_by_refiner(wiener, single_slice, denoise_image, refiner)
 
 
 def restore_with_neighbours(
