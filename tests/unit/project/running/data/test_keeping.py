@@ -30,7 +30,7 @@ from direct_project import (
     scan,
     settings,
 )
-from helpers import made_once, snapshot
+from helpers import ROOT, made_once, snapshot
 from restoring import cut, flip
 
 from emdiffuse.cli import stages
@@ -609,7 +609,7 @@ def test_nothing_relies_on_a_last_copy_with_a_changed_byte():
             require_remakable(jobs_of(rule), configured(), Path())
 
 
-CHANGELOG = (Path(__file__).parents[3] / "CHANGELOG.md").read_text(encoding="utf-8")
+CHANGELOG = (ROOT / "CHANGELOG.md").read_text(encoding="utf-8")
 
 
 @pytest.mark.parametrize("rules", sorted(set(re.findall(r"`--forcerun (acquire[\w ]*)`", CHANGELOG))))
