@@ -1,25 +1,24 @@
 """How much of the ultrastructure that real sections show is still there in the isotropic volume.
 
-    python -m benchmarks ultrastructure DATA [--models vemdiffuse@7 vemdiffuse] [--picture removed.png]
+    python -m benchmarks ultrastructure DATA [--models vemdiffuse@7 vemdiffuse] [--parts resolved real]
 
 DATA is the folder of public files (`config/pretrained/README.md`). No model was trained on these fields.
+Each result is averaged over the depth of every section. Fine detail is what a Gaussian of 1.2 pixels removes.
 
-Hollow vesicles, double membranes and small dense particles are found in the aligned sections, by their
-correlation with templates. Each result is averaged over the depth of every section, and the first table gives
-the share of their mean contrast that is left. Noise adds to the contrast of what was found in it, so the
-target is not 100 %, but what a second scan of the same section shows. Nothing is looked for in the block
-face, whose grain gives as many finds as its tissue.
+`resolved`: Hollow vesicles and double membranes are found in clean sections of cortex, by their correlation
+with templates. Only then is noise added, since it would add to the contrast of whatever was found in it.
+A structure is resolved if its lumen or cleft keeps half of its true contrast. The grain is the RMS of the
+fine detail in the plainest regions, relative to the input, at the depth within a section where most is left.
 
-Fine detail is what a Gaussian of 1.2 pixels removes. The grain is its RMS, at the depth within a section
-where most is left. The step says how many times as much it changes across the border of a section as between
-the planes beside that border.
+`real`: Faint structures are added to real stacks, which are restored with and without them. The table gives
+the share of their fine detail that the difference of the two results has, and the grain of the whole field.
+The step says how many times as much the fine detail changes across the border of a section as between the
+planes beside that border.
 
-For the second table, faint structures are added to the sections, which are restored with and without them.
-It gives the share of their fine detail that the difference of the two results has.
+`separated`: The gain in dB over a spline when sections are averaged in pairs and separated again, at their
+true anisotropy factor and into just two slices.
 
-The third table has the gain in dB over a spline when sections are averaged in pairs and separated again,
-at their true anisotropy factor and into just two slices.
-The fourth counts the rings in Gaussian noise with the spectrum of the sections, and in solid balls.
+`rings`: The number of rings in Gaussian noise with the spectrum of the sections, and in solid balls.
 """
 
 from __future__ import annotations
@@ -28,7 +27,7 @@ from collections.abc import Iterator, Sequence
 from fractions import Fraction
 from math import ceil
 from pathlib import Path
-from typing import Annotated, NamedTuple
+from typing import Annotated, Literal, NamedTuple, get_args
 
 import cv2
 import numpy as np
@@ -52,6 +51,15 @@ HOLLOW = 0.4
 """Least contrast of a lumen or a cleft, relative to the standard deviation of the sections."""
 STAMP = 24
 """Side of the square that each added structure has for itself, in pixels."""
+CORTEX = {"crisp": "mouse_cortex_atum_sw_63x480.tif", "soft": "mouse_cortex_atum_se_63x480.tif"}
+"""Two corners of the field of the SEM sections, which differ in sharpness."""
+HELD_OUT = np.s_[20:40, 336:, :]
+"""Some of their sections, and the rows that were kept from the training of every model."""
+CONTRAST = 35
+"""Standard deviation of the sections to which noise is added."""
+NOISES = {"noise of TEM": (9.5, 0.6), "white noise": (15, 0)}
+"""The sigma of each noise, and that of the Gaussian which makes it grainy, in pixels."""
+Part = Literal["resolved", "real", "separated", "rings"]
 
 
 class Field(NamedTuple):
@@ -61,13 +69,12 @@ class Field(NamedTuple):
     box: tuple[slice, ...]
     factor: int
     radius: float
-    resolves_vesicles: bool = True
 
 
 FIELDS = {
     "SEM sections": Field("mouse_cortex_atum_se_63x480.tif", np.s_[20:32, 112:368, 112:368], 5, 3.2),
     "TEM sections": Field("vnc_sections_13x512.tif", np.s_[:8, 240:496, 240:496], 10, 3.8),
-    "block face": Field("brain_sbfsem_20x640.tif", np.s_[8:18, 320:576, 320:576], 7, 2.4, False),
+    "block face": Field("brain_sbfsem_20x640.tif", np.s_[8:18, 320:576, 320:576], 7, 2.4),
 }
 
 
@@ -90,49 +97,73 @@ def main(
     data: Path,
     *,
     models: Annotated[Sequence[str], "shipped models or folders"] = ("vemdiffuse@7", "vemdiffuse"),
-    picture: Annotated[Path | None, "where to draw the three planes, and what was removed"] = None,
+    parts: Sequence[Part] = get_args(Part),
+    picture: Annotated[Path | None, "where to draw the real stacks, and what was removed"] = None,
 ) -> None:
-    stacks = {name: aligned(data, field) for name, field in FIELDS.items()}
-    table = Table("stack", "method", "lumen", "wall", "double membranes", "particles", "grain", "step")
-    first, _, second = tifffile.imread(data / "more/mouse_cortex_scanned_twice_1008x664.tif")[:, None]
-    sites = find_sites(first.astype(np.float32), FIELDS["SEM sections"].radius)
-    second = second * first.std() / second.std()
-    table.row("a section scanned twice", "the other scan", *percent(kept(sites, first, second)))
-    volumes = {}
-    for name, sections in stacks.items():
-        field = FIELDS[name]
-        sites = find_sites(sections, field.radius)
-        if not field.resolves_vesicles:
-            sites = {kind: each.only(np.zeros(len(each.centres), bool)) for kind, each in sites.items()}
-        table.row(name, "number found", *(len(each.centres) for each in sites.values()))
-        for method, volume in restorations(sections, field.factor, models):
-            volumes[name, method] = volume
-            average = section_averages(volume, len(sections))
-            shares = [*kept(sites, sections, average), grain_left(volume, sections)]
-            table.row(name, method, *percent(shares), border_step(volume, field.factor))
+    if "resolved" in parts:
+        for name, file in CORTEX.items():
+            compare_in_noise(name, tifffile.imread(data / "more" / file)[HELD_OUT], models)
+    if "real" in parts:
+        compare_real_stacks(data, models, picture)
+    if "separated" in parts:
+        compare_separation(data, models)
+    if "rings" in parts:
+        table = Table("rings in a million pixels of", "linear", "spline", *models)
+        for name, slices in without_rings(aligned(data, FIELDS["SEM sections"])):
+            volumes = restorations(slices, 5, models)
+            table.row(name, *(count_rings(volume, slices.std()) for _, volume in volumes))
 
-    table = Table("stack", "method", "added vesicles", "added double membranes", "added particles")
+
+def compare_in_noise(title: str, cortex: Images, models: Sequence[str]) -> None:
+    """Print the percentage of the true structures that are resolved in sections to which noise was added."""
+    field = FIELDS["SEM sections"]
+    truth = np.asarray(128 + CONTRAST * (cortex - cortex.mean()) / cortex.std(), np.float32)
+    vesicles, _ = find_vesicles(truth, field.radius, CONTRAST)
+    structures = (find_double_membranes(truth), vesicles)
+    is_plain = plainest_regions(truth)
+    table = Table(f"{title} sections with", "method", "double membranes", "vesicles", "grain", "PSNR")
+    table.row("no added noise", "number found", *(len(sites.centres) for sites in structures))
+    for name, (sigma, grain_size) in NOISES.items():
+        noise = gaussian_filter(white(truth.shape), (0, grain_size, grain_size))
+        sections = to_uint8(truth + sigma * noise / noise.std()).astype(np.float32)
+        for method, volume in restorations(sections, field.factor, models):
+            averages = section_averages(volume, len(truth))
+            resolved = [
+                np.mean(sites.contrasts(averages) > sites.contrasts(truth) / 2) for sites in structures
+            ]
+            shares = percent([*resolved, grain_left(volume, sections, is_plain)])
+            table.row(name, method, *shares, psnr(averages[1:-1], truth[1:-1], 255))
+
+
+def compare_real_stacks(data: Path, models: Sequence[str], picture: Path | None) -> None:
+    """Print what real stacks keep of structures that are added to them, and of their grain."""
+    stacks = {name: aligned(data, field) for name, field in FIELDS.items()}
+    table = Table("stack", "method", "added vesicles", "double membranes", "particles", "grain", "step")
+    volumes = {}
     for name, sections in stacks.items():
         field = FIELDS[name]
         structures = known_structures(sections, field.radius)
         marked = to_uint8(sections + sum(structures)).astype(np.float32)
-        for method, volume in restorations(marked, field.factor, models):
-            change = section_averages(volume - volumes[name, method], len(sections))
+        marked_volumes = dict(restorations(marked, field.factor, models))
+        for method, volume in restorations(sections, field.factor, models):
+            volumes[name, method] = volume
+            change = section_averages(marked_volumes[method] - volume, len(sections))
             shares = [share_of(change, (marked - sections) * (each != 0)) for each in structures]
-            table.row(name, method, *percent(shares))
-
-    table = Table("pairs of sections, separated", "factor", *models)
-    for name, sections in stacks.items():
-        bins = ceil(FIELDS[name].factor / 6)  # keeps the doubled factor within the range of the training
-        sections = np.stack([bin_image(section, bins) for section in sections])
-        for factor in (2 * round(FIELDS[name].factor / bins), 2):
-            gains = separation_gains(sections, factor, models)
-            table.row(name, factor, *(f"{gain:+.2f}" for gain in gains))
-    table = Table("rings in a million pixels of", "linear", "spline", *models)
-    for name, slices in without_rings(stacks["SEM sections"]):
-        table.row(name, *(count_rings(volume, slices.std()) for _, volume in restorations(slices, 5, models)))
+            grain = grain_left(volume, sections, np.ones(sections.shape, bool))
+            table.row(name, method, *percent([*shares, grain]), border_step(volume, field.factor))
     if picture:
         draw(stacks, volumes, models, picture)
+
+
+def compare_separation(data: Path, models: Sequence[str]) -> None:
+    """Print the gains over a spline when pairs of sections are averaged, and separated again."""
+    table = Table("pairs of sections, separated", "factor", *models)
+    for name, field in FIELDS.items():
+        bins = ceil(field.factor / 6)  # keeps the doubled factor within the range of the training
+        sections = np.stack([bin_image(section, bins) for section in aligned(data, field)])
+        for factor in (2 * round(field.factor / bins), 2):
+            gains = separation_gains(sections, factor, models)
+            table.row(name, factor, *(f"{gain:+.2f}" for gain in gains))
 
 
 def aligned(data: Path, field: Field) -> Images:
@@ -243,9 +274,19 @@ def fine_detail(stack: Images) -> Images:
     return np.asarray(stack - gaussian_filter(stack, (0, 1.2, 1.2)))
 
 
-def grain_left(volume: Images, sections: Images) -> float:
+def plainest_regions(sections: Images) -> Images:
+    """Return a mask of the 15 % of the pixels around which there is the least structure."""
+    structure = gaussian_filter(sections, (0, 1.2, 1.2)) - gaussian_filter(sections, (0, 4, 4))
+    power = gaussian_filter(structure**2, (0, 4, 4))
+    return np.asarray(power < np.quantile(power, 0.15))
+
+
+def grain_left(volume: Images, sections: Images, mask: Images) -> float:
+    """Return the share of the fine detail under a mask that a volume has, at the depth where most is left."""
+    inner = np.s_[1:-1, 16:-16, 16:-16]
+
     def grain(stack: Images) -> float:
-        return float(fine_detail(stack)[:, 16:-16, 16:-16].std())
+        return float(fine_detail(stack)[inner][mask[inner]].std())
 
     factor = len(volume) // len(sections)
     return max(grain(volume[depth::factor]) for depth in range(factor)) / grain(sections)

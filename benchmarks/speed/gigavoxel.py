@@ -1,6 +1,6 @@
 """CPU minutes per gigavoxel of output for every shipped model, beside BM4D, BM3D and SciPy's cubic zoom.
 
-    python -m benchmarks gigavoxel VOLUME.tif [--precision bfloat16] [--earlier emdiffuse-n@4]
+    python -m benchmarks gigavoxel VOLUME.tif [--sections CORTEX.tif] [--earlier emdiffuse-n@4]
 
 An isotropic volume is mirrored to slices of `--side` pixels. Denoisers get it with noise of sigma 16, and the
 models that fill gaps get every sixth slice, or thick slices with that noise. The time of a model is that of
@@ -8,6 +8,8 @@ models that fill gaps get every sixth slice, or thick slices with that noise. Th
 after a small run that pays for the imports. `--earlier` adds rows for other versions. The other methods work
 on arrays in memory. BM4D and BM3D (`pip install bm4d bm3d`; omitted without them) are so slow that they get
 only a corner.
+
+`--sections` adds real serial sections at an anisotropy factor of 5, with all of their steps.
 """
 
 from __future__ import annotations
@@ -31,6 +33,8 @@ from benchmarks.support.timing import timed
 from emdiffuse.runtime.allocator import keep_freed_memory
 
 FACTOR, SIGMA, SLICES = 6, 16, 16
+SECTIONS_FACTOR = 5
+"""Anisotropy factor of the mouse cortex among the public files."""
 WITHOUT_STUDENT = "emdiffuse-n@4"
 """A shipped model that denoises stacks by the slower method, as the models that users train do."""
 WARM_UP = np.s_[:4, :64, :64]
@@ -39,20 +43,30 @@ Method = Callable[[Images], Shape]
 """Restores an array, and returns the shape of the result."""
 
 
-def main(volume: Path, *, side: int = 640, precision: str = "auto", earlier: Sequence[str] = ()) -> None:
+def main(
+    volume: Path,
+    *,
+    sections: Path | None = None,
+    side: int = 640,
+    precision: str = "auto",
+    earlier: Sequence[str] = (),
+) -> None:
     keep_freed_memory()
     torch.set_num_threads(1)
     clean = tifffile.imread(volume)[: FACTOR * (SLICES // 2), :side, :side]
     clean = np.pad(clean, [(0, 0), *((0, side - length) for length in clean.shape[1:])], mode="symmetric")
+    real = tifffile.imread(sections)[:SLICES, :side, :side] if sections else None
     table = Table("task", "method", "output", "CPU minutes per gigavoxel")
-    for task, name, method, values in cases(clean, precision, earlier):
+    for task, name, method, values in cases(clean, real, precision, earlier):
         method(values[WARM_UP] if name not in ("BM4D", "BM3D") else values[:8, :16, :16])
         with timed() as elapsed:
             shape = method(values)
         table.row(task, name, " x ".join(map(str, shape)), f"{elapsed.cpu / 60 / np.prod(shape) * 1e9:.1f}")
 
 
-def cases(clean: Images, precision: str, earlier: Sequence[str]) -> Iterator[tuple[str, str, Method, Images]]:
+def cases(
+    clean: Images, sections: Images | None, precision: str, earlier: Sequence[str]
+) -> Iterator[tuple[str, str, Method, Images]]:
     """Yield the task, the name of a method, the method, and its input."""
     noisy = to_uint8(np.random.default_rng(0).normal(clean[:SLICES], SIGMA))
     images, distant = noisy[:: SLICES // 4], clean[::FACTOR]
@@ -84,6 +98,9 @@ def cases(clean: Images, precision: str, earlier: Sequence[str]) -> Iterator[tup
     )
     for name, method in versions("vemdiffuse", factor=FACTOR, thickness=1):
         yield "fill gaps of noisy, thick slices", name, method, thick
+    if sections is not None:
+        for name, method in versions("vemdiffuse", instrument="serial-sections", factor=SECTIONS_FACTOR):
+            yield "restore real sections", name, method, sections
 
 
 def restore_file(values: Images, **settings: Any) -> Shape:
