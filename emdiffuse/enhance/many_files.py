@@ -33,7 +33,6 @@ from emdiffuse.runtime.errors import ConfigError, OutputError
 from emdiffuse.runtime.files.disks import as_user_error
 from emdiffuse.runtime.files.manifest import is_own_folder
 from emdiffuse.runtime.files.outputs import is_own_output
-from emdiffuse.runtime.files.own_files import series_name
 from emdiffuse.runtime.files.replacing import may_overwrite, require_closed
 from emdiffuse.runtime.files.work_folders import work_folder
 from emdiffuse.runtime.paths import local_path
@@ -110,7 +109,7 @@ def _ends_with_output(paths: Sequence[str], frames: bool) -> bool:
     last = parse_source(paths[-1])
     if not frames:
         *_, previous, final = (Path(path) for path in paths)
-        if len(paths) == 2:
+        if len(paths) == 2 and not may_overwrite():
             _refuse_second_scan(previous, final)
         if len(paths) == 2 or not last.exists:
             return True
@@ -127,9 +126,6 @@ def _ends_with_output(paths: Sequence[str], frames: bool) -> bool:
 def _refuse_second_scan(first: Path, second: Path) -> None:
     """Refuse an output that seems to be a second input, as after the shell has expanded ``*.tif``."""
     if not (first.is_file() and second.is_file()) or first.samefile(second) or first.suffix != second.suffix:
-        return
-    is_one_series = first.parent == second.parent and series_name(first) == series_name(second)
-    if may_overwrite() and not is_one_series:
         return
     require_closed(second)
     if not is_result(second):

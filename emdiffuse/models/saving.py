@@ -18,7 +18,7 @@ from emdiffuse.models.description import (
 from emdiffuse.runtime.files.atomic import atomic_file, write_atomically
 from emdiffuse.runtime.files.embedded import PROGRAM
 from emdiffuse.runtime.files.outputs import is_own_output, require_replaceable_file
-from emdiffuse.runtime.files.replacing import overwrite_option
+from emdiffuse.runtime.files.replacing import keep_if_foreign, overwrite_option
 
 
 def write_model(directory: Path, save_weights: Callable[..., None], description: ModelDescription) -> None:
@@ -40,13 +40,14 @@ def write_model(directory: Path, save_weights: Callable[..., None], description:
         with atomic_file(directory / WEIGHTS_FILE) as new_weights:
             save_weights(new_weights, metadata={"program": PROGRAM})
     if not separate_sources:
+        keep_if_foreign(directory / SOURCES_FILE)
         (directory / SOURCES_FILE).unlink(missing_ok=True)
 
 
 def require_model_folder(directory: Path, inputs: Iterable[Path] = ()) -> None:
     """Refuse a folder in which a model's files would replace an input or foreign files."""
     inputs = list(inputs)
-    # If emdiffuse wrote the description, it wrote the other files too, so they may be replaced.
+    # If emdiffuse wrote the description, the folder is a model, and foreign files are kept under other names.
     is_own_model = is_own_output(directory / DESCRIPTION_FILE)
     with overwrite_option(is_allowed=True) if is_own_model else nullcontext():
         for name in (WEIGHTS_FILE, DESCRIPTION_FILE, CARD_FILE):

@@ -14,14 +14,14 @@ Conventions
 from __future__ import annotations
 
 import importlib
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from enum import StrEnum
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from emdiffuse.runtime import system
-from emdiffuse.runtime.errors import ConfigError, DataError, InUseError
+from emdiffuse.runtime.errors import ConfigError, DataError, InUseError, OutputError
 from emdiffuse.runtime.extras import require
 from emdiffuse.runtime.files import hdf5_additions
 from emdiffuse.runtime.files.additions import NO_GRID, ImageGrid
@@ -33,7 +33,6 @@ from emdiffuse.runtime.files.moving import move, unused_name
 from emdiffuse.runtime.files.replacing import (
     OutputOrigin,
     Replacement,
-    may_overwrite,
     prepare_replacement,
     require_replaceable,
 )
@@ -112,18 +111,24 @@ def require_library(format: VolumeFormat, subject: Path | str) -> None:
 
 def require_writable(
     path: Path,
-    inputs: Iterable[Path | str],
+    inputs: Sequence[Path | str],
     format: VolumeFormat | None = None,
     origin: OutputOrigin | None = None,
 ) -> None:
     """Refuse an output if the library for its format is missing, or if it may not be replaced.
 
-    * inputs: the paths that it is made from.
+    * inputs: the paths that it is made from, with the image first.
     * format: by default, that of the extension.
     * origin: what it is made from, which an earlier output at this path must match.
     """
+    from emdiffuse.writers.stamps import is_result_of
+
     format = format or format_of(path)
     require_library(format, path)
+    if inputs and path.exists() and is_result_of(Path(inputs[0]), path):
+        raise OutputError(
+            f"{path}: {inputs[0]} was made from this, and cannot take its place; choose another output"
+        )
     require_replaceable(path, Replacement(is_folder=format.folder, inputs=inputs, origin=origin))
 
 
@@ -147,8 +152,8 @@ def write(
 ) -> str:
     """Write an image atomically, and return "written" or "replaced".
 
-    Whatever users added to an earlier output, such as labels, is kept unless they allow overwriting. Call
-    `require_writable` before computing the image.
+    Whatever users added to an earlier output, such as labels, is kept. Call `require_writable` before
+    computing the image.
 
     * format: by default, that of the extension.
     * keep: whether to save the new output under another name if the earlier one is open in another program;
@@ -236,7 +241,7 @@ def _publish(result: Path, path: Path, image: OutputImage) -> None:
         return
     write_checksums(result)
     prepare_replacement(path, successor)
-    if not may_overwrite() and hdf5_additions.is_hdf5(path):
+    if hdf5_additions.is_hdf5(path):
         hdf5_additions.copy_additions(path, result)
     move(result, path)
 

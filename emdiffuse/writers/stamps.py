@@ -236,6 +236,11 @@ def is_made_from(output: Path, source: Path) -> bool:
     return _parse_stamp(Manifest(output).history).path_digest == make_stamp(source, output).path_digest
 
 
+def is_result_of(output: Path, source: Path) -> bool:
+    """Return whether an output is a restoration or an alignment of a path, and not a mere copy."""
+    return Manifest(output).kind in ("result", "alignment") and is_made_from(output, source)
+
+
 def methods_entry(paragraph: str) -> str:
     """Return what to append to a history so that it holds a paragraph for a methods section."""
     return f"; methods: {paragraph.replace(';', ',')}"

@@ -39,7 +39,12 @@ from emdiffuse.project.running.configuration import exit_with_error
 from emdiffuse.project.running.data.keeping import CONVERSION_RULES, refused_conversions, with_dependent_jobs
 from emdiffuse.project.running.data.raw_inputs import RawFiles, RawInput
 from emdiffuse.project.running.data.snapshot import as_argument
-from emdiffuse.project.running.folder import back_up_records, hold_lock, restore_plan_file
+from emdiffuse.project.running.folder import (
+    back_up_records,
+    hold_lock,
+    keep_foreign_outputs,
+    restore_plan_file,
+)
 from emdiffuse.project.running.invocation import PlannedJob, once_per_workflow
 from emdiffuse.project.running.run import WorkflowRun
 from emdiffuse.project.running.status.ending import print_findings, print_results
@@ -331,6 +336,9 @@ class MainProcessListener(EventListener):
             if is_first:
                 self._start()
             self._discard_forced_work(jobs)
+            keep_foreign_outputs(
+                output for job in jobs.values() if job.state == "waiting" for output in job.outputs
+            )
             if jobs:
                 if not self._jobs:
                     run.record.begin(run.origin)

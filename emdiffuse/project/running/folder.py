@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import shutil
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import chdir, contextmanager, suppress
 from functools import cache
 from pathlib import Path
@@ -16,10 +16,14 @@ from emdiffuse.runtime.errors import ConfigError, StoreError
 from emdiffuse.runtime.files.additions import added_attributes
 from emdiffuse.runtime.files.links import link_file
 from emdiffuse.runtime.files.locks import lock
+from emdiffuse.runtime.files.replacing import keep_if_foreign
 from emdiffuse.runtime.system import lock_descriptor
 from emdiffuse.stores.provenance import backup_path, read_provenance
 
 RUN_LOCK_FILE = Path(".snakemake/emdiffuse.lock")
+MARKED_SUFFIXES = (".html", ".csv", ".png", ".json", ".safetensors")
+UNMARKED_OUTPUTS = ("zarr.json", "metrics.json", "batch.png")
+"""The parts of stores and models that do not say who wrote them."""
 
 
 @contextmanager
@@ -77,6 +81,13 @@ def restore_plan_file(results: Path, dataset: str, model: str) -> None:
         result = read_provenance(layout.restored_store(results, dataset, model) / "zarr.json")
         if not plan.exists() and read_plan(backup_path(plan)).hash == result.hash:
             link_file(backup_path(plan), plan)
+
+
+def keep_foreign_outputs(outputs: Iterable[str]) -> None:
+    """Keep what users have put in the place of the outputs of jobs, since Snakemake would delete it."""
+    for output in map(Path, outputs):
+        if output.suffix in MARKED_SUFFIXES and output.name not in UNMARKED_OUTPUTS:
+            keep_if_foreign(output)
 
 
 def back_up_records(run: Path) -> None:

@@ -22,6 +22,7 @@ from pathlib import Path
 
 import numpy as np
 
+from emdiffuse.config import layout
 from emdiffuse.core.tiles import Tile
 from emdiffuse.models.description import model_provenance, read_description
 from emdiffuse.models.devices import resolve_device
@@ -76,6 +77,7 @@ def restore(
     ):
         if provenance and model_provenance(str(folder)).hash != provenance.hash:
             raise StoreError(f"{folder}: changed since the plan was made; run the stage `plan` again")
+    layout.comparison(plan.restored).unlink(missing_ok=True)  # new voxels may differ under the same hash
     if worker == 1 and not plan.facts.denoising:
         warn_if_noisy(volume, read_description(plan.model), range(plan.slices))
     engine = Engine(partial(_load_model, model or plan.model, device, precision, compilation), batch)

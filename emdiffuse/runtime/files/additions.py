@@ -194,12 +194,9 @@ def read_grid(folder: Path) -> ImageGrid | None:
 def first_incompatible_addition(old: Path, new: Path, written: Collection[str]) -> Path | None:
     """Return the first addition to the result `old` that fits no image of its replacement `new`, if any."""
     added = list(find_additions(old, written))
-    attributes = _attributes_by_node(old, added)
     grid = read_grid(old)
     same_grid = grid is not None and grid.has_same_voxels(read_grid(new))
-    # An added attribute is named by the path NODE/ATTRIBUTE; the first one of each node suffices.
-    attribute_paths = [old / node / next(iter(values)) for node, values in attributes.items()]
-    for path in (*added, *attribute_paths):
+    for path in (*added, *attribute_additions(old, added)):
         image = next(parent for parent in path.parents if parent == old or is_node(parent))
         is_taken = path in added and os.path.lexists(new / path.relative_to(old))
         if is_taken or not (same_grid and (new / image.relative_to(old)).is_dir()):
@@ -216,6 +213,11 @@ def copy_additions(old: Path, new: Path, written: Collection[str]) -> None:
         link_tree(path, target)
     for node, values in _attributes_by_node(old, added).items():
         _add_attributes(new / node, values)
+
+
+def attribute_additions(folder: Path, added: Collection[Path] = ()) -> list[Path]:
+    """Return the first added attribute of each node outside the `added` ones, as a path NODE/ATTRIBUTE."""
+    return [folder / node / next(iter(values)) for node, values in _attributes_by_node(folder, added).items()]
 
 
 def _attributes_by_node(folder: Path, added: Collection[Path]) -> dict[str, Any]:

@@ -4,7 +4,8 @@ Conventions
 -----------
 * Everything is built beside its final path and renamed; a reader sees the old or the new version, never a
   part.
-* Only files made by this program are replaced, and never an input (see `replacing`).
+* Only files made by this program are replaced, and never an input (see `replacing`). A file that carries our
+  mark replaces only one that does too, so whatever else has its name is kept, whoever the caller is.
 * Files and folders have the permissions given by the user's umask.
 * Temporary files have unique names (`leftovers`), so writers need no locks.
 * A `check` is called between writing and renaming, and raises if the file is no longer wanted. To shut out
@@ -31,6 +32,7 @@ from emdiffuse.runtime import system
 from emdiffuse.runtime.errors import OutputError
 from emdiffuse.runtime.files.additions import copy_additions, list_nodes
 from emdiffuse.runtime.files.disks import full_disk_error
+from emdiffuse.runtime.files.embedded import is_marked
 from emdiffuse.runtime.files.leftovers import remove_leftovers, temporary_name
 from emdiffuse.runtime.files.locks import lock_file
 from emdiffuse.runtime.files.manifest import Manifest, write_checksums, write_manifest
@@ -38,7 +40,7 @@ from emdiffuse.runtime.files.moving import move, remove
 from emdiffuse.runtime.files.outputs import require_replaceable_folder
 from emdiffuse.runtime.files.replacing import (
     Replacement,
-    may_overwrite,
+    keep_if_foreign,
     overwrite_option,
     prepare_replacement,
 )
@@ -83,6 +85,8 @@ def atomic_file(path: Path, check: WriteCheck = None) -> Iterator[Path]:
             temporary.chmod(mode)  # a library may have replaced the file
             check()
             require_latest_run()
+            if os.path.lexists(path) and not path.is_dir() and is_marked(temporary, path.suffix):
+                keep_if_foreign(path)
             move(temporary, path)
     except OSError:
         check()  # if another run has removed the file, this raises a clearer error
@@ -202,8 +206,7 @@ def swap_in(partial: Path, path: Path, sealed: bool = False, successor: Replacem
             prepare_replacement(path, successor)
 
         # Otherwise carry over what users have added to the old folder, and exchange the two.
-        if not may_overwrite():
-            copy_additions(path, partial, Manifest(path).written)
+        copy_additions(path, partial, Manifest(path).written)
         if not system.exchange_paths(partial, path):
             _exchange_in_steps(partial, path, previous)
 

@@ -32,8 +32,10 @@ SIGNATURES = {
     ".h5": re.compile("\x89HDF\r\n"),
     ".tif": re.compile("II[*+]\0|MM\0[*+]"),
     ".mrc": re.compile(".{208}MAP [\x11D]", re.DOTALL),
+    ".png": re.compile("\x89PNG\r\n"),
+    ".zip": re.compile("PK\x03\x04"),
 }
-"""The first bytes of the formats that `export --format` writes under any name."""
+"""The first bytes of the formats that can be written under any name."""
 _MEASURE_COLUMNS = "plane,measure,unit,method,mean,low,high,identical"
 _SCORE_COLUMNS = f"dataset,model,truth,{_MEASURE_COLUMNS}"
 REPORT_HEADING = f"{_SCORE_COLUMNS},verdict,findings,open_findings,result"
@@ -53,19 +55,24 @@ CSV_HEADINGS = (
 """First lines of the tables that emdiffuse writes or once wrote; the first is that of an evaluation."""
 
 
-def embedded_text(file: Path) -> str | None:
+def embedded_text(file: Path, suffix: str = "") -> str | None:
     """Return what emdiffuse recorded in a file, which may be nothing; None if another program wrote it."""
     try:
-        return _READERS[detect_suffix(file)](file) if file.is_file() else None
+        return _READERS.get(detect_suffix(file, suffix), _marker_text)(file) if file.is_file() else None
     except Exception:  # a file that no reader can parse is not ours
         return None
 
 
-def detect_suffix(file: Path) -> str:
-    """Return the usual suffix of the format that a file's first bytes show, or else its lowercase suffix."""
+def is_marked(temporary: Path, suffix: str) -> bool:
+    """Return whether a new file will be recognised as ours once it has a name with this suffix."""
+    return embedded_text(temporary, suffix) is not None
+
+
+def detect_suffix(file: Path, suffix: str = "") -> str:
+    """Return the usual suffix of the format that a file's first bytes show, or else the given or its own."""
     header = _read_header(file)
-    matching = (suffix for suffix, signature in SIGNATURES.items() if signature.match(header))
-    return next(matching, file.suffix.lower())
+    matching = (usual for usual, signature in SIGNATURES.items() if signature.match(header))
+    return next(matching, (suffix or file.suffix).lower())
 
 
 def _tiff_text(file: Path) -> str | None:
@@ -108,7 +115,9 @@ def _hdf5_text(file: Path) -> str | None:
 
 def _json_text(file: Path) -> str | None:
     with file.open(encoding="utf-8") as text:
-        content: dict[str, Any] = json.loads(text.read(2**26))
+        content = json.loads(text.read(2**26))
+    if isinstance(content, list):  # the files on which a model was trained
+        return "" if {"path", "bytes", "sha256"} <= content[0].keys() else None
     is_named = content.get("program") == PROGRAM or content.get("format") == f"{PROGRAM}-model"
     # Records of results do not name the program, but hold their provenance under one of these keys.
     has_provenance = any("stage" in (content.get(key) or {}) for key in ("made", "restored_by"))
@@ -128,6 +137,11 @@ def _zip_text(file: Path) -> str | None:
         return "" if archive.comment.partition(b" ")[0] == PROGRAM.encode() else None
 
 
+def _marker_text(file: Path) -> str | None:
+    """Recognise the file by which a job says that it is done, which the user may give any name."""
+    return _match_header(r"\A(done\n|[0-9a-f]{32}\n([a-z0-9.-]+\n.+\n)?)\Z", file)
+
+
 def _match_header(pattern: str, file: Path) -> str | None:
     """Return "" if the start of a text file matches a pattern, which marks it as ours; otherwise None."""
     return "" if re.search(pattern, _read_header(file)) else None
@@ -142,7 +156,7 @@ _READERS: dict[str, Callable[[Path], str | None]] = {
     **dict.fromkeys(TIFF_SUFFIXES, _tiff_text),
     **dict.fromkeys(MRC_SUFFIXES, _mrc_text),
     **dict.fromkeys(HDF5_SUFFIXES, _hdf5_text),
-    **dict.fromkeys((".zip", ".pt2"), _zip_text),
+    ".zip": _zip_text,
     ".png": _png_text,
     ".json": _json_text,
     ".safetensors": _safetensors_text,

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import os
 import secrets
 import shutil
 import time
@@ -78,4 +79,4 @@ def unused_name(path: Path, tag: str = "", first: int = 2) -> Path:
         path.with_name(f"{path.name.removesuffix(extension)}{tag}-{number}{extension}")
         for number in count(first)
     )
-    return next(candidate for candidate in paths if not candidate.exists())
+    return next(candidate for candidate in paths if not os.path.lexists(candidate))

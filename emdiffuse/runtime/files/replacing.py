@@ -5,6 +5,8 @@ same tissue, or if the user allows it. Callers describe the `Replacement` as far
 `require_replaceable` before the work, to fail early, and `prepare_replacement` before the exchange, since the
 user may have changed the output meanwhile. The latter keeps an output unless it is known to be covered.
 
+What emdiffuse did not write is never destroyed, whatever the user allows; see `keep_if_foreign`.
+
 A command that has the option ``--overwrite`` runs inside an `overwrite_option` block. Outside such a block,
 as in the jobs of a workflow, errors do not suggest that option. There the output is also assumed to follow a
 configuration file, which may deliberately ask for a smaller region than before. No error suggests the option
@@ -21,12 +23,19 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Protocol
 
 from emdiffuse.runtime.errors import EmdiffuseError, InUseError, OutputError
 from emdiffuse.runtime.files import hdf5_additions
-from emdiffuse.runtime.files.additions import NO_GRID, ImageGrid, first_incompatible_addition, read_grid
+from emdiffuse.runtime.files.additions import (
+    NO_GRID,
+    ImageGrid,
+    attribute_additions,
+    first_incompatible_addition,
+    read_grid,
+)
 from emdiffuse.runtime.files.inputs import require_not_an_input
 from emdiffuse.runtime.files.manifest import Manifest, is_own_folder
 from emdiffuse.runtime.files.moving import move, unused_name
@@ -95,7 +104,7 @@ def overwrite_option(is_allowed: bool) -> Iterator[None]:
 
 
 def may_overwrite() -> bool:
-    """Return whether the user allows earlier outputs to be replaced, with all that was added to them."""
+    """Return whether the user allows emdiffuse's earlier outputs to be replaced, whatever they show."""
     return bool(_overwrite.get())
 
 
@@ -145,6 +154,8 @@ def prepare_replacement(output: Path, successor: Replacement) -> None:
     At this point, what the caller does not know of the tissue permits nothing.
     """
     reason = require_replaceable(output, successor)
+    if may_overwrite() and _is_taken(output, successor):
+        keep_if_foreign(output)
     is_at_stake = _is_taken(output, successor) and not (successor.is_intermediate or may_overwrite())
     if is_at_stake and not reason:
         if successor.tissue is None or successor.has_tissue_of is None:
@@ -163,10 +174,34 @@ def set_aside(
     * keep_as: function that moves or copies the output to its new path.
     * why: the reason for the message, as a clause that follows "the earlier one".
     """
-    if may_overwrite():
-        return
+    if not may_overwrite():
+        _set_aside(path, why, keep_as)
+
+
+def keep_if_foreign(path: Path) -> None:
+    """Give a file or a folder of ours another name if it holds anything that emdiffuse did not write."""
+    if reason := _foreign_content(path):
+        _set_aside(path, reason)
+
+
+def _foreign_content(path: Path) -> str | None:
+    """Return a clause on what emdiffuse did not write in a file or in a folder of ours, if anything."""
+    if not os.path.lexists(path) or (path.is_file() and not path.stat().st_size):
+        return None
+    manifest = Manifest(path)
+    if not (manifest.is_ours or path.is_dir()):
+        return "was not written by emdiffuse"
+    if hdf5_additions.is_being_written(path):
+        return "is open in another program"
+    if manifest.first_changed_file():
+        return "was changed after emdiffuse wrote it"
+    added = [*_additions_to(path), *(attribute_additions(path) if path.is_dir() else ())]
+    return f"holds {added[0].name}, which emdiffuse did not write" if added else None
+
+
+def _set_aside(path: Path, why: str, keep_as: Callable[[Path, Path], None] | None = None) -> None:
     aside = unused_name(path if path.name else path.resolve(), tag="-earlier", first=1)
-    keep_as(path, aside)
+    (keep_as or partial(move, output=path))(path, aside)
     announce("%s: the earlier one %s, and is kept as %s", path, why, aside)
 
 
@@ -241,7 +276,9 @@ def _require_additions_fit(output: Path, successor: Replacement) -> None:
 
 
 def _additions_to(output: Path) -> list[Path]:
-    return Manifest(output).additions if output.is_dir() else hdf5_additions.find_additions(output)
+    if hdf5_additions.is_hdf5(output):
+        return hdf5_additions.find_additions(output)
+    return Manifest(output).additions if output.is_dir() else []
 
 
 def _refusal_error(path: Path, problem: str, may_be_raw: bool = False) -> OutputError:
