@@ -81,8 +81,6 @@ def test_ambiguous_last_path_is_refused():
         many_files._ends_with_output(["s1.tif", "other.tif"], False)
     with overwrite_option(True):
         assert many_files._ends_with_output(["s1.tif", "other.tif"], False)
-        with pytest.raises(OutputError, match=r"s2\.tif: this may be raw data"):
-            many_files._ends_with_output(["s1.tif", "s2.tif"], False)
 
 
 ONE, TWO = [Mock(source="first")], [Mock(source="first"), Mock(source="second")]

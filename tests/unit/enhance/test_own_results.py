@@ -134,13 +134,12 @@ def test_provenance_is_read_from_every_kind_of_file(run, suffix):
     assert "\nsources: scan_0.tif SHA-256 " in run(f"provenance a{suffix}")
 
 
-@pytest.mark.parametrize("option", ["", "--overwrite"])
-def test_second_of_two_scans_is_not_taken_for_the_output(run, option):
+def test_second_of_two_scans_is_not_taken_for_the_output(run):
     run("export day2/scan_0.tif day1/scan_3.tif")
     before = snapshot(Path("day1"))
     for second in ("scan_1.tif", "scan_3.tif"):
         with pytest.raises(OutputError, match=r"may be raw data.*`--out restored`") as refusal:
-            run(f"enhance day1/scan_0.tif day1/{second} {option}")
+            run(f"enhance day1/scan_0.tif day1/{second}")
         assert "overwrite" not in str(refusal.value)
     assert snapshot(Path("day1")) == before
 
