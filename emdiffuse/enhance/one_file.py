@@ -176,7 +176,7 @@ def computed_plan(
         with with_user_paths({work / "input.ome.zarr": data.source.name, work: output}, quiet=True):
             plan = _convert_and_plan(data, work, outputs)
             _compute(plan, data.settings, model, computed)
-            if comparison := compare_result(plan):
+            if data.survey.stack and (comparison := compare_result(plan)):
                 comparison.log(data.source.name)
             yield plan
 

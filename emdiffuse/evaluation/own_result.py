@@ -18,10 +18,11 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.acquisition.defects.evidence import save_arrays
+from emdiffuse.compat.comparisons import complete_comparison
 from emdiffuse.config import layout
 from emdiffuse.core.boxes import Box, shape_of
 from emdiffuse.core.slice_grid import ImageStack, SliceGrid
-from emdiffuse.evaluation.checks.section import RestoredSection, worst_section
+from emdiffuse.evaluation.checks.section import TEST_BLUR, RestoredSection, worst_section
 from emdiffuse.evaluation.findings import saved_comparison
 from emdiffuse.evaluation.verdict import format_percent
 from emdiffuse.imaging.kept_detail import Detail
@@ -56,6 +57,9 @@ class ResultComparison(NamedTuple):
     * pictures: (2, y, x), the worst region as it was measured and in the result.
     * worst: a clause on that region.
     * warning: the loss and its remedy, or nothing.
+    * unjudged: the slices in which a loss would not have been noticed.
+    * is_doubtful: whether any of these may well be smoothed.
+    * fraction: the part of each slice that was compared; NaN if it was not recorded.
     """
 
     kept: NDArray[np.float64]
@@ -64,14 +68,42 @@ class ResultComparison(NamedTuple):
     pictures: NDArray[np.float32]
     worst: str
     warning: str
+    unjudged: NDArray[np.int64]
+    is_doubtful: bool
+    fraction: float
+
+    @property
+    def verdict(self) -> str:
+        """The outcome in words, if there is no warning."""
+        if len(self.unjudged):
+            verdict = (
+                f"the result could not be judged in {len(self.unjudged)} of {len(self.kept)} slices, which "
+                f"are too noisy or too densely textured: even a blur of {TEST_BLUR} pixels would pass. There "
+                f"it keeps at least {_least(self.kept[self.unjudged])} of the fine detail, noise included; "
+                "compare it with the raw data by eye."
+            )
+        else:
+            verdict = (
+                "no slice was smoothed more than its noise explains. Each keeps at least "
+                f"{_least(self.kept)} of its fine detail, noise included."
+            )
+        return f"{verdict} {self.extent}".rstrip()
+
+    @property
+    def extent(self) -> str:
+        """A sentence on the part that was compared, unless that is all."""
+        if self.fraction < 1:
+            return f"Only {100 * self.fraction:.2g} % of each slice was compared."
+        return ""
 
     def log(self, name: str) -> None:
-        """Warn of a loss, or say that there is none."""
+        """Warn of a loss, or say what the comparison has shown."""
         if self.warning:
-            logger.warning("%s: %s", name, self.warning)
+            logger.warning("%s: %s", name, f"{self.warning} {self.extent}".rstrip())
+        elif self.is_doubtful:
+            logger.warning("%s: %s", name, self.verdict)
         else:
-            kept = format_percent(min(np.nanmin(self.kept), 1))
-            announce("%s: each slice keeps at least %s of its fine detail, noise included", name, kept)
+            announce("%s: %s", name, self.verdict)
 
     def as_json(self) -> dict[str, Any]:
         """Return a summary as JSON data."""
@@ -80,19 +112,31 @@ class ResultComparison(NamedTuple):
             "wiped": self.wiped.tolist(),
             "worst_region": self.worst,
             "warning": self.warning,
+            "unjudged": self.unjudged.tolist(),
+            "compared_fraction": None if np.isnan(self.fraction) else self.fraction,
         }
 
 
+def _least(fractions: NDArray[np.float64]) -> str:
+    return format_percent(np.clip(np.nanmin(fractions), 0, 1))
+
+
 def compare_result(plan: Plan) -> ResultComparison | None:
-    """Compare the result of a plan with its input; None if that is no stack, or has too little tissue."""
-    if plan.slices < 2 or (plan.facts.kind == "images" and plan.single_images):
-        return None
+    """Compare the result of a plan with its stack; None if that has too little tissue."""
     volume = open_volume(plan.input)
+    windows: list[Box] = list(product(*map(_window_sides, volume.valid)))
+    np.random.default_rng(0).shuffle(windows)
+    count = _compared_count(len(windows), plan.slices * prod(shape_of(volume.valid)))
     sums = np.zeros((plan.slices, len(Detail._fields)))
-    wiped = set()
+    judged_power = np.zeros(plan.slices)
+    wiped, doubtful = set(), set()
     worst = None
-    for section in _sections(plan, volume):
+    for section in _sections(plan, volume, windows, count):
         sums[section.window.z] += section.whole
+        if section.is_judged:
+            judged_power[section.window.z] += section.whole.power
+        elif section.may_be_smoothed:
+            doubtful.add(section.window.z)
         if section.is_smoothed:
             wiped.add(section.window.z)
         worst = worst_section([worst or section, section])
@@ -104,6 +148,7 @@ def compare_result(plan: Plan) -> ResultComparison | None:
         loss = volume.facts.with_file_names(worst.describe_loss(wiped))
         warning = f"{loss}. {worst.remedy(plan.sampler, plan.grid.z.thick, _model_version(plan))}"
     slices = Detail(*sums.T)
+    unjudged = np.flatnonzero(judged_power < slices.power / 2)  # some windows may show only resin
     shown = worst.around_worst_region(PICTURE_SIDE)
     pictures = np.array([shown.measured, shown.restored], np.float32)
     pictures[:, np.isnan(shown.restored)] = np.nan  # outside a mask, neither is shown
@@ -114,14 +159,20 @@ def compare_result(plan: Plan) -> ResultComparison | None:
         pictures,
         worst.describe_worst_region(),
         warning,
+        unjudged,
+        is_doubtful=bool(doubtful.intersection(unjudged)),
+        fraction=count / len(windows),
     )
 
 
 def load_or_compare(plan: Plan) -> ResultComparison | None:
-    """Return the comparison of a project's result, and save it; None also if a store is no longer whole."""
+    """Return the comparison of a project's stack, and save it; None also if a store is no longer whole."""
+    if plan.slices < 2 or (plan.facts.kind == "images" and plan.single_images):
+        return None
     if saved := saved_comparison(plan.restored):
-        *arrays, worst, warning = (saved[name] for name in ResultComparison._fields)
-        return ResultComparison._make([*arrays, str(worst), str(warning)])
+        saved = complete_comparison(saved)
+        values = (saved[name] for name in ResultComparison._fields)
+        return ResultComparison._make(value if value.ndim else value.item() for value in values)
     comparison = None
     with suppress(StoreError, OutputError, OSError):  # the results may also be read-only
         if open_volume(plan.input).made.hash == plan.source.hash and (comparison := compare_result(plan)):
@@ -136,16 +187,16 @@ def _model_version(plan: Plan) -> str | None:
     return None
 
 
-def _sections(plan: Plan, volume: Volume) -> Iterator[RestoredSection]:
-    """Yield sections of every slice that can be compared."""
+def _compared_count(window_count: int, pixels: int) -> int:
+    """Return how many of its windows are compared in each slice, if the stack has so many `pixels`."""
+    fraction = max(FULLY_COMPARED_PIXELS / pixels, MIN_COMPARED_FRACTION)
+    return min(ceil(fraction * window_count), window_count)
+
+
+def _sections(plan: Plan, volume: Volume, windows: list[Box], count: int) -> Iterator[RestoredSection]:
+    """Yield sections in `count` of the `windows` of every slice that can be compared."""
     result = Array(plan.finest_level)
     mask = TissueMask.load(plan.tissue_file, plan.tissue) if plan.tissue else None
-    windows: list[Box] = list(product(*map(_window_sides, volume.valid)))
-    np.random.default_rng(0).shuffle(windows)
-    fraction = max(
-        FULLY_COMPARED_PIXELS / (plan.slices * prod(shape_of(volume.valid))), MIN_COMPARED_FRACTION
-    )
-    count = min(ceil(fraction * len(windows)), len(windows))
 
     depth = ceil(SLAB_DEPTH / plan.factor / plan.scale**2)
     for number, start in enumerate(range(0, plan.slices, depth)):
@@ -172,15 +223,25 @@ def _sections_in(
     slices = range(slab.start, slab.stop)
     enlarged = [slice(side.start * plan.scale, side.stop * plan.scale) for side in (y, x)]
     averages = _slice_averages(result, plan.grid.z, slices, enlarged)
+    around = range(plan.slices)[max(slab.start - 1, 0) : slab.stop + 1]
+    images = volume.array[slice(around.start, around.stop), y, x]
+    measured = {z: image for z, image in zip(around, images, strict=True) if z not in plan.missing}
     sections = []
-    for z, measured, average in zip(slices, volume.array[box], averages, strict=True):
-        if z not in plan.missing:
+    for z, average in zip(slices, averages, strict=True):
+        if z in measured:
             window = ProbeWindow(z, y, x)
             restored = block_means(average, plan.scale) if plan.scale > 1 else average
             if mask:
                 restored = np.where(_marked_pixels(mask, window), restored, np.nan)
-            sections.append(RestoredSection(window, measured, restored))
+            sections.append(RestoredSection(window, measured[z], restored, _adjacent(measured, z)))
     return [section for section in sections if section.cells]
+
+
+def _adjacent(measured: dict[int, NDArray[Any]], z: int) -> NDArray[Any] | None:
+    """Return the mean of the slices beside one, without any copy of it, which would share its noise."""
+    beside = [measured[other] for other in (z - 1, z + 1) if other in measured]
+    others = [image for image in beside if not np.array_equal(image, measured[z])]
+    return np.mean(others, 0, np.float32) if others else None
 
 
 def _slice_averages(

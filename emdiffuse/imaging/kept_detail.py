@@ -6,6 +6,8 @@
   possible denoiser loses exactly the power of the noise, so any further loss was tissue.
 * The noise is at most what the plainest cells show. This bound is independent of those that the restoration
   uses, so that a fault in them cannot hide itself.
+* Adjacent slices have noise of their own, so with n their detail, <m, n> is *shared* tissue. Its loss,
+  <m, n> - <r, n>, needs no estimate of the noise.
 """
 
 from __future__ import annotations
@@ -86,6 +88,34 @@ class Detail(NamedTuple):
         return Detail(*np.where(count > np.prod(shape) / 2, [power, lost, noise], 0))
 
 
+class SharedDetail(NamedTuple):
+    """The `power` that each cell shares with the adjacent slices, and the part of it that is `lost`."""
+
+    power: Floats
+    lost: Floats
+
+    @property
+    def kept(self) -> float:
+        """The fraction of the shared detail that the result keeps."""
+        return float(1 - self.lost.sum() / self.power.sum())
+
+    def evidence_of_loss(self, fraction: float) -> float:
+        """Return by how many standard errors the loss exceeds a fraction of the shared detail."""
+        excess = self.lost - fraction * self.power
+        return float(excess.sum() / np.linalg.norm(excess))
+
+
+def compare_shared(
+    measured: NDArray[Any], restored: NDArray[Any], adjacent: NDArray[Any], is_compared: NDArray[np.bool_]
+) -> SharedDetail:
+    """Return what the compared cells of a slice (y, x) share with the mean of the `adjacent` slices."""
+    is_compared = is_compared & _cells(np.isfinite(adjacent)).all((2, 3))
+    before, after, beside = (_spectra(image, is_compared) for image in (measured, restored, adjacent))
+    removed = before - after / _gain(before, after, is_compared)
+    weights = _detail_weights()
+    return SharedDetail((before * beside) @ weights, (removed * beside) @ weights)
+
+
 def compare_detail(measured: NDArray[Any], restored: NDArray[Any]) -> Detail | None:
     """Return the detail in each cell of a slice (y, x), or None if too few cells can be compared.
 
@@ -101,8 +131,7 @@ def compare_detail(measured: NDArray[Any], restored: NDArray[Any]) -> Detail | N
     power = squares @ weights
     if not power[is_compared].any():
         return None
-    gain = _gain(*(np.where(is_compared, spectra[..., 0], np.nan) for spectra in (before, after)))
-    lost = power - (before * after) @ weights / gain
+    lost = power - (before * after) @ weights / _gain(before, after, is_compared)
     noise = _noise_bound(squares, is_imaged) @ (weights @ _bands()[:, :RING_COUNT])
     return Detail(*np.where(is_compared, [power, lost, noise], 0))
 
@@ -122,9 +151,10 @@ def _spectra(image: NDArray[Any], is_valid: NDArray[np.bool_]) -> Floats:
     return np.asarray(basis @ cells @ basis.T.copy()).reshape(*is_valid.shape, -1)
 
 
-def _gain(before: Floats, after: Floats) -> float:
-    """Return the factor by which the contrast has changed, from the brightness (row, column) of cells."""
-    steps, later_steps = np.diff(before), np.diff(after)
+def _gain(before: Floats, after: Floats, is_compared: NDArray[np.bool_]) -> float:
+    """Return the factor by which the contrast has changed, from the brightness of the cells."""
+    brightness = np.where(is_compared, [before[..., 0], after[..., 0]], np.nan)
+    steps, later_steps = np.diff(brightness)
     power = np.nansum(steps**2)
     return float(np.clip(np.nansum(steps * later_steps) / power, *GAIN_LIMITS)) if power else 1.0
 

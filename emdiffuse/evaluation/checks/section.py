@@ -3,16 +3,20 @@
 A result with thinner slices is first averaged over the thickness of the measured one. `imaging.kept_detail`
 gives the *unexplained* loss, which is that beyond the noise. It is judged in a whole *section*, a window of
 up to a few hundred pixels, and in each small *region* of it.
+
+In noisy slices, that allows almost any loss. Where the adjacent slices show the same tissue, the loss of this
+*shared* detail is therefore judged too. If a blur would pass both tests, the section cannot be judged.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cached_property
 from math import floor, inf
 from typing import Any
 
+import cv2
 import numpy as np
 from numpy.typing import NDArray
 
@@ -22,7 +26,7 @@ from emdiffuse.config.slice_numbers import describe_slices
 from emdiffuse.core.boxes import slice_around
 from emdiffuse.core.former_names import FormerName
 from emdiffuse.evaluation.verdict import format_percent
-from emdiffuse.imaging.kept_detail import CELL_SIDE, Detail, compare_detail
+from emdiffuse.imaging.kept_detail import CELL_SIDE, Detail, SharedDetail, compare_detail, compare_shared
 from emdiffuse.restoration.planning.probes import ProbeWindow
 
 REGION_SIDE = 96
@@ -31,15 +35,29 @@ MAX_SECTION_LOSS = 0.05
 """Largest unexplained loss in a section. Sound results of real stacks reach 0.02, and wiped ones 0.2."""
 MAX_REGION_LOSS = 0.3
 """Largest unexplained loss in a region. Sound results of real stacks reach 0.2, and wiped ones 0.4."""
+MIN_SHARED = 0.1
+"""Fraction of its detail that a slice must share. Block faces share 0.3, and TEM sections next to none."""
+MAX_SHARED_LOSS = 0.25
+"""Largest loss of shared detail. Sound results of real stacks reach 0.15, and the test blur 0.35 or more."""
+STANDARD_ERRORS = 4
+"""Margin by which that loss must be exceeded, since a large stack has thousands of sections."""
+TEST_BLUR = 2
+"""Sigma of the Gaussian, in pixels, that must be noticed before a section counts as judged."""
+KEPT_BY_BLUR = 0.5
+"""Fraction of the detail that this Gaussian keeps at most, in noisy slices."""
 
 
 @dataclass(frozen=True)
 class RestoredSection:
-    """A window of a slice (y, x), as it was measured and in the result; NaN is not compared."""
+    """A window of a slice (y, x), as it was measured and in the result; NaN is not compared.
+
+    `adjacent` is the mean of the measured slices beside it, if they are known.
+    """
 
     window: ProbeWindow
     measured: NDArray[Any]
     restored: NDArray[Any]
+    adjacent: NDArray[Any] | None = None
 
     @cached_property
     def cells(self) -> Detail | None:
@@ -61,18 +79,52 @@ class RestoredSection:
         y, x = (int(index) * CELL_SIDE + REGION_SIDE // 2 for index in (row, column))
         return Detail(*(float(values[row, column]) for values in regions)), (y, x)
 
+    @cached_property
+    def shared(self) -> SharedDetail | None:
+        """The detail that the adjacent slices show too, unless there is too little of it."""
+        if self.cells is None or self.adjacent is None:
+            return None
+        shared = compare_shared(self.measured, self.restored, self.adjacent, self.cells.power > 0)
+        return shared if shared.power.sum() > MIN_SHARED * self.whole.power else None
+
     @property
     def severity(self) -> float:
-        """The largest unexplained loss, relative to its limit."""
+        """The largest loss, relative to its limit."""
+        return max(self._unexplained_severity, self._shared_severity)
+
+    @property
+    def _unexplained_severity(self) -> float:
         if self.cells is None:
             return -inf
         region, _ = self.worst_region
         return float(max(self.whole.unexplained / MAX_SECTION_LOSS, region.unexplained / MAX_REGION_LOSS))
 
     @property
+    def _shared_severity(self) -> float:
+        if self.shared is None:
+            return -inf
+        # Where noise dominates, even the best filter of a single slice must weaken the tissue with it.
+        allowed = max(MAX_SHARED_LOSS, self.whole.explained / 2)
+        return self.shared.evidence_of_loss(allowed) / STANDARD_ERRORS
+
+    @property
     def is_smoothed(self) -> bool:
         """Whether the result has lost more detail than noise can explain."""
         return self.severity > 1
+
+    @property
+    def is_judged(self) -> bool:
+        """Whether a loss was noticed, or would have been if the result were merely a blurred slice."""
+        blurred = cv2.GaussianBlur(self.measured.astype(np.float32), (0, 0), TEST_BLUR)
+        blurred[np.isnan(self.restored)] = np.nan
+        return self.is_smoothed or replace(self, restored=blurred).is_smoothed
+
+    @property
+    def may_be_smoothed(self) -> bool:
+        """Whether so much is gone that a blur could be the cause, although noise could be too."""
+        if self.shared:
+            return self.shared.kept < 1 - MAX_SHARED_LOSS
+        return bool(self.whole.kept < KEPT_BY_BLUR)
 
     @property
     def kept(self) -> float:
@@ -93,9 +145,12 @@ class RestoredSection:
         """Return a clause on where the most detail is lost, and how much."""
         region, (y, x) = self.worst_region
         window = self.window
+        place = f"around x = {window.x.start + x} and y = {window.y.start + y} in slice {window.z}"
+        if self.shared and self._unexplained_severity <= 1 < self._shared_severity:
+            kept = format_percent(max(self.shared.kept, 0))
+            return f"{place}, the result keeps {kept} of the fine detail that the adjacent slices show too"
         return (
-            f"around x = {window.x.start + x} and y = {window.y.start + y} in slice {window.z}, the result "
-            f"keeps {format_percent(region.kept)} of the fine detail, of which at most "
+            f"{place}, the result keeps {format_percent(region.kept)} of the fine detail, of which at most "
             f"{format_percent(region.explained)} is noise"
         )
 
@@ -123,11 +178,13 @@ class RestoredSection:
             (detail.explained + MAX_SECTION_LOSS / 2) / max(1 - detail.kept, MAX_SECTION_LOSS)
             for detail in (self.whole, region)
         ]
+        if self.shared and self._shared_severity > 1:
+            fractions.append(MAX_SHARED_LOSS / 2 / (1 - self.shared.kept))
         return float(min(fractions))
 
     denoised = FormerName("restored")
 
 
 def worst_section(sections: Iterable[RestoredSection]) -> RestoredSection:
-    """Return the section with the largest unexplained loss."""
+    """Return the section whose loss is largest, relative to its limit."""
     return max(sections, key=lambda section: section.severity)

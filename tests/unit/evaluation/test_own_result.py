@@ -1,25 +1,27 @@
 """Every restoration of a stack is compared with its measured slices, and a loss reaches the user."""
 
 import json
+import logging
 import shutil
-from fractions import Fraction
-from types import SimpleNamespace
+from unittest.mock import patch
 
 import numpy as np
 import pytest
 import tifffile
+from helpers import write_volume
 from reporting import report
 from scipy.ndimage import gaussian_filter
 from typer.testing import CliRunner
 
 from emdiffuse.cli import app
-from emdiffuse.config import Restoration, Sampler, layout
-from emdiffuse.core.slice_grid import ImageStack
+from emdiffuse.config import Restoration, layout
 from emdiffuse.evaluation import own_result
-from emdiffuse.evaluation.checks.section import RestoredSection
 from emdiffuse.evaluation.findings import loss_warnings
+from emdiffuse.evaluation.own_result import compare_result, load_or_compare
 from emdiffuse.restoration.planning.plan import read_plan
-from emdiffuse.restoration.planning.probes import ProbeWindow
+from emdiffuse.restoration.planning.planner import make_plan
+from emdiffuse.runtime.progress import logger
+from emdiffuse.stores.array import Array
 
 RESULTS = layout.RESULTS
 STORES = (layout.acquired_store(RESULTS, "a"), layout.registered_store(RESULTS, "a"))
@@ -37,50 +39,87 @@ def fine_tissue(shape):
     return 128 + coarse + detail + 2 * random.normal(size=shape)
 
 
-def section_keeping(fraction, box=np.s_[:, :]):
-    """Return a section that keeps only a fraction of its detail within a box."""
-    (measured,) = fine_tissue((1, 384, 384))
-    restored = measured.copy()
-    restored[box] -= (1 - fraction) * (measured - gaussian_filter(measured, 5))[box]
-    return RestoredSection(ProbeWindow(7, slice(512, 896), slice(0, 384)), measured, restored)
+def restored_copy(folder, measured, mask=None, **facts):
+    """Return the plan of a stack whose slices lie two pixels apart, and are each repeated in its result."""
+    volume = write_volume(folder / "a.ome.zarr", np.float32(measured), (20, 10, 10), thickness=1, **facts)
+    run("import-weights", "linear", "--task", "vemdiffuse-i", "--out", folder / "m")
+    settings = Restoration(dataset="a", model="m", sampler={"denoise_first": False})
+    plan = make_plan(volume, folder / "m", settings, folder / "restored/plan.json", tissue_mask=mask)
+    put_result(plan, measured)
+    return plan
 
 
-PATCH = np.s_[192:288, 96:192]
+def put_result(plan, averages):
+    """Write a result whose thin slices differ from the given ones, but average to them."""
+    halves = np.stack([0.5 * averages, 1.5 * averages], 1)
+    Array(plan.finest_level)[:, :, :] = np.float32(halves.reshape(plan.shape))
 
 
-@pytest.mark.parametrize(
-    ("fraction", "box", "is_wiped"),
-    [(0.955, np.s_[:], False), (0.9, np.s_[:], True), (0.75, PATCH, False), (0.6, PATCH, True)],
-)
-def test_loss_is_judged_in_the_section_and_in_each_region(fraction, box, is_wiped):
-    assert section_keeping(fraction, box).is_smoothed == is_wiped
+def logged(comparison, caplog):
+    """Return the level and the text of the comparison's message."""
+    with patch.object(logger, "propagate", True), caplog.at_level(logging.INFO, logger.name):
+        comparison.log("a")
+    return caplog.records[-1].levelname, caplog.records[-1].getMessage()
 
 
-def test_worst_region_is_named_and_shown():
-    section = section_keeping(0.2, PATCH)
-    assert "slices 3-4, 7 than" in section.describe_loss([7, 3, 4])
-    assert "around x = 144 and y = 752 in slice 7" in section.describe_worst_region()
-    assert section.around_worst_region(96).window == (7, slice(704, 800), slice(96, 192))
+def test_slice_that_has_lost_its_detail_is_reported(tmp_path, caplog):
+    measured = fine_tissue((4, 128, 128))
+    plan = restored_copy(tmp_path, measured, missing=(1,))
+    sound = compare_result(plan)
+    np.testing.assert_allclose(sound.kept, [1, np.nan, 1, 1], atol=0.01)
+    level, text = logged(sound, caplog)
+    assert level == "INFO" and "no slice was smoothed" in text and "compared" not in text
+
+    blurred = measured.copy()
+    blurred[2] = gaussian_filter(measured[2], 3)
+    put_result(plan, blurred)
+    comparison = compare_result(plan)
+    assert comparison.wiped.tolist() == [2]
+    np.testing.assert_allclose(comparison.pictures, [measured[2], blurred[2]], atol=1e-3)
+    level, text = logged(comparison, caplog)
+    assert level == "WARNING" and "slice 2 " in text
 
 
-def test_advised_strength_ends_the_loss():
-    section = section_keeping(0.6)
-    strength = float(section.remedy(Sampler(), is_thick=False, version=None).split(": ")[-1].rstrip("`."))
-    weakened = section.measured + strength * (section.restored - section.measured)
-    assert strength > 0 and not RestoredSection(section.window, section.measured, weakened).is_smoothed
+def test_result_is_compared_only_within_its_tissue_mask(tmp_path):
+    measured = fine_tissue((3, 128, 256))
+    mask = np.indices(measured.shape)[2] < 128
+    plan = restored_copy(tmp_path, measured, mask)
+    put_result(plan, measured * mask)
+    np.testing.assert_allclose(compare_result(plan).kept, 1, atol=0.01)
 
 
-def test_windows_of_a_large_stack_take_turns_and_reach_every_slice(monkeypatch):
+@pytest.mark.parametrize(("sigma", "level"), [(0.5, "INFO"), (2.5, "WARNING")])
+def test_noisy_slices_without_shared_tissue_get_no_all_clear(tmp_path, caplog, sigma, level):
+    measured = np.random.default_rng(0).normal(128, 30, (3, 128, 128))
+    plan = restored_copy(tmp_path, measured)
+    put_result(plan, gaussian_filter(measured, (0, sigma, sigma)))
+    comparison = compare_result(plan)
+    assert not comparison.warning and comparison.as_json()["unjudged"] == [0, 1, 2]
+    logged_level, text = logged(comparison, caplog)
+    assert logged_level == level and "too noisy" in text and "no slice" not in text
+
+
+@pytest.mark.parametrize("is_copy", [False, True])
+def test_tissue_of_adjacent_slices_is_missed_but_not_the_noise_of_a_copy(tmp_path, is_copy):
+    random = np.random.default_rng(0)
+    grain = 70 * gaussian_filter(random.normal(size=(2, 256, 256)), (0, 1, 1))
+    tissue = fine_tissue((1, 256, 256)).repeat(2, 0)
+    plan = restored_copy(tmp_path, tissue + (1.5 * grain[0] if is_copy else grain))
+    put_result(plan, tissue if is_copy else gaussian_filter(tissue + grain, (0, 2.5, 2.5)))
+    assert ("the adjacent slices show" in compare_result(plan).warning) != is_copy
+
+
+@pytest.mark.slow
+def test_windows_of_a_large_stack_take_turns_and_their_fraction_is_stated(tmp_path, monkeypatch, caplog):
+    """Only one of two windows is compared, and the second slab of 32 slices takes the other."""
     monkeypatch.setattr(own_result, "FULLY_COMPARED_PIXELS", 1)
-    monkeypatch.setattr(own_result, "Array", str)
-    monkeypatch.setattr(own_result, "_sections_in", lambda box, *_: [box] if box[2].start else [])
-    grid = SimpleNamespace(z=ImageStack(1000))
-    plan = SimpleNamespace(finest_level="", tissue=None, slices=1000, factor=Fraction(1), scale=1, grid=grid)
-    boxes = list(own_result._sections(plan, SimpleNamespace(valid=(slice(0, 1100), slice(0, 2000)))))
-    assert [z for slab, *_ in boxes for z in range(slab.start, slab.stop)] == list(range(1000))
-    assert {(y.stop, x.stop) for _, y, x in boxes} == {
-        (y, x) for y in (512, 1100) for x in (1024, 1536, 2000)
-    }
+    measured = fine_tissue((64, 96, 1024))
+    plan = restored_copy(tmp_path, measured)
+    measured[..., 512:] = gaussian_filter(measured[..., 512:], (0, 3, 3))
+    put_result(plan, measured)
+    comparison = compare_result(plan)
+    assert np.isfinite(comparison.kept).all() and len(comparison.wiped) == 32
+    assert "50 % of each slice" in logged(comparison, caplog)[1]
 
 
 def run(*command):
@@ -106,8 +145,8 @@ def warnings_of_run():
 def converted(tmp_path_factory):
     folder = tmp_path_factory.mktemp("own_result")
     tifffile.imwrite(folder / "a.tif", np.uint8(fine_tissue((6, 160, 160)).clip(0, 255)))
-    with pytest.MonkeyPatch.context() as patch:
-        patch.chdir(folder)
+    with pytest.MonkeyPatch.context() as monkeypatch:
+        monkeypatch.chdir(folder)
         run("acquire", "a", STORES[0], "--settings", json.dumps(DATASET))
         quality = layout.alignment_quality(RESULTS, "a")
         run("register", *STORES, quality, quality.with_suffix(".png"), "--settings", '{"tolerance": 9}')
@@ -142,8 +181,23 @@ def test_project_warns_of_a_loss_until_its_remedy_is_taken(folder):
         shutil.move(store.with_suffix(".away"), store)
     restore({"consistent": True})
     assert not warnings_of_run()
-    kept = own_result.load_or_compare(read_plan(PLAN)).kept
+    kept = load_or_compare(read_plan(PLAN)).kept
     np.testing.assert_allclose(kept, [1, np.nan, 1, 1, 1, 1], atol=0.01)
+
+
+@pytest.mark.slow
+def test_comparison_that_version_0_6_saved_is_still_reported(folder):
+    config = restore({"consistent": True})
+    with np.load(SAVED) as saved:
+        earlier = {name: saved[name] for name in ("hash", "kept", "wiped", "pictures", "worst", "warning")}
+    np.savez(SAVED, **earlier, explained=[0.05, np.nan, 0.05, 0.05, 0.8, 0.05])
+    assert "could not be judged in 1 of 6 slices" in report(folder, config)
+
+
+@pytest.mark.slow
+def test_stack_that_a_model_of_images_restores_is_compared(folder, image_models):
+    command = ["enhance", "a.tif", "--model", str(image_models / "emdiffuse-r")]
+    assert "fine detail" in CliRunner().invoke(app, command, catch_exceptions=False).output
 
 
 @pytest.mark.slow
@@ -152,7 +206,7 @@ def test_enhance_warns_of_a_loss(folder, options, warns):
     command = f"enhance a.tif --model linear --factor 3 --thickness 1 --no-denoise-first {options}"
     done = CliRunner().invoke(app, command.split(), catch_exceptions=False)
     assert ("than noise can explain" in done.output) == warns == ("use `--consistent`" in done.output)
-    assert ("each slice keeps at least" in done.output) != warns
+    assert ("no slice was smoothed" in done.output) != warns
 
 
 @pytest.mark.slow

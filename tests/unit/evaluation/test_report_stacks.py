@@ -24,7 +24,9 @@ PROJECT = parse(Config, CONFIG)
 GRID = SliceGrid(7, Fraction(2))
 BLANK, NOISY = Finding(kind="blank", first=1, last=2), Finding(kind="noisy", first=4, last=4)
 PAIR = np.array([[[0, 100]], [[20, np.nan]]])
-COMPARISON = ResultComparison(np.full(7, 0.5), np.full(7, 0.25), np.array([6]), PAIR, "", "")
+COMPARISON = ResultComparison(
+    np.full(7, 0.5), np.full(7, 0.25), np.array([6]), PAIR, "", "", np.array([], int), False, 1
+)
 
 
 @pytest.fixture

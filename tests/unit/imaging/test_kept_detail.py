@@ -5,7 +5,7 @@ import pytest
 from scipy.ndimage import gaussian_filter
 from scipy.signal import lfilter
 
-from emdiffuse.imaging.kept_detail import compare_detail
+from emdiffuse.imaging.kept_detail import compare_detail, compare_shared
 
 SHAPE = (256, 256)
 
@@ -57,3 +57,14 @@ def test_region_without_noise_does_not_lower_the_bound(filling):
 @pytest.mark.parametrize("image", [np.zeros(SHAPE), np.full(SHAPE, np.nan), TISSUE[:48, :48], TISSUE[:8]])
 def test_too_little_tissue_is_not_compared(image):
     assert compare_detail(image, image) is None
+
+
+@pytest.mark.parametrize("kept", [0.3, 1])
+def test_shared_detail_is_measured_whatever_the_noise(kept):
+    """The result keeps all of the noise, but only a fraction of the fine tissue."""
+    coarse = 128 + 100 * random_field(0, 12)
+    fine, noise = 20 * random_field(1, 1.5), 20 * random_field(3, 0.8)
+    adjacent = coarse + fine + 20 * random_field(4, 0.8)
+    everywhere = np.ones((16, 16), bool)
+    shared = compare_shared(coarse + fine + noise, coarse + kept * fine + noise, adjacent, everywhere)
+    assert shared.kept == pytest.approx(kept, abs=0.1)
