@@ -17,8 +17,8 @@ from unittest.mock import patch
 import torch
 from torch import Tensor
 from torch.overrides import TorchFunctionMode
-from torch.utils._pytree import tree_leaves, tree_map_only
 
+from .nested import tree_leaves, tree_map_only
 from .usage import Usage
 
 MPS = torch.device("mps", 0)

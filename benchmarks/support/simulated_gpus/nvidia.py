@@ -18,11 +18,11 @@ from unittest.mock import patch
 import torch
 from torch import Tensor
 from torch.utils._python_dispatch import TorchDispatchMode
-from torch.utils._pytree import tree_leaves, tree_map_only
 from torch.utils.flop_counter import flop_registry
 
 from .backward import backward
 from .cards import Card
+from .nested import tree_leaves, tree_map_only
 from .usage import Usage, size_of
 
 GPU, CPU = torch.device("cuda", 0), torch.device("cpu")
