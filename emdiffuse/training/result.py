@@ -75,7 +75,7 @@ from emdiffuse.training.feed import draw_batch
 from emdiffuse.training.finishing import TrainedModel
 from emdiffuse.training.run import TrainingRun
 from emdiffuse.training.state import TrainingState
-from emdiffuse.training.validation import batch_picture, restored_patches
+from emdiffuse.training.validation import PREVIEW_ROWS, batch_picture, restored_patches
 from emdiffuse.version import __version__
 
 NATIVE_SAMPLER = DefaultSampler(name="unipc", steps=8)
@@ -96,9 +96,10 @@ NOISE_QUANTILE = 0.95
 
 
 def finish(run: TrainingRun, best: Path) -> None:
-    """Write the model into a folder, with a picture of the first batch; all other processes wait."""
+    """Write the model into a folder, with a picture of its first examples; all other processes wait."""
     if run.ranks.first:
-        examples = draw_batch(run.patches, run.model, step=0, slots=np.arange(run.model.training.batch))
+        slots = np.arange(min(run.model.training.batch, PREVIEW_ROWS))
+        examples = draw_batch(run.patches, run.model, step=0, slots=slots)
         with atomic_file(best / "batch.png") as picture:
             picture.write_bytes(imagecodecs.png_encode(batch_picture(*examples)))
         _write_model(run, best)

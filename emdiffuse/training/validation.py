@@ -233,7 +233,7 @@ def batch_picture(batch: Batch, target: Tensor) -> Picture:
         [*source, truth[depth // 2].nan_to_num(-1.0).numpy()]
         for source, truth, depth in zip(batch.condition.numpy(), target, depths, strict=True)
     ]
-    return montage(rows[:PREVIEW_ROWS])
+    return montage(rows)
 
 
 def montage(rows: list[list[Images]]) -> Picture:
