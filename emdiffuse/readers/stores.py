@@ -7,6 +7,8 @@ Conventions
   as long as data arrive. A server or a bucket may be busy for about two minutes.
 * "Forbidden" and "not found" are distinguished.
 * A *path* names a store: a folder, a folder in a ZIP archive, or a URL. A *key* names a file in that store.
+* zarr-python appends another entry to a ZIP archive whenever it writes a key again, and the last one counts.
+  tensorstore refuses such a *rewritten* archive, so Python reads it.
 """
 
 from __future__ import annotations
@@ -14,11 +16,14 @@ from __future__ import annotations
 import json
 import os
 import re
+import zlib
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
+from functools import lru_cache
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any, NamedTuple, TypeVar
 from urllib.parse import quote, urlsplit, urlunsplit
+from zipfile import BadZipFile, ZipFile
 
 import tensorstore as ts
 
@@ -95,6 +100,41 @@ def split_archive_path(path: str) -> tuple[Path | None, str]:
     return archive, "" if archive is None else absolute_path.relative_to(archive).as_posix().removeprefix(".")
 
 
+class RewrittenArchive(NamedTuple):
+    """A store in a ZIP `file` that repeats a name; the `names` of its files begin with the `prefix`."""
+
+    file: Path
+    prefix: str
+    names: frozenset[str]
+
+    def has(self, key: str) -> bool:
+        """Return whether the store has a file."""
+        return self.prefix + key in self.names
+
+    def read(self, key: str) -> bytes:
+        """Return the last entry of a file."""
+        with ZipFile(self.file) as archive:
+            return archive.read(self.prefix + key)
+
+
+def rewritten_archive(path: str) -> RewrittenArchive | None:
+    """Return the store at a path if it is in a ZIP archive that has several entries of one name."""
+    file, inside = (None, "") if "://" in path else split_archive_path(path)
+    if file and (names := _names_if_repeated(file, file.stat().st_mtime_ns)):
+        return RewrittenArchive(file, f"{inside}/" if inside else "", names)
+    return None
+
+
+@lru_cache(8)
+def _names_if_repeated(file: Path, modified: int) -> frozenset[str] | None:
+    """Return the names in an archive if any is repeated; the time only serves as a key of the cache."""
+    with suppress(BadZipFile, OSError), ZipFile(file) as archive:  # tensorstore reports any damage
+        names = archive.namelist()
+        if len(set(names)) < len(names):
+            return frozenset(names)
+    return None
+
+
 def key_value_store(path: str) -> dict[str, Any]:
     """Return tensorstore's specification of a path."""
     require_tensorstore_threads()
@@ -148,6 +188,8 @@ def is_stored(path: str, key: str) -> bool:
     """Return whether a store has a file, if possible without reading it."""
     if "://" not in path and Path(path).is_dir():
         return (Path(path) / key).is_file()
+    if archive := rewritten_archive(path):
+        return archive.has(key)
     if is_http(path):
         with store_errors(path):
             return web.resolve(file_url(path, key)) is not None
@@ -173,6 +215,8 @@ def read_file(path: str, key: str, part: slice | None = None) -> bytes | None:
     with store_errors(path):
         if is_http(path):
             return web.download(file_url(path, key), part)
+        if archive := rewritten_archive(path):
+            return archive.read(key)[part or slice(None)] if archive.has(key) else None
         result = _ask_store(path, lambda store: store.read(key, byte_range=part))
         return bytes(result.value) if result.state == "value" else None
 
@@ -249,7 +293,7 @@ def store_errors(path: str) -> Iterator[None]:
         raise
     except TimeoutError:
         raise NoResponseError from None
-    except (ValueError, OSError, RuntimeError) as error:
+    except (ValueError, OSError, RuntimeError, BadZipFile, zlib.error) as error:
         text = str(error)
         if REDIRECT_MESSAGE.search(text):
             raise RedirectError from None

@@ -5,7 +5,7 @@ Conventions
 * Axes are named by OME-Zarr, by ``dimension_names`` (Zarr 3), or by ``_ARRAY_DIMENSIONS`` (xarray).
 * An array within a store is named by its path: ``volume.zarr/raw``. In a group that is not an image, all
   images below it are found.
-* tensorstore reads most arrays; zarr-python reads codecs that it lacks.
+* tensorstore reads most arrays; zarr-python reads the codecs and the archives that it cannot.
 """
 
 from __future__ import annotations
@@ -28,6 +28,7 @@ from emdiffuse.readers.stores import (
     key_value_store,
     read_json,
     read_optional_json,
+    rewritten_archive,
     split_archive_path,
 )
 
@@ -148,6 +149,8 @@ def open_zarr_array(path: str, metadata: Metadata) -> Any:
 
         return ZarrPythonArray(path, metadata, key)
 
+    if rewritten_archive(path):
+        return with_zarr_python()
     try:
         direct = partial(TensorstoreArray, path, spec, key=key if sharded else None, sharded=sharded)
         return open_chunked(path, direct, with_zarr_python)
