@@ -197,6 +197,7 @@ def check(
     from emdiffuse.enhance.lazy import Restored
     from emdiffuse.runtime.mentions import python_wording
     from emdiffuse.runtime.remedies import advising
+    from emdiffuse.runtime.threads import without_autocast
 
     # A result of `restore` is tested as it is, unless another model or other settings are given. Its input is
     # then restored again, by default with the model that was named for it.
@@ -206,7 +207,7 @@ def check(
         source = source.scan
     with advising(python_call("check", source, model, settings)):
         restored = source if isinstance(source, Restored) else Restored.of(source, model, **settings)
-    with python_wording():
+    with python_wording(), without_autocast():
         return check(restored, second_scan)
 
 

@@ -55,6 +55,7 @@ from emdiffuse.runtime.files.manifest import Manifest
 from emdiffuse.runtime.files.replacing import overwrite_option
 from emdiffuse.runtime.mentions import filter_messages, python_wording, warn_no_effect
 from emdiffuse.runtime.paths import local_path
+from emdiffuse.runtime.threads import without_autocast
 from emdiffuse.stores.array import Box
 from emdiffuse.stores.provenance import Provenance, stage_provenance
 from emdiffuse.stores.volume import DEFAULT_ORIGIN
@@ -173,7 +174,7 @@ class Restored(_OpenedArray):
     @classmethod
     def of(cls, source: Any, model: str | Path = DEFAULT_MODEL, **overrides: Any) -> Restored:
         """Do the work of `emdiffuse.restore`, but without logging the hint to name the instrument."""
-        with python_wording():
+        with python_wording(), without_autocast():
             if isinstance(source, Scan):
                 given = source.given
                 settings = source.settings
@@ -266,7 +267,7 @@ class Restored(_OpenedArray):
         return restored
 
     def _read(self, box: Box) -> NDArray[Any]:
-        with python_wording():
+        with python_wording(), without_autocast():
             return self.volume.read_with_progress(self.output, box)
 
     @property
@@ -327,7 +328,7 @@ class Restored(_OpenedArray):
         earlier result of the same input and task raises an `OutputError`, unless `overwrite` is set. An
         input is never replaced.
         """
-        with python_wording(), overwrite_option(overwrite):
+        with python_wording(), without_autocast(), overwrite_option(overwrite):
             path = local_path(path)
             if self.output == "restored":
                 enhance(self.given, path, self.settings, computed=self.volume)

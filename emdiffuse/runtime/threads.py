@@ -7,11 +7,12 @@ requested, or when the next item is submitted.
 from __future__ import annotations
 
 import os
+import sys
 import threading
 from collections import deque
 from collections.abc import Callable, Generator, Hashable, Iterable, Iterator
 from concurrent.futures import Executor, Future, ThreadPoolExecutor
-from contextlib import closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from itertools import repeat, takewhile
 from typing import Any, Generic, TypeVar
 
@@ -30,6 +31,18 @@ def thread_count(limit: int) -> int:
     requested = os.environ.get("OMP_NUM_THREADS", "").split(",")[0]
     count = int(requested) if requested.isdecimal() else 0
     return min(count or os.cpu_count() or 1, limit)
+
+
+@contextmanager
+def without_autocast() -> Iterator[None]:
+    """Suspend the mixed precision that a caller has turned on for this thread; filters need float32."""
+    with ExitStack() as stack:
+        if "torch" in sys.modules:  # otherwise there is none, and loading PyTorch would take seconds
+            import torch
+
+            for device in filter(torch.is_autocast_enabled, ("cpu", "cuda", "mps")):
+                stack.enter_context(torch.autocast(device, enabled=False))
+        yield
 
 
 def map_in_order(

@@ -94,6 +94,19 @@ def test_each_task_gives_the_voxels_of_the_cpu(specimen, usage, task):
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("task", TASKS)
+@pytest.mark.parametrize("device", marked(["cpu", "cuda"], 2))
+def test_autocast_of_the_caller_changes_no_voxel(specimen, task, device):
+    model, slices, options = TASKS[task]
+    values = noisy(specimen[slices, :32, :32]).astype(np.float32)  # so that no rounding hides a difference
+    with simulated(A100) if device == "cuda" else nullcontext():
+        with torch.autocast(device, torch.bfloat16):
+            within = np.asarray(emdiffuse.restore(values, model, device=device, **options))
+            assert torch.is_autocast_enabled(device)
+        np.testing.assert_array_equal(within, emdiffuse.restore(values, model, device=device, **options))
+
+
+@pytest.mark.slow
 @on_each(A100, M2)
 @pytest.mark.parametrize("model", ["emdiffuse-n@8", "emdiffuse-n"], ids=["grain", "reverse"])
 def test_map_and_sample_are_those_of_the_cpu(specimen, usage, model):
