@@ -8,8 +8,8 @@ Conventions
 -----------
 * The task and its data are those that `init` proposes (`project.creation.proposal`); for the recipes, see
   `adapt_settings`. The recipe is stored when the work begins, and an interrupted call resumes with it.
-* The model keeps that recipe and the state of its training in its folder ``run``, so that a call with more
-  time continues the training.
+* The model keeps that recipe, its curves and the state of its training in its folder ``run``, so that a call
+  with more time continues the training.
 * Only as many pairs are taken as training can use in its time, and none whose names mark them as test data.
 * The starting model is kept unless the trained one is clearly better on held-out data (`training.result`).
   It must not lose on the data that it is to restore either (`adapt_choice`), nor on stacks (`adapt_stacks`).
@@ -52,7 +52,7 @@ from emdiffuse.enhance.adapt_choice import (
     apply_choice,
     choose_on_targets,
     has_new_weights,
-    log_choice,
+    log_verdict,
 )
 from emdiffuse.enhance.adapt_settings import proposed_model, usable_pair_count
 from emdiffuse.enhance.adapt_stacks import choose_on_pages, held_out_pages
@@ -106,7 +106,7 @@ from emdiffuse.stores.volume import open_volume
 from emdiffuse.training.choice import choose
 from emdiffuse.training.launch import TrainingJob, train_locally
 from emdiffuse.training.provenance import SETTINGS_FILE, training_identity
-from emdiffuse.training.resuming import copy_states
+from emdiffuse.training.resuming import CURVES_FOLDER, copy_curves, copy_states
 
 STATE_FOLDER = "run"
 """The folder in a model from which its training continues."""
@@ -197,7 +197,9 @@ def adapt(
                 choose_on_pages(held_out_pages(job, registered, pairs.pairs, reading), job)
             else:
                 _train_without_pairs(inputs, proposal, job, settings)
-    logger.info("%s: use it with `%s`", out, shell_command([read_description(out).usage_option, str(out)]))
+    curves = shell_command(["tensorboard", "--logdir", str(out / STATE_FOLDER / CURVES_FOLDER)])
+    logger.info("to see the curves, run: %s", curves)
+    log_verdict(out)
 
 
 def _warn_of_volume_options(settings: Enhancement, stacks: bool) -> None:
@@ -349,8 +351,6 @@ def _train_without_pairs(
             _train(job, [write_pairs(volume, start, out) for volume, out in zip(noisy, pairs, strict=True)])
         if has_new_weights(job):
             apply_choice(choose("noisy stack", estimate_gain(noisy, start, job.experiment / "best")), job)
-        else:
-            log_choice(job)
     else:  # self-supervised training on the data themselves
         _train(job, volumes, settings.tissue_mask)
         if job.model.volumetric:
@@ -392,8 +392,10 @@ def _adaptation_folder(out: Path, state: dict[str, Any], continues: bool) -> Ite
         best, run = work / "model" / "best", work / "model" / "run"
         write_json(work / ADAPTATION_FILE, with_format_version("adaptation", state))
         if continues and not (run / "state.pt").exists():
+            copy_curves(out / STATE_FOLDER, run)
             copy_states(out / STATE_FOLDER, run)
         yield work
+        copy_curves(run, best / STATE_FOLDER)
         copy_states(run, best / STATE_FOLDER)
         # The command names the user's folders, and the model may be passed on.
         kept_state = with_format_version("adaptation", state | {"finish": None})

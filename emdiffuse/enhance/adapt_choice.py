@@ -22,6 +22,7 @@ from emdiffuse.models.importing import have_same_weights
 from emdiffuse.models.specs import UNCERTAINTY_PREFIX
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.progress import logger
+from emdiffuse.runtime.system import shell_command
 from emdiffuse.stores.volume import Volume
 from emdiffuse.training.choice import Measurement, WeightsChoice, choose
 from emdiffuse.training.finishing import TrainedModel
@@ -90,14 +91,19 @@ def _compare(target: TargetData, job: TrainingJob, description: ModelDescription
 
 
 def apply_choice(choice: WeightsChoice, job: TrainingJob) -> None:
-    """Override the choice of the training run: in the weights, the metrics, the card and the log."""
+    """Override the choice of the training run: in the weights, the metrics and the card."""
     folder = job.experiment / "best"
     kept = TrainedModel.read(folder).with_choice(choice, model_folder(str(job.model.training.init_from)))
     kept.write(folder)
-    log_choice(job)
 
 
-def log_choice(job: TrainingJob) -> None:
-    """Say which weights a finished training has kept, and why."""
-    _, kept, _ = json.loads((job.experiment / "best" / "metrics.json").read_bytes())["outlook"]["sentences"]
-    logger.info("%s: in the end, %s", job.name, kept)
+def log_verdict(model: Path) -> None:
+    """Say which weights a finished model has kept and why, and recommend it only if they are new."""
+    outlook = json.loads((model / "metrics.json").read_bytes())["outlook"]
+    _, kept, _ = outlook["sentences"]
+    if outlook["kept_step"]:
+        usage = shell_command([read_description(model).usage_option, str(model)])
+        logger.info("%s: in the end, %s; use it with `%s`", model, kept, usage)
+        return
+    logger.info("the validation scores only select the best step; other tests decide whether it is kept")
+    logger.info("%s: in the end, %s; go on with the starting model, which gives the same voxels", model, kept)

@@ -65,8 +65,6 @@ from emdiffuse.training.choice import Improvement, Measurement, WeightsChoice, c
 STACK_WINDOWS = 8
 """Number of regions of a stack in which the errors of two denoisers are estimated."""
 ALTERNATIVE = "the alternative"
-REMOVED_NOISE_TEST = "these images, judged by the noise that it removes"
-BINNED_COPY_TEST = "a binned copy"
 DENOISER_FAULTS = {
     "smooths": "it erases dense texture",
     "invents": "it invents detail",
@@ -94,7 +92,7 @@ def judge(volume: Volume, model: ModelRef, trained: Decision[Any], default: Deci
 
 def choose_on_new_data(measurement: Measurement, volume: Volume, model: ModelDescription) -> WeightsChoice:
     """Decide whether to use a trained model, from a test on a volume and the result of its training."""
-    if measurement.data in (REMOVED_NOISE_TEST, BINNED_COPY_TEST) and _is_trained_for_noise(model, volume):
+    if measurement.trusts_denoiser and _is_trained_for_noise(model, volume):
         return choose("familiar noise", measurement)
     return choose("new data, after a win" if _has_won_against_truth(model) else "new data", measurement)
 
@@ -169,7 +167,8 @@ def _compare_on_binned_copy(
         for candidate in (trained_steps, default_steps)
     )
     fault = "it erases dense texture" if trained.erases_detail and not default.erases_detail else ""
-    return _measurement(trained.gain_over(default, ALTERNATIVE), "degraded", BINNED_COPY_TEST, fault)
+    gain = trained.gain_over(default, ALTERNATIVE)
+    return _measurement(gain, "degraded", "a binned copy", fault)._replace(trusts_denoiser=True)
 
 
 def _compare_on_removed_noise(
@@ -179,7 +178,9 @@ def _compare_on_removed_noise(
         measure_noise(volume, candidate, volume.path.name) for candidate in (trained_steps, default_steps)
     )
     fault = DENOISER_FAULTS.get(trained.outcome, "") if trained.outcome != default.outcome else ""
-    return _measurement(trained.gain_over(default, ALTERNATIVE), "estimated", REMOVED_NOISE_TEST, fault)
+    gain = trained.gain_over(default, ALTERNATIVE)
+    data = "these images, judged by the noise that it removes"
+    return _measurement(gain, "estimated", data, fault)._replace(trusts_denoiser=True)
 
 
 def _compare_by_neighbours(

@@ -103,6 +103,7 @@ class Measurement(NamedTuple):
     * samples: the gain of its samples, if they were compared.
     * baseline: the other model, in words.
     * unit: that of the gain.
+    * trusts_denoiser: whether the test relies on the shipped denoiser to tell noise from tissue.
     """
 
     gain: Improvement
@@ -112,6 +113,7 @@ class Measurement(NamedTuple):
     samples: Improvement = Improvement(0.0, 0.0)
     baseline: str = "the starting model"
     unit: str = "dB"
+    trusts_denoiser: bool = False
 
     def __str__(self) -> str:
         gain, error = self.gain

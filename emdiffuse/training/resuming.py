@@ -32,6 +32,7 @@ from emdiffuse.training.provenance import (
 STATE_FILES = (SETTINGS_FILE, STATS_FILE, "uncertainty/state.pt", "best.pt", "state.pt")
 """The files from which a training continues; the last one identifies it. They hold no image."""
 EARLIER_FOLDER = "earlier"
+CURVES_FOLDER = "tensorboard"
 
 
 def prepare_run_folder(run: Path, provenance: Provenance) -> None:
@@ -60,6 +61,21 @@ def copy_states(source: Path, target: Path) -> None:
     for kept in source.glob(f"{EARLIER_FOLDER}/*"):
         link_files(kept, target / EARLIER_FOLDER / kept.name, STATE_FILES)
     link_files(source, target, STATE_FILES)
+
+
+def copy_curves(source: Path, target: Path) -> None:
+    """Copy the TensorBoard curves of one run folder to another, without the pictures of the training data."""
+    from tensorboard.backend.event_processing.event_accumulator import EventAccumulator
+    from torch.utils.tensorboard import SummaryWriter
+
+    if not (source / CURVES_FOLDER).is_dir():  # earlier versions of `adapt` kept none
+        return
+    curves = EventAccumulator(str(source / CURVES_FOLDER), {"scalars": 0}).Reload()  # 0 keeps all points
+    remove(target / CURVES_FOLDER)
+    with SummaryWriter(str(target / CURVES_FOLDER)) as board:
+        for name in curves.Tags()["scalars"]:
+            for point in curves.Scalars(name):
+                board.add_scalar(name, point.value, point.step, point.wall_time)
 
 
 def _move_state(source: Path, target: Path) -> None:

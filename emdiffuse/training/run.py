@@ -46,7 +46,7 @@ from emdiffuse.training.curve import STATS_FILE
 from emdiffuse.training.feed import batches, crops_of_step
 from emdiffuse.training.parallel import ProcessRank, process_group
 from emdiffuse.training.provenance import expected_provenance, pin_starting_model, training_identity
-from emdiffuse.training.resuming import prepare_run_folder
+from emdiffuse.training.resuming import CURVES_FOLDER, prepare_run_folder
 from emdiffuse.training.starting_model import width_notices
 from emdiffuse.training.state import (
     TrainingState,
@@ -329,7 +329,7 @@ def _open_tensorboard(run: Path, state: TrainingState) -> Iterator[SummaryWriter
     require("tensorboard", "workflow", "Training")
     from torch.utils.tensorboard import SummaryWriter
 
-    folder = str(run / "tensorboard")
+    folder = str(run / CURVES_FOLDER)
     logger.info("to watch the curves, run: tensorboard --logdir %s", shlex.quote(folder))
     if not state.history:
         (run / STATS_FILE).unlink(missing_ok=True)  # left by a run with other settings

@@ -4,12 +4,16 @@ import numpy as np
 import torch
 
 from emdiffuse.config import Model
-from emdiffuse.models.description import ModelDescription
+from emdiffuse.models.description import ModelDescription, read_description
+from emdiffuse.models.importing import import_model
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.networks.build import build_network
 from emdiffuse.models.networks.weights import save_model
 from emdiffuse.models.specs import NativeSpec
 from emdiffuse.patches.cut import PatchStore
+from emdiffuse.runtime.files.atomic import write_json
+from emdiffuse.training.convergence import assess_convergence
+from emdiffuse.training.finishing import TrainedModel
 
 TINY_NETWORK = {"channels": 8, "multipliers": [1], "blocks": 1}
 
@@ -42,6 +46,22 @@ def train_briefly(monkeypatch, steps=2, samples=False):
         "training.validation.PATCHES_PER_VALIDATION": 2,
     }.items():
         monkeypatch.setattr(f"emdiffuse.{name}", value)
+
+
+def skip_training(monkeypatch, result):
+    """Let the training within `adapt` end at once, with the weights of the model in the folder `result`."""
+
+    def train(job):
+        best = job.experiment / "best"
+        import_model(result, read_description(result).task, best)
+        scores = dict.fromkeys(("validation_psnr", "validation_ssim", "plain_psnr", "plain_ssim"), 1.0)
+        history = [{"step": 1, **scores}]
+        outlook = assess_convergence(history, "it was skipped").as_json()
+        metrics = {"steps": 1, "seconds": 1, "device": "cpu", "history": history, "outlook": outlook}
+        write_json(best / "metrics.json", metrics)
+        TrainedModel.read(best).write(best)
+
+    monkeypatch.setattr("emdiffuse.enhance.adapt.train_locally", train)
 
 
 def weights(experiment):

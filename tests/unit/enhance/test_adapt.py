@@ -9,19 +9,21 @@ from fractions import Fraction
 
 import numpy as np
 import pytest
+import simulated
 import tifffile
 import torch
 from dying import adapt_and_die, fork_server
 from exhaustive import subset
 from helpers import write_volume
 from learning import model_settings, train_briefly, weights
+from tensorboard.backend.event_processing.event_accumulator import EventAccumulator
 from typer.testing import CliRunner
 
 from emdiffuse.cli import app
 from emdiffuse.cli.restore import _finishing_command
 from emdiffuse.config import Model
-from emdiffuse.config.shipped import model_folder, newest_version
-from emdiffuse.enhance.adapt import adapt
+from emdiffuse.config.shipped import model_folder, model_ref, newest_version
+from emdiffuse.enhance.adapt import adapt, resumed_adaptation
 from emdiffuse.enhance.one_file import Enhancement
 from emdiffuse.models.description import read_description
 from emdiffuse.models.inference import RestorationModel
@@ -105,6 +107,9 @@ def test_interrupted_adaptation_resumes(thin, small_model, tmp_path, monkeypatch
     train_briefly(monkeypatch, steps=8)
     adapt(thin, tmp_path / "mine", settings, minutes=20)
     assert "resumes from step 5" in caplog.text and not list(tmp_path.glob("*earlier*"))
+    curves = EventAccumulator(str(tmp_path / "mine/run/tensorboard")).Reload()
+    assert [point.step for point in curves.Scalars("validation_psnr")] == [0, 5, 7]
+    assert not curves.Tags()["images"], "a model may be passed on without its training data"
     adapt(thin, tmp_path / "mine", settings, minutes=20, seed=1)
     assert json.loads((tmp_path / "mine-earlier-1/metrics.json").read_text())["steps"] == 7
 
@@ -156,15 +161,16 @@ def test_foreign_folder_is_refused_and_stays(thin, small_model, tmp_path, foreig
     assert (out / (foreign or "")).read_text() in ("{}", "mine") and not list(tmp_path.glob(".*"))
 
 
+@pytest.mark.slow
 def test_file_that_is_added_during_the_training_stays(thin, small_model, tmp_path, monkeypatch):
     out = tmp_path / "mine"
     shutil.copytree(small_model, out)
 
-    def train_while_the_user_writes(job, *more):
+    def train_while_the_user_writes(job):
         shutil.copytree(small_model, job.experiment / "best")
         (out / "notes.txt").write_text("mine")
 
-    monkeypatch.setattr("emdiffuse.enhance.adapt._train", train_while_the_user_writes)
+    monkeypatch.setattr("emdiffuse.enhance.adapt.train_locally", train_while_the_user_writes)
     with pytest.raises(OutputError, match=r"notes\.txt: .*move it"):
         adapt(thin, out, Enhancement(small_model, voxel_size=(60, 10, 10), device="cpu"))
     assert (out / "notes.txt").read_text() == "mine"
@@ -190,6 +196,20 @@ def test_work_without_recorded_settings_learns_from_interpolated_planes(thin, tm
     for _ in range(2):  # the first call stores this recipe
         _, model = recipe_of(monkeypatch, thin, tmp_path / "mine", settings)
         assert model.patches.left_out_slices and not model.patches.restored_planes
+
+
+def test_interrupted_work_keeps_its_model_and_recipe_and_takes_the_new_time(
+    thin, tmp_path, monkeypatch, caplog
+):
+    out = tmp_path / "mine"
+    settings = Enhancement(model_ref("vemdiffuse@2"), factor=Fraction(6))
+    _, first = recipe_of(monkeypatch, thin, out, settings, 1)
+    newest = Enhancement(model_ref("vemdiffuse"), factor=Fraction(6))
+    assert resumed_adaptation(newest, out).model.folder == settings.model.folder
+
+    _, second = recipe_of(monkeypatch, thin, out, settings, 20)
+    assert second.patches == first.patches and "cut for less time" in caplog.text
+    assert second.training.minutes == 20 and second.training.steps > first.training.steps
 
 
 def test_work_without_a_stored_recipe_resumes_with_that_of_its_provenance(thin, tmp_path, monkeypatch):
@@ -222,8 +242,6 @@ def test_adapt_trains_the_task_that_init_proposes(
     file = tmp_path / "volume.tif"
     values = np.random.default_rng(0).normal(specimen[slices, :64, :64], noise)
     tifffile.imwrite(file, values.clip(0, 255).astype(np.uint8), photometric="minisblack")
-    monkeypatch.setattr("emdiffuse.enhance.adapt.OpenedInput.acquire", lambda *_: None)
-    monkeypatch.setattr("emdiffuse.enhance.adapt._uses_distillation", lambda *_: False)
     _, adapted = recipe_of(monkeypatch, file, tmp_path / "mine", Enhancement(None, **options))
     proposed = initialise(
         tmp_path / "run", InitOptions((str(file),), (options["voxel_size"],), train=True)
@@ -275,19 +293,31 @@ def test_unsuitable_adaptation_is_refused(specimen, small_model, tmp_path, shape
     assert not (tmp_path / "mine").exists()
 
 
-def test_denoiser_is_adapted_to_a_narrow_stack(specimen, tmp_path, monkeypatch):
-    def stop_before_training(inputs, proposal, job, settings):
-        assert job.model.patches.size <= 48
-        raise Interrupted(signal.SIGINT, "ready to train")
+def test_pairs_must_be_alone_and_have_the_stated_roles(specimen, thin, tmp_path):
+    for role, noise in (("fast", 20), ("slow", 0)):
+        (tmp_path / "pairs" / role).mkdir(parents=True)
+        tifffile.imwrite(tmp_path / "pairs" / role / "a.tif", simulated.with_noise(specimen[0], noise))
+    pairs, out = str(tmp_path / "pairs"), tmp_path / "mine"
+    with pytest.raises(EmdiffuseError, match="together with other data"):
+        adapt([pairs, str(thin)], out, Enhancement(None))
+    with pytest.raises(EmdiffuseError, match=r"'low'.*'high'"):
+        adapt(pairs, out, Enhancement(None), roles=("low", "high"))
+    assert not out.exists()
 
-    monkeypatch.setattr("emdiffuse.enhance.adapt._train_without_pairs", stop_before_training)
-    tifffile.imwrite(tmp_path / "a.tif", specimen[:12, :100, :48], photometric="minisblack")
-    with pytest.raises(Interrupted, match="ready"):
-        adapt(
-            tmp_path / "a.tif",
-            tmp_path / "mine",
-            Enhancement(model_folder("emdiffuse-n"), voxel_size=(10, 10, 10), device="cpu"),
-        )
+
+def test_device_is_checked_before_the_data_are_searched(tmp_path):
+    with pytest.raises(EmdiffuseError, match="cuda:99"):
+        adapt(tmp_path / "missing", tmp_path / "mine", Enhancement(None, device="cuda:99"))
+
+
+@pytest.mark.slow
+def test_denoiser_is_adapted_to_a_narrow_stack(specimen, tmp_path, monkeypatch):
+    tifffile.imwrite(
+        tmp_path / "a.tif", simulated.with_noise(specimen[:8, :100, :48], 25), photometric="minisblack"
+    )
+    settings = Enhancement(model_folder("emdiffuse-n"), voxel_size=(10, 10, 10), device="cpu")
+    _, recipe = recipe_of(monkeypatch, tmp_path / "a.tif", tmp_path / "mine", settings)
+    assert recipe.patches.size <= 48
 
 
 @pytest.mark.slow

@@ -7,15 +7,13 @@ import shlex
 import numpy as np
 import pytest
 import tifffile
+from learning import skip_training
 from scipy.ndimage import gaussian_filter
 
 import emdiffuse
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.enhance.adapt import adapt
 from emdiffuse.enhance.settings import Enhancement
-from emdiffuse.models.importing import import_model
-from emdiffuse.runtime.files.atomic import write_json
-from emdiffuse.training.finishing import TrainedModel
 
 pytestmark = pytest.mark.slow
 
@@ -31,27 +29,19 @@ def test_denoiser_is_judged_and_used_with_the_neighbours(
         tifffile.imwrite(tmp_path / f"pairs/{name}.tif", stack, photometric="minisblack")
     good, poor = model_folder("emdiffuse-n"), image_models / "emdiffuse-n"
     start, trained = (poor, good) if wins else (good, poor)
-
-    def train(job):
-        import_model(trained, "emdiffuse-n", job.experiment / "best")
-        scores = dict.fromkeys(("validation_psnr", "validation_ssim", "plain_psnr", "plain_ssim"), 1.0)
-        metrics = {"steps": 1, "seconds": 1, "device": "cpu", "history": [{"step": 1, **scores}]}
-        outlook = {"ended": "it was replaced", "sentences": []}
-        write_json(job.experiment / "best/metrics.json", metrics | {"outlook": outlook})
-        TrainedModel.read(job.experiment / "best").write(job.experiment / "best")
-
-    monkeypatch.setattr("emdiffuse.enhance.adapt.train_locally", train)
+    skip_training(monkeypatch, result=trained)
     out = tmp_path / "my model"
     with caplog.at_level(logging.INFO, "emdiffuse"):
         adapt(tmp_path / "pairs", out, Enhancement(start), minutes=0.1)
-    assert shlex.split(re.search(r"use it with `(.*)`", caplog.text)[1]) == ["--denoiser", str(out)]
 
     before, after = (np.asarray(emdiffuse.restore(noisy, denoiser=each)[-1], float) for each in (start, out))
     np.testing.assert_array_equal(emdiffuse.restore(noisy, out)[-1], after)
     if wins:
+        assert shlex.split(re.search(r"use it with `(.*)`", caplog.text)[1]) == ["--denoiser", str(out)]
         stated = float(re.search(r"(\S+) ± \S+ dB better .* with their neighbours", caplog.text)[1])
         gain = 10 * np.log10(np.square(before - clean[-1]).mean() / np.square(after - clean[-1]).mean())
         assert gain > 1 and stated == pytest.approx(gain, rel=0.2)
     else:
+        assert "use it" not in caplog.text
         assert "kept: the starting model" in (out / "README.md").read_text(encoding="utf-8")
         np.testing.assert_array_equal(after, before)

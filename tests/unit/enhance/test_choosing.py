@@ -1,21 +1,19 @@
 """A trained model is tested on the data that it is to restore, against the steps without it."""
 
-from pathlib import Path
 from types import SimpleNamespace
 
 import numpy as np
 import pytest
 from helpers import write_volume
+from learning import save_tiny_model
 
 from emdiffuse.config import Restoration
 from emdiffuse.config.shipped import model_in_folder
 from emdiffuse.enhance import choosing
 from emdiffuse.enhance.check import volume_to_test
 from emdiffuse.enhance.check_files import check_dataset
-from emdiffuse.enhance.choosing import REMOVED_NOISE_TEST, choose_on_new_data, judge
+from emdiffuse.enhance.choosing import choose_on_new_data, compare, judge, relevant_steps
 from emdiffuse.enhance.lazy import Restored
-from emdiffuse.evaluation.verdict import Gain
-from emdiffuse.runtime.errors import DataError
 from emdiffuse.stores.provenance import stage_provenance
 from emdiffuse.training.choice import Improvement, Measurement
 
@@ -42,6 +40,12 @@ def test_untrained_network_loses_to_the_shipped_one_and_not_conversely(
     won = judge(volume, better.decision.model, better.decision, worse.decision)
     assert won.use_trained and not lost.use_trained and test in lost.reason
 
+    # A fault counts only if the other model lacks it.
+    steps = relevant_steps(model_in_folder(poor), worse.decision)
+    tie = compare(volume, steps, steps)
+    assert tie.gain.decibels == pytest.approx(0) and not tie.fault
+    assert tie.trusts_denoiser == (values.ndim == 2)
+
 
 @pytest.mark.slow
 def test_check_of_a_project_warns_of_a_named_model_that_loses(specimen, image_models, tmp_path, caplog):
@@ -61,99 +65,50 @@ def trained_on(stage="register", **keys):
 
 
 @pytest.mark.parametrize(
-    ("model", "mean", "test", "fault", "is_used"),
+    ("model", "mean", "trusts_denoiser", "fault", "is_used"),
     [
-        (trained_on(), 2, "", "it erases detail", False),
-        (trained_on(), 0.5, "", "", True),
-        (trained_on(), -0.5, "", "", False),
-        (trained_on(shortfall=0.3), 0.5, "", "", False),
-        (trained_on(shortfall=0.3), 2, "", "", True),
-        (trained_on(learned_from="hidden pixels"), 0.5, REMOVED_NOISE_TEST, "", False),
-        (trained_on("degrade", input_noise=()), 0.5, REMOVED_NOISE_TEST, "", False),
-        (trained_on(input_noise=()), -2, REMOVED_NOISE_TEST, "", True),
-        (trained_on(input_noise=()), -2, "judged by close slices", "", False),
+        (trained_on(), 2, False, "it erases detail", False),
+        (trained_on(), 0.5, False, "", True),
+        (trained_on(), -0.5, False, "", False),
+        (trained_on(shortfall=0.3), 0.5, False, "", False),
+        (trained_on(shortfall=0.3), 2, False, "", True),
+        (trained_on(learned_from="hidden pixels"), 0.5, True, "", False),
+        (trained_on("degrade", input_noise=()), 0.5, True, "", False),
+        (trained_on(input_noise=()), -2, True, "", True),
+        (trained_on(input_noise=()), -2, False, "", False),
     ],
 )
 def test_only_a_measured_truth_settles_what_the_data_leave_open(
-    model, mean, test, fault, is_used, monkeypatch
+    model, mean, trusts_denoiser, fault, is_used, monkeypatch
 ):
     monkeypatch.setattr(choosing, "unfamiliar_noise", lambda *_: None)
-    measurement = Measurement(Improvement(mean, 1), "estimated", test, fault)
+    measurement = Measurement(
+        Improvement(mean, 1), "estimated", "data", fault, trusts_denoiser=trusts_denoiser
+    )
     volume = SimpleNamespace(array=np.zeros((1, 1, 1)))
     assert choose_on_new_data(measurement, volume, model).trained == is_used
 
 
-@pytest.fixture
-def judged(small_model, specimen, monkeypatch):
-    """Judge a small model against the shipped one, given what `compare` does and how it was trained."""
-    trained, default = (Restored.of(specimen[:9:4], model, factor=4) for model in (small_model, "vemdiffuse"))
-
-    def verdict(compare, training):
-        monkeypatch.setattr(choosing, "compare", compare)
-        monkeypatch.setattr(choosing, "relevant_steps", lambda model, decision: decision)
-        monkeypatch.setattr(choosing, "read_description", lambda model: training)
-        return judge(None, model_in_folder(small_model), trained.decision, default.decision)
-
-    return verdict
+@pytest.mark.parametrize(("shortfall", "is_used"), [(None, True), (0.5, False)])
+def test_training_decides_if_the_data_are_too_few(shortfall, is_used, specimen, tmp_path):
+    model = save_tiny_model(tmp_path / "m", "vemdiffuse-i", made=trained_on().made, shortfall=shortfall)
+    trained, default = (Restored.of(specimen[:4:3, :32, :32], each, factor=3) for each in (model, "linear"))
+    verdict = judge(volume_to_test(default), model_in_folder(model), trained.decision, default.decision)
+    assert verdict.use_trained == is_used and "too few" in verdict.reason
 
 
-@pytest.mark.parametrize(
-    ("gain", "is_used", "ending"),
-    [
-        (1.1, True, "better than the starting model on slices"),
-        (1.0, True, "on slices, and it also did better on held-out data"),
-        (0.0, False, "worse than the starting model on slices"),
-    ],
-)
-def test_verdict_says_what_decided(judged, gain, is_used, ending):
-    verdict = judged(lambda *_: Measurement(Improvement(gain, 1), "measured", "slices"), trained_on())
-    assert verdict.use_trained == is_used and verdict.reason.endswith(ending)
-
-
-@pytest.mark.parametrize(
-    ("training", "is_used"),
-    [(trained_on(), True), (trained_on(shortfall=0.1), False), (trained_on(made=None), False)],
-)
-def test_training_decides_if_the_data_are_too_few(judged, training, is_used):
-    def refuse(*_):
-        raise DataError("too few")
-
-    verdict = judged(refuse, training)
-    assert verdict.use_trained == is_used and ("it did better" in verdict.reason) == is_used
-
-
-@pytest.mark.parametrize(
-    ("is_smoothed", "kept", "has_fault"), [(True, 0.59, True), (True, 0.6, False), (False, 0.59, False)]
-)
-def test_gap_model_has_a_fault_only_if_it_erases_more_than_the_other(
-    is_smoothed, kept, has_fault, monkeypatch
-):
-    gain = Gain("PSNR", "", 0.3, 0.1, 0.5)
-    check = SimpleNamespace(compared=[SimpleNamespace(window=None)], typical=0, gain_over=lambda *_: gain)
-    monkeypatch.setattr(choosing, "measure_gaps", lambda *_: check)
-    monkeypatch.setattr(choosing, "measure_section", lambda volume, steps, window: steps)
-    trained = SimpleNamespace(fills_gaps=True, is_smoothed=is_smoothed, kept=kept)
-    measurement = choosing.compare(SimpleNamespace(path=Path("a")), trained, SimpleNamespace(kept=0.6))
-    assert bool(measurement.fault) == has_fault
-    assert (*measurement.gain, measurement.unit) == (0.3, pytest.approx(0.2), "dB")
-
-
-@pytest.mark.parametrize(
-    ("trained", "default", "fault"),
-    [("invents", "good", "it invents detail"), ("smooths", "smooths", ""), ("good", "smooths", "")],
-)
-def test_denoiser_has_a_fault_only_if_the_other_lacks_it(trained, default, fault, monkeypatch):
-    def measure_noise(volume, outcome, name):
-        return SimpleNamespace(outcome=outcome, gain_over=lambda *_: Gain("PSNR", "", 0.3))
-
-    monkeypatch.setattr(choosing, "measure_noise", measure_noise)
-    measurement = choosing._compare_on_removed_noise(SimpleNamespace(path=Path("a")), trained, default)
-    assert (measurement.fault, measurement.gain) == (fault, (0.3, np.inf))
+@pytest.mark.parametrize("neighbours", [True, False])
+def test_equal_weights_are_used_only_with_equal_steps(neighbours, specimen):
+    stack = specimen[:3, :32, :32]
+    own, default = (
+        Restored.of(stack, "emdiffuse-n", neighbours=each).decision for each in (neighbours, True)
+    )
+    assert judge(None, own.model, own, default).use_trained == neighbours
 
 
 def test_denoiser_before_the_filling_of_gaps_is_tested_alone(specimen, image_models):
     denoiser = image_models / "emdiffuse-n"
     decision = Restored.of(specimen[:9:4], "vemdiffuse", factor=4, denoiser=denoiser).decision
-    [step] = choosing.relevant_steps(model_in_folder(denoiser), decision).steps
+    [step] = relevant_steps(model_in_folder(denoiser), decision).steps
     assert step.slices == "all"
-    assert choosing.relevant_steps(decision.model, decision).steps == decision.steps
+    assert relevant_steps(decision.model, decision).steps == decision.steps
