@@ -136,7 +136,7 @@ def restore(
     >>> restored[3, :64, :64].shape
     (64, 64)
     """
-    from emdiffuse.enhance.command import python_call
+    from emdiffuse.enhance.calls import python_call
     from emdiffuse.enhance.lazy import Restored
     from emdiffuse.runtime.mentions import python_wording
     from emdiffuse.runtime.remedies import advising
@@ -192,8 +192,8 @@ def check(
     >>> result.verdict
     'better'
     """
+    from emdiffuse.enhance.calls import python_call
     from emdiffuse.enhance.check import check
-    from emdiffuse.enhance.command import python_call
     from emdiffuse.enhance.lazy import Restored
     from emdiffuse.runtime.mentions import python_wording
     from emdiffuse.runtime.remedies import advising
@@ -205,7 +205,7 @@ def check(
         if model is DEFAULT_MODEL and source.settings.named_model:
             model = source.settings.named_model.as_typed
         source = source.scan
-    with advising(python_call("check", source, model, settings)):
+    with advising(python_call("check", source, model, settings | {"second_scan": second_scan})):
         restored = source if isinstance(source, Restored) else Restored.of(source, model, **settings)
     with python_wording(), without_autocast():
         return check(restored, second_scan)

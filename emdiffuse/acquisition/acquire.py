@@ -63,7 +63,7 @@ from emdiffuse.readers.stores import is_unavailable
 from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.runtime.files.inputs import require_not_an_input
 from emdiffuse.runtime.files.outputs import require_replaceable_folder
-from emdiffuse.runtime.journal import Journal, WorkerSlot, partial_store
+from emdiffuse.runtime.journal import NO_JOURNAL, Journal, WorkerSlot, partial_store
 from emdiffuse.runtime.memory import current_build_digest
 from emdiffuse.runtime.mentions import announce, rewrite_messages
 from emdiffuse.runtime.paths import local_path
@@ -299,11 +299,7 @@ def _copy_and_measure(
 
     # Chain the corrections, which are applied as the voxels are read.
     corrected = source if images else correct_odd_slices(source, journal)
-    artefacts = find_artefacts(corrected)
-    destripe = conversion.stripes and bool(artefacts)
-    filtered = DestripedSource(corrected, artefacts) if destripe else corrected
-    if conversion.brightness:
-        filtered = EqualisedSource(filtered, threads, journal)
+    filtered = filtered_source(corrected, conversion.stripes, conversion.brightness, threads, journal)
 
     # Copy the voxels, and measure their intensities on the way.
     read = filtered.voxels.read
@@ -350,10 +346,10 @@ def _copy_and_measure(
         thickness=0.0 if images else conversion.thickness,
         missing=tuple(missing),
         positions=positions,
-        artefacts=artefacts,
+        artefacts=filtered.artefacts or (),
         corrected=corrected.corrected,
-        destriped=destripe,
-        evened=conversion.brightness,
+        destriped=filtered.destriped,
+        evened=filtered.evened,
         intensity=intensity,
         valid=source.valid_bounds,
         display=display_settings(source),
@@ -372,6 +368,17 @@ def warn_of_lost_tilt_angles(volume: Path) -> None:
             "to keep it, restore the file to MRC with `emdiffuse enhance`",
             sources[0].path,
         )
+
+
+def filtered_source(
+    source: Source, stripes: bool, brightness: bool, threads: int, journal: Journal = NO_JOURNAL
+) -> Source:
+    """Look for stripes, and remove them and equalise the brightness if asked; nothing is done twice."""
+    if source.artefacts is None:
+        source.artefacts = find_artefacts(source, stripes)
+    if stripes and source.artefacts and not source.destriped:
+        source = DestripedSource(source, source.artefacts)
+    return EqualisedSource(source, threads, journal) if brightness and not source.evened else source
 
 
 def canonical_source(

@@ -111,7 +111,7 @@ class DiscoveryOptions:
         has_spacing = is_anisotropic or request.factor or reading.positions
         crops_slices = reading.crop is not None and reading.crop.z is not None
         selects_slices = reading.without or reading.step or crops_slices
-        corrects_slices = request.align or request.repair or reading.damage_mask
+        corrects_slices = request.align or request.repair or request.brightness or reading.damage_mask
         relates_slices = request.sampler.neighbours or request.thickness
         is_volume = explicit or has_spacing or selects_slices or corrects_slices or relates_slices
         gives_spacing = (size and size[0]) or request.factor or reading.positions

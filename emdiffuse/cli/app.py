@@ -14,6 +14,7 @@ import textwrap
 import threading
 from collections.abc import Callable, Iterable
 from contextlib import AbstractContextManager, nullcontext, suppress
+from dataclasses import replace
 from itertools import pairwise
 from pathlib import Path
 from typing import Annotated, Any, TypeVar
@@ -21,11 +22,13 @@ from typing import Annotated, Any, TypeVar
 import typer
 from typer.core import TyperCommand, TyperGroup
 
-from emdiffuse.cli.correction import typed_call
+from emdiffuse.cli.groups import was_given
+from emdiffuse.cli.switches import take_switch_values
 from emdiffuse.cli.values import join_lists
 from emdiffuse.config.sources import FORMAT_BY_EXTENSION, source_text
 from emdiffuse.config.tables import without_digit_groups
 from emdiffuse.config.text import read_text_file
+from emdiffuse.enhance.calls import ShellCall
 from emdiffuse.runtime import system
 from emdiffuse.runtime.allocator import keep_freed_memory
 from emdiffuse.runtime.errors import ConfigError, LostPartsError
@@ -43,8 +46,6 @@ PROJECTS_PANEL = "Large projects"
 TOOLS_PANEL = "More tools"
 STAGES_PANEL = "Stages that the workflow runs"
 HELP_ALL_OPTION = "--help-all"
-TYPED_WORDS = "typed words"
-"""The key under which the context keeps the words that follow the name of the command."""
 FIRST_COMMANDS = (
     "samples",
     "enhance",
@@ -92,11 +93,19 @@ class PlainHelpCommand(TyperCommand):
     """A command with plain help in sections; Rich's tables truncate long option names at 80 columns."""
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
-        """Parse the arguments, accepting `HELP_ALL_OPTION`, and lists and numbers with spaces."""
-        args = ctx.meta[TYPED_WORDS] = join_lists(args)
+        """Parse the arguments, accepting `HELP_ALL_OPTION`, lists with spaces, and values of switches."""
         ctx.meta[HELP_ALL_OPTION] = HELP_ALL_OPTION in args
+        args = ["--help"] if HELP_ALL_OPTION in args else join_lists(args)
+        if self.rich_help_panel == STAGES_PANEL:  # a dataset may have any name, such as "on"
+            return self._parse_numbers_with_spaces(ctx, args)
+        args, switches = take_switch_values(args, self.params)
+        rest = self._parse_numbers_with_spaces(ctx, args)
+        ctx.params.update(switches)
+        return rest
+
+    def _parse_numbers_with_spaces(self, ctx: Any, args: list[str]) -> list[str]:
         try:
-            return super().parse_args(ctx, ["--help"] if HELP_ALL_OPTION in args else list(args))
+            return super().parse_args(ctx, list(args))
         except typer.BadParameter as error:
             # Try again without spaces in the value of the option that was refused. That value is either the
             # word after the option, or part of a word like --option=value.
@@ -106,13 +115,34 @@ class PlainHelpCommand(TyperCommand):
                 for previous, word in pairwise(["", *args])
             ]
             if normalised == args:
+                error.message = error.message.removeprefix("Value error, ")  # from Typer's use of pydantic
                 raise
-            return self.parse_args(ctx, normalised)
+            return self._parse_numbers_with_spaces(ctx, normalised)
 
     def invoke(self, ctx: Any) -> Any:
         """Run the command, whose messages then give their remedies as whole commands."""
-        with advising(typed_call(ctx, ctx.meta[TYPED_WORDS])):
+        with advising(self._typed_call(ctx)):
             return super().invoke(ctx)
+
+    def _typed_call(self, ctx: Any) -> ShellCall:
+        """Return what the user has asked for, from the parsed values of the arguments and options."""
+        values = ctx.params
+        paths = [values[each.name] for each in self.params if each.param_type_name == "argument"]
+        more = tuple(paths.pop() or ()) if "more" in values else ()
+        paths = [path for path in paths if path is not None]
+        options = [each for each in self.params if each.param_type_name == "option"]
+        keys = {each.name: each.opts[0].removeprefix("--").replace("-", "_") for each in options}
+        settings = {key: values[name] for name, key in keys.items() if was_given(ctx, name)}
+        call = ShellCall(name=ctx.info_name, inputs=(*paths, *more), settings=settings, keys=keys.values())
+        if self.name == "init":
+            sources = settings.pop("raw")
+            settings["raw"] = settings.pop("raw_layout", None)
+            inputs = (*sources, *more) if len(sources) == 1 else ()
+            return replace(call, lead=(str(paths[0]), "--raw"), inputs=inputs)
+        # The paths after the first one are outputs, unless the command may have several inputs.
+        if more or settings.keys() & {"out", "frames"}:
+            return call
+        return replace(call, inputs=tuple(paths[:1]), outputs=tuple(paths[1:]))
 
     def collect_usage_pieces(self, ctx: Any) -> list[str]:
         """Return the arguments for the usage line, optional ones in brackets."""

@@ -14,7 +14,8 @@ from typing import Annotated, Any, Literal, NamedTuple, get_args, get_origin
 import typer
 from pydantic.fields import FieldInfo
 
-from emdiffuse.cli.values import format_option, option_name
+from emdiffuse.cli.values import format_option
+from emdiffuse.config.notation import option_name
 from emdiffuse.config.settings import Section, parse, path_keys
 from emdiffuse.config.sources import source_text
 from emdiffuse.runtime.errors import SettingError

@@ -200,7 +200,8 @@ RepairOption = Annotated[
     bool,
     typer.Option(
         "--repair",
-        help="Fill in folds, debris, and slices that are missing from a numbered series.",
+        help="Fill in folds, debris, and slices that are missing from a numbered series. A list may follow, "
+        "as for the key: slices,stripes,brightness.",
         rich_help_panel=READING_PANEL,
     ),
 ]
@@ -247,7 +248,7 @@ def input_options(
     device: AdvancedDeviceOption = "auto",
 ) -> "Enhancement":
     """Return a request without a model, with what the options say about the input."""
-    from emdiffuse.enhance.settings import Enhancement
+    from emdiffuse.enhance.settings import Enhancement, repair_fields
 
     return Enhancement(
         None,
@@ -256,10 +257,10 @@ def input_options(
         instrument=instrument,
         thickness=thickness,
         reading=reading,
-        repair=repair,
         override=override,
         tissue_mask=tissue_mask,
         device=device,
+        **repair_fields(repair),
     )
 
 

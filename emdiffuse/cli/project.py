@@ -25,6 +25,7 @@ from emdiffuse.cli.options import (
 )
 from emdiffuse.cli.values import parse_factor, parse_roles
 from emdiffuse.config import read_config
+from emdiffuse.config.datasets import repair_kinds
 from emdiffuse.config.instruments import Instrument
 from emdiffuse.config.layout import RESULTS
 from emdiffuse.config.notation import parse_raw
@@ -143,6 +144,16 @@ def init(
     if raw_layout:
         reading = reading.but(raw=parse(Raw, parse_raw(raw_layout, "--raw-layout: "), "--raw-layout"))
     anisotropy = None if factor is None else parse_factor(factor)
+    kinds = repair_kinds(repair)
+    opening = SourceOptions(
+        reading.but(frames=frames),
+        "slices" in kinds,
+        override,
+        tissue_mask,
+        anisotropy,
+        stripes="stripes" in kinds,
+        brightness="brightness" in kinds,
+    )
     options = InitOptions(
         raw=((*raw, *more),) if more else tuple(raw),  # the files of an expanded pattern are one source
         sizes=tuple(parse_voxel_size(text, "--voxel-size") for text in voxel_size or ()),
@@ -158,7 +169,7 @@ def init(
         cluster=ClusterSettings(partition, gpu_partition, account),
         thickness=tuple(thickness or ()),
         instrument=tuple(instrument or ()),
-        opening=SourceOptions(reading.but(frames=frames), repair, override, tissue_mask, anisotropy),
+        opening=opening,
     )
     # Write the folder, and tell the user how to run it.
     is_interactive = not yes and sys.stdin and sys.stdin.isatty()

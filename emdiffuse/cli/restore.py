@@ -1,7 +1,7 @@
 """The commands that apply a model to the user's files: enhance, watch, check, view and adapt."""
 
-import sys
-from itertools import pairwise
+from contextlib import nullcontext
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -16,7 +16,9 @@ from emdiffuse.cli.options import (
     enhancement_options,
     viewing_options,
 )
+from emdiffuse.cli.switches import TRUTH_VALUES
 from emdiffuse.cli.values import format_option, parse_roles
+from emdiffuse.enhance.calls import narrowed_to
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.mentions import respell_settings, warn_no_effect
 from emdiffuse.runtime.progress import logger
@@ -65,8 +67,8 @@ def enhance(
     uncertainty: Annotated[
         Path | None,
         typer.Option(
-            help="Also write the uncertainty, into this file. With --samples, it is next to the output by "
-            "default.",
+            help="Also write the uncertainty, into this file. With true or --samples, it is beside the "
+            "output.",
             rich_help_panel=ADVANCED_PANEL,
         ),
     ] = None,
@@ -90,6 +92,10 @@ def enhance(
 
     if format and not (output or out):
         raise ConfigError("--format: also name the output")
+    if str(uncertainty).lower() in TRUTH_VALUES:  # the value of the key, and not a file
+        if TRUTH_VALUES[str(uncertainty).lower()] and settings.sampler.samples == 1:
+            settings = replace(settings, sampler=settings.sampler.but(uncertainty=True))
+        uncertainty = None
     paths = [source, *([output] if output else []), *(more or [])]
     has_default_outputs = not (uncertainty or format)
     # The job is either several inputs with a folder for their results, or one input and its output.
@@ -98,8 +104,11 @@ def enhance(
         if not has_default_outputs:
             raise ConfigError("--out: several files take neither --uncertainty nor --format; omit them")
         _log_expected_time(enhance_several(job.datasets, job.folder, settings, dry_run))
-    elif forecast := run(*job, settings, uncertainty, format=format, dry_run=dry_run):
-        # Only a dry run returns a forecast.
+        return
+    outputs = [job.output] if output or out else []
+    with narrowed_to(job.source, *outputs, out=None) if isinstance(job.source, str) else nullcontext():
+        forecast = run(*job, settings, uncertainty, format=format, dry_run=dry_run)
+    if forecast:  # only a dry run returns one
         _log_expected_time([forecast])
     elif Manifest(job.output).methods:
         command = shell_command(["emdiffuse", "provenance", str(job.output)])
@@ -224,18 +233,4 @@ def adapt(
     """
     from emdiffuse.enhance.adapt import adapt as run
 
-    run([volume, *(more or [])], out, settings, minutes, seed, parse_roles(roles), _finishing_command())
-
-
-def _finishing_command() -> str | None:
-    """Return the command line of this `adapt` with the shortest time; None if another program called it."""
-    from emdiffuse.models.unfinished import SHORTEST_MINUTES
-
-    if "adapt" not in sys.argv:
-        return None
-    words = [
-        word for previous, word in pairwise(sys.argv) if "--minutes" not in (previous, word.partition("=")[0])
-    ]
-    end_of_options = words.index("--") if "--" in words else len(words)
-    words[end_of_options:end_of_options] = ["--minutes", str(SHORTEST_MINUTES)]
-    return shell_command(["emdiffuse", *words])
+    run([volume, *(more or [])], out, settings, minutes, seed, parse_roles(roles))

@@ -501,7 +501,7 @@ def export_result(
 @app.command(rich_help_panel=TOOLS_PANEL)
 def verify(
     store: Annotated[Path, typer.Argument(help="A store in results/, or the plan.json of a restoration.")],
-    repair: Annotated[
+    recompute: Annotated[
         bool, typer.Option("--repair", help="Have the next run of the workflow recompute lost parts.")
     ] = False,
     worker: WorkerSlotOption = "1-of-1",
@@ -516,8 +516,8 @@ def verify(
     from emdiffuse.stores.verification import verify_store
 
     plan = find_plan_file(store)
-    if repair and obstacle_to_repair(plan.with_name("restored.ome.zarr") if plan else store):
-        repair = False  # the error for a lost part then says why
+    # If there is an obstacle, the error for a lost part names it.
+    repair = recompute and not obstacle_to_repair(plan.with_name("restored.ome.zarr") if plan else store)
     if plan is not None:
         verify_restoration(plan, repair, parse_worker_slot(worker))
     else:

@@ -10,6 +10,7 @@ from fractions import Fraction
 from pathlib import Path
 
 from emdiffuse.config import layout
+from emdiffuse.config.notation import option_words
 from emdiffuse.config.tables import without_digit_groups
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.mentions import SettingMention
@@ -39,11 +40,6 @@ def join_lists(words: Sequence[str]) -> list[str]:
     return joined
 
 
-def option_name(key: str) -> str:
-    """Return the option for a configuration key."""
-    return f"--{key.replace('_', '-')}"
-
-
 def format_option(mention: SettingMention, available: Collection[str]) -> str | None:
     """Format a setting as a command-line option; return None if the command has no option for it.
 
@@ -58,21 +54,9 @@ def format_option(mention: SettingMention, available: Collection[str]) -> str | 
         return "--model emdiffuse-n"
     if key not in available:
         return None
-    if value is False:
-        return option_name(f"no_{key}")
-    if isinstance(value, dict) and key == "crop":
-        value = [f"{axis}={start}:{stop}" for axis, (start, stop) in value.items()]
-    elif isinstance(value, dict) and key == "voxel_size":
-        value = (
-            list(value.values()) if len(value) == 3 else [f"{axis}={side}" for axis, side in value.items()]
-        )
-    elif isinstance(value, dict) and key == "raw":
-        value = [*(str(side).upper() for side in value["shape"]), value["dtype"]]
     if key == "raw" and "raw_layout" in available:  # `init` has its sources in --raw
         key = "raw_layout"
-    if isinstance(value, list):
-        value = ",".join(map(str, value))
-    return option_name(key) if value is None or value is True else f"{option_name(key)} {value}"
+    return " ".join(option_words(key, value))
 
 
 def parse_factor(text: str) -> Fraction:

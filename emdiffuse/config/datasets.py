@@ -11,7 +11,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from fractions import Fraction
 from math import ceil, floor
 from typing import Annotated, Any, Literal
@@ -46,6 +46,13 @@ Factor = Annotated[int, Field(ge=MINIMUM_FACTOR, le=MAXIMUM_FACTOR)]
 Thickness = Annotated[float, Field(ge=0, le=1)]
 """The depth over which a slice averages, as a fraction of the slice spacing."""
 RepairKind = Literal["slices", "stripes", "brightness"]
+
+
+def repair_kinds(repair: bool | str | Sequence[str]) -> tuple[str, ...]:
+    """Return the kinds of repair that a value of the key `repair` asks for."""
+    if isinstance(repair, bool):
+        return ("slices",) if repair else ()
+    return (repair,) if isinstance(repair, str) else tuple(repair)
 
 
 class VoxelSize(Section):
@@ -514,23 +521,17 @@ class Dataset(Reading):
     @property
     def repairs_slices(self) -> bool:
         """Whether missing or damaged slices are restored."""
-        return self.repair is True or "slices" in self._repair_kinds
+        return "slices" in repair_kinds(self.repair)
 
     @property
     def repairs_stripes(self) -> bool:
         """Whether stripes are removed."""
-        return "stripes" in self._repair_kinds
+        return "stripes" in repair_kinds(self.repair)
 
     @property
     def repairs_brightness(self) -> bool:
         """Whether the slices of a volume are given the same brightness and contrast."""
-        return "brightness" in self._repair_kinds
-
-    @property
-    def _repair_kinds(self) -> tuple[str, ...]:
-        if isinstance(self.repair, bool):
-            return ()
-        return (self.repair,) if isinstance(self.repair, str) else self.repair
+        return "brightness" in repair_kinds(self.repair)
 
     @property
     def derived(self) -> KeepEvery | Degrade | None:

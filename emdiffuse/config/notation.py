@@ -1,4 +1,4 @@
-"""Parse the short text forms of `crop` and `raw`, as written on the command line.
+"""The short text forms of settings on the command line: parsed for `crop` and `raw`, and written for all.
 
 `crop` selects a box of a source, and `raw` describes the layout of a file without a header.
 Each parser takes a `prefix`, with which its error messages begin.
@@ -7,7 +7,10 @@ Each parser takes a `prefix`, with which its error messages begin.
 from __future__ import annotations
 
 import re
+from collections.abc import Mapping
 from typing import Any
+
+from pydantic import BaseModel
 
 from emdiffuse.config.tables import without_digit_groups
 from emdiffuse.runtime.errors import ConfigError
@@ -42,3 +45,40 @@ def parse_raw(text: str, prefix: str = "--raw: ") -> dict[str, Any]:
         raw |= {"dtype": f"{kind}{8 * int(code[3])}", "byte_order": "big" if code[1] == ">" else "little"}
     # Every side is followed by a comma, so the last part of the split is empty.
     return raw | {"shape": match["shape"].split(",")[:-1]}
+
+
+def option_name(key: str) -> str:
+    """Return the option for a configuration key."""
+    return f"--{key.replace('_', '-')}"
+
+
+def option_words(key: str, value: Any) -> list[str]:
+    """Return the words that give a setting a value in a command."""
+    if value is True or value is None:
+        return [option_name(key)]
+    if value is False and key != "repair":  # which has no negative form
+        return [option_name(f"no_{key}")]
+    return [option_name(key), _format_value(key, value)]
+
+
+def _format_value(key: str, value: Any) -> str:
+    """Return a value as it is typed."""
+    if isinstance(value, BaseModel):
+        value = dict(value)
+    if isinstance(value, Mapping):
+        value = _items_as_typed(key, value)
+    if isinstance(value, list | tuple):
+        return ",".join(_format_value(key, item) for item in value)
+    if isinstance(value, bool):
+        return str(value).lower()
+    return str(value).removesuffix(".0") if isinstance(value, float) else str(value)
+
+
+def _items_as_typed(key: str, value: Mapping[str, Any]) -> list[Any]:
+    """Return the items of the list that stands for a crop, a raw layout or a voxel size."""
+    if key == "crop":
+        return [f"{axis}={side[0]}:{side[1]}" for axis, side in value.items() if side]
+    if "shape" in value:
+        details = [value[name] for name in ("dtype", "byte_order", "offset") if name in value]
+        return [*(str(side).upper() for side in value["shape"]), *details]
+    return list(value.values()) if len(value) == 3 else [f"{axis}={side}" for axis, side in value.items()]

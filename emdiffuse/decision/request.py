@@ -47,6 +47,7 @@ class Request:
     * device: "auto", "cpu", a CUDA device or "mps".
     * precision: numerical precision of the network; see `models.networks.precision`.
     * repair: whether doubtful slices of a volume are restored like gaps, rather than refused.
+    * stripes, brightness: whether stripes are removed, and the slices of a volume get the same brightness.
     * tiling: tiles and blocks; by default of the size that suits the image (`planning.tile_size`).
     * memory: memory for tiles that are computed on demand, in bytes.
     * align: whether the slices of a volume are aligned first; see `align_stack.aligned` for "if-needed".
@@ -82,6 +83,8 @@ class Request:
     denoiser: ModelRef | Path | None = None
     even_if_thin: bool = False
     drift: str = "keep"
+    stripes: bool = False
+    brightness: bool = False
 
     def __post_init__(self) -> None:
         # A model folder stays a path, since the caller may read it back. An empty path means no model.
@@ -96,6 +99,12 @@ class Request:
     def restores(self) -> bool:
         """Whether there is a model, or an instrument that chooses one."""
         return bool(self.model or self.instrument)
+
+    @property
+    def repairs(self) -> tuple[str, ...]:
+        """The kinds of repair, as the key `repair` lists them."""
+        kinds = {"slices": self.repair, "stripes": self.stripes, "brightness": self.brightness}
+        return tuple(kind for kind, is_chosen in kinds.items() if is_chosen)
 
     @property
     def given_model(self) -> ModelRef:

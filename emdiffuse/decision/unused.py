@@ -63,7 +63,9 @@ def _unused_volume_options(decision: Decision[RequestType], survey: InputSurvey)
         no_volume_reason += "; set `--instrument`"
     if decision.images:  # the slices are treated as separate images
         yield from _unused_if_set(
-            no_volume_reason, repair=request.repair, odd_slices=reading.odd_slices == "correct"
+            no_volume_reason,
+            repair=request.repair or request.brightness,
+            odd_slices=reading.odd_slices == "correct",
         )
     if not decision.alignment:
         yield from _unused_if_set(no_volume_reason, align=request.align not in (False, default_align))

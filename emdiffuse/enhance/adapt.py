@@ -69,7 +69,7 @@ from emdiffuse.models.description import DESCRIPTION_FILE, model_provenance, rea
 from emdiffuse.models.devices import resolve_device
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.saving import require_model_folder
-from emdiffuse.models.unfinished import ADAPTATION_FILE, FINISHING_ADVICE, advice_to_finish_adaptation
+from emdiffuse.models.unfinished import ADAPTATION_FILE, SHORTEST_MINUTES, for_adaptation
 from emdiffuse.patches.cut import cut_patches
 from emdiffuse.project.creation.opening import SourceOptions
 from emdiffuse.project.creation.proposal import (
@@ -98,6 +98,7 @@ from emdiffuse.runtime.files.replacing import may_overwrite, set_aside
 from emdiffuse.runtime.files.work_folders import require_short_path, resumable_work_folder, work_folder
 from emdiffuse.runtime.mentions import rewrite_messages, warn_no_effect, with_user_paths
 from emdiffuse.runtime.progress import logger
+from emdiffuse.runtime.remedies import Remedy, corrected_command
 from emdiffuse.runtime.system import shell_command
 from emdiffuse.runtime.wording import abbreviated_list
 from emdiffuse.stores.placement import UNKNOWN_PIXEL_SIZE
@@ -125,7 +126,6 @@ def adapt(
     minutes: float = 10,
     seed: int = 0,
     roles: tuple[str, str] | None = None,
-    finishing_command: str | None = None,
 ) -> None:
     """Fine-tune a model on image pairs, on clean images, or on volumes without ground truth.
 
@@ -134,7 +134,6 @@ def adapt(
     * out: the folder of the new model.
     * minutes: wall time of training, without reading and cutting.
     * roles: the words in file names that mark the inputs and the targets of pairs.
-    * finishing_command: the command to advise for ending this training early.
     """
     require("tensorboard", "workflow", "Training")
     resolve_device(settings.device)  # check before the work begins
@@ -168,7 +167,7 @@ def adapt(
         "settings": ResolvedSettings.of(settings, settings).as_json(),
         "recipe": model.model_dump(mode="json"),
         "data": data_digest,
-        "finish": finishing_command,
+        "finish": corrected_command(Remedy({"minutes": SHORTEST_MINUTES})),
     }
 
     # Check the inputs and the output, and decide how many pairs to take.
@@ -189,8 +188,7 @@ def adapt(
             for number, data in enumerate(proposal.sources)
             for store in _store_paths(job, number)
         }
-        advice = advice_to_finish_adaptation(finishing_command)
-        with with_user_paths(names), rewrite_messages(lambda text: text.replace(FINISHING_ADVICE, advice)):
+        with with_user_paths(names), rewrite_messages(lambda text: for_adaptation(text, state["finish"])):
             if pairs:
                 registered = _register_pairs(datasets[0], pairs, state["pairs"], job, settings)
                 _train(job, [registered])
@@ -209,7 +207,8 @@ def _warn_of_volume_options(settings: Enhancement, stacks: bool) -> None:
         for key in settings.reading.changed
         if key not in PAIR_READING_KEYS or (key == "without" and not stacks)
     ]
-    others = ("instrument" if settings.instrument else "thickness", "factor", "repair", "tissue_mask")
+    others = ("instrument" if settings.instrument else "thickness", "factor", "tissue_mask")
+    keys += ["repair"] if settings.repairs else []
     warn_no_effect([*keys, *(key for key in others if getattr(settings, key))], "these are image pairs")
 
 

@@ -35,7 +35,6 @@ from emdiffuse.core.slice_grid import SliceGrid
 from emdiffuse.core.tiles import TILE_MULTIPLE
 from emdiffuse.decision.decision import correction_for, decide, explicit_chain, filling_step
 from emdiffuse.decision.steps import Decision, Denoise, DenoiseForNetwork, Enlarge, RestorationStep
-from emdiffuse.enhance.command import command_line
 from emdiffuse.enhance.distillation import MIN_SLICES
 from emdiffuse.enhance.lazy import Restored
 from emdiffuse.enhance.settings import Enhancement
@@ -93,7 +92,7 @@ def check(restored: Restored, second_scan: Any = None) -> AnyCheck:
     """Test a restoration on the data that it restores; see `check_volume`."""
     second = None if second_scan is None else Restored(second_scan, restored.settings, quiet=True)
     volume = volume_to_test(restored)
-    restored.log_hint(partial(command_line, "check", [restored.given]))
+    restored.log_hint()
     second_volume = None if second is None else _measured_input(second)
     result = check_volume(volume, restored.decision, Path(volume.path).name, second_volume)
     if isinstance(result, GapCheck):

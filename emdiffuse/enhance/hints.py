@@ -6,42 +6,39 @@ lets emdiffuse align the slices and fill the gaps between them.
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from dataclasses import replace
 from pathlib import Path
+from typing import Any
 
 from emdiffuse.compat.model_versions import fault_notices
 from emdiffuse.config import MAX_FILLED_FACTOR
 from emdiffuse.config.instruments import Instrument, guess_instrument, has_gaps
 from emdiffuse.decision.steps import Enlarge
 from emdiffuse.enhance.inputs import OpenedInput
-from emdiffuse.enhance.settings import Enhancement, with_settings
 from emdiffuse.runtime.mentions import announce, warn_no_effect
 from emdiffuse.runtime.progress import logger
+from emdiffuse.runtime.remedies import Remedy, corrected_command
 from emdiffuse.runtime.wording import format_distance
 
-CommandBuilder = Callable[[Enhancement], str | None]
-"""Function that returns the user's command with other settings, if there is one."""
 INSTRUMENT_CHOICES = f"{Instrument.fib_sem}, {Instrument.sbf_sem} or {Instrument.serial_sections}"
 
 
-def log_steps(data: OpenedInput, outputs: tuple[Path, Path] | None = None) -> None:
+def log_steps(data: OpenedInput, other_output: Path | None = None) -> None:
     """List the steps, and warn of options without effect, of a faulty model, and of a doubtful geometry.
 
-    For `outputs` see `Remedy`.
+    `other_output` is for a corrected command that has another task.
     """
     announce("%s: the steps are\n  %s", data.raw.name, "\n  ".join(data.decision.lines))
     for option, reason in data.decision.unused:
         warn_no_effect([option], reason)
     if doubt := data.doubt():
         # The result of another task would not be replaced, so the corrected command needs another output.
-        logger.warning("%s", doubt.message(None if data.decision.fills_gaps else outputs))
+        logger.warning("%s", doubt.message(None if data.decision.fills_gaps else other_output))
     for notice in fault_notices(data.settings.named_model, data.settings.named_denoiser):
         logger.warning("%s", notice)
 
 
-def log_hint(data: OpenedInput, command: CommandBuilder | None = None, displaced: bool = False) -> None:
-    """Log what a result lacks because no instrument is named, and suggest a better command.
+def log_hint(data: OpenedInput, other_output: Path | None = None, displaced: bool = False) -> None:
+    """Log what a result lacks because no instrument is named, and suggest a command for `other_output`.
 
     If the slices are `displaced` against each other, the message is a warning.
     """
@@ -51,13 +48,13 @@ def log_hint(data: OpenedInput, command: CommandBuilder | None = None, displaced
     request = data.settings
     slice_spacing = data.size[0] if all(data.known) else None
     instrument = guess_instrument(slice_spacing, request.thickness > 0, displaced)
+    better: dict[str, Any] = {"instrument": instrument.value, "thickness": request.thickness or None}
+    if displaced:
+        better["align"] = None
     # Move a named denoiser from `--model` to `--denoiser`, so that the instrument can add the other steps.
     if request.model_named and not data.decision.fills_gaps:
-        request = replace(request, model_named=False, denoiser=data.decision.model)
-    better_settings = with_settings(
-        request, {"instrument": instrument, "thickness": request.thickness or None}
-    )
-    full_command = command(better_settings) if command else None
+        better |= {"model": None, "denoiser": data.decision.model.as_typed}
+    full_command = corrected_command(Remedy(better, output=other_output, source=data.raw.name))
     example = f"run: {full_command}" if full_command else f"set `--instrument {instrument}`"
     log = logger.warning if displaced else announce
     log(

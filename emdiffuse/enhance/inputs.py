@@ -17,7 +17,7 @@ from typing import Any
 
 import numpy as np
 
-from emdiffuse.acquisition.acquire import acquire, canonical_source, sized_placement
+from emdiffuse.acquisition.acquire import acquire, canonical_source, filtered_source, sized_placement
 from emdiffuse.acquisition.conversion.checksums import source_checksums, source_state
 from emdiffuse.acquisition.conversion.provenance import ConversionSettings
 from emdiffuse.acquisition.conversion.recorded_size import as_recorded
@@ -27,6 +27,7 @@ from emdiffuse.acquisition.conversion.sizes import (
     square_voxel_size,
     unknown_size_error,
 )
+from emdiffuse.acquisition.conversion.streaming import default_thread_count
 from emdiffuse.acquisition.defects.repair import is_screened_in_parts
 from emdiffuse.acquisition.frames.sources import open_combined
 from emdiffuse.acquisition.intensities.counts import use_float32_for_low_counts
@@ -169,7 +170,7 @@ class OpenedInput:
             source.look_for_data_bar()
         z, _, x = self.source_size
         stack, alignment = aligned(
-            source,
+            self.filtered(source),  # stripes run along the axes only until the slices are moved
             z / x,
             method,
             journal=journal,
@@ -184,6 +185,20 @@ class OpenedInput:
         else:
             announce("%s: %s", source.name, summarise_alignment(alignment, source, self.bottom_up))
         return stack
+
+    def filtered(self, source: Source) -> Source:
+        """Return slices without stripes and with even brightness, as far as the settings ask for that."""
+        stripes = self.settings.stripes
+        if not (stripes or self._evens_brightness):
+            return source
+        filtered = filtered_source(source, stripes, self._evens_brightness, default_thread_count())
+        if filtered is not source:
+            filtered.correction_history += f"filtered {self.settings.repairs} "
+        return filtered
+
+    @property
+    def _evens_brightness(self) -> bool:
+        return self.settings.brightness and not self.decision.images
 
     @property
     def _is_converted_first(self) -> bool:
@@ -243,6 +258,8 @@ class OpenedInput:
             self.name,
             images=self.decision.images,
             repair=self.settings.repair,
+            stripes=self.settings.stripes,
+            brightness=self._evens_brightness,
             reading=self.settings.reading,
             override=True,  # the voxel size was already checked against that of the file
             thickness=self.settings.thickness,

@@ -37,7 +37,7 @@ from emdiffuse.decision.steps import Decision
 from emdiffuse.enhance import DEFAULT_MODEL, DefaultModel
 from emdiffuse.enhance.arrays import LazyArray, dask_chunk_shape
 from emdiffuse.enhance.command import enhance_command
-from emdiffuse.enhance.hints import CommandBuilder, log_hint, log_steps
+from emdiffuse.enhance.hints import log_hint, log_steps
 from emdiffuse.enhance.inputs import OpenedInput, open_input_source
 from emdiffuse.enhance.one_file import enhance, history_of_result
 from emdiffuse.enhance.preview import preview
@@ -192,9 +192,12 @@ class Restored(_OpenedArray):
         """The steps that restore the input, and their reasons."""
         return self._data.decision
 
-    def log_hint(self, command: CommandBuilder | None = None, quick: bool = False) -> None:
-        """Say if naming the instrument would give a better result; a `quick` hint ignores the alignment."""
-        log_hint(self._data, command, not quick and self.is_displaced)
+    def log_hint(self, command: object = None, quick: bool = False) -> None:
+        """Say if naming the instrument would give a better result; a `quick` hint ignores the alignment.
+
+        `command` is accepted for earlier programs, and has no effect.
+        """
+        log_hint(self._data, displaced=not quick and self.is_displaced)
 
     @cached_property
     def is_displaced(self) -> bool:
@@ -244,6 +247,7 @@ class Restored(_OpenedArray):
         source, size = canonical_source(
             data.source, data.source_size, decision.images, settings.reading, override=True
         )
+        source = data.filtered(source)
         positions = settings.reading.slice_positions(source.shape[0], source.name)
         volume = SourceVolume(
             source,

@@ -23,6 +23,7 @@ from emdiffuse.acquisition.discovery import (
 )
 from emdiffuse.config.reading import ALL_CHANNELS, Reading
 from emdiffuse.config.sources import parse_source
+from emdiffuse.enhance.calls import narrowed_to
 from emdiffuse.enhance.forecast import Forecast
 from emdiffuse.enhance.named_slices import enhance_series, keeps_slices, open_series
 from emdiffuse.enhance.one_file import enhance
@@ -167,23 +168,25 @@ def enhance_several(
     # Load a given model once. Without one, each dataset gets the model that suits it.
     model = settings.load_model() if settings.model and not dry_run else None
     by_source = {data.source: data for data in datasets}
-    forecasts = []
+    forecasts: list[Forecast | None] = []
 
     def restore(source: str) -> None:
         data = by_source[source]
         output = out.joinpath(*data.subfolders(), output_name(source))
         slices = {file.name: out / name for file, name in zip(data.slices, _output_names(data), strict=False)}
         # A series whose slices each give one output slice is written file by file.
-        opened = open_series(source, slices, settings) if slices else None
-        if opened is not None and keeps_slices(opened):
-            forecast = enhance_series(opened, slices, output, model, dry_run)
-        else:
-            forecast = enhance(source, output, settings, model=model, dry_run=dry_run)
-        if forecast:
-            forecasts.append(forecast)
+        if slices:
+            # A remedy may turn it into one file, for which the user has not allowed to overwrite.
+            with narrowed_to(source, out=next(iter(slices.values())).parent, overwrite=None):
+                opened = open_series(source, slices, settings)
+                if keeps_slices(opened):
+                    forecasts.append(enhance_series(opened, slices, output, model, dry_run))
+                    return
+        with narrowed_to(source, output, out=None):
+            forecasts.append(enhance(source, output, settings, model=model, dry_run=dry_run))
 
     for_each_file(list(by_source), restore, "restored")
-    return forecasts
+    return [forecast for forecast in forecasts if forecast]
 
 
 def _drop_slices_if_single_output(data: InputDataset, settings: Enhancement) -> InputDataset:
@@ -216,7 +219,8 @@ def for_each_file(files: Sequence[str], process: Callable[[str], None], particip
     for number, file in enumerate(files, 1):
         logger.info("%s (%d of %d)", file, number, len(files))
         try:
-            process(file)
+            with narrowed_to(file):
+                process(file)
         except Exception as error:
             user_error = as_user_error(error)
             if user_error is None:

@@ -24,7 +24,6 @@ from emdiffuse.acquisition.defects.repair import is_screened_in_parts
 from emdiffuse.config.reading import Reading
 from emdiffuse.config.sources import source_text
 from emdiffuse.config.voxel_sizes import UNKNOWN_SIZE
-from emdiffuse.enhance.command import command_line
 from emdiffuse.enhance.forecast import Forecast, describe_shape, require_creatable
 from emdiffuse.enhance.hints import log_hint, log_steps
 from emdiffuse.enhance.inputs import OpenedInput
@@ -131,13 +130,11 @@ def _enhance(
     outcomes = {name: f"{path}: {write_status(path)}" for name, (path, _) in outputs.items()}
 
     # Log the steps, and any hint at a better command.
-    paths = [source, _isotropic_output_path(output)]
-    format_option = ("--format", format) if format else ()
     if computed is None:
-        log_steps(data, (output, _isotropic_output_path(output)))
+        log_steps(data, _isotropic_output_path(output))
     is_displaced = data.is_displaced()
     if is_displaced or computed is None:  # `emdiffuse.restore` has already logged any other hint
-        log_hint(data, lambda better: command_line("enhance", paths, better, *format_option), is_displaced)
+        log_hint(data, _isotropic_output_path(output), is_displaced)
     if dry_run:
         return _dry_run(data, outputs)
 

@@ -10,9 +10,10 @@ from collections.abc import Callable, Mapping
 from dataclasses import replace
 from enum import StrEnum
 from fractions import Fraction
-from typing import Any
+from typing import Any, get_args
 
 from emdiffuse.config import Restoration, Sampler, Tiling
+from emdiffuse.config.datasets import RepairKind, repair_kinds
 from emdiffuse.config.instruments import Drift, Instrument
 from emdiffuse.config.reading import InMemoryMask, Reading
 from emdiffuse.config.restorations import Precision
@@ -69,6 +70,16 @@ def instrument_defaults(instrument: Instrument | None) -> Enhancement:
     return Enhancement(None, thickness=instrument.thickness, align=instrument.align, instrument=instrument)
 
 
+def repair_fields(value: Any) -> dict[str, Any]:
+    """Return the fields of a request for a value of the key `repair`."""
+    kinds = repair_kinds(value if isinstance(value, str | list | tuple) else bool(value))
+    if not set(kinds) <= set(get_args(RepairKind)):
+        raise ConfigError(
+            f"`repair` is {value!r}, but takes True, or any of {', '.join(get_args(RepairKind))}"
+        )
+    return {"repair": "slices" in kinds, "stripes": "stripes" in kinds, "brightness": "brightness" in kinds}
+
+
 def _parse_mask(value: Any) -> str:
     if isinstance(value, str | os.PathLike) and not isinstance(value, InMemoryMask):
         return source_text(os.fspath(value))
@@ -118,6 +129,8 @@ def with_settings(settings: Enhancement, overrides: Mapping[str, Any]) -> Enhanc
         updates.setdefault("align", True)
     if updates.get("instrument", settings.instrument) and not settings.model_named:
         updates["model"] = None
+    if "repair" in updates:
+        updates |= repair_fields(updates["repair"])
     if "tile" in updates:
         updates["tiling"] = updates.pop("tile")
     if "damage_mask" in overrides:

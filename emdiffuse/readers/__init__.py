@@ -30,6 +30,7 @@ from emdiffuse.config.sources import (
 )
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.paths import PathLike
+from emdiffuse.runtime.remedies import opening
 from emdiffuse.runtime.system import as_posix
 
 if TYPE_CHECKING:
@@ -142,11 +143,13 @@ def open_stack(
         if len(files) > 1 or (reading.step is not None and file.is_dir()):
             from emdiffuse.readers.series import open_series
 
-            return open_series(location, files, reading, repair, images)
+            with opening(source):
+                return open_series(location, files, reading, repair, images)
         location = replace(location, path=files[0].as_posix(), kind=format_of_file(files[0].name))
     else:
         require_source(source, parsed)
     # What remains is a single file or store.
     if reading.step is not None:
         raise DataError(f"{source}: `step` is for numbered files, but this is a single one; remove it")
-    return open_location(replace(location, canvas=canvas and reading.series is None), reading)
+    with opening(source):
+        return open_location(replace(location, canvas=canvas and reading.series is None), reading)

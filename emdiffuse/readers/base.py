@@ -42,6 +42,7 @@ from emdiffuse.readers.sizes import Size
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.mentions import announce
 from emdiffuse.runtime.remedies import Remedy, advise
+from emdiffuse.stores.facts import Artefact
 from emdiffuse.stores.findings import Finding, affected_slices
 from emdiffuse.stores.placement import GridStep, Placement, VoxelGrid
 
@@ -121,6 +122,8 @@ class Source(ABC):
     * corrected: the number of slices whose contrast was "inverted" back, and of those that were "repaired";
       "marked" is 1 if the user gave a mask of the damage.
     * findings: the defects of its slices that are known so far.
+    * artefacts: the stripes that were found in it; None until it has been searched.
+    * destriped, evened: whether they were removed, and the brightness of its slices equalised.
 
     Four attributes describe positions. `start` locates the whole image, in nanometers, and `_origin` locates
     the crop within it, in voxels. `translation` combines both into the position of the crop, in nanometers.
@@ -172,6 +175,9 @@ class Source(ABC):
     correction_history: str = ""
     corrected: dict[str, int] = field(default_factory=dict)
     findings: tuple[Finding, ...] = ()
+    artefacts: tuple[Artefact, ...] | None = None
+    destriped: bool = False
+    evened: bool = False
 
     def __post_init__(self) -> None:
         name = self.name
@@ -385,7 +391,7 @@ class Source(ABC):
             more = " and so on"
         problem = f"{self.name}: {count} of {self.chunks} chunks are missing ({listed}{more})"
         if not fill:
-            remedy = Remedy({"missing_chunks": "fill"}, "if they stand for its fill value")
+            remedy = Remedy({"missing_chunks": "fill"}, "if they stand for its fill value", source=self.name)
             raise DataError(f"{problem}; copy the store again, or {advise(remedy)}")
         warn_once("%s; they are read as the fill value, as set by `missing_chunks`", problem)
 
@@ -433,7 +439,7 @@ class Source(ABC):
         for z, plane in enumerate(values, z0):
             if (np.isinf(plane) if self.masked else ~np.isfinite(plane)).any():
                 problem = "infinite values" if self.masked else "NaN or infinite values"
-                masking = Remedy({"nan": "mask"}, "if NaN marks voxels without data")
+                masking = Remedy({"nan": "mask"}, "if NaN marks voxels without data", source=self.name)
                 remedy = "" if self.masked else f", or {advise(masking)}"
                 raise DataError(f"{self.where(z)}: there are {problem}; replace them by numbers{remedy}")
 

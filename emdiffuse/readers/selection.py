@@ -206,10 +206,15 @@ def _truncated_layout(name: str, array: MappedArray, layout: AxisLayout, reading
     if reading.ends_before(complete):
         warn_once("%s: the file is truncated after %d of %d slices", name, complete, layout.lengths[0])
         return replace(layout, lengths=(complete, *layout.lengths[1:]))
-    alternative = f", or keep the {complete} slices that are there by `crop: {{z: [0, {complete}]}}`"
-    alternative += corrected_call(Remedy({"crop": {"z": [0, complete]}}))
+    # Only the end along z changes in a crop that the user has given.
+    crop = reading.crop.model_dump(mode="json", exclude_none=True) if reading.crop else {}
+    crop["z"] = [reading.first_slice, complete]
+    kept = complete - reading.first_slice
+    setting = ", ".join(f"{axis}: {crop[axis]}" for axis in sorted(crop, reverse=True))
+    alternative = f", or keep the {kept} slices that are there by `crop: {{{setting}}}`"
+    alternative += corrected_call(Remedy({"crop": crop}, source=name))
     raise ReadFailure(
         f"the file is truncated: its header states {format_shape(layout.lengths)} pixels of "
         f"{array.dtype.name}, which are {array.needed_bytes} bytes, but there are {array.available_bytes}; "
-        f"copy or export it again{alternative if complete else ''}"
+        f"copy or export it again{alternative if kept > 0 else ''}"
     )

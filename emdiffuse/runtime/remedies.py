@@ -7,11 +7,11 @@ drops the remedies that miss the goal, and adds the whole corrected command.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Iterator, Mapping
+from contextlib import AbstractContextManager, contextmanager
 from contextvars import ContextVar
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, Protocol
 
 import yaml
 
@@ -39,7 +39,8 @@ class Remedy(NamedTuple):
     * wording: replaces the list of the settings and the purpose, where that would not say enough.
     * keeps_volume: whether all slices are still restored as one volume.
     * export: a copy that has to be made first, and then takes the place of the input.
-    * outputs: the output that the call writes despite a warning, and another one for the corrected call.
+    * output: a new output, if the call writes its own despite a warning.
+    * source: the input that it is about; by default the one that is being opened, if any.
     """
 
     settings: Mapping[str, Any]
@@ -47,31 +48,47 @@ class Remedy(NamedTuple):
     wording: str = ""
     keeps_volume: bool = True
     export: Export | None = None
-    outputs: tuple[Path, Path] | None = None
+    output: Path | None = None
+    source: str = ""
 
 
-class Call(NamedTuple):
-    """What the user has typed.
+class Call(Protocol):
+    """What the user has typed; see `enhance.calls`."""
 
-    * corrected: returns the whole call with a remedy applied, or None if it cannot express that.
-    * wants_volume: whether it names an instrument.
-    """
+    @property
+    def wants_volume(self) -> bool:
+        """Whether it names an instrument."""
 
-    corrected: Callable[[Remedy], str | None]
-    wants_volume: bool
+    def corrected(self, remedy: Remedy) -> str | None:
+        """Return the whole call with a remedy applied, or None if it cannot express that."""
 
 
 _CALL: ContextVar[Call | None] = ContextVar("call", default=None)
+_OPENED_SOURCE: ContextVar[str] = ContextVar("opened source", default="")
+
+
+def current_call() -> Call | None:
+    """Return the call for which remedies are worded, if there is one."""
+    return _CALL.get()
+
+
+def advising(call: Call | None) -> AbstractContextManager[None]:
+    """Word the remedies within a block for a call."""
+    return _set_within(_CALL, call)
+
+
+def opening(source: str) -> AbstractContextManager[None]:
+    """Declare that the remedies within a block are about one source."""
+    return _set_within(_OPENED_SOURCE, source)
 
 
 @contextmanager
-def advising(call: Call) -> Iterator[None]:
-    """Word the remedies within a block for a call."""
-    token = _CALL.set(call)
+def _set_within(variable: ContextVar[Any], value: Any) -> Iterator[None]:
+    token = variable.set(value)
     try:
         yield
     finally:
-        _CALL.reset(token)
+        variable.reset(token)
 
 
 def advise(*remedies: Remedy) -> str:
@@ -80,16 +97,21 @@ def advise(*remedies: Remedy) -> str:
     suitable = [remedy for remedy in remedies if remedy.keeps_volume] if call and call.wants_volume else []
     first, *others = suitable or remedies
     advice = _describe(first) + corrected_call(first)
-    if first.export and not corrected_call(first):
+    if first.export and not corrected_command(first):
         advice += f", with `{first.export.command()}`"
     return ", or ".join([advice, *map(_describe, others)])
 
 
-def corrected_call(remedy: Remedy, wording: str = ", as in {}") -> str:
-    """Return the user's whole call with a remedy applied, in some `wording`; nothing if it is unknown."""
+def corrected_command(remedy: Remedy) -> str | None:
+    """Return the user's whole call with a remedy applied; None if it is unknown or unsure."""
     call = _CALL.get()
-    text = call.corrected(remedy) if call else None
-    return wording.format(f"`{text}`") if text else ""
+    return call.corrected(remedy._replace(source=remedy.source or _OPENED_SOURCE.get())) if call else None
+
+
+def corrected_call(remedy: Remedy, wording: str = ", as in {}") -> str:
+    """Return the `corrected_command` in some `wording`, or nothing."""
+    command = corrected_command(remedy)
+    return wording.format(f"`{command}`") if command else ""
 
 
 def _describe(remedy: Remedy) -> str:

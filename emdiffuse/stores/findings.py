@@ -142,7 +142,7 @@ class Finding(Record):
         if self.kind == "damaged":
             return "To fill it in, use `repair: true`."
         if self.kind in ("brighter", "darker"):
-            return "To give all slices the same brightness, a project takes `repair: brightness`."
+            return "To give all slices the same brightness, use `repair: brightness`."
         if self.kind == "unrelated":
             return "Check the order of the files, or state the depth of each slice with `positions: FILE`."
         if self.kind == "displaced":

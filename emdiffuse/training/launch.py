@@ -29,7 +29,7 @@ from typing import TYPE_CHECKING, Any, NoReturn
 
 from emdiffuse.config import Model
 from emdiffuse.models.backups import keep_previous_model, restore_backup
-from emdiffuse.models.unfinished import RESUMING_ADVICE
+from emdiffuse.models.unfinished import resuming_advice
 from emdiffuse.runtime.allocator import keep_freed_memory
 from emdiffuse.runtime.errors import EmdiffuseError, LaunchError
 from emdiffuse.runtime.files.atomic import atomic_file
@@ -160,7 +160,7 @@ class TrainingJob:
         if self.requeues is not None and restarts >= self.requeues:
             return (
                 f"the training was requeued {restarts} times, which is the limit that `requeues` sets; the "
-                f"state is saved; {RESUMING_ADVICE}"
+                f"state is saved; {resuming_advice(self.run)}"
             )
         return ""
 
@@ -266,7 +266,7 @@ def _root_cause(failure: Exception | None, codes: dict[int, int], received: int,
         rank = killed[0]
     code = codes[rank]
     if code == 128 + received:  # the exit code of a process that stopped in response to this signal
-        return Interrupted(received, f"{run}: the state is saved; {RESUMING_ADVICE}")
+        return Interrupted(received, f"{run}: the state is saved; {resuming_advice(run)}")
     cause = signal.Signals(-code).name if code < 0 else f"exit code {code}"
     return LaunchError(
         f"{run}: process {rank + 1} of {len(codes)} ended with {cause}; start again to resume from the "

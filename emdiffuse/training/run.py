@@ -29,7 +29,7 @@ from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.batch import Batch
 from emdiffuse.models.devices import translate_device_errors
 from emdiffuse.models.saving import require_model_folder
-from emdiffuse.models.unfinished import RESUMING_ADVICE
+from emdiffuse.models.unfinished import resuming_advice
 from emdiffuse.patches.cut import PatchStore
 from emdiffuse.runtime.errors import DataError, EmdiffuseError, StoreError
 from emdiffuse.runtime.extras import require
@@ -202,7 +202,7 @@ class TrainingRun:
             raise Interrupted(
                 self._signal,
                 f"{self.folder}: received {signal.Signals(self._signal).name}; the state after step "
-                f"{self.state.step} is saved; {RESUMING_ADVICE}",
+                f"{self.state.step} is saved; {resuming_advice(self.status.parent)}",
             )
 
     @property

@@ -24,7 +24,7 @@ from typing import Any, NoReturn
 from pydantic import Field
 
 from emdiffuse.config.settings import Section, added_field
-from emdiffuse.models.unfinished import RESUMING_ADVICE
+from emdiffuse.models.unfinished import resuming_advice
 from emdiffuse.runtime.errors import EmdiffuseError, LaunchError
 from emdiffuse.runtime.extras import require
 from emdiffuse.runtime.files.atomic import write_json
@@ -335,9 +335,10 @@ def _follow_job(job: str, work: TrainingJob, log: JobLog, stop: StopRequest, stu
         if stop.number:
             slurm.cancel(job)
             signal_name = signal.Signals(stop.number).name
+            advice = resuming_advice(work.run)
             raise Interrupted(
                 stop.number,
-                f"received {signal_name}: {label} is cancelled, its state is saved; {RESUMING_ADVICE}",
+                f"received {signal_name}: {label} is cancelled, its state is saved; {advice}",
             )
         log.drain()
         now = time.monotonic()

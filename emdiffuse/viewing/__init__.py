@@ -7,7 +7,6 @@ from importlib.util import find_spec
 from pathlib import Path
 
 from emdiffuse.config.sources import source_text
-from emdiffuse.enhance.command import command_line
 from emdiffuse.enhance.lazy import Restored
 from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.runtime.errors import DataError
@@ -57,7 +56,7 @@ def view(store: Path | str, host: str = LOOPBACK, port: int = 0, how: Enhancemen
             if restored is not None and restored.command:
                 print(f"To write what you see:\n{restored.command}", flush=True)
             if restored is not None:
-                restored.log_hint(partial(command_line, "view", [store]))  # slow, so it runs last
+                restored.log_hint()  # slow, so it runs last
             wait()
         except KeyboardInterrupt:
             print()
@@ -92,7 +91,7 @@ def view_in_napari(store: Path | str, how: Enhancement | None = None) -> None:
     with forward_messages(messages.append):
         restored = Restored(str(store), how) if how is not None and how.restores else None
         if restored is not None:
-            restored.log_hint(lambda settings: command_line("view", [store], settings, "--napari"))
+            restored.log_hint()
     layers = napari_layers(store if restored is None else restored.measured, how, with_raw=True)
     viewer = napari.Viewer(title=str(store))
     napari_images = [viewer.add_image(**layer) for layer in layers]

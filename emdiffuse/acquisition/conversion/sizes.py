@@ -89,7 +89,7 @@ def unknown_size_error(name: str, known: Size, alternative: str = "") -> DataErr
         problem = f"slice spacing, only pixels of {known[2]:.4g} nm"
         remedy = "`voxel_size` (the distance between slices in nanometers, such as z=60)"
         size = size_setting("SPACING")
-    remedy += corrected_call(Remedy({"voxel_size": size}))
+    remedy += corrected_call(Remedy({"voxel_size": size}, source=name))
     if alternative:
         remedy = f"{remedy}, or {alternative}"
     return DataError(f"{name}: the file does not state its {problem}; add {remedy}")
@@ -100,7 +100,8 @@ def _require_square(source: Source, size: tuple[float | None, float, float], is_
     if abs(y - x) <= SQUARE_TOLERANCE * y:
         return
     remedy = reslicing_remedy(source, (z, y, x), is_size_given) if z else None
-    remedy = remedy or Remedy({"square_pixels": True}, f"to resample them to {min(y, x):.4g} nm")
+    purpose = f"to resample them to {min(y, x):.4g} nm"
+    remedy = remedy or Remedy({"square_pixels": True}, purpose, source=source.name)
     raise DataError(
         f"{source.name}: pixels are {y:.4g} nm high and {x:.4g} nm wide, but only square pixels can be "
         f"restored: {advise(remedy)}, or, if the file is wrong, give `voxel_size` with `override: true`"
@@ -121,12 +122,13 @@ def reslicing_remedy(source: Source, size: Sequence[float], is_size_given: bool)
     voxel_size = {"voxel_size": size_setting(coarse, fine, fine), "factor": None}
     if "z" in source.stored_axes:
         settings = {"axes": source.stored_axes.translate(exchange), **(voxel_size if is_size_given else {})}
-        return Remedy(settings, f"to fill the gaps along {axis}, as this stack seems to be resliced")
+        purpose = f"to fill the gaps along {axis}, as this stack seems to be resliced"
+        return Remedy(settings, purpose, source=source.name)
     # The slices of several files cannot be exchanged with their rows or columns.
     axes = "zyx".translate(exchange)
     export = Export(source.name, _name_of_copy(source, "stack"))
     wording = f"export the files as one stack, and fill its gaps along {axis} by setting `axes: {axes}`"
-    return Remedy({"axes": axes, **voxel_size}, wording=wording, export=export)
+    return Remedy({"axes": axes, **voxel_size}, wording=wording, export=export, source=source.name)
 
 
 def require_fillable(source: Source, size: Sequence[float]) -> None:
@@ -143,8 +145,10 @@ def require_fillable(source: Source, size: Sequence[float]) -> None:
         resampling = ",".join(map(str, binned_size.values()))
     elif not known_pixel_size(x):
         settings = {"factor": round(factor / binning, 6), "voxel_size": None}
+    if source.bar:  # a binned row that has a part of the bar belongs to it
+        settings["data_bar"] = max(round(source.shape[1] / binning) - source.valid[0].stop // binning, 0)
     export = Export(source.name, _name_of_copy(source, "binned"), resampling)
-    remedy = advise(Remedy(settings, wording="bin the pixels first", export=export))
+    remedy = advise(Remedy(settings, wording="bin the pixels first", export=export, source=source.name))
     if not (source.files or parse_source(source.name).remote):  # an array
         remedy = f"bin the pixels first, by averaging {binning} x {binning} of them"
     raise ConfigError(
@@ -176,7 +180,7 @@ def _require_agreement(source: Source, given: Sequence[float], images: bool) -> 
     if all(disagreeing):
         warn_once("%s: %s; the latter is used", source.name, fact)
         return
-    remedy = advise(Remedy({"override": True}, "if the file is wrong"))
+    remedy = advise(Remedy({"override": True}, "if the file is wrong", source=source.name))
     raise DataError(f"{source.name}: {fact}; {remedy}, or else correct or remove it")
 
 

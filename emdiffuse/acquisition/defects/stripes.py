@@ -27,6 +27,7 @@ from emdiffuse.imaging.fill import crop_padding, fill_mask
 from emdiffuse.imaging.sampling import CELL_SIZE, TissueWindow, central_windows
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.corrected import SourceView
+from emdiffuse.runtime.mentions import announce
 from emdiffuse.runtime.progress import logger
 from emdiffuse.stores.facts import Artefact
 from emdiffuse.stores.intensity import cast_to
@@ -66,8 +67,8 @@ ArtefactKind = Literal["vertical stripes", "horizontal stripes", "brightness ban
 Image = NDArray[Any]
 
 
-def find_artefacts(source: Source) -> tuple[Artefact, ...]:
-    """Measure the structured artefacts of a source, and log those that are present."""
+def find_artefacts(source: Source, will_remove: bool = False) -> tuple[Artefact, ...]:
+    """Measure the structured artefacts of a source, and log those that are present, with their remedy."""
     present = [z for z in range(source.shape[0]) if z not in source.missing]
     chosen = [present[int(i)] for i in np.unique(np.linspace(0, len(present) - 1, SAMPLED_SLICES).round())]
     centre = central_box([side.stop for side in source.valid], MAX_MEASURED_SIDE)
@@ -91,7 +92,13 @@ def find_artefacts(source: Source) -> tuple[Artefact, ...]:
     span = (high - low) / (1 + 2 * SPIKE_MARGIN)  # without the margin for spikes at each end
     detected = detect_artefacts(clipped, span)
     for artefact in detected:
-        logger.warning("%s: %s (standard deviation)", source.name, artefact.description)
+        finding = f"{source.name}: {artefact.description} (standard deviation)"
+        if artefact.kind == "line jitter":
+            logger.warning("%s", finding)
+        elif will_remove:
+            announce("%s; they are removed", finding)
+        else:
+            logger.warning("%s; they stay, unless you remove them with `repair: stripes`", finding)
     return detected
 
 
@@ -225,7 +232,8 @@ class DestripedSource(SourceView):
 
     def __init__(self, source: Source, detected: Sequence[Artefact]) -> None:
         self.wrap(source)
-        self.artefacts = detected
+        self.artefacts = tuple(detected)
+        self.destriped = True
         self.block = (1, *source.shape[1:])
 
     def _read(self, z0: int, z1: int, y: slice, x: slice) -> NDArray[Any]:
@@ -233,5 +241,5 @@ class DestripedSource(SourceView):
         values = self._source.read(z0, z1).copy()
         valid = self._source.valid
         for plane in values:
-            plane[valid] = destripe(plane[valid], self.artefacts)
+            plane[valid] = destripe(plane[valid], self.artefacts or ())
         return values[:, y, x]

@@ -65,6 +65,7 @@ class EqualisedSource(SourceView):
 
     def __init__(self, source: Source, threads: int, journal: Journal = NO_JOURNAL) -> None:
         self.wrap(source)
+        self.evened = True
         self.block = (1, *source.block[1:])
         present = [z for z in range(source.shape[0]) if z not in source.missing]
 

@@ -25,6 +25,7 @@ class SourceOptions:
     * size: the voxel size (z, y, x) in nanometers.
     * canvas: whether slices may differ in size, and are then placed on a common canvas.
     * images: whether the slices are separate images.
+    * stripes, brightness: the other kinds of the key `repair`.
     """
 
     reading: Reading = DEFAULT_READING
@@ -35,6 +36,8 @@ class SourceOptions:
     size: PartialVoxelSize | None = None
     canvas: bool = False
     images: bool = False
+    stripes: bool = False
+    brightness: bool = False
 
     def open(self, path: str) -> Source:
         """Open a source as its conversion will."""
@@ -62,14 +65,22 @@ class SourceOptions:
     def needs_volume(self) -> bool:
         """Whether an option applies only to the slices of a volume."""
         reading = self.reading
-        return bool(self.repair or self.factor or reading.positions or reading.without or reading.damage_mask)
+        repairs_volume = self.repair or self.brightness
+        return bool(
+            repairs_volume or self.factor or reading.positions or reading.without or reading.damage_mask
+        )
 
     def dataset_keys(self, is_volume: bool) -> dict[str, Any]:
         """Return the keys of a dataset for these options, apart from those about the size of its voxels."""
         changed = set(self.reading.changed) - {"square_pixels"}
         keys = self.reading.model_dump(mode="json", include=changed, exclude_none=True)
-        if self.repair and is_volume:
-            keys["repair"] = True
+        repairs = {
+            "slices": self.repair and is_volume,
+            "stripes": self.stripes,
+            "brightness": self.brightness and is_volume,
+        }
+        if kinds := [kind for kind, is_chosen in repairs.items() if is_chosen]:
+            keys["repair"] = True if kinds == ["slices"] else kinds
         if self.tissue_mask:
             keys["tissue_mask"] = self.tissue_mask
         return keys

@@ -28,9 +28,9 @@ class Doubt(NamedTuple):
     fact: str
     remedy: Remedy
 
-    def message(self, outputs: tuple[Path, Path] | None = None) -> str:
-        """Return the warning; for `outputs` see `Remedy`."""
-        return f"{self.fact}; {advise(self.remedy._replace(outputs=outputs))}"
+    def message(self, output: Path | None = None) -> str:
+        """Return the warning; for `output` see `Remedy`."""
+        return f"{self.fact}; {advise(self.remedy._replace(output=output))}"
 
 
 def warn_of_geometry(dataset: Dataset, open_source: Callable[[], Source]) -> None:
@@ -52,7 +52,9 @@ def doubt_about_geometry(
     if source.shape[0] < 2 or not source.evenly_spaced:
         return None
     if source.frames:
-        remedy = Remedy({"axes": source.stored_axes}, "if they are the slices of a volume")
+        remedy = Remedy(
+            {"axes": source.stored_axes}, "if they are the slices of a volume", source=source.name
+        )
         fact = f"{source.name}: its images are labelled as time points, so no gaps between them are filled"
         return Doubt(fact, remedy) if instrument and source.stored_axes else None
     if resliced := reslicing_remedy(source, size, is_size_given=True):
@@ -78,10 +80,13 @@ def _doubt_about_spacing(
     if estimate:
         fact += f", but the images suggest about {format_distance(estimate, pixel_size)}"
         settings = _spacing_settings(source, size, estimate * pixel if pixel_size else estimate)
-        return Doubt(fact, Remedy(settings, "(a rough estimate, so prefer the true spacing)"))
+        return Doubt(
+            fact, Remedy(settings, "(a rough estimate, so prefer the true spacing)", source=source.name)
+        )
     is_cut_by_knife = instrument in (Instrument.sbf_sem, Instrument.serial_sections)
     if is_cut_by_knife and not has_gaps(factor):
-        return Doubt(fact, Remedy(_spacing_settings(source, size, "SPACING"), "if they are farther apart"))
+        settings = _spacing_settings(source, size, "SPACING")
+        return Doubt(fact, Remedy(settings, "if they are farther apart", source=source.name))
     return None
 
 

@@ -310,7 +310,8 @@ def describe_drift(quality: AlignmentQuality, pixel_size: float | None) -> str:
     if total < NOTABLE_DRIFT:
         return ""
     distance, unit = (total * pixel_size, "nm") if pixel_size else (total, "pixels")
-    statement = f"The content drifts by {distance:.0f} {unit} ({distance / len(pairs):.2f} per slice)"
+    per_slice = np.format_float_positional(distance / len(pairs), precision=2, fractional=False, trim="-")
+    statement = f"The content drifts by {distance:.0f} {unit} ({per_slice} {unit} per slice)"
     min_ratio = MIN_DRIFT_RATIO_IF_DISPLACED if np.any(quality["regions"]["moves"]) else MIN_DRIFT_RATIO
     if total / len(pairs) < min_ratio * quality["scatter"]:
         return f"{statement}, probably because the tissue is oblique."

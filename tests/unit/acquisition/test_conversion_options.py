@@ -34,13 +34,13 @@ def steps(tmp_path, monkeypatch, caplog):
         monkeypatch.setattr(acquisition, function, lambda first, *_: names.append(name) or result(first))
 
     replace("correct_odd_slices", "screen", lambda source: source)
-    replace("DestripedSource", "destripe", lambda source: source)
-    replace("EqualisedSource", "equalise", lambda source: source)
+    replace("DestripedSource", "destripe", lambda source: vars(source).update(destriped=True) or source)
+    replace("EqualisedSource", "equalise", lambda source: vars(source).update(evened=True) or source)
     replace(
         "StoredCellStatistics", "record", lambda _: SimpleNamespace(write=lambda *_: names.append("write"))
     )
     replace("examine_stack", "examine", lambda volume: volume.facts)
-    monkeypatch.setattr(acquisition, "find_artefacts", lambda source: STRIPES)
+    monkeypatch.setattr(acquisition, "find_artefacts", lambda source, _: STRIPES)
     return names
 
 

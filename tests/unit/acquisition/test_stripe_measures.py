@@ -110,7 +110,7 @@ def test_eight_present_slices_are_measured_without_their_spikes(measured, caplog
         pytest.approx(15, abs=0.1),
         pytest.approx(30, abs=0.2),
     )
-    assert caplog.messages == [f"a.tif: {VERTICAL.description} (standard deviation)"]
+    assert VERTICAL.description in caplog.text and "`repair: stripes`" in caplog.text
 
 
 @pytest.mark.parametrize(("rows", "edge"), [(65, 0), (70, 3), (280, stripes.CELL_SIZE)])

@@ -2,7 +2,6 @@
 
 import logging
 import shlex
-import sys
 from importlib import import_module
 from pathlib import Path
 from unittest.mock import ANY, Mock, call
@@ -10,7 +9,7 @@ from unittest.mock import ANY, Mock, call
 import pytest
 import typer.main
 
-from emdiffuse.cli import app, information, restore
+from emdiffuse.cli import app, information
 from emdiffuse.config import Sampler, Tiling
 from emdiffuse.config.reading import Reading
 from emdiffuse.config.shipped import model_ref
@@ -139,22 +138,7 @@ def test_napari_names_the_options_that_it_ignores(options, expected, stub, caplo
 def test_adapt_gets_all_paths_and_no_sampler_settings(stub):
     adapted = stub("enhance.adapt.adapt")
     run("adapt a b --out c --model linear --minutes 3 --seed 4 --roles fast,slow")
-    adapted.assert_called_once_with(
-        ["a", "b"], C, Enhancement(model_ref("linear")), 3, 4, ("fast", "slow"), ANY
-    )
-
-
-@pytest.mark.parametrize(
-    ("typed", "expected"),
-    [
-        ("emdiffuse adapt a --minutes 9 --out b", "emdiffuse adapt a --out b --minutes 0.01"),
-        ("emdiffuse adapt --minutes=9 -- a", "emdiffuse adapt --minutes 0.01 -- a"),
-        ("script.py", None),
-    ],
-)
-def test_finishing_command_is_the_typed_one_with_the_shortest_time(typed, expected, monkeypatch):
-    monkeypatch.setattr(sys, "argv", typed.split())
-    assert restore._finishing_command() == expected
+    adapted.assert_called_once_with(["a", "b"], C, Enhancement(model_ref("linear")), 3, 4, ("fast", "slow"))
 
 
 def test_answer_of_a_check_spells_settings_as_options(stub, capsys):

@@ -20,7 +20,6 @@ from tensorboard.backend.event_processing.event_accumulator import EventAccumula
 from typer.testing import CliRunner
 
 from emdiffuse.cli import app
-from emdiffuse.cli.restore import _finishing_command
 from emdiffuse.config import Model
 from emdiffuse.config.shipped import model_folder, model_ref, newest_version
 from emdiffuse.enhance.adapt import adapt, resumed_adaptation
@@ -80,7 +79,7 @@ def test_adapted_model_restores_its_volume(thin, small_model, tmp_path, monkeypa
 
 @pytest.mark.slow
 def test_interrupted_adaptation_resumes(thin, small_model, tmp_path, monkeypatch, caplog):
-    settings = Enhancement(small_model, voxel_size=(60, 10, 10), device="cpu")
+    settings = Enhancement(small_model, voxel_size=(60.0, 10.0, 10.0), device="cpu")
     update = training.update_average
 
     def interrupted(average, network, decay, step):
@@ -90,10 +89,10 @@ def test_interrupted_adaptation_resumes(thin, small_model, tmp_path, monkeypatch
 
     monkeypatch.setattr(training, "update_average", interrupted)
     train_briefly(monkeypatch, steps=6)
-    monkeypatch.setattr("sys.argv", ["emdiffuse", "adapt", "my data", "--minutes", "3", "--minutes=4"])
-    advice = "run `emdiffuse adapt 'my data' --minutes 0.01`"
+    command = f"adapt {thin} --out {tmp_path / 'mine'} --model {small_model} --voxel-size 60,10,10"
+    advice = f"run `emdiffuse adapt {thin} [^`]*--minutes 0.01`"
     with pytest.raises(Interrupted, match=f"step 4.*{advice}"):
-        adapt(thin, tmp_path / "mine", settings, finishing_command=_finishing_command())
+        CliRunner().invoke(app, command.split(), catch_exceptions=False)
     with pytest.raises(EmdiffuseError, match=f"its training is unfinished.*{advice}"):
         read_description(tmp_path / "mine")
     assert not (tmp_path / "mine").exists() and (tmp_path / ".mine.adapting").is_dir()

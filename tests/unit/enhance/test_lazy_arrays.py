@@ -2,7 +2,7 @@
 
 from dataclasses import replace
 from pathlib import Path
-from unittest.mock import Mock, call
+from unittest.mock import Mock
 
 import numpy as np
 import pytest
@@ -184,13 +184,6 @@ def test_viewer_gets_small_tiles_only_for_slices_larger_than_a_screen(monkeypatc
     viewed = restored.for_viewing()
     assert viewed.settings == replace(restored.settings, tiling=Tiling())
     assert viewed.decision.request.tiling == Tiling() and viewed.for_viewing() is viewed
-
-
-def test_quick_hint_ignores_the_displacement(stub):
-    hinted, restored = stub("log_hint"), Mock(is_displaced=True)
-    Restored.log_hint(restored, "command")
-    Restored.log_hint(restored, quick=True)
-    assert hinted.call_args_list == [call(restored._data, "command", True), call(restored._data, None, False)]
 
 
 @pytest.mark.parametrize(

@@ -247,16 +247,6 @@ def test_geometry_is_doubted_only_for_a_volume(file, stub):
     assert OpenedInput(file, DENOISING).doubt() is None
 
 
-def test_conversion_gets_the_path_of_a_file_and_the_settings(file, stub, tmp_path):
-    acquired = stub("acquire")
-    settings = replace(FILLING, repair=True, thickness=0.5, reading=Reading(data_bar=0))
-    OpenedInput(file, settings).acquire(out := tmp_path / "out")
-    options = {"reading": settings.reading, "thickness": 0.5, "repair": True, "override": True}
-    assert acquired.call_args == call(
-        str(file), (24, 4, 4), out, "a", images=False, consecutive=False, **options
-    )
-
-
 @pytest.mark.parametrize("images", [False, True])
 def test_only_a_volume_is_repaired_and_only_an_array_is_placed(images, stub):
     opened = stub("open_combined", side_effect=lambda *_, **__: Mock(start=(0, 0, 0)))
@@ -285,21 +275,6 @@ UNFILLED = "the slices are 80 nm apart, but the gaps between them will not be fi
 )
 def test_hint_says_what_the_instrument_would_change(settings, displaced, expected):
     assert hints._shortcomings(OpenedInput(VALUES, settings), displaced) == expected
-
-
-def test_hint_moves_a_named_denoiser_out_of_the_way_of_the_instrument(log):
-    command = Mock(return_value="the command")
-    hints.log_hint(OpenedInput(VALUES, replace(DENOISING, voxel_size=(80, 4, 4))), command)
-    (better,) = command.call_args.args
-    assert (better.model, better.named_denoiser) == (None, DENOISING.model) and better.instrument
-    assert log.messages[-1].endswith("For example, run: the command")
-
-
-def test_hint_keeps_a_named_model_that_fills_gaps_and_ends_once_the_instrument_is_named():
-    command = Mock(return_value=None)
-    hints.log_hint(OpenedInput(VALUES, FILLING), command)
-    assert command.call_args.args[0].named_model == FILLING.model
-    assert not hints._shortcomings(OpenedInput(VALUES, replace(FILLING, instrument=Instrument.fib_sem)), True)
 
 
 def test_positions_do_not_contradict_the_spacing_in_the_file(stub):

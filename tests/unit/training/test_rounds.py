@@ -71,7 +71,7 @@ def test_finished_model_stands_until_its_training_continues(run, store, tmp_path
         training.train(store, model_settings(steps=9), "m", tmp_path, "cpu", stop)
     shutil.rmtree(tmp_path / "best")  # as Snakemake does
     for folder in (tmp_path, tmp_path / "best"):
-        with pytest.raises(ModelError, match=r"its training is unfinished; .*`training.minutes: 0.01`"):
+        with pytest.raises(ModelError, match=r"its training is unfinished; .*`training.steps: 5`"):
             read_description(folder)
     assert not job(steps=4).restore_from_copy() and not job(steps=4).is_finished()
     assert run(tmp_path) == [] and job(steps=4).is_finished()

@@ -155,6 +155,7 @@ def test_state_is_saved_whenever_its_minutes_have_passed(train, monkeypatch):
     ("limits", "further_steps"),
     [
         ({"steps": 1}, 0),
+        ({"steps": 3}, 0),
         ({"steps": 4}, 1),
         ({"minutes": 0.01}, 0),
         ({"minutes": 1.5}, 2),
@@ -165,7 +166,7 @@ def test_state_is_saved_whenever_its_minutes_have_passed(train, monkeypatch):
 def test_stopped_training_continues_up_to_its_new_limits(train, limits, further_steps):
     settings = {"steps": 6, "validate_every": 1}
     stopped = train(scores=[22, 21, 20], stop_after=3, **settings)
-    assert "set `training.minutes: 0.01`" in str(stopped.interrupted)
+    assert "set `training.steps: 3`" in str(stopped.interrupted)
     resumed = train(**settings | limits)
     assert len(resumed.rates) == further_steps and resumed.validated_steps == [*range(1, 4 + further_steps)]
     best = torch.load(resumed.folder / "best.pt", weights_only=True)

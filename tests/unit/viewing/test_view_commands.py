@@ -56,14 +56,13 @@ def test_napari_shows_a_scan_without_the_widget(napari, settings):
 
 def test_napari_shows_a_restoration_in_the_widget_with_its_hint(napari, monkeypatch):
     settings = Enhancement(model_ref("linear"))
-    restored = Mock(log_hint=lambda command: logger.warning(command(settings)))
+    restored = Mock(log_hint=lambda: logger.warning("a hint"))
     monkeypatch.setattr(viewing, "Restored", lambda source, how: restored)
-    monkeypatch.setattr(viewing, "command_line", lambda name, paths, _, option: f"{name} {paths[0]} {option}")
     napari.Viewer.return_value.window.add_plugin_dock_widget.return_value = (None, widget := Mock())
     viewing.view_in_napari("a.tif", settings)
     viewing.napari_layers.assert_called_once_with(restored.measured, settings, with_raw=True)
     assert widget.method_calls == [
         ("choose", (restored.decision.request,), {}),
         ("show_restored", ("layer scan", restored), {}),
-        ("show_message", ("view a.tif --napari",), {}),
+        ("show_message", ("a hint",), {}),
     ]

@@ -18,6 +18,7 @@ def source(stated, **keys):
         "shape": (2, 8, 8),
         "nominal_sides": (False,) * 3,
         "stored_axes": "zyx",
+        "bar": 0,
     }
     return SimpleNamespace(stated_size=stated, **usual | {"files": [Path("cell")]} | keys)
 

@@ -1,6 +1,5 @@
 """A stated geometry is doubted if the instrument, the axes or the images speak against it."""
 
-from pathlib import Path
 from unittest import mock
 
 import numpy as np
@@ -9,8 +8,7 @@ import pytest
 from emdiffuse.config import Dataset
 from emdiffuse.readers.arrays import ArraySource
 from emdiffuse.registration.stacks import spacing
-from emdiffuse.registration.stacks.geometry import Doubt, doubt_about_geometry, warn_of_geometry
-from emdiffuse.runtime.remedies import Call, Remedy, advising
+from emdiffuse.registration.stacks.geometry import doubt_about_geometry, warn_of_geometry
 from emdiffuse.runtime.status import REPEAT_IN_WORKFLOW_LOG
 from emdiffuse.stores.placement import UNKNOWN_PIXEL_SIZE
 
@@ -70,9 +68,8 @@ def test_stack_without_one_spacing_is_not_doubted(estimate, source):
 )
 def test_knife_cuts_no_slices_as_thin_as_a_pixel(estimate, instrument, z, is_doubted):
     settings = {"voxel_size": {"z": "SPACING", "y": 4, "x": 4}, "factor": None}
-    expected = Doubt(f"{STATED} 4 nm apart, {NO_GAPS}", Remedy(settings, "if they are farther apart"))
     doubt = doubt_about_geometry(stack(), (z, 4, 4), instrument, reads_images=False)
-    assert doubt == (expected if is_doubted else None)
+    assert (doubt and doubt.remedy.settings) == (settings if is_doubted else None)
 
 
 @pytest.mark.parametrize(
@@ -91,12 +88,6 @@ def test_resliced_stack_is_told_to_exchange_its_axes_and_its_voxel_size():
     assert doubt.fact == "a: it seems to be resliced, so that its gaps are only interpolated"
     size = {"z": 40, "y": 4, "x": 4}
     assert doubt.remedy.settings == {"axes": "yzx", "voxel_size": size, "factor": None, "square_pixels": None}
-
-
-def test_corrected_call_names_another_output():
-    with advising(Call(lambda remedy: f"restore {remedy.outputs[1]}", wants_volume=False)):
-        message = Doubt("Odd", Remedy({"factor": 3})).message((Path("a"), Path("b")))
-    assert message == "Odd; set `factor: 3`, as in `restore b`"
 
 
 def test_doubt_about_a_dataset_is_repeated_in_the_log_of_the_workflow(estimate, caplog):

@@ -245,10 +245,10 @@ def test_repaired_slice_is_misplaced_if_a_region_matches_neither_neighbour(z, co
 @pytest.mark.parametrize(
     ("scatter", "move", "pixel_size", "beginning"),
     [
-        (4, 0, None, "10 pixels (5.00 per slice), probably because the tissue is oblique."),
-        (3, 0, 8, "80 nm (40.00 per slice) as a whole"),
-        (6.25, 1, None, "10 pixels (5.00 per slice) as a whole"),
-        (7, 1, None, "10 pixels (5.00 per slice), probably"),
+        (4, 0, None, "10 pixels (5 pixels per slice), probably because the tissue is oblique."),
+        (3, 0, 8, "80 nm (40 nm per slice) as a whole"),
+        (6.25, 1, None, "10 pixels (5 pixels per slice) as a whole"),
+        (7, 1, None, "10 pixels (5 pixels per slice), probably"),
     ],
 )
 def test_drift_is_put_down_to_tissue_if_the_patches_scatter_as_much(scatter, move, pixel_size, beginning):

@@ -98,5 +98,8 @@ def test_notebook_shows_a_command_that_does_not_round_few_counts(specimen, tmp_p
     np.testing.assert_array_equal(tifffile.imread(tmp_path / "faint_restored.tif"), restored)
 
 
-def test_there_is_no_command_for_an_array(specimen):
-    assert emdiffuse.restore(specimen[0, :64, :64]).command is None
+def test_there_is_no_command_for_an_array(specimen, tmp_path):
+    image = specimen[0, :64, :64]
+    tifffile.imwrite(tmp_path / "a.tif", image)
+    assert emdiffuse.restore(image).command is None
+    assert emdiffuse.restore(tmp_path / "a.tif", tissue_mask=image).command is None
