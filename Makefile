@@ -64,7 +64,8 @@ $(REAL): | demo-env bytecode
 
 define run_demo
 	@echo "To use emdiffuse in this shell afterwards: source $(BIN)/activate"
-	@python resources/run_demo.py --profile profiles/local $(1)
+	@snakemake --profile profiles/local $(1)
+	@echo "To see the images before and after, open $(CURDIR)/results/report.html"
 endef
 
 demo: $(SAMPLES)  ## A simulated stack, and a short training on a real image, offline.

@@ -39,6 +39,7 @@ from benchmarks.support.slurm_jobs import Monitor
 from benchmarks.support.tables import Table
 from benchmarks.support.timing import timed
 from emdiffuse.config import read_config
+from emdiffuse.project.estimation.capacity import Capacity
 from emdiffuse.project.estimation.estimate import estimate
 from emdiffuse.project.estimation.speed import SpeedTrials
 from emdiffuse.project.estimation.stage_costs import StageCost, stage_costs
@@ -160,7 +161,7 @@ def measure(folder: Path, gigavoxels: float, side: int, linear: bool) -> None:
     trials = SpeedTrials("cpu")
     with chdir(project):
         work = estimate(read_config(Path("config.yaml")))
-        estimates = stage_costs(work, trials, WORKERS, 1)
+        estimates = stage_costs(work, trials, Capacity(WORKERS, WORKERS))
     with timed() as elapsed:
         monitor, disk = run_workflow(project)
     seconds, costs = print_stages(monitor, estimates, work.restorations[0].memory), estimates.values()

@@ -28,11 +28,13 @@ def disk_use() -> int:
 
 def main(config: Path, *, workers: int = 2) -> None:
     from emdiffuse.config import read_config
+    from emdiffuse.project.estimation.capacity import Capacity
     from emdiffuse.project.estimation.estimate import estimate
     from emdiffuse.project.estimation.speed import SpeedTrials
     from emdiffuse.project.estimation.stage_costs import stage_costs
 
-    stages = stage_costs(estimate(read_config(config)), SpeedTrials("cpu"), workers, 1).values()
+    capacity = Capacity(workers, workers)
+    stages = stage_costs(estimate(read_config(config)), SpeedTrials("cpu"), capacity).values()
     command = [
         "snakemake",
         "--snakefile",

@@ -33,6 +33,7 @@ from emdiffuse.config.reading import Raw, Reading
 from emdiffuse.config.settings import parse
 from emdiffuse.config.voxel_sizes import parse_voxel_size
 from emdiffuse.runtime.errors import ConfigError, StoreError
+from emdiffuse.runtime.progress import logger
 from emdiffuse.runtime.system import NO_WORKFLOW_MESSAGE, WINDOWS
 from emdiffuse.runtime.wording import plural
 
@@ -130,10 +131,11 @@ def init(
     override: OverrideOption = False,
 ) -> None:
     """Write a workflow folder for your data: configuration, Snakefile, and profiles."""
-    from emdiffuse.project.creation.cluster import ClusterSettings, names_a_partition
+    from emdiffuse.project.creation.cluster import ClusterSettings
     from emdiffuse.project.creation.initialise import InitOptions, initialise
     from emdiffuse.project.creation.opening import SourceOptions
     from emdiffuse.project.creation.proposal import named_model
+    from emdiffuse.project.estimation.capacity import usual_profile
 
     # If the shell has expanded an unquoted pattern after --raw, its other files arrive in `more`. Refuse them
     # if there are several --raw, or if one of the files seems to have been taken for the folder.
@@ -175,8 +177,7 @@ def init(
     is_interactive = not yes and sys.stdin and sys.stdin.isatty()
     initialise(folder, options, _ask if is_interactive else None)
     print(f"{folder} is ready. Check {folder / 'config.yaml'}, then run:")
-    is_for_slurm = gpu_partition or account or names_a_partition(folder / "profiles/slurm/profile.yaml")
-    profile = "slurm" if is_for_slurm else "local"
+    profile = usual_profile(folder).name
     print(f"  cd {shlex.quote(str(folder))}")
     print(f"  snakemake --profile profiles/{profile} --dry-run   # what would run")
     print(f"  snakemake --profile profiles/{profile}")
@@ -210,7 +211,7 @@ def estimate(
     workers: Annotated[
         int | None,
         typer.Option(
-            min=1, help="Jobs that run at once, each on a core or a GPU; default: all cores, or one GPU."
+            min=1, help="Jobs that run at once; by default, as many as the project's profile allows."
         ),
     ] = None,
     card: Annotated[
@@ -219,18 +220,30 @@ def estimate(
     ] = None,
     device: DeviceOption = "auto",
 ) -> None:
-    """Estimate the CPU hours, GPU hours, disk space and wall time of a configuration, stage by stage."""
+    """Estimate the CPU hours, GPU hours, disk space and wall time of a configuration, stage by stage.
+
+    The figures are for profiles/slurm if that names a partition or an account, and else for profiles/local.
+    """
     from emdiffuse.project.estimation import summary
+    from emdiffuse.project.estimation.capacity import Capacity, read_capacity, usual_profile
     from emdiffuse.project.estimation.estimate import estimate as estimate_work
     from emdiffuse.project.estimation.speed import SpeedTrials
     from emdiffuse.project.estimation.stage_costs import stage_costs
     from emdiffuse.runtime import machine
 
     work = estimate_work(read_config(config), [config.parent])
-    trials = SpeedTrials(device)
-    jobs = workers or machine.available_cores()
-    stages = stage_costs(work, trials, jobs, workers or 1)
-    print(summary.format_estimate(work, stages, jobs, trials.gpu_cores, card or ()))
+    folder = config.parent if (config.parent / "profiles").is_dir() else Path()
+    capacity = read_capacity(usual_profile(folder))
+    restores_on_cores = capacity and capacity.on_cluster and "restore" not in capacity.gpu_rules
+    trials = SpeedTrials("cpu" if restores_on_cores else device)
+    cores = machine.available_cores()
+    capacity = capacity or Capacity(cores, 1 if trials.gpu_cores else cores)
+    if workers:
+        capacity = dataclasses.replace(capacity, jobs=workers, workers=workers, is_set=False)
+    stages = stage_costs(work, trials, capacity)
+    print(summary.format_estimate(work, stages, capacity, trials.gpu_cores, card or ()), flush=True)
+    if warning := summary.disk_warning(stages, folder):
+        logger.warning("%s", warning)
 
 
 @app.command(rich_help_panel=PROJECTS_PANEL)

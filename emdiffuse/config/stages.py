@@ -1,4 +1,4 @@
-"""The stages of the pipeline as the report and the demo show them, each with its rules of the workflow."""
+"""The stages of the pipeline as the report and the terminal show them, each with its rules."""
 
 RULES_BY_STAGE = {
     "Acquire": ("convert", "acquire", "keep_every", "degrade"),

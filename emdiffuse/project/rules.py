@@ -12,12 +12,14 @@ class RuleProfile(NamedTuple):
     * part_of: for a rule that does only a part of a stage, the rule that finishes this stage.
     * minutes: least time that an ungrouped job requests; otherwise see `estimation.costs`.
     * megabytes: memory that each process requests, unless a plan states it.
+    * is_threaded: whether the threads of a job share its work, so that more of them shorten it.
     """
 
     start: float = 5
     part_of: str = ""
     minutes: int = 0
     megabytes: int = 4000
+    is_threaded: bool = False
 
 
 class IncompleteStoreReason(str):
@@ -28,11 +30,11 @@ class IncompleteStoreReason(str):
 
 
 RULES = {
-    "convert": RuleProfile(part_of="acquire"),
-    "acquire": RuleProfile(),
-    "keep_every": RuleProfile(),
-    "degrade": RuleProfile(),
-    "motion": RuleProfile(part_of="register"),
+    "convert": RuleProfile(part_of="acquire", is_threaded=True),
+    "acquire": RuleProfile(is_threaded=True),
+    "keep_every": RuleProfile(is_threaded=True),
+    "degrade": RuleProfile(is_threaded=True),
+    "motion": RuleProfile(part_of="register", is_threaded=True),
     "displacements": RuleProfile(part_of="register"),
     "align": RuleProfile(part_of="register"),
     "register": RuleProfile(),
@@ -43,16 +45,18 @@ RULES = {
     "calibrate": RuleProfile(),
     "decide": RuleProfile(megabytes=1000),
     "plan": RuleProfile(megabytes=1000),
-    "restore": RuleProfile(start=8),
+    "restore": RuleProfile(start=8, is_threaded=True),
     "stitch": RuleProfile(),
     "pyramid": RuleProfile(),
-    "export_result": RuleProfile(),
+    "export_result": RuleProfile(is_threaded=True),
     "check": RuleProfile(start=10),
-    "baselines": RuleProfile(),
-    "evaluate": RuleProfile(),
+    "baselines": RuleProfile(is_threaded=True),
+    "evaluate": RuleProfile(is_threaded=True),
     "report": RuleProfile(minutes=60),
 }
 """The profile of each rule, in the order of the pipeline."""
+GPU_RULES = ("train", "restore")
+"""The rules whose jobs can use a GPU."""
 PARENT_RULES = {name: rule.part_of for name, rule in RULES.items() if rule.part_of}
 """Maps each rule that does only a part of a stage to the rule that finishes this stage."""
 INTERMEDIATE_RULES = ("acquire", "keep_every", "degrade", "register", "split_pairs", "patches", *PARENT_RULES)

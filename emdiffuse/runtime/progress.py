@@ -22,7 +22,14 @@ from typing import Any, TextIO, TypeVar
 from tqdm import tqdm
 
 from emdiffuse.runtime.errors import printable
-from emdiffuse.runtime.status import SNAPSHOT_VARIABLE, Status, earlier_log, status_file, warnings_file
+from emdiffuse.runtime.status import (
+    BRIEF_VARIABLE,
+    SNAPSHOT_VARIABLE,
+    Status,
+    earlier_log,
+    status_file,
+    warnings_file,
+)
 from emdiffuse.runtime.wording import plural
 from emdiffuse.version import __version__
 
@@ -107,8 +114,11 @@ def setup_logging(log: Path | None = None) -> None:
     logger.handlers.clear()
     logger.setLevel(logging.INFO)
     logger.propagate = False
-    handlers: list[logging.Handler] = [_ConsoleHandler(sys.stderr)]
+    console = _ConsoleHandler(sys.stderr)
+    handlers: list[logging.Handler] = [console]
     if log is not None:
+        if os.environ.get(BRIEF_VARIABLE):
+            console.setLevel(logging.WARNING)
         log.parent.mkdir(parents=True, exist_ok=True)
         handlers.append(_LogFileHandler(log))
     for handler in handlers:
@@ -276,7 +286,8 @@ class Progress:
         extra = {"share": fraction, "status": latest}
         record = logger.makeRecord(logger.name, logging.INFO, __file__, 0, text, (), None, extra=extra)
         for handler in logger.handlers:
-            if not self.bar.enabled or isinstance(handler, logging.FileHandler):
+            is_replaced_by_bar = self.bar.enabled and not isinstance(handler, logging.FileHandler)
+            if record.levelno >= handler.level and not is_replaced_by_bar:
                 handler.handle(record)
 
 

@@ -16,6 +16,8 @@ from emdiffuse.runtime.errors import LaunchError
 SNAPSHOT_VARIABLE = "EMDIFFUSE_SNAPSHOT"
 """Environment variable that is set in the jobs of the workflow. It names a file of their run, which the next
 run removes; a job can thus tell that it is superseded."""
+BRIEF_VARIABLE = "EMDIFFUSE_BRIEF"
+"""Environment variable by which the workflow asks its jobs to print only warnings, and to log the rest."""
 SUPERSEDED_MESSAGE = "the workflow was started again, so this job of an earlier run is no longer needed"
 TRAINING_STATUS_FILE = "progress.json"
 """Name of the status file in the folder of a training run. Training may run as a separate cluster job."""

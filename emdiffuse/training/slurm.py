@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import os
 import shlex
 import time
@@ -128,10 +129,11 @@ class JobLog:
             new = file.read()
         lines = new[: new.rfind(b"\n") + 1]
         self.position += len(lines)
+        warnings = b"".join(line for line in lines.splitlines(keepends=True) if b" WARNING " in line)
         for handler in logger.handlers:
             # The lines are already formatted, so write them to the binary stream below each handler.
             text_stream = getattr(handler, "stream", None)
             binary_stream = getattr(text_stream, "buffer", None)
             if lines and binary_stream:
-                binary_stream.write(lines)
+                binary_stream.write(lines if handler.level <= logging.INFO else warnings)
                 binary_stream.flush()

@@ -360,6 +360,6 @@ def _follow_job(job: str, work: TrainingJob, log: JobLog, stop: StopRequest, stu
 def _log_state(label: str, state: JobState) -> None:
     if state.state == "PENDING":
         attempt = f" for attempt {state.restarts + 1}" if state.restarts else ""
-        logger.info("%s is waiting in the queue%s (%s)", label, attempt, state.reason)
+        logger.warning("%s is waiting in the queue%s (%s)", label, attempt, state.reason)
     elif state.state == "RUNNING":
         logger.info("%s is running on %s", label, state.nodes)

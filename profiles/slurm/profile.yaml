@@ -17,8 +17,9 @@ retries: 1
 latency-wait: 60
 
 # Largest number of workers per restoration; a small one gets fewer. Their number changes no voxel.
+# With 0, it is eight on GPUs, and otherwise as many as `jobs` and your site let run at a time.
 set-scatter:
-  - restore=8
+  - restore=0
   # - stitch=8  # by default, as many as its work calls for, up to 100
 # Short jobs are grouped into cluster jobs with about this many minutes of work; 0 submits each on its own.
 # resources:
@@ -66,5 +67,6 @@ keep-going: true
 scheduler: greedy
 rerun-incomplete: true
 nolock: true
+quiet: host
 printshellcmds: false
 show-failed-logs: true

@@ -64,7 +64,7 @@ def on_slurm(cluster, user, specimen):
     project.config["restorations"][0]["sampler"]["steps"] = 8  # long enough to lose a node meanwhile
     log = project.folder.parent / "snakemake.log"
     with log.open("w") as file:
-        command = project.command(*OFTEN, "--", *WORKERS, profile="slurm")
+        command = project.command(*OFTEN, "--printshellcmds", "--", *WORKERS, profile="slurm")
         workflow = subprocess.Popen(command, cwd=project.folder, env=project.environment(), stderr=file)
 
     def restoring():
@@ -83,7 +83,7 @@ def on_slurm(cluster, user, specimen):
         run(cluster, "node", "n2", "start")
     project.log = log.read_text()
     assert workflow.returncode == 0, project.log[-3000:]
-    project.log += project.run(*OFTEN, profile="slurm").stderr
+    project.log += project.run(*OFTEN, "--printshellcmds", profile="slurm").stderr
     return project
 
 
@@ -187,6 +187,6 @@ def test_node_failure_does_not_change_the_restoration(on_slurm, tmp_path):
     restored = on_slurm.output / "restored.ome.zarr"
     shutil.copytree(restored, tmp_path / "restored.ome.zarr")
     shutil.rmtree(on_slurm.output)
-    done = on_slurm.run("--forcerun", "plan", "--until", "pyramid", profile="local")
+    done = on_slurm.run("--printshellcmds", "--forcerun", "plan", "--until", "pyramid", profile="local")
     assert "rule train" not in done.stderr and "rule restore" in done.stderr
     assert content(restored) == content(tmp_path / "restored.ome.zarr")

@@ -31,7 +31,7 @@ def start(cluster, commands, specimen, tmp_path):
 
     def snakemake(*options, program=("snakemake",), **variables):
         command = [*program, "--snakefile", ROOT / "workflow/Snakefile", "--configfile", "config.yaml"]
-        command += ["--profile", ROOT / "profiles/slurm", "--until", "acquire"]
+        command += ["--profile", ROOT / "profiles/slurm", "--printshellcmds", "--until", "acquire"]
         command += ["--slurm-init-seconds-before-status-checks", "2", "--seconds-between-status-checks", "2"]
         environment = {name: value for name, value in commands.items() if name != "SLURM_CONF"} | variables
         with (tmp_path / "log.txt").open("w") as log:

@@ -68,7 +68,7 @@ def assert_locked(pip_list):
 
 def test_containers_see_the_raw_data_but_not_the_packages_of_the_host(user, borrowed_image):
     project = create_project(user, "borrowed")
-    printed = run_in_container(user, project, "--until", "train", **borrowed_image)
+    printed = run_in_container(user, project, "--printshellcmds", "--until", "train", **borrowed_image)
     assert printed.count("Activating singularity image") == printed.count("Finished jobid") >= 3
     assert (project / "experiments/own/best/model.json").exists()
 

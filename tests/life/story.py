@@ -275,7 +275,7 @@ class Life:
         require(not is_deliberate or self._earlier_outputs() == copies, "free: an output was set aside")
         for stack in self.stacks:
             stack.converted = set(range(len(stack.slices)))
-        if "Finished job" in outcome.output:
+        if "Nothing to be done" not in outcome.output:
             self._require_idle()
 
     # Single commands

@@ -1,11 +1,8 @@
-"""What `make demo` shows of a run, and that the configurations for the sample files keep their word."""
+"""What the terminal shows of a run, and that the configurations for the sample files keep their word."""
 
 import csv
 import json
 import re
-import subprocess
-import sys
-from pathlib import Path
 
 import pytest
 import yaml
@@ -20,17 +17,10 @@ from emdiffuse.restoration.planning.plan import read_plan
 from emdiffuse.restoration.running.shards import OutputShards
 
 
-def demo(project):
-    command = [sys.executable, ROOT / "resources/run_demo.py", *project.command()[1:]]
-    return subprocess.run(command, cwd=project.folder, env=project.commands, capture_output=True, text=True)
-
-
 def run_on_samples(name, folder, samples, commands):
     (folder / "samples").symlink_to(samples)
     values = yaml.safe_load((ROOT / "config" / name).read_text(encoding="utf-8"))
-    done = demo(Project.existing(folder, values, commands))
-    assert done.returncode == 0, done.stderr
-    return done.stdout
+    return Project.existing(folder, values, commands).run().stderr
 
 
 def psnr_by_method(table):
@@ -42,7 +32,8 @@ def psnr_by_method(table):
 def test_demo_leads_with_its_volume_and_shows_each_task_with_its_gain(tmp_path, samples, commands):
     with_figures = {name: value for name, value in commands.items() if name != BLANK}
     output = run_on_samples("config.yaml", tmp_path, samples, with_figures)
-    progress, ending = output.split("\n\n")
+    progress, ending = output.split("Verdicts:")
+    assert len(output.splitlines()) <= 40 and "block, by vemdiffuse:" in ending
     (finding,) = re.findall(r"(?m)^  block: .*", progress)
     assert len(re.findall(r"(?m)^  \w+, by .*: \+\d.* dB", ending)) == 4
     assert re.search(r"streak_denoiser.* dB better than the pretrained model", ending)
@@ -86,31 +77,18 @@ def test_every_rule_belongs_to_one_stage():
     assert sorted(rule for rules in RULES_BY_STAGE.values() for rule in rules) == sorted(RULES)
 
 
-def test_each_stage_has_one_line_and_a_second_run_has_nothing_to_do(project):
+def test_terminal_has_the_stages_and_the_verdict_and_the_logs_have_the_rest(project):
     project.config["title"] = "Another title"
-    first, second = demo(project), demo(project)
-    assert first.returncode == second.returncode == 0 and not first.stderr, first.stderr
-    outcomes = re.findall(r"(?m)^ *\d+:\d\d  (\w+): (.*)", first.stdout)
-    current = [(stage, "up to date") for stage in RULES_BY_STAGE if stage not in ("Calibrate", "Report")]
-    assert outcomes == [*current, ("Report", "done (1 job)")]
-    (stages, ending), (no_stages, same_ending) = (done.stdout.split("\n\n") for done in (first, second))
-    assert len(stages.splitlines()) == 1 + len(outcomes)
-    assert ["up to date" in line for line in no_stages.splitlines()[1:]] == [True]
-    assert ending == same_ending and re.search(r"(?m)^  .+, by .+: [+-]\d.* dB", ending)
-    assert Path(ending.split(" open ")[-1].strip()).samefile(project.folder / "results/report.html")
-    assert "rule report:" in (project.folder / "logs/demo.log").read_text(encoding="utf-8")
+    terminal = project.run().stderr
+    assert re.findall(r"(?m)^ *\d+:\d\d  (\w+): ", terminal) == ["Report"]
+    assert re.search(r"(?m)^  -5deg, by gap v1\.2.*: .*[+-]\d.* dB", terminal)
+    assert "results/report.html" in terminal and len(terminal.splitlines()) < 25
+    assert "rule report:" not in terminal and " on node " not in terminal
+    assert "rule report:" in max(project.folder.glob(".snakemake/log/*")).read_text(encoding="utf-8")
+    assert " on node " in (project.folder / "logs/report.log").read_text(encoding="utf-8")
 
 
-def test_failures_show_their_cause_and_the_log(project):
-    raw = project.editable("test.tif")
-    raw.write_bytes(b"no image" + raw.read_bytes())  # a shorter file would count as lost
-    done = demo(project)
-    assert done.returncode == 1 and "Acquire: failed for test" in done.stdout
-    assert "Report" not in done.stdout
-    cause, advice = done.stderr.splitlines()
-    assert "test.tif" in cause and "logs/acquire/test.log" in cause and "logs/demo.log" in advice
-
-    project.config["colour"] = "red"
-    done = demo(project)
-    assert done.returncode == 1 and "Nothing to do" not in done.stdout
-    assert "colour" in done.stderr and "test.tif" not in done.stderr
+def test_printshellcmds_shows_every_job(project):
+    project.config["title"] = "Another title"
+    terminal = project.run("--printshellcmds").stderr
+    assert all(text in terminal for text in ("rule report:", "emdiffuse --log", " on node "))

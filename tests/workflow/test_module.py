@@ -386,7 +386,7 @@ def test_raw_file_from_the_future_is_converted(new):
 @pytest.mark.slow
 def test_no_stage_takes_up_its_old_work_when_all_are_forced(project):
     shutil.rmtree(project.folder / "logs")
-    output = project.run("--forceall").stderr
+    output = project.run("--forceall", "--printshellcmds").stderr
     assert "nothing to do" not in output.replace("has nothing to do: there are too few", "")
     assert "step 10 " in output and (project.folder / "experiments/gap v1.2/run/previous/model.json").exists()
 

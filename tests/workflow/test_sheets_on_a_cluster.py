@@ -85,7 +85,7 @@ def test_broken_file_stays_out_of_the_groups_and_an_edited_sheet_is_ignored(shee
     snakemake = sheet(7, f"{edit}; {RUN}")
     (tmp_path / "s1.tif").write_bytes((tmp_path / "s1.tif").read_bytes()[:1000])
     output = snakemake("--retries", "0", "--until", "acquire")
-    assert sorted(re.findall(r" -t (\d+)", " ".join(submissions()))) == ["11", "12"], output  # 1 and 6 rows
+    assert sorted(re.findall(r" -t (\d+)", " ".join(submissions()))) == ["10", "10"], output  # 1 and 6 rows
     assert all(word in line for line in submissions() for word in ("--mem 4000 ", "task=1 ", "--nodes=1 "))
     assert "srun" not in Path("jobs.log").read_text(encoding="utf-8")
     assert re.search(r"^error: .*s1\.tif: .*truncated.*\(see logs/acquire/s1\.log\)$", output, re.MULTILINE)
@@ -141,7 +141,7 @@ def test_job_of_an_earlier_run_leaves_the_results_of_the_next(sheet, tmp_path, c
 
 def test_retry_gets_more_time_and_memory_but_never_more_than_the_partition_allows(sheet):
     output = sheet(1, "state=TIMEOUT")("--retries", "2", "--until", "acquire")
-    assert re.findall(r" -t (\d+)", " ".join(submissions())) == ["11", "15", "15"], output
+    assert re.findall(r" -t (\d+)", " ".join(submissions())) == ["10", "15", "15"], output
     assert re.findall(r" --mem (\d+)", " ".join(submissions())) == ["4000", "8000", "9000"], output
     assert re.search("error: s0:.*`acquire`.*time limit", output)
 
@@ -178,7 +178,7 @@ def test_optional_check_shares_no_group_with_the_restoration(sheet):
 def test_local_rules_stay_out_of_groups(sheet):
     snakemake, snakefile = sheet(1), Path("Snakefile")
     snakefile.write_text(snakefile.read_text(encoding="utf-8") + "localrules: acquire\n", encoding="utf-8")
-    output = snakemake("--retries", "0", "--until", "register")
+    output = snakemake("--printshellcmds", "--retries", "0", "--until", "register")
     assert "localrule acquire" in output and len(submissions()) == 1 and "rule_register" in submissions()[0]
 
 

@@ -31,7 +31,7 @@ def test_template_for_volumes_runs_and_ends_with_its_results(tmp_path, specimen,
         tmp_path / "raw/cell.mrc", specimen[:8:2, :48, :48].astype(np.uint16), voxel_size=(50, 50, 100)
     )
     project = from_template("volumes.yaml", tmp_path, commands)
-    ending = project.run(*ONE_WORKER).stderr.rpartition("steps (100%) done")[2]
+    ending = project.run(*ONE_WORKER).stderr
     store = "results/restored/liver/restorer/restored.ome.zarr"
     for text in (store, "results/report.html", "emdiffuse view results/restored/cell/"):
         assert text in ending

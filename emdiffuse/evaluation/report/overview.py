@@ -20,7 +20,7 @@ from emdiffuse.evaluation.procedure import RestorationProcedure
 from emdiffuse.evaluation.report.captions import describe_data_kind, restoration_name
 from emdiffuse.evaluation.report.shipped import shipped_restorations
 from emdiffuse.evaluation.report.verdicts import ERASES_DETAIL, check_warning, result_gains, summary_verdict
-from emdiffuse.evaluation.verdict import Gain, format_percent, overall_outcome
+from emdiffuse.evaluation.verdict import Gain, format_percent, overall_outcome, verdict_against_shipped
 from emdiffuse.runtime.wording import abbreviated_list, spell_count
 from emdiffuse.stores.findings import KIND_DESCRIPTIONS, Finding, affected_slices
 
@@ -129,6 +129,15 @@ class RestorationRow:
         self.warns = self.outcome in ("worse", "warning")
         self.is_open = any(finding.is_open for finding in findings)
         self.repeats = bool(shipped and shipped.identical and shipped_restorations(config, item))
+
+    @property
+    def verdict_line(self) -> str:
+        """The verdict with the first gain, and with that over the shipped model, for the terminal."""
+        sentences = [f"{self.name}, by {self.model}: {self.verdict}."]
+        sentences += [str(gain) for gain in self.gains[:1]]
+        if self.shipped:
+            sentences.append(f"{verdict_against_shipped(self.shipped)}.")
+        return " ".join(sentences)
 
 
 def _is_sample_beside_mean(config: Config, item: Restoration) -> bool:

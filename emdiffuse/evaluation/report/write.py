@@ -105,6 +105,7 @@ def write_report(
         "title": config.title,
         **({"failures": failures} if failures else {"inputs": report_hash(config, results)}),
         **({"left_out": left_out} if left_out else {}),
+        "verdicts": [row.verdict_line for row in urgent_first(restorations)],
         "findings": findings_as_json(findings),
         "kept_detail": [
             {"dataset": row.name, "model": row.item.label, **row.comparison.as_json()}

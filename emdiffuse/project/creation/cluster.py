@@ -8,9 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass, replace
-from pathlib import Path
-
-import yaml
 
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.progress import logger
@@ -85,11 +82,6 @@ def complete_cluster(given: ClusterSettings, ask: Callable[[str, str], str] | No
         gpu_minutes=common_time_limit(granted_accesses(site, gpu_request)),
         cores_per_gpu=cores_per_gpu(site, gpu_request),
     )
-
-
-def names_a_partition(profile: Path) -> bool:
-    """Return whether a profile that `init` wrote has a partition, which was given or found."""
-    return "slurm_partition" in yaml.safe_load(profile.read_bytes())["default-resources"]
 
 
 def _check_option(site: Site, trials: TrialSubmitter, request: JobRequest, option: str) -> None:

@@ -3,7 +3,7 @@
 Conventions
 -----------
 * Times are CPU seconds on one core of the *reference machine*, a Xeon of 2 GHz. That is slow for a cluster,
-  so jobs request these times as they are. An estimate scales them to its own machine with
+  so jobs request only twice these times. An estimate scales them to its own machine with
   `SpeedTrials.slowness`.
 * ``python -m benchmarks host_costs`` measures the rates, on noisy and misaligned slices.
   ``python -m benchmarks cluster_run`` compares the model with a whole run.
@@ -15,6 +15,9 @@ from math import ceil, inf
 from typing import NamedTuple
 
 from emdiffuse.config import Dataset, Model
+from emdiffuse.config.shipped import model_folder
+from emdiffuse.models.description import read_description
+from emdiffuse.models.specs import LinearSpec, MeanSpec, NativeSpec, NetworkSpec
 
 SAMPLED_VOXELS = 64 * 32 * 256**2
 """Most voxels that an evaluation measures; see `evaluation.blocks`, which is slow to import."""
@@ -61,7 +64,6 @@ RATES = {
     "stitch": WorkRate(voxel=30, restored=6),
     "export_result": WorkRate(restored=6),
     # Rough values, from single runs.
-    "network": WorkRate(voxel=4000),  # one evaluation of a shipped network, per pixel of its input
     "keep_every": WorkRate(voxel=100),
     "degrade": WorkRate(voxel=400, item=0.03),
     "split_pairs": WorkRate(voxel=500, item=1),
@@ -78,6 +80,12 @@ RATES = {
     "report": WorkRate(restored=0.3, item=20),
 }
 """The rates of the kinds of work, most of which are named after their rule."""
+MULTIPLICATION_SECONDS = 56e-12
+"""Time of a network per multiplication in its blocks; that of its other layers is included."""
+NORMALISED_BLOCK_COST = 2
+"""Time of a multiplication in a native network, relative to one in a mean network, which has no norms."""
+PUBLISHED_NETWORK_SECONDS = 40e-6
+"""Assumed time of a published network or a plug-in, per pixel of each slice."""
 PROBE_SECONDS = 0.0085
 """Time of the probe of `SpeedTrials.slowness` on the reference machine."""
 GPU_FLOPS = 18e12
@@ -99,6 +107,8 @@ MIN_WORKER_SECONDS = 600
 """Least work that is worth a job of its own."""
 MAX_HELPERS = 100
 """Default limit on the number of jobs that convert, align or stitch."""
+MAX_GPU_WORKERS = 8
+"""Default limit on the number of workers that restore a volume on GPUs, of which a site has few."""
 CHECK_ONLY_METHODS = ("auto", "check")
 """The methods of alignment that only check a volume."""
 
@@ -117,9 +127,32 @@ def work_seconds(kind: str, size: WorkSize) -> float:
     return seconds
 
 
-def network_seconds(pixels: float) -> float:
-    """Return the time of one evaluation of a shipped network on a number of pixels."""
-    return work_seconds("network", WorkSize(voxels=pixels))
+def network_seconds(network: NetworkSpec) -> float:
+    """Return the time of one evaluation of a network, per pixel of its input."""
+    if isinstance(network, LinearSpec):
+        return 0.0
+    if not isinstance(network, NativeSpec):
+        return PUBLISHED_NETWORK_SECONDS
+    if network.mean:
+        return MULTIPLICATION_SECONDS * _multiplications(network.mean)
+    count = _multiplications(network)
+    if network.detail_channels:  # the levels see binned slices, and one more block sees them whole
+        count = (count + _block_multiplications(network.detail_channels)) / 4
+    return NORMALISED_BLOCK_COST * MULTIPLICATION_SECONDS * count
+
+
+def _multiplications(network: MeanSpec | NativeSpec) -> float:
+    """Return the multiplications per pixel in the encoder and the decoder; each level halves the sides."""
+    count = 0.0
+    for level, multiplier in enumerate(network.multipliers):
+        blocks = network.blocks if isinstance(network.blocks, int) else network.blocks[level]
+        count += 2 * blocks * _block_multiplications(network.channels * multiplier) / 4 ** (level + 1)
+    return count
+
+
+def _block_multiplications(channels: int) -> int:
+    """Return the multiplications of two 3 x 3 convolutions at one position."""
+    return 2 * 9 * channels**2
 
 
 def restoring_seconds(size: WorkSize, gpu_cores: int = 0, slowness: float = 1) -> float:
@@ -142,6 +175,11 @@ def cores_per_gpu(cores: int, gpus: int) -> int:
 def helper_count(kind: str, size: WorkSize) -> int:
     """Return the number of jobs that share a kind of work on a dataset by default."""
     return min(ceil(work_seconds(kind, size) / MIN_WORKER_SECONDS), MAX_HELPERS)
+
+
+def default_worker_limit(jobs: int, on_gpu: bool) -> int:
+    """Return the most workers of a restoration on a cluster that runs so many `jobs` at a time."""
+    return min(jobs, MAX_GPU_WORKERS) if on_gpu else jobs
 
 
 def conversion_kind(dataset: Dataset) -> str:
@@ -182,4 +220,5 @@ def size_of_patches(model: Model, voxels: float) -> WorkSize:
     validation_blocks = 2 * len(model.datasets)
     blocks = ceil(settings.limit / lateral.PATCHES_PER_BLOCK) + validation_blocks
     pixels = min(blocks * gaps.MAX_BLOCK_SIDE**3 / max(model.factors), voxels)
-    return WorkSize(patches, voxels, network=network_seconds(pixels))
+    denoiser = read_description(model_folder("emdiffuse-n"))
+    return WorkSize(patches, voxels, network=pixels * network_seconds(denoiser.network))

@@ -22,7 +22,7 @@ from numpy.typing import NDArray
 
 from emdiffuse.acquisition.frames.sources import open_dataset, open_pair_image
 from emdiffuse.acquisition.pairs.layouts import dataset_pairs
-from emdiffuse.config import Config, Dataset, Model, Restoration, anisotropy_factor
+from emdiffuse.config import Config, Dataset, Restoration, anisotropy_factor
 from emdiffuse.config.paths import converted_store
 from emdiffuse.config.registry import import_plugins
 from emdiffuse.config.shipped import model_folder
@@ -36,7 +36,7 @@ from emdiffuse.models.description import ModelDescription, read_description
 from emdiffuse.models.specs import UnetSpec
 from emdiffuse.project.completion import complete_config
 from emdiffuse.project.estimation.costs import WorkSize
-from emdiffuse.project.estimation.workload import MAX_OPENED_DATASETS
+from emdiffuse.project.estimation.workload import MAX_OPENED_DATASETS, known_description
 from emdiffuse.readers import open_source
 from emdiffuse.readers.arrivals import LAST_COMPLETE, stacks_ending_at
 from emdiffuse.readers.base import Source
@@ -190,7 +190,7 @@ def estimate(config: Config, folders: Sequence[Path] = ()) -> Estimate:
     config = complete_config(config)
     import_plugins(file for model in config.models.values() for file in model.plugins)
     extents = {name: _dataset_extent(config, name, folders) for name in config.datasets}
-    descriptions = {name: _model_description(config, model) for name, model in config.models.items()}
+    descriptions = {name: _model_description(config, name) for name in config.models}
     restorations = tuple(
         _restoration_cost(config, item, descriptions[item.model], extents[item.dataset], folders)
         for item in config.restorations
@@ -199,12 +199,14 @@ def estimate(config: Config, folders: Sequence[Path] = ()) -> Estimate:
     return Estimate(config, extents, restorations, training_runs)
 
 
-def _model_description(config: Config, model: Model) -> ModelDescription:
+def _model_description(config: Config, name: str) -> ModelDescription:
     """Return the description of a model: as it will be trained, of its folder, or as it was published."""
     from emdiffuse.training.state import network_spec
 
+    model = config.models[name]
     if not model.weights:
-        network = network_spec(model, residual_scale=1.0)
+        start = known_description(config, name)
+        network = network_spec(model, residual_scale=1.0, initial=start.network if start else None)
         return ModelDescription(
             task=model.task, factors=model.factors, network=network, zoom=config.zoom(model)
         )

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterator
-from math import inf
+from math import ceil, inf
 from typing import NamedTuple
 
 from emdiffuse.config import Config
@@ -18,6 +18,7 @@ from emdiffuse.core.slice_grid import CONDITION_OFFSETS
 from emdiffuse.core.tiles import tiles_in_box
 from emdiffuse.models.networks.build import build_network
 from emdiffuse.project.estimation import costs
+from emdiffuse.project.estimation.capacity import Capacity
 from emdiffuse.project.estimation.costs import WorkSize, work_seconds
 from emdiffuse.project.estimation.estimate import Estimate, RestorationCost
 from emdiffuse.project.estimation.speed import SpeedTrials
@@ -50,7 +51,7 @@ SEAM_BYTES_PER_VOXEL = 0.3
 class StageWork(NamedTuple):
     """One stage's work for one dataset, model or restoration.
 
-    * cpu, gpu: seconds on the cores and on a GPU of this machine.
+    * cpu, gpu: seconds on the cores and on a GPU; that is the modelled one if only the cluster has GPUs.
     * max_workers: largest number of workers that can share it.
     * bytes: what it adds to the disk.
     * modelled: seconds on a modelled GPU.
@@ -74,14 +75,10 @@ class StageCost(NamedTuple):
     modelled: float
 
 
-def stage_costs(estimate: Estimate, trials: SpeedTrials, workers: int, gpus: int) -> dict[str, StageCost]:
-    """Return the cost of each stage that has work.
-
-    * workers: number of jobs that run at a time.
-    * gpus: how many of these run on a GPU.
-    """
+def stage_costs(estimate: Estimate, trials: SpeedTrials, capacity: Capacity) -> dict[str, StageCost]:
+    """Return the cost of each stage that has work."""
     by_stage = defaultdict(list)
-    for work in _WorkCounter(estimate, trials, workers).works():
+    for work in _WorkCounter(estimate, trials, capacity).works():
         by_stage[work.stage].append(work)
 
     stages = {}
@@ -89,12 +86,16 @@ def stage_costs(estimate: Estimate, trials: SpeedTrials, workers: int, gpus: int
         works = by_stage[stage]
         start = trials.slowness * RULES[stage].start
         on_gpu = any(work.gpu for work in works)
-        available = gpus if on_gpu else workers
+        available = capacity.workers if on_gpu or stage == "restore" else capacity.jobs
+        threads = 1 if on_gpu else _threads(stage, capacity)
         # `occupied` sums the time of all workers, and `longest` is the wall time of the slowest single work.
         cpu = occupied = longest = 0.0
         for work in works:
             max_workers = min(work.max_workers, available)
-            busy = work.gpu or work.cpu
+            busy = work.gpu or work.cpu / threads
+            if capacity.on_cluster and stage in ("restore", "stitch"):  # little work gets few workers
+                worthwhile = (work.gpu or work.cpu) / trials.slowness / costs.MIN_WORKER_SECONDS
+                max_workers = min(max_workers, ceil(worthwhile))
             cpu += work.cpu + start * (1 if stage in THREADED_STAGES else max_workers)
             occupied += busy + start * max_workers
             longest = max(longest, busy / max_workers + start)
@@ -107,10 +108,18 @@ def stage_costs(estimate: Estimate, trials: SpeedTrials, workers: int, gpus: int
     return stages
 
 
+def _threads(stage: str, capacity: Capacity) -> int:
+    """Return the cores of each worker of a stage; on one machine, each core counts as a worker."""
+    if stage == "restore":
+        return capacity.cores
+    has_several = capacity.on_cluster and RULES[stage].is_threaded and stage not in THREADED_STAGES
+    return costs.DEFAULT_CORES if has_several else 1
+
+
 class _WorkCounter(NamedTuple):
     estimate: Estimate
     trials: SpeedTrials
-    workers: int
+    capacity: Capacity
 
     def works(self) -> Iterator[StageWork]:
         config = self.estimate.config
@@ -166,8 +175,8 @@ class _WorkCounter(NamedTuple):
         stored = SAVED_WEIGHT_COPIES * sum(
             weights.nbytes for weights in build_network(description.network).parameters()
         )
-        if self.trials.gpu_cores:
-            seconds = min(seconds, limit)
+        if self.trials.gpu_cores or "train" in self.capacity.gpu_rules:
+            seconds = min(seconds, limit) if self.trials.gpu_cores else modelled
             yield StageWork("train", seconds, 1, stored, gpu=seconds)
         else:
             seconds = min(seconds, limit * min(available_cores(), TRAINING_THREADS))
@@ -186,15 +195,18 @@ class _WorkCounter(NamedTuple):
         itemsize = cost.extent.source.dtype.itemsize
         voxel_bytes = images * itemsize * trials.ratio(cost.extent) + 4 * maps * FLOAT_COMPRESSION
         stored = cost.voxels * cost.nonblank_fraction * voxel_bytes
-        temporary = max(TEMPORARY_FILE_FRACTION * stored, _checkpoint_bytes(cost, size.network, self.workers))
+        checkpoints = _checkpoint_bytes(cost, size.network, self.capacity.workers)
+        temporary = max(TEMPORARY_FILE_FRACTION * stored, checkpoints)
         levels = max(stored * (cost.pyramid - 1) - temporary, 0)
 
         # The restoration itself, and then the other stages that belong to it.
-        seconds = costs.restoring_seconds(size, trials.gpu_cores, trials.slowness)
+        gpu_cores = self.capacity.cores if "restore" in self.capacity.gpu_rules else trials.gpu_cores
         restoring = self._work("restore", size, stored + temporary, cost.tiles)
-        if trials.gpu_cores:
-            yield restoring._replace(gpu=seconds)
+        if gpu_cores:
+            on_gpu = size if trials.gpu_cores else cost.work(speed.modelled)
+            yield restoring._replace(gpu=costs.restoring_seconds(on_gpu, gpu_cores, trials.slowness))
         else:
+            seconds = costs.restoring_seconds(size, slowness=trials.slowness)
             modelled = costs.restoring_seconds(
                 cost.work(speed.modelled), costs.MAX_GPU_THREADS, trials.slowness
             )

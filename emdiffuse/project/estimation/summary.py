@@ -2,18 +2,22 @@
 
 from __future__ import annotations
 
+import shutil
 from collections.abc import Mapping, Sequence
 from math import ceil
+from pathlib import Path
 
 import numpy as np
 from tqdm import tqdm
 
-from emdiffuse.config import Model
+from emdiffuse.config import Model, layout
 from emdiffuse.config.instruments import IF_NEEDED
 from emdiffuse.config.restorations import DEFAULT_LABEL
+from emdiffuse.project.estimation.capacity import Capacity
 from emdiffuse.project.estimation.costs import MAX_GPU_THREADS
 from emdiffuse.project.estimation.estimate import Estimate, RestorationCost
 from emdiffuse.project.estimation.stage_costs import StageCost
+from emdiffuse.project.running.status.progress import disk_use
 from emdiffuse.runtime import machine
 from emdiffuse.runtime.progress import format_duration
 from emdiffuse.runtime.wording import plural
@@ -22,13 +26,12 @@ from emdiffuse.runtime.wording import plural
 def format_estimate(
     estimate: Estimate,
     stages: Mapping[str, StageCost],
-    workers: int,
+    capacity: Capacity,
     gpu_cores: int = 0,
     cards: Sequence[str] = (),
 ) -> str:
     """Return an estimate as text.
 
-    * workers: number of jobs that run at a time.
     * gpu_cores: number of cores that feed each GPU of this machine.
     * cards: other GPUs that the user asked about.
     """
@@ -38,22 +41,20 @@ def format_estimate(
     for name, cost in (*stages.items(), ("total", total)):
         times = (format_duration(seconds) if seconds else "-" for seconds in (cost.cpu, cost.gpu, cost.wall))
         rows.append((name, *times, tqdm.format_sizeof(cost.bytes, "B") if cost.bytes else "-"))  # type: ignore[arg-type]
-    lines = [_describe_training(name, config.models[name]) for name in estimate.training_runs]
+    lines = [_describe_total(total, capacity)]
+    if estimate.restorations:
+        lines.append(_describe_workers(capacity, gpu_cores))
+    lines += ["", *(_describe_training(name, config.models[name]) for name in estimate.training_runs)]
     lines += [_describe_restoration(cost) for cost in estimate.restorations]
     lines += ["", *(f"{name:<15}" + "".join(f"{cell:>11}" for cell in cells) for name, *cells in rows), ""]
-    lines += [
-        f"On machines like this one, the run needs about {_format_hours(total.cpu)} CPU hours, "
-        f"{_format_hours(total.gpu)} GPU hours and {tqdm.format_sizeof(total.bytes, 'B')} of disk space "
-        "at its peak.",
-        f"With {plural(workers, 'worker')} (`set-scatter`), it takes about {format_duration(total.wall)} "
-        "plus queueing.",
-    ]
     if any(dataset.alignment.method == IF_NEEDED for dataset in config.datasets.values()):
         lines.append("Slices that turn out to be aligned already do not need the stage `align`.")
-    if total.gpu:
+    if total.gpu and gpu_cores:
+        lines.append("The networks were timed on this GPU. Its time includes the wait for its cores.")
+    elif total.gpu:
         lines.append(
-            "The networks were timed on this GPU. Its time includes the wait for the "
-            f"{plural(gpu_cores, 'core')} that each GPU has here."
+            "The cores are assumed to be like those of this machine, and the GPU hours are modelled for an "
+            "A100; to measure them, run this command on a machine with a GPU."
         )
     elif total.modelled:
         hours = (f"{cost.modelled / 3600:,.2f} for {name}" for name, cost in stages.items() if cost.modelled)
@@ -68,6 +69,39 @@ def format_estimate(
         f"{card}: unknown; run this command on a machine with this card to measure it" for card in cards
     ]
     return "\n".join(lines)
+
+
+def disk_warning(stages: Mapping[str, StageCost], folder: Path) -> str | None:
+    """Return a warning if the results of the run in a folder will not fit on their disk."""
+    results = folder / layout.RESULTS
+    needed = sum(cost.bytes for cost in stages.values())
+    free = shutil.disk_usage(results if results.exists() else folder).free
+    # What an earlier run has written need not be written again. Measuring that is slow, so it comes last.
+    if needed <= free or needed <= sum(disk_use(folder, results).values()):
+        return None
+    return (
+        f"the run needs {tqdm.format_sizeof(needed, 'B')}, but only {tqdm.format_sizeof(free, 'B')} are free "
+        f"for {results}; make room, or move the project to a larger disk"
+    )
+
+
+def _describe_total(total: StageCost, capacity: Capacity) -> str:
+    place = f"With {capacity.profile}" if capacity.profile else "On machines like this one"
+    queueing = " plus queueing" if capacity.on_cluster else ""
+    gpu_hours = f"{_format_hours(total.gpu)} GPU hours, " if total.gpu else ""
+    return (
+        f"{place}, the run takes about {format_duration(total.wall)}{queueing}. It needs {gpu_hours}"
+        f"{_format_hours(total.cpu)} CPU hours and {tqdm.format_sizeof(total.bytes, 'B')} of disk space at "
+        "its peak."
+    )
+
+
+def _describe_workers(capacity: Capacity, gpu_cores: int) -> str:
+    workers = plural(capacity.workers, "worker") + (" (`set-scatter`)" if capacity.is_set else "")
+    if "restore" in capacity.gpu_rules:
+        gpu_cores = capacity.cores
+    devices = f"a GPU and {plural(gpu_cores, 'core')}" if gpu_cores else plural(capacity.cores, "core")
+    return f"Restoring is shared by up to {workers}, each with {devices}."
 
 
 def _format_hours(seconds: float) -> str:

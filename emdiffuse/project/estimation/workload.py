@@ -13,13 +13,15 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from math import ceil, prod
 from pathlib import Path
 
-from emdiffuse.config import Config, Dataset, Restoration, Training, layout
+from emdiffuse.config import Config, Dataset, Restoration, Sampler, Tiling, Training, layout
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.config.tasks import TASKS
+from emdiffuse.models.description import ModelDescription, read_description
+from emdiffuse.models.specs import NativeSpec
 from emdiffuse.project.completion import ASSUMED_ANISOTROPY
 from emdiffuse.project.estimation import costs
 from emdiffuse.project.estimation.costs import WorkSize
@@ -27,8 +29,8 @@ from emdiffuse.project.rules import RULES
 from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.runtime.journal import slices_per_task
 
-PUBLISHED_NETWORK_SLOWDOWN = 10
-"""How many times slower a published network is assumed to be than a shipped one."""
+FITTED_TILE = 768
+"""Typical side of the tiles whose size is fitted to a large slice."""
 GPU_SPEEDUP = 50
 """How many times faster an old GPU is assumed to be than a core."""
 ASSUMED_SAMPLER_STEPS = 8
@@ -37,10 +39,10 @@ LOCAL_WORKER_SECONDS = 30
 """Least work that is worth a worker of its own on one machine."""
 SLOWEST_STEP_MINUTES = 0.5
 """The time that a training job requests for each step; one that needs more requeues itself."""
-TIME_SAFETY_FACTOR = 3
+TIME_SAFETY_FACTOR = 2
 """Factor by which the time that a job requests exceeds its estimate."""
 MIN_MINUTES = 10
-"""Time that every job requests in addition."""
+"""Shortest time that a job requests."""
 MAX_MINUTES = 1440
 """Longest time that a job requests."""
 ASSUMED_REMOTE_VOXELS = 10**11
@@ -72,6 +74,8 @@ class Workload:
     * unmeasured: the restorations whose input lacks slice statistics, which the job `plan` must then measure.
     * export_cores: the cores of a long export.
     * compared: the restorations with `only_if_better`, for which the job `decide` must compare two models.
+    * set_threads: the threads that the profile gives to some rules.
+    * max_jobs: the number of workers that the profile and the cluster let restore at a time.
     """
 
     datasets: Mapping[str, Dataset]
@@ -82,11 +86,17 @@ class Workload:
     unmeasured: Collection[str] = ()
     export_cores: int = costs.DEFAULT_CORES
     compared: Collection[str] = ()
+    set_threads: Mapping[str, int] = field(default_factory=dict)
+    max_jobs: int = costs.MAX_HELPERS
 
     def seconds(self, rule: str, wildcards: Mapping[str, str], skipped: float = 0.0) -> float:
         """Return the estimated time of a job; `skipped` is the fraction of tiles that its plan skips."""
         workers = int(wildcards.get("scatteritem", "1-of-1").rpartition("-")[2])
-        return RULES[rule].start + self._total_seconds(rule, wildcards, skipped) / workers
+        seconds = self._total_seconds(rule, wildcards, skipped) / workers
+        feeds_gpu = rule == "restore" and self.gpu_cores  # the total allows for its cores already
+        if RULES[rule].is_threaded and not feeds_gpu:
+            seconds /= self.set_threads.get(rule) or self.threads(rule, wildcards)
+        return RULES[rule].start + seconds
 
     def threads(self, rule: str, wildcards: Mapping[str, str]) -> int:
         """Return the threads of a job; a short one, most of which is start-up, gets only one."""
@@ -99,7 +109,7 @@ class Workload:
 
     def workers(self, rule: str, wildcards: Mapping[str, str]) -> int:
         """Return how many workers share the restoration or the stitching of a volume."""
-        limit = self.limits[rule] or (costs.MAX_HELPERS if self.on_cluster else costs.DEFAULT_CORES)
+        limit = self.limits[rule] or self._default_limit(rule)
         workers = ceil(self._total_seconds(rule, wildcards) / self._worker_seconds)
         if not self.on_cluster:  # the cores or GPUs are divided among the restorations by their size
             restored = self._size(f"{wildcards['dataset']}/{wildcards['model']}").restored
@@ -127,6 +137,13 @@ class Workload:
                 depth = slices_per_task((slices, int(size.voxels) // slices, 1))
                 workers = min(workers, ceil(slices / depth))
         return workers if is_divisible and workers > 1 else 0
+
+    def _default_limit(self, rule: str) -> int:
+        if not self.on_cluster:
+            return costs.DEFAULT_CORES
+        if rule == "restore":
+            return costs.default_worker_limit(self.max_jobs, on_gpu=bool(self.gpu_cores))
+        return costs.MAX_HELPERS
 
     @property
     def _worker_seconds(self) -> float:
@@ -162,7 +179,7 @@ class Workload:
 
 def requested_minutes(seconds: float) -> int:
     """Return the time limit of a job whose work is estimated at `seconds`."""
-    return min(MIN_MINUTES + ceil(TIME_SAFETY_FACTOR * seconds / 60), MAX_MINUTES)
+    return min(max(ceil(TIME_SAFETY_FACTOR * seconds / 60), MIN_MINUTES), MAX_MINUTES)
 
 
 def training_minutes(training: Training) -> int:
@@ -191,7 +208,7 @@ def measure_workload(
 
     # Add the size of each restoration, and their total.
     unmeasured = []
-    evaluations: dict[object, float] = {}
+    rates: dict[object, float] = {}
     total = 0.0
     for item in config.restorations:
         name = f"{item.dataset}/{item.label}"
@@ -201,10 +218,11 @@ def measure_workload(
         slices, voxels, *_ = sizes[item.dataset]
         pixels = voxels * (config.zoom(model) or task.scale) ** 2
         factor = z / y if task.volumetric else 1
-        key = (item.model, item.sampler.canonical(), factor)
-        if key not in evaluations:
-            evaluations[key] = _network_evaluations(config, item, factor)
-        network = costs.network_seconds(pixels * (evaluations[key] + bool(item.denoiser)))
+        key = (item.model, item.denoiser, item.sampler.canonical(), factor)
+        if key not in rates:
+            rates[key] = _model_seconds(config, item.model, item.sampler, factor)
+            rates[key] += _model_seconds(config, item.denoiser, Sampler(), 1) if item.denoiser else 0
+        network = pixels * _tile_overlap(item.tiling) * rates[key]
         sizes[name] = WorkSize(slices, voxels, pixels * factor, network)
         sizes[item.dataset] = WorkSize(slices, voxels, pixels * factor)  # its baselines are as large
         total += pixels * factor
@@ -262,22 +280,38 @@ def _raw_size(config: Config, name: str, folder: Path, paths: Sequence[Path]) ->
     return len(paths) if len(paths) > 1 else 0, size
 
 
-def _network_evaluations(config: Config, item: Restoration, slices: float) -> float:
-    """Return the cost of restoring one image, or one gap of `slices`, in evaluations of a shipped network."""
-    from emdiffuse.models.description import read_description
+def _tile_overlap(tiling: Tiling) -> float:
+    """Return how often the networks see a pixel of a large slice, as their tiles overlap."""
+    side = max(tiling.tile, FITTED_TILE) if tiling.fit else tiling.tile
+    return (side / (side - 2 * tiling.halo - tiling.blend)) ** 2
 
-    model = config.models[item.model]
-    sampler = item.sampler
-    published = PUBLISHED_NETWORK_SLOWDOWN * slices  # such a network is evaluated for each slice
-    if model.weights:
+
+def known_description(config: Config, name: str) -> ModelDescription | None:
+    """Return the description of a model's weights, or else of those that it is fine-tuned from, if any."""
+    start = config.models[config.lineage(name)[-1]]
+    if weights := config.models[name].weights or start.weights or start.training.init_from:
         with suppress(EmdiffuseError):  # a published checkpoint has no description
-            description = read_description(model_folder(model.weights))
-            has_network = description.network.architecture != "linear"
-            return has_network * description.calls(sampler) * (1 if description.native else published)
+            return read_description(model_folder(weights))
+    return None
 
-    # Without a description, estimate from the settings. A native network gives the posterior mean in one
-    # evaluation, and needs more only if the sampler draws samples.
+
+def _model_seconds(config: Config, name: str, sampler: Sampler, slices: float) -> float:
+    """Return the time that a model takes per pixel of one image, or of one gap of `slices`."""
+    model = config.models[name]
+    description = known_description(config, name)
+    if description and model.weights:
+        # A network that does not give the mean directly is evaluated for each slice.
+        evaluations = description.calls(sampler) * (1 if description.native else slices)
+        return evaluations * costs.network_seconds(description.network)
+
+    # Estimate the rest from the settings. A native network gives the posterior mean in one evaluation, and
+    # needs more only if the sampler draws samples.
     calls = (sampler.steps or ASSUMED_SAMPLER_STEPS) * sampler.samples
-    if model.weights or model.network.architecture != "native":
-        return calls * published
-    return 1 + calls * sampler.draws
+    settings = model.network
+    if model.weights or settings.architecture != "native":
+        return calls * slices * costs.PUBLISHED_NETWORK_SECONDS
+    sizes = settings.model_dump(
+        include={"channels", "multipliers", "blocks", "detail_channels"}, exclude_none=True
+    )
+    network = description.network if description else NativeSpec.model_construct(**sizes)
+    return (1 + calls * sampler.draws) * costs.network_seconds(network)

@@ -47,15 +47,23 @@ from emdiffuse.project.running.folder import (
 )
 from emdiffuse.project.running.invocation import PlannedJob, once_per_workflow
 from emdiffuse.project.running.run import WorkflowRun
-from emdiffuse.project.running.status.ending import print_findings, print_results
+from emdiffuse.project.running.status.ending import print_findings, print_results, print_verdicts
 from emdiffuse.project.running.status.jobs import Job, is_newer
+from emdiffuse.project.running.status.terminal import StageProgress, hide_routine_messages
+from emdiffuse.project.running.targets import check_targets
 from emdiffuse.readers.arrivals import describe_waiting, stacks_ending_at
 from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.runtime.journal import record_folders
 from emdiffuse.runtime.paths import files_below
 from emdiffuse.runtime.slurm.commands import require_slurm
 from emdiffuse.runtime.slurm.jobs import enclosing_job_state, query_job, requeue
-from emdiffuse.runtime.status import SUPERSEDED_MESSAGE, TRAINING_STATUS_FILE, earlier_log, is_superseded
+from emdiffuse.runtime.status import (
+    BRIEF_VARIABLE,
+    SUPERSEDED_MESSAGE,
+    TRAINING_STATUS_FILE,
+    earlier_log,
+    is_superseded,
+)
 from emdiffuse.runtime.wording import plural
 from emdiffuse.stores.metadata import is_finished
 from emdiffuse.training.slurm import require_plain_folder
@@ -160,6 +168,7 @@ class MainProcessListener(EventListener):
         self._has_begun = False
         self._queue = queue_watch(run.invocation)
         self._warnings = JobWarnings(logger.warning)
+        self._progress = StageProgress()
         self._jobs: dict[int, Job] = {}  # those of the run, once it has started
         self._registered_numbers: set[int] = set()  # of the jobs of all rules that are known to run
         self._submitted: set[Job] = set()
@@ -184,6 +193,10 @@ class MainProcessListener(EventListener):
         """Say which raw data were found; exit if resources are invalid, or test data would be trained on."""
         config = self.run.config
         self._has_begun = True
+        os.environ[BRIEF_VARIABLE] = "1" if self.invocation.is_brief else ""
+        if self.invocation.is_brief:
+            hide_routine_messages(self.run.jobs)
+        check_targets(self.run)
         for name in self.run.raw_names:
             raw = self.run.raw(name)
             if raw.summary:
@@ -217,6 +230,10 @@ class MainProcessListener(EventListener):
         self._register_new_jobs()
         for line in self._explain_reruns():
             logger.info(line)
+        if self.invocation.is_brief and (jobs := self.run.unfinished_jobs):
+            logger.info(
+                f"Running {plural(len(jobs), 'job')}; `emdiffuse progress` and logs/ have the details."
+            )
 
     def job_info(self, record: Any) -> None:
         """Record that a job is started or submitted."""
@@ -239,6 +256,9 @@ class MainProcessListener(EventListener):
         """Record that a job has succeeded."""
         if job := self._jobs.get(record.job_id):
             self._finish(job)
+            if self.invocation.is_brief:
+                running = self._registered_numbers & self._jobs.keys()
+                self._progress.job_finished(job, [self._jobs[number] for number in running])
 
     def job_error(self, record: Any) -> None:
         """Record that a job has failed, which Snakemake may retry."""
@@ -295,8 +315,10 @@ class MainProcessListener(EventListener):
                 self.run.raw(job.name).restore_metadata()
             elif job.rule == "plan" and job.state == "failed":
                 restore_plan_file(self.run.results, **job.wildcards)
-        print_results(jobs, self._submitted)
         print_findings(self.run.results, self.run.config.datasets, self.run.config.restorations)
+        if any(job.rule == "report" and job.state == "done" for job in jobs):
+            print_verdicts(self.run.results)
+        print_results(jobs, self._submitted)
         # A job that failed in the same way in several attempts is listed once.
         failures = {(job.name, job.reason): job for job in jobs if job.state == "failed"}
         if failed := list(failures.values()):

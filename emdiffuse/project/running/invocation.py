@@ -24,6 +24,7 @@ from typing import Any, NamedTuple, TypeVar
 
 import yaml
 from snakemake.resources import Resource
+from snakemake.settings.enums import Quietness
 from snakemake_interface_executor_plugins.settings import DeploymentMethod, ExecMode
 
 from emdiffuse.project.running.cluster.containers import ContainerImage
@@ -131,6 +132,18 @@ class Invocation:
         return self._executor_has("dryrun_exec")
 
     @property
+    def is_brief(self) -> bool:
+        """Whether the terminal shows stages instead of jobs, as ``quiet: host`` in our profiles asks."""
+        settings = self._workflow.output_settings
+        shows_jobs = settings.dryrun or settings.printshellcmds or settings.verbose
+        return Quietness.HOST in (settings.quiet or ()) and not shows_jobs
+
+    @property
+    def targets(self) -> list[str]:
+        """The files and rules that the user has asked for."""
+        return sorted(map(str, self._workflow.dag_settings.targets))
+
+    @property
     def only_touches(self) -> bool:
         """Whether the user has given ``--touch``."""
         return self._executor_has("touch_exec")
@@ -139,6 +152,12 @@ class Invocation:
     def may_submit(self) -> bool:
         """Whether this may be a run that `submits`, which is not known while the Snakefile is read."""
         return self.is_main and self._settings.nodes is not None
+
+    @property
+    def max_jobs(self) -> int | None:
+        """The value of ``--jobs``, unless it is absent or unlimited."""
+        jobs: int | None = self._settings.nodes
+        return None if jobs == sys.maxsize else jobs
 
     @property
     def submits(self) -> bool:

@@ -222,6 +222,13 @@ class PartitionAccess:
         scopes: tuple[LimitScope, ...] = ("job", "user", "account", "group")
         return _tightest_limit(self.limits.get((scope, resource)) for scope in scopes)
 
+    def concurrent_jobs(self, cores: int) -> int | None:
+        """Return how many jobs with so many cores the limits and the partition allow at a time."""
+        scopes: tuple[LimitScope, ...] = ("user", "account", "group")
+        totals = [self.partition.size("TotalCPUs"), *(self.limits.get((scope, "cpu")) for scope in scopes)]
+        by_cores = [max(total // cores, 1) for total in totals if total]
+        return _tightest_limit([self.total("running"), self.total("queued"), *by_cores])
+
     def min_per_job(self, resource: str) -> int:
         """Return the amount of a resource that each job must request."""
         return self.limits.get(("minimum", resource), 0)
@@ -354,6 +361,11 @@ class Site:
 def common_time_limit(accesses: Iterable[PartitionAccess]) -> int | None:
     """Return the tightest time limit among the given accesses, in minutes, if there is one."""
     return _tightest_limit(access.minutes or None for access in accesses)
+
+
+def concurrent_jobs(accesses: Iterable[PartitionAccess], cores: int) -> int | None:
+    """Return how many jobs with so many cores can run at a time in the best of some accesses, if known."""
+    return max((access.concurrent_jobs(cores) or 0 for access in accesses), default=0) or None
 
 
 def query_site(cluster: str = "") -> Site:

@@ -69,7 +69,6 @@ def run(line):
 
 @pytest.fixture
 def initialise(stub):
-    stub("project.creation.cluster.names_a_partition", False)
     return stub("project.creation.initialise.initialise")
 
 
@@ -108,9 +107,7 @@ def test_expanded_pattern_is_refused_if_its_files_are_ambiguous(line, initialise
         run(f"init {line}")
 
 
-@pytest.mark.parametrize(
-    ("option", "profile", "asks"), [("--yes", "local", False), ("--account x", "slurm", True)]
-)
+@pytest.mark.parametrize(("option", "profile", "asks"), [("--yes", "local", False), ("", "local", True)])
 def test_init_ends_with_the_commands_to_run(option, profile, asks, initialise, stub, monkeypatch, capsys):
     stub("cli.project.sys").stdin.isatty.return_value = True
     monkeypatch.setattr(project, "WINDOWS", True)
@@ -142,21 +139,6 @@ def test_doctor_tries_the_models_unless_the_machine_fails(machine, models, outpu
         stub(f"doctor.checks.{name}", [Mock(text=letter, fatal=letter.isupper()) for letter in letters])
     stub("doctor.checks.format_checks", side_effect=lambda checks: "".join(check.text for check in checks))
     assert run("doctor") == code and capsys.readouterr().out.split() == output.split()
-
-
-@pytest.mark.parametrize(
-    ("options", "jobs", "gpus", "cards"), [("", 7, 1, ()), ("--workers 3 --card A", 3, 3, ["A"])]
-)
-def test_estimate_assumes_all_cores_or_one_gpu(options, jobs, gpus, cards, stub, capsys):
-    stub("cli.project.read_config")
-    stub("project.estimation.estimate.estimate", "work")
-    stub("project.estimation.speed.SpeedTrials", trials := Mock(gpu_cores=2))
-    stub("runtime.machine.available_cores", 7)
-    costs = stub("project.estimation.stage_costs.stage_costs", "stages")
-    table = stub("project.estimation.summary.format_estimate", "table")
-    run(f"estimate config.yaml {options}")
-    assert costs.call_args == call("work", trials, jobs, gpus)
-    assert (table.call_args, capsys.readouterr().out) == (call("work", "stages", jobs, 2, cards), "table\n")
 
 
 @pytest.fixture

@@ -20,6 +20,7 @@ from functools import cache, partial
 from typing import Any
 
 from emdiffuse.project.estimation.costs import DEFAULT_CORES, MAX_GPU_THREADS
+from emdiffuse.project.rules import GPU_RULES
 from emdiffuse.project.running.cluster import sbatch
 from emdiffuse.project.running.invocation import parse_minutes
 from emdiffuse.project.running.run import WorkflowRun
@@ -35,12 +36,18 @@ from emdiffuse.runtime.slurm.obstacles import (
     suitable_partitions,
 )
 from emdiffuse.runtime.slurm.requests import JobRequest
-from emdiffuse.runtime.slurm.site import PartitionAccess, Site, common_time_limit, query_clusters, query_site
+from emdiffuse.runtime.slurm.site import (
+    PartitionAccess,
+    Site,
+    common_time_limit,
+    concurrent_jobs,
+    query_clusters,
+    query_site,
+)
 from emdiffuse.runtime.slurm.trials import TrialSubmitter
 from emdiffuse.runtime.slurm.watch import STUCK_MINUTES
 from emdiffuse.runtime.wording import join_with_and
 
-GPU_RULES = ("train", "restore")
 AUTOMATIC_KEYS: tuple[RequestField, ...] = ("partition", "account", "qos")
 """The parts of a request that a profile may leave open."""
 OPTIONAL_KEYS = ("constraint", "gpu_model", "reservation")
@@ -137,6 +144,10 @@ class JobDestinations:
             (access.max_per_node("cpu") or DEFAULT_CORES for access in self._accesses(rule)),
             default=DEFAULT_CORES,
         )
+
+    def concurrent_jobs(self, rule: str, cores: int) -> int | None:
+        """Return how many jobs of a rule the site runs at a time, if that is known."""
+        return concurrent_jobs(self._accesses(rule), cores)
 
     def cores_per_gpu(self, rule: str) -> int:
         """Return the cores that the nodes of a rule have for each GPU, up to the number that is of use."""

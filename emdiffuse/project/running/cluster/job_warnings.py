@@ -6,7 +6,7 @@ import threading
 from collections.abc import Callable
 from functools import cache
 
-from emdiffuse.project.running.cluster.destinations import GPU_RULES
+from emdiffuse.project.rules import GPU_RULES
 from emdiffuse.project.running.status.jobs import Job
 
 POLL_SECONDS = 20.0

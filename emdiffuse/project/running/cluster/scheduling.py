@@ -17,10 +17,10 @@ from typing import Any, NamedTuple
 from snakemake_interface_common.exceptions import WorkflowError
 
 from emdiffuse.project.estimation import workload
-from emdiffuse.project.estimation.costs import DEFAULT_CORES, MAX_EXPORT_THREADS
-from emdiffuse.project.rules import PARENT_RULES, RULES
+from emdiffuse.project.estimation.costs import DEFAULT_CORES, MAX_EXPORT_THREADS, MAX_HELPERS
+from emdiffuse.project.rules import GPU_RULES, PARENT_RULES, RULES
 from emdiffuse.project.running.cluster import sbatch
-from emdiffuse.project.running.cluster.destinations import GPU_RULES, JobDestinations
+from emdiffuse.project.running.cluster.destinations import JobDestinations
 from emdiffuse.project.running.cluster.groups import (
     MAX_SHORT_JOB_SECONDS,
     ShortJob,
@@ -82,13 +82,24 @@ class Scheduling:
         def measure() -> dict[str, Any]:
             fields = workload.measure_workload(run.config, run.folder, lambda name: run.raw(name).paths)
             has_gpu = self.destinations.stated_request("restore", gpus=submits * self.gpus["restore"]).gpus
-            threads = self.invocation.set_threads.get(run.name_of("restore"), "")
+            given = {rule: self.invocation.set_threads.get(run.name_of(rule), "") for rule in RULES}
+            threads = {rule: int(text) for rule, text in given.items() if text.isdecimal()}
             offered = self.destinations.cores_per_gpu("restore") if submits else 1
-            cores = int(threads) if threads.isdecimal() else offered
-            fields |= {"gpu_cores": cores if has_gpu else 0, "on_cluster": submits}
-            return fields | {"export_cores": self._export_cores()}
+            gpu_cores = threads.get("restore", offered) if has_gpu else 0
+            return fields | {
+                "gpu_cores": gpu_cores,
+                "on_cluster": submits,
+                "export_cores": self._export_cores(),
+                "set_threads": threads,
+                "max_jobs": self._max_restoring_jobs(gpu_cores or threads.get("restore") or DEFAULT_CORES),
+            }
 
         return workload.Workload(run.config.datasets, limits=self.limits, **self._frozen("workload", measure))
+
+    def _max_restoring_jobs(self, cores: int) -> int:
+        """Return how many workers with so many cores the profile and the site let restore at a time."""
+        jobs = self.invocation.max_jobs or MAX_HELPERS
+        return min(jobs, self.destinations.concurrent_jobs("restore", cores) or jobs)
 
     def _export_cores(self) -> int:
         """Return the cores of a long export. On one machine, Snakemake lowers them to those that it has."""

@@ -1,20 +1,21 @@
-"""The last lines of a run: where its results are, the commands that show them, and the findings."""
+"""The last lines of a run: the findings, the verdicts, where the results are, and how to view them."""
 
 from __future__ import annotations
 
 import os
 import shlex
 import sys
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Sequence
 from pathlib import Path
 
-from emdiffuse.config import Restoration
+from emdiffuse.config import Restoration, layout
 from emdiffuse.evaluation.findings import finding_lines, findings_by_dataset, loss_warnings
+from emdiffuse.evaluation.report.files import read_json
 from emdiffuse.project.exports import exported_file
 from emdiffuse.project.running.status.jobs import Job
 
-MAX_LISTED_PATHS = 10
-"""Maximum number of paths of one kind."""
+MAX_LISTED = 10
+"""Maximum number of verdicts, or of paths of one kind."""
 
 
 def print_results(jobs: Iterable[Job], submitted: Collection[Job]) -> None:
@@ -26,9 +27,9 @@ def print_results(jobs: Iterable[Job], submitted: Collection[Job]) -> None:
     exports = [exported_file(Path(job.outputs[0])) for job in finished if job.rule == "export_result"]
     reports = [Path(job.outputs[0]).with_suffix(".html") for job in finished if job.rule == "report"]
 
-    lines = [*_format_paths("Trained models:", models), *_format_paths("Restored data:", volumes)]
-    lines += _format_paths("Exported files:", exports)
-    lines += _format_paths("The report, to open in a browser:", reports)
+    lines = [*_format_list("Trained models:", models), *_format_list("Restored data:", volumes)]
+    lines += _format_list("Exported files:", exports)
+    lines += _format_list("The report, to open in a browser:", reports)
     if volumes:
         path = shlex.quote(str(volumes[0]))
         lines.append("To look at a result, and to get a paragraph for your methods section, run:")
@@ -43,10 +44,17 @@ def print_findings(results: Path, datasets: Iterable[str], restorations: Iterabl
         print(line, file=sys.stderr)
 
 
-def _format_paths(heading: str, paths: list[Path]) -> list[str]:
-    if not paths:
+def print_verdicts(results: Path) -> None:
+    """List the report's verdict on each restoration."""
+    numbers = read_json(layout.report(results).with_suffix(".json")) or {}
+    for line in _format_list("Verdicts:", numbers.get("verdicts", ())):
+        print(line, file=sys.stderr)
+
+
+def _format_list(heading: str, items: Sequence[object]) -> list[str]:
+    if not items:
         return []
-    lines = [heading, *(f"  {path}" for path in paths[:MAX_LISTED_PATHS])]
-    if len(paths) > MAX_LISTED_PATHS:
-        lines.append(f"  and {len(paths) - MAX_LISTED_PATHS} more")
+    lines = [heading, *(f"  {item}" for item in items[:MAX_LISTED])]
+    if len(items) > MAX_LISTED:
+        lines.append(f"  and {len(items) - MAX_LISTED} more")
     return lines

@@ -7,7 +7,6 @@ from slurm_answers import answer
 
 from emdiffuse.project.creation import cluster
 from emdiffuse.project.creation.cluster import ClusterSettings, complete_cluster
-from emdiffuse.project.creation.write import slurm_profile
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.slurm.requests import JobRequest
 
@@ -42,12 +41,6 @@ def test_only_partition_is_taken_without_a_question(monkeypatch, caplog):
     answer(monkeypatch, {"sinfo": CPUS.splitlines()[0]})
     assert complete_cluster(ClusterSettings(), pytest.fail) == ClusterSettings("cpu", gpu=False, minutes=240)
     assert "no partition with GPUs" not in caplog.text
-
-
-def test_profile_shows_whether_it_names_a_partition(tmp_path):
-    for partition in ("cpu", None):
-        (tmp_path / "profile.yaml").write_text(slurm_profile(ClusterSettings(partition)), encoding="utf-8")
-        assert cluster.names_a_partition(tmp_path / "profile.yaml") == bool(partition)
 
 
 @pytest.fixture

@@ -1,81 +1,87 @@
-"""The text of an estimate."""
+"""What `emdiffuse estimate` prints."""
 
-from types import SimpleNamespace
+import re
+import shutil
+from pathlib import Path
 
 import pytest
+from estimating import SHIPPED, restoring, training
+from slurm_answers import answer
+from typer.testing import CliRunner
 
-from emdiffuse.config import Dataset, Model, Restoration
-from emdiffuse.project.estimation import summary
+from emdiffuse.cli import app
+from emdiffuse.project.creation.cluster import ClusterSettings
+from emdiffuse.project.creation.write import slurm_profile, write_folder
+from emdiffuse.project.estimation import speed
+from emdiffuse.project.estimation.capacity import Capacity
+from emdiffuse.project.estimation.estimate import estimate
 from emdiffuse.project.estimation.stage_costs import StageCost
+from emdiffuse.project.estimation.summary import disk_warning, format_estimate
+from emdiffuse.runtime import machine
+
+HOUR = 3600
+STAGES = {"acquire": StageCost(HOUR / 2, 0, 600, 2e9, 0), "restore": StageCost(2 * HOUR, 0, 3000, 1e9, HOUR)}
 
 
-def cost(computed=1.0, label="m", name="vemdiffuse"):
-    return SimpleNamespace(
-        item=Restoration(dataset="a", model=label),
-        description=SimpleNamespace(name=name),
-        grid=SimpleNamespace(volume=(3, 5, 7)),
-        computed=computed,
-        tiles=12,
-        evaluations=24,
-        shards=10,
-        pyramid=8 / 7,
-        outputs=(3, 1),
-        memory={"restore": 1500, "stitch": 200_000},
-    )
-
-
-def lines(stages, restorations=(), method="check"):
-    config = SimpleNamespace(
-        datasets={"a": Dataset(source="a.tif"), "b": Dataset(source="b.tif", alignment={"method": method})}
-    )
-    estimate = SimpleNamespace(config=config, training_runs={}, restorations=restorations)
-    return summary.format_estimate(estimate, stages, 2).splitlines()
-
-
-def test_restoration_is_described_with_its_files_and_memory():
-    assert summary._describe_restoration(cost(0.25)).splitlines() == [
-        "restore a by m: 3 x 5 x 7 voxels, 12 tiles (about 75 % are skipped), 24 network evaluations",
-        "  workers that can share it: 12; files of the result: about 48",
-        "  memory per worker: restore 1.5 GB, stitch 200.0 GB",
-    ]
-    unnamed = summary._describe_restoration(cost(label="restorer"))
-    assert unnamed.startswith("restore a by vemdiffuse: 3 x 5 x 7 voxels, 12 tiles, 24")
-
-
-def test_training_is_described_with_its_limits():
-    training = {"steps": 900, "batch": 4, "minutes": 7, "patience": 3, "validate_every": 50}
-    model = Model(task="emdiffuse-n", datasets=["a"], patches={"size": 32}, training=training)
-    assert summary._describe_training("m", model) == (
-        "train m: 900 steps of 4 patches of 32 x 32 pixels, at most 7 minutes; stops early after 150 steps "
-        "without improvement"
-    )
-
-
-def test_table_has_a_row_for_each_stage_and_their_total():
-    text = lines({"acquire": StageCost(60, 0, 30, 2e9, 0), "train": StageCost(12, 0, 6, 0, 360_000)})
-    assert [line.split() for line in text[2:5]] == [
-        ["acquire", "60", "s", "-", "30", "s", "2.00GB"],
-        ["train", "12", "s", "-", "6", "s", "-"],
-        ["total", "72", "s", "-", "36", "s", "2.00GB"],
-    ]
-    assert "about 0.02 CPU hours, 0 GPU hours" in text[6] and "are 100.00 for train;" in text[8]
-    assert summary._format_hours(3600 * 123.456) == "123"
+def free_space(monkeypatch, free):
+    usage = shutil.disk_usage(".")._replace(free=free)
+    monkeypatch.setattr(shutil, "disk_usage", lambda path: usage)
 
 
 @pytest.mark.parametrize(
-    ("restorations", "gpu", "has_bfloat16", "is_suggested"),
+    ("cluster", "options", "workers"),
     [
-        ([cost()], 0, True, True),
-        ([], 0, True, False),
-        ([cost()], 1, True, False),
-        ([cost()], 0, False, False),
+        (
+            ClusterSettings("cpu", "gpu", cores_per_gpu=6),
+            [],
+            "8 workers (`set-scatter`), each with a GPU and 6",
+        ),
+        (ClusterSettings("cpu", gpu=False), [], "100 workers, each with 2 cores"),
+        (ClusterSettings("cpu", gpu=False), ["--workers", "7"], "7 workers, each with 2 cores"),
     ],
 )
-def test_bfloat16_is_suggested_for_restoring_on_a_cpu_that_has_it(
-    restorations, gpu, has_bfloat16, is_suggested, monkeypatch
+def test_command_leads_with_the_run_of_the_profile_and_warns_of_a_small_disk(
+    cluster, options, workers, monkeypatch
 ):
-    monkeypatch.setattr(summary.machine, "has_native_bfloat16", lambda: has_bfloat16)
-    text = lines({"restore": StageCost(1, gpu, 1, 1, 0)}, restorations, "if-needed")
-    assert ("`precision: bfloat16`" in text[-1]) == is_suggested
-    assert "Slices that turn out to be aligned already do not need the stage `align`." in text
-    assert text[0].startswith("restore a by m") == bool(restorations)
+    monkeypatch.setattr(speed, "MIN_TRIAL_SECONDS", 0)
+    monkeypatch.setattr(speed, "PROBE_REPEATS", 1)
+    answer(monkeypatch, {})
+    free_space(monkeypatch, 1000)
+    config = restoring(model=SHIPPED | {"weights": "linear"}).canonical()
+    write_folder(Path(), {"config.yaml": config, "profiles/slurm/profile.yaml": slurm_profile(cluster)})
+    result = CliRunner().invoke(app, ["estimate", "config.yaml", *options], catch_exceptions=False)
+    first, second, *_ = result.stdout.splitlines()
+    assert str(Path("profiles/slurm")) in first and ("GPU hours" in first) == cluster.gpu
+    assert workers in second and "1.00kB are free" in result.stderr
+
+
+def test_totals_are_the_sums_of_the_stages():
+    text = format_estimate(estimate(restoring()), STAGES, Capacity(3, 3), cards=["H100"])
+    assert re.search(r"about 60 min.* 2\.5 CPU hours and 3\.00GB", text.splitlines()[0])
+    assert re.findall(r"(?m)^(\w+) .* (\S+GB)$", text)[-3:] == [
+        ("acquire", "2.00GB"),
+        ("restore", "1.00GB"),
+        ("total", "3.00GB"),
+    ]
+    assert "13 x 40 x 48 voxels" in text and "1.00 for restore" in text and "H100: unknown" in text
+
+
+def test_long_training_is_described_without_an_exponent():
+    stages = {"train": StageCost(31_712 * HOUR, 0, 1, 0, 0)}
+    text = format_estimate(estimate(training(minutes=7)), stages, Capacity(1, 1))
+    assert "31700 CPU hours" in text and "100 steps" in text and "7 minutes" in text
+
+
+@pytest.mark.parametrize(("is_native", "gpu"), [(True, 0), (False, 0), (True, HOUR)])
+def test_bfloat16_is_suggested_only_for_restoring_on_a_cpu_that_has_it(is_native, gpu, monkeypatch):
+    monkeypatch.setattr(machine, "has_native_bfloat16", lambda: is_native)
+    text = format_estimate(estimate(restoring()), {"restore": StageCost(1, gpu, 1, 1, 0)}, Capacity(1, 1))
+    assert ("precision: bfloat16" in text) == (is_native and not gpu)
+
+
+def test_what_an_earlier_run_has_written_needs_no_further_room(monkeypatch):
+    stages = {"acquire": StageCost(1, 0, 1, 3000, 0)}
+    free_space(monkeypatch, 2000)
+    assert disk_warning(stages, Path())
+    write_folder(Path("results/acquired"), {"shard": 1500 * "x"})
+    assert not disk_warning(stages, Path())

@@ -1,197 +1,176 @@
-"""The sizes of the work of a project, and the time, threads and workers that follow from them."""
+"""The sizes of the work of a project, and the workers, threads and time that follow from them."""
 
-import json
 from pathlib import Path
 
 import numpy as np
 import pytest
 import tifffile
+from estimating import CUBIC, SHIPPED, THICK, TRAINED, large_stack, restoring
+from helpers import write_volume
 
-from emdiffuse.config import Config, Dataset, Model, Restoration, layout
-from emdiffuse.project.estimation import costs, workload
+from emdiffuse.config import Config, Training, layout
+from emdiffuse.project.completion import complete_config
 from emdiffuse.project.estimation.costs import WorkSize
-from emdiffuse.project.estimation.workload import Workload
+from emdiffuse.project.estimation.workload import (
+    Workload,
+    measure_workload,
+    requested_minutes,
+    training_minutes,
+)
 
 JOB = {"dataset": "a", "model": "m"}
-MOVED = {"source": "a.tif", "alignment": {"method": "elastic"}}
-PAIRS = {"pairs": {"folder": "p"}, "voxel_size": 4}
-THIN = {"keep_every": {"dataset": "b", "factor": 2}}
-DEGRADED = {"degrade": {"dataset": "b", "bin": 2}}
-LINEAR = {"task": "vemdiffuse-i", "weights": "linear"}
+DATASET = {"dataset": "a"}
+MOVED = {"alignment": {"method": "elastic"}}
+DAY = 24 * 60
 
 
-@pytest.fixture(autouse=True)
-def _folder(tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
+def workload(config, limits=None, paths=None, **fields):
+    """Return the workload of a configuration, by default on a cluster without GPUs."""
+    config = complete_config(config)
+    sizes = measure_workload(config, Path(), paths or (lambda name: [Path(config.datasets[name].source)]))
+    limits = {"convert": 1, "align": 1, "restore": 0, "stitch": 0} | (limits or {})
+    return Workload(config.datasets, limits=limits, **sizes, **fields)
 
 
-def config(model=LINEAR, dataset=None, **item):
-    datasets = {"a": {"source": "a.tif", "voxel_size": {"z": 40, "y": 10, "x": 10}, **(dataset or {})}}
-    return Config.model_validate({"datasets": datasets, "models": {"m": model}, "restorations": [JOB | item]})
+def large(limits=None, **fields):
+    """Return the workload of 134 gigavoxels, which take days on one core."""
+    return workload(restoring(large_stack(**MOVED)), limits, **fields)
 
 
-@pytest.mark.parametrize(
-    ("kind", "size", "seconds"),
-    [
-        ("acquire", WorkSize(20, 1e9, network=7), 130 + 1),
-        ("restore", WorkSize(0, 1e9, 2e9), 120 + 66),
-        ("patches", WorkSize(1000, 1e9, network=7), 10 + 3 + 7),
-        ("check_alignment", WorkSize(0, 1e12), 70e-9 * 2**30),
-        ("check", WorkSize(0, 4 * costs.CHECKED_PIXELS, network=100), 25),
-        ("check", WorkSize(network=1e-4), 1e-4 * costs.CHECKED_PIXELS),
-        ("check", WorkSize(0, 1, network=100), 600),
-    ],
-)
-def test_time_of_work_follows_from_its_rates(kind, size, seconds):
-    assert costs.work_seconds(kind, size) == pytest.approx(seconds)
+def network_seconds(**keys):
+    return workload(restoring(**keys)).sizes["a/m"].network
 
 
-def test_cores_work_beside_a_gpu_but_after_a_cpu_network():
-    size = WorkSize(0, 1e9, network=50)
-    found = [costs.restoring_seconds(size, *machine) for machine in ((), (0, 2), (2,), (3,))]
-    assert found == pytest.approx([170, 290, 60, 50])
+def test_sizes_follow_the_factor_the_thinning_and_the_enlargement():
+    voxels = tifffile.imread("a.tif").size
+    assert workload(restoring()).sizes["a/m"][:3] == (5, voxels, 3 * voxels)
+    values = {
+        "datasets": {"iso": CUBIC, "thin": {"keep_every": {"dataset": "iso", "factor": 4}}},
+        "models": {"r": {"task": "emdiffuse-r", "weights": "emdiffuse-r"}},
+        "restorations": [{"dataset": "thin", "model": "r"}],
+    }
+    kept = tifffile.imread("iso.tif")[::4].size
+    assert workload(Config.model_validate(values)).sizes["thin/r"][:3] == (6, kept, 4 * kept)
 
 
-def test_gpu_gets_between_one_and_eight_cores():
-    assert [costs.cores_per_gpu(*machine) for machine in ((7, 0), (7, 2), (1, 4), (64, 2))] == [7, 3, 1, 8]
+def test_size_comes_from_the_converted_store_once_the_raw_data_are_archived():
+    write_volume(layout.acquired_store(layout.RESULTS, "a"), np.ones((3, 5, 7), np.uint8), (30, 10, 10))
+    assert workload(restoring(), paths=lambda name: []).sizes["a"][:2] == (3, 3 * 5 * 7)
 
 
-@pytest.mark.parametrize(
-    ("keys", "kinds"),
-    [
-        ({"source": "a.tif"}, ("acquire", "check_alignment")),
-        ({"source": "a.tif", "images": True}, ("acquire",)),
-        (MOVED, ("acquire", "motion", "align")),
-        (PAIRS, ("acquire", "flow")),
-        (THIN, ("keep_every", "check_alignment")),
-        (DEGRADED, ("degrade",)),
-    ],
-)
-def test_each_kind_of_dataset_has_its_kinds_of_work(keys, kinds):
-    dataset = Dataset.model_validate(keys)
-    assert (costs.conversion_kind(dataset), *costs.alignment_kinds(dataset)) == kinds
-
-
-@pytest.mark.parametrize(("voxels", "pixels"), [(1e6, 1e6), (1e12, (2 + 4) * 256**3 / 4)])
-def test_restored_planes_add_the_network_time_of_their_blocks(voxels, pixels):
-    patches = {"limit": 751, "restored_planes": True}
-    model = Model(task="vemdiffuse-a", datasets=["a", "b"], factor=[2, 4], patches=patches)
-    assert costs.size_of_patches(model, voxels)[1:] == pytest.approx((voxels, 0, 4e-6 * pixels))
-
-
-@pytest.mark.parametrize(
-    ("rule", "keys", "limit", "seconds"),
-    [
-        ("convert", THIN, 1, 100),
-        ("acquire", MOVED, 1, 130),
-        ("acquire", MOVED, 2, 6),
-        ("acquire", PAIRS, 2, 130),
-        ("displacements", MOVED, 1, 50),
-        ("register", MOVED, 1, 290),
-        ("register", MOVED | {"images": True, "alignment": {"method": "shift"}}, 2, 290),
-        ("split_pairs", PAIRS, 1, 10_500),
-    ],
-)
-def test_job_takes_its_start_and_its_part_of_the_work(rule, keys, limit, seconds):
-    work = Workload({"a": Dataset.model_validate(keys)}, {"a": (0, 1e9)}, {"convert": limit, "align": limit})
-    assert work.seconds(rule, {"dataset": "a"}) == pytest.approx(5 + seconds)
-    assert work.seconds(rule, {"dataset": "a", "scatteritem": "2-of-4"}) == pytest.approx(5 + seconds / 4)
-
-
-def test_networks_are_faster_on_a_gpu_and_a_comparison_takes_their_time():
-    sizes = {"a/m": WorkSize(0, 1, network=5000)}
-    assert Workload({}, sizes, {}).seconds("restore", JOB) == pytest.approx(8 + 5000)
-    assert Workload({}, sizes, {}, gpu_cores=2).seconds("restore", JOB, 0.25) == 8 + 75
-    compared = Workload({}, sizes, {}, compared=["a/m"])
-    assert [compared.seconds(rule, JOB) for rule in ("decide", "pyramid")] == [605, 5]
-    assert Workload({}, sizes, {}).seconds("decide", JOB) == 5
-
-
-def test_restoration_has_the_cores_of_its_gpu_or_one_per_worker():
-    machines = [{"gpu_cores": 5}, {}, {"on_cluster": False}]
-    assert [Workload({}, {}, {}, **fields).threads("restore", JOB) for fields in machines] == [5, 2, 1]
-
-
-@pytest.mark.parametrize(
-    ("seconds", "restored", "total", "workers"), [(0, 0, 0, 1), (61, 0, 0, 3), (0, 1, 1, 8), (0, 30, 60, 4)]
-)
-def test_cores_of_one_machine_are_divided_by_size(seconds, restored, total, workers):
-    sizes = {"a/m": WorkSize(0, 0, restored, seconds), "": WorkSize(restored=total)}
-    assert Workload({}, sizes, {"restore": 8}, on_cluster=False).workers("restore", JOB) == workers
-
-
-@pytest.mark.parametrize(("voxels", "helpers"), [(4.6e9, 0), (4.7e9, 2), (workload.ASSUMED_REMOTE_VOXELS, 0)])
-def test_helpers_begin_at_ten_minutes_of_known_work(voxels, helpers):
-    assert (
-        Workload({"a": Dataset(source="a.tif")}, {"a": (0, voxels)}, {"convert": 1}).helpers("convert", "a")
-        == helpers
-    )
-
-
-def test_job_requests_three_times_its_estimate_and_ten_minutes_up_to_a_day():
-    assert [workload.requested_minutes(seconds) for seconds in (0, 1, 6000, 1e6)] == [10, 11, 310, 1440]
-
-
-def save_shape(store, shape):
-    (store / "0").mkdir(parents=True)
-    (store / "0/zarr.json").write_text(json.dumps({"shape": shape}))
-
-
-def test_converted_store_gives_the_size_and_may_lack_its_statistics():
-    store = layout.acquired_store(layout.RESULTS, "a")
-    save_shape(store, [3, 5, 7])
-    found = workload.measure_workload(config(), Path(), lambda name: [])
-    assert (found["sizes"]["a"], found["unmeasured"]) == ((3, 105, 420, 0), ["a/m"])
-    (store / "0" / layout.STATISTICS_FOLDER).mkdir()
-    assert workload.measure_workload(config(), Path(), lambda name: [])["unmeasured"] == []
-    assert workload._lacks_record(Restoration(**JOB, real_slices="other"), Path())
-
-
-def test_unknown_voxel_size_is_assumed_and_a_denoiser_adds_an_evaluation():
-    save_shape(layout.acquired_store(layout.RESULTS, "a"), [2, 5, 10])
-    plain = config()
-    item = plain.restorations[0].model_copy(update={"denoiser": "n"})
-    changed = plain.model_copy(update={"restorations": (item,), "datasets": {"a": Dataset(source="a.tif")}})
-    assert workload.measure_workload(changed, Path(), lambda name: [])["sizes"]["a/m"] == pytest.approx(
-        (2, 100, 600, 4e-4)
-    )
-
-
-@pytest.mark.parametrize(
-    ("name", "limits", "is_opened"),
-    [
-        ("a.tif", {"MAX_UNPACKED_BYTES": 0, "MAX_OPENED_DATASETS": 1}, True),
-        ("a.tif", {"MAX_OPENED_DATASETS": 0}, False),
-        ("a.GZ", {"MAX_UNPACKED_BYTES": 10}, True),
-        ("a.GZ", {"MAX_UNPACKED_BYTES": 9}, False),
-    ],
-)
-def test_file_is_opened_only_if_that_is_quick(name, limits, is_opened, monkeypatch):
-    tifffile.imwrite("a.tif", np.ones((5, 6, 7), np.uint16))
-    Path("a.GZ").write_bytes(bytes(9))
-    for limit, value in limits.items():
-        monkeypatch.setattr(workload, limit, value)
-    size = workload._raw_size(config(dataset={"crop": {"y": [0, 2]}}), "a", Path(), [Path(name)])
-    assert size == ((5, 70) if is_opened else (0, Path(name).stat().st_size))
-
-
-def test_folder_is_measured_despite_a_missing_slice():
+def test_folder_is_measured_despite_a_missing_slice_and_listed_files_by_their_bytes():
     Path("stack").mkdir()
     for z in (0, 1, 2, 4, 5):
         tifffile.imwrite(f"stack/{z}.tif", np.ones((6, 7), np.uint8))
-    assert workload._raw_size(config(dataset={"source": "stack"}), "a", Path(), [Path("stack")]) == (6, 252)
+    config, files = restoring(THICK | {"source": "stack"}), list(Path("stack").iterdir())
+    assert workload(config).sizes["a"][:2] == (6, 6 * 6 * 7)
+    size = sum(file.stat().st_size for file in files)
+    assert workload(config, paths=lambda name: files).sizes["a"][:2] == (5, size)
+
+
+def test_each_network_sample_and_overlap_adds_to_the_time():
+    plain = network_seconds()
+    Path("published.pth").touch()
+    assert network_seconds(model=SHIPPED | {"weights": "linear"}) == 0 < plain
+    assert network_seconds(denoiser="n") > 1.2 * plain
+    assert network_seconds(sampler={"steps": 4, "samples": 3}) == pytest.approx((1 + 4 * 3) * plain)
+    assert network_seconds(tiling={"fit": True}) < 0.8 * plain
+    assert network_seconds(model=SHIPPED | {"weights": "published.pth"}) > 50 * plain
+
+
+def test_model_that_is_still_to_be_trained_costs_as_much_as_its_start_or_its_settings():
+    def from_scratch(channels):
+        keys = {"training": {"init_from": None}, "network": {"channels": channels}}
+        return network_seconds(model=TRAINED | keys)
+
+    assert network_seconds(model=TRAINED | {"training": {"init_from": "vemdiffuse"}}) == network_seconds()
+    assert from_scratch(64) == pytest.approx(4 * from_scratch(32))
 
 
 @pytest.mark.parametrize(
-    ("architecture", "sampler", "evaluations"),
-    [("native", {}, 1), ("native", {"samples": 3}, 1 + 24), ("unet", {"steps": 5}, 5 * 10 * 4)],
+    ("limit", "fields", "workers"),
+    [
+        (0, {"max_jobs": 100}, 100),
+        (0, {"max_jobs": 30}, 30),
+        (0, {"max_jobs": 100, "gpu_cores": 8}, 8),
+        (0, {"max_jobs": 3, "gpu_cores": 8}, 3),
+        (12, {"max_jobs": 3}, 12),
+        (12, {"gpu_cores": 8}, 12),
+    ],
 )
-def test_evaluations_of_an_untrained_model_follow_from_its_settings(architecture, sampler, evaluations):
-    model = {
-        "task": "vemdiffuse-a",
-        "datasets": ["a"],
-        "factor": 4,
-        "network": {"architecture": architecture},
-    }
-    trained = config(model, sampler=sampler)
-    assert workload._network_evaluations(trained, trained.restorations[0], 4) == evaluations
+def test_large_restoration_gets_the_workers_that_are_set_or_that_the_site_runs(limit, fields, workers):
+    assert large({"restore": limit}, **fields).workers("restore", JOB) == workers
+
+
+@pytest.mark.parametrize("rule", ["restore", "stitch"])
+def test_small_restoration_gets_one_cluster_job_but_all_cores_of_a_machine(rule):
+    assert workload(restoring(), {rule: 8}).workers(rule, JOB) == 1
+    assert workload(restoring(), {rule: 8}, on_cluster=False).workers(rule, JOB) == 8
+
+
+def test_only_large_datasets_get_helpers_unless_their_number_is_set():
+    def helpers(work):
+        return [work.helpers(rule, "a") for rule in ("convert", "motion", "align")]
+
+    small = restoring(THICK | MOVED)
+    assert helpers(workload(small)) == [0, 0, 0] and min(helpers(large())) > 5
+    assert helpers(workload(small, {"convert": 3, "align": 4})) == [3, 4, 4]
+    assert helpers(workload(restoring(large_stack(alignment={"method": "check"}))))[1:] == [0, 0]
+    assert helpers(workload(small, paths=lambda name: [])) == [0, 0, 0], "a remote volume has no known size"
+
+
+def test_motion_has_no_more_workers_than_tasks_of_64_slices():
+    assert workload(restoring(large_stack((128, 32768, 32768), **MOVED))).helpers("motion", "a") == 2
+
+
+@pytest.mark.parametrize("rule", ["acquire", "displacements", "register"])
+def test_job_that_only_finishes_the_work_of_helpers_requests_little_time(rule):
+    assert requested_minutes(large().seconds(rule, DATASET)) < 60
+
+
+@pytest.mark.parametrize("rule", ["restore", "convert", "motion", "export_result"])
+def test_time_of_a_job_is_divided_by_its_workers_and_its_threads(rule):
+    def seconds(threads, workers):
+        job = (JOB if rule in ("restore", "export_result") else DATASET) | {"scatteritem": f"1-of-{workers}"}
+        return large(set_threads={rule: threads}).seconds(rule, job)
+
+    assert 4 * seconds(4, 1) == 4 * seconds(2, 2) == pytest.approx(seconds(1, 1), rel=0.02)
+
+
+def test_job_counts_the_threads_that_it_gets_by_default():
+    threads = large().threads("restore", JOB)
+    assert threads > 1
+    assert large().seconds("restore", JOB) == large(set_threads={"restore": threads}).seconds("restore", JOB)
+
+
+def test_gpu_shortens_a_job_and_more_cores_shorten_it_further():
+    sizes = {"a/m": WorkSize(0, 1e11, 5e11, network=2e5)}
+    cpu, starved, fed = (Workload({}, sizes, {}, cores).seconds("restore", JOB) for cores in (0, 1, 8))
+    assert cpu > 2 * starved > 4 * fed
+
+
+def test_skipped_tiles_take_no_time():
+    work = Workload({}, {"a/m": WorkSize(network=1e6)}, {})
+    assert work.seconds("restore", JOB, 0.9) == pytest.approx(0.1 * work.seconds("restore", JOB), rel=0.01)
+
+
+def test_plan_takes_longer_if_it_must_measure_and_decide_if_it_must_compare():
+    sizes = {"a/m": WorkSize(0, 1e10, 5e10, network=1e6)}
+    plain, busy = Workload({}, sizes, {}), Workload({}, sizes, {}, unmeasured=["a/m"], compared=["a/m"])
+    assert all(busy.seconds(rule, JOB) > 3 * plain.seconds(rule, JOB) for rule in ("plan", "decide"))
+
+
+def test_only_long_jobs_get_more_threads_and_a_gpu_job_has_the_cores_of_its_card():
+    assert workload(restoring()).threads("acquire", DATASET) == 1 < large().threads("acquire", DATASET)
+    assert large(export_cores=6).threads("export_result", JOB) == 6
+    assert large(gpu_cores=5).threads("restore", JOB) == 5
+    assert large(on_cluster=False).threads("restore", JOB) == 1
+
+
+def test_job_requests_twice_its_estimate_between_ten_minutes_and_a_day():
+    assert [requested_minutes(seconds) for seconds in (1, 3600, 1e6)] == [10, 120, DAY]
+
+
+def test_training_requests_more_than_its_minutes_but_at_most_a_day():
+    assert 90 < training_minutes(Training(steps=10**5, minutes=90)) < 180
+    assert training_minutes(Training(steps=10**5)) == DAY

@@ -52,6 +52,7 @@ def schedule(monkeypatch, tmp_path):
             snapshot=SimpleNamespace(frozen=lambda key, compute: compute()),
             snakefile=tmp_path / "Snakefile",
             profile_files=[],
+            max_jobs=100,
             group_numbers=count(1),
         )
         vars(invocation).update(changes)
@@ -160,10 +161,10 @@ def test_default_memory_per_core_is_raised_to_what_a_job_needs(schedule, rule, g
 @pytest.mark.parametrize(
     ("job", "minutes"),
     [
-        (("plan", {}, 1), 10 + 30),
-        (("plan", {}, 2), 80),
-        (("plan", {}, 4), 120),
-        (("restore", {}, 1, 0.5), 10 + 15),
+        (("plan", {}, 1), 2 * 10),
+        (("plan", {}, 2), 40),
+        (("plan", {}, 8), 120),
+        (("restore", {}, 1, 0.25), 15),
         (("report", {}, 1), 60),
         (("train", OWN, 3), 3 * (50 + 20)),
     ],
@@ -346,7 +347,7 @@ def test_group_is_a_chain_whose_first_job_requests_the_time_of_all(schedule):
         GroupMember("short-1", ["acquire a"], 0),
         GroupMember("short-1", ["register a"], 0),
     ]
-    assert [requests.minutes(job.rule, job.wildcards, attempt=2) for job in jobs] == [2 * (10 + 15), 0, 0]
+    assert [requests.minutes(job.rule, job.wildcards, attempt=2) for job in jobs] == [2 * 10, 0, 0]
 
     # Jobs that a checkpoint adds get a group of their own.
     plan_jobs(requests, jobs, chain("acquire", "register", dataset="b"))
@@ -364,8 +365,8 @@ def test_group_is_a_chain_whose_first_job_requests_the_time_of_all(schedule):
         ({"default_resources": {"group_minutes": "4"}}, 120, True),
         ({"default_resources": {"group_minutes": "4"}}, 121, False),
         ({"given": {"report": {"time_limit": "12"}}}, 120, True),
-        ({"given": {"report": {"time_limit": "12"}}}, 121, False),
-        ({"given": {"train": {"time_limit": "12"}}}, 121, True),
+        ({"given": {"report": {"time_limit": "12"}}}, 300, False),
+        ({"given": {"train": {"time_limit": "12"}}}, 300, True),
         ({"partitions": []}, 660, True),
         ({"given": {"register": {"runtime": "30"}}}, 1, False),
         ({"given": {"register": {"mem_mb": "9000", "disk_mb": "1"}}}, 1, True),

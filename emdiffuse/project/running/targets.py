@@ -1,0 +1,37 @@
+"""Name the target that makes a result whose own path was given to Snakemake.
+
+Stores, models and exported files are no outputs of rules, because Snakemake deletes the outputs of a job
+before it starts. The rules declare a file that is written last instead.
+"""
+
+from __future__ import annotations
+
+import os
+import shlex
+from pathlib import Path
+
+from emdiffuse.config import layout
+from emdiffuse.project.running.configuration import exit_with_error
+from emdiffuse.project.running.run import WorkflowRun
+
+DECLARED_FILES = ("zarr.json", "restored.ome.zarr/zarr.json", "model.json", "best/model.json")
+"""The files that stand for a store or a model, as seen from its folder or from the one that holds it."""
+
+
+def check_targets(run: WorkflowRun) -> None:
+    """Exit at a target that is a result but no output, for which Snakemake would only say "No rule"."""
+    for target in run.invocation.targets:
+        path = Path(os.path.relpath(target))
+        if not run.invocation.has_rule_for(path) and (declared := _declared_file(run, path)):
+            exit_with_error(
+                f"{target} is not the output of a rule; to make it, ask for {shlex.quote(declared)}"
+            )
+
+
+def _declared_file(run: WorkflowRun, path: Path) -> str | None:
+    """Return the output of a rule that stands for a path, if there is one."""
+    files = [path / name for name in DECLARED_FILES]
+    for item in run.config.restorations if run.config.export else ():
+        if path == layout.exported_path(run.results, item.file_name, run.config.export):
+            files.append(layout.export_marker(run.results, item.dataset, item.label))
+    return next((str(file) for file in files if run.invocation.has_rule_for(file)), None)

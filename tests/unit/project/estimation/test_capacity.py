@@ -1,0 +1,89 @@
+"""The workers, cores and GPUs that a project's profile gives to its run."""
+
+from pathlib import Path
+
+import pytest
+from slurm_answers import answer
+
+from emdiffuse.project.creation.cluster import ClusterSettings
+from emdiffuse.project.creation.write import local_profile, slurm_profile, write_folder
+from emdiffuse.project.estimation.capacity import read_capacity, usual_profile
+from emdiffuse.runtime import machine
+from emdiffuse.runtime.errors import ConfigError
+
+CPU = "cpu*|2:00:00|(null)|64|512000"
+GPU = "gpu|4:00:00|gpu:4|24|512000"
+SLURM = Path("profiles/slurm")
+
+
+def write_profiles(slurm: str) -> None:
+    write_folder(Path("profiles"), {"local/profile.yaml": local_profile(4, 0), "slurm/profile.yaml": slurm})
+
+
+@pytest.mark.parametrize(
+    ("cluster", "name"),
+    [
+        (ClusterSettings(), "local"),
+        (ClusterSettings(partition="cpu", gpu=False), "slurm"),
+        (ClusterSettings(partition=""), "slurm"),
+        (ClusterSettings(gpu_partition="gpu"), "slurm"),
+        (ClusterSettings(account="lab"), "slurm"),
+    ],
+)
+def test_project_runs_on_slurm_once_its_profile_is_set_up(cluster, name):
+    write_profiles(slurm_profile(cluster))
+    assert usual_profile(Path()) == Path("profiles", name)
+
+
+@pytest.mark.parametrize(
+    ("cluster", "partitions", "expected"),
+    [
+        (ClusterSettings("cpu", gpu=False), [CPU], (100, 2, ())),
+        (ClusterSettings(), [CPU], (100, 2, ())),
+        (ClusterSettings("cpu", "gpu"), [CPU, GPU], (8, 24 // 4, ("train", "restore"))),
+    ],
+)
+def test_site_without_gpus_restores_with_all_its_jobs(cluster, partitions, expected, monkeypatch):
+    answer(monkeypatch, {"sinfo --all": "\n".join(partitions)})
+    write_profiles(slurm_profile(cluster))
+    capacity = read_capacity(SLURM)
+    assert (capacity.workers, capacity.cores, capacity.gpu_rules) == expected
+
+
+def test_small_partition_limits_the_workers(monkeypatch):
+    answer(monkeypatch, {"sinfo --all": CPU, "show partition": "PartitionName=cpu Default=YES TotalCPUs=64"})
+    write_profiles(slurm_profile(ClusterSettings("cpu", gpu=False)))
+    assert read_capacity(SLURM).workers == 64 // 2
+
+
+@pytest.mark.parametrize(
+    "sections",
+    [
+        "set-scatter: [restore=37]\nset-threads: [restore=4]\nset-resources: ['restore:gpu=0']",
+        "set-scatter: {restore: 37}\nset-threads: {restore: 4}\nset-resources: {restore: {gpu: 0}}",
+    ],
+)
+def test_numbers_that_a_user_has_set_are_read_in_both_notations(sections, monkeypatch):
+    answer(monkeypatch, {})
+    write_profiles(f"executor: slurm\njobs: 50\n{sections}")
+    capacity = read_capacity(SLURM)
+    assert (capacity.workers, capacity.is_set, capacity.cores, capacity.gpu_rules) == (
+        37,
+        True,
+        4,
+        ("train",),
+    )
+
+
+@pytest.mark.parametrize(("cores", "workers", "is_set"), [(16, 4, True), (3, 3, False)])
+def test_one_machine_runs_no_more_workers_than_it_has_cores(cores, workers, is_set, monkeypatch):
+    monkeypatch.setattr(machine, "available_cores", lambda: cores)
+    write_profiles("")
+    capacity = read_capacity(Path("profiles/local"))
+    assert (capacity.jobs, capacity.workers, capacity.is_set) == (cores, workers, is_set)
+
+
+def test_damaged_profile_is_named():
+    write_profiles("jobs: [")
+    with pytest.raises(ConfigError, match=r"profile\.yaml"):
+        read_capacity(SLURM)
