@@ -92,9 +92,9 @@ from emdiffuse.runtime.errors import DataError, OutputError, StoreError
 from emdiffuse.runtime.extras import require, require_torchvision
 from emdiffuse.runtime.files.additions import json_or_empty
 from emdiffuse.runtime.files.atomic import write_json
-from emdiffuse.runtime.files.moving import move, remove
+from emdiffuse.runtime.files.moving import move, move_aside, remove
 from emdiffuse.runtime.files.outputs import is_own_output
-from emdiffuse.runtime.files.replacing import may_overwrite, set_aside
+from emdiffuse.runtime.files.replacing import Replacement, may_overwrite, prepare_replacement
 from emdiffuse.runtime.files.work_folders import require_short_path, resumable_work_folder, work_folder
 from emdiffuse.runtime.mentions import rewrite_messages, warn_no_effect, with_user_paths
 from emdiffuse.runtime.progress import logger
@@ -107,7 +107,7 @@ from emdiffuse.stores.volume import open_volume
 from emdiffuse.training.choice import choose
 from emdiffuse.training.launch import TrainingJob, train_locally
 from emdiffuse.training.provenance import SETTINGS_FILE, training_identity
-from emdiffuse.training.resuming import CURVES_FOLDER, copy_curves, copy_states
+from emdiffuse.training.resuming import CURVES_FOLDER, STATE_FILES, copy_curves, copy_states
 
 STATE_FOLDER = "run"
 """The folder in a model from which its training continues."""
@@ -400,12 +400,23 @@ def _adaptation_folder(out: Path, state: dict[str, Any], continues: bool) -> Ite
         kept_state = with_format_version("adaptation", state | {"finish": None})
         write_json(best / STATE_FOLDER / ADAPTATION_FILE, kept_state)
         _require_free(out, inputs=[])  # the user may have added to it meanwhile
-        if (out / DESCRIPTION_FILE).exists() and not _is_continuation(best, out):
-            set_aside(out, why="comes from another training")
+        successor = Replacement(
+            has_input_of=lambda _: _is_continuation(best, out), side_files=_marked_files(out)
+        )
+        prepare_replacement(out / DESCRIPTION_FILE, successor, keep=lambda _: move_aside(out))
         if out.exists():
             remove(work / "earlier")  # left by a run that was killed after the next line
             move(out, work / "earlier", output=out)
         move(best, out)
+
+
+def _marked_files(model: Path) -> list[Path]:
+    """Return the files of a folder that are ours only if they say so; the records of a training cannot."""
+    records = ["metrics.json", "batch.png", ADAPTATION_FILE, *STATE_FILES, "events.out.tfevents.*"]
+    files = [path for path in model.rglob("*") if not path.is_dir()]
+    if not is_own_output(model / DESCRIPTION_FILE):
+        return files
+    return [file for file in files if not any(map(file.match, records))]
 
 
 def _is_continuation(new: Path, earlier: Path) -> bool:

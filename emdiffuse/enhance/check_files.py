@@ -10,6 +10,7 @@ import os
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
@@ -38,21 +39,16 @@ from emdiffuse.restoration.planning.planner import chain_from_settings
 from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.runtime.files.atomic import write_json
 from emdiffuse.runtime.files.embedded import PROGRAM
-from emdiffuse.runtime.files.manifest import CHECKSUM_PLACEHOLDER, Manifest, write_checksums
+from emdiffuse.runtime.files.manifest import CHECKSUM_PLACEHOLDER, write_checksums
 from emdiffuse.runtime.files.outputs import require_replaceable_file
-from emdiffuse.runtime.files.replacing import set_aside
+from emdiffuse.runtime.files.replacing import Replacement, prepare_replacement
 from emdiffuse.runtime.progress import logger
 from emdiffuse.stores.placement import known_pixel_size
 from emdiffuse.stores.provenance import restore_from_backup, write_with_backup
 from emdiffuse.stores.tissue import masked_provenance
 from emdiffuse.stores.volume import open_volume
-from emdiffuse.writers.stamps import (
-    has_other_content,
-    make_stamp,
-    names_its_input,
-    quick_checksums,
-    stamp_to_check,
-)
+from emdiffuse.writers.same_input import has_same_input
+from emdiffuse.writers.stamps import make_stamp, quick_checksums
 
 
 class _CheckOutputs(NamedTuple):
@@ -109,13 +105,9 @@ def check_files(
         source = tuple(sources) if frames and len(sources) > 1 else file
         restored = Restored(source, settings)
         result = check(restored, second_scan or None)
-        # Earlier outputs without a stamp, or of another content, may belong to other tissue, and are kept.
         checksums = quick_checksums(restored.scan.source.files)
-        for path in (picture, json):
-            if path and has_other_content(Manifest(path).history, checksums):
-                set_aside(path)
-        if picture.exists() and not names_its_input(picture):
-            set_aside(picture)
+        for path in filter(None, (picture, json)):
+            prepare_replacement(path, Replacement(has_input_of=partial(has_same_input, checksums=checksums)))
         result.save(picture)
         stamp_picture(picture, make_stamp(file, picture).with_content(checksums))
         if json is not None:
@@ -160,7 +152,7 @@ def _require_free(outputs: Mapping[str, _CheckOutputs], inputs: Sequence[str]) -
     for source, path in owned:
         if uses[path] > 1:
             raise ConfigError(f"{path}: two of the files would have this output; check them one by one")
-        require_replaceable_file(path, inputs, stamp_to_check(path, make_stamp(source, path)))
+        require_replaceable_file(path, inputs, make_stamp(source, path))
 
 
 def _is_file(target: Path) -> bool:

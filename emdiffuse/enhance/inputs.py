@@ -245,7 +245,7 @@ class OpenedInput:
             return [file.sha256 for file in source_checksums(self.raw, self.name)]
 
         task = read_description(self.decision.model).task
-        origin = self.stamp_for(output)._replace(task=task, evidence=checksums, checksums=checksums)
+        origin = self.stamp_for(output)._replace(task=task, checksums=checksums)
         require_writable(output, self.inputs, format, origin)
 
     def acquire(self, volume: Path) -> None:

@@ -19,7 +19,6 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.acquisition.conversion.checksums import file_checksums
 from emdiffuse.acquisition.defects.findings import slice_files
 from emdiffuse.config.reading import ALL_CHANNELS
 from emdiffuse.enhance.forecast import Forecast, describe_shape, require_creatable
@@ -47,7 +46,7 @@ from emdiffuse.writers import require_writable, write
 from emdiffuse.writers.bands import band_boxes, with_whole_slice_bands
 from emdiffuse.writers.mrc_metadata import mrc_metadata_of
 from emdiffuse.writers.output_image import OutputImage
-from emdiffuse.writers.stamps import make_stamp, methods_entry
+from emdiffuse.writers.stamps import make_stamp, methods_entry, stamp_of_image
 from emdiffuse.writers.tiff import without_calibration
 from emdiffuse.writers.tiff_facts import facts_of
 
@@ -129,10 +128,7 @@ def _require_free(slice_outputs: _SliceOutputs, data: OpenedInput) -> None:
     """Refuse an output that cannot be written, or holds the result of another file or task."""
     task = read_description(data.decision.model).task
     for path, format in slice_outputs.outputs.values():
-        origin = make_stamp(slice_outputs.file, path, data.settings.reading)._replace(
-            task=task,
-            evidence=lambda: (file.sha256 for file in file_checksums([slice_outputs.file], data.name)),
-        )
+        origin = stamp_of_image(slice_outputs.file, path, data.settings.reading, task)
         require_writable(path, [slice_outputs.file], format, origin)
 
 

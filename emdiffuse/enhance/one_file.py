@@ -61,10 +61,10 @@ from emdiffuse.writers import (
 )
 from emdiffuse.writers.mrc_metadata import mrc_metadata_of
 from emdiffuse.writers.output_image import OutputImage
+from emdiffuse.writers.same_input import replacement_by
 from emdiffuse.writers.stamps import Stamp, methods_entry
 from emdiffuse.writers.tiff import without_calibration
 from emdiffuse.writers.tiff_facts import facts_of, labels_of_output_slices, slice_labels
-from emdiffuse.writers.tissue_changes import replacement_by
 
 if TYPE_CHECKING:
     from emdiffuse.models.inference import RestorationModel

@@ -27,7 +27,6 @@ from functools import cache
 from pathlib import Path
 from typing import NamedTuple
 
-from emdiffuse.acquisition.conversion.checksums import file_checksums
 from emdiffuse.config.migrations import VERSION_KEY, current_version, migrate
 from emdiffuse.enhance.one_file import Enhancement, enhance
 from emdiffuse.enhance.resuming import ResolvedSettings, resumed_watch
@@ -45,8 +44,8 @@ from emdiffuse.runtime.files.replacing import prepare_replacement
 from emdiffuse.runtime.interruption import accept_sigterm
 from emdiffuse.runtime.mentions import with_user_paths
 from emdiffuse.runtime.progress import logger
-from emdiffuse.writers.stamps import make_stamp, stamp_to_check
-from emdiffuse.writers.tissue_changes import replacement_by
+from emdiffuse.writers.same_input import replacement_by
+from emdiffuse.writers.stamps import stamp_of_image
 
 MARKER_FILE = ".emdiffuse-watch"
 """File in the output folder. Its first line holds the settings, and its second the version of this format."""
@@ -299,12 +298,10 @@ class _Watcher:
         targets[f"result{restored.suffix}"] = restored
 
         # Refuse to replace a file that is not an earlier result of this image and task.
-        origin = make_stamp(path, restored, self.settings.reading)._replace(
-            task=read_description(self.settings.given_model).task,
-            evidence=lambda: [file_checksums([path], path.name)[0].sha256],
-        )
+        task = read_description(self.settings.given_model).task
+        origin = stamp_of_image(path, restored, self.settings.reading, task)
         for target in targets.values():
-            require_replaceable_file(target, [path], stamp_to_check(target, origin))
+            require_replaceable_file(target, [path], origin)
         # Stage the outputs under hidden names first, since the earlier ones may be open elsewhere.
         if not self._is_finished(restored, image):
             with scratch_folder(restored) as work:

@@ -44,7 +44,9 @@ from emdiffuse.models.saving import require_model_folder, write_model
 from emdiffuse.models.specs import LinearSpec
 from emdiffuse.runtime.errors import ModelError
 from emdiffuse.runtime.files.atomic import write_atomically
-from emdiffuse.runtime.files.replacing import set_aside
+from emdiffuse.runtime.files.moving import earlier_name
+from emdiffuse.runtime.files.outputs import is_own_output
+from emdiffuse.runtime.files.replacing import Replacement, prepare_replacement
 from emdiffuse.runtime.paths import PathLike
 from emdiffuse.runtime.progress import logger
 from emdiffuse.stores.provenance import Provenance, raw_provenance, stage_provenance
@@ -75,7 +77,7 @@ def import_model(model: PathLike, task: str, out: Path) -> None:
         published, description = import_published(source, task)
         require_model_folder(out, [source])
         provenance = import_provenance(description.name or task, task, raw_provenance(description.sources))
-        _set_aside_other_model(out, lambda: read_description(out).sources == description.sources)
+        _keep_other_model(out, lambda: read_description(out).sources == description.sources)
         save_model(out, published, description.but(made=provenance))
         write_card(out)
         return
@@ -87,7 +89,7 @@ def import_model(model: PathLike, task: str, out: Path) -> None:
     description = description.but(sources=training_sources(source))
     save = _shipped_saver(source) if reference.is_shipped else _checked_saver(source)
     require_model_folder(out, [source, *source.iterdir()])
-    _set_aside_other_model(out, lambda: is_copy(out, source))
+    _keep_other_model(out, lambda: is_copy(out, source))
     save(out, description=description)
     card = model_file(source, CARD_FILE)
     if card.exists():
@@ -115,11 +117,19 @@ def _shipped_saver(source: Path) -> Callable[..., None]:
     return partial(write_model, save_weights=partial(save_file, weights))
 
 
-def _set_aside_other_model(out: Path, replaceable: Callable[[], bool]) -> None:
-    """Save the existing model in `out` under another name, unless it is damaged or `replaceable`."""
-    with suppress(ModelError, SafetensorError):
-        if not replaceable():
-            set_aside(out, partial(link_files, names=(CARD_FILE, *MODEL_FILES)))
+def _keep_other_model(out: Path, is_same: Callable[[], bool]) -> None:
+    """Save the existing model in `out` under another name, unless it is damaged or is the same."""
+
+    def copy_aside(description: Path) -> Path:  # the folder may hold other files too
+        aside = earlier_name(out)
+        link_files(out, aside, (CARD_FILE, *MODEL_FILES))
+        return aside
+
+    if is_own_output(out / DESCRIPTION_FILE):
+        with suppress(ModelError, SafetensorError):
+            prepare_replacement(
+                out / DESCRIPTION_FILE, Replacement(has_input_of=lambda _: is_same()), copy_aside
+            )
 
 
 def _for_task(description: ModelDescription, task: str) -> ModelDescription:

@@ -43,7 +43,7 @@ from emdiffuse.runtime.extras import install_advice
 from emdiffuse.runtime.files.atomic import atomic_file, scratch_folder
 from emdiffuse.runtime.files.embedded import PROGRAM
 from emdiffuse.runtime.files.outputs import require_replaceable_file
-from emdiffuse.runtime.files.replacing import may_overwrite, overwrite_option, set_aside
+from emdiffuse.runtime.files.replacing import Replacement, overwrite_option, prepare_replacement
 
 PACKAGE_HALO = 48
 """Input pixels at each side of a tile that a package tells other programs to discard."""
@@ -176,11 +176,12 @@ def _stamp_archive(zip_file: Path, model: Path, out: Path) -> None:
     """
     with ZipFile(zip_file, "a") as archive:
         archive.comment = signature = f"{PROGRAM} {model_provenance(model).hash}".encode()
-    if out.exists() and not may_overwrite():
-        with ZipFile(out) as archive:
-            earlier = archive.comment
-        if earlier != signature:
-            set_aside(out)
+
+    def has_same_model(earlier: Path) -> bool:
+        with ZipFile(earlier) as archive:
+            return archive.comment == signature
+
+    prepare_replacement(out, Replacement(has_input_of=has_same_model))
 
 
 def _serialize(save: Callable[[Any, io.BytesIO], None], graph: Any) -> bytes:

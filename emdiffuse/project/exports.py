@@ -21,7 +21,7 @@ from emdiffuse.runtime.files.additions import SLICE_PATTERN
 from emdiffuse.runtime.files.atomic import write_atomically
 from emdiffuse.runtime.files.embedded import PROGRAM
 from emdiffuse.runtime.files.manifest import Manifest, describe_loss
-from emdiffuse.runtime.files.replacing import Replacement, require_replaceable, set_aside
+from emdiffuse.runtime.files.replacing import Replacement, prepare_replacement
 from emdiffuse.runtime.wording import abbreviated_list
 from emdiffuse.stores.metadata import is_finished
 from emdiffuse.stores.provenance import digest, read_provenance, recorded_sources
@@ -42,15 +42,11 @@ def export_result(restored: Path, out: Path, format: str, marker: Path) -> None:
     result_hash = read_provenance(restored).hash
     checksums = {Path(source.path): source.sha256 for source in recorded_sources(restored)}
     stamp = export_stamp(restored, list(checksums), checksums)
-    manifest = Manifest(out)
-    if out.is_file() and manifest.missing():
-        set_aside(out, why="is cut short")
-    # A folder that has our stamp, but has lost the manifest file with its checksums.
-    elif stamp.path_digest in manifest.history and not manifest.is_ours:
-        set_aside(out, why="cannot be checked for changes")
-    successor = Replacement(is_folder=VolumeFormat(format).folder, inputs=[restored], origin=stamp)
-    if reason := require_replaceable(out, successor):
-        set_aside(out, why=reason)
+    # This keeps an export that is damaged or is a last copy; the voxels are compared once they are written.
+    successor = Replacement(
+        VolumeFormat(format).folder, [restored], origin=stamp, has_input_of=lambda _: True
+    )
+    prepare_replacement(out, successor)
     export_volume(
         restored,
         out,

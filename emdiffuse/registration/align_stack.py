@@ -10,6 +10,7 @@ receives only the transforms. See `stacks.estimation` for the method and `stores
 from __future__ import annotations
 
 from dataclasses import dataclass, field, replace
+from functools import partial
 from pathlib import Path
 
 from emdiffuse.acquisition.defects.screening import screen_stack
@@ -27,10 +28,9 @@ from emdiffuse.registration.stacks.external_transforms import transforms_for, wa
 from emdiffuse.registration.stacks.spacing import slice_spacing, spacing_for_alignment
 from emdiffuse.registration.stacks.stack_figure import draw_alignment
 from emdiffuse.runtime.errors import ConfigError
-from emdiffuse.runtime.files.manifest import CHECKSUM_PLACEHOLDER, Manifest, write_checksums
-from emdiffuse.runtime.files.moving import unused_name
+from emdiffuse.runtime.files.manifest import CHECKSUM_PLACEHOLDER, write_checksums
 from emdiffuse.runtime.files.outputs import require_replaceable_file
-from emdiffuse.runtime.files.replacing import Replacement, prepare_replacement, set_aside
+from emdiffuse.runtime.files.replacing import Replacement, prepare_replacement
 from emdiffuse.runtime.journal import NO_JOURNAL, Journal
 from emdiffuse.runtime.progress import logger
 from emdiffuse.stores.placement import Placement, VoxelGrid
@@ -38,7 +38,8 @@ from emdiffuse.stores.provenance import digest
 from emdiffuse.writers import VolumeFormat, format_of, require_writable, write, write_status
 from emdiffuse.writers.footprints import Footprint
 from emdiffuse.writers.from_source import image_of_source
-from emdiffuse.writers.stamps import has_other_content, make_stamp, quick_checksums, stamp_to_check
+from emdiffuse.writers.same_input import has_same_input
+from emdiffuse.writers.stamps import make_stamp, quick_checksums
 
 
 @dataclass(frozen=True)
@@ -81,7 +82,7 @@ def align_stack(path: str, out: Path, options: StackOptions = StackOptions()) ->
     if not transforms_only:
         require_writable(out, inputs, origin=input_stamp)
     for side_file in (transforms_file, figure):
-        require_replaceable_file(side_file, inputs, stamp_to_check(side_file, input_stamp))
+        require_replaceable_file(side_file, inputs, input_stamp)
 
     spacing = options.spacing or (1.0 if options.transforms else slice_spacing(source))
     stack, alignment = aligned(
@@ -89,27 +90,18 @@ def align_stack(path: str, out: Path, options: StackOptions = StackOptions()) ->
     )
 
     # Write the aligned stack, its transforms and the figure.
-    # A figure has no stamp. Without its transforms, it may belong to another input, so it is not overwritten.
-    if figure.exists() and not transforms_file.exists():
-        set_aside(figure)
     outcomes = {file: write_status(file) for file in (out, transforms_file, figure)}
     checksums = quick_checksums(source.files)
     input_stamp = input_stamp.with_content(checksums)
-    aside = unused_name(out, tag="-earlier", first=1)
-    if not transforms_only:
+    if transforms_only:
+        tissue = Footprint(Placement(raw=VoxelGrid(shape=stack.shape)))
+        has_input_of = partial(has_same_input, checksums=checksums)
+        prepare_replacement(out, Replacement(tissue=tissue, has_input_of=has_input_of, side_files=[figure]))
+    else:
         image = image_of_source(stack, Path(path), options.reading)
         header = image.mrc_metadata.of_slices(alignment.transforms.order)
         image = replace(image, mrc_metadata=header, history=f"{input_stamp}; {image.history}")
-        write(out, replace(image, checksums=checksums), keep=True)
-
-    def has_tissue_of(transforms: Path) -> bool:
-        """Judge earlier transforms, which have no voxels, by their stack or else by checksums."""
-        if not transforms_only:
-            return not aside.exists()
-        return not has_other_content(Manifest(transforms).history, checksums)
-
-    tissue = Footprint(Placement(raw=VoxelGrid(shape=stack.shape)))
-    prepare_replacement(transforms_file, Replacement(tissue=tissue, has_tissue_of=has_tissue_of))
+        write(out, replace(image, checksums=checksums), keep=True, side_files=[transforms_file, figure])
     alignment.transforms.write(
         transforms_file,
         stamp=f"{CHECKSUM_PLACEHOLDER}{input_stamp}",

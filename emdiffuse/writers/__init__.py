@@ -149,6 +149,7 @@ def write(
     format: VolumeFormat | None = None,
     keep: bool = False,
     identity: str = "",
+    side_files: Sequence[Path] = (),
 ) -> str:
     """Write an image atomically, and return "written" or "replaced".
 
@@ -160,6 +161,7 @@ def write(
       for callers that cannot resume.
     * identity: a text that changes whenever the image may. An interrupted call for a large TIFF, MRC or HDF5
       file resumes if it is the same.
+    * side_files: the figures and records that are kept with an earlier output, if that is kept.
     """
     format = format or format_of(path)
     module, function_name = _WRITERS[format]
@@ -177,7 +179,7 @@ def write(
             write_manifest(work)
         writer(result, image, path, *([journal] if is_resumable else []))
         try:
-            _publish(result, target, image)
+            _publish(result, target, image, side_files)
         except InUseError:
             if not keep:
                 raise
@@ -231,11 +233,11 @@ def warn_of_lost_metadata(path: Path, image: OutputImage, format: VolumeFormat) 
         )
 
 
-def _publish(result: Path, path: Path, image: OutputImage) -> None:
+def _publish(result: Path, path: Path, image: OutputImage, side_files: Sequence[Path]) -> None:
     """Write the checksums of a finished output, and move it to its path with the user's additions."""
-    from emdiffuse.writers.tissue_changes import replacement_by
+    from emdiffuse.writers.same_input import replacement_by
 
-    successor = replacement_by(result, image.placement, image.checksums)
+    successor = replacement_by(result, image.placement, image.checksums, side_files)
     if result.is_dir():
         swap_in(result, path, sealed=True, successor=successor)
         return

@@ -46,14 +46,7 @@ from emdiffuse.writers.from_source import display_settings, image_of_source
 from emdiffuse.writers.label_grids import mapping_to_labels
 from emdiffuse.writers.levels import read_shards
 from emdiffuse.writers.output_image import OutputImage
-from emdiffuse.writers.stamps import (
-    Stamp,
-    make_stamp,
-    methods_entry,
-    quick_checksums,
-    split_methods,
-    unstamped_conversion_evidence,
-)
+from emdiffuse.writers.stamps import Stamp, make_stamp, methods_entry, quick_checksums, split_methods
 from emdiffuse.writers.tiff import without_calibration
 from emdiffuse.writers.views import resample_labels, resample_voxels, rescale_intensity
 
@@ -99,10 +92,7 @@ def export_volume(
     inputs = [parse_source(str(path)).path for path in (source, like, drawn_on) if path is not None]
     reading = reading or Reading()
     input_stamp = input_stamp or make_stamp(source, out, reading, "export")
-    # An existing output may be replaced if it was made from the same input. Earlier versions of emdiffuse
-    # wrote no stamp, so `evidence` supplies the text by which their history names the source.
-    stamp_with_evidence = input_stamp._replace(evidence=lambda: unstamped_conversion_evidence(source, out))
-    require_writable(out, inputs, format, stamp_with_evidence)
+    require_writable(out, inputs, format, input_stamp._replace(source_name=Path(source).name))
 
     # Open the source as labels on another grid, or as an image.
     if like is not None:

@@ -58,8 +58,7 @@ class Stamp(NamedTuple):
     * files: number of the input's files that are not empty.
     * names: digests of their sorted names, of which the first and the last are saved.
     * task: that of the model.
-    * evidence: returns texts such as the checksums of the files. An input that was moved, or has no path, is
-      recognised if the earlier output mentions all of them.
+    * source_name: the name of the input, which is all that the exports of early versions recorded.
     * content: a digest of the checksums of the input's files, if they are known.
     * checksums: returns these checksums, or none if that would take too long.
     """
@@ -70,18 +69,18 @@ class Stamp(NamedTuple):
     files: int = 0
     names: tuple[str, ...] = ()
     task: str | None = None
-    evidence: Callable[[], Iterable[str]] = tuple
+    source_name: str | None = None
     content: str = ""
     checksums: Callable[[], Sequence[str]] = tuple
 
     def mismatch(self, history: str) -> str | None:
         """Return why the output with this history was not made from the same input for the same purpose."""
-        old = _parse_stamp(history)
+        old = parse_stamp(history)
         old_task = next(iter(_TASK.findall(history)), None)
         if old.kind != self.kind:
             return f"this is not an earlier {self.kind} of the same input"
         has_same_path = old.path_digest == self.path_digest != _NO_PATH_DIGEST
-        if old.part != self.part or not (has_same_path or _mentions_all(history, self.evidence())):
+        if old.part != self.part or not (has_same_path or self._is_mentioned_in(history)):
             return f"this is the {old.kind} of another file"
         is_same_task = _EQUIVALENT_TASKS.get(old_task, old_task) == _EQUIVALENT_TASKS.get(
             self.task, self.task
@@ -90,9 +89,16 @@ class Stamp(NamedTuple):
             return f"this is the result of another task ({old_task or 'check'})"
         return None
 
+    def _is_mentioned_in(self, history: str) -> bool:
+        """Recognise an input that was moved or has no path by its checksums, or else by a recorded name."""
+        if self.kind == "result":
+            checksums = self.checksums()
+            return bool(checksums) and all(checksum in history for checksum in checksums)
+        return not _STAMP.search(history) and f"{CONVERTED_PHRASE}{self.source_name}" in history
+
     def lost_files(self, history: str) -> str | None:
         """Return a clause for a message if the input has lost files since the output was made."""
-        old = _parse_stamp(history)
+        old = parse_stamp(history)
         if old.path_digest != self.path_digest or not (self.names and old.names):
             return None
         # Nothing is lost if the earlier first and last file still exist, with as many files between them.
@@ -147,9 +153,13 @@ def make_stamp(
     selection = [inside or None, reading.series, reading.channel, reading.timepoint]
     selected = any(choice is not None for choice in selection)
     part = digest(selection)[:6] if selected else ""
-    return Stamp(kind, digest(location)[:12], part, checksums=lambda: quick_checksums(files)).with_files(
-        files
-    )
+    stamp = Stamp(kind, digest(location)[:12], part, checksums=lambda: quick_checksums(files))
+    return stamp.with_files(files)
+
+
+def stamp_of_image(file: Path, output: Path, reading: Reading, task: str) -> Stamp:
+    """Return the stamp that an earlier result of one file and task must match."""
+    return make_stamp(file, output, reading)._replace(task=task, checksums=lambda: [file_sha256(file)])
 
 
 def quick_checksums(paths: Iterable[Path]) -> list[str]:
@@ -173,17 +183,12 @@ def is_made_from_content(history: str, checksums: Sequence[str]) -> bool:
     """Return whether all the files that an output was made from are among those with these checksums."""
     if listed := listed_checksums(history):
         return set(listed) <= set(checksums)
-    content = _parse_stamp(history).content
+    content = parse_stamp(history).content
     if not content:
         return False
     count, first, _ = content.split("-")
     starts = (start for start, checksum in enumerate(checksums) if checksum.startswith(first))
     return any(_content_digest(checksums[start : start + int(count)]) == content for start in starts)
-
-
-def has_other_content(history: str, checksums: Sequence[str]) -> bool:
-    """Return whether checksums prove that an output was made from a file that is not among these."""
-    return bool(checksums and _parse_stamp(history).content) and not is_made_from_content(history, checksums)
 
 
 def _content_digest(checksums: Sequence[str]) -> str:
@@ -203,7 +208,7 @@ def _files_of_series(source: ParsedSource, reading: Reading) -> list[Path]:
     return []
 
 
-def _parse_stamp(history: str) -> Stamp:
+def parse_stamp(history: str) -> Stamp:
     """Return the stamp of an output, or only its kind if it has none."""
     if match := _STAMP.search(history):
         kind, path_digest, part, files, names, content = match.groups("")
@@ -211,29 +216,9 @@ def _parse_stamp(history: str) -> Stamp:
     return Stamp(unstamped_kind(history), "")
 
 
-def _mentions_all(history: str, evidence: Iterable[str]) -> bool:
-    are_mentioned = [text in history for text in evidence]
-    return bool(are_mentioned) and all(are_mentioned)
-
-
-def unstamped_conversion_evidence(source: Path | str, output: Path) -> list[str]:
-    """Return the evidence that an earlier version, which recorded only a name, converted a source."""
-    return [] if _STAMP.search(Manifest(output).history) else [f"{CONVERTED_PHRASE}{Path(source).name}"]
-
-
-def stamp_to_check(path: Path, new: Stamp) -> Stamp | None:
-    """Return the stamp `new` if the file at `path` records its input, so that both can be compared."""
-    return new if names_its_input(path) else None
-
-
-def names_its_input(path: Path) -> bool:
-    """Return whether a file says what it was made from; figures, and checks of earlier versions, do not."""
-    return bool(_parse_stamp(Manifest(path).history).kind)
-
-
 def is_made_from(output: Path, source: Path) -> bool:
     """Return whether the stamp of an output names a path as its input."""
-    return _parse_stamp(Manifest(output).history).path_digest == make_stamp(source, output).path_digest
+    return parse_stamp(Manifest(output).history).path_digest == make_stamp(source, output).path_digest
 
 
 def is_result_of(output: Path, source: Path) -> bool:

@@ -27,7 +27,7 @@ from emdiffuse.runtime.errors import DataError
 from emdiffuse.stores.array import Array
 from emdiffuse.stores.facts import VolumeMetadata, parse_metadata
 from emdiffuse.stores.provenance import metadata_file, read_raw_metadata
-from emdiffuse.writers.tissue_changes import PlacedVoxels, show_same_tissue
+from emdiffuse.writers.same_input import PlacedVoxels, show_same_tissue
 
 CACHE_BYTES = 2**29
 """Memory for decoded chunks, each of which holds a part of many slices."""

@@ -34,13 +34,13 @@ from emdiffuse.runtime.files.embedded import IMAGE_HISTORY_TAG, PROGRAM
 from emdiffuse.runtime.files.manifest import CHECKSUM_PLACEHOLDER, write_checksums
 from emdiffuse.runtime.files.moving import move
 from emdiffuse.runtime.files.outputs import require_replaceable_file
-from emdiffuse.runtime.files.replacing import set_aside
+from emdiffuse.runtime.files.replacing import prepare_replacement
 from emdiffuse.runtime.progress import logger
-from emdiffuse.writers.stamps import make_stamp, stamp_to_check
-from emdiffuse.writers.tissue_changes import has_tissue_of
+from emdiffuse.writers.same_input import replacement_by
+from emdiffuse.writers.stamps import make_stamp
 
-SIDECAR_SUFFIXES = ("flow.tif", "mask.tif", "json", "png")
-"""Suffixes of the files written beside the warped image."""
+SIDECAR_SUFFIXES = ("json", "flow.tif", "mask.tif", "png")
+"""Suffixes of the files written beside the warped image; the first one identifies the input."""
 
 
 def align(
@@ -62,10 +62,11 @@ def align(
     if out.suffix.lower() not in (".tif", ".tiff"):
         raise ConfigError(f"{out}: the aligned image is written as TIFF; choose a name that ends in .tif")
     sidecars = [f"{out.stem}.{ending}" for ending in SIDECAR_SUFFIXES]
-    flow_name, mask_name, report_name, figure_name = sidecars
+    report_name, flow_name, mask_name, figure_name = sidecars
+    side_files = [out.with_name(name) for name in sidecars]
     input_stamp = make_stamp(moving, out, kind="alignment")
-    for file in (out, *(out.with_name(name) for name in sidecars)):
-        require_replaceable_file(file, [moving, fixed], stamp_to_check(file, input_stamp))
+    for file in (out, *side_files):
+        require_replaceable_file(file, [moving, fixed], input_stamp)
 
     # Register the images.
     source, _ = _read_image(moving)
@@ -110,15 +111,7 @@ def align(
             for image in (source, result.moving)
         )
         draw_pair_registration(moving.name, ncc, before, after, result.displacement, folder / figure_name)
-        figure = out.with_name(figure_name)
-        # Only the JSON file tells which input a figure belongs to. Without it, the old figure is kept under
-        # another name.
-        if figure.exists() and not figure.with_suffix(".json").exists():
-            set_aside(figure)
-        if out.exists() and not has_tissue_of(folder / out.name, out):
-            for file in (out, *(out.with_name(name) for name in sidecars)):
-                if file.exists():
-                    set_aside(file, why="may show other tissue")
+        prepare_replacement(out, replacement_by(folder / out.name, side_files=side_files))
         for path in sorted(folder.iterdir(), key=lambda path: path.name == out.name):  # image last
             move(path, out.with_name(path.name))
     logger.info(

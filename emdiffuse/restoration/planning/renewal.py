@@ -60,7 +60,7 @@ from emdiffuse.stores.pyramid import level_scales
 from emdiffuse.stores.verification import first_damaged_shard
 from emdiffuse.stores.volume import Volume
 from emdiffuse.writers.footprints import Footprint
-from emdiffuse.writers.tissue_changes import has_tissue_of
+from emdiffuse.writers.same_input import has_same_input
 
 
 def renew_store(plan: Plan, volume: Volume) -> None:
@@ -103,7 +103,7 @@ def renew_store(plan: Plan, volume: Volume) -> None:
         grid=grid,
         nodes=nodes,
         tissue=new_footprint,
-        has_tissue_of=partial(_has_tissue_of, volume),
+        has_input_of=partial(has_same_input, image=volume.path),
         is_intermediate=reusable_store(plan.restored) is None,
     )
     prepare_replacement(plan.restored, successor)
@@ -135,13 +135,6 @@ def renew_store(plan: Plan, volume: Volume) -> None:
     create_output(plan, "restored", volume.array.dtype, digests)
     if earlier is not None or earlier_hash is not None:
         logger.info("%s: %s", plan.restored, _describe_kept(earlier, digests, len(finished), volume))
-
-
-def _has_tissue_of(volume: Volume, result: Path) -> bool:
-    """Return whether a volume has the raw data of a finished result, or shows the same tissue."""
-    earlier = {link.hash for _, link in read_provenance(backup_path(result / "zarr.json")).chain()}
-    raw = {link.hash for _, link in volume.made.chain() if not link.inputs}
-    return raw <= earlier or has_tissue_of(volume.path, result)
 
 
 def _nodes_of(plan: Plan) -> list[str]:

@@ -72,6 +72,18 @@ def discard(folder: Path) -> None:
     shutil.rmtree(renamed, ignore_errors=True)
 
 
+def move_aside(path: Path) -> Path:
+    """Rename a file or folder to ``NAME-earlier-1``, or the next free number, and return that path."""
+    aside = earlier_name(path)
+    move(path, aside, output=path)
+    return aside
+
+
+def earlier_name(path: Path) -> Path:
+    """Return the unused path at which an earlier output is kept."""
+    return unused_name(path if path.name else path.resolve(), tag="-earlier", first=1)
+
+
 def unused_name(path: Path, tag: str = "", first: int = 2) -> Path:
     """Return the first unused path of ``scan-2.ome.tif``, ``scan-3.ome.tif``, and so on."""
     extension = "".join(path.suffixes[-2:] if path.stem.endswith(".ome") else path.suffixes[-1:])

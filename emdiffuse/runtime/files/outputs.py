@@ -4,24 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 from pathlib import Path
-from typing import NamedTuple
 
+from emdiffuse.runtime.errors import OutputError
 from emdiffuse.runtime.files.additions import NO_GRID, ImageGrid, remove_own_files
 from emdiffuse.runtime.files.manifest import Manifest, is_own_folder, write_manifest
-from emdiffuse.runtime.files.replacing import OutputOrigin, Replacement, require_replaceable
-
-
-class _UnknownOrigin(NamedTuple):
-    """The origin of a record or a figure, which has no stamp, and is to be written to a `file`."""
-
-    file: Path
-
-    def mismatch(self, history: str) -> str | None:
-        kind = Manifest(self.file).kind
-        return f"this is the {kind} of another command" if kind else None
-
-    def lost_files(self, history: str) -> None:
-        return None
+from emdiffuse.runtime.files.replacing import OutputOrigin, Replacement, may_overwrite, require_replaceable
 
 
 def require_replaceable_file(
@@ -29,9 +16,12 @@ def require_replaceable_file(
 ) -> None:
     """Raise an error unless a file may be replaced by one that is made from `inputs`.
 
-    Without an `origin`, nothing shows that it is an earlier version of a file that has a stamp.
+    A figure records no `origin`. Without one, nothing shows that a file with a stamp is an earlier version.
     """
-    require_replaceable(file, Replacement(inputs=inputs, origin=origin or _UnknownOrigin(file)))
+    manifest = Manifest(file)
+    require_replaceable(file, Replacement(inputs=inputs, origin=origin if manifest.history else None))
+    if manifest.kind and not (origin or may_overwrite()):
+        raise OutputError(f"{file}: this is the {manifest.kind} of another command; choose another output")
 
 
 def require_replaceable_folder(folder: Path, inputs: Iterable[Path | str] = ()) -> None:

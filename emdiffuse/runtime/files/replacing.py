@@ -23,7 +23,6 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass
-from functools import partial
 from pathlib import Path
 from typing import Protocol
 
@@ -38,12 +37,14 @@ from emdiffuse.runtime.files.additions import (
 )
 from emdiffuse.runtime.files.inputs import require_not_an_input
 from emdiffuse.runtime.files.manifest import Manifest, is_own_folder
-from emdiffuse.runtime.files.moving import move, unused_name
+from emdiffuse.runtime.files.moving import move_aside
 from emdiffuse.runtime.mentions import announce
 from emdiffuse.runtime.paths import make_absolute
 
 _overwrite: ContextVar[bool | None] = ContextVar("overwrite", default=None)
 """Whether ``--overwrite`` was given; None outside an `overwrite_option` block."""
+Keeper = Callable[[Path], Path]
+"""Saves an output under another name, and returns that."""
 
 
 class OutputOrigin(Protocol):
@@ -76,7 +77,8 @@ class Replacement:
     * grid: the grid of its images; `NO_GRID` if it has none, or if the output is only deleted.
     * nodes: the relative paths of its groups and arrays, if it is written in place.
     * tissue: where its voxels lie in the raw data.
-    * has_tissue_of: returns whether it shows the same tissue as an output; see `writers.tissue_changes`.
+    * has_input_of: returns whether it has the same input as an output; see `writers.same_input`.
+    * side_files: the figures and records that belong to the output, and share its fate.
     * is_intermediate: whether the output is no finished result, but partial or only an input of later stages.
     * finished: its temporary path, once it is complete.
     """
@@ -88,7 +90,8 @@ class Replacement:
     grid: ImageGrid | None = None
     nodes: Collection[str] = ()
     tissue: TissueFootprint | None = None
-    has_tissue_of: Callable[[Path], bool] | None = None
+    has_input_of: Callable[[Path], bool] | None = None
+    side_files: Sequence[Path] = ()
     is_intermediate: bool = False
     finished: Path | None = None
 
@@ -134,48 +137,51 @@ def require_replaceable(output: Path, successor: Replacement) -> str | None:
     if file := manifest.first_changed_file():
         raise _refusal_error(file, "this was changed after emdiffuse wrote it")
 
-    # The replacement must cover what the output covered.
-    is_configured = _overwrite.get() is None
     if origin and (lost := origin.lost_files(manifest.history)):
-        if is_configured:  # the user confirmed this loss when the files were converted
+        if _overwrite.get() is None:  # in a project, the user confirmed this loss for the conversion
             return "was made from other raw files"
         raise OutputError(
             f"{output}: {lost}, so it cannot be made again; bring them back, or choose another output"
         )
-    must_cover = not (is_configured or successor.is_intermediate)
-    if must_cover and successor.tissue and not successor.tissue.covers(output):
-        return "shows a region that the new one lacks"
     return None
 
 
-def prepare_replacement(output: Path, successor: Replacement) -> None:
+def prepare_replacement(output: Path, successor: Replacement, keep: Keeper | None = None) -> None:
     """Check an output just before it is replaced, and keep it under another name if that is required.
 
-    At this point, what the caller does not know of the tissue permits nothing.
+    `keep` saves the whole of which the output is a part, such as the folder of a model.
     """
-    reason = require_replaceable(output, successor)
-    if may_overwrite() and _is_taken(output, successor):
-        keep_if_foreign(output)
-    is_at_stake = _is_taken(output, successor) and not (successor.is_intermediate or may_overwrite())
-    if is_at_stake and not reason:
-        if successor.tissue is None or successor.has_tissue_of is None:
-            reason = "cannot be compared with the new one"
-        elif not successor.has_tissue_of(output):
-            reason = "may show other tissue"
-    if reason:
-        set_aside(output, why=reason)
+    if successor.origin and (damage := _damage(output, successor.origin)):
+        _set_aside(output, damage)
+    loss = require_replaceable(output, successor)
+    paths = [output] if _is_taken(output, successor) else []
+    paths += filter(os.path.lexists, successor.side_files)
+    if paths and not (successor.is_intermediate or may_overwrite()):
+        loss = loss or _uncovered_part(paths[0], successor)
+    for path in paths:
+        is_checked = path == output and not may_overwrite()  # its additions are carried over
+        if reason := loss or (None if is_checked else _foreign_content(path)):
+            _set_aside(path, reason, keep)
+            if keep:
+                return
 
 
-def set_aside(
-    path: Path, keep_as: Callable[[Path, Path], None] = move, why: str = "was made from something else"
-) -> None:
-    """Keep an earlier output under an unused name and report it, unless the user allows overwriting.
+def _uncovered_part(output: Path, successor: Replacement) -> str | None:
+    """Return a clause on what would be lost with an output. What the caller does not know permits nothing."""
+    if _overwrite.get() is not None and successor.tissue and not successor.tissue.covers(output):
+        return "shows a region that the new one lacks"
+    if successor.has_input_of is None:
+        return "cannot be compared with the new one"
+    return None if successor.has_input_of(output) else "may come from other data"
 
-    * keep_as: function that moves or copies the output to its new path.
-    * why: the reason for the message, as a clause that follows "the earlier one".
-    """
-    if not may_overwrite():
-        _set_aside(path, why, keep_as)
+
+def _damage(output: Path, origin: OutputOrigin) -> str | None:
+    """Return a clause on the damage of an export, after which nobody can tell whether it was edited."""
+    manifest = Manifest(output)
+    if output.is_file():
+        return "is cut short" if manifest.missing() else None
+    has_lost_manifest = not (manifest.is_ours or origin.mismatch(manifest.history))
+    return "cannot be checked for changes" if has_lost_manifest else None
 
 
 def keep_if_foreign(path: Path) -> None:
@@ -199,10 +205,9 @@ def _foreign_content(path: Path) -> str | None:
     return f"holds {added[0].name}, which emdiffuse did not write" if added else None
 
 
-def _set_aside(path: Path, why: str, keep_as: Callable[[Path, Path], None] | None = None) -> None:
-    aside = unused_name(path if path.name else path.resolve(), tag="-earlier", first=1)
-    (keep_as or partial(move, output=path))(path, aside)
-    announce("%s: the earlier one %s, and is kept as %s", path, why, aside)
+def _set_aside(path: Path, reason: str, keep: Keeper | None = None) -> None:
+    aside = (keep or move_aside)(path)
+    announce("%s: the earlier one %s, and is kept as %s", path, reason, aside)
 
 
 def _is_taken(output: Path, successor: Replacement) -> bool:

@@ -13,7 +13,7 @@ import emdiffuse
 from emdiffuse.cli import app
 from emdiffuse.imaging.resemblance import MIN_RESEMBLANCE, resemblance
 from emdiffuse.writers import stamps
-from emdiffuse.writers.tissue_changes import PlacedVoxels, show_same_tissue
+from emdiffuse.writers.same_input import PlacedVoxels, show_same_tissue
 
 SIZE = "--voxel-size 20,10,10"
 

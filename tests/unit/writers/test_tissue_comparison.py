@@ -8,11 +8,11 @@ import pytest
 
 from emdiffuse.imaging.resemblance import MIN_RESEMBLANCE
 from emdiffuse.stores.placement import GridStep
-from emdiffuse.writers import tissue_changes, write
+from emdiffuse.writers import same_input, write
 from emdiffuse.writers.footprints import Footprint
 from emdiffuse.writers.output_image import OutputImage
 from emdiffuse.writers.stamps import make_stamp
-from emdiffuse.writers.tissue_changes import PlacedVoxels, show_same_tissue
+from emdiffuse.writers.same_input import PlacedVoxels, show_same_tissue
 
 VALUES = np.arange(5 * 6 * 8).reshape(5, 6, 8)
 WHOLE = PlacedVoxels.unmoved(VALUES)
@@ -29,7 +29,7 @@ def compared(monkeypatch):
     """Let only equal windows resemble each other, and record the pairs."""
     resemblance = Mock(side_effect=lambda old, new: MIN_RESEMBLANCE * np.array_equal(old, new))
     monkeypatch.setattr("emdiffuse.imaging.resemblance.resemblance", resemblance)
-    monkeypatch.setattr(tissue_changes, "tissue_field", lambda voxels, side: np.s_[1:5, 1:7])
+    monkeypatch.setattr(same_input, "tissue_field", lambda voxels, side: np.s_[1:5, 1:7])
     return resemblance.call_args_list
 
 
@@ -39,7 +39,7 @@ def test_each_raw_slice_is_found_at_the_nearest_slice_of_a_restoration():
 
 
 def test_only_the_common_part_of_evenly_spread_slices_is_compared(compared, monkeypatch):
-    monkeypatch.setattr(tissue_changes, "COMPARED_SLICES", 2)
+    monkeypatch.setattr(same_input, "COMPARED_SLICES", 2)
     assert show_same_tissue(WHOLE, crop(*np.s_[1:5, 2:6, 0:5]))
     np.testing.assert_array_equal([call.args[1] for call in compared], VALUES[[1, 4], 2:5, 1:5])
     assert show_same_tissue(WHOLE, crop(*np.s_[0:2, 0:3, 3:8])) and len(compared) == 4
@@ -66,7 +66,7 @@ def test_missing_neighbour_proves_nothing(compared):
     ],
 )
 def test_slice_has_changed_if_new_content_has_replaced_lost_content(before, after, changed):
-    assert tissue_changes._changed_slices(before, after) == changed
+    assert same_input._changed_slices(before, after) == changed
 
 
 @pytest.mark.parametrize(
@@ -87,21 +87,21 @@ def test_slice_has_changed_if_new_content_has_replaced_lost_content(before, afte
     ids=["same files", "new unreadable", "old unreadable", "same", "unrecorded crop", "recorded crop"],
 )
 def test_what_cannot_be_compared_counts_as_other_tissue(compared, monkeypatch, files, old, new, is_same):
-    monkeypatch.setattr(tissue_changes, "Manifest", lambda path: Mock(history=""))
+    monkeypatch.setattr(same_input, "Manifest", lambda path: Mock(history=""))
     monkeypatch.setattr(Footprint, "of_output", lambda path: Footprint(files=files))
-    monkeypatch.setattr(tissue_changes, "_open_voxels", Mock(side_effect=[old, new]))
-    assert tissue_changes.has_tissue_of(Path("new"), Path("old")) == is_same
+    monkeypatch.setattr(same_input, "_open_voxels", Mock(side_effect=[old, new]))
+    assert same_input.has_tissue_of(Path("new"), Path("old")) == is_same
 
 
 def test_output_of_the_same_content_needs_no_comparison(tmp_path):
     checksums = [64 * "a"]
     stamp = make_stamp("raw.tif", tmp_path / "a.tif").with_content(checksums)
     write(tmp_path / "a.tif", OutputImage(VALUES.astype(np.uint8), history=str(stamp)))
-    assert tissue_changes.has_tissue_of(tmp_path / "unread.tif", tmp_path / "a.tif", checksums)
+    assert same_input.has_tissue_of(tmp_path / "unread.tif", tmp_path / "a.tif", checksums)
 
 
 def test_voxels_of_a_file_are_opened_only_if_their_placement_is_known(tmp_path):
     write(tmp_path / "a.mrc", OutputImage(VALUES.astype(np.uint16)))
-    assert tissue_changes._open_voxels(tmp_path / "a.mrc", None) is None
-    voxels, _ = tissue_changes._open_voxels(tmp_path / "a.mrc", WHOLE.placement)
+    assert same_input._open_voxels(tmp_path / "a.mrc", None) is None
+    voxels, _ = same_input._open_voxels(tmp_path / "a.mrc", WHOLE.placement)
     np.testing.assert_array_equal(voxels[0:5, 0:6, 0:8], VALUES)

@@ -45,7 +45,7 @@ from emdiffuse.runtime.errors import DataError, EmdiffuseError
 from emdiffuse.runtime.files.additions import json_or_empty
 from emdiffuse.runtime.files.atomic import atomic_file, write_atomically, write_json
 from emdiffuse.runtime.files.manifest import Manifest
-from emdiffuse.runtime.files.replacing import set_aside
+from emdiffuse.runtime.files.replacing import Replacement, prepare_replacement
 from emdiffuse.runtime.progress import silence_logging
 from emdiffuse.stores.provenance import (
     Provenance,
@@ -207,8 +207,8 @@ class RawInput:
 
     def set_aside_last_exports(self) -> None:
         """Keep the exports under other names, since the present files may no longer cover them."""
-        for out in self._last_exports:
-            set_aside(out, why="may have been made from other raw files")
+        for out, restored in self._last_exports.items():
+            prepare_replacement(out, Replacement(out.is_dir(), origin=export_stamp(restored, self.paths)))
 
     @property
     def archived(self) -> list[Path]:

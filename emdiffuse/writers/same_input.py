@@ -1,13 +1,14 @@
-"""Tell a corrected or repeated scan from other tissue that has taken the name of an earlier input.
+"""Tell whether a new output has the same input as the one that it replaces, or other data under its name.
 
-Checksums decide first: if the new input has all the content of the earlier one, nothing is lost. Otherwise
-the two images are compared in some of the slices whose input may have changed, at the same positions in the
-raw data. What cannot be compared counts as other tissue.
+Checksums decide first. If the new input has all the content of the earlier one, nothing is lost. If a slice
+has given way to another slice of the series, it is gone. Otherwise slices may have been corrected or scanned
+again, so some are compared at the same positions in the raw data. What cannot be compared counts as other
+data. Only `prepare_replacement` acts on the answer.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -25,8 +26,9 @@ from emdiffuse.runtime.files.manifest import Manifest
 from emdiffuse.runtime.files.replacing import Replacement
 from emdiffuse.stores.array import Array
 from emdiffuse.stores.placement import CoordinateMap, Placement, VoxelGrid, nearest_voxel
+from emdiffuse.stores.provenance import backup_path, read_provenance
 from emdiffuse.writers.footprints import Footprint, open_output
-from emdiffuse.writers.stamps import is_made_from_content, listed_checksums
+from emdiffuse.writers.stamps import is_made_from_content, listed_checksums, parse_stamp
 
 COMPARED_SLICES = 16
 """Most slices that are compared."""
@@ -54,30 +56,56 @@ class PlacedVoxels(NamedTuple):
 
 
 def replacement_by(
-    finished: Path, placement: Placement | None = None, checksums: Sequence[str] = ()
+    finished: Path,
+    placement: Placement | None = None,
+    checksums: Sequence[str] = (),
+    side_files: Sequence[Path] = (),
 ) -> Replacement:
     """Describe a finished file or folder as the replacement of an output.
 
     * placement: where its voxels lie in the raw data; by default, what it records.
     * checksums: those of the files of its input; by default, those that it lists.
     """
+    checksums = checksums or listed_checksums(Manifest(finished).history)
     return Replacement(
         is_folder=finished.is_dir(),
         tissue=Footprint(placement) if placement else Footprint.of_output(finished),
-        has_tissue_of=partial(has_tissue_of, finished, checksums=checksums),
+        has_input_of=partial(has_same_input, image=finished, checksums=checksums),
+        side_files=side_files,
         finished=finished,
     )
 
 
-def has_tissue_of(image: Path, output: Path, checksums: Sequence[str] = ()) -> bool:
-    """Return whether an image with these input `checksums` shows the same tissue as an earlier output."""
-    if is_made_from_content(Manifest(output).history, checksums or listed_checksums(Manifest(image).history)):
+def has_same_input(output: Path, image: Path | None = None, checksums: Sequence[str] = ()) -> bool:
+    """Return whether new data are the input of an earlier output, perhaps corrected or scanned again.
+
+    * image: a file or store that shows the new data; None if the outputs are figures or records.
+    * checksums: those of the files of the new data, if they are known.
+    """
+    history = Manifest(output).history
+    if is_made_from_content(history, checksums):
         return True
+    if image is None or output.suffix == ".json":  # without voxels or checksums, the stamp's path must do
+        stamp = parse_stamp(history)
+        return bool(stamp.kind) and not (checksums and stamp.content)
+    if not Manifest(image).kind and _has_raw_data_of(image, output):  # the input store of a restoration
+        return True
+
     before = Footprint.of_output(output)
     after = Footprint.of_output(image)
-    changed = _changed_slices(before, after)
-    if changed is not None and not changed:
+    if before.pixels and set(before.pixels) <= set(after.pixels):
         return True
+    changed = None
+    if before.files and after.files:
+        gone = set(before.files) - set(after.files)
+        changed = {
+            z: new for z, (old, new) in enumerate(zip(before.files, after.files, strict=False)) if old in gone
+        }
+        if not changed:
+            return True
+        if not set(changed.values()).isdisjoint(before.files):
+            return False
+
     old = _open_voxels(output, before.placement)
     new = _open_voxels(image, after.placement)
     if old is None or new is None:
@@ -89,11 +117,11 @@ def has_tissue_of(image: Path, output: Path, checksums: Sequence[str] = ()) -> b
     return may_lack_steps and show_same_tissue(old, PlacedVoxels.unmoved(new.voxels))
 
 
-def show_same_tissue(old: PlacedVoxels, new: PlacedVoxels, changed: Sequence[int] | None = None) -> bool:
+def show_same_tissue(old: PlacedVoxels, new: PlacedVoxels, changed: Iterable[int] | None = None) -> bool:
     """Return whether two images show the same tissue in the raw slices that have `changed`, or in all.
 
-    A new slice may also resemble a neighbour of the old one, since that may have been scanned again for a
-    fault. An old slice that is blank or unreadable has nothing to lose.
+    A new slice may instead resemble a neighbour of the old one, since that may have been scanned again for a
+    fault; but if half of them do, the series has moved on. An old slice that is blank has nothing to lose.
     """
     from emdiffuse.imaging.resemblance import MIN_RESEMBLANCE, resemblance  # which loads SciPy
 
@@ -105,28 +133,31 @@ def show_same_tissue(old: PlacedVoxels, new: PlacedVoxels, changed: Sequence[int
     with suppress(EmdiffuseError):
         rows, columns = tissue_field(old.voxels, WINDOW_SIDE)
 
-    def resemblances(raw_z: int) -> Iterator[float]:
-        for near in (raw_z, raw_z - 1, raw_z + 1):
-            window = _read_window(old.voxels, old_slices[near], rows, columns) if near in old_slices else None
-            if window is not None:
-                positions = _positions_in(new, old, old_slices[raw_z], rows, columns)
-                yield resemblance(*_common_part(window, new.voxels, new_slices[raw_z], positions))
-            elif near == raw_z:
-                yield 1.0
+    def resemblance_at(raw_z: int, step: int) -> float:
+        """Compare a new slice with the old one that lies `step` slices deeper."""
+        near = old_slices.get(raw_z + step)
+        window = None if near is None else _read_window(old.voxels, near, rows, columns)
+        if window is None:
+            return 0.0 if step else 1.0
+        positions = _positions_in(new, old, old_slices[raw_z], rows, columns)
+        return resemblance(*_common_part(window, new.voxels, new_slices[raw_z], positions))
 
-    return all(any(value >= MIN_RESEMBLANCE for value in resemblances(common[index])) for index in chosen)
+    best_steps = []
+    for index in chosen:
+        by_step = {step: resemblance_at(common[index], step) for step in (0, -1, 1)}
+        if max(by_step.values()) < MIN_RESEMBLANCE:
+            return False
+        best_steps.append(max(by_step, key=by_step.__getitem__))
+    moved = max(best_steps.count(-1), best_steps.count(1))
+    return 2 * moved < min(len(old_slices), COMPARED_SLICES)
 
 
-def _changed_slices(before: Footprint, after: Footprint) -> list[int] | None:
-    """Return the raw slices whose content has given way to new content; None if that is not recorded."""
-    if before.pixels and set(before.pixels) <= set(after.pixels):
-        return []
-    if not (before.files and after.files):
-        return None
-    known = set(before.files)
-    kept = set(after.files)
-    pairs = enumerate(zip(before.files, after.files, strict=False))
-    return [z for z, (old, new) in pairs if old not in kept and new not in known]
+def _has_raw_data_of(store: Path, result: Path) -> bool:
+    """Return whether the provenance of a result includes all the raw data in that of a store."""
+    with suppress(StoreError):
+        earlier = {link.hash for _, link in read_provenance(backup_path(result / "zarr.json")).chain()}
+        return all(link.hash in earlier for _, link in read_provenance(store).chain() if not link.inputs)
+    return False
 
 
 def _open_voxels(output: Path, placement: Placement | None) -> PlacedVoxels | None:
