@@ -39,8 +39,8 @@ from emdiffuse.runtime.progress import logger
 from emdiffuse.writers.same_input import replacement_by
 from emdiffuse.writers.stamps import make_stamp
 
-SIDECAR_SUFFIXES = ("json", "flow.tif", "mask.tif", "png")
-"""Suffixes of the files written beside the warped image; the first one identifies the input."""
+SIDECAR_SUFFIXES = ("flow.tif", "mask.tif", "json", "png")
+"""Suffixes of the files written beside the warped image."""
 
 
 def align(
@@ -62,8 +62,9 @@ def align(
     if out.suffix.lower() not in (".tif", ".tiff"):
         raise ConfigError(f"{out}: the aligned image is written as TIFF; choose a name that ends in .tif")
     sidecars = [f"{out.stem}.{ending}" for ending in SIDECAR_SUFFIXES]
-    report_name, flow_name, mask_name, figure_name = sidecars
-    side_files = [out.with_name(name) for name in sidecars]
+    flow_name, mask_name, report_name, figure_name = sidecars
+    # The report comes first, since it identifies the input if the image is gone.
+    side_files = [out.with_name(name) for name in (report_name, flow_name, mask_name, figure_name)]
     input_stamp = make_stamp(moving, out, kind="alignment")
     for file in (out, *side_files):
         require_replaceable_file(file, [moving, fixed], input_stamp)

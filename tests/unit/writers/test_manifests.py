@@ -84,7 +84,7 @@ def export(out: Path, overwrite=False):
 
 
 @pytest.mark.parametrize(("name", "edit"), EDITS)
-def test_edited_output_is_replaced_only_with_overwrite(tmp_path, name, edit):
+def test_edited_output_gives_way_only_with_overwrite_and_is_kept(tmp_path, name, edit):
     export(tmp_path / "first" / name)
     # a copy has other times and inodes, but is unchanged
     out = shutil.copytree(tmp_path / "first", tmp_path / "copy", copy_function=shutil.copyfile) / name
@@ -96,6 +96,7 @@ def test_edited_output_is_replaced_only_with_overwrite(tmp_path, name, edit):
     assert snapshot(tmp_path) == edited
     export(out, overwrite=True)
     assert Manifest(out).first_changed_file() is None
+    assert len(list(out.parent.glob("*-earlier-1*"))) == 1
 
 
 @pytest.mark.parametrize(("name", "edit"), [("a.mrc", paint_mrc), ("a.ome.zarr", paint_zarr)])

@@ -75,7 +75,7 @@ def test_output_of_a_file_that_has_lost_its_last_slice_is_kept():
 def test_trial_keeps_the_transforms_of_the_whole_stack():
     for options in ("", "", "--crop z=0:4"):
         run(f"align raw.tif a.json --method shift {options}")
-    assert earlier_copies() == [Path("a-earlier-1.json")]
+    assert earlier_copies() == [Path("a-earlier-1.json"), Path("a-earlier-1.png")]
 
 
 def test_new_files_do_not_make_up_for_a_lost_one():

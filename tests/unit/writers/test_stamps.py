@@ -10,16 +10,12 @@ import pytest
 
 from emdiffuse.config.reading import Reading
 from emdiffuse.writers.stamps import (
-    has_other_content,
     is_made_from,
     is_made_from_content,
     make_stamp,
     methods_entry,
-    names_its_input,
     quick_checksums,
     split_methods,
-    stamp_to_check,
-    unstamped_conversion_evidence,
 )
 
 OUT = Path("out.json")
@@ -83,7 +79,7 @@ def test_output_of_another_kind_is_not_an_earlier_version():
 @pytest.mark.parametrize(("evidence", "is_known"), [("", False), ("X", True), ("XY", True), ("XZ", False)])
 def test_input_without_its_earlier_path_needs_all_the_evidence(source, evidence, is_known):
     earlier = stamp_of("a.tif" if isinstance(source, str) else source)
-    new = stamp_of(source)._replace(evidence=lambda: evidence)
+    new = stamp_of(source)._replace(checksums=lambda: evidence)
     assert new.mismatch(f"{earlier}; X and Y") == (None if is_known else ANOTHER_FILE)
 
 
@@ -144,22 +140,6 @@ def test_empty_files_do_not_count_and_chunks_only_if_they_may_be_missing():
     assert stamp_of("a.zarr").files == stamp_of("gone").files == 0
 
 
-@pytest.mark.parametrize(
-    ("history", "has_input", "evidence"),
-    [
-        ("export-of:0123456789ab; converted from a.tif", True, []),
-        ("converted from a.tif", True, ["converted from a.tif"]),
-        ("", False, ["converted from a.tif"]),
-    ],
-)
-def test_output_without_a_stamp_is_known_by_the_name_of_its_input(history, has_input, evidence):
-    write_output(history)
-    new = stamp_of("raw/a.tif")
-    assert unstamped_conversion_evidence("raw/a.tif", OUT) == evidence
-    assert names_its_input(OUT) == has_input
-    assert stamp_to_check(OUT, new) == (new if has_input else None)
-
-
 def test_paragraph_of_methods_is_taken_out_of_a_history_whole():
     history = f"before{methods_entry('It ran; twice.')}; after"
     assert split_methods(history) == ("before; after", "It ran, twice.")
@@ -167,22 +147,14 @@ def test_paragraph_of_methods_is_taken_out_of_a_history_whole():
 
 
 @pytest.mark.parametrize(
-    ("letters", "is_among", "is_other"),
-    [
-        ("bc", True, False),
-        ("abcd", True, False),
-        ("bdbc", True, False),
-        ("cb", False, True),
-        ("", False, False),
-    ],
+    ("letters", "is_among"), [("bc", True), ("abcd", True), ("bdbc", True), ("cb", False), ("", False)]
 )
-def test_content_is_recognised_in_a_longer_series(letters, is_among, is_other):
+def test_content_is_recognised_in_a_longer_series(letters, is_among):
     checksums = [64 * letter for letter in letters]
     history = str(stamp_of("stack").with_content([64 * "b", 64 * "c"]))
     assert is_made_from_content(history, checksums) == is_among
-    assert has_other_content(history, checksums) == is_other
     unknown = str(stamp_of("stack"))
-    assert not is_made_from_content(unknown, checksums) and not has_other_content(unknown, checksums)
+    assert not is_made_from_content(unknown, checksums)
 
 
 def test_listed_files_are_recognised_in_any_order():

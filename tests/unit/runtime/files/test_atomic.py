@@ -243,7 +243,7 @@ def test_foreign_folder_with_the_name_of_the_old_one_is_kept():
     assert Path(".out.previous/notes.txt").exists()
 
 
-def test_additions_are_given_up_only_with_overwrite():
+def test_additions_that_do_not_fit_need_overwrite_and_stay_with_the_earlier_folder():
     (make_store(OUT, "old") / "notes.txt").touch()
     partial = make_store(Path("partial"), "new")
     with pytest.raises(OutputError, match=r"notes\.txt"):
@@ -252,6 +252,7 @@ def test_additions_are_given_up_only_with_overwrite():
     with overwrite_option(is_allowed=True):
         swap_in(partial, OUT)
     assert content_of(OUT) == "new" and not (OUT / "notes.txt").exists()
+    assert Path("out-earlier-1/notes.txt").exists()
 
 
 @pytest.mark.parametrize("is_ours", [True, False])

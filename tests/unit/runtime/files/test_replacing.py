@@ -1,7 +1,6 @@
 """Each clause of the rule for replacing an output: in a project, in a command, and with `--overwrite`."""
 
 import json
-import logging
 import shutil
 from contextlib import nullcontext
 from dataclasses import dataclass
@@ -19,7 +18,6 @@ from emdiffuse.runtime.files.replacing import (
     overwrite_option,
     prepare_replacement,
     require_replaceable,
-    set_aside,
 )
 
 FILE = Path("a.json")
@@ -148,7 +146,7 @@ def test_file_that_cannot_be_opened_is_in_use_and_not_foreign(monkeypatch):
 
 
 @pytest.mark.parametrize("output", [FILE, FOLDER])
-def test_output_must_have_the_same_input_with_all_its_files_and_be_covered(output):
+def test_output_must_have_the_same_input_with_all_its_files(output):
     known = {"is_folder": output == FOLDER}
     assert verdicts(output, origin=Origin(problem="another"), **known) == refusals(output, "another")
     assert verdicts(output, origin=Origin(loss="some are gone"), **known) == [
@@ -157,8 +155,6 @@ def test_output_must_have_the_same_input_with_all_its_files_and_be_covered(outpu
         "bring them back, or choose another output",
         None,
     ]
-    smaller = Tissue(is_covering=False)
-    assert verdicts(output, tissue=smaller, **known) == [None, "shows a region that the new one lacks", None]
 
 
 def test_only_a_folder_without_a_history_counts_as_unfinished():
@@ -211,9 +207,8 @@ def test_addition_needs_the_array_that_it_lies_in():
     [
         ({}, True),
         ({"tissue": Tissue()}, True),
-        ({"has_tissue_of": lambda output: True}, True),
-        ({"tissue": Tissue(), "has_tissue_of": lambda output: False}, True),
-        ({"tissue": Tissue(), "has_tissue_of": lambda output: True}, False),
+        ({"has_input_of": lambda output: False}, True),
+        ({"has_input_of": lambda output: True}, False),
         ({"is_intermediate": True}, False),
     ],
 )
@@ -230,16 +225,19 @@ def test_overwrite_is_advised_only_for_a_result_and_no_record_replaces_an_output
         require_replaceable_file(FILE)
 
 
-def test_output_is_set_aside_with_its_reason_unless_the_user_gives_it_up(caplog):
-    caplog.set_level(logging.INFO, "emdiffuse")
-    content = FILE.read_bytes()
-    with overwrite_option(is_allowed=True):
-        set_aside(FILE)
-    prepare_replacement(FILE, Replacement(tissue=Tissue(), has_tissue_of=lambda output: True))
-    set_aside(FILE, keep_as=shutil.copy)
-    prepare_replacement(FILE, Replacement(origin=Origin(loss="some are gone")))
-    assert caplog.messages == [
-        "a.json: the earlier one was made from something else, and is kept as a-earlier-1.json",
-        "a.json: the earlier one was made from other raw files, and is kept as a-earlier-2.json",
-    ]
-    assert not FILE.exists() and Path("a-earlier-2.json").read_bytes() == content
+@pytest.mark.parametrize(("is_allowed", "is_kept"), [(None, False), (False, True), (True, False)])
+def test_only_a_project_or_overwrite_gives_up_a_region(is_allowed, is_kept):
+    with nullcontext() if is_allowed is None else overwrite_option(is_allowed):
+        prepare_replacement(FILE, Replacement(tissue=Tissue(is_covering=False), has_input_of=lambda _: True))
+    assert Path("a-earlier-1.json").exists() == is_kept
+
+
+@pytest.mark.parametrize("output", [FILE, Path("deleted.json")])
+@pytest.mark.parametrize("is_same", [False, True])
+def test_side_files_share_the_fate_of_their_output_unless_they_are_foreign(output, is_same):
+    record = shutil.copy(FILE, Path("record.json"))
+    foreign = Path("figure.png")
+    foreign.write_bytes(b"mine")
+    prepare_replacement(output, Replacement(has_input_of=lambda _: is_same, side_files=[record, foreign]))
+    assert Path("record-earlier-1.json").exists() != is_same
+    assert Path("figure-earlier-1.png").read_bytes() == b"mine"

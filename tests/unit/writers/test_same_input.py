@@ -1,5 +1,6 @@
 """A new scan replaces a result, and other tissue under its name does not."""
 
+import json
 import os
 from pathlib import Path
 
@@ -12,8 +13,10 @@ from typer.testing import CliRunner
 import emdiffuse
 from emdiffuse.cli import app
 from emdiffuse.imaging.resemblance import MIN_RESEMBLANCE, resemblance
+from emdiffuse.stores.placement import GridStep
 from emdiffuse.writers import stamps
-from emdiffuse.writers.same_input import PlacedVoxels, show_same_tissue
+from emdiffuse.writers.same_input import PlacedVoxels, has_same_input, show_same_tissue
+from emdiffuse.writers.stamps import make_stamp
 
 SIZE = "--voxel-size 20,10,10"
 
@@ -28,7 +31,7 @@ def run(command):
 
 
 def earlier_copies():
-    return sorted(path for path in Path().rglob("*-earlier-*") if path.suffix != ".json")
+    return sorted(path for path in Path().rglob("*-earlier-*") if path.suffix not in (".json", ".png"))
 
 
 def scanned_again(images):
@@ -81,7 +84,52 @@ def test_output_is_replaced_by_a_new_scan_but_kept_for_other_tissue(specimen, co
     tifffile.imwrite("raw.tif", specimen[30:35, :64, :64])
     run(command)
     assert len(earlier_copies()) == 1
-    assert Path("a.transforms-earlier-1.json").exists() == command.startswith("align")
+    for side_file in ("a.transforms-earlier-1.json", "a-earlier-1.png"):
+        assert Path(side_file).exists() == command.startswith("align")
+
+
+@pytest.mark.parametrize("step", [-1, 1, 4])
+@pytest.mark.parametrize("source", ["stack", "stack.tif"])
+@pytest.mark.parametrize(
+    "command",
+    ["export {} a.tif", pytest.param(f"enhance {{}} a.tif --model linear {SIZE}", marks=pytest.mark.slow)],
+)
+def test_output_is_kept_if_its_series_has_moved_on_through_similar_slices(specimen, command, source, step):
+    Path("stack").mkdir()
+    for first in (10, 10 + step):
+        window = specimen[first : first + 8, :64, :64]
+        tifffile.imwrite("stack.tif", window)
+        for z, image in enumerate(window):
+            tifffile.imwrite(file_of(z), image)
+        run(command.format(source))
+    assert len(earlier_copies()) == 1
+
+
+@pytest.mark.parametrize(("first", "is_same"), [(0, True), (30, False)])
+def test_crop_is_compared_at_its_position_in_the_raw_data(specimen, first, is_same):
+    whole = PlacedVoxels.unmoved(specimen[:5, :96, :96])
+    values = specimen[first + 1 : first + 4, 32:96, 24:88]
+    crop = PlacedVoxels(values, whole.placement.then(GridStep(shape=values.shape, start=(1, 32, 24))))
+    assert show_same_tissue(whole, crop) == show_same_tissue(crop, whole) == is_same
+
+
+def test_output_that_cannot_be_compared_is_kept(specimen):
+    tifffile.imwrite("raw.tif", specimen[:5, :64, :64])
+    run("export raw.tif a.tif")
+    assert has_same_input(Path("a.tif"), image=Path("raw.tif"))
+    Path("raw.tif").write_bytes(b"no image")
+    assert not has_same_input(Path("a.tif"), image=Path("raw.tif"))
+
+
+@pytest.mark.parametrize(
+    ("recorded", "present", "is_same"),
+    [("a", "a", True), ("a", "b", False), ("a", "", True), ("", "a", True), (None, "a", False)],
+)
+def test_record_without_voxels_needs_a_stamp_that_no_checksum_contradicts(recorded, present, is_same):
+    record = Path("a.json")
+    stamp = "" if recorded is None else make_stamp("raw.tif", record).with_content([64 * c for c in recorded])
+    record.write_text(json.dumps({"program": "emdiffuse", "stamp": str(stamp)}), encoding="utf-8")
+    assert has_same_input(record, checksums=[64 * letter for letter in present]) == is_same
 
 
 def test_large_input_without_checksums_is_known_by_its_voxels(specimen, monkeypatch):
