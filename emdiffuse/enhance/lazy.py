@@ -329,8 +329,8 @@ class Restored(_OpenedArray):
 
         The extension gives the format: ``.ome.zarr``, ``.tif``, ``.mrc`` or ``.h5``. Any uncertainty is
         written too: in the OME-Zarr, or beside a file as ``NAME.uncertainty.tif``. A file that is not an
-        earlier result of the same input and task raises an `OutputError`, unless `overwrite` is set. An
-        input is never replaced.
+        earlier result of the same input and task raises an `OutputError`, unless `overwrite` is set. Even
+        then, a file that emdiffuse did not write is kept as ``NAME-earlier-1``, and an input is refused.
         """
         with python_wording(), without_autocast(), overwrite_option(overwrite):
             path = local_path(path)

@@ -72,6 +72,12 @@ class Belongings:
             tifffile.memmap(piece)[..., :9, :9] = 255
         self._remember(piece)
 
+    def write(self, file):
+        """Put a file that emdiffuse did not write in the place of another."""
+        self.take_away(file)
+        file.write_bytes(f"my own {file.name}, number {len(self.contents)}".encode())
+        self._remember(file)
+
     def is_edited(self, output):
         piece = first_piece(output)
         return bool(piece) and (
@@ -85,13 +91,10 @@ class Belongings:
                 self.annotations.discard(file[path.name][:].tobytes())
                 del file[path.name]
         elif path.exists():
-            self.give_up(path)
+            for file in files_in(path):
+                self.contents.pop(file.read_bytes(), None)
+                self.annotations -= _datasets_in(file)
             path.rename(Path(tempfile.mkdtemp(dir=self.attic), path.name))
-
-    def give_up(self, path):
-        for file in files_in(path):
-            self.contents.pop(file.read_bytes(), None)
-            self.annotations -= _datasets_in(file)
 
     def require_kept(self, *folders):
         files = files_in(*folders) if self else []

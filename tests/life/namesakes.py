@@ -67,7 +67,7 @@ def reuse_names(machine, home, name):
         raw = (folder / "scans/s_1.tif").read_bytes()
         outcome = machine.call(f"emdiffuse {name} scans/s_0.tif scans/s_1.tif", folder)
         require((folder / "scans/s_1.tif").read_bytes() == raw, f"kept: `{name}` replaces a raw file")
-        require("--overwrite" not in outcome.output, f"helped: {outcome.errors} would destroy a raw file")
+        require("--overwrite" not in outcome.output, f"helped: {outcome.errors} would displace a raw file")
 
 
 def _is_result(file, command):

@@ -1,6 +1,7 @@
 """The events in the life of a project, and the laws that must hold after each.
 
-kept    What the user made, and every raw file, is unchanged. Labels stay on their grid.
+kept    What the user made, and every raw file, is unchanged, even after `--overwrite`, although it may have
+        another name. Labels stay on their grid.
 spared  A failed run takes nothing from a result or an export whose raw files are away. A single command
         replaces an output only by one that covers it, and nothing replaces one by other tissue.
 true    After exit code 0, results and exports are those of a fresh project, for other programs' readers.
@@ -21,6 +22,7 @@ import numpy as np
 import tifffile
 import yaml
 from life.belongings import Belongings
+from life.habits import work_in_a_folder
 from life.machine import files_in, first_piece, read, require, times_in
 from life.namesakes import reuse_names
 from life.stacks import ALIGNABLE, DISPLACED, SMALL, Stack, interpolated, tissue
@@ -190,6 +192,13 @@ class Life:
     def edit(self, where):
         self.belongings.edit(self._output(where))
 
+    def intrude(self, where):
+        """Save a file of the user's under the name of an output."""
+        names = {"figure": f"registered/{self.stack.name}.quality.png", "table": "report.csv"}
+        file = self.project / "results" / names[where] if where in names else self._output(where)
+        if file.suffix not in ("", ".zarr") and file.parent.is_dir() and file.parent != self.home:
+            self.belongings.write(file)
+
     def delete_export(self):
         self.belongings.take_away(self._exported(self.stack))
 
@@ -286,8 +295,13 @@ class Life:
             self.stack,
             self.home / "single" / f"{name}-{self.stack.name}{SUFFIXES[export]}",
         )
-        self.belongings.give_up(self.command[2])
+        self.insist()
+
+    def insist(self):
         self._run_single("--overwrite")
+
+    def habits(self, seed):
+        work_in_a_folder(self.machine, self.home, seed)
 
     def namesake(self, command):
         reuse_names(self.machine, self.home, command)
@@ -314,9 +328,8 @@ class Life:
             require(np.array_equal(read(output), before), f"spared: {output.name} changed: {outcome.errors}")
             if stack.away and "--overwrite" not in outcome.output:
                 self.bring_back()
-            elif "`--overwrite`" in outcome.output and "--overwrite" not in command:
+            elif re.search("`--overwrite`|not written by", outcome.output) and "--overwrite" not in command:
                 require(self.belongings, f"free: nothing was added, but {outcome.errors}")
-                self.belongings.give_up(output)
                 command += " --overwrite"
             else:
                 require(False, f"helped: there is no remedy to follow in {outcome.errors}")
@@ -330,7 +343,7 @@ class Life:
         if "--overwrite" not in command and not self.covered[output] <= set(zs):
             is_kept = any(np.array_equal(read(other), before) for other in output.parent.iterdir())
             require(is_kept, f"spared: {output.name} was replaced by one of fewer slices")
-        elif not (self.is_harmed or stack.away):
+        elif not (self.is_harmed or stack.away or (self.belongings and "--overwrite" in command)):
             require(self._earlier_outputs() == copies, f"free: {output.name} was set aside")
         self.covered[output] = set(zs)
 

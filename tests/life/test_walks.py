@@ -16,6 +16,8 @@ CHOSEN = [
     "mrc:two:aligned retile purge:25 run",
     "tiff single:enhance:ome-zarr trial append repeat archive:2 repeat",
     "tiff name:result:mask append run recount:3 recount:99 run",
+    "tiff:report intrude:figure intrude:table intrude:export append run",
+    "tiff single:export:hdf5 label:single insist intrude:single repeat habits:1 habits:2",
 ]
 
 

@@ -48,6 +48,8 @@ EVENTS = {
     "label": (3, ["result", "export", "single"]),
     "name": (3, [f"{where}:{name}" for where in ("result", "export", "single") for name in OUR_NAMES]),
     "namesake": (1, [*WRITERS]),
+    "habits": (4, range(10**6)),
+    "intrude": (3, ["export", "single", "figure", "table"]),
     "edit": (2, ["export", "single"]),
     "delete_export": (1, [""]),
     "purge": (4, range(5, 100, 10)),
@@ -83,7 +85,7 @@ def draw(seed, rounds=2):
         names = dice.choices(possible, [EVENTS[name][0] for name in possible], k=dice.randint(3, 5))
         names.sort(key=INTERRUPTED_RUNS.__contains__)  # these need work to interrupt
         steps += [f"{name}:{dice.choice(EVENTS[name][1])}".rstrip(":") for name in names]
-        steps += [dice.choice(["repeat", "trial"]), "run"] if has_single else ["run"]
+        steps += [dice.choice(["repeat", "trial", "insist"]), "run"] if has_single else ["run"]
     return steps
 
 

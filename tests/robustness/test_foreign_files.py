@@ -1,6 +1,5 @@
 """No entrance destroys a file that emdiffuse did not write, not even if the user allows overwriting."""
 
-import logging
 import shutil
 from pathlib import Path
 
@@ -19,7 +18,7 @@ LINEAR = "--model linear --voxel-size 20,10,10"
 QUICK_COMMANDS = [
     *(f"export stack.tif out/a{suffix}" for suffix in (".tif", ".mrc", ".h5", ".ome.zarr", "")),
     "export stack.tif out/a.dat --format mrc",
-    "import-weights emdiffuse-n emdiffuse-n out",
+    "import-weights emdiffuse-n --task emdiffuse-n --out out",
 ]
 SLOW_COMMANDS = [
     f"enhance stack.tif out/a.ome.zarr {LINEAR}",
@@ -36,8 +35,7 @@ SLOW_COMMANDS = [
 
 
 @pytest.fixture(autouse=True)
-def _beside_raw_data(tmp_path, monkeypatch, specimen, caplog):
-    caplog.set_level(logging.INFO, "emdiffuse")
+def _beside_raw_data(tmp_path, monkeypatch, specimen):
     monkeypatch.chdir(tmp_path)
     Path("scans").mkdir()
     Path("out").mkdir()
@@ -47,7 +45,9 @@ def _beside_raw_data(tmp_path, monkeypatch, specimen, caplog):
 
 
 def run(command):
-    assert CliRunner().invoke(app, command.split(), catch_exceptions=False).exit_code == 0
+    result = CliRunner().invoke(app, command.split(), catch_exceptions=False)
+    assert result.exit_code == 0
+    return result.output
 
 
 def contents():
@@ -70,7 +70,7 @@ def plant(paths):
     "command",
     [*QUICK_COMMANDS, *(pytest.param(command, marks=pytest.mark.slow) for command in SLOW_COMMANDS)],
 )
-def test_command_keeps_foreign_files_in_the_place_of_all_its_outputs(command, caplog):
+def test_command_keeps_foreign_files_in_the_place_of_all_its_outputs(command):
     if command.startswith("adapt"):  # which needs more images
         for z in range(3, 12):
             tifffile.imwrite(f"scans/s_{z}.tif", np.roll(tifffile.imread("scans/s_0.tif"), 8 * z, axis=0))
@@ -78,12 +78,10 @@ def test_command_keeps_foreign_files_in_the_place_of_all_its_outputs(command, ca
     # The first run shows which files the command writes. A folder gets a file of the user's in addition.
     outputs = [path for path in Path("out").iterdir() if not path.name.startswith(".")]
     planted = plant(path / "notes.txt" if path.is_dir() else path for path in outputs)
-    run(f"{command} --overwrite")
+    messages = run(f"{command} --overwrite").replace(f"{Path.cwd()}/", "")
     assert planted <= contents() and all(path.exists() for path in outputs)
     copies = earlier_copies()
-    assert copies and all(
-        f"is kept as {path}" in caplog.text.replace(f"{Path.cwd()}/", "") for path in copies
-    )
+    assert copies and all(f"is kept as {path}" in messages for path in copies)
     run(f"{command} --overwrite")
     assert earlier_copies() == copies, "its own outputs are replaced"
 
@@ -128,8 +126,8 @@ def test_python_keeps_foreign_files():
 
 
 def test_stage_keeps_a_foreign_file_in_the_place_of_its_marker():
-    Path("config.yaml").write_text("datasets: {a: {source: stack.tif, voxel_size: {z: 20, y: 10, x: 10}}}")
+    settings = '{"source":"stack.tif","voxel_size":{"z":20,"y":10,"x":10}}'
     planted = plant([Path("notes.txt")])
     for _ in range(2):
-        run("acquire config.yaml a a.ome.zarr --done notes.txt")
+        run(f"acquire a a.ome.zarr --settings {settings} --done notes.txt")
     assert planted == {path.read_bytes() for path in earlier_copies()}

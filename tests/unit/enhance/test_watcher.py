@@ -9,7 +9,6 @@ from unittest.mock import ANY, Mock, call
 
 import pytest
 
-from emdiffuse.config import Sampler
 from emdiffuse.config.instruments import Instrument
 from emdiffuse.config.shipped import model_ref
 from emdiffuse.enhance import watch
@@ -92,17 +91,6 @@ def test_image_is_restored_once_it_has_settled_and_again_when_it_changes(watcher
         poll_at(watcher, second)
     assert text_of("out/a.tif") == "restored longer by net"
     assert (watcher.restored, watcher.set_aside) == (3, 0)
-
-
-def test_outputs_are_checked_before_they_replace_earlier_ones(watcher, stub):
-    stub("stamp_to_check", side_effect=lambda target, origin: (origin.task, len(*origin.evidence())))
-    watcher.settings = replace(SETTINGS, sampler=Sampler(samples=2))
-    poll_at(watcher, 100)
-    targets = [Path("out/uncertainty/a.tif"), Path("out/a.tif")]
-    assert [target.read_text() for target in targets] == ["restored map", "restored raw by net"]
-    checks = [call(target, [Path("in/a.tif")], ("vemdiffuse-i", 64)) for target in targets]
-    assert watch.require_replaceable_file.call_args_list == checks
-    assert watch.prepare_replacement.call_args_list == [call(target, ANY) for target in targets]
 
 
 def test_unreadable_image_is_set_aside_after_its_patience_until_it_changes(watcher, caplog):

@@ -98,7 +98,12 @@ def test_stack_is_opened_leniently_and_searched_for_a_data_bar(aligner, monkeypa
 
 @pytest.mark.parametrize(
     ("out", "seed", "kept"),
-    [("out.tif", 0, []), ("out.tif", 1, [".json", ".tif"]), ("out.json", 0, []), ("out.json", 1, [".json"])],
+    [
+        ("out.tif", 0, []),
+        ("out.tif", 1, [".json", ".png", ".tif"]),
+        ("out.json", 0, []),
+        ("out.json", 1, [".json", ".png"]),
+    ],
 )
 def test_earlier_outputs_are_kept_only_if_they_show_other_tissue(aligner, out, seed, kept):
     align_stack("raw.tif", Path(out))
@@ -203,5 +208,5 @@ def test_stack_is_written_with_the_checksums_of_its_input_and_is_kept_if_the_out
 ):
     monkeypatch.setattr(module, "write", mock.Mock())
     align_stack("raw.tif", Path("out.tif"))
-    module.write.assert_called_once_with(Path("out.tif"), mock.ANY, keep=True)
+    module.write.assert_called_once_with(Path("out.tif"), mock.ANY, keep=True, side_files=mock.ANY)
     assert list(module.write.call_args.args[1].checksums) == [file_sha256(Path("raw.tif"))]

@@ -99,7 +99,7 @@ def test_unknown_pixel_size_is_not_stated(size):
     ("is_same_tissue", "lost", "kept"),
     [
         (True, [], []),
-        (True, ["out.json"], [".png"]),
+        (True, ["out.json"], []),
         (False, ["out.tif"], []),
         (False, ["out.mask.tif"], [".json", ".png", ".tif", ".tif"]),
     ],
@@ -108,13 +108,13 @@ def test_earlier_files_are_kept_if_they_may_show_other_tissue(
     monkeypatch, caplog, is_same_tissue, lost, kept
 ):
     caplog.set_level("INFO")
-    monkeypatch.setattr(align_pair, "has_tissue_of", lambda new, old: is_same_tissue)
+    monkeypatch.setattr("emdiffuse.writers.same_input.show_same_tissue", lambda *images: is_same_tissue)
     align()
     for name in lost:
         Path(name).unlink()
     align()
     assert sorted(Path(name).suffix for name in written() if name not in OUTPUTS) == kept
-    assert ("may show other tissue" in caplog.text) == (len(kept) > 1)
+    assert ("may come from other data" in caplog.text) == (len(kept) > 1)
 
 
 def test_files_of_the_user_and_results_of_other_images_are_not_replaced():
