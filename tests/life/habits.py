@@ -1,4 +1,4 @@
-"""Batches, shell patterns, `--overwrite` and pasted advice in a folder of scans; see `story.py` for the laws."""
+"""Batches, shell patterns, `--overwrite` and pasted advice; see `story.py` for the laws."""
 
 import random
 import re

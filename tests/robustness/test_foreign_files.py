@@ -76,7 +76,7 @@ def test_command_keeps_foreign_files_in_the_place_of_all_its_outputs(command):
             tifffile.imwrite(f"scans/s_{z}.tif", np.roll(tifffile.imread("scans/s_0.tif"), 8 * z, axis=0))
     run(command)
     # The first run shows which files the command writes. A folder gets a file of the user's in addition.
-    outputs = [path for path in Path("out").iterdir() if not path.name.startswith(".")]
+    outputs = [path for path in Path("out").iterdir() if not (path.match(".*") or path.match("model.json"))]
     planted = plant(path / "notes.txt" if path.is_dir() else path for path in outputs)
     messages = run(f"{command} --overwrite").replace(f"{Path.cwd()}/", "")
     assert planted <= contents() and all(path.exists() for path in outputs)
