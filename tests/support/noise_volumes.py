@@ -45,3 +45,17 @@ def masked(volume, tissue, cell=(1, 1, 1)):
 def assert_close(actual, expected, tolerance=1e-5):
     assert np.shape(actual) == np.shape(expected)
     np.testing.assert_allclose(actual, expected, atol=tolerance)
+
+
+def numbered(shape):
+    """Return a volume whose slices have the mean z / 100, and a fine pattern that is the same in all."""
+    z, y, x = np.indices(shape)
+    return np.float32(z / 100 + 0.1 * (-1) ** (y + x))
+
+
+def slice_numbers(planes):
+    return np.round(100 * planes.mean((1, 2)), 2).tolist()
+
+
+def corners(source, split):
+    return [(grid.kind.axis, *grid.corners) for grid in source.grids(0, split)]

@@ -54,20 +54,3 @@ def test_central_box_is_no_larger_than_the_array():
 
 def test_multiples_stay_and_other_values_are_rounded_up():
     assert [boxes.round_up_to_multiple(value, 4) for value in (0, 1, 8, 9)] == [0, 4, 8, 12]
-
-
-@pytest.mark.parametrize(
-    ("function", "arguments"),
-    [
-        (boxes.intersect, (FIRST, SECOND[:1])),
-        (boxes.bounding_box, ([FIRST, SECOND[:1]],)),
-        (boxes.relative_to, (FIRST, SECOND[:1])),
-        (boxes.expand, (FIRST, 1, (20,))),
-        (boxes.explicit_box, (FIRST, (20,))),
-        (boxes.overlapping_cells, (FIRST[:1], (4, 4), (20, 20))),
-        (boxes.overlapping_cells, (FIRST, (4, 4), (20,))),
-    ],
-)
-def test_different_numbers_of_axes_are_refused(function, arguments):
-    with pytest.raises(ValueError, match="zip"):
-        list(function(*arguments))

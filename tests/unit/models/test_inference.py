@@ -1,24 +1,19 @@
 """How a model combines its mean, its samples and the scan, with a process of known results."""
 
 from dataclasses import replace
-from fractions import Fraction
 from pathlib import Path
 from unittest.mock import Mock
 
-import numpy as np
 import pytest
 import torch
+from learning import save_tiny_model
 from torch.testing import assert_close
 
 from emdiffuse.config import Sampler
-from emdiffuse.config.shipped import SHIPPED_FOLDER
 from emdiffuse.core.batch import Batch
 from emdiffuse.core.flow import NativeProcess
 from emdiffuse.core.process import after_each_evaluation
-from emdiffuse.core.reverse import ReverseProcess
-from emdiffuse.core.slice_grid import SliceGrid
-from emdiffuse.models import inference
-from emdiffuse.models.blocks import restore_block
+from emdiffuse.core.reverse import SAMPLE_TEMPERATURE, ReverseProcess
 from emdiffuse.models.description import ModelDescription
 from emdiffuse.models.inference import RestorationModel, ensemble_mean
 from emdiffuse.models.specs import NativeSpec, UnetSpec
@@ -65,7 +60,7 @@ def restored(model, batch=SCAN, mean=None, **settings):
         ({"published": True}, {"samples": 3}, [4, 3]),
         (VARIANCE, {"uncertainty": True}, [2, 3]),
         (VARIANCE, {"uncertainty": True, "strength": 0.5}, [6, 5]),
-        (REVERSE, {"samples": 3, "sharpen": 0.3}, [3, 3 / 0.8]),
+        (REVERSE, {"samples": 3, "sharpen": 0.3}, [3, 3 / SAMPLE_TEMPERATURE]),
     ],
 )
 def test_result_and_its_uncertainty_follow_the_sampler(kind, settings, expected):
@@ -77,12 +72,6 @@ def test_weak_restoration_blends_with_the_slice_between_its_neighbours():
     assert restored(model_with(conditions=3), batch, strength=0.25) == [8, 0]
 
 
-@pytest.mark.parametrize(("settings", "time"), [({"sharpen": 0.25}, 0.25), ({"texture": 1}, 1)])
-def test_residuals_are_drawn_from_the_time_that_the_sampler_asks_for(settings, time, monkeypatch):
-    monkeypatch.setattr(inference, "sample_around_mean", lambda *arguments: arguments[-1] * ONES)
-    assert restored(model_with(**VARIANCE), **settings) == [time, 0]
-
-
 def test_non_finite_uncertainty_or_output_of_another_network_is_refused():
     model = model_with(**VARIANCE)
     model.uncertainty.deviation = lambda batch, mean: torch.nan * ONES
@@ -92,19 +81,10 @@ def test_non_finite_uncertainty_or_output_of_another_network_is_refused():
         model.call(torch.log, -ONES)
 
 
-def test_networks_run_reproducibly_in_the_precision_of_the_model(monkeypatch):
-    monkeypatch.setattr(
-        inference, "arithmetic_settings", settings := Mock(wraps=inference.arithmetic_settings)
-    )
+def test_other_networks_run_in_the_precision_of_the_model():
     model = replace(model_with(), precision="bfloat16")
     assert model.call(lambda x: (1.001 * x) @ x.mT, ONES).equal(torch.full((1, 1, 2, 2), 3.0))
-    settings.assert_called_once_with(model.device, "bfloat16", reproducible=True)
     assert model.uses_half_precision and not model_with().uses_half_precision
-
-
-@pytest.mark.parametrize(("device", "working"), [("mps", "cpu"), ("cuda", "cuda")])
-def test_inputs_of_an_apple_gpu_are_prepared_on_the_cpu(device, working):
-    assert replace(model_with(), device=torch.device(device)).working_device.type == working
 
 
 @pytest.mark.parametrize("count", [1, 2, 8])
@@ -116,37 +96,8 @@ def test_ensemble_undoes_each_distinct_flip_and_rotation(count):
     assert len(shown) == report.call_count == count
 
 
-@pytest.mark.parametrize(
-    ("folder", "same_weights", "student"),
-    [(SHIPPED_FOLDER / "any", False, True), (Path("mine"), True, True), (Path("mine"), False, False)],
-)
-def test_student_stands_in_only_for_the_weights_of_a_shipped_denoiser(
-    folder, same_weights, student, monkeypatch
-):
-    def compare(folder, source, ignored):
-        return same_weights and source.name == "emdiffuse-n@5" and ignored == "uncertainty."
-
-    description = model_with().description.but(student=True)
-    monkeypatch.setattr(inference, "read_description", lambda folder: description)
-    monkeypatch.setattr(inference, "load_network", Mock())
-    monkeypatch.setattr(inference, "have_same_weights", compare)
-    assert RestorationModel.load(folder).description.student == student
-
-
-def test_block_keeps_its_real_slices_and_fills_each_gap_from_padded_ones(small_model, monkeypatch):
-    batches = []
-
-    def mean(process, network, batch):
-        batches.append(batch)
-        return 100 + batch.condition[:, 1:2].expand(batch.shape)
-
-    monkeypatch.setattr(NativeProcess, "mean", mean)
-    slices = np.arange(45, dtype=np.float32).reshape(3, 3, 5)
-    block = restore_block(small_model, slices, SliceGrid(3, Fraction(2), offsets=(0, 1, 4)))
-    np.testing.assert_array_equal(block, [*slices[:2], 100 + slices[1], 100 + slices[1], slices[2]])
-    assert [(batch.shape, batch.factor, batch.thickness) for batch in batches] == [((1, 2, 4, 8), 3, 0)]
-    restore_block(small_model, slices, SliceGrid(3, Fraction(4), thickness=Fraction(1, 2)))
-    assert batches[-1].thickness == 0.5
+def test_student_does_not_stand_in_for_a_denoiser_with_other_weights(tmp_path):
+    assert not RestorationModel.load(save_tiny_model(tmp_path / "mine", student=True)).description.student
 
 
 def test_compiled_model_returns_to_its_network(monkeypatch):

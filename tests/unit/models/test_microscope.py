@@ -10,7 +10,7 @@ from emdiffuse.acquisition.acquire import keep_every
 from emdiffuse.config import Augmentation
 from emdiffuse.config.datasets import Disturbances
 from emdiffuse.core.process import Draws
-from emdiffuse.models.microscope import _coarse_grain, disturb_gaps, disturb_slice
+from emdiffuse.models.microscope import disturb_gaps, disturb_slice
 from emdiffuse.patches.cut import PatchStore
 from emdiffuse.stores.volume import open_volume
 from emdiffuse.training.feed import draw_batch, read_batch
@@ -88,13 +88,11 @@ def test_training_disturbs_only_the_condition_however_the_batch_is_shared(store)
     assert not all(map(torch.equal, *validated))
 
 
-def test_some_thick_slices_get_a_grain_that_is_coarser_than_their_noise():
-    thick = torch.arange(400) % 2 == 0
-    grain = _coarse_grain(torch.zeros(400, 4, 24, 24), thick, Draws(0, 400))
-    is_grainy = grain.flatten(1).any(1)
-    assert not is_grainy[~thick].any() and 25 < is_grainy.sum() < 55
-    grain = grain[is_grainy]
-    strengths = grain.std((1, 2, 3))
-    correlations = (grain[..., 1:] * grain[..., :-1]).mean((1, 2, 3)) / strengths**2
-    assert (strengths.min(), strengths.max()) == pytest.approx((0.05, 0.2), abs=0.02)
-    assert (correlations.min(), correlations.max()) == pytest.approx((0.6, 0.88), abs=0.08)
+def test_more_thick_slices_are_disturbed_than_thin_ones():
+    gaps = torch.rand(1, 4, 8, 8).expand(200, -1, -1, -1)
+
+    def disturbed_count(thickness):
+        disturbed = disturb_gaps(gaps, torch.full((200,), thickness), Draws(0, 200), None)
+        return ((disturbed - gaps).abs() > 1e-3).flatten(1).any(1).sum()
+
+    assert disturbed_count(1.0) > disturbed_count(0.0) > 0

@@ -1,6 +1,7 @@
 """Shared models: a package runs in another program, a graph equals its network, a card is correct."""
 
 import json
+from zipfile import ZipFile
 
 import numpy as np
 import pytest
@@ -13,13 +14,14 @@ from emdiffuse.config.shipped import model_folder
 from emdiffuse.imaging.resampling import enlarge
 from emdiffuse.models import sharing
 from emdiffuse.models.card import write_card
-from emdiffuse.models.description import ModelDescription
+from emdiffuse.models.description import ModelDescription, model_provenance
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.networks.build import build_network
 from emdiffuse.models.networks.weights import save_model
 from emdiffuse.models.processes import Batch
 from emdiffuse.models.specs import NativeSpec, UnetSpec
-from emdiffuse.runtime.errors import ConfigError
+from emdiffuse.runtime.errors import ConfigError, EmdiffuseError
+from emdiffuse.runtime.files.replacing import overwrite_option
 
 NATIVE = {"architecture": "native", "channels": 8, "multipliers": [1, 2], "residual_scale": 0.3}
 SPECS = {"vemdiffuse-i": NATIVE, "emdiffuse-n": {**NATIVE, "conditions": 1}}
@@ -171,9 +173,83 @@ def test_package_follows_the_grey_values_of_its_input(name, factor, shape):
     assert (brighter - (300 * restored + 1000)).abs().max() < 0.5
 
 
-def test_local_mean_is_that_of_all_channels_in_a_centred_window():
-    images = torch.zeros(1, 2, 99, 99)
-    images[0, 0, 49, 49] = 2 * 49**2
-    expected = torch.zeros(1, 1, 99, 99)
-    expected[..., 25:74, 25:74] = 1
-    torch.testing.assert_close(sharing._local_mean(images), expected)
+SMALL = {"channels": 8, "multipliers": (1,), "blocks": 1}
+
+
+@pytest.fixture(scope="module")
+def models(tmp_path_factory):
+    """Untrained models, which return their plain estimates."""
+    folder = tmp_path_factory.mktemp("exports")
+    descriptions = {
+        "gaps": ModelDescription(
+            task="vemdiffuse-i", network=NativeSpec(**SMALL), factors=(2, 4), name="mine"
+        ),
+        "one factor": ModelDescription(task="vemdiffuse-i", network=NativeSpec(**SMALL), factors=(3,)),
+        "enlarger": ModelDescription(task="emdiffuse-r", network=NativeSpec(conditions=1, **SMALL)),
+        "published": ModelDescription(
+            task="emdiffuse-n", network=UnetSpec(in_channels=2, base_channels=8, multipliers=(1,), blocks=1)
+        ),
+    }
+    for name, description in descriptions.items():
+        save_model(folder / name, build_network(description.network), description)
+    return folder
+
+
+def write_archive(content, file):
+    with ZipFile(file, "w") as archive:
+        archive.writestr("content", str(content))
+
+
+@pytest.fixture
+def graphs(monkeypatch):
+    """Replace the graph of a network by the shape of its input."""
+    monkeypatch.setattr(torch.export, "export", lambda network, inputs: tuple(inputs[0].shape))
+    monkeypatch.setattr(torch.export, "save", write_archive)
+
+
+@pytest.mark.parametrize(
+    ("model", "factor", "positions", "multiple"),
+    [("gaps", 2, [1 / 2], 2), ("one factor", None, [1 / 3, 2 / 3], 2), ("enlarger", None, [1 / 2], 1)],
+)
+def test_exported_mean_knows_its_slices_and_its_grid(models, model, factor, positions, multiple):
+    mean = sharing.load_posterior_mean(models / model, factor)
+    assert mean.positions.tolist() == pytest.approx(positions) and mean.multiple == multiple
+
+
+@pytest.mark.parametrize(
+    ("model", "factor", "side", "message"),
+    [
+        ("gaps", None, 8, "choose the one to export"),
+        ("gaps", 1, 8, "not 1"),
+        ("gaps", 5, 8, "not 5"),
+        ("gaps", 4, 0, "--side: 0 "),
+        ("gaps", 4, 7, "--side: 7 is not a multiple of 2"),
+        ("gaps", 4, 8194, "--side: 8194 "),
+        ("enlarger", 2, 8, "restores images"),
+        ("published", None, 8, "only native models"),
+    ],
+)
+def test_impossible_graph_is_refused(models, graphs, tmp_path, model, factor, side, message):
+    with pytest.raises(ConfigError, match=message):
+        sharing.export_torch(models / model, tmp_path / "out.pt2", factor, side)
+
+
+def test_graph_replaces_only_that_of_the_same_model_unless_overwriting_is_allowed(models, graphs, tmp_path):
+    out = tmp_path / "out.pt2"
+    steps = [("enlarger", 1, False, 1), ("enlarger", 3, False, 1), ("one factor", 4, True, 1)]
+    for model, side, overwrite, files in [*steps, ("enlarger", 5, False, 2)]:
+        with overwrite_option(overwrite):
+            sharing.export_torch(models / model, out, side=side)
+        assert len(list(tmp_path.iterdir())) == files
+    with ZipFile(out) as archive:
+        assert archive.read("content") == b"(1, 1, 5, 5)"
+        assert archive.comment.decode().endswith(model_provenance(models / "enlarger").hash)
+
+
+@pytest.mark.parametrize(
+    "export", [sharing.export_torch, pytest.param(sharing.export_bioimageio, marks=pytest.mark.slow)]
+)
+def test_foreign_file_is_not_replaced(models, graphs, tmp_path, export):
+    (tmp_path / "out").write_text("My notes")
+    with pytest.raises(EmdiffuseError, match="not written by emdiffuse"):
+        export(models / "enlarger", tmp_path / "out")

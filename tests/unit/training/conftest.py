@@ -1,8 +1,7 @@
-"""Tiny patch stores, which are never written to, the log of a training, and chosen random numbers."""
+"""Tiny patch stores, which are never written to, and the log of a training."""
 
 import logging
 
-import numpy as np
 import pytest
 import simulated
 from helpers import raw_file, write_pairs, write_volume
@@ -36,35 +35,3 @@ def tiny_gaps(specimen, tmp_path_factory):
     volume = write_volume(folder / "a", specimen[:40, :24, :16], (10, 10, 10))
     cut_patches([volume], tiny_model("vemdiffuse-i"), folder / "p.zarr")
     return folder / "p.zarr"
-
-
-class Quantiles:
-    """A generator whose draws lie at the given quantiles of their ranges, in order; the last one repeats.
-
-    A normal draw lies as many standard deviations above its mean.
-    """
-
-    def __init__(self, *quantiles):
-        self.quantiles = list(quantiles)
-
-    def random(self, size=()):
-        quantile = self.quantiles.pop(0) if len(self.quantiles) > 1 else self.quantiles[0]
-        return np.full(size, quantile)[()]
-
-    def uniform(self, low, high, size=()):
-        return low + self.random(size) * (high - low)
-
-    def normal(self, mean, std, size=()):
-        return mean + self.random(size) * std
-
-    def integers(self, low, high=None, size=()):
-        first, last = (0, np.subtract(low, 1)) if high is None else (low, high - 1)
-        return np.rint(self.uniform(first, last, size)).astype(int)
-
-    def choice(self, options, p=None):
-        return options[self.integers(len(options))]
-
-
-@pytest.fixture
-def quantiles():
-    return Quantiles

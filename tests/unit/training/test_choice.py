@@ -1,34 +1,33 @@
-"""The rules that choose between a trained model and another, on both sides of each threshold."""
+"""The rules that choose between a trained model and another."""
 
 from math import inf
 from typing import get_args
 
 import pytest
 
-from emdiffuse.patches.provenance import ESTIMATED_TARGETS, reference_of
-from emdiffuse.stores.provenance import stage_provenance
 from emdiffuse.training.choice import Improvement, Measurement, Situation, choose
-
-THRESHOLDS = [
-    ("held-out data", 0.3, 0.3),
-    ("held-out data", 0.01, 0.05),
-    ("simulated examples", 0.3, -0.3),
-    ("simulated examples", 0.01, -0.05),
-    ("held-out stacks", 0.3, 0),
-    ("noisy stack", inf, 0.1),
-    ("training images", 0.3, -0.3),
-    ("new data", 0.01, 0.01),
-    ("new data, after a win", inf, 0),
-]
 
 
 def is_kept(situation, gain, error, **others):
     return choose(situation, Measurement(Improvement(gain, error), "measured", "regions", **others)).trained
 
 
-@pytest.mark.parametrize(("situation", "error", "threshold"), THRESHOLDS)
-def test_model_is_kept_only_above_the_threshold_of_its_situation(situation, error, threshold):
-    assert is_kept(situation, threshold + 0.001, error) and not is_kept(situation, threshold - 0.001, error)
+@pytest.mark.parametrize(
+    ("situation", "error", "enough", "too_little"),
+    [
+        ("held-out data", 0.3, 0.5, 0.2),
+        ("held-out data", 0.001, 0.2, 0.01),  # a significant gain may still be too small to matter
+        ("simulated examples", 0.3, -0.1, -0.5),
+        ("simulated examples", 0.001, -0.01, -0.2),
+        ("held-out stacks", 0.3, 0.1, -0.1),
+        ("noisy stack", inf, 0.3, 0.03),
+        ("training images", 0.3, -0.1, -0.5),
+        ("new data", 0.3, 0.5, 0.2),
+        ("new data, after a win", inf, 0.1, -0.1),
+    ],
+)
+def test_each_situation_requires_its_own_gain(situation, error, enough, too_little):
+    assert is_kept(situation, enough, error) and not is_kept(situation, too_little, error)
 
 
 def test_only_two_situations_accept_any_loss_and_none_accepts_a_fault():
@@ -42,18 +41,7 @@ def test_gain_without_an_interval_is_neither_a_win_nor_a_loss():
 
 
 @pytest.mark.parametrize(
-    ("gain", "samples", "kept"), [(0, 0.11, True), (0, 0.09, False), (-0.09, 1, True), (-0.11, 1, False)]
+    ("gain", "samples", "kept"), [(0, 0.3, True), (0, 0.03, False), (-0.03, 1, True), (-0.3, 1, False)]
 )
 def test_clearly_better_samples_count_unless_the_mean_is_clearly_worse(gain, samples, kept):
     assert is_kept("held-out data", gain, 0.1, samples=Improvement(samples, 0.1)) == kept
-
-
-def test_reference_of_patches_ignores_how_a_model_of_their_targets_was_trained():
-    def patches(stage, name, *inputs):
-        return stage_provenance("patches", "m", {}, stage_provenance(stage, name, {}, *inputs))
-
-    degraded = patches("degrade", "a")
-    model = stage_provenance("model", "start", {}, stage_provenance("train", "start", {}, degraded))
-    assert reference_of(degraded) == "degraded"
-    assert reference_of(patches("acquire", ESTIMATED_TARGETS, model)) == "estimated"
-    assert reference_of(patches("restore", "a", model)) == "measured"

@@ -2,18 +2,21 @@
 
 import json
 import logging
+from dataclasses import replace
 from fractions import Fraction
 from types import SimpleNamespace
 
 import numpy as np
 import pytest
 import tifffile
+import torch
 from helpers import write_pairs, write_volume
-from learning import model_settings
+from learning import model_settings, open_patches, save_tiny_model, tiny_model
+from scipy import ndimage, stats
 from scipy.ndimage import gaussian_filter
 
 import emdiffuse
-from emdiffuse.config import Model, Sampler
+from emdiffuse.config import Augmentation, Model, Sampler
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.enhance.adapt import adapt
 from emdiffuse.enhance.one_file import Enhancement
@@ -21,10 +24,20 @@ from emdiffuse.imaging.warping import identity_map, warp
 from emdiffuse.models.description import read_description, training_sources
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.patches.cut import cut_patches
-from emdiffuse.patches.held_out import read_regions
+from emdiffuse.patches.held_out import HeldOutRegion, read_regions
 from emdiffuse.runtime.errors import ConfigError
-from emdiffuse.training.comparison import HeldOutTrial, Improvement, region_trials, sample_errors
+from emdiffuse.stores.facts import NoiseCorrelation
+from emdiffuse.stores.volume import open_volume
+from emdiffuse.training import comparison
+from emdiffuse.training.comparison import (
+    HeldOutTrial,
+    Improvement,
+    region_trials,
+    sample_errors,
+    trials_along_z,
+)
 from emdiffuse.training.convergence import validation_score
+from emdiffuse.training.recipes import TYPICAL_DISTURBANCES
 from emdiffuse.training.train import train
 from emdiffuse.training.validation import RestoredPatch, _validation_metrics
 
@@ -147,3 +160,245 @@ def test_noise_of_the_truth_does_not_favour_samples_with_too_much_spread(monkeyp
     volume = SimpleNamespace(intensity=SimpleNamespace(span=1))
     trials = [HeldOutTrial(volume, tissue + 2 * noise, np.eye(8), noise=4)]
     assert sample_errors(1, trials).mean() < sample_errors(2.2, trials).mean()
+
+
+def test_gain_and_its_error_are_those_of_a_paired_t_test():
+    others = np.array([2.0, 4, 6, 8])
+    errors = np.array([1.1, 1.8, 3.3, 3.8])
+    interval = stats.ttest_rel(others / 5, errors / 2.5).confidence_interval(0.95)
+    assert Improvement.of(errors, others) == pytest.approx((3.0103, 4.3429 * interval.high), rel=1e-4)
+    assert Improvement.of(errors[:2], 10 * errors[:2]) == pytest.approx((10, 0))
+    assert Improvement.of(np.array([10.0]), np.array([1.0])) == pytest.approx((-10, 10))
+    assert Improvement.of(np.zeros(2), np.zeros(2)) == (0, 0)
+
+
+@pytest.mark.parametrize(
+    ("decibels", "error", "is_clear"), [(0.06, 0, True), (0.05, 0, False), (0.3, 0.3, False), (-1, 0, False)]
+)
+def test_gain_is_clear_beyond_its_error_and_a_minimum(decibels, error, is_clear):
+    assert (
+        Improvement(decibels, error).is_clear == Improvement(-decibels, error).reversed.is_clear == is_clear
+    )
+
+
+def ramp(path, depth, voxel_size=(10, 10, 10), axis=0, **facts):
+    """Return a volume of 4 x 6 pixels across an `axis`, along which its values are 0, 10, 20, ..."""
+    values = np.moveaxis(10 * np.indices((depth, 4, 6), np.float32)[0], 0, axis)
+    return open_volume(write_volume(path, values, voxel_size, **facts))
+
+
+def regions(*truths, slices=None):
+    return [HeldOutRegion(truth, None, slices) for truth in truths]
+
+
+def test_isotropic_regions_take_turns_in_factor_and_thickness(tmp_path):
+    model = tiny_model("vemdiffuse-i", factor=[2, 3, 4], thickness=[0, 1])
+    volume, shallow = ramp(tmp_path / "a", 12), ramp(tmp_path / "b", 6)
+    thick, thin = region_trials(regions(volume, volume, shallow), model, tmp_path / "work")
+    assert (thick.input.voxel_size, thin.input.voxel_size) == ((3, 1, 1), (2, 1, 1))
+    assert thick.input.array[:, :, :][:, 0, 0].tolist() == pytest.approx([10, 40, 70, 100])
+    assert thin.input.array[:, :, :][:, 0, 0].tolist() == [0, 20, 40, 60, 80, 100]
+    for trial, scored in ((thick, range(1, 10)), (thin, range(1, 10, 2))):
+        assert trial.truth[:, 0, 0].tolist() == [10 * z for z in scored]
+        assert (trial.weights @ np.arange(trial.weights.shape[1])).tolist() == list(scored)
+
+
+@pytest.mark.parametrize(
+    ("configured", "thickness", "noise"),
+    [(False, 1, None), (True, 0, None), (True, 1, TYPICAL_DISTURBANCES.noise), ({"noise": 0.2}, 0, 0.2)],
+)
+def test_slices_of_a_trial_are_disturbed_like_those_of_the_training(
+    tmp_path, monkeypatch, configured, thickness, noise
+):
+    def keep_every(*arguments, disturbances):
+        raise LookupError(disturbances and disturbances.noise)
+
+    monkeypatch.setattr(comparison, "keep_every", keep_every)
+    model = tiny_model("vemdiffuse-i", thickness=thickness, augmentation={"disturbances": configured})
+    with pytest.raises(LookupError, match=str(noise)):
+        comparison._subsampled_trial(SimpleNamespace(path=None), tmp_path, model, factor=3, number=0)
+
+
+def test_widest_gaps_are_tried_first(tmp_path, monkeypatch):
+    monkeypatch.setattr(comparison, "_subsampled_trial", lambda volume, path, model, factor, number: factor)
+    volume = SimpleNamespace(array=np.zeros((13, 1, 1)))
+    model = tiny_model("vemdiffuse-i", factor=[2, 3, 4])
+    assert list(region_trials(regions(*[volume] * 4), model, tmp_path)) == [4, 3, 2, 4]
+
+
+@pytest.mark.parametrize(("thickness", "centres"), [(0, [3, 9]), (1, [4, 10])])
+def test_anisotropic_region_predicts_its_odd_slices_from_the_even_ones(tmp_path, thickness, centres):
+    volume = ramp(tmp_path / "a", 5, (30, 10, 10), thickness=thickness)
+    (trial,) = region_trials(regions(volume), tiny_model("vemdiffuse-a"), tmp_path / "work")
+    assert trial.input.array[:, :, :][:, 0, 0].tolist() == [0, 20, 40]
+    assert (trial.input.voxel_size, trial.input.facts.thickness) == ((6, 1, 1), thickness / 2)
+    assert trial.truth[:, 0, 0].tolist() == [10, 30]
+    assert trial.weights @ np.arange(trial.weights.shape[1]) == pytest.approx(centres)
+
+
+def test_regions_that_cannot_be_tested_are_passed_over(tmp_path):
+    two, three = (ramp(tmp_path / str(depth), depth, (30, 10, 10)) for depth in (2, 3))
+    assert len(list(region_trials(regions(two, three), tiny_model("vemdiffuse-a"), tmp_path / "work"))) == 1
+    lateral = tiny_model("vemdiffuse-a", patches={"restored_planes": True})
+    pair = HeldOutRegion(three, three, None)
+    (trial,) = region_trials(
+        [*regions(ramp(tmp_path / "without slices", 12)), pair], lateral, tmp_path / "work"
+    )
+    assert trial.input.path == three.path and trial.input.voxel_size == (1, 1, 1)
+
+
+def test_slices_of_lateral_planes_are_left_out_along_z_if_three_are_intact(tmp_path):
+    three, two = (ramp(tmp_path / str(n), n, (10, 40, 10), axis=1, thickness=1) for n in (3, 2))
+    values = three.array[:, :, :]
+    values[0, 1, 0] = np.nan
+    broken = open_volume(write_volume(tmp_path / "broken", values, (10, 40, 10)))
+    planes = [HeldOutRegion(None, None, slices) for slices in (None, two, broken, three)]
+    (trial,) = trials_along_z(planes, tmp_path / "work")
+    np.testing.assert_array_equal(trial.truth, np.full((1, 4, 6), 10))
+    assert (trial.input.voxel_size, trial.input.facts.thickness) == ((8, 1, 1), 0.5)
+
+
+@pytest.mark.parametrize("removed", [0, 30])
+def test_lateral_planes_are_scored_against_the_nearest_measured_slice(tmp_path, removed):
+    clean = np.broadcast_to(np.float32([10, 40, 70])[:, None], (32, 3, 64))  # the means of 3 rows
+    values = np.random.default_rng(0).normal(clean, 5).astype(np.float32)
+    slices = open_volume(write_volume(tmp_path / "a", values, (10, 30, 10), thickness=1))
+    restored = values[[1, 2]].repeat(3, 1) + np.tile([-10, 0, 10], 3)[:, None] + removed
+    trial = comparison._with_measured_truth(HeldOutTrial(None, restored, np.eye(32)[[1, 2]]), slices)
+    np.testing.assert_array_equal(trial.truth, values[[1, 2]].repeat(3, 1))
+    np.testing.assert_allclose(trial.denoised, trial.truth + removed, atol=1e-3)
+    np.testing.assert_allclose(trial.row_weights, np.kron(np.eye(3), np.full((3, 3), 1 / 3)))
+    assert trial.noise == pytest.approx(removed**2 or 25, rel=0.15)
+
+
+def trial_of(truth, weights=None, values=None, span=1, **fields):
+    volume = SimpleNamespace(intensity=SimpleNamespace(span=span), array=values)
+    return HeldOutTrial(volume, truth, np.eye(len(truth)) if weights is None else weights, **fields)
+
+
+def test_output_is_averaged_like_the_truth():
+    output = np.arange(12.0).reshape(3, 2, 2)
+    trial = trial_of(np.zeros((1, 2, 2)), np.array([[0.25, 0.75]]))
+    assert trial._in_shape_of_truth(output).tolist() == [[[3, 4], [5, 6]]]
+    assert replace(trial, row_weights=np.full((2, 2), 0.5))._in_shape_of_truth(output).tolist() == [
+        [[4, 5]] * 2
+    ]
+
+
+def test_enlarged_image_covers_the_same_field():
+    def wave(height, width):
+        y, x = np.ogrid[0.5:height, 0.5:width]
+        return (np.cos(np.pi * y / height) + np.cos(2 * np.pi * x / width))[None]
+
+    truth = wave(24, 36)
+    np.testing.assert_allclose(trial_of(truth).enlarged(wave(8, 12)), truth, atol=2e-3)
+
+
+@pytest.mark.parametrize(
+    ("fields", "variance"),
+    [
+        ({}, 4),
+        ({"noise": 1}, 3),
+        ({"noise": 100}, 0.4),  # a tenth always remains
+        ({"weights": np.full((1, 4), 0.25)}, 7),
+        ({"row_weights": np.array([[0.5, 0.5, 0], [0, 0.5, 0.5]])}, 6),
+    ],
+)
+def test_errors_are_rescaled_to_single_voxels_without_noise(fields, variance):
+    trial = trial_of(np.array([[[1, 5, np.nan]]]), **fields)
+    np.testing.assert_allclose(
+        trial.voxel_errors(np.full((1, 1, 3), 3)), np.sqrt(variance) * np.array([[[1, -1, np.nan]]])
+    )
+
+
+def test_scores_are_squared_errors_in_blocks_and_tell_the_noise_apart(monkeypatch):
+    monkeypatch.setattr("emdiffuse.evaluation.metrics.left_out.ERROR_BLOCK_SIDE", 1)
+    monkeypatch.setattr(HeldOutTrial, "restore", lambda trial, model, sampler: np.full((1, 1, 3), 10))
+    truth = np.array([[[6, np.nan, 16]]])
+    trials = [trial_of(truth, span=2), trial_of(truth, span=2, denoised=np.array([[[8, np.nan, 14]]]))]
+    scores = comparison.restoration_scores(None, trials)
+    assert (scores.errors.tolist(), scores.noise.tolist()) == ([4, 9, 4, 9], [0, 0, 3, 5])
+
+
+def test_samples_are_scored_by_their_squared_crps(monkeypatch):
+    monkeypatch.setattr(
+        HeldOutTrial,
+        "restore",
+        lambda trial, model, sampler: trial.truth + 6 * sampler.texture + sampler.seed,
+    )
+    trials = [trial_of(np.zeros((1, 2, 2)), span=span) for span in (2, 1)]
+    assert comparison.sample_errors(None, trials).tolist() == [9]
+
+
+def test_interpolation_is_scored_at_its_best_smoothing(specimen):
+    truth = ndimage.gaussian_filter(specimen[:40:20, :32, :32].astype(float), (0, 2, 2))
+    scan = np.random.default_rng(0).normal(truth, 10)
+    tried = [np.mean((ndimage.gaussian_filter(scan, (0, s, s)) - truth) ** 2) for s in np.arange(0, 3, 0.1)]
+    scores = comparison.interpolation_scores([trial_of(truth, values=scan)])
+    assert scores.errors == pytest.approx([min(tried)], rel=0.02)
+
+
+def test_trial_is_restored_as_a_user_would(tiny_pairs, tmp_path):
+    folder = save_tiny_model(tmp_path / "m")
+    (trial,) = region_trials(read_regions(tiny_pairs), tiny_model(), tmp_path / "work")
+    ours = trial.restore(RestorationModel.load(folder), Sampler())
+    np.testing.assert_allclose(ours[0], emdiffuse.restore(trial.input.path, folder), atol=1)
+
+
+@pytest.fixture
+def shrinking_denoiser(monkeypatch):
+    """A denoiser that keeps three quarters of the first slice that it is given."""
+    monkeypatch.setattr(
+        comparison, "fuse_tensors", lambda _, stack: SimpleNamespace(denoised=0.75 * stack[0])
+    )
+    return SimpleNamespace(description=SimpleNamespace(context=0), working_device="cpu")
+
+
+def test_denoiser_is_scored_against_clean_patches(tiny_pairs, shrinking_denoiser):
+    patches = open_patches(tiny_pairs)
+    scans, truth = patches.read(patches.validation)
+    scores = comparison.denoising_scores(shrinking_denoiser, patches, Augmentation())
+    assert (*scores.errors, *scores.noise) == pytest.approx((np.mean((0.75 * scans - truth) ** 2), 0))
+
+
+@pytest.mark.parametrize(("brightness", "true_error"), [(0.8, 0.2**2 + 0.15**2), (0, 0.15**2)])
+def test_score_without_clean_patches_estimates_the_true_error(
+    shrinking_denoiser, monkeypatch, brightness, true_error
+):
+    scan = torch.from_numpy(np.random.default_rng(7).normal(brightness, 0.2, (1, 1, 160, 160))).float()
+    stack = torch.cat([0 * scan, scan, 0 * scan], 1)
+    monkeypatch.setattr(comparison, "read_batch", lambda *_: (SimpleNamespace(condition=stack), scan))
+    facts = SimpleNamespace(measured=False, noise=NoiseCorrelation(y=(0,), x=(0,)))
+    patches = SimpleNamespace(facts=facts, validation=[0])
+    scores = comparison.denoising_scores(shrinking_denoiser, patches, Augmentation())
+    assert scores.noise == pytest.approx([0.2**2], rel=0.05)
+    assert scores.errors - scores.noise == pytest.approx([true_error], rel=0.05)
+    monkeypatch.setattr(comparison, "MAX_NOISE_FRACTION", 0.25)
+    scores = comparison.denoising_scores(shrinking_denoiser, patches, Augmentation())
+    assert scores.noise == pytest.approx(scores.errors / 4)
+
+
+@pytest.mark.parametrize(
+    ("slices", "shown"), [([5], [5]), ([4, 5, 4], [5, 4]), ([4, 5, 5], [5, 4, 5]), ([5, 5, 6], [5, 5, 6])]
+)
+def test_denoiser_sees_the_middle_slice_first_and_each_neighbour_once(
+    shrinking_denoiser, monkeypatch, slices, shown
+):
+    monkeypatch.setattr(comparison, "fuse_tensors", lambda _, stack: SimpleNamespace(denoised=stack))
+    assert comparison._denoise_middle_slice(shrinking_denoiser, torch.tensor(slices)).tolist() == shown
+
+
+def test_denoiser_with_context_sees_all_slices_in_one_evaluation():
+    def restore(batch, sampler, white):
+        return batch.condition * sampler.steps, None
+
+    model = SimpleNamespace(description=SimpleNamespace(context=1), restore=restore)
+    stack = torch.arange(12.0).view(3, 2, 2)
+    assert torch.equal(comparison._denoise_middle_slice(model, stack), stack[0])
+
+
+def test_samples_get_the_noise_of_the_truth(monkeypatch):
+    monkeypatch.setattr(HeldOutTrial, "restore", lambda trial, model, sampler: trial.truth)
+    errors = comparison.sample_errors(None, [trial_of(np.zeros((1, 64, 64)), noise=9)])
+    crps_of_normal = (np.sqrt(2) - 1) / np.sqrt(np.pi)  # at its mean, per standard deviation
+    assert np.sqrt(errors).mean() == pytest.approx(3 * crps_of_normal, rel=0.1)

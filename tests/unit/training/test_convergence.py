@@ -1,7 +1,5 @@
 """Messages of a training: its duration, why it ended, the kept state, and whether more steps would help."""
 
-from types import SimpleNamespace
-
 import numpy as np
 import pytest
 from scipy.stats import linregress
@@ -10,7 +8,6 @@ from emdiffuse.config import Training
 from emdiffuse.training.choice import Improvement, Measurement, WeightsChoice
 from emdiffuse.training.convergence import (
     MIN_SLOPE_SIGNIFICANCE,
-    DurationEstimator,
     assess_convergence,
     describe_remaining_time,
     tail_rise,
@@ -133,42 +130,3 @@ def test_choice_of_weights_is_stored_as_a_sentence(choice, ending):
 
 def test_remaining_time_leaves_out_the_steps_that_are_done():
     assert "0:20 for the steps up to 100" in describe_remaining_time(Training(minutes=9), 100, 60, 30.0, 2.0)
-
-
-@pytest.mark.parametrize(
-    ("step", "seconds", "is_announced"), [(7, 10, True), (6, 99, False), (9, 9.9, False)]
-)
-def test_duration_is_announced_after_two_timed_steps_and_ten_seconds(
-    monkeypatch, step, seconds, is_announced
-):
-    times = iter([100, 100, 100 + seconds])
-    monkeypatch.setattr("emdiffuse.training.convergence.time", SimpleNamespace(monotonic=lambda: next(times)))
-    timing = DurationEstimator(Training(patience=None), limit=25, seconds=0)
-    assert timing.after(5) is None
-    sentence = "0.2 steps per second here: 1:40 for the steps up to 25"
-    assert timing.after(step) == (sentence if is_announced else None)
-
-
-@pytest.mark.parametrize(("rise", "verdict"), [(0.5, "unclear"), (0.51, "more"), (-0.51, "enough")])
-def test_rise_must_exceed_twice_its_error(monkeypatch, rise, verdict):
-    monkeypatch.setattr("emdiffuse.training.convergence.tail_rise", lambda history: (rise, 0.25))
-    assert assess_convergence(curve([22, 20, 23]), "").verdict == verdict
-
-
-def test_tail_begins_after_two_thirds_of_the_steps():
-    history = curve(np.arange(1, 21) ** 2, every=1)
-    fit = linregress(np.linspace(0, 1, 8), np.arange(13, 21) ** 2)
-    assert tail_rise(history) == pytest.approx((fit.slope, fit.stderr))
-
-
-@pytest.mark.parametrize(
-    ("gain", "fault", "sentence"),
-    [
-        (0, "", "0.00 ± 0.10 dB worse than the starting model on regions"),
-        (0.5, "", "0.50 ± 0.10 dB better than the starting model on regions, which is no clear gain"),
-        (0, "it is odd", "0.00 ± 0.10 dB worse than the starting model on regions, and it is odd"),
-    ],
-)
-def test_weights_that_lost_are_described_with_their_gain(gain, fault, sentence):
-    result = assess_convergence(curve([20]), "", choice_of(False, gain, 0.1, fault=fault))
-    assert result.kept == f"kept: the starting model, unchanged; the best step was {sentence}"

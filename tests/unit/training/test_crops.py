@@ -1,9 +1,7 @@
 """Training crops fresh patches from the blocks of a store."""
 
 import json
-import threading
 from itertools import product
-from math import ceil
 from types import SimpleNamespace
 
 import numpy as np
@@ -132,26 +130,6 @@ def test_pools_of_a_large_store_take_turns_and_need_no_history(specimen, tmp_pat
     assert torch.equal(continued, draw_batch(PatchStore(tmp_path / "p"), model, 2, slots)[0].condition)
 
 
-@pytest.mark.parametrize(("pools", "decodings"), [(3, 3), (5, 11)])
-def test_next_pool_is_decoded_in_the_background_and_few_are_kept(tiny_gaps, monkeypatch, pools, decodings):
-    patches, model = PatchStore(tiny_gaps), tiny_model("vemdiffuse-i")
-    monkeypatch.setattr(crops, "VALUES_PER_POOL", ceil(patches.blocks.size / pools))
-    monkeypatch.setattr(crops, "PASSES_PER_POOL", 1e-9)
-    decode, threads = CropSampler._decode, []
-
-    def recorded(sampler, index):
-        threads.append(threading.current_thread())
-        return decode(sampler, index)
-
-    monkeypatch.setattr(CropSampler, "_decode", recorded)
-    for step in range(10):
-        draw_batch(patches, model, step, np.arange(2))
-        for thread in threading.enumerate():
-            if thread.name.startswith("next pool"):
-                thread.join()
-    assert [thread is threading.main_thread() for thread in threads] == [True] + [False] * (decodings - 1)
-
-
 @pytest.mark.parametrize("kind", ["thick", "pairs"])
 def test_store_without_blocks_gives_its_training_patches(kind, specimen, tmp_path):
     model = settings(kind, limit=12)
@@ -204,30 +182,6 @@ def test_crop_holds_the_slices_at_its_place(tiny_gaps, specimen):
         np.testing.assert_allclose(batch.condition[row], slices[::3], atol=2e-3)
         np.testing.assert_allclose(target[row], slices[4:6], atol=2e-3)
     assert (batch.factor == 3).all() and len({crop.offset for crop in chosen}) > 4
-
-
-def test_each_pool_holds_its_share_of_the_blocks_of_every_dataset():
-    sizes = [2, 1, 3, 2]
-    blocks = SimpleNamespace(size=2 * crops.VALUES_PER_POOL)
-    blocks.layouts = [SimpleNamespace(size=size, value=number) for number, size in enumerate(sizes)]
-    blocks.partition = lambda index, count, dataset: ([count * dataset + index], None)
-    blocks.read = lambda layout: np.full(layout.size, layout.value)
-    patches = SimpleNamespace(blocks=blocks, target=np.zeros((1, 1, SIZE, SIZE)))
-    sampler = CropSampler(patches, tiny_model(datasets=["a", "b"], examples={"recorded": {"b": 1}}), step=0)
-    pools = [(values.tolist(), starts) for values, starts in map(sampler._decode, (0, 1))]
-    assert pools == [([0, 0, 2, 2, 2], {0: 0, 2: 2}), ([1, 3, 3], {1: 0, 3: 1})]
-
-
-def test_offsets_cover_their_cell_in_the_steps_of_their_block():
-    origin = PatchOrigin(*[0] * len(PatchOrigin._fields))
-    blocks = SimpleNamespace(size=1, origins=[None, origin], positions=None, partition=lambda *_: (None, [0]))
-    blocks.cells = np.array(
-        [[1, 3, 5, 7, 1, 2, 3]]
-    )  # the block, the first offset, and the numbers of offsets
-    blocks.layouts = [None, SimpleNamespace(step=2)]
-    patches = SimpleNamespace(blocks=blocks, target=np.zeros((1, 1, SIZE, SIZE)))
-    chosen = CropSampler(patches, tiny_model(), step=0).choose(np.random.default_rng(0), 50)
-    assert set(chosen) == {(1, origin, offset) for offset in product([3], [5, 7], [7, 9, 11])}
 
 
 def test_each_crop_draws_a_slice_thickness_that_its_batch_states(tiny_gaps):

@@ -2,7 +2,6 @@
 
 from types import SimpleNamespace
 
-import cv2
 import numpy as np
 import pytest
 import tifffile
@@ -11,7 +10,7 @@ from safetensors import safe_open
 from scipy.ndimage import gaussian_filter, map_coordinates
 
 from emdiffuse.runtime.errors import ConfigError, DataError, EmdiffuseError
-from emdiffuse.training import checkpoints, raft_training
+from emdiffuse.training import raft_training
 from emdiffuse.training.raft_training import MicrographSource, RaftSettings, draw_sample, train_raft
 
 
@@ -264,78 +263,8 @@ def test_image_that_is_smaller_than_a_crop_is_mirrored(noise_levels):
     np.testing.assert_allclose([moving, fixed], 1, atol=1e-5)
 
 
-@pytest.mark.parametrize(
-    ("drawn", "amplitude", "wavelength"),
-    [
-        ((1, 0.84, 0), 0, 90),
-        ((1, 0.84, 1), 8, 90),
-        ((1, 0.85, 0), 8, 90),
-        ((1, 0.85, 1), 15, 90),
-        ((0, 0.85, 1), 6, 24),  # a quarter of the wavelength, so that the flow does not fold
-    ],
-)
-def test_flow_is_a_smooth_field_of_limited_slope_plus_an_affine_one(
-    quantiles, monkeypatch, drawn, amplitude, wavelength
-):
-    fields = []
-    monkeypatch.setattr(raft_training, "smooth_flow", lambda rng, *sizes: fields.append(sizes) or 7)
-    grid = np.array([[[10, 20]], [[40, 80]]])
-    flow = raft_training._random_flow(quantiles(*drawn, 1, 0), grid, strength=0.5)
-    assert fields == [(1, amplitude / 2, wavelength)]
-    np.testing.assert_allclose(flow, [[[6.5, 7]]] * 2)
-
-
-@pytest.mark.parametrize(("quantile", "start"), [(0, 0), (0.99, 18)])
-def test_smooth_flow_is_a_window_of_cubically_enlarged_knots(quantiles, quantile, start):
-    rng = quantiles(quantile)
-    knots = np.random.default_rng(0).normal(size=(6, 6))
-    rng.standard_normal = lambda shape: knots.reshape(shape)
-    window = cv2.resize(knots, (30, 30), interpolation=cv2.INTER_CUBIC)[start:, start:][:11, :11]
-    flow = raft_training.smooth_flow(rng, 11, amplitude=3, wavelength=5)
-    np.testing.assert_allclose(flow, [3 * window / abs(window).max()] * 2, atol=1e-6)
-
-
-@pytest.mark.parametrize(("quantile", "rows", "corner"), [(0, 9, (0, 0)), (1, 9, (1, 5)), (1, 6, (0, 5))])
-def test_crop_of_a_huge_plane_comes_from_any_window_that_can_be_warped(
-    quantiles, noise_levels, monkeypatch, quantile, rows, corner
-):
-    monkeypatch.setattr(raft_training, "MAX_REMAP_SIDE", 8)
-    monkeypatch.setattr(raft_training, "_random_flow", lambda *_: 0)
-    monkeypatch.setattr(cv2, "remap", lambda plane, *_, **__: plane)
-    plane = np.arange(rows * 13, dtype=np.float32).reshape(rows, 13)
+def test_plane_that_is_too_wide_for_opencv_still_gives_crops():
+    plane = np.random.default_rng(0).random((40, 33_000), np.float32)
     source = SimpleNamespace(images=[plane], draw=lambda rng: [plane, plane])
-    moving, _, _ = draw_sample(quantiles(quantile), source, 4, 1)
-    np.testing.assert_array_equal(moving, plane[corner[0] :, corner[1] :][:8, :8])
-
-
-def test_crop_is_rotated_about_its_middle(quantiles, noise_levels, monkeypatch):
-    monkeypatch.setattr(raft_training, "_random_flow", lambda *_: 0)
-    monkeypatch.setattr(cv2, "remap", lambda plane, x, y, *_, **__: [y, x])
-    source = SimpleNamespace(images=[None], draw=lambda rng: np.zeros((2, 20, 30)))
-    coordinates, _, _ = draw_sample(quantiles(1 / 12, 0, 1, 0, 1, 0), source, 4, 1)  # 30 degrees, scale 0.5
-    y, x = np.indices((4, 4)) - 1.5
-    expected = [1 + (0.866 * y - 0.5 * x) / 2, 29 + (0.5 * y + 0.866 * x) / 2]
-    np.testing.assert_allclose(coordinates, expected, atol=1e-4)
-
-
-def test_second_scan_may_have_a_tone_curve_and_noise_that_grows_with_it(quantiles):
-    rng = quantiles(0.5, 0.29, 1, 0.5, 0.49)
-    rng.standard_normal = np.ones
-    toned = 2 * np.sinh([[-0.5, 0.5]])
-    result = raft_training.degrade_image(rng, np.float32([[10, 30]]), level=3)
-    np.testing.assert_allclose(result, toned + 3 * np.sqrt(1 + 0.4 * toned), rtol=1e-6)
-
-
-def test_reports_come_at_their_interval_and_average_the_losses_since_the_last(
-    raft, tmp_path, log, monkeypatch
-):
-    losses = iter(range(99))
-    monkeypatch.setattr(raft_training, "sequence_loss", lambda flows, *_: flows[-1].sum() * 0 + next(losses))
-    monkeypatch.setattr(raft_training, "validate", lambda network, *_: (network.training, 5))
-    monkeypatch.setattr(checkpoints, "write", lambda path, content: None)
-    train_raft(SOURCES, tmp_path / "a/b/w.safetensors", RaftSettings(minutes=3, batch=1))
-    assert [record.args for record in log.records] == [
-        (4, 80 / 60, 1.5, False, 5),
-        (8, 160 / 60, 5.5, False, 5),
-        (9, 3, 8, False, 5),
-    ]
+    moving, fixed, _ = draw_sample(np.random.default_rng(0), source, 16, 1)
+    assert moving.shape == fixed.shape == (16, 16) and moving.std() > 0

@@ -1,5 +1,7 @@
 """A fine-tuned model of gaps also learns to return the thick sections that it will restore."""
 
+from types import SimpleNamespace
+
 import numpy as np
 import pytest
 import torch
@@ -10,9 +12,8 @@ from emdiffuse.config.shipped import model_folder
 from emdiffuse.models.description import training_sources
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.patches.cut import PatchStore, cut_patches
-from emdiffuse.patches.sections import SectionBlocks, read_sections, write_sections
+from emdiffuse.patches.sections import SectionBlocks
 from emdiffuse.stores.provenance import SourceFile
-from emdiffuse.stores.volume import open_volume
 from emdiffuse.training.sections import SectionLoss
 from emdiffuse.training.train import train
 
@@ -43,22 +44,6 @@ def store_with(specimen, folder, slices, mask=None):
     return PatchStore(folder / "patches.zarr")
 
 
-@pytest.mark.parametrize(
-    ("options", "count", "side", "is_used"),
-    [
-        ({}, 5, 32, True),
-        ({}, 4, 32, False),
-        ({}, 5, 31, False),
-        ({"thickness": 0.7}, 5, 32, False),
-        ({"depth": 19}, 5, 32, False),
-    ],
-)
-def test_only_stacks_of_thick_sections_are_stored(specimen, tmp_path, options, count, side, is_used):
-    stack = write_stack(tmp_path, thick(specimen, count, side), **options)
-    write_sections(tmp_path / "p.zarr", [open_volume(stack)])
-    assert (read_sections(tmp_path / "p.zarr") is not None) == is_used
-
-
 def test_sections_outside_the_mask_stay_out(specimen, tmp_path, monkeypatch):
     monkeypatch.setattr("emdiffuse.patches.sections.MAX_BLOCKS", 24)
     slices = np.tile(thick(specimen, side=32), 8)
@@ -84,20 +69,17 @@ def test_loss_rises_if_the_network_loses_the_detail_of_sections(specimen):
 
 
 @pytest.mark.slow
-def test_training_learns_from_the_sections_and_names_them(specimen, small_model, tmp_path, monkeypatch):
-    patches = store_with(specimen, tmp_path, thick(specimen))
-    losses = []
-    original = SectionLoss.__call__
-
-    def recorded(*arguments):
-        losses.append(original(*arguments))
-        return losses[-1]
-
-    monkeypatch.setattr(SectionLoss, "__call__", recorded)
+def test_training_learns_from_the_sections_and_names_them(specimen, small_model, tmp_path):
     model = Model(**MODEL | {"training": MODEL["training"] | {"init_from": str(small_model)}})
-    train(patches.path, model, "mine", tmp_path / "mine", "cpu")
-    assert [loss.requires_grad for loss in losses] == [True]
-    assert RAW.but(seen_as="noisy") in training_sources(tmp_path / "mine/best")
+
+    def trained_on(slices, name):
+        (tmp_path / name).mkdir()
+        train(store_with(specimen, tmp_path / name, slices).path, model, "m", tmp_path / name / "m", "cpu")
+        return torch.load(tmp_path / name / "m/run/state.pt", weights_only=True)["network"]
+
+    first, second = trained_on(thick(specimen), "a"), trained_on(thick(specimen[30:]), "b")
+    assert not all(first[name].equal(second[name]) for name in first)
+    assert RAW.but(seen_as="noisy") in training_sources(tmp_path / "a/m/best")
 
 
 def project(model=None, **restoration):
@@ -132,3 +114,52 @@ def test_project_learns_from_what_it_restores_unless_that_is_held_out(model, res
 def test_named_sections_cannot_serve_as_a_truth():
     with pytest.raises(ValueError, match="trained on"):
         project({"patches": {"sections": ["other"]}}, truth="other")
+
+
+BLOCKS = np.arange(60, dtype=np.float32).reshape(2, 5, 2, 3)
+
+
+def loss_on(blocks=BLOCKS, factors=(2, 4), denoiser=None, sees_removed=False, start_planes=None):
+    """Return a loss for which a network is the tensor of the planes that it gives."""
+    description = SimpleNamespace(denoiser=denoiser, sees_removed=sees_removed)
+    start = SimpleNamespace(device=torch.device("cpu"), description=description, network=start_planes)
+    process = SimpleNamespace(scale=0.4, mean=lambda planes, batch: planes)
+    return SectionLoss(SectionBlocks(blocks, np.float32(factors)), start, process)
+
+
+def test_example_is_the_two_gaps_around_its_section_in_any_orientation():
+    orientations = set()
+    for seed in range(150):
+        batch, section = loss_on(BLOCKS[:1]).example(np.random.default_rng(seed))
+        first, second = batch.condition
+        assert first[1:].equal(second[:-1]) and first[2].equal(section)
+        assert sorted(section.flatten()) == sorted(BLOCKS[0, 2].ravel())
+        orientations.add(tuple(first.flatten().tolist()))
+    assert len(orientations) == 16  # flips along three axes, and a transposition
+
+
+def loss_of(planes, start_planes):
+    """Return the loss of the 8 planes (z, y, x) around a flat section of brightness 0.5."""
+    planes, start_planes = (torch.tensor(each).view(2, 4, 6, 6) for each in (planes, start_planes))
+    flat = np.full((1, 5, 6, 6), 0.5, np.float32)
+    return loss_on(flat, factors=[4], start_planes=start_planes.float())(planes, seed=0).item()
+
+
+def test_only_the_planes_within_the_section_count_and_not_their_brightness():
+    detail = np.random.default_rng(0).normal(0, 0.1, (6, 6))
+    outside, inside = (0.9 + np.multiply.outer(np.isin(range(8), zs), detail) for zs in ([0, 1, 6, 7], [2]))
+    assert loss_of(outside, outside) == pytest.approx(0, abs=1e-6) and loss_of(inside, inside) > 0.001
+
+
+def test_error_is_measured_against_the_detail_of_the_section():
+    section = np.pad(np.ones((2, 2), np.float32), 2)  # the same in every orientation
+    planes = torch.from_numpy(section).expand(2, 4, 6, 6)
+    loss = loss_on(np.tile(section, (1, 5, 1, 1)), factors=[4], start_planes=planes)
+    assert loss(planes, seed=3).item() == pytest.approx(0, abs=1e-6)
+
+
+def test_curvature_along_z_counts_only_if_the_training_has_added_it():
+    z = np.indices((8, 6, 6), float)[0]
+    at_start = np.cos(z)
+    assert loss_of(at_start + 0.2 * z, at_start) == pytest.approx(0, abs=1e-6)
+    assert loss_of(at_start + 0.1 * z**2, at_start) > 0.01

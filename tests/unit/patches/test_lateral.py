@@ -1,0 +1,81 @@
+"""Lateral planes are cut from blocks that a restorer has made isotropic, here by repeating their slices."""
+
+import numpy as np
+import pytest
+from noise_volumes import assert_close, noise, origin_at, settings, stored
+
+from emdiffuse.patches import lateral
+from emdiffuse.patches.held_out import read_regions, write_regions
+from emdiffuse.patches.lateral import RestoredSource, resumable_restoration
+
+
+@pytest.fixture
+def restorers(monkeypatch):
+    """The name of the restorer of each block that was restored."""
+    names = []
+
+    def repeat_slices(name, slices, grid):
+        names.append(name)
+        return slices[(np.arange(int(grid.slices * grid.factor)) / float(grid.factor)).astype(int)]
+
+    monkeypatch.setattr(lateral, "model_folder", str)
+    monkeypatch.setattr("emdiffuse.models.blocks.restore_block", repeat_slices)
+    return names
+
+
+def restored(folder, values, spacing=25, patches=(), validated=True, **facts):
+    model = settings("vemdiffuse-a", {"restored_planes": True, **dict(patches)})
+    source = RestoredSource(stored(folder, values, spacing, **facts), model, validated)
+    source.work = folder
+    return source
+
+
+def test_planes_come_from_the_block_that_holds_their_first_voxel(tmp_path, restorers):
+    values = noise(9, 40, 18)
+    source = restored(tmp_path, values)
+    isotropic = values[np.arange(22) * 2 // 5]
+    planes = source.planes(origin_at(axis=1), np.s_[1:8, 25:35, 1:17])
+    assert_close(planes, isotropic[2:18, 25:35, 1:17].swapaxes(0, 1), 1e-3)
+    mirrored = isotropic[[*range(7, 22), 21]]
+    planes = source.planes(origin_at(axis=2), np.s_[3:10, 20:21, 8:18])
+    assert_close(planes, np.moveaxis(mirrored[:, 20:21, 8:], 2, 0), 1e-3)
+
+
+def test_block_is_restored_once_by_each_restorer(tmp_path, restorers):
+    for restorer in (None, None, "vemdiffuse@5"):
+        source = restored(tmp_path, noise(3, 16, 16), patches={"restorer": restorer}, validated=False)
+        assert not list(source.held_out())
+    assert restorers == [lateral.DEFAULT_RESTORER, "vemdiffuse@5"]
+
+
+def test_held_out_block_is_stored_as_planes_along_y_and_x(tmp_path, restorers):
+    values = noise(4, 40, 28)
+    source = restored(tmp_path, values, spacing=20, missing=(2,), thickness=0.5)
+    write_regions(tmp_path, [source], [])
+    regions = read_regions(tmp_path)
+    held_out = values[:, 24:].copy()
+    truth = held_out.repeat(2, 0)
+    held_out[2] = np.nan
+    for name, block in (("truth", truth), ("slices", held_out)):
+        along_x = np.moveaxis(block, 2, 0)
+        for region, expected in zip(regions, (block.swapaxes(0, 1), along_x[:14], along_x[14:]), strict=True):
+            assert_close(getattr(region, name).array[:, :, :], expected, 1e-3)
+    truth, slices = regions[0].truth, regions[0].slices
+    assert (truth.voxel_size, slices.voxel_size, slices.facts.thickness) == ((10, 10, 10), (10, 20, 10), 0.5)
+    assert truth.intensity.as_json() == slices.intensity.as_json() == {"low": -1, "high": 1}
+
+
+@pytest.mark.parametrize(("error", "is_kept"), [(KeyboardInterrupt, True), (RuntimeError, False)])
+def test_restored_blocks_survive_an_interruption_but_not_an_error(tmp_path, error, is_kept):
+    source = restored(tmp_path, noise(2, 2, 2))
+    with pytest.raises(error), resumable_restoration([source], tmp_path / "p.zarr"):
+        (source.work / "block.npy").touch()
+        raise error
+    assert (source.work / "block.npy").exists() == is_kept
+
+
+def test_roughness_is_high_if_slices_differ_more_than_rows(tmp_path, specimen):
+    tissue = np.float32(specimen[:24:3, :64, :64] / 128 - 1)
+    unrelated = np.stack([np.roll(image, 9 * z, axis=1) for z, image in enumerate(tissue)])
+    smooth, rough = (restored(tmp_path, each, spacing=30).roughness() for each in (tissue, unrelated))
+    assert rough > 1.2 * smooth

@@ -1,0 +1,116 @@
+"""Which saved state a training finds in its folder, and what becomes of the states of other settings."""
+
+import pytest
+from helpers import snapshot
+from learning import save_tiny_model
+
+from emdiffuse.models.description import model_provenance, weights_hash
+from emdiffuse.stores.provenance import digest, read_provenance, stage_provenance
+from emdiffuse.training import checkpoints
+from emdiffuse.training.provenance import record_settings, training_identity
+from emdiffuse.training.resuming import copy_states, prepare_run_folder
+
+
+def made(seed=0, steps=4):
+    return stage_provenance("train", "m", {"training": {"seed": seed, "steps": steps}})
+
+
+def write_state(folder, provenance, identity=None, **content):
+    """Write the files of a stopped training, and return them."""
+    checkpoints.write(folder / "state.pt", {"identity": identity or training_identity(provenance), **content})
+    record_settings(folder, provenance)
+    (folder / "best.pt").write_text(f"weights of {provenance.hash}")
+    return snapshot(folder)
+
+
+def kept_folder(run, provenance):
+    return run / "earlier" / digest(training_identity(provenance))[:12]
+
+
+def names_in(folder):
+    return sorted(path.name for path in folder.iterdir())
+
+
+@pytest.fixture
+def run(tmp_path):
+    return tmp_path / "run"
+
+
+def test_state_stays_in_place_if_only_its_limits_change(run, log):
+    write_state(run, made(), step=3)
+    prepare_run_folder(run, made(steps=9))
+    assert names_in(run) == ["best.pt", "settings.json", "state.pt", "unfinished"] and not log.text
+    assert read_provenance(run / "settings.json") == made(steps=9)
+
+
+def test_state_of_other_settings_is_kept_aside(run, log):
+    files = write_state(run, made())
+    prepare_run_folder(run, made(seed=1))
+    assert names_in(run) == ["earlier", "settings.json", "unfinished"]
+    assert snapshot(kept_folder(run, made())) == files
+    assert str(kept_folder(run, made())) in log.text
+
+
+def test_kept_state_returns_with_its_settings_and_the_others_stay_kept(run):
+    current = write_state(run, made(seed=2))
+    other = write_state(run / "earlier/a", made(seed=1))
+    wanted = write_state(run / "earlier/b", made(), step=3)
+    duplicate = write_state(run / "earlier/c", made(), step=1)
+    (run / "earlier/.DS_Store").touch()
+    prepare_run_folder(run, made())
+    assert wanted.items() <= snapshot(run).items() and not (run / "earlier/b").exists()
+    assert [snapshot(run / "earlier" / name) for name in "ac"] == [other, duplicate]
+    assert snapshot(kept_folder(run, made(seed=2))) == current
+
+
+def test_kept_state_does_not_replace_the_current_one_of_the_same_settings(run):
+    write_state(run, made(), step=5)
+    write_state(run / "earlier/a", made(), step=1)
+    prepare_run_folder(run, made())
+    assert checkpoints.peek(run / "state.pt")["step"] == 5
+
+
+@pytest.mark.parametrize(
+    ("saved", "rounds", "first_round", "is_adopted"),
+    [
+        (made(steps=9), 1, None, True),
+        (made(steps=4), 1, None, True),
+        (made(steps=7), 1, None, False),
+        (made(steps=7), 2, made(steps=4), True),
+        (made(steps=7), 1, made(steps=4), False),
+        (made(steps=7), 2, made(seed=1), False),
+    ],
+    ids=["requested", "recorded", "unknown", "later round", "stale first round", "other first round"],
+)
+def test_state_of_an_earlier_version_is_adopted_if_its_hash_is_on_record(
+    run, saved, rounds, first_round, is_adopted
+):
+    write_state(run, made(steps=4), saved.hash, round_starts=[(0, 0.0)] * rounds)
+    if first_round:
+        checkpoints.write(run / "round-0/state.pt", {"identity": first_round.hash})
+    prepare_run_folder(run, made(steps=9))
+    assert checkpoints.saved_identity_in(run) == (training_identity(made()) if is_adopted else None)
+
+
+def test_kept_state_of_an_earlier_version_is_recognised_by_its_own_settings(run):
+    write_state(run / "earlier/a", made(seed=1), made(seed=1).hash, step=1)
+    write_state(run / "earlier/b", made(steps=4), made(steps=4).hash, step=3)
+    prepare_run_folder(run, made(steps=9))
+    assert checkpoints.peek(run / "state.pt") == {"identity": training_identity(made()), "step": 3}
+
+
+def test_round_of_the_uncertainty_of_an_earlier_version_is_tied_to_the_weights_of_its_mean(run):
+    mean = save_tiny_model(run / "mean")
+    for saved, expected in ((model_provenance(mean).hash, weights_hash(mean)), ("other", "other")):
+        checkpoints.write(run / "uncertainty/state.pt", {"identity": saved, "step": 2})
+        prepare_run_folder(run, made())
+        assert checkpoints.peek(run / "uncertainty/state.pt") == {"identity": expected, "step": 2}
+
+
+def test_states_are_copied_without_any_image(run, tmp_path):
+    write_state(run / "earlier/a", made(seed=1))
+    checkpoints.write(run / "uncertainty/state.pt", {"identity": "mean"})
+    files = write_state(run, made())
+    (run / "batch.png").touch()
+    copy_states(run, tmp_path / "copy")
+    assert snapshot(tmp_path / "copy") == files

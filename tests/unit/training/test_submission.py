@@ -1,0 +1,368 @@
+"""What follows from the states in which SLURM reports a submitted training."""
+
+import io
+import os
+import pickle
+import signal
+from contextlib import nullcontext
+from pathlib import Path
+from types import SimpleNamespace
+
+import numpy as np
+import pytest
+
+from emdiffuse.runtime.errors import DataError, LaunchError
+from emdiffuse.runtime.interruption import Interrupted
+from emdiffuse.runtime.slurm.jobs import JobState
+from emdiffuse.training import checkpoints, slurm, submission
+from emdiffuse.training.launch import TrainingJob
+from emdiffuse.training.slurm import submission_environment
+
+RUNNING = JobState("m", "RUNNING", "None", "n1", "0:0", 0)
+REQUEUED = RUNNING._replace(state="PENDING", nodes="", restarts=1)
+FAILED = RUNNING._replace(state="FAILED", exit_code="3:0")
+LATE = submission.GRACE_SECONDS + 2
+
+
+@pytest.fixture
+def cluster(tmp_path, monkeypatch):
+    """A cluster whose `report` shows the watch of job 7 a state at some time."""
+    cluster = SimpleNamespace(down=[], cancelled=[], warnings=[])
+    monkeypatch.setattr(submission.logger, "warning", lambda *parts: cluster.warnings.append(str(parts[-1])))
+    watch = submission._JobMonitor("7", "job 7", SimpleNamespace(path=tmp_path / "log"), 5)
+    monkeypatch.setattr(slurm, "nodes_down", lambda nodes: cluster.down)
+    monkeypatch.setattr(slurm, "cancel", cluster.cancelled.append)
+
+    def report(state, now):
+        monkeypatch.setattr(submission, "query_job", lambda job: state)
+        watch.poll(now)
+
+    cluster.report = report
+    cluster.watch = watch
+    return cluster
+
+
+@pytest.mark.parametrize(("state", "reason"), [(FAILED, "exit code 3"), (None, "no longer lists it")])
+def test_ended_job_gets_time_for_its_result_to_appear(cluster, state, reason):
+    cluster.report(state, 1)
+    cluster.report(state, 2)
+    assert not cluster.cancelled
+    with pytest.raises(LaunchError, match=reason):
+        cluster.report(state, LATE)
+    assert cluster.cancelled == ["7"]
+
+
+def test_requeued_job_is_followed_also_after_a_lost_node(cluster):
+    cluster.report(RUNNING, 1)
+    cluster.report(REQUEUED, LATE)
+    cluster.report(RUNNING._replace(restarts=1), 2 * LATE)
+    assert not cluster.warnings
+    cluster.down = ["n1"]
+    cluster.report(REQUEUED, 3 * LATE)
+    assert not cluster.cancelled and "n1 was lost" in cluster.warnings[0]
+
+
+@pytest.mark.parametrize(("state", "down"), [(FAILED, ["n1"]), (RUNNING._replace(state="NODE_FAIL"), [])])
+def test_job_that_ended_with_its_node_is_submitted_again(cluster, state, down):
+    cluster.down = down
+    cluster.report(state, 1)
+    with pytest.raises(submission.NodeLost):
+        cluster.report(state, LATE)
+
+
+@pytest.mark.parametrize(
+    ("advances", "limit", "jobs", "error"),
+    [(True, None, 31, None), (True, 2, 3, "`requeues`"), (False, None, 4, "before it advanced")],
+)
+def test_training_outlasts_lost_nodes_as_long_as_it_advances(
+    tmp_path, monkeypatch, advances, limit, jobs, error
+):
+    submitted = []
+
+    def submit(*_):
+        submitted.append(str(len(submitted)))
+        return submitted[-1], True
+
+    def follow(*_):
+        if len(submitted) <= 30:
+            raise submission.NodeLost("its node was lost")
+
+    monkeypatch.setattr(submission, "_submit_when_accepted", submit)
+    monkeypatch.setattr(submission, "_follow_job", follow)
+    monkeypatch.setattr(submission, "saved_steps", lambda run: advances * len(submitted))
+    monkeypatch.setattr(TrainingJob, "restore_from_copy", lambda work: False)
+    monkeypatch.setattr(TrainingJob, "is_finished", lambda work: True)
+    with pytest.raises(LaunchError, match=error) if error else nullcontext():
+        submission.train_on_slurm(
+            TrainingJob(tmp_path, None, "m", tmp_path), submission.Resources(requeues=limit)
+        )
+    assert len(submitted) == jobs
+
+
+@pytest.mark.parametrize(
+    ("limit", "state", "obstacle"),
+    [
+        (None, "state.pt", ""),
+        (None, "uncertainty/state.pt", ""),
+        (None, "", "not advanced"),
+        (500, "state.pt", "limit"),
+    ],
+)
+def test_job_is_requeued_any_number_of_times_if_it_advances(tmp_path, monkeypatch, limit, state, obstacle):
+    monkeypatch.setenv("SLURM_RESTART_COUNT", "500")
+    work = TrainingJob(tmp_path, None, "m", tmp_path, requeues=limit)
+    checkpoints.write(work.run / "state.pt", {"identity": "a", "step": 7})
+    at_start = checkpoints.saved_steps(work.run)
+    checkpoints.write(work.run / (state or "state.pt"), {"identity": "a", "step": 8 if state else 7})
+    found = work._obstacle_to_requeue(at_start)
+    assert obstacle in found and bool(found) == bool(obstacle)
+
+
+def test_job_that_failed_by_preemption_is_submitted_again(cluster):
+    preempted = FAILED._replace(preempted=True)
+    cluster.report(preempted, 1)
+    with pytest.raises(submission.Preempted):
+        cluster.report(preempted, LATE)
+
+
+@pytest.mark.parametrize(
+    ("reason", "setting"),
+    [("QOSMaxWallDurationPerJobLimit", "`time_limit`"), ("launch_failed_requeued_held", "failed-nodes`")],
+)
+def test_waiting_job_is_cancelled_only_if_its_reason_lasts(cluster, reason, setting):
+    stuck = REQUEUED._replace(reason=reason)
+    cluster.report(stuck, 1)
+    assert setting in cluster.warnings[0]
+    cluster.report(REQUEUED, 200)
+    cluster.report(stuck, 400)
+    cluster.report(stuck, 699)
+    assert not cluster.cancelled
+    with pytest.raises(LaunchError, match=f"never start.*{reason}.*{setting}"):
+        cluster.report(stuck, 700)
+    assert cluster.cancelled == ["7"]
+
+
+def test_cancelling_can_be_turned_off_without_replacing_the_job(cluster):
+    cluster.watch.stuck_minutes = 0
+    for now in (1, 10**6):
+        cluster.report(REQUEUED._replace(reason="BadConstraints"), now)
+    assert not cluster.cancelled
+    assert submission.Resources(stuck_minutes=0).request() == submission.Resources().request()
+
+
+def test_each_new_state_is_logged_once_and_a_silent_controller_ends_nothing(cluster, log, monkeypatch):
+    states = [REQUEUED._replace(restarts=0), RUNNING, RUNNING, REQUEUED]
+    for now, state in enumerate(states):
+        cluster.report(state, now)
+    assert log.messages == [
+        "job 7 is waiting in the queue (None)",
+        "job 7 is running on n1",
+        "job 7 is waiting in the queue for attempt 2 (None)",
+    ]
+
+    def unreachable(job):
+        raise LaunchError("no answer")
+
+    monkeypatch.setattr(submission, "query_job", unreachable)
+    cluster.watch.poll(LATE)
+    assert "no answer" in cluster.warnings and not cluster.cancelled
+
+
+def test_lost_node_is_named_only_when_the_job_has_left_it(cluster):
+    cluster.down = ["n1"]
+    for now in (1, 2):
+        cluster.report(RUNNING, now)
+    assert not cluster.warnings
+    cluster.report(RUNNING._replace(restarts=1, nodes="n2"), 3)
+    assert cluster.warnings == ["job 7: its node n1 was lost; attempt 2 will resume"]
+
+
+@pytest.fixture
+def clock(monkeypatch):
+    """A clock that only sleeping advances."""
+    clock = SimpleNamespace(now=1000.0)
+
+    def sleep(seconds):
+        clock.now += seconds
+        assert clock.now < 2000
+
+    for module in (submission, slurm):
+        monkeypatch.setattr(module, "time", SimpleNamespace(monotonic=lambda: clock.now, sleep=sleep))
+    return clock
+
+
+@pytest.fixture
+def follow(tmp_path, monkeypatch, clock):
+    """Return a function that follows job 7, whose `outcome` appears after 300 seconds."""
+    work = TrainingJob(tmp_path, None, "my model", tmp_path)
+    (work.run / "slurm").mkdir(parents=True)
+
+    def run(outcome, signal_number=0):
+        def drain():
+            if clock.now >= 1300:
+                (work.run / "slurm/7_0_result.pkl").write_bytes(pickle.dumps(outcome))
+
+        log = SimpleNamespace(drain=drain, path="7.out")
+        submission._follow_job("7", work, log, SimpleNamespace(number=signal_number), stuck_minutes=5)
+
+    run.polls, run.cancelled = [], []
+    monkeypatch.setattr(submission._JobMonitor, "poll", lambda monitor, now: run.polls.append(now))
+    monkeypatch.setattr(slurm, "cancel", run.cancelled.append)
+    return run
+
+
+def test_job_is_polled_often_at_first_and_then_every_ten_seconds(follow):
+    follow(("success", None))
+    pauses = np.diff(follow.polls).tolist()
+    assert (follow.polls[0], pauses[0], pauses[-1]) == (1000, 1.5, 10.5) and pauses == sorted(pauses)
+    assert not follow.cancelled
+
+
+@pytest.mark.parametrize(
+    ("outcome", "number", "kind", "message"),
+    [
+        (
+            ("success", DataError("bad")),
+            0,
+            LaunchError,
+            r"^job 7 \(emdiffuse-train-my_model\): bad; its log is 7.out",
+        ),
+        (("error", "Traceback"), 0, RuntimeError, "because of a bug; its log is 7.out\nTraceback"),
+        (None, signal.SIGINT, Interrupted, "received SIGINT: job 7 .* is cancelled"),
+    ],
+)
+def test_job_is_cancelled_after_an_error_or_a_signal(follow, outcome, number, kind, message):
+    with pytest.raises(kind, match=message):
+        follow(outcome, number)
+    assert follow.cancelled == ["7"]
+
+
+@pytest.mark.parametrize(
+    ("states", "seconds"), [([RUNNING, FAILED], 0.5), ([None], 0), ([RUNNING] * 999, 60)]
+)
+def test_cancelling_waits_up_to_a_minute_for_the_end(monkeypatch, clock, states, seconds):
+    sent, remaining = [], iter(states)
+    monkeypatch.setattr(slurm.commands, "run", lambda *command, seconds: sent.append(command))
+    monkeypatch.setattr(slurm, "query_job", lambda job: next(remaining))
+    slurm.cancel("7")
+    assert (sent, clock.now - 1000) == ([("scancel", "7")], seconds)
+
+
+@pytest.mark.parametrize(
+    ("listed", "down"), [("n3 down x\nn2 idle\nn1 mixed*\nn3 down\n", ["n1", "n3"]), (None, [])]
+)
+def test_nodes_that_are_down_or_silent_are_lost(monkeypatch, listed, down):
+    monkeypatch.setattr(slurm.commands, "output", lambda *command: listed)
+    assert slurm.nodes_down("n[1-3]") == down
+
+
+def test_signal_ends_the_wait_for_a_full_queue(tmp_path, monkeypatch, clock, log):
+    stop, attempts = SimpleNamespace(number=0), []
+
+    def refuse(*_):
+        attempts.append(clock.now)
+        stop.number = signal.SIGTERM if len(attempts) == 2 else 0
+        raise submission.QueueIsFull("the queue is full")
+
+    monkeypatch.setattr(submission, "_attach_or_submit", refuse)
+    with pytest.raises(Interrupted, match=r"SIGTERM: .* was not submitted"):
+        submission._submit_when_accepted(TrainingJob(tmp_path, None, "m", tmp_path), None, stop)
+    assert (attempts, clock.now) == ([1000, 1030], 1030) and "the queue is full" in log.text
+
+
+def test_job_that_leaves_no_model_is_submitted_once_more(tmp_path, monkeypatch):
+    submitted, drained = [], []
+
+    def submit(work, *_):
+        submitted.append((work.requeues, work.store, work.experiment, os.environ["SLURM_CLUSTERS"]))
+        assert len(submitted) < 5
+        return "7", True
+
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("SLURM_CLUSTERS", "default")
+    monkeypatch.setattr(submission, "_submit_when_accepted", submit)
+    monkeypatch.setattr(submission, "_follow_job", lambda *_: None)
+    monkeypatch.setattr(slurm.JobLog, "drain", lambda log: drained.append(log.path.name))
+    resources = submission.Resources(requeues=3, cluster="other")
+    with pytest.raises(LaunchError, match="completed but left no"):
+        submission.train_on_slurm(TrainingJob(Path("p"), None, "m", Path("m")), resources)
+    assert submitted == [(3, Path("p").resolve(), Path("m").resolve(), "other")] * 2
+    assert drained == ["7_0_log.out"] * 2
+    with pytest.raises(LaunchError, match="'%'"):
+        submission.train_on_slurm(TrainingJob(Path("p"), None, "m", Path("5%")), resources)
+
+
+@pytest.mark.parametrize(
+    ("record", "state", "follows", "messages"),
+    [
+        ({"identity": "b"}, {}, False, ["other settings or data"]),
+        ({}, {}, True, ["already training"]),
+        ({}, {"time_limit": 3660}, True, ["already training", "keeps its earlier resources"]),
+        ({}, {"state": "PENDING"}, True, ["already in the queue"]),
+        ({}, {"state": "PENDING", "time_limit": 3660}, False, ["waiting with other resources"]),
+    ],
+)
+def test_job_of_an_earlier_start_is_followed_only_if_it_does_the_same(log, record, state, follows, messages):
+    work = SimpleNamespace(identity="a", job_name="m")
+    state = RUNNING._replace(**{"partition": "gpu", "time_limit": 3600, **state})
+    record = {"job": "7", "identity": "a", **record}
+    assert submission._may_follow(record, state, work, submission.Resources()) == follows
+    assert all(words in message for words, message in zip(messages, log.messages, strict=True))
+
+
+def test_log_of_a_running_job_is_followed_from_its_last_lines(tmp_path):
+    (path := tmp_path / "job.out").write_text("x" * 2500)
+    assert [slurm.JobLog(path, whole).position for whole in (True, False)] == [0, 500]
+    assert slurm.JobLog(tmp_path / "missing.out", whole=False).position == 0
+
+
+@pytest.mark.parametrize(
+    ("exit_code", "reason"),
+    [
+        ("128:0", "it failed with exit code 128"),
+        ("129:0", "it was killed by signal 1"),
+        ("", "it failed with exit code 0"),
+    ],
+)
+def test_only_exit_codes_above_128_are_signals(exit_code, reason):
+    assert slurm.failure_reason(FAILED._replace(exit_code=exit_code)) == reason
+
+
+@pytest.mark.parametrize(
+    ("state", "job"),
+    [
+        (RUNNING, ("7", False)),
+        (None, ("8", True)),
+        (FAILED, ("8", True)),
+        (RUNNING._replace(name="x"), ("8", True)),
+    ],
+    ids=["running", "forgotten", "ended", "number reused"],
+)
+def test_job_is_submitted_unless_the_recorded_one_still_runs(cluster, tmp_path, monkeypatch, log, state, job):
+    numbers = iter("78")
+    work = SimpleNamespace(run=tmp_path / "m/run", job_name="m", identity="a")
+    monkeypatch.setattr(submission, "_submit", lambda *_: next(numbers))
+    monkeypatch.setattr(submission, "query_job", lambda job: state)
+    assert submission._attach_or_submit(work, submission.Resources()) == ("7", True)
+    assert log.messages == [f"submitted job 7 (m); its files are in {work.run / 'slurm'}"]
+    assert submission._attach_or_submit(work, submission.Resources()) == job and not cluster.cancelled
+
+
+def test_log_of_a_job_skips_handlers_without_a_file(tmp_path, monkeypatch):
+    copy = io.BytesIO()
+    buffered = SimpleNamespace(stream=SimpleNamespace(buffer=io.BufferedWriter(copy)))
+    monkeypatch.setattr(slurm, "logger", SimpleNamespace(handlers=[SimpleNamespace(), buffered]))
+    (path := tmp_path / "job.out").write_bytes(b"one\ntw")
+    slurm.JobLog(path, whole=True).drain()
+    assert copy.getvalue() == b"one\n"
+
+
+LOGIN = {"SBATCH_ACCOUNT": "lab", "SLURM_CONF_SERVER": "controller"}
+
+
+@pytest.mark.parametrize("job", [{}, {"SLURM_JOB_ID": "7", "SLURM_MEM_PER_CPU": "100"}])
+def test_sbatch_sees_the_login_shell_but_not_an_enclosing_job(job, monkeypatch):
+    monkeypatch.setattr(os, "environ", {**LOGIN, **job, "SBATCH_PARTITION": "cpu"})
+    with submission_environment(["PARTITION"]):
+        assert os.environ == LOGIN
+    assert os.environ == {**LOGIN, **job, "SBATCH_PARTITION": "cpu"}
