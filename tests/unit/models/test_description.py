@@ -5,6 +5,7 @@ from fractions import Fraction
 from pathlib import Path
 
 import pytest
+import torch
 
 from emdiffuse.config import Sampler
 from emdiffuse.models.description import (
@@ -252,9 +253,9 @@ def test_stopped_training_is_told_how_to_finish(tmp_path):
     work = work_folder(tmp_path / "adapted", "adapting")
     for run in (tmp_path / "trained/run", work / "model/run"):
         run.mkdir(parents=True)
-        (run / "state.pt").touch()
+        torch.save({"step": 7}, run / "state.pt")
     for name in ("trained", "trained/best"):
-        with pytest.raises(ModelError, match=r"unfinished.* set `training.minutes"):
+        with pytest.raises(ModelError, match=r"unfinished.* set `training.steps: 7`"):
             read_description(tmp_path / name)
     with pytest.raises(ModelError, match=r"unfinished.* repeat `emdiffuse adapt`"):
         read_description(tmp_path / "adapted")

@@ -130,6 +130,12 @@ def test_start_that_is_not_beaten_is_written_under_the_new_name(run_of, finish, 
     assert description.sources == (SourceFile(**raw_file("x")), SourceFile(**raw_file("y")))
 
 
+def test_picture_of_a_large_batch_shows_only_its_first_examples(run_of, finish):
+    written = finish(run_of(training={"batch": 960}), trained=20, shipped=20)
+    height, width = imagecodecs.imread(written.folder / "batch.png").shape
+    assert 2 < height / (width / 2) < 10  # a row holds a scan and its target
+
+
 def test_filter_for_lattices_is_written_with_the_weights(run_of, finish):
     run = run_of(start={"network": {"mean": MEAN.but(keep_periodic=True)}})
     written = finish(run, shipped_name="start", trained=22, filtered=21.95, start=20)
