@@ -168,3 +168,12 @@ def test_console_returns_to_standard_error_once_its_stream_is_closed(capsys):
         logger.warning("hidden")
     logger.warning("second")
     assert capsys.readouterr().err == "second\n"
+
+
+def test_job_of_a_brief_run_prints_only_its_warnings_and_logs_everything(tmp_path, monkeypatch, capsys):
+    monkeypatch.setenv(status.BRIEF_VARIABLE, "1")
+    setup_logging(tmp_path / "a.log")
+    Progress(1, "reading", "slice").advance()
+    logger.warning("take care")
+    (printed,) = capsys.readouterr().err.splitlines()
+    assert "take care" in printed and "reading" in (tmp_path / "a.log").read_text()

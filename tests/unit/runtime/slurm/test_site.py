@@ -280,3 +280,18 @@ def test_only_qos_of_a_partition_is_named_unless_the_user_has_named_it(given, ch
     lab = Association("lab", qualities=("fast",))
     cluster = site_of(CPU, associations=(lab,), qualities={"fast": Qos({}, ())})
     assert completed(cluster, JobRequest(qos=given)) == JobRequest("main", "lab", chosen)
+
+
+@pytest.mark.parametrize(
+    ("limits", "record", "jobs"),
+    [
+        (None, {}, None),
+        (None, {"TotalCPUs": "64"}, 32),
+        ({("user", "running"): 10}, {"TotalCPUs": "64"}, 10),
+        ({("group", "cpu"): 40}, {}, 20),
+        ({("job", "cpu"): 4}, {}, None),
+    ],
+)
+def test_jobs_of_two_cores_that_run_at_a_time_follow_the_tightest_limit(limits, record, jobs):
+    cluster = site_of(CPU, records={"main": record}, limits=limits)
+    assert site.concurrent_jobs(granted_accesses(cluster, JobRequest()), cores=2) == jobs

@@ -1,47 +1,38 @@
-"""The state of each stage follows from the record of the jobs, from SLURM's queue and from the results."""
+"""`emdiffuse progress`: the state of every dataset and stage."""
 
+import errno
+import fcntl
 import json
 import os
-from contextlib import nullcontext
+import tempfile
+import time
 from pathlib import Path
-from types import SimpleNamespace
 
+import direct_project
+import numpy as np
 import pytest
+import simulated
+from helpers import write_volume
+from restoring import plan_in_small_shards, run, shard_files
 from slurm_answers import answer
+from typer.testing import CliRunner
 
-from emdiffuse.config import layout
-from emdiffuse.config.layout import RESULTS
+from emdiffuse.cli import app
 from emdiffuse.project.running.configuration import ConfigOrigin
-from emdiffuse.project.running.status import progress
+from emdiffuse.project.running.folder import hold_lock
 from emdiffuse.project.running.status.jobs import Job, JobRecord
 from emdiffuse.project.running.status.progress import StageStatus, format_progress, read_stages, run_folder
-from emdiffuse.restoration.planning.plan import WORK_PREFIX
+from emdiffuse.restoration.planning.plan import read_plan
+from emdiffuse.restoration.running.worker import restore
+from emdiffuse.config.layout import RESULTS
+from emdiffuse.config.shipped import model_folder
 from emdiffuse.runtime.errors import StoreError
-from emdiffuse.runtime.status import Status, status_file
+from emdiffuse.runtime.status import TRAINING_STATUS_FILE, Status, status_file
 
 
-@pytest.fixture(autouse=True)
-def world(tmp_path, monkeypatch):
-    """Whether the run is active, the lines of SLURM's queue, and why stages are stale, by rule and name."""
-    monkeypatch.chdir(tmp_path)
-    world = SimpleNamespace(is_active=False, stale={}, judged=[], answers={})
-    world.calls = answer(monkeypatch, world.answers)
-
-    def reason(rule, wildcards, outputs):
-        world.judged.append((rule, wildcards, outputs))
-        return world.stale.get((rule, *wildcards.values()))
-
-    restoration = SimpleNamespace(dataset="a", label="m")
-    config = SimpleNamespace(datasets=["a", "b"], models=["own"], restorations=[restoration])
-    monkeypatch.setattr(progress, "is_running", lambda folder: world.is_active)
-    monkeypatch.setattr(progress, "enter_run_folder", lambda folder: nullcontext((config, folder)))
-    monkeypatch.setattr(progress, "StalenessChecker", lambda *_: SimpleNamespace(reason=reason))
-    monkeypatch.setattr(progress, "is_finished", lambda store: (store / "zarr.json").exists())
-    monkeypatch.setattr(progress, "read_plan", lambda plan: SimpleNamespace(restored=plan.with_name("out")))
-    monkeypatch.setattr(progress, "measure_progress", lambda plan, window: ("restore", 0.25, 120, True))
-    monkeypatch.setattr(progress, "describe_kept", lambda plan: "half kept")
-    monkeypatch.setattr(progress, "latest_validation", lambda run: "loss 2")
-    return world
+def progress(*options):
+    result = CliRunner().invoke(app, ["progress", *options], catch_exceptions=False)
+    return result.stdout
 
 
 def write(*names, text=""):
@@ -71,6 +62,15 @@ def shown(*jobs):
     return [f"{stage.name}: {stage}" for stage in stages(*jobs)]
 
 
+@pytest.fixture(autouse=True)
+def slurm(tmp_path, monkeypatch):
+    """The answers of SLURM, to which a test may add, in an empty working directory."""
+    monkeypatch.chdir(tmp_path)
+    answers = {}
+    answer(monkeypatch, answers)
+    return answers
+
+
 @pytest.mark.parametrize(
     ("existing", "given", "folder", "results"),
     [
@@ -92,7 +92,7 @@ def test_run_is_named_by_its_folder_or_by_its_results(existing, given, folder, r
             run_folder(Path(given))
 
 
-def test_states_are_listed_in_the_order_of_the_pipeline_with_the_report_last(world):
+def test_states_are_listed_in_the_order_of_the_pipeline_with_the_report_last():
     write("report.out", "stitch.out")
     assert shown(
         job("report", "", "waiting"),
@@ -113,19 +113,18 @@ def test_states_are_listed_in_the_order_of_the_pipeline_with_the_report_last(wor
     ]
 
 
-def test_slurm_is_asked_only_about_submitted_jobs_and_knows_a_training_by_its_number(world):
-    assert shown(job("plan", "a", "waiting")) == ["a: plan waiting"] and world.calls == []
+def test_training_is_found_in_the_queue_by_its_number(slurm):
     write("experiments/own/run/job.json", text=json.dumps({"job": 8}))
     queue = [f"7|RUNNING|cpu|None|{Path.cwd()}|plan", f"8|PENDING|gpu|Priority|{Path.cwd().parent}|"]
-    world.answers["squeue"] = "\n".join(queue)
+    slurm["squeue"] = "\n".join(queue)
     assert shown(job("plan", "a", "submitted"), job("train", "own", "submitted")) == [
         "a: plan queued (in job 7)",
         "own: train queued (job 8: Priority)",
     ]
 
 
-def test_workers_of_a_stage_are_averaged(world):
-    world.is_active = True
+def test_workers_of_a_stage_are_averaged():
+    hold_lock(Path.cwd())
     write("align0.out")
     statuses = [None, Status("x", 0.5, 60), Status("y", 0.1, 600), None]
     workers = [job("align", "a", "submitted", status, worker=str(n)) for n, status in enumerate(statuses)]
@@ -137,7 +136,8 @@ def test_workers_of_a_stage_are_averaged(world):
 
 
 def test_work_outside_the_workflow_is_running_while_it_writes_files():
-    write("results/acquired/a.ome.zarr/zarr.json", "results/acquired/unfinished.ome.zarr/0")
+    write_volume(Path("results/acquired/a.ome.zarr"), simulated.tissue((2, 8, 8)), (1, 1, 1))
+    write("results/acquired/unfinished.ome.zarr/0")
     write("results/acquired/.locked.ome.zarr.lock", "logs/register/a.log")
     works = [Path(f"results/registered/.{name}.ome.zarr.aligning") for name in ("a", "b.1")]
     write(*(work / "0" for work in works))
@@ -150,73 +150,36 @@ def test_work_outside_the_workflow_is_running_while_it_writes_files():
         "a: register running, 50 %, 60 s left (aligning)",
         "b.1: register stopped",
         "given: import_weights done",
-        "own: train stopped (loss 2)",
+        "own: train stopped",
     ]
 
 
 def test_derived_dataset_is_not_listed_as_converted():
-    write("results/acquired/b.ome.zarr/zarr.json", "keep_every.out")
+    write_volume(Path("results/acquired/b.ome.zarr"), simulated.tissue((2, 8, 8)), (1, 1, 1))
+    write("keep_every.out")
     assert shown(job("keep_every", "b", "done")) == ["b: keep_every done"]
 
 
-@pytest.mark.parametrize(
-    ("rule", "state", "status", "is_active", "expected"),
-    [
-        ("restore", "submitted", None, True, ["restore running, 25 %, 2 min left (half kept)"]),
-        ("restore", "submitted", Status("tiles", 0.5), True, ["restore running, 50 % (tiles; half kept)"]),
-        ("restore", "submitted", None, False, ["restore stopped, 25 % (half kept)"]),
-        ("restore", "waiting", None, True, ["restore waiting"]),
-        (
-            "pyramid",
-            "waiting",
-            None,
-            True,
-            ["restore running, 25 %, 2 min left (half kept)", "pyramid waiting"],
-        ),
-        ("pyramid", "done", None, True, ["pyramid done"]),
-    ],
-)
-def test_store_shows_how_far_a_restoration_has_come(world, rule, state, status, is_active, expected):
-    world.is_active = is_active
-    plan = layout.plan(RESULTS, "a", "m")
-    write(plan, plan.parent / f"{WORK_PREFIX}1/kept.json")
-    if state == "done":
-        write(f"{rule}.out")
-    assert list(map(str, stages(job(rule, "a/m", state, status)))) == expected
+def test_changed_setting_makes_its_stage_and_the_later_ones_stale():
+    direct_project.save(0, 1, 2)
+    direct_project.run()
+    outputs = {"acquire": direct_project.ACQUIRED, "register": direct_project.REGISTERED}
+    acquire, register = (
+        Job(rule, {"dataset": "a"}, [str(store / "zarr.json")], rule, state="done")
+        for rule, store in outputs.items()
+    )
+    register.needs = [acquire.log]
 
+    def states(**keys):
+        record = JobRecord(Path())
+        record.begin(ConfigOrigin([], direct_project.settings(**keys)))
+        record.add([acquire, register])
+        return {stage.stage: stage for stage in read_stages(Path(), RESULTS)}
 
-def test_stale_stage_makes_the_finished_ones_after_it_stale(world):
-    write("acquire.out", "register.out", "plan.out", "degrade.out")
-    jobs = [
-        job("acquire", "a", "done"),
-        job("register", "a", "done", needs=["acquire.log"]),
-        job("plan", "a/m", "done", needs=["register.log"]),
-        job("restore", "a/m", "waiting", needs=["plan.log"]),
-        job("degrade", "removed", "done"),
-    ]
-    world.stale = {("register", "a"): "method changed", ("degrade", "removed"): "unknown"}
-    assert shown(*jobs) == [
-        "a: acquire done",
-        "a: register stale (method changed)",
-        "a/m: plan stale (an earlier stage is stale)",
-        "a/m: restore waiting",
-        "removed: degrade done",
-    ]
-    assert world.judged[-1] == ("plan", {"dataset": "a", "model": "m"}, [Path("plan.out").absolute()])
-    world.is_active = True
-    assert "stale" not in str(shown(*jobs))
-
-
-def test_results_of_earlier_runs_are_judged_too(world):
-    plan = layout.plan(RESULTS, "a", "m")
-    write("results/acquired/b.ome.zarr/zarr.json", "experiments/own/best/model.json")
-    write(plan, plan.parent / "out/zarr.json")
-    assert shown() == ["a/m: restore done", "b: acquire done", "own: import_weights done"]
-    assert world.judged == [
-        ("acquire", {"dataset": "b"}, []),
-        ("import_weights", {"model": "own"}, []),
-        ("plan", {"dataset": "a", "model": "m"}, []),
-    ]
+    assert {stage.state for stage in states().values()} == {"done"}
+    changed = states(invert=True)
+    assert changed["acquire"].state == changed["register"].state == "stale"
+    assert "invert" in changed["acquire"].detail
 
 
 @pytest.mark.parametrize(("count", "lines"), [(30, 30), (31, 1)])
@@ -228,3 +191,114 @@ def test_many_datasets_in_the_same_state_share_a_line(count, lines):
     assert len(listed) == lines and listed[0] == f"{name}: acquire, register done; plan waiting"
     assert totals == f"The workflow is running. Stages: {count} waiting, {2 * count} done."
     assert disk == "Disk: nothing used; 5.00kB free."
+
+
+def test_progress_shows_each_state_with_its_reason(slurm):
+    queue = ["CLUSTER: hpc", f"1|RUNNING|cpu|None|{Path.cwd()}|rule_short-1_acquire"]
+    queue += [f"2|PENDING|cpu|PartitionTimeLimit|{Path.cwd()}|of_c", "3|RUNNING|cpu|None|/another/run|of_d"]
+    slurm["squeue"] = "\n".join(queue)
+    jobs = {
+        name: Job("acquire", {"dataset": name}, [f"results/{name}"], f"logs/{name}.log", comment=f"of_{name}")
+        for name in "abcde"
+    }
+    jobs["b"].group, jobs["b"].comment = "short-1", "rule_short-1_"
+    record = JobRecord(Path())
+    record.begin(ConfigOrigin([], {}))
+    record.add(jobs.values())
+    record.update([jobs[name] for name in "abcd"], state="submitted", since=record.now())
+    record.update([jobs["e"]], state="failed", reason="e.tif is truncated")
+    write("results/a")
+    for log in ("logs/b.log", "logs/d.log"):
+        write(log)
+        Status("acquire b", 0.25, 720).write(status_file(Path(log)))
+    assert progress().splitlines()[:6] == [
+        "a: acquire done",
+        "b: acquire running, 25 %, 12 min left (acquire b)",
+        "c: acquire queued (job 2: PartitionTimeLimit)",
+        "d: acquire stopped",
+        "e: acquire failed: e.tif is truncated (see logs/e.log)",
+        "The workflow is not running. Stages: 1 failed, 1 running, 1 queued, 1 stopped, 1 done.",
+    ]
+    running = json.loads(progress("--json"))["stages"][1]
+    assert (running["state"], running["percent"], running["seconds_left"]) == ("running", 25, 720)
+
+
+def test_progress_works_before_during_and_after_a_training():
+    write("Snakefile")
+    assert "Stages: none has begun" in progress()
+    status = Path("experiments/gaps/run", TRAINING_STATUS_FILE)
+    status.parent.mkdir(parents=True)
+    Status("training", 0.1, 240).write(status)
+    assert progress().startswith("gaps: train running, 10 %, 4 min left")
+    os.utime(status, (0, 0))
+    assert progress().startswith("gaps: train stopped, 10 % (training)")
+    status.unlink()
+    write("experiments/gaps/best/model.json", text="x" * 2000)
+    assert progress("--watch").startswith("gaps: train done") and "experiments 2.00kB" in progress()
+
+
+@pytest.mark.slow
+def test_progress_follows_a_restoration_outside_the_workflow(dataset, small_model, tmp_path):
+    def state():
+        (stage,) = read_stages(tmp_path, tmp_path / "results")
+        return stage
+
+    folder, now = tmp_path / "results/restored/a/m", time.time()
+    plan = plan_in_small_shards(dataset, small_model, folder)
+    restore(read_plan(folder / "plan.json"), 1, 1)
+    for path in shard_files(plan)[2:]:
+        path.unlink()
+    os.utime(folder / "plan.json", (now - 100, now - 100))
+    assert (state().name, state().stage, state().state, state().percent) == ("a/m", "restore", "running", 50)
+    assert state().seconds_left == pytest.approx(time.time() - now + 100, rel=0.2)
+    for path in (*shard_files(plan), folder / "plan.json"):
+        if path.exists():
+            os.utime(path, (now - 700, now - 700))
+    assert state().state == "stopped"
+    restore(read_plan(folder / "plan.json"), 1, 1)
+    assert (state().stage, state().percent) == ("stitch", 0)
+    run(dataset, small_model, folder)
+    assert (state().state, state().detail) == ("done", "")
+    write(plan.kept_file, text="[0]")
+    assert state().detail.endswith("% kept from the earlier result")
+
+
+def test_blank_shards_do_not_count_as_progress(tmp_path):
+    values = np.zeros((3, 128, 672), np.uint8)
+    values[:, :, :90] = simulated.tissue((3, 128, 90))
+    volume = write_volume(tmp_path / "a.zarr", values, (30, 10, 10))
+    folder = tmp_path / "results/restored/a/m"
+    mean = {"name": None, "steps": 1, "samples": 1, "texture": None}
+    plan = plan_in_small_shards(volume, model_folder("linear"), folder, **mean)
+    restore(read_plan(folder / "plan.json"), 1, 1)
+    for path in shard_files(plan):
+        if int(path.name) < 3:  # the columns that hold tissue
+            path.unlink()
+    (stage,) = read_stages(tmp_path, tmp_path / "results")
+    assert stage.stage == "restore" and stage.percent < 1
+
+
+def test_active_run_is_seen_without_an_exclusive_lock(monkeypatch):
+    """NFS refuses an exclusive lock on a file that is open for reading."""
+    write("Snakefile")
+    flock = fcntl.flock
+
+    def as_on_nfs(descriptor, operation):
+        if operation & fcntl.LOCK_EX and fcntl.fcntl(descriptor, fcntl.F_GETFL) & os.O_ACCMODE == os.O_RDONLY:
+            raise OSError(errno.EBADF, "Bad file descriptor")
+        flock(descriptor, operation)
+
+    monkeypatch.setattr(fcntl, "flock", as_on_nfs)
+    with hold_lock(Path.cwd()):
+        assert "The workflow is running" in progress()
+    assert "The workflow is not running" in progress()
+
+
+def test_full_disk_is_named_as_the_cause_of_a_silent_failure(monkeypatch):
+    def full(**_):
+        raise OSError(errno.EDQUOT, "Disk quota exceeded")
+
+    job = Job("acquire", {"dataset": "a"}, ["results/a"], "logs/a.log")
+    assert "lack of memory" in job.cause_of_failure("")
+    monkeypatch.setattr(tempfile, "TemporaryFile", full)
+    assert "full" in job.cause_of_failure("")
