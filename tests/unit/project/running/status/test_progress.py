@@ -18,14 +18,14 @@ from slurm_answers import answer
 from typer.testing import CliRunner
 
 from emdiffuse.cli import app
+from emdiffuse.config.layout import RESULTS
+from emdiffuse.config.shipped import model_folder
 from emdiffuse.project.running.configuration import ConfigOrigin
 from emdiffuse.project.running.folder import hold_lock
 from emdiffuse.project.running.status.jobs import Job, JobRecord
 from emdiffuse.project.running.status.progress import StageStatus, format_progress, read_stages, run_folder
 from emdiffuse.restoration.planning.plan import read_plan
 from emdiffuse.restoration.running.worker import restore
-from emdiffuse.config.layout import RESULTS
-from emdiffuse.config.shipped import model_folder
 from emdiffuse.runtime.errors import StoreError
 from emdiffuse.runtime.status import TRAINING_STATUS_FILE, Status, status_file
 
