@@ -11,7 +11,6 @@ from helpers import write_volume
 from typer.testing import CliRunner
 
 from emdiffuse.cli import app
-from emdiffuse.cli.values import join_lists
 from emdiffuse.config import layout, validate
 from emdiffuse.config.shipped import model_ref
 from emdiffuse.config.slice_numbers import MAX_LISTED_SLICES, parse_slice_numbers, with_file_names
@@ -53,24 +52,6 @@ def test_misplaced_key_is_told_its_section(section, key, advice):
 
 
 @pytest.mark.parametrize(
-    ("typed", "value", "rest"),
-    [
-        ("--voxel-size 70 10 10 out", "70 10 10", ["out"]),
-        ("--voxel-size 70, 10, 10 2024", "70, 10, 10", ["2024"]),
-        ("--voxel-size 70 x 4.5 x 4.5 nm -y", "70 x 4.5 x 4.5 nm", ["-y"]),
-        ("--voxel-size z=70 y=10 x=10", "z=70 y=10 x=10", []),
-        ("--voxel-size 70,10,10 2024", "70,10,10", ["2024"]),
-        ("--without 3, 5 7-9 2026-03-14", "3,5,7-9", ["2026-03-14"]),
-        ("--without 3 12", "3", ["12"]),
-        ("--crop z=0:8 y=0:64 x", "z=0:8,y=0:64", ["x"]),
-    ],
-)
-def test_list_may_be_typed_with_spaces(typed, value, rest):
-    Path("12").mkdir()
-    assert join_lists(typed.split())[1:] == [value, *rest]
-
-
-@pytest.mark.parametrize(
     "entry", ["voxel_size: 70,10,10", "without: 3,5-7", "crop: z=0:8,y=0:9", "raw: 8,9,9,uint16,big"]
 )
 def test_list_with_commas_may_stand_within_braces(entry):
@@ -84,21 +65,6 @@ def test_endless_list_of_slices_is_refused_before_it_is_expanded():
     for endless in (f"0-{MAX_LISTED_SLICES}", "0-9999999", ",".join(["0-99999"] * 999), range(10**12)):
         with pytest.raises(ValueError, match="at most 100,000 slices"):
             parse_slice_numbers(endless)
-
-
-@pytest.mark.parametrize(
-    ("typed", "advised"),
-    [
-        ("train pairs", "adapt pairs --out model"),
-        ("register a.tif b.tif", "align a.tif b.tif"),
-        ("acquire a.tif a.ome.zarr", "export a.tif a.ome.zarr"),
-        ("restore slices/", "enhance slices/"),
-    ],
-)
-def test_stage_with_the_users_data_names_the_command_for_them(typed, advised):
-    with pytest.raises(ConfigError, match=f"a stage of the workflow; use `emdiffuse {advised}`"):
-        run(typed)
-    assert "Usage" in run(f"{typed.split()[0]} --help")
 
 
 def test_name_of_the_paper_means_the_shipped_model_unless_a_folder_has_it():

@@ -1,157 +1,204 @@
-"""The paths of `enhance` are told apart into inputs and outputs, and one failure does not stop the rest."""
+"""`emdiffuse enhance` without an output, with several files, and with a folder."""
 
-import logging
 from pathlib import Path
-from unittest.mock import Mock
 
+import numpy as np
 import pytest
+import tifffile
+from exhaustive import marked
+from PIL import Image
+from restoring import image_model
+from typer.testing import CliRunner
 
+import emdiffuse
 from emdiffuse.acquisition.discovery import InputDataset
-from emdiffuse.config.reading import Reading
-from emdiffuse.enhance import many_files
-from emdiffuse.enhance.many_files import FolderJob, SingleJob
-from emdiffuse.enhance.results import output_name
-from emdiffuse.enhance.settings import Enhancement
-from emdiffuse.runtime.errors import ConfigError, DataError, OutputError
-from emdiffuse.runtime.files.replacing import overwrite_option
-from emdiffuse.runtime.progress import logger
+from emdiffuse.cli import app
+from emdiffuse.enhance.many_files import default_output, enhance_several, output_name
+from emdiffuse.runtime.errors import ConfigError, OutputError
+from emdiffuse.runtime.files.manifest import Manifest
+from emdiffuse.runtime.files.outputs import is_own_output
 
 
-@pytest.fixture
-def stub(monkeypatch):
-    """Return a function that replaces a name in the module by a mock."""
-
-    def install(name, result=None, **options):
-        mock = Mock(return_value=result, **options)
-        monkeypatch.setattr(many_files, name, mock)
-        return mock
-
-    return install
+@pytest.fixture(scope="module")
+def denoiser(tmp_path_factory):
+    return image_model(tmp_path_factory.mktemp("model") / "m")
 
 
-@pytest.fixture
-def log(caplog):
-    caplog.set_level(logging.INFO, logger.name)
-    return caplog
-
-
-@pytest.fixture(autouse=True)
-def _files(stub, tmp_path, monkeypatch):
-    """Work in a folder in which the files with "done" in their names count as results."""
-    monkeypatch.chdir(tmp_path)
-    for name in (
-        "s1.tif",
-        "s2.tif",
-        "s3.tif",
-        "other.tif",
-        "a.png",
-        "done1.tif",
-        "done2.tif",
-        "done.check.png",
-    ):
-        Path(name).touch()
-    Path("folder").mkdir()
-    stub("is_result", side_effect=lambda path: "done" in path.name and path.suffix == ".tif")
-    stub("is_own_output", side_effect=lambda path: "done" in path.name)
-
-
-@pytest.mark.parametrize(
-    ("paths", "frames", "expected"),
-    [
-        ("s1.tif a.png", False, True),
-        ("s1.tif done1.tif", False, True),
-        ("s1.tif s1.tif", False, True),
-        ("s1.tif s2.tif new.tif", False, True),
-        ("s1.tif s2.tif s3.tif", False, False),
-        ("s1.tif s2.tif done1.tif", False, True),
-        ("s1.tif done1.tif done2.tif", False, False),
-        ("s1.tif s2.tif", True, False),
-        ("s1.tif s2.tif new.tif", True, True),
-        ("s1.tif done1.tif", True, True),
-    ],
-)
-def test_last_path_is_the_output_unless_it_continues_the_inputs(paths, frames, expected):
-    assert many_files._ends_with_output(paths.split(), frames) is expected
-
-
-def test_ambiguous_last_path_is_refused():
-    with pytest.raises(ConfigError, match=r"done1\.tif: this could be a frame"):
-        many_files._ends_with_output(["s1.tif", "s2.tif", "done1.tif"], True)
-    with pytest.raises(OutputError, match=r"other\.tif: this may be raw data"):
-        many_files._ends_with_output(["s1.tif", "other.tif"], False)
-    with overwrite_option(True):
-        assert many_files._ends_with_output(["s1.tif", "other.tif"], False)
-
-
-ONE, TWO = [Mock(source="first")], [Mock(source="first"), Mock(source="second")]
-
-
-@pytest.mark.parametrize(
-    ("paths", "datasets", "plain", "expected"),
-    [
-        ("folder new", TWO, True, FolderJob(TWO, Path("new"))),
-        ("folder new", ONE, True, SingleJob("first", Path("new"))),
-        ("folder new", TWO, False, SingleJob("whole", Path("new"))),
-        ("folder new.tif", TWO, True, SingleJob("whole", Path("new.tif"))),
-        ("s1.tif new", TWO, True, SingleJob("whole", Path("new"))),
-    ],
-)
-def test_folder_with_several_datasets_is_restored_into_a_folder(paths, datasets, plain, expected, stub):
-    stub("find_datasets", datasets)
-    stub("find_single_source", "whole")
-    assert many_files.assign_paths(paths.split(), None, Enhancement(None), plain) == expected
-
-
-@pytest.mark.parametrize(
-    ("paths", "out", "depth", "expected"),
-    [
-        ("s1.tif s2.tif", None, 1, SingleJob(("s1.tif", "s2.tif"), Path("s1_restored.tif"))),
-        ("s1.tif done1.tif", Path("new"), 1, SingleJob("s1.tif", Path("new/s1.tif"))),
-        ("s1.tif s2.tif", Path("new"), 4, FolderJob(TWO, Path("new"))),
-    ],
-)
-def test_single_frames_give_one_result_named_after_the_first(paths, out, depth, expected, stub):
-    stub("find_datasets", TWO)
-    opened = stub("open_source", Mock(shape=(depth, 8, 9)))
-    settings = Enhancement(None, reading=Reading(frames=True, channel="all", without=(1,)))
-    assert many_files.assign_paths(paths.split(), out, settings, True) == expected
-    assert not out or opened.call_args.kwargs == {"reading": Reading(channel=0), "images": True}
-
-
-def test_results_are_skipped_unless_there_is_nothing_else(caplog):
-    raw, *done = (InputDataset.from_source(name) for name in ("s1.tif", "done.check.png", "done1.tif"))
-    assert many_files.without_results(done) == done and not caplog.messages
-    assert many_files.without_results([raw, *done]) == [raw]
-    assert [text.partition(": skipped")[0] for text in caplog.messages] == ["done.check.png", "done1.tif"]
-
-
-def test_failures_are_reported_and_counted_while_the_other_files_are_processed(stub, log):
-    reported = stub("report_error")
-    with pytest.raises(ConfigError, match=r"^2 of 3 files were not checked"):
-        many_files.for_each_file("abc", Mock(side_effect=[DataError("a"), None, DataError("c")]), "checked")
-    assert log.messages == ["a (1 of 3)", "b (2 of 3)", "c (3 of 3)"] and reported.call_count == 2
-
-
-@pytest.mark.parametrize(("dry_run", "model"), [(False, "loaded"), (True, None)])
-def test_model_is_loaded_once_for_all_files_and_not_for_a_dry_run(dry_run, model, stub, monkeypatch):
-    monkeypatch.setattr(Enhancement, "load_model", Mock(side_effect=["loaded"]))
-    stub("enhance", side_effect=lambda source, output, settings, **options: (output, options))
-    datasets = [InputDataset.from_source(name) for name in ("s1.tif", "a.png")]
-    returned = many_files.enhance_several(datasets, Path("new"), Enhancement(Path("folder")), dry_run)
-    assert returned == [
-        (Path("new", name), {"model": model, "dry_run": dry_run}) for name in ("s1.tif", "a.png")
-    ]
+def enhance(denoiser, *arguments):
+    words = ["enhance", *map(str, arguments), "--model", str(denoiser), "--device", "cpu"]
+    result = CliRunner().invoke(app, words)
+    if result.exception:
+        raise result.exception
 
 
 @pytest.mark.parametrize(
     ("source", "name"),
-    [("a.ome.zarr", "a_x.ome.zarr"), ("a.JPG", "a_x.png"), ("a.dm4", "a_x.tif"), ("day.1", "day.1_x.tif")],
+    {
+        "a/scan.png": "scan_restored.png",
+        "scan.v2.TIF": "scan.v2_restored.TIF",
+        "scan.jpeg": "scan_restored.png",
+        "scan.dm4": "scan_restored.tif",
+        "a/cell.ome.zarr/": "cell_restored.ome.zarr",
+        "slices/": "slices_restored.tif",
+        "block/*.png": "block_restored.tif",
+        "block/slice_00*.tif": "slice_restored.tif",
+        "https://host/a/cell.zarr": "cell_restored.zarr",
+    }.items(),
 )
-def test_output_keeps_the_name_and_gets_a_format_that_can_be_written(source, name):
-    assert output_name(source, "_x") == name
+def test_output_is_named_after_its_source(source, name):
+    assert output_name(source, "_restored") == name
+    assert default_output(source).name == name and "host" not in str(default_output(source))
 
 
-def test_single_path_is_the_input(stub):
-    stub("find_single_source", "s1.tif")
-    job = many_files.assign_paths(["s1.tif"], None, Enhancement(None), True)
-    assert job == SingleJob("s1.tif", Path("s1_restored.tif"))
+def test_png_output_is_written_beside_its_source(denoiser, specimen, tmp_path):
+    Image.fromarray(specimen[0, :48, :64]).save(tmp_path / "scan.png")
+    enhance(denoiser, tmp_path / "scan.png")
+    result = tmp_path / "scan_restored.png"
+    assert np.array(Image.open(result)).shape == (48, 64) and is_own_output(result)
+
+
+def test_files_and_folders_are_restored_one_by_one(denoiser, specimen, tmp_path):
+    for name in ("in/a.tif", "in/b.tif", "c.tif"):
+        (tmp_path / name).parent.mkdir(exist_ok=True)
+        tifffile.imwrite(tmp_path / name, specimen[0, :48, :64])
+    (tmp_path / "in/a_bad.tif").write_text("no image")
+    with pytest.raises(ConfigError, match="1 of 4"):
+        enhance(denoiser, tmp_path / "in", tmp_path / "c.tif", "--out", tmp_path / "out")
+    assert sorted(path.name for path in (tmp_path / "out").iterdir()) == ["a.tif", "b.tif", "c.tif"]
+    with pytest.raises(ConfigError, match=r"other/a\.tif"):
+        enhance(denoiser, tmp_path / "in/a.tif", tmp_path / "in", "--out", tmp_path / "other")
+    assert not (tmp_path / "other").exists()
+
+
+def run(command):
+    return CliRunner().invoke(app, command.split(), catch_exceptions=False).output
+
+
+def names_in(folder):
+    return sorted(path.relative_to(folder).as_posix() for path in Path(folder).rglob("*") if path.is_file())
+
+
+@pytest.mark.parametrize("paths", marked(["study", "study/control study/treated", "study/*/*.tif"], 3))
+def test_subfolders_are_mirrored(paths, denoiser, specimen, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    names = ["control/img_1.tif", "treated/img_1.tif", "treated/img_2.tif"]
+    for name, image in zip(names, specimen, strict=False):
+        Path("study", name).parent.mkdir(parents=True, exist_ok=True)
+        tifffile.imwrite(f"study/{name}", image[:32, :32])
+    enhance(denoiser, *paths.split(), "--out", "cleaned")
+    assert names_in("cleaned") == names
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("suffix", "options", "kept"),
+    [
+        (".tif", "--neighbours --samples 2 --steps 2", range(101, 105)),
+        (".png", "--instrument fib-sem --voxel-size 10 --crop z=1:4 --without 1", range(102, 105)),
+    ],
+)
+def test_series_keeps_its_names_and_uses_its_neighbours(
+    suffix, options, kept, specimen, tmp_path, monkeypatch
+):
+    monkeypatch.chdir(tmp_path)
+    Path("fib").mkdir()
+    noisy = np.random.default_rng(0).normal(specimen[:4, :48, :48], 20).clip(1, 255).astype(np.uint8)
+    for number, image in enumerate(noisy, 101):
+        Image.fromarray(image).save(f"fib/s{number}{suffix}", description=f"section {number}")
+    files = " ".join(f"fib/{name}" for name in names_in("fib"))
+    run(f"enhance fib stack.tif {options}")
+    if "--neighbours" in options:  # the earlier result of a slice alone is replaced
+        run(f"enhance fib/s102{suffix} --out fib/named")
+    assert "would be written" in run(f"enhance {files} --out fib/named {options} --dry-run")
+    run(f"enhance {files} --out fib/named {options}")
+
+    names = [f"s{number}{suffix}" for number in kept]
+    assert [name for name in names_in("fib/named") if "uncertainty" not in name] == names
+    slices = [np.asarray(Image.open(f"fib/named/{name}")) for name in names]
+    np.testing.assert_array_equal(slices, tifffile.imread("stack.tif"))
+    assert "sources: s103" in Manifest(Path(f"fib/named/s103{suffix}")).history
+    if suffix == ".tif":
+        with tifffile.TiffFile("fib/named/s103.tif") as file:
+            assert file.pages.first.description == "section 103"
+        spread = tifffile.imread("fib/named/s103.uncertainty.tif")
+        np.testing.assert_array_equal(spread, tifffile.imread("stack.uncertainty.tif")[2])
+    with pytest.raises((ConfigError, OutputError)):  # the inputs are never replaced
+        run(f"enhance {files} --out fib {options} --overwrite")
+    np.testing.assert_array_equal(Image.open(f"fib/s103{suffix}"), noisy[2])
+
+
+@pytest.mark.parametrize(
+    ("ending", "output"), [("", "block_restored.tif"), ("a.tif", "a.tif"), ("--out out", "out/block.tif")]
+)
+def test_expanded_pattern_becomes_one_volume(ending, output, specimen, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    Path("block").mkdir()
+    for z in range(3):
+        tifffile.imwrite(f"block/s_{z}.tif", specimen[z, :32, :32])
+    run(f"enhance block/s_0.tif block/s_1.tif block/s_2.tif {ending} --model linear --factor 2")
+    assert tifffile.imread(output).shape == (5, 32, 32) and len(names_in("block")) == 3
+
+
+def test_several_files_need_a_folder(denoiser, tmp_path):
+    with pytest.raises(ConfigError, match="--out"):
+        enhance(denoiser, "a.tif", "b.tif", "c.tif")
+
+
+@pytest.mark.slow
+def test_frames_are_never_mistaken_for_the_output(denoiser, specimen, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    frames = np.random.default_rng(0).normal(specimen[0, :96, :96], 8, (2, 96, 96)).astype(np.float32)
+    for name, pixels in {"a.tif": frames[0], "b.tif": frames[1], "stack.tif": frames}.items():
+        tifffile.imwrite(name, pixels)
+    expected = emdiffuse.restore(list(frames), denoiser, frames=True, device="cpu")
+    for arguments, output in {
+        "a.tif b.tif --overwrite": "a_restored.tif",
+        "a.tif b.tif new.tif": "new.tif",
+        "a.tif b.tif --out named.tif": "named.tif",
+        "stack.tif --out folder": "folder/stack.tif",
+    }.items():
+        enhance(denoiser, *arguments.split(), "--frames")
+        np.testing.assert_array_equal(tifffile.imread(output), expected)
+    with pytest.raises(ConfigError, match=r"new\.tif: .*--out"):
+        enhance(denoiser, "a.tif", "b.tif", "new.tif", "--frames")
+    np.testing.assert_array_equal(tifffile.imread("b.tif"), frames[1])
+
+
+@pytest.mark.parametrize("suffix", marked([".tif", ".png", ".mrc", ".h5", ".ome.zarr"], 4))
+def test_earlier_results_are_not_restored_again(denoiser, specimen, tmp_path, caplog, suffix):
+    scan, result = tmp_path / "scan.tif", tmp_path / f"earlier{suffix}"
+    tifffile.imwrite(scan, specimen[0, :32, :32])
+    restored = emdiffuse.restore(scan, denoiser)
+    restored.save(result)
+    enhance_several(
+        [InputDataset.from_source(scan), InputDataset.from_source(result)],
+        tmp_path / "cleaned",
+        restored.settings,
+    )
+    assert [path.name for path in (tmp_path / "cleaned").iterdir()] == ["scan.tif"]
+    assert f"earlier{suffix}: skipped" in caplog.text
+    emdiffuse.restore(result, denoiser)
+    assert "already a result" in caplog.text
+
+
+def test_python_logs_that_neighbours_are_used(specimen, caplog):
+    with caplog.at_level("INFO"):
+        emdiffuse.restore(specimen[:3, :32, :32])[0]
+    assert "their neighbours" in caplog.text
+
+
+def test_file_that_fails_does_not_stop_the_others(specimen, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    Path("broken.tif").write_bytes(b"no image")
+    tifffile.imwrite("stack.tif", specimen[:2, :32, :32], photometric="minisblack")
+    with pytest.raises(ConfigError, match="1 of 2 files"):
+        run("enhance broken.tif ./stack.tif --out out --model linear --factor 2")
+    assert [path.name for path in Path("out").iterdir()] == ["stack.tif"]
+
+
+def test_second_scan_is_not_taken_for_the_output(denoiser, specimen, tmp_path):
+    scans = [tmp_path / "left.tif", tmp_path / "right.tif"]
+    for scan, image in zip(scans, specimen[::30, :32, :32], strict=False):
+        tifffile.imwrite(scan, image)
+    with pytest.raises(OutputError, match=r"right\.tif: this may be raw data"):
+        enhance(denoiser, *scans)

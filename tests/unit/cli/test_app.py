@@ -2,20 +2,20 @@
 
 import json
 import logging
+import os
 import subprocess
 import sys
 import threading
-from typing import Annotated
 
 import pytest
 import torch
-import typer
 from typer.testing import CliRunner
 
 from benchmarks.support.plain_unet import PlainUNet, random_weights
 from emdiffuse.cli import app, main
-from emdiffuse.cli.groups import with_options
 from emdiffuse.models.networks.build import UNet, load_network
+from emdiffuse.runtime.errors import ConfigError
+from emdiffuse.version import __version__
 
 
 @pytest.fixture
@@ -45,8 +45,8 @@ MISTAKES = {
     "odd batch": (("restore", "plan.json", "--batch", "many"), "--batch: 'many'"),
     "odd worker": (("stitch", "plan.json", "--worker", "3-of-2"), "--worker: '3-of-2'"),
     "no model": (("plan", "a", "b", "plan.json", "--settings", "{dataset: a, model: b}"), "error: a: "),
-    "not a checkpoint": (("import-weights", __file__, "--task", "emdiffuse-n", "--out", "m"), "test_cli.py"),
-    "a file for a folder": (("--log", f"{__file__}/a.log", "schema"), "test_cli.py: "),
+    "not a checkpoint": (("import-weights", __file__, "--task", "emdiffuse-n", "--out", "m"), "test_app.py"),
+    "a file for a folder": (("--log", f"{__file__}/a.log", "schema"), "test_app.py: "),
     "unknown task": (("import-weights", __file__, "--task", "emdiffuse-z", "--out", "m"), "emdiffuse-z"),
 }
 
@@ -79,26 +79,6 @@ def test_published_weights_are_imported_and_run(tmp_path, emdiffuse):
     assert (ours - theirs).abs().max() <= 1e-5 * theirs.abs().max()
 
 
-def test_option_group_reaches_a_command_as_one_record():
-    def size(height: Annotated[int, typer.Option(min=1)] = 2, width: int = 3) -> str:
-        return f"{height} x {width}"
-
-    @with_options(size=size)
-    def picture(size: str, name: str = "it") -> str:
-        return f"{name}: {size}"
-
-    app, heard = typer.Typer(), []
-
-    @app.command()
-    @with_options(text=picture)
-    def speak(text: str, loud: bool = False) -> None:
-        heard.append((text, loud))
-
-    assert CliRunner().invoke(app, ["--height", "4", "--name", "a", "--loud"]).exit_code == 0
-    assert heard == [("a: 4 x 3", True)]
-    assert CliRunner().invoke(app, ["--height", "0"]).exit_code == 2
-
-
 def test_help_describes_the_commands_that_people_type_and_names_the_stages():
     text = CliRunner().invoke(app, ["--help"]).output
     described, _, stages = text.partition("The workflow runs")
@@ -122,3 +102,46 @@ def test_quick_exit_keeps_the_exit_code_the_output_and_exit_handlers(arguments, 
     )
     done = subprocess.run([sys.executable, "-c", script, *arguments.split()], capture_output=True, text=True)
     assert done.returncode == code and done.stdout.endswith("handled")
+
+
+@pytest.mark.parametrize(
+    ("typed", "advised"),
+    [
+        ("Denoise a.tif b", "enhance a.tif b"),
+        ("upscale scan.tif", "enhance --model emdiffuse-r scan.tif"),
+        ("train pairs", "adapt pairs --out model"),
+        ("register", "align DATA"),
+        ("acquire a.tif a.ome.zarr", "export a.tif a.ome.zarr"),
+        ("restore slices/", "enhance slices/"),
+    ],
+)
+def test_guessed_command_leads_to_the_real_one(typed, advised):
+    with pytest.raises(ConfigError, match=f"use `emdiffuse {advised}`"):
+        CliRunner().invoke(app, typed.split(), catch_exceptions=False)
+
+
+def test_stage_whose_name_is_often_guessed_has_its_help():
+    assert "Usage" in CliRunner().invoke(app, ["train", "--help"]).output
+
+
+def test_unknown_choice_is_refused_with_the_known_ones(emdiffuse):
+    code, errors = emdiffuse("enhance", "a.tif", "--instrument", "3view")
+    assert code == 2 and "'3view'" in errors and "sbf-sem" in errors and "Value error" not in errors
+
+
+def test_version_is_printed():
+    assert CliRunner().invoke(app, ["--version"]).output == f"emdiffuse {__version__}\n"
+
+
+def test_threads_are_limited_for_the_numerical_libraries(emdiffuse, monkeypatch):
+    variables = ("OMP_NUM_THREADS", "MKL_NUM_THREADS", "OPENBLAS_NUM_THREADS")
+    for name in variables:
+        monkeypatch.setenv(name, "1")
+    emdiffuse("--threads", 3, "models")
+    assert {os.environ[name] for name in variables} == {"3"}
+
+
+def test_settings_may_come_from_a_file(emdiffuse, tmp_path):
+    (tmp_path / "a.yaml").write_text("sauce: no.tif")
+    _, errors = emdiffuse("acquire", "a", tmp_path / "out", "--settings", f"@{tmp_path / 'a.yaml'}")
+    assert "datasets.a: sauce" in errors
