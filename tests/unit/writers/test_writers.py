@@ -1,6 +1,8 @@
 """Outputs keep their size, axis order, type and origin when read by the library of their format."""
 
 import json
+from contextlib import ExitStack
+from pathlib import Path
 
 import h5py
 import mrcfile
@@ -8,13 +10,14 @@ import numpy as np
 import pytest
 import tifffile
 import zarr
+from PIL import Image
 
 from emdiffuse.config.reading import Reading
 from emdiffuse.readers import open_source
-from emdiffuse.runtime.errors import DataError, EmdiffuseError, OutputError
+from emdiffuse.runtime.errors import ConfigError, DataError, EmdiffuseError, InUseError, OutputError
 from emdiffuse.runtime.files.replacing import overwrite_option
 from emdiffuse.stores.facts import DisplayHints
-from emdiffuse.writers import VolumeFormat, write
+from emdiffuse.writers import VolumeFormat, format_of, write
 from emdiffuse.writers.export import export_volume
 from emdiffuse.writers.output_image import OutputImage
 from emdiffuse.writers.views import resample_voxels
@@ -205,3 +208,33 @@ def test_links_and_labels_in_hdf5_stay_unless_the_image_moves(tmp_path):
         assert file.get("mask", getlink=True).filename == "elsewhere.h5"
     with pytest.raises(OutputError, match="image"):
         write(path, OutputImage(VALUES, SIZE))
+
+
+def test_unknown_extension_is_refused_with_the_known_ones():
+    assert (format_of(Path("a.TIFF")), format_of(Path("a"))) == (VolumeFormat.tiff, VolumeFormat.tiff_slices)
+    for name in ("a.jpg", ".."):
+        with pytest.raises(ConfigError, match=r"\.tif, \.mrc, \.h5, \.zarr, \.precomputed, \.png, or none"):
+            format_of(Path(name))
+
+
+def test_png_holds_one_image_with_its_history(tmp_path):
+    with pytest.raises(DataError, match="a PNG holds one image"):
+        write(tmp_path / "a.png", PICTURE)
+    write(tmp_path / "a.png", OutputImage(VALUES[:1], SIZE, history="made"))
+    with Image.open(tmp_path / "a.png") as saved:
+        assert (saved.info["Software"], saved.info["Description"]) == ("emdiffuse", "made")
+        np.testing.assert_array_equal(saved, VALUES[0])
+
+
+@pytest.mark.parametrize("keep", [False, True])
+def test_result_gets_another_name_on_request_if_the_output_is_opened_meanwhile(tmp_path, keep):
+    class OpenedMeanwhile(np.ndarray):
+        def __getitem__(self, box):
+            programs.enter_context(h5py.File(path, "r+"))
+            return VALUES[box]
+
+    path = tmp_path / "a.h5"
+    write(path, PICTURE)
+    with ExitStack() as programs, pytest.raises(InUseError):
+        write(path, OutputImage(VALUES.view(OpenedMeanwhile)), keep=keep)
+    assert (tmp_path / "a-2.h5").exists() == keep

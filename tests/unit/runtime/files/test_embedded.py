@@ -9,9 +9,9 @@ from unittest.mock import Mock, call
 import h5py
 import pytest
 
-from emdiffuse.runtime.files import embedded
 from emdiffuse.runtime.files.embedded import embedded_text
 from emdiffuse.runtime.files.hdf5 import open_hdf5
+from emdiffuse.runtime.files.locks import lock
 
 
 @pytest.mark.parametrize(("program", "text"), [("emdiffuse", ""), ("other", None)])
@@ -37,13 +37,12 @@ def test_json_names_the_program_or_has_its_provenance(content, text, tmp_path):
     assert embedded_text(tmp_path / "a.json") == text
 
 
-def test_hdf5_that_another_program_has_locked_is_still_ours(tmp_path, monkeypatch):
+def test_hdf5_that_another_program_has_locked_is_still_ours(tmp_path):
     with h5py.File(tmp_path / "a.h5", "w") as file:
         file.attrs.update(program="emdiffuse", manifest="sum; ", description="history")
-    monkeypatch.setattr(embedded, "open_hdf5", Mock(side_effect=BlockingIOError))
-    monkeypatch.setattr(h5py, "File", Mock(wraps=h5py.File))
-    assert embedded_text(tmp_path / "a.h5") == "sum; history"
-    assert h5py.File.call_args.kwargs == {"locking": False}
+    with (tmp_path / "a.h5").open("ab") as file:
+        lock(file, "testing")
+        assert embedded_text(tmp_path / "a.h5") == "sum; history"
 
 
 @pytest.mark.parametrize(

@@ -11,9 +11,11 @@ import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext
+from pathlib import Path
 
 import h5py
 import numpy as np
+import psutil
 import pytest
 import tifffile
 
@@ -177,3 +179,15 @@ def test_move_outlasts_a_virus_scanner_but_not_a_viewer(tmp_path, monkeypatch, r
     with pytest.raises(InUseError, match=r"a\.ome\.tif") if refusals == 100 else nullcontext():
         write(tmp_path / "a.ome.tif", OutputImage(np.zeros((2, 8, 8), np.uint8)), keep=True)
     assert [path.name for path in tmp_path.iterdir()] == ["a-2.ome.tif" if refusals == 100 else "a.ome.tif"]
+
+
+def test_lock_file_is_removed_where_open_files_cannot_be(tmp_path, monkeypatch):
+    def unlink_if_closed(path, missing_ok=False):  # as Windows does
+        if any(file.path == str(path) for file in psutil.Process().open_files()):
+            raise PermissionError
+        os.remove(path)  # noqa: PTH107
+
+    monkeypatch.setattr(Path, "unlink", unlink_if_closed)
+    with locks.lock_file(tmp_path / "lock", "testing"):
+        assert (tmp_path / "lock").exists()
+    assert not (tmp_path / "lock").exists()

@@ -241,3 +241,10 @@ def test_side_files_share_the_fate_of_their_output_unless_they_are_foreign(outpu
     prepare_replacement(output, Replacement(has_input_of=lambda _: is_same, side_files=[record, foreign]))
     assert Path("record-earlier-1.json").exists() != is_same
     assert Path("figure-earlier-1.png").read_bytes() == b"mine"
+
+
+def test_addition_is_refused_if_the_replacement_has_a_part_of_its_name():
+    (FOLDER / "lower").mkdir()
+    (FOLDER / "lower/notes.txt").touch()
+    assert verdicts(FOLDER, is_folder=True, nodes=["upper"]) == [None] * 3
+    assert "a part of the same name" in verdicts(FOLDER, is_folder=True, nodes=["lower"])[0]

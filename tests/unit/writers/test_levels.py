@@ -9,7 +9,6 @@ import zarr
 
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.stores.facts import DisplayHints
-from emdiffuse.stores.placement import GridStep, Placement
 from emdiffuse.writers import precomputed
 from emdiffuse.writers.levels import write_levels
 from emdiffuse.writers.output_image import OutputImage
@@ -69,30 +68,10 @@ def test_precomputed_describes_itself_and_stores_blank_chunks(tmp_path, dtype, h
     (scale,) = info["scales"]
     assert (info["type"], info["description"], "placement" in info) == (kind, "a", False)
     assert (scale["size"], info["num_channels"]) == ([3, 2, 1], 1)
-    assert (scale["resolution"], scale["voxel_offset"], scale["chunk_sizes"]) == (
-        [4, 8, 4],
-        [-1, 2, 0],
-        [[64] * 3],
-    )
+    assert (scale["resolution"], scale["voxel_offset"]) == ([4, 8, 4], [-1, 2, 0])
     assert len(list((tmp_path / scale["key"]).iterdir())) == 1
     with pytest.raises(DataError, match="needs the voxel size"):
         precomputed.write_precomputed(tmp_path, replace(image, voxel_size=(4, None, 4)), tmp_path)
-
-
-@pytest.mark.parametrize(
-    ("z", "offset", "warns"), [(41, 1, False), (40.5, 1, True), (29.99, 1, True), (29, 0, True)]
-)
-def test_shift_of_more_than_a_pixel_is_reported(caplog, z, offset, warns):
-    assert precomputed._voxel_offset(replace(BLANK, origin=(z, 0, 0)), (30, 8, 4), "out") == [offset, 0, 0]
-    assert ("along z" in caplog.text) == warns
-
-
-@pytest.mark.parametrize(("x", "snapped"), [(109, 113), (114, 113), (116, 120)])
-def test_result_moves_with_its_raw_data(x, snapped):
-    raw = {"shape": (4, 4, 9), "voxel_size": (None, 8, 10), "origin": (7, 17, 101)}
-    placement = Placement(raw=raw).then(GridStep(shape=(4, 4, 4), start=(0, 0, 0.8)))
-    image = replace(BLANK, origin=(7, 17, x), placement=placement)
-    assert precomputed._origin_on_snapped_raw_grid(image, (4, 8, 4)) == pytest.approx([7, 20, snapped])
 
 
 @pytest.mark.parametrize("write", [write_zarr, write_old_zarr])

@@ -151,12 +151,6 @@ def test_each_slice_has_its_position_and_label_and_only_the_first_the_history(tm
             assert 65420 not in file.pages.first.tags
 
 
-@pytest.mark.parametrize("value", [0.3, 1 / 3, 1e7 / 7.123456789, 3e9 + 0.5])
-def test_resolution_is_an_accurate_ratio_of_32_bit_numbers(value):
-    numerator, denominator = tiff._rational(value)
-    assert max(numerator, denominator) < 2**32 and numerator / denominator == pytest.approx(value, rel=1e-9)
-
-
 def test_derived_quantity_has_no_calibration():
     transform = PixelTransform(inverted=True, orientation=4)
     original = TiffMetadata(imagej={"cf": 0, "Info": "a"}, stored=np.dtype("i1"), tiff_transform=transform)
@@ -233,3 +227,9 @@ def test_inverted_file_keeps_its_stored_values_and_texts(written, tmp_path):
 def test_text_that_cannot_be_encoded_does_not_stop_a_plain_file(written):
     file = written(voxels=VALUES[:1], tiff_metadata=TiffMetadata(description="a\udcff"))
     assert file.pages.first.description == "a?"
+
+
+@pytest.mark.parametrize("pixel", [1 / 3, 7.123456789, 3000.5])
+def test_pixel_size_survives_as_a_ratio_of_integers(written, pixel):
+    file = written(voxels=VALUES[:1], voxel_size=(None, pixel, pixel))
+    assert file.pages.first.resolution == pytest.approx([1e7 / pixel] * 2, rel=1e-8)  # per centimeter

@@ -249,3 +249,10 @@ def test_checksum_of_hdf5_is_that_of_the_chunks_as_the_library_reads_them(
         for box in data.iter_chunks():
             checksum.update(data.id.read_direct_chunk([side.start for side in box])[1])
         assert checksum.hexdigest() in file.attrs["manifest"]
+
+
+def test_band_of_a_wide_stack_fits_into_its_share_of_memory(monkeypatch):
+    limit = 10 * VALUES[0].nbytes
+    monkeypatch.setattr(bands, "BAND_VOXELS", VALUES.size)
+    monkeypatch.setattr(bands, "MAX_BAND_BYTES", limit)
+    assert max(VALUES[band].nbytes for band in bands.band_boxes(replace(IMAGE, block=(1, 1, 1)))) <= limit

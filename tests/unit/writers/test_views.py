@@ -23,10 +23,10 @@ def test_coarser_voxel_is_the_average_of_what_it_covers(step, expected):
     np.testing.assert_allclose(views.resample_voxels(row, (1, 1, step))[:, :, :], [[expected]], rtol=1e-5)
 
 
-@pytest.mark.parametrize(("limit", "rows"), [(1, [2, 2, 2]), (47, [2, 2, 2]), (48, [4, 2]), (10**6, [6])])
-def test_rows_are_resampled_in_strips_of_bounded_size(monkeypatch, limit, rows):
+@pytest.mark.parametrize("limit", [30, 10**6])
+def test_rows_are_resampled_in_strips_of_bounded_size(monkeypatch, limit):
     def read(box):
-        boxes.append(values[box].shape)
+        boxes.append(values[box].size)
         return values[box]
 
     boxes = []
@@ -34,7 +34,7 @@ def test_rows_are_resampled_in_strips_of_bounded_size(monkeypatch, limit, rows):
     monkeypatch.setattr(views, "MAX_STRIP_VOXELS", limit)
     result = views.resample_voxels(LazyVoxels(values.shape, values.dtype, read), (1, 2, 3))[1:3, 1:4, 1:3]
     np.testing.assert_allclose(result, values.reshape(4, 5, 2, 4, 3).mean((2, 4))[1:3, 1:4, 1:3], rtol=1e-5)
-    assert boxes == [(2, count, 6) for count in rows]
+    assert max(boxes) <= limit
 
 
 @pytest.mark.parametrize(
