@@ -2,9 +2,9 @@
 
 Conventions
 -----------
-* All images of a restoration show the same region, around the middle of the volume, with the same contrast:
-  percentiles of the ground truth, or of the input without one. A pixel is a voxel; in xz and yz planes z
-  points down.
+* All images of a restoration show the same region, in the middle of the longest run of slices without
+  findings. They have the same contrast: percentiles of the ground truth, or of the input without one. A pixel
+  is a voxel; in xz and yz planes z points down.
 * *Real* or *measured* slices are the acquired ones; a restoration *generates* slices in the *gaps* between
   them. The input is shown as its nearest real slice, so that the gaps are visible.
 * A *method* is anything that can be shown: the input, a classical baseline, a restoration, or the truth.
@@ -18,7 +18,7 @@ from __future__ import annotations
 import base64
 import math
 from bisect import bisect_left
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace
 from functools import cache
 from pathlib import Path
@@ -29,6 +29,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.config import Config, Restoration, layout
+from emdiffuse.config.slice_numbers import consecutive_runs
 from emdiffuse.core.boxes import Box, central_slice, downscale_box, shape_of, slice_around
 from emdiffuse.core.slice_grid import ImageStack, SliceGrid
 from emdiffuse.evaluation.baselines import compute_baseline
@@ -167,11 +168,17 @@ def affordable_side(budget: int) -> int:
 
 
 def open_view(
-    config: Config, restoration: Restoration, results: Path, scores: dict[str, Any], side: int
+    config: Config,
+    restoration: Restoration,
+    results: Path,
+    scores: dict[str, Any],
+    side: int,
+    faulty: Collection[int] = (),
 ) -> RestorationView:
     """Open the volumes of a restoration, and choose a region in the tissue, at most `side` voxels a side.
 
     The shifts of the truth and the tuned filter are taken from the `scores`, if these are an evaluation.
+    The region avoids the `faulty` slices of the input, which have their own pictures.
     """
     source = input_store(config, restoration, results)
     volumes = {"input": open_volume(source), **open_results(config, restoration, results)}
@@ -181,10 +188,11 @@ def open_view(
     grid = output_grid(volumes["input"], config.models[restoration.model].task)
 
     # Choose a box that holds a generated slice, and lies within the tissue.
-    z = _middle_slice(grid)
-    slices = central_slice(grid.length, side)
+    sound = _sound_slices(grid, faulty)
+    z = _middle_slice(grid, sound)
+    slices = central_slice(sound.stop - sound.start, side, sound.start)
     if not slices.start <= z < slices.stop:  # the only gaps lie near one end
-        slices = slice_around(z, side, slice(0, grid.length))
+        slices = slice_around(z, side, sound)
     window = tissue_field(volumes["restored"].array, side)
     box = slices, *window
     middle = (z, *((part.start + part.stop) // 2 for part in window))
@@ -219,10 +227,22 @@ def tuned_smoothing(scores: dict[str, Any]) -> Smoothing | None:
     return Smoothing(**scores["smoothing"]) if "smoothing" in scores else None
 
 
-def _middle_slice(grid: SliceGrid | ImageStack) -> int:
-    """Return the slice in the middle of the middle gap, or the middle slice if none is generated."""
-    gaps = [slices for gap in range(grid.gaps) if (slices := grid.generated(gap))]
-    generated = gaps[len(gaps) // 2] if gaps else range(grid.length)
+def _sound_slices(grid: SliceGrid | ImageStack, faulty: Collection[int]) -> slice:
+    """Return the part of the result between the longest run of sound slices; all, if no two are adjacent."""
+    runs = consecutive_runs(z for z in range(grid.slices) if z not in faulty)
+    first, last = max(runs, key=lambda run: run[1] - run[0], default=(0, 0))
+    if first == last:
+        return slice(0, grid.length)
+    start = math.ceil(grid.centre(first)) if first else 0
+    stop = math.floor(grid.centre(last)) + 1 if last + 1 < grid.slices else grid.length
+    return slice(start, stop)
+
+
+def _middle_slice(grid: SliceGrid | ImageStack, part: slice) -> int:
+    """Return the middle of the middle gap in a part, or its middle slice if none is generated."""
+    within = range(grid.length)[part]
+    gaps = [slices for gap in range(grid.gaps) if (slices := grid.generated(gap)) and slices[0] in within]
+    generated = gaps[len(gaps) // 2] if gaps else within
     return generated[len(generated) // 2]
 
 

@@ -46,7 +46,7 @@ from emdiffuse.restoration.planning.plan import read_plan
 from emdiffuse.runtime.errors import StoreError
 from emdiffuse.runtime.wording import format_distance, plural
 from emdiffuse.stores.facts import EMPTY_LAYER, RestoredMetadata, VolumeMetadata
-from emdiffuse.stores.findings import Finding
+from emdiffuse.stores.findings import Finding, affected_slices
 from emdiffuse.stores.volume import open_volume
 
 NO_TRUTH_SENTENCE = "There is no ground truth to compare with: the report shows images, but no metrics."
@@ -128,7 +128,7 @@ def _view(config: Config, row: RestorationRow, results: Path, side: int) -> Rest
     item = row.item
     if needs_excerpt(config, item, results):
         return open_excerpt(config, item, results, row.result, side)
-    view = open_view(config, item, results, row.result, side)
+    view = open_view(config, item, results, row.result, side, affected_slices(row.findings))
     if side > THUMBNAIL_SIDE:
         view = replace(view, sample=diffusion_sample(view))
     with suppress(*WRITE_ERRORS):
