@@ -3,8 +3,9 @@
     python -m benchmarks segmentation DATA
 
 DATA holds, in any subfolders, the volumes medulla_training2_250.tif and gala_flyem_50x100x200.tif, and
-FlyEM's neuron labels for each as NAME_labels.tif (benchmarks/README.md names their sources). The
-third volume is the simulated specimen.
+FlyEM's neuron labels for each as NAME_labels.tif. They come from github.com/janelia-flyem/neuroproof_examples
+(Creative Commons Attribution) and github.com/janelia-flyem/gala (BSD-3). The third volume is the simulated
+specimen.
 
 A small 3-D U-Net is trained to predict boundaries on one part of each true isotropic volume. The other part
 is degraded, restored and cut into crops, which are segmented by watershed and mean-boundary agglomeration.

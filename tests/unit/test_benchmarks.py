@@ -1,9 +1,11 @@
 """The benchmarks start and are documented, and their shared helpers work.
 
-Only the quickest benchmarks run to the end; mypy checks that the others match the package.
+Only the quickest benchmarks run to the end. For the others, mypy checks that they match the package, and a
+test checks the names that they look up at run time.
 """
 
 import ast
+import pkgutil
 import re
 import runpy
 import sys
@@ -63,7 +65,30 @@ def test_benchmark_starts_and_is_documented(name, capsys):
     assert f"\n    {command}" in help_of(lambda: main([name, "--help"]), capsys), (
         "its docstring lacks its command"
     )
-    assert any(command in page.read_text(encoding="utf-8") for page in (ROOT / "benchmarks").glob("*.md"))
+
+
+def names_looked_up(source):
+    """Yield the names in the package that a module gives as text, or takes from `import_module`."""
+    yield from re.findall(r'"(emdiffuse(?:\.\w+){2,})"', source)
+    for module, name in re.findall(r'import_module\("(emdiffuse[\w.]*)"\)\.(\w+)', source):
+        yield f"{module}.{name}"
+    for variable, module in re.findall(r'(\w+) = import_module\("(emdiffuse[\w.]*)"\)$', source, re.M):
+        yield from (f"{module}.{name}" for name in re.findall(rf"(?<![\w.]){variable}\.(\w+)", source))
+
+
+@pytest.mark.slow
+def test_names_that_benchmarks_look_up_at_run_time_exist():
+    sources = [path.read_text(encoding="utf-8") for path in (ROOT / "benchmarks").rglob("*.py")]
+    names = {name for source in sources for name in names_looked_up(source)}
+    assert names
+    for name in sorted(names):
+        pkgutil.resolve_name(name)
+
+
+def test_pages_name_only_benchmarks_that_exist():
+    for page in (ROOT / "benchmarks").glob("*.md"):
+        named = re.findall(r"python -m benchmarks (\w+)", page.read_text(encoding="utf-8"))
+        assert set(named) <= set(BENCHMARKS), page.name
 
 
 def test_stripes_benchmark_reports_a_gain(capsys, tmp_path):
