@@ -84,7 +84,7 @@ class ResultComparison(NamedTuple):
             )
         else:
             verdict = (
-                "no slice was smoothed more than its noise explains. Each keeps at least "
+                "no slice was smoothed much more than its noise explains. Each keeps at least "
                 f"{_least(self.kept)} of its fine detail, noise included."
             )
         return f"{verdict} {self.extent}".rstrip()

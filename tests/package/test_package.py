@@ -23,8 +23,8 @@ from packaging.utils import canonicalize_name
 
 OLDEST = "3.11.2"
 """The oldest Python on which the locked packages must install: that of Debian 12."""
-PYPI_LIMIT = 100_000_000
-"""The largest file that PyPI accepts, in bytes."""
+PYPI_LIMIT = 100 * 2**20
+"""The largest file that PyPI accepts, in bytes: 100 MiB."""
 
 
 @pytest.fixture(scope="session")
