@@ -1,15 +1,22 @@
 """A ground truth that is displaced against its input is moved, or reported."""
 
+from pathlib import Path
+
 import numpy as np
 import pytest
 from helpers import without_bm3d, write_volume
+from numpy.testing import assert_allclose, assert_array_equal
 from scipy import ndimage
 
 from emdiffuse.acquisition.acquire import keep_every
 from emdiffuse.config.datasets import Disturbances
+from emdiffuse.core.slice_grid import ImageStack
 from emdiffuse.evaluation.comparison import open_evaluation_data
 from emdiffuse.evaluation.evaluate import evaluate
+from emdiffuse.evaluation.truth_alignment import align_truth, shifted_view
+from emdiffuse.stores.facts import VolumeMetadata
 from emdiffuse.stores.intensity import cast_to
+from emdiffuse.stores.volume import Volume
 
 FIELD = np.s_[:, 40:136, 40:136]
 
@@ -98,3 +105,44 @@ def test_aligned_truth_raises_no_alarm(specimen, tmp_path, task, noise):
     kind = "volume" if task == "vemdiffuse-i" else "images"
     alignment = alignment_of(tmp_path, specimen[:9], specimen[:9], task, noise=noise, kind=kind)
     assert not alignment.shifts.any() and not alignment.warning
+
+
+TISSUE = np.float32(
+    ndimage.gaussian_filter(np.random.default_rng(0).normal(size=(3, 64, 80)), (0, 1.5, 1.5), mode="wrap")
+)
+
+
+def volume(array, **facts):
+    return Volume(Path("a"), array, (5, 5, 5), VolumeMetadata(**facts))
+
+
+def test_view_is_shifted_and_then_cropped():
+    source = volume(TISSUE)
+    assert shifted_view(source, np.s_[0:64, 0:80], np.zeros((3, 2))) is source
+    view = shifted_view(source, np.s_[10:50, 20:70], np.array([[0.0, 0], [7, -9], [-1, 2]])).array
+    assert view.shape == (3, 40, 50)
+    assert_allclose(view[1:3, 5:15, 2:8], [TISSUE[1, 22:32, 13:19], TISSUE[2, 14:24, 24:30]], atol=1e-5)
+
+
+def test_part_of_a_view_equals_the_whole_at_fractional_shifts():
+    view = shifted_view(volume(TISSUE), None, np.tile([-2.5, 2.5], (3, 1))).array
+    assert_allclose(view[0:1, 20:24, 30:33], view[0:1, 0:64, 0:80][:, 20:24, 30:33], atol=1e-6)
+
+
+def test_registered_pairs_keep_their_overlap_and_their_conclusion():
+    truth = volume(TISSUE, overlap=(1, 60, 2, 70), alignment={"conclusion": "Registered."})
+    result = align_truth(volume(TISSUE), truth, ImageStack(3), 1)
+    assert (result.window, result.correction) == (np.s_[1:60, 2:70], "Registered.")
+    assert_array_equal(result.shifts, np.zeros((3, 2)))
+
+
+def test_volume_has_one_shift_and_is_compared_where_both_have_pixels(specimen, tmp_path):
+    truth = np.roll(specimen[:5], (5, -3), (1, 2))
+    alignment = alignment_of(tmp_path, specimen[:5], truth, "emdiffuse-n")
+    assert alignment.shifts.tolist() == [[5, -3]] * 5 and alignment.window == np.s_[0:91, 3:96]
+
+
+def test_truth_that_must_not_be_moved_stays():
+    moved = volume(np.roll(TISSUE, 4, 2))
+    assert align_truth(volume(TISSUE), moved, ImageStack(3), 1).shifts.any()
+    assert not align_truth(volume(TISSUE), moved, ImageStack(3), 1, move=False).shifts.any()

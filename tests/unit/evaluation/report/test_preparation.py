@@ -1,0 +1,36 @@
+"""The sections of the report on the alignment and the training."""
+
+import json
+
+from reporting import CALIBRATED, CONFIG
+
+from emdiffuse.config import Config, layout
+from emdiffuse.config.settings import parse
+from emdiffuse.evaluation.report import preparation
+from emdiffuse.evaluation.verdict import Gain
+
+PROJECT = parse(Config, CONFIG)
+IMAGES = parse(Config, CALIBRATED)
+GAIN = {"measure": "PSNR", "rival": "", "mean": 2, "low": 1, "high": 3}
+
+
+def test_misaligned_datasets_come_first_and_doubts_are_passed_on(tmp_path, monkeypatch):
+    assert preparation.datasets_with_alignment_section(PROJECT) == ["train"]
+    assert preparation.datasets_with_alignment_section(IMAGES) == ["pairs"]
+    monkeypatch.setattr(preparation, "datasets_with_alignment_section", lambda config: config.datasets)
+    (tmp_path / "registered").mkdir()
+    for name, quality in (("train", {"aligned": True}), ("thin", {"aligned": False, "doubt": "it is odd"})):
+        layout.alignment_quality(tmp_path, name).write_text(json.dumps(quality))
+    layout.alignment_quality(tmp_path, "thin").with_suffix(".png").write_bytes(b"abc")
+    sections = preparation.alignment_sections(PROJECT, tmp_path)
+    images = [(section["name"], section["image"]) for section in sections]
+    assert images == [("thin", "data:image/png;base64,YWJj"), ("train", None)]
+    assert preparation.spacing_caveats(PROJECT, tmp_path) == ["In thin, it is odd; check its voxel size."]
+
+
+def test_training_is_shown_with_the_metrics_that_it_recorded(tmp_path):
+    metrics = {"steps": 9, "history": [{"loss": 5}, {"step": 1, "loss": 2}, {"step": 9, "loss": 1}]}
+    section = preparation.training_section(PROJECT, tmp_path, "net", metrics, {"a": Gain(**GAIN)})
+    assert [chart["title"] for chart in section["charts"]] == ["Training loss"]
+    assert (section["facts"], section["data_kind"]) == ("9 steps", "Real specimen, simulated degradation")
+    assert section["tested"] == ["2.00 dB better than the pretrained model on a (PSNR, +1.00 to +3.00)"]

@@ -1,0 +1,250 @@
+"""What is found in a stack reaches the report, the tables, the terminal and the files that are handed on."""
+
+import csv
+import json
+import shutil
+
+import cv2
+import numpy as np
+import pytest
+import tifffile
+import zarr
+from helpers import write_volume
+from reporting import report
+from typer.testing import CliRunner
+
+from emdiffuse.acquisition.acquire import acquire
+from emdiffuse.acquisition.defects import evidence
+from emdiffuse.cli import app
+from emdiffuse.config import Config, layout
+from emdiffuse.config.settings import parse
+from emdiffuse.evaluation.findings import dataset_findings
+from emdiffuse.evaluation.report.charts import MAX_DEPTH_BINS, depth_profile
+from emdiffuse.evaluation.report.pictures import encode_webp_within_budget, picture_bytes
+from emdiffuse.evaluation.report.portraits import load_or_make_portrait
+from emdiffuse.evaluation.report.stacks import all_findings
+from emdiffuse.project.running.status.ending import print_findings
+from emdiffuse.stores.findings import Finding
+from emdiffuse.stores.volume import open_volume, write_group
+from emdiffuse.viewing.layers import napari_layers
+
+DATASET = {"source": "raw", "voxel_size": {"z": 30, "y": 10, "x": 10}, "without": [1]}
+RESTORATION = {"dataset": "a", "model": "m", "sampler": {"denoise_first": False}}
+CONFIG = {
+    "datasets": {"a": DATASET},
+    "models": {"m": {"task": "vemdiffuse-i", "weights": "linear"}},
+    "restorations": [RESTORATION],
+}
+RESULTS = layout.RESULTS
+STORES = (layout.acquired_store(RESULTS, "a"), layout.registered_store(RESULTS, "a"))
+RESULT = layout.restored_store(RESULTS, "a", "m")
+QUALITY = layout.alignment_quality(RESULTS, "a")
+
+
+def run(*command) -> str:
+    done = CliRunner().invoke(app, list(map(str, command)), catch_exceptions=False)
+    assert done.exit_code == 0, done.output
+    return done.stdout
+
+
+def restore_and_report(folder, config):
+    plan = layout.plan(RESULTS, "a", "m")
+    run("import-weights", "linear", "--task", "vemdiffuse-i", "--out", "experiments/m/best")
+    run("plan", STORES[1], "experiments/m/best", plan, "--settings", json.dumps(RESTORATION))
+    for stage in ("restore", "stitch", "pyramid"):
+        run(stage, plan)
+    report(folder, config)
+
+
+@pytest.fixture(scope="module")
+def finished(specimen, tmp_path_factory):
+    """A project whose slice 1 is excluded, slice 5 blurred, and slice 9 blank."""
+    stack = specimen[:39:3, :96, :96].copy()
+    stack[5] = cv2.GaussianBlur(stack[5], (0, 0), 4)
+    stack[9] = 0
+    folder = tmp_path_factory.mktemp("findings")
+    (folder / "raw").mkdir()
+    for number, image in enumerate(stack, 101):
+        tifffile.imwrite(folder / f"raw/s&{number}.tif", image)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.chdir(folder)
+        run("acquire", "a", STORES[0], "--settings", json.dumps(DATASET))
+        run("register", *STORES, QUALITY, QUALITY.with_suffix(".png"), "--settings", '{"tolerance": 9}')
+        restore_and_report(folder, CONFIG)
+    return folder
+
+
+@pytest.fixture
+def folder(finished, tmp_path, monkeypatch):
+    monkeypatch.chdir(shutil.copytree(finished, tmp_path / "run"))
+    return tmp_path / "run"
+
+
+def rows_of(path):
+    return list(csv.DictReader(path.read_text().splitlines()))
+
+
+def test_findings_are_the_same_everywhere(folder, capsys):
+    print_findings(RESULTS, ["a"])
+    page = (folder / "report.html").read_text()
+    assert "s&1" not in page and page.count('<img class="of-finding"') == 4
+    assert '<span class="outcome open">' in page
+    for text in (capsys.readouterr().err, run("progress"), page.replace("&amp;", "&")):
+        assert "5 (s&106.tif) is out of focus" in text and "9 (s&110.tif) is blank" in text
+        assert "without: 1,5" in text and "3 defects, 1 not corrected" in text
+    rows = rows_of(layout.slice_table(RESULTS, "a"))
+    assert [(row["file"], row["finding"], row["result_slice"]) for row in rows if row["action"]] == [
+        ("s&102.tif", "excluded", "3"),
+        ("s&106.tif", "blurred", "15"),
+        ("s&110.tif", "blank", "27"),
+    ]
+    assert len(rows) == 13 and float(rows[5]["sharpness"]) < 0.6 * float(rows[4]["sharpness"])
+    assert [row["open_findings"] for row in rows_of(folder / "report.csv")] == ["1"]
+
+
+@pytest.mark.slow
+def test_store_of_an_earlier_version_is_examined_for_the_report(specimen, tmp_path):
+    stack = specimen[:26:2, :128, :128].copy()
+    stack[3, 40:70, 50:80] = 1
+    stack[9] = cv2.GaussianBlur(stack[9], (0, 0), 4)
+    store = layout.acquired_store(tmp_path, "a")
+    tifffile.imwrite(tmp_path / "a.tif", stack)
+    acquire(tmp_path / "a.tif", (20, 10, 10), store, "a")
+    converted = open_volume(store).facts.findings
+    attributes = json.loads((store / "zarr.json").read_bytes())["attributes"]
+    del attributes["emdiffuse"]["findings"]
+    write_group(store, attributes)
+
+    portrait = load_or_make_portrait(tmp_path, "a")
+    assert portrait.header.changes == converted
+    assert set(portrait.pictures) == {"damaged 3-3", "blurred 9-9"}
+
+
+def test_picture_shows_a_slice_that_the_store_has_replaced(folder):
+    affected, intact = evidence.load_arrays(STORES[0] / evidence.PICTURES_FILE)["blank 9-9"]
+    assert np.ptp(affected) == 0 < np.ptp(intact)
+
+
+@pytest.mark.slow
+def test_findings_and_raw_layer_outlast_the_stores(folder):
+    measured = tifffile.imread("raw/s&103.tif")
+    _, raw, *_ = napari_layers(RESULT, with_raw=True)
+    assert (raw["name"], raw["scale"][0]) == ("raw", 30)
+    np.testing.assert_array_equal(raw["data"][0][2], measured)
+
+    before = (folder / "report.html").read_text()
+    for store in STORES:
+        shutil.rmtree(store)
+    assert report(folder, CONFIG) == before
+    _, raw, *_ = napari_layers(RESULT, with_raw=True)
+    np.testing.assert_array_equal(raw["data"][0][6], measured)
+
+
+@pytest.mark.slow
+def test_corrected_store_is_called_neither_raw_nor_acquired(folder):
+    assert "As acquired" in (folder / "report.html").read_text()
+    shutil.rmtree("raw")
+    _, raw, *_ = napari_layers(RESULT, with_raw=True)
+    assert not np.any(raw["data"][0][1]), "the store has a copy of its neighbour"
+    for store in STORES:
+        group = zarr.open_group(store)
+        group.attrs["emdiffuse"] = group.attrs["emdiffuse"] | {"corrected": {"repaired": 1}}
+    assert "raw" not in [layer["name"] for layer in napari_layers(RESULT, with_raw=True)]
+    assert "As acquired" not in report(folder, CONFIG)
+
+
+def test_file_of_enhance_is_viewed_with_its_cropped_input(folder):
+    options = ("--model", "linear", "--factor", 3, "--no-denoise-first", "--crop", "z=2:4,x=10:70")
+    run("enhance", "raw", "out.tif", *options)
+    _, raw = napari_layers("out.tif", with_raw=True)
+    np.testing.assert_array_equal(raw["data"][0][3], tifffile.imread("raw/s&104.tif")[:, 10:70])
+    shutil.rmtree("raw")
+    assert len(napari_layers("out.tif", with_raw=True)) == 1
+
+
+def test_failed_alignment_is_a_finding_unless_a_defect_explains_it(folder):
+    offsets = np.zeros((13, 1, 2))
+    offsets[[5, 11], 0, 1] = 50
+    failure = {"conclusive": True, "exceeding": [5, 11], "unrelated": [2, 4], "field": [[0, 96], [0, 96]]}
+    failure |= {"regions": {"offsets": offsets.tolist()}, "limits": {"jitter": 2}}
+    QUALITY.write_text(json.dumps(failure))
+    found = [(each.kind, each.first, each.region) for each in dataset_findings(RESULTS, "a") if each.is_open]
+    assert found == [("unrelated", 2, None), ("blurred", 5, None), ("displaced", 11, (0, 96, 48, 96))]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("instrument", "statements"),
+    [
+        ("serial-sections", ["3 (raw.tif) is mirrored", "7 (raw.tif) is rotated far", "was turned back"]),
+        ("fib-sem", ["3 (raw.tif) is unlike the slices", "7 (raw.tif) is unlike the slices"]),
+    ],
+)
+def test_report_shows_mirrored_and_rotated_slices(specimen, tmp_path, monkeypatch, instrument, statements):
+    stack = specimen[:22:2, :128, :128].copy()
+    stack[3] = stack[3, :, ::-1]
+    stack[7] = np.rot90(stack[7])
+    monkeypatch.chdir(tmp_path)
+    tifffile.imwrite("raw.tif", stack)
+    dataset = {"source": "raw.tif", "voxel_size": {"z": 20, "y": 10, "x": 10}, "instrument": instrument}
+    run("acquire", "a", STORES[0], "--settings", json.dumps(dataset))
+    options = ("--settings", '{"method": "if-needed"}', "--instrument", instrument)
+    run("register", *STORES, QUALITY, QUALITY.with_suffix(".png"), *options)
+    restore_and_report(tmp_path, CONFIG | {"datasets": {"a": dataset}})
+    page = (tmp_path / "report.html").read_text()
+    assert [text for text in statements if text not in page] == []
+    assert page.count('<img class="of-finding"') == 4
+
+
+@pytest.mark.parametrize(
+    "name",
+    [
+        "a.tif",
+        "a.mrc",
+        "a.h5",
+        "a.ome.zarr",
+        "a.precomputed",
+        pytest.param("slices", marks=pytest.mark.exhaustive),
+    ],
+)
+def test_exported_file_carries_the_paragraph_of_the_report(folder, name):
+    paragraph = run("provenance", RESULT).splitlines()[1]
+    assert (
+        "focus was detected in one slice" in paragraph and paragraph in (folder / "report.html").read_text()
+    )
+    run("export", shutil.copytree(RESULT, "copied.ome.zarr"), name)
+    run("export", name, "again.tif")
+    assert (
+        run("provenance", name).splitlines()[1] == run("provenance", "again.tif").splitlines()[1] == paragraph
+    )
+
+
+def test_curve_of_a_long_stack_is_short_and_keeps_a_single_odd_slice():
+    values = np.random.default_rng(0).normal(10, 0.1, 5000)
+    values[3000] = 30
+    (path,) = depth_profile([values])["paths"]
+    assert "L100 600" in path and path.count("L") < 2 * MAX_DEPTH_BINS
+
+
+def test_pictures_shrink_to_their_budget():
+    noise = np.random.default_rng(0).integers(0, 256, (256, 256), np.uint8)
+    assert sum(map(picture_bytes, encode_webp_within_budget([noise, noise], 2000))) <= 2000
+
+
+def test_table_of_slices_never_replaces_a_file_of_the_user(folder):
+    table = layout.slice_table(RESULTS, "a")
+    table.write_text("mine")
+    report(folder, CONFIG)
+    assert table.read_text() == "mine"
+
+
+def test_stacks_with_open_findings_come_first(specimen, tmp_path):
+    kinds = {"sound": [], "harmless": ["noisy"], "open": ["noisy", "blank"]}
+    for name, found in kinds.items():
+        findings = [Finding(kind=kind, first=z, last=z) for z, kind in enumerate(found)]
+        write_volume(
+            layout.acquired_store(tmp_path, name), specimen[:3, :32, :32], (30, 10, 10), findings=findings
+        )
+    restorations = [RESTORATION | {"dataset": name} for name in kinds]
+    config = parse(Config, CONFIG | {"datasets": dict.fromkeys(kinds, DATASET), "restorations": restorations})
+    assert list(all_findings(config, tmp_path)) == ["open", "harmless", "sound"]

@@ -1,0 +1,445 @@
+"""Evaluation on tiny volumes with known answers, and against whole planes measured at once."""
+
+from __future__ import annotations
+
+import csv
+import json
+
+import numpy as np
+import pytest
+from evaluating import Case, tissue
+from helpers import raw_file, without_bm3d, write_volume
+from scipy.ndimage import gaussian_filter
+from skimage.metrics import peak_signal_noise_ratio, structural_similarity
+
+from emdiffuse.evaluation import blocks
+from emdiffuse.evaluation import evaluate as evaluation
+from emdiffuse.evaluation.blocks import BlockLayout
+from emdiffuse.evaluation.evaluate import evaluate, measure_baselines
+from emdiffuse.evaluation.methods import absent_baselines, available_baselines
+from emdiffuse.evaluation.metrics import MEASURES, METRICS, Measure, Metric, psnr, ssim
+from emdiffuse.evaluation.metrics.base import safe_divide
+from emdiffuse.evaluation.report.verdicts import result_gains
+from emdiffuse.evaluation.smoothing import Smoothing
+from emdiffuse.evaluation.tables import summarise_values
+from emdiffuse.imaging.resampling import enlarge, enlarge_by_back_projection
+from emdiffuse.runtime.errors import DataError, EmdiffuseError
+from emdiffuse.runtime.progress import logger
+from emdiffuse.stores.intensity import cast_to
+from emdiffuse.stores.provenance import read_provenance, stage_provenance
+
+WANG = {"gaussian_weights": True, "sigma": 1.5, "use_sample_covariance": False}
+
+
+@pytest.fixture(scope="module")
+def linear(tmp_path_factory):
+    """A case that was restored by linear interpolation, and its evaluation; never written to."""
+    case = Case(tmp_path_factory.mktemp("linear"), tissue((13, 24, 30)))
+    case.put("restored", case.linear())
+    return case, case.run()
+
+
+@pytest.mark.slow
+def test_perfect_restoration_gets_perfect_scores_in_both_files(tmp_path):
+    result = Case(tmp_path, tissue((13, 24, 30))).run()
+    psnr, ssim, *steps = (
+        result["methods"]["restored"]["xy"][m] for m in ("psnr", "ssim", "step_ratio", "real_step_ratio")
+    )
+    assert [step["mean"] for step in steps] == [1, 1]
+    assert psnr == {"mean": None, "low": None, "high": None, "identical": 9}
+    assert ssim["mean"] == pytest.approx(1)
+    assert result["beats"] == {"psnr": True, "ssim": True}
+    assert result["voxels"] == 9 * 24 * 30
+    assert result["estimator"] == "posterior mean in one network evaluation"
+    assert (result["dataset"], result["model"], result["truth"]) == ("thin", "m", "truth")
+    assert json.loads((tmp_path / "out.json").read_text()) == result
+    with (tmp_path / "out.csv").open() as file:
+        rows = list(csv.DictReader(file))
+    assert len(rows) == 6 * (13 + 2 + 2 + 1)
+    row = next(r for r in rows if (r["plane"], r["measure"], r["method"]) == ("xz", "ssim", "cubic"))
+    assert float(row["low"]) == result["methods"]["cubic"]["xz"]["ssim"]["low"]
+    assert next(r for r in rows if r["method"] == "restored")["mean"] == ""
+
+
+def test_linear_restoration_scores_like_the_linear_baseline(linear):
+    _, result = linear
+    assert result["methods"]["restored"] == result["methods"]["linear"]
+    assert result["beats"] == {"psnr": False, "ssim": False}
+    assert result["gain"]["psnr"] == {"mean": 0, "low": 0, "high": 0}
+
+
+@pytest.mark.slow
+def test_blockwise_baselines_score_like_whole_planes(tmp_path, monkeypatch):
+    monkeypatch.setattr(blocks, "MAX_BLOCK_SIDE", 16)
+    monkeypatch.setattr(blocks, "MAX_BLOCK_DEPTH", 8)
+    case = Case(tmp_path, tissue((13, 24, 30)))
+    linear = case.linear()
+    measured = case.run()["methods"]["linear"]["xy"]
+    for name, function in (("psnr", psnr), ("ssim", ssim)):
+        expected = np.mean([function(linear[z], case.truth[z], 255) for z in range(13) if z % 4])
+        assert measured[name]["mean"] == pytest.approx(expected, abs=1e-6)
+
+
+@pytest.mark.exhaustive
+def test_fractional_factors_are_evaluated(tmp_path):
+    """Factor 5/2: of the output slices 0 to 7, slices 0 and 5 are real."""
+    truth = tissue((8, 16, 16))
+    case = Case(tmp_path, truth)
+    case.put("thin", truth[[0, 2, 5, 7]], (25, 10, 10))
+    case.put("restored", truth)
+    assert case.run()["voxels"] == 6 * 16 * 16
+
+
+@pytest.mark.exhaustive
+def test_other_dtypes_use_the_range_of_the_truth(tmp_path):
+    case = Case(tmp_path, tissue((9, 16, 16), dtype=np.uint16))
+    result = case.run()
+    assert result["data_range"] == 2800
+    expected = [
+        10 * np.log10(2800**2 / np.mean((case.truth[z].astype(float) - case.linear()[z]) ** 2))
+        for z in range(9)
+        if z % 4
+    ]
+    assert result["methods"]["linear"]["xy"]["psnr"]["mean"] == pytest.approx(np.mean(expected))
+
+
+@pytest.mark.exhaustive
+def test_two_slices_and_one_gap_give_no_interval(tmp_path):
+    value = Case(tmp_path, tissue((3, 16, 16)), factor=2).run()["methods"]["cubic"]["xy"]["ssim"]
+    assert value["low"] is None
+    assert 0 < value["mean"] < 1
+
+
+@pytest.mark.parametrize(
+    ("spoil", "words"),
+    [
+        (lambda c: c.put("truth", c.truth[:, :-1]), "truth.ome.zarr.*15 x 16"),
+        (lambda c: c.put("truth", c.truth[:-1]), "truth.ome.zarr.*8 slices"),
+        (lambda c: c.put("truth", c.truth.astype(np.uint16)), "truth.ome.zarr.*uint16"),
+        (lambda c: c.put("truth", c.truth, (12, 12, 12)), "truth.ome.zarr.*12 x 12 x 12"),
+        (lambda c: c.put("restored", c.truth[:-2]), "restored.ome.zarr.*7 x 16 x 16"),
+        (
+            lambda c: c.put("restored", c.truth, training_sources=[raw_file("truth")]),
+            "truth.ome.zarr.*trained",
+        ),
+    ],
+)
+def test_mismatched_truth_is_refused(tmp_path, spoil, words):
+    case = Case(tmp_path, tissue((9, 16, 16)))
+    spoil(case)
+    with pytest.raises(DataError, match=words):
+        case.run()
+    assert not (tmp_path / "out.json").exists()
+
+
+def test_nan_voxels_are_refused(tmp_path):
+    values = tissue((9, 16, 16), dtype=np.float32)
+    case = Case(tmp_path, values)
+    broken = values.copy()
+    broken[2, 3, 4] = np.nan
+    case.put("restored", broken)
+    with pytest.raises(DataError, match=r"restored\.ome\.zarr.*finite"):
+        case.run()
+
+
+def test_summary_matches_hand_computed_values():
+    value = summarise_values(np.array([1.0, 3.0, np.nan, np.inf]), np.array([0, 1, 2, 3]))
+    assert value["mean"] == 2
+    # Two groups drawn twice: means 1, 2 and 3 with chances 1/4, 1/2 and 1/4.
+    assert (value["low"], value["high"]) == (1, 3)
+    assert value["identical"] == 1
+
+
+def test_interval_covers_the_mean_of_the_population():
+    """Of 200 samples of 30 groups, about 95 % of the intervals contain the true mean, 0."""
+    rng = np.random.default_rng(0)
+    groups = np.repeat(np.arange(30), 3)
+    hits = 0
+    for _ in range(200):
+        value = summarise_values(np.repeat(rng.normal(size=30), 3) + 0.1 * rng.normal(size=90), groups)
+        hits += value["low"] <= 0 <= value["high"]
+    assert 0.89 <= hits / 200 <= 0.99
+
+
+def test_stored_baselines_without_back_projection_are_completed(specimen, tmp_path, monkeypatch):
+    truth = specimen[:1, :48, :48]
+    restored = write_volume(tmp_path / "restored", truth + 1, (5, 5, 5), task="emdiffuse-r")
+    data = (
+        write_volume(tmp_path / "input", truth[:, ::2, ::2], (5, 10, 10)),
+        write_volume(tmp_path / "truth", truth, (5, 5, 5)),
+    )
+    with monkeypatch.context() as earlier:
+        earlier.setattr("emdiffuse.evaluation.evaluate.available_baselines", lambda *_: ("nearest", "cubic"))
+        measure_baselines(*data, "emdiffuse-r", tmp_path / "b.json")
+    assert "back_projection" in evaluate(restored, *data, tmp_path / "e.json", tmp_path / "b.json")["methods"]
+
+
+@pytest.mark.parametrize(
+    ("task", "scale"), [pytest.param("emdiffuse-n", 1, marks=pytest.mark.exhaustive), ("emdiffuse-r", 2)]
+)
+def test_image_tasks_have_their_own_baselines(specimen, tmp_path, monkeypatch, task, scale):
+    """Each kind equals its value on whole images; the restored one is compared with its reference."""
+    without_bm3d(monkeypatch)
+    monkeypatch.setattr(blocks, "MAX_BLOCK_SIDE", 48)
+    truth = specimen[:2, :64, :44]
+    coarse = truth.reshape(2, -1, scale, truth.shape[2] // scale, scale).mean((2, 4))
+    noise = np.random.default_rng(0).normal(0, 20, coarse.shape)
+    given = np.clip(np.rint(coarse + noise), 0, 255).astype(np.uint8)
+    little = np.random.default_rng(1).normal(0, 2, truth.shape)
+    better = np.clip(np.rint(truth + little), 0, 255).astype(np.uint8)
+    paths = [
+        write_volume(tmp_path / "restored", better, (5, 5, 5), task=task),
+        write_volume(tmp_path / "input", given, (5, 5 * scale, 5 * scale)),
+        write_volume(tmp_path / "truth", truth, (5, 5, 5)),
+    ]
+    result = evaluate(*paths, tmp_path / "e.json")
+    by_hand = {
+        "input": given,
+        "gaussian": cast_to(gaussian_filter(given.astype(np.float32), (0, 1, 1)), given.dtype),
+        "nearest": given.repeat(scale, 1).repeat(scale, 2),
+        "cubic": cast_to(enlarge(given, scale), given.dtype),
+        "back_projection": cast_to(
+            np.stack([enlarge_by_back_projection(image, scale) for image in given]), given.dtype
+        ),
+        "restored": better,
+    }
+    assert list(result["methods"]) == [*available_baselines(task), "smoothed", "restored"]
+    assert result["methods"].keys() >= {"nlm"} if scale == 1 else {"cubic"}
+    for method, orientations in result["methods"].items():
+        assert list(orientations) == ["xy"]
+        if method not in by_hand:
+            continue
+        for measure, function in (("psnr", psnr), ("ssim", ssim)):
+            wanted = np.mean([function(a, b, 255.0) for a, b in zip(by_hand[method], truth, strict=True)])
+            assert orientations["xy"][measure]["mean"] == pytest.approx(wanted, rel=1e-5)
+    fitted = []
+    for image, wanted in zip(better, truth, strict=True):
+        slope, offset = np.polyfit(image.ravel(), wanted.ravel(), 1)
+        fitted.append(psnr(slope * image + offset, wanted, 255))
+    assert result["methods"]["restored"]["xy"]["psnr_fitted"]["mean"] == pytest.approx(np.mean(fitted))
+    assert result["reference"] == ("input" if scale == 1 else "cubic")
+    outcomes = {gain.measure: gain.outcome for gain in result_gains(result)}
+    assert outcomes.get("resolution") == ("better" if scale > 1 else None)
+    assert result["beats"] == {"psnr": True, "ssim": True}
+
+
+def test_baselines_are_measured_once_for_all_restorations(tmp_path, monkeypatch, linear):
+    """With existing baselines, a restoration gives the same numbers, and measures only itself."""
+    first, alone = linear
+    case = Case(tmp_path, first.truth, restored=first.linear())
+    given, truth = tmp_path / "thin.ome.zarr", tmp_path / "truth.ome.zarr"
+    known = tmp_path / "baselines.json"
+    measure_baselines(given, truth, "vemdiffuse-a", known)  # which shares them with vemdiffuse-i
+    monkeypatch.setattr("emdiffuse.evaluation.evaluate.compute_baseline", None)
+    restored, out = tmp_path / "restored.ome.zarr", tmp_path / "e.json"
+    assert evaluate(restored, given, truth, out, known) == alone
+    case.put("truth", case.truth, sources=[raw_file("other")])
+    with pytest.raises(DataError, match=r"baselines\.json.*other data"):
+        evaluate(restored, given, truth, out, known)
+    known.write_text("torn")
+    with pytest.raises(DataError, match=r"baselines\.json: not a file"):
+        evaluate(restored, given, truth, out, known)
+
+
+def test_gain_is_relative_to_the_best_baseline(linear):
+    _, result = linear
+    for measure, best in result["best"].items():
+        means = {name: indices["xy"][measure]["mean"] for name, indices in result["methods"].items()}
+        assert means[best["method"]] == max(means.values())
+        assert best["mean"] == pytest.approx(means["restored"] - means[best["method"]])
+        assert best["low"] <= best["mean"] <= best["high"]
+
+
+@pytest.mark.slow
+def test_large_volume_is_evaluated_on_a_reported_sample(tmp_path, monkeypatch):
+    monkeypatch.setattr(blocks, "MAX_BLOCK_SIDE", 32)
+    monkeypatch.setattr(blocks, "MAX_BLOCK_DEPTH", 8)
+    monkeypatch.setattr(blocks, "MAX_BLOCKS", 3)
+    case = Case(tmp_path, tissue((33, 64, 64)))
+    linear = case.linear()
+    case.put("restored", linear)
+    result = case.run()
+    assert result["sample"].startswith("Measured on 3 of 16 blocks of up to 32 x 32 pixels, drawn at random")
+    assert result["voxels"] == 3 * 6 * 32 * 32
+    assert result["interval"] == "95 % bootstrap interval over blocks"
+    values, similarities = [], []
+    for block in BlockLayout(case.grid, case.truth.shape).blocks():
+        z, y, x = (c + b.start for c, b in zip(block.counted, block.box, strict=True))
+        assert all(at % 4 for at in z) and len(z) == 6
+        for at in z:
+            pair = [volume[np.ix_([at], y, x)] for volume in (case.truth, linear)]
+            values.append(peak_signal_noise_ratio(*pair, data_range=255))
+            whole = structural_similarity(case.truth[at], linear[at], data_range=255, full=True, **WANG)[1]
+            similarities.append(
+                whole[np.ix_(*(indices[(indices >= 5) & (indices < 59)] for indices in (y, x)))].mean()
+            )
+    actual = result["methods"]["linear"]
+    assert actual["xy"]["psnr"]["mean"] == pytest.approx(np.mean(values)), "each tile is a plane of its own"
+    assert actual["xy"]["ssim"]["mean"] == pytest.approx(np.mean(similarities), abs=1e-6)
+    assert actual["xyz"]["fsc_resolution"]["mean"] is not None
+    assert result["methods"]["restored"] == actual, "every method on the same sample"
+
+
+class Brightness(Metric):
+    """The brightness of a plane, as a fraction of the truth's."""
+
+    measures = (Measure("brightness", "Brightness (truth = 1)", "relative to the mean of the truth", 2, 0),)
+
+    def __init__(self, setting):
+        super().__init__(setting)
+        self.per_plane("ours", "true")
+
+    def add(self, ours, truth, block):
+        for name, piece in (("ours", ours), ("true", truth)):
+            self.sums[name][block.places[0]] += [piece.plane(row).sum() for row in range(len(piece.planes))]
+
+    def score(self):
+        return {"xy": {"brightness": safe_divide(self.sums["ours"], self.sums["true"])}}
+
+
+@pytest.mark.slow
+def test_custom_metric_needs_only_one_class(tmp_path, monkeypatch):
+    """Added to the list of metrics, it is measured over all blocks and listed for all methods."""
+    monkeypatch.setattr(blocks, "MAX_BLOCK_SIDE", 12)
+    monkeypatch.setattr("emdiffuse.evaluation.evaluate.METRICS", (*METRICS, Brightness))
+    monkeypatch.setitem(MEASURES, "brightness", Brightness.measures[0])
+    case = Case(tmp_path, tissue((13, 24, 30)), restored=tissue((13, 24, 30)) // 2)
+    case.run()
+    with (tmp_path / "out.csv").open() as file:
+        rows = [row for row in csv.DictReader(file) if row["measure"] == "brightness"]
+    assert [row["method"] for row in rows] == [*available_baselines("vemdiffuse-i"), "smoothed", "restored"]
+    wanted = [(case.truth[z] // 2).sum() / case.truth[z].sum() for z in range(13) if z % 4]
+    assert float(rows[-1]["mean"]) == pytest.approx(np.mean(wanted))
+
+
+@pytest.mark.slow
+def test_scores_are_independent_of_threads(tmp_path, monkeypatch):
+    monkeypatch.setattr(blocks, "MAX_BLOCK_SIDE", 12)
+    case = Case(tmp_path, tissue((13, 24, 30)))
+    result = []
+    for threads in ("1", "3"):
+        monkeypatch.setenv("OMP_NUM_THREADS", threads)
+        result.append(case.run())
+    assert result[0] == result[1]
+
+
+def test_absent_baselines_are_reported(tmp_path, monkeypatch, caplog):
+    """BM3D is an extra; without it the evaluation states what is missing and how to install it."""
+    noisy = tissue((1, 40, 40))
+    paths = [
+        write_volume(tmp_path / "restored", noisy, (5, 5, 5), task="emdiffuse-n"),
+        write_volume(tmp_path / "input", noisy, (5, 5, 5)),
+        write_volume(tmp_path / "truth", noisy, (5, 5, 5)),
+    ]
+    without_bm3d(monkeypatch)
+    monkeypatch.setattr(logger, "propagate", True)
+    with caplog.at_level("WARNING", logger="emdiffuse"):
+        (sentence,) = evaluate(*paths, tmp_path / "e.json")["absent"]
+    assert sentence in caplog.text
+    assert "pip install '.[bm3d]'" in sentence
+    monkeypatch.setattr("emdiffuse.evaluation.methods.find_spec", lambda name: name)
+    assert absent_baselines("emdiffuse-n") == absent_baselines("emdiffuse-r") == []
+
+
+TRUTH = tissue((5, 8, 12))
+
+
+@pytest.fixture(scope="module")
+def stores(tmp_path_factory):
+    """A result, its input and its truth."""
+    folder = tmp_path_factory.mktemp("stores")
+    return (
+        write_volume(folder / "restored", TRUTH, (5, 5, 5), model="m"),
+        write_volume(folder / "input", TRUTH[::2], (10, 5, 5)),
+        write_volume(folder / "truth", TRUTH, (5, 5, 5)),
+    )
+
+
+@pytest.fixture
+def measured(monkeypatch):
+    """The names of the methods that were measured; made-up scores stand in for the slow metrics."""
+    names = []
+    monkeypatch.setattr(blocks, "MIN_COSTLY_VOXELS", 1)
+
+    def measure(data, methods, lpips):
+        names.extend(methods)
+        columns = ("psnr", "ssim", "frc_resolution")
+        return {
+            name: {"xy": dict.fromkeys(columns, np.array([np.nan, 2, np.nan, np.inf, 4]))} for name in methods
+        }
+
+    monkeypatch.setattr(evaluation, "measure_methods", measure)
+    monkeypatch.setattr(evaluation, "tune_smoothing", lambda data: Smoothing("cubic", 0.5, 0.7))
+    return names
+
+
+def test_evaluation_and_baselines_are_measured_once(stores, tmp_path, measured):
+    baselines, out = tmp_path / "b.json", tmp_path / "e.json"
+    results = []
+    for _ in range(2):
+        measure_baselines(*stores[1:], "vemdiffuse-i", baselines)
+        results.append(evaluate(*stores, out, baselines))
+        assert json.loads(out.read_text()) == results[0]
+        assert out.with_suffix(".csv").read_text().count("restored") == 4
+        out.unlink()
+    assert measured == ["nearest", "linear", "cubic", "flow", "smoothed", "restored"]
+    first, second = results
+    assert first == second and first["ground"] == read_provenance(baselines).hash
+
+
+@pytest.mark.parametrize("change", ["methods", "measures", "sample", "lpips", "smoothing", "flow"])
+def test_baselines_of_the_same_data_with_other_settings_are_measured_again(
+    stores, tmp_path, measured, change
+):
+    known = tmp_path / "b.json"
+    measure_baselines(*stores[1:], "vemdiffuse-i", known)
+    made = other = read_provenance(known)
+    content = json.loads(known.read_bytes())
+    if change == "lpips":
+        other = stage_provenance(
+            "baselines", "", made.settings, *made.inputs, stage_provenance("raw", "", {})
+        )
+    elif change == "smoothing":
+        del content["smoothing"], content["planes"]["smoothed"]
+    elif change == "flow":
+        del content["planes"]["flow"]
+    else:
+        assert change in made.settings
+        other = made = stage_provenance("baselines", "", made.settings | {change: ["other"]}, *made.inputs)
+    known.write_text(json.dumps(content | {"made": other.as_json()}))
+    result = evaluate(*stores, tmp_path / "e.json", known)
+    assert measured.count("flow") == measured.count("smoothed") == 2
+    assert result["made"]["inputs"][1]["hash"] == made.hash, "or the workflow would repeat it for ever"
+
+
+def test_damaged_baselines_are_refused_although_their_backup_is_current(stores, tmp_path, measured):
+    measure_baselines(*stores[1:], "vemdiffuse-i", tmp_path / "b.json")
+    content = json.loads((tmp_path / "b.json").read_text())
+    (tmp_path / "b.json").write_text(json.dumps(content | {"planes": {"linear": 1}}))
+    with pytest.raises(DataError, match="not a file of baselines"):
+        measure_baselines(*stores[1:], "vemdiffuse-i", tmp_path / "b.json")
+
+
+@pytest.mark.parametrize("folder", ["e.json", "e.csv"])
+def test_output_that_is_a_folder_is_refused_before_anything_is_measured(stores, tmp_path, measured, folder):
+    (tmp_path / folder).mkdir()
+    with pytest.raises(EmdiffuseError):
+        evaluate(*stores, tmp_path / "e.json")
+    with pytest.raises(EmdiffuseError):
+        measure_baselines(*stores[1:], "vemdiffuse-i", tmp_path / folder)
+    assert measured == []
+
+
+def test_named_pairs_are_scored_one_by_one(tmp_path, measured):
+    """The first image is restored perfectly, and the others are off by 4."""
+    truth = TRUTH // 2
+    errors = np.uint8([0, 4, 4, 4, 4])[:, None, None]
+    result = evaluate(
+        write_volume(tmp_path / "restored", truth + errors, (5, 5, 5), task="emdiffuse-n"),
+        write_volume(tmp_path / "input", truth + 7, (5, 5, 5), kind="images"),
+        write_volume(tmp_path / "truth", truth, (5, 5, 5), kind="images", alignment={"pairs": list("abcde")}),
+        tmp_path / "e.json",
+    )
+    first, second, *_ = result["images"]
+    assert (first["name"], first["restored_psnr"], second["name"]) == ("a", None, "b")
+    assert (second["input_psnr"], second["restored_psnr"]) == pytest.approx(20 * np.log10([255 / 7, 255 / 4]))
