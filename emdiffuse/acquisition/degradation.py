@@ -60,6 +60,8 @@ def degrade(
     without it finishes the store.
     """
     original = open_volume(volume)
+    if min(original.array.shape[1:]) < settings.bin:
+        raise DataError(f"{volume}: the slices are too small to be binned; choose a smaller `bin`")
     provenance = degradation_provenance(name, settings, images, original.made)
     parent = original.facts.dataset or original.path.name
     labels = {"dataset": name, "derived_from": parent, "degraded": settings.model_dump(mode="json")}
@@ -219,6 +221,4 @@ def _write_pairs(
 def _read_cropped_slice(volume: Volume, z: int, multiple: int) -> NDArray[Any]:
     """Read a slice, cropped so that its height and width are multiples of `multiple`."""
     height, width = (side // multiple * multiple for side in volume.array.shape[1:])
-    if not height or not width:
-        raise DataError(f"{volume.array.path}: the slices are too small to be binned")
     return volume.array[z : z + 1, 0:height, 0:width][0]
