@@ -4,23 +4,33 @@ import errno
 import hashlib
 import os
 import tracemalloc
+from pathlib import Path
 
+import mrcfile
 import numpy as np
 import pytest
 import tifffile
+from helpers import INTENSITY, raw_file, write_volume
 
 from emdiffuse.acquisition import acquire as acquisition
-from emdiffuse.acquisition.acquire import acquire, keep_every
+from emdiffuse.acquisition.acquire import acquire, canonical_source, keep_every, warn_of_lost_tilt_angles
 from emdiffuse.acquisition.conversion import streaming
 from emdiffuse.acquisition.defects.screening import screen_stack
+from emdiffuse.config.datasets import Disturbances
 from emdiffuse.config.reading import Reading
-from emdiffuse.readers.arrays import ArraySource
-from emdiffuse.runtime.errors import AccessError, DataError, StoreError
+from emdiffuse.readers.arrays import ArraySource, open_array
+from emdiffuse.runtime.errors import AccessError, ConfigError, DataError, EmdiffuseError, StoreError
+from emdiffuse.stores.placement import GridStep, Placement, VoxelGrid
+from emdiffuse.stores.survey import InputSurvey
 from emdiffuse.stores.volume import open_volume
 
 SIZE = (40.0, 10.0, 10.0)
 UNSCREENED = Reading(odd_slices="keep")
 """Saves the comparison of slices where it is not the subject."""
+SMALL = np.random.default_rng(0).integers(1, 200, (4, 12, 14), np.uint8)
+OUT = Path("a.ome.zarr")
+RAMP = (10 * np.arange(14)[:, None, None] + np.arange(30).reshape(5, 6)).astype(np.uint8)
+"""Slices that grow brighter by 10 each, so that a mean of slices shows where its centre lies."""
 
 
 def acquired(folder, values, name="sample", **options):
@@ -151,3 +161,178 @@ def test_real_volume_is_acquired(tmp_path, real_data):
     low, high = np.percentile(tissue, [0.5, 99.5], method="inverted_cdf")
     assert (volume.intensity.low, volume.intensity.high) == pytest.approx((low, high), abs=1.5)
     assert volume.facts.missing == ()
+
+
+def source_of(values=SMALL, **attributes):
+    source = ArraySource(values)
+    vars(source).update(attributes)
+    return source
+
+
+def converted(source, size=SIZE, **options):
+    acquire(source, size, OUT, "a", **options)
+    return open_volume(OUT)
+
+
+@pytest.mark.parametrize(("particles", "high"), [("keep", 49), ("restore", 250)])
+def test_range_of_an_image_includes_particles_on_request(particles, high):
+    values = np.tile(np.arange(10, 50, dtype=np.uint8), (1, 7, 1))
+    values[0, 3, 5:8] = 250
+    assert converted(source_of(values, particles=particles), images=True).intensity.high == high
+
+
+@pytest.mark.parametrize("out", ["raw", "mine"])
+def test_neither_the_input_nor_another_folder_is_replaced(out):
+    for folder in ("raw", "mine"):
+        Path(folder).mkdir()
+        tifffile.imwrite(f"{folder}/0.tif", SMALL[0])
+    with pytest.raises(EmdiffuseError, match=out):
+        acquire("raw", SIZE, Path(out), "a", images=True)
+    assert Path(out, "0.tif").exists()
+
+
+@pytest.mark.parametrize("keys", [{"without": (1,)}, {"damage_mask": "a"}])
+def test_options_for_volumes_are_refused_for_images(keys):
+    canonical_source(source_of(), SIZE, False, Reading(**keys))
+    with pytest.raises(ConfigError, match="are for volumes"):
+        canonical_source(source_of(), SIZE, True, Reading(**keys))
+
+
+def test_volume_needs_two_slices():
+    canonical_source(source_of(SMALL[:2]), SIZE, False, Reading())
+    with pytest.raises(DataError, match="only one slice"):
+        canonical_source(source_of(SMALL[:1]), SIZE, False, Reading())
+
+
+@pytest.fixture(autouse=True)
+def _in_empty_folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
+
+def test_plain_conversion_corrects_nothing_and_records_the_data_bar():
+    facts = converted(source_of(bar=2), reading=Reading(data_bar=2)).facts
+    assert facts.valid == (0, 10, 0, 14)
+    assert not (facts.destriped or facts.evened or facts.findings or facts.intensity.invert)
+    assert not any(facts.made.settings.get(key) for key in ("repair", "invert", "float32", "turned"))
+
+
+def test_options_are_applied_and_recorded():
+    source = source_of(channel="BSE", corrected={"inverted": 1}, upright=False, voxel_size=(9, 9, 9))
+    options = dict.fromkeys(("brightness", "invert", "float32", "override"), True)
+    survey = InputSurvey(True, 8)
+    reading = Reading(positions=(0, 30, 80, 120), crop={"x": (0, 14)})
+    volume = converted(source, reading=reading, thickness=0.5, survey=survey, **options)
+    facts = volume.facts
+    assert facts.evened and facts.intensity.invert and volume.array.dtype == np.float32
+    assert (facts.thickness, facts.positions, facts.survey) == (0.5, (0, 30, 80, 120), survey)
+    assert (facts.display.channel, facts.corrected) == ("BSE", {"inverted": 1})
+    assert facts.sources[0].crop == reading.crop and volume.voxel_size == SIZE
+    assert facts.made.settings["turned"] is True and facts.made.settings["thickness"] == 0.5
+
+
+def test_blank_image_is_kept_but_a_blank_slice_is_filled_in():
+    values = SMALL.copy()
+    values[1] = 7
+    images = converted(source_of(values), images=True, thickness=1)
+    np.testing.assert_array_equal(images.array[:, :, :], values)
+    assert (images.facts.kind, images.facts.thickness, images.facts.missing) == ("images", 0, ())
+
+    volume = converted(source_of(values))
+    np.testing.assert_array_equal(volume.array[:, :, :], SMALL[[0, 0, 2, 3]])
+    assert volume.facts.missing == (1,)
+    for each in (images, volume):
+        assert [(finding.kind, finding.first) for finding in each.facts.findings] == [("blank", 1)]
+
+
+def test_current_store_is_renamed_but_not_converted_again():
+    tifffile.imwrite("raw.tif", SMALL[0])
+    acquire("raw.tif", None, OUT, "a", images=True)
+    written = (OUT / "0").stat().st_ino
+    acquire("raw.tif", None, OUT, "b", images=True)
+    assert open_volume(OUT).facts.dataset == "b" and (OUT / "0").stat().st_ino == written
+
+
+@pytest.mark.parametrize(("positions", "z"), [((), 2 * 40), ((0, 10, 30, 70), 30)])
+def test_crop_keeps_its_position_in_the_source(positions, z):
+    reading = Reading(crop={"z": (2, 4), "y": (3, 9), "x": (1, 9)}, positions=positions)
+    volume = converted(open_array(SMALL, reading), reading=reading)
+    assert volume.translation == (z, 3 * 10, 1 * 10)
+
+
+def test_rectangular_pixels_are_resampled_to_their_shorter_side():
+    square, size = canonical_source(source_of(), (40, 10, 5), False, Reading(square_pixels=True))
+    assert (square.shape, size) == ((4, 2 * 12, 14), (40, 5, 5))
+    assert square.placement.raw.voxel_size == (40, 10, 5)
+
+
+@pytest.mark.parametrize("has_extended_header", [False, True])
+def test_loss_of_an_extended_header_gets_a_warning(caplog, has_extended_header):
+    with mrcfile.new("tilt.mrc", SMALL.astype(np.int16)) as file:
+        if has_extended_header:
+            file.set_extended_header(np.ones(16, "u1").view("V1"))
+    converted("tilt.mrc", reading=UNSCREENED)
+    warn_of_lost_tilt_angles(OUT)
+    assert ("tilt angles" in caplog.text) == has_extended_header
+
+
+INHERITED = {
+    "artefacts": [{"kind": "line jitter", "amount": 1, "unit": "pixels"}],
+    "display": {"channel": "BSE"},
+    "destriped": True,
+    "evened": True,
+    "valid": (0, 4, 0, 6),
+}
+
+
+@pytest.fixture
+def origin(tmp_path):
+    facts = {
+        "intensity": INTENSITY | {"invert": True},
+        "sources": [raw_file("x")],
+        "missing": (2, 5, 12),
+        "positions": tuple(range(0, 112, 8)),
+        "placement": Placement(raw=VoxelGrid(shape=RAMP.shape)),
+    }
+    return open_volume(write_volume(tmp_path / "origin.zarr", RAMP, (8, 5, 5), **facts, **INHERITED))
+
+
+def thinned(origin, factor, name="thin", **options):
+    keep_every(origin.path, factor, Path("thin.zarr"), name, **options)
+    return open_volume(Path("thin.zarr"))
+
+
+def test_thick_slices_lie_at_the_centres_of_their_slabs(origin):
+    """Half of a spacing of 6 slices is a slab of 3, whose centre is its second slice."""
+    thin = thinned(origin, 6, thickness=0.5)
+    np.testing.assert_array_equal(thin.array[:, :, :], RAMP[[1, 7]])  # the last slab is incomplete
+    assert (thin.voxel_size, thin.translation, thin.facts.thickness) == ((48, 5, 5), (8, 0, 0), 0.5)
+    assert thin.facts.placement.steps == (GridStep(shape=(2, 5, 6), start=(1, 0, 0), scale=(6, 1, 1)),)
+    assert (thin.facts.missing, thin.facts.positions) == ((0,), (0, 48))
+
+
+def test_thin_slices_are_copied_with_the_facts_of_their_origin(origin):
+    thinned(origin, 4, "first name", thickness=0.25)
+    thin = thinned(origin, 4, thickness=0.25)
+    facts = thin.facts
+    np.testing.assert_array_equal(thin.array[:, :, :], RAMP[::4])
+    assert (facts.stage, facts.dataset, facts.derived_from, facts.factor) == ("acquire", "thin", "origin", 4)
+    assert (facts.thickness, facts.missing, facts.sources[0].kept_every) == (0, (3,), 4)
+    assert all(getattr(facts, key) == getattr(origin.facts, key) for key in INHERITED)
+    assert thin.intensity.invert
+
+
+def test_thinning_must_leave_out_slices(origin):
+    with pytest.raises(ConfigError, match="leaves nothing out"):
+        thinned(origin, 1)
+
+
+def test_thinning_replaces_no_other_folder(origin):
+    Path("thin.zarr/mine").mkdir(parents=True)
+    Path("thin.zarr/mine/notes.txt").touch()
+    with pytest.raises(EmdiffuseError, match=r"thin\.zarr"):
+        thinned(origin, 2)
+
+
+def test_disturbances_differ_between_slices_and_spare_the_data_bar(origin):
+    added = thinned(origin, 5, disturbances=Disturbances(noise=0.05)).array[:, :, :] - RAMP[::5].astype(int)
+    assert added[1].any() and (added[1] != added[2]).any() and not added[:, 4:].any()

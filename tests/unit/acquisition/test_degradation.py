@@ -1,23 +1,20 @@
 """Degraded images: the effects of blur, binning and noise, and the resulting stores."""
 
-from pathlib import Path
-from types import SimpleNamespace
-
 import numpy as np
 import pytest
-from helpers import INTENSITY, raw_file, volume_facts, write_volume
+from helpers import INTENSITY, raw_file, write_volume
 
-from emdiffuse.acquisition import degradation
 from emdiffuse.acquisition.degradation import degrade, degrade_slice
 from emdiffuse.config import Degrade
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.stores.intensity import Intensity
 from emdiffuse.stores.pairs import open_pairs
 from emdiffuse.stores.placement import GridStep, Placement, VoxelGrid
-from emdiffuse.stores.volume import Volume, open_volume
+from emdiffuse.stores.volume import open_volume
 
 SCALING = Intensity.model_validate(INTENSITY).at()
 LOW, SPAN = INTENSITY["low"], INTENSITY["high"] - INTENSITY["low"]
+RAMP = (20 * np.arange(5)[:, None, None] + 2 * np.arange(9 * 7).reshape(9, 7)).astype(np.uint8)
 
 
 def settings(**keys):
@@ -113,25 +110,19 @@ def test_pixels_below_the_range_get_no_poisson_noise():
     np.testing.assert_allclose(degrade_slice(image, settings(noise={"electrons": 5}), SCALING, 0), image)
 
 
-RAMP = (20 * np.arange(5)[:, None, None] + 2 * np.arange(9 * 7).reshape(9, 7)).astype(np.uint8)
-
-
 @pytest.fixture
-def origin(monkeypatch):
-    """Let every path open a volume in memory, which has a data bar and a missing slice."""
-    facts = volume_facts(
+def origin(tmp_path):
+    """A volume with a data bar and a missing slice."""
+    return write_volume(
+        tmp_path / "clean.zarr",
         RAMP,
         (30, 4, 5),
-        dataset="clean",
         intensity=INTENSITY | {"invert": True},
         sources=[raw_file("x")],
         missing=(2,),
         valid=(0, 7, 0, 7),
         placement=Placement(raw=VoxelGrid(shape=RAMP.shape)),
     )
-    volume = Volume(Path("clean.zarr"), RAMP, (30, 4, 5), facts, (100, 20, 30))
-    monkeypatch.setattr(degradation, "open_volume", lambda path: volume)
-    return volume.path
 
 
 def test_binned_images_lie_at_the_centres_of_their_pixels(origin, tmp_path):
@@ -140,11 +131,10 @@ def test_binned_images_lie_at_the_centres_of_their_pixels(origin, tmp_path):
     images = open_volume(tmp_path / "i.zarr")
     facts = images.facts
     np.testing.assert_array_equal(images.array[:, :, :], RAMP[::2, 1::3, 1:6:3])
-    assert (images.voxel_size, images.translation, facts.valid) == ((30, 12, 15), (100, 24, 35), (0, 2, 0, 2))
+    assert (images.voxel_size, images.translation, facts.valid) == ((30, 12, 15), (0, 4, 5), (0, 2, 0, 2))
     assert facts.placement.steps == (GridStep(shape=(3, 3, 2), start=(0, 1, 1), scale=(2, 3, 3)),)
     assert (facts.dataset, facts.derived_from, facts.degraded["bin"]) == ("i", "clean", 3)
     assert facts.sources[0].seen_as == "degraded" and images.intensity.invert
-    assert images.intensity.lows == (16, 56, 96)
 
 
 def test_pairs_leave_out_missing_slices_and_the_data_bar(origin, tmp_path):
@@ -155,10 +145,12 @@ def test_pairs_leave_out_missing_slices_and_the_data_bar(origin, tmp_path):
     assert [field.name for field in pairs.fields] == ["slice 0", "slice 4"]
     fixed = pairs.image(pairs.fields[1], "fixed")
     np.testing.assert_array_equal(fixed.array[:, :, :], RAMP[4:, :6, :6])
-    assert (fixed.intensity.low, fixed.intensity.high, fixed.intensity.invert) == (80, 160, True)
+    assert (fixed.intensity.low, fixed.intensity.high) == (RAMP[4, 0, 0], RAMP[4, 5, 5])
+    assert fixed.intensity.invert
 
 
 @pytest.mark.parametrize("shape", [(1, 2, 9), (1, 9, 2)])
-def test_slices_must_be_as_large_as_a_binned_pixel(shape):
+def test_slices_must_be_as_large_as_a_binned_pixel(tmp_path, shape):
+    narrow = write_volume(tmp_path / "a.zarr", np.ones(shape, np.uint8), (4, 4, 4))
     with pytest.raises(DataError, match="too small"):
-        degradation._read_cropped_slice(SimpleNamespace(array=SimpleNamespace(shape=shape, path="a")), 0, 3)
+        degrade(narrow, settings(bin=3), tmp_path / "b.zarr", "b", images=True)

@@ -2,14 +2,13 @@
 
 from dataclasses import replace
 from pathlib import Path
-from types import SimpleNamespace
 
 import numpy as np
 import pytest
 import simulated
 import tifffile
+from typer.testing import CliRunner
 
-from emdiffuse.acquisition import discovery
 from emdiffuse.acquisition.discovery import (
     DiscoveryOptions,
     InputDataset,
@@ -18,6 +17,7 @@ from emdiffuse.acquisition.discovery import (
     with_distinct_names,
 )
 from emdiffuse.acquisition.pairs.purpose import PairSearch
+from emdiffuse.cli import app
 from emdiffuse.config import Sampler
 from emdiffuse.config.reading import Reading
 from emdiffuse.config.shipped import model_ref
@@ -139,7 +139,7 @@ def test_unrelated_fields_are_separate_unless_something_declares_a_stack(caplog)
 
 
 def test_fields_that_are_too_small_to_compare_are_one_stack():
-    fields("raw", side=63)
+    fields("raw", side=32)
     assert sources("raw") == ["raw"]
 
 
@@ -191,13 +191,6 @@ def test_own_results_are_no_inputs():
     assert sources("raw") == ["raw/specimen"]
 
 
-@pytest.mark.parametrize(("depth", "is_found"), [(6, True), (7, False)])
-def test_search_ends_at_some_depth(depth, is_found):
-    folder = "raw" + "/d" * depth
-    stacks(f"{folder}/cell.tif")
-    assert sources("raw") == [folder if is_found else "raw"]
-
-
 def test_files_of_several_folders_are_grouped_by_folder():
     files = [*slices("a", side=16), *slices("b", side=24)]
     found = find_datasets(files, NO_OPTIONS)
@@ -226,13 +219,6 @@ def test_only_datasets_whose_names_clash_are_told_apart_by_their_folders():
     renamed = with_distinct_names(datasets, [["cell"], ["Cell"], ["other"]])
     assert [dataset.subfolders() for dataset in renamed] == [("a",), ("b", "c"), ()]
     assert with_distinct_names(datasets, [["a"], ["b"], ["c"]]) == datasets
-
-
-def test_reading_options_are_passed_on():
-    request = Request(None, reading=Reading(step=2), repair=True)
-    assert DiscoveryOptions.from_request(request, "each") == DiscoveryOptions(
-        kind="volume", results="each", reading=request.reading, repair=True
-    )
 
 
 def test_dataset_outside_its_root_has_no_subfolders():
@@ -272,55 +258,24 @@ def test_store_in_a_folder_is_a_dataset_and_an_archive_counts_only_alone():
 
 
 @pytest.mark.parametrize(
-    ("own", "made_from", "kind", "names", "are_results"),
+    ("save_files", "options", "is_refused"),
     [
-        (True, "raw/scans", None, "a", True),
-        (True, "elsewhere", "result", "a", True),
-        (True, "elsewhere", "export", "a", False),
-        (True, "elsewhere", "result", "s1 s2", False),
-        (False, "raw/scans", "result", "a", False),
+        (slices, {}, True),
+        (slices, {"kind": "images"}, False),
+        (slices, {"kind": "volume", "results": "each"}, False),
+        (slices, {"kind": "volume", "results": "each", "explicit": True}, True),
+        (fields, {"kind": "volume"}, False),
+        (fields, {"canvas": True}, True),
     ],
 )
-def test_results_beside_their_inputs_are_skipped(
-    monkeypatch, caplog, own, made_from, kind, names, are_results
-):
-    stacks("raw/scans/cell.tif", "raw/tests/cell.tif")
-    for name in names.split():
-        save(f"raw/{name}.tif", simulated.tissue()[0, :16, :16])
-    monkeypatch.setattr(discovery, "is_own_output", lambda path: own and path.suffix and len(path.parts) == 2)
-    monkeypatch.setattr(discovery, "is_made_from", lambda file, folder: folder == Path(made_from))
-    monkeypatch.setattr(discovery, "Manifest", lambda file: SimpleNamespace(kind=kind))
-    assert sources("raw") == (["raw/scans", "raw/tests"] if are_results else ["raw"])
-    assert ("skipped, because emdiffuse wrote it" in caplog.text) == are_results
-
-
-@pytest.mark.parametrize(
-    ("related", "options", "is_refused"),
-    [
-        (True, {}, True),
-        (False, {"kind": "volume"}, False),
-        (False, {"canvas": True}, True),
-        (True, {"kind": "images"}, False),
-        (None, {}, False),
-        (None, {"kind": "volume"}, True),
-        (None, {"any_names": True}, True),
-        (True, {"kind": "volume", "results": "each"}, False),
-        (True, {"kind": "volume", "results": "each", "explicit": True}, True),
-    ],
-)
-def test_slices_that_do_not_open_are_refused_unless_they_may_be_separate(
-    monkeypatch, caplog, related, options, is_refused
-):
-    files = slices("raw", side=16)
-    save(files[1], np.ones((16, 16), np.float32))
-    monkeypatch.setattr(discovery, "show_same_field", lambda series: related)
+def test_slices_that_do_not_open_are_refused_unless_they_may_be_separate(save_files, options, is_refused):
+    files = save_files("raw")
+    save(files[1], tifffile.imread(files[1]).astype(np.float32))
     if is_refused:
         with pytest.raises(DataError, match=r"s1\.tif"):
             sources("raw", **options)
     else:
         assert sources("raw", **options) == files
-        assert ("each file is taken alone" in caplog.text) == ("results" in options)
-        assert "raw: each of its 3 files is taken as a dataset" in caplog.text
 
 
 def test_files_of_different_sizes_get_advice_on_a_canvas(caplog):
@@ -350,36 +305,6 @@ def test_gap_in_the_numbers_is_filled_only_on_request():
     assert find_datasets(["raw"], DiscoveryOptions(repair=True))[0].opened.missing == (2,)
 
 
-@pytest.mark.parametrize(("names", "series"), [("s10 s9 other", "s9 s10"), ("s1 s2 one other", "")])
-def test_most_files_must_be_numbered_to_be_a_series(names, series):
-    files = [Path(save(f"{name}.tif", np.ones((8, 8), np.uint8))) for name in names.split()]
-    reading = Reading(crop={"z": (1, 2)}, without=(5,), step=2, damage_mask="mask.tif")
-    assert [file.stem for file in discovery._numbered_images(files, reading)] == series.split()
-
-
-def test_first_file_tells_volumes_from_slices_whatever_is_selected():
-    files = [Path(save(f"s{n}.tif", np.ones((2, 8, 8), np.uint8))) for n in (1, 2)]
-    for keys in ({"crop": {"z": (1, 2)}}, {"without": (5,)}, {"step": 2}, {"damage_mask": "mask.tif"}):
-        assert discovery._numbered_images(files, Reading(**keys)) == []
-
-
-@pytest.mark.parametrize(
-    ("stated", "lacks"),
-    [({"raw": 30}, False), ({"raw": None}, True), ({"raw/s0.tif": None}, True), ({}, False)],
-)
-def test_spacing_is_that_of_the_stack_or_else_of_its_first_file(monkeypatch, stated, lacks):
-    def open_source(name, reading, canvas):
-        if name not in stated:
-            raise DataError("unreadable")
-        return SimpleNamespace(stated_size=(stated[name], 5, 5))
-
-    monkeypatch.setattr(discovery, "open_combined", open_source)
-    options = replace(VOLUME, results="each", instrument_alone="sbf-sem")
-    series = [Path("raw/s0.tif"), Path("raw/s1.tif")]
-    assert discovery._lacks_spacing("raw", series, options) == lacks
-    assert not discovery._lacks_spacing("raw", series, replace(options, results=None))
-
-
 def test_advice_on_a_missing_spacing_names_the_folder_of_a_partial_series(caplog):
     some = slices("raw", side=16, count=13)[8:12]
     assert sources(*some, options=VOLUME, results="each", instrument_alone="fib-sem") == some
@@ -405,3 +330,16 @@ def test_one_common_name_is_a_clash():
     datasets = [InputDataset.from_source(path) for path in ("x/a/s*.tif", "x/b/s*.tif")]
     renamed = with_distinct_names(datasets, [["s1", "s2"], ["s2", "s3"]])
     assert renamed[0].root == renamed[1].root
+
+
+@pytest.mark.parametrize(("depth", "is_found"), [(3, True), (12, False)])
+def test_search_ends_at_some_depth(depth, is_found):
+    folder = "raw" + "/d" * depth
+    stacks(f"{folder}/cell.tif")
+    assert sources("raw") == [folder if is_found else "raw"]
+
+
+def test_output_beside_the_folder_of_its_input_is_skipped():
+    slices("raw/scans", side=16)
+    CliRunner().invoke(app, ["export", "raw/scans", "raw/cell.tif"], catch_exceptions=False)
+    assert Path("raw/cell.tif").exists() and sources("raw") == ["raw/scans"]

@@ -2,15 +2,19 @@
 
 import logging
 import re
+import shutil
+from pathlib import Path
 
 import numpy as np
 import pytest
 import tifffile
 import zarr
+from scipy.ndimage import gaussian_filter
 
 from emdiffuse.acquisition import image_pairs
 from emdiffuse.acquisition.image_pairs import acquire_pairs
 from emdiffuse.acquisition.pairs.layouts import find_pairs
+from emdiffuse.imaging.matching import rescale_image
 from emdiffuse.runtime.errors import DataError, StoreError
 from emdiffuse.stores.facts import PairField
 from emdiffuse.stores.pairs import holds_pairs, open_pairs
@@ -231,3 +235,66 @@ def test_pair_that_is_replaced_during_the_conversion_is_refused(tmp_path, monkey
     with pytest.raises(DataError, match="raw: modified"):
         acquire_pairs(str(folder), VOXEL, tmp_path / "a.ome.zarr", "a")
     assert not (tmp_path / "a.ome.zarr").exists()
+
+
+def save_pair(folder, name, zoom=1, **keys):
+    """Save a noisy image of a random field, and the clean one with `zoom` times as many pixels a side."""
+    random = np.random.default_rng(name)
+    field = 128 + 200 * gaussian_filter(random.normal(size=(48, 60)), 2)
+    for role, image in (("wf", random.normal(field, 5)), ("gt", rescale_image(field, zoom))):
+        (folder / "raw" / role).mkdir(parents=True, exist_ok=True)
+        tifffile.imwrite(folder / f"raw/{role}/{name}.tif", image.astype(np.uint8), **keys)
+
+
+def converted(folder, size=VOXEL, **options):
+    acquire_pairs(str(folder / "raw"), size, folder / "a.zarr", "a", **options)
+    return open_pairs(folder / "a.zarr")
+
+
+def test_skipped_pairs_are_not_recorded_as_sources(tmp_path):
+    for name in (1, 2, 3):
+        save_pair(tmp_path, name)
+    (tmp_path / "raw/wf/3.tif").unlink()
+    (tmp_path / "raw/wf/1.tif").write_bytes(b"no image")
+    store = converted(tmp_path, keep_going=True, invert=True)
+    assert [field.name for field in store.fields] == ["2"] and list(store.facts.skipped) == ["gt/3.tif", "1"]
+    assert [Path(file.path).name for file in store.facts.sources] == ["2.tif"] * 2
+    assert store.image(store.fields[0], "fixed").intensity.invert
+
+
+def test_targets_are_resampled_to_a_whole_ratio_and_get_a_finer_pixel_size(tmp_path):
+    """The inputs have pixels of 1.5 x 4 nm, of which the targets get half."""
+    save_pair(tmp_path, 1, zoom=1.5)
+    store = converted(tmp_path)
+    sizes = [store.image(store.fields[0], role).voxel_size for role in ("moving", "fixed")]
+    assert sizes == [(50, 6, 6), (50, 3, 3)] and store.facts.scale == 2
+
+
+def test_selected_pages_of_repeated_scans_are_recorded(tmp_path):
+    write(tmp_path / "raw", ["p.tif", "q.tif"], shape=(5, 20, 24))
+    facts = converted(tmp_path, scans=["p", "q"], selection={"only": ["*/0", "*/2"]}).facts
+    assert [file.pages for file in facts.sources] == [(0, 2), (0, 2)] and facts.scans == ("p", "q")
+
+
+def test_pixel_size_of_the_targets_must_agree_unless_it_is_overridden(tmp_path):
+    save_pair(tmp_path, 1, imagej=True, resolution=(100, 100), metadata={"unit": "micron"})
+    with pytest.raises(DataError, match=r"gt/1\.tif: the file states"):
+        converted(tmp_path)
+    assert len(converted(tmp_path, override=True).fields) == 1
+
+
+def test_pair_of_another_zoom_is_refused_unless_a_scale_is_stated(tmp_path):
+    for name, zoom in enumerate((3, 2, 2)):
+        save_pair(tmp_path, name, zoom)
+    with pytest.raises(DataError, match=r"0\.tif.*`scale` of 2"):
+        converted(tmp_path)
+    assert len(converted(tmp_path, scale=2).fields) == 3
+
+
+def test_pairs_with_the_same_target_show_the_same_field(tmp_path):
+    for name in (1, 2):
+        save_pair(tmp_path, name)
+    for role in ("wf", "gt"):
+        shutil.copy(tmp_path / f"raw/{role}/1.tif", tmp_path / f"raw/{role}/3.tif")
+    first, second, third = converted(tmp_path).fields
+    assert (first.repeats, second.repeats, third.repeats) == (None, None, first.group)

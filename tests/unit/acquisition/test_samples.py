@@ -8,7 +8,11 @@ from typer.testing import CliRunner
 
 import emdiffuse
 from emdiffuse.acquisition import samples as sampling
+from emdiffuse.acquisition.pairs.layouts import find_pairs
+from emdiffuse.acquisition.pairs.names import InputSide
+from emdiffuse.acquisition.pairs.pixels import compare_files
 from emdiffuse.cli import app
+from emdiffuse.config.reading import Reading
 from emdiffuse.readers.simulation import simulated_parts
 from emdiffuse.runtime.errors import OutputError
 
@@ -83,3 +87,19 @@ def test_command_says_how_to_get_the_real_image(tmp_path, monkeypatch):
     done = CliRunner().invoke(app, ["samples", str(tmp_path)], catch_exceptions=False)
     assert "pip install --no-deps an-absent-package" in done.output
     assert (tmp_path / "scan.tif").is_file() and not (tmp_path / "islet").exists()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("folder", "is_coarser"), [("pairs", False), ("zoom_pairs", True)])
+def test_partners_show_the_same_field_and_other_pairs_their_own(samples, folder, is_coarser):
+    first, second, *_ = find_pairs(samples / folder).pairs
+    partners = compare_files([first.moving, first.fixed], Reading())
+    assert (partners.side, partners.is_coarser) == (InputSide.FIRST, is_coarser)
+    assert compare_files([first.moving, second.fixed], Reading()).side is InputSide.UNRELATED
+
+
+@pytest.mark.slow
+def test_each_thick_slice_shows_its_six_thin_ones(samples):
+    thick, thin = (tifffile.imread(samples / name).reshape(-1, 184**2) for name in ("sbf.tif", "fib.tif"))
+    slabs = thin[:60].reshape(10, 6, -1).mean(1)
+    assert np.corrcoef(thick, slabs)[:10, 10:].argmax(1).tolist() == list(range(10))

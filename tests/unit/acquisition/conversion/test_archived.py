@@ -7,7 +7,6 @@ import pytest
 import tifffile
 from helpers import raw_file, write_volume
 
-from emdiffuse.acquisition.conversion import archived
 from emdiffuse.acquisition.conversion.archived import PartlyArchivedSource, open_with_archived_files
 from emdiffuse.config import Dataset
 from emdiffuse.readers.arrays import ArraySource
@@ -64,12 +63,3 @@ def test_new_files_must_continue_the_archived_ones(tmp_path):
     tifffile.imwrite(files[3], RAW[3, :5])
     with pytest.raises(DataError, match="do not continue"):
         continued(files[3])
-
-
-def test_only_the_slices_of_the_named_files_are_compared_with_the_store(tmp_path, monkeypatch):
-    stack = ArraySource(RAW)
-    stack.file_of = lambda z: f"{z // 2}.tif"
-    monkeypatch.setattr(archived, "open_with_archived_files", lambda *_: stack)
-    monkeypatch.setattr(archived, "show_same_tissue", lambda stored, current, slices: slices)
-    store = write_volume(tmp_path / "a.zarr", STORED, (30, 5, 5))
-    assert archived.shows_stored_tissue(None, [], [], store, ["1.tif"]) == [2, 3]

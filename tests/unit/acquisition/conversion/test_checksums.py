@@ -4,7 +4,9 @@ import hashlib
 import os
 from types import SimpleNamespace
 
+import numpy as np
 import pytest
+from helpers import write_volume
 
 from emdiffuse.acquisition.conversion import checksums
 from emdiffuse.acquisition.conversion.checksums import file_checksums, source_checksums
@@ -55,18 +57,12 @@ def test_source_without_files_is_identified_by_its_metadata():
     assert source_checksums(source, "a") == (SourceFile(path="array", bytes=3, sha256=sha("abc")),)
 
 
-@pytest.mark.parametrize(
-    ("recorded", "whole"),
-    [
-        ({"sources": [{"bytes": 6}, {"bytes": 7}]}, True),
-        ({"sources": [{"bytes": 6}, {"bytes": 7, "piece_bytes": 5}]}, False),
-        ({}, False),
-    ],
-)
-def test_large_file_is_hashed_as_it_was_for_its_store(tmp_path, large, monkeypatch, recorded, whole):
-    monkeypatch.setattr(checksums, "read_raw_metadata", lambda path: recorded)
-    (file,) = source_checksums(SimpleNamespace(files=[large], checksums={}, archived={}), "a", store=tmp_path)
-    assert (file.sha256 == sha("1234567")) == whole
+@pytest.mark.parametrize("whole", [False, True])
+def test_large_file_is_hashed_as_it_was_for_its_store(tmp_path, large, whole):
+    recorded = file_checksums([large], "a", whole=whole)
+    source = SimpleNamespace(files=[large], checksums={}, archived={})
+    assert source_checksums(source, "a", store=write_store(tmp_path / "a.zarr", recorded)) == recorded
+    assert (recorded[0].sha256 == sha("1234567")) == whole
 
 
 @pytest.mark.parametrize(("size", "is_lost"), [(None, False), (7, False), (8, True)])
@@ -77,22 +73,18 @@ def test_file_that_has_shrunk_or_is_gone_may_be_lost(large, size, is_lost):
 
 
 @pytest.mark.parametrize("whole", [False, True])
-def test_only_files_that_were_touched_after_their_store_are_checked(tmp_path, large, monkeypatch, whole):
+def test_only_files_that_were_touched_after_their_store_are_checked(tmp_path, large, whole):
     untouched, folder = tmp_path / "empty", tmp_path / "folder"
     untouched.mkdir()
     folder.mkdir()
     for name in "ab":
         (folder / name).write_text(name)
     sources = list(file_checksums([untouched, large, folder], "a", whole=whole))
-    monkeypatch.setattr(checksums, "holds_pairs", lambda store: False)
-    monkeypatch.setattr(
-        checksums, "open_volume", lambda store: SimpleNamespace(facts=SimpleNamespace(sources=sources))
-    )
+    store = write_store(tmp_path / "a.zarr", sources)
 
     def check(store_time):
-        (tmp_path / "zarr.json").touch()
-        os.utime(tmp_path / "zarr.json", (store_time, store_time))
-        checksums.require_unchanged(tmp_path)
+        os.utime(store / "zarr.json", (store_time, store_time))
+        checksums.require_unchanged(store)
 
     check(store_time=1000)
     large.write_text("7654321")
@@ -108,3 +100,7 @@ def test_only_files_that_were_touched_after_their_store_are_checked(tmp_path, la
     check(store_time=future + 1)
     large.unlink()
     check(store_time=future)
+
+
+def write_store(path, sources):
+    return write_volume(path, np.ones((1, 2, 2), np.uint8), (1, 1, 1), sources=sources)

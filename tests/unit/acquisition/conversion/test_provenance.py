@@ -26,7 +26,7 @@ def expected_settings(chosen, **recorded):
 
 def test_settings_name_newer_options_only_if_they_are_used():
     plain = ConversionSettings.of(dataset()).settings()
-    assert " ".join(plain) == "within reading voxel_size thickness kind repair stripes invert"
+    assert not {"float32", "brightness", "aligned_by"} & plain.keys(), "these would change earlier hashes"
     assert (plain["within"], plain["voxel_size"], plain["kind"]) == (":/raw", [], "volume")
     assert ConversionSettings.of(dataset(crop={"x": (1, 9)})).settings()["reading"]["crop"]["x"] == [1, 9]
     aligned = ConversionSettings.of(dataset(images=True, instrument="fib-sem", float32=True))

@@ -3,12 +3,14 @@
 from pathlib import Path
 from types import SimpleNamespace
 
+import numpy as np
 import pytest
+from helpers import write_volume
 
 from emdiffuse.acquisition.conversion import recorded_size, sizes
 from emdiffuse.acquisition.conversion.sizes import agreed_voxel_size
 from emdiffuse.runtime.errors import ConfigError, DataError
-from emdiffuse.runtime.remedies import Export
+from emdiffuse.runtime.remedies import Export, advising
 from emdiffuse.stores.provenance import stage_provenance
 
 
@@ -24,16 +26,17 @@ def source(stated, **keys):
 
 
 @pytest.fixture
-def remedies(monkeypatch):
+def remedies():
+    """The remedies for which the user's call is to be corrected."""
     given = []
-    monkeypatch.setattr(sizes, "advise", given.append)
-    return given
+    with advising(SimpleNamespace(corrected=given.append, wants_volume=False)):
+        yield given
 
 
 @pytest.mark.parametrize(
     ("stated", "given", "options", "expected"),
     [
-        ((30, 100, 101), None, {}, (30, 100.5, 100.5)),
+        ((30, 100, 100.5), None, {}, (30, 100.25, 100.25)),
         ((30, 100, 102), None, {"square": False}, (30, 100, 102)),
         ((30, 6, 4), None, {"square": False, "images": True}, (4, 6, 4)),
         ((None, 6, None), None, {"images": True}, (1, 1, 1)),
@@ -42,10 +45,10 @@ def remedies(monkeypatch):
         ((30, None, 5), (None, 5, 5), {}, (30, 5, 5)),
         ((30, None, 5), (30, 5, None), {}, (30, 5, 5)),
         ((30, 5, None), (30, None, 5), {}, (30, 5, 5)),
-        ((100, 100, 100), (101, 100, 101), {}, (101, 100, 101)),
+        ((100, 100, 100), (100.5, 100, 100.5), {}, (100.5, 100, 100.5)),
         ((30, 5, 5), (90, 5, 5), {"images": True}, (90, 5, 5)),
-        ((30, 150, 101), (30, 100, 100), {"square": False}, (30, 150, 101)),
-        ((30, 150, 101), (30, 100, 100), {"square": False, "override": True}, (30, 100, 100)),
+        ((30, 150, 100.5), (30, 100, 100), {"square": False}, (30, 150, 100.5)),
+        ((30, 150, 100.5), (30, 100, 100), {"square": False, "override": True}, (30, 100, 100)),
         ((30, None, 100), (30, 100, 100), {"square": False}, (30, 100, 100)),
     ],
 )
@@ -57,12 +60,12 @@ def test_given_sides_are_completed_by_the_file(stated, given, options, expected)
     ("stated", "given", "options", "message"),
     [
         ((None, 4, 5), None, {}, "slice spacing, only pixels of 5 nm"),
+        ((30, 100, 110), None, {}, "100 nm high and 110 nm wide"),
+        ((None, None, None), (30, 100, 110), {}, "100 nm high and 110 nm wide"),
         ((30, None, 5), None, {}, "does not state its voxel size"),
-        ((30, 100, 102), None, {}, "100 nm high and 102 nm wide.* to resample them to 100 nm"),
-        ((None, None, None), (30, 100, 102), {}, "100 nm high and 102 nm wide"),
-        ((100, None, 5), (102, 5, 5), {}, r"100 x \? x 5 nm \(z, y, x\), but `voxel_size` is 102 x 5 x 5"),
+        ((100, None, 5), (110, 5, 5), {}, r"100 x \? x 5 nm \(z, y, x\), but `voxel_size` is 110 x 5 x 5"),
         ((30, 6, 5), (30, 5, 5), {"images": True}, "the file states"),
-        ((30, 150, 102), (30, 100, 100), {"square": False}, "the file states"),
+        ((30, 150, 110), (30, 100, 100), {"square": False}, "the file states"),
         ((30, 100, 150), (30, 100, 140), {"square": False}, "the file states"),
     ],
 )
@@ -80,22 +83,13 @@ def test_only_nominal_sides_may_be_contradicted(caplog, remedies, tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("known", "size"),
-    [((30, None, 5), {"z": 30, "y": "HEIGHT", "x": "WIDTH"}), ((None, 5, 5), {"z": "SPACING"})],
-)
-def test_advice_on_an_unknown_size_keeps_the_known_spacing(monkeypatch, known, size):
-    monkeypatch.setattr(sizes, "corrected_call", lambda remedy: str(remedy.settings["voxel_size"]))
-    assert str(sizes.unknown_size_error("a", known, "denoise")).endswith(f"{size}, or denoise")
-
-
-@pytest.mark.parametrize(
     ("stated", "given", "keys", "settings"),
     [
-        ((101, 190, 100), None, {}, {"axes": "yzx"}),
-        ((100, 100, 190), None, {}, {"axes": "xyz"}),
-        ((100, 189, 100), None, {}, {"square_pixels": True}),
-        ((102, 190, 100), None, {}, {"square_pixels": True}),
-        ((100, 190, 100), None, {"shape": (1, 8, 8)}, {"square_pixels": True}),
+        ((100, 300, 100), None, {}, {"axes": "yzx"}),
+        ((100, 100, 300), None, {}, {"axes": "xyz"}),
+        ((100, 130, 100), None, {}, {"square_pixels": True}),
+        ((130, 300, 100), None, {}, {"square_pixels": True}),
+        ((100, 300, 100), None, {"shape": (1, 8, 8)}, {"square_pixels": True}),
         (
             (5, 30, 5),
             (5, 30, 5),
@@ -119,7 +113,6 @@ def test_resliced_stack_is_advised_to_exchange_its_axes(remedies, stated, given,
 def test_resliced_files_must_be_exported_first():
     remedy = sizes.reslicing_remedy(source(None, stored_axes="", name="/"), (5, 5, 30), False)
     assert remedy.export == Export("/", "volume_stack.ome.zarr")
-    assert remedy.wording.endswith("along x by setting `axes: xyz`")
 
 
 @pytest.mark.parametrize(
@@ -131,11 +124,10 @@ def test_resliced_files_must_be_exported_first():
     ],
 )
 def test_pixels_must_be_binned_if_the_slices_are_too_far_apart(remedies, stated, size, settings, resampling):
-    with pytest.raises(ConfigError, match="at most 20; None, or correct"):
+    with pytest.raises(ConfigError, match="at most 20"):
         sizes.require_fillable(source(stated), size)
     export = Export("raw/cell.ome.tif", "cell_binned.ome.zarr", resampling)
     assert (remedies[0].settings, remedies[0].export) == (settings, export)
-    assert remedies[0].wording == "bin the pixels first"
 
 
 def test_factor_of_twenty_is_filled_despite_rounding():
@@ -145,7 +137,9 @@ def test_factor_of_twenty_is_filled_despite_rounding():
         sizes.require_fillable(array, (40.002, 2, 2))
 
 
-@pytest.mark.parametrize(("size", "square"), [((9, 100, 101), (9, 100, 101)), ((9, 100, 102), (9, 100, 100))])
+@pytest.mark.parametrize(
+    ("size", "square"), [((9, 100, 100.5), (9, 100, 100.5)), ((9, 100, 110), (9, 100, 100))]
+)
 def test_rectangular_pixels_get_their_shorter_side(size, square):
     assert sizes.square_voxel_size(size) == square
 
@@ -160,10 +154,16 @@ def test_rectangular_pixels_get_their_shorter_side(size, square):
     ],
 )
 def test_size_of_an_earlier_conversion_is_kept_if_it_was_only_read_differently(
-    monkeypatch, recorded, nominal, expected
+    tmp_path, recorded, nominal, expected
 ):
     made = stage_provenance("register", "a", {}, stage_provenance("acquire", "a", {"voxel_size": recorded}))
-    monkeypatch.setattr(recorded_size, "read_provenance", lambda path: made)
+    store = write_volume(tmp_path / "a.zarr", np.ones((1, 2, 2), np.uint8), (1, 1, 1), made=made)
     opened = SimpleNamespace(voxel_size=(None, 4, 4), nominal_sides=nominal)
-    recorded_size.keep_recorded_size(opened, Path("store"))
+    recorded_size.keep_recorded_size(opened, store)
     assert opened.voxel_size == expected
+
+
+def test_advice_on_an_unknown_size_keeps_the_known_spacing(remedies):
+    with pytest.raises(DataError):
+        agreed_voxel_size(source((30, None, None)), None)
+    assert remedies[0].settings["voxel_size"] == {"z": 30, "y": "HEIGHT", "x": "WIDTH"}

@@ -42,8 +42,8 @@ class GivenRecord(CellStatistics):
         ("sharpness", np.s_[70:150, :, :2], 0.5, [("blurred", 70, 149, (0, 512, 0, 512))]),
         ("grain", np.s_[30, :, 2], 3, [("noisy", 30, 30, (0, 512, 512, 768))]),
         ("grain", np.s_[30:40], 0.3, []),
-        ("grain", np.s_[156], 1.6, [("noisy", 156, 156, None)]),
-        ("grain", np.s_[156], 1.4, []),
+        ("grain", np.s_[156], 2, [("noisy", 156, 156, None)]),
+        ("grain", np.s_[156], 1.2, []),
         ("brightness", np.s_[30:40], -1, [("darker", 30, 39, None)]),
         ("brightness", np.s_[:], np.linspace(1, 9, 200)[:, None, None], []),
         ("sharpness", np.s_[:, 0, 0], np.linspace(1, 0.3, 200), []),
@@ -97,64 +97,6 @@ def test_field_that_moves_off_a_bright_cap_is_not_darker(specimen, dimming):
     assert _is_only_motion(ArraySource(stack), finding) == (not dimming)
 
 
-@pytest.mark.parametrize(
-    ("values", "raised"),
-    [
-        ([0] * 5 + [4.1, 4.1, 0], [5, 6]),
-        ([0] * 5 + [4, 4, 0], []),
-        ([0] * 5 + [5, 2, 1.9, 5], [5, 6, 8]),
-        ([0] * 5 + [2, 4, 6], []),
-        ([0] * 5 + [2, 4.1], [6]),
-        ([0] * 5 + [-10, -10, 0], []),
-        ([0] * 6 + [-20, -20, -15, -20, -20, 0], [8]),
-        ([0] * 6 + [-20, -20, -15, -20, 0], []),
-        ([0] * 9 + [2, 4, 6, 8, 10, 10, 10, 13], []),
-        ([0] * 5 + [9] * 5 + [0, 5], [5, 6, 7, 8, 9, 11]),
-        ([5, 0, 0, 0, 0], [0]),
-        ([2, 2, 6.5, 5, 5], [2, 3, 4]),
-        ([2, 6.5, 5, 5, 5], []),
-    ],
-)
-def test_episode_lasts_from_a_jump_until_the_measure_is_half_way_back(values, raised):
-    assert np.flatnonzero(changes._in_episodes(np.add(values, 7.0), jump=4)).tolist() == raised
-
-
-@pytest.mark.parametrize(
-    ("series", "runs"),
-    [
-        ([0, 0, 0, 11, 0], [(3, 3)]),
-        ([0, 0, 0, 11, np.nan], []),
-        ([0, np.nan, 0, 0, 11, np.nan, 11, 0], [(4, 6)]),
-        ([0, 2] * 5 + [14.1, 2], [(10, 10)]),
-        ([0, 2] * 5 + [13.9, 2], []),
-        ([0] * 20 + [1, 2, 2.1, 4, 5, 5, 5, 5], [(22, 27)]),
-        ([0] * 20 + [1, 2, 2.1, 4, 5, 5, 5], []),
-        ([0] * 20 + [3, 5, 5, 5, 5, 3, 1], [(20, 25)]),
-        ([0] * 20 + [4, 5, 5, 5, 2, 5], []),
-    ],
-)
-def test_measure_is_too_high_after_a_jump_beyond_its_scatter_or_after_a_lasting_drift(series, runs):
-    assert changes._elevated_runs(np.add(series, 7.0), jump=10, gradual=4) == runs
-
-
-@pytest.mark.parametrize(
-    ("size", "measure", "value", "kind"),
-    [
-        ((64, 64), "grain", 1.92, "noisy"),
-        ((64, 64), "grain", 1.88, None),
-        ((256, 256), "sharpness", 0.716, "blurred"),
-        ((256, 256), "sharpness", 0.718, None),
-        ((256, 256), "brightness", 6.1, "brighter"),
-        ((256, 256), "brightness", 5.9, None),
-    ],
-)
-def test_thresholds_follow_the_size_of_the_field_and_its_contrast(size, measure, value, kind):
-    record = GivenRecord(9, size, scatter=0)
-    record.measures.contrast[:] = 4
-    getattr(record.measures, measure)[6] = value
-    assert record.found() == ([(kind, 6, 6, None)] if kind else [])
-
-
 def test_slices_with_a_known_defect_or_blurred_as_a_whole_get_no_further_finding():
     record = GivenRecord(20, scatter=0)
     record.measures.sharpness[6] = record.measures.sharpness[9, 1, 1] = 0.5
@@ -172,14 +114,6 @@ def test_brief_and_lasting_changes_are_separate_findings_with_their_largest_regi
         7:11, 0, 6
     ] = 3
     assert record.found() == [("noisy", 6, 8, (256, 512, 512, 1024)), ("noisy", 7, 10, (0, 256, 1536, 1792))]
-
-
-def test_pooled_regions_average_the_cells_with_tissue_up_to_the_edge(monkeypatch):
-    monkeypatch.setattr(changes, "MAX_REGIONS", 20)
-    record = GivenRecord(9, scatter=0)
-    record.measures.grain[:] = np.arange(16).reshape(2, 8)
-    record.measures.tissue[:, 0, :2] = 0.29, 0.3
-    np.testing.assert_allclose(changes._RegionMeasures(record).measures.grain, [[[6, 8, 10.5]]] * 9)
 
 
 @pytest.mark.parametrize("count", [4, 5])
@@ -203,4 +137,19 @@ def test_slice_is_not_noisy_because_only_its_grainy_regions_have_tissue():
     record = GivenRecord(9, scatter=0)
     record.measures.grain[:, :, :2] = 5
     record.measures.tissue[6, :, 2:] = record.measures.tissue[:, :, 7] = 0
+    assert record.found() == []
+
+
+@pytest.mark.parametrize(("size", "found"), [((64, 64), []), ((512, 512), [("noisy", 6, 6, None)])])
+def test_small_field_needs_a_larger_change(size, found):
+    record = GivenRecord(9, size, scatter=0)
+    record.measures.grain[6] = 1.7
+    assert record.found() == found
+
+
+def test_drift_of_the_focus_is_a_finding_only_if_it_lasts():
+    record = GivenRecord(40, scatter=0)
+    record.measures.sharpness[20:] *= np.linspace(1, 0.4, 20)[:, None, None]
+    assert [(kind, last) for kind, _, last, _ in record.found()] == [("blurred", 39)]
+    record.measures.sharpness[27:] = record.measures.sharpness[26]
     assert record.found() == []

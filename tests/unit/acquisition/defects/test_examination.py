@@ -1,15 +1,15 @@
 """The findings about a converted stack are completed, pictured and logged."""
 
-from types import SimpleNamespace
-
 import numpy as np
 import pytest
+from scipy.ndimage import gaussian_filter
 
-from emdiffuse.acquisition.defects import evidence, examination, findings
-from emdiffuse.config.reading import Crop
-from emdiffuse.imaging.slice_matching import overlay
-from emdiffuse.readers.arrays import ArraySource
+from emdiffuse.acquisition.acquire import acquire
+from emdiffuse.acquisition.defects import evidence, findings
+from emdiffuse.config.reading import Crop, Reading
+from emdiffuse.readers.arrays import ArraySource, open_array
 from emdiffuse.stores.findings import Finding
+from emdiffuse.stores.volume import open_volume
 
 
 def finding(kind, first, last=None, **fields):
@@ -19,63 +19,6 @@ def finding(kind, first, last=None, **fields):
 def stack(count=12):
     """Return slices whose brightness is ten times their number."""
     return ArraySource(np.float32(10 * np.indices((count, 6, 8))[0]), "a.tif")
-
-
-def volume(known, path=None):
-    facts = SimpleNamespace(findings=known, sources=[SimpleNamespace(crop=Crop(z=(100, 112)))], but=dict)
-    return SimpleNamespace(facts=facts, path=path, array=stack().voxels, valid=stack().valid)
-
-
-@pytest.fixture
-def messages(monkeypatch):
-    logged = []
-    monkeypatch.setattr(findings, "announce", lambda text, *values: logged.append(("remark", text % values)))
-    monkeypatch.setattr(
-        findings, "warn_once", lambda text, *values: logged.append(("warning", text % values))
-    )
-    return logged
-
-
-def test_changes_replace_earlier_ones_and_explain_unmatched_slices(monkeypatch):
-    kept = (finding("damaged", 0), finding("blank", 1), finding("unmatched", 2), finding("thin cut", 4))
-    known = (*kept, finding("unmatched", 4), finding("noisy", 2), finding("noisy", 3))
-    changes = [finding("blurred", 4), finding("noisy", 2), finding("darker", 5), finding("blurred", 8, 11)]
-    calls = []
-    monkeypatch.setattr(examination, "cell_statistics", lambda volume: "record")
-    monkeypatch.setattr(examination, "find_changes", lambda *arguments: calls.append(arguments) or changes)
-    monkeypatch.setattr(examination, "_is_only_motion", lambda source, change: change.kind == "darker")
-    monkeypatch.setattr(examination, "warn_of_findings", lambda source, new: calls.append(new))
-    lasting = changes[3].but(rest=Crop(z=(100, 108)))
-    assert examination.findings_with_changes(volume(known), stack()) == (*kept, *changes[:2], lasting)
-    assert calls == [("record", {0, 1}), [changes[0], lasting]]
-
-
-def test_all_findings_but_excluded_slices_get_a_picture(tmp_path):
-    known = (finding("excluded", 1), finding("blank", 5))
-    facts = examination.examine_stack(volume(known, tmp_path), stack(), has_record=False)
-    assert facts == {"findings": known, "slice_files": ()}
-    assert list(evidence.load_arrays(tmp_path / evidence.PICTURES_FILE)) == ["blank 5-5"]
-
-
-@pytest.mark.parametrize(
-    ("change", "remaining", "compared", "is_motion"),
-    [
-        (finding("brighter", 4, 6), 4.9, [30, 40], True),
-        (finding("darker", 4, 6), -5, [30, 40], False),
-        (finding("darker", 0, 6), 0, [70, 60], True),
-        (finding("darker", 0, 11), 0, [], False),
-        (finding("darker", 10, 11), 0, [], False),
-        (finding("noisy", 4, 6), 0, [], False),
-    ],
-)
-def test_change_is_motion_if_aligning_removes_most_of_it(monkeypatch, change, remaining, compared, is_motion):
-    seen = []
-    monkeypatch.setattr(
-        overlay, "brightness_change", lambda *images: seen.extend(np.mean(images, (1, 2))) or remaining
-    )
-    source = stack()
-    source.missing = (9,)
-    assert (examination._is_only_motion(source, change), seen) == (is_motion, compared)
 
 
 @pytest.mark.parametrize(
@@ -94,12 +37,22 @@ def test_only_slices_that_are_absent_have_no_file():
     assert findings.slice_files(source) == ("0.tif", "", "2.tif", "3.tif", "4.tif")
 
 
-def test_harmless_findings_are_remarks_and_a_long_list_is_summarised(messages, monkeypatch):
-    monkeypatch.setattr(findings, "MAX_WARNINGS", 2)
-    found = [finding("noisy", 1), finding("blank", 2), finding("blank", 7, 9), finding("blurred", 5)]
-    findings.warn_of_findings(stack(), found)
-    assert messages == [
-        ("remark", "a.tif: slice 1 is much noisier than the rest"),
-        ("warning", "a.tif: slice 2 is blank. It was kept. To leave it out, use `without: 2`."),
-        ("warning", "a.tif: there are more findings in slices 5, 7-9"),
-    ]
+def test_blurred_and_blank_slices_are_found_pictured_and_logged(specimen, tmp_path, caplog):
+    values = specimen[:20:2, :96, :96].copy()
+    values[3] = 0
+    values[7] = gaussian_filter(values[7], 3)
+    reading = Reading(odd_slices="keep", without=[1])
+    acquire(open_array(values, reading), (20, 10, 10), tmp_path / "a.zarr", "a", reading=reading)
+    found = open_volume(tmp_path / "a.zarr").facts.findings
+    assert [(each.kind, each.first) for each in found] == [("excluded", 1), ("blank", 3), ("blurred", 7)]
+    pictures = evidence.load_arrays(tmp_path / "a.zarr" / evidence.PICTURES_FILE)
+    assert list(pictures) == [evidence.picture_key(each) for each in found[1:]]
+    assert "slice 3" in caplog.text and "slice 7" in caplog.text
+
+
+def test_harmless_findings_are_no_warnings_and_a_long_list_is_summarised(caplog):
+    findings.warn_of_findings(stack(), [finding("noisy", 1)])
+    assert not caplog.messages
+    findings.warn_of_findings(stack(200), [finding("blank", z) for z in range(2, 200, 2)])
+    assert "slice 2 is blank" in caplog.messages[0] and "more findings" in caplog.messages[-1]
+    assert len(caplog.messages) < 30

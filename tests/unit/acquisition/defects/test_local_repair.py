@@ -1,6 +1,7 @@
 """Folds and debris are filled in from the neighbouring slices, and everything else stays as measured."""
 
 import pickle
+from types import SimpleNamespace
 
 import numpy as np
 import pytest
@@ -14,12 +15,14 @@ from emdiffuse.acquisition.acquire import acquire
 from emdiffuse.acquisition.defects import damage_mask, local_repair
 from emdiffuse.acquisition.defects.damage_search import Damage, findings_of_damage
 from emdiffuse.acquisition.defects.evidence import picture_key
+from emdiffuse.acquisition.defects.local_repair import RepairedSource
 from emdiffuse.acquisition.defects.screening import classify_slices, screen_stack
 from emdiffuse.acquisition.defects.thumbnails import BinnedArea
 from emdiffuse.acquisition.frames.sources import open_combined
 from emdiffuse.config.reading import Crop, Reading
 from emdiffuse.evaluation.report.slices import damaged_fractions
 from emdiffuse.readers.arrays import ArraySource
+from emdiffuse.readers.corrected import Corrections
 from emdiffuse.readers.labels import mask_as_setting
 from emdiffuse.registration.align_stack import aligned
 from emdiffuse.runtime.errors import EmdiffuseError
@@ -28,6 +31,7 @@ from emdiffuse.runtime.mentions import forward_messages
 from emdiffuse.stores.volume import open_volume
 
 FOLD = np.s_[2, 80:96]
+Z, Y, X = np.indices((7, 20, 30), np.float32)
 
 
 @pytest.fixture
@@ -386,3 +390,43 @@ def test_damage_mask_may_be_a_path_or_an_array(folded, tmp_path):
         np.testing.assert_array_equal(tifffile.imread(tmp_path / "out.tif")[::2], expected)
     other = emdiffuse.restore(path, "linear", factor=2, damage_mask=np.roll(mask, 40, 1))
     np.testing.assert_array_equal(other[4][FOLD[1]], folded[FOLD])
+
+
+def masked(values, *boxes):
+    source = ArraySource(values)
+    mask = np.zeros(values.shape, bool)
+    for box in boxes:
+        mask[box] = True
+    source.damage = SimpleNamespace(read=lambda z0, z1, y, x: mask[z0:z1, y, x])
+    return source
+
+
+@pytest.mark.parametrize(
+    ("damaged", "nearest"),
+    [(slice(1, 2), [1]), (slice(2, 4), [2, 3]), (slice(0, 1), [1]), (slice(6, 7), [5])],
+)
+def test_damage_is_interpolated_along_z_by_the_distance_of_the_intact_slices(damaged, nearest):
+    """The damaged region grows brighter by 10 from slice to slice, and its surroundings stay the same."""
+    values = np.full(Z.shape, 100, np.float32)
+    values[:, 2:18, 4:26] += 10 * Z[:, 2:18, 4:26]
+    spoilt = values.copy()
+    spoilt[damaged, 2:18, 4:26] = 7
+    repaired = RepairedSource(masked(spoilt, np.s_[damaged, 2:18, 4:26]), Corrections()).read(0, 7)
+    assert repaired[damaged, 10, 15] == pytest.approx(values[nearest, 10, 15], abs=3)
+    np.testing.assert_array_equal(repaired[spoilt != 7], values[spoilt != 7])
+
+
+def test_pixels_stay_if_no_slice_is_intact_there_or_if_they_belong_to_the_data_bar():
+    source = masked(Z + X, np.s_[:, 3:6, 3:6], np.s_[2, 15:])
+    source.bar = 5
+    np.testing.assert_array_equal(RepairedSource(source, Corrections()).read(0, 7), Z + X)
+
+
+def test_filling_takes_the_brightness_of_its_slice_and_skips_missing_neighbours(specimen):
+    values = np.float32([specimen[0, :64, :64]] * 4)
+    values[1] += 40
+    values[2] = 0
+    truth = values[1].copy()
+    values[1, 20:30, 20:40] = 0
+    source = RepairedSource(masked(values, np.s_[1, 20:30, 20:40]), Corrections(missing=(2,)))
+    assert error(source.plane(1)[20:30, 20:40], truth[20:30, 20:40]) < 5

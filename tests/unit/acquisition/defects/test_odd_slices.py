@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 import emdiffuse
 from emdiffuse.acquisition.acquire import acquire
 from emdiffuse.acquisition.conversion import on_demand
-from emdiffuse.acquisition.defects import repair, screening
+from emdiffuse.acquisition.defects import odd_slices, repair, screening
 from emdiffuse.acquisition.defects.odd_slices import OddSlices, find_odd_slices
 from emdiffuse.acquisition.defects.slice_comparison import SliceComparer, slice_features
 from emdiffuse.config.reading import Reading
@@ -128,31 +128,16 @@ def test_inverted_slice_is_found_where_the_specimen_begins(specimen, z):
     assert screening.classify_slices(ArraySource(stack))[0].inverted == (z,)
 
 
-def test_chance_peak_does_not_hide_an_inverted_slice(specimen):
-    stack = specimen[:40:4].astype(np.float32)
-    stack[5] = 255 - stack[5]
-    features = [slice_features(image) for image in stack]
-    comparer = SliceComparer()
-    compared = {z: comparer.compare(z, each) for z, each in enumerate(features)}
-    # the positive and the negative peak of thick, noisy slices
-    compared[5].heights[4, 5] = (4.7, 6.7)
-    for earlier, later in ((2, 5), (3, 5), (5, 7), (5, 8)):
-        compared[later].heights[earlier, later] = (3.0, 3.0)
-    assert find_odd_slices(compared, features.__getitem__).inverted == (5,)
-
-
 @pytest.mark.parametrize("weak", [(4, 5), (5, 6)], ids=["start", "end"])
 def test_coarse_structure_shows_where_an_inversion_ends_if_there_is_no_peak(specimen, weak):
     stack = specimen[:40:4].astype(np.float32)
     stack[5] = 255 - stack[5]
-    features = [slice_features(image) for image in stack]
-    comparer = SliceComparer()
-    compared = {z: comparer.compare(z, each) for z, each in enumerate(features)}
+    compared, reread = compared_slices(stack)
     for z, each in compared.items():
         for earlier, _ in each.heights:
             if earlier <= weak[0] and weak[1] <= z:
                 each.heights[earlier, z] = (3.0, 3.0)
-    assert find_odd_slices(compared, features.__getitem__).inverted == (5,)
+    assert find_odd_slices(compared, reread).inverted == (5,)
 
 
 @pytest.mark.slow
@@ -353,3 +338,82 @@ def test_slices_whose_coarse_structure_continues_are_not_inverted():
 def test_real_sections_in_a_narrow_field_are_not_inverted(real_data):
     sections = tifffile.imread(real_data / "more/vnc_sections_20x96x256.tif")
     assert not screening.classify_slices(ArraySource(sections))[0].inverted
+
+
+def compared_slices(stack):
+    """Return the comparisons of the slices, and the function that returns their features."""
+    features = [slice_features(np.float32(image)) for image in stack]
+    comparer = SliceComparer()
+    return {z: comparer.compare(z, each) for z, each in enumerate(features)}, features.__getitem__
+
+
+def judged(stack, open_ends=()):
+    noise = np.random.default_rng(0).normal(0, 4, np.shape(stack))
+    return find_odd_slices(*compared_slices(stack + noise), open_ends)
+
+
+def test_chance_peak_does_not_hide_an_inverted_slice(specimen):
+    stack = specimen[:40:4].astype(np.float32)
+    stack[5] = 255 - stack[5]
+    compared, reread = compared_slices(stack)
+    # the positive and the negative peak of thick, noisy slices
+    compared[5].heights[4, 5] = (4.7, 6.7)
+    for earlier, later in ((2, 5), (3, 5), (5, 7), (5, 8)):
+        compared[later].heights[earlier, later] = (3.0, 3.0)
+    assert find_odd_slices(compared, reread).inverted == (5,)
+
+
+def enlarged(image):
+    return cv2.resize(image[12:84, 12:84], (96, 96))
+
+
+@pytest.mark.parametrize(
+    ("zs", "change", "expected"),
+    [
+        ([5], lambda image: image, OddSlices()),
+        ([5], lambda image: image / 4, OddSlices()),
+        ([5], lambda image: 20, OddSlices(unusable={"blank": (5,)})),
+        ([0], lambda image: 20, OddSlices()),
+        (
+            [5],
+            lambda image: np.where(np.arange(96) < 48, image, 20),
+            OddSlices(unusable={"partly empty": (5,)}),
+        ),
+        ([4, 5], lambda image: 255 - image, OddSlices(inverted=(4, 5))),
+        (range(7), lambda image: 255 - image, OddSlices(inverted=(7, 8, 9))),
+        ([4, 5], enlarged, OddSlices(unusable={"magnified": (4, 5)})),
+        (range(7), enlarged, OddSlices(unusable={"magnified": (7, 8, 9)})),
+        ([5], np.rot90, OddSlices(unmatched=(5,))),
+        ([4, 5], np.rot90, OddSlices(unmatched=(4, 5))),
+        ([0, 1], np.rot90, OddSlices()),
+    ],
+)
+def test_changed_slices_are_odd_if_they_are_the_minority_within_the_specimen(intact, zs, change, expected):
+    stack = intact.astype(np.float32)
+    for z in zs:
+        stack[z] = change(stack[z])
+    assert judged(stack) == expected
+
+
+def test_run_at_an_open_end_may_be_the_majority(intact):
+    assert judged([*intact[:7], *(255 - intact[7:])], open_ends=[9]) == OddSlices()
+
+
+def test_second_scan_of_a_block_face_is_repeated(specimen):
+    stack = specimen[[0, 4, 8, 12, 16, 16, 20, 24, 28, 32], :96, :96]
+    assert judged(stack) == OddSlices(unusable={"repeated": (5,)})
+
+
+def test_inverted_resin_is_told_by_its_brightness(intact):
+    stack = np.concatenate([np.full((4, 96, 96), 200), intact])
+    stack[1] = 255 - stack[1]
+    assert judged(stack).inverted == (1,)
+
+
+def test_verdicts_do_not_depend_on_the_parts_in_which_a_stack_is_judged(specimen, monkeypatch):
+    stack = specimen[:48:2, :96, :96].copy()
+    stack[[7, 8]] = 255 - stack[[7, 8]]
+    stack[12] = 20
+    stack[16] = np.rot90(stack[16])
+    monkeypatch.setattr(odd_slices, "PART_SLICES", 8)
+    assert judged(stack) == OddSlices((7, 8), {"blank": (12,)}, unmatched=(16,))

@@ -2,6 +2,7 @@
 
 import logging
 import os
+from types import SimpleNamespace
 
 import numpy as np
 import pytest
@@ -16,11 +17,15 @@ import emdiffuse
 from emdiffuse.acquisition.acquire import acquire, keep_every
 from emdiffuse.acquisition.conversion import streaming
 from emdiffuse.acquisition.conversion.checksums import require_unchanged
+from emdiffuse.acquisition.defects import repair
+from emdiffuse.acquisition.intensities.ranges import EMPTY_ENDS
 from emdiffuse.config import Dataset, Model
 from emdiffuse.config.reading import Reading
 from emdiffuse.config.settings import parse
 from emdiffuse.enhance.one_file import enhance
 from emdiffuse.patches.gaps import GapSource
+from emdiffuse.readers.arrays import ArraySource
+from emdiffuse.readers.corrected import CorrectedSource, Corrections
 from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.stores.intensity import from_network_units, to_network_units
 from emdiffuse.stores.volume import open_volume
@@ -28,6 +33,7 @@ from emdiffuse.stores.volume import open_volume
 SIZE = (10.0, 10.0, 10.0)
 UNSCREENED = Reading(odd_slices="keep")
 """Saves the comparison of slices where it is not the subject."""
+DOUBTFUL = {EMPTY_ENDS: [0], "blank": [2, 3], "repeated": []}
 
 
 def tissue(shape=(12, 24, 24)):
@@ -279,3 +285,47 @@ def test_changed_chunk_of_a_source_store_is_detected(tmp_path):
     array[3, 4, 5] = 0
     with pytest.raises(DataError, match=f"{source}: changed"):
         require_unchanged(tmp_path / "a.ome.zarr")
+
+
+def blank_stack(count, **fields):
+    source = ArraySource(np.zeros((count, 2, 2), np.uint8), "raw")
+    vars(source).update(fields)
+    return source
+
+
+def test_single_slice_is_refused_only_if_others_are_missing():
+    assert repair.untrusted_slices(blank_stack(1), {EMPTY_ENDS: []}) == []
+    with pytest.raises(DataError, match="raw: 2 of 3 slices are missing; too few"):
+        repair.untrusted_slices(blank_stack(3, missing=(0, 1)), {EMPTY_ENDS: []})
+
+
+def test_only_corrections_that_are_not_doubtful_slices_are_recorded():
+    corrected = CorrectedSource(blank_stack(9), Corrections(missing=(2, 5), inverted=(7,), levels=(255.0,)))
+    expected = {"rescaled": [1], "missing": [5], "inverted": [7], "level": 255.0}
+    assert repair.corrections_to_record(corrected, DOUBTFUL, [1]) == {"corrections": expected}
+    assert repair.corrections_to_record(blank_stack(9), DOUBTFUL, []) == {}
+
+
+@pytest.mark.parametrize(
+    ("shape", "odd_slices", "in_parts"),
+    [
+        ((100, 512, 512), "auto", False),
+        ((2000, 8, 8), "auto", True),
+        ((100, 4096, 4096), "auto", True),
+        ((2000, 4096, 4096), "keep", False),
+    ],
+)
+def test_large_stack_is_screened_in_parts(shape, odd_slices, in_parts):
+    assert repair.is_screened_in_parts(SimpleNamespace(shape=shape, odd_slices=odd_slices)) == in_parts
+
+
+@pytest.mark.parametrize(("auto_correct", "untrusted"), [(True, [2, 3, 4]), (False, [4])])
+def test_doubtful_slices_are_left_out_except_at_the_ends(auto_correct, untrusted):
+    source = blank_stack(6, missing=(4,), auto_correct=auto_correct)
+    assert repair.untrusted_slices(source, DOUBTFUL) == untrusted
+
+
+def test_stack_without_two_trusted_slices_is_refused_with_the_names_of_its_files():
+    source = blank_stack(5, missing=(3, 4), separate=True, where="raw/{}.tif".format)
+    with pytest.raises(DataError, match=r"0 \(0\.tif\).* 2 \(2\.tif\), 3; too few"):
+        repair.untrusted_slices(source, DOUBTFUL)

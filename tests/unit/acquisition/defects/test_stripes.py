@@ -4,19 +4,23 @@ import numpy as np
 import pytest
 import simulated
 import tifffile
+from scipy.ndimage import gaussian_filter1d
 
 from emdiffuse.acquisition.acquire import acquire, keep_every
+from emdiffuse.acquisition.defects import stripes
 from emdiffuse.acquisition.defects.stripes import MIN_IMAGE_SIDE, destripe, detect_artefacts
 from emdiffuse.config import Dataset
 from emdiffuse.config.settings import parse
 from emdiffuse.evaluation.metrics import psnr
 from emdiffuse.evaluation.report.restorations import _describe_artefacts
+from emdiffuse.readers.arrays import ArraySource
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.stores.facts import Artefact
 from emdiffuse.stores.volume import open_volume
 
 SIZE = (10.0, 10.0, 10.0)
 AMOUNT = 12
+VERTICAL = Artefact(kind="vertical stripes", amount=5, unit="grey levels")
 
 
 @pytest.fixture(scope="module")
@@ -126,9 +130,9 @@ def test_acquisition_reports_stripes_and_repairs_on_request(clean, tmp_path, cap
     spoilt = striped(clean["slices"][:3], 0)
     tifffile.imwrite(tmp_path / "a.tif", spoilt, photometric="minisblack")
     volumes = []
-    for stripes in (False, True):
-        store = tmp_path / f"{stripes}.ome.zarr"
-        acquire(str(tmp_path / "a.tif"), SIZE, store, "a", stripes=stripes)
+    for removes in (False, True):
+        store = tmp_path / f"{removes}.ome.zarr"
+        acquire(str(tmp_path / "a.tif"), SIZE, store, "a", stripes=removes)
         volumes.append(open_volume(store))
     plain, mended = volumes
     assert "a.tif: vertical stripes, 1" in caplog.text
@@ -188,3 +192,56 @@ def test_stripes_of_images_are_repaired_too_but_not_of_derived_data():
         parse(Dataset, {**images, "repair": True})
     with pytest.raises(ConfigError, match=r"`repair: stripes`.*`source`"):
         parse(Dataset, {"keep_every": {"dataset": "a", "factor": 2}, "repair": "stripes"})
+
+
+def noise(*shape):
+    return np.random.default_rng(0).normal(size=shape)
+
+
+def test_jitter_is_measured_in_pixels_squared_whatever_the_brightness_of_the_lines():
+    shifts = 0.3 * noise(400, 1)
+    image = 50 * np.sin((np.arange(128) + shifts) * np.pi / 16) + 30 * shifts[::-1]
+    assert stripes.jitter_covariances(image) == pytest.approx([shifts.var()] * 6, rel=0.1)
+
+
+def test_source_is_destriped_in_whole_slices_above_the_data_bar():
+    values = np.float32(noise(3, 30, 40) + 5 * noise(40))
+    source = ArraySource(values)
+    source.bar = 6
+    destriped = stripes.DestripedSource(source, [VERTICAL])
+    expected = np.vstack([stripes.destripe(values[1, :24], [VERTICAL]), values[1, 24:]])
+    np.testing.assert_array_equal(destriped.read(1, 2, slice(20, 28), slice(3, 9))[0], expected[20:28, 3:9])
+    assert destriped.block == (1, 30, 40)
+
+
+@pytest.mark.parametrize(("amount", "kinds"), [(0.1, []), (6, ["vertical stripes"])])
+def test_stripes_are_reported_if_they_matter_beside_the_range(caplog, amount, kinds):
+    """The noise alone spans about 100 grey levels; a spike and a missing slice are not measured."""
+    values = np.float32(100 + 20 * noise(6, 96, 128) + amount * noise(128))
+    values[0, 1, 1] = 1e6
+    values[3] = 1000 * noise(96, 1)
+    source = ArraySource(values)
+    source.missing = (3,)
+    found = stripes.find_artefacts(source)
+    assert [each.kind for each in found] == kinds
+    assert all(each.amount == pytest.approx(amount, rel=0.2) for each in found)
+    assert ("`repair: stripes`" in caplog.text) == bool(kinds)
+
+
+def test_broad_changes_between_lines_are_bands_and_not_stripes():
+    bands = gaussian_filter1d(noise(256), 5)[:, None]
+    images = 100 + 5 * noise(4, 256, 128) + 8 * bands / bands.std()
+    assert [each.kind for each in detect_artefacts(images, 100)] == ["brightness bands"]
+
+
+def test_small_images_are_not_measured():
+    assert stripes.find_artefacts(ArraySource(noise(2, 30, 90) + 9 * noise(90))) == ()
+
+
+def test_filter_removes_narrow_columns_and_keeps_the_rest_and_a_spike():
+    y, x = np.indices((40, 75))
+    kept = np.float32(100 + 10 * np.sin(y) + 5 * (-1) ** (x + y))
+    image = kept + 8 * (-1) ** x
+    np.testing.assert_allclose(destripe(image, [VERTICAL]), kept, atol=1.5)
+    image[20, 30] = 5000
+    assert destripe(image, [VERTICAL])[20, 30] == 5000

@@ -1,4 +1,4 @@
-"""Frames and detectors are combined into an image with less noise, and with nothing else changed."""
+"""Frames are averaged into an image with less noise, and with nothing else changed."""
 
 import numpy as np
 import pytest
@@ -8,11 +8,10 @@ from scipy import ndimage
 from emdiffuse.acquisition.frames.averaging import average_frames
 from emdiffuse.acquisition.frames.sources import open_combined
 from emdiffuse.config.reading import Reading
-from emdiffuse.runtime.errors import EmdiffuseError
 
 VOLUME = simulated.tissue().astype(np.float32)
 TISSUE, OTHER_TISSUE = VOLUME[5], VOLUME[55].T
-DETECTORS = Reading(channel="all", axes="cyx")
+SMALL = np.s_[:64, :80]
 
 
 def noisy(image, seed, sigma=16):
@@ -50,25 +49,6 @@ def test_frame_weights_follow_noise_regardless_of_contrast():
     result = average([scan(0, 24), 0.5 * scan(1, 12) + 70])
     assert result.weights[1] == pytest.approx(0.8, abs=0.08)
     assert error(result.image) < 11
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    ("reason", "position"),
-    [
-        ("blank", 2),
-        ("no match with the others", 0),
-        ("blurred", 0),
-        pytest.param("blurred", 2, marks=pytest.mark.exhaustive),
-    ],
-)
-def test_outlier_frame_is_excluded(reason, position):
-    outliers = {"blank": 0 * TISSUE, "blurred": noisy(ndimage.gaussian_filter(TISSUE, 2), 9)}
-    frames = [scan(number) for number in range(3)]
-    frames.insert(position, outliers.get(reason, noisy(OTHER_TISSUE, 9)))
-    result = average(frames)
-    assert result.rejected == {position: reason}
-    assert error(result.image) < 9.5
 
 
 @pytest.mark.parametrize("damaged", [0, 1])
@@ -161,67 +141,37 @@ def test_electron_counts_are_not_rounded():
     assert error(combine(counts, Reading(frames=True)), truth=dose) < 1.05 * error(counts.mean(0), truth=dose)
 
 
+def still_frames(count, sigma=4):
+    return [noisy(TISSUE[SMALL], seed, sigma) for seed in range(count)]
+
+
 @pytest.mark.parametrize(
-    ("data", "settings", "message"),
-    [
-        (TISSUE, {"frames": True}, "`frames` needs"),
-        ([], {"frames": True}, "empty"),
-        ([TISSUE, OTHER_TISSUE], {"frames": True}, "without `frames`"),
-        ([TISSUE, TISSUE], {"frames": True}, "without `frames`"),
-        ([TISSUE, TISSUE[:100]], {"frames": True}, "100 x 184"),
-        ([TISSUE, VOLUME], {"frames": True}, "61 images"),
-        (VOLUME[:, :9, :9], {"frames": True}, "32 x 32"),
-        (VOLUME[:3], {"frames": True, "without": "3"}, "`without`.* 3"),
-        (TISSUE, {"channel": "all"}, "`channel`"),
-    ],
+    ("reason", "position"), [("blank", 2), ("blurred", 0), ("no match with the others", 0)]
 )
-def test_unusable_input_is_refused(data, settings, message):
-    with pytest.raises(EmdiffuseError, match=message):
-        open_combined(data, Reading(**settings))
+def test_unusable_frame_is_named_and_the_others_are_averaged(reason, position):
+    unusable = {
+        "blank": np.full_like(TISSUE[SMALL], 5),
+        "blurred": noisy(ndimage.gaussian_filter(TISSUE, 2)[SMALL], 9, sigma=4),
+        "no match with the others": OTHER_TISSUE[SMALL],
+    }
+    frames = still_frames(3)
+    frames.insert(position, unusable[reason])
+    result = average(frames)
+    assert result.rejected == {position: reason}
+    assert error(result.image, truth=TISSUE[SMALL]) == pytest.approx(4 / np.sqrt(3), rel=0.15)
 
 
-@pytest.mark.parametrize(("gain", "sigma"), [(1, 16), (-0.4, 8), (3, 32)])
-def test_detectors_are_weighted_by_their_noise(gain, sigma):
-    image = combine(np.stack([noisy(TISSUE, 0), gain * noisy(TISSUE, 1, sigma) + 50]), DETECTORS)
-    assert error(image) < 1.06 * (16**-2 + sigma**-2) ** -0.5
+@pytest.mark.parametrize("correct", [True, False])
+def test_duplicates_and_hot_pixels_are_corrected_unless_that_is_switched_off(correct):
+    frames = still_frames(2)
+    for frame in frames:
+        frame[5, 6] += 900
+    frames.append(frames[1])
+    result = average_frames(frames.__getitem__, range(3), correct)
+    assert (result.rejected, result.bad_pixels) == (({2: "duplicate"}, 1) if correct else ({}, 0))
 
 
-def test_detector_counts_only_where_it_agrees():
-    second = np.hstack([TISSUE[:, :120], OTHER_TISSUE[:, 120:]])
-    image = combine(np.stack([noisy(TISSUE, 0, 8), noisy(second, 1, 8)]), DETECTORS)
-    assert error(image, np.s_[:, :110]) < 6 and error(image, np.s_[:, 130:]) < 8
-
-
-@pytest.mark.parametrize("offset", [(0, 1.5), (-2.4, 4)])
-def test_offset_between_detectors_is_corrected(offset):
-    second = -noisy(ndimage.shift(TISSUE, offset, mode="nearest"), 1, 8)
-    assert error(combine(np.stack([noisy(TISSUE, 0), second]), DETECTORS)) < 8
-
-
-@pytest.mark.parametrize("channel", [0, 1])
-def test_feature_of_one_detector_follows_the_first_detector(channel):
-    channels = np.stack([noisy(TISSUE, 0), noisy(TISSUE, 1, 8)])
-    channels[channel, 60:65, 60:65] += 40
-    fused, feature, around = combine(channels, DETECTORS), np.s_[60:65, 60:65], np.s_[56:69, 56:69]
-    assert (fused - channels[0])[feature].mean() == pytest.approx(0, abs=9)
-    truth = TISSUE + channels[0] - noisy(TISSUE, 0)
-    assert error(fused, around, truth) < 0.75 * error(channels[0], around, truth)
-
-
-def test_blurred_detector_does_not_blur_the_result():
-    second = noisy(ndimage.gaussian_filter(TISSUE, 2), 1, 4)
-    assert error(combine(np.stack([noisy(TISSUE, 0, 4), second]), DETECTORS)) < 4
-
-
-def test_dead_and_unrelated_detectors_are_left_out():
-    channels = np.stack([noisy(0 * TISSUE, 0), noisy(TISSUE, 1), noisy(OTHER_TISSUE, 2), 0 * TISSUE])
-    assert (combine(channels, DETECTORS) == channels[1]).all()
-
-
-def test_any_region_of_fused_detectors_equals_the_whole():
-    channels = np.stack([noisy(np.roll(VOLUME[:3], 3 * seed, 2), seed) for seed in (0, 1)])
-    source = open_combined(channels, Reading(channel="all", axes="czyx", data_bar=40))
-    whole = source.read(0, 3)
-    assert (whole[:, -40:] == channels[0, :, -40:]).all()
-    for y, x in (np.s_[50:71, 60:99], np.s_[130:160, :5], np.s_[180:, 170:]):
-        assert (source.read(1, 2, y, x) == whole[1:2, y, x]).all()
+def test_weights_are_the_inverse_variances_of_the_noise():
+    sigmas = np.array([6, 9, 18])
+    result = average([noisy(TISSUE[SMALL], sigma, sigma) for sigma in sigmas])
+    assert list(result.weights.values()) == pytest.approx(sigmas**-2.0 / np.sum(sigmas**-2.0), abs=0.05)

@@ -6,20 +6,6 @@ import pytest
 from emdiffuse.acquisition.frames import contrast
 
 
-def test_pixel_is_predicted_from_the_rows_three_above_and_below():
-    image = np.float32(np.arange(1, 9) ** 2)[:, None]
-    assert contrast.predict_from_nearby_rows(image).tolist() == [
-        [8],
-        [12.5],
-        [18],
-        [25],
-        [34],
-        [4.5],
-        [8],
-        [12.5],
-    ]
-
-
 def test_products_are_averaged_within_the_mask():
     first, second = np.float32([1, 2, 3]), np.float32([4, -5, 6])
     masks = (True, first != 2, first > 3)

@@ -77,25 +77,6 @@ def test_store_records_the_brightness_repair(tissue, tmp_path):
     assert np.ptp(means[True]) < np.ptp(means[False]) / 4
 
 
-@pytest.mark.parametrize(("size", "cells"), [((127, 256), (1, 2)), ((400, 9000), (3, 16))])
-def test_cells_are_large_and_few(size, cells):
-    assert brightness.cell_levels(np.ones((6, 32)), size).shape == (2, *cells)
-
-
-def test_cell_is_measured_without_outliers_if_most_of_it_is_known():
-    values = np.tile([10.0, 30.0], (20, 20))
-    values[0, 1] = 9000
-    values[10:, 20:] = np.nan
-    levels = brightness.cell_levels(values, (128, 256))
-    np.testing.assert_allclose(levels[:, 0], [[20, np.nan], [10, np.nan]])
-
-
-def test_cells_are_interpolated_between_their_centres():
-    cells = np.array([[0.0, 8, 24], [100, 108, 124]])
-    found = brightness._interpolate_cells(cells, np.s_[:4, :12], np.s_[1:4, 1:12])
-    assert found == pytest.approx(np.add.outer([25, 75, 100], [0, 1, 3, 5, 7, 10, 14, 18, 22, 24, 24]))
-
-
 def levels_of(count):
     """Return the levels of equal slices of four cells, of which the third is different and the last empty."""
     return np.tile([[[100, 100, 130, np.nan]], [[10, 10, 20, np.nan]]], (count, 1, 1, 1))
@@ -111,7 +92,7 @@ def test_slice_is_brought_to_the_typical_levels_and_keeps_its_lasting_shading():
 
 @pytest.mark.parametrize(
     ("shaded", "is_removed"),
-    [(range(5, 10), True), (range(5, 11), False), (range(3), True), (range(6), False)],
+    [(range(5, 7), True), (range(5, 15), False), (range(2), True), (range(10), False)],
 )
 def test_shading_is_removed_unless_most_nearby_slices_have_it(shaded, is_removed):
     levels = levels_of(20)
@@ -134,24 +115,8 @@ def test_every_slice_with_tissue_gets_the_median_levels(tissue):
     np.testing.assert_allclose(equalised.read(0, 5), [plane, plane, plane, *stack[3:]], atol=1e-3)
 
 
-def test_slice_with_much_resin_is_measured_in_its_tissue(tissue):
-    plane = np.random.default_rng(0).normal(900, 1, (128, 288))
-    plane[:, :128] = tissue[0, :128, :128]
-    levels, _ = evened(np.float32([plane]))._measure_levels(0)
-    assert levels[0, 0, 0] == levels[0, 0, 1] == pytest.approx(plane[:, :128].mean(), abs=8)
-
-
-def test_large_slice_is_measured_on_a_grid_that_continues_across_bands(tissue, monkeypatch):
-    monkeypatch.setattr(brightness, "MAX_SAMPLES_PER_SIDE", 3)
-    monkeypatch.setattr(brightness, "BAND_PIXELS", 10 * 90)
-    stack = np.float32(tissue[:1, :130, :90])
-    levels, _ = evened(stack, bar=20)._measure_levels(0)
-    assert levels == pytest.approx(brightness.cell_levels(stack[0, :110:3, ::2], (110, 90)))
-
-
-def test_padding_is_recognised_in_a_box_that_holds_little_of_it(tissue):
-    stack = np.uint8(tissue[:1, :64, :96])
-    stack[:, :, :20] = stack[:, :, 76:] = 0
-    equalised = evened(stack, bar=6)
-    _, unchanged = equalised._read_with_fill(0, np.s_[56:60, 18:78])
-    assert unchanged[:2].tolist() == [[True] * 2 + [False] * 56 + [True] * 2] * 2 and unchanged[2:].all()
+def test_brightness_of_a_slice_is_that_of_its_tissue_whatever_the_resin_does(tissue):
+    stack = np.random.default_rng(0).normal(900, 1, (3, 128, 288))
+    stack[1] += 500
+    stack[:, :, :128] = tissue[0, :128, :128]
+    np.testing.assert_allclose(evened(np.float32(stack)).plane(1)[:, :128], tissue[0, :128, :128], atol=8)

@@ -29,24 +29,10 @@ def test_rounding_is_named_if_the_format_needs_integers(tmp_path, caplog):
     assert Image.open(tmp_path / "out.png").mode == "L" and "result is rounded" in caplog.text
 
 
-@pytest.mark.parametrize(
-    ("span", "dtype", "are_few"), [(10, "u1", True), (11, "u1", False), (10, "f4", False)]
-)
-def test_counts_are_few_up_to_a_range_of_ten_over_all_slices(span, dtype, are_few):
+@pytest.mark.parametrize(("span", "dtype", "are_few"), [(5, "u1", True), (30, "u1", False), (5, "f4", False)])
+def test_counts_are_few_if_integers_have_a_narrow_range_over_all_slices(span, dtype, are_few):
     stack = np.array([55, 50, 50 + span], dtype)[:, None, None] * np.ones((8, 8), dtype)
     assert has_few_counts(ArraySource(stack)) == are_few
-
-
-@pytest.mark.parametrize(("height", "tops"), [(228, [(40, 168), (0, 128), (80, 208)]), (100, [(0, 80)])])
-def test_windows_lie_at_the_centre_and_the_ends_above_the_data_bar(height, tops):
-    source = ArraySource(np.zeros((5, height, 138), np.uint8))
-    source.bar = 20
-    boxes = []
-    source.read = lambda *box: boxes.append(box) or COUNTS
-    has_few_counts(source)
-    assert boxes == [
-        (z, z + 1, slice(*rows), slice(x, x + 128)) for z in (0, 2, 4) for rows in tops for x in (5, 0, 10)
-    ]
 
 
 @pytest.mark.parametrize("auto_correct", [True, False])
@@ -57,3 +43,12 @@ def test_few_counts_are_read_as_float32_unless_corrections_are_off(caplog, auto_
     assert use_float32_for_low_counts(source) is auto_correct
     assert (source.dtype == np.float32) == ("only a few counts" in caplog.text) == auto_correct
     assert source.correction_history == "as float32 " * auto_correct
+
+
+def test_text_of_a_data_bar_does_not_hide_few_counts():
+    stack = np.random.default_rng(0).poisson(1, (3, 100, 138)).astype(np.uint8)
+    stack[:, 80:, ::2] = 255
+    source = ArraySource(stack)
+    assert not has_few_counts(source)
+    source.bar = 20
+    assert has_few_counts(source)

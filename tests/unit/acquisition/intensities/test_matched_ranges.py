@@ -9,6 +9,7 @@ from emdiffuse.acquisition.acquire import acquire
 from emdiffuse.acquisition.conversion.on_demand import SourceVolume
 from emdiffuse.acquisition.defects.screening import classify_slices, screen_stack
 from emdiffuse.acquisition.intensities import matched_ranges as matching
+from emdiffuse.acquisition.intensities.ranges import SliceStatistics
 from emdiffuse.acquisition.intensities.statistics import StackStatistics, measure_image
 from emdiffuse.readers.arrays import ArraySource
 from emdiffuse.stores.volume import open_volume
@@ -206,3 +207,41 @@ def test_end_of_a_cell_is_not_another_magnification(specimen, height):
     distance = np.sqrt((z + 130 - height) ** 2 + (y - 92) ** 2 + (x - 90) ** 2) - 130
     stack = RESIN + np.clip(0.5 - distance / 3, 0, 1) * (specimen[:60:6].astype(np.float32) - RESIN - 30)
     assert not classify_slices(ArraySource(noisy(stack)))[0].unusable
+
+
+def with_range(low, high):
+    return SliceStatistics(low, high, low, high, 0, 0, (low, high), (low, high))
+
+
+def test_uniform_slices_share_one_range():
+    matched, steady = matching.matched_ranges([with_range(3.0, 3.0), with_range(9, 9), with_range(5, 5)])
+    assert matched.tolist() == steady.tolist() == [[2.5] * 3, [9.5] * 3]
+
+
+def test_skipped_slices_lie_between_their_neighbours():
+    slices = [with_range(0, 0.5), with_range(7, 7), with_range(0, 9), with_range(300, 306.5)]
+    assert matching.matched_ranges(slices, [2]).steady == pytest.approx(
+        np.array([[0, 100, 200, 300], [0.5, 102.5, 204.5, 306.5]])
+    )
+
+
+def test_wider_range_is_reached_gradually_before_it_is_needed():
+    is_wide = np.arange(40) >= 25
+    slices = [with_range(10.0 - 5 * wide, 90.0 + 30 * wide) for wide in is_wide]
+    lows, highs = matching.matched_ranges(slices).steady
+    assert (lows[0], highs[0]) == pytest.approx((10, 90))
+    assert lows[is_wide] == pytest.approx(5) and highs[is_wide] == pytest.approx(120)
+    assert np.diff(highs).min() + 1e-9 >= 0 and np.diff(highs).max() < 10
+
+
+def test_single_wide_slice_does_not_widen_the_range_of_its_neighbours():
+    slices = [with_range(10.0, 140.0 if z == 15 else 90.0) for z in range(31)]
+    assert matching.matched_ranges(slices).steady[1, 14] == pytest.approx(90)
+
+
+def test_slice_whose_range_is_far_from_that_of_the_others_gets_its_own():
+    slices = [with_range(10.0, 20.0)] * 5 + [with_range(400.0, 420.0)] * 5
+    assert (
+        pytest.approx(np.array([[10, 20], [400, 420]]))
+        == matching.matched_ranges(slices).matched[:, [4, 5]].T
+    )

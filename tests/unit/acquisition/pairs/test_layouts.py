@@ -1,6 +1,7 @@
 """Pairs as people keep them are recognised by their images, and other folders are not taken for pairs."""
 
 from itertools import product
+from pathlib import Path
 
 import numpy as np
 import pytest
@@ -9,7 +10,9 @@ from exhaustive import marked
 from scipy.ndimage import gaussian_filter
 
 from emdiffuse.acquisition.image_pairs import acquire_pairs
-from emdiffuse.acquisition.pairs.names import files_by_field, possible_roles
+from emdiffuse.acquisition.pairs import layouts, pixels
+from emdiffuse.acquisition.pairs.layouts import PairFiles, PairListing, find_pairs
+from emdiffuse.acquisition.pairs.names import InputSide, files_by_field, possible_roles
 from emdiffuse.acquisition.pairs.purpose import find_training_pairs
 from emdiffuse.config import Model
 from emdiffuse.config.reading import Crop, Reading
@@ -18,6 +21,9 @@ from emdiffuse.patches.images import PairSource
 from emdiffuse.project.creation.initialise import InitOptions, initialise
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.stores.pairs import open_pairs
+
+FIRST, SECOND, UNCLEAR, UNRELATED = InputSide
+HERE = Path()
 
 
 def field(number, side=96):
@@ -199,3 +205,234 @@ def test_noise_levels_of_a_field_stay_in_one_split(tmp_path, form):
     source = PairSource(acquired(tmp_path)[0].path, Model(task="emdiffuse-n", datasets=("a",)))
     splits = {(source.fields[origin.axis].name[-1], origin.split) for origin in source.origins(0)}
     assert splits == {("0", 0), ("1", 0), ("2", 1)}
+
+
+@pytest.fixture(autouse=True)
+def _in_empty_folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
+
+@pytest.fixture
+def judge(monkeypatch):
+    """Return a function that sets the verdict on two paths, so that the files can be empty."""
+
+    def set_verdict(side_of):
+        monkeypatch.setattr(
+            pixels, "compare_files", lambda paths, reading: pixels.PairComparison(side_of(*map(str, paths)))
+        )
+
+    return set_verdict
+
+
+def create(names):
+    for name in names.split():
+        path = Path(f"{name}.tif")
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.touch()
+
+
+def save_stack(name, depth):
+    tifffile.imwrite(name, np.ones((depth, 8, 8), np.uint8), photometric="minisblack")
+
+
+def partners(listing):
+    return [f"{pair.moving.with_suffix('')}>{pair.fixed.with_suffix('')}" for pair in listing.pairs]
+
+
+def named(*names):
+    return PairListing(tuple(PairFiles(n, "", "", Path("a", n), Path("b", n), n) for n in names), ())
+
+
+def test_known_layout_ignores_hidden_folders_and_other_files():
+    create("c/l/wf_1 c/l/GT_1 c/l/wf_2 c/l/gt_3 c/l/mask_1 .old/l/wf_1 .old/l/gt_1 a")
+    for number in range(9):
+        Path(f"c/l/wf_{number}.txt").touch()
+    pair = PairFiles("c/l/1", "c", "l", Path("c/l/wf_1.tif"), Path("c/l/GT_1.tif"), "c/1")
+    assert find_pairs(HERE) == PairListing((pair,), ("c/l/wf_2.tif", "c/l/gt_3.tif"))
+
+
+def test_only_results_that_are_named_as_such_are_no_partners():
+    create("gt_a gt_b_restored gt_c_restored wf_c_restored")
+    for name in ("wf_a.tif", "wf_b_restored.tif"):
+        tifffile.imwrite(name, np.ones((8, 8), np.uint8), software="emdiffuse")
+    assert partners(find_pairs(HERE)) == ["wf_a>gt_a", "wf_c_restored>gt_c_restored"]
+
+
+def test_roles_replace_the_known_words_of_a_pattern():
+    create("c/l/1-Fast c/l/1-slow")
+    pattern = "{specimen}/{level}/{field}-{role}.tif"
+    assert partners(find_pairs(HERE, pattern, roles=("FAST", "slow"))) == ["c/l/1-Fast>c/l/1-slow"]
+    with pytest.raises(DataError, match=r"first file is c/l/1-Fast\.tif, and \{role\} is one of a or b$"):
+        find_pairs(HERE, pattern, roles=("a", "b"))
+    with pytest.raises(layouts.NoPairsError, match=r"in 'a' and 'b' \(the first is c/l/1-Fast\.tif\)"):
+        find_pairs(HERE, roles=("a", "b"))
+
+
+def test_images_without_a_partner_are_listed_for_both_roles():
+    create("a/1 a/2 b/1 b/3 c/1")
+    listing = find_pairs(HERE, roles=("b", "a"))
+    assert (partners(listing), listing.unpaired) == (["b/1>a/1"], ("a/2.tif", "b/3.tif"))
+
+
+@pytest.mark.parametrize(
+    ("form", "pattern"),
+    [("{role}/{field}", None), ("{field}-{role}", None), ("{field}-{role}", "{field}-{role}.tif")],
+)
+def test_repeated_scans_are_paired_successively(form, pattern):
+    p, q, r = (form.format(role=role, field="1") for role in "pqr")
+    single = form.format(role="q", field="2")
+    create(f"{p} {q} {r} {single}")
+    listing = find_pairs(HERE, pattern, scans=["p", "q", "r"])
+    assert partners(listing) == [f"{p}>{q}", f"{q}>{r}"]
+    assert [pair.name for pair in listing.pairs] == ["1/p-q", "1/q-r"]
+    assert (listing.unpaired, listing.scans, listing.roles) == ((f"{single}.tif",), ("p", "q", "r"), None)
+    with pytest.raises(DataError, match=f"no two scans named p and q .* first file is {p}.tif;"):
+        find_pairs(HERE, "{role}+{field}.tif", scans=["p", "q"])
+
+
+def test_repeated_scans_keep_a_known_layout_although_one_is_absent():
+    create("cell/l/p_1 cell/l/q_1")
+    assert [pair.specimen for pair in find_pairs(HERE, scans=["p", "q", "r"]).pairs] == ["cell"]
+
+
+def test_sample_is_spread_evenly():
+    assert [pair.name for pair in named(*"abcdefg").sample(3)] == ["a", "d", "g"]
+
+
+def test_selection_takes_names_folders_and_patterns():
+    listing = named("a/1", "a/2", "ab/1", "c/3")
+    assert listing.select({"only": ["a", "*3"], "without": ["a/2"]}, "raw") == named("a/1", "c/3")
+    with pytest.raises(DataError, match=r"`pairs.only` names 'b', .* like 'a/1'"):
+        listing.select({"only": ["a", "b"]}, "raw")
+    with pytest.raises(DataError, match="leaves no pair"):
+        listing.select({"without": ["*"]}, "raw")
+
+
+@pytest.mark.parametrize(("side", "expected"), [(FIRST, "high/1>low/1"), (UNCLEAR, "low/1>high/1")])
+def test_high_is_the_input_only_if_its_images_say_so(judge, side, expected):
+    create("high/1 low/1")
+    judge(lambda *_: side)
+    assert partners(find_pairs(HERE)) == [expected]
+
+
+def test_single_series_is_paired_unless_numbers_count_slices(judge):
+    create("r/a_1 r/a_2 r/a_10 overview r/b_1")
+    judge(lambda one, other: FIRST if "a_" in one and "a_" in other else UNRELATED)
+    pairs = tuple(
+        PairFiles(f"r/a_{n}", "r", f"dwell_time_{n}", Path(f"r/a_{n}.tif"), Path("r/a_10.tif"), "r/a")
+        for n in (1, 2)
+    )
+    assert find_pairs(HERE) == PairListing(pairs, ("r/b_1.tif",))
+    with pytest.raises(layouts.NoPairsError):
+        find_pairs(HERE, pair_numbers=False)
+
+
+@pytest.mark.parametrize(
+    ("scale", "expected", "wide"), [(1, "a_4w_1>a_4w_9", False), (2, "a_2w_1>a_4w_9", True)]
+)
+def test_scale_chooses_between_two_magnifications(scale, expected, wide):
+    create("a_2w_1 a_4w_1 a_4w_9 b_4w_1 b_4w_9")
+    listing = find_pairs(HERE, scale=scale)
+    assert partners(listing) == [expected, "b_4w_1>b_4w_9"]
+    assert [pair.wide for pair in listing.pairs] == [wide, False]
+
+
+def test_several_clear_pairings_must_be_chosen_from(judge):
+    create("a/1 b/1 c/1")
+    judge(lambda *_: SECOND)
+    with pytest.raises(DataError, match=r"'b' and 'a' and 'c' show .* `roles: \['b', 'a'\]`"):
+        find_pairs(HERE)
+
+
+def test_equal_scans_are_those_that_share_a_role_with_the_likeliest_pairing(judge):
+    create("a/x a/y b/x b/y c/x c/y")
+    judge(lambda *_: UNCLEAR)
+    with pytest.raises(layouts.EqualScansError, match=r"`roles: \['x', 'y'\]`") as caught:
+        find_pairs(HERE)
+    assert caught.value.scans == ("x", "y")
+    for folder in "abc":
+        Path(folder, "y.tif").unlink()
+    with pytest.raises(layouts.EqualScansError, match=r"'a' and 'b' and 'c' .* `roles: \['a', 'b'\]`"):
+        find_pairs(HERE)
+
+
+@pytest.mark.parametrize("names", ["BSE/x SE/x", "r/x_BSE r/x_SE"])
+def test_detectors_are_paired_only_on_request(judge, names):
+    create(names)
+    judge(lambda *_: FIRST)
+    assert len(find_pairs(HERE).pairs) == 1
+    with pytest.raises(layouts.DetectorsError, match="look like two detectors"):
+        find_pairs(HERE, pair_detectors=False)
+
+
+@pytest.mark.parametrize(
+    ("names", "seem_pairs"),
+    [("fast/x slow/x", True), ("fast/x slow/x top", False), ("a/fast/x b/fast/x", False)],
+)
+def test_unrelated_images_are_an_error_only_if_their_folders_name_scans(judge, names, seem_pairs):
+    create(names)
+    judge(lambda *_: UNRELATED)
+    with pytest.raises(DataError, match=f"the first is {names.split()[0]}.tif") as caught:
+        find_pairs(HERE)
+    assert isinstance(caught.value, layouts.NoPairsError) != seem_pairs
+
+
+@pytest.mark.parametrize(
+    ("names", "is_stack"),
+    [
+        ("s1_0 s1_1 s1_2", True),
+        ("s1 s2", True),
+        ("s1", False),
+        ("s1 t2", False),
+        ("s1_1 s2_2", False),
+        ("a4w_1 a4w_2", False),
+        ("deep1 deep2", False),
+        ("deep1 deep2 deep3", True),
+    ],
+)
+def test_stack_is_named_by_one_varying_number(names, is_stack):
+    save_stack("deep1.tif", 2)
+    assert layouts.is_numbered_stack(HERE, [f"{name}.tif" for name in names.split()], Reading()) == is_stack
+
+
+def test_stacks_of_equal_length_are_paired_by_their_selected_pages():
+    for name, depth in (("wf_a", 5), ("gt_a", 5), ("wf_b", 5), ("gt_b", 2)):
+        save_stack(f"{name}.tif", depth)
+    listing = find_pairs(HERE, reading=Reading(crop={"z": (1, 4)}, without=(2,)))
+    assert [(pair.name, pair.field, pair.page) for pair in listing.pairs] == [
+        ("a/1", "/a/1", 1),
+        ("a/3", "/a/3", 3),
+        ("b", "/b", None),
+    ]
+    assert len(find_pairs(HERE, reading=Reading(crop={"y": (1, 4)})).pairs) == 6
+    with pytest.raises(DataError, match="leave none of its 5 pages"):
+        find_pairs(HERE, reading=Reading(crop={"z": (2, 3)}, without=(2,)))
+
+
+def test_extension_of_a_pattern_stands_for_its_format():
+    for name in ("a/wf.tif", "a/gt.TIFF", "b/wf.png", "b/gt.png"):
+        Path(name).parent.mkdir(exist_ok=True)
+        Path(name).touch()
+    assert partners(find_pairs(HERE, "{field}/{role}.tif")) == ["a/wf>a/gt"]
+
+
+@pytest.mark.parametrize("pattern", ["{role}/{field}{field}.tif", "{role}/{field}{day}.tif", "{role}.tif"])
+def test_malformed_pattern_is_refused(pattern):
+    create("wf/1 gt/1")
+    with pytest.raises(DataError, match="once each"):
+        find_pairs(HERE, pattern)
+
+
+@pytest.mark.parametrize(("side", "roles"), [(FIRST, ("a", "b")), (SECOND, ("b", "a"))])
+def test_most_fields_decide_which_side_is_the_input(judge, side, roles):
+    create("a/1 a/2 a/3 b/1 b/2 b/3")
+    judge(lambda one, other: UNRELATED if one[2] != other[2] else UNCLEAR if one[2] == "3" else side)
+    assert find_pairs(HERE).roles == roles
+
+
+def test_files_named_by_role_are_not_a_series(tmp_path):
+    for number in range(3):
+        for role in ("noisy", "clean"):
+            (tmp_path / f"{role}_{number}.tif").touch()
+    names = {(pair.moving.name, pair.fixed.name) for pair in find_pairs(tmp_path).pairs}
+    assert names == {(f"noisy_{n}.tif", f"clean_{n}.tif") for n in range(3)}

@@ -6,28 +6,6 @@ from emdiffuse.acquisition.pairs import names, words
 
 
 @pytest.mark.parametrize(
-    ("file", "role", "field"),
-    [
-        ("fast/a_fast_1.tif", "fast", "a_1"),
-        ("fast/fast/a.tif", "fast", "fast/a"),
-        ("1/1.tif", "1", "1"),
-        ("x/a_1_b_1.tif", "1", "x/a_1_b"),
-        ("x/lowest_11.tif", "low", "x/lowest_11"),
-        ("x/below.tif", "low", "x/below"),
-        ("fast.tif", "fast", "field"),
-        ("x/a_1.tif", "", "x/a_1"),
-    ],
-)
-def test_field_is_the_path_without_its_role(file, role, field):
-    assert names._field_name(file, role) == field
-
-
-def test_role_is_a_folder_or_up_to_four_words():
-    runs = "a a_b a_b-1 a_b-1c b b-1 b-1c b-1c_d 1 1c 1c_d c c_d d"
-    assert list(names._roles_in("x/a_b-1c_d.tif")) == ["", "x", *runs.split()]
-
-
-@pytest.mark.parametrize(
     ("files", "roles"),
     [
         ("a b c d", "ab ac ad bc bd cd"),
@@ -43,13 +21,6 @@ def test_role_is_a_folder_or_up_to_four_words():
 def test_likeliest_roles_come_first(files, roles):
     found = names.possible_roles([f"{name}.tif" for name in files.split()])
     assert ["".join(pair) for pair in found if all(pair)] == roles.split()
-
-
-@pytest.mark.parametrize(
-    ("file", "role"), [("a/long.tif", "a"), ("a_long.tif", "long"), ("x/a/b.tif", "a"), ("b.tif", None)]
-)
-def test_folder_outweighs_a_word_and_a_long_word_a_short_one(file, role):
-    assert names._role_of(file, ("a", "long")) == role
 
 
 @pytest.mark.parametrize(
@@ -103,3 +74,12 @@ def test_test_data_are_marked_by_a_folder_or_by_contrast_to_training_data(given,
 
 def test_top_folder_is_no_role():
     assert ("", "y") not in names.possible_roles(["a.tif", "y/b.tif"])
+
+
+@pytest.mark.parametrize(
+    ("fast", "slow", "field"),
+    [("fast/a_fast_1", "slow/a_slow_1", "a_1"), ("x/a_fast", "x/a_slow", "x/a"), ("fast", "slow", "field")],
+)
+def test_field_is_the_path_without_its_role(fast, slow, field):
+    files = [f"{fast}.tif", f"{slow}.tif"]
+    assert list(names.files_by_field(files, ("fast", "slow"))) == [{field: file} for file in files]

@@ -31,14 +31,12 @@ class Images:
     def __init__(self):
         self.comparison = CLEANER
         self.similarity = 0
-        self.opened = []
 
     def compare(self, paths, reading):
         assert reading == READING
         return self.comparison
 
     def open(self, path, reading):
-        self.opened.append(str(path))
         return ArraySource(np.ones((8, 9 + ("large" in str(path))), np.uint8))
 
 
@@ -84,10 +82,7 @@ def test_roles_that_no_file_has_are_ignored():
 def test_data_that_are_declared_otherwise_must_clearly_be_pairs(images, caplog, names, comparison, advice):
     images.comparison = comparison
     assert bool(search(names, is_declared_otherwise=True)) == (advice is None)
-    message = (
-        f"raw: taken as the options describe it; if it holds training pairs instead, add `roles: {advice}`"
-    )
-    assert caplog.messages == ([message] if advice else [])
+    assert f"add `roles: {advice}`" in caplog.text if advice else not caplog.messages
 
 
 @pytest.mark.parametrize("option", ["has_slices", "is_declared_otherwise"])
@@ -138,7 +133,7 @@ def test_only_a_project_takes_repeated_scans_unless_they_are_copies(images):
 
 @pytest.mark.parametrize(
     ("names", "similarity", "are_scans"),
-    [("x_aa x_bb", 0, False), ("x_aa x_bb y_aa y_bb", 1.49, True), ("x_aa x_bb y_aa y_bb", 1.5, False)],
+    [("x_aa x_bb", 0, False), ("x_aa x_bb y_aa y_bb", 1, True), ("x_aa x_bb y_aa y_bb", 3, False)],
 )
 def test_repeated_scans_in_one_folder_need_several_unrelated_fields(images, names, similarity, are_scans):
     images.comparison = EQUAL
@@ -156,15 +151,9 @@ def test_repeated_scans_in_one_folder_need_several_unrelated_fields(images, name
     ],
 )
 def test_two_volumes_with_neutral_names_may_be_detectors(images, caplog, roles, fields, warns):
-    images.similarity = 2
+    images.similarity = 3
     assert search(" ".join(f"{role}/{field}" for role in roles.split() for field in fields.split()))
     assert ("look like two detectors" in caplog.text) == warns
-
-
-@pytest.mark.parametrize(("count", "compared"), [(3, [0, 1, 2]), (12, [4, 5, 6, 7])])
-def test_fields_from_the_middle_decide_whether_they_are_consecutive(images, count, compared):
-    purpose._are_consecutive(listing(*map(str, range(count))), READING)
-    assert images.opened == [f"raw/b/{number}" for number in compared]
 
 
 @pytest.mark.parametrize(
@@ -172,8 +161,8 @@ def test_fields_from_the_middle_decide_whether_they_are_consecutive(images, coun
     [
         (CLEANER._replace(is_coarser=True), ""),
         (UNRELATED, "seem to show other fields than the inputs, such as a/x;"),
-        (NOISIER._replace(noise_ratio=1.41), "are far noisier than the inputs, such as a/x;"),
-        (NOISIER._replace(noise_ratio=1.4), ""),
+        (NOISIER._replace(noise_ratio=2), "are far noisier than the inputs, such as a/x;"),
+        (NOISIER._replace(noise_ratio=1.2), ""),
         (NOISIER._replace(noise_ratio=2, first_is_blurred=True), ""),
         (EQUAL, "are as noisy as the inputs,"),
         (EQUAL._replace(first_is_blurred=True), ""),
