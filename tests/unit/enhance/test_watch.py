@@ -19,7 +19,7 @@ from emdiffuse.config import Sampler, Tiling
 from emdiffuse.config.reading import Reading
 from emdiffuse.enhance.one_file import Enhancement, enhance
 from emdiffuse.enhance.resuming import UNRECORDED_FIELDS
-from emdiffuse.enhance.watch import MARKER_FILE, _claim_folder, watch
+from emdiffuse.enhance.watch import MARKER_FILE, _claim_folder, output_name, watch
 from emdiffuse.models.description import model_provenance
 from emdiffuse.runtime.errors import ConfigError, StoreError
 from emdiffuse.runtime.files.leftovers import temporary_name
@@ -165,3 +165,9 @@ def test_invalid_watch_folders_are_refused(folder, settings, model, tmp_path):
     run_once(folder, settings)
     with pytest.raises(StoreError, match=r"/out: .*settings"):
         run_once(folder, Enhancement(model, Sampler(steps=2), device="cpu"))
+
+
+def test_no_two_images_of_a_watched_folder_share_an_output():
+    names = ["a.tif", "a.png", "a.png.tif", "a.png.tif.tif", "A.PNG.TIF", "b.mrc", "b.mrc.tif", "c.d.tif"]
+    assert len({output_name(name) for name in names}) == len(names)
+    assert output_name("c.d.tif") == "c.d.tif" and output_name("a.tif") == "a.tif"

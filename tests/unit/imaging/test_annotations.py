@@ -7,7 +7,7 @@ import pytest
 from PIL import Image, ImageDraw, ImageFont
 
 import emdiffuse
-from emdiffuse.imaging.annotations import find_annotations
+from emdiffuse.imaging.annotations import box_inside_frame, find_annotations
 from emdiffuse.imaging.ground import add_background_noise
 from emdiffuse.imaging.mirroring import Annotations
 from emdiffuse.readers.data_bar import detect_data_bar
@@ -17,6 +17,7 @@ RNG = np.random.default_rng(0)
 NOISE = RNG.normal(0, 12, (HEIGHT, WIDTH))
 WAVES = 25 * np.sin(np.hypot(*np.mgrid[:HEIGHT, :WIDTH]) / 7)
 TISSUE = np.clip(130 + WAVES + NOISE, 1, 254).astype(np.uint8)
+Y, X = np.mgrid[:HEIGHT, :WIDTH]
 
 
 def drawn(kind, background=0, ink=255):
@@ -100,7 +101,6 @@ def test_padding_around_an_image_is_found():
     )
 
 
-Y, X = np.mgrid[:HEIGHT, :WIDTH]
 NATURAL = {
     "tissue": TISSUE,
     "empty resin": 130 + NOISE / 4,
@@ -135,16 +135,6 @@ def test_bar_is_filled_with_mirrored_tissue_in_any_region():
     np.testing.assert_array_equal(whole[0], np.vstack([image[:top], image[:top][::-1][: HEIGHT - top]]))
     part = (slice(0, 1), slice(top - 5, top + 9), slice(30, 77))
     np.testing.assert_array_equal(result.hide(image[None][part], part), whole[part])
-
-
-@pytest.mark.exhaustive
-def test_annotations_are_searched_once_per_slice(specimen, monkeypatch):
-    searched = []
-    monkeypatch.setattr("emdiffuse.imaging.annotations.find_annotations", searched.append)
-    restored = emdiffuse.restore(specimen[:7:6, :64, :64], "vemdiffuse", factor=6)
-    for z in range(1, 6):
-        restored[z]
-    assert len(searched) == 2
 
 
 @pytest.mark.parametrize(
@@ -185,3 +175,50 @@ def test_blank_frame_is_mirrored_as_strips(widths):
     np.testing.assert_array_equal(annotations.hide(stack, whole)[0], np.pad(tissue, widths, "symmetric"))
     np.testing.assert_array_equal(annotations.mask(0, *whole[1:]), stack[0] == 0)
     assert sum(patch.tissue.size for patch in annotations.patches(0)) == stack.size - tissue.size
+
+
+@pytest.mark.parametrize(
+    ("shape", "is_annotation"), [((10, 60), True), ((10, 20), False), ((196, 260), False)]
+)
+def test_flat_box_is_marked_to_the_pixel_unless_it_is_short_or_nearly_everything(shape, is_annotation):
+    box = np.zeros(TISSUE.shape, bool)
+    box[2:, 20 * (shape[1] < WIDTH) :][: shape[0], : shape[1]] = True
+    np.testing.assert_array_equal(
+        find_annotations(np.where(box, 130, TISSUE)), box if is_annotation else None
+    )
+
+
+def with_strokes(lefts, baselines, height=12):
+    """Return faint tissue with white, upright strokes."""
+    image = TISSUE // 2
+    for left, baseline in zip(lefts, baselines, strict=True):
+        image[baseline - height : baseline, left : left + 2] = 255
+    return image
+
+
+@pytest.mark.parametrize(
+    ("lefts", "baselines", "height", "is_text"),
+    [
+        ((50, 58, 66), (90, 90, 90), 12, True),
+        ((50, 58), (90, 90), 12, False),
+        ((50, 110, 170), (90, 90, 90), 12, False),
+        ((50, 58, 66), (90, 96, 102), 12, False),
+        ((50, 54, 58), (90, 90, 90), 3, False),
+        ((50,), (90,), 40, True),
+        ((0,), (90,), 40, False),
+    ],
+    ids=["line", "too few", "too far apart", "no baseline", "specks", "large glyph", "at the edge"],
+)
+def test_strokes_are_text_if_they_form_a_line_or_are_large(lefts, baselines, height, is_text):
+    image = with_strokes(lefts, baselines, height)
+    for shown in (image, 255 - image):
+        mask = find_annotations(shown)
+        assert mask[image == 255].all() and mask.mean() < 0.02 if is_text else mask is None
+
+
+@pytest.mark.parametrize(("rows", "ragged", "start"), [(8, 0, 8), (1, 0, 0), (8, 130, 0), (196, 0, 0)])
+def test_frame_is_a_few_blank_lines_with_a_straight_edge(rows, ragged, start):
+    plane = TISSUE.copy()
+    plane[:rows] = plane[rows, :ragged] = 0
+    assert box_inside_frame(plane) == np.s_[start:HEIGHT, 0:WIDTH]
+    assert box_inside_frame(plane.T[:, ::-1]) == np.s_[0:WIDTH, 0 : HEIGHT - start]

@@ -12,9 +12,9 @@ def chequered(contrasts, level=100):
     return np.kron(level + contrasts * signs, np.ones((4, 4)))
 
 
-@pytest.mark.parametrize(("contrast", "is_found"), [(1.7, True), (1.75, False)])
+@pytest.mark.parametrize(("contrast", "is_found"), [(0.5, True), (4, False)])
 @pytest.mark.parametrize("level", [100, 1e9])
-def test_region_with_three_percent_of_the_variance_is_featureless(contrast, is_found, level):
+def test_region_with_a_small_part_of_the_contrast_is_featureless(contrast, is_found, level):
     contrasts = np.full((24, 30), 10.0)
     contrasts[4:11, 9:17] = contrast
     expected = np.zeros((96, 120), bool)

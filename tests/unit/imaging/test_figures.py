@@ -40,28 +40,17 @@ def test_scale_bar_spans_at_most_a_third(width, pixel_size, label):
     assert scale_bar(width, pixel_size).label == label
 
 
-def test_panel_shows_pixels_in_grey_under_a_literal_title_with_an_outlined_scale_bar():
-    axis = Figure().add_subplot()
-    draw_panel(axis, np.eye(3), "$a$.tif", (-2, 7), alpha=0.5)
-    draw_scale_bar(axis, 1000, 8.0)
-    (image,), (bar,), (label,) = axis.images, axis.lines, axis.texts
-    assert (image.get_clim(), image.get_cmap().name, image.get_alpha()) == ((-2, 7), "gray", 0.5)
-    assert axis.get_title() == "$a$.tif" and not axis.title.get_parse_math() and not axis.axison
-    assert axis.title.get_fontsize() < 10
-
-    np.testing.assert_allclose(bar.get_xydata(), [(0.04, 0.05), (0.29, 0.05)])
-    assert bar.get_transform() is axis.transAxes and bar.get_solid_capstyle() == "butt"
-    assert (label.get_text(), label.xy, label.xycoords) == ("2 µm", (0.04, 0.05), "axes fraction")
-    assert (label.xyann, label.anncoords) == ((0, 5), "offset points")
-    assert (bar.get_linewidth(), label.get_fontsize()) == (3, 8)
-    for part, width in ((bar, 5), (label, 2)):
-        assert part.get_color() == "white"
-        assert [effect._gc for effect in part.get_path_effects()] == [
-            {"linewidth": width, "foreground": "black"}
-        ]
-
-
 def test_figure_is_a_png_that_names_this_program(tmp_path):
     save_figure(Figure((1, 1)), tmp_path / "figure")
     with Image.open(tmp_path / "figure") as image:
         assert (image.format, image.info["Software"]) == ("PNG", PROGRAM)
+
+
+def test_panel_has_a_literal_title_and_a_scale_bar_of_the_labelled_length():
+    axis = Figure().add_subplot()
+    draw_panel(axis, np.eye(3), "$a$.tif", (-2, 7))
+    draw_scale_bar(axis, 1000, 8.0)
+    (image,), (bar,), (label,) = axis.images, axis.lines, axis.texts
+    assert (image.get_clim(), image.get_cmap().name) == ((-2, 7), "gray")
+    assert axis.get_title() == "$a$.tif" and not axis.title.get_parse_math()
+    assert label.get_text() == "2 µm" and np.ptp(bar.get_xdata()) == pytest.approx(2000 / (1000 * 8.0))

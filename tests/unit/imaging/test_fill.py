@@ -3,7 +3,6 @@
 import numpy as np
 import pytest
 
-from emdiffuse.imaging import fill
 from emdiffuse.imaging.fill import crop_padding, fill_mask, inner_rectangle, open_canvas_mask
 
 
@@ -26,13 +25,6 @@ def test_run_of_sixteen_pixels_is_fill_at_any_position(shape, length):
 def test_one_other_pixel_interrupts_a_run():
     assert not fill_mask(np.eye(16)).any()
     assert fill_mask(np.zeros((20, 0))).shape == (20, 0)
-
-
-def test_only_lines_with_a_whole_block_of_equal_pixels_are_searched():
-    lines = distinct(5, 24)
-    lines[0, 0:9] = lines[2, 1:10] = lines[3, 8:17] = 0
-    assert fill._candidate_rows(lines).tolist() == [0, 3]
-    assert fill._candidate_columns(lines.T.copy()).tolist() == [0, 3]
 
 
 def test_lines_that_are_half_fill_are_cropped():

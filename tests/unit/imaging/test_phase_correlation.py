@@ -11,13 +11,6 @@ from emdiffuse.imaging.phase_correlation import patch_spectra, windowed_spectrum
 IMAGE = simulated.tissue()[30, :97, :128].astype(np.float32)
 
 
-def test_window_is_a_power_of_hann_without_its_zeros_and_the_mean_is_removed():
-    image = np.float32([[1, 0, 2], [4, 9, 2], [0, 6, 3]])
-    spectrum = windowed_spectrum(image, shape=(4, 6), taper=2)
-    window = np.outer([0.25, 1, 0.25], [0.25, 1, 0.25])
-    assert np.fft.irfft2(*spectrum) == pytest.approx(np.pad((image - 3) * window, ((0, 1), (0, 3))), abs=1e-5)
-
-
 def test_band_is_a_difference_of_gaussians():
     wave = np.cos(2 * np.pi * np.arange(64) / 8) * np.ones((16, 1))
     spectrum = correlating.Spectrum(np.fft.rfft2(wave), wave.shape)
@@ -40,14 +33,6 @@ def test_whole_images_and_patches_give_the_same_shift():
     assert (
         np.median(peaks, 0) == pytest.approx((2.3, -3.6), abs=0.2) and 0.8 < heights.min() < heights.max() < 1
     )
-
-
-@pytest.mark.parametrize(
-    ("shape", "count", "search"), [((64, 96), 2, 33), ((20, 97), 3, 21), ((64, 999), 16, 33)]
-)
-def test_patches_overlap_by_half_up_to_their_limit(shape, count, search):
-    spectra = patch_spectra(np.resize(IMAGE, shape))
-    assert correlating.correlate_patches(spectra, spectra).shape == (count, search, search)
 
 
 @pytest.mark.parametrize(

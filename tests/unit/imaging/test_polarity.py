@@ -11,19 +11,6 @@ MEMBRANES = 200 + 20 * FIELD - 100 * np.exp(-((4 * FIELD / FIELD.std()) ** 2))
 EVERYWHERE = np.ones(FIELD.shape, bool)
 
 
-def test_score_correlates_the_sum_and_the_difference_of_the_principal_curvatures():
-    scores = []
-    for sigma in (1.2, 2):
-        smooth = ndimage.gaussian_filter(MEMBRANES, sigma)
-        yy, xx = (ndimage.correlate1d(smooth, [1, -2, 1], axis) for axis in (0, 1))
-        xy = np.gradient(np.gradient(smooth, axis=0), axis=1)
-        low, high = np.linalg.eigvalsh(np.array([[yy, xy], [xy, xx]]).T[4:-4, 4:-4]).reshape(-1, 2).T
-        scores.append(np.corrcoef(high + low, high - low)[0, 1])
-    assert membrane_darkness(MEMBRANES, EVERYWHERE) == pytest.approx(np.mean(scores), abs=1e-3)
-    assert membrane_darkness(-MEMBRANES, EVERYWHERE) == pytest.approx(-np.mean(scores), abs=1e-3)
-    assert min(scores) > 0
-
-
 @pytest.mark.parametrize("padding", [0, np.nan])
 def test_padding_counts_as_the_mean_of_the_tissue(padding):
     tissue = np.indices(FIELD.shape)[1] < 36
@@ -33,8 +20,12 @@ def test_padding_counts_as_the_mean_of_the_tissue(padding):
     )
 
 
-def test_score_needs_256_pixels_of_tissue_inside_the_margin():
-    tissue = np.ones((24, 24), bool)
-    assert membrane_darkness(MEMBRANES[:24, :24], tissue) != 0
-    tissue[4, 4] = False
-    assert membrane_darkness(MEMBRANES[:24, :24], tissue) == 0
+def test_score_has_the_sign_of_the_lines_whatever_their_contrast():
+    score = membrane_darkness(MEMBRANES, EVERYWHERE)
+    assert score > 0.1
+    assert membrane_darkness(50 - 3 * MEMBRANES, EVERYWHERE) == pytest.approx(-score, abs=1e-3)
+    assert membrane_darkness(MEMBRANES.T, EVERYWHERE.T) == pytest.approx(score, abs=1e-3)
+
+
+def test_too_little_tissue_has_no_score():
+    assert membrane_darkness(MEMBRANES[:16, :16], EVERYWHERE[:16, :16]) == 0

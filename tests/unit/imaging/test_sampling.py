@@ -3,11 +3,17 @@
 import numpy as np
 import pytest
 from awkward import DEPTH, KINDS, awkward
+from numpy.testing import assert_array_equal
 from simulated import with_noise
 
 from emdiffuse.core.boxes import central_box
 from emdiffuse.imaging import sampling
-from emdiffuse.imaging.sampling import central_windows, tissue_windows
+from emdiffuse.imaging.sampling import (
+    central_windows,
+    tissue_field,
+    tissue_region,
+    tissue_windows,
+)
 from emdiffuse.imaging.voxels import LazyVoxels
 
 
@@ -63,3 +69,92 @@ def test_large_slices_are_surveyed_only_where_needed_and_in_bands(specimen, monk
     tissue[:, 400:] = tissue[:, :, :2000] = 0
     ((_, y, x),) = central_windows(lazy, [0], 256, 1)
     assert y.stop <= 400 and x.start >= 2000 and max(sizes) <= 2**19
+
+
+def squares(side, shape):
+    y, x = np.ogrid[: shape[0], : shape[1]]
+    return 1 - 2 * ((y // side + x // side) % 2)
+
+
+def drawn(amplitudes):
+    """Return an image of resin with noise, whose cells have squares of 8 pixels with these amplitudes."""
+    tissue = np.kron(amplitudes, squares(8, (32, 32)))
+    return np.float32(100 + tissue + squares(2, tissue.shape))
+
+
+def cells(*boxes, shape=(6, 8)):
+    mask = np.zeros(shape, bool)
+    for box in boxes:
+        mask[box] = True
+    return mask
+
+
+def test_mask_is_the_tissue_or_everything_if_none_stands_out():
+    tissue = cells(np.s_[:, 3:], shape=(2, 5))
+    assert_array_equal(sampling.tissue_mask(drawn(10 * tissue)), np.kron(tissue, np.ones((32, 32))))
+    assert sampling.tissue_mask(np.zeros((64, 96))).all()
+
+
+def test_field_lies_in_the_valid_box():
+    stack = np.repeat(drawn(np.full((2, 3), 10))[None], 2, 0)
+    assert tissue_field(stack, 20, np.s_[0:32, 32:96]) == np.s_[6:26, 54:74]
+
+
+def test_region_is_found_at_any_scale_of_the_intensities():
+    stack = drawn(10 * cells(np.s_[1:4, 2:5]))[None] / 1000
+    assert tissue_region(stack) == np.s_[32:128, 64:160]
+
+
+@pytest.mark.parametrize("blank", [[], [0], [0, 2, 10]])
+def test_slices_without_tissue_are_replaced_by_others(blank):
+    stack = np.repeat(drawn(np.full((1, 2), 10))[None], 11, 0)
+    stack[blank] = 0
+    zs, *boxes = zip(*central_windows(stack, range(11), 20, 2), strict=True)
+    assert len(set(zs) - set(blank)) == 2 and (zs == (0, 10)) == (not blank)
+    assert boxes == [(slice(6, 26),) * 2, (slice(22, 42),) * 2]
+
+
+@pytest.mark.parametrize("tissue", [np.s_[:, 5:], np.s_[:, :3], np.s_[4:], np.s_[:2], np.s_[1:4, 4:7]])
+@pytest.mark.parametrize("choose", [tissue_windows, central_windows])
+def test_windows_move_into_the_tissue_and_shrink_to_it(choose, tissue):
+    pixels = np.kron(cells(tissue), np.ones((32, 32)))
+    windows = choose(drawn(10 * cells(tissue))[None], [0], 128, 1)
+    assert [pixels[y, x].mean() > 0.85 and pixels[y, x].size >= 32 * 96 for _, y, x in windows] == [True]
+
+
+def test_pale_cell_among_tissue_counts_but_padding_does_not():
+    tissue = cells(np.s_[:, :5])
+    image = drawn(10 * (tissue & ~cells(np.s_[2, 2])))
+    image[-32:, :32] = 0
+    assert_array_equal(sampling.tissue_mask(image)[::32, ::32], tissue & ~cells(np.s_[-1, 0]))
+
+
+@pytest.mark.parametrize(
+    ("amplitudes", "expected"),
+    [
+        ([cells(np.s_[:3, :3]), cells(), cells(np.s_[1:4, 1:4])], np.s_[0:128, 0:128]),
+        ([0.02 * cells(np.s_[3:, 5:]), cells(np.s_[1:4, 2:5])], np.s_[32:128, 64:160]),
+        ([cells(np.s_[:5, :7])], np.s_[0:192, 0:256]),
+        ([cells()], np.s_[0:192, 0:256]),
+    ],
+    ids=["all slices", "a faint slice", "most of the slice", "only resin"],
+)
+def test_region_surrounds_the_tissue_if_that_is_small(amplitudes, expected):
+    assert tissue_region(np.stack([drawn(100 * each) for each in amplitudes])) == expected
+
+
+def test_field_surrounds_a_small_specimen_away_from_the_centre():
+    stack = drawn(10 * cells(np.s_[:2, 6:]))[None].repeat(3, 0)
+    y, x = tissue_field(stack, 100)
+    assert y.start == 0 and 64 <= y.stop <= 100 and 156 <= x.start <= 192 and x.stop == 256
+
+
+def test_candidates_are_spread_over_the_depth_and_the_field():
+    slices, positions = zip(*sampling.spread_positions(range(100, 180), 20), strict=True)
+    assert set(np.diff(slices[:20])) == {4} and len(set(slices)) == len(slices) > 20
+    counts, *_ = np.histogram2d(*np.transpose(positions), bins=3, range=[(0, 1), (0, 1)])
+    assert counts.min() >= 5 and sampling.spread_positions([], 5) == []
+
+
+def test_box_grows_by_a_cell_within_its_area():
+    assert sampling.expand_by_one_cell(np.s_[10:50, 40:90], np.s_[0:200, 0:100]) == np.s_[0:82, 8:100]

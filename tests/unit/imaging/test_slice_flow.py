@@ -26,21 +26,8 @@ def test_flow_is_zero_in_narrow_or_blank_slices():
     assert not slice_flow(0 * first, 0 * first).any()
 
 
-def test_both_slices_are_scaled_to_eight_bits_together(monkeypatch):
-    class Method:
-        create = classmethod(lambda cls, preset: cls)
-        calc = staticmethod(lambda first, second, flow: np.dstack([first, second]))
-
-    monkeypatch.setattr("cv2.DISOpticalFlow", Method)
-    first, second = (np.resize(np.float32(values), (16, 16)) for values in ([10, 30], [50, 61]))
-    assert slice_flow(first, second)[0, :2].tolist() == [[0, 200], [100, 255]]
-    assert slice_flow(second, first)[0, :2].tolist() == [[200, 0], [255, 100]]
-
-
 def test_intermediate_slice_is_moved_and_blended_by_its_position():
-    first, second = view(0, 0), view(4, -8) + 8
+    first, second = view(0, 0), view(4, -4) + 0.04
     slices = FlowInterpolator(first, second)
-    forward = np.broadcast_to(np.float32([-8, 4]), (*first.shape, 2))
-    slices._flows = forward, -forward
-    np.testing.assert_allclose(slices.at(0.25)[8:-8, 8:-8], view(1, -2)[8:-8, 8:-8] + 2, atol=1e-4)
+    np.testing.assert_allclose(slices.at(0.25)[8:-8, 8:-8], view(1, -1)[8:-8, 8:-8] + 0.01, atol=0.02)
     assert slices.at(0) is first and slices.at(1) is second

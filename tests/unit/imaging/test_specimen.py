@@ -47,3 +47,8 @@ def test_every_structure_is_darker_than_the_cytoplasm(specimen):
     means = {kind: specimen.image[specimen.structures == kind].mean() for kind in Structure}
     cytoplasm = means.pop(Structure.CYTOPLASM)
     assert max(means.values()) < cytoplasm - 10
+
+
+def test_specimen_has_every_structure_and_is_mostly_cytoplasm(specimen):
+    fractions = {structure: np.mean(specimen.structures == structure) for structure in Structure}
+    assert min(fractions.values()) > 0 and max(fractions, key=fractions.get) is Structure.CYTOPLASM

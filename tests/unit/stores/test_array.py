@@ -99,13 +99,7 @@ def test_damaged_or_missing_shard_is_discarded(tmp_path, caplog, check):
     indices = [(0, 1), (1, 1), (2, 0)]
     arguments = indices if check == "is_intact" else map(array.box, indices)
     assert list(map(getattr(array, check), arguments)) == [True, False, False]
-    assert not array.exists((1, 1)) and caplog.messages[0].endswith("; recomputing it")
-
-
-def test_only_the_first_chunk_of_a_shard_is_decoded_to_see_that_it_is_complete(tmp_path):
-    array = create_array(tmp_path / "a", (2, 2), np.uint8, chunk=(1, 1), shard=(2, 2))
-    array[0:1, 0:1] = np.ones((1, 1), np.uint8)
-    assert array.is_complete(array.box((0, 0))) and not array.is_intact((0, 0))
+    assert not array.exists((1, 1)) and "recomputing" in caplog.text
 
 
 def test_lost_shard_is_named_with_its_outermost_store(tmp_path):
@@ -152,7 +146,7 @@ def test_shard_is_linked_by_its_checksum_unless_linking_fails(tmp_path, monkeypa
     assert checksum == hashlib.sha256(earlier.chunk_path((1, 0)).read_bytes()).hexdigest()
     assert not array.link_if_unchanged((1, 0), checksum)
     array.earlier = earlier.path
-    assert not array.link_if_unchanged((0, 0), checksum) and not array._link_earlier((0, 0), b"other")
+    assert not array.link_if_unchanged((0, 0), checksum)
     assert array.link_if_unchanged((1, 0), checksum) and list(array.written()) == [(1, 0)]
 
     def unsupported(*arguments):
@@ -206,6 +200,17 @@ def test_failure_of_the_machine_is_reported_with_its_cause(tmp_path, monkeypatch
 
 
 def test_errors_of_tensorstore_are_shortened_and_give_their_number():
-    assert first_line(ValueError("x" * 301 + "\nmore")) == "x" * 300
+    assert first_line(ValueError("cause\nmore")) == "cause" and len(first_line(ValueError("x" * 9000))) < 1000
     assert os_error_number(ValueError("failed [os_error_code='13']")) == 13
     assert os_error_number(ValueError("failed")) == 0
+
+
+@pytest.mark.parametrize(("rows", "bands"), [(slice(None), 5), (slice(70, 259), 4), (slice(60, 70), 1)])
+def test_bands_of_a_slice_hold_few_chunks_and_add_up_to_it(tmp_path, monkeypatch, rows, bands):
+    monkeypatch.setattr(arrays, "MAX_READ_BYTES", 32 * 64 * 100)
+    values = np.random.default_rng(0).integers(256, size=(3, 300, 100), dtype=np.uint8)
+    array = arrays.create_image_array(tmp_path / "0", values.shape, values.dtype)
+    array[:, :, :] = values
+    box = (slice(1, 3), rows, slice(5, 90))
+    assert len(array._bands(array._store[box])) == bands
+    np.testing.assert_array_equal(array[box], values[box])

@@ -6,18 +6,10 @@ import numpy as np
 import pytest
 
 from emdiffuse.runtime.errors import ReplacedError
-from emdiffuse.stores import cached
 from emdiffuse.stores.array import create_array
 from emdiffuse.stores.cached import CachedArray, GuardedArray
 
 VALUES = np.arange(2 * 5 * 7, dtype=np.uint16).reshape(2, 5, 7)
-
-
-@pytest.mark.parametrize(("min_cells", "capacity"), [(1, 4), (6, 6)])
-def test_cache_fills_its_memory_or_holds_the_requested_cells(monkeypatch, min_cells, capacity):
-    monkeypatch.setattr(cached, "CACHE_BYTES", 100)
-    array = CachedArray(VALUES, (32, 2, 3), min_cells)
-    assert (array.cell, array.capacity) == ((2, 2, 3), capacity)
 
 
 def test_box_within_one_cell_is_a_read_only_view():

@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 from hypothesis.extra import numpy as arrays
 from pydantic import ValidationError
 from restoring import image_model, run, volumes
+from scipy.interpolate import Akima1DInterpolator
 
 import emdiffuse
 from emdiffuse.acquisition.acquire import acquire, keep_every
@@ -24,17 +25,23 @@ from emdiffuse.imaging.fill import MIN_RUN_LENGTH, fill_mask
 from emdiffuse.patches.gaps import GapSource
 from emdiffuse.readers.arrays import ArraySource
 from emdiffuse.runtime.errors import DataError
+from emdiffuse.stores import intensity
 from emdiffuse.stores.intensity import (
     MAX_NETWORK_INPUT,
     Intensity,
     from_network_units,
+    interpolate_ranges,
     network_input,
+    particle_mask,
     to_network_units,
+    to_published_range,
 )
 from emdiffuse.stores.pairs import open_pairs
 from emdiffuse.stores.volume import open_volume
 
 SIZE = (10.0, 10.0, 10.0)
+RANGES = Intensity(low=5, high=45, lows=(0, 10, 40), highs=(100, 110, 140))
+UNIT = Intensity(low=-1, high=1).at()
 
 
 def measured(values, **options):
@@ -432,3 +439,153 @@ def test_wide_padding_gets_the_brightness_of_tissue(padding):
     np.testing.assert_array_equal(
         seen[:, 64:-64, 64:-64], network_input(tissue, Intensity(low=30_000, high=34_000).at([0]))
     )
+
+
+def ends(scaling):
+    return scaling.low.tolist(), scaling.high.tolist()
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {"distance": 0},
+        {"lows": (1, 3), "highs": (2, 3)},
+        {"matched": ((1, 3), (2, 3))},
+        {"matched": ((1,), (2, 3))},
+        {"steady": ((), ())},
+        {"steady": ((3,), (2,))},
+    ],
+)
+def test_any_empty_range_is_refused(fields):
+    with pytest.raises(ValidationError):
+        Intensity(low=0, high=1, **fields)
+    assert Intensity(low=0, high=1, distance=0.5, matched=((1,), (2,))).distance == 0.5
+
+
+def test_slices_beyond_the_ends_have_the_outermost_range():
+    assert [ends(RANGES.at(z)) for z in (-1, 0, 1, 2, 3)] == [
+        (0, 100),
+        (0, 100),
+        (10, 110),
+        (40, 140),
+        (40, 140),
+    ]
+    assert [ends(RANGES.at(z)) for z in (-0.5, 2.5)] == [(0, 100), (40, 140)]
+    assert ends(RANGES.at()) == (5, 45) and RANGES.span == RANGES.at().span == 40
+    assert ends(RANGES.at([2, 1])[1]) == ([[10]], [[110]])
+    inverted = RANGES.model_copy(update={"invert": True})
+    assert inverted.single_image(1) == Intensity(low=10, high=110, invert=True)
+    assert inverted.single_image(3) == Intensity(low=40, high=140, invert=True)
+
+
+def test_entries_follow_stretching_shifting_and_uneven_centres():
+    stretched = RANGES.as_linear().stretched(2, 1).stretched(3, 0.5)
+    assert stretched.as_json() == RANGES.as_json() | {"linear": True, "distance": 6, "start": 3.5}
+    assert ends(stretched.at(11)) == (17.5, 117.5)
+    assert ends(RANGES.as_linear().centred_at((0, 4, 6)).at(5)) == (25, 125)
+    assert [ends(RANGES.stretched(*change).at(2)) for change in ((2, 0), (1, 1))] == [(10, 110)] * 2
+
+
+def test_steady_ranges_are_kept_only_if_the_slices_flicker():
+    matched, steady = ((1, 2), (8, 9)), ((1, 1), (8, 8))
+    assert RANGES.ranges.shape == (2, 3)
+    flickering = RANGES.with_matched(matched, steady)
+    assert (flickering.ranges.tolist(), flickering.matched) == ([[1, 2], [8, 9]], matched)
+    assert (flickering.steady, RANGES.with_matched(matched, matched).steady) == (steady, None)
+    assert flickering.without_matched().as_json() == {"low": 5, "high": 45, "lows": [1, 2], "highs": [8, 9]}
+
+
+@pytest.mark.parametrize("positions", [[0.3], [1.5], [3.25], [4.5, 5.75], [7.5], [8.0, 7.9]])
+def test_few_positions_get_the_same_ranges_as_the_whole_curve(positions):
+    ranges = np.random.default_rng(0).normal(0, 0.1, (2, 9)) + np.array([[0], [5]])
+    expected = Akima1DInterpolator(range(9), ranges, axis=1, method="makima")(positions)
+    np.testing.assert_allclose(interpolate_ranges(ranges, np.array(positions)), expected, atol=1e-12)
+
+
+@pytest.mark.filterwarnings("error")
+def test_range_stays_flat_beside_a_jump():
+    low = np.array([0.1, 0.1, 0.1, 0.1, 9, 9, 9])
+    assert interpolate_ranges(np.stack([low, low + 1]), np.array([0.3, 2.7, 4.5]))[0].tolist() == [
+        0.1,
+        0.1,
+        9,
+    ]
+
+
+def uniform_noise(*shape):
+    return np.random.default_rng(0).uniform(-1, 1, shape)
+
+
+def test_inverted_range_maps_its_low_end_to_one():
+    scaling = Intensity(low=10, high=50, invert=True).at()
+    assert intensity.to_network_units([10, 20, 50], scaling) == pytest.approx([1, 0.5, -1])
+    assert intensity.from_network_units([1, 0.5, -1], scaling).tolist() == [10, 20, 50]
+
+
+def test_tiny_differences_of_large_floats_are_kept():
+    scaling = Intensity(low=1e9, high=1e9 + 4).at()
+    assert intensity.to_network_units(1e9 + np.array([0, 1, 4]), scaling).tolist() == [-1, -0.5, 1]
+
+
+def test_firm_threshold_ramps_from_the_tolerance_to_twice_that():
+    differences = np.array([-20, -6, -2, 4, 5, 8])
+    assert intensity.firm_threshold(differences, 4).tolist() == [-20, -3, 0, 0, 1.25, 8]
+
+
+@pytest.mark.parametrize("invert", [False, True])
+@pytest.mark.parametrize(("dtype", "shift"), [(np.uint8, 0), (np.int8, -128)])
+def test_published_range_maps_the_ends_of_eight_bits_to_one(dtype, shift, invert):
+    scaling = Intensity(low=20 + shift, high=120 + shift, invert=invert).at()
+    gain, offset = to_published_range(scaling, np.dtype(dtype))
+    seen = gain * intensity.to_network_units([shift, 255 + shift], scaling) + offset
+    assert seen == pytest.approx([1, -1] if invert else [-1, 1], abs=1e-5)
+
+
+def test_particles_are_extreme_spots_of_at_least_two_pixels_with_their_fringe():
+    plane = uniform_noise(9, 10)
+    assert not particle_mask(plane, UNIT).any()
+    plane[1:3, 1:3] = -9
+    plane[3:5, 2] = 1e300
+    plane[6:8, 1:3] = 3
+    plane[7, 8] = np.inf
+    assert np.argwhere(particle_mask(plane, UNIT)).tolist() == [[1, 1], [1, 2], [2, 1], [2, 2], [3, 2]]
+
+
+@pytest.mark.parametrize("outlier", [9, -9, np.nan, 1e300])
+def test_outlier_takes_the_median_of_its_neighbours_within_two_pixels(outlier):
+    values = uniform_noise(2, 8, 9)
+    values[0, 0, :2] = 3, -3
+    expected = values.copy()
+    for y, x, window in ((4, 5, np.s_[2:7, 3:8]), (0, 1, np.s_[:3, :4])):
+        expected[1, y, x] = np.nan
+        expected[1, y, x] = np.nanmedian(expected[1][window])
+        values[1, y, x] = outlier
+    np.testing.assert_allclose(network_input(values, UNIT), expected, atol=1e-6)
+
+
+@pytest.mark.filterwarnings("error")
+@pytest.mark.parametrize("hidden", [9, -9, np.inf, np.nan])
+def test_wide_spot_continues_the_tissue_at_its_edge_and_stays_bounded_beyond(hidden):
+    values = np.full((1, 2, 14), float(hidden))
+    values[..., 0] = 0.5
+    seen = network_input(values, UNIT)
+    assert (seen[..., :2] == 0.5).all() and np.abs(seen).max() <= intensity.MAX_NETWORK_INPUT
+
+
+@pytest.mark.parametrize(("fill", "shown"), [(2, 0), (-9, 0), (0.75, 0.75)])
+def test_fill_outside_the_range_is_mid_grey_beyond_its_edge(fill, shown):
+    seen = network_input([[[0.5] + [fill] * 30]], UNIT)
+    assert seen[0, 0, 0] == 0.5 and (seen[..., 10:] == shown).all()
+
+
+def test_interpolated_ranges_follow_waves_and_never_invert():
+    at, fine = np.arange(0, 37, 6), np.arange(37)
+    wave = [np.stack([100 * np.cos(z / 9), 500 + 200 * np.sin(z / 6)]) for z in (at, fine)]
+    straight = np.stack([np.interp(fine, at, ends) for ends in wave[0]])
+    error, before = (
+        np.abs(result - wave[1]).mean() for result in (interpolate_ranges(wave[0], fine / 6), straight)
+    )
+    assert error < before / 2
+    strange = np.array([[0.0, 90, 0, 0, 95, 0], [1.0, 100, 1, 100, 96, 1]])
+    low, high = interpolate_ranges(strange, np.linspace(-1, 6, 200))
+    assert (low < high).all()

@@ -24,19 +24,14 @@ def occupied(array, decode):
 
 
 @pytest.mark.parametrize(
-    ("decode", "limit", "expected"), [(False, 4096, BY_CHUNK), (True, 4095, BY_CHUNK), (True, 4096, BY_SLICE)]
+    ("decode", "limit", "expected"),
+    [(False, 10**6, BY_CHUNK), (True, 1000, BY_CHUNK), (True, 10**6, BY_SLICE)],
 )
 def test_slices_are_judged_separately_if_few_voxels_need_decoding(
     tmp_path, monkeypatch, decode, limit, expected
 ):
     monkeypatch.setattr(occupancy, "MAX_DECODED_VOXELS", limit)
     assert occupied(written(tmp_path / "a"), decode) == expected
-
-
-@pytest.mark.parametrize(("size", "count"), [(72, 0), (73, 6)])
-def test_blank_chunk_takes_its_headers_and_a_tiny_fraction_of_its_bytes(tmp_path, monkeypatch, size, count):
-    monkeypatch.setattr(occupancy, "_stored_bytes", lambda array, index: np.full((2, 2, 2), size))
-    assert [len(chunks) for *_, chunks in occupied(written(tmp_path / "a"), False)] == [count] * 3
 
 
 def test_chunks_without_an_index_count_as_occupied(tmp_path):

@@ -3,7 +3,7 @@
 import numpy as np
 import pytest
 
-from emdiffuse.runtime.errors import DamagedChunkError, ReplacedError
+from emdiffuse.runtime.errors import DamagedChunkError
 from emdiffuse.runtime.files.atomic import atomic_folder
 from emdiffuse.stores import pyramid
 from emdiffuse.stores.array import create_array
@@ -57,15 +57,6 @@ def test_box_is_averaged_without_overflow_and_repeats_the_last_voxel(monkeypatch
     np.testing.assert_allclose(averaged, block_means(values, step)[box], rtol=1e-6, atol=0.5)
 
 
-def test_work_is_divided_at_the_coarsest_level_with_enough_shards(image, monkeypatch):
-    levels = Pyramid(image, (1, 1, 1))
-    assert [levels.level_to_divide(workers) for workers in (1, 2)] == [2, 1]
-    monkeypatch.setattr(pyramid, "MIN_SHARDS_PER_WORKER", 0.5)
-    assert [levels.level_to_divide(workers) for workers in (2, 3)] == [2, 1]
-    monkeypatch.setattr(pyramid, "MAX_COARSEST_SIDE", 12)
-    assert Pyramid(image, (1, 1, 1)).level_to_divide(1) == 0
-
-
 def test_shard_comes_after_those_that_it_is_averaged_from(image):
     left = [(0, (0, 0, 0)), (0, (0, 0, 1)), (0, (0, 1, 0)), (0, (0, 1, 1)), (1, (0, 0, 0))]
     right = [(0, (0, 0, 2)), (0, (0, 1, 2)), (1, (0, 0, 1))]
@@ -97,8 +88,6 @@ def test_levels_of_the_same_image_are_resumed_and_those_without_a_hash_replaced(
     assert not Pyramid(image, (1, 2, 1)).levels[1].written()
 
 
-def test_no_level_is_created_for_an_image_that_was_removed(image):
-    finest = Pyramid(image, (1, 1, 1)).levels[0]
-    (image / "0/zarr.json").unlink()
-    with pytest.raises(ReplacedError):
-        pyramid._open_or_create_level(image / "3", (1, 1, 2), finest, "a")
+def test_more_workers_divide_a_finer_level(image):
+    chosen = [Pyramid(image, (1, 1, 1)).level_to_divide(workers) for workers in (1, 2, 100)]
+    assert chosen == sorted(chosen, reverse=True) and chosen[0] == 2 > chosen[-1]

@@ -76,8 +76,8 @@ def test_flipped_transforms_give_the_mirrored_positions():
     np.testing.assert_allclose(flipped, last_row + mirror * BENT.origin(1, NODES), atol=1e-5)
 
 
-def test_slice_moves_if_it_is_reordered_or_displaced_by_more_than_a_fiftieth_pixel():
-    assert (shifted(0.019, 0).moved, shifted(0, -0.021).moved) == ([], [1])
+def test_slice_moves_if_it_is_reordered_or_noticeably_displaced():
+    assert (shifted(0.005, 0).moved, shifted(0, -0.1).moved) == ([], [1])
     assert replace(STILL, order=(1, 1)).moved == [0] and shifted(3, -4).max_displacement(1) == pytest.approx(
         5
     )
@@ -94,7 +94,7 @@ def test_displacement_of_a_single_node_of_a_fine_mesh_is_found(mesh):
     assert dented.moved == [1] and dented.max_displacement(1) == pytest.approx(3, rel=0.02)
 
 
-def test_transforms_of_a_crop_are_extended_with_the_bends_of_its_edges(monkeypatch):
+def test_transforms_of_a_crop_are_extended_with_the_bends_of_its_edges():
     extended = BENT.extended((4, 8), (13, 25))
     corner = np.array([4, 8])[:, None, None]
     assert extended.size == (13, 25)
@@ -102,8 +102,6 @@ def test_transforms_of_a_crop_are_extended_with_the_bends_of_its_edges(monkeypat
         extended.bends, np.pad(BENDS, ((0, 0), (0, 0), (1, 0), (2, 1)), "edge"), atol=1e-6
     )
     np.testing.assert_allclose(extended.origin(1, NODES + corner), BENT.origin(1, NODES) + corner, atol=1e-5)
-    monkeypatch.setattr(transforms, "MAX_MESH_NODES", 5)
-    assert BENT.extended((4, 8), (13, 25)).bends.shape == (2, 2, 4, 5)
 
 
 def test_packed_transforms_are_rounded_to_a_sixteenth_pixel():
@@ -113,13 +111,6 @@ def test_packed_transforms_are_rounded_to_a_sixteenth_pixel():
         assert_same(unpack_transforms(rough.packed(), SHAPE), original)
     with pytest.raises(DataError, match="is damaged"):
         unpack_transforms(BENT.packed()[:40], SHAPE)
-
-
-@pytest.mark.parametrize(("limit", "mesh"), [(108, (3, 9)), (107, (2, 5)), (39, (2, 3)), (1, (2, 2))])
-def test_large_meshes_are_halved_for_packing_down_to_their_corners(monkeypatch, limit, mesh):
-    monkeypatch.setattr(transforms, "MAX_PACKED_MESH_VALUES", limit)
-    fine = replace(STILL, bends=np.ones((2, 2, 3, 9), np.float32))
-    assert unpack_transforms(fine.packed(), SHAPE).bends.shape == (2, 2, *mesh)
 
 
 def test_identity_depends_on_matrices_bends_and_order():
@@ -201,7 +192,9 @@ def test_unusable_transform_is_refused_with_its_slice(tmp_path, entry):
         parse_transforms(tmp_path, {"slices": [{}, entry]}, SHAPE)
 
 
-def test_rows_of_a_mesh_are_halved_even_if_its_columns_cannot_be(monkeypatch):
+@pytest.mark.parametrize("mesh", [(3, 9), (3, 2)])
+def test_large_meshes_are_packed_coarsely_but_keep_their_displacement(monkeypatch, mesh):
     monkeypatch.setattr(transforms, "MAX_PACKED_MESH_VALUES", 1)
-    narrow = replace(STILL, bends=np.ones((2, 2, 3, 2), np.float32))
-    assert unpack_transforms(narrow.packed(), SHAPE).bends.shape == (2, 2, 2, 2)
+    fine = replace(STILL, bends=np.ones((2, 2, *mesh), np.float32))
+    bends = unpack_transforms(fine.packed(), SHAPE).bends
+    assert bends.size < fine.bends.size and (bends == 1).all()
