@@ -1,7 +1,6 @@
 """What earlier versions left behind is recognised, although their files do not state it."""
 
 import json
-from unittest.mock import Mock
 
 import pytest
 
@@ -82,16 +81,6 @@ def test_old_plan_matches_a_request_that_leaves_its_other_keys_open(request_keys
     assert unrecorded.plan_matches_request(request, Sampler(), planned, Tiling()) == matches
 
 
-@pytest.mark.parametrize(
-    ("tiling", "tiles"),
-    [(Tiling(), [None, None]), (Tiling(tile=512), [512, 512]), (Tiling(fit=True), [None, "fit"])],
-)
-def test_watch_hashed_the_tile_unless_it_was_the_default(monkeypatch, tiling, tiles):
-    monkeypatch.setattr(unrecorded, "stage_provenance", lambda stage, name, keys, model: Mock(hash=keys))
-    hashed = unrecorded.legacy_watch_hashes(Enhancement(None, tiling=tiling), None)
-    assert [keys.get("tile") for keys in hashed] == tiles
-
-
 def test_versions_of_shipped_models_are_inferred():
     paths = ["C:\\emdiffuse\\models\\weights\\n@3", "emdiffuse/models/weights/n@3/../n", "mine"]
     assert [unrecorded.denoiser_name_from_path(path) for path in paths] == ["n@3", "n@4", "mine"]
@@ -134,3 +123,13 @@ def test_crop_is_found_in_an_earlier_stage(crop):
 def test_output_without_a_stamp_is_recognised_by_its_history():
     histories = ("restored from the dataset a, converted from b", "converted from b", "drawn by hand")
     assert [unrecorded.unstamped_kind(history) for history in histories] == ["result", "export", ""]
+
+
+def test_watch_hashed_the_tile_unless_it_was_the_default():
+    model = stage_provenance("train", "", {})
+
+    def hashes(**tiling):
+        return set(unrecorded.legacy_watch_hashes(Enhancement(None, tiling=Tiling(**tiling)), model))
+
+    assert hashes().isdisjoint(hashes(tile=512))
+    assert len(hashes(fit=True) & hashes()) == 1, "only the later versions recorded `fit`"

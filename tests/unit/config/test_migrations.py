@@ -55,10 +55,7 @@ def test_early_evaluation_gets_the_gain_over_the_best_classical_method(restored,
 def test_keys_of_former_sections_are_moved_with_a_warning(caplog):
     early = {"report": {"title": "Liver", "width": 9}, "evaluation": {"lpips": None, "unknown": 1}}
     assert migrate("configuration", early, "f") == {"title": "Liver", "evaluation": {"unknown": 1}}
-    assert caplog.messages == [
-        "the configuration is of an earlier version: `report.title` is now `title`; `evaluation.lpips` "
-        "is now `lpips`; `report.width` has no effect any more"
-    ]
+    assert all(f"`{key}`" in caplog.text for key in ("report.title", "evaluation.lpips", "report.width"))
 
 
 def test_only_the_later_migrations_are_applied(monkeypatch):

@@ -24,27 +24,6 @@ def touch(names):
         file.touch()
 
 
-@pytest.mark.parametrize(
-    ("text", "candidates"),
-    [
-        ("a", ["a", "a", "beside/a"]),
-        ("zarr://$SCRATCH/a", ["zarr://$SCRATCH/a", "zarr:///scratch/a"]),
-        ("gs://a", ["gs://a", "gs://a"]),
-        ("zarr", ["zarr", "zarr", "beside/zarr"]),
-    ],
-)
-def test_path_is_tried_as_typed_expanded_and_beside_the_configuration(text, candidates):
-    tried = []
-    assert existing_path(text, [Path("beside")], tried.append) is None
-    assert tried == candidates
-
-
-def test_search_is_described(tmp_path):
-    assert [describe_search(text, [Path("b")]) for text in ("$UNSET/a", "$SCRATCH/a", "/a", "a")] == [
-        " (the variable $UNSET is not set)", " (/scratch/a)", "", f" in {tmp_path} or {tmp_path / 'b'}"
-    ]  # fmt: skip
-
-
 def test_paths_are_found_beside_the_file_and_unset_sections_stay_unset():
     touch("b/a.tif b/t.json b/shipped b/mine.py b/start/model.json")
     Path("b/z.txt").write_text("0\n9", encoding="utf-8")
@@ -110,3 +89,16 @@ def test_own_folder_is_not_mistaken_for_a_shipped_model(tmp_path):
     shipped = model_ref("vemdiffuse")
     assert model_in_folder(shipped.folder) == shipped and not shipped.pinned
     assert len(version_names(shipped)) == newest_version("vemdiffuse") == shipped.version
+
+
+def test_path_is_found_as_typed_or_else_expanded_or_beside_the_configuration(tmp_path, monkeypatch):
+    monkeypatch.setenv("SCRATCH", str(tmp_path / "scratch"))
+    touch("a beside/a beside/b scratch/c")
+    found = [existing_path(text, [Path("beside")], os.path.exists) for text in ("a", "b", "$SCRATCH/c", "d")]
+    assert found == ["a", "beside/b", str(tmp_path / "scratch/c"), None]
+
+
+def test_failed_search_names_the_folders_or_the_unset_variable(tmp_path):
+    assert "$UNSET is not set" in describe_search("$UNSET/a", [])
+    assert "/scratch/a" in describe_search("$SCRATCH/a", [])
+    assert f"{tmp_path} or {tmp_path / 'b'}" in describe_search("a", [Path("b")])

@@ -3,6 +3,7 @@
 import json
 import os
 import sys
+from importlib.metadata import EntryPoint
 from pathlib import Path
 
 import pytest
@@ -21,7 +22,8 @@ from emdiffuse.runtime.errors import ConfigError
 @pytest.fixture
 def losses(monkeypatch):
     installed = {"installed": "json:loads", "broken": "absent.child:loss", "built-in": "os:getcwd"}
-    monkeypatch.setattr(Registry, "_entry_points", lambda self: installed)
+    entries = [EntryPoint(name, value, "group") for name, value in installed.items()]
+    monkeypatch.setattr("importlib.metadata.entry_points", lambda group: entries)
     monkeypatch.setattr(registry, "LOSSES", Registry("loss", "group", {"built-in": "json:dumps"}))
     monkeypatch.setenv(PLUGINS_VARIABLE, "")
     modules = set(sys.modules)

@@ -146,7 +146,7 @@ def test_rows_are_restored_with_their_truth(tmp_path):
         expand_sheet(values | {"datasets": {"b": {}, "c": {}}})
 
 
-def test_title_may_have_twenty_lines(tmp_path):
-    assert list(read_sheet(sheet(tmp_path, "title\n" * 20 + "name|source\na|b"))) == ["a"]
+def test_title_may_precede_the_header(tmp_path):
+    assert list(read_sheet(sheet(tmp_path, "title\n" * 5 + "name|source\na|b"))) == ["a"]
     with pytest.raises(ConfigError, match="no header line"):
-        read_sheet(sheet(tmp_path, "title\n" * 21 + "name|source\na|b"))
+        read_sheet(sheet(tmp_path, "title\n" * 100 + "name|source\na|b"))

@@ -46,12 +46,6 @@ def test_format_follows_from_the_text_and_from_what_exists(text, files, expected
     assert astuple(parse_source(text)) == expected
 
 
-def test_file_urls_of_windows_name_a_drive_or_a_server(monkeypatch):
-    monkeypatch.setattr(sources, "WINDOWS", True)
-    paths = [sources._strip_file_scheme(f"file://{rest}") for rest in ("/C:/a", "server/a", "/a")]
-    assert paths == ["C:/a", "//server/a", "/a"]
-
-
 def test_home_is_expanded_only_in_the_local_path(monkeypatch, tmp_path):
     monkeypatch.setenv("HOME", str(tmp_path))
     assert sources.source_text("~/a.h5:/~/a.h5") == f"{tmp_path}/a.h5:/~/a.h5"
@@ -104,3 +98,9 @@ def test_source_without_one_stack_is_explained(source, files, message):
     touch(files)
     with pytest.raises(DataError, match=message):
         source_files(source)
+
+
+def test_file_urls_of_windows_name_a_drive_or_a_server(monkeypatch):
+    monkeypatch.setattr(sources, "WINDOWS", True)
+    paths = [parse_source(f"file://{rest}").path for rest in ("/C:/a.mrc", "server/a.mrc", "/a.mrc")]
+    assert paths == ["C:/a.mrc", "//server/a.mrc", "/a.mrc"]

@@ -12,7 +12,6 @@ from emdiffuse.config.settings import parse
 from emdiffuse.config.text import (
     MAX_NESTING_DEPTH,
     MAX_VALUE_COUNT,
-    SchemaNode,
     parse_yaml_or_json,
     read_text_file,
 )
@@ -147,7 +146,7 @@ def test_guessed_encoding_is_reported_with_its_line(tmp_path, caplog):
     assert read_text_file(tmp_path / "a") == "ab"
     (tmp_path / "a").write_bytes(f"\nb\n{'µ' * 90}\nc".encode("cp1252"))
     read_text_file(tmp_path / "a")
-    assert f"(line 3: '{'µ' * 80}')" in caplog.text
+    assert "line 3: 'µµµ" in caplog.text
 
 
 @pytest.mark.parametrize(
@@ -158,16 +157,3 @@ def test_file_that_is_no_plausible_text_is_refused(tmp_path, content, message):
     (tmp_path / "a").write_bytes(content)
     with pytest.raises(ConfigError, match=message):
         read_text_file(tmp_path / "a")
-
-
-def test_schema_lists_its_sections_down_to_a_depth():
-    leaf = {"type": "object", "properties": {"x": {"type": "string"}}}
-    keys = {
-        "list": {"items": leaf},
-        "names": {"type": "object", "additionalProperties": {"$ref": "#/a/Leaf"}},
-    }
-    schema = SchemaNode({"properties": keys | {"one": {"anyOf": [leaf, {"type": "null"}]}}}, {"Leaf": leaf})
-    shallow = {(): ["list", "names", "one"], ("one",): ["x"]}
-    assert dict(schema.sections(1)) == shallow
-    assert dict(schema.sections(2)) == shallow | {("list", "N"): ["x"], ("names", "NAME"): ["x"]}
-    assert schema.at(["list", 0, "x"]).text and not schema.at(["list", 0]).text

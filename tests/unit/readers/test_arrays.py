@@ -65,14 +65,6 @@ def test_only_needed_blocks_are_computed_and_each_once(computed):
     assert len(computed) == 4
 
 
-def test_block_larger_than_the_cache_is_kept_alone(computed, monkeypatch):
-    monkeypatch.setattr(arrays, "CACHE_BYTES", 10)
-    source = arrays.ArraySource(Lazy())
-    for z in (0, 1, 2, 0):
-        source.plane(z, slice(0, 2))
-    assert (source.block, [z.start for z, _ in computed]) == ((3, 1, 1), [0, 2, 0])
-
-
 def test_names_and_coordinates_give_the_geometry():
     coordinates = {"t": Coordinate([0.5, 0.75, 1, 1.25, 1.5]), "x": Coordinate([2, 3, 4, 5, 6, 7])}
     source = arrays.ArraySource(Labelled(VALUES, "txy", "cells", **coordinates))
@@ -98,22 +90,6 @@ def test_last_axis_of_three_or_four_must_be_named():
         (5, 6, 5),
         (1, 6, 3),
     ]
-
-
-@pytest.mark.parametrize(
-    ("positions", "axis"),
-    [
-        ([7, 107, 208], Axis("x", 100.5, "um", 7)),
-        ([7, 107, 208.005], Axis("x")),
-        ([7, 7.5], Axis("x", 0.5, "um", 7)),
-        ([7, 7], Axis("x")),
-        ([7, 5], Axis("x")),
-        ([7], Axis("x")),
-        (["SE", "BSE"], Axis("x")),
-    ],
-)
-def test_coordinates_must_rise_evenly(positions, axis):
-    assert arrays._coordinate_axis("x", Coordinate(positions)) == axis
 
 
 @pytest.mark.parametrize(
@@ -167,3 +143,12 @@ def test_zarr_array_in_memory_keeps_its_names_and_takes_the_options():
     array = zarr.create_array({}, data=VALUES, dimension_names=list("xcy"))
     source = arrays.open_array(array, Reading(channel=2, crop={"x": (1, 3)}))
     np.testing.assert_array_equal(source.plane(0), VALUES[1:3, 2].T)
+
+
+@pytest.mark.parametrize(
+    ("positions", "side"),
+    [([7, 9, 11], 2000), ([7, 9, 12], None), ([7, 7, 7], None), ([9, 8, 7], None), ("abc", None)],
+)
+def test_coordinates_give_a_size_only_if_they_rise_evenly(positions, side):
+    labelled = Labelled(VALUES[:3], "zyx", z=Coordinate(positions), x=Coordinate(range(7)))
+    assert arrays.ArraySource(labelled).voxel_size == (side, None, 1000)

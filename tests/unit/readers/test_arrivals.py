@@ -2,7 +2,6 @@
 
 import os
 import re
-from types import SimpleNamespace
 
 import mrcfile
 import numpy as np
@@ -147,26 +146,16 @@ def test_gap_is_a_distance_that_neither_the_step_nor_a_depth_explains(tmp_path, 
     ]
 
 
-@pytest.mark.parametrize(("complete", "now", "found"), [(3, 3600, True), (2, 3600, False), (3, 3601, False)])
-def test_search_for_unfinished_files_ends_at_old_or_many_complete_ones(
-    tmp_path, monkeypatch, complete, now, found
-):
-    files = arrived(tmp_path, {0: 0, 1: 1, 2: 1})
-    for seconds, file in enumerate(files):
-        os.utime(file, (seconds, seconds))
-    monkeypatch.setattr(arrivals, "MAX_COMPLETE_FILES", complete)
-    monkeypatch.setattr(arrivals, "time", SimpleNamespace(time=lambda: now))
-    assert list(arrivals._incomplete_files(files, Reading())) == files[:found]
-
-
-def test_warning_counts_the_later_files():
-    assert arrivals.describe_waiting(["a"]).endswith("waits for the next run")
-    assert arrivals.describe_waiting(["a", "b"]).startswith("a: ")
-    assert arrivals.describe_waiting(["a", "b"]).endswith("as do the 1 after it")
-
-
 def test_file_with_nan_or_several_detectors_is_complete(tmp_path):
     np.save(tmp_path / "a.npy", np.full((1, 3, 5, 6), np.nan))
     assert (
         arrivals.count_readable_slices(tmp_path / "a.npy", Reading(axes="czyx", channel="all", step=2)) == 3
     )
+
+
+def test_file_that_has_been_unfinished_for_long_is_not_waited_for(tmp_path):
+    files = arrived(tmp_path, {0: 1, 1: 1, 2: 0})
+    assert arrivals.waiting_files("stack", files, Reading(), lambda file: False, []) == files[2:]
+    for file in files:
+        os.utime(file, (0, 0))
+    assert arrivals.waiting_files("stack", files, Reading(), lambda file: False, []) == []

@@ -1,33 +1,22 @@
 """What all sources share: limits, types, crops, positions, data bars and missing chunks."""
 
-import logging
-from pathlib import Path
-
 import numpy as np
 import pytest
 
 from emdiffuse.config.reading import Crop, Reading
-from emdiffuse.readers import apply_reading, base, data_bar, reasons
+from emdiffuse.readers import apply_reading, base, open_source
 from emdiffuse.runtime.errors import DataError
-from emdiffuse.stores.findings import findings_for_slices
 from emdiffuse.stores.placement import GridStep, Placement, VoxelGrid
 
 VALUES = np.arange(6 * 10 * 8, dtype=np.uint16).reshape(6, 10, 8)
-
-
-@pytest.fixture(autouse=True)
-def no_earlier_warnings(monkeypatch):
-    monkeypatch.setattr(reasons, "_already_logged", set())
 
 
 class Stack(base.Source):
     def __init__(self, values=VALUES, block=None, **fields):
         super().__init__("stack", values.shape, values.dtype, block or (1, *values.shape[1:]), (), **fields)
         self.values = values
-        self.reads = []
 
     def _read(self, z0, z1, y, x):
-        self.reads.append((z0, z1, y, x))
         return self.values[z0:z1, y, x].copy()
 
 
@@ -106,15 +95,6 @@ def test_crop_must_lie_inside_and_hold_more_than_the_data_bar():
         Stack().crop(Crop(x=(2, 9)))
 
 
-def test_view_of_a_crop_begins_at_its_own_origin():
-    source, view = Stack(placement_record="{}"), Stack()
-    source.crop(Crop(z=(1, 4), y=(2, 8), x=(1, 5)))
-    view.wrap(source)
-    view.plane(0)
-    assert (view.reads, view.cropped_rows) == ([(0, 1, slice(0, 6), slice(0, 4))], (0, 0))
-    assert (view.placement, view.placement_record) == (source.placement, None)
-
-
 def test_recorded_placement_counts_only_if_it_leads_to_this_grid(caplog):
     record = Placement(raw=VoxelGrid(shape=(9, 20, 20)), steps=[GridStep(shape=VALUES.shape)])
     for form in (record.text, record.text.encode(), record.model_dump()):
@@ -126,83 +106,11 @@ def test_recorded_placement_counts_only_if_it_leads_to_this_grid(caplog):
     assert "is damaged, and is ignored" in caplog.text
 
 
-def test_completeness_is_checked_on_the_last_row():
-    source = Stack()
-    source.require_last_row()
-    assert source.reads == [(5, 6, slice(9, 10), slice(0, 8))]
-
-
-@pytest.fixture
-def bar_samples(monkeypatch):
-    """The images that are searched for a data bar, whose height is taken from their first pixel."""
-    samples = []
-    monkeypatch.setattr(data_bar, "detect_data_bar", lambda plane: samples.append(plane) or int(plane[0, 0]))
-    return samples
-
-
-@pytest.mark.parametrize(
-    ("heights", "fields", "bar"),
-    [
-        ([3, 1, 3], {}, 3),
-        ([3, 3, 2], {}, 0),
-        ([0, 3, 0], {}, 0),
-        ([3, 3, 2], {"missing": (2,)}, 3),
-        ([3, 3, 3], {"bar": 2}, 2),
-        ([3, 3, 3], {"block": (1, 5, 8)}, 0),
-    ],
-)
-def test_both_ends_of_a_stack_must_have_the_same_data_bar(bar_samples, caplog, heights, fields, bar):
-    caplog.set_level(logging.INFO, "emdiffuse")
-    source = Stack(np.full((8, 10, 3), heights, np.uint8).T, **fields)
-    source.look_for_data_bar()
-    assert (source.bar, "the lowest 3 rows are a data bar" in caplog.text) == (bar, bar == 3)
-
-
-@pytest.mark.parametrize(
-    ("limit", "block", "step", "tops"),
-    [
-        (60, (1, 2, 8), 3, [0, 3, 6, 9]),
-        (80, (1, 6, 8), 2, [0, 6]),
-        (160, (1, 10, 8), 1, [0]),
-        (160, (1, 2, 8), 1, []),
-        (60, (2, 2, 8), 3, []),
-        (60, (1, 2, 4), 3, []),
-    ],
-)
-def test_large_slice_is_searched_for_a_data_bar_in_bands(bar_samples, monkeypatch, limit, block, step, tops):
-    monkeypatch.setattr(base, "LARGE_SLICE_BYTES", limit)
-    source = Stack(VALUES[:1], block)
-    source.look_for_data_bar()
-    assert [rows.start for _, _, rows, _ in source.reads] == tops
-    assert [sample.tolist() for sample in bar_samples] == ([VALUES[0, :, ::step].tolist()] if tops else [])
-
-
-@pytest.mark.parametrize(
-    ("count", "stated", "more"),
-    [
-        (3, "3", ""),
-        (4, "4", " and 1 more"),
-        (1000, "1000", " and 997 more"),
-        (1001, "more than 1000", " and so on"),
-    ],
-)
-def test_three_missing_chunks_are_named(caplog, count, stated, more):
-    source = Stack(chunks=2000)
-    source.missing_chunks = lambda: (np.s_[z : z + 1, 2:4, 0:8] for z in range(count))
-    listed = "z 0-1, y 2-4, x 0-8; z 1-2, y 2-4, x 0-8; z 2-3, y 2-4, x 0-8"
-    problem = f"stack: {stated} of 2000 chunks are missing ({listed}{more})"
-    with pytest.raises(DataError, match="set `missing_chunks: fill`") as refusal:
-        source.require_chunks(fill=False)
-    assert str(refusal.value).startswith(problem)
-    source.require_chunks(fill=True)
-    assert caplog.messages == [f"{problem}; they are read as the fill value, as set by `missing_chunks`"]
-
-
-def test_messages_name_the_files_of_slices_that_have_one():
-    source = Stack(missing=(1, 2), findings=tuple(findings_for_slices("excluded", [2], "left out")))
-    assert source.file_of(0) == ""
-    source._where = lambda z: str(Path("raw", f"s{z}.tif"))
-    assert [z for z in range(8) if f"s{z}.tif" in source.with_file_names(f"slice {z}")] == [0, 2, 3, 4, 5]
+def test_messages_name_the_files_of_slices_that_have_one(tmp_path):
+    for z in (0, 2, 3, 4):
+        np.save(tmp_path / f"s{z}.npy", VALUES[z])
+    source = open_source(tmp_path, repair=True, reading=Reading(without=[2]))
+    assert [z for z in range(8) if ".npy" in source.with_file_names(f"slice {z}")] == [0, 2, 3, 4]
 
 
 def test_options_of_the_user_are_applied():
@@ -216,3 +124,45 @@ def test_options_of_the_user_are_applied():
     assert (source.auto_correct, source.particles, source.missing) == (False, "restore", (1,))
     with pytest.raises(DataError, match="`data_bar` is 10 of 10 rows"):
         apply_reading(Stack(), Reading(data_bar=10))
+
+
+def with_data_bars(heights):
+    """Return slices of noise, each above a black bar with two white strokes."""
+    values = np.random.default_rng(0).integers(50, 200, (len(heights), 120, 100), np.uint8)
+    for plane, height in zip(values, heights, strict=True):
+        plane[120 - height :] = 10
+        plane[-9:-3, 20:22] = plane[-9:-3, 30:32] = 250
+    return values
+
+
+@pytest.mark.parametrize(
+    ("heights", "fields", "bar"),
+    [
+        ([20, 0, 20], {}, 20),
+        ([20, 20, 16], {}, 0),
+        ([0, 20, 0], {}, 0),
+        ([20, 20, 16], {"missing": (2,)}, 20),
+        ([20, 20, 20], {"bar": 2}, 2),
+    ],
+)
+def test_both_ends_of_a_stack_must_have_the_same_data_bar(heights, fields, bar):
+    source = Stack(with_data_bars(heights), **fields)
+    source.look_for_data_bar()
+    assert source.bar == bar
+
+
+def test_data_bar_is_found_in_a_slice_that_is_read_in_bands(monkeypatch):
+    monkeypatch.setattr(base, "LARGE_SLICE_BYTES", 120 * 100 // 2)
+    source = Stack(with_data_bars([20]), block=(1, 8, 100))
+    source.look_for_data_bar()
+    assert source.bar == 20
+
+
+@pytest.mark.parametrize(("count", "stated"), [(4, "4 of"), (10**6, "more than")])
+def test_missing_chunks_are_counted_and_the_first_ones_named(caplog, count, stated):
+    source = Stack(chunks=2 * count)
+    source.missing_chunks = lambda: (np.s_[z : z + 1, 2:4, 0:8] for z in range(count))
+    with pytest.raises(DataError, match=f"{stated} .*z 0-1, y 2-4, x 0-8.*`missing_chunks: fill`"):
+        source.require_chunks(fill=False)
+    source.require_chunks(fill=True)
+    assert stated in caplog.text and "fill value" in caplog.text

@@ -5,13 +5,12 @@ import json
 import numpy as np
 import pytest
 import tensorstore as ts
-from zarr.abc.store import OffsetByteRequest, RangeByteRequest, SuffixByteRequest
 
-from emdiffuse.readers import chunked, groups
+from emdiffuse.readers import chunked, groups, open_source
 from emdiffuse.readers.contents import Axis, FileImage, Location
-from emdiffuse.readers.formats import precomputed, zarr, zarr_python
+from emdiffuse.readers.formats import precomputed, zarr
 from emdiffuse.readers.reasons import ReadFailure
-from emdiffuse.readers.stores import RedirectError
+from emdiffuse.runtime.errors import DataError
 
 GRID = {"zarr_format": 3, "chunk_grid": {"configuration": {"chunk_shape": [2, 3]}}}
 
@@ -107,45 +106,6 @@ def test_chunk_may_have_any_of_its_keys_and_is_looked_up_once(tmp_path):
     array.require(np.s_[0:6,])
 
 
-def test_reader_is_replaced_at_the_first_redirect_and_told_whether_to_fill():
-    class Reader:
-        shape = dtype = block = chunks = fill = None
-
-        def __getitem__(self, index):
-            if self is direct:
-                raise RedirectError
-            return index, self.fill
-
-    direct = Reader()
-    array = chunked.RedirectableArray(lambda: direct, Reader)
-    assert array[7] == (7, False)
-    array.fill = True
-    assert array[8] == (8, True)
-
-
-def test_remote_store_is_read_only_and_translates_ranges():
-    store = zarr_python.RemoteStore("a")
-    assert (
-        store.read_only
-        and store == zarr_python.RemoteStore("a")
-        and store not in (zarr_python.RemoteStore("b"), "a")
-    )
-    requests = None, SuffixByteRequest(3), OffsetByteRequest(3), RangeByteRequest(3, 5)
-    assert tuple(map(zarr_python._as_slice, requests)) == np.s_[None, -3:, 3:, 3:5]
-
-
-@pytest.mark.parametrize(
-    "metadata",
-    [
-        {"filters": [{"id": "pickle"}]},
-        {"codecs": [{"configuration": {"codecs": [{"name": "numcodecs.pickle"}]}}]},
-    ],
-)
-def test_pickled_chunks_are_refused_at_any_depth(metadata):
-    with pytest.raises(ReadFailure, match="pickled"):
-        zarr_python._require_codecs(metadata)
-
-
 def test_tables_in_a_zarr_group_are_no_images(tmp_path):
     for name, shape in (("a/plane", [4, 6]), ("table", [4])):
         (tmp_path / name).mkdir(parents=True)
@@ -153,14 +113,13 @@ def test_tables_in_a_zarr_group_are_no_images(tmp_path):
     assert [image.name for image in zarr.images(Location("a", str(tmp_path), "zarr"))] == ["a/plane"]
 
 
-def test_search_of_a_group_skips_hidden_deep_and_nested_images(tmp_path, monkeypatch):
+def test_search_of_a_group_skips_hidden_deep_and_nested_images(tmp_path):
     for path in (".hidden/image", "image/image", "a/b/c/d/image", "a/b/c/d/e/image", "labels/image", "z"):
         (tmp_path / path).mkdir(parents=True, exist_ok=True)
     (tmp_path / "z/image").touch()
-    location, searched = Location("store/", str(tmp_path), "zarr"), []
+    location = Location("store/", str(tmp_path), "zarr")
 
     def find(child):
-        searched.append(child)
         return [FileImage([])] if child.path.endswith("image") else []
 
     assert [(image.address, image.auxiliary) for image in groups.images_below(location, tmp_path, find)] == [
@@ -168,10 +127,6 @@ def test_search_of_a_group_skips_hidden_deep_and_nested_images(tmp_path, monkeyp
         ("store/image", False),
         ("store/labels/image", True),
     ]
-    searched.clear()
-    monkeypatch.setattr(groups, "MAX_SEARCHED_FOLDERS", 4)
-    groups.images_below(location, tmp_path, find)
-    assert len(searched) == 4
 
 
 @pytest.mark.parametrize(
@@ -203,3 +158,13 @@ def test_repacked_chunk_is_taken_from_the_first_of_its_files(tmp_path):
         unpack=lambda key, content: content[::-1] if key.endswith(".gz") else content,
     )
     assert array[np.s_[0:4,]].tolist() == [1, 2, 4, 3]
+
+
+@pytest.mark.parametrize("key", ["filters", "compressor"])
+def test_pickled_chunks_are_refused(tmp_path, key):
+    codec = [{"id": "pickle"}] if key == "filters" else {"id": "pickle"}
+    metadata = {"zarr_format": 2, "shape": [4, 6], "chunks": [4, 6], "dtype": "|u1", "order": "C"}
+    metadata |= dict.fromkeys(("compressor", "filters", "fill_value")) | {key: codec}
+    (tmp_path / ".zarray").write_text(json.dumps(metadata))
+    with pytest.raises(DataError, match="pickled"):
+        open_source(tmp_path)

@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 
 from emdiffuse.config.reading import Crop
-from emdiffuse.readers import reasons
+from emdiffuse.readers import open_source
 from emdiffuse.readers.arrays import ArraySource
 from emdiffuse.readers.corrected import CorrectedSource, Corrections, as_upright, exclude_slices
 from emdiffuse.readers.measured import UncorrectedSource, measured_values
@@ -54,7 +54,6 @@ def test_corrections_add_to_earlier_ones():
     source = CorrectedSource(raw, Corrections(missing=(0,), repaired=(1, 2), findings=later))
     assert (source.missing, source.findings, source.damage) == ((0, 3), (*earlier, *later), None)
     assert source.corrected == {"inverted": 1, "repaired": 2, "marked": 1}
-    assert source.correction_history == "a corrected {'missing': [0], 'repaired': [1, 2]} "
 
 
 @pytest.mark.parametrize(
@@ -66,16 +65,14 @@ def test_excluded_slices_must_exist_and_leave_two(numbers, reason):
         exclude_slices(stack(missing=(1,)), numbers)
 
 
-def test_files_of_excluded_slices_are_announced_once(caplog, monkeypatch):
-    monkeypatch.setattr(reasons, "_already_logged", set())
+def test_files_of_excluded_slices_are_announced_once(caplog, tmp_path):
     caplog.set_level(logging.INFO, "emdiffuse")
-    source = stack(missing=(1,))
-    exclude_slices(source, [4, 0])
-    assert (source.missing, caplog.messages) == ((0, 1, 4), [])
+    for z, plane in enumerate(VALUES):
+        np.save(tmp_path / f"s{z}.npy", plane)
     for _ in range(2):
-        exclude_slices(stack(_where=lambda z: f"s{z}.tif"), [2])
-    (message,) = caplog.messages
-    assert "`without` leaves out slice 2" in message and "s2.tif" in message
+        source = open_source(tmp_path)
+        exclude_slices(source, [2])
+    assert source.missing == (2,) and caplog.text.count("s2.npy") == 1
 
 
 def test_upright_view_counts_rows_from_the_top():

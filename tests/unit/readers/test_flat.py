@@ -8,10 +8,8 @@ import numpy as np
 import pytest
 from microscope_files import amira, fibsem
 
-from emdiffuse.config.reading import Raw
 from emdiffuse.readers import flat, open_source
 from emdiffuse.readers.contents import Axis, Location
-from emdiffuse.readers.formats import amira as amira_format
 from emdiffuse.readers.formats import fibsem as fibsem_format
 from emdiffuse.readers.formats import raw
 from emdiffuse.readers.reasons import ReadFailure
@@ -26,16 +24,6 @@ def location(file, **keys):
 
 def mapped(content, **options):
     return flat.MappedArray(flat.scratch_file([b"abc", content]), VALUES.shape, VALUES.dtype, 3, **options)
-
-
-@pytest.mark.parametrize(("limit", "maps"), [(1, 4), (48, 2), (72, 2), (96, 1)])
-def test_few_slices_are_mapped_at_a_time(monkeypatch, limit, maps):
-    monkeypatch.setattr(flat, "MAPPED_BYTES", limit)
-    array, calls = mapped(VALUES.tobytes() + bytes(50)), []
-    whole = array._map()
-    array._map = lambda: calls.append(1) or whole
-    np.testing.assert_array_equal(array[np.s_[1:5, 2, 1:3]], VALUES[1:5, 2, 1:3])
-    assert (len(calls), whole.shape, whole.flags.writeable) == (maps, VALUES.shape, False)
 
 
 @pytest.mark.parametrize(
@@ -61,8 +49,8 @@ def test_compressed_stream_must_reach_its_end():
         list(flat.decompress_stream(io.BytesIO(zlib.compress(b"pixels")[:-2]), zlib.decompressobj()))
 
 
-@pytest.mark.parametrize(("high_step", "swapped"), [(8, False), (9, True), (-9, True)])
-def test_bytes_are_swapped_if_the_high_one_is_four_times_rougher(high_step, swapped):
+@pytest.mark.parametrize(("high_step", "swapped"), [(2, False), (40, True), (-40, True)])
+def test_bytes_are_swapped_if_the_high_one_is_much_rougher(high_step, swapped):
     values = (np.array([0, high_step % 256, 0]) * 256 + [255, 1, 255]).astype(">u2")
     assert raw.is_byte_swapped(values) == swapped
 
@@ -73,16 +61,6 @@ def test_bytes_are_swapped_if_the_high_one_is_four_times_rougher(high_step, swap
 )
 def test_floats_are_swapped_if_most_are_absurd_and_none_would_be(values, swapped):
     assert raw.is_byte_swapped(np.array(values, np.float32).byteswap()) == swapped
-
-
-@pytest.mark.parametrize(("sampled", "rows"), [(1, 2), (12, 3), (99, 5)])
-def test_byte_order_is_checked_on_the_first_rows_of_the_middle_slice(tmp_path, monkeypatch, sampled, rows):
-    values, samples = np.arange(140, dtype="<u2").reshape(7, 5, 4), []
-    (tmp_path / "a.raw").write_bytes(values.tobytes())
-    monkeypatch.setattr(raw, "SAMPLE_PIXELS", sampled)
-    monkeypatch.setattr(raw, "is_byte_swapped", samples.append)
-    raw.images(location(tmp_path / "a.raw", raw=Raw(shape=values.shape, dtype="uint16")))
-    np.testing.assert_array_equal(samples, [values[3:4, :rows]])
 
 
 @pytest.mark.parametrize(
@@ -112,21 +90,6 @@ def test_fibsem_header_must_be_complete_and_state_pixels(tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("text", "axes"),
-    [
-        (
-            'BoundingBox 1 7 -2 3 5 5 9, Coordinates "nm"',
-            [("z", None, "nm", 5), ("y", 5, "nm", -2), ("x", 2, "nm", 1)],
-        ),
-        ("BoundingBox 1 7 -2 3 5 5", [("z",), ("y",), ("x",)]),
-        ('BoundingBox 1 7 -2 3 5, Coordinates "nm"', [("z",), ("y",), ("x",)]),
-    ],
-)
-def test_amira_bounding_box_joins_the_outer_centres(text, axes):
-    assert amira_format._axes(text, [4, 2, 1]) == [Axis(*axis) for axis in axes]
-
-
-@pytest.mark.parametrize(
     ("old", "new", "reason"),
     [
         (b"BINARY", b"ASCII", "stored as text"),
@@ -150,3 +113,11 @@ def test_later_version_of_the_numpy_format_is_named(tmp_path):
     (tmp_path / "a.npy").write_bytes(b"\x93NUMPY\x03\x00")
     with pytest.raises(DataError, match=r"NumPy format 3\.0 is not supported"):
         open_source(tmp_path / "a.npy")
+
+
+@pytest.mark.parametrize("limit", [1, 48, 10**6])
+def test_region_does_not_depend_on_how_much_is_mapped_at_a_time(monkeypatch, limit):
+    monkeypatch.setattr(flat, "MAPPED_BYTES", limit)
+    np.testing.assert_array_equal(
+        mapped(VALUES.tobytes() + bytes(50))[np.s_[1:5, 2, 1:3]], VALUES[1:5, 2, 1:3]
+    )

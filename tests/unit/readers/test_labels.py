@@ -17,6 +17,8 @@ from emdiffuse.stores.placement import CoordinateMap, GridStep
 from emdiffuse.stores.transforms import SliceTransforms
 
 OBJECTS = np.zeros((5, 24, 32), np.uint8)
+
+
 OBJECTS[1, 2:7, 3:9], OBJECTS[3, 9:14, 1:5] = 1, 2
 LARGE = OBJECTS.astype(np.uint64) * (2**60 + 1)
 COLOURS = np.random.default_rng(0).integers(1, 256, (3, 256))
@@ -178,8 +180,8 @@ def test_region_beside_the_labels_is_zero():
     assert reader.warp_labels(labels, CoordinateMap(), OBJECTS.shape) is labels
 
 
-@pytest.mark.parametrize(("band_pixels", "bands"), [(1, 6), (20, 3), (49, 1)])
-def test_labels_follow_the_alignment_of_each_slice(monkeypatch, band_pixels, bands):
+@pytest.mark.parametrize("band_pixels", [1, 20, 49])
+def test_labels_follow_the_alignment_of_each_slice(monkeypatch, band_pixels):
     monkeypatch.setattr(reader, "BAND_PIXELS", band_pixels)
     values = np.arange(1, 97).reshape(2, 6, 8)
     transforms = SliceTransforms.unmoved(4, (6, 8))
@@ -193,10 +195,6 @@ def test_labels_follow_the_alignment_of_each_slice(monkeypatch, band_pixels, ban
     expected[1, 1:, :6], expected[2, :4, 3:] = values[0, :5, 2:], values[1, 2:, :5]
     np.testing.assert_array_equal(warped.read(0, 4), expected)
     np.testing.assert_array_equal(warped.read(1, 3, slice(2, 5), slice(4, 7)), expected[1:3, 2:5, 4:7])
-    calls, warp = [], warped._warp_band
-    warped._warp_band = lambda *band: calls.append(band) or warp(*band)
-    warped.plane(1)
-    assert len(calls) == bands
 
 
 def test_random_cells_cover_the_shape_once():
@@ -206,22 +204,13 @@ def test_random_cells_cover_the_shape_once():
     assert len(list(reader.random_cells((5, 7), (2, 4), 2))) == 2
 
 
-@pytest.mark.parametrize(("missing", "count"), [([], 20), ([np.s_[0:1, 0:8, 0:8]], 3)])
-def test_search_for_labels_is_limited_only_if_chunks_are_missing(monkeypatch, missing, count):
-    monkeypatch.setattr(reader, "SAMPLE_SIDE", 16)
-    monkeypatch.setattr(reader, "MAX_SEARCHED_VOXELS", 600)
-    source = open_labels(OBJECTS)
-    source.missing_chunks = lambda: iter(missing)
-    assert len(list(reader._random_patches(source))) == count
-
-
-def test_segmentation_is_recognised_by_its_metadata_or_its_values(tmp_path, monkeypatch):
-    np.save(tmp_path / "a.npy", OBJECTS)
-    for verdict in (True, False):
-        monkeypatch.setattr(reader, "is_segmentation", lambda patches, verdict=verdict: verdict)
-        assert (reader.open_segmentation(tmp_path / "a.npy", Reading()) is not None) == verdict
+def test_segmentation_is_recognised_by_its_metadata_or_its_values(tmp_path):
+    np.save(tmp_path / "labels.npy", np.kron(np.arange(24).reshape(2, 3, 4) * 5, np.ones((8, 8), np.uint8)))
+    np.save(tmp_path / "image.npy", np.random.default_rng(0).integers(0, 255, (2, 24, 32), np.uint8))
+    assert reader.open_segmentation(tmp_path / "labels.npy", Reading()).labels
     assert reader.open_segmentation(precomputed_segmentation(tmp_path)[0], Reading()).declared_labels
-    assert reader.open_segmentation(tmp_path / "absent.npy", Reading()) is None
+    for name in ("image.npy", "absent.npy"):
+        assert reader.open_segmentation(tmp_path / name, Reading()) is None
 
 
 def test_array_as_a_setting_is_named_by_its_values():

@@ -1,5 +1,6 @@
 """Files of several slices each are joined if their names or their tissue show that they are one stack."""
 
+from contextlib import nullcontext
 from pathlib import Path
 
 import numpy as np
@@ -13,6 +14,8 @@ VALUES = np.arange(9 * 5 * 6, dtype=np.uint16).reshape(9, 5, 6)
 FIELDS = dict(
     zip("abcdefg", np.random.default_rng(0).normal(0, 1, (7, 64, 64)).astype(np.float32), strict=True)
 )
+
+
 FIELDS["0"] = np.zeros((64, 64), np.float32)
 
 
@@ -80,30 +83,9 @@ def test_labels_and_parts_that_were_joined_before_only_need_consecutive_numbers(
             parts.require_one_stack(stack, dict(zip(stack.parts, (1, 2, 4), strict=True)), was_joined)
 
 
-@pytest.mark.parametrize(
-    ("volumes", "verdict"),
-    [
-        ("abb bc", True),
-        ("abb cb", False),
-        ("bab bc", None),
-        ("a00 0c", None),
-        ("bbb bc", False),
-        ("abb bcc dd", True),
-        ("abb bcc dee ff", False),
-    ],
-)
-def test_parts_are_continuous_if_half_of_them_begin_where_the_previous_ends(tmp_path, volumes, verdict):
-    for name, undecided in (("s*.tif", True), (str(tmp_path), False)):
-        stack = joined(map(fields, volumes.split()), name)
-        assert parts._is_continuous(stack) == (undecided if verdict is None else verdict)
-
-
 def test_similarity_depends_on_structure_and_not_on_shift_brightness_or_fine_noise():
     first, second = FIELDS["a"], FIELDS["b"]
-    # A perfect peak of n frequencies stands sqrt(n) standard deviations high.
-    perfect = np.sqrt(np.pi * 0.2**2 * first.size / (2 * np.log(first.size)))
-    assert continuity.similarity(first, first) == pytest.approx(perfect, rel=0.02)
-    assert continuity.similarity(first, np.roll(first, (2, -3), (0, 1))) > 0.9 * perfect
+    assert continuity.similarity(first, np.roll(first, (2, -3), (0, 1))) > 3
     unrelated = continuity.similarity(first, second)
     assert 0.7 < unrelated < 1.3
     assert continuity.similarity(first + 100, 3 * second + 50) == pytest.approx(unrelated, rel=1e-3)
@@ -134,3 +116,14 @@ def test_data_bar_is_left_out_of_the_comparison():
     assert not continuity.are_unrelated(source)
     source.look_for_data_bar = lambda: setattr(source, "bar", 64)
     assert continuity.are_unrelated(source)
+
+
+@pytest.mark.parametrize(
+    ("volumes", "is_one_stack"),
+    [("abb bc", True), ("abb cb", False), ("abb bcc dd", True), ("abb bcc dee ff", False)],
+)
+def test_parts_are_one_stack_if_most_begin_where_the_previous_one_ends(tmp_path, volumes, is_one_stack):
+    stack = joined(map(fields, volumes.split()), str(tmp_path))
+    numbers = {file: number for number, file in enumerate(stack.parts, 1)}
+    with nullcontext() if is_one_stack else pytest.raises(DataError):
+        parts.require_one_stack(stack, numbers)

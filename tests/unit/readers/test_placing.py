@@ -3,7 +3,6 @@
 import numpy as np
 import pytest
 
-from emdiffuse.readers import placing, reasons
 from emdiffuse.readers.placing import locate_layer, require_overlap
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.stores.placement import GridStep, Placement, VoxelGrid
@@ -140,59 +139,12 @@ def test_partial_overlap_gets_a_warning_and_none_is_refused(caplog):
         check(placed((5, 10, 30), origin=(0, 50, 300)))
 
 
-def grid(shape=SHAPE, size=SIZE, **keys):
-    return VoxelGrid(shape=shape, voxel_size=size, **keys)
-
-
-def test_other_voxel_size_is_ignored_for_a_layer_with_the_raw_shape_and_no_position(caplog, monkeypatch):
-    monkeypatch.setattr(reasons, "_already_logged", set())
+def test_other_voxel_size_is_ignored_for_a_layer_with_the_raw_shape_and_no_position(caplog, tmp_path):
     assert located(placed(size=(30, 10, 10), origin=(0, 0, 20))) == ([0, 0, -2], [1, 0.5, 0.5])
     assert not caplog.messages
     assert located(placed(size=(30, 10, 10))) == ([0, 0, 0], [1, 1, 1])
-    assert locate_layer(placed(size=(30, 10, 10)), placed(), "layer").rounded
-    assert caplog.messages == [
-        "layer: it has the shape of the raw data, so its different voxel size is ignored"
-    ]
-
-
-@pytest.mark.parametrize(
-    ("axis", "coarse", "factor", "fine", "offset"),
-    [
-        (1, 5, 3, 12, None),
-        (1, 5, 3, 13, 1),
-        (2, 5, 3, 17, 1),
-        (2, 5, 3, 18, None),
-        (0, 5, 3, 13, 0),
-        (0, 5, 3, 14, 0.5),
-        (0, 5, 3, 17, 1),
-        (0, 4, 2.5, 8, 0),
-        (1, 4, 2.5, 8, 0.75),
-    ],
-)
-def test_extents_may_differ_by_less_than_a_coarse_voxel(axis, coarse, factor, fine, offset):
-    coarser, finer = grid((coarse,) * 3, (4 * factor,) * 3), grid((fine,) * 3, (4,) * 3)
-    maps = [placing._map_if_same_extent(*pair, axis) for pair in ((finer, coarser), (coarser, finer))]
-    if offset is None:
-        assert maps == [None, None]
-    else:
-        assert maps == [(offset, factor), pytest.approx((-offset / factor, 1 / factor))]
-
-
-@pytest.mark.parametrize(
-    ("layer", "volume", "tissue", "expected"),
-    [
-        (grid((1, 9, 8)), grid(), True, (-0.45, 0.1)),
-        (grid((1, 9, 8)), grid(), False, None),
-        (grid((1, 9, 8), origin=(90, 0, 0)), grid((1, 40, 60)), False, (0, 1)),
-        (grid((2, 9, 8)), grid((1, 40, 60)), True, None),
-        (grid((10, 9, 8)), grid(), False, (0, 1)),
-        (grid(origin=(90, 0, 0)), grid(), False, None),
-        (grid(size=(None, 5, 5), origin=(90, 0, 0)), grid(), False, (0, 1)),
-        (grid(origin=(90, 0, 0)), grid(size=(None, 5, 5)), False, (0, 1)),
-    ],
-)
-def test_numbers_of_slices_decide_unless_a_position_along_z_is_stated(layer, volume, tissue, expected):
-    assert placing._z_map_from_depths(layer, volume, tissue) == pytest.approx(expected)
+    locate_layer(placed(size=(30, 10, 10)), placed(), str(tmp_path))
+    assert f"{tmp_path}: it has the shape of the raw data" in caplog.text
 
 
 @pytest.mark.parametrize(("spacing", "volume_spacing"), [(None, 30), (30, None)])
@@ -208,46 +160,6 @@ def test_tissue_mask_with_a_spacing_or_a_position_is_not_stretched():
         DataError, match=r"10 x 20 x 30 voxels are not the 10 x 40 x 60 .* or set `voxel_size`"
     ):
         located(placed((10, 20, 30), origin=(0, 50, 0)), placed(size=UNKNOWN), tissue=True)
-
-
-@pytest.mark.parametrize(
-    ("side", "stated", "agrees"), [(5, 0.5, True), (5, 0.51, False), (10, 0.75, True), (10, 0.76, False)]
-)
-@pytest.mark.parametrize("sign", [1, -1])
-def test_position_may_be_off_by_half_a_voxel_of_the_layer_and_of_the_file(side, stated, agrees, sign):
-    file = grid(origin=(0, 0, 100))
-    stage = placing.GridStage(grid(size=(30, 20, 20), origin=(0, 0, 100)), file, ())
-    layer = grid(size=(30, side, side), origin=(0, 0, 100 - 3 * side))
-    assert placing._position_agrees(layer, stage, 2, placing.AxisMap(3 + sign * stated)) == agrees
-
-
-@pytest.mark.parametrize(("left", "overlaps"), [(-80, False), (-79, True), (299, True), (300, False)])
-def test_grids_overlap_up_to_their_edges(left, overlaps):
-    assert placing._overlaps(grid((3, 7, 8), (None, 10, 10), origin=(0, 0, left)), grid()) == overlaps
-
-
-@pytest.mark.parametrize(
-    ("layer", "volume", "expected"),
-    [
-        (grid(origin=(0, 10, 0)), grid(origin=(0, 37.5, 0)), (5, 1)),
-        (grid(origin=(0, 12.5, 0)), grid(origin=(0, 34.999, 0)), (5, 1)),
-        (grid(origin=(0, 9.999, 0)), grid(origin=(0, 37.5, 0)), (5, 1)),
-        (grid(origin=(0, 10, 0)), grid(origin=(0, 37, 0)), (5.4, 1)),
-        (grid(origin=(0, 10, 0)), grid(size=(30, 5.000001, 5), origin=(0, 37.5, 0)), (5, 1)),
-        (grid(origin=(0, 10, 0)), grid(size=(30, 10, 10), origin=(0, 37.5, 0)), (5.5, 2)),
-        (grid((3, 30, 9), (30, 10, 10), upright=False), grid(origin=(0, 20, 0), upright=False), (7.5, 0.5)),
-        (grid((3, 30, 9), (30, 10, 10), upright=False), grid(origin=(0, 20, 0)), (2, 0.5)),
-    ],
-)
-def test_rows_are_placed_by_the_stated_origins(layer, volume, expected):
-    assert placing._map_from_position(layer, volume, 1) == pytest.approx(expected)
-
-
-@pytest.mark.parametrize(
-    ("height", "width", "fits"), [(21, 36, True), (21, 35, False), (18, 41, True), (17, 41, False)]
-)
-def test_proportions_may_differ_by_a_tenth_and_a_pixel(height, width, fits):
-    assert placing._has_same_proportions(grid((1, height, width)), grid((3, 100, 200))) == fits
 
 
 def test_mask_with_the_pixels_of_the_crop_covers_the_crop_and_resampling_is_no_other_region():

@@ -1,12 +1,13 @@
 """Folders of files with one slice each, or several, as one stack."""
 
+import gc
 import hashlib
-from pathlib import Path
-from types import SimpleNamespace
+import tracemalloc
 
 import numpy as np
 import pytest
 import tifffile
+from PIL import Image
 
 from emdiffuse.config.reading import Reading
 from emdiffuse.readers import open_source, open_stack, series
@@ -28,12 +29,6 @@ def save(folder, planes, name="s{}.npy"):
     return files
 
 
-def header(name="b", shape=(1, 4, 6), dtype="uint8", size=(None, 100, 200), nominal=(False, False, False)):
-    return SimpleNamespace(
-        name=name, shape=shape, stored=np.dtype(dtype), stated_size=size, nominal_sides=nominal
-    )
-
-
 def test_missing_slice_is_read_from_the_nearest_file(tmp_path):
     files = save(tmp_path, {n: PLANE + n for n in (0, 1, 4)})
     source = open_source(tmp_path, repair=True)
@@ -51,13 +46,6 @@ def test_checksum_is_taken_from_a_tiff_that_is_read_whole(tmp_path):
     source.plane(1)
     content = files[1].read_bytes()
     assert source.checksums == {files[1]: (len(content), hashlib.sha256(content).hexdigest())}
-
-
-@pytest.mark.parametrize(("limit", "block"), [(47, (1, 1, 1)), (48, (1, 4, 6))])
-def test_only_large_slices_are_read_in_parts(tmp_path, monkeypatch, limit, block):
-    monkeypatch.setattr(series, "LARGE_SLICE_BYTES", limit)
-    save(tmp_path, {0: PLANE, 1: PLANE})
-    assert open_source(tmp_path).block == block
 
 
 @pytest.mark.parametrize("changed", [PLANE[1:], PLANE.astype(np.uint8)])
@@ -88,68 +76,6 @@ def test_edge_of_a_section_is_repeated_for_sixteen_pixels():
 def test_sections_may_differ_by_a_factor_of_two():
     shapes = [(5, 40), (4, 20), (10, 41)]
     assert [have_similar_shapes((10, 20), shape) for shape in shapes] == [True, False, False]
-
-
-@pytest.mark.parametrize(
-    ("fields", "canvas", "error", "reason"),
-    [
-        ({"shape": (1, 5, 6)}, False, UnequalSectionsError, "b: 5 x 6 pixels of uint8, unlike a with 4 x 6"),
-        ({"shape": (1, 9, 6)}, True, DataError, "the same shape and type$"),
-        ({"dtype": "uint16"}, True, DataError, "the same shape and type$"),
-        ({"size": (None, 101.1, 200)}, True, DataError, "b: pixels are 101.1 nm, unlike a with 100 nm"),
-        (
-            {"size": (5, None, 197.9), "nominal": (True, False, False)},
-            True,
-            DataError,
-            "197.9 nm, unlike a with 200",
-        ),
-    ],
-)
-def test_slice_unlike_the_first_is_refused(fields, canvas, error, reason):
-    with pytest.raises(error, match=reason):
-        series._require_same_format(header(**fields), header("a"), canvas)
-
-
-def test_pixel_sizes_may_differ_by_a_percent_or_if_they_are_nominal():
-    nominal = header(size=(None, 7, 7), nominal=(False, True, False))
-    for other in (header(size=(None, 101, 198)), header(size=(None, None, None)), nominal):
-        assert series._require_same_format(other, header(), canvas=False) is None
-    assert series._require_same_format(header(), nominal, canvas=False) is None
-
-
-@pytest.mark.parametrize(
-    ("first", "second", "same"), [(100, 101, True), (101.1, 100, False), (None, 5, True), (None, None, True)]
-)
-def test_spacings_of_parts_may_differ_by_a_percent(first, second, same):
-    assert series._have_same_spacing(header(size=(first, 1, 1)), header(size=(second, 9, 9))) == same
-
-
-@pytest.mark.parametrize(
-    ("other", "skips_cuts", "nominal", "size"),
-    [
-        ((30, 4, 5), False, True, (30, 4, 5)),
-        ((30, 4, 5), True, True, (None, 4, 5)),
-        ((30, 4, 5), True, False, (30, 4, 5)),
-        ((40, 4, 6), False, True, (None, 4, None)),
-    ],
-)
-def test_nominal_sides_count_only_if_all_files_agree(other, skips_cuts, nominal, size):
-    stack = header(size=(30, 4, 5), nominal=(nominal, not nominal, True))
-    assert series._without_doubtful_sides(stack, {(30, 4, 5), other}, skips_cuts) == size
-
-
-@pytest.mark.parametrize(
-    ("numbers", "is_own", "size"),
-    [((3, 4, 5), True, (30, 8, 8)), ((3, 4, 6), True, None), ((3, 4, 5), False, None)],
-)
-def test_spacing_of_single_slices_is_trusted_in_a_complete_output(
-    tmp_path, monkeypatch, numbers, is_own, size
-):
-    monkeypatch.setattr(series, "is_own_output", lambda file: is_own)
-    files = [Path(f"slice_{number}.tif") for number in numbers]
-    metadata = {"unit": "nm", "spacing": 30}
-    tifffile.imwrite(tmp_path / "a.tif", PLANE, imagej=True, resolution=(1 / 8, 1 / 8), metadata=metadata)
-    assert series._size_with_spacing(tmp_path / "a.tif", files, 3) == size
 
 
 def test_spacing_from_the_extent_of_a_stack_gets_a_warning(tmp_path, caplog):
@@ -229,42 +155,60 @@ def test_channels_of_a_slice_are_not_taken_for_slices(tmp_path):
         open_source(tmp_path)
 
 
-def test_files_are_closed_and_their_bytes_are_read_once(tmp_path, monkeypatch):
-    save(tmp_path, {0: PLANE, 1: PLANE}, "s{}.tif")
-    source, closed = open_source(tmp_path), []
-    monkeypatch.setattr(series.SelectedStack, "close", lambda image: closed.append(image.name))
-    content = (tmp_path / "s1.tif").read_bytes()
-    monkeypatch.setattr(Path, "read_bytes", lambda file: content)
-    save(tmp_path, {1: PLANE + 1}, "s{}.tif")
-    np.testing.assert_array_equal(source.plane(1), PLANE)
-    assert closed == [str(tmp_path / "s1.tif")]
+def save_calibrated(file, values, pixel, spacing=30):
+    metadata = {"unit": "nm", "spacing": spacing, "axes": "ZYX"[-values.ndim :]}
+    tifffile.imwrite(file, values, imagej=True, resolution=(1 / pixel, 1 / pixel), metadata=metadata)
 
 
-@pytest.mark.parametrize(
-    ("numbers", "options", "spacing"),
-    [
-        ((1, 2, 3), {}, 30),
-        ((2, 4, 6), {}, None),
-        ((2, 4, 6), {"images": True}, 30),
-        ((2, 4), {"reading": Reading(step=2)}, None),
-    ],
-)
-def test_thickness_of_a_cut_is_no_spacing_if_cuts_are_skipped(
-    tmp_path, monkeypatch, numbers, options, spacing
-):
-    open_file = series._open_file
-
-    def with_thickness(*arguments):
-        image = open_file(*arguments)
-        image.voxel_size, image.nominal_sides = (30, 4, 5), (True, False, False)
-        return image
-
-    monkeypatch.setattr(series, "_open_file", with_thickness)
-    save(tmp_path, dict.fromkeys(numbers, PLANE))
-    assert open_source(tmp_path, **options).voxel_size == (spacing, 4, 5)
+def test_slices_must_agree_in_their_pixel_size_up_to_rounding(tmp_path):
+    save_calibrated(tmp_path / "s0.tif", PLANE, 8)
+    save_calibrated(tmp_path / "s1.tif", PLANE, 8.01)
+    assert open_source(tmp_path).voxel_size == (None, 8, 8), "a single slice cannot know the spacing"
+    save_calibrated(tmp_path / "s2.tif", PLANE, 9)
+    with pytest.raises(DataError, match=r"s2\.tif: pixels are 9 nm, unlike .* 8 nm"):
+        open_source(tmp_path)
 
 
-def test_single_slice_without_an_extent_along_z_states_no_spacing(tmp_path, caplog):
-    tifffile.imwrite(tmp_path / "a.tif", PLANE, description="BoundingBox 0 .05 0 .03 0 0", metadata=None)
-    assert series._size_with_spacing(tmp_path / "a.tif", [tmp_path / "a.tif"], 3) is None
-    assert not caplog.messages
+@pytest.mark.parametrize("other", [np.tile(PLANE, (3, 1)), PLANE.astype(np.uint8)], ids=["size", "type"])
+def test_canvas_does_not_excuse_a_very_different_slice(tmp_path, other):
+    save(tmp_path, {0: PLANE, 1: other})
+    with pytest.raises(DataError, match="same shape and type"):
+        open_source(tmp_path, canvas=True)
+
+
+def test_parts_must_agree_in_their_spacing(tmp_path):
+    for number, spacing in enumerate((30, 30.1)):
+        save_calibrated(tmp_path / f"s{number}.tif", np.stack([PLANE] * 2), 8, spacing)
+    assert open_source(tmp_path / "s{z}.tif").voxel_size == (30, 8, 8)
+    save_calibrated(tmp_path / "s2.tif", np.stack([PLANE] * 2), 8, 40)
+    with pytest.raises(DataError, match=r"s2\.tif"):
+        open_source(tmp_path / "s{z}.tif")
+
+
+WRITERS = {
+    "plain.tif": tifffile.imwrite,
+    "compressed.tif": lambda path, plane: tifffile.imwrite(path, plane, compression="zlib"),
+    "picture.png": lambda path, plane: Image.fromarray(plane).save(path, compress_level=0),
+    "picture.bmp": lambda path, plane: Image.fromarray(plane).save(path),
+}
+
+
+@pytest.mark.parametrize("name", WRITERS)
+def test_slices_are_freed_without_garbage_collection(tmp_path, name):
+    """The command line collects garbage rarely."""
+    planes = np.random.default_rng(0).integers(0, 255, (8, 384, 384), np.uint8)
+    for z, plane in enumerate(planes):
+        WRITERS[name](tmp_path / name.replace(".", f"_{z}."), plane)
+    source, side = open_source(str(tmp_path)), slice(0, 384)
+    source.read(0, 1, side, side)
+    gc.disable()
+    tracemalloc.start()
+    try:
+        for z in range(8):
+            assert np.array_equal(source.read(z, z + 1, side, side)[0], planes[z])
+        blocks = [trace.size for trace in tracemalloc.take_snapshot().traces]
+    finally:
+        tracemalloc.stop()
+        gc.enable()
+    # a block larger than all slices is Python's table of interned strings, which may grow at any time
+    assert sum(size for size in blocks if size <= planes.nbytes) < planes.nbytes / 2

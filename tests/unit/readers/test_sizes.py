@@ -15,13 +15,15 @@ from emdiffuse.acquisition.conversion.sizes import agreed_voxel_size
 from emdiffuse.acquisition.image_pairs import acquire_pairs
 from emdiffuse.cli import stages
 from emdiffuse.config.reading import Reading
-from emdiffuse.readers import open_source
+from emdiffuse.readers import open_source, sizes
+from emdiffuse.readers.contents import Axis
 from emdiffuse.readers.resampled import SquarePixelSource
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.stores.volume import open_volume
 
 VOLUME = np.random.default_rng(0).integers(1, 255, (5, 24, 32)).astype(np.uint8)
 IMAGE = np.random.default_rng(1).integers(1, 255, (200, 60)).astype(np.uint8)
+COSEM = {"axes": ["z", "y", "x"], "scale": [40, 8, 8], "units": ["nm", "nm", "nm"]}
 
 
 def size_of(location, **reading):
@@ -81,24 +83,6 @@ def test_pixel_size_of_an_amt_camera_is_read_but_yields_to_the_user(tmp_path, ca
     assert size_of(tmp_path) == (None, None, None)
 
 
-@pytest.mark.parametrize("vendor", ["gatan", "amt"])
-def test_size_that_is_now_read_better_does_not_convert_again(tmp_path, monkeypatch, vendor):
-    if vendor == "amt":
-        source = amt(tmp_path / "a.tif", 125)
-    else:
-        source = digital_micrograph(tmp_path / "a.dm4", [IMAGE], 4, sizes=(4.6, 4.6))
-
-    def convert(name):
-        stages.acquire("a", tmp_path / name, json.dumps({"source": str(source), "images": True}))
-        return open_volume(tmp_path / name).made.hash
-
-    with monkeypatch.context() as earlier_version:
-        earlier_version.setattr("emdiffuse.readers.sizes._as_typed", lambda length: length)
-        earlier_version.setattr("emdiffuse.readers.formats.tiff_sizes.amt_pixel_size", lambda _: (None, None))
-        finished = convert("old.ome.zarr")
-    assert convert("old.ome.zarr") == finished != convert("new.ome.zarr")
-
-
 def test_slice_spacing_is_read_from_imagej_and_ome(tmp_path):
     metadata = {"axes": "ZYX", "spacing": 0.05, "unit": "\\u00B5m"}
     tifffile.imwrite(tmp_path / "a.tif", VOLUME, imagej=True, resolution=(125, 125), metadata=metadata)
@@ -133,9 +117,6 @@ def test_voxel_size_is_read_from_hdf5_attributes(tmp_path, attributes, size):
     assert size_of(hdf5(tmp_path, **attributes)) == (
         size if size is None else pytest.approx(size, nan_ok=True)
     )
-
-
-COSEM = {"axes": ["z", "y", "x"], "scale": [40, 8, 8], "units": ["nm", "nm", "nm"]}
 
 
 @pytest.mark.parametrize(
@@ -342,3 +323,66 @@ def test_each_file_of_a_sequence_of_mib_has_the_box_of_the_whole_stack(tmp_path,
         )
     assert open_source(tmp_path).voxel_size == (40, 10, 10)
     assert "if these are all 4 slices" in caplog.text
+
+
+@pytest.mark.parametrize("vendor", ["gatan", "amt"])
+def test_size_that_is_now_read_better_does_not_convert_again(tmp_path, vendor):
+    """Earlier versions kept the rounding of a float32, and did not know the pixels of an AMT camera."""
+    if vendor == "amt":
+        source, earlier_size = amt(tmp_path / "a.tif", 125), None
+    else:
+        source = digital_micrograph(tmp_path / "a.dm4", [IMAGE], 4, sizes=(4.6, 4.6))
+        earlier_size = (None, *[float(np.float32(4.6))] * 2)
+
+    def convert(name):
+        stages.acquire("a", tmp_path / name, json.dumps({"source": str(source), "images": True}))
+        return open_volume(tmp_path / name).made.hash
+
+    opened = open_source(source)
+    opened.voxel_size = earlier_size
+    acquire(opened, None, tmp_path / "old.ome.zarr", "a", images=True)
+    finished = open_volume(tmp_path / "old.ome.zarr").made.hash
+    assert convert("old.ome.zarr") == finished != convert("new.ome.zarr")
+
+
+@pytest.mark.parametrize(("unit", "length"), [(b"nm\0", 1), ("\\u00B5m", 1000), (2.5, 2.5), (b"\xff", None)])
+def test_units_have_many_spellings(unit, length):
+    assert sizes.unit_in_nanometers(unit) == length
+
+
+def test_plausible_sizes_include_their_limits():
+    assert [sizes.plausible_size(n) for n in (0.0049, 0.005, 10_000, 10_001)] == [None, 0.005, 10_000, None]
+
+
+@pytest.mark.parametrize(
+    ("steps", "units", "size"),
+    [
+        ([1, None, "1"], ["um"] * 3, None),
+        ([1, 1, 1], ["um", "um", 1.0], (2000, 2000, 2)),
+        ([3, "inf", None], ["nm"] * 3, (6, None, None)),
+        ([0, 3, "no"], ["nm"] * 3, (None, 6, None)),
+        ([3, 3, 3], ["pixel", None, "nm"], (None, None, 6)),
+        ([3, 3, 3], ["m"] * 3, None),
+        ([np.float32(4.1), 4.12345678, 4], ["nm"] * 3, (8.2, 8.24691356, 8)),
+    ],
+)
+def test_voxel_size_is_the_step_times_unit_and_factor(steps, units, size):
+    axes = [Axis(None, step, unit, factor=2) for step, unit in zip(steps, units, strict=True)]
+    assert sizes.voxel_size_from_axes(axes) == size
+
+
+def test_coarser_level_begins_at_the_same_edge():
+    axes = [
+        Axis("z", 3, "um", 5, factor=4),
+        Axis("y", 3, "nm", None, factor=np.nan),
+        Axis("x", 3, "pixel", 5),
+    ]
+    assert sizes.origin_from_axes(axes) == (9500, 0, 0)
+
+
+@pytest.mark.parametrize(
+    ("step", "unit", "seconds"),
+    [(0.5, "min", 30), (0.5, "s", 0.5), (0, "s", None), (None, "s", None), (2, "nm", None)],
+)
+def test_interval_is_a_positive_time(step, unit, seconds):
+    assert sizes.frame_interval(Axis("t", step, unit)) == seconds

@@ -1,20 +1,21 @@
 """Tissue masks of any resolution, on the cells of a volume."""
 
-from dataclasses import dataclass
-from types import SimpleNamespace
 from unittest import mock
 
 import numpy as np
 import pytest
 import tifffile
+from helpers import write_volume
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from emdiffuse.readers import reasons, tissue
+from emdiffuse.readers import tissue
 from emdiffuse.readers.tissue import tissue_provenances
 from emdiffuse.runtime.errors import DataError
-from emdiffuse.stores.placement import CoordinateMap, GridStep, Placement, VoxelGrid
+from emdiffuse.stores.placement import GridStep, Placement, VoxelGrid
+from emdiffuse.stores.provenance import stage_provenance
 from emdiffuse.stores.transforms import SliceTransforms
+from emdiffuse.stores.volume import open_volume
 
 
 def read_tissue_mask(drawn, shape):
@@ -96,70 +97,6 @@ def test_refusal_recommends_no_option_for_reading(tmp_path):
     assert "`" not in str(refusal.value)
 
 
-@pytest.mark.parametrize(
-    ("shape", "side", "cell"),
-    [
-        ((1, 40, 40), 4, (1, 4, 4)),
-        ((1, 40, 41), 4, (1, 8, 8)),
-        ((1, 10, 11), 1, (1, 2, 2)),
-        ((10, 40, 40), 4, (1, 16, 16)),
-        ((20, 40, 40), 4, (2, 32, 32)),
-        ((3000, 40, 40), 4, (8, 128, 128)),
-    ],
-)
-def test_cells_grow_until_there_are_few_enough(monkeypatch, shape, side, cell):
-    monkeypatch.setattr(tissue, "MAX_CELLS", 100)
-    assert tissue._cell_shape(shape, side) == cell
-
-
-@pytest.mark.parametrize("pool", [(2, 3, 4), (1, 2, 1)])
-def test_pooling_does_not_depend_on_the_parts_that_are_read(monkeypatch, pool):
-    monkeypatch.setattr(tissue, "READ_SHAPE", (3, 5, 7))
-    drawn = np.random.default_rng(0).random((4, 12, 16)) < 0.03
-    pooled, checksum, has_zeros = tissue._max_pool(tissue.open_tissue_mask(drawn), pool)
-    blocks = drawn.reshape(4 // pool[0], pool[0], 12 // pool[1], pool[1], 16 // pool[2], pool[2])
-    np.testing.assert_array_equal(pooled, blocks.any(axis=(1, 3, 5)))
-    assert has_zeros and checksum != tissue._max_pool(tissue.open_tissue_mask(~drawn), pool)[1]
-
-
-def test_blocks_that_are_only_touched_do_not_overlap():
-    low, high = np.array([-9, 3.5, 3.4, 3.5 - 1e-9, 9]), np.array([-0.5, 7.5, 7.6, 7.5 + 1e-9, 99])
-    start, stop = tissue._block_ranges(low, high, side=4, count=5)
-    assert (start.tolist(), stop.tolist()) == ([0, 1, 0, 1, 2], [0, 2, 3, 2, 5])
-
-
-@pytest.mark.parametrize(
-    ("length", "pyramid"), [(17, 1 / 2), (18, 1 / 2), (9, 1 / 4), (1, 1 / 32), (7, 7 / 35)]
-)
-def test_mask_of_the_same_region_may_be_resized_or_a_level_of_a_pyramid(length, pyramid):
-    crop, fit = GridStep(shape=(3, 9, 9)), GridStep(shape=(3, 10, 35), scale=(1, 0.9, 0.9))
-    mapping = CoordinateMap(((crop, True), (fit, True)), rounded=True)
-    scales = dict.fromkeys([length / 35, pyramid])
-    steps = [fit, *(GridStep.resampling(fit.shape, (1, 0.7, scale)) for scale in scales)]
-    assert tissue._candidate_mappings(mapping, (3, 7, length)) == [
-        CoordinateMap(((crop, True), (step, True))) for step in steps
-    ]
-
-
-def test_cells_are_tissue_if_a_voxel_of_theirs_lies_in_a_marked_block():
-    pooled = np.random.default_rng(0).random((4, 7, 5)) < 0.1
-    pooled[1] = False
-    mapping = CoordinateMap.backwards([GridStep(shape=(5, 11, 14), start=(2, 2, 1))])
-    cells = tissue._overlapping_cells(pooled, (2, 3, 5), [mapping], (5, 11, 14), (2, 4, 3))
-    voxels = np.pad(np.kron(pooled, np.ones((2, 3, 5), bool))[2:7, 2:13, 1:15], (0, 1))
-    np.testing.assert_array_equal(cells, voxels.reshape(3, 2, 3, 4, 5, 3).any(axis=(1, 3, 5)))
-
-
-def test_cells_follow_the_alignment_of_each_slice():
-    transforms = SliceTransforms.unmoved(3, (16, 24))
-    transforms.matrices[:, 0, 2] = [0, -4, -8]  # each slice moves one cell further to the right
-    mapping = CoordinateMap.backwards([GridStep(shape=(3, 16, 24), alignment=transforms.packed())])
-    drawn = np.zeros((3, 16, 24), bool)
-    drawn[:, 5, 10] = True
-    cells = tissue._overlapping_cells(drawn, (1, 1, 1), [mapping], drawn.shape, (2, 4, 4))
-    assert np.argwhere(cells).tolist() == [[0, 1, 2], [0, 1, 3], [1, 1, 4]]
-
-
 def test_placement_is_part_of_the_provenance_only_if_the_regions_differ():
     drawn = np.eye(16)
     whole = Placement(raw=VoxelGrid(shape=(1, 16, 16)))
@@ -172,8 +109,7 @@ def test_placement_is_part_of_the_provenance_only_if_the_regions_differ():
         assert tissue.read_tissue_mask(drawn, volume).made == provenances[needed]
 
 
-def test_tissue_outside_the_crop_is_refused_and_a_fine_mask_gets_no_warning(caplog, monkeypatch):
-    monkeypatch.setattr(reasons, "_already_logged", set())
+def test_tissue_outside_the_crop_is_refused_and_a_fine_mask_gets_no_warning(caplog):
     drawn = np.ones((16, 16))
     drawn[0, 0] = 0
     assert read_tissue_mask(drawn, (1, 16, 16)).cells.all() and not caplog.messages
@@ -182,21 +118,36 @@ def test_tissue_outside_the_crop_is_refused_and_a_fine_mask_gets_no_warning(capl
         tissue.read_tissue_mask(1 - drawn, cropped)
 
 
-@dataclass
-class Volume:
-    facts: object
-    path: str = "a.zarr"
-    placement = Placement(raw=VoxelGrid(shape=(1, 8, 8)))
-    tissue_mask: object = None
+def test_cells_grow_until_there_are_few_enough_and_still_cover_the_tissue(monkeypatch):
+    monkeypatch.setattr(tissue, "MAX_CELLS", 100)
+    monkeypatch.setattr(tissue, "READ_SHAPE", (3, 5, 7))
+    drawn = np.zeros((20, 40, 40), bool)
+    drawn[7, 30, 12] = True
+    mask = read_tissue_mask(drawn, drawn.shape)
+    assert mask.cells.size <= 100
+    assert np.argwhere(mask.cells).tolist() == (np.argwhere(drawn) // mask.cell).tolist()
 
 
-@pytest.mark.parametrize(
-    ("record", "cropped", "warns"), [(None, True, True), (None, False, False), ("{}", True, False)]
-)
-def test_mask_of_a_volume_with_an_unrecorded_crop_gets_a_warning(monkeypatch, caplog, record, cropped, warns):
-    monkeypatch.setattr(reasons, "_already_logged", set())
-    monkeypatch.setattr(tissue, "was_cropped", lambda made: cropped)
-    volume = Volume(SimpleNamespace(placement=record, made=None))
+def test_cells_follow_a_crop_and_the_alignment_of_each_slice():
+    transforms = SliceTransforms.unmoved(3, (16, 24))
+    transforms.matrices[:, 0, 2] = [0, -4, -8]  # each slice moves 4 pixels further to the right
+    steps = [
+        GridStep(shape=(3, 16, 24), start=(0, 4, 8)),
+        GridStep(shape=(3, 16, 24), alignment=transforms.packed()),
+    ]
+    drawn = np.zeros((3, 20, 32), bool)
+    drawn[:, 4 + 5, 8 + 10] = True
+    mask = tissue.read_tissue_mask(drawn, Placement(raw=VoxelGrid(shape=drawn.shape), steps=steps))
+    marked = np.array([(z, 5, 10 + 4 * z) for z in range(3)])
+    assert np.argwhere(mask.cells).tolist() == (marked // mask.cell).tolist()
+
+
+@pytest.mark.parametrize("crop", [None, {"z": [0, 1]}])
+def test_mask_of_a_volume_with_an_unrecorded_crop_gets_a_warning(tmp_path, caplog, crop):
+    made = stage_provenance("acquire", "", {"reading": {"crop": crop}})
+    volume = open_volume(
+        write_volume(tmp_path / "a.zarr", np.ones((1, 8, 8), np.uint8), (1, 1, 1), made=made)
+    )
     assert tissue.with_tissue_mask(volume, None) is volume
     assert tissue.with_tissue_mask(volume, np.eye(8)).tissue_mask.cells.tolist() == [[[1, 0], [0, 1]]]
-    assert ("an earlier version cropped this" in caplog.text) == warns
+    assert ("an earlier version cropped this" in caplog.text) == bool(crop)

@@ -1,12 +1,12 @@
-"""What is made of the descriptions that the libraries for CZI and DigitalMicrograph give."""
+"""What is made of the description that the library for CZI gives."""
 
 from types import SimpleNamespace
 
 import numpy as np
 import pytest
 
-from emdiffuse.readers.contents import Axis, Location
-from emdiffuse.readers.formats import czi, dm
+from emdiffuse.readers.contents import Location
+from emdiffuse.readers.formats import czi
 from emdiffuse.readers.reasons import ReadFailure
 
 CHANNEL = '<Channels><Channel Name="SE"/></Channels>'
@@ -56,54 +56,3 @@ def test_czi_with_further_axes_or_only_colours_is_refused(czi_images):
         czi_images([{"H": 3}, {"H": 4}])
     with pytest.raises(ReadFailure, match="its pixels are Bgr24, not grayscale"):
         czi_images([], pixel_types=["Bgr24"])
-
-
-def signal(rank, tags, unit=""):
-    axes = [{"index_in_array": n, "name": f"axis {n}", "scale": n + 2, "units": unit} for n in range(rank)]
-    return {
-        "axes": axes[::-1],
-        "data": np.zeros((2, 3, 4, 5)[-rank:], np.uint8),
-        "metadata": {"General": {"title": "a"}},
-        "original_metadata": {"ImageList": {"TagGroup0": {"ImageTags": tags}}},
-    }
-
-
-@pytest.mark.parametrize(
-    ("rank", "tags", "names", "auxiliary", "block"),
-    [
-        (2, {}, ["y", "x"], False, (4, 5)),
-        (3, None, ["z", "y", "x"], False, (1, 4, 5)),
-        (4, {}, ["axis 0", "axis 1", "axis 2", "axis 3"], False, (1, 1, 4, 5)),
-        (2, {"spim": 1}, ["axis 0", "axis 1"], True, (4, 5)),
-        (2, {"Meta Data": {"Format": "Spectrum image"}}, ["axis 0", "axis 1"], True, (4, 5)),
-    ],
-)
-def test_dm_spectra_are_auxiliary_and_keep_their_names(rank, tags, names, auxiliary, block):
-    image = dm._signal_image(signal(rank, tags))
-    level = image.levels[0]()
-    assert level.axes == [Axis(name, n + 2, "") for n, name in enumerate(names)]
-    assert (image.name, image.auxiliary, level.block) == ("a", auxiliary, block)
-    assert image.summary.endswith("4 x 5 uint8")
-
-
-@pytest.mark.parametrize(
-    ("rank", "unit", "depth", "z"),
-    [
-        (2, "nm", 1, Axis("z", 50, "nm", is_nominal=True)),
-        (3, "", 3, Axis("z", 50, "nm", is_nominal=True)),
-        (3, "nm", 3, Axis("z", 2, "nm")),
-    ],
-)
-def test_thickness_of_a_cut_is_the_spacing_unless_that_is_calibrated(rank, unit, depth, z):
-    level = dm._signal_image(signal(rank, {"SBFSEM": {"Record": {"Slice thickness": 50}}}, unit)).levels[0]()
-    assert (level.array.shape, level.axes[0], len(level.axes)) == ((depth, 4, 5), z, 3)
-    assert [axis.name for axis in level.axes] == ["z", "y", "x"]
-
-
-def test_dm_file_is_opened_lazily_which_fails_for_colours(monkeypatch):
-    def file_reader(path, lazy=False):
-        raise NotImplementedError(f"{path} is RGB" if lazy else "everything was read")
-
-    monkeypatch.setattr(dm, "require", lambda *_: SimpleNamespace(file_reader=file_reader))
-    with pytest.raises(ReadFailure, match="this is a colour image"):
-        dm.images(Location("a.dm4", "a.dm4", "dm"))

@@ -85,14 +85,14 @@ def test_single_group_does_not_make_a_dialect(file, group):
 def test_attributes_state_size_and_position(file, attributes, geometry):
     node = file.create_dataset("a", data=VALUES[None])
     node.attrs.update(attributes)
-    assert [axis[1:4] for axis in hdf5._open_level(node).axes[1:]] == geometry
+    assert [axis[1:4] for axis in images(file)[0].levels[0]().axes[1:]] == geometry
 
 
 def test_size_applies_to_the_axes_that_are_not_named_as_channels(file):
     node = file.create_dataset("a", data=VALUES)
     node.attrs["resolution"] = [4, 5]
     node.dims[0].label, node.dims[2].label = "y", "x"
-    assert [axis[:2] for axis in hdf5._open_level(node).axes] == [("y", 4), (None, None), ("x", 5)]
+    assert [axis[:2] for axis in images(file)[0].levels[0]().axes] == [("y", 4), (None, None), ("x", 5)]
 
 
 def test_chunks_that_were_never_written_are_missing(file):

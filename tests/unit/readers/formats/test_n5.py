@@ -25,24 +25,29 @@ def images(path):
     return n5.images(Location(str(path), path.as_posix(), "n5"))
 
 
+def axes_of(path):
+    return images(path)[0].levels[0]().axes
+
+
 @pytest.mark.parametrize(
     ("attributes", "axes"),
     [
+        (SIZED | {"axes": ["x", "y", "z"], "offset": [1, 2]}, [("z", 30, 0), ("y", 5, 2), ("x", 4, 1)]),
+        ({"pixelResolution": {"dimensions": [4, 5, 30], "unit": "nm"}}, [(None, n, 0) for n in (30, 5, 4)]),
         (
-            {"axes": ["x", "y", "z", "t"], "offset": [1, 2]},
-            [("z", None, None, 0), ("y", None, None, 2), ("x", None, None, 1)],
+            {"transform": {"scale": [30, 5, 4], "translate": [3, 2, 1], "units": ["nm"] * 3}},
+            [(None, 30, 3), (None, 5, 2), (None, 4, 1)],
         ),
         (
-            {"pixelResolution": {"dimensions": [4, 5, 30], "unit": "nm"}},
-            [(None, n, "nm") for n in (30, 5, 4)],
+            {"transform": {"scale": [4, 5, 30], "ordering": "f", "units": ["nm"] * 3}},
+            [(None, n, 0) for n in (30, 5, 4)],
         ),
-        ({"transform": {"scale": [5, 4], "translate": [2, 1]}}, [(), (None, 5, None, 2), (None, 4, None, 1)]),
-        ({"transform": {"scale": [4, 5], "ordering": "f"}}, [(), (None, 5), (None, 4)]),
-        ({"transform": {"axes": ["a"]}, "resolution": 7}, [(None, 7)] * 3),
+        ({"resolution": 7, "units": "nm"}, [(None, 7, 0)] * 3),
     ],
 )
-def test_attributes_describe_the_fastest_axes(attributes, axes):
-    assert n5._parse_axes(attributes, 3) == [Axis(*axis) for axis in axes]
+def test_attributes_describe_the_fastest_axes(tmp_path, attributes, axes):
+    write(tmp_path, {"raw": ARRAY | attributes})
+    assert [(axis.name, axis.step, axis.start) for axis in axes_of(tmp_path / "raw")] == axes
 
 
 @pytest.mark.parametrize(
@@ -57,25 +62,19 @@ def test_attributes_describe_the_fastest_axes(attributes, axes):
         ({"pixelResolution": [4, 5, 30], "units": "nm", "downsamplingFactors": 2}, {}, 1, [2, 2, 2]),
     ],
 )
-def test_factors_apply_unless_a_level_states_its_own_resolution(level, group, number, factors):
-    axes = n5._axes("a.n5/s1", level, group, number, 3)
+def test_factors_apply_unless_a_level_states_its_own_resolution(tmp_path, level, group, number, factors):
+    write(tmp_path, {"": group, f"s{number}": ARRAY | level})
+    axes = axes_of(tmp_path / f"s{number}")
     assert [axis.step for axis in axes] == [30, 5, 4]
     assert [axis.factor for axis in axes] == pytest.approx(factors, nan_ok=True)
-
-
-@pytest.mark.parametrize(("level", "names"), [({}, ["y", "x"]), ({"axes": ["c"]}, [None, "c"])])
-def test_names_of_a_level_take_precedence(level, names):
-    axes = n5._axes("a.n5/s0", SIZED | level, {"axes": ["x", "y"]}, 0, 2)
-    assert [axis.name for axis in axes] == names
 
 
 def test_bigdataviewer_states_sizes_beside_the_store(tmp_path):
     sizes = "<voxelSize><unit>um</unit><size>1 2 3</size></voxelSize>"
     (tmp_path / "a.xml").write_text(f"<a><ViewSetup><id>2</id>{sizes}</ViewSetup></a>")
-    write(tmp_path, {"a.n5/setup2": {"downsamplingFactors": [1, 2]}})
-    path = f"{tmp_path.as_posix()}/a.n5/setup2/timepoint0/s1"
-    assert n5._axes(path, {}, {}, 1, 3)[0] == Axis("z", 3, "um", factor=2)
-    assert n5._axes(path, {"resolution": [4], "units": ["nm"]}, {}, 1, 3)[2] == Axis(None, 4, "nm")
+    level = "a.n5/setup2/timepoint0/s1"
+    write(tmp_path, {"a.n5/setup2": {"downsamplingFactors": [1, 2]}, level: ARRAY})
+    assert axes_of(tmp_path / level)[0] == Axis("z", 3, "um", factor=2)
 
 
 def test_level_that_is_opened_alone_takes_the_attributes_of_its_group(tmp_path):

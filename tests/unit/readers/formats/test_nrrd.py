@@ -3,12 +3,9 @@
 import bz2
 import gzip
 
-import numpy as np
 import pytest
 
 from emdiffuse.readers import open_source
-from emdiffuse.readers.contents import Axis
-from emdiffuse.readers.formats import nrrd
 from emdiffuse.runtime.errors import DataError
 
 PIXELS = bytes(range(6))
@@ -49,43 +46,6 @@ def test_missing_data_file_is_named(tmp_path):
         open_source(tmp_path / "a.nhdr")
 
 
-def test_axes_follow_their_directions_and_begin_at_their_lowest_position():
-    header = {
-        "kinds": ["list", "space", "space", "domain"],
-        "space directions": [None, [0, -4, 3], [0.5, 0, 0], [0, 0, 30]],
-        "space origin": [1, 100, 3],
-        "space units": ["nm", "um", "mm"],
-    }
-    axes, view = nrrd._axes(header, [2, 5, 6, 7])
-    assert axes == [
-        Axis("z", 30, "mm", 3),
-        Axis("x", 0.5, "nm", 1),
-        Axis("y", 5, "um", 84),
-        Axis(kind="channel"),
-    ]
-    assert view == np.s_[:, :, ::-1, :]
-
-
-@pytest.mark.parametrize(
-    ("header", "axes"),
-    [
-        ({"space directions": [[-3, 0], [-4, 3]]}, [Axis("y", 5), Axis("x", 3)]),
-        (
-            {"space directions": [[0, 0], [np.nan, 1]], "spacings": [4, 5], "units": "ab"},
-            [Axis("y", 5, "b"), Axis("x", 4, "a")],
-        ),
-        ({"kinds": ["RGB-color", "time"]}, [Axis(kind="time"), Axis("s")]),
-        ({"kinds": ["space"]}, [Axis()] * 2),
-    ],
-)
-def test_axes_without_usable_directions_keep_their_order(header, axes):
-    assert nrrd._axes(header, [5, 6]) == (axes, ())
-
-
-def test_four_spatial_axes_have_no_names():
-    assert nrrd._axes({}, [2, 3, 4, 5]) == ([Axis()] * 4, ())
-
-
 @pytest.mark.parametrize(
     ("encoding", "encode"), [("raw", bytes), ("gzip", gzip.compress), ("text", lambda _: b"0 1 2 3 4 5")]
 )
@@ -93,3 +53,20 @@ def test_reversed_axis_is_read_forwards_in_every_encoding(tmp_path, encoding, en
     header = f"{HEADER}encoding: {encoding}\nspace dimension: 2\nspace directions: (-4,0) (0,5)\n\n"
     (tmp_path / "a.nrrd").write_bytes(header.encode() + encode(PIXELS))
     assert open_source(tmp_path / "a.nrrd").plane(0).tolist() == [[2, 1, 0], [5, 4, 3]]
+
+
+def test_axes_follow_their_directions_and_begin_at_their_lowest_position(tmp_path):
+    """The fastest axis runs backwards along y, so the image is transposed, and starts 2 steps lower."""
+    fields = (
+        'space dimension: 2\nspace directions: (0,-4) (5,0)\nspace origin: (1,100)\nspace units: "nm" "nm"'
+    )
+    (tmp_path / "a.nrrd").write_bytes(f"{HEADER}encoding: raw\n{fields}\n\n".encode() + PIXELS)
+    source = open_source(tmp_path / "a.nrrd")
+    assert source.plane(0).tolist() == [[2, 5], [1, 4], [0, 3]]
+    assert (source.voxel_size, source.start) == ((None, 4, 5), (0, 100 - 2 * 4, 1))
+
+
+def test_spacings_count_if_there_are_no_directions(tmp_path):
+    fields = 'encoding: raw\nspacings: 4 5\nunits: "nm" "um"'
+    (tmp_path / "a.nrrd").write_bytes(f"{HEADER}{fields}\n\n".encode() + PIXELS)
+    assert open_source(tmp_path / "a.nrrd").voxel_size == (None, 5000, 4)

@@ -4,6 +4,7 @@ import json
 
 import numpy as np
 import pytest
+from zarr import create_array
 
 from emdiffuse.readers.contents import Axis, Channel, Location
 from emdiffuse.readers.formats import ome, zarr
@@ -65,25 +66,24 @@ def test_axes_are_those_of_the_coordinate_system_of_a_level(output, name):
         "datasets": [first],
         "coordinateTransformations": [step("scale", [7])],
     }
-    assert ome._level_axes(image, first) == [Axis(name, 2)]
+    assert ome.parse_multiscales({"multiscales": [image]})[0].axes == [[Axis(name, 2)]]
 
 
 @pytest.mark.parametrize(
-    ("transformation", "scale", "shift"),
+    ("transformation", "steps", "starts"),
     [
-        ({"type": "identity"}, 1, 0),
+        ({"type": "identity"}, [1, 1], [0, 0]),
         (step("affine", [[2, 0, 5], [0, 0.5, 6]]), [2, 0.5], [5, 6]),
-        (step("affine", [[2, 1, 5], [0, 3, 6]]), NAN, NAN),
-        (step("affine", [[2, 0, 5], [0, 0, 6]]), NAN, NAN),
-        (step("affine", [[2, 0], [0, 3]]), NAN, NAN),
-        (step("scale", [1, 2, 3]), NAN, NAN),
-        (step("scale", [[2, 0, 5], [0, 3, 6]]), NAN, NAN),
-        (step("translation", [1]), 1, NAN),
-        (step("translation", "file"), 1, NAN),
+        (step("affine", [[2, 1, 5], [0, 3, 6]]), [NAN] * 2, [NAN] * 2),
+        (step("scale", [1, 2, 3]), [NAN] * 2, [NAN] * 2),
+        (step("translation", "file"), [1, 1], [NAN] * 2),
     ],
 )
-def test_only_scales_and_shifts_along_the_axes_are_understood(transformation, scale, shift):
-    np.testing.assert_equal(ome._parse_transformation(transformation, 2), (scale, shift))
+def test_only_scales_and_shifts_along_the_axes_are_understood(transformation, steps, starts):
+    (image,) = ome.parse_multiscales({"multiscales": [multiscale(datasets=[level("0", transformation)])]})
+    np.testing.assert_equal(
+        [(axis.step, axis.start) for axis in image.axes[0]], list(zip(steps, starts, strict=True))
+    )
 
 
 def test_images_of_a_store_are_listed_with_the_restored_one_first(tmp_path):
@@ -110,36 +110,6 @@ def test_store_without_an_image_or_its_axes_is_refused(tmp_path):
         find_images(tmp_path)
 
 
-@pytest.mark.parametrize(
-    ("name", "facts", "auxiliary"),
-    [("restored", {"emdiffuse": {}}, True), ("raw", {"emdiffuse": {}}, False), ("restored", {}, False)],
-)
-def test_other_images_of_a_restoration_are_auxiliary(name, facts, auxiliary):
-    attributes = facts | {"multiscales": [multiscale(name=name), multiscale(name="other")]}
-    images = zarr._node_images("a.zarr", attributes, None)
-    assert [(image.name, image.summary, image.auxiliary) for image in images] == [
-        (name, "2 levels", False),
-        ("other", "2 levels", auxiliary),
-    ]
-    assert zarr._node_images("a.zarr", facts, None) == []
-
-
-def test_level_that_is_opened_alone_has_the_metadata_of_its_image(tmp_path):
-    attributes = {"multiscales": [multiscale(metadata={"placement": "{}"})], "image-label": {}}
-    attributes["omero"] = {"channels": [{"label": "SE"}]}
-    write(tmp_path, attributes)
-    (group,) = zarr._node_images(str(tmp_path), attributes, None)
-    array = {"shape": [4, 6], "dtype": "u1"}
-    part, other = (zarr._node_images(f"{tmp_path}/{name}", {"a": 1}, array, min_rank=2)[0] for name in "12")
-    for image in (group, part):
-        assert (image.channels, image.labels, image.placement) == ([Channel("SE")], True, "{}")
-    assert (other.channels, other.labels, other.summary) == ((), False, "4 x 6 u1")
-    assert (group.metadata, part.metadata) == (attributes, {"a": 1})
-    write(tmp_path / "0", {})
-    with pytest.raises(ReadFailure, match="its level '0' is not an array"):
-        group.levels[0]()
-
-
 @pytest.mark.parametrize(("series", "name"), [({"series": ["7"]}, "7"), (None, "0")])
 def test_remote_group_is_read_only_if_it_names_its_images(monkeypatch, series, name):
     url = "http://127.0.0.1/a.zarr"
@@ -151,3 +121,23 @@ def test_remote_group_is_read_only_if_it_names_its_images(monkeypatch, series, n
     assert [image.address for image in zarr.images(Location(url, url, "zarr"))] == [f"{url}/{name}"]
     with pytest.raises(ReadFailure, match="name the array in it"):
         zarr.images(Location(url, url, "zarr", "b"))
+
+
+@pytest.mark.parametrize(
+    ("name", "facts", "auxiliary"),
+    [("restored", {"emdiffuse": {}}, True), ("raw", {"emdiffuse": {}}, False), ("restored", {}, False)],
+)
+def test_other_images_of_a_restoration_are_auxiliary(tmp_path, name, facts, auxiliary):
+    write(tmp_path, facts | {"multiscales": [multiscale(name=name), multiscale(name="other")]})
+    images = zarr.images(Location("a.zarr", str(tmp_path), "zarr"))
+    assert [(image.name, image.auxiliary) for image in images] == [(name, False), ("other", auxiliary)]
+
+
+def test_level_that_is_opened_alone_has_the_metadata_of_its_image(tmp_path):
+    attributes = {"multiscales": [multiscale()], "image-label": {}, "omero": {"channels": [{"label": "SE"}]}}
+    write(tmp_path, attributes)
+    for name in ("1", "other"):
+        create_array(tmp_path / name, shape=(4, 6), dtype="u1")
+    (part,), (other,) = (zarr.images(Location("a", str(tmp_path / name), "zarr")) for name in ("1", "other"))
+    assert (part.channels, part.labels) == ([Channel("SE")], True)
+    assert (other.channels, other.labels) == ((), False)

@@ -1,15 +1,14 @@
 """Which pages of a TIFF form an image, and what its axes are."""
 
-from types import SimpleNamespace
-
 import numpy as np
 import pytest
 import tifffile
 
 from emdiffuse.config.reading import Reading
-from emdiffuse.readers import open_source, open_stack
+from emdiffuse.readers import base, open_source, open_stack, series
 from emdiffuse.readers.contents import Location
 from emdiffuse.readers.formats import tiff
+from emdiffuse.readers.formats import tiff as tiff_parts
 from emdiffuse.runtime.errors import DataError
 
 PLANE = np.arange(8 * 12, dtype=np.uint8).reshape(8, 12)
@@ -31,45 +30,6 @@ def write(file, *pages, **options):
 
 def images(file, **keys):
     return tiff.images(Location(str(file), str(file), "image", **keys))
-
-
-def series(shape=(100, 200), pages=1, name="", dtype="uint8", reduced=False, photometric=1):
-    keyframe = SimpleNamespace(
-        imagelength=shape[-2], imagewidth=shape[-1], is_reduced=reduced, photometric=photometric
-    )
-    return SimpleNamespace(
-        keyframe=keyframe, name=name, dtype=dtype, ndim=len(shape), size=np.prod(shape), pages=[None] * pages
-    )
-
-
-@pytest.mark.parametrize(
-    ("shape", "is_overview"),
-    [((50, 100), True), ((51, 102), False), ((50, 99), True), ((50, 98), False), ((1, 2), True)],
-)
-def test_overview_has_the_same_proportions_at_half_the_size_or_less(shape, is_overview):
-    assert tiff._is_overview(series(shape), series()) == is_overview
-
-
-def test_colour_page_is_an_overview_only_of_a_grey_one():
-    colour = series(photometric=2)
-    assert (tiff._is_overview(colour, series()), tiff._is_overview(colour, colour)) == (True, False)
-
-
-@pytest.mark.parametrize(
-    ("other", "expected"),
-    [
-        (series((3, 90, 200), pages=3), True),
-        (series(), False),
-        (series((3, 90, 200)), False),
-        (series((2, 2, 90, 200), pages=4), False),
-        (series((49, 200)), False),
-        (series((90, 200), name="overview"), False),
-        (series((90, 200), reduced=True), False),
-        (series((90, 200), dtype="uint16"), False),
-    ],
-)
-def test_sections_are_plain_pages_of_similar_sizes(other, expected):
-    assert tiff._are_sections([series(), other]) == expected
 
 
 @pytest.mark.parametrize("labels", [False, True])
@@ -118,23 +78,6 @@ def test_samples_of_a_grey_page_are_detectors_unless_one_is_alpha(file, extra, l
 
 
 @pytest.mark.parametrize(
-    ("properties", "pages", "names", "warns"),
-    [
-        ({"images": 3}, 2, "?yx", True),
-        ({"images": 3, "channels": 3}, 3, "cyx", False),
-        ({"images": 3}, 1, "?yx", False),
-        ({}, 2, "?yx", False),
-    ],
-)
-def test_imagej_must_state_its_channels_and_all_its_images(file, caplog, properties, pages, names, warns):
-    tif = SimpleNamespace(imagej_metadata=properties, pages=[None] * pages)
-    assert tiff._axis_names(file, tif, SimpleNamespace(axes="CYX", keyframe=None, kind="imagej")) == list(
-        names
-    )
-    assert ("state 3 images, but there are 2" in caplog.text, len(caplog.messages)) == (warns, warns)
-
-
-@pytest.mark.parametrize(
     ("options", "warning"),
     [({"photometric": "miniswhite"}, "0 is white"), ({"compression": "jpeg"}, "JPEG loses detail")],
 )
@@ -173,25 +116,75 @@ def test_metadata_may_be_in_a_companion_file(file):
 
 
 @pytest.mark.parametrize(
-    ("limit", "options", "height"),
-    [
-        (95, {}, 1),
-        (96, {}, None),
-        (95, {"rowsperstrip": 7}, 7),
-        (95, {"compression": "zlib"}, None),
-        (95, {"tile": (16, 16)}, None),
-    ],
+    ("other", "is_overview"), [(PLANE[:4, :6], True), (PLANE[:6, :9], False), (PLANE[:4, :2], False)]
 )
-def test_only_a_large_page_of_several_bands_is_read_in_parts(file, monkeypatch, limit, options, height):
-    monkeypatch.setattr(tiff, "LARGE_SLICE_BYTES", limit)
-    with tifffile.TiffFile(write(file, {"data": PLANE} | options)) as tif:
-        assert tiff.band_height(tif.pages.first) == height
+def test_overview_has_the_same_proportions_at_half_the_size_or_less(file, other, is_overview):
+    assert [image.auxiliary for image in images(write(file, PLANE, other))] == [False, is_overview]
 
 
-def test_file_is_closed_on_request_or_when_nothing_needs_it(file):
-    content = write(file, PLANE).read_bytes()
-    kept, dropped = tiff._TiffInMemory(content), tifffile.TiffFile(file)
-    holder = tiff._OpenFile(kept)
-    holder.close()
-    tiff._OpenFile(dropped)
-    assert kept._stream.closed and dropped.filehandle.closed
+@pytest.mark.parametrize("other", [PLANE[:3], PLANE[:6].astype(np.uint16)], ids=["size", "type"])
+def test_very_different_pages_are_no_sections(file, other):
+    with pytest.raises(DataError, match="2 images"):
+        open_stack(write(file, PLANE, other), Reading(), canvas=True)
+
+
+LAYOUTS = {
+    "one strip": {"rowsperstrip": 999, "byteorder": ">"},
+    "strips": {"rowsperstrip": 7, "compression": "lzw", "predictor": True},
+    "tiles": {"tile": (16, 32), "compression": "zlib"},
+}
+
+
+@pytest.fixture
+def make_large(monkeypatch):
+    def patch():
+        for module in (base, series, tiff_parts):
+            monkeypatch.setattr(module, "LARGE_SLICE_BYTES", 4000)
+        monkeypatch.delattr(tifffile.TiffPage, "asarray")
+
+    return patch
+
+
+@pytest.mark.each_value_once
+@pytest.mark.parametrize("orientation", range(1, 9))
+@pytest.mark.parametrize("layout", LAYOUTS)
+def test_windows_of_large_pages_equal_those_of_the_whole(tmp_path, make_large, layout, orientation):
+    random = np.random.default_rng(orientation)
+    values = random.integers(0, 4096, (3, 50, 75), np.uint16)
+    options = {"photometric": "minisblack", "extratags": [(274, "H", 1, orientation)], **LAYOUTS[layout]}
+    tifffile.imwrite(tmp_path / "pages.tif", values, **options)
+    (tmp_path / "slices").mkdir()
+    for z, plane in enumerate(values):
+        tifffile.imwrite(tmp_path / f"slices/{z}.tif", plane, **options)
+    whole = open_source(str(tmp_path / "pages.tif")).read(0, 3)
+    make_large()
+    for name in ("pages.tif", "slices"):
+        source = open_source(str(tmp_path / name))
+        assert min(source.block[1:]) <= 16
+        np.testing.assert_array_equal(source.read(0, 3), whole)
+        for _ in range(4):
+            y, x = (slice(*sorted(random.choice(n + 1, 2, replace=False).tolist())) for n in whole.shape[1:])
+            np.testing.assert_array_equal(source.read(1, 3, y, x), whole[1:, y, x])
+
+
+def test_large_colour_page_with_equal_channels_is_read_as_grey(tmp_path, make_large):
+    grey = np.random.default_rng(0).integers(0, 256, (50, 75), np.uint8)
+    tifffile.imwrite(tmp_path / "a.tif", np.dstack([grey] * 3), photometric="rgb", **LAYOUTS["tiles"])
+    make_large()
+    np.testing.assert_array_equal(
+        open_source(str(tmp_path / "a.tif")).read(0, 1, slice(9, 40))[0], grey[9:40]
+    )
+
+
+def test_data_bar_of_a_large_slice_is_found(tmp_path, make_large):
+    random = np.random.default_rng(0)
+    image = random.integers(1, 255, (128, 512), np.uint8)
+    image[-20:] = 0
+    for left in range(30, 200, 24):
+        image[-14:-6, left : left + 12] = 255
+    tifffile.imwrite(tmp_path / "a.tif", image, **LAYOUTS["strips"])
+    make_large()
+    tiff_parts.LARGE_SLICE_BYTES = base.LARGE_SLICE_BYTES = image.size // 2
+    source = open_source(str(tmp_path / "a.tif"))
+    source.look_for_data_bar()
+    assert (source.block, source.bar) == ((1, 7, 512), 20)

@@ -64,11 +64,6 @@ def test_resolution_counts_only_with_a_unit(saved, unit, pixel):
     assert tiff_sizes.voxel_size(file, 0, path) == pytest.approx((None, pixel, pixel))
 
 
-@pytest.mark.parametrize(("length", "reduced", "factor"), [(101, 51, 2), (103, 25, 4), (104, 25, 4.16)])
-def test_rounded_lengths_give_a_whole_factor(length, reduced, factor):
-    assert tiff_sizes._downsampling_factor(length, reduced) == factor
-
-
 @pytest.mark.parametrize(
     ("titles", "detectors"),
     [
@@ -88,7 +83,8 @@ def test_titles_that_alternate_are_detectors(saved, titles, detectors):
 
 
 def test_level_of_a_pyramid_has_a_factor_for_rows_and_columns(saved):
-    full = {"data": np.zeros((12, 24), np.uint8), "subifds": 1}
+    """The factors are whole numbers, although the lengths of the level were rounded."""
+    full = {"data": np.zeros((11, 25), np.uint8), "subifds": 1}
     file, path = saved([full, {"data": np.zeros((6, 8), np.uint8), "subfiletype": 1}], ome=True)
     assert [axis.factor for axis in tiff_sizes.tiff_axes(file, "zyx", 0, 1, path, 1)] == [1, 2, 3]
 
@@ -120,3 +116,9 @@ def test_two_pages_are_detectors_if_their_maker_names_them(saved):
     tags = [[(34682, "s", 0, f"[Detectors]\r\nName={name}\r\n")] for name in ("ETD", "TLD")]
     file, _ = saved([{"data": STACK[0], "extratags": each, "metadata": None} for each in tags])
     assert tiff_sizes.interleaved_detectors(file, file.series[0]) == ["ETD", "TLD"]
+
+
+def test_resolution_of_a_jeol_camera_is_no_pixel_size(saved):
+    page = {"resolution": (2e6, 2e6), "resolutionunit": "centimeter", "metadata": None}
+    file, path = saved([page | {"description": "<TemReporter></TemReporter>"}])
+    assert not any(tiff_sizes.voxel_size(file, 0, path) or ())

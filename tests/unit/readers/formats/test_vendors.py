@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from emdiffuse.readers.formats import tiff_sizes, vendors
+from emdiffuse.readers.formats import vendors
 
 FEI, THERMO, ZEISS, ATLAS, TESCAN, TEXT = 34682, 34683, 34118, 51023, 50431, 270
 NOTHING = (None, None, None)
@@ -115,22 +115,3 @@ def test_sidecar_describes_the_first_page(tmp_path, name, text, expected):
 
 def test_amt_camera_states_pixels_per_unit():
     assert vendors.amt_pixel_size(page({TEXT: "XpixCal=250 YpixCal=200 Unit=um"})) == (5, 4)
-
-
-def test_resolution_of_a_jeol_camera_is_no_pixel_size():
-    tags = jeol("")
-    assert tiff_sizes._size_from_resolution(page(tags)) is None
-    assert tiff_sizes._size_from_resolution(page(tags | {TEXT: ""})) == pytest.approx((None, 15000, 20000))
-
-
-@pytest.mark.parametrize(
-    ("tags", "name"),
-    [
-        ({FEI: {"Detectors": {"Name": "TLD", "Mode": "SE"}}}, "TLD SE"),
-        ({FEI: {"Detectors": {"Name": "TLD"}}}, "TLD"),
-        ({ZEISS: {"dp_detector_type": ("Detector", "InLens")}}, "InLens"),
-        ({}, ""),
-    ],
-)
-def test_detector_is_named(tags, name):
-    assert tiff_sizes._detector_name(page(tags)) == name

@@ -11,7 +11,7 @@ from zarr import create_array, create_group
 
 from emdiffuse.config.reading import Reading
 from emdiffuse.readers import open_source
-from emdiffuse.readers.contents import Axis, FileImage, Level, Location
+from emdiffuse.readers.contents import Location
 from emdiffuse.readers.formats import webknossos
 from emdiffuse.runtime.errors import DataError
 
@@ -83,50 +83,11 @@ def change_layer(location, **fields):
     return location
 
 
-@pytest.mark.parametrize(
-    ("dataset", "mag", "path"),
-    [
-        ("s3://a/b", {"mag": 2}, "s3://a/b/color/2"),
-        ("s3://a/b", {"mag": "4-4-1"}, "s3://a/b/color/4-4-1"),
-        ("s3://a/b", {}, "s3://a/b/color/1"),
-        ("s3://a/b", {"path": "../c/1"}, "s3://a/c/1"),
-        ("absent", {"resolution": [2, 2, 2]}, "absent/color/2-2-2"),
-        ("absent", {"path": "gs://d/e/"}, "gs://d/e"),
-    ],
-)
-def test_magnification_has_a_path_or_is_named_by_its_factors(dataset, mag, path):
-    assert webknossos._magnification_path(dataset, {"name": "color"}, mag) == path
-
-
-@pytest.mark.parametrize(
-    ("path", "folders"), [("/a/b/c/d", ["/a/b/c", "/a/b"]), ("/a/b", ["/a"]), ("s3://a/b", ["s3://a"])]
-)
-def test_dataset_is_sought_in_two_folders_above(path, folders):
-    assert list(webknossos._folders_above(path)) == folders
-
-
-def test_folder_selects_a_layer_or_one_of_its_magnifications(monkeypatch):
-    monkeypatch.setattr(webknossos, "_open_level", lambda dataset, properties, layer, mag: mag["mag"])
-    layer = {"name": "cells", "category": "segmentation", "mags": [{"mag": 4}, {"mag": 1}, {"mag": 2}]}
-    properties = {"dataLayers": [{"name": "color"}, layer]}
-    for path, mags in (("cells", [1, 2, 4]), ("cells/2", [2])):
-        image = webknossos._layer_at(f"s3://a/{path}", "s3://a", properties)
-        assert ([level() for level in image.levels], image.labels, image.metadata) == (mags, True, properties)
-    assert webknossos._layer_at("s3://a/other", "s3://a", properties) is None
-
-
 def test_unreadable_description_in_between_is_skipped(tmp_path):
     location = wkw(tmp_path, VOLUME[:2, :2, :2])
     (location / "color/datasource-properties.json").write_text("{")
     path = str(location / "color/1")
     assert [image.name for image in webknossos.layers_at(Location(path, path, "zarr"))] == ["color"]
-
-
-def test_magnification_has_rounded_bounds_and_larger_voxels():
-    box = {"topLeft": [5, 8, 3], "width": 6, "height": 4, "depth": 2}
-    assert webknossos._layer_bounds(box, [2, 4, 1]) == {"x": (2, 6), "y": (2, 3), "z": (3, 5)}
-    axes = webknossos._with_voxel_size([Axis("c"), Axis("y"), Axis("x")], [4, 6, 30], [2, 3, 1])
-    assert axes == [Axis("c"), Axis("y", 6, "nanometer", 3, factor=3), Axis("x", 4, "nanometer", 2, factor=2)]
 
 
 @pytest.mark.parametrize(("left", "shape"), [(-2, (5, 3, 2)), (2, (5, 3, 3)), (5, (5, 5, 5))])
@@ -136,14 +97,6 @@ def test_box_is_clipped_to_the_array_and_ignored_if_empty(tmp_path, left, shape)
     layer["boundingBox"] = {"topLeft": [left, 0, 0], "width": 4, "height": 3, "depth": 9}
     (tmp_path / "datasource-properties.json").write_text(json.dumps({"dataLayers": [layer]}))
     assert open_source(tmp_path, reading=Reading(missing_chunks="fill")).shape == shape
-
-
-def test_precomputed_layer_states_its_own_geometry(monkeypatch):
-    level = Level(VOLUME, [])
-    monkeypatch.setattr(webknossos.precomputed, "images", lambda location: [FileImage([lambda: level])])
-    assert (
-        webknossos._open_level("a", {}, {"name": "b", "dataFormat": "neuroglancerPrecomputed"}, {}) is level
-    )
 
 
 @pytest.mark.parametrize(
@@ -181,3 +134,25 @@ def test_cube_that_was_never_written_is_missing_and_a_short_one_refused(tmp_path
     cube.write_bytes(cube.read_bytes()[: 16 + 2 * 128 - 1])
     with pytest.raises(DataError, match=r"x1\.wkw: .*truncated"):
         array[region]
+
+
+@pytest.mark.parametrize(
+    ("mag", "folder"),
+    [
+        ({"mag": 2}, "color/2"),
+        ({"resolution": [2, 2, 2]}, "color/2-2-2"),
+        ({"mag": "2-2-2", "path": "./c/1"}, "c/1"),
+    ],
+)
+def test_magnification_is_found_by_its_path_or_its_factors_and_has_larger_voxels(tmp_path, mag, folder):
+    values = np.arange(6**3, dtype=np.uint8).reshape(6, 6, 6)
+    create_array(tmp_path / folder, data=values)
+    layer = {"name": "color", "dataFormat": "zarr3", "mags": [mag]}
+    layer["boundingBox"] = {"topLeft": [5, 2, 0], "width": 6, "height": 4, "depth": 12}
+    properties = {"scale": [4, 6, 30], "dataLayers": [layer]}
+    (tmp_path / "datasource-properties.json").write_text(json.dumps(properties))
+    source = open_source(tmp_path)
+    assert source.voxel_size == (2 * 30, 2 * 6, 2 * 4)
+    np.testing.assert_array_equal(
+        source.read(0, 6), values[2:6, 1:3].T
+    )  # the box is halved, and rounded outwards
