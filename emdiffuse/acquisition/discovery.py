@@ -55,7 +55,6 @@ from emdiffuse.runtime.files.own_files import without_own_files
 from emdiffuse.runtime.mentions import announce
 from emdiffuse.runtime.paths import make_absolute
 from emdiffuse.runtime.progress import logger, silence_logging
-from emdiffuse.runtime.system import shell_command
 from emdiffuse.runtime.wording import abbreviated_list, natural_key, plural
 from emdiffuse.writers.stamps import is_made_from
 
@@ -325,7 +324,7 @@ def _group_files(
     is_named_as_volume = typed_path and options.explicit
     is_declared_volume = options.kind == "volume" and (series or is_named_as_volume)
     if series and root is None and _lacks_spacing(source, series, options):
-        _warn_of_missing_spacing(source, series, options)
+        _warn_of_missing_spacing(source, series)
     elif options.results == "each" and not is_declared_volume:
         _suggest_stack(input_files, series, options)
     elif source is None:
@@ -416,14 +415,12 @@ def _lacks_spacing(source: str | None, series: Sequence[Path], options: Discover
     return False
 
 
-def _warn_of_missing_spacing(source: str | None, series: Sequence[Path], options: DiscoveryOptions) -> None:
-    stack = source or str(series[0].parent)
-    command = ["emdiffuse", "enhance", stack, "--instrument", str(options.instrument_alone)]
+def _warn_of_missing_spacing(source: str | None, series: Sequence[Path]) -> None:
     logger.warning(
-        "%s: no slice spacing is known, so each file is taken as an image; for one volume, fill in the voxel "
-        "size in nanometers, and run: %s",
+        "%s: no slice spacing is known, so each file is taken as an image; for one volume, give '%s' as the "
+        "input, with its `voxel_size` in nanometers",
         abbreviated_list(series, 2),
-        shell_command([*command, "--voxel-size", "Z,Y,X"]),
+        source or series[0].parent,
     )
 
 
@@ -473,7 +470,6 @@ def _warn_of_lost_names(source: str, files: Sequence[Path], options: DiscoveryOp
     if options.kind is None and are_separate_images(files):
         logger.warning(
             "%s: these files show different fields, but are taken as one stack without their names; to keep "
-            "them apart, run: %s",
+            "them apart, restore them into a folder, with the option --out of `emdiffuse enhance`",
             source,
-            shell_command(["emdiffuse", "enhance", source, "--out", "restored"]),
         )

@@ -155,7 +155,7 @@ def test_slices_with_a_result_for_each_get_advice_only_if_neighbours_would_help(
 def test_numbered_images_without_a_spacing_cannot_be_the_volume_of_an_instrument(caplog):
     files = slices("raw")
     assert sources(*files, options=VOLUME, results="each", instrument_alone="sbf-sem") == files
-    assert "--instrument sbf-sem --voxel-size Z,Y,X" in caplog.text
+    assert "`voxel_size`" in caplog.text
     assert len(sources(*files, options=VOLUME, results="each")) == 1
 
 
@@ -308,7 +308,7 @@ def test_gap_in_the_numbers_is_filled_only_on_request():
 def test_advice_on_a_missing_spacing_names_the_folder_of_a_partial_series(caplog):
     some = slices("raw", side=16, count=13)[8:12]
     assert sources(*some, options=VOLUME, results="each", instrument_alone="fib-sem") == some
-    assert "run: emdiffuse enhance raw --instrument fib-sem" in caplog.text
+    assert "give 'raw' as the input" in caplog.text
     assert sources("raw", options=VOLUME, results="each", instrument_alone="fib-sem") == ["raw"]
 
 

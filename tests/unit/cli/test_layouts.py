@@ -205,7 +205,7 @@ def test_numbered_images_of_an_instrument_stay_images_without_a_spacing(
 ):
     files = [f"block/slice_000{number}.tif" for number in numbers]
     assert datasets_of(entry_point, files, {"instrument": "fib-sem"}) == files
-    assert re.search(r"run: emdiffuse enhance \S*block\S* --instrument fib-sem --voxel-size", caplog.text)
+    assert re.search(r"give '\S*block\S*' as the input, with its `--voxel-size`", caplog.text)
 
 
 @pytest.mark.parametrize(

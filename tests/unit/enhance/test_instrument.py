@@ -122,7 +122,7 @@ def test_the_one_hint_is_a_command_that_needs_no_further_hint(options, displaced
 @pytest.mark.slow
 def test_check_repeats_its_own_command_in_the_hint(displaced):
     command = hinted_command(run("check", displaced, "--model", "linear"))
-    assert command == ["check", str(displaced), "--instrument", "serial-sections", "--model", "linear"]
+    assert command == ["check", str(displaced), "--model", "linear", "--instrument", "serial-sections"]
     assert "slices were moved" in run(*command)
 
 
