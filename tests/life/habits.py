@@ -57,7 +57,7 @@ def work_in_a_folder(machine, home, seed):
         command = template.replace("*", shlex.join(names)).replace("last", names[-1])
         command = command.replace("first_", f"{Path(names[0]).stem}_").replace("first", names[0])
         outcome = call(f"emdiffuse {command} {dice.choice(['', '--overwrite'])}")
-        for advice in re.findall(r"`(emdiffuse (?:enhance|export|align) [^`]+)`", outcome.output):
+        for advice in re.findall(r"`(emdiffuse (?:enhance|export|align) (?!\.\.\.)[^`]+)`", outcome.output):
             before = sound_results()
             call(advice)
             is_unchanged = before.items() <= sound_results().items()

@@ -54,6 +54,7 @@ from emdiffuse.project.running.targets import check_targets
 from emdiffuse.readers.arrivals import describe_waiting, stacks_ending_at
 from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.runtime.journal import record_folders
+from emdiffuse.runtime.mentions import forward_messages
 from emdiffuse.runtime.paths import files_below
 from emdiffuse.runtime.slurm.commands import require_slurm
 from emdiffuse.runtime.slurm.jobs import enclosing_job_state, query_job, requeue
@@ -358,9 +359,8 @@ class MainProcessListener(EventListener):
             if is_first:
                 self._start()
             self._discard_forced_work(jobs)
-            keep_foreign_outputs(
-                output for job in jobs.values() if job.state == "waiting" for output in job.outputs
-            )
+            with forward_messages(logger.warning):
+                keep_foreign_outputs(job for job in jobs.values() if job.state == "waiting")
             if jobs:
                 if not self._jobs:
                     run.record.begin(run.origin)

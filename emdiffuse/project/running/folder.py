@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import IO
 
 from emdiffuse.config import Config, layout
-from emdiffuse.project.running.status.jobs import JobRecord
+from emdiffuse.project.running.status.jobs import Job, JobRecord
 from emdiffuse.runtime.errors import ConfigError, StoreError
 from emdiffuse.runtime.files.additions import added_attributes
 from emdiffuse.runtime.files.links import link_file
@@ -83,9 +83,9 @@ def restore_plan_file(results: Path, dataset: str, model: str) -> None:
             link_file(backup_path(plan), plan)
 
 
-def keep_foreign_outputs(outputs: Iterable[str]) -> None:
+def keep_foreign_outputs(jobs: Iterable[Job]) -> None:
     """Keep what users have put in the place of the outputs of jobs, since Snakemake would delete it."""
-    for output in map(Path, outputs):
+    for output in (Path(name) for job in jobs for name in job.outputs):
         if output.suffix in MARKED_SUFFIXES and output.name not in UNMARKED_OUTPUTS:
             keep_if_foreign(output)
 

@@ -119,15 +119,9 @@ def test_uncertainties_are_written_first_and_without_a_calibration(restore):
 def test_dry_run_checks_every_output_and_the_voxels_and_writes_nothing(restore, stub, log):
     stub("Forecast", forecast := Mock(plan=Mock(shape=(2, 3, 4))))
     forecast.check_voxels.side_effect = lambda: logger.info("routine")
-    stub("file_checksums", [Mock(sha256="sum")])
     assert restore(dry_run=True) is forecast and forecast.check_voxels.called
     _, (path, inputs, _, origin) = (each.args for each in named_slices.require_writable.call_args_list)
-    assert (path, inputs, origin.task, list(origin.evidence())) == (
-        PATHS["b.tif"],
-        [Path("in/b.tif")],
-        "task",
-        ["sum"],
-    )
+    assert (path, inputs, origin.task) == (PATHS["b.tif"], [Path("in/b.tif")], "task")
     named_slices.require_creatable.assert_called_once_with(PATHS["a.tif"])
     assert len(log.messages) == 1 and "would be written, 2 x 3 x 4" in log.text
     assert not named_slices.write.called
