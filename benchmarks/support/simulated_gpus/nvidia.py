@@ -32,6 +32,11 @@ WAITS = {"_local_scalar_dense", "nonzero", "masked_select", "equal", "unique_dim
 """Operations whose result, or its shape, the host needs."""
 WITHOUT_HALF = {"avg_pool3d", "avg_pool3d_backward"}
 """Operations that only a card has in half precision."""
+CUDNN_SUBSTITUTES: dict[str, Callable[..., Any]] = {
+    "cudnn_batch_norm": lambda *args: (*torch.native_batch_norm(*args), torch.empty(0)),
+    "cudnn_grid_sampler": partial(torch.nn.functional.grid_sample, align_corners=True),
+}
+"""What computes the operations that only cuDNN has."""
 COPIES = {"_to_copy", "copy_"}
 INDEXING = {"index", "index_put", "index_put_", "_index_put_impl_"}
 COMPOSITE = torch._C.DispatchKey.CompositeImplicitAutograd
@@ -125,7 +130,7 @@ class Kernels(TorchDispatchMode):
                 result = func(*tree_map_only(Tensor, Tensor.float, values), **options).to(values[0].dtype)
                 self.usage.launch(name, _bytes_moved(name, values, result))
             else:
-                result = func(*values, **options)
+                result = CUDNN_SUBSTITUTES.get(name, func)(*values, **options)
                 if not func.is_view and torch.Tag.inplace_view not in func.tags and name not in ALLOCATIONS:
                     self.usage.launch(name, _bytes_moved(name, values, result))
             # an operation in place returns its own argument
