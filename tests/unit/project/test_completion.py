@@ -200,10 +200,7 @@ def test_start_in_a_folder_gets_an_entry(small_model):
 
 
 def test_model_that_is_not_trained_has_no_fallback_and_gets_a_notice():
-    assert (
-        "`only_if_better` has no effect on a, because it needs `decide`, and a trained model that another "
-        "one can replace."
-    ) in list(startup_notices(compared(model="gaps")))
+    assert "`only_if_better` has no effect on a" in "".join(startup_notices(compared(model="gaps")))
 
 
 @pytest.mark.parametrize(

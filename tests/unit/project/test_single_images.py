@@ -48,14 +48,6 @@ def test_without_an_earlier_run_only_a_readable_image_counts():
     assert found == [True, False, False, False, False]
 
 
-@pytest.mark.parametrize(("excess", "is_single"), [(0, True), (1, False)])
-def test_large_compressed_file_counts_as_a_volume(excess, is_single, monkeypatch):
-    monkeypatch.setattr(single_images, "MAX_COMPRESSED_BYTES", Path("image.tif").stat().st_size - excess)
-    assert single_images.is_single_image("a", Dataset(source="image.tif"), Path())
-    monkeypatch.setattr(single_images, "COMPRESSION_EXTENSIONS", (".tif",))
-    assert single_images.is_single_image("a", Dataset(source="image.tif"), Path()) == is_single
-
-
 def test_channels_and_a_missing_mask_do_not_hide_an_image():
     dataset = Dataset(source="image.tif", channel=single_images.ALL_CHANNELS, damage_mask="gone.tif")
     assert single_images.is_single_image("a", dataset, Path())

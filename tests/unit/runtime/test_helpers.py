@@ -10,16 +10,17 @@ import pytest
 
 from emdiffuse.runtime import helpers
 
-pytestmark = pytest.mark.slow
 REPORT_ONE = methodcaller("__call__", 1)
 
 
+@pytest.mark.slow
 def test_helper_that_finishes_gets_no_warning(caplog):
     with closing(helpers.HelperProcess(REPORT_ONE, float)) as helper:
         helper.wait()
     assert helper.reported == 1 and not caplog.messages
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("number", "warning"), [(signal.SIGKILL, "killed"), (signal.SIGSTOP, "not advanced")]
 )
@@ -32,3 +33,10 @@ def test_helper_that_never_reads_its_work_blocks_nothing(monkeypatch, caplog, nu
         helper.wait()
     (message,) = caplog.messages
     assert warning in message and helper._process.exitcode == -signal.SIGKILL
+
+
+def test_failure_of_a_helper_is_one_warning_for_the_job(caplog):
+    with closing(helpers.HelperProcess(methodcaller("no_such_step"), float)) as helper:
+        helper.wait()
+    (message,) = caplog.messages
+    assert "no_such_step" in message and helper.reported == 0

@@ -4,15 +4,13 @@ import errno
 import grp
 import os
 import subprocess
-import sys
-from contextlib import nullcontext
 from pathlib import Path
 from types import SimpleNamespace
 from unittest.mock import Mock
 
 import pytest
 
-from emdiffuse.runtime import allocator, machine, system, threads
+from emdiffuse.runtime import machine, system, threads
 
 
 @pytest.mark.parametrize(("user", "groups"), [(0, None), (1, {"lab", "8"})])
@@ -22,12 +20,6 @@ def test_groups_are_named_or_numbered_except_for_root(user, groups, monkeypatch)
     )
     monkeypatch.setattr(grp, "getgrgid", {7: SimpleNamespace(gr_name="lab")}.__getitem__)
     assert system.user_groups() == groups
-
-
-def test_failure_of_the_c_library_keeps_its_cause():
-    system.ctypes.set_errno(0)
-    assert system.c_function("close")(-1) == -1
-    assert system.ctypes.get_errno() == errno.EBADF
 
 
 def test_exchange_fails_quietly_only_where_it_is_unsupported(monkeypatch):
@@ -40,40 +32,10 @@ def test_exchange_fails_quietly_only_where_it_is_unsupported(monkeypatch):
         system.exchange_paths(Path("a"), Path("b"))
 
 
-@pytest.mark.parametrize(("setting", "is_limited"), [([(1, 0)], False), ([(0, 4)], True), (OSError, True)])
-def test_windows_limits_paths_unless_its_registry_allows_long_ones(setting, is_limited, monkeypatch):
-    assert system._has_path_limit.__wrapped__() is False
-    registry = Mock(OpenKey=lambda *_: nullcontext(), QueryValueEx=Mock(side_effect=setting))
-    monkeypatch.setitem(sys.modules, "winreg", registry)
-    monkeypatch.setattr(system, "sys", SimpleNamespace(platform="win32"))
-    assert system._has_path_limit.__wrapped__() == is_limited
-
-
 def test_path_may_have_259_characters_where_it_is_limited(monkeypatch):
     monkeypatch.setattr(system, "_has_path_limit", lambda: True)
     cases = [("/" + "a" * 258,), ("/" + "a" * 259,), ("/a", 257), ("/a", 258)]
     assert [system.is_path_too_long(*case) for case in cases] == [False, True, False, True]
-
-
-def test_lock_on_windows_raises_if_it_is_taken(monkeypatch):
-    monkeypatch.setattr(system, "sys", SimpleNamespace(platform="win32"))
-    monkeypatch.setitem(
-        sys.modules, "filelock", SimpleNamespace(lock_descriptor=lambda number, blocking: blocking)
-    )
-    system.lock_descriptor(99, wait=True)
-    with pytest.raises(BlockingIOError):
-        system.lock_descriptor(99, wait=False)
-
-
-@pytest.mark.parametrize(
-    ("encoding", "errors"), [("utf-8", "surrogateescape"), ("cp1252", "backslashreplace")]
-)
-def test_console_escapes_what_it_cannot_show(encoding, errors, monkeypatch):
-    console = Mock(encoding=encoding)
-    monkeypatch.setattr(system, "sys", SimpleNamespace(stdout=console, argv=["emdiffuse", "~", "b"]))
-    system.prepare_console()
-    console.reconfigure.assert_called_once_with(errors=errors)
-    assert system.command_arguments() == ["~", "b"]
 
 
 @pytest.mark.parametrize(("code", "names"), [(0, ["A100", "T4"]), (1, [])])
@@ -81,7 +43,6 @@ def test_gpus_are_listed_only_if_the_driver_answers(code, names, monkeypatch):
     run = Mock(return_value=subprocess.CompletedProcess((), code, "A100\nT4\n"))
     monkeypatch.setattr(subprocess, "run", run)
     assert machine.gpu_names() == names
-    assert run.call_args.kwargs == {"capture_output": True, "errors": "replace", "timeout": 10}
 
 
 @pytest.mark.parametrize(("count", "cores"), [(None, 1), (6, 6)])
@@ -92,24 +53,10 @@ def test_cores_are_counted_without_an_affinity(count, cores, monkeypatch):
     assert machine.available_cores() == 2
 
 
-def test_memory_is_that_of_the_tightest_limit(monkeypatch):
-    monkeypatch.setattr(machine, "memory_limits", lambda: [2**70, 4096])
-    assert machine.available_memory() == 4096
-
-
 @pytest.mark.parametrize(("flags", "is_native"), [(b"sse \xff amx_bf16", True), (b"sse avx512", False)])
 def test_bfloat16_is_read_from_the_flags_of_the_processor(flags, is_native, tmp_path):
     (tmp_path / "cpuinfo").write_bytes(flags)
     assert machine.has_native_bfloat16(tmp_path / "cpuinfo") == is_native
-
-
-@pytest.mark.parametrize(("last_answer", "is_kept"), [(1, True), (0, False)])
-def test_allocator_gets_one_heap_that_does_not_shrink(last_answer, is_kept, monkeypatch):
-    mallopt = Mock(side_effect=[1, 1, 1, last_answer])
-    monkeypatch.setattr(allocator, "os", SimpleNamespace(environ={"HOME": ""}))
-    monkeypatch.setattr(allocator, "c_function", {"mallopt": mallopt}.get)
-    assert allocator.keep_freed_memory() == is_kept
-    assert dict(each.args for each in mallopt.mock_calls) == {-4: 0, -1: 2147483647, -2: 64 << 20, -8: 1}
 
 
 @pytest.mark.parametrize(

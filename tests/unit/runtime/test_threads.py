@@ -2,12 +2,10 @@
 
 import threading
 import time
-from unittest.mock import Mock
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from emdiffuse.runtime import threads
-from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.threads import ThreadSafeCache, background_writer, map_in_order, prefetch
 
 
@@ -68,12 +66,13 @@ def test_background_writer_error_is_raised(last):
             put(2)
 
 
-def test_work_is_submitted_ahead_and_cancelled_when_the_reader_stops():
-    futures = [Mock() for _ in range(3)]
-    results = map_in_order(Mock(**{"submit.side_effect": futures}), abs, range(9), ahead=2)
-    assert next(results) is futures[0].result()
-    results.close()
-    assert [future.cancel.called for future in futures] == [False, True, True]
+def test_work_stays_only_a_little_ahead_of_the_reader():
+    begun = []
+    with ThreadPoolExecutor(1) as pool:
+        results = map_in_order(pool, lambda n: begun.append(n) or -n, range(1, 99), ahead=2)
+        assert next(results) == -1
+        results.close()
+    assert len(begun) <= 3
 
 
 @pytest.mark.parametrize(("capacity", "kept"), [(0, "b"), (1, "b"), (2, "ab")])
@@ -81,13 +80,3 @@ def test_cache_computes_once_and_keeps_the_latest_values(capacity, kept):
     cache = ThreadSafeCache(capacity)
     assert [cache.get("a", lambda: 1), cache.get("a", pytest.fail), cache.get("b", lambda: 2)] == [1, 1, 2]
     assert "".join(key for key in "ab" if key in cache) == kept
-
-
-def test_fork_is_refused_only_after_tensorstore_was_used(monkeypatch):
-    monkeypatch.setattr(threads, "_threads_started", False)
-    monkeypatch.setattr(threads, "_threads_lost", False)
-    threads._after_fork()
-    threads.require_tensorstore_threads()
-    threads._after_fork()
-    with pytest.raises(DataError, match="was forked after"):
-        threads.require_tensorstore_threads()

@@ -31,7 +31,7 @@ from emdiffuse.readers.ome_images import find_images
 from emdiffuse.runtime.errors import DataError, StoreError
 from emdiffuse.runtime.progress import WorkCancelled
 from emdiffuse.viewing import view, view_in_napari
-from emdiffuse.viewing.browser import _set_status, browser, show, show_restored
+from emdiffuse.viewing.browser import browser, show, show_restored
 from emdiffuse.viewing.layers import napari_layers, source_layers
 from emdiffuse.viewing.levels import LiveVolume, PyramidVolume
 from emdiffuse.viewing.live import LiveView
@@ -291,8 +291,13 @@ def test_viewer_listens_only_on_loopback(monkeypatch):
             pass
 
 
-def test_status_below_the_panels_is_replaced_by_the_next():
-    with browser("127.0.0.1", 0) as (viewer, _):
-        for text in ("2 parts left", "1 part left", "restored"):
-            _set_status(viewer, "restoring", text)
-            assert viewer.config_state.state.to_json()["statusMessages"] == {"restoring": text}
+def test_view_prints_its_address_and_the_command_that_writes_what_it_shows(tmp_path, monkeypatch, capsys):
+    def interrupted():
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr("emdiffuse.viewing.browser.wait", interrupted)
+    monkeypatch.chdir(tmp_path)
+    tifffile.imwrite("a.tif", np.arange(240, dtype=np.uint8).reshape(3, 8, 10), photometric="minisblack")
+    view("a.tif", "127.0.0.1", how=Enhancement(model_folder("linear"), factor=3))
+    printed = capsys.readouterr().out
+    assert "http://127.0.0.1:" in printed and "emdiffuse enhance a.tif" in printed

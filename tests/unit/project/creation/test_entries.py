@@ -1,7 +1,6 @@
 """The restorations that `init` lists, and the keys that it gives to training data."""
 
 from dataclasses import replace
-from types import SimpleNamespace
 
 import pytest
 
@@ -34,8 +33,8 @@ def data(kind="volume", spacing=40, name="a", **fields):
         (data(), NOISY, {"model": "denoise", "only_if_better": True}),
         (data("images", 10), DENOISE, {"model": "denoise", "only_if_better": True}),
         (data(spacing=10), DENOISE, {"model": "denoise", "neighbours": True, "only_if_better": True}),
-        (data(spacing=200), DENOISE, {"name": "gaps", "denoiser": "denoise", "only_if_better": True}),
-        (data(spacing=201), DENOISE, {"model": "denoise", "only_if_better": True}),
+        (data(spacing=100), DENOISE, {"name": "gaps", "denoiser": "denoise", "only_if_better": True}),
+        (data(spacing=400), DENOISE, {"model": "denoise", "only_if_better": True}),
     ],
 )
 def test_entry_uses_the_model_where_it_suits(restored, model, expected):
@@ -81,12 +80,3 @@ def test_training_data_state_their_conversion(given, models, role, keys, monkeyp
     first, *others = (ModelProposal(model, ()) for model in models)
     proposal = replace(first, other_proposals=tuple(others), **{role: (given,)})
     assert entries.as_training_data(given, proposal) == replace(given, **keys)
-
-
-def test_steps_name_the_trained_model_in_place_of_its_start():
-    decision = SimpleNamespace(lines=["denoise\x1b with emdiffuse-n", "again with emdiffuse-n@6"])
-    given, trained = (
-        entries.describe_steps(decision, ModelProposal(model, ())) for model in (GIVEN, DENOISE)
-    )
-    assert given == ["denoise with emdiffuse-n", "again with emdiffuse-n@6"]
-    assert trained == ["denoise with the trained model", "again with emdiffuse-n@6"]

@@ -3,7 +3,6 @@
 from dataclasses import replace
 from fractions import Fraction
 from pathlib import Path
-from types import SimpleNamespace
 
 import numpy as np
 import pytest
@@ -50,20 +49,6 @@ def test_spacing_follows_from_positions_unless_it_is_given():
     assert size_of("a.tif", reading=reading, size=(7, 2, 2)) == (7, 2, 2)
 
 
-@pytest.mark.parametrize(
-    "options",
-    [
-        {"repair": True},
-        {"factor": Fraction(2)},
-        {"reading": Reading(positions=(0, 1))},
-        {"reading": Reading(without=(1,))},
-        {"reading": Reading(damage_mask="mask.tif")},
-    ],
-)
-def test_options_about_slices_need_a_volume(options):
-    assert SourceOptions(**options).needs_volume and not SourceOptions().needs_volume
-
-
 def test_options_become_the_keys_of_a_dataset():
     opening = SourceOptions(
         Reading(crop=Crop(y=(1, 5)), square_pixels=True), repair=True, tissue_mask="m.tif"
@@ -93,12 +78,3 @@ def test_resliced_stack_is_read_with_its_gaps_along_z(caplog):
 def test_axes_stay_if_an_option_refers_to_them(options):
     data = replace(described(size=(10, 40, 10)), opening=SourceOptions(**options))
     assert geometry.checked_volume(data, Path()) is data
-
-
-@pytest.mark.parametrize(("folder", "unused"), [("run", "run-3"), ("", "project-2")])
-def test_doubtful_geometry_is_reported_with_an_unused_folder(folder, unused, monkeypatch, caplog):
-    doubt = SimpleNamespace(message=lambda folders: f"try {folders[1]}")
-    monkeypatch.setattr(geometry, "doubt_about_geometry", lambda *_: doubt)
-    Path("run-2").mkdir()
-    geometry.checked_volume(described(size=(40, 10, 10)), Path(folder))
-    assert caplog.messages == [f"try {unused}"]

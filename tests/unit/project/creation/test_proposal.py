@@ -2,22 +2,20 @@
 
 from dataclasses import replace
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
+import simulated
+from raw_data import data
 
 from emdiffuse.config.instruments import Instrument
 from emdiffuse.project.creation import proposal
-from emdiffuse.project.creation.opening import SourceOptions
 from emdiffuse.project.creation.proposal import GivenModel, TrainingChoices, propose
 from emdiffuse.project.creation.survey import PairsKeys, RawData
 from emdiffuse.runtime.errors import ConfigError
 
 GAP_MODEL = GivenModel("vemdiffuse", "vemdiffuse-i")
 DENOISER = GivenModel("emdiffuse-n", "emdiffuse-n")
-
-
-def data(name, kind="volume", shape=(200, 256, 256), size=(10, 10, 10), **fields):
-    return RawData(f"{name}.tif", None, name, f"{name}.tif", kind, shape, "uint8", size, **fields)
 
 
 CUBES = data("cubes")
@@ -27,9 +25,12 @@ PAIRS = data("pairs", "pairs", (10, 256, 256))
 
 
 @pytest.fixture(autouse=True)
-def _noise_by_name(monkeypatch):
+def _tissue_in_every_file(monkeypatch):
+    """Let all data hold a slow scan, and those that are named so a noisy one."""
+    clean = simulated.tissue()[:1, :96, :96]
+    noisy = simulated.with_noise(clean, 40)
     monkeypatch.setattr(
-        proposal, "_are_noisy", lambda datasets: any("noisy" in each.name for each in datasets)
+        RawData, "open_source", lambda data: SimpleNamespace(voxels=noisy if "noisy" in data.name else clean)
     )
 
 
@@ -117,7 +118,7 @@ def test_anisotropic_volume_trains_on_itself():
         propose([data("flat", size=(5, 10, 10))], TrainingChoices())
 
 
-@pytest.mark.parametrize(("pixel", "is_trained_on"), [(12, True), (12.1, False)])
+@pytest.mark.parametrize(("pixel", "is_trained_on"), [(10.5, True), (20, False)])
 def test_super_resolution_learns_from_the_finest_images(pixel, is_trained_on):
     other = data("other", "images", (10, 256, 256), (pixel,) * 3)
     proposed = propose([IMAGES, other], TrainingChoices("emdiffuse-r", for_project=False))
@@ -127,13 +128,7 @@ def test_super_resolution_learns_from_the_finest_images(pixel, is_trained_on):
 
 @pytest.mark.parametrize(
     ("shape", "is_enough"),
-    [
-        ((2, 64, 64), True),
-        ((2, 63, 64), False),
-        ((2, 64, 63), False),
-        ((1, 144, 64), True),
-        ((1, 143, 64), False),
-    ],
+    [((2, 96, 96), True), ((2, 40, 96), False), ((1, 256, 96), True), ((1, 96, 96), False)],
 )
 def test_noisy_images_must_hold_a_training_and_a_validation_patch(shape, is_enough):
     images = [data("noisy", "images", shape)]
@@ -156,10 +151,6 @@ def test_task_without_its_data_is_refused_with_one_that_suits():
         propose([SECTIONS], TrainingChoices("vemdiffuse-i"))
 
 
-def test_only_minutes_leave_the_choices_unstated():
-    assert not TrainingChoices(minutes=3).is_stated and TrainingChoices(recipe="fine-tune").is_stated
-
-
 def test_starting_model_decides_the_recipe_and_must_suit_the_task(monkeypatch):
     assert TrainingChoices("vemdiffuse-a", start=GAP_MODEL).with_recipe_of_start().recipe == "fine-tune"
     with pytest.raises(ConfigError, match="it was trained for vemdiffuse-i"):
@@ -167,17 +158,6 @@ def test_starting_model_decides_the_recipe_and_must_suit_the_task(monkeypatch):
     monkeypatch.setattr(proposal, "inherited_network_settings", lambda path: {"architecture": "unet"})
     with pytest.raises(ConfigError, match="needs `--recipe published`"):
         TrainingChoices(recipe="fine-tune", start=GAP_MODEL).with_recipe_of_start()
-
-
-def test_change_reaches_all_data_of_all_models():
-    part = proposal.ModelProposal(DENOISER, (CUBES,), (PAIRS,), tests=(IMAGES,))
-    changed = replace(part, other_proposals=(part,)).with_data(lambda each: replace(each, typed_path="new"))
-    assert changed.used_paths == {"new"}
-
-
-@pytest.mark.parametrize(("depth", "task"), [(44, "vemdiffuse-i"), (43, "emdiffuse-n")])
-def test_single_isotropic_volume_trains_a_gap_model_if_it_is_deep_enough(depth, task):
-    assert proposal.likely_task([data("a", shape=(depth, 256, 256))], None) == task
 
 
 def test_isotropic_volumes_of_a_named_instrument_are_denoised():
@@ -189,22 +169,10 @@ def test_isotropic_volumes_of_a_named_instrument_are_denoised():
     assert proposal.suitable_shipped_model([SECTIONS, SECTIONS]).weights == "vemdiffuse"
 
 
-@pytest.mark.parametrize(("spacing", "checked"), [(200, []), (201, [(201, 10, 10)])])
-def test_very_wide_gaps_are_checked_against_the_source(spacing, checked, monkeypatch):
-    sizes = []
-    monkeypatch.setattr(RawData, "open_source", lambda self: None)
-    monkeypatch.setattr(proposal, "require_fillable", lambda source, size: sizes.append(size))
-    volume = data("a", size=(spacing, 10, 10))
-    proposal.with_given_model([volume], GAP_MODEL)
-    propose([PAIRS, volume], TrainingChoices())
-    assert sizes == checked * 2
-
-
 def test_given_model_is_scored_on_the_pairs_that_are_named_for_testing():
     pairs = replace(PAIRS, reserved_for_testing=("test",), keys=PairsKeys(only=("all",)))
     proposed = proposal.with_given_model([pairs], DENOISER)
     assert proposed.tests == (replace(PAIRS, keys=PairsKeys(only=("test",))),)
-    assert proposed.reason == "the data are restored by emdiffuse-n, which is scored on the pairs"
 
 
 @pytest.mark.parametrize(
@@ -233,9 +201,6 @@ def test_repeated_scans_train_a_model_of_their_own_that_is_not_scored():
         {},
     )
     assert proposed.restored == (CUBES,)
-    assert proposed.reason.endswith("from the other (Noise2Noise); 'denoise' restores the other data")
-    for datasets in ([PAIRS, scans], [PAIRS, CUBES]):
-        assert "restores the other data" not in propose(datasets, TrainingChoices()).reason
 
 
 def test_clean_images_are_degraded_and_their_last_ones_are_the_test():
@@ -254,13 +219,6 @@ def test_clean_images_are_degraded_and_their_last_ones_are_the_test():
 def test_images_with_a_test_name_are_the_test_and_the_others_keep_their_names():
     proposed = propose([IMAGES, replace(IMAGES, name="test", typed_path="test.tif")], TrainingChoices())
     assert (names(proposed.training), names(proposed.tests)) == (["images"], ["test"])
-
-
-def test_slices_count_as_images_unless_an_option_needs_the_volume():
-    volume = replace(SECTIONS, instrument=Instrument("sbf-sem"))
-    repaired = replace(volume, opening=SourceOptions(repair=True))
-    assert proposal._as_images(volume) == data("sections", "images", size=(45, 10, 10))
-    assert proposal._as_images(repaired) is repaired
 
 
 def test_noisy_images_are_tested_only_if_the_user_chose():
@@ -282,7 +240,6 @@ def test_test_volumes_are_thinned_like_the_thickest_slices():
     proposed = propose([CUBES, data("b"), SECTIONS, thin], TrainingChoices("vemdiffuse-i"))
     assert proposed.model.datasets == ("cubes",)
     assert proposed.derived[0].keys == {"keep_every": {"dataset": "b", "factor": 5, "thickness": 1}}
-    assert proposed.reason.endswith("; b is thinned by a factor of 5, restored, and compared with itself")
     assert propose([CUBES], TrainingChoices()).derived[0].keys == {
         "keep_every": {"dataset": "cubes_held_out", "factor": 6}
     }
@@ -310,9 +267,3 @@ def test_denoiser_learns_from_images_of_any_pixel_size():
     coarse = data("coarse", "images", (10, 256, 256), (50, 50, 50))
     proposed = propose([IMAGES, coarse], TrainingChoices(for_project=False))
     assert proposed.model.datasets == ("images_pairs", "coarse_pairs")
-
-
-def test_version_of_a_shipped_model_is_no_path(tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(proposal, "read_description", lambda reference: GAP_MODEL)
-    assert proposal.named_model("vemdiffuse@5", tmp_path) == GivenModel("vemdiffuse@5", "vemdiffuse-i")

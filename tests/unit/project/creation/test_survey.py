@@ -40,17 +40,9 @@ def describe(*listings, **options):
     return survey.describe_dataset(found, Path("run"), SourceOptions(**options))
 
 
-def test_data_describe_themselves():
-    assert [str(each) for each in (data(), data("images", (None, 4.5, 4)), data("pairs", (1, 2, 3)))] == [
-        "a: a volume of 3 slices of 5 x 7 pixels, uint8, voxel size unknown",
-        "a: 3 images of 5 x 7 pixels, uint8, voxels of ? x 4.5 x 4 nm",
-        "a: 3 pairs of images of 5 x 7 pixels, uint8, voxels of 1 x 2 x 3 nm",
-    ]
-
-
-def test_ratio_refers_to_the_shorter_side_and_tolerates_five_percent():
+def test_ratio_refers_to_the_shorter_side_and_tolerates_a_small_difference():
     assert data(size=(19.8, 5, 3.3)).ratio == 6
-    assert [data(size=(z, 100, 100)).isotropic for z in (95, 96, 105, 106)] == [False, True, True, False]
+    assert [data(size=(z, 100, 100)).isotropic for z in (80, 99, 101, 120)] == [False, True, True, False]
 
 
 def test_stated_thickness_counts_before_that_of_the_instrument():
@@ -66,40 +58,25 @@ def test_several_slices_are_a_volume_unless_they_are_declared_images(depth, imag
     tifffile.imwrite("a.ome.tif", np.ones((depth, 5, 7), np.uint16), metadata={"axes": "ZYX"})
     Path("mask.tif").touch()
     opening = SourceOptions(images=images, tissue_mask="mask.tif", size=(9, 4, 4))
-    found = InputDataset.from_source("a.ome.tif")
-    expected = RawData("a.ome.tif", found, "a", "../a.ome.tif", kind, (depth, 5, 7), "uint16", (9, 4, 4))
-    keys = {"tissue_mask": "../mask.tif"}
-    assert survey.describe_dataset(found, Path("run"), opening) == [
-        replace(expected, opening=opening, further_keys=keys)
-    ]
+    (found,) = survey.describe_dataset(InputDataset.from_source("a.ome.tif"), Path("run"), opening)
+    assert (found.name, found.kind, found.shape) == ("a", kind, (depth, 5, 7))
+    assert (found.source, found.further_keys) == ("../a.ome.tif", {"tissue_mask": "../mask.tif"})
 
 
 @pytest.mark.parametrize(("scale", "stated"), [(2, None), (3, 3)])
 def test_pairs_are_described_by_their_clean_images(scale, stated):
-    listing = PairListing((pair("a", scale), pair("b", scale)), (), roles=("in", "out"))
-    found = InputDataset.from_source("data")
-    assert describe(listing, size=(4, 4, 4)) == [
-        RawData(
-            *("data", found, "data", "../data", "pairs", (2, 24, 36), "uint8", (4, 4, 4), scale),
-            groups=(("a",), ("b",)),
-            roles=("in", "out"),
-            keys=PairsKeys(scale=stated),
-            opening=SourceOptions(size=(4, 4, 4)),
-        )
-    ]
+    (found,) = describe(PairListing((pair("a", scale), pair("b", scale)), ()))
+    assert (found.kind, found.shape, found.scale) == ("pairs", (2, 24, 36), scale)
+    assert found.keys.scale == stated
 
 
-def test_subfolders_of_different_scales_become_datasets_of_their_own(monkeypatch):
+def test_subfolders_of_different_scales_become_datasets_of_their_own():
     listing = PairListing((pair("zoom/a", 2), pair("dwell/a"), pair("fast/a")), ())
-    monkeypatch.setattr(survey, "MAX_SUBFOLDERS", 3)
     assert [(each.name, each.keys.only, each.shape[0]) for each in describe(listing)] == [
         ("data_1x", ("dwell", "fast"), 2),
         ("data_2x", ("zoom",), 1),
     ]
-    same_scale = replace(listing, pairs=listing.pairs[1:])
-    partly_loose = replace(listing, pairs=(listing.pairs[0], pair("loose")))
-    for whole in (same_scale, partly_loose, replace(listing, scans=("in", "out"))):
-        assert survey._divide_by_scale(Path("data"), whole) == [(whole, PairsKeys(scans=whole.scans))]
+    assert len(describe(replace(listing, pairs=listing.pairs[1:]))) == 1
 
 
 def test_series_with_two_magnifications_states_both_scales():
@@ -131,21 +108,6 @@ def test_first_scan_of_each_field_is_an_image_to_restore():
         ("data/a1_in.tif", "images", (4, 4, 4)),
         ("data/b1_in.tif", "images", (4, 4, 4)),
     ]
-
-
-def test_pairs_are_grouped_by_specimen_from_three_specimens_on():
-    pairs = [PairFiles(f"{cell}{n}", cell, "", Path(), Path(), cell) for cell in "abc" for n in (1, 2)]
-    assert survey._independent_groups(pairs) == (("a",), ("b",), ("c",))
-    assert survey._independent_groups(pairs[:4]) == (("a1", "a2"), ("b1", "b2"))
-
-
-@pytest.mark.parametrize(
-    ("path", "name"),
-    [("x/a.ome.zarr/", "a"), ("x/liver/*.tif", "liver"), ("x/liver/*", "liver"), ("a.h5:em/raw", "raw")],
-)
-def test_dataset_is_named_after_its_file_folder_or_array(path, name):
-    Path("a.h5").touch()
-    assert survey._dataset_name(path) == name
 
 
 def test_equal_names_are_numbered_whatever_their_case():

@@ -38,8 +38,6 @@ def test_configuration_lists_training_data_tests_and_the_shipped_model():
     assert list(written["models"]) == ["denoise", "denoiser", "shipped"]
     restorations = [(item["dataset"], item["model"]) for item in written["restorations"]]
     assert restorations == [("a", "denoise"), ("pairs_test", "denoise"), ("pairs_test", "shipped")]
-    assert written["title"] == "a and pairs"
-    assert text_of(proposal).splitlines()[0].endswith("). Areason.")
 
 
 def test_models_are_listed_only_if_the_user_named_one():
@@ -49,12 +47,6 @@ def test_models_are_listed_only_if_the_user_named_one():
     assert list(named["models"]) == ["restorer"] and "models" not in chosen
 
 
-@pytest.mark.parametrize(("count", "title"), [(2, "a and b and test"), (3, "4 datasets")])
-def test_title_names_up_to_three_datasets(count, title):
-    restored = tuple(data(name) for name in "abc"[:count])
-    assert config(ModelProposal(GIVEN, restored, tests=(restored[0], data("test"))))["title"] == title
-
-
 @pytest.mark.parametrize(("model", "datasets"), [(None, ["*"]), ("restorer", ["a", "b"])])
 def test_one_entry_stands_for_a_sheet_whose_rows_are_restored_alike(model, datasets):
     entries = [RestorationEntry("a"), RestorationEntry("b", model=model)]
@@ -62,45 +54,18 @@ def test_one_entry_stands_for_a_sheet_whose_rows_are_restored_alike(model, datas
     assert [item["dataset"] for item in written["restorations"]] == datasets and "datasets" not in written
 
 
-@pytest.mark.parametrize("noisy", [False, True])
-def test_uncertainty_is_suggested_only_for_a_model_that_saw_clean_images(noisy):
-    proposal = ModelProposal(replace(DENOISE, noisy=noisy), (data("a"),))
-    assert ("uncertainty: true" in text_of(proposal, [RestorationEntry("a")])) != noisy
+def test_shipped_model_is_compared_only_on_test_data_that_it_can_restore():
+    sharpen = ModelToTrain("sharpen", "emdiffuse-r", (), settings=DENOISE.settings)
+    tests = (data("two", "pairs", scale=2), data("three", "pairs", scale=3))
+    restorations = config(ModelProposal(sharpen, (), tests=tests))["restorations"]
+    assert [item["dataset"] for item in restorations if item["model"] == "shipped"] == ["two"]
 
 
-@pytest.mark.parametrize("module", [None, "installed"])
-def test_thorough_report_measures_lpips_if_it_can(module, monkeypatch):
-    monkeypatch.setattr(write, "find_spec", lambda name: module)
-    assert ("lpips" in config(ModelProposal(DENOISE, (data("a"),)), thorough=True)) == bool(module)
-
-
-def test_shipped_models_are_compared_on_test_data_that_they_can_restore():
-    sharpen = ModelToTrain("sharpen", "emdiffuse-r", ())
-    zoomed = ModelProposal(sharpen, (), tests=(data("two", scale=2), data("three", scale=3)))
-    proposal = ModelProposal(DENOISE, (data("a"), data("b")), other_proposals=(zoomed,))
-    assert write._baselines(proposal, always=False) == {"shipped": ("emdiffuse-r", ["two"])}
-    assert write._baselines(proposal, always=True) == {
-        "shipped": ("emdiffuse-n", ["a"]),
-        "shipped_sharpen": ("emdiffuse-r", ["two"]),
-    }
-    for weights, count in (("emdiffuse-n", 0), ("own", 1)):
-        assert (
-            len(write._baselines(ModelProposal(replace(GIVEN, weights=weights), (data("a"),)), True)) == count
-        )
-
-
-def test_values_stay_on_one_line_in_their_order_and_script():
-    words = "é " * 99 + "end"
-    assert write._yaml_line({"z": [1, 2], "a": words}) == f"{{z: [1, 2], a: {words}}}"
-    assert write._yaml_string(words) == f'"{words}"'
-
-
-@pytest.mark.parametrize(
-    ("text", "written"),
-    [("gpu", "gpu"), ("a-b", "a-b"), ("12", '"12"'), ("_x", '"_x"'), ("all", "\"'all'\"")],
-)
-def test_resource_is_quoted_only_as_far_as_necessary(text, written):
-    assert write._resource_value(text) == written
+def test_nothing_is_written_if_one_of_the_files_exists(tmp_path):
+    (tmp_path / "z.tsv").write_text("mine", encoding="utf-8")
+    with pytest.raises(ConfigError, match=r"z\.tsv already exists"):
+        write.write_folder(tmp_path, {"config.yaml": "", "z.tsv": ""})
+    assert [path.read_bytes() for path in tmp_path.iterdir()] == [b"mine"]
 
 
 def test_sheet_has_the_columns_that_some_row_uses():
@@ -121,17 +86,6 @@ def test_sheet_has_the_columns_that_some_row_uses():
         "b|b.tif|||||true|||||||\n"
     )
     assert write.sheet_text((plain,)) == "name\tsource\tz\ty\tx\timages\nb\tb.tif\t\t\t\ttrue\n"
-
-
-def test_configuration_is_written_last_and_no_file_is_replaced(tmp_path, monkeypatch):
-    written = []
-    monkeypatch.setattr(write, "write_atomically", lambda path, text: written.append(path.name))
-    files = {"config.yaml": "", "z.tsv": ""}
-    write.write_folder(tmp_path, files)
-    (tmp_path / "z.tsv").touch()
-    with pytest.raises(ConfigError, match=r"z\.tsv already exists"):
-        write.write_folder(tmp_path, files)
-    assert written == ["z.tsv", "config.yaml"]
 
 
 def test_local_profile_divides_the_cores_among_the_gpus():

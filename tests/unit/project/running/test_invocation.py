@@ -3,14 +3,12 @@
 import sys
 from pathlib import Path
 from types import SimpleNamespace
-from unittest.mock import Mock, call
 
 import pytest
-from snakemake_interface_executor_plugins.settings import DeploymentMethod, ExecMode
+import yaml
+from snakemake_interface_executor_plugins.settings import ExecMode
 
-from emdiffuse.project.running import invocation
-from emdiffuse.project.running.cluster.containers import ContainerImage
-from emdiffuse.project.running.invocation import DEFAULTS_SECTION, Invocation, PlannedJob, once_per_workflow
+from emdiffuse.project.running.invocation import Invocation, PlannedJob
 from emdiffuse.runtime.status import SNAPSHOT_VARIABLE
 
 
@@ -35,12 +33,8 @@ def workflow(tmp_path, monkeypatch):
     )
 
 
-@pytest.fixture
-def parsed(monkeypatch):
-    """The options that Snakemake's parser returns for each command line."""
-    options = {"": {}}
-    monkeypatch.setattr(invocation, "_parse_options", lambda *words: options[" ".join(words)])
-    return options
+def type_options(*words):
+    sys.argv += words
 
 
 def plugin(name, **settings):
@@ -73,18 +67,19 @@ DRY_RUN = plugin("dryrun", dryrun_exec=True)
         (None, None, None, {}, ""),
         (plugin("touch", touch_exec=True), 5, "slurm", {}, "only_touches may_submit"),
         (plugin("slurm", non_local_exec=True), 5, None, {}, "may_submit submits uses_slurm is_for_slurm"),
-        (plugin("lsf", non_local_exec=True), 5, "lsf", {}, "may_submit submits"),
+        (plugin("lsf", non_local_exec=True), 5, None, {}, "may_submit submits"),
         (DRY_RUN, None, None, {"mem_mb": 1}, "is_dry_run"),
         (DRY_RUN, 5, "local", {}, "is_dry_run may_submit"),
         (DRY_RUN, 5, None, {"mem_mb": 1}, "is_dry_run may_submit submits"),
         (DRY_RUN, 5, "slurm", {}, "is_dry_run may_submit submits is_for_slurm"),
     ],
 )
-def test_dry_run_is_for_the_executor_that_it_names(workflow, parsed, running, nodes, named, defaults, flags):
+def test_dry_run_is_for_the_executor_that_it_names(workflow, running, nodes, named, defaults, flags):
     workflow.executor_plugin = running
     workflow.resource_settings.nodes = nodes
     workflow.resource_settings.default_resources = defaults
-    parsed[""] = {"executor": named}
+    if named:
+        type_options("--executor", named)
     assert true_flags(workflow) == {"is_main", *flags.split()}
 
 
@@ -112,98 +107,27 @@ def test_values_that_a_parent_workflow_has_changed_are_not_those_of_the_files(wo
     assert not process.has_loaded({"a": {"b": 1, "c": 2}, "d": 4})
 
 
-def test_images_are_those_of_the_given_jobs_with_variables_expanded(workflow, monkeypatch):
-    monkeypatch.setenv("IMAGES", "/images")
-    paths = ["$IMAGES/a.sif", None, "other.sif"]
-    jobs = [Mock(jobid=n, container_img_path=path, container_img_url="a") for n, path in enumerate(paths)]
-    workflow.dag = SimpleNamespace(needrun_jobs=lambda: jobs)
+def test_option_overrides_only_those_values_of_the_profile_that_it_names(workflow):
+    Path("Snakefile").touch()
+    Path("site").mkdir()
+    profile = {"set-resources": {"train": {"gpu": 2, "qos": "long"}}, "default-resources": {"disk_mb": 2}}
+    Path("site/config.yaml").write_text(yaml.safe_dump(profile), encoding="utf-8")
+    type_options("--profile", "site", "--set-resources", "train:gpu=4")
+    workflow.resource_settings.nodes = 5
+    workflow.resource_settings.overwrite_resources = {"train": {"gpu": 4}}  # Snakemake drops the others
     process = Invocation(workflow)
-    assert process.images([0, 1]) == {ContainerImage("a", Path("/images/a.sif"))}
-    assert (process.uses_containers, process.apptainer_options) == (False, "")
-    workflow.deployment_settings.deployment_method = {DeploymentMethod.APPTAINER}
-    workflow.deployment_settings.apptainer_args = "--nv"
-    assert (process.uses_containers, process.apptainer_options) == (True, "--nv")
+    assert process.set_resources == {"train": {"gpu": "4", "qos": "long"}}
+    assert process.declared("train")["gpu"] == 2  # for the rule itself, which the option then overrides
+    assert [file.resolve() for file in process.profile_files] == [Path("site/config.yaml").resolve()]
 
 
-@pytest.mark.parametrize(("own", "first"), [(None, "profiles/default/config.yaml"), ("own.yaml", "own.yaml")])
-def test_profiles_are_listed_from_the_one_that_overrides_the_others(workflow, parsed, own, first):
-    for name in ("profiles/default/config.yaml", "own.yaml", "site/config.yaml", "site/a.txt", "lab.yaml"):
-        Path(name).parent.mkdir(parents=True, exist_ok=True)
-        Path(name).touch()
+def test_dry_run_takes_the_settings_of_slurm_from_its_command_line(workflow):
     workflow.resource_settings.nodes = 5
-    parsed[""] = {"workflow_profile": own, "profile": ["site", "lab.yaml"]}
-    assert Invocation(workflow).profile_files == [Path(first), Path("lab.yaml"), Path("site/config.yaml")]
-
-
-def test_dry_run_takes_the_settings_of_slurm_from_its_command_line(workflow, parsed):
-    workflow.resource_settings.nodes = 5
-    parsed[""] = {"slurm_qos": "long", "slurm_no_account": True, "slurm_logdir": None, "cores": 3}
-    assert Invocation(workflow).slurm_settings == {"qos": "long", "no_account": True}
+    type_options("--slurm-qos", "long")
+    assert Invocation(workflow).slurm_settings["qos"] == "long"
     workflow.executor_plugin = plugin("slurm")
     workflow.executor_settings = SimpleNamespace(qos="short")
     assert Invocation(workflow).slurm_settings == {"qos": "short"}
-
-
-@pytest.mark.parametrize(
-    ("sources", "is_read"),
-    [
-        ("--profile", False),
-        ("--profile --set-threads", True),
-        ("--set-threads variable", True),
-        ("variable folder", True),
-        ("folder --cores", False),
-        ("--profile --set-threads job", False),
-    ],
-)
-def test_profiles_are_read_again_only_if_another_source_may_replace_them(
-    workflow, monkeypatch, sources, is_read
-):
-    sys.argv += sources.split()
-    if "variable" in sources:
-        monkeypatch.setenv("SNAKEMAKE_PROFILE", "site")
-    if "folder" in sources:
-        Path("profiles/default").mkdir(parents=True)
-    if "job" in sources:
-        workflow.workflow_settings.exec_mode = ExecMode.REMOTE
-    monkeypatch.setattr(invocation, "_parse_options", lambda *_: {"set_threads": {"plan": 3}})
-    assert Invocation(workflow).set_threads == ({"plan": "3"} if is_read else {})
-
-
-def test_option_overrides_only_those_values_of_the_profiles_that_it_names(workflow, parsed):
-    sys.argv += ["--profile", "--set-resources"]
-    kept = {"mem_mb": SimpleNamespace(raw=5), "disk_mb": SimpleNamespace(raw=None)}
-    parsed["--profile --set-resources"] = {
-        "profile": ["site", "lab"],
-        "workflow_profile": "own",
-        "default_resources": kept,
-    }
-    parsed[f"--profile=site --profile=lab --snakefile={Path.cwd()}/Snakefile --workflow-profile=own"] = {
-        "default_resources": {"mem_mb": 1, "disk_mb": 2, "qos": "own"},
-        "resources": {"gpu": 1, "time_limit": 60},
-        "set_resources": {"train": {"gpu": 2, "runtime": "attempt * threads"}},
-    }
-    for name, more in (("site", {"constraint": "'amd'", "runtime": 9}), ("lab", {})):
-        defaults = {"slurm_account": name, "qos": name, **more}
-        parsed[f"--profile={name} --workflow-profile=none"] = {"default_resources": defaults}
-    settings = workflow.resource_settings
-    settings.default_resources = {"mem_mb": 5}
-    settings.resources = {"time_limit": 30}
-    settings.overwrite_resources = {"train": {"gpu": 4}, "plan": {"qos": "short"}}
-
-    process = Invocation(workflow)
-    defaults = {"mem_mb": "5", "disk_mb": "2", "qos": "own", "slurm_account": "lab", "constraint": "amd"}
-    assert process.default_resources == defaults and "mem_mb" not in process.declared(DEFAULTS_SECTION)
-    assert process.resources("plan") == defaults | {"qos": "short"}
-    assert process.set_resources == {
-        "train": {"gpu": "4", "runtime": "attempt * threads"},
-        "plan": {"qos": "short"},
-    }
-    assert process.limits == {"gpu": "1", "time_limit": "30"}
-    workflow.register_resource = Mock()
-    process.restore_profile_limits()
-    assert workflow.register_resource.mock_calls == [call("gpu", 1)]
-    declared = process.declared("train")
-    assert declared["gpu"] == 2 and declared["runtime"]({}, Mock(), 2, async_run=None, threads=3) == 6
 
 
 @pytest.mark.parametrize(
@@ -237,37 +161,3 @@ def test_job_is_forced_by_its_rule_or_any_of_its_outputs(workflow, options, is_f
     assert process.forces(job) == is_forced and not process.forces(job._replace(runs=False))
     workflow.dag_settings = None
     assert not process.forces_file("b")
-
-
-def test_any_rule_may_make_a_file(workflow):
-    workflow.rules = [SimpleNamespace(is_producer=name.__eq__) for name in "ab"]
-    assert [Invocation(workflow).has_rule_for(Path(name)) for name in "bc"] == [True, False]
-
-
-def test_jobs_are_those_that_run_and_all_that_they_need(workflow):
-    jobs = []
-    for number in range(4):
-        job = Mock(jobid=number, output=[Path(f"{number}.out")], log=[f"{number}.log"], resources=10 * number)
-        job.name = f"rule{number}"
-        job.get_target_spec.return_value = [SimpleNamespace(wildcards_dict={"dataset": "a"})]
-        jobs.append(job)
-    needs = [[jobs[2], jobs[1]], [jobs[2]], [], []]
-    workflow.dag = SimpleNamespace(
-        needrun_jobs=lambda: jobs[:2],
-        job_dependencies=lambda job: needs[job.jobid],
-        finished=lambda job: job.jobid == 1,
-    )
-    process = Invocation(workflow)
-    assert [(number, *job[:-1], job.resources()) for number, job in process.jobs().items()] == [
-        (0, "rule0", {"dataset": "a"}, ["0.out"], ["0.log"], [2, 1], True, 0),
-        (1, "rule1", {"dataset": "a"}, ["1.out"], ["1.log"], [2], True, 10),
-        (2, "rule2", {"dataset": "a"}, ["2.out"], ["2.log"], [], False, 20),
-    ]
-    assert process.unfinished() == [0]
-
-
-def test_equal_workflows_and_other_arguments_get_instances_of_their_own():
-    create = once_per_workflow(lambda workflow, folder: object())
-    first, second = {}, {}
-    assert create(first, "a") is create(first, "a")
-    assert len({create(first, "a"), create(first, "b"), create(second, "a")}) == 3

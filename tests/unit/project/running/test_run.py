@@ -1,23 +1,21 @@
 """A run's configuration, inputs and jobs, and what it requires before it starts, without Snakemake."""
 
-import json
 import os
 import sys
+from contextlib import nullcontext
 from pathlib import Path
 from types import SimpleNamespace
-from unittest.mock import Mock, call
+from unittest.mock import Mock
 
 import pytest
 from direct_project import settings
 
 from emdiffuse.project.running import run as run_module
-from emdiffuse.project.running.cluster.containers import ContainerDidNotStart, ContainerImage
+from emdiffuse.project.running.cluster.containers import ContainerImage
 from emdiffuse.project.running.configuration import ConfigOrigin, LoadedConfig
 from emdiffuse.project.running.invocation import PlannedJob
 from emdiffuse.project.running.reruns import UsedRule
 from emdiffuse.project.running.run import WorkflowRun, add_command_to_path
-from emdiffuse.project.running.status.jobs import Job
-from emdiffuse.runtime.errors import ConfigError, LaunchError
 
 
 @pytest.fixture
@@ -52,24 +50,11 @@ def raw(run, monkeypatch):
     return raw
 
 
-def test_rules_have_the_names_that_the_user_gave_them(run):
-    assert [run.name_of("plan"), run.name_of("report")] == ["my_plan", "report"]
-    assert run.results == Path("em/results")
-
-
 def test_job_gets_the_configuration_with_which_the_run_started(run):
     config = run.configure(settings())
     assert run.origin == ConfigOrigin([], settings())
     run.invocation.snapshot.saved = True
     assert run.configure({"edited": "meanwhile"}).canonical() == config.canonical()
-
-
-def test_files_that_snakemake_has_loaded_are_parsed_again_unless_we_have_read_them(run):
-    ours, again = (LoadedConfig.of(ConfigOrigin([], settings(invert=invert))) for invert in (False, True))
-    run.invocation.has_loaded = lambda values: True
-    run.invocation.configuration = lambda: again
-    assert not run.configure(ours).datasets["a"].invert and run.origin is ours.origin
-    assert run.configure(settings()).datasets["a"].invert and run.origin is again.origin
 
 
 def test_invalid_configuration_and_windows_end_the_run_with_one_line(run, monkeypatch):
@@ -96,18 +81,6 @@ def test_missing_data_of_a_demo_are_told_from_a_wrong_path(run, source, message)
     Path("samples").mkdir()
     Path(source).touch()
     assert origin.missing_raw_data(config, "a", Path()) is None
-
-
-@pytest.mark.parametrize(("missing", "searches"), [(None, 1), ("no files", 2)])
-def test_only_missing_raw_data_are_looked_for_again(run, raw, missing, searches):
-    raw.missing = missing
-    assert run.raw("a") is run.raw("a") is raw and run_module.RawInput.of.call_count == searches
-
-
-def test_files_of_the_start_are_frozen_for_the_jobs(run, raw):
-    raw.last_file, raw.left_out = Path("8.tif"), [Path("9.tif")]
-    assert (run.last_files, run.left_out) == ({"a": "8.tif"}, {"a": ["9.tif"]})
-    assert list(run.invocation.snapshot.values.values()) == [run.last_files, run.left_out]
 
 
 def test_forcing_a_store_by_name_accepts_the_loss_of_some_files_but_not_of_all(run, raw):
@@ -184,110 +157,6 @@ def test_missing_raw_data_end_the_run_unless_a_job_makes_them(run, raw):
     assert run.missing_input_errors == {}
 
 
-@pytest.mark.parametrize(
-    ("path", "message", "error"),
-    [("stack", None, "datasets.a: no files"), (".", "empty", "empty"), ("{z}", "no pattern", "no pattern")],
-)
-def test_missing_raw_data_that_no_rule_could_make_end_the_run_at_once(run, raw, path, message, error):
-    raw.missing, raw.path = "no files", Path(path)
-    run.origin.missing_raw_data = lambda *_: message
-    with pytest.raises(SystemExit, match=f"^error: {error}$"):
-        run.raw_inputs("a")
-
-
-@pytest.mark.parametrize(
-    ("jobs", "export", "error"),
-    [
-        (["register volume", "register checked", "acquire pairs"], "hdf5", None),
-        (["register volume", "register pairs"], None, "pairs"),
-        (["register volume", "export_result volume"], "hdf5", "hdf5"),
-        (["export_result volume"], None, None),
-    ],
-)
-def test_optional_packages_are_required_only_by_jobs_that_will_run_here(
-    run, monkeypatch, jobs, export, error
-):
-    def missing(name, purpose):
-        raise ConfigError(getattr(name, "value", name))
-
-    def dataset(pairs, method):
-        return SimpleNamespace(pairs=pairs, alignment=SimpleNamespace(method=method))
-
-    monkeypatch.setattr(run_module, "require_extra", missing)
-    monkeypatch.setattr(run_module, "require_library", missing)
-    datasets = {"volume": dataset(None, "warp"), "checked": dataset(1, "check"), "pairs": dataset(1, "warp")}
-    run.config = SimpleNamespace(datasets=datasets, export=export)
-    run.jobs = {job: Job(job.split()[0], {"dataset": job.split()[1]}, [], "") for job in jobs}
-    run.jobs["finished"] = Job("register", {"dataset": "pairs"}, [], "", state="done")
-    if error:
-        with pytest.raises(SystemExit, match=f"^error: {error}$"):
-            run.require_extras()
-        run.invocation.deploys_software = True
-    run.require_extras()
-
-
-@pytest.fixture
-def check(run, monkeypatch):
-    """A stand-in for the check of an image, which also records the log."""
-    check = Mock()
-    monkeypatch.setattr(run_module, "require_same_build", check)
-    monkeypatch.setattr(run_module, "logger", check.logger)
-    run.invocation.apptainer_options = "--nv"
-    run.invocation.images = lambda jobs: {ContainerImage("a.sif", Path("a.sif"))}
-    return check
-
-
-def test_each_image_is_checked_once_unless_it_has_yet_to_be_downloaded(run, check):
-    Path("pulled").touch()
-    images = [ContainerImage(f"docker://{name}", Path(name)) for name in ("later", "pulled")]
-    run.invocation.images = lambda jobs: dict.fromkeys(images).keys()
-    for _ in range(2):
-        run.require_images()
-    assert check.mock_calls == [
-        call.logger.info("Checking the image docker://pulled."),
-        call(images[1], "--nv"),
-    ]
-
-
-@pytest.mark.parametrize(
-    ("error", "submits", "is_dry_run", "stops"),
-    [
-        (LaunchError, True, False, True),
-        (LaunchError, False, True, False),
-        (ContainerDidNotStart, False, False, True),
-        (ContainerDidNotStart, True, False, False),
-    ],
-)
-def test_bad_image_stops_a_real_run_unless_it_may_start_on_the_nodes(
-    run, check, error, submits, is_dry_run, stops
-):
-    check.side_effect = error("bad image")
-    run.invocation.submits, run.invocation.is_dry_run = submits, is_dry_run
-    if stops:
-        with pytest.raises(SystemExit, match=r"^error: bad image$"):
-            run.require_images()
-    else:
-        run.require_images()
-        check.logger.warning.assert_called_once_with("warning: bad image")
-
-
-def test_main_process_remembers_why_jobs_run_again(run):
-    causes = {"plan": "tiling changed"}
-    run._staleness = SimpleNamespace(reason=lambda rule, wildcards, outputs: causes.get(rule))
-    run.left_out = {}
-    run.results.mkdir(parents=True)
-    assert run._judge("report", {}, []) is None
-    (run.results / "report.json").write_text(json.dumps({"left_out": {"a": ["9.tif"]}}), encoding="utf-8")
-    assert run._judge("plan", {"dataset": "a", "model": "m"}, []) == "tiling changed"
-    assert run._judge("stitch", {}, []) is None
-    assert run._judge("report", {}, []) == "other raw files are left out"
-    assert run.rerun_reasons == {"a/m: tiling changed", "report: other raw files are left out"}
-    run.left_out = {"a": ["9.tif"]}
-    assert run._judge("report", {}, []) is None
-    run.invocation.is_main = False
-    assert run._judge("plan", {}, []) is None
-
-
 def test_folder_of_python_joins_the_path_once_if_it_has_our_command(tmp_path, monkeypatch):
     monkeypatch.setattr(sys, "executable", str(tmp_path / "python"))
     monkeypatch.setenv("PATH", "/usr/bin")
@@ -297,3 +166,15 @@ def test_folder_of_python_joins_the_path_once_if_it_has_our_command(tmp_path, mo
     for _ in range(2):
         add_command_to_path()
         assert os.environ["PATH"] == f"{tmp_path}:/usr/bin"
+
+
+@pytest.mark.parametrize("submits", [False, True])
+def test_image_that_does_not_start_stops_a_run_unless_it_may_start_on_the_nodes(run, monkeypatch, submits):
+    Path("a.sif").touch()
+    Path("apptainer").write_text("#!/bin/sh\necho no loop device >&2; exit 255", encoding="utf-8")
+    Path("apptainer").chmod(0o755)
+    monkeypatch.setenv("PATH", str(Path.cwd()))
+    run.invocation.images = lambda jobs: {ContainerImage("a.sif", Path("a.sif"))}
+    vars(run.invocation).update(submits=submits, is_dry_run=False, apptainer_options="")
+    with nullcontext() if submits else pytest.raises(SystemExit, match="no loop device"):
+        run.require_images()

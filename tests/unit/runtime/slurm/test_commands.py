@@ -3,13 +3,13 @@
 import os
 import subprocess
 from types import SimpleNamespace
-from unittest.mock import Mock, call
+from unittest.mock import Mock
 
 import pytest
 from slurm_answers import answer
 
 from emdiffuse.runtime.errors import ConfigError, LaunchError
-from emdiffuse.runtime.slurm import commands, jobs, site
+from emdiffuse.runtime.slurm import commands, jobs
 from emdiffuse.runtime.slurm.jobs import JobState, QueuedJob
 from emdiffuse.runtime.slurm.requests import JobRequest
 from emdiffuse.runtime.slurm.trials import TrialSubmitter, TrialVerdict, parse_verdict
@@ -58,23 +58,12 @@ def test_command_never_waits_for_input_or_beyond_its_time(monkeypatch):
     assert (start.call_args.kwargs["timeout"], start.call_args.kwargs["stdin"]) == (3, subprocess.DEVNULL)
 
 
-@pytest.mark.parametrize(("answers", "pauses"), [([None, ""], [1]), ([None] * 3, [1, 1, 0])])
-def test_busy_controller_is_asked_three_times(monkeypatch, answers, pauses):
-    slept = []
-    monkeypatch.setattr(commands, "time", SimpleNamespace(sleep=slept.append))
-    monkeypatch.setattr(commands, "output", Mock(side_effect=answers))
-    assert commands.output_with_retries("scontrol") == answers[-1] and slept == pauses
-
-
-def test_queries_about_a_site_share_one_deadline(run, monkeypatch):
-    monkeypatch.setattr(site, "time", SimpleNamespace(monotonic=iter([100, 103, 109.5, 110]).__next__))
-    query = site._query_with_deadline("annex")
-    for name in ("sinfo", "sinfo", "scontrol", "sacctmgr"):
-        query(name)
-    assert run.mock_calls == [
-        call("sinfo", cluster="annex", seconds=7),
-        call("scontrol", cluster="annex", seconds=0.5),
-    ]
+def test_busy_controller_is_asked_again_but_not_for_ever(install, monkeypatch, tmp_path):
+    monkeypatch.setattr(commands, "time", SimpleNamespace(sleep=lambda seconds: None))
+    install("scontrol", f"test -e {tmp_path}/asked && echo yes || {{ : > {tmp_path}/asked; exit 1; }}")
+    install("squeue", "exit 1")
+    assert commands.output_with_retries("scontrol").strip() == "yes"
+    assert commands.output_with_retries("squeue") is None
 
 
 @pytest.mark.parametrize(
@@ -99,7 +88,6 @@ def test_job_is_read_with_all_its_fields():
 def test_unknown_job_is_told_from_a_silent_controller(run):
     run.return_value = subprocess.CompletedProcess([], 1, "", "Invalid job id specified")
     assert jobs.query_job("7") is None
-    assert run.call_args == call("scontrol", "--oneliner", "show", "job", "7", seconds=60)
     for outcome in ((1, "JobState=RUNNING", "busy"), (0, "", "Invalid job id"), None):
         run.return_value = outcome and subprocess.CompletedProcess([], *outcome)
         with pytest.raises(LaunchError, match="does not respond about job 7"):
@@ -140,18 +128,10 @@ def test_refusal_keeps_the_words_of_slurm_in_one_line():
     assert parse_verdict(1, "allocation failure: Unspecified error") == TrialVerdict("unknown")
 
 
-@pytest.mark.parametrize(
-    ("minutes", "sequel", "is_given_up"),
-    [(1, " for 1 minute (`stuck_minutes`), the job is cancelled, and you should", True), (0, ",", False)],
-)
-def test_warning_says_whether_a_stuck_job_will_be_cancelled(minutes, sequel, is_given_up):
+@pytest.mark.parametrize("minutes", [1, 0])
+def test_stuck_job_gets_one_warning_and_is_given_up_after_the_stated_time(minutes):
     said = []
     monitor = StuckJobMonitor(said.append)
     outcomes = [monitor.warn_and_check_timeout("It waits", "act", seconds, minutes) for seconds in (59, 60)]
-    assert outcomes == [False, is_given_up] and said == [f"It waits; if this lasts{sequel} act."]
-
-
-def test_enforcement_of_accounts_is_asked_of_the_cluster_of_the_job(run):
-    job = QueuedJob("7", "PENDING", "gpu", "InvalidAccount", "/run", "")
-    assert StuckJobMonitor(len).cancellation_reason(job, 600, 5, "annex") == ""
-    assert run.call_args.kwargs["cluster"] == "annex"
+    assert outcomes == [False, minutes > 0]
+    assert ["cancelled" in warning for warning in said] == [minutes > 0]

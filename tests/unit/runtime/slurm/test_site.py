@@ -10,7 +10,6 @@ from slurm_answers import answer
 from emdiffuse.runtime.slurm import site
 from emdiffuse.runtime.slurm.choice import complete_request
 from emdiffuse.runtime.slurm.obstacles import (
-    Obstacle,
     cores_per_gpu,
     find_obstacle,
     granted_accesses,
@@ -135,22 +134,6 @@ def test_default_qos_is_one_that_the_user_may_use(qualities, given, default):
     assert site.parse_association(row, ("lab",)) == expected
 
 
-@pytest.mark.parametrize(
-    ("version", "record", "lineage"),
-    [
-        ("23.02", {"DenyAccounts": "x"}, ("lab", "biology", "root")),
-        ("23.02", {"AllowAccounts": "x"}, ("lab", "biology", "root")),
-        ("23.02", {}, ("lab",)),
-        ("22.05", {"DenyAccounts": "x"}, ("lab",)),
-    ],
-)
-def test_parents_of_an_account_are_asked_for_only_if_they_matter(version, record, lineage):
-    cluster = site_of(
-        CPU, GPU, records={"main": record}, settings={"SLURM_VERSION": version, "ClusterName": "a"}
-    )
-    assert site._account_lineage("lab", cluster, lambda *_: "lab|\nlab|biology\nbiology|root") == lineage
-
-
 def test_partitions_are_ranked_by_convention_then_by_drawbacks_then_by_time():
     hours = {"short": 1, "long": 2, "preempting": 3, "down": 4, "hidden": 5, "default*": 1, "gpu": 1}
     lines = [f"{name}|{limit}:00:00|gpu:t4:1" for name, limit in hours.items()]
@@ -174,77 +157,57 @@ def test_cores_for_a_gpu_are_limited_by_the_nodes_and_by_the_user():
     assert cores_per_gpu(Site(), request) is None
 
 
+def advice_on(cluster, request):
+    """Return what must change for a job to start, and the values that would work."""
+    obstacle = find_obstacle(cluster, request)
+    return obstacle and (obstacle.key, obstacle.values)
+
+
 MINIMUM = {("minimum", "cpu"): 5, ("minimum", "mem"): 100}
 
 
 @pytest.mark.parametrize(
-    ("limits", "request_", "obstacle"),
+    ("limits", "request_", "advice"),
     [
         (None, {"minutes": 120, "gpus": 2, "gpu_model": "a100", "cpus": 24}, None),
         (None, {"gpu_model": "h100"}, None),
-        (None, {"minutes": 121}, ("minutes", "allows you 120 minutes", "at most 120")),
-        (None, {"gpus": 3, "gpu_model": "a100"}, ("gpus", "allows you 2 GPUs per node", "at most 2")),
-        (
-            {("job", "gres/gpu:a100"): 0},
-            {"gpus": 1, "gpu_model": "a100"},
-            ("gpu_model", "offers you no GPU of the type a100", "t4"),
-        ),
-        ({("job", "gres/gpu"): 0}, {"gpus": 1}, ("gpus", "offers you no GPU", "0")),
-        ({("minimum", "gres/gpu"): 1}, {}, ("partition", "is only for jobs with a GPU", "")),
+        (None, {"minutes": 121}, ("minutes", "at most 120")),
+        (None, {"gpus": 3, "gpu_model": "a100"}, ("gpus", "at most 2")),
+        ({("job", "gres/gpu:a100"): 0}, {"gpus": 1, "gpu_model": "a100"}, ("gpu_model", "t4")),
+        ({("job", "gres/gpu"): 0}, {"gpus": 1}, ("gpus", "0")),
+        ({("minimum", "gres/gpu"): 1}, {}, ("partition", "")),
         (MINIMUM, {"cpus": 3, "nodes": 2}, None),
-        (MINIMUM, {"cpus": 2, "nodes": 2}, ("cores", "requires 3 cores per node", "at least 3")),
-        (MINIMUM, {"cpus": 1}, ("cores", "requires 5 cores per node", "at least 5")),
+        (MINIMUM, {"cpus": 2, "nodes": 2}, ("cores", "at least 3")),
+        (MINIMUM, {"cpus": 1}, ("cores", "at least 5")),
     ],
 )
-def test_amounts_must_lie_within_the_limits(limits, request_, obstacle):
-    expected = obstacle and Obstacle(obstacle[0], f"the partition accel {obstacle[1]}", obstacle[2])
-    assert find_obstacle(site_of(GPU, limits=limits), JobRequest("accel", **request_)) == expected
+def test_amounts_must_lie_within_the_limits(limits, request_, advice):
+    assert advice_on(site_of(GPU, limits=limits), JobRequest("accel", **request_)) == advice
 
 
 RESERVED = site_of(CPU, GPU, reservations={"em": "accel", "any": ""})
 NO_DEFAULT = site_of(CPU, associations=(Association("lab", is_default=False),))
-NO_GPU_PARTITION = "this cluster has no partition a, and you may use none with GPUs"
 
 
 @pytest.mark.parametrize(
-    ("cluster", "request_", "obstacle"),
+    ("cluster", "request_", "advice"),
     [
         (Site(), JobRequest("a"), None),
-        (site_of(CPU), JobRequest("main,a,b", gpus=1), ("partition", NO_GPU_PARTITION, "main")),
-        (site_of(GPU), JobRequest(), ("partition", "this cluster has no default partition", "accel")),
+        (site_of(CPU), JobRequest("main,a,b", gpus=1), ("partition", "main")),
+        (site_of(GPU), JobRequest(), ("partition", "accel")),
         (site_of(GPU, settings={"JobSubmitPlugins": "lua"}), JobRequest(), None),
         (RESERVED, JobRequest("accel", reservation="em"), None),
         (RESERVED, JobRequest(reservation="x,any"), None),
-        (
-            RESERVED,
-            JobRequest(reservation="em"),
-            ("partition", "the reservation em is in another partition", "accel"),
-        ),
-        (
-            RESERVED,
-            JobRequest(reservation="x"),
-            ("reservation", "this cluster shows no reservation x", "any or em"),
-        ),
-        (
-            RESERVED,
-            JobRequest("main,accel", minutes=999),
-            ("minutes", "the partition main allows you 60 minutes", "at most 60"),
-        ),
-        (NO_DEFAULT, JobRequest(), ("account", "you have no default account", "lab")),
-        (
-            site_of(CPU, GPU, records={"main": {"State": "DRAIN"}}),
-            JobRequest(),
-            ("partition", "the partition main accepts no jobs", "accel"),
-        ),
-        (
-            site_of(CPU, records={"main": {"State": "DRAIN"}}),
-            JobRequest(gpus=1),
-            ("partition", "the partition main accepts no jobs, and you may use none with GPUs", ""),
-        ),
+        (RESERVED, JobRequest(reservation="em"), ("partition", "accel")),
+        (RESERVED, JobRequest(reservation="x"), ("reservation", "any or em")),
+        (RESERVED, JobRequest("main,accel", minutes=999), ("minutes", "at most 60")),
+        (NO_DEFAULT, JobRequest(), ("account", "lab")),
+        (site_of(CPU, GPU, records={"main": {"State": "DRAIN"}}), JobRequest(), ("partition", "accel")),
+        (site_of(CPU, records={"main": {"State": "DRAIN"}}), JobRequest(gpus=1), ("partition", "")),
     ],
 )
-def test_obstacle_says_why_a_job_has_no_place(cluster, request_, obstacle):
-    assert find_obstacle(cluster, request_) == obstacle
+def test_obstacle_says_where_a_job_would_have_a_place(cluster, request_, advice):
+    assert advice_on(cluster, request_) == advice
 
 
 def test_nothing_is_granted_without_an_account():

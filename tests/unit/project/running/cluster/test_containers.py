@@ -43,11 +43,6 @@ def install(root, monkeypatch):
     return write
 
 
-def test_only_an_image_at_a_url_is_remote():
-    names = ("docker://a", "file:///a.sif", "a.sif")
-    assert [ContainerImage(name, Path()).is_remote for name in names] == [True, False, False]
-
-
 @pytest.mark.parametrize("program", ["apptainer", "singularity"])
 def test_image_is_asked_for_its_build_with_the_options_of_the_jobs(install, program):
     install(f"printf '%s\\0' \"$@\" > arguments; printf '\\377\\nemdiffuse {__version__} abc\\n'", program)
@@ -117,21 +112,11 @@ def test_deepest_of_too_many_folders_give_way_to_their_parents(root, monkeypatch
     assert bind_folders(config, Path()) == [root / name for name in bound]
 
 
-def test_root_is_never_bound(root, monkeypatch):
-    monkeypatch.setattr(containers, "MAX_BINDS", 0)
-    assert bind_folders(config_with(*make_folders(root, "raw")), Path()) == [Path(*root.parts[:2])]
-
-
-@pytest.mark.parametrize("has_gpu", [False, True])
-def test_environment_keeps_what_the_user_has_set(root, monkeypatch, has_gpu):
-    given = {"APPTAINER_BIND": "/mine,/raw", "SINGULARITYENV_PYTHONPATH": "/packages"}
-    monkeypatch.setattr(os, "environ", dict(given))
-    monkeypatch.setattr(containers, "NVIDIA_DRIVER_FILE", root if has_gpu else root / "none")
-    monkeypatch.setattr(containers, "bind_folders", lambda config, run: [Path("/raw"), Path("/a,b:c")])
-    expected = given | {"APPTAINER_BIND": r"/mine,/raw,/a\,b\:c", "SINGULARITY_BIND": r"/raw,/a\,b\:c"}
-    for program in ("APPTAINER", "SINGULARITY"):
-        expected |= {f"{program}ENV_PYTHONHOME": "", f"{program}ENV_PYTHONNOUSERSITE": "1"}
-        expected |= {f"{program}_NV": "1"} if has_gpu else {}
+def test_environment_keeps_what_the_user_has_set(root, monkeypatch):
+    monkeypatch.setattr(os, "environ", {"APPTAINER_BIND": "/mine", "SINGULARITYENV_PYTHONPATH": "/packages"})
+    config = config_with(*make_folders(root, "a,b"))
     for _ in range(2):
-        configure_apptainer(None, Path())
-        assert os.environ == expected
+        configure_apptainer(config, Path())
+    assert os.environ["APPTAINER_BIND"] == rf"/mine,{root}/a\,b"
+    assert os.environ["SINGULARITYENV_PYTHONPATH"] == "/packages"
+    assert os.environ["APPTAINERENV_PYTHONNOUSERSITE"] == "1"

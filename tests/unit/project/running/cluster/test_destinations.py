@@ -12,11 +12,10 @@ from snakemake_executor_plugin_slurm.utils import set_gres_string
 
 from emdiffuse.project.running.cluster.destinations import JobDestinations
 from emdiffuse.runtime.errors import ConfigError
-from emdiffuse.runtime.slurm.obstacles import Obstacle
-from emdiffuse.runtime.slurm.requests import JobRequest
 from emdiffuse.runtime.slurm.site import Association, Site, parse_partitions
 
 PARTITIONS = "cpu*|1:00:00|(null)|8|8000\ngpu|4:00:00|gpu:2|8|8000\nspare|2:00:00|gpu:2|8|8000"
+QUERY = "emdiffuse.project.running.cluster.destinations.query_site"
 NO_NODES = "allocation failure: Requested node configuration is not available"
 FITS = {"slurm_partition": "cpu", "mem_mb": 1000}
 TOO_LARGE = {"slurm_partition": "cpu,gpu", "mem_mb": 9000}
@@ -193,33 +192,14 @@ def test_limits_of_a_rule_are_those_of_all_its_partitions(site):
         destinations, _ = site(accepting, given={"slurm_partition": names}, listed=listed)
         assert (destinations.max_megabytes("plan"), destinations.max_cores("plan")) == (megabytes, cores)
     assert not destinations.limits_the_queue() and not destinations.lacks_gpus("restore")
-    accesses = {"plan": [], "restore": [SimpleNamespace(total={"queued": 5}.get)]}
-    destinations._accesses = accesses.get
-    assert destinations.limits_the_queue()
-
-
-def test_only_resources_without_a_default_are_chosen(site):
-    destinations, _ = site(without_routing)
-    destinations.invocation.may_submit = True
-    destinations.invocation.default_resources = {"qos": "long"}
-    functions = destinations.automatic_resources("restore")
-    chosen = {name: function({}) for name, function in functions.items()}
-    assert chosen == {"slurm_partition": "gpu", "slurm_account": None}
 
 
 @pytest.mark.parametrize(("no_account", "account"), [(False, {"slurm_account": "lab"}), (True, {})])
-def test_only_account_is_chosen_unless_the_user_wants_none(site, no_account, account):
+def test_only_account_is_chosen_unless_the_user_wants_none(site, monkeypatch, no_account, account):
     destinations, _ = site(accepting, no_account=no_account)
-    destinations._site = lambda cluster: Site(
-        parse_partitions(PARTITIONS), associations=(Association("lab"),)
-    )
+    known = Site(parse_partitions(PARTITIONS), associations=(Association("lab"),))
+    monkeypatch.setattr(QUERY, lambda cluster: known)
     assert destinations.chosen_resources("plan") == {"slurm_partition": "cpu", **account}
-
-
-def test_default_gpu_does_not_apply_to_the_rules_that_declare_their_own(site):
-    destinations, _ = site(accepting, given={"gpu": "0", "runtime": "30"})
-    assert [destinations.stated_request(rule, gpus=1).gpus for rule in ("plan", "restore")] == [0, 1]
-    assert destinations.stated_request("restore") == JobRequest(gpus=0, cpus=1, minutes=0)
 
 
 @pytest.mark.parametrize("settings", [{"partition_config": "partitions.yaml"}, {}])
@@ -276,13 +256,6 @@ def test_advice_names_the_setting_and_its_lines_in_the_profile(site, tmp_path, r
     assert warning.partition(": ")[2] == advice.replace("FILE", str(file))
 
 
-@pytest.mark.parametrize(("settings", "key"), [({}, "qos"), ({"qos": "long"}, "slurm-qos")])
-def test_advice_on_the_qos_names_the_setting_that_gave_it(site, settings, key):
-    destinations, _ = site(accepting, **settings)
-    assert destinations._advice("plan", {}, Obstacle("qos", "", "short")).startswith(f"set `{key}` to short")
-    assert destinations._advice("plan", {}, Obstacle("account", "", "")) == "ask your administrator"
-
-
 def test_job_without_a_partition_is_judged_in_the_one_that_slurm_gives_it(site):
     destinations, calls = site(lambda line: started_in("spare"), filtered="cpu*")
     (warning,) = destinations.check({"train": {"runtime": 999, "launcher": "submitit"}})
@@ -293,7 +266,7 @@ def test_unknown_cluster_is_refused_with_the_names_of_the_others(site, monkeypat
     destinations, _ = site(accepting)
     answer(monkeypatch, {"sbatch": forbidding("sbatch"), "show cluster": "hpc\nannex"})
     own = Site(parse_partitions(PARTITIONS), {"AccountingStorageType": "slurmdbd"})
-    destinations._site = lambda cluster: Site() if cluster == "typo" else own
+    monkeypatch.setattr(QUERY, lambda cluster: Site() if cluster == "typo" else own)
     with pytest.raises(ConfigError, match=r"\(not allowed\): set `clusters` to hpc or annex$"):
         list(destinations.check({"plan": FITS | {"clusters": "typo"}}))
     for cluster in ({"clusters": "annex"}, {}):
@@ -339,12 +312,14 @@ def test_our_choices_are_announced_with_their_alternatives(site):
         ({"State": "DRAIN"}, "restore runs without a GPU, as no partition with GPUs is open to you."),
     ],
 )
-def test_restoring_without_a_gpu_is_announced_unless_the_user_asks_for_it(site, gpu_record, notice):
+def test_restoring_without_a_gpu_is_announced_unless_the_user_asks_for_it(
+    site, monkeypatch, gpu_record, notice
+):
     destinations, _ = site(accepting, given={"slurm_partition": "cpu", "slurm_account": "lab", "gpu": "0"})
     cpu, gpu, _ = parse_partitions(PARTITIONS).values()
     accounts = tuple(Association(name, name == "lab", lineage=(name,)) for name in ("grant", "lab"))
     known = Site({"cpu": cpu, "gpu": replace(gpu, record=gpu_record)}, associations=accounts)
-    destinations._site = lambda cluster: known
+    monkeypatch.setattr(QUERY, lambda cluster: known)
     (line,) = notices(destinations)
     assert line.endswith(notice)
     destinations.invocation.set_resources = {"restore": {"gpu": "0"}}

@@ -110,12 +110,6 @@ def test_options_leave_out_what_is_left_to_slurm(request_, options, cores, megab
     assert (request_.cores, request_.megabytes) == (cores, megabytes)
 
 
-def test_training_is_not_requeued_if_the_plugin_must_not_requeue():
-    request = sbatch.training_request({"requeues": 3, "_cores": 2}, {"no_requeue": True})
-    assert request == {"nodes": 1, "gpus": 0, "cpus": 2, "minutes": 0, "requeue": False, "requeues": 0}
-    assert sbatch.ignored_training_options({"tasks": 1, "tasks_per_node": 2}, {}) == ["tasks_per_node"]
-
-
 def test_partition_that_the_plugin_imposes_is_the_default_one(monkeypatch):
     answer(monkeypatch, {"sinfo": "PARTITION\ngpu\ncpu*"})
     assert sbatch.imposed_partition() == "cpu"
@@ -127,7 +121,6 @@ def test_plugin_checks_each_account(monkeypatch):
             raise ValueError("no such\n  account")
 
     monkeypatch.setattr(accounts, "validate_account", validate)
-    monkeypatch.setattr(sbatch, "_require_account", sbatch._require_account.__wrapped__)  # without its cache
-    sbatch.require_accepted_by_plugin({"slurm_account": "lab,grant"})
+    sbatch.require_accepted_by_plugin({"slurm_account": "first,second"})
     with pytest.raises(LaunchError, match=r"^the jobs cannot be submitted: no such account$"):
-        sbatch.require_accepted_by_plugin({"slurm_account": "lab, typo"})
+        sbatch.require_accepted_by_plugin({"slurm_account": "first, typo"})

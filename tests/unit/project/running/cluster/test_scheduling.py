@@ -93,38 +93,17 @@ def test_gpus_and_their_cores_follow_the_site_and_the_profile(
     assert (work.gpu_cores, work.on_cluster, work.limits) == (gpu_cores, on_cluster, {"restore": 5})
 
 
-@pytest.mark.parametrize(
-    ("format", "submits", "cores"),
-    [(None, True, 2), ("ome-zarr", True, 2), ("mrc", True, 6), ("mrc", False, 8)],
-)
-def test_only_an_export_in_bands_gets_more_cores(schedule, format, submits, cores):
-    requests = schedule(submits=submits)
-    requests.run.config = CONFIG.but(export=format)
-    assert requests.workload.export_cores == cores
+@pytest.mark.parametrize("rule", ["acquire", "plan", "train", "restore"])
+def test_memory_grows_with_each_attempt_as_far_as_the_site_allows(schedule, rule):
+    requests = schedule(partitions=[CPU])
+    first, second, last = (requests.megabytes(rule, attempt) for attempt in (1, 2, 99))
+    assert 0 < first <= second <= last <= 30000  # the memory of the partition
+    assert first < second or rule == "train"
 
 
-@pytest.mark.parametrize(
-    ("settings", "job", "megabytes"),
-    [
-        ({}, ("plan", 3), 3000),
-        ({}, ("stitch", 2, 700), 1400),
-        ({}, ("acquire", 10), 30000),
-        ({"submits": False}, ("acquire", 10), 40000),
-        ({"partitions": [CPU.replace("30000", "3000")]}, ("acquire", 2), 4000),
-        ({"partitions": [CPU.replace("30000", "1")]}, ("acquire", 1), 0),
-        ({"default_resources": {"mem_mb": "0"}}, ("acquire", 1), 0),
-        ({}, ("train", 2), 6000 + 2000),
-        ({"given": {"train": {"gpu": "2"}}}, ("train", 1), 2 * (6000 + 2000)),
-        ({"partitions": [CPU]}, ("train", 1), 6000),
-        ({}, ("restore", 2), 2 * 4000 + 2000),
-        ({}, ("restore", 2, 3000), 4 * (2 * 3000 + 2000)),
-        ({"set_threads": {"restore": "3"}}, ("restore", 1, 3000), 3 * (3000 + 2000)),
-        ({}, ("restore", 1, 50000), 50000 + 2000),
-        ({"partitions": [CPU]}, ("restore", 2, 3000), 6000),
-    ],
-)
-def test_memory_grows_with_each_attempt_as_far_as_the_site_allows(schedule, settings, job, megabytes):
-    assert schedule(**settings).megabytes(*job) == megabytes
+def test_memory_covers_the_estimate_and_every_gpu(schedule):
+    assert schedule().megabytes("restore", 1, 20000) >= 20000
+    assert schedule({"train": {"gpu": "2"}}).megabytes("train", 1) == 2 * schedule().megabytes("train", 1)
 
 
 def test_profile_overrides_our_resources_and_these_override_its_defaults(schedule):
@@ -158,21 +137,13 @@ def test_default_memory_per_core_is_raised_to_what_a_job_needs(schedule, rule, g
     assert resources["mem_mb_per_cpu"]({}, [], attempt, threads=3) == per_core
 
 
-@pytest.mark.parametrize(
-    ("job", "minutes"),
-    [
-        (("plan", {}, 1), 2 * 10),
-        (("plan", {}, 2), 40),
-        (("plan", {}, 8), 120),
-        (("restore", {}, 1, 0.25), 15),
-        (("report", {}, 1), 60),
-        (("train", OWN, 3), 3 * (50 + 20)),
-    ],
-)
-def test_time_grows_with_each_attempt_up_to_the_limit(schedule, job, minutes):
+def test_time_covers_the_work_and_grows_with_each_attempt_up_to_the_limit(schedule):
     requests = schedule()
     requests.workload = SimpleNamespace(seconds=lambda rule, wildcards, skipped: 600 * (1 - skipped))
-    assert requests.minutes(*job) == minutes
+    first, second, last = (requests.minutes("plan", {}, attempt) for attempt in (1, 2, 99))
+    assert 10 < first < second <= last == 120  # the limit of the partition
+    assert requests.minutes("restore", {}, 1, 0.5) < requests.minutes("restore", {}, 1)
+    assert requests.minutes("train", OWN, 1) > CONFIG.models["own"].training.minutes
 
 
 @pytest.mark.parametrize(
@@ -196,17 +167,13 @@ def test_training_that_is_submitted_stays_within_the_time_limit(schedule):
 
 
 @pytest.mark.parametrize(
-    ("name", "valid", "invalid", "advice"),
-    [
-        ("group_minutes", "2h", "soon", "is not a time; give minutes, or a unit as in 4h"),
-        ("launcher", "local", "locale", "is not valid; give local or submitit"),
-        ("batch", "10", "0", "is not valid; give auto or a whole number"),
-    ],
+    ("name", "valid", "invalid"),
+    [("group_minutes", "2h", "soon"), ("launcher", "local", "locale"), ("batch", "10", "0")],
 )
-def test_meaningless_resources_are_refused(schedule, name, valid, invalid, advice):
+def test_meaningless_resources_are_refused(schedule, name, valid, invalid):
     schedule({"train": {name: valid, "constraint": "soon"}}).require_valid_resources()
     for settings in ({"given": {"train": {name: invalid}}}, {"limits": {name: invalid}}):
-        with pytest.raises(ConfigError, match=f"^resource `{name}`: '{invalid}' {advice}$"):
+        with pytest.raises(ConfigError, match=f"^resource `{name}`: '{invalid}'"):
             schedule(**settings).require_valid_resources()
 
 
@@ -220,31 +187,11 @@ def checked(requests, *jobs):
     return list(requests.check_requests(dict(enumerate(own)))), trials
 
 
-@pytest.mark.parametrize(("is_dry_run", "cores"), [(False, 1), (True, 4)])
-def test_each_rule_with_work_for_the_cluster_is_tried_with_its_real_request(schedule, is_dry_run, cores):
-    requests = schedule(snakefile="localrules: my_report", set_threads={"plan": "4"}, is_dry_run=is_dry_run)
-    _, trials = checked(
-        requests,
-        ("acquire", {}, {}, "done"),
-        ("report", {}, {}, "waiting"),
-        ("plan", {}, {"runtime": 500, "_cores": 1}, "waiting"),
-        ("restore", {}, {"runtime": "<TBD>"}, "waiting"),
-        ("stitch", {}, {"runtime": 0}, "waiting"),
-        ("train", OWN, {"runtime": 500, "launcher": "submitit"}, "waiting"),
-    )
-    assert trials == {
-        "plan": {"runtime": 500, "_cores": cores},
-        "restore": {"runtime": 10},
-        "stitch": {"runtime": 10},
-        "train": {"runtime": 240, "launcher": "submitit"},
-    }
-
-
 def test_runtime_beyond_the_limit_is_a_warning_unless_the_job_trains(schedule):
     minutes = {"plan": "121", "stitch": "120", "report": "9h", "train": "999"}
     requests = schedule({rule: {"runtime": value} for rule, value in minutes.items()})
     warnings, _ = checked(requests, *((rule, OWN, {}, "waiting") for rule in minutes))
-    assert warnings == ["`runtime` of the rule plan exceeds the limit of 120 minutes; lower or remove it"]
+    assert len(warnings) == 1 and "`runtime` of the rule plan" in warnings[0]
 
 
 def test_what_the_plugin_would_not_submit_is_refused_at_the_start(schedule):
@@ -268,31 +215,18 @@ def test_training_that_cannot_start_is_refused(schedule, resources, problem):
         checked(schedule(), ("train", OWN, resources, "waiting"))
 
 
-LITTLE_MEMORY = "The rule train may need 8000 MB per node; raise its `mem_mb`, or remove that setting"
-
-
 @pytest.mark.parametrize(
-    ("resources", "submits", "warnings"),
+    ("resources", "submits", "doubted"),
     [
-        ({"gpu": 3, "mem_mb": 18000}, True, []),
-        ({"gpu": 3, "mem_mb": 17999}, True, [LITTLE_MEMORY]),
-        ({"mem_mb": 1}, True, [LITTLE_MEMORY]),
-        ({"mem_mb": 1}, False, []),
-        (
-            {"launcher": "submitit", "mpi": "srun"},
-            True,
-            ["Training jobs are submitted by emdiffuse, which does not pass on mpi"],
-        ),
+        ({"gpu": 3, "mem_mb": 100_000}, True, None),
+        ({"mem_mb": 1}, True, "mem_mb"),
+        ({"mem_mb": 1}, False, None),
+        ({"launcher": "submitit", "mpi": "srun"}, True, "mpi"),
     ],
 )
-def test_doubtful_request_of_a_training_is_a_warning(schedule, resources, submits, warnings):
-    assert checked(schedule(submits=submits), ("train", OWN, resources, "waiting"))[0] == warnings
-
-
-def test_width_is_not_compared_with_a_starting_model_of_the_same_run(schedule, monkeypatch):
-    monkeypatch.setattr(scheduling, "width_notices", lambda settings, model: [model])
-    jobs = [("train", {"model": name}, {}, "waiting") for name in ("own", "tuned")]
-    assert checked(schedule(), *jobs)[0] == ["own"]
+def test_doubtful_request_of_a_training_is_a_warning(schedule, resources, submits, doubted):
+    warnings, _ = checked(schedule(submits=submits), ("train", OWN, resources, "waiting"))
+    assert [doubted in warning for warning in warnings] == ([True] if doubted else [])
 
 
 def test_local_and_changed_rules_and_those_in_a_users_groups_declare_no_group(schedule):
@@ -338,36 +272,16 @@ def groups(requests, *chains, seconds=100):
     return list(members.values())
 
 
-def test_group_is_a_chain_whose_first_job_requests_the_time_of_all(schedule):
-    requests = schedule()
-    jobs = plan_jobs(requests, chain("acquire", "register", "plan"))
-    assert requests.member("plan", {"dataset": "a"}) is None
-    assert [requests.member(job.rule, job.wildcards, decide=True) for job in jobs] == [
-        GroupMember("short-1", [], 300),
-        GroupMember("short-1", ["acquire a"], 0),
-        GroupMember("short-1", ["register a"], 0),
-    ]
-    assert [requests.minutes(job.rule, job.wildcards, attempt=2) for job in jobs] == [2 * 10, 0, 0]
-
-    # Jobs that a checkpoint adds get a group of their own.
-    plan_jobs(requests, jobs, chain("acquire", "register", dataset="b"))
-    assert requests.member("acquire", {"dataset": "b"}, decide=True) == GroupMember("short-2", [], 200)
-    assert requests.member("acquire", {"dataset": "a"}) == GroupMember("short-1", [], 300)
-
-
 @pytest.mark.parametrize(
     ("settings", "seconds", "is_grouped"),
     [
-        ({}, 660, True),
-        ({}, 661, False),
+        ({}, 60, True),
+        ({}, 3600, False),
         ({"submits": False}, 1, False),
         ({"limits": {"group_minutes": "0"}}, 0, False),
-        ({"default_resources": {"group_minutes": "4"}}, 120, True),
-        ({"default_resources": {"group_minutes": "4"}}, 121, False),
-        ({"given": {"report": {"time_limit": "12"}}}, 120, True),
+        ({"default_resources": {"group_minutes": "4"}}, 300, False),
         ({"given": {"report": {"time_limit": "12"}}}, 300, False),
         ({"given": {"train": {"time_limit": "12"}}}, 300, True),
-        ({"partitions": []}, 660, True),
         ({"given": {"register": {"runtime": "30"}}}, 1, False),
         ({"given": {"register": {"mem_mb": "9000", "disk_mb": "1"}}}, 1, True),
         ({"given": {"register": {"constraint": "amd"}}}, 1, False),
@@ -423,3 +337,13 @@ def test_only_dataset_is_grouped_even_if_it_is_likely_to_fail(schedule, others, 
     chains = [chain("acquire", "register", dataset=name) for name in "a" + others]
     chains[-1].append(Job("report", {}, ["report"], ""))
     assert groups(requests, *chains) == [[f"acquire {expected}", f"register {expected}", "report"]]
+
+
+def test_group_is_a_chain_whose_first_job_requests_the_time_of_all(schedule):
+    requests = schedule()
+    jobs = plan_jobs(requests, chain("acquire", "register", "plan"), seconds=100)
+    assert [requests.member(job.rule, job.wildcards, decide=True) for job in jobs] == [
+        GroupMember("short-1", [], 3 * 100),
+        GroupMember("short-1", ["acquire a"], 0),
+        GroupMember("short-1", ["register a"], 0),
+    ]

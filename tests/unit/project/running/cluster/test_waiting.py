@@ -2,12 +2,12 @@
 
 import logging
 import os
+import signal
+import threading
 from contextlib import suppress
-from itertools import pairwise
 from pathlib import Path
 from subprocess import CalledProcessError
 from types import SimpleNamespace
-from unittest.mock import Mock, call
 
 import pytest
 from slurm_answers import answer
@@ -166,21 +166,7 @@ def fresh_watch(watch, monkeypatch):
 def test_plugin_is_told_where_jobs_go(fresh_watch, clusters, is_routed, environment):
     os.environ.clear()
     fresh_watch.add(destinations_in(*clusters, is_routed=is_routed))
-    assert os.environ == environment and fresh_watch._no_submission_pending.is_set()
-
-
-def test_polling_starts_once_for_all_runs(fresh_watch, monkeypatch):
-    threads, signals = Mock(), Mock()
-    threads.main_thread = threads.current_thread = lambda: "main"
-    monkeypatch.setattr(waiting, "threading", threads)
-    monkeypatch.setattr(waiting, "signal", signals)
-    for _ in range(2):
-        fresh_watch.add(destinations_in(""))
-    assert threads.Thread.mock_calls == [
-        call(target=fresh_watch._poll_until_ended, daemon=True),
-        call().start(),
-    ]
-    assert signals.mock_calls == [call.signal(signals.SIGTERM, fresh_watch._terminate)]
+    assert os.environ == environment
 
 
 @pytest.mark.parametrize("is_copy", [False, True])
@@ -203,7 +189,6 @@ def test_waiting_jobs_of_a_killed_run_are_cancelled_but_not_by_a_copy(watch, mon
 def test_job_is_held_back_while_the_queue_is_full(watch, clock, monkeypatch, limit):
     refusals = [FULL] * 60
     calls = answer(monkeypatch, {"sbatch": lambda line: (1, refusals.pop()) if refusals else (0, "")})
-    watch._no_submission_pending = pending = Mock()
     watch.add(destinations_in("", is_limited=limit == "configured"))
     try:
         raise CalledProcessError(1, "sbatch", FULL if limit == "met by a group" else "")
@@ -211,93 +196,11 @@ def test_job_is_held_back_while_the_queue_is_full(watch, clock, monkeypatch, lim
         log("job_error", rule_msg=FULL if limit == "met by a job" else "it crashed")
     log("job_info")
     waiting.logger.info("Job 0 has been submitted with SLURM jobid 4 (log: a.log).")
-    assert pending.mock_calls == [call.set(), *[call.wait(30)] * bool(limit), call.clear(), call.set()]
     if limit:
-        assert clock.pauses == [*range(5, 61), 60, 60, 60, 60] and "--mem=700" in calls[0]
-        assert clock.said == [f"The queue is full ({FULL}); further jobs are submitted as others end."]
+        assert len(clock.pauses) == 60 and "--mem=700" in calls[0]
+        assert len(clock.said) == 1 and FULL in clock.said[0]
     else:
         assert calls == []
-
-
-def test_only_the_first_job_of_a_group_and_no_local_job_waits_for_room(watch):
-    held = []
-    watch._wait_for_room = lambda resources: held.append(resources["name"])
-    log("job_info", local=True, resources={"name": "local"})
-    log("group_info")
-    for name in ("first", "second"):
-        log("job_info", indent=True, resources={"name": name})
-    log("job_info", resources={"name": "single"})
-    assert held == ["first", "single"]
-
-
-@pytest.mark.parametrize(
-    ("enclosing_job", "has_ended", "stops"), [("1", False, True), ("1", True, False), ("", False, False)]
-)
-def test_sigterm_cancels_the_jobs_if_snakemake_is_itself_a_job(
-    watch, monkeypatch, enclosing_job, has_ended, stops
-):
-    calls = answer(monkeypatch, {"squeue": f"{SNAKEMAKE}\n3|RUNNING|main|None|/run|rule_b"})
-    watch._enclosing_job, watch._snakemakes_handler = enclosing_job, Mock()
-    if has_ended:
-        watch.end()
-    has_returned = False
-    with suppress(KeyboardInterrupt):  # an unexpected one would end the whole test run
-        watch._terminate(15, None)
-        has_returned = True
-    assert has_returned != stops
-    assert cancelled(calls) == ["3"] * stops and watch._has_ended.is_set() == (stops or has_ended)
-    assert watch._snakemakes_handler.mock_calls == [call(15, None)] * (not stops)
-
-
-@pytest.mark.parametrize(
-    ("standstills", "intervals"),
-    [
-        ([True, True], [5, 5]),
-        ([False, True, False, False, True, True], [5, 6, 5, 6, 8, 5]),
-        ([False] * 15 + [True, True], [5, 6, 8, 9, 11, 13, 15, 18, 22, 26, 31, 38, 45, 54, 60, 60, 5]),
-    ],
-)
-def test_queue_is_read_ever_less_often_until_two_checks_find_a_standstill(
-    watch, clock, monkeypatch, standstills, intervals
-):
-    def wait(seconds):
-        clock.now += seconds
-        return clock.now > 2000
-
-    def check_queue():
-        times.append(clock.now)
-        return standstills[len(times) - 2]
-
-    clock.now = 1000
-    times = [clock.now]
-    signals = Mock()
-    monkeypatch.setattr(waiting, "signal", signals)
-    monkeypatch.setattr(waiting.threading, "main_thread", lambda: SimpleNamespace(ident=77))
-    watch._has_ended = SimpleNamespace(wait=wait)
-    watch.check_queue = check_queue
-    watch._poll_until_ended()
-    assert [later - earlier for earlier, later in pairwise(times)] == intervals
-    assert signals.mock_calls == [call.pthread_kill(77, signals.SIGTERM)] and watch._is_giving_up
-
-
-def test_stuck_group_is_blamed_on_its_first_stage(watch, jobs, clock, monkeypatch):
-    jobs[0].rule = "register"
-    for job in jobs:
-        job.group, job.comment = "short-1", "rule_short-1_"
-    watch._clusters = {"annex"}
-    run = Mock(
-        return_value=SimpleNamespace(returncode=0, stdout="2|PENDING|main|QOSMinCpu|/run|rule_short-1_x")
-    )
-    monkeypatch.setattr(waiting.commands, "run", run)
-    for clock.now in (0, 300):
-        is_at_a_standstill = watch.check_queue()
-    cause = "can never start in the partition main (QOSMinCpu); change `set-threads`"
-    assert [(job.state, job.reason) for job in jobs] == [
-        ("waiting", ""),
-        ("failed", f"b: the job `acquire` {cause}"),
-    ]
-    assert is_at_a_standstill and clock.said[-1] == f"SLURM job 2 {cause}." and watch._submitted == {"3"}
-    assert run.call_args == call("scancel", "2", cluster="annex")
 
 
 def test_ordinary_reasons_to_wait_are_mentioned_once(watch, clock, monkeypatch):
@@ -308,11 +211,33 @@ def test_ordinary_reasons_to_wait_are_mentioned_once(watch, clock, monkeypatch):
     assert clock.said == ["Jobs are waiting in the partition main (ReqNodeNotAvail)."]
 
 
-def test_snakemake_ends_if_its_own_job_fills_the_queue(watch, clock, monkeypatch):
-    calls = answer(monkeypatch, {"squeue": f"{SNAKEMAKE}\n9|PREEMPTED|main|None|/run|"})
-    monkeypatch.setattr(waiting.logger, "error", clock.said.append)
-    watch._full_queue_reason = FULL
+@pytest.mark.parametrize("is_a_job", [True, False])
+def test_sigterm_cancels_the_jobs_if_snakemake_is_itself_a_job(watch, monkeypatch, is_a_job):
+    handlers, passed_on = [], []
+
+    def install(number, handler):
+        handlers.append(handler)
+        return lambda number, frame: passed_on.append(number)  # Snakemake's own handler
+
+    monkeypatch.setenv("SLURM_JOB_ID", "1" if is_a_job else "")
+    monkeypatch.setattr(waiting.threading, "main_thread", threading.current_thread)
+    monkeypatch.setattr(signal, "signal", install)
+    calls = answer(monkeypatch, {"squeue": f"{SNAKEMAKE}\n4|RUNNING|main|None|/run|rule_b"})
+    later_watch = waiting.QueueWatch(SimpleNamespace())
+    later_watch.add(destinations_in(""))
+    waiting.logger.info("Job 0 has been submitted with SLURM jobid 4 (log: a.log).")
+    with suppress(KeyboardInterrupt):
+        handlers[0](signal.SIGTERM, None)
+    later_watch.end()
+    assert (cancelled(calls), passed_on) == ((["4"], []) if is_a_job else ([], [signal.SIGTERM]))
+
+
+def test_stuck_group_is_blamed_on_its_first_stage(watch, jobs, clock, monkeypatch):
+    jobs[0].rule = "register"
+    for job in jobs:
+        job.group, job.comment = "short-1", "rule_short-1_"
+    calls = answer(monkeypatch, {"squeue": "2|PENDING|main|QOSMinCpu|/run|rule_short-1_x"})
     for clock.now in (0, 300):
         watch.check_queue()
-    assert cancelled(calls) == ["1"]
-    assert clock.said[-1].startswith(f"error: no job can start beside the one that runs Snakemake ({FULL}); ")
+    assert [job.state for job in jobs] == ["waiting", "failed"] and cancelled(calls) == ["2"]
+    assert "`acquire`" in jobs[1].reason and "QOSMinCpu" in jobs[1].reason

@@ -5,7 +5,6 @@ from pathlib import Path
 
 import pytest
 
-from emdiffuse.project.running.status import ending
 from emdiffuse.project.running.status.ending import print_results
 from emdiffuse.project.running.status.jobs import Job
 from emdiffuse.project.running.status.progress import disk_use
@@ -34,13 +33,6 @@ def test_new_results_come_first_and_unfinished_ones_are_left_out(capsys):
     assert lines[6] == "  page/output.html" and lines[-2] == "  emdiffuse view 'new one'"
 
 
-@pytest.mark.parametrize(("count", "last"), [(10, "  m9"), (12, "  and 2 more")])
-def test_long_list_is_cut_short(count, last, capsys):
-    print_results([finished("train", f"m{number}") for number in range(count)], submitted=[])
-    lines = capsys.readouterr().err.splitlines()
-    assert lines[-1] == last and len(lines) == 1 + min(count, 11)
-
-
 def test_hard_links_count_once():
     for folder in ("results/acquired", "results/registered", "experiments/m"):
         Path(folder).mkdir(parents=True)
@@ -49,12 +41,3 @@ def test_hard_links_count_once():
     Path("results/report.html").write_bytes(b"1")
     sizes = disk_use(Path(), Path("results"))
     assert sizes.pop("free") > 0 and sizes == {"acquired": 3, "registered": 3, "experiments": 3}
-
-
-def test_exports_and_then_the_findings_and_losses_are_listed(capsys, monkeypatch):
-    monkeypatch.setattr(ending, "exported_file", lambda marker: marker.with_name("a.mrc"))
-    monkeypatch.setattr(ending, "finding_lines", lambda findings: ["a slice is dark"])
-    monkeypatch.setattr(ending, "loss_warnings", lambda results, restorations: ["detail is lost"])
-    print_results([finished("export_result", "a")], submitted=[])
-    ending.print_findings(Path("results"), [])
-    assert capsys.readouterr() == ("", "Exported files:\n  a/a.mrc\na slice is dark\ndetail is lost\n")

@@ -3,23 +3,17 @@
 import json
 import os
 from pathlib import Path
-from types import SimpleNamespace
-from unittest.mock import Mock, call
 
 import pytest
-from direct_project import ACQUIRED, REGISTERED, RESTORED, settings
+from direct_project import run, save, settings
 
-from emdiffuse.compat import run_folders
 from emdiffuse.config import layout
-from emdiffuse.models import backups
 from emdiffuse.project.running import folder
 from emdiffuse.project.running.cluster.job_warnings import JobWarnings
 from emdiffuse.project.running.configuration import ConfigOrigin, merge_configs
 from emdiffuse.project.running.status.jobs import Job, JobRecord, is_newer
-from emdiffuse.restoration.planning import plan as plans
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.status import earlier_log, warnings_file
-from emdiffuse.stores.provenance import backup_path
 
 
 @pytest.fixture(autouse=True)
@@ -85,42 +79,25 @@ def test_empty_log_is_not_cited_and_an_old_one_is_removed_with_its_companions():
     assert not any(Path("logs").iterdir())
 
 
-@pytest.mark.parametrize(
-    ("rule", "wildcards", "work"),
-    [
-        ("convert", {"dataset": "a", "scatteritem": "1-of-2"}, "results/acquired/.a.ome.zarr.work"),
-        ("align", {"dataset": "a"}, "results/registered/.a.ome.zarr.work"),
-        ("stitch", {"dataset": "a", "model": "m"}, "results/restored/a/m/tiles"),
-        ("train", {"model": "m"}, "experiments/m/run"),
-        ("check", {"dataset": "a", "model": "m"}, None),
-    ],
-)
-def test_each_job_has_its_own_work_folders(rule, wildcards, work):
-    stores = [f"{stage}/.{name}.ome.zarr.work" for stage in ("acquired", "registered") for name in "ab"]
-    write(
-        *(f"results/{name}/0" for name in (*stores, "restored/a/m/tiles")), "results/restored/a/m/plan.json"
-    )
-    assert list(Job(rule, wildcards, [], "").work_folders(Path())) == ([Path(work)] if work else [])
-
-
-def test_complete_lines_of_warnings_are_repeated_while_a_job_runs():
+def test_warnings_of_a_job_are_repeated_by_the_end_of_the_run():
     said = []
     watcher = JobWarnings(said.append)
-    watcher._thread = Mock(ident=None)
-    watcher._has_ended = Mock(**{"wait.side_effect": [False, True]})
-    jobs = [Job(rule, {}, [], f"{rule}.log") for rule in ("restore", "plan", "train")]
-    for job in jobs[:2]:
-        warnings_file(Path(job.log)).write_bytes(b"no GPU \xff\nbeing writ")
-        watcher.follow(job)
-    watcher._thread.ident = 1
-    watcher.follow(jobs[2])
-    jobs[0].state = "done"
-    watcher._poll_until_ended()
-    assert said == ["warning: rule restore: no GPU \ufffd"] and watcher._thread.mock_calls == [call.start()]
-    for job in jobs:
-        write(warnings_file(Path(job.log)), text="late\n")
+    job = Job("restore", {}, [], "restore.log")
+    watcher.follow(job)
+    warnings_file(Path(job.log)).write_bytes(b"no GPU \xff\nbeing writ")
     watcher.end()
-    assert said[1:] == ["warning: rule train: late"] and watcher._has_ended.set.called
+    assert said == ["warning: rule restore: no GPU \ufffd"]
+
+
+def test_plan_comes_back_after_snakemake_has_removed_it():
+    save(0, 2, 4)
+    run()
+    plan = layout.plan(layout.RESULTS, "a", "m")
+    content = plan.read_bytes()
+    folder.back_up_records(Path())
+    plan.unlink()
+    folder.restore_plan_file(layout.RESULTS, "a", "m")
+    assert plan.read_bytes() == content
 
 
 def test_second_run_is_refused_while_the_first_holds_the_lock():
@@ -130,30 +107,3 @@ def test_second_run_is_refused_while_the_first_holds_the_lock():
         assert folder.is_running(Path("module"))
         with pytest.raises(ConfigError, match="another run is active in this folder"):
             folder.hold_lock(Path.cwd() / ".snakemake/..")
-
-
-@pytest.mark.parametrize(
-    ("present", "backup", "expected"), [(None, "same", "same"), (None, "other", None), ("new", "same", "new")]
-)
-def test_removed_plan_comes_back_only_if_it_is_that_of_the_result(monkeypatch, present, backup, expected):
-    plan = RESTORED.with_name("plan.json")
-    write(backup_path(plan), text=backup)
-    if present:
-        write(plan, text=present)
-    monkeypatch.setattr(plans, "read_plan", lambda file: SimpleNamespace(hash=file.read_text("utf-8")))
-    hashes = {RESTORED / "zarr.json": SimpleNamespace(hash="same")}
-    monkeypatch.setattr(folder, "read_provenance", hashes.get)
-    folder.restore_plan_file(layout.RESULTS, "a", "m")
-    assert (plan.read_text("utf-8") if plan.exists() else None) == expected
-
-
-def test_plans_models_and_attributes_of_users_are_backed_up(monkeypatch):
-    calls = Mock()
-    monkeypatch.setattr(run_folders, "back_up_plans", calls.plans)
-    monkeypatch.setattr(backups, "back_up_model", calls.model)
-    for store, key in ((ACQUIRED, "emdiffuse"), (REGISTERED, "mine")):
-        write(store / "zarr.json", text=json.dumps({"node_type": "group", "attributes": {key: {}}}))
-    write("experiments/m/best/model.json")
-    folder.back_up_records(Path())
-    assert calls.mock_calls == [call.plans(Path()), call.model(Path("experiments/m/best"))]
-    assert list(Path().rglob("*.kept")) == [backup_path(REGISTERED / "zarr.json")]

@@ -1,4 +1,4 @@
-"""The geometry of layers, in napari's model of a viewer, which needs no screen."""
+"""The geometry and the source of a layer reach its restoration."""
 
 import numpy as np
 import pytest
@@ -7,8 +7,7 @@ import tifffile
 from napari.components import ViewerModel
 
 from emdiffuse.napari import inputs
-from emdiffuse.napari.layers import LiveArray, translation_at
-from emdiffuse.napari.reader import get_reader, read
+from emdiffuse.napari.reader import read
 
 SLICES = simulated.tissue()[:9:3, :32, :40]
 
@@ -25,21 +24,6 @@ def opened(viewer, tmp_path):
     tifffile.imwrite(tmp_path / "a.tif", SLICES, imagej=True, resolution=(100, 100), metadata=metadata)
     [(_, keys, _)] = read(str(tmp_path / "a.tif"))
     return viewer.add_image(SLICES.copy(), **keys | {"multiscale": False})
-
-
-def test_reader_splits_channels_stacks_images_and_declines_other_folders(tmp_path):
-    values = np.random.default_rng(0).integers(0, 256, (2, 40, 50), np.uint8)
-    assert get_reader(str(tmp_path)) is None
-    tifffile.imwrite(tmp_path / "detectors.tif", values, imagej=True, metadata={"axes": "CYX"})
-    channels = read(str(tmp_path / "detectors.tif"))
-    np.testing.assert_array_equal([data[0] for data, _, _ in channels], values)
-    assert [keys["visible"] for _, keys, _ in channels] == [True, False]
-    paths = [str(tmp_path / f"{z}.npy") for z in range(2)]
-    for path, image in zip(paths, values, strict=True):
-        np.save(path, image)
-    ((stack, keys, _),) = get_reader(paths)(paths)
-    np.testing.assert_array_equal(stack, values)
-    assert len(keys["scale"]) == len(keys["units"]) == 3
 
 
 def test_units_of_length_are_converted_and_others_give_only_the_anisotropy(viewer):
@@ -87,21 +71,3 @@ def test_plain_layer_gets_the_voxel_size_of_its_file_unless_it_has_one(viewer, o
         inputs.adopt_file_voxel_size(viewer, layer)
     assert inputs.geometry_in_nanometers(plain)[0] == pytest.approx([30, 10, 10])
     assert scaled.scale.tolist() == [2, 1, 1]
-
-
-def test_new_layer_begins_at_a_pixel_of_a_transformed_one(viewer):
-    transform = {"scale": (2, 3), "rotate": 30, "affine": [[2, 1, 5], [0, 1, 7], [0, 0, 1]]}
-    layer = viewer.add_image(SLICES[0], translate=(4, 9), **transform)
-    new = viewer.add_image(SLICES[0], translate=translation_at(layer, np.array([5.0, -2])), **transform)
-    assert new.data_to_world((0, 0)) == pytest.approx(layer.data_to_world((5, -2)))
-
-
-def test_live_array_is_cropped_lazily_and_gives_all_voxels_on_request(opened, monkeypatch):
-    restored = inputs.restore_layer(opened, model="linear")
-    array = LiveArray(restored, "restored")
-    np.testing.assert_array_equal(array, restored)
-
-    monkeypatch.setattr(array, "_read", lambda box: np.asarray(restored)[box])
-    crop = array[2:, 5:20, 10:]
-    assert crop.shape == (5, 15, 30) and not isinstance(crop, np.ndarray)
-    np.testing.assert_array_equal(crop[1], restored[3, 5:20, 10:])

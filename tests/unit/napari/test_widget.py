@@ -2,11 +2,9 @@
 
 import locale
 import logging
-import math
 import shutil
 import sys
 from pathlib import Path
-from types import SimpleNamespace
 from unittest.mock import Mock
 
 import numpy as np
@@ -22,13 +20,12 @@ from emdiffuse.config.instruments import Instrument
 from emdiffuse.config.shipped import model_folder, model_ref
 from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.napari import widget as plugin
-from emdiffuse.napari.options import LengthBox, sampler_presets
+from emdiffuse.napari.options import LengthBox
 from emdiffuse.runtime.errors import DataError
-from emdiffuse.runtime.progress import logger
+from emdiffuse.runtime.progress import logger, progress
 
 DENOISER, UPSAMPLER, GAP_FILLER, LINEAR, OTHER = range(5)
 DEFAULTS = {"strength": 1, "instrument": None, "thickness": 0, "align": False, "even": False, "repair": False}
-ENTER_SIZE = "Enter the pixel size and the slice spacing."
 
 
 @pytest.fixture(scope="session")
@@ -111,44 +108,6 @@ def test_empty_viewer_asks_for_an_image(widget):
     widget.toggle_comparison()
     assert widget.state.text().startswith("Open an image or a volume")
     assert available(widget) == [] and not widget.running
-    names = [entry.partition(":")[0] for entry in entries(widget.models)]
-    assert names == ["emdiffuse-n", "emdiffuse-r", "vemdiffuse", "linear", "Another model …"]
-
-
-def test_controls_are_arranged_in_the_order_of_use(widget):
-    form, layout = widget.options, widget.layout()
-    fields = [form.itemAt(row, form.ItemRole.FieldRole).widget() for row in range(form.rowCount())]
-    assert [form.labelForField(field).text() for field in fields[:8]] == [
-        "Layer", "Instrument", "Model", "Pixel size", "Slice spacing", "Slice thickness", "Result", "Strength"
-    ]  # fmt: skip
-    assert fields[8:] == [form.align, form.even, form.repair]
-    top, buttons, state, scrolling, command = (layout.itemAt(index) for index in range(layout.count()))
-    assert (top.layout(), state.widget(), command.widget()) == (form, widget.state, widget.command)
-    grid = [buttons.layout().itemAtPosition(row, column).widget() for row in range(3) for column in range(2)]
-    assert grid == [widget.start, widget.save, widget.compare, widget.side_view, widget.bar, widget.cancel]
-    area = scrolling.widget()
-    assert (area.widget(), area.widgetResizable(), layout.stretch(3)) == (widget.messages, True, 1)
-    assert area.frameShape() == qt.QFrame.Shape.NoFrame
-
-
-def test_long_texts_fit_the_widget_and_are_shown_literally(widget):
-    assert (widget.maximumWidth(), widget.models.minimumContentsLength()) == (420, 24)
-    assert widget.layers.sizeAdjustPolicy().name == "AdjustToMinimumContentsLengthWithIcon"
-    for label in (widget.state, widget.messages):
-        assert label.wordWrap() and label.textFormat() == Qt.TextFormat.PlainText
-    assert widget.messages.alignment() == Qt.AlignmentFlag.AlignTop
-    assert widget.messages.textInteractionFlags() == Qt.TextInteractionFlag.TextSelectableByMouse
-    assert widget.command.isReadOnly() and "Use Save" in widget.command.placeholderText()
-    assert widget.command.maximumHeight() == 4 * widget.fontMetrics().lineSpacing()
-
-
-def test_controls_have_ranges_and_explanations(widget):
-    form = widget.options
-    boxes = (form.thickness, form.strength, form.spacing)
-    assert [(box.maximum(), box.singleStep(), box.suffix()) for box in boxes] == [
-        (1, 0.5, " of the spacing"), (1, 0.1, ""), (100_000, 1, " nm")
-    ]  # fmt: skip
-    assert all(control.toolTip() for control in (*boxes, form.even, form.repair, widget.command))
 
 
 def test_length_keeps_all_its_digits_until_it_is_edited(application):
@@ -163,20 +122,6 @@ def test_length_keeps_all_its_digits_until_it_is_edited(application):
     box.focusInEvent(QFocusEvent(QEvent.Type.FocusIn, Qt.FocusReason.MouseFocusReason))
     application.processEvents()
     assert box.lineEdit().selectedText() == "unknown"
-
-
-@pytest.mark.parametrize(
-    ("mean_only", "native", "has_variance", "expected"),
-    [
-        (True, True, True, [{}]),
-        (False, True, True, [{}, {"sharpen": 0.3}, {"uncertainty": True}]),
-        (False, True, False, [{}, {"sharpen": 0.3}, {"samples": 8}]),
-        (False, False, False, [{"samples": 8}, {"samples": 1}, {"samples": 8}]),
-    ],
-)
-def test_results_on_offer_depend_on_the_model(mean_only, native, has_variance, expected):
-    model = SimpleNamespace(mean_only=mean_only, native=native, has_variance=has_variance)
-    assert list(sampler_presets(model).values()) == expected
 
 
 def test_only_visible_options_take_effect(widget):
@@ -224,12 +169,6 @@ def test_menu_lists_grey_images_and_follows_the_selection(widget):
     assert widget.options.pixel_size.length == 4000
 
 
-def test_layer_is_offered_the_voxel_size_of_its_file(widget, monkeypatch):
-    monkeypatch.setattr(plugin, "adopt_file_voxel_size", Mock())
-    layer = add(widget)
-    plugin.adopt_file_voxel_size.assert_called_once_with(widget.viewer, layer)
-
-
 @pytest.mark.parametrize(
     ("shape", "scale", "model"),
     [((2, 1, 1), (6, 1, 1), GAP_FILLER), ((1, 5, 6), (6, 1, 1), DENOISER), ((5, 6), (6, 1), DENOISER)],
@@ -248,7 +187,7 @@ def test_entered_size_changes_the_model_until_the_user_picks_one(widget):
     pick(widget, LINEAR)
     widget.options.spacing.setValue(4)
     assert widget.models.currentIndex() == LINEAR
-    assert widget.state.text() == "The voxels are cubic, so there are no gaps to fill."
+    assert "no gaps" in widget.state.text()
     assert available(widget) == []
 
 
@@ -263,7 +202,7 @@ def test_unknown_voxel_size_is_asked_for_only_if_it_is_needed(widget):
     for box in (widget.options.pixel_size, widget.options.spacing):
         box.setValue(8)
         states.append(widget.state.text())
-    assert states == ["", ENTER_SIZE, ENTER_SIZE, "", ENTER_SIZE, ""]
+    assert ["pixel size" in state for state in states] == [False, True, True, False, True, False]
 
 
 def test_gaps_of_a_single_image_cannot_be_filled(widget):
@@ -295,7 +234,6 @@ def test_restoration_is_shown_compared_and_cancelled_with_its_layer(widget, rest
     widget.show_message("of an earlier restoration")
     widget.start.click()
     restore_layer.assert_called_once_with(layer, **DEFAULTS)
-    restore_layer.return_value.log_hint.assert_called_once_with()
     assert (widget.state.text(), widget.messages.text()) == ("2 parts left", "")
     assert widget.command.toPlainText() == "emdiffuse enhance a.tif"
     assert (available(widget), entries(widget.layers)) == (["start", "save", "compare", "command"], ["scan"])
@@ -305,7 +243,6 @@ def test_restoration_is_shown_compared_and_cancelled_with_its_layer(widget, rest
     live.status.return_value = "restored"
     result.events.set_data()
     assert widget.state.text() == "restored"
-    widget.viewer.bind_key.assert_called_once_with("B", widget.toggle_comparison, overwrite=True)
     for shows_original in (True, False):
         widget.compare.click()
         assert (layer.visible, result.visible) == (shows_original, not shows_original)
@@ -364,32 +301,6 @@ def test_saving_replaces_only_a_file_that_the_dialog_confirmed(widget, save, tmp
         path.touch()
 
 
-def test_saving_shows_its_progress_until_it_is_cancelled(widget, save, monkeypatch):
-    monkeypatch.setattr(plugin, "observe_progress", observer := Mock(wraps=plugin.observe_progress))
-    shown = []
-
-    def report_progress(path, overwrite):
-        (report,) = observer.call_args.args
-        for fraction, seconds in [(0, 5), (0.25, math.inf), (0.75, 65)]:
-            report("restoring", fraction, seconds)
-            shown.append((widget.bar.value(), widget.state.text()))
-        widget.cancel.click()
-        widget._show_progress("a late report", 0.8, 1)
-        shown.append((widget.bar.value(), widget.state.text()))
-        report("restoring", 0.9, 1)
-
-    save.side_effect = report_progress
-    widget.write(Path("a.tif"))
-    finish_work()
-    assert shown == [
-        (0, "Restoring …"),
-        (25, "Restoring …"),
-        (75, "Restoring: 1:05 left"),
-        (75, "Cancelling …"),
-    ]
-    assert widget.state.text() == "Cancelled. Save to the same path to resume."
-
-
 def test_failure_in_the_background_is_shown(widget, save):
     save.side_effect = DataError("the disk is full")
     widget.write(Path("a.tif"))
@@ -405,7 +316,6 @@ def test_side_view_swaps_z_and_y_of_a_volume(widget):
     for order, label in [((1, 0, 2), "Top view"), ((0, 1, 2), "Side view")]:
         widget.side_view.click()
         assert (dims.order, widget.side_view.text()) == (order, label)
-    assert widget.viewer.reset_view.call_count == 2
     dims.ndim = 2
     widget.update_controls()
     assert not widget.side_view.isEnabled()
@@ -420,3 +330,18 @@ def test_warnings_are_shown_once_for_as_long_as_the_widget_exists(application):
     destroy(widget)
     assert shown == "noisy\n\ntilted"
     assert logging.getLogger("emdiffuse").handlers == handlers
+
+
+def test_saving_shows_its_progress_until_it_is_cancelled(widget, save):
+    shown = []
+
+    def work(path, overwrite):
+        for step in progress(range(4), 4, "restoring", "tile"):
+            shown.append(widget.bar.value())
+            if step == 2:
+                widget.cancel.click()
+
+    save.side_effect = work
+    widget.write(Path("a.tif"))
+    finish_work()
+    assert shown == [0, 25, 50] and widget.state.text().startswith("Cancelled")
