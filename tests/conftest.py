@@ -62,8 +62,14 @@ def pytest_unconfigure(config: pytest.Config) -> None:
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.TestReport]:
-    """Make reports transferable between processes, as some contain file names that are not valid text."""
+    """Adjust the report of a test for the closing lines, and for its way to the main process."""
     report = yield
+
+    # pytest prints a line for each place that skipped a test, so give all that lack the same thing one place.
+    if isinstance(report.longrepr, tuple) and report.longrepr[2].endswith(" is missing"):
+        report.longrepr = (programs.__file__, 1, report.longrepr[2])
+
+    # Some output contains file names that are not valid text.
     sections = [[part.encode("utf-8", "backslashreplace").decode() for part in s] for s in report.sections]
     report.sections = [tuple(section) for section in sections]
     return report

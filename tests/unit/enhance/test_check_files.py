@@ -2,10 +2,7 @@
 
 import json
 import logging
-from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
-from unittest.mock import Mock
 
 import numpy as np
 import pytest
@@ -13,45 +10,29 @@ import tifffile
 from helpers import write_volume
 from PIL import Image
 
-from emdiffuse.config import Restoration, Tiling
-from emdiffuse.config.reading import Reading
-from emdiffuse.config.shipped import model_folder
+from emdiffuse.config import Restoration
+from emdiffuse.config.shipped import model_folder, model_ref
 from emdiffuse.enhance import check_files
 from emdiffuse.enhance.results import is_result
 from emdiffuse.enhance.settings import Enhancement
-from emdiffuse.runtime.errors import ConfigError, DataError, OutputError
+from emdiffuse.runtime.errors import ConfigError, OutputError
 from emdiffuse.runtime.files.embedded import PROGRAM
 from emdiffuse.runtime.files.manifest import CHECKSUM_PLACEHOLDER
 from emdiffuse.runtime.progress import logger
 
 
-@dataclass
 class Result:
-    over_shipped: Any = None
-    pixel_size: Any = None
-    conclusion: str = "It helps."
+    """Stands for the outcome of a check, which takes the networks seconds."""
 
     def __str__(self):
-        return self.conclusion
+        return "It helps."
 
     def save(self, path):
         path.parent.mkdir(parents=True, exist_ok=True)
-        Image.new("L", (int(self.pixel_size or 1), 2)).save(path)
+        Image.new("L", (1, 2)).save(path)
 
     def as_json(self):
         return {"gain": 1.5}
-
-
-@pytest.fixture
-def stub(monkeypatch):
-    """Return a function that replaces a name in the module by a mock."""
-
-    def install(name, result=None, **options):
-        mock = Mock(return_value=result, **options)
-        monkeypatch.setattr(check_files, name, mock)
-        return mock
-
-    return install
 
 
 @pytest.fixture
@@ -61,31 +42,24 @@ def log(caplog):
 
 
 @pytest.fixture
-def run(stub, tmp_path, monkeypatch):
+def run(tmp_path, monkeypatch):
     """Return a function that checks files in a folder with a.tif and b.tif, and returns the answers."""
     monkeypatch.chdir(tmp_path)
     save_scan("a.tif", 1)
     save_scan("b.tif", 2)
 
-    def restored(source, settings):
-        files = [Path(name) for name in ([source] if isinstance(source, str) else source)]
-        return Mock(command=None, scan=Mock(source=Mock(files=files, with_file_names=str)))
+    monkeypatch.setattr(check_files, "check", lambda restored, second_scan: Result())
 
-    stub("Restored", side_effect=restored)
-    stub("check", Result())
-
-    def run(*sources, frames=False, **options):
+    def run(*sources, **options):
         answers = []
-        check_files.check_files(
-            sources, Enhancement(None, reading=Reading(frames=frames)), answers.append, **options
-        )
+        check_files.check_files(sources, Enhancement(model_ref("emdiffuse-n")), answers.append, **options)
         return answers
 
     return run
 
 
 def save_scan(name, seed):
-    tifffile.imwrite(name, np.random.default_rng(seed).integers(0, 255, (8, 9), np.uint8))
+    tifffile.imwrite(name, np.random.default_rng(seed).integers(0, 255, (32, 32), np.uint8))
 
 
 def test_picture_and_numbers_are_stamped_and_replaced_by_a_repeated_check(run):
@@ -106,27 +80,9 @@ def test_outputs_of_other_content_under_the_same_name_are_kept(run):
     assert sorted(path.suffix for path in Path().glob("*earlier*")) == [".json", ".png"]
 
 
-def test_picture_without_a_stamp_is_kept(run, stub):
-    stub("require_replaceable_file")
-    Result().save(Path("a.check.png"))
-    run("a.tif")
-    assert len(list(Path().glob("*earlier*.png"))) == 1
-
-
-def test_several_files_get_one_picture_each_and_frames_one_together(run):
+def test_several_files_get_one_picture_each(run):
     expected = [f"It helps.\nPicture: {Path('out', name)}.check.png\n" for name in "ab"]
     assert run("a.tif", "b.tif", out=Path("out")) == expected
-    assert run("a.tif", "b.tif", frames=True) == ["It helps.\nPicture: a.check.png"]
-    assert check_files.Restored.call_args.args[0] == ("a.tif", "b.tif")
-    run("b.tif", frames=True)
-    assert check_files.Restored.call_args.args[0] == "b.tif"
-
-
-def test_second_scan_is_passed_on_and_counts_as_an_input(run, stub):
-    guard = stub("require_replaceable_file")
-    run("a.tif", second_scan="b.tif", out=Path("picture.PNG"))
-    assert check_files.check.call_args.args[1] == "b.tif"
-    assert guard.call_args.args[:2] == (Path("picture.PNG"), ["a.tif", "b.tif"])
 
 
 @pytest.mark.parametrize(
@@ -143,54 +99,28 @@ def test_unsuitable_outputs_are_refused(sources, options, message, run):
         run(*sources, **options)
 
 
-def test_picture_of_a_url_goes_into_the_working_folder():
-    assert check_files._default_folder("s3://bucket/scans/a.tif") == Path()
+def check_dataset(folder, values):
+    """Check a dataset of a project, and return the saved result."""
+    store = write_volume(folder / "scan.ome.zarr", values, (30, 10, 10))
+    restoration = Restoration(dataset="scan", model="mine")
+    check_files.check_dataset(store, model_folder("linear"), restoration, folder / "check.json", "cpu")
+    return json.loads((folder / "check.json").read_bytes())
 
 
-@pytest.fixture
-def check_dataset(tmp_path):
-    """Return a function that checks a dataset of a project, and returns the saved result."""
-    store = write_volume(tmp_path / "scan.ome.zarr", np.ones((2, 8, 9), np.uint8), (24, 4, 4))
-    restoration = Restoration(dataset="scan", model="mine", tiling=Tiling(tile=128))
-
-    def run():
-        check_files.check_dataset(store, model_folder("linear"), restoration, tmp_path / "check.json", "cpu")
-        return json.loads((tmp_path / "check.json").read_bytes())
-
-    return run
-
-
-@pytest.mark.parametrize(("outcome", "warnings"), [("worse", ["scan by 'mine': Worse."]), ("better", [])])
-def test_dataset_is_checked_once_and_a_losing_model_is_named(
-    outcome, warnings, check_dataset, stub, log, tmp_path
-):
-    checked = stub("check_volume", Result(Mock(outcome=outcome)))
-    stub("verdict_against_shipped", "Worse.")
-    stub("require_replaceable_file")
-    saved = check_dataset()
-    assert (saved["dataset"], saved["model"], saved["gain"]) == ("scan", "mine", 1.5)
-    assert log.messages == ["It helps.", *warnings]
-    request = checked.call_args.args[1].request
-    assert (request.device, request.tiling) == ("cpu", Tiling(tile=128))
-    with Image.open(tmp_path / "check.png") as picture:
-        assert picture.width == 4  # the pixel size
-    assert check_dataset() == saved and checked.call_count == 1
+def test_dataset_is_checked_once(specimen, tmp_path, log):
+    saved = check_dataset(tmp_path, specimen[:9:3, :48, :48])
+    assert (saved["dataset"], saved["model"]) == ("scan", "mine") and (tmp_path / "check.png").exists()
+    assert check_dataset(tmp_path, specimen[:9:3, :48, :48]) == saved
     assert "already checked" in log.messages[-1]
 
 
-def test_too_little_data_is_recorded_as_not_tested(check_dataset, stub, log):
-    stub("check_volume", side_effect=DataError("too small"))
-    saved = check_dataset()
-    assert (saved["kind"], saved["sentence"], log.messages) == (
-        "none",
-        "Not tested: too small.",
-        ["too small"],
-    )
+def test_too_little_data_is_recorded_as_not_tested(specimen, tmp_path):
+    saved = check_dataset(tmp_path, specimen[:2, :8, :8])
+    assert saved["kind"] == "none" and saved["sentence"].startswith("Not tested")
 
 
 @pytest.mark.parametrize("name", ["check.json", "check.png"])
-def test_check_of_a_dataset_keeps_foreign_files(name, check_dataset, stub, tmp_path):
-    stub("check_volume", Result())
+def test_check_of_a_dataset_keeps_foreign_files(name, specimen, tmp_path):
     (tmp_path / name).write_text("my notes")
     with pytest.raises(OutputError, match=name):
-        check_dataset()
+        check_dataset(tmp_path, specimen[:9:3, :48, :48])

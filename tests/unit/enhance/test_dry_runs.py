@@ -150,3 +150,10 @@ def test_output_cannot_be_created_below_a_file():
     require_creatable(Path("new/deeper/result.tif"))
     with pytest.raises(OutputError, match=r"stack\.tif: a file is in the way"):
         require_creatable(Path("stack.tif/deeper/result.tif"))
+
+
+def test_forecast_refuses_cubic_voxels_unless_a_slice_is_missing():
+    cubic = {"voxel_size": (10, 10, 10)}
+    forecast_of("stack.tif", reading=Reading(without=(2,)), **cubic).check_voxels()
+    with pytest.raises(ConfigError):
+        forecast_of("stack.tif", **cubic).check_voxels()

@@ -181,7 +181,7 @@ def test_resumed_run_keeps_its_alignment(specimen, tmp_path, monkeypatch):
     tifffile.imwrite(path := tmp_path / "a.tif", slices)
     command = ["enhance", path, "--instrument", "serial-sections", "--factor", 2, "--model", "linear"]
     with monkeypatch.context() as patch, pytest.raises(ZeroDivisionError):
-        patch.setattr("emdiffuse.enhance.one_file._write_outputs", lambda *_: 1 / 0)
+        patch.setattr("emdiffuse.enhance.one_file.write", lambda *_, **__: 1 / 0)
         run(*command)
     monkeypatch.delattr("emdiffuse.registration.align_stack.estimate_alignment")
     assert "moved" in run(*command)

@@ -12,20 +12,21 @@ from emdiffuse.enhance.settings import Enhancement, with_settings
 from emdiffuse.restoration.planning.plan import read_plan
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("model", "options", "has_record"),
     [
-        ("vemdiffuse", {"instrument": "sbf-sem", "factor": 3, "align": False}, True),
+        pytest.param(
+            "vemdiffuse", {"instrument": "sbf-sem", "factor": 3, "align": False}, True, marks=pytest.mark.slow
+        ),
         ("linear", {"factor": 3}, True),
-        ("emdiffuse-n", {}, False),
+        pytest.param("emdiffuse-n", {}, False, marks=pytest.mark.slow),
     ],
 )
 def test_new_defaults_leave_a_stopped_run_alone(model, options, has_record, tmp_path, monkeypatch):
     scan = simulated.with_noise(simulated.tissue((5, 32, 32)), 25)
     tifffile.imwrite(tmp_path / "a.tif", scan)
     work = tmp_path / ".b.tif.restoring"
-    monkeypatch.setattr(one_file, "_write_outputs", lambda *_: 1 / 0)
+    monkeypatch.setattr(one_file, "write", lambda *_, **__: 1 / 0)
 
     def stopped(**changes):
         request = with_settings(Enhancement(model_ref(model)), options | changes)

@@ -1,5 +1,6 @@
 """A watched folder: partially written files are awaited, failures set aside, nothing is done twice."""
 
+import errno
 import json
 import os
 import signal
@@ -16,12 +17,14 @@ from restoring import image_model
 
 from emdiffuse.compat.unrecorded import legacy_watch_hashes
 from emdiffuse.config import Sampler, Tiling
+from emdiffuse.config.instruments import Instrument
 from emdiffuse.config.reading import Reading
+from emdiffuse.config.shipped import model_ref
 from emdiffuse.enhance.one_file import Enhancement, enhance
 from emdiffuse.enhance.resuming import UNRECORDED_FIELDS
 from emdiffuse.enhance.watch import MARKER_FILE, _claim_folder, output_name, watch
 from emdiffuse.models.description import model_provenance
-from emdiffuse.runtime.errors import ConfigError, StoreError
+from emdiffuse.runtime.errors import ConfigError, InUseError, StoreError
 from emdiffuse.runtime.files.leftovers import temporary_name
 
 
@@ -171,3 +174,87 @@ def test_no_two_images_of_a_watched_folder_share_an_output():
     names = ["a.tif", "a.png", "a.png.tif", "a.png.tif.tif", "A.PNG.TIF", "b.mrc", "b.mrc.tif", "c.d.tif"]
     assert len({output_name(name) for name in names}) == len(names)
     assert output_name("c.d.tif") == "c.d.tif" and output_name("a.tif") == "a.tif"
+
+
+class Microscope:
+    """Writes tiny stacks into a watched folder, by a clock that advances only while the watch sleeps."""
+
+    def __init__(self, folder):
+        self.stack, self.result = folder / "in/a.tif", folder / "out/a.tif"
+        self.stack.parent.mkdir()
+        self.now = 0
+        self.events = {}
+        self.results = {}
+
+    def scan(self, level):
+        tifffile.imwrite(self.stack, np.arange(128, dtype=np.uint8).reshape(2, 8, 8) + level)
+        os.utime(self.stack, (1000 + self.now,) * 2)
+
+    def monotonic(self):
+        return self.now
+
+    def sleep(self, seconds):
+        """Note the level of the result, if there is one; then let the next event happen."""
+        self.results[self.now] = int(tifffile.imread(self.result).min()) if self.result.exists() else None
+        self.now += seconds
+        if self.now > max(self.events):
+            raise KeyboardInterrupt
+        self.events.get(self.now, int)()
+
+    def watch(self, events):
+        self.events = events
+        settings = Enhancement(model_ref("linear"), factor=2)
+        watch(self.stack.parent, self.result.parent, settings, settle=5, patience=20, poll=1)
+
+
+@pytest.fixture
+def microscope(tmp_path, monkeypatch):
+    microscope = Microscope(tmp_path)
+    monkeypatch.setattr("emdiffuse.enhance.watch.time", microscope)
+    return microscope
+
+
+def test_image_is_restored_once_it_has_settled_and_again_when_it_changes(microscope):
+    microscope.scan(10)
+    microscope.watch({8: lambda: microscope.scan(20), 15: int})
+    assert [microscope.results[second] for second in (4, 5, 12, 13)] == [None, 10, 10, 20]
+    assert microscope.result.stat().st_mtime == microscope.stack.stat().st_mtime
+
+
+def test_unreadable_image_is_set_aside_after_its_patience_until_it_changes(microscope):
+    microscope.stack.write_bytes(b"II*")
+    failure = microscope.result.parent / "failed/a.tif.txt"
+    seen = []
+    events = {second: lambda: seen.append(failure.exists()) for second in (20, 21, 30)}
+    microscope.watch(events | {22: lambda: microscope.scan(10)})
+    assert seen == [False, True, False] and microscope.results[30] == 10
+
+
+def test_full_disk_is_retried_and_blames_no_image(microscope, monkeypatch, caplog):
+    def write_to_a_full_disk(*_, **__):
+        monkeypatch.setattr("emdiffuse.enhance.watch.enhance", enhance)
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    monkeypatch.setattr("emdiffuse.enhance.watch.enhance", write_to_a_full_disk)
+    microscope.scan(10)
+    microscope.watch({200: int})
+    assert "retrying" in caplog.text and "set aside:" not in caplog.text
+    assert microscope.results[200] == 10
+
+
+def test_new_result_waits_while_its_predecessor_is_open(microscope, monkeypatch, caplog):
+    def move_unless_open(source, target):
+        if target == microscope.result and 8 <= microscope.now < 18:
+            raise InUseError(target)
+        source.replace(target)
+
+    monkeypatch.setattr("emdiffuse.enhance.watch.move", move_unless_open)
+    microscope.scan(10)
+    microscope.watch({8: lambda: microscope.scan(20), 19: int})
+    assert (microscope.results[17], microscope.results[18]) == (10, 20)
+    assert caplog.text.count("open in another program") == 1
+
+
+def test_instrument_leads_to_the_advice_to_make_a_project(folder):
+    with pytest.raises(ConfigError, match="emdiffuse init"):
+        run_once(folder, Enhancement(None, instrument=Instrument.fib_sem))

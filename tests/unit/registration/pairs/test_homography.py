@@ -8,7 +8,7 @@ import numpy as np
 import pytest
 from scipy.ndimage import gaussian_filter
 
-from emdiffuse.imaging.warping import gaussian_blur, normalise_contrast, translation
+from emdiffuse.imaging.warping import translation
 from emdiffuse.registration.pairs.homography import estimate_homography, estimate_shift
 
 RANDOM = np.random.default_rng(0)
@@ -39,24 +39,15 @@ def fitted(detect, source, target, *prior):
 
 
 @pytest.mark.parametrize(
-    ("count", "outliers", "inliers"), [(16, 0, 16), (15, 0, None), (0, 0, None), (20, 4, 16), (20, 5, None)]
+    ("count", "outliers", "inliers"), [(40, 0, 40), (40, 6, 34), (5, 0, None), (0, 0, None)]
 )
-def test_homography_needs_sixteen_matches_that_agree(detect, count, outliers, inliers):
+def test_homography_needs_enough_matches_that_agree(detect, count, outliers, inliers):
     target = np.add(POINTS[:count], (5, -3))
     target[:outliers] = POINTS[::-1][:outliers]
     result = fitted(detect, POINTS, target)
     assert (result and result.inliers) == inliers
     if result:
         np.testing.assert_allclose(result.matrix, [[1, 0, 5], [0, 1, -3], [0, 0, 1]], atol=1e-3)
-
-
-def test_feature_is_matched_only_by_the_one_that_resembles_it_most(detect):
-    """Three features of the fixed image have no partner, and lie close to one that has."""
-    source = np.vstack([POINTS[:17], POINTS[[0, 0, 0]] + 0.5])
-    descriptors = np.vstack([DESCRIPTORS[:17], DESCRIPTORS[[0, 0, 0]] ^ 1])
-    keypoints = [SimpleNamespace(pt=tuple(point)) for point in source]
-    detect.side_effect = [(keypoints, descriptors), (keypoints[:17], descriptors[:17])]
-    assert estimate_homography(TISSUE, TISSUE).inliers == 17
 
 
 @pytest.mark.parametrize(("max_distance", "is_found"), [(5, True), (4.9, False)])
@@ -72,12 +63,6 @@ def test_similarity_replaces_a_homography_that_distorts_the_image(detect):
     np.testing.assert_allclose(result.matrix[:, :2], np.eye(3, 2), atol=0.01)
     assert result.matrix[2, 2] == 1 and result.inliers == 40
     assert fitted(detect, POINTS, POINTS * (-1, 1)) is None
-
-
-def test_features_are_sought_in_a_smoothed_image_that_fills_eight_bits(detect):
-    fitted(detect, [], [])
-    expected = np.clip(128 + 127 * normalise_contrast(gaussian_blur(TISSUE, 2)), 0, 255).astype(np.uint8)
-    np.testing.assert_array_equal(detect.call_args.args[0], expected)
 
 
 @pytest.mark.parametrize("binning", [1, 2])

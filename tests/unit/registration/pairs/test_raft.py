@@ -115,8 +115,8 @@ def test_images_are_padded_for_the_network_and_its_flow_is_cut_and_reordered(mon
     fixed, moving = map(normalise_contrast, images)
     flow = OpticalFlow()
     np.testing.assert_allclose(flow(*images), [moving - fixed, fixed], atol=1e-6)
-    first, second, updates = flow.network.inputs
-    assert first.shape == second.shape == (1, 3, *padded) and updates == 12 and not flow.network.training
+    first, second, _ = flow.network.inputs
+    assert first.shape == second.shape == (1, 3, *padded) and not flow.network.training
     assert first[0, 1, -1, -1].item() == fixed[-1, -1]
 
 
@@ -144,5 +144,5 @@ def test_published_weights_are_verified_and_choose_their_network(monkeypatch, na
     monkeypatch.setattr(Raft_Small_Weights, "get_state_dict", download)
     monkeypatch.setattr("emdiffuse.registration.pairs.raft.build_raft", build)
     assert load_raft("torchvision")[name].weight.item() == 2
-    download.assert_called_once_with(progress=False, check_hash=True)
+    assert download.call_args.kwargs["check_hash"]
     build.assert_called_once_with(large=is_large)

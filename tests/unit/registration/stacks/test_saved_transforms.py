@@ -2,19 +2,23 @@
 
 import json
 import shutil
+from dataclasses import replace
 from pathlib import Path
 from unittest import mock
 
 import numpy as np
 import pytest
 import tifffile
+from helpers import write_volume
 
 from emdiffuse.acquisition.acquire import acquire
 from emdiffuse.config import Alignment, layout
 from emdiffuse.registration.register import move_slices, register
-from emdiffuse.registration.stacks import register_volume
-from emdiffuse.registration.stacks.saved_transforms import SavedTransforms
-from emdiffuse.stores.provenance import read_provenance
+from emdiffuse.registration.stacks import register_volume, saved_transforms
+from emdiffuse.registration.stacks.saved_transforms import SavedTransforms, with_checksum, without_checksum
+from emdiffuse.stores.placement import GridStep, Placement, VoxelGrid
+from emdiffuse.stores.provenance import read_provenance, stage_provenance
+from emdiffuse.stores.transforms import SliceTransforms, meshes_path, rigid_matrix
 from emdiffuse.stores.volume import open_volume
 
 ACQUIRED = layout.acquired_store(Path(), "a")
@@ -104,3 +108,87 @@ def test_other_settings_and_forced_runs_estimate_again(first):
     SAVED.discard()
     with pytest.raises(Estimated):
         run()
+
+
+SHAPE = (2, 6, 8)
+
+
+STILL = SliceTransforms.unmoved(2, SHAPE[1:])
+
+
+SHIFTED = replace(STILL, matrices=np.stack([np.eye(3), rigid_matrix(SHAPE[1:], (2, -1))]))
+
+
+MADE = stage_provenance("register", "a", {"method": "rigid"}, stage_provenance("raw", "", {}))
+
+
+OTHER = stage_provenance("register", "a", {"method": "shift"})
+
+
+@pytest.fixture
+def saved(tmp_path):
+    quality = layout.alignment_quality(tmp_path, "a")
+    quality.parent.mkdir(parents=True)
+    return SavedTransforms(quality)
+
+
+def write_store(results, moved, is_deleted=True):
+    """Write a store that was cropped and then shifted; of a deleted one, only the metadata are kept."""
+    placement = Placement(raw=VoxelGrid(shape=(9, 9, 9))).then(GridStep(shape=SHAPE, start=(1, 1, 1)))
+    placement = placement.then(GridStep(shape=SHAPE)).then(GridStep(shape=SHAPE, alignment=SHIFTED.packed()))
+    store = layout.registered_store(results, "a")
+    facts = {"placement": placement, "slices_moved": moved, "made": with_checksum(MADE, "old")}
+    write_volume(store, np.ones(SHAPE, np.uint8), (1, 1, 1), **facts)
+    if is_deleted:
+        shutil.move(store, layout.metadata_copy(results, store))
+
+
+def test_transforms_are_read_only_for_the_alignment_that_saved_them(saved):
+    assert (saved.read(MADE, SHAPE), saved.checksum) == (None, "")
+    saved.write(SHIFTED, MADE, "Moved.")
+    assert saved.path.name == "a.transforms.json"
+    assert (saved.conclusion, saved.checksum) == ("Moved.", SHIFTED.identity[:16])
+    assert saved.read(MADE, SHAPE).identity == SHIFTED.identity
+    assert saved.read(OTHER, SHAPE) is None and saved.read(MADE, (3, 6, 8)) is None
+
+
+def test_file_of_an_early_version_belongs_to_the_alignment_in_the_quality_file(saved):
+    SHIFTED.write(saved.path)
+    saved.quality.write_text(json.dumps({"made": MADE.model_dump(mode="json")}))
+    assert saved.read(MADE, SHAPE).identity == SHIFTED.identity and saved.read(OTHER, SHAPE) is None
+
+
+@pytest.mark.parametrize(("entry", "is_deleted"), [({"transforms": "old"}, True), ({}, False)])
+def test_same_transforms_keep_the_checksum_of_the_earlier_store(saved, tmp_path, entry, is_deleted):
+    write_store(tmp_path, {"largest": 2, "slices": 1, **entry}, is_deleted)
+    saved.write(SHIFTED, MADE, "")
+    assert saved.checksum == entry.get("transforms", "")
+    saved.write(STILL, MADE, "")
+    assert saved.checksum == STILL.identity[:16]
+
+
+def test_transforms_are_recovered_unless_their_meshes_may_have_been_coarsened(saved, tmp_path, monkeypatch):
+    assert saved.recover(MADE) is None
+    write_store(tmp_path, None)
+    assert saved.recover(OTHER) is None
+    size = saved.recover(MADE).bends.size
+    monkeypatch.setattr(saved_transforms, "MAX_PACKED_MESH_VALUES", 99 * size)
+    assert saved.recover(MADE).identity == SHIFTED.identity
+    monkeypatch.setattr(saved_transforms, "MAX_PACKED_MESH_VALUES", size)
+    assert saved.recover(MADE) is None
+
+
+def test_discarded_transforms_leave_nothing_to_recover(saved, tmp_path):
+    write_store(tmp_path, None)
+    saved.write(SHIFTED, MADE, "")
+    meshes_path(saved.path).mkdir()
+    for _ in range(2):
+        saved.discard()
+    assert not saved.path.exists() and not meshes_path(saved.path).exists()
+    assert saved.recover(MADE) is None
+
+
+def test_checksum_is_a_setting_that_can_be_replaced_and_removed():
+    changed = with_checksum(with_checksum(MADE, "old"), "new")
+    assert changed.settings == {"method": "rigid", "transforms": "new"}
+    assert without_checksum(changed) == with_checksum(MADE, "") == MADE

@@ -6,9 +6,10 @@ from types import SimpleNamespace
 import numpy as np
 import pytest
 from scipy.linalg import expm
-from simulated_links import linked
+from simulated_links import SimulatedLinks, linked
 
 from emdiffuse.registration.stacks import solving
+from emdiffuse.registration.stacks.measuring import SliceMatch
 from emdiffuse.registration.stacks.solving import SolverSettings, solve
 from emdiffuse.registration.stacks.trajectory import WindowPath
 from emdiffuse.runtime.journal import NO_JOURNAL, Journal
@@ -474,3 +475,15 @@ def test_scatter_of_patches_counts_as_tissue_unless_it_is_a_smooth_warp(scatter,
     assert error == pytest.approx(0.4 * expected, rel=0.2)
     assert erratic.limits[1] == pytest.approx(3 * links[1].matches.grid.overlap)
     assert steady.limits[1] == pytest.approx(0.3 * 64 * (4 / error) ** 2)
+
+
+@pytest.mark.parametrize(
+    ("drift", "side", "expected"), [("keep", 32, True), ("keep", 128, False), ("remove", 32, False)]
+)
+def test_only_a_small_field_keeps_its_course_unless_drift_is_removed(drift, side, expected):
+    assert SolverSettings(1, drift=drift).keeps_course((side, side)) == expected
+
+
+def test_stack_without_links_stays_as_it_is():
+    links = SimulatedLinks([SliceMatch(z, z - 1) for z in range(3)], (150, 860))
+    assert solving.solve(links, SolverSettings(1), Journal()).transforms.moved == []

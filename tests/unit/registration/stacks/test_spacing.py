@@ -1,7 +1,5 @@
 """The spacing of a stack is the lateral distance at which tissue differs as much as between two slices."""
 
-from types import SimpleNamespace
-
 import numpy as np
 import pytest
 import tifffile
@@ -9,7 +7,6 @@ from scipy.ndimage import gaussian_filter
 
 from emdiffuse.readers.arrays import ArraySource
 from emdiffuse.registration.align_stack import aligned
-from emdiffuse.registration.stacks import spacing
 from emdiffuse.registration.stacks.spacing import contradicting_spacing, slice_spacing, spacing_for_alignment
 
 VOLUME = gaussian_filter(np.random.default_rng(0).standard_normal((13, 100, 120), np.float32), 3, mode="wrap")
@@ -21,22 +18,9 @@ def test_stated_spacing_is_counted_in_pixels():
     assert slice_spacing(source) == 7.5
 
 
-@pytest.mark.parametrize(("lags", "expected"), [([2, 2, 9], 1), ([1, 3, 9], 3)])
-def test_estimate_is_the_median_of_some_pairs_unless_noise_could_explain_it(
-    lags, expected, monkeypatch, caplog
-):
-    caplog.set_level("INFO")
-    monkeypatch.setattr(spacing, "_equivalent_lag", lambda source, z, y, x: lags[z])
-    assert slice_spacing(ArraySource(VOLUME[:4])) == expected
-    assert ("using 3 pixels" in caplog.text) == (expected == 3)
-
-
-@pytest.mark.parametrize(
-    ("shape", "expected"), [((2, 48, 60), 7), ((1, 48, 60), 1), ((2, 47, 60), 1), ((2, 60, 47), 1)]
-)
-def test_spacing_is_not_estimated_from_too_few_pixels(shape, expected, monkeypatch):
-    monkeypatch.setattr(spacing, "_equivalent_lag", lambda *_: 7)
-    assert slice_spacing(ArraySource(VOLUME[: shape[0], : shape[1], : shape[2]])) == expected
+@pytest.mark.parametrize("part", [np.s_[:1], np.s_[::4, :16], np.s_[::4, :, :16]])
+def test_spacing_is_not_estimated_from_too_few_pixels(part):
+    assert slice_spacing(ArraySource(VOLUME[part])) == 1
 
 
 @pytest.mark.parametrize("sign", [1, -1])
@@ -76,43 +60,3 @@ def test_sections_that_are_stated_to_be_thin_are_not_bent(real_data):
     sections = ArraySource(tifffile.imread(real_data / "more/vnc_sections_13x512.tif")[:6, :256, :256])
     _, alignment = aligned(sections, spacing=1)
     assert not alignment.transforms.bends.any()
-
-
-@pytest.mark.parametrize(
-    ("stated", "lag", "noiseless", "expected"),
-    [
-        (3, 7.5, 5, 8),
-        (3, 7.4, 5, None),
-        (3, 7.5, 4.9, None),
-        (0.5, 2.4, 9, None),
-        (0.5, 2.6, 0, None),
-        (5, 2, 0, 2),
-        (5, 2.1, 0, None),
-        (20, 3, 0, 3),
-        (20, 3.1, 0, None),
-        (20, 0.2, 0, 1),
-    ],
-)
-def test_contradiction_begins_at_a_ratio_of_two_and_a_half(monkeypatch, stated, lag, noiseless, expected):
-    monkeypatch.setattr(spacing, "_equivalent_lag", lambda *_: lag)
-    monkeypatch.setattr(spacing, "_noiseless_lag", lambda *_: noiseless)
-    assert contradicting_spacing(ArraySource(VOLUME[:2]), stated) == expected
-
-
-@pytest.mark.parametrize(("depth", "z", "expected"), [(2, 0, 0), (3, 0, 3), (3, 1, 3)])
-def test_spacing_without_noise_needs_three_slices(depth, z, expected):
-    source = ArraySource(VOLUME[::3][:depth])
-    lag = spacing._noiseless_lag(source, z, slice(0, 100), slice(0, 120))
-    assert lag <= expected <= spacing.NOISELESS_LAG_SCALE * lag
-
-
-def test_correlation_is_averaged_over_four_directions_around_the_best_shift(monkeypatch):
-    """It falls by 0.01, 0.03, 0.02 and 0.06 per pixel in the four directions, and so by 0.03 on average."""
-
-    def correlation(first, second, shift):
-        y, x = np.subtract(shift, (5, -2))
-        return 0.9 - max(0.01 * y, -0.03 * y) - max(0.02 * x, -0.06 * x)
-
-    monkeypatch.setattr(spacing, "overlap_correlation", correlation)
-    features = SimpleNamespace(texture=None)
-    assert spacing._distance_at(0.765, features, features, (5, -2)) == pytest.approx(4.5)

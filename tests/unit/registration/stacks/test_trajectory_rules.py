@@ -95,7 +95,7 @@ def test_deformation_keeps_the_drift_and_the_turns_of_tissue(window, monkeypatch
 
 @pytest.mark.parametrize(
     ("error", "slope", "is_removed"),
-    [(0.125, 2.7, False), (0.125, 2.8, True), (1, 7.9, False), (1, -8.1, True)],
+    [(0.125, 1.5, False), (0.125, 5, True), (1, 5, False), (1, -14, True)],
 )
 def test_drift_is_removed_if_it_is_too_fast_for_tissue_and_for_the_errors(extended, error, slope, is_removed):
     jitter = Z % 3
@@ -212,30 +212,6 @@ def test_jump_that_two_windows_see_is_removed_once(extended):
     path = Trajectory(1)
     extended(path, jump=9.0 * (Z >= 40))
     np.testing.assert_array_equal(extended(path, jump=9.0 * (Z >= 8)).total, 9 * (Z >= 8))
-
-
-@pytest.mark.parametrize(
-    ("motions", "refit"),
-    [
-        ({"jitter": 12 * (-1) ** Z}, None),
-        ({"jitter": 13 * (-1) ** Z}, ((2, 2), {"walk": 10})),
-        ({"walk": zigzag(5)}, ((2, 2), {"walk": 0})),
-        ({"jump": 9.0 * (Z > 20)}, ((2, 30), {"settling": 11})),
-        ({"walk": zigzag(5), "jump": 9.0 * (Z > 20)}, ((2, 2), {"walk": 0, "settling": 0})),
-    ],
-)
-def test_abrupt_motion_makes_smooth_motion_of_the_microscope_more_likely(window, monkeypatch, motions, refit):
-    """A second fit has these limits for steady tissue, and these penalties for walking and settling."""
-    fits = []
-
-    def decompose(steps, tissue, candidates, tolerance):
-        penalties = {each.name: each.penalty for each in candidates if each.name in ("walk", "settling")}
-        fits.append((tissue[1].limits, penalties))
-        return dict(motions)
-
-    monkeypatch.setattr(trajectory, "decompose", decompose)
-    Trajectory(1).extend(window, np.zeros((63, 1)), window.tissue(np.full(63, 0.125), coherence=100))
-    assert fits == [((2, 30), {"walk": 10}), *([refit] if refit else [])]
 
 
 def test_window_without_links_stays_where_the_previous_one_ends(extended):

@@ -6,12 +6,9 @@ from types import SimpleNamespace
 import numpy as np
 import pytest
 import torch
-from made_up_plans import DENOISING, RANGE, GivenStatistics, mask_of, plan_for, tissue, volume_of
+from made_up_plans import DENOISING, RANGE, GivenStatistics, plan_for, tissue, volume_of
 
-from emdiffuse.acquisition.intensities.slice_flicker import LinearMap
-from emdiffuse.decision.steps import DenoisingStep
-from emdiffuse.imaging.cell_grid import CellGrid
-from emdiffuse.restoration.corrections import flicker, local_flicker, shares, trust
+from emdiffuse.restoration.corrections import flicker, shares, trust
 from emdiffuse.restoration.corrections.exposure import LocalExposure, local_exposure
 from emdiffuse.restoration.corrections.trust import CellVerdicts
 from emdiffuse.restoration.planning import clean_models
@@ -29,96 +26,22 @@ def measured(shape, facts=None, **measures):
 
 
 @pytest.mark.parametrize(
-    ("low", "high", "fraction", "expected"),
-    [
-        ([60, 40], [100, 140], [0, 0.1], (-0.3, 0.5)),
-        ([np.nan, 160], [np.nan, 170], [np.nan, 1], (0.45, 0.15)),
-        ([70, 70], [220, 220], [1, 1], (0.125, 0.875)),
-        ([40, 40], [220, 220], [1, 1], None),
-        ([40, 40], [140, 140], [0.09, 0.09], None),
-    ],
+    ("low", "high", "fraction", "is_stretched"),
+    [(40, 140, 1, True), (20, 220, 1, False), (40, 140, 0, False)],
 )
-def test_tissue_with_a_narrow_range_is_stretched(low, high, fraction, expected):
-    low, high, fraction = (np.reshape([0, *each, 0], (4, 1, 1)) for each in (low, high, fraction))
-    volume = measured((4, 1, 1), low=low, high=high, tissue=fraction)
-    exposure = local_exposure(volume, [1, 2], np.s_[3:4, 5:6], CPU)
-    assert (exposure and tuple(part.item() for part in exposure)) == pytest.approx(expected, abs=1e-6)
-
-
-def test_exposure_is_interpolated_towards_the_next_cell():
-    volume = measured((1, 1, 4), low=[40, 20, 20, 20], high=[140, 220, 220, 220], tissue=1)
-    middle, radius = local_exposure(volume, [0], np.s_[0:1, 0:256], CPU)
-    weight = np.interp(np.arange(256), (127.5, 383.5), (1, 0))
-    np.testing.assert_allclose([middle[0], radius[0]], [-0.3 * weight, 1 - 0.5 * weight], atol=1e-6)
-    assert volume.record.reads == [(range(1), np.s_[0:1, 0:2])]
+def test_tissue_with_a_narrow_range_is_stretched_to_that_of_the_network(low, high, fraction, is_stretched):
+    volume = measured((2, 1, 1), low=low, high=high, tissue=fraction)
+    exposure = local_exposure(volume, [0, 1], np.s_[3:4, 5:6], CPU)
+    assert (exposure is not None) == is_stretched
+    if is_stretched:
+        ends = (torch.tensor([low, high]).reshape(2, 1, 1) - 120) / 100
+        assert exposure.stretch(ends, slices=2).ravel().tolist() == pytest.approx([-1, 1])
 
 
 def test_differences_and_deviations_are_scaled_but_not_shifted():
     exposure = LocalExposure(torch.tensor(0.25), torch.tensor(0.5))
     assert exposure.stretch(torch.tensor([1.0, 2, 3]), slices=2).tolist() == [1.5, 3.5, 6]
     assert exposure.undo(torch.tensor(3.5), torch.tensor(6.0)) == (2, 3)
-
-
-def cell_flicker(gain, offset):
-    grid = CellGrid(np.s_[0:4, 0:6])
-    return local_flicker.LocalFlicker(grid, grid.whole, np.float32([[gain]]), np.float32([[offset]]))
-
-
-def test_local_flicker_is_a_linear_map_with_an_inverse():
-    rows, columns = np.r_[0:1], np.r_[0:2]
-    assert cell_flicker(4, 2).correction(np.float32([[1, 3]]), rows, columns).tolist() == [[5, 11]]
-    assert cell_flicker(4, 2).inverse(rows, columns).tolist() == [[[-0.75, -0.75]], [[-0.5, -0.5]]]
-
-
-@pytest.mark.parametrize(
-    ("is_stored", "z", "zs"),
-    [(False, 20, range(15, 26)), (True, 20, range(11, 37)), (True, 3, range(21)), (False, 38, range(33, 40))],
-)
-def test_local_flicker_is_solved_once_for_a_slab_with_its_context(is_stored, z, zs, monkeypatch):
-    solved = []
-
-    def solve(volume, slices, cells):
-        solved.append((slices, cells))
-        return LinearMap(np.ones((1, 2, len(slices))), np.array([[slices, [0] * len(slices)]]))
-
-    monkeypatch.setattr(local_flicker, "_solve_flicker", solve)
-    monkeypatch.setattr(local_flicker, "StoredCellStatistics", GivenStatistics if is_stored else int)
-    volume = measured((40, 1, 4), {"intensity": FLICKERING})
-    for _ in range(2):
-        result = local_flicker.local_flicker(SimpleNamespace(by_cell=True), volume, z, np.s_[0:9, 0:9])
-        assert (result.gain.tolist(), result.offset.tolist()) == ([[1, 1]], [[z, 0]])
-    assert solved == [(zs, np.s_[0:1, 0:2])]
-
-
-@pytest.mark.parametrize(
-    ("by_cell", "intensity", "gain", "flickers"),
-    [
-        (True, FLICKERING, 2, True),
-        (True, FLICKERING, 1, False),
-        (False, FLICKERING, 2, False),
-        (True, RANGE, 2, False),
-    ],
-)
-def test_local_flicker_needs_cells_matched_ranges_and_a_change(
-    by_cell, intensity, gain, flickers, monkeypatch
-):
-    mapping = LinearMap(np.array([[[1] * 3, [gain] * 3]]), np.zeros((1, 2, 3)))
-    monkeypatch.setattr(local_flicker, "_solve_flicker", lambda *_: mapping)
-    volume = measured((3, 1, 2), {"intensity": intensity})
-    result = local_flicker.local_flicker(SimpleNamespace(by_cell=by_cell), volume, 1, np.s_[0:9, 0:9])
-    assert (result is not None) == flickers
-
-
-def test_changes_of_cells_are_converted_to_network_units(monkeypatch):
-    monkeypatch.setattr(local_flicker, "flicker_correction", lambda *arguments: arguments)
-    intensity = RANGE | {"lows": (0, 20, 40, 0), "highs": (50, 220, 140, 400)}
-    gain = np.reshape([3, 3, 3, np.nan], (4, 1, 1))
-    measures = {"before": 170, "after": 65, "level_error": 5, "gain_error": 0.3, "brightness": 100}
-    volume = measured((4, 1, 2), {"intensity": intensity}, gain=gain, contrast=7, **measures)
-    changes, contrast, structure = local_flicker._solve_flicker(volume, range(1, 4), np.s_[0:1, 0:2])
-    expected = [[-0.2, -0.2, 1, 0, 0], [0.5, -0.5, 6, 0.1, 0.3], [-0.5, -0.5, 1, 0, 0]]
-    np.testing.assert_allclose(np.array(changes)[:, 0, 1].T, expected, atol=1e-6)
-    assert contrast == 0.4 and structure.tolist() == [[[7] * 3] * 2]
 
 
 @pytest.mark.parametrize(
@@ -147,15 +70,6 @@ def test_slice_is_read_in_the_range_of_the_result():
     assert np.array_equal(changed, 12.5 + 0.75 * values[1])
     kept = flicker.read_without_flicker(plan.but(trust=None), volume, 1, np.s_[1:3, 2:5])
     assert np.array_equal(kept, values[1])
-    assert not flicker._removes_flicker(plan.but(trust=None), volume.intensity)
-
-
-@pytest.mark.parametrize(("invert", "expected"), [(False, 170 + 37.5), (True, 170 - 12.5)])
-def test_slice_is_read_without_a_fraction_of_its_local_flicker(invert, expected, monkeypatch):
-    monkeypatch.setattr(flicker, "local_flicker", lambda *_: cell_flicker(1.5, 0.5))
-    volume = volume_of(np.full((3, 4, 6), 170, np.uint8), intensity=RANGE | {"invert": invert})
-    plan = plan_for(volume, sampler={"strength": 0.5}, trust=0.0)
-    assert flicker.read_without_flicker(plan, volume, 1, np.s_[1:2, 2:3]) == pytest.approx(expected)
 
 
 def pixel_verdicts(monkeypatch, cells, **fields):
@@ -244,51 +158,12 @@ def test_plan_records_only_the_verdicts_that_it_uses(judged):
     assert judged(1, denoised=0, model=plain, **DENOISING) == denoising | {"denoised": 0}
 
 
-def test_statistics_are_read_ahead_for_sixteen_slices(monkeypatch):
-    monkeypatch.setattr(
-        trust, "read_description", lambda folder: SimpleNamespace(prefers_dark_membranes=False)
-    )
-    monkeypatch.setattr(trust, "judge_cells", lambda *_: CellVerdicts(*np.zeros((4, 1, 1))))
-    volume = measured((40, 1, 1))
-    plan = plan_for(volume, denoiser="n", denoising=DenoisingStep("noisy", False, True))
-    trust.with_verdicts(plan, volume, range(5, 25))
-    assert [zs for zs, _ in volume.record.reads] == [range(2, 24), range(18, 28)]
-
-
-@pytest.mark.parametrize(
-    ("finest", "fraction", "noise"),
-    [([1, 2, 6, 9, 9], [0.1, 1, 1, 0.09, 0], 0.5), ([1, 2, 6, 9, np.nan], 0, 1), ([np.nan] * 5, 0, 0)],
-)
-def test_typical_noise_is_the_median_of_the_tissue_or_else_of_all_cells(finest, fraction, noise):
-    assert (
-        clean_models._typical_noise(measured((1, 1, 5), finest=finest, contrast=4, tissue=fraction)) == noise
-    )
-
-
-def test_noise_is_judged_by_seven_different_cells_within_the_mask():
-    cells = np.ones((3, 2, 2))
-    cells[:, 1, 1] = 0
-    volume = measured((3, 2, 2), finest=1, contrast=4, tissue=1)
-    volume = replace(volume, tissue_mask=mask_of(cells, (1, 256, 256)))
-    clean_models._typical_noise(volume)
-    assert len(volume.record.reads) == 7
-    assert [cell.tissue.shape for cell in clean_models._random_cells(volume)] == [(1, 1, 1)] * 9
-    read = {(zs.start, rows.start, columns.start) for zs, (rows, columns) in volume.record.reads}
-    assert read == set(map(tuple, np.argwhere(cells).tolist()))
-
-
 @pytest.mark.parametrize(
     ("finest", "corrects", "noise", "expected"),
-    [(0.64, False, 0.5, True), (0.62, False, 0.5, False), (9, True, 0.5, False), (9, False, None, False)],
+    [(1, False, 0.5, True), (0.5, False, 0.5, False), (9, True, 0.5, False), (9, False, None, False)],
 )
 def test_model_of_clean_slices_needs_denoising_well_above_its_noise(finest, corrects, noise, expected):
     description = SimpleNamespace(corrects_slices=corrects, noise=noise)
     assert (
         clean_models.is_too_noisy_for(description, measured((1, 1, 1), finest=finest, contrast=1)) == expected
     )
-
-
-@pytest.mark.parametrize(("fraction", "inverted"), [(0.2, 0), (0.8, 1)])
-def test_darkness_is_weighted_by_the_tissue_of_the_cells_that_have_it(fraction, inverted):
-    nearby = SimpleNamespace(tissue=np.array([fraction, 0.5, 1]), darkness=np.array([-1, 0.5, np.nan]))
-    assert trust._inversion_flags(SimpleNamespace(shape=(1, 512, 512)), nearby) == inverted

@@ -111,19 +111,3 @@ def test_margins_are_unmeasured_only_with_a_denoising_step_and_hidden_annotation
     assert np.array_equal(margins.unmeasured_mask(plan, aligned, 1, WHOLE), label | marked(np.s_[:, 35:]))
     assert np.array_equal(margins.unmeasured_mask(plan_for(aligned), aligned, 1, WHOLE), label)
     assert not margins.common_margin_mask(plan, replace(aligned, annotations=None), [1], WHOLE).any()
-
-
-@pytest.mark.parametrize(("shift", "expected"), [(2, []), (3, [39]), (-2, []), (-3, [0])])
-def test_two_pixels_of_a_repeated_edge_count_as_measured(shift, expected):
-    transforms = SliceTransforms.unmoved(1, (24, 40))
-    transforms.matrices[0, 0, 2] = shift
-    assert (
-        np.flatnonzero(margins._margin(transforms, (24, 40), 0, np.r_[5:6], np.r_[:40])).tolist() == expected
-    )
-
-
-def test_distant_slice_stands_in_if_it_is_the_only_one_with_the_pixel():
-    masks = np.array([[1, 1, 0], [1, 0, 0], [0, 0, 0]], bool)[:, None]
-    pixels, patterns, weights = margins.substitution_weights([4, 5, 9], masks)
-    assert (pixels.tolist(), patterns.tolist()) == ([0, 1], [3, 1])
-    assert weights[:, :, 3].tolist() == [[0, 0, 1]] * 3

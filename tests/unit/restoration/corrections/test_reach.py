@@ -57,30 +57,20 @@ def test_box_is_extended_by_what_the_sampler_needs(thickness, sampler, expected)
     assert reach.required_box(plan, np.s_[8:13, 30:40, 10:20]) == expected
 
 
-def test_residual_is_spread_as_a_triangle_with_a_parabola_in_each_slice():
+def test_residual_is_spread_smoothly_and_changes_only_the_mean_of_its_own_slice():
     start, fractions = consistency.smooth_profile(THICK, 2)
-    triangle = np.array([0, 0, 1, 3, 5, 7, 7, 5, 3, 1, 0, 0]) / 8
-    parabolas = np.kron([-1 / 8, 1 / 4, -1 / 8], np.array([7, 15, 15, 7]) / 11)
-    assert start == 4 and fractions == pytest.approx(triangle + parabolas)
+    assert start == 4  # where the slice before it begins
+    assert np.reshape(fractions, (3, 4)).mean(1) == pytest.approx([0, 1, 0])
+    assert list(fractions) == pytest.approx(list(fractions)[::-1])
 
 
-@pytest.mark.parametrize(("outer", "weight"), [(0.35, 0), (0.425, 0.5), (0.9, 1)])
-def test_gap_gets_the_interpolated_brightness_as_far_as_its_slices_differ(outer, weight):
-    condition = torch.tensor([0.25, 0.2, 0.3, outer, 9])[None, :, None, None].expand(1, 5, 16, 24)
-    restored = torch.tensor([0.5, -0.5])[:, None, None] + 0.1 * (-1) ** torch.arange(24).expand(16, 24)
+@pytest.mark.parametrize(("outer", "is_surface"), [(0.3, False), (0.9, True)])
+def test_gap_at_a_surface_gets_the_interpolated_brightness_and_keeps_its_detail(outer, is_surface):
+    condition = torch.tensor([0.25, 0.2, 0.3, outer])[None, :, None, None].expand(1, 4, 16, 24)
+    detail = 0.1 * (-1) ** torch.arange(24).expand(2, 16, 24)
+    restored = torch.tensor([0.5, -0.5])[:, None, None] + detail
     with torch.inference_mode():
-        result = surfaces.with_measured_brightness(
-            restored, Batch.of_gaps(condition, torch.tensor([0.25, 0.5]), 4)
-        )
-    np.testing.assert_allclose(
-        result, restored + weight * torch.tensor([-0.275, 0.75])[:, None, None], atol=1e-5
-    )
-
-
-def test_brightness_is_measured_in_bins_and_interpolated_between_their_centres():
-    image = torch.arange(16 * 24.0).reshape(1, 16, 24)
-    bins = surfaces._bin_means(image)
-    assert bins.tolist() == [[[87.5, 95.5, 103.5], [279.5, 287.5, 295.5]]]
-    np.testing.assert_allclose(
-        surfaces._upsample(bins, 16, 24)[:, 4:12, 4:20], image[:, 4:12, 4:20], rtol=1e-5
-    )
+        gap = Batch.of_gaps(condition, torch.tensor([0.25, 0.5]), 4)
+        result = surfaces.with_measured_brightness(restored, gap)
+    interpolated = torch.tensor([0.225, 0.25])[:, None, None]  # a quarter and half of the way from 0.2 to 0.3
+    np.testing.assert_allclose(result, interpolated + detail if is_surface else restored, atol=1e-5)

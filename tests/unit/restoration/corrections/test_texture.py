@@ -6,7 +6,8 @@ import torch
 from scipy.ndimage import gaussian_filter, rotate, zoom
 
 import emdiffuse
-from emdiffuse.restoration.corrections.texture import band_powers, keep_texture, noise_bound
+from emdiffuse.restoration.corrections import texture
+from emdiffuse.restoration.corrections.texture import NoiseBound, band_powers, keep_texture, noise_bound
 from emdiffuse.restoration.running import noise_bounds
 
 SHAPE = (96, 256)
@@ -122,3 +123,41 @@ def test_check_names_and_shows_texture_that_was_erased(tmp_path):
     assert saved.verdict != "smooths" and saved.as_json()["lost_texture"] is None
     erased.save(tmp_path / "check.png")
     assert (tmp_path / "check.png").stat().st_size > 0
+
+
+def white_noise(*shape, seed=0):
+    return torch.randn(shape, generator=torch.Generator().manual_seed(seed))
+
+
+def assert_close(actual, expected):
+    np.testing.assert_allclose(actual, np.broadcast_to(expected, np.shape(actual)), rtol=1e-4, atol=1e-5)
+
+
+def test_wide_padding_does_not_lower_the_level_of_a_hole():
+    levels = torch.tensor([[10, 10, 10, 1, 1, 1] + [0.0] * 30])
+    assert texture.noisy_cells(levels).tolist() == [[True] * 2 + [False] * 34]
+
+
+def test_bound_follows_the_level_but_has_a_floor():
+    bound = NoiseBound(np.float32([2, 0.5]), np.float32([3, 1]))
+    assert bound.at(torch.tensor([[1.0, 4.0]])).tolist() == [[[3, 8]], [[1, 2]]]
+
+
+def test_all_bands_but_the_finest_are_put_back_into_a_scan_without_noise():
+    scan, denoised = white_noise(16, 32), 0.25 * white_noise(16, 32, seed=1)
+    bound = NoiseBound(np.zeros(4, np.float32), np.full(4, 1e-9, np.float32))
+    expected = denoised + texture.split_into_bands(scan - denoised).sum(0)
+    assert_close(texture.keep_texture(scan, denoised, bound), expected)
+
+
+def test_white_noise_has_the_same_power_in_every_band_and_its_bound_lies_near_it():
+    powers = texture.band_powers(3 * white_noise(128, 128))
+    np.testing.assert_allclose(powers.mean((1, 2)), 3**2, rtol=0.1)
+    assert all(3**2 / 2 < least < 3 * 3**2 for least in texture.noise_bound(powers)[1])
+    assert texture.noise_bound(0 * powers) is None
+
+
+@pytest.mark.parametrize("level", [0.1, np.inf, np.nan])
+def test_hole_and_its_neighbours_do_not_count_as_noisy(level):
+    levels = torch.tensor([[10, 10, 10, level, 10, 10, 10]])
+    assert texture.noisy_cells(levels).tolist() == [[True] * 2 + [False] * 3 + [True] * 2]

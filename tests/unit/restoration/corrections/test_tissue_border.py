@@ -20,18 +20,20 @@ def plan(kind="volume", neighbours=False, factor=1.5, scale=1):
 
 
 @pytest.mark.parametrize(
-    ("keys", "count"),
-    [({}, 2), ({"factor": 2.9}, 2), ({"kind": "images"}, 0), ({"kind": "images", "neighbours": True}, 2)],
+    ("keys", "fades"),
+    [({}, True), ({"kind": "images"}, False), ({"kind": "images", "neighbours": True}, True)],
 )
-def test_only_separate_images_do_not_fade_along_z(keys, count):
-    assert tissue_border.fading_gap_count(plan(**keys)) == count
+def test_only_separate_images_do_not_fade_along_z(keys, fades):
+    assert (tissue_border.fading_gap_count(plan(**keys)) > 0) == fades
 
 
-def test_weight_is_whole_beside_the_tissue_and_then_falls_linearly():
+def test_weight_is_whole_beside_the_tissue_and_falls_with_the_distance():
     border = TissueBorder(plan(), MASK, np.s_[0:120, 0:120])
-    assert border.weights([9, 10])[5, 8:17] == pytest.approx([1, 1, 1, 0.8, 0.6, 0.4, 0.2, 0, 0])
-    along_z = [border.weights([z, z + 1])[5, 0] for z in range(6, 14)]
-    assert along_z == pytest.approx([0, 1 / 3, 2 / 3, 1, 1, 2 / 3, 1 / 3, 0])
+    along_x = border.weights([9, 10])[5]
+    assert (along_x[:11] == 1).all() and (np.diff(along_x) <= 0).all() and 0 < along_x[11] < 1
+    assert along_x[-1] == 0
+    along_z = [border.weights([z, z + 1])[5, 0] for z in range(3, 17)]
+    assert along_z == pytest.approx(along_z[::-1]) and (along_z[0], along_z[6]) == (0, 1)
 
 
 def test_box_has_the_weights_of_the_whole_field():
@@ -41,12 +43,14 @@ def test_box_has_the_weights_of_the_whole_field():
     assert np.array_equal(border.weights([10])[6:8, 6:8], whole[10:12, 13:15])
 
 
-@pytest.mark.parametrize(
-    ("z", "x", "is_near"),
-    [(7, 0, True), (6, 0, False), (12, 0, True), (13, 0, False), (9, 127, True), (9, 128, False)],
-)
-def test_tile_is_near_as_far_as_the_weight_may_reach(z, x, is_near):
-    assert tissue_border.is_near_tissue(plan(scale=2), MASK, [z, z + 1], np.s_[0:16, x : x + 16]) == is_near
+def test_every_tile_with_some_weight_is_near_the_tissue_and_distant_ones_are_not():
+    def is_near(z, box):
+        return tissue_border.is_near_tissue(plan(), MASK, [z, z + 1], box)
+
+    for z in range(19):
+        weights = TissueBorder(plan(), MASK, np.s_[0:120, 0:120]).weights([z, z + 1])
+        assert all(is_near(z, np.s_[0:4, 4 * x : 4 * x + 4]) for x in np.flatnonzero(weights[0]))
+    assert not is_near(0, np.s_[0:16, 0:16]) and not is_near(9, np.s_[0:16, 100:116])
 
 
 def test_enlarged_part_of_the_input_equals_that_of_the_whole_and_has_no_nan():

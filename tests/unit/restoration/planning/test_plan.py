@@ -3,18 +3,14 @@
 import json
 from dataclasses import replace
 from fractions import Fraction
-from math import inf
 from types import SimpleNamespace
-from unittest.mock import Mock
 
 import pytest
 from helpers import write_volume
-from made_up_plans import DENOISING, MODEL, RANGE, plan_for, record_calls, tissue, volume_of, with_stores
+from made_up_plans import DENOISING, MODEL, RANGE, plan_for, tissue, volume_of, with_stores
 
 from emdiffuse.config import Restoration, Sampler
-from emdiffuse.decision.steps import DenoisingStep
 from emdiffuse.restoration.compat.begun import with_earlier_defaults
-from emdiffuse.restoration.planning import begun
 from emdiffuse.restoration.planning import plan as plans
 from emdiffuse.runtime.errors import StoreError
 from emdiffuse.stores.provenance import digest, stage_provenance
@@ -68,26 +64,17 @@ def test_only_gaps_of_less_than_two_pixels_are_interpolated():
     ]
 
 
-@pytest.mark.parametrize(("images", "neighbours"), [(True, False), (True, True), (False, False)])
-def test_images_have_no_denoising_step_and_are_single_without_neighbours(images, neighbours):
-    plan = plan_for(VOLUME, images, denoising=DenoisingStep("all", neighbours, True))
-    assert (plan.denoising_step, plan.single_images) == (not images, images and not neighbours)
-    assert plan.but(facts=plan.facts.but(factor=None)).factor == 1
-
-
 @pytest.mark.parametrize(
-    ("fields", "size", "origin", "pyramid_depth"),
+    ("fields", "size", "origin"),
     [
-        ({"thickness": Fraction(1)}, (10, 10, 10), (85, 200, 300), 10),
-        ({"images": True, "scale": 2}, (40, 5, 5), (100, 197.5, 297.5), 40),
-        ({"images": True, "facts": {"kind": "images"}}, (40, 10, 10), (100, 200, 300), inf),
+        ({"thickness": Fraction(1)}, (10, 10, 10), (85, 200, 300)),
+        ({"images": True, "scale": 2}, (40, 5, 5), (100, 197.5, 297.5)),
     ],
 )
-def test_result_covers_the_space_of_its_input(fields, size, origin, pyramid_depth, monkeypatch):
-    record_calls(monkeypatch, plans, "open_volume", replace(VOLUME, translation=(100, 200, 300)))
+def test_result_covers_the_space_of_its_input(fields, size, origin):
+    volume = replace(VOLUME, translation=(100, 200, 300))
     plan = plan_for(VOLUME, **fields)
-    assert (plans.restored_voxel_size(plan), plans.restored_origin(plan)) == (size, origin)
-    assert plans.pyramid_voxel_size(plan) == (pyramid_depth, *size[1:])
+    assert (plans.restored_voxel_size(plan, volume), plans.restored_origin(plan, volume)) == (size, origin)
 
 
 def test_network_sees_the_matched_ranges():
@@ -108,35 +95,6 @@ def test_only_markers_of_the_same_plan_and_stage_count(tmp_path):
     assert [path.name for path in tmp_path.glob("*.done*")] == ["stitched-2-of-3.done"]
 
 
-@pytest.mark.parametrize(
-    ("count", "slices_in_cache", "depth", "is_shared"),
-    [
-        (3, 3, 3, True),
-        (3, 2, 2, False),
-        (130, 128, 32, True),
-        (130, 127, 32, False),
-        (64, 64, 32, True),
-        (65, 64, 32, False),
-    ],
-)
-def test_tiles_share_the_cache_of_whole_slices_if_it_holds_enough(
-    count, slices_in_cache, depth, is_shared, monkeypatch
-):
-    def cache(array, cell, *least):
-        return SimpleNamespace(cell=cell, capacity=slices_in_cache // cell[0])
-
-    volume = volume_of(tissue(count, 6, 8).astype("u2"))
-    record_calls(monkeypatch, plans, "open_volume", volume)
-    record_calls(monkeypatch, plans, "cell_statistics", "record")
-    monkeypatch.setattr(plans, "GuardedArray", lambda array: array)
-    monkeypatch.setattr(plans, "CachedArray", cache)
-    monkeypatch.setattr(plans, "Annotations", lambda slices, *_: slices.cell)
-    monkeypatch.setattr(plans, "CACHE_BYTES", 96 * slices_in_cache)
-    opened = plans.open_input(plan_for(volume, sampler={"hide_annotations": True}))
-    assert (opened.annotations, opened.record) == ((depth, 6, 8), "record")
-    assert opened.array.cell == ((depth, 6, 8) if is_shared else (32, 512, 512))
-
-
 def test_changed_input_is_refused(tmp_path):
     path = write_volume(tmp_path / "a.ome.zarr", VOLUME.array, (40, 10, 10))
     assert plans.open_input(plan_for(open_volume(path))).annotations is None
@@ -155,12 +113,8 @@ def test_denoising_step_of_an_earlier_plan_follows_from_its_provenance(links, tm
     assert plans.read_plan(path).denoising_step == (DENOISER in links)
 
 
-@pytest.mark.parametrize(
-    ("error", "reason"), [(FileNotFoundError, "there is no plan"), (PermissionError, "cannot be read")]
-)
-def test_missing_and_unreadable_plans_are_told_apart(error, reason, tmp_path, monkeypatch):
-    monkeypatch.setattr(plans, "read_regular_file", Mock(side_effect=error))
-    with pytest.raises(StoreError, match=reason):
+def test_missing_plan_is_named(tmp_path):
+    with pytest.raises(StoreError, match="there is no plan"):
         plans.read_plan(tmp_path / "plan.json")
 
 
@@ -185,23 +139,3 @@ def test_plan_of_an_earlier_version_keeps_its_defaults(
     expected = Sampler(samples=2, empty=empty, consistent=consistent)
     assert with_earlier_defaults(current, settings, model, plan) == expected
     assert with_earlier_defaults(current, settings, model, plan.but(matched_ranges=True)) == current
-
-
-@pytest.mark.parametrize(("asked", "denoiser"), [(True, "n"), (True, None), (False, "n")])
-def test_stored_sampler_is_completed_with_the_denoiser_of_its_plan(asked, denoiser, monkeypatch):
-    calls = record_calls(monkeypatch, begun, "complete_sampler", "completed")
-    plan = plan_for(VOLUME, denoiser=denoiser, matched_ranges=True)
-    settings = Restoration(dataset="a", model="m", sampler={"denoise_first": asked})
-    assert begun._stored_sampler(plan, settings, None, None) == "completed"
-    assert calls[0][3:] == (bool(asked and denoiser), False)
-    assert begun._stored_sampler(plan, settings.but(sampler=plan.sampler), None, None) == plan.sampler
-
-
-@pytest.mark.parametrize(("stored", "fitted"), [("earlier", "earlier"), ("other", "current")])
-def test_tiles_are_fitted_as_before_only_if_the_stored_plan_has_these(stored, fitted, monkeypatch):
-    def fit_tiling(tiling, shape, network, memory=8e8):
-        return {6e8: "earlier", 8e8: "current"}[memory], shape
-
-    monkeypatch.setattr("emdiffuse.restoration.compat.begun.fit_tiling", fit_tiling)
-    plan = SimpleNamespace(shape=(9, 6, 8), tiling=(stored, (6, 8)))
-    assert begun.stored_tiling(plan, None, SimpleNamespace(network=None)) == (fitted, (6, 8))

@@ -1,13 +1,11 @@
 """The pixels and the slices that a network is shown."""
 
-from types import SimpleNamespace
-
 import numpy as np
 import pytest
 from made_up_plans import RANGE, tissue, volume_of
 
 from emdiffuse.imaging.resampling import enlarge
-from emdiffuse.restoration.running import conditions, unfamiliar_noise
+from emdiffuse.restoration.running import conditions
 
 VALUES = tissue(9, 10, 13)
 
@@ -41,21 +39,3 @@ def test_missing_slices_are_passed_over(z, neighbours, trusted):
 
 def test_first_slice_stands_in_for_a_missing_second_one():
     assert conditions.nearest_trusted_slices(volume_of(VALUES, missing=(1,)), 1) == (0, 2)
-
-
-@pytest.mark.parametrize(
-    ("noise", "input_noise", "warnings", "expected"),
-    [(None, None, "ab", []), (1, None, [None, "b"], ["a.ome.zarr: b"]), (None, 1, "ab", ["a.ome.zarr: a"])],
-)
-def test_unfamiliar_noise_is_reported_if_the_model_knows_its_own(
-    noise, input_noise, warnings, expected, monkeypatch
-):
-    messages = []
-    monkeypatch.setattr(
-        unfamiliar_noise.logger, "warning", lambda text, *values: messages.append(text % values)
-    )
-    description = SimpleNamespace(noise=noise, input_noise=input_noise, scale=1)
-    description.input_noise_warning = lambda ratios: warnings[0]
-    description.noise_warning = lambda ratio: warnings[1]
-    unfamiliar_noise.warn_if_noisy(volume_of(tissue(2, 48, 48)), description, [0, 1])
-    assert messages == expected

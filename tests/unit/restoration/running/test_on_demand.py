@@ -19,8 +19,9 @@ from emdiffuse.acquisition.conversion.on_demand import SourceVolume
 from emdiffuse.config.shipped import model_in_folder
 from emdiffuse.decision.decision import explicit_chain
 from emdiffuse.readers import open_source
+from emdiffuse.restoration.output.assembly import TileValues
 from emdiffuse.restoration.running.inference import TileRunner, WorkCancelled
-from emdiffuse.restoration.running.on_demand import RestoredVolume
+from emdiffuse.restoration.running.on_demand import RestoredVolume, TileCache
 from emdiffuse.stores.provenance import stage_provenance
 from emdiffuse.stores.survey import InputSurvey
 from emdiffuse.stores.volume import open_volume
@@ -195,3 +196,47 @@ def test_saving_reuses_the_tiles_of_a_partly_viewed_block(specimen, small_model,
     restored.save(tmp_path / "a.tif")
     assert gaps == [0, 2]
     np.testing.assert_array_equal(tifffile.imread(tmp_path / "a.tif"), restored)
+
+
+def key(number):
+    return ((number, number + 1),)
+
+
+def part(number):
+    return TileValues((slice(number, number + 1),), torch.zeros(25))
+
+
+def test_cache_evicts_the_least_recently_used_tiles_that_are_not_pinned():
+    cache = TileCache(capacity=300)
+    with cache.pinned([key(0)]):
+        with cache.pinned([key(0), key(1)]):
+            for number in range(5):
+                cache.put(part(number))
+            assert cache[key(1)].box == part(1).box
+        assert [number for number in range(5) if key(number) in cache] == [0, 1, 4]
+
+
+STACK = np.random.default_rng(0).uniform(60, 180, (5, 16, 64)).astype(np.float32)
+
+
+BOX = np.s_[3:14, 2:9, 5:60]
+
+
+def test_preview_interpolates_between_the_measured_slices():
+    volume = emdiffuse.restore(STACK, "vemdiffuse", factor=4).volume
+    linear = np.apply_along_axis(lambda line: np.interp(np.arange(17) / 4, np.arange(5), line), 0, STACK)
+    np.testing.assert_allclose(volume.preview("restored", BOX), linear[BOX], atol=1e-3)
+    assert not volume.preview("uncertainty", BOX).any() and volume.missing(BOX)
+
+
+def test_preview_of_thick_slices_is_not_extrapolated():
+    volume = emdiffuse.restore(STACK, "linear", factor=4, thickness=1).volume
+    preview = volume.preview("restored", np.s_[0:20, 0:16, 0:64])
+    np.testing.assert_allclose(preview[[0, -1]], STACK[[0, -1]], atol=1e-3)
+
+
+def test_box_that_exceeds_the_cache_is_read_in_parts_with_the_same_result():
+    roomy, cramped = (emdiffuse.restore(STACK, "linear", factor=4).volume for _ in range(2))
+    cramped.cache = TileCache(capacity=0)
+    np.testing.assert_array_equal(cramped.read("restored", BOX), roomy.read("restored", BOX))
+    assert cramped.missing(BOX) and not roomy.missing(BOX)

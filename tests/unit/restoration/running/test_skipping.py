@@ -1,5 +1,6 @@
 """Blank canvas and what lies outside a tissue mask need no network, and change no voxel of the tissue."""
 
+from dataclasses import replace
 from fractions import Fraction
 from unittest import mock
 
@@ -9,11 +10,13 @@ import simulated
 import tifffile
 import torch
 from helpers import write_volume
+from made_up_plans import mask_of, plan_for, tissue, volume_of
 from restoring import image_model, settings, small_shards, volumes
 
 import emdiffuse
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.slice_grid import SliceGrid
+from emdiffuse.core.tiles import Tile
 from emdiffuse.imaging.resampling import enlarge
 from emdiffuse.restoration.output.stitch import pyramid, stitch
 from emdiffuse.restoration.planning.plan import open_input, read_plan
@@ -25,6 +28,7 @@ from emdiffuse.restoration.running.shards import OutputShards
 from emdiffuse.restoration.running.worker import restore
 from emdiffuse.runtime.errors import StoreError
 from emdiffuse.stores.array import Array
+from emdiffuse.stores.facts import RealSlices
 from emdiffuse.stores.pyramid import average_box
 
 MEAN = {"name": None, "steps": 1, "samples": 1, "texture": None}
@@ -238,3 +242,63 @@ def test_expected_tiles_follow_the_gaps_around_a_missing_slice():
     grid = mock.Mock(z=SliceGrid(6, Fraction(4), missing=(1,)))  # the gaps are 0-2, 2-3, 3-4 and 4-5
     has_tissue = np.arange(6)[:, None, None] == 3
     assert skipping._any_in_gaps(has_tissue, grid, depth=1, margin=0).ravel().tolist() == [0, 1, 1, 0]
+
+
+def canvas(first, second, width):
+    """Return two slices that are uniform in their first columns; the first tile has 28 of them."""
+    values = tissue(2, 16, 128)
+    values[0, :, :width] = first
+    values[1, :, :width] = second
+    return volume_of(values)
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "width", "empty", "is_computed", "value"),
+    [
+        (19, 19, 28, "restore", False, 19),
+        (19, 19, 27, "restore", True, None),
+        (19, 18, 128, "restore", True, None),
+        (20, 20, 128, "restore", True, None),
+        (90, 90, 80, "plain", False, None),
+        (90, 90, 40, "plain", True, None),
+        (90, 90, 100, "mark", False, 90),
+        (90, 90, 40, "mark", True, None),
+    ],
+)
+def test_uniform_tile_is_skipped_if_it_is_copied_or_interpolated(
+    first, second, width, empty, is_computed, value
+):
+    volume = canvas(first, second, width)
+    plan = plan_for(volume, sampler={"empty": empty})
+    assert skipping.is_computed(plan, volume, Tile(0, 0, 0)) == is_computed
+    assert skipping.canvas_value(plan, volume, np.s_[0:5, 0:16, 0:28]) == value
+
+
+def test_padding_needs_a_long_run_outside_the_range_of_every_slice():
+    volume = canvas(10, 10, 128)
+    plan = plan_for(volume)
+    assert [skipping.canvas_value(plan, volume, np.s_[0:5, 0:4, 0:side]) for side in (4, 64)] == [None, 10]
+    volume = volume_of(volume.array, intensity={"low": 20, "high": 220, "lows": (20, 0), "highs": (220, 220)})
+    assert skipping.canvas_value(plan, volume, np.s_[0:5, 0:4, 0:64]) is None
+
+
+@pytest.mark.parametrize(("uncertainty", "value"), [(False, 10), (True, None)])
+def test_canvas_of_restored_slices_may_have_an_uncertainty(uncertainty, value):
+    volume = canvas(10, 10, 128)
+    facts = {"real_slices": RealSlices(model="n", estimator="", weights="", hash="")}
+    plan = plan_for(volume, sampler={"uncertainty": uncertainty}, facts=facts)
+    assert skipping.canvas_value(plan, volume, np.s_[0:5, 0:16, 0:28]) == value
+
+
+@pytest.mark.parametrize(
+    ("scale", "images", "gaps", "columns"), [(1, False, (2, 7), (2, 6)), (2, True, (1, 9), (4, 12))]
+)
+def test_tiles_near_the_tissue_are_those_that_are_computed(scale, images, gaps, columns):
+    cells = np.zeros((5, 2, 32))
+    cells[2, 1, 17] = 1
+    volume = replace(volume_of(tissue(10, 8, 128)), tissue_mask=mask_of(cells, (2, 4, 4)))
+    plan = plan_for(volume, images=images, scale=scale)
+    near = skipping.tiles_near_tissue(plan.grid, scale, volume.tissue_mask, 3 if images else 1)
+    expected = [Tile(gap, 0, column) for column in range(*columns) for gap in range(*gaps)]
+    assert skipping.needed_tiles(plan, volume, tuple(slice(0, side) for side in plan.shape)) == expected
+    assert np.argwhere(near).tolist() == sorted(map(list, expected))

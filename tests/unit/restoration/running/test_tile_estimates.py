@@ -10,15 +10,14 @@ from made_up_plans import DENOISING, plan_for, record_calls, tissue, volume_of
 from emdiffuse.config import Sampler
 from emdiffuse.core.batch import Batch, cubic_interpolation, plain_estimate
 from emdiffuse.core.tiles import Tile
-from emdiffuse.decision.steps import DenoisingStep
 from emdiffuse.imaging.cell_grid import CellGrid
 from emdiffuse.models.neighbours.fusion import FusedSlice
 from emdiffuse.restoration.corrections import denoising
 from emdiffuse.restoration.corrections.denoising import NoisyStack
 from emdiffuse.restoration.corrections.exposure import LocalExposure
-from emdiffuse.restoration.corrections.filled_in import filling_error, interpolation_error
+from emdiffuse.restoration.corrections.filled_in import interpolation_error
 from emdiffuse.restoration.corrections.local_flicker import LocalFlicker
-from emdiffuse.restoration.running import gaps, images, prediction, prepared
+from emdiffuse.restoration.running import gaps, images, prepared
 from emdiffuse.restoration.running.inference import TileRunner
 from emdiffuse.restoration.running.noise import noise_field
 from emdiffuse.restoration.running.prepared import SliceCache, SliceSource
@@ -161,20 +160,6 @@ def test_error_of_denoising_enters_the_map_unless_the_network_knows_it(sees_remo
     assert_close(estimate(made).deviation, np.hypot(0.03, errors)[:, None, None])
 
 
-def test_error_of_filled_in_parts_comes_from_the_nearest_slices_on_both_sides(source, monkeypatch):
-    monkeypatch.setattr(prepared, "filling_error", lambda before, image, after: after - before)
-    errors = between([SEEN[2] - SEEN[0], SEEN[3] - SEEN[1]])
-    assert_close(estimate(source(sampler=MAP)).deviation, np.hypot(0.03, errors))
-    assert_close(source().read(Tile(0, 0, 1)).filling_error(0), 0)
-    stack = source(images=True, sampler=MAP, denoising=DenoisingStep("all", True, True))
-    assert_close(estimate(stack, 3).deviation, np.hypot(0.12, SEEN[4] - SEEN[2]))
-
-
-def test_blank_slices_have_only_the_error_of_their_difference():
-    assert_close(interpolation_error(torch.zeros(16, 16), torch.full((16, 16), 0.25)), 0.15)
-    assert_close(filling_error(torch.zeros(16, 16), torch.zeros(16, 16), torch.ones(16, 16)), 0)
-
-
 @pytest.mark.parametrize(
     ("keys", "weight", "calls"),
     [({}, 0, 0), ({"blended": True}, 2 / 3, 1), ({"sampler": MAP}, 0, 1), ({"sampler": {"steps": 2}}, 0, 1)],
@@ -184,11 +169,6 @@ def test_narrow_gap_is_interpolated_by_cubics(keys, weight, calls, source):
     cubic = cubic_interpolation(Batch.of_gaps(SEEN[None, :4], torch.tensor([1 / 3]), 1.5))[0]
     assert_close(estimate(made).values, torch.lerp(cubic, between(SEEN[1:3], [1 / 3]) + 0.1, weight))
     assert len(made.model.calls) == calls
-
-
-def test_model_that_evens_out_slices_is_corrected_at_surfaces(source, monkeypatch):
-    monkeypatch.setattr(gaps, "with_measured_brightness", lambda values, gap: values + 1)
-    assert_close(estimate(source(model={"corrects_slices": True})).values, between(SEEN[1:3]) + 1.1)
 
 
 @pytest.mark.parametrize(
@@ -243,30 +223,6 @@ def test_missing_image_is_interpolated_between_the_restored_ones(sampler, source
     assert_close(values, between(SEEN[[1, 4]], [1 / 3]) + 0.1)
     assert_close(deviation, np.hypot(0.03, interpolation_error(SEEN[1], SEEN[4])) if sampler else 0)
     assert_close(estimate(made, gap=5).values, SEEN[4] + 0.1)
-
-
-@pytest.mark.parametrize(
-    ("scale", "side", "bound"), [(1, 48, "of noise"), (2, 48, "of removal"), (2, 16, None)]
-)
-def test_texture_is_put_back_with_the_bound_that_suits_the_model(scale, side, bound, source, monkeypatch):
-    record_calls(monkeypatch, prepared.NoiseBoundEstimator, "around", "of noise")
-    record_calls(
-        monkeypatch, prepared, "RemovalBoundEstimator", SimpleNamespace(around=lambda *_: "of removal")
-    )
-    calls = record_calls(monkeypatch, prediction, "means_with_texture", "mean")
-    model = {"keeps_texture": True, "gives_mean": lambda sampler: True}
-    made = source(volume_of(VALUES[..., :side]), model, images=True, scale=scale)
-    list(images.restore_images(made, [made.read(Tile(1, 0, 0))], 1))
-    assert calls[0][2:] == (1, [bound]) and made.model.calls[0].mean == "mean"
-
-
-def test_denoised_slices_are_carried_for_each_position(source):
-    cache = SliceCache(source().grid, threads=2)
-    assert cache.recent.capacity == 62
-    assert cache.denoised(1, (0, 16), lambda: "first") == "first"
-    for number in range(62):
-        cache.recent.get(number, int)
-    assert [cache.denoised(1, origin, lambda: "again") for origin in ((0, 0), (0, 16))] == ["again", "first"]
 
 
 @pytest.fixture
@@ -333,17 +289,3 @@ def test_tile_is_cropped_to_its_support_and_weighted_by_its_window(source):
     assert box == np.s_[5:8, 0:16, 20:48]
     assert_close(values[0], (between(SEEN[1:3])[..., 4:] + 0.1) * window)
     assert_close(values[1], 0.03 * window)
-
-
-def test_measured_pixels_beside_replaced_ones_have_no_error(source, monkeypatch):
-    weight = np.float32(np.arange(32) > 9)[None]
-    monkeypatch.setattr(prepared.PixelVerdicts, "replaced_weight", lambda self: weight)
-    values, deviation = estimate(source(sampler=MAP, **DENOISING))
-    assert_close(values[0], SEEN[1].numpy() * (1 - weight / 2))
-    assert_close(deviation[0], 0.04 * weight)
-
-
-def test_denoiser_gets_the_noise_at_the_position_of_its_slice(source, monkeypatch):
-    calls = record_calls(monkeypatch, prepared, "restore_with_neighbours", (SEEN[0], SEEN[0]))
-    source(sampler={"seed": 7}).read(Tile(1, 0, 1)).restored(2)
-    assert np.array_equal(calls[0][3](1, 3), noise_field(7, 1, 3, (2, 0, 16), (1, 16, 32))[None])

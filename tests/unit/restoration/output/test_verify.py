@@ -1,0 +1,48 @@
+"""A repair lets exactly those stages run again that wrote a lost file."""
+
+from contextlib import suppress
+
+import pytest
+from helpers import write_volume
+from restoring import content
+
+from emdiffuse.config import Restoration
+from emdiffuse.config.shipped import model_folder
+from emdiffuse.restoration.output.stitch import pyramid, stitch
+from emdiffuse.restoration.output.verify import find_plan_file, verify_restoration
+from emdiffuse.restoration.planning.planner import make_plan
+from emdiffuse.restoration.running.worker import restore
+from emdiffuse.runtime.errors import StoreError
+
+
+def run_stages(plan):
+    restore(plan, 1, 1, "cpu", done=plan.folder / "restored-1-of-1.done")
+    stitch(plan, 1, 1, plan.folder / "stitched-1-of-1.done")
+    pyramid(plan)
+
+
+@pytest.mark.parametrize(("level", "kept"), [(0, []), (1, ["restored-1-of-1.done"])])
+def test_lost_shard_is_reported_and_made_again(level, kept, specimen, tmp_path):
+    dataset = write_volume(tmp_path / "a.ome.zarr", specimen[:3:2, :32], (20, 10, 10))
+    plan = make_plan(
+        dataset, model_folder("linear"), Restoration(dataset="a", model="m"), tmp_path / "out/plan.json"
+    )
+    run_stages(plan)
+    whole = content(plan.restored / "restored")
+    (plan.restored / f"restored/{level}/c/0/0/0").unlink()
+    with pytest.raises(StoreError, match="--repair"):
+        verify_restoration(plan.folder / "plan.json")
+    assert len(list(plan.folder.glob("*.done"))) == 2, "without a repair, nothing changes"
+
+    with suppress(StoreError):
+        verify_restoration(plan.folder / "plan.json", repair=True)
+    assert [path.name for path in plan.folder.glob("*.done")] == kept
+    run_stages(plan)
+    assert content(plan.restored / "restored") == whole
+
+
+def test_plan_file_is_found_from_its_folder_or_a_neighbour(tmp_path):
+    assert find_plan_file(tmp_path) is None
+    path = tmp_path / "plan.json"
+    path.touch()
+    assert {find_plan_file(each) for each in (tmp_path, path, tmp_path / "restored.ome.zarr")} == {path}
