@@ -1,4 +1,4 @@
-"""A hint says what naming the instrument would change, and gives the command that does so."""
+"""A hint says what naming the instrument would change."""
 
 from dataclasses import replace
 
@@ -32,12 +32,3 @@ def test_hint_is_given_only_if_the_instrument_would_change_something(settings, d
     caplog.clear()
     log_hint(data, None, displaced)
     assert [subject in message for message in caplog.messages] == ([True] if subject else [])
-
-
-def test_advised_command_keeps_the_named_model_in_its_role():
-    advised = []
-    for settings in (FILLING, DENOISING):
-        log_hint(OpenedInput(VALUES, settings), advised.append)
-    filling, denoising = advised
-    assert filling.instrument and filling.named_model == FILLING.model
-    assert (denoising.model, denoising.named_denoiser) == (None, DENOISING.model)

@@ -121,3 +121,9 @@ def test_large_slices_are_viewed_in_small_tiles():
     small = emdiffuse.restore(VALUES, "linear", factor=2)
     large = emdiffuse.restore(np.broadcast_to(VALUES[:2, :1, :1], (2, 4096, 4096)), "linear", factor=2)
     assert small.for_viewing() is small and large.for_viewing().settings.tiling == Tiling()
+
+
+def test_dask_gets_the_same_voxels_in_several_chunks():
+    restored = emdiffuse.restore(np.tile(VALUES, (3, 1, 1)), "linear", factor=2)
+    assert restored.dask.npartitions > 1
+    assert_array_equal(restored.dask.compute(), restored)

@@ -1,16 +1,26 @@
 """The configuration, the sheet and the profiles that `init` writes for a proposal."""
 
+import csv
 from dataclasses import replace
 
 import pytest
+import tifffile
 import yaml
+from helpers import ROOT
+from slurm_answers import answer
+from snakemake.profiles import ProfileConfigFileParser
+from snakemake.resources import Resources
 
+from emdiffuse.config import read_config
 from emdiffuse.config.instruments import Instrument
 from emdiffuse.project.creation import write
+from emdiffuse.project.creation.cluster import ClusterSettings
 from emdiffuse.project.creation.entries import RestorationEntry
+from emdiffuse.project.creation.initialise import InitOptions, initialise
 from emdiffuse.project.creation.opening import SourceOptions
 from emdiffuse.project.creation.proposal import GivenModel, ModelProposal, ModelToTrain
 from emdiffuse.project.creation.survey import RawData
+from emdiffuse.project.creation.write import local_profile, slurm_profile
 from emdiffuse.runtime.errors import ConfigError
 
 DENOISE = ModelToTrain("denoise", "emdiffuse-n", ("pairs",), settings={"training": {"steps": 5}})
@@ -90,3 +100,80 @@ def test_sheet_has_the_columns_that_some_row_uses():
 
 def test_local_profile_divides_the_cores_among_the_gpus():
     assert set(yaml.safe_load(write.local_profile(cores=6, gpus=2))["set-threads"].values()) == {3}
+
+
+DENOISER = GivenModel("emdiffuse-n", "emdiffuse-n")
+
+
+@pytest.fixture(autouse=True)
+def folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
+
+@pytest.mark.parametrize(
+    "text", ["012345", "1e3", "0x10", "all", "no", "2024-1", "a: b #c", "l\\1", "?x", "🔬"]
+)
+def test_snakemake_reads_an_account_as_it_was_typed(text, tmp_path):
+    (tmp_path / "profile.yaml").write_text(slurm_profile(ClusterSettings(account=text)), encoding="utf-8")
+    with (tmp_path / "profile.yaml").open(encoding="utf-8") as file:
+        options = ProfileConfigFileParser().parse(file)["default-resources"]
+    account = Resources.parse(options, allow_expressions=True)["slurm_account"]
+    context = {"input": [], "attempt": 1, "threads": 1, "rulename": "", "async_run": None}
+    assert account.evaluate(None, **context).value == text
+
+
+@pytest.mark.parametrize("sheet", [False, True])
+@pytest.mark.parametrize("name", ["=1+1", '"a" b', "it's", "🔬 cell", "-5deg", "@home", " a", "a\tb"])
+def test_file_names_survive_init(name, sheet, specimen, tmp_path):
+    tifffile.imwrite(f"{name}.tif", specimen[0, :32, :32])
+    initialise(tmp_path, InitOptions((f"{name}.tif",), model=DENOISER, sheet=sheet))
+    (dataset,) = read_config(tmp_path / "config.yaml").datasets.values()
+    assert (tmp_path / dataset.source).samefile(f"{name}.tif")
+    if sheet:
+        with (tmp_path / "datasets.tsv").open(encoding="utf-8") as file:
+            assert not any(
+                cell.startswith(tuple("=+-@")) for row in csv.reader(file, delimiter="\t") for cell in row
+            )
+
+
+@pytest.mark.parametrize(("step", "datasets"), [(1, 1), (15, 4)])
+def test_numbered_images_of_different_fields_become_a_sheet(step, datasets, specimen, tmp_path):
+    (tmp_path / "scans").mkdir()
+    for number in range(4):
+        corner = slice(number % 2 * 96, number % 2 * 96 + 96) if step > 1 else slice(96)
+        tifffile.imwrite(f"scans/scan_{number}.tif", specimen[number * step % len(specimen), corner, :96])
+    initialise(tmp_path, InitOptions(("scans",), ((4, 4, 4),), model=DENOISER))
+    assert len(read_config(tmp_path / "config.yaml").datasets) == datasets
+
+
+def test_profile_records_the_time_limits_of_the_partitions():
+    profile = yaml.safe_load(slurm_profile(ClusterSettings("cpu", "gpu", minutes=30, gpu_minutes=240)))
+    default, rules = profile["default-resources"], profile["set-resources"]
+    assert (default["time_limit"], default["runtime"]) == (30, 30)
+    assert (rules["restore"]["time_limit"], rules["train"]["time_limit"]) == (240, 240)
+
+
+def test_profiles_of_the_repository_are_those_that_init_writes():
+    assert (ROOT / "profiles/local/profile.yaml").read_text() == local_profile(2, 0)
+    assert (ROOT / "profiles/slurm/profile.yaml").read_text() == slurm_profile(ClusterSettings())
+
+
+SINFO = """CLUSTER: hpc
+cpu*|4:00:00|gpumem:no_consume:80G|64
+gpu|1-00:00:00|gpu:a100:4(S:0,1),gpumem:40G|{cores}
+gpu|1-00:00:00|gpu:2|48+
+"""
+
+
+@pytest.mark.parametrize(("cores", "threads"), [(16, 4), (128, 8), (2, 1)])
+def test_gpu_jobs_get_their_share_of_the_cores(cores, threads, specimen, tmp_path, monkeypatch):
+    answer(monkeypatch, {"sinfo": SINFO.format(cores=cores)})
+    tifffile.imwrite("scan.tif", specimen[0, :64, :64])
+    initialise(tmp_path, InitOptions(("scan.tif",), ((4, 4, 4),), model=DENOISER))
+    profile = yaml.safe_load((tmp_path / "profiles/slurm/profile.yaml").read_text())
+    assert profile["set-threads"] == {"train": threads, "restore": threads}
+
+
+def test_only_a_long_sheet_pays_for_fewer_timers_with_a_slower_exit():
+    rates = [yaml.safe_load(local_profile(2, 0, rows)).get("max-jobs-per-timespan") for rows in (50, 51)]
+    assert rates == [None, "1000/10s"]

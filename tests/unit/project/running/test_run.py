@@ -16,6 +16,8 @@ from emdiffuse.project.running.configuration import ConfigOrigin, LoadedConfig
 from emdiffuse.project.running.invocation import PlannedJob
 from emdiffuse.project.running.reruns import UsedRule
 from emdiffuse.project.running.run import WorkflowRun, add_command_to_path
+from emdiffuse.project.running.status.jobs import Job
+from emdiffuse.runtime.errors import ConfigError
 
 
 @pytest.fixture
@@ -178,3 +180,34 @@ def test_image_that_does_not_start_stops_a_run_unless_it_may_start_on_the_nodes(
     vars(run.invocation).update(submits=submits, is_dry_run=False, apptainer_options="")
     with nullcontext() if submits else pytest.raises(SystemExit, match="no loop device"):
         run.require_images()
+
+
+@pytest.mark.parametrize(
+    ("jobs", "export", "error"),
+    [
+        (["register volume", "register checked", "acquire pairs"], "hdf5", None),
+        (["register volume", "register pairs"], None, "pairs"),
+        (["register volume", "export_result volume"], "hdf5", "hdf5"),
+        (["export_result volume"], None, None),
+    ],
+)
+def test_optional_packages_are_required_only_by_jobs_that_will_run_here(
+    run, monkeypatch, jobs, export, error
+):
+    def missing(name, purpose):
+        raise ConfigError(getattr(name, "value", name))
+
+    def dataset(pairs, method):
+        return SimpleNamespace(pairs=pairs, alignment=SimpleNamespace(method=method))
+
+    monkeypatch.setattr(run_module, "require_extra", missing)
+    monkeypatch.setattr(run_module, "require_library", missing)
+    datasets = {"volume": dataset(None, "warp"), "checked": dataset(1, "check"), "pairs": dataset(1, "warp")}
+    run.config = SimpleNamespace(datasets=datasets, export=export)
+    run.jobs = {job: Job(job.split()[0], {"dataset": job.split()[1]}, [], "") for job in jobs}
+    run.jobs["finished"] = Job("register", {"dataset": "pairs"}, [], "", state="done")
+    if error:
+        with pytest.raises(SystemExit, match=f"^error: {error}$"):
+            run.require_extras()
+        run.invocation.deploys_software = True
+    run.require_extras()

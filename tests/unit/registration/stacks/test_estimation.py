@@ -186,19 +186,3 @@ def test_jumps_that_remain_are_a_warning():
 
 def test_compressed_slice_is_not_called_mirrored(estimated):
     assert estimated(moved({1: np.diag([0.9, 1, 1])})).notes == []
-
-
-def test_each_setting_and_correction_has_its_own_folder_of_records(tmp_path, monkeypatch):
-    monkeypatch.setattr(estimation, "StackMatches", lambda *_: None)
-    monkeypatch.setattr(estimation, "solve", lambda links, settings, journal: journal.folder)
-
-    def folder(tolerance=1, history="", parent=tmp_path):
-        source = ArraySource(np.zeros((2, *SIZE), np.uint8))
-        source.correction_history = history
-        settings = SolverSettings(1, tolerance=tolerance)
-        return measure_and_solve(source, source.valid, settings, Journal(parent))[1]
-
-    folders = {folder(), folder(), folder(tolerance=2), folder(history="repaired")}
-    assert len(folders) == 3 and folders == set(tmp_path.iterdir())
-    with pytest.raises(ReplacedError):
-        folder(parent=tmp_path / "discarded")

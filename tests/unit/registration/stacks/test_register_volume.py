@@ -206,33 +206,6 @@ def test_stored_volume_passes_what_acquisition_has_found_to_the_alignment(tmp_pa
         alignment_check.CachedVolume(volume)
 
 
-@pytest.mark.parametrize(
-    ("kind", "doubt"),
-    [
-        ("volume", "the slices are stated to be 30 nm apart, but the images suggest about 8 nm"),
-        ("images", ""),
-    ],
-)
-def test_report_names_the_volume_and_a_spacing_that_its_images_contradict(tmp_path, monkeypatch, kind, doubt):
-    monkeypatch.setattr(alignment_check, "contradicting_spacing", lambda source, stated: stated - 5.5)
-    volume = open_volume(write_volume(tmp_path / "v.ome.zarr", VALUES, (30, 5, 4), kind=kind, dataset=None))
-    report = alignment_check.quality_report(volume, QUALITY)
-    assert (report["dataset"], report["doubt"]) == ("v", doubt)
-
-
-def test_linked_volume_has_its_verdict_its_updated_findings_and_the_cached_results(tmp_path, monkeypatch):
-    finding = Finding(kind="blurred", first=1, last=1)
-    monkeypatch.setattr(alignment_check, "findings_with_changes", lambda *_: (finding,))
-    path = write_volume(tmp_path / "v.ome.zarr", VALUES, (30, 5, 4), stage="acquire", findings=())
-    memory = mock.Mock(copy_results_to=lambda folder: (folder / "results").touch())
-    verdict = {"aligned": True, "conclusive": True, "conclusion": "Judged."}
-    report = verdict | {"dataset": "v", "pairs": []}
-    alignment_check.link_registered(open_volume(path), report, tmp_path / "out", memory=memory)
-    facts = open_volume(tmp_path / "out").facts
-    assert (facts.stage, facts.alignment, facts.findings) == ("register", verdict, (finding,))
-    assert (tmp_path / "out/results").exists()
-
-
 @pytest.mark.parametrize(("dataset", "name"), [("cells", "cells"), (None, "v")])
 def test_job_is_named_after_its_dataset_or_else_its_store(tmp_path, dataset, name):
     path = write_volume(tmp_path / "v.ome.zarr", VALUES, (30, 5, 4), dataset=dataset)

@@ -1,4 +1,4 @@
-"""The trajectory alone, on simulated measurements of long and short paths."""
+"""A trajectory tells the components of motion apart, and removes only those of the microscope."""
 
 from itertools import pairwise
 
@@ -6,6 +6,7 @@ import numpy as np
 import pytest
 from scipy.ndimage import gaussian_filter1d
 
+from emdiffuse.registration.stacks import trajectory
 from emdiffuse.registration.stacks.trajectory import LinkChain, Trajectory, fading_windows
 
 
@@ -186,3 +187,224 @@ def test_slices_on_the_two_sides_of_a_gap_are_brought_together(missing):
     jitter = np.random.default_rng(0).normal(0, 3, (10, 10, 2))
     errors = np.hstack([solved(path, missing=missing) - path for path in jitter])
     assert (errors[missing[-1] + 1] - errors[3]).std() < 0.5 * jitter.std()
+
+
+Z = np.arange(64.0)[:, None]
+
+
+@pytest.fixture
+def gapped():
+    """Six slices, of which the third is lost."""
+    return LinkChain([(0, 1), (1, 3), (3, 4), (4, 5)], np.arange(32, 38), spacing=5)
+
+
+@pytest.fixture
+def window():
+    return LinkChain(list(pairwise(range(64))), np.arange(64), spacing=4)
+
+
+def test_windows_fade_along_a_squared_sine():
+    low, high = np.sin(np.deg2rad([22.5, 67.5])) ** 2
+    (first, falling), (second, rising) = fading_windows(5, step=2)
+    assert (first, second) == (slice(0, 4), slice(2, 5))
+    np.testing.assert_allclose([*falling, *rising], [1, 1, high, low, low, high, 1])
+
+
+def test_each_component_moves_the_slices_in_its_own_way(gapped, window):
+    paths = {name: component.paths.T.tolist() for name, component in gapped.components.items()}
+    assert paths["jitter"] == np.eye(6).tolist()
+    assert paths["drift"] == [[0, 1, 2, 3, 4, 5]]
+    assert [path for path in paths["turn"] if any(path)] == [[2, 1, 0, 1, 2, 3], [3, 2, 1, 0, 1, 2]]
+    assert paths["walk"] == paths["jump"] == np.tri(6, k=-1).T.tolist()
+    assert paths["displaced"][1::6] == [[0, 1, 0, 0, 0, 0], [0, 1, 1, 0, 0, 0], [0, 1, 1, 1, 0, 0]]
+    assert paths["gap"] == [[0, 0, 1, 1, 1, 1]] and "gap" not in window.components
+    events = [name for name, component in gapped.components.items() if component.is_event]
+    assert events == ["turn", "displaced", "jump", "gap"]
+    assert gapped.components["turn"].limits == (0, 50)
+    candidates = gapped.candidates(3, "jitter", "jump")
+    penalties = {component.name: component.penalty for component in candidates}
+    assert penalties == {"drift": 3, "turn": 6, "jitter": 6, "jump": 33}
+
+
+@pytest.mark.parametrize(("coherence", "steadiest"), [(10, 8), (100, 30)])
+def test_tissue_keeps_its_direction_and_its_speed_across_a_gap(gapped, coherence, steadiest):
+    erratic, steady = gapped.tissue(np.array([2.0, 9, 3, 4]), coherence)
+    np.testing.assert_allclose(erratic.covariance, np.diag([4, 81, 9, 16]))
+    assert (erratic.limits, steady.limits) == ((0.4, 1.5), (2, steadiest))
+    matern = [(1 + lag / 5) * np.exp(-lag / 5) for lag in range(5)]  # the persistence length is five slices
+    expected = [2 * 2, 2 * 2 * (matern[1] + matern[2]), 2 * 3 * matern[3], 2 * 4 * matern[4]]
+    np.testing.assert_allclose(steady.covariance[0], expected)
+
+
+@pytest.mark.parametrize(("error", "slope"), [(0.125, 1.5), (1, 2.5)])
+def test_slope_of_tissue_grows_with_the_error_up_to_half_the_spacing(gapped, error, slope):
+    component = gapped.slope(error)
+    assert component.limits == (slope**2, slope**2) and component.steps.ravel().tolist() == [1, 2, 1, 1]
+
+
+def test_field_settles_exponentially_after_each_jump(gapped):
+    jumps = gapped.jumps_among({"jump": np.array([(0, 0)] * 3 + [(3, -4)] * 2 + [(3, -3.5)])})
+    assert jumps == {3: 5, 5: 0.5}
+    settling = gapped.settling({3: 5}, penalty=7)
+    expected = 5 * np.expm1(-np.outer([0, 0, 0, 0, 1, 2], [1 / 4, 1 / 12, 1 / 36]))
+    np.testing.assert_allclose(settling.paths, expected)
+    assert (settling.penalty, settling.limits) == (7, trajectory.SETTLING_VARIANCE_RANGE)
+
+
+@pytest.fixture
+def extended(window, monkeypatch):
+    """A function that extends a trajectory by known motions, of which only the candidates are found."""
+
+    def extend(path, errors=0.125, tissue_steps=0, **motions):
+        def decompose(steps, tissue, candidates, tolerance=None):
+            return {each.name: motions[each.name] for each in candidates if each.name in motions}
+
+        monkeypatch.setattr(trajectory, "decompose", decompose)
+        steps = window.steps_of(sum(motions.values(), 0 * Z)) + tissue_steps
+        return path.extend(window, steps, window.tissue(np.full(63, errors, float), coherence=1))
+
+    return extend
+
+
+def test_deformation_keeps_the_drift_and_the_turns_of_tissue(window, monkeypatch):
+    motions = {"drift": Z, "turn": abs(Z - 9), "jitter": Z % 2, "displaced": 5 * (Z == 7)}
+    monkeypatch.setattr(trajectory, "decompose", lambda *_: motions)
+    total, isolated = window.deformation(np.zeros((63, 1)), [], [])
+    np.testing.assert_array_equal(total, motions["jitter"] + motions["displaced"])
+    np.testing.assert_array_equal(isolated, motions["displaced"])
+
+
+@pytest.mark.parametrize(
+    ("error", "slope", "is_removed"),
+    [(0.125, 1.5, False), (0.125, 5, True), (1, 5, False), (1, -14, True)],
+)
+def test_drift_is_removed_if_it_is_too_fast_for_tissue_and_for_the_errors(extended, error, slope, is_removed):
+    jitter = Z % 3
+    path = extended(Trajectory(0.5), error, slope, jitter=jitter)
+    np.testing.assert_allclose(path.total, jitter + is_removed * slope * Z, atol=1e-9)
+    assert path.wanders == is_removed and path.drift == pytest.approx(is_removed * abs(slope))
+
+
+@pytest.mark.parametrize(
+    "lasting",
+    [{"tissue_steps": 9}, {"jump": 30.0 * (Z > 20)}, {"walk": 9 * np.sin(Z / 2)}],
+    ids=["drift", "jump", "walk"],
+)
+def test_trajectory_that_keeps_its_course_removes_only_passing_displacements(extended, lasting):
+    passing = {"jitter": Z % 3, "displaced": 9.0 * (Z == 7)}
+    path = extended(Trajectory(1, keeps_course=True), **passing, **lasting)
+    np.testing.assert_array_equal(path.total, sum(passing.values()))
+    assert not (path.resting.any() or path.wanders or path.drift)
+    assert np.ptp(extended(Trajectory(1), **passing, **lasting).total - path.total) > 9
+
+
+def test_drift_is_a_mean_in_which_doubtful_steps_count_by_their_variance(extended):
+    errors, steps = np.full(63, 2.0), np.zeros((63, 1))
+    errors[:2], steps[:2, 0] = (1, 4), (30, 80)
+    path = extended(Trajectory(1, removes_drift=True), errors, steps)
+    np.testing.assert_allclose(path.total, Z * (30 + 80 / 4) / 62.25)
+
+
+@pytest.mark.parametrize(("size", "resting"), [(2.75, 0), (2.8, 3), (-7.2, -7)])
+def test_field_rests_at_whole_pixels_after_a_jump_that_is_beyond_doubt(extended, size, resting):
+    jump, displaced = size * (Z > 20), 4.5 * (Z == 7)
+    path = extended(Trajectory(2), jump=jump, displaced=displaced)
+    np.testing.assert_array_equal(path.total, jump + displaced)
+    np.testing.assert_array_equal(path.resting, resting * (Z > 20))
+    np.testing.assert_array_equal(path.isolated, displaced)
+    assert not path.wanders
+
+
+@pytest.mark.parametrize(("size", "wanders", "first"), [(12, False, 12), (13, True, 16)])
+def test_widely_scattered_stack_wanders_and_begins_at_a_round_position(extended, size, wanders, first):
+    jitter = size * (-1) ** Z
+    path = extended(Trajectory(1), jitter=jitter)
+    np.testing.assert_array_equal(path.total, jitter - size + first)
+    assert path.wanders == wanders
+
+
+def zigzag(step):
+    """Return a walk whose steps have this standard deviation."""
+    return step * (Z % 2)
+
+
+@pytest.mark.parametrize(
+    ("error", "step", "is_followed"), [(0.1, 0.58, False), (0.1, 0.62, True), (1, 2.9, False), (1, 3.1, True)]
+)
+def test_small_random_walk_is_left_alone(extended, error, step, is_followed):
+    path = extended(Trajectory(2), error, walk=zigzag(step))
+    np.testing.assert_array_equal(path.total, is_followed * zigzag(step))
+
+
+def test_walk_makes_a_smaller_one_likely_only_in_the_next_window(extended):
+    path = Trajectory(2)
+    sizes = [np.ptp(extended(path, walk=zigzag(step)).total) for step in (0.25, 1, 0.25, 0.25)]
+    assert sizes == [0, 1, 0.25, 0]
+
+
+@pytest.mark.parametrize(("z", "creeping"), [(32, [True, True, False]), (33, [True, False, False])])
+def test_field_may_creep_after_a_jump_that_the_next_window_does_not_see_itself(extended, z, creeping):
+    path = Trajectory(2)
+    windows = [{"jump": 9.0 * (z <= Z)}, {}, {}]
+    totals = [extended(path, settling=Z / 64, **motions).total for motions in windows]
+    assert [bool(total[1] > total[0]) for total in totals] == creeping
+
+
+@pytest.mark.parametrize(
+    ("kind", "size", "offsets"),
+    [
+        ("walk", 6, [6, 6, 6, 4, 2, 0]),
+        ("walk", -8, [-8, -8, -8, -5, -3, 0]),
+        ("walk", 9.2, [9] * 6),
+        ("jump", 4.2, [4] * 6),
+    ],
+)
+def test_small_moves_of_a_wandering_field_fade_but_large_ones_and_jumps_last(extended, kind, size, offsets):
+    path = Trajectory(1)
+    extended(path, **{kind: size * (Z == 48 if kind == "walk" else Z >= 48)})
+    later = [extended(path) for _ in offsets]
+    assert [each.total[0, 0] for each in later] == [each.resting[0, 0] for each in later] == offsets
+
+
+def test_slow_drift_that_is_removed_continues_through_all_windows(extended):
+    path = Trajectory(1, removes_drift=True)
+    totals = [extended(path, tissue_steps=0.125).total for _ in range(7)]
+    np.testing.assert_allclose(totals, [(Z + 32 * n) / 8 for n in range(7)])
+
+
+@pytest.mark.parametrize(("step", "wanders"), [(4, False), (4.1, True)])
+def test_field_wanders_if_it_leaves_its_mean_by_more_than_the_tolerance(extended, step, wanders):
+    assert extended(Trajectory(2), walk=zigzag(step)).wanders == wanders
+
+
+def test_wandering_window_joins_the_previous_one_in_the_middle_of_their_overlap(extended):
+    path = Trajectory(1)
+    first = extended(path, walk=Z + zigzag(2) + 0.25)
+    second = extended(path, walk=3 * Z + zigzag(2) + 5.4)
+    np.testing.assert_allclose([first.total, second.total], np.add([Z, 3 * Z], zigzag(2)), atol=1e-9)
+
+
+def test_slow_drift_within_the_tolerance_is_not_reported_as_removed(extended):
+    assert extended(Trajectory(9, removes_drift=True), tissue_steps=0.125).drift == 0
+    assert extended(Trajectory(1), tissue_steps=0.125, walk=zigzag(5)).drift == 0
+
+
+def test_jump_that_two_windows_see_is_removed_once(extended):
+    path = Trajectory(1)
+    extended(path, jump=9.0 * (Z >= 40))
+    np.testing.assert_array_equal(extended(path, jump=9.0 * (Z >= 8)).total, 9 * (Z >= 8))
+
+
+def test_window_without_links_stays_where_the_previous_one_ends(extended):
+    path = Trajectory(1)
+    extended(path, jump=9.0 * (Z >= 32))
+    unlinked = LinkChain([], np.arange(40), spacing=4)
+    tissue = unlinked.tissue(np.zeros(0), coherence=1)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(trajectory, "decompose", lambda *_: {})
+        assert (path.extend(unlinked, np.zeros((0, 1)), tissue).total == 9).all()
+
+
+def test_settling_starts_from_zero_in_a_window_after_the_jump(gapped):
+    expected = 5 * np.exp(-2 / 4) * np.expm1(-np.arange(6) / 4)
+    np.testing.assert_allclose(gapped.settling({-2: 5}, penalty=0).paths[:, 0], expected)

@@ -15,6 +15,12 @@ from emdiffuse.restoration.running.worker import restore
 from emdiffuse.runtime.errors import StoreError
 
 
+def planned(specimen, folder):
+    dataset = write_volume(folder / "a.ome.zarr", specimen[:3:2, :32], (20, 10, 10))
+    settings = Restoration(dataset="a", model="m")
+    return make_plan(dataset, model_folder("linear"), settings, folder / "out/plan.json")
+
+
 def run_stages(plan):
     restore(plan, 1, 1, "cpu", done=plan.folder / "restored-1-of-1.done")
     stitch(plan, 1, 1, plan.folder / "stitched-1-of-1.done")
@@ -23,10 +29,7 @@ def run_stages(plan):
 
 @pytest.mark.parametrize(("level", "kept"), [(0, []), (1, ["restored-1-of-1.done"])])
 def test_lost_shard_is_reported_and_made_again(level, kept, specimen, tmp_path):
-    dataset = write_volume(tmp_path / "a.ome.zarr", specimen[:3:2, :32], (20, 10, 10))
-    plan = make_plan(
-        dataset, model_folder("linear"), Restoration(dataset="a", model="m"), tmp_path / "out/plan.json"
-    )
+    plan = planned(specimen, tmp_path)
     run_stages(plan)
     whole = content(plan.restored / "restored")
     (plan.restored / f"restored/{level}/c/0/0/0").unlink()
@@ -39,6 +42,16 @@ def test_lost_shard_is_reported_and_made_again(level, kept, specimen, tmp_path):
     assert [path.name for path in plan.folder.glob("*.done")] == kept
     run_stages(plan)
     assert content(plan.restored / "restored") == whole
+
+
+def test_stitching_that_misses_a_shard_lets_the_workers_run_again(specimen, tmp_path):
+    plan = planned(specimen, tmp_path)
+    restore(plan, 1, 1, "cpu", done=plan.folder / "restored-1-of-1.done")
+    (plan.finest_level / "c/0/0/0").write_bytes(b"cut")
+    with pytest.raises(StoreError, match="start again"):
+        stitch(plan, 1, 1)
+        pyramid(plan)
+    assert not list(plan.folder.glob("*.done")) and not (plan.finest_level / "c/0/0/0").exists()
 
 
 def test_plan_file_is_found_from_its_folder_or_a_neighbour(tmp_path):

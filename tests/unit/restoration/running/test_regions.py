@@ -292,7 +292,7 @@ def test_stitch_finds_a_damaged_shard_and_only_that_is_recomputed(stack, undistu
 def test_enhance_recomputes_a_shard_that_was_damaged_after_an_interruption(specimen, tmp_path, monkeypatch):
     restored = emdiffuse.restore(specimen[:13:6, :70, :64], "linear", factor=6)
     with monkeypatch.context() as patch, pytest.raises(ZeroDivisionError):
-        patch.setattr("emdiffuse.enhance.one_file._write_outputs", lambda *arguments: 1 / 0)
+        patch.setattr("emdiffuse.enhance.one_file.write", lambda *_, **__: 1 / 0)
         restored.save(tmp_path / "a.tif")
     (shard,) = tmp_path.glob(".*/restored.ome.zarr/restored/0/c/0/1/0")
     flip(shard)

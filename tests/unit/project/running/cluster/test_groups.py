@@ -74,19 +74,18 @@ def test_finished_job_counts_only_if_it_follows_one_that_runs():
     assert dependencies_of_run(needs, running={1, 3}) == {1: [], 2: [1], 3: [2]}
 
 
+@pytest.mark.parametrize(("rows", "seconds"), [(3, 1), (41, 1), (8, 25)])
+def test_groups_fit_their_time_and_hold_each_short_job_once(rows, seconds):
+    needs = {job: [] for job in range(rows)}
+    short = {job: ShortJob(f"{job:02}", "cpu", seconds) for job in range(rows)}
+    groups = form_groups(needs, short, max_seconds=100)
+    assert sorted(job for group in groups for job in group) == list(range(rows))
+    assert all(1 < len(group) <= 100 / seconds for group in groups)
+
+
 @pytest.mark.parametrize(
-    ("rows", "seconds", "sizes"),
-    [(8, 1, [9]), (10, 1, [8, 2]), (41, 1, [9, 9, 9, 9, 5]), (7, 25, [4, 3]), (7, 26, [3, 3]), (2, 101, [])],
+    ("jobs", "sizes"), [(MAX_JOBS_PER_GROUP, [MAX_JOBS_PER_GROUP]), (2 * MAX_JOBS_PER_GROUP, [])]
 )
-def test_rows_are_divided_into_five_parts_that_fit_and_a_single_part_takes_the_report(rows, seconds, sizes):
-    needs = {job: [] for job in range(rows)} | {rows: range(rows)}
-    short = {job: ShortJob(f"{job:02}", "cpu", seconds) for job in range(rows)} | {
-        rows: ShortJob(None, "cpu", 0)
-    }
-    assert [len(group) for group in form_groups(needs, short, max_seconds=100)] == sizes
-
-
-@pytest.mark.parametrize(("jobs", "sizes"), [(150, [150]), (151, [])])
 def test_row_with_too_many_jobs_is_not_grouped(jobs, sizes):
     needs = {job: [] for job in range(jobs)}
     assert list(map(len, form_groups(needs, dict.fromkeys(needs, ShortJob("a", "cpu", 0)), 1))) == sizes

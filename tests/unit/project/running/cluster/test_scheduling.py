@@ -347,3 +347,16 @@ def test_group_is_a_chain_whose_first_job_requests_the_time_of_all(schedule):
         GroupMember("short-1", ["acquire a"], 0),
         GroupMember("short-1", ["register a"], 0),
     ]
+
+
+def test_only_rules_with_work_for_the_cluster_are_tried_with_their_real_request(schedule):
+    _, trials = checked(
+        schedule(snakefile="localrules: my_report"),
+        ("acquire", {}, {}, "done"),
+        ("report", {}, {}, "waiting"),
+        ("plan", {}, {"runtime": 500}, "waiting"),
+        ("restore", {}, {"runtime": "<TBD>"}, "waiting"),
+        ("train", OWN, {"runtime": 500, "launcher": "submitit"}, "waiting"),
+    )
+    assert list(trials) == ["plan", "restore", "train"] and trials["restore"]["runtime"] > 0
+    assert (trials["plan"]["runtime"], trials["train"]["runtime"]) == (500, 240), "a training is requeued"
