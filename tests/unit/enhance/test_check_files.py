@@ -7,8 +7,8 @@ from pathlib import Path
 import numpy as np
 import pytest
 import tifffile
+from blank_figures import draw_empty_figure
 from helpers import write_volume
-from PIL import Image
 
 from emdiffuse.config import Restoration
 from emdiffuse.config.shipped import model_folder, model_ref
@@ -29,7 +29,7 @@ class Result:
 
     def save(self, path):
         path.parent.mkdir(parents=True, exist_ok=True)
-        Image.new("L", (1, 2)).save(path)
+        draw_empty_figure(path)
 
     def as_json(self):
         return {"gain": 1.5}
