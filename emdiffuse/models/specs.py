@@ -34,9 +34,18 @@ class MeanSpec(Record):
     channels: ChannelCount = 32
     multipliers: ChannelMultipliers = (1, 2, 4)
     blocks: BlockCount = 2
+    encoder_blocks: tuple[Literal[0] | BlockCount, ...] = added_field(())
+    decoder_blocks: tuple[Literal[0] | BlockCount, ...] = added_field(())
     keep_periodic: bool = added_field(False)
     drop_faint: bool = added_field(False)
     """Has no effect; stored models have it, and it is part of their hash."""
+
+    @model_validator(mode="after")
+    def _check_levels(self) -> MeanSpec:
+        for key in ("encoder_blocks", "decoder_blocks"):
+            if len(getattr(self, key)) not in (0, len(self.multipliers)):
+                raise ValueError(f"`{key}` must have one number for each level of `multipliers`")
+        return self
 
 
 class NativeSpec(Record):

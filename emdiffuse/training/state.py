@@ -365,6 +365,8 @@ def _mean_spec(model: Model, start: NativeSpec | None, blind_spot: BlindSpotRadi
         if not sees_whole_image:
             return None
         mean = start.mean
+    elif all(getattr(start.mean, key) == value for key, value in configured or ()):
+        mean = start.mean  # with its blocks at each level, which the settings cannot state
     return mean.but(drop_faint=start.mean.drop_faint, keep_periodic=False)
 
 

@@ -73,6 +73,7 @@ class MeanNetwork(nn.Module):
     * channels, multipliers: level i has ``channels * multipliers[i]`` channels; the first is at half
       resolution.
     * blocks: the number of blocks per level, in both the encoder and the decoder.
+    * encoder_blocks, decoder_blocks: if given, they replace that by a number for each level, finest first.
     * inputs: the number of input images.
     * keep_periodic: whether periodic structure in the predicted noise stays in the image
       (`networks.periodic`).
@@ -88,18 +89,19 @@ class MeanNetwork(nn.Module):
         blocks: int = 2,
         inputs: int = 1,
         keep_periodic: bool = False,
+        encoder_blocks: Sequence[int] = (),
+        decoder_blocks: Sequence[int] = (),
     ) -> None:
         super().__init__()
         self.keep_periodic = keep_periodic
         widths = [channels * m for m in multipliers]
         width_pairs = list(pairwise(widths))
-        encoder_sizes = [(2 << level, width) for level, width in enumerate(widths) for _ in range(blocks)]
-        self.block_sizes = encoder_sizes + encoder_sizes[::-1]
+        encoder = list(zip(widths, encoder_blocks or [blocks] * len(widths), strict=True))
+        decoder = list(zip(widths, decoder_blocks or [blocks] * len(widths), strict=True))
+        self.block_sizes = _block_sizes(encoder) + _block_sizes(decoder)[::-1]
         self.entry = nn.Conv2d(4 * inputs, widths[0], 3, bias=False)
-        self.down, self.up = (
-            nn.ModuleList(nn.Sequential(*(PlainBlock(w) for _ in range(blocks))) for w in widths)
-            for _ in range(2)
-        )
+        self.down = nn.ModuleList(_blocks(width, count) for width, count in encoder)
+        self.up = nn.ModuleList(_blocks(width, count) for width, count in decoder)
         self.narrow = nn.ModuleList(nn.Conv2d(fine, coarse, 2, 2, bias=False) for fine, coarse in width_pairs)
         self.widen = nn.ModuleList(
             nn.ConvTranspose2d(coarse, fine, kernel_size=2, stride=2, bias=False)
@@ -145,6 +147,15 @@ class MeanNetwork(nn.Module):
             if level:
                 h = add_in_place(F.conv_transpose2d(h, kernel(self.widen[level - 1]), stride=2), skips.pop())
         return depth_to_space(_output_convolution(h, kernel(self.exit)))
+
+
+def _blocks(width: int, count: int) -> nn.Sequential:
+    return nn.Sequential(*(PlainBlock(width) for _ in range(count)))
+
+
+def _block_sizes(levels: Sequence[tuple[int, int]]) -> list[tuple[int, int]]:
+    """Return the stride and the channels of each block, given the channels and blocks of each level."""
+    return [(2 << level, width) for level, (width, count) in enumerate(levels) for _ in range(count)]
 
 
 def _output_convolution(h: Tensor, kernel: Tensor) -> Tensor:
