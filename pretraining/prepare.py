@@ -9,7 +9,7 @@ DATA is a folder with the files listed in `config/pretrained/README.md`. The scr
 * ``sections``: cortex with all of its own grain, which a denoiser must learn to keep.
 * ``organelles``: the cleanest finely sampled images, from which the reverse process learns ultrastructure.
 * ``slow_brain``: the slow scan of brain, which has the finest pixels. ``coarse``: strongly binned neuropil.
-* ``brain``, ``spheres`` and ``scans``: pairs of real scans.
+* ``brain``, ``spheres`` and ``scans``: pairs of real scans. ``grainy``: block faces with their own noise.
 * ``validation``: other slices of the training tissue, with noise.
 * ``scales``: pairs for super-resolution; see `scales.py`.
 * ``held_out`` and ``last_look``: images for measuring, on which no model is trained.
@@ -226,6 +226,8 @@ def write_cells(more: Path, raw: Path) -> None:
     for name, stack in stacks.items():
         for number, image in enumerate(stack):
             pair(raw / "cells", f"{name}_{number}", image, image)
+    for number, image in enumerate(hela[[0, 1, 3]]):
+        write(raw / "grainy" / f"noisy_{number}.tif", image)
 
 
 def write_organelles(data: Path, raw: Path) -> None:

@@ -15,6 +15,8 @@ The decision depends on the *request* (the user's settings), the descriptions of
 steps.
 
 * A *gap* is the space between two measured slices. The survey's `factor` is its width in pixels.
+* Close slices are denoised with their neighbours, and distant ones alone if the denoiser allows that. The
+  choice holds for the whole stack.
 * The *sampler* is the part of the request that says how the models are run.
 * emdiffuse-n is the shipped denoiser, and also the name of its task. vemdiffuse is the shipped gap filler.
 * An *instrument* is the kind of microscope. Naming one adds steps around the model (`Request.adds_steps`).
@@ -27,7 +29,7 @@ from fractions import Fraction
 from typing import NamedTuple
 
 from emdiffuse.config import Sampler
-from emdiffuse.config.instruments import IF_NEEDED, has_gaps
+from emdiffuse.config.instruments import IF_NEEDED, Instrument, has_gaps
 from emdiffuse.config.shipped import ModelRef, model_ref
 from emdiffuse.decision.keys import denoising_from_keys, with_denoising_keys
 from emdiffuse.decision.request import Request
@@ -42,6 +44,7 @@ from emdiffuse.decision.steps import (
     FillGaps,
     RequestType,
     RestorationStep,
+    ReturnedDetail,
     StepChain,
 )
 from emdiffuse.decision.unused import unused_options
@@ -53,6 +56,12 @@ from emdiffuse.stores.survey import InputSurvey
 
 SHIPPED_DENOISER = model_ref("emdiffuse-n")
 SHIPPED_GAP_FILLER = model_ref("vemdiffuse")
+DISTANT_FACTOR = 3.95
+"""Anisotropy from which slices are denoised alone: 4, with room for rounded voxel sizes.
+
+Below it, the neighbours gain up to 2.7 dB. From there on they gain at most 0.7 dB, and lose up to 2.3, as
+they share too little of the fine tissue.
+"""
 
 
 class DefaultModels(NamedTuple):
@@ -117,21 +126,27 @@ def explicit_chain(
     * denoising: the denoising step of a saved decision; by default it is derived from the sampler's keys.
     """
     description = read_description(model)
+    is_saved = denoising is not None
     if denoising is None:
         denoising = denoising_from_keys(sampler, description.fills_gaps, has_denoiser=denoiser is not None)
+
+    def denoising_step(model: ModelRef, detail: ReturnedDetail | None = None) -> Denoise:
+        step = denoising.with_model(model)
+        return step if is_saved else _suited_to_distance(step, survey, detail)
+
     # A gap filler that was trained on disturbed slices (`corrects_slices`) comes with its own denoiser. One
     # that was trained only on clean slices, whose `noise` level is known, gets its denoiser only on request.
     has_own_denoiser = description.corrects_slices or (description.noise and sampler.denoise_first)
     steps: list[RestorationStep] = []
     if denoiser:
-        steps.append(Denoise(denoiser, denoising.slices, denoising.neighbours))
+        steps.append(denoising_step(denoiser, "evenly"))
     elif description.fills_gaps and has_own_denoiser and denoising.slices != "none":
         steps.append(DenoiseForNetwork(description.denoiser))
 
     if description.fills_gaps:
         steps.append(filling_step(model, sampler, survey, denoised=denoiser is not None))
     elif description.task == "emdiffuse-n":
-        steps.append(Denoise(model, denoising.slices, denoising.neighbours))
+        steps.append(denoising_step(model))
     else:
         steps.append(Enlarge(model))
     return StepChain(tuple(steps))
@@ -240,14 +255,15 @@ def _denoising_step(request: Request, survey: InputSurvey, model: ModelRef) -> D
     if sampler.denoise_first is False and request.adds_steps:
         return Denoise(model, "none", neighbours=bool(sampler.neighbours))
     if sampler.neighbours is not None:
-        return Denoise(model, "all", sampler.neighbours)
+        return _suited_to_distance(Denoise(model, "all", sampler.neighbours), survey)
 
     description = read_description(model)
     is_chosen_by_user = _has_chosen_model(request) and not request.denoiser
     # Neighbours help unless a model was chosen to run as it is, or was trained on noisy images alone.
     suits_neighbours = description.neighbours or not (is_chosen_by_user or description.learned_from)
     neighbours = survey.stack and description.denoises_images and suits_neighbours
-    return Denoise(model, "all", neighbours)
+    neighbours = neighbours and not denoises_alone(model, survey.slice_distance)
+    return _suited_to_distance(Denoise(model, "all", neighbours), survey)
 
 
 def _denoise_before_filling(
@@ -270,13 +286,34 @@ def _denoise_before_filling(
         return DenoiseForNetwork(filler.denoiser) if has_own_denoiser else None
 
     neighbours = sampler.neighbours
-    if neighbours is None:  # even distant neighbours show what the noise is like
-        neighbours = read_description(denoiser).learned_from is None
+    if neighbours is None:
+        learned_from_clean = read_description(denoiser).learned_from is None
+        neighbours = learned_from_clean and not denoises_alone(denoiser, survey.slice_distance)
     # Cubic voxels are always denoised, also if a few slices have to be filled in.
     mainly_denoises = not has_gaps(survey.factor) and not _has_chosen_model(request)
-    if sampler.denoise_first or mainly_denoises:
-        return Denoise(denoiser, "all", neighbours)
-    return Denoise(denoiser, "noisy", neighbours)
+    step = Denoise(denoiser, "all" if sampler.denoise_first or mainly_denoises else "noisy", neighbours)
+    # In a block face, more than an even share would return grain, and no anatomy.
+    is_sectioned = request.instrument == Instrument.serial_sections
+    return _suited_to_distance(step, survey, "at structures" if is_sectioned else "evenly")
+
+
+def denoises_alone(denoiser: ModelRef, distance: float | None) -> bool:
+    """Return whether slices at a distance in pixels are denoised without their neighbours by default."""
+    is_distant = distance is not None and distance >= DISTANT_FACTOR
+    return is_distant and read_description(denoiser).knows_resampling
+
+
+def _suited_to_distance(step: Denoise, survey: InputSurvey, detail: ReturnedDetail | None = None) -> Denoise:
+    """Complete a denoising step by what follows from the distance of the slices.
+
+    `detail` says where distant slices get back fine detail, if the gaps between them are filled.
+    """
+    distance = survey.slice_distance
+    if denoises_alone(step.model, distance):
+        return step if step.neighbours else replace(step, returned_detail=detail)
+    # Earlier denoisers keep the safeguards with which they were measured.
+    is_close = distance is not None and read_description(step.model).knows_resampling
+    return replace(step, close_neighbours=step.neighbours and is_close)
 
 
 def _has_chosen_model(request: Request) -> bool:

@@ -195,7 +195,9 @@ def _survey_of(volume: Volume, request: ProjectRequest) -> InputSurvey:
         # Data that are stored as separate images may still be consecutive slices of a stack.
         are_slices = bool(request.dataset.instrument) or not request.dataset.images
         return InputSurvey(
-            stack=are_slices and volume.array.shape[0] > 1, pixel_size=known_pixel_size(pixel_size)
+            stack=are_slices and volume.array.shape[0] > 1,
+            pixel_size=known_pixel_size(pixel_size),
+            has_spacing=False,
         )
     if metadata.survey is not None:
         return metadata.survey

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Generic, Literal, TypeVar
+from typing import Annotated, Generic, Literal, TypeVar
 
 from emdiffuse.config import Restoration, Sampler
+from emdiffuse.config.settings import added_field
 from emdiffuse.config.shipped import ModelRef
 from emdiffuse.decision.request import Request, ascii_name
 
 RequestType = TypeVar("RequestType", bound=Request)
+ReturnedDetail = Literal["evenly", "at structures"]
+"""Where a share of the fine detail that was removed is returned; see `corrections.measured_detail`."""
 
 
 @dataclass(frozen=True)
@@ -41,11 +44,15 @@ class Denoise:
 
     * slices: which slices are denoised.
     * neighbours: whether each slice is denoised together with the slices before and after it.
+    * close_neighbours: whether these are known to be close, and so need no safeguards.
+    * returned_detail: where thick slices get back fine detail, once the gaps between them are filled.
     """
 
     model: ModelRef
     slices: Literal["all", "noisy", "none"]
     neighbours: bool
+    close_neighbours: bool = False
+    returned_detail: ReturnedDetail | None = None
 
 
 @dataclass(frozen=True)
@@ -86,6 +93,12 @@ class DenoisingStep:
     slices: Literal["all", "noisy", "none"]
     neighbours: bool
     shown_in_result: bool
+    close_neighbours: Annotated[bool, added_field(False)] = False
+    returned_detail: Annotated[ReturnedDetail | None, added_field(None)] = None
+
+    def with_model(self, model: ModelRef) -> Denoise:
+        """Return this as a `Denoise` step."""
+        return Denoise(model, self.slices, self.neighbours, self.close_neighbours, self.returned_detail)
 
 
 NO_DENOISING = DenoisingStep("none", neighbours=False, shown_in_result=False)
@@ -146,7 +159,13 @@ class StepChain:
         """The denoising, as a plan records it."""
         denoise = self.step(Denoise)
         if denoise is not None:
-            return DenoisingStep(denoise.slices, denoise.neighbours, shown_in_result=True)
+            return DenoisingStep(
+                denoise.slices,
+                denoise.neighbours,
+                shown_in_result=True,
+                close_neighbours=denoise.close_neighbours,
+                returned_detail=denoise.returned_detail,
+            )
         if self.step(DenoiseForNetwork):
             return DenoisingStep("noisy", neighbours=False, shown_in_result=False)
         return NO_DENOISING

@@ -28,7 +28,10 @@ from emdiffuse.stores.survey import InputSurvey
 
 def describe_steps(decision: Decision[RequestType], survey: InputSurvey) -> tuple[str, ...]:
     """Return a numbered line for each step."""
-    lines = (_describe_step(step, decision.request, survey) for step in decision.steps)
+    request = decision.request
+    lines = [_describe_step(step, request, survey) for step in decision.steps]
+    if decision.denoising.returned_detail and request.thickness and request.sampler.consistent is None:
+        lines[-1] += "; return some of the measured detail, unless `consistent: false` is set"
     return tuple(f"{number}. {line}" for number, line in enumerate(lines, 1))
 
 

@@ -10,6 +10,7 @@ Voxel sizes are (z, y, x) in nanometers. For a volume the ratio z/y must be know
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 from fractions import Fraction
 from functools import cached_property
 from pathlib import Path
@@ -57,6 +58,7 @@ from emdiffuse.runtime.mentions import announce
 from emdiffuse.stores.context import require_several_slices
 from emdiffuse.stores.placement import known_pixel_size
 from emdiffuse.stores.provenance import digest
+from emdiffuse.stores.survey import InputSurvey
 from emdiffuse.writers import VolumeFormat, require_writable
 from emdiffuse.writers.stamps import Stamp, make_stamp
 
@@ -105,10 +107,13 @@ class OpenedInput:
         is_movie = raw.frames and not description
         needs_spacing = is_volumetric and raw.shape[0] > 1 and not is_movie
         self.size, self.known = _voxel_size(raw, settings, needs_spacing)
-        factor = self.size[0] / min(self.size[1:]) if all(self.known) or settings.factor else 1.0
+        has_spacing = all(self.known) or settings.factor
+        factor = self.size[0] / min(self.size[1:]) if has_spacing else 1.0
         _, is_pixel_known = self.known
         pixel_size = min(self.size[1:]) if is_pixel_known else None
         self.survey = survey_source(raw, factor, pixel_size)
+        if self.survey.stack and not has_spacing:
+            self.survey = _with_estimated_spacing(self.survey, raw)
 
         # Decide on the steps, and check that the input suits them.
         decision = decision or decide(settings, self.survey)
@@ -340,6 +345,13 @@ def _pixel_size_with_positions(source: Source, settings: Enhancement) -> tuple[f
         source, stated, settings.override, images=False, square=not settings.reading.square_pixels
     )
     return y, x
+
+
+def _with_estimated_spacing(survey: InputSurvey, source: Source) -> InputSurvey:
+    """Return the survey of a stack that states no spacing, with the one that its images suggest."""
+    from emdiffuse.registration.stacks.spacing import estimated_spacing  # loads OpenCV
+
+    return replace(survey, has_spacing=False, estimated_factor=estimated_spacing(source))
 
 
 def _voxel_size(

@@ -119,6 +119,7 @@ class ModelDescription(Record):
     * keeps_texture: whether dense texture that the network removed is put back; see `corrections.texture`.
     * neighbours: whether stacks are denoised with their neighbouring slices by default.
     * student: whether `neighbours.student` does that, instead of this network and `neighbours.fusion`.
+    * knows_resampling: whether it was trained on resampled noise, and so can denoise aligned slices alone.
     * untrained_sampler: whether the native network learned only the mean, and draws no samples itself.
     * published_range: whether it sees intensities as the authors scale them; see `needs_published_range`.
     * zoom: the magnification of a super-resolution model, unless it is 2.
@@ -152,6 +153,7 @@ class ModelDescription(Record):
     keeps_texture: bool = added_field(False)
     neighbours: bool = added_field(False)
     student: bool = added_field(False)
+    knows_resampling: bool = added_field(False)
     untrained_sampler: bool = added_field(False)
     revision: int = added_field(0, ge=0, le=CURRENT_REVISION)
     zoom: Literal[3, 4] | None = added_field(None)

@@ -218,6 +218,7 @@ class RestoredMetadata(VolumeMetadata):
     real_slices: RealSlices | None = None
     denoising: DenoisingSummary | None = added_field(None)
     shown_inverted: int = added_field(0)  # slices whose bright membranes the network saw dark
+    returned_detail: Literal["evenly", "at structures"] | None = added_field(None)
     reliability: Reliability | None = None
     empty: EmptyRegionSummary | None = None
 

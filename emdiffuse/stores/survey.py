@@ -6,8 +6,11 @@ A converted volume stores them, since its raw data may be archived.
 from __future__ import annotations
 
 from dataclasses import dataclass
+from typing import Annotated
 
 from pydantic import ConfigDict, with_config
+
+from emdiffuse.config.settings import added_field
 
 
 @with_config(ConfigDict(extra="ignore"))  # stored surveys may also have a sample of the `noise`
@@ -19,6 +22,8 @@ class InputSurvey:
     * factor: mean distance between the slices in pixels; 1 if it is unknown.
     * uneven, missing: whether the slices have stated positions, and whether some are absent or left out.
     * pixel_size: in nanometers, if it is known. It is used only to describe the steps, not to choose them.
+    * has_spacing: whether the `factor` is known.
+    * estimated_factor: if it is not, what the images suggest; None if they cannot tell.
     """
 
     stack: bool = False
@@ -26,3 +31,12 @@ class InputSurvey:
     uneven: bool = False
     missing: bool = False
     pixel_size: float | None = None
+    has_spacing: Annotated[bool, added_field(True)] = True
+    estimated_factor: Annotated[float | None, added_field(None)] = None
+
+    @property
+    def slice_distance(self) -> float | None:
+        """The distance between the slices of a stack in pixels, as stated or else as estimated."""
+        if not self.stack:
+            return None
+        return self.factor if self.has_spacing else self.estimated_factor

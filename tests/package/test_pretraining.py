@@ -8,9 +8,10 @@ from functools import partial
 from pathlib import Path
 
 import pytest
+import simulated
 import torch
 import yaml
-from helpers import ROOT
+from helpers import RESAMPLING_DENOISER, ROOT
 from safetensors.torch import load_file
 
 from emdiffuse.config.shipped import SHIPPED_FOLDER, model_folder, newest_version, read_model_table
@@ -93,3 +94,21 @@ def test_networks_for_stacks_are_trained(name, real_data, load, tmp_path, monkey
     run(neighbours, name, real_data)
     file = name.partition(".")[0] + ".safetensors"
     assert_trained(load_file(tmp_path / "weights" / file), load_file(shipped / file))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("part", "trained"), [("mean", "mean."), ("later_steps", "adapters.")])
+def test_small_denoiser_learns_one_part_at_a_time(part, trained, load, tmp_path, monkeypatch):
+    distil, examples = load("distil_denoiser"), load("denoiser_examples")
+    monkeypatch.setattr(distil, "keep_freed_memory", lambda: None)  # it would affect later tests
+    monkeypatch.setattr(distil, "EXAMPLES_PER_MINUTE", 4000)
+    clean = simulated.tissue()[30]
+    for folder in examples.LIGHT | examples.HEAVY | examples.RECORDED:
+        load("prepare").pair(tmp_path / "raw" / folder, "0", simulated.with_noise(clean, 20), clean)
+
+    run(distil, part, "raw", "out", "--minutes", 0.005, "--start", RESAMPLING_DENOISER)
+    start, weights = weights_of(RESAMPLING_DENOISER), weights_of("out")
+    changed = [name for name, values in weights.items() if not values.equal(start[name])]
+    assert all(values.isfinite().all() for values in weights.values())
+    assert any(name.startswith(trained) for name in changed)
+    assert any(name.startswith("mean.") for name in changed) == (part == "mean")

@@ -7,8 +7,7 @@ Conventions
   slices, N the noise power of the first, and e0 the vector (1, 0, ..., 0). The weights of the slices with the
   least squared error are ``e0 - N C^-1 e0`` (Wiener). As C is measured, a neighbour that is displaced,
   blurred, inverted or of another contrast is weighted accordingly.
-* N is estimated from C, and from what a denoiser removes if that is known (`networks.NoiseNetwork`). It is
-  at most what the plainest tissue of the slice shows (`plainest`).
+* N is estimated from C, and from what a denoiser removes if that is known (`networks.NoiseNetwork`).
 * Where slices share noise, as a camera's fixed pattern or after resampling along z, the e0 after ``C^-1`` is
   replaced by the *coupling*: how strongly the noise of each slice follows that of the first.
 * In the subscripts of `einsum`, b counts the bands, and n and m the slices.
@@ -24,7 +23,6 @@ from torch import Tensor
 from emdiffuse.models.neighbours.bands import FloatArray
 from emdiffuse.models.neighbours.covariance import EPSILON, RIDGE, StackCovariance
 from emdiffuse.models.neighbours.networks import estimate_noise
-from emdiffuse.models.neighbours.plainest import plainest_power
 
 
 class WienerFilter(StackCovariance):
@@ -37,10 +35,10 @@ class WienerFilter(StackCovariance):
     `StackCovariance` provides `image` (the first slice), the usable `slices`, their `spectra`, the `bands`,
     and `covariance` and `precision` (band, n, n), which are C and its inverse. This class adds:
 
-    * unshared: (band,), the noise power as a comparison of the slices alone gives it.
-    * noise: (band,), the noise power N, which is that, bounded by the plainest tissue.
+    * noise: (band,), the noise power N.
     * removal_weights: (band, n); times N, they mix the slices into the noise that is subtracted.
     * max_noise: (band,), the largest noise power that is consistent with C.
+    * gain: the expected gain in dB over the best linear filter of the slice alone.
     """
 
     def __init__(
@@ -50,30 +48,20 @@ class WienerFilter(StackCovariance):
         spectra: Tensor | None = None,
     ) -> None:
         super().__init__(stack, spectra)
-        self.unshared, coupling = estimate_noise(self.noise_features(alone))
-        self.noise = np.minimum(self.unshared, plainest_power(self.image))
+        self.noise, coupling = estimate_noise(self.noise_features(alone))
         self.removal_weights = np.einsum("bnm,bm->bn", self.precision, coupling)
         self.max_noise = 1 / np.einsum("bn,bn->b", self.removal_weights, coupling)
+        error_alone = self._expected_error(self.covariance[:, 0, 0])
+        self.gain = float(10 * np.log10(error_alone / self._expected_error(self.max_noise)))
 
     @property
     def level(self) -> float:
         """Standard deviation of the slice's noise."""
         return float(np.sqrt(np.average(self.noise, weights=self.bands.sizes)))
 
-    @property
-    def gain(self) -> float:
-        """Expected gain in dB over the best linear filter of the slice alone.
-
-        The gain is computed without the bound on the noise. It is therefore also high for tissue that looks
-        like noise, which this filter keeps better than a denoiser of single images does.
-        """
-        with_neighbours = self._expected_error(self.max_noise)
-        alone = self._expected_error(self.covariance[:, 0, 0])
-        return float(10 * np.log10(alone / with_neighbours))
-
     def _expected_error(self, power: FloatArray) -> np.floating[Any]:
         """Return the summed squared error of a filter, given the power (band,) that it cannot predict."""
-        errors = self.unshared * np.maximum(1 - self.unshared / power, RIDGE)
+        errors = self.noise * np.maximum(1 - self.noise / power, RIDGE)
         return np.sum(self.bands.sizes * errors) + EPSILON
 
     def estimates(self, strength: float) -> Tensor:

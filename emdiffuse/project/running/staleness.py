@@ -311,8 +311,10 @@ class StalenessChecker:
         """Judge the plan of a restoration. Values that were measured in the input are not measured again."""
         item = self._restorations[dataset, model]
         plan = self._plan(dataset, model)
-        if item.decide and not layout.decision(self.results, dataset, model).exists():
+        decision = layout.decision(self.results, dataset, model)
+        if item.decide and not decision.exists():
             return "its steps have yet to be decided"
+        denoising = read_decision(decision).denoising if item.decide else plan.denoising
 
         # Compare the provenance of the restored voxels.
         description = self._description(item.model)
@@ -324,6 +326,7 @@ class StalenessChecker:
             self._model_link(item.model),
             tissue,
             self._denoiser_provenance(item),
+            detail=denoising.returned_detail,
         )
         if reason := describe_difference(plan.restored_by, expected):
             return reason

@@ -48,6 +48,12 @@ def slice_spacing(source: Source) -> float:
     return spacing
 
 
+def estimated_spacing(source: Source) -> int | None:
+    """Return the spacing in pixels that the images suggest; None if they are too small, or show no tissue."""
+    lag = _median_lag(source, _equivalent_lag)
+    return None if lag is None else round(lag)
+
+
 def contradicting_spacing(source: Source, stated: float) -> int | None:
     """Return the spacing in pixels that the images suggest, if it clearly contradicts the stated one."""
     estimate = _median_lag(source, _equivalent_lag)

@@ -31,7 +31,11 @@ from emdiffuse.models.neighbours.networks import estimate_error
 from emdiffuse.models.neighbours.student import fuse_by_student
 from emdiffuse.models.neighbours.wiener import WienerFilter
 from emdiffuse.restoration.corrections.coarse_texture import keep_coarse_texture
-from emdiffuse.restoration.corrections.dense_tissue import keep_dense_tissue
+from emdiffuse.restoration.corrections.distant_neighbours import (
+    BoundedWienerFilter,
+    fuse_with_fallback,
+    keep_dense_tissue,
+)
 from emdiffuse.restoration.corrections.texture import NoiseBound, keep_texture
 from emdiffuse.restoration.planning.plan import Plan
 
@@ -42,11 +46,13 @@ class NoisyStack(NamedTuple):
     * slices: the slice to denoise, followed by its neighbours, (n, y, x).
     * spectra: their spectra, if they are already computed.
     * bound: the upper bound of the noise in the first slice, if there is one.
+    * is_close: whether the neighbours are known to be close; see `distant_neighbours`.
     """
 
     slices: Tensor
     spectra: Tensor | None
     bound: NoiseBound | None
+    is_close: bool = False
 
 
 def denoise(model: RestorationModel, image: Tensor, ensemble: int = 1) -> Tensor:
@@ -82,13 +88,19 @@ def fuse_array(model: RestorationModel, stack: FloatArray) -> FusedSlice[FloatAr
 
 @torch.inference_mode()
 def fuse_tensors(
-    model: RestorationModel, stack: Tensor, ensemble: int = 1, spectra: Tensor | None = None
+    model: RestorationModel,
+    stack: Tensor,
+    ensemble: int = 1,
+    spectra: Tensor | None = None,
+    is_close: bool = False,
 ) -> FusedSlice[Tensor]:
     """Denoise the first slice of a stack (n, y, x) with the help of the others.
 
     A Wiener filter averages the slices. The model's description says which of two auxiliary networks, the
-    "student" or the "refiner", improves the result; see `models.neighbours.student` and `fusion`.
+    "student" or the "refiner", improves the result; see `models.neighbours.student` and `fusion`. Unless the
+    slices are known to be close, they get the safeguards of `distant_neighbours`.
     """
+    new_filter = WienerFilter if is_close else BoundedWienerFilter
     stack = stack.to(model.working_device)
     denoise_image = partial(denoise, model, ensemble=ensemble)
     with torch.autocast(stack.device.type, enabled=False):  # the filter needs float32, whoever calls it
@@ -96,10 +108,11 @@ def fuse_tensors(
             return FusedSlice(denoise_image(stack[0]), stack[0], 0.0)
         if model.description.student:
             student = partial(ensemble_mean, partial(estimate_error, model, "student"), count=ensemble)
-            return fuse_by_student(WienerFilter(stack, spectra=spectra), denoise_image, student)
+            fuse = fuse_by_student if is_close else fuse_with_fallback
+            return fuse(new_filter(stack, spectra=spectra), denoise_image, student)
         single_slice = denoise_image(stack[0])
         refiner = partial(estimate_error, model, "refiner")
-        wiener = WienerFilter(stack, single_slice, spectra)
+        wiener = new_filter(stack, single_slice, spectra)
         return fuse_by_refiner(wiener, single_slice, denoise_image, refiner)
 
 
@@ -110,9 +123,8 @@ def restore_with_neighbours(
 
     The variance head and the sampler see the average of the slices, in which less noise is left.
     """
-    stack, spectra, bound = noisy
-    restored, average, _ = fuse_tensors(model, stack, sampler.ensemble, spectra)
-    restored = _with_texture(stack, restored, bound)
+    stack = noisy.slices
+    restored, average = _fuse_with_texture(model, noisy, sampler.ensemble)
 
     # Add sampled detail and estimate the uncertainty, if the sampler asks for them.
     deviation = torch.zeros_like(restored)
@@ -142,9 +154,8 @@ def denoise_partially(
     * uncertainty: whether to estimate the standard deviation. It is 0 without this, or if the denoiser has no
       variance head.
     """
-    stack, spectra, bound = noisy
-    denoised, average, _ = fuse_tensors(model, stack, spectra=spectra)
-    denoised = _with_texture(stack, denoised, bound)
+    stack = noisy.slices
+    denoised, average = _fuse_with_texture(model, noisy)
     image = torch.lerp(stack[0], denoised, weight)
     if not (uncertainty and model.uncertainty):
         return [image, image.new_zeros(()).expand_as(image)]
@@ -160,10 +171,19 @@ def load_denoiser(plan: Plan, reference_model: RestorationModel) -> RestorationM
     )
 
 
-def _with_texture(stack: Tensor, denoised: Tensor, bound: NoiseBound | None) -> Tensor:
-    """Put back the texture of the first slice of a stack; a model that keeps none has no `bound`."""
+def _fuse_with_texture(
+    model: RestorationModel, noisy: NoisyStack, ensemble: int = 1
+) -> tuple[Tensor, Tensor]:
+    """Return the first slice of a stack, denoised and with its texture, and the average of the slices.
+
+    A model that keeps no texture has no `bound`.
+    """
+    stack, spectra, bound, is_close = noisy
+    denoised, average, _ = fuse_tensors(model, stack, ensemble, spectra, is_close)
     denoised = keep_texture(stack[0], denoised, bound)
-    return keep_dense_tissue(stack[0], denoised) if bound and len(stack) > 1 else denoised
+    if bound and len(stack) > 1 and not is_close:
+        denoised = keep_dense_tissue(stack[0], denoised)
+    return denoised, average
 
 
 def _mean_sampler(ensemble: int) -> Sampler:

@@ -7,7 +7,8 @@ measured, and *generated* ones lie between them. Three settings of the sampler n
   at the ends of the volume. Real slices keep the noise of the microscope, which would otherwise show as rows
   of dots in planes along z.
 * `consistent`, in full or in part, makes the output slices average to the thick real slice that covers them.
-  The residual (measurement minus average) is spread over that thick slice and the two beside it.
+  The residual (measurement minus average) is spread over that thick slice and the two beside it. Its
+  fine detail (`measured_detail`) also depends on the pixels around it.
 * `smooth_uncertainty` filters the uncertainty within each slice.
 """
 
@@ -24,6 +25,8 @@ UNCERTAINTY_SIGMA = 8
 """Standard deviation, in pixels, of the Gaussian that smooths the variance of the samples."""
 UNCERTAINTY_RADIUS = 24
 """Distance in pixels at which that Gaussian is cut off."""
+DETAIL_RADIUS = 14
+"""Distance in pixels over which `measured_detail` filters a residual."""
 
 
 def required_box(plan: Plan, box: Box) -> Box:
@@ -36,6 +39,8 @@ def required_box(plan: Plan, box: Box) -> Box:
     if plan.has_consistency:
         zs = with_thick_slices(grid, zs)
     margin = UNCERTAINTY_RADIUS if sampler.smooths_map else 0
+    if plan.returned_detail:
+        margin = max(margin, DETAIL_RADIUS)
     return (zs, *expand(box[1:], margin, plan.shape[1:]))
 
 

@@ -8,7 +8,8 @@ several output slices. Tiles are in *network units*, in which the intensity rang
   fill and annotations are copied from the input (`passthrough`). The `margins` that are common to all nearby
   slices are 0.
 * Thick slices are generated over their whole thickness. The result is corrected towards one that averages to
-  the measured slices (`consistency`); this happens after blending, so tile borders do not show.
+  the measured slices (`consistency`), or gets back some of their fine detail if they are noisy
+  (`measured_detail`). This happens after blending, so tile borders do not show.
 * Outside a tissue mask, the result fades to a cheap estimate, and the uncertainty to 0 (`tissue_border`).
 * The uncertainty is float32. In real slices it is 0, unless another model restored them or damage was filled
   in. The interval of a real slice is the slice itself.
@@ -19,6 +20,7 @@ several output slices. Tiles are in *network units*, in which the intensity rang
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from functools import cached_property, reduce
 from itertools import groupby
 from typing import Any, NamedTuple
 
@@ -36,8 +38,10 @@ from emdiffuse.restoration.corrections.consistency import smooth_profile
 from emdiffuse.restoration.corrections.fades import Fade, Fades, pixel_weights
 from emdiffuse.restoration.corrections.flicker import read_without_flicker
 from emdiffuse.restoration.corrections.margins import common_margin_mask, unmeasured_mask
+from emdiffuse.restoration.corrections.measured_detail import measured_detail
 from emdiffuse.restoration.corrections.passthrough import PassthroughPixels
 from emdiffuse.restoration.corrections.reach import (
+    DETAIL_RADIUS,
     UNCERTAINTY_RADIUS,
     UNCERTAINTY_SIGMA,
     contributing_thick_slices,
@@ -141,6 +145,7 @@ class _Assembly:
         self.grid = plan.grid.z
         self.passthrough = PassthroughPixels(plan, volume, yx_box)
         self.fades = Fades.of(plan, volume, yx_box)
+        self._residuals: dict[int, Tensor | None] = {}  # of the last range, as the next one shares some
 
     def output(self, name: str, zs: slice) -> NDArray[Any]:
         """Return slices of the output called `name`."""
@@ -182,7 +187,7 @@ class _Assembly:
 
     def restored(self, zs: slice) -> Tensor:
         """Return the rounded result, with the real slices as measured."""
-        estimate = self._consistent_estimate(zs) if self.plan.has_consistency else self._estimate(zs)
+        estimate = self._corrected_estimate(zs)
         # Outside the tissue mask, fade to the interpolated input.
         for slices, gap, weight in self._faded_runs(self.fades.border, estimate, zs):
             images = [
@@ -250,6 +255,19 @@ class _Assembly:
             images += fallbacks.sub_(images).mul_(1 - weight)
         return to_intensities(values, self.plan.intensity.at(_indices(zs)))
 
+    def _corrected_estimate(self, zs: slice) -> Tensor:
+        """Return the estimate with what it gets back from the thick slices."""
+        if self.plan.returned_detail:
+            inner = relative_to(self.yx_box, self._surroundings.yx_box)
+            return self._surroundings._consistent_estimate(zs)[:, *inner].contiguous()
+        return self._consistent_estimate(zs) if self.plan.has_consistency else self._estimate(zs)
+
+    @cached_property
+    def _surroundings(self) -> _Assembly:
+        """The assembly of all pixels on which the returned detail of this one depends."""
+        yx_box = expand(self.yx_box, DETAIL_RADIUS, self.plan.shape[1:])
+        return _Assembly(self.plan, self.volume, self.read_sums, yx_box)
+
     def _consistent_estimate(self, zs: slice) -> Tensor:
         """Return the estimate, corrected towards one that averages to the thick slices."""
         grid = self.grid
@@ -260,10 +278,12 @@ class _Assembly:
         correction = torch.zeros_like(estimate)
         # Spread the residual of each thick slice over the output slices nearby, in the fractions of its
         # profile.
+        earlier, self._residuals = self._residuals, {}
         for z in contributing_thick_slices(grid, zs):
             first, weights = grid.integration_weights(z)
             section = values[first - padded.start :][: len(weights)]
-            residual = self._residual(z, section, weights)
+            residual = earlier[z] if z in earlier else self._residual(z, section, weights)
+            self._residuals[z] = residual
             if residual is None:
                 continue
             start, fractions = smooth_profile(grid, z)
@@ -273,21 +293,27 @@ class _Assembly:
         return correction.add_(estimate)
 
     def _residual(self, z: int, section: Tensor, weights: NDArray[np.float64]) -> Tensor | None:
-        """Return the trusted part of a thick slice minus the average of its output slices, if any.
+        """Return what is added back of a thick slice minus the average of its output slices, if anything.
 
         * section: the output slices (z, y, x) that the thick slice covers.
         * weights: their weights in the average.
         """
         consistency = self._pixel_verdicts(z).consistency()
-        if not consistency.any():
+        returned_detail = self.plan.returned_detail if consistency.min() < 1 else None
+        if not (consistency.any() or returned_detail):
             return None
-        average = sum(weight * image for weight, image in zip(weights.tolist(), section, strict=True))
+        terms = (weight * image for weight, image in zip(weights.tolist(), section, strict=True))
+        average = reduce(torch.add, terms)
         measured = read_without_flicker(self.plan, self.volume, z, self.yx_box)
         residual = _to_device_of(section, measured) - average
-        hidden = unmeasured_mask(self.plan, self.volume, z, self.yx_box) | (consistency == 0)
+        hidden = unmeasured_mask(self.plan, self.volume, z, self.yx_box)
         if hidden.any():  # nothing was measured there
             residual.masked_fill_(upload(hidden, section.device), 0)
-        return residual.mul_(_to_device_of(section, consistency))
+        trust = _to_device_of(section, consistency)
+        if not returned_detail:
+            return residual.mul_(trust)
+        detail = measured_detail(residual, average, returned_detail)
+        return residual.mul_(trust).add_(detail.mul_(1 - trust))
 
     def _faded_runs(
         self, fade: Fade | None, like: Tensor, zs: slice

@@ -25,7 +25,7 @@ from __future__ import annotations
 
 import json
 from contextlib import suppress
-from dataclasses import asdict, replace
+from dataclasses import replace
 from fractions import Fraction
 from functools import lru_cache
 from math import ceil, inf
@@ -33,7 +33,7 @@ from pathlib import Path
 from typing import Annotated, Any, Literal, cast
 
 import numpy as np
-from pydantic import Field
+from pydantic import Field, TypeAdapter
 
 from emdiffuse.config import MINIMUM_FACTOR, Sampler, Tiling
 from emdiffuse.config.settings import Record, added_field, parse_record
@@ -41,7 +41,7 @@ from emdiffuse.config.tasks import Scale
 from emdiffuse.core.slice_grid import ImageStack, SliceGrid
 from emdiffuse.core.tiles import BlockGrid
 from emdiffuse.decision.keys import denoising_from_keys
-from emdiffuse.decision.steps import NO_DENOISING, DenoisingStep
+from emdiffuse.decision.steps import NO_DENOISING, DenoisingStep, ReturnedDetail
 from emdiffuse.imaging.mirroring import Annotations
 from emdiffuse.imaging.voxels import Voxels
 from emdiffuse.restoration.compat.plans import (
@@ -216,9 +216,15 @@ class Plan(Record):
 
     @property
     def has_consistency(self) -> bool:
-        """Whether any slice has a `consistency` above 0."""
+        """Whether any thick slice may get back a part of its residual."""
         # `trust` is only a tuple if its values differ, so that at least one is above 0.
-        return bool(self.sampler.consistent or self.trust)
+        return bool(self.sampler.consistent or self.trust or self.returned_detail)
+
+    @property
+    def returned_detail(self) -> ReturnedDetail | None:
+        """Where thick slices get back fine detail, as far as they are not trusted."""
+        is_left_to_trust = self.trust is not None and self.sampler.consistent is None
+        return self.denoising.returned_detail if is_left_to_trust else None
 
     def denoised_weight(self, z: int) -> float:
         """Return the weight of the denoiser's result in what the network sees of a slice."""
@@ -480,7 +486,8 @@ def open_plan_array(plan: Plan, path: Path) -> Array:
 def write_plan(plan: Plan, path: Path) -> None:
     """Write a plan with its checksum."""
     content = plan.as_json()
-    content["denoising"] = asdict(plan.denoising)  # even its default, or `read_plan` would infer it
+    # Write even the default of this field, or `read_plan` would infer it.
+    content["denoising"] = TypeAdapter(DenoisingStep).dump_python(plan.denoising)
     write_json(path, {**content, "checksum": digest(content)})
     backup_path(path).unlink(missing_ok=True)  # or `begun` could read the previous plan from it
 

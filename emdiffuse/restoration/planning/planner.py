@@ -114,11 +114,14 @@ def chain_from_settings(
     """Return the steps that an entry of a configuration describes; see `make_plan`."""
     if bool(settings.denoiser) != bool(denoiser):
         raise ConfigError("the key `denoiser` and the folder `--denoiser` belong together; give both")
+    is_stack = volume.array.shape[0] > 1
     survey = InputSurvey()
-    if read_description(model).fills_gaps and volume.array.shape[0] > 1:
+    if is_stack and read_description(model).fills_gaps:
         survey = InputSurvey(
             stack=True, factor=float(slice_grid(volume).factor), uneven=bool(volume.facts.positions)
         )
+    elif is_stack and volume.facts.kind == "volume":
+        survey = InputSurvey(stack=True, factor=volume.voxel_size[0] / volume.voxel_size[2])
     denoiser_model = model_in_folder(denoiser) if denoiser else None
     return explicit_chain(model_in_folder(model), denoiser_model, settings.sampler, survey, denoising)
 
@@ -215,13 +218,14 @@ def draft_plan(
         volume.tissue_provenance,
         _denoiser_provenance(chain, sampler),
     )
+    detail = chain.denoising.returned_detail
     # Keep the sampler and tiling of a started restoration if its defaults reproduce its hash.
     if begun:
         earlier = with_stored_defaults(begun, settings, description, denoiser_description)
-        if restoration_provenance(earlier, *inputs).hash == begun.restored_by.hash:
+        if restoration_provenance(earlier, *inputs, detail=detail).hash == begun.restored_by.hash:
             sampler, tiling = earlier.sampler, earlier.tiling
     settings = settings.but(sampler=sampler, tiling=tiling)
-    provenance = restoration_provenance(settings, *inputs)
+    provenance = restoration_provenance(settings, *inputs, detail=detail)
 
     # If the model corrects thick slices, record how closely the result must match them until they are judged.
     trust = None
@@ -303,8 +307,11 @@ def _with_verdict_metadata(plan: Plan, volume: Volume) -> Plan:
     """Return a plan with the metadata that follow from its verdicts on the slices."""
     plan = with_measurements(plan, volume)
     shown_inverted = sum(plan.inverts(z) for z in range(plan.slices))
-    verdicts = {"denoising": denoising_summary(plan), "shown_inverted": shown_inverted}
-    return plan.but(facts=plan.facts.but(**verdicts))
+    returned_detail = None if plan.trust == 1 else plan.returned_detail
+    facts = plan.facts.but(
+        denoising=denoising_summary(plan), shown_inverted=shown_inverted, returned_detail=returned_detail
+    )
+    return plan.but(facts=facts)
 
 
 def denoising_summary(plan: Plan) -> DenoisingSummary | None:

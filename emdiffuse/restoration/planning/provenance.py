@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from emdiffuse.config import Restoration, Sampler
+from emdiffuse.decision.steps import ReturnedDetail
 from emdiffuse.models.description import ModelDescription
 from emdiffuse.stores.provenance import Provenance, stage_provenance
 
@@ -59,14 +62,20 @@ def _understates_error(resolved: Sampler, description: ModelDescription) -> bool
 
 
 def restoration_provenance(
-    settings: Restoration, source: Provenance, model: Provenance, *optional: Provenance | None
+    settings: Restoration,
+    source: Provenance,
+    model: Provenance,
+    *optional: Provenance | None,
+    detail: ReturnedDetail | None = None,
 ) -> Provenance:
     """Return the provenance of the restored voxels; sampler and tiling must have their final values."""
     inputs = (source, model, *(link for link in optional if link))  # the tissue mask, and the denoiser
-    parameters = {
+    parameters: dict[str, Any] = {
         "sampler": settings.sampler.model_dump(mode="json"),
         "tiling": settings.tiling.model_dump(mode="json"),
     }
+    if detail:  # it follows from the instrument, which nothing else here covers
+        parameters["returned_detail"] = detail
     return stage_provenance("restore", f"{settings.dataset} by {settings.model}", parameters, *inputs)
 
 

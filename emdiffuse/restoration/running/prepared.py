@@ -301,9 +301,10 @@ class TileSlices:
         if len(numbers) == 1:
             return view, NoisyStack(stack, None, self.bounds.get(z))
 
+        is_close = self.source.plan.denoising.close_neighbours
         bands = cached_bands(tuple(stack.shape[1:]), stack.device)
         spectra = []
         for n, image in zip(numbers, stack.split(1), strict=True):
             key = ("spectrum", n, self.origin, view)
             spectra.append(self.source.recent.get(key, partial(bands.spectra, image)))
-        return view, NoisyStack(stack, torch.cat(spectra), self.bounds.get(z))
+        return view, NoisyStack(stack, torch.cat(spectra), self.bounds.get(z), is_close)

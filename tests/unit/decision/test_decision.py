@@ -6,6 +6,7 @@ from itertools import combinations, product
 from pathlib import Path
 
 import pytest
+from helpers import RESAMPLING_DENOISER
 
 from emdiffuse.config.shipped import model_folder, model_ref, newest_version
 from emdiffuse.decision.decision import decide, explicit_chain
@@ -369,3 +370,33 @@ def test_restoration_records_the_models_and_the_tiling():
     assert (restoration.model, restoration.denoiser) == ("linear", "emdiffuse-n_3")
     assert (restoration.sampler, restoration.tiling) == (decision.sampler, decision.request.tiling)
     assert ascii_name("é" * 99, "") == "e" * 70 and ascii_name("_図", "model") == "model"
+
+
+@pytest.mark.parametrize(
+    ("options", "survey", "expected"),
+    [
+        ({}, stack(1), "close neighbours"),
+        (SBF, stack(3), "close neighbours"),
+        (SBF | {"neighbours": True}, stack(3), "close neighbours"),
+        ({}, stack(1, has_spacing=False, estimated_factor=2), "close neighbours"),
+        ({}, stack(4), "alone"),
+        ({}, stack(1, has_spacing=False, estimated_factor=6), "alone"),
+        (SBF | {"neighbours": False}, stack(3), "alone"),
+        (SBF, stack(4), "alone, with detail evenly"),
+        ({"instrument": "serial-sections"}, stack(10), "alone, with detail at structures"),
+        (SBF | {"neighbours": True}, stack(8), "neighbours with safeguards"),
+        ({}, stack(1, has_spacing=False), "neighbours with safeguards"),
+        ({"denoiser": "emdiffuse-n@9"}, stack(1), "neighbours with safeguards"),
+        (SBF | {"denoiser": "emdiffuse-n@9"}, stack(8), "neighbours with safeguards"),
+    ],
+)
+def test_distance_of_the_slices_decides_how_they_are_denoised(options, survey, expected):
+    decision = decide(request(**{"denoiser": str(RESAMPLING_DENOISER)} | options), survey)
+    step = decision.denoising
+    if step.neighbours:
+        assert expected == ("close neighbours" if step.close_neighbours else "neighbours with safeguards")
+        assert step.returned_detail is None
+    else:
+        assert expected == (f"alone, with detail {step.returned_detail}" if step.returned_detail else "alone")
+    resumed = explicit_chain(decision.model, decision.denoiser, decision.sampler, survey, step)
+    assert resumed.denoising == step

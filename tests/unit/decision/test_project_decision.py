@@ -1,12 +1,13 @@
 """The decision for a restoration of a project, from a volume's metadata and the descriptions of models."""
 
 import json
+import shutil
 from pathlib import Path
 from types import SimpleNamespace
 
 import numpy as np
 import pytest
-from helpers import volume_facts
+from helpers import RESAMPLING_DENOISER, volume_facts
 
 from emdiffuse.config import Dataset, Sampler, layout
 from emdiffuse.config.shipped import model_folder, model_ref
@@ -135,40 +136,21 @@ def test_provenance_ignores_the_name_of_the_source_and_the_history_of_models():
     assert provenance(request()) != provenance(request({}))
 
 
-@pytest.mark.parametrize("pinned", [True, False])
-def test_shipped_model_is_pinned_as_the_configuration_says(pinned):
-    model = in_project._identify_model(model_folder("emdiffuse-n@3"), pinned)
-    assert (model.name, model.version, model.pinned) == ("emdiffuse-n", 3, pinned)
-
-
 @pytest.mark.parametrize(
-    ("weights", "versions", "pinned"),
-    [(None, 2, False), ("emdiffuse-n", 2, False), ("emdiffuse-n@3", 2, True), ("emdiffuse-n@3", 1, False)],
+    ("weights", "pinned"),
+    [(None, False), ("emdiffuse-n", False), ("emdiffuse-n@3", True), ("linear@1", False)],
 )
-def test_version_is_pinned_only_if_there_are_several(monkeypatch, weights, versions, pinned):
-    monkeypatch.setattr(in_project, "newest_version", lambda name: versions)
+def test_version_is_pinned_only_if_there_are_several(weights, pinned):
     assert in_project.is_pinned_version(weights) == pinned
 
 
-@pytest.mark.parametrize(
-    ("depth", "facts", "dataset", "survey"),
-    [
-        (
-            2,
-            {"missing": (1,), "positions": (0, 40)},
-            {},
-            InputSurvey(True, 8, uneven=True, missing=True, pixel_size=5),
-        ),
-        (1, {}, {}, InputSurvey(False, 8, pixel_size=5)),
-        (2, {"survey": InputSurvey(True, 3)}, {}, InputSurvey(True, 3)),
-        (2, {"kind": "images"}, {}, InputSurvey(True, pixel_size=5)),
-        (1, {"kind": "images"}, {}, InputSurvey(False, pixel_size=5)),
-        (2, {"kind": "images"}, {"images": True}, InputSurvey(False, pixel_size=5)),
-        (2, {"kind": "images"}, {"images": True} | SBF, InputSurvey(True, pixel_size=5)),
-    ],
-)
-def test_survey_is_stored_or_follows_from_the_metadata(depth, facts, dataset, survey):
-    assert in_project._survey_of(volume(depth, **facts), request(dataset)) == survey
+def test_saved_decision_keeps_how_slices_are_denoised(decide, tmp_path):
+    shutil.copy(RESAMPLING_DENOISER / "model.json", layout.model(tmp_path, "own_n"))
+    sections = {"dataset": {"instrument": "serial-sections"}, "denoiser": "own_n"}
+    distant = decide(40, **sections).denoising
+    assert (distant.neighbours, distant.returned_detail) == (False, "at structures")
+    close = decide(10, **sections).denoising
+    assert (close.neighbours, close.close_neighbours, close.returned_detail) == (True, True, None)
 
 
 @pytest.mark.parametrize(

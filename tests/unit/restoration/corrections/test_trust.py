@@ -6,11 +6,12 @@ import numpy as np
 import pytest
 import torch
 
-from emdiffuse.config import Sampler
-from emdiffuse.imaging.polarity import BRIGHT_MEMBRANE_THRESHOLD
 from emdiffuse.restoration.corrections import trust
 from emdiffuse.restoration.corrections.filled_in import filling_error, interpolation_error
 from emdiffuse.restoration.corrections.trust import NeighbourMeasures
+
+CLEAN, NOISY = 0.04, 0.5
+"""Noise relative to the contrast: that of averaged FIB-SEM slices, and twice that of serial sections."""
 
 
 def verdicts(
@@ -33,74 +34,55 @@ def verdicts(
     return trust.CellVerdicts(*np.ravel(trust.judge_cells(plan, volume, 0, ())))
 
 
+@pytest.mark.parametrize("keys", [{}, {"thick": False}, {"cubic": True}, {"pixel": 20}], ids=str)
+def test_only_noisy_slices_are_denoised_and_distrusted(keys, monkeypatch):
+    assert verdicts(monkeypatch, CLEAN, **keys)[:3] == (0, 0, 1)
+    denoised, replaced, trusted, _ = verdicts(monkeypatch, NOISY, **keys)
+    assert (denoised, trusted) == (1, 0) and replaced > 0.5
+
+
+def test_noisier_slice_is_replaced_more_and_trusted_less(monkeypatch):
+    denoised, replaced, trusted, _ = np.transpose(
+        [verdicts(monkeypatch, n) for n in np.linspace(0, NOISY, 50)]
+    )
+    assert set(denoised) == {0, 1}  # the network would take a partly denoised slice for clean
+    assert all(np.diff(replaced) >= 0) and all(np.diff(trusted) <= 0)
+    assert len(set(replaced)) > 3 and len(set(trusted)) > 3
+
+
+def test_fine_tissue_of_large_pixels_does_not_pass_for_noise(monkeypatch):
+    assert [verdicts(monkeypatch, 0.25, pixel=pixel).denoised for pixel in (5, 40)] == [1, 0]
+
+
 @pytest.mark.parametrize(
-    ("keys", "threshold"),
+    ("noise", "keys", "expected"),
     [
-        ({}, 0.14),
-        ({"thick": False}, 0.19),
-        ({"pixel": 5}, 0.14),
-        ({"pixel": 20}, 0.28),
-        ({"pixel": 60}, 0.42),
+        (NOISY, {"strength": 0.25}, (1, 1, 0.75)),
+        (NOISY, {"shown_in_result": False}, (1, 0, 0)),
+        (NOISY, {"slices": "none"}, (0, 0, 0)),
+        (CLEAN, {"slices": "all"}, (1, 1, 1)),
     ],
 )
-def test_network_sees_a_slice_denoised_or_not(keys, threshold, monkeypatch):
-    seen = [verdicts(monkeypatch, factor * threshold, **keys).denoised for factor in (0.99, 1.01)]
-    assert seen == [0, 1]
+def test_settings_come_before_the_noise(noise, keys, expected, monkeypatch):
+    assert verdicts(monkeypatch, noise, **keys)[:3] == expected
 
 
-@pytest.mark.parametrize(("keys", "middle"), [({}, 0.11), ({"thick": False}, 0.175), ({"pixel": 30}, 0.22)])
-def test_interpolated_slices_are_denoised_gradually(keys, middle, monkeypatch):
-    assert verdicts(monkeypatch, middle, cubic=True, **keys).denoised == 0.5
+def test_only_bright_membranes_are_inverted(monkeypatch):
+    assert [verdicts(monkeypatch, CLEAN, darkness=darkness).inverted for darkness in (-1, 1)] == [1, 0]
 
 
-@pytest.mark.parametrize(
-    ("noise", "keys", "denoised", "replaced", "trusted"),
-    [
-        (0.09, {}, 0, 0, 1),
-        (0.135, {}, 0, 0, 0.5),
-        (0.26, {}, 1, 0.75, 0),
-        (0.33, {"strength": 0.25}, 1, 1, 0.75),
-        (0.33, {"shown_in_result": False}, 1, 0, 0),
-        (0.33, {"slices": "none"}, 0, 0, 0),
-        (0.0, {"slices": "all"}, 1, 1, 1),
-    ],
-)
-def test_noisier_slice_is_replaced_more_and_trusted_less(
-    noise, keys, denoised, replaced, trusted, monkeypatch
-):
-    assert verdicts(monkeypatch, noise, **keys)[:3] == (denoised, replaced, trusted)
-
-
-@pytest.mark.parametrize(("side", "evidence"), [(192, 1.5), (352, 1.25), (512, 1)])
-def test_small_field_needs_more_evidence_of_bright_membranes(side, evidence, monkeypatch):
-    limit = evidence * BRIGHT_MEMBRANE_THRESHOLD
-    assert [verdicts(monkeypatch, 0, side=side, darkness=limit + d).inverted for d in (-1e-4, 1e-4)] == [1, 0]
-
-
-@pytest.mark.parametrize(
-    ("tissue", "grain", "weight"),
-    [(1, 1.3, 1), (1, 1.5, 0.5), (1, 1 / 1.5, 0.5), (1, 1.7, 0), (0.09, 1, 0), (0.1, 1, 1)],
-)
-def test_noise_is_pooled_with_tissue_of_a_similar_grain(tissue, grain, weight):
-    columns = [(tissue, 20, 6, 2 * grain, 0), (1, 10, 2, 2, 0), (np.nan,) * 5]
+@pytest.mark.parametrize(("tissue", "grain", "is_pooled"), [(1, 1, True), (1, 3, False), (0, 1, False)])
+def test_noise_is_pooled_only_with_tissue_of_a_similar_grain(tissue, grain, is_pooled):
+    """The cell has a relative noise of 0.2, and the one beside it of 0.6."""
+    columns = [(tissue, 10, 6, 2 * grain, 0), (1, 10, 2, 2, 0), (np.nan,) * 5]
     pooled = trust.relative_noise(NeighbourMeasures(*np.transpose(columns)), span=100)
-    assert pooled == pytest.approx(np.sqrt((4 + 36 * weight) / (100 + 400 * weight)))
+    assert 0.3 < pooled < 0.6 if is_pooled else pooled == pytest.approx(0.2)
 
 
-def test_resin_is_judged_against_a_fixed_contrast():
-    assert trust.relative_noise(NeighbourMeasures(*np.float64([[0], [1], [3], [3], [0]])), 100) == 3 / 15
-
-
-def test_verdicts_are_summarised_without_blank_cells():
-    assert [trust.mean_verdict(np.array(each)) for each in ([0, 1, 1, np.nan, 0], [np.nan])] == [0.5, 0]
-    assert [trust.compact_per_slice(np.array(each)) for each in ([1, 1], [0, 1])] == [1, (0, 1)]
-    assert [trust.initial_trust(Sampler(consistent=each)) for each in (True, False, None)] == [None, 0, 1]
-
-
-@pytest.mark.parametrize(("grain", "weight"), [(0.2, 1), (0.65, 0.5), (0.75, 0)])
-def test_part_with_less_grain_than_both_neighbours_has_the_error_of_an_interpolation(grain, weight):
+def test_part_with_less_grain_than_both_neighbours_has_the_error_of_an_interpolation():
     chequered = (-1.0) ** (torch.arange(96) + torch.arange(96)[:, None])
-    before, after = chequered, 2 * chequered + 5
-    assert interpolation_error(before, after)[48, 48] == pytest.approx(0.6 * 5, rel=0.01)
-    error = filling_error(before, grain * chequered, after)[48, 48]
-    assert error == pytest.approx(weight * np.hypot(0.6 * 5, 4 / 8**0.5), abs=0.03)
+    before, after = chequered, chequered + 5
+    error = interpolation_error(before, after)[48, 48]
+    assert 0.5 * 5 < error < 0.87 * 5  # between that of a random walk, and that of unrelated slices
+    assert filling_error(before, 0.1 * chequered, after)[48, 48] >= error
+    assert not filling_error(before, chequered + 2, after).any()

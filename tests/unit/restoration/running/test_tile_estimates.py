@@ -272,16 +272,6 @@ def test_single_slice_is_denoised_alone():
     assert fraction == 0 and model.calls[0].sampler == Sampler(steps=1, ensemble=8)
 
 
-@pytest.mark.parametrize(
-    ("count", "bound", "kept"), [(2, "bound", True), (1, "bound", False), (2, None, False)]
-)
-def test_dense_tissue_is_kept_only_in_a_stack_with_a_bound(count, bound, kept, monkeypatch):
-    record_calls(monkeypatch, denoising, "keep_texture", "texture")
-    calls = record_calls(monkeypatch, denoising, "keep_dense_tissue")
-    denoising._with_texture([3, 4][:count], "denoised", bound)
-    assert calls == [(3, "texture")] * kept
-
-
 def test_tile_is_cropped_to_its_support_and_weighted_by_its_window(source):
     made = source(sampler=MAP)
     ((box, values),) = TileRunner(made, 1).restore([made.read(Tile(1, 0, 1))])

@@ -1,0 +1,201 @@
+"""Train the small emdiffuse-n, mostly by letting it imitate a denoiser of twice its size.
+
+    python pretraining/distil_denoiser.py mean RAW OUT [--minutes 60] [--start STAGE]
+    python pretraining/distil_denoiser.py later_steps RAW OUT --start STAGE [--minutes 10]
+
+RAW is the folder that `prepare.py` writes, and OUT the model folder to write. The student starts with some of
+the teacher's blocks, and keeps its variance head, which sees only images. The later steps are corrections to
+the kernels of the mean, so train them last. The teacher takes about as long for an example as the student
+takes to learn from it, so a pool of examples is made once, and each step takes flipped crops from it.
+"""
+
+from __future__ import annotations
+
+import argparse
+import copy
+import time
+from collections.abc import Callable, Iterator
+from functools import partial
+from pathlib import Path
+from typing import NamedTuple
+
+import numpy as np
+import torch
+from denoiser_examples import SIDE, Examples
+from torch import Tensor, nn
+
+from emdiffuse.config import Sampler
+from emdiffuse.config.shipped import model_folder
+from emdiffuse.core.batch import Batch
+from emdiffuse.core.networks.mean import MeanNetwork, PlainBlock
+from emdiffuse.core.networks.reverse import ReverseNetwork
+from emdiffuse.models.description import ModelDescription, read_description, training_sources
+from emdiffuse.models.inference import RestorationModel
+from emdiffuse.models.networks.build import build_network, load_network
+from emdiffuse.models.networks.weights import save_model
+from emdiffuse.models.specs import NativeSpec
+from emdiffuse.runtime.allocator import keep_freed_memory
+from emdiffuse.training.optimizers import Muon, optimizer_step, update_average
+
+TEACHER = "emdiffuse-n@9"
+STUDENT = {"encoder_blocks": (2, 1, 1), "decoder_blocks": (2, 0, 0)}
+"""Most blocks stay at the finest level, where leaving one out costs most."""
+KEPT_BLOCKS = (0, 1, 3, 5, 10, 11)
+"""The blocks of the teacher with which the student starts, counted in the order in which they run."""
+EXAMPLES_PER_MINUTE = 300
+CROP_SIDE = 112
+"""In much smaller crops, the network always sees the padding, and then smooths whole images too much."""
+BATCH = 6
+TRANSPOSED_FRACTION = 0.25
+"""Most examples keep their scan lines along the rows, as a restoration shows them."""
+LEARNING_RATE = 1.5e-3
+WARMUP_STEPS = 30
+WEIGHT_DECAY = 0.01
+AVERAGE_DECAY = 0.997
+STEPS_PER_SAVE = 500
+
+
+class LaterStep(NamedTuple):
+    """A step of the teacher: the state, its noise level and the removed part (3, y, x), and the time."""
+
+    images: Tensor
+    time: Tensor
+
+
+def main() -> None:
+    """Read the command line."""
+    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
+    parser.add_argument("part", choices=("mean", "later_steps"), help="What to train.")
+    parser.add_argument("raw", type=Path, help="The folder that prepare.py has written.")
+    parser.add_argument("out", type=Path, help="The model folder to write.")
+    parser.add_argument("--minutes", type=float, default=60, help="CPU time of the training.")
+    parser.add_argument("--start", type=Path, help="The folder of an earlier student.")
+    parser.add_argument("--seed", type=int, default=0, help="Give each stage its own.")
+    options = parser.parse_args()
+    keep_freed_memory()
+    torch.manual_seed(options.seed)
+    teacher = RestorationModel.load(model_folder(TEACHER))
+    student = reverse_network(load_network(options.start)) if options.start else new_student(teacher)
+    examples = Examples(options.raw, reverse_network(teacher.network).mean, options.seed)
+    count = round(EXAMPLES_PER_MINUTE * options.minutes)
+
+    if options.part == "mean":
+        pool = [torch.from_numpy(examples.draw()).half() for _ in range(count)]
+        next_loss = partial(mean_loss, student.mean, pool, examples.random)
+        trained: list[nn.Module] = [student.mean]
+    else:
+        steps = later_steps_of(teacher, examples, count)
+        next_loss = partial(later_loss, student, steps, examples.random)
+        trained = [student.timing, student.adapters]
+    student.requires_grad_(False)
+    for part in trained:
+        part.requires_grad_()
+    for average in train(student, next_loss, options.minutes):
+        save_model(options.out, average, student_description())
+
+
+def student_description() -> ModelDescription:
+    """Return the description of the student, which inherits the training data of the teacher."""
+    teacher = read_description(model_folder(TEACHER))
+    assert isinstance(teacher.network, NativeSpec) and teacher.network.mean
+    return teacher.but(
+        network=teacher.network.but(mean=teacher.network.mean.but(**STUDENT)),
+        knows_resampling=True,
+        training={"init_from": TEACHER},
+        sources=training_sources(model_folder(TEACHER)),
+        made=None,
+    )
+
+
+def new_student(teacher: RestorationModel) -> ReverseNetwork:
+    """Return a student with the weights of its teacher, as far as it has their layers."""
+    taught = reverse_network(teacher.network)
+    student = reverse_network(build_network(student_description().network))
+    for name in ("mean.entry", "mean.narrow", "mean.widen", "mean.exit", "uncertainty"):
+        student.get_submodule(name).load_state_dict(taught.get_submodule(name).state_dict())
+    sources = blocks_in_order(taught.mean)
+    for block, number in zip(blocks_in_order(student.mean), KEPT_BLOCKS, strict=True):
+        block.load_state_dict(sources[number].state_dict())
+    return student
+
+
+def blocks_in_order(network: MeanNetwork) -> list[PlainBlock]:
+    """Return the blocks of a network in the order in which they run."""
+    levels = [*network.down, *reversed(network.up)]
+    return [block for level in levels for block in level.children() if isinstance(block, PlainBlock)]
+
+
+def reverse_network(network: nn.Module) -> ReverseNetwork:
+    """Return the network, which must have a reverse process."""
+    assert isinstance(network, ReverseNetwork)
+    return network
+
+
+def train(network: nn.Module, next_loss: Callable[[], Tensor], minutes: float) -> Iterator[nn.Module]:
+    """Train for some CPU minutes, and yield the moving average of the weights from time to time."""
+    average = copy.deepcopy(network).requires_grad_(False)
+    weights = (weight for weight in network.parameters() if weight.requires_grad)
+    optimizer = Muon(weights, LEARNING_RATE, WEIGHT_DECAY)
+    start = time.process_time()
+    losses: list[float] = []
+    while (fraction := (time.process_time() - start) / (60 * minutes)) < 1:
+        step = len(losses)
+        optimizer.zero_grad()
+        loss = next_loss()
+        torch.autograd.backward(loss)
+        optimizer_step(network, optimizer, LEARNING_RATE * min((step + 1) / WARMUP_STEPS, 1.02 - fraction))
+        update_average(average, network, AVERAGE_DECAY, step)
+        losses.append(loss.item())
+        if len(losses) % STEPS_PER_SAVE == 0:
+            print(f"{fraction:.0%} of the time, loss {np.mean(losses[-STEPS_PER_SAVE:]):.4f}", flush=True)
+            yield average
+    yield average
+
+
+def mean_loss(network: MeanNetwork, pool: list[Tensor], random: np.random.Generator) -> Tensor:
+    """Return the loss of the mean on a random batch."""
+    crops = [crop(pool[n], random) for n in random.integers(len(pool), size=BATCH)]
+    scan, removed = torch.stack(crops).split(1, 1)
+    return (network.residual(scan) - removed).square().mean()
+
+
+def later_loss(network: ReverseNetwork, pool: list[LaterStep], random: np.random.Generator) -> Tensor:
+    """Return the loss of the later steps on a random batch."""
+    steps = [pool[n] for n in random.integers(len(pool), size=BATCH)]
+    state, level, removed = torch.stack([crop(step.images, random) for step in steps]).split(1, 1)
+    times = torch.cat([step.time for step in steps])
+    return (network.removed(state, times, level) - removed).square().mean()
+
+
+def later_steps_of(teacher: RestorationModel, examples: Examples, count: int) -> list[LaterStep]:
+    """Return about `count` of the steps that the teacher takes when it sharpens scans or draws samples."""
+    scale = reverse_network(teacher.network).residual_scale
+    steps: list[LaterStep] = []
+
+    def record(_: nn.Module, arguments: tuple[Tensor, ...], output: Tensor) -> None:
+        if len(arguments) > 1:  # the mean takes only the scan
+            state, step_time, level = arguments
+            images = torch.cat([state - state.mean(), level, scale * output], 1)[0]
+            steps.append(LaterStep((images / level.square().mean().sqrt()).half(), step_time))
+
+    samplers = [
+        teacher.description.resolve(Sampler(**option)) for option in ({"sharpen": 0.3}, {"texture": 1})
+    ]
+    with teacher.network.register_forward_hook(record):
+        while len(steps) < count:
+            scan = torch.from_numpy(examples.scan())[None, None]
+            sampler = samplers[examples.random.integers(len(samplers))]
+            teacher.restore(Batch.of_images(scan), sampler, lambda *_: torch.randn(1, 1, SIDE, SIDE))
+    return steps
+
+
+def crop(images: Tensor, random: np.random.Generator) -> Tensor:
+    """Return a flipped part of some images (n, y, x), in single precision."""
+    y, x = random.integers(SIDE - CROP_SIDE + 1, size=2)
+    flipped_axes = [axis for axis in (1, 2) if random.random() < 0.5]
+    part = images[:, y : y + CROP_SIDE, x : x + CROP_SIDE].float().flip(flipped_axes)
+    return part.mT if random.random() < TRANSPOSED_FRACTION else part
+
+
+if __name__ == "__main__":
+    main()

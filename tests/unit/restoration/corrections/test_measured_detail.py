@@ -1,0 +1,105 @@
+"""Noisy, thick slices get back a share of their fine detail, and nothing else."""
+
+import numpy as np
+import pytest
+import simulated
+import tifffile
+import torch
+from helpers import RESAMPLING_DENOISER
+from scipy.ndimage import gaussian_filter
+
+import emdiffuse
+from emdiffuse.restoration.corrections.measured_detail import measured_detail
+
+FACTOR = 4
+INSTRUMENTS = ["sbf-sem", "serial-sections"]
+TISSUE = simulated.tissue()[:20, :96, :128].reshape(5, FACTOR, 96, 128).mean(1)
+SLICES = np.float32(simulated.with_noise(TISSUE, 14))
+
+
+def restore(slices=SLICES, instrument="serial-sections", **settings):
+    settings |= {"denoiser": RESAMPLING_DENOISER, "factor": FACTOR, "align": False}
+    return emdiffuse.restore(slices, instrument=instrument, **settings)
+
+
+def averages(volume):
+    return np.asarray(volume, float).reshape(-1, FACTOR, *volume.shape[1:]).mean(1)
+
+
+def returned_share(detail, residual):
+    return float((detail * residual).sum() / (residual * residual).sum())
+
+
+def stripes(period):
+    return torch.sin(2 * torch.pi * torch.arange(96) / period).expand(96, 96)
+
+
+def test_share_rises_where_the_result_shows_structure():
+    residual = stripes(5)
+    average = 5 * residual * (torch.arange(96) < 48)[:, None]
+    detail = measured_detail(residual, average, "at structures")
+    assert 1 > returned_share(detail[:36], residual[:36]) > 2 * returned_share(detail[60:], residual[60:]) > 0
+    evenly = measured_detail(residual, average, "evenly")
+    assert evenly[:36].equal(evenly[60:])
+
+
+@pytest.mark.parametrize("where", ["evenly", "at structures"])
+def test_brightness_and_shading_are_not_returned(where):
+    shading = 30 + stripes(96)
+    assert measured_detail(shading, stripes(5), where)[:, 12:-12].abs().max() < 0.02
+    assert not measured_detail(0 * shading, 0 * shading, where).any()
+
+
+@pytest.mark.parametrize("instrument", INSTRUMENTS)
+def test_result_comes_closer_to_the_measured_slices_unless_that_is_refused(instrument):
+    default, without = (averages(restore(instrument=instrument, consistent=each)) for each in (None, False))
+    assert 0.03 < returned_share(default - without, SLICES - without) < 0.5
+
+
+@pytest.mark.parametrize("instrument", INSTRUMENTS)
+def test_any_region_alone_equals_the_whole(instrument):
+    whole = np.asarray(restore(instrument=instrument, tile=112))
+    for box in (np.s_[9, 40:44, 62:67], np.s_[2:19, :5, 100:]):
+        np.testing.assert_array_equal(restore(instrument=instrument, tile=112)[box], whole[box])
+
+
+def test_flicker_does_not_come_back():
+    flickering = SLICES.copy()
+    flickering[2] = 1.2 * flickering[2] + 10
+    returned = averages(restore(flickering)) - averages(restore(flickering, consistent=False))
+    steady = averages(restore()) - averages(restore(consistent=False))
+    assert abs(returned[2].mean()) < 0.1
+    assert returned[2].std() == pytest.approx(steady[2].std(), rel=0.15)
+
+
+def test_slice_that_is_left_out_returns_nothing():
+    spoiled = SLICES.copy()
+    spoiled[2] = SLICES[2, ::-1]
+    np.testing.assert_allclose(restore(spoiled, without="2"), restore(without="2"), atol=0.5)
+
+
+def test_result_for_one_instrument_does_not_pass_for_that_of_the_other():
+    hashes = set()
+    for instrument, where in zip(INSTRUMENTS, ["evenly", "at structures"], strict=True):
+        plan = restore(instrument=instrument).volume.plan
+        assert plan.returned_detail == where
+        hashes.add(plan.hash)
+    assert len(hashes) == 2
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "settings",
+    [{"instrument": "serial-sections", "factor": 10, "align": False}, {}],
+    ids=["sections", "no spacing"],
+)
+def test_real_sections_keep_their_fine_anatomy(real_data, settings):
+    stack = tifffile.imread(real_data / "more/vnc_sections_20x96x256.tif")[10:18]
+    restored = emdiffuse.restore(stack, denoiser=RESAMPLING_DENOISER, **settings)
+    section = restored[40:50].mean(0) if settings else restored[4]
+    measured, kept = (
+        gaussian_filter(np.float32(image), 1.2) - gaussian_filter(np.float32(image), 3)
+        for image in (stack[4], section)
+    )
+    assert not restored.decision.denoising.neighbours
+    assert returned_share(kept, measured) > 0.6
