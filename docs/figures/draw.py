@@ -36,13 +36,13 @@ from emdiffuse.imaging.resampling import enlarge
 
 HERE = Path(__file__).resolve().parent
 DATA = Path(os.environ.get("EMDIFFUSE_DATA", "")).resolve()
-CORTEX_VOXEL, BRAIN_PIXEL, SAMPLE_PIXEL = (30.0, 6.0, 6.0), 3.3, 10.0
+BRAIN_PIXEL, SAMPLE_PIXEL = 3.3, 10.0
 """Nanometres."""
-NEUROPIL = np.s_[4:22, 20:148, 240:480]
-"""The block of cortex that the README shows."""
-CORTEX_CREDIT = (
-    "Mouse cortex, serial sections with voxels of 30 x 6 x 6 nm. "
-    "Computed from data of Kasthuri et al., Cell 162:648, 2015 (ODC-By 1.0)."
+THICK_FACTOR, THICK_NOISE = 8, 0.4
+"""The anisotropy of the slices that the README shows, and their noise relative to the contrast."""
+THICK_CREDIT = (
+    "Simulated slices of 80 nm with noise; z points down. "
+    "Computed from Drosophila medulla of Janelia FlyEM (CC BY)."
 )
 MEDULLA_CREDIT = (
     "Simulated sections of 30 nm with jitter, flicker and noise; z points down. "
@@ -76,13 +76,6 @@ def closest_gaussian(image: Image, truth: Image) -> Image:
     return min(smoothed, key=lambda result: np.square(result - truth).mean())
 
 
-def equalised(sections: Image) -> Image:
-    """Return sections that all have the same mean and standard deviation."""
-    means = sections.mean(axis=(1, 2), keepdims=True)
-    deviations = sections.std(axis=(1, 2), keepdims=True)
-    return (sections - means) / deviations * deviations.mean() + means.mean()
-
-
 def typical_plane(difference: Image, axis: int) -> int:
     """Return the index along an axis of the plane whose mean squared difference is the median."""
     planes = np.moveaxis(difference, axis, 0)
@@ -91,28 +84,28 @@ def typical_plane(difference: Image, axis: int) -> int:
 
 
 def draw_sections() -> None:
-    """Draw side views of real serial sections, interpolated and restored.
+    """Draw a side view of noisy, thick slices as they were acquired, interpolated and restored.
 
-    The block was chosen by eye for its dense neuropil, in a stack that `vemdiffuse` was not trained on. The
-    views were not: in each half of it, they are the plane in which the methods differ by the median amount.
+    The slices are simulated from tissue that no model was trained on. The view shows the whole volume, in the
+    plane in which the two methods differ by the median amount.
     """
-    neuropil = tifffile.imread(DATA / "more/mouse_cortex_atum_se_63x480.tif")[NEUROPIL]
-    restored = emdiffuse.restore(neuropil, instrument="serial-sections", voxel_size=CORTEX_VOXEL)
+    medulla = tifffile.imread(DATA / "more/medulla_validation_far_250.tif")[: 25 * THICK_FACTOR]
+    slices = medulla.reshape(-1, THICK_FACTOR, *medulla.shape[1:]).mean(1, np.float32)
+    slices += np.random.default_rng(0).normal(0, THICK_NOISE * medulla.std(), slices.shape)
+    size = (THICK_FACTOR * SAMPLE_PIXEL, SAMPLE_PIXEL, SAMPLE_PIXEL)
+    restored = emdiffuse.restore(slices, instrument="sbf-sem", voxel_size=size)
+    cubic = interpolate(slices, restored.volume.plan.grid.z, range(restored.shape[0]), "cubic")
+    result = np.asarray(restored, np.float32)
 
-    # Both panels start from the same aligned sections, and leave out the margins that the alignment empties.
-    aligned = np.asarray(restored.measured, np.float32)
-    grid = restored.volume.plan.grid.z
-    inside = np.s_[:, 16:-16, 16:-16]
-    cubic = interpolate(equalised(aligned[inside]), grid, range(restored.shape[0]), "cubic")
-    result = np.asarray(restored, np.float32)[inside]
-
-    volumes = {"Cubic interpolation": cubic, "emdiffuse": result}
-    rows = []
-    for half in np.array_split(range(result.shape[1]), 2):
-        y = half[typical_plane((result - cubic)[:, half], axis=1)]
-        rows.append({f"{name}, xz": volume[:, y] for name, volume in volumes.items()})
-    figure = panels(rows, CORTEX_VOXEL[2])
-    figure.supxlabel(CORTEX_CREDIT, fontsize=8)
+    y = typical_plane(result - cubic, axis=1)
+    volumes = {
+        "Acquisition": slices.repeat(THICK_FACTOR, 0),
+        "Cubic interpolation": cubic,
+        "emdiffuse": result,
+    }
+    figure = panels([{name: volume[:, y] for name, volume in volumes.items()}], SAMPLE_PIXEL)
+    figure.set_figheight(figure.get_figheight() + 0.3)  # for the credit
+    figure.supxlabel(THICK_CREDIT, fontsize=8)
     figure.savefig(HERE / "sections.png")
 
 

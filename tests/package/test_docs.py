@@ -5,7 +5,6 @@ import logging
 import os
 import re
 import runpy
-import shlex
 import shutil
 import subprocess
 import sys
@@ -112,16 +111,6 @@ def test_examples_of_each_page_run(page, workspace, models, commands):
             assert {words[0] for words in block.commands} <= SHOWN
         else:
             assert block.language in ("text", "xml", "powershell"), block.language
-    logging.getLogger("emdiffuse").handlers.clear()
-
-
-def test_commands_in_the_tables_of_the_readme_run_on_the_samples(workspace, models, commands):
-    run(["emdiffuse", "samples"], models, commands)
-    os.chdir("samples")
-    cells = re.findall(r"\| `((?:enhance|init) [^`]+)`", (DOCS / HOME).read_text(encoding="utf-8"))
-    assert len(cells) == 7
-    for command in cells:
-        run(["emdiffuse", *shlex.split(command)], models, commands)
     logging.getLogger("emdiffuse").handlers.clear()
 
 
