@@ -89,6 +89,10 @@ class Sites(NamedTuple):
         patches = [stack[z, y - reach : y + reach + 1, x - reach : x + reach + 1] for z, y, x in self.centres]
         return np.asarray((np.reshape(patches, self.weights.shape) * self.weights).sum((1, 2)))
 
+    def resolved(self, stack: Images, truth: Images) -> float:
+        """Return the share of the structures that keep half of their true contrast."""
+        return float(np.mean(self.contrasts(stack) > self.contrasts(truth) / 2))
+
     def only(self, chosen: Images) -> Sites:
         return Sites(self.centres[chosen], self.weights[chosen])
 
@@ -128,9 +132,7 @@ def compare_in_noise(title: str, cortex: Images, models: Sequence[str]) -> None:
         sections = to_uint8(truth + sigma * noise / noise.std()).astype(np.float32)
         for method, volume in restorations(sections, field.factor, models):
             averages = section_averages(volume, len(truth))
-            resolved = [
-                np.mean(sites.contrasts(averages) > sites.contrasts(truth) / 2) for sites in structures
-            ]
+            resolved = [sites.resolved(averages, truth) for sites in structures]
             shares = percent([*resolved, grain_left(volume, sections, is_plain)])
             table.row(name, method, *shares, psnr(averages[1:-1], truth[1:-1], 255))
 

@@ -114,10 +114,15 @@ class RestoredSection:
 
     @property
     def is_judged(self) -> bool:
-        """Whether a loss was noticed, or would have been if the result were merely a blurred slice."""
+        """Whether the result is intact, or a loss was noticed, or a blur would have been."""
+        if self.cells is None:
+            return False
+        is_intact = 1 - self.whole.kept < MAX_SECTION_LOSS and 1 - self.kept < MAX_REGION_LOSS
+        if is_intact or self.is_smoothed:
+            return True
         blurred = cv2.GaussianBlur(self.measured.astype(np.float32), (0, 0), TEST_BLUR)
         blurred[np.isnan(self.restored)] = np.nan
-        return self.is_smoothed or replace(self, restored=blurred).is_smoothed
+        return replace(self, restored=blurred).is_smoothed
 
     @property
     def may_be_smoothed(self) -> bool:

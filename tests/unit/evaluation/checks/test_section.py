@@ -75,6 +75,10 @@ def test_grainy_section_between_other_tissue_is_not_judged(result):
     assert not section.is_judged and not section.is_smoothed
 
 
+def test_unchanged_section_is_judged_however_grainy_it_is():
+    assert grainy_section(lambda measured: measured, adjacent_tissue=tissue(seed=4)).is_judged
+
+
 def test_section_that_is_too_small_is_not_judged():
     small = RestoredSection(ProbeWindow(0, slice(0, 10), slice(0, 14)), np.eye(10, 14), np.zeros((10, 14)))
     assert not small.is_smoothed and not small.is_judged
