@@ -237,7 +237,10 @@ def estimate(
     restores_on_cores = capacity and capacity.on_cluster and "restore" not in capacity.gpu_rules
     trials = SpeedTrials("cpu" if restores_on_cores else device)
     cores = machine.available_cores()
-    capacity = capacity or Capacity(cores, 1 if trials.gpu_cores else cores)
+    capacity = capacity or Capacity(cores, cores)
+    gpus = max(len(machine.gpu_names()), 1) if trials.gpu_cores and not capacity.on_cluster else 0
+    if 0 < gpus < capacity.workers:  # further workers would only share the GPUs
+        capacity = dataclasses.replace(capacity, workers=gpus, is_set=False)
     if workers:
         capacity = dataclasses.replace(capacity, jobs=workers, workers=workers, is_set=False)
     stages = stage_costs(work, trials, capacity)

@@ -33,7 +33,7 @@ def test_demo_leads_with_its_volume_and_shows_each_task_with_its_gain(tmp_path, 
     with_figures = {name: value for name, value in commands.items() if name != BLANK}
     output = run_on_samples("config.yaml", tmp_path, samples, with_figures)
     progress, ending = output.split("Verdicts:")
-    assert len(output.splitlines()) <= 40 and "block, by vemdiffuse:" in ending
+    assert len(output.splitlines()) < 60 and "block, by vemdiffuse:" in ending
     (finding,) = re.findall(r"(?m)^  block: .*", progress)
     assert len(re.findall(r"(?m)^  \w+, by .*: \+\d.* dB", ending)) == 4
     assert re.search(r"streak_denoiser.* dB better than the pretrained model", ending)

@@ -31,7 +31,8 @@ def check_targets(run: WorkflowRun) -> None:
 def _declared_file(run: WorkflowRun, path: Path) -> str | None:
     """Return the output of a rule that stands for a path, if there is one."""
     files = [path / name for name in DECLARED_FILES]
-    for item in run.config.restorations if run.config.export else ():
-        if path == layout.exported_path(run.results, item.file_name, run.config.export):
+    format = run.config.export
+    for item in run.config.restorations:
+        if format and path == layout.exported_path(run.results, item.file_name, format):
             files.append(layout.export_marker(run.results, item.dataset, item.label))
     return next((str(file) for file in files if run.invocation.has_rule_for(file)), None)
