@@ -35,6 +35,7 @@ from emdiffuse.project.estimation import costs
 from emdiffuse.project.estimation.estimate import DatasetExtent, RestorationCost
 from emdiffuse.runtime import machine
 from emdiffuse.runtime.allocator import keep_freed_memory
+from emdiffuse.runtime.system import WINDOWS
 from emdiffuse.stores.array import create_image_array
 
 MIN_TRIAL_SECONDS = 0.5
@@ -86,7 +87,8 @@ class SpeedTrials:
             np.fft.irfft2(np.fft.rfft2(np.exp(image).cumsum(1)))
 
         # The fastest one counts, since other work can slow a login node by a half for a moment.
-        return min(timeit.repeat(probe, number=1, repeat=PROBE_REPEATS)) / costs.PROBE_SECONDS
+        clock = time.perf_counter if WINDOWS else time.thread_time  # Windows counts CPU time too coarsely
+        return min(timeit.repeat(probe, timer=clock, number=1, repeat=PROBE_REPEATS)) / costs.PROBE_SECONDS
 
     def restoration(self, cost: RestorationCost) -> NetworkSpeed:
         """Return the speed of the networks of a restoration, with its denoiser."""
