@@ -16,7 +16,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
 EXTRAS = ("workflow", "cluster", "formats", "bioimageio")
-SUBJECTS = ("cli", "enhance", "formats", "remote", "source_formats", "source_sizes", "sharing", "volume")
+SUBJECTS = ("cli", "readers", "enhance/test_enhance.py", "models/test_sharing.py", "stores/test_volume.py")
 
 
 def install(folder: Path) -> None:
@@ -39,7 +39,7 @@ def main() -> None:
         sys.exit(__doc__)
     folder = Path(sys.argv[1]).absolute()
     install(folder)
-    tests = sys.argv[2:] or [str(next(ROOT.glob(f"tests/unit/**/test_{name}.py"))) for name in SUBJECTS]
+    tests = sys.argv[2:] or [f"tests/unit/{subject}" for subject in SUBJECTS]
     environment = os.environ | {"PATH": f"{folder / 'bin'}{os.pathsep}{os.environ['PATH']}"}
     sys.exit(subprocess.call([folder / "bin/python", "-m", "pytest", *tests], cwd=ROOT, env=environment))
 

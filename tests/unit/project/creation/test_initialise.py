@@ -155,6 +155,35 @@ def test_nearly_isotropic_volume_trains_for_the_stated_factor():
     assert proposal.training[0].size == CUBIC
 
 
+def save_series(folder, images, **options):
+    Path(folder).mkdir(parents=True)
+    for z, image in enumerate(images):
+        tifffile.imwrite(f"{folder}/{z}.tif", image, **options)
+
+
+def test_factor_makes_a_volume_of_images_that_state_only_their_pixel_size():
+    save_series(
+        "series", simulated.tissue()[:45:15, :32, :32], resolution=(2e6, 2e6), resolutionunit="CENTIMETER"
+    )
+    datasets = init("series", model=DENOISER, opening=SourceOptions(factor=Fraction(3)))
+    assert size_of(datasets["series"]) == pytest.approx(
+        (3 * 5, 5, 5)
+    )  # 2 million pixels per cm are 5 nm each
+
+
+def test_sections_of_a_named_instrument_may_differ_in_size():
+    save_series("sections", [simulated.tissue()[z, : 32 + z, :32] for z in range(3)])
+    assert list(init("sections", sizes=(THICK,), instrument=(Instrument("serial-sections"),))) == ["sections"]
+
+
+def test_option_for_images_leaves_the_pairs_among_several_paths_alone():
+    clean = simulated.tissue()[:45:15, :32, :32]
+    save_series("pairs/clean", clean)
+    save_series("pairs/noisy", simulated.with_noise(clean, 25))
+    datasets = init("pairs", "a.tif", model=DENOISER, images=True)
+    assert datasets["pairs"].pairs and datasets["a"].images
+
+
 def test_invalid_project_is_removed_again():
     before = set(Path().rglob("*.*"))
     with pytest.raises(EmdiffuseError):

@@ -1,5 +1,7 @@
 """A planted motion of a second scan is found, or the pair is refused. Simple flows stand in for RAFT."""
 
+import itertools
+
 import cv2
 import numpy as np
 import pytest
@@ -103,12 +105,17 @@ def test_flow_that_does_not_lead_back_is_not_trusted():
         register_pair(scan(), scan(1), lambda *images: no_flow(*images) + 20)
 
 
+Y, X = identity_map(SHAPE)
+BEND = np.stack([2 * np.sin(X / 25), 2 * np.cos(Y / 25)])
+
+
+def bent_scan():
+    return warp(scan(), identity_map(SHAPE) + BEND)
+
+
 def test_local_deformation_is_followed_across_tiles(small_tiles):
-    y, x = identity_map(SHAPE)
-    bend = np.stack([2 * np.sin(x / 25), 2 * np.cos(y / 25)])
-    fixed = warp(scan(), identity_map(SHAPE) + bend)
-    registered = register_pair(fixed, scan(1), simulated.optical_flow)
-    errors = np.hypot(*(registered.displacement - bend))[registered.mask]
+    registered = register_pair(bent_scan(), scan(1), simulated.optical_flow)
+    errors = np.hypot(*(registered.displacement - BEND))[registered.mask]
     assert np.percentile(errors, 90) < 0.5, "the bend itself has 2 pixels"
     assert registered.mask.mean() > 0.9 and registered.quality["tiles"] == {"count": 4, "dropped": {}}
 
@@ -140,3 +147,9 @@ def test_brightness_and_contrast_are_fitted_within_the_mask():
 def test_map_of_a_finer_image_has_larger_displacements():
     result = pair.RegisteredPair(scan(), scan() > 0, np.ones((2, *SHAPE), np.float32), {})
     np.testing.assert_allclose(result.positions(3) - identity_map((480, 552)), 3, atol=1e-3)
+
+
+def test_flow_that_leads_back_but_misleads_is_not_followed():
+    shifts = itertools.cycle([14, -14])  # forwards, and backwards
+    with pytest.raises(RegistrationError, match="does not make the images more similar"):
+        register_pair(scan(), scan(1), lambda *images: no_flow(*images) + next(shifts))
