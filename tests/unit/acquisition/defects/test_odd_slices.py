@@ -264,6 +264,7 @@ def test_part_of_a_stack_does_not_invert_what_may_be_the_majority(long_stack):
     assert not screening.classify_slices(source, among=range(32, 40))[0].inverted
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("corrected", [False, True])
 def test_existing_store_is_not_screened_again(damaged, tmp_path, monkeypatch, corrected):
     if not corrected:  # as earlier versions left a large stack

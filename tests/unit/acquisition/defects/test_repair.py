@@ -204,6 +204,7 @@ def test_repair_and_invert_apply_only_to_suitable_datasets():
         parse(Dataset, {"keep_every": {"dataset": "a", "factor": 2}, "invert": True})
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("dtype", marked(["uint8", "uint16", "float32"], 2))
 def test_inverted_contrast_round_trips(tmp_path, dtype):
     values = tissue().astype(dtype)

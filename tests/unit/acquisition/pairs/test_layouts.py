@@ -162,6 +162,7 @@ def test_ambiguous_sides_must_be_named(tmp_path, noises):
     assert find_training_pairs(tmp_path, ("b", "a")).pairs[0].moving == tmp_path / "b/1.tif"
 
 
+@pytest.mark.slow
 def test_init_takes_the_roles_of_the_folders_that_have_them(tmp_path):
     for name, number in product(("pairs/a", "pairs/b", "scans"), range(2)):
         save(tmp_path / name / f"{number}.tif", noisy(field(number) + len(name) + ord(name[-1]) % 2))
@@ -195,6 +196,7 @@ def test_stacks_are_paired_by_page_with_the_reading_options(tmp_path):
     np.testing.assert_array_equal(target, clean[1, 1, :, 8:72])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "form", marked(["cell/level_{level}/{role}_{field}.tif", "{role}/{level}-{field}.tif"], 2)
 )
