@@ -98,8 +98,10 @@ def test_hidden_pixels_mirror_the_nearer_side(searched, line, expected):
 
 def test_clipped_background_gets_noise_on_request_which_differs_between_slices(searched):
     stack = np.random.default_rng(0).normal(100, 10, (64, 100))[None].repeat(2, 0)
-    stack[:, :, :30] = 250
+    y, x = np.indices((64, 100))
+    stack[:, x < 20 + y // 4] = 250  # a straight edge would make it a frame
     whole = np.s_[0:2, 0:64, 0:100]
     shown = Annotations(stack, whole[1:], ground=True).hide(stack, whole)
-    assert_array_equal(shown[0] != shown[1], stack[0] == 250)
+    differs = shown[0] != shown[1]
+    assert differs[:, :20].all() and not differs[stack[0] != 250].any()
     assert Annotations(stack, whole[1:]).hide(stack, whole) is stack

@@ -115,11 +115,10 @@ def test_metadata_may_be_in_a_companion_file(file):
     assert open_source(file).voxel_size == (30, None, None)
 
 
-@pytest.mark.parametrize(
-    ("other", "is_overview"), [(PLANE[:4, :6], True), (PLANE[:6, :9], False), (PLANE[:4, :2], False)]
-)
-def test_overview_has_the_same_proportions_at_half_the_size_or_less(file, other, is_overview):
-    assert [image.auxiliary for image in images(write(file, PLANE, other))] == [False, is_overview]
+@pytest.mark.parametrize(("shape", "is_overview"), [((8, 12), True), ((30, 45), False), ((8, 4), False)])
+def test_overview_is_much_smaller_and_has_the_same_proportions(file, shape, is_overview):
+    write(file, np.resize(PLANE, (40, 60)), np.resize(PLANE, shape))
+    assert [image.auxiliary for image in images(file)] == [False, is_overview]
 
 
 @pytest.mark.parametrize("other", [PLANE[:3], PLANE[:6].astype(np.uint16)], ids=["size", "type"])
