@@ -31,3 +31,9 @@ def test_intermediate_slice_is_moved_and_blended_by_its_position():
     slices = FlowInterpolator(first, second)
     np.testing.assert_allclose(slices.at(0.25)[8:-8, 8:-8], view(1, -1)[8:-8, 8:-8] + 0.01, atol=0.02)
     assert slices.at(0) is first and slices.at(1) is second
+
+
+@pytest.mark.parametrize("change", [-0.2, 0.2])
+def test_flow_is_found_if_the_second_slice_is_darker_or_brighter(change):
+    flow = slice_flow(view(0, 0), view(2, -3) + change)
+    np.testing.assert_allclose(np.median(flow, (0, 1)), (-3, 2), atol=0.1)
