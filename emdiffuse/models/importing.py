@@ -160,7 +160,7 @@ def shipped_version(folder: Path) -> str | None:
 def _holds_model(out: Path, source: Path) -> bool:
     """Return whether a folder or its backup holds a copy of the `source` model."""
     folders = (out, backup_folder(out))
-    return any((folder / DESCRIPTION_FILE).is_file() and is_copy(folder, source) for folder in folders)
+    return any(is_own_output(folder / DESCRIPTION_FILE) and is_copy(folder, source) for folder in folders)
 
 
 def is_copy(folder: Path, source: Path) -> bool:

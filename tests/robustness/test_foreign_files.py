@@ -12,6 +12,7 @@ from typer.testing import CliRunner
 
 import emdiffuse
 from emdiffuse.cli import app
+from emdiffuse.models.description import read_description
 from emdiffuse.runtime.errors import OutputError
 
 LINEAR = "--model linear --voxel-size 20,10,10"
@@ -86,10 +87,17 @@ def test_command_keeps_foreign_files_in_the_place_of_all_its_outputs(command):
     assert earlier_copies() == copies, "its own outputs are replaced"
 
 
-def test_empty_file_may_go():
-    Path("a.tif").touch()
-    run("export stack.tif a.tif --overwrite")
-    assert not earlier_copies() and tifffile.imread("a.tif").shape == (5, 64, 64)
+@pytest.mark.parametrize("name", ["a.tif", "a.mrc", "a.h5"])
+def test_empty_file_may_go(name):
+    Path(name).touch()
+    run(f"export stack.tif {name} --overwrite")
+    assert not earlier_copies() and emdiffuse.open(name).shape == (5, 64, 64)
+
+
+def test_import_keeps_the_model_of_another_program():
+    planted = plant(Path("out", name) for name in ("model.json", "model.safetensors", "README.md"))
+    run("import-weights emdiffuse-n --task emdiffuse-n --out out --overwrite")
+    assert planted <= contents() and read_description(Path("out")).task == "emdiffuse-n"
 
 
 def test_labels_and_attributes_stay_with_the_output_on_which_they_were_made():

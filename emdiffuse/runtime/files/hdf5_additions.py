@@ -17,8 +17,8 @@ FILE_ATTRIBUTES = {"program", "manifest"}
 
 
 def is_hdf5(path: Path) -> bool:
-    """Return whether a path is an HDF5 file, whatever its name."""
-    return path.is_file() and detect_suffix(path) in HDF5_SUFFIXES
+    """Return whether a path is an HDF5 file, whatever its name; an empty file is none."""
+    return path.is_file() and path.stat().st_size > 0 and detect_suffix(path) in HDF5_SUFFIXES
 
 
 def is_being_written(path: Path) -> bool:
