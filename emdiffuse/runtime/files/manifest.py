@@ -59,6 +59,8 @@ NO_CHECKSUM = "0" * 16
 CHECKSUM_PLACEHOLDER = f"checksum:{NO_CHECKSUM}; "
 _CHECKSUM = re.compile("checksum:([0-9a-f]{16}); ?")
 _KIND = re.compile("(result|export|alignment)-of:")
+_ESCAPE = re.compile(r"\\+(x[0-9a-f]{2}|u[0-9a-f]{4})")
+"""How a history, which is stored as ASCII, spells any other character."""
 CRC_BYTES = 4
 """Length of the CRC that follows the checksum in a PNG, and depends on it."""
 READ_BLOCK_BYTES = 2**24
@@ -112,7 +114,8 @@ class Manifest:
     @property
     def methods(self) -> str:
         """The paragraph for a methods section in the history, if there is one."""
-        return next(iter(METHODS_PATTERN.findall(self.history)), "")
+        paragraph = next(iter(METHODS_PATTERN.findall(self.history)), "")
+        return _ESCAPE.sub(lambda escape: chr(int(escape[1][1:], 16)), paragraph)
 
     @property
     def additions(self) -> list[Path]:

@@ -62,7 +62,5 @@ def test_repeated_job_keeps_the_paragraph_of_an_earlier_version(plan):
     earlier = "Restored by emdiffuse 0.0.1, in µm."
     pyramid(plan, history.cited_origin(plan) + methods_entry(earlier))
     assert history.result_description(plan).endswith(earlier)
-    assert history.read_methods_paragraph(plan.restored / "zarr.json").startswith(
-        "Restored by emdiffuse 0.0.1"
-    )
+    assert history.read_methods_paragraph(plan.restored / "zarr.json") == earlier
     assert history.missing_description(plan.restored) == ""
