@@ -13,6 +13,7 @@ from contextlib import AbstractContextManager
 from dataclasses import dataclass, replace
 from typing import Any
 
+from emdiffuse.config.datasets import repair_kinds
 from emdiffuse.config.notation import option_words
 from emdiffuse.config.reading import SELECTING_KEYS
 from emdiffuse.config.sources import source_text
@@ -64,7 +65,10 @@ class Call(ABC):
         if remedy.output and settings.get("uncertainty"):
             settings["uncertainty"] = "true"  # beside the new output, and not in place of the earlier map
         outputs = (remedy.output,) if remedy.output else self.outputs
-        settings = _without_none(settings | dict(remedy.settings))
+        changes = dict(remedy.settings)
+        if changes.get("repair") and settings.get("repair"):  # one more kind, besides those that were chosen
+            changes["repair"] = (*repair_kinds(changes["repair"]), *repair_kinds(settings["repair"]))
+        settings = _without_none(settings | changes)
         return replace(self, inputs=inputs, outputs=outputs, settings=settings).text(export)
 
     def _reads_only(self, source: str) -> bool:

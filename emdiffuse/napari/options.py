@@ -10,6 +10,7 @@ from typing import Any
 from qtpy import QtWidgets as qt
 from qtpy.QtCore import QTimer
 
+from emdiffuse.config.datasets import repair_kinds
 from emdiffuse.config.instruments import Instrument
 from emdiffuse.enhance.settings import Enhancement, instrument_defaults
 from emdiffuse.models.description import ModelDescription
@@ -78,6 +79,7 @@ class OptionsForm(qt.QFormLayout):
     def __init__(self) -> None:
         super().__init__()
         self._fills_gaps = False
+        self._other_repairs: tuple[str, ...] = ()  # those of `emdiffuse view`, which have no control
         self.instruments = qt.QComboBox()
         self.instruments.addItems(list(INSTRUMENTS))
         self.instruments.currentIndexChanged.connect(self._on_instrument_changed)
@@ -159,17 +161,19 @@ class OptionsForm(qt.QFormLayout):
         self.thickness.setValue(settings.thickness)
         self.even.setChecked(settings.sampler.even)
         self.repair.setChecked(settings.repair)
+        self._other_repairs = tuple(kind for kind in settings.repairs if kind != "slices")
 
     def settings(self) -> dict[str, Any]:
         """Return the settings other than the voxel size, as keywords of `emdiffuse.restore`."""
         defaults = instrument_defaults(self.instrument)
         should_align = self._is_volume and self.align.isChecked()
         method = defaults.align or True  # that of the instrument, if there is one
+        repairs = repair_kinds(self._is_volume and self.repair.isChecked()) + self._other_repairs
         return self.choices.currentData() | {
             "strength": self.strength.value(),
             "instrument": self.instrument,
             "thickness": self.thickness.value() if self._fills_gaps else defaults.thickness,
             "align": method if should_align else False,
             "even": self._fills_gaps and self.even.isChecked(),
-            "repair": self._is_volume and self.repair.isChecked(),
+            "repair": repairs if self._other_repairs else bool(repairs),
         }

@@ -352,6 +352,7 @@ def _stated_properties(
         thickness=thickness or 0,
         reading=opening.reading,
         repair=opening.repair,
+        brightness=opening.brightness,
         instrument=instrument,
     )
     stated = replace(DiscoveryOptions.from_request(request), canvas=opening.canvas)

@@ -110,6 +110,15 @@ def test_crop_for_a_truncated_file_keeps_the_rest_of_the_users_crop(tissue):
     )
 
 
+def test_repair_of_missing_slices_joins_the_repairs_that_were_chosen(tissue):
+    Path("series").mkdir()
+    for z in (0, 1, 2, 4, 5):
+        tifffile.imwrite(f"series/s_{z}.tif", tissue[z])
+    (command,) = advised(run(f"enhance series {VOLUME} --factor 2 --repair stripes"))
+    assert "--repair slices,stripes" in command
+    assert "written" in run(command)
+
+
 @pytest.mark.parametrize(("crop", "rows"), [("", 4), ("--crop y=0:32", 2), ("--crop y=0:20", 0)])
 def test_data_bar_is_binned_with_the_pixels(crop, rows, tissue):
     """The bar has the last 16 of 40 rows, and a factor of 48 needs a binning by four."""

@@ -137,6 +137,8 @@ def test_only_visible_options_take_effect(widget):
     assert optional_rows(form) == ["spacing", "thickness", "align", "even", "repair"]
     chosen = {"strength": 0.5, "thickness": 0.5, "align": True, "even": True, "repair": True}
     assert form.settings() == DEFAULTS | chosen
+    form.choose(Enhancement(None, repair=True, stripes=True))
+    assert form.settings()["repair"] == ("slices", "stripes"), "a repair without a control stays"
 
 
 def test_instrument_sets_the_defaults_of_a_volume(widget):
