@@ -1,6 +1,7 @@
 """What follows from the states in which SLURM reports a submitted training."""
 
 import io
+import logging
 import os
 import pickle
 import signal
@@ -27,8 +28,7 @@ LATE = submission.GRACE_SECONDS + 2
 @pytest.fixture
 def cluster(tmp_path, monkeypatch):
     """A cluster whose `report` shows the watch of job 7 a state at some time."""
-    cluster = SimpleNamespace(down=[], cancelled=[], warnings=[])
-    monkeypatch.setattr(submission.logger, "warning", lambda *parts: cluster.warnings.append(str(parts[-1])))
+    cluster = SimpleNamespace(down=[], cancelled=[])
     watch = submission._JobMonitor("7", "job 7", SimpleNamespace(path=tmp_path / "log"), 5)
     monkeypatch.setattr(slurm, "nodes_down", lambda nodes: cluster.down)
     monkeypatch.setattr(slurm, "cancel", cluster.cancelled.append)
@@ -52,14 +52,14 @@ def test_ended_job_gets_time_for_its_result_to_appear(cluster, state, reason):
     assert cluster.cancelled == ["7"]
 
 
-def test_requeued_job_is_followed_also_after_a_lost_node(cluster):
+def test_requeued_job_is_followed_also_after_a_lost_node(cluster, log):
     cluster.report(RUNNING, 1)
     cluster.report(REQUEUED, LATE)
     cluster.report(RUNNING._replace(restarts=1), 2 * LATE)
-    assert not cluster.warnings
+    assert "lost" not in log.text
     cluster.down = ["n1"]
     cluster.report(REQUEUED, 3 * LATE)
-    assert not cluster.cancelled and "n1 was lost" in cluster.warnings[0]
+    assert not cluster.cancelled and "n1 was lost" in log.text
 
 
 @pytest.mark.parametrize(("state", "down"), [(FAILED, ["n1"]), (RUNNING._replace(state="NODE_FAIL"), [])])
@@ -129,10 +129,10 @@ def test_job_that_failed_by_preemption_is_submitted_again(cluster):
     ("reason", "setting"),
     [("QOSMaxWallDurationPerJobLimit", "`time_limit`"), ("launch_failed_requeued_held", "failed-nodes`")],
 )
-def test_waiting_job_is_cancelled_only_if_its_reason_lasts(cluster, reason, setting):
+def test_waiting_job_is_cancelled_only_if_its_reason_lasts(cluster, log, reason, setting):
     stuck = REQUEUED._replace(reason=reason)
     cluster.report(stuck, 1)
-    assert setting in cluster.warnings[0]
+    assert setting in log.text
     cluster.report(REQUEUED, 200)
     cluster.report(stuck, 400)
     cluster.report(stuck, 699)
@@ -165,16 +165,16 @@ def test_each_new_state_is_logged_once_and_a_silent_controller_ends_nothing(clus
 
     monkeypatch.setattr(submission, "query_job", unreachable)
     cluster.watch.poll(LATE)
-    assert "no answer" in cluster.warnings and not cluster.cancelled
+    assert "no answer" in log.messages and not cluster.cancelled
 
 
-def test_lost_node_is_named_only_when_the_job_has_left_it(cluster):
+def test_lost_node_is_named_only_when_the_job_has_left_it(cluster, log):
     cluster.down = ["n1"]
     for now in (1, 2):
         cluster.report(RUNNING, now)
-    assert not cluster.warnings
+    assert "lost" not in log.text
     cluster.report(RUNNING._replace(restarts=1, nodes="n2"), 3)
-    assert cluster.warnings == ["job 7: its node n1 was lost; attempt 2 will resume"]
+    assert "job 7: its node n1 was lost; attempt 2 will resume" in log.messages
 
 
 @pytest.fixture
@@ -348,13 +348,14 @@ def test_job_is_submitted_unless_the_recorded_one_still_runs(cluster, tmp_path, 
     assert submission._attach_or_submit(work, submission.Resources()) == job and not cluster.cancelled
 
 
-def test_log_of_a_job_skips_handlers_without_a_file(tmp_path, monkeypatch):
-    copy = io.BytesIO()
-    buffered = SimpleNamespace(stream=SimpleNamespace(buffer=io.BufferedWriter(copy)))
-    monkeypatch.setattr(slurm, "logger", SimpleNamespace(handlers=[SimpleNamespace(), buffered]))
-    (path := tmp_path / "job.out").write_bytes(b"one\ntw")
+def test_log_of_a_job_is_copied_in_whole_lines_and_a_brief_terminal_gets_its_warnings(tmp_path, monkeypatch):
+    full, brief = (logging.StreamHandler(io.TextIOWrapper(io.BytesIO(), encoding="utf-8")) for _ in range(2))
+    brief.setLevel(logging.WARNING)
+    monkeypatch.setattr(slurm.logger, "handlers", [logging.NullHandler(), full, brief])
+    (path := tmp_path / "job.out").write_bytes(b"1 INFO one\n2 WARNING two\n3 WARNING thr")
     slurm.JobLog(path, whole=True).drain()
-    assert copy.getvalue() == b"one\n"
+    assert full.stream.buffer.getvalue() == b"1 INFO one\n2 WARNING two\n"
+    assert brief.stream.buffer.getvalue() == b"2 WARNING two\n"
 
 
 LOGIN = {"SBATCH_ACCOUNT": "lab", "SLURM_CONF_SERVER": "controller"}
