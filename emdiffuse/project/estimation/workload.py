@@ -20,6 +20,7 @@ from pathlib import Path
 from emdiffuse.config import Config, Dataset, Restoration, Sampler, Tiling, Training, layout
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.config.tasks import TASKS
+from emdiffuse.decision.decision import DISTANT_FACTOR
 from emdiffuse.models.description import ModelDescription, read_description
 from emdiffuse.models.specs import NativeSpec
 from emdiffuse.project.completion import ASSUMED_ANISOTROPY
@@ -218,10 +219,11 @@ def measure_workload(
         slices, voxels, *_ = sizes[item.dataset]
         pixels = voxels * (config.zoom(model) or task.scale) ** 2
         factor = z / y if task.volumetric else 1
-        key = (item.model, item.denoiser, item.sampler.canonical(), factor)
+        key = (item.model, item.denoiser, item.sampler.canonical(), z / y)
         if key not in rates:
             rates[key] = _model_seconds(config, item.model, item.sampler, factor)
             rates[key] += _model_seconds(config, item.denoiser, Sampler(), 1) if item.denoiser else 0
+            rates[key] += _neighbour_seconds(config, item, z / y)
         network = pixels * _tile_overlap(item.tiling) * rates[key]
         sizes[name] = WorkSize(slices, voxels, pixels * factor, network)
         sizes[item.dataset] = WorkSize(slices, voxels, pixels * factor)  # its baselines are as large
@@ -293,6 +295,19 @@ def known_description(config: Config, name: str) -> ModelDescription | None:
         with suppress(EmdiffuseError):  # a published checkpoint has no description
             return read_description(model_folder(weights))
     return None
+
+
+def _neighbour_seconds(config: Config, item: Restoration, anisotropy: float) -> float:
+    """Return the time per pixel that the adjacent slices add to denoising, or save."""
+    name = item.denoiser or item.model
+    if not item.sampler.neighbours or config.models[name].volumetric:
+        return 0.0
+    alone = _model_seconds(config, name, Sampler(ensemble=1 if item.denoiser else item.sampler.ensemble), 1)
+    description = known_description(config, name)
+    if not (config.models[name].weights and description and description.student):
+        return (costs.FUSION_COST - 1) * alone
+    # Between distant slices, the student may fall back on the denoiser.
+    return (costs.STUDENT_COST - 1) * alone if anisotropy < DISTANT_FACTOR else 0.0
 
 
 def _model_seconds(config: Config, name: str, sampler: Sampler, slices: float) -> float:

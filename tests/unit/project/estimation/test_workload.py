@@ -5,7 +5,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 import tifffile
-from estimating import CUBIC, SHIPPED, THICK, TRAINED, large_stack, restoring
+from estimating import CUBIC, DENOISER, SHIPPED, THICK, TRAINED, large_stack, restoring
 from helpers import write_volume
 
 from emdiffuse.config import Config, Training, layout
@@ -76,6 +76,19 @@ def test_each_network_sample_and_overlap_adds_to_the_time():
     assert network_seconds(sampler={"steps": 4, "samples": 3}) == pytest.approx((1 + 4 * 3) * plain)
     assert network_seconds(tiling={"fit": True}) < 0.8 * plain
     assert network_seconds(model=SHIPPED | {"weights": "published.pth"}) > 50 * plain
+
+
+def test_neighbours_save_time_only_if_they_are_close_and_the_denoiser_has_a_student():
+    def ratio(model, spacing):
+        dataset = THICK | {"voxel_size": {"z": spacing, "y": 10, "x": 10}}
+        together, alone = (
+            network_seconds(dataset=dataset, model=model, sampler={"neighbours": neighbours})
+            for neighbours in (True, False)
+        )
+        return together / alone
+
+    assert ratio(DENOISER, 10) < 0.8 < ratio(DENOISER, 100)
+    assert ratio(DENOISER | {"weights": "emdiffuse-n@4"}, 10) > 2  # it runs twice, and then a refiner
 
 
 def test_model_that_is_still_to_be_trained_costs_as_much_as_its_start_or_its_settings():
