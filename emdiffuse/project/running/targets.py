@@ -6,7 +6,6 @@ before it starts. The rules declare a file that is written last instead.
 
 from __future__ import annotations
 
-import os
 import shlex
 from pathlib import Path
 
@@ -21,16 +20,21 @@ DECLARED_FILES = ("zarr.json", "restored.ome.zarr/zarr.json", "model.json", "bes
 def check_targets(run: WorkflowRun) -> None:
     """Exit at a target that is a result but no output, for which Snakemake would only say "No rule"."""
     for target in run.invocation.targets:
-        path = Path(os.path.relpath(target))
-        if not run.invocation.has_rule_for(path) and (declared := _declared_file(run, path)):
+        path = Path(target)
+        if not run.invocation.has_rule_for(path) and (declared := _declared_file(run, _relative(path))):
             exit_with_error(
                 f"{target} is not the output of a rule; to make it, ask for {shlex.quote(declared)}"
             )
 
 
+def _relative(path: Path) -> Path:
+    """Return a path as rules spell it, also if it reaches the working directory through a link."""
+    return next((path.relative_to(top) for top in path.parents if top.resolve() == Path.cwd()), path)
+
+
 def _declared_file(run: WorkflowRun, path: Path) -> str | None:
     """Return the output of a rule that stands for a path, if there is one."""
-    files = [path / name for name in DECLARED_FILES]
+    files = [path, *(path / name for name in DECLARED_FILES)]
     format = run.config.export
     for item in run.config.restorations:
         if format and path == layout.exported_path(run.results, item.file_name, format):

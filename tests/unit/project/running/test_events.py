@@ -276,10 +276,14 @@ def test_long_stage_shows_its_progress_now_and_then(capsys, monkeypatch):
         ("results/restored/a/m/restored.ome.zarr/", "restored.ome.zarr/zarr.json"),
         ("results/restored/a/m", "restored.ome.zarr/zarr.json"),
         ("experiments/m/best", "experiments/m/best/model.json"),
+        ("{link}/experiments/m/best", " experiments/m/best/model.json"),
+        ("{link}/experiments/m/best/model.json", " experiments/m/best/model.json"),
         ("results/exported/a-m.tif", layout.export_marker(layout.RESULTS, "a", "m").name),
     ],
 )
-def test_result_that_is_asked_for_by_its_path_names_the_target_that_makes_it(path, target):
+def test_result_that_is_asked_for_by_its_path_names_the_target_that_makes_it(path, target, tmp_path_factory):
+    (link := tmp_path_factory.mktemp("home") / "project").symlink_to(Path.cwd())
+    path = path.format(link=link)
     with pytest.raises(SystemExit, match=f"^error: {path} .*{target}$"):
         Snakemake(targets={path}, export="tiff").start()
     Snakemake(targets={*OUTPUTS, "all", "unknown"}).start()
