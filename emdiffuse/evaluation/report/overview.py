@@ -137,6 +137,8 @@ class RestorationRow:
         sentences += [str(gain) for gain in self.gains[:1]]
         if self.shipped:
             sentences.append(f"{verdict_against_shipped(self.shipped)}.")
+        if self.comparison and self.comparison.is_doubtful:  # on a cluster, only a log has this warning
+            sentences.append(f"Beside the measured slices, {self.comparison.verdict}")
         return " ".join(sentences)
 
 

@@ -40,6 +40,13 @@ def test_summary_names_the_kind_of_test(kind, predicate):
     assert summarise_restorations([unknown]) == "The restoration has too little data for a verdict."
 
 
+@pytest.mark.parametrize("is_doubtful", [False, True])
+def test_verdict_in_the_terminal_repeats_a_doubt_about_the_detail(is_doubtful):
+    comparison = SimpleNamespace(warning="", is_doubtful=is_doubtful, verdict="it could not be judged.")
+    line = row({"comparisons": [asdict(BETTER)]}, comparison=comparison).verdict_line
+    assert "Better" in line and ("not be judged" in line) == is_doubtful
+
+
 def test_loss_of_detail_is_a_warning_and_silences_reassurance():
     harmless, defective = (
         row(findings=[NOISY], comparison=LOSS),
