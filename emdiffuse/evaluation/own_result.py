@@ -78,9 +78,9 @@ class ResultComparison(NamedTuple):
         if len(self.unjudged):
             verdict = (
                 f"the result could not be judged in {len(self.unjudged)} of {len(self.kept)} slices, which "
-                f"are too noisy or too densely textured: even a blur of {TEST_BLUR} pixels would pass. There "
-                f"it keeps at least {_least(self.kept[self.unjudged])} of the fine detail, noise included; "
-                "compare it with the raw data by eye."
+                f"are too noisy, too small or too densely textured: even a blur of {TEST_BLUR} pixels would "
+                f"pass. There it keeps at least {_least(self.kept[self.unjudged])} of the fine detail, noise "
+                "included; compare it with the raw data by eye."
             )
         else:
             verdict = (

@@ -133,7 +133,10 @@ class Job:
             return f"{job} {REFUSED_PHRASE}: {' '.join(refusal.split())}"
         if state := next((state for state in FAILURE_EXPLANATIONS if state in message), None):
             return f"{job} {FAILURE_EXPLANATIONS[state]}"
-        return f"{job} ended without a message; it crashed or was killed, perhaps for lack of memory"
+        return (
+            f"{job} ended without a message; unless you stopped it, it crashed or was killed, perhaps for "
+            "lack of memory"
+        )
 
     def _full_disk_errors(self) -> Iterator[str]:
         """Yield an error for each file of the job that has no room. Only writing reveals a full quota."""
