@@ -115,10 +115,8 @@ def requests(name, **own):
     """Return the resources of a rule: time, memory, its `own`, and what depends on the site."""
 
     def runtime(wildcards, input, attempt):
-        skipped = 0
-        if name == "restore":
-            skipped = json_or_empty(Path(input.plan)).get("skipped", 0)
-        return SCHEDULING.minutes(name, dict(wildcards.items()), attempt, skipped)
+        plan = Path(input.plan) if name == "restore" else None
+        return SCHEDULING.minutes(name, dict(wildcards.items()), attempt, plan)
 
     planned = {"runtime": runtime, "mem_mb": memory(name), **own}
     return SCHEDULING.resources(name, renamed(name), planned)

@@ -32,12 +32,14 @@ class WorkSize(NamedTuple):
     * voxels: number of voxels that it reads.
     * restored: number of restored voxels.
     * network: seconds spent in the networks.
+    * denoising: how many of these are spent before gaps are filled, and thus only on noisy slices.
     """
 
     items: float = 0
     voxels: float = 0
     restored: float = 0
     network: float = 0
+    denoising: float = 0
 
 
 class WorkRate(NamedTuple):
@@ -149,9 +151,20 @@ def _multiplications(network: MeanSpec | NativeSpec) -> float:
     """Return the multiplications per pixel in the encoder and the decoder; each level halves the sides."""
     count = 0.0
     for level, multiplier in enumerate(network.multipliers):
-        blocks = network.blocks if isinstance(network.blocks, int) else network.blocks[level]
-        count += 2 * blocks * _block_multiplications(network.channels * multiplier) / 4 ** (level + 1)
+        count += (
+            _block_count(network, level)
+            * _block_multiplications(network.channels * multiplier)
+            / 4 ** (level + 1)
+        )
     return count
+
+
+def _block_count(network: MeanSpec | NativeSpec, level: int) -> int:
+    """Return the number of blocks at a level, in the encoder and the decoder together."""
+    if isinstance(network, MeanSpec):
+        sides = (network.encoder_blocks, network.decoder_blocks)
+        return sum(blocks[level] if blocks else network.blocks for blocks in sides)
+    return 2 * (network.blocks if isinstance(network.blocks, int) else network.blocks[level])
 
 
 def _block_multiplications(channels: int) -> int:

@@ -16,6 +16,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from math import ceil, prod
 from pathlib import Path
+from typing import NamedTuple
 
 from emdiffuse.config import Config, Dataset, Restoration, Sampler, Tiling, Training, layout
 from emdiffuse.config.shipped import model_folder
@@ -28,6 +29,7 @@ from emdiffuse.project.estimation import costs
 from emdiffuse.project.estimation.costs import WorkSize
 from emdiffuse.project.rules import RULES
 from emdiffuse.runtime.errors import EmdiffuseError
+from emdiffuse.runtime.files.additions import json_or_empty
 from emdiffuse.runtime.journal import slices_per_task
 
 FITTED_TILE = 768
@@ -64,6 +66,23 @@ HELPER_RULES = {
 """The rules whose job only finishes the work on a large dataset, and the rules of the jobs that do it."""
 
 
+class Planned(NamedTuple):
+    """What the plan of a restoration has found: the fraction of tiles to skip, and whether any is noisy."""
+
+    skipped: float = 0.0
+    denoises: bool = True
+
+    @classmethod
+    def read(cls, path: Path) -> Planned:
+        """Read a plan; without one, all work counts."""
+        plan = json_or_empty(path)
+        is_clean = bool(plan) and (plan.get("denoiser") is None or plan.get("denoised") == 0)
+        return cls(plan.get("skipped", 0), not is_clean)
+
+
+UNPLANNED = Planned()
+
+
 @dataclass(frozen=True)
 class Workload:
     """The work of a run on some `datasets`.
@@ -90,10 +109,10 @@ class Workload:
     set_threads: Mapping[str, int] = field(default_factory=dict)
     max_jobs: int = costs.MAX_HELPERS
 
-    def seconds(self, rule: str, wildcards: Mapping[str, str], skipped: float = 0.0) -> float:
-        """Return the estimated time of a job; `skipped` is the fraction of tiles that its plan skips."""
+    def seconds(self, rule: str, wildcards: Mapping[str, str], planned: Planned = UNPLANNED) -> float:
+        """Return the estimated time of a job."""
         workers = int(wildcards.get("scatteritem", "1-of-1").rpartition("-")[2])
-        seconds = self._total_seconds(rule, wildcards, skipped) / workers
+        seconds = self._total_seconds(rule, wildcards, planned) / workers
         feeds_gpu = rule == "restore" and self.gpu_cores  # the total allows for its cores already
         if RULES[rule].is_threaded and not feeds_gpu:
             seconds /= self.set_threads.get(rule) or self.threads(rule, wildcards)
@@ -153,12 +172,13 @@ class Workload:
     def _size(self, name: str) -> WorkSize:
         return WorkSize(*self.sizes[name])  # a job reads it from JSON, as a plain list
 
-    def _total_seconds(self, rule: str, wildcards: Mapping[str, str], skipped: float = 0.0) -> float:
+    def _total_seconds(self, rule: str, wildcards: Mapping[str, str], planned: Planned = UNPLANNED) -> float:
         # The key of the job in `sizes`.
         name = f"{wildcards.get('dataset', '')}/{wildcards.get('model', '')}".removesuffix("/")
         size = self._size(name)
         if rule == "restore":
-            network = (1 - skipped) * size.network / (GPU_SPEEDUP if self.gpu_cores else 1)
+            network = size.network if planned.denoises else size.network - size.denoising
+            network *= (1 - planned.skipped) / (GPU_SPEEDUP if self.gpu_cores else 1)
             return costs.restoring_seconds(size._replace(network=network), self.gpu_cores)
         return sum(costs.work_seconds(kind, size) for kind in self._kinds(rule, name))
 
@@ -209,7 +229,7 @@ def measure_workload(
 
     # Add the size of each restoration, and their total.
     unmeasured = []
-    rates: dict[object, float] = {}
+    rates: dict[object, tuple[float, float]] = {}
     total = 0.0
     for item in config.restorations:
         name = f"{item.dataset}/{item.label}"
@@ -221,11 +241,14 @@ def measure_workload(
         factor = z / y if task.volumetric else 1
         key = (item.model, item.denoiser, item.sampler.canonical(), z / y)
         if key not in rates:
-            rates[key] = _model_seconds(config, item.model, item.sampler, factor)
-            rates[key] += _model_seconds(config, item.denoiser, Sampler(), 1) if item.denoiser else 0
-            rates[key] += _neighbour_seconds(config, item, z / y)
-        network = pixels * _tile_overlap(item.tiling) * rates[key]
-        sizes[name] = WorkSize(slices, voxels, pixels * factor, network)
+            model_rate = _model_seconds(config, item.model, item.sampler, factor)
+            rates[key] = (
+                model_rate,
+                _denoiser_seconds(config, item) + _neighbour_seconds(config, item, z / y),
+            )
+        model_seconds, denoising = (pixels * _tile_overlap(item.tiling) * rate for rate in rates[key])
+        network = model_seconds + denoising
+        sizes[name] = WorkSize(slices, voxels, pixels * factor, network, denoising if task.volumetric else 0)
         sizes[item.dataset] = WorkSize(slices, voxels, pixels * factor)  # its baselines are as large
         total += pixels * factor
         if task.volumetric and _lacks_record(item, folder):
@@ -295,6 +318,16 @@ def known_description(config: Config, name: str) -> ModelDescription | None:
         with suppress(EmdiffuseError):  # a published checkpoint has no description
             return read_description(model_folder(weights))
     return None
+
+
+def _denoiser_seconds(config: Config, item: Restoration) -> float:
+    """Return the time per pixel of the denoiser before the gaps: the named one, or else the model's own."""
+    if item.denoiser:
+        return _model_seconds(config, item.denoiser, Sampler(), 1)
+    description = known_description(config, item.model)
+    if not (description and description.corrects_slices) or item.sampler.denoise_first is False:
+        return 0.0
+    return costs.network_seconds(read_description(model_folder(description.denoiser)).network)
 
 
 def _neighbour_seconds(config: Config, item: Restoration, anisotropy: float) -> float:

@@ -12,6 +12,7 @@ import re
 import sys
 from collections.abc import Callable, Hashable, Iterator, Mapping
 from functools import cached_property
+from pathlib import Path
 from typing import Any, NamedTuple
 
 from snakemake_interface_common.exceptions import WorkflowError
@@ -183,17 +184,18 @@ class Scheduling:
         request["minutes"] = self._clip_to_time_limit("train", request["minutes"])
         return request | {"stuck_minutes": self.destinations.stuck_minutes("train")}
 
-    def minutes(self, rule: str, wildcards: Mapping[str, str], attempt: int, skipped: float = 0.0) -> int:
+    def minutes(self, rule: str, wildcards: Mapping[str, str], attempt: int, plan: Path | None = None) -> int:
         """Return the time that a job requests, which grows with each attempt.
 
-        `skipped` is the fraction of the tiles that the plan of a restoration skips.
+        `plan` is the file of a restoration, which tells how much of its work is needed.
         """
         if member := self._members.get(_job_key(rule, wildcards)):
             minutes = workload.requested_minutes(member.seconds) if member.seconds else 0
         elif rule == "train":
             minutes = workload.training_minutes(self.run.config.models[wildcards["model"]].training)
         else:
-            seconds = self.workload.seconds(rule, wildcards, skipped)
+            planned = workload.Planned.read(plan) if plan else workload.UNPLANNED
+            seconds = self.workload.seconds(rule, wildcards, planned)
             minutes = max(workload.requested_minutes(seconds), RULES[rule].minutes)
         return self._clip_to_time_limit(rule, minutes * attempt)
 

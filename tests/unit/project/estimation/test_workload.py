@@ -4,19 +4,23 @@ from pathlib import Path
 
 import numpy as np
 import pytest
+import simulated
 import tifffile
 from estimating import CUBIC, DENOISER, SHIPPED, THICK, TRAINED, large_stack, restoring
 from helpers import write_volume
 
-from emdiffuse.config import Config, Training, layout
+from emdiffuse.config import Config, Restoration, Training, layout
+from emdiffuse.config.shipped import model_folder
 from emdiffuse.project.completion import complete_config
 from emdiffuse.project.estimation.costs import WorkSize
 from emdiffuse.project.estimation.workload import (
+    Planned,
     Workload,
     measure_workload,
     requested_minutes,
     training_minutes,
 )
+from emdiffuse.restoration.planning.planner import make_plan
 
 JOB = {"dataset": "a", "model": "m"}
 DATASET = {"dataset": "a"}
@@ -72,7 +76,7 @@ def test_each_network_sample_and_overlap_adds_to_the_time():
     plain = network_seconds()
     Path("published.pth").touch()
     assert network_seconds(model=SHIPPED | {"weights": "linear"}) == 0 < plain
-    assert network_seconds(denoiser="n") > 1.2 * plain
+    assert network_seconds(denoiser="n") > 1.2 * network_seconds(sampler={"denoise_first": False})
     assert network_seconds(sampler={"steps": 4, "samples": 3}) == pytest.approx((1 + 4 * 3) * plain)
     assert network_seconds(tiling={"fit": True}) < 0.8 * plain
     assert network_seconds(model=SHIPPED | {"weights": "published.pth"}) > 50 * plain
@@ -164,7 +168,24 @@ def test_gpu_shortens_a_job_and_more_cores_shorten_it_further():
 
 def test_skipped_tiles_take_no_time():
     work = Workload({}, {"a/m": WorkSize(network=1e6)}, {})
-    assert work.seconds("restore", JOB, 0.9) == pytest.approx(0.1 * work.seconds("restore", JOB), rel=0.01)
+    seconds = work.seconds("restore", JOB, Planned(skipped=0.9))
+    assert seconds == pytest.approx(0.1 * work.seconds("restore", JOB), rel=0.01)
+
+
+@pytest.mark.parametrize("denoiser", [None, "emdiffuse-n"], ids=["its own denoiser", "a named one"])
+def test_only_a_stack_that_its_plan_finds_noisy_gets_time_for_denoising(denoiser, tmp_path):
+    work = workload(restoring(large_stack()))
+    seconds = []
+    for noise in (0, 30):
+        slices = simulated.with_noise(simulated.tissue()[:16, :64, :64].reshape(4, 4, 64, 64).mean(1), noise)
+        volume = write_volume(tmp_path / f"{noise}.zarr", slices, (40, 10, 10))
+        settings = Restoration(dataset="a", model="m", denoiser=denoiser)
+        path = tmp_path / str(noise) / "plan.json"
+        make_plan(
+            volume, model_folder("vemdiffuse"), settings, path, denoiser=denoiser and model_folder(denoiser)
+        )
+        seconds.append(work.seconds("restore", JOB, Planned.read(path)))
+    assert 1.5 * seconds[0] < seconds[1] == work.seconds("restore", JOB)
 
 
 def test_plan_takes_longer_if_it_must_measure_and_decide_if_it_must_compare():

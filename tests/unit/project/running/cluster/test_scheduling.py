@@ -137,12 +137,13 @@ def test_default_memory_per_core_is_raised_to_what_a_job_needs(schedule, rule, g
     assert resources["mem_mb_per_cpu"]({}, [], attempt, threads=3) == per_core
 
 
-def test_time_covers_the_work_and_grows_with_each_attempt_up_to_the_limit(schedule):
+def test_time_covers_the_work_and_grows_with_each_attempt_up_to_the_limit(schedule, tmp_path):
     requests = schedule()
-    requests.workload = SimpleNamespace(seconds=lambda rule, wildcards, skipped: 600 * (1 - skipped))
+    requests.workload = SimpleNamespace(seconds=lambda rule, wildcards, planned: 600 * (1 - planned.skipped))
     first, second, last = (requests.minutes("plan", {}, attempt) for attempt in (1, 2, 99))
     assert 10 < first < second <= last == 120  # the limit of the partition
-    assert requests.minutes("restore", {}, 1, 0.5) < requests.minutes("restore", {}, 1)
+    (plan := tmp_path / "plan.json").write_text('{"skipped": 0.5}')
+    assert requests.minutes("restore", {}, 1, plan) < requests.minutes("restore", {}, 1)
     assert requests.minutes("train", OWN, 1) > CONFIG.models["own"].training.minutes
 
 
