@@ -73,12 +73,13 @@ def test_folder_is_measured_despite_a_missing_slice_and_listed_files_by_their_by
 
 
 def test_each_network_sample_and_overlap_adds_to_the_time():
-    plain = network_seconds()
+    alone = {"denoise_first": False}
+    plain = network_seconds(sampler=alone)
     Path("published.pth").touch()
     assert network_seconds(model=SHIPPED | {"weights": "linear"}) == 0 < plain
-    assert network_seconds(denoiser="n") > 1.2 * network_seconds(sampler={"denoise_first": False})
-    assert network_seconds(sampler={"steps": 4, "samples": 3}) == pytest.approx((1 + 4 * 3) * plain)
-    assert network_seconds(tiling={"fit": True}) < 0.8 * plain
+    assert network_seconds(denoiser="n") > 1.2 * plain
+    assert network_seconds(sampler=alone | {"steps": 4, "samples": 3}) == pytest.approx((1 + 4 * 3) * plain)
+    assert network_seconds(sampler=alone, tiling={"fit": True}) < 0.8 * plain
     assert network_seconds(model=SHIPPED | {"weights": "published.pth"}) > 50 * plain
 
 
