@@ -14,6 +14,9 @@ from emdiffuse.enhance.check import volume_to_test
 from emdiffuse.enhance.check_files import check_dataset
 from emdiffuse.enhance.choosing import choose_on_new_data, compare, judge, relevant_steps
 from emdiffuse.enhance.lazy import Restored
+from emdiffuse.models.description import read_description
+from emdiffuse.models.networks.build import build_network
+from emdiffuse.models.networks.weights import save_model
 from emdiffuse.stores.provenance import stage_provenance
 from emdiffuse.training.choice import Improvement, Measurement
 
@@ -54,6 +57,17 @@ def test_check_of_a_project_warns_of_a_named_model_that_loses(specimen, image_mo
     item = Restoration(dataset="scan", model="mine")
     check_dataset(store, image_models / "emdiffuse-n", item, tmp_path / "check.json")
     assert any(each.levelname == "WARNING" and "Worse than" in each.getMessage() for each in caplog.records)
+
+
+def test_fault_counts_against_a_trained_model_only_if_the_other_lacks_it(specimen, image_models, tmp_path):
+    """A fresh network changes nothing, and so leaves the noise where it is."""
+    description = read_description(image_models / "emdiffuse-n")
+    save_model(tmp_path / "m", build_network(description.network), description)
+    values = np.random.default_rng(0).normal(specimen[0, :64, :64], 25).astype(np.float32)
+    poor, shipped = (Restored.of(values, model) for model in (tmp_path / "m", "emdiffuse-n"))
+    volume = volume_to_test(shipped)
+    assert "noise" in compare(volume, poor.decision, shipped.decision).fault
+    assert not compare(volume, poor.decision, poor.decision).fault
 
 
 def trained_on(stage="register", **keys):

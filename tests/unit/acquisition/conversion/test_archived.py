@@ -7,7 +7,11 @@ import pytest
 import tifffile
 from helpers import raw_file, write_volume
 
-from emdiffuse.acquisition.conversion.archived import PartlyArchivedSource, open_with_archived_files
+from emdiffuse.acquisition.conversion.archived import (
+    PartlyArchivedSource,
+    open_with_archived_files,
+    shows_stored_tissue,
+)
 from emdiffuse.config import Dataset
 from emdiffuse.readers.arrays import ArraySource
 from emdiffuse.runtime.errors import DataError
@@ -63,3 +67,14 @@ def test_new_files_must_continue_the_archived_ones(tmp_path):
     tifffile.imwrite(files[3], RAW[3, :5])
     with pytest.raises(DataError, match="do not continue"):
         continued(files[3])
+
+
+@pytest.mark.parametrize("is_same", [True, False], ids=["saved again", "count restarted"])
+def test_file_with_a_known_name_is_compared_with_its_stored_slice(tmp_path, specimen, is_same):
+    stack = specimen[:3, :96, :96]
+    *archived, present = files = [tmp_path / f"s{z}.tif" for z in range(3)]
+    sources = [raw_file(str(file.with_suffix(""))) for file in files]
+    store = write_volume(tmp_path / "a.zarr", stack, (30, 5, 5), sources=sources)
+    tifffile.imwrite(present, stack[2] // 2 + 20 if is_same else specimen[40, -96:, -96:])
+    dataset = Dataset(source=str(tmp_path))
+    assert shows_stored_tissue(dataset, [present], archived, store, {present.name}) == is_same
