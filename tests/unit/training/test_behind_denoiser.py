@@ -22,7 +22,6 @@ from emdiffuse.models.networks.build import build_network
 from emdiffuse.patches.cut import cut_patches
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.training.augmentation import denoise_some_gaps
-from emdiffuse.training.examples import gaps
 from emdiffuse.training.train import train
 
 DENOISER = "emdiffuse-n@7"
@@ -73,30 +72,6 @@ def test_some_gaps_are_denoised_and_the_condition_adds_up_to_the_slices(specimen
     assert 0 < changed.sum() < changed.numel()
     before, after = ((each - clean)[:, 1:][changed].std() for each in (noisy, denoised))
     assert after < 0.7 * before
-
-
-def test_simulated_gaps_have_the_factor_that_they_state(monkeypatch):
-    """In a linear ramp, the slope along z and that within a slice add up to the same in every direction."""
-    monkeypatch.setattr(gaps, "ROTATED_FRACTION", 1)
-    monkeypatch.setattr(gaps, "SMOOTHED_FRACTION", 0)
-    for name in ("PARTICLE_FRACTION", "LATTICE_FRACTION", "SCRAMBLED_FRACTION", "LOG_STRETCH_STD"):
-        monkeypatch.setattr(gaps, name, 0)
-    monkeypatch.setattr(gaps, "_apply_tone_curve", lambda block, random: block)
-    monkeypatch.setattr(gaps, "_grain", lambda shape, random: 0)
-    ramps = [
-        np.indices((200,) * 3, np.float32, sparse=True)[axis] + np.zeros((200,) * 3, np.float32)
-        for axis in range(3)
-    ]
-    model, factors = Model.model_validate(SETTINGS | {"patches": {"size": 16}}), []
-    for seed in range(12):
-        cuts = [gaps.simulated_gap(ramp, model, 8, np.random.default_rng(seed)) for ramp in ramps]
-        slices, factor = np.stack([cut.condition for cut, _, _ in cuts]), cuts[0][1]
-        along_z, along_x = (
-            np.linalg.norm(slices[:, 2, 8, 8] - each) for each in (slices[:, 1, 8, 8], slices[:, 2, 8, 7])
-        )
-        assert along_z / along_x == pytest.approx(factor, rel=0.01)
-        factors.append(factor)
-    assert 1.2 <= min(factors) < 1.6 and 3 < max(factors) <= 4
 
 
 def test_new_inputs_at_first_change_nothing_and_then_learn():

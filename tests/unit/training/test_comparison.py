@@ -219,11 +219,11 @@ def test_slices_of_a_trial_are_disturbed_like_those_of_the_training(
         comparison._subsampled_trial(SimpleNamespace(path=None), tmp_path, model, factor=3, number=0)
 
 
-def test_widest_gaps_are_tried_first(tmp_path, monkeypatch):
-    monkeypatch.setattr(comparison, "_subsampled_trial", lambda volume, path, model, factor, number: factor)
-    volume = SimpleNamespace(array=np.zeros((13, 1, 1)))
+def test_widest_gaps_are_tried_first(tmp_path):
+    volume = ramp(tmp_path / "a", 13, (10, 10, 10))
     model = tiny_model("vemdiffuse-i", factor=[2, 3, 4])
-    assert list(region_trials(regions(*[volume] * 4), model, tmp_path)) == [4, 3, 2, 4]
+    trials = region_trials(regions(*[volume] * 4), model, tmp_path / "work")
+    assert [trial.input.voxel_size[0] / trial.input.voxel_size[2] for trial in trials] == [4, 3, 2, 4]
 
 
 @pytest.mark.parametrize(("thickness", "centres"), [(0, [3, 9]), (1, [4, 10])])

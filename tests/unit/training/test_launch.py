@@ -21,7 +21,7 @@ from submitit.core.utils import DelayedSubmission
 from emdiffuse.cli import main
 from emdiffuse.config import Model
 from emdiffuse.config.settings import parse
-from emdiffuse.runtime.errors import ConfigError, DataError
+from emdiffuse.runtime.errors import ConfigError, DataError, LaunchError
 from emdiffuse.runtime.interruption import Interrupted
 from emdiffuse.runtime.progress import setup_logging
 from emdiffuse.runtime.slurm.jobs import JobState, is_preempted, parse_job, requeue_if_preempted
@@ -241,22 +241,18 @@ def test_preempted_job_is_resubmitted(store, stand_in, tmp_path, monkeypatch):
     """On a cluster that does not run such jobs again; with none of submitit's own keys for its accounting."""
     stand_in("PREEMPTED")
     monkeypatch.setattr(submission, "GRACE_SECONDS", -1)
-    attach, jobs = submission._attach_or_submit, []
-
-    def counted(*arguments):
-        jobs.append(attach(*arguments)[0])
-        if len(jobs) == 3:
-            raise Waiting
-        return jobs[-1], True
-
-    monkeypatch.setattr(submission, "_attach_or_submit", counted)
+    accept_two = f"echo >> {tmp_path}/jobs; [ $(wc -l < {tmp_path}/jobs) -le 2 ] || exit 1\n"
+    sbatch = tmp_path / "sbatch"
+    sbatch.write_text(sbatch.read_text().replace("\n", f"\n{accept_two}", 1))
     work = TrainingJob(store, Model.model_validate(SETTINGS), "m", tmp_path / "m")
-    with pytest.raises(Waiting):
+    with pytest.raises(LaunchError, match="sbatch refused"):
         submission.train_on_slurm(work, Resources())
+    assert (tmp_path / "jobs").read_text().count("\n") == 3
     script = (tmp_path / "submitted").read_text()
     assert "--requeue" in script and "wckey" not in script
-    sbatch = submission._submit(work, Resources(extra="--wckey=lab"))
-    assert sbatch == "7" and "--wckey=lab" in (tmp_path / "submitted").read_text()
+    stand_in()
+    job = submission._submit(work, Resources(extra="--wckey=lab"))
+    assert job == "7" and "--wckey=lab" in (tmp_path / "submitted").read_text()
 
 
 @pytest.mark.parametrize(

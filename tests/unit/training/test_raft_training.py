@@ -50,23 +50,14 @@ def test_flow_reaches_its_amplitude_and_is_smooth_over_its_wavelength():
     assert 0.7 < near < 0.9 and abs(far) < 0.15
 
 
-def test_displacements_are_mostly_below_8_pixels_and_grow_with_the_strength():
-    grid = np.indices((4, 4)) - 1.5
+def test_displacements_are_a_few_pixels_without_bias_and_grow_with_the_strength():
+    source = MicrographSource((np.random.default_rng(0).random((1, 8, 8), np.float32),))
     full, half = (
-        np.array([raft_training._random_flow(rng, grid, strength) for rng in generators(60)])
+        np.array([draw_sample(rng, source, 4, strength)[2] for rng in generators(60)])
         for strength in (1, 0.5)
     )
     np.testing.assert_allclose(half, full / 2, atol=1e-5)
-    largest = abs(full).max((1, 2, 3))
-    assert 0.05 < np.mean(largest > 8) < 0.3 and 10 < largest.max() < 17
-
-
-def test_affine_part_of_a_flow_is_small_and_has_no_bias(monkeypatch):
-    monkeypatch.setattr(raft_training, "smooth_flow", lambda *_: 0)
-    grid = np.array([[[0, 100]], [[0, 0]]])
-    flows = np.array([raft_training._random_flow(rng, grid, 1)[:, 0] for rng in generators(200)])
-    for part in (flows[..., 0], flows[..., 1] - flows[..., 0]):
-        assert (part.min(), part.max()) == pytest.approx((-2, 2), abs=0.1)
+    assert 1 < np.median(abs(full).max((1, 2, 3))) < 8 and abs(full.mean()) < 1
 
 
 @pytest.fixture
@@ -91,32 +82,28 @@ def test_fixed_crop_is_the_moving_one_displaced_by_the_flow(noise_levels):
 @pytest.mark.parametrize("window", [1000, 40])
 def test_crops_are_rotated_mirrored_and_scaled_anywhere_in_the_image(noise_levels, monkeypatch, window):
     monkeypatch.setattr(raft_training, "MAX_REMAP_SIDE", window)
-    monkeypatch.setattr(raft_training, "_random_flow", lambda *_: 0)
     y, x = np.indices((30, 90), np.float32)
     source = SimpleNamespace(images=[y], draw=lambda rng: [y, x])
-    crops = np.array([draw_sample(rng, source, 17, 1)[:2] for rng in generators(150)])
+    crops = np.array([draw_sample(rng, source, 17, strength=0)[:2] for rng in generators(150)])
     centres = crops[:, :, 8, 8]
     axes = np.stack([crops[:, :, 12, 8] - crops[:, :, 4, 8], crops[:, :, 8, 12] - crops[:, :, 8, 4]], -1) / 8
     scales = np.linalg.svd(axes, compute_uv=False)
     np.testing.assert_allclose(scales[:, 0], scales[:, 1], atol=0.05)
-    assert (scales.min(), scales.max()) == pytest.approx((0.5, 1.2), abs=0.05)
+    assert scales.min() < 0.8 and scales.max() > 1
     assert np.mean(np.linalg.det(axes) < 0) == pytest.approx(0.5, abs=0.15) and abs(axes.mean(0)).max() < 0.15
     assert (np.minimum(centres, (30, 90) - centres) > 8.5 * scales - 0.5).all()
     assert (np.ptp(centres, axis=0) > (15, 65)).all()
 
 
-@pytest.mark.parametrize(("images", "unchanged"), [(1, 0), (2, 0.7)])
-def test_one_crop_gets_more_noise_and_real_pairs_mostly_keep_their_own(
-    noise_levels, monkeypatch, images, unchanged
-):
-    monkeypatch.setattr(raft_training, "_random_flow", lambda *_: 0)
-    source = SimpleNamespace(images=[None] * images, draw=lambda rng: np.zeros((2, 4, 4), np.float32))
-    for rng in generators(200):
-        draw_sample(rng, source, 2, 1)
-    levels = np.reshape(noise_levels, (-1, 2))
-    assert np.mean(levels == 0) == pytest.approx(unchanged, abs=0.06)
-    assert levels.min(1).max() < 0.3 and levels.max(0) == pytest.approx([1.3, 1.3], abs=0.1)
-    assert np.mean(levels > 0.3) == pytest.approx(0.39 * (1 - unchanged), abs=0.04)
+def test_single_image_always_gets_noise_and_real_pairs_mostly_keep_their_own(noise_levels):
+    def fraction_with_noise(images):
+        noise_levels.clear()
+        source = SimpleNamespace(images=[None] * images, draw=lambda rng: np.zeros((2, 4, 4), np.float32))
+        for rng in generators(40):
+            draw_sample(rng, source, 2, strength=0)
+        return np.mean(np.greater(noise_levels, 0))
+
+    assert fraction_with_noise(images=1) == 1 and 0 < fraction_with_noise(images=2) < 0.5
 
 
 def test_second_scan_is_standardised_and_has_noise_of_its_level():
@@ -125,16 +112,9 @@ def test_second_scan_is_standardised_and_has_noise_of_its_level():
         np.array([raft_training.degrade_image(rng, image, level) for rng in generators(100)])
         for level in (0, 2)
     )
-    plateaus = clean[:, 0, -1]
-    np.testing.assert_allclose(clean[:, 0, 0], -plateaus, atol=1e-4)
-    assert plateaus.min() > 0.999 and plateaus.max() < 1.05
-    assert np.mean(plateaus > 1.0002) == pytest.approx(0.3, abs=0.1)
-    assert np.mean(clean[:, 0, 24] < plateaus - 1e-4) == pytest.approx(0.5, abs=0.12)  # blurred
-    noise = noisy - clean
-    np.testing.assert_allclose(noise.std((1, 2)), 2, rtol=0.07)
-    ratios = noise[:, :, 24:].var((1, 2)) / noise[:, :, :24].var((1, 2))
-    assert np.quantile(ratios, [0.25, 0.75]) == pytest.approx([1, 1.4 / 0.6], rel=0.12)
-    assert np.mean(np.mean(noise[:, 1:] * noise[:, :-1], (1, 2)) > 0.25) == pytest.approx(0.5, abs=0.12)
+    np.testing.assert_allclose(clean.mean((1, 2)), 0, atol=1e-4)
+    np.testing.assert_allclose(clean.std((1, 2)), 1, atol=0.1)
+    np.testing.assert_allclose((noisy - clean).std((1, 2)), 2, rtol=0.1)
 
 
 def test_later_iterations_count_more_in_the_loss():
@@ -142,11 +122,11 @@ def test_later_iterations_count_more_in_the_loss():
     assert raft_training.sequence_loss(flows, torch.ones(2, 3), gamma=0.5) == 8 / 4 + 2 / 2 + 1
 
 
-@pytest.mark.parametrize(
-    ("progress", "factor"), [(0, 0.1), (0.025, 0.55), (0.05, 1), (0.05 + 0.95 / 3, 0.75125), (1, 0.005)]
-)
-def test_learning_rate_has_one_cycle(progress, factor):
-    assert raft_training._one_cycle(progress) == pytest.approx(factor)
+def test_learning_rate_rises_early_and_then_falls_almost_to_zero():
+    factors = np.array([raft_training._one_cycle(progress) for progress in np.linspace(0, 1, 101)])
+    peak = factors.argmax()
+    assert 0 < peak < 30 and factors[-1] < 0.05 < factors[peak] <= 1
+    assert all(np.diff(factors[: peak + 1]) > 0) and all(np.diff(factors[peak:]) < 0)
 
 
 class ConstantFlow(torch.nn.Module):

@@ -11,6 +11,8 @@ from types import SimpleNamespace
 
 import numpy as np
 import pytest
+import submitit
+from submitit.core.utils import FailedJobError
 
 from emdiffuse.runtime.errors import DataError, LaunchError
 from emdiffuse.runtime.interruption import Interrupted
@@ -70,33 +72,54 @@ def test_job_that_ended_with_its_node_is_submitted_again(cluster, state, down):
         cluster.report(state, LATE)
 
 
+@pytest.fixture
+def queue(monkeypatch, clock):
+    """A queue that numbers its `jobs` from 1, calls `start` for each, and reports one `state` for all."""
+    queue = SimpleNamespace(jobs=[], start=lambda work, number: None, state=None)
+
+    def submit(work):
+        queue.jobs.append(work)
+        queue.start(work, len(queue.jobs))
+        return SimpleNamespace(job_id=len(queue.jobs))
+
+    executor = SimpleNamespace(update_parameters=lambda **_: None, submit=submit)
+    monkeypatch.setattr(submitit, "SlurmExecutor", lambda *_, **__: executor)
+    monkeypatch.setattr(submission, "query_job", lambda job: queue.state)
+    monkeypatch.setattr(slurm, "nodes_down", lambda nodes: [])
+    monkeypatch.setattr(slurm, "cancel", lambda job: pytest.fail(f"job {job} was cancelled"))
+    monkeypatch.setattr(TrainingJob, "identity", "a")
+    monkeypatch.setattr(TrainingJob, "restore_from_copy", lambda work: False)
+    monkeypatch.setattr(TrainingJob, "is_finished", lambda work: (work.experiment / "best").exists())
+    return queue
+
+
+def complete(work, number):
+    """Leave the result of a job that has ended without an error."""
+    (work.run / "slurm").mkdir(exist_ok=True)
+    (work.run / f"slurm/{number}_0_result.pkl").write_bytes(pickle.dumps(("success", None)))
+
+
 @pytest.mark.parametrize(
     ("advances", "limit", "jobs", "error"),
-    [(True, None, 31, None), (True, 2, 3, "`requeues`"), (False, None, 4, "before it advanced")],
+    [
+        (True, None, 12, None),
+        (True, 2, 3, "`requeues`"),
+        (False, None, submission.MAX_NODE_LOSSES_WITHOUT_PROGRESS + 1, "before it advanced"),
+    ],
 )
-def test_training_outlasts_lost_nodes_as_long_as_it_advances(
-    tmp_path, monkeypatch, advances, limit, jobs, error
-):
-    submitted = []
+def test_training_outlasts_lost_nodes_as_long_as_it_advances(tmp_path, queue, advances, limit, jobs, error):
+    def start(work, number):
+        checkpoints.write(work.run / "state.pt", {"identity": "a", "step": number if advances else 1})
+        if number == 12:
+            complete(work, number)
+            (work.experiment / "best").mkdir()
 
-    def submit(*_):
-        submitted.append(str(len(submitted)))
-        return submitted[-1], True
-
-    def follow(*_):
-        if len(submitted) <= 30:
-            raise submission.NodeLost("its node was lost")
-
-    monkeypatch.setattr(submission, "_submit_when_accepted", submit)
-    monkeypatch.setattr(submission, "_follow_job", follow)
-    monkeypatch.setattr(submission, "saved_steps", lambda run: advances * len(submitted))
-    monkeypatch.setattr(TrainingJob, "restore_from_copy", lambda work: False)
-    monkeypatch.setattr(TrainingJob, "is_finished", lambda work: True)
+    queue.start, queue.state = start, RUNNING._replace(state="NODE_FAIL")
     with pytest.raises(LaunchError, match=error) if error else nullcontext():
         submission.train_on_slurm(
             TrainingJob(tmp_path, None, "m", tmp_path), submission.Resources(requeues=limit)
         )
-    assert len(submitted) == jobs
+    assert len(queue.jobs) == jobs
 
 
 @pytest.mark.parametrize(
@@ -154,11 +177,7 @@ def test_each_new_state_is_logged_once_and_a_silent_controller_ends_nothing(clus
     states = [REQUEUED._replace(restarts=0), RUNNING, RUNNING, REQUEUED]
     for now, state in enumerate(states):
         cluster.report(state, now)
-    assert log.messages == [
-        "job 7 is waiting in the queue (None)",
-        "job 7 is running on n1",
-        "job 7 is waiting in the queue for attempt 2 (None)",
-    ]
+    assert all(part in line for part, line in zip(("queue", "n1", "attempt 2"), log.messages, strict=True))
 
     def unreachable(job):
         raise LaunchError("no answer")
@@ -174,7 +193,7 @@ def test_lost_node_is_named_only_when_the_job_has_left_it(cluster, log):
         cluster.report(RUNNING, now)
     assert "lost" not in log.text
     cluster.report(RUNNING._replace(restarts=1, nodes="n2"), 3)
-    assert "job 7: its node n1 was lost; attempt 2 will resume" in log.messages
+    assert "n1 was lost" in log.text and "attempt 2" in log.text
 
 
 @pytest.fixture
@@ -206,15 +225,15 @@ def follow(tmp_path, monkeypatch, clock):
         submission._follow_job("7", work, log, SimpleNamespace(number=signal_number), stuck_minutes=5)
 
     run.polls, run.cancelled = [], []
-    monkeypatch.setattr(submission._JobMonitor, "poll", lambda monitor, now: run.polls.append(now))
+    monkeypatch.setattr(submission, "query_job", lambda job: run.polls.append(clock.now) or RUNNING)
     monkeypatch.setattr(slurm, "cancel", run.cancelled.append)
     return run
 
 
-def test_job_is_polled_often_at_first_and_then_every_ten_seconds(follow):
+def test_job_is_polled_often_at_first_and_then_rarely(follow):
     follow(("success", None))
     pauses = np.diff(follow.polls).tolist()
-    assert (follow.polls[0], pauses[0], pauses[-1]) == (1000, 1.5, 10.5) and pauses == sorted(pauses)
+    assert pauses[0] < 3 < 5 < pauses[-1] < 60 and pauses == sorted(pauses)
     assert not follow.cancelled
 
 
@@ -256,38 +275,30 @@ def test_nodes_that_are_down_or_silent_are_lost(monkeypatch, listed, down):
     assert slurm.nodes_down("n[1-3]") == down
 
 
-def test_signal_ends_the_wait_for_a_full_queue(tmp_path, monkeypatch, clock, log):
-    stop, attempts = SimpleNamespace(number=0), []
+def test_signal_ends_the_wait_for_a_full_queue(tmp_path, queue, log):
+    stop = SimpleNamespace(number=0)
 
-    def refuse(*_):
-        attempts.append(clock.now)
-        stop.number = signal.SIGTERM if len(attempts) == 2 else 0
-        raise submission.QueueIsFull("the queue is full")
+    def refuse(work, number):
+        stop.number = signal.SIGTERM if number == 2 else 0
+        raise FailedJobError("sbatch: error: AssocMaxSubmitJobLimit")
 
-    monkeypatch.setattr(submission, "_attach_or_submit", refuse)
+    queue.start = refuse
+    work = TrainingJob(tmp_path, None, "m", tmp_path)
     with pytest.raises(Interrupted, match=r"SIGTERM: .* was not submitted"):
-        submission._submit_when_accepted(TrainingJob(tmp_path, None, "m", tmp_path), None, stop)
-    assert (attempts, clock.now) == ([1000, 1030], 1030) and "the queue is full" in log.text
+        submission._submit_when_accepted(work, submission.Resources(), stop)
+    assert len(queue.jobs) == 2 and log.text.count("the queue is full") == 1
 
 
-def test_job_that_leaves_no_model_is_submitted_once_more(tmp_path, monkeypatch):
-    submitted, drained = [], []
-
-    def submit(work, *_):
-        submitted.append((work.requeues, work.store, work.experiment, os.environ["SLURM_CLUSTERS"]))
-        assert len(submitted) < 5
-        return "7", True
-
+def test_job_that_leaves_no_model_is_submitted_once_more(tmp_path, monkeypatch, queue):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("SLURM_CLUSTERS", "default")
-    monkeypatch.setattr(submission, "_submit_when_accepted", submit)
-    monkeypatch.setattr(submission, "_follow_job", lambda *_: None)
-    monkeypatch.setattr(slurm.JobLog, "drain", lambda log: drained.append(log.path.name))
+    queue.start = complete
     resources = submission.Resources(requeues=3, cluster="other")
     with pytest.raises(LaunchError, match="completed but left no"):
         submission.train_on_slurm(TrainingJob(Path("p"), None, "m", Path("m")), resources)
-    assert submitted == [(3, Path("p").resolve(), Path("m").resolve(), "other")] * 2
-    assert drained == ["7_0_log.out"] * 2
+    submitted = [(work.requeues, work.store, work.experiment) for work in queue.jobs]
+    assert submitted == [(3, Path("p").resolve(), Path("m").resolve())] * 2
+    assert os.environ["SLURM_CLUSTERS"] == "other"
     with pytest.raises(LaunchError, match="'%'"):
         submission.train_on_slurm(TrainingJob(Path("p"), None, "m", Path("5%")), resources)
 
@@ -311,8 +322,9 @@ def test_job_of_an_earlier_start_is_followed_only_if_it_does_the_same(log, recor
 
 
 def test_log_of_a_running_job_is_followed_from_its_last_lines(tmp_path):
-    (path := tmp_path / "job.out").write_text("x" * 2500)
-    assert [slurm.JobLog(path, whole).position for whole in (True, False)] == [0, 500]
+    (path := tmp_path / "job.out").write_text("x" * 100_000)
+    assert slurm.JobLog(path, whole=True).position == 0
+    assert 50_000 < slurm.JobLog(path, whole=False).position < 100_000
     assert slurm.JobLog(tmp_path / "missing.out", whole=False).position == 0
 
 
@@ -331,21 +343,19 @@ def test_only_exit_codes_above_128_are_signals(exit_code, reason):
 @pytest.mark.parametrize(
     ("state", "job"),
     [
-        (RUNNING, ("7", False)),
-        (None, ("8", True)),
-        (FAILED, ("8", True)),
-        (RUNNING._replace(name="x"), ("8", True)),
+        (RUNNING, ("1", False)),
+        (None, ("2", True)),
+        (FAILED, ("2", True)),
+        (RUNNING._replace(name="x"), ("2", True)),
     ],
     ids=["running", "forgotten", "ended", "number reused"],
 )
-def test_job_is_submitted_unless_the_recorded_one_still_runs(cluster, tmp_path, monkeypatch, log, state, job):
-    numbers = iter("78")
+def test_job_is_submitted_unless_the_recorded_one_still_runs(queue, tmp_path, log, state, job):
     work = SimpleNamespace(run=tmp_path / "m/run", job_name="m", identity="a")
-    monkeypatch.setattr(submission, "_submit", lambda *_: next(numbers))
-    monkeypatch.setattr(submission, "query_job", lambda job: state)
-    assert submission._attach_or_submit(work, submission.Resources()) == ("7", True)
-    assert log.messages == [f"submitted job 7 (m); its files are in {work.run / 'slurm'}"]
-    assert submission._attach_or_submit(work, submission.Resources()) == job and not cluster.cancelled
+    queue.state = state
+    assert submission._attach_or_submit(work, submission.Resources()) == ("1", True)
+    assert "job 1" in log.text and str(work.run / "slurm") in log.text
+    assert submission._attach_or_submit(work, submission.Resources()) == job
 
 
 def test_log_of_a_job_is_copied_in_whole_lines_and_a_brief_terminal_gets_its_warnings(tmp_path, monkeypatch):

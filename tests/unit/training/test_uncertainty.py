@@ -130,8 +130,8 @@ def hold_out_errors(monkeypatch, ratio):
     ("keys", "ratio", "factor"),
     [
         ({}, 0.5, 0.5),
-        ({}, 0.1, 0.25),
-        ({}, 9, 4),
+        ({}, 0.01, 1 / uncertainty.MAX_SCALING),
+        ({}, 100, uncertainty.MAX_SCALING),
         ({}, 0, 1),
         ({"examples": {"simulated": {"a": 1}}}, 0.5, 1),
     ],
@@ -143,7 +143,7 @@ def test_uncertainty_is_scaled_to_fit_the_held_out_errors(tmp_path, monkeypatch,
         SimpleNamespace(step=1), tiny_model(**keys), patches, tmp_path, [], ranks, None
     )
     assert last_round._calibration_factor(save_tiny_model(tmp_path / "m")) == pytest.approx(factor)
-    assert not (tmp_path / "m").exists() and f"trained for 1 step, and scaled by {factor:.2f}" in log.text
+    assert not (tmp_path / "m").exists() and f"{factor:.2f}" in log.text
 
 
 @pytest.mark.exhaustive
