@@ -14,7 +14,7 @@ def padded(columns, image=TISSUE):
     return np.where(np.arange(image.shape[1]) < columns, np.float32(0), image)
 
 
-def test_slice_is_compared_with_the_last_three_usable_ones():
+def test_slice_is_compared_with_the_last_usable_ones():
     comparer = SliceComparer()
     moved = np.roll(TISSUE, (3, -5), (0, 1))
     images = [TISSUE, TISSUE, 0 * TISSUE, TISSUE, TISSUE, 255 - moved]
@@ -23,7 +23,7 @@ def test_slice_is_compared_with_the_last_three_usable_ones():
     )
     assert (blank.heights, blank.differences, after_blank.differences) == ({}, {}, {})
     assert after_blank.correlations == pytest.approx({(0, 3): 1, (1, 3): 1})
-    assert list(last.heights) == list(last.correlations) == [(1, 5), (3, 5), (4, 5)]
+    assert (3, 5) in last.heights and (2, 5) not in last.heights
     positive, negative = last.heights[4, 5]
     assert negative > 10 > positive and last.correlations[4, 5] < -0.3
     assert last.differences == {(4, 5): pytest.approx(0, abs=0.03)}

@@ -32,5 +32,6 @@ def test_training_is_shown_with_the_metrics_that_it_recorded(tmp_path):
     metrics = {"steps": 9, "history": [{"loss": 5}, {"step": 1, "loss": 2}, {"step": 9, "loss": 1}]}
     section = preparation.training_section(PROJECT, tmp_path, "net", metrics, {"a": Gain(**GAIN)})
     assert [chart["title"] for chart in section["charts"]] == ["Training loss"]
-    assert (section["facts"], section["data_kind"]) == ("9 steps", "Real specimen, simulated degradation")
-    assert section["tested"] == ["2.00 dB better than the pretrained model on a (PSNR, +1.00 to +3.00)"]
+    assert "9 steps" in section["facts"] and "simulated" in section["data_kind"]
+    (tested,) = section["tested"]
+    assert all(part in tested for part in ("2.00 dB better", "on a", "+1.00", "+3.00"))

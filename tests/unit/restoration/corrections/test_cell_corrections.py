@@ -6,14 +6,17 @@ from types import SimpleNamespace
 import numpy as np
 import pytest
 import torch
+from learning import save_tiny_model
 from made_up_plans import DENOISING, RANGE, GivenStatistics, plan_for, tissue, volume_of
 
+from emdiffuse.config.shipped import model_folder
+from emdiffuse.decision.steps import DenoisingStep
 from emdiffuse.restoration.corrections import flicker, shares, trust
 from emdiffuse.restoration.corrections.exposure import LocalExposure, local_exposure
-from emdiffuse.restoration.corrections.trust import CellVerdicts
 from emdiffuse.restoration.planning import clean_models
 
 CPU = torch.device("cpu")
+FOR_THE_NETWORK = {"denoising": DenoisingStep("noisy", False, shown_in_result=False)}
 MATCHED = ((20, 10, 20), (220, 210, 220))
 FLICKERING = RANGE | {"lows": MATCHED[0], "highs": MATCHED[1], "matched": MATCHED}
 FLICKERING["steady"] = ((20, 30, 20), (220, 130, 220))
@@ -38,10 +41,11 @@ def test_tissue_with_a_narrow_range_is_stretched_to_that_of_the_network(low, hig
         assert exposure.stretch(ends, slices=2).ravel().tolist() == pytest.approx([-1, 1])
 
 
-def test_differences_and_deviations_are_scaled_but_not_shifted():
+def test_stretching_is_undone_and_treats_differences_and_deviations_like_the_slices():
     exposure = LocalExposure(torch.tensor(0.25), torch.tensor(0.5))
-    assert exposure.stretch(torch.tensor([1.0, 2, 3]), slices=2).tolist() == [1.5, 3.5, 6]
-    assert exposure.undo(torch.tensor(3.5), torch.tensor(6.0)) == (2, 3)
+    first, second, difference = exposure.stretch(torch.tensor([1.0, 4, 4 - 1]), slices=2)
+    assert difference == second - first
+    assert exposure.undo(second, difference) == (4, 4 - 1)
 
 
 @pytest.mark.parametrize(
@@ -72,54 +76,64 @@ def test_slice_is_read_in_the_range_of_the_result():
     assert np.array_equal(kept, values[1])
 
 
-def pixel_verdicts(monkeypatch, cells, **fields):
-    """Return the verdicts on the first 700 pixels of a row of five cells."""
-    monkeypatch.setattr(
-        shares, "judge_cells", lambda plan, volume, z, box: CellVerdicts(*np.array([[cells]] * 4)[:, *box])
-    )
-    plan = plan_for(volume_of(tissue(3, 4, 6)), sampler={"strength": 0.5}, **DENOISING | fields)
-    return shares.PixelVerdicts(plan, SimpleNamespace(valid=np.s_[0:9, 0:1280]), 1, np.s_[2:4, 0:700])
+def row_of_cells(is_noisy, darkness=1.0, **facts):
+    """Return three thick slices, each a row of cells of 256 pixels that are clean or very noisy."""
+    noise = np.where(is_noisy, 5, 0.4)
+    shape = (3, 1, len(is_noisy))
+    statistics = GivenStatistics(shape, tissue=1, contrast=10, noise=noise, grain=noise, darkness=darkness)
+    return replace(volume_of(tissue(3, 4, 256 * len(is_noisy)), thickness=1, **facts), record=statistics)
 
 
-def test_correction_reaches_half_a_cell_and_then_fades(monkeypatch):
-    def ramp(*ends):
-        return np.tile(np.interp(np.arange(700), *ends), (2, 1))
+def judged(volume, model="linear", **fields):
+    plan = plan_for(volume, model=model_folder(model), **fields)
+    return trust.with_verdicts(plan.but(trust=trust.initial_trust(plan.sampler)), volume, range(3))
 
-    verdicts = pixel_verdicts(monkeypatch, [1, 0, np.nan, 0.5, 1], by_cell=True, replaced=0.25)
-    weights = ramp((384, 512, 640), (1, 0, 0.5))
-    np.testing.assert_allclose(verdicts.replaced_weight(), weights, atol=1e-6)
-    np.testing.assert_allclose(verdicts.denoised_weight(), weights / 2, atol=1e-6)
-    assert verdicts.is_denoised
-    verdicts = pixel_verdicts(monkeypatch, [0.25, 1, 1, 1, 1], by_cell=True, trust=0.5)
-    np.testing.assert_allclose(verdicts.consistency(), ramp((384, 512), (0.25, 1)), atol=1e-6)
+
+def pixel_verdicts(volume, columns=np.s_[0:1280], **fields):
+    return shares.PixelVerdicts(judged(volume, **DENOISING | fields), volume, 1, np.s_[0:1, columns])
+
+
+def test_correction_covers_a_noisy_cell_and_fades_without_a_seam():
+    volume = row_of_cells([True, False, False, False, False])
+    verdicts, part = pixel_verdicts(volume), pixel_verdicts(volume, np.s_[400:900])
+    for (weights,) in (verdicts.denoised_weight(), verdicts.replaced_weight(), 1 - verdicts.consistency()):
+        assert (weights[:300] == 1).all() and not weights[600:].any()
+        assert abs(np.diff(weights)).max() < 0.05
+    np.testing.assert_array_equal(part.replaced_weight(), verdicts.replaced_weight()[:, 400:900])
+
+
+@pytest.mark.parametrize("is_noisy", [False, True])
+@pytest.mark.parametrize("cells", [1, 5])
+def test_uniform_slice_is_corrected_everywhere_or_nowhere(is_noisy, cells):
+    verdicts = pixel_verdicts(row_of_cells([is_noisy] * cells), np.s_[0:256])
+    weights = [verdicts.denoised_weight(), verdicts.replaced_weight(), 1 - verdicts.consistency()]
+    assert verdicts.is_denoised == is_noisy and all((weight == is_noisy).all() for weight in weights)
+
+
+@pytest.mark.parametrize(("consistent", "denoised", "put_back"), [(None, 1, 0.5), (False, 0.5, 0)])
+def test_strength_is_applied_once_by_the_trust_or_else_by_the_denoiser(consistent, denoised, put_back):
+    volume = row_of_cells([True, False, False, False, False])
+    verdicts = pixel_verdicts(volume, sampler={"strength": 0.5, "consistent": consistent})
+    assert (verdicts.denoised_weight().max(), verdicts.consistency().min()) == (denoised, put_back)
+
+
+def test_tile_is_inverted_only_if_most_of_its_membranes_are_bright(correcting_model):
+    volume = row_of_cells([False] * 8, darkness=[-1, -1, -1, -1, 1, 1, 1, 1])
+    assert pixel_verdicts(volume, np.s_[0:1200], model=correcting_model).inverts()
+    assert not pixel_verdicts(volume, np.s_[800:2048], model=correcting_model).inverts()
 
 
 @pytest.mark.parametrize(
-    ("fields", "expected"),
-    [
-        ({"denoised": 0.25, "replaced": 0.5, "trust": 0.625, "inverted": 0.75}, [0.25, 0.5, 0.625, True]),
-        ({"by_cell": True, "denoised": 0.0, "trust": 0.0}, [0, 0, 0, False]),
-        ({"by_cell": True, "replaced": 0.5, "trust": 1.0, "inverted": 0.25}, [0.75, 0.75, 1, True]),
-    ],
+    ("noisy", "matters"), [((1, 0, 0), True), ((0, 0, 1), True), ((19, 0, 0), False), ((0, 0, 5), False)]
 )
-def test_uniform_verdicts_are_a_single_value(fields, expected, monkeypatch):
-    verdicts = pixel_verdicts(monkeypatch, [0.75] * 5, **fields)
-    weights = [verdicts.denoised_weight(), verdicts.replaced_weight(), verdicts.consistency()]
-    assert [*(weight.item() for weight in weights), verdicts.inverts()] == expected
+def test_verdict_on_a_cell_depends_only_on_the_cells_nearby(noisy, matters):
+    noise = np.zeros((20, 1, 6))
+    noise[noisy] = 100
+    volume = measured(noise.shape, tissue=1, contrast=10, grain=1, noise=noise)
+    assert trust.judge_cells(plan_for(volume, **DENOISING), volume, 0, np.s_[0:1, 0:1]).denoised == matters
 
 
-def test_tile_is_inverted_only_if_most_of_its_cells_are(monkeypatch):
-    assert not pixel_verdicts(monkeypatch, [1, 0, 1, 0, 1], by_cell=True, inverted=0.6).inverts()
-
-
-def test_neighbours_of_a_cell_are_three_slices_and_one_cell_on_each_side():
-    numbers = np.arange(9 * 2 * 4).reshape(9, 2, 4)
-    nearby = trust.neighbour_measures(measured((9, 2, 4), noise=numbers), 2, np.s_[0:1, 2:4])
-    padded = np.pad(np.float64(numbers), 1, constant_values=np.nan)
-    np.testing.assert_array_equal(nearby.noise, [[padded[:7, :3, x : x + 3].ravel() for x in (2, 3)]])
-
-
-def test_missing_slice_gets_the_verdicts_of_the_nearest_trusted_one(monkeypatch):
+def test_missing_slice_gets_the_verdicts_of_the_nearest_trusted_one():
     noise = np.reshape([0, 0, 0, 0, 0, 0, 0, 0, 50], (9, 1, 1))
     volume = measured((9, 1, 1), {"missing": tuple(range(1, 8))}, noise=noise)
     plan = plan_for(volume, **DENOISING)
@@ -127,35 +141,31 @@ def test_missing_slice_gets_the_verdicts_of_the_nearest_trusted_one(monkeypatch)
 
 
 @pytest.fixture
-def judged(monkeypatch):
-    """Return a function that gives the verdicts in the plan of a volume in which slice 3 stands out."""
-
-    def judge(columns=4, invert=False, denoised=0.5, model=None, **fields):
-        def judge_cells(plan, volume, z, cells):
-            assert cells == (slice(0, 1), slice(0, min(columns, 2)))
-            return CellVerdicts(*np.reshape([denoised, 0.25, 0.75, 1], (4, 1, 1)) * (z == 3))
-
-        description = {"corrects_slices": True, "prefers_dark_membranes": True, "denoiser": "own"} | (
-            model or {}
-        )
-        monkeypatch.setattr(trust, "read_description", lambda folder: SimpleNamespace(**description))
-        monkeypatch.setattr(trust, "judge_cells", judge_cells)
-        volume = measured((5, 1, columns), {"intensity": RANGE | {"invert": invert}})
-        before = plan_for(volume, **fields)
-        after = trust.with_verdicts(before, volume, range(2, 4), np.s_[0:9, 0:9])
-        return {name: value for name, value in after if value != getattr(before, name)}
-
-    return judge
+def correcting_model(tmp_path):
+    keys = {"corrects_slices": True, "prefers_dark_membranes": True, "denoiser": "emdiffuse-n@4"}
+    return save_tiny_model(tmp_path / "model", "vemdiffuse-i", **keys)
 
 
-def test_plan_records_only_the_verdicts_that_it_uses(judged):
-    denoising = {"denoised": (0, 0, 0, 0.5, 0.5), "replaced": (0, 0, 0, 0.25, 0.25)}
-    others = {"by_cell": True, "inverted": (0, 0, 0, 1, 1), "trust": (0, 0, 0, 0.75, 0.75)}
-    assert judged(trust=1.0) == denoising | others | {"denoiser": "own"}
-    assert judged(columns=1, invert=True, denoised=0, trust=1.0, sampler={"consistent": False}) == {}
-    plain = {"corrects_slices": False, "prefers_dark_membranes": False}
-    assert judged(model=plain) == {}
-    assert judged(1, denoised=0, model=plain, **DENOISING) == denoising | {"denoised": 0}
+def test_noise_and_bright_membranes_concern_only_a_model_that_corrects_slices(correcting_model):
+    volume = row_of_cells([True], darkness=-1)
+    corrected, plain = (judged(volume, model, **FOR_THE_NETWORK) for model in (correcting_model, "linear"))
+    assert corrected.denoiser and corrected.denoised_weight(1) == 1 and corrected.consistency(1) == 0
+    assert not plain.denoiser and plain.denoised_weight(1) == 0 and plain.consistency(1) == 1
+    assert corrected.inverts(1) and not plain.inverts(1)
+
+
+def test_clean_slices_need_no_denoiser_and_the_users_inversion_stands(correcting_model):
+    volume = row_of_cells([False], darkness=-1, intensity=RANGE | {"invert": True})
+    plan = judged(volume, correcting_model, **FOR_THE_NETWORK)
+    assert not plan.denoiser and not plan.inverts(1)
+
+
+def test_slices_beyond_those_judged_are_treated_like_the_nearest():
+    volume = measured((5, 1, 1), noise=np.reshape([0, 0, 0, 50, 0], (5, 1, 1)))
+    plan = trust.with_verdicts(
+        plan_for(volume, model=model_folder("linear"), **DENOISING), volume, range(2, 4)
+    )
+    assert [plan.denoised_weight(z) for z in range(5)] == [0, 0, 0, 1, 1]
 
 
 @pytest.mark.parametrize(

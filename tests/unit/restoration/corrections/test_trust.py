@@ -1,11 +1,13 @@
 """The verdicts on a cell, from made-up measures of it and its neighbours."""
 
-from types import SimpleNamespace
+from dataclasses import replace
 
 import numpy as np
 import pytest
 import torch
+from made_up_plans import GivenStatistics, plan_for, tissue, volume_of
 
+from emdiffuse.decision.steps import DenoisingStep
 from emdiffuse.restoration.corrections import trust
 from emdiffuse.restoration.corrections.filled_in import filling_error, interpolation_error
 from emdiffuse.restoration.corrections.trust import NeighbourMeasures
@@ -14,61 +16,52 @@ CLEAN, NOISY = 0.04, 0.5
 """Noise relative to the contrast: that of averaged FIB-SEM slices, and twice that of serial sections."""
 
 
-def verdicts(
-    monkeypatch, noise, thick=True, cubic=False, pixel=10, side=512, darkness=1.0, strength=1, **step
-):
+def verdicts(noise, thickness=1, cubic=False, pixel=10, darkness=1.0, strength=1, slices="noisy", shown=True):
     """Return the verdicts on a cell with this noise, relative to its contrast."""
-    nearby = NeighbourMeasures(*(np.full((1, 3), value) for value in (1.0, 10.0, 10 * noise, 1.0, darkness)))
-    monkeypatch.setattr(trust, "neighbour_measures", lambda volume, z, cells: nearby)
-    plan = SimpleNamespace(
-        sampler=SimpleNamespace(strength=strength),
-        denoising=SimpleNamespace(**{"slices": "noisy", "shown_in_result": True} | step),
-        grid=SimpleNamespace(z=SimpleNamespace(thick=thick)),
-        cubic=cubic,
-        shape=(9, side, side),
+    statistics = GivenStatistics(
+        (3, 1, 1), tissue=1, contrast=10, noise=10 * noise, grain=1, darkness=darkness
     )
-    intensity = SimpleNamespace(at=lambda z: SimpleNamespace(span=100))
-    volume = SimpleNamespace(
-        facts=SimpleNamespace(missing=()), intensity=intensity, voxel_size=(99, 99, pixel)
+    volume = replace(volume_of(tissue(3, 4, 6), 4 * pixel, pixel, thickness=thickness), record=statistics)
+    step = DenoisingStep(slices, False, shown_in_result=shown)
+    plan = plan_for(
+        volume, sampler={"strength": strength}, cubic=cubic, denoiser="emdiffuse-n", denoising=step
     )
-    return trust.CellVerdicts(*np.ravel(trust.judge_cells(plan, volume, 0, ())))
+    return trust.CellVerdicts(*np.ravel(trust.judge_cells(plan, volume, 1, np.s_[0:1, 0:1])))
 
 
-@pytest.mark.parametrize("keys", [{}, {"thick": False}, {"cubic": True}, {"pixel": 20}], ids=str)
-def test_only_noisy_slices_are_denoised_and_distrusted(keys, monkeypatch):
-    assert verdicts(monkeypatch, CLEAN, **keys)[:3] == (0, 0, 1)
-    denoised, replaced, trusted, _ = verdicts(monkeypatch, NOISY, **keys)
+@pytest.mark.parametrize("keys", [{}, {"thickness": 0}, {"cubic": True}, {"pixel": 20}], ids=str)
+def test_only_noisy_slices_are_denoised_and_distrusted(keys):
+    assert verdicts(CLEAN, **keys)[:3] == (0, 0, 1)
+    denoised, replaced, trusted, _ = verdicts(NOISY, **keys)
     assert (denoised, trusted) == (1, 0) and replaced > 0.5
 
 
-def test_noisier_slice_is_replaced_more_and_trusted_less(monkeypatch):
-    denoised, replaced, trusted, _ = np.transpose(
-        [verdicts(monkeypatch, n) for n in np.linspace(0, NOISY, 50)]
-    )
+def test_noisier_slice_is_replaced_more_and_trusted_less():
+    denoised, replaced, trusted, _ = np.transpose([verdicts(n) for n in np.linspace(0, NOISY, 50)])
     assert set(denoised) == {0, 1}  # the network would take a partly denoised slice for clean
     assert all(np.diff(replaced) >= 0) and all(np.diff(trusted) <= 0)
     assert len(set(replaced)) > 3 and len(set(trusted)) > 3
 
 
-def test_fine_tissue_of_large_pixels_does_not_pass_for_noise(monkeypatch):
-    assert [verdicts(monkeypatch, 0.25, pixel=pixel).denoised for pixel in (5, 40)] == [1, 0]
+def test_fine_tissue_of_large_pixels_does_not_pass_for_noise():
+    assert [verdicts(0.25, pixel=pixel).denoised for pixel in (5, 40)] == [1, 0]
 
 
 @pytest.mark.parametrize(
     ("noise", "keys", "expected"),
     [
         (NOISY, {"strength": 0.25}, (1, 1, 0.75)),
-        (NOISY, {"shown_in_result": False}, (1, 0, 0)),
+        (NOISY, {"shown": False}, (1, 0, 0)),
         (NOISY, {"slices": "none"}, (0, 0, 0)),
         (CLEAN, {"slices": "all"}, (1, 1, 1)),
     ],
 )
-def test_settings_come_before_the_noise(noise, keys, expected, monkeypatch):
-    assert verdicts(monkeypatch, noise, **keys)[:3] == expected
+def test_settings_come_before_the_noise(noise, keys, expected):
+    assert verdicts(noise, **keys)[:3] == expected
 
 
-def test_only_bright_membranes_are_inverted(monkeypatch):
-    assert [verdicts(monkeypatch, CLEAN, darkness=darkness).inverted for darkness in (-1, 1)] == [1, 0]
+def test_only_bright_membranes_are_inverted():
+    assert [verdicts(CLEAN, darkness=darkness).inverted for darkness in (-1, 1)] == [1, 0]
 
 
 @pytest.mark.parametrize(("tissue", "grain", "is_pooled"), [(1, 1, True), (1, 3, False), (0, 1, False)])

@@ -1,25 +1,23 @@
 """What happens to a tile before and after its networks, which are replaced by simple formulas here."""
 
+from dataclasses import replace
 from types import SimpleNamespace
 
 import numpy as np
 import pytest
 import torch
-from made_up_plans import DENOISING, plan_for, record_calls, tissue, volume_of
+from made_up_plans import DENOISING, GivenStatistics, plan_for, tissue, volume_of
 
 from emdiffuse.config import Sampler
 from emdiffuse.core.batch import Batch, cubic_interpolation, plain_estimate
 from emdiffuse.core.tiles import Tile
 from emdiffuse.imaging.cell_grid import CellGrid
-from emdiffuse.models.neighbours.fusion import FusedSlice
 from emdiffuse.restoration.corrections import denoising
 from emdiffuse.restoration.corrections.denoising import NoisyStack
-from emdiffuse.restoration.corrections.exposure import LocalExposure
 from emdiffuse.restoration.corrections.filled_in import interpolation_error
 from emdiffuse.restoration.corrections.local_flicker import LocalFlicker
 from emdiffuse.restoration.running import gaps, images, prepared
 from emdiffuse.restoration.running.inference import TileRunner
-from emdiffuse.restoration.running.noise import noise_field
 from emdiffuse.restoration.running.prepared import SliceCache, SliceSource
 from emdiffuse.restoration.running.views import NetworkView, restore_in_views
 
@@ -80,21 +78,30 @@ def source(monkeypatch):
     return create
 
 
-def estimate(source, gap=1, batch_size=1):
+def estimate(source, gap=1, batch_size=1, column=1):
     restore = images.restore_images if source.plan.images else gaps.restore_gaps
-    (result,) = restore(source, [source.read(Tile(gap, 0, 1))], batch_size)
+    (result,) = restore(source, [source.read(Tile(gap, 0, column))], batch_size)
     return result
 
 
-def test_batch_is_padded_and_has_the_geometry_and_noise_of_its_gap(source):
-    made = source(volume_of(VALUES, thickness=0.5), sampler={"seed": 7})
-    values, deviation = estimate(made, batch_size=3)
-    (call,) = made.model.calls
-    assert call.batch.condition.shape == (3, 4, 16, 32) and call.mean is None
-    assert [part[2].tolist() for part in call.batch[1:]] == [[0.125, 0.375, 0.625, 0.875], 4, 0.5]
-    assert_close(call.noise(1, 2), noise_field(7, 1, 2, (5, 0, 16), (4, 16, 32)))
-    assert_close(values, between(SEEN[1:3], (0.125, 0.375, 0.625, 0.875)) + 0.1)
+@pytest.mark.parametrize("batch_size", [1, 3])
+def test_thick_slices_are_filled_at_the_centres_of_their_parts_in_any_batch(batch_size, source):
+    made = source(volume_of(VALUES, thickness=0.5))
+    values, deviation = estimate(made, batch_size=batch_size)
+    assert_close(values, between(SEEN[1:3], (1 / 8, 3 / 8, 5 / 8, 7 / 8)) + 0.1)
     assert_close(deviation, 0.03)
+    batch = made.model.calls[0].batch
+    assert batch.factor.tolist() == [4] * batch_size and batch.thickness.tolist() == [0.5] * batch_size
+
+
+def test_tiles_share_their_noise_where_they_overlap_but_gaps_and_seeds_do_not(source):
+    def noise(gap=1, column=1, seed=7):
+        made = source(sampler={"seed": seed})
+        estimate(made, gap, column=column)
+        return made.model.calls[0].noise(0, 0)
+
+    assert noise(column=0)[..., 16:].equal(noise()[..., :16])
+    assert not noise(gap=2).equal(noise()) and not noise(seed=8).equal(noise())
 
 
 def test_imported_network_works_in_the_published_range(source):
@@ -130,12 +137,14 @@ def test_each_tile_of_a_batch_gets_the_result_of_its_view():
     assert [part.ravel().tolist() for part in results] == [[3, 4], [12, 5]]
 
 
-def test_network_works_in_the_local_range_of_a_tile(source, monkeypatch):
-    record_calls(monkeypatch, prepared, "local_exposure", LocalExposure(torch.tensor(0.2), torch.tensor(0.5)))
-    made = source(by_cell=True)
-    assert_close(estimate(made).values, between(SEEN[1:3]) + 0.05)
-    assert_close(made.model.calls[0].batch.condition, 2 * SEEN[:4] - 0.4)
-    assert source(by_cell=True, published_range=True).read(Tile(1, 0, 1)).exposure is None
+def test_network_works_in_the_local_range_of_a_tile(source):
+    """The tissue spans 70 to 170, which is half of the range of its slices."""
+    statistics = GivenStatistics((6, 1, 1), low=70, high=170, tissue=1)
+    volume = replace(volume_of(VALUES), record=statistics)
+    made = source(volume, by_cell=True)
+    assert_close(estimate(made).values, between(SEEN[1:3]) + 0.1 / 2)
+    assert_close(made.model.calls[0].batch.condition, 2 * SEEN[:4])
+    assert source(volume, by_cell=True, published_range=True).read(Tile(1, 0, 1)).exposure is None
 
 
 @pytest.mark.parametrize(
@@ -202,10 +211,12 @@ def test_local_flicker_is_hidden_from_the_network_and_put_back(keys, kept, sourc
     flicker = LocalFlicker(grid, grid.whole, np.float32([[2]]), np.float32([[0.5]]))
     monkeypatch.setattr(prepared, "local_flicker", lambda plan, volume, z, box: flicker if z == 1 else None)
     steady = 2 * SEEN[1] + 0.5
-    values = torch.cat([steady[None], between([steady, SEEN[2]]) + 0.1])
-    weights = kept * torch.tensor([1, 0.75, 0.5, 0.25])[:, None, None]
-    expected = torch.lerp(values, (values - 0.5) / 2, weights)
-    assert_close(estimate(source(denoised=0.0, **DENOISING | keys)).values, expected)
+    made = source(denoised=0.0, **DENOISING | keys)
+    measured, *generated = estimate(made).values
+    assert_close(made.model.calls[0].batch.condition[0, 1], steady)
+    assert_close(measured, torch.lerp(steady, SEEN[1], kept))
+    near, middle, far = abs(torch.stack(generated) - between([steady, SEEN[2]]) - 0.1).mean((1, 2))
+    assert near > middle > far > 0
 
 
 def test_unmeasured_pixels_are_filled_from_the_adjacent_slices(source, monkeypatch):
@@ -225,44 +236,56 @@ def test_missing_image_is_interpolated_between_the_restored_ones(sampler, source
     assert_close(estimate(made, gap=5).values, SEEN[4] + 0.1)
 
 
-@pytest.fixture
-def fused(monkeypatch):
-    """A noisy stack of 0.9, whose average is 0.7 and whose fusion is 0.5; putting back texture adds 0.1."""
-    monkeypatch.setattr(denoising, "keep_texture", lambda scan, denoised, bound: denoised + (scan - 0.8))
-    result = FusedSlice(torch.full((1, 1), 0.5), torch.full((1, 1), 0.7), 0.0)
-    record_calls(monkeypatch, denoising, "fuse_tensors", result)
-    return NoisyStack(torch.tensor([[[0.9]], [[0.0]]]), None, None)
+NOISY = NoisyStack(SEEN[:1], None, None)
+
+
+def denoised_by(model, **sampler):
+    return denoising.restore_with_neighbours(model, NOISY, Sampler(**sampler), None)
+
+
+class SamplingModel(Model):
+    """Its samples, which take several steps, lie 0.05 above its mean."""
+
+    def restore(self, batch, sampler, noise, mean=None):
+        values, deviation = super().restore(batch, sampler, noise, mean)
+        return values + 0.05 * (sampler.steps > 1), deviation
 
 
 @pytest.mark.parametrize(
-    ("draws_residuals", "sampler", "expected"),
+    ("draws_residuals", "sampler", "detail", "error"),
     [
-        (False, {}, (0.6, 0)),
-        (False, {"samples": 2}, (0.6, 0.03)),
-        (False, {"texture": 0.5}, (0.6 + 0.8 - 0.75, 0.03)),
-        (False, {"sharpen": 0.5}, (0.6 + 0.8 - 0.75, 0.03)),
-        (True, {"strength": 0.6, "uncertainty": True}, (0.84, 0.05)),
-        (True, {"strength": 0.6, "samples": 2}, (0.84, 0.018)),
+        (False, {"steps": 1}, 0, 0),
+        (False, {"steps": 4, "samples": 2}, 0, 0.03),
+        (False, {"steps": 4, "texture": 0.5}, 0.05, 0.03),
+        (False, {"steps": 4, "sharpen": 0.5}, 0.05, 0.03),
+        (True, {"steps": 4}, 0.05, 0.03),
     ],
 )
-def test_sampler_adds_its_detail_to_the_fused_slice(draws_residuals, sampler, expected, fused, monkeypatch):
-    record_calls(monkeypatch, denoising, "denoise", 0.75)
-    model = Model(draws_residuals=draws_residuals)
-    result = denoising.restore_with_neighbours(model, fused, Sampler(**sampler), None)
-    assert [part.item() for part in result] == pytest.approx(expected)
-    assert all(call.sampler.strength == 1 for call in model.calls)
+def test_sampler_adds_its_detail_to_the_denoised_slice(draws_residuals, sampler, detail, error):
+    values, deviation = denoised_by(SamplingModel(draws_residuals=draws_residuals), **sampler)
+    assert_close(values, SEEN[0] + 0.1 + detail)
+    assert_close(deviation, error)
 
 
-@pytest.mark.parametrize(("asked", "has_head"), [(True, True), (True, False), (False, True)])
-def test_partly_denoised_slice_counts_its_remaining_noise_as_error(asked, has_head, fused):
+def test_partly_denoised_slice_counts_its_remaining_noise_as_error():
+    """Of the 0.1 that the network removes, 0.04 is left; independent errors add up in their squares."""
+    model = Model(draws_residuals=True)
+    model.uncertainty = True
+    for image, error in (
+        denoising.denoise_partially(model, NOISY, torch.tensor(0.6), uncertainty=True),
+        denoised_by(model, strength=0.6, uncertainty=True),
+    ):
+        assert_close(image, SEEN[0] + 0.06)
+        assert_close(error, np.hypot(0.03, 0.04))
+    assert_close(denoised_by(model, strength=0.6, samples=2)[1], 0.6 * 0.03)  # the spread of the samples
+
+
+@pytest.mark.parametrize(("asked", "has_head"), [(True, False), (False, True)])
+def test_error_of_denoising_needs_a_request_and_a_network_that_predicts_it(asked, has_head):
     model = Model()
     model.uncertainty = has_head
-    image, error = denoising.denoise_partially(model, fused, torch.tensor(0.75), asked)
-    assert_close(image, 0.675)
-    assert_close(error, np.hypot(0.03, 0.075) * (asked and has_head))
-    assert [call.sampler for call in model.calls] == [Sampler(steps=1, uncertainty=True)] * (
-        asked and has_head
-    )
+    _, error = denoising.denoise_partially(model, NOISY, torch.tensor(0.6), asked)
+    assert not error.any()
 
 
 def test_single_slice_is_denoised_alone():

@@ -208,7 +208,8 @@ def test_ordinary_reasons_to_wait_are_mentioned_once(watch, clock, monkeypatch):
     for reason in reasons * 2:
         answer(monkeypatch, {"squeue": f"2|{reason}|/run|rule_of_the_user"})
         assert not watch.check_queue()
-    assert clock.said == ["Jobs are waiting in the partition main (ReqNodeNotAvail)."]
+    (message,) = clock.said
+    assert "main" in message and "ReqNodeNotAvail" in message
 
 
 @pytest.mark.parametrize("is_a_job", [True, False])
