@@ -119,6 +119,15 @@ def test_named_sections_cannot_serve_as_a_truth():
 BLOCKS = np.arange(60, dtype=np.float32).reshape(2, 5, 2, 3)
 
 
+@pytest.fixture
+def no_denoising(monkeypatch):
+    """Let the denoiser change nothing, as these sections are too small for its network."""
+    monkeypatch.setattr(
+        "emdiffuse.training.sections.fuse_tensors",
+        lambda model, stack, **_: SimpleNamespace(denoised=stack[0]),
+    )
+
+
 def loss_on(blocks=BLOCKS, factors=(2, 4), denoiser=None, sees_removed=False, start_planes=None):
     """Return a loss for which a network is the tensor of the planes that it gives."""
     description = SimpleNamespace(denoiser=denoiser, sees_removed=sees_removed)
@@ -127,7 +136,7 @@ def loss_on(blocks=BLOCKS, factors=(2, 4), denoiser=None, sees_removed=False, st
     return SectionLoss(SectionBlocks(blocks, np.float32(factors)), start, process)
 
 
-def test_example_is_the_two_gaps_around_its_section_in_any_orientation():
+def test_example_is_the_two_gaps_around_its_section_in_any_orientation(no_denoising):
     orientations = set()
     for seed in range(150):
         batch, section = loss_on(BLOCKS[:1]).example(np.random.default_rng(seed))
@@ -145,20 +154,20 @@ def loss_of(planes, start_planes):
     return loss_on(flat, factors=[4], start_planes=start_planes.float())(planes, seed=0).item()
 
 
-def test_only_the_planes_within_the_section_count_and_not_their_brightness():
+def test_only_the_planes_within_the_section_count_and_not_their_brightness(no_denoising):
     detail = np.random.default_rng(0).normal(0, 0.1, (6, 6))
     outside, inside = (0.9 + np.multiply.outer(np.isin(range(8), zs), detail) for zs in ([0, 1, 6, 7], [2]))
     assert loss_of(outside, outside) == pytest.approx(0, abs=1e-6) and loss_of(inside, inside) > 0.001
 
 
-def test_error_is_measured_against_the_detail_of_the_section():
+def test_error_is_measured_against_the_detail_of_the_section(no_denoising):
     section = np.pad(np.ones((2, 2), np.float32), 2)  # the same in every orientation
     planes = torch.from_numpy(section).expand(2, 4, 6, 6)
     loss = loss_on(np.tile(section, (1, 5, 1, 1)), factors=[4], start_planes=planes)
     assert loss(planes, seed=3).item() == pytest.approx(0, abs=1e-6)
 
 
-def test_curvature_along_z_counts_only_if_the_training_has_added_it():
+def test_curvature_along_z_counts_only_if_the_training_has_added_it(no_denoising):
     z = np.indices((8, 6, 6), float)[0]
     at_start = np.cos(z)
     assert loss_of(at_start + 0.2 * z, at_start) == pytest.approx(0, abs=1e-6)

@@ -155,7 +155,7 @@ def test_picture_of_a_batch_shows_its_slices_and_the_middle_of_each_target():
     target = torch.tensor([[-0.2, 0.2, 0.6, torch.nan, torch.nan]] * 6 + [[-0.2, 0.2, 0.6, 1, 1]])
     assert tiles(validation.batch_picture(batch, target.flip(0)[..., None, None])) == [
         [51, 255, 204],
-        *[[51, 255, 153]] * 5,
+        *[[51, 255, 153]] * 6,
     ]
 
 

@@ -573,10 +573,10 @@ def test_repair_unfinishes_only_what_can_be_made_again(store):
     purge(3)
     before = snapshot(layout.RESULTS)
     with pytest.raises(StoreError):
-        stages.verify(store, repair=True)
+        stages.verify(store, recompute=True)
     assert snapshot(layout.RESULTS) == before
     save(3)
-    stages.verify(store, repair=True)
+    stages.verify(store, recompute=True)
     assert not (store / "zarr.json").exists()
 
 
