@@ -14,10 +14,10 @@ import numpy as np
 import torch
 from torch import Tensor, nn
 
+from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.batch import Batch
 from emdiffuse.core.flow import NativeProcess
 from emdiffuse.core.slice_grid import CONDITION_OFFSETS
-from emdiffuse.decision.decision import SHIPPED_DENOISER, denoises_alone
 from emdiffuse.models.devices import upload
 from emdiffuse.models.filters import reproducible_gaussian
 from emdiffuse.models.inference import RestorationModel, load_cached_model
@@ -83,16 +83,15 @@ class SectionLoss:
         return Batch.of_gaps(torch.stack(gaps), positions, factor, thickness=1.0), denoised[BLOCK_DEPTH // 2]
 
     def _measured_and_denoised(self, number: int) -> Tensor:
-        """Return a block (2, z, y, x) as it was measured, and as a restoration denoises it."""
+        """Return a block (2, z, y, x) as it was measured, and behind the denoiser of the starting model."""
         measured = upload(self.sections.blocks[number], self.start.device)
+        name = self.start.description.denoiser
+        if name is None:
+            return torch.stack([measured, measured])
         if number not in self._denoised:
-            denoiser = load_cached_model(SHIPPED_DENOISER.folder, str(self.start.device))
-            is_alone = denoises_alone(SHIPPED_DENOISER, float(self.sections.factors[number]))
-            is_close = denoiser.description.knows_resampling  # it gets no other neighbours
-            denoised = []
-            for z in range(BLOCK_DEPTH):
-                # `fuse_tensors` denoises the first slice of its input with the help of the others.
-                order = [z] if is_alone else sorted(range(BLOCK_DEPTH), key=lambda n: abs(n - z))
-                denoised.append(fuse_tensors(denoiser, measured[order], is_close=is_close).denoised)
-            self._denoised[number] = torch.stack(denoised).to(measured.device)
+            denoiser = load_cached_model(model_folder(name), str(self.start.device))
+            # `fuse_tensors` denoises the first slice of its input with the help of the others.
+            orders = [sorted(range(BLOCK_DEPTH), key=lambda n: abs(n - z)) for z in range(BLOCK_DEPTH)]
+            fused = [fuse_tensors(denoiser, measured[order]).denoised for order in orders]
+            self._denoised[number] = torch.stack(fused).to(measured.device)
         return torch.stack([measured, self._denoised[number]])
