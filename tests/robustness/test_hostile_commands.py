@@ -17,7 +17,7 @@ from restoring import image_model, run, settings
 import emdiffuse.cli  # noqa: F401  (registers the commands)
 from emdiffuse.cli.app import app
 from emdiffuse.cli.options import input_options, sampler_options, selection_options
-from emdiffuse.cli.values import option_name
+from emdiffuse.config.notation import option_name
 from emdiffuse.runtime.errors import ConfigError
 
 SIZE = (10.0, 10.0, 10.0)

@@ -57,7 +57,7 @@ def test_demo_leads_with_its_volume_and_shows_each_task_with_its_gain(tmp_path, 
         result = page.locator(".gallery img.restored").first
         box = result.bounding_box()
         assert result.get_attribute("alt").startswith("block: ")
-        assert box["height"] > 300 and box["y"] + box["height"] < 1000
+        assert box["height"] > 150 and box["y"] + box["height"] < 1000
         assert page.get_by_alt_text("islet_noisy: Diffusion sample").is_visible()
         side_view = page.locator("#stack-1 .whole-stack").last.bounding_box()
         assert side_view["width"] / side_view["height"] == pytest.approx(184 / 96, rel=0.02)

@@ -41,7 +41,7 @@ def with_fakes(folder: Path, commands: dict[str, str]) -> dict[str, str]:
 @pytest.mark.parametrize("rule", LATER)
 def test_memory_follows_the_plan_and_doubles_on_retry(project, tmp_path, rule):
     planned = json.loads((project.output / "plan.json").read_text())["memory_mb"]
-    options = ("--forcerun", rule, "--until", rule, "--retries", "1", "--jobs", "1")
+    options = ("--forcerun", rule, "--until", rule, "--retries", "1", "--jobs", "1", "--printshellcmds")
     fake(tmp_path / "bin", "emdiffuse", "exit 1")
     project.commands = with_fakes(tmp_path / "bin", project.commands)
     done = project.run(*options, check=False)

@@ -16,8 +16,8 @@ from functools import cached_property
 from math import floor, inf
 from typing import Any
 
-import cv2
 import numpy as np
+from numpy.lib.stride_tricks import sliding_window_view
 from numpy.typing import NDArray
 
 from emdiffuse.config import Sampler
@@ -120,7 +120,7 @@ class RestoredSection:
         is_intact = 1 - self.whole.kept < MAX_SECTION_LOSS and 1 - self.kept < MAX_REGION_LOSS
         if is_intact or self.is_smoothed:
             return True
-        blurred = cv2.GaussianBlur(self.measured.astype(np.float32), (0, 0), TEST_BLUR)
+        blurred = _blur(self.measured, TEST_BLUR)
         blurred[np.isnan(self.restored)] = np.nan
         return replace(self, restored=blurred).is_smoothed
 
@@ -193,3 +193,13 @@ class RestoredSection:
 def worst_section(sections: Iterable[RestoredSection]) -> RestoredSection:
     """Return the section whose loss is largest, relative to its limit."""
     return max(sections, key=lambda section: section.severity)
+
+
+def _blur(image: NDArray[Any], sigma: float) -> NDArray[np.float32]:
+    """Apply a Gaussian filter with NumPy, so that the job that compares need not load OpenCV or SciPy."""
+    radius = round(4 * sigma)
+    taps = np.exp(-0.5 * (np.arange(-radius, radius + 1, dtype=np.float32) / sigma) ** 2)
+    blurred = np.pad(image.astype(np.float32), radius, "reflect")
+    for _ in range(2):  # each pass filters along the first axis, and transposes the image
+        blurred = (sliding_window_view(blurred, len(taps), axis=0) @ (taps / taps.sum())).T.copy()
+    return blurred

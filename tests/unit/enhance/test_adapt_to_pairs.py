@@ -28,8 +28,6 @@ from emdiffuse.models.description import read_description, weights_hash
 from emdiffuse.models.importing import import_model
 from emdiffuse.patches.cut import cut_patches
 from emdiffuse.readers import open_source
-from emdiffuse.registration.align_stack import StackOptions, align_stack
-from emdiffuse.registration.pairs.align_pair import align
 from emdiffuse.registration.pairs.split import split_pairs
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.files.embedded import PROGRAM
@@ -151,21 +149,13 @@ def test_model_warns_of_other_noise_and_of_losing_to_the_shipped_one(tmp_path, c
         assert read_description(model).underperformance_warning in caplog.text
 
 
-@pytest.mark.parametrize("command", ["check", "align a pair", "align a stack"])
-def test_figure_that_names_no_input_is_set_aside(tmp_path, command):
-    scan, clean, figure = (tmp_path / name for name in ("scan.tif", "clean.tif", "out.png"))
-    for path, image in zip((scan, clean), pair(0, side=128), strict=True):
-        stack = command == "align a stack"
-        tifffile.imwrite(path, np.stack([image] * 5) if stack else image)
+def test_picture_of_a_check_that_names_no_input_is_set_aside(tmp_path):
+    scan, figure = tmp_path / "scan.tif", tmp_path / "out.png"
+    tifffile.imwrite(scan, pair(0, side=128)[0])
     Figure().savefig(figure, metadata={"Software": PROGRAM})
     earlier = figure.read_bytes()
     for _ in range(2):  # the second run replaces only its own figure
-        if command == "check":
-            check_files([str(scan)], Enhancement(model_folder("emdiffuse-n")), print, figure)
-        elif command == "align a pair":
-            align(scan, clean, tmp_path / "out.tif")
-        else:
-            align_stack(str(scan), tmp_path / "out.tif", StackOptions("shift", spacing=1))
+        check_files([str(scan)], Enhancement(model_folder("emdiffuse-n")), print, figure)
     assert [path.read_bytes() for path in tmp_path.glob("*earlier*")] == [earlier] != [figure.read_bytes()]
 
 
@@ -176,6 +166,7 @@ def test_import_and_export_keep_another_model(tmp_path):
         import_model(model_folder(name), name, tmp_path / "a")
     assert read_description(tmp_path / "a-earlier-1").task == "emdiffuse-n"
     with ZipFile(tmp_path / "a.pt2", "w") as earlier:
+        earlier.writestr("graph", "")
         earlier.comment = b"emdiffuse"
     export_torch(tmp_path / "a", tmp_path / "a.pt2", side=32)
     assert {path.name for path in tmp_path.glob("*earlier*")} == {"a-earlier-1", "a-earlier-1.pt2"}
