@@ -115,7 +115,7 @@ def _hdf5_text(file: Path) -> str | None:
 
 def _json_text(file: Path) -> str | None:
     with file.open(encoding="utf-8") as text:
-        content = json.loads(text.read(2**26))
+        content = json.loads(text.read(min(file.stat().st_size, 2**26)))  # `read` allocates its limit
     if isinstance(content, list):  # the files on which a model was trained
         return "" if {"path", "bytes", "sha256"} <= content[0].keys() else None
     is_named = content.get("program") == PROGRAM or content.get("format") == f"{PROGRAM}-model"

@@ -15,6 +15,7 @@ from helpers import INTENSITY, raw_file, write_volume
 from emdiffuse.acquisition import acquire as acquisition
 from emdiffuse.acquisition.acquire import acquire, canonical_source, keep_every, warn_of_lost_tilt_angles
 from emdiffuse.acquisition.conversion import streaming
+from emdiffuse.acquisition.defects.screening import screen_stack
 from emdiffuse.config.datasets import Disturbances
 from emdiffuse.config.reading import Reading
 from emdiffuse.readers.arrays import ArraySource, open_array
@@ -77,8 +78,7 @@ def test_oversized_slab_uses_a_scratch_file(tmp_path, monkeypatch):
     values = random_volume("uint16", (66, 64, 2100))  # a slab of 17 MB, five shards wide
     tifffile.imwrite(tmp_path / "raw.tif", values, photometric="minisblack")
     monkeypatch.setattr(streaming, "MAX_SLAB_BYTES", 2**20)
-    tifffile.imwrite(tmp_path / "small.tif", values[:9, :, :256], photometric="minisblack")
-    acquire(str(tmp_path / "small.tif"), SIZE, tmp_path / "b.ome.zarr", "b")  # so that imports do not count
+    screen_stack(ArraySource(values[:3]))  # so that imports do not count
     tracemalloc.start()
     acquire(str(tmp_path / "raw.tif"), SIZE, tmp_path / "a.ome.zarr", "a", workers=1)
     peak = tracemalloc.get_traced_memory()[1]
