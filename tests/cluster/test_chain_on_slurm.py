@@ -124,10 +124,10 @@ def test_stopped_training_is_shortened_and_reaches_the_report_without_repeating_
         assert workflow.wait(180) != 0
     finally:
         workflow.kill()
-    advice = wait_until(lambda: re.search(r"`training\.minutes: (\S+)`", log.read_text()), 90, "the advice")
+    advice = wait_until(lambda: re.search(r"`training\.steps: (\d+)`", log.read_text()), 90, "the advice")
     stopped = checkpoints.peek(experiment / "run/state.pt")
 
-    training["minutes"] = float(advice[1])
+    training["steps"] = int(advice[1])
     project.run(*OFTEN, profile="slurm")
     metrics = json.loads((experiment / "best/metrics.json").read_text())
     assert metrics["steps"] == stopped["step"] >= 10
