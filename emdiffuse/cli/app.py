@@ -138,7 +138,7 @@ class PlainHelpCommand(TyperCommand):
             sources = settings.pop("raw")
             settings["raw"] = settings.pop("raw_layout", None)
             inputs = (*sources, *more) if len(sources) == 1 else ()
-            return replace(call, lead=(str(paths[0]), "--raw"), inputs=inputs)
+            return replace(call, inputs=inputs, outputs=(paths[0],))
         # The paths after the first one are outputs, unless the command may have several inputs.
         if more or settings.keys() & {"out", "frames"}:
             return call

@@ -88,24 +88,27 @@ class ShellCall(Call):
     """A command.
 
     * keys: the settings for which it has options; None if it has all that are needed.
-    * lead: the words between its name and its inputs.
     """
 
     keys: Collection[str] | None = None
-    lead: tuple[str, ...] = ()
 
     def text(self, export: str = "") -> str | None:
         """Return the command line, after an `export` command; None if an option is lacking."""
         if not self.inputs or (self.keys is not None and self.settings.keys() - self.keys):
             return None
-        # `init` has its inputs in --raw, and the key `raw` in --raw-layout.
-        names = {"raw": "raw_layout"} if "--raw" in self.lead else {}
+        # `init` has its inputs in --raw, after its output, and the key `raw` in --raw-layout.
+        is_init = self.name == "init"
+        names = {"raw": "raw_layout"} if is_init else {}
         options = _options({names.get(key, key): value for key, value in self.settings.items()})
-        paths = [
-            f"./{path}" if str(path).startswith("-") else str(path) for path in self.inputs + self.outputs
-        ]
-        command = shell_command(["emdiffuse", self.name, *self.lead, *paths, *options])
+        inputs, outputs = _path_words(self.inputs), _path_words(self.outputs)
+        paths = [*outputs, "--raw", *inputs] if is_init else [*inputs, *outputs]
+        command = shell_command(["emdiffuse", self.name, *paths, *options])
         return f"{export} && {command}" if export else command
+
+
+def _path_words(paths: tuple[Any, ...]) -> list[str]:
+    """Return paths as arguments that cannot be taken for options."""
+    return [f"./{path}" if str(path).startswith("-") else str(path) for path in paths]
 
 
 class PythonCall(Call):

@@ -22,7 +22,7 @@ def checked_volume(data: RawData, folder: Path) -> RawData:
         # The project is written all the same, so a corrected command needs another folder.
         names = (folder.parent / f"{folder.name or 'project'}-{number}" for number in count(2))
         unused = next(name for name in names if not name.exists())
-        logger.warning("%s", doubt.message((folder, unused)))
+        logger.warning("%s", doubt.message(unused))
     return data
 
 

@@ -89,6 +89,14 @@ def test_mistyped_option_is_corrected_for_all_inputs(tissue):
     assert "--voxel-size 40,10,10" in command and "--out 'my results'" in command
 
 
+def test_advice_for_a_project_that_was_written_names_another_folder(tissue):
+    save("a.tif", tissue, (5, 5, 5))
+    (command,) = advised(run("init run --raw a.tif --instrument sbf-sem --yes"))
+    assert command.startswith("emdiffuse init run-2 --raw a.tif --")
+    run(command.replace("SPACING", "40"))
+    assert Path("run-2/config.yaml").read_bytes() != Path("run/config.yaml").read_bytes()
+
+
 @pytest.mark.slow
 def test_permission_to_overwrite_stays_with_its_path(tissue):
     save("a.tif", tissue)
