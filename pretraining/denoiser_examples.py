@@ -223,7 +223,7 @@ class Examples:
     def simulator(self, weights: dict[str, int]) -> Specimens:
         """Return the simulator of a clean patch from one of some folders."""
         patch = self.crop(self.clean[weighted_choice(self.random, weights)])
-        patch = np.rot90(patch, self.random.integers(4))
+        patch = np.rot90(patch, int(self.random.integers(4)))
         sign = -1 if self.random.random() < 0.15 else 1
         return Specimens(sign * patch, None, self.random)
 

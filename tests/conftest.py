@@ -2,6 +2,7 @@
 
 import functools
 import gc
+import logging
 import os
 import signal
 import tempfile
@@ -126,6 +127,13 @@ def _temporary_folder(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None
         patch.setenv("TMPDIR", str(folder))
         patch.setattr(tempfile, "tempdir", None)
         yield
+
+
+@pytest.fixture(autouse=True)
+def _quiet_logger(request: pytest.FixtureRequest) -> None:
+    """Undo the level that an earlier command has set, so that a quick test sees only what it asks for."""
+    if not request.node.get_closest_marker("slow"):
+        logging.getLogger("emdiffuse").setLevel(logging.NOTSET)
 
 
 @pytest.fixture(scope="session")

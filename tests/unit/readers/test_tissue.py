@@ -77,8 +77,9 @@ def test_mask_without_a_voxel_size_is_refused_if_it_could_cover_the_file_or_its_
         assert np.argwhere(tissue.read_tissue_mask(drawn, cropped).cells[1]).tolist() == [[1, 2]]
 
 
-def test_mask_of_classes_is_said_to_exclude_nothing(caplog):
-    read_tissue_mask(1 + np.eye(16), (2, 64, 64))
+def test_mask_of_classes_is_said_to_exclude_nothing(caplog, tmp_path):
+    tifffile.imwrite(tmp_path / "classes.tif", 1 + np.eye(16, dtype=np.uint8))  # each name is warned of once
+    read_tissue_mask(tmp_path / "classes.tif", (2, 64, 64))
     assert "excludes nothing" in caplog.text
 
 
