@@ -76,6 +76,12 @@ class Specimens(ScanSimulator):
         """Return crisp tissue under the grain of a camera."""
         return self.scan(self.clean, self.log_uniform(0.15, 0.6) * self.clean.std() * self.camera_filter())
 
+    def correlated(self) -> Pair:
+        """Return tissue, of which some is smooth, under noise that looks like dense texture everywhere."""
+        clean = gaussian_filter(self.clean, self.random.uniform(0.4, 1.3) * self.chance(0.4))
+        noise = gaussian_filter(self.random.standard_normal(clean.shape), self.random.uniform(0.35, 0.6))
+        return clean + self.log_uniform(0.2, 1.3) * clean.std() * noise / noise.std(), clean
+
     def camera_filter(self) -> Image:
         """Return the amplitude spectrum of noise of unit variance that a scintillator has blurred."""
         squared_frequency = self.fx**2 + self.fy**2
@@ -145,6 +151,8 @@ class Examples:
             Kind(self.recorded, teacher_weight=1, resampled_fraction=0.15): 9,
             Kind(self.untouched, teacher_weight=0.8, resampled_fraction=0): 9,
             Kind(self.grainy, teacher_weight=0.5, resampled_fraction=0.3): 4,
+            Kind(self.correlated, teacher_weight=0.6, resampled_fraction=0.1): 9,
+            Kind(self.enlarged, teacher_weight=0.7, resampled_fraction=0): 3,
             Kind(self.dense, teacher_weight=0, resampled_fraction=0.25): 10,
         }
 
@@ -191,6 +199,16 @@ class Examples:
         """See `Specimens.grainy`."""
         simulator = self.simulator(CRISP)
         return simulator.in_network_units(simulator.grainy())
+
+    def correlated(self) -> Pair:
+        """See `Specimens.correlated`."""
+        simulator = self.simulator(LIGHT | HEAVY)
+        return simulator.in_network_units(simulator.correlated())
+
+    def enlarged(self) -> Pair:
+        """Return a noisy image that was enlarged."""
+        simulator = self.simulator(LIGHT)
+        return simulator.in_network_units(simulator.enlarged())
 
     def dense(self) -> Pair:
         """See `Specimens.dense`."""

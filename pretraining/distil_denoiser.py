@@ -5,8 +5,8 @@
 
 RAW is the folder that `prepare.py` writes, and OUT the model folder to write. The student starts with some of
 the teacher's blocks, and keeps its variance head, which sees only images. The later steps are corrections to
-the kernels of the mean, so train them last. The teacher takes about as long for an example as the student
-takes to learn from it, so a pool of examples is made once, and each step takes flipped crops from it.
+the kernels of the mean, so train them last. An example takes longer to make than to learn from, so each step
+takes flipped crops from a pool, and replaces only its oldest example. A fixed pool would be memorised.
 """
 
 from __future__ import annotations
@@ -14,10 +14,11 @@ from __future__ import annotations
 import argparse
 import copy
 import time
-from collections.abc import Callable, Iterator
-from functools import partial
+from collections import deque
+from collections.abc import Iterator
+from itertools import count, islice
 from pathlib import Path
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
 import numpy as np
 import torch
@@ -32,6 +33,7 @@ from emdiffuse.core.networks.reverse import ReverseNetwork
 from emdiffuse.models.description import ModelDescription, read_description, training_sources
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.networks.build import build_network, load_network
+from emdiffuse.models.networks.precision import autocast_for
 from emdiffuse.models.networks.weights import save_model
 from emdiffuse.models.specs import NativeSpec
 from emdiffuse.runtime.allocator import keep_freed_memory
@@ -42,17 +44,19 @@ STUDENT = {"encoder_blocks": (2, 1, 1), "decoder_blocks": (2, 0, 0)}
 """Most blocks stay at the finest level, where leaving one out costs most."""
 KEPT_BLOCKS = (0, 1, 3, 5, 10, 11)
 """The blocks of the teacher with which the student starts, counted in the order in which they run."""
-EXAMPLES_PER_MINUTE = 300
+POOL_SIZE = 2000
 CROP_SIDE = 112
 """In much smaller crops, the network always sees the padding, and then smooths whole images too much."""
-BATCH = 6
+BATCH = 8
 TRANSPOSED_FRACTION = 0.25
 """Most examples keep their scan lines along the rows, as a restoration shows them."""
-LEARNING_RATE = 1.5e-3
+LEARNING_RATE = 1e-3
 WARMUP_STEPS = 30
 WEIGHT_DECAY = 0.01
 AVERAGE_DECAY = 0.997
 STEPS_PER_SAVE = 500
+
+Example = TypeVar("Example")
 
 
 class LaterStep(NamedTuple):
@@ -71,26 +75,25 @@ def main() -> None:
     parser.add_argument("--minutes", type=float, default=60, help="CPU time of the training.")
     parser.add_argument("--start", type=Path, help="The folder of an earlier student.")
     parser.add_argument("--seed", type=int, default=0, help="Give each stage its own.")
+    parser.add_argument("--precision", default="float32", help="bfloat16 is faster on some CPUs.")
     options = parser.parse_args()
     keep_freed_memory()
     torch.manual_seed(options.seed)
     teacher = RestorationModel.load(model_folder(TEACHER))
     student = reverse_network(load_network(options.start)) if options.start else new_student(teacher)
     examples = Examples(options.raw, reverse_network(teacher.network).mean, options.seed)
-    count = round(EXAMPLES_PER_MINUTE * options.minutes)
+    autocast, _ = autocast_for("cpu", options.precision)
 
     if options.part == "mean":
-        pool = [torch.from_numpy(examples.draw()).half() for _ in range(count)]
-        next_loss = partial(mean_loss, student.mean, pool, examples.random)
+        losses = mean_losses(student.mean, examples, autocast)
         trained: list[nn.Module] = [student.mean]
     else:
-        steps = later_steps_of(teacher, examples, count)
-        next_loss = partial(later_loss, student, steps, examples.random)
+        losses = later_losses(student, teacher, examples, autocast)
         trained = [student.timing, student.adapters]
     student.requires_grad_(False)
     for part in trained:
         part.requires_grad_()
-    for average in train(student, next_loss, options.minutes):
+    for average in train(student, losses, options.minutes):
         save_model(options.out, average, student_description())
 
 
@@ -131,44 +134,60 @@ def reverse_network(network: nn.Module) -> ReverseNetwork:
     return network
 
 
-def train(network: nn.Module, next_loss: Callable[[], Tensor], minutes: float) -> Iterator[nn.Module]:
+def train(network: nn.Module, losses: Iterator[Tensor], minutes: float) -> Iterator[nn.Module]:
     """Train for some CPU minutes, and yield the moving average of the weights from time to time."""
     average = copy.deepcopy(network).requires_grad_(False)
     weights = (weight for weight in network.parameters() if weight.requires_grad)
     optimizer = Muon(weights, LEARNING_RATE, WEIGHT_DECAY)
     start = time.process_time()
-    losses: list[float] = []
+    history: list[float] = []
     while (fraction := (time.process_time() - start) / (60 * minutes)) < 1:
-        step = len(losses)
+        step = len(history)
         optimizer.zero_grad()
-        loss = next_loss()
+        loss = next(losses)
         torch.autograd.backward(loss)
         optimizer_step(network, optimizer, LEARNING_RATE * min((step + 1) / WARMUP_STEPS, 1.02 - fraction))
         update_average(average, network, AVERAGE_DECAY, step)
-        losses.append(loss.item())
-        if len(losses) % STEPS_PER_SAVE == 0:
-            print(f"{fraction:.0%} of the time, loss {np.mean(losses[-STEPS_PER_SAVE:]):.4f}", flush=True)
+        history.append(loss.item())
+        if len(history) % STEPS_PER_SAVE == 0:
+            print(f"{fraction:.0%} of the time, loss {np.mean(history[-STEPS_PER_SAVE:]):.4f}", flush=True)
             yield average
     yield average
 
 
-def mean_loss(network: MeanNetwork, pool: list[Tensor], random: np.random.Generator) -> Tensor:
-    """Return the loss of the mean on a random batch."""
-    crops = [crop(pool[n], random) for n in random.integers(len(pool), size=BATCH)]
-    scan, removed = torch.stack(crops).split(1, 1)
-    return (network.residual(scan) - removed).square().mean()
+def mean_losses(network: MeanNetwork, examples: Examples, autocast: torch.autocast) -> Iterator[Tensor]:
+    """Yield the loss of the mean on one batch after another."""
+    drawn = (torch.from_numpy(examples.draw()).float() for _ in count())
+    for batch in batches(drawn, examples.random):
+        scan, removed = torch.stack([crop(images, examples.random) for images in batch]).split(1, 1)
+        with autocast:
+            predicted = network.residual(scan)
+        yield (predicted - removed).square().mean()
 
 
-def later_loss(network: ReverseNetwork, pool: list[LaterStep], random: np.random.Generator) -> Tensor:
-    """Return the loss of the later steps on a random batch."""
-    steps = [pool[n] for n in random.integers(len(pool), size=BATCH)]
-    state, level, removed = torch.stack([crop(step.images, random) for step in steps]).split(1, 1)
-    times = torch.cat([step.time for step in steps])
-    return (network.removed(state, times, level) - removed).square().mean()
+def later_losses(
+    network: ReverseNetwork, teacher: RestorationModel, examples: Examples, autocast: torch.autocast
+) -> Iterator[Tensor]:
+    """Yield the loss of the later steps on one batch after another."""
+    for batch in batches(later_steps_of(teacher, examples), examples.random):
+        crops = [crop(step.images, examples.random) for step in batch]
+        state, level, removed = torch.stack(crops).split(1, 1)
+        times = torch.cat([step.time for step in batch])
+        with autocast:
+            predicted = network.removed(state, times, level)
+        yield (predicted - removed).square().mean()
 
 
-def later_steps_of(teacher: RestorationModel, examples: Examples, count: int) -> list[LaterStep]:
-    """Return about `count` of the steps that the teacher takes when it sharpens scans or draws samples."""
+def batches(examples: Iterator[Example], random: np.random.Generator) -> Iterator[list[Example]]:
+    """Yield random batches from a pool of the latest examples."""
+    pool = deque(islice(examples, POOL_SIZE), maxlen=POOL_SIZE)
+    for example in examples:
+        pool.append(example)
+        yield [pool[n] for n in random.integers(POOL_SIZE, size=BATCH)]
+
+
+def later_steps_of(teacher: RestorationModel, examples: Examples) -> Iterator[LaterStep]:
+    """Yield the steps that the teacher takes when it sharpens scans or draws samples."""
     scale = reverse_network(teacher.network).residual_scale
     steps: list[LaterStep] = []
 
@@ -176,24 +195,25 @@ def later_steps_of(teacher: RestorationModel, examples: Examples, count: int) ->
         if len(arguments) > 1:  # the mean takes only the scan
             state, step_time, level = arguments
             images = torch.cat([state - state.mean(), level, scale * output], 1)[0]
-            steps.append(LaterStep((images / level.square().mean().sqrt()).half(), step_time))
+            steps.append(LaterStep(images / level.square().mean().sqrt(), step_time))
 
     samplers = [
         teacher.description.resolve(Sampler(**option)) for option in ({"sharpen": 0.3}, {"texture": 1})
     ]
     with teacher.network.register_forward_hook(record):
-        while len(steps) < count:
+        while True:
             scan = torch.from_numpy(examples.scan())[None, None]
             sampler = samplers[examples.random.integers(len(samplers))]
             teacher.restore(Batch.of_images(scan), sampler, lambda *_: torch.randn(1, 1, SIDE, SIDE))
-    return steps
+            yield from steps
+            steps.clear()
 
 
 def crop(images: Tensor, random: np.random.Generator) -> Tensor:
-    """Return a flipped part of some images (n, y, x), in single precision."""
+    """Return a flipped part of some images (n, y, x)."""
     y, x = random.integers(SIDE - CROP_SIDE + 1, size=2)
     flipped_axes = [axis for axis in (1, 2) if random.random() < 0.5]
-    part = images[:, y : y + CROP_SIDE, x : x + CROP_SIDE].float().flip(flipped_axes)
+    part = images[:, y : y + CROP_SIDE, x : x + CROP_SIDE].flip(flipped_axes)
     return part.mT if random.random() < TRANSPOSED_FRACTION else part
 
 

@@ -101,7 +101,7 @@ def test_networks_for_stacks_are_trained(name, real_data, load, tmp_path, monkey
 def test_small_denoiser_learns_one_part_at_a_time(part, trained, load, tmp_path, monkeypatch):
     distil, examples = load("distil_denoiser"), load("denoiser_examples")
     monkeypatch.setattr(distil, "keep_freed_memory", lambda: None)  # it would affect later tests
-    monkeypatch.setattr(distil, "EXAMPLES_PER_MINUTE", 4000)
+    monkeypatch.setattr(distil, "POOL_SIZE", 4)
     clean = simulated.tissue()[30]
     for folder in examples.LIGHT | examples.HEAVY | examples.RECORDED:
         load("prepare").pair(tmp_path / "raw" / folder, "0", simulated.with_noise(clean, 20), clean)
