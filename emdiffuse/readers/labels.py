@@ -241,10 +241,3 @@ def warp_labels(labels: Source, mapping: CoordinateMap, shape: Sequence[int]) ->
     if mapping.aligns:  # each slice has its own transform
         return _RealignedLabels(labels, mapping, shape)
     return NearestNeighbourSource(labels, mapping.along_axes(shape)) if mapping.moves else labels
-
-
-def resize_labels(labels: Source, shape: Sequence[int]) -> Source:
-    """Resize labels of any resolution to the shape (z, y, x) of a volume that covers the same region."""
-    # The outer edges of both grids coincide, and they lie half a voxel from the first and last centres.
-    sides = zip(shape, labels.shape, strict=True)
-    return NearestNeighbourSource(labels, [(np.arange(new) + 0.5) * old / new - 0.5 for new, old in sides])

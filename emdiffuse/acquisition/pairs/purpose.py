@@ -65,11 +65,6 @@ class PairSearch:
     has_slices: bool = False
 
 
-def find_training_pairs(folder: Path, roles: Roles | None = None) -> PairListing | None:
-    """Return the pairs of a folder, or None if it holds volumes or separate images."""
-    return next(iter(find_pair_listings(folder, PairSearch(roles))), None)
-
-
 def find_pair_listings(folder: Path, search: PairSearch) -> list[PairListing]:
     """Return a listing for each kind of pairs in a folder; none if it holds volumes or separate images."""
     reading = search.reading

@@ -11,7 +11,7 @@ from PIL import Image
 from emdiffuse.config.reading import Reading
 from emdiffuse.readers import labels as reader
 from emdiffuse.readers import open_source
-from emdiffuse.readers.labels import NearestNeighbourSource, open_labels, open_mask, resize_labels
+from emdiffuse.readers.labels import NearestNeighbourSource, open_labels, open_mask
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.stores.placement import CoordinateMap, GridStep
 from emdiffuse.stores.transforms import SliceTransforms
@@ -124,12 +124,6 @@ def test_mask_does_not_mark_nan():
     assert open_mask(np.array([[0, np.nan], [-1, 0.5]])).read(0, 1).tolist() == [[[0, 0], [1, 1]]]
 
 
-def test_stretched_labels_cover_the_same_region():
-    fine = OBJECTS.repeat(3, 0).repeat(2, 1).repeat(4, 2)
-    np.testing.assert_array_equal(resize_labels(open_labels(OBJECTS), fine.shape).read(0, 15), fine)
-    np.testing.assert_array_equal(resize_labels(open_labels(fine), OBJECTS.shape).read(0, 5), OBJECTS)
-
-
 def test_nearest_reads_bounded_regions_and_is_zero_outside(monkeypatch):
     values = np.random.default_rng(0).integers(1, 99, (6, 20, 30))
     source, sizes = open_labels(values), []
@@ -168,7 +162,8 @@ def test_missing_file_of_labels_is_refused_unless_gaps_are_allowed(tmp_path):
 def test_resized_labels_keep_their_blocks_but_not_their_geometry(block, shape, expected):
     source = open_labels(OBJECTS)
     source.block, source.voxel_size, source.start = block, (30, 4, 4), (1, 2, 3)
-    resized = resize_labels(source, shape)
+    positions = [np.linspace(0, old - 1, new) for old, new in zip(source.shape, shape, strict=True)]
+    resized = NearestNeighbourSource(source, positions)
     assert (resized.block, resized.voxel_size, resized.translation) == (expected, None, (0, 0, 0))
     assert (resized.placement.shape, resized.cropped_rows) == (shape, (0, 0))
 

@@ -7,13 +7,13 @@ import numpy as np
 import pytest
 import tifffile
 from exhaustive import marked
+from pair_folders import find_training_pairs
 from scipy.ndimage import gaussian_filter
 
 from emdiffuse.acquisition.image_pairs import acquire_pairs
 from emdiffuse.acquisition.pairs import layouts, pixels
 from emdiffuse.acquisition.pairs.layouts import PairFiles, PairListing, find_pairs
 from emdiffuse.acquisition.pairs.names import InputSide, files_by_field, possible_roles
-from emdiffuse.acquisition.pairs.purpose import find_training_pairs
 from emdiffuse.config import Model
 from emdiffuse.config.reading import Crop, Reading
 from emdiffuse.imaging.matching import rescale_image

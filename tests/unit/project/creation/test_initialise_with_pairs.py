@@ -5,10 +5,10 @@ from pathlib import Path
 import numpy as np
 import pytest
 import tifffile
+from pair_folders import find_training_pairs
 from scipy.ndimage import gaussian_filter
 
 from emdiffuse.acquisition.pairs.layouts import dataset_pairs, find_pairs
-from emdiffuse.acquisition.pairs.purpose import find_training_pairs
 from emdiffuse.acquisition.pairs.words import find_test_names
 from emdiffuse.config import read_config
 from emdiffuse.config.instruments import Instrument
