@@ -86,7 +86,6 @@ def make_plan(
     settings: Restoration,
     out: Path,
     calibration: Path | None = None,
-    temporary: bool = False,
     tissue_mask: Any = None,
     denoiser: Path | None = None,
     denoising: DenoisingStep | None = None,
@@ -96,12 +95,12 @@ def make_plan(
     * dataset: the store of the input volume.
     * model, denoiser: the folders of the models that the settings name.
     * tissue_mask: the part of the volume to restore; by default all of it.
-    * out, calibration, temporary: see `plan_chain`.
+    * out, calibration: see `plan_chain`.
     """
     require_replaceable_file(out, [path for path in (dataset, model, calibration, denoiser) if path])
     volume = with_tissue_mask(open_volume(dataset), tissue_mask)
     chain = chain_from_settings(volume, model, settings, denoiser, denoising)
-    return plan_chain(volume, chain, settings, out, calibration, temporary)
+    return plan_chain(volume, chain, settings, out, calibration)
 
 
 def chain_from_settings(

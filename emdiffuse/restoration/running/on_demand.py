@@ -79,7 +79,6 @@ class RestoredVolume:
     Boxes are (z, y, x), in restored voxels.
 
     * memory: the capacity of the tile cache, in bytes.
-    * calibration: a calibration file, which adds the outputs ``lower`` and ``upper``.
     * chain, settings, tissue_mask: see `make_plan` and `plan_chain`.
     """
 
@@ -90,7 +89,6 @@ class RestoredVolume:
         settings: Restoration,
         device: str = "auto",
         memory: int = DEFAULT_CACHE_BYTES,
-        calibration: Path | None = None,
         precision: str = "auto",
         tissue_mask: Any = None,
     ) -> None:
@@ -98,7 +96,7 @@ class RestoredVolume:
         self.cache = TileCache(memory)
         header = source.header
         draft = with_tissue_mask(_draft_volume(header), tissue_mask)
-        self.plan = draft_plan(draft, chain, settings, calibration)
+        self.plan = draft_plan(draft, chain, settings)
         self.tissue_mask = tissue = draft.tissue_mask
         # The engine and the caches get partials instead of bound methods. Without a reference cycle, the
         # tiles are freed as soon as this object is.
