@@ -26,6 +26,7 @@ from emdiffuse.evaluation.truth_alignment import TruthAlignment, align_truth, cr
 from emdiffuse.restoration.output.intervals import uncertainty_floor
 from emdiffuse.restoration.planning.grids import slice_grid
 from emdiffuse.runtime.errors import DataError
+from emdiffuse.runtime.wording import format_sides
 from emdiffuse.stores.array import Box
 from emdiffuse.stores.volume import Volume, open_volume
 
@@ -118,7 +119,7 @@ def open_evaluation_data(dataset: Path, truth: Path, task: str, move: bool = Tru
     if (height, width) != expected_sides:
         raise DataError(
             f"{target.path}: its slices have {height} x {width} pixels, but those of "
-            f"{source.path} have {_format_dimensions(expected_sides)}; the truth must show the same field"
+            f"{source.path} have {format_sides(expected_sides)}; the truth must show the same field"
         )
     if depth < grid.length:
         raise DataError(
@@ -170,8 +171,8 @@ def _require_matching(restored: Volume, data: EvaluationData, truth_shape: tuple
     shape = (data.grid.length, *truth_shape[1:])
     if restored.array.shape != shape:
         raise DataError(
-            f"{restored.path}: it has {_format_dimensions(restored.array.shape)} voxels, but {source.path} "
-            f"restored has {_format_dimensions(shape)}; run the stage `restore` again"
+            f"{restored.path}: it has {format_sides(restored.array.shape)} voxels, but {source.path} "
+            f"restored has {format_sides(shape)}; run the stage `restore` again"
         )
     if truth.array.dtype != restored.array.dtype:
         raise DataError(
@@ -180,8 +181,8 @@ def _require_matching(restored: Volume, data: EvaluationData, truth_shape: tuple
         )
     if not np.allclose(truth.voxel_size, restored.voxel_size, rtol=0.01):
         raise DataError(
-            f"{truth.path}: its voxel is {_format_dimensions(truth.voxel_size)} nm, but the restored one is "
-            f"{_format_dimensions(restored.voxel_size)} nm; the truth must have the same voxel size"
+            f"{truth.path}: its voxel is {format_sides(truth.voxel_size)} nm, but the restored one is "
+            f"{format_sides(restored.voxel_size)} nm; the truth must have the same voxel size"
         )
     _refuse_training_data(restored, source, truth)
 
@@ -213,7 +214,3 @@ def volume_name(volume: Volume) -> str:
     """
     is_split_from_pairs = volume.facts.made is not None and volume.facts.made.stage == "split"
     return volume.path.parent.name if is_split_from_pairs else volume.path.name.removesuffix(".ome.zarr")
-
-
-def _format_dimensions(numbers: tuple[float, ...]) -> str:
-    return " x ".join(f"{n:g}" for n in numbers)
