@@ -61,14 +61,17 @@ def take_switch_values(words: Sequence[str], parameters: Sequence[Any]) -> tuple
 def _pop_values(words: list[str], switch: str, key: str, has_argument: bool) -> list[str]:
     """Remove the values of a switch from the start of the words that follow it, and return them."""
     values: list[str] = []
-    while words and _is_value(words[0], key) and (not values or key == "repair"):
-        if os.path.lexists(word := words[0]):
+    while words and _is_value(words[0], key):
+        word = words[0]
+        if os.path.lexists(word):
             if not (has_argument or is_own_folder(Path(word))):  # the input, such as a folder named slices
                 break
             raise ConfigError(
                 f"{switch} {word}: this may be a value or a path; write {switch}={word}, or ./{word}"
             )
         values.append(words.pop(0))
+        if key != "repair":  # no other switch takes several words
+            break
     return values
 
 

@@ -5,7 +5,7 @@ Conventions
 * Everything is built beside its final path and renamed; a reader sees the old or the new version, never a
   part.
 * Only files made by this program are replaced, and never an input (see `replacing`). A file that carries our
-  mark replaces only one that does too, so whatever else has its name is kept, whoever the caller is.
+  mark replaces only one that does too, so any other file of that name is kept. This holds for every caller.
 * Files and folders have the permissions given by the user's umask.
 * Temporary files have unique names (`leftovers`), so writers need no locks.
 * A `check` is called between writing and renaming, and raises if the file is no longer wanted. To shut out
