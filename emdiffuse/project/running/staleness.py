@@ -58,7 +58,7 @@ from emdiffuse.project.running.data.raw_inputs import RawInput
 from emdiffuse.project.running.data.remaking import StoreDependencies
 from emdiffuse.readers.tissue import needs_placement, tissue_provenances
 from emdiffuse.registration.provenance import alignment_provenance, is_widely_spaced, split_provenance
-from emdiffuse.restoration.planning.begun import range_warning, with_stored_defaults
+from emdiffuse.restoration.planning.begun import stored_plan_warnings, with_stored_defaults
 from emdiffuse.restoration.planning.plan import Plan, read_plan
 from emdiffuse.restoration.planning.provenance import intervals_provenance, restoration_provenance
 from emdiffuse.runtime.errors import EmdiffuseError
@@ -330,7 +330,7 @@ class StalenessChecker:
         )
         if reason := describe_difference(plan.restored_by, expected):
             return reason
-        if warning := range_warning(plan, description):
+        for warning in stored_plan_warnings(plan, description):
             self._notify(f"'{dataset}' by '{model}': {warning}")
 
         # Compare what does not change these voxels, and look for lost files.

@@ -7,6 +7,7 @@ force until the request, the input or a model changes.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from pathlib import Path
 
 from emdiffuse.config import Restoration, Sampler
@@ -17,7 +18,9 @@ from emdiffuse.restoration.planning.plan import Plan, matches_plan, read_plan
 from emdiffuse.restoration.planning.provenance import complete_sampler
 from emdiffuse.runtime.errors import StoreError
 from emdiffuse.stores.array import Array
+from emdiffuse.stores.metadata import is_finished
 from emdiffuse.stores.provenance import file_or_backup
+from emdiffuse.version import __version__
 
 UNHASHED_FIELDS = (
     *PER_SLICE_FIELDS,
@@ -32,11 +35,13 @@ def read_started_plan(path: Path) -> Plan | None:
         plan = read_plan(file_or_backup(path))
     except StoreError:
         return None
+    return plan if _has_voxels(plan) else None
+
+
+def _has_voxels(plan: Plan) -> bool:
     has_shards = matches_plan(plan, plan.finest_level) and Array(plan.finest_level).written()
     has_strips = any(plan.strips.glob("*/*"))
-    if has_shards or has_strips or has_tile_store(plan):
-        return plan
-    return None
+    return bool(has_shards or has_strips or has_tile_store(plan))
 
 
 def with_stored_defaults(
@@ -57,14 +62,20 @@ def _stored_sampler(
     return with_earlier_defaults(sampler, settings, model, plan)
 
 
-def range_warning(plan: Plan, model: ModelDescription) -> str | None:
-    """Return a warning if a stored plan shows imported weights another range than they were trained in."""
-    if plan.published_range or not model.needs_published_range:
-        return None
-    return (
-        "an earlier version began this result with too much contrast for the imported weights; import the "
-        "checkpoint again to correct it (in a project, with `--forcerun import_weights`)"
-    )
+def stored_plan_warnings(plan: Plan, model: ModelDescription) -> Iterator[str]:
+    """Yield a warning for each fault that a result can get because an earlier version began it."""
+    if model.needs_published_range and not plan.published_range:
+        yield (
+            "an earlier version began this result with too much contrast for the imported weights; import "
+            "the checkpoint again to correct it (in a project, with `--forcerun import_weights`)"
+        )
+    is_of_other_version = plan.facts.version != __version__
+    denoises_stack = not plan.single_images if plan.images else bool(plan.facts.denoising)
+    if is_of_other_version and denoises_stack and not is_finished(plan.restored) and _has_voxels(plan):
+        yield (
+            "another version began this result, and noisy slices can get a seam where it stopped; to rule "
+            "that out, restore them into a new output (in a project, use `--forcerun restore`)"
+        )
 
 
 def with_stored_choices(stored: Plan, plan: Plan) -> Plan:

@@ -41,8 +41,8 @@ from emdiffuse.restoration.corrections.flicker import result_intensity
 from emdiffuse.restoration.corrections.trust import initial_trust, with_verdicts
 from emdiffuse.restoration.output.intervals import read_calibration
 from emdiffuse.restoration.planning.begun import (
-    range_warning,
     read_started_plan,
+    stored_plan_warnings,
     with_stored_choices,
     with_stored_defaults,
 )
@@ -151,10 +151,10 @@ def plan_chain(
     plan = draft_plan(volume, chain, settings, calibration, started).but(folder=out.parent)
     if started and (started.restored_by.hash, started.shape) == (plan.restored_by.hash, plan.shape):
         plan = _with_verdict_metadata(with_stored_choices(started, plan), volume)
+        for warning in stored_plan_warnings(started, description):
+            logger.warning("%s", warning)
     else:
         plan = with_noise_verdicts(plan, volume)
-    if warning := range_warning(plan, description):
-        logger.warning("%s", warning)
 
     # List the models' training files, each once, and create the stores.
     if not temporary:

@@ -23,6 +23,7 @@ from emdiffuse.restoration.planning.planner import make_plan
 from emdiffuse.restoration.running.worker import restore
 from emdiffuse.stores.array import Array
 from emdiffuse.stores.provenance import digest, stage_provenance
+from emdiffuse.version import __version__
 
 MEAN = {"steps": 1, "samples": 1, "texture": None}
 PLAN = "results/restored/a/m/plan.json"
@@ -60,6 +61,23 @@ def test_rest_of_a_stopped_run_gets_the_verdicts_of_its_written_shards(planned, 
 
     discard_chunks(plan)
     assert planned(**MEAN).denoiser and not plan.denoiser, "without voxels, the slices are judged anew"
+
+
+@pytest.mark.parametrize(
+    ("version", "slices", "warns"),
+    [("0.5.0", "noisy", True), ("0.5.0", "not denoised", False), (__version__, "noisy", False)],
+)
+def test_noisy_slices_that_another_version_began_get_a_warning_of_a_seam(
+    version, slices, warns, planned, tmp_path, caplog
+):
+    sampler = MEAN if slices == "noisy" else MEAN | {"denoise_first": False}
+    begun = planned(**sampler)
+    restore(begun, 1, 1, "cpu")
+    shard_files(begun)[-1].unlink()
+    write_plan(begun.but(facts=begun.facts.but(version=version)), tmp_path / PLAN)
+
+    planned(**sampler)
+    assert ("a seam" in caplog.text) == warns
 
 
 @pytest.mark.slow
