@@ -6,12 +6,13 @@ from collections.abc import Iterator
 from typing import Any
 
 from emdiffuse.config import Model, Network
+from emdiffuse.config.models import MeanNetwork
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.models.description import DESCRIPTION_FILE, read_description
 from emdiffuse.models.specs import (
-    MEAN_FILTER_FIELDS,
     FirstNativeSpec,
     LinearSpec,
+    MeanSpec,
     NativeSpec,
     Unet3dSpec,
     UnetSpec,
@@ -40,7 +41,7 @@ def inherited_network_settings(start: str) -> dict[str, Any]:
         **spec.model_dump(
             mode="json",
             include={"multipliers", "blocks", "mean", "detail_channels"},
-            exclude={"mean": MEAN_FILTER_FIELDS},
+            exclude={"mean": MeanSpec.model_fields.keys() - MeanNetwork.model_fields.keys()},
         ),
     }
 
