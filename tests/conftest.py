@@ -144,6 +144,14 @@ def commands(_temporary_folder: None, tmp_path_factory: pytest.TempPathFactory) 
 
 
 @pytest.fixture
+def seeded() -> Iterator[None]:
+    """Let PyTorch draw the same numbers in every run, without an effect on other tests."""
+    with torch.random.fork_rng([]):
+        torch.manual_seed(0)
+        yield
+
+
+@pytest.fixture
 def figures(monkeypatch: pytest.MonkeyPatch) -> None:
     """Render matplotlib's figures, which other tests leave blank."""
     monkeypatch.delenv(BLANK)

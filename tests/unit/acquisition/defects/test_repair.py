@@ -49,6 +49,17 @@ def write_slices(folder, values, leave_out=()):
     return str(folder)
 
 
+def write_as(form, folder, values):
+    """Write raw data as a folder of "slices", the "pages" of a TIFF file, or a "zarr" array."""
+    if form == "slices":
+        return write_slices(folder / "raw", values)
+    if form == "pages":
+        tifffile.imwrite(folder / "raw.tif", values, photometric="minisblack")
+        return str(folder / "raw.tif")
+    zarr.create_array(str(folder / "raw.zarr"), data=values, chunks=(8, 10, 100))
+    return str(folder / "raw.zarr")
+
+
 def spoilt():
     """Return a volume with a black, a white, a repeated, and a mostly saturated slice."""
     values = tissue()
@@ -86,14 +97,7 @@ def test_gap_in_the_numbers_is_refused_or_repaired(tmp_path):
 @pytest.mark.parametrize("form", marked(["pages", "slices", "zarr"], 3))
 def test_repaired_slices_copy_a_neighbour_and_are_excluded_from_statistics(tmp_path, caplog, form):
     values, clean = spoilt(), tissue()
-    source = str(tmp_path / "raw.tif")
-    if form == "slices":
-        source = write_slices(tmp_path / "raw", values)
-    elif form == "pages":
-        tifffile.imwrite(source, values, photometric="minisblack")
-    else:
-        source = str(tmp_path / "raw.zarr")
-        zarr.save_array(source, values)
+    source = write_as(form, tmp_path, values)
     with caplog.at_level(logging.WARNING):
         acquire(source, SIZE, tmp_path / "a.ome.zarr", "a")
     assert "left out" in caplog.text and "`auto_correct: false`" in caplog.text
@@ -232,14 +236,7 @@ def test_inverted_contrast_round_trips(tmp_path, dtype):
 @pytest.mark.parametrize("form", marked(["pages", "slices", "zarr"], 2))
 def test_statistics_are_independent_of_threads_and_read_order(tmp_path, monkeypatch, form):
     values = tissue((66, 20, 1100)).astype(np.float32) / 7
-    source = str(tmp_path / "raw.tif")
-    if form == "slices":
-        source = write_slices(tmp_path / "raw", values)
-    elif form == "pages":
-        tifffile.imwrite(source, values, photometric="minisblack")
-    else:
-        source = str(tmp_path / "raw.zarr")
-        zarr.create_array(source, data=values, chunks=(8, 10, 100))
+    source = write_as(form, tmp_path, values)
     result = []
     for workers in (1, 3):
         out = tmp_path / f"{workers}.ome.zarr"

@@ -3,6 +3,7 @@
 import pytest
 import torch
 import torch.nn.functional as F
+from random_weights import randomised
 from torch.testing import assert_close
 
 from emdiffuse.core.batch import Batch
@@ -10,19 +11,7 @@ from emdiffuse.core.networks import layers
 from emdiffuse.core.networks.native import NativeNetwork
 
 SMALL = {"channels": 8, "multipliers": (1,), "blocks": 1}
-
-
-@pytest.fixture(autouse=True)
-def _seeded():
-    with torch.random.fork_rng([]):
-        torch.manual_seed(0)
-        yield
-
-
-def randomised(module):
-    for parameter in module.parameters():
-        torch.nn.init.normal_(parameter, std=0.2)
-    return module.eval()
+pytestmark = pytest.mark.usefixtures("seeded")
 
 
 def test_pixels_are_regrouped_as_by_pytorch():

@@ -2,24 +2,13 @@
 
 import pytest
 import torch
+from random_weights import randomised
 from torch.testing import assert_close
 
 from emdiffuse.core.networks.reverse import LowRankAdapter, ReverseNetwork
 
 SIZES = {"channels": 4, "multipliers": (1, 2), "blocks": 1}
-
-
-@pytest.fixture(autouse=True)
-def _seeded():
-    with torch.random.fork_rng([]):
-        torch.manual_seed(0)
-        yield
-
-
-def randomised(module):
-    for parameter in module.parameters():
-        torch.nn.init.normal_(parameter, std=0.15)
-    return module
+pytestmark = pytest.mark.usefixtures("seeded")
 
 
 @pytest.mark.parametrize(("rank", "used"), [(2, 2), (9, 4)])
