@@ -35,6 +35,14 @@ def test_noise_explains_what_a_perfect_denoiser_removes(kind):
     assert cells.total().unexplained < 0.02 and np.nanmax(cells.in_squares(6).unexplained) < 0.15
 
 
+@pytest.mark.parametrize("kind", ["white", "grain"])
+def test_bound_of_pure_noise_is_its_power(kind):
+    """The plainest cells are weak by chance, which must not lower the bound."""
+    noises = (10 * random_field(seed, 0.6 * (kind == "grain")) for seed in range(8))
+    totals = [compare_detail(128 + noise, 128 + noise).total() for noise in noises]
+    assert np.mean([total.noise / total.power for total in totals]) == pytest.approx(1, abs=0.12)
+
+
 @pytest.mark.parametrize("unit", [1e-9, 1, 300])
 def test_blur_is_not_explained(unit):
     whole = compare_detail(unit * (TISSUE + NOISES["white"]), unit * gaussian_filter(TISSUE, 2)).total()

@@ -113,6 +113,23 @@ def test_crop_is_compared_at_its_position_in_the_raw_data(specimen, first, is_sa
     assert show_same_tissue(whole, crop) == show_same_tissue(crop, whole) == is_same
 
 
+@pytest.mark.parametrize(("first", "is_same"), [(0, True), (30, False)])
+def test_output_without_recorded_steps_may_be_the_same_crop(specimen, first, is_same):
+    """Early versions recorded no crop, so their outputs look like the export of a smaller file."""
+    tifffile.imwrite("raw.tif", specimen[:5, :64, 64:128])
+    run("export raw.tif old.tif")
+    tifffile.imwrite("raw.tif", scanned_again(specimen[first : first + 5, :64, :128]))
+    run("export raw.tif new.tif --crop x=64:128")
+    assert has_same_input(Path("old.tif"), image=Path("new.tif")) == is_same
+
+
+def test_equal_voxels_at_another_recorded_position_are_other_data(specimen):
+    for name, start in (("old.tif", 0), ("new.tif", 64)):
+        tifffile.imwrite("raw.tif", np.roll(specimen[:5, :64, :128], start, axis=2))
+        run(f"export raw.tif {name} --crop x={start}:{start + 64}")
+    assert not has_same_input(Path("old.tif"), image=Path("new.tif"))
+
+
 def test_output_that_cannot_be_compared_is_kept(specimen):
     tifffile.imwrite("raw.tif", specimen[:5, :64, :64])
     run("export raw.tif a.tif")

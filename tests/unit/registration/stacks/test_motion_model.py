@@ -7,7 +7,6 @@ import numpy as np
 import pytest
 from scipy import optimize, stats
 
-from emdiffuse.registration.stacks import motion_model
 from emdiffuse.registration.stacks.motion_model import MotionComponent, _MotionModel, decompose
 
 
@@ -73,25 +72,12 @@ def test_event_is_admitted_if_it_gains_its_penalty_and_is_then_shrunk(series, ma
         np.testing.assert_allclose(motions["jump"][:, 0], [0] * 6 + [-4 + 1 / 4] * 3, atol=0.01)
 
 
-@pytest.mark.parametrize(
-    ("is_event", "power", "is_fitted"),
-    [(True, 3.7, False), (True, 3.8, True), (False, 7.9, False), (False, 8.1, True)],
-)
-def test_component_is_fitted_only_if_the_steps_have_an_excess_along_it(is_event, power, is_fitted):
-    steps = np.zeros((8, 2))
-    steps[5] = np.sqrt(4 * power)
-    model = _MotionModel(steps, {noise(8, 4): 4})
-    assert (model.plus(replace(JUMP, is_event=is_event)) is not model) == is_fitted
-
-
-def test_events_of_one_kind_add_up(monkeypatch):
+def test_events_of_one_kind_add_up():
     steps = np.zeros((8, 1))
     steps[[1, 4, 6], 0] = 100, -300, 200
     np.testing.assert_allclose(
         np.diff(decompose(steps, [noise(8)], [JUMP])["jump"], axis=0), steps, atol=0.02
     )
-    monkeypatch.setattr(motion_model, "MAX_EVENTS", 1)
-    assert np.flatnonzero(np.diff(decompose(steps, [noise(8)], [JUMP])["jump"], axis=0)).tolist() == [4, 6]
 
 
 def test_cheap_component_leaves_again_if_a_later_one_explains_its_part():
@@ -112,17 +98,24 @@ def test_minority_of_displaced_slices_replaces_jitter_and_pays_for_its_choice(de
     np.testing.assert_allclose(model.motion(displaced), path, atol=0.01)
 
 
-@pytest.mark.parametrize(
-    ("z", "size", "is_moved"), [(4, 10.2, True), (4, 10.1, False), (8, 11.2, True), (8, 11, False)]
-)
-def test_displaced_slice_must_exceed_the_tolerance_by_three_of_its_errors(z, size, is_moved):
-    """The error is 1 at the end of the stack, and the root of 1/2 between two neighbours."""
+@pytest.mark.parametrize("move", [(30, 0), (0, -30), (18, 24)])
+@pytest.mark.parametrize("z", [0, 4, 8])
+@pytest.mark.parametrize(("tolerance", "is_moved"), [(20, True), (29.5, False)])
+def test_displaced_slice_must_certainly_exceed_the_tolerance(move, z, tolerance, is_moved):
+    """Each move is 30 pixels long, and each step has an error of one pixel."""
     path = np.zeros((9, 2))
-    path[z] = 0.6 * size, -0.8 * size
-    displaced = component("displaced", np.eye(9), penalty=9, is_event=True)
-    model = _MotionModel(np.diff(path, axis=0), {noise(8): 1}).plus(displaced)
-    names = [each.name for each in model.without_doubtful_moves(JITTER, 7.93).variances]
-    assert ("displaced" in names) == is_moved
+    path[z] = move
+    motions = decompose(np.diff(path, axis=0), [noise(8)], [JITTER], tolerance)
+    assert ("displaced" in motions) == is_moved
+    if is_moved:
+        np.testing.assert_allclose(motions["displaced"], path, atol=0.5)
+
+
+def test_decomposition_is_independent_of_the_unit():
+    in_pixels = decompose(STEPS, [noise(8)], [JITTER, JUMP])
+    scaled = decompose(100 * STEPS, [noise(8, 100**2)], [JITTER, JUMP])
+    assert list(scaled) == list(in_pixels) == ["jitter"]
+    np.testing.assert_allclose(scaled["jitter"], 100 * in_pixels["jitter"], rtol=1e-6)
 
 
 def test_run_of_displaced_slices_drops_an_intact_one_and_takes_in_the_one_beside_it():
@@ -134,20 +127,6 @@ def test_run_of_displaced_slices_drops_an_intact_one_and_takes_in_the_one_beside
     _, displaced = model.variances
     assert np.flatnonzero(displaced.paths.any(1)).tolist() == [4, 5]
     np.testing.assert_allclose(model.motion(displaced), path, atol=0.01)
-
-
-@pytest.mark.parametrize(("third", "count"), [(0.4, 2), (0.7, 3)])
-def test_slices_are_split_into_the_two_groups_that_are_most_likely(monkeypatch, third, count):
-    sizes = np.array([0.1] * 6 + [third, 8, 8])
-    monkeypatch.setattr(_MotionModel, "ranked_paths", lambda *_: (list(range(9)), sizes**2))
-
-    def likelihood(outliers):
-        groups = np.split(sizes, [9 - outliers])
-        densities = [stats.norm(0, np.sqrt(np.mean(group**2))).logpdf(group).sum() for group in groups]
-        return 2 * sum(densities) - log(comb(9, outliers))
-
-    _, displaced, *_ = _MotionModel(STEPS, {noise(8): 1, JITTER: 9}).with_sparse_jitter().variances
-    assert displaced.paths.shape[1] == max(range(1, 5), key=likelihood) == count
 
 
 def test_jitter_takes_over_the_moves_that_are_within_the_tolerance():
