@@ -106,3 +106,25 @@ def test_stored_heads_get_the_features_that_they_were_trained_on(model, slices, 
     )
     outputs = head(mean, values[:, 4:], torch.tensor([0.5]), *batch)[0, :, 0, [0, 9, 17], [0, 11, 21]]
     assert outputs.flatten().tolist() == pytest.approx(expected, rel=2e-3)
+
+
+def test_example_holds_the_error_of_the_mean_and_bounds_the_effect_of_dirt(network):
+    scan, target = 0.1 * torch.randn(2, 3, 1, 16, 16)
+    target[0, 0, 3, 3] = 1e6
+    target[1, 0, :4] = torch.nan
+    process = UncertaintyProcess(lambda batch: batch.condition / 2, network)
+    arguments, wanted = process.example(Batch.of_images(scan), target, Draws(0, 3))
+    torch.testing.assert_close(wanted[:, 0], target - scan / 2, equal_nan=True)
+    assert wanted[:, 1].nan_to_num().abs().max() < 100
+    assert process.loss(network(*arguments), wanted).isfinite()
+
+
+def test_loss_is_lowest_for_the_true_deviation_and_velocity(network):
+    error, velocity = torch.randn(2, 2, 1, 32, 32)
+    process = UncertaintyProcess(lambda batch: batch.condition, network)
+
+    def loss(deviation, predicted):
+        output = torch.stack([torch.full_like(error, deviation), predicted], 1)
+        return process.loss(output, torch.stack([0.3 * error, velocity], 1))
+
+    assert loss(0.3, velocity) < min(loss(0.2, velocity), loss(0.5, velocity), loss(0.3, 0 * velocity))

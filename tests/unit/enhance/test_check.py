@@ -5,12 +5,14 @@ import pytest
 import simulated
 
 import emdiffuse
+from emdiffuse.enhance.check import negative
 from emdiffuse.evaluation.checks.denoising import NoiseCheck
 from emdiffuse.evaluation.checks.enlargement import EnlargementCheck
 from emdiffuse.evaluation.checks.gaps import GapCheck
 from emdiffuse.runtime.errors import ConfigError, DataError
 
 STACK = simulated.tissue()[:21:3, :48, :48]
+CLOSE_SLICES = simulated.with_noise(simulated.tissue()[28:33, :48, :48], 30)
 IMAGE = simulated.tissue()[30, :64, :64]
 
 
@@ -50,3 +52,36 @@ def test_own_enlarger_is_compared_with_the_shipped_one(image_models):
 def test_check_that_cannot_be_made_is_refused(data, model, keys, message):
     with pytest.raises((ConfigError, DataError), match=message):
         emdiffuse.check(data, model, **keys)
+
+
+def test_result_shows_a_side_view_and_a_section_at_the_real_spacing():
+    result = emdiffuse.check(STACK[:4], "linear", factor=3)
+    assert result.side and result.section is not None and not result.wiped
+
+
+def test_second_scan_that_is_displaced_is_refused():
+    with pytest.raises(DataError, match="displaced by"):
+        emdiffuse.check(noisy(1), "emdiffuse-n", second_scan=np.roll(noisy(2), 3, axis=1))
+
+
+@pytest.mark.parametrize("dtype", [np.uint8, np.int16, np.float32])
+def test_negative_reverses_the_order_of_the_values_and_undoes_itself(dtype):
+    values = np.array([0, 1, 200, 255], dtype)
+    assert (np.diff(negative(values).astype(float)) == -np.diff(values.astype(float))).all()
+    np.testing.assert_array_equal(negative(negative(values)), values, strict=True)
+
+
+def test_slices_whose_gaps_are_mostly_interpolated_are_tested_for_their_denoising():
+    result = emdiffuse.check(CLOSE_SLICES[:3], "vemdiffuse", voxel_size=(12, 10, 10))
+    assert isinstance(result, NoiseCheck) and (result.model, result.interpolator) == (
+        "emdiffuse-n",
+        "vemdiffuse",
+    )
+
+
+def test_close_slices_promise_a_gain_from_their_neighbours():
+    result = emdiffuse.check(CLOSE_SLICES, "emdiffuse-n")
+    assert result.gains["volume"] > max(0, result.gains["gaussian_3d"])
+    assert result.gains["gaussian_3d"] > result.gains["gaussian_2d"]
+    assert result.noise == pytest.approx(30, rel=0.2)
+    assert not result.adaptable, "five slices are too few to hold some out"

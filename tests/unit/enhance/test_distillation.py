@@ -11,8 +11,6 @@ from emdiffuse.models.inference import RestorationModel
 from emdiffuse.stores.pairs import open_pairs
 from emdiffuse.stores.volume import open_volume
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.fixture
 def noisy(specimen):

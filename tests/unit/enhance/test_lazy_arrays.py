@@ -1,6 +1,7 @@
 """Lazy arrays index like NumPy's, have chunks that suit their source, and describe and save themselves."""
 
 import io
+import pickle
 from dataclasses import replace
 
 import numpy as np
@@ -127,3 +128,18 @@ def test_dask_gets_the_same_voxels_in_several_chunks():
     restored = emdiffuse.restore(np.tile(VALUES, (3, 1, 1)), "linear", factor=2)
     assert restored.dask.npartitions > 1
     assert_array_equal(restored.dask.compute(), restored)
+
+
+def test_methods_and_operators_take_the_options_of_numpy():
+    array = Recording(VALUES)
+    assert_array_equal(array.max(axis=1, keepdims=True), VALUES.max(axis=1, keepdims=True), strict=True)
+    assert_array_equal(np.add(array, array, dtype=np.int32), 2 * VALUES.astype(np.int32), strict=True)
+
+
+@pytest.mark.parametrize("values", [VALUES, VALUES[0]], ids=["volume", "image"])
+def test_scan_and_its_restoration_survive_pickling(values):
+    scan = emdiffuse.open(values, voxel_size=(24, 4, 4)[-values.ndim :])
+    for array in (scan, emdiffuse.restore(scan, "linear" if values.ndim == 3 else "emdiffuse-r")):
+        again = pickle.loads(pickle.dumps(array))
+        assert again.voxel_size == array.voxel_size and again.voxel_size is not None
+        assert_array_equal(again[...], array[...], strict=True)

@@ -76,3 +76,32 @@ def test_shared_detail_is_measured_whatever_the_noise(kept):
     everywhere = np.ones((16, 16), bool)
     shared = compare_shared(coarse + fine + noise, coarse + kept * fine + noise, adjacent, everywhere)
     assert shared.kept == pytest.approx(kept, abs=0.1)
+
+
+@pytest.mark.parametrize(("period", "is_detail"), [(9, True), (96, False)])
+@pytest.mark.parametrize("angle", [0.5, 1])
+def test_only_the_loss_of_fine_structure_counts(period, is_detail, angle):
+    """The result lacks a wave, which is either as fine as vesicles or mere shading."""
+    y, x = np.indices(SHAPE)
+    wave = 12 * np.sin(2 * np.pi * (y * np.cos(angle) + x * np.sin(angle)) / period)
+    kept = compare_detail(TISSUE + wave, TISSUE).total().kept
+    assert kept < 0.7 if is_detail else kept > 0.97
+
+
+def test_loss_is_found_in_its_cells_and_missing_pixels_are_left_out():
+    measured, restored = TISSUE + NOISES["white"], TISSUE + NOISES["white"]
+    restored[32:48, 80:96] = restored[32:48, 80:96].mean()
+    measured[200, 10] = restored[100, 250] = np.nan
+    cells = compare_detail(measured, restored)
+    assert np.argwhere(cells.kept < 0.99).tolist() == [[2, 5]]
+    assert np.argwhere(cells.power == 0).tolist() == [[6, 15], [12, 0]]
+
+
+def test_evidence_of_a_loss_grows_with_the_root_of_the_area():
+    fine = 20 * random_field(1, 1.5)
+    slices = 128 + 100 * random_field(0, 12) + np.stack([fine, 0.5 * fine, fine])
+    quarter = np.zeros((16, 16), bool)
+    quarter[:8, :8] = True
+    small, large = (compare_shared(*slices, cells) for cells in (quarter, np.ones_like(quarter)))
+    assert large.evidence_of_loss(0.2) == pytest.approx(2 * small.evidence_of_loss(0.2), rel=0.2)
+    assert large.evidence_of_loss(0.8) < 0 < large.evidence_of_loss(0.2)

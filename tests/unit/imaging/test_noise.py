@@ -132,3 +132,9 @@ def test_grain_counts_as_more_noise_than_its_finest_detail_shows():
     grain = Spectra(gaussian_filter(white(), 0.8))
     without_tissue, _ = noise.noise_power(grain, [], grain.imaged)
     assert without_tissue > 5 * noise.haar_noise(grain.image) ** 2
+
+
+def test_resin_is_measured_if_too_little_tissue_lies_beside_it():
+    image = 100 + white(2, (96, 192)) / 10
+    image[20:40, 20:40] += 8 * gaussian_filter(white(shape=(20, 20)), 2)
+    assert noise.tissue_pixels(image).all()

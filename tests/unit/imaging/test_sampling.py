@@ -158,3 +158,23 @@ def test_candidates_are_spread_over_the_depth_and_the_field():
 
 def test_box_grows_by_a_cell_within_its_area():
     assert sampling.expand_by_one_cell(np.s_[10:50, 40:90], np.s_[0:200, 0:100]) == np.s_[0:82, 8:100]
+
+
+def test_window_that_moves_keeps_away_from_the_edge_of_the_tissue():
+    image = drawn(10 * cells(np.s_[1:7, 9:15], shape=(8, 16)))
+    ((_, y, x),) = central_windows(image[None], [0], 192, 1)
+    assert 32 < y.start < y.stop < 7 * 32 and 9 * 32 < x.start < x.stop < 15 * 32
+
+
+def test_speck_gets_no_window_beside_real_tissue():
+    stack = np.stack([drawn(10 * cells(box, shape=(12, 12))) for box in (np.s_[:, :], np.s_[:2, :2])])
+    assert [z for z, *_ in central_windows(stack, [0, 1], 384, 2)] == [0]
+
+
+@pytest.mark.parametrize("unit", [1e-3, 1, 250])
+def test_large_slice_of_resin_has_its_window_in_the_tissue_at_any_scale(specimen, monkeypatch, unit):
+    monkeypatch.setattr(sampling, "SMALL_SLICE_PIXELS", 0)
+    image = np.random.default_rng(0).normal(150, 8, (1, 512, 512))
+    image[0, :160, :160] = specimen[0, :160, :160]
+    ((_, y, x),) = central_windows(unit * image, [0], 96, 1)
+    assert y.stop <= 160 and x.stop <= 160

@@ -47,11 +47,27 @@ def test_smooth_fields_have_their_size_and_width_and_differ_between_slices(key, 
     assert abs(correlation(field, 0)) < 0.2
 
 
-@pytest.mark.exhaustive
 def test_change_of_contrast_keeps_the_mean():
-    change = changes(RAMP, contrast=0.1)
+    ramp = RAMP[:8, :8]
+    change = changes(ramp, contrast=0.1)
     assert np.abs(change.mean((1, 2))).max() < 1e-3
-    assert change.std() / RAMP.std() == pytest.approx(0.1, rel=0.25)
+    assert change.std() / ramp.std() == pytest.approx(0.1, rel=0.25)
+
+
+@pytest.mark.parametrize("ramp", [RAMP[:24, :40], RAMP.T[:24, :40]], ids=["along x", "along y"])
+def test_tiny_warp_leaves_every_pixel_in_place(ramp):
+    assert np.abs(changes(ramp, slices=1, warp=1e-4)).max() < 0.01
+
+
+@pytest.mark.parametrize("key", ["noise", "flicker", "contrast", "warp"])
+def test_training_imitates_the_disturbances_of_a_stack(key):
+    """Stated strengths are fractions of the intensity range, which is 2 in network units."""
+    ramp = RAMP[:24, :24]
+    stated = Disturbances(**{key: 0.1})
+    condition = torch.from_numpy(ramp) + torch.arange(4.0).view(4, 1, 1).expand(50, -1, -1, -1)
+    in_training = disturb_gaps(condition, torch.ones(50), Draws(0, 50), stated) - condition
+    in_stack = np.stack([disturb_slice(ramp, stated, 2, z) - ramp for z in range(60)])
+    assert in_training.std() == pytest.approx(in_stack.std(), rel=0.25)
 
 
 def test_thick_slices_are_disturbed_after_averaging(tmp_path):

@@ -1,14 +1,17 @@
 """Which saved state a training finds in its folder, and what becomes of the states of other settings."""
 
+import numpy as np
 import pytest
 from helpers import snapshot
 from learning import save_tiny_model
+from tensorboard.backend.event_processing.event_accumulator import EventAccumulator
+from torch.utils.tensorboard import SummaryWriter
 
 from emdiffuse.models.description import model_provenance, weights_hash
 from emdiffuse.stores.provenance import digest, read_provenance, stage_provenance
 from emdiffuse.training import checkpoints
 from emdiffuse.training.provenance import record_settings, training_identity
-from emdiffuse.training.resuming import copy_states, prepare_run_folder
+from emdiffuse.training.resuming import CURVES_FOLDER, copy_curves, copy_states, prepare_run_folder
 
 
 def made(seed=0, steps=4):
@@ -114,3 +117,16 @@ def test_states_are_copied_without_any_image(run, tmp_path):
     (run / "batch.png").touch()
     copy_states(run, tmp_path / "copy")
     assert snapshot(tmp_path / "copy") == files
+
+
+def test_curves_are_copied_without_the_pictures_of_the_data(tmp_path):
+    for run, loss in (("old", 0.5), ("new", 9.0)):
+        with SummaryWriter(tmp_path / run / CURVES_FOLDER) as board:
+            board.add_scalar("loss", loss, 10)
+            board.add_scalar("loss", loss / 2, 20)
+            board.add_image("batch", np.zeros((1, 4, 4)))
+    copy_curves(tmp_path / "old", tmp_path / "new")
+    copy_curves(tmp_path / "without curves", tmp_path / "new")
+    curves = EventAccumulator(str(tmp_path / "new" / CURVES_FOLDER)).Reload()
+    assert [(point.step, point.value) for point in curves.Scalars("loss")] == [(10, 0.5), (20, 0.25)]
+    assert not curves.Tags()["images"]

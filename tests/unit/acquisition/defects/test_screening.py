@@ -87,3 +87,31 @@ def test_full_scale_is_taken_for_the_level_if_the_flicker_explains_the_differenc
     )
     stack[4] = 255 - stack[4]
     assert screen_stack(source_of(stack)).corrections.levels == pytest.approx([level], abs=1)
+
+
+@pytest.mark.parametrize("z", [0, 20, 39])
+def test_part_of_a_stack_gets_the_corrections_of_the_whole(specimen, z):
+    stack = specimen[:40, :64, :64].copy()
+    stack[z] = 255 - stack[z]
+    screened = screen_stack(source_of(stack), among=range(z, z + 1))
+    assert summary(screened) == [("inverted", z, z, "inverted back")]
+    np.testing.assert_array_equal(screened.plane(z), specimen[z, :64, :64])
+
+
+def test_each_run_of_inverted_slices_has_a_level_of_its_own(specimen):
+    intact = specimen[:12, :64, :64].astype(np.float32)
+    stack = intact.copy()
+    stack[2:4] = 400 - stack[2:4]
+    stack[8] = 900 - stack[8]
+    np.testing.assert_allclose(screen_stack(source_of(stack)).read(0, 12), intact, atol=4)
+
+
+def test_repeated_slice_is_left_out_only_at_even_spacings(intact):
+    stack = np.insert(intact, 4, intact[3], axis=0)
+    assert screen_stack(source_of(stack)).missing == (4,)
+    assert not screen_stack(source_of(stack, evenly_spaced=False)).missing
+
+
+def test_no_slice_is_left_out_if_only_one_would_remain(intact):
+    intact[1:] = 9
+    assert not screen_stack(source_of(intact)).missing

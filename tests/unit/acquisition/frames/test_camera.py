@@ -79,3 +79,32 @@ def test_no_pattern_is_found_if_the_alignment_or_a_steady_change_explains_the_fr
     assert find_coarse_pattern(frames(DRIFT, 0), frames(still, 0), (SIDE, SIDE)) is None
     brightening = frames(still, 80, brightening=0.1)
     assert find_coarse_pattern(brightening, brightening, (SIDE, SIDE)) is None
+
+
+@pytest.mark.parametrize("unit", [1e-3, 250])
+def test_drift_beneath_a_pattern_is_independent_of_the_intensities(unit):
+    fields = unit * (frames(DRIFT, pattern_amplitude=80) + 1000)
+    found = find_coarse_pattern(fields, aligned=fields, shape=(SIDE, SIDE))
+    assert found.shift(fields[1], fields[4]) == pytest.approx(np.subtract(DRIFT[4], DRIFT[1]), abs=0.3)
+
+
+def test_fine_detail_of_a_specimen_that_stands_still_is_no_pattern():
+    specimen = 100 * gaussian_filter(noise(0), 1) + 10 * noise(1)
+    assert not camera.have_common_pattern(specimen + noise(2), specimen + noise(3), np.ones(SHAPE, bool))
+
+
+@pytest.mark.parametrize(
+    "quiet_columns", [slice(0, 70), slice(70, None)], ids=["mostly quiet", "mostly noisy"]
+)
+def test_uneven_noise_and_fine_texture_give_no_bad_pixels(quiet_columns):
+    sigma = np.full(SHAPE, 20, np.float32)
+    sigma[:, quiet_columns] = 1
+    frames = np.stack([100 + sigma * (noise(seed) + 2 * noise(9)) for seed in range(3)])
+    assert not camera.find_bad_pixels(frames.min(0), frames.max(0)).any()
+
+
+def test_specimen_without_a_pattern_loses_nothing_to_the_removal_of_streaks():
+    specimen = 100 + 100 * gaussian_filter(noise(0), 2)
+    first, last = specimen + noise(1), np.roll(specimen, (3, 4), (0, 1)) + noise(2)
+    result = camera.remove_streaks(specimen, first, last, [(0.5, (0, 0)), (0.5, (3, 4))])
+    assert np.std(result - specimen) < 0.02 * specimen.std()

@@ -61,3 +61,27 @@ def test_displacement_moves_a_frame_and_its_mask_onto_the_template():
     assert np.std((aligned - TISSUE[FIELD])[mask]) < 2
     assert not mask[-2:].any() and not mask[:, :4].any(), "these pixels have left the field"
     assert not mask[47:49, 54:56].any() and mask[:44, 5:].all(), "the unmeasured pixel moves along"
+
+
+@pytest.mark.parametrize("unit", [1e-3, 1, 250])
+def test_frames_that_share_only_the_pattern_of_the_camera_have_no_drift(unit):
+    pattern = noisy(np.zeros((96, 96)), 20, 5)
+    first, second = (unit * noisy(pattern, 20, seed) for seed in (0, 1))
+    assert drift.find_shift_ignoring_pattern(first, second) is None
+
+
+def test_displacement_along_one_axis_is_applied():
+    field = np.zeros((2, 24, 24), np.float32)
+    field[1] = 3
+    image = frame()
+    aligned, mask = drift.Displacement(field).apply(image, np.ones((96, 96), bool))
+    np.testing.assert_allclose(aligned[:, :-3], image[:, 3:], atol=0.01)
+    assert mask[:, :-3].all() and not mask[:, -3:].any()
+
+
+def test_distortion_of_the_scan_is_followed_locally():
+    y, x = np.indices(TISSUE.shape)
+    distorted = ndimage.map_coordinates(TISSUE, [y, x + 1.5 * np.sin(y / 25)])[FIELD]
+    displacement = drift.find_displacement(frame(sigma=1), noisy(distorted, 1, 1))
+    aligned, mask = displacement.apply(distorted, np.ones((96, 96), bool))
+    assert np.std((aligned - TISSUE[FIELD])[mask]) < np.std(distorted - TISSUE[FIELD]) / 4

@@ -94,3 +94,14 @@ def test_gain_and_its_inverse_have_opposite_excesses():
 @pytest.mark.parametrize("structure", [np.where(Z > 13, 40, 10), np.nan], ids=["changing", "unknown"])
 def test_contrast_is_corrected_only_where_the_structure_is_steady(structure):
     assert correction(100.0, np.where(ONE_SLICE, 0.5, 1), structure=structure).gain[10] == pytest.approx(1)
+
+
+def test_correction_is_the_same_for_the_reversed_stack():
+    levels = 100 + Z + np.random.default_rng(0).normal(0, 5, COUNT)
+    assert corrected(levels[::-1])[::-1] == pytest.approx(corrected(levels))
+
+
+def test_lasting_jump_survives_among_slices_that_all_flicker():
+    trend = 100 + 200.0 * (Z > 9) + 8.0 * Z
+    errors = corrected(trend + 3 * (-1.0) ** Z) - trend
+    assert np.abs(errors).max() < 20, "a line across the jump would be off by far more"

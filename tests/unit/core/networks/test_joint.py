@@ -6,6 +6,7 @@ import numpy as np
 import pytest
 import torch
 from helpers import write_volume
+from random_weights import randomised
 from restoring import content, run
 
 import emdiffuse
@@ -15,7 +16,9 @@ from emdiffuse.core.process import Draws
 from emdiffuse.evaluation.evaluate import evaluate
 from emdiffuse.models.description import read_description
 from emdiffuse.models.inference import RestorationModel
+from emdiffuse.models.networks.build import build_network
 from emdiffuse.models.processes import Batch, JointProcess
+from emdiffuse.models.specs import Unet3dSpec
 from emdiffuse.patches.cut import cut_patches
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.stores.volume import open_volume
@@ -193,3 +196,19 @@ def test_unet_3d_restoration_is_independent_of_workers_and_is_evaluated(trained,
 def test_unet_3d_refuses_unsupported_settings(changes, message):
     with pytest.raises(ConfigError, match=message):
         settings(**changes)
+
+
+@torch.no_grad()
+@pytest.mark.usefixtures("seeded")
+def test_every_input_informs_the_flow_of_its_own_gap_only():
+    spec = Unet3dSpec(in_channels=7, residual_scale=0.2, base_channels=8, multipliers=(1, 2), blocks=1)
+    network = randomised(build_network(spec))
+    batch, x = gaps(size=8)
+    inputs = {"x": x, "gamma": torch.full((2,), 0.5)} | batch._asdict()
+    flow = network(**inputs)
+    assert flow.shape == x.shape
+    for name in ("x", "gamma", "condition", "positions", "thickness"):
+        changed = inputs[name].clone()
+        changed[1] += 0.2
+        other = network(**inputs | {name: changed})
+        assert torch.allclose(other[0], flow[0]) and not torch.allclose(other[1], flow[1]), name

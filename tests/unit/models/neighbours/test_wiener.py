@@ -1,5 +1,6 @@
 """The Wiener filter of a stack, on slices that share a planted tissue under noise of a known level."""
 
+import cv2
 import numpy as np
 import pytest
 from numpy.testing import assert_allclose
@@ -86,3 +87,27 @@ def test_mixture_of_one_slice_in_all_bands_is_that_slice():
     assert_allclose(
         bands.mix(bands.spectra(as_tensor(STACK)), weights)[0], STACK[2] - STACK[2].mean(), atol=1e-4
     )
+
+
+def test_copy_of_a_neighbour_counts_once():
+    assert len(StackCovariance(np.concatenate([STACK, 2 * STACK[1:2]])).slices) == len(STACK)
+
+
+def test_noise_features_ignore_the_contrast_and_the_order_of_the_neighbours():
+    features = StackCovariance(STACK).noise_features(np.float32(5 + TISSUE)).features
+    changed = StackCovariance(30 * STACK[[0, 4, 2, 1, 3]]).noise_features(np.float32(30 * (5 + TISSUE)))
+    assert_allclose(changed.features, features, atol=1e-3)
+
+
+@pytest.mark.parametrize("shift", [(0, 0), (0.5, 0), (0, 0.5)])
+def test_noise_that_an_alignment_has_damped_gets_its_recorded_spectrum_back(shift):
+    """White noise has the same power in every band, until it is interpolated between its pixels."""
+    matrix = np.column_stack([np.eye(2), shift])
+    moved = [cv2.warpAffine(image, matrix, image.shape[::-1], flags=cv2.INTER_LANCZOS4) for image in WHITE]
+    covariance = StackCovariance(np.float32(moved))
+    measured = np.einsum("bnn->b", covariance.covariance)
+    damped, recorded = (
+        power[-1] / np.median(power) for power in (measured, covariance.as_recorded(measured))
+    )
+    assert (damped < 0.5) == any(shift)
+    assert recorded == pytest.approx(1, abs=0.3)

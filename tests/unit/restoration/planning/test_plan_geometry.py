@@ -2,6 +2,7 @@
 
 from dataclasses import replace
 from fractions import Fraction
+from functools import partial
 from types import SimpleNamespace
 
 import numpy as np
@@ -11,12 +12,14 @@ from made_up_plans import RANGE, mask_of, tissue, volume_of
 from emdiffuse.config import Tiling
 from emdiffuse.core.slice_grid import ImageStack, SliceGrid
 from emdiffuse.core.tiles import BlockGrid, TileAxis
-from emdiffuse.models.specs import NativeSpec, PluginSpec
+from emdiffuse.models.specs import NativeSpec, PluginSpec, Unet3dSpec
 from emdiffuse.restoration.planning import footprint, grids, probes
 from emdiffuse.restoration.planning.probes import ProbeWindow
 from emdiffuse.restoration.planning.tile_size import fit_tiling
 from emdiffuse.restoration.planning.untrained_gaps import describe_untrained_gaps
 from emdiffuse.runtime.errors import ConfigError
+from emdiffuse.stores.array import SHARD_SHAPE
+from emdiffuse.stores.cached import CACHE_BYTES
 
 
 def at_positions(*positions):
@@ -149,3 +152,36 @@ def test_memory_grows_with_the_outputs_and_the_thickness_but_not_with_the_volume
 
     assert megabytes(side=500) < megabytes() == pytest.approx(megabytes(side=80_000), rel=0.05)
     assert megabytes() < min(megabytes(quantities=2), megabytes(THICK))
+
+
+@pytest.mark.parametrize("spec", [partial(NativeSpec, channels=8), partial(Unet3dSpec, base_channels=8)])
+def test_memory_of_a_tile_is_proportional_to_its_pixels_and_channels(spec):
+    def size(height=256, width=128, **keys):
+        grid = BlockGrid(THIN, TileAxis(4096, height, 0, 16), TileAxis(4096, width, 0, 16), (1, 1, 1))
+        return footprint.tile_bytes(grid, SimpleNamespace(network=spec(**keys)))
+
+    twice_the_channels = dict.fromkeys(spec.keywords, 16)
+    assert 2 * size() == size(height=512) == size(width=256) == size(**twice_the_channels)
+    assert size() > 4 * 8 * 256 * 128, "one layer in float32"
+
+
+def test_network_that_restores_a_whole_gap_needs_more_memory_for_wide_ones():
+    joint = SimpleNamespace(network=Unet3dSpec())
+    narrow, wide = (grid_of(SliceGrid(101, Fraction(factor)), 512, 512) for factor in (4, 16))
+    assert footprint.tile_bytes(wide, joint) > 3 * footprint.tile_bytes(narrow, joint)
+    assert footprint.tile_bytes(wide, NATIVE) == footprint.tile_bytes(narrow, NATIVE)
+
+
+def test_memory_of_every_stage_covers_what_it_must_hold():
+    """Beyond the needs of a tiny volume, each stage holds at least its cache and a shard in float32."""
+    tiny, large = (footprint.memory_mb(grid_of(THIN, side, side), 1, NATIVE) for side in (16, 20_000))
+    held = (CACHE_BYTES + 4 * np.prod(SHARD_SHAPE)) / 1e6
+    for stage, libraries in footprint.LIBRARY_MB.items():
+        assert libraries < tiny[stage] < libraries + 500
+        assert held < large[stage] - tiny[stage] < 8000
+
+
+def test_region_of_a_small_volume_has_all_its_tiles_and_holds_at_least_one_gap():
+    grid = grid_of(THIN, 700, 500)
+    assert footprint.tiles_per_region(grid) == grid.y.count * grid.x.count
+    assert 4 * 700 * 500 < footprint.max_held_voxels(grid) < np.prod(grid.volume)

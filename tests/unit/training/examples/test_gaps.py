@@ -100,3 +100,28 @@ def test_particles_are_small_and_mostly_dark(draw):
     slices = slices_of(draw(FLAT, 40, "PARTICLE"))
     assert 0 < np.mean(slices != 0) < 0.4
     assert 0.5 < np.mean(slices.sum((1, 2, 3)) < 0) < 1
+
+
+def test_tone_curves_keep_the_order_of_the_grey_levels(draw):
+    """The same seed draws the same curve and grain, so uniform volumes show the curve itself."""
+    levels = np.linspace(-0.8, 0.8, 9)
+    curves = np.array(
+        [slices_of(draw(FLAT + np.float32(level), 12, "ROTATED"))[:, 1, 8, 8] for level in levels]
+    )
+    steps = np.diff(curves, axis=0)
+    assert ((steps > 0).all(0) | (steps < 0).all(0)).all()
+    assert np.ptp(steps, axis=0).max() > 0.05, "some of the curves are bent"
+    assert np.abs(curves).max() < 1.6
+
+
+def test_rotated_gaps_come_from_all_over_a_large_volume(draw):
+    ramp = 1000 * np.indices((128, 128, 128), np.float32)[0]
+    centres = abs(slices_of(draw(ramp, 20, "ROTATED")).mean((1, 2, 3))) / 1000
+    assert centres.min() < 45 and centres.max() > 83
+
+
+@pytest.mark.parametrize("variation", [None, "ROTATED"])
+def test_narrow_gap_has_targets_near_its_ends_only_if_it_is_rotated(draw, variation):
+    narrow = [gap for gap, factor, _ in draw(NOISE, 6, variation, factor=[2, 8], thickness=0) if factor <= 2]
+    nearest = [np.nanmin(np.where(gap.positions > 0, gap.positions, np.nan)) for gap in narrow]
+    assert narrow and all((position < 0.4) == bool(variation) for position in nearest)
