@@ -5,6 +5,7 @@ import os
 import numpy as np
 import pytest
 
+from emdiffuse.imaging.voxels import LazyVoxels
 from emdiffuse.runtime.errors import ReplacedError
 from emdiffuse.stores.array import create_array
 from emdiffuse.stores.cached import CachedArray, GuardedArray
@@ -27,3 +28,15 @@ def test_guarded_array_refuses_reads_after_new_metadata(tmp_path):
     os.utime(tmp_path / "a/zarr.json", (1, 1))
     with pytest.raises(ReplacedError):
         guarded[:, :, :]
+
+
+@pytest.mark.parametrize(("cache_bytes", "min_cells", "reads"), [(1000, 1, 2), (100, 1, 4), (100, 2, 2)])
+def test_cache_keeps_the_cells_that_fit_into_its_memory(monkeypatch, cache_bytes, min_cells, reads):
+    """A slice has 70 bytes, and both slices are asked for twice."""
+    monkeypatch.setattr("emdiffuse.stores.cached.CACHE_BYTES", cache_bytes)
+    boxes = []
+    source = LazyVoxels(VALUES.shape, VALUES.dtype, lambda box: boxes.append(box) or VALUES[box])
+    cached = CachedArray(source, (1, 512, 512), min_cells)
+    for z in (0, 1, 0, 1):
+        np.testing.assert_array_equal(cached[z : z + 1, 1:4, :], VALUES[z : z + 1, 1:4])
+    assert len(boxes) == reads

@@ -432,6 +432,11 @@ def test_micro_sign_is_read_in_any_encoding(tmp_path, encoding):
     assert read(file).voxel_size == SIZE
 
 
+def test_amira_voxel_size_is_independent_of_where_the_box_begins(tmp_path):
+    file = amira(tmp_path / "a.am", VOLUME, box=(1, 1.376, -2, -1.688, 3, 3.2))
+    assert read(file).voxel_size == pytest.approx(SIZE)
+
+
 @settings(max_examples=50)
 @given(runs=st.lists(st.tuples(st.booleans(), st.binary(min_size=1, max_size=127)), max_size=8))
 def test_amira_run_length_encoding_is_decoded(runs):

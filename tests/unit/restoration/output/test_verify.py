@@ -59,3 +59,18 @@ def test_plan_file_is_found_from_its_folder_or_a_neighbour(tmp_path):
     path = tmp_path / "plan.json"
     path.touch()
     assert {find_plan_file(each) for each in (tmp_path, path, tmp_path / "restored.ome.zarr")} == {path}
+
+
+def test_lost_metadata_of_the_result_are_only_rewritten_on_request(specimen, tmp_path):
+    plan = planned(specimen, tmp_path)
+    run_stages(plan)
+    whole = content(plan.restored / "restored/0/c")
+    metadata = plan.restored / "restored/0/zarr.json"
+    metadata.unlink()
+    with pytest.raises(StoreError):
+        verify_restoration(plan.folder / "plan.json")
+    assert not metadata.exists()
+    verify_restoration(plan.folder / "plan.json", repair=True)
+    assert metadata.exists() and not (plan.restored / "zarr.json").exists()
+    run_stages(plan)
+    assert content(plan.restored / "restored/0/c") == whole
