@@ -7,6 +7,7 @@ import torch
 
 from emdiffuse.config import Sampler
 from emdiffuse.core.batch import Batch
+from emdiffuse.core.devices import widest_float_dtype
 from emdiffuse.core.flow import NativeProcess
 from emdiffuse.core.networks.periodic import periodic_part
 from emdiffuse.core.networks.unet import sinusoidal_embedding
@@ -42,3 +43,8 @@ def test_result_does_not_depend_on_the_default_device(name):
     with torch.device("meta"):
         result = CALLS[name]()
     assert result.equal(expected)
+
+
+@pytest.mark.parametrize(("device", "has_float64"), [("cpu", True), ("cuda", True), ("mps", False)])
+def test_only_a_device_without_float64_computes_schedules_in_float32(device, has_float64):
+    assert widest_float_dtype(torch.device(device)) == (torch.float64 if has_float64 else torch.float32)

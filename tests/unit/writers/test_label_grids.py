@@ -38,3 +38,11 @@ def test_file_with_more_slices_of_the_same_pixels_is_taken_for_a_restoration(cap
 def test_assumed_restoration_must_cover_the_same_region():
     with pytest.raises(DataError, match="--drawn-on"):
         mapping_to_labels(file((30, 8, 12)), file(MEASURED, SIZE))
+
+
+def test_cropped_labels_of_another_volume_are_reached_through_that_volume():
+    """The labels cover slices 4 to 8 of the restoration, which has cubes of 10 nm."""
+    labels = file((5, 8, 12), (10, 10, 10))
+    labels.placement = labels.placement.but(raw=labels.placement.raw.but(origin=(40, 0, 0)))
+    restored = file(RESTORED, (10, 10, 10), earlier=RESTORATION)
+    assert mapping_to_labels(file(MEASURED), labels, None, restored)(2, 3, 5) == pytest.approx((4, 3, 5))

@@ -1,7 +1,10 @@
 """The verdict on a model that enlarges images, from made-up errors."""
 
+from dataclasses import replace
+
 import numpy as np
 import pytest
+from scipy.ndimage import gaussian_filter
 
 from emdiffuse.evaluation.checks.binned_copy import EnlargedRegion, QuarterErrors
 from emdiffuse.evaluation.checks.enlargement import EnlargementCheck
@@ -54,3 +57,11 @@ def test_baseline_gains_nothing_by_keeping_the_noise_of_the_scan():
     (plain,) = check(region(projected=(100, 0))).comparisons
     (penalised,) = check(region(projected=(100, 80))).comparisons
     assert penalised.mean > plain.mean and penalised.low >= plain.low
+
+
+def test_interval_spans_the_gains_with_and_without_noise_that_may_be_tissue():
+    """Fine detail that is not white may be tissue, so the penalty of the baseline counts only in part."""
+    smooth = gaussian_filter(SCAN, 1.5)
+    (gain,) = check(replace(region(cubic=(900, 0), projected=(100, 100)), scan=smooth)).comparisons
+    assert 10 * np.log10(100 / 50) - 0.01 < gain.low < gain.mean < gain.high
+    assert gain.high == pytest.approx(10 * np.log10(200 / 50), abs=0.01)

@@ -142,3 +142,10 @@ def test_pairs_without_a_common_region_are_not_split(method, tmp_path, result):
     with pytest.raises(DataError, match="no region in common"):
         split_into(tmp_path)
     assert [path.name for path in tmp_path.iterdir()] == ["a.ome.zarr"]
+
+
+def test_every_setting_of_the_registration_changes_the_identity_of_its_result(method, tmp_path):
+    method.return_value = shifted(0, 0)
+    changes = ({}, {"equal_brightness": True}, {"tolerance": 3}, {"least_correlation": 0.05})
+    stores = [register(tmp_path / str(n), 1, CHECK.but(**keys))[0] for n, keys in enumerate(changes)]
+    assert len({store.facts.made.hash for store in stores}) == len(changes)

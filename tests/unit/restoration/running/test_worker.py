@@ -1,22 +1,27 @@
 """Workers divide shards and tiles, pass strips on, and report their progress; no network runs here."""
 
+import shutil
 from contextlib import nullcontext
 
 import numpy as np
 import pytest
 import torch
+from helpers import write_volume
+from learning import save_tiny_model
 from made_up_plans import MODEL, GivenEngine, plan_for, tissue, volume_of, windowed, with_stores
 from restoring import add_tile_store, flip, volumes
 
-from emdiffuse.config import Tiling
+from emdiffuse.config import Restoration, Tiling
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.tiles import Tile
 from emdiffuse.restoration.compat.tile_store import TileStore
+from emdiffuse.restoration.planning.planner import make_plan
 from emdiffuse.restoration.running import regions, shards, strips, worker
 from emdiffuse.restoration.running.engine import Engine
 from emdiffuse.restoration.running.regions import ShardRegion
 from emdiffuse.restoration.running.shards import OutputShards
 from emdiffuse.restoration.running.strips import StripStore
+from emdiffuse.runtime.errors import StoreError
 from emdiffuse.runtime.progress import WorkCancelled
 
 RESULT = tissue(9, 16, 64)
@@ -163,3 +168,20 @@ def test_tile_store_of_an_earlier_version_is_completed(tmp_path, engine, run):
     restored, uncertainty = volumes(plan)
     assert sorted(engine.computed) == TILES and np.array_equal(restored, RESULT)
     np.testing.assert_allclose(uncertainty[5:8], RESULT[5:8] / 10, rtol=1e-5)
+
+
+@pytest.mark.parametrize("role", ["model", "denoiser"])
+def test_worker_refuses_a_model_that_was_trained_again_since_the_plan(tmp_path, role):
+    folders = {"model": tmp_path / "gaps", "denoiser": tmp_path / "denoiser"}
+    tasks = {"model": "vemdiffuse-i", "denoiser": "emdiffuse-n"}
+    for name, folder in folders.items():
+        save_tiny_model(folder, tasks[name])
+    dataset = write_volume(tmp_path / "a.ome.zarr", tissue(3, 16, 16), (40, 10, 10))
+    settings = Restoration(dataset="a", model="m", denoiser="d")
+    plan = make_plan(
+        dataset, folders["model"], settings, tmp_path / "out/plan.json", denoiser=folders["denoiser"]
+    )
+    shutil.rmtree(folders[role])
+    save_tiny_model(folders[role], tasks[role], network={"channels": 16})
+    with pytest.raises(StoreError, match=f"{folders[role].name}: changed since"):
+        worker.restore(plan, 1, 1, "cpu")
