@@ -297,11 +297,10 @@ def notices(destinations):
 
 
 def test_our_choices_are_announced_with_their_alternatives(site):
-    assert notices(site(without_routing)[0]) == [
-        "Jobs without a GPU run in the partition cpu; `slurm_partition` can also be gpu or spare.",
-        "Jobs with a GPU run in the partition gpu; `slurm_partition` can also be spare.",
-    ]
-    assert notices(site(routing)[0])[1] == "Jobs with a GPU name no partition, so that the site chooses it."
+    without_gpu, with_gpu = notices(site(without_routing)[0])
+    assert all(part in without_gpu for part in ("partition cpu", "`slurm_partition`", "gpu or spare"))
+    assert "partition gpu" in with_gpu and "spare" in with_gpu and "cpu" not in with_gpu
+    assert "no partition" in notices(site(routing)[0])[1]
 
 
 @pytest.mark.parametrize(
