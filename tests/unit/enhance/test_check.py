@@ -72,7 +72,8 @@ def test_negative_reverses_the_order_of_the_values_and_undoes_itself(dtype):
 
 
 def test_slices_whose_gaps_are_mostly_interpolated_are_tested_for_their_denoising():
-    result = emdiffuse.check(CLOSE_SLICES[:3], "vemdiffuse", voxel_size=(12, 10, 10))
+    result = emdiffuse.check(CLOSE_SLICES[:3], "vemdiffuse", voxel_size=(12, 10, 10), strength=0.5)
+    assert result.strength == 0.5
     assert isinstance(result, NoiseCheck) and (result.model, result.interpolator) == (
         "emdiffuse-n",
         "vemdiffuse",

@@ -156,6 +156,17 @@ def test_run_locks_its_folder_and_records_the_states_of_its_jobs():
     assert states() == ["done", "submitted", "waiting"] and is_running(Path())
 
 
+@pytest.mark.parametrize(
+    ("executor", "name"), [("local", "report-earlier-1.html"), ("dryrun", "report.html")]
+)
+def test_file_of_the_user_is_set_aside_before_snakemake_deletes_it_as_an_output(executor, name):
+    write("report.html")
+    snakemake = Snakemake("report", executor=executor)
+    snakemake.jobs[0].output = ["report.html"]
+    snakemake.start()
+    assert {path.name: path.read_text() for path in Path().glob("*.html")} == {name: "text"}
+
+
 def test_dry_run_writes_nothing():
     Snakemake("acquire", executor="dryrun").start().end()
     assert {path.name for path in Path().iterdir()} == {"stack", "snakemake.log"}
