@@ -36,7 +36,8 @@ def format_sides(sides: Iterable[float]) -> str:
 def format_distance(pixels: float, pixel_size: float | None) -> str:
     """Return a distance in nanometres, or in pixels if their size is unknown."""
     if pixel_size is None:
-        return f"{pixels:.3g} pixels"
+        number = f"{pixels:.3g}"
+        return "1 pixel" if number == "1" else f"{number} pixels"
     nanometres = pixels * pixel_size
     return f"{nanometres:.0f} nm" if nanometres >= 100 else f"{nanometres:.3g} nm"
 
