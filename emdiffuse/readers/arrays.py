@@ -60,7 +60,7 @@ class ArraySource(Source):
             )
         with read_errors(name, "array"):
             layout = find_layout(array.shape, axes, reading)
-        self._array = DaskBlocks(array) if hasattr(array, "dask") else array
+        self._array = DaskBlocks(array) if hasattr(array, "numblocks") else array
         self._layout = layout
         zyx_axes = layout.pick_zyx(axes, Axis())
         block_depth = layout.zyx_lengths(getattr(self._array, "chunks", None))[0]

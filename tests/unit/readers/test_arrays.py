@@ -7,6 +7,7 @@ import numpy as np
 import pytest
 import zarr
 
+import emdiffuse
 from emdiffuse.config.reading import Reading
 from emdiffuse.readers import arrays
 from emdiffuse.readers.contents import Axis
@@ -152,3 +153,9 @@ def test_zarr_array_in_memory_keeps_its_names_and_takes_the_options():
 def test_coordinates_give_a_size_only_if_they_rise_evenly(positions, side):
     labelled = Labelled(VALUES[:3], "zyx", z=Coordinate(positions), x=Coordinate(range(7)))
     assert arrays.ArraySource(labelled).voxel_size == (side, None, 1000)
+
+
+def test_lazy_result_can_be_the_input_of_another_restoration(specimen):
+    first = emdiffuse.restore(specimen[:6:2, :32, :32], "linear", factor=2)
+    chained, from_voxels = (emdiffuse.restore(data, "linear", factor=2) for data in (first, first[:]))
+    np.testing.assert_array_equal(chained, from_voxels)
