@@ -34,7 +34,7 @@ HEAVY = {"slow_brain": 18, "organelles": 4, "sections": 6, "coarse": 2, "tissue"
 CRISP = {"sections": 8, "organelles": 4, "cells": 8, "tissue": 4}
 RECORDED = {"spheres": 2, "brain": 2, "scans": 5, "coarse": 3, "grainy": 2}
 PAIRED = {"spheres": 3, "brain": 1}
-CLEAN = {"sections": 2, "cells": 3, "organelles": 1, "tissue": 4}
+CLEAN = {"sections": 2, "cells": 3, "organelles": 1, "tissue": 4, "slow_brain": 1}
 """The weights of the folders of `prepare.py` in each kind of example."""
 KERNELS = {cv2.INTER_LANCZOS4: 70, cv2.INTER_CUBIC: 18, cv2.INTER_LINEAR: 12}
 """Our alignment uses the first, and other programs the rest."""

@@ -38,6 +38,7 @@ from emdiffuse.models.networks.weights import save_model
 from emdiffuse.models.specs import NativeSpec
 from emdiffuse.runtime.allocator import keep_freed_memory
 from emdiffuse.training.optimizers import Muon, optimizer_step, update_average
+from emdiffuse.version import __version__
 
 TEACHER = "emdiffuse-n@9"
 STUDENT = {"encoder_blocks": (2, 1, 1), "decoder_blocks": (2, 0, 0)}
@@ -50,7 +51,6 @@ CROP_SIDE = 112
 BATCH = 8
 TRANSPOSED_FRACTION = 0.25
 """Most examples keep their scan lines along the rows, as a restoration shows them."""
-LEARNING_RATE = 1e-3
 WARMUP_STEPS = 30
 WEIGHT_DECAY = 0.01
 AVERAGE_DECAY = 0.997
@@ -75,6 +75,7 @@ def main() -> None:
     parser.add_argument("--minutes", type=float, default=60, help="CPU time of the training.")
     parser.add_argument("--start", type=Path, help="The folder of an earlier student.")
     parser.add_argument("--seed", type=int, default=0, help="Give each stage its own.")
+    parser.add_argument("--rate", type=float, default=1e-3, help="The highest learning rate.")
     parser.add_argument("--precision", default="float32", help="bfloat16 is faster on some CPUs.")
     options = parser.parse_args()
     keep_freed_memory()
@@ -93,7 +94,7 @@ def main() -> None:
     student.requires_grad_(False)
     for part in trained:
         part.requires_grad_()
-    for average in train(student, losses, options.minutes):
+    for average in train(student, losses, options.minutes, options.rate):
         save_model(options.out, average, student_description())
 
 
@@ -107,6 +108,7 @@ def student_description() -> ModelDescription:
         training={"init_from": TEACHER},
         sources=training_sources(model_folder(TEACHER)),
         made=None,
+        emdiffuse=__version__,
     )
 
 
@@ -134,11 +136,11 @@ def reverse_network(network: nn.Module) -> ReverseNetwork:
     return network
 
 
-def train(network: nn.Module, losses: Iterator[Tensor], minutes: float) -> Iterator[nn.Module]:
+def train(network: nn.Module, losses: Iterator[Tensor], minutes: float, rate: float) -> Iterator[nn.Module]:
     """Train for some CPU minutes, and yield the moving average of the weights from time to time."""
     average = copy.deepcopy(network).requires_grad_(False)
     weights = (weight for weight in network.parameters() if weight.requires_grad)
-    optimizer = Muon(weights, LEARNING_RATE, WEIGHT_DECAY)
+    optimizer = Muon(weights, rate, WEIGHT_DECAY)
     start = time.process_time()
     history: list[float] = []
     while (fraction := (time.process_time() - start) / (60 * minutes)) < 1:
@@ -146,7 +148,7 @@ def train(network: nn.Module, losses: Iterator[Tensor], minutes: float) -> Itera
         optimizer.zero_grad()
         loss = next(losses)
         torch.autograd.backward(loss)
-        optimizer_step(network, optimizer, LEARNING_RATE * min((step + 1) / WARMUP_STEPS, 1.02 - fraction))
+        optimizer_step(network, optimizer, rate * min((step + 1) / WARMUP_STEPS, 1.02 - fraction))
         update_average(average, network, AVERAGE_DECAY, step)
         history.append(loss.item())
         if len(history) % STEPS_PER_SAVE == 0:

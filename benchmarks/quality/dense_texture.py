@@ -26,7 +26,7 @@ from benchmarks.support.data import SIGMAS, Images
 from benchmarks.support.tables import Table
 from emdiffuse.evaluation.metrics import psnr
 
-BEFORE, AFTER = "emdiffuse-n@8", "emdiffuse-n"
+BEFORE, AFTER = "emdiffuse-n@9", "emdiffuse-n"
 SIDE, NOISE = 256, 12
 """Side of an image, and sigma of its noise."""
 FIELD, INNER = np.s_[..., 64:192, 64:192], np.s_[..., 80:176, 80:176]

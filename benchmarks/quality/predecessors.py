@@ -56,9 +56,9 @@ from emdiffuse.imaging.warping import bin_image
 from emdiffuse.models.description import read_description
 
 PREDECESSORS = {
-    "emdiffuse-n": ("emdiffuse-n@8",),
+    "emdiffuse-n": ("emdiffuse-n@9",),
     "emdiffuse-r": ("emdiffuse-r@6",),
-    "vemdiffuse": ("vemdiffuse@8",),
+    "vemdiffuse": ("vemdiffuse@9",),
 }
 CLEAN: dict[str, tuple[str, Any]] = {
     "axons": ("more/axon_sem_rat7_1024.tif", np.s_[300:524, 300:524]),

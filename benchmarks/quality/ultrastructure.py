@@ -1,6 +1,6 @@
 """How much of the ultrastructure that real sections show is still there in the isotropic volume.
 
-    python -m benchmarks ultrastructure DATA [--models vemdiffuse@7 vemdiffuse] [--parts resolved real]
+    python -m benchmarks ultrastructure DATA [--models vemdiffuse@9 vemdiffuse] [--parts resolved real]
 
 DATA is the folder of public files (`config/pretrained/README.md`). No model was trained on these fields.
 Each result is averaged over the depth of every section. Fine detail is what a Gaussian of 1.2 pixels removes.
@@ -69,12 +69,13 @@ class Field(NamedTuple):
     box: tuple[slice, ...]
     factor: int
     radius: float
+    instrument: str = "serial-sections"
 
 
 FIELDS = {
     "SEM sections": Field("mouse_cortex_atum_se_63x480.tif", np.s_[20:32, 112:368, 112:368], 5, 3.2),
     "TEM sections": Field("vnc_sections_13x512.tif", np.s_[:8, 240:496, 240:496], 10, 3.8),
-    "block face": Field("brain_sbfsem_20x640.tif", np.s_[8:18, 320:576, 320:576], 7, 2.4),
+    "block face": Field("brain_sbfsem_20x640.tif", np.s_[8:18, 320:576, 320:576], 7, 2.4, "sbf-sem"),
 }
 
 
@@ -100,7 +101,7 @@ class Sites(NamedTuple):
 def main(
     data: Path,
     *,
-    models: Annotated[Sequence[str], "shipped models or folders"] = ("vemdiffuse@7", "vemdiffuse"),
+    models: Annotated[Sequence[str], "shipped models or folders"] = ("vemdiffuse@9", "vemdiffuse"),
     parts: Sequence[Part] = get_args(Part),
     picture: Annotated[Path | None, "where to draw the real stacks, and what was removed"] = None,
 ) -> None:
@@ -146,8 +147,8 @@ def compare_real_stacks(data: Path, models: Sequence[str], picture: Path | None)
         field = FIELDS[name]
         structures = known_structures(sections, field.radius)
         marked = to_uint8(sections + sum(structures)).astype(np.float32)
-        marked_volumes = dict(restorations(marked, field.factor, models))
-        for method, volume in restorations(sections, field.factor, models):
+        marked_volumes = dict(restorations(marked, field.factor, models, field.instrument))
+        for method, volume in restorations(sections, field.factor, models, field.instrument):
             volumes[name, method] = volume
             change = section_averages(marked_volumes[method] - volume, len(sections))
             shares = [share_of(change, (marked - sections) * (each != 0)) for each in structures]
@@ -177,13 +178,15 @@ def aligned(data: Path, field: Field) -> Images:
         return np.asarray(tifffile.imread(folder / "aligned.tif")[:, EDGE:-EDGE, EDGE:-EDGE], np.float32)
 
 
-def restorations(sections: Images, factor: int, models: Sequence[str]) -> Iterator[tuple[str, Images]]:
+def restorations(
+    sections: Images, factor: int, models: Sequence[str], instrument: str = "serial-sections"
+) -> Iterator[tuple[str, Images]]:
     grid = SliceGrid(len(sections), Fraction(factor), thickness=Fraction(1))
     for kind in ("linear", "spline"):
         yield kind, interpolate(sections, grid, range(grid.length), kind)
     for model in models:
         result = emdiffuse.restore(
-            to_uint8(sections), model, instrument="serial-sections", factor=factor, align=False
+            to_uint8(sections), model, instrument=instrument, factor=factor, align=False
         )
         yield model, np.asarray(result, np.float32)
 

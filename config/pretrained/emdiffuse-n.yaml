@@ -1,4 +1,4 @@
-# The denoiser, in three stages from its predecessor; see README.md.
+# The denoiser, in three stages from version 8, at its full size; see README.md.
 #   snakemake --profile profiles/local --configfile config/pretrained/emdiffuse-n.yaml
 datasets:
   # In these pairs, both images are the same clean one.

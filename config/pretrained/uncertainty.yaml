@@ -23,5 +23,5 @@ models:
       simulated:
         {medulla_1: 18, medulla_2: 12, hemibrain: 10, gala: 10, celegans: 8, hela: 5, stained: 12, medulla_sharp: 12, gala_sharp: 14, hemibrain_sharp: 11}
     patches: {size: 64, overlap: 0, limit: 600, validation: 0.2, validation_datasets: [medulla_2]}
-    augmentation: {gain: 0.3, disturbances: true, denoiser: emdiffuse-n@9}
+    augmentation: {gain: 0.3, disturbances: true, denoiser: emdiffuse-n@10}
     training: {init_from: stages/vemdiffuse, steps: 300, batch: 8, mean_share: 0.875, uncertainty_share: 1, seed: 7}

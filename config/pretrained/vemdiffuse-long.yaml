@@ -27,9 +27,9 @@ models:
         {medulla_1: 28, medulla_2: 24, coarse_1: 6, coarse_2: 5, hemibrain: 13, gala: 12, celegans: 8, fibroblast: 4, hela: 7, islet: 7, stained: 56}
     patches:  # they only validate, apart from the sections
       {size: 64, overlap: 0, limit: 600, validation: 0.16, validation_datasets: [medulla_2, stained], sections: [cortex_nw, cortex_ne]}
-    augmentation: {gain: 0.3, disturbances: true, denoiser: emdiffuse-n@9}
+    augmentation: {gain: 0.3, disturbances: true, denoiser: emdiffuse-n@10}
     training:
-      init_from: vemdiffuse@9  # or the stage before
+      init_from: vemdiffuse@10  # or the stage before
       seed: 5  # another one for each stage, or it would see the same examples again
       steps: 40000
       minutes: 28

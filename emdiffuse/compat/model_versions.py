@@ -19,9 +19,11 @@ LAST_STANDALONE_VERSIONS = {"emdiffuse-n": 6, "emdiffuse-r": 3, "vemdiffuse": 4}
 KNOWN_FAULTS = {
     **{f"vemdiffuse@{number}": "invents more detail than later versions" for number in (3, 4)},
     **{f"vemdiffuse@{number}": "erases vesicles and other detail in real sections" for number in (5, 6, 7)},
+    **{f"vemdiffuse@{number}": "can fill microtubules in noisy sections" for number in (8, 9)},
     "emdiffuse-n@2": "turns noise into fine detail, and erases fine lattices",
     **{f"emdiffuse-n@{number}": "can draw faint ridges into very noisy scans" for number in (3, 4, 5, 6)},
     "emdiffuse-n@7": "can turn dense filaments and granules into smooth grey",
+    **{f"emdiffuse-n@{number}": "can fill microtubules in stacks of noisy sections" for number in (8, 9)},
     "emdiffuse-r@2": "turns noise into fine detail, and weakens fine lattices",
     "emdiffuse-r@5": "oversharpens some clean images",
     "emdiffuse-r@6": "can erase cristae and vesicles in clean images",
@@ -67,7 +69,8 @@ def newer_version_notice(version: str | None, instruction: str) -> str | None:
     if version == latest:
         return None
     remedy = instruction.format(latest)
-    return f"continues with {version}, which it started with; {remedy} to use the newer version"
+    fault = f" and which {KNOWN_FAULTS[version]}" if version in KNOWN_FAULTS else ""
+    return f"continues with {version}, which it started with{fault}; {remedy} to use the newer version"
 
 
 def warn_if_outdated(version: str, work: Path | str, instruction: str) -> bool:

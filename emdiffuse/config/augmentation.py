@@ -83,7 +83,7 @@ class Augmentation(Section):
         None,
         pattern=r"^emdiffuse-n@\d+$",
         description="Train a native model for gaps behind this version of the pretrained denoiser, such as "
-        "emdiffuse-n@9. Some gaps are denoised first. The network also sees what was removed, and learns "
+        "emdiffuse-n@10. Some gaps are denoised first. The network also sees what was removed, and learns "
         "how much of it is tissue.",
     )
     scan_noise: ScanNoise | None = added_field(

@@ -139,8 +139,8 @@ class Examples(Section):
     teacher: str | None = added_field(
         None,
         pattern=r"^emdiffuse-[nr]@\d+$",
-        description="A version of the pretrained model, such as emdiffuse-n@8. The mean is held close to its "
-        "result on all but the `heavy` examples, so that it does not forget what that version knows.",
+        description="A version of the pretrained model, such as emdiffuse-n@10. The mean is held close to "
+        "its result on all but the `heavy` examples, so that it does not forget what that version knows.",
     )
 
 
@@ -347,7 +347,7 @@ class Model(Section):
         None,
         description="Use existing weights instead of training: a pretrained model (emdiffuse-n, emdiffuse-r, "
         "vemdiffuse), a model folder, or a published checkpoint (.pth). A project keeps the version of a "
-        "pretrained model that it first used, until you name another, such as emdiffuse-n@9.",
+        "pretrained model that it first used, until you name another, such as emdiffuse-n@10.",
     )
     recipe: Literal["published"] | None = added_field(
         None,

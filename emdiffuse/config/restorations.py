@@ -219,7 +219,7 @@ class Restoration(Section):
     dataset: Name = Field(description="The dataset to restore.")
     model: Name = Field(
         description="The model that restores it: an entry of `models`, or a pretrained model such as "
-        "`vemdiffuse@8`. Without it, the data decide, as in `emdiffuse enhance`.",
+        "`vemdiffuse@10`. Without it, the data decide, as in `emdiffuse enhance`.",
     )
     decide: bool | None = added_field(
         None,

@@ -194,10 +194,13 @@ def _survey_of(volume: Volume, request: ProjectRequest) -> InputSurvey:
     if metadata.kind == "images":
         # Data that are stored as separate images may still be consecutive slices of a stack.
         are_slices = bool(request.dataset.instrument) or not request.dataset.images
+        # Their store has no spacing, and no gaps to fill. But a stated distance chooses the denoising.
+        stated = request.dataset.whole_voxel_size
         return InputSurvey(
             stack=are_slices and volume.array.shape[0] > 1,
             pixel_size=known_pixel_size(pixel_size),
             has_spacing=False,
+            estimated_factor=stated[0] / min(stated[1:]) if stated else None,
         )
     if metadata.survey is not None:
         return metadata.survey

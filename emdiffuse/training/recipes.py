@@ -43,6 +43,8 @@ GPU_MINUTES = 20
 """The same for a GPU."""
 DETAIL_PATH_SPEED_UP = 2.5
 """A network with a detail path does so much less work that a GPU needs a batch this many times as large."""
+FEWER_BLOCKS_SPEED_UP = 2
+"""The same for a denoiser that lacks blocks at its coarse levels, as the pretrained one does."""
 DATA_SCALE_RANGE = (0.1, 12)
 """The amount of data scales with the training time, within these limits; the upper one bounds the store."""
 STEPS_PER_MINUTE = 3000
@@ -77,6 +79,9 @@ def fine_tuning_recipe(task: str, start: str, device: DeviceKind, side: int = 0)
     patches, training = gpu_settings(side) if device == "gpu" else _cpu_settings(task)
     if device == "gpu" and getattr(description.network, "detail_channels", None):
         training["batch"] = round(DETAIL_PATH_SPEED_UP * training["batch"])
+    mean = getattr(description.network, "mean", None)
+    if device == "gpu" and mean and mean.decoder_blocks:
+        training["batch"] *= FEWER_BLOCKS_SPEED_UP
     training = {"init_from": start, **training, **FINE_TUNING_SETTINGS}
     network = {} if is_shipped_name(start) else inherited
     augmentation: dict[str, Any] = {}

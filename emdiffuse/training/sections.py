@@ -14,10 +14,11 @@ import numpy as np
 import torch
 from torch import Tensor, nn
 
-from emdiffuse.config.shipped import model_folder
+from emdiffuse.config.shipped import ModelRef, model_ref
 from emdiffuse.core.batch import Batch
 from emdiffuse.core.flow import NativeProcess
 from emdiffuse.core.slice_grid import CONDITION_OFFSETS
+from emdiffuse.decision.decision import denoises_alone
 from emdiffuse.models.devices import upload
 from emdiffuse.models.filters import reproducible_gaussian
 from emdiffuse.models.inference import RestorationModel, load_cached_model
@@ -89,9 +90,19 @@ class SectionLoss:
         if name is None:
             return torch.stack([measured, measured])
         if number not in self._denoised:
-            denoiser = load_cached_model(model_folder(name), str(self.start.device))
-            # `fuse_tensors` denoises the first slice of its input with the help of the others.
-            orders = [sorted(range(BLOCK_DEPTH), key=lambda n: abs(n - z)) for z in range(BLOCK_DEPTH)]
-            fused = [fuse_tensors(denoiser, measured[order]).denoised for order in orders]
-            self._denoised[number] = torch.stack(fused).to(measured.device)
+            factor = float(self.sections.factors[number])
+            self._denoised[number] = self._denoise(measured, model_ref(name), factor)
         return torch.stack([measured, self._denoised[number]])
+
+    def _denoise(self, sections: Tensor, denoiser: ModelRef, factor: float) -> Tensor:
+        """Denoise sections (z, y, x), with their neighbours if a restoration would use these."""
+        model = load_cached_model(denoiser.folder, str(self.start.device))
+        count = 1 if denoises_alone(denoiser, factor) else BLOCK_DEPTH
+        is_close = model.description.knows_resampling
+        denoised = []
+        for z in range(BLOCK_DEPTH):
+            # `fuse_tensors` denoises the first slice of its input with the help of the others.
+            nearest_first = sorted(range(BLOCK_DEPTH), key=lambda n: abs(n - z))
+            stack = sections[nearest_first[:count]]
+            denoised.append(fuse_tensors(model, stack, is_close=is_close).denoised)
+        return torch.stack(denoised).to(sections.device)

@@ -11,7 +11,7 @@ import pytest
 import simulated
 import torch
 import yaml
-from helpers import RESAMPLING_DENOISER, ROOT
+from helpers import ROOT
 from safetensors.torch import load_file
 
 from emdiffuse.config.shipped import SHIPPED_FOLDER, model_folder, newest_version, read_model_table
@@ -106,8 +106,8 @@ def test_small_denoiser_learns_one_part_at_a_time(part, trained, load, tmp_path,
     for folder in examples.LIGHT | examples.HEAVY | examples.RECORDED:
         load("prepare").pair(tmp_path / "raw" / folder, "0", simulated.with_noise(clean, 20), clean)
 
-    run(distil, part, "raw", "out", "--minutes", 0.005, "--start", RESAMPLING_DENOISER)
-    start, weights = weights_of(RESAMPLING_DENOISER), weights_of("out")
+    run(distil, part, "raw", "out", "--minutes", 0.005, "--start", model_folder("emdiffuse-n"))
+    start, weights = weights_of(model_folder("emdiffuse-n")), weights_of("out")
     changed = [name for name, values in weights.items() if not values.equal(start[name])]
     assert all(values.isfinite().all() for values in weights.values())
     assert any(name.startswith(trained) for name in changed)

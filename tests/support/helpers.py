@@ -18,8 +18,6 @@ from emdiffuse.stores.volume import write_image_metadata
 
 ROOT = Path(__file__).parents[2]
 INTENSITY = {"minimum": 0.0, "maximum": 255.0, "low": 20.0, "high": 230.0}
-RESAMPLING_DENOISER = ROOT / "pretraining/stages/emdiffuse-n"
-"""A denoiser that knows resampled noise, and so denoises distant slices alone."""
 
 
 def made_once(factory: pytest.TempPathFactory, name: str, fill: Callable[[Path], object]) -> Path:

@@ -86,7 +86,7 @@ MULTIPLICATION_SECONDS = 56e-12
 """Time of a network per multiplication in its blocks; that of its other layers is included."""
 NORMALISED_BLOCK_COST = 2
 """Time of a multiplication in a native network, relative to one in a mean network, which has no norms."""
-STUDENT_COST = 0.5
+STUDENT_COST = 0.9
 """Time of denoising a slice with its close neighbours by the student, relative to denoising it alone."""
 FUSION_COST = 3
 """The same for a denoiser without a student, such as a user's own; see `models.neighbours.fusion`."""

@@ -285,7 +285,8 @@ class StalenessChecker:
         if self._description(model).task != settings.task:
             return "task changed"
         if version := imported_version(settings.weights or "", folder):
-            self._offer_upgrade(model, version, "set `weights: {}`")
+            # The configuration may lack this entry, which then needs its task too.
+            self._offer_upgrade(model, version, f"set `task: {settings.task}` and `weights: {{}}`")
             return None
         source = model_folder(settings.weights or "")
         if source.is_dir():

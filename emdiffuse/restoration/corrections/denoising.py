@@ -103,7 +103,7 @@ def fuse_tensors(
     new_filter = WienerFilter if is_close else BoundedWienerFilter
     stack = stack.to(model.working_device)
     denoise_image = partial(denoise, model, ensemble=ensemble)
-    with torch.autocast(stack.device.type, enabled=False):  # the filter needs float32, whoever calls it
+    with torch.autocast(stack.device.type, enabled=False):  # the filter always needs float32
         if len(stack) == 1:
             return FusedSlice(denoise_image(stack[0]), stack[0], 0.0)
         if model.description.student:

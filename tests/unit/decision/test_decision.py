@@ -6,7 +6,6 @@ from itertools import combinations, product
 from pathlib import Path
 
 import pytest
-from helpers import RESAMPLING_DENOISER
 
 from emdiffuse.config.shipped import model_folder, model_ref, newest_version
 from emdiffuse.decision.decision import decide, explicit_chain
@@ -44,32 +43,33 @@ def summary(decision):
 TABLE = [
     ({}, InputSurvey(), "emdiffuse-n"),
     (SBF, InputSurvey(factor=4), "emdiffuse-n"),
-    ({}, stack(4), "emdiffuse-n+"),
-    ({"model": "emdiffuse-n"}, stack(4), "emdiffuse-n"),
+    ({}, stack(3), "emdiffuse-n+"),
+    ({}, stack(4), "emdiffuse-n"),
+    ({"model": "emdiffuse-n"}, stack(3), "emdiffuse-n"),
     ({"denoiser": OWN}, stack(4), f"{OWN}+"),
     ({"without": "3"}, stack(1, missing=True), "correct emdiffuse-n+"),
     ({"damage_mask": "a.tif"}, stack(1), "correct emdiffuse-n+"),
     ({"model": "emdiffuse-r"}, stack(1), "emdiffuse-r"),
     ({"model": "vemdiffuse"}, stack(4), "correct denoise vemdiffuse"),
     ({"model": "vemdiffuse@2", "align": True}, stack(4), "correct align denoise vemdiffuse@2"),
-    ({"model": "vemdiffuse", "strength": 0.5}, stack(4), "correct emdiffuse-n+? vemdiffuse"),
+    ({"model": "vemdiffuse", "strength": 0.5}, stack(3), "correct emdiffuse-n+? vemdiffuse"),
     (FIB, stack(1.05), "correct align emdiffuse-n+"),
     (FIB, stack(0.5, missing=True), "correct align emdiffuse-n+"),
     (FIB, stack(1, missing=True), "correct align emdiffuse-n+ vemdiffuse"),
     (FIB, stack(0.99, uneven=True), "correct align emdiffuse-n+ vemdiffuse"),
     (FIB, stack(1.06), "correct align emdiffuse-n+? vemdiffuse"),
-    (FIB, stack(4), "correct align emdiffuse-n+? vemdiffuse"),
-    (SBF, stack(8), "correct align emdiffuse-n+? vemdiffuse"),
-    (SBF, stack(9), "correct align emdiffuse-n+? vemdiffuse"),
+    (FIB, stack(3), "correct align emdiffuse-n+? vemdiffuse"),
+    (FIB, stack(4), "correct align emdiffuse-n? vemdiffuse"),
+    (SBF, stack(9), "correct align emdiffuse-n? vemdiffuse"),
     (SBF | FIFTH, stack(9), "correct align emdiffuse-n@7+? vemdiffuse@5"),
     ({"model": "vemdiffuse", "denoise_first": False}, stack(4), "correct vemdiffuse"),
-    (FIB | {"denoise_first": True}, stack(4), "correct align emdiffuse-n+ vemdiffuse"),
+    (FIB | {"denoise_first": True}, stack(4), "correct align emdiffuse-n vemdiffuse"),
     (FIB | {"denoise_first": False}, stack(4), "correct align vemdiffuse"),
     (FIB | {"strength": 0, "align": False}, stack(4), "correct vemdiffuse"),
     (FIB | {"model": "vemdiffuse"}, stack(1, missing=True), "correct align emdiffuse-n+ vemdiffuse"),
     (SBF | {"model": "linear"}, stack(4), "correct align linear"),
-    (SBF | {"model": "linear", "denoise_first": True}, stack(4), "correct align emdiffuse-n+ linear"),
-    (SBF | {"model": "emdiffuse-n"}, stack(4), "correct align emdiffuse-n+"),
+    (SBF | {"model": "linear", "denoise_first": True}, stack(4), "correct align emdiffuse-n linear"),
+    (SBF | {"model": "emdiffuse-n"}, stack(3), "correct align emdiffuse-n+"),
     (SBF | {"model": "emdiffuse-n@6"}, stack(4), "align emdiffuse-n@6"),
     (SBF | {"model": "vemdiffuse@3"}, stack(4), "correct align denoise vemdiffuse@3"),
     (SBF | {"model": "vemdiffuse@3", "denoiser": OWN}, stack(4), f"correct align {OWN}+? vemdiffuse@3"),
@@ -85,7 +85,7 @@ def test_steps(options, survey, expected):
     # the keys that a plan hashes stand for the step that its workers execute
     hashed = denoising_from_keys(decision.sampler, decision.fills_gaps, decision.denoiser is not None)
     if decision.step(Denoise) or decision.step(DenoiseForNetwork):
-        assert hashed == decision.denoising
+        assert hashed == replace(decision.denoising, close_neighbours=False, returned_detail=None)
     elif decision.fills_gaps:
         assert not hashed.shown_in_result
     # a stopped run finds its steps again from these keys
@@ -280,7 +280,7 @@ def test_request_still_gives_the_settings_of_a_restoration():
             "keep the slices as they were measured, without denoising",
         ),
         ({}, InputSurvey(), 1, "denoise the image with emdiffuse-n"),
-        ({}, stack(4), 1, "denoise all slices with emdiffuse-n, using their neighbours"),
+        ({}, stack(3), 1, "denoise all slices with emdiffuse-n, using their neighbours"),
         ({"model": "emdiffuse-n"}, stack(4), 1, "denoise all slices with emdiffuse-n"),
         (
             SBF | {"model": "emdiffuse-n", "neighbours": False},
@@ -391,7 +391,7 @@ def test_restoration_records_the_models_and_the_tiling():
     ],
 )
 def test_distance_of_the_slices_decides_how_they_are_denoised(options, survey, expected):
-    decision = decide(request(**{"denoiser": str(RESAMPLING_DENOISER)} | options), survey)
+    decision = decide(request(**options), survey)
     step = decision.denoising
     if step.neighbours:
         assert expected == ("close neighbours" if step.close_neighbours else "neighbours with safeguards")

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import numpy as np
 import pytest
-from helpers import RESAMPLING_DENOISER, volume_facts
+from helpers import volume_facts
 
 from emdiffuse.config import Dataset, Sampler, layout
 from emdiffuse.config.shipped import model_folder, model_ref
@@ -145,7 +145,7 @@ def test_version_is_pinned_only_if_there_are_several(weights, pinned):
 
 
 def test_saved_decision_keeps_how_slices_are_denoised(decide, tmp_path):
-    shutil.copy(RESAMPLING_DENOISER / "model.json", layout.model(tmp_path, "own_n"))
+    shutil.copy(model_folder("emdiffuse-n") / "model.json", layout.model(tmp_path, "own_n"))
     sections = {"dataset": {"instrument": "serial-sections"}, "denoiser": "own_n"}
     distant = decide(40, **sections).denoising
     assert (distant.neighbours, distant.returned_detail) == (False, "at structures")

@@ -21,7 +21,7 @@ def test_warning_advises_the_newest_version_whether_a_name_or_a_folder_is_given(
 
 
 def test_other_models_get_no_warning():
-    assert not fault_notices(None, "vemdiffuse", "vemdiffuse@8", "emdiffuse-n@8", "mine/vemdiffuse@7")
+    assert not fault_notices(None, "vemdiffuse", "vemdiffuse@10", "emdiffuse-n@10", "mine/vemdiffuse@7")
 
 
 @pytest.mark.parametrize(

@@ -16,6 +16,7 @@ VERSIONS = {
     "emdiffuse-n@7": ("7b150f75ccaa93bf", "730c1e57c9291ab9"),
     "emdiffuse-n@8": ("7b150f75ccaa93bf", "0bc50fbbf2f577c7"),
     "emdiffuse-n@9": ("b71a337346997113", "a81a3d67e8c5a936"),
+    "emdiffuse-n@10": ("4af334ed7bfef8a7", "2716012061f65ed7"),
     "emdiffuse-r@1": ("984a282c3654a0a1", "6ea184e2eac1359e"),
     "emdiffuse-r@2": ("565a88c69ebb0e8f", "36e546f9852d254a"),
     "emdiffuse-r@3": ("7ae0bcad02e16a08", "648bbb2c869de6e1"),
@@ -32,6 +33,7 @@ VERSIONS = {
     "vemdiffuse@7": ("dffc21ba856dea52", "d11788ef126fde9d"),
     "vemdiffuse@8": ("f9fa99d9e0d608a3", "6729f63bf2661531"),
     "vemdiffuse@9": ("9993c3583765e614", "7482a08eb83c7947"),
+    "vemdiffuse@10": ("9993c3583765e614", "3d71545b8d065264"),
     "linear@1": ("100d85f9c25a8b8f", "164cca613d8cbf31"),
 }
 """The beginning of the checksum of the weights, and of the hash of everything that can change a voxel."""

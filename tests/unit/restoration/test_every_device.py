@@ -14,7 +14,7 @@ import pytest
 import tifffile
 import torch
 from exhaustive import marked
-from helpers import RESAMPLING_DENOISER, write_volume
+from helpers import write_volume
 from learning import model_settings, train_briefly
 from restoring import image_model, settings, volumes
 
@@ -51,7 +51,7 @@ TASKS = {
     "gaps": ("vemdiffuse", np.s_[:13:6], {"factor": 6}),
     "noisy gaps": ("vemdiffuse@2", np.s_[:13:6], {"factor": 6, "denoise_first": True}),
     "thick gaps": ("vemdiffuse", np.s_[:13:6], {"factor": 6, "thickness": 1, "consistent": False}),
-    "sections": ("vemdiffuse", np.s_[:13:6], {"denoiser": RESAMPLING_DENOISER, **SECTIONS}),
+    "sections": ("vemdiffuse", np.s_[:13:6], SECTIONS),
     "image": ("emdiffuse-n", 0, {}),
     "stack": ("emdiffuse-n", np.s_[:3], {"neighbours": True}),
     "enlarged": ("emdiffuse-r", 0, {}),

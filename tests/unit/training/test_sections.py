@@ -6,6 +6,7 @@ import numpy as np
 import pytest
 import torch
 from helpers import write_volume
+from simulated import with_noise
 
 from emdiffuse.config import Config, Model
 from emdiffuse.config.shipped import model_folder
@@ -53,6 +54,21 @@ def test_sections_outside_the_mask_stay_out(specimen, tmp_path, monkeypatch):
     blocks, factors = store_with(specimen, tmp_path, slices, mask=mask).sections
     assert len(blocks) > 10 and set(factors) == {4}
     assert blocks.mean((1, 2, 3)).max() < 0.2
+
+
+@pytest.mark.parametrize(("factor", "is_alone"), [(2, False), (8, True)])
+def test_section_is_denoised_with_its_neighbours_only_if_they_are_close(factor, is_alone, specimen):
+    start = RestorationModel.load(model_folder("vemdiffuse"))
+    noisy = np.float32(with_noise(specimen[:5, :40, :40], 20) / 128 - 1)
+    among_others = noisy[:, ::-1].copy()
+    among_others[2] = noisy[2]
+
+    def target(block):
+        loss = SectionLoss(SectionBlocks(block[None], np.float32([factor])), start, start.process)
+        _, section = loss.example(np.random.default_rng(0))
+        return section
+
+    assert target(noisy).equal(target(among_others)) == is_alone
 
 
 @pytest.mark.exhaustive

@@ -5,7 +5,6 @@ import pytest
 import simulated
 import tifffile
 import torch
-from helpers import RESAMPLING_DENOISER
 from scipy.ndimage import gaussian_filter
 
 import emdiffuse
@@ -137,7 +136,7 @@ def test_texture_that_sections_do_not_share_is_kept():
 
 @pytest.mark.parametrize(
     "settings",
-    [{"denoiser": RESAMPLING_DENOISER, "neighbours": True}, {"denoiser": "emdiffuse-n@9"}],
+    [{"neighbours": True}, {"denoiser": "emdiffuse-n@9"}],
     ids=["on request", "an earlier denoiser"],
 )
 def test_sections_that_still_meet_their_neighbours_keep_their_own_texture(settings):

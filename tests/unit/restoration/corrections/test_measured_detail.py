@@ -5,7 +5,6 @@ import pytest
 import simulated
 import tifffile
 import torch
-from helpers import RESAMPLING_DENOISER
 from scipy.ndimage import gaussian_filter
 
 import emdiffuse
@@ -18,7 +17,7 @@ SLICES = np.float32(simulated.with_noise(TISSUE, 14))
 
 
 def restore(slices=SLICES, instrument="serial-sections", **settings):
-    settings |= {"denoiser": RESAMPLING_DENOISER, "factor": FACTOR, "align": False}
+    settings |= {"factor": FACTOR, "align": False}
     return emdiffuse.restore(slices, instrument=instrument, **settings)
 
 
@@ -95,7 +94,7 @@ def test_result_for_one_instrument_does_not_pass_for_that_of_the_other():
 )
 def test_real_sections_keep_their_fine_anatomy(real_data, settings):
     stack = tifffile.imread(real_data / "more/vnc_sections_20x96x256.tif")[10:18]
-    restored = emdiffuse.restore(stack, denoiser=RESAMPLING_DENOISER, **settings)
+    restored = emdiffuse.restore(stack, **settings)
     section = restored[40:50].mean(0) if settings else restored[4]
     measured, kept = (
         gaussian_filter(np.float32(image), 1.2) - gaussian_filter(np.float32(image), 3)
