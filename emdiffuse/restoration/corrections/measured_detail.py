@@ -25,7 +25,7 @@ FINE_STEPS = (1, 2, 4)
 """Those that then remove the second band, up to a Gaussian of about 3.5 pixels."""
 WINDOW_STEPS = (1, 1, 1, 2)
 """Those that average the powers, as a Gaussian of about 2 pixels would."""
-EVEN_SHARES = (0.05, 0.4)
+EVEN_SHARES = (0.02, 0.2)
 """The shares of the finest band and of the next. The finest holds most of the grain."""
 PLAIN_SHARES = (0.05, 0.5)
 """The shares where the result shows no structure."""
