@@ -305,7 +305,7 @@ class _Assembly:
         terms = (weight * image for weight, image in zip(weights.tolist(), section, strict=True))
         average = reduce(torch.add, terms)
         measured = read_without_flicker(self.plan, self.volume, z, self.yx_box)
-        residual = _to_device_of(section, measured) - average
+        residual = (_to_device_of(section, measured) - average).nan_to_num_(0)  # NaN would spread
         hidden = unmeasured_mask(self.plan, self.volume, z, self.yx_box)
         if hidden.any():  # nothing was measured there
             residual.masked_fill_(upload(hidden, section.device), 0)

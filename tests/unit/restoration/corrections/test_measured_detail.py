@@ -55,6 +55,14 @@ def test_result_comes_closer_to_the_measured_slices_unless_that_is_refused(instr
     assert 0.03 < returned_share(default - without, SLICES - without) < 0.5
 
 
+@pytest.mark.parametrize("consistent", [None, True])
+def test_voxel_without_a_value_takes_no_tissue_with_it(consistent):
+    slices = SLICES.copy()
+    slices[2, 40, 60] = np.nan
+    restored = np.asarray(restore(slices, nan="mask", consistent=consistent))
+    assert np.isnan(restored).sum() <= FACTOR
+
+
 @pytest.mark.parametrize("instrument", INSTRUMENTS)
 def test_any_region_alone_equals_the_whole(instrument):
     whole = np.asarray(restore(instrument=instrument, tile=112))
