@@ -105,7 +105,8 @@ def record_request(settings: Enhancement, plan: Plan) -> None:
 
 def resumed_decision(data: OpenedInput, output: Path) -> Decision[Enhancement] | None:
     """Return the steps with which the interrupted work on an output began; None if there is no such work."""
-    plan = read_started_plan(work_folder(output, "restoring") / "plan.json")
+    # An edited plan is made again, but it still names the models whose shards can be kept.
+    plan = read_started_plan(work_folder(output, "restoring") / "plan.json", verify=False)
     current = data.decision
     if plan is None or not _is_plan_for(plan, data):
         return None

@@ -29,10 +29,10 @@ UNHASHED_FIELDS = (
 """Fields of a plan that change voxels, but that its hash does not cover."""
 
 
-def read_started_plan(path: Path) -> Plan | None:
-    """Return the plan that is stored at a path, if anything has been computed for it."""
+def read_started_plan(path: Path, verify: bool = True) -> Plan | None:
+    """Return the plan that is stored at a path, if anything has been computed for it; see `read_plan`."""
     try:
-        plan = read_plan(file_or_backup(path))
+        plan = read_plan(file_or_backup(path), verify)
     except StoreError:
         return None
     return plan if _has_voxels(plan) else None
@@ -74,7 +74,7 @@ def stored_plan_warnings(plan: Plan, model: ModelDescription) -> Iterator[str]:
     if is_of_other_version and denoises_stack and not is_finished(plan.restored) and _has_voxels(plan):
         yield (
             "another version began this result, and noisy slices can get a seam where it stopped; to rule "
-            "that out, restore them into a new output (in a project, use `--forcerun restore`)"
+            "that out, restore them into a new output (in a project, use `--forcerun plan restore`)"
         )
 
 

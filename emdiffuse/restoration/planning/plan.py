@@ -492,8 +492,8 @@ def write_plan(plan: Plan, path: Path) -> None:
     backup_path(path).unlink(missing_ok=True)  # or `begun` could read the previous plan from it
 
 
-def read_plan(path: Path) -> Plan:
-    """Read a plan; one that is missing, unreadable or edited raises `StoreError`."""
+def read_plan(path: Path, verify: bool = True) -> Plan:
+    """Read a plan, or raise `StoreError`. With `verify`, an edited plan is refused too."""
     try:
         text = read_regular_file(path)
     except OSError as error:
@@ -510,7 +510,7 @@ def read_plan(path: Path) -> Plan:
         fields = text
         checksum = None  # refused below
     plan = parse_record(Plan, fields, path, StoreError, "run the stage `plan` again")
-    if checksum != digest(content) and checksum != unversioned_checksum(plan):
+    if verify and checksum != digest(content) and checksum != unversioned_checksum(plan):
         raise StoreError(
             f"{path}: the checksum does not match the content: the plan was edited; run the stage `plan` "
             "again",

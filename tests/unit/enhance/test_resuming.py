@@ -1,5 +1,7 @@
 """A stopped `enhance` takes its steps from its stored plan, unless the request has changed."""
 
+import json
+
 import pytest
 import simulated
 import tifffile
@@ -45,6 +47,25 @@ def test_new_defaults_leave_a_stopped_run_alone(model, options, has_record, tmp_
     assert (plan.as_json(), now) == (begun.as_json(), written)
     other, _ = stopped(empty="restore")
     assert other.sampler.hide_annotations and not begun.sampler.hide_annotations
+
+
+def test_edited_plan_of_an_earlier_model_keeps_its_shards(tmp_path, monkeypatch):
+    tifffile.imwrite(tmp_path / "a.tif", simulated.with_noise(simulated.tissue((5, 32, 32)), 25))
+    work = tmp_path / ".b.tif.restoring"
+    monkeypatch.setattr(one_file, "write", lambda *_, **__: 1 / 0)
+
+    def stopped():
+        request = with_settings(Enhancement(model_ref("linear")), {"factor": 3, "strength": 0.9})
+        with pytest.raises(ZeroDivisionError):
+            one_file.enhance(tmp_path / "a.tif", tmp_path / "b.tif", request)
+        return (read_plan(work / "plan.json").finest_level / "c/0/0/0").stat().st_mtime_ns
+
+    with monkeypatch.context() as earlier_version:
+        earlier_version.setattr(decision, "SHIPPED_DENOISER", model_ref("emdiffuse-n@9"))
+        written = stopped()
+    plan = json.loads((work / "plan.json").read_text())
+    (work / "plan.json").write_text(json.dumps(plan | {"model": "/moved/linear"}))
+    assert stopped() == written
 
 
 @pytest.mark.parametrize(
