@@ -74,7 +74,9 @@ def restoration_provenance(
         "sampler": settings.sampler.model_dump(mode="json"),
         "tiling": settings.tiling.model_dump(mode="json"),
     }
-    if detail:  # it follows from the instrument, which nothing else here covers
+    # The detail follows from the instrument, which nothing else here covers. Only thick slices whose
+    # consistency is left open get any.
+    if detail and settings.sampler.consistent is None:
         parameters["returned_detail"] = detail
     return stage_provenance("restore", f"{settings.dataset} by {settings.model}", parameters, *inputs)
 
