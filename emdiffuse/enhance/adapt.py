@@ -46,6 +46,7 @@ from emdiffuse.config.migrations import migrate, with_format_version
 from emdiffuse.config.reading import PAIR_READING_KEYS, Reading
 from emdiffuse.config.settings import parse, parse_record
 from emdiffuse.config.shipped import model_ref, shipped_model_for
+from emdiffuse.decision.decision import denoises_alone
 from emdiffuse.decision.request import ascii_name
 from emdiffuse.enhance.adapt_choice import (
     TargetData,
@@ -57,7 +58,7 @@ from emdiffuse.enhance.adapt_choice import (
 from emdiffuse.enhance.adapt_settings import proposed_model, usable_pair_count
 from emdiffuse.enhance.adapt_stacks import choose_on_pages, held_out_pages
 from emdiffuse.enhance.check import volume_to_test
-from emdiffuse.enhance.distillation import MIN_SLICES, estimate_gain, write_pairs
+from emdiffuse.enhance.distillation import MIN_SLICES, TOO_DISTANT, estimate_gain, write_pairs
 from emdiffuse.enhance.hints import log_hint
 from emdiffuse.enhance.inputs import OpenedInput
 from emdiffuse.enhance.lazy import Restored
@@ -279,7 +280,16 @@ def _open_dataset(data: RawData, settings: Enhancement, proposal: ModelProposal)
             f"{path}: a denoiser learns from neighbouring slices, and needs {MIN_SLICES} or more; to "
             "train it on separate noisy images, make a project with `emdiffuse init --train`"
         )
+    if _uses_distillation(proposal, settings) and _is_denoised_alone(opened, settings):
+        logger.warning(
+            "%s: %s, so the result will not be used; add pairs with clean images", path, TOO_DISTANT
+        )
     return opened
+
+
+def _is_denoised_alone(data: OpenedInput, settings: Enhancement) -> bool:
+    """Return whether the starting model denoises the slices of a stack without their neighbours."""
+    return denoises_alone(settings.given_model, data.survey.slice_distance)
 
 
 def _uses_distillation(proposal: ModelProposal, settings: Enhancement) -> bool:
@@ -349,7 +359,10 @@ def _train_without_pairs(
         with with_user_paths({}, quiet=True):
             _train(job, [write_pairs(volume, start, out) for volume, out in zip(noisy, pairs, strict=True)])
         if has_new_weights(job):
-            apply_choice(choose("noisy stack", estimate_gain(noisy, start, job.experiment / "best")), job)
+            measurement = estimate_gain(noisy, start, job.experiment / "best")
+            if any(_is_denoised_alone(data, settings) for data in inputs):
+                measurement = measurement._replace(fault=TOO_DISTANT)
+            apply_choice(choose("noisy stack", measurement), job)
     else:  # self-supervised training on the data themselves
         _train(job, volumes, settings.tissue_mask)
         if job.model.volumetric:

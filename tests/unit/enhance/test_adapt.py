@@ -310,6 +310,18 @@ def test_device_is_checked_before_the_data_are_searched(tmp_path):
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize(("spacing", "warns"), [(10, False), (80, True)])
+def test_denoiser_is_not_recommended_from_distant_slices(spacing, warns, specimen, tmp_path, caplog):
+    noisy = simulated.with_noise(specimen[:8, :64, :64], 25)
+    tifffile.imwrite(tmp_path / "a.tif", noisy, photometric="minisblack")
+    settings = Enhancement(model_folder("emdiffuse-n"), voxel_size=(spacing, 10, 10), device="cpu")
+    adapt(tmp_path / "a.tif", tmp_path / "mine", settings, minutes=0.03)
+    assert ("far apart" in caplog.text) == warns
+    if warns:
+        assert "the starting model, unchanged" in (tmp_path / "mine/README.md").read_text()
+
+
+@pytest.mark.slow
 def test_denoiser_is_adapted_to_a_narrow_stack(specimen, tmp_path, monkeypatch):
     tifffile.imwrite(
         tmp_path / "a.tif", simulated.with_noise(specimen[:8, :100, :48], 25), photometric="minisblack"
