@@ -357,14 +357,15 @@ def decide(
 ) -> None:
     """Choose the steps and models for a volume, from its instrument and voxel size."""
     from emdiffuse.decision.in_project import ProjectRequest, decide_restoration
+    from emdiffuse.registration.stacks.alignment_check import slice_distance
 
     request = parse(ProjectRequest, settings, "restoration")
     if request.fallbacks:
         from emdiffuse.enhance.choosing import judge  # loads PyTorch
 
-        decide_restoration(dataset, request, run, out, judge)
+        decide_restoration(dataset, request, run, out, slice_distance, judge)
     else:
-        decide_restoration(dataset, request, run, out)
+        decide_restoration(dataset, request, run, out, slice_distance)
 
 
 @app.command(rich_help_panel=STAGES_PANEL)

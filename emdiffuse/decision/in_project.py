@@ -35,6 +35,8 @@ from emdiffuse.stores.volume import Volume, open_volume
 
 Judge = Callable[[Volume, ModelRef, Decision[Request], Decision[Request]], Verdict]
 """Tests a trained model on a volume, given the steps with it and the steps without it."""
+DistanceFinder = Callable[[Volume], float | None]
+"""Returns the distance in pixels between the slices of a store, if it can be found."""
 
 
 class ProjectRequest(Section):
@@ -116,7 +118,12 @@ def decision_provenance(
 
 
 def decide_restoration(
-    source: Path, request: ProjectRequest, run: Path, out: Path, judge: Judge | None = None
+    source: Path,
+    request: ProjectRequest,
+    run: Path,
+    out: Path,
+    find_distance: DistanceFinder,
+    judge: Judge | None = None,
 ) -> None:
     """Decide how a registered volume is restored by the models of a `run`, and write ``steps.json``.
 
@@ -134,9 +141,10 @@ def decide_restoration(
         denoiser=models.get(request.default_denoiser or "", SHIPPED_DENOISER),
         filler=models.get(request.default_filler or "", SHIPPED_GAP_FILLER),
     )
+    survey = _survey_of(volume, request, find_distance)
 
     def decision_for(request: ProjectRequest) -> Decision[Request]:
-        return decide(request.as_request(models.__getitem__), _survey_of(volume, request), defaults)
+        return decide(request.as_request(models.__getitem__), survey, defaults)
 
     # Test each trained model against its fallback, and keep the better one in the request.
     choices = []
@@ -187,21 +195,20 @@ def is_pinned_version(weights: str | None) -> bool:
     return model.pinned and newest_version(model.name) > 1
 
 
-def _survey_of(volume: Volume, request: ProjectRequest) -> InputSurvey:
+def _survey_of(volume: Volume, request: ProjectRequest, find_distance: DistanceFinder) -> InputSurvey:
     """Return the stored survey of the raw data, or else derive one from the volume's metadata."""
     metadata = volume.facts
     spacing, pixel_size, _ = volume.voxel_size
     if metadata.kind == "images":
         # Data that are stored as separate images may still be consecutive slices of a stack.
         are_slices = bool(request.dataset.instrument) or not request.dataset.images
-        # Their store has no spacing, and no gaps to fill. But a stated distance chooses the denoising.
+        survey = InputSurvey(pixel_size=known_pixel_size(pixel_size), has_spacing=False)
+        if not are_slices or volume.array.shape[0] == 1:
+            return survey
+        # Their gaps are not filled, but their distance chooses the denoising.
         stated = request.dataset.whole_voxel_size
-        return InputSurvey(
-            stack=are_slices and volume.array.shape[0] > 1,
-            pixel_size=known_pixel_size(pixel_size),
-            has_spacing=False,
-            estimated_factor=stated[0] / min(stated[1:]) if stated else None,
-        )
+        distance = stated[0] / min(stated[1:]) if stated else find_distance(volume)
+        return replace(survey, stack=True, estimated_factor=distance)
     if metadata.survey is not None:
         return metadata.survey
     is_stack = volume.array.shape[0] > 1

@@ -33,7 +33,14 @@ from emdiffuse.config.shipped import ModelRef, model_ref, shipped_model_for
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.core.slice_grid import SliceGrid
 from emdiffuse.core.tiles import TILE_MULTIPLE
-from emdiffuse.decision.decision import correction_for, decide, explicit_chain, filling_step
+from emdiffuse.decision.decision import (
+    SHIPPED_DENOISER,
+    correction_for,
+    decide,
+    denoises_alone,
+    explicit_chain,
+    filling_step,
+)
 from emdiffuse.decision.steps import Decision, Denoise, DenoiseForNetwork, Enlarge, RestorationStep
 from emdiffuse.enhance.distillation import MIN_SLICES
 from emdiffuse.enhance.lazy import Restored
@@ -52,6 +59,7 @@ from emdiffuse.evaluation.checks.stack_denoising import compare_denoisers
 from emdiffuse.models.description import read_description
 from emdiffuse.models.importing import shipped_version
 from emdiffuse.models.inference import RestorationModel
+from emdiffuse.registration.stacks.alignment_check import slice_distance
 from emdiffuse.restoration.planning.grids import slice_grid
 from emdiffuse.restoration.planning.probes import MIN_WINDOW_SIDE, ProbeWindow, spread_windows
 from emdiffuse.restoration.running.conditions import neighbourhood
@@ -153,7 +161,9 @@ def _decision_variant(
     decision: EnhancementDecision, model: ModelRef, denoiser: ModelRef | None, sampler: Sampler
 ) -> EnhancementDecision:
     """Return a decision for the same data, but with other models or sampler settings."""
-    return Decision(explicit_chain(model, denoiser, sampler, InputSurvey()).steps, decision.request, sampler)
+    denoising = decision.denoising if denoiser else None
+    chain = explicit_chain(model, denoiser, sampler, InputSurvey(), denoising)
+    return Decision(chain.steps, decision.request, sampler)
 
 
 def check_interpolation(volume: Volume, decision: EnhancementDecision, name: str) -> NoiseCheck:
@@ -192,13 +202,13 @@ def _model_name(decision: EnhancementDecision) -> str:
     return model_ref(version).label if version else decision.model.label
 
 
-def _with_shipped_model(decision: EnhancementDecision, task: str, **switches: bool) -> EnhancementDecision:
+def _with_shipped_model(decision: EnhancementDecision, task: str) -> EnhancementDecision:
     """Return the steps with which the user would restore the same data without training."""
     # Keep texture and sharpening for a fair comparison, because a sample has a larger error than a mean.
     kept = {"hide_annotations", "texture", "sharpen"}
     if decision.denoiser:
         kept |= {"denoise_first", "neighbours", "strength"}
-    sampler = Sampler.model_validate(decision.sampler.model_dump(include=kept) | switches)
+    sampler = Sampler.model_validate(decision.sampler.model_dump(include=kept))
     return _decision_variant(decision, model_ref(shipped_model_for(task)), decision.denoiser, sampler)
 
 
@@ -216,9 +226,20 @@ def check_noise(
             "`emdiffuse align SECOND FIRST ALIGNED`"
         )
     if shipped_version(decision.model.folder) is None:
-        shipped = _with_shipped_model(decision, "emdiffuse-n", neighbours=len(_usable_slices(volume)) > 1)
+        shipped = _with_shipped_denoiser(volume, decision)
         result = replace(result, shipped=measure_noise(volume, shipped, name, second))
     return result
+
+
+def _with_shipped_denoiser(volume: Volume, decision: EnhancementDecision) -> EnhancementDecision:
+    """Return the steps with which the user would denoise the same data without training."""
+    sampler = _with_shipped_model(decision, "emdiffuse-n").sampler
+    survey = InputSurvey()
+    if len(_usable_slices(volume)) > 1:
+        survey = InputSurvey(stack=True, has_spacing=False, estimated_factor=slice_distance(volume))
+    neighbours = survey.stack and not denoises_alone(SHIPPED_DENOISER, survey.slice_distance)
+    sampler = sampler.but(neighbours=neighbours)
+    return Decision(explicit_chain(SHIPPED_DENOISER, None, sampler, survey).steps, decision.request, sampler)
 
 
 def measure_noise(

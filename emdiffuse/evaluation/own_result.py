@@ -167,7 +167,7 @@ def compare_result(plan: Plan) -> ResultComparison | None:
 
 def load_or_compare(plan: Plan) -> ResultComparison | None:
     """Return the comparison of a project's stack, and save it; None also if a store is no longer whole."""
-    if plan.slices < 2 or (plan.facts.kind == "images" and plan.single_images):
+    if plan.slices < 2:
         return None
     if saved := saved_comparison(plan.restored):
         saved = complete_comparison(saved)
@@ -175,7 +175,10 @@ def load_or_compare(plan: Plan) -> ResultComparison | None:
         return ResultComparison._make(value if value.ndim else value.item() for value in values)
     comparison = None
     with suppress(StoreError, OutputError, OSError):  # the results may also be read-only
-        if open_volume(plan.input).made.hash == plan.source.hash and (comparison := compare_result(plan)):
+        measured = open_volume(plan.input)
+        has_findings = measured.facts.findings is not None  # only consecutive slices are examined
+        is_stack = plan.facts.kind == "volume" or not plan.single_images or has_findings
+        if is_stack and measured.made.hash == plan.source.hash and (comparison := compare_result(plan)):
             save_arrays(layout.comparison(plan.restored), {"hash": plan.hash, **comparison._asdict()})
     return comparison
 

@@ -32,7 +32,11 @@ from emdiffuse.registration.stacks.judging import (
     judge_alignment,
 )
 from emdiffuse.registration.stacks.solving import SolverSettings, can_be_judged, min_field_side
-from emdiffuse.registration.stacks.spacing import contradicting_spacing, spacing_for_alignment
+from emdiffuse.registration.stacks.spacing import (
+    contradicting_spacing,
+    estimated_spacing,
+    spacing_for_alignment,
+)
 from emdiffuse.registration.stacks.stack_figure import draw_quality
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.files.atomic import atomic_folder, write_json
@@ -171,6 +175,13 @@ def quality_report(volume: Volume, quality: AlignmentQuality) -> dict[str, Any]:
     """Return the content of the quality file."""
     dataset = volume.facts.dataset or volume.path.name.split(".")[0]
     return {"program": PROGRAM, "dataset": dataset, **quality, "doubt": _doubt_about_spacing(volume)}
+
+
+def slice_distance(volume: Volume) -> float | None:
+    """Return the distance in pixels between the slices of a store, as stated or else as estimated."""
+    z, _, x = volume.voxel_size
+    has_spacing = volume.facts.kind == "volume" or z != x  # images without one are stored with cubic voxels
+    return z / x if has_spacing else estimated_spacing(CachedVolume(volume))
 
 
 def _doubt_about_spacing(volume: Volume) -> str:

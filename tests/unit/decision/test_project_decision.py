@@ -54,7 +54,7 @@ def decide(tmp_path, monkeypatch, caplog):
             in_project, "open_volume", lambda path: volume(size=(spacing, 5, 5), dataset="cell")
         )
         chosen = request(default_denoiser="n", default_filler="v", **keys)
-        decide_restoration(Path("a.zarr"), chosen, tmp_path, OUT, judge)
+        decide_restoration(Path("a.zarr"), chosen, tmp_path, OUT, lambda _: None, judge)
         return read_decision(OUT)
 
     return run

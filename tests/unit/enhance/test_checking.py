@@ -97,6 +97,22 @@ def test_only_a_changed_model_is_compared_with_the_shipped_one(thin, tmp_path, n
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("factor", [2, 8])
+@pytest.mark.parametrize("name", ["vemdiffuse", "emdiffuse-n"])
+def test_renamed_copy_of_a_model_ties_with_the_shipped_one(name, factor, specimen, tmp_path):
+    own = shutil.copytree(model_folder(name), tmp_path / "own")
+    description = json.loads((own / "model.json").read_text())
+    (own / "model.json").write_text(json.dumps(description | {"name": "own"}))
+    slices = specimen[: 5 * factor, :96, :96].reshape(5, factor, 96, 96).mean(1)
+    noisy = np.random.default_rng(0).normal(slices, 15).astype(np.float32)
+
+    options = {"model": own, "instrument": "serial-sections", "align": False}
+    options = options if name == "vemdiffuse" else {"denoiser": own}
+    result = emdiffuse.check(noisy, voxel_size=(10 * factor, 10, 10), **options)
+    assert result.over_shipped.mean == pytest.approx(0, abs=0.01)
+
+
+@pytest.mark.slow
 def test_side_view_is_the_restoration_at_the_real_spacing(thin):
     part = thin[:4, :48, :64]
     result = emdiffuse.check(part, "vemdiffuse", voxel_size=(60, 10, 10), thickness=1)

@@ -12,8 +12,10 @@ import emdiffuse
 from emdiffuse.acquisition.conversion.provenance import conversion_provenance
 from emdiffuse.config import read_config
 from emdiffuse.config.shipped import model_folder
+from emdiffuse.evaluation.own_result import load_or_compare
 from emdiffuse.models.description import weights_hash
 from emdiffuse.project.completion import complete_config
+from emdiffuse.restoration.planning.plan import read_plan
 from emdiffuse.stores.provenance import read_provenance
 
 pytestmark = pytest.mark.slow
@@ -104,6 +106,19 @@ def test_project_denoises_a_stack_without_an_instrument_as_enhance_does(specimen
     tifffile.imwrite(path := tmp_path / "a.tif", noisy(specimen[:5, :64, :64]))
     restored = project(tmp_path / "run", "--raw", path, "--voxel-size", "10")
     np.testing.assert_array_equal(restored, emdiffuse.restore(path, voxel_size=(10, 10, 10)))
+
+
+@pytest.mark.parametrize(("step", "uses_neighbours"), [(1, True), (10, False)])
+def test_images_of_a_stack_are_denoised_by_their_distance_and_compared(
+    step, uses_neighbours, specimen, tmp_path
+):
+    sizes = {"PhysicalSizeZ": step / 100, "PhysicalSizeY": 0.01, "PhysicalSizeX": 0.01}
+    slices = noisy(specimen[: 5 * step : step], 10)
+    tifffile.imwrite(path := tmp_path / "a.ome.tif", slices, metadata={"axes": "ZYX", **sizes})
+    by_hand(tmp_path / "run", source=str(path), instrument="sbf-sem", images=True)
+    plan = read_plan(tmp_path / "run/out/plan.json")
+    assert plan.denoising.neighbours == uses_neighbours
+    assert load_or_compare(plan.but(input=tmp_path / "run" / plan.input)) is not None
 
 
 def test_project_places_sections_of_different_sizes_as_enhance_does(specimen, tmp_path):
