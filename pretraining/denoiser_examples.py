@@ -34,6 +34,7 @@ HEAVY = {"slow_brain": 18, "organelles": 4, "sections": 6, "coarse": 2, "tissue"
 CRISP = {"sections": 8, "organelles": 4, "cells": 8, "tissue": 4}
 RECORDED = {"spheres": 2, "brain": 2, "scans": 5, "coarse": 3, "grainy": 2}
 PAIRED = {"spheres": 3, "brain": 1}
+SMOOTH = {"organelles": 1, "cells": 1}
 CLEAN = {"sections": 2, "cells": 3, "organelles": 1, "tissue": 4, "slow_brain": 1}
 """The weights of the folders of `prepare.py` in each kind of example."""
 KERNELS = {cv2.INTER_LANCZOS4: 70, cv2.INTER_CUBIC: 18, cv2.INTER_LINEAR: 12}
@@ -178,9 +179,16 @@ class Examples:
         return np.asarray(pair / np.sqrt(error + MIN_ERROR))
 
     def scan(self) -> Image:
-        """Return a scan for the later steps, which matter most in heavy noise."""
+        """Return a scan for the later steps and the variance head, which matter most in heavy noise."""
         simulate = weighted_choice(self.random, {self.heavy: 5, self.light: 2, self.recorded: 3})
         return np.ascontiguousarray(simulate()[0])
+
+    def faint(self) -> Pair:
+        """Return smooth tissue with hardly any noise, for the variance head."""
+        simulator = self.simulator(SMOOTH)
+        clean = gaussian_filter(simulator.clean, self.random.uniform(0.3, 0.8))
+        level = simulator.log_uniform(1, 4)
+        return simulator.in_network_units(simulator.scan(clean, level * simulator.noise_filter(widest=0.5)))
 
     @torch.no_grad()
     def taught(self, scan: Image) -> Image:

@@ -2,10 +2,11 @@
 
     python pretraining/distil_denoiser.py mean RAW OUT [--minutes 60] [--start STAGE]
     python pretraining/distil_denoiser.py later_steps RAW OUT --start STAGE [--minutes 10]
+    python pretraining/distil_denoiser.py variance RAW OUT --start STAGE [--minutes 2]
 
 RAW is the folder that `prepare.py` writes, and OUT the model folder to write. The student starts with some of
-the teacher's blocks, and keeps its variance head, which sees only images. The later steps are corrections to
-the kernels of the mean, so train them last. An example takes longer to make than to learn from, so each step
+the teacher's blocks, and with its variance head. That head and the later steps belong to one mean, so train
+them last. An example takes longer to make than to learn from, so each step
 takes flipped crops from a pool, and replaces only its oldest example. A fixed pool would be memorised.
 """
 
@@ -51,6 +52,8 @@ CROP_SIDE = 112
 BATCH = 8
 TRANSPOSED_FRACTION = 0.25
 """Most examples keep their scan lines along the rows, as a restoration shows them."""
+FAINT_FRACTION = 0.1
+"""Fraction of the examples of the variance head that have hardly any noise."""
 WARMUP_STEPS = 30
 WEIGHT_DECAY = 0.01
 AVERAGE_DECAY = 0.997
@@ -69,7 +72,7 @@ class LaterStep(NamedTuple):
 def main() -> None:
     """Read the command line."""
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("part", choices=("mean", "later_steps"), help="What to train.")
+    parser.add_argument("part", choices=("mean", "later_steps", "variance"), help="What to train.")
     parser.add_argument("raw", type=Path, help="The folder that prepare.py has written.")
     parser.add_argument("out", type=Path, help="The model folder to write.")
     parser.add_argument("--minutes", type=float, default=60, help="CPU time of the training.")
@@ -88,6 +91,9 @@ def main() -> None:
     if options.part == "mean":
         losses = mean_losses(student.mean, examples, autocast)
         trained: list[nn.Module] = [student.mean]
+    elif options.part == "variance":
+        losses = variance_losses(student, reverse_network(teacher.network), examples)
+        trained = [student.uncertainty]
     else:
         losses = later_losses(student, teacher, examples, autocast)
         trained = [student.timing, student.adapters]
@@ -178,6 +184,31 @@ def later_losses(
         with autocast:
             predicted = network.removed(state, times, level)
         yield (predicted - removed).square().mean()
+
+
+def variance_losses(network: ReverseNetwork, teacher: ReverseNetwork, examples: Examples) -> Iterator[Tensor]:
+    """Yield the negative Gaussian log-likelihood of the errors of the mean on one batch after another.
+
+    The teacher's head was calibrated on real pairs, so its deviation stands in for the error. Only in nearly
+    clean images, from which the student removes other things, is the true error used.
+    """
+
+    @torch.no_grad()
+    def example() -> Tensor:
+        is_faint = examples.random.random() < FAINT_FRACTION
+        scan, *truth = examples.faint() if is_faint else [examples.scan()]
+        image = torch.tensor(scan)[None, None]
+        mean = network.mean(image)
+        if is_faint:
+            error = mean - torch.tensor(truth[0])
+        else:
+            error = teacher.uncertainty.deviation(Batch.of_images(image), teacher.mean(image))
+        return torch.cat([image, mean, error], 1)[0]
+
+    for batch in batches((example() for _ in count()), examples.random):
+        scan, mean, error = torch.stack([crop(images, examples.random) for images in batch]).split(1, 1)
+        deviation = network.uncertainty.deviation(Batch.of_images(scan), mean)
+        yield (deviation.log() + (error / deviation).square() / 2).mean()
 
 
 def batches(examples: Iterator[Example], random: np.random.Generator) -> Iterator[list[Example]]:

@@ -97,7 +97,9 @@ def test_networks_for_stacks_are_trained(name, real_data, load, tmp_path, monkey
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("part", "trained"), [("mean", "mean."), ("later_steps", "adapters.")])
+@pytest.mark.parametrize(
+    ("part", "trained"), [("mean", "mean."), ("later_steps", "adapters."), ("variance", "uncertainty.")]
+)
 def test_small_denoiser_learns_one_part_at_a_time(part, trained, load, tmp_path, monkeypatch):
     distil, examples = load("distil_denoiser"), load("denoiser_examples")
     monkeypatch.setattr(distil, "keep_freed_memory", lambda: None)  # it would affect later tests
