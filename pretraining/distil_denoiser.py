@@ -6,8 +6,8 @@
 
 RAW is the folder that `prepare.py` writes, and OUT the model folder to write. The student starts with some of
 the teacher's blocks, and with its variance head. That head and the later steps belong to one mean, so train
-them last. An example takes longer to make than to learn from, so each step
-takes flipped crops from a pool, and replaces only its oldest example. A fixed pool would be memorised.
+them last. An example takes longer to make than to learn from, so each step takes flipped crops from a pool,
+and replaces only its oldest example. A fixed pool would be memorised.
 """
 
 from __future__ import annotations
