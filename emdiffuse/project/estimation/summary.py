@@ -41,11 +41,13 @@ def format_estimate(
     for name, cost in (*stages.items(), ("total", total)):
         times = (format_duration(seconds) if seconds else "-" for seconds in (cost.cpu, cost.gpu, cost.wall))
         rows.append((name, *times, tqdm.format_sizeof(cost.bytes, "B") if cost.bytes else "-"))  # type: ignore[arg-type]
-    lines = [_describe_total(total, capacity)]
+    price = [_describe_total(total, capacity)]
     if estimate.restorations:
-        lines.append(_describe_workers(capacity, gpu_cores))
-    lines += ["", *(_describe_training(name, config.models[name]) for name in estimate.training_runs)]
-    lines += [_describe_restoration(cost) for cost in estimate.restorations]
+        price.append(_describe_workers(capacity, gpu_cores))
+    work = [_describe_training(name, config.models[name]) for name in estimate.training_runs]
+    work += [_describe_restoration(cost) for cost in estimate.restorations]
+    # The figure for a profile leads. Without one, scripts find the work in the first lines.
+    lines = [*price, "", *work] if capacity.profile or not work else [*work, "", *price]
     lines += ["", *(f"{name:<15}" + "".join(f"{cell:>11}" for cell in cells) for name, *cells in rows), ""]
     if any(dataset.alignment.method == IF_NEEDED for dataset in config.datasets.values()):
         lines.append("Slices that turn out to be aligned already do not need the stage `align`.")

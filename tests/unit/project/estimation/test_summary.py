@@ -57,7 +57,7 @@ def test_command_leads_with_the_run_of_the_profile_and_warns_of_a_small_disk(
 
 def test_totals_are_the_sums_of_the_stages():
     text = format_estimate(estimate(restoring()), STAGES, Capacity(3, 3), cards=["H100"])
-    assert re.search(r"about 60 min.* 2\.5 CPU hours and 3\.00GB", text.splitlines()[0])
+    assert re.search(r"about 60 min.* 2\.5 CPU hours and 3\.00GB", text)
     assert re.findall(r"(?m)^(\w+) .* (\S+GB)$", text)[-3:] == [
         ("acquire", "2.00GB"),
         ("restore", "1.00GB"),
