@@ -24,7 +24,11 @@ def hardware() -> Iterator[None]:
         return
     card = getattr(cards, name)
     listed_by_driver = [card.name] if card.kind == "cuda" else []
-    with patch.object(machine, "gpu_names", lambda: listed_by_driver), simulated(card) as usage:
+    with (
+        patch.object(machine, "gpu_names", lambda: listed_by_driver),
+        patch.object(machine, "has_native_bfloat16", lambda: False),  # whatever processor runs the tests
+        simulated(card) as usage,
+    ):
         try:
             yield
         finally:

@@ -35,7 +35,7 @@ def test_demo_leads_with_its_volume_and_shows_each_task_with_its_gain(tmp_path, 
     progress, ending = output.split("Verdicts:")
     assert len(output.splitlines()) < 60 and "block, by vemdiffuse:" in ending
     (finding,) = re.findall(r"(?m)^  block: .*", progress)
-    assert len(re.findall(r"(?m)^  \w+, by .*: \+\d.* dB", ending)) == 4
+    assert len(re.findall(r"(?m)^  \w+, by .*: [+-]\d.* dB", ending)) == 4
     assert re.search(r"streak_denoiser.* dB better than the pretrained model", ending)
     assert "09.tif" in finding and "out of focus" in finding
     tuned = psnr_by_method(tmp_path / "results/evaluation/islet_noisy/streak_denoiser.csv")

@@ -22,7 +22,7 @@ Y, X = np.mgrid[:HEIGHT, :WIDTH]
 
 def drawn(kind, background=0, ink=255):
     """Return an image as microscopes and users annotate it, and the box that is drawn on."""
-    picture = Image.fromarray(TISSUE)
+    picture = Image.fromarray(TISSUE.copy())  # Pillow may draw into the array itself
     draw, font = ImageDraw.Draw(picture), ImageFont.load_default(16)
     boxes = {
         "bar below": (HEIGHT - 36, HEIGHT, 0, WIDTH),

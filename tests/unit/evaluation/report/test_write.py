@@ -638,7 +638,7 @@ def test_samples_come_with_their_caveats(tmp_path):
 
 def test_results_of_faulty_versions_are_named_with_their_remedy():
     (sentence,) = faulty_version_warnings(
-        [("a", "vemdiffuse@7"), ("b", "vemdiffuse@8"), ("c", "vemdiffuse@7")]
+        [("a", "vemdiffuse@7"), ("b", "vemdiffuse@10"), ("c", "vemdiffuse@7")]
     )
     assert "vemdiffuse@7, which restored a, c, erases" in sentence
     assert f"name vemdiffuse@{newest_version('vemdiffuse')} as" in sentence

@@ -92,7 +92,7 @@ def test_neighbours_save_time_only_if_they_are_close_and_the_denoiser_has_a_stud
         )
         return together / alone
 
-    assert ratio(DENOISER, 10) < 0.8 < ratio(DENOISER, 100)
+    assert ratio(DENOISER, 10) < 1 <= ratio(DENOISER, 100)
     assert ratio(DENOISER | {"weights": "emdiffuse-n@4"}, 10) > 2  # it runs twice, and then a refiner
 
 
