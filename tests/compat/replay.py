@@ -185,7 +185,7 @@ class Kit:
     def resumed(self, model: str) -> None:
         """Require that the saved steps count."""
         seconds = json.loads(Path(model, "metrics.json").read_text(encoding="utf-8"))["seconds"]
-        assert seconds > AGES, f"{model}: the training began anew"
+        assert seconds >= AGES, f"{model}: the training began anew"  # the last step may round to no time
 
     def that_a_model_restores_as_before(self) -> None:
         line = next(line for line in self.record["commands"] if line[0] == "enhance")

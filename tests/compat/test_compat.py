@@ -11,7 +11,7 @@ ALONE = {"d7a827b": ["name", "opens", "restoration", "watch"]}
 """Checks of a kit that differ from those of the others; by default all."""
 
 
-@pytest.mark.parametrize("kit", sorted(HERE.glob("*.tar.xz")), ids=lambda kit: kit.name.split(".")[0])
+@pytest.mark.parametrize("kit", sorted(HERE.glob("*.tar.xz")), ids=lambda kit: kit.name.split(".tar")[0])
 def test_files_and_interfaces_of_earlier_versions_still_work(kit):
     # a process of its own, since it changes the base class of all settings
     words = ALONE.get(kit.name.split(".")[0], [])
