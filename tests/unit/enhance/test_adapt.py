@@ -322,6 +322,17 @@ def test_denoiser_is_not_recommended_from_distant_slices(spacing, warns, specime
 
 
 @pytest.mark.slow
+def test_denoiser_that_learned_from_real_sections_alone_is_rejected(real_data, tmp_path, monkeypatch):
+    train_briefly(monkeypatch, steps=60)
+    sections = tifffile.imread(real_data / "more/vnc_sections_13x512.tif")[:8, :160, :160]
+    tifffile.imwrite(tmp_path / "a.tif", sections, photometric="minisblack")
+    settings = Enhancement(model_folder("emdiffuse-n"), voxel_size=(46, 4.6, 4.6), device="cpu")
+    adapt(tmp_path / "a.tif", tmp_path / "mine", settings, minutes=5)
+    card = (tmp_path / "mine/README.md").read_text()
+    assert "the starting model, unchanged" in card and "far apart" in card
+
+
+@pytest.mark.slow
 def test_denoiser_is_adapted_to_a_narrow_stack(specimen, tmp_path, monkeypatch):
     tifffile.imwrite(
         tmp_path / "a.tif", simulated.with_noise(specimen[:8, :100, :48], 25), photometric="minisblack"

@@ -55,6 +55,10 @@ def test_command_leads_with_the_run_of_the_profile_and_warns_of_a_small_disk(
     assert workers in second and "1.00kB are free" in result.stderr
 
 
+def test_estimate_without_a_profile_begins_with_its_restoration():
+    assert format_estimate(estimate(restoring()), STAGES, Capacity(3, 3)).startswith("restore a by m")
+
+
 def test_totals_are_the_sums_of_the_stages():
     text = format_estimate(estimate(restoring()), STAGES, Capacity(3, 3), cards=["H100"])
     assert re.search(r"about 60 min.* 2\.5 CPU hours and 3\.00GB", text)

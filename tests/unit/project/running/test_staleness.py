@@ -1,6 +1,7 @@
 """Each change makes exactly those jobs out of date that it concerns, and the reason names it."""
 
 import json
+import re
 import shutil
 from contextlib import chdir
 from pathlib import Path
@@ -19,7 +20,7 @@ from every_rule import (
 )
 from restoring import cut
 
-from emdiffuse.config import layout
+from emdiffuse.config import Model, layout
 from emdiffuse.config.layout import RESULTS
 from emdiffuse.config.shipped import model_folder, newest_version
 from emdiffuse.evaluation.metrics import MEASURES
@@ -382,3 +383,5 @@ def test_models_keep_the_shipped_version_that_they_began_with(copied_project):
     newest = f"emdiffuse-n@{newest_version('emdiffuse-n')}"
     assert [message.partition(":")[0] for message in messages] == ["models.n", "models.own"]
     assert f"`weights: {newest}`" in messages[0] and f"`init_from: {newest}`" in messages[1]
+    advised = dict(re.findall(r"`(\w+): (.+?)`", messages[0]))
+    assert Model(**advised).weights == newest, "the advice is a whole entry, which a project may lack"

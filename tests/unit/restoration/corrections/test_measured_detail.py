@@ -55,6 +55,15 @@ def test_result_comes_closer_to_the_measured_slices_unless_that_is_refused(instr
     assert 0.03 < returned_share(default - without, SLICES - without) < 0.5
 
 
+@pytest.mark.parametrize(
+    ("settings", "is_recorded"),
+    [({}, True), ({"consistent": False}, False), ({"instrument": "fib-sem"}, False)],
+)
+def test_provenance_names_the_detail_only_if_some_is_returned(settings, is_recorded):
+    recorded = restore(**settings).volume.plan.restored_by.settings
+    assert ("returned_detail" in recorded) == is_recorded
+
+
 @pytest.mark.parametrize("consistent", [None, True])
 def test_voxel_without_a_value_takes_no_tissue_with_it(consistent):
     slices = SLICES.copy()
