@@ -4,6 +4,7 @@ import ast
 import copy
 import gc
 import types
+from collections import defaultdict
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -51,8 +52,8 @@ class Mutant:
         before, after = (ast.unparse(node) for node in (self.original, self.replacement))
         return f"{self.path}:{self.original.lineno}: {before[:100]}  ->  {after[:100]}"
 
-    def apply(self):
-        """Replace the code of the function in this process; the file stays as it is."""
+    def apply(self, loaded):
+        """Replace the code of the function among the `loaded_functions`; the file stays as it is."""
         module = ast.parse(self.path.read_text())
         function = next(each for each in functions_of(module) if each.lineno == self.function.lineno)
         node = list(ast.walk(function))[self.position]
@@ -65,15 +66,20 @@ class Mutant:
             for each in _code_objects(compiled)
             if (each.co_name, each.co_firstlineno) == (function.name, first_line)
         )
-        targets = [
-            each
-            for each in gc.get_objects()
-            if type(each) is types.FunctionType and _location(each.__code__) == _location(code)
-        ]
+        targets = loaded.get(_location(code))
         if not targets:
             raise LookupError(f"{function.name} of {self.path} is not loaded")
         for target in targets:
             target.__code__ = code
+
+
+def loaded_functions():
+    """Return the functions of this process by the location of their code."""
+    functions = defaultdict(list)
+    for each in gc.get_objects():
+        if type(each) is types.FunctionType:
+            functions[_location(each.__code__)].append(each)
+    return functions
 
 
 def functions_of(parent):

@@ -3,10 +3,10 @@
     python tests/mutation/run.py --count 100 --seed 1     # a random sample from the whole package
     python tests/mutation/run.py emdiffuse/stores/digests.py --tests tests/unit/stores/test_digests.py
 
-The tests first run once, to record which lines each one reaches. The record is kept in `build/mutation`, and
-is renewed for the test files that change. Each mutant then runs in a fork of this process, against the tests
-that reach its line, the fastest first. A command that a test starts does not see the mutant. This needs Linux
-and the package `coverage`.
+The tests first run once, to record which lines of the package each one reaches. The record is kept in
+`build/mutation`, and is renewed for the test files that change. Each mutant then runs in a fork of this
+process, against the tests that reach its line: first those of its module, and then the others, the fastest
+first. A command that a test starts does not see the mutant. This needs Linux and the package `coverage`.
 """
 
 import argparse
@@ -20,13 +20,14 @@ import signal
 import sys
 import tempfile
 import time
-from collections import Counter, defaultdict
+from collections import ChainMap, Counter, defaultdict
 from pathlib import Path
 
 import coverage
 import pytest
-from mutants import mutants_of
+from mutants import loaded_functions, mutants_of
 
+PACKAGE = sorted(Path("emdiffuse").rglob("*.py"))
 RECORDS = Path("build/mutation")
 VERDICTS = {0: "survived", 1: "caught", 2: "not applied", 3: "out of time"}
 """The exit codes of a mutant's fork. A mutant that crashes or hangs its fork is caught."""
@@ -35,11 +36,10 @@ VERDICTS = {0: "survived", 1: "caught", 2: "not applied", 3: "out of time"}
 class MutationRun:
     """A plug-in of pytest that runs the collected tests against each mutant, instead of once."""
 
-    def __init__(self, sources, mutants, seconds):
-        self.sources = sources
+    def __init__(self, mutants, seconds):
         self.mutants = mutants
         self.seconds = seconds
-        digest = hashlib.sha256(b"".join(path.read_bytes() for path in sources))
+        digest = hashlib.sha256(b"".join(path.read_bytes() for path in PACKAGE))
         self.folder = RECORDS / digest.hexdigest()[:16]
         self.tracer = None
         self.current_test = None
@@ -70,11 +70,13 @@ class MutationRun:
         for path in {mutant.path for mutant in self.mutants}:
             importlib.import_module(".".join(path.with_suffix("").parts).removesuffix(".__init__"))
         tests = self.recorded_tests(session.items)
+        functions = loaded_functions()
         verdicts = Counter()
         for mutant in self.mutants:
             lines = {f"{mutant.path}:{line}" for line in mutant.lines}
             reaching = [(item, seconds) for item, seconds, reached in tests if lines & reached]
-            verdict = self.judge(mutant, reaching) if reaching else "not reached"
+            reaching.sort(key=lambda test: test[0].path.stem != f"test_{mutant.path.stem}")
+            verdict = self.judge(mutant, functions, reaching) if reaching else "not reached"
             verdicts[verdict] += 1
             print(f"{verdict:<12}{mutant}", flush=True)
         print(", ".join(f"{verdict}: {count}" for verdict, count in verdicts.most_common()))
@@ -92,11 +94,11 @@ class MutationRun:
         missing = {path: by_file[file] for file, path in paths.items() if not path.exists()}
         if missing:
             in_fork(lambda: self.record(missing))
-        records = {}
-        for path in paths.values():
-            records |= json.loads(path.read_text())
+        by_path = {file: json.loads(path.read_text()) for file, path in paths.items()}
+        everywhere = {name: record for records in by_path.values() for name, record in records.items()}
         tests = []
         for item in items:
+            records = ChainMap(by_path[item.path], everywhere)  # two files may have fixtures of one name
             record = records[item.nodeid]
             if record["failed"]:
                 print(f"{item.nodeid} fails without a mutant, and is left out")
@@ -114,7 +116,7 @@ class MutationRun:
         successors = dict(zip(queue, [*queue[1:], None], strict=True))
         for path, items in items_by_record.items():
             records = defaultdict(lambda: {"lines": []})
-            self.tracer = coverage.Coverage(data_file=None, include=[str(each) for each in self.sources])
+            self.tracer = coverage.Coverage(data_file=None, include=["emdiffuse/*"])
             with self.tracer.collect():
                 for item in items:
                     self.current_test = item.nodeid
@@ -123,8 +125,9 @@ class MutationRun:
                     failed = self.fails(item, successors[item])
                     records[item.nodeid] |= {"failed": failed, "seconds": time.monotonic() - started}
             data = self.tracer.get_data()
-            for source in self.sources:
-                for line, contexts in data.contexts_by_lineno(str(source.resolve())).items():
+            for file in data.measured_files():
+                source = Path(file).relative_to(Path.cwd())
+                for line, contexts in data.contexts_by_lineno(file).items():
                     for context in contexts:
                         records[context]["lines"].append(f"{source}:{line}")
             path.write_text(json.dumps(records))
@@ -135,12 +138,12 @@ class MutationRun:
         item.ihook.pytest_runtest_protocol(item=item, nextitem=successor)
         return self.has_failed
 
-    def judge(self, mutant, tests):
+    def judge(self, mutant, functions, tests):
         """Return the verdict on a mutant, given the tests that reach it with their seconds."""
 
         def run_tests():
             try:
-                mutant.apply()
+                mutant.apply(functions)
             except (LookupError, ValueError):
                 return 2
             successors = [*(item for item, _ in tests[1:]), None]
@@ -184,15 +187,14 @@ def main():
         "--seconds", type=float, default=60, help="the CPU time after which a mutant is given up"
     )
     options = parser.parse_args()
-    sources = options.sources or sorted(Path("emdiffuse").rglob("*.py"))
-    mutants = [mutant for path in sources for mutant in mutants_of(path)]
+    mutants = [mutant for path in options.sources or PACKAGE for mutant in mutants_of(path)]
     if options.lines:
         mutants = [mutant for mutant in mutants if mutant.original.lineno in options.lines]
     print(f"The files have {len(mutants)} mutants.", flush=True)
     if options.count is not None:
         mutants = random.Random(options.seed).sample(mutants, min(options.count, len(mutants)))
     arguments = [*options.tests, "-m", "not slow", "-qq", "--tb=short", "-p", "no:cacheprovider"]
-    sys.exit(pytest.main(arguments, plugins=[MutationRun(sources, mutants, options.seconds)]))
+    sys.exit(pytest.main(arguments, plugins=[MutationRun(mutants, options.seconds)]))
 
 
 if __name__ == "__main__":
