@@ -69,6 +69,7 @@ class MutationRun:
             return True
         for path in {mutant.path for mutant in self.mutants}:
             importlib.import_module(".".join(path.with_suffix("").parts).removesuffix(".__init__"))
+        importlib.import_module("simulated").tissue()  # takes a second, which each fork would spend again
         tests = self.recorded_tests(session.items)
         functions = loaded_functions()
         verdicts = Counter()
@@ -193,7 +194,7 @@ def main():
     print(f"The files have {len(mutants)} mutants.", flush=True)
     if options.count is not None:
         mutants = random.Random(options.seed).sample(mutants, min(options.count, len(mutants)))
-    arguments = [*options.tests, "-m", "not slow", "-qq", "--tb=short", "-p", "no:cacheprovider"]
+    arguments = [*options.tests, "-m", "not slow", "-qq", "--tb=native", "-p", "no:cacheprovider"]
     sys.exit(pytest.main(arguments, plugins=[MutationRun(mutants, options.seconds)]))
 
 
