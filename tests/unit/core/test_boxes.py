@@ -50,6 +50,7 @@ def test_range_around_a_centre_moves_to_stay_within_its_limits(centre, size, exp
 
 def test_central_box_is_no_larger_than_the_array():
     assert boxes.central_box((3, 11, 20), 4) == s_[0:3, 3:7, 8:12]
+    assert boxes.central_slice(10, 4, offset=5) == s_[8:12]
 
 
 def test_multiples_stay_and_other_values_are_rounded_up():

@@ -26,12 +26,22 @@ def test_wanted_flow_leads_from_each_training_example_back_to_its_residual():
     assert (gamma == 0).tolist() == [True, False, False, False], "a quarter of the batch trains the mean"
 
 
-def test_faint_example_weighs_more_in_the_loss_than_a_strong_one():
-    def loss_of_one_error(strength):
-        wanted = torch.full((1, 2, 2, 3), strength)
-        return NativeProcess(1).loss(wanted + 0.1, wanted)
+@pytest.mark.parametrize("even", [False, True])
+def test_faint_example_weighs_more_in_the_loss_than_a_strong_one(even):
+    def loss(strength, error=0.1, absent=0):
+        wanted = torch.full((1, 2 + absent, 2, 3), strength)
+        output = wanted + error
+        wanted[:, 2:] = torch.nan
+        return NativeProcess(1, even=even).loss(output, wanted)
 
-    assert loss_of_one_error(0.2) > 2 * loss_of_one_error(2.0)
+    assert loss(0.2) > 2 * loss(2.0) and loss(0.0).isfinite()
+    assert_close(loss(2.0, error=-0.2), 4 * loss(2.0))
+    assert_close(loss(2.0, absent=1), loss(2.0))
+
+
+def test_only_hidden_pixels_count_in_the_loss_of_a_blind_spot():
+    wanted = torch.tensor([torch.nan, 3.0, torch.nan, 1]).view(1, 1, 2, 2)
+    assert NativeProcess(1, blind_spot=(0, 0)).loss(torch.zeros_like(wanted), wanted) == (9 + 1) / 2
 
 
 @pytest.mark.parametrize("training", [False, True])

@@ -99,17 +99,9 @@ def test_published_network_refuses_fractional_positions():
 
 
 def test_single_step_gives_the_mean_without_noise():
-    """One evaluation of a network that is constant over levels gives its own prediction."""
-    batch, target = gaps()
-
-    class Mean(torch.nn.Module):
-        def forward(self, x, gamma, condition, positions, factor, thickness):
-            t = positions[:, :, None, None]
-            base = condition[:, 1:2] + t * (condition[:, 2:3] - condition[:, 1:2])
-            return -(target - base) / 0.3
-
-    restored = NativeProcess(0.3).sample(Mean(), batch, Sampler(name="dpm++", steps=1), None)
-    torch.testing.assert_close(restored, target)
+    batch, _ = gaps()
+    restored = NativeProcess(0.3).sample(GaussianFlow(), batch, Sampler(name="dpm++", steps=1), None)
+    torch.testing.assert_close(restored, NativeProcess(0.3).plain(batch) + 0.3 * 0.4)
 
 
 class GaussianFlow(torch.nn.Module):

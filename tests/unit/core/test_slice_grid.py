@@ -4,7 +4,6 @@ from fractions import Fraction
 
 import pytest
 
-from emdiffuse.core.boxes import central_slice
 from emdiffuse.core.slice_grid import ImageStack, SliceGrid
 
 UNEVEN = {"slices": 4, "factor": Fraction(4), "offsets": (0, 2, 8, 12)}
@@ -48,8 +47,9 @@ def test_outermost_slices_are_repeated_around_the_outermost_gaps():
     assert [grid.around(gap) for gap in range(3)] == [[0, 0, 1, 3], [0, 1, 3, 4], [1, 3, 4, 4]]
 
 
-def test_central_slice_stays_within_its_range():
-    assert central_slice(10, 4, offset=5) == slice(8, 12) and central_slice(3, 4) == slice(0, 3)
+def test_former_names_still_work():
+    grid = SliceGrid(5, Fraction(3), missing=(2,))
+    assert grid.good == [0, 1, 3, 4] and grid.preceding(7) == SliceGrid.preceding(grid, 7) == 2
 
 
 def test_widest_window_is_that_of_the_slice_before_the_widest_gap():

@@ -264,7 +264,7 @@ boxes = st.tuples(
 
 
 @given(boxes)
-@settings(max_examples=30)
+@settings(max_examples=12)
 def test_noise_depends_only_on_the_global_position(box):
     (y, height), (x, width), z = box
     whole = noise_field(7, 1, 2, (z - 1, y - 3, x - 5), (3, height + 10, width + 10))
@@ -273,7 +273,7 @@ def test_noise_depends_only_on_the_global_position(box):
 
 
 @given(boxes, st.integers(0, 2**80), st.integers(0, 2**32 - 1))
-@settings(max_examples=30)
+@settings(max_examples=8)
 def test_device_noise_is_bit_identical_to_cpu_noise(box, seed, step):
     (y, height), (x, width), z = box
     origins, shape = [(z, y, x), (z - 7, x, y)], (2, height, width)

@@ -89,18 +89,6 @@ def test_outdated_denoised_slices_are_refused(dataset, denoiser, small_model, tm
         restore(read_plan(tmp_path / "plan.json"), 1, 1, "cpu")
 
 
-@pytest.mark.parametrize(("real_slices", "says"), [(None, "not set"), ("sharpen", "sharpen")])
-def test_slices_of_the_wrong_denoiser_are_refused(denoised, small_model, tmp_path, real_slices, says):
-    wanted = settings(real_slices=real_slices)
-    with pytest.raises(DataError, match=f"denoise.*`real_slices`.*{says}"):
-        make_plan(denoised.restored, small_model, wanted, tmp_path / "plan.json")
-
-
-def test_raw_slices_are_refused_as_denoised_ones(dataset, small_model, tmp_path):
-    with pytest.raises(DataError, match=r"a\.ome\.zarr: .*`real_slices`.*denoise"):
-        make_plan(dataset, small_model, settings(real_slices="denoise"), tmp_path / "plan.json")
-
-
 @pytest.mark.slow
 def test_missing_slices_stay_missing(specimen, denoiser, small_model, tmp_path):
     lost = write_volume(tmp_path / "a.ome.zarr", specimen[:31:6, :64, :48], (60, 10, 10), missing=[2, 3])

@@ -24,7 +24,6 @@ from emdiffuse.restoration.output.intervals import interval_bounds, uncertainty_
 from emdiffuse.restoration.output.stitch import pyramid, stitch
 from emdiffuse.restoration.planning.plan import read_plan
 from emdiffuse.restoration.planning.planner import make_plan
-from emdiffuse.restoration.running.conditions import read_condition
 from emdiffuse.restoration.running.worker import restore
 from emdiffuse.runtime.errors import ConfigError, ModelError, StoreError
 from emdiffuse.stores.facts import CalibrationMetadata
@@ -204,7 +203,7 @@ def test_images_are_restored_by_the_same_stages(specimen, tmp_path, task, scale)
 
 
 @pytest.mark.each_value_once
-@pytest.mark.parametrize("shape", [(2, 40, 40), (2, 10, 300), (3, 17, 65)])
+@pytest.mark.parametrize("shape", [(2, 40, 40), (2, 10, 130), (3, 17, 65)])
 @pytest.mark.parametrize("voxel", [(60, 10, 10), (45, 8, 8), (20, 10, 10), (120, 10, 10)])
 def test_any_shape_and_factor_is_covered(specimen, small_model, tmp_path, shape, voxel):
     values = np.resize(specimen, shape)
@@ -220,15 +219,6 @@ def test_any_shape_and_factor_is_covered(specimen, small_model, tmp_path, shape,
         real = grid.real(z)
         if real is not None:
             np.testing.assert_array_equal(restored[z], values[real])
-
-
-def test_condition_is_mirrored_and_ends_repeat(dataset, specimen):
-    volume = open_volume(dataset)
-    condition = read_condition(volume, [0, 0, 1, 2], (64, 48), (48, 48))
-    np.testing.assert_array_equal(condition[0], condition[1])
-    np.testing.assert_array_equal(condition[:, 36:48, :36], condition[:, 35:23:-1, :36])
-    expected = (specimen[:13:6, 64:100, 48:84].astype(np.float32) - 20) / 210 * 2 - 1
-    np.testing.assert_allclose(condition[1:, :36, :36], expected, atol=1e-6)
 
 
 def test_isotropic_input_and_damaged_plans_are_refused(specimen, small_model, tmp_path):

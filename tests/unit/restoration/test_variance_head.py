@@ -43,7 +43,7 @@ def denoiser(image_models, tmp_path_factory):
 
 @pytest.fixture(scope="module")
 def stack(specimen):
-    return np.random.default_rng(0).normal(specimen[:4, :64, :72], 10).astype(np.float32)
+    return np.random.default_rng(0).normal(specimen[:4, :48, :56], 10).astype(np.float32)
 
 
 @pytest.mark.slow

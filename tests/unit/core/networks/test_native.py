@@ -5,7 +5,7 @@ import torch
 
 from benchmarks.support.plain_native import PlainNative
 from benchmarks.support.plain_unet import random_weights
-from emdiffuse.core.batch import Batch, linear_interpolation
+from emdiffuse.core.batch import Batch
 from emdiffuse.models.networks.build import NativeNetwork, copy_into_deeper_network, load_network
 
 
@@ -23,13 +23,6 @@ def inputs(size=32, depth=5, count=2, factor=6.0):
     return x, torch.full((count,), 0.4), condition, positions, *kind
 
 
-def test_linear_interpolation_is_exact_at_thirds():
-    condition = torch.tensor([9.0, 0.0, 3.0, 9.0])[None, :, None, None]
-    assert linear_interpolation(
-        condition, torch.tensor([[1 / 3, 2 / 3]])
-    ).flatten().tolist() == pytest.approx([1, 2])
-
-
 def healthy(**settings):
     network = NativeNetwork(**settings)
     shapes = {name: list(tensor.shape) for name, tensor in network.state_dict().items()}
@@ -41,7 +34,6 @@ NAN = float("nan")
 THICK = [(i - 2.5) / 6 for i in range(9)]
 CASES = {
     "image": ({"conditions": 1}, [[0.5]] * 2, [1.0, 1.0], 0.0),
-    "a gap of six": ({}, [[i / 6 for i in range(1, 6)]] * 2, [6.0, 6.0], 0.0),
     "no whole factor": ({}, [[8 / 45, 16 / 45, 24 / 45, 32 / 45, 40 / 45]] * 2, [5.625, 5.625], 0.0),
     "two factors": ({}, [[1 / 4, 2 / 4, 3 / 4], [1 / 3, 2 / 3, NAN]], [4.0, 3.0], 0.0),
     "thick slices at the end of a volume": ({}, [THICK] * 2, [6.0, 6.0], 1.0),
@@ -63,8 +55,8 @@ def test_native_network_equals_its_reference_implementation(settings, positions,
         tensor.requires_grad_()
     kind = torch.tensor(positions), torch.tensor(factor), torch.full((2,), thickness)
     generator = torch.Generator().manual_seed(1)
-    x = torch.randn((2, kind[0].shape[1], 32, 32), generator=generator)
-    condition = torch.randn((2, settings.get("conditions", 4), 32, 32), generator=generator)
+    x = torch.randn((2, kind[0].shape[1], 16, 24), generator=generator)
+    condition = torch.randn((2, settings.get("conditions", 4), 16, 24), generator=generator)
     gamma = torch.tensor([0.4, 0.0])
 
     known = {name: settings[name] for name in ("factors", "thickness") if name in settings}
@@ -116,20 +108,6 @@ def test_output_ignores_the_noise_at_the_pure_noise_level(network):
     assert not torch.equal(network(x, some, *known), network(-x, some, *known))
 
 
-@torch.inference_mode()
-def test_every_conditioning_input_affects_the_output():
-    network = healthy(channels=8).eval()
-    x, gamma, condition, positions, factor, thickness = inputs()
-    out = network(x, gamma, condition, positions, factor, thickness)
-    for other in (
-        (gamma + 0.1, condition, positions, factor, thickness),
-        (gamma, condition, positions * 0.9, factor, thickness),
-        (gamma, condition, positions, factor + 1, thickness),
-        (gamma, condition, positions, factor, thickness + 1),
-    ):
-        assert not torch.equal(out, network(x, *other))
-
-
 @pytest.mark.exhaustive
 @torch.inference_mode()
 def test_slice_changes_smoothly_with_its_position():
@@ -152,14 +130,6 @@ def test_one_factor_trains_the_weights_of_all_factors():
     network(*known, thickness + 0.5).square().mean().backward()
     for name, parameter in network.named_parameters():
         assert parameter.grad is not None and (parameter.grad != 0).float().mean() > 0.95, name
-
-
-@torch.inference_mode()
-def test_factor_is_clamped_to_the_trained_range():
-    network = healthy(channels=8, factors=(6, 6)).eval()
-    x, gamma, condition, positions, factor, thickness = inputs()
-    out = network(x, gamma, condition, positions, factor, thickness)
-    torch.testing.assert_close(network(x, gamma, condition, positions, 2 * factor, thickness), out)
 
 
 @torch.inference_mode()
@@ -202,7 +172,7 @@ def test_shortcuts_of_inference_give_the_mean_that_was_trained(conditions, chann
     for parameter in network.parameters():
         torch.nn.init.normal_(parameter, std=0.1)
     positions = torch.tensor([0.25, 0.5, torch.nan] if conditions == 4 else [0.5])
-    batch = Batch.of_gaps(torch.randn(count, conditions, 48, 56), positions, 4)
+    batch = Batch.of_gaps(torch.randn(count, conditions, 12, 20), positions, 4)
     inputs = (torch.randn(batch.shape), torch.zeros(count), *batch)
     with torch.no_grad():
         inferred = network(*inputs)

@@ -83,10 +83,10 @@ def test_unet_equals_its_reference_implementation(kind, images):
     assert expected.std() > 0.1
 
 
-def test_halved_width_halves_the_norm_groups():
-    network = filled(UNet(2, base_channels=16))
+def test_narrower_network_with_a_slice_index_equals_the_reference_implementation():
+    network = filled(UNet(3, base_channels=16, slice_index=True))
     assert {module.num_groups for module in network.modules() if isinstance(module, GroupNorm)} == {16}
-    inputs = arguments(network, 2, 2, 16, 16)
+    inputs = arguments(network, 2, 3, 8, 16)
     with torch.no_grad():
         assert relative(network(*inputs), PlainUNet(network.state_dict())(*inputs)) < 1e-5
 

@@ -7,7 +7,7 @@ import numpy as np
 import pytest
 import torch
 from learning import save_tiny_model
-from made_up_plans import DENOISING, RANGE, GivenStatistics, plan_for, tissue, volume_of
+from made_up_plans import DENOISING, RANGE, GivenStatistics, mask_of, plan_for, tissue, volume_of
 
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.decision.steps import DenoisingStep
@@ -39,6 +39,17 @@ def test_tissue_with_a_narrow_range_is_stretched_to_that_of_the_network(low, hig
     if is_stretched:
         ends = (torch.tensor([low, high]).reshape(2, 1, 1) - 120) / 100
         assert exposure.stretch(ends, slices=2).ravel().tolist() == pytest.approx([-1, 1])
+
+
+def test_each_cell_is_stretched_to_the_range_of_all_its_slices_without_a_seam():
+    """In the first cell, the two slices together span 40 to 140; the second cell fills the whole range."""
+    volume = measured((2, 1, 2), low=[[[60, 20]], [[40, 20]]], high=[[[140, 220]], [[120, 220]]], tissue=1)
+    middle, radius = (row for (row,) in local_exposure(volume, [0, 1], np.s_[3:4, 0:512], CPU))
+    assert middle[[0, -1]].tolist() == pytest.approx([-0.3, 0]) and radius[[0, -1]].tolist() == pytest.approx(
+        [0.5, 1]
+    )
+    assert radius.diff().abs().max() < 0.01
+    assert local_exposure(volume, [0, 1], np.s_[3:4, 200:250], CPU).radius[0].equal(radius[200:250])
 
 
 def test_stretching_is_undone_and_treats_differences_and_deviations_like_the_slices():
@@ -176,4 +187,22 @@ def test_model_of_clean_slices_needs_denoising_well_above_its_noise(finest, corr
     description = SimpleNamespace(corrects_slices=corrects, noise=noise)
     assert (
         clean_models.is_too_noisy_for(description, measured((1, 1, 1), finest=finest, contrast=1)) == expected
+    )
+
+
+@pytest.mark.parametrize(
+    ("finest", "fraction", "in_mask", "expected"),
+    [
+        ([9, 9, 0.1], [0, 0, 1], [1, 1, 1], False),
+        ([0.1, 0.1, 9], [0, 0, 1], [1, 1, 1], True),
+        ([np.nan, np.nan, 9], [0, 0, 0], [1, 1, 1], True),
+        ([9, 9, 0.1], [1, 1, 1], [0, 0, 1], False),
+    ],
+    ids=["noisy resin", "noisy tissue", "noise hides the tissue", "noise outside the mask"],
+)
+def test_model_of_clean_slices_judges_the_noise_of_the_tissue(finest, fraction, in_mask, expected):
+    volume = measured((1, 1, 3), finest=finest, contrast=1, tissue=fraction)
+    volume = replace(volume, tissue_mask=mask_of([[in_mask]], (1, 256, 256)))
+    assert (
+        clean_models.is_too_noisy_for(SimpleNamespace(corrects_slices=False, noise=0.5), volume) == expected
     )

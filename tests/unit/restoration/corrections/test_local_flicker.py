@@ -6,9 +6,11 @@ import numpy as np
 import pytest
 import simulated
 import tifffile
+from made_up_plans import plan_for
 
 from emdiffuse.acquisition.acquire import acquire
 from emdiffuse.imaging.cell_grid import CellGrid
+from emdiffuse.restoration.corrections.flicker import read_without_flicker
 from emdiffuse.restoration.corrections.local_flicker import local_flicker
 from emdiffuse.stores.intensity import to_network_units
 from emdiffuse.stores.volume import open_volume
@@ -58,3 +60,11 @@ def test_flicker_of_one_tile_is_removed_and_can_be_put_back(tmp_path):
     factor, offset = flicker.inverse(*pixels)
     assert corrected + factor * corrected + offset == pytest.approx(measured, abs=1e-5)
     assert local_flicker(SimpleNamespace(by_cell=False), volume, 3, LAST_CELL) is None
+
+    # In the result, the strength says how much of the jump in brightness is removed.
+    def jump(strength):
+        plan = plan_for(volume, sampler={"strength": strength}, by_cell=True, trust=0.0)
+        before, flickering = (read_without_flicker(plan, volume, z, LAST_CELL) for z in (2, 3))
+        return (flickering - before).mean()
+
+    assert abs(jump(1)) < 0.2 * jump(0) and jump(0.5) == pytest.approx(jump(0) / 2, rel=0.25)

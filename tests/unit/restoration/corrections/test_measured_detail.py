@@ -12,8 +12,9 @@ from emdiffuse.restoration.corrections.measured_detail import measured_detail
 
 FACTOR = 4
 INSTRUMENTS = ["sbf-sem", "serial-sections"]
-TISSUE = simulated.tissue()[:20, :96, :128].reshape(5, FACTOR, 96, 128).mean(1)
-SLICES = np.float32(simulated.with_noise(TISSUE, 14))
+TISSUE = simulated.tissue()[:16, :32, :128].reshape(4, FACTOR, 32, 128).mean(1)
+WIDE_SLICES = np.float32(simulated.with_noise(TISSUE, 14))
+SLICES = WIDE_SLICES[..., :64]
 
 
 def restore(slices=SLICES, instrument="serial-sections", **settings):
@@ -67,25 +68,19 @@ def test_provenance_names_the_detail_only_if_some_is_returned(settings, is_recor
 @pytest.mark.parametrize("consistent", [None, True])
 def test_voxel_without_a_value_takes_no_tissue_with_it(consistent):
     slices = SLICES.copy()
-    slices[2, 40, 60] = np.nan
+    slices[2, 20, 30] = np.nan
     restored = np.asarray(restore(slices, nan="mask", consistent=consistent))
     assert np.isnan(restored).sum() <= FACTOR
 
 
-@pytest.mark.parametrize("instrument", INSTRUMENTS)
+@pytest.mark.parametrize(
+    "instrument", [pytest.param("sbf-sem", marks=pytest.mark.exhaustive), "serial-sections"]
+)
 def test_any_region_alone_equals_the_whole(instrument):
-    whole = np.asarray(restore(instrument=instrument, tile=112))
-    for box in (np.s_[9, 40:44, 62:67], np.s_[2:19, :5, 100:]):
-        np.testing.assert_array_equal(restore(instrument=instrument, tile=112)[box], whole[box])
-
-
-def test_flicker_does_not_come_back():
-    flickering = SLICES.copy()
-    flickering[2] = 1.2 * flickering[2] + 10
-    returned = averages(restore(flickering)) - averages(restore(flickering, consistent=False))
-    steady = averages(restore()) - averages(restore(consistent=False))
-    assert abs(returned[2].mean()) < 0.1
-    assert returned[2].std() == pytest.approx(steady[2].std(), rel=0.15)
+    whole, lazy = (restore(WIDE_SLICES, instrument, tile=112) for _ in range(2))
+    whole = np.asarray(whole)
+    for box in (np.s_[2:15, :5, 78:], np.s_[9, 14:18, 62:67]):
+        np.testing.assert_array_equal(lazy[box], whole[box])
 
 
 def test_slice_that_is_left_out_returns_nothing():

@@ -213,23 +213,3 @@ def test_models_for_clean_slices_judge_the_tissue(kind, noise, expected, caplog)
     warn_if_noisy(volume, description, range(4))
     assert ("denoise it first" in caplog.text) == expected
     assert is_too_noisy_for(description, volume) == expected
-
-
-@pytest.mark.parametrize(
-    ("pixel", "noise", "is_denoised"), [(5, 0.15, False), (10, 0.5, True), (30, 0.5, False), (60, 0.7, True)]
-)
-def test_detail_of_large_pixels_is_not_taken_for_noise(monkeypatch, pixel, noise, is_denoised):
-    monkeypatch.setattr(trust, "relative_noise", lambda *_: np.full((1, 1), noise))
-    size = (4 * pixel, pixel, pixel)
-    restored = emdiffuse.restore(sections()[:4, :48, :48], instrument="fib-sem", voxel_size=size, align=False)
-    plan, _ = restored.volume.around(0, len(restored))
-    assert plan.replaces(1) == is_denoised
-
-
-@pytest.mark.parametrize(("pixel", "weight"), [(15, 1), (20, 0.625), (30, 0)])
-def test_interpolated_slices_of_large_pixels_are_denoised_sooner(monkeypatch, pixel, weight):
-    monkeypatch.setattr(trust, "relative_noise", lambda *_: np.full((1, 1), 0.16))
-    size = (1.5 * pixel, pixel, pixel)
-    restored = emdiffuse.restore(sections()[:4, :48, :48], instrument="sbf-sem", voxel_size=size, align=False)
-    plan, _ = restored.volume.around(0, len(restored))
-    assert plan.denoised_weight(1) == weight

@@ -100,10 +100,12 @@ def test_noise_is_not_put_back(kind):
     assert float(result.square().mean()) <= 0.005 * float(scan.square().mean())
 
 
-@pytest.mark.parametrize(("factor", "order"), [(3, 0), (3, 1), (4, 3)])
+@pytest.mark.parametrize(
+    ("factor", "order"), [(3, 0), pytest.param(3, 1, marks=pytest.mark.exhaustive), (4, 3)]
+)
 def test_noise_of_an_enlarged_image_is_not_put_back(factor, order):
     random = np.random.default_rng(0)
-    tissue = 128 + 25 * np.tanh(3 * grain(random, (64, 64), 4))
+    tissue = 128 + 25 * np.tanh(3 * grain(random, (48, 48), 4))
     noisy = tissue + random.normal(0, 12, tissue.shape)
     truth, scan = (
         zoom(image, factor, order=order, grid_mode=True, mode="reflect") for image in (tissue, noisy)

@@ -43,8 +43,21 @@ def test_noisier_slice_is_replaced_more_and_trusted_less():
     assert len(set(replaced)) > 3 and len(set(trusted)) > 3
 
 
-def test_fine_tissue_of_large_pixels_does_not_pass_for_noise():
-    assert [verdicts(0.25, pixel=pixel).denoised for pixel in (5, 40)] == [1, 0]
+@pytest.mark.parametrize(
+    ("noise", "pixel", "is_denoised"), [(0.1, 4, False), (0.25, 4, True), (0.25, 40, False), (0.9, 200, True)]
+)
+def test_fine_tissue_of_large_pixels_does_not_pass_for_noise_but_heavy_noise_does(noise, pixel, is_denoised):
+    denoised, replaced, *_ = verdicts(noise, pixel=pixel)
+    assert denoised == is_denoised and (replaced > 0) == is_denoised
+
+
+@pytest.mark.parametrize("pixel", [10, 20])
+def test_slices_are_denoised_sooner_if_they_are_thick_or_will_be_interpolated(pixel):
+    def count_denoised(**keys):
+        return sum(verdicts(noise, pixel=pixel, **keys).denoised > 0 for noise in np.linspace(0, NOISY, 25))
+
+    assert count_denoised(thickness=0) < count_denoised(thickness=1)
+    assert count_denoised(thickness=0) < count_denoised(thickness=0, cubic=True) < count_denoised(cubic=True)
 
 
 @pytest.mark.parametrize(

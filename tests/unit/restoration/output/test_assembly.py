@@ -7,17 +7,20 @@ import numpy as np
 import pytest
 import torch
 from helpers import raw_file, write_volume
-from made_up_plans import DENOISING, MODEL, RANGE, mask_of, plan_for, tissue, volume_of
+from made_up_plans import DENOISING, MODEL, RANGE, GivenStatistics, mask_of, plan_for, tissue, volume_of
 from scipy.ndimage import gaussian_filter
 
 from emdiffuse.config import Sampler, Tiling
 from emdiffuse.core.tiles import Tile
+from emdiffuse.decision.steps import DenoisingStep
 from emdiffuse.restoration.corrections.consistency import smooth_profile
 from emdiffuse.restoration.output import assembly, intervals
 from emdiffuse.restoration.output.assembly import TileValues
 from emdiffuse.runtime.errors import DataError, StoreError
 from emdiffuse.stores.facts import CalibrationMetadata, RealSlices
+from emdiffuse.stores.placement import GridStep, Placement, VoxelGrid
 from emdiffuse.stores.provenance import SourceFile
+from emdiffuse.stores.transforms import SliceTransforms
 
 MAP = {"uncertainty": True}
 MEASURED = np.float32(tissue(7, 6, 8))
@@ -148,8 +151,7 @@ def test_calibration_must_match_the_restoration_but_not_its_data(tmp_path):
 
 def test_evened_slices_are_interpolated_but_keep_their_annotations():
     label = np.eye(6, 8, dtype=bool)
-    annotations = SimpleNamespace(patches=lambda z: [], mask=lambda z, *box: label[box])
-    volume = replace(volume_of(np.uint8(MEASURED)), annotations=annotations)
+    volume = with_labels(volume_of(np.uint8(MEASURED)), label)
     values = np.round(GENERATED)
     evened = [2 * values[1] - values[2], *(values[3:20:4] + values[5:22:4]) / 2, 2 * values[23] - values[22]]
     expected = with_real_slices(values, np.where(label, MEASURED, np.round(evened).clip(0, 255)))
@@ -163,62 +165,96 @@ def test_extrapolated_uncertainty_is_not_negative():
     assert_close(result[:5, 0, 0], [0, 0.1, 0.4, 0.9, 1.7])
 
 
-def test_denoised_slices_replace_the_real_ones_except_where_these_stay(monkeypatch):
-    weight = np.float32(np.arange(8) > 2)[None] / 2
-    monkeypatch.setattr(assembly.PixelVerdicts, "replaced_weight", lambda self: weight)
+def test_denoised_slice_replaces_the_real_one_except_for_its_particles():
     values = MEASURED.copy()
-    values[1, :3, 4:7] += 2000  # a particle
+    particle = np.s_[:3, 4:7]
+    values[1][particle] += 2000
     result = assembled(volume_of(values), replaced=(0, 1, 0, 0, 0, 0, 0), **DENOISING)
     expected = with_real_slices(GENERATED, values)
-    expected[4] = np.where((weight == 0) | (values[1] > 2000), values[1], GENERATED[4])
+    expected[4] = GENERATED[4]
+    expected[4][particle] = values[1][particle]
     assert_close(result, expected)
 
 
-def test_pixels_that_no_nearby_slice_has_imaged_are_blank(monkeypatch):
-    asked = []
+def noisy_on_the_left(**facts):
+    """Return slices of 100 with five cells of 256 columns, of which only the first is judged to be noisy."""
+    noise = [5, 0.4, 0.4, 0.4, 0.4]
+    statistics = GivenStatistics((3, 1, 5), tissue=1, contrast=10, noise=noise, grain=noise)
+    return replace(volume_of(np.full((3, 2, 1280), 100, np.float32), **facts), record=statistics)
 
-    def common_margin_mask(plan, volume, slices, yx_box):
-        asked.append(slices)
-        return np.eye(6, 8, dtype=bool) & (slices == range(1, 5))
 
-    monkeypatch.setattr(assembly, "common_margin_mask", common_margin_mask)
+def test_real_slice_is_replaced_only_where_it_is_noisy():
+    generated = np.full((9, 2, 1280), 150)
+    result = assembled(noisy_on_the_left(), generated=generated, by_cell=True, replaced=0.2, **DENOISING)
+    assert_close(result[::4, :, :256], 150)
+    assert_close(result[::4, :, 768:], 100)
+
+
+def test_result_averages_to_thick_slices_only_where_they_are_clean():
+    generated = np.full((12, 2, 1280), 150)
+    result = assembled(noisy_on_the_left(thickness=1), generated=generated, by_cell=True, trust=0.8)
+    assert_close(result[..., :256], 150)
+    assert_close(result[..., 768:], 100)
+
+
+def with_labels(volume, labelled):
+    """Return a volume whose slices all have the same pixels annotated."""
+    annotations = SimpleNamespace(patches=lambda z: [], mask=lambda z, *box: labelled[box])
+    return replace(volume, annotations=annotations)
+
+
+@pytest.mark.parametrize(
+    ("moved", "blank"), [(np.s_[:3], np.s_[:4]), (np.s_[1:5], np.s_[8:12]), (np.s_[4:], np.s_[20:])]
+)
+def test_margin_is_blank_in_a_gap_if_two_slices_on_each_side_lack_it(moved, blank):
+    transforms = SliceTransforms.unmoved(7, (6, 8))
+    transforms.matrices[moved, 0, 2] = 5  # leaves a margin of 3 columns, as 2 repeated ones are tolerated
+    step = GridStep(shape=MEASURED.shape, alignment=transforms.packed())
+    placement = Placement(raw=VoxelGrid(shape=MEASURED.shape), steps=[step])
+    volume = with_labels(volume_of(MEASURED, placement=placement), np.zeros((6, 8), bool))
     expected = with_real_slices(GENERATED)
-    expected[8:12, np.eye(6, 8, dtype=bool)] = 0
-    assert_close(assembled(volume_of(MEASURED), box=np.s_[2:25, 0:6, 0:8]), expected[2:])
-    assert asked == [range(3), range(4), range(1, 5), range(2, 6), range(3, 7), range(4, 7)]
+    expected[blank, :, -3:] = 0
+    box = np.s_[2:25, 1:6, 2:8]
+    assert_close(assembled(volume, box=box, **DENOISING), expected[box])
 
 
 @pytest.mark.parametrize("images", [False, True])
-def test_result_fades_to_the_input_outside_the_tissue(images, monkeypatch):
-    monkeypatch.setattr(assembly, "pixel_weights", lambda fade, *_: fade and torch.tensor(0.25))
-    volume = replace(volume_of(MEASURED), tissue_mask=mask_of(np.ones((7, 2, 2))))
-    cheap = MEASURED if images else interpolated(MEASURED)
-    expected = 0.25 * GENERATED[: len(cheap)] + 0.75 * cheap
-    assert_close(assembled(volume, images=images), expected if images else with_real_slices(expected))
-    uncertainty = assembled(volume, "uncertainty", np.s_[5:7, 0:6, 0:8], images=images, sampler=MAP)
-    assert_close(uncertainty, GENERATED[5:7] / 40)
+def test_result_and_its_uncertainty_fade_to_the_input_outside_the_tissue(images):
+    measured = np.float32(tissue(7, 4, 64))
+    cells = np.zeros((7, 1, 16))
+    cells[..., :2] = 1
+    volume = replace(volume_of(measured), tissue_mask=mask_of(cells))
+    keys = {"generated": np.full((25, 4, 64), 200), "images": images, "sampler": MAP}
+    restored, uncertainty = (
+        assembled(volume, name, np.s_[5:7, 0:4, 0:64], **keys) for name in ("restored", "uncertainty")
+    )
+    weight = uncertainty / 20  # the tiles have an uncertainty of 20
+    assert_close(weight[..., :8], 1)
+    assert_close(weight[..., 48:], 0)
+    assert abs(np.diff(weight)).max() < 0.2
+    cheap = measured if images else interpolated(measured)
+    assert_close(restored, weight * 200 + (1 - weight) * cheap[5:7])
 
 
-@pytest.mark.parametrize("denoised", [0, 0.25, "image"])
-def test_empty_regions_fade_to_the_input_or_to_its_block_means(denoised, monkeypatch):
-    monkeypatch.setattr(assembly, "pixel_weights", lambda fade, *_: fade and torch.tensor(0.25))
-    means = np.broadcast_to(10.0 * np.arange(10, 17)[:, None, None], MEASURED.shape)
-    grain = 8 * (-1) ** np.arange(8)
-    volume = volume_of(np.float32(means + grain))
-    if denoised == "image":
-        assert_close(
-            assembled(volume, sampler={"empty": "plain"}, images=True), GENERATED[:7] / 4 + 0.75 * means
-        )
-    else:
-        result = assembled(volume, sampler={"empty": "plain"}, denoiser="n", denoised=denoised)
-        expected = GENERATED[:25] / 4 + 0.75 * interpolated(means + (1 - denoised) * grain)
-        assert_close(result, with_real_slices(expected, volume.array))
+@pytest.mark.parametrize(
+    ("keys", "kept_grain"), [({}, 1), ({"denoiser": "n", "denoised": 0.25}, 0.75), ({"images": True}, 0)]
+)
+def test_empty_regions_get_the_input_without_the_grain_that_is_denoised(keys, kept_grain):
+    means = np.broadcast_to(10.0 * np.arange(10, 17)[:, None, None], (7, 4, 96))
+    grain = 8 * (-1) ** np.arange(96)
+    measured = np.float32(means + grain)
+    measured[..., 72:] += 60 * (-1) ** (np.arange(24) // 8)  # stripes, which are tissue
+    generated = np.full((25, 4, 96), 200)
+    result = assembled(volume_of(measured), generated=generated, sampler={"empty": "plain"}, **keys)
+    cheap = means + kept_grain * grain
+    expected = cheap if "images" in keys else with_real_slices(interpolated(cheap), measured)
+    assert_close(result[..., :40], expected[..., :40])
+    assert_close(result[5, :, 80:], 200)
 
 
-def test_trusted_part_of_the_residuals_of_thick_slices_is_added(monkeypatch):
+def test_trusted_part_of_the_residuals_of_thick_slices_is_added():
     hidden = np.eye(6, 8, dtype=bool)
-    monkeypatch.setattr(assembly, "unmeasured_mask", lambda *_: hidden)
-    volume = volume_of(MEASURED, thickness=1)
+    volume = with_labels(volume_of(MEASURED, thickness=1), hidden)
     trust = (0, 0, 0, 0.5, 1, 0, 0)
     expected = GENERATED.copy()
     for z in (3, 4):
@@ -228,12 +264,19 @@ def test_trusted_part_of_the_residuals_of_thick_slices_is_added(monkeypatch):
     assert_close(assembled(volume, box=np.s_[10:19, 0:6, 0:8], trust=trust), expected[10:19])
 
 
-def test_residual_is_added_only_at_the_pixels_that_are_trusted(monkeypatch):
-    trusted = np.float32(np.arange(8) > 2)[None]
-    monkeypatch.setattr(assembly.PixelVerdicts, "consistency", lambda self: trusted)
-    result = assembled(volume_of(MEASURED, thickness=1), trust=0.5)
-    assert_close(result[..., :3], GENERATED[..., :3])
-    assert_close(result.reshape(7, 4, 6, 8).mean(1)[..., 3:], MEASURED[..., 3:])
+@pytest.mark.parametrize("trust", [0.0, 1.0])
+def test_flicker_of_a_thick_slice_comes_back_neither_with_its_residual_nor_with_its_detail(trust):
+    flickering = MEASURED.copy()
+    flickering[3] = 1.5 * MEASURED[3] + 10
+    steady = np.tile([[20.0], [220.0]], 7)
+    matched = steady.copy()
+    matched[:, 3] = 1.5 * steady[:, 3] + 10
+    intensity = RANGE | {"matched": matched.tolist(), "steady": steady.tolist()}
+    step = DenoisingStep("none", False, shown_in_result=False, returned_detail="evenly")
+    keys = {"trust": trust, "denoising": step, "facts": {"intensity": RANGE}}
+    expected = assembled(volume_of(MEASURED, thickness=1), **keys)
+    assert_close(assembled(volume_of(flickering, thickness=1, intensity=intensity), **keys), expected)
+    assert abs(expected - GENERATED).max() > 1
 
 
 def test_tiles_are_summed_block_by_block_so_that_rounding_never_changes():

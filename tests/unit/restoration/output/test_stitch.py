@@ -1,11 +1,12 @@
 """After the workers: summaries, metadata, the measurement of progress, and the removal of lost parts."""
 
+import json
 import os
 from types import SimpleNamespace
 
 import numpy as np
 import pytest
-from helpers import write_volume
+from helpers import INTENSITY, write_volume
 from made_up_plans import plan_for, tissue, volume_of, with_stores
 from restoring import add_tile_store
 
@@ -16,9 +17,10 @@ from emdiffuse.restoration.output import stitch, written
 from emdiffuse.restoration.output.stitch import SummaryBuilder
 from emdiffuse.restoration.planning.planner import make_plan
 from emdiffuse.restoration.running.worker import restore
+from emdiffuse.runtime.errors import StoreError
 from emdiffuse.runtime.files.manifest import write_manifest
 from emdiffuse.stores.array import Array, create_array
-from emdiffuse.stores.facts import Reliability
+from emdiffuse.stores.facts import DenoisingSummary, Reliability
 from emdiffuse.stores.volume import open_volume
 
 VOLUME = volume_of(tissue(3, 6, 40))
@@ -131,3 +133,77 @@ def test_finished_volume_marks_its_empty_part_and_has_no_leftovers(specimen, tmp
     assert not layer[1, :, :8].any() and (layer[1, :, -8:] == 255).all()
     assert 0.4 < open_volume(plan.restored).facts.empty.share < 80 / 128
     assert not plan.work.exists()
+
+
+def finished_with_ones(folder, model, facts, **sampler):
+    """Return the plan of a finished restoration of 3 x 8 x 66 voxels, whose workers wrote only ones."""
+    dataset = write_volume(folder / "a.ome.zarr", tissue(3, 8, 66), (40, 10, 10), **facts)
+    settings = Restoration(dataset="a", model="m", sampler=sampler)
+    plan = make_plan(dataset, model, settings, folder / "out/plan.json")
+    for name in plan.outputs:
+        write_shard(Array(plan.restored / name / "0"), (0, 0, 0))
+    stitch.stitch(plan, 1, 1)
+    stitch.pyramid(plan)
+    return plan
+
+
+def metadata(node):
+    return json.loads((node / "zarr.json").read_bytes())
+
+
+def levels(image):
+    """Return the voxel size and the position of each level of an OME-Zarr image, by its path."""
+    steps = {level["path"]: level["coordinateTransformations"] for level in image["datasets"]}
+    return {path: (scale["scale"], shift["translation"]) for path, (scale, shift) in steps.items()}
+
+
+def test_other_viewers_find_every_level_of_every_output_and_its_contrast(small_model, tmp_path):
+    plan = finished_with_ones(tmp_path, small_model, {"thickness": 1}, samples=2, steps=2)
+    root, restored, uncertainty = (
+        metadata(plan.restored / name)["attributes"]["ome"] for name in ("", "restored", "uncertainty")
+    )
+    # The first of the four slices within a thick one lies 15 nm before its centre.
+    fine, coarse = ([10, 10, 10], [-15, 0, 0]), ([20, 20, 20], [-10, 5, 5])
+    assert levels(restored["multiscales"][0]) == {"0": fine, "1": coarse}
+    assert levels(root["multiscales"][1]) == {"uncertainty/0": fine, "uncertainty/1": coarse}
+    assert "not measured" in root["multiscales"][0]["metadata"]["description"]
+    window = restored["omero"]["channels"][0]["window"]
+    assert (window["start"], window["end"]) == (INTENSITY["low"], INTENSITY["high"])
+    assert "omero" not in uncertainty and "omero" not in root
+
+
+def test_movie_keeps_its_time_axis_and_its_display_range(image_models, tmp_path):
+    facts = {"kind": "images", "display": {"frames": True, "interval": 0.5, "window": (3, 9)}}
+    plan = finished_with_ones(tmp_path, image_models / "emdiffuse-n", facts)
+    root = metadata(plan.restored)["attributes"]["ome"]
+    assert levels(root["multiscales"][0])["restored/1"] == ([0.5, 20, 20], [0, 5, 5])
+    assert Array(plan.restored / "restored/1").shape == (3, 4, 33)
+    for array in ("restored/0", "restored/1", "empty/0"):
+        assert metadata(plan.restored / array)["dimension_names"] == ["t", "y", "x"]
+    assert root["omero"]["channels"][0]["window"]["end"] == 9
+
+
+def test_last_stage_removes_what_killed_jobs_left_and_notices_a_lost_shard(tmp_path):
+    plan = finished_with_ones(tmp_path, model_folder("linear"), {})
+    nodes = ("", "restored", "restored/1")
+    leftovers = [plan.restored / node / ".zarr.json.partial-7" for node in nodes]
+    for file in leftovers:
+        file.touch()
+    stitch.pyramid(plan)
+    assert not any(file.exists() for file in leftovers)
+
+    for name in MARKERS:
+        (plan.folder / name).touch()
+    (plan.finest_level / "c/0/0/0").unlink()
+    with pytest.raises(StoreError, match=r"c/0/0/0: .*missing"):
+        stitch.pyramid(plan)
+    assert markers(plan) == []
+
+
+def test_description_names_all_that_made_a_volume():
+    plain = plan_for(VOLUME).facts.but(dataset="liver", model="filler", weights="0a1b")
+    denoising = DenoisingSummary(model="cleaner", weights="2c3d", slices=1, replaced=1, in_part=0)
+    described = stitch.describe_origin(plain.but(denoising=denoising))
+    assert all(word in described for word in ("liver", "filler", "0a1b", "cleaner", "2c3d"))
+    assert "aligned" not in described and "denoiser" not in stitch.describe_origin(plain)
+    assert "cubic" in stitch.describe_origin(plain.but(weights=None))

@@ -14,7 +14,6 @@ from restoring import add_tile_store, settings, shard_files, small_shards, volum
 from emdiffuse.config import Restoration
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.project.running.folder import back_up_records
-from emdiffuse.restoration.corrections import trust
 from emdiffuse.restoration.output.written import discard_chunks
 from emdiffuse.restoration.planning import provenance
 from emdiffuse.restoration.planning.begun import read_started_plan, with_stored_choices
@@ -32,7 +31,7 @@ PLAN = "results/restored/a/m/plan.json"
 @pytest.fixture
 def planned(tmp_path):
     """A function that plans the restoration of noisy slices into two shards."""
-    slices = simulated.with_noise(simulated.tissue((41, 32, 32))[::8], 25)
+    slices = simulated.with_noise(simulated.tissue()[:41:8, :32, :32], 25)
     dataset = write_volume(tmp_path / "a.ome.zarr", slices, (80, 10, 10))
 
     def plan(**sampler):
@@ -42,10 +41,14 @@ def planned(tmp_path):
     return plan
 
 
-def test_rest_of_a_stopped_run_gets_the_verdicts_of_its_written_shards(planned, tmp_path, monkeypatch):
-    with monkeypatch.context() as earlier_version:
-        earlier_version.setattr(trust, "relative_noise", lambda *_: np.zeros((1, 1)))
-        begun = planned(**MEAN)
+def write_first_shard(plan):
+    finest = Array(plan.finest_level)
+    finest[finest.box((0, 0, 0))] = np.zeros((), finest.dtype)
+
+
+def test_rest_of_a_stopped_run_gets_the_verdicts_of_its_written_shards(planned, tmp_path):
+    begun = planned(**MEAN).but(denoiser=None)  # an earlier version took the slices for clean
+    write_plan(begun, tmp_path / PLAN)
     restore(begun, 1, 1, "cpu")
     whole = volumes(begun)
     written, missing = shard_files(begun)
@@ -72,8 +75,7 @@ def test_noisy_slices_that_another_version_began_get_a_warning_of_a_seam(
 ):
     sampler = MEAN if slices == "noisy" else MEAN | {"denoise_first": False}
     begun = planned(**sampler)
-    restore(begun, 1, 1, "cpu")
-    shard_files(begun)[-1].unlink()
+    write_first_shard(begun)
     write_plan(begun.but(facts=begun.facts.but(version=version)), tmp_path / PLAN)
 
     planned(**sampler)
@@ -96,7 +98,7 @@ def test_stored_plan_keeps_its_defaults_until_the_request_changes(planned, tmp_p
 
 
 def test_stopped_run_keeps_the_tiles_that_an_earlier_version_fitted(tmp_path):
-    slices = np.tile(simulated.tissue((2, 64, 64)), (1, 12, 12))
+    slices = np.tile(simulated.tissue()[:2, :64, :64], (1, 12, 12))
     dataset = write_volume(tmp_path / "a.ome.zarr", slices, (20, 10, 10))
 
     def planned(**tiling):
@@ -105,8 +107,7 @@ def test_stopped_run_keeps_the_tiles_that_an_earlier_version_fitted(tmp_path):
 
     assert planned(fit=True).tiling.tile == 768
     begun = planned(tile=432, width=768, block=(4, 1, 1))
-    finest = Array(begun.finest_level)
-    finest[finest.box((0, 0, 0))] = np.zeros((), finest.dtype)
+    write_first_shard(begun)
     assert planned(fit=True).hash == begun.hash
     assert planned(fit=True, halo=48).tiling.tile == 768
 

@@ -109,6 +109,13 @@ THICK = SliceGrid(101, Fraction(4), thickness=Fraction(1))
 NATIVE = SimpleNamespace(network=NativeSpec(channels=8), fills_gaps=True)
 
 
+def test_probe_is_a_slice_followed_by_its_trusted_neighbours_and_fits_a_network():
+    volume = volume_of(tissue(5, 40, 56), missing=(1, 2))
+    (stack,) = probes.probe_stacks(volume, 1, slices=[1, 3])
+    assert stack.shape == (3, 48, 64)  # multiples of 16
+    np.testing.assert_allclose(stack[:, :40, :56], volume.array[[3, 4, 0]] / 100 - 1.2, atol=1e-6)
+
+
 def test_window_knows_its_pixels_and_its_parts():
     volume = volume_of(tissue(4, 20, 30))
     window = ProbeWindow(2, slice(3, 19), slice(5, 25)).part(slice(1, 4), slice(2, 9))

@@ -5,14 +5,17 @@ from fractions import Fraction
 import pytest
 import simulated
 from helpers import raw_file, write_volume
+from learning import save_tiny_model
+from made_up_plans import DENOISING, MODEL, plan_for, volume_of
 
 from emdiffuse.config import Restoration
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.slice_grid import SliceGrid
 from emdiffuse.models.description import weights_hash
 from emdiffuse.restoration.planning.plan import matches_plan, read_plan
-from emdiffuse.restoration.planning.planner import has_wide_gaps, make_plan
+from emdiffuse.restoration.planning.planner import denoising_summary, has_wide_gaps, make_plan
 from emdiffuse.runtime.errors import ConfigError, DataError, OutputError
+from emdiffuse.stores.facts import CalibrationMetadata, RealSlices
 from emdiffuse.stores.volume import open_volume
 
 VALUES = simulated.tissue()[:30:6, :32, :40]
@@ -22,14 +25,14 @@ FACTS = {"thickness": 0.5, "missing": (2,), "positions": (0, 40, 60, 80, 160), "
 @pytest.fixture
 def planned(tmp_path, small_model, image_models):
     """A function that plans the restoration of some slices; further keys belong to the `Restoration`."""
-    models = {"gaps": small_model, "linear": model_folder("linear")}
+    models = {"gaps": small_model, "linear": model_folder("linear"), "shipped": model_folder("vemdiffuse")}
     models |= {"denoiser": image_models / "emdiffuse-n", "upsampler": image_models / "emdiffuse-r"}
 
-    def plan(model="gaps", values=VALUES, spacing=60, facts=None, denoiser=None, **keys):
+    def plan(model="gaps", values=VALUES, spacing=60, facts=None, denoiser=None, calibration=None, **keys):
         dataset = write_volume(tmp_path / "a.ome.zarr", values, (spacing, 10, 10), **facts or {})
         settings = Restoration(dataset="a", model="m", denoiser=denoiser, **keys)
         file = tmp_path / "out/plan.json"
-        return make_plan(dataset, models[model], settings, file, denoiser=models.get(denoiser))
+        return make_plan(dataset, models[model], settings, file, calibration, denoiser=models.get(denoiser))
 
     return plan
 
@@ -55,14 +58,18 @@ def test_plan_lists_the_files_on_which_its_input_was_trained(planned):
     facts = {"model": "n", "estimator": "mean", "weights": "w", "training_sources": [raw_file("b")]}
     plan = planned(facts=facts, real_slices="n")
     assert [file.path for file in plan.facts.training_sources] == ["b.tif"]
-    assert plan.facts.real_slices.hash == open_volume(plan.input).made.hash
+    origin = open_volume(plan.input).made.hash
+    assert plan.facts.real_slices == RealSlices(model="n", estimator="mean", weights="w", hash=origin)
 
 
-def test_restored_slices_must_be_asked_for(planned):
-    with pytest.raises(DataError, match="`real_slices` is not set"):
-        planned(facts={"model": "n", "estimator": "mean", "weights": "w"})
-    with pytest.raises(DataError, match="`real_slices` is n"):
-        planned(real_slices="n")
+@pytest.mark.parametrize(
+    ("restored_by", "asked", "message"),
+    [("n", None, "by n, .* not set"), (None, "n", "by no model, .* is n"), ("n", "r", "by n, .* is r")],
+)
+def test_slices_must_have_been_restored_as_the_request_says(restored_by, asked, message, planned):
+    facts = restored_by and {"model": restored_by, "estimator": "mean", "weights": "w"}
+    with pytest.raises(DataError, match=message):
+        planned(facts=facts, real_slices=asked)
 
 
 @pytest.mark.parametrize(
@@ -73,6 +80,7 @@ def test_restored_slices_must_be_asked_for(planned):
         ({"sampler": {"consistent": True}}, "for thick slices"),
         ({"sampler": {"denoise_first": True}, "model": "denoiser"}, "fills no gaps"),
         ({"denoiser": "upsampler"}, "does not denoise"),
+        ({"denoiser": "denoiser", "model": "shipped", "sampler": {"uncertainty": True}}, "uncertainty"),
         ({"values": VALUES[:1]}, "single slice"),
     ],
 )
@@ -117,3 +125,33 @@ def test_file_of_the_user_is_not_replaced_by_a_plan(planned, tmp_path):
     with pytest.raises(OutputError):
         planned("linear")
     assert [path.read_bytes() for path in (tmp_path / "out").iterdir()] == [b"mine"]
+
+
+def test_summary_counts_the_trusted_slices_that_are_denoised_and_replaced():
+    verdicts = {"denoised": (0, 1, 1, 1, 1), "replaced": (1, 1, 0, 0.5, 1)}
+    plan = plan_for(volume_of(VALUES, missing=(1,)), **DENOISING, **verdicts)
+    summary = denoising_summary(plan)
+    assert (summary.slices, summary.replaced, summary.in_part) == (3, 2, 1)
+    assert summary.weights == weights_hash(model_folder("emdiffuse-n"))
+    assert denoising_summary(plan.but(denoised=0)) is None
+
+
+def test_plan_lists_the_training_files_of_both_models_once(tmp_path):
+    model = save_tiny_model(tmp_path / "m", "vemdiffuse-i", sources=[raw_file("a"), raw_file("b")])
+    denoiser = save_tiny_model(tmp_path / "n", "emdiffuse-n", sources=[raw_file("b"), raw_file("c")])
+    dataset = write_volume(tmp_path / "a.ome.zarr", VALUES, (60, 10, 10))
+    settings = Restoration(dataset="a", model="m", denoiser="n", sampler={"denoise_first": True})
+    plan = make_plan(dataset, model, settings, tmp_path / "out/plan.json", denoiser=denoiser)
+    assert [file.path for file in plan.facts.training_sources] == ["a.tif", "b.tif", "c.tif"]
+
+
+def test_calibration_adds_the_bounds_to_the_outputs_and_keeps_the_tiles(planned, tmp_path):
+    request = {"sampler": {"samples": 2, "steps": 2}, "reliable": 0.3}
+    plain = planned(**request)
+    calibration = CalibrationMetadata(made=MODEL, scale=2, sampler=plain.sampler, weights=plain.facts.weights)
+    (tmp_path / "calibration.json").write_text(calibration.model_dump_json())
+    plan = planned(calibration=tmp_path / "calibration.json", **request)
+    assert plan.outputs == ("restored", "uncertainty", "lower", "upper")
+    assert all(matches_plan(plan, plan.restored / name / "0") for name in plan.outputs)
+    assert (plan.calibration.scale, plan.reliable) == (2, 0.3)
+    assert plan.hash != plain.hash and plan.restored_by == plain.restored_by

@@ -254,8 +254,7 @@ def test_finished_result_gets_its_lost_bookkeeping_back(planned):
     assert all((STORE / name).exists() for name in (".emdiffuse", "uncertainty/0/c/2/0/0", "zarr.json"))
 
 
-def test_resuming_needs_a_whole_input(planned, monkeypatch):
-    monkeypatch.setattr("emdiffuse.restoration.planning.planner._with_skipped_tiles", lambda plan, _: plan)
+def test_resuming_needs_a_whole_input(planned):
     (INPUT / "0/c/0/0/0").unlink()
     with pytest.raises(DamagedChunkError):
         planned()

@@ -159,7 +159,7 @@ def test_channels_last_gives_the_same_result(dims):
     network = UNet(dims=dims, base_channels=32, multipliers=[1, 2], blocks=1, in_channels=2).eval()
     for parameter in network.parameters():
         nn.init.normal_(parameter, std=0.05)
-    x, gamma = torch.randn(2, 2, *depth, 32, 32), torch.tensor([0.3, 0.6])
+    x, gamma = torch.randn(2, 2, *depth, 8, 12), torch.tensor([0.3, 0.6])
     with torch.inference_mode():
         plain = network(x, gamma)
         moved = to_channels_last(network)(x, gamma)

@@ -1,6 +1,7 @@
 """Any region of a restoration, read alone from its source, equals that of the stored chain, bit for bit."""
 
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
 
 import exhaustive
 import numpy as np
@@ -10,6 +11,7 @@ import torch
 from hypothesis import HealthCheck, given
 from hypothesis import settings as hypothesis_settings
 from hypothesis import strategies as st
+from learning import save_tiny_model
 from restoring import image_model, run, settings
 from scipy.ndimage import gaussian_filter
 
@@ -20,8 +22,10 @@ from emdiffuse.config.shipped import model_in_folder
 from emdiffuse.decision.decision import explicit_chain
 from emdiffuse.readers import open_source
 from emdiffuse.restoration.output.assembly import TileValues
+from emdiffuse.restoration.running.in_memory import restore_box
 from emdiffuse.restoration.running.inference import TileRunner, WorkCancelled
 from emdiffuse.restoration.running.on_demand import RestoredVolume, TileCache
+from emdiffuse.runtime.progress import observe_progress
 from emdiffuse.stores.provenance import stage_provenance
 from emdiffuse.stores.survey import InputSurvey
 from emdiffuse.stores.volume import open_volume
@@ -104,6 +108,51 @@ def test_any_region_equals_the_stored_volume(both, data):
     assert volume.preview(name, box).shape == stored[name][box].shape
 
 
+class MeasuredSparingly:
+    """A lazy volume whose ranges are wrong, except for the slices that are asked for and their neighbours."""
+
+    def __init__(self, source):
+        self.source = source
+        self.header = source.header
+
+    def measured_around(self, first, last):
+        volume = self.source.measured_around(first, last)
+        zs = np.arange(volume.array.shape[0])
+        error = 30 * ((zs < first - 1) | (zs > last + 1))
+        matched = volume.intensity.matched + error
+        steady = (volume.intensity.steady or volume.intensity.matched) + error
+        wrong = volume.intensity.with_ranges(matched).with_matched(matched, steady)
+        return replace(volume, facts=volume.facts.but(intensity=wrong))
+
+
+@pytest.mark.parametrize("kind", ["evened gaps", "thick and wide", "neighbours"])
+def test_slice_alone_needs_only_the_measurements_that_it_asks_for(
+    kind, specimen, small_model, image_models, tmp_path
+):
+    is_wide = kind == "thick and wide"
+    values = np.tile(specimen[:20, :16, :128], 4) if is_wide else specimen[:20, :16, :16].copy()
+    values[9:11] = values[9:11] if is_wide else 0  # missing slices
+    values[::3, :, 256:] += 12  # flicker in one of two cells
+    tifffile.imwrite(tmp_path / "raw.tif", values, photometric="minisblack")
+    source = volume_of(tmp_path / "raw.tif", (30, 10, 10), thickness=float(is_wide))
+    model, sampler = {
+        "evened gaps": (small_model, {"even": True}),
+        "thick and wide": (save_tiny_model(tmp_path / "m", "vemdiffuse-i", corrects_slices=True), {}),
+        "neighbours": (image_models / "emdiffuse-n", {"neighbours": True}),
+    }[kind]
+    wanted = settings(tile=512, steps=1, samples=1, texture=None, **sampler)
+
+    whole = on_demand(source, model, wanted)
+    length, height, width = whole.plan.shape
+    plan, volume = whole.around(0, length)
+    assert plan.by_cell if is_wide else plan.missing == (9, 10)
+    for z in (length * 2 // 5 - 1, length // 2, length * 3 // 5):
+        box = np.s_[z : z + 1, 0:height, 0:width]
+        (expected,) = restore_box(plan, volume, whole.model, box)
+        alone = on_demand(MeasuredSparingly(source), model, wanted)
+        np.testing.assert_array_equal(alone.read("restored", box), expected)
+
+
 def again(volume):
     """Return a fresh copy of the restoration, with no tile computed."""
     sampler = volume.plan.sampler
@@ -184,7 +233,7 @@ def test_map_of_the_variance_head_is_not_smoothed(specimen):
 
 
 def test_saving_reuses_the_tiles_of_a_partly_viewed_block(specimen, small_model, tmp_path, monkeypatch):
-    restored = emdiffuse.restore(specimen[:19:6, :48, :48], small_model, factor=6)
+    restored = emdiffuse.restore(specimen[:19:6, :32, :32], small_model, factor=6)
     restored[8]
     gaps, evaluate = [], TileRunner.restore
 
@@ -240,3 +289,19 @@ def test_box_that_exceeds_the_cache_is_read_in_parts_with_the_same_result():
     cramped.cache = TileCache(capacity=0)
     np.testing.assert_array_equal(cramped.read("restored", BOX), roomy.read("restored", BOX))
     assert cramped.missing(BOX) and not roomy.missing(BOX)
+
+
+def test_progress_of_a_large_read_rises_to_the_whole():
+    volume = emdiffuse.restore(STACK, "linear", factor=4).volume
+    fractions = []
+    with observe_progress(lambda label, fraction, seconds: fractions.append(fraction)):
+        values = volume.read_with_progress("restored", BOX)
+    np.testing.assert_array_equal(values, volume.read("restored", BOX))
+    assert fractions == sorted(fractions) and fractions[-1] == 1
+
+
+def test_preview_of_a_denoiser_is_the_scan_from_which_nothing_was_removed(image_models):
+    volume = emdiffuse.restore(STACK, image_models / "emdiffuse-n").volume
+    box = np.s_[1:4, 2:9, 5:60]
+    np.testing.assert_array_equal(volume.preview("restored", box), STACK[box])
+    np.testing.assert_array_equal(volume.preview("removed", box), 0 * STACK[box])

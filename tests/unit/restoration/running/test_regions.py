@@ -21,6 +21,7 @@ from emdiffuse.restoration.output import stitch as summaries
 from emdiffuse.restoration.output.assembly import TileValues, assemble, blend_tiles
 from emdiffuse.restoration.output.stitch import pyramid, stitch
 from emdiffuse.restoration.output.verify import verify_restoration
+from emdiffuse.restoration.output.written import discard_chunks
 from emdiffuse.restoration.planning import planner as planning
 from emdiffuse.restoration.planning.plan import open_input, read_plan
 from emdiffuse.restoration.planning.planner import make_plan
@@ -290,7 +291,7 @@ def test_stitch_finds_a_damaged_shard_and_only_that_is_recomputed(stack, undistu
 
 
 def test_enhance_recomputes_a_shard_that_was_damaged_after_an_interruption(specimen, tmp_path, monkeypatch):
-    restored = emdiffuse.restore(specimen[:13:6, :70, :64], "linear", factor=6)
+    restored = emdiffuse.restore(specimen[:7:6, :70, :16], "linear", factor=6)
     with monkeypatch.context() as patch, pytest.raises(ZeroDivisionError):
         patch.setattr("emdiffuse.enhance.one_file.write", lambda *_, **__: 1 / 0)
         restored.save(tmp_path / "a.tif")
@@ -344,6 +345,18 @@ def test_summary_that_cannot_be_decompressed_is_computed_again(finished):
     assert stored.summarise_part((0, 0, 0)) == expected
 
 
+def test_stitch_workers_together_build_the_first_coarse_level_and_the_empty_layer(finished, undisturbed):
+    discard_chunks(finished, "stitch")
+    for folder in (finished.work, finished.restored / "empty"):
+        shutil.rmtree(folder)
+    stitch(finished, 2, 2)
+    coarse = Array(finished.restored / "restored/1")
+    assert 0 < len(coarse.written()) < np.prod(coarse.grid)
+    stitch(finished, 1, 2)
+    for chunks in ("restored/1/c", "empty/0/c"):
+        assert content(finished.restored / chunks) == content(undisturbed.restored / chunks)
+
+
 def test_levels_and_empty_share_agree_with_the_whole_volume(undisturbed, tmp_path):
     shutil.copytree(undisturbed.restored / "restored/0", tmp_path / "0")
     assert len(build_pyramid(tmp_path, (1, 1, 1))) == 3
@@ -356,15 +369,15 @@ def test_levels_and_empty_share_agree_with_the_whole_volume(undisturbed, tmp_pat
     assert share > 0.03 and share == pytest.approx(layer.mean() / 255, abs=1e-3)
 
 
-@pytest.mark.parametrize("dtype", ["u1", "i1", "u2", "i2", "f4"])
+@pytest.mark.parametrize("dtype", marked(["i1", "u1", "u2", "i2", "f4"], 2))
 def test_linear_interpolates_without_seams(specimen, tmp_path, dtype):
     low, high = (-1e3, 1e3) if dtype == "f4" else (np.iinfo(dtype).min, np.iinfo(dtype).max)
-    values = (low + specimen[:9:4, :100, :84] / 255 * (high - low)).astype(dtype)
+    values = (low + specimen[:9:4, :68, :20] / 255 * (high - low)).astype(dtype)
     volume = write_volume(tmp_path / "a.ome.zarr", values, (40, 10, 10), intensity={"low": low, "high": high})
     (restored,) = volumes(run(volume, LINEAR, tmp_path, **MEAN))
     np.testing.assert_array_equal(restored[::4], values)
     expected = np.linspace(values[:-1].astype(float), values[1:].astype(float), 4, endpoint=False, axis=1)
-    assert np.abs(restored[:-1] - expected.reshape(8, 100, 84)).max() < 0.52
+    assert np.abs(restored[:-1] - expected.reshape(8, 68, 20)).max() < 0.52
 
 
 def test_linear_refuses_samples(stack, tmp_path):

@@ -1,7 +1,7 @@
 """Blank canvas and what lies outside a tissue mask need no network, and change no voxel of the tissue."""
 
+import shutil
 from dataclasses import replace
-from fractions import Fraction
 from unittest import mock
 
 import numpy as np
@@ -15,7 +15,6 @@ from restoring import image_model, settings, small_shards, volumes
 
 import emdiffuse
 from emdiffuse.config.shipped import model_folder
-from emdiffuse.core.slice_grid import SliceGrid
 from emdiffuse.core.tiles import Tile
 from emdiffuse.imaging.resampling import enlarge
 from emdiffuse.restoration.output.stitch import pyramid, stitch
@@ -206,7 +205,7 @@ def test_mask_keeps_the_voxels_inside_and_the_cheap_estimate_outside(
 
 def test_restored_voxels_fade_out_without_a_step(tmp_path):
     """A stand-in for the network adds 60 grey levels, which shows its weight."""
-    volume = write_volume(tmp_path / "a.zarr", simulated.tissue((9, 96, 96), 0) // 2, (10, 10, 10))
+    volume = write_volume(tmp_path / "a.zarr", simulated.tissue()[:9, :96, :96] // 2, (10, 10, 10))
     mask = np.zeros((9, 12, 12), bool)
     mask[4, 5:7, 5:7] = True
     plan = planned(volume, image_model(tmp_path / "model"), tmp_path, mask, **MEAN, empty="restore")
@@ -239,9 +238,33 @@ def test_changed_mask_gives_another_plan(corner, tmp_path):
 
 
 def test_expected_tiles_follow_the_gaps_around_a_missing_slice():
-    grid = mock.Mock(z=SliceGrid(6, Fraction(4), missing=(1,)))  # the gaps are 0-2, 2-3, 3-4 and 4-5
-    has_tissue = np.arange(6)[:, None, None] == 3
-    assert skipping._any_in_gaps(has_tissue, grid, depth=1, margin=0).ravel().tolist() == [0, 1, 1, 0]
+    grid = plan_for(volume_of(tissue(6, 4, 4), missing=(1,))).grid  # the gaps are 0-2, 2-3, 3-4 and 4-5
+    mask = mask_of(np.arange(6)[:, None, None] == 3)
+    assert skipping.tiles_near_tissue(grid, 1, mask, fading=0).ravel().tolist() == [0, 1, 1, 0]
+
+
+@pytest.mark.parametrize(
+    ("canvas", "empty", "is_skipped"),
+    [(0, "restore", True), (128, "plain", True), (128, "restore", False), ((100, 110, 120), "plain", False)],
+)
+def test_plan_expects_no_tiles_on_a_canvas_that_stays_as_it_is(canvas, empty, is_skipped, tmp_path):
+    values = np.zeros((3, 16, 1024), np.uint8)
+    values.T[:] = canvas
+    values[..., 960:] = tissue(3, 16, 64)
+    volume = write_volume(tmp_path / "a.zarr", values, (30, 10, 10), intensity=RANGE)
+    plan = planned(volume, LINEAR, tmp_path, **MEAN, empty=empty)
+    expected = skipping.expected_tiles(plan)
+    assert expected[..., -2:].all() and expected[..., : plan.grid.x.count // 2].any() != is_skipped
+    assert plan.skipped == pytest.approx(1 - expected.mean())
+
+    # Workers share the shards with tissue, and all come to the same division without the stored estimate.
+    shutil.rmtree(plan.work, ignore_errors=True)
+    np.testing.assert_array_equal(skipping.expected_tiles(plan), expected)
+    shards = OutputShards(plan)
+    first, second = (shards.owned(worker, 2) for worker in (1, 2))
+    assert sorted(first + second) == list(np.ndindex(1, 1, 16))
+    assert shards.work[0, 0, -1] == 7 * 16 * 64 and (shards.work[0, 0, 0] == 0) == is_skipped
+    assert abs(sum(shards.work[n] for n in first) - shards.work.sum() / 2) <= shards.work.max() / 2
 
 
 def canvas(first, second, width):
