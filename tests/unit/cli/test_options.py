@@ -1,5 +1,8 @@
 """Options mean what the keywords of Python mean, and those that contradict each other are refused."""
 
+import json
+from pathlib import Path
+
 import numpy as np
 import pytest
 import tifffile
@@ -52,3 +55,22 @@ def test_export_counts_a_voxel_size_in_pixels_on_request(specimen):
     tifffile.imwrite("a.tif", specimen[:5, :40, :40])
     run("export", "a.tif", "b.tif", "--voxel-size", "1,2,2px")
     assert tifffile.imread("b.tif").shape == (5, 20, 20)
+
+
+def test_export_scales_the_given_range_to_the_given_bits():
+    tifffile.imwrite("a.tif", np.tile(np.uint16([900, 1000, 1200, 2000, 2100]), (4, 1)))
+    run("export", "a.tif", "b.tif", "--bits", 8, "--range", "1000,2000", "--crop", "y=0:2")
+    np.testing.assert_array_equal(
+        tifffile.imread("b.tif"), np.uint8([[0, 0, 255 / 5, 255, 255]] * 2), strict=True
+    )
+
+
+def test_check_and_watch_write_where_they_are_told(specimen, monkeypatch):
+    monkeypatch.setattr("time.sleep", lambda seconds: None)
+    Path("in").mkdir()
+    tifffile.imwrite("in/a.tif", specimen[:9:3, :48, :48], photometric="minisblack")
+    options = ["--model", "linear", "--factor", 3]
+    said = run("check", "in/a.tif", *options, "--out", "picture.png", "--json", "numbers.json")
+    assert json.loads(Path("numbers.json").read_bytes())["sentence"] in said and Path("picture.png").exists()
+    run("watch", "in", "--out", "out", "--once", "--settle", 0, *options)
+    assert tifffile.imread("out/a.tif").shape == (7, 48, 48)

@@ -20,13 +20,26 @@ def _in_empty_folder(tmp_path, monkeypatch):
 
 @pytest.mark.parametrize(("option", "profile"), [("", "local"), ("--account x", "slurm")])
 def test_init_writes_its_options_as_keys_and_says_how_to_run(option, profile, specimen):
-    tifffile.imwrite("a.tif", specimen[:6, :40, :40])
-    options = "--instrument fib-sem --voxel-size 40,10,10 --thickness 0.5 --crop z=1:6 --repair"
-    said = run(*f"init run --yes --raw a.tif {options} {option}".split())
-    dataset = read_config("run/config.yaml").datasets["a"]
+    specimen[:6, :40, :48].tofile("a.raw")
+    options = "--instrument fib-sem --voxel-size 40,10,10 --thickness 0.5 --crop z=1:6 --repair stripes"
+    options += " --raw-layout 6,40,48,uint8 --model linear --denoiser emdiffuse-n@3"
+    said = run(*f"init run --yes --raw a.raw {options} {option}".split())
+    config = read_config("run/config.yaml")
+    dataset, (restoration,) = config.datasets["a"], config.restorations
     assert (dataset.instrument, dataset.whole_voxel_size) == ("fib-sem", (40, 10, 10))
-    assert (dataset.slice_thickness, dataset.crop.z, dataset.repair) == (0.5, (1, 6), True)
+    assert (dataset.slice_thickness, dataset.crop.z, dataset.repair) == (0.5, (1, 6), ("stripes",))
+    assert dataset.raw.shape == (6, 40, 48)
+    assert config.models[restoration.model].weights == "linear"
+    assert config.models[restoration.denoiser].weights == "emdiffuse-n@3"
     assert f"snakemake --profile profiles/{profile}\n" in said
+
+
+def test_init_plans_the_training_that_is_asked_for(specimen):
+    tifffile.imwrite("a.tif", specimen[:44, :64, :64])
+    options = "--voxel-size 10 --task vemdiffuse-i --factor 3 --minutes 7"
+    run(*f"init run --yes --raw a.tif {options}".split())
+    (model,) = (model for model in read_config("run/config.yaml").models.values() if model.datasets)
+    assert (model.task, model.factors, model.training.minutes) == ("vemdiffuse-i", (3,), 7)
 
 
 @pytest.mark.parametrize("line", ["run --raw a --raw b c", "file.tif --raw a c", "in/b --raw in/a c"])

@@ -5,8 +5,9 @@ from pathlib import Path
 
 import numpy as np
 import pytest
+import simulated
 import tifffile
-from project_stages import run
+from project_stages import run, run_stages
 
 import emdiffuse
 from emdiffuse.runtime.errors import ConfigError, StoreError
@@ -30,7 +31,6 @@ def run_shared(*words):
         assert marker.exists()
 
 
-@pytest.mark.slow
 def test_workers_convert_thin_out_and_restore_a_volume(volume):
     for stage in (
         ["acquire", "a", "a.ome.zarr", "--settings", DATASET],
@@ -46,6 +46,50 @@ def test_workers_convert_thin_out_and_restore_a_volume(volume):
 
     np.testing.assert_array_equal(emdiffuse.open("a.ome.zarr"), volume)
     np.testing.assert_array_equal(tifffile.imread("b.tif")[::3], volume[::3])
+
+    stores = ["out/restored.ome.zarr", "thin.ome.zarr", "a.ome.zarr"]
+    run("baselines", *stores[1:], "baselines.json", "--task", "vemdiffuse-i")
+    run("evaluate", *stores, "scores.json", "--baselines", "baselines.json")
+    assert "linear" in Path("scores.json").read_text(encoding="utf-8")
+
+
+def test_thick_slices_are_means_of_the_thin_ones(volume):
+    run("acquire", "a", "a.ome.zarr", "--settings", DATASET)
+    run("keep-every", "a.ome.zarr", 3, "thick", "thick.ome.zarr", "--thickness", 1)
+    thick = emdiffuse.open("thick.ome.zarr")
+    assert thick.voxel_size == (30, 10, 10)
+    np.testing.assert_allclose(thick, volume[:6].reshape(2, 3, 32, 32).mean(1), atol=0.5)
+
+    run(
+        "degrade",
+        "a.ome.zarr",
+        "coarse",
+        "coarse.ome.zarr",
+        "--images",
+        "--settings",
+        "{dataset: a, every: 2, bin: 2}",
+    )
+    assert emdiffuse.open("coarse.ome.zarr").shape == (4, 16, 16)
+
+
+def test_stages_of_a_project_give_the_voxels_of_enhance(specimen, volume):
+    tifffile.imwrite("a.tif", simulated.with_noise(specimen[:6:2, :48, :48], 25), photometric="minisblack")
+    options = ["--instrument", "sbf-sem", "--voxel-size", "20,10,10", "--repair", "brightness"]
+    run("init", "run", "--yes", "--raw", "a.tif", *options)
+    run("enhance", "a.tif", "b.tif", *options)
+    np.testing.assert_array_equal(emdiffuse.open(run_stages(Path("run"))), tifffile.imread("b.tif"))
+
+
+def test_slices_that_count_as_images_are_aligned_as_by_enhance(specimen, volume):
+    slices = specimen[:4, :96, :96].copy()
+    slices[2] = np.roll(slices[2], 7, axis=1)
+    tifffile.imwrite("a.tif", slices, photometric="minisblack")
+    keys = {"instrument": "serial-sections", "voxel_size": "10,10,10"}
+    run("acquire", "a", "a.ome.zarr", "--settings", json.dumps({"source": "a.tif", "images": True, **keys}))
+    aligned = np.asarray(emdiffuse.open("a.ome.zarr"))
+    np.testing.assert_array_equal(aligned, emdiffuse.restore("a.tif", "emdiffuse-n@3", **keys).scan)
+    assert np.corrcoef(aligned[2].ravel(), specimen[2, :96, :96].ravel())[0, 1] > 0.8
+    assert not list(Path().glob(".*aligning"))
 
 
 def test_verify_reports_a_lost_chunk_and_changes_nothing(volume):

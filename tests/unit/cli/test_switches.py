@@ -88,12 +88,11 @@ def test_folder_with_the_name_of_a_value_stays_the_input_and_never_becomes_the_o
         parsed("enhance a --repair slices")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("value", "has_map"), [("true", True), ("false", False)])
 def test_uncertainty_takes_the_values_of_its_key_besides_a_file(value, has_map, specimen):
     tifffile.imwrite("a.tif", specimen[0, :48, :48])
-    said = run(f"enhance a.tif --uncertainty {value} --dry-run")
-    assert ("a_restored.uncertainty.tif" in said) is has_map and f"{value}:" not in said
+    run(f"enhance a.tif --uncertainty {value}")
+    assert Path("a_restored.uncertainty.tif").exists() is has_map and not Path(value).exists()
 
 
 @pytest.fixture

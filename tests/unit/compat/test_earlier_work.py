@@ -10,7 +10,7 @@ from emdiffuse.compat.checks import upgrade_check
 from emdiffuse.compat.run_folders import back_up_plans, require_continuable
 from emdiffuse.compat.training_states import upgrade_training_state
 from emdiffuse.config import Sampler, Tiling
-from emdiffuse.config.shipped import model_ref
+from emdiffuse.config.shipped import model_folder, model_ref, newest_version
 from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.stores.provenance import stage_provenance
@@ -133,3 +133,16 @@ def test_watch_hashed_the_tile_unless_it_was_the_default():
 
     assert hashes().isdisjoint(hashes(tile=512))
     assert len(hashes(fit=True) & hashes()) == 1, "only the later versions recorded `fit`"
+
+
+def test_work_continues_with_its_version_of_a_model_and_is_told_of_its_fault(caplog):
+    def continued(name, recorded):
+        is_recorded = model_folder(recorded).samefile
+        return model_versions.continued_model(model_ref(name), is_recorded, "run", "add {}").as_typed
+
+    assert continued("vemdiffuse", recorded="vemdiffuse") == "vemdiffuse" and not caplog.text
+    assert continued("vemdiffuse@3", recorded="vemdiffuse@5") == "vemdiffuse@3"
+    assert continued("vemdiffuse", recorded="vemdiffuse@5") == "vemdiffuse@5"
+    assert "erases" in caplog.text and f"add vemdiffuse@{newest_version('vemdiffuse')}" in caplog.text
+    (notice,) = model_versions.fault_notices("vemdiffuse@5", None, "vemdiffuse", "vemdiffuse@5")
+    assert notice.startswith("vemdiffuse@5 erases")

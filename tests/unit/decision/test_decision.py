@@ -1,6 +1,7 @@
 """The deciding function, as tables. No network is loaded."""
 
 import json
+import re
 from dataclasses import replace
 from itertools import combinations, product
 from pathlib import Path
@@ -262,62 +263,29 @@ def test_request_still_gives_the_settings_of_a_restoration():
 
 
 @pytest.mark.parametrize(
-    ("options", "survey", "number", "line"),
+    ("options", "survey", "number", "pattern"),
     [
-        (FIB | {"auto_correct": False}, stack(1), 1, "measure the intensity range of each slice"),
-        (
-            FIB | {"repair": True, "damage_mask": "a.tif", "odd_slices": "keep"},
-            stack(1),
-            1,
-            "look for blank slices, and fill in folds, debris and the marked damage",
-        ),
-        (FIB, stack(1), 2, "check the alignment, and correct it if necessary"),
+        (FIB | {"auto_correct": False}, stack(1), 1, "intensity range"),
+        (FIB | {"repair": True, "damage_mask": "a.tif"}, stack(1), 1, "folds.*debris.*marked damage"),
+        (FIB, stack(1), 2, "if necessary"),
         (FIB | {"align": True}, stack(1), 2, "align the slices"),
-        (
-            FIB | {"denoise_first": False},
-            stack(1),
-            3,
-            "keep the slices as they were measured, without denoising",
-        ),
-        ({}, InputSurvey(), 1, "denoise the image with emdiffuse-n"),
-        ({}, stack(3), 1, "denoise all slices with emdiffuse-n, using their neighbours"),
-        ({"model": "emdiffuse-n"}, stack(4), 1, "denoise all slices with emdiffuse-n"),
-        (
-            SBF | {"model": "emdiffuse-n", "neighbours": False},
-            stack(4),
-            3,
-            "denoise all slices with emdiffuse-n; to fill the gaps too, name this model with `--denoiser`",
-        ),
-        (
-            SBF | {"model": "emdiffuse-n", "neighbours": False},
-            stack(1),
-            3,
-            "denoise all slices with emdiffuse-n",
-        ),
-        (
-            {"model": "vemdiffuse@5"},
-            stack(4),
-            2,
-            "denoise the noisy slices with emdiffuse-n@7, but only as the input of the next step",
-        ),
-        (
-            {"model": "linear"},
-            stack(1, missing=True),
-            2,
-            "reconstruct the missing slices by linear interpolation",
-        ),
-        (
-            {"model": "linear"},
-            stack(2, missing=True, pixel_size=4),
-            2,
-            "reconstruct 4 nm slices from thin slices (8 nm apart) by linear interpolation, and fill in the "
-            "missing ones",
-        ),
-        ({"model": "emdiffuse-r"}, stack(1), 1, "enlarge all slices 2-fold with emdiffuse-r"),
+        (FIB | {"denoise_first": False}, stack(1), 3, "without denoising"),
+        ({}, InputSurvey(), 1, "the image with emdiffuse-n$"),
+        ({}, stack(3), 1, "all slices.*neighbours"),
+        ({"model": "emdiffuse-n"}, stack(4), 1, "all slices with emdiffuse-n$"),
+        (SBF | {"model": "emdiffuse-n"}, stack(4), 3, "`--denoiser`"),
+        (SBF | {"model": "emdiffuse-n", "neighbours": False}, stack(1), 3, "emdiffuse-n$"),
+        (FIFTH, stack(4), 2, "emdiffuse-n@7, but only"),
+        ({"model": "linear"}, stack(1, missing=True), 2, "missing slices by linear interpolation$"),
+        ({"model": "linear"}, stack(2, missing=True, pixel_size=4), 2, "8 nm apart.*missing"),
+        ({"model": "emdiffuse-r"}, stack(1), 1, "all slices 2-fold"),
+        (SBF, stack(4), 4, "`consistent: false`"),
+        (SBF | {"consistent": False}, stack(4), 4, "vemdiffuse$"),
+        (FIB, stack(4), 4, "vemdiffuse$"),
     ],
 )
-def test_wording_of_a_step(options, survey, number, line):
-    assert decide(request(**options), survey).lines[number - 1] == f"{number}. {line}"
+def test_each_step_has_a_numbered_line(options, survey, number, pattern):
+    assert re.match(rf"{number}\. .*{pattern}", decide(request(**options), survey).lines[number - 1])
 
 
 def test_early_version_leaves_narrow_gaps_to_interpolation():

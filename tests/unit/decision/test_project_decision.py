@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import numpy as np
 import pytest
-from helpers import volume_facts
+from helpers import write_volume
 
 from emdiffuse.config import Dataset, Sampler, layout
 from emdiffuse.config.shipped import model_folder, model_ref
@@ -19,16 +19,10 @@ from emdiffuse.decision.survey import survey_source
 from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.stores.provenance import stage_provenance
 from emdiffuse.stores.survey import InputSurvey
-from emdiffuse.stores.volume import Volume
 
 OUT = Path("steps.json")
 TASKS = {"n": "emdiffuse-n", "own_n": "emdiffuse-n", "v": "linear", "own_v": "linear", "r": "emdiffuse-r"}
 SBF = {"instrument": "sbf-sem"}
-
-
-def volume(depth=2, size=(40, 5, 5), **facts):
-    values = np.zeros((depth, 1, 1))
-    return Volume(Path("a.zarr"), values, size, volume_facts(values, size, **facts))
 
 
 def request(dataset=SBF, **keys):
@@ -49,12 +43,12 @@ def decide(tmp_path, monkeypatch, caplog):
         in_project, "model_provenance", lambda folder: stage_provenance("model", folder.name, {})
     )
 
-    def run(spacing=40, judge=None, **keys):
-        monkeypatch.setattr(
-            in_project, "open_volume", lambda path: volume(size=(spacing, 5, 5), dataset="cell")
+    def run(spacing=40, judge=None, facts=(), distance=None, **keys):
+        write_volume(
+            Path("a.zarr"), np.zeros((2, 1, 1), np.uint8), (spacing, 5, 5), dataset="cell", **dict(facts)
         )
         chosen = request(default_denoiser="n", default_filler="v", **keys)
-        decide_restoration(Path("a.zarr"), chosen, tmp_path, OUT, lambda _: None, judge)
+        decide_restoration(Path("a.zarr"), chosen, tmp_path, OUT, lambda _: distance, judge)
         return read_decision(OUT)
 
     return run
@@ -151,6 +145,30 @@ def test_saved_decision_keeps_how_slices_are_denoised(decide, tmp_path):
     assert (distant.neighbours, distant.returned_detail) == (False, "at structures")
     close = decide(10, **sections).denoising
     assert (close.neighbours, close.close_neighbours, close.returned_detail) == (True, True, None)
+
+
+@pytest.mark.parametrize(
+    ("dataset", "distance", "uses_neighbours"),
+    [
+        ({}, 1, True),
+        ({}, 10, False),
+        ({"voxel_size": "50,5,5"}, 1, False),
+        ({"voxel_size": "5,5,5"}, 10, True),
+        ({"images": True}, 1, False),
+        (SBF | {"images": True}, 1, True),
+    ],
+)
+def test_images_of_a_stack_use_their_neighbours_if_the_stated_or_else_the_found_distance_is_small(
+    dataset, distance, uses_neighbours, decide, tmp_path
+):
+    shutil.copy(model_folder("emdiffuse-n") / "model.json", layout.model(tmp_path, "own_n"))
+    saved = decide(facts={"kind": "images"}, distance=distance, dataset=dataset, denoiser="own_n")
+    assert (saved.model, saved.denoising.neighbours) == ("own_n", uses_neighbours)
+
+
+@pytest.mark.parametrize("facts", [{"missing": [1]}, {"positions": [0, 7]}, {"survey": InputSurvey(True, 8)}])
+def test_cubic_voxels_have_gaps_if_the_store_records_some(facts, decide):
+    assert decide(5, facts=facts).model == "v"
 
 
 @pytest.mark.parametrize(

@@ -12,9 +12,12 @@ from unittest.mock import Mock
 import numpy as np
 import pytest
 import torch
+from typer.testing import CliRunner
 
+from emdiffuse.cli import app
 from emdiffuse.doctor import checks
 from emdiffuse.doctor.checks import Check
+from emdiffuse.doctor.model_trials import TRIALS
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.slurm.site import Association, Partition, Site
 
@@ -217,3 +220,12 @@ def test_gpu_may_differ_from_the_cpu_by_a_few_grey_levels(monkeypatch):
     )
     assert not close.fatal and "75.0%" in close.finding
     assert wrong.fatal and "up to 30" in wrong.finding and "--device cpu" in wrong.advice
+
+
+@pytest.mark.parametrize(("result", "code"), [(np.zeros(9, np.uint8), 0), (OSError("no driver"), 1)])
+def test_command_tries_every_model_and_fails_if_one_does(result, code, monkeypatch, tmp_path):
+    monkeypatch.setattr("emdiffuse.doctor.model_trials.SLICE_SIDES", (16,))
+    monkeypatch.setattr("emdiffuse.restore", Mock(side_effect=itertools.repeat(result)))
+    done = CliRunner().invoke(app, ["doctor", "--folder", str(tmp_path), "--device", "cpu"])
+    assert done.exit_code == code and str(tmp_path) in done.output
+    assert done.output.count("no driver" if code else "Mvoxel/s on cpu") == len(TRIALS)

@@ -5,6 +5,7 @@ import json
 import os
 import shutil
 import signal
+from dataclasses import replace
 from fractions import Fraction
 
 import numpy as np
@@ -15,7 +16,8 @@ import torch
 from dying import adapt_and_die, fork_server
 from exhaustive import subset
 from helpers import write_volume
-from learning import model_settings, train_briefly, weights
+from learning import model_settings, skip_training, train_briefly, weights
+from project_stages import run as run_command
 from tensorboard.backend.event_processing.event_accumulator import EventAccumulator
 from typer.testing import CliRunner
 
@@ -24,8 +26,11 @@ from emdiffuse.config import Model
 from emdiffuse.config.shipped import model_folder, model_ref, newest_version
 from emdiffuse.enhance.adapt import adapt, resumed_adaptation
 from emdiffuse.enhance.one_file import Enhancement
-from emdiffuse.models.description import read_description
+from emdiffuse.models.description import ModelDescription, NativeSpec, read_description
+from emdiffuse.models.importing import have_same_weights
 from emdiffuse.models.inference import RestorationModel
+from emdiffuse.models.networks.build import build_network
+from emdiffuse.models.networks.weights import save_model
 from emdiffuse.patches.cut import PatchStore, cut_patches
 from emdiffuse.patches.origins import ORIGIN_COLUMNS, TRAINING, VALIDATION
 from emdiffuse.patches.provenance import patches_provenance
@@ -34,6 +39,7 @@ from emdiffuse.runtime.errors import EmdiffuseError, OutputError
 from emdiffuse.runtime.files.work_folders import write_manifest
 from emdiffuse.runtime.interruption import Interrupted
 from emdiffuse.stores.intensity import network_input
+from emdiffuse.stores.pairs import open_pairs
 from emdiffuse.stores.volume import open_volume
 from emdiffuse.training import recipes
 from emdiffuse.training import train as training
@@ -160,7 +166,6 @@ def test_foreign_folder_is_refused_and_stays(thin, small_model, tmp_path, foreig
     assert (out / (foreign or "")).read_text() in ("{}", "mine") and not list(tmp_path.glob(".*"))
 
 
-@pytest.mark.slow
 def test_file_that_is_added_during_the_training_stays(thin, small_model, tmp_path, monkeypatch):
     out = tmp_path / "mine"
     shutil.copytree(small_model, out)
@@ -209,6 +214,9 @@ def test_interrupted_work_keeps_its_model_and_recipe_and_takes_the_new_time(
     _, second = recipe_of(monkeypatch, thin, out, settings, 20)
     assert second.patches == first.patches and "cut for less time" in caplog.text
     assert second.training.minutes == 20 and second.training.steps > first.training.steps
+
+    _, other = recipe_of(monkeypatch, thin, out, replace(settings, thickness=1), 20)
+    assert other.thickness == 1 and other.patches.limit > first.patches.limit, "other settings begin anew"
 
 
 def test_work_without_a_stored_recipe_resumes_with_that_of_its_provenance(thin, tmp_path, monkeypatch):
@@ -260,8 +268,10 @@ def test_preparation_follows_the_minutes_and_the_stored_recipe_is_resumed(thin, 
     assert recipe_of(monkeypatch, thin, tmp_path / "new", settings, 1)[1] != short
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize(("model", "slices"), [("vemdiffuse", slice(0, 25, 6)), ("emdiffuse-r", 0)])
+@pytest.mark.parametrize(
+    ("model", "slices"),
+    [pytest.param("vemdiffuse", slice(0, 25, 6), marks=pytest.mark.slow), ("emdiffuse-r", 0)],
+)
 def test_all_stacks_or_clean_images_of_a_folder_train_one_model(
     specimen, tmp_path, monkeypatch, model, slices
 ):
@@ -272,7 +282,7 @@ def test_all_stacks_or_clean_images_of_a_folder_train_one_model(
     settings = Enhancement(model_folder(model), voxel_size=(60, 10, 10) if model == "vemdiffuse" else None)
     stores, recipe = recipe_of(monkeypatch, tmp_path / "raw", tmp_path / "mine", settings)
     assert recipe.training.init_from == model
-    assert len(stores) == len(recipe.datasets) == 3
+    assert len(set(stores)) == len(recipe.datasets) == 3
 
 
 @pytest.mark.parametrize(
@@ -309,16 +319,19 @@ def test_device_is_checked_before_the_data_are_searched(tmp_path):
         adapt(tmp_path / "missing", tmp_path / "mine", Enhancement(None, device="cuda:99"))
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize(("spacing", "warns"), [(10, False), (80, True)])
-def test_denoiser_is_not_recommended_from_distant_slices(spacing, warns, specimen, tmp_path, caplog):
-    noisy = simulated.with_noise(specimen[:8, :64, :64], 25)
+@pytest.mark.parametrize(("spacing", "is_distant"), [(10, False), (80, True)])
+def test_denoiser_is_dropped_if_it_loses_on_its_stack_or_learned_from_distant_slices(
+    spacing, is_distant, specimen, image_models, tmp_path, monkeypatch, caplog
+):
+    noisy = simulated.with_noise(specimen[:8, :64, :48], 25)
     tifffile.imwrite(tmp_path / "a.tif", noisy, photometric="minisblack")
-    settings = Enhancement(model_folder("emdiffuse-n"), voxel_size=(spacing, 10, 10), device="cpu")
-    adapt(tmp_path / "a.tif", tmp_path / "mine", settings, minutes=0.03)
-    assert ("far apart" in caplog.text) == warns
-    if warns:
-        assert "the starting model, unchanged" in (tmp_path / "mine/README.md").read_text()
+    train_briefly(monkeypatch)
+    skip_training(monkeypatch, result=image_models / "emdiffuse-n")
+    start = model_folder("emdiffuse-n")
+    adapt(tmp_path / "a.tif", tmp_path / "mine", Enhancement(start, voxel_size=(spacing, 10, 10)))
+    card = (tmp_path / "mine/README.md").read_text(encoding="utf-8")
+    assert have_same_weights(tmp_path / "mine", start) and "dB worse" in card
+    assert ("far apart" in caplog.text) == ("far apart" in card) == is_distant
 
 
 @pytest.mark.slow
@@ -332,35 +345,64 @@ def test_denoiser_that_learned_from_real_sections_alone_is_rejected(real_data, t
     assert "the starting model, unchanged" in card and "far apart" in card
 
 
-@pytest.mark.slow
 def test_denoiser_is_adapted_to_a_narrow_stack(specimen, tmp_path, monkeypatch):
+    train_briefly(monkeypatch)
     tifffile.imwrite(
         tmp_path / "a.tif", simulated.with_noise(specimen[:8, :100, :48], 25), photometric="minisblack"
     )
     settings = Enhancement(model_folder("emdiffuse-n"), voxel_size=(10, 10, 10), device="cpu")
-    _, recipe = recipe_of(monkeypatch, tmp_path / "a.tif", tmp_path / "mine", settings)
-    assert recipe.patches.size <= 48
+    (store,), recipe = recipe_of(monkeypatch, tmp_path / "a.tif", tmp_path / "mine", settings, 3, 7)
+    assert recipe.patches.size <= 48 and not recipe.augmentation.transposition
+    assert (recipe.training.minutes, recipe.training.seed) == (3, 7)
+    assert len(open_pairs(store).fields) > 1, "it learns from pairs with estimated targets"
 
 
-@pytest.mark.slow
-def test_self_supervised_denoiser_adapts_to_other_images(specimen, tmp_path, monkeypatch):
-    noise = np.random.default_rng(0).normal(0, 20, (3, 100, 84))
-    noisy = np.clip(specimen[:3, :100, :84] + noise, 0, 255).astype(np.uint8)
-    tifffile.imwrite(tmp_path / "noisy.tif", noisy, photometric="minisblack")
-    train_briefly(monkeypatch, steps=3)
+def test_more_time_continues_a_finished_training_and_another_seed_begins_anew(
+    specimen, tmp_path, monkeypatch
+):
+    """The model is a denoiser that learns from the noisy images themselves."""
+    monkeypatch.chdir(tmp_path)
+    tifffile.imwrite("noisy.tif", simulated.with_noise(specimen[:3, :100, :84], 20), photometric="minisblack")
     model = image_model(tmp_path / "model", "emdiffuse-n", (0, 1))
-    adapt(tmp_path / "noisy.tif", tmp_path / "mine", Enhancement(model, device="cpu"))
-    history = json.loads((tmp_path / "mine/metrics.json").read_text())["history"]
-    assert [entry["step"] for entry in history] == [0, 3] and "validation_loss" in history[0]
+
+    def validated_steps(steps, *options):
+        train_briefly(monkeypatch, steps)
+        run_command("adapt", "noisy.tif", "--model", model, "--out", "mine", *options)
+        return [
+            entry["step"] for entry in json.loads((tmp_path / "mine/metrics.json").read_text())["history"]
+        ]
+
+    assert validated_steps(1, "--minutes", 5) == [0, 1]
+    assert validated_steps(2, "--minutes", 10) == [0, 1, 2]
+    assert not list(tmp_path.glob("*earlier*"))
+    assert validated_steps(2, "--minutes", 10, "--seed", 1) == [0, 2]
+    assert json.loads((tmp_path / "mine-earlier-1/metrics.json").read_text())["steps"] == 2
+
     result = read_description(tmp_path / "mine")
     assert result.network.blind_spot == (0, 1) and result.learned_from == "hidden pixels"
+    assert "noisy.tif" not in (tmp_path / "mine/run/adapting.json").read_text(), "a model may be passed on"
+
+
+def test_adapt_takes_as_many_pairs_as_the_time_can_use_and_no_test_pairs(specimen, tmp_path, monkeypatch):
+    def stop(store, *more):
+        raise StopIteration([field.name for field in open_pairs(store).fields])
+
+    def taken(out, minutes):
+        with pytest.raises(StopIteration) as stopped:
+            adapt(tmp_path / "raw", tmp_path / out, Enhancement(model_folder("emdiffuse-n")), minutes)
+        return stopped.value.value
+
+    monkeypatch.setattr("emdiffuse.enhance.adapt.register", stop)
+    for purpose, clean in {"train": specimen[:50:5, :48, :48], "test": specimen[50::10, :48, :48]}.items():
+        (tmp_path / "raw" / purpose).mkdir(parents=True)
+        tifffile.imwrite(tmp_path / "raw" / purpose / "slow.tif", clean)
+        tifffile.imwrite(tmp_path / "raw" / purpose / "fast.tif", simulated.with_noise(clean, 20))
+    few, many = taken("short", 0.1), taken("long", 10)
+    assert len(few) < len(many) == 10 and all(name.startswith("train") for name in few + many)
+    assert taken("short", 10) == few  # a resumed call keeps its pairs
 
 
 def image_model(folder, task, blind_spot=None):
-    from emdiffuse.models.description import ModelDescription, NativeSpec
-    from emdiffuse.models.networks.build import build_network
-    from emdiffuse.models.networks.weights import save_model
-
     spec = NativeSpec(conditions=1, channels=8, multipliers=(1, 2), blocks=1, blind_spot=blind_spot)
     learned = "hidden pixels" if blind_spot else None
     save_model(folder, build_network(spec), ModelDescription(task=task, network=spec, learned_from=learned))

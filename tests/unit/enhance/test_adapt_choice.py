@@ -4,7 +4,7 @@ import logging
 
 import pytest
 import tifffile
-from learning import skip_training
+from learning import skip_training, train_briefly
 
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.enhance.adapt import adapt
@@ -12,14 +12,14 @@ from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.models.importing import have_same_weights
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("wins", [True, False])
 def test_last_words_are_the_verdict_on_the_own_stack(
     specimen, small_model, tmp_path, monkeypatch, caplog, wins
 ):
-    tifffile.imwrite(tmp_path / "thin.tif", specimen[:21:4, :96, :64], photometric="minisblack")
+    tifffile.imwrite(tmp_path / "thin.tif", specimen[:17:4, :72, :48], photometric="minisblack")
     good, poor = model_folder("vemdiffuse"), small_model
     start, trained = (poor, good) if wins else (good, poor)
+    train_briefly(monkeypatch)
     skip_training(monkeypatch, result=trained)
     with caplog.at_level(logging.INFO, "emdiffuse"):
         adapt(tmp_path / "thin.tif", tmp_path / "mine", Enhancement(start, voxel_size=(40, 10, 10)), 0.1)

@@ -6,6 +6,7 @@ import shlex
 
 import numpy as np
 import pytest
+import simulated
 import tifffile
 from learning import skip_training
 from scipy.ndimage import gaussian_filter
@@ -15,24 +16,24 @@ from emdiffuse.config.shipped import model_folder
 from emdiffuse.enhance.adapt import adapt
 from emdiffuse.enhance.settings import Enhancement
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.mark.parametrize("wins", [True, False])
 def test_denoiser_is_judged_and_used_with_the_neighbours(
     specimen, image_models, tmp_path, monkeypatch, caplog, wins
 ):
-    clean = gaussian_filter(specimen[:3, :64, :64], (0, 1, 1))
+    clean = gaussian_filter(specimen[:3, :64, :48], (0, 1, 1))
     noisy = np.random.default_rng(0).normal(clean, 20).clip(0, 255).astype(np.uint8)
     (tmp_path / "pairs").mkdir()
     for name, stack in (("noisy", noisy), ("clean", clean)):
         tifffile.imwrite(tmp_path / f"pairs/{name}.tif", stack, photometric="minisblack")
     good, poor = model_folder("emdiffuse-n"), image_models / "emdiffuse-n"
     start, trained = (poor, good) if wins else (good, poor)
+    monkeypatch.setattr("emdiffuse.registration.pairs.raft.OpticalFlow", lambda _: simulated.optical_flow)
     skip_training(monkeypatch, result=trained)
     out = tmp_path / "my model"
     with caplog.at_level(logging.INFO, "emdiffuse"):
-        adapt(tmp_path / "pairs", out, Enhancement(start), minutes=0.1)
+        adapt(tmp_path / "pairs", out, Enhancement(start, thickness=1), minutes=0.1)
+    assert caplog.text.count("has no effect") == caplog.text.count("`--thickness` has no effect") == 1
 
     before, after = (np.asarray(emdiffuse.restore(noisy, denoiser=each)[-1], float) for each in (start, out))
     np.testing.assert_array_equal(emdiffuse.restore(noisy, out)[-1], after)

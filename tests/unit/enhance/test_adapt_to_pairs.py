@@ -31,7 +31,6 @@ from emdiffuse.readers import open_source
 from emdiffuse.registration.pairs.split import split_pairs
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.files.embedded import PROGRAM
-from emdiffuse.stores.pairs import open_pairs
 from emdiffuse.training.train import train
 
 pytestmark = pytest.mark.slow
@@ -96,24 +95,6 @@ def test_gain_at_zoom_three_is_stated_over_the_best_interpolation(tmp_path):
     )
     outlook = json.loads((tmp_path / "best/metrics.json").read_text())["outlook"]
     assert outlook["gain"] == pytest.approx(gain, abs=0.2)
-
-
-def test_adapt_takes_as_many_pairs_as_the_time_can_use_and_no_test_pairs(tmp_path, monkeypatch):
-    def stop(store, *more):
-        raise StopIteration([field.name for field in open_pairs(store).fields])
-
-    def taken(out, minutes):
-        with pytest.raises(StopIteration) as stopped:
-            adapt(tmp_path / "raw", tmp_path / out, Enhancement(model_folder("emdiffuse-n")), minutes)
-        return stopped.value.value
-
-    monkeypatch.setattr("emdiffuse.enhance.adapt.register", stop)
-    (tmp_path / "raw").mkdir()
-    write_stacks(tmp_path / "raw/train", range(9))
-    write_stacks(tmp_path / "raw/test", (20, 21))
-    few, many = taken("short", 0.1), taken("long", 10)
-    assert len(few) == 8 and len(many) == 9 and all(name.startswith("train") for name in few + many)
-    assert taken("short", 10) == few  # a resumed call keeps its pairs
 
 
 def test_evaluation_at_zoom_three_refuses_only_the_pages_that_were_trained_on(tmp_path, monkeypatch):

@@ -1,10 +1,14 @@
 """`check` chooses the test that suits the task, and runs it only on what was measured."""
 
+import json
+import shutil
+
 import numpy as np
 import pytest
 import simulated
 
 import emdiffuse
+from emdiffuse.config.shipped import model_folder
 from emdiffuse.enhance.check import negative
 from emdiffuse.evaluation.checks.denoising import NoiseCheck
 from emdiffuse.evaluation.checks.enlargement import EnlargementCheck
@@ -31,7 +35,9 @@ def test_denoiser_is_tested_against_a_second_scan_and_knows_no_pixel_size():
     assert isinstance(result, NoiseCheck) and result.second_scans
     assert (result.pixel_size, result.shipped, result.adaptable) == (None, None, False)
     (removal,) = result.removals
-    assert np.std(removal.restored - IMAGE) < np.std(removal.scan - IMAGE) / 1.5
+    np.testing.assert_array_equal(removal.scan, noisy(1))
+    np.testing.assert_allclose(removal.restored, emdiffuse.restore(noisy(1)), atol=1)
+    assert removal.invention is not None
 
 
 def test_own_enlarger_is_compared_with_the_shipped_one(image_models):
@@ -46,6 +52,7 @@ def test_own_enlarger_is_compared_with_the_shipped_one(image_models):
         (STACK[:2], "linear", {"factor": 3}, "only 2"),
         (STACK, "vemdiffuse", {"factor": 1.5, "denoise_first": False}, "nothing to test"),
         (IMAGE, "emdiffuse-n", {"second_scan": IMAGE[:48]}, "does not match"),
+        (IMAGE, "emdiffuse-r", {"second_scan": IMAGE}, "models that denoise"),
         (IMAGE[:40], "emdiffuse-r", {}, "at least 48 pixels"),
     ],
 )
@@ -54,13 +61,31 @@ def test_check_that_cannot_be_made_is_refused(data, model, keys, message):
         emdiffuse.check(data, model, **keys)
 
 
-def test_result_shows_a_side_view_and_a_section_at_the_real_spacing():
-    result = emdiffuse.check(STACK[:4], "linear", factor=3)
-    assert result.side and result.section is not None and not result.wiped
+def test_side_view_is_the_restoration_at_the_real_spacing():
+    stack, keys = simulated.tissue()[:12:3, :48, :56], {"factor": 3, "thickness": 1}
+    result = emdiffuse.check(stack, "linear", **keys)
+    middle_row = emdiffuse.restore(stack, "linear", **keys)[:, 24]
+    np.testing.assert_array_equal(result.side["restored"], middle_row)
+    assert result.section is not None and not result.wiped and result.shipped is None
+
+
+def test_own_gap_filler_is_compared_with_the_shipped_one_on_the_same_slices(small_model):
+    own = emdiffuse.check(STACK[:3], small_model, factor=3)
+    shipped = emdiffuse.check(STACK[:3], "vemdiffuse", factor=3)
+    assert own.shipped.model == "vemdiffuse" and own.shipped.gain == pytest.approx(shipped.gain)
+    assert own.gain < shipped.gain
+
+
+def test_renamed_copy_of_the_denoiser_ties_with_the_shipped_one_on_a_stack(tmp_path):
+    own = shutil.copytree(model_folder("emdiffuse-n"), tmp_path / "own")
+    description = json.loads((own / "model.json").read_text())
+    (own / "model.json").write_text(json.dumps(description | {"name": "own"}))
+    result = emdiffuse.check(CLOSE_SLICES[:2], denoiser=own, voxel_size=(20, 10, 10))
+    assert result.neighbours and result.over_shipped.mean == pytest.approx(0, abs=0.01)
 
 
 def test_second_scan_that_is_displaced_is_refused():
-    with pytest.raises(DataError, match="displaced by"):
+    with pytest.raises(DataError, match=r"displaced by (2\.[89]|3\.[012])"):
         emdiffuse.check(noisy(1), "emdiffuse-n", second_scan=np.roll(noisy(2), 3, axis=1))
 
 
@@ -81,7 +106,9 @@ def test_slices_whose_gaps_are_mostly_interpolated_are_tested_for_their_denoisin
 
 
 def test_close_slices_promise_a_gain_from_their_neighbours():
-    result = emdiffuse.check(CLOSE_SLICES, "emdiffuse-n")
+    with_blank_slice = np.insert(CLOSE_SLICES, 0, 0, axis=0)
+    result = emdiffuse.check(with_blank_slice, without=[0])
+    assert 0 not in [removal.window.z for removal in result.removals]
     assert result.gains["volume"] > max(0, result.gains["gaussian_3d"])
     assert result.gains["gaussian_3d"] > result.gains["gaussian_2d"]
     assert result.noise == pytest.approx(30, rel=0.2)

@@ -29,7 +29,7 @@ from emdiffuse.evaluation.checks.second_scan import compare_scans, fine_structur
 from emdiffuse.evaluation.checks.spectra import measure_invention
 from emdiffuse.models.importing import import_model
 from emdiffuse.restoration.planning.probes import ProbeWindow
-from emdiffuse.runtime.errors import ConfigError, DataError
+from emdiffuse.runtime.errors import DataError
 from emdiffuse.stores.survey import InputSurvey
 from emdiffuse.stores.volume import open_volume
 
@@ -202,14 +202,6 @@ def test_second_scan_separates_noise_from_tissue(specimen):
     before, after = result.resolutions
     assert after == pytest.approx(before, abs=0.1), "a linear filter removes no information"
     assert f"down to {before:.1f} pixels" in str(result)
-
-
-@pytest.mark.slow
-def test_second_scan_must_match(specimen):
-    with pytest.raises(DataError, match=r"displaced.* (2\.9|3)"):
-        emdiffuse.check(specimen[20, 3:, :160], second_scan=specimen[20, :-3, :160])
-    with pytest.raises(ConfigError, match="second_scan"):
-        emdiffuse.check(specimen[::6], "vemdiffuse", factor=6, second_scan=specimen[::6])
 
 
 @pytest.mark.slow

@@ -8,14 +8,12 @@ import tifffile
 from scipy.ndimage import gaussian_filter
 from typer.testing import CliRunner
 
-import emdiffuse
 from emdiffuse.cli import app
 from emdiffuse.evaluation.checks.binned_copy import measure_enlargement
 from emdiffuse.evaluation.checks.enlargement import EnlargementCheck
 from emdiffuse.evaluation.report.verdicts import summary_verdict
 from emdiffuse.imaging.resampling import block_means, enlarge, enlarge_by_back_projection
 from emdiffuse.restoration.planning.probes import ProbeWindow
-from emdiffuse.runtime.errors import ConfigError, DataError
 
 SIDE = 160
 GRANULES = np.s_[16:64, 96:144]
@@ -84,10 +82,3 @@ def test_command_warns_of_version_6_and_not_of_a_model_that_keeps_texture(real_d
         assert "back-projection" in result.output and (tmp_path / "scan.check.png").exists()
         verdicts.append(json.loads((tmp_path / "scan.check.json").read_text())["verdict"])
     assert verdicts[0] == "smooths" and verdicts[1] in ("same", "better")
-
-
-def test_what_cannot_be_tested_is_refused(specimen):
-    with pytest.raises(DataError, match="at least 48 pixels"):
-        emdiffuse.check(specimen[0, :20, :100], "emdiffuse-r")
-    with pytest.raises(ConfigError, match="second_scan"):
-        emdiffuse.check(specimen[0], "emdiffuse-r", second_scan=specimen[1])

@@ -1,15 +1,12 @@
 """A trained model is tested on the data that it is to restore, against the steps without it."""
 
-from types import SimpleNamespace
-
 import numpy as np
 import pytest
 from helpers import write_volume
 from learning import save_tiny_model
 
 from emdiffuse.config import Restoration
-from emdiffuse.config.shipped import model_in_folder
-from emdiffuse.enhance import choosing
+from emdiffuse.config.shipped import model_folder, model_in_folder
 from emdiffuse.enhance.check import volume_to_test
 from emdiffuse.enhance.check_files import check_dataset
 from emdiffuse.enhance.choosing import choose_on_new_data, compare, judge, relevant_steps
@@ -18,30 +15,31 @@ from emdiffuse.models.description import read_description
 from emdiffuse.models.networks.build import build_network
 from emdiffuse.models.networks.weights import save_model
 from emdiffuse.stores.provenance import stage_provenance
+from emdiffuse.stores.volume import open_volume
 from emdiffuse.training.choice import Improvement, Measurement
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
-    ("shipped", "slices", "noise", "test"),
+    ("shipped", "region", "noise", "test"),
     [
-        ("vemdiffuse", np.s_[:21:4], 3, "left-out slices"),
-        ("emdiffuse-n", np.s_[:4], 25, "close slices"),
-        ("emdiffuse-n", 0, 25, "noise that it removes"),
-        ("emdiffuse-r", 0, 10, "binned copy"),
+        ("vemdiffuse", np.s_[:9:4, :48, :64], 3, "left-out slices"),
+        ("emdiffuse-n", np.s_[:3, :48, :64], 25, "close slices"),
+        pytest.param("emdiffuse-n", np.s_[0, :96, :96], 25, "noise that it removes", marks=pytest.mark.slow),
+        ("emdiffuse-r", np.s_[0, :48, :64], 10, "binned copy"),
     ],
 )
 def test_untrained_network_loses_to_the_shipped_one_and_not_conversely(
-    shipped, slices, noise, test, specimen, small_model, image_models
+    shipped, region, noise, test, specimen, small_model, image_models
 ):
-    values = np.random.default_rng(0).normal(specimen[slices, :96, :96], noise).astype(np.float32)
+    values = np.random.default_rng(0).normal(specimen[region], noise).astype(np.float32)
     poor = small_model if shipped == "vemdiffuse" else image_models / shipped
     options = {"factor": 4} if shipped == "vemdiffuse" else {"neighbours": values.ndim == 3}
     worse, better = (Restored.of(values, model, **options) for model in (poor, shipped))
     volume = volume_to_test(better)
     lost = judge(volume, model_in_folder(poor), worse.decision, better.decision)
     won = judge(volume, better.decision.model, better.decision, worse.decision)
-    assert won.use_trained and not lost.use_trained and test in lost.reason
+    assert won.use_trained and "better" in won.reason
+    assert not lost.use_trained and "worse" in lost.reason and test in lost.reason
 
     # A fault counts only if the other model lacks it.
     steps = relevant_steps(model_in_folder(poor), worse.decision)
@@ -50,9 +48,8 @@ def test_untrained_network_loses_to_the_shipped_one_and_not_conversely(
     assert tie.trusts_denoiser == (values.ndim == 2)
 
 
-@pytest.mark.slow
 def test_check_of_a_project_warns_of_a_named_model_that_loses(specimen, image_models, tmp_path, caplog):
-    values = np.random.default_rng(0).normal(specimen[:1, :96, :96], 25).astype(np.float32)
+    values = np.random.default_rng(0).normal(specimen[:1, :48, :64], 25).astype(np.float32)
     store = write_volume(tmp_path / "scan.ome.zarr", values, (10, 10, 10), kind="images")
     item = Restoration(dataset="scan", model="mine")
     check_dataset(store, image_models / "emdiffuse-n", item, tmp_path / "check.json")
@@ -66,16 +63,24 @@ def test_fault_counts_against_a_trained_model_only_if_the_other_lacks_it(specime
     values = np.random.default_rng(0).normal(specimen[0, :64, :64], 25).astype(np.float32)
     poor, shipped = (Restored.of(values, model) for model in (tmp_path / "m", "emdiffuse-n"))
     volume = volume_to_test(shipped)
-    assert "noise" in compare(volume, poor.decision, shipped.decision).fault
+    measurement = compare(volume, poor.decision, shipped.decision)
+    assert "noise" in measurement.fault and measurement.gain.decibels < 0 and measurement.trusts_denoiser
     assert not compare(volume, poor.decision, poor.decision).fault
 
 
-def trained_on(stage="register", **keys):
-    made = stage_provenance(
+def provenance_of_training(stage="register"):
+    return stage_provenance(
         "train", "m", {}, stage_provenance("patches", "m", {}, stage_provenance(stage, "data", {}))
     )
-    defaults = {"made": made, "shortfall": None, "learned_from": None, "input_noise": None}
-    return SimpleNamespace(**defaults | keys)
+
+
+def trained_on(stage="register", **keys):
+    return read_description(model_folder("emdiffuse-n")).but(
+        made=provenance_of_training(stage), noise=None, **keys
+    )
+
+
+ANY_NOISE, FAINT_NOISE = ((1e-3, 1e3),) * 2, ((1e-4, 1e-3),) * 2
 
 
 @pytest.mark.parametrize(
@@ -87,25 +92,26 @@ def trained_on(stage="register", **keys):
         (trained_on(shortfall=0.3), 0.5, False, "", False),
         (trained_on(shortfall=0.3), 2, False, "", True),
         (trained_on(learned_from="hidden pixels"), 0.5, True, "", False),
-        (trained_on("degrade", input_noise=()), 0.5, True, "", False),
-        (trained_on(input_noise=()), -2, True, "", True),
-        (trained_on(input_noise=()), -2, False, "", False),
+        (trained_on("degrade", input_noise=ANY_NOISE), 0.5, True, "", False),
+        (trained_on(input_noise=ANY_NOISE), -2, True, "", True),
+        (trained_on(input_noise=FAINT_NOISE), -2, True, "", False),
+        (trained_on(input_noise=ANY_NOISE), -2, False, "", False),
     ],
 )
 def test_only_a_measured_truth_settles_what_the_data_leave_open(
-    model, mean, trusts_denoiser, fault, is_used, monkeypatch
+    model, mean, trusts_denoiser, fault, is_used, dataset
 ):
-    monkeypatch.setattr(choosing, "unfamiliar_noise", lambda *_: None)
     measurement = Measurement(
         Improvement(mean, 1), "estimated", "data", fault, trusts_denoiser=trusts_denoiser
     )
-    volume = SimpleNamespace(array=np.zeros((1, 1, 1)))
-    assert choose_on_new_data(measurement, volume, model).trained == is_used
+    assert choose_on_new_data(measurement, open_volume(dataset), model).trained == is_used
 
 
 @pytest.mark.parametrize(("shortfall", "is_used"), [(None, True), (0.5, False)])
 def test_training_decides_if_the_data_are_too_few(shortfall, is_used, specimen, tmp_path):
-    model = save_tiny_model(tmp_path / "m", "vemdiffuse-i", made=trained_on().made, shortfall=shortfall)
+    model = save_tiny_model(
+        tmp_path / "m", "vemdiffuse-i", made=provenance_of_training(), shortfall=shortfall
+    )
     trained, default = (Restored.of(specimen[:4:3, :32, :32], each, factor=3) for each in (model, "linear"))
     verdict = judge(volume_to_test(default), model_in_folder(model), trained.decision, default.decision)
     assert verdict.use_trained == is_used and "too few" in verdict.reason

@@ -1,5 +1,6 @@
 """Which paths are inputs and which is the output, and what a dry run says without writing anything."""
 
+import re
 from pathlib import Path
 
 import numpy as np
@@ -13,9 +14,11 @@ from emdiffuse.config.reading import Reading
 from emdiffuse.config.shipped import model_ref
 from emdiffuse.enhance import forecast
 from emdiffuse.enhance.forecast import Forecast, require_creatable
+from emdiffuse.enhance.forecast_time import describe_time
 from emdiffuse.enhance.inputs import OpenedInput
 from emdiffuse.enhance.many_files import SingleJob, assign_paths, enhance_several, for_each_file
 from emdiffuse.enhance.settings import Enhancement
+from emdiffuse.project.estimation.speed import NetworkSpeed, SpeedTrials
 from emdiffuse.runtime.errors import ConfigError, DataError, OutputError
 
 NO_OPTIONS = Enhancement(None)
@@ -157,3 +160,16 @@ def test_forecast_refuses_cubic_voxels_unless_a_slice_is_missing():
     forecast_of("stack.tif", reading=Reading(without=(2,)), **cubic).check_voxels()
     with pytest.raises(ConfigError):
         forecast_of("stack.tif", **cubic).check_voxels()
+
+
+def test_expected_time_adds_up_over_the_files_and_sets_an_optional_alignment_apart(monkeypatch):
+    monkeypatch.setattr(SpeedTrials, "slowness", 1)
+    monkeypatch.setattr(SpeedTrials, "restoration", lambda *_: NetworkSpeed(seconds=0.1, modelled=0))
+
+    def minutes(*forecasts):
+        return int(re.search(r"about (\d+) min", describe_time(forecasts))[1])
+
+    plain = forecast_of("stack.tif", factor=3, device="cpu")
+    assert minutes(plain) > 5 and minutes(plain, plain) == pytest.approx(2 * minutes(plain), abs=1)
+    assert "aligned" not in describe_time([plain])
+    assert "aligned" in describe_time([forecast_of("stack.tif", factor=3, align="if-needed")])

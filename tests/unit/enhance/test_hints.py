@@ -32,3 +32,4 @@ def test_hint_is_given_only_if_the_instrument_would_change_something(settings, d
     caplog.clear()
     log_hint(data, None, displaced)
     assert [subject in message for message in caplog.messages] == ([True] if subject else [])
+    assert all((record.levelname == "WARNING") == displaced for record in caplog.records)

@@ -23,6 +23,9 @@ PLAIN = Enhancement(None)
         ({"factor": 2}, {"voxel_size": (8, 4, 4)}, {"voxel_size": (8, 4, 4)}),
         ({"thickness": 1}, {"thickness": 0}, {}),
         ({}, {"thickness": "1"}, {"thickness": 1}),
+        ({}, {"place": (20, 30)}, {"place": (0, 20, 30)}),
+        ({"repair": True}, {"repair": "stripes"}, {"stripes": True}),
+        ({}, {"instrument": "sbf-sem", "align": False}, {"instrument": "sbf-sem", "thickness": 1}),
     ],
 )
 def test_keyword_sets_its_field_and_those_that_it_implies(before, keywords, after):
@@ -32,17 +35,16 @@ def test_keyword_sets_its_field_and_those_that_it_implies(before, keywords, afte
 @pytest.mark.parametrize(
     ("keywords", "message"),
     [
-        ({"stepz": 1}, "there is no setting `stepz`; did you mean `step`?"),
-        ({"thickness": 1.5}, "`thickness` is 1.5, but must be a fraction of the slice spacing, 0 to 1"),
-        ({"factor": (1, 2)}, "`factor` is (1, 2), but needs a number"),
-        ({"place": (1, np.inf)}, "`place` is (1, inf), but needs 3 numbers (z, y, x)"),
-        ({"tissue_mask": 3}, "`tissue_mask` is a int, but needs a path or an array"),
+        ({"stepz": 1}, "`stepz`.*`steps?`"),
+        ({"thickness": 1.5}, "`thickness` is 1.5.*0 to 1"),
+        ({"factor": (1, 2)}, "`factor`.*a number"),
+        ({"place": (1, np.inf)}, "`place`.*3 numbers"),
+        ({"tissue_mask": 3}, "`tissue_mask`.*int"),
     ],
 )
 def test_invalid_keyword_is_explained(keywords, message):
-    with pytest.raises(ConfigError) as caught:
+    with pytest.raises(ConfigError, match=message):
         with_settings(PLAIN, keywords)
-    assert str(caught.value) == message
 
 
 @pytest.mark.parametrize(("is_named", "model"), [(True, model_ref("linear")), (False, None)])

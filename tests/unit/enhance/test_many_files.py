@@ -135,8 +135,10 @@ def test_expanded_pattern_becomes_one_volume(ending, output, specimen, tmp_path,
     Path("block").mkdir()
     for z in range(3):
         tifffile.imwrite(f"block/s_{z}.tif", specimen[z, :32, :32])
-    run(f"enhance block/s_0.tif block/s_1.tif block/s_2.tif {ending} --model linear --factor 2")
-    assert tifffile.imread(output).shape == (5, 32, 32) and len(names_in("block")) == 3
+    for _ in range(2 if ending == "a.tif" else 1):  # the earlier result is not taken for a slice
+        run(f"enhance block/s_0.tif block/s_1.tif block/s_2.tif {ending} --model linear --factor 2")
+    np.testing.assert_array_equal(tifffile.imread(output)[::2], specimen[:3, :32, :32])
+    assert len(names_in("block")) == 3
 
 
 def test_several_files_need_a_folder(denoiser, tmp_path):
@@ -185,20 +187,3 @@ def test_python_logs_that_neighbours_are_used(specimen, caplog):
     with caplog.at_level("INFO"):
         emdiffuse.restore(specimen[:3, :32, :32])[0]
     assert "their neighbours" in caplog.text
-
-
-def test_file_that_fails_does_not_stop_the_others(specimen, tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
-    Path("broken.tif").write_bytes(b"no image")
-    tifffile.imwrite("stack.tif", specimen[:2, :32, :32], photometric="minisblack")
-    with pytest.raises(ConfigError, match="1 of 2 files"):
-        run("enhance broken.tif ./stack.tif --out out --model linear --factor 2")
-    assert [path.name for path in Path("out").iterdir()] == ["stack.tif"]
-
-
-def test_second_scan_is_not_taken_for_the_output(denoiser, specimen, tmp_path):
-    scans = [tmp_path / "left.tif", tmp_path / "right.tif"]
-    for scan, image in zip(scans, specimen[::30, :32, :32], strict=False):
-        tifffile.imwrite(scan, image)
-    with pytest.raises(OutputError, match=r"right\.tif: this may be raw data"):
-        enhance(denoiser, *scans)

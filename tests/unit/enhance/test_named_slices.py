@@ -1,5 +1,6 @@
 """Each slice of a restored series is written with the name, the type and the metadata of its own file."""
 
+import re
 from pathlib import Path
 
 import numpy as np
@@ -12,6 +13,7 @@ from emdiffuse.config.shipped import model_ref
 from emdiffuse.enhance.named_slices import enhance_series, keeps_slices, open_series
 from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.runtime.errors import OutputError
+from emdiffuse.runtime.files.manifest import Manifest
 
 SLICES = 100 * simulated.tissue()[:45:15, :32, :32].astype(np.uint16)
 PATHS = {f"s{z}.tif": Path(f"out/s{z}.tif") for z in range(3)}
@@ -37,6 +39,7 @@ def test_each_slice_gets_its_own_tissue_tags_and_uncertainty():
             image, tag = file.asarray(), file.pages[0].tags[65000].value
         assert (image.dtype, tag) == (np.uint16, f"stage of {name}")
         assert np.abs(SLICES - image.astype(float)).mean((1, 2)).argmin() == z
+        assert re.findall(r"s\d\.tif(?= SHA)", Manifest(path).history) == [name]
         assert tifffile.imread(path.with_suffix(".uncertainty.tif")).shape == image.shape
     assert not Path("out/stack.tif").exists()
 

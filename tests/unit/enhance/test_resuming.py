@@ -2,11 +2,12 @@
 
 import json
 
+import numpy as np
 import pytest
 import simulated
 import tifffile
 
-from emdiffuse.compat.unrecorded import denoiser_name_from_path
+import emdiffuse
 from emdiffuse.config.shipped import model_ref
 from emdiffuse.decision import decision
 from emdiffuse.enhance import one_file
@@ -68,14 +69,15 @@ def test_edited_plan_of_an_earlier_model_keeps_its_shards(tmp_path, monkeypatch)
     assert stopped() == written
 
 
-@pytest.mark.parametrize(
-    ("recorded", "typed"),
-    [
-        ("/site/emdiffuse/models/weights/emdiffuse-n", "emdiffuse-n"),
-        ("/site/emdiffuse/models/weights/emdiffuse-n@7/../emdiffuse-n", "emdiffuse-n@8"),
-        (r"C:\site\emdiffuse\models\weights\emdiffuse-n@3", "emdiffuse-n@3"),
-        ("experiments/ours/best", "experiments/ours/best"),
-    ],
-)
-def test_denoiser_that_was_recorded_by_its_path_is_recognised(recorded, typed):
-    assert denoiser_name_from_path(recorded) == typed
+@pytest.mark.parametrize("changes", [{"strength": 0.5}, {"model": "vemdiffuse"}])
+def test_stopped_run_does_not_outlast_a_change_of_the_request(changes, tmp_path, monkeypatch):
+    scan = simulated.with_noise(simulated.tissue()[:6:3, :32, :32], 25)
+    keys = {"model": "linear", "factor": 3}
+    tifffile.imwrite(tmp_path / "a.tif", scan, photometric="minisblack")
+    with monkeypatch.context() as patch, pytest.raises(ZeroDivisionError):
+        patch.setattr(one_file, "write", lambda *_, **__: 1 / 0)
+        emdiffuse.restore(tmp_path / "a.tif", **keys).save(tmp_path / "b.tif")
+    emdiffuse.restore(tmp_path / "a.tif", **keys | changes).save(tmp_path / "b.tif")
+    np.testing.assert_array_equal(
+        tifffile.imread(tmp_path / "b.tif"), emdiffuse.restore(scan, **keys | changes)
+    )

@@ -15,6 +15,7 @@ import tifffile
 import torch
 from restoring import image_model
 
+import emdiffuse
 from emdiffuse.compat.unrecorded import legacy_watch_hashes
 from emdiffuse.config import Sampler, Tiling
 from emdiffuse.config.instruments import Instrument
@@ -22,7 +23,7 @@ from emdiffuse.config.reading import Reading
 from emdiffuse.config.shipped import model_ref
 from emdiffuse.enhance.one_file import Enhancement, enhance
 from emdiffuse.enhance.resuming import UNRECORDED_FIELDS
-from emdiffuse.enhance.watch import MARKER_FILE, _claim_folder, output_name, watch
+from emdiffuse.enhance.watch import MARKER_FILE, output_name, watch
 from emdiffuse.models.description import model_provenance
 from emdiffuse.runtime.errors import ConfigError, InUseError, StoreError
 from emdiffuse.runtime.files.leftovers import temporary_name
@@ -55,43 +56,63 @@ def times(folder):
     return {path.name: path.stat().st_ctime_ns for path in folder.glob("*.tif")}
 
 
-def test_images_are_restored_once(folder, settings):
+def test_images_are_restored_once_with_their_uncertainty(folder, model):
+    settings = Enhancement(model, Sampler(steps=2, samples=2), device="cpu")
+    (folder / ".hidden.tif").write_bytes((folder / "0.tif").read_bytes())
+    (folder / "notes.txt").write_text("no image")
     run_once(folder, settings)
     out = folder.with_name("out")
-    enhance(folder / "0.tif", out.with_name("alone.tif"), settings)
-    np.testing.assert_array_equal(tifffile.imread(out / "0.tif"), tifffile.imread(out.with_name("alone.tif")))
+    assert {path.name for path in out.iterdir()} == {MARKER_FILE, "0.tif", "1.tif", "uncertainty"}
+
+    alone = emdiffuse.restore(folder / "1.tif", model, steps=2, samples=2)
+    np.testing.assert_array_equal(tifffile.imread(out / "1.tif"), alone)
+    np.testing.assert_array_equal(tifffile.imread(out / "uncertainty/1.tif"), alone.uncertainty)
+
     before = times(out)
     run_once(folder, settings)
-    assert times(out) == before and set(before) == {"0.tif", "1.tif"}
+    assert times(out) == before
+
+
+def test_image_is_set_aside_if_a_file_of_the_user_has_the_name_of_its_result(microscope):
+    microscope.scan(10)
+    microscope.result.parent.mkdir()
+    tifffile.imwrite(microscope.result, np.full((8, 8), 99, np.uint8))
+    os.utime(microscope.result, (microscope.stack.stat().st_mtime,) * 2)  # as a result would have
+    microscope.watch({6: int})
+    assert microscope.results[6] == 99 and (microscope.result.parent / "failed/a.tif.txt").exists()
+
+
+def watch_nothing(out, settings):
+    (out / "empty").mkdir(exist_ok=True)
+    watch(out / "empty", out, settings, once=True)
 
 
 @pytest.mark.parametrize("era", [0, 1, 2])
 def test_folder_of_an_earlier_version_is_continued(era, settings, tmp_path):
-    link = model_provenance(settings.model)
-    with _claim_folder(tmp_path, settings):
-        record = (tmp_path / MARKER_FILE).read_text()
+    watch_nothing(tmp_path, settings)
+    record = (tmp_path / MARKER_FILE).read_text()
     defaults = {"default_switches": ["neighbours"], "tiling": {}, "odd_slices": "keep"}
     earlier = [
-        *legacy_watch_hashes(settings, link),
+        *legacy_watch_hashes(settings, model_provenance(settings.model)),
         json.dumps(json.loads(record.splitlines()[0]) | defaults),
     ]
     (tmp_path / MARKER_FILE).write_text(earlier[era])
-    with pytest.raises(StoreError, match="settings"), _claim_folder(tmp_path, replace(settings, thickness=1)):
-        pass
-    with _claim_folder(tmp_path, settings) as resumed:
-        assert replace(resumed, model=resumed.model.folder) == settings
+    with pytest.raises(StoreError, match="settings"):
+        watch_nothing(tmp_path, replace(settings, thickness=1))
+    watch_nothing(tmp_path, settings)
     assert (tmp_path / MARKER_FILE).read_text() == record
 
 
 def test_folder_belongs_to_the_value_of_every_setting(settings, tmp_path):
     sections = {"sampler": Sampler(seed=1), "reading": Reading(frames=True), "tiling": Tiling(tile=128)}
     sections["denoiser"] = "emdiffuse-n@3"
-    with _claim_folder(tmp_path, settings):
-        pass
+    watch_nothing(tmp_path, settings)
     for key in {field.name for field in fields(settings)} - set(UNRECORDED_FIELDS):
         other = replace(settings, **{key: sections.get(key, not getattr(settings, key))})
-        with pytest.raises(StoreError, match="settings"), _claim_folder(tmp_path, other):
-            pass
+        with pytest.raises(StoreError, match="settings"):
+            watch_nothing(tmp_path, other)
+    with pytest.raises(StoreError, match="another model"):
+        watch_nothing(tmp_path, replace(settings, model=model_ref("linear")))
 
 
 @pytest.mark.slow
@@ -160,14 +181,13 @@ def wait_for(condition, process):
         time.sleep(0.05)
 
 
-def test_invalid_watch_folders_are_refused(folder, settings, model, tmp_path):
+def test_invalid_watch_folders_are_refused(folder, settings, tmp_path):
     with pytest.raises(ConfigError, match="nowhere: "):
         watch(tmp_path / "nowhere", tmp_path / "out", settings)
     with pytest.raises(ConfigError, match="/in: "):
         watch(folder, folder, settings)
-    run_once(folder, settings)
-    with pytest.raises(StoreError, match=r"/out: .*settings"):
-        run_once(folder, Enhancement(model, Sampler(steps=2), device="cpu"))
+    with pytest.raises(ConfigError, match="--patience: -1"):
+        run_once(folder, settings, patience=-1)
 
 
 def test_no_two_images_of_a_watched_folder_share_an_output():
@@ -211,6 +231,7 @@ class Microscope:
 def microscope(tmp_path, monkeypatch):
     microscope = Microscope(tmp_path)
     monkeypatch.setattr("emdiffuse.enhance.watch.time", microscope)
+    monkeypatch.setattr("gc.collect", int)  # each failed attempt would scan the objects of all tests
     return microscope
 
 
@@ -221,13 +242,15 @@ def test_image_is_restored_once_it_has_settled_and_again_when_it_changes(microsc
     assert microscope.result.stat().st_mtime == microscope.stack.stat().st_mtime
 
 
-def test_unreadable_image_is_set_aside_after_its_patience_until_it_changes(microscope):
+def test_unreadable_image_is_set_aside_after_its_patience_until_it_changes(microscope, caplog):
+    caplog.set_level("INFO", "emdiffuse")
     microscope.stack.write_bytes(b"II*")
     failure = microscope.result.parent / "failed/a.tif.txt"
     seen = []
     events = {second: lambda: seen.append(failure.exists()) for second in (20, 21, 30)}
     microscope.watch(events | {22: lambda: microscope.scan(10)})
     assert seen == [False, True, False] and microscope.results[30] == 10
+    assert caplog.text.count("a.tif: set aside") == 1 and "1 restored, 1 set aside" in caplog.text
 
 
 def test_full_disk_is_retried_and_blames_no_image(microscope, monkeypatch, caplog):

@@ -1,5 +1,6 @@
 """The geometry and the source of a layer reach its restoration."""
 
+import dask.array
 import numpy as np
 import pytest
 import simulated
@@ -71,3 +72,9 @@ def test_plain_layer_gets_the_voxel_size_of_its_file_unless_it_has_one(viewer, o
         inputs.adopt_file_voxel_size(viewer, layer)
     assert inputs.geometry_in_nanometers(plain)[0] == pytest.approx([30, 10, 10])
     assert scaled.scale.tolist() == [2, 1, 1]
+
+
+def test_lazy_layer_is_restored_from_its_file_unless_it_shows_other_voxels(viewer, opened):
+    for voxels, is_from_file in ((SLICES, True), (SLICES[:, ::-1], False), (SLICES[:2], False)):
+        opened.data = dask.array.from_array(voxels)
+        assert ("a.tif" in repr(inputs.restore_layer(opened, model="linear"))) == is_from_file

@@ -5,6 +5,7 @@ import pytest
 import simulated
 from napari.components import ViewerModel
 
+import emdiffuse
 from emdiffuse.napari import layers
 from emdiffuse.napari.inputs import restore_layer
 from emdiffuse.viewing.live import close_all_views
@@ -52,3 +53,20 @@ def test_crop_stays_lazy_until_a_slice_is_chosen(viewer, monkeypatch):
     crop = layers.LiveArray(restored, "restored")[2:, 5:20, 10:]
     assert crop.shape == (5, 15, 30) and not isinstance(crop, np.ndarray)
     np.testing.assert_array_equal(crop[1], SLICES[1, 5:20, 10:])
+
+
+def test_spacing_of_the_restoration_stretches_its_source(viewer):
+    source = viewer.add_image(SLICES, scale=(2, 2, 2))
+    layer = layers.add_restored(viewer, source, emdiffuse.restore(SLICES, "linear", factor=3))
+    assert (source.scale.tolist(), layer.scale.tolist()) == ([6, 2, 2], [2, 2, 2])
+
+
+def test_only_much_coarser_levels_of_the_source_stand_in_for_the_result(viewer):
+    pyramid = [SLICES[0, ::step, ::step] for step in (1, 2, 8)]
+    source = viewer.add_image(pyramid, multiscale=True)
+    layers.add_restored(viewer, source, restore_layer(source, model="emdiffuse-n", uncertainty=True))
+    _, removed, uncertainty, restored = viewer.layers
+    assert [level.shape for level in restored.data] == [(32, 40), (4, 5)]
+    np.testing.assert_array_equal(restored.data[-1], pyramid[-1])
+    assert not np.any(removed.data[-1]) and not uncertainty.visible
+    assert np.asarray(uncertainty.data[0]).dtype == np.float32

@@ -75,3 +75,18 @@ def test_store_has_side_views_and_a_plain_file_has_none(tmp_path):
     assert plain.state.dimensions.to_json() == {"x": [1, ""], "y": [1, ""], "z": [3, ""]}
     assert stored.state.dimensions.units == ("m",) * 3
     assert contrast(layers_of(stored)["b"]) == [20, 230] and len(contrast(layers_of(plain)["a"])) == 2
+
+
+def test_scan_beneath_the_restoration_lacks_its_outer_slices_but_keeps_its_place(viewer, restored):
+    browser.show_restored(viewer, restored)
+    layers = layers_of(viewer)
+    (raw_corner,), (inner_corner, *_) = corners(layers["raw"]), corners(layers["restored"])
+    assert np.subtract(inner_corner, raw_corner).tolist() == [1, 0, 0]
+    (inner,) = (volume for volume in viewer.volume_manager.volumes.values() if volume.shape == (2, 18, 24))
+    np.testing.assert_array_equal(inner.part([0, 0, 0], [2, 18, 24], (1, 1, 1)), VOXELS[1:-1])
+
+
+def test_each_message_is_shown_once_beside_the_others(viewer):
+    for text in ("noisy", "tilted", "noisy"):
+        browser.show_message(viewer, text)
+    assert sorted(viewer.config_state.state.status_messages.values()) == ["noisy", "tilted"]

@@ -1,11 +1,12 @@
 """The parts that Neuroglancer gets of a pyramid and of a live restoration."""
 
+from functools import partial
 from unittest.mock import Mock
 
 import numpy as np
 import pytest
 
-from emdiffuse.viewing.levels import LiveVolume, PyramidVolume
+from emdiffuse.viewing.levels import LiveVolume, PyramidVolume, reload_buffers
 
 RAMP = np.fromfunction(lambda z, y, x: 100 * z + 10 * y + x, (3, 5, 8), dtype=np.float32)
 
@@ -52,3 +53,17 @@ def test_close_view_is_restored_and_a_distant_one_is_previewed():
     assert volume.part([1, 1, 3], [2, 2, 4], (1, 2, 2)).item() == RAMP[1:2, 2:4, 6:8].mean()
     assert volume.part([0, 1, 1], [1, 2, 2], (1, 2, 4)).item() == -RAMP[0:1, 2:4, 4:8].mean()
     assert volume.requested == [np.s_[1:2, 2:4, 6:8]]
+
+
+def test_buffers_reload_in_turn_and_only_parts_that_are_asked_for_again_are_kept(monkeypatch):
+    monkeypatch.setattr("time.sleep", lambda seconds: None)
+    buffers = [live_volume(), live_volume()]
+    for z, buffer in enumerate(buffers):
+        buffer.part([2, 0, 0], [3, 5, 8], (1, 1, 1))  # the user has since left this slice
+        buffer.invalidate = partial(
+            buffer.part, [z, 0, 0], [z + 1, 5, 8], (1, 1, 1)
+        )  # as Neuroglancer answers
+    kept = []
+    buffers[0].live.retain = kept.extend
+    reload_buffers(buffers)
+    assert kept == [np.s_[0:1, 0:5, 0:8], np.s_[1:2, 0:5, 0:8]]

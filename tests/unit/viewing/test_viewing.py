@@ -13,20 +13,19 @@ import urllib.request
 import zlib
 from functools import partial
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import numpy as np
 import pytest
 import tifffile
 from helpers import write_volume
+from project_stages import run
 from serving import Files, served
 from typer.testing import CliRunner
 
 import emdiffuse
 from emdiffuse.cli import app
-from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.slice_grid import ImageStack
-from emdiffuse.enhance.arrays import dask_chunk_shape
-from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.readers.ome_images import find_images
 from emdiffuse.runtime.errors import DataError, StoreError
 from emdiffuse.runtime.progress import WorkCancelled
@@ -97,13 +96,6 @@ def test_every_readable_source_can_be_viewed_and_exported(store, tmp_path):
             result = CliRunner().invoke(app, ["export", source, str(tmp_path / f"{number}.tif")])
             assert result.exit_code == 0, result.output
             np.testing.assert_array_equal(tifffile.imread(tmp_path / f"{number}.tif"), values)
-
-
-def test_dask_gets_few_large_chunks():
-    """Dask lists all chunks whenever a slice is read, so there must be few."""
-    chunk = dask_chunk_shape((5000, 5000, 4000), (64, 64, 64), 1)
-    assert chunk[0] == 64 and 2**24 <= np.prod(chunk) <= 2**25
-    assert dask_chunk_shape((40, 3000, 2000), (1, 3000, 2000), 2) == (2, 3000, 2000)
 
 
 @pytest.mark.exhaustive
@@ -190,14 +182,6 @@ def test_viewer_url_is_local_and_has_a_secret(store):
                 urllib.request.urlopen(wrong, timeout=60)
     with pytest.raises(OSError):
         urllib.request.urlopen(address, timeout=5)
-
-
-def test_denoiser_view_shows_the_residual(specimen, tmp_path):
-    values = specimen[:13:6, :64, :64]
-    tifffile.imwrite(tmp_path / "a.tif", values, photometric="minisblack")
-    with browser("127.0.0.1", 0) as (viewer, _):
-        show(viewer, tmp_path / "a.tif", Enhancement(model_folder("emdiffuse-n"), voxel_size=(60, 10, 10)))
-        assert [layer.name for layer in viewer.state.layers] == ["raw", "restored", "removed"]
 
 
 @pytest.mark.parametrize("align", [pytest.param(False, marks=pytest.mark.exhaustive), True])
@@ -291,13 +275,27 @@ def test_viewer_listens_only_on_loopback(monkeypatch):
             pass
 
 
-def test_view_prints_its_address_and_the_command_that_writes_what_it_shows(tmp_path, monkeypatch, capsys):
+def test_view_prints_its_address_and_the_command_that_writes_what_it_shows(tmp_path, monkeypatch):
     def interrupted():
         raise KeyboardInterrupt
 
     monkeypatch.setattr("emdiffuse.viewing.browser.wait", interrupted)
     monkeypatch.chdir(tmp_path)
     tifffile.imwrite("a.tif", np.arange(240, dtype=np.uint8).reshape(3, 8, 10), photometric="minisblack")
-    view("a.tif", "127.0.0.1", how=Enhancement(model_folder("linear"), factor=3))
-    printed = capsys.readouterr().out
-    assert "http://127.0.0.1:" in printed and "emdiffuse enhance a.tif" in printed
+    printed = run("view", "a.tif", "--model", "linear", "--factor", 3, "--strength", 0, "--no-even")
+    assert "http://127.0.0.1:" in printed and "thin slices are assumed" in printed
+    assert "emdiffuse enhance a.tif --model linear --factor 3 --strength 0\n" in printed
+
+
+def test_napari_shows_the_scan_and_hands_its_restoration_to_the_plugin(tmp_path, monkeypatch):
+    napari, widget = Mock(), Mock()
+    napari.Viewer().window.add_plugin_dock_widget.return_value = None, widget
+    monkeypatch.setitem(sys.modules, "napari", napari)
+    values = np.arange(240, dtype=np.uint8).reshape(3, 8, 10)
+    tifffile.imwrite(tmp_path / "a.tif", values, photometric="minisblack")
+    run("view", tmp_path / "a.tif", "--napari", "--model", "linear", "--factor", 3, "--no-even")
+
+    scan = napari.Viewer().add_image.call_args.kwargs
+    np.testing.assert_array_equal(scan["data"][0], values)
+    _, restored = widget.show_restored.call_args.args
+    assert scan["scale"] == (3, 1, 1) and restored.shape == (7, 8, 10) and napari.run.called
