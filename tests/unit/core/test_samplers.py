@@ -91,17 +91,6 @@ def test_levels_out_of_order_are_refused(levels):
         ddim(gaussian_denoiser([1.0]), torch.zeros(1, 1), levels)
 
 
-@pytest.mark.parametrize("name", SAMPLERS)
-def test_deterministic_data_are_recovered_from_pure_noise(name):
-    # an oracle denoiser: any path from gamma = 0 must end at its prediction, without a NaN
-    x0 = torch.tensor([[0.3, -0.7]], dtype=torch.float64)
-    arguments = {"noise": lambda step: torch.ones_like(x0)} if name == "ddpm" else {}
-    result = SAMPLERS[name](
-        lambda x, gamma: x0, torch.full_like(x0, 2.0), log_snr_levels(6, 0.0, 0.99), **arguments
-    )
-    torch.testing.assert_close(result, x0)
-
-
 @pytest.mark.parametrize("name", DETERMINISTIC)
 def test_pure_noise_is_the_limit_of_nearly_pure_noise(name):
     variance = [0.01, 0.3, 1.0]

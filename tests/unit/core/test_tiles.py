@@ -29,7 +29,7 @@ from emdiffuse.models.specs import NativeSpec, UnetSpec
 from emdiffuse.restoration.planning.footprint import NATIVE_BYTES_PER_VALUE
 from emdiffuse.restoration.planning.grids import tile_axes
 from emdiffuse.restoration.planning.tile_size import COST_TOLERANCE, MAX_TILE_BYTES, fit_tiling
-from emdiffuse.restoration.running.noise import cos_sin, device_noise, logarithm, noise_field
+from emdiffuse.restoration.running.noise import cos_sin, logarithm, noise_field
 
 factors = st.one_of(
     st.integers(2, 12).map(Fraction), st.fractions(2, 12, max_denominator=8).filter(lambda f: f >= 2)
@@ -73,16 +73,18 @@ def test_fitted_tiles_cost_less_within_the_stated_memory(shape, channels):
     )
 
 
-def test_fitted_tile_sizes_of_common_images():
-    sizes = {
-        (1024, 1024): (560, 1024),
-        (768, 1024): (768, 560),
-        (4096, 4096): (656, 656),
-        (100, 84): (256, 256),
-    }
-    result = {shape: fit_tiling(Tiling(fit=True), shape, NativeSpec()) for shape in sizes}
-    assert {shape: (own.tile, own.width or own.tile) for shape, own in result.items()} == sizes
-    assert fit_tiling(Tiling(fit=True), (1024, 1024), UnetSpec(in_channels=2)) == Tiling()
+@pytest.mark.parametrize("shape", [(1024, 1024), (768, 1024), (4096, 700)])
+def test_fitted_tiles_save_a_fifth_of_the_work_and_keep_the_size_of_a_block(shape):
+    def computed_pixels(tiling):
+        return np.prod([axis.count * axis.tile for axis in tile_axes(tiling, shape)])
+
+    usual = Tiling(block=(3, 8, 12))
+    fitted = fit_tiling(usual.but(fit=True), shape, NativeSpec())
+    assert computed_pixels(fitted) < 0.8 * computed_pixels(usual)
+    block = np.multiply(fitted.block, (1, fitted.tile, fitted.width or fitted.tile))
+    ratio = block / np.multiply(usual.block, (1, usual.tile, usual.tile))
+    assert ((ratio > 0.5) & (ratio <= 1)).all()
+    assert fit_tiling(usual.but(fit=True), shape, UnetSpec(in_channels=2)) == usual
 
 
 def test_slice_grid_of_an_integer_factor():
@@ -270,16 +272,6 @@ def test_noise_depends_only_on_the_global_position(box):
     whole = noise_field(7, 1, 2, (z - 1, y - 3, x - 5), (3, height + 10, width + 10))
     part = noise_field(7, 1, 2, (z, y, x), (1, height, width))
     np.testing.assert_array_equal(part[0], whole[1, 3 : 3 + height, 5 : 5 + width])
-
-
-@given(boxes, st.integers(0, 2**80), st.integers(0, 2**32 - 1))
-@settings(max_examples=8)
-def test_device_noise_is_bit_identical_to_cpu_noise(box, seed, step):
-    (y, height), (x, width), z = box
-    origins, shape = [(z, y, x), (z - 7, x, y)], (2, height, width)
-    drawn = device_noise(seed, 2**31 + 3, step, origins, shape, "cpu").numpy()
-    expected = np.stack([noise_field(seed, 2**31 + 3, step, origin, shape) for origin in origins])
-    np.testing.assert_array_equal(drawn.view(np.uint32), expected.view(np.uint32))
 
 
 def test_normal_values_are_accurate_to_the_last_bits():

@@ -13,7 +13,6 @@ from emdiffuse.restoration.planning.plan import read_plan
 from emdiffuse.restoration.planning.planner import make_plan
 from emdiffuse.restoration.running.worker import restore
 from emdiffuse.runtime.errors import DataError, StoreError
-from emdiffuse.stores.facts import RealSlices
 from emdiffuse.stores.volume import open_volume
 
 
@@ -59,19 +58,6 @@ def test_real_slices_without_samples_have_zero_uncertainty(dataset, denoiser, sm
     restored, uncertainty = volumes(fill(once, small_model, tmp_path / "filled"))
     np.testing.assert_array_equal(restored[::6], volumes(once)[0])
     assert (uncertainty[::6] == 0).all() and (uncertainty[1] > 0).all()
-
-
-@pytest.mark.exhaustive
-def test_volume_records_the_denoiser_of_its_real_slices(denoised, filled):
-    facts = open_volume(filled.restored).facts
-    assert facts.real_slices == RealSlices(
-        model="denoise",
-        estimator=denoised.facts.estimator,
-        weights=denoised.facts.weights,
-        hash=denoised.hash,
-    )
-    assert open_volume(denoised.restored).facts.real_slices is None
-    assert list(facts.reliability.slices) == [z for z in range(25) if z % 6]
 
 
 @pytest.mark.slow

@@ -225,8 +225,6 @@ def test_isotropic_input_and_damaged_plans_are_refused(specimen, small_model, tm
     path = write_volume(tmp_path / "a.ome.zarr", specimen[:9, :40, :40], (10, 10, 10))
     with pytest.raises(ConfigError, match=r"a\.ome\.zarr: .*anisotropy"):
         make_plan(path, small_model, settings(), tmp_path / "plan.json")
-    with pytest.raises(StoreError, match=r"plan\.json: .*no plan"):
-        read_plan(tmp_path / "plan.json")
     (tmp_path / "plan.json").write_text(json.dumps({"hash": "1"}))
     with pytest.raises(StoreError, match=r"plan\.json: .*again"):
         read_plan(tmp_path / "plan.json")

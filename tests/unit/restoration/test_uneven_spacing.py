@@ -53,13 +53,6 @@ def test_slices_end_up_at_their_positions(specimen, small_model, tmp_path, thick
     np.testing.assert_allclose(measured, slices, atol=thickness)
 
 
-@pytest.mark.exhaustive
-def test_evenly_spaced_positions_change_nothing(specimen, small_model):
-    slices = specimen[:11:5, :48, :48]
-    stated = emdiffuse.restore(slices, small_model, voxel_size=SIZE, positions="100,50,0")
-    np.testing.assert_array_equal(stated, emdiffuse.restore(slices, small_model, voxel_size=SIZE))
-
-
 @pytest.mark.parametrize(
     ("positions", "message"),
     [

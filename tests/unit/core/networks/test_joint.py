@@ -119,19 +119,6 @@ def test_default_result_is_a_direct_mean_that_beats_interpolation(trained, speci
 
 
 @pytest.mark.slow
-@torch.no_grad()
-def test_mean_does_not_depend_on_distant_pixels(trained):
-    model = RestorationModel.load(trained["vemdiffuse-i"])
-    batch, _ = gaps(size=64)
-    other = batch.condition.clone()
-    other[..., 56:] = 5
-    first, second = (
-        model.process.mean(model.network, each) for each in (batch, batch._replace(condition=other))
-    )
-    assert torch.equal(first[..., :8], second[..., :8])
-
-
-@pytest.mark.slow
 def test_network_without_a_residual_is_continued_fine_tuned_and_run(trained, specimen, tmp_path, monkeypatch):
     store = trained["vemdiffuse-i"].parent.with_suffix(".zarr")
     model = settings()
@@ -160,15 +147,6 @@ def test_absent_slice_adds_nothing_to_the_loss(difficult):
     absent[:, :, 1] = float("nan")
     expected = process.loss(output[:, :, :1], wanted[:, :, :1])
     torch.testing.assert_close(process.loss(output, absent), expected)
-
-
-def test_input_channels_are_the_adjacent_slices_and_positions():
-    batch, target = gaps()
-    (x, _), _ = JointProcess().example(batch, target, Draws(0, 2))
-    for depth in range(2):
-        assert torch.equal(x[:, 0, depth], batch.condition[:, 2])
-        assert torch.equal(x[:, 1, depth], batch.condition[:, 1])
-    assert x[0, 2, :, 0, 0].tolist() == pytest.approx([-1 / 3, 1 / 3])
 
 
 @pytest.mark.slow
@@ -200,10 +178,10 @@ def test_unet_3d_refuses_unsupported_settings(changes, message):
 
 @torch.no_grad()
 @pytest.mark.usefixtures("seeded")
-def test_every_input_informs_the_flow_of_its_own_gap_only():
-    spec = Unet3dSpec(in_channels=7, residual_scale=0.2, base_channels=8, multipliers=(1, 2), blocks=1)
+def test_every_input_informs_the_flow_of_its_own_gap_only_and_no_distant_pixel_does():
+    spec = Unet3dSpec(in_channels=7, residual_scale=0.2, base_channels=8, multipliers=(1,), blocks=1)
     network = randomised(build_network(spec))
-    batch, x = gaps(size=8)
+    batch, x = gaps()
     inputs = {"x": x, "gamma": torch.full((2,), 0.5)} | batch._asdict()
     flow = network(**inputs)
     assert flow.shape == x.shape
@@ -212,3 +190,5 @@ def test_every_input_informs_the_flow_of_its_own_gap_only():
         changed[1] += 0.2
         other = network(**inputs | {name: changed})
         assert torch.allclose(other[0], flow[0]) and not torch.allclose(other[1], flow[1]), name
+    x[..., -1] = 50
+    torch.testing.assert_close(network(**inputs)[..., 0], flow[..., 0])

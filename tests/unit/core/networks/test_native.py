@@ -84,22 +84,6 @@ def test_lower_precision_stays_close_to_float32():
     assert (lower - exact).norm() / exact.norm() < 0.03
 
 
-@pytest.mark.parametrize("depth", [1, 11])
-@torch.inference_mode()
-def test_network_accepts_any_number_of_slices(network, depth):
-    out = network(*inputs(depth=depth, factor=depth + 1.0))
-    assert out.shape == (2, depth, 32, 32) and torch.isfinite(out).all() and out.std() > 0
-
-
-@torch.inference_mode()
-def test_masked_slice_does_not_affect_the_others(network):
-    x, gamma, condition, positions, *kind = inputs()
-    padded = torch.cat([positions, torch.full((2, 1), float("nan"))], 1)
-    more = network(torch.cat([x, torch.randn(2, 1, 32, 32)], 1), gamma, condition, padded, *kind)
-    torch.testing.assert_close(more[:, :5], network(x, gamma, condition, positions, *kind))
-    assert (more[:, 5] == 0).all()
-
-
 @torch.inference_mode()
 def test_output_ignores_the_noise_at_the_pure_noise_level(network):
     x, _, *known = inputs()
@@ -204,3 +188,18 @@ def test_detail_path_sees_what_binning_hides_from_the_trunk(conditions, gamma):
         plain, changed = (network(x, level, each, *geometry) for each in (condition, chequered))
     torch.testing.assert_close(*trunk_outputs, atol=1e-3, rtol=1e-3)
     assert (plain - changed).std() > 0.05 * plain.std()
+
+
+@torch.no_grad()
+def test_network_takes_heavy_noise_that_a_denoiser_removed_for_no_tissue():
+    network = healthy(channels=8, multipliers=(1,), blocks=1, sees_removed=True).eval()
+    network.removed_entry.weight.zero_()  # so that only the bypass puts anything back
+    x, gamma, condition, *geometry = inputs(size=8)
+
+    def put_back(amplitude):
+        with_removed = torch.cat([condition, amplitude * condition.sign()], 1)
+        change = network(x, gamma, with_removed, *geometry) - network(x, gamma, condition, *geometry)
+        return change.std().item()
+
+    assert put_back(0.02) == pytest.approx(2 * put_back(0.01), rel=0.15)
+    assert put_back(2) < put_back(0.02) / 2

@@ -5,6 +5,7 @@ import warnings
 import numpy as np
 import pytest
 import torch
+from random_weights import randomised
 from scipy.ndimage import gaussian_filter
 
 from emdiffuse.core.networks.mean import MeanNetwork
@@ -64,6 +65,16 @@ def test_tiled_output_equals_the_whole_image():
     torch.testing.assert_close(
         tile[..., 2 * WINDOW_STEP :, 2 * WINDOW_STEP :], whole[..., 3 * WINDOW_STEP :, 3 * WINDOW_STEP :]
     )
+
+
+@torch.no_grad()
+@pytest.mark.usefixtures("seeded")
+def test_denoiser_that_keeps_periodic_structure_puts_it_back():
+    network = randomised(MeanNetwork(8, (1,), 1))
+    image = batch(fringes(3, 0.3) + WHITE)[..., :48, :64]
+    plain = network(image)
+    network.keep_periodic = True
+    torch.testing.assert_close(network(image), plain + periodic_part(image - plain), atol=1e-3, rtol=0)
 
 
 @pytest.mark.slow

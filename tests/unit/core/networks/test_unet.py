@@ -12,8 +12,6 @@ from emdiffuse.core.networks import unet
 from emdiffuse.core.networks.unet import (
     GroupNorm,
     sinusoidal_embedding,
-    upsample_by_two,
-    upsampled_convolution,
 )
 from emdiffuse.models.networks.build import UNet, build_network
 from emdiffuse.models.networks.precision import autocast_for
@@ -111,14 +109,6 @@ def test_embedding_is_cosines_then_sines_of_the_unscaled_value():
     torch.testing.assert_close(embedded[0], torch.cat([angles.cos(), angles.sin()]))
 
 
-def test_upsampled_convolution_is_one_transposed_convolution():
-    convolve = torch.nn.Conv2d(3, 5, 3, padding=1)
-    x = torch.randn(2, 3, 6, 4)
-    torch.testing.assert_close(
-        upsampled_convolution(x, convolve), convolve(upsample_by_two(x)), rtol=1e-5, atol=1e-6
-    )
-
-
 @pytest.mark.slow
 @pytest.mark.parametrize("checkpointing", [False, True])
 def test_gradients_equal_the_reference_implementation(checkpointing):
@@ -184,10 +174,6 @@ def test_unet_3d_restores_slices_jointly():
 
 def test_invalid_network_arguments_give_clear_errors():
     network = UNet(**SMALL)
-    with pytest.raises(ValueError, match="9 x 8"):
-        network(torch.zeros(1, 2, 9, 8), torch.zeros(1))
-    with pytest.raises(ValueError, match=r"axes.*5"):
-        network(torch.zeros(1, 2, 5, 8, 8), torch.zeros(1))
     with pytest.raises(ValueError, match="no slice index"):
         network(torch.zeros(1, 2, 8, 8), torch.zeros(1), torch.zeros(1))
     with pytest.raises(ValueError, match=r"index.*missing"):

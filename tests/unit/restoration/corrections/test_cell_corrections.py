@@ -162,7 +162,7 @@ def test_noise_and_bright_membranes_concern_only_a_model_that_corrects_slices(co
     corrected, plain = (judged(volume, model, **FOR_THE_NETWORK) for model in (correcting_model, "linear"))
     assert corrected.denoiser and corrected.denoised_weight(1) == 1 and corrected.consistency(1) == 0
     assert not plain.denoiser and plain.denoised_weight(1) == 0 and plain.consistency(1) == 1
-    assert corrected.inverts(1) and not plain.inverts(1)
+    assert corrected.inverts(1) and not plain.inverts(1) and not corrected.by_cell
 
 
 def test_clean_slices_need_no_denoiser_and_the_users_inversion_stands(correcting_model):

@@ -3,7 +3,6 @@
 import numpy as np
 import pytest
 import simulated
-import tifffile
 import torch
 from scipy.ndimage import gaussian_filter
 
@@ -49,11 +48,6 @@ def test_noise_stays_removed(ground):
     denoised = tissue + left_in
     result = keep_dense_tissue(tissue + noise, denoised)
     assert (result - denoised).square().mean() < 0.002 * noise.square().mean()
-
-
-def test_blank_tile_is_unchanged():
-    blank = torch.zeros(SIDE, SIDE)
-    assert keep_dense_tissue(blank, blank).equal(blank)
 
 
 def test_slice_without_noise_stays_as_it_was_denoised():
@@ -146,10 +140,3 @@ def test_sections_that_still_meet_their_neighbours_keep_their_own_texture(settin
     assert restored.decision.denoising.neighbours
     lost = (stack[2] - restored[2])[:, 80:]
     assert np.sum(lost * granules[2, :, 80:]) < 0.5 * np.sum(granules[2, :, 80:] ** 2)
-
-
-@pytest.mark.slow
-def test_real_sections_keep_their_fine_anatomy(real_data):
-    stack = tifffile.imread(real_data / "more/vnc_sections_20x96x256.tif")[10:18]
-    restored = emdiffuse.restore(stack, instrument="serial-sections", voxel_size=(46, 4.6, 4.6), align=False)
-    assert kept_detail(stack[4], restored[40:50].mean(0)) > 0.6

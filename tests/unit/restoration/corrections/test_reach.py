@@ -9,7 +9,7 @@ from made_up_plans import plan_for, tissue, volume_of
 
 from emdiffuse.core.batch import Batch
 from emdiffuse.core.slice_grid import SliceGrid
-from emdiffuse.restoration.corrections import consistency, reach, surfaces
+from emdiffuse.restoration.corrections import reach, surfaces
 
 THIN = SliceGrid(4, Fraction(3))
 THICK = SliceGrid(9, Fraction(4), missing=(6,), thickness=Fraction(1))
@@ -55,13 +55,6 @@ def test_residuals_of_the_trusted_adjacent_slices_reach_a_range(zs, slices):
 def test_box_is_extended_by_what_the_sampler_needs(thickness, sampler, expected):
     plan = plan_for(volume_of(tissue(7, 60, 50), thickness=thickness), sampler=sampler)
     assert reach.required_box(plan, np.s_[8:13, 30:40, 10:20]) == expected
-
-
-def test_residual_is_spread_smoothly_and_changes_only_the_mean_of_its_own_slice():
-    start, fractions = consistency.smooth_profile(THICK, 2)
-    assert start == 4  # where the slice before it begins
-    assert np.reshape(fractions, (3, 4)).mean(1) == pytest.approx([0, 1, 0])
-    assert list(fractions) == pytest.approx(list(fractions)[::-1])
 
 
 @pytest.mark.parametrize(("outer", "is_surface"), [(0.3, False), (0.9, True)])

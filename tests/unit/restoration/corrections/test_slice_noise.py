@@ -8,7 +8,7 @@ from scipy.ndimage import gaussian_filter
 
 import emdiffuse
 from emdiffuse.config.shipped import model_folder
-from emdiffuse.imaging.noise import Spectra, _blocks, noise_power
+from emdiffuse.imaging.noise import BLOCK, Spectra, noise_power
 from emdiffuse.models.description import read_description
 from emdiffuse.restoration.corrections import trust
 from emdiffuse.restoration.planning.clean_models import is_too_noisy_for
@@ -22,7 +22,8 @@ def noise_ratio(stack):
     if not blocks.any():
         return None
     noise, _ = noise_power(own, neighbours, blocks)
-    return np.sqrt(noise / _blocks(own.image[None])[0, blocks.ravel()].var())
+    in_blocks = np.kron(blocks, np.ones((BLOCK, BLOCK)))
+    return np.sqrt(noise / own.image[in_blocks.nonzero()].var())
 
 
 def restore(slices, **options):

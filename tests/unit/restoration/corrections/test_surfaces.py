@@ -25,9 +25,12 @@ def corrected(slices):
     return with_measured_brightness(torch.zeros(1, *slices.shape[1:]), gap)
 
 
-def test_a_surface_gets_the_brightness_of_the_slices_beside_it():
-    levels = torch.tensor([0.8, 0.6, 0.2, 0.0])
-    np.testing.assert_allclose(corrected(levels[:, None, None].expand(4, 96, 64)), 0.4, atol=1e-5)
+def test_surface_is_corrected_where_it_lies_in_the_field():
+    slices = torch.zeros(4, 128, 192)
+    slices[:, :48, 128:] = torch.tensor([0.8, 0.6, 0.2, 0.0])[:, None, None]
+    (result,) = corrected(slices)
+    np.testing.assert_allclose(result[:8, -16:], 0.4, atol=0.01)  # halfway between 0.6 and 0.2
+    assert not result[:, :64].any() and not result[104:].any()
 
 
 @pytest.mark.exhaustive

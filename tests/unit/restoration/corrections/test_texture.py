@@ -152,6 +152,19 @@ def test_all_bands_but_the_finest_are_put_back_into_a_scan_without_noise():
     assert_close(texture.keep_texture(scan, denoised, bound), expected)
 
 
+@pytest.mark.parametrize(("band", "frequency"), enumerate(texture.BAND_CENTRES))
+def test_stripes_have_their_power_in_the_band_of_their_frequency(band, frequency):
+    stripes = torch.cos(torch.pi * frequency * (torch.arange(96) + 0.5)).expand(32, 96)
+    assert band_powers(stripes).mean((1, 2)).argmax() == band
+    assert_close(band_powers(stripes.T), band_powers(stripes).mT)
+    assert (texture.split_into_bands(stripes)[band] - stripes)[:, 16:-16].abs().max() < 0.1
+
+
+def test_coarse_tissue_that_is_everywhere_does_not_raise_the_bound():
+    powers = torch.tensor([50.0, 2, 1, 1, 1])[:, None, None].expand(5, 4, 4)
+    assert_close(noise_bound(powers).least, 1)
+
+
 def test_white_noise_has_the_same_power_in_every_band_and_its_bound_lies_near_it():
     powers = texture.band_powers(3 * white_noise(128, 128))
     np.testing.assert_allclose(powers.mean((1, 2)), 3**2, rtol=0.1)

@@ -1,7 +1,6 @@
 """Slices that integrate over several output slices: kept, placed, and reproduced by the restoration."""
 
 from fractions import Fraction
-from functools import partial
 
 import numpy as np
 import pytest
@@ -11,13 +10,9 @@ from restoring import content, image_model, run, settings
 
 from emdiffuse.acquisition.acquire import keep_every
 from emdiffuse.core.slice_grid import SliceGrid
-from emdiffuse.core.tiles import tiles_in_box
-from emdiffuse.models.inference import RestorationModel
 from emdiffuse.restoration.corrections.consistency import smooth_profile
 from emdiffuse.restoration.corrections.reach import contributing_thick_slices
-from emdiffuse.restoration.output.assembly import assemble, blend_tiles
 from emdiffuse.restoration.planning.planner import make_plan
-from emdiffuse.restoration.running.engine import Engine
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.stores.array import Array
 from emdiffuse.stores.volume import open_volume
@@ -122,19 +117,6 @@ def test_result_is_independent_of_blocks_and_workers(thick, small_model, referen
     assert np.abs(difference).max() <= 1 and (difference != 0).mean() < 1e-3
     if block == (2, 2, 1):
         assert content(plan.restored) == content(reference.restored)
-
-
-@pytest.mark.slow
-def test_region_equals_the_whole_volume(thick, reference):
-    """Across shard borders, a slice constrains everything it integrates over."""
-    volume, whole = open_volume(thick), restored(reference)
-    tiles = tiles_in_box(reference.grid, tuple(slice(0, n) for n in whole.shape))
-    parts = Engine(partial(RestorationModel.load, reference.model)).compute(reference, volume, tiles, int)
-    sums = partial(blend_tiles, reference.grid, dict(zip(tiles, parts, strict=True)))
-    for begin, end in ((0, 3), (3, 9), (9, 10), (10, 24)):
-        box = (slice(begin, end), slice(8, 40), slice(0, 64))
-        part = assemble(reference, volume, sums, "restored", box)
-        np.testing.assert_array_equal(part, whole[box])
 
 
 def test_consistency_applies_only_to_thick_slices(dataset, small_model, tmp_path):

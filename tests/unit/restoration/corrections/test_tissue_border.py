@@ -4,8 +4,10 @@ from types import SimpleNamespace
 
 import numpy as np
 import pytest
+import torch
 
 from emdiffuse.restoration.corrections import tissue_border
+from emdiffuse.restoration.corrections.fades import pixel_weights
 from emdiffuse.restoration.corrections.tissue_border import TissueBorder
 from emdiffuse.stores.tissue import TissueMask
 
@@ -37,10 +39,11 @@ def test_weight_is_whole_beside_the_tissue_and_falls_with_the_distance():
 
 
 def test_box_has_the_weights_of_the_whole_field():
-    whole = TissueBorder(plan(scale=2), MASK, np.s_[0:240, 0:240]).weights([10])
-    border = TissueBorder(plan(scale=2), MASK, np.s_[80:96, 104:120])
-    assert (border.size, border.yx_box) == (8, np.s_[48:64, 48:64])
-    assert np.array_equal(border.weights([10])[6:8, 6:8], whole[10:12, 13:15])
+    def weights(box):
+        return pixel_weights(TissueBorder(plan(scale=2), MASK, box), [10], torch.device("cpu"))
+
+    box = np.s_[75:96, 101:120]
+    assert weights(box).equal(weights(np.s_[0:240, 0:240])[box]) and weights(box).any()
 
 
 def test_every_tile_with_some_weight_is_near_the_tissue_and_distant_ones_are_not():

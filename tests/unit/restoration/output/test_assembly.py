@@ -276,7 +276,8 @@ def test_flicker_of_a_thick_slice_comes_back_neither_with_its_residual_nor_with_
     keys = {"trust": trust, "denoising": step, "facts": {"intensity": RANGE}}
     expected = assembled(volume_of(MEASURED, thickness=1), **keys)
     assert_close(assembled(volume_of(flickering, thickness=1, intensity=intensity), **keys), expected)
-    assert abs(expected - GENERATED).max() > 1
+    is_reproduced = abs(expected.reshape(7, 4, 6, 8).mean(1) - MEASURED).max() < 1e-3
+    assert is_reproduced == trust and abs(expected - GENERATED).max() > 1
 
 
 def test_tiles_are_summed_block_by_block_so_that_rounding_never_changes():

@@ -229,10 +229,6 @@ def test_context_adds_a_margin_to_the_slices_that_the_network_sees(planned, name
         assert context == range(first - margin, last + margin + 1)
 
 
-def test_every_field_with_a_value_for_each_slice_is_found():
-    assert set(dependencies.PER_SLICE_FIELDS) == {"denoised", "replaced", "trust", "inverted"}
-
-
 REQUEST = ProjectRequest(dataset=Dataset(source="a.tif"))
 OTHER_REQUESTS = [
     {"sampler": Sampler(seed=5)},

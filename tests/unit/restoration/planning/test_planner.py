@@ -26,6 +26,7 @@ FACTS = {"thickness": 0.5, "missing": (2,), "positions": (0, 40, 60, 80, 160), "
 def planned(tmp_path, small_model, image_models):
     """A function that plans the restoration of some slices; further keys belong to the `Restoration`."""
     models = {"gaps": small_model, "linear": model_folder("linear"), "shipped": model_folder("vemdiffuse")}
+    models["earlier"] = model_folder("vemdiffuse@5")
     models |= {"denoiser": image_models / "emdiffuse-n", "upsampler": image_models / "emdiffuse-r"}
 
     def plan(model="gaps", values=VALUES, spacing=60, facts=None, denoiser=None, calibration=None, **keys):
@@ -43,6 +44,7 @@ def test_plan_for_gaps_describes_a_volume_without_them(planned, small_model):
     facts = plan.facts
     assert (facts.thickness, facts.missing, facts.positions, facts.factor) == (0, (), (), 4)
     assert (facts.dataset, facts.task, facts.weights) == ("a", "vemdiffuse-i", weights_hash(small_model))
+    assert not plan.cubic and not plan.blended and not facts.denoising
     assert facts.sources == open_volume(plan.input).facts.sources
     assert read_plan(plan.folder / "plan.json") == plan and matches_plan(plan, plan.finest_level)
 
@@ -90,8 +92,10 @@ def test_settings_that_do_not_apply_are_refused(keys, message, planned):
 
 
 @pytest.mark.parametrize("keys", [{"model": "denoiser"}, {"denoiser": "denoiser"}])
-def test_strength_applies_to_any_denoiser(keys, planned):
-    assert planned(sampler={"strength": 0.5}, **keys).sampler.strength == 0.5
+def test_strength_and_neighbours_apply_to_any_denoiser(keys, planned):
+    plan = planned(sampler={"strength": 0.5, "neighbours": True}, **keys)
+    assert plan.sampler.strength == 0.5 and plan.denoising.neighbours
+    assert ("neighbouring" in plan.facts.estimator) == plan.images
 
 
 @pytest.mark.parametrize(
@@ -155,3 +159,15 @@ def test_calibration_adds_the_bounds_to_the_outputs_and_keeps_the_tiles(planned,
     assert all(matches_plan(plan, plan.restored / name / "0") for name in plan.outputs)
     assert (plan.calibration.scale, plan.reliable) == (2, 0.3)
     assert plan.hash != plain.hash and plan.restored_by == plain.restored_by
+
+
+@pytest.mark.parametrize(
+    ("model", "missing", "is_blended", "needs_weights"),
+    [("shipped", (), True, True), ("earlier", (), False, False), ("earlier", (2,), False, True)],
+)
+def test_plan_names_the_weights_unless_interpolation_fills_all_gaps(
+    model, missing, is_blended, needs_weights, planned
+):
+    plan = planned(model, spacing=15, facts={"missing": missing})
+    assert plan.cubic and plan.blended == is_blended and bool(plan.facts.weights) == needs_weights
+    assert "cubic" in plan.facts.estimator and ("network" in plan.facts.estimator) == is_blended

@@ -20,6 +20,7 @@ from emdiffuse.restoration.planning import dependencies
 from emdiffuse.restoration.planning.plan import kept_slabs
 from emdiffuse.restoration.planning.planner import make_plan
 from emdiffuse.runtime.errors import DamagedChunkError, OutputError, ReplacedError
+from emdiffuse.runtime.files.manifest import Manifest
 from emdiffuse.runtime.journal import NO_JOURNAL
 from emdiffuse.stores.array import Array
 from emdiffuse.stores.digests import DIGESTS_ATTRIBUTE, read_digests, record_pixel_digests
@@ -109,6 +110,8 @@ def test_slabs_away_from_a_change_are_kept_in_all_levels(
     assert sorted(path.name for path in plan.folder.iterdir()) == [plan.work.name, "plan.json", STORE.name]
     assert not [*STORE.glob("zarr.json"), *STORE.glob("*/zarr.json"), *STORE.glob("empty/0/zarr.json")]
     assert all(Array(STORE / name / "0").attributes["hash"] == plan.hash for name in OUTPUTS)
+    assert read_digests(STORE / "restored/0").inputs == read_digests(INPUT / "0").input_slice_digests
+    assert {"restored/1", "uncertainty/0", "empty/0"} <= set(Manifest(STORE).written)
     assert all(Array(STORE / name / "0").shape == plan.shape for name in OUTPUTS)
 
 

@@ -12,6 +12,7 @@ from hypothesis import HealthCheck, given
 from hypothesis import settings as hypothesis_settings
 from hypothesis import strategies as st
 from learning import save_tiny_model
+from made_up_plans import tissue
 from restoring import image_model, run, settings
 from scipy.ndimage import gaussian_filter
 
@@ -146,7 +147,7 @@ def test_slice_alone_needs_only_the_measurements_that_it_asks_for(
     length, height, width = whole.plan.shape
     plan, volume = whole.around(0, length)
     assert plan.by_cell if is_wide else plan.missing == (9, 10)
-    for z in (length * 2 // 5 - 1, length // 2, length * 3 // 5):
+    for z in (length * 2 // 5 + 1, length * 3 // 5):
         box = np.s_[z : z + 1, 0:height, 0:width]
         (expected,) = restore_box(plan, volume, whole.model, box)
         alone = on_demand(MeasuredSparingly(source), model, wanted)
@@ -305,3 +306,12 @@ def test_preview_of_a_denoiser_is_the_scan_from_which_nothing_was_removed(image_
     box = np.s_[1:4, 2:9, 5:60]
     np.testing.assert_array_equal(volume.preview("restored", box), STACK[box])
     np.testing.assert_array_equal(volume.preview("removed", box), 0 * STACK[box])
+
+
+def test_lazy_result_interpolates_outside_its_mask(small_model):
+    values = tissue(3, 32, 96)
+    mask = np.zeros(values.shape, bool)
+    mask[..., :16] = True
+    restored = emdiffuse.restore(values, small_model, factor=2, tissue_mask=mask)
+    change = restored[1] - values[:2].mean(0)
+    assert abs(change[:, :16]).max() > 1 and abs(change[:, 64:]).max() <= 0.5

@@ -100,14 +100,6 @@ def test_blank_canvas_is_skipped_without_changing_a_voxel(
 
 
 @pytest.mark.slow
-def test_grey_canvas_that_the_network_would_change_is_computed(small_model, computed, tmp_path):
-    volume = write_volume(tmp_path / "a.zarr", on_canvas(128), (30, 10, 10), intensity=RANGE)
-    plan = planned(volume, small_model, tmp_path, **MEAN, empty="restore")
-    restore(read_plan(tmp_path / "plan.json"), 1, 1)
-    assert plan.skipped == 0 and len(computed) == 4 * plan.grid.x.count
-
-
-@pytest.mark.slow
 @pytest.mark.each_value_once
 @pytest.mark.parametrize("canvas", [0, 128])
 @pytest.mark.parametrize(
@@ -256,14 +248,20 @@ def test_plan_expects_no_tiles_on_a_canvas_that_stays_as_it_is(canvas, empty, is
     expected = skipping.expected_tiles(plan)
     assert expected[..., -2:].all() and expected[..., : plan.grid.x.count // 2].any() != is_skipped
     assert plan.skipped == pytest.approx(1 - expected.mean())
-
-    # Workers share the shards with tissue, and all come to the same division without the stored estimate.
     shutil.rmtree(plan.work, ignore_errors=True)
     np.testing.assert_array_equal(skipping.expected_tiles(plan), expected)
-    shards = OutputShards(plan)
+
+
+def test_workers_share_the_shards_with_tissue_evenly(tmp_path):
+    """The result has 2 x 3 x 4 shards of 32 x 64 x 64 voxels, with tissue in a corner of the second slab."""
+    volume = write_volume(tmp_path / "a.zarr", tissue(9, 192, 256), (70, 10, 10))
+    mask = np.zeros((9, 6, 8), bool)
+    mask[7:, :2, 4:] = True
+    shards = OutputShards(planned(volume, LINEAR, tmp_path, mask, **MEAN))
+    assert not shards.work[0].any() and not shards.work[:, 2].any() and not shards.work[..., 0].any()
+    assert 0.5 < shards.work[1, 0, 3] / (25 * 64 * 64) <= 1
     first, second = (shards.owned(worker, 2) for worker in (1, 2))
-    assert sorted(first + second) == list(np.ndindex(1, 1, 16))
-    assert shards.work[0, 0, -1] == 7 * 16 * 64 and (shards.work[0, 0, 0] == 0) == is_skipped
+    assert sorted(first + second) == list(np.ndindex(2, 3, 4)) and abs(len(first) - len(second)) <= 4
     assert abs(sum(shards.work[n] for n in first) - shards.work.sum() / 2) <= shards.work.max() / 2
 
 

@@ -8,7 +8,7 @@ import pytest
 import torch
 from made_up_plans import DENOISING, GivenStatistics, plan_for, tissue, volume_of
 
-from emdiffuse.config import Sampler
+from emdiffuse.config import Sampler, Tiling
 from emdiffuse.core.batch import Batch, cubic_interpolation, plain_estimate
 from emdiffuse.core.tiles import Tile
 from emdiffuse.imaging.cell_grid import CellGrid
@@ -171,7 +171,12 @@ def test_error_of_denoising_enters_the_map_unless_the_network_knows_it(sees_remo
 
 @pytest.mark.parametrize(
     ("keys", "weight", "calls"),
-    [({}, 0, 0), ({"blended": True}, 2 / 3, 1), ({"sampler": MAP}, 0, 1), ({"sampler": {"steps": 2}}, 0, 1)],
+    [
+        ({}, 0, 0),
+        ({"blended": True}, gaps.NETWORK_WEIGHT, 1),
+        ({"sampler": MAP}, 0, 1),
+        ({"sampler": {"steps": 2}}, 0, 1),
+    ],
 )
 def test_narrow_gap_is_interpolated_by_cubics(keys, weight, calls, source):
     made = source(volume_of(VALUES, spacing=15), cubic=True, **keys)
@@ -185,7 +190,7 @@ def test_narrow_gap_is_interpolated_by_cubics(keys, weight, calls, source):
     [
         (1, MAP, False, 0.5, 0.04),
         (0, MAP, False, 0.5, 0),
-        (0.75, MAP, False, 0.625, np.hypot(0.04, SEEN[4:] / 8)),
+        (0.75, MAP, False, 0.625, np.hypot(0.04, SEEN[4:].numpy() / 8)),
         (0.5, {"steps": 4, "samples": 2}, False, 0.625, 0.06),
         (1, {"steps": 4, "samples": 2}, True, 0.5, 0),
         (1, {}, False, 0.5, 0),
@@ -197,6 +202,16 @@ def test_last_gap_holds_both_of_its_denoised_slices(replaced, sampler, mean_only
     assert_close(values[::4], factor * SEEN[4:])
     assert_close(values[1:4], between(SEEN[4:] / 2) + 0.1)
     assert_close(deviation[::4], error)
+
+
+def test_clean_part_of_a_denoised_slice_has_no_error(source):
+    noise = [5, 0.4, 0.4, 0.4]
+    statistics = GivenStatistics((3, 1, 4), tissue=1, contrast=10, noise=noise, grain=noise)
+    volume = replace(volume_of(tissue(3, 16, 1024)), record=statistics)
+    made = source(volume, sampler=MAP, by_cell=True, replaced=0.25, tiling=Tiling(tile=1024), **DENOISING)
+    deviation = estimate(made, column=0).deviation[0]
+    assert_close(deviation[:, :256], 0.04)
+    assert_close(deviation[:, 768:], 0)
 
 
 def test_gap_without_generated_slices_needs_no_network(source):

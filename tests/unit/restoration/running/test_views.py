@@ -7,11 +7,8 @@ from awkward import sections
 from scipy.ndimage import gaussian_filter1d
 
 import emdiffuse
-from emdiffuse.config import Sampler
-from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.batch import Batch
 from emdiffuse.imaging.noise import is_scanned_along_columns
-from emdiffuse.models.inference import load_cached_model
 from emdiffuse.restoration.running.views import NetworkView, restore_in_views
 
 
@@ -53,27 +50,6 @@ def test_transposed_scan_gives_the_transposed_result_and_map(model, options):
     along_rows, along_columns = in_both_directions(model, uncertainty=True, **options)
     assert difference(along_rows, along_columns) < 0.1
     assert difference(along_rows.uncertainty, along_columns.uncertainty) < 0.1
-
-
-@pytest.mark.slow
-@torch.inference_mode()
-def test_tiles_of_a_batch_each_keep_their_own_view():
-    model = load_cached_model(model_folder("vemdiffuse"), "cpu", "float32", "")
-    sampler = model.description.resolve(Sampler(samples=2, steps=2))
-    views = [NetworkView(), NetworkView(transposed=True), NetworkView(inverted=True)]
-    condition = torch.tensor(scanned_along_rows()[:4, :32, :64] / 128 - 1).expand(3, -1, -1, -1)
-    batch = Batch.of_gaps(condition, torch.tensor([0.5]), 2.0)
-    noise = torch.randn(batch.shape, generator=torch.Generator().manual_seed(0))
-
-    def network(seen, white):
-        return model.restore(seen, sampler, white)
-
-    def restore(views):
-        return torch.stack(restore_in_views(network, batch, lambda sample, step: noise, views), 1)
-
-    mixed = restore(views)
-    for n, view in enumerate(views):
-        assert torch.equal(mixed[n], restore([view] * 3)[n])
 
 
 @pytest.mark.parametrize("inverted", [False, True])

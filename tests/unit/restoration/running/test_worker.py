@@ -22,7 +22,7 @@ from emdiffuse.restoration.running.regions import ShardRegion
 from emdiffuse.restoration.running.shards import OutputShards
 from emdiffuse.restoration.running.strips import StripStore
 from emdiffuse.runtime.errors import StoreError
-from emdiffuse.runtime.progress import WorkCancelled
+from emdiffuse.runtime.progress import WorkCancelled, observe_progress
 
 RESULT = tissue(9, 16, 64)
 """Three slabs of two shards. Three tiles lie in each of two gaps, at the columns 0-28, 20-44 and 36-64."""
@@ -149,6 +149,15 @@ def test_any_number_of_workers_compute_each_tile_once_and_write_the_result(order
         run(plan, number, len(order))
     assert np.array_equal(volumes(plan)[0], RESULT) and sorted(engine.computed) == TILES
     assert stored_strips(plan) == {}
+
+
+def test_resumed_worker_reports_its_progress_from_where_it_stopped(plan, engine, run):
+    restore_region(plan, engine, [(0, 0, 0), (0, 0, 1)])  # 4 of the 9 slices
+    fractions = []
+    with observe_progress(lambda label, fraction, seconds: fractions.append(fraction)):
+        run(plan, 1, 1)
+    assert fractions == sorted(fractions) and fractions[-1] == pytest.approx(1)
+    assert 0.3 < fractions[0] < fractions[len(fractions) // 2] < 0.9
 
 
 def test_worker_makes_up_for_the_lost_tiles_of_finished_ones(plan, run):
