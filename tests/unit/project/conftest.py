@@ -1,10 +1,11 @@
-"""The project of `every_rule`, as fixtures."""
+"""The projects of `every_rule` and `direct_project`, as fixtures."""
 
 import shutil
 from collections.abc import Iterator
 from contextlib import chdir
 from pathlib import Path
 
+import direct_project
 import pytest
 from every_rule import make_project
 from helpers import made_once
@@ -26,3 +27,15 @@ def copied_project(original_project, tmp_path) -> Iterator[None]:
     """Work in a copy of the project."""
     with chdir(shutil.copytree(original_project, tmp_path / "project")):
         yield
+
+
+@pytest.fixture
+def finished_project(tmp_path_factory, tmp_path, monkeypatch) -> None:
+    """Work in a copy of a project that has restored the slices 3 to 8."""
+
+    def fill(folder: Path) -> None:
+        with chdir(folder):
+            direct_project.save(*range(3, 9))
+            direct_project.run()
+
+    monkeypatch.chdir(shutil.copytree(made_once(tmp_path_factory, "finished", fill), tmp_path / "project"))

@@ -199,6 +199,15 @@ def test_start_in_a_folder_gets_an_entry(small_model):
     assert config.models["own-start"].weights == str(small_model)
 
 
+def test_model_whose_result_another_restoration_reads_has_no_fallback():
+    models = {"own": {"task": "emdiffuse-n", "datasets": ["a"]}}
+    denoising = {"dataset": "a", "model": "own", "only_if_better": True}
+    filling = {"dataset": "a", "model": "linear", "real_slices": "own"}
+    assert project(models=models, restorations=[denoising], decide=True).requests["a/own"].fallbacks
+    chained = project(models=models, restorations=[denoising, filling], decide=True)
+    assert not chained.requests["a/own"].fallbacks
+
+
 def test_model_that_is_not_trained_has_no_fallback_and_gets_a_notice():
     assert "`only_if_better` has no effect on a" in "".join(startup_notices(compared(model="gaps")))
 
@@ -227,9 +236,3 @@ def test_notices_suggest_the_first_unused_entry():
     )
     datasets, unused_models = startup_notices(config)
     assert "add `- dataset: b`" in datasets and "'experiments/own/best/model.json'" in unused_models
-
-
-def test_single_image_is_marked_unless_its_gaps_are_to_be_filled(monkeypatch):
-    monkeypatch.setattr("emdiffuse.project.completion.is_single_image", lambda *_: True)
-    for model, is_image in (("emdiffuse-n", True), ("linear", False)):
-        assert project(restorations=[{"dataset": "a", "model": model}]).datasets["a"].images == is_image

@@ -30,24 +30,11 @@ from emdiffuse.runtime.files.manifest import Manifest
 from emdiffuse.stores.provenance import digest
 from emdiffuse.writers import tiff
 
-
-@pytest.fixture(scope="module")
-def finished(tmp_path_factory):
-    folder = tmp_path_factory.mktemp("finished")
-    with pytest.MonkeyPatch.context() as patch:
-        patch.chdir(folder)
-        direct_project.save(*range(6))
-        direct_project.run()
-    return folder
-
-
-@pytest.fixture
-def project(finished, tmp_path, monkeypatch):
-    monkeypatch.chdir(shutil.copytree(finished, tmp_path / "project"))
+pytestmark = pytest.mark.usefixtures("finished_project")
 
 
 @pytest.mark.parametrize("format", get_args(layout.ExportFormat))
-def test_export_has_the_voxels_and_is_replaced_in_a_moved_project(format, project, tmp_path):
+def test_export_has_the_voxels_and_is_replaced_in_a_moved_project(format, tmp_path):
     out = layout.exported_path(layout.RESULTS, "liver 1.2", format)
     job = (RESTORED, out, format, Path("done"))
     export_result(*job)
@@ -59,7 +46,7 @@ def test_export_has_the_voxels_and_is_replaced_in_a_moved_project(format, projec
     assert exported.voxel_size == pytest.approx((10, 10, 10))
 
 
-def test_export_is_out_of_date_for_another_result_or_format(project):
+def test_export_is_out_of_date_for_another_result_or_format():
     out = layout.exported_path(layout.RESULTS, "a-m", "tiff")
     marker = Path("done")
     export_result(RESTORED, out, "tiff", marker)
@@ -71,18 +58,18 @@ def test_export_is_out_of_date_for_another_result_or_format(project):
 
 
 @pytest.mark.parametrize("format", ["mrc", pytest.param("tiff-slices", marks=pytest.mark.exhaustive)])
-def test_renamed_raw_files_leave_no_second_export(project, format):
+def test_renamed_raw_files_leave_no_second_export(format):
     out = layout.exported_path(layout.RESULTS, "a-m", format)
     export_result(RESTORED, out, format, Path("done"))
-    direct_project.save(6)
-    for z in range(7):
+    direct_project.save(9)
+    for z in range(3, 10):
         direct_project.file_of(z).rename(f"stack/renamed_{z}.tif")
     direct_project.run()
     export_result(RESTORED, out, format, Path("done"))
     assert emdiffuse.open(out).shape[0] == 13 and not list(layout.RESULTS.rglob("*-earlier-*"))
 
 
-def test_exports_are_found_by_their_stamps(project):
+def test_exports_are_found_by_their_stamps():
     unnamed = shutil.copytree(RESTORED, layout.restored_store(layout.RESULTS, "a", "restorer"))
     other = shutil.copytree(RESTORED, layout.restored_store(layout.RESULTS, "a-b", "m"))
     exports = {}
@@ -106,7 +93,7 @@ def test_stamp_counts_the_slices_but_no_mask():
     assert stamp.path_digest == digest(["a", "m", "restored.ome.zarr"])[:12]
 
 
-def test_file_that_another_program_has_saved_stays(project):
+def test_file_that_another_program_has_saved_stays():
     out = Path("a.tif")
     tifffile.imwrite(out, direct_project.scan(0))
     with pytest.raises(OutputError, match="move it") as refusal:
@@ -114,7 +101,7 @@ def test_file_that_another_program_has_saved_stays(project):
     assert "overwrite" not in str(refusal.value) and tifffile.imread(out).ndim == 2
 
 
-def test_export_describes_its_result_and_is_not_replaced_by_another(project):
+def test_export_describes_its_result_and_is_not_replaced_by_another():
     out = Path("a.tif")
     export_result(RESTORED, out, "tiff", Path("done"))
     assert "; methods: " in Manifest(out).history
@@ -123,7 +110,7 @@ def test_export_describes_its_result_and_is_not_replaced_by_another(project):
         export_result(other, out, "tiff", Path("done"))
 
 
-def test_two_results_cannot_share_a_file(project):
+def test_two_results_cannot_share_a_file():
     values = direct_project.settings() | {"export": "tiff", "decide": True}
     values["datasets"]["a-m"] = values["datasets"]["a"]
     with pytest.raises(ConfigError, match="two results would be called 'a-m'"):
@@ -131,7 +118,7 @@ def test_two_results_cannot_share_a_file(project):
 
 
 @pytest.mark.parametrize("format", ["tiff", "tiff-slices"])
-def test_project_says_if_its_tiff_has_the_old_unit(project, monkeypatch, format):
+def test_project_says_if_its_tiff_has_the_old_unit(monkeypatch, format):
     def in_nanometers(*arguments, imagej=tiff._imagej_options):
         options = imagej(*arguments)
         options["metadata"] |= {"unit": "nm", "spacing": 10.0}

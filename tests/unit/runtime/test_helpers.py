@@ -10,14 +10,12 @@ import pytest
 
 from emdiffuse.runtime import helpers
 
-REPORT_ONE = methodcaller("__call__", 1)
 
-
-@pytest.mark.slow
-def test_helper_that_finishes_gets_no_warning(caplog):
-    with closing(helpers.HelperProcess(REPORT_ONE, float)) as helper:
+def test_helper_that_finishes_reports_its_progress_and_gets_no_warning(caplog):
+    reports = []
+    with closing(helpers.HelperProcess(methodcaller("__call__", 0.25), reports.append)) as helper:
         helper.wait()
-    assert helper.reported == 1 and not caplog.messages
+    assert (reports, helper.reported) == ([0.25], 0.25) and not caplog.messages
 
 
 @pytest.mark.slow

@@ -118,6 +118,7 @@ def keys(out):
 def test_tasks_have_whole_shards_and_fewer_of_them_in_wide_slices():
     narrow, wide = (journal.slices_per_task((9, side, side)) for side in (8, 10**5))
     assert narrow > wide == 64 and narrow % 64 == 0  # a shard is 64 slices deep
+    assert journal.slices_per_task((9, 1000, 16_000)) == journal.slices_per_task((10**6, 4000, 4000))
 
 
 @pytest.mark.parametrize(

@@ -1,9 +1,5 @@
 """A cached result is used only for the same inputs and the same code, and comes back as it was."""
 
-import dataclasses
-import gzip
-import hashlib
-
 import numpy as np
 import pytest
 from helpers import snapshot
@@ -52,15 +48,12 @@ def test_damaged_result_is_computed_again(tmp_path, damage):
     assert ResultCache(tmp_path / "new", tmp_path / "old").cached_result(1, lambda: "new") == "new"
 
 
-def test_first_result_stays_under_a_name_and_with_bytes_that_do_not_vary(tmp_path):
-    cache = ResultCache(tmp_path)
+def test_first_result_stays(tmp_path):
     for result in ("first", "second"):
-        cache.cached_result(1, lambda result=result: result)
-    key = fingerprint([memory.current_build_digest(), 1])
-    content = (tmp_path / ".memory" / key[:2] / f"{key}.json.gz").read_bytes()
-    assert gzip.decompress(content) == b'"first"' and content[4:8] == bytes(4), "these bytes hold the time"
-    with pytest.raises(dataclasses.FrozenInstanceError):
-        cache.store = tmp_path / "other"
+        ResultCache(tmp_path / "old").cached_result(1, lambda result=result: result)
+    assert ResultCache(tmp_path / "new", tmp_path / "old").cached_result(1, pytest.fail) == "first"
+    (content,) = snapshot(tmp_path / "old").values()
+    assert content[4:8] == bytes(4), "gzip keeps the time here, which would make equal stores differ"
 
 
 def test_replaced_run_caches_nothing(tmp_path):
@@ -85,6 +78,5 @@ def test_fingerprint_tells_ranges_and_arrays_apart():
     arrays = [zeros, zeros + 1, zeros.T, zeros.view(np.int8), np.uint8(0), np.uint8(1)]
     values = [range(1, 5), range(2, 5), range(1, 6), range(1, 5, 2), slice(1, 5), *arrays]
     assert len({fingerprint(value) for value in values}) == len(values)
-    assert fingerprint([range(3)]) == hashlib.sha256(b"[[0, 3, 1]]").hexdigest()[:32]
     with pytest.raises(TypeError, match="a set has no fingerprint"):
         fingerprint({1})

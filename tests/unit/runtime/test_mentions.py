@@ -19,7 +19,7 @@ def test_messages_of_the_calling_program_are_left_alone(name, caplog):
         filter_messages(lambda _: False),
     ):
         logging.getLogger(name).info("a %s", "step")
-        logging.getLogger("emdiffuse.stage").info("routine")
+        logging.getLogger("emdiffuse.stage").warning("filtered")
     assert caplog.messages == ["a step"]
 
 

@@ -24,7 +24,7 @@ def opens_text(call):
 
 def test_text_files_are_opened_with_an_encoding():
     """Ruff checks this only where it can infer that the object is a path."""
-    nodes = nodes_of_files_with(r"\.(open|read_text|write_text)\(")
+    nodes = nodes_of_files_with(r"\.(open\((?!\"[rwax+]*b)|(read|write)_text\((?!encoding))")
     calls = [(path, node) for path, node in nodes if isinstance(node, ast.Call) and opens_text(node)]
     implicit = [
         f"{path}:{call.lineno}" for path, call in calls if "encoding" not in {k.arg for k in call.keywords}

@@ -2,9 +2,10 @@
 
 import io
 import logging
+from contextlib import redirect_stderr
+from logging.handlers import BufferingHandler
 from math import inf
 from types import SimpleNamespace
-from unittest.mock import MagicMock, Mock, call
 
 import pytest
 
@@ -24,14 +25,11 @@ def clock(monkeypatch):
 
 
 @pytest.fixture
-def terminal(monkeypatch):
-    """The calls of the library that draws bars, in a terminal."""
-    bars = MagicMock()
-    monkeypatch.setattr(module, "tqdm", bars)
-    monkeypatch.setattr(
-        module, "sys", SimpleNamespace(modules={}, stderr=SimpleNamespace(isatty=lambda: True))
-    )
-    return bars
+def terminal():
+    """A stream that passes for a terminal."""
+    stream = io.StringIO()
+    stream.isatty = lambda: True
+    return stream
 
 
 def reports(clock, steps, *arguments, **options):
@@ -62,39 +60,34 @@ def test_rounding_does_not_keep_work_from_finishing(clock):
 
 
 def test_line_is_due_every_ten_seconds_and_once_at_the_end(clock, tmp_path):
-    handler = Mock(level=0)
+    handler = BufferingHandler(capacity=99)
+    handler.setLevel(logging.INFO)
     logger.handlers[:] = [handler]
-    reports(clock, [(5, 1), (10, 1), (19, 1), (20, 1), (40, 1)], 4, "work", "item", note=tmp_path / "note")
-    records = [each.args[0] for each in handler.handle.mock_calls]
-    assert [(record.getMessage(), record.share, record.status) for record in records] == [
-        ("work: 2 of 4 items, 10 s left", 0.5, Status("work", 0.5, 10)),
+    reports(clock, [(5, 1), (11, 1), (19, 1), (20, 1), (40, 1)], 4, "work", "item", note=tmp_path / "note")
+    assert [(record.getMessage(), record.share, record.status) for record in handler.buffer] == [
+        ("work: 2 of 4 items, 12 s left", 0.5, Status("work", 0.5, 12)),  # the second item took 6 s
         ("work: 4 of 4 items, done", 1, Status("work", 1)),
     ]
     assert Status.read(tmp_path / "note") == Status("work", 1)
 
 
-def test_bar_appears_after_a_second_and_replaces_the_lines(clock, terminal):
-    handler = Mock(level=0)
-    logger.handlers[:] = [handler]
-    for seconds in module.progress([0.5, 1, 30], 4, "work", "item"):
-        assert terminal.called == (seconds == 30)
-        clock.now = 1000 + seconds
-    layout = "{desc} |{bar}| {percentage:3.0f} %"
-    assert terminal.mock_calls[:3] == [
-        call(total=1, initial=0.5, desc="work: 1 s left", bar_format=layout, leave=False, miniters=0),
-        call().set_description_str("work: 1 s left", refresh=False),
-        call().update(0),
-    ]
-    assert terminal.mock_calls[-2:] == [call().refresh(), call().close()]
-    assert terminal().n == 1 and not handler.handle.called
+def test_bar_appears_after_a_moment_and_replaces_the_lines(clock, terminal):
+    with redirect_stderr(terminal):
+        setup_logging()
+        for seconds in module.progress([0.1, 20, 30, 40], 4, "work", "item"):
+            assert ("50 %" in terminal.getvalue()) == (seconds > 20)
+            clock.now = 1000 + seconds
+    assert "25 %" not in terminal.getvalue() and "of 4 items" not in terminal.getvalue()
 
 
-def test_bar_of_failed_work_is_not_completed(terminal):
-    bar = module._ProgressBar("work")
-    with pytest.raises(LookupError), bar:
-        bar.show(0.25, "soon")
-        raise LookupError
-    assert terminal().n == 0.25 and terminal().close.called
+def test_bar_of_failed_work_is_not_completed(clock, terminal):
+    with redirect_stderr(terminal):
+        work = Progress(4, "work", "item")
+        clock.now += 60
+        with pytest.raises(LookupError), work.bar:
+            work.advance()
+            raise LookupError
+    assert "25 %" in terminal.getvalue() and "100 %" not in terminal.getvalue()
 
 
 @pytest.mark.parametrize(
@@ -161,13 +154,15 @@ def test_logging_of_a_calling_program_comes_back(tmp_path):
 
 def test_console_returns_to_standard_error_once_its_stream_is_closed(capsys):
     stream = io.StringIO()
-    logger.handlers[:] = [module._ConsoleHandler(stream)]
+    with redirect_stderr(stream):
+        setup_logging()
     logger.warning("first")
     stream.close()
     with module.silence_logging():
         logger.warning("hidden")
     logger.warning("second")
-    assert capsys.readouterr().err == "second\n"
+    (printed,) = capsys.readouterr().err.splitlines()
+    assert printed.endswith("second")
 
 
 def test_job_of_a_brief_run_prints_only_its_warnings_and_logs_everything(tmp_path, monkeypatch, capsys):

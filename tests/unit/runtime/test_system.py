@@ -2,8 +2,10 @@
 
 import errno
 import grp
+import io
 import os
 import subprocess
+import sys
 from pathlib import Path
 from types import SimpleNamespace
 from unittest.mock import Mock
@@ -66,3 +68,11 @@ def test_threads_follow_openmp_or_the_cores_up_to_a_limit(variable, cores, count
     monkeypatch.setenv("OMP_NUM_THREADS", variable)
     monkeypatch.setattr(os, "cpu_count", lambda: cores)
     assert threads.thread_count(8) == count
+
+
+@pytest.mark.parametrize(("encoding", "printed"), [("utf-8", b"\xc2\xb5\xff"), ("ascii", rb"\xb5\udcff")])
+def test_any_file_name_can_be_printed(encoding, printed, monkeypatch):
+    monkeypatch.setattr(sys, "stdout", io.TextIOWrapper(io.BytesIO(), encoding))
+    system.prepare_console()
+    print("µ\udcff", end="", flush=True)  # the second character stands for a byte that is not UTF-8
+    assert sys.stdout.buffer.getvalue() == printed

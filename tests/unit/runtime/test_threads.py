@@ -5,8 +5,15 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+import torch
 
-from emdiffuse.runtime.threads import ThreadSafeCache, background_writer, map_in_order, prefetch
+from emdiffuse.runtime.threads import (
+    ThreadSafeCache,
+    background_writer,
+    map_in_order,
+    prefetch,
+    without_autocast,
+)
 
 
 def test_items_come_in_order_at_most_two_ahead():
@@ -80,3 +87,10 @@ def test_cache_computes_once_and_keeps_the_latest_values(capacity, kept):
     cache = ThreadSafeCache(capacity)
     assert [cache.get("a", lambda: 1), cache.get("a", pytest.fail), cache.get("b", lambda: 2)] == [1, 1, 2]
     assert "".join(key for key in "ab" if key in cache) == kept
+
+
+def test_mixed_precision_of_the_caller_is_suspended():
+    with torch.autocast("cpu"):
+        with without_autocast():
+            assert (torch.eye(2) @ torch.eye(2)).dtype == torch.float32
+        assert torch.is_autocast_enabled("cpu")

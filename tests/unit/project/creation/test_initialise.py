@@ -1,5 +1,6 @@
 """What `init` asks, completes and warns of, and the project that it then writes for small files."""
 
+import sys
 from fractions import Fraction
 from pathlib import Path
 
@@ -7,11 +8,11 @@ import pytest
 import simulated
 import tifffile
 import yaml
-from slurm_answers import answer
 
 from emdiffuse.config import read_config
 from emdiffuse.config.instruments import Instrument
 from emdiffuse.models import devices
+from emdiffuse.project.creation.cluster import ClusterSettings
 from emdiffuse.project.creation.initialise import InitOptions, initialise
 from emdiffuse.project.creation.opening import SourceOptions
 from emdiffuse.project.creation.proposal import GivenModel
@@ -25,11 +26,8 @@ CUBIC = (10, 10, 10)
 
 
 @pytest.fixture(autouse=True)
-def _files_on_a_plain_machine(tmp_path, monkeypatch, caplog):
-    """Two stacks and an image, which state no voxel size, on a machine without GPUs and SLURM."""
-    monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(machine, "gpu_names", list)
-    answer(monkeypatch, {})
+def _files(caplog):
+    """Two stacks and an image, which state no voxel size."""
     caplog.set_level("INFO", "emdiffuse")
     tifffile.imwrite("a.tif", simulated.tissue()[:20:4, :32, :32])
     tifffile.imwrite("b.tif", simulated.tissue()[:20:4, 32:64, :32])
@@ -100,7 +98,8 @@ def test_option_is_given_once_for_all_sources_or_once_for_each():
 
 @pytest.mark.parametrize(("width", "is_resampled"), [(10.001, False), (12, True)])
 def test_rectangular_pixels_are_resampled(width, is_resampled):
-    assert init("a.tif", sizes=((40, 10, width),))["a"].square_pixels == is_resampled
+    dataset = init("a.tif", sizes=((40, 10, width),))["a"]
+    assert (dataset.square_pixels, size_of(dataset)) == (is_resampled, (40, 10, width))
 
 
 @pytest.mark.parametrize(
@@ -109,6 +108,7 @@ def test_rectangular_pixels_are_resampled(width, is_resampled):
         ("roles", {"roles": ("x", "y")}),
         ("instrument", {"instrument": (Instrument("fib-sem"),)}),
         ("thickness", {"thickness": (1,)}),
+        ("factor", {"opening": SourceOptions(factor=Fraction(3))}),
     ],
 )
 def test_option_that_an_image_cannot_use_is_reported(name, option, caplog):
@@ -137,6 +137,8 @@ def test_model_that_cannot_be_fine_tuned_is_used_unchanged_unless_more_was_asked
     too_small = {"model": DENOISER, "train": True}
     with pytest.raises(ConfigError):
         init("image.tif", minutes=1, **too_small)
+    with pytest.raises(ConfigError, match="too few"):
+        init("image.tif", model=None, train=True)
     init("image.tif", **too_small)
     assert "`--train` has no effect" in caplog.text
 
@@ -144,7 +146,9 @@ def test_model_that_cannot_be_fine_tuned_is_used_unchanged_unless_more_was_asked
 def test_nearly_isotropic_volume_trains_for_the_stated_factor():
     def train(factor):
         opening = SourceOptions(factor=Fraction(factor))
-        options = InitOptions(("block.tif",), ((12, 10, 10),), task="vemdiffuse-i", opening=opening)
+        options = InitOptions(
+            ("block.tif",), ((12, 10, 10),), task="vemdiffuse-i", opening=opening, minutes=7
+        )
         return initialise(Path(), options)
 
     tifffile.imwrite("block.tif", simulated.tissue()[:, :48, :48])
@@ -152,7 +156,8 @@ def test_nearly_isotropic_volume_trains_for_the_stated_factor():
         train(13)
     proposal = train(3)
     assert 3 in proposal.model.factors
-    assert proposal.training[0].size == CUBIC
+    config = read_config("config.yaml")
+    assert config.voxel_size("block") == CUBIC and config.models["gaps"].training.minutes == 7
 
 
 def save_series(folder, images, **options):
@@ -176,12 +181,13 @@ def test_sections_of_a_named_instrument_may_differ_in_size():
     assert list(init("sections", sizes=(THICK,), instrument=(Instrument("serial-sections"),))) == ["sections"]
 
 
-def test_option_for_images_leaves_the_pairs_among_several_paths_alone():
+def test_option_for_images_leaves_the_pairs_among_several_paths_alone(caplog):
     clean = simulated.tissue()[:45:15, :32, :32]
     save_series("pairs/clean", clean)
     save_series("pairs/noisy", simulated.with_noise(clean, 25))
     datasets = init("pairs", "a.tif", model=DENOISER, images=True)
     assert datasets["pairs"].pairs and datasets["a"].images
+    assert "no effect" not in caplog.text
 
 
 def test_invalid_project_is_removed_again():
@@ -189,6 +195,13 @@ def test_invalid_project_is_removed_again():
     with pytest.raises(EmdiffuseError):
         init("a.tif", sizes=(THICK,), thickness=(7,))
     assert set(Path().rglob("*.*")) == before
+
+
+@pytest.mark.parametrize("option", ["partition", "gpu_partition", "account"])
+def test_project_for_a_cluster_needs_its_extra(option, monkeypatch):
+    monkeypatch.setitem(sys.modules, "submitit", None)
+    with pytest.raises(ConfigError, match=r"\[cluster\]"):
+        init("image.tif", cluster=ClusterSettings(**{option: "mine"}))
 
 
 def profile():

@@ -15,14 +15,7 @@ from emdiffuse.config.instruments import Instrument
 from emdiffuse.imaging.matching import rescale_image
 from emdiffuse.project.creation.initialise import InitOptions, initialise
 from emdiffuse.project.creation.proposal import GivenModel
-from emdiffuse.runtime import machine
 from emdiffuse.runtime.errors import DataError
-
-
-@pytest.fixture(autouse=True)
-def folder(tmp_path, monkeypatch):
-    monkeypatch.setattr(machine, "gpu_names", list)
-    monkeypatch.chdir(tmp_path)
 
 
 def field(number, side=96):

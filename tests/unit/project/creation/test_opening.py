@@ -17,9 +17,7 @@ from emdiffuse.runtime.errors import ConfigError, DataError
 
 
 @pytest.fixture(autouse=True)
-def _stack(tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(geometry, "doubt_about_geometry", lambda *_: None)
+def _stack():
     values = np.arange(5 * 6 * 7, dtype=np.uint8).reshape(5, 6, 7)
     tifffile.imwrite("a.tif", values, imagej=True, metadata={"axes": "ZYX"})
     tifffile.imwrite("sized.tif", values, resolution=(2e6, 1e6), resolutionunit="centimeter")
@@ -55,6 +53,9 @@ def test_options_become_the_keys_of_a_dataset():
     )
     assert opening.dataset_keys(is_volume=False) == {"crop": {"y": [1, 5]}, "tissue_mask": "m.tif"}
     assert opening.dataset_keys(is_volume=True)["repair"] is True
+    cleaning = SourceOptions(stripes=True, brightness=True)
+    assert cleaning.dataset_keys(is_volume=True) == {"repair": ["stripes", "brightness"]}
+    assert cleaning.dataset_keys(is_volume=False) == {"repair": ["stripes"]}
 
 
 def test_resliced_stack_is_read_with_its_gaps_along_z(caplog):
@@ -75,6 +76,7 @@ def test_resliced_stack_is_read_with_its_gaps_along_z(caplog):
         {"tissue_mask": "sized.tif"},
     ],
 )
-def test_axes_stay_if_an_option_refers_to_them(options):
+def test_axes_stay_if_an_option_refers_to_them(options, caplog):
     data = replace(described(size=(10, 40, 10)), opening=SourceOptions(**options))
     assert geometry.checked_volume(data, Path()) is data
+    assert "resliced" in caplog.text

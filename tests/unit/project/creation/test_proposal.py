@@ -112,7 +112,7 @@ def test_anisotropic_volume_trains_on_itself():
     plain, chosen = (
         propose([SECTIONS], wish) for wish in (TrainingChoices(), TrainingChoices("vemdiffuse-a"))
     )
-    assert plain.restored == plain.sources == (SECTIONS,)
+    assert plain.restored == plain.sources == (SECTIONS,) and "xy planes" in plain.reason
     assert (len(plain.tests), len(chosen.tests)) == (0, 1)
     with pytest.raises(ConfigError, match=r"0\.5 times as long as wide"):
         propose([data("flat", size=(5, 10, 10))], TrainingChoices())
@@ -144,6 +144,9 @@ def test_each_kind_of_examples_trains_its_own_model():
     proposed = propose([PAIRS, *zoomed, CUBES, SECTIONS, IMAGES], TrainingChoices())
     assert [part.model_name for part in proposed.parts] == ["denoise", "sharpen", "sharpen_3x", "gaps"]
     assert [names(part.restored) for part in proposed.parts] == [["images", "sections"], [], [], ["sections"]]
+    assert all(words in proposed.reason for words in ("'sharpen_3x'", "'denoise' restores", "fill gaps"))
+    with pytest.raises(ConfigError, match="times as long as wide"):
+        propose([PAIRS, data("flat", size=(5, 10, 10))], TrainingChoices())
 
 
 def test_task_without_its_data_is_refused_with_one_that_suits():
@@ -216,6 +219,14 @@ def test_clean_images_are_degraded_and_their_last_ones_are_the_test():
     assert (proposed.restored, proposed.test_scales) == ((IMAGES,), {"images_held_out_degraded": 1})
 
 
+def test_slices_of_a_clean_volume_train_as_images_without_its_instrument():
+    volume = replace(SECTIONS, instrument=Instrument("sbf-sem"))
+    proposed = propose([volume], TrainingChoices("emdiffuse-r"))
+    (clean,) = proposed.training
+    assert (clean.kind, clean.instrument, clean.thickness) == ("images", None, None)
+    assert proposed.restored == (volume,)
+
+
 def test_images_with_a_test_name_are_the_test_and_the_others_keep_their_names():
     proposed = propose([IMAGES, replace(IMAGES, name="test", typed_path="test.tif")], TrainingChoices())
     assert (names(proposed.training), names(proposed.tests)) == (["images"], ["test"])
@@ -233,6 +244,8 @@ def test_outside_a_project_only_volumes_learn_from_their_neighbours_at_any_size(
     assert propose([data("small", shape=(9, 32, 32))], wish).model.noisy
     assert not propose([CUBES, IMAGES], wish).model.noisy
     assert not propose([CUBES], TrainingChoices("emdiffuse-n")).model.noisy
+    mixed = [data("noisy", shape=(9, 32, 32)), IMAGES]
+    assert propose(mixed, wish).model.datasets == ("images",)
 
 
 def test_test_volumes_are_thinned_like_the_thickest_slices():

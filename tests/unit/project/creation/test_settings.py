@@ -68,7 +68,10 @@ def _tissue_in_every_file(monkeypatch):
 def test_gap_model_learns_the_thicknesses_of_what_it_restores(thicknesses, stated):
     restored = [data(name=name, thickness=value) for name, value in zip("bc", thicknesses, strict=True)]
     proposed = proposal("vemdiffuse-i", [data()], restored, factors=(4,))
-    assert settings.fine_tuning_settings(proposed, proposed.model, "vemdiffuse", "cpu")["thickness"] == stated
+    keys = settings.fine_tuning_settings(proposed, proposed.model, "vemdiffuse", "cpu")
+    assert keys["thickness"] == stated
+    # Thin slices are like those of the training volume, which holds the same tissue, so they need nothing.
+    assert any(keys["augmentation"]["disturbances"].values()) == bool(stated)
 
 
 @pytest.mark.usefixtures("_tissue_in_every_file")
@@ -83,10 +86,19 @@ def test_gap_model_learns_the_thicknesses_of_what_it_restores(thicknesses, state
 )
 def test_patches_shrink_to_fit_the_smallest_training_data(task, wish, device):
     def patch_size(side):
-        volumes = [data(), data((99, side, side), name="small")]
+        volumes = [data((5, 600, 600)), data((99, side, 600), name="small")]
         proposed = proposal(task, volumes, [data()], factors=(4,) if task.startswith("v") else ())
         return recipe(proposed, wish, device)["patches"]["size"]
 
     side = 100 if task == "emdiffuse-n" else 40
     assert patch_size(side) <= side
     assert patch_size(side) < patch_size(600)
+
+
+def test_published_patches_leave_room_for_masked_edges_and_for_validation():
+    def patch_size(count, kind):
+        training = [data(kind="images"), data((count, 256, 256), kind)]
+        return recipe(proposal("emdiffuse-n", training), PUBLISHED)["patches"]["size"]
+
+    assert patch_size(9, "images") == 256  # as in the paper
+    assert patch_size(1, "images") < patch_size(9, "pairs") < 256

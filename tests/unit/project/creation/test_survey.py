@@ -16,8 +16,7 @@ from emdiffuse.project.creation.survey import PairsKeys, RawData
 
 
 @pytest.fixture(autouse=True)
-def _folder(tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
+def _unchecked_sides(monkeypatch):
     monkeypatch.setattr(survey, "check_sides", lambda directory, listing: None)
 
 
@@ -26,12 +25,12 @@ def data(kind="volume", size=(None, None, None), name="a", **fields):
 
 
 def pair(name, scale=1, specimen="", field=None):
-    """Save a pair whose clean image has 24 x 36 pixels."""
+    """Save a pair whose clean image has 24 x 36 pixels of 5 nm."""
     files = Path("data", f"{name}_in.tif"), Path("data", f"{name}_out.tif")
     files[0].parent.mkdir(parents=True, exist_ok=True)
     values = np.random.default_rng(0).integers(256, size=(24, 36), dtype=np.uint8)
     tifffile.imwrite(files[0], values[::scale, ::scale])
-    tifffile.imwrite(files[1], values)
+    tifffile.imwrite(files[1], values, resolution=(2e6, 2e6), resolutionunit="centimeter")
     return PairFiles(name, specimen, "", *files, field or name)
 
 
@@ -67,7 +66,15 @@ def test_several_slices_are_a_volume_unless_they_are_declared_images(depth, imag
 def test_pairs_are_described_by_their_clean_images(scale, stated):
     (found,) = describe(PairListing((pair("a", scale), pair("b", scale)), ()))
     assert (found.kind, found.shape, found.scale) == ("pairs", (2, 24, 36), scale)
-    assert found.keys.scale == stated
+    assert (found.keys.scale, found.size[1:]) == (stated, (5, 5))
+
+
+@pytest.mark.parametrize(("specimens", "groups"), [("xxxx", ["ab", "c", "d"]), ("wxyz", list("wxyz"))])
+def test_pairs_are_held_out_by_specimen_or_else_by_field(specimens, groups):
+    fields = {"a": "first", "b": "first", "c": "second", "d": "third"}
+    pairs = tuple(pair(name, 1, each, fields[name]) for name, each in zip(fields, specimens, strict=True))
+    (found,) = describe(PairListing(pairs, ()))
+    assert ["".join(group) for group in found.groups] == groups
 
 
 def test_subfolders_of_different_scales_become_datasets_of_their_own():

@@ -71,6 +71,16 @@ def test_shipped_model_is_compared_only_on_test_data_that_it_can_restore():
     assert [item["dataset"] for item in restorations if item["model"] == "shipped"] == ["two"]
 
 
+@pytest.mark.parametrize(
+    ("model", "thorough", "compared"), [(DENOISE, True, ["a"]), (DENOISE, False, []), (GIVEN, True, [])]
+)
+def test_without_test_data_the_first_dataset_is_compared_on_request(model, thorough, compared):
+    proposal = ModelProposal(model, (data("a"), data("b")))
+    written = config(proposal, [RestorationEntry("a")], thorough=thorough)
+    assert [item["dataset"] for item in written["restorations"] if item.get("model") == "shipped"] == compared
+    assert ("shipped" in written["models"]) == bool(compared)
+
+
 def test_nothing_is_written_if_one_of_the_files_exists(tmp_path):
     (tmp_path / "z.tsv").write_text("mine", encoding="utf-8")
     with pytest.raises(ConfigError, match=r"z\.tsv already exists"):
@@ -103,11 +113,6 @@ def test_local_profile_divides_the_cores_among_the_gpus():
 
 
 DENOISER = GivenModel("emdiffuse-n", "emdiffuse-n")
-
-
-@pytest.fixture(autouse=True)
-def folder(tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
 
 
 @pytest.mark.parametrize(

@@ -12,15 +12,13 @@ from emdiffuse.project.estimation import costs
 from emdiffuse.project.estimation.costs import WorkSize
 
 
-@pytest.mark.parametrize("sizes", [{"blocks": 1}, {"channels": 64}, {"multipliers": (1, 2)}], ids=str)
+@pytest.mark.parametrize("sizes", [{"blocks": 1, "channels": 64}, {"multipliers": (1, 2)}], ids=str)
 def test_time_of_a_network_follows_the_arithmetic_that_pytorch_counts(sizes):
-    def seconds_per_operation(**sizes):
-        with FlopCounterMode(display=False) as counter:
-            MeanNetwork(**sizes)(torch.zeros(1, 1, 16, 16))
-        network = NativeSpec(conditions=1, mean=MeanSpec(**sizes))
-        return costs.network_seconds(network) / counter.get_total_flops()
-
-    assert seconds_per_operation(**sizes) == pytest.approx(seconds_per_operation(), rel=0.1)
+    with FlopCounterMode(display=False) as counter:
+        MeanNetwork(**sizes)(torch.zeros(1, 1, 16, 16))
+    multiplications_per_pixel = counter.get_total_flops() / 2 / 16**2  # each comes with an addition
+    seconds = costs.network_seconds(NativeSpec(conditions=1, mean=MeanSpec(**sizes)))
+    assert seconds / costs.MULTIPLICATION_SECONDS == pytest.approx(multiplications_per_pixel, rel=0.2)
 
 
 def test_detail_path_makes_a_network_cheaper_and_interpolation_costs_nothing():

@@ -46,7 +46,7 @@ def test_counts_match_the_plan(specimen):
 def test_derived_datasets_are_smaller_than_their_origin():
     thin = extent("b", a=CUBIC, b={"keep_every": {"dataset": "a", "factor": 5, "thickness": 1}})
     assert (thin.shape, thin.size, thin.thickness) == ((5, 40, 48), (50, 10, 10), 1)
-    assert extent("b", a=CUBIC, b={"degrade": {"dataset": "a", "every": 3, "bin": 2}}).shape == (8, 20, 24)
+    assert extent("b", a=CUBIC, b={"degrade": {"dataset": "a", "every": 5, "bin": 2}}).shape == (5, 20, 24)
 
 
 def test_archived_data_are_measured_in_their_store(caplog):
@@ -105,6 +105,15 @@ def test_estimate_counts_the_tiles_with_tissue(values, case):
     assert cost.tiles == 2 * 3 * (4 if case == "converted" else 3), (
         "a store is counted in chunks of 64 pixels"
     )
+
+
+def test_blank_slices_are_found_throughout_the_volume():
+    values = simulated.tissue()[:40, :128, :96].copy()
+    values[30:] = 0
+    tifffile.imwrite("a.tif", values)
+    cost = counted(tiling=SMALL_TILES)
+    assert cost.computed == pytest.approx(30 / 40, abs=0.1)
+    assert cost.work().voxels == pytest.approx(values[:30].size, rel=0.15)
 
 
 @pytest.mark.slow

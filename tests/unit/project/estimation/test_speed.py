@@ -9,6 +9,7 @@ import torch
 from estimating import DENOISER, restoring, training
 
 from emdiffuse.acquisition.acquire import acquire
+from emdiffuse.config import Network
 from emdiffuse.project.estimation import speed
 from emdiffuse.project.estimation.estimate import estimate
 from emdiffuse.project.estimation.speed import SpeedTrials
@@ -39,13 +40,14 @@ def test_reverse_process_is_tried_too():
     assert speed_of(model=DENOISER, sampler={"sharpen": 1}).modelled > 2 * speed_of(model=DENOISER).modelled
 
 
-@pytest.mark.slow
 def test_training_is_priced_per_pixel_whatever_its_batch():
     def per_pixel(batch):
-        counted = estimate(training(batch=batch))
+        config = training(batch=batch)
+        tiny = config.models["m"].but(network=Network(channels=8, multipliers=(1,), blocks=1))
+        counted = estimate(config.but(models={"m": tiny}))
         return SpeedTrials("cpu").training(counted.config.models["m"], counted.training_runs["m"]).modelled
 
-    assert 0 < per_pixel(2) == pytest.approx(per_pixel(64), rel=0.05)
+    assert 0 < per_pixel(2) == pytest.approx(per_pixel(5), rel=0.05)
 
 
 def test_gpu_gets_its_share_of_the_cores(monkeypatch):
@@ -57,7 +59,7 @@ def test_gpu_gets_its_share_of_the_cores(monkeypatch):
 
 
 def test_estimated_size_of_a_dataset_is_that_of_its_store(specimen):
-    tifffile.imwrite("a.tif", specimen[:20, :96, :96] // 8)
+    tifffile.imwrite("a.tif", specimen[:10, :64, :64] // 8)
     acquire("a.tif", (30, 10, 10), Path("a.ome.zarr"), "a")
     stored = sum(path.stat().st_size for path in Path("a.ome.zarr").glob("0/c/*/*/*"))
     extent = estimate(restoring()).extents["a"]

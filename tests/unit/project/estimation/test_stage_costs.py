@@ -5,8 +5,9 @@ from pathlib import Path
 import numpy as np
 import pytest
 import tifffile
-from estimating import SHIPPED, THICK, large_stack, restoring, training
+from estimating import CUBIC, SHIPPED, THICK, large_stack, restoring, training
 
+from emdiffuse.config import Config
 from emdiffuse.project.estimation.capacity import Capacity
 from emdiffuse.project.estimation.estimate import estimate
 from emdiffuse.project.estimation.speed import NetworkSpeed
@@ -77,7 +78,7 @@ def test_gpus_of_a_cluster_are_modelled_on_a_machine_without_one():
 
 
 def test_gpu_hours_include_the_wait_for_too_few_cores():
-    config = restoring(large_stack())
+    config = restoring(large_stack((200_000, 512, 512)))
     one, four = (costs_of(config, seconds=1e-15, gpu_cores=cores)["restore"].gpu for cores in (1, 4))
     assert one == pytest.approx(4 * four, rel=0.02)
 
@@ -85,6 +86,22 @@ def test_gpu_hours_include_the_wait_for_too_few_cores():
 def test_training_costs_its_pixels_unless_the_minutes_end_it():
     assert costs_of(training())["train"].cpu == pytest.approx(TRAINED_PIXELS, rel=0.01)
     assert costs_of(training(minutes=100), gpu_cores=2)["train"].gpu == pytest.approx(100 * 60, rel=0.01)
+
+
+@pytest.mark.parametrize(("format", "threads"), [("tiff", 8), ("ome-zarr", 1)])
+def test_only_a_long_export_in_bands_is_shared_by_threads(format, threads):
+    config = restoring(large_stack((200_000, 512, 512)), export=format)
+    export = costs_of(config, Capacity(64, 1))["export_result"]
+    assert export.cpu > 600 and export.wall == pytest.approx(export.cpu / threads, rel=0.1)
+
+
+def test_restoration_with_a_truth_is_evaluated_and_its_baselines_are_measured_once():
+    datasets = {"iso": CUBIC, "thin": {"keep_every": {"dataset": "iso", "factor": 3}}}
+    restorations = [{"dataset": "thin", "model": "m", "name": name} for name in "bc"]
+    values = {"datasets": datasets, "models": {"m": SHIPPED}}
+    one, two = (costs_of(Config(**values, restorations=restorations[:count])) for count in (1, 2))
+    assert two["evaluate"].cpu == pytest.approx(2 * one["evaluate"].cpu)
+    assert two["baselines"] == one["baselines"] and "keep_every" in one
 
 
 def test_requests_and_estimates_have_the_same_costs_which_grow_on_a_slow_machine():

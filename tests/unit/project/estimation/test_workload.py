@@ -48,6 +48,7 @@ def network_seconds(**keys):
 def test_sizes_follow_the_factor_the_thinning_and_the_enlargement():
     voxels = tifffile.imread("a.tif").size
     assert workload(restoring()).sizes["a/m"][:3] == (5, voxels, 3 * voxels)
+    assert not workload(restoring()).unmeasured
     values = {
         "datasets": {"iso": CUBIC, "thin": {"keep_every": {"dataset": "iso", "factor": 4}}},
         "models": {"r": {"task": "emdiffuse-r", "weights": "emdiffuse-r"}},
@@ -60,6 +61,7 @@ def test_sizes_follow_the_factor_the_thinning_and_the_enlargement():
 def test_size_comes_from_the_converted_store_once_the_raw_data_are_archived():
     write_volume(layout.acquired_store(layout.RESULTS, "a"), np.ones((3, 5, 7), np.uint8), (30, 10, 10))
     assert workload(restoring(), paths=lambda name: []).sizes["a"][:2] == (3, 3 * 5 * 7)
+    assert workload(restoring()).unmeasured == ["a/m"], "this store has no statistics of its slices"
 
 
 def test_folder_is_measured_despite_a_missing_slice_and_listed_files_by_their_bytes():
@@ -80,7 +82,7 @@ def test_each_network_sample_and_overlap_adds_to_the_time():
     assert network_seconds(denoiser="n") > 1.2 * plain
     assert network_seconds(sampler=alone | {"steps": 4, "samples": 3}) == pytest.approx((1 + 4 * 3) * plain)
     assert network_seconds(sampler=alone, tiling={"fit": True}) < 0.8 * plain
-    assert network_seconds(model=SHIPPED | {"weights": "published.pth"}) > 50 * plain
+    assert 50 * plain < network_seconds(model=SHIPPED | {"weights": "published.pth"}) < 10**4 * plain
 
 
 def test_neighbours_save_time_only_if_they_are_close_and_the_denoiser_has_a_student():
@@ -92,8 +94,8 @@ def test_neighbours_save_time_only_if_they_are_close_and_the_denoiser_has_a_stud
         )
         return together / alone
 
-    assert ratio(DENOISER, 10) < 1 <= ratio(DENOISER, 100)
-    assert ratio(DENOISER | {"weights": "emdiffuse-n@4"}, 10) > 2  # it runs twice, and then a refiner
+    assert 0.5 < ratio(DENOISER, 10) < 1 == ratio(DENOISER, 100)
+    assert 2 < ratio(DENOISER | {"weights": "emdiffuse-n@4"}, 10) < 5  # it runs twice, and then a refiner
 
 
 def test_model_that_is_still_to_be_trained_costs_as_much_as_its_start_or_its_settings():
@@ -207,5 +209,5 @@ def test_job_requests_twice_its_estimate_between_ten_minutes_and_a_day():
 
 
 def test_training_requests_more_than_its_minutes_but_at_most_a_day():
-    assert 90 < training_minutes(Training(steps=10**5, minutes=90)) < 180
+    assert 90 + 5 < training_minutes(Training(steps=10**5, minutes=90)) < 180
     assert training_minutes(Training(steps=10**5)) == DAY

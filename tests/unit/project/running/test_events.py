@@ -1,20 +1,24 @@
 """What a run records and says when Snakemake logs its start, its jobs and its end.
 
-Snakemake itself is played here. It really runs in `tests/workflow`, which also covers forcing and lost data.
+Snakemake itself is played here. It really runs in `tests/workflow`.
 """
 
+import json
 import logging
 import os
+import shutil
 import subprocess
 import sys
+import threading
 import time
 from collections import Counter
+from itertools import pairwise
 from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 import snakemake.api  # `snakemake.dag` cannot be imported first
-from direct_project import save, settings
+from direct_project import ACQUIRED, RESTORED, file_of, raw, save, settings
 from slurm_answers import answer
 from snakemake.logging import logger
 from snakemake.settings.enums import Quietness
@@ -43,32 +47,41 @@ OUTPUTS.add(layout.export_marker(layout.RESULTS, "a", "m").as_posix())
 
 
 class SnakemakeJob:
-    """A job as Snakemake describes it."""
+    """A job as Snakemake describes it. Its dataset is `a`, unless another one follows the rule."""
 
     def __init__(self, number, rule):
-        self.jobid, self.name, self.resources, self.container_img_path = number, rule, {}, None
+        self.name, _, self.dataset = rule.partition(" ")
+        self.jobid, self.resources, self.container_img_path = number, {}, None
         self.output, self.log = [f"{number}.out"], [f"{number}.log"]
 
     def get_target_spec(self):
         model = {} if self.name in ("acquire", "register") else {"model": "m"}
-        return [SimpleNamespace(wildcards_dict={"dataset": "a", **model})]
+        wildcards = {} if self.name == "report" else {"dataset": self.dataset or "a", **model}
+        return [SimpleNamespace(wildcards_dict=wildcards)]
 
 
 class Snakemake:
     """The workflow of a project with the dataset `a` and the model `m`, and the events that it logs.
 
-    Its jobs are numbered from 0 in the order of `rules`; a rule that is not one of ours is the user's.
+    Its jobs are numbered from 0 in the order of `rules`, and each needs those before it. A rule that is not
+    one of ours is the user's.
     """
 
-    def __init__(self, *rules, executor="local", quiet=(), targets=(), mode=ExecMode.DEFAULT, **keys):
+    def __init__(
+        self, *rules, executor="local", quiet=(), targets=(), forced=(), mode=ExecMode.DEFAULT, **keys
+    ):
         self.jobs = [SnakemakeJob(number, rule) for number, rule in enumerate(rules)]
         self.finished = set()
         our_rules = {
             name: SimpleNamespace(rule=SimpleNamespace(name=name, is_producer=OUTPUTS.__contains__))
             for name in RULES
         }
-        flags = {"dryrun_exec": executor == "dryrun", "touch_exec": False, "non_local_exec": False}
-        workflow = SimpleNamespace(
+        flags = {
+            "dryrun_exec": executor == "dryrun",
+            "touch_exec": executor == "touch",
+            "non_local_exec": False,
+        }
+        self.workflow = workflow = SimpleNamespace(
             main_snakefile="Snakefile",
             configfiles=[],
             modifier=None,
@@ -76,13 +89,13 @@ class Snakemake:
             executor_plugin=SimpleNamespace(name=executor, common_settings=SimpleNamespace(**flags)),
             workflow_settings=SimpleNamespace(exec_mode=mode),
             config_settings=ConfigSettings(),
-            dag_settings=DAGSettings(targets=targets),
+            dag_settings=DAGSettings(targets=targets, forcerun=forced),
             deployment_settings=DeploymentSettings(),
             output_settings=OutputSettings(quiet=quiet, dryrun=executor == "dryrun"),
             resource_settings=ResourceSettings(),
             dag=SimpleNamespace(
                 needrun_jobs=lambda: self.jobs,
-                job_dependencies=lambda job: [],
+                job_dependencies=lambda job: self.jobs[: job.jobid],
                 finished=lambda job: job.jobid in self.finished,
             ),
         )
@@ -121,7 +134,7 @@ def _project(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     save(0, 1, 2)
     monkeypatch.setattr(sys, "argv", ["snakemake"])
-    for name in (SNAPSHOT_VARIABLE, BRIEF_VARIABLE, "SLURM_JOB_ID"):
+    for name in (SNAPSHOT_VARIABLE, BRIEF_VARIABLE, events.WATCHED_VARIABLE, "SLURM_JOB_ID"):
         monkeypatch.setenv(name, "")
     for name in ("reason", "update_needrun"):
         monkeypatch.setattr(snakemake.dag.DAG, name, getattr(snakemake.dag.DAG, name))
@@ -154,6 +167,7 @@ def test_run_locks_its_folder_and_records_the_states_of_its_jobs():
     snakemake.finish(0)
     snakemake.submit(1)
     assert states() == ["done", "submitted", "waiting"] and is_running(Path())
+    assert JobRecord(Path()).read()[0].runs_in("rule_plan_wildcards_a_m")  # as SLURM's plugin comments it
 
 
 @pytest.mark.parametrize(
@@ -167,9 +181,108 @@ def test_file_of_the_user_is_set_aside_before_snakemake_deletes_it_as_an_output(
     assert {path.name: path.read_text() for path in Path().glob("*.html")} == {name: "text"}
 
 
-def test_dry_run_writes_nothing():
-    Snakemake("acquire", executor="dryrun").start().end()
+@pytest.mark.parametrize("executor", ["dryrun", "touch"])
+def test_dry_run_and_touch_write_nothing(executor, capsys):
+    Snakemake("acquire", executor=executor).start().end()
     assert {path.name for path in Path().iterdir()} == {"stack", "snakemake.log"}
+    assert ("--touch" in capsys.readouterr().err) == (executor == "touch")
+
+
+def test_job_gets_the_configuration_with_which_the_run_started():
+    Snakemake("acquire", title="at the start").start()
+    assert Snakemake(mode=ExecMode.REMOTE, title="edited meanwhile").run.config.title == "at the start"
+
+
+def test_changed_setting_reruns_its_job_and_is_named(finished_project, capsys):
+    for keys in ({}, {"invert": True}):
+        run = Snakemake("acquire", **settings(**keys))
+        assert bool(snakemake.dag.DAG.reason(None, run.jobs[0])) == bool(keys)
+    run.start()
+    assert "a: invert changed" in capsys.readouterr().err
+
+
+STORE = str(ACQUIRED / "zarr.json")
+
+
+@pytest.mark.parametrize(
+    ("forced", "is_raw_file_lost", "is_result_kept"),
+    [
+        (["plan"], False, True),
+        (["restore"], False, False),
+        (["acquire", "restore"], True, True),
+        (["acquire", "restore", STORE], True, False),  # naming the store accepts the loss
+    ],
+)
+def test_forcing_discards_a_result_unless_its_raw_data_are_lost(
+    finished_project, forced, is_raw_file_lost, is_result_kept
+):
+    if is_raw_file_lost:
+        file_of(3).unlink()
+    Snakemake("acquire", "plan", "restore", forced=forced).start()
+    assert (RESTORED / "restored/0/c").exists() == is_result_kept
+    assert bool(raw().refusal) == (is_raw_file_lost and is_result_kept)
+
+
+def test_inputs_of_a_conversion_keep_snakemake_from_replacing_the_last_copy(finished_project):
+    assert Snakemake().run.raw_inputs("a") == [str(file_of(z)) for z in range(3, 9)]
+    shutil.rmtree("stack")
+    Path(STORE).unlink()  # as Snakemake does before a job
+    (unobtainable,) = Snakemake().run.raw_inputs("a")
+    assert not Path(unobtainable).exists() and Path(STORE).exists()
+    downloading = Snakemake()
+    downloading.workflow.rules.append(SimpleNamespace(is_producer=lambda file: file == "stack"))
+    assert downloading.run.raw_inputs("a") == ["stack"]
+    assert Snakemake(**settings(invert=True)).run.raw_inputs("a") == []
+
+
+@pytest.mark.parametrize(("executor", "error"), [("local", "new files are left out"), ("dryrun", "bring")])
+def test_run_fails_at_its_end_if_a_loss_keeps_it_from_new_files(finished_project, executor, error, capsys):
+    shutil.rmtree(ACQUIRED)
+    file_of(3).rename(file_of(9)).write_bytes(file_of(4).read_bytes())
+    snakemake = Snakemake("acquire", executor=executor).start()
+    assert "03.tif is gone" in capsys.readouterr().err
+    assert snakemake.run.left_out == {"a": [str(file_of(9))]}
+    with pytest.raises(SystemExit, match=error):
+        snakemake.end()
+
+
+def test_missing_raw_data_are_named_by_their_key_unless_a_job_makes_them(capsys):
+    shutil.rmtree("stack")
+    snakemake = Snakemake("download")
+    with pytest.raises(SystemExit, match=r"datasets\.a\.source"):
+        snakemake.run.require_raw_data()
+    assert snakemake.run.raw_inputs("a") == ["stack"]
+    snakemake.log("error", "Missing input files:\n    stack")
+    (error,) = capsys.readouterr().err.splitlines()
+    assert "datasets.a.source" in error
+    snakemake.jobs[0].output = snakemake.run.raw_inputs("a")
+    snakemake.start().end()
+
+
+@pytest.mark.parametrize(
+    ("rule", "output"), [("acquire", Path(STORE)), ("plan", layout.plan(layout.RESULTS, "a", "m"))]
+)
+def test_output_that_snakemake_has_removed_comes_back_after_a_failure(finished_project, rule, output):
+    content = output.read_bytes()
+    snakemake = Snakemake(rule).start()
+    output.unlink()
+    snakemake.log("job_error", jobid=0, rule_msg=None)
+    snakemake.end()
+    assert output.read_bytes() == content
+
+
+def test_restorations_that_finished_get_a_report_although_another_failed(monkeypatch):
+    launched = []
+    monkeypatch.setattr(subprocess, "run", lambda command, **options: launched.append(command))
+    datasets = dict.fromkeys("ab", settings()["datasets"]["a"])
+    restorations = [{"dataset": name, "model": "m"} for name in datasets]
+    snakemake = Snakemake("plan b", "plan a", "report", datasets=datasets, restorations=restorations).start()
+    snakemake.log("job_error", jobid=0, rule_msg=None)
+    snakemake.finish(1)
+    snakemake.end()
+    options = dict(pairwise(launched[-1]))
+    assert [item["dataset"] for item in json.loads(options["--settings"])["restorations"]] == ["a"]
+    assert [(job["name"], job["stage"]) for job in json.loads(options["--failures"])] == [("b/m", "plan")]
 
 
 def test_jobs_after_a_checkpoint_join_the_record():
@@ -328,7 +441,7 @@ def test_cluster_job_of_an_earlier_run_exits_before_snakemake_removes_its_output
         ("UNLIMITED", 0, "results/acquired/.a.ome.zarr.acquiring/0", False),
     ],
 )
-def test_job_is_requeued_a_minute_before_its_limit(limit, restarts, file, requeued, tmp_path, monkeypatch):
+def test_job_is_requeued_a_minute_before_its_limit(limit, restarts, file, requeued, monkeypatch):
     pauses, requeues = [], []
 
     def slurm(*command):
@@ -341,10 +454,12 @@ def test_job_is_requeued_a_minute_before_its_limit(limit, restarts, file, requeu
 
     monkeypatch.setattr(commands, "output_with_retries", slurm)
     monkeypatch.setattr(time, "sleep", pauses.append)
-    (tmp_path / file).parent.mkdir(parents=True)
-    (tmp_path / file).touch()
-    job = Job("acquire", {"dataset": "a"}, [], "")
-    events.watch_time_limit("7", lambda: events.has_new_files(job.work_folders(tmp_path), since=0))
+    monkeypatch.setattr(threading.Thread, "start", threading.Thread.run)
+    monkeypatch.setenv("SLURM_JOB_ID", "7")
+    write(file)
+    snakemake = Snakemake("acquire", mode=ExecMode.REMOTE)
+    for _ in range(2):  # as in a group, whose jobs share one watch
+        snakemake.log("job_started")
     assert requeues == ([commands.parse_seconds(limit) - 60] if requeued else [])
 
 

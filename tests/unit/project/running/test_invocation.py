@@ -111,6 +111,7 @@ def test_option_overrides_only_those_values_of_the_profile_that_it_names(workflo
     Path("Snakefile").touch()
     Path("site").mkdir()
     profile = {"set-resources": {"train": {"gpu": 2, "qos": "long"}}, "default-resources": {"disk_mb": 2}}
+    profile["resources"] = {"gpu": 3, "disk_mb": 5}
     Path("site/config.yaml").write_text(yaml.safe_dump(profile), encoding="utf-8")
     type_options("--profile", "site", "--set-resources", "train:gpu=4")
     workflow.resource_settings.nodes = 5
@@ -119,6 +120,11 @@ def test_option_overrides_only_those_values_of_the_profile_that_it_names(workflo
     assert process.set_resources == {"train": {"gpu": "4", "qos": "long"}}
     assert process.declared("train")["gpu"] == 2  # for the rule itself, which the option then overrides
     assert [file.resolve() for file in process.profile_files] == [Path("site/config.yaml").resolve()]
+    assert process.declared("train")["qos"](None, input=[], attempt=1, async_run=None) == "long"
+    limits = workflow.resource_settings.resources = {"disk_mb": 7}  # as after --resources
+    workflow.register_resource = limits.__setitem__
+    process.restore_profile_limits()
+    assert limits == {"disk_mb": 7, "gpu": 3}
 
 
 def test_dry_run_takes_the_settings_of_slurm_from_its_command_line(workflow):

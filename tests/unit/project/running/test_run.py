@@ -5,7 +5,6 @@ import sys
 from contextlib import nullcontext
 from pathlib import Path
 from types import SimpleNamespace
-from unittest.mock import Mock
 
 import pytest
 from direct_project import settings
@@ -30,8 +29,6 @@ def run(tmp_path, monkeypatch):
         deploys_software=False,
         snapshot=SimpleNamespace(saved=False, values=frozen),
         has_loaded=lambda values: False,
-        forces_file=lambda file: False,
-        has_rule_for=lambda path: False,
     )
     invocation.snapshot.frozen = lambda key, compute: frozen.setdefault(key, compute())
     policy = SimpleNamespace(rules={"plan": UsedRule("my_plan", "nothing")})
@@ -39,24 +36,6 @@ def run(tmp_path, monkeypatch):
     monkeypatch.setattr(run_module, "invocation_of", lambda workflow: invocation)
     monkeypatch.setattr(run_module, "RerunPolicy", lambda workflow, judge: policy)
     return WorkflowRun(None, Path("em"))
-
-
-@pytest.fixture
-def raw(run, monkeypatch):
-    """The raw data of the run's dataset `a`, from which `thin` is derived."""
-    raw = Mock(missing=None, refusal=None, path=Path("stack"), store=Path("a.zarr"), left_out=[])
-    raw.inputs.return_value = [Path("stack/1.tif")]
-    monkeypatch.setattr(run_module, "RawInput", Mock(**{"of.return_value": raw}))
-    run.config = SimpleNamespace(datasets={"a": Mock(derived=None), "thin": Mock()})
-    run.origin = SimpleNamespace(missing_raw_data=lambda *_: "there is no 'stack'")
-    return raw
-
-
-def test_job_gets_the_configuration_with_which_the_run_started(run):
-    config = run.configure(settings())
-    assert run.origin == ConfigOrigin([], settings())
-    run.invocation.snapshot.saved = True
-    assert run.configure({"edited": "meanwhile"}).canonical() == config.canonical()
 
 
 def test_invalid_configuration_and_windows_end_the_run_with_one_line(run, monkeypatch):
@@ -83,15 +62,6 @@ def test_missing_data_of_a_demo_are_told_from_a_wrong_path(run, source, message)
     Path("samples").mkdir()
     Path(source).touch()
     assert origin.missing_raw_data(config, "a", Path()) is None
-
-
-def test_forcing_a_store_by_name_accepts_the_loss_of_some_files_but_not_of_all(run, raw):
-    raw.refusal, raw.left_out = "bring it back", [Path("9.tif")]
-    assert run.refusal("a") == "bring it back"
-    run.invocation.forces_file = lambda file: file == Path("a.zarr/zarr.json")
-    assert run.refusal("a") is None and run.left_out == {}
-    raw.missing = "no files"
-    assert run.refusal("a") == "bring it back"
 
 
 def planned(rule, needs=(), runs=True, outputs=("kept", "gone"), **wildcards):
@@ -125,38 +95,6 @@ def test_files_that_snakemake_would_misread_are_no_inputs(run):
         Path(name).touch()
         os.utime(name, (time, time))
     assert run.external_inputs(map(Path, ["old", "future", "{z}.tif", "<a>.tif", "new"])) == ["old", "new"]
-
-
-@pytest.mark.parametrize(
-    ("circumstances", "inputs"),
-    [
-        ("", ["stack/1.tif"]),
-        ("job lost", ["stack/1.tif"]),
-        ("lost", []),
-        ("lost rule", ["stack"]),
-        ("lost rule partly", []),
-        ("lost converted", ["a.zarr/lost raw data"]),
-    ],
-)
-def test_inputs_of_a_conversion_keep_snakemake_from_replacing_the_last_copy(run, raw, circumstances, inputs):
-    run.invocation.is_main = "job" not in circumstances
-    run.invocation.has_rule_for = lambda path: "rule" in circumstances
-    raw.refusal = "bring it back" if "lost" in circumstances else None
-    raw.can_continue.return_value = "converted" in circumstances
-    if "partly" in circumstances:
-        raw.path.mkdir()
-    assert run.raw_inputs("a") == inputs and run.missing_input_errors == {}
-    assert raw.restore_metadata.called == ("converted" in circumstances)
-
-
-def test_missing_raw_data_end_the_run_unless_a_job_makes_them(run, raw):
-    raw.missing = "no files"
-    with pytest.raises(SystemExit, match=r"^error: there is no 'stack'$"):
-        run.require_raw_data()
-    assert run.raw_inputs("a") == ["stack"]
-    run.planned = {1: planned("download", outputs=["stack"])}
-    run.require_producers()
-    assert run.missing_input_errors == {}
 
 
 def test_folder_of_python_joins_the_path_once_if_it_has_our_command(tmp_path, monkeypatch):

@@ -215,10 +215,13 @@ READERS = {
 }
 
 
-@pytest.mark.parametrize("store", READERS)
-def test_run_that_stopped_after_a_new_store_continues_with_its_readers(copied_project, store):
-    replace_provenance(RESULTS / store)
-    assert list(reasons()) == READERS[store]
+def test_run_that_stopped_after_a_new_store_continues_with_its_readers(copied_project):
+    for store, readers in READERS.items():
+        file = RESULTS / store / "zarr.json"
+        original = file.read_bytes()
+        replace_provenance(RESULTS / store)
+        assert list(reasons()) == readers, store
+        file.write_bytes(original)
 
 
 def test_evaluation_follows_its_baselines_and_a_threshold_only_if_it_has_one(copied_project):
@@ -291,6 +294,7 @@ def test_lost_files_are_named(copied_project):
     stores = {
         "keep_every thin": layout.acquired_store(RESULTS, "thin"),
         "degrade noisy": layout.acquired_store(RESULTS, "noisy"),
+        "register iso": registered("iso"),
         "split_pairs pairs": registered("pairs/truth"),
         "patches own": layout.patches(RESULTS, "own"),
     }

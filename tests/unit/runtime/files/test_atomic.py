@@ -73,6 +73,16 @@ def test_file_needs_a_name():
         write_atomically(Path(), "text")
 
 
+@pytest.mark.parametrize(("earlier", "is_kept"), [('{"by": "hand"}', True), ("", False)])
+def test_record_of_ours_sets_a_foreign_file_aside_unless_that_is_empty(earlier, is_kept, caplog):
+    caplog.set_level("INFO", "emdiffuse")
+    Path("a.json").write_text(earlier, encoding="utf-8")
+    for _ in range(2):
+        write_json(Path("a.json"), {"program": "emdiffuse"})
+    assert names() == ["a-earlier-1.json"] * is_kept + ["a.json"]
+    assert ("a-earlier-1.json" in caplog.text) == is_kept
+
+
 @pytest.mark.parametrize("passes", [0, 1])
 def test_file_that_is_no_longer_wanted_is_not_written(passes):
     verdicts = iter(range(passes))

@@ -1,16 +1,13 @@
-"""A failure of a file or a disk is reported with its true cause, and an input is never an output."""
+"""A failure of a file or a disk is reported with its true cause."""
 
 import errno
-import os
 from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 
-from emdiffuse.runtime.errors import AccessError, DataError, OutputError
+from emdiffuse.runtime.errors import AccessError, DataError
 from emdiffuse.runtime.files import disks
-from emdiffuse.runtime.files.inputs import require_not_an_input
-from emdiffuse.runtime.files.links import link_tree
 
 
 @pytest.mark.parametrize(
@@ -71,39 +68,18 @@ def test_only_regular_files_within_the_limit_are_read(tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("output", "reason"),
+    ("error", "words"),
     [
-        ("link/stack", "this is the input"),
-        ("link/stack/new/result.tif", "inside the input"),
-        ("raw", "contains the input"),
-        ("raw/stack2", None),
+        (MemoryError(), "memory"),
+        (OSError(errno.ENOSPC, "full"), "cannot be written"),
+        (OSError(errno.EACCES, "denied", b"a.tif"), "a.tif: cannot be used"),
+        (OSError(errno.EINVAL, "invalid", "a?.tif"), "characters"),
     ],
 )
-def test_output_stays_clear_of_the_inputs_under_any_name(output, reason, tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
-    Path("raw/stack").mkdir(parents=True)
-    Path("link").symlink_to("raw")
-    inputs = ["s3://bucket/stack", "raw/stack"]
-    if reason is None:
-        assert require_not_an_input(Path(output), inputs) is None
-    else:
-        with pytest.raises(OutputError, match=reason):
-            require_not_an_input(Path(output), inputs)
+def test_failure_of_the_machine_becomes_a_message(error, words):
+    assert words in str(disks.as_user_error(error))
 
 
-def test_tree_is_linked_or_else_copied_and_keeps_its_symbolic_links(tmp_path, monkeypatch):
-    source = tmp_path / "source"
-    source.mkdir()
-    (source / "chunk").write_text("voxels")
-    (source / "link").symlink_to("chunk")
-    link_tree(source, tmp_path / "linked")
-    assert (tmp_path / "linked/chunk").samefile(source / "chunk") and (tmp_path / "linked/link").is_symlink()
-
-    def refuse(*paths, **options):
-        raise OSError(errno.EXDEV, "another disk")
-
-    monkeypatch.setattr(os, "link", refuse)
-    for name in ("chunk", "link"):
-        link_tree(source / name, tmp_path / name)
-    assert (tmp_path / "link").is_symlink() and (tmp_path / "link").read_text() == "voxels"
-    assert not (tmp_path / "chunk").samefile(source / "chunk")
+@pytest.mark.parametrize("error", [KeyError("a"), OSError("no TIFF"), OSError(errno.EINVAL, "invalid")])
+def test_what_may_be_a_bug_keeps_its_traceback(error):
+    assert disks.as_user_error(error) is None

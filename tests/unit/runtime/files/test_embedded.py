@@ -29,6 +29,8 @@ def test_archives_and_weights_name_their_program(program, text, tmp_path):
         ({"program": "emdiffuse", "stamp": "s"}, "s"),
         ({"format": "emdiffuse-model"}, ""),
         ({"restored_by": {"stage": "restore"}}, ""),
+        ([{"path": "a.tif", "bytes": 1, "sha256": "0"}], ""),
+        ([{"path": "a.tif"}], None),
         ({"made": {"by": "hand"}, "stamp": "s"}, None),
     ],
 )

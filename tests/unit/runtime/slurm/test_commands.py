@@ -12,6 +12,7 @@ from emdiffuse.runtime.errors import ConfigError, LaunchError
 from emdiffuse.runtime.slurm import commands, jobs
 from emdiffuse.runtime.slurm.jobs import JobState, QueuedJob
 from emdiffuse.runtime.slurm.requests import JobRequest
+from emdiffuse.runtime.slurm.site import query_site
 from emdiffuse.runtime.slurm.trials import TrialSubmitter, TrialVerdict, parse_verdict
 from emdiffuse.runtime.slurm.watch import StuckJobMonitor
 
@@ -49,6 +50,8 @@ def test_command_sees_its_cluster_but_not_the_users_filters(install, monkeypatch
     monkeypatch.setenv("SINFO_PARTITION", "gpu")
     assert commands.output("sinfo", cluster="annex") == "annex  \ufffd"
     assert commands.output("squeue") is None and os.environ["SINFO_PARTITION"] == "gpu"
+    install("sinfo", 'echo "$SLURM_CLUSTERS-main|30:00|"')
+    assert list(query_site("annex").partitions) == ["annex-main"]
 
 
 def test_command_never_waits_for_input_or_beyond_its_time(monkeypatch):

@@ -160,6 +160,8 @@ def test_cores_for_a_gpu_are_limited_by_the_nodes_and_by_the_user():
 def advice_on(cluster, request):
     """Return what must change for a job to start, and the values that would work."""
     obstacle = find_obstacle(cluster, request)
+    if obstacle and obstacle.values.startswith("at "):
+        assert f" {obstacle.values.split()[-1]} " in obstacle.reason, "the reason states the same limit"
     return obstacle and (obstacle.key, obstacle.values)
 
 
@@ -201,6 +203,7 @@ NO_DEFAULT = site_of(CPU, associations=(Association("lab", is_default=False),))
         (RESERVED, JobRequest(reservation="em"), ("partition", "accel")),
         (RESERVED, JobRequest(reservation="x"), ("reservation", "any or em")),
         (RESERVED, JobRequest("main,accel", minutes=999), ("minutes", "at most 60")),
+        (site_of(CPU, GPU, "big|1|"), JobRequest("typo"), ("partition", "main, big or accel")),
         (NO_DEFAULT, JobRequest(), ("account", "lab")),
         (site_of(CPU, GPU, records={"main": {"State": "DRAIN"}}), JobRequest(), ("partition", "accel")),
         (site_of(CPU, records={"main": {"State": "DRAIN"}}), JobRequest(gpus=1), ("partition", "")),
@@ -236,6 +239,12 @@ def test_routed_job_is_expected_where_the_site_sends_long_jobs():
 
     routed = JobRequest(is_routed=True)
     assert completed(site_of(CPU, GPU), routed, verdict) == replace(routed, partition="accel")
+
+
+def test_login_shell_names_only_those_partitions_that_suit_the_job(monkeypatch):
+    monkeypatch.setenv("SBATCH_PARTITION", "main,accel")
+    chosen = [completed(site_of(CPU, GPU), JobRequest(gpus=gpus)).partition for gpus in (0, 1)]
+    assert chosen == ["main,accel", "accel"]
 
 
 @pytest.mark.parametrize(("given", "chosen"), [("", "fast"), ("Fast", "Fast")])

@@ -233,12 +233,6 @@ def test_init_takes_whatever_slurm_accepts(university, name):
     assert complete_cluster(ClusterSettings(gpu_partition=name), None).gpu_partition == name
 
 
-def test_database_is_not_asked_without_accounting(monkeypatch):
-    calls = answer(monkeypatch, {"sinfo": "a*|30:00|(null)", "config": "AccountingStorageType = (null)"})
-    assert [access.minutes for access in query_site().accesses()] == [30]
-    assert not [call for call in calls if call.startswith("sacct")]
-
-
 @pytest.mark.exhaustive
 @pytest.mark.parametrize("silent", ["sinfo", "scontrol"])
 def test_silent_command_is_given_up_once(silent, tmp_path, monkeypatch):

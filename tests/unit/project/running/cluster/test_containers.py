@@ -115,8 +115,15 @@ def test_deepest_of_too_many_folders_give_way_to_their_parents(root, monkeypatch
 def test_environment_keeps_what_the_user_has_set(root, monkeypatch):
     monkeypatch.setattr(os, "environ", {"APPTAINER_BIND": "/mine", "SINGULARITYENV_PYTHONPATH": "/packages"})
     config = config_with(*make_folders(root, "a,b"))
+    monkeypatch.setattr(containers, "NVIDIA_DRIVER_FILE", root)  # which exists
     for _ in range(2):
         configure_apptainer(config, Path())
     assert os.environ["APPTAINER_BIND"] == rf"/mine,{root}/a\,b"
     assert os.environ["SINGULARITYENV_PYTHONPATH"] == "/packages"
     assert os.environ["APPTAINERENV_PYTHONNOUSERSITE"] == "1"
+    assert os.environ["APPTAINER_NV"] == "1"
+
+
+def test_only_images_at_an_address_are_downloaded():
+    names = ("docker://lab/emdiffuse", "file:///a.sif", "a.sif")
+    assert [ContainerImage(name, Path()).is_remote for name in names] == [True, False, False]

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import pytest
 from slurm_answers import answer
 
-from emdiffuse.config import Config
+from emdiffuse.config import Config, Model
 from emdiffuse.project.rules import RULES
 from emdiffuse.project.running.cluster import scheduling
 from emdiffuse.project.running.cluster.scheduling import GroupMember, Scheduling
@@ -104,6 +104,18 @@ def test_memory_grows_with_each_attempt_as_far_as_the_site_allows(schedule, rule
 def test_memory_covers_the_estimate_and_every_gpu(schedule):
     assert schedule().megabytes("restore", 1, 20000) >= 20000
     assert schedule({"train": {"gpu": "2"}}).megabytes("train", 1) == 2 * schedule().megabytes("train", 1)
+
+
+def test_no_memory_is_requested_if_the_site_or_the_profile_schedules_none(schedule):
+    assert schedule(partitions=["cpu*|2:00:00|(null)|6|1"]).megabytes("plan", 1) == 0  # SLURM's default
+    assert schedule(default_resources={"mem_mb": "0"}).megabytes("plan", 1) == 0
+
+
+@pytest.mark.parametrize(("format", "cores"), [("tiff", 3), ("ome-zarr", 2)])
+def test_export_in_bands_gets_the_cores_of_a_small_node(schedule, format, cores):
+    requests = schedule(partitions=["cpu*|2:00:00|(null)|3|30000"], max_jobs=7)
+    requests.run.config = CONFIG.but(export=format)
+    assert (requests.workload.export_cores, requests.workload.max_jobs) == (cores, 7)
 
 
 def test_profile_overrides_our_resources_and_these_override_its_defaults(schedule):
@@ -228,6 +240,21 @@ def test_training_that_cannot_start_is_refused(schedule, resources, problem):
 def test_doubtful_request_of_a_training_is_a_warning(schedule, resources, submits, doubted):
     warnings, _ = checked(schedule(submits=submits), ("train", OWN, resources, "waiting"))
     assert [doubted in warning for warning in warnings] == ([True] if doubted else [])
+
+
+def test_width_that_fine_tuning_ignores_is_a_warning(schedule):
+    requests = schedule()
+    wide = Model(**TRAINED, network={"channels": 72}, training={"init_from": "vemdiffuse"})
+    requests.run.config = CONFIG.but(models={"own": wide})
+    (warning,), _ = checked(requests, ("train", OWN, {}, "waiting"))
+    assert "network.channels has no effect" in warning
+
+
+@pytest.mark.parametrize(("is_dry_run", "cores"), [(True, 5), (False, 1)])
+def test_dry_run_tries_the_threads_of_the_profile(schedule, is_dry_run, cores):
+    requests = schedule(is_dry_run=is_dry_run, set_threads={"plan": "5"})
+    _, trials = checked(requests, ("plan", {}, {"_cores": 1}, "waiting"))
+    assert trials["plan"]["_cores"] == cores
 
 
 def test_local_and_changed_rules_and_those_in_a_users_groups_declare_no_group(schedule):

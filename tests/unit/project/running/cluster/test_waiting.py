@@ -15,6 +15,7 @@ from snakemake_interface_logger_plugins.common import LogEvent
 
 from emdiffuse.project.running.cluster import waiting
 from emdiffuse.project.running.status.jobs import Job, JobRecord
+from emdiffuse.runtime.slurm.watch import NEVER_STARTS_MESSAGE
 
 SNAKEMAKE = "1|RUNNING|main|None|/run|(null)"
 
@@ -198,6 +199,7 @@ def test_job_is_held_back_while_the_queue_is_full(watch, clock, monkeypatch, lim
     waiting.logger.info("Job 0 has been submitted with SLURM jobid 4 (log: a.log).")
     if limit:
         assert len(clock.pauses) == 60 and "--mem=700" in calls[0]
+        assert clock.pauses[1] < clock.pauses[-1] / 2
         assert len(clock.said) == 1 and FULL in clock.said[0]
     else:
         assert calls == []
@@ -231,6 +233,28 @@ def test_sigterm_cancels_the_jobs_if_snakemake_is_itself_a_job(watch, monkeypatc
         handlers[0](signal.SIGTERM, None)
     later_watch.end()
     assert (cancelled(calls), passed_on) == ((["4"], []) if is_a_job else ([], [signal.SIGTERM]))
+
+
+@pytest.mark.parametrize("other_state", ["done", "submitted"])
+def test_snakemake_is_stopped_once_only_a_stuck_job_is_left(watch, jobs, clock, monkeypatch, other_state):
+    def wait(event, seconds):
+        clock.now += seconds
+        return clock.now > 600  # the run ends by itself after ten minutes
+
+    signals = []
+    jobs[1].state = other_state
+    monkeypatch.setattr(threading, "main_thread", threading.current_thread)
+    monkeypatch.setattr(threading.Event, "wait", wait)
+    monkeypatch.setattr(threading.Thread, "start", threading.Thread.run)
+    monkeypatch.setattr(signal, "signal", lambda number, handler: None)
+    monkeypatch.setattr(signal, "pthread_kill", lambda thread, number: signals.append(number))
+    jobs[0].state, jobs[0].reason = "failed", NEVER_STARTS_MESSAGE
+    calls = answer(monkeypatch, {"squeue": ""})
+    destinations = destinations_in("")
+    destinations.run.jobs = dict(enumerate(jobs))
+    waiting.QueueWatch(SimpleNamespace()).add(destinations)
+    assert signals == [signal.SIGTERM] * (other_state == "done")
+    assert 2 <= len(calls) < 60, "one sighting is not enough, and SLURM is spared frequent queries"
 
 
 def test_stuck_group_is_blamed_on_its_first_stage(watch, jobs, clock, monkeypatch):

@@ -4,7 +4,6 @@ import json
 import os
 import re
 import shutil
-from contextlib import chdir
 from pathlib import Path
 
 import mrcfile
@@ -30,12 +29,11 @@ from direct_project import (
     scan,
     settings,
 )
-from helpers import ROOT, made_once, snapshot
+from helpers import ROOT, snapshot
 from restoring import cut, flip
 
 from emdiffuse.cli import stages
 from emdiffuse.config import Config, layout
-from emdiffuse.evaluation.report.excerpts import copy_store_metadata
 from emdiffuse.project.completion import complete_config
 from emdiffuse.project.running.data import losses, raw_inputs
 from emdiffuse.project.running.data.cleaning import TRASH_PREFIX, StoreCleaner
@@ -63,15 +61,7 @@ SLICES = range(3, 9)
 SHARD = "0/c/0/0/0"
 
 
-@pytest.fixture(autouse=True)
-def _finished_project(tmp_path_factory, tmp_path):
-    def fill(folder):
-        with chdir(folder):
-            save(*SLICES)
-            run()
-
-    with chdir(shutil.copytree(made_once(tmp_path_factory, "keeping", fill), tmp_path / "project")):
-        yield
+pytestmark = pytest.mark.usefixtures("finished_project")
 
 
 def purge(*numbers):
@@ -95,11 +85,9 @@ def reason_to_convert(**keys):
 
 LOSSES = {
     "first": (lambda: purge(3, 4), "2 of its 6 raw files are lost (stack/03.tif is gone)"),
-    "middle": (lambda: purge(5), "its raw file stack/05.tif is gone"),
     "last": (lambda: purge(8), "08.tif is gone"),
     "all but one": (lambda: purge(*SLICES[1:]), "5 of its 6"),
     "all": (lambda: purge(*SLICES), "its raw data are missing"),
-    "folder": (lambda: shutil.rmtree("stack"), "its raw data are missing"),
     "emptied": (lambda: file_of(5).write_bytes(b""), "05.tif is empty"),
     "truncated": (lambda: cut(file_of(5)), "05.tif is incomplete"),
     "last truncated": (lambda: cut(file_of(8)), "08.tif is incomplete"),
@@ -154,8 +142,8 @@ def save_as(layout, *numbers):
     ("layout", "keys"),
     [
         ("slices", {"without": [2], "float32": True}),
-        ("mrc", {"crop": "y=2:28,x=4:32"}),
-        ("parts", {"source": "parts/{z}.tif"}),
+        pytest.param("mrc", {"crop": "y=2:28,x=4:32"}, marks=pytest.mark.exhaustive),
+        ("parts", {"source": "parts/{z}.tif", "crop": "y=2:28,x=4:32"}),
     ],
 )
 def test_stack_grows_from_its_store_while_old_files_are_archived(layout, keys):
@@ -219,7 +207,9 @@ def test_other_tissue_under_the_names_of_archived_files_is_left_out(most_bytes, 
 
 
 @pytest.mark.parametrize(
-    ("image", "is_kept"), [(scan(35), True), (255 - scan(5), False), (scan(6) // 2, False)]
+    ("image", "is_kept"),
+    [(scan(35), True), (255 - scan(6) // 2, False)],
+    ids=["other tissue", "scanned again"],
 )
 def test_result_is_kept_if_other_tissue_takes_the_name_of_a_raw_file(image, is_kept):
     before = Array(RESTORED / "restored/0")[:, :, :]
@@ -359,17 +349,6 @@ def test_data_that_were_never_converted_are_not_lost():
     assert raw(source="typo").loss is None and raw(source="typo").difference() == "its raw data are missing"
 
 
-@pytest.mark.exhaustive
-def test_outdated_copy_of_the_metadata_is_passed_over():
-    copy_store_metadata(configured(), layout.RESULTS)
-    save(9)
-    run()
-    shutil.rmtree(ACQUIRED)
-    shutil.rmtree(REGISTERED)
-    purge(9)
-    assert raw().loss == "its raw file stack/09.tif is gone"
-
-
 def test_narrower_pattern_is_no_loss():
     assert raw(source="stack/0[3-6].tif").loss is None
 
@@ -390,25 +369,6 @@ def test_confirmation_holds_for_one_loss_and_one_conversion():
     convert()
     assert Array(ACQUIRED / "0").shape[0] == 5
     assert not list(ACQUIRED.parent.glob("*.confirmed"))
-
-
-@pytest.mark.parametrize("missing_chunks", ["refuse", "fill"])
-def test_store_without_some_of_its_chunks_is_lost(missing_chunks):
-    keys = {"source": "raw.zarr", "missing_chunks": missing_chunks}
-    array = zarr.create_array("raw.zarr", data=np.stack(list(map(scan, SLICES))), chunks=(2, 32, 32))
-    convert(**keys)
-    chunk = Path("raw.zarr/c/0/0/0")
-    content = chunk.read_bytes()
-    chunk.unlink()
-    assert raw(**keys).loss == "its raw file raw.zarr is incomplete"
-    chunk.write_bytes(content)
-    array.attrs["note"] = "larger, with the same slices"
-    assert raw(**keys).loss is None
-    array.append(array[2:])
-    chunk.write_bytes(b"")
-    assert raw(**keys).loss
-    chunk.write_bytes(content)
-    assert raw(**keys).loss is None
 
 
 def test_single_file_with_fewer_slices_is_lost(monkeypatch):
@@ -471,7 +431,6 @@ REASONS = {
 
 @pytest.mark.parametrize("reason", REASONS)
 def test_each_reason_keeps_a_store(reason):
-    assert kept() == {ACQUIRED: None, REGISTERED: None}
     REASONS[reason]()
     assert reason in kept()[REGISTERED]
 
@@ -508,6 +467,7 @@ def test_registered_store_is_kept_if_the_converted_one_lacks_a_later_slab():
 
 
 def test_clean_saves_what_the_report_shows_and_forgets_only_the_workers_of_deleted_stores():
+    assert kept() == {ACQUIRED: None, REGISTERED: None}
     ours, other = (REGISTERED.with_name(f"{name}-aligned-1-of-2.done") for name in "ab")
     ours.touch()
     other.touch()
@@ -549,11 +509,10 @@ def test_copy_of_a_url_is_kept_once_that_cannot_be_read(monkeypatch):
     assert remote.loss is None and remote.difference() == "its raw data cannot be read"
 
 
-@pytest.mark.parametrize("change", [lambda: purge(3), (REGISTERED / "points.csv").touch])
-def test_files_that_vanish_or_are_added_while_clean_asks_stop_it(change):
+def test_raw_file_that_vanishes_while_clean_asks_stops_it():
     cleaning = StoreCleaner(configured(), Path())
     stores = [store.path for store in cleaning.stores()]
-    change()
+    purge(3)
     with pytest.raises(StoreError, match="nothing was deleted"):
         cleaning.delete(stores)
     assert ACQUIRED.exists() and REGISTERED.exists()

@@ -1,11 +1,13 @@
 """The last lines of a run list its finished results, and the overview counts the disk space once."""
 
+import json
 import os
 from pathlib import Path
 
 import pytest
 
-from emdiffuse.project.running.status.ending import print_results
+from emdiffuse.config import layout
+from emdiffuse.project.running.status.ending import print_results, print_verdicts
 from emdiffuse.project.running.status.jobs import Job
 from emdiffuse.project.running.status.progress import disk_use
 
@@ -31,6 +33,16 @@ def test_new_results_come_first_and_unfinished_ones_are_left_out(capsys):
     lines = capsys.readouterr().err.splitlines()
     assert lines[:5] == ["Trained models:", "  model", "Restored data:", "  new one", "  a"]
     assert lines[6] == "  page/output.html" and lines[-2] == "  emdiffuse view 'new one'"
+
+
+def test_long_list_of_verdicts_is_cut_and_says_how_many_are_left_out(capsys):
+    verdicts = [f"verdict {number}" for number in range(100)]
+    report = layout.report(Path())
+    report.parent.mkdir(exist_ok=True)
+    report.with_suffix(".json").write_text(json.dumps({"verdicts": verdicts}), encoding="utf-8")
+    print_verdicts(Path())
+    _, *listed, rest = (line.strip() for line in capsys.readouterr().err.splitlines())
+    assert listed == verdicts[: len(listed)] and f" {100 - len(listed)} more" in rest
 
 
 def test_hard_links_count_once():

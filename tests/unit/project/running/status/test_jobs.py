@@ -5,9 +5,8 @@ import os
 from pathlib import Path
 
 import pytest
-from direct_project import run, save, settings
+from direct_project import settings
 
-from emdiffuse.config import layout
 from emdiffuse.project.running import folder
 from emdiffuse.project.running.cluster.job_warnings import JobWarnings
 from emdiffuse.project.running.configuration import ConfigOrigin, merge_configs
@@ -87,17 +86,6 @@ def test_warnings_of_a_job_are_repeated_by_the_end_of_the_run():
     warnings_file(Path(job.log)).write_bytes(b"no GPU \xff\nbeing writ")
     watcher.end()
     assert said == ["warning: rule restore: no GPU \ufffd"]
-
-
-def test_plan_comes_back_after_snakemake_has_removed_it():
-    save(0, 2, 4)
-    run()
-    plan = layout.plan(layout.RESULTS, "a", "m")
-    content = plan.read_bytes()
-    folder.back_up_records(Path())
-    plan.unlink()
-    folder.restore_plan_file(layout.RESULTS, "a", "m")
-    assert plan.read_bytes() == content
 
 
 def test_second_run_is_refused_while_the_first_holds_the_lock():

@@ -160,9 +160,14 @@ def test_derived_dataset_is_not_listed_as_converted():
     assert shown(job("keep_every", "b", "done")) == ["b: keep_every done"]
 
 
-def test_changed_setting_makes_its_stage_and_the_later_ones_stale():
-    direct_project.save(0, 1, 2)
-    direct_project.run()
+def test_submitted_training_shows_the_progress_in_its_own_folder():
+    hold_lock(Path.cwd())
+    write("experiments/own/run/state")
+    Status("training", 0.25, 120).write(Path("experiments/own/run", TRAINING_STATUS_FILE))
+    assert shown(job("train", "own", "submitted")) == ["own: train running, 25 %, 2 min left"]
+
+
+def test_changed_setting_makes_its_stage_and_the_later_ones_stale(finished_project):
     outputs = {"acquire": direct_project.ACQUIRED, "register": direct_project.REGISTERED}
     acquire, register = (
         Job(rule, {"dataset": "a"}, [str(store / "zarr.json")], rule, state="done")
@@ -180,6 +185,7 @@ def test_changed_setting_makes_its_stage_and_the_later_ones_stale():
     changed = states(invert=True)
     assert changed["acquire"].state == changed["register"].state == "stale"
     assert "invert" in changed["acquire"].detail
+    assert changed["restore"].state == "done", "a stage outside the latest run is judged by its own plan"
 
 
 @pytest.mark.parametrize(("count", "lines"), [(30, 30), (31, 1)])
