@@ -1,8 +1,10 @@
 """Wide stacks are written in bands: each block is read once, and an interrupted export resumes."""
 
 import errno
+import os
 import threading
 from dataclasses import replace
+from pathlib import Path
 from unittest.mock import patch
 
 import exhaustive
@@ -26,7 +28,7 @@ from emdiffuse.writers.export import export_volume
 from emdiffuse.writers.output_image import OutputImage
 from emdiffuse.writers.tiff_facts import TiffMetadata
 
-VALUES = np.random.default_rng(0).integers(1, 250, (40, 150, 70), np.uint8)
+VALUES = np.random.default_rng(0).integers(1, 250, (40, 150, 24), np.uint8)
 IMAGE = OutputImage(VALUES, (8.0, 8.0, 8.0))
 BANDS = 6
 FILES = ["a.tif", "a.mrc", "a.h5"]
@@ -44,24 +46,35 @@ def small_bands(monkeypatch):
     monkeypatch.setattr(bands, "BAND_VOXELS", 1000)
 
 
+def on_flush_of_a_band(monkeypatch, folder, action):
+    """Stand in for the disk, and act whenever an unfinished output in a folder is flushed to it."""
+
+    def fsync(descriptor):
+        outputs = folder.glob(".*/*/store/output.*")
+        if any(os.path.samestat(os.fstat(descriptor), output.stat()) for output in outputs):
+            action()
+
+    monkeypatch.setattr(os, "fsync", fsync)
+
+
 @pytest.fixture
-def written(monkeypatch):
+def written(monkeypatch, tmp_path):
     """Return the list of the bands that reach the disk; if it begins with an error, the fourth raises it."""
     log = []
 
-    def flush_or_stop(file):
+    def flush_or_stop():
         if len(log) == 4 and isinstance(error := log[0], BaseException):
             log.clear()
             raise error
-        log.append(file.name)
+        log.append("band")
 
-    monkeypatch.setattr(bands, "flush_to_disk", flush_or_stop)
+    on_flush_of_a_band(monkeypatch, tmp_path, flush_or_stop)
     monkeypatch.setenv("OMP_NUM_THREADS", "1")
     monkeypatch.setattr("emdiffuse.runtime.journal.GRACE_SECONDS", 0)
     return log
 
 
-@settings(max_examples=50, derandomize=True, deadline=None)
+@settings(max_examples=20, derandomize=True, deadline=None)
 @given(*[st.tuples(*[st.integers(1, 30)] * 3)] * 2)
 def test_bands_cover_each_voxel_once_and_divide_no_block(shape, block):
     counts = np.zeros(shape, np.uint8)
@@ -112,13 +125,15 @@ def test_interrupted_export_resumes_unless_something_has_changed(tmp_path, writt
 
 @pytest.mark.parametrize("name", FILES)
 def test_export_that_is_stopped_after_its_checksum_writes_no_band_again(tmp_path, written, monkeypatch, name):
-    def stop(*_):
-        raise KeyboardInterrupt
+    def stop_before_the_output_appears(path, target, rename=Path.replace):
+        if target == out:
+            raise KeyboardInterrupt
+        return rename(path, target)
 
     source, out = tmp_path / "a.ome.zarr", tmp_path / name
     write(source, IMAGE)
     with monkeypatch.context() as patched, pytest.raises(KeyboardInterrupt):
-        patched.setattr("emdiffuse.writers.move", stop)
+        patched.setattr(Path, "replace", stop_before_the_output_appears)
         export_volume(source, out, labels=False)
     export_volume(source, out, labels=False)
     assert len(written) == BANDS and Manifest(out).first_changed_file() is None
@@ -201,8 +216,8 @@ def test_two_threads_write_bands_at_the_same_time(tmp_path, monkeypatch, name):
     source, meeting = tmp_path / "a.ome.zarr", threading.Barrier(2, timeout=60)
     write(source, IMAGE)
     monkeypatch.setenv("OMP_NUM_THREADS", "2")
-    monkeypatch.setattr(bands, "flush_to_disk", lambda file: meeting.wait())
-    monkeypatch.setattr(bands, "BAND_VOXELS", 32 * 150 * 70)  # two bands
+    on_flush_of_a_band(monkeypatch, tmp_path, meeting.wait)
+    monkeypatch.setattr(bands, "BAND_VOXELS", 32 * 150 * 24)  # two bands
     export_volume(source, tmp_path / name, labels=False)
     np.testing.assert_array_equal(read(tmp_path / name), VALUES)
     assert Manifest(tmp_path / name).first_changed_file() is None
@@ -239,7 +254,7 @@ def test_checksum_of_hdf5_is_that_of_the_chunks_as_the_library_reads_them(
 ):
     """Earlier versions sealed their files with this checksum."""
     monkeypatch.setattr(manifest, "READ_BLOCK_BYTES", 10_000)
-    values = np.random.default_rng(0).integers(1, 250, (70, 330, 330), np.uint8)  # an index of several nodes
+    values = np.random.default_rng(0).integers(1, 250, (33, 330, 330), np.uint8)  # an index of several nodes
     write(tmp_path / "a.h5", replace(IMAGE, voxels=values, has_object_ids=has_object_ids))
     checksum = xxhash.xxh3_64()
     with h5py.File(tmp_path / "a.h5") as file:

@@ -50,7 +50,8 @@ SOURCES = {
 @pytest.mark.parametrize(
     ("source", "extension", "slices"),
     [
-        *product(SOURCES, ["tif"], [1, 5]),
+        *product(SOURCES, ["tif"], [5]),
+        *product(["UTF-8", "Windows-1252"], ["tif"], [1]),
         *product(SOURCES, ["ome.tif"], [5]),
         *product(["OME"], ["mrc", "h5", "ome.zarr"], [5]),
     ],

@@ -4,6 +4,7 @@ import logging
 from dataclasses import replace
 from pathlib import Path
 
+import mrcfile
 import numpy as np
 import pytest
 import tifffile
@@ -20,6 +21,7 @@ from emdiffuse.stores.placement import GridStep, Placement
 from emdiffuse.writers import levels, write
 from emdiffuse.writers.export import bin_image, convert_bit_depth, export_volume, resample_image
 from emdiffuse.writers.output_image import OutputImage
+from emdiffuse.writers.stamps import methods_entry
 from emdiffuse.writers.tiff_facts import TiffMetadata
 
 VALUES = np.random.default_rng(0).integers(10, 250, (4, 6, 12), np.uint8)
@@ -143,7 +145,7 @@ def test_labels_keep_their_values_unless_a_range_is_given(options, highest):
 def test_voxel_size_may_count_nanometers_or_pixels():
     source = saved("a.tif")
     assert exported(source, voxel_size=(60, 16, 8), labels=False).shape == (2, 3, 6)
-    assert exported(source, voxel_size=(2, 2, 2), labels=False, in_pixels=True).shape == (2, 3, 6)
+    assert exported(source, voxel_size=(1, 2, 3), labels=False, in_pixels=True).shape == (4, 3, 4)
 
 
 def test_crop_keeps_the_labels_of_its_slices():
@@ -153,22 +155,48 @@ def test_crop_keeps_the_labels_of_its_slices():
 
 
 def test_store_is_exported_with_its_levels_and_metadata():
-    source = saved("a.ome.zarr", IMAGE, display=DisplayHints(channel="BSE", window=(5, 200)))
+    crop = Placement(raw={"shape": (9, 20, 30)}).then(GridStep(shape=VALUES.shape, start=(1, 2, 3)))
+    display = DisplayHints(channel="BSE", window=(5, 200))
+    source = saved("a.ome.zarr", IMAGE, display=display, placement=crop)
     copy = exported(source, "b.ome.zarr", labels=False)
-    assert (copy.voxel_size, copy.channel, copy.display_range) == (SIZE, "BSE", (5, 200))
+    assert (copy.voxel_size, copy.translation) == (SIZE, ORIGIN)
+    assert (copy.channel, copy.display_range, copy.placement.earlier) == ("BSE", (5, 200), crop)
+    assert "; made" in Manifest(Path("b.ome.zarr")).history
     np.testing.assert_array_equal(zarr.open_array("b.ome.zarr/1", mode="r")[:], VALUES[:, ::2, ::2])
     assert exported(source, labels=False, reading=Reading(level=1)).shape == (4, 3, 6)
 
 
-def test_placeholders_for_the_size_of_separate_images_are_not_exported():
-    source = write_volume(Path("a.ome.zarr"), VALUES, (7, 1, 1), kind="images")
-    assert exported(source, labels=False).voxel_size is None
+@pytest.mark.parametrize("source", ["a.ome.zarr", "a.tif"])
+@pytest.mark.parametrize("frames", [False, True])
+def test_volume_stays_a_volume_and_a_movie_a_movie(source, frames):
+    saved(source, display=DisplayHints(frames=frames, interval=2))
+    copy = exported(source, "copy.tif", labels=False)
+    assert (copy.frames, copy.interval) == (frames, 2 if frames else None)
+    exported(source, "copy.mrc", labels=False)
+    with mrcfile.open("copy.mrc") as file:
+        assert file.is_image_stack() == frames
 
 
-def test_labels_are_cut_to_the_grid_of_another_volume():
-    like = saved("volume.tif", voxels=VALUES[:2, :, :6] // 2)
-    exported(saved("cells.mrc"), like=like, drawn_on=saved("drawn.tif"))
-    np.testing.assert_array_equal(tifffile.imread("out.tif"), VALUES[:2, :, :6])
+@pytest.mark.parametrize(("pixel", "stated"), [(1, None), (5, 5)])
+def test_placeholders_for_the_size_of_separate_images_are_not_exported(pixel, stated):
+    source = write_volume(Path("a.ome.zarr"), VALUES, (7, pixel, pixel), kind="images")
+    assert exported(source, labels=False).stated_size == (None, stated, stated)
+    with tifffile.TiffFile("out.tif") as file:
+        assert not file.is_imagej, "ImageJ would show them as the slices of a volume"
+
+
+def test_labels_take_the_grid_of_another_volume_but_keep_their_values_name_and_type():
+    like = saved("volume.tif", voxels=np.float32(VALUES[:2, :, :6]), display=DisplayHints(window=(1, 2)))
+    on_grid = {"like": like, "drawn_on": saved("drawn.tif")}
+    copy = exported(saved("cells.mrc"), **on_grid)
+    np.testing.assert_array_equal(tifffile.imread("out.tif"), np.uint16(VALUES[:2, :, :6]), strict=True)
+    assert copy.display_range is None
+    assert "cells.mrc on the grid of volume.tif" in Manifest(Path("out.tif")).history
+
+    exported("cells.mrc", "out.ome.zarr", bits=8, **on_grid)
+    group = zarr.open_group("out.ome.zarr", mode="r")
+    np.testing.assert_array_equal(group["0"][:], VALUES[:2, :, :6], strict=True)
+    assert group.attrs["ome"]["multiscales"][0]["name"] == "cells"
 
 
 def test_voxel_size_of_labels_needs_all_three_sides():
@@ -189,6 +217,21 @@ def test_stacking_of_unrelated_files_is_reported(specimen, caplog, spacing, warn
     assert ("show different fields" in caplog.text) == warns
 
 
-def test_copy_carries_the_methods_paragraph_of_its_source():
-    exported(saved("a.tif", history="made; methods: It ran."), labels=False)
-    assert Manifest(Path("out.tif")).methods == "It ran."
+@pytest.mark.parametrize("name", ["b.mrc", "b.h5", "b.precomputed"])
+def test_copy_of_a_copy_carries_the_methods_paragraph_of_its_source(name):
+    paragraph = 50 * "It ran. " + "It ended."  # too long for the text lines of an MRC header
+    exported(saved("a.tif", history="made" + methods_entry(paragraph)), name, labels=False)
+    exported(name, labels=False)
+    assert Manifest(Path(name)).methods == Manifest(Path("out.tif")).methods == paragraph
+
+
+def test_description_replaces_that_of_the_source():
+    exported(saved("a.tif"), labels=False, description="for figure 2")
+    assert Manifest(Path("out.tif")).history.endswith("; for figure 2")
+
+
+def test_copy_of_an_mrc_file_keeps_its_origin_and_its_rows():
+    exported(saved("a.mrc"), "b.mrc", labels=False)
+    with mrcfile.open("a.mrc") as source, mrcfile.open("b.mrc") as copy:
+        assert copy.header.origin == source.header.origin
+        np.testing.assert_array_equal(copy.data, source.data)

@@ -46,3 +46,17 @@ def test_cropped_labels_of_another_volume_are_reached_through_that_volume():
     labels.placement = labels.placement.but(raw=labels.placement.raw.but(origin=(40, 0, 0)))
     restored = file(RESTORED, (10, 10, 10), earlier=RESTORATION)
     assert mapping_to_labels(file(MEASURED), labels, None, restored)(2, 3, 5) == pytest.approx((4, 3, 5))
+
+
+def test_labels_with_a_record_are_placed_by_it_whatever_their_shape_and_the_given_size():
+    """The labels have the shape of the restoration, but begin four of its slices later."""
+    later = RESTORATION.but(steps=[GridStep(shape=RESTORED, start=(1, 0, 0), scale=(0.25, 1, 1))])
+    mapping = mapping_to_labels(file(RESTORED, earlier=RESTORATION), file(RESTORED, earlier=later), SIZE)
+    assert mapping(8, 3, 5) == pytest.approx((4, 3, 5))
+
+
+def test_binned_labels_without_a_size_are_placed_by_the_given_one():
+    """Pixel 2 of the labels covers the pixels 4 and 5 of the volume."""
+    volume = file(RESTORED, (10, 10, 10), earlier=RESTORATION.with_voxel_size((10, 10, 10)))
+    mapping = mapping_to_labels(volume, file((3, 4, 6)), (40, 20, 20))
+    assert mapping(8, 4.5, 4.5) == pytest.approx((2, 2, 2))

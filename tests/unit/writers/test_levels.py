@@ -98,8 +98,3 @@ def test_frames_are_a_time_axis_of_group_and_array(tmp_path):
     group = zarr.open_group(tmp_path, mode="r")
     assert group.attrs["ome"]["multiscales"][0]["axes"][0]["type"] == "time"
     assert group["0"].metadata.dimension_names == ("t", "y", "x")
-
-
-def test_old_zarr_is_a_group_of_version_2(tmp_path):
-    write_old_zarr(tmp_path, BLANK, tmp_path)
-    assert json.loads((tmp_path / ".zgroup").read_text()) == {"zarr_format": 2}

@@ -20,7 +20,7 @@ from emdiffuse.writers import VolumeFormat, write
 from emdiffuse.writers.export import export_volume
 from emdiffuse.writers.output_image import OutputImage
 
-VALUES = np.random.default_rng(0).integers(1, 250, (3, 40, 50), np.uint8)
+VALUES = np.random.default_rng(0).integers(1, 250, (3, 12, 20), np.uint8)
 
 
 def paint_tiff(path):

@@ -91,3 +91,11 @@ def test_records_precede_the_voxels_if_each_slice_has_one(tmp_path, records, con
     assert extended == content
     assert read_mrc_metadata(tmp_path / "a.mrc") == (metadata if content else MrcMetadata())
     np.testing.assert_array_equal(mrcfile.read(tmp_path / "a.mrc"), VALUES[:, ::-1])
+
+
+def test_records_of_the_other_byte_order_are_not_copied(tmp_path):
+    with mrcfile.new(tmp_path / "a.mrc", VALUES.astype(">u2")) as file:
+        file.set_extended_header(np.frombuffer(b"\4\0\0\0" * 2, "V1"))
+        file.header.exttyp = b"FEI1"
+    metadata = read_mrc_metadata(tmp_path / "a.mrc")
+    assert metadata.extended and not metadata.records

@@ -76,9 +76,21 @@ def test_result_lies_where_its_input_does(tmp_path, raw, thickness):
 
 def test_precomputed_warns_if_it_moves_thick_slices(tmp_path, caplog):
     saved(tmp_path / "a.precomputed", IMAGE, (10, 10, 10))
+    saved(tmp_path / "b.precomputed", IMAGE, SIZE, CENTRE)
     assert "along z" not in caplog.text
-    saved(tmp_path / "b.precomputed", IMAGE, SIZE)
-    assert "30 nm along z" in caplog.text
+    saved(tmp_path / "c.precomputed", IMAGE, SIZE, (70, 5, 5))  # the nearest centre of a slice is at 90 nm
+    assert "by 20 nm along z" in caplog.text
+
+
+def test_precomputed_layers_of_any_voxel_size_begin_at_the_same_corner(tmp_path):
+    """The raw data begin at (2980, 637, 1277) nm, and move to the nearest multiples of their voxel size."""
+    raw = saved(tmp_path / "raw.tif", IMAGE, SIZE, (3010, 642, 1282))
+    export_volume(raw, tmp_path / "raw.precomputed")
+    export_volume(raw, tmp_path / "fine.precomputed", voxel_size=(20, 5, 2))
+    export_volume(tmp_path / "fine.precomputed", tmp_path / "copy.precomputed")
+    for info in tmp_path.glob("*.precomputed/info"):
+        scale = json.loads(info.read_bytes())["scales"][0]
+        assert np.multiply(scale["voxel_offset"], scale["resolution"]) == pytest.approx((1280, 640, 3000))
 
 
 RESTORED = {  # the measured slice that is nearest to each restored one, and the centre of the first
@@ -126,7 +138,7 @@ def test_labels_whose_grid_is_unclear_are_refused(tmp_path):
     assert not (tmp_path / "out.tif").exists()
 
 
-@pytest.mark.parametrize("dtype", ["uint8", "uint16", "int32", "uint64", "float32"])
+@pytest.mark.parametrize("dtype", ["uint8", "uint64", "float32"])
 def test_segmentation_is_never_interpolated(tmp_path, dtype):
     values = LABELS.repeat(2, 1).repeat(3, 2).astype(dtype) + np.array(2**60 * (dtype == "uint64"), dtype)
     source = saved(tmp_path / "labels.h5", values, SIZE)

@@ -14,7 +14,7 @@ from emdiffuse.runtime.errors import DataError, EmdiffuseError, StoreError
 from emdiffuse.viewing.layers import napari_layers
 from emdiffuse.viewing.precomputed import export_precomputed
 
-VALUES = np.random.default_rng(0).integers(0, 256, (70, 90, 530), np.uint8)
+VALUES = np.random.default_rng(0).integers(0, 256, (70, 66, 130), np.uint8)
 FINE, COARSE = (40.0, 8.0, 8.0), (40.0, 16.0, 16.0)
 
 
@@ -55,14 +55,6 @@ def test_every_level_is_written_voxel_for_voxel(tmp_path):
         result = opened(tmp_path / "out", scale)
         np.testing.assert_array_equal(result[..., 0].read().result().transpose(2, 1, 0), values)
         assert [unit.multiplier for unit in result.dimension_units[:3]] == list(size[::-1])
-
-
-def test_precomputed_export_round_trips(tmp_path):
-    volume = write_volume(tmp_path / "a.ome.zarr", VALUES[:, :64, :64], FINE)
-    export_precomputed(volume, tmp_path / "out")
-    source = open_source(f"precomputed://{tmp_path}/out")
-    assert source.voxel_size == FINE
-    np.testing.assert_array_equal(source.read(0, 70), VALUES[:, :64, :64])
 
 
 def test_one_image_of_several_must_be_named(tmp_path):

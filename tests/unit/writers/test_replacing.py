@@ -4,6 +4,7 @@ import subprocess
 import sys
 from pathlib import Path
 
+import exhaustive
 import h5py
 import numpy as np
 import pytest
@@ -41,7 +42,7 @@ def earlier_copies():
 @pytest.mark.parametrize(
     "command",
     [
-        *(f"export raw.tif {name}" for name in NAMES),
+        *exhaustive.marked((f"export raw.tif {name}" for name in NAMES), step=2),
         pytest.param("enhance raw.tif a.tif --model linear", marks=pytest.mark.slow),
         pytest.param("enhance raw.tif a.ome.zarr --model linear", marks=pytest.mark.slow),
     ],

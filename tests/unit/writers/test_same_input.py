@@ -13,8 +13,9 @@ from typer.testing import CliRunner
 import emdiffuse
 from emdiffuse.cli import app
 from emdiffuse.imaging.resemblance import MIN_RESEMBLANCE, resemblance
-from emdiffuse.stores.placement import GridStep
-from emdiffuse.writers import stamps
+from emdiffuse.stores.placement import GridStep, Placement
+from emdiffuse.writers import stamps, write
+from emdiffuse.writers.output_image import OutputImage
 from emdiffuse.writers.same_input import PlacedVoxels, has_same_input, show_same_tissue
 from emdiffuse.writers.stamps import make_stamp
 
@@ -62,7 +63,7 @@ def test_faulty_slice_may_give_way_to_one_that_fits_its_neighbours(specimen):
 @pytest.mark.parametrize(
     ("command", "other_region"),
     [
-        *((f"export raw.tif {name}", "") for name in ("a.tif", "a.h5", "a.ome.zarr")),
+        *((f"export raw.tif {name}", "") for name in ("a.h5", "a.ome.zarr")),
         ("export raw.tif a.dat --format mrc", ""),
         ("export raw.tif slices", "--crop x=24:64,z=1:4"),
         pytest.param(
@@ -88,8 +89,7 @@ def test_output_is_replaced_by_a_new_scan_but_kept_for_other_tissue(specimen, co
         assert Path(side_file).exists() == command.startswith("align")
 
 
-@pytest.mark.parametrize("step", [-1, 1, 4])
-@pytest.mark.parametrize("source", ["stack", "stack.tif"])
+@pytest.mark.parametrize(("source", "step"), [("stack", 1), ("stack.tif", -1), ("stack.tif", 4)])
 @pytest.mark.parametrize(
     "command",
     ["export {} a.tif", pytest.param(f"enhance {{}} a.tif --model linear {SIZE}", marks=pytest.mark.slow)],
@@ -123,11 +123,42 @@ def test_output_without_recorded_steps_may_be_the_same_crop(specimen, first, is_
     assert has_same_input(Path("old.tif"), image=Path("new.tif")) == is_same
 
 
-def test_equal_voxels_at_another_recorded_position_are_other_data(specimen):
-    for name, start in (("old.tif", 0), ("new.tif", 64)):
+@pytest.mark.parametrize("earlier_start", [0, 32])
+def test_equal_voxels_at_another_recorded_position_are_other_data(specimen, earlier_start):
+    for name, start in (("old.tif", earlier_start), ("new.tif", 64)):
         tifffile.imwrite("raw.tif", np.roll(specimen[:5, :64, :128], start, axis=2))
         run(f"export raw.tif {name} --crop x={start}:{start + 64}")
     assert not has_same_input(Path("old.tif"), image=Path("new.tif"))
+
+
+def result_of_files(name, values, letters):
+    """Write a result whose history lists one file for each slice; a letter stands for its checksum."""
+    files = ", ".join(f"{z}.tif SHA-256 {64 * letter}" for z, letter in enumerate(letters))
+    write(Path(name), OutputImage(values, history=f"made; sources: {files}; sampler: none"))
+    return Path(name)
+
+
+@pytest.mark.parametrize(
+    ("letters", "slices", "is_same"),
+    [
+        pytest.param("abcde", [30, 31, 32, 33, 34], True, id="the checksums decide before the voxels"),
+        pytest.param("abed", [0, 1, 2, 3], True, id="one file was saved again"),
+        pytest.param("abed", [30, 1, 2, 3], True, id="only that file is compared"),
+        pytest.param("abed", [0, 1, 30, 3], False, id="that file shows other tissue"),
+        pytest.param("abde", [0, 1, 2, 3], False, id="a file gave way to the next"),
+    ],
+)
+def test_slices_of_a_series_are_known_by_their_files(specimen, letters, slices, is_same):
+    old = result_of_files("old.tif", specimen[:4, :64, :80], "abcd")
+    new = result_of_files("new.tif", specimen[slices, :64, :80], letters)
+    assert has_same_input(old, image=new) == is_same
+
+
+def test_measured_slices_are_found_among_the_restored_ones():
+    """The crop begins at raw slice 2, and three slices are filled in between two measured ones."""
+    filled = GridStep(shape=(9, 4, 6), start=(2, 0, 0), scale=(0.25, 1, 1))
+    restored = PlacedVoxels(np.zeros(filled.shape), Placement(raw={"shape": (5, 4, 6)}).then(filled))
+    assert restored.measured_slices() == {2: 0, 3: 4, 4: 8}
 
 
 def test_output_that_cannot_be_compared_is_kept(specimen):

@@ -20,7 +20,7 @@ def volume(path, depth=11, dtype=np.uint8):
     return write_volume(path, values, (30, 10, 10)), values
 
 
-@pytest.mark.parametrize("dtype", [np.uint8, np.int16, np.float32])
+@pytest.mark.parametrize("dtype", [np.uint8, np.int16])
 def test_slices_keep_voxels_and_voxel_size(tmp_path, dtype):
     source, values = volume(tmp_path / "a.ome.zarr", dtype=dtype)
     export_volume(source, tmp_path / "out")

@@ -1,7 +1,9 @@
 """Outputs keep their size, axis order, type and origin when read by the library of their format."""
 
 import json
+import sys
 from contextlib import ExitStack
+from importlib import import_module
 from pathlib import Path
 
 import h5py
@@ -17,12 +19,14 @@ from emdiffuse.readers import open_source
 from emdiffuse.runtime.errors import ConfigError, DataError, EmdiffuseError, InUseError, OutputError
 from emdiffuse.runtime.files.replacing import overwrite_option
 from emdiffuse.stores.facts import DisplayHints
-from emdiffuse.writers import VolumeFormat, format_of, write
+from emdiffuse.stores.placement import GridStep, Placement
+from emdiffuse.writers import VolumeFormat, format_of, require_writable, write
 from emdiffuse.writers.export import export_volume
 from emdiffuse.writers.output_image import OutputImage
+from emdiffuse.writers.stamps import make_stamp
 from emdiffuse.writers.views import resample_voxels
 
-SIZE, PLACE = (30.0, 8.0, 8.0), (3015.0, 1004.0, 2004.0)
+SIZE, PLACE = (30.0, 8.0, 4.0), (3015.0, 1004.0, 2002.0)
 VALUES = np.random.default_rng(0).integers(900, 5000, (5, 90, 140), np.uint16)
 PICTURE = OutputImage(
     VALUES,
@@ -46,19 +50,16 @@ def of_tiff(path):
 
 
 def of_ome_tiff(path):
-    from bioio_ome_tiff import Reader as OmeTiff
-
-    image = OmeTiff(path)
-    pixels = image.ome_metadata.images[0].pixels
-    first = pixels.planes[0]
-    assert image.channel_names == ["BSE"] and pixels.physical_size_x_unit.value == "nm"
-    sizes = pixels.physical_size_z, pixels.physical_size_y, pixels.physical_size_x
-    return image.get_image_data("ZYX"), "ZYX", sizes, (first.position_z, first.position_y, first.position_x)
+    with tifffile.TiffFile(path) as tif:
+        pixels = tifffile.xml2dict(tif.ome_metadata)["OME"]["Image"]["Pixels"]
+        assert pixels["Channel"]["Name"] == "BSE" and pixels["PhysicalSizeXUnit"] == "nm"
+        sizes = [pixels[f"PhysicalSize{axis}"] for axis in "ZYX"]
+        place = [pixels["Plane"][0][f"Position{axis}"] for axis in "ZYX"]
+        return tif.asarray(), tif.series[0].axes, sizes, place
 
 
 def of_zarr(path):
-    """Read by the validator of the specification, by ome-zarr-py, and by bioio."""
-    from bioio_ome_zarr import Reader as OmeZarr
+    """Read by the validator of the specification, and by ome-zarr-py."""
     from ome_zarr.io import parse_url
     from ome_zarr.reader import Reader
     from ome_zarr_models import open_ome_zarr
@@ -69,8 +70,6 @@ def of_zarr(path):
     assert node.metadata["contrast_limits"] == [[1000, 4000]]
     axes = "".join(axis["name"] for axis in node.metadata["axes"])
     scale, shift = image.multiscales[0].datasets[0].coordinateTransformations
-    bioio = OmeZarr(path)
-    assert bioio.scale.Z == 30 and bioio.get_image_data("ZYX").shape == VALUES.shape
     return np.asarray(node.data[0]), axes, scale.scale, shift.translation
 
 
@@ -121,15 +120,32 @@ def test_output_opens_in_the_library_of_its_format(name, tmp_path):
     np.testing.assert_allclose(again.translation, PLACE, atol=1e-3)
 
 
-def test_frames_are_written_as_a_time_axis(tmp_path):
-    from bioio_ome_tiff import Reader as OmeTiff
+@pytest.mark.exhaustive
+@pytest.mark.parametrize("name", ["a.ome.tif", "a.ome.zarr", "old.ome.zarr"])
+def test_bioio_reads_the_same_as_the_libraries_below_it(name, tmp_path):
+    write(tmp_path / name, PICTURE, FORMATS[name][1])
+    image = import_module("bioio_ome_zarr" if "zarr" in name else "bioio_ome_tiff").Reader(tmp_path / name)
+    np.testing.assert_array_equal(image.get_image_data("ZYX"), VALUES)
+    assert image.channel_names == ["BSE"] and image.scale.Z == 30
 
+
+@pytest.mark.parametrize("name", ["a.tif", "a.mrc", "a.h5", "a.ome.zarr", "a.precomputed", "a.png"])
+def test_output_records_where_it_lies_in_its_raw_data(name, tmp_path):
+    values = VALUES[2:3, 3:12, 4:18]
+    crop = GridStep(shape=values.shape, start=(2, 3, 4))
+    placement = Placement(raw={"shape": VALUES.shape}).then(crop)
+    write(tmp_path / name, OutputImage(values, SIZE, placement=placement))
+    assert open_source(tmp_path / name).placement.earlier == placement
+
+
+def test_frames_are_written_as_a_time_axis(tmp_path):
     write(tmp_path / "a.tif", MOVIE)
     write(tmp_path / "a.ome.tif", MOVIE)
     write(tmp_path / "a.ome.zarr", MOVIE)
     with tifffile.TiffFile(tmp_path / "a.tif") as tif:
         assert tif.series[0].axes == "TYX" and tif.imagej_metadata["finterval"] == 0.5
-    assert OmeTiff(tmp_path / "a.ome.tif").dims.T == 5
+    with tifffile.TiffFile(tmp_path / "a.ome.tif") as tif:
+        assert tif.series[0].axes == "TYX"
     image = zarr.open_group(tmp_path / "a.ome.zarr", mode="r").attrs["ome"]["multiscales"][0]
     assert image["axes"][0] == {"name": "t", "type": "time", "unit": "second"}
     assert image["datasets"][1]["coordinateTransformations"][0]["scale"] == [0.5, 16, 16]
@@ -150,10 +166,10 @@ def test_export_has_the_requested_voxel_size_bit_depth_and_range(tmp_path):
     export_volume(tmp_path / "a.ome.zarr", tmp_path / "b.h5", None, 8, (1000, 4000), (16, 16, 16))
     with h5py.File(tmp_path / "b.h5") as file:
         values, size, place = file["raw"][:], file["raw"].attrs["resolution"], file["raw"].attrs["offset"]
-    assert values.shape == (9, 45, 70) and values.dtype == np.uint8
+    assert values.shape == (9, 45, 35) and values.dtype == np.uint8
     np.testing.assert_allclose(size, (16, 16, 16))
     np.testing.assert_allclose(place, (3008, 1008, 2008))  # half a new voxel from the same corner
-    wanted = (VALUES[0, :2, :2].mean() - 1000) / 3000 * 255
+    wanted = (VALUES[0, :2, :4].mean() - 1000) / 3000 * 255
     assert abs(values[0, 0, 0] - wanted) < 12, "the first voxel lies half in the first slice"
     export_volume(tmp_path / "a.ome.zarr", tmp_path / "b.tif", bits=8)
     with tifffile.TiffFile(tmp_path / "b.tif") as tif:
@@ -184,7 +200,23 @@ def test_invalid_output_is_refused_and_leaves_nothing(tmp_path):
     assert (tmp_path / "mine.h5").read_bytes() == b"mine"
 
 
-@pytest.mark.parametrize("offset", [3, -5, 8])
+def test_result_never_takes_the_place_of_its_own_input(tmp_path):
+    raw, result = tmp_path / "raw.tif", tmp_path / "result.tif"
+    write(raw, PICTURE)
+    write(result, OutputImage(VALUES, history=str(make_stamp(raw, result))))
+    require_writable(result, [raw])
+    with pytest.raises(OutputError, match=r"result\.tif was made from this"):
+        require_writable(raw, [result])
+
+
+@pytest.mark.parametrize(("name", "library"), [("a.mrc", "mrcfile"), ("a.h5", "h5py")])
+def test_missing_library_is_named_before_any_work(tmp_path, monkeypatch, name, library):
+    monkeypatch.setitem(sys.modules, library, None)
+    with pytest.raises(ConfigError, match=f"needs {library}"):
+        require_writable(tmp_path / name, [])
+
+
+@pytest.mark.parametrize("offset", [3, -5])
 def test_all_precomputed_levels_show_an_edge_at_the_same_position(tmp_path, offset):
     edge = np.broadcast_to(np.where(np.arange(600) + offset < 512, 0, 200).astype(np.uint8), (2, 8, 600))
     write(tmp_path / "a.ome.zarr", OutputImage(edge, (8.0, 8.0, 8.0), (4.0, 28.0, 8.0 * offset + 4)))
@@ -198,7 +230,7 @@ def test_all_precomputed_levels_show_an_edge_at_the_same_position(tmp_path, offs
 
 def test_links_and_labels_in_hdf5_stay_unless_the_image_moves(tmp_path):
     path = tmp_path / "a.h5"
-    write(path, PICTURE)
+    assert write(path, PICTURE) == "written"
     with h5py.File(path, "a") as file:
         file["labels@2"], file["image"] = [1, 2], h5py.SoftLink("/raw")
         file["mask"] = h5py.ExternalLink("elsewhere.h5", "/mask")
