@@ -9,20 +9,19 @@ from fractions import Fraction
 import numpy as np
 import pytest
 from scipy.ndimage import gaussian_filter
-from skimage.restoration import denoise_nl_means
 
 from emdiffuse.core.slice_grid import ImageStack, SliceGrid
 from emdiffuse.evaluation.baselines import (
+    GAUSSIAN_SIGMA,
     compute_baseline,
     denoise_plane,
     interpolate,
-    interpolation_kernel,
     interpolation_weights,
 )
 from emdiffuse.evaluation.methods import available_baselines
 from emdiffuse.imaging.noise import two_scale_haar_noise
 from emdiffuse.imaging.resampling import enlarge, enlarge_by_back_projection
-from emdiffuse.imaging.slice_flow import FlowInterpolator, slice_flow
+from emdiffuse.imaging.slice_flow import slice_flow
 
 KINDS = available_baselines("vemdiffuse-i")
 
@@ -52,14 +51,10 @@ def test_cubic_reproduces_parabolas_inside():
     np.testing.assert_allclose(values[5:21], (fine**2 - 3 * fine + 1)[5:21], atol=1e-5)
 
 
-@pytest.mark.parametrize("kind", [kind for kind in KINDS if kind != "flow"])
-def test_interpolation_weights_sum_to_one(kind):
-    assert [sum(interpolation_kernel(kind, t)) for t in (0, 0.125, 0.5, 0.875, 1)] == [1] * 5
-
-
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("factor", [Fraction(6), Fraction(2), Fraction(5, 2), Fraction(31, 3)])
 @pytest.mark.parametrize("dtype", ["uint8", "uint16", "float32"])
+@pytest.mark.each_value_once
 def test_interpolation_is_exact_at_real_slices(kind, factor, dtype):
     real = (np.random.default_rng(0).random((7, 3, 4)) * 250).astype(dtype)
     grid = SliceGrid(7, factor)
@@ -161,12 +156,15 @@ def test_flow_points_from_a_slice_to_the_next():
     assert np.median(flow[..., 1]) == pytest.approx(0, abs=0.2)
 
 
-@pytest.mark.parametrize("t", [0.25, 0.5, 0.75])
-def test_flow_interpolation_follows_moving_structures(t):
-    first, second = texture(0), texture(4)
-    made, truth = FlowInterpolator(first, second).at(t)[16:-16, 16:-16], texture(4 * t)[16:-16, 16:-16]
-    plain = ((1 - t) * first + t * second)[16:-16, 16:-16]
-    assert np.mean((made - truth) ** 2) < np.mean((plain - truth) ** 2) / 10
+@pytest.mark.parametrize("z", [1, 3])
+def test_flow_interpolation_follows_moving_structures(z):
+    """The texture moves by one pixel in each output slice."""
+    slices, window = np.stack([texture(0), texture(4)]), np.s_[16:80, 24:70]
+    along_flow, linear = (
+        interpolate(slices, SliceGrid(2, Fraction(4)), range(z, z + 1), kind, window) - texture(z)[window]
+        for kind in ("flow", "linear")
+    )
+    assert np.mean(along_flow**2) < np.mean(linear**2) / 10
 
 
 def test_noise_estimate_handles_white_and_smoothed_noise():
@@ -201,7 +199,7 @@ def test_bm3d_receives_the_noise_level(monkeypatch):
     ("kind", "scale", "method"),
     [
         ("input", 1, lambda image: image),
-        ("gaussian", 1, lambda image: gaussian_filter(image, 1)),
+        ("gaussian", 1, lambda image: gaussian_filter(image, GAUSSIAN_SIGMA)),
         ("nearest", 3, lambda image: np.kron(image, np.ones((3, 3)))),
         ("cubic", 3, lambda image: enlarge(image, 3)),
         ("back_projection", 2, lambda image: enlarge_by_back_projection(image, 2)),
@@ -213,17 +211,12 @@ def test_baseline_of_a_box_equals_that_of_the_whole_image(kind, scale, method):
     np.testing.assert_allclose(part, method(images[1])[37:47, 9:17], atol=1e-3)
 
 
-def test_non_local_means_compares_patches_of_five_pixels_within_six():
-    noisy = np.random.default_rng(0).normal(100, 15, (20, 24)).astype(np.float32)
-    noise = two_scale_haar_noise(noisy)
-    expected = denoise_nl_means(noisy, 5, 6, h=0.8 * noise, sigma=noise)
-    np.testing.assert_allclose(denoise_plane(noisy, "nlm"), expected, rtol=1e-6)
-
-
-def test_spline_of_a_gap_uses_six_real_slices_on_each_side():
+def test_spline_of_a_gap_weighs_the_slices_on_both_sides_alike():
+    """The output slices 42 to 45 lie between the centres of the real slices 10 and 11."""
     grid = SliceGrid(30, Fraction(4), thickness=Fraction(1))
     first, weights = interpolation_weights(grid, range(42, 46), "spline")
-    assert (first, weights.shape) == (5, (4, 12))
+    last = first + weights.shape[1] - 1
+    assert (first + last) / 2 == 10.5
     np.testing.assert_allclose(weights, weights[::-1, ::-1], atol=1e-9)
 
 

@@ -14,6 +14,14 @@ from emdiffuse.evaluation import blocks
 from emdiffuse.evaluation.blocks import BlockLayout, equal_parts, sample_boxes, valid_ssim_range
 
 
+@pytest.fixture(autouse=True)
+def _limits_of_the_examples(monkeypatch):
+    """The examples below are worked out for these limits, whatever the package has."""
+    limits = {"MAX_BLOCK_SIDE": 256, "MAX_BLOCK_DEPTH": 32, "MAX_BLOCKS": 64}
+    for name, value in (limits | {"MIN_COSTLY_VOXELS": 500_000, "BOOTSTRAP_RUN_LENGTH": 16}).items():
+        monkeypatch.setattr(blocks, name, value)
+
+
 def layout_of(grid, height=4, width=6):
     return BlockLayout(grid, (grid.length, height, width))
 

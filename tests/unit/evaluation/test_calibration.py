@@ -4,10 +4,6 @@ from __future__ import annotations
 
 import json
 import math
-import shutil
-from fractions import Fraction
-from types import SimpleNamespace
-from unittest.mock import Mock
 
 import numpy as np
 import pytest
@@ -15,8 +11,6 @@ from helpers import raw_file, write_volume
 from scipy.stats import binom, norm
 
 from emdiffuse.config import Calibration, Sampler
-from emdiffuse.core.slice_grid import ImageStack, SliceGrid
-from emdiffuse.evaluation import calibration as calibrating
 from emdiffuse.evaluation.calibration import (
     CANDIDATE_SCALES,
     calibrate,
@@ -25,9 +19,9 @@ from emdiffuse.evaluation.calibration import (
     smallest_valid_scale,
     units_needed,
 )
-from emdiffuse.evaluation.second_scan import gauss_inequality_factor
 from emdiffuse.restoration.output.intervals import interval_bounds, read_calibration
-from emdiffuse.runtime.errors import DataError, EmdiffuseError, StoreError
+from emdiffuse.runtime.errors import DataError, OutputError, StoreError
+from emdiffuse.stores.array import Array
 from emdiffuse.stores.provenance import SourceFile
 
 SETTINGS = Calibration(dataset="held_out", block=32)
@@ -100,10 +94,10 @@ def test_bounds_are_rounded_outwards_and_clipped():
     np.testing.assert_allclose(upper - lower, [0.3, 3.9, 30], rtol=1e-5)
 
 
-def held_out(folder, count=3, side=128, **facts):
+def held_out(folder, shape=(3, 128, 128), **facts):
     """Write images with Gaussian errors three times as large as their uncertainty."""
     rng = np.random.default_rng(2)
-    truth = np.full((count, side, side), 128.0)
+    truth = np.full(shape, 128.0)
     deviation = 1 + 4 * (np.indices(truth.shape)[2] // 16 % 2)
     restored = truth + rng.normal(size=truth.shape) * 3 * deviation
     known = {"task": "emdiffuse-n", "model": "m", "weights": "w", "sampler": SAMPLER, "dataset": "held_out"}
@@ -119,16 +113,10 @@ def test_calibration_finds_the_scale_and_counts_blocks(tmp_path):
     assert (calibration.units, calibration.unit) == (3 * 4 * 4, "block of 32 x 32 pixels")
     exact = 3 * norm.ppf(0.95)
     assert exact < calibration.scale < 1.5 * exact
-    assert calibration.risk < 0.1
+    assert 0.01 < calibration.risk < 0.1
     scales = [row.scale for row in calibration.levels]
     assert scales == sorted(scales), "the fewer may lie outside, the wider"
     assert calibration.levels[4].scale == calibration.scale
-
-
-@pytest.mark.exhaustive
-def test_images_are_the_units_when_there_are_enough(tmp_path):
-    calibration = calibrate(*held_out(tmp_path, count=22, side=32), tmp_path / "c.json", SETTINGS)
-    assert (calibration.units, calibration.unit) == (22, "image")
 
 
 @pytest.mark.parametrize(
@@ -147,7 +135,7 @@ def test_unsuitable_calibration_data_are_refused(tmp_path, settings, facts, word
 
 
 def test_calibration_requires_samples(tmp_path):
-    paths = held_out(tmp_path)
+    paths = held_out(tmp_path, (1, 4, 4))
     (paths[0] / "uncertainty/zarr.json").unlink()
     with pytest.raises(DataError, match=r"restored: .*`samples`"):
         calibrate(*paths, tmp_path / "c.json", SETTINGS)
@@ -158,7 +146,7 @@ def test_calibration_must_match_model_and_sampler_and_use_other_data(tmp_path):
     same, other = (SourceFile.model_validate(raw_file(name)) for name in ("b", "c"))
     with pytest.raises(StoreError, match="`calibrate`"):
         read_calibration(path, "w", matching, [])
-    calibrate(*held_out(tmp_path, sources=[raw_file("b")]), path, SETTINGS)
+    calibrate(*held_out(tmp_path, (22, 4, 4), sources=[raw_file("b")]), path, SETTINGS)
     assert read_calibration(path, "w", matching.model_copy(update={"seed": 5}), [other]).scale > 0
     for weights, sampler in (("other", matching), ("w", matching.model_copy(update={"steps": 2}))):
         with pytest.raises(StoreError, match=r"c\.json.*sampler"):
@@ -225,13 +213,6 @@ def test_second_scan_guarantee_holds_over_repeated_calibrations(tmp_path):
     assert np.mean(kept) >= 0.9
 
 
-def test_gauss_inequality_matches_known_values():
-    assert gauss_inequality_factor(0.1) == pytest.approx(2.108, abs=1e-3)
-    assert gauss_inequality_factor(1 / 3) == pytest.approx(2 / np.sqrt(3)), "where its two forms meet"
-    # for a uniform error the second form holds: a fraction 1 - x / sqrt(3) exceeds x root mean squares
-    assert gauss_inequality_factor(0.5) == pytest.approx(np.sqrt(3) / 2)
-
-
 def test_bentkus_bound_decides_for_many_units():
     assert hoeffding_bentkus_p_value(0.07, 0.3, 100) == pytest.approx(math.e * binom.cdf(7, 100, 0.3))
     assert hoeffding_bentkus_p_value(0.4, 0.1, 50) == 1
@@ -241,47 +222,51 @@ def test_error_that_equals_the_scale_is_inside():
     assert miscoverage_by_scale(CANDIDATE_SCALES[:4][::-1].reshape(2, 2))[:4].tolist() == [0.75, 0.5, 0.25, 0]
 
 
-@pytest.mark.parametrize(
-    ("grid", "count", "unit"),
-    [
-        (ImageStack(22), 22, "image"),
-        (ImageStack(21), 21 * 3, "block of 32 x 32 pixels"),
-        (SliceGrid(23, Fraction(2)), 22 * 3, "block of 32 x 32 pixels"),
-    ],
-)
-def test_units_are_whole_images_if_there_are_enough(grid, count, unit):
-    comparison = SimpleNamespace(grid=grid, images=isinstance(grid, ImageStack), shape=(grid.length, 10, 90))
-    boxes, kind = calibrating._choose_units("a", comparison, SETTINGS)
-    assert (len(boxes), kind) == (count, unit)
+@pytest.mark.parametrize(("count", "units", "unit"), [(22, 22, "image"), (21, 21 * 3, "block of 32")])
+def test_units_are_whole_images_if_there_are_enough(tmp_path, count, units, unit):
+    """An alpha of 0.1 needs 22 units, and an image of 10 x 90 pixels has three blocks."""
+    calibration = calibrate(*held_out(tmp_path, (count, 10, 90)), tmp_path / "c.json", SETTINGS)
+    assert calibration.units == units and calibration.unit.startswith(unit)
 
 
-@pytest.mark.parametrize(("squared_error", "scale"), [(9, 6.3246), (-1, 0.01), (3e5, None)])
-def test_second_scan_gives_the_scale_by_the_inequality_of_gauss(monkeypatch, squared_error, scale):
-    monkeypatch.setattr(
-        calibrating, "estimate_squared_errors", lambda *_: (np.full(3, float(squared_error)), 7)
-    )
-    scales = calibrating._scales_from_second_scan(None, [], SETTINGS)
-    assert (scales["scale"], scales["noise"]) == (scale and pytest.approx(scale, rel=1e-4), 7)
-    if scale:
-        assert scales["levels"][4].scale == scales["scale"]
+def test_second_scan_gives_the_scale_by_the_inequality_of_gauss(tmp_path):
+    """The errors are twice the uncertainty, and Gauss's factor is 2 / (3 sqrt(alpha))."""
+    *paths, _, _ = scanned_twice(tmp_path, noise=4, shape=(1, 128, 128))
+    result = calibrate(*paths, tmp_path / "c.json", SETTINGS.but(alpha=0.2), second_scan=True)
+    assert result.scale == pytest.approx(2 * 2 / (3 * np.sqrt(0.2)), rel=0.1)
+    assert {level.alpha: level.scale for level in result.levels}[0.2] == result.scale
+    assert result.noise == pytest.approx(4, rel=0.1)
 
 
-def test_calibration_is_reused_and_needs_a_scale_and_a_known_sampler(tmp_path, monkeypatch):
-    paths, out = held_out(tmp_path, count=22, side=2), tmp_path / "c.json"
-    monkeypatch.setattr(calibrating, "open_comparison", opened := Mock(wraps=calibrating.open_comparison))
-    monkeypatch.setattr(calibrating, "_scales_from_truth", Mock(side_effect=[{"scale": 2.5, "risk": 0.05}]))
-    monkeypatch.setattr(calibrating, "_scales_from_second_scan", lambda *_: {"scale": None})
-    first = calibrate(*paths, out, SETTINGS.model_copy(update={"alpha": 0.2}))
-    assert (first.scale, first.alpha, first.floor, first.made.name) == (2.5, 0.2, 1 / 255, "held_out")
-    assert (first.model, first.truth, first.unit, first.units) == ("m", "truth", "image", 22)
+@pytest.mark.parametrize("second_scan", [False, True])
+def test_errors_far_beyond_any_interval_are_refused(tmp_path, second_scan):
+    restored, *others, _, _ = scanned_twice(tmp_path, noise=4, shape=(4, 8, 8))
+    Array(restored / "0")[:, :, :] = np.full((4, 8, 8), 1e6, np.float32)
+    with pytest.raises(DataError, match="the same fields"):
+        calibrate(restored, *others, tmp_path / "c.json", SETTINGS.but(alpha=0.5), second_scan)
+
+
+def test_calibration_is_reused_until_its_data_or_its_settings_change(tmp_path):
+    restored, source, truth = held_out(tmp_path, (12, 4, 4))
+    out, settings = tmp_path / "c.json", SETTINGS.but(alpha=0.2)
+    first = calibrate(restored, source, truth, out, settings)
+    assert (first.alpha, first.dataset, first.model, first.truth) == (0.2, "held_out", "m", "truth")
+    assert calibrate(restored, source, truth, out, settings.but(alpha=0.5)).scale < first.scale
+    assert calibrate(restored, source, truth, out, settings) == first
+
+    # Changed voxels show that the truth is not read again, as long as its provenance is the same.
     out.unlink()
-    assert calibrate(*paths, out, SETTINGS.model_copy(update={"alpha": 0.2})) == first and out.exists()
-    renamed = shutil.copytree(paths[2], tmp_path / "renamed")
-    assert calibrate(*paths[:2], renamed, out, SETTINGS.model_copy(update={"alpha": 0.2})).truth == "renamed"
-    with pytest.raises(DataError, match="even intervals of 1000 times the uncertainty"):
-        calibrate(*paths, out, SETTINGS, second_scan=True)
-    assert [call.kwargs["move"] for call in opened.call_args_list] == [True, True, True, False]
-    with pytest.raises(EmdiffuseError):
-        calibrate(*paths, tmp_path, SETTINGS)
+    Array(truth / "0")[:, :, :] = np.zeros((12, 4, 4), np.uint8)
+    renamed = truth.rename(tmp_path / "renamed")
+    again = calibrate(restored, source, renamed, out, settings)
+    assert (again.scale, again.truth) == (first.scale, "renamed") and out.exists()
+    write_volume(truth, np.zeros((12, 4, 4), np.uint8), (5, 5, 5))
+    assert calibrate(restored, source, truth, out, settings).scale > first.scale
+
+
+def test_calibration_needs_known_weights_and_a_file_to_write(tmp_path):
+    paths = held_out(tmp_path, (1, 2, 2), weights=None)
     with pytest.raises(DataError, match="do not state how it was restored"):
-        calibrate(*held_out(tmp_path, count=1, side=2, weights=None), out, SETTINGS)
+        calibrate(*paths, tmp_path / "c.json", SETTINGS)
+    with pytest.raises(OutputError):
+        calibrate(*paths, tmp_path, SETTINGS)

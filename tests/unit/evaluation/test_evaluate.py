@@ -13,14 +13,12 @@ from scipy.ndimage import gaussian_filter
 from skimage.metrics import peak_signal_noise_ratio, structural_similarity
 
 from emdiffuse.evaluation import blocks
-from emdiffuse.evaluation import evaluate as evaluation
 from emdiffuse.evaluation.blocks import BlockLayout
 from emdiffuse.evaluation.evaluate import evaluate, measure_baselines
 from emdiffuse.evaluation.methods import absent_baselines, available_baselines
 from emdiffuse.evaluation.metrics import MEASURES, METRICS, Measure, Metric, psnr, ssim
 from emdiffuse.evaluation.metrics.base import safe_divide
 from emdiffuse.evaluation.report.verdicts import result_gains
-from emdiffuse.evaluation.smoothing import Smoothing
 from emdiffuse.evaluation.tables import summarise_values
 from emdiffuse.imaging.resampling import enlarge, enlarge_by_back_projection
 from emdiffuse.runtime.errors import DataError, EmdiffuseError
@@ -51,8 +49,6 @@ def test_perfect_restoration_gets_perfect_scores_in_both_files(tmp_path):
     assert result["beats"] == {"psnr": True, "ssim": True}
     assert result["voxels"] == 9 * 24 * 30
     assert result["estimator"] == "posterior mean in one network evaluation"
-    assert (result["dataset"], result["model"], result["truth"]) == ("thin", "m", "truth")
-    assert json.loads((tmp_path / "out.json").read_text()) == result
     with (tmp_path / "out.csv").open() as file:
         rows = list(csv.DictReader(file))
     assert len(rows) == 6 * (13 + 2 + 2 + 1)
@@ -68,16 +64,18 @@ def test_linear_restoration_scores_like_the_linear_baseline(linear):
     assert result["gain"]["psnr"] == {"mean": 0, "low": 0, "high": 0}
 
 
-@pytest.mark.slow
-def test_blockwise_baselines_score_like_whole_planes(tmp_path, monkeypatch):
-    monkeypatch.setattr(blocks, "MAX_BLOCK_SIDE", 16)
-    monkeypatch.setattr(blocks, "MAX_BLOCK_DEPTH", 8)
-    case = Case(tmp_path, tissue((13, 24, 30)))
-    linear = case.linear()
-    measured = case.run()["methods"]["linear"]["xy"]
-    for name, function in (("psnr", psnr), ("ssim", ssim)):
-        expected = np.mean([function(linear[z], case.truth[z], 255) for z in range(13) if z % 4])
-        assert measured[name]["mean"] == pytest.approx(expected, abs=1e-6)
+def test_evaluation_is_written_with_its_names_its_planes_and_a_table(linear):
+    case, result = linear
+    assert json.loads((case.folder / "out.json").read_text()) == result
+    assert (result["dataset"], result["model"], result["truth"]) == ("thin", "m", "truth")
+    assert (result["voxels"], result["data_range"], result["reference"]) == (9 * 24 * 30, 255, "linear")
+
+    # Every fourth slice is real, and the three slices of a gap are drawn together.
+    planes = [psnr(case.linear()[z], case.truth[z], 255) if z % 4 else None for z in range(13)]
+    assert result["parts"] == {"psnr": pytest.approx(planes), "groups": [z // 4 for z in range(13)]}
+    rows = csv.DictReader((case.folder / "out.csv").read_text().splitlines())
+    (row,) = (row for row in rows if (row["method"], row["plane"], row["measure"]) == ("cubic", "xz", "ssim"))
+    assert float(row["low"]) == result["methods"]["cubic"]["xz"]["ssim"]["low"]
 
 
 @pytest.mark.exhaustive
@@ -88,19 +86,6 @@ def test_fractional_factors_are_evaluated(tmp_path):
     case.put("thin", truth[[0, 2, 5, 7]], (25, 10, 10))
     case.put("restored", truth)
     assert case.run()["voxels"] == 6 * 16 * 16
-
-
-@pytest.mark.exhaustive
-def test_other_dtypes_use_the_range_of_the_truth(tmp_path):
-    case = Case(tmp_path, tissue((9, 16, 16), dtype=np.uint16))
-    result = case.run()
-    assert result["data_range"] == 2800
-    expected = [
-        10 * np.log10(2800**2 / np.mean((case.truth[z].astype(float) - case.linear()[z]) ** 2))
-        for z in range(9)
-        if z % 4
-    ]
-    assert result["methods"]["linear"]["xy"]["psnr"]["mean"] == pytest.approx(np.mean(expected))
 
 
 @pytest.mark.exhaustive
@@ -142,14 +127,6 @@ def test_nan_voxels_are_refused(tmp_path):
         case.run()
 
 
-def test_summary_matches_hand_computed_values():
-    value = summarise_values(np.array([1.0, 3.0, np.nan, np.inf]), np.array([0, 1, 2, 3]))
-    assert value["mean"] == 2
-    # Two groups drawn twice: means 1, 2 and 3 with chances 1/4, 1/2 and 1/4.
-    assert (value["low"], value["high"]) == (1, 3)
-    assert value["identical"] == 1
-
-
 def test_interval_covers_the_mean_of_the_population():
     """Of 200 samples of 30 groups, about 95 % of the intervals contain the true mean, 0."""
     rng = np.random.default_rng(0)
@@ -159,19 +136,6 @@ def test_interval_covers_the_mean_of_the_population():
         value = summarise_values(np.repeat(rng.normal(size=30), 3) + 0.1 * rng.normal(size=90), groups)
         hits += value["low"] <= 0 <= value["high"]
     assert 0.89 <= hits / 200 <= 0.99
-
-
-def test_stored_baselines_without_back_projection_are_completed(specimen, tmp_path, monkeypatch):
-    truth = specimen[:1, :48, :48]
-    restored = write_volume(tmp_path / "restored", truth + 1, (5, 5, 5), task="emdiffuse-r")
-    data = (
-        write_volume(tmp_path / "input", truth[:, ::2, ::2], (5, 10, 10)),
-        write_volume(tmp_path / "truth", truth, (5, 5, 5)),
-    )
-    with monkeypatch.context() as earlier:
-        earlier.setattr("emdiffuse.evaluation.evaluate.available_baselines", lambda *_: ("nearest", "cubic"))
-        measure_baselines(*data, "emdiffuse-r", tmp_path / "b.json")
-    assert "back_projection" in evaluate(restored, *data, tmp_path / "e.json", tmp_path / "b.json")["methods"]
 
 
 @pytest.mark.parametrize(
@@ -204,7 +168,7 @@ def test_image_tasks_have_their_own_baselines(specimen, tmp_path, monkeypatch, t
         "restored": better,
     }
     assert list(result["methods"]) == [*available_baselines(task), "smoothed", "restored"]
-    assert result["methods"].keys() >= {"nlm"} if scale == 1 else {"cubic"}
+    assert ("nlm" if scale == 1 else "back_projection") in result["methods"]
     for method, orientations in result["methods"].items():
         assert list(orientations) == ["xy"]
         if method not in by_hand:
@@ -222,15 +186,19 @@ def test_image_tasks_have_their_own_baselines(specimen, tmp_path, monkeypatch, t
     assert outcomes.get("resolution") == ("better" if scale > 1 else None)
     assert result["beats"] == {"psnr": True, "ssim": True}
 
+    # Two images are too few for an interval, so each tile is a group.
+    tiles = result["parts"]
+    assert tiles["groups"] == list(range(len(tiles["psnr"]))) and len(tiles["psnr"]) > 10
+    assert tiles["psnr"] == pytest.approx([psnr(better, truth, 255)] * len(tiles["psnr"]), abs=2)
 
-def test_baselines_are_measured_once_for_all_restorations(tmp_path, monkeypatch, linear):
-    """With existing baselines, a restoration gives the same numbers, and measures only itself."""
+
+def test_stored_baselines_serve_all_restorations_of_the_same_data(tmp_path, linear):
+    """With existing baselines, a restoration gives the same numbers."""
     first, alone = linear
     case = Case(tmp_path, first.truth, restored=first.linear())
     given, truth = tmp_path / "thin.ome.zarr", tmp_path / "truth.ome.zarr"
     known = tmp_path / "baselines.json"
     measure_baselines(given, truth, "vemdiffuse-a", known)  # which shares them with vemdiffuse-i
-    monkeypatch.setattr("emdiffuse.evaluation.evaluate.compute_baseline", None)
     restored, out = tmp_path / "restored.ome.zarr", tmp_path / "e.json"
     assert evaluate(restored, given, truth, out, known) == alone
     case.put("truth", case.truth, sources=[raw_file("other")])
@@ -239,15 +207,6 @@ def test_baselines_are_measured_once_for_all_restorations(tmp_path, monkeypatch,
     known.write_text("torn")
     with pytest.raises(DataError, match=r"baselines\.json: not a file"):
         evaluate(restored, given, truth, out, known)
-
-
-def test_gain_is_relative_to_the_best_baseline(linear):
-    _, result = linear
-    for measure, best in result["best"].items():
-        means = {name: indices["xy"][measure]["mean"] for name, indices in result["methods"].items()}
-        assert means[best["method"]] == max(means.values())
-        assert best["mean"] == pytest.approx(means["restored"] - means[best["method"]])
-        assert best["low"] <= best["mean"] <= best["high"]
 
 
 @pytest.mark.slow
@@ -341,7 +300,7 @@ def test_absent_baselines_are_reported(tmp_path, monkeypatch, caplog):
     assert absent_baselines("emdiffuse-n") == absent_baselines("emdiffuse-r") == []
 
 
-TRUTH = tissue((5, 8, 12))
+TRUTH = tissue((3, 8, 12))
 
 
 @pytest.fixture(scope="module")
@@ -349,50 +308,53 @@ def stores(tmp_path_factory):
     """A result, its input and its truth."""
     folder = tmp_path_factory.mktemp("stores")
     return (
-        write_volume(folder / "restored", TRUTH, (5, 5, 5), model="m"),
+        write_volume(folder / "restored", TRUTH + 1, (5, 5, 5), model="m"),
         write_volume(folder / "input", TRUTH[::2], (10, 5, 5)),
         write_volume(folder / "truth", TRUTH, (5, 5, 5)),
     )
 
 
-@pytest.fixture
-def measured(monkeypatch):
-    """The names of the methods that were measured; made-up scores stand in for the slow metrics."""
-    names = []
-    monkeypatch.setattr(blocks, "MIN_COSTLY_VOXELS", 1)
-
-    def measure(data, methods, lpips):
-        names.extend(methods)
-        columns = ("psnr", "ssim", "frc_resolution")
-        return {
-            name: {"xy": dict.fromkeys(columns, np.array([np.nan, 2, np.nan, np.inf, 4]))} for name in methods
-        }
-
-    monkeypatch.setattr(evaluation, "measure_methods", measure)
-    monkeypatch.setattr(evaluation, "tune_smoothing", lambda data: Smoothing("cubic", 0.5, 0.7))
-    return names
+MARK = 123.0
+"""A PSNR that shows that a stored score was used, since no method reaches it."""
 
 
-def test_evaluation_and_baselines_are_measured_once(stores, tmp_path, measured):
+@pytest.fixture(scope="module")
+def marked_baselines(stores, tmp_path_factory):
+    """The content of a file of baselines, in which linear interpolation has the `MARK`."""
+    path = tmp_path_factory.mktemp("baselines") / "b.json"
+    measure_baselines(*stores[1:], "vemdiffuse-i", path)
+    content = json.loads(path.read_bytes())
+    content["planes"]["linear"]["xy"]["psnr"] = [None, MARK, None]
+    return json.dumps(content)
+
+
+def psnr_of(result, method):
+    return result["methods"][method]["xy"]["psnr"]["mean"]
+
+
+def test_scores_are_reused_until_the_result_changes(stores, marked_baselines, tmp_path):
+    restored, *data = stores
     baselines, out = tmp_path / "b.json", tmp_path / "e.json"
-    results = []
-    for _ in range(2):
-        measure_baselines(*stores[1:], "vemdiffuse-i", baselines)
-        results.append(evaluate(*stores, out, baselines))
-        assert json.loads(out.read_text()) == results[0]
-        assert out.with_suffix(".csv").read_text().count("restored") == 4
-        out.unlink()
-    assert measured == ["nearest", "linear", "cubic", "flow", "smoothed", "restored"]
-    first, second = results
-    assert first == second and first["ground"] == read_provenance(baselines).hash
+    baselines.write_text(marked_baselines)
+    first = evaluate(restored, *data, out, baselines)
+    assert psnr_of(first, "linear") == MARK and first["ground"] == read_provenance(baselines).hash
+
+    baselines.write_text(marked_baselines.replace(str(MARK), "0"))
+    out.unlink()
+    assert evaluate(restored, *data, out, baselines) == first == json.loads(out.read_text())
+
+    # Twice the error costs 6 dB.
+    worse = evaluate(write_volume(tmp_path / "r", TRUTH + 2, (5, 5, 5), model="m"), *data, out, baselines)
+    assert psnr_of(first, "restored") - psnr_of(worse, "restored") == pytest.approx(20 * np.log10(2))
+    assert worse["ground"] == first["ground"]
 
 
-@pytest.mark.parametrize("change", ["methods", "measures", "sample", "lpips", "smoothing", "flow"])
+@pytest.mark.parametrize("change", ["measures", "lpips", "smoothing", "flow"])
 def test_baselines_of_the_same_data_with_other_settings_are_measured_again(
-    stores, tmp_path, measured, change
+    stores, marked_baselines, tmp_path, change
 ):
     known = tmp_path / "b.json"
-    measure_baselines(*stores[1:], "vemdiffuse-i", known)
+    known.write_text(marked_baselines)
     made = other = read_provenance(known)
     content = json.loads(known.read_bytes())
     if change == "lpips":
@@ -408,11 +370,11 @@ def test_baselines_of_the_same_data_with_other_settings_are_measured_again(
         other = made = stage_provenance("baselines", "", made.settings | {change: ["other"]}, *made.inputs)
     known.write_text(json.dumps(content | {"made": other.as_json()}))
     result = evaluate(*stores, tmp_path / "e.json", known)
-    assert measured.count("flow") == measured.count("smoothed") == 2
+    assert psnr_of(result, "linear") < MARK and {"flow", "smoothed"} < result["methods"].keys()
     assert result["made"]["inputs"][1]["hash"] == made.hash, "or the workflow would repeat it for ever"
 
 
-def test_damaged_baselines_are_refused_although_their_backup_is_current(stores, tmp_path, measured):
+def test_damaged_baselines_are_refused_although_their_backup_is_current(stores, tmp_path):
     measure_baselines(*stores[1:], "vemdiffuse-i", tmp_path / "b.json")
     content = json.loads((tmp_path / "b.json").read_text())
     (tmp_path / "b.json").write_text(json.dumps(content | {"planes": {"linear": 1}}))
@@ -421,25 +383,49 @@ def test_damaged_baselines_are_refused_although_their_backup_is_current(stores, 
 
 
 @pytest.mark.parametrize("folder", ["e.json", "e.csv"])
-def test_output_that_is_a_folder_is_refused_before_anything_is_measured(stores, tmp_path, measured, folder):
+def test_output_that_is_a_folder_is_refused_before_anything_is_written(stores, tmp_path, folder):
     (tmp_path / folder).mkdir()
     with pytest.raises(EmdiffuseError):
         evaluate(*stores, tmp_path / "e.json")
     with pytest.raises(EmdiffuseError):
         measure_baselines(*stores[1:], "vemdiffuse-i", tmp_path / folder)
-    assert measured == []
+    assert [path.name for path in tmp_path.iterdir()] == [folder]
 
 
-def test_named_pairs_are_scored_one_by_one(tmp_path, measured):
+def test_named_pairs_are_scored_one_by_one(tmp_path, monkeypatch):
     """The first image is restored perfectly, and the others are off by 4."""
+    without_bm3d(monkeypatch)
     truth = TRUTH // 2
-    errors = np.uint8([0, 4, 4, 4, 4])[:, None, None]
+    errors = np.uint8([0, 4, 4])[:, None, None]
     result = evaluate(
         write_volume(tmp_path / "restored", truth + errors, (5, 5, 5), task="emdiffuse-n"),
         write_volume(tmp_path / "input", truth + 7, (5, 5, 5), kind="images"),
-        write_volume(tmp_path / "truth", truth, (5, 5, 5), kind="images", alignment={"pairs": list("abcde")}),
+        write_volume(tmp_path / "truth", truth, (5, 5, 5), kind="images", alignment={"pairs": list("abc")}),
         tmp_path / "e.json",
     )
     first, second, *_ = result["images"]
     assert (first["name"], first["restored_psnr"], second["name"]) == ("a", None, "b")
     assert (second["input_psnr"], second["restored_psnr"]) == pytest.approx(20 * np.log10([255 / 7, 255 / 4]))
+
+
+def test_displaced_truth_is_moved_and_the_user_is_told(specimen, tmp_path, monkeypatch, caplog):
+    without_bm3d(monkeypatch)
+    clean = specimen[:1, 10:58, 10:66]
+    restored = write_volume(tmp_path / "restored", clean, (5, 5, 5), task="emdiffuse-n")
+    write_volume(restored / "uncertainty", np.ones(clean.shape, np.float32), (5, 5, 5))
+    source = write_volume(tmp_path / "input", clean, (5, 5, 5), kind="images")
+    truth = write_volume(tmp_path / "truth", specimen[:1, 10:58, 13:69], (5, 5, 5))
+    result = evaluate(restored, source, truth, tmp_path / "e.json")
+    assert result["truth_shifts"] == [[0, -3]]
+    assert result["voxels"] == result["trust"]["voxels"] == 48 * (56 - 3)
+    assert result["methods"]["restored"]["xy"]["psnr"]["identical"] == 1
+    assert "3.0 pixels" in result["notes"][0] and "3.0 pixels" in caplog.text
+
+
+def test_thick_slices_of_16_bits_get_the_spline_and_the_range_of_their_truth(tmp_path):
+    truth = tissue((4, 8, 12), dtype=np.uint16)
+    case = Case(tmp_path, truth, factor=2, restored=truth + 28)
+    case.put("thin", (truth[::2] + truth[1::2]) // 2, (20, 10, 10), thickness=1)
+    result = case.run()
+    assert "spline" in result["methods"] and result["voxels"] == truth.size
+    assert psnr_of(result, "restored") == pytest.approx(40), "the error is 1 % of the range, 100 to 2900"

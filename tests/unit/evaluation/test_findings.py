@@ -7,7 +7,7 @@ import pytest
 from helpers import raw_file
 
 from emdiffuse.acquisition.defects.evidence import save_arrays
-from emdiffuse.config import layout
+from emdiffuse.config import Restoration, layout
 from emdiffuse.evaluation import findings
 from emdiffuse.stores.facts import VolumeMetadata
 from emdiffuse.stores.findings import Finding
@@ -96,12 +96,25 @@ def test_summary_counts_the_uncorrected_defects(kinds, summary):
     assert findings.summarise_findings([finding(kind, 1) for kind in kinds]) == summary
 
 
-def test_saved_comparison_counts_only_for_the_store_that_it_was_made_of(tmp_path):
-    store = tmp_path / "restored.ome.zarr"
-    write_metadata(store)
-    for stored, keys in ((CONVERTED.hash, {"hash"}), ("other", set())):
-        save_arrays(layout.comparison(store), {"hash": stored})
-        assert findings.saved_comparison(store).keys() == keys
+def test_loss_is_reported_only_for_the_store_that_it_was_found_in(tmp_path):
+    saved = {
+        "sound": (CONVERTED.hash, ""),
+        "replaced": ("other", "Lost."),
+        "wiped": (CONVERTED.hash, "Lost."),
+    }
+    for name, (made, warning) in saved.items():
+        store = layout.restored_store(tmp_path, name, "m")
+        write_metadata(store)
+        save_arrays(layout.comparison(store), {"hash": made, "warning": warning})
+    restorations = [Restoration(dataset=name, model="m") for name in ("unfinished", *saved)]
+    assert findings.loss_warnings(tmp_path, restorations) == ["Warning: wiped/m: Lost."]
+    *lines, rest = findings.loss_warnings(tmp_path, 50 * restorations[-1:])
+    assert f"and {50 - len(lines)} more" in rest
+
+
+def test_findings_are_given_as_json_with_their_dataset():
+    rows = findings.findings_as_json({"a": [finding("noisy", 1)], "b": [finding("blurred", 2, 3)]})
+    assert [(row["dataset"], row["first"], row["open"]) for row in rows] == [("a", 1, False), ("b", 2, True)]
 
 
 def test_long_list_of_findings_begins_with_the_open_ones_and_counts_the_rest():
@@ -114,10 +127,11 @@ def test_long_list_of_findings_begins_with_the_open_ones_and_counts_the_rest():
 
 def test_only_displaced_region_of_a_wide_field_is_named(tmp_path):
     write_metadata(layout.acquired_store(tmp_path, "a"), stage_provenance("acquire", "a", {}))
-    offsets = np.zeros((4, 2, 2))
-    offsets[1, 1, 0] = 9
+    offsets = np.zeros((4, 2, 4))
+    offsets[1, 1, 2] = 9
+    offsets[[0, 2], 0, 0] = 20  # in other slices
     quality = {"conclusive": True, "pairs": [], "exceeding": [1], "limits": {"jitter": 1}}
-    quality |= {"regions": {"offsets": offsets.tolist()}, "field": [[0, 100], [0, 200]]}
+    quality |= {"regions": {"offsets": offsets.tolist()}, "field": [[10, 110], [20, 180]]}
     write_json(layout.alignment_quality(tmp_path, "a"), quality)
     (displaced,) = findings.dataset_findings(tmp_path, "a")
-    assert displaced.region == (50, 100, 0, 100)
+    assert displaced.region == (60, 110, 100, 140)

@@ -52,15 +52,16 @@ def plan(tmp_path, monkeypatch):
     return read_plan(layout.plan(layout.RESULTS, "a", "m"))
 
 
-def test_result_without_a_paragraph_gets_one_for_its_readers_but_is_not_changed(plan):
+def test_stored_result_keeps_its_paragraph_or_the_lack_of_one_until_it_is_made_anew(plan):
     paragraph = history.read_methods_paragraph(plan.restored)
     assert "linear interpolation" in paragraph and paragraph in history.missing_description(plan.restored)
     assert paragraph not in history.result_description(plan)
 
-
-def test_repeated_job_keeps_the_paragraph_of_an_earlier_version(plan):
     earlier = "Restored by emdiffuse 0.0.1, in µm."
     pyramid(plan, history.cited_origin(plan) + methods_entry(earlier))
     assert history.result_description(plan).endswith(earlier)
     assert history.read_methods_paragraph(plan.restored / "zarr.json") == earlier
     assert history.missing_description(plan.restored) == ""
+
+    other_result = plan.but(facts=plan.facts.but(made=RESTORED))
+    assert history.result_description(other_result).endswith(paragraph)

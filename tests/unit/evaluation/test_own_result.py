@@ -15,9 +15,11 @@ from typer.testing import CliRunner
 
 from emdiffuse.cli import app
 from emdiffuse.config import Restoration, layout
+from emdiffuse.config.shipped import model_folder
 from emdiffuse.evaluation import own_result
 from emdiffuse.evaluation.findings import loss_warnings
 from emdiffuse.evaluation.own_result import compare_result, load_or_compare
+from emdiffuse.restoration.output.stitch import pyramid
 from emdiffuse.restoration.planning.plan import read_plan
 from emdiffuse.restoration.planning.planner import make_plan
 from emdiffuse.runtime.progress import logger
@@ -42,9 +44,10 @@ def fine_tissue(shape):
 def restored_copy(folder, measured, mask=None, **facts):
     """Return the plan of a stack whose slices lie two pixels apart, and are each repeated in its result."""
     volume = write_volume(folder / "a.ome.zarr", np.float32(measured), (20, 10, 10), thickness=1, **facts)
-    run("import-weights", "linear", "--task", "vemdiffuse-i", "--out", folder / "m")
     settings = Restoration(dataset="a", model="m", sampler={"denoise_first": False})
-    plan = make_plan(volume, folder / "m", settings, folder / "restored/plan.json", tissue_mask=mask)
+    plan = make_plan(
+        volume, model_folder("linear"), settings, folder / "restored/plan.json", tissue_mask=mask
+    )
     put_result(plan, measured)
     return plan
 
@@ -78,6 +81,14 @@ def test_slice_that_has_lost_its_detail_is_reported(tmp_path, caplog):
     np.testing.assert_allclose(comparison.pictures, [measured[2], blurred[2]], atol=1e-3)
     level, text = logged(comparison, caplog)
     assert level == "WARNING" and "slice 2 " in text
+    summary = comparison.as_json()
+    assert (summary["wiped"], summary["compared_fraction"]) == ([2], 1) and summary["least_kept"] < 0.5
+
+    # The saved comparison outlasts the input.
+    pyramid(plan)
+    assert load_or_compare(plan).warning == comparison.warning
+    shutil.rmtree(plan.input)
+    assert load_or_compare(plan).as_json() == summary
 
 
 def test_result_is_compared_only_within_its_tissue_mask(tmp_path):
@@ -109,16 +120,16 @@ def test_tissue_of_adjacent_slices_is_missed_but_not_the_noise_of_a_copy(tmp_pat
     assert ("the adjacent slices show" in compare_result(plan).warning) != is_copy
 
 
-@pytest.mark.slow
 def test_windows_of_a_large_stack_take_turns_and_their_fraction_is_stated(tmp_path, monkeypatch, caplog):
-    """Only one of two windows is compared, and the second slab of 32 slices takes the other."""
-    monkeypatch.setattr(own_result, "FULLY_COMPARED_PIXELS", 1)
-    measured = fine_tissue((64, 96, 1024))
+    """Only one of two windows is compared, and the second slab of two slices takes the other."""
+    for name, value in {"FULLY_COMPARED_PIXELS": 1, "WINDOW_SIDE": 128, "SLAB_DEPTH": 4}.items():
+        monkeypatch.setattr(own_result, name, value)
+    measured = fine_tissue((4, 128, 256))
     plan = restored_copy(tmp_path, measured)
-    measured[..., 512:] = gaussian_filter(measured[..., 512:], (0, 3, 3))
+    measured[..., 128:] = gaussian_filter(measured[..., 128:], (0, 3, 3))
     put_result(plan, measured)
     comparison = compare_result(plan)
-    assert np.isfinite(comparison.kept).all() and len(comparison.wiped) == 32
+    assert np.isfinite(comparison.kept).all() and comparison.wiped.tolist() in ([0, 1], [2, 3])
     assert "50 % of each slice" in logged(comparison, caplog)[1]
 
 

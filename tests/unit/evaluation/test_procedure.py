@@ -1,10 +1,12 @@
 """The paragraph for a methods section names the data, exactly the steps that took place, and the models."""
 
 import re
+import shutil
 from dataclasses import replace
 from fractions import Fraction
-from types import SimpleNamespace
+from pathlib import Path
 
+import exhaustive
 import numpy as np
 import pytest
 from helpers import write_volume
@@ -19,7 +21,7 @@ from emdiffuse.evaluation.procedure import CitedModel, RestorationProcedure, che
 from emdiffuse.evaluation.report.methods import describe_model_origin
 from emdiffuse.models.description import model_provenance, read_description, weights_hash
 from emdiffuse.models.importing import import_model
-from emdiffuse.restoration.planning.planner import BLENDED_ESTIMATOR, CUBIC_ESTIMATOR
+from emdiffuse.restoration.planning.planner import BLENDED_ESTIMATOR, CUBIC_ESTIMATOR, make_plan
 from emdiffuse.restoration.planning.provenance import restoration_provenance
 from emdiffuse.stores.facts import DenoisingSummary, RestoredMetadata, VolumeMetadata
 from emdiffuse.stores.findings import Finding
@@ -97,7 +99,7 @@ def test_enlarged_images_have_both_pixel_sizes():
     assert images.summary().startswith("The images (6 nm pixels) were enlarged to 2 nm pixels")
 
 
-@pytest.mark.parametrize("version", version_names("vemdiffuse"))
+@pytest.mark.parametrize("version", exhaustive.marked(version_names("vemdiffuse"), step=5))
 def test_imported_model_is_cited_as_its_shipped_version_also_in_the_provenance(version, tmp_path):
     import_model(model_folder(version), "vemdiffuse-i", tmp_path)
     cited = cite_model(tmp_path, "m", weights_hash(tmp_path))
@@ -227,6 +229,7 @@ FINDINGS = (
             restored(ImageStack(2), sampler={"neighbours": True, "strength": 0}, shown_inverted=1, **IMAGES),
             [],
         ),
+        (restored(source={"corrected": {"repaired": 1}, "evened": True}), ["Damaged regions", "brightness"]),
         (restored(source={"positions": (0, 1)}), ["The slices were placed at their stated positions"]),
         (restored(ImageStack(2), source={"positions": (0, 1)}), []),
         (
@@ -284,22 +287,25 @@ def test_checksums_are_those_of_the_weights_that_contributed():
     ]
 
 
-def test_procedure_of_a_store_outlasts_its_input(tmp_path, monkeypatch):
-    results, voxels = tmp_path / "results", np.zeros((1, 2, 2), np.uint8)
-    store = write_volume(layout.restored_store(results, "a", "m"), voxels, (5, 5, 5), model="m", weights="w")
-    source = write_volume(layout.registered_store(results, "a"), voxels, (20, 5, 5), destriped=True)
-    (tmp_path / "model").mkdir()
-    plan = SimpleNamespace(model="model", input=source.relative_to(tmp_path), grid=SimpleNamespace(z=THIN))
-    monkeypatch.setattr(procedure, "read_plan", lambda path: plan)
-    monkeypatch.setattr(procedure, "denoising_summary", lambda plan: denoising())
+def test_procedure_of_a_store_outlasts_its_input_and_the_move_of_its_project(tmp_path, monkeypatch):
+    project = tmp_path / "project"
+    project.mkdir()
+    monkeypatch.chdir(project)
+    voxels = np.zeros((3, 16, 16), np.uint8)
+    source = write_volume(layout.registered_store(layout.RESULTS, "a"), voxels, (20, 5, 5), destriped=True)
+    model = shutil.copytree(model_folder("linear"), Path("model"))
+    plan = make_plan(
+        source, model, Restoration(dataset="a", model="m"), layout.plan(layout.RESULTS, "a", "m")
+    )
+    write_volume(plan.restored, voxels, (5, 5, 5), model="m", weights="w")
     decision = stage_provenance("decide", "a", {"instrument": Instrument.fib_sem.value})
-    write_with_backup(store.with_name("steps.json"), {"made": decision.as_json()})
+    write_with_backup(plan.restored.with_name("steps.json"), {"made": decision.as_json()})
 
-    steps = procedure.read_procedure(store)
-    assert steps.summary().startswith("The FIB-SEM stack (5 x 5 x 20 nm) was denoised (first) and ")
+    steps = procedure.read_procedure(plan.restored)
+    assert steps.summary().startswith("The FIB-SEM stack (5 x 5 x 20 nm) was ")
     assert (steps.details(), steps.model) == (["Stripes were removed."], CitedModel("m", "w"))
-
-    copy = layout.metadata_copy(results, source)
+    copy = layout.metadata_copy(layout.RESULTS, source)
     copy.mkdir(parents=True)
     (source / "zarr.json").rename(copy / "zarr.json")
-    assert procedure.read_procedure(store) == steps
+    monkeypatch.chdir(tmp_path)
+    assert procedure.read_procedure(project.rename(tmp_path / "moved") / plan.restored) == steps

@@ -51,7 +51,7 @@ def test_new_methods_and_metrics_are_missing_from_earlier_baselines():
     ],
 )
 def test_deleted_input_is_not_converted_again_only_to_check_an_enlargement(
-    tmp_path, monkeypatch, scale, absent, is_needed
+    tmp_path, scale, absent, is_needed
 ):
     config = SimpleNamespace(
         task_of=lambda item: SimpleNamespace(scale=scale),
@@ -59,9 +59,8 @@ def test_deleted_input_is_not_converted_again_only_to_check_an_enlargement(
         shown_stores=lambda item: ["a", "b"],
         is_checked=lambda item: True,
     )
-    monkeypatch.setattr(
-        provenance, "is_finished", lambda store: absent == "deletion" or store.name.startswith("b")
-    )
+    for name in "ab" if absent == "deletion" else "b":
+        record(layout.registered_store(tmp_path, name) / "zarr.json")
     record(layout.restored_store(tmp_path, "a", "m") / "zarr.json")
     if absent != "excerpt":
         excerpt = layout.excerpt(tmp_path, "a", "m")

@@ -12,9 +12,9 @@ from emdiffuse.stores.volume import open_volume
 
 def test_second_scan_gives_the_error_although_the_noise_is_larger_and_uneven(tmp_path):
     random = np.random.default_rng(0)
-    clean = np.broadcast_to(np.linspace(30, 220, 256), (2, 256, 256))
+    clean = np.broadcast_to(np.geomspace(30, 220, 256), (2, 256, 256))
     noise = clean / 20 * np.array([1, 2])[:, None, None]
-    uncertainty = np.float32(noise)
+    uncertainty = np.float32(noise)  # so an error of half the noise has a relative square of 0.25
     images = {
         "input": random.normal(clean, noise),
         "truth": random.normal(clean, noise),

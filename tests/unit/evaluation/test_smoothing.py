@@ -9,18 +9,11 @@ from helpers import without_bm3d, write_volume
 from scipy.ndimage import gaussian_filter
 
 from emdiffuse.core.slice_grid import ImageStack, SliceGrid
-from emdiffuse.evaluation import smoothing
 from emdiffuse.evaluation.comparison import EvaluationData
 from emdiffuse.evaluation.evaluate import evaluate
 from emdiffuse.evaluation.smoothing import Smoothing, tune_smoothing
 from emdiffuse.stores.facts import VolumeMetadata
 from emdiffuse.stores.intensity import cast_to
-
-
-@pytest.fixture(autouse=True)
-def _few_costly_slices(monkeypatch):
-    """Choosing half a million voxels from a tiny volume would take seconds."""
-    monkeypatch.setattr("emdiffuse.evaluation.blocks.MIN_COSTLY_VOXELS", 1)
 
 
 def write_case(folder, truth, task, **facts):
@@ -69,45 +62,33 @@ def data_of(source, truth, grid, **facts):
 
 
 @pytest.mark.parametrize(
-    ("facts", "scale", "count"),
+    ("facts", "scale", "is_stack"),
     [
-        ({}, 1, 2),
-        ({"missing": (1,)}, 1, 1),
-        ({"kind": "images"}, 1, 1),
-        ({"kind": "images", "degraded": {"every": 1}}, 1, 2),
-        ({"kind": "images", "degraded": {"every": 1}}, 2, 1),
+        ({}, 1, True),
+        ({"missing": (1,)}, 1, False),
+        ({"kind": "images"}, 1, False),
+        ({"kind": "images", "degraded": {"every": 1}}, 1, True),
+        ({"kind": "images", "degraded": {"every": 1}}, 2, False),
     ],
 )
-def test_only_a_complete_stack_is_also_smoothed_along_z(monkeypatch, facts, scale, count):
-    monkeypatch.setattr(smoothing, "best_sigmas", lambda error, count: (0.5,) * count)
-    data = data_of(
-        np.ones((2, 4, 6), np.uint8), np.ones((2, 4 * scale, 6 * scale), np.uint8), ImageStack(2), **facts
-    )
-    assert tune_smoothing(data) == Smoothing("input" if scale == 1 else "cubic", *(0.5,) * count)
+def test_only_a_complete_stack_is_also_smoothed_along_z(facts, scale, is_stack):
+    """The truth is flat, so every filter lowers the error."""
+    noisy = np.random.default_rng(0).integers(50, 150, (3, 6, 8), np.uint8)
+    truth = np.full((3, 6 * scale, 8 * scale), 100, np.uint8)
+    tuned = tune_smoothing(data_of(noisy, truth, ImageStack(3), **facts))
+    assert tuned.interpolation == ("input" if scale == 1 else "cubic")
+    assert tuned.sigma_xy > 0 and (tuned.sigma_z > 0) == is_stack
 
 
-def test_tuning_minimises_the_mean_logarithm_of_the_errors_of_the_generated_slices(monkeypatch):
-    """The real slices are 0, 80, 160 and 0; cubic interpolation gives 35, 135 and 85 between them."""
-    errors = {}
-
-    def best_sigmas(error, count):
-        errors[error.args[0]] = error(0, 0)
-        return 0, 0
-
-    monkeypatch.setattr(smoothing, "best_sigmas", best_sigmas)
-    truth = np.uint8([0, 34, 80, 133, 160, 88, 0])[:, None, None].repeat(3, axis=2)
-    assert tune_smoothing(data_of(truth[::2], truth, SliceGrid(4, Fraction(2)))) == Smoothing("cubic")
-    expected = {"linear": [6, 13, 8], "cubic": [1, 2, 3]}
-    assert errors == pytest.approx(
-        {name: 2 * np.log(np.divide(e, 255)).mean() for name, e in expected.items()}
-    )
-
-
-def test_filter_is_tuned_on_twelve_generated_slices_of_four_blocks():
-    data = SimpleNamespace(grid=SliceGrid(65, Fraction(4)), shape=(257, 3, 5))
-    boxes, scored = zip(*smoothing._tuning_boxes(data), strict=True)
-    assert boxes == tuple(np.s_[z + 1 : z + 16, 0:3, 0:5] for z in (0, 64, 128, 192))
-    assert scored[1].tolist() == [0, 1, 2, 4, 5, 6, 8, 9, 10, 12, 13, 14]
+@pytest.mark.parametrize("interpolation", ["linear", "cubic"])
+def test_tuning_finds_the_filter_that_made_the_generated_slices(interpolation):
+    source = np.random.default_rng(0).integers(0, 256, (4, 10, 14), np.uint8)
+    grid = SliceGrid(4, Fraction(3))
+    truth = Smoothing(interpolation, 1.0).compute(source, grid, np.s_[0:10, 0:10, 0:14], 1)
+    truth[::3] = source  # the real slices would favour no filter at all, if they counted
+    tuned = tune_smoothing(data_of(source, truth, grid))
+    assert tuned.interpolation == interpolation
+    assert tuned.sigma_xy == pytest.approx(1, abs=0.2) and tuned.sigma_z < 0.4
 
 
 def test_sentence_names_the_steps_of_the_filter():

@@ -61,10 +61,10 @@ def test_restoration_is_compared_with_the_reference_and_with_the_best_baseline()
 
 
 def test_resolution_is_compared_on_the_images_that_all_methods_resolve():
-    resolutions = {"nearest": (50, 1), "cubic": (40, 90), "restored": (30, np.nan)}
+    resolutions = {"cubic": (50, 1), "nearest": (40, 90), "restored": (30, np.nan)}
     methods = {name: scores(resolution=values) for name, values in resolutions.items()}
-    assert resolution_gain(methods, GROUPS, ["nearest", "cubic"]) == {
-        "method": "cubic",
+    assert resolution_gain(methods, GROUPS, ["cubic", "nearest"]) == {
+        "method": "nearest",
         "mean": 25,
         "low": None,
         "high": None,
@@ -74,6 +74,6 @@ def test_resolution_is_compared_on_the_images_that_all_methods_resolve():
 
 
 def test_csv_has_the_named_columns_and_no_formulas():
-    result = {"methods": {"-5deg": {"xy": {"psnr": {"mean": -1.5, "low": 0}}}}, "units": {"psnr": "dB"}}
+    result = {"methods": {"-5deg": {"+xy": {"psnr": {"mean": -1.5, "low": 0}}}}, "units": {"psnr": "dB"}}
     heading = "method,plane,unit,mean,identical"
-    assert as_csv(heading, csv_rows(result)) == f"{heading}\n'-5deg,xy,dB,-1.5,0\n"
+    assert as_csv(heading, csv_rows(result)) == f"{heading}\n'-5deg,'+xy,dB,-1.5,0\n"

@@ -1,11 +1,12 @@
 """The sentences of a methods paragraph on the training of a model."""
 
 import json
-from types import SimpleNamespace
 
 import pytest
 
+from emdiffuse.config.shipped import model_folder
 from emdiffuse.evaluation import training_history
+from emdiffuse.models.description import read_description
 from emdiffuse.stores.provenance import stage_provenance
 
 RAW = stage_provenance("raw", "a.tif", {})
@@ -13,17 +14,16 @@ MODEL, DENOISER = (stage_provenance("model", name, {"seed": name}, RAW) for name
 
 
 @pytest.fixture
-def sentences(tmp_path, monkeypatch):
+def sentences(tmp_path):
     """A function that returns the sentences on a model that was trained on some data."""
 
     def describe(data=RAW, stage="train", kept_step=30, **settings):
         patches = stage_provenance("patches", "", {"size": 64}, data)
-        description = SimpleNamespace(
-            task="emdiffuse-n",
+        description = read_description(model_folder("emdiffuse-n")).but(
             training={"learning_rate": 0.002, "batch": 8, **settings},
             made=stage_provenance(stage, "", {}, patches, MODEL),
         )
-        monkeypatch.setattr(training_history, "read_description", lambda folder: description)
+        (tmp_path / "model.json").write_text(description.model_dump_json())
         (tmp_path / "metrics.json").write_text(json.dumps({"steps": 50, "outlook": {"kept_step": kept_step}}))
         return list(training_history.training_sentences(tmp_path))
 

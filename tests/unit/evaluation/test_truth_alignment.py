@@ -51,6 +51,10 @@ def test_each_image_has_its_own_shift(specimen, tmp_path, task):
     np.testing.assert_allclose(alignment.shifts, shifts, atol=0.31)
     assert "26.1" in alignment.correction and not alignment.warning
 
+    # The window lacks what the shifts of -22 and +5 rows, and of -3 and +14 columns, move out of the field.
+    edges = [edge for side in alignment.window for edge in (side.start, side.stop)]
+    assert edges == ([22, 91, 3, 82] if task == "emdiffuse-n" else [22, 90, 4, 82])
+
 
 @pytest.mark.slow
 @pytest.mark.parametrize("task", ["emdiffuse-n", "vemdiffuse-i"])
@@ -76,18 +80,18 @@ def test_displaced_truth_scores_like_an_aligned_one(real_medulla, tmp_path, monk
         assert psnr == pytest.approx(scores["xy"]["psnr"]["mean"], abs=0.3), method
 
 
-@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     ("task", "spoil", "words"),
     [
         ("vemdiffuse-i", lambda clean: np.roll(clean, 2, 0), "+2"),
         ("emdiffuse-n", lambda clean: np.roll(clean, -1, 0), "-1"),
         ("emdiffuse-n", lambda clean: ndimage.rotate(clean, 2, (1, 2), reshape=False), "`pairs`"),
-        ("emdiffuse-n", lambda clean: clean[:, ::-1, ::-1], "not aligned"),
+        ("emdiffuse-n", lambda clean: np.random.default_rng(0).permutation(clean, 1), "not aligned"),
     ],
 )
 def test_other_displacements_are_reported(specimen, tmp_path, task, spoil, words):
-    warning = alignment_of(tmp_path, specimen[:17], spoil(specimen[:17]), task).warning
+    clean = specimen[: 17 if task == "vemdiffuse-i" else 5]
+    warning = alignment_of(tmp_path, clean, spoil(clean), task).warning
     assert words in warning
 
 
@@ -103,7 +107,7 @@ def test_simulated_warps_raise_no_alarm(specimen, tmp_path):
 @pytest.mark.parametrize("task", ["emdiffuse-n", "emdiffuse-r", "vemdiffuse-i"])
 def test_aligned_truth_raises_no_alarm(specimen, tmp_path, task, noise):
     kind = "volume" if task == "vemdiffuse-i" else "images"
-    alignment = alignment_of(tmp_path, specimen[:9], specimen[:9], task, noise=noise, kind=kind)
+    alignment = alignment_of(tmp_path, specimen[:5], specimen[:5], task, noise=noise, kind=kind)
     assert not alignment.shifts.any() and not alignment.warning
 
 
@@ -146,3 +150,11 @@ def test_truth_that_must_not_be_moved_stays():
     moved = volume(np.roll(TISSUE, 4, 2))
     assert align_truth(volume(TISSUE), moved, ImageStack(3), 1).shifts.any()
     assert not align_truth(volume(TISSUE), moved, ImageStack(3), 1, move=False).shifts.any()
+
+
+@pytest.mark.parametrize(("kind", "is_reported"), [("images", True), ("volume", False)])
+def test_single_unlike_truth_is_reported_among_images_but_not_in_a_volume(kind, is_reported):
+    truth = TISSUE.copy()
+    truth[1] = truth[1, ::-1]
+    warning = align_truth(volume(TISSUE, kind=kind), volume(truth), ImageStack(3), 1).warning
+    assert ("in 1 of 3 images" in warning) == bool(warning) == is_reported

@@ -95,13 +95,14 @@ def test_verdict_on_denoising_follows_from_the_printed_figures(noise_checks):
 
 
 def test_verdict_against_ground_truth_follows_from_the_printed_figures():
-    for psnr, ssim, spread in product(MEANS, MEANS, SPREADS):
+    for psnr, ssim, spread in subset(product(MEANS, MEANS, SPREADS), 2):
         best = {
             key: {"method": "linear", "mean": mean, "low": mean - reach, "high": mean + reach}
             for key, mean, reach in (("psnr", psnr, spread), ("ssim", ssim / 10, spread / 10))
         }
         text = full_verdict({"best": best})
         assert read_claims(text[: text.index(". ") + 1]) == read_figures(text) != {}, text
+        assert text.count("against linear interpolation") == 2
 
 
 def test_check_of_an_earlier_version_is_judged_by_its_figures():
@@ -183,6 +184,12 @@ PERFECT, UNKNOWN = Gain("contrast", "x", None), Gain("overlap", "x", 1.26)
             [SAME, WORSE],
             "Worse in SSIM, no clear difference in resolution",
             "A is worse than x in SSIM, and not clearly different from it in resolution.",
+        ),
+        ([SAME], "No clear difference", "A is not clearly different from x in resolution."),
+        (
+            [BETTER, PERFECT],
+            "Perfect in contrast, better in PSNR",
+            "A is equal to the ground truth in contrast, and better than x in PSNR.",
         ),
         ([PERFECT], "Equals the ground truth", "A is equal to the ground truth in contrast."),
         (

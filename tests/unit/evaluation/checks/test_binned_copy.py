@@ -23,7 +23,9 @@ def test_penalised_error_is_that_against_a_scan_with_independent_noise(sigma):
     def model(image):
         return enlarge_by_back_projection(gaussian_filter(image, sigma), 2)
 
-    errors = measured(SCAN, model).errors["restored"]
+    region = measured(SCAN, model)
+    errors = region.errors["restored"]
+    assert np.allclose(errors, region.errors["back_projection"]) == (sigma == 0)
     result = model(SCAN.reshape(64, 2, 80, 2).mean((1, 3)))
     true_error = np.mean((result - SECOND_SCAN) ** 2)
     assert np.mean(errors.against_scan + errors.shared_noise) == pytest.approx(true_error, rel=0.06)

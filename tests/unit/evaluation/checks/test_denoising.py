@@ -4,6 +4,8 @@ from dataclasses import replace
 
 import numpy as np
 import pytest
+from PIL import Image
+from scipy.ndimage import gaussian_filter
 
 from emdiffuse.evaluation.checks.denoising import NoiseCheck
 from emdiffuse.evaluation.checks.dense_texture import LostTexture
@@ -14,6 +16,7 @@ from emdiffuse.restoration.planning.probes import ProbeWindow
 
 SCAN = np.array([[13.0, 7, 10, 90]])
 RESTORED = np.full((1, 4), 10.0)
+RAMP = np.tile(np.arange(-16.0, 272, 8).clip(0, 255), (8, 1))
 RESTORE = "Restore it with the same options."
 JUDGE = "Judge by the picture: the removed part should show no membranes or other tissue."
 
@@ -42,10 +45,14 @@ def region(loss=0.1, removed=0.4, reduction=70, z=0, **fields):
     return replace(measurement, **fields)
 
 
-def check(*regions, doubt=0.0, **fields):
-    result = NoiseCheck("scan", "ours", regions or (region(),), **fields)
-    vars(result)["doubt"] = doubt
-    return result
+def check(*regions, **fields):
+    return NoiseCheck("scan", "ours", regions or (region(),), **fields)
+
+
+def grainy(**fields):
+    """Return a region whose grain is not white, so that much of it may be tissue."""
+    scan = gaussian_filter(np.random.default_rng(0).normal(size=(64, 64)), 0.7)
+    return region(scan=scan, restored=0 * scan, usable=scan < np.inf, **fields)
 
 
 def plain_region(structure=4, **fields):
@@ -124,7 +131,7 @@ def test_loss_is_measured_only_if_enough_of_the_detail_is_structure(structure, i
 
 
 def test_image_without_structure_gets_no_verdict():
-    result = check(plain_region(reduction=10), plain_region(reduction=10), doubt=0.3)
+    result = check(plain_region(reduction=10), plain_region(reduction=10))
     assert (result.verdict, result.comparisons, result.better_gaussian) == ("unclear", [], None)
     assert result.remarks == ["The image has too little fine structure beside its noise to measure any loss."]
     assert result.advice == JUDGE
@@ -192,6 +199,7 @@ def test_trained_model_is_compared_with_the_shipped_one():
     result = check(shipped=check(region(reduction=62)))
     assert result.over_shipped.mean == pytest.approx(70 - 62)
     assert "better than the pretrained model" in str(result)
+    assert result.as_json()["over_shipped"]["mean"] == result.over_shipped.mean
 
 
 def test_remarks_name_every_kind_of_damage():
@@ -206,9 +214,9 @@ def test_range_of_the_loss_widens_if_the_regions_disagree():
     assert low < 0.3 < high and check(region(0.3), region(0.3)).limits == pytest.approx((0.3, 0.3))
 
 
-@pytest.mark.parametrize(("reduction", "outcomes"), [(52, []), (100, ["better"])])
+@pytest.mark.parametrize(("reduction", "outcomes"), [(70, []), (140, ["better"])])
 def test_gain_is_stated_only_if_it_exceeds_the_doubt_about_the_noise(reduction, outcomes):
-    result = check(region(0.3, reduction=reduction), doubt=0.2)
+    result = check(grainy(loss=0.3, reduction=reduction))
     assert [gain.outcome for gain in result.comparisons] == outcomes
     assert "cannot tell this grain" in result.remarks[-1]
 
@@ -220,4 +228,25 @@ def test_stack_is_compared_with_the_better_of_two_gaussians(flat, gain, rival):
 
 
 def test_region_that_loses_most_is_named():
-    assert "slice 5" in check(region(0.1), region(0.3, z=5), region(0.2, z=2)).remarks[0]
+    assert (
+        "slice 5, from row 20, column 30" in check(region(0.1), region(0.3, z=5), region(0.2, z=2)).remarks[0]
+    )
+
+
+@pytest.mark.parametrize(
+    ("fields", "shown"),
+    [
+        ({}, {60}),
+        ({"lattice": LostLattice(4, 0.7)}, {90}),
+        ({"invention": InventedDetail(RAMP, RAMP * 0 + 120, 0.01)}, {60, 120}),
+    ],
+    ids=["largest loss", "lattice", "invention"],
+)
+def test_picture_shows_the_region_that_decides(tmp_path, fields, shown):
+    """Each result is flat, and so is known by its grey value."""
+    worst = region(loss=0.3, scan=RAMP, restored=RAMP * 0 + 60)
+    other = region(loss=0.1, scan=RAMP, restored=RAMP * 0 + 90, **fields)
+    check(other, worst).save(tmp_path / "a.png")
+    with Image.open(tmp_path / "a.png") as picture:
+        results = np.array_split(np.asarray(picture), 4, axis=1)[2]
+    assert {grey for grey in (60, 90, 120) if np.mean(results == grey) > 0.05} == shown

@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import numpy as np
 import pytest
+from PIL import Image
 from scipy.ndimage import gaussian_filter
 
 from emdiffuse.evaluation.checks.binned_copy import EnlargedRegion, QuarterErrors
@@ -65,3 +66,12 @@ def test_interval_spans_the_gains_with_and_without_noise_that_may_be_tissue():
     (gain,) = check(replace(region(cubic=(900, 0), projected=(100, 100)), scan=smooth)).comparisons
     assert 10 * np.log10(100 / 50) - 0.01 < gain.low < gain.mean < gain.high
     assert gain.high == pytest.approx(10 * np.log10(200 / 50), abs=0.01)
+
+
+def test_picture_shows_the_region_that_loses_most(tmp_path):
+    """The result of that region is far too dark, and so is shown black."""
+    worst = replace(region(lost=0.3), restored=np.zeros((128, 128)))
+    check(region(), worst, pixel_size=4).save(tmp_path / "a.png")
+    with Image.open(tmp_path / "a.png") as picture:
+        scan, _, result, _ = np.array_split(np.asarray(picture), 4, axis=1)
+    assert np.mean(scan == 0) < 0.1 < 0.5 < np.mean(result == 0)

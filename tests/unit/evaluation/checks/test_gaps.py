@@ -1,9 +1,11 @@
 """The verdict and the remarks of the check on left-out slices, from made-up errors."""
 
+from dataclasses import replace
 from types import SimpleNamespace
 
 import numpy as np
 import pytest
+from PIL import Image
 
 from emdiffuse.evaluation.checks.gaps import GapCheck
 from emdiffuse.evaluation.checks.left_out import LeftOutSlice
@@ -121,3 +123,26 @@ def test_network_that_erases_measured_detail_is_reported(model, is_smoothed, era
     result = check(*BETTER, model=model, section=section(is_smoothed), wiped=(2,), remedy="Use less.")
     assert result.conclusion.endswith(". But it erases measured detail, as [2, 7] lost it.") == erases
     assert (result.advice == "Look at what was removed. Use less.") == erases
+
+
+def test_only_the_quarter_of_a_large_window_that_is_worse_is_named():
+    """The window has 6 x 7 blocks of 32 pixels, and the last blocks take the remainder."""
+    errors = {name: np.full((6, 7), 100.0) for name in ("linear", "smoothed", "restored")}
+    errors["restored"][:3, 3:] = 200
+    large = ProbeWindow(5, slice(10, 210), slice(20, 250))
+    compared = replace(
+        left_out(100), window=large, measured=np.zeros((200, 230)), errors=errors, contrast=errors["linear"]
+    )
+    assert check(compared).worse_regions == [(5, slice(10, 10 + 96), slice(20 + 96, 250))]
+
+
+def test_picture_shows_the_typical_slice_and_the_one_with_the_lowest_gain(tmp_path):
+    """Each result is flat, with a grey value that equals its error."""
+    measured = np.kron([[0.0, 255]], np.ones((8, 8)))
+    slices = [replace(left_out(error), measured=measured) for error in (50, 150, 40, 60, 80)]
+    for compared in slices:
+        compared.images["restored"] = 0 * measured + compared.errors["restored"].mean()
+    check(*slices).save(tmp_path / "a.png")
+    with Image.open(tmp_path / "a.png") as picture:
+        results = np.array_split(np.asarray(picture), 3, axis=1)[-1]
+    assert [grey for grey in (40, 50, 60, 80, 150) if np.mean(results == grey) > 0.05] == [60, 150]

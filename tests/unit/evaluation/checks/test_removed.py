@@ -2,9 +2,12 @@
 
 import numpy as np
 import pytest
+from scipy.ndimage import gaussian_filter
 
 from emdiffuse.evaluation.checks import removed
+from emdiffuse.evaluation.checks.denoising import NoiseCheck
 from emdiffuse.evaluation.checks.removed import RemovalMeasurement
+from emdiffuse.evaluation.checks.second_scan import fine_structure
 
 NOISE, OTHER_NOISE = np.random.default_rng(0).normal(0, 4, (2, 48, 64))
 
@@ -54,3 +57,24 @@ def test_wide_region_without_noise_is_not_measured():
     scan[:, 70:110] = 100
     usable = removed.sample_noise(scan, keeping(0.3)).usable
     assert not usable[:, 70:110].any() and usable[:, :40].all()
+
+
+def test_estimates_agree_with_what_the_clean_image_shows_also_beside_a_hole():
+    random = np.random.default_rng(1)
+    clean = 100 + 150 * gaussian_filter(random.normal(size=(128, 192)), 3)
+    scan = random.normal(clean, 10)
+    clean[:, 150:] = scan[:, 150:] = 100
+    measured = removed.measure_removal(None, scan, *2 * [lambda image: gaussian_filter(image, 1.4)])
+    result = NoiseCheck("scan", "ours", (measured,))
+
+    def mean_product(first, second):
+        return np.mean(first * second, where=measured.usable)
+
+    error, noise = measured.restored - clean, scan - clean
+    reduction = 100 * (1 - mean_product(error, error) / mean_product(noise, noise))
+    assert result.error_reduction() == pytest.approx(reduction, abs=5)
+    assert result.error_reduction(sigma=1.4) == pytest.approx(result.error_reduction())
+    structure, kept = fine_structure(clean), fine_structure(measured.restored)
+    lost = 1 - mean_product(kept, structure) / mean_product(structure, structure)
+    assert result.weakening == pytest.approx(lost, abs=0.08)
+    assert result.noise == pytest.approx(10, rel=0.1)

@@ -1,5 +1,7 @@
 """A loss of detail in a section is noticed and located, and a section that cannot be judged says so."""
 
+from functools import cache
+
 import numpy as np
 import pytest
 from scipy.ndimage import gaussian_filter
@@ -15,6 +17,7 @@ PATCH = np.s_[192:288, 96:192]
 """One region of the window, whose centre lies at x = 144 and y = 752 in the slice."""
 
 
+@cache
 def random_field(seed, sigma):
     field = gaussian_filter(np.random.default_rng(seed).normal(size=SHAPE), sigma)
     return field / field.std()
@@ -66,7 +69,7 @@ def test_loss_is_judged_in_the_section_and_in_each_region(fraction, box, is_wipe
 def test_adjacent_slices_judge_a_grainy_section(result):
     section = grainy_section(RESULTS[result], adjacent_tissue=tissue())
     assert section.is_judged
-    assert section.is_smoothed == (result != "the truth")
+    assert section.is_smoothed == section.may_be_smoothed == (result != "the truth")
 
 
 @pytest.mark.parametrize("result", ["the truth", "a blur"])

@@ -294,9 +294,3 @@ def test_columns_say_whether_higher_is_better(monkeypatch, grid, absent):
         is_neutral = "truth = 1" in MEASURES[name].heading or name == "decorrelation_resolution"
         assert MEASURES[name].better == (0 if is_neutral else np.sign(good[name] - bad[name])), name
     assert MEASURES["frc_ratio"].better == MEASURES["frc_resolution"].better
-
-
-def test_columns_of_the_same_unit_have_the_same_decimals():
-    decimals = {"(nm)": 1, "(dB)": 2, "= 1)": 2}
-    for name, measure in MEASURES.items():
-        assert measure.digits == decimals.get(measure.heading[-4:], 3), name

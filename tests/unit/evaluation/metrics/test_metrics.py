@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-from itertools import product
 
 import numpy as np
 import pytest
@@ -230,6 +229,7 @@ def test_sums_over_half_the_spectrum_equal_those_over_all_of_it(shape):
 
 @pytest.mark.parametrize("cut", [0.1, 0.2, 0.35])
 @pytest.mark.parametrize("shape", [(128, 160), (48, 64, 64)])
+@pytest.mark.each_value_once
 def test_correlation_resolution_finds_the_shared_band_limit(shape, cut):
     """Two images share only the frequencies below the cut-off; found to about one and a half rings."""
     common, unshared = band(shape, cut)
@@ -265,30 +265,9 @@ def test_correlation_resolution_takes_the_first_crossing_between_occupied_rings(
     assert 1 / metrics.correlation_resolution(sums) == pytest.approx(4.5 * 3 / 7 / 128)
 
 
-def test_decorrelation_takes_the_finest_peak_of_25_high_pass_filters():
-    """Descloux's method as plain loops, on uneven spectra that fade into noise at different rates."""
-    frequencies = (np.arange(64) + 0.5) / 128
-    count = np.arange(1.0, 65)
-    filters = [1 - np.exp(-2 * (np.pi * sigma * frequencies) ** 2) for sigma in np.geomspace(0.5, 32, 24)]
-
-    def peak(amplitudes):
-        curve = np.cumsum(count * amplitudes) / np.sqrt(count @ amplitudes**2 * np.cumsum(count))
-        for ring in np.argsort(-curve):
-            if curve[ring] - curve[ring:].min() >= 1e-3:
-                return ring
-        return 0
-
-    random = np.random.default_rng(0)
-    for width, signal in product([0.02, 0.05, 0.1, 0.2], [1, 3, 10, 30, 100]):
-        amplitudes = (1 + signal * np.exp(-frequencies / width)) * random.uniform(0.7, 1.3, 64)
-        finest = max(peak(amplitudes * gain) for gain in [1, *filters])
-        sums = np.array([0 * count, count * amplitudes**2, 0 * count, count * amplitudes, count])
-        expected = 1 / frequencies[finest] if finest else np.nan
-        assert metrics.decorrelation_resolution(sums) == pytest.approx(expected, nan_ok=True)
-
-
 @pytest.mark.parametrize("cut", [0.1, 0.2, 0.35])
 @pytest.mark.parametrize("noise", [0.05, 0.5])
+@pytest.mark.each_value_once
 def test_decorrelation_finds_the_end_of_the_band_through_noise(cut, noise):
     image = band((192, 192), cut)[0] + noise * np.random.default_rng(2).normal(size=(192, 192))
     assert 1 / metrics.decorrelation_resolution(rings(image, image)) == pytest.approx(cut, abs=0.012)

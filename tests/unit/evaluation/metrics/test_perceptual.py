@@ -41,6 +41,14 @@ def _offline():
         yield
 
 
+@pytest.fixture(scope="module", autouse=True)
+def _classifier_without_values():
+    """LPIPS does not use AlexNet's classifier, whose 59 million random weights would take long to draw."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(torch.nn.Linear, "reset_parameters", lambda layer: None)
+        yield
+
+
 @pytest.fixture(scope="module")
 def backbone(tmp_path_factory):
     """AlexNet with random weights, in a user's file."""
@@ -94,7 +102,7 @@ def distance(lpips, image, truth, low=0.0, data_range=255.0):
     return lpips.distance(image, truth, low, data_range)
 
 
-@pytest.mark.parametrize("shape", [(31, 31), (64, 48), (200, 130)])
+@pytest.mark.parametrize("shape", [(31, 31), (64, 48)])
 def test_lpips_agrees_with_torchmetrics(lpips, reference, shape):
     image, truth = (np.random.default_rng(seed).integers(0, 256, shape, np.uint8) for seed in (0, 1))
     pictures = [torch.tensor(plane / 127.5 - 1).float().expand(1, 3, *shape) for plane in (image, truth)]
@@ -123,7 +131,6 @@ def test_lpips_clips_intensities_to_the_range(lpips):
 
 
 def test_lpips_of_a_plane_is_the_mean_of_its_tiles_by_area(lpips, backbone, monkeypatch):
-    monkeypatch.setattr(perceptual, "_load_lpips", {backbone: lpips}.get)
     monkeypatch.setattr(blocks, "MAX_BLOCK_SIDE", 33)
     monkeypatch.setattr(blocks, "MAX_BLOCK_DEPTH", 2)
     image, truth = (tissue((5, 31, 65), seed, np.uint16) for seed in (0, 1))

@@ -51,12 +51,15 @@ def test_larger_values_lie_higher_and_labels_do_not_overlap():
     chart = line_chart("", {"a": [(0, 25), (40, 36)], "empty": [], "b": [(0, 13), (40, 36.1)]}, "{} steps")
     (left, low), (right, high) = chart["lines"]["a"]
     assert list(chart["lines"]) == ["a", "b"] and left < right and high < low
+    ticks = [(tick["y"], float(tick["text"])) for tick in reversed(chart["ticks"])]
+    assert np.interp([low, high], *zip(*ticks, strict=True)) == pytest.approx([25, 36], abs=0.1)
     assert chart["end"] == "40 steps" and chart["label_y"]["a"] - chart["label_y"]["b"] > 8
 
 
 def test_depth_profile_spans_its_values_and_breaks_at_gaps():
     profile = depth_profile([np.array([2, 12, NAN, 7, 3])])
-    assert (profile["low"], profile["high"], profile["paths"][0].count("M")) == (2, 12, 2)
+    # In a plot of 100 x 1000, the centres of the five slices lie at 100, 300, 500, 700 and 900.
+    assert profile == {"low": 2, "high": 12, "paths": ["M0 100L100 300M50 700L10 900"]}
 
 
 @pytest.mark.parametrize("value", [0.0, 0.5, -10.0])

@@ -3,8 +3,6 @@
 import re
 import shutil
 from dataclasses import asdict, replace
-from fractions import Fraction
-from unittest.mock import Mock
 
 import numpy as np
 import pytest
@@ -12,10 +10,10 @@ from reporting import CONFIG, measure, report, restored_of, run, write
 
 from emdiffuse.config import Config, layout
 from emdiffuse.config.settings import parse
-from emdiffuse.core.slice_grid import ImageStack, SliceGrid
 from emdiffuse.evaluation import blocks
 from emdiffuse.evaluation.provenance import needs_excerpt
 from emdiffuse.evaluation.report import excerpts, pictures, viewer
+from emdiffuse.evaluation.report.write import keep_excerpts
 from emdiffuse.runtime.errors import StoreError
 
 PROJECT = parse(Config, CONFIG)
@@ -63,6 +61,7 @@ def view(folder):
 
 @pytest.mark.parametrize("side", [16, 8])
 def test_excerpt_shows_the_same_voxels_and_is_narrowed_if_there_is_less_room(folder, view, side):
+    expected = {name: view.read(name, view.box) for name in ("input", "cubic", "flow", "smoothed")}
     delete_stores(folder)
     scores = {"smoothing": asdict(view.smoothing)}
     again = excerpts.open_excerpt(PROJECT, ITEM, folder / "results", scores, side)
@@ -71,30 +70,19 @@ def test_excerpt_shows_the_same_voxels_and_is_narrowed_if_there_is_less_room(fol
     assert (again.middle, again.contrast, again.smoothing) == (view.middle, view.contrast, view.smoothing)
     np.testing.assert_array_equal(again.sample, view.sample[margin : 16 - margin, margin : 16 - margin])
     np.testing.assert_array_equal(again.read("truth", view.box), TRUTH[view.box])
-    np.testing.assert_array_equal(again.input.array[9:22, 0:24, 38:122], TRUTH[36:88:4, :, 38:122])
+    for baseline, values in expected.items():
+        np.testing.assert_array_equal(again.read(baseline, view.box), values)
     assert (again.input.array.shape, again.input.facts.stage) == ((31, 24, 160), "register")
     with pytest.raises(StoreError, match="lacks voxels"):
-        again.input.array[9:22, 0:24, 37:122]
+        again.input.array[9:22, 0:24, 0:160]
 
 
-@pytest.mark.parametrize(
-    ("grid", "shown", "needed"),
-    [
-        (SliceGrid(31, Fraction(4)), slice(52, 65), slice(7, 23)),
-        (SliceGrid(31, Fraction(4)), slice(52, 64), slice(7, 22)),
-        (SliceGrid(31, Fraction(4)), slice(4, 120), slice(0, 31)),
-        (ImageStack(31), slice(3, 5), slice(3, 5)),
-    ],
-)
-def test_excerpt_has_the_input_that_the_widest_baseline_reads(grid, shown, needed):
-    view = Mock(grid=grid, scale=2, smoothing=None)
-    view.input.array.shape = (31, 60, 160)
-    assert excerpts._input_region(view, (shown, *np.s_[80:90, 100:120])) == (needed, *np.s_[8:60, 18:92])
-
-
-def test_damaged_excerpt_counts_as_missing(folder, view):
+def test_excerpts_are_kept_on_request_and_count_until_they_are_damaged(folder):
     results = folder / "results"
+    keep_excerpts(PROJECT, [ITEM], results)
+    assert not needs_excerpt(PROJECT, ITEM, results), "the stores still exist"
     delete_stores(folder)
+    keep_excerpts(PROJECT, [ITEM], results)
     assert needs_excerpt(PROJECT, ITEM, results)
     for content in (b"", b"PK\x03\x04 torn"):
         layout.excerpt(results, "thin", "net").write_bytes(content)

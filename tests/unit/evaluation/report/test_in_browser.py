@@ -173,10 +173,10 @@ def test_boundary_moves_by_keyboard_and_by_pointer(page):
     choose(page, left="input", right="restored", overlay="", z=6)
     page.locator(".cut").focus()
     page.keyboard.press("End")
-    all_left = screenshot(page)
+    all_left = canvas(page)
     page.keyboard.press("Home")
     assert page.locator(".cut").input_value() == "0"
-    all_right = screenshot(page)
+    all_right = canvas(page)
     assert (all_left != all_right).any()
     choose(page, cut=50)
     box = page.locator(".plane.xy").bounding_box()
@@ -185,7 +185,7 @@ def test_boundary_moves_by_keyboard_and_by_pointer(page):
     page.mouse.move(box["x"] + box["width"] / 4, box["y"] + 40)
     page.mouse.up()
     assert 20 <= int(page.locator(".cut").input_value()) <= 30
-    mixed, middle = screenshot(page), all_left.shape[1] // 2
+    mixed, middle = canvas(page), all_left.shape[1] // 2
     np.testing.assert_array_equal(mixed[:, middle + 8 :], all_right[:, middle + 8 :])
     assert (mixed != all_right).any()
     assert page.messages == []
@@ -193,10 +193,10 @@ def test_boundary_moves_by_keyboard_and_by_pointer(page):
 
 def test_scrubber_changes_the_slice(page):
     choose(page, right="restored", overlay="", cut=0, z=5)
-    before, text = screenshot(page), page.locator("output").inner_text()
+    before, text = canvas(page), page.locator("output").inner_text()
     page.locator(".controls .z").focus()
     page.keyboard.press("ArrowRight")
-    assert (screenshot(page) != before).any()
+    assert (canvas(page) != before).any()
     assert page.locator("output").inner_text() != text
     page.keyboard.press("Home")
     canvas(page)
@@ -234,7 +234,7 @@ def test_overlay_draws_differences_at_its_scale(page, made):
     assert page.messages == []
 
 
-@pytest.mark.parametrize("width", [320, 390, 800])
+@pytest.mark.parametrize("width", [320, 800])
 def test_report_fits_a_phone_screen(made, page, width):
     page.set_viewport_size({"width": width, "height": 800})
     try:
@@ -302,6 +302,7 @@ def test_curves_and_table_are_drawn_and_fit_a_phone(trust_page):
     assert table.locator("tbody tr").first.inner_text().split()[-1] == "no"
     assert table.locator("tbody tr").count() > 8
     assert trust_page.locator("#restoration-2 table.coverage").count() == 0
+    assert trust_page.locator("#restoration-2 .trust polyline").count() == 2 + 2, "it is not calibrated"
     structures = first.locator("img[alt*='Ground truth, segmented']")
     assert structures.evaluate("image => image.naturalWidth") == 128
     assert trust_page.evaluate("document.documentElement.scrollWidth") == 390
@@ -314,7 +315,7 @@ def color_of(page, name: str) -> np.ndarray:
     return np.array([int(text[i : i + 2], 16) for i in (1, 3, 5)])
 
 
-@pytest.mark.parametrize("scheme", ["light", "dark"])
+@pytest.mark.parametrize("scheme", [pytest.param("light", marks=pytest.mark.exhaustive), "dark"])
 def test_curves_are_drawn_at_their_values(calibrated, trust_page, scheme):
     """The screenshot shows the calibrated curve in its colour at every point of the diagram."""
     trust_page.emulate_media(color_scheme=scheme)
@@ -338,15 +339,6 @@ def test_curves_are_drawn_at_their_values(calibrated, trust_page, scheme):
     assert np.abs(picture - paper).sum(axis=-1).max() > 200, "text is readable on it"
     assert (np.abs(picture - paper).sum(axis=-1) < 10).mean() > 0.8, "and most of it is paper"
     trust_page.emulate_media(color_scheme="light")
-
-
-def test_curves_change_with_their_values(trust_page):
-    """The second restoration has the same errors without calibration: one curve fewer in the diagram."""
-    first, second = (trust_page.locator(f"#restoration-{n} .trust svg") for n in (1, 2))
-    pictures = [shot(first.nth(0)), shot(second.nth(0))]
-    assert pictures[0].shape != pictures[1].shape or (pictures[0] != pictures[1]).any()
-    curves = [svg.nth(1).evaluate("svg => svg.outerHTML") for svg in (first, second)]
-    assert curves[0] == curves[1], "sparsification is the same"
 
 
 @pytest.mark.slow

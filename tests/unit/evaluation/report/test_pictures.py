@@ -144,9 +144,33 @@ def test_viewer_without_truth_offers_the_uncertainty_and_the_other_restoration()
     view = view_of(uncertainty=TRUTH / 10, **{"restored by b": TRUTH})
     data = viewer.build_viewer_data(view, "vemdiffuse-i", None, PLENTY)
     assert (data["overlays"], data["left"]) == (["uncertainty"], "restored by b")
+    assert data["white"] == pytest.approx(14.9, abs=0.3), "nearly the largest uncertainty"
+    assert (data["origin"], data["start"], data["shape"]) == ([0, 2, 3], [6, 5 - 2, 11 - 3], (9, 8, 16))
+    assert data["slices"][3:5] == ["z = 36 nm, generated slice", "z = 48 nm, real slice"]
+
+
+@pytest.mark.parametrize("name", ["input", "restored", "uncertainty"])
+def test_viewer_can_recover_intensities_that_are_not_8_bit_also_beyond_the_contrast(name):
+    arrays = {"input": TRUTH * 10.0, "restored": RESTORED * 10.0, "uncertainty": TRUTH / 10}
+    view = replace(view_of(images=True, **arrays), contrast=(600.0, 1450.0))
+    data = viewer.build_viewer_data(view, "emdiffuse-r", None, PLENTY)
+    sheet = data["sheets"][name]
+    step = (sheet["high"] - sheet["low"]) / 255
+    first_slice = sheet["low"] + step * decoded(sheet["image"])[:8, :16]
+    np.testing.assert_allclose(first_slice, arrays[name][0, 2:10, 3:19], atol=0.51 * step)
+    assert (data["integer"], data["volume"], data["left"]) == (False, False, "input")
+    assert data["step"] == pytest.approx(step) or name == "uncertainty"
 
 
 def test_viewer_with_too_few_bytes_shows_fewer_slices_and_states_its_error():
     view = view_of(truth=TRUTH)
     whole, reduced = (viewer.build_viewer_data(view, "vemdiffuse-i", 7.0, budget) for budget in (PLENTY, 0))
     assert reduced["shape"][0] < whole["shape"][0] and reduced["error"] > whole["error"] == 0
+
+
+def test_truth_is_shown_as_the_evaluation_has_moved_it(tmp_path):
+    run(tmp_path, TRUTH, np.roll(TRUTH, (1, -2), (1, 2)))
+    config = parse(Config, CONFIG)
+    scores = {"truth_shifts": 9 * [[1, -2]]}
+    view = pictures.open_view(config, config.restorations[0], tmp_path / "results", scores, 64)
+    np.testing.assert_array_equal(view.read("truth", np.s_[0:9, 0:11, 2:20]), TRUTH[:, :11, 2:])

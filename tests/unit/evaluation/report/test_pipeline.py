@@ -1,9 +1,11 @@
 """The report says what each stage did, and what it cost."""
 
+import json
+
 import pytest
 from reporting import CALIBRATED, CONFIG
 
-from emdiffuse.config import Config
+from emdiffuse.config import Config, layout
 from emdiffuse.config.settings import parse
 from emdiffuse.evaluation.report import pipeline
 
@@ -31,3 +33,28 @@ def test_address_of_raw_data_is_shown_without_its_query(tmp_path):
     config = parse(Config, CONFIG | {"datasets": CONFIG["datasets"] | {"train": remote}})
     text = str(pipeline.pipeline_rows(config, tmp_path, []))
     assert "c.zarr" in text and "token" not in text
+
+
+@pytest.mark.parametrize(
+    ("metadata", "verbs"),
+    [
+        ({"slices_moved": {"largest": 2}}, ["Aligned"]),
+        ({"kind": "pairs"}, ["Registered"]),
+        ({"kind": "images"}, []),
+    ],
+)
+def test_alignment_is_described_from_the_metadata_that_outlast_a_store(tmp_path, metadata, verbs):
+    kept = layout.metadata_copy(tmp_path, layout.registered_store(tmp_path, "thin"))
+    kept.mkdir(parents=True)
+    (kept / "zarr.json").write_text(json.dumps(metadata))
+    stages = {row["stage"]: row["sentences"] for row in pipeline.pipeline_rows(PROJECT, tmp_path, [])}
+    assert [sentence.split()[0] for sentence in stages.get("Register", [])] == verbs
+
+
+def test_long_list_of_datasets_counts_those_that_it_leaves_out(tmp_path):
+    datasets = {f"stack{number}": CONFIG["datasets"]["thin"] for number in range(20)}
+    restorations = [{"dataset": name, "model": "net"} for name in datasets]
+    config = parse(Config, CONFIG | {"datasets": CONFIG["datasets"] | datasets, "restorations": restorations})
+    stages = {row["stage"]: row["sentences"] for row in pipeline.pipeline_rows(config, tmp_path, [])}
+    (sentence,) = stages["Restore"]
+    assert sentence.endswith(f" and {20 - sentence.count('stack')} more.")

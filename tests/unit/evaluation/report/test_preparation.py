@@ -14,18 +14,20 @@ IMAGES = parse(Config, CALIBRATED)
 GAIN = {"measure": "PSNR", "rival": "", "mean": 2, "low": 1, "high": 3}
 
 
-def test_misaligned_datasets_come_first_and_doubts_are_passed_on(tmp_path, monkeypatch):
+def test_misaligned_datasets_come_first_and_doubts_are_passed_on(tmp_path):
     assert preparation.datasets_with_alignment_section(PROJECT) == ["train"]
     assert preparation.datasets_with_alignment_section(IMAGES) == ["pairs"]
-    monkeypatch.setattr(preparation, "datasets_with_alignment_section", lambda config: config.datasets)
+    model = CONFIG["models"]["net"] | {"datasets": ["train", "other"]}
+    datasets = CONFIG["datasets"] | {"other": CONFIG["datasets"]["train"]}
+    config = parse(Config, CONFIG | {"datasets": datasets, "models": {"net": model}})
     (tmp_path / "registered").mkdir()
-    for name, quality in (("train", {"aligned": True}), ("thin", {"aligned": False, "doubt": "it is odd"})):
+    for name, quality in (("train", {"aligned": True}), ("other", {"aligned": False, "doubt": "it is odd"})):
         layout.alignment_quality(tmp_path, name).write_text(json.dumps(quality))
-    layout.alignment_quality(tmp_path, "thin").with_suffix(".png").write_bytes(b"abc")
-    sections = preparation.alignment_sections(PROJECT, tmp_path)
+    layout.alignment_quality(tmp_path, "other").with_suffix(".png").write_bytes(b"abc")
+    sections = preparation.alignment_sections(config, tmp_path)
     images = [(section["name"], section["image"]) for section in sections]
-    assert images == [("thin", "data:image/png;base64,YWJj"), ("train", None)]
-    assert preparation.spacing_caveats(PROJECT, tmp_path) == ["In thin, it is odd; check its voxel size."]
+    assert images == [("other", "data:image/png;base64,YWJj"), ("train", None)]
+    assert preparation.spacing_caveats(config, tmp_path) == ["In other, it is odd; check its voxel size."]
 
 
 def test_training_is_shown_with_the_metrics_that_it_recorded(tmp_path):

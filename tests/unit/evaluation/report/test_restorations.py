@@ -12,10 +12,14 @@ from reporting import CONFIG, run, write
 from emdiffuse.config import Config, Sampler, layout
 from emdiffuse.config.settings import parse
 from emdiffuse.core.slice_grid import SliceGrid
+from emdiffuse.decision.record import SavedDecision
+from emdiffuse.decision.steps import NO_DENOISING
 from emdiffuse.evaluation.report import restorations
 from emdiffuse.evaluation.report.pictures import RestorationView
+from emdiffuse.runtime.files.atomic import write_json
 from emdiffuse.stores.facts import RestoredMetadata, VolumeMetadata
 from emdiffuse.stores.findings import Finding
+from emdiffuse.stores.provenance import stage_provenance
 
 PROJECT = parse(Config, CONFIG)
 THIN = SliceGrid(3, Fraction(4))
@@ -96,3 +100,27 @@ def test_section_is_made_although_its_excerpt_cannot_be_saved(tmp_path):
     (tmp_path / "results").mkdir()
     (tmp_path / "results/excerpts").touch()
     assert described(tmp_path)["card"]["pictures"]
+
+
+def test_long_table_has_thumbnails_for_all_and_a_section_for_the_most_urgent(tmp_path, monkeypatch):
+    monkeypatch.setattr(restorations, "MAX_DETAILED_SECTIONS", 1)
+    for name in "ab":
+        write(layout.registered_store(tmp_path, name), VALUES[::4], (40, 10, 10))
+        write(layout.restored_store(tmp_path, name, "net"), VALUES, dataset=name, model="net")
+    stacks = {name: {"source": f"{name}.tif", "voxel_size": {"z": 40, "y": 10, "x": 10}} for name in "ab"}
+    items = [{"dataset": name, "model": "net", "decide": True} for name in stacks]
+    config = parse(
+        Config, CONFIG | {"datasets": CONFIG["datasets"] | stacks, "restorations": items, "check": True}
+    )
+    check = {"comparisons": [], "smooths": True, "sentence": "It was tested.", "remarks": []}
+    write_json(layout.check(tmp_path, "b", "net"), check)
+    steps = ("1. fill the gaps with `net`",)
+    made = stage_provenance("decide", "b", {})
+    decision = SavedDecision(steps=steps, model="net", denoising=NO_DENOISING, sampler=Sampler(), made=made)
+    write_json(layout.decision(tmp_path, "b", "net"), decision.as_json())
+
+    sound, wiped = restorations.restoration_rows(config, tmp_path, 10**7, {}, {})
+    assert list(sound.thumbnails["pictures"]) == list(wiped.thumbnails["pictures"]) == ["input", "restored"]
+    assert not sound.section and sound.procedure.grid == THIN
+    assert wiped.section["check"]["sentences"] == ["It was tested."]
+    assert wiped.section["steps"] == ("Fill the gaps with net.",)

@@ -3,7 +3,6 @@
 import shutil
 from dataclasses import replace
 from types import SimpleNamespace
-from unittest.mock import Mock
 
 import numpy as np
 import pytest
@@ -11,10 +10,7 @@ from helpers import write_volume
 from restoring import run
 from simulated import tissue, with_noise
 
-from emdiffuse.config import Sampler
 from emdiffuse.config.shipped import model_folder
-from emdiffuse.core.slice_grid import ImageStack
-from emdiffuse.evaluation.report import samples
 from emdiffuse.evaluation.report.pictures import RestorationView, panel_rows
 from emdiffuse.evaluation.report.samples import diffusion_sample
 from emdiffuse.stores.volume import open_volume
@@ -33,8 +29,7 @@ def view_of(folder, name, model=None, **sampler):
     return RestorationView(volumes, plan.grid.z, np.s_[0:3, 4:44, 8:48], (factor, 20, 20), (0.0, 255.0))
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("name", CASES)
+@pytest.mark.parametrize("name", ["emdiffuse-n", pytest.param("vemdiffuse", marks=pytest.mark.slow)])
 def test_sample_is_that_of_the_restoration(tmp_path, name):
     mean, drawn = view_of(tmp_path / "a", name, uncertainty=True), view_of(tmp_path / "b", name, texture=1)
     sample = diffusion_sample(mean)
@@ -60,20 +55,3 @@ def test_report_needs_no_model(tmp_path):
 def test_only_a_plain_mean_with_a_predicted_error_gets_a_sample(sampler):
     facts = SimpleNamespace(sampler=sampler and SimpleNamespace(**PLAIN | sampler))
     assert diffusion_sample(SimpleNamespace(facts=facts)) is None
-
-
-def test_sample_is_drawn_of_the_shown_plane_with_full_texture(monkeypatch):
-    plan, model = Mock(), Mock()
-    restore = Mock(return_value=(np.array([[[1, 2]]]), None))
-    monkeypatch.setattr(samples, "read_plan", lambda path: plan)
-    monkeypatch.setattr(samples, "open_input", lambda plan: "input")
-    monkeypatch.setattr("emdiffuse.models.inference.RestorationModel.load", lambda folder: model)
-    monkeypatch.setattr("emdiffuse.restoration.running.in_memory.restore_box", restore)
-    restored = Mock()
-    restored.restoration.sampler = Sampler(uncertainty=True, steps=1)
-    view = RestorationView({"restored": restored}, ImageStack(5), np.s_[0:5, 3:4, 6:8], (2, 3, 7), (0, 1))
-    assert diffusion_sample(view).tolist() == [[1, 2]]
-    model.description.resolve.assert_called_once_with(Sampler(uncertainty=True, texture=1))
-    plan.facts.but.assert_called_once_with(sampler=model.description.resolve())
-    plan.but.assert_called_once_with(facts=plan.facts.but(), tiling=samples.SMALL_TILES)
-    restore.assert_called_once_with(plan.but(), "input", model, np.s_[2:3, 3:4, 6:8])

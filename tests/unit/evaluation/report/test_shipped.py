@@ -5,10 +5,12 @@ from dataclasses import asdict, replace
 import pytest
 from reporting import CONFIG
 
-from emdiffuse.config import Config
+from emdiffuse.config import Config, layout
 from emdiffuse.config.settings import parse
 from emdiffuse.evaluation.report import shipped
+from emdiffuse.evaluation.report.files import REQUIRED_KEYS
 from emdiffuse.evaluation.verdict import Gain
+from emdiffuse.runtime.files.atomic import write_json
 
 RIVAL = "the pretrained model"
 
@@ -35,17 +37,19 @@ def test_gain_has_no_interval_without_enough_parts_and_no_value_for_a_perfect_re
     ("ours", "theirs", "is_compared"),
     [("a", "a", True), ("a", "b", False), ("", "", False), (None, "a", False), ("a", None, False)],
 )
-def test_only_evaluations_of_the_same_voxels_are_paired(monkeypatch, ours, theirs, is_compared):
-    def evaluation(results, item):
-        mean, ground = (32, ours) if item.model == "net" else (30, theirs)
-        return None if ground is None else scored(mean, ground=ground)
-
-    monkeypatch.setattr(shipped, "read_evaluation", evaluation)
+def test_best_restoration_is_paired_only_with_an_evaluation_of_the_same_voxels(
+    tmp_path, ours, theirs, is_compared
+):
+    for label, mean, ground in (("net", 32, ours), ("sample", 25, ours), ("old", 30, theirs)):
+        if ground is not None:
+            evaluation = dict.fromkeys(REQUIRED_KEYS, "") | scored(mean, ground=ground)
+            write_json(layout.evaluation(tmp_path, "thin", label), evaluation)
     models = CONFIG["models"] | {"old": {"task": "vemdiffuse-i", "weights": "vemdiffuse"}}
     restorations = [{"dataset": "thin", "model": name} for name in models]
+    restorations.append(restorations[0] | {"name": "sample"})
     config = parse(Config, CONFIG | {"models": models, "restorations": restorations})
     expected = {"thin": Gain("PSNR", RIVAL, 2)} if is_compared else {}
-    assert shipped.gains_on_test_data(config, None) == {"net": expected}
+    assert shipped.gains_on_test_data(config, tmp_path) == {"net": expected}
     assert shipped.shipped_restorations(config, config.restorations[0]) == [config.restorations[1]]
 
 

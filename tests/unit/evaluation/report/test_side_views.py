@@ -8,6 +8,7 @@ import pytest
 
 from emdiffuse.core.slice_grid import ImageStack, SliceGrid
 from emdiffuse.evaluation.report import side_views
+from emdiffuse.stores.array import CHUNK_SHAPE, create_image_array
 
 
 def ramp(*shape):
@@ -51,3 +52,16 @@ def test_each_measured_slice_takes_the_same_height(monkeypatch, grid, depth, sli
     monkeypatch.setattr(side_views, "MAX_HEIGHT", 9)
     plane = side_views.restored_side_view(SimpleNamespace(array=ramp(depth, 4, 8)), grid, 0.6, (0.3, 0.55))
     np.testing.assert_array_equal(plane, 100 * np.array(slices)[:, None] + [22, 23, 24])
+
+
+@pytest.mark.parametrize(("affordable_columns", "level"), [(8, 0), (5, 1), (0, 2)])
+def test_large_result_is_shown_from_its_finest_affordable_level(
+    tmp_path, monkeypatch, affordable_columns, level
+):
+    """Each level holds its own number; reading one row of it decodes the whole height of a chunk."""
+    monkeypatch.setattr(side_views, "MAX_RESTORED_VOXELS", 3 * CHUNK_SHAPE[1] * affordable_columns)
+    levels = [create_image_array(tmp_path / str(n), (3, 4, 8 >> n), np.dtype("u1")) for n in range(3)]
+    for number, array in enumerate(levels):
+        array[:, :, :] = np.full(array.shape, number, np.uint8)
+    plane = side_views.restored_side_view(SimpleNamespace(array=levels[0]), ImageStack(3), 0.5, (0, 1))
+    assert (plane == level).all()

@@ -1,10 +1,13 @@
 """What is found in a stack reaches the report, the tables, the terminal and the files that are handed on."""
 
+import base64
 import csv
 import json
 import shutil
 
 import cv2
+import exhaustive
+import imagecodecs
 import numpy as np
 import pytest
 import tifffile
@@ -18,11 +21,10 @@ from emdiffuse.acquisition.defects import evidence
 from emdiffuse.cli import app
 from emdiffuse.config import Config, layout
 from emdiffuse.config.settings import parse
-from emdiffuse.evaluation.findings import dataset_findings
 from emdiffuse.evaluation.report.charts import MAX_DEPTH_BINS, depth_profile
-from emdiffuse.evaluation.report.pictures import encode_webp_within_budget, picture_bytes
 from emdiffuse.evaluation.report.portraits import load_or_make_portrait
-from emdiffuse.evaluation.report.stacks import all_findings
+from emdiffuse.evaluation.report.restorations import restoration_rows
+from emdiffuse.evaluation.report.stacks import all_findings, stack_sections
 from emdiffuse.project.running.status.ending import print_findings
 from emdiffuse.stores.findings import Finding
 from emdiffuse.stores.volume import open_volume, write_group
@@ -80,6 +82,10 @@ def folder(finished, tmp_path, monkeypatch):
     return tmp_path / "run"
 
 
+def decode_webp(uri):
+    return imagecodecs.webp_decode(base64.b64decode(uri.partition(",")[2]))[..., 0]
+
+
 def rows_of(path):
     return list(csv.DictReader(path.read_text().splitlines()))
 
@@ -100,9 +106,16 @@ def test_findings_are_the_same_everywhere(folder, capsys):
     ]
     assert len(rows) == 13 and float(rows[5]["sharpness"]) < 0.6 * float(rows[4]["sharpness"])
     assert [row["open_findings"] for row in rows_of(folder / "report.csv")] == ["1"]
+    assert float(rows[4]["kept_detail"]) == pytest.approx(100) and 0 < float(rows[4]["least_expected"]) < 100
+    numbers = json.loads((folder / "report.json").read_text())
+    assert [(found["first"], found["open"]) for found in numbers["findings"]] == [
+        (1, False),
+        (5, True),
+        (9, False),
+    ]
+    assert [(row["dataset"], row["wiped"]) for row in numbers["kept_detail"]] == [("a", [])]
 
 
-@pytest.mark.slow
 def test_store_of_an_earlier_version_is_examined_for_the_report(specimen, tmp_path):
     stack = specimen[:26:2, :128, :128].copy()
     stack[3, 40:70, 50:80] = 1
@@ -162,16 +175,6 @@ def test_file_of_enhance_is_viewed_with_its_cropped_input(folder):
     assert len(napari_layers("out.tif", with_raw=True)) == 1
 
 
-def test_failed_alignment_is_a_finding_unless_a_defect_explains_it(folder):
-    offsets = np.zeros((13, 1, 2))
-    offsets[[5, 11], 0, 1] = 50
-    failure = {"conclusive": True, "exceeding": [5, 11], "unrelated": [2, 4], "field": [[0, 96], [0, 96]]}
-    failure |= {"regions": {"offsets": offsets.tolist()}, "limits": {"jitter": 2}}
-    QUALITY.write_text(json.dumps(failure))
-    found = [(each.kind, each.first, each.region) for each in dataset_findings(RESULTS, "a") if each.is_open]
-    assert found == [("unrelated", 2, None), ("blurred", 5, None), ("displaced", 11, (0, 96, 48, 96))]
-
-
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("instrument", "statements"),
@@ -197,15 +200,7 @@ def test_report_shows_mirrored_and_rotated_slices(specimen, tmp_path, monkeypatc
 
 
 @pytest.mark.parametrize(
-    "name",
-    [
-        "a.tif",
-        "a.mrc",
-        "a.h5",
-        "a.ome.zarr",
-        "a.precomputed",
-        pytest.param("slices", marks=pytest.mark.exhaustive),
-    ],
+    "name", exhaustive.marked(["a.ome.zarr", "a.tif", "a.mrc", "a.h5", "a.precomputed", "slices"], 6)
 )
 def test_exported_file_carries_the_paragraph_of_the_report(folder, name):
     paragraph = run("provenance", RESULT).splitlines()[1]
@@ -226,20 +221,30 @@ def test_curve_of_a_long_stack_is_short_and_keeps_a_single_odd_slice():
     assert "L100 600" in path and path.count("L") < 2 * MAX_DEPTH_BINS
 
 
-def test_pictures_shrink_to_their_budget():
-    noise = np.random.default_rng(0).integers(0, 256, (256, 256), np.uint8)
-    assert sum(map(picture_bytes, encode_webp_within_budget([noise, noise], 2000))) <= 2000
-
-
-def test_table_of_slices_never_replaces_a_file_of_the_user(folder):
+def test_section_shows_the_stack_to_scale_and_never_replaces_a_table_of_the_user(folder):
     table = layout.slice_table(RESULTS, "a")
     table.write_text("mine")
-    report(folder, CONFIG)
+    config = parse(Config, CONFIG)
+    findings = all_findings(config, RESULTS)
+    (section,) = stack_sections(
+        config, RESULTS, findings, restoration_rows(config, RESULTS, 10**6, {}, findings)
+    )
     assert table.read_text() == "mine"
+
+    # The result is 96 pixels wide and 37 deep, and the findings are in 3 of its 13 measured slices.
+    assert (section["aspect"], section["stretch"]) == pytest.approx((96 / 37, 1))
+    centres = [100 * (z + 0.5) / 13 for z in (1, 5, 9)]
+    assert sorted(card["middle"] for card in section["findings"]) == pytest.approx(centres, abs=0.1)
+    assert [top + height / 2 for top, height in section["bands"]] == pytest.approx(centres, abs=0.2)
+    assert (section["has_missing"], section["is_older"], section["unlisted"]) == (True, False, 0)
+
+    # Both side views show the same row at the same contrast.
+    acquired, restored = (decode_webp(view).astype(int) for view in section["views"])
+    assert np.abs(acquired[7] - restored[int(7.5 / 13 * len(restored))]).max() <= 1
 
 
 def test_stacks_with_open_findings_come_first(specimen, tmp_path):
-    kinds = {"sound": [], "harmless": ["noisy"], "open": ["noisy", "blank"]}
+    kinds = {"clean": [], "harmless": ["noisy"], "open": ["noisy", "blank"]}
     for name, found in kinds.items():
         findings = [Finding(kind=kind, first=z, last=z) for z, kind in enumerate(found)]
         write_volume(
@@ -247,4 +252,4 @@ def test_stacks_with_open_findings_come_first(specimen, tmp_path):
         )
     restorations = [RESTORATION | {"dataset": name} for name in kinds]
     config = parse(Config, CONFIG | {"datasets": dict.fromkeys(kinds, DATASET), "restorations": restorations})
-    assert list(all_findings(config, tmp_path)) == ["open", "harmless", "sound"]
+    assert list(all_findings(config, tmp_path)) == ["open", "harmless", "clean"]

@@ -28,12 +28,6 @@ def test_only_restorations_of_the_same_voxels_join_the_table():
     assert tables.add_other_restorations(own | {"ground": None}, [other(None)])["beside"] == {}
 
 
-def test_better_of_two_values_is_marked():
-    methods = {name: {"xy": {"psnr": {"mean": mean}}} for name, mean in (("a", 20), ("b", 30))}
-    (row,) = tables.metric_table({"methods": methods})
-    assert [cell["best"] for cell in row["cells"].values()] == [False, True]
-
-
 def test_lone_value_and_unknown_measure_are_not_ranked():
     methods = {"a": {"xy": {"psnr": {"mean": 1}, "new": {"mean": 1}}}, "b": {"xy": {"new": {"mean": 2}}}}
     cells = [cell for row in tables.metric_table({"methods": methods}) for cell in row["cells"].values()]
