@@ -5,9 +5,15 @@ import io
 import numpy as np
 import pytest
 from PIL import Image, ImageDraw, ImageFont
+from scipy.ndimage import maximum_filter
 
 import emdiffuse
-from emdiffuse.imaging.annotations import box_inside_frame, find_annotations
+from emdiffuse.imaging.annotations import (
+    ANTIALIASING_MARGIN,
+    box_inside_frame,
+    find_annotations,
+    find_lettering,
+)
 from emdiffuse.imaging.ground import add_background_noise
 from emdiffuse.imaging.mirroring import Annotations
 from emdiffuse.readers.data_bar import detect_data_bar
@@ -151,19 +157,16 @@ def test_images_without_a_clipped_ground_get_no_noise(kind):
     assert add_background_noise(image, np.zeros(image.shape, bool), seed=0) is None
 
 
-@pytest.mark.parametrize(("level", "stored"), [(256, np.uint8), (-1, np.uint16), (256, np.float32)])
+@pytest.mark.parametrize(("level", "stored"), [(256, np.uint8), (-1, np.uint16)])
 def test_tissue_beside_a_clipped_ground_is_denoised_like_the_rest(level, stored):
+    part = np.s_[70:, :160]
     process = np.abs(X - Y / 2 - 40) < 20
     tissue = process | (110 + 6 * np.sin(X / 30) > Y)
-    image = np.where(tissue, TISSUE, np.clip(level + NOISE / 12, 0, 255).round()).astype(stored)
-
-    def error(pixels):
-        restored = np.asarray(emdiffuse.restore(pixels))
-        return np.std((restored - WAVES)[process & (Y > 140) & (np.abs(X - Y / 2 - 40) < 15)]), restored
-
-    beside_ground, restored = error(image)
-    assert beside_ground < 1.3 * error(TISSUE)[0]
-    np.testing.assert_array_equal(restored[150:, :60], image[150:, :60])
+    image = np.where(tissue, TISSUE, np.clip(level + NOISE / 12, 0, 255).round()).astype(stored)[part]
+    core = ((Y > 140) & (np.abs(X - Y / 2 - 40) < 15))[part]
+    beside_ground, alone = (np.asarray(emdiffuse.restore(pixels)) for pixels in (image, TISSUE[part]))
+    assert np.std((beside_ground - WAVES[part])[core]) < 1.3 * np.std((alone - WAVES[part])[core])
+    np.testing.assert_array_equal(beside_ground[80:, :60], image[80:, :60])
 
 
 @pytest.mark.parametrize("widths", [((30, 0), (12, 0)), ((0, 0), (0, 9)), ((4, 5), (6, 7))])
@@ -200,6 +203,7 @@ def with_strokes(lefts, baselines, height=12):
     ("lefts", "baselines", "height", "is_text"),
     [
         ((50, 58, 66), (90, 90, 90), 12, True),
+        ((50, 58, 66), (90, 91, 90), 12, True),
         ((50, 58), (90, 90), 12, False),
         ((50, 110, 170), (90, 90, 90), 12, False),
         ((50, 58, 66), (90, 96, 102), 12, False),
@@ -207,7 +211,16 @@ def with_strokes(lefts, baselines, height=12):
         ((50,), (90,), 40, True),
         ((0,), (90,), 40, False),
     ],
-    ids=["line", "too few", "too far apart", "no baseline", "specks", "large glyph", "at the edge"],
+    ids=[
+        "line",
+        "uneven line",
+        "too few",
+        "too far apart",
+        "no baseline",
+        "specks",
+        "large glyph",
+        "at the edge",
+    ],
 )
 def test_strokes_are_text_if_they_form_a_line_or_are_large(lefts, baselines, height, is_text):
     image = with_strokes(lefts, baselines, height)
@@ -222,3 +235,67 @@ def test_frame_is_a_few_blank_lines_with_a_straight_edge(rows, ragged, start):
     plane[:rows] = plane[rows, :ragged] = 0
     assert box_inside_frame(plane) == np.s_[start:HEIGHT, 0:WIDTH]
     assert box_inside_frame(plane.T[:, ::-1]) == np.s_[0:WIDTH, 0 : HEIGHT - start]
+
+
+def test_line_of_text_is_covered_with_its_punctuation_and_a_margin_but_a_distant_speck_is_not():
+    image = with_strokes((50, 58, 66), (90, 90, 90))
+    image[88:90, 30:32] = image[88:90, 86:88] = 255  # a full stop on either side
+    text = image == 255
+    image[88:90, 150:152] = 255
+    np.testing.assert_array_equal(find_annotations(image), maximum_filter(text, 2 * ANTIALIASING_MARGIN + 1))
+
+
+@pytest.mark.parametrize(
+    "other",
+    [np.s_[5:195, 20:22], np.s_[120:160, :2], np.s_[130:170, 150:190]],
+    ids=["too tall", "at the edge", "too thick"],
+)
+@pytest.mark.parametrize("rows", [np.s_[:], np.s_[::-1]], ids=["below", "above"])
+def test_ink_that_is_no_glyph_does_not_hide_the_text_beside_it(other, rows):
+    image = with_strokes((90, 98, 106), (90, 90, 90))
+    text = image == 255
+    image[other] = 255 - np.indices(image.shape).sum(0)[other] % 2  # not flat, so it is no box
+    assert find_annotations(image[rows])[text[rows]].all()
+
+
+def test_text_and_a_box_on_one_image_are_both_found():
+    image = with_strokes((50, 58, 66), (90, 90, 90)) // 2 + 40
+    image[-30:] = 255  # brighter than the text, which is the brightest of the rest
+    mask = find_annotations(image)
+    assert mask[image > 150].all() and not mask[100:160].any()
+
+
+@pytest.mark.parametrize(("shape", "is_found"), [((3, 80), True), ((40, 3), False), ((3, 30), False)])
+def test_only_a_long_bar_counts_where_the_tissue_is_clipped_to_the_same_value(shape, is_found):
+    image = TISSUE.copy()
+    image[4::32, 4::32] = 255
+    image[80:, 110:][: shape[0], : shape[1]] = 255
+    assert bool(list(find_lettering(image, np.zeros(image.shape, bool)))) == is_found
+
+
+def test_strokes_among_specks_of_the_same_value_are_no_text():
+    image = with_strokes((50, 58, 66), (90, 90, 90))
+    image[50:72:3, 30:90:2] = image[97:120:3, 30:90:2] = 255
+    assert find_annotations(image) is None
+
+
+def test_soft_or_uneven_strokes_in_clipped_tissue_are_no_text():
+    image = with_strokes((50, 58, 66), (90, 90, 90))
+    strokes = image == 255
+    image[4::32, 4::32] = 255
+    assert find_annotations(image) is not None
+    uneven = np.where(strokes & (Y % 4 > 0), 252, image)
+    soft = np.maximum(image, 220 * maximum_filter(strokes, 5).astype(np.uint8))
+    assert find_annotations(uneven) is None and find_annotations(soft) is None
+
+
+@pytest.mark.parametrize("part", [np.s_[:20], np.s_[:, :20]])
+def test_narrow_image_is_not_searched(part):
+    image = np.pad(TISSUE, ((8, 0), (8, 0)))[part]
+    assert find_annotations(image) is None and image[box_inside_frame(image)].shape == image.shape
+
+
+def test_image_with_values_that_are_not_finite_is_not_searched():
+    image = np.float32(drawn("bar below")[0])
+    image[9, 9] = np.nan
+    assert find_annotations(image) is None

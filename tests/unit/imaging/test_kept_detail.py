@@ -5,7 +5,7 @@ import pytest
 from scipy.ndimage import gaussian_filter
 from scipy.signal import lfilter
 
-from emdiffuse.imaging.kept_detail import compare_detail, compare_shared
+from emdiffuse.imaging.kept_detail import Detail, compare_detail, compare_shared
 
 SHAPE = (256, 256)
 
@@ -105,3 +105,11 @@ def test_evidence_of_a_loss_grows_with_the_root_of_the_area():
     small, large = (compare_shared(*slices, cells) for cells in (quarter, np.ones_like(quarter)))
     assert large.evidence_of_loss(0.2) == pytest.approx(2 * small.evidence_of_loss(0.2), rel=0.2)
     assert large.evidence_of_loss(0.8) < 0 < large.evidence_of_loss(0.2)
+
+
+def test_squares_sum_their_cells_unless_most_of_them_are_not_compared():
+    power = np.array([[1, 2, 0, 0], [3, 4, 5, 0.0]])
+    squares = Detail(power, power / 2, power / 8).in_squares(2)
+    assert squares.power.tolist() == [[10, 11, 0]]
+    assert (squares.kept[0, 0], squares.explained[0, 0]) == (1 / 2, 1 / 8)
+    assert Detail(1, 1, 3).explained == 1

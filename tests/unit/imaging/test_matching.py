@@ -26,13 +26,15 @@ def test_field_is_located_in_the_pixels_of_the_coarse_image(monkeypatch, binned_
     assert (match.ratio, match.corner) == (2, (24 / 2, 40 / 2)) and match.correlation > 0.95
 
 
-@pytest.mark.parametrize(("ratio", "expected"), [(2, 3), (2.5, 1)])
-def test_ratio_is_found_if_another_one_was_expected(ratio, expected):
-    assert match_field(rescale_image(TISSUE, 1 / ratio), FINE, expected).ratio == pytest.approx(
-        ratio, rel=0.02
-    )
+def test_ratio_is_found_if_another_one_was_expected():
+    assert match_field(rescale_image(TISSUE, 1 / 2.5), FINE, 1).ratio == pytest.approx(2.5, rel=0.02)
 
 
 @pytest.mark.parametrize("fine", [0 * FINE, FINE[::-1], FINE[:20, :20]], ids=["blank", "unrelated", "tiny"])
 def test_image_without_enough_common_tissue_matches_nothing(fine):
     assert match_field(COARSE, fine, 2) is None
+
+
+@pytest.mark.parametrize("expected", [2.01, 3])
+def test_whole_ratio_is_preferred_to_similar_ones(expected):
+    assert match_field(COARSE, FINE, expected).ratio == 2

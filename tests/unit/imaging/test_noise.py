@@ -138,3 +138,11 @@ def test_resin_is_measured_if_too_little_tissue_lies_beside_it():
     image = 100 + white(2, (96, 192)) / 10
     image[20:40, 20:40] += 8 * gaussian_filter(white(shape=(20, 20)), 2)
     assert noise.tissue_pixels(image).all()
+
+
+@pytest.mark.parametrize("sigmas", [(0, 1.5), (1.5, 0)])
+def test_noise_that_is_smooth_along_one_axis_is_white_along_the_other(sigmas):
+    streaks = gaussian_filter(white(), sigmas)
+    assert noise.excess_over_white([streaks]) < 0.15
+    spectra = Spectra(streaks)
+    assert noise.noise_power(spectra, [], spectra.imaged)[0] > 0.7 * streaks.var()

@@ -22,3 +22,10 @@ def test_smooth_distortion_is_found_from_an_approximate_flow():
     rough = np.broadcast_to(np.float32([3, -2])[:, None, None], truth.shape).copy()
     flow = refine_flow(fixed, TISSUE, rough, windows=(12, 8))
     assert np.abs(flow - truth)[:, 8:-8, 8:-8].mean() < 0.2
+
+
+def test_speck_in_one_image_does_not_pull_the_flow():
+    moving = ndimage.shift(TISSUE, (0.6, -0.4), mode="nearest")
+    moving[28:33, 40:45] = 9 * TISSUE.std()
+    flow = refine_flow(TISSUE, moving, np.zeros((2, 62, 83), np.float32), windows=(20, 14))
+    assert_allclose(flow[:, 30, 42], (0.6, -0.4), atol=0.16)

@@ -73,3 +73,17 @@ def test_gain_and_offset_of_a_second_scan_are_found_from_the_pixels_without_the_
     statistics = [BlockStatistics(*measure_cells(image, image == 0, step=1)) for image in (first, second)]
     change = measure_intensity_change(*statistics)
     assert (change.gain, change.after) == pytest.approx((1.3, 1.3 * change.before - 20), rel=0.02)
+
+
+@pytest.mark.parametrize("step", [1, 2])
+def test_cells_have_the_mean_and_the_noise_of_their_blocks_unless_they_touch_padding(step):
+    side = 16 * step
+    levels = 100.0 + np.arange(6 * 8).reshape(6, 8)
+    image = np.random.default_rng(0).normal(np.kron(levels, np.ones((side, side))), 4)
+    padding = np.zeros(image.shape, bool)
+    padding[side, 2 * side + 5] = True
+    mean, variance, noise = measure_cells(image, padding, step)
+    levels[1, 2] = np.nan
+    np.testing.assert_allclose(mean, levels.ravel(), atol=1.2)
+    # The mean of a block of 4 x 4 pixels has a sixteenth of their variance.
+    assert (np.nanmean(variance), np.nanmean(noise)) == pytest.approx((1, 1), rel=0.2)

@@ -57,8 +57,8 @@ def test_windows_avoid_the_data_bar(specimen):
 
 
 def test_large_slices_are_surveyed_only_where_needed_and_in_bands(specimen, monkeypatch):
-    monkeypatch.setattr(sampling, "MAX_READ_PIXELS", 2**19)
-    tissue, sizes = np.tile(specimen[:1], (1, 13, 13)), []
+    monkeypatch.setattr(sampling, "MAX_READ_PIXELS", 2**17)
+    tissue, sizes = np.tile(specimen[:1], (1, 7, 7)), []
 
     def read(box):
         sizes.append(tissue[box].size)
@@ -66,9 +66,9 @@ def test_large_slices_are_surveyed_only_where_needed_and_in_bands(specimen, monk
 
     lazy = LazyVoxels(tissue.shape, tissue.dtype, read)
     assert central_windows(lazy, [0], 256, 1) and sum(sizes) <= 256 * 256
-    tissue[:, 400:] = tissue[:, :, :2000] = 0
+    tissue[:, 400:] = tissue[:, :, :900] = 0
     ((_, y, x),) = central_windows(lazy, [0], 256, 1)
-    assert y.stop <= 400 and x.start >= 2000 and max(sizes) <= 2**19
+    assert y.stop <= 400 and x.start >= 900 and max(sizes) <= 2**17
 
 
 def squares(side, shape):
@@ -178,3 +178,29 @@ def test_large_slice_of_resin_has_its_window_in_the_tissue_at_any_scale(specimen
     image[0, :160, :160] = specimen[0, :160, :160]
     ((_, y, x),) = central_windows(unit * image, [0], 96, 1)
     assert y.stop <= 160 and x.stop <= 160
+
+
+def test_window_that_moves_takes_the_widest_part_of_the_tissue_and_keeps_its_size():
+    tissue = cells(np.s_[:5, :5], np.s_[5:, :2], np.s_[-2:, -3:], shape=(10, 16))
+    ((_, y, x),) = central_windows(drawn(10 * tissue)[None], [0], 96, 1)
+    assert (y.stop - y.start, x.stop - x.start) == (96, 96) and max(y.stop, x.stop) <= 5 * 32
+
+
+def test_windows_spread_over_the_tissue_beside_the_resin():
+    stack = drawn(10 * cells(np.s_[:, :5], shape=(12, 16)))[None].repeat(6, 0)
+    zs, rows, columns = zip(*tissue_windows(stack, range(6), 64, 6), strict=True)
+    assert zs == tuple(range(6)) and max(x.stop for x in columns) < 6 * 32
+    assert np.ptp([y.start for y in rows]) > 192
+
+
+def test_field_follows_the_largest_part_of_a_specimen_that_moves_across_the_slice():
+    stack = np.stack([drawn(10 * cells(box, shape=(6, 12))) for box in (np.s_[:2, :2], np.s_[3:, 9:])])
+    y, x = tissue_field(stack, 128)
+    assert y.start >= 64 and x.start >= 256 and y.stop == 192 and x.stop == 384
+
+
+@pytest.mark.parametrize("axis", [0, 1])
+def test_stripes_are_no_tissue(axis):
+    tissue = cells(np.s_[:, 5:])
+    stripes = np.expand_dims(30 * (-1) ** (np.arange(tissue.shape[axis] * 32) // 8), 1 - axis)
+    assert_array_equal(sampling.tissue_mask(drawn(10 * tissue) + stripes)[::32, ::32], tissue)

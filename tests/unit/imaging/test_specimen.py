@@ -4,8 +4,9 @@ import re
 
 import numpy as np
 import pytest
+from scipy import ndimage
 
-from emdiffuse.imaging.specimen import Structure, simulate_specimen
+from emdiffuse.imaging.specimen import VESICLE_RADIUS, Structure, simulate_specimen
 
 
 @pytest.fixture(scope="module")
@@ -52,3 +53,11 @@ def test_every_structure_is_darker_than_the_cytoplasm(specimen):
 def test_specimen_has_every_structure_and_is_mostly_cytoplasm(specimen):
     fractions = {structure: np.mean(specimen.structures == structure) for structure in Structure}
     assert min(fractions.values()) > 0 and max(fractions, key=fractions.get) is Structure.CYTOPLASM
+
+
+def test_organelles_lie_inside_their_cells_and_vesicles_are_small_spheres(specimen):
+    is_border = ndimage.morphological_gradient(specimen.cells, 3) > 0
+    assert set(np.unique(specimen.structures[is_border])) <= {Structure.MEMBRANE, Structure.CYTOPLASM}
+    vesicles, _ = ndimage.label(specimen.structures == Structure.VESICLE)
+    volumes = np.bincount(vesicles.ravel())[1:]
+    assert np.median(volumes) == pytest.approx(4 / 3 * np.pi * VESICLE_RADIUS**3, rel=0.3)

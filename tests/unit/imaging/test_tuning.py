@@ -2,7 +2,7 @@
 
 import pytest
 
-from emdiffuse.imaging.tuning import best_sigmas
+from emdiffuse.imaging.tuning import CANDIDATE_SIGMAS, best_sigmas
 
 
 @pytest.mark.parametrize(("options", "expected"), [({}, (0.72, 0, 4)), ({"largest": 2.4}, (0.72, 0, 2.4))])
@@ -16,3 +16,8 @@ def test_no_filter_is_evaluated_twice():
     tried = []
     assert best_sigmas(lambda sigma: tried.append(sigma) or abs(sigma - 0.5)) == (0.5,)
     assert len(tried) == len(set(tried))
+
+
+def test_search_steps_over_one_worse_candidate():
+    first, second = CANDIDATE_SIGMAS[1:3]
+    assert best_sigmas(lambda sigma: {first: 2, second: 0}.get(sigma, 1)) == (second,)

@@ -3,100 +3,131 @@
 import json
 from dataclasses import replace
 from pathlib import Path
-from unittest import mock
 
 import numpy as np
 import pytest
 import simulated
 import tifffile
 from blank_figures import draw_empty_figure
-from scipy.ndimage import gaussian_filter
 
+from emdiffuse.config.reading import Reading
 from emdiffuse.readers import open_source
 from emdiffuse.readers.arrays import ArraySource
+from emdiffuse.readers.corrected import as_upright
 from emdiffuse.registration import align_stack as module
-from emdiffuse.registration.align_stack import StackOptions, align_stack, aligned, summarise_alignment
-from emdiffuse.registration.stacks.aligned_source import AlignedSource
-from emdiffuse.registration.stacks.estimation import StackAlignment
+from emdiffuse.registration.align_stack import StackOptions, align_stack, aligned
+from emdiffuse.registration.stacks.external_transforms import read_transforms
 from emdiffuse.runtime.errors import ConfigError, OutputError
-from emdiffuse.stores.transforms import SliceTransforms, rigid_matrix
-
-SIZE = (48, 64)
-STILL = SliceTransforms.unmoved(2, SIZE)
-SHIFTED = replace(STILL, matrices=np.stack([np.eye(3), rigid_matrix(SIZE, (0, 3))]))
 
 
-def tissue(seed=0):
-    smooth = gaussian_filter(np.random.default_rng(seed).standard_normal((2, *SIZE)), 2)
-    return (128 + 300 * smooth).clip(1, 255).astype(np.uint8)
+def cut(rows, z=30):
+    """Return slices of 64 x 80 pixels that show the same tissue, each beginning at one of these rows."""
+    return np.stack([simulated.tissue()[z, row : row + 64, :80] for row in rows])
 
 
-@pytest.fixture
-def aligner(tmp_path, monkeypatch):
-    """Enter a folder with `raw.tif`, and return the mock that moves its second slice."""
-
-    def shift(source, *settings, drift):
-        return AlignedSource(source, SHIFTED), StackAlignment(SHIFTED)
-
+@pytest.fixture(autouse=True)
+def _raw(tmp_path, monkeypatch):
+    """Enter a folder with `raw.tif`, and with `moves.json`, which moves its second slice up by 3 rows."""
     monkeypatch.chdir(tmp_path)
-    tifffile.imwrite("raw.tif", tissue())
-    monkeypatch.setattr(module, "aligned", mock.Mock(side_effect=shift))
-    monkeypatch.setattr(module, "slice_spacing", lambda source: 7.0)
+    tifffile.imwrite("raw.tif", cut([3, 0]))
+    Path("moves.json").write_text(json.dumps({"slices": [{}, {"shift": [0, 3]}]}), encoding="utf-8")
     monkeypatch.setattr(module, "draw_alignment", draw_empty_figure)
-    return module.aligned
+
+
+GIVEN = StackOptions(transforms=Path("moves.json"), reading=Reading(auto_correct=False))
 
 
 def names(pattern="*"):
     return sorted(path.name for path in Path().glob(pattern))
 
 
-@pytest.mark.parametrize(("out", "rows"), [("out.ome.tif", "0:45"), ("out.mrc", "3:48")])
-def test_stack_is_written_with_its_transforms_and_a_figure(aligner, caplog, out, rows):
+@pytest.mark.parametrize(("out", "rows"), [("out.ome.tif", "0:61"), ("out.mrc", "3:64")])
+def test_stack_is_written_with_its_transforms_and_a_figure(caplog, out, rows):
     caplog.set_level("INFO")
-    options = StackOptions("rigid", 2.5, 3, voxel_size=(30, 4, 4), drift="remove")
-    align_stack("raw.tif", Path(out), options)
+    align_stack("raw.tif", Path(out), replace(GIVEN, method="rigid", voxel_size=(30, 5, 4)))
 
-    assert names() == [out, "out.png", "out.transforms.json", "raw.tif"]
-    assert open_source(out).voxel_size == pytest.approx((30, 4, 4))
+    assert names("out*") == [out, "out.png", "out.transforms.json"]
+    result = as_upright(open_source(out))
+    assert result.voxel_size == pytest.approx((30, 5, 4))
+    np.testing.assert_array_equal(result.read(0, 2)[:, :61], cut([3, 3])[:, :61])
     record = json.loads(Path("out.transforms.json").read_bytes())
-    sentence = StackAlignment(SHIFTED).sentence
-    assert (record["stack"], record["method"], record["conclusion"]) == ("raw.tif", "rigid", sentence)
-    assert f"--crop y={rows},x=0:64" in caplog.text  # the second slice has moved by 3 rows
+    assert (record["stack"], record["method"]) == ("raw.tif", "rigid")
+    assert "1 of 2 slices" in record["conclusion"] and record["conclusion"] in caplog.text
+    assert f"--crop y={rows},x=0:80" in caplog.text  # an MRC file counts its rows from the bottom
 
 
 @pytest.mark.parametrize(
-    ("out", "seed", "kept"),
+    ("options", "shift", "is_warned"),
     [
-        ("out.tif", 0, []),
-        ("out.tif", 1, [".json", ".png", ".tif"]),
-        ("out.json", 0, []),
-        ("out.json", 1, [".json", ".png"]),
+        ({}, 0, True),
+        ({"spacing": 1}, -5, False),
+        ({"spacing": 1, "tolerance": 9}, 0, False),
+        ({"drift": "remove"}, -5, False),
     ],
 )
-def test_earlier_outputs_are_kept_only_if_they_show_other_tissue(aligner, out, seed, kept):
-    align_stack("raw.tif", Path(out))
-    tifffile.imwrite("raw.tif", tissue(seed))
-    align_stack("raw.tif", Path(out))
+def test_options_decide_whether_a_jump_is_removed(caplog, options, shift, is_warned):
+    """At the spacing of the voxel size, the field is too small to tell a jump from the motion of tissue."""
+    tifffile.imwrite("raw.tif", cut([0, 0, 0, 5, 5]))
+    options = StackOptions(voxel_size=(8, 4, 4), reading=GIVEN.reading, **options)
+    align_stack("raw.tif", Path("out.json"), options)
+    matrices = read_transforms(Path("out.json"), (5, 64, 80)).matrices
+    assert matrices[3, 1, 2] - matrices[2, 1, 2] == pytest.approx(shift, abs=0.3)
+    assert ("raw.tif: the content jumps" in caplog.text) == is_warned
+
+
+def test_sections_may_differ_in_size_and_leave_out_a_number():
+    Path("sections").mkdir()
+    for number, width in [(0, 80), (1, 77), (3, 80)]:
+        tifffile.imwrite(f"sections/{number}.tif", cut([number])[0, :, :width])
+    Path("moves.json").write_text(json.dumps({"slices": [{}] * 4}), encoding="utf-8")
+    align_stack("sections", Path("out.tif"), GIVEN)
+    np.testing.assert_array_equal(tifffile.imread("out.tif")[[0, 1, 3], :, :77], cut([0, 1, 3])[..., :77])
+
+
+def test_data_bar_is_detected_and_stays_out_of_the_moves_and_the_advised_crop(caplog):
+    caplog.set_level("INFO")
+    bar = np.zeros((24, 128), np.uint8)
+    bar[8:16, 10:100:4] = 255
+    slices = [np.vstack([simulated.tissue()[30, row : row + 128, :128], bar]) for row in (3, 0)]
+    tifffile.imwrite("raw.tif", np.stack(slices))
+    align_stack("raw.tif", Path("out.tif"), StackOptions(transforms=GIVEN.transforms))
+    assert (tifffile.imread("out.tif")[:, 128:] == bar).all()
+    assert "--crop y=0:125,x=0:128" in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("out", "z", "kept"),
+    [
+        ("out.tif", 30, []),
+        ("out.tif", 0, [".json", ".png", ".tif"]),
+        ("out.json", 30, []),
+        ("out.json", 0, [".json", ".png"]),
+    ],
+)
+def test_earlier_outputs_are_kept_only_if_they_show_other_tissue(out, z, kept):
+    align_stack("raw.tif", Path(out), GIVEN)
+    tifffile.imwrite("raw.tif", cut([3, 0], z))
+    align_stack("raw.tif", Path(out), GIVEN)
     assert sorted(Path(name).suffix for name in names("*earlier*")) == kept
 
 
-def test_figure_of_unknown_origin_is_kept(aligner):
+def test_figure_of_unknown_origin_is_kept():
     draw_empty_figure("out.png")
-    align_stack("raw.tif", Path("out.json"))
+    align_stack("raw.tif", Path("out.json"), GIVEN)
     assert len(names("*earlier*.png")) == 1
 
 
 @pytest.mark.parametrize("name", ["out.tif", "out.transforms.json", "out.png"])
-def test_file_of_the_user_is_noticed_before_the_work(aligner, name):
+def test_file_of_the_user_is_noticed_before_the_work(name):
     Path(name).write_bytes(b"mine")
     with pytest.raises(OutputError, match=f"{name}: this file was not written by emdiffuse"):
         align_stack("raw.tif", Path("out.tif"))
-    assert not aligner.called
+    assert names("out*") == [name]
 
 
-def test_output_is_replaced_neither_from_another_stack_nor_if_it_is_an_input_or_was_edited(aligner):
-    align_stack("raw.tif", Path("out.tif"))
-    tifffile.imwrite("other.tif", tissue(1))
+def test_output_is_replaced_neither_from_another_stack_nor_if_it_is_an_input_or_was_edited():
+    align_stack("raw.tif", Path("out.tif"), GIVEN)
+    tifffile.imwrite("other.tif", cut([0, 0], z=0))
     with pytest.raises(OutputError, match=r"out\.tif: this is the alignment of another file"):
         align_stack("other.tif", Path("out.tif"))
     transforms = Path("out.transforms.json")
@@ -105,27 +136,39 @@ def test_output_is_replaced_neither_from_another_stack_nor_if_it_is_an_input_or_
     transforms.write_bytes(transforms.read_bytes().replace(b"elastic", b"by hand"))
     with pytest.raises(OutputError, match="changed after emdiffuse wrote it"):
         align_stack("raw.tif", Path("out.tif"))
-    assert aligner.call_count == 1
-
-
-def test_advised_crop_leaves_out_the_data_bar():
-    source = ArraySource(tissue())
-    source.bar = 8
-    assert summarise_alignment(StackAlignment(SHIFTED), source).endswith("--crop y=0:37,x=0:64.")
-    assert summarise_alignment(StackAlignment(STILL), source).count("--crop") == 0
 
 
 def test_unknown_treatment_of_drift_is_refused():
     with pytest.raises(ConfigError, match="drift: 'fix' is unknown; choose keep or remove"):
-        aligned(ArraySource(tissue()), 1, drift="fix")
+        aligned(ArraySource(cut([0, 0])), 1, drift="fix")
 
 
-def test_saved_alignment_is_reused_only_for_the_same_settings(tmp_path):
-    first = simulated.tissue()[30, :96, :96]
-    source = ArraySource(np.stack([first, first, np.roll(first, 4, axis=1), first, first]))
+def test_saved_alignment_is_reused_only_for_the_same_settings():
+    """The second stack is blank, so it is moved only by the saved transforms of the first."""
+    settings = {"spacing": 5, "method": "shift", "saved": Path("a.npz")}
+    displaced, blank = ArraySource(cut([0, 9, 0])), ArraySource(0 * cut([0, 0, 0]))
+    displaced.odd_slices = blank.odd_slices = "keep"
+    aligned(displaced, **settings)
+    record = Path("a.npz").read_bytes()
+    changes = [
+        {"spacing": 6},
+        {"method": "rigid"},
+        {"tolerance": 2},
+        {"drift": "remove"},
+        {"any_angle": False},
+    ]
+    for change in [{}, *changes]:
+        Path("a.npz").write_bytes(record)
+        _, alignment = aligned(blank, **settings | change)
+        assert alignment.transforms.moved == ([] if change else [1]), change
 
-    def moved(**settings):
-        return aligned(source, 1, "shift", saved=tmp_path / "a.npz", **settings)[1].transforms.moved
 
-    assert moved() == moved() == [2]
-    assert moved(tolerance=9) == []
+@pytest.mark.parametrize(
+    ("method", "row", "missing"), [("if-needed", 0, ()), ("if-needed", 4, (3,)), ("shift", 0, (3,))]
+)
+def test_blank_slice_is_left_out_unless_no_alignment_was_needed(method, row, missing):
+    values = simulated.tissue()[30:34, :64, :80].copy()
+    values[1] = simulated.tissue()[31, row : row + 64, :80]
+    values[3] = 0
+    stack, alignment = aligned(ArraySource(values), 1, method)
+    assert (stack.missing, alignment.transforms.moved) == (missing, [1] if row else [])

@@ -13,6 +13,7 @@ from emdiffuse.readers import open_source
 from emdiffuse.readers.arrays import ArraySource
 from emdiffuse.registration.align_stack import StackOptions, align_stack, aligned
 from emdiffuse.registration.stacks.alignment_check import check_stack
+from emdiffuse.registration.stacks.estimation import estimate_alignment
 from emdiffuse.runtime.errors import DataError
 
 CUTS = [
@@ -134,11 +135,11 @@ def test_chance_match_with_a_farther_slice_hides_no_jump(real_data):
 
 @pytest.mark.parametrize("first", [0, *(pytest.param(z, marks=pytest.mark.exhaustive) for z in (8, 16, 24))])
 def test_chance_agreement_of_coarse_patches_hides_no_jump(real_data, first):
-    volume = tifffile.imread(real_data / "medulla_training2_250.tif")
-    stack = np.zeros((3, 209, 220), np.uint8)
-    stack[0] = volume[first, :209, :220]
-    stack[2] = volume[first + 12, 41:, 30:]
-    _, alignment = aligned(ArraySource(stack), 6)
+    before, after = tifffile.imread(real_data / "medulla_training2_250.tif", key=[first, first + 12])
+    stack = np.stack([before[:209, :220], np.zeros((209, 220), np.uint8), after[41:, 30:]])
+    source = ArraySource(stack)
+    source.missing = (1,)
+    alignment = estimate_alignment(source, 6)
     assert alignment.unrelated or alignment.transforms.moved
 
 

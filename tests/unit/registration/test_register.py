@@ -2,16 +2,17 @@
 
 import json
 from pathlib import Path
-from unittest import mock
 
 import numpy as np
 import pytest
 import simulated
 from blank_figures import draw_empty_figure
 from helpers import write_volume
+from matplotlib.figure import Figure
 
 from emdiffuse.config import Alignment
 from emdiffuse.registration import register_images
+from emdiffuse.registration.figures import draw_gallery
 from emdiffuse.registration.register import move_slices, register
 from emdiffuse.registration.stacks import register_volume
 from emdiffuse.runtime.errors import ConfigError, OutputError
@@ -24,11 +25,10 @@ RIGID = Alignment(method="rigid")
 
 
 @pytest.fixture(autouse=True)
-def gallery(tmp_path, monkeypatch):
-    """Enter an empty folder, and return the mock that draws separate images."""
+def _folder(tmp_path, monkeypatch, caplog):
+    caplog.set_level("INFO")
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(register_images, "draw_gallery", mock.Mock(side_effect=draw_empty_figure))
-    return register_images.draw_gallery
+    monkeypatch.setattr(register_images, "draw_gallery", draw_empty_figure)
 
 
 @pytest.fixture
@@ -47,21 +47,21 @@ def test_separate_images_pass_unchanged(images):
     assert (result.facts.stage, result.made.inputs) == ("register", (read_provenance(STORE),))
     report = json.loads(QUALITY.read_bytes())
     assert (report["dataset"], report["registered"]) == ("cells", result.made.hash)
+    assert "7 separate" in report["conclusion"] == result.facts.alignment["conclusion"]
 
 
-def test_outputs_that_are_up_to_date_are_restored_from_their_copies(images, gallery, caplog):
-    caplog.set_level("INFO")
+def test_outputs_that_are_up_to_date_are_restored_from_their_copies(images, caplog):
     run()
     outputs = {path: path.read_bytes() for path in (OUT / "zarr.json", QUALITY, FIGURE)}
     for path in outputs:
         path.unlink()
     run()
     assert {path: path.read_bytes() for path in outputs} == outputs
-    assert gallery.call_count == 1 and "nothing to do" in caplog.text
+    assert "nothing to do" in caplog.text
 
 
 @pytest.mark.parametrize("change", ["settings", "copy of the figure", "voxels", "store"])
-def test_stage_runs_again_if_a_part_is_outdated_or_lost(images, gallery, change):
+def test_stage_runs_again_if_a_part_is_outdated_or_lost(images, caplog, change):
     run()
     if change == "copy of the figure":
         backup_path(FIGURE).unlink()
@@ -70,7 +70,8 @@ def test_stage_runs_again_if_a_part_is_outdated_or_lost(images, gallery, change)
     elif change == "store":
         write_volume(OUT, VALUES, (50, 4, 4), kind="images")
     run(RIGID.but(tolerance=2.0) if change == "settings" else RIGID)
-    assert gallery.call_count == 2
+    assert "nothing to do" not in caplog.text
+    np.testing.assert_array_equal(open_volume(OUT).array[:, :, :], VALUES)
 
 
 @pytest.mark.parametrize("path", [QUALITY, FIGURE])
@@ -86,9 +87,8 @@ def test_workers_refuse_a_method_that_moves_nothing():
 
 
 def test_workers_move_a_displaced_slice_back_and_then_have_nothing_to_do(monkeypatch, caplog):
-    caplog.set_level("INFO")
     monkeypatch.setattr(register_volume, "draw_alignment", draw_empty_figure)
-    values = np.stack([simulated.tissue()[30, :96, x : x + 96] for x in (0, 0, 4, 0, 0)])
+    values = np.stack([simulated.tissue()[30, :64, x : x + 80] for x in (0, 0, 4, 0, 0)])
     write_volume(STORE, values, (4, 4, 4))
     shift = Alignment(method="shift")
     for share, measure in [((1, 2), True), ((2, 2), True), (None, False), ((1, 2), False), ((2, 2), False)]:
@@ -97,5 +97,18 @@ def test_workers_move_a_displaced_slice_back_and_then_have_nothing_to_do(monkeyp
     np.testing.assert_array_equal(open_volume(OUT).array[2:3, :, 4:], values[:1, :, 4:])
     assert not list(Path().glob(".*.aligning"))
 
+    assert "1 of 5 slices" in caplog.text and "aligned already" not in caplog.text
     move_slices(STORE, shift, OUT, (1, 1))
     assert "aligned already" in caplog.text
+
+
+def test_figure_of_separate_images_shows_some_from_the_first_to_the_last(images, monkeypatch):
+    monkeypatch.setattr(register_images, "draw_gallery", draw_gallery)
+    figures = []
+    monkeypatch.setattr(Figure, "savefig", lambda figure, path, **_: figures.append(figure) or path.touch())
+    run()
+    first, *_, last = figures[0].axes
+    assert (first.get_title(), last.get_title()) == ("image 1", "image 7")
+    for panel, values in [(first, VALUES[0]), (last, VALUES[-1])]:
+        grey = panel.images[0].get_array()[..., 0]
+        assert np.corrcoef(grey.ravel(), values.ravel())[0, 1] > 0.99

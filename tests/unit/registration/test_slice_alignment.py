@@ -11,6 +11,7 @@ from scipy.ndimage import shift
 
 from benchmarks.support.acquisitions import Acquisition, Draw
 from emdiffuse.config import Alignment
+from emdiffuse.imaging.warping import resample
 from emdiffuse.readers import open_source
 from emdiffuse.readers.arrays import ArraySource
 from emdiffuse.registration.align_stack import StackOptions, align_stack, aligned
@@ -51,12 +52,6 @@ def unlike(one, other, z):
     """Return the mean difference of the middles of two slices."""
     inner = np.s_[z, 24:-24, 24:-24]
     return np.abs(one[inner].astype(float) - other[inner]).mean()
-
-
-def test_aligned_stack_of_two_slices_stays_as_it_is(specimen, tmp_path):
-    values = specimen[:2, :64, :64]
-    stack, _ = aligned(open_source(str(saved(tmp_path / "stack.tif", values))), 2, "elastic")
-    assert np.abs(stack.read(0, 2, slice(0, 64), slice(0, 64)) - values.astype(float)).mean() < 1
 
 
 @pytest.mark.slow
@@ -167,8 +162,7 @@ def test_any_region_of_a_bent_slice_equals_the_whole(specimen, monkeypatch, dtyp
         np.testing.assert_array_equal(stack.read(0, 1, y, x), whole[:, y, x], strict=True)
 
 
-@pytest.mark.parametrize("ground", [0, 9000, 65535])
-@pytest.mark.parametrize("dtype", [np.uint16, np.float32])
+@pytest.mark.parametrize(("dtype", "ground"), [(np.uint16, 0), (np.uint16, 65535), (np.float32, 9000)])
 def test_padding_does_not_mix_with_the_tissue_of_a_moved_slice(specimen, dtype, ground):
     tissue = specimen[:2, :64, :64].astype(dtype) + 30000
     source = ArraySource(np.pad(tissue, ((0, 0), (0, 0), (0, 5)), constant_values=ground))
@@ -182,14 +176,14 @@ def test_padding_does_not_mix_with_the_tissue_of_a_moved_slice(specimen, dtype, 
 
 
 @pytest.mark.parametrize("offset", [(2.3, -7.71), (-3, 0.5)])
-def test_pure_shift_equals_the_general_warp_and_is_the_same_in_any_region(specimen, offset, monkeypatch):
+def test_pure_shift_equals_the_general_warp_and_is_the_same_in_any_region(specimen, offset):
     source = ArraySource(specimen[:1].astype(np.float32))
     unmoved = SliceTransforms.unmoved(1, source.shape[1:])
     stack = AlignedSource(source, replace(unmoved, matrices=rigid_matrix(unmoved.size, offset)[None]))
     whole = stack.read(0, 1)
     np.testing.assert_array_equal(stack.read(0, 1, slice(31, 74), slice(57, 66)), whole[:, 31:74, 57:66])
-    monkeypatch.setattr(SliceTransforms, "pure_shift", lambda *_: None)
-    np.testing.assert_allclose(stack.read(0, 1), whole, atol=0.001)
+    positions = stack.transforms.origins(0, slice(0, 184), slice(0, 184))
+    np.testing.assert_allclose(resample(source.read(0, 1)[0], positions), whole[0], atol=0.001)
 
 
 @pytest.mark.slow

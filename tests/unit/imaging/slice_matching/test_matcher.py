@@ -1,17 +1,11 @@
-"""A matcher weighs the matches in several poses and at several levels, whose statistics are given here."""
-
-from dataclasses import dataclass
-from types import SimpleNamespace
+"""A planted motion between two slices is found, in any pose that is allowed."""
 
 import numpy as np
 import pytest
-from scipy.ndimage import gaussian_filter
-from simulated_links import stated_matches
+from scipy.ndimage import gaussian_filter, map_coordinates, rotate
 
-from emdiffuse.imaging.slice_matching import matcher
 from emdiffuse.imaging.slice_matching.matcher import SliceMatcher
 from emdiffuse.imaging.slice_matching.patches import PatchGrid
-from emdiffuse.imaging.slice_matching.poses import Pose
 
 NOISE = np.random.default_rng(0).standard_normal((90, 120), np.float32)
 TISSUE = gaussian_filter(NOISE, 1.5)
@@ -41,116 +35,53 @@ def test_tissue_that_looks_alike_upside_down_does_not_beat_its_control():
     assert not pair.beats_control(0, 1, pair.match(0, 1))
 
 
-@pytest.fixture
-def chosen(monkeypatch):
-    """A function that returns which of the matches in three poses is chosen, if any."""
+@pytest.mark.parametrize("shift", [(1, -2), (7, 3), (-21, 30)])
+def test_shift_is_found_within_and_beyond_the_reach_of_the_patches(shift):
+    matches = matcher_of(TISSUE, np.roll(TISSUE, shift, (0, 1))).match(0, 1)
+    np.testing.assert_allclose(matches.shift, 2 * np.array(shift), atol=0.1)  # the overviews are binned by 2
 
-    def choose(still, nearby=None, rotated=None, beats_control=True, any_angle=True, **settings):
-        statistics = {Pose(): still, Pose(shift=(9, 0)): nearby, Pose(90): rotated}
-        names = dict(zip(statistics, ("still", "nearby", "rotated"), strict=True))
-        monkeypatch.setattr(
-            matcher, "find_nearby_pose", lambda *_, may_rotate: may_rotate and nearby and Pose(shift=(9, 0))
+
+@pytest.mark.parametrize(
+    ("degrees", "any_angle", "may_rotate", "is_found"),
+    [(100, True, True, True), (100, False, True, False), (100, True, False, False), (14, False, True, True)],
+)
+def test_all_angles_are_searched_only_on_request(degrees, any_angle, may_rotate, is_found):
+    first, second = (rotate(TISSUE, angle, reshape=False)[13:77, 24:96] for angle in (0, degrees))
+    matches = matcher_of(first, second, may_rotate=may_rotate).match(0, 1, any_angle)
+    assert (matches is not None) == is_found
+    if is_found:
+        assert np.degrees(np.arctan2(matches.linear[1, 0], matches.linear[0, 0])) == pytest.approx(
+            degrees, abs=0.5
         )
-        monkeypatch.setattr(matcher, "search_all_poses", lambda *_: rotated and Pose(90))
-        pair = matcher_of(TISSUE, TISSUE, **settings)
-        pair._refine_pose = lambda first, second, pose: stated_matches(name=names[pose], **statistics[pose])
-        pair.beats_control = lambda *_: beats_control
-        matches = pair.match(0, 1, any_angle)
-        return matches and matches.name
-
-    return choose
 
 
-def scored(significance, similarity=0.5, **others):
-    return {"significance": significance, "similarity": similarity, **others}
+def test_search_is_repeated_until_it_reaches_the_edges_of_a_turned_slice():
+    """At the edges, the rotation moves the tissue further than one search reaches."""
+    matches = matcher_of(TISSUE, rotate(TISSUE, 8, reshape=False)).match_near(0, 1, np.zeros(2))
+    assert matches.agreement > 0.95 and matches.similarity > 0.9
 
 
-@pytest.mark.parametrize(
-    ("significance", "beats_control", "expected"),
-    [(1, True, None), (1.1, True, "still"), (7.9, False, None), (8, False, "still")],
-)
-def test_control_decides_only_a_doubtful_match(chosen, significance, beats_control, expected):
-    assert chosen(scored(significance), beats_control=beats_control) == expected
+def test_patches_that_move_in_all_directions_match_if_they_beat_their_control():
+    """As between thick sections, the tissue continues, but hardly any patches agree on a motion."""
+    rows, columns = np.indices(TISSUE.shape) // 18
+    directions = np.array([(0, 0), (4, 0), (0, 4), (-4, 0), (0, -4)])
+    motion = np.moveaxis(directions[(rows + 2 * columns) % 5], -1, 0)
+    scattered = map_coordinates(TISSUE, np.indices(TISSUE.shape) + motion, order=1, mode="reflect")
+    matches = matcher_of(TISSUE, scattered).match(0, 1)
+    assert not matches.is_convincing and np.abs(matches.shift).max() < 10
 
 
-@pytest.mark.parametrize(
-    ("still", "nearby", "expected"),
-    [
-        (scored(5, is_convincing=True), scored(20), "still"),
-        (scored(3), scored(4), "still"),
-        (scored(3), scored(4.1), "nearby"),
-        (scored(3), scored(3.1, 0.675), "still"),
-        (scored(3), scored(3.1, 0.68), "nearby"),
-        (scored(3), scored(9, 0.46), "still"),
-        (scored(3), scored(9, 0.47), "nearby"),
-        (scored(3), scored(9, is_broad=False), "still"),
-        (scored(0), scored(2), None),
-        (scored(0), scored(2.1), "nearby"),
-    ],
-)
-def test_other_pose_must_be_clearly_better_in_the_whole_field(chosen, still, nearby, expected):
-    assert chosen(still, nearby) == expected
+def test_coarse_match_stays_if_noise_hides_the_finest_level():
+    smooth = gaussian_filter(NOISE, 3)
+    checks = 9 * np.float32(-1) ** (np.indices(smooth.shape)).sum(0).astype(
+        np.float32
+    )  # they cancel when binned
+    matches = matcher_of(smooth, np.roll(smooth, 2, 0) + checks, binnings=(4, 2)).match(0, 1)
+    assert matches.grid.binning == 4 and matches.shift == pytest.approx((4, 0), abs=0.3)
 
 
-@pytest.mark.parametrize(
-    ("nearby", "settings", "expected"),
-    [
-        (scored(4), {}, "rotated"),
-        (scored(5), {}, "nearby"),
-        (scored(5), {"beats_control": False}, "rotated"),
-        (scored(5, is_convincing=True), {"beats_control": False}, "nearby"),
-        (scored(4), {"any_angle": False}, "nearby"),
-        (scored(5), {"may_rotate": False}, None),
-    ],
-)
-def test_all_angles_are_searched_if_that_is_allowed_and_nothing_nearer_matches(
-    chosen, nearby, settings, expected
-):
-    assert chosen(scored(0), nearby, scored(20), **settings) == expected
-
-
-@pytest.mark.parametrize(
-    ("rotated", "expected"),
-    [(scored(4), None), (scored(4.1), "rotated"), (scored(2.1, 0.7), "rotated"), (scored(2, 0.7), None)],
-)
-def test_other_orientation_needs_a_significant_match_or_clearly_better_correlations(
-    chosen, rotated, expected
-):
-    assert chosen(scored(0), rotated=rotated) == expected
-
-
-@dataclass
-class Round:
-    """The result of one search, which has moved all patches to a shift along x."""
-
-    shift: float
-    significance: float = 9
-    similarity: float = 0.5
-    agreement: float = 0.5
-
-    def affine(self, positions):
-        return positions + np.array([0, self.shift])
-
-
-@pytest.mark.parametrize(
-    ("binnings", "rounds", "expected"),
-    [
-        ((2,), [Round(2.9), Round(4)], 2.9),
-        ((2,), [Round(-3), Round(-4), Round(-5)], -4),
-        ((2,), [Round(4), Round(8), Round(12), Round(16)], 12),
-        ((2,), [Round(4, 1.9), Round(5)], 4),
-        ((2,), [Round(4, 2), Round(5)], 5),
-        ((2,), [Round(4), Round(8, similarity=0.45), Round(9)], 4),
-        ((2,), [Round(4), Round(5, similarity=0.46)], 5),
-        ((8, 2), [Round(1), Round(2, similarity=0.1)], 2),
-        ((8, 2), [Round(1), Round(2, 4)], 1),
-        ((8, 2), [Round(1, 4), Round(2, 3)], 2),
-    ],
-)
-def test_search_is_repeated_until_it_settles_and_a_weak_level_is_the_last_resort(
-    monkeypatch, binnings, rounds, expected
-):
-    results = iter(rounds)
-    monkeypatch.setattr(matcher, "PatchSearch", lambda *_: SimpleNamespace(result=lambda: next(results)))
-    monkeypatch.setattr(SliceMatcher, "run", lambda *_: None)
-    assert matcher_of(TISSUE, TISSUE, binnings=binnings)._refine_pose(0, 1, Pose()).shift == expected
+@pytest.mark.parametrize(("strength", "shift"), [(0.9, (0, 0)), (4, (40, -60))])
+def test_distant_pose_wins_only_if_it_is_clearly_better(strength, shift):
+    """The second slice shows the tissue both in place and at a distance."""
+    double = TISSUE + strength * np.roll(TISSUE, (20, -30), (0, 1))
+    assert matcher_of(TISSUE, double).match(0, 1).shift == pytest.approx(shift, abs=1)

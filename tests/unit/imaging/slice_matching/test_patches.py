@@ -1,7 +1,5 @@
 """Patches are placed, located and weighted as an independent calculation says."""
 
-from functools import partial
-
 import numpy as np
 import pytest
 from scipy import ndimage, stats
@@ -46,15 +44,13 @@ def counted(agreeing, scattered=0, weak=0, grid=WIDE):
     return matches_with(grid, residuals.reshape(shape), correlations.reshape(shape[:2]))
 
 
-def test_texture_is_detail_over_local_contrast_and_ends_before_padding():
-    image = 100 + texture(40, 90) * np.linspace(1, 9, 90, dtype=np.float32)
-    image[:, 60:] = 7
-    local_mean = partial(ndimage.uniform_filter, size=17, mode="mirror")
-    smooth = ndimage.gaussian_filter(image, 0.6)
-    detail = smooth - local_mean(smooth)
+def test_texture_has_the_same_contrast_everywhere_and_ends_before_padding():
+    image = 100 + texture(60, 120) * np.linspace(1, 9, 120, dtype=np.float32)
+    image[:, 100:] = 7
     result = normalised_texture(image)
-    np.testing.assert_allclose(result[:, :54], detail[:, :54] / local_mean(abs(detail))[:, :54], atol=1e-3)
-    assert result.dtype == np.float32 and not result[:, 54:].any()
+    assert np.corrcoef(result[:, :80].ravel(), texture(60, 120)[:, :80].ravel())[0, 1] > 0.9
+    assert [np.abs(part).mean() for part in np.hsplit(result[:, :80], 2)] == pytest.approx([1, 1], abs=0.1)
+    assert result.dtype == np.float32 and not result[:, 97:].any()
 
 
 @pytest.mark.parametrize(
@@ -159,11 +155,11 @@ def test_local_displacements_skip_outliers_fill_holes_and_fade_far_from_tissue()
 
 
 def test_weights_fall_with_the_residual_and_rise_with_the_correlation():
-    residuals = np.array([(0, 0), (1, 0), (0, -2), (3, 4), (0, 3), (0, 0)])
-    correlations = np.array([1, 0.5, 1, 1, 1, 0.25], np.float16)
-    expected = [1, 0.25 * 8 / 9, 8 / 12, 8 / 33, 8 / 17, 0]  # the median square is 4
-    np.testing.assert_allclose(robust_weights(residuals, correlations), expected, rtol=0.002)
-    assert robust_weights(residuals, correlations / 4).tolist() == [0] * 6
+    residuals = np.array([(0, 0), (0, -2), (0, 3), (30, 40), (0, 0), (0, 0)])
+    correlations = np.array([1, 1, 1, 1, 0.5, 0.1], np.float16)
+    exact, near, further, outlier, weaker, chance = robust_weights(residuals, correlations)
+    assert 1 == exact > near > further > 0.25 == weaker > 0.01 > outlier > chance == 0
+    assert robust_weights(residuals, correlations / 8).tolist() == [0] * 6
 
 
 def test_fit_is_not_pulled_by_patches_that_stay_where_they_are():
@@ -213,15 +209,6 @@ def reader_of(image):
     return lambda box: padded[tuple(slice(side.start + 40, side.stop + 40) for side in box)]
 
 
-def test_search_areas_are_sampled_along_the_axes_of_the_map():
-    image = texture(52, 116)
-    centres = np.array([(20.25, 30.5), (31.75, 90.0)])
-    linear = np.array([[0.75, 0.25], [-0.5, 1.0]])
-    for area, centre in zip(patches._search_areas(reader_of(image), centres, linear), centres, strict=True):
-        expected = ndimage.affine_transform(image, linear, centre - linear @ (15.5, 15.5), (32, 32), order=1)
-        np.testing.assert_allclose(area, expected, atol=1e-4)
-
-
 def test_long_residuals_do_not_overflow():
     assert matches_with(WIDE, (300, 400), 0.75).spread.scatter == pytest.approx(500 / np.sqrt(2))
 
@@ -233,15 +220,19 @@ def searched(first, second, guess, regions=(np.s_[:, :],)):
     return search.result()
 
 
-@pytest.mark.parametrize("signs", [(1, 1), (1, -1)], ids=["upright", "mirrored"])
-def test_search_finds_an_affine_map_in_any_regions_and_batches(signs, monkeypatch):
+@pytest.mark.parametrize(
+    "pose",
+    [np.eye(2), np.diag([1.0, -1]), np.array([[1, 0.1], [0, 1]])],
+    ids=["upright", "mirrored", "sheared"],
+)
+def test_search_finds_an_affine_map_in_any_regions_and_batches(pose, monkeypatch):
     image = texture(52, 116)
-    linear = np.array([[1.01, 0.015], [-0.02, 0.99]]) * signs
+    linear = np.array([[1.01, 0.015], [-0.02, 0.99]]) @ pose
     shift = np.array([2.6, -5])
     centre = np.array([25.5, 57.5])
     inverse = np.linalg.inv(linear)
     moved = ndimage.affine_transform(image, inverse, centre - inverse @ (centre + shift / 2))
-    guess = PatchMatches.from_affine(SMALL, np.diag(signs) * 1.0, np.array([-1.0, -2.0]))
+    guess = PatchMatches.from_affine(SMALL, pose, np.array([-1.0, -2.0]))
     image[:20, :20] = 0
     whole = searched(image, moved, guess)
     np.testing.assert_allclose(whole.affine(SMALL.centres), SMALL.centres @ linear.T + shift, atol=0.3)

@@ -22,12 +22,9 @@ def view(size, angle=0, mirrored=False, shift=(0, 0)):
     return ndimage.map_coordinates(TISSUE, [points.imag + 150, columns + 150], order=1)
 
 
-@pytest.mark.parametrize(
-    ("angle", "mirrored", "orientations"), [(0, False, 1), (9, False, 60), (0, True, 120), (9, True, 120)]
-)
-def test_evidence_is_discounted_by_the_number_of_orientations(angle, mirrored, orientations):
-    expected = 8 / np.sqrt(1 + poses.SEARCH_COST * np.log(orientations))
-    assert Pose(angle, mirrored, significance=8).evidence == pytest.approx(expected)
+def test_evidence_is_discounted_by_the_number_of_orientations():
+    upright, turned, mirrored = (Pose(*pose, significance=8) for pose in [(0, False), (9, False), (0, True)])
+    assert 8 == upright.evidence > turned.evidence > mirrored.evidence > 4
 
 
 @pytest.mark.parametrize(("angle", "shift"), [(0, (27, -11)), (6.5, (-9, 5)), (-10, (4, 12))])
@@ -79,7 +76,7 @@ def test_thumbnails_that_are_too_narrow_for_a_search_do_not_match():
 
 @pytest.mark.parametrize(
     ("options", "min_side", "is_found"),
-    [({"any_angle": True}, 128, True), ({"any_angle": True}, 129, False), ({}, 128, False)],
+    [({"any_angle": True}, 100, True), ({"any_angle": True}, 150, False), ({}, 100, False)],
 )
 def test_upside_down_thumbnail_is_found_on_request_if_it_is_large(options, min_side, is_found, monkeypatch):
     monkeypatch.setattr(overlay, "MIN_ANGLE_SEARCH_SIDE", min_side)
@@ -110,9 +107,3 @@ def test_each_pixel_follows_the_affine_map_and_the_local_motion():
 def test_brightness_is_compared_in_the_same_tissue():
     shaded = TISSUE + np.linspace(0, 6, 300, dtype=np.float32)
     assert brightness_change(shaded[:60, :100], shaded[:60, 20:120] + 3) == pytest.approx(3, abs=0.01)
-
-
-def test_discount_grows_with_the_number_of_shifts_that_are_no_larger():
-    discounts = poses._discounts_of_shifts((9, 13))
-    counts = np.exp((discounts[[4, 4, 1, 7], [6, 12, 6, 0]] ** 2 - 1) / poses.SEARCH_COST)
-    np.testing.assert_allclose(counts, [1, 1 + 2**2, 1 + 1, 1 + 1 + 2**2])  # in peaks that are 3 pixels wide

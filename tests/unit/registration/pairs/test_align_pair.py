@@ -43,7 +43,7 @@ def test_result_is_written_with_its_flow_its_mask_and_its_report():
     align()
     assert written() == OUTPUTS
     is_valid = tifffile.imread("out.mask.tif") > 0
-    assert is_valid.mean() > 0.8
+    assert is_valid.mean() > 0.8 and tifffile.imread("out.mask.tif").max() == 255
     assert np.abs(tifffile.imread("out.tif") - FIXED.astype(int))[is_valid].mean() < 2
     assert np.median(tifffile.imread("out.flow.tif"), axis=(1, 2)) == pytest.approx((2, -3), abs=0.1)
     with tifffile.TiffFile("out.tif") as file:
@@ -66,16 +66,16 @@ def test_given_voxel_size_is_that_of_the_result_and_later_edits_are_noticed():
         align()
 
 
-@pytest.mark.parametrize("z", [30, 0])
-def test_earlier_result_is_kept_if_it_shows_other_tissue(z):
+def test_earlier_result_is_kept_only_if_it_shows_other_tissue():
     align()
-    earlier = Path("out.tif").read_bytes()
-    tissue = simulated.tissue()[z]
+    align()
+    assert written() == OUTPUTS
+    earlier = {Path(name).read_bytes() for name in OUTPUTS}
+    tissue = simulated.tissue()[0]
     tifffile.imwrite("moving.tif", tissue[8:72, 13:93])
     tifffile.imwrite("fixed.tif", tissue[10:74, 10:90].repeat(2, 0).repeat(2, 1))
     align()
-    copies = [path.read_bytes() for path in Path().glob("*earlier*")]
-    assert copies == [] if z == 30 else earlier in copies
+    assert {path.read_bytes() for path in Path().glob("*earlier*")} == earlier
 
 
 def test_files_of_the_user_and_results_of_other_images_are_not_replaced():
@@ -87,6 +87,8 @@ def test_files_of_the_user_and_results_of_other_images_are_not_replaced():
     tifffile.imwrite("other.tif", FIXED)
     with pytest.raises(OutputError, match="alignment of another file"):
         align("other.tif")
+    with pytest.raises(OutputError, match="input"):
+        align(out="fixed.tif")
 
 
 def test_nothing_is_written_for_a_pair_that_is_refused():

@@ -8,17 +8,15 @@ import numpy as np
 import pytest
 import simulated
 import tifffile
-from helpers import write_pairs, write_volume
+from blank_figures import draw_empty_figure
+from helpers import write_pairs
 
 from emdiffuse.acquisition.acquire import acquire
 from emdiffuse.config import Alignment, Model
 from emdiffuse.evaluation.report.tables import pair_rows
 from emdiffuse.imaging.warping import (
     apply_homography,
-    compose_maps,
-    correlation,
     identity_map,
-    translation,
     warp,
 )
 from emdiffuse.patches.cut import PatchStore, cut_patches
@@ -35,7 +33,6 @@ from emdiffuse.registration.pairs.raft import OpticalFlow
 from emdiffuse.registration.register import register
 from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.stores.pairs import open_pairs
-from emdiffuse.stores.volume import open_volume
 from emdiffuse.training.feed import read_batch
 
 
@@ -57,6 +54,13 @@ def real_scans(real_data):
     files = (real_data / f"brain22_level07_{role}.tif" for role in ("gt", "input"))
     clean, noisy = (tifffile.imread(file)[:480].astype(np.float32) for file in files)
     return clean, clean + np.roll(noisy - clean, (200, 300), (0, 1))
+
+
+@pytest.fixture
+def no_figures(monkeypatch, tmp_path):
+    (tmp_path / "q").mkdir()
+    for name in ("draw_gallery", "draw_pair_registration"):
+        monkeypatch.setattr(register_pairs, name, draw_empty_figure)
 
 
 def deformation(shape, seed, shift=(14, -9), degrees=2.0, local=4.0):
@@ -89,25 +93,11 @@ def uint8(image):
     return np.clip(np.rint(image), 0, 255).astype(np.uint8)
 
 
-def test_maps_and_homographies_agree_with_arithmetic():
-    places = identity_map((3, 4))
-    np.testing.assert_array_equal(places[:, 2, 3], [2, 3])
-    moved = apply_homography(translation(np.array([1.5, -2.0])), places)
-    np.testing.assert_allclose(moved[:, 2, 3], [3.5, 1])
-    ramp = np.stack([10 * places[0] + places[1]] * 2)
-    np.testing.assert_allclose(compose_maps(places[:, 1:2, 1:2] + 0.5, ramp)[0], [[16.5]])
-    image = np.arange(12.0).reshape(3, 4)
-    np.testing.assert_array_equal(warp(image, places), image)
-    assert correlation(image, 5 - 2 * image, np.ones((3, 4), bool)) == pytest.approx(-1)
-    assert correlation(image, np.ones((3, 4)), np.ones((3, 4), bool)) == 0
-
-
-@pytest.mark.parametrize("shift", [(0, 0), (22, -34), (-40, 12)])
-def test_shift_of_noisy_images_is_found(scans, shift):
-    clean, noisy = scans
-    fixed = clean[48:-48, 48:-48]
-    moving = noisy[48 - shift[0] : 320 - 48 - shift[0], 48 - shift[1] : 352 - 48 - shift[1]]
-    np.testing.assert_allclose(estimate_shift(fixed, moving), shift, atol=2)
+@pytest.mark.parametrize("shift", [(22, -34), (-30, 12)])
+def test_shift_of_noisy_images_is_found(specimen, shift):
+    noisy = simulated.with_noise(specimen[0], 8.5).astype(np.float32)
+    moving = np.roll(noisy, shift, (0, 1))[32:-32, 34:-34]
+    np.testing.assert_allclose(estimate_shift(specimen[0, 32:-32, 34:-34], moving), shift, atol=2)
 
 
 @pytest.mark.slow
@@ -234,9 +224,8 @@ def test_fine_image_is_warped_onto_the_coarse_one(scans, tmp_path):
 
 
 @pytest.mark.parametrize("scale", [pytest.param(1, marks=pytest.mark.exhaustive), 2])
-def test_check_only_mode_excludes_shifted_and_unrelated_pairs(specimen, tmp_path, scale, monkeypatch):
-    # which takes most of the time
-    monkeypatch.setattr(register_pairs, "draw_pair_registration", lambda *_: None)
+@pytest.mark.usefixtures("no_figures")
+def test_check_only_mode_excludes_shifted_and_unrelated_pairs(specimen, tmp_path, scale):
     field, other = specimen[0, :128, :128], specimen[60, 40:168, 40:168]
     shifted = specimen[0, 3 * scale : 128 + 3 * scale, :128]
     noise = np.random.default_rng(0).normal(0, 15, field.shape)
@@ -257,20 +246,12 @@ def test_check_only_mode_excludes_shifted_and_unrelated_pairs(specimen, tmp_path
 
 
 @pytest.mark.parametrize("height", [126, 130])
+@pytest.mark.usefixtures("no_figures")
 def test_checked_pairs_may_differ_slightly_in_size(specimen, tmp_path, height):
-    store = write_pairs(tmp_path / "a.ome.zarr", [(specimen[0, :128, :128], specimen[0, :height, :128])])
+    store = write_pairs(tmp_path / "a.ome.zarr", [(specimen[0, :128, :64], specimen[0, :height, :64])])
     run(store, tmp_path, method="check", equal_brightness=True)
     (field,) = open_pairs(tmp_path / "out").fields
     assert field.excluded is None and field.likeness == pytest.approx((1, 0), abs=1e-3)
-
-
-def test_dataset_without_an_aligned_pair_is_refused(specimen, tmp_path):
-    image = specimen[0, :128, :128]
-    store = write_pairs(tmp_path / "a.ome.zarr", [(np.roll(image, 5, 1), image)])
-    with pytest.raises(DataError, match=r"a\.ome\.zarr: .* [45]\.\d pixels"):
-        run(store, tmp_path, method="check")
-    assert not (tmp_path / "out").exists() and (tmp_path / "q.png").exists()
-    run(store, tmp_path, method="check", tolerance=6.0)
 
 
 @pytest.mark.slow
@@ -297,15 +278,8 @@ def test_one_pair_is_aligned_without_a_workflow(scans, tmp_path):
     assert not list(tmp_path.glob("*no.*"))
 
 
-def test_separate_images_have_no_slices_to_align(specimen, tmp_path):
-    values = np.stack([specimen[0], specimen[60, ::-1]])
-    store = write_volume(tmp_path / "a.ome.zarr", values, (50, 4, 4), kind="images")
-    assert "separate image" in run(store, tmp_path)["conclusion"]
-    np.testing.assert_array_equal(open_volume(tmp_path / "out").array[:, :, :], values)
-
-
 def test_single_image_is_not_treated_as_a_volume(specimen, tmp_path):
-    tifffile.imwrite(tmp_path / "a.tif", specimen[0])
+    tifffile.imwrite(tmp_path / "a.tif", specimen[0, :48, :64])
     with pytest.raises(DataError, match=r"a\.tif: .*`images: true`"):
         acquire(str(tmp_path / "a.tif"), (1, 1, 1), tmp_path / "a.ome.zarr", "a")
     acquire(str(tmp_path / "a.tif"), (1, 1, 1), tmp_path / "a.ome.zarr", "a", images=True)

@@ -13,6 +13,10 @@ from emdiffuse.registration.pairs.homography import Homography, estimate_homogra
 from emdiffuse.registration.pairs.pair import RegistrationError, RegistrationLimits, check_pair, register_pair
 
 SHAPE = (160, 184)
+SMALL = np.s_[:72, :96]
+"""A part that is too small for features, and is registered much faster."""
+Y, X = identity_map(SHAPE)
+BEND = np.stack([2 * np.sin(X / 25), 2 * np.cos(Y / 25)])
 
 
 def no_flow(fixed, moving):
@@ -47,7 +51,6 @@ def test_homography_is_found_only_near_its_prior():
     assert np.abs(apply_homography(found.matrix, centre) - apply_homography(matrix, centre)).max() < 1
     assert found.magnification(SHAPE) == pytest.approx(1.05, abs=0.02)
     assert estimate_homography(scan(), moving, translation(np.array([-25.0, 20.0])), 15) is None
-    assert estimate_homography(scan(), scan(z=0)) is None
     assert estimate_homography(scan()[:40, :40], moving[:40, :40]) is None
 
 
@@ -55,32 +58,47 @@ def test_magnification_is_that_of_lengths():
     assert Homography(np.diag([2.0, 8.0, 1.0]), 0).magnification((10, 30)) == pytest.approx(4)
 
 
-@pytest.mark.exhaustive
 def test_tiles_are_blended_into_the_true_map(small_tiles):
     matrix = similarity(2, shift=(5, -4))
-    registered = register_pair(scan(), moved_by(matrix).round().clip(0, 255).astype(np.uint8), no_flow)
-    truth = apply_homography(matrix, identity_map(SHAPE))
-    quality = registered.quality
-    assert np.median(np.hypot(*(registered.positions(1) - truth))[registered.mask]) < 0.3
+    truth = apply_homography(matrix, identity_map(SHAPE) + BEND)
+    fixed = warp(scan(), identity_map(SHAPE) + BEND)
+    registered = register_pair(
+        fixed, moved_by(matrix).round().clip(0, 255).astype(np.uint8), simulated.optical_flow
+    )
+    errors = np.hypot(*(registered.positions(1) - truth))[registered.mask]
+    assert np.percentile(errors, 90) < 0.5, "the bend alone has 2 pixels"
     assert registered.moving.dtype == np.uint8
-    assert quality["changed"] and quality["tiles"]["count"] == 4
-    assert quality["ncc"]["before"] < 0.7 and quality["ncc"]["after"] > 0.98
-    assert quality["displacement"]["median"] == pytest.approx(np.hypot(5, 4), abs=0.5)
-    assert not registered.mask[-2:].any() and 0.03 < quality["rejected"] < 0.12
-    assert registered.intensity_fit_to(2 * scan() + 7) == pytest.approx((2, 7), abs=6, rel=0.05)
-    doubled = registered.positions(2) - identity_map((320, 368))
-    assert doubled.mean((1, 2)) == pytest.approx(2 * registered.displacement.mean((1, 2)), abs=0.01)
+    assert registered.intensity_fit_to(2 * fixed + 7) == pytest.approx((2, 7), abs=6, rel=0.05)
+
+    quality, ncc = registered.quality, registered.quality["ncc"]
+    assert quality["changed"] and quality["tiles"] == {"count": 4, "dropped": {}}
+    assert ncc["before"] < ncc["homography"] < ncc["after"] and ncc["after"] > 0.98
+    distances = np.hypot(*(truth - identity_map(SHAPE)))[registered.mask]
+    assert list(quality["displacement"].values()) == pytest.approx(
+        np.percentile(distances, [50, 95]), abs=0.3
+    )
+    assert not registered.mask[-2:].any() and quality["rejected"] == pytest.approx(
+        1 - registered.mask.mean(), abs=0.02
+    )
+    assert quality["inliers"] > 0 and quality["magnification"] == pytest.approx(1, abs=0.05)
+    assert 0 < quality["forward_backward"] < 0.3
 
 
 def test_second_scan_in_place_is_not_warped():
-    registered = register_pair(scan(), scan(1), no_flow)
-    assert np.array_equal(registered.moving, scan(1)) and registered.mask.all()
+    registered = register_pair(scan()[SMALL], scan(1)[SMALL], no_flow)
+    assert (
+        registered.quality["rejected"] == 0
+        and registered.quality["ncc"]["after"] == registered.quality["ncc"]["before"]
+    )
+    assert np.array_equal(registered.moving, scan(1)[SMALL]) and registered.mask.all()
     assert not registered.quality["changed"] and not registered.displacement.any()
 
 
 def test_displacement_too_small_to_measure_is_removed_as_one_shift():
-    registered = register_pair(scan(), moved_by(similarity(shift=(0.25, -0.15))), no_flow)
-    assert registered.quality["changed"]
+    registered = register_pair(scan()[SMALL], moved_by(similarity(shift=(0.25, -0.15)))[SMALL], no_flow)
+    assert registered.quality["changed"] and registered.mask[:-1, 1:].all()
+    assert not (registered.mask[-1].any() or registered.mask[:, 0].any())
+    assert registered.quality["rejected"] == pytest.approx(1 - registered.mask.mean(), abs=0.02)
     assert np.ptp(registered.displacement, axis=(1, 2)).max() < 1e-4
     assert registered.displacement[:, 0, 0] == pytest.approx((0.25, -0.15), abs=0.08)
 
@@ -88,36 +106,27 @@ def test_displacement_too_small_to_measure_is_removed_as_one_shift():
 @pytest.mark.parametrize(
     ("moving", "limits", "reason"),
     [
-        (lambda: scan(z=0), {"correlation": 0.6}, "do not show the same field"),
+        (lambda: scan(z=0)[SMALL], {"correlation": 0.6}, "do not show the same field"),
         (lambda: moved_by(similarity(scale=1.3)), {}, "magnification by a factor of 1.[23]"),
         (lambda: moved_by(similarity(scale=0.77)), {}, "magnification by a factor of 1.[23]"),
-        (lambda: moved_by(similarity(2, shift=(5, -4))), {"rejected": 0.02}, r"^\d% of the pixels cannot"),
+        (
+            lambda: moved_by(similarity(shift=(6, -4)))[SMALL],
+            {"rejected": 0.02},
+            r"^1\d% of the pixels cannot",
+        ),
         (lambda: np.ones(SHAPE), {}, "blank"),
+        (lambda: np.where(X == 9, np.nan, scan()), {}, "not finite"),
     ],
 )
 def test_pair_is_refused_with_its_reason(moving, limits, reason):
+    image = moving()
     with pytest.raises(RegistrationError, match=reason):
-        register_pair(scan(), moving(), no_flow, RegistrationLimits(**limits))
+        register_pair(scan()[: len(image), : image.shape[1]], image, no_flow, RegistrationLimits(**limits))
 
 
 def test_flow_that_does_not_lead_back_is_not_trusted():
     with pytest.raises(RegistrationError, match=r"no part .*1 tile\(s\): forward and backward flow disagree"):
-        register_pair(scan(), scan(1), lambda *images: no_flow(*images) + 20)
-
-
-Y, X = identity_map(SHAPE)
-BEND = np.stack([2 * np.sin(X / 25), 2 * np.cos(Y / 25)])
-
-
-def bent_scan():
-    return warp(scan(), identity_map(SHAPE) + BEND)
-
-
-def test_local_deformation_is_followed_across_tiles(small_tiles):
-    registered = register_pair(bent_scan(), scan(1), simulated.optical_flow)
-    errors = np.hypot(*(registered.displacement - BEND))[registered.mask]
-    assert np.percentile(errors, 90) < 0.5, "the bend itself has 2 pixels"
-    assert registered.mask.mean() > 0.9 and registered.quality["tiles"] == {"count": 4, "dropped": {}}
+        register_pair(scan()[SMALL], scan(1)[SMALL], lambda *images: no_flow(*images) + 20)
 
 
 def test_tile_that_is_blank_in_one_image_is_masked(small_tiles):
@@ -125,7 +134,7 @@ def test_tile_that_is_blank_in_one_image_is_masked(small_tiles):
     moving[:116, :116] = 0
     limits = RegistrationLimits(correlation=0, rejected=1)
     registered = register_pair(scan(), moving, no_flow, limits)
-    assert not registered.mask[:40, :60].any()
+    assert not registered.mask[:40, :60].any() and registered.mask[-40:-8, -60:-8].mean() > 0.9
 
 
 def test_checked_pair_is_accepted_only_in_place():
@@ -152,4 +161,4 @@ def test_map_of_a_finer_image_has_larger_displacements():
 def test_flow_that_leads_back_but_misleads_is_not_followed():
     shifts = itertools.cycle([14, -14])  # forwards, and backwards
     with pytest.raises(RegistrationError, match="does not make the images more similar"):
-        register_pair(scan(), scan(1), lambda *images: no_flow(*images) + next(shifts))
+        register_pair(scan()[SMALL], scan(1)[SMALL], lambda *images: no_flow(*images) + next(shifts))

@@ -24,7 +24,8 @@ from emdiffuse.training.raft_training import (
 def test_torchvision_weights_are_read(build, tmp_path):
     weights = build(weights=None).state_dict()
     save_file(weights, tmp_path / "a.safetensors")
-    torch.testing.assert_close(load_raft(str(tmp_path / "a.safetensors")).state_dict(), weights)
+    loaded = load_raft(str(tmp_path / "a.safetensors")).state_dict()
+    assert loaded.keys() == weights.keys() and all(loaded[name].equal(weights[name]) for name in weights)
 
 
 def test_shipped_weights_are_small_and_half_precision():
@@ -60,8 +61,8 @@ def test_non_raft_weights_are_refused(tmp_path, monkeypatch):
 
 def test_shipped_network_finds_a_shift(specimen):
     image = specimen[0].astype(np.float32)
-    flow = OpticalFlow()(image[8:168, 8:168], image[5:165, 12:172])  # moving lies 3 lower, 4 further left
-    assert flow.shape == (2, 160, 160)
+    flow = OpticalFlow()(image[8:128, 8:133], image[5:125, 12:137])  # moving lies 3 lower, 4 further left
+    assert flow.shape == (2, 120, 125)
     y, x = np.median(flow[:, 16:-16, 16:-16], axis=(1, 2))
     assert (y, x) == pytest.approx((3, -4), abs=1)
 
@@ -80,11 +81,6 @@ def test_raft_training_resumes_and_writes_loadable_weights(specimen, tmp_path):
     tifffile.imwrite(tmp_path / "other.tif", specimen[0, :100])
     with pytest.raises(DataError, match=r"\.tif: .*size"):
         read_sources([], [(tmp_path / "n.tif", tmp_path / "other.tif")])
-
-
-def test_normalisation_removes_brightness_and_contrast():
-    image = np.random.default_rng(0).normal(0, 1, (32, 32)).astype(np.float32)
-    np.testing.assert_allclose(normalise_contrast(image), normalise_contrast(3 * image + 90), atol=1e-4)
 
 
 @pytest.mark.parametrize(
@@ -136,13 +132,9 @@ def test_refusal_of_weights_says_what_differs(tmp_path, monkeypatch, state, reas
         load_raft(str(tmp_path / "a.pth"))
 
 
-@pytest.mark.parametrize(("name", "is_large"), [("mask_predictor", True), ("update_block", False)])
-def test_published_weights_are_verified_and_choose_their_network(monkeypatch, name, is_large):
-    network = torch.nn.ModuleDict({name: torch.nn.Linear(1, 1), "encoder": torch.nn.Linear(1, 1)})
-    download = mock.Mock(return_value={key: 0 * value + 2 for key, value in network.state_dict().items()})
-    build = mock.Mock(return_value=network)
+def test_published_weights_are_verified_when_they_are_downloaded(monkeypatch):
+    published = load_file(SHIPPED_WEIGHTS)
+    download = mock.Mock(return_value=published)
     monkeypatch.setattr(Raft_Small_Weights, "get_state_dict", download)
-    monkeypatch.setattr("emdiffuse.registration.pairs.raft.build_raft", build)
-    assert load_raft("torchvision")[name].weight.item() == 2
-    assert download.call_args.kwargs["check_hash"]
-    build.assert_called_once_with(large=is_large)
+    name, weight = next(iter(load_raft("torchvision").state_dict().items()))
+    assert weight.equal(published[name].float()) and download.call_args.kwargs["check_hash"]

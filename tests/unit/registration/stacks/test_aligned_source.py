@@ -23,6 +23,7 @@ def shifted(*shifts, size=SIZE, **fields):
     return replace(SliceTransforms.unmoved(len(shifts), size), matrices=matrices, **fields)
 
 
+@pytest.mark.each_value_once
 @pytest.mark.parametrize("kind", ["image", "labels", "masked", "masked integers"])
 @pytest.mark.parametrize("shift", [(30, -19), (-17, 45)])
 def test_edge_is_repeated_for_sixteen_pixels_and_the_rest_is_empty(kind, shift, monkeypatch):

@@ -3,20 +3,31 @@
 import errno
 import json
 import os
+import re
 
 import numpy as np
 import pytest
 import tifffile
+from blank_figures import draw_empty_figure
 from helpers import raw_file, write_volume
+from scipy.ndimage import gaussian_filter
 
 from emdiffuse.config import Alignment
 from emdiffuse.readers.arrays import ArraySource
 from emdiffuse.registration.stacks import alignment_check
-from emdiffuse.registration.stacks.alignment_check import check_alignment, check_stack, needs_alignment
+from emdiffuse.registration.stacks.alignment_check import (
+    check_alignment,
+    check_stack,
+    needs_alignment,
+    quality_report,
+    slice_distance,
+)
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.stores.volume import open_volume
 
 MARGIN = 8
+NOISE = np.random.default_rng(0).standard_normal((2, 112, 128), np.float32)
+TISSUE, OTHER_TISSUE = gaussian_filter(NOISE, (0, 1.3, 1.3), mode="wrap")
 
 
 @pytest.fixture(scope="module")
@@ -52,8 +63,10 @@ def test_real_tissue_counts_as_aligned(request, name, distance):
 
 @pytest.mark.parametrize("displaced", [pytest.param(0, marks=pytest.mark.exhaustive), 4])
 def test_resin_is_not_judged_but_the_tissue_after_it_is(specimen, displaced):
-    z, _, x = np.indices(specimen[:10].shape)
-    values = np.where(x < 70 * (z - 3), specimen[:10], 190) + np.random.default_rng(0).normal(0, 4, x.shape)
+    z, _, x = np.indices((10, 96, 128))
+    values = np.where(x < 50 * (z - 3), specimen[:10, :96, :128], 190) + np.random.default_rng(0).normal(
+        0, 4, x.shape
+    )
     values[8] = np.roll(values[8], displaced, 0)
     report = looked_at(values, 1)
     assert report["aligned"] == (not displaced) and all(z > 6 for z in report["exceeding"])
@@ -63,9 +76,9 @@ def test_resin_is_not_judged_but_the_tissue_after_it_is(specimen, displaced):
 
 def test_displaced_slice_is_found_and_measured(specimen):
     size = (3, -4)
-    shifts = np.zeros((12, 2), int)
+    shifts = np.zeros((9, 2), int)
     shifts[5] = size
-    report = looked_at(shifted(specimen[:12], shifts), 1)
+    report = looked_at(shifted(specimen[:9, :112, :128], shifts), 1)
     assert not report["aligned"]
     np.testing.assert_allclose(by_slice(report["slices"])[5], size, atol=0.4)
     # its neighbours appear off by half, in the opposite direction
@@ -106,7 +119,7 @@ def test_single_jump_in_a_long_volume_is_found(specimen, z, size):
 
 
 def test_blank_slices_are_skipped_and_reported(specimen):
-    values = specimen[:8, :120, :120].copy()
+    values = specimen[:8, :72, :96].copy()
     values[4] = 0
     report = looked_at(values, 1)
     assert report["aligned"]
@@ -129,27 +142,29 @@ def test_small_fields_are_not_judged(specimen, shape, distance):
 
 @pytest.mark.parametrize(("distance", "count"), [pytest.param(4, 12, marks=pytest.mark.exhaustive), (6, 4)])
 def test_uneven_real_tissue_is_not_refused_for_its_corners(real_data, distance, count):
-    values = tifffile.imread(real_data / "medulla_training2_250.tif")[121::distance][:count]
+    values = tifffile.imread(real_data / "medulla_training2_250.tif", key=range(121, 250, distance)[:count])
     report = looked_at(values, distance)
     assert report["aligned"] and report["conclusive"], report["conclusion"]
 
 
 def test_two_slices_are_judged_by_their_drift(specimen):
-    report = looked_at(specimen[:2], 1)
+    report = looked_at(specimen[:2, :96, :96], 1)
     assert (by_slice(report["slices"]), report["aligned"], report["conclusive"]) == ({}, True, True)
-    report = looked_at(shifted(specimen[:2], [(0, 0), (5, 0)]), 1)
+    report = looked_at(shifted(specimen[:2, :96, :96], [(0, 0), (5, 0)]), 1)
     assert not report["aligned"]
 
 
 @pytest.fixture
 def acquired(tmp_path, specimen):
     path = tmp_path / "sample.ome.zarr"
-    return write_volume(path, specimen[:4], (10.0, 10.0, 10.0), stage="acquire", sources=[raw_file("a")])
+    return write_volume(
+        path, specimen[:3, :72, :96], (10.0, 10.0, 10.0), stage="acquire", sources=[raw_file("a")]
+    )
 
 
 @pytest.fixture
 def no_figure(monkeypatch):
-    monkeypatch.setattr("emdiffuse.registration.stacks.alignment_check.draw_quality", lambda *_: None)
+    monkeypatch.setattr(alignment_check, "draw_quality", draw_empty_figure)
 
 
 def paths(folder):
@@ -164,25 +179,25 @@ def test_aligned_volume_is_passed_on_without_a_copy(tmp_path, acquired, specimen
     out, quality, figure = paths(tmp_path)
     check_alignment(acquired, Alignment(), out, quality, figure)
     volume, before = open_volume(out), open_volume(acquired)
-    np.testing.assert_array_equal(volume.array[:, :, :], specimen[:4])
+    np.testing.assert_array_equal(volume.array[:, :, :], specimen[:3, :72, :96])
     assert volume.voxel_size == before.voxel_size
     for key in ("dataset", "sources", "intensity"):
         assert getattr(volume.facts, key) == getattr(before.facts, key)
     assert volume.facts.stage == "register"
     assert volume.facts.alignment["aligned"] is True
-    assert "pairs" not in volume.facts.alignment
+    assert "pairs" not in volume.facts.alignment and volume.made.inputs == (before.made,)
     for one, other in zip(chunks(acquired), chunks(out), strict=True):
         assert one.samefile(other)
     assert not (acquired / "0/zarr.json").samefile(out / "0/zarr.json")
     report = json.loads(quality.read_text())
     assert report["conclusion"].startswith("The slices are aligned: ")
-    assert [pair["slice"] for pair in report["pairs"]] == list(range(3))
+    assert [pair["slice"] for pair in report["pairs"]] == [0, 1]
     assert figure.read_bytes().startswith(b"\x89PNG")
     assert sorted(path.name for path in tmp_path.iterdir()) == [
         "quality.json", "quality.png", "registered.ome.zarr", "sample.ome.zarr",
     ]  # fmt: skip
-    write_volume(acquired, specimen[:4] // 2, (10.0, 10.0, 10.0))  # the result outlives its input
-    np.testing.assert_array_equal(open_volume(out).array[:, :, :], specimen[:4])
+    write_volume(acquired, specimen[:3, :72, :96] // 2, (10.0, 10.0, 10.0))  # the result outlives its input
+    np.testing.assert_array_equal(open_volume(out).array[:, :, :], specimen[:3, :72, :96])
 
 
 @pytest.mark.usefixtures("no_figure")
@@ -193,7 +208,7 @@ def test_volume_is_copied_across_file_systems(tmp_path, acquired, specimen, monk
     monkeypatch.setattr(os, "link", refuse)
     out, quality, figure = paths(tmp_path)
     check_alignment(acquired, Alignment(), out, quality, figure)
-    np.testing.assert_array_equal(open_volume(out).array[:, :, :], specimen[:4])
+    np.testing.assert_array_equal(open_volume(out).array[:, :, :], specimen[:3, :72, :96])
     assert not chunks(acquired)[0].samefile(chunks(out)[0])
 
 
@@ -202,7 +217,7 @@ def test_volume_with_one_displaced_slice_is_passed_on_with_a_warning(tmp_path, s
     shifts = np.zeros((9, 2), int)
     shifts[3] = (4, -3)
     volume = write_volume(
-        tmp_path / "bad.ome.zarr", shifted(specimen[:9, :100, :100], shifts), (10.0, 10.0, 10.0)
+        tmp_path / "bad.ome.zarr", shifted(specimen[:9, :72, :96], shifts), (10.0, 10.0, 10.0)
     )
     out, quality, figure = paths(tmp_path)
     check_alignment(volume, Alignment(), out, quality, figure)
@@ -210,24 +225,52 @@ def test_volume_with_one_displaced_slice_is_passed_on_with_a_warning(tmp_path, s
     assert "not aligned: slice 3 by" in caplog.text
 
 
-@pytest.mark.slow
-def test_misaligned_volume_is_not_passed_on(tmp_path, specimen):
-    shifts = np.zeros((12, 2), int)
-    shifts[1::2] = (2, -2)
-    shifts[7] = (4, -3)
-    volume = write_volume(tmp_path / "bad.ome.zarr", shifted(specimen[:12], shifts), (10.0, 10.0, 10.0))
+@pytest.mark.usefixtures("no_figure")
+def test_misaligned_volume_is_passed_on_only_with_a_higher_tolerance(tmp_path, specimen):
+    values = shifted(specimen[:5, :72, :96], [(0, 0), (2, -2), (0, 0), (4, -3), (0, 0)])
+    volume = write_volume(tmp_path / "bad.ome.zarr", values, (10.0, 10.0, 10.0), dataset="cells")
     out, quality, figure = paths(tmp_path)
-    with pytest.raises(DataError) as caught:
+    with pytest.raises(DataError, match=r"bad\.ome\.zarr: .*slice 3 by .*`alignment\.tolerance`"):
         check_alignment(volume, Alignment(), out, quality, figure)
-    sentence = str(caught.value)
-    assert sentence.startswith(f"{volume}: ") and "slice 7 by " in sentence
-    assert "`alignment.tolerance`" in sentence
-    assert "\n" not in sentence
-    assert not out.exists()
-    assert json.loads(quality.read_text())["aligned"] is False
-    assert figure.exists()
+    assert figure.exists() and not out.exists()
+    report = json.loads(quality.read_text())
+    assert (report["dataset"], report["aligned"], report["doubt"]) == ("cells", False, "")
     check_alignment(volume, Alignment(tolerance=8), out, quality, figure)
     assert open_volume(out).facts.alignment["tolerance"] == 8
+
+
+@pytest.mark.usefixtures("no_figure")
+def test_report_remarks_on_other_tissue_on_a_drift_and_on_a_small_field(tmp_path, caplog):
+    slices = [np.roll(TISSUE, rows, 0) for rows in (0, 5, 10, 15)]
+    values = np.stack([*slices, OTHER_TISSUE])
+    volume = write_volume(tmp_path / "v.ome.zarr", values, (8, 5, 4))
+    out, quality, figure = paths(tmp_path)
+    check_alignment(volume, Alignment(tolerance=3), out, quality, figure)
+    report = json.loads(quality.read_text())
+    assert "v: the tissue does not continue after slice 3" in caplog.text
+    assert "after slice 3" in report["conclusion"] and report["conclusion"].endswith(report["caveat"])
+    assert re.search(r"drifts by (59|60|61) nm", report["conclusion"])  # 15 pixels of 4 nm
+    assert report["limits"]["drift"] == 3 * 8 / 4  # the tolerance times the spacing in pixels
+
+
+@pytest.mark.parametrize(
+    ("kind", "size", "distance", "doubt"),
+    [
+        ("volume", (14, 5, 4), 3.5, ""),
+        ("volume", (4, 4, 4), 1, "stated to be 4 nm apart, but the images suggest about 12 nm"),
+        ("images", (14, 5, 4), 3.5, ""),
+        ("images", (4, 4, 4), 3, ""),
+    ],
+)
+def test_spacing_is_estimated_for_images_without_one_and_doubted_for_a_volume(
+    tmp_path, kind, size, distance, doubt
+):
+    isotropic = gaussian_filter(
+        np.random.default_rng(0).normal(size=(13, 100, 120)), 3, output=np.float32, mode="wrap"
+    )
+    volume = open_volume(write_volume(tmp_path / "v.ome.zarr", isotropic[:9:3], size, kind=kind))
+    assert slice_distance(volume) == distance
+    assert quality_report(volume, {})["doubt"].removeprefix("the slices are ") == doubt
 
 
 @pytest.mark.usefixtures("no_figure")
@@ -243,98 +286,63 @@ def test_full_disk_leaves_nothing(tmp_path, acquired, monkeypatch):
     assert not [path for path in tmp_path.iterdir() if path.name.startswith(".")]
 
 
-TISSUE = np.s_[100:1100, 200:2200]
-
-
-CENTRE = np.s_[500:800, 900:1200]
-
-
-CORNERS = [
-    np.s_[100:400, 200:500],
-    np.s_[800:1100, 1900:2200],
-    np.s_[100:400, 1900:2200],
-    np.s_[800:1100, 200:500],
-]
-
-
 @pytest.fixture
-def checked(monkeypatch):
-    """A function that checks four slices, and returns the measured fields and the quality."""
+def check_in_part(specimen, monkeypatch):
+    """A function that checks two slices of 150 x 184 pixels within a budget of some fields of 70 x 70."""
+    monkeypatch.setattr(alignment_check, "MIN_FIELD_SIDE", 70)
 
-    def check(pixels, tissue=TISSUE, spacing=1, displaced=None):
-        fields = []
-
-        def judge(links, solution, settings, field, is_applied):
-            fields.append(field)
-            return {"aligned": is_applied or field != displaced, "conclusion": "Judged.", "field": field}
-
-        monkeypatch.setattr(alignment_check, "tissue_region", lambda *_: tissue)
-        monkeypatch.setattr(alignment_check, "tissue_field", lambda *_: CENTRE)
-        monkeypatch.setattr(alignment_check, "measure_and_solve", lambda *_: (None, None))
-        monkeypatch.setattr(alignment_check, "judge_alignment", judge)
-        source = ArraySource(np.broadcast_to(np.uint8(0), (4, 1200, 2400)))
-        return fields, check_stack(source, spacing, voxels=4 * pixels)
+    def check(fields, displaced=np.s_[:0, :0]):
+        values = specimen[[30, 30], :150]
+        values[1][displaced] = specimen[30, 3:153][displaced]
+        return check_stack(ArraySource(values), 1, voxels=int(2 * fields * 70**2))
 
     return check
 
 
-def test_large_stack_is_judged_by_the_worst_of_its_centre_and_corners(checked):
-    fields, quality = checked(5 * 300**2, displaced=CORNERS[2])
-    assert fields == [CENTRE, *CORNERS] and quality["field"] == CORNERS[2]
-    assert quality["conclusion"].startswith(
-        "Judged. Only 22.50 % of the field was checked, in the centre and in"
-    )
+@pytest.mark.parametrize("rows", [[0, 70], [80, 150]])
+@pytest.mark.parametrize("columns", [[0, 70], [114, 184]])
+def test_large_stack_is_judged_by_the_worst_of_its_centre_and_corners(check_in_part, rows, columns):
+    quality = check_in_part(5, displaced=(slice(*rows), slice(*columns)))
+    assert not quality["aligned"] and quality["field"] == [rows, columns]
 
 
 @pytest.mark.parametrize(
-    ("count", "where"), [(0.5, "the centre;"), (1.9, "the centre;"), (2, "the centre and")]
-)
-def test_fields_stay_large_enough_for_the_spacing_and_become_fewer(checked, count, where):
-    fields, quality = checked(int(count * 300**2), spacing=10.8)
-    assert fields == [CENTRE, *CORNERS][: max(int(count), 1)] and where in quality["conclusion"]
-
-
-def test_strip_has_only_two_corners(checked):
-    fields, _ = checked(5 * 300**2, tissue=np.s_[100:350, 200:2200])
-    assert fields == [CENTRE, np.s_[100:350, 200:500], np.s_[100:350, 1900:2200]]
-
-
-@pytest.mark.parametrize(("tissue", "pixels"), [(TISSUE, 2_000_000), (np.s_[0:128, 9:521], 10)])
-def test_tissue_is_checked_whole_if_it_fits(checked, tissue, pixels):
-    fields, quality = checked(pixels, tissue)
-    assert fields == [tissue] and quality["conclusion"] == "Judged."
-
-
-SOUND = {"aligned": True, "unrelated": []}
-
-
-DISPLACED = {"aligned": False, "unrelated": [1]}
-
-
-UNRELATED = {"aligned": True, "unrelated": [1]}
-
-
-@pytest.mark.parametrize(
-    ("height", "stored", "screened", "is_needed", "is_warned"),
+    ("fields", "remark"),
     [
-        (32, SOUND, DISPLACED, False, False),
-        (32, SOUND | {"aligned": False}, SOUND, False, False),
-        (32, UNRELATED, SOUND, False, False),
-        (32, UNRELATED, UNRELATED, False, True),
-        (32, DISPLACED, DISPLACED, True, False),
-        (31, DISPLACED, DISPLACED, False, False),
+        (0.5, "17.75 % of the field was checked, in the centre;"),
+        (2.5, "35.51 % of the field was checked, in the centre and"),
     ],
 )
-def test_stack_needs_alignment_unless_odd_slices_explain_it(
-    monkeypatch, height, stored, screened, is_needed, is_warned
-):
-    source, corrected = (ArraySource(np.zeros((3, height, 128), np.uint8)) for _ in range(2))
-    corrected.correction_history = "repaired"
-    warnings = []
-    monkeypatch.setattr("emdiffuse.acquisition.defects.screening.screen_stack", lambda _: corrected)
-    monkeypatch.setattr(alignment_check, "warn_once", lambda *parts: warnings.append(parts[-1]))
-    monkeypatch.setattr(
-        alignment_check, "check_stack", lambda stack, _, voxels: stored if stack is source else screened
-    )
+def test_smaller_budget_checks_fewer_fields_and_says_so(check_in_part, fields, remark):
+    """One field is 17.75 % of a slice."""
+    quality = check_in_part(fields)
+    assert quality["field"] == [[40, 110], [57, 127]] and remark in quality["conclusion"]
+
+
+def test_tissue_is_checked_whole_if_it_fits(check_in_part):
+    quality = check_in_part(6)
+    assert quality["field"] == [[0, 150], [0, 184]] and "%" not in quality["conclusion"]
+
+
+@pytest.mark.parametrize(
+    ("row", "height", "is_needed"),
+    [(0, 72, False), (4, 72, True), (4, 32, False)],
+    ids=["aligned", "displaced", "too small to judge"],
+)
+def test_stack_needs_alignment_if_a_slice_is_displaced(specimen, caplog, row, height, is_needed):
+    source = ArraySource(shifted(specimen[:3, :height, :96], [(0, 0), (row, 0), (0, 0)]))
+    source.odd_slices = "keep"
     assert needs_alignment(source, 1) == is_needed
-    assert ["after slice 1 " in warning for warning in warnings] == [True] * is_warned
+    assert "does not continue" not in caplog.text
+
+
+def test_other_tissue_needs_no_alignment_but_gets_a_warning(caplog, tmp_path):
+    source = ArraySource(np.stack([TISSUE, TISSUE, OTHER_TISSUE]), name=str(tmp_path))
+    source.odd_slices = "keep"
+    assert not needs_alignment(source, 1) and "does not continue after slice 1 " in caplog.text
+
+
+def test_inverted_slice_is_corrected_before_the_stack_is_judged(caplog, tmp_path):
+    values = np.random.default_rng(0).normal([TISSUE, TISSUE, -TISSUE, TISSUE], TISSUE.std() / 10)
+    assert not needs_alignment(ArraySource(values, name=str(tmp_path)), 1)
+    assert "inverted" in caplog.text and "does not continue" not in caplog.text

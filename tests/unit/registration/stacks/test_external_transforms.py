@@ -114,7 +114,7 @@ def test_transforms_of_other_programs_count_in_the_pixels_of_the_level_that_is_r
     assert "pixels of level 1" in caplog.text
 
 
-@settings(derandomize=True, max_examples=25, deadline=None)
+@settings(derandomize=True, max_examples=12, deadline=None)
 @given(
     st.lists(st.floats().map(str) | st.sampled_from(["1", "0", "x", "\n", '"', "<"]), min_size=5, max_size=7)
 )

@@ -6,9 +6,8 @@ import numpy as np
 import pytest
 from scipy import ndimage
 
-from emdiffuse.imaging.slice_matching.patches import PatchGrid, PatchMatches, normalised_texture
+from emdiffuse.imaging.slice_matching.patches import PatchGrid, PatchMatches
 from emdiffuse.registration.stacks.fine_shift import (
-    _change_of_patches,
     adjust_refinements,
     fine_detail,
     shift_refinement,
@@ -18,10 +17,13 @@ GRID = PatchGrid((208, 208), 2)
 TISSUE = ndimage.gaussian_filter(np.random.default_rng(0).standard_normal((80, 110), np.float32), 1)
 
 
-def test_finest_detail_is_a_clipped_difference_of_gaussians():
-    smooth = ndimage.gaussian_filter(normalised_texture(TISSUE), 0.6)
-    expected = np.clip(smooth - ndimage.gaussian_filter(smooth, 1.2), -0.2, 0.2)
-    np.testing.assert_allclose(fine_detail(TISSUE), expected, atol=1e-3)
+def test_finest_detail_ignores_contrast_and_shading_and_no_outline_outweighs_it():
+    detail = fine_detail(TISSUE)
+    assert np.corrcoef(detail.ravel(), -ndimage.laplace(TISSUE).ravel())[0, 1] > 0.7
+    shaded = 9 * TISSUE + np.linspace(50, 53, 110, dtype=np.float32)
+    np.testing.assert_allclose(fine_detail(shaded)[:, 20:-20], detail[:, 20:-20], atol=1e-3)
+    outlined = fine_detail(TISSUE + 50 * (np.arange(110) == 40).astype(np.float32))
+    assert np.abs(outlined).max() < 2 * detail.std()
 
 
 def refined(second, shift, error, linear=((1, 0), (0, 1))):
@@ -93,12 +95,13 @@ def test_change_between_links_counts_as_far_as_enough_patches_disagree(first, se
     np.testing.assert_allclose(refinements, [(0, 0), (-fraction, 0), (fraction, 0)], atol=1e-6)
 
 
-def test_error_of_the_change_is_that_of_a_mean_of_the_independent_patches():
+def test_change_between_links_counts_less_if_its_patches_scatter():
+    """The patches of the second link move a pixel further, with a scatter of 3 pixels."""
     checks = (-1) ** np.indices((7, 7)).sum(0)[..., None] * (3.0, -3.0)
-    second = with_residuals(checks, count=48)
-    change, error = _change_of_patches(with_residuals((0, 0)), second)
-    assert np.abs(change).max() < 0.3
-    assert error == pytest.approx(3 / np.sqrt(48 / GRID.overlap), rel=0.03)
+    links = [with_residuals((15, 0)), with_residuals(checks + np.array([16, 0]), count=48)]
+    error = 3 / np.sqrt(48 / GRID.overlap)  # that of the mean of the independent patches
+    first, second = adjust_refinements(np.zeros((2, 2)), np.full(2, error / 2), links, joints=[0])
+    assert second - first == pytest.approx((2 / 3, 0), abs=0.15)  # a weight of 1, as in the test above
 
 
 @pytest.mark.parametrize(("distance", "is_seen"), [(3, True), (4, False)])

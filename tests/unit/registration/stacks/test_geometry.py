@@ -13,7 +13,7 @@ from emdiffuse.stores.placement import UNKNOWN_PIXEL_SIZE
 VOLUME = gaussian_filter(np.random.default_rng(0).standard_normal((13, 100, 120), np.float32), 3, mode="wrap")
 
 
-def stack(depth=4, **attributes):
+def stack(depth=3, **attributes):
     """Return slices of isotropic tissue that are 3 pixels apart."""
     source = ArraySource(VOLUME[::3][:depth], "a")
     vars(source).update(attributes)
@@ -34,6 +34,9 @@ def stack(depth=4, **attributes):
 )
 def test_spacing_that_the_images_contradict_is_corrected(stated, size, settings):
     assert doubt_about_geometry(stack(voxel_size=stated), size, None).remedy.settings == settings
+
+
+def test_true_spacing_is_not_doubted():
     assert doubt_about_geometry(stack(), (12, 4, 4), None) is None
 
 

@@ -1,13 +1,13 @@
 """The model of motion agrees with the textbook formulas for Gaussian variables."""
 
 from dataclasses import replace
-from math import comb, log
+from math import log
 
 import numpy as np
 import pytest
 from scipy import optimize, stats
 
-from emdiffuse.registration.stacks.motion_model import MotionComponent, _MotionModel, decompose
+from emdiffuse.registration.stacks.motion_model import MotionComponent, decompose
 
 
 def component(name, paths, **settings):
@@ -24,40 +24,20 @@ STEPS = np.diff(np.random.default_rng(0).normal(0, 3, (9, 2)), axis=0)
 
 
 def log_likelihood(variance):
-    """Return the log-likelihood of `STEPS` under noise and jitter, without its constant term."""
+    """Return the log-likelihood of `STEPS` under noise and jitter of this variance."""
     covariance = np.eye(8) + variance * JITTER.steps @ JITTER.steps.T
-    return stats.multivariate_normal(cov=covariance).logpdf(STEPS.T).sum() + 8 * np.log(2 * np.pi)
+    return stats.multivariate_normal(cov=covariance).logpdf(STEPS.T).sum()
 
 
-@pytest.mark.parametrize("start", [0.01, 500])
-def test_variance_maximises_the_likelihood_and_the_penalty_lowers_the_score(start):
-    model = _MotionModel(STEPS, {noise(8): 7, JITTER: start})
-    best = optimize.minimize_scalar(lambda variance: -log_likelihood(variance), bounds=(0.1, 100))
-    assert model.variances[JITTER] == pytest.approx(best.x, rel=0.03)
-    assert model.score == pytest.approx(log_likelihood(model.variances[JITTER]) - 2)
-    assert model.minus(JITTER).score == pytest.approx(log_likelihood(0))
-
-
-def test_posterior_is_that_of_ridge_regression_also_with_a_slice_at_rest():
-    jitter = replace(JITTER, limits=(5, 5))
-    model = _MotionModel(STEPS, {noise(8, 2): 2, jitter: 5})
-    posterior = model.posterior(jitter)
-    np.testing.assert_allclose(model.motion(jitter), posterior.means)
-    for found, free in ((posterior, range(9)), (posterior.with_path_at_rest(3), [0, 1, 2, 4, 5, 6, 7, 8])):
-        design = jitter.steps[:, free]
-        covariance = np.linalg.inv(design.T @ design / 2 + np.eye(len(free)) / 5)
-        np.testing.assert_allclose(found.covariance[np.ix_(free, free)], covariance, atol=1e-9)
-        np.testing.assert_allclose(found.means[free], covariance @ design.T @ STEPS / 2)
-
-
-def test_paths_are_ranked_by_their_size_with_the_smaller_ones_at_rest():
-    jitter = component("jitter", np.eye(4), limits=(1e4, 1e4))
-    path = np.array([(0, 0), (0, 0), (30, -10), (2, -4)])
-    model = _MotionModel(np.diff(path, axis=0), {noise(3, 0.01): 0.01, jitter: 1e4})
-    ranked, squares = model.ranked_paths(jitter)
-    assert ranked == [3, 0, 1, 2]
-    np.testing.assert_allclose(squares[0], np.mean((path[3] - path.mean(0)) ** 2), atol=0.01)
-    np.testing.assert_allclose(squares[1], np.mean(path[3] ** 2), atol=0.01)
+@pytest.mark.parametrize("margin", [-0.5, 0.5])
+def test_motion_is_a_ridge_regression_at_the_likeliest_variance_if_that_gains_the_penalty(margin):
+    best = optimize.minimize_scalar(lambda variance: -log_likelihood(variance), bounds=(0.1, 100)).x
+    gain = log_likelihood(best) - log_likelihood(0)
+    motions = decompose(STEPS, [noise(8)], [replace(JITTER, name="shaking", penalty=gain + margin)])
+    assert list(motions) == ["shaking"] * (margin < 0)
+    if motions:
+        ridge = np.linalg.solve(JITTER.steps.T @ JITTER.steps + np.eye(9) / best, JITTER.steps.T @ STEPS)
+        np.testing.assert_allclose(motions["shaking"], ridge, atol=0.03)
 
 
 @pytest.mark.parametrize("series", [1, 2])
@@ -86,20 +66,19 @@ def test_cheap_component_leaves_again_if_a_later_one_explains_its_part():
     assert list(decompose(np.diff(path, axis=0), [noise(8)], [JUMP, JITTER, drift])) == ["jump"]
 
 
-@pytest.mark.parametrize(("depth", "zs"), [(3, [1]), (9, [4]), (9, [2, 6]), (9, [1, 3, 6, 7])])
-def test_minority_of_displaced_slices_replaces_jitter_and_pays_for_its_choice(depth, zs):
-    jitter = component("jitter", np.eye(depth), penalty=2)
+@pytest.mark.parametrize("tolerance", [None, 1])
+@pytest.mark.parametrize(("depth", "zs"), [(3, [1]), (9, [2, 6]), (9, [1, 3, 6, 7])])
+def test_minority_of_displaced_slices_replaces_jitter(depth, zs, tolerance):
+    """Some slices move along one axis only."""
     path = np.zeros((depth, 2))
-    path[zs] = [(20, -9), (-15, 14), (11, 19), (-18, -12)][: len(zs)]
-    start = {noise(depth - 1, 0.01): 0.01, jitter: 100}
-    model = _MotionModel(np.diff(path, axis=0), start).with_sparse_jitter()
-    _, displaced = model.variances
-    assert displaced.name == "displaced" and displaced.penalty == pytest.approx(2 + log(comb(depth, len(zs))))
-    np.testing.assert_allclose(model.motion(displaced), path, atol=0.01)
+    path[zs] = [(20, 0), (-15, 14), (0, 19), (-18, -12)][: len(zs)]
+    jitter = component("jitter", np.eye(depth), penalty=2)
+    motions = decompose(np.diff(path, axis=0), [noise(depth - 1, 0.01)], [jitter], tolerance)
+    assert list(motions) == ["displaced"]
+    np.testing.assert_allclose(motions["displaced"], path, atol=0.01)
 
 
-@pytest.mark.parametrize("move", [(30, 0), (0, -30), (18, 24)])
-@pytest.mark.parametrize("z", [0, 4, 8])
+@pytest.mark.parametrize(("z", "move"), [(0, (30, 0)), (4, (0, -30)), (8, (18, 24))])
 @pytest.mark.parametrize(("tolerance", "is_moved"), [(20, True), (29.5, False)])
 def test_displaced_slice_must_certainly_exceed_the_tolerance(move, z, tolerance, is_moved):
     """Each move is 30 pixels long, and each step has an error of one pixel."""
@@ -120,15 +99,13 @@ def test_decomposition_is_independent_of_the_unit():
 
 def test_run_of_displaced_slices_drops_an_intact_one_and_takes_in_the_one_beside_it():
     path = np.zeros((9, 2))
-    path[4:6] = (20, 0), (-9, 12)
+    path[4:6] = (40, 0), (-9, 0)
     run = component("displaced", np.eye(9)[:, 3:5])
-    model = _MotionModel(np.diff(path, axis=0), {noise(8, 0.01): 0.01, run: 100})
-    model = model.without_doubtful_moves(JITTER, tolerance=1)
-    _, displaced = model.variances
-    assert np.flatnonzero(displaced.paths.any(1)).tolist() == [4, 5]
-    np.testing.assert_allclose(model.motion(displaced), path, atol=0.01)
+    motions = decompose(np.diff(path, axis=0), [noise(8)], [run, replace(JITTER, penalty=1e6)], tolerance=1)
+    assert np.flatnonzero(motions["displaced"].any(1)).tolist() == [4, 5]
+    np.testing.assert_allclose(motions["displaced"], path, atol=0.2)
 
 
 def test_jitter_takes_over_the_moves_that_are_within_the_tolerance():
-    model = _MotionModel(STEPS, {noise(8): 1, JITTER.of_slices([2, 6]): 9})
-    assert [each.name for each in model.without_doubtful_moves(JITTER, 50).variances] == ["tissue", "jitter"]
+    steps = JITTER.steps[:, [2, 6]] * 20
+    assert list(decompose(steps, [noise(8)], [JITTER], tolerance=50)) == ["jitter"]

@@ -6,6 +6,8 @@ from unittest import mock
 
 import numpy as np
 import pytest
+import simulated
+from blank_figures import draw_empty_figure
 from helpers import INTENSITY, write_volume
 
 from emdiffuse.config import Alignment
@@ -15,7 +17,7 @@ from emdiffuse.registration.stacks import alignment_check, register_volume
 from emdiffuse.registration.stacks.aligned_source import AlignedSource
 from emdiffuse.registration.stacks.estimation import TOO_SMALL_NOTE, StackAlignment
 from emdiffuse.registration.stacks.register_volume import AlignmentJob, align_volume, write_shards
-from emdiffuse.runtime.errors import DamagedChunkError, DataError, ReplacedError, StoreError
+from emdiffuse.runtime.errors import DamagedChunkError, ReplacedError, StoreError
 from emdiffuse.runtime.journal import Journal
 from emdiffuse.runtime.memory import ResultCache
 from emdiffuse.stores.array import Array, create_array
@@ -27,8 +29,6 @@ from emdiffuse.stores.volume import open_volume
 VALUES = np.random.default_rng(0).integers(50, 200, (4, 20, 24), np.uint8)
 STILL = SliceTransforms.unmoved(4, (20, 24))
 SHIFTED = replace(STILL, matrices=np.stack([rigid_matrix((20, 24), (x, 0)) for x in (0, 3, 0, -1)]))
-QUALITY = {"aligned": True, "conclusive": True, "conclusion": "Judged.", "caveat": "Caveat.", "unrelated": []}
-QUALITY |= {"pairs": [], "slices": [], "limits": {"jitter": 1, "drift": 1}, "drift": {"pixels": 0}}
 
 
 def written(folder, values=VALUES, transforms=SHIFTED, earlier=None):
@@ -75,6 +75,7 @@ def test_damaged_shard_is_neither_inherited_nor_kept(tmp_path):
 @pytest.fixture
 def volume(tmp_path):
     values = VALUES.copy()
+    values[0, 0, :2] = 210, 40  # the extremes of the slices that stay
     values[1, 5, :2] = 255, 1  # a shift moves these out of the field
     facts = {"stage": "acquire", "missing": (3,), "placement": Placement(raw=VoxelGrid(shape=values.shape))}
     facts["intensity"] = INTENSITY | {"invert": True}
@@ -83,21 +84,15 @@ def volume(tmp_path):
 
 @pytest.fixture
 def job_with(volume, tmp_path, monkeypatch):
-    """A function that returns a job which finds a given alignment, and the settings of its estimates."""
-    monkeypatch.setattr(register_volume, "draw_alignment", lambda *parts: parts[-1].write_text(parts[-2]))
+    """A function that returns a job. Without given `transforms`, the field is too small to move anything."""
+    monkeypatch.setattr(register_volume, "draw_alignment", draw_empty_figure)
 
-    def make(alignment, instrument=None, **settings):
-        estimates = []
-
-        def aligned(source, spacing, method, tolerance, transforms, journal, drift="keep", any_angle=True):
-            estimates.append((spacing, method, tolerance, drift, any_angle))
-            return None, alignment
-
-        monkeypatch.setattr(register_volume, "aligned", aligned)
-        settings = Alignment(**{"method": "rigid"} | settings)
-        return AlignmentJob(
-            volume, settings, tmp_path / "work", None, tmp_path / "v.quality.json", instrument
-        ), estimates
+    def make(transforms=None, name="given.json", **settings):
+        if transforms:
+            transforms.write(tmp_path / name, conclusion="Given.")
+            settings["transforms"] = str(tmp_path / name)
+        alignment = Alignment(**{"method": "rigid"} | settings)
+        return AlignmentJob(volume, alignment, tmp_path / "work", None, tmp_path / "v.quality.json")
 
     return make
 
@@ -108,91 +103,68 @@ def registered(job, folder):
 
 
 def test_moved_volume_records_its_moves_its_gaps_and_its_new_range(job_with, tmp_path):
-    alignment = StackAlignment(replace(SHIFTED, order=(0, 1, 3, 2)), quality=QUALITY)
-    job, estimates = job_with(alignment, Instrument.fib_sem, method="if-needed", tolerance=2, drift="remove")
+    transforms = replace(SHIFTED, order=(0, 1, 3, 2))
+    job = job_with(drift="remove")
+    job.keep_transforms(StackAlignment(transforms))  # as an earlier run would have saved them
     result, report = registered(job, tmp_path)
-    assert estimates == [(7.5, "if-needed", 2, "remove", False)]
     voxels = result.array[:, :, :]
     np.testing.assert_array_equal(voxels[1, :, :-3], VALUES[1, :, 3:])
     np.testing.assert_array_equal(voxels[3, :, 1:], VALUES[2, :, :-1])
     assert result.facts.missing == (2,) and any((voxels[2] == voxels[z]).all() for z in (1, 3))
     assert result.facts.slices_moved == {"largest": 3, "slices": 3, "transforms": job.checksum}
-    assert (result.intensity.minimum, result.intensity.maximum, result.intensity.invert) == (50, 199, True)
+    assert (result.intensity.minimum, result.intensity.maximum, result.intensity.invert) == (40, 210, True)
     step = result.placement.steps[-1]
-    assert unpack_transforms(step.alignment, step.shape).identity == alignment.transforms.identity
-    assert result.made.settings == job.result.settings | {"transforms": alignment.transforms.identity[:16]}
+    assert unpack_transforms(step.alignment, step.shape).identity == transforms.identity
+    assert result.made.settings == job.result.settings | {"transforms": transforms.identity[:16]}
     assert result.made.inputs == job.result.inputs and result.made.settings["drift"] == "remove"
-    assert report["conclusion"].startswith(f"Judged. {alignment.sentence} To keep only the region")
-    assert (tmp_path / "v.png").read_text() == alignment.sentence
+    assert "3 of 4 slices" in report["conclusion"] and "--crop y=0:20,x=1:21" in report["conclusion"]
 
 
-@pytest.mark.parametrize(
-    ("conclusive", "unrelated", "is_repeated"), [(False, [], False), (True, [], True), (False, [1], True)]
-)
-def test_still_volume_is_linked_and_called_too_small_only_once(
-    job_with, tmp_path, caplog, conclusive, unrelated, is_repeated
-):
-    alignment = StackAlignment(
-        STILL, [TOO_SMALL_NOTE], unrelated, quality=QUALITY | {"conclusive": conclusive}
-    )
-    job, _ = job_with(alignment)
+def test_still_volume_is_linked_and_called_too_small_only_once(job_with, tmp_path, caplog):
+    job = job_with()
     result, report = registered(job, tmp_path)
     assert result.array.chunk_path((0, 0, 0)).samefile(job.volume.array.chunk_path((0, 0, 0)))
     assert result.facts.slices_moved is None and not result.made.settings
-    assert report["conclusion"] == f"Judged. {alignment.sentence if is_repeated else 'Caveat.'}"
-    assert any(record.levelname == "WARNING" for record in caplog.records) != conclusive
+    assert "20 x 24 pixels are too few" in report["conclusion"] and TOO_SMALL_NOTE not in report["conclusion"]
+    assert report["conclusion"].endswith(report["caveat"]) and report["conclusion"] in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("spacing", "settings", "moved"),
+    [(4, {}, [3, 4]), (4, {"tolerance": 9}, []), (8, {}, []), (8, {"drift": "remove"}, [3, 4])],
+)
+def test_voxel_size_and_settings_decide_whether_a_jump_is_removed(tmp_path, spacing, settings, moved):
+    """At a spacing of two pixels along x, the field is too small to tell a jump from the motion of tissue."""
+    values = np.stack([simulated.tissue()[30, row : row + 64, :80] for row in (0, 0, 0, 5, 5)])
+    volume = write_volume(tmp_path / "v.ome.zarr", values, (spacing, 8, 4))
+    job = AlignmentJob(volume, Alignment(method="warp", **settings), tmp_path / "work")
+    assert job.measure().transforms.moved == moved
 
 
 def test_worker_needs_the_transforms_of_its_own_settings(job_with):
-    first, estimates = job_with(StackAlignment(SHIFTED), method="warp")
+    first = job_with(SHIFTED)
     with pytest.raises(StoreError, match="without --worker"):
         first.write((1, 2))
-    assert first.alignment().transforms.identity == first.measure().transforms.identity
-    assert estimates == [(7.5, "elastic", 1, "keep", True)]
-    record = first._cache.read_bytes()
+    assert first.alignment().transforms.identity == first.measure().transforms.identity == SHIFTED.identity
+    records = {path: path.read_bytes() for path in first.work_folder.glob("*.npz")}
 
-    second, _ = job_with(StackAlignment(STILL))
+    second = job_with()
     second.alignment()
     assert not second.path.exists()
-    third, _ = job_with(StackAlignment(SHIFTED), tolerance=3)
-    third.alignment()
-    first._cache.write_bytes(record)
+    job_with(SHIFTED, tolerance=3).alignment()
+    for path, content in records.items():  # as if the first worker had read them just before
+        path.write_bytes(content)
     with pytest.raises(ReplacedError):
         first.write((1, 2))
 
 
-def test_file_of_transforms_is_not_replaced_by_its_own_result(job_with, tmp_path):
-    path = tmp_path / "v.transforms.json"
-    SHIFTED.write(path, conclusion="Given.")
-    before = path.read_bytes()
-    job, _ = job_with(StackAlignment(SHIFTED), transforms=str(path))
-    assert job.keep_transforms(job.alignment()) == "Given." and path.read_bytes() == before
-    assert job.provenance.hash != job_with(None)[0].provenance.hash
-
-
-@pytest.mark.parametrize("drift", [0, 3])
-def test_check_adds_its_remarks_and_refuses_a_volume_that_was_never_aligned(
-    volume, tmp_path, monkeypatch, caplog, drift
-):
-    def check_stack(source, spacing, tolerance):
-        assert (source.missing, spacing, tolerance) == ((3,), 7.5, 2)
-        drifting = {"pairs": [{"y": 0, "x": 20}], "scatter": 1, "regions": {"moves": [0]}, "reason": "why"}
-        drifting |= {"jumps": [], "removed_drift": 0}
-        return QUALITY | drifting | {"aligned": False, "unrelated": [1], "drift": {"pixels": drift}}
-
-    monkeypatch.setattr(alignment_check, "check_stack", check_stack)
-    monkeypatch.setattr(alignment_check, "draw_quality", lambda report, path: path.touch())
-    out, quality, figure = (tmp_path / name for name in ("out.ome.zarr", "q.json", "q.png"))
-    if drift:
-        with pytest.raises(DataError, match="not aligned: why; set `alignment"):
-            alignment_check.check_alignment(volume, Alignment(tolerance=2), out, quality, figure)
-    else:
-        alignment_check.check_alignment(volume, Alignment(tolerance=2), out, quality, figure)
-    assert figure.exists() and out.exists() == (not drift)
-    conclusion = json.loads(quality.read_bytes())["conclusion"]
-    assert conclusion.startswith("Judged. However, the tissue does not continue after slice 1 ")
-    assert "drifts by 80 nm" in conclusion and conclusion.endswith(" Caveat.")
-    assert "v: the tissue does not continue" in caplog.text
+@pytest.mark.parametrize(("name", "is_own"), [("v.transforms.json", True), ("given.json", False)])
+def test_file_of_transforms_is_not_replaced_by_its_own_result(job_with, tmp_path, name, is_own):
+    job = job_with(SHIFTED, name)
+    before = (tmp_path / name).read_bytes()
+    assert (job.keep_transforms(job.alignment()) == "Given.") == is_own
+    assert (tmp_path / name).read_bytes() == before
+    assert job.provenance.hash != job_with().provenance.hash and not job.checksum
 
 
 def test_stored_volume_passes_what_acquisition_has_found_to_the_alignment(tmp_path):
@@ -215,19 +187,25 @@ def test_job_is_named_after_its_dataset_or_else_its_store(tmp_path, dataset, nam
 
 def test_saved_transforms_are_applied_without_a_new_estimate(job_with, caplog):
     caplog.set_level("INFO")
-    job, estimates = job_with(None, drift="remove")
-    job.keep_transforms(StackAlignment(SHIFTED))
-    assert job.measure().transforms.identity == SHIFTED.identity and not estimates
-    assert "applying the transforms of its earlier alignment" in caplog.text
+    job_with().keep_transforms(StackAlignment(SHIFTED))
+    assert job_with().measure().transforms.identity == SHIFTED.identity
+    assert "earlier alignment" in caplog.text
+    assert not job_with(tolerance=2).measure().transforms.moved
 
 
 def test_interrupted_job_leaves_no_record_of_the_settings_before_it(job_with, monkeypatch):
-    first, _ = job_with(StackAlignment(STILL))
+    first, second = job_with(), job_with(SHIFTED)
     first.alignment()
-    second, estimates = job_with(StackAlignment(SHIFTED), drift="remove")
-    monkeypatch.setattr(register_volume, "create_image_array", mock.Mock(side_effect=OSError("full")))
-    with pytest.raises(OSError, match="full"):
+    with monkeypatch.context() as patch, pytest.raises(OSError, match="full"):
+        patch.setattr(np, "savez", mock.Mock(side_effect=OSError("full")))
         second.alignment()
-    assert estimates == [(7.5, "rigid", 1, "remove", True)]
     with pytest.raises(StoreError, match="have not been estimated"):
         first.write()
+
+
+@pytest.mark.parametrize(("instrument", "mirrored"), [(Instrument.sbf_sem, []), (None, [1])])
+def test_block_face_is_not_searched_for_mirrored_slices(tmp_path, instrument, mirrored):
+    image = simulated.tissue()[30, :72, :80]
+    volume = write_volume(tmp_path / "v.ome.zarr", np.stack([image, image[:, ::-1]]), (4, 4, 4))
+    job = AlignmentJob(volume, Alignment(method="if-needed"), tmp_path / "work", instrument=instrument)
+    assert job.measure().quality["mirrored"] == mirrored

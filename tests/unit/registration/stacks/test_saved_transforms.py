@@ -4,15 +4,14 @@ import json
 import shutil
 from dataclasses import replace
 from pathlib import Path
-from unittest import mock
 
 import numpy as np
 import pytest
-import tifffile
+from blank_figures import draw_empty_figure
 from helpers import write_volume
 
-from emdiffuse.acquisition.acquire import acquire
 from emdiffuse.config import Alignment, layout
+from emdiffuse.registration.provenance import registration_provenance
 from emdiffuse.registration.register import move_slices, register
 from emdiffuse.registration.stacks import register_volume, saved_transforms
 from emdiffuse.registration.stacks.saved_transforms import SavedTransforms, with_checksum, without_checksum
@@ -28,35 +27,34 @@ SAVED = SavedTransforms(QUALITY)
 ELASTIC = Alignment(method="elastic")
 
 
-class Estimated(Exception):
-    pass
-
-
 def run(alignment=ELASTIC):
     register(ACQUIRED, alignment, STORE, QUALITY, QUALITY.with_suffix(".png"))
     return open_volume(STORE)
 
 
 @pytest.fixture(scope="module")
-def first(tmp_path_factory, specimen):
+def first(tmp_path_factory):
+    """A project whose store was aligned by transforms that no estimate would give: its field is too small."""
     folder = tmp_path_factory.mktemp("aligned")
-    slices = specimen[:5, :96, :96].copy()
-    slices[2] = specimen[2, 5:101, 3:99]
-    tifffile.imwrite(folder / "a.tif", slices)
+    values = np.random.default_rng(0).integers(20, 230, SHAPE, np.uint8)
     with pytest.MonkeyPatch.context() as patch:
         patch.chdir(folder)
-        acquire("a.tif", (10, 10, 10), ACQUIRED, "a")
+        patch.setattr(register_volume, "draw_alignment", draw_empty_figure)
+        write_volume(ACQUIRED, values, (10, 10, 10), placement=Placement(raw=VoxelGrid(shape=SHAPE)))
+        QUALITY.parent.mkdir(parents=True, exist_ok=True)
+        SAVED.write(SHIFTED, registration_provenance("volume", ACQUIRED, ELASTIC), "Some slices were moved.")
         assert run().facts.slices_moved
     return folder
 
 
-@pytest.fixture(autouse=True)
-def _cleaned(first, tmp_path, monkeypatch):
-    """Enter a copy without the store and the quality file, in which nothing can be estimated."""
+@pytest.fixture
+def project(first, tmp_path, monkeypatch):
+    """Enter a copy without the store and the quality file, and return the original."""
     monkeypatch.chdir(shutil.copytree(first, tmp_path / "results"))
+    monkeypatch.setattr(register_volume, "draw_alignment", draw_empty_figure)
     shutil.rmtree(STORE)
     QUALITY.unlink()
-    monkeypatch.setattr(register_volume, "aligned", mock.Mock(side_effect=Estimated))
+    return first
 
 
 def keep_metadata(first):
@@ -79,7 +77,7 @@ def require_as_before(first):
         pytest.param("file of an earlier version", marks=pytest.mark.exhaustive),
     ],
 )
-def test_deleted_store_is_rebuilt_from_its_transforms(first, situation):
+def test_deleted_store_is_rebuilt_from_its_transforms(project, situation):
     if situation == "workers":
         move_slices(ACQUIRED, ELASTIC, STORE, (1, 1), measure=True)
         move_slices(ACQUIRED, ELASTIC, STORE, None)
@@ -89,39 +87,27 @@ def test_deleted_store_is_rebuilt_from_its_transforms(first, situation):
         del content["alignment"]
         SAVED.path.write_text(json.dumps(content))
     before = SAVED.path.read_bytes()
-    require_as_before(first)
+    require_as_before(project)
     assert SAVED.path.read_bytes() == before
     assert "slices were moved" in json.loads(QUALITY.read_bytes())["conclusion"]
 
 
-def test_lost_transforms_are_recovered_from_the_kept_metadata(first):
-    keep_metadata(first)
+def test_lost_transforms_are_recovered_from_the_kept_metadata(project):
+    keep_metadata(project)
     SAVED.path.write_bytes(b"")
-    require_as_before(first)
-    assert SAVED.read(read_provenance(QUALITY), (5, 96, 96))
+    require_as_before(project)
+    assert SAVED.read(read_provenance(QUALITY), SHAPE)
 
 
-def test_other_settings_and_forced_runs_estimate_again(first):
-    keep_metadata(first)
-    with pytest.raises(Estimated):
-        run(ELASTIC.but(tolerance=2.0))
-    SAVED.discard()
-    with pytest.raises(Estimated):
-        run()
+def test_other_settings_estimate_again(project):
+    keep_metadata(project)
+    assert not run(ELASTIC.but(tolerance=2.0)).facts.slices_moved
 
 
 SHAPE = (2, 6, 8)
-
-
 STILL = SliceTransforms.unmoved(2, SHAPE[1:])
-
-
 SHIFTED = replace(STILL, matrices=np.stack([np.eye(3), rigid_matrix(SHAPE[1:], (2, -1))]))
-
-
 MADE = stage_provenance("register", "a", {"method": "rigid"}, stage_provenance("raw", "", {}))
-
-
 OTHER = stage_provenance("register", "a", {"method": "shift"})
 
 

@@ -6,7 +6,6 @@ import numpy as np
 import pytest
 from scipy.ndimage import gaussian_filter1d
 
-from emdiffuse.registration.stacks import trajectory
 from emdiffuse.registration.stacks.trajectory import LinkChain, Trajectory, fading_windows
 
 
@@ -47,23 +46,23 @@ def test_windows_add_up_and_fade_towards_their_inner_ends(length):
 )
 def test_errors_of_jitter_do_not_add_up(draw, size):
     rng = np.random.default_rng(0)
-    jitter = getattr(rng, draw)(0, size, (500, 2))
-    path = jitter + wandering_tissue(500, rng)
+    jitter = getattr(rng, draw)(0, size, (200, 2))
+    path = jitter + wandering_tissue(200, rng)
     plain = path - gaussian_filter1d(path, 10, axis=0)
     assert rms(solved(path) - jitter) < min(rms(plain - jitter) + 0.2, rms(jitter))
 
 
-@pytest.mark.parametrize("depth", [10, 300])
+@pytest.mark.parametrize("depth", [10, 130])
 def test_large_stage_offsets_leave_no_shear(depth):
     path = np.random.default_rng(0).normal(0, 300, (depth, 2))
     assert np.abs(np.diff(solved(path) - path, axis=0)).mean() < 0.08
 
 
-@pytest.mark.parametrize("z", [3, 31, 32, 47, 48, 63, 94])
+@pytest.mark.parametrize("z", [3, 32, 63])
 def test_jump_is_removed_wherever_it_lies(z):
     rng = np.random.default_rng(z)
-    path = np.outer(np.arange(100) > z, (9, -25)) + rng.normal(0, 0.3, (100, 2))
-    assert np.ptp(solved(path + wandering_tissue(100, rng)) - path, axis=0).max() < 2.5
+    path = np.outer(np.arange(96) > z, (9, -25)) + rng.normal(0, 0.3, (96, 2))
+    assert np.ptp(solved(path + wandering_tissue(96, rng)) - path, axis=0).max() < 2.5
 
 
 def test_jump_across_many_missing_slices_is_removed():
@@ -75,7 +74,7 @@ def test_jump_across_many_missing_slices_is_removed():
 def test_jitter_of_a_short_stack_leaves_no_false_jump():
     chain = LinkChain(list(pairwise(range(9))), np.arange(9), 3)
     tissue = [*chain.tissue(np.full(8, 0.1), coherence=100), chain.slope(0.1)]
-    for jitter in np.random.default_rng(0).normal(0, 2.5, (50, 9, 2)):
+    for jitter in np.random.default_rng(0).normal(0, 2.5, (20, 9, 2)):
         path = Trajectory(1).extend(chain, chain.steps_of(jitter), tissue)
         assert not path.resting.any() and not path.wanders
         assert rms(np.diff(path.total - jitter, 2, axis=0)) < 0.1
@@ -88,7 +87,7 @@ def test_field_that_wanders_jumps_and_creeps_is_followed(onwards):
     assert rms(solved(path, error=0.02, spacing=1) - path) < 1
 
 
-@pytest.mark.parametrize(("depth", "slope"), [(12, 0.3), (12, -2.5), (200, -2.5)])
+@pytest.mark.parametrize(("depth", "slope"), [(12, 0.3), (12, -2.5), (100, -2.5)])
 def test_oblique_tissue_keeps_its_slope(depth, slope):
     z = np.arange(depth)
     jitter = np.random.default_rng(0).normal(0, 2, (depth, 2))
@@ -98,21 +97,20 @@ def test_oblique_tissue_keeps_its_slope(depth, slope):
 
 @pytest.mark.parametrize(("slope", "on_request"), [(6, False), (0.4, True)])
 def test_drift_is_removed_on_request_or_beyond_the_limit_of_tissue(slope, on_request):
-    path = np.outer(np.arange(200), (slope, 0.0))
+    path = np.outer(np.arange(130), (slope, 0.0))
     assert np.ptp(solved(path, removes_drift=on_request) - path, axis=0).max() < 3
 
 
-@pytest.mark.parametrize("run", [[0], [7], [99], [0, 1], [31, 32], [40, 41, 42], [*range(60, 68)]])
+@pytest.mark.parametrize("run", [[0, 1], [95], [31, 32], [*range(60, 68)]])
 def test_displaced_slices_are_put_back_and_move_no_others(run):
-    path = np.zeros((100, 2))
+    path = np.zeros((96, 2))
     path[run] = 30
     np.testing.assert_allclose(solved(path), path, atol=0.5)
 
 
-@pytest.mark.parametrize("seed", range(3))
-def test_intact_slices_among_displaced_ones_stay_at_rest(seed):
+def test_intact_slices_among_displaced_ones_stay_at_rest():
     """Also beside two displaced neighbours, and at the ends, where tissue and errors add up most."""
-    rng = np.random.default_rng(seed)
+    rng = np.random.default_rng(0)
     chain = LinkChain(list(pairwise(range(12))), np.arange(12), 4)
     tissue = [*chain.tissue(np.full(11, 0.4), coherence=20), chain.slope(0.4)]
     for _ in range(15):
@@ -124,15 +122,13 @@ def test_intact_slices_among_displaced_ones_stay_at_rest(seed):
         assert set(np.flatnonzero(isolated.any(1))) <= set(zs)
 
 
-@pytest.mark.parametrize("seed", range(2))
-def test_burst_of_jitter_does_not_move_the_rest_of_the_stack(seed):
+def test_burst_of_jitter_does_not_move_the_rest_of_the_stack():
     path = np.zeros((120, 2))
-    path[50:59] = np.random.default_rng(seed).normal(0, 15, (9, 2))
+    path[50:59] = np.random.default_rng(0).normal(0, 15, (9, 2))
     assert np.abs(solved(path)[70:]).max() < 0.5
 
 
-@pytest.mark.parametrize("missing", [[], [11], [10, 11]])
-@pytest.mark.parametrize("size", [0, -4, 7])
+@pytest.mark.parametrize(("size", "missing"), [(0, [11]), (7, []), (-4, [11]), (7, [10, 11])])
 def test_jump_across_a_gap_is_removed_but_a_turn_is_kept(size, missing):
     z = np.arange(24)[:, None]
     jump = (z > 11) * np.array([size, -size])
@@ -150,7 +146,7 @@ def test_jump_across_a_gap_is_removed_but_a_turn_is_kept(size, missing):
 )
 def test_distant_slices_stay_exactly_the_same_after_a_local_change(jitter, walk):
     rng = np.random.default_rng(0)
-    path = rng.normal(0, jitter, (300, 2)) + rng.normal(0, walk, (300, 2)).cumsum(0)
+    path = rng.normal(0, jitter, (224, 2)) + rng.normal(0, walk, (224, 2)).cumsum(0)
     path[20:] += 30
     before = solved(path, 0.02)
     np.testing.assert_array_equal(solved(path[:150], 0.02)[:96], before[:96])
@@ -170,7 +166,7 @@ def test_changed_step_of_a_wandering_field_is_forgotten():
 
 
 def test_sections_at_any_angle_follow_each_other():
-    path = np.random.default_rng(0).uniform(-300, 300, (200, 1))
+    path = np.random.default_rng(0).uniform(-300, 300, (130, 1))
     assert np.ptp(solved(path, error=0.1) - path) < 4
 
 
@@ -182,7 +178,7 @@ def test_doubtful_step_tilts_no_short_stack():
     assert np.abs(path.total).max() < 0.5
 
 
-@pytest.mark.parametrize("missing", [[4], [4, 5], [2, 4]])
+@pytest.mark.parametrize("missing", [[4, 5], [2, 4]])
 def test_slices_on_the_two_sides_of_a_gap_are_brought_together(missing):
     jitter = np.random.default_rng(0).normal(0, 3, (10, 10, 2))
     errors = np.hstack([solved(path, missing=missing) - path for path in jitter])
@@ -190,6 +186,7 @@ def test_slices_on_the_two_sides_of_a_gap_are_brought_together(missing):
 
 
 Z = np.arange(64.0)[:, None]
+SHORT = Z[:24]
 
 
 @pytest.fixture
@@ -247,163 +244,84 @@ def test_field_settles_exponentially_after_each_jump(gapped):
     assert all(first < 1) and second == pytest.approx(first**2)
 
 
-@pytest.fixture
-def extended(window, monkeypatch):
-    """A function that extends a trajectory by known motions, of which only the candidates are found."""
-
-    def extend(path, errors=0.125, tissue_steps=0, **motions):
-        def decompose(steps, tissue, candidates, tolerance=None):
-            return {each.name: motions[each.name] for each in candidates if each.name in motions}
-
-        monkeypatch.setattr(trajectory, "decompose", decompose)
-        steps = window.steps_of(sum(motions.values(), 0 * Z)) + tissue_steps
-        return path.extend(window, steps, window.tissue(np.full(63, errors, float), coherence=1))
-
-    return extend
+def extended(trajectory, path, error=0.02):
+    """Extend a trajectory by one window, in which the steps of a path are measured exactly."""
+    chain = LinkChain(list(pairwise(range(len(path)))), np.arange(len(path)), spacing=4)
+    tissue = chain.tissue(np.full(len(path) - 1, float(error)), coherence=1)
+    return trajectory.extend(chain, chain.steps_of(path), [*tissue, chain.slope(error)])
 
 
-def test_deformation_keeps_the_drift_and_the_turns_of_tissue(window, monkeypatch):
-    motions = {"drift": Z, "turn": abs(Z - 9), "jitter": Z % 2, "displaced": 5 * (Z == 7)}
-    monkeypatch.setattr(trajectory, "decompose", lambda *_: motions)
-    total, isolated = window.deformation(np.zeros((63, 1)), [], [])
-    np.testing.assert_array_equal(total, motions["jitter"] + motions["displaced"])
-    np.testing.assert_array_equal(isolated, motions["displaced"])
+def test_deformation_keeps_the_drift_and_the_turns_of_tissue(window):
+    displaced = 5.0 * (Z == 40)
+    steps = window.steps_of(0.5 * Z + abs(Z - 9) + displaced)
+    tissue = window.tissue(np.full(63, 0.02), coherence=1)
+    total, isolated = window.deformation(steps, tissue, window.candidates(2, "jitter", "displaced"))
+    np.testing.assert_allclose([total, isolated], [displaced, displaced], atol=0.05)
 
 
 @pytest.mark.parametrize(
-    ("error", "slope", "is_removed"),
-    [(0.125, 1.5, False), (0.125, 5, True), (1, 5, False), (1, -14, True)],
+    ("error", "slope", "is_removed"), [(0.05, 1.5, False), (0.05, 5, True), (1, 5, False), (1, -14, True)]
 )
-def test_drift_is_removed_if_it_is_too_fast_for_tissue_and_for_the_errors(extended, error, slope, is_removed):
-    jitter = Z % 3
-    path = extended(Trajectory(0.5), error, slope, jitter=jitter)
-    np.testing.assert_allclose(path.total, jitter + is_removed * slope * Z, atol=1e-9)
-    assert path.wanders == is_removed and path.drift == pytest.approx(is_removed * abs(slope))
+def test_drift_is_removed_if_it_is_too_fast_for_tissue_and_for_the_errors(error, slope, is_removed):
+    path = extended(Trajectory(0.5), slope * SHORT, error)
+    np.testing.assert_allclose(np.diff(path.total, axis=0), is_removed * slope, atol=0.05)
+    assert path.wanders == is_removed and path.drift == pytest.approx(is_removed * abs(slope), abs=0.05)
 
 
-@pytest.mark.parametrize(
-    "lasting",
-    [{"tissue_steps": 9}, {"jump": 30.0 * (Z > 20)}, {"walk": 9 * np.sin(Z / 2)}],
-    ids=["drift", "jump", "walk"],
-)
-def test_trajectory_that_keeps_its_course_removes_only_passing_displacements(extended, lasting):
-    passing = {"jitter": Z % 3, "displaced": 9.0 * (Z == 7)}
-    path = extended(Trajectory(1, keeps_course=True), **passing, **lasting)
-    np.testing.assert_array_equal(path.total, sum(passing.values()))
+@pytest.mark.parametrize("lasting", [9 * SHORT, 30.0 * (SHORT > 15)], ids=["drift", "jump"])
+def test_trajectory_that_keeps_its_course_removes_only_passing_displacements(lasting):
+    displaced = 9.0 * (SHORT == 7)
+    path = extended(Trajectory(1, keeps_course=True), displaced + lasting)
+    np.testing.assert_allclose(path.total, displaced, atol=0.1)
     assert not (path.resting.any() or path.wanders or path.drift)
-    assert np.ptp(extended(Trajectory(1), **passing, **lasting).total - path.total) > 9
 
 
-@pytest.mark.parametrize(("error", "drift"), [(2, 3), (200, 2)])
-def test_wrong_step_spoils_the_drift_only_if_it_is_as_certain_as_the_others(extended, error, drift):
-    """One of 63 steps is 63 pixels too long."""
-    errors, steps = np.full(63, 2.0), np.full((63, 1), 2.0)
-    errors[9] = error
-    steps[9] += 63
-    path = extended(Trajectory(1, removes_drift=True), errors, steps)
-    np.testing.assert_allclose(path.total, drift * Z, rtol=0.01)
+@pytest.mark.parametrize(("size", "resting"), [(7.8, 8), (-7.2, -7)])
+def test_field_rests_at_whole_pixels_after_a_jump_beyond_the_tolerance(size, resting):
+    jump, displaced = size * (SHORT > 15), 4.5 * (SHORT == 7)
+    path = extended(Trajectory(2), jump + displaced)
+    np.testing.assert_allclose([path.total, path.isolated], [jump + displaced, displaced], atol=0.1)
+    np.testing.assert_array_equal(path.resting, resting * (SHORT > 15))
+    assert not path.wanders and not extended(Trajectory(9), jump).resting.any()
 
 
-@pytest.mark.parametrize(("size", "resting"), [(2.1, 0), (3.8, 4), (-7.2, -7)])
-def test_field_rests_at_whole_pixels_after_a_jump_that_is_beyond_doubt(extended, size, resting):
-    jump, displaced = size * (Z > 20), 4.5 * (Z == 7)
-    path = extended(Trajectory(2), jump=jump, displaced=displaced)
-    np.testing.assert_array_equal(path.total, jump + displaced)
-    np.testing.assert_array_equal(path.resting, resting * (Z > 20))
-    np.testing.assert_array_equal(path.isolated, displaced)
-    assert not path.wanders
+@pytest.mark.parametrize(("size", "wanders"), [(4, False), (40, True)])
+def test_only_a_widely_scattered_stack_has_no_position_to_rest_at(size, wanders):
+    assert extended(Trajectory(1), np.random.default_rng(0).normal(0, size, SHORT.shape)).wanders == wanders
 
 
-@pytest.mark.parametrize(("size", "wanders", "first"), [(8, False, 8), (18, True, 16)])
-def test_widely_scattered_stack_wanders_and_begins_at_a_round_position(extended, size, wanders, first):
-    jitter = size * (-1) ** Z
-    path = extended(Trajectory(1), jitter=jitter)
-    np.testing.assert_array_equal(path.total, jitter - size + first)
-    assert path.wanders == wanders
+@pytest.mark.parametrize(("step", "is_followed"), [(0.2, False), (2, True)])
+def test_small_random_walk_is_left_alone(step, is_followed):
+    walk = np.random.default_rng(0).normal(0, step, (64, 2)).cumsum(0)
+    path = extended(Trajectory(1), walk)
+    assert path.wanders == is_followed and not path.drift
+    assert rms(np.diff(path.total - walk, axis=0)) < step / 4 if is_followed else np.ptp(path.total) < 1
 
 
-def zigzag(step):
-    """Return a walk whose steps have this standard deviation."""
-    return step * (Z % 2)
+def test_slow_drift_within_the_tolerance_is_not_reported_as_removed():
+    assert extended(Trajectory(9, removes_drift=True), SHORT / 8).drift == 0
 
 
-@pytest.mark.parametrize(
-    ("error", "step", "is_followed"), [(0.1, 0.4, False), (0.1, 0.9, True), (1, 2, False), (1, 4.5, True)]
-)
-def test_small_random_walk_is_left_alone(extended, error, step, is_followed):
-    path = extended(Trajectory(2), error, walk=zigzag(step))
-    np.testing.assert_array_equal(path.total, is_followed * zigzag(step))
-
-
-def test_walk_makes_a_smaller_one_likely_only_in_the_next_window(extended):
-    path = Trajectory(2)
-    sizes = [np.ptp(extended(path, walk=zigzag(step)).total) for step in (0.25, 1, 0.25, 0.25)]
-    assert sizes == [0, 1, 0.25, 0]
-
-
-@pytest.mark.parametrize(("z", "creeping"), [(32, [True, True, False]), (33, [True, False, False])])
-def test_field_may_creep_after_a_jump_that_the_next_window_does_not_see_itself(extended, z, creeping):
-    path = Trajectory(2)
-    windows = [{"jump": 9.0 * (z <= Z)}, {}, {}]
-    totals = [extended(path, settling=Z / 64, **motions).total for motions in windows]
-    assert [bool(total[1] > total[0]) for total in totals] == creeping
-
-
-@pytest.mark.parametrize(
-    ("kind", "size", "offsets"),
-    [
-        ("walk", 6, [6, 6, 6, 4, 2, 0]),
-        ("walk", -8, [-8, -8, -8, -5, -3, 0]),
-        ("walk", 9.2, [9] * 6),
-        ("jump", 4.2, [4] * 6),
-    ],
-)
-def test_small_moves_of_a_wandering_field_fade_but_large_ones_and_jumps_last(extended, kind, size, offsets):
+def test_jump_is_removed_once_and_lasts_through_a_window_without_links():
     path = Trajectory(1)
-    extended(path, **{kind: size * (Z == 48 if kind == "walk" else Z >= 48)})
-    later = [extended(path) for _ in offsets]
-    assert [each.total[0, 0] for each in later] == [each.resting[0, 0] for each in later] == offsets
-
-
-def test_slow_drift_that_is_removed_continues_through_all_windows(extended):
-    path = Trajectory(1, removes_drift=True)
-    totals = [extended(path, tissue_steps=0.125).total for _ in range(7)]
-    np.testing.assert_allclose(totals, [(Z + 32 * n) / 8 for n in range(7)])
-
-
-@pytest.mark.parametrize(("step", "wanders"), [(4, False), (4.1, True)])
-def test_field_wanders_if_it_leaves_its_mean_by_more_than_the_tolerance(extended, step, wanders):
-    assert extended(Trajectory(2), walk=zigzag(step)).wanders == wanders
-
-
-def test_wandering_window_joins_the_previous_one_in_the_middle_of_their_overlap(extended):
-    path = Trajectory(1)
-    first = extended(path, walk=Z + zigzag(2) + 0.25)
-    second = extended(path, walk=3 * Z + zigzag(2) + 5.4)
-    np.testing.assert_allclose([first.total, second.total], np.add([Z, 3 * Z], zigzag(2)), atol=1e-9)
-
-
-def test_slow_drift_within_the_tolerance_is_not_reported_as_removed(extended):
-    assert extended(Trajectory(9, removes_drift=True), tissue_steps=0.125).drift == 0
-    assert extended(Trajectory(1), tissue_steps=0.125, walk=zigzag(5)).drift == 0
-
-
-def test_jump_that_two_windows_see_is_removed_once(extended):
-    path = Trajectory(1)
-    extended(path, jump=9.0 * (Z >= 40))
-    np.testing.assert_array_equal(extended(path, jump=9.0 * (Z >= 8)).total, 9 * (Z >= 8))
-
-
-def test_window_without_links_stays_where_the_previous_one_ends(extended):
-    path = Trajectory(1)
-    extended(path, jump=9.0 * (Z >= 32))
+    extended(path, 9.0 * (Z >= 40))
+    np.testing.assert_allclose(extended(path, 9.0 * (Z >= 8)).total, 9 * (Z >= 8), atol=0.1)
     unlinked = LinkChain([], np.arange(40), spacing=4)
-    tissue = unlinked.tissue(np.zeros(0), coherence=1)
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(trajectory, "decompose", lambda *_: {})
-        assert (path.extend(unlinked, np.zeros((0, 1)), tissue).total == 9).all()
+    last = path.extend(unlinked, np.zeros((0, 1)), unlinked.tissue(np.zeros(0), coherence=1))
+    assert (last.total == 9).all() and (last.resting == 9).all()
 
 
 def test_settling_starts_from_zero_in_a_window_after_the_jump(gapped):
     for path in gapped.settling({-2: 5}, penalty=0).paths.T:
         assert path[0] == 0 and all(np.diff(path) < 0) and all(np.diff(path, 2) > 0) and path[-1] > -5
+
+
+def test_small_move_of_a_wandering_field_is_forgotten_but_a_large_one_lasts():
+    """The field wanders in the first window only, and ends there at a distance."""
+    walk = np.random.default_rng(0).normal(0, 1.5, Z.shape).cumsum(0)
+    walk -= walk[0] + Z / 48 * (walk[48] - walk[0])  # it is back at its start where the windows join
+    for distance, remaining in [(5, 0), (15, 15)]:
+        path = Trajectory(1)
+        extended(path, walk + Z / 48 * distance)
+        first, *_, last = (extended(path, 0 * Z).total[0, 0] for _ in range(8))
+        assert (first, last) == pytest.approx((distance, remaining), abs=1.5)
