@@ -4,9 +4,13 @@ import numpy as np
 import pytest
 import tifffile
 from awkward import sections
+from helpers import write_volume
 
 import emdiffuse
+from emdiffuse.config import Restoration
+from emdiffuse.config.shipped import model_folder
 from emdiffuse.imaging.polarity import BRIGHT_MEMBRANE_THRESHOLD, membrane_darkness
+from emdiffuse.restoration.planning.planner import make_plan
 
 
 def darkness(image):
@@ -17,10 +21,16 @@ def restore(slices, model="vemdiffuse", **options):
     return emdiffuse.restore(slices.astype(np.float32), model, factor=3, **options)
 
 
-@pytest.mark.slow
 def test_inverting_the_contrast_negates_the_score():
     assert darkness(sections()[0]) > 0.1
     assert darkness(255 - sections()[0]) == pytest.approx(-darkness(sections()[0]))
+
+
+def test_plan_counts_the_slices_with_bright_membranes(tmp_path):
+    dataset = write_volume(tmp_path / "a.ome.zarr", np.uint8(255 - sections()[8:, :64, :64]), (30, 10, 10))
+    settings = Restoration(dataset="a", model="m")
+    plan = make_plan(dataset, model_folder("vemdiffuse"), settings, tmp_path / "out/plan.json")
+    assert plan.facts.shown_inverted == 4 and plan.inverts(0)
 
 
 def test_noise_edges_and_blank_images_do_not_count_as_bright():

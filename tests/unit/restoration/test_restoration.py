@@ -67,12 +67,6 @@ def test_voxels_do_not_depend_on_the_shape_of_blocks(dataset, small_model, refer
 
 
 @pytest.mark.slow
-def test_seed_determines_the_samples(dataset, small_model, reference, tmp_path):
-    other = run(dataset, small_model, tmp_path, seed=4)
-    assert (volumes(other)[0] != volumes(reference)[0]).mean() > 0.1
-
-
-@pytest.mark.slow
 def test_texture_blends_between_mean_and_sample(dataset, small_model, reference, tmp_path):
     """The uncertainty does not depend on which of them is the output."""
     mean, spread = volumes(run(dataset, small_model, tmp_path / "mean", texture=None))

@@ -11,8 +11,8 @@ from emdiffuse.imaging.resampling import block_means, enlarge
 from emdiffuse.models.description import read_description
 from emdiffuse.models.networks.build import load_network
 from emdiffuse.models.networks.weights import save_model
-from emdiffuse.restoration.corrections import denoising
 from emdiffuse.restoration.corrections.coarse_texture import keep_coarse_texture, scan_and_removed
+from emdiffuse.restoration.corrections.texture import NoiseBound
 
 FORGETFUL = "emdiffuse-r@6"
 SHAPE = (96, 224)
@@ -24,13 +24,16 @@ def grain(shape, sigma, seed=0):
     return field / field.std()
 
 
+def copy_of(name, folder, **changes):
+    original = model_folder(name)
+    save_model(folder, load_network(original), read_description(original).but(sources=(), **changes))
+    return folder
+
+
 @pytest.fixture(scope="module")
 def guarded(tmp_path_factory):
     """A network that erases granules, with the correction."""
-    folder = tmp_path_factory.mktemp("model")
-    original = model_folder(FORGETFUL)
-    save_model(folder, load_network(original), read_description(original).but(keeps_texture=True, sources=()))
-    return folder
+    return copy_of(FORGETFUL, tmp_path_factory.mktemp("model"), keeps_texture=True)
 
 
 @pytest.fixture(scope="module")
@@ -62,13 +65,13 @@ def test_granules_survive(guarded, granular):
     assert before < 0.65 and after > 0.75
 
 
-def test_pretrained_model_needs_the_correction_for_the_finest_granules(granular, monkeypatch):
+def test_pretrained_model_needs_the_correction_for_the_finest_granules(granular, tmp_path):
     scan, coarser = granular
     granules = np.where(coarser, 16 * grain(SHAPE, 0.5, 1), 0)
     scan = np.float32(scan - coarser + granules)
     with_correction = kept(emdiffuse.restore(scan, "emdiffuse-r"), granules)
-    monkeypatch.setattr(denoising, "keep_coarse_texture", lambda scan, restored, bound: restored)
-    assert with_correction > kept(emdiffuse.restore(scan, "emdiffuse-r"), granules) + 0.1
+    unguarded = copy_of("emdiffuse-r", tmp_path, keeps_texture=False)
+    assert with_correction > kept(emdiffuse.restore(scan, unguarded), granules) + 0.1
 
 
 @pytest.mark.slow
@@ -90,6 +93,14 @@ def test_noise_is_not_put_back(sigma, beside):
     condition = torch.from_numpy(enlarge(noise, 2))
     result = keep_coarse_texture(condition, torch.zeros_like(condition), None)
     assert float(result.square().mean()) < 0.02 * float(condition.square().mean())
+
+
+def test_result_averages_to_a_scan_that_has_no_noise():
+    scan = grain((40, 56), 0.5)
+    condition = torch.from_numpy(enlarge(scan, 2))
+    no_noise = NoiseBound(*np.zeros((2, 5), np.float32))
+    result = keep_coarse_texture(condition, condition / 2, no_noise)
+    assert np.std(block_means(result.numpy(), 2) - scan) < 0.05
 
 
 def test_blank_image_stays_blank():

@@ -19,6 +19,7 @@ def noisy(slices, noise):
     return (slices + np.random.default_rng(0).normal(0, noise, slices.shape)).astype(np.float32)
 
 
+@torch.inference_mode()
 def corrected(slices):
     """Return what becomes of a slice of zeros in the middle of a gap."""
     gap = Batch(slices[None], torch.tensor([[0.5]]), torch.tensor([4.0]), torch.tensor([0.0]))

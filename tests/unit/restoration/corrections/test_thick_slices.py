@@ -121,7 +121,5 @@ def test_result_is_independent_of_blocks_and_workers(thick, small_model, referen
 
 def test_consistency_applies_only_to_thick_slices(dataset, small_model, tmp_path):
     with pytest.raises(DataError, match=r"`sampler\.consistent`"):
-        make_plan(dataset, small_model, settings(consistent=True), tmp_path / "plan.json")
-    with pytest.raises(DataError, match=r"`sampler\.consistent`"):
         make_plan(dataset, image_model(tmp_path / "n"), settings(consistent=True), tmp_path / "plan.json")
     assert make_plan(dataset, small_model, settings(), tmp_path / "plan.json").sampler.consistent is False

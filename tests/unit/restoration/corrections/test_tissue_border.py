@@ -16,7 +16,7 @@ CELLS[10, :, :10] = True
 MASK = TissueMask(CELLS, cell=(1, 4, 4), made=None)
 
 
-def plan(kind="volume", neighbours=False, factor=1.5, scale=1):
+def plan(kind="volume", neighbours=False, factor=1.2, scale=1):
     facts, denoising = SimpleNamespace(kind=kind), SimpleNamespace(neighbours=neighbours)
     return SimpleNamespace(facts=facts, denoising=denoising, factor=factor, scale=scale)
 
@@ -35,7 +35,10 @@ def test_weight_is_whole_beside_the_tissue_and_falls_with_the_distance():
     assert (along_x[:11] == 1).all() and (np.diff(along_x) <= 0).all() and 0 < along_x[11] < 1
     assert along_x[-1] == 0
     along_z = [border.weights([z, z + 1])[5, 0] for z in range(3, 17)]
-    assert along_z == pytest.approx(along_z[::-1]) and (along_z[0], along_z[6]) == (0, 1)
+    assert along_z == pytest.approx(along_z[::-1]) and along_z[0] == 0
+    assert 0 < along_z[4] < along_z[5] < along_z[6] == 1  # the last is the gap that ends at the tissue
+    turned = TissueBorder(plan(), TissueMask(CELLS.mT, MASK.cell, None), np.s_[0:120, 0:120])
+    assert np.array_equal(turned.weights([9, 10]).T, border.weights([9, 10]))
 
 
 def test_box_has_the_weights_of_the_whole_field():

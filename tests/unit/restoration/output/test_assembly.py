@@ -264,20 +264,32 @@ def test_trusted_part_of_the_residuals_of_thick_slices_is_added():
     assert_close(assembled(volume, box=np.s_[10:19, 0:6, 0:8], trust=trust), expected[10:19])
 
 
-@pytest.mark.parametrize("trust", [0.0, 1.0])
-def test_flicker_of_a_thick_slice_comes_back_neither_with_its_residual_nor_with_its_detail(trust):
+def with_detail(measured, trust, intensity=RANGE):
+    volume = volume_of(measured, thickness=1, intensity=intensity)
+    step = DenoisingStep("none", False, shown_in_result=False, returned_detail="evenly")
+    return assembled(volume, trust=trust, denoising=step, facts={"intensity": RANGE})
+
+
+def test_trust_leads_from_returning_some_detail_to_reproducing_the_thick_slices():
+    distrusted, halfway, trusted = (with_detail(MEASURED, trust) for trust in (0.0, 0.5, 1.0))
+    assert 0 < abs(distrusted - GENERATED).mean() < abs(trusted - GENERATED).mean() / 2
+    assert_close(trusted.reshape(7, 4, 6, 8).mean(1), MEASURED)
+    assert_close(halfway, (distrusted + trusted) / 2)
+
+
+def test_flicker_of_a_thick_slice_comes_back_neither_with_its_residual_nor_with_its_detail():
     flickering = MEASURED.copy()
     flickering[3] = 1.5 * MEASURED[3] + 10
     steady = np.tile([[20.0], [220.0]], 7)
     matched = steady.copy()
     matched[:, 3] = 1.5 * steady[:, 3] + 10
     intensity = RANGE | {"matched": matched.tolist(), "steady": steady.tolist()}
-    step = DenoisingStep("none", False, shown_in_result=False, returned_detail="evenly")
-    keys = {"trust": trust, "denoising": step, "facts": {"intensity": RANGE}}
-    expected = assembled(volume_of(MEASURED, thickness=1), **keys)
-    assert_close(assembled(volume_of(flickering, thickness=1, intensity=intensity), **keys), expected)
-    is_reproduced = abs(expected.reshape(7, 4, 6, 8).mean(1) - MEASURED).max() < 1e-3
-    assert is_reproduced == trust and abs(expected - GENERATED).max() > 1
+    assert_close(with_detail(flickering, 0.5, intensity), with_detail(MEASURED, 0.5))
+
+
+def test_thick_slices_outside_the_tissue_are_not_extrapolated_at_the_ends():
+    volume = replace(volume_of(MEASURED, thickness=1), tissue_mask=mask_of(np.zeros((7, 2, 2))))
+    assert_close(assembled(volume)[[0, -1]], MEASURED[[0, -1]])
 
 
 def test_tiles_are_summed_block_by_block_so_that_rounding_never_changes():

@@ -58,12 +58,13 @@ def test_overflow_restarts_the_unfinished_tiles_in_single_precision(monkeypatch)
 
 
 def test_copies_fit_into_the_memory_of_gpu_and_host(small_model, monkeypatch):
-    def copies(gpu_gb, host_gb):
+    def copies(gpu_gb, host_gb, batch=3):
         monkeypatch.setattr(devices, "free_memory", lambda device: gpu_gb * 10**9)
         monkeypatch.setattr(engine, "available_memory", lambda: host_gb * 10**9)
-        return Engine(lambda: Model(description=read_description(small_model)), 3).copies_that_fit(PLAN)
+        return Engine(lambda: Model(description=read_description(small_model)), batch).copies_that_fit(PLAN)
 
     assert max(copies(1, 99), copies(99, 2)) <= 1 < copies(99, 99)
+    assert 0 < copies(99, 999, batch=10**5) < copies(99, 999)
 
 
 def test_tiles_run_side_by_side_on_a_cpu_only_if_they_fit_into_its_memory(small_model, monkeypatch):

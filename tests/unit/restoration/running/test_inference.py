@@ -6,43 +6,44 @@ from dataclasses import replace
 import numpy as np
 import pytest
 import torch
-from restoring import content, run, settings, volumes
+from made_up_plans import plan_for, tissue, volume_of
+from restoring import settings, volumes
 from torch import nn
 from torch.utils._python_dispatch import TorchDispatchMode
 
 from emdiffuse.core import published, samplers, schedules
 from emdiffuse.core.samplers import SAMPLERS
-from emdiffuse.models.description import read_description
+from emdiffuse.core.tiles import tiles_in_box
 from emdiffuse.models.devices import resolve_device
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.networks.build import NativeNetwork, UNet, to_channels_last
 from emdiffuse.models.networks.compilation import CompiledNetwork
 from emdiffuse.restoration.output.stitch import pyramid, stitch
-from emdiffuse.restoration.planning.footprint import gpu_batch_size, tile_bytes
 from emdiffuse.restoration.planning.plan import read_plan
 from emdiffuse.restoration.planning.planner import make_plan
+from emdiffuse.restoration.running.engine import Engine
 from emdiffuse.restoration.running.inference import default_batch_size
 from emdiffuse.restoration.running.worker import restore
 from emdiffuse.runtime.errors import ConfigError
 
 
-class Counting(nn.Module):
-    """A network that records its batch sizes, and runs out of memory above `most` tiles."""
+class Cramped(nn.Module):
+    """A network that runs out of memory above `most` tiles, except in its first `lucky_calls`."""
 
-    def __init__(self, network, most=1000):
+    def __init__(self, network, most, lucky_calls):
         super().__init__()
-        self.network, self.most, self.seen = network, most, []
+        self.network, self.most, self.lucky_calls = network, most, lucky_calls
 
     def forward(self, x, *others):
-        if len(x) > self.most:
+        self.lucky_calls -= 1
+        if len(x) > self.most and self.lucky_calls < 0:
             raise torch.OutOfMemoryError("CUDA out of memory")
-        self.seen.append(len(x))
         return self.network(x, *others)
 
 
-def counting(small_model, most=1000):
+def with_memory(small_model, most=1000, lucky_calls=0):
     model = RestorationModel.load(small_model)
-    return replace(model, network=Counting(model.network, most))
+    return replace(model, network=Cramped(model.network, most, lucky_calls))
 
 
 def restored(dataset, small_model, folder, model, batch):
@@ -104,52 +105,32 @@ def test_sampling_works_without_64_bit_types(monkeypatch, sampler):
 
 
 @pytest.mark.slow
-def test_batch_size_follows_the_memory_and_changes_only_rounding(dataset, small_model, reference, tmp_path):
-    description = read_description(small_model)
-    alone, eight = (
-        make_plan(dataset, small_model, settings((n, n, n)), tmp_path / f"{n}.json").grid for n in (1, 2)
-    )
-    tile = tile_bytes(eight, description)
-    assert [gpu_batch_size(eight, description, n * tile) for n in (1, 12, 16, 1000)] == [1, 2, 4, 8]
-    assert gpu_batch_size(alone, description, 1000 * tile) == 1
-    plan = restored(dataset, small_model, tmp_path, counting(small_model), 3)  # the last batch is padded
+def test_batch_size_changes_only_rounding(dataset, small_model, reference, tmp_path):
+    plan = restored(dataset, small_model, tmp_path, with_memory(small_model), 3)  # the last batch is padded
     difference = np.abs(volumes(plan)[0].astype(int) - volumes(reference)[0])
     assert difference.max() <= 1 and (difference > 0).mean() < 1e-3
     np.testing.assert_allclose(volumes(plan)[1], volumes(reference)[1], atol=1e-2)
 
 
-@pytest.mark.slow
-def test_batch_is_halved_when_out_of_memory(dataset, small_model, tmp_path, caplog):
-    model = counting(small_model, most=2)
-    plan = restored(dataset, small_model, tmp_path / "halved", model, 8)
-    assert max(model.network.seen) == 2
+@pytest.mark.parametrize("lucky_calls", [0, 1], ids=["at once", "after a batch"])
+def test_batch_is_halved_when_memory_runs_out_and_no_tile_is_lost(lucky_calls, small_model, caplog):
+    volume = volume_of(tissue(4, 16, 64))  # three gaps of three tiles
+    plan = plan_for(volume)
+    tiles = tiles_in_box(plan.grid, np.s_[0:13, 0:16, 0:64])
+    cramped = with_memory(small_model, most=2, lucky_calls=lucky_calls)
+    halved = list(Engine(lambda: cramped, 8).compute(plan, volume, tiles, int))
+    single = list(Engine(lambda: with_memory(small_model), 1).compute(plan, volume, tiles, int))
     assert re.findall(r"out of memory.* (\d) tiles", caplog.text) == ["4", "2"]
-    whole = run(dataset, small_model, tmp_path / "whole", block=(2, 2, 2), batch=2)
-    assert content(plan.restored) == content(whole.restored)
-
-
-@pytest.mark.slow
-def test_running_out_of_memory_loses_no_finished_block(dataset, small_model, tmp_path):
-    model = counting(small_model)
-
-    class Shrinking(Counting):
-        def forward(self, x, *others):
-            if len(self.seen) > 9:  # others take memory meanwhile
-                self.most = 1
-            return super().forward(x, *others)
-
-    shrinking = Shrinking(model.network.network)
-    plan = restored(dataset, small_model, tmp_path / "a", replace(model, network=shrinking), 2)
-    assert {1, 2} == set(shrinking.seen)
-    whole = run(dataset, small_model, tmp_path / "b", block=(2, 2, 2))
-    for ours, theirs in zip(volumes(plan), volumes(whole), strict=True):
-        assert np.abs(ours.astype(np.float64) - theirs).max() <= (1 if ours.dtype == np.uint8 else 1e-2)
+    assert [part.box for part in halved] == [part.box for part in single]
+    torch.testing.assert_close(
+        [part.values for part in halved], [part.values for part in single], atol=1e-4, rtol=0
+    )
 
 
 @pytest.mark.parametrize("batch", [None, 4])
 def test_oversized_tile_gives_one_line_error(dataset, small_model, tmp_path, batch):
     with pytest.raises(ConfigError, match=r"^tiling.tile: .* 64 "):
-        restored(dataset, small_model, tmp_path, counting(small_model, most=0), batch)
+        restored(dataset, small_model, tmp_path, with_memory(small_model, most=0), batch)
 
 
 @pytest.mark.parametrize("dims", [2, 3])

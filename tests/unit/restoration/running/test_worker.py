@@ -12,6 +12,7 @@ from made_up_plans import MODEL, GivenEngine, plan_for, tissue, volume_of, windo
 from restoring import add_tile_store, flip, volumes
 
 from emdiffuse.config import Restoration, Tiling
+from emdiffuse.config.layout import comparison
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.tiles import Tile
 from emdiffuse.restoration.compat.tile_store import TileStore
@@ -158,6 +159,12 @@ def test_resumed_worker_reports_its_progress_from_where_it_stopped(plan, engine,
         run(plan, 1, 1)
     assert fractions == sorted(fractions) and fractions[-1] == pytest.approx(1)
     assert 0.3 < fractions[0] < fractions[len(fractions) // 2] < 0.9
+
+
+def test_worker_removes_the_comparison_of_earlier_voxels(plan, run):
+    comparison(plan.restored).touch()
+    run(plan, 1, 1)
+    assert not comparison(plan.restored).exists()
 
 
 def test_worker_makes_up_for_the_lost_tiles_of_finished_ones(plan, run):
