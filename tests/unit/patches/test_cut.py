@@ -4,14 +4,14 @@ import logging
 
 import numpy as np
 import pytest
-from helpers import raw_file, write_pairs
+from helpers import raw_file, write_pairs, write_volume
 from noise_volumes import assert_close, noise, settings, stored
 
-from emdiffuse.patches import blocks, cut
+from emdiffuse.patches import cut
 from emdiffuse.patches.cut import PatchStore, cut_patches
 from emdiffuse.patches.held_out import read_regions
+from emdiffuse.patches.origins import TRAINING, VALIDATION, PatchOrigin
 from emdiffuse.runtime.errors import DataError
-from emdiffuse.stores.facts import NoiseCorrelation
 from emdiffuse.stores.provenance import SourceFile
 
 DENOISER = settings("emdiffuse-n")
@@ -19,7 +19,6 @@ DENOISER = settings("emdiffuse-n")
 
 @pytest.fixture(autouse=True)
 def small_shards(monkeypatch):
-    monkeypatch.setattr(blocks, "VALUES_PER_SHARD", blocks.VALUES_PER_CHUNK)
     monkeypatch.setattr(cut, "PATCHES_PER_SHARD", 2)
 
 
@@ -31,9 +30,10 @@ def pairs(folder, name, scale=1, count=1, **facts):
 def test_store_of_gaps_holds_patches_cubes_sections_and_their_sources(tmp_path):
     values = noise(20, 16, 16)
     volume = stored(tmp_path, values, sources=[raw_file("a")])
-    thick = stored(tmp_path, noise(5, 32, 32), 40, "thick", thickness=1, sources=[raw_file("thick")])
+    thick = stored(tmp_path, noise(5, 32, 36), 40, "thick", thickness=1, sources=[raw_file("thick")])
     model = settings(factor=2, thickness=0.75, patches={"limit": 5}, examples={"simulated": {"a": 1}})
-    cut_patches([volume], model, tmp_path / "p.zarr", sections={"thick": thick})
+    masks = {"thick": np.indices((5, 32, 36))[2] < 32}  # room for one of five blocks
+    cut_patches([volume], model, tmp_path / "p.zarr", masks, sections={"thick": thick})
 
     store = PatchStore(tmp_path / "p.zarr")
     assert (store.facts.task, store.facts.factors, store.facts.datasets) == ("vemdiffuse-i", (2,), ("a",))
@@ -44,28 +44,66 @@ def test_store_of_gaps_holds_patches_cubes_sections_and_their_sources(tmp_path):
     condition, target = store.read(np.array([2, 0]))
     assert_close(condition[:, 3], (2 * values[[18, 6]] + values[[19, 7]]) / 3, 1e-3)
     assert target.shape == (2, 3, 16, 16) and store.positions.shape == (3, 3)
-    assert (store.condition.read_chunk, store.condition.chunk) == ((1, 4, 16, 16), (2, 4, 16, 16))
+    assert store.facts.pixels[0] < 10 < store.facts.pixels[1]  # simulated gaps are zoomed in and out
     assert_close(store.cubes[0], values[None, :10], 1e-3)
     assert store.sections.factors.tolist() == [4] and len(read_regions(store.path)) == 1
 
 
-def test_store_of_noisy_images_records_their_noise_and_is_reused_under_another_name(
-    tmp_path, monkeypatch, caplog
-):
+def test_store_of_noisy_images_records_the_direction_of_their_noise(tmp_path, caplog):
     caplog.set_level(logging.INFO, "emdiffuse")
-    correlation = NoiseCorrelation(y=(0.1, 0.2), x=(0.3, 0.4))
-    monkeypatch.setattr(cut, "noise_correlation", lambda images: correlation)
-    volume = stored(tmp_path, noise(2, 16, 16), sources=[raw_file("a")])
-    cut_patches([volume], DENOISER, tmp_path / "p.zarr")
-    facts = PatchStore(tmp_path / "p.zarr").facts
-    assert (facts.noisy, facts.measured, facts.noise) == ("hidden pixels", False, correlation)
-    assert facts.sources == (SourceFile(**raw_file("a"), seen_as="noisy"),)
-    assert "by 0.30 along x, the fast scan axis, and by 0.10 along y" in caplog.text
+    white = noise(2, 32, 33)
+    lagging = (white[..., 1:] + white[..., :-1]) / 2  # adjacent pixels of a row share half of their noise
+    model = settings("emdiffuse-n", {"size": 32})
+    cut_patches([stored(tmp_path, lagging, sources=[raw_file("a")])], model, tmp_path / "p.zarr")
 
-    (tmp_path / "p.zarr/unchanged").touch()
-    cut_patches([volume], DENOISER.but(datasets=("b",)), tmp_path / "p.zarr")
-    assert PatchStore(tmp_path / "p.zarr").facts.datasets == ("b",)
-    assert (tmp_path / "p.zarr/unchanged").exists()
+    facts = PatchStore(tmp_path / "p.zarr").facts
+    assert (facts.noisy, facts.measured) == ("hidden pixels", False)
+    assert facts.sources == (SourceFile(**raw_file("a"), seen_as="noisy"),)
+    assert (facts.noise.y[0], facts.noise.x[0]) == pytest.approx((0, 0.5), abs=0.15)
+    assert f"{facts.noise.x[0]:.2f} along x" in caplog.text
+
+
+def test_store_is_reused_under_another_name_but_not_for_other_data(tmp_path):
+    out = tmp_path / "p.zarr"
+    volume = stored(tmp_path, noise(2, 16, 16))
+    cut_patches([volume], DENOISER, out)
+    (out / "unchanged").touch()
+    cut_patches([volume], DENOISER.but(datasets=("b",)), out)
+    assert PatchStore(out).facts.datasets == ("b",) and (out / "unchanged").exists()
+    (out / "unchanged").unlink()
+
+    rescanned = noise(2, 16, 16, seed=1)
+    cut_patches([stored(tmp_path, rescanned)], DENOISER, out)
+    assert_close(PatchStore(out).target[:, :, :, :], rescanned[:, None], 1e-3)
+
+
+def test_each_dataset_has_its_own_mask_pixel_size_and_part_in_the_validation(tmp_path):
+    values = 125 + 100 * noise(2, 16, 48)
+    volumes = [write_volume(tmp_path / str(pixel), values, (pixel,) * 3) for pixel in (8, 5)]
+    mask = np.indices(values.shape)[2] >= 32
+    model = settings("emdiffuse-n", {"validation_datasets": ["b"], "overlap": 0}, datasets=["a", "b"])
+    cut_patches(volumes, model, tmp_path / "p.zarr", tissue_masks={"b": mask})
+
+    store = PatchStore(tmp_path / "p.zarr")
+    origins = [PatchOrigin(*row) for row in store.origins.tolist()]
+    whole = [(0, TRAINING, x) for x in (0, 16, 32)] * 2
+    within_mask = [(1, TRAINING, 32), (1, VALIDATION, 32)]
+    assert [(origin.dataset, origin.split, origin.x) for origin in origins] == whole + within_mask
+    assert store.facts.pixels == (5, 8)
+
+
+@pytest.mark.parametrize(
+    ("model", "values", "message"),
+    [
+        (settings(factor=[2, 6]), noise(24, 16, 16), "too small for gaps of factor 6"),
+        (DENOISER, noise(2, 16, 12), "too small for patches of 16 x 16"),
+        (DENOISER, noise(2, 16, 16) * [[[1]], [[0.001]]], "no patch is left for validation"),
+    ],
+)
+def test_too_little_data_are_refused_and_leave_no_store(tmp_path, model, values, message):
+    with pytest.raises(DataError, match=rf"a\.ome\.zarr: {message}"):
+        cut_patches([stored(tmp_path, values)], model, tmp_path / "p.zarr")
+    assert not (tmp_path / "p.zarr").exists()
 
 
 def test_clean_pairs_beside_repeated_scans_only_validate(tmp_path, caplog):

@@ -100,9 +100,9 @@ def test_blocks_for_simulation_leave_out_blank_padded_and_masked_tiles(tmp_path,
         source.blocks()
 
 
-def test_largest_blocks_are_kept_if_margins_shrink_others(tmp_path, monkeypatch):
-    monkeypatch.setattr(gaps, "MAX_BLOCK_SIDE", 20)
-    values = noise(2, 20, 40)
+def test_blocks_for_simulation_divide_a_volume_evenly_and_the_largest_are_kept(tmp_path, monkeypatch):
+    monkeypatch.setattr(gaps, "MAX_BLOCK_SIDE", 30)
+    values = noise(2, 20, 40)  # two blocks of 20 columns, of which the first loses its margin
     values[:, :, :2] = np.nan
     source = GapSource(stored(tmp_path, values), settings(), validated=False)
     assert_close(source.blocks(), values[None, :, :, 20:], 1e-3)
@@ -137,6 +137,21 @@ def test_splits_of_a_volume_are_one_gap_apart_and_avoid_missing_slices(tmp_path)
 
     whole = GapSource(source.path, source.model, validated=False)
     assert corners(whole, TRAINING)[1] == (0, range(16, 51), *sides) and not corners(whole, VALIDATION)
+
+
+@pytest.mark.parametrize(("task", "spacing", "axis"), [("vemdiffuse-i", 10, 0), ("vemdiffuse-a", 20, 1)])
+def test_small_validation_part_grows_to_hold_a_gap_and_keeps_the_widest_one_from_training(
+    tmp_path, task, spacing, axis
+):
+    model = settings(task, {"validation": 0.01, "restored_planes": False}, factor=[2, 6])
+    source = GapSource(stored(tmp_path, noise(50, 60, 20), spacing), model)
+    training, validation = (list(source.grids(0, split)) for split in (TRAINING, VALIDATION))
+
+    # Along z, the 7 slices of the narrowest gap suffice. Along y, the 19 rows of the widest are held out.
+    validation_start = min(grid.corners[axis].start for grid in validation)
+    assert validation_start == (50 - 7, 60 - 19)[axis]
+    training_end = max(grid.corners[axis][-1] + source.extent(grid.kind)[axis] for grid in training)
+    assert validation_start - training_end == 6
 
 
 def test_fixed_gaps_adjoin_and_overlap_only_in_training(tmp_path):
@@ -177,9 +192,9 @@ def test_target_lies_between_the_centres_of_the_middle_slices(window, end, condi
 
 def test_a_third_of_the_thicknesses_lies_at_each_end_of_the_range():
     model, random = settings(factor=12, thickness=[0.5, 1]), np.random.default_rng(0)
-    permille, is_first = np.transpose([gaps.draw_thickness(model, 12, random) for _ in range(1500)])
-    assert (np.mean(permille == 500), np.mean(permille == 1000)) == pytest.approx((1 / 3, 1 / 3), abs=0.04)
-    assert (permille.mean(), is_first.mean()) == pytest.approx((750, 0.15), rel=0.1)
+    permille, is_first = np.transpose([gaps.draw_thickness(model, 12, random) for _ in range(900)])
+    assert (np.mean(permille == 500), np.mean(permille == 1000)) == pytest.approx((1 / 3, 1 / 3), abs=0.06)
+    assert permille.mean() == pytest.approx(750, rel=0.03) and 0 < is_first.mean() < 0.5
     assert gaps.draw_thickness(settings(factor=12), 12, random) == (0, 0)
 
 

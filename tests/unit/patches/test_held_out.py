@@ -1,8 +1,9 @@
 """Regions around the validation patches are stored with their raw intensities."""
 
 import numpy as np
+import pytest
 from helpers import write_pairs
-from noise_volumes import assert_close, noise, numbered, origin_at, settings, stored
+from noise_volumes import assert_close, noise, numbered, origin_at, settings, slice_numbers, stored
 
 from emdiffuse.patches import held_out
 from emdiffuse.patches.gaps import GapSource
@@ -25,7 +26,7 @@ def test_region_of_a_volume_has_the_range_of_its_first_slice(tmp_path):
     assert region.truth.intensity.as_json() == {"low": 3, "high": 23, "invert": True}
     facts = region.truth.facts
     assert (facts.kind, facts.thickness, facts.stage) == ("images", 0.25, "register")
-    assert region.truth.made.settings == {"region": "00"} and region.input is region.slices is None
+    assert region.input is region.slices is None
     assert is_finished(tmp_path / "held_out") and is_finished(tmp_path / "held_out/00")
 
 
@@ -43,9 +44,32 @@ def test_regions_of_pairs_are_spread_from_the_first_to_the_last(tmp_path, monkey
     assert not held_out.validation_boxes([source], patches)
 
 
-def test_held_out_regions_lie_in_the_validation_part_and_have_no_missing_slice(tmp_path):
-    values = numbered((160, 16, 16)) / 2
-    source = GapSource(stored(tmp_path, values, missing=(135,)), settings(factor=2, patches={"axes": ["z"]}))
-    write_regions(tmp_path, [source], list(source.origins(0)))
-    first, last = (region.truth.array[:, :, :] for region in read_regions(tmp_path))
-    assert np.array_equal(first, values[120:133]) and np.array_equal(last, values[146:159])
+def regions_around(folder, source, patches):
+    write_regions(folder, [source], patches)
+    return [region.truth.array[:, :, :] for region in read_regions(folder)]
+
+
+@pytest.mark.parametrize(("missing", "kept"), [(7, [0, 14]), (13, [0, 14]), (6, [7, 14])])
+def test_shallow_regions_cover_the_patches_unless_a_slice_is_missing(tmp_path, monkeypatch, missing, kept):
+    monkeypatch.setattr(held_out, "MAX_REGION_GAPS", 2)  # 7 slices at the larger factor
+    source = GapSource(stored(tmp_path, numbered((24, 16, 16)), missing=(missing,)), settings(factor=[2, 3]))
+    patches = [origin_at(z=z, factor=2, split=VALIDATION) for z in (0, 7, 14)]
+    regions = regions_around(tmp_path, source, patches)
+    assert [slice_numbers(region) for region in regions] == [list(range(z, z + 7)) for z in kept]
+
+
+@pytest.mark.parametrize(("gaps", "depths"), [(3, [7]), (2, [3, 4])])
+def test_gap_of_an_anisotropic_region_is_two_slices_whatever_the_factor(tmp_path, monkeypatch, gaps, depths):
+    monkeypatch.setattr(held_out, "MAX_REGION_GAPS", gaps)
+    model = settings("vemdiffuse-a", {"restored_planes": False}, factor=4)
+    source = GapSource(stored(tmp_path, noise(7, 16, 16), spacing=25), model)  # a patch spans all slices
+    regions = regions_around(tmp_path, source, [origin_at(axis=1, factor=4, split=VALIDATION)])
+    assert [len(region) for region in regions] == depths
+
+
+def test_wide_area_is_divided_and_parts_without_a_patch_are_left_out(tmp_path, monkeypatch):
+    monkeypatch.setattr(held_out, "MAX_REGION_SIDE", 24)
+    values = noise(10, 16, 64)
+    patches = [origin_at(x=x, split=VALIDATION) for x in (4, 48)]
+    left, right = regions_around(tmp_path, GapSource(stored(tmp_path, values), settings()), patches)
+    assert np.array_equal(left, values[..., 4:24]) and np.array_equal(right, values[..., 44:])

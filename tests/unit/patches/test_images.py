@@ -128,11 +128,21 @@ def test_noisy_image_is_its_own_target_between_trusted_neighbours(tmp_path):
         NoisySource(stored(tmp_path, values, kind="images"), WITH_CONTEXT)
 
 
-def test_slices_with_little_or_no_tissue_are_left_out(tmp_path):
-    widths = np.reshape([100, 90, 16, 0, 80], (-1, 1, 1))
-    mask = np.broadcast_to(np.arange(200) < widths, (5, 32, 200)).astype(np.uint8)
-    source = NoisySource(stored(tmp_path, noise(5, 32, 200)), DENOISER, tissue_mask=mask)
-    assert (source.slices, source.area(0)) == ([0, 1, 4], ((0, 32), (0, 100)))
+@pytest.mark.parametrize("widths", [[32, 28, 4, 0, 24], [500, 480, 16, 0, 150]], ids=["small", "large"])
+def test_slice_is_left_out_if_its_tissue_is_small_beside_both_a_patch_and_the_others(tmp_path, widths):
+    is_tissue = np.arange(512) < np.reshape(widths, (-1, 1, 1))
+    mask = np.broadcast_to(is_tissue, (5, 32, 512)).astype(np.uint8)
+    source = NoisySource(stored(tmp_path, np.ones_like(mask)), DENOISER, tissue_mask=mask)
+    assert (source.slices, source.area(0)) == ([0, 1, 4], ((0, 32), (0, widths[0])))
+
+
+def test_each_input_has_its_own_range_and_the_target_that_of_its_input(tmp_path):
+    pairs = grey(2, 2, 16, 16)
+    store = write_pairs(tmp_path / "p", list(pairs), degraded={"every": 1})
+    write_volume(store / "0001/moving", pairs[1, :1], (5, 5, 5), intensity={"low": 0, "high": 500})
+    patch = PairSource(store, WITH_CONTEXT).cut(origin_at(axis=1))
+    assert_close(patch.condition[:2], [unit(pairs[0, 0]), pairs[1, 0] / 250 - 1])
+    assert_close(patch.target[0], pairs[1, 1] / 250 - 1)
 
 
 def test_samples_are_the_centres_of_trusted_slices_without_the_data_bar(tmp_path, monkeypatch):

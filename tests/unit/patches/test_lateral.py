@@ -2,11 +2,14 @@
 
 import numpy as np
 import pytest
-from noise_volumes import assert_close, noise, origin_at, settings, stored
+from noise_volumes import assert_close, masked, noise, origin_at, settings, stored
+from scipy.ndimage import gaussian_filter
 
 from emdiffuse.patches import lateral
+from emdiffuse.patches.cut import PatchStore, cut_patches
 from emdiffuse.patches.held_out import read_regions, write_regions
 from emdiffuse.patches.lateral import RestoredSource, resumable_restoration
+from emdiffuse.patches.origins import TRAINING
 
 
 @pytest.fixture
@@ -74,8 +77,42 @@ def test_restored_blocks_survive_an_interruption_but_not_an_error(tmp_path, erro
     assert (source.work / "block.npy").exists() == is_kept
 
 
-def test_roughness_is_high_if_slices_differ_more_than_rows(tmp_path, specimen):
-    tissue = np.float32(specimen[:24:3, :64, :64] / 128 - 1)
-    unrelated = np.stack([np.roll(image, 9 * z, axis=1) for z, image in enumerate(tissue)])
-    smooth, rough = (restored(tmp_path, each, spacing=30).roughness() for each in (tissue, unrelated))
-    assert rough > 1.2 * smooth
+def smooth_tissue(sigma):
+    field = gaussian_filter(noise(40, 56, 48), sigma, mode="wrap")
+    return field / (4 * field.std())
+
+
+@pytest.mark.parametrize(("sigma_z", "least", "most"), [(2, 0.85, 1.15), (1, 1.5, 5), (4, 0, 0.6)])
+@pytest.mark.parametrize("thickness", [0, 1])
+def test_roughness_is_one_in_isotropic_tissue_whatever_the_flicker(tmp_path, thickness, sigma_z, least, most):
+    slabs = smooth_tissue((sigma_z, 2, 2)).reshape(20, 2, 56, 48)
+    slices = slabs.mean(axis=1) if thickness else slabs[:, 0]
+    flicker = 0.2 * noise(20, 1, 1)
+    source = restored(tmp_path, slices + flicker, spacing=20, thickness=thickness, validated=False)
+    assert least < source.roughness() < most
+
+
+def test_store_records_the_spacing_of_its_planes_and_warns_of_unrelated_slices(tmp_path, restorers, caplog):
+    volume = stored(tmp_path, smooth_tissue((0, 3, 3))[:6, :36, :16], spacing=30)
+    model = settings("vemdiffuse-a", {"restored_planes": True, "limit": 2})
+    cut_patches([volume], model, tmp_path / "p.zarr")
+    planes = PatchStore(tmp_path / "p.zarr").facts.lateral
+    assert planes.spacing == 3 and planes.roughness > 2
+    assert f"{volume}: {planes.objection}" in caplog.text
+    assert {path.name for path in tmp_path.iterdir()} == {volume.name, "p.zarr"}, "no restored block remains"
+
+
+def test_only_blocks_of_tissue_are_restored_and_more_for_a_larger_budget(tmp_path, monkeypatch):
+    monkeypatch.setattr(lateral, "MAX_BLOCK_SIDE", 40)
+    values = noise(4, 40, 240)
+    values[:, :, :40] = 0.5
+
+    def first_columns(limit):
+        patches = {"limit": limit, "restorer": "vemdiffuse@8"}
+        source = restored(tmp_path, values, patches=patches, validated=False)
+        source.volume = masked(source.volume, np.s_[:, :, :200])
+        source.volume.tissue_mask.cells[:, :, 80:120] = False
+        return {grid.first.x for grid in source.grids(0, TRAINING)}
+
+    assert first_columns(limit=100_000) == {40, 120, 160}
+    assert len(first_columns(limit=10)) == 1

@@ -4,12 +4,12 @@ import numpy as np
 import pytest
 import torch
 from helpers import INTENSITY, write_pairs, write_volume
+from noise_volumes import assert_close, noise, settings, stored
 
 from emdiffuse.config import Model
-from emdiffuse.imaging.resampling import enlarge
 from emdiffuse.patches.cut import PatchStore, cut_patches
 from emdiffuse.patches.gaps import GapSource
-from emdiffuse.patches.origins import ORIGIN_COLUMNS, TRAINING
+from emdiffuse.patches.origins import ORIGIN_COLUMNS, TRAINING, PatchOrigin
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.stores.array import Array
 from emdiffuse.stores.pairs import finish_pairs, open_pairs
@@ -31,25 +31,21 @@ def table(store):
     return {name: rows[:, i] for i, name in enumerate(ORIGIN_COLUMNS)}
 
 
-@pytest.mark.slow
-def test_one_store_holds_several_factors(specimen, tmp_path):
-    volume = write_volume(tmp_path / "a.ome.zarr", specimen[:60, :64, :64], (10, 10, 10))
-    cut_patches([volume], model("vemdiffuse-i", factor=[4, 2]), tmp_path / "p.zarr")
+def test_fixed_patches_of_every_factor_and_axis_are_the_slices_at_their_origin(tmp_path):
+    values = noise(34, 16, 16)
+    several = settings(factor=[4, 2], patches={"axes": ["z", "y", "x"], "limit": 14})
+    cut_patches([stored(tmp_path, values)], several, tmp_path / "p.zarr")
     patches = PatchStore(tmp_path / "p.zarr")
-    assert set(patches.factor) == {2, 4} and patches.facts.factors == (2, 4)
-    for factor in (2, 4):
-        row = int(np.flatnonzero(patches.factor == factor)[0])
+    origins = [PatchOrigin(*row) for row in patches.origins.tolist()]
+    assert patches.facts.factors == (2, 4) and {origin.axis for origin in origins} == {0, 1, 2}
+
+    for row, (_, axis, z, y, x, factor, *_) in enumerate(origins):
+        stack = np.moveaxis(values[z:, y:, x:], axis, 0)[: 3 * factor + 1, :16, :16]
         batch, target = read_batch(patches, row)
-        depth = factor - 1
-        assert target.shape[1] == 3 and target[0, :depth].isfinite().all() and target[0, depth:].isnan().all()
-        np.testing.assert_allclose(batch.positions[0, :depth], np.arange(1, factor) / factor)
-        assert batch.positions[0, depth:].isnan().all() and batch.factor.item() == factor
-        origin = {name: int(values[row]) for name, values in table(tmp_path / "p.zarr").items()}
-        box = [slice(origin[n], origin[n] + 32) for n in "zyx"]
-        box[origin["axis"]] = slice(box[origin["axis"]].start, box[origin["axis"]].start + 3 * factor + 1)
-        stack = np.moveaxis(unit(specimen[tuple(box)]), origin["axis"], 0)
-        np.testing.assert_allclose(batch.condition[0], stack[::factor], atol=2e-3)
-        np.testing.assert_allclose(target[0, :depth], stack[factor + 1 : 2 * factor], atol=2e-3)
+        assert_close(batch.condition[0], stack[::factor], 1e-3)
+        assert_close(target[0, : factor - 1], stack[factor + 1 : 2 * factor], 1e-3)
+        assert_close(batch.positions[0, : factor - 1], np.arange(1, factor) / factor)
+        assert target[0, factor - 1 :].isnan().all() and batch.factor == factor
 
 
 @pytest.mark.slow
@@ -61,8 +57,8 @@ def test_thick_slice_is_the_centred_mean_of_its_slab(tmp_path, factor, thickness
     depth = np.arange(80, dtype=np.float32)
     ramp = np.broadcast_to(depth[:, None, None], (80, 64, 64)) + np.eye(64, dtype=np.float32)
     volume = write_volume(tmp_path / "a.ome.zarr", ramp.astype(np.float32), (10, 10, 10))
-    settings = {"patches": PATCHES, "factor": factor, "thickness": thickness}
-    cut_patches([volume], model("vemdiffuse-i", **settings), tmp_path / "p.zarr")
+    keys = {"patches": PATCHES, "factor": factor, "thickness": thickness}
+    cut_patches([volume], model("vemdiffuse-i", **keys), tmp_path / "p.zarr")
     patches, origins = PatchStore(tmp_path / "p.zarr"), table(tmp_path / "p.zarr")
     span = (INTENSITY["high"] - INTENSITY["low"]) / 2
     window = max(factor * thickness, 1)
@@ -93,12 +89,12 @@ def test_small_volumes_are_used_whole_with_the_factors_that_fit(specimen, tmp_pa
     deep = np.concatenate([specimen, specimen[:39]])[:, :64, :64]
     large = write_volume(tmp_path / "a.ome.zarr", deep, (10, 10, 10))
     small = write_volume(tmp_path / "b.ome.zarr", specimen[:20, :64, :64], (10, 10, 10))
-    settings = {
+    keys = {
         "datasets": ["a", "b"],
         "factor": [2, 6, 8],
         "patches": PATCHES | {"validation_datasets": ["a"], "limit": 200},
     }
-    cut_patches([large, small], model("vemdiffuse-i", **settings), tmp_path / "p.zarr")
+    cut_patches([large, small], model("vemdiffuse-i", **keys), tmp_path / "p.zarr")
     origins = table(tmp_path / "p.zarr")
     of_small = origins["dataset"] == 1
     assert set(origins["factor"][of_small]) == {2, 6} and set(origins["split"][of_small]) == {TRAINING}
@@ -142,36 +138,17 @@ def test_volume_thinner_than_a_patch_is_mirrored(specimen, tmp_path):
     assert np.isfinite(condition).all() and condition.shape[2:] == (32, 32)
 
 
-@pytest.mark.parametrize(
-    ("task", "scale"), [pytest.param("emdiffuse-n", 1, marks=pytest.mark.exhaustive), ("emdiffuse-r", 2)]
-)
-def test_patches_of_pairs_are_aligned(specimen, tmp_path, task, scale):
-    fixed = [specimen[0, :64, :48], specimen[40, :64, :48]]
-    pairs = [(image[::scale, ::scale], image) for image in fixed]
-    store = write_pairs(tmp_path / "a.ome.zarr", pairs, scale)
-    cut_patches([store], model(task), tmp_path / "p.zarr")
-    patches, origins = PatchStore(tmp_path / "p.zarr"), table(tmp_path / "p.zarr")
-    assert set(origins["axis"][origins["split"] == TRAINING]) == {0}  # the second field is kept
-    assert set(origins["axis"][origins["split"] != TRAINING]) == {1}
-    for row in (0, 5):
-        y, x = int(origins["y"][row]), int(origins["x"][row])
-        condition, target = patches.read(np.array([row]))
-        np.testing.assert_allclose(target[0, 0], unit(fixed[0][y : y + 32, x : x + 32]), atol=2e-3)
-        small = unit(pairs[0][0][y // scale : (y + 32) // scale, x // scale : (x + 32) // scale])
-        np.testing.assert_allclose(condition[0, 0], enlarge(small, scale), atol=2e-3)
-
-
 def test_one_field_is_split_by_region_and_masked_patches_are_left_out(specimen, tmp_path):
-    image = specimen[0, :150, :100]
+    image = specimen[0, :110, :70]
     store = write_pairs(tmp_path / "a.ome.zarr", [(image, image)])
     mask = np.ones((1, *image.shape), np.uint8)
     mask[:, :, :20] = 0
-    mask[0, 60, 90] = 0
+    mask[0, 40, 62] = 0
     write_volume(store / "0000" / "mask", mask, (5, 5, 5))
     cut_patches([store], model("emdiffuse-n"), tmp_path / "p.zarr")
     origins = table(tmp_path / "p.zarr")
     training = origins["split"] == TRAINING
-    assert origins["x"].min() == 20 and len(origins["x"]) > 10  # the grid begins where the mask does
+    assert origins["x"].min() == 20 and len(origins["x"]) > 2  # the grid begins where the mask does
     for y, x in zip(origins["y"], origins["x"], strict=True):
         assert mask[0, y : y + 32, x : x + 32].all()
     assert (origins["y"][training] + 32).max() + 16 <= origins["y"][~training].min()
@@ -186,18 +163,18 @@ def test_no_patch_reaches_into_padding(specimen, tmp_path, kind):
         write_pairs(path, [(image, image) for image in values[:2]])
     else:
         write_volume(path, values, (20 if kind == "vemdiffuse-a" else 10, 10, 10))
-    settings = model(kind, factor=2) if kind.startswith("v") else model("emdiffuse-n")
-    cut_patches([path], settings, tmp_path / "p.zarr")
+    chosen = model(kind, factor=2) if kind.startswith("v") else model("emdiffuse-n")
+    cut_patches([path], chosen, tmp_path / "p.zarr")
     assert 10 <= table(tmp_path / "p.zarr")["x"].min() <= 16
     if kind == "vemdiffuse-i":
-        (block,) = GapSource(path, settings).blocks()
+        (block,) = GapSource(path, chosen).blocks()
         np.testing.assert_allclose(block, unit(values[: len(block), :, 10:]), atol=2e-3)
 
 
 def test_data_that_does_not_suit_the_task_is_refused(specimen, tmp_path):
-    image = specimen[0, :128, :96]
+    image = specimen[0, :32, :32]
     store = write_pairs(tmp_path / "a.ome.zarr", [(image, image)])
-    volume = write_volume(tmp_path / "v.ome.zarr", specimen[:40], (10, 10, 10))
+    volume = write_volume(tmp_path / "v.ome.zarr", specimen[:2, :32, :32], (10, 10, 10))
     with pytest.raises(DataError, match=r"a\.ome\.zarr: .*scale 1"):
         cut_patches([store], model("emdiffuse-r"), tmp_path / "p.zarr")
     with pytest.raises(DataError, match=r"v\.ome\.zarr: .*pairs"):
@@ -208,11 +185,3 @@ def test_data_that_does_not_suit_the_task_is_refused(specimen, tmp_path):
     with pytest.raises(DataError, match=r"a\.ome\.zarr: .*excluded"):
         cut_patches([store], model("emdiffuse-n"), tmp_path / "p.zarr")
     assert not (tmp_path / "p.zarr").exists()
-
-
-def test_enlarge_preserves_a_ramp_and_its_position():
-    ramp = np.arange(20, dtype=np.float32)[None, :] * np.ones((20, 1), np.float32)
-    large = enlarge(ramp, 2)
-    assert large.shape == (40, 40)
-    np.testing.assert_allclose(large[20, 10:30], (np.arange(10, 30) - 0.5) / 2, atol=1e-4)
-    assert torch.equal(torch.from_numpy(enlarge(ramp, 1)), torch.from_numpy(ramp))
