@@ -197,6 +197,10 @@ def test_ensemble_needs_a_mean_that_does_not_depend_on_the_direction():
     [
         ("linear", {}, "linear interpolation"),
         ("plugin", {}, "network net"),
+        ("noisy", {}, "noisy images alone"),
+        ("denoiser", {"texture": 1, "samples": 2}, "first of 2 samples"),
+        ("denoiser", {"sharpen": 0.3}, "noise of level 0.3"),
+        ("published", {"samples": 2, "texture": 0.5}, "0.5 of the texture of the first"),
         ("published", {}, "one sample of 8 network evaluations (ddim)"),
         ("published", {"samples": 2}, "mean of 2 samples"),
         ("denoiser", {}, "posterior mean"),
@@ -213,15 +217,17 @@ def test_description_of_the_estimator_names_what_is_computed(model, asked, phras
 
 
 def test_pixels_far_beyond_the_training_range_get_a_warning():
-    model = denoiser(pixels=(5, 10))
+    model = denoiser(pixels=(5, 10), name="mine")
     assert model.pixel_size_warning(4) is model.pixel_size_warning(12) is None
     assert denoiser().pixel_size_warning(99) is None
-    assert "5 to 10 nm" in model.pixel_size_warning(1) and "5 to 10 nm" in model.pixel_size_warning(50)
+    too_fine, too_coarse = model.pixel_size_warning(1), model.pixel_size_warning(50)
+    assert "mine learned from pixels of 5 to 10 nm" in too_coarse
+    assert "bin the images" in too_fine and "bin the images" not in too_coarse
 
 
 def test_noise_far_beyond_that_of_the_training_gets_a_warning():
     assert volume().noise_warning(9) is volume(noise=0.25).noise_warning(0.3) is None
-    assert "noisier" in volume(noise=0.25).noise_warning(1)
+    assert "noisier than what mine" in volume(noise=0.25, name="mine").noise_warning(1)
 
 
 @pytest.mark.parametrize(

@@ -35,7 +35,7 @@ def test_very_noisy_scan_does_not_get_ridges(specimen):
 @pytest.mark.parametrize(
     ("model", "scale", "period", "amplitude"),
     [
-        ("emdiffuse-n", 1, 4, 1.25),
+        pytest.param("emdiffuse-n", 1, 4, 1.25, marks=pytest.mark.exhaustive),
         ("emdiffuse-n", 1, 2.5, 1.25),
         ("emdiffuse-n", 1, 3.5, 0.5),
         ("emdiffuse-r", 2, 4, 1.25),

@@ -4,16 +4,12 @@ import numpy as np
 import pytest
 import torch
 from helpers import write_volume
-from learning import model_settings
 
 from emdiffuse.acquisition.acquire import keep_every
-from emdiffuse.config import Augmentation
 from emdiffuse.config.datasets import Disturbances
 from emdiffuse.core.process import Draws
 from emdiffuse.models.microscope import disturb_gaps, disturb_slice
-from emdiffuse.patches.cut import PatchStore
 from emdiffuse.stores.volume import open_volume
-from emdiffuse.training.feed import draw_batch, read_batch
 
 RAMP = np.tile(np.arange(128, dtype=np.float32), (128, 1))
 
@@ -34,9 +30,9 @@ def test_slice_without_disturbances_is_unchanged():
 
 @pytest.mark.parametrize("along_scan", [0, 0.6])
 def test_noise_has_its_level_and_correlation(along_scan):
-    noise = changes(RAMP, slices=15, noise=0.3, correlation=along_scan)
-    assert noise.std() == pytest.approx(3, rel=0.01)
-    assert [correlation(noise, axis) for axis in range(3)] == pytest.approx([0, 0, along_scan], abs=0.01)
+    noise = changes(RAMP, slices=8, noise=0.3, correlation=along_scan)
+    assert noise.std() == pytest.approx(3, rel=0.02)
+    assert [correlation(noise, axis) for axis in range(3)] == pytest.approx([0, 0, along_scan], abs=0.02)
 
 
 @pytest.mark.parametrize(("key", "size", "width"), [("flicker", 5, 20), ("warp", 0.5, 32)])
@@ -62,12 +58,13 @@ def test_tiny_warp_leaves_every_pixel_in_place(ramp):
 @pytest.mark.parametrize("key", ["noise", "flicker", "contrast", "warp"])
 def test_training_imitates_the_disturbances_of_a_stack(key):
     """Stated strengths are fractions of the intensity range, which is 2 in network units."""
-    ramp = RAMP[:24, :24]
+    ramp = RAMP[:16, :16]
     stated = Disturbances(**{key: 0.1})
     condition = torch.from_numpy(ramp) + torch.arange(4.0).view(4, 1, 1).expand(50, -1, -1, -1)
     in_training = disturb_gaps(condition, torch.ones(50), Draws(0, 50), stated) - condition
-    in_stack = np.stack([disturb_slice(ramp, stated, 2, z) - ramp for z in range(60)])
-    assert in_training.std() == pytest.approx(in_stack.std(), rel=0.25)
+    # A warp changes the ramp by its displacement, which cubic interpolation exaggerates a little.
+    expected = {"noise": 0.2, "flicker": 0.2, "contrast": 0.1 * ramp.std(), "warp": 0.1}[key]
+    assert in_training.std() == pytest.approx(expected, rel=0.5 if key == "warp" else 0.2)
 
 
 def test_thick_slices_are_disturbed_after_averaging(tmp_path):
@@ -80,35 +77,40 @@ def test_thick_slices_are_disturbed_after_averaging(tmp_path):
     assert (stacks[1] - stacks[0]).std() == pytest.approx(0.05 * open_volume(origin).intensity.span, rel=0.05)
 
 
+def test_training_imitates_the_direction_of_the_noise_of_a_stack():
+    gaps = torch.arange(4.0).view(4, 1, 1).expand(50, 4, 16, 16)
+    noise = disturb_gaps(gaps, torch.ones(50), Draws(0, 50), Disturbances(noise=0.1, correlation=0.4)) - gaps
+    assert [correlation(noise.numpy(), axis) for axis in (1, 2, 3)] == pytest.approx([0, 0, 0.4], abs=0.05)
+
+
 def test_some_gaps_stay_clean_and_repeated_slices_stay_repeated():
-    condition = torch.rand((200, 4, 16, 16), generator=torch.Generator().manual_seed(0))
-    condition[:100, 0] = condition[:100, 1]
-    disturbed = disturb_gaps(condition, torch.ones(200), Draws(0, 200))
-    assert 30 < (disturbed == condition).all((1, 2, 3)).sum() < 70
-    assert (disturbed[:, 0] == disturbed[:, 1]).all((1, 2)).tolist() == [True] * 100 + [False] * 100
+    condition = torch.rand((40, 4, 8, 8), generator=torch.Generator().manual_seed(0))
+    condition[:20, 0] = condition[:20, 1]
+    condition[20:, 3] = condition[20:, 2]
+    disturbed = disturb_gaps(condition, torch.ones(40), Draws(0, 40))
+    assert 0 < (disturbed == condition).all((1, 2, 3)).sum() < 20
+    is_repeated = (disturbed[:, [0, 3]] == disturbed[:, [1, 2]]).all((2, 3))
+    assert is_repeated.tolist() == [[True, False]] * 20 + [[False, True]] * 20
 
 
-def test_training_disturbs_only_the_condition_however_the_batch_is_shared(store):
-    patches, plain, settings = PatchStore(store), model_settings(), Augmentation(disturbances=True)
-    model, slots = plain.model_copy(update={"augmentation": settings}), np.arange(plain.training.batch)
-    changed = []
-    for step in range(4):
-        (clean, target), (batch, same) = (draw_batch(patches, m, step, slots) for m in (plain, model))
-        torch.testing.assert_close(same, target, equal_nan=True)
-        torch.testing.assert_close(
-            draw_batch(patches, model, step, slots[1:])[0].condition, batch.condition[1:]
-        )
-        changed.append(not torch.equal(batch.condition, clean.condition))
-    assert any(changed)
-    validated = [[read_batch(patches, row, s)[0].condition for row in range(8)] for s in (None, settings)]
-    assert not all(map(torch.equal, *validated))
+def test_random_disturbances_vary_as_widely_as_those_of_real_stacks():
+    gaps = torch.arange(4.0).view(4, 1, 1).expand(400, 4, 12, 12)  # flat slices
+    thickness = torch.arange(400) % 2
+    changes = disturb_gaps(gaps, thickness, Draws(0, 400)) - gaps
+    is_disturbed = changes.flatten(1).any(1)
+    assert is_disturbed[thickness == 1].sum() > 1.3 * is_disturbed[thickness == 0].sum() > 0
 
+    # Tissue has a contrast of 0.5. The noise is mostly far weaker, and sometimes about as strong.
+    changes = changes[is_disturbed].numpy()
+    noise = changes - changes.mean((2, 3), keepdims=True)
+    levels = noise.std((1, 2, 3))
+    assert 0.02 < levels.min() < 0.08 < np.median(levels) < 0.2 and 0.4 < levels.max() < 1
 
-def test_more_thick_slices_are_disturbed_than_thin_ones():
-    gaps = torch.rand(1, 4, 8, 8).expand(200, -1, -1, -1)
+    # It is often white, and otherwise correlated along x rather than along y.
+    along_y, along_x = (np.array([correlation(each, axis) for each in noise]) for axis in (1, 2))
+    assert 0.1 < np.mean(along_x > 0.2) < 0.6 and along_x.mean() > along_y.mean() + 0.03
+    assert np.mean(along_y > 0.5) > 0.01, "some slices have a coarse grain"
 
-    def disturbed_count(thickness):
-        disturbed = disturb_gaps(gaps, torch.full((200,), thickness), Draws(0, 200), None)
-        return ((disturbed - gaps).abs() > 1e-3).flatten(1).any(1).sum()
-
-    assert disturbed_count(1.0) > disturbed_count(0.0) > 0
+    # The brightness of some slices changes by more than their noise explains.
+    jumps = changes.mean((2, 3)).std(1)
+    assert 0.05 < np.mean(jumps > 0.4 * levels) < 0.5

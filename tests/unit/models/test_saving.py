@@ -185,3 +185,9 @@ def test_checkpoint_with_anything_besides_weights_is_refused(tmp_path):
     torch.save({"weight": torch.zeros(1), "iteration": 3}, tmp_path / "a.pth")
     with pytest.raises(ModelError, match="more than named weights"):
         weights.import_published(tmp_path / "a.pth", "emdiffuse-n")
+
+
+def test_checkpoint_that_was_saved_on_a_gpu_is_imported_without_one(checkpoint, monkeypatch):
+    monkeypatch.setattr(torch.serialization, "location_tag", lambda storage: "cuda:7")
+    network, _ = weights.import_published(checkpoint(1.0, 2.0), "emdiffuse-n")
+    assert network.weight.tolist() == [[1, 2]]

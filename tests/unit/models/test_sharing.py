@@ -1,8 +1,12 @@
 """Shared models: a package runs in another program, a graph equals its network, a card is correct."""
 
+import io
 import json
+import sys
+from types import ModuleType, SimpleNamespace
 from zipfile import ZipFile
 
+import imagecodecs
 import numpy as np
 import pytest
 import simulated
@@ -160,17 +164,16 @@ def test_model_card_states_data_scores_and_baseline(tmp_path):
     assert "| linear interpolation | 25.78 | 0.600 |" in card
 
 
-@pytest.mark.parametrize(
-    ("name", "factor", "shape"), [("vemdiffuse", 4, (1, 3, 64, 64)), ("emdiffuse-r", None, (1, 1, 128, 128))]
-)
-def test_package_follows_the_grey_values_of_its_input(name, factor, shape):
+@pytest.mark.parametrize(("name", "factor", "scale"), [("vemdiffuse", 4, 1), ("emdiffuse-r", None, 2)])
+def test_package_follows_the_grey_values_of_its_input(name, factor, scale):
     mean = sharing.load_posterior_mean(model_folder(name), factor)
     wrapped = sharing.GreyValueWrapper(mean)
-    images = sharing.example_input(mean, side=64)
+    images = sharing.example_input(mean, side=32)
     with torch.no_grad():
-        restored, brighter = wrapped(images), wrapped(300 * images + 1000)
-    assert restored.shape == shape
+        restored, brighter, plain = wrapped(images), wrapped(300 * images + 1000), mean(images)
+    assert restored.shape[2:] == (32 * scale, 32 * scale)
     assert (brighter - (300 * restored + 1000)).abs().max() < 0.5
+    assert (restored - plain).std() < 0.1 * plain.std()
 
 
 SMALL = {"channels": 8, "multipliers": (1,), "blocks": 1}
@@ -253,3 +256,64 @@ def test_foreign_file_is_not_replaced(models, graphs, tmp_path, export):
     (tmp_path / "out").write_text("My notes")
     with pytest.raises(EmdiffuseError, match="not written by emdiffuse"):
         export(models / "enlarger", tmp_path / "out")
+
+
+@pytest.fixture
+def zoo(monkeypatch):
+    """Stand in for bioimageio.spec, which takes a second to load; return the packages that it saves.
+
+    Each of its classes just keeps its keywords.
+    """
+    packages = []
+
+    class Keywords(ModuleType):
+        def __getattr__(self, name):
+            if name.startswith("__"):
+                raise AttributeError(name)
+            return SimpleNamespace
+
+    def save(package, output_path):
+        folder = package.documentation.source.parent
+        packages.append(package)
+        with ZipFile(output_path, "w") as archive:
+            for file in folder.iterdir():
+                archive.write(file, file.name)
+
+    spec = Keywords("spec")
+    spec.save_bioimageio_package, spec.v0_5 = save, spec
+    for name in ("bioimageio.spec", "bioimageio.spec.common", "bioimageio.spec.model"):
+        monkeypatch.setitem(sys.modules, name, spec)
+    monkeypatch.setattr(sharing, "find_spec", lambda name: spec)
+    return packages
+
+
+@pytest.mark.filterwarnings("ignore:.*torch.jit.load")
+@pytest.mark.parametrize(
+    ("model", "factor", "scale"),
+    [("gaps", 3, 1), pytest.param("enlarger", None, 2, marks=pytest.mark.exhaustive)],
+)
+def test_package_describes_its_graph_and_its_test_images(models, zoo, tmp_path, model, factor, scale):
+    sharing.export_bioimageio(models / model, tmp_path / "out.zip", factor, license_id="CC0-1.0")
+    (package,) = zoo
+    (given,), (returned,) = package.inputs, package.outputs
+    with ZipFile(tmp_path / "out.zip") as archive:
+        assert archive.comment.decode().endswith(model_provenance(models / model).hash)
+        files = {name: io.BytesIO(archive.read(name)) for name in archive.namelist()}
+    assert package.license == "CC0-1.0" and b"## Limits" in files["README.md"].read()
+
+    images, restored = (np.load(files[tensor.test_tensor.source.name]) for tensor in (given, returned))
+    graph = torch.jit.load(files[package.weights.torchscript.source.name])
+    with torch.no_grad():
+        np.testing.assert_allclose(graph(torch.from_numpy(images)), restored, atol=1e-5)
+    assert 0 <= images.min() < images.max() <= 1
+    for tensor, values in ((given, images), (returned, restored)):
+        assert len(tensor.axes[1].channel_names) == values.shape[1]
+        assert [axis.id for axis in tensor.axes[2:]] == ["y", "x"]
+
+    # The zoo requires that the smallest tile keeps some pixels within its halo, and a cover of 2:1.
+    size, output = given.axes[2].size, returned.axes[2]
+    assert size.min == images.shape[2] and size.min % size.step == 0 and output.scale == 1 / scale
+    assert size.min * scale / 4 < output.halo < size.min * scale / 2
+    height, width, _ = imagecodecs.imread(files[package.covers[0].source.name].read()).shape
+    assert width == 2 * height
+    assert [path.name for path in tmp_path.iterdir()] == ["out.zip"]

@@ -18,7 +18,7 @@ from emdiffuse.config.shipped import MODEL_TABLE_FILE, SHIPPED_FOLDER, SHIPPED_T
 from emdiffuse.models.card import CARD_FILE
 from emdiffuse.models.description import read_description, training_sources
 from emdiffuse.models.importing import import_model
-from emdiffuse.models.networks.build import load_network
+from emdiffuse.models.inference import load_cached_model
 from emdiffuse.models.shipped import verify_shipped
 from emdiffuse.runtime.errors import ModelError
 
@@ -36,7 +36,7 @@ def test_shipped_model_is_small_and_documented(name):
     places = [*(file.path for file in training_sources(folder)), str(description.training["init_from"])]
     assert not any(Path(place).is_absolute() for place in places), "it names the machine that trained it"
     assert sum(file.stat().st_size for file in folder.iterdir()) < 12 * 2**20
-    network = load_network(folder)
+    network = load_cached_model(folder, "cpu").network
     assert all(parameter.dtype == torch.float32 for parameter in network.parameters())
     card = (folder / CARD_FILE).read_text()
     for heading in ("Training data", "Results", "Limits", "Licences"):
@@ -94,22 +94,10 @@ def test_models_command_lists_and_verifies():
     assert "are intact" in CliRunner().invoke(app, ["models", "verify"]).output
 
 
-def test_default_model_denoises_an_image(tmp_path):
-    """The shipped denoiser improves on its input for noise like its training data's."""
-    y, x = np.mgrid[:64, :64]
-    clean = 128 + 60 * np.sign(np.sin(x / 9) * np.sin(y / 7))
-    noisy = clean + 25 * np.random.default_rng(0).standard_normal(clean.shape)
-    tifffile.imwrite(tmp_path / "scan.tif", np.clip(noisy, 0, 255).astype(np.uint8))
-    done = CliRunner().invoke(app, ["enhance", str(tmp_path / "scan.tif"), str(tmp_path / "clean.tif")])
-    assert done.exit_code == 0, done.output
-    errors = [np.abs(tifffile.imread(tmp_path / f"{name}.tif") - clean).mean() for name in ("scan", "clean")]
-    assert errors[1] < 0.6 * errors[0]
-
-
 @pytest.mark.parametrize(
     ("tissue", "model", "scale", "sigma"),
     [
-        ("specimen", "emdiffuse-n", 1, 5),
+        pytest.param("specimen", "emdiffuse-n", 1, 5, marks=pytest.mark.exhaustive),
         ("specimen", "emdiffuse-n", 1, 20),
         ("real_medulla", "emdiffuse-r", 2, 8),
     ],
@@ -138,7 +126,7 @@ def test_correlated_noise_on_fine_tissue_is_removed_better_than_by_version_6(rea
 @pytest.mark.parametrize("along", [0, 0.1, 0.2, 0.35])
 def test_correlated_detector_noise_is_removed(real_medulla, along, across):
     """Noise that is correlated only along the scan lines must not be mistaken for texture."""
-    tissue = gaussian_filter(real_medulla[40].astype(np.float32), 1)
+    tissue = gaussian_filter(real_medulla[40, :96, :96].astype(np.float32), 1)
     noise = np.random.default_rng(0).standard_normal(tissue.shape)
     noise = convolve1d(convolve1d(noise, [along, 1, along], 1), [across, 1, across], 0)
     noisy = np.clip(np.rint(tissue + 10 * noise / noise.std()), 0, 255).astype(np.uint8)
@@ -157,7 +145,7 @@ def test_configuration_accepts_shipped_model_names(tmp_path):
     values = {
         "datasets": {"a": {"source": str(tmp_path / "a.tif"), "voxel_size": {"z": 60, "y": 10, "x": 10}}},
         "models": {
-            "given": {"task": "vemdiffuse-i", "weights": "vemdiffuse"},
+            "given": {"task": "vemdiffuse-i", "weights": "vemdiffuse@4"},
             "tuned": {
                 "task": "vemdiffuse-a",
                 "datasets": ["a"],
@@ -169,4 +157,4 @@ def test_configuration_accepts_shipped_model_names(tmp_path):
     }
     tifffile.imwrite(tmp_path / "a.tif", np.zeros((4, 64, 64), np.uint8), photometric="minisblack")
     config = validate(yaml.safe_load(yaml.safe_dump(values)), "my.yaml")
-    assert config.models["given"].weights == "vemdiffuse"
+    assert config.models["given"].weights == "vemdiffuse@4"

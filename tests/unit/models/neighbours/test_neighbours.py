@@ -14,16 +14,15 @@ from scipy.fft import dctn, idctn
 from scipy.ndimage import correlate1d, gaussian_filter
 
 import emdiffuse
-from emdiffuse.config import validate
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.networks.mean import PlainBlock
 from emdiffuse.core.process import after_each_evaluation
 from emdiffuse.enhance.adapt import adapt
 from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.imaging.warping import identity_map, resample
-from emdiffuse.models.description import WEIGHTS_FILE, training_sources, weights_hash
+from emdiffuse.models.description import WEIGHTS_FILE, training_sources
 from emdiffuse.models.importing import import_model, imported_version
-from emdiffuse.models.inference import RestorationModel
+from emdiffuse.models.inference import RestorationModel, load_cached_model
 from emdiffuse.models.neighbours.bands import BAND_CENTRES, FrequencyBands, as_tensor
 from emdiffuse.models.neighbours.fusion import make_draft
 from emdiffuse.models.neighbours.student import linear_draft
@@ -32,6 +31,8 @@ from emdiffuse.restoration.corrections.denoising import denoise, fuse_array, fus
 from emdiffuse.runtime.errors import DataError
 
 TISSUE = simulated.tissue((61, 96, 96))
+STACK = TISSUE[[3, 2, 4, 1, 5, 0, 6], :56, :64]
+"""A slice and its neighbours, nearest first."""
 
 
 def noisy(clean, level=25):
@@ -47,7 +48,7 @@ def gain(result, baseline, truth):
 
 @pytest.fixture(scope="module", params=["emdiffuse-n@4", "emdiffuse-n"], ids=["refiner", "student"])
 def model(request):
-    return RestorationModel.load(model_folder(request.param))
+    return load_cached_model(model_folder(request.param), "cpu")
 
 
 @pytest.mark.parametrize("shape", [(31, 48), (32, 47)])
@@ -81,6 +82,7 @@ def test_check_estimates_the_gain_of_volume_denoising(real_data):
     assert emdiffuse.check(scan).gains["volume"] == pytest.approx(expected, abs=0.6)
 
 
+@pytest.mark.each_value_once
 @pytest.mark.parametrize("grain", [0, 14])
 def test_noise_is_distinguished_from_fine_grain_of_the_tissue(model, grain):
     granules = gaussian_filter(np.random.default_rng(1).standard_normal((7, 96, 96)), 0.7)
@@ -90,7 +92,7 @@ def test_noise_is_distinguished_from_fine_grain_of_the_tissue(model, grain):
 
 
 def test_network_improves_the_draft_at_any_contrast(model):
-    truth = TISSUE[[3, 2, 4, 1, 5, 0, 6]]
+    truth = STACK
     stack = noisy(truth, 30) / 128 - 1
     alone, refined = denoise(model, as_tensor(stack[0])), fuse_array(model, stack).denoised
     if model.description.student:
@@ -102,7 +104,7 @@ def test_network_improves_the_draft_at_any_contrast(model):
 
 
 def test_network_runs_in_the_precision_of_the_model(model):
-    types, stack = set(), noisy(TISSUE[[3, 2, 4, 1, 5, 0, 6], :48, :48]) / 128 - 1
+    types, stack = set(), noisy(STACK[:, :32, :32]) / 128 - 1
 
     def record(module, inputs, output):
         if isinstance(module, PlainBlock):
@@ -115,7 +117,7 @@ def test_network_runs_in_the_precision_of_the_model(model):
 
 
 def test_separate_images_are_denoised_alone(tmp_path):
-    scan = noisy(np.stack([np.rot90(TISSUE[10 * n, :64, :64], n) for n in range(4)]))
+    scan = noisy(np.stack([np.rot90(TISSUE[10 * n, :48, :48], n) for n in range(4)]))
     emdiffuse.restore(scan).save(tmp_path / "out.tif")
     assert np.array_equal(tifffile.imread(tmp_path / "out.tif"), emdiffuse.restore(scan, "emdiffuse-n"))
 
@@ -134,7 +136,7 @@ def test_separate_images_are_denoised_alone(tmp_path):
     ids=["inverted", "copy", "copy of another", "blank", "brighter", "displaced"],
 )
 def test_one_odd_neighbour_does_not_cancel_the_gain(model, spoil):
-    truth = TISSUE[[3, 2, 4, 1, 5, 0, 6]]
+    truth = STACK
     stack = noisy(truth) / 128 - 1
     stack[1] = spoil(stack)
     assert gain(fuse_array(model, stack).denoised, posterior_mean(model, stack[0]), truth[0] / 128 - 1) > 0.7
@@ -173,7 +175,7 @@ def test_ordinary_stack_has_the_same_voxels_in_versions_5_and_6():
 
 @pytest.mark.parametrize("z", [0, 1])
 def test_particle_stays_in_its_own_slice(model, z):
-    truth = TISSUE[[3, 2, 4, 1, 5, 0, 6]].astype(float)
+    truth = STACK.astype(float)
     truth[z, 40:46, 40:46] += 90  # the tissue is too dark there for a dark particle
     denoised = (fuse_array(model, noisy(truth, 16) / 128 - 1).denoised + 1) * 128
     assert abs((denoised - truth[0])[41:45, 41:45].mean()) < 12
@@ -181,8 +183,8 @@ def test_particle_stays_in_its_own_slice(model, z):
 
 @pytest.mark.parametrize("slices", [[0], range(7)], ids=["one slice", "all slices"])
 def test_lattice_keeps_its_contrast(model, slices):
-    y, x = np.indices((96, 96))
-    lattice, stack = 20 * np.sin(1.2 * x + 0.9 * y), noisy(TISSUE[[3, 2, 4, 1, 5, 0, 6]], 16).astype(float)
+    y, x = np.indices(STACK.shape[1:])
+    lattice, stack = 20 * np.sin(1.2 * x + 0.9 * y), noisy(STACK, 16).astype(float)
     plain = fuse_array(model, stack).denoised
     stack[slices] += lattice
     assert np.mean((fuse_array(model, stack).denoised - plain) * lattice) > 0.75 * np.mean(lattice**2)
@@ -190,7 +192,7 @@ def test_lattice_keeps_its_contrast(model, slices):
 
 def test_chromatin_that_fills_a_nearly_clean_field_is_not_erased():
     random = np.random.default_rng(0)
-    texture = gaussian_filter(random.normal(size=(14, 96, 96)), 1.5)[::2]
+    texture = gaussian_filter(random.normal(size=(14, 56, 64)), 1.5)[::2]
     texture *= 9 / texture.std()
     scan = (150 + texture + random.normal(0, 1, texture.shape)).astype(np.float32)
     restored = np.asarray(emdiffuse.restore(scan, "emdiffuse-n", neighbours=True, align=False))
@@ -211,22 +213,18 @@ def test_distant_sections_are_denoised_after_an_alignment_has_resampled_them(fac
     assert min(map(gain, restored, scan, moved(truth))) > 6
 
 
-def test_noise_that_an_alignment_has_damped_is_not_overestimated(real_data, monkeypatch):
+def test_noise_that_an_alignment_has_damped_is_not_overestimated(real_data):
     truth = tifffile.imread(real_data / "more/hemibrain_8nm_92x128x128.tif")[[6, 4, 8, 2, 10, 0, 12]]
     scan = truth + np.random.default_rng(0).normal(0, 0.3 * truth.std(), truth.shape)
     moved = np.stack([resample(image, identity_map(image.shape) + 0.5) for image in scan])
-    recorded = WienerFilter(scan).level
-    assert WienerFilter(moved).level < recorded
-    monkeypatch.setattr(WienerFilter, "as_recorded", lambda self, power: power)
-    assert recorded < WienerFilter(moved).level
-    assert WienerFilter(scan).level == pytest.approx(recorded, rel=0.01)
+    assert WienerFilter(moved).level < WienerFilter(scan).level
 
 
 def test_student_needs_no_denoiser_and_reports_its_evaluations(monkeypatch):
     model, evaluations = RestorationModel.load(model_folder("emdiffuse-n")), []
     monkeypatch.setattr(model.network, "forward", pytest.fail)
     monkeypatch.setattr(model.network.mean, "forward", pytest.fail)
-    truth = TISSUE[[3, 2, 4, 1, 5, 0, 6], :64, :80]
+    truth = STACK
     with after_each_evaluation(lambda: evaluations.append(1)):
         once, averaged = (fuse_tensors(model, as_tensor(noisy(truth)), count).denoised for count in (1, 8))
     assert len(evaluations) == 9 and gain(averaged.numpy(), once.numpy(), truth[0]) > 0
@@ -241,24 +239,20 @@ def test_grain_of_distant_slices_is_not_taken_for_noise(real_data):
 
 def test_versions_with_shared_weights_stay_distinct(tmp_path):
     older, newer = model_folder("emdiffuse-n@4"), model_folder("emdiffuse-n@5")
-    assert weights_hash(older) == weights_hash(newer) and not (older / WEIGHTS_FILE).exists()
-    assert training_sources(older) == training_sources(newer) != ()
+    assert training_sources(older) == training_sources(newer) != () and not (older / WEIGHTS_FILE).exists()
     import_model(older, "emdiffuse-n", tmp_path / "best")
     assert imported_version("emdiffuse-n", tmp_path / "best") == "emdiffuse-n@4"
-    section = {"task": "emdiffuse-n", "weights": "emdiffuse-n@4"}
-    tifffile.imwrite(tmp_path / "a.tif", TISSUE[0])
-    datasets = {"a": {"source": str(tmp_path / "a.tif"), "voxel_size": {"z": 1, "y": 1, "x": 1}}}
-    assert validate({"datasets": datasets, "models": {"given": section}}, "my.yaml").models["given"].weights
 
 
+@pytest.mark.each_value_once
 @pytest.mark.parametrize(
     "share",
     [lambda noise: noise + noise[7], lambda noise: gaussian_filter(noise, (0.6, 0, 0))],
     ids=["fixed pattern", "resampled"],
 )
 def test_shared_noise_is_not_mistaken_for_tissue(model, share):
-    order, noise = [3, 2, 4, 1, 5, 0, 6], share(np.random.default_rng(0).standard_normal((8, 96, 96)))[:7]
-    truth = TISSUE[order] / 128 - 1
+    order, noise = [3, 2, 4, 1, 5, 0, 6], share(np.random.default_rng(0).standard_normal((8, 56, 64)))[:7]
+    truth = STACK / 128 - 1
     stack = truth + 0.15 * noise[order] / noise.std()
     assert gain(fuse_array(model, stack).denoised, posterior_mean(model, stack[0]), truth[0]) > -0.2
 

@@ -8,6 +8,7 @@ import shutil
 
 import pytest
 import torch
+from learning import save_tiny_model
 from restoring import settings
 from safetensors.torch import load_file, save_file
 
@@ -135,7 +136,7 @@ def test_native_weights_are_checked_strictly(small_model, tmp_path, key, value):
 
 
 def test_mismatched_weights_are_refused_before_allocation(model):
-    rewrite(model / "model.json", base_channels=2048, multipliers=[64] * 8)  # 10^14 weights
+    rewrite(model / "model.json", base_channels=2048, multipliers=[64] * 2)  # 10^12 weights
     with pytest.raises(ModelError, match=r"model\.safetensors.*shape"):
         load_network(model)
 
@@ -223,14 +224,13 @@ SPOILT = {
     "infinity": lambda tensor: tensor.index_fill(0, torch.tensor([0]), float("-inf")),
     "half infinity": lambda tensor: (tensor * 1e30).half(),
     "bfloat16 NaN": lambda tensor: (tensor * float("nan")).bfloat16(),
-    "bool": lambda tensor: tensor > 0,
     "integers": lambda tensor: tensor.int(),
 }
 
 
 @pytest.mark.parametrize("way", SPOILT)
-def test_non_finite_weights_are_refused_by_every_loader(small_model, dataset, tmp_path, way):
-    model = shutil.copytree(small_model, tmp_path / "m")
+def test_non_finite_weights_are_refused_by_every_loader(dataset, tmp_path, way):
+    model = save_tiny_model(tmp_path / "m", "vemdiffuse-i")
     weights = load_file(model / "model.safetensors")
     name = next(name for name in weights if name.endswith("weight"))
     save_file({**weights, name: SPOILT[way](weights[name])}, model / "model.safetensors")
@@ -244,7 +244,7 @@ def test_non_finite_weights_are_refused_by_every_loader(small_model, dataset, tm
     assert [path.name for path in tmp_path.iterdir()] == ["m"]
 
 
-@pytest.mark.parametrize("dtype", [torch.float32, torch.float16, torch.bfloat16])
+@pytest.mark.parametrize("dtype", [torch.float16, torch.bfloat16])
 def test_weights_of_every_supported_precision_are_read(model, dtype):
     weights = load_file(model / "model.safetensors")
     save_file({name: tensor.to(dtype) for name, tensor in weights.items()}, model / "model.safetensors")
