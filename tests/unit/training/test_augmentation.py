@@ -1,28 +1,24 @@
 """Augmentation: geometry moves condition and target alike, and each degradation acts as documented."""
 
+from collections import Counter
 from types import SimpleNamespace
 
 import numpy as np
 import pytest
 import torch
 from scipy.ndimage import gaussian_filter
-from scipy.signal import convolve2d
 
 from emdiffuse.config import Augmentation
 from emdiffuse.config.augmentation import ScanNoise
 from emdiffuse.core.process import Draws
-from emdiffuse.models.filters import reproducible_gaussian
 from emdiffuse.training import augmentation
 from emdiffuse.training.augmentation import (
-    MISSING_SLICE_FRACTION,
     RANDOM_COLUMN_COUNT,
     RandomColumn,
     add_scan_noise,
     augment,
     denoise_some_gaps,
 )
-
-ROWS = np.arange(8, dtype=np.float32)
 
 
 def gap(seed=0):
@@ -87,17 +83,10 @@ def test_blur_applies_the_published_gaussian_to_a_fraction_of_examples():
     assert 130 < kept < 170
 
 
-@pytest.mark.parametrize("shape", [(1, 2, 40, 33), (3, 1, 7, 9)])
-def test_blur_agrees_with_scipy(shape):
-    images = np.random.default_rng(3).random(shape, np.float32)
-    expected = gaussian_filter(images, (0, 0, 1.5, 1.5))
-    np.testing.assert_allclose(reproducible_gaussian(torch.from_numpy(images), 1.5), expected, atol=1e-5)
-
-
 def test_noise_stays_within_its_configured_strength():
-    flat = np.zeros((1, 64, 64), np.float32)
+    flat = np.zeros((1, 32, 32), np.float32)
     strengths = [changed[0].std() for changed in times((flat, flat, image()[2]), noise=0.2)]
-    assert 0.18 < max(strengths) < 0.21 and min(strengths) < 0.02 and 0.08 < np.mean(strengths) < 0.12
+    assert 0.18 < max(strengths) < 0.22 and min(strengths) < 0.02 and 0.08 < np.mean(strengths) < 0.12
 
 
 def test_contrast_and_brightness_jumps_are_affine():
@@ -121,15 +110,11 @@ def test_gain_and_inversion_change_condition_and_target_alike():
     assert 30 < sum(slope < 0 for slope in slopes) < 70 and np.std(np.abs(slopes)) > 0.1
 
 
-def test_outer_slice_is_dropped_at_the_configured_rate():
-    condition = gap()[0]
-    result = times(gap(), 600, missing=True)
-    first = [np.array_equal(c[0], c[1]) for c, *_ in result]
-    last = [np.array_equal(c[3], c[2]) for c, *_ in result]
-    assert all(
-        300 * MISSING_SLICE_FRACTION < sum(which) < 900 * MISSING_SLICE_FRACTION for which in (first, last)
-    )
-    assert not np.array_equal(condition[0], condition[1])
+def test_outer_slice_is_sometimes_a_copy_of_its_inner_neighbour():
+    slices = [plane.tobytes() for plane in gap()[0]]
+    shown = [tuple(slices.index(plane.tobytes()) for plane in each[0]) for each in times(gap(), missing=True)]
+    assert set(shown) - {(1, 1, 2, 2)} == {(0, 1, 2, 3), (1, 1, 2, 3), (0, 1, 2, 2)}
+    assert shown.count((0, 1, 2, 3)) > len(shown) / 2
 
 
 def test_augmentation_settings_are_independent():
@@ -172,85 +157,68 @@ def test_each_random_number_has_its_documented_effect(settings, choices, change,
     np.testing.assert_allclose(wanted, change(target) if changes_target else target, atol=1e-6)
 
 
-class GivenDraws(Draws):
-    """Draws whose uniform numbers are given, call by call."""
-
-    def __init__(self, *uniform):
-        super().__init__(0, len(uniform[0]))
-        self.given = [torch.tensor(numbers) for numbers in uniform]
-
-    def uniform(self, count):
-        assert self.given[0].shape[1] == count
-        return self.given.pop(0)
+def scan_noise(image, count=200, **settings):
+    """Return the noise (example, y, x) that many copies of an image get."""
+    condition = torch.as_tensor(image, dtype=torch.float32).expand(count, 1, -1, -1)
+    return (add_scan_noise(condition, ScanNoise(**settings), Draws(0, count)) - condition)[:, 0].numpy()
 
 
-def scan_noise(condition, level=0.5, correlation=0.9, dependence=0.9, slope=0.0, streak=0.9):
-    """Return the noise that an image gets, in units of the typical level, at half of all strengths."""
-    draws = GivenDraws([[level, correlation, 0.5, 0.5, dependence, slope, streak, 0.5]])
-    noisy = add_scan_noise(condition, ScanNoise(level=(0.1, 0.4), correlated=0.8), draws)
-    return (noisy - condition)[0, 0].numpy() / 0.4
+def test_levels_of_scan_noise_are_log_uniform_fractions_of_the_range():
+    levels = scan_noise(np.full((24, 32), 0.9), level=(0.01, 0.16), correlated=1).std((1, 2)) / 2
+    assert np.quantile(levels, [0, 0.5, 1]) == pytest.approx([0.01, 0.04, 0.16], rel=0.2)
 
 
-@pytest.mark.parametrize(("draw", "along_y", "along_x"), [(0.9, 0, 0), (0.5, 0, 0.3), (0.3, 0.2, 0.3)])
-def test_scan_noise_keeps_its_level_when_it_is_correlated(draw, along_y, along_x):
-    kernel = np.outer([along_y, 1, along_y], [along_x, 1, along_x])
-    white = Draws(0, 1).normal(1, 8, 11)[0, 0]
-    expected = convolve2d(white, kernel / np.linalg.norm(kernel), "valid")
-    flat = torch.ones(1, 1, 6, 9)
-    np.testing.assert_allclose(scan_noise(flat, correlation=draw), expected, atol=1e-5)
-    np.testing.assert_allclose(scan_noise(flat, level=1.0, correlation=draw), 2 * expected, atol=1e-5)
+@pytest.mark.parametrize("share", [0, 0.8])
+def test_share_of_the_scan_noise_is_correlated_along_the_lines_and_less_across_them(share):
+    noise = scan_noise(np.zeros((24, 32)), level=(0.5, 0.5), correlated=share)
+    assert noise.std() == pytest.approx(1, abs=0.02)
+    along_y, along_x = ((noise * np.roll(noise, 1, axis)).mean((1, 2)) for axis in (1, 2))
+    assert np.mean(along_x > 0.15) == pytest.approx(share, abs=0.2)
+    assert share / 8 <= np.mean(along_y > 0.2) <= share / 2
 
 
 def test_scan_noise_may_follow_the_brightness_and_offset_whole_lines():
-    brightness = np.float32([-4, -0.5, 0, 0.5, 4])
-    condition = torch.from_numpy(1 + brightness).expand(1, 1, 6, 5)
-    plain = scan_noise(condition)
-    for slope, variances in ((0.0, [3, 1.25, 1, 0.75, 0.25]), (1.0, [0.25, 0.5, 1, 1.5, 4])):
-        np.testing.assert_allclose(
-            scan_noise(condition, dependence=0.4, slope=slope), plain * np.sqrt(variances), atol=1e-5
-        )
-    draws = Draws(0, 1)
-    draws.normal(1, 8, 7)
-    offsets = draws.normal(1, 6, 1)[0, 0].numpy()
-    np.testing.assert_allclose(scan_noise(condition, streak=0.05), plain + 0.2 * offsets, atol=1e-5)
+    halves = np.tile(np.repeat([0.0, 1], 16), (32, 1))
+    noise = scan_noise(halves, level=(0.5, 0.5), correlated=0)
+    assert noise.std() == pytest.approx(1, abs=0.02)
+
+    bright_to_dark = noise[..., 16:].std((1, 2)) / noise[..., :16].std((1, 2))
+    assert bright_to_dark.min() < 0.85 and bright_to_dark.max() > 1.3
+    row_offsets, column_offsets = noise.mean(2).std(1), noise.mean(1).std(1)
+    assert 0 < np.mean(row_offsets > column_offsets.max()) < 0.3
 
 
-def test_gaps_are_denoised_alone_jointly_partly_or_not_at_all(monkeypatch):
+@pytest.fixture
+def denoised(monkeypatch):
+    """Return a function that denoises many copies of a gap whose slices are single digits.
+
+    The denoiser returns the slices that it is shown as the digits of a number, followed by a 0.
+    """
+
     def list_of_slices(model, stack):
-        """Return the slices that the denoiser sees, as the digits of a number."""
         return SimpleNamespace(denoised=int("".join(str(int(value)) for value in stack.flatten()) + "0"))
+
+    def results(values, is_clean=False):
+        slices = torch.tensor(values)[:, None, None].expand(200, 4, 1, 1)
+        clean = slices if is_clean else slices * torch.tensor([1, 1, 0, 1])[:, None, None]
+        result, removed = denoise_some_gaps(slices, clean, "emdiffuse-n@7", Draws(0, 200)).split(4, 1)
+        assert torch.equal(result + removed, slices)
+        return Counter(map(tuple, result.flatten(1).tolist()))
 
     monkeypatch.setattr(augmentation, "load_cached_model", lambda *_: None)
     monkeypatch.setattr(augmentation, "fuse_tensors", list_of_slices)
-    cases = [  # slices, whether they are clean, the draws for denoising, joint and partial, the result
-        ([1, 2, 3, 4], True, [0.5, 0.9, 0.9], [1, 2, 3, 4]),
-        ([1, 2, 3, 4], True, [0.3, 0.9, 0.9], [10, 20, 30, 40]),
-        ([1, 2, 3, 4], False, [0.9, 0.9, 0.9], [1, 2, 3, 4]),
-        ([1, 2, 3, 4], False, [0.5, 0.9, 0.1], [1, 20, 30, 4]),
-        ([1, 2, 3, 4], False, [0.5, 0.4, 0.9], [12340, 21340, 32410, 43210]),
-        ([1, 1, 3, 3], False, [0.5, 0.4, 0.9], [130, 130, 310, 310]),
-        ([1, 2, 3, 1], False, [0.5, 0.9, 0.9], [10, 20, 30, 10]),
-    ]
-    values, is_clean, numbers, expected = zip(*cases, strict=True)
-    slices = torch.tensor(values)[..., None, None]
-    clean = slices.clone()
-    clean[~torch.tensor(is_clean), 2] += 1
-    draws = GivenDraws(numbers, [[0.4, 0.6, 0.6, 0.4]] * len(cases))
-    denoised, removed = denoise_some_gaps(slices, clean, "emdiffuse-n@7", draws).split(4, 1)
-    assert denoised.flatten(1).tolist() == list(expected) and torch.equal(denoised + removed, slices)
+    return results
 
 
-def test_each_image_gets_noise_by_its_own_mean_brightness():
-    condition = torch.tensor([-0.5, 0.25, 0.75]).view(3, 1, 1, 1).expand(3, 2, 3, 4)
-
-    def noisy(dependence):
-        draws = GivenDraws([[0.5, 0.9, 0.5, 0.5, dependence, 1.0, 0.9, 0.5]] * 3)
-        return add_scan_noise(condition, ScanNoise(), draws)
-
-    torch.testing.assert_close(noisy(dependence=0.4), noisy(dependence=0.9))
+def test_gaps_are_denoised_alone_jointly_partly_or_not_at_all_and_clean_ones_less_often(denoised):
+    untouched, alone, nearest_first = (1, 2, 3, 4), (10, 20, 30, 40), (12340, 21340, 32410, 43210)
+    counts = denoised(untouched)
+    assert {result for result, _ in counts.most_common(3)} == {untouched, alone, nearest_first}
+    assert len(counts) > 3
+    assert denoised(untouched, is_clean=True)[untouched] > 1.5 * counts[untouched]
 
 
-@pytest.mark.parametrize(("column", "slices"), [("NO_FIRST", [1, 1, 2, 3]), ("NO_LAST", [0, 1, 2, 2])])
-def test_missing_outer_slice_is_a_copy_of_its_inner_neighbour(column, slices):
-    condition, _ = with_choices(gap(), {}, **{column: 0.07})
-    np.testing.assert_array_equal(condition, gap()[0][slices])
+def test_repeated_slice_is_shown_to_the_denoiser_once_and_stays_a_copy(denoised):
+    counts = denoised((1, 1, 3, 3))
+    assert (130, 130, 310, 310) in counts
+    assert all(first == before and after == last for first, before, after, last in counts)

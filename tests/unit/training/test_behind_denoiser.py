@@ -11,7 +11,6 @@ from helpers import ROOT, write_volume
 import emdiffuse
 from emdiffuse.config import Config, Model, Sampler
 from emdiffuse.config.settings import parse
-from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.batch import Batch
 from emdiffuse.core.flow import NativeProcess
 from emdiffuse.core.networks.native import NativeNetwork
@@ -74,8 +73,8 @@ def test_some_gaps_are_denoised_and_the_condition_adds_up_to_the_slices(specimen
     assert after < 0.7 * before
 
 
-def test_new_inputs_at_first_change_nothing_and_then_learn():
-    start = RestorationModel.load(model_folder("vemdiffuse@4"))
+def test_new_inputs_at_first_change_nothing_and_then_learn(small_model):
+    start = RestorationModel.load(small_model)
     network = build_network(start.description.network.but(sees_removed=True))
     network.load_state_dict(start.network.state_dict(), strict=False)
     batch = Batch.of_gaps(0.1 * Draws(0, 1).normal(8, 16, 16), torch.tensor([0.25, 0.5]), 4)

@@ -36,14 +36,14 @@ def test_training_resumes_with_other_rounding(store, tmp_path):
 
 
 @pytest.mark.parametrize("folder", ["run", "best"])
-def test_work_of_an_earlier_version_keeps_its_identity(store, tmp_path, folder):
+def test_work_of_an_earlier_version_keeps_its_identity(tiny_gaps, tmp_path, folder):
     """Those versions hashed these settings."""
 
     def identity(model):
-        return TrainingJob(store, model, "m", tmp_path).identity
+        return TrainingJob(tiny_gaps, model, "m", tmp_path).identity
 
     began, fresh = settings(True, **OTHER), identity(settings())
-    earlier = training_provenance(began, "m", PatchStore(store).facts.made, began.model_dump(mode="json"))
+    earlier = training_provenance(began, "m", PatchStore(tiny_gaps).facts.made, began.model_dump(mode="json"))
     assert earlier.settings["training"]["accumulate"] == 2 and identity(began) == fresh != earlier.hash
     record_settings(tmp_path / folder, earlier)
     if folder == "best":

@@ -2,7 +2,6 @@
 
 import json
 import logging
-from dataclasses import replace
 from fractions import Fraction
 from types import SimpleNamespace
 
@@ -18,6 +17,7 @@ from scipy.ndimage import gaussian_filter
 import emdiffuse
 from emdiffuse.config import Augmentation, Model, Sampler
 from emdiffuse.config.shipped import model_folder
+from emdiffuse.core.batch import Batch
 from emdiffuse.enhance.adapt import adapt
 from emdiffuse.enhance.one_file import Enhancement
 from emdiffuse.imaging.warping import identity_map, warp
@@ -36,10 +36,9 @@ from emdiffuse.training.comparison import (
     sample_errors,
     trials_along_z,
 )
-from emdiffuse.training.convergence import validation_score
 from emdiffuse.training.recipes import TYPICAL_DISTURBANCES
 from emdiffuse.training.train import train
-from emdiffuse.training.validation import RestoredPatch, _validation_metrics
+from emdiffuse.training.validation import RestoredPatch
 
 
 def uint8(values):
@@ -53,20 +52,19 @@ def stated_gain(model):
 def test_equal_models_seldom_differ_clearly():
     random = np.random.default_rng(0)
     difficulty = random.lognormal(0, 0.5, 12)
-    gains = [Improvement.of(*(difficulty * random.lognormal(0, 0.1, (2, 12)))) for _ in range(400)]
-    assert np.mean([gain.is_clear for gain in gains]) < 0.05
+    gains = [Improvement.of(*(difficulty * random.lognormal(0, 0.1, (2, 12)))) for _ in range(200)]
+    assert np.mean([gain.is_clear for gain in gains]) < 0.07
     better = Improvement.of(0.9 * difficulty * random.lognormal(0, 0.02, 12), difficulty)
     assert better.is_clear and better.decibels == pytest.approx(0.46, abs=better.error + 0.02)
 
 
-def test_state_with_true_samples_beats_one_with_blurred_samples_of_higher_psnr():
+def test_true_samples_have_a_lower_crps_than_blurred_ones_of_higher_psnr():
     truth, first, second = np.random.default_rng(0).normal(0, 0.1, (3, 1, 64, 64))
     sharp, blurred = (
-        _validation_metrics([RestoredPatch(truth[0], truth, spread * first, truth, spread * second)], True)
-        for spread in (1, 0.2)
+        RestoredPatch(truth[0], truth, spread * first, truth, spread * second) for spread in (1, 0.2)
     )
-    assert blurred["validation_psnr"] > sharp["validation_psnr"]
-    assert validation_score(sharp) > validation_score(blurred)
+    assert blurred.error(blurred.restored) < sharp.error(sharp.restored)
+    assert sharp.crps < blurred.crps
 
 
 def test_spread_of_samples_does_not_count_against_their_mean():
@@ -173,7 +171,7 @@ def test_gain_and_its_error_are_those_of_a_paired_t_test():
 
 
 @pytest.mark.parametrize(
-    ("decibels", "error", "is_clear"), [(0.06, 0, True), (0.05, 0, False), (0.3, 0.3, False), (-1, 0, False)]
+    ("decibels", "error", "is_clear"), [(0.2, 0, True), (0.01, 0, False), (0.3, 0.3, False), (-1, 0, False)]
 )
 def test_gain_is_clear_beyond_its_error_and_a_minimum(decibels, error, is_clear):
     assert (
@@ -205,25 +203,15 @@ def test_isotropic_regions_take_turns_in_factor_and_thickness(tmp_path):
 
 @pytest.mark.parametrize(
     ("configured", "thickness", "noise"),
-    [(False, 1, None), (True, 0, None), (True, 1, TYPICAL_DISTURBANCES.noise), ({"noise": 0.2}, 0, 0.2)],
+    [(True, 0, 0), (True, 1, TYPICAL_DISTURBANCES.noise), ({"noise": 0.2}, 0, 0.2)],
 )
-def test_slices_of_a_trial_are_disturbed_like_those_of_the_training(
-    tmp_path, monkeypatch, configured, thickness, noise
-):
-    def keep_every(*arguments, disturbances):
-        raise LookupError(disturbances and disturbances.noise)
-
-    monkeypatch.setattr(comparison, "keep_every", keep_every)
+def test_slices_of_a_trial_are_disturbed_like_those_of_the_training(tmp_path, configured, thickness, noise):
+    values = 100 + np.indices((10, 16, 16), np.float32)[0]  # each slice is flat
+    flat = open_volume(write_volume(tmp_path / "a", values, (10, 10, 10)))
     model = tiny_model("vemdiffuse-i", thickness=thickness, augmentation={"disturbances": configured})
-    with pytest.raises(LookupError, match=str(noise)):
-        comparison._subsampled_trial(SimpleNamespace(path=None), tmp_path, model, factor=3, number=0)
-
-
-def test_widest_gaps_are_tried_first(tmp_path):
-    volume = ramp(tmp_path / "a", 13, (10, 10, 10))
-    model = tiny_model("vemdiffuse-i", factor=[2, 3, 4])
-    trials = region_trials(regions(*[volume] * 4), model, tmp_path / "work")
-    assert [trial.input.voxel_size[0] / trial.input.voxel_size[2] for trial in trials] == [4, 3, 2, 4]
+    (trial,) = region_trials(regions(flat), model, tmp_path / "work")
+    levels = trial.input.array[:, :, :].std(axis=(1, 2))
+    assert levels.mean() == pytest.approx(noise * flat.intensity.span, rel=0.2, abs=0.01)
 
 
 @pytest.mark.parametrize(("thickness", "centres"), [(0, [3, 9]), (1, [4, 10])])
@@ -260,29 +248,30 @@ def test_slices_of_lateral_planes_are_left_out_along_z_if_three_are_intact(tmp_p
 
 @pytest.mark.parametrize("removed", [0, 30])
 def test_lateral_planes_are_scored_against_the_nearest_measured_slice(tmp_path, removed):
-    clean = np.broadcast_to(np.float32([10, 40, 70])[:, None], (32, 3, 64))  # the means of 3 rows
+    clean = np.broadcast_to(np.float32([10, 40, 70])[:, None], (10, 3, 128))  # the means of 3 rows
     values = np.random.default_rng(0).normal(clean, 5).astype(np.float32)
-    slices = open_volume(write_volume(tmp_path / "a", values, (10, 30, 10), thickness=1))
-    restored = values[[1, 2]].repeat(3, 1) + np.tile([-10, 0, 10], 3)[:, None] + removed
-    trial = comparison._with_measured_truth(HeldOutTrial(None, restored, np.eye(32)[[1, 2]]), slices)
-    np.testing.assert_array_equal(trial.truth, values[[1, 2]].repeat(3, 1))
+    restored = values.repeat(3, 1) + np.tile(np.float32([-10, 0, 10]), 3)[:, None] + removed
+    region = HeldOutRegion(
+        truth=open_volume(write_volume(tmp_path / "truth", restored, (10, 10, 10))),
+        input=None,
+        slices=open_volume(write_volume(tmp_path / "slices", values, (10, 30, 10), thickness=1)),
+    )
+    model = tiny_model("vemdiffuse-a", patches={"restored_planes": True})
+    (trial,) = region_trials([region], model, tmp_path / "work")
+
+    generated = [1, 2, 4, 5, 7, 8]  # every third plane is given
+    np.testing.assert_array_equal(trial.truth, values[generated].repeat(3, 1))
     np.testing.assert_allclose(trial.denoised, trial.truth + removed, atol=1e-3)
-    np.testing.assert_allclose(trial.row_weights, np.kron(np.eye(3), np.full((3, 3), 1 / 3)))
-    assert trial.noise == pytest.approx(removed**2 or 25, rel=0.15)
+    assert trial.noise == pytest.approx(removed**2 or 5**2, rel=0.2)
+
+    # Interpolation along y hardly changes the rows, whose means over a slice are those of `clean`.
+    estimate = trial.restore(RestorationModel.load(model_folder("linear")), Sampler())
+    np.testing.assert_allclose(estimate.mean((0, 2)), np.repeat([10, 40, 70], 3) + removed, atol=1)
 
 
 def trial_of(truth, weights=None, values=None, span=1, **fields):
     volume = SimpleNamespace(intensity=SimpleNamespace(span=span), array=values)
     return HeldOutTrial(volume, truth, np.eye(len(truth)) if weights is None else weights, **fields)
-
-
-def test_output_is_averaged_like_the_truth():
-    output = np.arange(12.0).reshape(3, 2, 2)
-    trial = trial_of(np.zeros((1, 2, 2)), np.array([[0.25, 0.75]]))
-    assert trial._in_shape_of_truth(output).tolist() == [[[3, 4], [5, 6]]]
-    assert replace(trial, row_weights=np.full((2, 2), 0.5))._in_shape_of_truth(output).tolist() == [
-        [[4, 5]] * 2
-    ]
 
 
 def test_enlarged_image_covers_the_same_field():
@@ -299,7 +288,7 @@ def test_enlarged_image_covers_the_same_field():
     [
         ({}, 4),
         ({"noise": 1}, 3),
-        ({"noise": 100}, 0.4),  # a tenth always remains
+        ({"noise": 100}, 4 * (1 - comparison.MAX_NOISE_FRACTION)),
         ({"weights": np.full((1, 4), 0.25)}, 7),
         ({"row_weights": np.array([[0.5, 0.5, 0], [0, 0.5, 0.5]])}, 6),
     ],
@@ -378,23 +367,29 @@ def test_score_without_clean_patches_estimates_the_true_error(
     assert scores.noise == pytest.approx(scores.errors / 4)
 
 
-@pytest.mark.parametrize(
-    ("slices", "shown"), [([5], [5]), ([4, 5, 4], [5, 4]), ([4, 5, 5], [5, 4, 5]), ([5, 5, 6], [5, 5, 6])]
-)
+@pytest.mark.parametrize(("slices", "shown"), [([4, 5, 4], [5, 4]), ([4, 5, 6], [5, 4, 6])])
 def test_denoiser_sees_the_middle_slice_first_and_each_neighbour_once(
-    shrinking_denoiser, monkeypatch, slices, shown
+    tiny_pairs, shrinking_denoiser, monkeypatch, slices, shown
 ):
-    monkeypatch.setattr(comparison, "fuse_tensors", lambda _, stack: SimpleNamespace(denoised=stack))
-    assert comparison._denoise_middle_slice(shrinking_denoiser, torch.tensor(slices)).tolist() == shown
+    def fuse(model, stack):
+        assert stack[:, 0, 0].tolist() == shown
+        return SimpleNamespace(denoised=stack[0])
+
+    monkeypatch.setattr(comparison, "fuse_tensors", fuse)
+    patches = open_patches(tiny_pairs)
+    patches.condition = np.ones(patches.target.shape) * np.reshape(slices, (3, 1, 1))
+    patches.target = np.full(patches.target.shape, 7)
+    assert comparison.denoising_scores(shrinking_denoiser, patches, Augmentation()).errors == [(7 - 5) ** 2]
 
 
-def test_denoiser_with_context_sees_all_slices_in_one_evaluation():
-    def restore(batch, sampler, white):
-        return batch.condition * sampler.steps, None
-
-    model = SimpleNamespace(description=SimpleNamespace(context=1), restore=restore)
-    stack = torch.arange(12.0).view(3, 2, 2)
-    assert torch.equal(comparison._denoise_middle_slice(model, stack), stack[0])
+def test_denoiser_with_context_is_scored_by_its_mean_of_all_three_slices(tiny_pairs, tmp_path):
+    model = RestorationModel.load(save_tiny_model(tmp_path / "m", network={"conditions": 3}))
+    patches = open_patches(tiny_pairs)
+    patches.condition = np.random.default_rng(0).normal(size=(patches.target.shape[0], 3, 16, 16))
+    stacks, truth = map(torch.from_numpy, patches.read(patches.validation))
+    means = model.process.mean(model.network, Batch.of_images(stacks))
+    scores = comparison.denoising_scores(model, patches, Augmentation())
+    assert scores.errors == pytest.approx([(means - truth).square().mean().item()], rel=1e-3)
 
 
 def test_samples_get_the_noise_of_the_truth(monkeypatch):

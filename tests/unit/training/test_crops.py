@@ -1,19 +1,24 @@
 """Training crops fresh patches from the blocks of a store."""
 
 import json
+import shutil
 from itertools import product
 from types import SimpleNamespace
 
 import numpy as np
 import pytest
 import torch
-from helpers import INTENSITY, write_pairs, write_volume
-from learning import model_settings, open_patches, tiny_model
+from exhaustive import marked
+from helpers import write_pairs, write_volume
+from learning import open_patches, tiny_model
+from noise_volumes import noise, stored
 
 from emdiffuse.config import Model
 from emdiffuse.config.models import Examples
 from emdiffuse.core.boxes import overlaps
-from emdiffuse.patches.cut import PatchStore, _open_source, cut_patches
+from emdiffuse.patches.cut import PatchStore, cut_patches
+from emdiffuse.patches.gaps import GapSource
+from emdiffuse.patches.images import NoisySource, PairSource
 from emdiffuse.patches.origins import PatchOrigin
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.training import crops
@@ -35,7 +40,7 @@ KINDS = {
 
 @pytest.fixture(autouse=True)
 def few_fixed_patches(monkeypatch):
-    monkeypatch.setattr("emdiffuse.patches.cut.FIXED_PATCHES", 16)
+    monkeypatch.setattr("emdiffuse.patches.cut.FIXED_PATCHES", 3)
 
 
 def settings(kind, datasets=("a",), **patches):
@@ -64,28 +69,31 @@ def origin_of(crop, source):
     return None if z % 1 else block._replace(z=int(z), y=int(y), x=int(x))
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize(
+    "kind", marked(["thick", "thin", "measured", "interpolated", "noisy", "pairs", "coarse"], 3)
+)
 def test_crop_is_the_patch_at_its_place_and_avoids_padding_and_validation(kind, specimen, tmp_path):
-    values = specimen[: 8 if kind == "noisy" else 60, :72, :40].copy()
-    values[:, :, :7] = 0
+    depth, height = {"noisy": (8, 20), "thin": (40, 20), "thick": (48, 20)}.get(kind, (27, 54))
+    values = specimen[:depth, :height, :33].copy()
+    values[:, :, :8] = 0
     model = settings(kind)
     path = dataset(kind, values, tmp_path / "a")
     cut_patches([path], model, tmp_path / "p")
     patches = PatchStore(tmp_path / "p")
-    source = _open_source(path, model, validated=True, tissue_mask=None)
+    image_sources = {"noisy": NoisySource, "pairs": PairSource, "coarse": PairSource}
+    source = image_sources.get(kind, GapSource)(path, model)
     held_out = [PatchOrigin(*row) for row in patches.origins[patches.validation].tolist()]
     feed = CropSampler(patches, model, step=0)
-    chosen = [crop for crop in feed.choose(np.random.default_rng(0), 60) if origin_of(crop, source)]
+    chosen = [crop for crop in feed.choose(np.random.default_rng(0), 60) if origin_of(crop, source)][:12]
     batch, target = feed.cut(chosen)
     inside = np.s_[:, 4:-4, 4:-4] if kind == "coarse" else np.s_[:]  # a block is enlarged as a whole
-    assert len(chosen) > 15
+    assert len(chosen) == 12
     for row, origin in enumerate(origin_of(crop, source) for crop in chosen):
         expected = source.cut(origin)
         np.testing.assert_allclose(batch.condition[row][inside], expected.condition[inside], atol=2e-3)
         np.testing.assert_allclose(target[row], expected.target, atol=2e-3)
         np.testing.assert_allclose(batch.positions[row], expected.positions)
-        assert batch.factor[row] == origin.factor and origin.x >= 7
+        assert batch.factor[row] == origin.factor and origin.x >= 8
         others = [other for other in held_out if model.volumetric or other.axis == origin.axis]
         assert not any(overlaps(source.box(origin), source.box(other)) for other in others)
     assert (len(batch.thickness.unique()) > 2) == (kind == "thick")
@@ -93,33 +101,31 @@ def test_crop_is_the_patch_at_its_place_and_avoids_padding_and_validation(kind, 
 
 def test_every_offset_is_cropped_except_at_missing_slices_and_beyond_the_mask(specimen, tmp_path):
     model = settings("thin", axes=["z"]).but(factor=2)
-    mask = np.ones((48, 56, 20), bool)
-    mask[:, 52:] = False
-    path = dataset("thin", specimen[:48, :56, :20], tmp_path / "a", missing=[10])
+    mask = np.ones((32, 24, 18), bool)
+    mask[:, 20:] = False
+    path = dataset("thin", specimen[:32, :24, :18], tmp_path / "a", missing=[9])
     cut_patches([path], model, tmp_path / "p", {"a": mask})
-    chosen = CropSampler(PatchStore(tmp_path / "p"), model, step=0).choose(np.random.default_rng(0), 80_000)
+    chosen = CropSampler(PatchStore(tmp_path / "p"), model, step=0).choose(np.random.default_rng(0), 3000)
+
+    # Training has 22 slices, and a gap spans 7.
     places = {(c.block.z + c.offset[0], c.block.y + c.offset[1], c.block.x + c.offset[2]) for c in chosen}
-    assert places == set(product([*range(4), *range(11, 28)], range(37), range(5)))
+    assert places == set(product([*range(3), *range(10, 16)], range(5), range(3)))
 
 
-@pytest.mark.parametrize("limit", [100, pytest.param(400, marks=pytest.mark.exhaustive)])
-def test_limit_sets_the_amount_of_data(specimen, tmp_path, limit):
-    path = dataset("thick", specimen[:80, :128, :128], tmp_path / "a")
-    cut_patches([path], settings("thick", limit=limit), tmp_path / "p")
-    patches = PatchStore(tmp_path / "p")
-    planes = patches.condition.shape[1] + patches.target.shape[1]
-    assert 1 <= patches.blocks.size / (limit * planes * SIZE**2) < 1.4
+def test_limit_sets_the_amount_of_data(tmp_path):
+    images = stored(tmp_path, noise(12, SIZE, SIZE))  # each block is a single patch
+    cut_patches([images], settings("noisy", limit=5), tmp_path / "p")
+    assert len(PatchStore(tmp_path / "p").blocks.origins) == 5
 
 
-@pytest.mark.exhaustive
 def test_pools_of_a_large_store_take_turns_and_need_no_history(specimen, tmp_path, monkeypatch):
     model = settings("thick", datasets=("large", "small"), validation_datasets=["large"])
-    volumes = {"large": specimen[:60, :80, :80], "small": specimen[:20, :20, :20]}
+    volumes = {"large": specimen[:48, :16, :80], "small": specimen[:20, :16, :16]}
     cut_patches([dataset("thick", v, tmp_path / name) for name, v in volumes.items()], model, tmp_path / "p")
     patches = PatchStore(tmp_path / "p")
     monkeypatch.setattr(crops, "VALUES_PER_POOL", patches.blocks.size // 3 + 1)
     monkeypatch.setattr(crops, "PASSES_PER_POOL", 1e-9)
-    model = model.but(training=model.training.but(batch=2000))
+    model = model.but(training=model.training.but(batch=200))
     pools = [{crop.number for crop in crops_of_step(patches, model, step)} for step in range(3)]
     assert set.union(*pools) == set(range(len(patches.blocks.origins))) and pools[0] != pools[1]
     assert sum(map(len, pools)) == len(patches.blocks.origins)
@@ -130,32 +136,33 @@ def test_pools_of_a_large_store_take_turns_and_need_no_history(specimen, tmp_pat
     assert torch.equal(continued, draw_batch(PatchStore(tmp_path / "p"), model, 2, slots)[0].condition)
 
 
-@pytest.mark.parametrize("kind", ["thick", "pairs"])
-def test_store_without_blocks_gives_its_training_patches(kind, specimen, tmp_path):
-    model = settings(kind, limit=12)
-    cut_patches([dataset(kind, specimen[:60, :72, :40], tmp_path / "a")], model, tmp_path / "p")
+@pytest.mark.parametrize("kind", ["gaps", "pairs"])
+def test_store_without_blocks_gives_its_training_patches(kind, request, tmp_path):
+    model = tiny_model("vemdiffuse-i" if kind == "gaps" else "emdiffuse-n")
+    shutil.copytree(request.getfixturevalue(f"tiny_{kind}"), tmp_path / "p")
     file = tmp_path / "p/zarr.json"
     metadata = json.loads(file.read_text())
     del metadata["attributes"]["emdiffuse"]["blocks"]
     file.write_text(json.dumps(metadata))
     patches = PatchStore(tmp_path / "p")
     feed = CropSampler(patches, model, step=0)
-    chosen = feed.choose(np.random.default_rng(0), 200)
+    chosen = feed.choose(np.random.default_rng(0), 60)
     rows = patches.training[[crop.number for crop in chosen]]
     batch, target = feed.cut(chosen)
     assert set(rows) == set(patches.training)
-    for found, stored in zip(
+    for found, expected in zip(
         (batch.condition, target, *batch[1:]),
         (*patches.read(rows), patches.positions[rows], patches.factor[rows], patches.thickness[rows]),
         strict=True,
     ):
-        np.testing.assert_array_equal(found, stored)
+        np.testing.assert_array_equal(found, expected)
 
 
-def test_steps_and_seeds_have_other_crops(store):
-    patches = PatchStore(store)
-    runs = [crops_of_step(patches, model_settings(seed=seed), step) for seed in (0, 1) for step in range(10)]
-    assert len({crop for crops_of_one in runs for crop in crops_of_one}) > 75
+def test_steps_and_seeds_have_other_crops(tiny_gaps):
+    models = [tiny_model("vemdiffuse-i", training={"seed": seed}) for seed in (0, 1)]
+    patches = PatchStore(tiny_gaps)
+    batches = [tuple(crops_of_step(patches, model, step)) for model in models for step in range(3)]
+    assert len(set(batches)) == 6
 
 
 def test_dataset_of_examples_without_a_training_patch_is_named(tiny_pairs):
@@ -164,24 +171,12 @@ def test_dataset_of_examples_without_a_training_patch_is_named(tiny_pairs):
         CropSampler(patches, tiny_model(), step=0).choose(np.random.default_rng(0), count=1, dataset=1)
 
 
-def test_pool_is_replaced_when_twice_its_size_has_been_cropped(monkeypatch):
+def test_pools_stay_for_several_steps_and_then_take_turns(monkeypatch):
     monkeypatch.setattr(crops, "VALUES_PER_POOL", 700)
+    monkeypatch.setattr(crops, "PASSES_PER_POOL", 2)
     patches = SimpleNamespace(blocks=SimpleNamespace(size=1500), target=np.zeros((1, 1, SIZE, SIZE)))
     pools = [CropSampler(patches, tiny_model(), step).pool for step in range(10)]  # each takes 512 values
     assert pools == [(number, 3) for number in (0, 0, 0, 1, 1, 1, 2, 2, 2, 0)]
-
-
-def test_crop_holds_the_slices_at_its_place(tiny_gaps, specimen):
-    sampler = CropSampler(PatchStore(tiny_gaps), tiny_model("vemdiffuse-i"), step=0)
-    chosen = sampler.choose(np.random.default_rng(0), 8)
-    batch, target = sampler.cut(chosen)
-    for row, (_, block, offset) in enumerate(chosen):
-        z, y, x = np.add((block.z, block.y, block.x), offset)
-        grey = specimen[z : z + 10, y : y + SIZE, x : x + SIZE].astype(float)
-        slices = 2 * (grey - INTENSITY["low"]) / (INTENSITY["high"] - INTENSITY["low"]) - 1
-        np.testing.assert_allclose(batch.condition[row], slices[::3], atol=2e-3)
-        np.testing.assert_allclose(target[row], slices[4:6], atol=2e-3)
-    assert (batch.factor == 3).all() and len({crop.offset for crop in chosen}) > 4
 
 
 def test_each_crop_draws_a_slice_thickness_that_its_batch_states(tiny_gaps):

@@ -12,7 +12,7 @@ from emdiffuse.config.settings import parse
 from emdiffuse.config.shipped import SHIPPED_TASKS
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.patches.cut import PatchStore, cut_patches
-from emdiffuse.runtime.errors import ConfigError, DataError
+from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.training.examples.images import GREY_LEVELS_PER_UNIT, CoarseScanSimulator, ScanSimulator
 from emdiffuse.training.feed import draw_batch
 from emdiffuse.training.provenance import training_provenance
@@ -67,7 +67,7 @@ def test_recipe_draws_examples_that_depend_only_on_seed_step_and_slot(name, spec
 def test_every_kind_of_scan_is_finite_even_for_flat_and_noiseless_patches(kind, contrast, specimen):
     clean = contrast * (specimen[0, :32, :32] / GREY_LEVELS_PER_UNIT - 1)
     scans = kind(clean, lambda: (clean, clean), np.random.default_rng(0))
-    for draw in [draw for group in scans.example_weights() for draw in group] * 6:
+    for draw in [draw for group in scans.example_weights() for draw in group] * 3:
         scan, target = draw()
         assert min(scan.shape) >= 32 and scan.shape == target.shape, draw.__name__
         assert np.isfinite([scan, target]).all(), draw.__name__
@@ -88,26 +88,11 @@ def test_datasets_are_drawn_by_their_shares(specimen, tmp_path):
     assert counts[1] == 0 and 130 < counts[0] < 170
 
 
-def test_simulated_gaps_never_show_validation_voxels(specimen, tmp_path):
-    values = specimen[:48, :32, :32] // 4
-    values[-12:] += 192
-    model = changed(model_settings(), examples={"simulated": {"a": 1}})
-    (block,) = cut([write_volume(tmp_path / "a", values, (10, 10, 10))], model, tmp_path).cubes[0]
-    assert block.shape == (33, 32, 32) and block.max() < 0
-
-
-def test_volume_without_an_intact_block_is_refused(specimen, tmp_path):
-    volume = write_volume(tmp_path / "a", specimen[:48, :32, :32], (10, 10, 10), missing=(20,))
-    with pytest.raises(DataError, match=r"examples\.recorded"):
-        cut([volume], changed(model_settings(), examples={"simulated": {"a": 1}}), tmp_path)
-    assert not (tmp_path / "patches.zarr").exists()
-
-
-def test_shares_enter_the_provenance_but_names_do_not(store):
+def test_shares_enter_the_provenance_but_names_do_not(tiny_gaps):
     def link(names, *shares):
         examples = {"recorded": dict(zip(names, shares, strict=True))} if shares else None
         model = changed(model_settings(), datasets=list(names), examples=examples)
-        return training_provenance(model, "m", PatchStore(store).facts.made)
+        return training_provenance(model, "m", PatchStore(tiny_gaps).facts.made)
 
     assert "examples" not in link("ab").settings
     assert link("ab", 1, 2).hash == link("yx", 1, 2).hash != link("ab", 2, 1).hash

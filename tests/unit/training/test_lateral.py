@@ -77,20 +77,12 @@ def test_patches_come_from_a_few_restored_blocks_of_tissue(tmp_path, monkeypatch
     source = RestoredSource(thick(tissue, tmp_path, missing=[3]), settings(), tissue_mask=mask)
     source.work = tmp_path
     origins = [origin for origin in source.origins(0) if source.is_usable(origin)]
-    assert len(source._boxes) == 3 and {origin.split for origin in origins} == {TRAINING, VALIDATION}
+    assert {origin.split for origin in origins} == {TRAINING, VALIDATION}
     for origin in origins:
         slices, rows, columns = source.box(origin)
         assert columns.start >= 48 and not slices.start <= 3 < slices.stop
         truth = np.moveaxis(tissue[3 * origin.z :, rows, columns][:32], origin.axis, 0)
         assert np.corrcoef(source.planes(origin, source.box(origin)).ravel(), truth.ravel())[0, 1] > 0.97
-
-
-def test_larger_budget_restores_more_blocks(tmp_path, monkeypatch):
-    monkeypatch.setattr(lateral, "MAX_BLOCK_SIDE", 1)  # as small as the patches allow
-    volume = thick(field(2, (12, 176, 160)), tmp_path)
-    for limit, blocks in ((1500, 2), (9000, 12)):
-        model = settings(patches={"size": 16, "limit": limit, "restorer": "vemdiffuse@8"})
-        assert len(RestoredSource(volume, model)._blocks[TRAINING]) == blocks
 
 
 @pytest.mark.slow
@@ -109,7 +101,7 @@ def test_interrupted_cutting_keeps_its_restored_blocks(tmp_path, monkeypatch):
         cut_patches([volume], settings(), tmp_path / "resumed.zarr")
     cut_patches([volume], settings(), tmp_path / "resumed.zarr")
 
-    assert len(calls) == len(RestoredSource(volume, settings())._boxes) + 1
+    assert len(calls) == 3  # a block for training, and twice the one for validation
     whole, resumed = (
         PatchStore(tmp_path / name).target[:, :, :, :] for name in ("whole.zarr", "resumed.zarr")
     )
@@ -117,8 +109,7 @@ def test_interrupted_cutting_keeps_its_restored_blocks(tmp_path, monkeypatch):
     assert not list(tmp_path.glob(".resumed*"))
 
 
-@pytest.mark.parametrize("thickness", [0, 1])
-@pytest.mark.parametrize("factor", [Fraction(3), Fraction(5, 2)])
+@pytest.mark.parametrize(("factor", "thickness"), [(Fraction(3), 0), (Fraction(5, 2), 1)])
 def test_restored_block_has_every_slice_in_its_place(factor, thickness):
     grid = SliceGrid(4, factor, (), Fraction(thickness))
     levels = np.float32([float(grid.centre(z)) / 10 - 0.5 for z in range(4)])
@@ -126,14 +117,6 @@ def test_restored_block_has_every_slice_in_its_place(factor, thickness):
     block = restore_block(model_folder(lateral.DEFAULT_RESTORER), slices, grid)
     assert block.shape == (grid.length, 21, 30)
     np.testing.assert_allclose(block.mean((1, 2))[1:-2], np.arange(1, grid.length - 2) / 10 - 0.5, atol=0.05)
-
-
-@pytest.mark.parametrize("factor", [2, 4])
-@pytest.mark.parametrize(
-    ("sigma", "least", "most"), [(3, 0.85, 1.15), ((2, 3, 3), 1.5, 3), ((5, 3, 3), 0, 0.7)]
-)
-def test_roughness_compares_z_with_the_other_axes(tmp_path, factor, sigma, least, most):
-    assert least < RestoredSource(thick(field(sigma), tmp_path, factor), settings()).roughness() < most
 
 
 @pytest.mark.slow

@@ -9,7 +9,6 @@ import subprocess
 import sys
 import time
 from pathlib import Path
-from types import SimpleNamespace
 
 import numpy as np
 import pytest
@@ -21,11 +20,11 @@ from submitit.core.utils import DelayedSubmission
 from emdiffuse.cli import main
 from emdiffuse.config import Model
 from emdiffuse.config.settings import parse
-from emdiffuse.runtime.errors import ConfigError, DataError, LaunchError
+from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.runtime.interruption import Interrupted
 from emdiffuse.runtime.progress import setup_logging
 from emdiffuse.runtime.slurm.jobs import JobState, is_preempted, parse_job, requeue_if_preempted
-from emdiffuse.training import launch, submission
+from emdiffuse.training import launch
 from emdiffuse.training.launch import TrainingJob
 from emdiffuse.training.parallel import ProcessRank
 from emdiffuse.training.slurm import JobLog, failure_reason, sbatch_options
@@ -216,75 +215,15 @@ def test_error_keeps_its_details_across_processes():
 
 @pytest.fixture
 def stand_in(tmp_path, monkeypatch):
-    """Stand-ins for SLURM's commands: `sbatch` records its input, and `scontrol` reports a state."""
+    """A stand-in for `scontrol`, which reports a state."""
 
-    def commands(state="RUNNING", more=""):
-        line = (
-            f"JobId=7 JobName=emdiffuse-train-m JobState={state} Reason=None ExitCode=0:15 NodeList=n1{more}"
-        )
-        scripts = {
-            "sbatch": f"cp $1 {tmp_path}/submitted; echo Submitted batch job 7",
-            "scontrol": f"echo '{line}'",
-            "srun": "true",
-            "scancel": "true",
-            "sinfo": "echo n1 idle",
-        }
-        for name, script in scripts.items():
-            (tmp_path / name).write_text(f"#!/bin/sh\n{script}\n")
-            (tmp_path / name).chmod(0o755)
+    def report(state, more):
+        line = f"JobId=7 JobName=m JobState={state} Reason=None ExitCode=0:15 NodeList=n1{more}"
+        (tmp_path / "scontrol").write_text(f"#!/bin/sh\necho '{line}'\n")
+        (tmp_path / "scontrol").chmod(0o755)
 
     monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
-    return commands
-
-
-def test_preempted_job_is_resubmitted(store, stand_in, tmp_path, monkeypatch):
-    """On a cluster that does not run such jobs again; with none of submitit's own keys for its accounting."""
-    stand_in("PREEMPTED")
-    monkeypatch.setattr(submission, "GRACE_SECONDS", -1)
-    accept_two = f"echo >> {tmp_path}/jobs; [ $(wc -l < {tmp_path}/jobs) -le 2 ] || exit 1\n"
-    sbatch = tmp_path / "sbatch"
-    sbatch.write_text(sbatch.read_text().replace("\n", f"\n{accept_two}", 1))
-    work = TrainingJob(store, Model.model_validate(SETTINGS), "m", tmp_path / "m")
-    with pytest.raises(LaunchError, match="sbatch refused"):
-        submission.train_on_slurm(work, Resources())
-    assert (tmp_path / "jobs").read_text().count("\n") == 3
-    script = (tmp_path / "submitted").read_text()
-    assert "--requeue" in script and "wckey" not in script
-    stand_in()
-    job = submission._submit(work, Resources(extra="--wckey=lab"))
-    assert job == "7" and "--wckey=lab" in (tmp_path / "submitted").read_text()
-
-
-@pytest.mark.parametrize(
-    ("state", "partition", "is_replaced"),
-    [("PENDING", "gpu", False), ("PENDING", "other", True), ("RUNNING", "other", False)],
-)
-@pytest.mark.parametrize("has_request", [True, False], ids=["recorded", "of an earlier version"])
-def test_waiting_job_is_replaced_if_its_request_has_changed(
-    store, stand_in, tmp_path, monkeypatch, state, partition, is_replaced, has_request
-):
-    stand_in(state, " Partition=gpu TimeLimit=01:00:00")
-    cancelled = []
-    monkeypatch.setattr(submission.slurm, "cancel", cancelled.append)
-    work = TrainingJob(store, Model.model_validate(SETTINGS), "m", tmp_path / "m")
-    submission._attach_or_submit(work, Resources(partition="gpu"))
-    if not has_request:
-        record = json.loads((work.run / "job.json").read_text())
-        del record["request"]
-        (work.run / "job.json").write_text(json.dumps(record))
-    assert submission._attach_or_submit(work, Resources(partition=partition)) == ("7", is_replaced)
-    assert cancelled == (["7"] if is_replaced else [])
-
-
-def test_training_waits_while_the_queue_is_full(store, stand_in, tmp_path, monkeypatch):
-    stand_in()
-    refusal = "echo 'sbatch: error: AssocMaxSubmitJobLimit' >&2; exit 1"
-    script = f"[ -e {tmp_path}/room ] || {{ {refusal}; }}\necho Submitted batch job 7"
-    (tmp_path / "sbatch").write_text(f"#!/bin/sh\n{script}\n")
-    monkeypatch.setattr(submission, "time", SimpleNamespace(sleep=lambda _: (tmp_path / "room").touch()))
-    work = TrainingJob(store, Model.model_validate(SETTINGS), "m", tmp_path / "m")
-    assert submission._submit_when_accepted(work, Resources(), SimpleNamespace(number=0)) == ("7", True)
-    assert (tmp_path / "room").exists()
+    return report
 
 
 def test_preemption_grace_time_is_distinguished_from_other_signals(stand_in):

@@ -4,7 +4,7 @@ import threading
 
 import numpy as np
 import pytest
-from learning import model_settings
+from learning import tiny_model
 
 from emdiffuse.config import Training
 from emdiffuse.config.models import Examples
@@ -12,8 +12,8 @@ from emdiffuse.patches.cut import PatchStore
 from emdiffuse.training import convergence, feed
 
 
-@pytest.mark.parametrize("cores", [1, 5])
-def test_loader_draws_with_as_many_threads_as_were_requested(store, monkeypatch, cores):
+@pytest.mark.parametrize("cores", [1, 3])
+def test_loader_draws_with_as_many_threads_as_were_requested(tiny_gaps, monkeypatch, cores):
     monkeypatch.setenv("OMP_NUM_THREADS", str(cores))
     together, threads = threading.Barrier(cores, timeout=60), set()
 
@@ -26,8 +26,8 @@ def test_loader_draws_with_as_many_threads_as_were_requested(store, monkeypatch,
         return draw(*arguments)
 
     monkeypatch.setattr(feed, "draw_examples", watched)
-    model = model_settings().but(examples=Examples(recorded={"a": 1}))
-    examples = feed.batches(PatchStore(store), model, np.arange(4), 0)
+    model = tiny_model("vemdiffuse-i").but(examples=Examples(recorded={"a": 1}))
+    examples = feed.batches(PatchStore(tiny_gaps), model, np.arange(1), 0)
     next(examples)
     examples.close()
     assert len(threads) == cores

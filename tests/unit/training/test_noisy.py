@@ -90,25 +90,21 @@ def test_hidden_pixel_and_blind_spot_do_not_reach_the_input(spot):
         assert mean_of_surroundings(other, spot)[0, 0, y, x] == mean_of_surroundings(image, spot)[0, 0, y, x]
 
 
-def test_blind_spot_follows_scan_direction_through_augmentation(images, tmp_path):
-    store = write_volume(
-        tmp_path / "a.ome.zarr", images, (10, 10, 10), kind="images", sources=[raw_file("x")]
+@pytest.mark.parametrize(("configured", "spot"), [(None, (0, 2)), ([1, 1], (1, 1))])
+def test_blind_spot_covers_the_measured_correlation_and_is_hidden_in_every_example(
+    tiny_pairs, configured, spot
+):
+    noise = NoiseCorrelation(y=(0.01, 0, 0), x=(0.5, 0.3, 0.01))
+    patches = open_patches(tiny_pairs, noisy="hidden pixels", noise=noise)
+    model = settings(blind_spot=configured)
+    assert blind_spot_extent(patches, model.training) == spot
+
+    batch, target = draw_batch(patches, model, 3, np.arange(8))
+    assert 0 < (~target.isnan()).float().mean() < 0.07
+    shared, shared_target = draw_batch(patches, model, 3, np.arange(4, 8))  # the part of another process
+    torch.testing.assert_close(
+        (shared.condition, shared_target), (batch.condition[4:], target[4:]), equal_nan=True
     )
-    patches = cut(tmp_path, [store], settings())
-    assert (patches.facts.noisy, patches.facts.measured) == ("hidden pixels", False)
-    assert [source.seen_as for source in patches.facts.sources] == ["noisy"]
-    y, x = blind_spot_extent(patches, settings().training)
-    assert y == 0 and x >= 2
-    for model, spot in ((settings(), (y, x)), (settings(blind_spot=[1, 1]), (1, 1))):
-        assert blind_spot_extent(patches, model.training) == spot
-        batch, target = draw_batch(patches, model, 3, np.arange(8))
-        again = draw_batch(patches, model, 3, np.arange(4, 8))  # the share of another process
-        assert torch.equal(batch.condition[4:], again[0].condition)
-        assert torch.equal(target[4:].nan_to_num(-9), again[1].nan_to_num(-9))
-        known = ~target.isnan()
-        assert 0 < known.float().mean() < 0.07
-        same = (batch.condition[known] - target[known]).abs() < 1e-6
-        assert same.float().mean() < 0.2  # replaced by values of other pixels
 
 
 @pytest.mark.slow

@@ -22,7 +22,7 @@ from emdiffuse.patches.cut import PatchStore
 from emdiffuse.runtime.errors import ConfigError, DataError, EmdiffuseError, LaunchError
 from emdiffuse.runtime.interruption import Interrupted
 from emdiffuse.runtime.status import SNAPSHOT_VARIABLE
-from emdiffuse.training import launch, parallel
+from emdiffuse.training import checkpoints, launch, parallel
 from emdiffuse.training.launch import TrainingJob
 from emdiffuse.training.parallel import LostProcess, ProcessRank, process_group
 from emdiffuse.training.provenance import record_settings, training_provenance
@@ -126,22 +126,6 @@ def test_processes_get_the_weights_of_the_first_and_the_values_of_all(monkeypatc
 MISTAKE, LOST = DataError("a mistake"), LostProcess("a lost connection")
 
 
-@pytest.mark.parametrize(
-    ("failure", "codes", "received", "kind", "message"),
-    [
-        (MISTAKE, {1: -9, 0: 1}, 0, DataError, "a mistake"),
-        (LOST, {0: 1, 1: -15, 2: 0}, 0, LostProcess, "a lost connection"),
-        (LOST, {0: 1, 1: -15, 2: -1}, 0, LaunchError, "process 3 of 3 ended with SIGHUP"),
-        (None, {1: 3, 0: -15}, 0, LaunchError, "process 2 of 2 ended with exit code 3"),
-        (None, {1: 143, 0: 143}, 15, Interrupted, "the state is saved"),
-        (None, {1: 143, 0: 143}, 0, LaunchError, "exit code 143"),
-    ],
-)
-def test_end_of_several_processes_is_explained_by_its_first_cause(failure, codes, received, kind, message):
-    cause = launch._root_cause(failure, codes, received, Path("run"))
-    assert type(cause) is kind and message in str(cause)
-
-
 @pytest.mark.parametrize(("cores", "threads"), [("5", "2"), ("1", "1")])
 def test_signal_is_forwarded_once_to_each_process(tmp_path, monkeypatch, environment, cores, threads):
     stop, sent, started = SimpleNamespace(number=0), [], []
@@ -202,14 +186,21 @@ def test_process_reports_its_error_to_its_parent(monkeypatch, environment, rank,
 def task(tmp_path, monkeypatch):
     """Return a function that runs a task of job 12007, whose training ends with an error."""
 
-    def run(error, tasks=1):
+    def run(error, tasks=1, requeues=None, saves=None):
         job = SimpleNamespace(hostnames=["n1", "n2"], raw_job_id="12007", job_id="12007", USR_SIG="USR2")
         job.global_rank, job.local_rank, job.num_tasks = tasks - 1, 0, tasks
         job.paths = SimpleNamespace(folder=tmp_path)
         monkeypatch.setattr(submitit, "JobEnvironment", lambda: job)
         monkeypatch.setattr(launch, "is_preempted", lambda job: False)
-        monkeypatch.setattr(launch, "train", lambda *_: error and fail(error))
-        return TrainingJob(tmp_path, None, "m", tmp_path)()
+
+        def train(work, *signals):
+            if saves:
+                checkpoints.write(work.run / saves, {"identity": "a", "step": 8})
+            if error:
+                raise error
+
+        monkeypatch.setattr(launch, "train", train)
+        return TrainingJob(tmp_path, None, "m", tmp_path, requeues=requeues)()
 
     return run
 
@@ -223,10 +214,30 @@ def test_single_task_returns_a_mistake_and_raises_a_bug(task, environment):
         task(KeyError("bug"))
 
 
-def test_cancelled_task_exits_and_one_that_made_no_progress_is_not_requeued(task):
+def test_cancelled_task_exits(task):
     with pytest.raises(SystemExit, match="143"):
         task(Interrupted(signal.SIGTERM, "saved"))
-    assert "has not advanced" in str(task(Interrupted(signal.SIGUSR2, "saved")))
+
+
+@pytest.mark.parametrize(
+    ("limit", "saves", "outcome"),
+    [
+        (None, "state.pt", "^requeued$"),
+        (None, "uncertainty/state.pt", "^requeued$"),
+        (None, None, "not advanced"),
+        (501, None, "^requeued$"),
+        (500, "state.pt", "500 times.*`requeues`"),
+    ],
+)
+def test_task_is_requeued_at_its_time_limit_as_long_as_it_advances_or_the_user_allows(
+    task, tmp_path, environment, monkeypatch, limit, saves, outcome
+):
+    environment["SLURM_RESTART_COUNT"] = "500"
+    checkpoints.write(tmp_path / "run/state.pt", {"identity": "a", "step": 7})
+    monkeypatch.setattr(signal, "getsignal", lambda number: lambda *_: fail(LaunchError("requeued")))
+    monkeypatch.setattr(signal, "signal", lambda number, handler: None)
+    with pytest.raises(LaunchError, match=outcome):
+        raise task(Interrupted(signal.SIGUSR2, "saved"), requeues=limit, saves=saves)
 
 
 @pytest.mark.parametrize(("first", "outcome"), [(MISTAKE, "success"), (KeyError("a mistake"), "error")])
@@ -240,14 +251,6 @@ def test_first_real_error_of_any_task_is_the_result_of_its_job(
     kind, value = pickle.loads((tmp_path / "12007_0_result.pkl").read_bytes())
     assert kind == outcome and "a mistake" in str(value) and "a later one" in log.text
     assert [environment[name] for name in RANK_VARIABLES[:4]] == ["1", "0", "2", "first node"]
-
-
-@pytest.mark.parametrize(("restarts", "is_requeued"), [({}, True), ({"SLURM_RESTART_COUNT": "1"}, False)])
-def test_limit_of_requeues_counts_the_restarts(tmp_path, environment, restarts, is_requeued):
-    environment.update(restarts)
-    assert (
-        not TrainingJob(tmp_path, None, "m", tmp_path, requeues=1)._obstacle_to_requeue({})
-    ) == is_requeued
 
 
 def test_local_training_checks_its_gpu_on_request_and_explains_a_full_disk(tmp_path, monkeypatch):
@@ -285,8 +288,8 @@ def test_free_port_is_chosen_by_the_system():
 
 
 @pytest.fixture
-def two_processes(tmp_path, monkeypatch):
-    """Return a function that ends two processes with exit codes, of which the second comes first."""
+def ended_processes(tmp_path, monkeypatch):
+    """Return a function that ends processes with exit codes, of which the second comes first."""
 
     def run(exit_codes, failure=None):
         def join(timeout, grace_period):
@@ -301,8 +304,8 @@ def two_processes(tmp_path, monkeypatch):
 
         workers = SimpleNamespace(join=join, processes=[SimpleNamespace(exitcode=c) for c in exit_codes])
         monkeypatch.setattr(torch.multiprocessing, "start_processes", start_processes)
-        with pytest.raises(LaunchError) as raised:
-            launch._train_in_processes([TrainingJob(tmp_path, None, name, tmp_path / name) for name in "ab"])
+        with pytest.raises(EmdiffuseError) as raised:
+            launch.train_locally(TrainingJob(tmp_path, None, "a", tmp_path / "a", "cpu"), len(exit_codes))
         return str(raised.value)
 
     monkeypatch.setattr(launch, "free_port", lambda: 0)
@@ -312,20 +315,31 @@ def two_processes(tmp_path, monkeypatch):
     return run
 
 
-def test_killed_process_is_named_even_if_another_ended_first(two_processes, tmp_path):
-    assert two_processes([-9, 1], LOST).startswith(f"{tmp_path / 'a/run'}: process 1 of 2 ended with SIGKILL")
-    assert two_processes([None, 1], LOST) == "a lost connection"
+@pytest.mark.parametrize(
+    ("exit_codes", "failure", "words"),
+    [
+        ([1, -9], MISTAKE, "a mistake"),
+        ([None, 1, -15], LOST, "a lost connection"),
+        ([-15, 1, -1], LOST, "process 3 of 3 ended with SIGHUP"),
+        ([-15, 3], None, "process 2 of 2 ended with exit code 3"),
+        ([143, 143], None, "exit code 143"),
+    ],
+)
+def test_end_of_several_processes_is_explained_by_its_first_cause(
+    ended_processes, exit_codes, failure, words
+):
+    assert words in ended_processes(exit_codes, failure)
 
 
 @pytest.mark.parametrize(("cores", "threads"), [(6, "3"), (None, "1")])
 def test_processes_share_the_cores_and_the_log_file(
-    two_processes, tmp_path, monkeypatch, environment, cores, threads
+    ended_processes, tmp_path, monkeypatch, environment, cores, threads
 ):
     handlers = [logging.NullHandler(), logging.FileHandler(tmp_path / "log", delay=True)]
     monkeypatch.setattr(launch.logger, "handlers", handlers)
     monkeypatch.setattr(os, "cpu_count", lambda: cores)
-    two_processes([0, 1])
-    assert (environment["OMP_NUM_THREADS"], two_processes.log) == (threads, tmp_path / "log")
+    ended_processes([0, 1])
+    assert (environment["OMP_NUM_THREADS"], ended_processes.log) == (threads, tmp_path / "log")
 
 
 def test_model_is_not_finished_while_its_training_continues(tiny_pairs, tmp_path):

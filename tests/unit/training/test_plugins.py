@@ -6,7 +6,7 @@ import sys
 import pytest
 import torch
 from helpers import ROOT
-from learning import model_settings, open_patches, tiny_model
+from learning import model_settings, open_patches, save_tiny_model, tiny_model
 
 import emdiffuse
 from emdiffuse.config import Model, Sampler, Tiling
@@ -79,12 +79,11 @@ def test_plugin_fills_gaps_and_its_model_names_no_code(store, tmp_path, monkeypa
         loaded.description.resolve(Sampler(samples=2))
 
 
-@pytest.mark.slow
-def test_plugin_cannot_start_from_a_shipped_model(store, tmp_path):
-    with pytest.raises(ConfigError, match=r"init_from: 'vemdiffuse'.*architecture"):
-        train(
-            store, settings({"architecture": "residual-cnn"}, EXAMPLE, init_from="vemdiffuse"), "m", tmp_path
-        )
+def test_plugin_cannot_start_from_another_architecture(tiny_gaps, tmp_path):
+    start = save_tiny_model(tmp_path / "start", "vemdiffuse-i")
+    model = settings({"architecture": "residual-cnn"}, EXAMPLE, init_from=str(start))
+    with pytest.raises(ConfigError, match=r"init_from: 'start'.*architecture"):
+        new_state(model, open_patches(tiny_gaps, residual_scale=0.3), torch.device("cpu"))
 
 
 @pytest.mark.slow

@@ -32,6 +32,7 @@ def write_finished(folder, made):
     write_json(folder / "model.json", {"made": made.as_json()})
 
 
+@pytest.mark.each_value_once
 @pytest.mark.parametrize("folder", ["best", ".best.kept"])
 @pytest.mark.parametrize(
     ("requested", "stands"),

@@ -18,7 +18,7 @@ from emdiffuse.training import validation
 from emdiffuse.training.train import train
 
 UNET = {"architecture": "unet", "multipliers": [1], "blocks": 1}
-PATCHES = {"size": 16, "validation": 0.4, "limit": 12}
+PATCHES = {"size": 16, "validation": 0.4, "limit": 3}
 SMALL = {"datasets": ["a"], "patches": PATCHES, "network": UNET, "training": {"steps": 1, "batch": 1}}
 GAPS = {**SMALL, "task": "vemdiffuse-a", "factor": 3, "recipe": "published"}
 DENOISER = {**SMALL, "task": "emdiffuse-n", "recipe": "published"}
@@ -42,12 +42,12 @@ def project(**models):
 
 @pytest.fixture
 def volume(tmp_path, specimen):
-    return write_volume(tmp_path / "a", specimen[:60:3, :64, :32], (24, 8, 8))
+    return write_volume(tmp_path / "a", specimen[:60:3, :48, :16], (24, 8, 8))
 
 
 @pytest.mark.parametrize("slices", [20, 6])
 def test_lateral_planes_hold_the_measured_grey_values(tmp_path, specimen, slices):
-    values = specimen[: 3 * slices : 3, :64, :32]
+    values = specimen[: 3 * slices : 3, :48, :20]
     store = cut(write_volume(tmp_path / "a", values, (24, 8, 8), missing=(4,)), GAPS, tmp_path / "p")
     planes = np.pad(values, ((0, 16), (0, 0), (0, 0)), "symmetric").swapaxes(0, 1) / 127.5 - 1
     for origin, condition, target in zip(
@@ -60,7 +60,7 @@ def test_lateral_planes_hold_the_measured_grey_values(tmp_path, specimen, slices
 
 
 def test_both_images_of_a_pair_hold_their_grey_values(tmp_path, specimen):
-    noisy, clean = specimen[:2, :96, :32]
+    noisy, clean = specimen[:2, :64, :16]
     store = cut(write_pairs(tmp_path / "a", [(noisy, clean)]), DENOISER, tmp_path / "p")
     origin = PatchOrigin(*store.origins[0])
     for patch, image in zip(store.read(np.arange(1)), (noisy, clean), strict=True):
@@ -75,14 +75,14 @@ def test_store_of_an_earlier_version_is_not_cut_again(tmp_path, volume):
     assert cut(volume, GAPS, tmp_path / "p").facts == earlier
 
 
-def test_model_of_the_measured_range_is_compared_in_that(tmp_path, volume):
+def test_model_of_the_measured_range_is_compared_in_that(tiny_gaps):
     shown = []
 
     def interpolate(network, batch, *others):
         shown.append(batch.condition)
         return plain_estimate(batch.condition, batch.positions)
 
-    store = cut(volume, GAPS, tmp_path / "p")
+    store = PatchStore(tiny_gaps)
     process = SimpleNamespace(sample=interpolate)
     example = next(validation.restored_patches(Linear(1, 1), process, store, Augmentation(), stretch=True))
     np.testing.assert_allclose(np.percentile(shown[0], (0.5, 99.5)), (-1, 1), atol=1e-4)

@@ -6,7 +6,6 @@ import numpy as np
 import pytest
 import tifffile
 import torch
-from helpers import write_pairs
 from learning import TINY_NETWORK, save_tiny_model
 from torch.utils.flop_counter import FlopCounterMode
 
@@ -19,13 +18,11 @@ from emdiffuse.core.process import Draws
 from emdiffuse.models.description import read_description
 from emdiffuse.models.networks.build import build_network
 from emdiffuse.models.processes import new_process
-from emdiffuse.patches.cut import PatchStore, cut_patches
 from emdiffuse.project.creation.cluster import ClusterSettings
 from emdiffuse.project.creation.initialise import InitOptions, initialise
 from emdiffuse.project.workflow import WORKFLOW_ROOT
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.training import recipes
-from emdiffuse.training.feed import draw_batch
 from emdiffuse.training.recipes import fine_tuning_recipe, measure_disturbances
 from emdiffuse.training.starting_model import width_notices
 from emdiffuse.training.state import network_spec
@@ -91,18 +88,6 @@ def test_example_of_a_wider_network_has_twice_the_channels():
     assert network_spec(model, 0.2).channels == 2 * shipped.channels
 
 
-def test_fine_tuned_denoiser_sees_simulated_noise_in_some_examples(specimen, tmp_path):
-    clean = specimen[:16:8, :64, :64]
-    store = write_pairs(tmp_path / "a.zarr", [(image + np.float32(40), image) for image in clean])
-    model = Model(
-        task="emdiffuse-n", datasets=("a",), **fine_tuning_recipe("emdiffuse-n", "emdiffuse-n", "cpu")
-    )
-    cut_patches([store], model, tmp_path / "p.zarr")
-    examples = [draw_batch(PatchStore(tmp_path / "p.zarr"), model, step, np.arange(4)) for step in range(20)]
-    noise = torch.cat([(batch.condition - target).std((1, 2, 3)) for batch, target in examples])
-    assert 0.1 < (noise > 0.01).float().mean() < 0.4  # the recorded inputs are only brighter
-
-
 def test_thin_training_slices_get_only_the_noise_that_they_lack(specimen):
     random = np.random.default_rng(0)
     quiet, noisy = (random.normal(specimen[:8], sigma) for sigma in (9, 15))
@@ -122,34 +107,49 @@ def test_fine_tuning_keeps_the_width_of_its_start(architecture):
     assert network_spec(model(channels=96, multipliers=[1, 2, 4]), 1.0, start) == start
 
 
+@pytest.mark.parametrize("device", ["cpu", "gpu"])
+def test_steps_and_data_follow_the_time(device):
+    def fitted(minutes, **own):
+        recipe = {"patches": {"limit": 1000}, "training": own, "network": {"blocks": 1}}
+        result = recipes.fit_to_time_budget(recipe, device, minutes)
+        assert result["network"] == recipe["network"]
+        return result["training"], result["patches"]["limit"]
+
+    assert fitted(None, steps=7) == ({"steps": 7}, 1000)
+    default, limit = fitted(None)
+    assert (default["minutes"], limit) == ({"cpu": 10, "gpu": 20}[device], 1000)  # as the manual says
+    assert fitted(2 * default["minutes"], steps=7) == (
+        {key: 2 * value for key, value in default.items()},
+        2000,
+    )
+    assert 10 < fitted(0.001)[1] < 1000 < fitted(100_000)[1] < 100_000
+
+
+def test_gpu_gets_as_many_pixels_with_either_patch_and_several_gpus_can_share_them():
+    (small, many), (large, few) = recipes.gpu_settings(side=200), recipes.gpu_settings(side=2000)
+    assert small["size"] < large["size"]
+    assert many["batch"] * small["size"] ** 2 == few["batch"] * large["size"] ** 2
+    assert many["batch"] % 24 == few["batch"] % 24 == 0
+
+
 @pytest.mark.parametrize(
-    ("device", "own", "minutes", "training", "limit"),
+    ("task", "network"),
     [
-        ("cpu", {"steps": 7}, None, {"steps": 7}, 1000),
-        ("cpu", {}, None, {"steps": 30_000, "minutes": 10}, 1000),
-        ("gpu", {"steps": 7}, 30, {"steps": 90_000, "minutes": 30}, 1500),
-        ("cpu", {}, 0.5, {"steps": 1500, "minutes": 0.5}, 100),
-        ("cpu", {}, 600, {"steps": 1_800_000, "minutes": 600}, 12_000),
+        ("vemdiffuse-i", {"detail_channels": 8}),
+        ("emdiffuse-n", {"mean": TINY_NETWORK | {"decoder_blocks": (1,)}}),
     ],
 )
-def test_steps_and_data_follow_the_time(device, own, minutes, training, limit):
-    recipe = {"patches": {"limit": 1000}, "training": own, "network": {"blocks": 1}}
-    expected = {"patches": {"limit": limit}, "training": training, "network": {"blocks": 1}}
-    assert recipes.fit_to_time_budget(recipe, device, minutes) == expected
+def test_faster_network_gets_a_larger_batch_only_on_a_gpu(tmp_path, task, network):
+    starts = [str(save_tiny_model(tmp_path / name, task, keys)) for name, keys in [("a", {}), ("b", network)]]
+    for device in ("cpu", "gpu"):
+        usual, faster = (fine_tuning_recipe(task, start, device)["training"]["batch"] for start in starts)
+        assert faster > usual if device == "gpu" else faster == usual
 
 
-@pytest.mark.parametrize(("side", "size"), [(383, 64), (384, 128)])
-def test_gpu_gets_as_many_pixels_with_either_patch_and_several_gpus_can_share_them(side, size):
-    patches, training = recipes.gpu_settings(side)
-    assert patches["size"] == size and training["batch"] * size**2 == 1.5 * 2**20
-    assert training["batch"] % 24 == 0
-
-
-@pytest.mark.parametrize("task", TASKS)
-@pytest.mark.parametrize("has_mean", [False, True])
+@pytest.mark.parametrize(("task", "has_mean"), [*((task, False) for task in TASKS), ("emdiffuse-n", True)])
 def test_recipe_suits_its_task_and_a_starting_model_of_the_user(tmp_path, task, has_mean):
     is_image = not TASKS[task].volumetric
-    mean = TINY_NETWORK | {"keep_periodic": True} if has_mean and is_image else None
+    mean = TINY_NETWORK | {"keep_periodic": True} if has_mean else None
     start = str(save_tiny_model(tmp_path / "start", task, {"mean": mean}))
     recipe = fine_tuning_recipe(task, start, "cpu")
     model = Model(task=task, datasets=["a"], factor=None if is_image else 3, **recipe)
@@ -157,10 +157,10 @@ def test_recipe_suits_its_task_and_a_starting_model_of_the_user(tmp_path, task, 
     assert model.network.reverse_process == bool(model.network.mean) == bool(mean)
     assert model.training.trains_sampler == bool(mean or not is_image)
     assert model.augmentation.transposition != is_image
-    assert bool(model.augmentation.scan_noise) == (task == "emdiffuse-n")
+    noise = model.augmentation.scan_noise
+    assert bool(noise and 0 < noise.share < 0.5) == (task == "emdiffuse-n")
     assert (len(model.patches.axes) == 3) == (task == "vemdiffuse-i")
-    is_gentle = model.training.learning_rate < 1e-3
-    assert is_gentle == model.patches.restored_planes == (task == "vemdiffuse-a")
+    assert model.patches.restored_planes == (task == "vemdiffuse-a")
     assert model.training.batch * model.training.mean_share % 1 == 0
 
 

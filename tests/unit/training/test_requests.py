@@ -9,7 +9,6 @@ import pytest
 import snakemake_executor_plugin_slurm as plugin
 import snakemake_executor_plugin_slurm_jobstep as jobstep
 
-from emdiffuse.config import Model
 from emdiffuse.project.running.cluster import sbatch
 from emdiffuse.runtime.errors import ConfigError, LaunchError
 from emdiffuse.runtime.slurm.jobs import parse_job
@@ -31,20 +30,33 @@ SETTINGS = [
 
 
 @pytest.fixture
-def submit(tmp_path, monkeypatch):
-    """A function that returns the options that sbatch gets for some resources and settings."""
-    for name, text in {
-        "sbatch": f'cp "$1" {tmp_path}/script; echo Submitted batch job 7',
+def refused(tmp_path, monkeypatch):
+    """A function that submits a training to an sbatch that keeps its script and environment, and fails."""
+    scripts = {
+        "sbatch": f'cp "$1" {tmp_path}/script; export | grep SBATCH > {tmp_path}/environment; exit 1',
         "srun": "",
-    }.items():
+    }
+    for name, text in scripts.items():
         (tmp_path / name).write_text(f"#!/bin/sh\n{text}\n")
         (tmp_path / name).chmod(0o755)
     monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
-    work = TrainingJob(tmp_path, Model(task="emdiffuse-n", datasets=["a"]), "m", tmp_path)
+    monkeypatch.setenv("SLURM_CLUSTERS", "")  # which a submission may set
+
+    def message(resources):
+        with pytest.raises(LaunchError, match="sbatch refused") as refusal:
+            submission.train_on_slurm(TrainingJob(tmp_path, None, "m", tmp_path), resources)
+        return str(refusal.value)
+
+    return message
+
+
+@pytest.fixture
+def submit(refused, tmp_path):
+    """A function that returns the options that sbatch gets for some resources and settings."""
 
     def options(resources, settings):
         given = {"gpu": 1, "mem_mb": 1000, "runtime": 60, "slurm_account": "lab", "_cores": 2} | resources
-        submission._submit(work, submission.Resources(**sbatch.training_request(given, settings)))
+        refused(submission.Resources(**sbatch.training_request(given, settings)))
         return re.findall(r"#SBATCH (.*)", (tmp_path / "script").read_text())
 
     return options
@@ -53,8 +65,8 @@ def submit(tmp_path, monkeypatch):
 @pytest.mark.parametrize("name", RESOURCES)
 def test_every_resource_of_the_plugin_is_passed_on_or_named(submit, name):
     value = 37 if re.match("|".join(NUMBERS), name) else "--hint=a37" if name == "slurm_extra" else "a37"
-    added = set(submit({name: value}, {})) - set(submit({}, {}))
-    assert ("37" in " ".join(added)) != (sbatch.ignored_training_options({name: value}, {}) == [name])
+    options = [option for option in submit({name: value}, {}) if not option.startswith("--output")]
+    assert ("37" in " ".join(options)) != (sbatch.ignored_training_options({name: value}, {}) == [name])
 
 
 @pytest.mark.parametrize("field", SETTINGS, ids=lambda field: field.name)
@@ -79,9 +91,8 @@ def test_training_is_submitted_with_the_options_of_its_trial(submit, resources):
 
 def test_job_gets_the_environment_whatever_the_site_exports(submit, tmp_path, monkeypatch):
     monkeypatch.setenv("SBATCH_EXPORT", "NONE")
-    with (tmp_path / "sbatch").open("a") as script:
-        script.write('[ -z "$SBATCH_EXPORT" ]\n')
     assert "--export=ALL" in submit({}, {})
+    assert "SBATCH_EXPORT" not in (tmp_path / "environment").read_text()
 
 
 def test_gpus_in_gres_get_one_task_each(submit):
@@ -105,18 +116,16 @@ def test_job_that_failed_in_its_grace_time_counts_as_preempted():
 
 @pytest.mark.parametrize(("cpus", "threads"), [(3, 3), (0, 1)])
 def test_tasks_get_their_cores_one_log_and_no_gpus_from_the_shell(
-    submit, tmp_path, monkeypatch, cpus, threads
+    refused, tmp_path, monkeypatch, cpus, threads
 ):
     monkeypatch.setenv("SBATCH_GRES", "gpu:8")
-    with (tmp_path / "sbatch").open("a") as script:
-        script.write('[ -z "$SBATCH_GRES" ]\n')
-    work = TrainingJob(tmp_path, None, "m", tmp_path)
-    submission._submit(work, submission.Resources(cpus=cpus, gpus=1))
+    refused(submission.Resources(cpus=cpus, gpus=1))
+    assert "SBATCH_GRES" not in (tmp_path / "environment").read_text()
     script = (tmp_path / "script").read_text()
     srun = next(line for line in script.splitlines() if line.startswith("srun"))
     assert f"export OMP_NUM_THREADS={threads} " in script and "--job-name=emdiffuse-train-m" in script
     assert "--kill-on-bad-exit=1" in srun and ("--cpus-per-task" in srun) == (cpus > 0)
-    assert "--error" not in script and "#SBATCH --requeue\n" in script
+    assert "--error" not in script and "wckey" not in script and "#SBATCH --requeue\n" in script
 
 
 @pytest.mark.parametrize("text", ["END", "--a=1 END", "--a 1 END", "--a -w", "--"])
@@ -125,7 +134,6 @@ def test_extra_word_that_belongs_to_no_option_is_refused(text):
         slurm.sbatch_options(text)
 
 
-def test_refusal_of_sbatch_is_quoted_in_one_line(submit, tmp_path):
+def test_refusal_of_sbatch_is_quoted_in_one_line(refused, tmp_path):
     (tmp_path / "sbatch").write_text("#!/bin/sh\nprintf 'sbatch: error: no such\\npartition' >&2; exit 1\n")
-    with pytest.raises(LaunchError, match=r"^emdiffuse-train-m: sbatch refused the job: no such partition$"):
-        submit({}, {})
+    assert re.fullmatch("emdiffuse-train-m: .*job: no such partition", refused(submission.Resources()))

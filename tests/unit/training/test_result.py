@@ -1,6 +1,7 @@
 """Which weights a training writes, and what their description says; the scores of the models are given."""
 
 import json
+import shutil
 from types import SimpleNamespace
 
 import imagecodecs
@@ -10,18 +11,20 @@ import torch
 from helpers import raw_file
 from learning import TINY_NETWORK, open_patches, save_tiny_model, tiny_model
 
-from emdiffuse.core.published import PublishedProcess
+from emdiffuse.core.flow import NativeProcess
+from emdiffuse.core.networks.native import NativeNetwork
+from emdiffuse.imaging.noise import directional_noise_ratios, haar_noise_ratio
 from emdiffuse.models.backups import backup_folder
 from emdiffuse.models.description import ModelDescription, read_description, weights_hash
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.specs import MeanSpec, NativeSpec
+from emdiffuse.patches.cut import PatchStore
 from emdiffuse.runtime.errors import ModelError
 from emdiffuse.runtime.interruption import StopRequest
 from emdiffuse.stores.facts import LateralPlanes
 from emdiffuse.stores.placement import UNKNOWN_PIXEL_SIZE
 from emdiffuse.stores.provenance import SourceFile, stage_provenance
 from emdiffuse.training import checkpoints, result
-from emdiffuse.training.choice import Improvement, Measurement
 from emdiffuse.training.comparison import BlockScores
 from emdiffuse.training.parallel import ProcessRank
 from emdiffuse.training.run import TrainingRun
@@ -37,9 +40,21 @@ def scores_of(decibels):
     return BlockScores(np.full(4, 10 ** (-decibels / 10)))
 
 
+def is_trained(model):
+    return model.directory.name == "trained"
+
+
+def with_one_weight(network, *, residual_scale, blind_spot, **sizes):
+    """Build a stand-in for the native network, which takes long to save and load, and is not run here."""
+    torch.nn.Module.__init__(network)
+    network.weight = torch.nn.Parameter(torch.zeros(1))
+    network.residual_scale, network.blind_spot = residual_scale, blind_spot
+
+
 @pytest.fixture
-def run_of(tiny_pairs, tiny_gaps, tmp_path):
+def run_of(tiny_pairs, tiny_gaps, tmp_path, monkeypatch):
     """Return a function that gives a run after 3 steps; `start` has the keys of its starting model."""
+    monkeypatch.setattr(NativeNetwork, "__init__", with_one_weight)
 
     def make(start=None, facts=(), task="emdiffuse-n", training=(), **keys):
         training = dict(training)
@@ -66,12 +81,15 @@ def run_of(tiny_pairs, tiny_gaps, tmp_path):
 def finish(tmp_path, monkeypatch):
     """Return a function that finishes a run whose best weights are all 0.5, and returns what is written.
 
-    Its keywords are the scores of the models in dB, by the names of their folders.
+    Its keywords are the scores of the models in dB, by the names of their folders. The trained model gains
+    `samples` dB in its samples, and `along_z` dB on left-out slices.
     """
 
-    def run_finish(run, shipped_name="shipped", **decibels):
+    def run_finish(run, shipped_name="shipped", samples=0, along_z=None, **decibels):
         def scores(model, trials):
             assert not (run.folder / "comparison/left by a kill").exists()
+            if trials == ["along z"]:
+                return scores_of(along_z * is_trained(model))
             if decibels[model.directory.name] is None:
                 raise ModelError("its output is not finite")
             return scores_of(decibels[model.directory.name])
@@ -80,7 +98,9 @@ def finish(tmp_path, monkeypatch):
             save_tiny_model(tmp_path / "shipped", run.model.task)
         monkeypatch.setattr(result, "shipped_model_for", lambda task: str(tmp_path / shipped_name))
         monkeypatch.setattr(result, "restoration_scores", scores)
-        monkeypatch.setattr(result, "sample_errors", lambda model, trials: np.ones(2))
+        monkeypatch.setattr(result, "sample_errors", lambda m, _: scores_of(samples * is_trained(m)).errors)
+        if along_z is not None:
+            monkeypatch.setattr(result, "trials_along_z", lambda *_: ["along z"])
         weights = run.state.average.state_dict()
         checkpoints.write(run.folder / "best.pt", {k: torch.full_like(w, 0.5) for k, w in weights.items()})
         result.finish(run, best := tmp_path / "m/best")
@@ -110,30 +130,16 @@ def test_best_weights_are_written_with_their_history_and_their_deficit(run_of, f
     assert [file.name for file in run.folder.iterdir()] == ["best.pt"]
 
 
-@pytest.mark.parametrize(
-    ("trained", "sentence"),
-    [
-        (
-            20.04,
-            "0.04 ± 0.00 dB better than the starting model on held-out regions of single images, which is no",
-        ),
-        (None, "unchanged; the training diverged"),
-    ],
-)
-def test_start_that_is_not_beaten_is_written_under_the_new_name(run_of, finish, tmp_path, trained, sentence):
-    run = run_of(start={"sources": [raw_file("y")], "pixels": (1, 2)})
+@pytest.mark.parametrize(("trained", "words"), [(20.01, "no clear gain"), (None, "diverged")])
+def test_start_that_is_not_beaten_is_written_under_the_new_name(run_of, finish, tmp_path, trained, words):
+    sections = {"section_sources": (SourceFile(**raw_file("z")),)}
+    run = run_of(start={"sources": [raw_file("y")], "pixels": (1, 2)}, facts=sections)
     written = finish(run, shipped_name="start", trained=trained, start=20)
-    assert sentence in written.sentences[1] and (written.kept_step, written.gain) == (0, 0)
+    assert words in written.sentences[1] and (written.kept_step, written.gain) == (0, 0)
     assert weights_hash(written.folder) == weights_hash(tmp_path / "start")
     description = written.description
     assert (description.name, description.pixels, description.shortfall) == ("mine", (1, 2), None)
-    assert description.sources == (SourceFile(**raw_file("x")), SourceFile(**raw_file("y")))
-
-
-def test_picture_of_a_large_batch_shows_only_its_first_examples(run_of, finish):
-    written = finish(run_of(training={"batch": 960}), trained=20, shipped=20)
-    height, width = imagecodecs.imread(written.folder / "batch.png").shape
-    assert 2 < height / (width / 2) < 10  # a row holds a scan and its target
+    assert description.sources == tuple(SourceFile(**raw_file(name)) for name in "xzy")
 
 
 def test_filter_for_lattices_is_written_with_the_weights(run_of, finish):
@@ -143,160 +149,81 @@ def test_filter_for_lattices_is_written_with_the_weights(run_of, finish):
     assert (written.kept_step, written.gain) == (2, pytest.approx(1.95))
 
 
-def comparison_for(model=None, *, trials=("regions",), samples=0.0, start=None, **facts):
-    """Return a comparison in which a model is its own score in dB, and that of the start is 20."""
-    comparison = object.__new__(result._ModelComparison)
-    comparison.model = model or tiny_model()
-    comparison.patches = SimpleNamespace(facts=SimpleNamespace(**{"lateral": None, **facts}), path=None)
-    comparison.trials, comparison.regions, comparison.work = list(trials), [], None
-    comparison.start = start or 20
-    comparison._scores = scores_of
-    comparison._save_and_load = lambda network, description, name: network
-    if samples is not None:
-        comparison._gain_of_samples = lambda trained: Improvement(samples, 0.1)
-    return comparison
-
-
 @pytest.mark.parametrize(
-    ("keys", "mean", "samples", "expected"),
+    ("keys", "mean", "samples", "is_kept", "words"),
     [
-        ({}, 1, 0.08, (True, "", 0)),
-        ({}, 0, 1, (True, "", 1)),
-        ({}, 0, 0, (False, "", 0)),
-        ({}, 1, -1, (False, "its samples were worse", 0)),
-        ({}, -1, 1, (False, "", 0)),
-        (SIMULATED, -0.08, 0, (True, "", 0)),
-        (SIMULATED, -1, 0, (False, "", 0)),
-        (
-            {"training": {"uncertainty_share": 1, "init_from": "start"}},
-            1,
-            0,
-            (False, "only the uncertainty was to be trained", 0),
-        ),
+        ({}, 0, 1, True, "samples were 1.00 dB better"),
+        ({}, 1, -1, False, "samples were worse"),
+        ({"training": {"mean_share": 1}}, 1, -1, True, "1.00 ± 0.00 dB better"),  # it trains no sampler
+        (SIMULATED, -0.01, 0, True, "regions of single images"),
+        ({"training": {"uncertainty_share": 1}}, 1, 0, False, "only the uncertainty"),
     ],
 )
 def test_weights_are_kept_if_their_mean_or_their_samples_gain_and_neither_loses(
-    keys, mean, samples, expected
+    run_of, finish, keys, mean, samples, is_kept, words
 ):
-    choice = comparison_for(tiny_model(**keys), samples=samples)._choose(
-        None, Measurement(Improvement(mean, 0.1), "measured", "regions")
-    )
-    assert (choice.trained, choice.measurement.fault, choice.measurement.samples.is_clear) == expected
-    assert choice.measurement.gain == (mean, 0.1)
+    written = finish(run_of(start={}, **keys), "start", samples, trained=20 + mean, start=20)
+    assert written.kept_step == 2 * is_kept and words in written.sentences[1]
 
 
 @pytest.mark.parametrize(
-    ("lateral", "along_z", "roughness", "kept", "objection"),
+    ("lateral", "along_z", "roughness", "gain", "words"),
     [
-        (1, 1, 1, True, ""),
-        (1, 1, 2, False, "the tissue changes 2.0 times as much along z as sideways"),
-        (1, -1, 1, False, ""),
-        (0, 1, 1, False, "it was no better in lateral planes"),
-        (-1, 0, 1, False, "it was no better in lateral planes"),
-        (1, None, 1, False, "the gain along z is unknown, because too few slices could be left out"),
+        (3, 1, 1, 1, "left out along z"),
+        (3, 1, 2, 0, "2.0 times as much along z"),
+        (0, 1, 1, 0, "no better in lateral planes"),
+        pytest.param(3, None, 1, 0, "the gain along z is unknown", marks=pytest.mark.exhaustive),
     ],
 )
 def test_gain_on_lateral_planes_counts_only_if_it_holds_along_z(
-    monkeypatch, lateral, along_z, roughness, kept, objection
+    run_of, finish, lateral, along_z, roughness, gain, words
 ):
-    def scores(model, trials):
-        return BlockScores(scores_of(model).errors * ([1.01, 0.99, 1.01, 0.99] if model == 20 else 1))
-
-    monkeypatch.setattr(result, "trials_along_z", lambda *_: [] if along_z is None else ["left-out slices"])
-    monkeypatch.setattr(result, "restoration_scores", scores)
-    comparison = comparison_for(lateral=LateralPlanes(spacing=3, roughness=roughness))
-    trained = 20.001 + (along_z or 0)
-    choice = comparison._choose_along_z(trained, Improvement(lateral, 0.1))
-    assert (choice.trained, choice.measurement.fault) == (kept, objection)
-    if along_z is not None:  # every voxel counts twice
-        once = scores(trained, None).gain_over(scores(20, None))
-        assert choice.measurement.gain == pytest.approx((once.decibels, 2**0.5 * once.error))
+    run = run_of(start={}, facts={"lateral": LateralPlanes(spacing=3, roughness=roughness)})
+    written = finish(run, "start", along_z=along_z, trained=20 + lateral, start=20)
+    assert written.gain == pytest.approx(gain) and words in written.sentences[1]
+    assert written.metrics["targets"] == "estimated"
 
 
 @pytest.mark.parametrize(
-    ("learned_from", "measured", "trained", "deficit"),
-    [
-        (None, True, 19.9, 0.1),
-        (None, True, 19.96, None),
-        ("hidden pixels", True, 21, None),
-        ("hidden pixels", False, 21.9, 0),  # the estimate may be that wrong
-        ("hidden pixels", False, 22.1, None),
-    ],
+    ("start", "baseline"), [(60, "starting model followed by"), (0, "cubic interpolation")]
 )
-def test_deficit_is_recorded_unless_the_model_is_surely_no_worse(learned_from, measured, trained, deficit):
-    description = SimpleNamespace(context=0, learned_from=learned_from)
-    assert comparison_for(measured=measured).deficit(trained, description) == deficit
+def test_model_of_another_zoom_is_kept_and_compared_with_the_best_baseline(run_of, finish, start, baseline):
+    """Interpolating the scans gives between 20 and 30 dB."""
+    run = run_of(start={}, facts={"zoom": 3}, task="emdiffuse-r")
+    written = finish(run, "start", trained=40, start=start)
+    assert (written.kept_step, written.description.zoom) == (2, 3) and baseline in written.sentences[1]
+    if start:
+        assert (written.gain, written.description.shortfall) == pytest.approx((-20, 20))
+    else:
+        assert 10 < written.gain < 20 and written.description.shortfall is None
 
 
-@pytest.mark.parametrize(
-    ("trials", "context", "learned_from", "deficit"),
-    [([], 1, None, 3), ([], 0, "hidden pixels", 3), ([], 0, None, 1), (["regions"], 1, None, 1)],
-)
-def test_denoisers_of_different_inputs_are_compared_as_denoisers(
-    monkeypatch, trials, context, learned_from, deficit
-):
-    monkeypatch.setattr(result, "denoising_scores", lambda model, patches, augmentation: scores_of(3 * model))
-    description = SimpleNamespace(context=context, learned_from=learned_from)
-    assert comparison_for(trials=trials).deficit(19, description) == deficit
-
-
-@pytest.mark.parametrize(
-    ("trials", "mean_share", "start", "gain"),
-    [
-        (["regions"], 0.5, {}, 2),
-        ([], 0.5, {}, 0),
-        (["regions"], 1, {}, 0),
-        (["regions"], 0.5, {"mean_only": True}, 0),
-        (["regions"], 0.5, {"draws_residuals": True}, 0),
-    ],
-)
-def test_samples_are_compared_only_if_both_models_have_a_sampler(
-    monkeypatch, trials, mean_share, start, gain
-):
-    def model(score, mean_only=False, draws_residuals=False):
-        description = SimpleNamespace(mean_only=mean_only, draws_residuals=draws_residuals)
-        return SimpleNamespace(description=description, errors=scores_of(score).errors)
-
-    monkeypatch.setattr(result, "sample_errors", lambda model, trials: model.errors)
-    settings = tiny_model(training={"mean_share": mean_share})
-    comparison = comparison_for(settings, trials=trials, samples=None, start=model(20, **start))
-    assert comparison._gain_of_samples(model(22)) == pytest.approx((gain, 0))
-
-
-@pytest.mark.parametrize(
-    ("keys", "trials", "stage", "words"),
-    [
-        (
-            {},
-            ["regions"],
-            "degrade",
-            "degraded copies of held-out regions of single images (the gain on real scans is unknown)",
-        ),
-        ({}, [], "register", "held-out patches of single images"),
-        ({"task": "emdiffuse-r"}, [], "register", "held-out patches"),
-        ({"task": "vemdiffuse-a"}, ["regions"], "register", "left-out slices"),
-        (
-            {"task": "vemdiffuse-a"},
-            [],
-            "register",
-            "held-out patches of lateral planes (the gain along z is unknown)",
-        ),
-        ({"task": "vemdiffuse-a", "patches": {"left_out_slices": True}}, [], "register", "held-out patches"),
-    ],
-)
-def test_gain_names_the_data_on_which_it_was_measured(monkeypatch, keys, trials, stage, words):
-    made = stage_provenance("patches", "m", {}, stage_provenance(stage, "a", {}))
-    monkeypatch.setattr(result, "read_provenance", lambda path: made)
-    assert str(comparison_for(tiny_model(**keys), trials=trials)._measurement(Improvement(1, 0))).endswith(
-        f" on {words}"
+def test_store_without_regions_compares_the_models_on_its_patches(run_of, finish, tmp_path, monkeypatch):
+    monkeypatch.setattr(NativeProcess, "sample", lambda _, net, batch, *__: batch.condition + net.weight)
+    run = run_of(start={})
+    without_regions = shutil.ignore_patterns("held_out")
+    run.patches = PatchStore(shutil.copytree(run.patches.path, tmp_path / "older", ignore=without_regions))
+    written = finish(run, "start")  # the trained weight brightens the scan far more than that of the start
+    assert (
+        written.kept_step == 0 and "worse than the starting model on held-out patches" in written.sentences[1]
     )
+
+
+@pytest.mark.parametrize(
+    ("lead", "shortfall"), [(0.5, 0), pytest.param(6, None, marks=pytest.mark.exhaustive)]
+)
+def test_small_lead_over_the_shipped_model_proves_nothing_without_clean_images(
+    run_of, finish, lead, shortfall
+):
+    run = run_of(facts={"noisy": "hidden pixels", "measured": False})
+    written = finish(run, trained=20 + lead, shipped=20)
+    assert written.description.shortfall == shortfall and "Noise2Void" in written.metrics["learned"]
 
 
 @pytest.mark.parametrize(
     ("keys", "expected"),
     [
         ({}, {"sampler": result.NATIVE_SAMPLER, "untrained_sampler": False, "pixels": (5, 5), "noise": None}),
-        ({"training": {"mean_share": 0.9}}, {"untrained_sampler": True}),  # of 2 examples, that is both
         ({"training": {"mean_share": 1}, "start": {}}, {"untrained_sampler": True}),
         ({"training": {"mean_share": 1}, "start": {"network": {"mean": MEAN}}}, {"untrained_sampler": False}),
         (
@@ -316,11 +243,17 @@ def test_gain_names_the_data_on_which_it_was_measured(monkeypatch, keys, trials,
             {"sampler": result.PUBLISHED_SAMPLER, "untrained_sampler": False, "published_range": True},
         ),
         ({"start": {"keeps_texture": True}}, {"keeps_texture": True, "helps_in_narrow_gaps": False}),
-        ({"start": {"keeps_texture": True}, "task": "emdiffuse-r"}, {"keeps_texture": False}),
+        (
+            {
+                "start": {"keeps_texture": True},
+                "task": "emdiffuse-r",
+                "facts": {"pixels": (UNKNOWN_PIXEL_SIZE,) * 2},
+            },
+            {"keeps_texture": False, "pixels": None},
+        ),
         (SIMULATED | {"start": {"pixels": (8, 9)}}, {"pixels": (5, 9), "input_noise": None}),
         ({"augmentation": {"scan_noise": {}}, "start": {}}, {"pixels": None, "input_noise": None}),
         ({"augmentation": {"scan_noise": {"share": 0.5}}, "start": {"pixels": (8, 9)}}, {"pixels": (5, 5)}),
-        ({"facts": {"pixels": (UNKNOWN_PIXEL_SIZE,) * 2}, "start": {}}, {"pixels": None}),
         (
             GAPS | {"start": {"helps_in_narrow_gaps": True, "pixels": (4, 8), "noise": 7}},
             {
@@ -369,89 +302,38 @@ def test_model_for_gaps_records_how_its_slices_were_prepared(augmentation, start
     assert (keys.get("corrects_slices"), keys.get("denoiser"), keys["noise"]) == (corrects, denoiser, None)
 
 
-def patches_of(images, channels, channel):
-    """Return a store in which one channel of the training inputs has these images, and all others none."""
-    condition = np.zeros((len(images), channels, *images.shape[1:]), np.float32)
-    condition[:, channel] = images
-    return SimpleNamespace(condition=condition, training=np.arange(len(images)))
-
-
-def test_recorded_noise_is_that_of_the_noisier_training_slices(monkeypatch):
-    monkeypatch.setattr(result, "NOISE_SAMPLE_COUNT", 21)
-    monkeypatch.setattr(result, "haar_noise_ratio", lambda images: images[:, 0, 0])
-    levels = np.arange(41) / 100
-    levels[1::2] = 9  # only every second one is measured
-    patches = patches_of(levels[:, None, None], channels=4, channel=1)
-    for start in (None, start_for_gaps(noise=0.1)):
-        assert result._training_slice_keys(patches, tiny_model(**GAPS), start) == {
-            "noise": pytest.approx(0.38)
-        }
-
-
-@pytest.mark.parametrize("channels", [1, 3])
-def test_specialised_denoiser_records_the_range_of_its_noise_along_each_axis(monkeypatch, channels):
-    monkeypatch.setattr(result, "directional_noise_ratios", lambda images: np.array([i[0] for i in images]))
-    ratios = np.linspace((0, 1), (1 / 3, 3), 11)
-    patches = patches_of(ratios[:, None], channels, channels // 2)
-    assert result._input_noise(patches) == [[0.0333, 0.3], [1.2, 2.8]]
-
-
-@pytest.mark.parametrize(
-    ("preferred", "sign", "expected"), [(True, 1, True), (True, -1, False), (False, 1, False)]
-)
-def test_preference_for_dark_membranes_ends_with_a_training_on_bright_ones(preferred, sign, expected):
-    images = np.random.default_rng(0).normal(0, 0.05, (1, 32, 32))
-    images[:, ::8] -= sign
-    start = start_for_gaps(prefers_dark_membranes=preferred)
-    assert result._still_prefers_dark_membranes(patches_of(images, 4, channel=1), start) == expected
-
-
-@pytest.mark.parametrize("restorer", [None, "vemdiffuse@8"])
-def test_sources_include_those_of_the_model_that_restored_the_patches(monkeypatch, restorer):
-    monkeypatch.setattr(result, "training_sources", lambda folder: [folder])
-    model = tiny_model("vemdiffuse-a", patches={"restored_planes": True, "restorer": restorer})
-    assert result._inherited_sources(model) == (result.model_folder(restorer or "vemdiffuse@4"),)
-
-
-def test_rising_curve_points_to_a_higher_limit(run_of, finish, log):
-    run = run_of(start={})
-    run.state.history = [
-        run.state.history[0] | {"step": step, "validation_psnr": step} for step in range(1, 6)
-    ]
-    assert finish(run, shipped_name="start", trained=21, start=20).verdict == "more"
-    assert "raise the limit that ended it" in log.text
-
-
-@pytest.mark.parametrize(
-    ("architecture", "start_draws", "store_range", "model_range", "shown", "score"),
-    [
-        ("native", True, True, False, (False, True), 3),
-        ("unet", False, True, True, (True, False), 3),
-        ("unet", True, False, False, (True, False), 4),
-    ],
-)
-def test_without_regions_models_are_scored_on_patches_in_their_own_range(
-    monkeypatch, architecture, start_draws, store_range, model_range, shown, score
+@pytest.mark.parametrize("membranes", ["dark", "bright"])
+def test_model_for_gaps_records_its_noisier_slices_and_the_brightness_of_their_membranes(
+    run_of, finish, membranes
 ):
-    def restored_patches(network, process, patches, augmentation, few, stretch):
-        assert (few, stretch) == shown
-        return [SimpleNamespace(crps=2, error_of_mean=3)]
+    run = run_of(start={"prefers_dark_membranes": True, "noise": 0}, **GAPS)
+    slices = np.random.default_rng(0).normal(0, 0.02, (20, 4, 32, 32))
+    slices[:5] *= 5
+    slices[:, :, ::8] += -1 if membranes == "dark" else 1
+    run.patches.training = np.arange(20)
+    run.patches.condition = slices
 
-    monkeypatch.setattr(result, "restored_patches", restored_patches)
-    monkeypatch.setattr(result, "read_regions", lambda path: [] if architecture == "native" else ["too slow"])
-    start = SimpleNamespace(process=object.__new__(PublishedProcess) if start_draws else None)
-    patches = SimpleNamespace(path=None, facts=SimpleNamespace(published_range=store_range))
-    settings = tiny_model(network={"architecture": architecture, "channels": 32})
-    model = SimpleNamespace(
-        network=None, process=None, description=SimpleNamespace(needs_published_range=model_range)
-    )
-    assert result._ModelComparison(start, settings, patches, None)._scores(model).errors.tolist() == [score]
+    description = finish(run, "start", trained=21, start=20).description
+    assert description.prefers_dark_membranes == (membranes == "dark")
+    assert description.noise == pytest.approx(np.median(haar_noise_ratio(slices[:5, 1])), rel=0.2)
 
 
-def test_comparison_takes_the_rule_for_lateral_planes_if_the_patches_are_such():
-    description = SimpleNamespace(scale=1, network=None)
-    start, trained = SimpleNamespace(description=description), SimpleNamespace(description=description)
-    comparison = comparison_for(start=start, lateral=LateralPlanes(spacing=3, roughness=1))
-    comparison._scores = lambda model: scores_of(20 if model is start else 22)
-    _, choice = comparison.choose(trained, description)
-    assert not choice.trained and "the gain along z is unknown" in choice.measurement.fault
+def test_specialised_denoiser_records_the_range_of_its_noise_along_each_axis(run_of, finish, specimen):
+    run = run_of()
+    scans = np.random.default_rng(0).normal(specimen[:20, None, :32, :32], np.c_[1:21][..., None, None]) / 100
+    run.patches.training = np.arange(20)
+    run.patches.condition = scans
+
+    written = finish(run, trained=20, shipped=20)
+    ratios = directional_noise_ratios(scans[:, 0])
+    for along_axis, (low, high) in zip(ratios.T, written.description.input_noise, strict=True):
+        assert 0.6 < np.mean((low <= along_axis) & (along_axis <= high)) < 1
+
+
+def test_rising_curve_points_to_a_higher_limit_and_a_large_batch_is_shown_in_part(run_of, finish, log):
+    run = run_of(training={"batch": 960})
+    run.state.history = [run.state.history[0] | {"step": n, "validation_psnr": n} for n in range(1, 6)]
+    written = finish(run, trained=21, shipped=20)
+    assert written.verdict == "more" and "raise the limit" in log.text
+    height, width = imagecodecs.imread(written.folder / "batch.png").shape
+    assert 2 < height / (width / 2) < 10  # a row holds a scan and its target

@@ -17,7 +17,7 @@ from emdiffuse.core.networks.reverse import ReverseNetwork
 from emdiffuse.core.process import Draws, after_each_evaluation
 from emdiffuse.core.reverse import ReverseProcess
 from emdiffuse.models.description import read_description
-from emdiffuse.models.inference import RestorationModel
+from emdiffuse.models.inference import RestorationModel, load_cached_model
 from emdiffuse.models.sharing import load_posterior_mean
 from emdiffuse.patches.cut import PatchStore, cut_patches
 from emdiffuse.runtime.errors import ConfigError
@@ -98,7 +98,7 @@ def test_later_steps_train_no_weight_of_the_mean(network):
 
 @pytest.mark.parametrize("options", [{}, *OPTIONS, {"sharpen": 1, "samples": 2, "steps": 2, "name": "heun"}])
 def test_progress_counts_the_evaluations_and_blank_images_stay_blank(options):
-    model = RestorationModel.load(model_folder(MODEL))
+    model = load_cached_model(model_folder(MODEL), "cpu")
     sampler = model.description.resolve(Sampler(**options))
     calls = []
     with after_each_evaluation(lambda: calls.append(1)):

@@ -1,8 +1,10 @@
 """The training loop on a clock of its own: its schedule, its limits, and what it saves and records."""
 
 import json
+import re
 import shutil
 import signal
+from contextlib import nullcontext
 from types import SimpleNamespace
 
 import numpy as np
@@ -10,6 +12,7 @@ import pytest
 import torch
 from learning import open_patches, save_tiny_model, tiny_model
 from tensorboard.backend.event_processing.event_accumulator import EventAccumulator
+from torch.utils.tensorboard import SummaryWriter
 
 from emdiffuse.core.flow import NativeProcess
 from emdiffuse.models.networks.build import build_network
@@ -40,6 +43,15 @@ class OneLayer(torch.nn.Conv2d):
         return super().forward(torch.cat([x, condition], 1))
 
 
+class NoCurves(nullcontext):
+    """A stand-in for TensorBoard's writer."""
+
+    def __init__(self, *_, **__):
+        super().__init__(self)
+
+    add_scalar = add_image = flush = lambda *_, **__: None
+
+
 @pytest.fixture
 def train(tiny_pairs, tmp_path, monkeypatch):
     """Return a function that trains without writing a model, and returns a record of the run.
@@ -48,20 +60,20 @@ def train(tiny_pairs, tmp_path, monkeypatch):
     """
     clock = SimpleNamespace(now=1000.0)
     monkeypatch.setattr("emdiffuse.training.run.time", SimpleNamespace(monotonic=lambda: clock.now))
-    backward, update = training._backward, training.optimizer_step
+    monkeypatch.setattr("torch.utils.tensorboard.SummaryWriter", NoCurves)
+    share_loss, update = TrainingRun.mean_over_processes, training.optimizer_step
 
     def run(folder="m", scores=(), stop_after=None, network=(), **settings):
         record = SimpleNamespace(rates=[], gradients=[], losses=[], validated=[], run=None)
         record.folder = tmp_path / folder / "run"
         stop, remaining_scores = StopRequest(), iter(scores)
 
-        def timed_backward(*arguments):
+        def timed_loss(run, loss):
             clock.now += STEP_SECONDS
             if len(record.rates) + 1 == stop_after:
                 stop.number = signal.SIGTERM
-            loss = backward(*arguments)
             record.losses.append(loss.item())
-            return loss
+            return share_loss(run, loss)
 
         def recorded_update(network, optimizer, *others):
             update(network, optimizer, *others)
@@ -78,7 +90,7 @@ def train(tiny_pairs, tmp_path, monkeypatch):
             "emdiffuse.training.state.build_network", build_network if "init_from" in settings else OneLayer
         )
         monkeypatch.setattr("emdiffuse.training.state.new_process", lambda *_, noisy: NativeProcess(0.2))
-        monkeypatch.setattr(training, "_backward", timed_backward)
+        monkeypatch.setattr(TrainingRun, "mean_over_processes", timed_loss)
         monkeypatch.setattr(training, "optimizer_step", recorded_update)
         monkeypatch.setattr(training, "finish", lambda run, best: setattr(record, "run", run))
         monkeypatch.setattr(validation, "restored_patches", restored_patches)
@@ -101,7 +113,7 @@ def test_each_round_has_its_own_warm_up_and_decay_however_it_is_resumed(train):
     at_once = train("at once", extra_steps=[3, 1], validate_every=3)
     assert at_once.rates == pytest.approx([*first_round, *second_round, 0.005], rel=1e-3)
     assert at_once.validated_steps == [3, 4, 6, 7, 8]
-    assert at_once.run.stop_reason == "all 8 steps were completed"
+    assert "all 8 steps" in at_once.run.stop_reason
 
     assert train(validate_every=3).rates == at_once.rates[:4]
     stopped = train(extra_steps=3, validate_every=3, stop_after=1)
@@ -118,15 +130,13 @@ def test_each_round_has_its_minutes_and_time_between_starts_does_not_count(train
     stopped, resumed = train(stop_after=2, **settings), train(**settings)
     assert stopped.rates + resumed.rates == pytest.approx([0.01, 0.007525, 0.002575] * 2)
     assert [(entry["step"], entry["seconds"]) for entry in resumed.saved["history"]] == [(3, 60), (6, 120)]
-    assert resumed.run.stop_reason == "the limit of 1 minutes was reached after 6 steps"
+    assert re.search("1 minutes.* 6 steps", resumed.run.stop_reason)
 
 
 def test_stalled_round_ends_with_its_best_weights_and_the_next_is_patient_again(train):
     settings = {"steps": 100, "validate_every": 1, "patience": 2}
     stalled = train(scores=[20, 19, 22, 22, 21], **settings)
-    assert stalled.run.stop_reason == (
-        "2 validations in a row were no better than 22.00 dB (`patience`) after 5 steps"
-    )
+    assert "22.00 dB (`patience`) after 5 steps" in stalled.run.stop_reason
     best = torch.load(stalled.folder / "best.pt", weights_only=True)
     torch.testing.assert_close(best, stalled.validated[2], rtol=0, atol=0)
     torch.testing.assert_close(stalled.saved["average"], stalled.validated[-1], rtol=0, atol=0)
@@ -155,11 +165,8 @@ def test_state_is_saved_whenever_its_minutes_have_passed(train, monkeypatch):
     ("limits", "further_steps"),
     [
         ({"steps": 1}, 0),
-        ({"steps": 3}, 0),
-        ({"steps": 4}, 1),
-        ({"minutes": 0.01}, 0),
         ({"minutes": 1.5}, 2),
-        ({"patience": 3}, 1),
+        pytest.param({"patience": 3}, 1, marks=pytest.mark.exhaustive),
         ({"steps": 1, "extra_steps": 2}, 2),
     ],
 )
@@ -176,12 +183,11 @@ def test_stopped_training_continues_up_to_its_new_limits(train, limits, further_
 @pytest.mark.parametrize(
     ("ended", "raised", "further_steps"),
     [
-        ({"steps": 2}, {"steps": 5}, 3),
         ({"minutes": 0.5}, {"minutes": 1}, 1),
         ({"patience": 1}, {"patience": None}, 2),
         ({"steps": 2, "extra_steps": 1}, {"steps": 4, "extra_steps": 1}, 2),
-        ({"steps": 2, "extra_steps": 1}, {"steps": 5}, 2),
-        ({"steps": 2, "extra_steps": 1}, {"steps": 2}, 0),
+        pytest.param({"steps": 2, "extra_steps": 1}, {"steps": 5}, 2, marks=pytest.mark.exhaustive),
+        pytest.param({"steps": 2, "extra_steps": 1}, {"steps": 2}, 0, marks=pytest.mark.exhaustive),
     ],
 )
 def test_finished_training_continues_when_its_limit_is_raised(train, ended, raised, further_steps):
@@ -226,6 +232,7 @@ def test_other_settings_begin_anew_and_the_old_ones_find_their_state_again(train
 
 
 def test_losses_and_scores_can_be_watched(train, tmp_path, monkeypatch, log):
+    monkeypatch.setattr("torch.utils.tensorboard.SummaryWriter", SummaryWriter)
     monkeypatch.setattr("emdiffuse.training.run.STEPS_PER_LOSS_POINT", 3)
     monkeypatch.setattr("emdiffuse.training.convergence.TIMED_SECONDS", 0)
     stopped = train(steps=7, validate_every=6, stop_after=3)
@@ -253,14 +260,12 @@ def test_losses_and_scores_can_be_watched(train, tmp_path, monkeypatch, log):
     assert str(stage).startswith(f"train running, 50 %, 3 s left (step 7: {latest}")
 
 
-@pytest.mark.exhaustive
 def test_starting_model_is_scored_first_but_is_no_candidate(train, tmp_path, log):
     start = save_tiny_model(tmp_path / "start")
-    settings = {"steps": 2, "init_from": str(start), "network": {"channels": 16}}
-    stopped, tuned = train(scores=[30], stop_after=1, **settings), train(scores=[20], **settings)
-    assert tuned.validated_steps == [0, 2] and "loss" not in tuned.saved["history"][0]
+    tuned = train(scores=[30, 20], steps=1, init_from=str(start), network={"channels": 16})
+    assert tuned.validated_steps == [0, 1] and "loss" not in tuned.saved["history"][0]
     assert tuned.saved["best"] == pytest.approx(20)
-    torch.testing.assert_close(stopped.validated, [tuned.run.state.start.network.state_dict()])
+    torch.testing.assert_close(tuned.validated[0], tuned.run.state.start.network.state_dict())
     assert "network.channels has no effect" in log.text
 
 

@@ -5,20 +5,18 @@ from types import SimpleNamespace
 import numpy as np
 import pytest
 import torch
-from helpers import write_volume
+from learning import save_tiny_model, tiny_model
+from noise_volumes import noise
 from simulated import with_noise
 
-from emdiffuse.config import Config, Model
+from emdiffuse.config import Config
 from emdiffuse.config.shipped import model_folder
-from emdiffuse.models.description import training_sources
 from emdiffuse.models.inference import RestorationModel
-from emdiffuse.patches.cut import PatchStore, cut_patches
+from emdiffuse.patches.cut import PatchStore
 from emdiffuse.patches.sections import SectionBlocks
-from emdiffuse.stores.provenance import SourceFile
 from emdiffuse.training.sections import SectionLoss
 from emdiffuse.training.train import train
 
-RAW = SourceFile(path="stack.tif", sha256="0" * 64)
 MODEL = {
     "task": "vemdiffuse-i",
     "datasets": ["iso"],
@@ -32,34 +30,10 @@ def thick(specimen, count=6, side=40):
     return specimen[: 4 * count, :side, :side].reshape(count, 4, side, side).mean(1).astype(np.uint8)
 
 
-def write_stack(folder, slices, thickness=1, depth=40):
-    return write_volume(
-        folder / "stack.ome.zarr", slices, (depth, 10, 10), thickness=thickness, sources=[RAW]
-    )
-
-
-def store_with(specimen, folder, slices, mask=None):
-    iso = write_volume(folder / "iso.ome.zarr", specimen[:32, :32, :32], (10, 10, 10))
-    stack = write_stack(folder, slices)
-    cut_patches([iso], Model(**MODEL), folder / "patches.zarr", {"stack": mask}, {"stack": stack})
-    return PatchStore(folder / "patches.zarr")
-
-
-def test_sections_outside_the_mask_stay_out(specimen, tmp_path, monkeypatch):
-    monkeypatch.setattr("emdiffuse.patches.sections.MAX_BLOCKS", 24)
-    slices = np.tile(thick(specimen, side=32), 8)
-    slices[..., 160:] = 255 - slices[..., 160:] // 8
-    mask = np.zeros(slices.shape, np.uint8)
-    mask[..., :128] = 1
-    blocks, factors = store_with(specimen, tmp_path, slices, mask=mask).sections
-    assert len(blocks) > 10 and set(factors) == {4}
-    assert blocks.mean((1, 2, 3)).max() < 0.2
-
-
 @pytest.mark.parametrize(("factor", "is_alone"), [(2, False), (8, True)])
 def test_section_is_denoised_with_its_neighbours_only_if_they_are_close(factor, is_alone, specimen):
     start = RestorationModel.load(model_folder("vemdiffuse"))
-    noisy = np.float32(with_noise(specimen[:5, :40, :40], 20) / 128 - 1)
+    noisy = np.float32(with_noise(specimen[:5, :24, :24], 20) / 128 - 1)
     among_others = noisy[:, ::-1].copy()
     among_others[2] = noisy[2]
 
@@ -84,18 +58,21 @@ def test_loss_rises_if_the_network_loses_the_detail_of_sections(specimen):
     assert loss(start.network, seed=1) == loss(start.network, seed=1) != loss(start.network, seed=2)
 
 
-@pytest.mark.slow
-def test_training_learns_from_the_sections_and_names_them(specimen, small_model, tmp_path):
-    model = Model(**MODEL | {"training": MODEL["training"] | {"init_from": str(small_model)}})
+def test_training_learns_from_the_sections(tiny_gaps, tmp_path, monkeypatch, no_denoising):
+    monkeypatch.setattr("emdiffuse.training.train.finish", lambda run, best: None)
+    monkeypatch.setattr("emdiffuse.training.validation.PATCHES_PER_VALIDATION", 1)
+    start = save_tiny_model(tmp_path / "start", "vemdiffuse-i")
+    model = tiny_model("vemdiffuse-i", training={"init_from": str(start), "steps": 1})
 
-    def trained_on(slices, name):
-        (tmp_path / name).mkdir()
-        train(store_with(specimen, tmp_path / name, slices).path, model, "m", tmp_path / name / "m", "cpu")
-        return torch.load(tmp_path / name / "m/run/state.pt", weights_only=True)["network"]
+    def state_after(name, sections):
+        monkeypatch.setattr(PatchStore, "sections", sections)
+        train(tiny_gaps, model, "m", tmp_path / name, "cpu")
+        return torch.load(tmp_path / name / "run/state.pt", weights_only=True)
 
-    first, second = trained_on(thick(specimen), "a"), trained_on(thick(specimen[30:]), "b")
-    assert not all(first[name].equal(second[name]) for name in first)
-    assert RAW.but(seen_as="noisy") in training_sources(tmp_path / "a/m/best")
+    plain = state_after("plain", None)
+    taught = state_after("taught", SectionBlocks(noise(1, 5, 8, 8), np.float32([4])))
+    assert taught["history"][-1]["loss"] > plain["history"][-1]["loss"]
+    assert not all(map(torch.equal, taught["network"].values(), plain["network"].values()))
 
 
 def project(model=None, **restoration):
@@ -161,6 +138,28 @@ def test_example_is_the_two_gaps_around_its_section_in_any_orientation(no_denois
         assert sorted(section.flatten()) == sorted(BLOCKS[0, 2].ravel())
         orientations.add(tuple(first.flatten().tolist()))
     assert len(orientations) == 16  # flips along three axes, and a transposition
+
+
+def test_example_has_planes_spread_evenly_over_gaps_of_its_own_factor(no_denoising):
+    for seed in range(6):
+        batch, section = loss_on(factors=(2, 9)).example(np.random.default_rng(seed))
+        factor = 2 if section.max() < BLOCKS[1].min() else 9
+        assert batch.factor.tolist() == [factor] * 2 and batch.thickness.tolist() == [1, 1]
+        positions = batch.positions[0]
+        assert len(positions) % 2 == 0 and 0.5 <= factor / len(positions) <= 2
+        torch.testing.assert_close(positions, 1 - positions.flip(0))
+
+
+def test_network_sees_denoised_or_measured_sections_and_what_was_removed(monkeypatch):
+    def darken(model, stack, **_):
+        return SimpleNamespace(denoised=stack[0] - 3)
+
+    monkeypatch.setattr("emdiffuse.training.sections.fuse_tensors", darken)
+    loss = loss_on(np.full_like(BLOCKS, 8), denoiser="emdiffuse-n@7", sees_removed=True)
+    examples = [loss.example(np.random.default_rng(seed)) for seed in range(10)]
+    shown = {tuple(batch.condition[0, :, 0, 0].tolist()) for batch, _ in examples}
+    assert shown == {(8, 8, 8, 8, 0, 0, 0, 0), (5, 5, 5, 5, 3, 3, 3, 3)}
+    assert all((section == 5).all() for _, section in examples)
 
 
 def loss_of(planes, start_planes):

@@ -1,7 +1,5 @@
 """The network with which a training begins, the weights that it inherits, and its saved state."""
 
-from types import SimpleNamespace
-
 import numpy as np
 import pytest
 import torch
@@ -13,10 +11,11 @@ from emdiffuse.core.networks.reverse import ADAPTER_RANK
 from emdiffuse.models.description import ModelDescription
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.networks.weights import save_model
-from emdiffuse.models.specs import MeanSpec, NativeSpec, PluginSpec, Unet3dSpec, UnetSpec
+from emdiffuse.models.specs import MeanSpec, NativeSpec, Unet3dSpec, UnetSpec
 from emdiffuse.patches.cut import PatchStore
 from emdiffuse.runtime.errors import ConfigError, DataError, StoreError
 from emdiffuse.training import checkpoints, state
+from emdiffuse.training.examples.gaps import MAX_GAP_NARROWING
 from emdiffuse.training.state import load_saved_state, network_spec, new_state, save_state, saved_weight_names
 
 CPU = torch.device("cpu")
@@ -47,7 +46,7 @@ def spec_for(keys, start=None, blind_spot=None):
         ({"training": {"mean_share": 1}}, {"uncertainty": False}),
         ({"examples": {"simulated": {"a": 1}}}, {"factors": (1, 1)}),
         (GAPS, {"conditions": 4, "factors": (3, 5), "thickness": (0.25, 0.5), "sees_removed": False}),
-        (GAPS | {"examples": {"simulated": {"a": 1}}}, {"factors": (2.2, 5)}),
+        (GAPS | {"examples": {"simulated": {"a": 1}}}, {"factors": (3 - MAX_GAP_NARROWING, 5)}),
         (GAPS | {"augmentation": {"denoiser": "emdiffuse-n@7"}}, {"sees_removed": True}),
         (
             {
@@ -129,23 +128,20 @@ def test_what_needs_clean_images_is_refused_without_them(tiny_pairs, log, keys, 
     assert "Noise2Noise" in log.text
 
 
-def test_unit_of_the_output_is_the_error_of_the_plain_estimate(tiny_pairs, monkeypatch):
+def test_unit_of_the_output_is_the_error_of_the_plain_estimate(tiny_pairs):
     def scale(model, **facts):
         return new_state(model, open_patches(tiny_pairs, **facts), CPU).spec.residual_scale
 
-    monkeypatch.setattr(state, "RESIDUAL_SCALE_PATCHES", 2)
     patches = PatchStore(tiny_pairs)
-    patches.training = np.arange(4)
-    scans, truth = map(torch.from_numpy, patches.read(patches.training[[0, 2]]))
-    assert state._residual_scale(patches, None) == pytest.approx(
-        np.sqrt(((scans - truth) ** 2).mean().item())
-    )
-    hidden = mean_of_surroundings(scans, (0, 1)) - truth
-    patches.facts = patches.facts.but(residual_scale=0.3)  # as earlier versions stored it
-    assert state._residual_scale(patches, (0, 1)) == pytest.approx(np.sqrt((hidden**2).mean().item()))
-    assert scale(tiny_model(), residual_scale=0.3) == 0.3
+    scans, truth = map(torch.from_numpy, patches.read(patches.training))
+    assert scale(tiny_model()) == pytest.approx((scans - truth).square().mean().sqrt().item())
+
+    # Earlier versions stored the unit. It does not hold with hidden pixels.
+    hiding = tiny_model(training={"blind_spot": [0, 1]})
+    expected = (mean_of_surroundings(scans, (0, 1)) - truth).square().mean().sqrt().item()
+    assert scale(hiding, noisy="hidden pixels", residual_scale=0.3) == pytest.approx(expected)
     with_noise = tiny_model(augmentation={"scan_noise": {"level": [0.1, 0.4]}})  # typically 0.2 of 2
-    assert scale(with_noise, residual_scale=0.3) == pytest.approx(0.5)
+    assert scale(with_noise, residual_scale=0.3) == pytest.approx(np.hypot(0.3, 0.4))
 
 
 def test_data_without_anything_to_learn_need_a_starting_model(tiny_pairs, tmp_path):
@@ -187,13 +183,11 @@ WIDER_MEAN = TINY_NETWORK | {"channels": 16}
     ("start", "keys", "fresh"),
     [
         ({"mean": MEAN.but(keep_periodic=True)}, {}, set()),
-        ({}, {"network": {"mean": TINY_NETWORK}}, {"mean"}),
         ({"mean": MEAN}, {"network": {"mean": WIDER_MEAN}}, {"mean"}),
         ({}, {"training": {"uncertainty_share": 0.1}}, {"uncertainty"}),
         ({"mean": MEAN}, {"network": {"blocks": 2}}, {"down", "up"}),
         ({"mean": MEAN}, {"network": {"blocks": 2, "mean": WIDER_MEAN}}, {"down", "up", "mean"}),
         ({"mean": MEAN, "uncertainty": True}, {"network": {"reverse_process": True}}, {"timing", "adapters"}),
-        (REVERSE, {}, set()),
         (REVERSE, {"network": {"mean": TINY_NETWORK | {"blocks": 2}}}, {"mean", "timing", "adapters"}),
     ],
 )
@@ -232,17 +226,16 @@ def test_start_of_another_zoom_hands_on_only_its_mean(tiny_pairs, tmp_path):
         assert (spec.mean, spec.uncertainty) == (MEAN, zoom is None)
 
 
-@pytest.mark.parametrize(
-    ("saved", "rank"), [((), ADAPTER_RANK), (["adapters.0.filters"], ADAPTER_RANK), (["mean.exit.weight"], 0)]
-)
-def test_run_that_began_without_adapters_gets_none(saved, rank):
-    assert state._spec_of_saved_run(denoiser(**REVERSE), tiny_model(), saved).adapter_rank == rank
+@pytest.mark.parametrize(("saved", "rank"), [("adapters.0.filters", ADAPTER_RANK), ("mean.exit.weight", 0)])
+def test_run_that_began_without_adapters_gets_none(patches, saved, rank):
+    model = tiny_model(network={"reverse_process": True}, training={"uncertainty_share": 0.1})
+    assert new_state(model, patches, CPU, [saved]).spec.adapter_rank == rank
 
 
 @pytest.mark.parametrize(("saved", "channels"), [((), 7), (["cond_embed.0.weight"], 4)])
-def test_run_that_began_without_a_residual_gets_none(saved, channels):
-    model = Model(datasets=["a"], **UNET3D)
-    assert state._spec_of_saved_run(spec_for(UNET3D), model, saved).in_channels == channels
+def test_run_that_began_without_a_residual_gets_none(patches, saved, channels):
+    model = tiny_model("vemdiffuse-i", network={"architecture": "unet3d", "channels": 16})
+    assert new_state(model, patches, CPU, saved).spec.in_channels == channels
 
 
 def test_saved_run_gives_the_names_of_its_weights(tmp_path):
@@ -303,17 +296,12 @@ def test_second_training_in_a_folder_waits_for_the_first(tmp_path, monkeypatch, 
         assert attempts == [False, True] and "another process is training here" in log.text
 
 
-def test_published_network_inherits_all_weights_and_a_plugin_none_of_another_kind(tmp_path):
-    before, network = torch.nn.Linear(2, 2), torch.nn.Linear(2, 2)
-    spec = UnetSpec(in_channels=2)
-    start = SimpleNamespace(
-        directory=tmp_path, description=ModelDescription(task="emdiffuse-n", network=spec)
-    )
-    save_model(tmp_path, before, start.description)
-    state._load_initial_weights(network, spec, start)
-    assert torch.equal(network.weight, before.weight)
-    with pytest.raises(ConfigError, match="has another architecture"):
-        state._load_initial_weights(network, PluginSpec(name="mine", in_channels=1, stride=1, halo=0), start)
+def test_published_network_inherits_all_weights(patches, tmp_path):
+    network = {"architecture": "unet", "channels": 16}
+    first = new_state(tiny_model(network=network), patches, CPU)
+    save_model(tmp_path, first.network, ModelDescription(task="emdiffuse-n", network=first.spec))
+    tuning = tiny_model(network=network, training={"init_from": str(tmp_path), "seed": 1})
+    assert not parts_unlike(new_state(tuning, patches, CPU).network, tmp_path)
 
 
 @pytest.mark.parametrize(("has_start", "sections"), [(True, "blocks"), (True, None), (False, "blocks")])

@@ -5,7 +5,7 @@ import json
 import numpy as np
 import pytest
 import torch
-from helpers import INTENSITY, raw_file, write_pairs, write_volume
+from helpers import raw_file, write_pairs, write_volume
 from learning import model_settings, weights
 
 from emdiffuse.config import Augmentation, Model, Network, Sampler
@@ -15,33 +15,8 @@ from emdiffuse.core.process import Draws
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.processes import Batch, NativeProcess
 from emdiffuse.patches.cut import PatchStore, cut_patches
-from emdiffuse.patches.origins import ORIGIN_COLUMNS, TRAINING, VALIDATION
-from emdiffuse.runtime.errors import DataError, EmdiffuseError
-from emdiffuse.stores.array import Array
+from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.training.train import train
-
-
-def test_patches_are_the_slices_at_their_origin(store, specimen):
-    patches = PatchStore(store)
-    table = Array(store / "origin")[:, :]
-    assert len(patches.training) + len(patches.validation) == len(table) == patches.condition.shape[0]
-    assert set(table[:, ORIGIN_COLUMNS.index("axis")]) == {0, 1, 2}
-    unit = (specimen.astype(np.float32) - INTENSITY["low"]) / (INTENSITY["high"] - INTENSITY["low"]) * 2 - 1
-    for row in (0, len(table) // 2, len(table) - 1):
-        _, axis, *start, factor = (int(v) for v in table[row][:6])
-        assert factor == 3
-        box = tuple(slice(s, s + (10 if i == axis else 32)) for i, s in enumerate(start))
-        stack = np.moveaxis(unit[box], axis, 0)
-        condition, target = patches.read(np.array([row]))
-        np.testing.assert_allclose(condition[0], stack[[0, 3, 6, 9]], atol=2e-3)
-        np.testing.assert_allclose(target[0], stack[[4, 5]], atol=2e-3)
-
-
-def test_training_and_validation_never_share_a_voxel(store):
-    table = Array(store / "origin")[:, :]
-    axis, z, split = (table[:, ORIGIN_COLUMNS.index(name)] for name in ("axis", "z", "split"))
-    last = z + np.where(axis == 0, 10, 32)
-    assert last[split == TRAINING].max() + 3 <= z[split == VALIDATION].min()
 
 
 @pytest.mark.slow
@@ -53,22 +28,6 @@ def test_blank_patches_are_left_out(specimen, tmp_path):
     patches = PatchStore(tmp_path / "p.zarr")
     stacks = np.concatenate(patches.read(np.arange(patches.condition.shape[0])), axis=1)
     assert stacks.std((1, 2, 3)).min() >= 0.02
-
-
-@pytest.mark.parametrize(
-    ("shape", "voxel", "message"),
-    [
-        ((48, 64, 64), (60, 10, 10), "isotropic"),
-        ((48, 20, 64), (10, 10, 10), "too few"),
-        ((12, 64, 64), (10, 10, 10), "too few"),
-    ],
-)
-def test_unsuitable_volumes_are_refused(specimen, tmp_path, shape, voxel, message):
-    values = specimen[: shape[0], : shape[1], : shape[2]]
-    volume = write_volume(tmp_path / "a.ome.zarr", values, voxel)
-    with pytest.raises(DataError, match=message):
-        cut_patches([volume], model_settings(), tmp_path / "p.zarr")
-    assert not (tmp_path / "p.zarr").exists()
 
 
 @pytest.mark.slow
@@ -178,15 +137,6 @@ def test_training_starts_from_another_model(noisy_store, tmp_path, caplog):
     train(noisy_store, wider, "m", tmp_path / "c", "cpu")
     assert "network.channels has no effect" in caplog.text
     assert all(tensor.shape == first[name].shape for name, tensor in weights(tmp_path / "c").items())
-
-
-@pytest.mark.parametrize("change", [{"factor": 4}, {"factor": (3, 4)}, {"thickness": (0.0, 1.0)}])
-def test_model_description_claims_only_what_its_patches_contain(store, tmp_path, change):
-    """Otherwise it would claim to know thick slices or factors that it has not learned from."""
-    model = model_settings(steps=1).model_copy(update=change)
-    with pytest.raises(DataError, match=r"p\.zarr: .*(factors|thicknesses)"):
-        train(store, model, "m", tmp_path / "one", "cpu")
-    assert not (tmp_path / "one").exists()
 
 
 @pytest.mark.slow

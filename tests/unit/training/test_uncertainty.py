@@ -1,6 +1,5 @@
 """The last round of a training, which learns the errors of its mean."""
 
-import json
 import signal
 from fractions import Fraction
 from types import SimpleNamespace
@@ -9,26 +8,30 @@ import numpy as np
 import pytest
 import tifffile
 import torch
-from helpers import raw_file, write_pairs
+from helpers import write_pairs
 from learning import model_settings, save_tiny_model, tiny_model, train_briefly, weights
+from safetensors.torch import load_file
 
 import emdiffuse
-from emdiffuse.config import Model
+from emdiffuse.config import Model, Sampler
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.enhance.adapt import adapt
 from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.models.backups import backup_folder
-from emdiffuse.models.description import model_provenance, read_description, training_sources, weights_hash
+from emdiffuse.models.description import read_description, training_sources
+from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.specs import UNCERTAINTY_PREFIX
 from emdiffuse.patches.cut import cut_patches
+from emdiffuse.patches.held_out import read_regions
 from emdiffuse.runtime.interruption import Interrupted, StopRequest
 from emdiffuse.runtime.status import TRAINING_STATUS_FILE
-from emdiffuse.stores.provenance import SourceFile
+from emdiffuse.stores.provenance import stage_provenance
 from emdiffuse.training import checkpoints, result, uncertainty
 from emdiffuse.training import train as training
-from emdiffuse.training.comparison import HeldOutTrial
+from emdiffuse.training.comparison import HeldOutTrial, region_trials
 from emdiffuse.training.parallel import ProcessRank
-from emdiffuse.training.uncertainty import UncertaintyRound
+from emdiffuse.training.run import TrainingRun
+from emdiffuse.training.uncertainty import SHORTENED_MINUTES, UncertaintyRound
 
 
 def of_the_mean(experiment):
@@ -117,108 +120,95 @@ def hold_out_errors(monkeypatch, ratio):
     """Let nine in ten errors lie within `ratio` times the interval of 90 % that the model states."""
     deviation = np.array([[[*[2.0] * 12, 0]]])
     errors = np.array([[[*np.arange(11) / 9 * -1.645 * ratio * 2, np.nan, 50]]])
-    trial = HeldOutTrial(None, 100 - errors, np.eye(1))
 
-    def outputs(trial, model, sampler):
-        return np.full_like(errors, 100), deviation * sampler.uncertainty
+    class GivenOutputs(HeldOutTrial):
+        def outputs(self, model, sampler):
+            return np.full_like(errors, 100), deviation * sampler.uncertainty
 
+    trial = GivenOutputs(None, 100 - errors, np.eye(1))
     monkeypatch.setattr(uncertainty, "region_trials", lambda *_: [trial] if ratio else [])
-    monkeypatch.setattr(HeldOutTrial, "outputs", outputs)
+
+
+def test_round_resumes_leaves_the_mean_alone_and_calibrates_its_map(tiny_pairs, tmp_path, monkeypatch, log):
+    monkeypatch.setattr(uncertainty, "MAX_SCALING", 1e6)  # two steps leave the map far too small
+    shipped = save_tiny_model(tmp_path / "shipped")
+    monkeypatch.setattr(result, "shipped_model_for", lambda task: str(shipped))
+    model = tiny_model(training={"steps": 5, "uncertainty_share": 0.4})
+
+    class SignalInTheRound:
+        @property
+        def number(self):
+            return signal.SIGTERM if (tmp_path / "run/uncertainty").exists() else 0
+
+    with pytest.raises(Interrupted):
+        training.train(tiny_pairs, model, "m", tmp_path, "cpu", SignalInTheRound())
+    assert not (tmp_path / "best").exists()
+    training.train(tiny_pairs, model, "m", tmp_path, "cpu")
+    mean, last = (checkpoints.peek(tmp_path / "run" / part / "state.pt") for part in ("", "uncertainty"))
+    assert (mean["step"], last["step"]) == (3, 2) and "resumes from step 1" in log.text
+    assert all(weight.equal(mean["average"][name]) for name, weight in of_the_mean(tmp_path).items())
+
+    # The manual promises that 1.645 standard deviations hold 90 % of the held-out errors.
+    best = tmp_path / "best"
+    (trial,) = region_trials(read_regions(tiny_pairs), tiny_model(), tmp_path / "trial")
+    restored, deviation = trial.outputs(RestorationModel.load(best), Sampler(uncertainty=True))
+    assert np.mean(abs(restored - trial.truth) <= 1.645 * deviation) == pytest.approx(0.9, abs=0.02)
+
+    assert read_description(backup_folder(best)).has_variance
+    assert [source.path for source in training_sources(best)] == ["x.tif"]
+    assert (best / "batch.png").exists() and "--uncertainty" in (best / "README.md").read_text("utf-8")
+    for name in ("mean", "unfinished", TRAINING_STATUS_FILE):
+        assert not (tmp_path / "run" / name).exists()
+
+
+@pytest.fixture
+def round_after(tmp_path, monkeypatch):
+    """Return a function that begins the round after a mean whose first round took some steps and seconds."""
+
+    def write_mean(run, folder):
+        save_tiny_model(folder, run.model.task)
+        (folder / "batch.png").touch()
+        (folder / "metrics.json").write_text("null")
+
+    def begin(model, steps=1, seconds=1):
+        ranks, patches = ProcessRank(torch.device("cpu")), SimpleNamespace(path=tmp_path)
+        state = SimpleNamespace(step=steps + 7, seconds=999, round_starts=[(0, 0), (steps, seconds)])
+        made = stage_provenance("train", "m", {})
+        return UncertaintyRound.after(TrainingRun(state, model, patches, tmp_path, made, ranks, None))
+
+    monkeypatch.setattr(uncertainty, "finish", write_mean)
+    return begin
 
 
 @pytest.mark.parametrize(
     ("keys", "ratio", "factor"),
     [
-        ({}, 0.5, 0.5),
-        ({}, 0.01, 1 / uncertainty.MAX_SCALING),
         ({}, 100, uncertainty.MAX_SCALING),
-        ({}, 0, 1),
+        pytest.param({}, 0.01, 1 / uncertainty.MAX_SCALING, marks=pytest.mark.exhaustive),
+        pytest.param({}, 0, 1, marks=pytest.mark.exhaustive),
         ({"examples": {"simulated": {"a": 1}}}, 0.5, 1),
     ],
 )
-def test_uncertainty_is_scaled_to_fit_the_held_out_errors(tmp_path, monkeypatch, log, keys, ratio, factor):
+def test_scaling_of_the_uncertainty_is_limited(round_after, tmp_path, monkeypatch, keys, ratio, factor):
     hold_out_errors(monkeypatch, ratio)
-    ranks, patches = SimpleNamespace(device="cpu"), SimpleNamespace(path=tmp_path)
-    last_round = UncertaintyRound(
-        SimpleNamespace(step=1), tiny_model(**keys), patches, tmp_path, [], ranks, None
-    )
-    assert last_round._calibration_factor(save_tiny_model(tmp_path / "m")) == pytest.approx(factor)
-    assert not (tmp_path / "m").exists() and f"{factor:.2f}" in log.text
-
-
-@pytest.mark.exhaustive
-def test_round_has_its_share_of_the_steps_resumes_and_leaves_the_mean_alone(
-    tiny_gaps, tmp_path, monkeypatch, log
-):
-    model = tiny_model("vemdiffuse-i", training={"steps": 5, "uncertainty_share": 0.4, "ema": 0.5})
-    decays, stop, update = [], StopRequest(), training.update_average
-
-    def count(average, network, decay, step):
-        update(average, network, decay, step)
-        decays.append((step, decay))
-        stop.number = signal.SIGTERM if len(decays) == 3 else 0
-
-    def write_mean(run, folder):
-        state = run.state
-        description = result._describe_trained_model(run).but(sources=(SourceFile(**raw_file("y")),))
-        result.save_model(folder, state.average, description)
-        (folder / "batch.png").write_bytes(b"picture")
-        (folder / "metrics.json").write_text(
-            json.dumps({"steps": state.step, "seconds": 1, "device": "cpu", "history": state.history})
-        )
-
-    hold_out_errors(monkeypatch, ratio=2)
-    monkeypatch.setattr("emdiffuse.training.validation.PATCHES_PER_VALIDATION", 1)
-    monkeypatch.setattr("emdiffuse.models.saving.MAX_INLINE_SOURCES", 0)
-    monkeypatch.setattr(training, "update_average", count)
-    monkeypatch.setattr(uncertainty, "finish", write_mean)
-    with pytest.raises(Interrupted):
-        training.train(tiny_gaps, model, "m", tmp_path, "cpu", stop)
-    assert not (tmp_path / "best").exists()
-    (tmp_path / "run" / TRAINING_STATUS_FILE).touch()
-    # Earlier versions identified this round by the provenance of its mean. Its steps count under new limits.
-    mean = tmp_path / "run/mean"
-    checkpoints.relabel(
-        tmp_path / "run/uncertainty/state.pt", weights_hash(mean), model_provenance(mean).hash
-    )
-    training.train(tiny_gaps, model.but(training=model.training.but(minutes=5)), "m", tmp_path, "cpu")
-    assert decays == [(0, 0.5), (1, 0.5), (2, 0.5), (0, 0.98), (1, 0.98)]
-
-    mean, last = (
-        torch.load(tmp_path / f"run/{name}state.pt", weights_only=True) for name in ("", "uncertainty/")
-    )
-    expected = mean["average"] | {f"uncertainty.{name}": value for name, value in last["average"].items()}
-    expected["uncertainty.gain"] = 2 * expected["uncertainty.gain"]
-    torch.testing.assert_close(weights(tmp_path), expected)
-    assert last["step"] == 2 and not all(map(torch.equal, last["average"].values(), last["network"].values()))
-    assert "trained for 2 steps, and scaled by 2.00" in log.text
-
-    best = tmp_path / "best"
-    description = read_description(backup_folder(best))
-    assert description.has_variance and [source.path for source in training_sources(best)] == ["y.tif"]
-    assert (best / "batch.png").read_bytes() == b"picture" and (best / "README.md").exists()
-    assert not (tmp_path / "run/mean").exists() and not (tmp_path / "run" / TRAINING_STATUS_FILE).exists()
+    model = tiny_model("vemdiffuse-i", training={"uncertainty_share": 0.25}, **keys)
+    round_after(model).finish(tmp_path / "best")
+    assert load_file(tmp_path / "best/model.safetensors")["uncertainty.gain"] == pytest.approx(factor)
 
 
 @pytest.mark.parametrize(
     ("steps", "seconds", "limits"),
-    [(99, 359, ((25,), 1.5)), (400, 60, ((100,), 2)), (40, 360, ((10,), 2))],
+    [(99, 359, ((25,), 1.5)), (400, 60, ((100,), SHORTENED_MINUTES)), (40, 360, ((10,), SHORTENED_MINUTES))],
     ids=["within the limits", "steps were lowered", "minutes were lowered"],
 )
 def test_round_learns_from_the_first_step_of_a_reverse_process_with_its_own_seed_and_limits(
-    tmp_path, monkeypatch, steps, seconds, limits
+    round_after, steps, seconds, limits
 ):
     settings = {"steps": 100, "extra_steps": 7, "minutes": 6, "uncertainty_share": 0.25}
     model = tiny_model(network={"reverse_process": True}, training=settings)
-    monkeypatch.setattr(uncertainty, "finish", lambda run, folder: save_tiny_model(folder))
-    run = SimpleNamespace(
-        model=model, folder=tmp_path, ranks=ProcessRank(torch.device("cpu")), patches=None, stop=None
-    )
-    run.state = SimpleNamespace(step=steps + 7, seconds=999, round_starts=[(0, 0), (steps, seconds)])
-    run.provenance = SimpleNamespace(name="m")
-    last_round = UncertaintyRound.after(run)
+    last_round = round_after(model, steps, seconds)
     derived = last_round.model.training
-    assert (derived.rounds, derived.minutes, derived.patience, derived.optimizer) == (*limits, None, "muon")
+    assert (derived.rounds, derived.minutes, derived.patience) == (*limits, None)
     assert derived.seed > model.training.seed and round(derived.mean_share * derived.batch) == 0
     assert not last_round.model.network.reverse_process
     assert last_round.state.network.sampler is not None  # which only a model of images has

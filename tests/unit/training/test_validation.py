@@ -1,6 +1,8 @@
 """What a validation restores, measures and draws."""
 
+from contextlib import nullcontext
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import numpy as np
 import pytest
@@ -16,6 +18,7 @@ from emdiffuse.stores.facts import LateralPlanes
 from emdiffuse.training import validation
 from emdiffuse.training.convergence import validation_score
 from emdiffuse.training.curve import describe_validation
+from emdiffuse.training.state import TrainingState
 from emdiffuse.training.validation import RestoredPatch
 
 NETWORK = torch.nn.Linear(1, 1)
@@ -84,10 +87,26 @@ def test_pixels_are_hidden_only_if_there_is_no_truth(tiny_pairs, monkeypatch, me
     np.testing.assert_array_equal(example.plain, plain_estimate(shown, None, (0, 0))[0])
 
 
-def test_metrics_are_means_over_patches_in_a_range_of_two():
+@pytest.fixture
+def validated(tmp_path, monkeypatch):
+    """Return a function that gives the metrics and the picture of a validation with given results."""
+
+    def validate(examples, measured=True):
+        monkeypatch.setattr(validation, "restored_patches", lambda *_: examples)
+        state = TrainingState(None, None, None, NETWORK, NETWORK, None, nullcontext(), None, step=1)
+        board = Mock()
+        patches = SimpleNamespace(facts=SimpleNamespace(measured=measured))
+        validation.validate(state, patches, Augmentation(), tmp_path, board)
+        metrics = {name: value for name, value in state.history[0].items() if name not in ("step", "seconds")}
+        return metrics, board.add_image.call_args.args[1]
+
+    return validate
+
+
+def test_metrics_are_means_over_patches_in_a_range_of_two(validated):
     truth, *noise = np.random.default_rng(0).normal(0, 0.3, (3, 2, 16, 16))
     restored, plain = truth + 0.2 * noise[0], truth + noise[1]
-    examples = [RestoredPatch(None, plain, estimate, truth, estimate) for estimate in (restored, truth)]
+    examples = [RestoredPatch(plain[0], plain, estimate, truth, estimate) for estimate in (restored, truth)]
     ssim = [
         np.mean(
             [
@@ -97,9 +116,10 @@ def test_metrics_are_means_over_patches_in_a_range_of_two():
         )
         for image in (restored, plain)
     ]
-    assert validation._validation_metrics(examples, measured=True) == pytest.approx(
+    assert validated(examples)[0] == pytest.approx(
         {
-            "validation_psnr": (peak_signal_noise_ratio(truth, restored, data_range=2) + 99) / 2,
+            "validation_psnr": (peak_signal_noise_ratio(truth, restored, data_range=2) + validation.MAX_PSNR)
+            / 2,
             "plain_psnr": peak_signal_noise_ratio(truth, plain, data_range=2),
             "validation_ssim": (ssim[0] + 1) / 2,
             "plain_ssim": ssim[1],
@@ -108,12 +128,12 @@ def test_metrics_are_means_over_patches_in_a_range_of_two():
     )
 
 
-def test_errors_against_noisy_pixels_count_only_the_hidden_ones():
-    target = np.array([1, 3, np.nan])
-    example = RestoredPatch(None, np.zeros(3), np.array([3.0, 2, 9]), target, np.array([4.0, 5, 9]))
-    metrics = validation._validation_metrics([example], measured=False)
-    assert metrics == {"validation_crps": 1, "validation_loss": 2.5, "plain_loss": 5}
-    assert example.error_of_mean == 2
+def test_errors_against_noisy_pixels_count_only_the_hidden_ones(validated):
+    plain, first, target, second = np.reshape([[0, 0, 0], [3, 2, 9], [1, 3, np.nan], [4, 5, 9]], (4, 1, 1, 3))
+    example = RestoredPatch(plain[0], plain, first, target, second)
+    metrics, _ = validated([example], measured=False)
+    assert metrics == {"validation_crps": 1, "validation_loss": (4 + 1) / 2, "plain_loss": (1 + 9) / 2}
+    assert example.error_of_mean == (2 * 3 - 1 * 2) / 2
 
 
 @pytest.mark.parametrize(
@@ -142,12 +162,13 @@ def tiles(picture):
     return picture[2::5, 2::5].tolist()
 
 
-def test_preview_shows_the_middle_slices_of_six_examples():
+def test_preview_shows_the_middle_slices_of_the_first_examples(validated):
     def stack(middle):
         return np.array([9, 9, middle, 9, 9])[:, None, None]
 
-    example = RestoredPatch(np.array([[0.2]]), stack(-3), stack(0.6), stack(np.nan), None)
-    assert tiles(validation._preview([example] * 7)) == [[153, 0, 204, 153]] * 6
+    example = RestoredPatch(np.array([[0.2]]), stack(-3), stack(0.6), stack(np.nan), stack(0))
+    _, picture = validated([example] * 20, measured=False)
+    assert tiles(picture) == [[153, 0, 204, 153]] * validation.PREVIEW_ROWS
 
 
 def test_picture_of_a_batch_shows_its_slices_and_the_middle_of_each_target():
@@ -166,15 +187,9 @@ def test_pixels_that_are_not_hidden_are_black_in_the_picture_of_a_batch():
     assert picture[2:4, 8:10].tolist() == [[204, 0], [0, 0]]
 
 
-@pytest.fixture
-def one_image(monkeypatch):
-    """Return a store whose 64 validation patches are one image, with values of 1 and 5."""
-    image = torch.tensor([1.0, 5]).repeat(1, 1, 10, 5)
-    monkeypatch.setattr(validation, "read_batch", lambda *_: (Batch.of_images(image), image))
-    return SimpleNamespace(validation=np.arange(64), facts=SimpleNamespace(measured=True, lateral=None))
-
-
-def test_stretched_patch_is_scaled_back_after_its_restoration(one_image):
+def test_stretched_patch_is_scaled_back_after_its_restoration(tiny_pairs):
+    patches = open_patches(tiny_pairs)
+    patches.condition = np.resize([1.0, 5], patches.condition.shape)  # so that one unit of the network is 2
     process = SimpleNamespace(sample=lambda network, batch, *_: batch.condition + 3)
-    example = next(validation.restored_patches(NETWORK, process, one_image, Augmentation(), stretch=True))
+    example = next(validation.restored_patches(NETWORK, process, patches, Augmentation(), stretch=True))
     np.testing.assert_allclose(example.restored - example.plain, 6)

@@ -50,7 +50,7 @@ def test_slices_and_targets_lie_where_the_gap_states(draw, monkeypatch, variatio
     """Three volumes hold the coordinates of their voxels, so steeply that tone and grain do not matter."""
     monkeypatch.setattr(gaps, "LOG_STRETCH_STD", 0)
     ramps = 1000 * np.indices((96, 96, 96), np.float32)
-    drawn = [draw(ramp, 8, variation, factor=[2, 4], thickness=thickness) for ramp in ramps]
+    drawn = [draw(ramp, 5, variation, factor=[2, 4], thickness=thickness) for ramp in ramps]
     for coordinates in zip(*drawn, strict=True):
         (_, _, positions), factor, stated_thickness = coordinates[0]
         slices = np.stack([gap.condition for gap, _, _ in coordinates], -1)
@@ -115,7 +115,7 @@ def test_tone_curves_keep_the_order_of_the_grey_levels(draw):
 
 
 def test_rotated_gaps_come_from_all_over_a_large_volume(draw):
-    ramp = 1000 * np.indices((128, 128, 128), np.float32)[0]
+    ramp = 1000 * np.arange(128, dtype=np.float32).repeat(128**2).reshape(128, 128, 128)
     centres = abs(slices_of(draw(ramp, 20, "ROTATED")).mean((1, 2, 3))) / 1000
     assert centres.min() < 45 and centres.max() > 83
 

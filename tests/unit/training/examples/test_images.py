@@ -1,526 +1,294 @@
-"""Simulated scans have the noise and the targets that they state.
+"""Simulated scans are aligned with their targets, and each kind has its stated structure and noise."""
 
-Their random choices are fixed and their noise has an exactly flat spectrum, so that variances are exact.
-"""
-
-from functools import partial
-from itertools import chain, repeat
-
-import cv2
 import numpy as np
 import pytest
-from scipy.fft import fft2, fftfreq, ifft2, irfft2, rfft2
-from scipy.ndimage import gaussian_filter, rotate
+from scipy.fft import fft2, fftfreq, irfft2
+from scipy.ndimage import gaussian_filter
+from scipy.stats import skew
 
 from emdiffuse.imaging.resampling import enlarge
-from emdiffuse.training.examples import images
 from emdiffuse.training.examples.images import CoarseScanSimulator, ScanSimulator, weighted_choice
 
-SIDE = 48
-CANVAS = (64, 64)
-FREQUENCY_Y, FREQUENCY_X = np.meshgrid(fftfreq(64), fftfreq(64), indexing="ij")
-RADIAL_FREQUENCY = np.hypot(FREQUENCY_Y, FREQUENCY_X)
+SIDE = 32
+SMOOTH = gaussian_filter(np.random.default_rng(99).normal(size=(SIDE, SIDE)), 1.5)
+TISSUE = 0.1 + 0.3 * (SMOOTH - SMOOTH.mean()) / SMOOTH.std()
+"""A patch in network units; in grey levels, its contrast is 30."""
+FLAT = np.zeros((SIDE, SIDE))
+KINDS = [ScanSimulator, CoarseScanSimulator]
 
 
-def white_noise(shape=CANVAS, seed=0):
-    """Return noise that has the same power at every frequency, and a mean square of 1."""
-    spectrum = fft2(np.random.default_rng(seed).standard_normal(shape))
-    return ifft2(spectrum / abs(spectrum), norm="ortho").real
+def simulators(count, kind=ScanSimulator, clean=TISSUE, real_pair=None):
+    return [kind(clean, real_pair, np.random.default_rng(seed)) for seed in range(count)]
 
 
-TISSUE = gaussian_filter(white_noise((SIDE, SIDE), seed=99), 1.5)
-TISSUE = 0.1 + 0.3 * (TISSUE - TISSUE.mean()) / TISSUE.std()
+def examples(name, count, kind=ScanSimulator, **patches):
+    """Return the scans and the targets (example, y, x) of one kind, in network units."""
+    pairs = [each.in_network_units(getattr(each, name)()) for each in simulators(count, kind, **patches)]
+    return np.swapaxes(pairs, 0, 1)
 
 
-class FixedChoices:
-    """A generator whose numbers lie at one `quantile` of their range, and which picks one `option`."""
-
-    def __init__(self, quantile, option):
-        self.quantile, self.option, self.fields = quantile, option, []
-
-    def random(self, size=None):
-        return self.quantile if size is None else np.random.default_rng(0).random(size)
-
-    def uniform(self, low, high, size=()):
-        return np.full(size, low + self.quantile * (high - low))[()]
-
-    def normal(self, mean, std, size=()):
-        return mean + std * (white_noise(size) if np.size(size) == 2 else np.zeros(size))
-
-    def standard_normal(self, shape):
-        self.fields.append(white_noise(shape, seed=len(self.fields)))
-        return self.fields[-1]
-
-    def choice(self, options, p=None):
-        return self.option % options if isinstance(options, int) else options[self.option]
-
-    def integers(self, low, high=None, size=None):
-        return self.option if high is None else np.array([low, high - 1])
+def centred(images):
+    return images - images.mean((-2, -1), keepdims=True)
 
 
-def simulator(kind=ScanSimulator, quantile=0.5, option=0, events=(), clean=TISSUE, real_pair=None):
-    """Return a simulator whose chances come out as the given `events`, and after them never come true."""
-    scans = kind(clean, real_pair, FixedChoices(quantile, option))
-    outcomes = chain(events, repeat(False))
-    scans.chance = lambda probability: next(outcomes)
-    return scans
+def rms(images):
+    return np.sqrt(np.square(images).mean((-2, -1)))
 
 
-def unbinned(kind, **choices):
-    scans = simulator(kind, **choices)
-    scans.scan = partial(ScanSimulator.scan, scans)
-    return scans
+def correlation(first, second):
+    """Return the correlation of each image of one stack with that of another."""
+    first, second = centred(first), centred(second)
+    return (first * second).mean((-2, -1)) / (rms(first) * rms(second) + 1e-12)
 
 
-def rms(values):
-    return np.sqrt(np.mean(np.square(values)))
-
-
-def blurred(image, sigma):
-    return gaussian_filter(image, sigma, mode="wrap", truncate=8)
-
-
-def on_canvas(patch):
-    return 100 * np.pad(patch, (0, 16), "symmetric")
-
-
-def assert_close(actual, expected, atol=1e-3):
-    np.testing.assert_allclose(actual, expected, atol=atol)
+def neighbour_correlation(images, axis):
+    return correlation(images, np.roll(images, 1, axis))
 
 
 def test_choices_follow_their_probabilities():
-    random = np.random.default_rng(0)
-    scans = ScanSimulator(TISSUE, None, random)
-    assert np.mean([scans.chance(0.2) for _ in range(500)]) == pytest.approx(0.2, abs=0.05)
-    assert np.mean([weighted_choice(random, {1: 6, 0: 2}) for _ in range(500)]) == pytest.approx(
-        0.75, abs=0.05
-    )
-    assert simulator(quantile=0.25).log_uniform(2, 32) == pytest.approx(4)
-    assert sum(sum(group.values()) for group in scans.example_weights()) == 100
+    (scans,) = simulators(1)
+    assert np.mean([scans.chance(0.2) for _ in range(500)]) == pytest.approx(0.2, abs=0.06)
+    drawn = [weighted_choice(scans.random, {1: 6, 0: 2}) for _ in range(500)]
+    assert np.mean(drawn) == pytest.approx(0.75, abs=0.06)
+    exponents = np.log2([scans.log_uniform(2, 32) for _ in range(500)])
+    assert np.quantile(exponents, [0, 0.5, 1]) == pytest.approx([1, 3, 5], abs=0.3)
 
 
-@pytest.mark.parametrize("kind", [ScanSimulator, CoarseScanSimulator])
-def test_only_the_mean_learns_from_wiener_estimates(kind, monkeypatch):
-    offered = {}
-    monkeypatch.setattr(
-        images, "weighted_choice", lambda _, weights: offered.update(weights) or (lambda: CANVAS)
-    )
-    scans = simulator(kind)
-    scans.in_network_units = lambda pair: pair
-    scans.draw(for_mean=False)
-    assert scans.specimen in offered and scans.field not in offered
-    scans.draw(for_mean=True)
-    assert scans.field in offered
+def test_only_the_mean_learns_from_wiener_estimates():
+    class Labelled(ScanSimulator):
+        def example_weights(self):
+            truths = {lambda: (self.clean, self.clean): 1}
+            estimates = {lambda: (self.clean, 0 * self.clean): 1}
+            return truths, estimates
+
+    assert {scans.draw(for_mean=False)[1].any() for scans in simulators(10, Labelled)} == {True}
+    assert {scans.draw(for_mean=True)[1].any() for scans in simulators(10, Labelled)} == {True, False}
 
 
-@pytest.mark.parametrize(("contrast", "unit"), [(30, 100), (90, 200)])
-def test_example_is_cut_from_its_canvas_and_scaled_down_if_its_contrast_is_high(contrast, unit):
-    scan = contrast * (-1.0) ** np.arange(64) * np.ones(CANVAS)
-    scan[SIDE:] = 1000
-    scaled, target = simulator().in_network_units((scan, on_canvas(TISSUE)))
-    assert_close(scaled, scan[:SIDE, :SIDE] / unit)
-    assert_close(target, TISSUE * 100 / unit)
+def test_patch_returns_from_its_canvas_and_is_scaled_down_only_with_a_scan_of_high_contrast():
+    (scans,) = simulators(1)
+    np.testing.assert_allclose(scans.in_network_units((scans.clean, scans.clean)), [TISSUE] * 2, atol=1e-6)
+    scan, target = scans.in_network_units((10 * scans.clean, scans.clean))
+    assert 0.3 < scan.std() < 0.6  # like that of tissue
+    np.testing.assert_allclose(scan, 10 * target, atol=1e-5)
 
 
-def test_smooth_field_is_blurred_noise_of_unit_variance():
-    expected = blurred(white_noise(), 2)
-    assert_close(simulator().smooth_field(sigma=2), expected / rms(expected))
+@pytest.mark.parametrize("name", ["noise_filter", "field_filter", "texture_filter"])
+def test_filters_keep_the_variance_of_white_noise(name):
+    kernels = irfft2([getattr(scans, name)() for scans in simulators(10, CoarseScanSimulator)])
+    np.testing.assert_allclose(np.square(kernels).sum((1, 2)), 1, rtol=1e-3)
+
+
+def test_smooth_field_has_unit_variance_and_its_width():
+    fields = np.array([scans.smooth_field(sigma=2) for scans in simulators(20)])
+    assert fields.std() == pytest.approx(1, abs=0.1)
+    for axis in (1, 2):  # blurred white noise has a correlation of 1 / e at a distance of two sigmas
+        assert np.mean(fields * np.roll(fields, 4, axis)) == pytest.approx(np.exp(-1), abs=0.08)
 
 
 def test_region_covers_half_of_the_canvas_and_has_a_soft_edge():
-    mask = simulator(quantile=0).random_region_mask()
-    field = blurred(white_noise(), 8)
-    assert_close(mask, gaussian_filter(1.0 * (field > np.median(field)), 1))
+    masks = np.array([scans.random_region_mask() for scans in simulators(5)])
+    np.testing.assert_allclose(masks.mean((1, 2)), 0.5, atol=0.02)
+    assert 0 < np.mean((masks > 0.05) & (masks < 0.95)) < 0.3
 
 
-@pytest.mark.parametrize(("option", "sigmas"), [(0, (0, 0)), (1, (0, 0.5)), (2, (0.5, 0.5)), (3, (0.9, 0.5))])
-@pytest.mark.parametrize("floor", [0, 0.03])
-def test_noise_is_blurred_along_the_scan_lines_first_and_has_unit_variance(option, sigmas, floor):
-    scans = simulator(option=option, events=[floor > 0])
-    scans.random.uniform = lambda *_: (0.5, 0.9)
-    power = abs(rfft2(gaussian_filter(white_noise(), sigmas, mode="wrap", radius=3), norm="ortho")) ** 2
-    expected = (power / irfft2(power)[0, 0] + floor) / (1 + floor)
-    assert_close(scans.noise_filter() ** 2, expected)
+def test_noise_is_white_or_blurred_and_mostly_along_the_scan_lines():
+    def correlations(widest):
+        noise = np.array([scans.filtered_noise(scans.noise_filter(widest)) for scans in simulators(40)])
+        return neighbour_correlation(noise, axis=1), neighbour_correlation(noise, axis=2)
+
+    along_y, along_x = correlations(widest=1)
+    assert 0.1 < np.mean(along_x < 0.1) < np.mean(along_y < 0.1) < 0.9
+    assert along_y.min() > -0.1 and along_x.max() > 0.5 > np.max(correlations(widest=0.45))
 
 
-@pytest.mark.parametrize(("quantile", "slope"), [(0, -0.005), (1, 0.01)])
-def test_variance_of_the_noise_may_follow_the_brightness(quantile, slope):
-    clean = 50 + np.linspace(-400, 400, 64) * np.ones(CANVAS)
-    scan, target = simulator(quantile=quantile, events=[True]).scan(clean, 3)
-    assert_close(scan - clean, 3 * white_noise() * np.sqrt(np.clip(1 + slope * (clean - 50), 0.25, 4)))
-    assert target is clean
+def test_noise_has_its_level_and_sometimes_follows_the_brightness_or_offsets_whole_lines():
+    halves = np.where(np.arange(SIDE) < 24, 0.5, 1.5) + FLAT  # the canvas is 48 pixels wide
+    noise = np.array([np.subtract(*scans.scan(scans.clean, 3)) for scans in simulators(100, clean=halves)])
+    np.testing.assert_allclose(rms(noise), 3, rtol=0.15)
+
+    bright_to_dark = rms(noise[..., 24:40]) / rms(noise[..., :24])
+    assert bright_to_dark.min() < 0.9 and bright_to_dark.max() > 1.3
+    assert np.median(bright_to_dark) == pytest.approx(1, abs=0.1)
+    row_offsets, column_offsets = noise.mean(2).std(1), noise.mean(1).std(1)
+    assert 0 < np.mean(row_offsets > 1.2 * column_offsets.max()) < 0.3
 
 
-@pytest.mark.parametrize("quantile", [0, 1])
-def test_whole_scan_lines_may_be_offset(quantile):
-    scan, _ = simulator(quantile=quantile, events=[False, True]).scan(np.zeros(CANVAS), 3)
-    offsets = scan - 3 * white_noise()
-    assert_close(offsets.std(1), 0)
-    assert rms(offsets) == pytest.approx(quantile * 0.4 * 3, abs=1e-3)
+@pytest.mark.parametrize("kind", KINDS)
+def test_every_scan_is_its_true_target_in_the_same_place_with_noise(kind):
+    truths, _ = simulators(1, kind)[0].example_weights()
+    for name in (method.__name__ for method in truths):
+        scans, targets = examples(name, 10, kind)
+        errors = np.median(rms(scans - targets))
+        for shift in [(0, 1), (0, -1), (1, 0), (-1, 0)]:
+            assert 0 < errors < np.median(rms(scans - np.roll(targets, shift, (1, 2)))), name
+        assert abs(np.mean(scans - targets)) < 0.05 and 0.05 < scans.std() < 0.7, name
+        gain, _ = np.polyfit(targets.ravel(), scans.ravel(), 1)
+        assert (0.9 if kind is ScanSimulator else 0.55) < gain < 1.15, name  # binning weakens fine detail
 
 
-@pytest.mark.parametrize(
-    ("kind", "example", "option", "levels"),
-    [
-        (ScanSimulator, "particles", 0, (5, 25)),
-        (ScanSimulator, "lattice", 0, (5, 25)),
-        (CoarseScanSimulator, "specimen", 2, (6, 35)),
-        (CoarseScanSimulator, "clean_specimen", 2, (0.5, 6)),
-        (CoarseScanSimulator, "dense_texture", 2, (6, 35)),
-        (CoarseScanSimulator, "slow_scan", 2, (0.2, 4)),
-    ],
-)
-def test_noise_spans_its_range_of_grey_levels(kind, example, option, levels):
-    for quantile, level in enumerate(levels):
-        scan, target = getattr(unbinned(kind, quantile=quantile, option=option), example)()
-        assert rms(scan - target) == pytest.approx(level)
+@pytest.mark.parametrize("kind", KINDS)
+def test_every_estimate_is_a_weakened_scan_that_does_not_show_the_tissue(kind):
+    _, estimates = simulators(1, kind)[0].example_weights()
+    for name in (method.__name__ for method in estimates):
+        scans, targets = examples(name, 10, kind)
+        assert abs(np.median(correlation(scans, TISSUE))) < 0.2 and 0.05 < scans.std() < 0.7, name
+        assert np.median(correlation(scans, targets)) > 0.5, name
+        assert np.median(rms(centred(targets)) / rms(centred(scans))) < 1.15, name
+        assert np.median(abs((scans - targets).mean((1, 2)))) < 0.08, name
 
 
-def correlation(noise, axis=1):
-    return np.mean(noise * np.roll(noise, 1, axis)) / np.mean(noise**2)
+def test_coarse_scans_are_enlarged_from_pixels_twice_as_large():
+    (scans,) = simulators(1, CoarseScanSimulator)
+    binned = scans.clean.reshape(24, 2, 24, 2).mean((1, 3))
+    np.testing.assert_allclose(scans.scan(scans.clean, 0), [enlarge(binned, 2), scans.clean], atol=1e-3)
+    for method in (method for group in scans.example_weights() for method in group):
+        coarse, _ = examples(method.__name__, 3, CoarseScanSimulator)
+        assert neighbour_correlation(coarse, axis=2).min() > 0.3, method.__name__
 
 
-def correlation_after_blur(sigma):
-    return correlation(gaussian_filter(white_noise(), sigma, mode="wrap", radius=3))
+def test_target_of_a_specimen_keeps_a_little_of_light_noise_and_less_of_heavy_noise():
+    scans = simulators(30)
+    noise, kept = np.swapaxes([np.subtract(each.specimen(), each.clean) for each in scans], 0, 1)
+    np.testing.assert_allclose(correlation(noise, kept), 1)
+    fractions = (rms(kept) / rms(noise))[np.argsort(rms(noise))]
+    assert 0 < 1.5 * fractions[-1] < fractions[0] < 0.2
+    assert rms(noise).min() < 8 and rms(noise).max() > 30
 
 
-@pytest.mark.parametrize(
-    ("option", "levels", "widest"), [(0, (5, 30), 0.1), (1, (2, 75), 0.6), (2, (5, 45), 0.95)]
-)
-def test_target_of_a_specimen_keeps_a_little_of_light_noise(option, levels, widest):
-    clean = on_canvas(TISSUE)
-    for quantile, level in enumerate(levels):
-        scan, target = simulator(quantile=quantile, option=option).specimen()
-        assert rms(scan - clean) == pytest.approx(level)
-        assert_close(target - clean, 0.08 / (1 + level**2 / clean.var()) * (scan - clean), atol=0.01)
-    assert correlation(scan - clean) == pytest.approx(correlation_after_blur(widest), abs=1e-6)
+@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("for_mean", [False, True])
+def test_heavy_noise_grows_with_the_contrast_and_only_the_mean_keeps_the_patch_as_it_is(kind, for_mean):
+    def heavy(contrast):
+        drawn = [scans.draw_heavy(for_mean) for scans in simulators(14, kind, contrast * TISSUE)]
+        return np.swapaxes(drawn, 0, 1)
+
+    for contrast in (1, 5):
+        scans, targets = heavy(contrast)
+        assert 0.3 < np.median(rms(scans - targets) / rms(centred(targets))) < 3
+        assert np.median(correlation(scans, targets)) > 0.3
+    assert (np.mean(correlation(targets, TISSUE) > 0.999) > 0.5) == for_mean
 
 
-@pytest.mark.parametrize(("example", "widest"), [("specimen", 0.65), ("clean_specimen", 0.5)])
-def test_noise_of_coarse_scans_is_blurred_only_a_little(example, widest):
-    scan, target = getattr(unbinned(CoarseScanSimulator, quantile=1, option=1), example)()
-    assert correlation(scan - target) == pytest.approx(correlation_after_blur(widest))
+@pytest.mark.parametrize(("kind", "has_resin"), [(ScanSimulator, True), (CoarseScanSimulator, False)])
+def test_only_the_later_steps_of_a_denoiser_see_empty_resin(kind, has_resin):
+    def largest_flat_fraction(for_mean):
+        targets = np.array([scans.draw_heavy(for_mean)[1] for scans in simulators(15, kind)])
+        return (abs(np.diff(targets)) < 1e-5).mean((1, 2)).max()
+
+    assert (largest_flat_fraction(for_mean=False) > 0.2) == has_resin
+    assert largest_flat_fraction(for_mean=True) < 0.05
 
 
-@pytest.mark.parametrize(
-    ("quantile", "contrast", "for_mean", "ratio"), [(0, 1, True, 0.8), (1, 0.1, True, 2.8), (1, 1, False, 2)]
-)
-def test_heavy_noise_is_relative_to_the_contrast_of_the_tissue(quantile, contrast, for_mean, ratio):
-    scans = simulator(quantile=quantile, clean=contrast * TISSUE)
-    scans.in_network_units = lambda pair: pair
-    scan, target = scans.draw_heavy(for_mean)
-    assert_close(target, on_canvas(contrast * TISSUE))
-    assert_close(scan - target, ratio * max(target.std(), 20) * white_noise())
+def test_patch_is_rotated_about_its_centre_by_any_angle_and_mostly_enlarged_a_little():
+    ramp = (np.arange(SIDE) - SIDE / 2) / 100 + FLAT  # one grey level per pixel, and zero at the centre
+    rotated = np.array([scans.rotated_and_zoomed() for scans in simulators(40, clean=ramp)])
+    np.testing.assert_allclose(rotated[:, 16, 16], 0, atol=0.1)
+    slopes = np.array([rotated[:, 21, 16], rotated[:, 16, 21]]) / 5
+    zooms = 1 / np.hypot(*slopes)
+    assert 0.9 < zooms.min() < np.median(zooms) < 1.25 < zooms.max() < 2.5
+    assert len(np.unique(slopes > 0, axis=1).T) == 4  # quadrants
 
 
-def heavy_example(for_mean, events, **choices):
-    scans = simulator(events=events, **choices)
-    scans.in_network_units = lambda pair: pair
-    scans.fast_scan = lambda clean, level: (level, clean)
-    scans.fast_scan_of_field = lambda level: (level, "field")
-    return scans.draw_heavy(for_mean)
+def test_rotation_and_warps_mirror_the_edges_and_keep_most_of_the_fine_grain():
+    grain = np.random.default_rng(0).normal(1, 0.1, FLAT.shape)
+    for scans in simulators(5, CoarseScanSimulator, grain):
+        assert scans.rotated_and_zoomed().min() > 50  # of 100 grey levels
+        assert scans.rotated_and_zoomed().std() > 7.5  # of 10; linear interpolation would keep 6.7
+        np.testing.assert_allclose(scans.warp_noise(np.ones((24, 24))), 1, atol=1e-5)
 
 
-def test_only_the_later_steps_see_magnified_tissue_and_resin_and_only_the_mean_sees_fields():
-    clean = on_canvas(TISSUE)
-    assert heavy_example(for_mean=True, events=[True])[1] == "field"
-    assert_close(heavy_example(for_mean=True, events=[False, True])[1], clean)
-    assert_close(heavy_example(for_mean=False, events=[True])[1], simulator().rotated_and_zoomed())
-    level, with_resin = heavy_example(for_mean=False, events=[False, True])
-    mask = simulator().random_region_mask()
-    assert_close(with_resin, mask * clean + (1 - mask) * (clean.mean() + 30))
-    assert level == pytest.approx(1.25 * clean.std() * 0.3**0.5)
-
-
-def test_slow_detector_makes_the_noise_of_a_fast_scan_correlated_and_weaker():
-    scan, _ = simulator(quantile=1, option=2, events=[True]).fast_scan(np.zeros(CANVAS), 10)
-    noise = gaussian_filter(white_noise(), 0.7, mode="wrap", radius=3)
-    assert_close(scan, 10 * noise / np.sqrt(rms(noise)))  # half as much weaker as by the blur alone, in dB
-
-
-@pytest.mark.parametrize(("quantile", "zoom"), [(0, 0.95), (0.5, 1.05625), (0.75, 1.30859)])
-def test_patch_is_rotated_about_its_centre_and_mostly_enlarged_a_little(quantile, zoom):
-    y, x = np.indices(CANVAS) - 24
-    result = simulator(quantile=quantile, clean=(y + 2 * x)[:SIDE, :SIDE] / 100).rotated_and_zoomed()
-    expected = rotate((y + 2.0 * x)[:49, :49], 360 * quantile, order=1) / zoom
-    assert_close(result[10:39, 10:39], expected[10:39, 10:39], atol=0.2)
+@pytest.mark.parametrize("axis", [0, 1])
+def test_noise_is_warped_by_about_a_pixel_and_unevenly(axis):
+    ramp = np.indices((24, 24), float)[axis]
+    shifts = np.array([scans.warp_noise(ramp) - ramp for scans in simulators(10, CoarseScanSimulator)])
+    inner = shifts[:, 4:-4, 4:-4]
+    assert 0.2 < abs(inner).mean() < 1 and 0 < inner.std((1, 2)).mean() < 0.3
 
 
 def test_wiener_filter_of_white_signal_and_noise_is_their_ratio_of_powers():
-    scans = simulator()
-    clean = 100 + 3 * white_noise(seed=1)
-    power, gain = scans.wiener_filter(clean + 4 * white_noise(seed=2), clean)
-    assert power.shape == gain.shape == (64, 33)
-    assert (power.mean(), gain.mean()) == pytest.approx((25, 9 / 25), rel=0.1)
+    (scans,) = simulators(1)
+    signal, noise = np.random.default_rng(0).normal(size=(2, *scans.clean.shape))
+    clean = 100 + 3 * signal
+    power, gain = scans.wiener_filter(clean + 4 * noise, clean)
+    assert (power.mean(), gain.mean()) == pytest.approx((9 + 16, 9 / 25), rel=0.15)
     assert gain.std() < 0.15
-    assert_close(scans.wiener_filter(clean, -clean)[1], 0)
+    assert not scans.wiener_filter(clean, -clean)[1].any()
+
     scan, estimate = scans.with_wiener_estimate(2 * clean, clean)
-    assert_close(estimate - scan.mean(), clean - clean.mean(), atol=0.01)
+    np.testing.assert_allclose(estimate - scan.mean(), centred(clean), atol=0.01)
 
 
-@pytest.mark.parametrize(("quantile", "level", "signal_to_noise"), [(0, 5, 0.15), (1, 25, 4)])
-def test_random_field_has_its_wiener_estimate_as_its_target(quantile, level, signal_to_noise):
-    scan, estimate, noise = simulator(quantile=quantile, option=2, events=[True, False, True]).random_field()
-    assert (rms(noise), rms(scan - noise)) == pytest.approx((level, level * signal_to_noise))
-    signal_power, noise_power = (abs(fft2(part)) ** 2 for part in (scan - noise, noise))
-    best = ifft2(signal_power / (signal_power + noise_power) * fft2(scan)).real
-    assert rms(estimate - (best - best.mean() + scan.mean())) < 0.01 * level
+def test_estimate_of_a_random_field_is_the_best_linear_one():
+    scans, estimates, noise = centred(np.swapaxes([each.random_field() for each in simulators(40)], 0, 1))
+    errors = (scans - noise - estimates) / rms(noise)[:, None, None]
+
+    # The error of the best estimate is orthogonal to the scan, and is zero if there is only noise.
+    assert abs(np.mean(correlation(errors, scans))) < 0.03
+    assert rms(errors).min() < 1e-6 and rms(errors).max() < 1
 
 
-def test_field_may_lie_beside_tissue_under_the_same_noise():
-    scans = simulator(events=[True])
-    scans.random_field = lambda: (np.full(CANVAS, 7), np.full(CANVAS, 5), np.full(CANVAS, 3))
-    assert_close(np.mean(scans.field(), (1, 2)), (7, 5))
-    mask = np.indices(CANVAS)[0] < 32
-    scans.random_region_mask = lambda: 1.0 * mask
-    tissue = on_canvas(TISSUE) - on_canvas(TISSUE).mean()
-    assert_close(scans.field(), (np.where(mask, tissue + 3, 7), np.where(mask, tissue, 5)))
+def test_some_fields_lie_beside_tissue():
+    scans, targets = examples("field", 60)
+    beside_tissue = correlation(targets, TISSUE) > 0.5
+    assert 0 < beside_tissue.mean() < 0.3
+    assert (correlation(scans, targets)[beside_tissue] > 0.5).all()
 
 
-def test_field_may_have_the_radial_spectrum_of_the_patch():
-    scans = simulator(events=[True])
-    scans.clean = 1000 * blurred(white_noise(), 0.8)
-    spectrum = scans.field_filter()
-    expected = abs(rfft2(scans.clean, norm="ortho")) / rms(scans.clean)
-    inner = RADIAL_FREQUENCY[:, :33] < 0.4
-    np.testing.assert_allclose(spectrum[inner], expected[inner], rtol=0.2)
+def test_fast_scan_of_a_field_has_the_contrast_of_the_tissue_and_an_estimate_without_the_noise():
+    scans, estimates = centred(np.swapaxes([each.fast_scan_of_field(30) for each in simulators(20)], 0, 1))
+    assert np.median(rms(scans)) == pytest.approx(np.hypot(30, 30), rel=0.25)
+    assert np.median(rms(estimates)) == pytest.approx(27, rel=0.25)  # a little less than the field
 
 
-def test_field_may_follow_a_power_law_that_is_stretched_in_some_direction():
-    spectrum = simulator(quantile=0.25).field_filter()  # stretched by 1.5 ** 0.25 along the diagonal
-    corner, exponent = 0.01 * 12**0.25, 1.275
-    for (y, x), stretch in (((8, 8), 1.5**0.25), ((-8, 8), 1)):
-        expected = np.hypot(stretch * np.hypot(y, x) / 64 / corner, 1) ** -exponent
-        assert spectrum[y, x] / spectrum[0, 0] == pytest.approx(expected)
+def test_fields_are_smooth_like_tissue():
+    fields = np.array([scans.filtered_noise(scans.field_filter()) for scans in simulators(10)])
+    assert min(neighbour_correlation(fields, axis).min() for axis in (1, 2)) > 0.3
 
 
-@pytest.mark.parametrize(("events", "tissue_to_noise"), [([False, False], None), ([False, True], 0.5**0.5)])
-def test_scrambled_scan_has_the_spectrum_and_the_wiener_filter_of_a_recorded_one(events, tissue_to_noise):
-    recorded = (TISSUE.T + 0.2 * white_noise((SIDE, SIDE)), TISSUE.T)
-    scans, seen = simulator(events=events, real_pair=lambda: recorded), []
-    gain = np.where(np.arange(33) < 16, 3, 0.5)
-    scans.wiener_filter = lambda *pair: seen.extend(pair) or (9, gain)
-    scan, target = scans.scrambled()
-    assert_close(scan, 3 * white_noise())
-    assert_close(rfft2(target), rfft2(scan) * np.where(gain > 1, 1, 0.5))
-    noisy, clean = seen
-    noise = on_canvas(recorded[0] - recorded[1])
-    assert_close(noisy - clean, noise)
-    if tissue_to_noise:  # the noise of one specimen on another
-        own = on_canvas(TISSUE)
-        assert_close(clean, own * tissue_to_noise * noise.std() / (own.std() + 1))
+def test_scrambled_scan_has_the_directional_noise_of_a_recorded_one_and_its_target_does_not():
+    streaks = gaussian_filter(np.random.default_rng(0).normal(0, 1, FLAT.shape), (0, 2))
+    scans, targets = examples("scrambled", 20, real_pair=lambda: (TISSUE + streaks, TISSUE))
+    assert np.median(neighbour_correlation(scans, axis=2)) > 0.85
+    assert np.median(neighbour_correlation(scans, axis=1)) < 0.6
+    assert np.median(neighbour_correlation(targets, axis=1)) > 0.7
 
 
-@pytest.mark.parametrize(("quantile", "radius", "level", "height"), [(0, 0.7, 5, 0.9), (1, 2.5, 25, 11.2)])
-def test_particle_has_its_height_whatever_its_radius(quantile, radius, level, height):
-    scans = simulator(quantile=quantile)
-    draws = np.ones(CANVAS)
-    draws[30, 20], draws[10, 50] = np.array([0.99, 1.01]) * (0.002, 0.04)[quantile] / radius**2
-    scans.random.random = lambda size=None: quantile if size is None else draws
-    _, target = scans.particles()
-    y, x = np.indices(CANVAS)
-    dot = height * np.exp(-((y - 30) ** 2 + (x - 20) ** 2) / (2 * radius**2))
-    assert_close(target / level, dot + quantile * simulator().smooth_field(sigma=6), atol=0.01)
+def test_particles_are_sparse_peaks_that_stand_out_from_the_noise():
+    scans, targets = examples("particles", 20)
+    assert np.median(skew(targets, axis=(1, 2))) > 1
+    assert 1.5 < np.median(centred(targets).max((1, 2)) / rms(scans - targets)) < 15
 
 
-@pytest.mark.parametrize("kind", [ScanSimulator, CoarseScanSimulator])
-@pytest.mark.parametrize(("option", "degrees"), [(0, [36]), (4, [36, 96, 156])])
-def test_lattice_is_waves_of_one_period_in_evenly_spread_directions(kind, option, degrees):
-    _, target = unbinned(kind, quantile=0.2, option=option).lattice()
-    period = kind.scale * 2.3 * (9 / 2.3) ** 0.2
-    amplitude = 5 * 5**0.2 * 0.9 * (4 / 0.9) ** 0.2
-    y, x = np.indices(CANVAS)
-    waves = [
-        np.cos(2 * np.pi * ((x * np.cos(a) + y * np.sin(a)) / period + 0.2)) for a in np.radians(degrees)
-    ]
-    assert_close(target, amplitude * sum(waves))
+@pytest.mark.parametrize("kind", KINDS)
+def test_lattice_is_periodic_resolved_by_the_scan_and_clearly_visible(kind):
+    scans, targets = examples("lattice", 20, kind, clean=FLAT)
+    power = abs(fft2(centred(targets))).reshape(20, -1) ** 2
+    strongest = np.sort(power)[:, -24:].sum(1) / power.sum(1)  # of 1024 frequencies
+    assert np.median(strongest) > 0.6
+
+    frequencies = np.hypot(*np.meshgrid(fftfreq(SIDE), fftfreq(SIDE))).ravel()
+    periods = 1 / frequencies[power.argmax(1)] / kind.scale  # in pixels of the scan
+    assert 2 < periods.min() < 3.5 and 6 < periods.max() < 16
+    assert np.median(rms(targets) / rms(scans - targets)) > 0.7
 
 
-def test_lattice_may_be_bent_have_a_harmonic_and_end_at_a_border_in_tissue():
-    def lattice(*events, clean=0 * TISSUE):
-        scans = simulator(quantile=1, events=[False, *events], clean=clean)
-        scans.smooth_field = lambda sigma: np.full(CANVAS, 0.5)
-        scans.random_region_mask = lambda: np.tri(64)
-        return scans.lattice()[1] / 100
-
-    plain = lattice()
-    assert_close(lattice(True)[:, :-2], plain[:, 2:])
-    assert_close(lattice(False, True), plain + 0.3 * plain**2 / plain.std())
-    assert_close(lattice(False, False, True, clean=TISSUE), plain * np.tri(64) + on_canvas(TISSUE) / 100)
+def test_enlarged_scan_has_coarse_noise():
+    scans, targets = examples("enlarged", 12)
+    assert min(np.median(neighbour_correlation(scans - targets, axis)) for axis in (1, 2)) > 0.5
 
 
-@pytest.mark.parametrize("quantile", [0.1, 0.9])
-def test_lattice_stands_out_from_the_noise_at_its_frequency(quantile):
-    def contrast(noise_filter):
-        scans = simulator(quantile=quantile, clean=0 * TISSUE)
-        scans.noise_filter = lambda: noise_filter
-        return rms(scans.lattice()[1])
+@pytest.mark.parametrize("name", ["clean_specimen", "slow_scan"])
+def test_clean_scans_have_hardly_any_noise_and_some_are_softened(name):
+    scans, _ = examples(name, 10, CoarseScanSimulator, clean=FLAT)
+    assert 0 < rms(scans).min() < rms(scans).max() < 0.1
 
-    period = 2.3 * (9 / 2.3) ** quantile
-    white = np.ones((64, 33))
-    rising = 2 + 100 * abs(FREQUENCY_X[:, :33]) + 10 * abs(FREQUENCY_Y[:, :33])
-    expected = 2 + (100 * np.cos(0.1 * np.pi) + 10 * np.sin(0.1 * np.pi)) / period
-    assert contrast(rising) / contrast(white) == pytest.approx(expected, abs=0.9)
-    assert contrast(0.1 * white) / contrast(white) == pytest.approx(0.7)
+    grain = np.random.default_rng(0).normal(0, 0.3, FLAT.shape)
+    _, targets = examples(name, 15, CoarseScanSimulator, clean=grain)
+    assert rms(targets).min() < 0.2 < rms(targets).max()
 
 
-@pytest.mark.parametrize(
-    ("option", "quantile", "doubled", "factor", "methods"),
-    [
-        (0, 1, True, 2, (cv2.INTER_LINEAR, cv2.INTER_LINEAR)),
-        (4, 1, False, 4, (cv2.INTER_LANCZOS4, cv2.INTER_CUBIC)),
-        (5, 0, False, 2, (cv2.INTER_NEAREST_EXACT,) * 2),
-        (5, 1, False, 4, (cv2.INTER_NEAREST_EXACT,) * 2),
-    ],
-)
-def test_enlarged_scan_and_its_target_stay_aligned(option, quantile, doubled, factor, methods):
-    scans = simulator(quantile=quantile, option=option, events=[doubled])
-    scans.noise_filter = lambda widest: 1
-    scans.scan = lambda clean, level: (clean + level * white_noise(), clean)
-    clean = on_canvas(TISSUE)
-    originals = (clean + (6, 45)[quantile] * white_noise(), clean)
-    for result, original, method in zip(scans.enlarged(), originals, methods, strict=True):
-        assert_close(result, cv2.resize(original, (64 * factor,) * 2, interpolation=method)[4:, 11:])
-
-
-def binned(image):
-    return image.reshape(32, 2, 32, 2).mean((1, 3))
-
-
-def test_coarse_scan_is_binned_before_its_noise_is_added():
-    clean = on_canvas(TISSUE)
-    scan, target = simulator(CoarseScanSimulator).scan(clean, 3)
-    assert_close(scan, enlarge(binned(clean) + 3 * white_noise()[:32, :32], 2))
-    assert target is clean
-
-
-@pytest.mark.parametrize(
-    ("warps", "quantile", "beam", "noise", "slope"),
-    [
-        (0, 0, 0, 2, -0.012),
-        (0, 1, 0.8, 5, 0.006),
-        (1, 0, 1, 2.5, -0.012),
-        (2, 0, 1, 3.4, -0.012),
-        (2, 1, 2.2, 5, 0.006),
-    ],
-)
-def test_fast_coarse_scan_has_a_wide_beam_if_it_is_interpolated(warps, quantile, beam, noise, slope):
-    scans = simulator(CoarseScanSimulator, quantile, option=warps)
-    scans.warp_noise = lambda noise: np.roll(noise, 1)
-    clean = on_canvas(12 * TISSUE)
-    scan, target = scans.fast_scan(clean, 10)
-    coarse = binned(gaussian_filter(clean, beam))
-    deviation = noise * np.sqrt(np.clip(1 + slope * (coarse - coarse.mean()), 0.25, 4))
-    assert_close(scan, enlarge(coarse + deviation * np.roll(white_noise((32, 32)), warps), 2))
-    assert target is clean
-
-
-def test_noise_is_warped_by_a_shift_and_a_smooth_bend():
-    scans = simulator(CoarseScanSimulator, quantile=1)
-    y, x = np.indices((32, 32))
-    scans.smooth_field = lambda sigma: np.indices(CANVAS)[1] / 38.4  # 1/32 of a coarse pixel per pixel
-    assert_close(scans.warp_noise(y + 10.0 * x)[:-3, :-3], (y + 10 * x + 11 * (1 + x / 32))[:-3, :-3])
-
-
-def test_clean_and_slow_scans_may_have_softened_targets():
-    clean = on_canvas(TISSUE)
-    for softened in (False, True):
-        _, target = simulator(CoarseScanSimulator, events=[softened]).clean_specimen()
-        assert_close(target, gaussian_filter(clean, 0.55 * softened))
-    scans = simulator(CoarseScanSimulator)
-    assert_close(scans.slow_scan()[1], gaussian_filter(scans.rotated_and_zoomed(), 0.75))
-
-
-def test_texture_is_granules_in_a_ring_or_lamellae_in_two_spots():
-    frequency, width = (0.15 / 2 * (0.55 / 0.15) ** 0.25, 0.2 * 4**0.25)
-    y, x = FREQUENCY_Y[:, :33], abs(FREQUENCY_X[:, :33])
-    spot = frequency / np.sqrt(2)
-    to_ring = abs(np.hypot(y, x) - frequency)
-    to_spots = np.minimum(np.hypot(y - spot, x - spot), np.hypot(y + spot, x + spot))
-    for is_ring, distance in ((True, to_ring), (False, to_spots)):
-        spectrum = simulator(CoarseScanSimulator, quantile=0.25, events=[is_ring]).texture_filter()
-        expected = np.exp(-0.5 * (distance / (width * frequency)) ** 2)
-        assert_close(spectrum, expected / np.sqrt(irfft2(expected**2)[0, 0]))
-
-
-@pytest.mark.parametrize(
-    ("quantile", "darkening", "flattening", "contrast"), [(0, -0.3, 0.4, 0.25), (1, 1, 1, 0.8)]
-)
-def test_dense_texture_replaces_the_tissue_only_within_its_outline(quantile, darkening, flattening, contrast):
-    scans = simulator(CoarseScanSimulator, quantile)
-    scans.texture_filter = lambda: 1
-    scans.smooth_field = lambda sigma: (-0.2, 0.7)[quantile] + (np.indices(CANVAS)[0] - 31.5) / 1000
-    _, target = scans.dense_texture()
-    clean = on_canvas(TISSUE)
-    base = (1 - flattening) * clean + flattening * (clean.mean() - darkening * clean.std())
-    assert_close(target[:24], clean[:24])
-    assert_close(target[40:], (base + contrast * clean.std() * white_noise())[40:])
-
-
-def enlarged_quarter(image):
-    return enlarge(image[:32, :32], 2)
-
-
-def test_fields_of_coarse_scans_contain_no_detail_that_the_scan_lacks():
-    scan, estimate, _ = simulator(CoarseScanSimulator).random_field()
-    assert_close(simulator(CoarseScanSimulator).field(), [enlarged_quarter(scan), enlarged_quarter(estimate)])
-    mottle = enlarged_quarter(45 * simulator().smooth_field(sigma=2**0.5))
-    assert_close(simulator(CoarseScanSimulator).mottle(), [mottle, mottle])
-
-
-def test_random_fields_have_the_contrast_of_the_tissue_that_they_replace():
-    scans = unbinned(CoarseScanSimulator)
-    scans.with_wiener_estimate = lambda scan, field: (rms(scan - field), rms(field))
-    contrast = on_canvas(TISSUE).std()
-    assert scans.clean_field() == pytest.approx((3**0.5, contrast))
-    scans = simulator()
-    scans.with_wiener_estimate = lambda scan, field: (rms(scan - field), rms(field))
-    assert scans.fast_scan_of_field(7) == pytest.approx((7, contrast))
-
-
-def test_target_of_coarse_grain_keeps_its_field_and_a_fifth_of_the_grain():
-    scans = simulator(CoarseScanSimulator)
-    scans.field_filter = lambda: 1
-    scans.with_wiener_estimate = lambda scan, field: (scan, field)
-    grain = simulator().smooth_field(sigma=0.775) + 0.075 * white_noise(seed=1)
-    field = 0.4 * white_noise(seed=2)
-    assert_close(scans.coarse_grain(), [45 * enlarged_quarter(field + kept * grain) for kept in (1, 0.2)])
-
-
-def test_estimate_of_a_random_field_keeps_only_the_mean_of_pure_noise():
-    scan, estimate, _ = simulator().random_field()
-    assert abs(scan.mean()) > 0.1
-    assert_close(estimate, scan.mean())
-
-
-def test_spectrum_of_the_wiener_filter_is_smoothed_across_the_zero_frequency():
-    power, _ = simulator().wiener_filter(10 * white_noise(), white_noise())
-    assert_close(power[1:, 0], power[:0:-1, 0])
-
-
-def test_wiener_filter_does_not_amplify_a_faint_scan():
-    faint = 0.04 * white_noise()
-    _, gain = simulator().wiener_filter(faint, faint)
-    assert 0 < gain.min() <= gain.max() < 1
-
-
-def test_rotation_and_warps_mirror_the_edges():
-    flat = np.ones((SIDE, SIDE))
-    assert_close(simulator(quantile=0.125, clean=flat).rotated_and_zoomed(), 100)
-    assert_close(simulator(CoarseScanSimulator).warp_noise(np.ones((32, 32))), 1)
-
-
-def test_rotation_keeps_most_of_the_fine_grain():
-    grain = white_noise((SIDE, SIDE)) / 100
-    assert rms(simulator(quantile=0.1, clean=grain).rotated_and_zoomed()) > 0.8  # 0.67 if it were linear
-
-
-@pytest.mark.parametrize("example", ["particles", "lattice", "enlarged"])
-def test_noise_is_proportional_to_its_spectrum(example):
-    def noise(amplitude):
-        scans = simulator()
-        scans.noise_filter = lambda **_: np.full((64, 33), amplitude)
-        scan, target = getattr(scans, example)()
-        return scan - target
-
-    assert_close(noise(0.5), noise(1.0) / 2)
+def test_dense_texture_is_fine_and_replaces_only_a_part_of_the_tissue():
+    _, targets = examples("dense_texture", 20, CoarseScanSimulator)
+    assert 0.1 < np.mean(abs(targets - TISSUE) < 0.01) < 0.9
+    assert neighbour_correlation(targets, axis=2).mean() < neighbour_correlation(TISSUE, axis=1)

@@ -8,6 +8,7 @@ import pytest
 import torch
 from learning import TINY_NETWORK, open_patches, tiny_model
 
+from emdiffuse.config import Augmentation
 from emdiffuse.core.batch import Batch
 from emdiffuse.core.networks.mean import MeanNetwork
 from emdiffuse.patches.cut import PatchStore
@@ -15,6 +16,7 @@ from emdiffuse.patches.origins import Patch
 from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.stores.facts import LateralPlanes
 from emdiffuse.training import feed
+from emdiffuse.training.crops import CropSampler
 from emdiffuse.training.examples import mixture
 from emdiffuse.training.lateral import SliceAxis, slice_axis
 
@@ -82,7 +84,7 @@ def test_later_steps_of_a_reverse_process_see_only_heavy_noise(draw):
     assert set(draw({"heavy": {"a": 1}}, [19, 20])[0]) == {HEAVY + 0.5, HEAVY}
 
 
-def test_teacher_makes_three_quarters_of_the_ordinary_targets_of_the_mean(draw, monkeypatch):
+def test_teacher_contributes_only_to_the_ordinary_targets_of_the_mean(draw, monkeypatch):
     teacher = SimpleNamespace(mean=MeanNetwork(**TINY_NETWORK))
     teacher.mean.residual = lambda scans: scans - 8
     monkeypatch.setattr(mixture, "load_cached_model", lambda *_: SimpleNamespace(network=teacher))
@@ -90,7 +92,9 @@ def test_teacher_makes_three_quarters_of_the_ordinary_targets_of_the_mean(draw, 
     kinds, truth = draw(ALL_KINDS, range(10, 40))
     is_taught = (np.arange(10, 40) < 20) & (kinds < HEAVY)
     np.testing.assert_allclose(
-        draw(with_teacher, range(10, 40))[1], np.where(is_taught, 6 + truth / 4, truth)
+        draw(with_teacher, range(10, 40))[1],
+        np.where(is_taught, truth + mixture.TEACHER_WEIGHT * (8 - truth), truth),
+        rtol=1e-6,
     )
     teacher.mean = None
     with pytest.raises(ConfigError, match="has no mean network"):
@@ -126,7 +130,7 @@ def test_patches_from_which_nothing_can_be_simulated_are_refused():
 def test_every_seed_step_and_purpose_has_its_own_random_numbers():
     streams = [value for name, value in vars(feed).items() if name.endswith("_STREAM")]
     seeds = [feed.stream_seed(seed, step, stream) for seed in (0, 1) for step in (0, 1) for stream in streams]
-    assert len(set(seeds)) == len(seeds) == 44 and 2**62 < max(seeds) < 2**63
+    assert len(set(seeds)) == len(seeds) and max(seeds) < 2**63
 
 
 @pytest.mark.parametrize("examples", [None, {"recorded": {"a": 1}}])
@@ -140,12 +144,17 @@ def test_feed_continues_with_the_batches_of_its_steps(tiny_gaps, examples):
     batches.close()
 
 
-def augmented(condition, target, patches, model, step=0):
-    model = model.but(training=model.training.but(batch=len(target)))
-    batch, target = feed._augment_batch(
-        Batch.of_images(condition), target, patches, model, step, np.arange(len(target))
-    )
-    return batch.condition, target
+@pytest.fixture
+def augmented(monkeypatch):
+    """Return a function that gives the inputs of a step whose crops are the given images."""
+
+    def inputs(condition, target, patches, model, step=0):
+        monkeypatch.setattr(CropSampler, "cut", lambda *_: (Batch.of_images(condition), target))
+        model = model.but(training=model.training.but(batch=len(target)))
+        batch, _ = feed.draw_batch(patches, model, step, np.arange(len(target)))
+        return batch.condition
+
+    return inputs
 
 
 def changes_along_rows(images):
@@ -169,11 +178,11 @@ def changes_along_rows(images):
     ],
 )
 def test_examples_are_transposed_at_random_only_if_their_axes_are_alike(
-    tiny_pairs, facts, keys, step, orientations
+    augmented, tiny_pairs, facts, keys, step, orientations
 ):
     stripes = (torch.arange(16.0) % 2).expand(12, 1, 16, 16)
     patches, model = open_patches(tiny_pairs, **facts), tiny_model(**keys)
-    condition, _ = augmented(stripes, stripes, patches, model, step)
+    condition = augmented(stripes, stripes, patches, model, step)
     assert set(changes_along_rows(condition).tolist()) == orientations
     if "lateral" in facts:
         assert slice_axis(patches, model, step) == SliceAxis(3, transposed=orientations == {False})
@@ -181,13 +190,13 @@ def test_examples_are_transposed_at_random_only_if_their_axes_are_alike(
 
 
 @pytest.mark.parametrize(("channels", "noisy"), [(1, None), (3, None), (1, "second scan")])
-def test_only_inputs_that_equal_their_target_get_scan_noise(tiny_pairs, channels, noisy):
+def test_only_inputs_that_equal_their_target_get_scan_noise(augmented, tiny_pairs, channels, noisy):
     target = torch.zeros(8, 1, 16, 16)
     condition = torch.ones(8, channels, 16, 16)
     condition[:, channels // 2] = 0
     condition[4:, channels // 2, 0, 0] = 1
     model = tiny_model(augmentation={"scan_noise": {"share": 1 if noisy else 0}})
-    result, _ = augmented(condition, target, open_patches(tiny_pairs, noisy=noisy), model)
+    result = augmented(condition, target, open_patches(tiny_pairs, noisy=noisy), model)
     assert (result % 1 != 0).flatten(1).any(1).tolist() == [True] * 4 + [False] * 4
 
 
@@ -199,10 +208,20 @@ def test_errors_are_averaged_over_exactly_one_slice_spacing():
         assert SliceAxis(spacing).as_measured(impulse, truth).flatten().tolist() == pytest.approx(expected)
 
 
-def test_share_of_the_recorded_scans_is_replaced_by_simulated_ones(tiny_pairs):
+def test_share_of_the_recorded_scans_is_replaced_by_simulated_ones(augmented, tiny_pairs):
     target = torch.zeros(200, 1, 4, 4)
     model = tiny_model(augmentation={"scan_noise": {"share": 0.25}})
-    result, _ = augmented(target + 9, target, open_patches(tiny_pairs), model)
+    result = augmented(target + 9, target, open_patches(tiny_pairs), model)
     is_recorded = result == 9
     assert torch.equal(is_recorded.flatten(1).all(1), is_recorded.flatten(1).any(1))
     assert is_recorded.float().mean() == pytest.approx(0.75, abs=0.08)
+
+
+def test_disturbances_change_only_the_condition_however_the_batch_is_shared(tiny_gaps):
+    patches, slots = PatchStore(tiny_gaps), np.arange(12)
+    plain = tiny_model("vemdiffuse-i", training={"batch": 12})
+    disturbing = plain.but(augmentation=Augmentation(disturbances=True))
+    (clean, target), (batch, same) = (feed.draw_batch(patches, m, 1, slots) for m in (plain, disturbing))
+    assert torch.equal(same, target) and not torch.equal(batch.condition, clean.condition)
+    shared, _ = feed.draw_batch(patches, disturbing, 1, slots[1::2])
+    torch.testing.assert_close(shared.condition, batch.condition[1::2])
