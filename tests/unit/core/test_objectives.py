@@ -107,14 +107,9 @@ def test_difficulty_is_learned_from_the_errors():
     torch.testing.assert_close(difficulty, math.sqrt(2) * spread, rtol=0.1, atol=0)
 
 
-def test_squared_error_weighs_examples_equally_and_ignores_absent_slices():
-    target = torch.tensor([[2.0, math.nan, math.nan], [1.0, 1.0, 4.0]])[..., None]
-    assert masked_mse(torch.zeros_like(target), target) == (4 + 18 / 3) / 2
-
-
-def test_example_with_one_known_pixel_counts_in_full_and_one_without_adds_nothing():
-    target = torch.tensor([[3.0, math.nan], [math.nan, math.nan]])
-    assert masked_mse(torch.ones_like(target), target) == 4 / 2
+def test_squared_error_weighs_examples_equally_however_many_pixels_are_known():
+    target = torch.tensor([[2.0, math.nan, math.nan], [1.0, 1.0, 4.0], [math.nan] * 3])[..., None]
+    assert masked_mse(torch.zeros_like(target), target).item() == pytest.approx((4 + 18 / 3 + 0) / 3)
 
 
 def test_velocity_leads_back_to_the_clean_image():

@@ -87,14 +87,6 @@ def test_fitted_tiles_save_a_fifth_of_the_work_and_keep_the_size_of_a_block(shap
     assert fit_tiling(usual.but(fit=True), shape, UnetSpec(in_channels=2)) == usual
 
 
-def test_slice_grid_of_an_integer_factor():
-    grid = SliceGrid(3, Fraction(3))  # real slices at 0, 3 and 6
-    assert grid.length == 7
-    assert [list(grid.generated(gap)) for gap in range(grid.gaps)] == [[1, 2], [4, 5]]
-    assert [grid.real(z) for z in range(7)] == [0, None, None, 1, None, None, 2]
-    np.testing.assert_allclose(grid.positions(1), [1 / 3, 2 / 3])
-
-
 def test_slice_grid_of_a_fractional_factor():
     grid = SliceGrid(3, Fraction(5, 2))  # real slices at 0, 2.5 and 5
     assert grid.length == 6

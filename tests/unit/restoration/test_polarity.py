@@ -2,8 +2,8 @@
 
 import numpy as np
 import pytest
+import simulated
 import tifffile
-from awkward import sections
 from helpers import write_volume
 
 import emdiffuse
@@ -11,6 +11,8 @@ from emdiffuse.config import Restoration
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.imaging.polarity import BRIGHT_MEMBRANE_THRESHOLD, membrane_darkness
 from emdiffuse.restoration.planning.planner import make_plan
+
+SECTIONS = simulated.tissue()[:36].reshape(12, 3, 184, 184).mean(1)
 
 
 def darkness(image):
@@ -22,12 +24,12 @@ def restore(slices, model="vemdiffuse", **options):
 
 
 def test_inverting_the_contrast_negates_the_score():
-    assert darkness(sections()[0]) > 0.1
-    assert darkness(255 - sections()[0]) == pytest.approx(-darkness(sections()[0]))
+    assert darkness(SECTIONS[0]) > 0.1
+    assert darkness(255 - SECTIONS[0]) == pytest.approx(-darkness(SECTIONS[0]))
 
 
 def test_plan_counts_the_slices_with_bright_membranes(tmp_path):
-    dataset = write_volume(tmp_path / "a.ome.zarr", np.uint8(255 - sections()[8:, :64, :64]), (30, 10, 10))
+    dataset = write_volume(tmp_path / "a.ome.zarr", np.uint8(255 - SECTIONS[8:, :64, :64]), (30, 10, 10))
     settings = Restoration(dataset="a", model="m")
     plan = make_plan(dataset, model_folder("vemdiffuse"), settings, tmp_path / "out/plan.json")
     assert plan.facts.shown_inverted == 4 and plan.inverts(0)
@@ -43,7 +45,7 @@ def test_noise_edges_and_blank_images_do_not_count_as_bright():
 @pytest.mark.slow
 @pytest.mark.parametrize("options", [{}, {"thickness": 1}, {"uncertainty": True}])
 def test_bright_membranes_give_the_negative_of_dark_ones(options):
-    slices = sections()[8:, :64, :64]
+    slices = SECTIONS[8:, :64, :64]
     dark, bright = restore(slices, **options), restore(255 - slices, **options)
     assert np.std(255 - np.asarray(bright) - dark) < 0.1
     if "uncertainty" in options:
@@ -58,14 +60,14 @@ def test_pale_clefts_between_dark_membranes_do_not_count_as_bright(real_data):
 
 @pytest.mark.slow
 def test_earlier_versions_see_the_contrast_as_it_is():
-    slices = sections()[8:, :64, :64]
+    slices = SECTIONS[8:, :64, :64]
     dark, bright = (np.asarray(restore(each, "vemdiffuse@5")) for each in (slices, 255 - slices))
     assert np.std(255 - bright - dark) > 0.5
 
 
 @pytest.mark.slow
 def test_each_part_of_a_stack_is_judged_by_itself_and_lazy_slices_equal_written_ones(tmp_path, caplog):
-    slices = sections()[8 + np.abs(np.arange(16) % 6 - 3), :64, :64]
+    slices = SECTIONS[8 + np.abs(np.arange(16) % 6 - 3), :64, :64]
     slices[8:] = 255 - slices[8:]
     restored = restore(slices, odd_slices="keep")
     plan = restored.volume.around(0, len(restored))[0]

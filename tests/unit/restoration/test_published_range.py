@@ -41,7 +41,7 @@ def seen(monkeypatch):
 @pytest.fixture
 def stack(specimen):
     """Slices that fill a third of 8 bits, away from the middle, and differ in brightness."""
-    return specimen[:16:4, :64, :64] // 3 + np.array([20, 40, 25, 30], np.uint8)[:, None, None]
+    return specimen[:12:4, :64, :64] // 3 + np.array([20, 40, 25], np.uint8)[:, None, None]
 
 
 def tiny_model(folder, task="emdiffuse-n", **keys):

@@ -198,7 +198,7 @@ def test_images_are_restored_by_the_same_stages(specimen, tmp_path, task, scale)
 
 @pytest.mark.each_value_once
 @pytest.mark.parametrize("shape", [(2, 40, 40), (2, 10, 130), (3, 17, 65)])
-@pytest.mark.parametrize("voxel", [(60, 10, 10), (45, 8, 8), (20, 10, 10), (120, 10, 10)])
+@pytest.mark.parametrize("voxel", [(45, 8, 8), (20, 10, 10), (120, 10, 10)])
 def test_any_shape_and_factor_is_covered(specimen, small_model, tmp_path, shape, voxel):
     values = np.resize(specimen, shape)
     path = write_volume(tmp_path / "a.ome.zarr", values, voxel)

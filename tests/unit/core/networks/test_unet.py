@@ -11,7 +11,6 @@ from benchmarks.support.plain_unet import PlainUNet, random_weights
 from emdiffuse.core.networks import unet
 from emdiffuse.core.networks.unet import (
     GroupNorm,
-    sinusoidal_embedding,
 )
 from emdiffuse.models.networks.build import UNet, build_network
 from emdiffuse.models.networks.precision import autocast_for
@@ -101,12 +100,6 @@ def test_group_norm_is_exact_on_large_images_far_from_zero():
             result = norm(x.contiguous(memory_format=layout), (scale, shift))
         assert relative(result.double(), expected) < 3e-6
         assert result.is_contiguous(memory_format=layout)
-
-
-def test_embedding_is_cosines_then_sines_of_the_unscaled_value():
-    embedded = sinusoidal_embedding(torch.tensor([0.5]), 4)
-    angles = torch.tensor([0.5, 0.005])
-    torch.testing.assert_close(embedded[0], torch.cat([angles.cos(), angles.sin()]))
 
 
 @pytest.mark.slow

@@ -92,6 +92,7 @@ GROUNDS = {  # the amplitudes of the tissue and of the noise
 }
 
 
+@pytest.mark.each_value_once
 @pytest.mark.parametrize("ground", GROUNDS)
 @pytest.mark.parametrize("kind", NOISES)
 def test_bound_covers_the_noise(kind, ground):

@@ -4,8 +4,8 @@ import shutil
 
 import numpy as np
 import pytest
+import simulated
 import tifffile
-from awkward import sections
 
 import emdiffuse
 from emdiffuse.acquisition.acquire import acquire
@@ -18,13 +18,15 @@ from emdiffuse.stores.array import Array
 from emdiffuse.stores.record import cell_statistics
 from emdiffuse.stores.volume import open_volume
 
+SECTIONS = simulated.tissue()[:36].reshape(12, 3, 184, 184).mean(1)
+
 WIDTH, SEAM = 1536, 340
 
 
 def strip(count=5, flicker=0):
     """Return slices whose first tile is noisy, and ends within a cell, and whose last one is dark."""
     random = np.random.default_rng(0)
-    values = np.pad(sections()[:count, :32], ((0, 0), (0, 0), (0, WIDTH - 192)), "reflect")
+    values = np.pad(SECTIONS[:count, :32], ((0, 0), (0, 0), (0, WIDTH - 184)), "reflect")
     values[..., :SEAM] += random.normal(0, 12, (count, 32, SEAM))
     values[..., 1024:] = values[..., 1024:] / 2 + random.normal(0, flicker, (count, 1, 1))
     return values.astype(np.float32)
@@ -78,7 +80,7 @@ def test_planning_reads_no_pixels(store, tmp_path, monkeypatch):
     ],
 )
 def test_planning_for_a_model_of_clean_slices_reads_no_pixels(noise, is_denoised, tmp_path, monkeypatch):
-    values = np.random.default_rng(0).normal(sections()[:3], noise).astype(np.float32)
+    values = np.random.default_rng(0).normal(SECTIONS[:3], noise).astype(np.float32)
     tifffile.imwrite(tmp_path / "a.tif", values, photometric="minisblack")
     acquire(tmp_path / "a.tif", (30, 10, 10), tmp_path / "a.ome.zarr", "a")
     monkeypatch.delattr(Array, "__getitem__")
@@ -93,7 +95,7 @@ def test_planning_for_a_model_of_clean_slices_reads_no_pixels(noise, is_denoised
 @pytest.mark.parametrize("canvas", [(0, 0, 0), (110, 120, 130)])
 def test_planning_knows_the_canvas_from_the_record(model, canvas, tmp_path, monkeypatch):
     values = np.broadcast_to(np.uint8(canvas)[:, None, None], (3, 128, 2048)).copy()
-    values[..., :128] = sections()[:3, :128, :128]
+    values[..., :128] = SECTIONS[:3, :128, :128]
     tifffile.imwrite(tmp_path / "a.tif", values, photometric="minisblack")
     acquire(tmp_path / "a.tif", (30, 10, 10), tmp_path / "a.ome.zarr", "a")
     monkeypatch.delattr(Array, "__getitem__")

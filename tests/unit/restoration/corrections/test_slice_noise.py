@@ -2,6 +2,7 @@
 
 import numpy as np
 import pytest
+import simulated
 import tifffile
 from awkward import KINDS, SPACING, awkward, sections
 from scipy.ndimage import gaussian_filter
@@ -13,6 +14,8 @@ from emdiffuse.models.description import read_description
 from emdiffuse.restoration.corrections import trust
 from emdiffuse.restoration.planning.clean_models import is_too_noisy_for
 from emdiffuse.restoration.running.unfamiliar_noise import warn_if_noisy
+
+SECTIONS = simulated.tissue()[:36].reshape(12, 3, 184, 184).mean(1)
 
 
 def noise_ratio(stack):
@@ -81,7 +84,7 @@ def test_strength_weakens_the_denoising_of_thick_slices_only_once():
 
 def test_detail_that_slices_share_counts_less_than_noise():
     random = np.random.default_rng(0)
-    shared, separate = (sections()[:3] + random.normal(0, 8, (n, 192, 192)) for n in (1, 3))
+    shared, separate = (SECTIONS[:3] + random.normal(0, 8, (n, 184, 184)) for n in (1, 3))
     assert noise_ratio(separate) == pytest.approx(8 / separate[0].std(), rel=0.1)
     assert noise_ratio(shared) < 0.6 * noise_ratio(separate)
 
@@ -191,14 +194,14 @@ def test_denoised_slices_enter_the_result_gradually():
 def test_featureless_regions_do_not_lower_the_noise(shape, level):
     y, x = np.mgrid[:128, :128]
     inside = np.hypot(y - 60, x - 70) < 30 if shape == "vessel" else x + 0.3 * y > 80
-    tissue = sections()[:3, :128, :128]
+    tissue = SECTIONS[:3, :128, :128]
     noise = np.random.default_rng(0).normal(0, 6, tissue.shape)
     plain = noise_ratio(tissue + noise)
     assert 0.9 * plain < noise_ratio(np.where(inside, level, tissue) + noise) < 1.3 * plain
 
 
 def test_noise_along_the_scan_lines_counts_in_full():
-    tissue = sections()[:3]
+    tissue = SECTIONS[:3]
     white = np.random.default_rng(0).normal(0, 8, tissue.shape)
     streaks = gaussian_filter(white, (0, 0, 0.8))
     streaks *= white.std() / streaks.std()

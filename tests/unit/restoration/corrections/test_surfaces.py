@@ -2,6 +2,7 @@
 
 import numpy as np
 import pytest
+import simulated
 import tifffile
 import torch
 from awkward import sections
@@ -13,6 +14,8 @@ from emdiffuse.models.filters import fast_gaussian
 from emdiffuse.restoration.corrections.filled_in import filling_error
 from emdiffuse.restoration.corrections.surfaces import with_measured_brightness
 from emdiffuse.restoration.running import gaps
+
+SECTIONS = simulated.tissue()[:36].reshape(12, 3, 184, 184).mean(1)
 
 
 def noisy(slices, noise):
@@ -96,19 +99,19 @@ def test_map_of_a_denoised_stack_is_higher_in_a_missing_slice():
 
 
 def test_measured_slices_are_not_taken_for_filled_in():
-    slices = torch.from_numpy(noisy(sections()[:3], 12))
+    slices = torch.from_numpy(noisy(SECTIONS[:3], 12))
     assert (filling_error(*slices) > 0).float().mean() < 0.01
 
 
 def test_clean_slice_that_was_filled_in_with_little_smoothing_is_recognised():
-    before, image, after = torch.from_numpy(noisy(sections()[:3, :96, :96], 3))
+    before, image, after = torch.from_numpy(noisy(SECTIONS[:3, :96, :96], 3))
     image[30:60] = fast_gaussian((before + after)[None] / 2, 0.4)[0, 30:60]
     error = filling_error(before, image, after)
     assert (error[40:50] > 0).float().mean() > 0.8 and not error[:20].any()
 
 
 def test_zeros_beside_a_narrow_range_are_padding_and_do_not_change_the_polarity():
-    slices = noisy(sections()[8:, :96, :96], 3)
+    slices = noisy(SECTIONS[8:, :96, :96], 3)
     slices = (30000 + 200 * (slices - slices.mean()) / slices.std()).astype(np.uint16)
     padded = np.pad(slices, ((0, 0), (0, 0), (0, 21)))
     for plane in padded:
@@ -130,7 +133,7 @@ def test_flicker_of_thick_slices_is_also_removed_below_a_factor_of_two(factor, r
 
 
 def test_narrow_gaps_among_wider_ones_cause_no_warning(caplog):
-    slices = sections()[:4, :48, :48]
+    slices = SECTIONS[:4, :48, :48]
     emdiffuse.restore(slices, "vemdiffuse", voxel_size=(22, 10, 10), positions="0,17,42,66")
     assert "trained for" not in caplog.text
     emdiffuse.restore(slices, "vemdiffuse@5", voxel_size=(22, 10, 10), positions="0,17,42,66")

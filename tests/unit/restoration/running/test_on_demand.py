@@ -298,7 +298,7 @@ def test_progress_of_a_large_read_rises_to_the_whole():
     with observe_progress(lambda label, fraction, seconds: fractions.append(fraction)):
         values = volume.read_with_progress("restored", BOX)
     np.testing.assert_array_equal(values, volume.read("restored", BOX))
-    assert fractions == sorted(fractions) and fractions[-1] == 1
+    assert fractions == sorted(fractions) and fractions[0] < fractions[-1] == 1
 
 
 def test_preview_of_a_denoiser_is_the_scan_from_which_nothing_was_removed(image_models):

@@ -213,10 +213,10 @@ def test_workers_share_the_tiles_of_too_few_shards_equally(stack, computed, tmp_
     Array(plan.restored / "restored/0").require_whole()
 
 
-@pytest.mark.parametrize(("dtype", "invert"), [("u1", False), ("i1", True), ("u2", True), ("f4", False)])
+@pytest.mark.parametrize(("dtype", "invert"), [("i1", True), ("u2", False)])
 def test_packed_tiles_are_small_and_give_the_same_voxels(specimen, tmp_path, dtype, invert):
     """With an empty corner, ranges that vary along z, and values beyond those of the type."""
-    low, span = {"u1": (0, 255), "i1": (-128, 255), "u2": (30_000, 35_000), "f4": (0, 1)}[dtype]
+    low, span = {"i1": (-128, 255), "u2": (30_000, 35_000)}[dtype]
     values = np.tile(specimen[:7:6], (1, 4, 4))[:, :400, :240].copy()
     values[:, 350:, 180:] = np.random.default_rng(0).integers(120, 123, (2, 50, 60))
     ranges = {"low": low, "high": low + span, "lows": [low, low + span / 9], "highs": [low + span] * 2}

@@ -215,13 +215,13 @@ def test_restored_voxels_fade_out_without_a_step(tmp_path):
     assert along_z <= 60 / 4 and max(lateral) <= 60 / 20 + 1
 
 
-def test_changed_mask_gives_another_plan(corner, tmp_path):
+def test_changed_mask_gives_another_plan(dataset, tmp_path):
     hashes = []
     for columns in (4, 4, 5):
-        mask = np.zeros((6, 32), np.uint8)
+        mask = np.zeros((25, 21), np.uint8)
         mask[:, :columns] = len(hashes) + 1
         tifffile.imwrite(tmp_path / "mask.tif", mask)
-        plan = planned(corner, LINEAR, tmp_path, tmp_path / "mask.tif", **MEAN)
+        plan = planned(dataset, LINEAR, tmp_path, tmp_path / "mask.tif", **MEAN)
         hashes.append(plan.hash)
     assert hashes[0] == hashes[1] != hashes[2]
     plan.tissue_file.write_bytes(b"")

@@ -2,8 +2,8 @@
 
 import numpy as np
 import pytest
+import simulated
 import torch
-from awkward import sections
 from scipy.ndimage import gaussian_filter1d
 
 import emdiffuse
@@ -11,9 +11,11 @@ from emdiffuse.core.batch import Batch
 from emdiffuse.imaging.noise import is_scanned_along_columns
 from emdiffuse.restoration.running.views import NetworkView, restore_in_views
 
+SECTIONS = simulated.tissue()[:36].reshape(12, 3, 184, 184).mean(1)
+
 
 def scanned_along_rows():
-    slices = sections()[8:, :64, :96]
+    slices = SECTIONS[8:, :64, :96]
     noise = gaussian_filter1d(np.random.default_rng(0).normal(size=slices.shape), 0.6)
     return (slices + 10 * noise / noise.std()).astype(np.float32)
 

@@ -121,13 +121,12 @@ def test_only_the_seams_of_a_strip_keep_their_exact_values():
 
 
 @pytest.mark.parametrize(("dtype", "trust"), [(np.float32, None), (np.uint8, 0.5)])
-def test_values_that_are_not_simply_rounded_are_not_packed(dtype, trust):
+def test_strip_keeps_the_exact_values_if_these_are_not_simply_rounded(dtype, trust):
     volume = volume_of(RESULT[::4].astype(dtype))
     plan = plan_for(volume, trust=trust)
-    assert set(strips.pack_strip(plan, volume, TILES[0], windowed(plan, RESULT, TILES[0]))) == {
-        "corner",
-        "values",
-    }
+    part = windowed(plan, RESULT + 0.25, TILES[1])
+    box, values = strips.unpack_strip(plan, strips.pack_strip(plan, volume, TILES[1], part), CPU)
+    assert box == part.box and values.equal(part.values)
 
 
 @pytest.fixture
