@@ -1,8 +1,10 @@
 """The command line: a user's mistake gives one line and exit code 1; published weights can be imported."""
 
+import errno
 import json
 import logging
 import os
+import signal
 import subprocess
 import sys
 import threading
@@ -90,6 +92,7 @@ def test_help_of_enhance_begins_with_examples_and_basic_options():
     text = CliRunner().invoke(app, ["enhance", "--help"]).output
     assert text.splitlines()[0].endswith("enhance INPUT [OUTPUT] [OPTIONS]")
     assert text.index("emdiffuse enhance scan.png") < text.index("--model MODEL") < text.index("--help-all")
+    assert "INPUT" in text.partition("Arguments")[2]
     assert "--crop" not in text and "--crop" in CliRunner().invoke(app, ["enhance", "--help-all"]).output
 
 
@@ -145,3 +148,20 @@ def test_settings_may_come_from_a_file(emdiffuse, tmp_path):
     (tmp_path / "a.yaml").write_text("sauce: no.tif")
     _, errors = emdiffuse("acquire", "a", tmp_path / "out", "--settings", f"@{tmp_path / 'a.yaml'}")
     assert "datasets.a: sauce" in errors
+
+
+def test_stop_by_sigterm_says_how_to_go_on_and_keeps_its_exit_code(emdiffuse, monkeypatch):
+    monkeypatch.setattr("builtins.print", lambda *_, **__: sys.exit(128 + signal.SIGTERM))
+    code, errors = emdiffuse("models")
+    assert code == 128 + signal.SIGTERM and "same command again" in errors
+
+
+def test_full_disk_in_the_thread_of_a_library_is_reported_without_a_traceback(emdiffuse, caplog):
+    def write():
+        raise OSError(errno.ENOSPC, "No space left on device", "curves")
+
+    emdiffuse("--version")  # which installs the handler
+    thread = threading.Thread(target=write)
+    thread.start()
+    thread.join()
+    assert "curves" in caplog.text

@@ -104,17 +104,17 @@ def test_each_option_of_enhance_acts_or_is_named(kind, enhance):
     assert not wrong
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("command", "option"),
     [
         ("export a.tif b.mrc", "--factor 6"),
         ("export a.tif b.mrc", "--license CC0-1.0"),
-        ("align a.tif b.json --method shift", "--scale 2"),
-        ("align a.tif b.json --method shift", "--weights shipped"),
+        pytest.param("align a.tif b.json --method shift", "--scale 2", marks=pytest.mark.slow),
+        pytest.param("align a.tif b.json --method shift", "--weights shipped", marks=pytest.mark.slow),
         ("view a.tif", "--samples 2"),
+        ("view a.tif --model linear --factor 2 --thickness 1 --napari", "--host localhost"),
         ("view a.tif --napari", "--port 8000"),
-        ("enhance a.tif --dry-run", "--even"),
+        pytest.param("enhance a.tif --dry-run", "--even", marks=pytest.mark.slow),
         ("init made --raw a.tif --images", "--thickness 1"),
     ],
 )

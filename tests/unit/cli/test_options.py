@@ -59,7 +59,9 @@ def test_export_counts_a_voxel_size_in_pixels_on_request(specimen):
 
 def test_export_scales_the_given_range_to_the_given_bits():
     tifffile.imwrite("a.tif", np.tile(np.uint16([900, 1000, 1200, 2000, 2100]), (4, 1)))
-    run("export", "a.tif", "b.tif", "--bits", 8, "--range", "1000,2000", "--crop", "y=0:2")
+    run(
+        "export", "a.tif", "b.tif", "--format", "TIFF", "--bits", 8, "--range", "1000,2000", "--crop", "y=0:2"
+    )
     np.testing.assert_array_equal(
         tifffile.imread("b.tif"), np.uint8([[0, 0, 255 / 5, 255, 255]] * 2), strict=True
     )

@@ -7,10 +7,13 @@ import numpy as np
 import pytest
 import simulated
 import tifffile
+from helpers import write_volume
+from learning import tiny_model
 from project_stages import run, run_stages
 
 import emdiffuse
-from emdiffuse.runtime.errors import ConfigError, StoreError
+from emdiffuse.models.description import read_description
+from emdiffuse.runtime.errors import ConfigError, EmdiffuseError, StoreError
 
 DATASET = json.dumps({"source": "a.tif", "voxel_size": {"z": 10, "y": 10, "x": 10}, "auto_correct": False})
 RESTORATION = "{dataset: thin, model: linear}"
@@ -53,7 +56,7 @@ def test_workers_convert_thin_out_and_restore_a_volume(volume):
     assert "linear" in Path("scores.json").read_text(encoding="utf-8")
 
 
-def test_thick_slices_are_means_of_the_thin_ones(volume):
+def test_derived_volumes_have_thicker_slices_or_larger_pixels(volume):
     run("acquire", "a", "a.ome.zarr", "--settings", DATASET)
     run("keep-every", "a.ome.zarr", 3, "thick", "thick.ome.zarr", "--thickness", 1)
     thick = emdiffuse.open("thick.ome.zarr")
@@ -70,6 +73,12 @@ def test_thick_slices_are_means_of_the_thin_ones(volume):
         "{dataset: a, every: 2, bin: 2}",
     )
     assert emdiffuse.open("coarse.ome.zarr").shape == (4, 16, 16)
+
+
+def test_stage_does_not_replace_its_own_input(volume):
+    run("acquire", "a", "a.ome.zarr", "--settings", DATASET)
+    with pytest.raises(EmdiffuseError, match="input"):
+        run("acquire", "a", "a.ome.zarr", "--settings", DATASET.replace("a.tif", "a.ome.zarr"))
 
 
 def test_stages_of_a_project_give_the_voxels_of_enhance(specimen, volume):
@@ -122,3 +131,24 @@ def test_obsolete_option_is_accepted_with_a_warning(volume):
 def test_stage_refuses_what_it_cannot_do(words, settings, problem, volume):
     with pytest.raises(ConfigError, match=problem):
         run(*words.split(), "--settings", settings)
+
+
+def test_workers_align_slices_in_three_phases(specimen, volume):
+    slices = specimen[:4, :96, :96].copy()
+    slices[2] = np.roll(slices[2], 7, axis=1)
+    write_volume(Path("a.ome.zarr"), slices, (10, 10, 10), stage="acquire")
+    settings = ["--settings", "{method: shift}"]
+    run_shared("move-slices", "a.ome.zarr", "b.ome.zarr", *settings, "--measure")
+    run("move-slices", "a.ome.zarr", "b.ome.zarr", *settings)
+    run_shared("move-slices", "a.ome.zarr", "b.ome.zarr", *settings)
+    run("register", "a.ome.zarr", "b.ome.zarr", "b.quality.json", "b.png", *settings)
+    assert np.corrcoef(emdiffuse.open("b.ome.zarr")[2].ravel(), specimen[2, :96, :96].ravel())[0, 1] > 0.8
+
+
+def test_model_is_trained_on_the_patches_of_a_volume(specimen, volume):
+    write_volume(Path("a.ome.zarr"), specimen[:40, :24, :24], (10, 10, 10))
+    settings = ["--settings", tiny_model("vemdiffuse-i", training={"steps": 1}).canonical()]
+    run("patches", "a.ome.zarr", "--out", "patches.zarr", *settings)
+    run("train", "patches.zarr/zarr.json", "mine", "experiment", *settings, "--device", "cpu")
+    trained = read_description(Path("experiment/best"))
+    assert (trained.name, trained.task) == ("mine", "vemdiffuse-i")

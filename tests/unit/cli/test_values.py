@@ -109,6 +109,7 @@ def test_spaces_between_thousands_are_dropped_only_from_numbers(words):
         (parse_factor, "1/2", Fraction(1, 2)),
         (parse_roles, "fast/, slow", ("fast", "slow")),
         (parse_worker_slot, "1-of-1", (1, 1)),
+        (parse_range, "-5,5", (-5, 5)),
         (parse_batch, "1", 1),
         (parse_batch, "auto", None),
     ],
@@ -124,6 +125,7 @@ def test_value_is_parsed(parse, text, value):
         (parse_roles, ["fast", "fast,fast"]),
         (parse_worker_slot, ["0-of-2", "3-of-2", "1-of-x"]),
         (parse_batch, ["0", "x"]),
+        (parse_range, ["5,5", "5"]),
     ],
 )
 def test_value_beyond_the_limits_is_refused(parse, texts):

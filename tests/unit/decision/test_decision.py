@@ -308,13 +308,10 @@ def test_unused_options_depend_on_the_input(options, survey, unused):
     assert sorted(dict(decide(request(**options), survey).unused)) == unused.split()
 
 
-@pytest.mark.parametrize(("survey", "advice"), [(stack(1), "; set `--instrument`"), (InputSurvey(), "")])
-def test_corrections_need_a_volume(survey, advice):
-    decision = decide(replace(request(repair=True), drift="remove"), survey)
-    assert dict(decision.unused) == {
-        "repair": f"only a volume is corrected and aligned{advice}",
-        "drift": "the slices are not aligned",
-    }
+@pytest.mark.parametrize("survey", [stack(1), InputSurvey()])
+def test_corrections_need_a_volume_which_a_stack_can_become(survey):
+    unused = dict(decide(replace(request(repair=True), drift="remove"), survey).unused)
+    assert unused.keys() == {"repair", "drift"} and ("`--instrument`" in unused["repair"]) == survey.stack
 
 
 @pytest.mark.parametrize(

@@ -171,6 +171,10 @@ def test_cubic_voxels_have_gaps_if_the_store_records_some(facts, decide):
     assert decide(5, facts=facts).model == "v"
 
 
+def test_steps_give_the_lengths_of_the_store(decide):
+    assert "5 nm slices from 40 nm slices" in decide(40).steps[-1]
+
+
 @pytest.mark.parametrize(
     ("depth", "frames", "is_stack"), [(2, False, True), (1, False, False), (2, True, False)]
 )

@@ -16,7 +16,7 @@ from emdiffuse.models.importing import have_same_weights
 def test_last_words_are_the_verdict_on_the_own_stack(
     specimen, small_model, tmp_path, monkeypatch, caplog, wins
 ):
-    tifffile.imwrite(tmp_path / "thin.tif", specimen[:17:4, :72, :48], photometric="minisblack")
+    tifffile.imwrite(tmp_path / "thin.tif", specimen[:13:4, :72, :48], photometric="minisblack")
     good, poor = model_folder("vemdiffuse"), small_model
     start, trained = (poor, good) if wins else (good, poor)
     train_briefly(monkeypatch)
@@ -28,3 +28,14 @@ def test_last_words_are_the_verdict_on_the_own_stack(
     verdict = caplog.messages[-1]
     assert "thin.tif" in verdict and ("dB better" if wins else "dB worse") in verdict
     assert ("use it with `--model" in verdict) == wins
+
+
+def test_denoiser_that_learned_from_degraded_copies_is_dropped_if_it_loses_on_the_clean_images(
+    specimen, image_models, tmp_path, monkeypatch
+):
+    tifffile.imwrite(tmp_path / "clean.tif", specimen[0, :160, :96])
+    train_briefly(monkeypatch)
+    skip_training(monkeypatch, result=image_models / "emdiffuse-n")
+    adapt(tmp_path / "clean.tif", tmp_path / "mine", Enhancement(model_folder("emdiffuse-n")), 0.1)
+    assert have_same_weights(tmp_path / "mine", model_folder("emdiffuse-n"))
+    assert "(clean.tif)" in (tmp_path / "mine/README.md").read_text(encoding="utf-8")

@@ -9,7 +9,7 @@ import simulated
 
 import emdiffuse
 from emdiffuse.config.shipped import model_folder
-from emdiffuse.enhance.check import negative
+from emdiffuse.enhance.check import negative, restored_slices
 from emdiffuse.evaluation.checks.denoising import NoiseCheck
 from emdiffuse.evaluation.checks.enlargement import EnlargementCheck
 from emdiffuse.evaluation.checks.gaps import GapCheck
@@ -24,10 +24,14 @@ def noisy(seed):
     return simulated.with_noise(IMAGE, 20, seed)
 
 
-def test_only_slices_between_two_measured_ones_are_left_out():
+@pytest.mark.parametrize("is_large", [False, True])
+def test_only_slices_between_two_measured_ones_are_left_out(is_large, monkeypatch, caplog):
+    caplog.set_level("INFO", "emdiffuse")
+    monkeypatch.setattr("emdiffuse.enhance.check.MAX_SCREENED_VOXELS", 0 if is_large else STACK.size)
     result = emdiffuse.check(STACK, "linear", voxel_size=(30, 10, 10), without=[2])
     assert isinstance(result, GapCheck) and (result.factor, result.pixel_size) == (3, 10)
     assert {region.window.z for region in result.compared} == {4, 5}
+    assert caplog.text.count("Name your instrument") == 1
 
 
 def test_denoiser_is_tested_against_a_second_scan_and_knows_no_pixel_size():
@@ -66,6 +70,7 @@ def test_side_view_is_the_restoration_at_the_real_spacing():
     result = emdiffuse.check(stack, "linear", **keys)
     middle_row = emdiffuse.restore(stack, "linear", **keys)[:, 24]
     np.testing.assert_array_equal(result.side["restored"], middle_row)
+    np.testing.assert_array_equal(result.side["input"], stack[:, 24].repeat(3, 0))
     assert result.section is not None and not result.wiped and result.shipped is None
 
 
@@ -113,3 +118,11 @@ def test_close_slices_promise_a_gain_from_their_neighbours():
     assert result.gains["gaussian_3d"] > result.gains["gaussian_2d"]
     assert result.noise == pytest.approx(30, rel=0.2)
     assert not result.adaptable, "five slices are too few to hold some out"
+
+
+def test_network_sees_inverted_data_with_the_usual_contrast():
+    images, decision = noisy(1)[None, :32, :32], emdiffuse.restore(IMAGE).decision
+    usual = restored_slices(images, decision, slice(0, 1), invert=False)
+    np.testing.assert_array_equal(
+        restored_slices(255 - images, decision, slice(0, 1), invert=True), 255 - usual
+    )

@@ -6,11 +6,13 @@ from pathlib import Path
 
 import numpy as np
 import pytest
+import simulated
 import tifffile
 from blank_figures import draw_empty_figure
 from helpers import write_volume
 
 from emdiffuse.config import Restoration
+from emdiffuse.config.reading import Reading
 from emdiffuse.config.shipped import model_folder, model_ref
 from emdiffuse.enhance import check_files
 from emdiffuse.enhance.results import is_result
@@ -50,9 +52,10 @@ def run(tmp_path, monkeypatch):
 
     monkeypatch.setattr(check_files, "check", lambda restored, second_scan: Result())
 
-    def run(*sources, **options):
+    def run(*sources, frames=False, **options):
         answers = []
-        check_files.check_files(sources, Enhancement(model_ref("emdiffuse-n")), answers.append, **options)
+        settings = Enhancement(model_ref("emdiffuse-n"), reading=Reading(frames=frames))
+        check_files.check_files(sources, settings, answers.append, **options)
         return answers
 
     return run
@@ -80,9 +83,23 @@ def test_outputs_of_other_content_under_the_same_name_are_kept(run):
     assert sorted(path.suffix for path in Path().glob("*earlier*")) == [".json", ".png"]
 
 
-def test_several_files_get_one_picture_each(run):
-    expected = [f"It helps.\nPicture: {Path('out', name)}.check.png\n" for name in "ab"]
-    assert run("a.tif", "b.tif", out=Path("out")) == expected
+def test_several_files_get_one_picture_each_in_the_same_subfolders(run):
+    for seed, folder in enumerate(("in/control", "in/treated")):
+        Path(folder).mkdir(parents=True)
+        save_scan(f"{folder}/a.tif", seed)
+    answers = run("in/control/a.tif", "in/treated/a.tif", out=Path("out"), figures=Path("numbers"))
+    for folder, answer in zip(("control", "treated"), answers, strict=True):
+        picture = Path("out", folder, "a.check.png")
+        assert (
+            str(picture) in answer and picture.exists() and Path("numbers", folder, "a.check.json").exists()
+        )
+
+
+def test_frames_are_checked_together_under_the_name_of_the_first(run, specimen):
+    for seed, name in enumerate(("a.tif", "b.tif")):
+        tifffile.imwrite(name, simulated.with_noise(specimen[0, :64, :64], 8, seed))
+    (answer,) = run("a.tif", "b.tif", frames=True)
+    assert answer.endswith("a.check.png")
 
 
 @pytest.mark.parametrize(

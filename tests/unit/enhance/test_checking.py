@@ -113,16 +113,6 @@ def test_renamed_copy_of_a_model_ties_with_the_shipped_one(name, factor, specime
 
 
 @pytest.mark.slow
-def test_side_view_is_the_restoration_at_the_real_spacing(thin):
-    part = thin[:4, :48, :64]
-    result = emdiffuse.check(part, "vemdiffuse", voxel_size=(60, 10, 10), thickness=1)
-    restored = emdiffuse.restore(part, "vemdiffuse", voxel_size=(60, 10, 10), thickness=1)
-    assert list(result.side) == ["input", result.baseline, "restored"] and result.pixel_size == 10
-    np.testing.assert_array_equal(result.side["input"], part[:, 24].repeat(6, 0))
-    np.testing.assert_array_equal(result.side["restored"], restored[:, 24])
-
-
-@pytest.mark.slow
 def test_damaged_slice_is_named(real_thin):
     damaged = real_thin.copy()
     damaged[5] = damaged[5, ::-1]
@@ -278,7 +268,7 @@ def test_noise_that_remains_is_reported(scan):
     assert weak.weakening == pytest.approx(0.1 * full.weakening)
 
 
-@pytest.mark.parametrize("sigma", marked([0.6, 0.8, 1.1, 1.5, 2.5], 2))
+@pytest.mark.parametrize("sigma", marked([0.6, 0.8, 1.1, 1.5, 2.5], 3))
 def test_no_gaussian_is_better_than_a_gaussian(scan, sigma):
     assert checked(scan, lambda image: gaussian_filter(image, sigma)).outcome in ("same", "worse")
 

@@ -128,7 +128,8 @@ def test_equal_weights_are_used_only_with_equal_steps(neighbours, specimen):
 
 def test_denoiser_before_the_filling_of_gaps_is_tested_alone(specimen, image_models):
     denoiser = image_models / "emdiffuse-n"
-    decision = Restored.of(specimen[:9:4], "vemdiffuse", factor=4, denoiser=denoiser).decision
-    [step] = relevant_steps(model_in_folder(denoiser), decision).steps
-    assert step.slices == "all"
+    decision = Restored.of(specimen[:9:4], "vemdiffuse", factor=2, denoiser=denoiser, strength=0.5).decision
+    alone = relevant_steps(model_in_folder(denoiser), decision)
+    assert [step.slices for step in alone.steps] == ["all"]
+    assert (alone.sampler.neighbours, alone.sampler.strength) == (True, 0.5)
     assert relevant_steps(decision.model, decision).steps == decision.steps

@@ -69,9 +69,19 @@ def test_factor_comes_from_the_file_or_is_required(specimen, small_model, tmp_pa
     assert facts.kind == "imagej" and open_source(tmp_path / "out.tif").voxel_size == pytest.approx((8, 8, 8))
 
 
-@pytest.mark.parametrize(("task", "scale"), [("emdiffuse-n", 1), ("emdiffuse-r", 2)])
-@pytest.mark.parametrize("kind", ["plain", "imagej", "ome"])
-def test_image_metadata_are_preserved(specimen, image_models, tmp_path, task, scale, kind):
+@pytest.mark.parametrize(
+    ("kind", "scale"),
+    [
+        ("plain", 1),
+        ("plain", 2),
+        ("imagej", 1),
+        ("ome", 2),
+        pytest.param("imagej", 2, marks=pytest.mark.exhaustive),
+        pytest.param("ome", 1, marks=pytest.mark.exhaustive),
+    ],
+)
+def test_image_metadata_are_preserved(specimen, image_models, tmp_path, kind, scale):
+    task = "emdiffuse-n" if scale == 1 else "emdiffuse-r"
     raw = tmp_path / "raw.tif"
     image = specimen[0, :40, :56].astype(np.uint16) * 100
     options = {

@@ -9,6 +9,7 @@ import simulated
 import tifffile
 from helpers import snapshot
 
+import emdiffuse
 from emdiffuse.config import Sampler
 from emdiffuse.config.reading import Reading
 from emdiffuse.config.shipped import model_ref
@@ -70,6 +71,15 @@ def test_paths_give_one_result(paths, out, settings, source, output):
 def test_paths_give_a_folder_of_results(paths, out, settings, count):
     job = assign_paths(paths.split(), out and Path(out), settings, plain=True)
     assert (len(job.datasets), job.folder) == (count, Path("new"))
+
+
+def test_earlier_result_is_the_output_after_a_stack_of_frames_but_ambiguous_after_single_frames():
+    emdiffuse.restore("stack.tif", "linear", factor=2).save("old.tif")
+    assert assign_paths(["stack.tif", "old.tif"], None, FRAMES, True) == SingleJob(
+        "stack.tif", Path("old.tif")
+    )
+    with pytest.raises(ConfigError, match=r"old\.tif: .*--out"):
+        assign_paths(["series/s0.tif", "series/s1.tif", "old.tif"], None, FRAMES, True)
 
 
 @pytest.mark.parametrize(("output", "plain"), [("new.tif", True), ("new", False)])

@@ -12,8 +12,8 @@ from emdiffuse.config.reading import Reading
 from emdiffuse.config.shipped import model_ref
 from emdiffuse.enhance import inputs
 from emdiffuse.enhance.inputs import OpenedInput
-from emdiffuse.enhance.settings import Enhancement
-from emdiffuse.runtime.errors import ConfigError, DataError
+from emdiffuse.enhance.settings import Enhancement, with_settings
+from emdiffuse.runtime.errors import ConfigError, DataError, EmdiffuseError
 from emdiffuse.runtime.journal import NO_JOURNAL
 
 VALUES = np.random.default_rng(0).integers(0, 255, (5, 8, 9), np.uint8)
@@ -104,10 +104,14 @@ def test_only_an_array_is_placed(file):
     ]
 
 
-def test_mask_counts_as_an_input(file, tmp_path):
+def test_mask_counts_as_an_input_and_must_fit(file, tmp_path):
     tifffile.imwrite(tmp_path / "mask.tif", np.ones_like(VALUES))
     data = OpenedInput(file, replace(FILLING, tissue_mask=str(tmp_path / "mask.tif")))
     assert {file, tmp_path / "mask.tif"} <= set(data.inputs)
+
+    tifffile.imwrite(tmp_path / "mask.tif", np.ones((5, 80, 9), np.uint8))
+    with pytest.raises(EmdiffuseError, match=r"mask\.tif"):
+        OpenedInput(file, data.settings)
 
 
 def test_displacement_is_measured_only_in_files_that_nothing_aligns(specimen, tmp_path):
@@ -124,3 +128,13 @@ def test_segmentation_is_warned_of_before_its_values_are_mixed(tmp_path, caplog)
     tifffile.imwrite(tmp_path / "cells.tif", labels, photometric="minisblack")
     OpenedInput(tmp_path / "cells.tif", FILLING)
     assert "looks like a segmentation" in caplog.text
+
+
+def test_instrument_aligns_slices_once_their_pixels_are_square(specimen):
+    tissue = specimen[:4, :96, :96]
+    slices = tissue[:, ::2].copy()
+    slices[2] = np.roll(slices[2], 7, axis=1)
+    keys = {"instrument": "serial-sections", "voxel_size": (20, 20, 10), "square_pixels": True}
+    data = OpenedInput(slices, with_settings(FILLING, keys))
+    assert (data.source.shape, data.source_size) == (tissue.shape, (20, 10, 10))
+    assert np.corrcoef(data.source.read(2, 3).ravel(), tissue[2].ravel())[0, 1] > 0.8

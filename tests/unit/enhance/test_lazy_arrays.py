@@ -6,6 +6,7 @@ from dataclasses import replace
 
 import numpy as np
 import pytest
+from matplotlib.figure import Figure
 from numpy.testing import assert_array_equal
 from PIL import Image
 
@@ -86,8 +87,8 @@ def test_scan_describes_itself(values, voxel_size, description):
 
 
 def test_opening_names_only_the_settings_that_it_ignores(caplog):
-    emdiffuse.open(VALUES, align=True, repair=False, thickness=None, axes="zyx")
-    assert [text.split()[0] for text in caplog.messages] == ["`align`"]
+    emdiffuse.open(VALUES, align=True, without=[2], repair=False, thickness=None, axes="zyx")
+    assert [text.split()[0] for text in caplog.messages] == ["`align`", "`without`"]
 
 
 def test_result_is_checked_as_it_is_or_with_its_own_model_and_new_settings(monkeypatch):
@@ -143,3 +144,20 @@ def test_scan_and_its_restoration_survive_pickling(values):
         again = pickle.loads(pickle.dumps(array))
         assert again.voxel_size == array.voxel_size and again.voxel_size is not None
         assert_array_equal(again[...], array[...], strict=True)
+
+
+def test_picture_for_notebooks_shows_a_new_slice_beside_the_nearest_measured_one(monkeypatch):
+    panels = []
+    monkeypatch.setattr(Figure, "savefig", lambda figure, *_, **__: panels.extend(figure.axes))
+    restored = emdiffuse.restore(VALUES[:3], "linear", factor=3)
+    restored._repr_png_()
+    scan, result = (panel.images[0] for panel in panels)
+    (z,) = (z for z in range(len(restored)) if np.array_equal(result.get_array(), restored[z]))
+    assert z % 3 and scan.get_clim() == result.get_clim()
+    assert_array_equal(scan.get_array(), VALUES[round(z / 3)])
+
+
+def test_large_labels_are_opened_without_rounding(tmp_path):
+    labels = 2**40 + VALUES[:, :4, :4].astype(np.uint64).repeat(16, 1).repeat(16, 2)
+    np.save(tmp_path / "cells.npy", labels)
+    assert_array_equal(emdiffuse.open(tmp_path / "cells.npy")[:], labels, strict=True)

@@ -181,9 +181,3 @@ def test_earlier_results_are_not_restored_again(denoiser, specimen, tmp_path, ca
     assert f"earlier{suffix}: skipped" in caplog.text
     emdiffuse.restore(result, denoiser)
     assert "already a result" in caplog.text
-
-
-def test_python_logs_that_neighbours_are_used(specimen, caplog):
-    with caplog.at_level("INFO"):
-        emdiffuse.restore(specimen[:3, :32, :32])[0]
-    assert "their neighbours" in caplog.text

@@ -55,3 +55,9 @@ def test_file_of_the_user_stops_the_series_before_any_slice_is_written():
 def test_slices_keep_their_names_only_if_none_is_added():
     assert keeps_slices(open_series("in", PATHS, SETTINGS))
     assert not keeps_slices(open_series("in", PATHS, Enhancement(model_ref("linear"), factor=3)))
+
+
+def test_dry_run_refuses_a_folder_that_cannot_be_made():
+    Path("out").touch()
+    with pytest.raises(OutputError, match="in the way"):
+        enhance_series(open_series("in", PATHS, SETTINGS), PATHS, Path("stack.tif"), None, dry_run=True)

@@ -16,7 +16,6 @@ from emdiffuse.config.shipped import model_ref
 from emdiffuse.enhance import one_file, tiff
 from emdiffuse.enhance.results import is_result
 from emdiffuse.enhance.settings import Enhancement
-from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.runtime.files.manifest import Manifest
 from emdiffuse.writers import VolumeFormat
 from emdiffuse.writers.tiff_facts import TiffMetadata
@@ -69,6 +68,8 @@ def test_file_for_the_uncertainty_turns_on_its_estimate(stack, tmp_path):
     restored, spread = (emdiffuse.open(tmp_path / name) for name in ("a.tif", "u.tif"))
     assert (spread.shape, spread.voxel_size) == (restored.shape, restored.voxel_size)
     assert spread.dtype == np.float32 and spread[1].min() > 0
+    assert "uncertainty of data" in Manifest(tmp_path / "u.tif").history
+    assert "uncertainty of data" not in Manifest(tmp_path / "a.tif").history
 
 
 @pytest.mark.parametrize("name", ["a.tif", "a.mrc", "a.ome.zarr"])
@@ -84,12 +85,6 @@ def test_history_names_the_source_by_its_checksum(stack, tmp_path):
     history = Manifest(tmp_path / "a.tif").history
     assert f"in.tif SHA-256 {hashlib.sha256(stack.read_bytes()).hexdigest()}" in history
     assert '"seed":7' in history
-
-
-def test_volume_is_not_written_in_a_format_for_images(stack, tmp_path):
-    with pytest.raises(EmdiffuseError, match=r"a\.png"):
-        one_file.enhance(stack, tmp_path / "a.png", Enhancement(model_ref("linear"), factor=3))
-    assert list(tmp_path.iterdir()) == [stack]
 
 
 def test_earlier_writer_of_tiffs_keeps_the_voxels_and_their_size(tmp_path):

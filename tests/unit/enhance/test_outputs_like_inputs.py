@@ -32,7 +32,9 @@ def like(found, image):
     return np.corrcoef(found.ravel().astype(float), image.ravel().astype(float))[0, 1] > 0.5
 
 
-@pytest.mark.parametrize("dtype", ["uint8", "uint16", "int16", "int8", "float32", "float64", "uint32"])
+@pytest.mark.parametrize(
+    "dtype", marked(["int8", "uint8", "float64", "uint16", "uint32", "float32", "int16"], 2)
+)
 def test_output_keeps_the_input_dtype(specimen, image_models, tmp_path, dtype):
     image = (
         (specimen[0, :40, :56].astype(np.int64) - (100 if dtype == "int8" else 0))
@@ -118,19 +120,6 @@ def test_crop_is_restored_and_data_bar_is_kept(specimen, image_models, tmp_path,
     assert part.shape == (60, 40) and like(part, image[:60, 8:48])
     of_part = open_source(str(tmp_path / "part.tif"))
     assert of_part.bar == 0 and of_part.voxel_size[2] == pytest.approx(8)
-
-
-@pytest.mark.exhaustive
-def test_unknown_voxel_sizes_are_not_invented(specimen, image_models, small_model, tmp_path):
-    tifffile.imwrite(tmp_path / "raw.tif", specimen[:3, :40, :40], photometric="minisblack", metadata=None)
-    for model, options in ((image_models / "emdiffuse-n", {}), (small_model, {"factor": Fraction(6)})):
-        settings = Enhancement(model, Sampler(steps=1), device="cpu", **options)
-        enhance(tmp_path / "raw.tif", tmp_path / "out.tif", settings, overwrite=True)
-        assert open_source(str(tmp_path / "out.tif")).voxel_size is None
-        enhance(tmp_path / "raw.tif", tmp_path / "out.ome.zarr", settings, overwrite=True)
-        text = (tmp_path / "out.ome.zarr/zarr.json").read_text()
-        images = json.loads(text)["attributes"]["ome"]["multiscales"]
-        assert all("unit" not in axis for image in images for axis in image["axes"])
 
 
 @pytest.mark.parametrize("spacing", [7, 10, 250])

@@ -6,6 +6,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 import tifffile
+from exhaustive import marked
 from helpers import snapshot
 from typer.testing import CliRunner
 
@@ -128,7 +129,7 @@ def test_result_of_an_array_is_replaced_only_by_that_of_equal_values(specimen, t
     save(specimen[3:6], overwrite=True)
 
 
-@pytest.mark.parametrize("suffix", [".tif", ".png", ".mrc", ".h5"])
+@pytest.mark.parametrize("suffix", marked([".png", ".tif", ".h5", ".mrc"], 2))
 def test_provenance_is_read_from_every_kind_of_file(run, suffix):
     run(f"enhance day1/scan_0.tif a{suffix}")
     assert "\nsources: scan_0.tif SHA-256 " in run(f"provenance a{suffix}")

@@ -68,10 +68,11 @@ def test_layer_is_restored_from_its_file_until_it_is_edited_or_moved(opened):
 
 def test_plain_layer_gets_the_voxel_size_of_its_file_unless_it_has_one(viewer, opened):
     plain, scaled = (viewer.add_image(SLICES, metadata=opened.metadata, scale=(z, 1, 1)) for z in (1, 2))
-    for layer in (plain, scaled):
+    moved = viewer.add_image(SLICES, metadata=opened.metadata, translate=(0, 0, 5))
+    for layer in (plain, scaled, moved):
         inputs.adopt_file_voxel_size(viewer, layer)
     assert inputs.geometry_in_nanometers(plain)[0] == pytest.approx([30, 10, 10])
-    assert scaled.scale.tolist() == [2, 1, 1]
+    assert (scaled.scale.tolist(), moved.scale.tolist()) == ([2, 1, 1], [1, 1, 1])
 
 
 def test_lazy_layer_is_restored_from_its_file_unless_it_shows_other_voxels(viewer, opened):

@@ -50,7 +50,9 @@ def test_denoiser_adds_a_hidden_layer_with_what_it_removed(viewer):
 def test_crop_stays_lazy_until_a_slice_is_chosen(viewer, monkeypatch):
     monkeypatch.setattr(layers, "READ_TIMEOUT", 60)
     restored = restore_layer(viewer.add_image(SLICES, scale=(3, 1, 1)), model="linear")
-    crop = layers.LiveArray(restored, "restored")[2:, 5:20, 10:]
+    array = layers.LiveArray(restored, "restored")
+    np.testing.assert_array_equal(array[3, 5:20, ::2], SLICES[1, 5:20, ::2], strict=True)
+    crop = array[2:, 5:20, 10:]
     assert crop.shape == (5, 15, 30) and not isinstance(crop, np.ndarray)
     np.testing.assert_array_equal(crop[1], SLICES[1, 5:20, 10:])
 

@@ -7,6 +7,7 @@ from helpers import write_volume
 from neuroglancer.viewer_base import ViewerBase
 
 import emdiffuse
+from emdiffuse.config.shipped import model_ref
 from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.viewing import browser
 
@@ -90,3 +91,14 @@ def test_each_message_is_shown_once_beside_the_others(viewer):
     for text in ("noisy", "tilted", "noisy"):
         browser.show_message(viewer, text)
     assert sorted(viewer.config_state.state.status_messages.values()) == ["noisy", "tilted"]
+
+
+def test_result_hides_its_raw_layer_and_a_live_view_names_its_command(viewer, tmp_path):
+    tifffile.imwrite(tmp_path / "a.tif", VOXELS, photometric="minisblack")
+    browser.show(viewer, tmp_path / "a.tif", Enhancement(model_ref("linear"), factor=3)).save(
+        tmp_path / "b.tif"
+    )
+    assert "emdiffuse enhance" in viewer.config_state.state.status_messages["command"]
+    saved = ViewerBase()
+    browser.show(saved, tmp_path / "b.tif")
+    assert [(layer.name, layer.visible) for layer in saved.state.layers] == [("b", True), ("raw", False)]

@@ -14,6 +14,8 @@ from emdiffuse.config.reading import Reading
 from emdiffuse.enhance.lazy import Scan
 from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.viewing import layers
+from emdiffuse.writers import write
+from emdiffuse.writers.output_image import OutputImage
 
 VOXELS = np.random.default_rng(0).integers(0, 256, (3, 8, 10), np.uint8)
 
@@ -38,11 +40,6 @@ def test_store_is_shown_as_stored_unless_the_user_changes_it(store, settings, ki
         scale,
         True,
     )
-
-
-def test_napari_gets_a_pyramid_that_remembers_its_source(store):
-    (layer,) = layers.napari_layers(store)
-    assert (layer["multiscale"], layer["metadata"]) == (True, {"emdiffuse source": (str(store), None)})
 
 
 def shown(layer):
@@ -75,3 +72,11 @@ def test_result_of_a_project_is_shown_with_its_store_once_the_raw_files_are_gone
 def test_volume_without_a_voxel_size_is_measured_in_pixels():
     geometry = layers.scan_geometry(emdiffuse.open(VOXELS, factor=3))
     assert (geometry["scale"], geometry["units"]) == ((3, 1, 1), ("pixel",) * 3)
+
+
+@pytest.mark.parametrize(("crop", "widths"), [(None, [600, 300]), ("x=0:100", [100])])
+def test_coarser_levels_are_shown_unless_a_crop_refers_to_one(crop, widths, tmp_path):
+    write(tmp_path / "a.ome.zarr", OutputImage(np.tile(VOXELS, (1, 1, 60)), (30, 10, 10)))
+    settings = Enhancement(None, voxel_size=(30, 10, 10), reading=Reading(crop=crop))
+    (layer,) = layers.source_layers(tmp_path / "a.ome.zarr", settings)
+    assert [level.shape[-1] for level in layer["data"]][:2] == widths

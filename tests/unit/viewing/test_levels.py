@@ -14,6 +14,7 @@ RAMP = np.fromfunction(lambda z, y, x: 100 * z + 10 * y + x, (3, 5, 8), dtype=np
 def test_part_is_averaged_from_the_coarsest_level_that_divides_its_zoom():
     coarse = -RAMP[:, :2, :4]  # told apart by its sign
     volume = PyramidVolume([RAMP, coarse], (40, 8, 8))
+    assert volume.max_downsampling > PyramidVolume([RAMP], (40, 8, 8)).max_downsampling
     np.testing.assert_array_equal(
         volume.part([0, 0, 0], [3, 5, 4], (1, 1, 2)), (RAMP[..., ::2] + RAMP[..., 1::2]) / 2
     )
@@ -28,8 +29,8 @@ def test_part_is_averaged_from_the_coarsest_level_that_divides_its_zoom():
         ([0, 0, 0], [3, 3, 4], "1,2,2", True),
         ([0, 0, 0], [3, 4, 4], "1,2,2", False),
         ([0, 1, 0], [3, 1, 4], "1,2,2", False),
-        ([0, 0, 0], [1, 1, 1], "1,8,8", True),
-        ([0, 0, 0], [1, 1, 1], "1,8,9", False),
+        ([0, 0, 0], [1, 2, 2], "1,4,4", True),
+        ([0, 0, 0], [1, 1, 1], "1,64,64", False),
     ],
 )
 def test_only_parts_within_the_volume_and_the_zoom_limit_are_served(start, end, factor, exists):

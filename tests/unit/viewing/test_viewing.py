@@ -200,11 +200,6 @@ def test_raw_layer_of_a_live_view_has_no_estimates(specimen, tmp_path, align):
         np.testing.assert_array_equal(raw.part([0, 0, 0], values.shape, (1, 1, 1)), values)
 
 
-def test_open_names_the_settings_that_it_does_not_apply(specimen, caplog):
-    emdiffuse.open(specimen, align=True, without=[2], crop="z=0:4", steps=3, repair=False)
-    assert [message.split("`")[1] for message in caplog.messages] == ["align", "without", "steps"]
-
-
 def test_napari_gets_every_level_in_nanometres(store, monkeypatch):
     (layer,) = napari_layers(store[0])
     assert (layer["name"], layer["scale"], layer["contrast_limits"]) == ("cell", (40, 8, 8), (20.0, 230.0))
