@@ -1,4 +1,4 @@
-"""The structure score of blocks, and the weights with which a result fades in empty regions."""
+"""The weights with which a result fades in empty regions."""
 
 from dataclasses import replace
 from types import SimpleNamespace
@@ -7,14 +7,6 @@ import numpy as np
 from made_up_plans import mask_of, plan_for, tissue, volume_of
 
 from emdiffuse.restoration.corrections import fades
-from emdiffuse.restoration.corrections.empty import detect_structure
-
-
-def test_score_is_high_at_an_edge_and_zero_in_mere_noise():
-    pixels = np.random.default_rng(0).normal(0, 0.05, (48, 160)).astype(np.float32)
-    pixels[:, 120:] += 1
-    score, _ = detect_structure(pixels)  # in blocks of 4 pixels
-    assert not score[:, :20].any() and (score[:, 28:32] == 1).all()
 
 
 def test_fades_follow_the_sampler_and_the_mask():

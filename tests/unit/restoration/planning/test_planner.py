@@ -17,6 +17,7 @@ from emdiffuse.restoration.planning.planner import denoising_summary, has_wide_g
 from emdiffuse.runtime.errors import ConfigError, DataError, OutputError
 from emdiffuse.stores.facts import CalibrationMetadata, RealSlices
 from emdiffuse.stores.volume import open_volume
+from emdiffuse.version import __version__
 
 VALUES = simulated.tissue()[:30:6, :32, :40]
 FACTS = {"thickness": 0.5, "missing": (2,), "positions": (0, 40, 60, 80, 160), "sources": [raw_file("a")]}
@@ -44,6 +45,7 @@ def test_plan_for_gaps_describes_a_volume_without_them(planned, small_model):
     facts = plan.facts
     assert (facts.thickness, facts.missing, facts.positions, facts.factor) == (0, (), (), 4)
     assert (facts.dataset, facts.task, facts.weights) == ("a", "vemdiffuse-i", weights_hash(small_model))
+    assert (facts.model, facts.version) == ("m", __version__)
     assert not plan.cubic and not plan.blended and not facts.denoising
     assert facts.sources == open_volume(plan.input).facts.sources
     assert read_plan(plan.folder / "plan.json") == plan and matches_plan(plan, plan.finest_level)

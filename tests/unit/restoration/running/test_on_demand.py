@@ -154,6 +154,16 @@ def test_slice_alone_needs_only_the_measurements_that_it_asks_for(
         np.testing.assert_array_equal(alone.read("restored", box), expected)
 
 
+def test_slices_around_a_gap_are_judged_alike_whichever_part_is_read(specimen):
+    sigmas = np.reshape([0, 0, 30, 0, 30, 0, 0, 30], (8, 1, 1))
+    slices = np.float32(np.random.default_rng(0).normal(specimen[:8, :48, :48], sigmas))
+    volume = emdiffuse.restore(slices, "vemdiffuse", factor=2, neighbours=False, odd_slices="keep").volume
+    for z in (1, 7, 13):
+        plan, _ = volume.around(z, z + 1)
+        seen = plan.grid.z.around(z // 2)
+        assert [plan.denoised_weight(n) > 0 for n in seen] == [sigmas[n] > 0 for n in seen]
+
+
 def again(volume):
     """Return a fresh copy of the restoration, with no tile computed."""
     sampler = volume.plan.sampler
