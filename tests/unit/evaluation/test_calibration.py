@@ -123,11 +123,11 @@ def test_calibration_finds_the_scale_and_counts_blocks(tmp_path):
     ("settings", "facts", "words"),
     [
         ({}, {"training_sources": [raw_file("a")]}, "input: .*trained"),
-        ({"block": 64}, {}, "restored: 12 blocks .* 22"),
+        ({"block": 16}, {}, "restored: 3 blocks .* 22"),
     ],
 )
 def test_unsuitable_calibration_data_are_refused(tmp_path, settings, facts, words):
-    paths = held_out(tmp_path, **facts)
+    paths = held_out(tmp_path, (3, 16, 16), **facts)
     with pytest.raises(DataError, match=words) as caught:
         calibrate(*paths, tmp_path / "c.json", SETTINGS.model_copy(update=settings))
     assert "\n" not in str(caught.value)
@@ -251,6 +251,7 @@ def test_calibration_is_reused_until_its_data_or_its_settings_change(tmp_path):
     out, settings = tmp_path / "c.json", SETTINGS.but(alpha=0.2)
     first = calibrate(restored, source, truth, out, settings)
     assert (first.alpha, first.dataset, first.model, first.truth) == (0.2, "held_out", "m", "truth")
+    assert (first.delta, first.floor, first.made.name) == (0.1, 1 / 255, "held_out")
     assert calibrate(restored, source, truth, out, settings.but(alpha=0.5)).scale < first.scale
     assert calibrate(restored, source, truth, out, settings) == first
 

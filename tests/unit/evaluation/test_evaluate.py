@@ -88,13 +88,6 @@ def test_fractional_factors_are_evaluated(tmp_path):
     assert case.run()["voxels"] == 6 * 16 * 16
 
 
-@pytest.mark.exhaustive
-def test_two_slices_and_one_gap_give_no_interval(tmp_path):
-    value = Case(tmp_path, tissue((3, 16, 16)), factor=2).run()["methods"]["cubic"]["xy"]["ssim"]
-    assert value["low"] is None
-    assert 0 < value["mean"] < 1
-
-
 @pytest.mark.parametrize(
     ("spoil", "words"),
     [
@@ -145,7 +138,7 @@ def test_image_tasks_have_their_own_baselines(specimen, tmp_path, monkeypatch, t
     """Each kind equals its value on whole images; the restored one is compared with its reference."""
     without_bm3d(monkeypatch)
     monkeypatch.setattr(blocks, "MAX_BLOCK_SIDE", 48)
-    truth = specimen[:2, :64, :44]
+    truth = specimen[:2, :52, :44]
     coarse = truth.reshape(2, -1, scale, truth.shape[2] // scale, scale).mean((2, 4))
     noise = np.random.default_rng(0).normal(0, 20, coarse.shape)
     given = np.clip(np.rint(coarse + noise), 0, 255).astype(np.uint8)
@@ -190,23 +183,6 @@ def test_image_tasks_have_their_own_baselines(specimen, tmp_path, monkeypatch, t
     tiles = result["parts"]
     assert tiles["groups"] == list(range(len(tiles["psnr"]))) and len(tiles["psnr"]) > 10
     assert tiles["psnr"] == pytest.approx([psnr(better, truth, 255)] * len(tiles["psnr"]), abs=2)
-
-
-def test_stored_baselines_serve_all_restorations_of_the_same_data(tmp_path, linear):
-    """With existing baselines, a restoration gives the same numbers."""
-    first, alone = linear
-    case = Case(tmp_path, first.truth, restored=first.linear())
-    given, truth = tmp_path / "thin.ome.zarr", tmp_path / "truth.ome.zarr"
-    known = tmp_path / "baselines.json"
-    measure_baselines(given, truth, "vemdiffuse-a", known)  # which shares them with vemdiffuse-i
-    restored, out = tmp_path / "restored.ome.zarr", tmp_path / "e.json"
-    assert evaluate(restored, given, truth, out, known) == alone
-    case.put("truth", case.truth, sources=[raw_file("other")])
-    with pytest.raises(DataError, match=r"baselines\.json.*other data"):
-        evaluate(restored, given, truth, out, known)
-    known.write_text("torn")
-    with pytest.raises(DataError, match=r"baselines\.json: not a file"):
-        evaluate(restored, given, truth, out, known)
 
 
 @pytest.mark.slow
@@ -322,7 +298,7 @@ MARK = 123.0
 def marked_baselines(stores, tmp_path_factory):
     """The content of a file of baselines, in which linear interpolation has the `MARK`."""
     path = tmp_path_factory.mktemp("baselines") / "b.json"
-    measure_baselines(*stores[1:], "vemdiffuse-i", path)
+    measure_baselines(*stores[1:], "vemdiffuse-a", path)  # which shares them with vemdiffuse-i
     content = json.loads(path.read_bytes())
     content["planes"]["linear"]["xy"]["psnr"] = [None, MARK, None]
     return json.dumps(content)
@@ -349,7 +325,26 @@ def test_scores_are_reused_until_the_result_changes(stores, marked_baselines, tm
     assert worse["ground"] == first["ground"]
 
 
-@pytest.mark.parametrize("change", ["measures", "lpips", "smoothing", "flow"])
+def test_stored_baselines_give_the_same_scores_and_serve_only_their_own_data(
+    stores, marked_baselines, tmp_path
+):
+    restored, source, _ = stores
+    known = tmp_path / "b.json"
+    known.write_text(marked_baselines)
+    stored, alone = evaluate(*stores, tmp_path / "1.json", known), evaluate(*stores, tmp_path / "2.json")
+    assert stored["methods"]["cubic"] == alone["methods"]["cubic"]
+    assert (stored["smoothing"], stored["made"]["hash"]) == (alone["smoothing"], alone["made"]["hash"])
+    other_truth = write_volume(tmp_path / "other", TRUTH // 2, (5, 5, 5))
+    with pytest.raises(DataError, match=r"b\.json.*other data"):
+        evaluate(restored, source, other_truth, tmp_path / "3.json", known)
+    known.write_text("torn")
+    with pytest.raises(DataError, match=r"b\.json: not a file"):
+        evaluate(*stores, tmp_path / "3.json", known)
+
+
+@pytest.mark.parametrize(
+    "change", ["measures", "lpips", "flow", pytest.param("smoothing", marks=pytest.mark.exhaustive)]
+)
 def test_baselines_of_the_same_data_with_other_settings_are_measured_again(
     stores, marked_baselines, tmp_path, change
 ):

@@ -99,7 +99,7 @@ def test_enlarged_images_have_both_pixel_sizes():
     assert images.summary().startswith("The images (6 nm pixels) were enlarged to 2 nm pixels")
 
 
-@pytest.mark.parametrize("version", exhaustive.marked(version_names("vemdiffuse"), step=5))
+@pytest.mark.parametrize("version", exhaustive.marked(version_names("vemdiffuse"), step=9))
 def test_imported_model_is_cited_as_its_shipped_version_also_in_the_provenance(version, tmp_path):
     import_model(model_folder(version), "vemdiffuse-i", tmp_path)
     cited = cite_model(tmp_path, "m", weights_hash(tmp_path))

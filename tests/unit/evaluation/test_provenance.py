@@ -7,6 +7,7 @@ import numpy as np
 import pytest
 
 from emdiffuse.config import Calibration, Config, layout
+from emdiffuse.config.paths import TORCHVISION_WEIGHTS
 from emdiffuse.evaluation import provenance
 from emdiffuse.evaluation.metrics import MEASURES
 from emdiffuse.stores.provenance import stage_provenance
@@ -86,3 +87,9 @@ def test_hash_of_the_report_changes_with_each_result(tmp_path):
         record(path)
         hashes.add(provenance.report_hash(config, tmp_path))
     assert len(hashes) == 3
+
+
+def test_weights_of_lpips_are_known_by_their_file_unless_they_are_downloaded():
+    assert provenance.lpips_provenance(None, lambda path: RAW) is None
+    assert provenance.lpips_provenance("alexnet.pth", lambda path: RAW) == RAW
+    assert "url" in provenance.lpips_provenance(TORCHVISION_WEIGHTS, lambda path: RAW).settings

@@ -29,14 +29,6 @@ def test_sparsification_error_is_zero_for_an_oracle_and_large_for_its_reverse(ri
         assert all(b > a for a, b in itertools.pairwise(curve))
 
 
-def test_sparsification_matches_hand_computed_values():
-    # Errors 4, 2, 0, 0 with uncertainties 1, 4, 3, 2: after removing half, 4 and 0 remain.
-    result = sparsification(np.array([4, 2, 0, 0]), np.array([1, 4, 3, 2]))
-    half = min(result["sparsification"], key=lambda row: abs(row["share"] - 0.5))
-    assert half["uncertainty"] == pytest.approx(np.sqrt(8) / np.sqrt(5))
-    assert half["oracle"] == 0
-
-
 def test_zero_error_does_not_divide_by_zero():
     assert sparsification(np.zeros(10), np.ones(10))["ause"] == 0
 

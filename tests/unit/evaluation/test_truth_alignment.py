@@ -16,6 +16,7 @@ from emdiffuse.evaluation.evaluate import evaluate
 from emdiffuse.evaluation.truth_alignment import align_truth, shifted_view
 from emdiffuse.stores.facts import VolumeMetadata
 from emdiffuse.stores.intensity import cast_to
+from emdiffuse.stores.provenance import stage_provenance
 from emdiffuse.stores.volume import Volume
 
 FIELD = np.s_[:, 40:136, 40:136]
@@ -83,7 +84,7 @@ def test_displaced_truth_scores_like_an_aligned_one(real_medulla, tmp_path, monk
 @pytest.mark.parametrize(
     ("task", "spoil", "words"),
     [
-        ("vemdiffuse-i", lambda clean: np.roll(clean, 2, 0), "+2"),
+        pytest.param("vemdiffuse-i", lambda clean: np.roll(clean, 2, 0), "+2", marks=pytest.mark.exhaustive),
         ("emdiffuse-n", lambda clean: np.roll(clean, -1, 0), "-1"),
         ("emdiffuse-n", lambda clean: ndimage.rotate(clean, 2, (1, 2), reshape=False), "`pairs`"),
         ("emdiffuse-n", lambda clean: np.random.default_rng(0).permutation(clean, 1), "not aligned"),
@@ -158,3 +159,10 @@ def test_single_unlike_truth_is_reported_among_images_but_not_in_a_volume(kind, 
     truth[1] = truth[1, ::-1]
     warning = align_truth(volume(TISSUE, kind=kind), volume(truth), ImageStack(3), 1).warning
     assert ("in 1 of 3 images" in warning) == bool(warning) == is_reported
+
+
+def test_input_with_simulated_defects_raises_no_alarm():
+    made = stage_provenance("register", "", {}, stage_provenance("thin", "", {"disturbances": {"warp": 1}}))
+    unlike = volume(TISSUE[:, ::-1].copy())
+    assert align_truth(volume(TISSUE), unlike, ImageStack(3), 1).warning
+    assert not align_truth(volume(TISSUE, made=made), unlike, ImageStack(3), 1).warning

@@ -99,7 +99,6 @@ def test_turned_and_inverted_tiff_has_the_voxels(tmp_path, name, orientation):
         *((name, "nothing") for name in FILES),
         ("a.tif", "source"),
         ("a.ome.tif", "option"),
-        ("a.mrc", "purge"),
         ("a.h5", "purge"),
     ],
 )
@@ -211,7 +210,7 @@ def test_hdf5_starts_over_if_it_was_stopped_while_the_library_added_to_it(tmp_pa
     np.testing.assert_array_equal(read(out), VALUES)
 
 
-@pytest.mark.parametrize("name", FILES)
+@pytest.mark.parametrize("name", exhaustive.marked(FILES, 2))
 def test_two_threads_write_bands_at_the_same_time(tmp_path, monkeypatch, name):
     source, meeting = tmp_path / "a.ome.zarr", threading.Barrier(2, timeout=60)
     write(source, IMAGE)

@@ -119,6 +119,7 @@ def test_labels_stop_an_export_with_another_alignment(tmp_path, name):
         (1, (5, 20, 20), "points.csv", False),
     ],
 )
+@pytest.mark.each_value_once
 def test_only_a_slice_without_labels_may_move(labelled, shape, other_file, may_move, zarr_format, tmp_path):
     image = Placement(raw={"shape": (5, 20, 20)})
     transforms = SliceTransforms.unmoved(5, (20, 20))

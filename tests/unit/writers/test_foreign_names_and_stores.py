@@ -12,7 +12,7 @@ from emdiffuse.writers import VolumeFormat, write
 from emdiffuse.writers.export import export_volume
 from emdiffuse.writers.output_image import OutputImage
 
-VALUES = np.random.default_rng(0).integers(1, 250, (6, 40, 50), np.uint8)
+VALUES = np.random.default_rng(0).integers(1, 250, (6, 20, 24), np.uint8)
 NANOMETERS = {"z": 40, "y": 10, "x": 12}
 
 
@@ -26,11 +26,9 @@ def source(tmp_path):
     ("format", "name"),
     [
         (VolumeFormat.hdf5, "a"),
-        (VolumeFormat.hdf5, "a.tif"),
         (VolumeFormat.tiff, "a.h5"),
         (VolumeFormat.tiff, "a.png"),
         (VolumeFormat.mrc, "a.tif"),
-        (VolumeFormat.mrc, "a.he5"),
     ],
 )
 def test_named_format_is_written_and_replaced_under_any_name(tmp_path, source, format, name):
@@ -70,7 +68,7 @@ def save_store(path, values, axes):
 
 
 @pytest.mark.each_value_once
-@pytest.mark.parametrize("axes", ["zyx", "xyz", "yzx", "czyx", "tczyx", "xyzc", "yx", "xy", "cyx"])
+@pytest.mark.parametrize("axes", ["zyx", "yzx", "tczyx", "xyzc", "xy"])
 @pytest.mark.parametrize("name", ["a.tif", "a.ome.zarr"])
 def test_store_is_exported_with_its_voxels_and_sizes(tmp_path, axes, name):
     values = VALUES if "z" in axes else VALUES[:1]

@@ -3,6 +3,7 @@
 import shutil
 from pathlib import Path
 
+import exhaustive
 import h5py
 import mrcfile
 import numpy as np
@@ -69,7 +70,7 @@ EDITS = [
     ("a.mrc", rescale_mrc),
     ("a.h5", paint_hdf5),
     ("a.ome.zarr", paint_zarr),
-    ("old.zarr", paint_zarr),
+    pytest.param("old.zarr", paint_zarr, marks=pytest.mark.exhaustive),
     ("a.precomputed", paint_precomputed),
     ("a.png", paint_png),
 ]
@@ -114,7 +115,7 @@ def test_edit_during_the_work_on_the_replacement_is_kept(tmp_path, name, edit):
     ]
 
 
-@pytest.mark.parametrize("name", ["slices", "a.ome.zarr", "old.zarr", "a.precomputed"])
+@pytest.mark.parametrize("name", exhaustive.marked(["slices", "old.zarr", "a.ome.zarr", "a.precomputed"], 2))
 def test_every_lost_file_of_a_folder_is_noticed_and_written_again(tmp_path, name):
     out = tmp_path / name
     export(out)

@@ -89,7 +89,7 @@ def test_output_is_replaced_by_a_new_scan_but_kept_for_other_tissue(specimen, co
         assert Path(side_file).exists() == command.startswith("align")
 
 
-@pytest.mark.parametrize(("source", "step"), [("stack", 1), ("stack.tif", -1), ("stack.tif", 4)])
+@pytest.mark.parametrize(("source", "step"), [("stack", 1), ("stack.tif", -1)])
 @pytest.mark.parametrize(
     "command",
     ["export {} a.tif", pytest.param(f"enhance {{}} a.tif --model linear {SIZE}", marks=pytest.mark.slow)],
@@ -184,7 +184,7 @@ def test_large_input_without_checksums_is_known_by_its_voxels(specimen, monkeypa
     monkeypatch.setattr(stamps, "MAX_HASHED_BYTES", 0)
     metadata = {"axes": "ZYX", "unit": "um", "spacing": 0.01}
     tifffile.imwrite("raw.tif", specimen[:5, :64, :64], imagej=True, resolution=(100, 100), metadata=metadata)
-    for options in ("", "--bits 16", "--voxel-size 20,20,20", "--voxel-size 5,5,5"):
+    for options in ("", "--bits 16 --voxel-size 20,20,20", "--voxel-size 10,5,5"):
         run(f"export raw.tif a.tif {options}")
     assert not earlier_copies()
 

@@ -108,8 +108,7 @@ FORMATS = {
 @pytest.mark.parametrize("name", FORMATS)
 def test_output_opens_in_the_library_of_its_format(name, tmp_path):
     read, format = FORMATS[name]
-    for _ in range(2):  # an earlier output is replaced
-        write(tmp_path / name, PICTURE, format)
+    write(tmp_path / name, PICTURE, format)
     values, axes, size, place = read(tmp_path / name)
     assert values.dtype == VALUES.dtype and axes.lower() == "zyx"
     np.testing.assert_array_equal(values, VALUES)

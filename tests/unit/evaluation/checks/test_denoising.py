@@ -234,19 +234,20 @@ def test_region_that_loses_most_is_named():
 
 
 @pytest.mark.parametrize(
-    ("fields", "shown"),
+    ("fields", "lost", "shown"),
     [
-        ({}, {60}),
-        ({"lattice": LostLattice(4, 0.7)}, {90}),
-        ({"invention": InventedDetail(RAMP, RAMP * 0 + 120, 0.01)}, {60, 120}),
+        ({}, None, {60}),
+        ({}, LostTexture(region().window, RAMP, RAMP * 0 + 120, (4, 9), 0.8), {120}),
+        ({"lattice": LostLattice(4, 0.7)}, None, {90}),
+        ({"invention": InventedDetail(RAMP, RAMP * 0 + 120, 0.01)}, None, {60, 120}),
     ],
-    ids=["largest loss", "lattice", "invention"],
+    ids=["largest loss", "texture", "lattice", "invention"],
 )
-def test_picture_shows_the_region_that_decides(tmp_path, fields, shown):
+def test_picture_shows_the_region_that_decides(tmp_path, fields, lost, shown):
     """Each result is flat, and so is known by its grey value."""
     worst = region(loss=0.3, scan=RAMP, restored=RAMP * 0 + 60)
     other = region(loss=0.1, scan=RAMP, restored=RAMP * 0 + 90, **fields)
-    check(other, worst).save(tmp_path / "a.png")
+    check(other, worst, texture=lost).save(tmp_path / "a.png")
     with Image.open(tmp_path / "a.png") as picture:
         results = np.array_split(np.asarray(picture), 4, axis=1)[2]
     assert {grey for grey in (60, 90, 120) if np.mean(results == grey) > 0.05} == shown

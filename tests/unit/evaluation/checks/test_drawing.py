@@ -59,3 +59,9 @@ def test_mark_outlines_its_block(tmp_path):
     last_column = drawn(tmp_path, Panel("", image, (0, 255), [(5, 40)]), "")[:, -PICTURE_WIDTH // 3 :]
     is_coloured = np.ptp(last_column, axis=2) > 0
     assert extent(is_coloured) == pytest.approx(extent(last_column[..., 0] == 77), abs=4)
+
+
+def test_every_line_of_a_long_heading_is_shown(tmp_path):
+    white = Panel("", np.ones((1, 100)), (0, 1))
+    none, short, long = ((drawn(tmp_path, white, words * "model ") < 128).sum() for words in (0, 10, 60))
+    assert short > none and long - none == pytest.approx(6 * (short - none), rel=0.15)

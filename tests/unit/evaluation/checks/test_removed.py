@@ -56,7 +56,7 @@ def test_wide_region_without_noise_is_not_measured():
     scan = 100 + np.tile(NOISE, (1, 3))
     scan[:, 70:110] = 100
     usable = removed.sample_noise(scan, keeping(0.3)).usable
-    assert not usable[:, 70:110].any() and usable[:, :40].all()
+    assert not usable[:, 66:114].any() and usable[:, :40].all(), "the hole is left out with its edges"
 
 
 def test_estimates_agree_with_what_the_clean_image_shows_also_beside_a_hole():

@@ -1,5 +1,6 @@
 """A loss of detail in a section is noticed and located, and a section that cannot be judged says so."""
 
+from dataclasses import replace
 from functools import cache
 
 import numpy as np
@@ -70,6 +71,8 @@ def test_adjacent_slices_judge_a_grainy_section(result):
     section = grainy_section(RESULTS[result], adjacent_tissue=tissue())
     assert section.is_judged
     assert section.is_smoothed == section.may_be_smoothed == (result != "the truth")
+    if result == "a blur":
+        assert f"keeps {100 * section.shared.kept:.0f} % of" in section.describe_worst_region()
 
 
 @pytest.mark.parametrize("result", ["the truth", "a blur"])
@@ -79,12 +82,16 @@ def test_grainy_section_between_other_tissue_is_not_judged(result):
 
 
 def test_unchanged_section_is_judged_however_grainy_it_is():
-    assert grainy_section(lambda measured: measured, adjacent_tissue=tissue(seed=4)).is_judged
+    section = grainy_section(lambda measured: measured, adjacent_tissue=tissue(seed=4))
+    assert section.is_judged
+    slightly_smoothed = 0.8 * section.measured + 0.2 * gaussian_filter(section.measured, 5)
+    assert not replace(section, restored=slightly_smoothed).is_judged
 
 
 def test_section_that_is_too_small_is_not_judged():
     small = RestoredSection(ProbeWindow(0, slice(0, 10), slice(0, 14)), np.eye(10, 14), np.zeros((10, 14)))
     assert not small.is_smoothed and not small.is_judged
+    assert "x = 7 and y = 5" in small.describe_worst_region()
 
 
 def test_worst_region_is_named_and_shown():

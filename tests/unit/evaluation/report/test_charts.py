@@ -3,7 +3,13 @@
 import numpy as np
 import pytest
 
-from emdiffuse.evaluation.report.charts import depth_bands, depth_profile, depth_ticks, line_chart
+from emdiffuse.evaluation.report.charts import (
+    PLOT_HEIGHT,
+    depth_bands,
+    depth_profile,
+    depth_ticks,
+    line_chart,
+)
 
 NAN = np.nan
 
@@ -24,6 +30,7 @@ NAN = np.nan
 def test_ticks_are_round_and_enclose_the_values(low, high, ticks):
     chart = line_chart("", {"line": [(0, low), (1, high)]}, "")
     assert [tick["text"].replace("-0.0", "0.0") for tick in chart["ticks"]] == ticks.split()
+    assert (chart["ticks"][0]["y"], chart["ticks"][-1]["y"]) == (PLOT_HEIGHT, 0)
 
 
 def test_profile_without_values_is_omitted():

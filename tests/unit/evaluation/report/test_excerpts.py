@@ -89,18 +89,18 @@ def test_excerpts_are_kept_on_request_and_count_until_they_are_damaged(folder):
         assert not needs_excerpt(PROJECT, ITEM, results)
 
 
-def test_two_settings_are_shown_side_by_side_without_ground_truth(folder):
+def test_two_settings_are_shown_side_by_side_without_ground_truth(tmp_path):
     facts = {"dataset": "thin", "model": "net"}
-    write(
-        folder / "results/restored/thin/sharp/restored.ome.zarr", np.zeros((121, 24, 160), np.uint8), **facts
-    )
+    small = TRUTH[:9, :16, :16]
+    run(tmp_path, small, small)
+    write(tmp_path / "results/restored/thin/sharp/restored.ome.zarr", 0 * small, **facts)
     measured = {"source": "thin.tif", "voxel_size": {"z": 40, "y": 10, "x": 10}}
     config = {
         **CONFIG,
         "datasets": {**CONFIG["datasets"], "thin": measured},
         "restorations": [facts, {**facts, "name": "sharp"}],
     }
-    text = report(folder, config)
+    text = report(tmp_path, config)
     assert re.findall(r'<option value="restored by (\w+)" selected', text) == ["sharp", "net"]
     assert 'alt="Restored by sharp, xz plane' in text
     assert "results/restored/thin/sharp/restored.ome.zarr" in text

@@ -111,6 +111,8 @@ def test_names_tell_models_and_restorations_apart():
     config = parse(Config, CONFIG | {"models": models | CONFIG["models"], "restorations": restorations})
     names = [restoration_name(config, item) for item in config.restorations]
     assert names == ["run", "run (copy)", "other", "net (trained here)", "other: sharp"]
+    only = config.restorations[-1]
+    assert restoration_name(config.but(restorations=(only,)), only) == "other: sharp"
 
 
 BLURRED = Finding(kind="blurred", first=3, last=3)

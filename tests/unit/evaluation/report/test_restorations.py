@@ -75,7 +75,7 @@ def described(folder, findings=(), **facts):
     run(folder, VALUES, VALUES)
     results = folder / "results"
     write(layout.restored_store(results, "thin", "net"), VALUES, dataset="thin", model="net", **facts)
-    (row,) = restorations.restoration_rows(PROJECT, results, 10**6, {}, {"thin": list(findings)})
+    (row,) = restorations.restoration_rows(PROJECT, results, 10**7, {}, {"thin": list(findings)})
     return row.section
 
 

@@ -22,11 +22,11 @@ PLAIN = {"uncertainty": False, "texture": 0, "sharpen": 0}
 
 def view_of(folder, name, model=None, **sampler):
     factor, facts = CASES[name]
-    scan = with_noise(tissue((9, 48, 48))[::4], 12)
+    scan = with_noise(tissue()[:9:4, :32, :32], 12)
     source = write_volume(folder / "a.ome.zarr", scan, (10 * factor, 10, 10), **facts)
     plan = run(source, model or model_folder(name), folder, **DEFAULTS | sampler)
     volumes = {"input": open_volume(source), "restored": open_volume(plan.restored)}
-    return RestorationView(volumes, plan.grid.z, np.s_[0:3, 4:44, 8:48], (factor, 20, 20), (0.0, 255.0))
+    return RestorationView(volumes, plan.grid.z, np.s_[0:3, 4:28, 8:32], (factor, 20, 20), (0.0, 255.0))
 
 
 @pytest.mark.parametrize("name", ["emdiffuse-n", pytest.param("vemdiffuse", marks=pytest.mark.slow)])

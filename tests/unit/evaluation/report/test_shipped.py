@@ -60,6 +60,7 @@ def test_best_restoration_is_paired_only_with_an_evaluation_of_the_same_voxels(
         (Gain("PSNR", "", None), "held", " on held"),
         (Gain("SSIM", "", -0.1, -1, 1), "held", " on held"),
         (Gain("PSNR", "", 0.5, 0.1, 1), "held", " in a check without ground truth"),
+        (Gain("PSNR", "", -0.2, -0.4, 0.1), "held", " in a check without ground truth"),
         (Gain("PSNR", "", -2, -3, -1), "thin", ""),
     ],
 )
@@ -68,3 +69,9 @@ def test_check_gives_way_to_own_test_data_and_if_it_is_inconclusive(checked, dat
     result = {"over_shipped": asdict(checked)}
     gain = shipped.gain_over_shipped(config, config.restorations[0], {dataset: tested}, result)
     assert gain == replace(checked if "check" in rival else tested, rival=RIVAL + rival)
+
+
+def test_check_of_the_training_data_is_named_as_such():
+    config = parse(Config, CONFIG)
+    gain = shipped.gain_over_shipped(config, config.restorations[0].but(dataset="train"), {}, {})
+    assert "not of test data" in gain.rival

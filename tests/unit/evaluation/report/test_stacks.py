@@ -117,7 +117,7 @@ def test_findings_are_the_same_everywhere(folder, capsys):
 
 
 def test_store_of_an_earlier_version_is_examined_for_the_report(specimen, tmp_path):
-    stack = specimen[:26:2, :128, :128].copy()
+    stack = specimen[:26:2, :96, :96].copy()
     stack[3, 40:70, 50:80] = 1
     stack[9] = cv2.GaussianBlur(stack[9], (0, 0), 4)
     store = layout.acquired_store(tmp_path, "a")
@@ -216,9 +216,9 @@ def test_exported_file_carries_the_paragraph_of_the_report(folder, name):
 
 def test_curve_of_a_long_stack_is_short_and_keeps_a_single_odd_slice():
     values = np.random.default_rng(0).normal(10, 0.1, 5000)
-    values[3000] = 30
+    values[[1003, 3003]] = 0, 30
     (path,) = depth_profile([values])["paths"]
-    assert "L100 600" in path and path.count("L") < 2 * MAX_DEPTH_BINS
+    assert "L0 201" in path and "L100 601" in path and path.count("L") < 2 * MAX_DEPTH_BINS
 
 
 def test_section_shows_the_stack_to_scale_and_never_replaces_a_table_of_the_user(folder):
@@ -227,7 +227,7 @@ def test_section_shows_the_stack_to_scale_and_never_replaces_a_table_of_the_user
     config = parse(Config, CONFIG)
     findings = all_findings(config, RESULTS)
     (section,) = stack_sections(
-        config, RESULTS, findings, restoration_rows(config, RESULTS, 10**6, {}, findings)
+        config, RESULTS, findings, restoration_rows(config, RESULTS, 10**7, {}, findings)
     )
     assert table.read_text() == "mine"
 

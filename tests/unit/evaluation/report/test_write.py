@@ -10,7 +10,6 @@ import json
 import math
 import os
 import re
-from dataclasses import asdict
 from pathlib import Path
 
 import imagecodecs
@@ -47,7 +46,6 @@ from emdiffuse.evaluation.report.pictures import encode_webp, scale_bar_fields, 
 from emdiffuse.evaluation.report.pipeline import stage_times
 from emdiffuse.evaluation.report.restorations import model_origin
 from emdiffuse.evaluation.report.settings import flatten_settings, settings_groups
-from emdiffuse.evaluation.report.shipped import gain_over_shipped
 from emdiffuse.evaluation.report.tables import metric_heading, metric_table
 from emdiffuse.evaluation.report.verdicts import describe_better_methods
 from emdiffuse.evaluation.report.viewer import tile_slices
@@ -116,21 +114,6 @@ def test_trained_model_without_a_comparison_says_so(made):
     text = made[2]
     assert "Not compared with the pretrained model" in text[: text.index("</table>")]
     assert text.index("They are not results on test data") < text.index("All 100 steps were completed")
-
-
-def test_trained_model_without_ground_truth_takes_the_best_evidence():
-    config = parse(Config, CONFIG)
-    item, tested = config.restorations[0], {"held": Gain("PSNR", "the pretrained model", 0.5, 0.4, 0.6)}
-    unclear, worse = ({"over_shipped": asdict(Gain("PSNR", "", -0.2, -0.4, high))} for high in (0.1, -0.1))
-    hopeful = {"over_shipped": asdict(Gain("PSNR", "", 0.1, -0.1, 0.3))}
-    assert gain_over_shipped(config, item, tested, hopeful).rival == "the pretrained model on held"
-    assert gain_over_shipped(config, item, tested, unclear).mean == -0.2
-    assert gain_over_shipped(config, item, tested, worse).outcome == "worse"
-    assert gain_over_shipped(config, item, {}, unclear).outcome == "same"
-    assert (
-        "not of test data"
-        in gain_over_shipped(config, item.model_copy(update={"dataset": "train"}), {}, worse).rival
-    )
 
 
 def beside_shipped(folder: Path, ours: int, theirs: int, count: int, images: bool) -> str:
