@@ -1,5 +1,6 @@
 """The projects of `every_rule` and `direct_project`, as fixtures."""
 
+import os
 import shutil
 from collections.abc import Iterator
 from contextlib import chdir
@@ -30,12 +31,22 @@ def copied_project(original_project, tmp_path) -> Iterator[None]:
 
 
 @pytest.fixture
-def finished_project(tmp_path_factory, tmp_path, monkeypatch) -> None:
-    """Work in a copy of a project that has restored the slices 3 to 8."""
+def slices() -> range:
+    """The slices of `finished_project`."""
+    return range(3, 9)
+
+
+@pytest.fixture
+def finished_project(slices, tmp_path_factory, tmp_path, monkeypatch) -> None:
+    """Work in a copy of a project that has restored its slices."""
 
     def fill(folder: Path) -> None:
         with chdir(folder):
-            direct_project.save(*range(3, 9))
+            direct_project.save(*slices)
+            for z in slices:  # a run would open recent files again and again, to see if they are complete
+                os.utime(direct_project.file_of(z), (1e9, 1e9))
             direct_project.run()
 
-    monkeypatch.chdir(shutil.copytree(made_once(tmp_path_factory, "finished", fill), tmp_path / "project"))
+    finished = made_once(tmp_path_factory, f"finished-{len(slices)}", fill)
+    monkeypatch.chdir(shutil.copytree(finished, tmp_path / "project"))
+    monkeypatch.setattr(os, "fsync", lambda descriptor: None)

@@ -7,6 +7,7 @@ from types import SimpleNamespace
 from typing import get_args
 
 import direct_project
+import exhaustive
 import numpy as np
 import pytest
 import tifffile
@@ -28,12 +29,11 @@ from emdiffuse.project.exports import (
 from emdiffuse.runtime.errors import ConfigError, OutputError
 from emdiffuse.runtime.files.manifest import Manifest
 from emdiffuse.stores.provenance import digest
-from emdiffuse.writers import tiff
 
 pytestmark = pytest.mark.usefixtures("finished_project")
 
 
-@pytest.mark.parametrize("format", get_args(layout.ExportFormat))
+@pytest.mark.parametrize("format", exhaustive.marked(get_args(layout.ExportFormat), 2))
 def test_export_has_the_voxels_and_is_replaced_in_a_moved_project(format, tmp_path):
     out = layout.exported_path(layout.RESULTS, "liver 1.2", format)
     job = (RESTORED, out, format, Path("done"))
@@ -118,20 +118,18 @@ def test_two_results_cannot_share_a_file():
 
 
 @pytest.mark.parametrize("format", ["tiff", "tiff-slices"])
-def test_project_says_if_its_tiff_has_the_old_unit(monkeypatch, format):
-    def in_nanometers(*arguments, imagej=tiff._imagej_options):
-        options = imagej(*arguments)
-        options["metadata"] |= {"unit": "nm", "spacing": 10.0}
-        return options
-
+def test_project_says_if_its_tiff_has_the_old_unit(format):
     dataset, label = RESTORED.parts[-3:-1]
     item = Restoration(dataset=dataset, model=label)
     config = SimpleNamespace(export=format, restorations=[item])
     out = layout.exported_path(layout.RESULTS, item.file_name, format)
     assert unit_notice(config, layout.RESULTS) is None
-    with monkeypatch.context() as earlier_version:
-        earlier_version.setattr(tiff, "_imagej_options", in_nanometers)
-        export_result(RESTORED, out, format, Path("done"))
+    file = out if format == "tiff" else out / "slice_0000.tif"
+    file.parent.mkdir(parents=True)
+    earlier_metadata = {"unit": "nm", "spacing": 10.0}
+    tifffile.imwrite(
+        file, direct_project.scan(0), imagej=True, software="emdiffuse", metadata=earlier_metadata
+    )
     assert all(text in unit_notice(config, layout.RESULTS) for text in (str(out), "--forcerun export_result"))
 
     shutil.copytree(RESTORED, layout.restored_store(layout.RESULTS, dataset, "kept"))
@@ -145,5 +143,6 @@ def test_project_says_if_its_tiff_has_the_old_unit(monkeypatch, format):
     assert remedy == f"emdiffuse export {out} {out.parent}/a-m-micron{out.suffix} --format {format}"
     assert CliRunner().invoke(app, shlex.split(remedy)[1:]).exit_code == 0
     purged.rename(RESTORED)
+    out.rename("earlier")
     export_result(RESTORED, out, format, Path("done"))
     assert unit_notice(config, layout.RESULTS) is None

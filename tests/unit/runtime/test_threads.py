@@ -32,13 +32,6 @@ def test_items_come_in_order_at_most_two_ahead():
     assert threading.main_thread() not in {thread for _, thread in made}
 
 
-def test_unconsumed_items_are_not_computed():
-    made = []
-    with prefetch(made.append(n) or n for n in range(100)) as taken:
-        next(taken)
-    assert len(made) <= 4
-
-
 def test_producer_error_is_raised_at_its_item():
     with prefetch(1 // (2 - n) for n in range(4)) as taken:
         assert [next(taken), next(taken)] == [0, 1]

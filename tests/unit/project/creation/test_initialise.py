@@ -94,6 +94,7 @@ def test_option_is_given_once_for_all_sources_or_once_for_each():
     datasets = init("a.tif", "b.tif", sizes=(THICK, (30, 5, 5)), thickness=(0.5,))
     assert [size_of(datasets[name]) for name in "ab"] == [THICK, (30, 5, 5)]
     assert [datasets[name].slice_thickness for name in "ab"] == [0.5, 0.5]
+    assert Path("datasets.tsv").exists()
 
 
 @pytest.mark.parametrize(("width", "is_resampled"), [(10.001, False), (12, True)])
@@ -116,8 +117,9 @@ def test_option_that_an_image_cannot_use_is_reported(name, option, caplog):
     assert f"`--{name}` has no effect" in caplog.text
 
 
-def test_options_that_take_effect_are_not_reported(caplog):
-    init("a.tif", sizes=(THICK,), instrument=(Instrument("sbf-sem"),), thickness=(1,), denoiser=DENOISER)
+def test_options_that_take_effect_on_some_data_are_not_reported(caplog):
+    options = {"instrument": (Instrument("sbf-sem"),), "thickness": (1,), "denoiser": DENOISER}
+    init("a.tif", "image.tif", sizes=(THICK,), **options)
     assert "no effect" not in caplog.text
 
 
@@ -127,10 +129,11 @@ def test_data_that_the_model_cannot_use_are_left_out_with_a_warning(caplog):
     assert "a.tif: left out" not in caplog.text
 
 
-@pytest.mark.parametrize("thickness", [(), (0,)])
-def test_thin_slices_are_mentioned_only_where_they_are_assumed(thickness, caplog):
-    init("a.tif", sizes=(THICK,), thickness=thickness)
+@pytest.mark.parametrize(("thickness", "sheet"), [((), False), ((), True), ((0,), False)])
+def test_thin_slices_are_mentioned_only_where_they_are_assumed(thickness, sheet, caplog):
+    init("a.tif", sizes=(THICK,), thickness=thickness, sheet=sheet)
     assert ("thin slices are assumed" in caplog.text) == (not thickness)
+    assert ("datasets.tsv" in caplog.text) == Path("datasets.tsv").exists() == sheet
 
 
 def test_model_that_cannot_be_fine_tuned_is_used_unchanged_unless_more_was_asked(caplog):
@@ -147,7 +150,7 @@ def test_nearly_isotropic_volume_trains_for_the_stated_factor():
     def train(factor):
         opening = SourceOptions(factor=Fraction(factor))
         options = InitOptions(
-            ("block.tif",), ((12, 10, 10),), task="vemdiffuse-i", opening=opening, minutes=7
+            ("block.tif", "a.tif"), ((12, 10, 10), THICK), task="vemdiffuse-i", opening=opening, minutes=7
         )
         return initialise(Path(), options)
 
@@ -158,6 +161,7 @@ def test_nearly_isotropic_volume_trains_for_the_stated_factor():
     assert 3 in proposal.model.factors
     config = read_config("config.yaml")
     assert config.voxel_size("block") == CUBIC and config.models["gaps"].training.minutes == 7
+    assert config.voxel_size("a") == THICK
 
 
 def save_series(folder, images, **options):

@@ -53,7 +53,7 @@ def files_of(config, *datasets):
 @pytest.mark.parametrize(
     ("form", "names", "noises"),
     [
-        ("run/{role}/slice_{z}.tif", ("ESB", "SE2"), (12, 3)),
+        pytest.param("run/{role}/slice_{z}.tif", ("ESB", "SE2"), (12, 3), marks=pytest.mark.exhaustive),
         pytest.param("run/{role}/slice_{z}.tif", ("BSD", "InLens"), (8, 8), marks=pytest.mark.exhaustive),
         ("run/s{z}_{role}.tif", ("ch0", "ch1"), (12, 3)),
         ("run/{role}/slice_{z}.tif", ("upper", "lower"), (12, 3)),

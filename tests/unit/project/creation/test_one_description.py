@@ -143,9 +143,12 @@ def by_configuration(source, keys):
 
 def cases():
     """Yield each source with each entry point. `init` takes long to survey a volume, so few of them do."""
-    for case, (_, _, expected) in SOURCES.items():
+    for case, (_, keys, expected) in SOURCES.items():
         is_further_volume = expected[1] == THICK and case != "slices"
-        yield from ((case, entry_point) for entry_point in (by_enhance, by_sheet, by_configuration))
+        yield from ((case, entry_point) for entry_point in (by_enhance, by_configuration))
+        # A sheet differs from a configuration only in how it spells the keys.
+        has_usual_keys = keys == SBF
+        yield pytest.param(case, by_sheet, marks=pytest.mark.exhaustive if has_usual_keys else ())
         yield pytest.param(case, by_init, marks=pytest.mark.exhaustive if is_further_volume else ())
 
 

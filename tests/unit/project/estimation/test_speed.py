@@ -31,13 +31,10 @@ def test_short_trial_stands_for_all_evaluations_and_leaves_the_threads_as_they_w
     assert plain.seconds > 0 and torch.get_num_threads() == threads
 
 
-def test_denoiser_adds_its_own_time():
-    both = speed_of().modelled + speed_of(model=DENOISER).modelled
-    assert speed_of(denoiser="n").modelled == pytest.approx(both, rel=0.05)
-
-
-def test_reverse_process_is_tried_too():
-    assert speed_of(model=DENOISER, sampler={"sharpen": 1}).modelled > 2 * speed_of(model=DENOISER).modelled
+def test_denoiser_and_its_reverse_process_add_their_own_time():
+    denoising = speed_of(model=DENOISER).modelled
+    assert speed_of(denoiser="n").modelled == pytest.approx(speed_of().modelled + denoising, rel=0.05)
+    assert speed_of(model=DENOISER, sampler={"sharpen": 1}).modelled > 2 * denoising
 
 
 def test_training_is_priced_per_pixel_whatever_its_batch():

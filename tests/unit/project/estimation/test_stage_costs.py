@@ -8,6 +8,7 @@ import tifffile
 from estimating import CUBIC, SHIPPED, THICK, large_stack, restoring, training
 
 from emdiffuse.config import Config
+from emdiffuse.config.shipped import model_folder
 from emdiffuse.project.estimation.capacity import Capacity
 from emdiffuse.project.estimation.estimate import estimate
 from emdiffuse.project.estimation.speed import NetworkSpeed
@@ -86,6 +87,14 @@ def test_gpu_hours_include_the_wait_for_too_few_cores():
 def test_training_costs_its_pixels_unless_the_minutes_end_it():
     assert costs_of(training())["train"].cpu == pytest.approx(TRAINED_PIXELS, rel=0.01)
     assert costs_of(training(minutes=100), gpu_cores=2)["train"].gpu == pytest.approx(100 * 60, rel=0.01)
+    assert 100 * 60 <= costs_of(training(minutes=100))["train"].cpu < TRAINED_PIXELS / 2
+
+
+def test_patches_and_weights_need_room():
+    volume = tifffile.imread("iso.tif").size
+    assert 2 * volume < costs_of(training())["patches"].bytes < 100 * volume  # overlapping, in float16
+    weights = sum(file.stat().st_size for file in model_folder("vemdiffuse").glob("*.safetensors"))
+    assert costs_of(restoring())["import_weights"].bytes == 2 * weights  # from float16 to float32
 
 
 @pytest.mark.parametrize(("format", "threads"), [("tiff", 8), ("ome-zarr", 1)])

@@ -161,6 +161,7 @@ def test_job_counts_the_threads_that_it_gets_by_default():
     threads = large().threads("restore", JOB)
     assert threads > 1
     assert large().seconds("restore", JOB) == large(set_threads={"restore": threads}).seconds("restore", JOB)
+    assert large().seconds("stitch", JOB) == large(set_threads={"stitch": 16}).seconds("stitch", JOB)
 
 
 def test_gpu_shortens_a_job_and_more_cores_shorten_it_further():

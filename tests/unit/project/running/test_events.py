@@ -63,7 +63,7 @@ class SnakemakeJob:
 class Snakemake:
     """The workflow of a project with the dataset `a` and the model `m`, and the events that it logs.
 
-    Its jobs are numbered from 0 in the order of `rules`, and each needs those before it. A rule that is not
+    Its jobs are numbered from 0 in the order of `rules`, and each needs the one before it. A rule that is not
     one of ours is the user's.
     """
 
@@ -95,7 +95,7 @@ class Snakemake:
             resource_settings=ResourceSettings(),
             dag=SimpleNamespace(
                 needrun_jobs=lambda: self.jobs,
-                job_dependencies=lambda job: self.jobs[: job.jobid],
+                job_dependencies=lambda job: self.jobs[: job.jobid][-1:],
                 finished=lambda job: job.jobid in self.finished,
             ),
         )
@@ -170,6 +170,27 @@ def test_run_locks_its_folder_and_records_the_states_of_its_jobs():
     assert JobRecord(Path()).read()[0].runs_in("rule_plan_wildcards_a_m")  # as SLURM's plugin comments it
 
 
+def test_jobs_that_are_up_to_date_are_recorded_and_their_results_listed(capsys):
+    snakemake = Snakemake("pyramid", "check", "report")
+    snakemake.workflow.dag.needrun_jobs = lambda: snakemake.jobs[-1:]
+    snakemake.jobs[0].output = ["a.zarr/zarr.json"]
+    write("a.zarr/zarr.json")
+    snakemake.start().end()
+    assert states() == ["done", "done", "waiting"] and "emdiffuse view a.zarr" in capsys.readouterr().err
+
+
+def test_run_does_not_begin_with_a_meaningless_resource_a_missing_library_or_a_locked_folder(monkeypatch):
+    snakemake = Snakemake("plan")
+    snakemake.workflow.resource_settings.resources = {"time_limit": "soon"}
+    with pytest.raises(SystemExit, match="time_limit"):
+        snakemake.start()
+    monkeypatch.setitem(sys.modules, "h5py", None)
+    with pytest.raises(SystemExit, match="h5py"):
+        Snakemake("export_result", export="hdf5").start()
+    with hold_lock(Path()), pytest.raises(SystemExit, match="another run"):
+        Snakemake("plan").start()
+
+
 @pytest.mark.parametrize(
     ("executor", "name"), [("local", "report-earlier-1.html"), ("dryrun", "report.html")]
 )
@@ -235,7 +256,9 @@ def test_inputs_of_a_conversion_keep_snakemake_from_replacing_the_last_copy(fini
     assert Snakemake(**settings(invert=True)).run.raw_inputs("a") == []
 
 
-@pytest.mark.parametrize(("executor", "error"), [("local", "new files are left out"), ("dryrun", "bring")])
+@pytest.mark.parametrize(
+    ("executor", "error"), [("local", "new files are left out"), ("dryrun", "another name$")]
+)
 def test_run_fails_at_its_end_if_a_loss_keeps_it_from_new_files(finished_project, executor, error, capsys):
     shutil.rmtree(ACQUIRED)
     file_of(3).rename(file_of(9)).write_bytes(file_of(4).read_bytes())
@@ -263,6 +286,7 @@ def test_missing_raw_data_are_named_by_their_key_unless_a_job_makes_them(capsys)
     ("rule", "output"), [("acquire", Path(STORE)), ("plan", layout.plan(layout.RESULTS, "a", "m"))]
 )
 def test_output_that_snakemake_has_removed_comes_back_after_a_failure(finished_project, rule, output):
+    file_of(3).unlink()  # a loss alone, without new files, lets a run end normally
     content = output.read_bytes()
     snakemake = Snakemake(rule).start()
     output.unlink()

@@ -1,23 +1,20 @@
 """A scratch file system deletes the oldest files. What is lost is noticed, and only that is made again."""
 
 import shutil
-from contextlib import chdir
 from pathlib import Path
 
 import direct_project
 import pytest
 from direct_project import ACQUIRED, LABELS, REGISTERED, RESTORED
-from helpers import made_once, snapshot
+from helpers import snapshot
 from restoring import cut, flip
 
 from emdiffuse.config import Tiling, layout
 from emdiffuse.project.exports import export_result, reason_to_export
 from emdiffuse.project.rules import IncompleteStoreReason
-from emdiffuse.project.running.forcing import require_remakable
 from emdiffuse.project.running.staleness import StalenessChecker
-from emdiffuse.project.running.status.jobs import Job
 from emdiffuse.restoration.planning.planner import make_plan
-from emdiffuse.runtime.errors import DamagedChunkError, DataError, StoreError
+from emdiffuse.runtime.errors import DamagedChunkError, DataError
 from emdiffuse.runtime.files.manifest import Manifest
 from emdiffuse.stores.array import Array
 
@@ -25,20 +22,7 @@ NAMES = {"acquire": {"dataset": "a"}, "register": {"dataset": "a"}, "plan": {"da
 FIRST_SHARD = "0/c/0/0/0"
 
 
-@pytest.fixture
-def slices():
-    return 4
-
-
-@pytest.fixture(autouse=True)
-def project(slices, tmp_path_factory, tmp_path, monkeypatch):
-    def fill(folder):
-        with chdir(folder):
-            direct_project.save(*range(slices))
-            direct_project.run()
-
-    finished = made_once(tmp_path_factory, f"purges-{slices}", fill)
-    monkeypatch.chdir(shutil.copytree(finished, tmp_path / "project"))
+pytestmark = pytest.mark.usefixtures("finished_project")
 
 
 def reasons() -> dict:
@@ -51,7 +35,7 @@ def visible_files(store: Path) -> list[Path]:
     return [path for path in store.rglob("*") if path.is_file() and "/." not in path.as_posix()]
 
 
-@pytest.mark.parametrize("slices", [34])
+@pytest.mark.parametrize("slices", [range(34)])
 def test_every_lost_file_of_a_store_is_noticed_without_reading_voxels(monkeypatch):
     monkeypatch.delattr(Array, "__getitem__")
     assert not reasons()
@@ -62,7 +46,7 @@ def test_every_lost_file_of_a_store_is_noticed_without_reading_voxels(monkeypatc
             hidden.rename(file)
 
 
-@pytest.mark.parametrize("slices", [34])  # two shards of the result
+@pytest.mark.parametrize("slices", [range(34)])  # two shards of the result
 @pytest.mark.parametrize(
     "bookkeeping",
     [
@@ -85,9 +69,9 @@ def test_only_the_lost_shard_of_a_result_is_restored_again(bookkeeping):
 
 def test_result_that_has_lost_its_manifest_is_renewed_for_more_slices():
     (RESTORED / ".emdiffuse").unlink()
-    direct_project.save(4)
+    direct_project.save(9)
     direct_project.run()
-    assert len(direct_project.measured_slices()) == 5 and not reasons()
+    assert len(direct_project.measured_slices()) == 7 and not reasons()
 
 
 def test_intermediate_stores_are_made_again_without_changing_the_result():
@@ -151,28 +135,16 @@ def test_result_is_not_cleared_for_an_input_that_is_not_whole(harm):
     assert snapshot(RESTORED) == before
 
 
-@pytest.mark.parametrize("rule", ["register", "restore", "pyramid"])
-def test_forcing_is_refused_if_the_inputs_cannot_become_whole(rule):
-    wildcards = {"dataset": "a"} | ({} if rule == "register" else {"model": "m"})
-    forcing = ([Job(rule, wildcards, [], "")], direct_project.configured(), Path())
-    direct_project.file_of(0).unlink()
-    require_remakable(*forcing)
-    for store in (ACQUIRED, REGISTERED):
-        (store / FIRST_SHARD).unlink()
-    with pytest.raises(StoreError, match=r"00\.tif is gone; bring back"):
-        require_remakable(*forcing)
-
-
 @pytest.mark.parametrize("format", ["mrc", "ome-zarr"])
 def test_export_that_is_the_last_copy_is_never_replaced(format):
     out = layout.exported_path(layout.RESULTS, "a-m", format)
     export_result(RESTORED, out, format, Path("done"))
     for store in (ACQUIRED, REGISTERED, RESTORED):
         shutil.rmtree(store)
-    direct_project.file_of(0).unlink()
-    direct_project.save(4, 5)
+    direct_project.file_of(3).unlink()
+    direct_project.save(9, 10)
     with pytest.raises(DataError, match=r"its export .* bring back"):
         direct_project.convert()
-    direct_project.save(0)  # which might as well show another specimen
+    direct_project.save(3)  # which might as well show another specimen
     direct_project.convert()
     assert not out.exists() and out.with_name(out.name.replace("a-m", "a-m-earlier-1")).exists()

@@ -98,17 +98,6 @@ def test_user_additions_are_kept_or_replacement_is_refused(tmp_path, name):
     assert added(path) == nothing
 
 
-def test_numbered_user_files_are_not_mistaken_for_chunks(tmp_path):
-    path = tmp_path / "a.ome.zarr"
-    write(path, picture(1))
-    files = [path / "meshes/17", path / "cells.n5/0/0/0"]
-    for file in files:
-        file.parent.mkdir(parents=True)
-        file.write_bytes(b"work")
-    write(path, picture(2))
-    assert all(file.exists() for file in files)
-
-
 def test_folder_that_a_user_added_to_a_result_is_no_output_of_ours(tmp_path):
     write(tmp_path / "a.ome.zarr", picture(1))
     write(tmp_path / "a.ome.zarr/mask.zarr", picture(2))

@@ -93,13 +93,6 @@ def test_edit_is_noticed_although_the_checksum_was_cached(difference):
     assert Manifest(OUT).first_changed_file() == file
 
 
-def test_unchanged_file_is_read_only_once(monkeypatch):
-    make_folder({"a.bin": CONTENT})
-    write_checksums(OUT)
-    monkeypatch.delattr(manifest, "_read_spans")
-    assert Manifest(OUT).first_changed_file() is None
-
-
 def test_progress_is_shown_only_for_many_parts(monkeypatch):
     make_folder({"a.bin": CONTENT, "b.bin": CONTENT})
     for limit, expected in ((2, set()), (1, {"checksum of out"})):

@@ -102,7 +102,9 @@ def test_memory_grows_with_each_attempt_as_far_as_the_site_allows(schedule, rule
 
 
 def test_memory_covers_the_estimate_and_every_gpu(schedule):
-    assert schedule().megabytes("restore", 1, 20000) >= 20000
+    on_cpu = schedule(partitions=[CPU])
+    assert on_cpu.megabytes("restore", 1, 20000) == 20000 < schedule().megabytes("restore", 1, 20000)
+    assert schedule().megabytes("stitch", 1, 2000) == 2000, "only a GPU needs memory for its driver"
     assert schedule({"train": {"gpu": "2"}}).megabytes("train", 1) == 2 * schedule().megabytes("train", 1)
 
 

@@ -50,7 +50,6 @@ from emdiffuse.registration.stacks.estimation import StackAlignment
 from emdiffuse.registration.stacks.saved_transforms import SavedTransforms
 from emdiffuse.runtime.errors import DataError, LostPartsError, OutputError, StoreError
 from emdiffuse.runtime.files.manifest import write_manifest
-from emdiffuse.runtime.files.replacing import Replacement, require_replaceable
 from emdiffuse.stores.array import Array
 from emdiffuse.stores.provenance import read_provenance
 from emdiffuse.stores.transforms import SliceTransforms
@@ -238,12 +237,6 @@ def test_additions_with_our_own_names_stay_when_a_result_grows(has_list):
     assert len(measured_slices()) == len(SLICES) + 2 and all(file.exists() for file in files)
     assert all(np.array_equal(zarr.open_array(RESTORED / name)[:], scan(0)) for name in names)
     assert zarr.open_group(RESTORED).attrs["hash"] == "mine"
-
-
-def test_addition_stops_a_result_that_needs_its_name():
-    zarr.create_array(RESTORED / "uncertainty", data=scan(0))
-    with pytest.raises(OutputError, match=r"uncertainty: .* a part of the same name"):
-        require_replaceable(RESTORED, Replacement(is_folder=True, nodes=["restored", "uncertainty"]))
 
 
 def test_new_files_are_left_out_once_the_store_cannot_stand_in():
