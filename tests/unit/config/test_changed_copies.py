@@ -2,7 +2,8 @@
 
 import pytest
 
-from emdiffuse.config import Sampler, Tiling
+from emdiffuse.config import Restoration, Sampler, Tiling
+from emdiffuse.config.entries import Entries
 from emdiffuse.config.reading import Reading
 from emdiffuse.config.settings import Record, Section
 from emdiffuse.runtime.errors import ConfigError
@@ -33,6 +34,11 @@ def test_a_misspelt_key_is_refused(section):
 def test_an_invalid_value_is_refused(section, key, value):
     with pytest.raises(ConfigError, match=f"^{key}: .*, but it is {value!r}$"):
         section.but(**{key: value})
+
+
+def test_a_list_of_sections_is_checked_if_it_holds_anything_else():
+    with pytest.raises(ConfigError, match=r"^restorations"):
+        Entries().but(restorations=(Restoration(dataset="a"), "b"))
 
 
 def test_a_copy_is_hashed_like_a_new_section():

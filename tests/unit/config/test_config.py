@@ -106,7 +106,6 @@ MISTAKES = {
     "neighbours of separate pairs": (("models", "denoise", "patches", "context"), 1, "models.denoise.patches.context: .*separate"),
     "a blind spot of gaps": (("models", "gap6", "training", "blind_spot"), [0, 1], "gap6: `training.blind_spot`"),
     "a scan named twice": (("datasets", "x"), {"pairs": {"folder": "samples", "scans": ["a", "A"]}, "voxel_size": {"z": 1, "y": 1, "x": 1}}, "x.pairs: `scans`.*twice"),
-    "a second scan that is the first": (("restorations", 2, "second_scan"), "islet_test_noisy", "restorations.2: `second_scan`"),
     "a second scan of gaps": (("restorations", 1, "second_scan"), "islet_test_noisy", "restorations.1.second_scan: .*emdiffuse-n"),
     "a second scan of nothing": (("restorations", 1, "second_scan"), "other", "restorations.1.second_scan: .*'other'"),
     "a size no voxel has": (VOXEL, {"z": 1e-320, "y": 1e-320, "x": 1e-320, "unit": "nanometer"}, "specimen_test.voxel_size: .*implausible"),
@@ -353,11 +352,8 @@ def schema_validator():
     ["denoise v1.2", "modèle", "mode\u0300le", "-5deg", "mon volume", "(1) #2 + b", "हिन्दी", "組織", "-"],
 )
 def test_everyday_names_are_accepted(schema_validator, name):
-    config = copy.deepcopy(DEMO)
-    config["datasets"] |= {
-        name: config["datasets"]["specimen_train"],
-        "thinned": {"keep_every": {"dataset": name, "factor": 2}},
-    }
+    thinned = {"keep_every": {"dataset": name, "factor": 2}}
+    config = {"datasets": {name: DEMO["datasets"]["specimen_train"], "thinned": thinned}}
     schema_validator.validate(config)
     accepted = validate(config)
     assert accepted.datasets["thinned"].keep_every.dataset == unicodedata.normalize("NFC", name)
@@ -369,7 +365,7 @@ def test_everyday_names_are_accepted(schema_validator, name):
 )  # fmt: skip
 def test_unsafe_name_is_refused_with_a_suggestion(name):
     def named(name):
-        return {**DEMO, "datasets": {**DEMO["datasets"], name: DEMO["datasets"]["specimen_train"]}}
+        return {"datasets": {name: DEMO["datasets"]["specimen_train"]}}
 
     with pytest.raises(ConfigError, match=r"config: datasets") as caught:
         validate(named(name))

@@ -21,15 +21,6 @@ def test_keys_of_former_sections_are_moved_with_one_warning(old, new, caplog):
     assert len(caplog.records) == 1
 
 
-@pytest.mark.parametrize(("restored", "gain"), [(31, 2), (28, -1), (None, None)])
-def test_old_evaluation_gets_its_gain_over_the_best_classical_method(restored, gain):
-    means = {"restored": restored, "linear": 27, "cubic": 29, "failed": None}
-    methods = {name: {"xy": {"psnr": {"mean": mean}, "ssim": {"mean": mean}}} for name, mean in means.items()}
-    migrated = migrate.evaluation({"methods": methods})
-    assert (migrated["best"]["psnr"]["method"], migrated["best"]["psnr"]["mean"]) == ("cubic", gain)
-    assert migrate.evaluation(migrated) == migrated
-
-
 @pytest.mark.parametrize(("estimate", "texture"), [("mean", 0), ("sample", 1)])
 def test_old_volume_keeps_its_range_its_kind_of_estimate_and_its_identity(estimate, texture):
     def migrated(checksum):

@@ -7,7 +7,14 @@ import pytest
 
 from emdiffuse.config import read_config, validate
 from emdiffuse.config.paths import describe_search, existing_path
-from emdiffuse.config.shipped import model_file, model_in_folder, model_ref, newest_version, version_names
+from emdiffuse.config.shipped import (
+    SHIPPED_TASKS,
+    model_file,
+    model_in_folder,
+    model_ref,
+    newest_version,
+    version_names,
+)
 from emdiffuse.runtime.errors import ConfigError
 
 
@@ -88,7 +95,17 @@ def test_own_folder_is_not_mistaken_for_a_shipped_model(tmp_path):
     assert model_ref("./vemdiffuse").folder == tmp_path / "vemdiffuse"
     shipped = model_ref("vemdiffuse")
     assert model_in_folder(shipped.folder) == shipped and not shipped.pinned
-    assert len(version_names(shipped)) == newest_version("vemdiffuse") == shipped.version
+
+
+@pytest.mark.parametrize("name", SHIPPED_TASKS)
+def test_shipped_model_is_its_newest_version_and_every_version_has_its_files(name):
+    versions = [model_ref(version) for version in version_names(name)]
+    assert [model.version for model in versions] == list(range(newest_version(name), 0, -1))
+    assert versions[0].folder == model_ref(name).folder
+    for model in versions:
+        assert model.pinned and model_ref(model.as_typed) == model
+        assert model_file(model, "model.json") == model.folder / "model.json"
+        assert model_file(model, "model.safetensors").is_file()
 
 
 def test_path_is_found_as_typed_or_else_expanded_or_beside_the_configuration(tmp_path, monkeypatch):
@@ -96,6 +113,20 @@ def test_path_is_found_as_typed_or_else_expanded_or_beside_the_configuration(tmp
     touch("a beside/a beside/b scratch/c")
     found = [existing_path(text, [Path("beside")], os.path.exists) for text in ("a", "b", "$SCRATCH/c", "d")]
     assert found == ["a", "beside/b", str(tmp_path / "scratch/c"), None]
+
+
+def test_prefix_of_a_format_is_kept_while_the_store_is_searched_for():
+    touch("beside/store/zarr.json")
+    config = validate({"datasets": {"a": {"source": "zarr://store"}}}, folders=["beside"])
+    scheme, path = config.datasets["a"].source.split("://")
+    assert (scheme, os.path.relpath(path)) == ("zarr", "beside/store")
+
+
+def test_weights_of_lpips_are_found_beside_the_configuration_or_left_to_torchvision():
+    touch("a.tif beside/alexnet.pth")
+    for given, found in (("alexnet.pth", "beside/alexnet.pth"), ("torchvision", "torchvision")):
+        config = validate({"datasets": {"a": {"source": "a.tif"}}, "lpips": given}, folders=["beside"])
+        assert os.path.relpath(config.lpips) == found
 
 
 def test_failed_search_names_the_folders_or_the_unset_variable(tmp_path):

@@ -69,6 +69,7 @@ def configuration(text):
         ("datasets: {d: {source: d, voxel_size: 4, %s}}, " + RESTORE % "d, model: gaps", "positions: [0, 9]", "", "factor z/y is 1"),
         ("datasets: {test: {source: ./a.tif, crop: {z: [%s, 20]}}}, " + RESTORE % "thin, model: gaps", 10, 9, "trained on 'test'"),
         ("restorations: [{dataset: thick, model: given, name: %s}, {dataset: thick, model: gaps, real_slices: given}]", "null", "n", "remove the `name`"),
+        ("restorations: [{dataset: thick, model: given, name: n}, {dataset: thick, model: given, name: %s}, {dataset: thick, model: gaps, real_slices: given}]", "null", "m", "remove the `name`"),
         ("export: %s, datasets: {thick-gaps: {source: d}}, restorations: [{dataset: thick-gaps}, {dataset: thick, model: gaps}]", "null", "tiff", "two results"),
     ],
 )  # fmt: skip

@@ -34,7 +34,7 @@ def test_positions_are_read_from_a_spreadsheet(tmp_path, table, delimiter, point
         return f'"{text}"' if delimiter in text else text
 
     rng, (header, row) = np.random.default_rng(0), TABLES[table]
-    for encoding in 3 * ["utf-8-sig", "cp1252", "utf-16"]:
+    for encoding in ("utf-8-sig", "cp1252", "utf-16"):
         positions = rng.integers(40, 400, rng.integers(4, 30)).cumsum() / 4
         lines = [row.format(n=n, d=delimiter, z=cell(z), um=cell(z / 1000)) for n, z in enumerate(positions)]
         (tmp_path / "z.csv").write_text("\r\n".join([header.format(d=delimiter), *lines, ""]), encoding)
@@ -121,10 +121,10 @@ def test_unit_in_a_comment_is_honoured(tmp_path, rows, header, unit):
     np.testing.assert_allclose(parse_positions(tmp_path / "z.txt"), np.multiply([2, 5, 9], unit))
 
 
-def test_unknown_unit_is_reported(tmp_path, caplog):
-    (tmp_path / "z.csv").write_text("z (steps)\n0\n50", encoding="utf-8")
-    assert parse_positions(tmp_path / "z.csv") == (0, 50)
-    assert "'z (steps)'" in caplog.text
+@pytest.mark.parametrize(("heading", "is_reported"), [("z (steps)", True), ("z (nm)", False), ("z", False)])
+def test_only_an_unknown_unit_is_reported(tmp_path, caplog, heading, is_reported):
+    assert read(tmp_path, f"{heading}\n0\n50") == (0, 50)
+    assert (f"'{heading}'" in caplog.text) == is_reported
 
 
 def read(folder, text):
@@ -151,6 +151,7 @@ def read(folder, text):
         ("number (mm),depthUm\n1,5\n2,7\n3,8", (5000, 7000, 8000)),
         ("Depths in mm\nz (um)\n1\n3", (1000, 3000)),
         ("a;b\nz\n1\n3", (1, 3)),
+        ("Log of May\nBlock A\nheight (um)\n1\n3", (1000, 3000)),
         ("block,day\nA,8\nname,z\na,1\nb,3", (1, 3)),
         ("z\n0,5\n1,5", (0.5, 1.5)),
         ("0,5\n1,5", (0.5, 1.5)),

@@ -3,6 +3,8 @@
 import os
 import re
 
+import exhaustive
+import h5py
 import mrcfile
 import numpy as np
 import pytest
@@ -20,6 +22,7 @@ WRITERS = {
     "plain.tif": tifffile.imwrite,
     "packed.tif": lambda file, image: tifffile.imwrite(file, image, compression="zlib", rowsperstrip=8),
     "picture.png": lambda file, image: Image.fromarray(image).save(file),
+    "bitmap.bmp": lambda file, image: Image.fromarray(image).save(file),  # whose header hides a lost end
     "map.mrc": mrcfile.write,
 }
 
@@ -40,7 +43,7 @@ def cut(file, share=0.5):
     os.truncate(file, int(share * file.stat().st_size))
 
 
-@pytest.mark.parametrize("share", [0, 0.01, 0.5, 0.95])
+@pytest.mark.parametrize("share", exhaustive.marked([0.95, 0.5, 0.01, 0], 3))
 @pytest.mark.parametrize("kind", WRITERS)
 def test_incomplete_file_is_refused_with_advice_that_leaves_it_out(kind, share, tmp_path):
     last = save(tmp_path, kind, STACK[:3])[-1]
@@ -153,9 +156,18 @@ def test_file_with_nan_or_several_detectors_is_complete(tmp_path):
     )
 
 
-def test_file_that_has_been_unfinished_for_long_is_not_waited_for(tmp_path):
-    files = arrived(tmp_path, {0: 1, 1: 1, 2: 0})
-    assert arrivals.waiting_files("stack", files, Reading(), lambda file: False, []) == files[2:]
-    for file in files:
+def test_file_with_unwritten_chunks_is_complete_only_if_they_may_be_filled(tmp_path):
+    with h5py.File(tmp_path / "a.h5", "w") as file:
+        file.create_dataset("raw", STACK.shape, STACK.dtype, chunks=(1, 40, 48))[-1] = STACK[-1]
+    assert arrivals.count_readable_slices(tmp_path / "a.h5", Reading()) == 0
+    assert arrivals.count_readable_slices(tmp_path / "a.h5", Reading(missing_chunks="fill")) == len(STACK)
+
+
+def test_unfinished_file_is_waited_for_among_old_ones_until_it_is_old_itself(tmp_path):
+    files = arrived(tmp_path, {0: 1, 1: 1, 2: 0, 3: 1, 4: 1})
+    for file in files[:2] + files[3:]:
         os.utime(file, (0, 0))
-    assert arrivals.waiting_files("stack", files, Reading(), lambda file: False, []) == []
+    assert arrivals.waiting_files("stack", files, Reading()) == files[2:]
+    assert re.search(r"s2\.npy: .* the 2 after it", arrivals.describe_waiting(files[2:]))
+    os.utime(files[2], (0, 0))
+    assert arrivals.waiting_files("stack", files, Reading()) == []

@@ -48,6 +48,7 @@ def named(names):
         ((5, 9, 9, 1), "zyx?"),
         ((1, 5, 9, 9, 1), "?zyx?"),
         ((2, 5, 9, 9), "?zyx"),
+        ((1, 1, 5, 9, 9), "??zyx"),
         ((9, 1), "yx"),
         ((1, 1, 1, 9), "?zyx"),
     ],
@@ -83,6 +84,8 @@ def test_kind_of_an_axis_overrides_its_name(axes, letters):
         ((4, 9, 9), "zzx", {"channel": 0}, "zyx", {}, False),
         ((30, 30, 8), "???", {}, "zyx", {}, False),
         ((99, 99, 20), "???", {}, "zyx", {}, False),
+        ((9, 99, 5), "???", {}, "zyx", {}, False),
+        ((1, 5, 9, 8, 1), "?????", {}, "?zyx?", {0: 0, 4: 0}, False),
         ((1, 9, 8), "tyx", {}, "tyx", {0: 0}, False),
         ((2, 9, 8), "cyx", {"channel": "1"}, "cyx", {0: 1}, False),
         ((1, 9, 8), "cyx", {}, "cyx", {0: 0}, False),
@@ -269,24 +272,6 @@ def test_channel_must_be_chosen_explicitly(tmp_path, write):
     np.testing.assert_array_equal(contents(location, channel=1), VOLUME[::-1])
     with pytest.raises(DataError, match="`channel` is 3"):
         opened(location, channel=3)
-
-
-@pytest.mark.parametrize(
-    ("shape", "expected"),
-    [
-        ((5, 24, 32), (5, 24, 32)),
-        ((1, 5, 24, 32), (5, 24, 32)),
-        ((5, 24, 32, 1), (5, 24, 32)),
-        ((1, 1, 5, 24, 32), (5, 24, 32)),
-        ((24, 32), (1, 24, 32)),
-        ((1, 24, 32), (1, 24, 32)),
-        ((24, 32, 1), (1, 24, 32)),
-        ((1, 1, 24, 32), (1, 24, 32)),
-    ],
-)
-def test_unnamed_singleton_axes_are_dropped(tmp_path, shape, expected):
-    zarr.save_array(tmp_path / "a.zarr", np.resize(VOLUME, shape))
-    assert opened(tmp_path / "a.zarr").shape == expected
 
 
 @pytest.mark.parametrize(

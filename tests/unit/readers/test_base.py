@@ -1,5 +1,7 @@
 """What all sources share: limits, types, crops, positions, data bars and missing chunks."""
 
+import logging
+
 import numpy as np
 import pytest
 
@@ -145,17 +147,20 @@ def with_data_bars(heights):
         ([20, 20, 20], {"bar": 2}, 2),
     ],
 )
-def test_both_ends_of_a_stack_must_have_the_same_data_bar(heights, fields, bar):
+def test_both_ends_of_a_stack_must_have_the_same_data_bar(caplog, heights, fields, bar):
+    caplog.set_level(logging.INFO, "emdiffuse")
     source = Stack(with_data_bars(heights), **fields)
     source.look_for_data_bar()
     assert source.bar == bar
+    assert ("20 rows" in caplog.text) == (bar == 20)
 
 
-def test_data_bar_is_found_in_a_slice_that_is_read_in_bands(monkeypatch):
+@pytest.mark.parametrize(("block", "bar"), [((1, 8, 100), 20), ((1, 8, 50), 0)], ids=["strips", "tiles"])
+def test_data_bar_of_a_large_slice_is_looked_for_unless_it_is_tiled(monkeypatch, block, bar):
     monkeypatch.setattr(base, "LARGE_SLICE_BYTES", 120 * 100 // 2)
-    source = Stack(with_data_bars([20]), block=(1, 8, 100))
+    source = Stack(with_data_bars([20]), block=block)
     source.look_for_data_bar()
-    assert source.bar == 20
+    assert source.bar == bar
 
 
 @pytest.mark.parametrize(("count", "stated"), [(4, "4 of"), (10**6, "more than")])

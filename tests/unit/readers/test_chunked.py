@@ -5,6 +5,7 @@ import json
 import numpy as np
 import pytest
 import tensorstore as ts
+from zarr import create_array
 
 from emdiffuse.readers import chunked, groups, open_source
 from emdiffuse.readers.contents import Axis, FileImage, Location
@@ -166,5 +167,14 @@ def test_pickled_chunks_are_refused(tmp_path, key):
     metadata = {"zarr_format": 2, "shape": [4, 6], "chunks": [4, 6], "dtype": "|u1", "order": "C"}
     metadata |= dict.fromkeys(("compressor", "filters", "fill_value")) | {key: codec}
     (tmp_path / ".zarray").write_text(json.dumps(metadata))
+    with pytest.raises(DataError, match="pickled"):
+        open_source(tmp_path)
+
+
+def test_pickled_chunks_are_refused_inside_a_shard_too(tmp_path):
+    create_array(tmp_path, shape=(4, 6), dtype="u1", chunks=(2, 6), shards=(4, 6))
+    metadata = json.loads((tmp_path / "zarr.json").read_text())
+    metadata["codecs"][0]["configuration"]["codecs"].append({"name": "numcodecs.pickle", "configuration": {}})
+    (tmp_path / "zarr.json").write_text(json.dumps(metadata))
     with pytest.raises(DataError, match="pickled"):
         open_source(tmp_path)

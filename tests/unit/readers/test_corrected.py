@@ -92,8 +92,8 @@ def test_upright_view_counts_rows_from_the_top():
 
 
 def test_missing_slices_are_black_as_measured():
-    source = measured_values(stack(missing=(2,)))
-    expected = VALUES * np.array([1, 1, 0, 1, 1])[:, None, None]
+    source = measured_values(stack(missing=(2, 4)))
+    expected = VALUES * np.array([1, 1, 0, 1, 0])[:, None, None]
     for z0, z1 in ((0, 2), (1, 4), (2, 3), (3, 5)):
         np.testing.assert_array_equal(source.read(z0, z1, slice(1, 3)), expected[z0:z1, 1:3])
 

@@ -82,10 +82,17 @@ def test_only_image_of_a_group_is_found(tmp_path, write):
     assert len(read) >= 4
 
 
+def test_ome_image_of_several_files_is_refused_beside_another_file(tmp_path):
+    folder = ome_of_several_files(tmp_path)
+    tifffile.imwrite(folder / "e.tif", VOLUME[0])
+    with pytest.raises(DataError, match=r"list 4 files.* has 5"):
+        open_source(folder)
+
+
 def test_one_of_several_images_in_a_group_is_selected(tmp_path):
     for i in range(12):
         zarr.create_array(tmp_path / f"a.zarr/{i}", data=VOLUME + i)
-    with pytest.raises(DataError, match=r"12 images.*5 x 24 x 32 uint8 '0'.*7 more.*`series`.*a\.zarr/0"):
+    with pytest.raises(DataError, match=r"12 images.*5 x 24 x 32 uint8 '0'.*\b7 more.*`series`.*a\.zarr/0"):
         open_source(str(tmp_path / "a.zarr"))
     np.testing.assert_array_equal(contents(tmp_path / "a.zarr", series=10), VOLUME + 10)
     np.testing.assert_array_equal(contents(tmp_path / "a.zarr/2"), VOLUME + 2)

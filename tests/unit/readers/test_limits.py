@@ -63,17 +63,17 @@ STORES = {
 }
 
 
-def stores_with_exhaustive(costly):
-    return [pytest.param(name, marks=pytest.mark.exhaustive if name == costly else ()) for name in STORES]
+def stores_with_exhaustive(*costly):
+    return [pytest.param(name, marks=pytest.mark.exhaustive if name in costly else ()) for name in STORES]
 
 
-@pytest.mark.parametrize("store", stores_with_exhaustive("N5"))
+@pytest.mark.parametrize("store", stores_with_exhaustive("N5", "Zarr 2"))
 def test_huge_empty_store_is_refused_without_listing_its_chunks(tmp_path, store):
     with pytest.raises(DataError, match=r"1000 of \d{9} .*`missing_chunks"):
         open_source(str(STORES[store](tmp_path)))
 
 
-@pytest.mark.parametrize("store", stores_with_exhaustive("precomputed"))
+@pytest.mark.parametrize("store", stores_with_exhaustive("precomputed", "Zarr 2", "Zarr 3"))
 def test_huge_empty_store_is_not_searched_for_labels_to_its_end(tmp_path, store, monkeypatch):
     monkeypatch.setattr("emdiffuse.readers.labels.MAX_SEARCHED_VOXELS", 2**22)
     monkeypatch.setattr("emdiffuse.readers.chunked.MAX_QUERIED_CHUNKS", 2**10)

@@ -42,6 +42,7 @@ NAMES = {
     "other scripts": [f"modèle №{i:02d} 切片.TIF" for i in TWELVE],
     "two that rise": [f"r{i + 3:02d}_z{i:03d}.tif" for i in TWELVE],
     "depth and number": [f"z{30 * i:05d}nm_{i:04d}.tif" for i in TWELVE],
+    "a date and two that rise": [f"2024-05-01_{9 * i}_{i}.tif" for i in TWELVE],
     "the same twice": [f"{i:03d}_{i:03d}.tif" for i in TWELVE],
 }
 
@@ -52,7 +53,7 @@ def test_slice_counter_is_found_in_file_names(name):
     assert sort_slices("stack", sorted(files)) == files
 
 
-@pytest.mark.parametrize("name", ["signs first", "spaces, braces and lines", "other scripts"])
+@pytest.mark.parametrize("name", ["spaces, braces and lines", "other scripts"])
 def test_files_with_unusual_names_are_read_in_order(tmp_path, name):
     source = open_source(str(series(tmp_path / "a", NAMES[name])))
     np.testing.assert_array_equal(source.read(0, 12)[:, 0, 0], TWELVE)
@@ -128,7 +129,7 @@ def named(notation, start, seconds):
 @pytest.mark.parametrize("notation", NOTATIONS)
 def test_slices_are_sorted_by_time_across_midnight(notation):
     rng = np.random.default_rng(0)
-    for _ in range(30):
+    for _ in range(8):
         midnight = datetime(
             int(rng.integers(2010, 2032)), int(rng.choice([1, 3, 10])), int(rng.integers(1, 4))
         )

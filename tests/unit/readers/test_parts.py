@@ -62,6 +62,7 @@ def test_only_the_parts_under_a_region_are_opened():
         ([2, 6, 9], None),
         ([0, 2, 7], "missing or repeated between 's1.tif' and 's2.tif'"),
         ([0, 3, 7], "missing or repeated between 's0.tif' and 's1.tif'"),
+        ([0, 10, 20], "separate volumes"),
         ([1, 2, 3], "separate volumes; .* with 's{z}.tif'"),
     ],
 )
@@ -127,3 +128,11 @@ def test_parts_are_one_stack_if_most_begin_where_the_previous_one_ends(tmp_path,
     numbers = {file: number for number, file in enumerate(stack.parts, 1)}
     with nullcontext() if is_one_stack else pytest.raises(DataError):
         parts.require_one_stack(stack, numbers)
+
+
+def test_parts_whose_own_slices_are_unrelated_are_one_stack_only_if_a_pattern_names_them(tmp_path):
+    in_pattern, in_folder = (joined([fields("ab"), fields("cd")], name) for name in ("s*.tif", str(tmp_path)))
+    numbers = dict(zip(in_pattern.parts, (1, 2), strict=True))
+    parts.require_one_stack(in_pattern, numbers)
+    with pytest.raises(DataError, match="separate volumes"):
+        parts.require_one_stack(in_folder, numbers)

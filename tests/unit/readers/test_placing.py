@@ -71,11 +71,38 @@ def test_layer_of_the_same_region_may_have_other_voxels(shape, size, start, step
         ({"origin": (60, 50, 100)}, {"origin": (30, 5, 110)}, [-1, -9, 2]),
         ({"origin": (60, 52.5, 100)}, {"origin": (0, 5, 0)}, [-2, -9, -20]),
         ({"origin": (60, 50, 100), "upright": False}, {"upright": False}, [-2, -20, -20]),
+        ({"origin": (60, 50, 100)}, {"upright": False}, [-2, -10, -20]),
     ],
-    ids=["position", "both have one", "corner and centre", "rows from the bottom"],
+    ids=[
+        "position",
+        "both have one",
+        "corner and centre",
+        "rows from the bottom",
+        "only one from the bottom",
+    ],
 )
 def test_part_is_placed_by_its_position(keys, volume_keys, start):
     assert located(placed((3, 10, 10), **keys), placed(**volume_keys)) == (start, [1, 1, 1])
+
+
+@pytest.mark.parametrize(
+    ("layer", "start"),
+    [
+        (placed(origin=(60, 0, 0)), -2),
+        (placed((1, 40, 60), origin=(90, 0, 0)), -3),
+        (placed(size=(40, 5, 5)), 0),
+    ],
+    ids=["as many slices", "single slice", "no position"],
+)
+def test_position_along_z_counts_if_it_is_stated(layer, start):
+    assert located(layer) == ([start, 0, 0], [1, 1, 1])
+
+
+@pytest.mark.parametrize(("centre", "start"), [(107.5, -0.375), (100, -0.375), (130, -1.5)])
+def test_coarser_layer_covers_the_volume_if_its_position_is_off_by_only_half_a_voxel(centre, start):
+    """The first four pixels of the volume, at 100 to 115 nm, have their centre at 107.5 nm."""
+    layer = placed((10, 10, 15), (30, 20, 20), origin=(0, 7.5, centre))
+    assert located(layer, placed(origin=(0, 0, 100)))[0] == [0, -0.375, start]
 
 
 @pytest.mark.parametrize(
@@ -96,6 +123,13 @@ def test_position_counts_beyond_half_a_voxel_unless_the_raw_file_has_lost_its_ow
 )
 def test_mask_without_a_voxel_size_is_stretched_over_the_volume(shape, start, step):
     assert located(placed(shape, UNKNOWN), tissue=True) == (start, step)
+
+
+@pytest.mark.parametrize("shape", [(1, 3, 4), (1, 2, 4), (1, 3, 3)])
+def test_sides_of_a_tiny_mask_may_be_rounded_either_way(shape):
+    """A sixteenth of 40 x 60 pixels is 2.5 x 3.75."""
+    steps = located(placed(shape, UNKNOWN), tissue=True)[1]
+    assert steps == pytest.approx(np.divide(shape, SHAPE), abs=1e-6)
 
 
 def test_proportions_tell_whether_a_mask_covers_the_file_or_the_crop():

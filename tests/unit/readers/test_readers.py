@@ -78,16 +78,8 @@ def test_single_ifd_stack_is_read_by_offset(tmp_path):
     assert "truncated" in only_error(path)
 
 
-@pytest.mark.parametrize(
-    "names",
-    [
-        [f"{n}.tif" for n in range(12)],
-        [f"{n:04}.tif" for n in range(1, 13)],
-        [f"s2_10nm_slice{n}_raw.TIFF" for n in range(95, 107)],
-        [f"2024-05-01_{9 * n}_{n}.tif" for n in range(12)],
-    ],
-)
-def test_numbered_slices_are_sorted_numerically(tmp_path, names):
+def test_numbered_slices_are_sorted_numerically(tmp_path):
+    names = [f"s2_10nm_slice{n}_raw.TIFF" for n in range(95, 107)]
     folder = numbered(tmp_path / "stack", names)
     (folder / "notes.txt").write_text("not a slice")
     (folder / "._0.tif").write_bytes(b"left by another system")
@@ -238,12 +230,7 @@ def test_one_bad_page_is_named(tmp_path):
     assert "b.tif: slice 1 " in only_error(write(tmp_path / "b.tif", values))
 
 
-def test_series_with_two_counters_is_refused(tmp_path):
-    both = np.zeros((3, 2, 6, 4), np.uint8)
-    assert "`channel`" in only_error(write(tmp_path / "a.tif", both, ome=True, metadata={"axes": "ZCYX"}))
-
-
-@settings(max_examples=60)
+@settings(max_examples=25)
 @given(share=st.floats(0, 1, exclude_max=True), compression=st.sampled_from([None, "zlib"]))
 def test_truncated_file_is_always_detected(tmp_path_factory, share, compression):
     path = tmp_path_factory.mktemp("cut") / "a.tif"

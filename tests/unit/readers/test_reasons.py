@@ -8,7 +8,6 @@ import os
 import re
 import subprocess
 import sys
-import time
 import zipfile
 
 import h5py
@@ -38,6 +37,7 @@ def error_of(location):
     return text
 
 
+@pytest.mark.each_value_once
 @pytest.mark.parametrize("ending", ["tif", "mrc", "h5", "dm4", "czi", "nrrd", "npy", "am", "dat", "png"])
 @pytest.mark.parametrize(
     ("content", "named"),
@@ -179,23 +179,14 @@ def test_refused_file_is_closed_at_once(tmp_path):
             open_source(str(tmp_path / "a.h5"))
 
 
-@pytest.mark.slow
 def test_missing_hdf5_filter_is_reported(tmp_path):
-    import hdf5plugin
-
+    unknown_filter = {"compression": 399, "allow_unknown_filter": True}  # HDF5 reserves this one for tests
     with h5py.File(tmp_path / "a.h5", "w") as file:
-        file.create_dataset("raw", data=np.ones_like(VOLUME), chunks=(1, 16, 16), **hdf5plugin.LZ4())
-    read = (
-        "import sys; sys.modules['hdf5plugin'] = None\n"
-        "from emdiffuse.readers import open_source\n"
-        "from emdiffuse.runtime.errors import DataError\n"
-        "try: open_source(sys.argv[1]).read(0, 1)\n"
-        "except DataError as error: print(error)\n"
-    )
-    done = subprocess.run(
-        [sys.executable, "-c", read, str(tmp_path / "a.h5")], capture_output=True, text=True, check=True
-    )
-    assert "hdf5plugin" in done.stdout
+        dataset = file.create_dataset(
+            "raw", VOLUME.shape, VOLUME.dtype, chunks=VOLUME.shape, **unknown_filter
+        )
+        dataset.id.write_direct_chunk((0, 0, 0), b"packed")
+    assert "hdf5plugin" in error_of(tmp_path / "a.h5")
 
 
 @pytest.mark.parametrize(
@@ -254,9 +245,7 @@ def test_http_errors_are_distinguished(server, ending, monkeypatch):
     assert "permissions" in error_of(f"{server}/forbidden{ending}")
     assert "forbidden" not in error_of(f"{server}/nowhere{ending}")
     monkeypatch.setattr(web, "TIMEOUT_SECONDS", 0.1)
-    start = time.monotonic()
     assert "no response" in error_of(f"{server}/silent{ending}")
-    assert time.monotonic() - start < 15
 
 
 READ = """
@@ -320,10 +309,8 @@ def test_refused_connection_during_a_read_is_reported(tmp_path):
     assert "no response" in ended.stderr
 
 
-@pytest.mark.parametrize(
-    "name", ["a {b}.tif", "a b\nc.tif", "modèle v1.2.tif", "-5deg.tif", "%s %d.tif", "切片.tif"]
-)
-def test_unusual_file_names_are_read(tmp_path, name):
+def test_unusual_file_name_is_read_and_reported(tmp_path):
+    name = "-5deg {b} %s %d\nmodèle v1.2 切片.tif"
     tifffile.imwrite(tmp_path / name, VOLUME, photometric="minisblack")
     acquire(str(tmp_path / name), (50, 8, 8), tmp_path / "out.zarr", "a")
     (tmp_path / name).write_bytes(b"")

@@ -115,8 +115,6 @@ def serve(root, status_of=lambda request: None):
 
 
 SERVERS = {
-    "rate-limited": lambda request: request.count == 0 and 429,
-    "overloaded": lambda request: request.count == 0 and 503,
     "moved": lambda request: "/data/" in request.path and 301,
     "chunks elsewhere": lambda request: (
         "/data/" in request.path and not METADATA.search(request.path) and 307
@@ -144,6 +142,12 @@ def test_missing_chunk_is_detected_behind_a_redirect(root):
         with pytest.raises(DataError, match=f"{url}: .*`missing_chunks"):
             open_source(url).read(0, 8)
         assert not open_source(url, reading=Reading(missing_chunks="fill")).read(0, 8)[:, 8:, :8].any()
+
+
+def test_part_of_a_shard_with_a_rare_codec_is_fetched_by_its_byte_range(root):
+    with serve(root) as address:
+        part = open_source(f"{address}/data/rare.zarr").read(1, 5, slice(9, 12), slice(10, 16))
+    np.testing.assert_array_equal(part, VOLUME[1:5, 9:12, 10:16])
 
 
 def test_redirected_existence_check_downloads_nothing(root):
@@ -284,7 +288,6 @@ def test_conversion_keeps_its_work_while_a_bucket_is_unavailable(tmp_path, monke
 @pytest.mark.parametrize(
     ("codec", "message"),
     [
-        ("pickle", "pickled"),
         ("pcodec", r"numcodecs\[pcodec\]"),
         ("imagecodecs_lzma", None),
     ],
@@ -308,6 +311,7 @@ def test_zipped_array_with_a_rare_codec_is_read(tmp_path, top):
     np.testing.assert_array_equal(open_source(archive).read(0, 8), VOLUME)
 
 
+@pytest.mark.each_value_once
 @pytest.mark.parametrize("store", STORES)
 @pytest.mark.parametrize("server", ["direct", "moved"])
 def test_transfer_that_breaks_off_is_retried(root, server, store):

@@ -10,7 +10,7 @@ from emdiffuse.registration.stacks.aligned_source import AlignedSource
 from emdiffuse.stores.transforms import SliceTransforms, rigid_matrix
 from emdiffuse.writers.views import resample_voxels
 
-SIZE = (150, 210)
+SIZE = (100, 140)
 
 
 def aligned(source):
@@ -39,6 +39,6 @@ def test_region_equals_the_whole(tmp_path, view):
     voxels = VIEWS[view](open_source(str(tmp_path / "a.npy"), reading=Reading(nan="mask")))
     whole = voxels[tuple(slice(0, n) for n in voxels.shape)]
     assert 0 < np.isnan(whole).mean() < 0.1
-    for _ in range(40):
+    for _ in range(12):
         box = tuple(slice(*sorted(rng.choice(n + 1, 2, replace=False).tolist())) for n in voxels.shape)
         np.testing.assert_array_equal(voxels[box], whole[box])

@@ -22,6 +22,7 @@ def write_archive(file, written=slice(None), **layout):
     return str(file)
 
 
+@pytest.mark.each_value_once
 @pytest.mark.parametrize("layout", [{}, {"version": 2}, {"shards": (4, 16, 16)}], ids=str)
 @pytest.mark.parametrize("inside", ["", "/raw"])
 def test_last_entries_are_read(tmp_path, layout, inside):

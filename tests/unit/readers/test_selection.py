@@ -19,6 +19,8 @@ def test_complete_slices_of_a_truncated_file_can_be_cropped(tmp_path, caplog):
     assert "truncated after 2 of 3 slices" in caplog.text
     with pytest.raises(DataError, match=r"`crop: {z: \[0, 2\]}`$"):
         open_source(file)
+    with pytest.raises(DataError, match=r"the 1 slices? .*`crop: {z: \[1, 2\], x: \[2, 5\]}`$"):
+        open_source(file, reading=Reading(crop="z=1:3,x=2:5"))
     with pytest.raises(DataError, match=r"export it again$"):
         open_source(file, reading=Reading(axes="xyz"))
 
@@ -37,7 +39,7 @@ def test_plane_beside_a_volume_counts_only_if_it_is_chosen(tmp_path):
 
 def test_several_images_are_listed_but_not_without_end(tmp_path):
     file = save(tmp_path / "a.h5", **dict.fromkeys("bcdefghijklm", VALUES[0]))
-    with pytest.raises(DataError, match=r"12 images.*3 x 4 x 6 uint8.* more\).*`series`.*a\.h5:/b"):
+    with pytest.raises(DataError, match=r"12 images.*3 x 4 x 6 uint8.* more\).*`series`.*a\.h5:/b$"):
         open_source(file)
 
 

@@ -4,6 +4,7 @@ import gc
 import hashlib
 import tracemalloc
 
+import exhaustive
 import numpy as np
 import pytest
 import tifffile
@@ -15,6 +16,8 @@ from emdiffuse.readers.canvas import UnequalSectionsError, have_similar_shapes, 
 from emdiffuse.readers.contents import Location
 from emdiffuse.readers.parts import MissingPartError
 from emdiffuse.runtime.errors import DataError
+from emdiffuse.writers import VolumeFormat, write
+from emdiffuse.writers.output_image import OutputImage
 
 PLANE = np.arange(1, 25, dtype=np.uint16).reshape(4, 6)
 
@@ -79,12 +82,23 @@ def test_sections_may_differ_by_a_factor_of_two():
 
 
 def test_spacing_from_the_extent_of_a_stack_gets_a_warning(tmp_path, caplog):
+    """See ImportExportTools/mibImage2tiff.m in github.com/Ajaxels/MIB2."""
     for z in range(3):
         tifffile.imwrite(
             tmp_path / f"{z}.tif", PLANE, description="BoundingBox 0 .05 0 .03 0 .08", metadata=None
         )
     assert open_source(tmp_path).voxel_size == pytest.approx((40, 10, 10))
     assert "if these are all 3 slices, they lie 40 nm apart" in caplog.text
+
+
+def test_spacing_of_exported_slices_holds_until_some_in_between_are_removed(tmp_path):
+    write(tmp_path / "a", OutputImage(np.stack([PLANE] * 6), (30, 4, 4)), VolumeFormat("tiff-slices"))
+    files = sorted((tmp_path / "a").glob("*.tif"))
+    files[0].unlink()
+    assert open_source(tmp_path / "a").voxel_size == pytest.approx((30, 4, 4))
+    for file in files[2::2]:
+        file.unlink()
+    assert open_source(tmp_path / "a").voxel_size == pytest.approx((None, 4, 4))
 
 
 def test_file_of_two_pages_among_single_slices_is_refused(tmp_path):
@@ -95,7 +109,8 @@ def test_file_of_two_pages_among_single_slices_is_refused(tmp_path):
 
 @pytest.mark.parametrize("depth", [1, 2])
 def test_unreadable_file_beyond_the_crop_ends_the_stack(tmp_path, depth):
-    save(tmp_path, dict.fromkeys(range(4), np.stack([PLANE] * depth)))[2].write_text("unfinished")
+    save(tmp_path, dict.fromkeys(range(3), np.stack([PLANE] * depth)))[2].write_text("unfinished")
+    save(tmp_path, {3: PLANE.T})  # which would be refused if it were opened
     source = open_stack(tmp_path / "s{z}.npy", Reading(crop={"z": (0, 2 * depth)}))
     assert source.shape == (2 * depth, 4, 6)
 
@@ -193,7 +208,7 @@ WRITERS = {
 }
 
 
-@pytest.mark.parametrize("name", WRITERS)
+@pytest.mark.parametrize("name", exhaustive.marked(WRITERS, 2))
 def test_slices_are_freed_without_garbage_collection(tmp_path, name):
     """The command line collects garbage rarely."""
     planes = np.random.default_rng(0).integers(0, 255, (8, 384, 384), np.uint8)

@@ -307,24 +307,6 @@ def test_imagej_unit_spellings_are_understood(tmp_path, units, size):
     assert size_of(tmp_path / "a.tif")[1:] == pytest.approx(size)
 
 
-@pytest.mark.parametrize(("depth", "spacing"), [(8, 40), (1, None)])
-def test_mib_states_the_voxel_size_by_a_bounding_box(tmp_path, depth, spacing):
-    box = "BoundingBox 1.000000 1.950000 0.000000 0.630000 -0.140000 0.140000 |MIB(2401011200): Crop"
-    tifffile.imwrite(tmp_path / "a.tif", np.ones((depth, 64, 96), np.uint8), description=box, metadata=None)
-    assert open_source(tmp_path / "a.tif").voxel_size == (spacing, 10, 10)
-
-
-def test_each_file_of_a_sequence_of_mib_has_the_box_of_the_whole_stack(tmp_path, caplog):
-    """See ImportExportTools/mibImage2tiff.m in github.com/Ajaxels/MIB2."""
-    box = "BoundingBox 0.000000 0.950000 0.000000 0.630000 0.000000 0.120000 "
-    for z in range(1, 5):
-        tifffile.imwrite(
-            tmp_path / f"a_{z:02}.tif", np.ones((64, 96), np.uint8), description=box, metadata=None
-        )
-    assert open_source(tmp_path).voxel_size == (40, 10, 10)
-    assert "if these are all 4 slices" in caplog.text
-
-
 @pytest.mark.parametrize("vendor", ["gatan", "amt"])
 def test_size_that_is_now_read_better_does_not_convert_again(tmp_path, vendor):
     """Earlier versions kept the rounding of a float32, and did not know the pixels of an AMT camera."""

@@ -1,13 +1,9 @@
 """Tissue masks of any resolution, on the cells of a volume."""
 
-from unittest import mock
-
 import numpy as np
 import pytest
 import tifffile
 from helpers import write_volume
-from hypothesis import given, settings
-from hypothesis import strategies as st
 
 from emdiffuse.readers import tissue
 from emdiffuse.readers.tissue import tissue_provenances
@@ -22,25 +18,19 @@ def read_tissue_mask(drawn, shape):
     return tissue.read_tissue_mask(drawn, Placement(raw=VoxelGrid(shape=shape)))
 
 
-def marked_cells(mask, voxels):
-    """Return whether the cells of all marked voxels of the volume are tissue."""
-    return mask.cells[*(side // n for side, n in zip(np.nonzero(voxels), mask.cell, strict=True))].all()
-
-
-@pytest.mark.slow
-@settings(max_examples=30)
-@given(
-    st.tuples(*[st.integers(20, 50)] * 3), st.floats(0.25, 3), st.integers(5, 9), st.sampled_from([8, 2**26])
-)
-def test_no_marked_voxel_is_lost(shape, scale, depth, max_cells):
-    sides = (depth, *(round(n * scale) for n in shape[1:]))
-    drawn = np.random.default_rng(0).random(sides) < 0.02
-    drawn[-1, -1, -1] = True
-    with mock.patch.multiple(tissue, READ_SHAPE=(2, 16, 16), MAX_CELLS=max_cells):
-        mask = read_tissue_mask(drawn, shape)
-        assert mask.made == tissue_provenances(drawn.astype(np.uint8) * 255)[0]
-    nearest = (((np.arange(n) + 0.5) * m / n).astype(int) for n, m in zip(shape, sides, strict=True))
-    assert marked_cells(mask, drawn[np.ix_(*nearest)])
+@pytest.mark.parametrize("sides", [(5, 9, 14), (31, 50, 80), (6, 25, 40)], ids=["coarser", "finer", "equal"])
+@pytest.mark.parametrize("max_cells", [8, 1000, 2**26])
+def test_no_marked_voxel_is_lost(monkeypatch, sides, max_cells):
+    monkeypatch.setattr(tissue, "READ_SHAPE", (5, 27, 27))
+    monkeypatch.setattr(tissue, "MAX_CELLS", max_cells)
+    shape = (6, 25, 40)
+    marked = np.random.default_rng(0).integers(sides, size=(12, 3))
+    drawn = np.zeros(sides, bool)
+    drawn[*marked.T] = True
+    mask = read_tissue_mask(drawn, shape)
+    in_volume = ((marked + 0.5) * shape / sides).astype(int)
+    assert mask.cells[*(in_volume // mask.cell).T].all()
+    assert mask.made == tissue_provenances(drawn.astype(np.uint8) * 255)[0]
 
 
 def test_mask_grows_by_less_than_a_cell():
@@ -51,10 +41,19 @@ def test_mask_grows_by_less_than_a_cell():
     )
 
 
-def test_level_of_a_pyramid_may_end_in_a_partial_voxel():
-    drawn = np.zeros((5, 5), bool)
-    drawn[3, 3] = True
-    assert read_tissue_mask(drawn, (2, 130, 130)).contains(np.s_[0:2, 96:128, 96:128])
+@pytest.mark.parametrize(("side", "length"), [(5, 130), (4, 150)], ids=["rounded up", "rounded down"])
+def test_level_of_a_pyramid_may_have_gained_or_lost_a_partial_voxel(side, length):
+    drawn = np.zeros((side, side), bool)
+    drawn[3, 3] = True  # pixels 96 to 128, at a factor of 32
+    assert read_tissue_mask(drawn, (2, length, length)).contains(np.s_[0:2, 96:128, 96:128])
+
+
+def test_mask_that_covers_only_a_part_of_the_volume_gets_a_warning(tmp_path, caplog):
+    size = {"resolution": (1 / 5, 1 / 5), "metadata": {"unit": "nm"}}
+    tifffile.imwrite(tmp_path / "a.tif", np.ones((16, 8), np.uint8), imagej=True, **size)
+    volume = Placement(raw=VoxelGrid(shape=(1, 16, 32), voxel_size=(None, 5, 5)))
+    assert tissue.read_tissue_mask(tmp_path / "a.tif", volume).cells.mean() == 0.25
+    assert len(caplog.messages) == 1 and "25 %" in caplog.text
 
 
 @pytest.mark.parametrize(

@@ -5,6 +5,7 @@ import hashlib
 import json
 import os
 import shutil
+from pathlib import Path
 
 import numpy as np
 import pytest
@@ -187,16 +188,17 @@ def test_cached_array_keeps_what_it_has_read(tmp_path):
     ("error", "cause"), [(OSError(errno.ENOSPC, ""), "is full"), (OSError("odd"), ": odd;")]
 )
 def test_failure_of_the_machine_is_reported_with_its_cause(tmp_path, monkeypatch, error, cause):
-    def fail(*arguments):
+    def fail(*arguments, **options):
         raise error
 
     array = written(tmp_path / "a")
-    monkeypatch.setattr(arrays, "write_bytes", fail)
-    monkeypatch.setattr(arrays, "read_attributes", fail)
-    with pytest.raises(AccessError, match=f"cannot be written.*{cause}"):
+    with monkeypatch.context() as patch, pytest.raises(AccessError, match=f"cannot be written.*{cause}"):
+        patch.setattr(os, "replace", fail)
         array[0:2, 0:4] = VALUES[:2, :4]
-    with pytest.raises(AccessError, match=f"cannot be read.*{cause}"):
-        array.require_current()
+    monkeypatch.setattr(Path, "read_bytes", fail)
+    for read in (array.require_current, lambda: array.loss((0, 0))):
+        with pytest.raises(AccessError, match=f"cannot be read.*{cause}"):
+            read()
 
 
 def test_errors_of_tensorstore_are_shortened_and_give_their_number():
@@ -205,12 +207,11 @@ def test_errors_of_tensorstore_are_shortened_and_give_their_number():
     assert os_error_number(ValueError("failed")) == 0
 
 
-@pytest.mark.parametrize(("rows", "bands"), [(slice(None), 5), (slice(70, 259), 4), (slice(60, 70), 1)])
-def test_bands_of_a_slice_hold_few_chunks_and_add_up_to_it(tmp_path, monkeypatch, rows, bands):
-    monkeypatch.setattr(arrays, "MAX_READ_BYTES", 32 * 64 * 100)
+@pytest.mark.parametrize("limit", [1, 2**19])
+def test_region_does_not_depend_on_how_much_is_decoded_at_a_time(tmp_path, monkeypatch, limit):
+    monkeypatch.setattr(arrays, "MAX_READ_BYTES", limit)
     values = np.random.default_rng(0).integers(256, size=(3, 300, 100), dtype=np.uint8)
     array = arrays.create_image_array(tmp_path / "0", values.shape, values.dtype)
     array[:, :, :] = values
-    box = (slice(1, 3), rows, slice(5, 90))
-    assert len(array._bands(array._store[box])) == bands
-    np.testing.assert_array_equal(array[box], values[box])
+    for rows in np.s_[:, 70:259, 60:70]:
+        np.testing.assert_array_equal(array[1:3, rows, 5:90], values[1:3, rows, 5:90])

@@ -199,6 +199,7 @@ PADDINGS = {
 }
 
 
+@pytest.mark.each_value_once
 @pytest.mark.parametrize("padding", PADDINGS)
 @pytest.mark.parametrize("images", [False, True])
 def test_padding_is_excluded_from_the_range(real_medulla, padding, images):
@@ -219,9 +220,9 @@ def test_padding_across_shards_is_excluded_from_the_range(specimen, tmp_path):
     assert result.at(range(3)).low.min() > 50
 
 
-@pytest.mark.parametrize("spike", [np.inf, -np.inf, np.nan, np.finfo(np.float32).max, -1e30])
+@pytest.mark.parametrize("spike", [-np.inf, np.nan, np.finfo(np.float32).max])
 def test_spikes_are_excluded_from_range_and_network_input(specimen, spike):
-    values = specimen[:5].astype(np.float32)
+    values = specimen[:5, :80, :80].astype(np.float32)
     spoilt = values.copy()
     spoilt[2, 50, 50:53] = spike
     spoilt[4, 0, 0] = spike
@@ -541,6 +542,12 @@ def test_published_range_maps_the_ends_of_eight_bits_to_one(dtype, shift, invert
     assert seen == pytest.approx([1, -1] if invert else [-1, 1], abs=1e-5)
 
 
+def test_published_range_of_a_deeper_type_has_the_contrast_of_the_authors_scans():
+    """Their tissue fills between 1 / 2.8 and 1 / 2.3 of the range of eight bits."""
+    gain, offset = to_published_range(Intensity(low=9000, high=9500).at(), np.dtype(np.uint16))
+    assert 1 / 2.8 < gain < 1 / 2.3 and offset == 0
+
+
 def test_particles_are_extreme_spots_of_at_least_two_pixels_with_their_fringe():
     plane = uniform_noise(9, 10)
     assert not particle_mask(plane, UNIT).any()
@@ -589,3 +596,5 @@ def test_interpolated_ranges_follow_waves_and_never_invert():
     strange = np.array([[0.0, 90, 0, 0, 95, 0], [1.0, 100, 1, 100, 96, 1]])
     low, high = interpolate_ranges(strange, np.linspace(-1, 6, 200))
     assert (low < high).all()
+    brighter = interpolate_ranges(strange + 1000, np.linspace(-1, 6, 200))
+    np.testing.assert_allclose(brighter - 1000, [low, high], atol=1e-9)

@@ -19,12 +19,12 @@ from emdiffuse.config.settings import Section, added_field, parse
 from emdiffuse.restoration.planning.planner import chain_from_settings, draft_plan
 from emdiffuse.runtime.errors import ReplacedError, StoreError
 from emdiffuse.stores.provenance import (
-    Provenance,
     SourceFile,
     backup_path,
     digest,
     discard_provenance,
     metadata_file,
+    raw_file_provenance,
     raw_provenance,
     read_provenance,
     remove_with_backup,
@@ -226,11 +226,17 @@ def test_nothing_is_written_once_the_check_fails(tmp_path):
     assert not file.exists()
 
 
-def test_edited_provenance_is_refused():
-    content = stage_provenance("acquire", "a", {"size": 1}).model_dump(mode="json")
-    assert Provenance.model_validate(content).hash == content["hash"]
-    with pytest.raises(ValidationError, match="edited"):
-        Provenance.model_validate({**content, "settings": {"size": 2}})
+def test_provenance_is_read_back_unless_it_was_edited(tmp_path):
+    raw = tmp_path / "a.tif"
+    raw.write_bytes(b"pixels")
+    made = stage_provenance("acquire", "a", {"size": 1}, raw_file_provenance(raw))
+    assert made.inputs[0].settings == {"sha256": hashlib.sha256(b"pixels").hexdigest()}
+    content = made.model_dump(mode="json")
+    write_with_backup(tmp_path / "plan.json", {"made": content})
+    assert read_provenance(tmp_path) == made
+    write_with_backup(tmp_path / "plan.json", {"made": content | {"settings": {"size": 2}}})
+    with pytest.raises(StoreError, match=r"plan\.json: .*edited"):
+        read_provenance(tmp_path)
 
 
 def test_kept_metadata_are_restored_only_if_current(tmp_path, caplog):

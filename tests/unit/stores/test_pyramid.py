@@ -3,7 +3,7 @@
 import numpy as np
 import pytest
 
-from emdiffuse.runtime.errors import DamagedChunkError
+from emdiffuse.runtime.errors import DamagedChunkError, ReplacedError
 from emdiffuse.runtime.files.atomic import atomic_folder
 from emdiffuse.stores import pyramid
 from emdiffuse.stores.array import create_array
@@ -91,3 +91,15 @@ def test_levels_of_the_same_image_are_resumed_and_those_without_a_hash_replaced(
 def test_more_workers_divide_a_finer_level(image):
     chosen = [Pyramid(image, (1, 1, 1)).level_to_divide(workers) for workers in (1, 2, 100)]
     assert chosen == sorted(chosen, reverse=True) and chosen[0] == 2 > chosen[-1]
+
+
+def test_small_image_has_only_its_finest_level_to_divide(tmp_path):
+    create_array(tmp_path / "0", VALUES.shape, VALUES.dtype, chunk=VALUES.shape)
+    assert Pyramid(tmp_path, (1, 1, 1)).level_to_divide(2) == 0
+
+
+def test_levels_that_another_run_has_replaced_are_not_written(image):
+    levels = Pyramid(image, (1, 1, 1), "old")
+    Pyramid(image, (1, 1, 1), "new")
+    with pytest.raises(ReplacedError):
+        levels.complete()

@@ -93,10 +93,20 @@ def test_each_cell_has_its_own_measures_unless_its_slice_is_missing():
 @pytest.mark.parametrize(("missing", "again"), [(0, []), (1, [2]), (3, [2]), (4, [])])
 def test_cached_cell_is_measured_again_only_if_a_neighbour_turns_out_missing(measured, missing, again):
     cache = CellCache()
-    LazyCellStatistics(VOXELS, WHOLE, (), cache).read(range(2, 3))
+    earlier = LazyCellStatistics(VOXELS, WHOLE, (), cache).read(range(2, 3))
     measured.clear()
     cached = LazyCellStatistics(VOXELS, WHOLE, {missing}, cache).read(range(2, 3))
     assert slices_of(measured) == again
+    assert np.array_equal(cached, earlier, equal_nan=True) == (not again), "both neighbours count"
     np.testing.assert_array_equal(
         cached, LazyCellStatistics(VOXELS, WHOLE, {missing}, CellCache()).read(range(2, 3))
     )
+
+
+def test_curves_describe_the_tissue_of_a_slice_or_else_all_of_it(specimen):
+    resin = np.random.default_rng(0).normal(230, 2, (2, 32, 96))
+    voxels = resin.astype(np.uint8)
+    tissue = voxels[0, :, :32] = specimen[0, :32, :32]  # in one cell of three
+    curves = LazyCellStatistics(voxels, np.s_[0:32, 0:96], (), CellCache()).curves()
+    assert curves.brightness == pytest.approx([tissue.mean(), 230], abs=5)
+    assert curves.tissue == pytest.approx([1 / 3, 0], abs=0.1)

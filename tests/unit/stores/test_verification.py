@@ -70,9 +70,9 @@ READERS = {
     "patches": lambda store, folder: patches(folder, store),
     "evaluate": measured,
 }
-CASES = [(stage, damage) for stage in READERS for damage in (Path.unlink, flip)]
+CASES = [(stage, Path.unlink) for stage in READERS]
 # an aligned volume is passed on as links, and later stages read its chunks
-CASES.remove(("register", flip))
+CASES += [pytest.param(stage, flip, marks=pytest.mark.exhaustive) for stage in READERS if stage != "register"]
 
 
 @pytest.mark.parametrize(("stage", "damage"), CASES)
@@ -182,7 +182,8 @@ def test_repaired_store_counts_as_unfinished(made, tmp_path, kind):
     assert gone == {store / "zarr.json", store / ".zarr.json.kept"}
 
 
-@pytest.mark.parametrize("damaged", [pytest.param("acquired", marks=pytest.mark.exhaustive), "registered"])
+@pytest.mark.exhaustive  # the same is tested below with smaller stores
+@pytest.mark.parametrize("damaged", ["acquired", "registered"])
 def test_store_sharing_a_damaged_chunk_is_rebuilt_too(specimen, tmp_path, damaged):
     """Hard links share one file: linking a registered volume to the same damage again would not help."""
     acquired(tmp_path, specimen)

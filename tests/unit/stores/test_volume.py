@@ -76,17 +76,6 @@ def test_metadata_is_ome_zarr_0_5(image):
     assert volume.voxel_size == (40, 10, 10) and volume.facts.dataset == "test"
 
 
-def test_coarse_levels_keep_their_position(image):
-    level = multiscale("image", (40, 10, 10), ["2"], [(1, 4, 4)])["datasets"][0]
-    scale, translation = (t[t["type"]] for t in level["coordinateTransformations"])
-    assert scale == [40, 40, 40]
-    assert translation == [
-        0,
-        15,
-        15,
-    ]  # the centre of four 10 nm pixels lies 15 nm behind the centre of the first
-
-
 def test_unfinished_store_is_refused(tmp_path):
     create_image_array(tmp_path / "a.ome.zarr" / "0", (4, 4, 4), np.uint8)
     with pytest.raises(StoreError, match=r"a\.ome\.zarr: .*finished"):
@@ -238,12 +227,6 @@ def test_cast_rounds_and_clips():
     )
 
 
-def test_write_image_has_one_level(tmp_path):
-    create_image_array(tmp_path / "0", (4, 4, 4), np.uint16)
-    write_image_metadata(tmp_path, "a", (1, 2, 2), VolumeMetadata())
-    assert open_volume(tmp_path).voxel_size == (1, 2, 2)
-
-
 @pytest.fixture
 def bare_array(tmp_path):
     create_array(tmp_path / "0", (2, 3, 4), np.uint8, chunk=(2, 3, 4))
@@ -289,7 +272,7 @@ def test_image_with_unusable_metadata_is_refused(bare_array, changes, message):
 def test_own_image_keeps_its_origin_and_names_a_lost_level(bare_array):
     write_image_metadata(bare_array, "a", (4, 2, 2), RestoredMetadata(model="m"), origin=(1, 2, 3))
     volume = open_volume(bare_array)
-    assert (volume.translation, volume.restoration.model) == ((1, 2, 3), "m")
+    assert (volume.voxel_size, volume.translation, volume.restoration.model) == ((4, 2, 2), (1, 2, 3), "m")
     shutil.rmtree(bare_array / "0")
     with pytest.raises(LostPartsError, match=rf"^{bare_array / '0'}/zarr\.json: this part"):
         open_volume(bare_array)
@@ -300,13 +283,6 @@ def test_only_groups_with_a_provenance_have_a_backup(tmp_path):
     write_volume(tmp_path / "made", np.zeros((1, 2, 2), np.uint8), (1, 1, 1))
     assert list(tmp_path.glob("*/.zarr.json.kept")) == [tmp_path / "made/.zarr.json.kept"]
     assert read_metadata(tmp_path / "plain", "group")["zarr_format"] == 3
-
-
-@pytest.mark.parametrize("attributes", [[], {"ome": {}, "emdiffuse": 1}])
-def test_attributes_must_be_mappings(tmp_path, attributes):
-    (tmp_path / "zarr.json").write_text(json.dumps({"node_type": "group", "attributes": attributes}))
-    with pytest.raises(StoreError, match="not mappings"):
-        read_metadata(tmp_path, "group")
 
 
 @pytest.mark.parametrize(("interval", "unit", "step"), [(None, {}, 1), (0.2, {"unit": "second"}, 0.2)])

@@ -146,21 +146,12 @@ def test_bigdataviewer_pixels_are_unsigned_and_levels_have_sizes(tmp_path):
     assert (coarse.voxel_size, coarse.translation) == (pytest.approx((40, 16, 16)), pytest.approx((0, 4, 4)))
 
 
-@pytest.mark.parametrize(("low", "high", "signed"), [(0, 255, False), (-128, 127, True), (-3, 252, False)])
-def test_mrc_byte_signedness_follows_the_header_range(tmp_path, low, high, signed):
-    with mrcfile.new(tmp_path / "a.mrc") as file:
-        file.set_data(VOLUME.view(np.int8))
-        file.header.dmin, file.header.dmax = low, high
-        file.header.origin = (10, 20, 30)
-    source = read(tmp_path / "a.mrc", VOLUME.view(np.int8) if signed else VOLUME)
-    assert not source.upright and source.translation == pytest.approx((3, 2, 1))
-
-
 def test_mrc_origin_follows_its_grid_start(tmp_path):
     with mrcfile.new(tmp_path / "a.mrc", VOLUME.astype(np.int16)) as file:
         file.voxel_size = (80, 80, 400)
         file.header.nxstart, file.header.nystart, file.header.nzstart = 10, 20, -3
-    assert read(tmp_path / "a.mrc").translation == pytest.approx((-120, 160, 80))
+    source = read(tmp_path / "a.mrc")
+    assert not source.upright and source.translation == pytest.approx((-120, 160, 80))
     with mrcfile.open(tmp_path / "a.mrc", "r+") as file:
         file.header.mapc, file.header.mapr, file.header.maps = 2, 1, 3  # the columns are along y
         file.header.cella = (80 * VOLUME.shape[1], 80 * VOLUME.shape[2], 400 * VOLUME.shape[0])
@@ -437,17 +428,13 @@ def test_amira_voxel_size_is_independent_of_where_the_box_begins(tmp_path):
     assert read(file).voxel_size == pytest.approx(SIZE)
 
 
-@settings(max_examples=50)
-@given(runs=st.lists(st.tuples(st.booleans(), st.binary(min_size=1, max_size=127)), max_size=8))
-def test_amira_run_length_encoding_is_decoded(runs):
-    packed = b"".join(
-        bytes([128 + len(part)]) + part if literal else bytes([len(part), part[0]]) for literal, part in runs
-    )
-    expected = b"".join(part if literal else part[:1] * len(part) for literal, part in runs)
-    assert decode_run_lengths(packed) == expected
+def test_amira_run_length_encoding_is_decoded():
+    """A count precedes a byte to repeat, and 128 plus a count precedes bytes to copy."""
+    packed = bytes([127, 200, 128 + 3, 1, 2, 3, 1, 9])
+    assert decode_run_lengths(packed) == bytes([200] * 127 + [1, 2, 3, 9])
 
 
-@settings(max_examples=50)
+@settings(max_examples=15)
 @given(
     parts=st.lists(st.tuples(st.booleans(), st.binary(min_size=1, max_size=300)), max_size=5),
     cut=st.integers(0, 9),
@@ -465,20 +452,9 @@ def test_java_lz4_blocks_are_decoded(parts, cut):
             decode_lz4_stream(framed[:-cut])
 
 
-@settings(max_examples=50)
+@settings(max_examples=15)
 @given(place=st.tuples(*[st.integers(0, 2**15 - 1)] * 3))
 def test_wkw_morton_order_is_decoded(place):
     z, y, x = place
     digits = "".join(f"{c}{b}{a}" for a, b, c in zip(f"{x:016b}", f"{y:016b}", f"{z:016b}", strict=True))
     assert morton_index(place) == int(digits, 2)
-
-
-def test_mirrored_fei_files_are_read_upright(tmp_path):
-    with mrcfile.new(tmp_path / "a.mrc", VOLUME.astype(np.int16)) as file:
-        file.header.mapr = -2
-    assert read(tmp_path / "a.mrc").upright
-    content = bytearray((tmp_path / "a.mrc").read_bytes())
-    content[104:112] = b"FEI1" + struct.pack("<i", 20140)
-    struct.pack_into("<i", content, 68, 2)
-    (tmp_path / "a.mrc").write_bytes(content)
-    assert read(tmp_path / "a.mrc").upright

@@ -53,7 +53,8 @@ def test_thickness_of_a_cut_is_the_spacing_unless_that_is_calibrated(images_from
     (image,) = images_from(
         lambda path, lazy: [signal(3, {"SBFSEM": {"Record": {"Slice thickness": 50}}}, unit)]
     )
-    assert image.levels[0]().axes[0] == z
+    level = image.levels[0]()
+    assert (level.axes[0], level.block) == (z, (1, 4, 5))
 
 
 def test_colour_image_is_refused(images_from):

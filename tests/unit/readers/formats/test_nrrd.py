@@ -70,3 +70,10 @@ def test_spacings_count_if_there_are_no_directions(tmp_path):
     fields = 'encoding: raw\nspacings: 4 5\nunits: "nm" "um"'
     (tmp_path / "a.nrrd").write_bytes(f"{HEADER}{fields}\n\n".encode() + PIXELS)
     assert open_source(tmp_path / "a.nrrd").voxel_size == (None, 5000, 4)
+
+
+def test_four_spatial_axes_must_be_named_by_the_user(tmp_path):
+    header = b"NRRD0004\ntype: uint8\ndimension: 4\nsizes: 3 2 2 2\nencoding: raw\n\n"
+    (tmp_path / "a.nrrd").write_bytes(header + bytes(24))
+    with pytest.raises(DataError, match=r"2 x 2 x 2 x 3.*`axes"):
+        open_source(tmp_path / "a.nrrd")

@@ -4,6 +4,7 @@ import json
 
 import numpy as np
 import pytest
+from serving import served_folder
 from zarr import create_array
 
 from emdiffuse.readers.contents import Axis, Channel, Location
@@ -75,7 +76,9 @@ def test_axes_are_those_of_the_coordinate_system_of_a_level(output, name):
         ({"type": "identity"}, [1, 1], [0, 0]),
         (step("affine", [[2, 0, 5], [0, 0.5, 6]]), [2, 0.5], [5, 6]),
         (step("affine", [[2, 1, 5], [0, 3, 6]]), [NAN] * 2, [NAN] * 2),
+        (step("affine", [[2, 0, 5], [0, -3, 6]]), [NAN] * 2, [NAN] * 2),
         (step("scale", [1, 2, 3]), [NAN] * 2, [NAN] * 2),
+        (step("translation", [1, 2, 3]), [1, 1], [NAN] * 2),
         (step("translation", "file"), [1, 1], [NAN] * 2),
     ],
 )
@@ -110,17 +113,16 @@ def test_store_without_an_image_or_its_axes_is_refused(tmp_path):
         find_images(tmp_path)
 
 
-@pytest.mark.parametrize(("series", "name"), [({"series": ["7"]}, "7"), (None, "0")])
-def test_remote_group_is_read_only_if_it_names_its_images(monkeypatch, series, name):
-    url = "http://127.0.0.1/a.zarr"
-    groups = {url: {"bioformats2raw.layout": 3}, f"{url}/OME": series, f"{url}/b": {"other": 1}}
-    groups[f"{url}/{name}"] = {"multiscales": [multiscale()]}
-    monkeypatch.setattr(
-        zarr, "read_json", lambda path, key: groups[path] and {"attributes": {"ome": groups[path]}}
-    )
-    assert [image.address for image in zarr.images(Location(url, url, "zarr"))] == [f"{url}/{name}"]
-    with pytest.raises(ReadFailure, match="name the array in it"):
-        zarr.images(Location(url, url, "zarr", "b"))
+@pytest.mark.parametrize(("series", "name"), [({"series": ["7"]}, "7"), ({}, "0")])
+def test_remote_group_is_read_only_if_it_names_its_images(tmp_path, series, name):
+    groups = {"": {"bioformats2raw.layout": 3}, "OME": series, "b": {}, name: {"multiscales": [multiscale()]}}
+    for path, attributes in groups.items():
+        write(tmp_path / "a.zarr" / path, {"ome": attributes})
+    with served_folder(tmp_path) as address:
+        url = f"{address}/a.zarr"
+        assert [image.address for image in zarr.images(Location(url, url, "zarr"))] == [f"{url}/{name}"]
+        with pytest.raises(ReadFailure, match="name the array in it"):
+            zarr.images(Location(url, url, "zarr", "b"))
 
 
 @pytest.mark.parametrize(
@@ -135,9 +137,12 @@ def test_other_images_of_a_restoration_are_auxiliary(tmp_path, name, facts, auxi
 
 def test_level_that_is_opened_alone_has_the_metadata_of_its_image(tmp_path):
     attributes = {"multiscales": [multiscale()], "image-label": {}, "omero": {"channels": [{"label": "SE"}]}}
+    attributes["emdiffuse"] = {"placement": "{}"}
     write(tmp_path, attributes)
     for name in ("1", "other"):
         create_array(tmp_path / name, shape=(4, 6), dtype="u1")
     (part,), (other,) = (zarr.images(Location("a", str(tmp_path / name), "zarr")) for name in ("1", "other"))
-    assert (part.channels, part.labels) == ([Channel("SE")], True)
+    (whole,) = zarr.images(Location("a", str(tmp_path), "zarr"))
+    for image in (part, whole):
+        assert (image.channels, image.labels, image.placement) == ([Channel("SE")], True, "{}")
     assert (other.channels, other.labels) == ((), False)

@@ -1,5 +1,7 @@
 """Which pages of a TIFF form an image, and what its axes are."""
 
+import re
+
 import numpy as np
 import pytest
 import tifffile
@@ -121,10 +123,25 @@ def test_overview_is_much_smaller_and_has_the_same_proportions(file, shape, is_o
     assert [image.auxiliary for image in images(file)] == [False, is_overview]
 
 
-@pytest.mark.parametrize("other", [PLANE[:3], PLANE[:6].astype(np.uint16)], ids=["size", "type"])
+@pytest.mark.parametrize(
+    "other",
+    [PLANE[:3], PLANE[:6].astype(np.uint16), {"data": np.dstack([PLANE[:6]] * 2), "planarconfig": "contig"}],
+    ids=["size", "type", "detectors"],
+)
 def test_very_different_pages_are_no_sections(file, other):
-    with pytest.raises(DataError, match="2 images"):
+    with pytest.raises(DataError, match=r"2 images.*one stack, `emdiffuse align`"):
         open_stack(write(file, PLANE, other), Reading(), canvas=True)
+
+
+def test_reduced_page_is_no_section(file):
+    write(file, PLANE, {"data": PLANE[:6], "subfiletype": 1})
+    assert open_stack(file, Reading(), canvas=True).shape == (1, 8, 12)
+
+
+def test_pages_are_read_with_a_warning_if_imagej_states_more(file, caplog):
+    write(file, {"data": PLANE, "description": "ImageJ=1.54f\nimages=5\n"}, PLANE + 1)
+    np.testing.assert_array_equal(open_source(file).read(0, 2), [PLANE, PLANE + 1])
+    assert re.search("5 images.* 2;", caplog.text)
 
 
 LAYOUTS = {
@@ -149,21 +166,21 @@ def make_large(monkeypatch):
 @pytest.mark.parametrize("layout", LAYOUTS)
 def test_windows_of_large_pages_equal_those_of_the_whole(tmp_path, make_large, layout, orientation):
     random = np.random.default_rng(orientation)
-    values = random.integers(0, 4096, (3, 50, 75), np.uint16)
+    values = random.integers(0, 4096, (2, 50, 75), np.uint16)
     options = {"photometric": "minisblack", "extratags": [(274, "H", 1, orientation)], **LAYOUTS[layout]}
     tifffile.imwrite(tmp_path / "pages.tif", values, **options)
     (tmp_path / "slices").mkdir()
     for z, plane in enumerate(values):
         tifffile.imwrite(tmp_path / f"slices/{z}.tif", plane, **options)
-    whole = open_source(str(tmp_path / "pages.tif")).read(0, 3)
+    whole = open_source(str(tmp_path / "pages.tif")).read(0, 2)
     make_large()
     for name in ("pages.tif", "slices"):
         source = open_source(str(tmp_path / name))
         assert min(source.block[1:]) <= 16
-        np.testing.assert_array_equal(source.read(0, 3), whole)
+        np.testing.assert_array_equal(source.read(0, 2), whole)
         for _ in range(4):
             y, x = (slice(*sorted(random.choice(n + 1, 2, replace=False).tolist())) for n in whole.shape[1:])
-            np.testing.assert_array_equal(source.read(1, 3, y, x), whole[1:, y, x])
+            np.testing.assert_array_equal(source.read(1, 2, y, x), whole[1:, y, x])
 
 
 def test_large_colour_page_with_equal_channels_is_read_as_grey(tmp_path, make_large):

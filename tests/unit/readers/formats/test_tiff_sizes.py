@@ -40,7 +40,7 @@ def test_imagej_has_a_unit_for_each_axis_and_counts_its_origin_in_voxels(saved):
     assert [axis[1] for axis in axes_of(*stated, orientation=5)] == [30, 5, 8]
     assert [axis[1] for axis in axes_of(*stated, orientation=4)] == [30, 8, 5]
     time, channel = axes_of(*stated, names="tc")
-    assert (time[1], time.is_nominal, channel[1], channel.is_nominal) == (30, False, 30, True)
+    assert (time[:2], time.is_nominal, channel[:2], channel.is_nominal) == (("t", 30), False, ("c", 30), True)
     assert tiff_sizes.tiff_channels(stated[0], 0) == [(None, (3, 90))]
 
 
@@ -58,10 +58,12 @@ def test_bounding_box_of_mib_spans_the_centres_of_the_whole_stack(saved, files, 
     assert axes_of(file, path, names="iyx")[0][:2] == ("i", 90)
 
 
-@pytest.mark.parametrize(("unit", "pixel"), [("centimeter", 5), ("inch", 12.7), ("none", None)])
+@pytest.mark.parametrize(
+    ("unit", "pixel"), [("centimeter", (10, 5)), ("inch", (25.4, 12.7)), ("none", (None, None))]
+)
 def test_resolution_counts_only_with_a_unit(saved, unit, pixel):
-    file, path = saved([{"resolution": (2e6, 2e6), "resolutionunit": unit}])
-    assert tiff_sizes.voxel_size(file, 0, path) == pytest.approx((None, pixel, pixel))
+    file, path = saved([{"resolution": (2e6, 1e6), "resolutionunit": unit}])  # pixels per unit along x and y
+    assert tiff_sizes.voxel_size(file, 0, path) == pytest.approx((None, *pixel))
 
 
 @pytest.mark.parametrize(
@@ -82,11 +84,12 @@ def test_titles_that_alternate_are_detectors(saved, titles, detectors):
     assert tiff_sizes.interleaved_detectors(file, file.series[0]) == detectors
 
 
-def test_level_of_a_pyramid_has_a_factor_for_rows_and_columns(saved):
-    """The factors are whole numbers, although the lengths of the level were rounded."""
+@pytest.mark.parametrize(("shape", "factors"), [((6, 8), [1, 2, 3]), ((11, 10), [1, 1, 2.5])])
+def test_level_of_a_pyramid_has_a_factor_for_rows_and_columns(saved, shape, factors):
+    """The factors are whole numbers if the lengths of the level may have been rounded."""
     full = {"data": np.zeros((11, 25), np.uint8), "subifds": 1}
-    file, path = saved([full, {"data": np.zeros((6, 8), np.uint8), "subfiletype": 1}], ome=True)
-    assert [axis.factor for axis in tiff_sizes.tiff_axes(file, "zyx", 0, 1, path, 1)] == [1, 2, 3]
+    file, path = saved([full, {"data": np.zeros(shape, np.uint8), "subfiletype": 1}], ome=True)
+    assert [axis.factor for axis in tiff_sizes.tiff_axes(file, "zyx", 0, 1, path, 1)] == factors
 
 
 def test_amt_pixel_size_is_nominal_and_only_a_last_resort(saved):
@@ -112,8 +115,13 @@ def test_mib_needs_two_slices_for_a_spacing(saved, depth, spacing):
     assert tiff_sizes.voxel_size(file, 0, path) == pytest.approx((spacing, 7, 5))
 
 
-def test_two_pages_are_detectors_if_their_maker_names_them(saved):
-    tags = [[(34682, "s", 0, f"[Detectors]\r\nName={name}\r\n")] for name in ("ETD", "TLD")]
+@pytest.mark.parametrize(
+    ("code", "text"),
+    [(34682, "[Detectors]\r\nName={}\r\n"), (34118, "0\r\nDP_DETECTOR_CHANNEL\r\nSignal A = {}\r\n")],
+    ids=["FEI", "Zeiss"],
+)
+def test_two_pages_are_detectors_if_their_maker_names_them(saved, code, text):
+    tags = [[(code, "s", 0, text.format(name))] for name in ("ETD", "TLD")]
     file, _ = saved([{"data": STACK[0], "extratags": each, "metadata": None} for each in tags])
     assert tiff_sizes.interleaved_detectors(file, file.series[0]) == ["ETD", "TLD"]
 

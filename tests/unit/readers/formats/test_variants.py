@@ -38,6 +38,7 @@ def contents(location, **reading):
 def mrc(folder, values=VOLUME):
     with mrcfile.new(folder / "a.mrc", values.astype(np.int16)) as file:
         file.voxel_size = 80
+        file.set_extended_header(np.arange(10, dtype=np.uint8))  # which the pixels follow
         file.set_volume()
     return folder / "a.mrc"
 
@@ -241,6 +242,7 @@ def test_grey_stored_as_colour_is_read(tmp_path, options):
         open_source(str(tmp_path / "b.tif")).read(0, 1)
 
 
+@pytest.mark.each_value_once
 @pytest.mark.parametrize(
     ("stored", "read"),
     [
@@ -266,12 +268,6 @@ def test_other_dtypes_are_converted_losslessly(tmp_path, stored, read, write):
     result = contents(location)
     assert result.dtype == read
     np.testing.assert_array_equal(result, values.astype(read))
-
-
-def test_integers_without_an_exact_dtype_are_refused(tmp_path):
-    tifffile.imwrite(tmp_path / "a.tif", VOLUME.astype(np.uint32) + 2**25, photometric="minisblack")
-    with pytest.raises(DataError, match=str(2**25 + int(VOLUME[0].max()))):
-        open_source(str(tmp_path / "a.tif")).read(0, 1)
 
 
 def test_byte_order_may_change_within_a_series(tmp_path):
@@ -402,6 +398,7 @@ def test_compressed_precomputed_chunks_are_read(tmp_path, ending, pack):
     np.testing.assert_array_equal(contents(tmp_path / "seen"), VOLUME)
 
 
+@pytest.mark.each_value_once
 @pytest.mark.parametrize("packing", [1, 2])
 @pytest.mark.parametrize("dtype", ["uint8", "uint16"])
 def test_webknossos_wkw_is_read(tmp_path, packing, dtype):

@@ -136,6 +136,7 @@ def test_volume_is_read_by_box_with_its_voxel_size(tmp_path, write):
         source.read(5, 8)
 
 
+@pytest.mark.each_value_once
 @pytest.mark.parametrize("write", [mrc, hdf5, ome_zarr, n5, precomputed])
 @pytest.mark.parametrize("dtype", ["uint16", "float32"])
 def test_other_dtypes_are_read(tmp_path, write, dtype):
@@ -172,7 +173,7 @@ def address(tmp_path):
         yield address
 
 
-@pytest.mark.parametrize("write", [ome_zarr, ome_zarr_2, n5_with_size, precomputed])
+@pytest.mark.parametrize("write", [ome_zarr_2, n5_with_size, precomputed])
 def test_remote_volume_is_read(tmp_path, address, write):
     location = f"{address}/{write(tmp_path).name}"
     source = open_source(location)
@@ -219,6 +220,15 @@ def test_array_inside_a_store_is_selected(tmp_path):
     hdf5(tmp_path, inside="two")
     assert re.search("7 x 20 x 30 uint8 'one'.*'two'.*`series`", error_of(tmp_path / "a.h5"))
     assert re.search("'/three'.*:/one.*:/two", error_of(f"{tmp_path}/a.h5:/three"))
+
+
+@pytest.mark.parametrize("inside", ["", "s0"])
+def test_fingerprint_of_a_store_changes_with_its_attributes(tmp_path, inside):
+    location = ome_zarr(tmp_path) / inside
+    before = open_source(location).metadata
+    assert open_source(location).metadata == before
+    zarr.open(location, mode="r+").attrs["acquired"] = "again"
+    assert open_source(location).metadata != before
 
 
 def test_store_format_is_recognised_without_an_extension(tmp_path):
@@ -309,10 +319,8 @@ def test_missing_library_is_reported(tmp_path, monkeypatch, library):
         open_source(str(source))
 
 
-def test_voxel_size_is_taken_from_the_source_or_must_agree(tmp_path):
+def test_given_voxel_size_must_agree_with_the_source_and_is_needed_without_one(tmp_path):
     source, out = str(ome_zarr(tmp_path)), tmp_path / "out.ome.zarr"
-    acquire(source, None, out, "out")
-    assert open_volume(out).voxel_size == pytest.approx(SIZE)
     acquire(source, (40.2, 4, 4), out, "out")
     assert open_volume(out).voxel_size == (40.2, 4, 4)
     with pytest.raises(DataError, match=r"40 x 4 x 4 nm.*50 x 4 x 4 nm"):

@@ -51,6 +51,7 @@ def test_layer_is_the_same_by_every_path(tmp_path, kind, part):
     source = open_source(str(dataset(tmp_path, kind) / part))
     np.testing.assert_array_equal(source.read(0, source.shape[0]), VOLUME)
     assert source.voxel_size == (40, 8, 8)
+    assert source.translation == pytest.approx(np.add(CORNER, 0.5) * (40, 8, 8)), "the centre of that voxel"
 
 
 def test_remote_layer_equals_the_local_one(tmp_path):
@@ -67,10 +68,10 @@ def test_additional_axes_are_chosen(tmp_path):
     properties = json.loads(file.read_text())
     layer = properties["dataLayers"][0]
     layer["additionalAxes"] = [{"name": "t", "bounds": [0, 2], "index": 1}]
-    layer["mags"][0] |= {"axisOrder": {"c": 0, "x": 2, "y": 3, "z": 4}, "path": "./moving/1"}
+    layer["mags"][0] |= {"axisOrder": {"c": 0, "x": 4, "y": 3, "z": 2}, "path": "./moving/1"}
     file.write_text(json.dumps(properties))
     padded = np.pad(VOLUME, [(n, 4) for n in CORNER])
-    create_array(location / "moving/1", data=np.ascontiguousarray(np.stack([padded.T, padded.T + 1])[None]))
+    create_array(location / "moving/1", data=np.stack([padded, padded + 1])[None])
     source = open_source(str(location), reading=Reading(timepoint=1))
     np.testing.assert_array_equal(source.read(0, source.shape[0]), VOLUME + 1)
 
@@ -147,12 +148,11 @@ def test_cube_that_was_never_written_is_missing_and_a_short_one_refused(tmp_path
 def test_magnification_is_found_by_its_path_or_its_factors_and_has_larger_voxels(tmp_path, mag, folder):
     values = np.arange(6**3, dtype=np.uint8).reshape(6, 6, 6)
     create_array(tmp_path / folder, data=values)
-    layer = {"name": "color", "dataFormat": "zarr3", "mags": [mag]}
+    layer = {"name": "color", "dataFormat": "zarr3", "mags": [mag, {"mag": 1}]}
     layer["boundingBox"] = {"topLeft": [5, 2, 0], "width": 6, "height": 4, "depth": 12}
     properties = {"scale": [4, 6, 30], "dataLayers": [layer]}
     (tmp_path / "datasource-properties.json").write_text(json.dumps(properties))
-    source = open_source(tmp_path)
-    assert source.voxel_size == (2 * 30, 2 * 6, 2 * 4)
-    np.testing.assert_array_equal(
-        source.read(0, 6), values[2:6, 1:3].T
-    )  # the box is halved, and rounded outwards
+    for source in (open_source(tmp_path, reading=Reading(level=1)), open_source(tmp_path / folder)):
+        assert source.voxel_size == (2 * 30, 2 * 6, 2 * 4)
+        # The box is halved, and rounded outwards.
+        np.testing.assert_array_equal(source.read(0, 6), values[2:6, 1:3].T)
