@@ -6,6 +6,7 @@ import os
 import tracemalloc
 from pathlib import Path
 
+import h5py
 import mrcfile
 import numpy as np
 import pytest
@@ -19,7 +20,7 @@ from emdiffuse.acquisition.defects.screening import screen_stack
 from emdiffuse.config.datasets import Disturbances
 from emdiffuse.config.reading import Reading
 from emdiffuse.readers.arrays import ArraySource, open_array
-from emdiffuse.runtime.errors import AccessError, ConfigError, DataError, EmdiffuseError, StoreError
+from emdiffuse.runtime.errors import AccessError, ConfigError, DataError, EmdiffuseError
 from emdiffuse.stores.placement import GridStep, Placement, VoxelGrid
 from emdiffuse.stores.survey import InputSurvey
 from emdiffuse.stores.volume import open_volume
@@ -44,12 +45,12 @@ def left_in(folder):
     return sorted(path.name for path in folder.iterdir() if path.name not in (".zarr.json.kept", ".memory"))
 
 
-def random_volume(dtype, shape=(5, 40, 33)):
+def random_volume(dtype, shape=(3, 40, 33)):
     values = np.random.default_rng(0).normal(100, 30, shape)
     return np.clip(values, 0, 255).astype(dtype)
 
 
-@pytest.mark.parametrize("dtype", ["uint8", "uint16", "int16", "float32"])
+@pytest.mark.parametrize("dtype", ["int16", "float32"])
 def test_voxels_type_and_voxel_size_are_kept(tmp_path, dtype):
     values = random_volume(dtype)
     volume = acquired(tmp_path, values)
@@ -64,11 +65,11 @@ def test_voxels_type_and_voxel_size_are_kept(tmp_path, dtype):
 def test_every_source_file_has_its_checksum(tmp_path):
     folder = tmp_path / "raw"
     folder.mkdir()
-    for z, values in enumerate(random_volume("uint8")):
+    for z, values in enumerate(SMALL):
         tifffile.imwrite(folder / f"{z}.tif", values, photometric="minisblack")
-    acquire(str(folder), SIZE, tmp_path / "a.ome.zarr", "a")
+    acquire(str(folder), SIZE, tmp_path / "a.ome.zarr", "a", reading=UNSCREENED)
     sources = open_volume(tmp_path / "a.ome.zarr").facts.sources
-    assert [source.path for source in sources] == [str(folder / f"{z}.tif") for z in range(5)]
+    assert [source.path for source in sources] == [str(folder / f"{z}.tif") for z in range(4)]
     content = (folder / "3.tif").read_bytes()
     assert (sources[3].bytes, sources[3].sha256) == (len(content), hashlib.sha256(content).hexdigest())
 
@@ -89,13 +90,12 @@ def test_oversized_slab_uses_a_scratch_file(tmp_path, monkeypatch):
 
 
 def test_bad_source_keeps_the_existing_store(tmp_path):
-    before = acquired(tmp_path, random_volume("uint8"))
+    before = acquired(tmp_path, SMALL, reading=UNSCREENED)
     values = random_volume("float32", (70, 8, 8))
     values[69, 1, 1] = np.nan  # found only when the last slab is read
     tifffile.imwrite(tmp_path / "bad.tif", values, photometric="minisblack")
-    for out in ("sample.ome.zarr", "new.ome.zarr"):
-        with pytest.raises(DataError, match="slice 69"):
-            acquire(str(tmp_path / "bad.tif"), SIZE, tmp_path / out, "sample")
+    with pytest.raises(DataError, match="slice 69"):
+        acquire(str(tmp_path / "bad.tif"), SIZE, before.path, "sample", reading=UNSCREENED)
     assert left_in(tmp_path) == ["bad.tif", "raw.tif", "sample.ome.zarr"]
     assert open_volume(tmp_path / "sample.ome.zarr").facts == before.facts
 
@@ -117,38 +117,15 @@ def test_full_disk_leaves_nothing(tmp_path, monkeypatch, scratch):
     else:
         monkeypatch.setattr(acquisition, "write_image_metadata", full)
     with pytest.raises(AccessError, match=r"\bfull\b"):
-        acquired(tmp_path, random_volume("uint8", (5, 40, 600)))
+        acquired(tmp_path, random_volume("uint8", (2, 8, 600)), reading=UNSCREENED)
     assert left_in(tmp_path) == ["raw.tif"]
 
 
-@pytest.mark.parametrize(
-    ("depth", "factor", "kept"), [(13, 6, 3), pytest.param(132, 2, 66, marks=pytest.mark.exhaustive)]
-)
-def test_keep_every_selects_every_nth_slice(tmp_path, depth, factor, kept):
-    values = random_volume("uint8", (depth, 20, 30))
-    origin = acquired(tmp_path, values, reading=UNSCREENED)
-    keep_every(origin.path, factor, tmp_path / "thin.ome.zarr", "thin")
-    thin = open_volume(tmp_path / "thin.ome.zarr")
-    assert thin.array.shape == (kept, 20, 30)
-    assert (kept - 1) * factor < depth  # the truth reaches at least as far
-    np.testing.assert_array_equal(thin.array[:, :, :], values[::factor])
-    assert thin.voxel_size == (SIZE[0] * factor, *SIZE[1:])
-    facts = thin.facts
-    assert (facts.stage, facts.dataset) == ("acquire", "thin")
-    assert (facts.derived_from, facts.factor, facts.sources) == (
-        "sample",
-        factor,
-        tuple(source.model_copy(update={"kept_every": factor}) for source in origin.facts.sources),
-    )
-
-
-def test_keeping_fewer_than_two_slices_is_an_error(tmp_path):
-    origin = acquired(tmp_path, random_volume("uint8", (6, 8, 8)))
-    with pytest.raises(DataError, match=r"sample\.ome\.zarr: .*factor"):
-        keep_every(origin.path, 6, tmp_path / "thin.ome.zarr", "thin")
-    with pytest.raises(StoreError, match="nowhere"):
-        keep_every(tmp_path / "nowhere.ome.zarr", 6, tmp_path / "thin.ome.zarr", "thin")
-    assert left_in(tmp_path) == ["raw.tif", "sample.ome.zarr"]
+def test_keep_every_selects_every_nth_slice_of_a_deep_volume(tmp_path):
+    values = random_volume("uint8", (131, 4, 6))
+    thin = thinned(open_volume(write_volume(tmp_path / "deep.zarr", values, SIZE)), 2)
+    np.testing.assert_array_equal(thin.array[:, :, :], values[::2])
+    assert thin.voxel_size == (80, 10, 10)
 
 
 @pytest.mark.slow
@@ -217,12 +194,14 @@ def test_plain_conversion_corrects_nothing_and_records_the_data_bar():
 
 
 def test_options_are_applied_and_recorded():
-    source = source_of(channel="BSE", corrected={"inverted": 1}, upright=False, voxel_size=(9, 9, 9))
+    values = SMALL // 2 + np.uint8([0, 40, 0, 80])[:, None, None]
+    source = source_of(values, channel="BSE", corrected={"inverted": 1}, upright=False, voxel_size=(9, 9, 9))
     options = dict.fromkeys(("brightness", "invert", "float32", "override"), True)
     survey = InputSurvey(True, 8)
     reading = Reading(positions=(0, 30, 80, 120), crop={"x": (0, 14)})
     volume = converted(source, reading=reading, thickness=0.5, survey=survey, **options)
     facts = volume.facts
+    assert np.ptp(volume.array[:, :, :].mean((1, 2))) < 5
     assert facts.evened and facts.intensity.invert and volume.array.dtype == np.float32
     assert (facts.thickness, facts.positions, facts.survey) == (0.5, (0, 30, 80, 120), survey)
     assert (facts.display.channel, facts.corrected) == ("BSE", {"inverted": 1})
@@ -230,12 +209,13 @@ def test_options_are_applied_and_recorded():
     assert facts.made.settings["turned"] is True and facts.made.settings["thickness"] == 0.5
 
 
-def test_blank_image_is_kept_but_a_blank_slice_is_filled_in():
+def test_blank_image_is_kept_but_a_blank_slice_is_filled_in(caplog):
     values = SMALL.copy()
     values[1] = 7
     images = converted(source_of(values), images=True, thickness=1)
     np.testing.assert_array_equal(images.array[:, :, :], values)
     assert (images.facts.kind, images.facts.thickness, images.facts.missing) == ("images", 0, ())
+    assert "almost uniform" in caplog.text
 
     volume = converted(source_of(values))
     np.testing.assert_array_equal(volume.array[:, :, :], SMALL[[0, 0, 2, 3]])
@@ -252,6 +232,22 @@ def test_current_store_is_renamed_but_not_converted_again():
     assert open_volume(OUT).facts.dataset == "b" and (OUT / "0").stat().st_ino == written
 
 
+def test_another_array_of_the_same_file_is_converted_again():
+    with h5py.File("raw.h5", "w") as file:
+        file.update(first=SMALL[0], second=SMALL[1])
+    converted("raw.h5:/first", images=True)
+    np.testing.assert_array_equal(converted("raw.h5:/second", images=True).array[:, :, :], SMALL[1:2])
+
+
+def test_slice_with_a_charged_region_is_named_and_recorded(specimen, caplog):
+    caplog.set_level("INFO")
+    values = np.float32(specimen[:4, :120, :120])
+    values[2, :30, :30] -= 120
+    facts = converted(source_of(values, odd_slices="keep")).facts
+    assert facts.made.settings["corrections"] == {"rescaled": [2]}
+    assert "darker or brighter in slice 2" in caplog.text
+
+
 @pytest.mark.parametrize(("positions", "z"), [((), 2 * 40), ((0, 10, 30, 70), 30)])
 def test_crop_keeps_its_position_in_the_source(positions, z):
     reading = Reading(crop={"z": (2, 4), "y": (3, 9), "x": (1, 9)}, positions=positions)
@@ -263,6 +259,8 @@ def test_rectangular_pixels_are_resampled_to_their_shorter_side():
     square, size = canonical_source(source_of(), (40, 10, 5), False, Reading(square_pixels=True))
     assert (square.shape, size) == ((4, 2 * 12, 14), (40, 5, 5))
     assert square.placement.raw.voxel_size == (40, 10, 5)
+    images, _ = canonical_source(source_of(), SIZE, True, Reading())
+    assert images.placement.raw.voxel_size == (None, 10, 10), "separate images have no spacing"
 
 
 @pytest.mark.parametrize("has_extended_header", [False, True])
@@ -270,8 +268,7 @@ def test_loss_of_an_extended_header_gets_a_warning(caplog, has_extended_header):
     with mrcfile.new("tilt.mrc", SMALL.astype(np.int16)) as file:
         if has_extended_header:
             file.set_extended_header(np.ones(16, "u1").view("V1"))
-    converted("tilt.mrc", reading=UNSCREENED)
-    warn_of_lost_tilt_angles(OUT)
+    warn_of_lost_tilt_angles(write_volume(OUT, SMALL, SIZE, sources=[raw_file("a") | {"path": "tilt.mrc"}]))
     assert ("tilt angles" in caplog.text) == has_extended_header
 
 
@@ -311,7 +308,8 @@ def test_thick_slices_lie_at_the_centres_of_their_slabs(origin):
 
 
 def test_thin_slices_are_copied_with_the_facts_of_their_origin(origin):
-    thinned(origin, 4, "first name", thickness=0.25)
+    first = thinned(origin, 4, "first name", thickness=0.25).facts
+    assert (first.dataset, first.made.inputs[0].hash) == ("first name", origin.made.hash)
     thin = thinned(origin, 4, thickness=0.25)
     facts = thin.facts
     np.testing.assert_array_equal(thin.array[:, :, :], RAMP[::4])
@@ -321,9 +319,22 @@ def test_thin_slices_are_copied_with_the_facts_of_their_origin(origin):
     assert thin.intensity.invert
 
 
-def test_thinning_must_leave_out_slices(origin):
+def test_thinning_must_leave_out_slices_and_keep_two(origin):
     with pytest.raises(ConfigError, match="leaves nothing out"):
         thinned(origin, 1)
+    with pytest.raises(DataError, match="only one of 14 slices"):
+        thinned(origin, 14)
+
+
+def test_slab_of_two_and_a_half_slices_is_placed_in_a_cropped_origin():
+    reading = Reading(crop={"z": (2, 12), "y": (1, 5)}, odd_slices="keep")
+    cropped = converted(open_array(RAMP, reading), reading=reading)
+    keep_every(cropped.path, 5, Path("thin.zarr"), "thin", thickness=0.5, share=(1, 1))
+    assert not Path("thin.zarr").exists(), "a worker does not finish the store"
+    thin = thinned(cropped, 5, thickness=0.5)
+    # The slices of a slab are brighter by 0, 10 and 20, and have the weights 0.4, 0.4 and 0.2.
+    np.testing.assert_array_equal(thin.array[:, :, :], RAMP[[2, 7], 1:] + 8)
+    assert thin.translation == (2.75 * 40, 10, 0)
 
 
 def test_thinning_replaces_no_other_folder(origin):

@@ -83,14 +83,11 @@ def test_pairs_are_made_of_every_nth_slice(specimen, tmp_path):
         np.testing.assert_array_equal(moving.array[:, :, :][0], expected)
 
 
-def test_degraded_images_are_stored_without_their_truth(specimen, tmp_path):
-    volume = write_volume(tmp_path / "a.ome.zarr", specimen[:4, :64, :64], (10, 10, 10))
-    chosen = settings(bin=2, noise={"electrons": 30})
-    degrade(volume, chosen, tmp_path / "i.ome.zarr", "i", images=True)
-    images = open_volume(tmp_path / "i.ome.zarr")
-    assert images.facts.kind == "images" and images.voxel_size == (10, 20, 20)
-    expected = np.stack([degrade_slice(specimen[z, :64, :64], chosen, SCALING, z) for z in range(4)])
-    np.testing.assert_array_equal(images.array[:, :, :], expected)
+def test_degraded_image_has_the_noise_of_its_slice_in_the_volume(origin, tmp_path):
+    chosen = settings(every=3, noise={"electrons": 30})
+    degrade(origin, chosen, tmp_path / "i.zarr", "i", images=True)
+    expected = [degrade_slice(RAMP[z], chosen, SCALING, z) for z in (0, 3)]
+    np.testing.assert_array_equal(open_volume(tmp_path / "i.zarr").array[:, :, :], expected)
 
 
 def test_blur_has_the_requested_width():
@@ -126,10 +123,15 @@ def origin(tmp_path):
 
 
 def test_binned_images_lie_at_the_centres_of_their_pixels(origin, tmp_path):
-    for name in ("first", "i"):  # the second call only renames the store
-        degrade(origin, settings(every=2, bin=3), tmp_path / "i.zarr", name, images=True)
+    chosen = settings(every=2, bin=3)
+    degrade(origin, chosen, tmp_path / "i.zarr", "first", images=True, worker_slot=(1, 1))
+    assert not (tmp_path / "i.zarr").exists(), "a worker does not finish the store"
+    degrade(origin, chosen, tmp_path / "i.zarr", "first", images=True)
+    made = open_volume(tmp_path / "i.zarr").facts
+    degrade(origin, chosen, tmp_path / "i.zarr", "i", images=True)
     images = open_volume(tmp_path / "i.zarr")
     facts = images.facts
+    assert (facts.kind, facts.sources, facts.made.hash) == ("images", made.sources, made.made.hash)
     np.testing.assert_array_equal(images.array[:, :, :], RAMP[::2, 1::3, 1:6:3])
     assert (images.voxel_size, images.translation, facts.valid) == ((30, 12, 15), (0, 4, 5), (0, 2, 0, 2))
     assert facts.placement.steps == (GridStep(shape=(3, 3, 2), start=(0, 1, 1), scale=(2, 3, 3)),)

@@ -72,6 +72,8 @@ def sources(*paths, options=NO_OPTIONS, **changes):
         ({"factor": 3}, True, False),
         ({"reading": Reading(crop={"z": [0, 9]})}, True, False),
         ({"reading": Reading(without=(2,))}, True, False),
+        ({"reading": Reading(positions=(0, 5, 20))}, True, False),
+        ({"brightness": True}, True, False),
         ({"align": True}, True, False),
         ({"repair": True}, True, False),
         ({"thickness": 1.0}, True, False),
@@ -116,6 +118,12 @@ def test_model_decides_whether_names_and_neighbours_matter(model, neighbours, an
     assert (options.any_names, options.uses_neighbours) == (any_names, uses_neighbours)
 
 
+def test_options_of_a_request_say_how_its_files_are_opened():
+    reading = Reading(channel=1)
+    options = DiscoveryOptions.from_request(Request(None, reading=reading, repair=True), "each")
+    assert (options.reading, options.repair, options.results) == (reading, True, "each")
+
+
 def test_slices_are_one_stack_however_they_are_named(caplog):
     files = slices("raw")
     save("raw/.hidden.tif", np.ones((8, 8), np.uint8))
@@ -132,6 +140,7 @@ def test_unrelated_fields_are_separate_unless_something_declares_a_stack(caplog)
     assert sources("raw") == files and "consecutive files show different fields" in caplog.text
     assert sources("raw", kind="volume") == ["raw"]
     assert sources("raw/s*.tif") == ["raw/s*.tif"]
+    assert find_single_source(["raw"], NO_OPTIONS) == "raw"
 
     caplog.clear()
     assert sources("raw", results="one", kind="volume") == ["raw"] and "their names" not in caplog.text
@@ -276,6 +285,16 @@ def test_slices_that_do_not_open_are_refused_unless_they_may_be_separate(save_fi
             sources("raw", **options)
     else:
         assert sources("raw", **options) == files
+
+
+def test_series_with_a_damaged_file_is_refused_only_if_it_is_meant_as_one_stack(caplog):
+    files = slices("raw", side=16)
+    Path(files[1]).write_bytes(b"no image")
+    for options in ({"kind": "volume"}, {"any_names": True}):
+        with pytest.raises(DataError, match=r"s1\.tif"):
+            sources("raw", **options)
+    assert sources("raw") == files and not caplog.text.count("s1.tif")
+    assert sources("raw", kind="volume", results="each") == files and "s1.tif" in caplog.text
 
 
 def test_files_of_different_sizes_get_advice_on_a_canvas(caplog):

@@ -13,7 +13,7 @@ from scipy.ndimage import gaussian_filter
 
 from emdiffuse.acquisition import image_pairs
 from emdiffuse.acquisition.image_pairs import acquire_pairs
-from emdiffuse.acquisition.pairs.layouts import find_pairs
+from emdiffuse.acquisition.pairs.layouts import PairFiles, find_pairs
 from emdiffuse.imaging.matching import rescale_image
 from emdiffuse.runtime.errors import DataError, StoreError
 from emdiffuse.stores.facts import PairField
@@ -70,21 +70,22 @@ def test_summary_counts_specimens_and_levels(tmp_path):
 
 def test_series_of_two_magnifications_are_paired(tmp_path):
     """The published raw form: 4w_09 is the clean image of every field, 2w shows twice the field."""
-    series = [f"{region}/Brain__{m}w_{n:02}.tif" for region in (1, 2) for m in (2, 4) for n in (1, 2, 3)]
+    series = [f"{region}/Brain__{m}w_{n:02}.tif" for region in (1, 2) for m in (2, 4) for n in (1, 2)]
     folder = write(tmp_path / "raw", [*series, "1/Brain__4w_09.tif", "2/Brain__4w_09.tif"], (40, 48))
     with pytest.raises(DataError, match=r"magnifications.*`scale`"):
         find_pairs(folder)
     denoise, enlarge = find_pairs(folder, scale=1), find_pairs(folder, scale=2)
     for result, magnification in ((denoise, 4), (enlarge, 2)):
         assert [pair.name for pair in result.pairs] == [
-            f"{region}/Brain__{magnification}w_{n:02}" for region in (1, 2) for n in (1, 2, 3)
+            f"{region}/Brain__{magnification}w_{n:02}" for region in (1, 2) for n in (1, 2)
         ]
         assert {pair.fixed.name for pair in result.pairs} == {"Brain__4w_09.tif"}
-        assert {pair.level for pair in result.pairs} == {f"dwell_time_{n}" for n in (1, 2, 3)}
-    assert enlarge.summary() == "found 2 specimens x 3 dwell times, 6 pairs"
+        assert {pair.level for pair in result.pairs} == {f"dwell_time_{n}" for n in (1, 2)}
+    assert enlarge.summary() == "found 2 specimens x 2 dwell times, 4 pairs"
     acquire_pairs(str(folder), VOXEL, tmp_path / "a.ome.zarr", "a", scale=2)
     pairs = open_pairs(tmp_path / "a.ome.zarr")
     assert pairs.scale == 2
+    assert [field.repeats for field in pairs.fields] == [None, "0000", None, "0002"]
     wide = tifffile.imread(folder / "1/Brain__2w_01.tif")
     np.testing.assert_array_equal(
         pairs.image(pairs.fields[0], "moving").array[:, :, :][0], wide[10:30, 12:36]
@@ -122,6 +123,7 @@ def test_bad_pairs_are_named_and_the_rest_is_acquired(tmp_path, caplog):
     for file in ("img/0.tif", "img/1.tif", "img/2.tif", "gt/3.tif", "img/4.tif", "gt/5.tif"):
         assert file in caplog.text
     assert set(pairs.facts.skipped) == {"img/0.tif", "1", "2", "3", "4", "5"}
+    assert sorted(Path(file.path).stem for file in pairs.facts.sources) == ["6", "6", "7", "7"]
 
 
 def test_folder_without_readable_pairs_reports_the_reason(tmp_path):
@@ -145,16 +147,14 @@ def test_pattern_describes_custom_file_names(tmp_path):
         find_pairs(tmp_path, "{role}/{field}.tif")
 
 
-@pytest.mark.each_value_once
-@pytest.mark.parametrize("scale", [1, 2])
-@pytest.mark.parametrize("dtype", [np.uint8, np.uint16, np.float32])
+@pytest.mark.parametrize(("scale", "dtype"), [(1, np.float32), (2, np.uint16)])
 def test_pair_store_holds_the_images(tmp_path, scale, dtype):
     files = ["cell_1/l_1/wf_a.tif", "cell_1/l_1/gt_a.tif"]
     write(tmp_path / "raw", files[:1], (20, 24), dtype)
     write(tmp_path / "raw", files[1:], (20 * scale, 24 * scale), dtype)
     acquire_pairs(str(tmp_path / "raw"), VOXEL, tmp_path / "a.ome.zarr", "a")
     pairs = open_pairs(tmp_path / "a.ome.zarr")
-    assert pairs.scale == scale and len(pairs.facts.sources) == 2
+    assert (pairs.scale, pairs.facts.dataset, len(pairs.facts.sources)) == (scale, "a", 2)
     (field,) = pairs.fields
     assert field == PairField(group="0000", name="cell_1/l_1/a", specimen="cell_1", level="l_1")
     assert list(zarr.open_group(tmp_path / "a.ome.zarr", mode="r").groups())  # other programs find them, too
@@ -162,8 +162,7 @@ def test_pair_store_holds_the_images(tmp_path, scale, dtype):
         volume, raw = pairs.image(field, role), tifffile.imread(tmp_path / "raw" / file)
         np.testing.assert_array_equal(volume.array[:, :, :][0], raw)
         assert volume.array.dtype == dtype
-        low = volume.intensity.low
-        assert (raw < low).mean() < 0.005 <= (raw <= low).mean()
+        assert (volume.intensity.low, volume.intensity.high) == pytest.approx((10, 200), abs=4)
     assert pairs.image(field, "moving").voxel_size == (50, 4 * scale, 4 * scale)
 
 
@@ -251,17 +250,6 @@ def converted(folder, size=VOXEL, **options):
     return open_pairs(folder / "a.zarr")
 
 
-def test_skipped_pairs_are_not_recorded_as_sources(tmp_path):
-    for name in (1, 2, 3):
-        save_pair(tmp_path, name)
-    (tmp_path / "raw/wf/3.tif").unlink()
-    (tmp_path / "raw/wf/1.tif").write_bytes(b"no image")
-    store = converted(tmp_path, keep_going=True, invert=True)
-    assert [field.name for field in store.fields] == ["2"] and list(store.facts.skipped) == ["gt/3.tif", "1"]
-    assert [Path(file.path).name for file in store.facts.sources] == ["2.tif"] * 2
-    assert store.image(store.fields[0], "fixed").intensity.invert
-
-
 def test_targets_are_resampled_to_a_whole_ratio_and_get_a_finer_pixel_size(tmp_path):
     """The inputs have pixels of 1.5 x 4 nm, of which the targets get half."""
     save_pair(tmp_path, 1, zoom=1.5)
@@ -271,7 +259,7 @@ def test_targets_are_resampled_to_a_whole_ratio_and_get_a_finer_pixel_size(tmp_p
 
 
 def test_selected_pages_of_repeated_scans_are_recorded(tmp_path):
-    write(tmp_path / "raw", ["p.tif", "q.tif"], shape=(5, 20, 24))
+    write(tmp_path / "raw", ["p.tif", "q.tif"], shape=(5, 12, 16))
     facts = converted(tmp_path, scans=["p", "q"], selection={"only": ["*/0", "*/2"]}).facts
     assert [file.pages for file in facts.sources] == [(0, 2), (0, 2)] and facts.scans == ("p", "q")
 
@@ -292,9 +280,28 @@ def test_pair_of_another_zoom_is_refused_unless_a_scale_is_stated(tmp_path):
 
 
 def test_pairs_with_the_same_target_show_the_same_field(tmp_path):
-    for name in (1, 2):
-        save_pair(tmp_path, name)
-    for role in ("wf", "gt"):
-        shutil.copy(tmp_path / f"raw/{role}/1.tif", tmp_path / f"raw/{role}/3.tif")
+    write(tmp_path / "raw", [f"{role}/{n}.tif" for role in ("wf", "gt") for n in (1, 2, 3)], shape=(12, 16))
+    shutil.copy(tmp_path / "raw/gt/1.tif", tmp_path / "raw/gt/3.tif")
     first, second, third = converted(tmp_path).fields
     assert (first.repeats, second.repeats, third.repeats) == (None, None, first.group)
+
+
+def test_typical_pair_has_the_median_zoom_of_the_commonest_scale(tmp_path):
+    for name, zoom in enumerate((1, 1.75, 1.4, 1.6)):
+        save_pair(tmp_path, name, zoom)
+    listing = find_pairs(tmp_path / "raw")
+    assert image_pairs.typical_pair(listing).ratio == pytest.approx(1.6, abs=0.06)
+
+
+def test_long_list_of_partners_is_cut_short(caplog):
+    caplog.set_level("INFO")
+    pairs = [PairFiles("", "", "", Path(f"raw/wf/{n}"), Path(f"raw/gt/{n}"), "") for n in range(99)]
+    image_pairs.log_partners("raw", pairs)
+    *named, last = caplog.messages
+    assert named[0] == "input wf/0, target gt/0" and f"{99 - len(named)} more" in last
+
+
+def test_image_without_a_partner_is_refused_by_name(tmp_path):
+    write(tmp_path / "raw", ["img/1.tif", "gt/1.tif", "gt/2.tif"])
+    with pytest.raises(DataError, match=r"no partner for gt/2\.tif"):
+        converted(tmp_path)

@@ -62,6 +62,7 @@ def test_large_file_is_hashed_as_it_was_for_its_store(tmp_path, large, whole):
     recorded = file_checksums([large], "a", whole=whole)
     source = SimpleNamespace(files=[large], checksums={}, archived={})
     assert source_checksums(source, "a", store=write_store(tmp_path / "a.zarr", recorded)) == recorded
+    assert source_checksums(source, "a", store=tmp_path / "new.zarr")[0].piece_bytes
     assert (recorded[0].sha256 == sha("1234567")) == whole
 
 

@@ -3,12 +3,15 @@
 import numpy as np
 import pytest
 
+from emdiffuse.acquisition.acquire import acquire
 from emdiffuse.acquisition.conversion.on_demand import SourceVolume
+from emdiffuse.acquisition.defects import repair
 from emdiffuse.config.reading import Reading
 from emdiffuse.readers.arrays import ArraySource, open_array
 from emdiffuse.readers.labels import mask_as_setting
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.stores.provenance import stage_provenance
+from emdiffuse.stores.volume import open_volume
 
 MADE = stage_provenance("acquire", "a", {})
 
@@ -60,16 +63,28 @@ def test_missing_slices_are_replaced_by_the_nearest_trusted_ones():
 
 def test_large_stack_is_read_only_near_the_request():
     source = CountedSource(2000, odd_slices="auto")
-    values = volume_of(source).read(range(63, 66))
+    values = volume_of(source).read(range(3, 6))
     assert len(set(source.reads)) < 300
-    np.testing.assert_array_equal(values, source.read(63, 66))
+    np.testing.assert_array_equal(values, source.read(3, 6))
 
 
-@pytest.mark.parametrize("missing", [(), (39, 43)])
-def test_some_slices_get_the_ranges_that_they_have_in_the_whole_stack(missing):
-    part = volume_of(CountedSource(80, missing=missing)).measured_around(40, 41).intensity.ranges
-    whole = volume_of(CountedSource(80, missing=missing)).measured_around(0, 79).intensity.ranges
-    np.testing.assert_array_equal(part[:, 40:42], whole[:, 40:42])
+def test_part_of_a_large_stack_equals_that_of_its_conversion(tmp_path, monkeypatch):
+    monkeypatch.setattr(repair, "MAX_WHOLE_SCREENING_SLICES", 9)
+    values = CountedSource(50).read(0, 50)
+    values[[39, 41, 43]] = 0
+    acquire(ArraySource(values), (30, 4, 4), tmp_path / "a.zarr", "a", reading=Reading(odd_slices="keep"))
+    stored = open_volume(tmp_path / "a.zarr")
+    part = volume_of(ArraySource(values)).measured_around(40, 41)
+    assert part.facts.missing == stored.facts.missing == (39, 41, 43)
+    np.testing.assert_array_equal(part.array[40:42, :, :], stored.array[40:42, :, :])
+    np.testing.assert_array_equal(part.intensity.ranges[:, 40:42], stored.intensity.ranges[:, 40:42])
+
+
+def test_ranges_come_from_beyond_a_long_gap():
+    gap = tuple(range(3, 67))
+    source = CountedSource(70, missing=gap)
+    part, whole = (volume_of(source).measured_around(*ends).intensity for ends in ((2, 2), (0, 69)))
+    assert part.at(2) == whole.at(2)
 
 
 def test_slices_that_are_decoded_whole_are_read_only_once():
@@ -81,6 +96,6 @@ def test_slices_that_are_decoded_whole_are_read_only_once():
 
 
 def test_implausible_mask_of_a_large_stack_is_refused_at_once():
-    values = np.ones((2000, 8, 10), np.uint8)
+    values = np.ones((900, 8, 10), np.uint8)
     with pytest.raises(DataError, match="this mask marks"):
         volume_of(open_array(values, Reading(damage_mask=mask_as_setting(values))))

@@ -107,7 +107,7 @@ def test_only_nominal_sides_may_be_contradicted(caplog, remedies, tmp_path):
 def test_resliced_stack_is_advised_to_exchange_its_axes(remedies, stated, given, keys, settings):
     with pytest.raises(DataError):
         agreed_voxel_size(source(stated, **keys), given)
-    assert remedies[0].settings == settings
+    assert (remedies[0].settings, remedies[0].source) == (settings, "raw/cell.ome.tif")
 
 
 def test_resliced_files_must_be_exported_first():
@@ -127,7 +127,14 @@ def test_pixels_must_be_binned_if_the_slices_are_too_far_apart(remedies, stated,
     with pytest.raises(ConfigError, match="at most 20"):
         sizes.require_fillable(source(stated), size)
     export = Export("raw/cell.ome.tif", "cell_binned.ome.zarr", resampling)
-    assert (remedies[0].settings, remedies[0].export) == (settings, export)
+    assert (remedies[0].settings, remedies[0].export, remedies[0].source) == (settings, export, export[0])
+
+
+def test_binned_row_with_a_part_of_the_data_bar_belongs_to_it(remedies):
+    """Of 20 binned rows, the first 16 hold rows 0 to 47, and the next one reaches the bar at row 50."""
+    with pytest.raises(ConfigError):
+        sizes.require_fillable(source(None, shape=(2, 60, 9), bar=10, valid=np.s_[0:50, 0:9]), (72, 2, 2))
+    assert remedies[0].settings["data_bar"] == 4
 
 
 def test_factor_of_twenty_is_filled_despite_rounding():
@@ -167,3 +174,4 @@ def test_advice_on_an_unknown_size_keeps_the_known_spacing(remedies):
     with pytest.raises(DataError):
         agreed_voxel_size(source((30, None, None)), None)
     assert remedies[0].settings["voxel_size"] == {"z": 30, "y": "HEIGHT", "x": "WIDTH"}
+    assert remedies[0].source == "raw/cell.ome.tif"

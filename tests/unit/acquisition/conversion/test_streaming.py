@@ -10,8 +10,11 @@ from emdiffuse.stores.array import create_array
 VALUES = np.random.default_rng(0).permutation(5 * 7 * 9).reshape(5, 7, 9).astype(np.uint16) + 300
 
 
-@pytest.mark.parametrize("memory", [100, 10**6], ids=["through a scratch file", "in memory"])
-@pytest.mark.parametrize("block", [(1, 1, 1), (2, 3, 5), (9, 99, 1)])
+@pytest.mark.parametrize(
+    ("block", "memory"),
+    [((1, 1, 1), 10**6), ((2, 3, 5), 100), ((9, 99, 1), 10**6)],
+    ids=["by shards", "through a scratch file", "in memory"],
+)
 def test_every_voxel_is_read_once_and_the_data_bar_is_not_measured(tmp_path, monkeypatch, block, memory):
     monkeypatch.setattr(streaming, "MAX_SLAB_BYTES", memory)
     values = VALUES.copy()

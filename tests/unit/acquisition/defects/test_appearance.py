@@ -4,7 +4,12 @@ import numpy as np
 import pytest
 from scipy.ndimage import gaussian_filter
 
-from emdiffuse.acquisition.defects.appearance import SliceAppearance, appearance_of, common_tissue
+from emdiffuse.acquisition.defects.appearance import (
+    RESIN_EDGE_WIDTH,
+    SliceAppearance,
+    appearance_of,
+    common_tissue,
+)
 
 SHAPE = (120, 160)
 
@@ -42,7 +47,7 @@ def test_bare_support_is_smooth_and_distinct_and_cuts_off_a_corner(box, level, i
     thumbnail[box] = np.random.default_rng(1).normal(level, 2, SHAPE)[box]
     margin = appearance_of(thumbnail).margin
     assert margin[box].all() if is_margin else not margin.any()
-    assert margin.sum() < 50 * 60
+    assert margin.sum() < 2 * mask(box).sum()
 
 
 def view(resin=np.s_[:0], margin=np.s_[:0], resin_level=200, resin_texture=1):
@@ -55,20 +60,24 @@ def view(resin=np.s_[:0], margin=np.s_[:0], resin_level=200, resin_texture=1):
 def test_little_resin_is_not_told_from_pale_tissue(width, texture, is_resin):
     common, outside = common_tissue([view(np.s_[:, :width], resin_texture=texture), view(), view()])
     np.testing.assert_array_equal(common, ~(mask(np.s_[:, :width]) & is_resin))
-    np.testing.assert_array_equal(outside, [mask(np.s_[:, : width + 10]) & is_resin, mask(), mask()])
+    np.testing.assert_array_equal(
+        outside, [mask(np.s_[:, : width + RESIN_EDGE_WIDTH]) & is_resin, mask(), mask()]
+    )
 
 
 def test_common_tissue_lacks_all_margins_and_the_resin_of_the_neighbours():
     slices = [view(), view(np.s_[:, :9], margin=np.s_[:5]), view(np.s_[:, -7:], margin=np.s_[:, -7:])]
     common, outside = common_tissue(slices)
     np.testing.assert_array_equal(common, mask(np.s_[5:, :-7]))
-    np.testing.assert_array_equal(outside, [mask(), mask(np.s_[:5], np.s_[:, :19]), mask(np.s_[:, -7:])])
+    np.testing.assert_array_equal(
+        outside, [mask(), mask(np.s_[:5], np.s_[:, : 9 + RESIN_EDGE_WIDTH]), mask(np.s_[:, -7:])]
+    )
 
 
 @pytest.mark.parametrize(("level", "is_resin"), [(195, True), (150, False), (205, True), (250, False)])
 def test_fold_is_told_from_resin_by_its_brightness(level, is_resin):
     _, outside = common_tissue([view(np.s_[:, :40]), view(np.s_[:, :50], resin_level=level), view()])
-    np.testing.assert_array_equal(outside[1], mask(np.s_[:, :60]) & is_resin)
+    np.testing.assert_array_equal(outside[1], mask(np.s_[:, : 50 + RESIN_EDGE_WIDTH]) & is_resin)
 
 
 def test_single_strong_edge_does_not_turn_the_tissue_into_resin():
@@ -99,3 +108,7 @@ def test_spike_leaves_no_trace(spike, position):
     spiked = tissue()
     spiked[position] = spike
     np.testing.assert_allclose(appearance_of(spiked).image, appearance_of(tissue()).image, atol=5)
+
+
+def test_thumbnail_without_spikes_or_margins_is_unchanged():
+    np.testing.assert_array_equal(appearance_of(tissue()).sharp, tissue())

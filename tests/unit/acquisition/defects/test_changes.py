@@ -5,11 +5,9 @@ import pytest
 
 from emdiffuse.acquisition.defects import changes
 from emdiffuse.acquisition.defects.evidence import main_findings
-from emdiffuse.acquisition.defects.examination import _is_only_motion
 from emdiffuse.acquisition.defects.findings import with_suggested_crop
 from emdiffuse.config.reading import Crop
 from emdiffuse.imaging.measures import CellMeasures
-from emdiffuse.readers.arrays import ArraySource
 from emdiffuse.stores.cells import CellStatistics
 from emdiffuse.stores.findings import Finding, findings_for_slices
 
@@ -88,15 +86,6 @@ def test_frequent_kind_hides_no_other():
     assert [finding.kind for finding in main_findings(findings, 3)] == ["blank", "blank", "blurred"]
 
 
-@pytest.mark.parametrize("dimming", [0, 60])
-def test_field_that_moves_off_a_bright_cap_is_not_darker(specimen, dimming):
-    block = specimen[:2].astype(np.float32)
-    block[:, :40] += 100
-    stack = np.stack([block[0, :150], block[1, 30:180] - dimming])
-    finding = Finding(kind="darker", first=1, last=1)
-    assert _is_only_motion(ArraySource(stack), finding) == (not dimming)
-
-
 def test_slices_with_a_known_defect_or_blurred_as_a_whole_get_no_further_finding():
     record = GivenRecord(20, scatter=0)
     record.measures.sharpness[6] = record.measures.sharpness[9, 1, 1] = 0.5
@@ -116,13 +105,13 @@ def test_brief_and_lasting_changes_are_separate_findings_with_their_largest_regi
     assert record.found() == [("noisy", 6, 8, (256, 512, 512, 1024)), ("noisy", 7, 10, (0, 256, 1536, 1792))]
 
 
-@pytest.mark.parametrize("count", [4, 5])
-def test_focus_is_not_judged_in_fewer_than_five_slices(caplog, count):
+@pytest.mark.parametrize("count", [3, 9])
+def test_focus_is_not_judged_in_too_few_slices(caplog, count):
     record = GivenRecord(count)
     record.measures.sharpness[:, 0] = np.nan
     with caplog.at_level("INFO"):
         record.found()
-    assert ("the focus was not judged" in caplog.text) == (count == 4)
+    assert ("the focus was not judged" in caplog.text) == (count == 3)
 
 
 def test_change_in_one_of_two_regions_is_found():

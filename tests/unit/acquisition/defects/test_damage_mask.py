@@ -56,3 +56,7 @@ def test_conversion_names_all_marked_slices_of_a_sampled_mask(monkeypatch, tmp_p
     large = mask(np.s_[::9, 0, 0], shape=(45, 10, 10))
     assert len(damage_mask.check_damage_mask(large, large)) < 5
     assert damage_mask.check_damage_mask(large, large, Journal(tmp_path)) == [0, 9, 18, 27, 36]
+
+
+def test_mask_that_marks_nothing_gets_a_warning(caplog):
+    assert check() == [] and "mask.tif: this mask marks 0 %" in caplog.text

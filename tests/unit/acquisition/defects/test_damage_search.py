@@ -4,7 +4,6 @@ import numpy as np
 import pytest
 
 from emdiffuse.acquisition.defects import damage_search
-from emdiffuse.acquisition.defects.damage import DamagedRegion
 from emdiffuse.acquisition.defects.damage_search import Damage, findings_of_damage
 from emdiffuse.acquisition.defects.thumbnails import BinnedArea
 from emdiffuse.readers.arrays import ArraySource
@@ -12,28 +11,6 @@ from emdiffuse.runtime.journal import NO_JOURNAL
 from emdiffuse.stores.findings import Finding
 
 AREA = BinnedArea(np.s_[10:51, 20:81], 2)
-
-
-@pytest.mark.parametrize("missing", [(), (2,), (3,), (0, 5, 6)])
-def test_each_slice_is_compared_with_both_neighbours_across_the_borders_of_tasks(monkeypatch, missing):
-    """Each slice has its number as its brightness, and is damaged if it is seen between its neighbours."""
-    present = [z for z in range(9) if z not in missing]
-
-    def find_damage(slices, binning, core, index):
-        numbers = [round(float(view.sharp.mean())) for view in slices]
-        first = present.index(numbers[0])
-        assert numbers == present[first : first + 3]
-        return [DamagedRegion(np.ones((2, 2), bool), is_certain=index == 1)]
-
-    monkeypatch.setattr(damage_search, "find_damage", find_damage)
-    monkeypatch.setattr(damage_search, "MAX_BLOCK_SIDE", 64)
-    monkeypatch.setattr(damage_search, "TASK_DEPTH_RANGE", (3, 3))
-    noise = np.random.default_rng(0).normal(0, 0.1, (9, 48, 100))
-    source = ArraySource((np.arange(9)[:, None, None] + noise).astype(np.float32))
-    source.missing = missing
-    damage = damage_search.search_blocks(source, source.valid, range(9), journal=None)
-    assert sorted(piece.z for piece in damage if piece.is_certain) == sorted(2 * present[1:-1])
-    assert {piece.z for piece in damage if not piece.is_certain} == {present[0], present[-1]}
 
 
 def rectangle(top, bottom, left, right, z=3, area=AREA, is_certain=True):
@@ -78,12 +55,24 @@ def test_findings_name_the_largest_region_first_and_follow_the_slices():
     ]
 
 
-@pytest.mark.parametrize("block", [(1, 1, 1), (1, 184, 184)])
-def test_debris_is_located_in_a_block_of_a_wide_slice(specimen, monkeypatch, block):
+@pytest.mark.parametrize(
+    ("z", "missing", "block"), [(1, (), (1, 1, 1)), (2, (1,), (1, 96, 184))], ids=["last", "first"]
+)
+def test_debris_is_located_in_a_wide_slice_at_either_end_of_a_task(specimen, monkeypatch, z, missing, block):
     monkeypatch.setattr(damage_search, "MAX_BLOCK_SIDE", 128)
-    stack = specimen[:3, :128].copy()
-    stack[1, 50:90, 120:160] = np.random.default_rng(0).normal(10, 2, (40, 40))
+    monkeypatch.setattr(damage_search, "TASK_DEPTH_RANGE", (2, 2))
+    stack = specimen[: z + 2, :96].copy()
+    stack[list(missing)] = specimen[50, :96]
+    stack[z, 30:70, 120:160] = np.random.default_rng(0).normal(10, 2, (40, 40))
     source = ArraySource(stack)
-    source.block = block
-    (finding,) = findings_of_damage(damage_search.search_blocks(source, source.valid, range(3), NO_JOURNAL))
-    assert finding.first == 1 and finding.region == pytest.approx((50, 90, 120, 160), abs=8)
+    source.block, source.missing = block, missing
+    damage = damage_search.search_blocks(source, source.valid, range(len(stack)), NO_JOURNAL)
+    (finding,) = findings_of_damage(damage)
+    assert (finding.first, finding.uncertain) == (z, False)
+    assert finding.region == pytest.approx((30, 70, 120, 160), abs=8)
+
+
+def test_ends_of_a_stack_are_its_first_and_last_present_slices():
+    source = ArraySource(np.zeros((7, 8, 8)))
+    source.missing = (0, 5, 6)
+    assert damage_search.end_slices(source, range(7)) == [1, 4]

@@ -2,10 +2,12 @@
 
 import numpy as np
 import pytest
+from helpers import raw_file, write_volume
 from scipy.ndimage import gaussian_filter
 
 from emdiffuse.acquisition.acquire import acquire
 from emdiffuse.acquisition.defects import evidence, findings
+from emdiffuse.acquisition.defects.examination import findings_with_changes
 from emdiffuse.config.reading import Crop, Reading
 from emdiffuse.readers.arrays import ArraySource, open_array
 from emdiffuse.stores.findings import Finding
@@ -56,3 +58,28 @@ def test_harmless_findings_are_no_warnings_and_a_long_list_is_summarised(caplog)
     findings.warn_of_findings(stack(200), [finding("blank", z) for z in range(2, 200, 2)])
     assert "slice 2 is blank" in caplog.messages[0] and "more findings" in caplog.messages[-1]
     assert len(caplog.messages) < 30
+
+
+def examined(folder, values, **facts):
+    """Return the findings about a stack that was converted with some facts."""
+    facts = {"sources": [raw_file("a")]} | facts
+    volume = open_volume(write_volume(folder / "a.zarr", values, (20, 10, 10), **facts))
+    return findings_with_changes(volume, ArraySource(values))
+
+
+def test_blur_explains_an_unmatched_slice_and_damage_explains_blur(specimen, tmp_path):
+    values = specimen[:24:2, :64, :80].copy()
+    values[[2, 6]] = gaussian_filter(values[[2, 6]], (0, 4, 4))
+    known = (finding("unmatched", 2), finding("damaged", 6), finding("unmatched", 9))
+    assert examined(tmp_path, values, findings=known) == (*known[1:], finding("blurred", 2))
+
+
+@pytest.mark.parametrize("has_moved", [True, False])
+def test_field_that_moves_off_a_bright_cap_is_not_darker(specimen, tmp_path, has_moved):
+    block = np.float32(specimen[:8, :, :128])
+    block[:, :20] += 3000
+    values = block[:, :128].copy()
+    values[4:] = block[4:, 20:148] if has_moved else values[4:] - 3000
+    found = examined(tmp_path, values, sources=[raw_file("a") | {"crop": {"z": (10, 18)}}])
+    darker = [each for each in found if each.kind == "darker"]
+    assert darker == ([] if has_moved else [finding("darker", 4, 7, rest=Crop(z=(10, 14)))])

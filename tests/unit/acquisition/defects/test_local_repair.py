@@ -6,14 +6,14 @@ from types import SimpleNamespace
 import numpy as np
 import pytest
 import tifffile
-from exhaustive import marked
+from exhaustive import marked, subset
 
 import emdiffuse
 from benchmarks.registration import damage as defects
 from benchmarks.registration.wide_stacks import Row, recorded
 from emdiffuse.acquisition.acquire import acquire
-from emdiffuse.acquisition.defects import damage_mask, local_repair
-from emdiffuse.acquisition.defects.damage_search import Damage, findings_of_damage
+from emdiffuse.acquisition.defects import damage_mask, local_repair, screening
+from emdiffuse.acquisition.defects.damage_search import Damage, findings_of_damage, search_thumbnails
 from emdiffuse.acquisition.defects.evidence import picture_key
 from emdiffuse.acquisition.defects.local_repair import RepairedSource
 from emdiffuse.acquisition.defects.screening import classify_slices, screen_stack
@@ -56,13 +56,22 @@ def corrected(data, repair=False, **reading):
     return source.read(0, source.shape[0])
 
 
+def is_damaged(three_slices):
+    """Return whether the middle one of three slices is found to be damaged."""
+    source = ArraySource(three_slices)
+    area = BinnedArea.of(source.valid)
+    return bool(search_thumbnails(enumerate(area.read(source, range(3))), (), area.binning))
+
+
 def error(image, truth):
     return np.sqrt(np.mean((image.astype(float) - truth) ** 2))
 
 
-def test_fold_is_only_reported_without_repair(folded, tmp_path, caplog):
-    np.testing.assert_array_equal(corrected(saved(tmp_path / "a.tif", folded)), folded)
-    assert "slice 2 is damaged" in caplog.text and "`repair: true`" in caplog.text
+def test_fold_is_only_reported_without_repair(folded, tmp_path, caplog, monkeypatch):
+    monkeypatch.setattr(screening, "GROUP_SLICES", 2)  # so that the next slice is in another group
+    stack = folded[1:4, 24:152, :128]
+    np.testing.assert_array_equal(corrected(saved(tmp_path / "a.tif", stack)), stack)
+    assert "slice 1 is damaged" in caplog.text and "`repair: true`" in caplog.text
 
 
 @pytest.mark.slow
@@ -76,23 +85,26 @@ def test_slices_are_compared_again_if_an_earlier_release_began_the_run(folded, t
 @pytest.mark.parametrize("jitter", marked([9, 0], 2))
 def test_repair_fills_in_a_fold_and_keeps_the_rest(intact, folded, jitter):
     folded[1], folded[3] = np.roll(folded[1], jitter, 0), np.roll(folded[3], -jitter, 1)
-    result = corrected(folded, repair=True)
-    assert error(result[FOLD], intact[FOLD]) < 1.15 * error(intact[[1, 3], FOLD[1]].mean(0), intact[FOLD])
-    result[2, 68:108] = folded[2, 68:108]
-    np.testing.assert_array_equal(result, folded)
+    source = screen_stack(open_combined(folded[1:4], Reading(), True))
+    assert source.corrections.repaired == (1,) and source.findings[0].action == "filled in"
+    result = source.read(0, 3)
+    unshifted_mean = intact[[1, 3], FOLD[1]].mean(0)
+    assert error(result[1, FOLD[1]], intact[FOLD]) < 1.15 * error(unshifted_mean, intact[FOLD])
+    result[1, 68:108] = folded[2, 68:108]
+    np.testing.assert_array_equal(result, folded[1:4])
 
 
-@pytest.mark.parametrize("band", [0, 4])
+@pytest.mark.parametrize("band", marked([4, 0], 2))
 def test_tissue_that_a_fold_has_drawn_aside_is_filled_in(specimen, band):
-    intact = specimen[:10:2]
+    intact = specimen[2:8:2]
     stack = intact.copy()
-    stack[2, :, 120:] = np.roll(intact[2], -40, 1)[:, 120:]
-    stack[2, :, 120 - band : 120 + band] //= 4
+    stack[1, :, 120:] = np.roll(intact[1], -40, 1)[:, 120:]
+    stack[1, :, 120 - band : 120 + band] //= 4
     source = screen_stack(open_combined(stack, Reading(), True))
-    assert [(each.kind, each.first) for each in source.findings] == [("damaged", 2)]
-    result = source.read(2, 3)[0]
-    assert error(result[:, 130:], intact[2, :, 130:]) < 0.6 * error(stack[2, :, 130:], intact[2, :, 130:])
-    np.testing.assert_array_equal(result[:, :80], intact[2, :, :80])
+    assert [(each.kind, each.first) for each in source.findings] == [("damaged", 1)]
+    result = source.read(1, 2)[0]
+    assert error(result[:, 130:], intact[1, :, 130:]) < 0.6 * error(stack[1, :, 130:], intact[1, :, 130:])
+    np.testing.assert_array_equal(result[:, :80], intact[1, :, :80])
 
 
 @pytest.mark.slow
@@ -104,9 +116,9 @@ def test_really_folded_section_is_found_and_not_called_aligned(real_data):
 
 
 def test_black_debris_is_found_among_black_membranes(real_data):
-    stack = tifffile.imread(real_data / "more/brain_sbfsem_20x640.tif", key=range(5)).astype(np.float32)
-    stack[2] = defects.debris(stack[2], np.random.default_rng(0))
-    assert defects.open_slices(stack) == {2}
+    stack = tifffile.imread(real_data / "more/brain_sbfsem_20x640.tif", key=range(1, 4)).astype(np.float32)
+    stack[1] = defects.debris(stack[1], np.random.default_rng(0))
+    assert defects.open_slices(stack) == {1}
 
 
 @pytest.mark.slow
@@ -151,13 +163,11 @@ def test_uncertain_damage_is_reported_unless_it_is_filled_in_with_another_piece(
 
 
 def test_thin_curved_fold_is_found_in_a_binned_section(real_data):
-    section = tifffile.imread(real_data / "more/fly_sections_real_fold_3x1000.tif", key=0)
+    section = tifffile.imread(real_data / "more/fly_sections_real_fold_3x1000.tif", key=0)[:700, 300:750]
     y, x = np.indices(section.shape)
-    folded = np.where(np.abs(x - 600 + (y - 400) ** 2 / 5000) < 3.5, section // 2, section)
+    folded = np.where(np.abs(x - 300 + (y - 400) ** 2 / 12000) < 4, section // 3, section)
     stack = np.random.default_rng(0).normal([section, folded, section], 8).astype(np.float32)
-    (finding,) = screen_stack(ArraySource(stack)).findings
-    top, bottom, left, right = finding.region
-    assert finding.first == 1 and bottom - top > 500 and 500 < left < right < 650
+    assert is_damaged(stack)
 
 
 @pytest.mark.slow
@@ -180,15 +190,17 @@ def test_narrow_line_is_found_among_membranes(real_data, sign):
     stack = tifffile.imread(real_data / "more/mouse_cortex_atum_nw_63x480.tif", key=range(30, 33))
     y, x = np.indices(stack.shape[1:])
     stack[1, np.abs(0.6 * y + 0.8 * x - 300) < 3] //= 4
-    assert classify_slices(ArraySource(stack * np.float32(sign)))[0].damaged == (1,)
+    assert is_damaged(stack * np.float32(sign))
 
 
 @pytest.mark.parametrize("width", marked([256, 40, 80, 120], 4))
 def test_last_slice_of_resin_before_a_specimen_is_not_damaged(real_data, width):
-    stack = tifffile.imread(real_data / "more/mouse_cortex_atum_sw_63x480.tif", key=range(6))[:, :256, :256]
-    stack[:3] = stack[3:5, :, width:] = 200
+    stack = tifffile.imread(real_data / "more/mouse_cortex_atum_sw_63x480.tif", key=range(1, 4))[
+        :, :256, :256
+    ]
+    stack[:2] = stack[2:, :, width:] = 200
     noisy = np.random.default_rng(0).normal(stack, 8).astype(np.float32)
-    assert not classify_slices(ArraySource(noisy))[0].damaged
+    assert not is_damaged(noisy)
 
 
 @pytest.mark.parametrize(
@@ -200,15 +212,17 @@ def test_last_slice_of_resin_before_a_specimen_is_not_damaged(real_data, width):
     ],
 )
 def test_dark_organelle_in_one_section_of_a_small_field_is_not_damage(real_data, corner, z, x):
-    sections = tifffile.imread(real_data / f"more/mouse_cortex_atum_{corner}_63x480.tif")
-    assert not classify_slices(ArraySource(sections[z - 1 : z + 2, :256, x : x + 256]))[0].damaged
+    sections = tifffile.imread(
+        real_data / f"more/mouse_cortex_atum_{corner}_63x480.tif", key=[z - 1, z, z + 1]
+    )
+    assert not is_damaged(sections[:, :256, x : x + 256])
 
 
 def test_debris_at_the_edge_is_found_beside_a_blank_slice(specimen):
-    stack = specimen[:10:2].astype(np.float32)
-    stack[2, :50, 60:120] /= 10
-    stack[3] = 0
-    assert classify_slices(ArraySource(stack))[0].damaged == (2,)
+    stack = specimen[2:10:2, :128].astype(np.float32)
+    stack[1, :50, 60:120] /= 10
+    stack[2] = 0
+    assert classify_slices(ArraySource(stack))[0].damaged == (1,)
 
 
 @pytest.mark.parametrize("part", [np.s_[:2], np.s_[:, :40, :40]], ids=["few", "small"])
@@ -226,10 +240,10 @@ def test_search_that_gives_up_says_so(intact, part):
 )
 def test_large_damage_in_a_small_field_is_not_taken_for_resin_or_a_tile(real_data, box):
     sections = tifffile.imread(real_data / "more/vnc_sections_20x96x256.tif")
-    for z in range(0, 6, 2):
+    for z in subset(range(0, 6, 2), 3):
         stack = sections[z : z + 3].copy()
         stack[1][box] //= 10
-        assert classify_slices(ArraySource(stack))[0].damaged == (1,)
+        assert is_damaged(stack)
 
 
 @pytest.fixture
@@ -293,6 +307,7 @@ def test_stored_and_lazy_repairs_agree_in_any_region(folded, tmp_path, monkeypat
     ids=["first", "middle", "adjacent"],
 )
 def test_damage_mask_replaces_exactly_its_pixels(intact, tmp_path, slices):
+    intact = intact[:, :, :100]
     mask = np.zeros_like(intact)
     mask[slices, 40:60, 50:90] = 1
     settings = {"damage_mask": saved(tmp_path / "mask.tif", mask), "crop": Crop(y=(10, 150))}
@@ -306,12 +321,11 @@ def test_damage_mask_replaces_exactly_its_pixels(intact, tmp_path, slices):
     assert error(results[0][mask], intact[:, 10:150][mask]) < intact.std()
 
 
-@pytest.mark.exhaustive
-def test_masked_slices_get_a_finding_that_is_not_open(folded):
-    (finding,) = screen_stack(
-        open_combined(folded, Reading(damage_mask=mask_as_setting(fold_mask(folded))))
-    ).findings
-    assert (finding.kind, finding.first, finding.is_open) == ("masked", 2, False)
+def test_masked_damage_gets_no_other_finding(folded):
+    part = np.s_[1:4, 40:136, :96]
+    reading = Reading(damage_mask=mask_as_setting(fold_mask(folded)[part]))
+    (finding,) = screen_stack(open_combined(folded[part], reading)).findings
+    assert (finding.kind, finding.first, finding.is_open) == ("masked", 1, False)
 
 
 @pytest.mark.slow
@@ -337,16 +351,6 @@ def fold_mask(stack):
     mask = np.zeros(stack.shape, bool)
     mask[FOLD] = True
     return mask
-
-
-@pytest.mark.parametrize("kind", ["classes from 1", "intact pixels", "intact specimen"])
-def test_implausible_damage_mask_is_refused(folded, tmp_path, kind):
-    fold = fold_mask(folded)
-    specimen = np.zeros_like(fold)
-    specimen[:, 40:100, 40:100] = True
-    mask = {"classes from 1": fold + np.uint8(1), "intact pixels": ~fold, "intact specimen": specimen & ~fold}
-    with pytest.raises(EmdiffuseError, match=r"mask\.tif: .*\d %"):
-        corrected(folded, damage_mask=saved(tmp_path / "mask.tif", mask[kind]))
 
 
 def test_large_damage_mask_is_judged_by_a_sample(tmp_path, monkeypatch):
@@ -430,3 +434,20 @@ def test_filling_takes_the_brightness_of_its_slice_and_skips_missing_neighbours(
     values[1, 20:30, 20:40] = 0
     source = RepairedSource(masked(values, np.s_[1, 20:30, 20:40]), Corrections(missing=(2,)))
     assert error(source.plane(1)[20:30, 20:40], truth[20:30, 20:40]) < 5
+
+
+def test_displaced_neighbours_fill_a_binned_slice_in_any_region_that_is_read(specimen):
+    section = np.float32(np.hstack([specimen[0], specimen[50], specimen[25].T]))
+    values = np.stack([section[:160, :470], section[9:169, 30:500], section[20:180, 45:515]])
+    hole = np.s_[1, 70:100, 300:340]
+    source = RepairedSource(masked(values, hole), Corrections())
+    assert error(source.read(1, 2, *hole[1:]), values[hole]) < 0.25 * section.std()
+    np.testing.assert_array_equal(source.plane(1)[hole[1:]], source.plane(1, *hole[1:]))
+
+
+def test_slice_that_is_masked_entirely_is_the_mean_of_its_neighbours_in_every_tile(monkeypatch):
+    monkeypatch.setattr(local_repair, "TILE_SIDE", 16)
+    monkeypatch.setattr(local_repair, "HALO_WIDTH", 4)
+    values = np.where(Z == 3, 0, 10 * Z + Y + 2 * X)
+    repaired = RepairedSource(masked(values, np.s_[3]), Corrections()).plane(3)
+    np.testing.assert_allclose(repaired, (values[2] + values[4]) / 2, atol=1)

@@ -91,14 +91,6 @@ def test_slice_of_pure_noise_between_tissue_is_reported(specimen, noise, named):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("step", [1, 6])
-def test_persistent_noise_change_is_not_a_defect(specimen, step):
-    stack = specimen[::step][:12].astype(np.float32)
-    stack[6:] += np.random.default_rng(0).normal(0, 40, stack[6:].shape)
-    assert screening.classify_slices(ArraySource(stack))[0] == OddSlices()
-
-
-@pytest.mark.slow
 @pytest.mark.parametrize(("side", "padding"), [(64, 64), (40, 100)])
 def test_padding_does_not_make_slices_look_odd(specimen, side, padding):
     tissue = specimen[26:33, :side, :side]
@@ -130,7 +122,7 @@ def test_inverted_slice_is_found_where_the_specimen_begins(specimen, z):
 
 @pytest.mark.parametrize("weak", [(4, 5), (5, 6)], ids=["start", "end"])
 def test_coarse_structure_shows_where_an_inversion_ends_if_there_is_no_peak(specimen, weak):
-    stack = specimen[:40:4].astype(np.float32)
+    stack = specimen[:40:4, :128, :128].astype(np.float32)
     stack[5] = 255 - stack[5]
     compared, reread = compared_slices(stack)
     for z, each in compared.items():
@@ -140,11 +132,16 @@ def test_coarse_structure_shows_where_an_inversion_ends_if_there_is_no_peak(spec
     assert find_odd_slices(compared, reread).inverted == (5,)
 
 
-@pytest.mark.slow
-def test_slices_that_are_turned_around_are_not_inverted_for_their_shading(specimen):
-    stack = specimen[:40:4] + np.linspace(0, 300, specimen.shape[2])
-    stack[5] = stack[5, ::-1, ::-1]
-    assert not screening.classify_slices(ArraySource(stack))[0].inverted
+def test_slices_that_are_turned_around_are_not_inverted_for_their_shading(intact):
+    stack = intact[:7] + np.linspace(0, 300, 96)
+    stack[3] = stack[3, ::-1, ::-1]
+    assert not judged(stack).inverted
+
+
+def test_blank_slice_is_found_between_two_that_are_partly_resin(intact):
+    stack = np.where(np.arange(96) < 30, 190, intact[:3])
+    stack[1] = 20
+    assert judged(stack) == OddSlices(unusable={"blank": (1,)})
 
 
 @pytest.mark.slow
@@ -197,20 +194,8 @@ def test_runs_of_zero_counts_are_no_padding(specimen):
     assert not screening.classify_slices(ArraySource(counts))[0].unusable
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize(("cut", "repeated"), [(0, (5,)), (1, ())])
-def test_thin_cut_is_not_taken_for_a_repeated_block_face(cut, repeated):
-    depths = np.cumsum([0, 3, 3, 3, 3, cut, 3, 3, 3, 3])
-    stack = simulated.tissue((30, 128, 128))[depths]
-    stack = stack + np.random.default_rng(0).normal(0, 2, stack.shape)
-    odd, _ = screening.classify_slices(ArraySource(stack))
-    assert odd.unusable.get("repeated", ()) == repeated and odd.thin + repeated == (5,)
-
-
 def test_tissue_after_much_resin_is_not_repeated(intact):
-    stack = np.concatenate([np.full((6, 96, 96), 190), intact[:3]])
-    stack = stack + np.random.default_rng(0).normal(0, 2, stack.shape)
-    assert screening.classify_slices(ArraySource(stack))[0] == OddSlices()
+    assert judged(np.concatenate([np.full((6, 96, 96), 190), intact[:3]])) == OddSlices()
 
 
 @pytest.mark.slow
@@ -253,15 +238,6 @@ def test_large_stack_is_corrected_alike_when_stored_and_when_read_in_part(long_s
     np.testing.assert_array_equal(part.array[14:22, :, :], stored.array[14:22, :, :])
     assert part.intensity.lows[14:22] == stored.intensity.lows[14:22]
     assert len(source.seen) < 0.7 * len(stack)
-
-
-@pytest.mark.slow
-def test_part_of_a_stack_does_not_invert_what_may_be_the_majority(long_stack):
-    stack = long_stack[48:104]
-    stack[32:] = 255 - stack[32:]
-    source = ArraySource(stack)
-    assert screening.classify_slices(source)[0].inverted == tuple(range(32, 56))
-    assert not screening.classify_slices(source, among=range(32, 40))[0].inverted
 
 
 @pytest.mark.slow
@@ -354,7 +330,7 @@ def judged(stack, open_ends=()):
 
 
 def test_chance_peak_does_not_hide_an_inverted_slice(specimen):
-    stack = specimen[:40:4].astype(np.float32)
+    stack = specimen[:40:4, :128, :128].astype(np.float32)
     stack[5] = 255 - stack[5]
     compared, reread = compared_slices(stack)
     # the positive and the negative peak of thick, noisy slices
@@ -371,7 +347,6 @@ def enlarged(image):
 @pytest.mark.parametrize(
     ("zs", "change", "expected"),
     [
-        ([5], lambda image: image, OddSlices()),
         ([5], lambda image: image / 4, OddSlices()),
         ([5], lambda image: 20, OddSlices(unusable={"blank": (5,)})),
         ([0], lambda image: 20, OddSlices()),
@@ -380,11 +355,12 @@ def enlarged(image):
             lambda image: np.where(np.arange(96) < 48, image, 20),
             OddSlices(unusable={"partly empty": (5,)}),
         ),
-        ([4, 5], lambda image: 255 - image, OddSlices(inverted=(4, 5))),
+        ([0, 4, 5], lambda image: 255 - image, OddSlices(inverted=(0, 4, 5))),
         (range(7), lambda image: 255 - image, OddSlices(inverted=(7, 8, 9))),
         ([4, 5], enlarged, OddSlices(unusable={"magnified": (4, 5)})),
         (range(7), enlarged, OddSlices(unusable={"magnified": (7, 8, 9)})),
-        ([5], np.rot90, OddSlices(unmatched=(5,))),
+        ([2, 6], np.rot90, OddSlices(unmatched=(2, 6))),
+        ([4, 5], lambda image: cv2.GaussianBlur(image, (0, 0), 1.5) + 60, OddSlices()),
         ([4, 5], np.rot90, OddSlices(unmatched=(4, 5))),
         ([0, 1], np.rot90, OddSlices()),
     ],
@@ -400,19 +376,29 @@ def test_run_at_an_open_end_may_be_the_majority(intact):
     assert judged([*intact[:7], *(255 - intact[7:])], open_ends=[9]) == OddSlices()
 
 
-def test_second_scan_of_a_block_face_is_repeated(specimen):
-    stack = specimen[[0, 4, 8, 12, 16, 16, 20, 24, 28, 32], :96, :96]
-    assert judged(stack) == OddSlices(unusable={"repeated": (5,)})
+@pytest.mark.parametrize(
+    ("cut", "expected"), [(0, OddSlices(unusable={"repeated": (5,)})), (1, OddSlices(thin=(5,)))]
+)
+def test_second_scan_of_a_block_face_is_told_from_a_thin_cut(specimen, cut, expected):
+    depths = np.cumsum([0, 4, 4, 4, 4, cut, 4, 4, 4, 4])
+    assert judged(specimen[depths, :96, :96]) == expected
 
 
-def test_inverted_resin_is_told_by_its_brightness(intact):
-    stack = np.concatenate([np.full((4, 96, 96), 200), intact])
-    stack[1] = 255 - stack[1]
-    assert judged(stack).inverted == (1,)
+def test_inverted_resin_is_told_by_its_brightness_at_both_ends(intact):
+    resin = np.full((4, 96, 96), 200)
+    stack = np.concatenate([resin, intact[:5], resin])
+    stack[[1, 11]] = 255 - stack[[1, 11]]
+    assert judged(stack).inverted == (1, 11)
+
+
+def test_quiet_slices_before_a_lasting_rise_of_the_noise_are_no_repeats(specimen):
+    stack = np.float32(specimen[:12, :64, :64])
+    stack[6:] += np.random.default_rng(1).normal(0, 40, stack[6:].shape)
+    assert judged(stack) == OddSlices()
 
 
 def test_verdicts_do_not_depend_on_the_parts_in_which_a_stack_is_judged(specimen, monkeypatch):
-    stack = specimen[:48:2, :96, :96].copy()
+    stack = specimen[:40:2, :96, :96].copy()
     stack[[7, 8]] = 255 - stack[[7, 8]]
     stack[12] = 20
     stack[16] = np.rot90(stack[16])

@@ -82,15 +82,15 @@ def test_volume_without_two_usable_slices_is_refused(tmp_path):
 
 
 def test_gap_in_the_numbers_is_refused_or_repaired(tmp_path):
-    values = tissue()
-    source = write_slices(tmp_path / "raw", values, leave_out=(4, 7, 8))
-    with pytest.raises(DataError, match=r"4, 7, 8.*`repair: true`"):
+    values = tissue((7, 12, 16))
+    source = write_slices(tmp_path / "raw", values, leave_out=(1, 4, 5))
+    with pytest.raises(DataError, match=r"1, 4, 5.*`repair: true`"):
         acquire(source, SIZE, tmp_path / "a.ome.zarr", "a")
-    acquire(source, SIZE, tmp_path / "a.ome.zarr", "a", repair=True)
+    acquire(source, SIZE, tmp_path / "a.ome.zarr", "a", repair=True, reading=UNSCREENED)
     volume = open_volume(tmp_path / "a.ome.zarr")
-    assert volume.facts.missing == (4, 7, 8)
+    assert volume.facts.missing == (1, 4, 5)
     expected = values.copy()
-    expected[[4, 7, 8]] = values[[3, 6, 9]]
+    expected[[1, 4, 5]] = values[[0, 3, 6]]
     np.testing.assert_array_equal(volume.array[:, :, :], expected)
 
 
@@ -106,8 +106,9 @@ def test_repaired_slices_copy_a_neighbour_and_are_excluded_from_statistics(tmp_p
     expected = clean.copy()
     expected[[2, 3, 6, 9]] = clean[[1, 4, 5, 8]]
     np.testing.assert_array_equal(volume.array[:, :, :], expected)
-    keep_every(volume.path, 3, tmp_path / "thin.ome.zarr", "thin")
-    assert open_volume(tmp_path / "thin.ome.zarr").facts.missing == (1, 2, 3)
+    assert {(each.first, each.action) for each in volume.facts.findings} == {
+        (z, "left out") for z in (2, 6, 9)
+    }
 
 
 @pytest.mark.slow
@@ -147,14 +148,6 @@ def test_slices_that_are_not_corrected_keep_their_voxels(
     np.testing.assert_array_equal(stored[::2], values)
     assert (stored[1] == 190).all() and "empty regions such as resin" in caplog.text
     assert "are blank. They were kept" in caplog.text and "left out" not in caplog.text
-
-
-def test_separate_images_are_not_repaired_like_slices(tmp_path, caplog):
-    source = write_slices(tmp_path / "raw", spoilt())
-    with caplog.at_level(logging.WARNING):
-        acquire(source, SIZE, tmp_path / "a.ome.zarr", "a", images=True)
-    assert "s002.tif: this image is almost uniform" in caplog.text
-    assert open_volume(tmp_path / "a.ome.zarr").facts.missing == ()
 
 
 @pytest.mark.slow
@@ -248,19 +241,19 @@ def test_statistics_are_independent_of_threads_and_read_order(tmp_path, monkeypa
 
 
 def test_acquisition_is_skipped_unless_the_source_changed(tmp_path, caplog):
-    source = write_slices(tmp_path / "raw", tissue((4, 24, 24)))
+    source = write_slices(tmp_path / "raw", tissue((2, 24, 24)))
     out = tmp_path / "a.ome.zarr"
     acquire(source, SIZE, out, "a")
     made = (out / "zarr.json").stat().st_mtime_ns
-    os.utime(tmp_path / "raw/s003.tif")  # touched, but the same
+    os.utime(tmp_path / "raw/s001.tif")  # touched, but the same
     with caplog.at_level(logging.INFO):
         acquire(source, SIZE, out, "a")
     assert "nothing to do" in caplog.text
     assert (out / "zarr.json").stat().st_mtime_ns == made
     require_unchanged(out)
 
-    tifffile.imwrite(tmp_path / "raw/s003.tif", tissue((1, 24, 24))[0] // 2, photometric="minisblack")
-    with pytest.raises(DataError, match=r"s003\.tif: changed.*a\.ome\.zarr"):
+    tifffile.imwrite(tmp_path / "raw/s001.tif", tissue((1, 24, 24))[0] // 2, photometric="minisblack")
+    with pytest.raises(DataError, match=r"s001\.tif: changed.*a\.ome\.zarr"):
         require_unchanged(out)
     with caplog.at_level(logging.INFO):
         acquire(source, SIZE, out, "a")
@@ -275,7 +268,7 @@ def test_acquisition_is_skipped_unless_the_source_changed(tmp_path, caplog):
 
 def test_changed_chunk_of_a_source_store_is_detected(tmp_path):
     source = tmp_path / "raw.zarr"
-    array = zarr.create_array(source, data=tissue(), chunks=(4, 8, 8))
+    array = zarr.create_array(source, data=tissue((4, 8, 16)), chunks=(4, 8, 8))
     acquire(str(source), SIZE, tmp_path / "a.ome.zarr", "a")
     facts = open_volume(tmp_path / "a.ome.zarr").facts
     assert [entry.path for entry in facts.sources] == [str(source)]

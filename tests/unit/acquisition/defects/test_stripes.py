@@ -6,13 +6,12 @@ import simulated
 import tifffile
 from scipy.ndimage import gaussian_filter1d
 
-from emdiffuse.acquisition.acquire import acquire, keep_every
+from emdiffuse.acquisition.acquire import acquire
 from emdiffuse.acquisition.defects import stripes
 from emdiffuse.acquisition.defects.stripes import MIN_IMAGE_SIDE, destripe, detect_artefacts
 from emdiffuse.config import Dataset
 from emdiffuse.config.settings import parse
 from emdiffuse.evaluation.metrics import psnr
-from emdiffuse.evaluation.report.restorations import _describe_artefacts
 from emdiffuse.readers.arrays import ArraySource
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.stores.facts import Artefact
@@ -89,8 +88,10 @@ def test_tissue_seldom_passes_for_stripes(real_data):
     assert sum(bool(detected_amounts(image[None])) for image in images) <= 2
 
 
-def test_jitter_is_found_and_measured(clean):
-    assert detected_amounts(jittered(clean["image"], 0.7)) == {"line jitter": pytest.approx(0.7, rel=0.25)}
+def test_jitter_is_measured_and_reported_without_a_remedy(clean, caplog):
+    (found,) = stripes.find_artefacts(ArraySource(jittered(clean["image"], 0.7)), will_remove=True)
+    assert (found.kind, found.amount, found.unit) == ("line jitter", pytest.approx(0.7, rel=0.25), "pixels")
+    assert "line jitter" in caplog.text and "remove" not in caplog.text
 
 
 def test_destriping_keeps_padding_and_nan(clean):
@@ -101,6 +102,8 @@ def test_destriping_keeps_padding_and_nan(clean):
     mended = destripe(image, detected)
     assert not mended[:40].any() and np.isnan(mended[100, 100:120]).all()
     assert np.isfinite(mended).sum() == image.size - 20
+    before, after = (np.nanstd((each - clean["image"][0])[40:]) for each in (image, mended))
+    assert after < 0.8 * before
 
 
 @pytest.mark.slow
@@ -124,28 +127,25 @@ def test_spikes_hide_no_stripes_and_spread_to_no_neighbours(clean, tmp_path):
     assert np.abs(mended[1] - mended[0])[away].max() < AMOUNT / 4
 
 
-@pytest.mark.slow
-def test_acquisition_reports_stripes_and_repairs_on_request(clean, tmp_path, caplog, monkeypatch):
-    monkeypatch.setattr("emdiffuse.runtime.progress.logger.propagate", True)
-    spoilt = striped(clean["slices"][:3], 0)
+def test_acquisition_reports_stripes_and_repairs_on_request(tmp_path, caplog):
+    caplog.set_level("INFO")
+    spoilt = striped(100 + 10 * noise(2, 72, 128), 0)
     tifffile.imwrite(tmp_path / "a.tif", spoilt, photometric="minisblack")
     volumes = []
     for removes in (False, True):
         store = tmp_path / f"{removes}.ome.zarr"
-        acquire(str(tmp_path / "a.tif"), SIZE, store, "a", stripes=removes)
+        acquire(str(tmp_path / "a.tif"), SIZE, store, "a", images=True, stripes=removes)
         volumes.append(open_volume(store))
     plain, mended = volumes
-    assert "a.tif: vertical stripes, 1" in caplog.text
+    reports = [record.levelname for record in caplog.records if "a.tif: vertical stripes" in record.message]
+    assert reports == ["WARNING", "INFO"]
     (detected,) = mended.facts.artefacts
     assert detected.kind == "vertical stripes" and detected.amount == pytest.approx(AMOUNT, rel=0.3)
     assert plain.facts.artefacts == mended.facts.artefacts and plain.made.hash != mended.made.hash
     np.testing.assert_array_equal(plain.array[:, :, :], spoilt)
     expected = np.stack([destripe(image, [detected]) for image in spoilt])
     np.testing.assert_array_equal(mended.array[:, :, :], expected)
-    assert "they were not removed" in _describe_artefacts(plain.facts)[0]
-    assert "stripes were removed" in _describe_artefacts(mended.facts)[0]
-    keep_every(mended.path, 2, tmp_path / "thin.ome.zarr", "thin")
-    assert open_volume(tmp_path / "thin.ome.zarr").facts.destriped
+    assert (plain.facts.destriped, mended.facts.destriped) == (False, True)
 
 
 @pytest.mark.slow
@@ -201,7 +201,7 @@ def noise(*shape):
 def test_jitter_is_measured_in_pixels_squared_whatever_the_brightness_of_the_lines():
     shifts = 0.3 * noise(400, 1)
     image = 50 * np.sin((np.arange(128) + shifts) * np.pi / 16) + 30 * shifts[::-1]
-    assert stripes.jitter_covariances(image) == pytest.approx([shifts.var()] * 6, rel=0.1)
+    assert stripes.jitter_covariances(image) == pytest.approx(shifts.var(), rel=0.1)
 
 
 def test_source_is_destriped_in_whole_slices_above_the_data_bar():
@@ -214,14 +214,16 @@ def test_source_is_destriped_in_whole_slices_above_the_data_bar():
     assert destriped.block == (1, 30, 40)
 
 
-@pytest.mark.parametrize(("amount", "kinds"), [(0.1, []), (6, ["vertical stripes"])])
+@pytest.mark.parametrize(("amount", "kinds"), [(0.2, []), (2, ["vertical stripes"])])
 def test_stripes_are_reported_if_they_matter_beside_the_range(caplog, amount, kinds):
-    """The noise alone spans about 100 grey levels; a spike and a missing slice are not measured."""
-    values = np.float32(100 + 20 * noise(6, 96, 128) + amount * noise(128))
-    values[0, 1, 1] = 1e6
-    values[3] = 1000 * noise(96, 1)
+    """The shading spans 100 grey levels; the offset, a spike, padding and a missing slice do not count."""
+    shading = np.linspace(0, 100, 4)[:, None, None]
+    values = np.float32(30_000 + shading + 0.3 * noise(4, 96, 128) + amount * noise(128))
+    values[0, 1, 40] = 1e6
+    values[:, :, :20] = 0
+    values[2] = 1000 * noise(96, 1)
     source = ArraySource(values)
-    source.missing = (3,)
+    source.missing = (2,)
     found = stripes.find_artefacts(source)
     assert [each.kind for each in found] == kinds
     assert all(each.amount == pytest.approx(amount, rel=0.2) for each in found)
@@ -234,8 +236,10 @@ def test_broad_changes_between_lines_are_bands_and_not_stripes():
     assert [each.kind for each in detect_artefacts(images, 100)] == ["brightness bands"]
 
 
-def test_small_images_are_not_measured():
+def test_small_images_are_not_measured(caplog):
+    caplog.set_level("INFO")
     assert stripes.find_artefacts(ArraySource(noise(2, 30, 90) + 9 * noise(90))) == ()
+    assert "too small" in caplog.text
 
 
 def test_filter_removes_narrow_columns_and_keeps_the_rest_and_a_spike():

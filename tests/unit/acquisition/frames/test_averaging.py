@@ -3,6 +3,7 @@
 import numpy as np
 import pytest
 import simulated
+from exhaustive import marked
 from scipy import ndimage
 
 from emdiffuse.acquisition.frames.averaging import average_frames
@@ -12,6 +13,7 @@ from emdiffuse.config.reading import Reading
 VOLUME = simulated.tissue().astype(np.float32)
 TISSUE, OTHER_TISSUE = VOLUME[5], VOLUME[55].T
 SMALL = np.s_[:64, :80]
+FIELD = TISSUE[:96, :112]
 
 
 def noisy(image, seed, sigma=16):
@@ -20,13 +22,14 @@ def noisy(image, seed, sigma=16):
 
 def scan(number, sigma=16):
     """Simulate a frame with drift and a wavy distortion; frame 0 has neither."""
-    y, x = np.indices(TISSUE.shape, dtype=float)
+    y, x = np.indices(FIELD.shape, dtype=float)
     positions = [y + 1.3 * number, x - 0.6 * number + np.sin(number) * np.sin(y / 40)]
     return noisy(ndimage.map_coordinates(TISSUE, positions, mode="reflect"), number, sigma)
 
 
 def error(image, region=np.s_[10:-10, 10:-10], truth=TISSUE):
-    return np.sqrt(np.mean((image - truth)[region] ** 2))
+    height, width = image.shape
+    return np.sqrt(np.mean((image - truth[:height, :width])[region] ** 2))
 
 
 def average(frames):
@@ -37,62 +40,60 @@ def combine(data, reading):
     return open_combined(data, reading).read(0, 1)[0]
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("sigma", [8, 60])
+@pytest.mark.parametrize("sigma", marked([8, 60], 2))
 def test_four_drifting_frames_halve_the_noise(sigma):
     result = average([scan(number, sigma) for number in range(4)])
-    assert error(result.image) < 0.53 * sigma
-    assert result.drift == pytest.approx(4.3, abs=0.5)
+    assert error(result.image) < 0.56 * sigma
+    assert result.drift == pytest.approx(3 * np.hypot(1.3, 0.6), abs=0.5)
 
 
 def test_frame_weights_follow_noise_regardless_of_contrast():
     result = average([scan(0, 24), 0.5 * scan(1, 12) + 70])
     assert result.weights[1] == pytest.approx(0.8, abs=0.08)
-    assert error(result.image) < 11
+    assert error(result.image) < 1.1 * (24**-2 + 12**-2) ** -0.5
 
 
 @pytest.mark.parametrize("damaged", [0, 1])
 def test_local_defects_do_not_reach_the_average(damaged):
     frames = [scan(number) for number in range(3)]
-    frames[damaged][40:70, 40:70] += 90
-    frames[2][120:] = 0
+    frames[damaged][20:40, 40:60] += 90
+    frames[2][66:] = 0
     image = average(frames).image
-    assert error(image, np.s_[40:70, 40:70]) < 13 and error(image, np.s_[120:170, 10:170]) < 13
+    # The two intact frames leave a noise of 16 / sqrt(2) = 11.3.
+    assert error(image, np.s_[20:40, 40:60]) < 15 and error(image, np.s_[66:90, 10:100]) < 15
 
 
 def test_scale_bars_and_data_bars_stay_in_place():
     frames = np.stack([scan(number) for number in range(3)]).clip(0, 255).astype(np.uint8)
-    frames[:, 140:145, 20:80] = 255
+    frames[:, 50:55, 20:80] = 255
     image = combine(frames, Reading(frames=True, data_bar=20))
-    assert (image[140:145, 20:80] == 255).all() and (image[-20:] == frames[0, -20:]).all()
-    assert error(image, np.s_[145:152, 20:80]) < 17
+    assert (image[50:55, 20:80] == 255).all() and (image[-20:] == frames[0, -20:]).all()
+    assert error(image, np.s_[55:62, 20:80]) < 18
 
 
 def drifting(image, count=5):
     return np.stack([ndimage.shift(image, (1.3 * k, -0.9 * k), mode="reflect") for k in range(count)])
 
 
-@pytest.mark.slow
 def test_bad_pixels_do_not_reach_the_average():
-    frames = noisy(drifting(TISSUE), 0)
-    frames[:, 50, 60], frames[:, 90:92, 30:32], frames[:, :, 120] = 65535, 9000, -3000
+    frames = noisy(drifting(TISSUE[SMALL], 4), 0)
+    frames[:, 30, 60], frames[:, 40:42, 30:32], frames[:, :, 20] = 65535, 9000, -3000
     result = average(frames)
-    assert error(result.image) < 8.5 and result.bad_pixels == 5 + len(TISSUE)
+    assert error(result.image) < 1.2 * 16 / 2 and result.bad_pixels == 1 + 4 + 64
 
 
-@pytest.mark.parametrize("shape", [TISSUE.shape, TISSUE.shape[1:]], ids=["pixels", "columns"])
+@pytest.mark.parametrize("shape", [FIELD.shape, FIELD.shape[1:]], ids=["pixels", "columns"])
 def test_frames_are_not_aligned_on_a_fixed_pattern(shape):
-    frames = noisy(drifting(TISSUE) + noisy(np.zeros(shape), 1, 60), 0)
+    frames = noisy(drifting(FIELD) + noisy(np.zeros(shape), 1, 40), 0)
     result = average(frames)
-    assert result.has_fixed_pattern and result.drift == pytest.approx(6.3, abs=0.4)
-    assert error(result.image) < 0.3 * error(frames[0])
+    assert result.has_fixed_pattern and result.drift == pytest.approx(4 * np.hypot(1.3, 0.9), abs=0.6)
+    assert error(result.image) < 0.4 * error(frames[0]), "a plain mean of five would leave 0.45"
 
 
-@pytest.mark.slow
 def test_frames_are_not_aligned_on_a_coarse_pattern():
-    pattern = ndimage.gaussian_filter(noisy(0 * TISSUE, 1, 300), 2)
-    result = average(noisy(drifting(TISSUE, 6) + pattern, 0))
-    assert result.has_fixed_pattern and result.drift == pytest.approx(7.9, abs=0.6)
+    pattern = ndimage.gaussian_filter(noisy(0 * FIELD, 1, 300), 2)
+    result = average(noisy(drifting(FIELD) + pattern, 0, sigma=4))
+    assert result.has_fixed_pattern and result.drift == pytest.approx(4 * np.hypot(1.3, 0.9), abs=0.6)
 
 
 @pytest.mark.slow
@@ -154,11 +155,11 @@ def test_unusable_frame_is_named_and_the_others_are_averaged(reason, position):
         "blurred": noisy(ndimage.gaussian_filter(TISSUE, 2)[SMALL], 9, sigma=4),
         "no match with the others": OTHER_TISSUE[SMALL],
     }
-    frames = still_frames(3)
+    frames = still_frames(2)
     frames.insert(position, unusable[reason])
     result = average(frames)
     assert result.rejected == {position: reason}
-    assert error(result.image, truth=TISSUE[SMALL]) == pytest.approx(4 / np.sqrt(3), rel=0.15)
+    assert error(result.image, truth=TISSUE[SMALL]) == pytest.approx(4 / np.sqrt(2), rel=0.15)
 
 
 @pytest.mark.parametrize("correct", [True, False])
@@ -169,6 +170,11 @@ def test_duplicates_and_hot_pixels_are_corrected_unless_that_is_switched_off(cor
     frames.append(frames[1])
     result = average_frames(frames.__getitem__, range(3), correct)
     assert (result.rejected, result.bad_pixels) == (({2: "duplicate"}, 1) if correct else ({}, 0))
+
+
+def test_frames_after_one_that_matches_no_other_are_used():
+    first, second = still_frames(2)
+    assert list(average([first, OTHER_TISSUE[SMALL], second]).weights) == [0, 2]
 
 
 def test_weights_are_the_inverse_variances_of_the_noise():

@@ -5,7 +5,8 @@ import pytest
 import simulated
 import tifffile
 
-from emdiffuse.acquisition.frames.sources import open_combined, open_pair_image
+from emdiffuse.acquisition.frames.sources import open_combined, open_dataset, open_pair_image
+from emdiffuse.config import Dataset
 from emdiffuse.config.reading import Crop, Reading
 from emdiffuse.runtime.errors import EmdiffuseError
 
@@ -28,8 +29,8 @@ def noisy(image, seed, sigma=16):
         ([TISSUE, TISSUE], {"frames": True}, "without `frames`"),
         ([TISSUE, TISSUE[:100]], {"frames": True}, "100 x 184"),
         ([TISSUE, VOLUME], {"frames": True}, "61 images"),
-        (VOLUME[:, :9, :9], {"frames": True}, "32 x 32"),
-        (VOLUME[:3], {"frames": True, "without": "3"}, "`without`.* 3"),
+        (VOLUME[:, :9, :9], {"frames": True}, "too small"),
+        (VOLUME[:3], {"frames": True, "without": "3"}, "`without`.* 3.* 2$"),
         (TISSUE, {"channel": "all"}, "`channel`"),
     ],
 )
@@ -39,6 +40,7 @@ def test_unusable_input_is_refused(data, settings, message):
 
 
 def test_average_is_a_single_image_that_names_its_files_and_rejected_frames(tmp_path, caplog):
+    caplog.set_level("INFO")
     files = [tmp_path / f"{number}.tif" for number in range(4)]
     for number, file in enumerate(files):
         frame = noisy(FIELD, number, 4).astype(np.uint8) * (number != 2)
@@ -46,9 +48,11 @@ def test_average_is_a_single_image_that_names_its_files_and_rejected_frames(tmp_
     source = open_combined(files, Reading(frames=True))
     assert (source.shape, source.dtype, source.voxel_size) == ((1, 48, 64), np.uint8, (None, 5, 5))
     assert (source.flat, source.frames, source.files) == (True, False, files)
-    assert "2.tif: frame 2" in caplog.text
+    assert "2.tif: frame 2" in caplog.text and "3 of 4 frames" in caplog.text
+    assert "auto_correct" not in caplog.text, "a blank frame is left out whatever the setting"
 
-    fewer = open_combined(files, Reading(frames=True, without=[0]))
+    files[3].rename(tmp_path / "last.tif")  # frames in a folder may have any names
+    fewer = open_combined(tmp_path, Reading(frames=True, without=[0]))
     assert fewer.correction_history != source.correction_history
 
 
@@ -63,9 +67,27 @@ def test_average_of_few_counts_is_not_rounded(divisor, auto_correct, dtype):
 def test_user_is_told_which_detectors_are_moved_inverted_or_left_out(caplog):
     caplog.set_level("INFO")
     shifted = -np.roll(TISSUE, 3, axis=1)
-    open_combined(np.stack([noisy(TISSUE, 0), noisy(shifted, 1), noisy(OTHER_TISSUE, 2)]), DETECTORS)
+    channels = np.stack([noisy(TISSUE, 0), noisy(shifted, 1), noisy(OTHER_TISSUE, 2)])[:, :96, :128]
+    fused = open_combined(channels, DETECTORS)
     for part in ("channel 1 is moved", "channel 1, inverted", "channel 2 is left out"):
         assert part in caplog.text
+    assert fused.correction_history != open_combined(channels, DETECTORS.but(channel=0)).correction_history
+
+
+def test_data_bar_of_frames_is_detected_and_taken_from_the_first(tmp_path):
+    frames = np.uint8([noisy(TISSUE[:100, :96], seed, 4) for seed in range(2)])
+    frames[:, 80:] = 0
+    frames[0, 86:94, 10:40:4] = frames[1, 86:94, 12:42:4] = 255  # the strokes of a text that changes
+    tifffile.imwrite(tmp_path / "a.tif", frames, compression="zlib")
+    source = open_combined(tmp_path / "a.tif", Reading(frames=True))
+    assert source.bar == 20 and (source.plane(0)[80:] == frames[0, 80:]).all()
+
+
+def test_dataset_is_opened_with_its_own_settings(tmp_path):
+    for z in (0, 1, 3):
+        tifffile.imwrite(tmp_path / f"s{z}.tif", FIELD)
+    source = open_dataset(Dataset(source=str(tmp_path), repair=True, crop=Crop(x=(1, 5))))
+    assert (source.shape, source.missing, source.repair) == ((4, 48, 4), (2,), True)
 
 
 def test_image_of_a_pair_is_opened_whole(tmp_path):

@@ -64,9 +64,14 @@ def test_dead_and_unrelated_detectors_are_left_out():
 
 
 def test_any_region_of_fused_detectors_equals_the_whole():
-    channels = np.stack([noisy(np.roll(VOLUME[:3], 3 * seed, 2), seed) for seed in (0, 1)])
+    channels = np.stack([noisy(np.roll(VOLUME[:2, :, :128], 3 * seed, 2), seed) for seed in (0, 1)])
     source = open_combined(channels, Reading(channel="all", axes="czyx", data_bar=40))
-    whole = source.read(0, 3)
+    whole = source.read(0, 2)
     assert (whole[:, -40:] == channels[0, :, -40:]).all()
-    for y, x in (np.s_[50:71, 60:99], np.s_[130:160, :5], np.s_[180:, 170:]):
+    for y, x in (np.s_[50:71, 60:99], np.s_[130:160, :5], np.s_[180:, 110:]):
         assert (source.read(1, 2, y, x) == whole[1:2, y, x]).all()
+
+
+def test_detector_that_is_displaced_too_far_is_left_out():
+    channels = np.stack([noisy(TISSUE, 0), noisy(np.roll(TISSUE, 14, axis=0), 1)])
+    assert (combine(channels, DETECTORS) == channels[0]).all()

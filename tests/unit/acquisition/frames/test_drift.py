@@ -19,6 +19,13 @@ def frame(shift=(0, 0), seed=0, sigma=4):
     return noisy(ndimage.shift(TISSUE, shift)[FIELD], sigma, seed)
 
 
+@pytest.mark.parametrize("unit", [1e-4, 250])
+def test_few_bright_particles_do_not_decide_the_drift_in_any_unit(unit):
+    first, second = frame(), frame((5, -8), 1)
+    first[30:33, 30:33] = second[20:23, 50:53] = 900
+    assert drift.find_shift(unit * first, unit * second).tolist() == [5, -8]
+
+
 def test_drift_is_found_up_to_a_third_of_the_field():
     assert drift.find_shift(frame(), frame((5, -28), 1)).tolist() == [5, -28]
     assert drift.find_shift(frame(), frame((5, -38), 1)) is None

@@ -2,21 +2,16 @@
 
 import numpy as np
 import pytest
-import tifffile
 
-from emdiffuse.acquisition.acquire import acquire
 from emdiffuse.acquisition.intensities import brightness
 from emdiffuse.acquisition.intensities.brightness import EqualisedSource
 from emdiffuse.evaluation.metrics import psnr
 from emdiffuse.readers.arrays import ArraySource
-from emdiffuse.stores.volume import open_volume
-
-SIZE = (40.0, 10.0, 10.0)
 
 
 @pytest.fixture(scope="module")
 def tissue(specimen):
-    return specimen[::4].astype(float)
+    return specimen[::7].astype(float)
 
 
 def evened(stack, bar=0):
@@ -54,27 +49,13 @@ def test_brightness_repair_keeps_padding_and_empty_slices(tissue):
 
 
 def test_brightness_repair_in_parts_equals_that_of_whole_slices(tissue, monkeypatch):
-    stack = np.tile(disturbed(tissue[:4], "shading").clip(0, 255).astype(np.uint8), (1, 3, 2))
+    stack = np.tile(disturbed(tissue[:3], "shading").clip(0, 255).astype(np.uint8), (1, 3, 2))
     stack[:, 90:110, :70] = 0
-    whole = evened(stack, bar=20).read(0, 4)
+    whole = evened(stack, bar=20).read(0, 3)
     assert (whole[2] != stack[2]).any() and np.array_equal(whole[:, -20:], stack[:, -20:])
     monkeypatch.setattr("emdiffuse.acquisition.intensities.brightness.BAND_PIXELS", 50 * stack.shape[2])
     rows, columns = slice(100, stack.shape[1] - 5), slice(60, 300)
     np.testing.assert_array_equal(evened(stack, bar=20).read(1, 3, rows, columns), whole[1:3, rows, columns])
-
-
-@pytest.mark.slow
-def test_store_records_the_brightness_repair(tissue, tmp_path):
-    raw = tmp_path / "raw.tif"
-    tifffile.imwrite(raw, np.clip(disturbed(tissue, "jump"), 0, 255).astype(np.uint8))
-    stores = {}
-    for evens in (False, True):
-        out = tmp_path / f"{evens}.ome.zarr"
-        acquire(str(raw), SIZE, out, "sbf", brightness=evens)
-        stores[evens] = open_volume(out)
-    assert [store.facts.evened for store in stores.values()] == [False, True]
-    means = {key: store.array[:, :, :].mean((1, 2)) for key, store in stores.items()}
-    assert np.ptp(means[True]) < np.ptp(means[False]) / 4
 
 
 def levels_of(count):
@@ -120,3 +101,23 @@ def test_brightness_of_a_slice_is_that_of_its_tissue_whatever_the_resin_does(tis
     stack[1] += 500
     stack[:, :, :128] = tissue[0, :128, :128]
     np.testing.assert_allclose(evened(np.float32(stack)).plane(1)[:, :128], tissue[0, :128, :128], atol=8)
+
+
+def test_shading_of_one_slice_is_removed_alike_in_every_orientation(tissue):
+    side = brightness.MIN_CELL_SIDE
+    plane = np.tile(np.resize(tissue[0], (side, side)), (2, 3))
+    y, x = np.indices(plane.shape)
+    stack = np.float32([plane, plane + 0.2 * y - 0.3 * x, plane])
+    mended = evened(stack).plane(1)
+    inner = (slice(side // 2, -side // 2),) * 2  # between the centres of the cells
+    assert np.std((mended - plane)[inner]) < 0.2 * np.std((stack[1] - plane)[inner])
+    np.testing.assert_allclose(evened(np.rot90(stack, axes=(1, 2))).plane(1), np.rot90(mended), atol=0.01)
+
+
+def test_levels_of_cells_ignore_padding_and_a_particle():
+    side = brightness.MIN_CELL_SIDE
+    values = np.random.default_rng(0).normal(np.repeat([100, 200, 300], side), 10, (side, 3 * side))
+    values[:20, :side] = values[20:, -side:] = np.nan
+    values[50, 50] = 1e6
+    expected = [[[100, 200, np.nan]], [[10, 10, np.nan]]]
+    np.testing.assert_allclose(brightness.cell_levels(values, values.shape), expected, atol=0.5)

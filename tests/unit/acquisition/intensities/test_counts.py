@@ -18,14 +18,12 @@ def test_few_counts_are_not_taken_for_an_empty_region(specimen):
     assert not has_few_counts(ArraySource(0 * COUNTS))
 
 
-def test_few_counts_are_not_rounded(tmp_path):
-    emdiffuse.restore(COUNTS).save(tmp_path / "out.tif")
+def test_few_counts_are_rounded_only_if_the_format_needs_integers(tmp_path, caplog):
+    restored = emdiffuse.restore(COUNTS)
+    restored.save(tmp_path / "out.tif")
     result = tifffile.imread(tmp_path / "out.tif")
     assert result.dtype == np.float32 and np.median(result) == pytest.approx(0.3, abs=0.1)
-
-
-def test_rounding_is_named_if_the_format_needs_integers(tmp_path, caplog):
-    emdiffuse.restore(COUNTS).save(tmp_path / "out.png")
+    restored.save(tmp_path / "out.png")
     assert Image.open(tmp_path / "out.png").mode == "L" and "result is rounded" in caplog.text
 
 
@@ -42,7 +40,7 @@ def test_few_counts_are_read_as_float32_unless_corrections_are_off(caplog, auto_
     source.auto_correct = auto_correct
     assert use_float32_for_low_counts(source) is auto_correct
     assert (source.dtype == np.float32) == ("only a few counts" in caplog.text) == auto_correct
-    assert source.correction_history == "as float32 " * auto_correct
+    assert bool(source.correction_history) == auto_correct
 
 
 def test_text_of_a_data_bar_does_not_hide_few_counts():

@@ -10,18 +10,21 @@ from emdiffuse.acquisition.conversion.on_demand import SourceVolume
 from emdiffuse.acquisition.defects.screening import classify_slices, screen_stack
 from emdiffuse.acquisition.intensities import matched_ranges as matching
 from emdiffuse.acquisition.intensities.ranges import SliceStatistics
-from emdiffuse.acquisition.intensities.statistics import StackStatistics, measure_image
+from emdiffuse.acquisition.intensities.statistics import measure_image
 from emdiffuse.readers.arrays import ArraySource
 from emdiffuse.stores.volume import open_volume
 
 RESIN = 180
 
 
+def normalised(slices):
+    """Return slices with a mean of 128 and a contrast of 25."""
+    return np.float32(128 + 25 * (slices - slices.mean()) / slices.std())
+
+
 @pytest.fixture(scope="module")
 def tissue(specimen):
-    """Return 20 slices with a mean of 128 and a contrast of 25."""
-    slices = specimen[:60:3].astype(np.float32)
-    return 128 + 25 * (slices - slices.mean()) / slices.std()
+    return normalised(specimen[:60:3, :128, :128])
 
 
 def noisy(stack, sigma=5):
@@ -42,7 +45,8 @@ def flickering(stack, seed=0):
     return 128 + (stack - 128) * (1 + 0.12 * gain) + 6 * offset
 
 
-def test_flicker_of_brightness_and_contrast_is_removed(tissue):
+def test_flicker_of_brightness_and_contrast_is_removed(specimen):
+    tissue = normalised(specimen[:60:3])
     stack = flickering(tissue)
     matched, steady = ranges_of(noisy(stack))
     low, high = steady[..., None, None]
@@ -77,13 +81,13 @@ def test_lasting_jump_among_flickering_slices_is_kept(tissue):
     assert np.abs(remaining - 80 * (z >= 10)).max() < 12
 
 
-@pytest.mark.parametrize("change", ["none", "drift", "charging", "noisier slice", "resin first"])
+@pytest.mark.parametrize("change", ["drift", "charging", "noisier slice", "resin first"])
 def test_other_changes_are_no_flicker(tissue, change):
     stack = noisy(tissue)
     if change == "drift":
         stack += np.linspace(-30, 30, len(stack))[:, None, None]
     elif change == "charging":
-        stack[[5, 8, 9], 20:80, 20:80] -= 60
+        stack[[5, 8, 9], 20:60, 20:60] -= 60
     elif change == "noisier slice":
         stack[7] = noisy(tissue[7], 20)
     elif change == "resin first":
@@ -103,8 +107,9 @@ def test_resin_changes_its_value_smoothly_where_the_specimen_begins(tissue, slop
     assert np.abs(in_units(stack, matched)[14:]).mean() < 0.7
 
 
+@pytest.mark.each_value_once
 @pytest.mark.parametrize(("gain", "offset"), [(1, 60), (5, 0), (0.2, 3000)])
-@pytest.mark.parametrize("side", [184, 24], ids=["measured", "too small to compare"])
+@pytest.mark.parametrize("side", [128, 24], ids=["measured", "too small to compare"])
 def test_ranges_follow_a_jump_at_once(tissue, gain, offset, side):
     stack = noisy(tissue[:, :side, :side])
     stack[10:] = gain * stack[10:] + offset + 1000 * (side == 24)
@@ -121,27 +126,29 @@ def long_stack(specimen):
     return noisy(flickering(slices.astype(np.float32)), 3).astype(np.float32)
 
 
+@pytest.fixture(scope="module")
+def measured(long_stack):
+    return [measure_image(plane) for plane in long_stack[:50]]
+
+
 @pytest.mark.parametrize("change", ["appended", "replaced", "left out"])
-def test_distant_change_leaves_every_bit_of_the_ranges(long_stack, change):
-    slices = [measure_image(plane) for plane in long_stack[:70]]
-    before = np.array(matching.matched_ranges(slices[:60]))
+def test_distant_change_leaves_every_bit_of_the_ranges(long_stack, measured, change):
+    before = np.array(matching.matched_ranges(measured[:45]))
     if change == "appended":
-        after = matching.matched_ranges(slices)
+        after = matching.matched_ranges(measured)
     elif change == "replaced":
-        after = matching.matched_ranges([*slices[:59], measure_image(3 * long_stack[0])])
+        after = matching.matched_ranges([*measured[:44], measure_image(3 * long_stack[0])])
     else:
-        after = matching.matched_ranges(slices[:60], missing=[59])
-    unaffected = 59 - matching.INFLUENCE_RADIUS
+        after = matching.matched_ranges(measured[:45], missing=[44])
+    unaffected = 44 - matching.INFLUENCE_RADIUS
     np.testing.assert_array_equal(np.array(after)[..., :unaffected], before[..., :unaffected])
-    assert (np.array(after)[..., :60] != before).any()
+    assert (np.array(after)[..., :45] != before).any()
 
 
-def test_verdict_on_a_faint_slice_ignores_distant_contrast(long_stack):
-    slices = [measure_image(plane) for plane in long_stack[:130]]
-    slices[20] = measure_image(long_stack[20] / 8)
-    brighter = [measure_image(20 * plane) for plane in long_stack[:4]] * 100
-    for stack in (slices, slices + brighter):
-        assert not StackStatistics(long_stack.dtype, stack).doubtful()["blank"]
+@pytest.mark.parametrize("unit", [1 / 256, 256])
+def test_ranges_do_not_depend_on_the_unit_of_the_intensities(long_stack, measured, unit):
+    plain = np.array(matching.matched_ranges(measured[:12]))
+    np.testing.assert_allclose(np.array(ranges_of(unit * long_stack[:12])) / unit, plain, atol=0.01)
 
 
 @pytest.mark.slow
@@ -209,8 +216,8 @@ def test_end_of_a_cell_is_not_another_magnification(specimen, height):
     assert not classify_slices(ArraySource(noisy(stack)))[0].unusable
 
 
-def with_range(low, high):
-    return SliceStatistics(low, high, low, high, 0, 0, (low, high), (low, high))
+def with_range(low, high, median=np.nan):
+    return SliceStatistics(low, high, low, high, 0, 0, (low, high), (low, high), median)
 
 
 def test_uniform_slices_share_one_range():
@@ -237,6 +244,11 @@ def test_wider_range_is_reached_gradually_before_it_is_needed():
 def test_single_wide_slice_does_not_widen_the_range_of_its_neighbours():
     slices = [with_range(10.0, 140.0 if z == 15 else 90.0) for z in range(31)]
     assert matching.matched_ranges(slices).steady[1, 14] == pytest.approx(90)
+
+
+def test_slices_with_a_charged_region_do_not_widen_any_range():
+    slices = [with_range(10.0, 140.0 if z in (5, 6, 7) else 90.0, median=50.0) for z in range(13)]
+    assert matching.matched_ranges(slices).steady[1] == pytest.approx(90)
 
 
 def test_slice_whose_range_is_far_from_that_of_the_others_gets_its_own():

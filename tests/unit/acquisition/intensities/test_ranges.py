@@ -90,13 +90,17 @@ def test_particles_beyond_what_a_network_accepts_get_a_warning(excess, warns, ca
     [
         (10, 100, "u1", "check their contrast"),
         (40, 100, "u1", ""),
-        (15, 15, "u1", "rounded"),
         (15, 15, "f4", ""),
     ],
 )
 def test_little_contrast_gets_a_warning(width, used, dtype, advice, caplog):
     ranges.warn_low_contrast("a", np.array([[5.0], [5 + width]]), np.array([used]), np.dtype(dtype))
     assert bool(caplog.text) == bool(advice) and advice in caplog.text
+
+
+def test_one_slice_of_few_grey_levels_is_named_with_the_advice_on_rounding(caplog):
+    ranges.warn_low_contrast("a", np.array([[5.0, 5], [105, 17]]), np.array([100, 12]), np.dtype("u1"))
+    assert "slices 1 " in caplog.text and "12 at most" in caplog.text and "rounded" in caplog.text
 
 
 def test_slice_is_flanked_by_the_nearest_others_with_contrast():

@@ -66,8 +66,8 @@ def test_slices_that_all_flicker_are_brought_to_their_trend():
     assert np.abs(errors[4:-4]).max() < 0.3 and np.abs(errors).max() < 3.5
 
 
-def test_two_odd_slices_in_a_row_are_flicker_but_three_are_not():
-    for length, left in ((2, 0), (3, 30)):
+def test_two_odd_slices_in_a_row_are_flicker_but_six_are_not():
+    for length, left in ((2, 0), (6, 30)):
         levels = 100 + 30.0 * np.isin(Z, range(9, 9 + length))
         assert corrected(levels)[9 : 9 + length] == pytest.approx(100 + left)
 

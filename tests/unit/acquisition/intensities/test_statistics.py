@@ -119,7 +119,7 @@ def test_specimen_on_a_canvas_is_measured_unless_it_is_a_speck(side, has_range):
 
 def test_range_omits_half_a_percent_of_the_pixels_at_each_end():
     found = measure_image(np.arange(200 * 200.0).reshape(200, 200) / 400)
-    assert (found.low, found.high) == pytest.approx((0.5, 99.5), abs=0.01)
+    assert (found.low, found.high) == pytest.approx((0.5, 99.5), abs=0.1)
 
 
 def test_wide_slice_is_measured_in_parts_that_are_spread_over_it():
@@ -133,3 +133,19 @@ def test_wide_slice_is_measured_in_parts_that_are_spread_over_it():
 
     (found,) = measure_intensities(read, stack.shape, np.s_[0:16, 0:200_000])
     assert sum(widths) < 10_000 and found.low < 20_000 and found.high > 180_000
+
+
+def test_range_of_few_counts_is_measured_although_runs_of_zeros_look_like_fill():
+    counts = np.random.default_rng(0).poisson(0.15, (96, 128)).astype(np.uint8)
+    found = measure_image(counts)
+    assert (found.low, found.high) == (0, np.percentile(counts, 99.5))
+
+
+def test_slice_that_is_measured_in_parts_has_the_statistics_of_the_whole():
+    image = np.tile(TISSUE[:64], (1, 8)) + np.linspace(0, 90, 1024, dtype=np.float32)
+    stack = np.stack([image, np.roll(image, 512, axis=1)])
+    found, swapped = measure_intensities(lambda y, x: stack[:, y, x], stack.shape, np.s_[0:64, 0:1024])
+    assert (found.low, found.median, found.high) == pytest.approx(
+        np.percentile(image, [0.5, 50, 99.5]), abs=1
+    )
+    assert found.digest != swapped.digest

@@ -20,7 +20,9 @@ def _pairs(tmp_path, monkeypatch):
     for role in ("noisy", "clean"):
         (tmp_path / "pairs" / role).mkdir(parents=True)
         for name in "123":
-            tifffile.imwrite(f"pairs/{role}/{name}.tif", rng.integers(0, 255, (32, 32), np.uint8))
+            image = np.zeros((32, 32), np.uint8)
+            image[0] = rng.integers(0, 255, 32)  # so the files have the same size and the same middle
+            tifffile.imwrite(f"pairs/{role}/{name}.tif", image)
     shutil.copytree("pairs", "copies")
 
 
@@ -33,9 +35,7 @@ def check(training, test, model="first"):
     require_held_out(validate({"datasets": values, "models": models, "restorations": restorations}))
 
 
-@pytest.mark.each_value_once
-@pytest.mark.parametrize("model", ["first", "tuned"])
-@pytest.mark.parametrize("folder", ["pairs", "./pairs/", "copies"])
+@pytest.mark.parametrize(("folder", "model"), [("./pairs/", "first"), ("copies", "tuned")])
 def test_pairs_are_refused_unless_they_are_held_out(folder, model):
     check({"folder": "pairs", "without": ["3"]}, {"folder": folder, "only": ["3"]}, model)
     for training in ({}, {"without": ["2"]}, {"only": ["[13]"]}):
@@ -52,3 +52,16 @@ def test_volume_is_recognised_under_another_spelling():
     }
     with pytest.raises(ConfigError, match=r"trained.*'b'"):
         validate(values)
+
+
+def test_image_that_is_degraded_for_a_test_must_not_be_a_training_target():
+    datasets = {
+        "training": {"pairs": {"folder": "pairs"}, **SIZE},
+        "clean": {"source": "copies/clean/2.tif", "images": True, **SIZE},
+        "test": {"degrade": {"dataset": "clean", "noise": {"gaussian": 0.1}}, "images": True},
+        "unscored": {"source": "copies/noisy/1.tif", "images": True, **SIZE},
+    }
+    models = {"m": {"task": "emdiffuse-n", "datasets": ["training"]}}
+    restorations = [{"dataset": name, "model": "m"} for name in ("unscored", "test")]
+    with pytest.raises(ConfigError, match=r"restorations\.1: .*2\.tif"):
+        require_held_out(validate({"datasets": datasets, "models": models, "restorations": restorations}))

@@ -9,7 +9,7 @@ from emdiffuse.acquisition.pairs import names, words
     ("files", "roles"),
     [
         ("a b c d", "ab ac ad bc bd cd"),
-        ("a b c d e", ""),
+        ("a b c d e f g h i", ""),
         ("x/a x/b", "ab"),
         ("x/a y/b", "xy"),
         ("a y/b", ""),
@@ -83,3 +83,13 @@ def test_top_folder_is_no_role():
 def test_field_is_the_path_without_its_role(fast, slow, field):
     files = [f"{fast}.tif", f"{slow}.tif"]
     assert list(names.files_by_field(files, ("fast", "slow"))) == [{field: file} for file in files]
+
+
+@pytest.mark.parametrize(
+    "form", ["{r}/cell{n}.tif", "cell_{n}-{r}.png", "{r} cell.{n}.tif", "cell{n}/{r}.tif"]
+)
+def test_unknown_roles_are_recovered_from_names(form):
+    pairs = [{form.format(r=role, n=n) for role in ("Früh", "spät")} for n in (3, 17, 170, 9, 41)]
+    files = sorted(set().union(*pairs))
+    first, second = names.files_by_field(files, names.possible_roles(files)[0])
+    assert len(first) == 5 and all({first[name], second[name]} in pairs for name in first)

@@ -131,6 +131,7 @@ def test_clearly_noisier_image_is_the_input_whatever_the_shift_and_the_contrast(
     first, second = TISSUE + sigmas[0] * NOISE[1], TISSUE + sigmas[1] * NOISE[2]
     comparison = compared(tmp_path, first[:70, 5:], 3 * second[3:73, :91])
     assert comparison.side is side
+    assert comparison.noise_ratio == pytest.approx(sigmas[1] / sigmas[0], rel=0.25)
     assert not (comparison.is_coarser or comparison.first_is_blurred or comparison.are_copies)
 
 
