@@ -127,11 +127,14 @@ def test_real_images_have_no_false_annotations(kind):
     assert find_annotations(image) is None and not detect_data_bar(image)
 
 
-def test_annotations_that_are_left_as_they_are_appear_in_the_log(caplog):
-    stack = drawn("scale bar")[0][None]
+@pytest.mark.parametrize("name", ["labelled", "padded", "plain"])
+def test_annotations_that_are_left_as_they_are_appear_in_the_log(caplog, name):
+    image = {"labelled": drawn("scale bar")[0], "padded": np.pad(TISSUE, 9), "plain": TISSUE}[name]
     with caplog.at_level("INFO"):
-        Annotations(stack, (slice(0, HEIGHT), slice(0, WIDTH)), "labelled.tif").patches(0)
-    assert "labelled.tif: text, scale bars" in caplog.text and "`hide_annotations: false`" in caplog.text
+        Annotations(image[None], tuple(slice(0, side) for side in image.shape), f"{name}.tif").patches(0)
+    assert (
+        (f"{name}.tif: " in caplog.text) == ("`hide_annotations: false`" in caplog.text) == (name != "plain")
+    )
 
 
 def test_bar_is_filled_with_mirrored_tissue_in_any_region():

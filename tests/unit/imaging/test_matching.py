@@ -30,7 +30,11 @@ def test_ratio_is_found_if_another_one_was_expected():
     assert match_field(rescale_image(TISSUE, 1 / 2.5), FINE, 1).ratio == pytest.approx(2.5, rel=0.02)
 
 
-@pytest.mark.parametrize("fine", [0 * FINE, FINE[::-1], FINE[:20, :20]], ids=["blank", "unrelated", "tiny"])
+@pytest.mark.parametrize(
+    "fine",
+    [0 * FINE, FINE[::-1], FINE[::-1][:50, :50], FINE[:20, :20]],
+    ids=["blank", "unrelated", "alike by chance", "tiny"],
+)
 def test_image_without_enough_common_tissue_matches_nothing(fine):
     assert match_field(COARSE, fine, 2) is None
 

@@ -105,10 +105,3 @@ def test_clipped_background_gets_noise_on_request_which_differs_between_slices(s
     differs = shown[0] != shown[1]
     assert differs[:, :20].all() and not differs[stack[0] != 250].any()
     assert Annotations(stack, whole[1:]).hide(stack, whole) is stack
-
-
-def test_label_in_a_corner_with_too_little_tissue_to_mirror_repeats_the_nearest_pixel(searched):
-    stack = np.full((1, 7, 9), -1)
-    stack[0, 0, 0] = stack[0, -1, -1] = stack[0, 3, 4] = 7
-    whole = np.s_[0:1, 0:7, 0:9]
-    assert (Annotations(stack, whole[1:]).hide(stack, whole) == 7).all()

@@ -72,6 +72,7 @@ def test_noise_along_the_scan_lines_is_found_across_them():
     ratios = noise.directional_noise_ratios([lines])
     assert ratios.shape == (2 * 3, 2) and ratios.mean(0) == pytest.approx([1, 0], abs=0.06)
     assert noise.is_scanned_along_columns(lines.T)
+    assert noise.is_scanned_along_columns(np.pad(lines.T, ((0, 0), (8, 0))))
     assert not any(map(noise.is_scanned_along_columns, (lines, white(), lines.T[:4])))
 
 
@@ -122,7 +123,9 @@ def test_featureless_resin_and_padding_are_no_tissue():
     image = 100 + 8 * gaussian_filter(white(shape=(96, 192)), 2)
     image[:, 128:] = 100 + white(2, (96, 64)) / 10
     image[80:] = 100
+    image[70, 9] = np.nan
     tissue = noise.tissue_pixels(image)
+    assert not tissue[70, 9]
     assert tissue[:64, :96].all() and not tissue[80:].any() and not tissue[:64, 140:].any()
     blocks = Spectra(image).tissue_blocks()
     assert blocks[:4, :6].all() and not blocks[5].any() and not blocks[:4, 9:].any()

@@ -59,10 +59,22 @@ def test_slices_with_other_cells_are_not_compared_and_a_blank_one_has_no_contras
     assert np.isnan(cells([5], 0).contrast) and cells([5], 0.25, 0.5).contrast == 0.5
 
 
-def test_gain_beyond_the_limit_of_single_cells_is_found():
-    assert measure_intensity_change(FIRST, scanned_again(2, 5)) == pytest.approx(
-        (100, 205, 2, 0, 0), abs=1e-9
-    )
+def test_gain_beyond_the_limit_of_single_cells_is_found_in_the_cells_that_both_slices_show():
+    first = cells(np.linspace(90, 110, 40), variance=100, noise=4)
+    second = cells(2 * first.mean + 5, variance=400, noise=16)
+    first.variance[:12] = second.variance[-12:] = np.nan
+    assert measure_intensity_change(first, second) == pytest.approx((100, 205, 2, 0, 0), abs=1e-9)
+
+
+def test_many_cells_do_not_suffice_if_most_show_something_else():
+    variances = np.resize([100, 2500, 4], 60)
+    assert measure_intensity_change(cells(np.ones(60)), cells(np.ones(60), variances)) is None
+
+
+def test_cells_that_scatter_normally_all_count_and_give_the_standard_error_of_their_mean():
+    scatter = np.random.default_rng(0).normal(0, 2, 400)
+    change = measure_intensity_change(cells(np.full(400, 100)), cells(100 + scatter))
+    assert change.level_error == pytest.approx(2 / np.sqrt(400), rel=0.12)
 
 
 def test_gain_and_offset_of_a_second_scan_are_found_from_the_pixels_without_the_padding(specimen):

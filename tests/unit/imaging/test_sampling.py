@@ -126,6 +126,7 @@ def test_pale_cell_among_tissue_counts_but_padding_does_not():
     tissue = cells(np.s_[:, :5])
     image = drawn(10 * (tissue & ~cells(np.s_[2, 2])))
     image[-32:, :32] = 0
+    image[9, [9, 200]] = np.inf, -np.inf
     assert_array_equal(sampling.tissue_mask(image)[::32, ::32], tissue & ~cells(np.s_[-1, 0]))
 
 
@@ -187,14 +188,31 @@ def test_window_that_moves_takes_the_widest_part_of_the_tissue_and_keeps_its_siz
 
 
 def test_windows_spread_over_the_tissue_beside_the_resin():
-    stack = drawn(10 * cells(np.s_[:, :5], shape=(12, 16)))[None].repeat(6, 0)
+    stack = drawn(10 * cells(np.s_[2:, 15:], shape=(12, 24)))[None].repeat(6, 0)
     zs, rows, columns = zip(*tissue_windows(stack, range(6), 64, 6), strict=True)
-    assert zs == tuple(range(6)) and max(x.stop for x in columns) < 6 * 32
-    assert np.ptp([y.start for y in rows]) > 192
+    tops, lefts = ([side.start for side in sides] for sides in (rows, columns))
+    assert zs == tuple(range(6)) and min(tops) > 32 and min(lefts) > 14 * 32
+    assert np.ptp(tops) > 128 and min(lefts) < 18 * 32 < max(lefts)
+
+
+def test_field_stays_at_the_centre_if_that_is_tissue_inside_the_stack():
+    corner, everywhere = (drawn(10 * cells(box)) for box in (np.s_[:3, :3], np.s_[:, :]))
+    assert tissue_field(np.stack([corner, everywhere, corner]), 64) == central_box(corner.shape, 64)
+    assert tissue_field(np.stack([corner, corner, corner]), 64) != central_box(corner.shape, 64)
+
+
+def test_narrow_band_of_tissue_is_too_small_for_a_region():
+    assert tissue_region(drawn(10 * cells(np.s_[:1, :3], shape=(1, 12)))[None]) == np.s_[0:32, 0:384]
+
+
+def test_only_the_chosen_slices_are_read_if_they_have_tissue():
+    stack, zs = drawn(np.full((2, 2), 10))[None].repeat(9, 0), set()
+    lazy = LazyVoxels(stack.shape, stack.dtype, lambda box: zs.add(box[0].start) or stack[box])
+    assert {z for z, *_ in central_windows(lazy, range(9), 40, 3)} == zs == {0, 4, 8}
 
 
 def test_field_follows_the_largest_part_of_a_specimen_that_moves_across_the_slice():
-    stack = np.stack([drawn(10 * cells(box, shape=(6, 12))) for box in (np.s_[:2, :2], np.s_[3:, 9:])])
+    stack = np.stack([drawn(10 * cells(box, shape=(6, 12))) for box in (np.s_[:2, :2], np.s_[2:, 8:])])
     y, x = tissue_field(stack, 128)
     assert y.start >= 64 and x.start >= 256 and y.stop == 192 and x.stop == 384
 

@@ -41,8 +41,11 @@ def warped_shapes(monkeypatch):
     shapes = []
     monkeypatch.setattr(warping, "MAX_REMAP_SIDE", 20)
     monkeypatch.setattr(warping, "WARP_TILE_SIZE", 8)
+    remap = cv2.remap
     monkeypatch.setattr(
-        warping, "resample", lambda image, *rest: shapes.append(image.shape) or resample(image, *rest)
+        cv2,
+        "remap",
+        lambda image, *rest, **options: shapes.append(image.shape) or remap(image, *rest, **options),
     )
     return shapes
 
@@ -51,8 +54,9 @@ def warped_shapes(monkeypatch):
 @pytest.mark.parametrize(("cubic", "kernel"), [(True, cv2.INTER_CUBIC), (False, cv2.INTER_LINEAR)])
 def test_image_too_large_for_opencv_is_warped_alike_in_tiles(warped_shapes, shift, cubic, kernel):
     positions = shifted((19, 30), *shift)
-    assert_allclose(warp(IMAGE, positions, cubic), resample(IMAGE, positions, kernel), atol=1e-3)
+    in_tiles = warp(IMAGE, positions, cubic)
     assert np.max(warped_shapes) <= 20
+    assert_allclose(in_tiles, resample(IMAGE, positions, kernel), atol=1e-3)
 
 
 def test_tile_that_reaches_too_far_is_refused(warped_shapes):

@@ -167,7 +167,7 @@ def test_saved_alignment_is_reused_only_for_the_same_settings():
     ("method", "row", "missing"), [("if-needed", 0, ()), ("if-needed", 4, (3,)), ("shift", 0, (3,))]
 )
 def test_blank_slice_is_left_out_unless_no_alignment_was_needed(method, row, missing):
-    values = simulated.tissue()[30:34, :64, :80].copy()
+    values = simulated.tissue()[30:35, :64, :80].copy()
     values[1] = simulated.tissue()[31, row : row + 64, :80]
     values[3] = 0
     stack, alignment = aligned(ArraySource(values), 1, method)

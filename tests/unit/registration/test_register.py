@@ -14,7 +14,7 @@ from emdiffuse.config import Alignment
 from emdiffuse.registration import register_images
 from emdiffuse.registration.figures import draw_gallery
 from emdiffuse.registration.register import move_slices, register
-from emdiffuse.registration.stacks import register_volume
+from emdiffuse.registration.stacks import alignment_check, register_volume
 from emdiffuse.runtime.errors import ConfigError, OutputError
 from emdiffuse.stores.provenance import backup_path, read_provenance
 from emdiffuse.stores.volume import open_volume
@@ -93,7 +93,9 @@ def test_workers_move_a_displaced_slice_back_and_then_have_nothing_to_do(monkeyp
     shift = Alignment(method="shift")
     for share, measure in [((1, 2), True), ((2, 2), True), (None, False), ((1, 2), False), ((2, 2), False)]:
         move_slices(STORE, shift, OUT, share, measure)
+    shard = next(Path().glob(".*.aligning/0/c/0/0/0")).stat().st_ino
     run(shift)
+    assert open_volume(OUT).array.chunk_path((0, 0, 0)).stat().st_ino == shard, "the workers have written it"
     np.testing.assert_array_equal(open_volume(OUT).array[2:3, :, 4:], values[:1, :, 4:])
     assert not list(Path().glob(".*.aligning"))
 
@@ -112,3 +114,24 @@ def test_figure_of_separate_images_shows_some_from_the_first_to_the_last(images,
     for panel, values in [(first, VALUES[0]), (last, VALUES[-1])]:
         grey = panel.images[0].get_array()[..., 0]
         assert np.corrcoef(grey.ravel(), values.ravel())[0, 1] > 0.99
+
+
+def test_volume_is_only_checked_by_default(monkeypatch):
+    monkeypatch.setattr(alignment_check, "draw_quality", draw_empty_figure)
+    write_volume(STORE, VALUES, (4, 4, 4), dataset=None)
+    run(Alignment())
+    np.testing.assert_array_equal(open_volume(OUT).array[:, :, :], VALUES)
+    report = json.loads(QUALITY.read_bytes())
+    assert (report["dataset"], report["conclusive"]) == ("raw", False)
+
+
+def test_unchanged_shards_are_taken_over_from_the_earlier_result(monkeypatch):
+    monkeypatch.setattr(register_volume, "draw_alignment", draw_empty_figure)
+    write_volume(STORE, VALUES, (4, 4, 4))
+    Path("moves.xf").write_text("1 0 0 1 0 0\n" * 6 + "1 0 0 1 2 0", encoding="utf-8")
+    files = []
+    for tolerance in (1.0, 2.0):
+        run(RIGID.but(transforms="moves.xf", tolerance=tolerance))
+        files.append(Path(f"{tolerance}.shard"))
+        files[-1].hardlink_to(open_volume(OUT).array.chunk_path((0, 0, 0)))
+    assert open_volume(OUT).made.settings["tolerance"] == 2 and files[0].samefile(files[1])

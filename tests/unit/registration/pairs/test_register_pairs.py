@@ -145,6 +145,7 @@ def test_split_cuts_pairs_to_one_size_and_records_their_overlap(tmp_path, caplog
         [2, 3, (7 + 9) / 2, bottom - top, right - left], abs=0.4
     )
     assert (inputs.made, truths.made) == split_provenance("a", WARP, open_pairs(store).facts.made)
+    assert (inputs.facts.kind, inputs.facts.dataset, inputs.facts.stage) == ("images", "a", "register")
     assert truths.facts.sources == open_pairs(store).facts.sources
     assert f"{NAME}1: " in caplog.text
 
