@@ -167,7 +167,7 @@ def test_pickled_chunks_are_refused(tmp_path, key):
     metadata = {"zarr_format": 2, "shape": [4, 6], "chunks": [4, 6], "dtype": "|u1", "order": "C"}
     metadata |= dict.fromkeys(("compressor", "filters", "fill_value")) | {key: codec}
     (tmp_path / ".zarray").write_text(json.dumps(metadata))
-    with pytest.raises(DataError, match="pickled"):
+    with pytest.raises(DataError, match="pickled Python objects"):
         open_source(tmp_path)
 
 
@@ -176,5 +176,5 @@ def test_pickled_chunks_are_refused_inside_a_shard_too(tmp_path):
     metadata = json.loads((tmp_path / "zarr.json").read_text())
     metadata["codecs"][0]["configuration"]["codecs"].append({"name": "numcodecs.pickle", "configuration": {}})
     (tmp_path / "zarr.json").write_text(json.dumps(metadata))
-    with pytest.raises(DataError, match="pickled"):
+    with pytest.raises(DataError, match="pickled Python objects"):
         open_source(tmp_path)

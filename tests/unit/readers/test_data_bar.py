@@ -48,6 +48,7 @@ def test_bar_has_ink_on_a_plain_background_below_an_image_whatever_its_greys(cha
 
 def test_oblique_edge_of_a_section_is_no_bar():
     image = scan()
+    image[-32:-20] //= 4  # too faint to be taken for ink
     for row in range(12):
         image[-32 + row, : 8 * row] = 10
     assert detect_data_bar(image) == 0

@@ -52,6 +52,7 @@ def test_volume_may_be_the_export_that_the_layer_was_made_from():
     ("shape", "size", "start", "step"),
     [
         ((10, 20, 30), (30, 10, 10), [0, -0.25, -0.25], [1, 0.5, 0.5]),
+        ((10, 20, 30), (40, 10, 10), [0, -0.25, -0.25], [1, 0.5, 0.5]),  # the number of slices decides
         ((10, 14, 20), (30, 15.01, 15), [0, -1 / 3, -1 / 3], [1, 1 / 3, 1 / 3]),
         ((10, 80, 120), (30, 2.5, 2.5), [0, 0.5, 0.5], [1, 2, 2]),
         ((60, 40, 60), (5, 5, 5), [2.5, 0, 0], [6, 1, 1]),
@@ -90,16 +91,15 @@ def test_part_is_placed_by_its_position(keys, volume_keys, start):
     [
         (placed(origin=(60, 0, 0)), -2),
         (placed((1, 40, 60), origin=(90, 0, 0)), -3),
-        (placed(size=(40, 5, 5)), 0),
     ],
-    ids=["as many slices", "single slice", "no position"],
+    ids=["as many slices", "single slice"],
 )
 def test_position_along_z_counts_if_it_is_stated(layer, start):
     assert located(layer) == ([start, 0, 0], [1, 1, 1])
 
 
-@pytest.mark.parametrize(("centre", "start"), [(107.5, -0.375), (100, -0.375), (130, -1.5)])
-def test_coarser_layer_covers_the_volume_if_its_position_is_off_by_only_half_a_voxel(centre, start):
+@pytest.mark.parametrize(("centre", "start"), [(107.5, -0.375), (96, -0.375), (130, -1.5)])
+def test_coarser_layer_covers_the_volume_even_if_it_is_off_by_half_a_voxel_of_each(centre, start):
     """The first four pixels of the volume, at 100 to 115 nm, have their centre at 107.5 nm."""
     layer = placed((10, 10, 15), (30, 20, 20), origin=(0, 7.5, centre))
     assert located(layer, placed(origin=(0, 0, 100)))[0] == [0, -0.375, start]

@@ -145,9 +145,11 @@ def test_missing_chunk_is_detected_behind_a_redirect(root):
 
 
 def test_part_of_a_shard_with_a_rare_codec_is_fetched_by_its_byte_range(root):
-    with serve(root) as address:
+    ranges = []
+    with serve(root, lambda request: ranges.append(request.headers["Range"])) as address:
         part = open_source(f"{address}/data/rare.zarr").read(1, 5, slice(9, 12), slice(10, 16))
     np.testing.assert_array_equal(part, VOLUME[1:5, 9:12, 10:16])
+    assert any(ranges)
 
 
 def test_redirected_existence_check_downloads_nothing(root):

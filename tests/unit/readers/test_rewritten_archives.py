@@ -32,5 +32,5 @@ def test_last_entries_are_read(tmp_path, layout, inside):
 
 def test_missing_chunk_is_refused(tmp_path):
     archive = write_archive(tmp_path / "a.zarr.zip", written=slice(4))
-    with pytest.raises(DataError, match="missing"):
+    with pytest.raises(DataError, match="`missing_chunks"):
         open_source(archive).read(0, 8)

@@ -92,7 +92,7 @@ def test_lost_blocks_are_found_and_refused(specimen, tmp_path):
     with pytest.raises(DamagedChunkError, match=f"values.*missing.*verify {path} --repair`"):
         blocks.read(blocks.layouts[0])
     shutil.rmtree(path / "blocks")
-    with pytest.raises(StoreError, match="blocks"):
+    with pytest.raises(StoreError, match=r"m\.zarr/blocks"):
         verify_store(path)
 
 

@@ -100,7 +100,7 @@ def test_damaged_chunk_is_found(tmp_path, damage):
     else:
         del content[-100:]
     file.write_bytes(content)
-    with pytest.raises(StoreError, match="damaged"):
+    with pytest.raises(StoreError, match=r"c/0/0/0: .*damaged"):
         Array(tmp_path / "a")[:, :, :]
 
 
