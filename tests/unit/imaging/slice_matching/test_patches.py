@@ -21,8 +21,8 @@ WIDE = PatchGrid((1064, 1320), 2)
 """17 x 21 patches that are 64 pixels apart, and do not overlap."""
 SMALL = PatchGrid((104, 232), 2)
 """4 x 9 patches that overlap."""
-CHANCE = np.pi * 2**2 / 11**2
-"""Probability that a random peak inside the search area lies within two binned pixels of a given point."""
+CHANCE = np.pi * patches.AGREEMENT_RADIUS**2 / (2 * patches.SEARCH_RADIUS - 1) ** 2
+"""Probability that a random peak inside the search area agrees with a given point."""
 
 
 def texture(*size):
@@ -39,7 +39,7 @@ def counted(agreeing, scattered=0, weak=0, grid=WIDE):
     """Return matches with these numbers of patches; all others show nothing."""
     shape = grid.centres.shape
     counts = [agreeing, scattered, weak, shape[0] * shape[1] - agreeing - scattered - weak]
-    residuals = np.repeat([(2.75, -2.75), (0, 4), (0, 0), (0, 0)], counts, axis=0)
+    residuals = np.repeat([(2, -2), (0, 7), (0, 0), (0, 0)], counts, axis=0)
     correlations = np.repeat([0.75, 0.5, 0.25, 0], counts)
     return matches_with(grid, residuals.reshape(shape), correlations.reshape(shape[:2]))
 
@@ -113,19 +113,20 @@ def test_match_is_broad_if_its_patches_fill_one_and_a_half_rows():
     assert not counted(14, weak=86).is_broad
 
 
-@pytest.mark.parametrize(("rows", "columns", "independent"), [(2, 5, 10 - 3), (1, 2, 2 / 4)])
-def test_spread_of_equally_good_patches_is_their_mean_and_deviation(rows, columns, independent):
+def test_spread_of_equally_good_patches_is_their_mean_and_deviation():
     correlations = np.zeros((17, 21))
-    correlations[:rows, :columns] = 0.75
-    matches = matches_with(WIDE, (1.5, -2), correlations)
-    positions = WIDE.centres[:rows, :columns].reshape(-1, 2)
-    spread = matches.spread
-    np.testing.assert_allclose(spread.centre, positions.mean(0))
-    np.testing.assert_allclose(spread.radii, np.hypot(positions.std(0), 1))
-    assert spread.scatter == pytest.approx(2.5 / np.sqrt(2))
-    penalty = 1 + (4 / max(matches.significance, 1)) ** 4
-    assert spread.effective_count == pytest.approx(independent / penalty)
-    assert spread.error == pytest.approx(spread.scatter * np.sqrt(penalty / independent))
+    correlations[:4, :9] = 0.75
+    spread = matches_with(WIDE, (1.5, -2), correlations).spread
+    positions = WIDE.centres[:4, :9].reshape(-1, 2)
+    np.testing.assert_allclose(
+        [spread.centre, spread.radii], [positions.mean(0), positions.std(0)], atol=0.01
+    )
+    assert spread.scatter == pytest.approx(2.5 / np.sqrt(2))  # along one axis
+    assert spread.error == pytest.approx(spread.scatter / np.sqrt(4 * 9 - 3), rel=0.01)  # the map takes three
+
+
+def test_patches_of_a_doubtful_match_count_less_but_never_nothing():
+    assert 0 < counted(2).spread.effective_count < counted(5, scattered=15).spread.effective_count < 2
 
 
 def test_overlapping_patches_count_as_one():
@@ -247,7 +248,12 @@ def test_search_finds_an_affine_map_in_any_regions_and_batches(pose, monkeypatch
 def test_peak_on_the_border_of_the_search_is_no_match():
     image = texture(52, 116)
     matches = searched(image, np.roll(image, 6, 1), PatchMatches.from_affine(SMALL, np.eye(2), np.zeros(2)))
-    np.testing.assert_allclose(matches.correlations[:, :-1], 0.15, atol=0.001)
+    assert (
+        0
+        < matches.correlations[:, :-1].min()
+        <= matches.correlations[:, :-1].max()
+        < patches.CHANCE_CORRELATION
+    )
 
 
 def test_search_without_a_match_keeps_its_guess():

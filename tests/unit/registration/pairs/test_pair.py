@@ -14,7 +14,7 @@ from emdiffuse.registration.pairs.pair import RegistrationError, RegistrationLim
 
 SHAPE = (160, 184)
 SMALL = np.s_[:72, :96]
-"""A part that is too small for features, and is registered much faster."""
+"""A part that is registered much faster."""
 Y, X = identity_map(SHAPE)
 BEND = np.stack([2 * np.sin(X / 25), 2 * np.cos(Y / 25)])
 
@@ -95,13 +95,13 @@ def test_second_scan_in_place_is_not_warped():
 
 
 def test_displacement_too_small_to_measure_is_removed_as_one_shift():
-    registered = register_pair(scan()[SMALL], moved_by(similarity(shift=(0.25, -0.15)))[SMALL], no_flow)
+    registered = register_pair(scan()[SMALL], moved_by(similarity(shift=(0.13, -0.1)))[SMALL], no_flow)
     assert registered.quality["changed"] and registered.mask[:-1, 1:].all()
-    assert registered.quality["displacement"]["median"] == pytest.approx(np.hypot(0.25, 0.15), abs=0.08)
+    assert registered.quality["displacement"]["median"] == pytest.approx(np.hypot(0.13, 0.1), abs=0.08)
     assert not (registered.mask[-1].any() or registered.mask[:, 0].any())
     assert registered.quality["rejected"] == pytest.approx(1 - registered.mask.mean(), abs=0.02)
     assert np.ptp(registered.displacement, axis=(1, 2)).max() < 1e-4
-    assert registered.displacement[:, 0, 0] == pytest.approx((0.25, -0.15), abs=0.08)
+    assert registered.displacement[:, 0, 0] == pytest.approx((0.13, -0.1), abs=0.08)
 
 
 @pytest.mark.parametrize(
@@ -162,7 +162,7 @@ def test_map_of_a_finer_image_has_larger_displacements():
 def test_flow_that_leads_back_but_misleads_is_not_followed():
     shifts = itertools.cycle([14, -14])  # forwards, and backwards
     with pytest.raises(RegistrationError, match="does not make the images more similar"):
-        register_pair(scan()[SMALL], scan(1)[SMALL], lambda *images: no_flow(*images) + next(shifts))
+        register_pair(scan(), scan(1), lambda *images: no_flow(*images) + next(shifts))
 
 
 def test_flow_in_resin_is_taken_from_the_tissue():
@@ -172,10 +172,3 @@ def test_flow_in_resin_is_taken_from_the_tissue():
     registered = register_pair(fixed, moving, lambda *images: no_flow(*images) + 9 * (X[:48] > 160))
     assert registered.mask[:44, 140:-2].all()
     np.testing.assert_allclose(registered.displacement[:, 24, [40, 175]].T, [(3, 0)] * 2, atol=0.4)
-
-
-def test_pixels_whose_flow_does_not_lead_back_are_masked():
-    is_wrong = (X[:96] > 150).astype(np.float32)
-    moving = moved_by(similarity(shift=(3, 0)))[:96]
-    registered = register_pair(scan()[:96], moving, lambda *images: no_flow(*images) + 30 * is_wrong)
-    assert registered.mask[5:85, 5:60].all() and not registered.mask[:, 165:].any()

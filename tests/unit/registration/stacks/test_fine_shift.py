@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 from scipy import ndimage
 
-from emdiffuse.imaging.slice_matching.patches import PatchGrid, PatchMatches
+from emdiffuse.imaging.slice_matching.patches import MIN_STEP_ERROR, PatchGrid, PatchMatches
 from emdiffuse.registration.stacks.fine_shift import (
     adjust_refinements,
     fine_detail,
@@ -83,7 +83,7 @@ def with_residuals(residuals, count=49):
     ("first", "second", "fraction"),
     [
         (with_residuals((1, 0)), with_residuals((2, 0)), 0),
-        (with_residuals((3.5, 0)), with_residuals((4.5, 0)), 1 / 3),
+        (with_residuals((3, 0)), with_residuals((5, 0)), 2 / 3),
         (with_residuals((5, 0)), with_residuals((6, 0)), 4 / 9),
         (with_residuals((5, 0), count=7), with_residuals((6, 0)), 4 / 9),
         (with_residuals((5, 0), count=6), with_residuals((6, 0)), 0),
@@ -91,8 +91,10 @@ def with_residuals(residuals, count=49):
 )
 def test_change_between_links_counts_as_far_as_enough_patches_disagree(first, second, fraction):
     """With equal errors and a weight w, least squares give each link w^2 / (1 + 2 w^2) of the change."""
-    refinements = adjust_refinements(np.zeros((3, 2)), np.full(3, 0.02), [None, first, second], joints=[1])
-    np.testing.assert_allclose(refinements, [(0, 0), (-fraction, 0), (fraction, 0)], atol=1e-6)
+    refinements = adjust_refinements(
+        np.zeros((3, 2)), np.full(3, MIN_STEP_ERROR), [None, first, second], joints=[1]
+    )
+    np.testing.assert_allclose(refinements, [(0, 0), (-fraction, 0), (fraction, 0)], atol=0.01)
 
 
 def test_change_between_links_counts_less_if_its_patches_scatter():

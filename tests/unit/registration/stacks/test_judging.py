@@ -185,7 +185,7 @@ def test_ruined_slices_are_named_as_bridged():
     assert "but some tissue of slices 1-3 could not be matched" in quality["conclusion"]
 
 
-@pytest.mark.parametrize(("significance", "unrelated"), [(8, [2]), (7.9, [])])
+@pytest.mark.parametrize(("significance", "unrelated"), [(12, [2]), (5, [])])
 def test_missing_link_means_other_tissue_only_among_reliable_links(significance, unrelated):
     assert judged(broken(chain(7, significance=significance), 3))["unrelated"] == unrelated
 
@@ -245,13 +245,13 @@ def test_repaired_slice_is_misplaced_if_a_region_matches_neither_neighbour(z, co
 @pytest.mark.parametrize(
     ("scatter", "move", "pixel_size", "beginning"),
     [
-        (4, 0, None, "10 pixels (5 pixels per slice), probably because the tissue is oblique."),
-        (3, 0, 8, "80 nm (40 nm per slice) as a whole"),
-        (6.25, 1, None, "10 pixels (5 pixels per slice) as a whole"),
-        (7, 1, None, "10 pixels (5 pixels per slice), probably"),
+        (18, 0, None, "40 pixels (20 pixels per slice), probably"),
+        (9, 0, 8, "320 nm (160 nm per slice) as a whole"),
+        (18, 1, None, "40 pixels (20 pixels per slice) as a whole"),
+        (40, 1, None, "40 pixels (20 pixels per slice), probably"),
     ],
 )
 def test_drift_is_put_down_to_tissue_if_the_patches_scatter_as_much(scatter, move, pixel_size, beginning):
-    quality = judged(chain(3, shift=(3, -4))) | {"scatter": scatter, "regions": {"moves": [0, move]}}
+    quality = judged(chain(3, shift=(12, -16))) | {"scatter": scatter, "regions": {"moves": [0, move]}}
     assert describe_drift(quality, pixel_size).startswith(f"The content drifts by {beginning}")
-    assert describe_drift(judged(chain(3, shift=(3, -3.9))), pixel_size) == ""
+    assert describe_drift(judged(chain(3, shift=(2, -2))), pixel_size) == ""
