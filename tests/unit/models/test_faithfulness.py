@@ -7,17 +7,22 @@ from scipy.ndimage import gaussian_filter, zoom
 import emdiffuse
 from benchmarks.quality.faithfulness import NOISE, invented, kept, lattice, restored, scrambled, white
 
-CORRELATED = 128 + 40 * gaussian_filter(white((256, 256)), 0.8, mode="wrap")
+
+def correlated(side):
+    return 128 + 40 * gaussian_filter(white((side, side)), 0.8, mode="wrap")
 
 
 @pytest.mark.exhaustive
 def test_invented_detail_is_found_in_version_2_and_not_in_a_blur():
-    assert invented(CORRELATED, restored(CORRELATED, "emdiffuse-n@2")) > 0.04
-    assert invented(CORRELATED, gaussian_filter(CORRELATED, 1.5, mode="wrap")) < 0.015
+    noise = correlated(256)
+    assert invented(noise, restored(noise, "emdiffuse-n@2")) > 0.04
+    assert invented(noise, gaussian_filter(noise, 1.5, mode="wrap")) < 0.015
 
 
 @pytest.mark.each_value_once
-@pytest.mark.parametrize("noise", [128 + NOISE * white((256, 256)), CORRELATED], ids=["white", "correlated"])
+@pytest.mark.parametrize(
+    "noise", [128 + NOISE * white((128, 128)), correlated(128)], ids=["white", "correlated"]
+)
 @pytest.mark.parametrize("model", ["emdiffuse-n", "emdiffuse-r"])
 def test_noise_does_not_become_fibres(model, noise):
     assert invented(noise, restored(noise, model)) < 0.03

@@ -61,7 +61,7 @@ def options(model):
 
 def test_exported_mean_equals_the_restoration(model):
     mean = sharing.load_posterior_mean(model, **options(model))
-    condition = sharing.example_input(mean, side=32)
+    condition = sharing.example_input(mean, side=16)
     large = condition
     if mean.scale > 1:
         large = torch.from_numpy(enlarge(condition.numpy(), mean.scale))

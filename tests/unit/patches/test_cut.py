@@ -117,11 +117,12 @@ def test_clean_pairs_beside_repeated_scans_only_validate(tmp_path, caplog):
     assert f"{stores[1]}: the clean images are only used to evaluate, not to train" in caplog.messages
 
 
-def test_store_records_a_zoom_above_two(tmp_path):
-    model = settings("emdiffuse-r", {"size": 48})
-    cut_patches([pairs(tmp_path, "a", scale=3, count=2)], model, tmp_path / "p.zarr")
+@pytest.mark.parametrize(("scale", "zoom"), [(2, None), (3, 3)])
+def test_store_records_a_zoom_above_two(tmp_path, scale, zoom):
+    model = settings("emdiffuse-r", {"size": 16 * scale})
+    cut_patches([pairs(tmp_path, "a", scale, count=2)], model, tmp_path / "p.zarr")
     facts = PatchStore(tmp_path / "p.zarr").facts
-    assert (facts.zoom, facts.noisy, facts.measured, facts.pixels) == (3, None, True, (5, 5))
+    assert (facts.zoom, facts.noisy, facts.measured, facts.pixels) == (zoom, None, True, (5, 5))
 
 
 def test_datasets_that_need_different_models_are_refused(tmp_path):

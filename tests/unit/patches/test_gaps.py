@@ -85,16 +85,16 @@ def test_both_splits_lie_within_the_tissue(tmp_path):
 
 def test_blocks_for_simulation_leave_out_blank_padded_and_masked_tiles(tmp_path, monkeypatch):
     monkeypatch.setattr(gaps, "MAX_BLOCK_SIDE", 20)
-    tiles = noise(10, 2, 20, 20)
+    tiles = noise(10, 6, 20, 20)
     tiles[[1, 7]] *= 0.03
     tiles[2, 1, 5, 3] = np.nan  # a speck
-    tiles[[4, 6], 1, 5:9, 3:8] = np.nan
+    tiles[[4, 6], 1, 5:9, 3:8] = np.nan  # much of one slice, but little of the block
     source = GapSource(stored(tmp_path, np.concatenate(tiles, 2)), settings(), validated=False)
     source.volume = masked(source.volume, np.s_[:, :, np.arange(200) != 185])
     assert_close(np.sort(source.blocks()[:, 0, 0, 0]), np.sort(tiles[[0, 2, 3, 5, 8], 0, 0, 0]), 1e-3)
 
     monkeypatch.setattr(gaps, "MAX_BLOCKS", 2)
-    assert source.blocks().shape == (2, 2, 20, 20)
+    assert source.blocks().shape == (2, 6, 20, 20)
     source.volume = masked(source.volume, np.s_[:, :, 20:40])
     with pytest.raises(DataError, match="no block of up to 20 voxels"):
         source.blocks()

@@ -121,6 +121,7 @@ def test_noisy_image_is_its_own_target_between_trusted_neighbours(tmp_path):
     assert source.flaws(origin_at(axis=1), np.s_[0:1, 3:4, 3:6]).tolist() == [[[0, PADDING, 0]]]
     box = np.s_[0:1, 4:18, 2:9]
     assert_close(source.planes(origin_at(axis=1), box), values[[0, 2, 3, 2], 4:, 2:9])
+    assert_close(source.planes(origin_at(axis=3), box), values[[3, 4, 3, 4], 4:, 2:9])  # the last slice
     assert_close(NoisySource(path, DENOISER).planes(origin_at(axis=2), box), values[[3, 3], 4:, 2:9])
     blank_target = np.stack([values[0], 0 * values[0], 0 * values[0]])
     assert not source.has_contrast(blank_target) and source.has_contrast(blank_target[::-1])

@@ -53,12 +53,12 @@ def test_block_is_restored_once_by_each_restorer(tmp_path, restorers):
 
 def test_held_out_block_is_stored_as_planes_along_y_and_x(tmp_path, restorers):
     values = noise(4, 40, 28)
-    source = restored(tmp_path, values, spacing=20, missing=(2,), thickness=0.5)
+    source = restored(tmp_path, values, spacing=20, missing=(0, 2), thickness=0.5)
     write_regions(tmp_path, [source], [])
     regions = read_regions(tmp_path)
     held_out = values[:, 24:].copy()
     truth = held_out.repeat(2, 0)
-    held_out[2] = np.nan
+    held_out[[0, 2]] = np.nan
     for name, block in (("truth", truth), ("slices", held_out)):
         along_x = np.moveaxis(block, 2, 0)
         for region, expected in zip(regions, (block.swapaxes(0, 1), along_x[:14], along_x[14:]), strict=True):

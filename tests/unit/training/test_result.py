@@ -242,7 +242,10 @@ def test_small_lead_over_the_shipped_model_proves_nothing_without_clean_images(
             {"network": {"architecture": "unet", "channels": 32}, "facts": {"published_range": True}},
             {"sampler": result.PUBLISHED_SAMPLER, "untrained_sampler": False, "published_range": True},
         ),
-        ({"start": {"keeps_texture": True}}, {"keeps_texture": True, "helps_in_narrow_gaps": False}),
+        (
+            {"start": {"keeps_texture": True}},
+            {"keeps_texture": True, "knows_resampling": False, "helps_in_narrow_gaps": False},
+        ),
         (
             {
                 "start": {"keeps_texture": True},
@@ -251,7 +254,10 @@ def test_small_lead_over_the_shipped_model_proves_nothing_without_clean_images(
             },
             {"keeps_texture": False, "pixels": None},
         ),
-        (SIMULATED | {"start": {"pixels": (8, 9)}}, {"pixels": (5, 9), "input_noise": None}),
+        (
+            SIMULATED | {"start": {"pixels": (8, 9), "knows_resampling": True}},
+            {"pixels": (5, 9), "input_noise": None, "knows_resampling": True},
+        ),
         ({"augmentation": {"scan_noise": {}}, "start": {}}, {"pixels": None, "input_noise": None}),
         ({"augmentation": {"scan_noise": {"share": 0.5}}, "start": {"pixels": (8, 9)}}, {"pixels": (5, 5)}),
         (

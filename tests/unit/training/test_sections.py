@@ -11,7 +11,7 @@ from simulated import with_noise
 
 from emdiffuse.config import Config
 from emdiffuse.config.shipped import model_folder
-from emdiffuse.models.inference import RestorationModel
+from emdiffuse.models.inference import RestorationModel, load_cached_model
 from emdiffuse.patches.cut import PatchStore
 from emdiffuse.patches.sections import SectionBlocks
 from emdiffuse.training.sections import SectionLoss
@@ -32,7 +32,7 @@ def thick(specimen, count=6, side=40):
 
 @pytest.mark.parametrize(("factor", "is_alone"), [(2, False), (8, True)])
 def test_section_is_denoised_with_its_neighbours_only_if_they_are_close(factor, is_alone, specimen):
-    start = RestorationModel.load(model_folder("vemdiffuse"))
+    start = load_cached_model(model_folder("vemdiffuse"), "cpu")
     noisy = np.float32(with_noise(specimen[:5, :24, :24], 20) / 128 - 1)
     among_others = noisy[:, ::-1].copy()
     among_others[2] = noisy[2]

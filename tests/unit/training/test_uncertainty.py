@@ -198,7 +198,7 @@ def test_scaling_of_the_uncertainty_is_limited(round_after, tmp_path, monkeypatc
 
 @pytest.mark.parametrize(
     ("steps", "seconds", "limits"),
-    [(99, 359, ((25,), 1.5)), (400, 60, ((100,), SHORTENED_MINUTES)), (40, 360, ((10,), SHORTENED_MINUTES))],
+    [(99, 359, ((25,), 1.5)), (100, 60, ((25,), SHORTENED_MINUTES)), (40, 360, ((10,), SHORTENED_MINUTES))],
     ids=["within the limits", "steps were lowered", "minutes were lowered"],
 )
 def test_round_learns_from_the_first_step_of_a_reverse_process_with_its_own_seed_and_limits(

@@ -252,6 +252,7 @@ def test_scrambled_scan_has_the_directional_noise_of_a_recorded_one_and_its_targ
     assert np.median(neighbour_correlation(scans, axis=2)) > 0.85
     assert np.median(neighbour_correlation(scans, axis=1)) < 0.6
     assert np.median(neighbour_correlation(targets, axis=1)) > 0.7
+    assert 0.3 < np.quantile(rms(targets) / rms(scans), 0.3) < 0.9  # tissue and noise are of similar strength
 
 
 def test_particles_are_sparse_peaks_that_stand_out_from_the_noise():
@@ -265,7 +266,7 @@ def test_lattice_is_periodic_resolved_by_the_scan_and_clearly_visible(kind):
     scans, targets = examples("lattice", 20, kind, clean=FLAT)
     power = abs(fft2(centred(targets))).reshape(20, -1) ** 2
     strongest = np.sort(power)[:, -24:].sum(1) / power.sum(1)  # of 1024 frequencies
-    assert np.median(strongest) > 0.6
+    assert np.quantile(strongest, 0.25) > 0.55
 
     frequencies = np.hypot(*np.meshgrid(fftfreq(SIDE), fftfreq(SIDE))).ravel()
     periods = 1 / frequencies[power.argmax(1)] / kind.scale  # in pixels of the scan
@@ -276,6 +277,22 @@ def test_lattice_is_periodic_resolved_by_the_scan_and_clearly_visible(kind):
 def test_enlarged_scan_has_coarse_noise():
     scans, targets = examples("enlarged", 12)
     assert min(np.median(neighbour_correlation(scans - targets, axis)) for axis in (1, 2)) > 0.5
+
+
+def test_noise_of_fast_coarse_scans_depends_on_the_brightness():
+    halves = np.where(np.arange(SIDE) < 24, 0.5, 1.0) + FLAT  # the canvas is 48 pixels wide
+    drawn = [scans.fast_scan(scans.clean, 30) for scans in simulators(30, CoarseScanSimulator, halves)]
+    noise = np.array([scan - target for scan, target in drawn])
+    dark_to_bright = rms(noise[..., :18]) / rms(noise[..., 28:38])
+    assert 0.6 < dark_to_bright.min() < 1 and 1.25 < dark_to_bright.max() < 2
+
+
+def test_texture_has_a_period_of_a_few_pixels_of_the_scan():
+    for scans in simulators(15, CoarseScanSimulator):
+        spectrum = scans.texture_filter()
+        frequencies = np.hypot(scans.fy, scans.fx)
+        assert 0.05 < frequencies.flat[spectrum.argmax()] < 0.35
+        assert spectrum[frequencies > 0.6].max() < 0.5 * spectrum.max()
 
 
 @pytest.mark.parametrize("name", ["clean_specimen", "slow_scan"])
