@@ -178,12 +178,14 @@ class Decision(StepChain, Generic[RequestType]):
     * sampler: the request's sampler settings, completed for these steps.
     * lines: a numbered line of text for each step.
     * unused: each option that has no effect, with the reason.
+    * slice_distance: the distance in pixels between the slices of the stack for which they were chosen.
     """
 
     request: RequestType
     sampler: Sampler
     lines: tuple[str, ...] = ()
     unused: tuple[tuple[str, str], ...] = ()
+    slice_distance: float | None = None
 
     def restoration(self, dataset: str) -> Restoration:
         """Return the names and settings that the provenance of the result records."""

@@ -81,12 +81,15 @@ def test_own_gap_filler_is_compared_with_the_shipped_one_on_the_same_slices(smal
     assert own.gain < shipped.gain
 
 
-def test_renamed_copy_of_the_denoiser_ties_with_the_shipped_one_on_a_stack(tmp_path):
+@pytest.mark.parametrize(("spacing", "size", "is_close"), [(1, (10, 10, 10), True), (12, None, False)])
+def test_renamed_copy_of_the_denoiser_ties_with_the_shipped_one(spacing, size, is_close, tmp_path):
     own = shutil.copytree(model_folder("emdiffuse-n"), tmp_path / "own")
     description = json.loads((own / "model.json").read_text())
     (own / "model.json").write_text(json.dumps(description | {"name": "own"}))
-    result = emdiffuse.check(CLOSE_SLICES[:2], denoiser=own, voxel_size=(20, 10, 10))
-    assert result.neighbours and result.over_shipped.mean == pytest.approx(0, abs=0.01)
+    stack = simulated.with_noise(simulated.tissue()[[20, 20 + spacing], :56, :56], 10)
+    result = emdiffuse.check(stack, denoiser=own, voxel_size=size)
+    assert result.neighbours == result.shipped.neighbours == is_close
+    assert result.over_shipped.mean == pytest.approx(0, abs=0.01)
 
 
 def test_second_scan_that_is_displaced_is_refused():
