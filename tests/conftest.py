@@ -7,7 +7,7 @@ import os
 import signal
 import tempfile
 from collections.abc import Generator, Iterator
-from itertools import groupby
+from itertools import count, groupby
 from pathlib import Path
 
 gc.set_threshold(100_000)  # scanning the objects of all libraries for garbage takes a second each time
@@ -127,6 +127,18 @@ def _temporary_folder(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None
         patch.setenv("TMPDIR", str(folder))
         patch.setattr(tempfile, "tempdir", None)
         yield
+
+
+FOLDER_NAMES = (f"{number:05}".translate(str.maketrans("0123456789", "bcdfgjkqvw")) for number in count())
+
+
+@pytest.fixture
+def tmp_path(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """An empty folder whose name has no word or number.
+
+    pytest would name it after the test, so that any message with a path would hold the words of that name.
+    """
+    return tmp_path_factory.mktemp(next(FOLDER_NAMES), numbered=False)
 
 
 @pytest.fixture(autouse=True)
