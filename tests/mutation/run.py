@@ -74,9 +74,7 @@ class MutationRun:
         functions = loaded_functions()
         verdicts = Counter()
         for mutant in self.mutants:
-            lines = {f"{mutant.path}:{line}" for line in mutant.lines}
-            reaching = [(item, seconds) for item, seconds, reached in tests if lines & reached]
-            reaching.sort(key=lambda test: test[0].path.stem != f"test_{mutant.path.stem}")
+            reaching = relevant_tests(mutant, tests)
             verdict = self.judge(mutant, functions, reaching) if reaching else "not reached"
             verdicts[verdict] += 1
             print(f"{verdict:<12}{mutant}", flush=True)
@@ -158,6 +156,20 @@ class MutationRun:
             return 0
 
         return VERDICTS.get(in_fork(run_tests), "caught")
+
+
+def relevant_tests(mutant, tests):
+    """Return the tests that may notice a mutant with their seconds, beginning with those of its module.
+
+    All of these count once one reaches it, as the record credits cached work only to its first user.
+    """
+    lines = {f"{mutant.path}:{line}" for line in mutant.lines}
+    reaching = [(item, seconds) for item, seconds, reached in tests if lines & reached]
+    if not reaching:
+        return []
+    own_file = Path("tests/unit", *mutant.path.parts[1:-1], f"test_{mutant.path.name}").resolve()
+    own = [(item, seconds) for item, seconds, _ in tests if item.path == own_file]
+    return own + [(item, seconds) for item, seconds in reaching if item.path != own_file]
 
 
 def in_fork(function):
