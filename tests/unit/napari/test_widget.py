@@ -1,28 +1,37 @@
-"""The dock widget and its form, on Qt's offscreen platform, with stand-ins for the window and the models."""
+"""The dock widget and its form, on Qt's offscreen platform, without a window."""
 
 import locale
 import logging
 import shutil
 import sys
+import threading
 from pathlib import Path
 from unittest.mock import Mock
 
 import numpy as np
 import pytest
+import tifffile
+from helpers import write_volume
+from made_up_plans import tissue
 from napari.components import Dims, LayerList
 from napari.layers import Image, Labels
 from qtpy import QtWidgets as qt
 from qtpy.QtCore import QEvent, Qt
 from qtpy.QtGui import QFocusEvent
+from torch.nn.modules.module import register_module_forward_hook
 
 from emdiffuse.config import Sampler
 from emdiffuse.config.instruments import Instrument
 from emdiffuse.config.shipped import model_folder, model_ref
 from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.napari import widget as plugin
+from emdiffuse.napari.layers import live_array
 from emdiffuse.napari.options import LengthBox
-from emdiffuse.runtime.errors import DataError
-from emdiffuse.runtime.progress import logger, progress
+from emdiffuse.napari.reader import get_reader
+from emdiffuse.runtime.progress import logger
+from emdiffuse.viewing.live import close_all_views
+from emdiffuse.writers import write
+from emdiffuse.writers.output_image import OutputImage
 
 DENOISER, UPSAMPLER, GAP_FILLER, LINEAR, OTHER = range(5)
 DEFAULTS = {"strength": 1, "instrument": None, "thickness": 0, "align": False, "even": False, "repair": False}
@@ -42,31 +51,37 @@ def destroy(widget):
 
 
 def new_viewer():
-    return Mock(layers=LayerList(), dims=Dims(ndim=3))
+    def add_image(data, **options):
+        layers.append(Image(data, **options))
+        return layers[-1]
 
-
-def add_restored(viewer, layer, restored):
-    live = Mock(**{"status.return_value": "2 parts left"})
-    result = Image(layer.data, name="result", metadata={"array": Mock(live=live, restored=restored)})
-    viewer.layers.append(result)
-    return result
-
-
-@pytest.fixture
-def restore_layer(monkeypatch):
-    monkeypatch.setattr(plugin, "restore_layer", Mock(return_value=Mock(command="emdiffuse enhance a.tif")))
-    return plugin.restore_layer
+    layers = LayerList()
+    return Mock(layers=layers, dims=Dims(ndim=3), add_image=add_image)
 
 
 @pytest.fixture
-def widget(application, restore_layer, monkeypatch):
+def jobs(monkeypatch):
+    """Stand in for napari's worker threads; `finish` does the work that they were given."""
+    jobs = []
+    monkeypatch.setattr(plugin, "create_worker", lambda run, _connect: jobs.append((run, _connect)) or jobs)
+    return jobs
+
+
+def finish(jobs):
+    ((run, callbacks),) = jobs
+    jobs.clear()
+    callbacks["returned"](run())
+
+
+@pytest.fixture
+def widget(application, jobs, monkeypatch):
     errors = []
     monkeypatch.setattr(sys, "excepthook", lambda *error: errors.append(error))  # or else Qt aborts
-    monkeypatch.setattr(plugin, "add_restored", add_restored)
-    monkeypatch.setattr(plugin, "live_array", lambda layer: layer.metadata.get("array"))
-    monkeypatch.setattr(plugin, "create_worker", Mock())
+    monkeypatch.setattr("emdiffuse.viewing.live.REDRAW_SECONDS", 0.01)
     widget = plugin.RestoreWidget(new_viewer())
     yield widget
+    close_all_views()
+    application.processEvents()
     destroy(widget)
     assert not errors
 
@@ -74,8 +89,7 @@ def widget(application, restore_layer, monkeypatch):
 def add(widget, name="scan", shape=(2, 5, 6), size=None, **options):
     if size:
         options |= {"scale": size, "units": ("nm",) * len(size)}
-    widget.viewer.layers.append(Image(np.zeros(shape, np.uint8), name=name, **options))
-    return widget.viewer.layers[name]
+    return widget.viewer.add_image(tissue(*shape), name=name, **options)
 
 
 def pick(widget, model):
@@ -97,9 +111,8 @@ def optional_rows(form):
     return [name for name in rows if form.isRowVisible(getattr(form, name))]
 
 
-def finish_work():
-    (run,), options = plugin.create_worker.call_args
-    options["_connect"]["returned"](run())
+def shown_restoration(widget):
+    return live_array(widget.viewer.layers[-1]).restored
 
 
 def test_empty_viewer_asks_for_an_image(widget):
@@ -231,85 +244,104 @@ def test_own_model_is_added_once(widget, tmp_path, monkeypatch):
     assert widget.models.currentData() == str(folder)
 
 
-def test_restoration_is_shown_compared_and_cancelled_with_its_layer(widget, restore_layer):
-    layer = add(widget)
+def test_restoration_is_shown_compared_and_cancelled_with_its_layer(widget, tmp_path):
+    def wait_for_the_test(*_):
+        network_may_run.wait(60)
+
+    write(tmp_path / "a.tif", OutputImage(tissue(2, 16, 16), (12, 4, 4)))
+    ((data, options, _),) = get_reader(str(tmp_path / "a.tif"))(str(tmp_path / "a.tif"))
+    layer = widget.viewer.add_image(data, **options)
+    pick(widget, LINEAR)
     widget.show_message("of an earlier restoration")
-    widget.start.click()
-    restore_layer.assert_called_once_with(layer, **DEFAULTS)
-    assert (widget.state.text(), widget.messages.text()) == ("2 parts left", "")
-    assert widget.command.toPlainText() == "emdiffuse enhance a.tif"
-    assert (available(widget), entries(widget.layers)) == (["start", "save", "compare", "command"], ["scan"])
+    network_may_run = threading.Event()
+    with register_module_forward_hook(wait_for_the_test):
+        widget.start.click()
+        result = widget.viewer.layers[-1]
+        assert "earlier" not in widget.messages.text() and "enhance" in widget.command.toPlainText()
+        assert available(widget) == ["start", "save", "compare", "command"]
+        assert entries(widget.layers) == [layer.name]
 
-    result = widget.viewer.layers["result"]
-    live = result.metadata["array"].live
-    live.status.return_value = "restored"
-    result.events.set_data()
-    assert widget.state.text() == "restored"
-    for shows_original in (True, False):
-        widget.compare.click()
-        assert (layer.visible, result.visible) == (shows_original, not shows_original)
+        live_array(result)[1]  # as if the user moved into the gap
+        result.events.set_data()
+        assert "1 part left" in widget.state.text()
+        for shows_original in (True, False):
+            widget.compare.click()
+            assert (layer.visible, result.visible) == (shows_original, not shows_original)
 
-    widget.viewer.layers.remove(result)
-    live.retain.assert_called_once_with([])
+        widget.viewer.layers.remove(result)
+        assert "left" not in live_array(result).live.status()
+        network_may_run.set()
     assert (available(widget), widget.state.text()) == (["start"], "")
 
 
-def test_entered_size_and_picked_model_reach_the_restoration(widget, restore_layer):
+def test_entered_size_and_picked_model_reach_the_restoration(widget):
     layer = add(widget)
     widget.options.pixel_size.setValue(4)
-    widget.options.spacing.setValue(24)
+    widget.options.spacing.setValue(12)
     pick(widget, LINEAR)
-    restore_layer.side_effect = DataError("it is blank")
     widget.restore()
-    restore_layer.assert_called_once_with(layer, **DEFAULTS, model=str(model_folder("linear")))
-    assert (layer.scale.tolist(), widget.state.text()) == ([24, 4, 4], "it is blank")
+    assert layer.scale.tolist() == [12, 4, 4]
+    np.testing.assert_allclose(shown_restoration(widget), np.linspace(*layer.data, 4), atol=0.5)
 
 
-def test_alignment_runs_in_the_background(widget, restore_layer):
-    add(widget, size=(24, 4, 4))
+def test_layer_that_cannot_be_restored_is_refused_with_the_reason(widget):
+    widget.viewer.add_image(np.zeros((2, 2, 5, 6), np.uint8))
+    widget.restore()
+    assert "axes" in widget.state.text() and len(widget.viewer.layers) == 1
+
+
+def test_alignment_runs_in_the_background(widget, jobs):
+    add(widget, shape=(2, 32, 32), size=(12, 4, 4))
     widget.options.instruments.setCurrentText("Serial sections")
     widget.restore()
-    assert not restore_layer.called
     assert (widget.state.text(), widget.bar.value()) == ("Preparing …", 0)
-    assert available(widget) == ["bar", "cancel"]
-    finish_work()
-    assert "model" not in restore_layer.call_args.kwargs, "the instrument chooses it"
-    assert (widget.state.text(), widget.bar.value()) == ("2 parts left", -1)
-    assert available(widget) == ["start", "save", "compare", "command"]
+    assert available(widget) == ["bar", "cancel"] and len(widget.viewer.layers) == 1
+    finish(jobs)
+    assert not shown_restoration(widget).settings.named_model, "the instrument chooses it"
+    assert available(widget) == ["start", "save", "compare", "command"] and widget.bar.value() == -1
 
 
 @pytest.fixture
-def save(widget, restore_layer):
-    """The function that saves the restoration which the widget shows."""
-    add(widget)
+def restored(widget):
+    """The restoration that the widget shows."""
+    add(widget, size=(12, 4, 4))
+    pick(widget, LINEAR)
     widget.restore()
-    return restore_layer.return_value.save
+    return shown_restoration(widget)
 
 
-def test_saving_replaces_only_a_file_that_the_dialog_confirmed(widget, save, tmp_path, monkeypatch):
+def test_saving_replaces_a_file_that_the_dialog_confirmed(widget, restored, jobs, tmp_path, monkeypatch):
     path = tmp_path / "a.tif"
-    dialog = Mock(return_value=("", ""))
+    path.write_text("earlier")
+    dialog = Mock(side_effect=[("", ""), (str(path), "")])
     monkeypatch.setattr(qt.QFileDialog, "getSaveFileName", dialog)
     widget.save.click()
-    assert dialog.call_args.args[-1] == "result.ome.zarr" and not widget.running
-    dialog.return_value = (str(path), "")
-    for exists in (False, True):
-        widget.save.click()
-        assert available(widget) == ["compare", "bar", "cancel", "command"]
-        widget.write(tmp_path / "ignored while it saves.tif")
-        finish_work()
-        save.assert_called_with(path, overwrite=exists)
-        assert widget.state.text() == f"Saved: {path}"
-        path.touch()
+    assert dialog.call_args.args[-1] == "scan restored.ome.zarr" and not widget.running
+    widget.save.click()
+    assert available(widget) == ["compare", "bar", "cancel", "command"]
+    widget.write(tmp_path / "ignored while it saves.tif")
+    shown = []
+    widget.bar.valueChanged.connect(shown.append)
+    finish(jobs)
+    assert widget.state.text() == f"Saved: {path}" and max(shown) == 100
+    np.testing.assert_array_equal(tifffile.imread(path), restored)
 
 
-def test_failure_in_the_background_is_shown(widget, save):
-    save.side_effect = DataError("the disk is full")
-    widget.write(Path("a.tif"))
-    finish_work()
-    assert widget.state.text() == "the disk is full"
-    widget.write(Path("a.tif"))
-    plugin.create_worker.call_args.kwargs["_connect"]["errored"](MemoryError("no memory"))
+def test_saving_that_fails_or_is_cancelled_says_so(widget, restored, jobs, tmp_path):
+    theirs = tmp_path / "theirs.ome.zarr"
+    write_volume(theirs, tissue(1, 4, 4), (4, 4, 4))
+    widget.write(theirs)  # the dialog confirms only that a file is replaced, and never a folder
+    finish(jobs)
+    assert theirs.name in widget.state.text() and "Saved" not in widget.state.text()
+
+    widget.write(tmp_path / "a.tif")
+    widget.cancel.click()
+    finish(jobs)
+    assert widget.state.text().startswith("Cancelled") and not (tmp_path / "a.tif").exists()
+
+    widget.write(tmp_path / "a.tif")
+    ((_, callbacks),) = jobs
+    callbacks["errored"](MemoryError("no memory"))
     assert (widget.state.text(), widget.running) == ("Failed: no memory", False)
 
 
@@ -332,18 +364,3 @@ def test_warnings_are_shown_once_for_as_long_as_the_widget_exists(application):
     destroy(widget)
     assert shown == "noisy\n\ntilted"
     assert logging.getLogger("emdiffuse").handlers == handlers
-
-
-def test_saving_shows_its_progress_until_it_is_cancelled(widget, save):
-    shown = []
-
-    def work(path, overwrite):
-        for step in progress(range(4), 4, "restoring", "tile"):
-            shown.append(widget.bar.value())
-            if step == 2:
-                widget.cancel.click()
-
-    save.side_effect = work
-    widget.write(Path("a.tif"))
-    finish_work()
-    assert shown == [0, 25, 50] and widget.state.text().startswith("Cancelled")

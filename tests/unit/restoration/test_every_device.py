@@ -17,6 +17,7 @@ from exhaustive import marked
 from helpers import write_volume
 from learning import model_settings, train_briefly
 from restoring import image_model, settings, volumes
+from torch.nn.modules.module import register_module_forward_hook
 
 import emdiffuse
 from benchmarks.support.simulated_gpus import simulated
@@ -34,7 +35,6 @@ from emdiffuse.models.processes import Batch, NativeProcess
 from emdiffuse.restoration.output.stitch import stitch
 from emdiffuse.restoration.planning.plan import read_plan
 from emdiffuse.restoration.planning.planner import make_plan
-from emdiffuse.restoration.running.removal_bounds import RemovalBoundEstimator
 from emdiffuse.restoration.running.worker import restore
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.interruption import Interrupted, StopRequest
@@ -272,9 +272,8 @@ def test_precision_is_chosen_for_each_gpu():
     assert half[GTX.name] == half[M2.name] == ["float32", "float32"]
 
 
-def test_gpu_without_kernels_is_skipped_with_a_warning(monkeypatch, caplog):
-    monkeypatch.setattr("emdiffuse.models.devices._warned", set())
-    with simulated(V100):
+def test_gpu_without_kernels_is_skipped_with_a_warning(caplog):
+    with simulated(V100._replace(name="Tesla V100S")):  # about which no other test has warned
         assert resolve_device("auto") == resolve_device("auto") == "cpu"
         (message,) = caplog.messages
         assert re.search(r"Tesla V100.* 7\.0", message)
@@ -347,21 +346,14 @@ def test_simulated_nvidia_card_rounds_and_differentiates_like_a_real_one():
 
 
 @pytest.mark.slow
-def test_threads_that_read_for_a_gpu_run_no_probe_of_super_resolution(specimen, tmp_path, monkeypatch):
+def test_threads_that_read_for_a_gpu_run_no_probe_of_super_resolution(specimen, tmp_path):
     """A reader that waits for the GPU would hold a probe that the tiles of a missing slice wait for."""
-
-    def record(estimator, volume, z, y, x):
-        probed.add((z, threading.current_thread()))
-        return probe(estimator, volume, z, y, x)
-
-    probed, probe = set(), RemovalBoundEstimator._probe
-    monkeypatch.setattr(RemovalBoundEstimator, "_probe", record)
+    threads = set()
     model = image_model(tmp_path / "model", "emdiffuse-r")
     save_model(tmp_path / "guarded", load_network(model), read_description(model).but(keeps_texture=True))
     stack = write_volume(tmp_path / "a", specimen[:3, :32, :56], (10, 10, 10), missing=(1,))
     mean = settings(name=None, steps=1, samples=1, texture=None)
     plan = make_plan(stack, tmp_path / "guarded", mean, tmp_path / "plan.json")
-    with simulated(A100):
+    with simulated(A100), register_module_forward_hook(lambda *_: threads.add(threading.current_thread())):
         restore(plan, 1, 1, "cuda", batch=1)
-    assert plan.missing and probed >= {(z, threading.current_thread()) for z in (0, 2)}
-    assert {thread for _, thread in probed} == {threading.current_thread()}
+    assert plan.missing and threads == {threading.current_thread()}

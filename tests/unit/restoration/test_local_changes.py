@@ -20,6 +20,7 @@ import torch
 import zarr
 from exhaustive import subset
 from restoring import content, flip
+from watched_model import WatchedModel
 
 from emdiffuse.acquisition.acquire import acquire
 from emdiffuse.acquisition.conversion import streaming
@@ -31,9 +32,8 @@ from emdiffuse.registration.register import register
 from emdiffuse.registration.stacks import measuring
 from emdiffuse.restoration.output.stitch import pyramid, stitch
 from emdiffuse.restoration.output.written import describe_kept
-from emdiffuse.restoration.planning.plan import kept_slabs, read_plan
+from emdiffuse.restoration.planning.plan import kept_slabs, open_input, read_plan
 from emdiffuse.restoration.planning.planner import make_plan
-from emdiffuse.restoration.running.engine import Engine
 from emdiffuse.restoration.running.worker import restore
 from emdiffuse.runtime import journal
 from emdiffuse.runtime.errors import DataError, OutputError
@@ -355,18 +355,11 @@ def test_only_the_slabs_around_a_change_are_written_again(project, caplog):
 def test_workers_share_the_remaining_tiles_evenly(project):
     project.append(12)  # which nearly fills the last slab, as workers own whole shards
     plan = project.plan()
-    compute = Engine.compute
     tiles = []
-
-    def counting(engine, plan, volume, wanted, on_progress):
-        for part in compute(engine, plan, volume, wanted, on_progress):
-            tiles[-1] += 1
-            yield part
-
-    with mock.patch.object(Engine, "compute", counting):
-        for worker in (1, 2, 3):
-            tiles.append(0)
-            restore(plan, worker, 3, "cpu")
+    for worker in (1, 2, 3):
+        model = WatchedModel(plan, open_input(plan))
+        restore(plan, worker, 3, model=model)
+        tiles.append(len(model.computed))
     assert sum(tiles) < 40 and min(tiles) > 0.5 * max(tiles)
 
 

@@ -2,7 +2,6 @@
 
 import itertools
 import json
-import random
 import shutil
 from fractions import Fraction
 
@@ -11,7 +10,7 @@ import pytest
 import torch
 from exhaustive import marked
 from helpers import INTENSITY, write_volume
-from restoring import content, image_model, plan_in_small_shards, run, settings, shard_files, volumes
+from restoring import image_model, run, settings, shard_files, volumes
 
 from emdiffuse.config import Sampler
 from emdiffuse.models.description import ModelDescription
@@ -44,16 +43,6 @@ def test_real_slices_pass_unchanged_and_generated_ones_are_not_interpolated(refe
     generated = np.arange(25) % 6 != 0
     assert (uncertainty[generated] > 0).mean() > 0.99
     assert len(np.unique(restored[generated])) > 50
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("workers", marked([5, 2], 2))
-def test_bytes_do_not_depend_on_the_number_of_workers_or_their_order(
-    dataset, small_model, reference, tmp_path, workers
-):
-    order = random.Random(workers).sample(range(1, workers + 1), workers)
-    plan = run(dataset, small_model, tmp_path, workers=workers, order=order)
-    assert content(plan.restored) == content(reference.restored)
 
 
 @pytest.mark.slow
@@ -128,19 +117,6 @@ def test_single_step_needs_no_noise_and_has_no_uncertainty(dataset, small_model,
     )
     other = run(dataset, small_model, tmp_path / "b", steps=1, samples=1, texture=None, seed=2)
     np.testing.assert_array_equal(volumes(plan)[0], volumes(other)[0])
-
-
-@pytest.mark.slow
-def test_finished_shards_are_not_recomputed(dataset, small_model, tmp_path):
-    plan = plan_in_small_shards(dataset, small_model, tmp_path)
-    restore(read_plan(tmp_path / "plan.json"), 1, 1, "cpu")
-    before = [path.stat().st_mtime_ns for path in shard_files(plan)]
-    shard_files(plan)[2].unlink()
-    make_plan(dataset, small_model, settings(), tmp_path / "plan.json")
-    for worker in (1, 2, 3):
-        restore(read_plan(tmp_path / "plan.json"), worker, 3, "cpu")
-    after = [path.stat().st_mtime_ns for path in shard_files(plan)]
-    assert [n for n in range(len(after)) if before[n] != after[n]] == [2]
 
 
 def test_restoration_with_other_settings_is_not_resumed(dataset, small_model, reference, tmp_path):

@@ -18,7 +18,6 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 import emdiffuse
-from emdiffuse.readers.chunked import TensorstoreArray
 from emdiffuse.readers.formats.tiff_transform import PixelTransform
 from emdiffuse.runtime.errors import DataError, EmdiffuseError
 from emdiffuse.runtime.files import manifest
@@ -177,18 +176,23 @@ def test_recorded_band_is_written_again_if_the_disk_has_lost_some_of_it(tmp_path
 
 
 def test_bands_are_kept_if_the_source_cannot_be_read_for_a_while(tmp_path, written, monkeypatch):
-    def fail_after_two(array, index, fill, read=TensorstoreArray._read):
+    def block_after_two():
+        written.append("band")
         if len(written) == 2:
-            raise ValueError("UNKNOWN: Error reading local file [os_error_code='5']")  # as tensorstore does
-        return read(array, index, fill)
+            shards.rename(tmp_path / "aside")
+            shards.symlink_to(shards)  # the system cannot open a link to itself
 
     source, out = tmp_path / "a.ome.zarr", tmp_path / "a.tif"
     write(source, IMAGE)
-    with monkeypatch.context() as patched, pytest.raises(DataError):
-        patched.setattr(TensorstoreArray, "_read", fail_after_two)
+    (shards,) = source.glob("**/0/c")
+    on_flush_of_a_band(monkeypatch, tmp_path, block_after_two)
+    with pytest.raises(DataError):
         export_volume(source, out, labels=False)
+    shards.unlink()
+    (tmp_path / "aside").rename(shards)
     export_volume(source, out, labels=False)
     assert len(written) == BANDS
+    np.testing.assert_array_equal(read(out), VALUES)
 
 
 @pytest.mark.parametrize("harm", ["labels", "garbage"])

@@ -124,7 +124,9 @@ def test_network_without_a_residual_is_continued_fine_tuned_and_run(trained, spe
     model = settings()
     monkeypatch.setattr("emdiffuse.training.validation.PATCHES_PER_VALIDATION", 8)
     with monkeypatch.context() as earlier:
-        earlier.setattr(state, "network_spec", lambda model, *_: state._published_spec(model))
+        earlier.setattr(
+            state, "network_spec", lambda *_: Unet3dSpec(base_channels=16, multipliers=[1, 2], blocks=1)
+        )
         train(store, model, "m", tmp_path / "old", "cpu")
     for name, keys in {
         "old": {"extra_steps": (1,)},

@@ -9,7 +9,6 @@ import shutil
 import socket
 import sys
 from fractions import Fraction
-from functools import cache
 from http.client import IncompleteRead
 from unittest.mock import Mock
 from urllib.error import URLError
@@ -89,13 +88,19 @@ def reference(backbone):
 
 
 @pytest.fixture
-def hub(tmp_path, monkeypatch):
-    """An empty cache of PyTorch, and no network loaded yet."""
-    monkeypatch.setattr(perceptual, "_load_lpips", cache(perceptual._load_lpips.__wrapped__))
+def hub(tmp_path):
+    """An empty cache of PyTorch, and no network loaded yet, as in a new process."""
     previous = torch.hub.get_dir()
     torch.hub.set_dir(tmp_path / "hub")
+    empty_caches()
     yield tmp_path / "hub"
+    empty_caches()
     torch.hub.set_dir(previous)
+
+
+def empty_caches():
+    for function in vars(perceptual).values():
+        getattr(function, "cache_clear", lambda: None)()
 
 
 def distance(lpips, image, truth, low=0.0, data_range=255.0):

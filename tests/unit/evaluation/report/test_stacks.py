@@ -4,6 +4,9 @@ import base64
 import csv
 import json
 import shutil
+from contextlib import chdir
+from copy import copy
+from dataclasses import replace
 
 import cv2
 import exhaustive
@@ -21,6 +24,7 @@ from emdiffuse.acquisition.defects import evidence
 from emdiffuse.cli import app
 from emdiffuse.config import Config, layout
 from emdiffuse.config.settings import parse
+from emdiffuse.core.slice_grid import ImageStack
 from emdiffuse.evaluation.report.charts import MAX_DEPTH_BINS, depth_profile
 from emdiffuse.evaluation.report.portraits import load_or_make_portrait
 from emdiffuse.evaluation.report.restorations import restoration_rows
@@ -221,14 +225,38 @@ def test_curve_of_a_long_stack_is_short_and_keeps_a_single_odd_slice():
     assert "L0 201" in path and "L100 601" in path and path.count("L") < 2 * MAX_DEPTH_BINS
 
 
-def test_section_shows_the_stack_to_scale_and_never_replaces_a_table_of_the_user(folder):
+@pytest.fixture(scope="module")
+def row(finished):
+    config = parse(Config, CONFIG)
+    with chdir(finished):
+        (row,) = restoration_rows(config, RESULTS, 10**7, {}, all_findings(config, RESULTS))
+    return row
+
+
+def test_erased_detail_is_shown_first_and_else_a_restoration_that_fills_gaps(folder, row):
+    def like_row(name, fills_gaps, loss=""):
+        other = copy(row)
+        other.name, other.loss, other.comparison = name, loss, None
+        if not fills_gaps:
+            other.procedure = replace(row.procedure, grid=ImageStack(13))
+        return other
+
+    shutil.copytree(RESULT, layout.restored_store(RESULTS, "b", "m"))
+    config = parse(Config, CONFIG | {"datasets": {"a": DATASET, "b": DATASET}})
+    filled, erased = like_row("a", fills_gaps=True), like_row("b", fills_gaps=False, loss="erased")
+    rows = [like_row("a", fills_gaps=False), filled, like_row("b", fills_gaps=True), erased]
+    assert [section["row"] for section in stack_sections(config, RESULTS, ["a", "b"], rows)] == [
+        erased,
+        filled,
+    ]
+    assert len(rows_of(layout.slice_table(RESULTS, "b"))) == 13
+
+
+def test_section_shows_the_stack_to_scale_and_never_replaces_a_table_of_the_user(folder, row):
     table = layout.slice_table(RESULTS, "a")
     table.write_text("mine")
     config = parse(Config, CONFIG)
-    findings = all_findings(config, RESULTS)
-    (section,) = stack_sections(
-        config, RESULTS, findings, restoration_rows(config, RESULTS, 10**7, {}, findings)
-    )
+    (section,) = stack_sections(config, RESULTS, ["a"], [row])
     assert table.read_text() == "mine"
 
     # The result is 96 pixels wide and 37 deep, and the findings are in 3 of its 13 measured slices.

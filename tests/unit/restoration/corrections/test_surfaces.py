@@ -13,7 +13,6 @@ from emdiffuse.imaging.annotations import find_annotations
 from emdiffuse.models.filters import fast_gaussian
 from emdiffuse.restoration.corrections.filled_in import filling_error
 from emdiffuse.restoration.corrections.surfaces import with_measured_brightness
-from emdiffuse.restoration.running import gaps
 
 SECTIONS = simulated.tissue()[:36].reshape(12, 3, 184, 184).mean(1)
 
@@ -38,19 +37,14 @@ def test_surface_is_corrected_where_it_lies_in_the_field():
 
 
 @pytest.mark.exhaustive
-def test_surface_of_a_specimen_leaves_no_band_in_a_restoration(monkeypatch):
+def test_surface_of_a_specimen_leaves_no_band_in_a_restoration():
     slices = sections()[:6, :64, :64].astype(np.float32)
     slices[:3] = slices.mean() + 2 * slices.std()
     scan = noisy(slices, slices[3:].std() / 3)
     expected = np.interp(np.arange(24), 4 * np.arange(6) + 1.5, scan.mean((1, 2)))
-
-    def band():
-        restored = emdiffuse.restore(scan, instrument="sbf-sem", factor=4, align=False, consistent=False)
-        return np.abs(np.asarray(restored).mean((1, 2)) - expected).max()
-
-    with_correction = band()
-    monkeypatch.setattr(gaps, "with_measured_brightness", lambda restored, gap: restored)
-    assert with_correction < 0.5 * band()
+    restored = emdiffuse.restore(scan, instrument="sbf-sem", factor=4, align=False, consistent=False)
+    band = np.abs(np.asarray(restored).mean((1, 2)) - expected).max()
+    assert band < 0.03 * np.ptp(expected), "the network alone errs by a seventh of the step"
 
 
 def test_flicker_and_organelles_are_left_to_the_network():

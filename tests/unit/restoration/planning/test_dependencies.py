@@ -2,7 +2,6 @@
 
 from dataclasses import replace
 from fractions import Fraction
-from unittest import mock
 
 import numpy as np
 import pytest
@@ -13,6 +12,8 @@ from emdiffuse.config.shipped import model_folder
 from emdiffuse.decision.in_project import ProjectRequest, decision_provenance
 from emdiffuse.restoration.planning import dependencies
 from emdiffuse.restoration.planning.planner import make_plan
+from emdiffuse.stores.array import create_image_array
+from emdiffuse.stores.digests import DIGESTS_ATTRIBUTE, Digests
 from emdiffuse.stores.facts import CalibrationMetadata, RealSlices
 from emdiffuse.stores.intensity import Intensity
 from emdiffuse.stores.placement import GridStep, Placement, VoxelGrid
@@ -65,6 +66,10 @@ def planned(tmp_path_factory, specimen):
 def digests(planned):
     """Return the digests of a plan after some changes, each of which names a record and its new fields."""
     plan, volume = planned
+    arrays = {}
+    for pixels in (None, "other"):
+        recorded = {DIGESTS_ATTRIBUTE: Digests(depth=1, values=per_slice("pixels", pixels)).as_json()}
+        arrays[pixels] = create_image_array(plan.folder / str(pixels), SHAPE, np.uint8, recorded)
     usual = {
         "volume": {"tissue_mask": mask()},
         "facts": {"placement": alignment()},
@@ -72,7 +77,7 @@ def digests(planned):
         "plan": {"matched_ranges": True, "denoiser": "emdiffuse-n", "offsets": POSITIONS},
     }
 
-    def compute(pixels=None, build="build", model=None, **changes):
+    def compute(pixels=None, model=None, **changes):
         def fields(record):
             return usual.get(record, {}) | changes.get(record, {})
 
@@ -85,14 +90,8 @@ def digests(planned):
             restored_by=stage_provenance("restore", "a", {}, source, model or network),
             **fields("plan"),
         )
-        stand_ins = {
-            "slice_digests": lambda _: per_slice("pixels", pixels),
-            "current_build_digest": lambda: build,
-        }
-        with mock.patch.multiple(dependencies, **stand_ins):
-            return dependencies.slab_digests(
-                changed, replace(volume, facts=facts, **fields("volume")), 64
-            ).values
+        scan = replace(volume, array=arrays[pixels], facts=facts, **fields("volume"))
+        return dependencies.slab_digests(changed, scan, 64).values
 
     return compute
 
@@ -112,7 +111,6 @@ OF_ONE_SLICE = {
     "inverted": {"plan": {"inverted": per_slice(0.0, 1.0)}},
 }
 OF_ALL_SLICES = {
-    "build": {"build": "other"},
     "model": {"model": OTHER},
     "denoiser": {"plan": {"denoiser": "emdiffuse-n@1"}},
     "sampler": {"sampler": {"seed": 5}},

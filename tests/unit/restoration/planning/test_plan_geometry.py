@@ -2,7 +2,7 @@
 
 from dataclasses import replace
 from fractions import Fraction
-from functools import partial
+from functools import cache, partial
 from types import SimpleNamespace
 
 import numpy as np
@@ -10,8 +10,9 @@ import pytest
 from made_up_plans import RANGE, mask_of, tissue, volume_of
 
 from emdiffuse.config import Tiling
+from emdiffuse.core.boxes import overlapping_cells, shape_of
 from emdiffuse.core.slice_grid import ImageStack, SliceGrid
-from emdiffuse.core.tiles import BlockGrid, TileAxis
+from emdiffuse.core.tiles import BlockGrid, TileAxis, tile_support, tiles_in_box
 from emdiffuse.models.specs import NativeSpec, PluginSpec, Unet3dSpec
 from emdiffuse.restoration.planning import footprint, grids, probes
 from emdiffuse.restoration.planning.probes import ProbeWindow
@@ -20,6 +21,7 @@ from emdiffuse.restoration.planning.untrained_gaps import describe_untrained_gap
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.stores.array import SHARD_SHAPE
 from emdiffuse.stores.cached import CACHE_BYTES
+from emdiffuse.stores.grids import whole_box
 
 
 def at_positions(*positions):
@@ -158,7 +160,10 @@ def test_memory_grows_with_the_outputs_and_the_thickness_but_not_with_the_volume
         return footprint.memory_mb(grid_of(z, side, side), quantities, NATIVE)["restore"]
 
     assert megabytes(side=500) < megabytes() == pytest.approx(megabytes(side=80_000), rel=0.05)
-    assert megabytes() < min(megabytes(quantities=2), megabytes(THICK))
+    for z in (THIN, THICK):  # a further output needs at least its held tiles, in float32
+        held = 4 * footprint.max_held_voxels(grid_of(z, 20_000, 20_000)) / 1e6
+        assert held < megabytes(z, quantities=2) - megabytes(z) < megabytes(z)
+    assert megabytes() < megabytes(THICK)
 
 
 @pytest.mark.parametrize("spec", [partial(NativeSpec, channels=8), partial(Unet3dSpec, base_channels=8)])
@@ -188,7 +193,20 @@ def test_memory_of_every_stage_covers_what_it_must_hold():
         assert held < large[stage] - tiny[stage] < 8000
 
 
-def test_region_of_a_small_volume_has_all_its_tiles_and_holds_at_least_one_gap():
-    grid = grid_of(THIN, 700, 500)
-    assert footprint.tiles_per_region(grid) == grid.y.count * grid.x.count
-    assert 4 * 700 * 500 < footprint.max_held_voxels(grid) < np.prod(grid.volume)
+@pytest.mark.parametrize("size", [(700, 500), (20_000, 700), (700, 20_000)])
+def test_region_has_room_for_the_tiles_of_a_gap(size):
+    grid = grid_of(THIN, *size)
+    region = np.multiply(footprint.REGION_SHAPE, SHARD_SHAPE)
+    regions = overlapping_cells(whole_box((1, *size)), region, grid.volume)
+    counts = [len(tiles_in_box(grid, (slice(1, 2), *box[1:]))) for _, box in regions]
+    assert footprint.tiles_per_region(grid) == max(counts)
+
+
+@pytest.mark.parametrize("z", [SliceGrid(8, Fraction(30)), SliceGrid(14, Fraction(15)), ImageStack(70)])
+def test_held_voxels_are_those_of_the_tiles_between_their_first_and_their_last_shard(z):
+    grid = grid_of(z, 1500, 1900)  # one region
+    shards = overlapping_cells(whole_box(grid.volume), SHARD_SHAPE, grid.volume)
+    needs = [set(tiles_in_box(grid, box)) for _, box in shards]
+    held = (set().union(*needs[: n + 1]) & set().union(*needs[n:]) for n in range(len(needs)))
+    voxels = cache(lambda tile: np.prod(shape_of(tile_support(grid, tile))))
+    assert 0.9 < footprint.max_held_voxels(grid) / max(sum(map(voxels, tiles)) for tiles in held) < 1.7

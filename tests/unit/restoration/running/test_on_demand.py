@@ -15,6 +15,7 @@ from learning import save_tiny_model
 from made_up_plans import tissue
 from restoring import image_model, run, settings
 from scipy.ndimage import gaussian_filter
+from torch.nn.modules.module import register_module_forward_hook
 
 import emdiffuse
 from emdiffuse.acquisition.acquire import acquire
@@ -24,7 +25,7 @@ from emdiffuse.decision.decision import explicit_chain
 from emdiffuse.readers import open_source
 from emdiffuse.restoration.output.assembly import TileValues
 from emdiffuse.restoration.running.in_memory import restore_box
-from emdiffuse.restoration.running.inference import TileRunner, WorkCancelled
+from emdiffuse.restoration.running.inference import WorkCancelled
 from emdiffuse.restoration.running.on_demand import RestoredVolume, TileCache
 from emdiffuse.runtime.progress import observe_progress
 from emdiffuse.stores.provenance import stage_provenance
@@ -243,18 +244,14 @@ def test_map_of_the_variance_head_is_not_smoothed(specimen):
     np.testing.assert_array_equal(smooth, plain)
 
 
-def test_saving_reuses_the_tiles_of_a_partly_viewed_block(specimen, small_model, tmp_path, monkeypatch):
+def test_saving_reuses_the_tiles_of_a_partly_viewed_block(specimen, small_model, tmp_path):
     restored = emdiffuse.restore(specimen[:19:6, :32, :32], small_model, factor=6)
-    restored[8]
-    gaps, evaluate = [], TileRunner.restore
-
-    def record(inference, inputs):
-        gaps.extend(each.tile.gap for each in inputs)
-        return evaluate(inference, inputs)
-
-    monkeypatch.setattr(TileRunner, "restore", record)
-    restored.save(tmp_path / "a.tif")
-    assert gaps == [0, 2]
+    layers_run = []
+    with register_module_forward_hook(lambda module, *_: layers_run.append(module)):
+        restored[8]
+        for_one_gap = len(layers_run)
+        restored.save(tmp_path / "a.tif")
+    assert len(layers_run) == 3 * for_one_gap > 0
     np.testing.assert_array_equal(tifffile.imread(tmp_path / "a.tif"), restored)
 
 
@@ -325,3 +322,12 @@ def test_lazy_result_interpolates_outside_its_mask(small_model):
     restored = emdiffuse.restore(values, small_model, factor=2, tissue_mask=mask)
     change = restored[1] - values[:2].mean(0)
     assert abs(change[:, :16]).max() > 1 and abs(change[:, 64:]).max() <= 0.5
+
+
+def test_lazy_read_keeps_a_scale_bar_out_of_the_slices_beside_it():
+    values, bar = tissue(5, 96, 128), np.s_[80:86, 60:120]
+    values[2][bar] = 255
+    restored = emdiffuse.restore(values, "linear", factor=2)
+    assert (restored[4][bar] == 255).all(), "the measured slice keeps it"
+    # Beside it, the hidden pixels are taken to be the mean of those before and after them.
+    np.testing.assert_allclose(restored[3][bar], 0.75 * values[1][bar] + 0.25 * values[3][bar], atol=2)

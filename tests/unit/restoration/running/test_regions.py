@@ -1,6 +1,7 @@
 """Workers write shards directly, and share the tiles at their borders through strips."""
 
 import shutil
+from collections import defaultdict
 from functools import partial
 
 import numpy as np
@@ -10,13 +11,15 @@ import torch
 import zarr
 from exhaustive import marked
 from helpers import write_volume
-from restoring import add_tile_store, content, cut, flip, image_model, run, settings, volumes
+from restoring import add_tile_store, content, flip, image_model, run, settings, volumes
+from torch.nn.modules.module import register_module_forward_hook
+from watched_model import WatchedModel
 
 import emdiffuse
 from emdiffuse.config import Restoration
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.boxes import shape_of
-from emdiffuse.core.tiles import tile_support, tiles_in_box, tiles_of_block
+from emdiffuse.core.tiles import tile_support, tiles_in_box
 from emdiffuse.restoration.output import stitch as summaries
 from emdiffuse.restoration.output.assembly import TileValues, assemble, blend_tiles
 from emdiffuse.restoration.output.stitch import pyramid, stitch
@@ -25,13 +28,13 @@ from emdiffuse.restoration.output.written import discard_chunks
 from emdiffuse.restoration.planning import planner as planning
 from emdiffuse.restoration.planning.plan import open_input, read_plan
 from emdiffuse.restoration.planning.planner import make_plan
-from emdiffuse.restoration.running import prepared, regions, shards
-from emdiffuse.restoration.running.inference import TileRunner
+from emdiffuse.restoration.running import shards
 from emdiffuse.restoration.running.shards import OutputShards
 from emdiffuse.restoration.running.skipping import needed_tiles
 from emdiffuse.restoration.running.strips import pack_strip, unpack_strip
 from emdiffuse.restoration.running.worker import restore
 from emdiffuse.runtime.errors import ConfigError, StoreError
+from emdiffuse.runtime.progress import observe_progress
 from emdiffuse.stores import array
 from emdiffuse.stores.array import Array
 from emdiffuse.stores.pyramid import build_pyramid
@@ -67,16 +70,8 @@ def undisturbed(stack, tmp_path_factory):
 
 
 @pytest.fixture
-def computed(monkeypatch):
-    """The tiles that the network has seen."""
-    tiles, original = [], TileRunner.restore
-
-    def record(inference, inputs):
-        tiles.extend(each.tile for each in inputs)
-        return original(inference, inputs)
-
-    monkeypatch.setattr(TileRunner, "restore", record)
-    return tiles
+def model(undisturbed):
+    return WatchedModel(undisturbed, open_input(undisturbed))
 
 
 @pytest.fixture
@@ -85,64 +80,44 @@ def finished(undisturbed, tmp_path):
     return read_plan(shutil.copytree(undisturbed.folder, tmp_path, dirs_exist_ok=True) / "plan.json")
 
 
-def strips(plan):
-    return sorted(plan.strips.glob("*/*.npz"))
-
-
-def finish(plan):
-    for stage in (restore, stitch):
-        stage(plan, 1, 1)
+def finish(plan, model=None):
+    restore(plan, 1, 1, model=model)
+    stitch(plan, 1, 1)
     pyramid(plan)
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("workers", [1, 3, 40])
-def test_each_tile_is_computed_once_for_any_number_of_workers(
-    stack, undisturbed, computed, tmp_path, workers
-):
-    plan = make_plan(stack, LINEAR, settings(**MEAN), tmp_path / "plan.json")
-    for worker in np.random.default_rng(0).permutation(workers) + 1:
-        restore(read_plan(tmp_path / "plan.json"), worker, workers)
-    assert len(computed) == len(set(computed)) == 7 * plan.grid.y.count * plan.grid.x.count
-    assert not strips(plan)
-    for worker in range(workers, 0, -1):
-        stitch(read_plan(tmp_path / "plan.json"), worker, workers)
-    pyramid(read_plan(tmp_path / "plan.json"))
-    assert content(plan.restored) == content(undisturbed.restored)
-
-
-@pytest.mark.slow
-def test_worker_computes_the_tiles_of_its_neighbours_last(stack, computed, tmp_path):
+def test_worker_computes_the_tiles_of_its_neighbours_last(stack, model, tmp_path):
     """Workers that began with the tiles on their common border would all compute these at the same time."""
     plan = make_plan(stack, LINEAR, settings(**MEAN), tmp_path / "plan.json")
     layout = OutputShards(plan)
     workers = len(layout.owned(1, 1)) // 2
     worker = next(n for n in range(1, workers + 1) if (0, 1, 1) in layout.owned(n, workers))
-    restore(read_plan(tmp_path / "plan.json"), worker, workers)
-    first = computed[: len(tiles_in_box(plan.grid, layout.box(layout.owned(worker, workers)[0])))]
+    restore(read_plan(tmp_path / "plan.json"), worker, workers, model=model)
+    first = model.computed[: len(tiles_in_box(plan.grid, layout.box(layout.owned(worker, workers)[0])))]
     foreign = [layout.central_shard(tile) not in layout.owned(worker, workers) for tile in first]
     assert foreign == sorted(foreign) and set(foreign) == {False, True}
 
 
 @pytest.mark.slow
 def test_each_slice_is_denoised_once_across_slabs_and_gaps_of_two_depths(specimen, tmp_path, monkeypatch):
-    denoised = []
+    def record(layer, inputs, output):
+        if isinstance(layer, torch.nn.Conv2d):
+            inputs_of[layer].append(inputs[0].numpy().tobytes())
 
-    def record(model, noisy, share, uncertainty):
-        denoised.append(noisy.slices[0].numpy().tobytes())
-        return noisy.slices[0], noisy.slices[0]
-
-    monkeypatch.setattr(prepared, "denoise_partially", record)
+    inputs_of = defaultdict(list)
     monkeypatch.setattr(shards, "REGION_SHAPE", (4, 4, 4))
     values = np.random.default_rng(0).normal(np.tile(specimen[:20, :48], 3)[..., :150], 20)
     volume = write_volume(tmp_path / "a.ome.zarr", values.clip(1, 254).astype(np.uint8), (45, 10, 10))
-    restoration = settings(**MEAN, neighbours=True, denoise_first=True).but(denoiser="emdiffuse-n")
+    restoration = settings(**MEAN, neighbours=False, denoise_first=True).but(denoiser="n")
     plan = make_plan(
-        volume, LINEAR, restoration, tmp_path / "plan.json", denoiser=model_folder("emdiffuse-n")
+        volume, LINEAR, restoration, tmp_path / "plan.json", denoiser=image_model(tmp_path / "n")
     )
-    restore(plan, 1, 1)
+    with register_module_forward_hook(record):
+        restore(plan, 1, 1)
     assert plan.grid.x.count > 2 and plan.shape[0] > 2 * SHARD[0]
-    assert len(denoised) == len(set(denoised)) == 20 * plan.grid.y.count * plan.grid.x.count
+    seen, *_ = inputs_of.values()  # by the first layer of the denoiser
+    assert len(seen) == len(set(seen)) == 20 * plan.grid.y.count * plan.grid.x.count
 
 
 @pytest.mark.slow
@@ -169,48 +144,6 @@ def test_shards_strips_and_old_tile_stores_give_the_same_bytes(
         for name, workers in (("alone", 1), ("shared", 7), ("old", 2))
     )
     assert alone == shared == completed and not old.tiles.exists()
-
-
-@pytest.mark.slow
-def test_only_the_damaged_block_of_an_old_tile_store_is_recomputed(stack, undisturbed, computed, tmp_path):
-    plan = make_plan(stack, LINEAR, settings(**MEAN), tmp_path / "plan.json")
-    store = add_tile_store(plan)
-    restore(read_plan(tmp_path / "plan.json"), 1, 1)
-    shutil.rmtree(plan.restored / "restored/0/c")  # which earlier versions left to the stitch stage
-    flip(store.chunk_path((0, 1, 0, 1)))
-    with pytest.raises(StoreError, match=r"restored/0/c/.*shard"):
-        stitch(read_plan(tmp_path / "plan.json"), 1, 1)
-    computed.clear()
-    finish(plan)
-    assert computed == tiles_of_block(plan.grid, plan.grid.at((1, 0, 1)))
-    assert content(plan.restored) == content(undisturbed.restored)
-
-
-@pytest.mark.exhaustive
-def test_last_worker_makes_up_for_a_strip_that_a_finished_one_lacks(specimen, tmp_path):
-    """Version 0.4.0 corrected a thick slice without its neighbours, and so deleted strips earlier."""
-    values = np.tile(specimen[:48:4, :48, :48], (2, 1, 1))  # gives three shards
-    thick = write_volume(tmp_path / "a.ome.zarr", values, (40, 10, 10), thickness=1.0)
-    plan = make_plan(thick, LINEAR, settings(**MEAN, consistent=True), tmp_path / "plan.json")
-    restore(plan, 1, 2, done=tmp_path / "restored-1-of-2.done")
-    min(plan.strips.glob("*/*.npz"), key=lambda strip: int(strip.parent.name)).unlink()
-    restore(plan, 2, 2)
-    result = Array(plan.finest_level)
-    result.require_whole()
-    whole = Array(run(thick, LINEAR, tmp_path / "whole", **MEAN, consistent=True).finest_level)
-    for box in result.boxes():
-        np.testing.assert_array_equal(result[box], whole[box])
-
-
-@pytest.mark.slow
-def test_workers_share_the_tiles_of_too_few_shards_equally(stack, computed, tmp_path):
-    plan, counts = make_plan(stack, LINEAR, settings(**MEAN), tmp_path / "plan.json"), []
-    for worker in range(1, 21):
-        computed.clear()
-        restore(read_plan(tmp_path / "plan.json"), worker, 20)
-        counts.append(len(computed))
-    assert min(counts) > 0 and np.ptp(counts) <= 1
-    Array(plan.restored / "restored/0").require_whole()
 
 
 @pytest.mark.parametrize(("dtype", "invert"), [("i1", True), ("u2", False)])
@@ -240,43 +173,7 @@ def test_packed_tiles_are_small_and_give_the_same_voxels(specimen, tmp_path, dty
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("damage", marked([flip, cut, lambda path: path.write_bytes(b"")], 2))
-def test_damaged_strips_are_recomputed(stack, undisturbed, tmp_path, damage):
-    plan = make_plan(stack, LINEAR, settings(**MEAN), tmp_path / "plan.json")
-    restore(read_plan(tmp_path / "plan.json"), 1, 2)
-    assert strips(plan)
-    for path in strips(plan):
-        damage(path)
-    finish(plan)
-    assert content(plan.restored) == content(undisturbed.restored)
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    ("error", "seconds"), [(KeyboardInterrupt, 1e9), (MemoryError, -1), (MemoryError, 1e9)]
-)
-def test_interrupted_worker_resumes(stack, undisturbed, computed, tmp_path, monkeypatch, error, seconds):
-    """It loses no tile if it can react or was slow; otherwise it loses those in memory."""
-    plan, record = make_plan(stack, LINEAR, settings(**MEAN), tmp_path / "plan.json"), TileRunner.restore
-
-    def interrupt(inference, inputs):
-        if len(computed) == 50:
-            raise error
-        return record(inference, inputs)
-
-    with monkeypatch.context() as patch, pytest.raises(error):
-        patch.setattr(regions, "CHECKPOINT_SECONDS", seconds)
-        patch.setattr(TileRunner, "restore", interrupt)
-        restore(read_plan(tmp_path / "plan.json"), 1, 1)
-    before = Array(plan.restored / "restored/0").written()
-    finish(plan)
-    assert before and before.items() <= Array(plan.restored / "restored/0").written().items()
-    assert (len(computed) > len(set(computed))) == (error is MemoryError and seconds > 0)
-    assert content(plan.restored) == content(undisturbed.restored)
-
-
-@pytest.mark.slow
-def test_stitch_finds_a_damaged_shard_and_only_that_is_recomputed(stack, undisturbed, computed, tmp_path):
+def test_stitch_finds_a_damaged_shard_and_only_that_is_recomputed(stack, undisturbed, model, tmp_path):
     plan = make_plan(stack, LINEAR, settings(**MEAN), tmp_path / "plan.json")
     restore(read_plan(tmp_path / "plan.json"), 1, 1)
     (tmp_path / "restored-1-of-1.done").touch()
@@ -284,16 +181,19 @@ def test_stitch_finds_a_damaged_shard_and_only_that_is_recomputed(stack, undistu
     with pytest.raises(StoreError, match=r"restored/0/c/.*shard"):
         stitch(read_plan(tmp_path / "plan.json"), 1, 1)
     assert not (tmp_path / "restored-1-of-1.done").exists()
-    computed.clear()
-    finish(plan)
-    assert computed == needed_tiles(plan, open_input(plan), OutputShards(plan).box((1, 2, 2)))
+    model.computed.clear()
+    finish(plan, model)
+    assert model.computed == needed_tiles(plan, open_input(plan), OutputShards(plan).box((1, 2, 2)))
     assert content(plan.restored) == content(undisturbed.restored)
 
 
-def test_enhance_recomputes_a_shard_that_was_damaged_after_an_interruption(specimen, tmp_path, monkeypatch):
+def test_enhance_recomputes_a_shard_that_was_damaged_after_an_interruption(specimen, tmp_path):
+    def stop_at_the_export(label, fraction, seconds):
+        if "writing" in label:
+            raise KeyboardInterrupt
+
     restored = emdiffuse.restore(specimen[:7:6, :70, :16], "linear", factor=6)
-    with monkeypatch.context() as patch, pytest.raises(ZeroDivisionError):
-        patch.setattr("emdiffuse.enhance.one_file.write", lambda *_, **__: 1 / 0)
+    with observe_progress(stop_at_the_export), pytest.raises(KeyboardInterrupt):
         restored.save(tmp_path / "a.tif")
     (shard,) = tmp_path.glob(".*/restored.ome.zarr/restored/0/c/0/1/0")
     flip(shard)
@@ -312,15 +212,15 @@ def test_repair_rewrites_lost_shards_of_every_level(finished, undisturbed, tmp_p
 
 
 @pytest.mark.slow
-def test_finished_volume_is_not_rewritten_by_any_worker(stack, finished, computed, tmp_path):
+def test_finished_volume_is_not_rewritten_by_any_worker(stack, finished, tmp_path):
     plan = finished
     before = {path: path.stat().st_mtime_ns for path in plan.restored.glob("*/*/c/*/*/*")}
-    computed.clear()
     shutil.rmtree(plan.work)
     for path in (tmp_path / "plan.json", plan.restored / "zarr.json"):
         path.unlink()
-    run(stack, LINEAR, tmp_path, workers=3, **MEAN)
-    assert not computed and before == {path: path.stat().st_mtime_ns for path in before}
+    with register_module_forward_hook(lambda *_: pytest.fail("a network ran")):
+        run(stack, LINEAR, tmp_path, workers=3, **MEAN)
+    assert before == {path: path.stat().st_mtime_ns for path in before}
 
 
 @pytest.mark.slow

@@ -4,6 +4,7 @@ import subprocess
 import sys
 from contextlib import suppress
 
+import exhaustive
 import numpy as np
 import psutil
 import pytest
@@ -14,9 +15,10 @@ from sharing_a_card import load_exclusively, load_in_any_process
 from benchmarks.support.simulated_gpus import simulated
 from benchmarks.support.simulated_gpus.cards import A100
 from emdiffuse.config.shipped import model_folder
+from emdiffuse.models.inference import RestorationModel
 from emdiffuse.restoration.planning.plan import read_plan
 from emdiffuse.restoration.planning.planner import make_plan
-from emdiffuse.restoration.running import worker
+from emdiffuse.restoration.running import engine, worker
 from emdiffuse.runtime.progress import observe_progress
 
 JOB = """
@@ -38,15 +40,20 @@ if __name__ == "__main__":
 """
 
 
-def restore_on(card, folder, processes):
+def restore_on(card, folder, processes, load_in_helper=load_in_any_process):
     """Restore four shards; return the voxels, the reported shares and this process's launches."""
+
+    class Model(RestorationModel):
+        def __reduce__(self):
+            return load_in_helper, (self.directory,)
+
     values = np.random.default_rng(0).integers(40, 200, (17, 48, 48), np.uint8)
     volume = write_volume(folder / "a.ome.zarr", values, (150, 10, 10))
     mean = settings(steps=1, samples=1, texture=None)
     make_plan(volume, model_folder("linear"), mean, folder / "plan.json")
     plan, shares = read_plan(folder / "plan.json"), []
     with simulated(card) as usage, observe_progress(lambda label, share, seconds: shares.append(share)):
-        worker.restore(plan, 1, 1, processes=processes)
+        worker.restore(plan, 1, 1, model=Model.load(plan.model, "cuda"), processes=processes)
     return volumes(plan)[0], shares, usage.launches
 
 
@@ -57,16 +64,15 @@ def alone(tmp_path_factory):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("load", "is_shared"), [(load_in_any_process, True), (load_exclusively, False)])
-def test_voxels_and_progress_are_those_of_one_process(alone, tmp_path, monkeypatch, caplog, load, is_shared):
-    monkeypatch.setattr(worker, "_load_model", load)
-    voxels, shares, launches = restore_on(A100, tmp_path, 2)
+def test_voxels_and_progress_are_those_of_one_process(alone, tmp_path, caplog, load, is_shared):
+    voxels, shares, launches = restore_on(A100, tmp_path, 2, load)
     np.testing.assert_array_equal(voxels, alone[0])
     assert max(shares) == 1 and shares.count(1) <= 2
     assert (launches < 0.7 * alone[2]) == is_shared
     assert ("busy or unavailable" in caplog.text) != is_shared
 
 
-@pytest.mark.parametrize("finished_shards", [0, 1, 2])
+@pytest.mark.parametrize("finished_shards", exhaustive.marked([1, 0, 2], 3))
 def test_job_writes_the_shards_that_a_helper_has_left(tmp_path, monkeypatch, finished_shards):
     values = np.random.default_rng(0).integers(40, 200, (9, 8, 12), np.uint8)
     volume = write_volume(tmp_path / "a.ome.zarr", values, (159, 10, 10))
@@ -91,19 +97,20 @@ def test_job_writes_the_shards_that_a_helper_has_left(tmp_path, monkeypatch, fin
         close = wait
 
     monkeypatch.setattr(worker, "HelperProcess", DyingHelper)
-    monkeypatch.setattr(worker.Engine, "copies_that_fit", lambda engine, plan: 2)
-    advances = []
-    monkeypatch.setattr(worker.Progress, "advance", lambda tracker, units: advances.append(units))
-    worker.restore(plan, 1, 1, "cpu", processes=2)
+    monkeypatch.setattr(engine, "available_memory", lambda: 10**11)
+    shares = []
+    with simulated(A100), observe_progress(lambda label, share, seconds: shares.append(share)):
+        worker.restore(plan, 1, 1, "cuda", processes=2)
     assert len(lost) == 2 - finished_shards and {file: file.read_bytes() for file in lost} == lost
-    assert all(file.exists() for file in shard_files(plan)) and sum(advances) == pytest.approx(4)
+    assert all(file.exists() for file in shard_files(plan))
+    assert shares[-1] == pytest.approx(1) and shares.count(1) <= 2
 
 
 @pytest.mark.slow
-def test_small_card_has_one_process(alone, tmp_path, monkeypatch):
-    monkeypatch.delattr(worker, "HelperProcess")
-    voxels, _, _ = restore_on(A100._replace(memory=2.0), tmp_path, 2)
+def test_small_card_has_one_process(alone, tmp_path):
+    voxels, _, launches = restore_on(A100._replace(memory=2.0), tmp_path, 2)
     np.testing.assert_array_equal(voxels, alone[0])
+    assert launches > 0.9 * alone[2]
 
 
 @pytest.mark.slow

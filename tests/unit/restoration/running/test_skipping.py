@@ -12,17 +12,18 @@ import torch
 from helpers import write_volume
 from made_up_plans import mask_of, plan_for, tissue, volume_of
 from restoring import image_model, settings, small_shards, volumes
+from torch.nn.modules.module import register_module_forward_hook
+from watched_model import WatchedModel
 
 import emdiffuse
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.tiles import Tile
 from emdiffuse.imaging.resampling import enlarge
+from emdiffuse.models.inference import RestorationModel
 from emdiffuse.restoration.output.stitch import pyramid, stitch
 from emdiffuse.restoration.planning.plan import open_input, read_plan
 from emdiffuse.restoration.planning.planner import make_plan
 from emdiffuse.restoration.running import regions, skipping
-from emdiffuse.restoration.running.inference import TileRunner, apply_window
-from emdiffuse.restoration.running.prepared import SliceEstimate
 from emdiffuse.restoration.running.shards import OutputShards
 from emdiffuse.restoration.running.worker import restore
 from emdiffuse.runtime.errors import StoreError
@@ -36,17 +37,12 @@ RANGE = {"low": 20, "high": 235}
 
 
 @pytest.fixture
-def computed(monkeypatch):
-    """The tiles that the network has seen."""
+def computed():
+    """The layers of networks that have run, whose number is proportional to that of the computed tiles."""
     torch.set_num_threads(1)
-    tiles, original = [], TileRunner.restore
-
-    def record(inference, inputs):
-        tiles.extend(each.tile for each in inputs)
-        return original(inference, inputs)
-
-    monkeypatch.setattr(TileRunner, "restore", record)
-    return tiles
+    layers = []
+    with register_module_forward_hook(lambda layer, *_: layers.append(layer)):
+        yield layers
 
 
 def on_canvas(canvas, dtype="u1", shape=(5, 40, 230), tissue=np.s_[:2, :, :50]):
@@ -124,15 +120,16 @@ def corner(tmp_path_factory):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("workers", [3, 7])
-def test_workers_get_equal_shares_of_the_computed_tiles(corner, computed, tmp_path, workers):
+def test_workers_get_equal_shares_of_the_computed_tiles(corner, tmp_path, workers):
     plan, counts = planned(corner, LINEAR, tmp_path, **MEAN), []
+    model = WatchedModel(plan, open_input(plan))
     for worker in range(1, workers + 1):
         (plan.work / "expected.npz").write_bytes(b"")  # each worker must then come to the same shares
-        restore(read_plan(tmp_path / "plan.json"), worker, workers)
-        counts.append(len(computed) - sum(counts))
+        restore(read_plan(tmp_path / "plan.json"), worker, workers, model=model)
+        counts.append(len(model.computed) - sum(counts))
     Array(plan.restored / "restored/0").require_whole()
     assert min(counts) > 0.4 * max(counts)
-    assert 1 - plan.skipped == pytest.approx(len(computed) / skipping.expected_tiles(plan).size)
+    assert 1 - plan.skipped == pytest.approx(sum(counts) / skipping.expected_tiles(plan).size)
     assert not OutputShards(plan).work[:, :, 3:].any()
 
 
@@ -202,13 +199,11 @@ def test_restored_voxels_fade_out_without_a_step(tmp_path):
     mask[4, 5:7, 5:7] = True
     plan = planned(volume, image_model(tmp_path / "model"), tmp_path, mask, **MEAN, empty="restore")
 
-    def brighter(inference, inputs):
-        step = 120 / plan.intensity.span
-        images = [each.images[each.numbers[0]][None] + step for each in inputs]
-        return list(map(apply_window, inputs, map(SliceEstimate.without_error, images)))
+    class Brighter(RestorationModel):
+        def restore(self, batch, *_):
+            return batch.condition + 120 / plan.intensity.span, 0 * batch.condition
 
-    with mock.patch.object(TileRunner, "restore", brighter):
-        restore(read_plan(tmp_path / "plan.json"), 1, 1)
+    restore(plan, 1, 1, model=Brighter.load(plan.model))
     added = volumes(plan)[0].astype(int) - open_input(plan).array[:, :, :]
     assert (added[4, 40:56, 40:56] == 60).all() and not added[0].any() and not added[:, :16].any()
     along_z, *lateral = (np.abs(np.diff(added, axis=axis)).max() for axis in range(3))

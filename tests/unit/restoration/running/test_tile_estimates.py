@@ -5,21 +5,24 @@ from types import SimpleNamespace
 
 import numpy as np
 import pytest
+import simulated
+import tifffile
 import torch
 from made_up_plans import DENOISING, GivenStatistics, plan_for, tissue, volume_of
 
+from emdiffuse.acquisition.acquire import acquire
 from emdiffuse.config import Sampler, Tiling
 from emdiffuse.core.batch import Batch, cubic_interpolation, plain_estimate
 from emdiffuse.core.tiles import Tile
-from emdiffuse.imaging.cell_grid import CellGrid
+from emdiffuse.imaging.mirroring import Annotations
 from emdiffuse.restoration.corrections import denoising
 from emdiffuse.restoration.corrections.denoising import NoisyStack
 from emdiffuse.restoration.corrections.filled_in import interpolation_error
-from emdiffuse.restoration.corrections.local_flicker import LocalFlicker
-from emdiffuse.restoration.running import gaps, images, prepared
+from emdiffuse.restoration.running import gaps, images
 from emdiffuse.restoration.running.inference import TileRunner
 from emdiffuse.restoration.running.prepared import SliceCache, SliceSource
 from emdiffuse.restoration.running.views import NetworkView, restore_in_views
+from emdiffuse.stores.volume import open_volume
 
 VALUES = tissue(6, 16, 48)
 SEEN = torch.from_numpy(VALUES[..., 16:]) / 100 - 1.2
@@ -54,28 +57,23 @@ class Model:
         return values, torch.full_like(values, 0.03)
 
 
-@pytest.fixture
-def source(monkeypatch):
-    """Return a function that makes a source. Its denoiser halves a slice, and its samples are a quarter."""
+class Denoiser(Model):
+    """Halves a slice, with an error of 0.04. Its samples are a quarter of the slice, and spread by 0.12."""
 
-    def denoise_partially(model, noisy, weight, uncertainty):
-        return noisy.slices[0] * (1 - weight / 2), torch.full_like(noisy.slices[0], 0.04 * uncertainty)
+    uncertainty = True
 
-    def restore_with_neighbours(model, noisy, sampler, noise):
-        return noisy.slices[0] / 4, torch.full_like(noisy.slices[0], 0.12)
+    def restore(self, batch, sampler, noise, mean=None):
+        values, deviation = (batch.condition / 4, 0.12) if sampler.draws else (batch.condition / 2, 0.04)
+        return values, torch.full_like(values, deviation)
 
-    monkeypatch.setattr(prepared, "denoise_partially", denoise_partially)
-    monkeypatch.setattr(prepared, "restore_with_neighbours", restore_with_neighbours)
-    monkeypatch.setattr(prepared, "filling_error", lambda before, image, after: 0 * image)
 
-    def create(volume=None, model=None, **fields):
-        volume = volume or volume_of(VALUES)
-        plan = plan_for(volume, **fields)
-        made = SliceSource(plan, volume, Model(**model or {}), SliceCache(plan.grid, 1))
-        made.denoiser, made.denoiser_description = made.model, made.model.description
-        return made
-
-    return create
+def source(volume=None, model=None, **fields):
+    volume = volume or volume_of(VALUES)
+    plan = plan_for(volume, **fields)
+    made = SliceSource(plan, volume, Model(**model or {}), SliceCache(plan.grid, 1))
+    made.denoiser = Denoiser(draws_residuals=True) if plan.denoiser else made.model
+    made.denoiser_description = made.model.description
+    return made
 
 
 def estimate(source, gap=1, batch_size=1, column=1):
@@ -85,7 +83,7 @@ def estimate(source, gap=1, batch_size=1, column=1):
 
 
 @pytest.mark.parametrize("batch_size", [1, 3])
-def test_thick_slices_are_filled_at_the_centres_of_their_parts_in_any_batch(batch_size, source):
+def test_thick_slices_are_filled_at_the_centres_of_their_parts_in_any_batch(batch_size):
     made = source(volume_of(VALUES, thickness=0.5))
     values, deviation = estimate(made, batch_size=batch_size)
     assert_close(values, between(SEEN[1:3], (1 / 8, 3 / 8, 5 / 8, 7 / 8)) + 0.1)
@@ -94,7 +92,7 @@ def test_thick_slices_are_filled_at_the_centres_of_their_parts_in_any_batch(batc
     assert batch.factor.tolist() == [4] * batch_size and batch.thickness.tolist() == [0.5] * batch_size
 
 
-def test_tiles_share_their_noise_where_they_overlap_but_gaps_and_seeds_do_not(source):
+def test_tiles_share_their_noise_where_they_overlap_but_gaps_and_seeds_do_not():
     def noise(gap=1, column=1, seed=7):
         made = source(sampler={"seed": seed})
         estimate(made, gap, column=column)
@@ -104,7 +102,7 @@ def test_tiles_share_their_noise_where_they_overlap_but_gaps_and_seeds_do_not(so
     assert not noise(gap=2).equal(noise()) and not noise(seed=8).equal(noise())
 
 
-def test_imported_network_works_in_the_published_range(source):
+def test_imported_network_works_in_the_published_range():
     made = source(published_range=True)
     values, deviation = estimate(made, batch_size=2)
     assert_close(made.model.calls[0].batch.condition, VALUES[:4, :, 16:] / 127.5 - 1)
@@ -113,18 +111,22 @@ def test_imported_network_works_in_the_published_range(source):
 
 
 @pytest.mark.parametrize(("inverted", "added"), [((0, 1, 0, 0, 0, 0), -0.1), ((1, 0.5, 1, 1, 1, 1), 0.1)])
-def test_slice_before_a_gap_decides_whether_it_is_inverted(inverted, added, source):
+def test_slice_before_a_gap_decides_whether_it_is_inverted(inverted, added):
     assert_close(estimate(source(inverted=inverted)).values, between(SEEN[1:3]) + added)
 
 
 @pytest.mark.parametrize(("along_columns", "prefers_rows"), [(True, True), (True, False), (False, True)])
 @pytest.mark.parametrize("of_images", [False, True])
 def test_scan_along_columns_is_transposed_for_a_model_that_prefers_rows(
-    along_columns, prefers_rows, of_images, source, monkeypatch
+    along_columns, prefers_rows, of_images
 ):
-    monkeypatch.setattr(prepared, "is_scanned_along_columns", lambda pixels: along_columns)
-    made = source(model={"prefers_scans_along_rows": prefers_rows}, images=of_images)
-    assert estimate(made).values.shape[1:] == (16, 32)
+    # The detector smears the noise along a scan line; here all pixels of a column are equal.
+    values = VALUES[:, :1].repeat(16, axis=1) if along_columns else VALUES
+    made = source(volume_of(values), {"prefers_scans_along_rows": prefers_rows}, images=of_images)
+    restored, deviation = estimate(made)
+    seen = torch.from_numpy(values[1:3, :, 16:]) / 100 - 1.2
+    assert_close(restored, (seen[:1] if of_images else between(seen)) + 0.1)
+    assert deviation.shape == restored.shape
     assert made.model.calls[0].batch.shape[2:] == ((32, 16) if along_columns and prefers_rows else (16, 32))
 
 
@@ -137,7 +139,7 @@ def test_each_tile_of_a_batch_gets_the_result_of_its_view():
     assert [part.ravel().tolist() for part in results] == [[3, 4], [12, 5]]
 
 
-def test_network_works_in_the_local_range_of_a_tile(source):
+def test_network_works_in_the_local_range_of_a_tile():
     """The tissue spans 70 to 170, which is half of the range of its slices."""
     statistics = GivenStatistics((6, 1, 1), low=70, high=170, tissue=1)
     volume = replace(volume_of(VALUES), record=statistics)
@@ -151,9 +153,7 @@ def test_network_works_in_the_local_range_of_a_tile(source):
     ("denoised", "batch_size", "input_noise", "channels"),
     [(0, 1, None, 4), (0, 2, None, 8), (1, 1, None, 8), (1, 1, 0.1, 4)],
 )
-def test_network_also_sees_what_a_shipped_denoiser_removed(
-    denoised, batch_size, input_noise, channels, source
-):
+def test_network_also_sees_what_a_shipped_denoiser_removed(denoised, batch_size, input_noise, channels):
     model = {"sees_removed": True, "input_noise": input_noise}
     made = source(model=model, denoiser="n", denoised=(0, 0, denoised, 0, 0, 0))
     estimate(made, batch_size=batch_size)
@@ -162,7 +162,7 @@ def test_network_also_sees_what_a_shipped_denoiser_removed(
 
 
 @pytest.mark.parametrize(("sees_removed", "errors"), [(False, [0.03, 0.02, 0.01]), (True, [0, 0, 0])])
-def test_error_of_denoising_enters_the_map_unless_the_network_knows_it(sees_removed, errors, source):
+def test_error_of_denoising_enters_the_map_unless_the_network_knows_it(sees_removed, errors):
     made = source(
         model={"sees_removed": sees_removed}, sampler=MAP, denoiser="n", denoised=(0, 1, 0, 0, 0, 0)
     )
@@ -178,7 +178,7 @@ def test_error_of_denoising_enters_the_map_unless_the_network_knows_it(sees_remo
         ({"sampler": {"steps": 2}}, 0, 1),
     ],
 )
-def test_narrow_gap_is_interpolated_by_cubics(keys, weight, calls, source):
+def test_narrow_gap_is_interpolated_by_cubics(keys, weight, calls):
     made = source(volume_of(VALUES, spacing=15), cubic=True, **keys)
     cubic = cubic_interpolation(Batch.of_gaps(SEEN[None, :4], torch.tensor([1 / 3]), 1.5))[0]
     assert_close(estimate(made).values, torch.lerp(cubic, between(SEEN[1:3], [1 / 3]) + 0.1, weight))
@@ -196,7 +196,7 @@ def test_narrow_gap_is_interpolated_by_cubics(keys, weight, calls, source):
         (1, {}, False, 0.5, 0),
     ],
 )
-def test_last_gap_holds_both_of_its_denoised_slices(replaced, sampler, mean_only, factor, error, source):
+def test_last_gap_holds_both_of_its_denoised_slices(replaced, sampler, mean_only, factor, error):
     made = source(model={"mean_only": mean_only}, sampler=sampler, replaced=replaced, **DENOISING)
     values, deviation = estimate(made, gap=4)
     assert_close(values[::4], factor * SEEN[4:])
@@ -204,7 +204,7 @@ def test_last_gap_holds_both_of_its_denoised_slices(replaced, sampler, mean_only
     assert_close(deviation[::4], error)
 
 
-def test_clean_part_of_a_denoised_slice_has_no_error(source):
+def test_clean_part_of_a_denoised_slice_has_no_error():
     noise = [5, 0.4, 0.4, 0.4]
     statistics = GivenStatistics((3, 1, 4), tissue=1, contrast=10, noise=noise, grain=noise)
     volume = replace(volume_of(tissue(3, 16, 1024)), record=statistics)
@@ -214,36 +214,50 @@ def test_clean_part_of_a_denoised_slice_has_no_error(source):
     assert_close(deviation[:, 768:], 0)
 
 
-def test_gap_without_generated_slices_needs_no_network(source):
+def test_gap_without_generated_slices_needs_no_network():
     made = source(volume_of(VALUES, spacing=10), replaced=1.0, **DENOISING)
     assert_close(estimate(made).values, SEEN[1:2] / 2)
     assert not made.model.calls
 
 
-@pytest.mark.parametrize(("keys", "kept"), [({}, 1), ({"trust": 0.0, "sampler": {"strength": 0.25}}, 0.75)])
-def test_local_flicker_is_hidden_from_the_network_and_put_back(keys, kept, source, monkeypatch):
-    grid = CellGrid(np.s_[0:16, 0:48])
-    flicker = LocalFlicker(grid, grid.whole, np.float32([[2]]), np.float32([[0.5]]))
-    monkeypatch.setattr(prepared, "local_flicker", lambda plan, volume, z, box: flicker if z == 1 else None)
-    steady = 2 * SEEN[1] + 0.5
-    made = source(denoised=0.0, **DENOISING | keys)
-    measured, *generated = estimate(made).values
-    assert_close(made.model.calls[0].batch.condition[0, 1], steady)
-    assert_close(measured, torch.lerp(steady, SEEN[1], kept))
-    near, middle, far = abs(torch.stack(generated) - between([steady, SEEN[2]]) - 0.1).mean((1, 2))
-    assert near > middle > far > 0
+def test_local_flicker_is_hidden_from_the_network_and_put_back(tmp_path):
+    """All slices show the same tissue, but the last quarter of slice 3 is brighter."""
+    values = simulated.with_noise(np.tile(simulated.tissue()[30, :16, :128], (7, 1, 8)), 2).astype(np.float32)
+    values[3, :, -256:] += 25
+    tifffile.imwrite(tmp_path / "a.tif", values, photometric="minisblack")
+    acquire(tmp_path / "a.tif", (40, 10, 10), tmp_path / "a.ome.zarr", "a")
+    volume = open_volume(tmp_path / "a.ome.zarr")
+
+    def result(**keys):
+        """Return the brightness of slice 3 and of the gap after it, and how slice 3 jumps for the network."""
+        made = source(volume, denoised=0.0, **DENOISING | keys)
+        brightness = estimate(made, gap=3, column=60).values.mean((1, 2))
+        seen = made.model.calls[0].batch.condition[0].mean((1, 2))
+        return brightness, seen[1] - seen[2]
+
+    measured, jump = result()
+    kept, seen_jump = result(by_cell=True)
+    steady, _ = result(by_cell=True, trust=0.0)
+    weakened, _ = result(by_cell=True, trust=0.0, sampler={"strength": 0.25})
+    assert abs(seen_jump) < 0.2 * jump
+    assert_close(kept[0], measured[0])
+    assert_close(weakened, torch.lerp(kept, steady, 0.25))
+    np.testing.assert_allclose((kept - steady) / jump, [1, 0.75, 0.5, 0.25], atol=0.1)
 
 
-def test_unmeasured_pixels_are_filled_from_the_adjacent_slices(source, monkeypatch):
-    hidden = np.eye(16, 32, 3, dtype=bool)
-    monkeypatch.setattr(prepared, "unmeasured_mask", lambda plan, volume, z, box: hidden & (z == 1))
-    expected = SEEN[:4].clone()
-    expected[1, hidden] = (SEEN[0, hidden] + SEEN[2, hidden]) / 2
-    assert_close(source().read(Tile(1, 0, 1)).stack_and_fill(list(SEEN[:4])), expected)
+def test_unmeasured_pixels_are_filled_from_the_adjacent_slices():
+    values = tissue(6, 32, 48)
+    values[1, :, -8:] = 0  # padding
+    volume = volume_of(values)
+    made = source(replace(volume, annotations=Annotations(values, volume.valid)))
+    estimate(made)
+    expected = values[:4, :, 16:] / 100 - 1.2
+    expected[1, :, -8:] = expected[[0, 2], :, -8:].mean(0)
+    assert_close(made.model.calls[0].batch.condition, expected)
 
 
 @pytest.mark.parametrize("sampler", [{}, MAP])
-def test_missing_image_is_interpolated_between_the_restored_ones(sampler, source):
+def test_missing_image_is_interpolated_between_the_restored_ones(sampler):
     made = source(volume_of(VALUES, missing=(2, 3, 5)), images=True, sampler=sampler)
     values, deviation = estimate(made, gap=2)
     assert_close(values, between(SEEN[[1, 4]], [1 / 3]) + 0.1)
@@ -310,7 +324,7 @@ def test_single_slice_is_denoised_alone():
     assert fraction == 0 and model.calls[0].sampler == Sampler(steps=1, ensemble=8)
 
 
-def test_tile_is_cropped_to_its_support_and_weighted_by_its_window(source):
+def test_tile_is_cropped_to_its_support_and_weighted_by_its_window():
     made = source(sampler=MAP)
     ((box, values),) = TileRunner(made, 1).restore([made.read(Tile(1, 0, 1))])
     window = torch.from_numpy(made.grid.x.window(1))

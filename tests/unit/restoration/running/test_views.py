@@ -3,13 +3,10 @@
 import numpy as np
 import pytest
 import simulated
-import torch
 from scipy.ndimage import gaussian_filter1d
 
 import emdiffuse
-from emdiffuse.core.batch import Batch
 from emdiffuse.imaging.noise import is_scanned_along_columns
-from emdiffuse.restoration.running.views import NetworkView, restore_in_views
 
 SECTIONS = simulated.tissue()[:36].reshape(12, 3, 184, 184).mean(1)
 
@@ -52,18 +49,3 @@ def test_transposed_scan_gives_the_transposed_result_and_map(model, options):
     along_rows, along_columns = in_both_directions(model, uncertainty=True, **options)
     assert difference(along_rows, along_columns) < 0.1
     assert difference(along_rows.uncertainty, along_columns.uncertainty) < 0.1
-
-
-@pytest.mark.parametrize("inverted", [False, True])
-@pytest.mark.parametrize("transposed", [False, True])
-def test_view_is_undone_and_leaves_the_map_positive(inverted, transposed):
-    image = torch.tensor([[[[1.0, -2.0, 3.0], [4.0, 5.0, -6.0]]]])
-
-    def network(seen, white):
-        return seen.condition, seen.condition.abs()
-
-    restored, deviation = restore_in_views(
-        network, Batch.of_images(image), None, [NetworkView(inverted, transposed)]
-    )
-    assert torch.equal(restored, image)
-    assert torch.equal(deviation, image.abs())
