@@ -10,6 +10,7 @@ import h5py
 import mrcfile
 import numpy as np
 import pytest
+import tensorstore as ts
 import tifffile
 import zarr
 from PIL import Image
@@ -98,14 +99,21 @@ def of_precomputed(path):
     return np.asarray(volume[..., 0])[..., 0].T, "zyx", size, (volume.voxel_offset[::-1] + 0.5) * size
 
 
+def of_tensorstore(path):
+    store = ts.open({"driver": "neuroglancer_precomputed", "kvstore": path.as_uri() + "/"}).result()[..., 0].T
+    size = np.array([unit.multiplier for unit in store.dimension_units])
+    return store.read().result(), "".join(store.domain.labels), size, (np.array(store.origin) + 0.5) * size
+
+
 FORMATS = {
     "a.tif": (of_tiff, None), "a.ome.tif": (of_ome_tiff, None), "a.mrc": (of_mrc, None),
-    "a.h5": (of_hdf5, None), "a.ome.zarr": (of_zarr, None), "a.precomputed": (of_precomputed, None),
-    "old.ome.zarr": (of_zarr, VolumeFormat.ome_zarr_old),
+    "a.h5": (of_hdf5, None), "a.ome.zarr": (of_zarr, None), "a.precomputed": (of_tensorstore, None),
+    "old.ome.zarr": (of_zarr, VolumeFormat.ome_zarr_old), "cloud.precomputed": (of_precomputed, None),
 }  # fmt: skip
+SLOW_TO_IMPORT = pytest.param("cloud.precomputed", marks=pytest.mark.slow)
 
 
-@pytest.mark.parametrize("name", FORMATS)
+@pytest.mark.parametrize("name", [*list(FORMATS)[:-1], SLOW_TO_IMPORT])
 def test_output_opens_in_the_library_of_its_format(name, tmp_path):
     read, format = FORMATS[name]
     write(tmp_path / name, PICTURE, format)

@@ -90,17 +90,12 @@ def reference(backbone):
 @pytest.fixture
 def hub(tmp_path):
     """An empty cache of PyTorch, and no network loaded yet, as in a new process."""
-    previous = torch.hub.get_dir()
-    torch.hub.set_dir(tmp_path / "hub")
-    empty_caches()
-    yield tmp_path / "hub"
-    empty_caches()
-    torch.hub.set_dir(previous)
-
-
-def empty_caches():
     for function in vars(perceptual).values():
         getattr(function, "cache_clear", lambda: None)()
+    previous = torch.hub.get_dir()
+    torch.hub.set_dir(tmp_path / "hub")
+    yield tmp_path / "hub"
+    torch.hub.set_dir(previous)
 
 
 def distance(lpips, image, truth, low=0.0, data_range=255.0):

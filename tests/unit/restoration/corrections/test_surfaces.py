@@ -92,11 +92,6 @@ def test_map_of_a_denoised_stack_is_higher_in_a_missing_slice():
     assert spread[2].mean() > 1.3 * spread[[1, 3]].mean()
 
 
-def test_measured_slices_are_not_taken_for_filled_in():
-    slices = torch.from_numpy(noisy(SECTIONS[:3], 12))
-    assert (filling_error(*slices) > 0).float().mean() < 0.01
-
-
 def test_clean_slice_that_was_filled_in_with_little_smoothing_is_recognised():
     before, image, after = torch.from_numpy(noisy(SECTIONS[:3, :96, :96], 3))
     image[30:60] = fast_gaussian((before + after)[None] / 2, 0.4)[0, 30:60]

@@ -184,13 +184,17 @@ def test_network_that_restores_a_whole_gap_needs_more_memory_for_wide_ones():
     assert footprint.tile_bytes(wide, NATIVE) == footprint.tile_bytes(narrow, NATIVE)
 
 
-def test_memory_of_every_stage_covers_what_it_must_hold():
-    """Beyond the needs of a tiny volume, each stage holds at least its cache and a shard in float32."""
-    tiny, large = (footprint.memory_mb(grid_of(THIN, side, side), 1, NATIVE) for side in (16, 20_000))
-    held = (CACHE_BYTES + 4 * np.prod(SHARD_SHAPE)) / 1e6
+@pytest.mark.parametrize(("z", "side"), [(THIN, 20_000), (SliceGrid(2, Fraction(64)), 1024)])
+def test_memory_of_every_stage_covers_what_it_must_hold(z, side):
+    """Beyond the needs of a tiny volume, each stage holds its cache of the input, and shards in float32."""
+    grid = grid_of(z, side, side)
+    tiny, large = (footprint.memory_mb(each, 1, NATIVE) for each in (grid_of(THIN, 16, 16), grid))
+    cached, shard = min(CACHE_BYTES, 4 * z.slices * side**2), 4 * np.prod(SHARD_SHAPE)
+    tiles = 4 * footprint.max_held_voxels(grid)
+    held = {"restore": tiles + footprint.MAX_CONCURRENT_SHARDS * shard, "stitch": shard, "pyramid": shard}
     for stage, libraries in footprint.LIBRARY_MB.items():
         assert libraries < tiny[stage] < libraries + 500
-        assert held < large[stage] - tiny[stage] < 8000
+        assert (cached + held[stage]) / 1e6 < large[stage] - tiny[stage] < 8000
 
 
 @pytest.mark.parametrize("size", [(700, 500), (20_000, 700), (700, 20_000)])

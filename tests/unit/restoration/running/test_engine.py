@@ -56,7 +56,7 @@ def test_copies_fit_into_the_memory_of_gpu_and_host(monkeypatch):
         with simulated(A100._replace(memory=gpu_gb)):
             return Engine(lambda: RestorationModel.load(LINEAR, "cuda"), batch).copies_that_fit(PLAN)
 
-    assert max(copies(1, 99), copies(99, 2)) <= 1 < copies(99, 99)
+    assert max(copies(1, 99), copies(99, 2)) <= 1 and copies(99, 99) > 10
     assert 0 < copies(99, 999, batch=10**5) < copies(99, 999)
 
 

@@ -72,7 +72,7 @@ def test_voxels_and_progress_are_those_of_one_process(alone, tmp_path, caplog, l
     assert ("busy or unavailable" in caplog.text) != is_shared
 
 
-@pytest.mark.parametrize("finished_shards", exhaustive.marked([1, 0, 2], 3))
+@pytest.mark.parametrize("finished_shards", exhaustive.marked([0, 2, 1], 2))
 def test_job_writes_the_shards_that_a_helper_has_left(tmp_path, monkeypatch, finished_shards):
     values = np.random.default_rng(0).integers(40, 200, (9, 8, 12), np.uint8)
     volume = write_volume(tmp_path / "a.ome.zarr", values, (159, 10, 10))

@@ -47,12 +47,12 @@ def stored(tmp_path_factory):
     path = write_volume(tmp_path_factory.mktemp("in") / "a.ome.zarr", SLICES, (40, 10, 10), intensity=RANGE)
     linear = model_folder("linear")
     made = stage_provenance("restore", "a", {}, open_volume(path).made, model_provenance(str(linear)))
-    return {"input": path, "model": linear, "restored_by": made}
+    return {"input": path, "model": linear, "restored_by": made, "sampler": {"uncertainty": True}}
 
 
 @pytest.fixture
 def plan(stored, tmp_path):
-    return with_stores(plan_for(VOLUME, sampler={"uncertainty": True}, **stored), tmp_path)
+    return with_stores(plan_for(VOLUME, **stored), tmp_path)
 
 
 @pytest.fixture
@@ -147,7 +147,7 @@ def test_strip_keeps_the_exact_values_if_these_are_not_simply_rounded(dtype, tru
     assert box == part.box and values.equal(part.values)
 
 
-@pytest.mark.parametrize("order", [[1], [2, 4, 3, 1], [7, 1, 6, 2, 5, 3, 4]])
+@pytest.mark.parametrize("order", exhaustive.marked([[2, 4, 3, 1], [1], [7, 1, 6, 2, 5, 3, 4]], 2))
 def test_any_number_of_workers_compute_each_tile_once_and_write_the_result(order, plan, model):
     totals = [0]
     for number in order:
@@ -186,8 +186,7 @@ def test_worker_makes_up_for_the_lost_tiles_of_finished_ones(plan, model):
 def old_plan(stored, tmp_path):
     """A plan that an earlier version began in a tile store, with two blocks."""
     tiling = Tiling(tile=32, halo=4, blend=8, block=(2, 1, 2))
-    plan = plan_for(VOLUME, sampler={"uncertainty": True}, tiling=tiling, **stored)
-    plan = with_stores(plan, tmp_path, (9, 16, 32))
+    plan = with_stores(plan_for(VOLUME, tiling=tiling, **stored), tmp_path, (9, 16, 32))
     add_tile_store(plan)
     return plan
 
