@@ -2,7 +2,6 @@
 
 from fractions import Fraction
 from pathlib import Path
-from types import SimpleNamespace
 
 import numpy as np
 import torch
@@ -17,7 +16,6 @@ from emdiffuse.imaging.measures import CellMeasures
 from emdiffuse.restoration.output.assembly import TileValues
 from emdiffuse.restoration.planning.grids import output_intensity, slice_grid
 from emdiffuse.restoration.planning.plan import Plan
-from emdiffuse.restoration.running.engine import Engine
 from emdiffuse.stores.array import create_array
 from emdiffuse.stores.facts import RestoredMetadata
 from emdiffuse.stores.provenance import stage_provenance
@@ -104,32 +102,3 @@ def windowed(plan, intensities, tile):
     window = np.outer(plan.grid.y.window(tile.row), plan.grid.x.window(tile.column))
     quantities = [intensities[box] / 100 - 1.2, intensities[box] / 1000][: len(plan.quantities)]
     return TileValues(box, torch.from_numpy(np.float32(quantities * window)))
-
-
-class GivenEngine(Engine):
-    """An engine that cuts its tiles from a given result, in two evaluations each, and lists them."""
-
-    def __init__(self, intensities):
-        cpu = torch.device("cpu")
-        model = SimpleNamespace(
-            device=cpu, working_device=cpu, description=SimpleNamespace(calls=lambda _: 2)
-        )
-        super().__init__(lambda: model, batch=1)
-        self.intensities = intensities
-        self.computed = []
-
-    def compute(self, plan, volume, tiles, on_progress):
-        for tile in tiles:
-            on_progress(1)
-            on_progress(1)
-            self.computed.append(tile)
-            yield windowed(plan, self.intensities, tile)
-
-
-def record_calls(monkeypatch, owner, name, result=None):
-    """Replace a function, and return the list that receives the arguments of its calls."""
-    calls = []
-    monkeypatch.setattr(
-        owner, name, lambda *arguments, **keys: calls.append((*arguments, *keys.values())) or result
-    )
-    return calls
