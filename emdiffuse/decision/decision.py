@@ -105,8 +105,7 @@ def decide(
         steps.append(Enlarge(model))
 
     chain = StepChain(tuple(step for step in steps if step is not None))
-    sampler = _complete_sampler(request.sampler, chain)
-    decision = Decision(chain.steps, request, sampler, slice_distance=survey.slice_distance)
+    decision = Decision(chain.steps, request, _complete_sampler(request.sampler, chain), survey=survey)
     if request.sampler.uncertainty and request.sampler.samples == 1:
         for step_model in decision.models:
             read_description(step_model).require_variance()

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Annotated, Generic, Literal, TypeVar
 
 from emdiffuse.config import Restoration, Sampler
 from emdiffuse.config.settings import added_field
 from emdiffuse.config.shipped import ModelRef
 from emdiffuse.decision.request import Request, ascii_name
+from emdiffuse.stores.survey import InputSurvey
 
 RequestType = TypeVar("RequestType", bound=Request)
 ReturnedDetail = Literal["evenly", "at structures"]
@@ -178,14 +179,14 @@ class Decision(StepChain, Generic[RequestType]):
     * sampler: the request's sampler settings, completed for these steps.
     * lines: a numbered line of text for each step.
     * unused: each option that has no effect, with the reason.
-    * slice_distance: the distance in pixels between the slices of the stack for which they were chosen.
+    * survey: that of the input; None if the steps were given, and not decided here.
     """
 
     request: RequestType
     sampler: Sampler
     lines: tuple[str, ...] = ()
     unused: tuple[tuple[str, str], ...] = ()
-    slice_distance: float | None = None
+    survey: InputSurvey | None = field(default=None, compare=False)
 
     def restoration(self, dataset: str) -> Restoration:
         """Return the names and settings that the provenance of the result records."""

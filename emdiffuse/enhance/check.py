@@ -59,6 +59,7 @@ from emdiffuse.evaluation.checks.stack_denoising import compare_denoisers
 from emdiffuse.models.description import read_description
 from emdiffuse.models.importing import shipped_version
 from emdiffuse.models.inference import RestorationModel
+from emdiffuse.registration.stacks.alignment_check import slice_distance
 from emdiffuse.restoration.planning.grids import slice_grid
 from emdiffuse.restoration.planning.probes import MIN_WINDOW_SIDE, ProbeWindow, spread_windows
 from emdiffuse.restoration.running.conditions import neighbourhood
@@ -162,7 +163,7 @@ def _decision_variant(
     """Return a decision for the same data, but with other models or sampler settings."""
     denoising = decision.denoising if denoiser else None
     chain = explicit_chain(model, denoiser, sampler, InputSurvey(), denoising)
-    return Decision(chain.steps, decision.request, sampler, slice_distance=decision.slice_distance)
+    return Decision(chain.steps, decision.request, sampler, survey=decision.survey)
 
 
 def check_interpolation(volume: Volume, decision: EnhancementDecision, name: str) -> NoiseCheck:
@@ -233,12 +234,17 @@ def check_noise(
 def _with_shipped_denoiser(volume: Volume, decision: EnhancementDecision) -> EnhancementDecision:
     """Return the steps with which the user would denoise the same data without training."""
     sampler = _with_shipped_model(decision, "emdiffuse-n").sampler
-    survey = InputSurvey()
-    if len(_usable_slices(volume)) > 1:
-        survey = InputSurvey(stack=True, has_spacing=False, estimated_factor=decision.slice_distance)
+    survey = decision.survey or _survey_of_store(volume)
     neighbours = survey.stack and not denoises_alone(SHIPPED_DENOISER, survey.slice_distance)
     sampler = sampler.but(neighbours=neighbours)
     return Decision(explicit_chain(SHIPPED_DENOISER, None, sampler, survey).steps, decision.request, sampler)
+
+
+def _survey_of_store(volume: Volume) -> InputSurvey:
+    """Return whether a dataset of a project is a stack, and how far apart its slices are."""
+    if len(_usable_slices(volume)) < 2:
+        return InputSurvey()
+    return InputSurvey(stack=True, has_spacing=False, estimated_factor=slice_distance(volume))
 
 
 def measure_noise(

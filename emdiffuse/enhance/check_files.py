@@ -35,7 +35,6 @@ from emdiffuse.evaluation.verdict import verdict_against_shipped
 from emdiffuse.models.description import model_provenance
 from emdiffuse.readers import READABLE
 from emdiffuse.readers.tissue import with_tissue_mask
-from emdiffuse.registration.stacks.alignment_check import slice_distance
 from emdiffuse.restoration.planning.planner import chain_from_settings
 from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.runtime.files.atomic import write_json
@@ -216,7 +215,7 @@ def check_dataset(
     # Run the check with the steps of the restoration.
     chain = chain_from_settings(volume, model, restoration, denoiser)
     request = Enhancement(chain.model, device=device, tiling=restoration.tiling)
-    decision = Decision(chain.steps, request, restoration.sampler, slice_distance=slice_distance(volume))
+    decision = Decision(chain.steps, request, restoration.sampler)
     try:
         result = check_volume(volume, decision, restoration.dataset)
     except DataError as error:

@@ -6,6 +6,7 @@ import shutil
 import numpy as np
 import pytest
 import simulated
+import tifffile
 
 import emdiffuse
 from emdiffuse.config.shipped import model_folder
@@ -81,14 +82,19 @@ def test_own_gap_filler_is_compared_with_the_shipped_one_on_the_same_slices(smal
     assert own.gain < shipped.gain
 
 
-@pytest.mark.parametrize(("spacing", "size", "is_close"), [(1, (10, 10, 10), True), (12, None, False)])
-def test_renamed_copy_of_the_denoiser_ties_with_the_shipped_one(spacing, size, is_close, tmp_path):
+@pytest.mark.parametrize(
+    ("spacing", "axes", "size", "has_neighbours"),
+    [(1, "ZYX", (10, 10, 10), True), (12, "ZYX", None, False), (0, "TYX", None, False)],
+    ids=["cubic voxels", "distant slices without a size", "time series"],
+)
+def test_renamed_copy_of_the_denoiser_ties_with_the_original(spacing, axes, size, has_neighbours, tmp_path):
     own = shutil.copytree(model_folder("emdiffuse-n"), tmp_path / "own")
     description = json.loads((own / "model.json").read_text())
     (own / "model.json").write_text(json.dumps(description | {"name": "own"}))
     stack = simulated.with_noise(simulated.tissue()[[20, 20 + spacing], :56, :56], 10)
-    result = emdiffuse.check(stack, denoiser=own, voxel_size=size)
-    assert result.neighbours == result.shipped.neighbours == is_close
+    tifffile.imwrite(tmp_path / "a.tif", stack, imagej=True, metadata={"axes": axes})
+    result = emdiffuse.check(tmp_path / "a.tif", denoiser=own, voxel_size=size)
+    assert result.neighbours == result.shipped.neighbours == has_neighbours
     assert result.over_shipped.mean == pytest.approx(0, abs=0.01)
 
 
