@@ -36,6 +36,7 @@ from emdiffuse.core.networks.native import NativeNetwork
 from emdiffuse.models.description import ModelDescription
 from emdiffuse.models.networks.weights import save_model
 from emdiffuse.patches.cut import cut_patches
+from emdiffuse.readers import reasons
 
 os.environ[BLANK] = "1"
 render_only_if_wanted()
@@ -56,8 +57,8 @@ def pytest_configure(config: pytest.Config) -> None:
 def pytest_unconfigure(config: pytest.Config) -> None:
     """If tests were skipped for lack of a system program or of real data, end with a line on the remedy."""
     if reporter := config.pluginmanager.get_plugin("terminalreporter"):
-        reasons = " ".join(str(report.longrepr) for report in reporter.stats.get("skipped", ()))
-        if missing := [need for need in programs.REMEDIES if f"{need} is missing" in reasons]:
+        skips = " ".join(str(report.longrepr) for report in reporter.stats.get("skipped", ()))
+        if missing := [need for need in programs.REMEDIES if f"{need} is missing" in skips]:
             reporter.write_line(programs.advice(missing))
 
 
@@ -143,9 +144,13 @@ def tmp_path(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture(autouse=True)
 def _quiet_logger(request: pytest.FixtureRequest) -> None:
-    """Undo the level that an earlier command has set, so that a quick test sees only what it asks for."""
+    """Undo the logging that an earlier command has set up, so that a quick test sees only its own."""
+    reasons._already_logged.clear()  # or a warning about "a.tif" would reach only the first test
     if not request.node.get_closest_marker("slow"):
-        logging.getLogger("emdiffuse").setLevel(logging.NOTSET)
+        logger = logging.getLogger("emdiffuse")
+        logger.setLevel(logging.NOTSET)
+        logger.handlers.clear()
+        logger.propagate = True
 
 
 @pytest.fixture(scope="session")

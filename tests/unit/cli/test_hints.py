@@ -127,8 +127,7 @@ def save_slices(slices):
 @pytest.mark.parametrize(
     "command", marked(["enhance block a.tif --model linear", "init run --yes --raw block"], 2)
 )
-def test_file_that_is_left_out_is_named(command, specimen, monkeypatch):
-    monkeypatch.setattr("emdiffuse.readers.reasons._already_logged", set())
+def test_file_that_is_left_out_is_named(command, specimen):
     save_slices(specimen[:5, :32, :32])
     said = run(f"{command} --voxel-size 20,10,10 --crop z=1:5 --without 2")
     assert "leaves out slice 2 (counted from 0: slice_0004.tif)" in said
