@@ -15,8 +15,6 @@ import emdiffuse
 from emdiffuse.project.creation.initialise import InitOptions, initialise
 from emdiffuse.project.creation.proposal import GivenModel
 
-SIZE = {"z": 60, "y": 10, "x": 10}
-
 
 def cropped(project):
     project.config["datasets"]["test"]["crop"] = {"z": [0, 25]}

@@ -391,7 +391,7 @@ def convert_counting(project: Project) -> tuple[int, int, int]:
     """Convert a project; return the numbers of stretches compared, slabs measured, and shards not shared."""
     earlier = {path.stat().st_ino for path in project.acquired.glob("0/c/*/*/*")}
     with (
-        mock.patch.object(screening, "_compare_previews", wraps=screening._compare_previews) as compare,
+        mock.patch.object(screening, "search_thumbnails", wraps=screening.search_thumbnails) as compare,
         mock.patch.object(streaming, "measure_intensities", wraps=streaming.measure_intensities) as measure,
     ):
         project.acquire()

@@ -18,4 +18,4 @@ def test_neighbours_help_only_if_they_show_the_same_tissue():
     assert gains["volume"] > gains["gaussian_3d"] > gains["gaussian_2d"] and gains["volume"] > 0.5
     assert -3 < gains["gaussian_2d"] < 0
     unrelated = compare_denoisers([stack([30, 0, 60, 15, 45])], model)
-    assert unrelated is None or -0.5 < unrelated["volume"] < 0.1
+    assert -0.5 < unrelated["volume"] < 0.1

@@ -93,6 +93,18 @@ def test_edit_is_noticed_although_the_checksum_was_cached(difference):
     assert Manifest(OUT).first_changed_file() == file
 
 
+def test_unchanged_file_is_read_only_once():
+    make_folder({"a.bin": CONTENT})
+    write_checksums(OUT)
+
+    # A change that keeps the size and the time would be noticed only by reading the file again.
+    file = OUT / "a.bin"
+    before = file.stat()
+    file.write_bytes(bytes(len(CONTENT)))
+    os.utime(file, ns=(before.st_atime_ns, before.st_mtime_ns))
+    assert Manifest(OUT).first_changed_file() is None
+
+
 def test_progress_is_shown_only_for_many_parts(monkeypatch):
     make_folder({"a.bin": CONTENT, "b.bin": CONTENT})
     for limit, expected in ((2, set()), (1, {"checksum of out"})):
