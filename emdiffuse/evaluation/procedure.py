@@ -201,11 +201,7 @@ class RestorationProcedure:
     def _correction_sentences(self) -> Iterator[str]:
         """Describe how the input was combined, corrected and aligned."""
         source = self.source
-
-        # The options with which the raw files were read are in the provenance of the input.
-        chain = [step for _, step in source.made.chain()] if source.made else []
-        reading = next((step.settings["reading"] for step in chain if "reading" in step.settings), {})
-        assert isinstance(reading, dict)
+        reading = source.made.reading() if source.made else {}
         if reading.get("frames"):
             yield "Repeated scans of the field were first aligned and averaged."
         if reading.get("channel") == "all":

@@ -97,6 +97,11 @@ class Provenance(Record):
         for provenance in self.inputs:
             yield from provenance.chain(depth + 1)
 
+    def reading(self) -> dict[str, JsonValue]:
+        """Return the options with which the raw files were read; empty if they are not recorded."""
+        readings = (step.settings.get("reading") for _, step in self.chain())
+        return next((reading for reading in readings if isinstance(reading, dict)), {})
+
     def describe(self) -> str:
         """Return the chain as text: one line per stage, indented by depth, inputs below."""
         return "\n".join(

@@ -67,6 +67,8 @@ class CachedVolume(SourceView):
     def __init__(self, volume: Volume) -> None:
         volume.array.require_whole()  # the reader would advise filling a lost shard instead of repairing it
         self.wrap(open_source(volume.path))
+        if made := volume.facts.made:
+            self.masked = made.reading().get("nan") == "mask"
         self.odd_slices = "keep"  # acquisition has screened them
         self.missing = volume.facts.missing
         self.findings = volume.facts.findings or ()

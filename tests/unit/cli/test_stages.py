@@ -89,6 +89,19 @@ def test_stages_of_a_project_give_the_voxels_of_enhance(specimen, volume):
     np.testing.assert_array_equal(emdiffuse.open(run_stages(Path("run"))), tifffile.imread("b.tif"))
 
 
+def test_masked_voxels_stay_masked_in_a_project_whose_slices_are_aligned(specimen, volume):
+    slices = specimen[:4, :96, :96].astype(np.float32)
+    slices[2] = np.roll(slices[2], 7, axis=1)
+    slices[:, :8] = np.nan
+    tifffile.imwrite("a.tif", slices, photometric="minisblack")
+    options = ["--instrument", "serial-sections", "--voxel-size", "20,10,10", "--nan", "mask"]
+    run("init", "run", "--yes", "--raw", "a.tif", *options)
+    run("enhance", "a.tif", "b.tif", *options)
+    restored = np.asarray(emdiffuse.open(run_stages(Path("run")), nan="mask"))
+    assert np.isnan(restored[:, :7]).all() and np.isfinite(restored[:, 16:80, 16:80]).all()
+    np.testing.assert_array_equal(restored, tifffile.imread("b.tif"))
+
+
 def test_slices_that_count_as_images_are_aligned_as_by_enhance(specimen, volume):
     slices = specimen[:4, :96, :96].copy()
     slices[2] = np.roll(slices[2], 7, axis=1)
