@@ -288,10 +288,7 @@ def zoo(monkeypatch):
 
 
 @pytest.mark.filterwarnings("ignore:.*torch.jit.load")
-@pytest.mark.parametrize(
-    ("model", "factor", "scale"),
-    [("gaps", 3, 1), pytest.param("enlarger", None, 2, marks=pytest.mark.exhaustive)],
-)
+@pytest.mark.parametrize(("model", "factor", "scale"), [("gaps", 3, 1), ("enlarger", None, 2)])
 def test_package_describes_its_graph_and_its_test_images(models, zoo, tmp_path, model, factor, scale):
     sharing.export_bioimageio(models / model, tmp_path / "out.zip", factor, license_id="CC0-1.0")
     (package,) = zoo

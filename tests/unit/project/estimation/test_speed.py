@@ -20,18 +20,23 @@ def _short_trials(monkeypatch):
     monkeypatch.setattr(speed, "MIN_TRIAL_SECONDS", 0)
 
 
-def speed_of(**keys):
-    return SpeedTrials("cpu").restoration(estimate(restoring(tiling={"fit": True}, **keys)).restorations[0])
+@pytest.fixture
+def speed_of():
+    """Time restorations as one estimate does, which remembers its trials."""
+    trials = SpeedTrials("cpu")
+    return lambda **keys: trials.restoration(
+        estimate(restoring(tiling={"fit": True}, **keys)).restorations[0]
+    )
 
 
-def test_short_trial_stands_for_all_evaluations_and_leaves_the_threads_as_they_were():
+def test_short_trial_stands_for_all_evaluations_and_leaves_the_threads_as_they_were(speed_of):
     threads = torch.get_num_threads()
     plain, sampled = speed_of(), speed_of(sampler={"steps": 5, "samples": 4})
     assert sampled.modelled == pytest.approx((1 + 5 * 4) * plain.modelled, rel=0.3)
     assert plain.seconds > 0 and torch.get_num_threads() == threads
 
 
-def test_denoiser_and_its_reverse_process_add_their_own_time():
+def test_denoiser_and_its_reverse_process_add_their_own_time(speed_of):
     denoising = speed_of(model=DENOISER).modelled
     assert speed_of(denoiser="n").modelled == pytest.approx(speed_of().modelled + denoising, rel=0.05)
     assert speed_of(model=DENOISER, sampler={"sharpen": 1}).modelled > 2 * denoising

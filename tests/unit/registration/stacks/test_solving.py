@@ -183,6 +183,12 @@ def test_drift_is_removed_on_request(drift, slope):
     np.testing.assert_allclose(solution.steps[1:], [(0.6 - slope, 0)] * 7, atol=0.06)
 
 
+def test_drift_is_reported_although_it_begins_late_in_a_long_stack():
+    truth = [Placed((0.6 * max(z - 64, 0), 0)) for z in range(128)]
+    solution = solved(linked((160, 200), truth, scatter=0.1), method="shift", drift="remove")
+    assert solution.removed_drift == pytest.approx(0.6, abs=0.06)
+
+
 def test_windows_are_blended_into_one_stack_by_any_worker(tmp_path):
     truth = [Placed((7, -4) if z >= 40 else (0, 0)) for z in range(68)]
     truth[5], truth[50], truth[66] = Placed((3, 9)), Placed((20, 0), angle=5), Placed((-5, -4))
