@@ -56,6 +56,7 @@ from emdiffuse.evaluation.checks.second_scan import Image, compare_scans, median
 from emdiffuse.evaluation.checks.section import RestoredSection, worst_section
 from emdiffuse.evaluation.checks.spectra import measure_invention, random_field
 from emdiffuse.evaluation.checks.stack_denoising import compare_denoisers
+from emdiffuse.imaging.fill import with_mean_for_nan
 from emdiffuse.models.description import read_description
 from emdiffuse.models.importing import shipped_version
 from emdiffuse.models.inference import RestorationModel
@@ -380,10 +381,7 @@ def _restore(stack: list[Image], z: int, decision: EnhancementDecision, volume: 
 
 def _read(window: ProbeWindow, volume: Volume) -> Image:
     """Return the pixels of a window, with the mean in place of NaN."""
-    image = window.read(volume).astype(float)
-    finite_count = max(np.isfinite(image).sum(), 1)
-    mean = float(np.nan_to_num(image).sum() / finite_count)
-    return np.nan_to_num(image, nan=mean)
+    return with_mean_for_nan(window.read(volume).astype(float))
 
 
 def _denoiser_gains(

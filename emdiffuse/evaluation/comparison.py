@@ -160,7 +160,9 @@ def read_finite(volume: Volume, box: Box) -> NDArray[Any]:
     """Read a box; refuse voxels that are not finite."""
     values = volume.array[box]
     if not np.isfinite(values).all():
-        raise DataError(f"{volume.path}: some voxels are not finite numbers; it cannot be evaluated")
+        raise DataError(
+            f"{volume.path}: some voxels are not finite numbers and cannot be evaluated; `crop` them away"
+        )
     return values
 
 

@@ -45,6 +45,14 @@ def fill_mask(plane: NDArray[Any]) -> NDArray[np.bool_]:
     return mask
 
 
+def with_mean_for_nan(values: NDArray[Any]) -> NDArray[Any]:
+    """Return an array in which the mean of the other values takes the place of NaN."""
+    masked = np.isnan(values)
+    if not masked.any():
+        return values
+    return np.nan_to_num(values, nan=0 if masked.all() else values[~masked].mean())
+
+
 def crop_padding(image: NDArray[Any]) -> NDArray[Any]:
     """Return an image without the rows and columns that are mostly fill."""
     filled = fill_mask(image)

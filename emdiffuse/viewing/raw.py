@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import glob
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 
@@ -22,6 +22,7 @@ from emdiffuse.readers.base import Source
 from emdiffuse.readers.measured import measured_values
 from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.runtime.files.manifest import Manifest
+from emdiffuse.stores.placement import GridStep
 from emdiffuse.stores.volume import Volume, open_volume
 from emdiffuse.writers.stamps import make_stamp
 
@@ -45,7 +46,7 @@ def raw_in_store(store: Volume) -> Source:
     """Return the slices of a store, without those that it has filled in."""
     source = open_stack(store.path, Reading())
     source.missing = store.facts.missing
-    return measured_values(source)
+    return _as_shown(source)
 
 
 def raw_on_grid(result: Path) -> Source | None:
@@ -56,8 +57,14 @@ def raw_on_grid(result: Path) -> Source | None:
             placement = open_stack(result, Reading()).placement.for_copy()
             raw = open_stack(path, _recorded_reading(result), repair=True, canvas=True)
             if raw.shape == placement.raw.shape:
-                return measured_values(raw, placement.steps)
+                return _as_shown(raw, placement.steps)
     return None
+
+
+def _as_shown(raw: Source, steps: Sequence[GridStep] = ()) -> Source:
+    """Return the `measured_values` of raw data, with any NaN, which their restoration must have masked."""
+    raw.masked = True
+    return measured_values(raw, steps)
 
 
 def _recorded_reading(store: Path) -> Reading:

@@ -295,7 +295,9 @@ def _open_level(group: Path, image: StoredImage, number: int) -> Voxels:
         array = zarr.open_array(path, mode="r")
         if array.dtype.name not in DTYPES:
             return array
-    return open_source(group, reading=Reading(level=number)).voxels
+    # A store that emdiffuse wrote has NaN only where its input was masked.
+    reading = Reading(level=number, nan="mask" if "emdiffuse" in image.facts else "refuse")
+    return open_source(group, reading=reading).voxels
 
 
 def resample_image(image: OutputImage, voxel_size: Sequence[float | None], source: Path | str) -> OutputImage:

@@ -29,6 +29,7 @@ from emdiffuse.evaluation.checks.section import RestoredSection
 from emdiffuse.evaluation.methods import available_baselines
 from emdiffuse.evaluation.metrics.left_out import ERROR_BLOCK_SIDE, error_block_means, leave_out_grids
 from emdiffuse.evaluation.metrics.structures import membrane_overlap
+from emdiffuse.imaging.fill import with_mean_for_nan
 from emdiffuse.imaging.noise import haar_noise
 from emdiffuse.imaging.tuning import best_sigmas
 from emdiffuse.imaging.warping import gaussian_blur
@@ -97,7 +98,7 @@ def compare_with_interpolation(volume: Volume, restore: StackRestorer, window: P
         _consecutive_slices(range(window.z + sign, window.z + 2 * KEPT_PER_SIDE * sign, 2 * sign), volume)
         for sign in (-1, 1)
     )
-    kept = np.stack([window._replace(z=z).read(volume) for z in sorted(earlier + later)])
+    kept = with_mean_for_nan(np.stack([window._replace(z=z).read(volume) for z in sorted(earlier + later)]))
     grid, full_grid = leave_out_grids(slice_grid(volume), len(kept))
 
     # Fill the gap, and average each estimate over the thickness of the left-out slice.
@@ -112,7 +113,7 @@ def compare_with_interpolation(volume: Volume, restore: StackRestorer, window: P
 
     # Tune the smoothing of the interpolations against the slice; on noisy stacks it gains about 1 dB.
     inner = _compared_range(window.y, volume.valid[0]), _compared_range(window.x, volume.valid[1])
-    measured = window.read(volume)[inner].astype(np.float32)
+    measured = with_mean_for_nan(window.read(volume))[inner].astype(np.float32)
 
     def error(kind: str, sigma: float) -> float:
         return float(np.mean((_optional_blur(images[kind], sigma)[inner] - measured) ** 2))
@@ -176,7 +177,7 @@ def read_surrounding_slices(
     first, last = (
         _consecutive_slices(range(z, z + sign * (radius + 1), sign), volume)[-1] for sign in (-1, 1)
     )
-    slices = volume.array[(slice(first, last + 1), y, x)]
+    slices = with_mean_for_nan(volume.array[(slice(first, last + 1), y, x)])
     volume_grid = slice_grid(volume)
     return slices, SliceGrid(len(slices), volume_grid.factor, thickness=volume_grid.thickness), z - first
 

@@ -97,7 +97,8 @@ def test_masked_voxels_stay_masked_in_a_project_whose_slices_are_aligned(specime
     options = ["--instrument", "serial-sections", "--voxel-size", "20,10,10", "--nan", "mask"]
     run("init", "run", "--yes", "--raw", "a.tif", *options)
     run("enhance", "a.tif", "b.tif", *options)
-    restored = np.asarray(emdiffuse.open(run_stages(Path("run")), nan="mask"))
+    run("export-result", run_stages(Path("run")), "c.tif", "--format", "tiff", "--done", "exported")
+    restored = tifffile.imread("c.tif")
     assert np.isnan(restored[:, :7]).all() and np.isfinite(restored[:, 16:80, 16:80]).all()
     np.testing.assert_array_equal(restored, tifffile.imread("b.tif"))
 

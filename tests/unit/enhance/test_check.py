@@ -35,6 +35,14 @@ def test_only_slices_between_two_measured_ones_are_left_out(is_large, monkeypatc
     assert caplog.text.count("Name your instrument") == 1
 
 
+def test_a_few_masked_pixels_hardly_change_the_errors():
+    masked = STACK.astype(np.float32)
+    masked[:, 20, 30] = np.nan
+    results = (emdiffuse.check(stack, "linear", factor=3, nan="mask") for stack in (STACK, masked))
+    expected, found = ([region.errors["restored"].mean() for region in each.compared] for each in results)
+    assert found == pytest.approx(expected, rel=0.05)
+
+
 def test_denoiser_is_tested_against_a_second_scan_and_knows_no_pixel_size():
     result = emdiffuse.check(noisy(1), "emdiffuse-n", second_scan=noisy(2))
     assert isinstance(result, NoiseCheck) and result.second_scans

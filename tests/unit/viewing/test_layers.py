@@ -49,11 +49,13 @@ def shown(layer):
 @pytest.mark.parametrize("name", ["result.ome.zarr", "result.tif"])
 def test_result_is_shown_with_its_raw_file_for_as_long_as_that_exists(name, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    tifffile.imwrite("a.tif", VOXELS, photometric="minisblack")
-    emdiffuse.restore("a.tif", "linear", voxel_size=(30, 10, 10)).save(name)
+    slices = VOXELS.astype(np.float32)
+    slices[:, 0] = np.nan
+    tifffile.imwrite("a.tif", slices, photometric="minisblack")
+    emdiffuse.restore("a.tif", "linear", voxel_size=(30, 10, 10), nan="mask").save(name)
     restored, raw, *_ = layers.layers_with_raw(name)
     assert (raw["name"], raw["visible"], raw["scale"]) == ("raw", False, restored["scale"])
-    np.testing.assert_array_equal(shown(raw)[::3], VOXELS)
+    np.testing.assert_array_equal(shown(raw)[::3], slices)
 
     Path("a.tif").unlink()
     assert "raw" not in [layer["name"] for layer in layers.layers_with_raw(name)]
@@ -61,12 +63,16 @@ def test_result_is_shown_with_its_raw_file_for_as_long_as_that_exists(name, tmp_
 
 def test_result_of_a_project_is_shown_with_its_store_once_the_raw_files_are_gone(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    direct_project.save(0, 2, 4)
-    direct_project.run()
+    slices = np.array([direct_project.scan(z) for z in (0, 2, 4)], np.float32)
+    slices[:, :4] = np.nan
+    Path("stack").mkdir()
+    for z, image in enumerate(slices):
+        tifffile.imwrite(direct_project.file_of(z), image)
+    direct_project.run(nan="mask")
     shutil.rmtree("stack")
     _, raw, *_ = layers.layers_with_raw(direct_project.RESTORED)
     assert raw["scale"] == (20, 10, 10)
-    np.testing.assert_array_equal(shown(raw), [direct_project.scan(z) for z in (0, 2, 4)])
+    np.testing.assert_array_equal(shown(raw), slices)
 
 
 def test_volume_without_a_voxel_size_is_measured_in_pixels():
