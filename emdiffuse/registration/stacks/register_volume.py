@@ -124,6 +124,10 @@ def write_shards(array: Array, stack: AlignedSource, digests: Sequence[str], jou
     journal.map("shards", write, len(shards), label, "shard", threads=thread_count(4), is_intact=is_intact)
 
 
+def _holds_nan(array: Array) -> bool:
+    return array.dtype.kind == "f" and any(np.isnan(array[box]).any() for box in array.boxes())
+
+
 class AlignmentJob:
     """The resumable alignment of an acquired volume; the array at `path` exists only if slices move.
 
@@ -253,6 +257,8 @@ class AlignmentJob:
         if slices_move:
             if array.attributes.get("hash") not in (self.provenance.hash, None):  # earlier versions had none
                 raise ReplacedError(self.path)
+            # Margins of NaN would keep a volume that has no other NaN from being evaluated.
+            stack.masked = stack.masked and _holds_nan(self.volume.array)
             write_shards(array, stack, digests, journal)
             slice_statistics, digests = measure_slices(
                 array, self.volume.valid, label, journal, thread_count(4)
