@@ -91,8 +91,8 @@ class MutationRun:
             content = file.read_bytes() + "".join(item.nodeid for item in group).encode()
             paths[file] = self.folder / f"{hashlib.sha256(content).hexdigest()[:16]}.json"
         missing = {path: by_file[file] for file, path in paths.items() if not path.exists()}
-        if missing:
-            in_fork(lambda: self.record(missing))
+        if missing and in_fork(lambda: self.record(missing)):
+            pytest.exit("The tests stopped without a mutant; see whether `make test` passes.", returncode=1)
         by_path = {file: json.loads(path.read_text()) for file, path in paths.items()}
         everywhere = {name: record for records in by_path.values() for name, record in records.items()}
         tests = []
@@ -200,6 +200,7 @@ def main():
         "--seconds", type=float, default=60, help="the CPU time after which a mutant is given up"
     )
     options = parser.parse_args()
+    os.environ["OMP_NUM_THREADS"] = "1"  # a fork would wait for ever for the threads of PyTorch
     mutants = [mutant for path in options.sources or PACKAGE for mutant in mutants_of(path)]
     if options.lines:
         mutants = [mutant for mutant in mutants if mutant.original.lineno in options.lines]
