@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Sequence
-from functools import partial
 from pathlib import Path
 from typing import Annotated
 
@@ -22,7 +21,6 @@ from scipy.ndimage import convolve1d, gaussian_filter
 
 import emdiffuse
 from benchmarks.support.tables import Table
-from emdiffuse.enhance.check import REFERENCE_DENOISER
 from emdiffuse.evaluation.checks.denoising import NoiseCheck
 from emdiffuse.evaluation.checks.removed import Denoiser, measure_removal
 from emdiffuse.evaluation.checks.second_scan import Image, fine_structure
@@ -32,9 +30,9 @@ SIDE = 256
 SIGMAS = (0.5, 1.0, 1.5, 2.0, 3.0)
 
 
-def emdiffuse_n(image: Image, model: str = "emdiffuse-n") -> Image:
+def emdiffuse_n(image: Image) -> Image:
     """Denoise an image by the shipped model."""
-    return np.asarray(emdiffuse.restore(image.astype(np.float32), model), np.float64)
+    return np.asarray(emdiffuse.restore(image.astype(np.float32), "emdiffuse-n"), np.float64)
 
 
 def gaussian(sigma: float) -> Denoiser:
@@ -54,10 +52,7 @@ def row(
 ) -> None:
     """Print the estimate for one method beside the truth."""
     whole = ProbeWindow(0, slice(0, SIDE), slice(0, SIDE))
-    removals = tuple(
-        measure_removal(whole, scan, denoise, partial(emdiffuse_n, model=REFERENCE_DENOISER))
-        for scan in scans
-    )
+    removals = tuple(measure_removal(whole, scan, denoise, emdiffuse_n) for scan in scans)
     parts = zip(scans, removals, truths, strict=True)
     true = np.mean([removed_from(scan, removal.restored, truth) for scan, removal, truth in parts])
     outcome = NoiseCheck(name, method, removals)

@@ -13,6 +13,7 @@ from __future__ import annotations
 from typing import Annotated, Any, Literal
 
 from pydantic import AfterValidator, Field, field_validator, model_validator
+from pydantic.json_schema import SkipJsonSchema
 
 from emdiffuse.config.augmentation import Augmentation
 from emdiffuse.config.datasets import Factor, Thickness, range_bounds
@@ -72,14 +73,10 @@ class Patches(Section):
     restored_planes: bool = added_field(
         False,
         description="For vemdiffuse-a: cut the lateral planes from blocks that the pretrained model has "
-        "restored, instead of interpolating them, and learn only what the slices measured.",
+        "restored, instead of interpolating them, and learn only what the slices measured. One block is "
+        "restored for every 750 patches of `limit`.",
     )
-    restorer: str | None = added_field(
-        None,
-        pattern=r"^vemdiffuse@\d+$",
-        description="For `restored_planes`: the version of the pretrained model that restores the blocks, of "
-        "which there is then one for every 750 patches of `limit`. By default, version 4 restores eight.",
-    )
+    restorer: SkipJsonSchema[str | None] = added_field(None)  # ignored, but stored hashes include it
     measured_planes: bool | None = added_field(
         None,
         description="For vemdiffuse-a with the published U-Net: take the lateral planes with one row for "
@@ -467,8 +464,6 @@ class Model(Section):
             raise ValueError("`patches.restored_planes` is for vemdiffuse-a without `left_out_slices`")
         if patches.measured_planes and self.task != "vemdiffuse-a":
             raise ValueError("`patches.measured_planes` is for vemdiffuse-a; remove it")
-        if patches.restorer and not patches.restored_planes:
-            raise ValueError("`patches.restorer` is for `restored_planes`; remove it")
         if patches.sections and self.task != "vemdiffuse-i":
             raise ValueError("`patches.sections` is for vemdiffuse-i; remove it")
         if patches.context and self.task != "emdiffuse-n":

@@ -88,8 +88,6 @@ MAX_SCAN_DISPLACEMENT = 0.75
 """Largest displacement of a second scan, in pixels."""
 WINDOW_SIDE = 256
 """Height and width of a region, in pixels: one tile."""
-REFERENCE_DENOISER = "emdiffuse-n@3"
-"""The denoiser that separates noise from tissue in images; it is pinned, so that results stay comparable."""
 MAX_SCREENED_VOXELS = 2**28
 """Number of voxels up to which all slices are examined before the test."""
 Result = TypeVar("Result")
@@ -326,9 +324,7 @@ def _measure(
     volume = texture.volume
     image = _read(window, volume)
     denoise = partial(_denoise, texture, decision, window)
-    removal = measure_removal(
-        window, image, denoise, partial(_denoise_with_reference, REFERENCE_DENOISER, decision, volume)
-    )
+    removal = measure_removal(window, image, denoise, partial(_denoise_with_reference, decision, volume))
     if second is None:
         return removal
     second_image = _read(window, second)
@@ -336,9 +332,9 @@ def _measure(
     return replace(removal, second=compare_scans(image, second_image, restored))
 
 
-def _denoise_with_reference(model: str, decision: EnhancementDecision, volume: Volume, image: Image) -> Image:
-    """Denoise an image of a volume by a shipped model, on the device of a decision."""
-    reference = decide(Enhancement(model_ref(model), device=decision.request.device), InputSurvey())
+def _denoise_with_reference(decision: EnhancementDecision, volume: Volume, image: Image) -> Image:
+    """Separate the noise of an image from its tissue by the shipped denoiser, on the device of a decision."""
+    reference = decide(Enhancement(SHIPPED_DENOISER, device=decision.request.device), InputSurvey())
     return _restore([image], 0, reference, volume)
 
 
@@ -423,7 +419,7 @@ def measure_binned_copy(volume: Volume, decision: EnhancementDecision, name: str
             f"{name}: the test needs images of at least {MIN_WINDOW_SIDE} pixels a side; give larger ones"
         )
     scale = read_description(decision.model).scale
-    reference = partial(_denoise_with_reference, REFERENCE_DENOISER, decision, volume)
+    reference = partial(_denoise_with_reference, decision, volume)
 
     def enlarge(image: Image) -> Image:
         return _restore([image], 0, decision, volume)

@@ -6,7 +6,7 @@ y or x, and is later applied along z.
 * A *lateral plane* is a side view of the volume, (z, x) or (z, y), so its vertical axis is z.
 * A *gap* is one training example: a short stack of lateral planes, of which the network sees a few and
   predicts those in between.
-* A *block* is a box of the volume that a pretrained model, the *restorer*, has made isotropic.
+* A *block* is a box of the volume that the pretrained model, the *restorer*, has made isotropic.
 
 Lateral planes that are merely interpolated along z are blurred and noisy, unlike the sharp slices to which
 the model is applied. That is why all gaps are cut from restored blocks. Their detail along z is only the
@@ -31,23 +31,22 @@ import numpy as np
 from numpy.lib.stride_tricks import sliding_window_view
 from numpy.typing import NDArray
 
-from emdiffuse.config.shipped import model_folder
+from emdiffuse.config.shipped import model_ref
 from emdiffuse.core.boxes import Box, overlaps, relative_to, shape_of
 from emdiffuse.core.slice_grid import SliceGrid
 from emdiffuse.imaging.slabs import slab_depth
-from emdiffuse.patches.gaps import MAX_BLOCK_SIDE, MAX_BLOCKS, GapSource, mirror_pad
+from emdiffuse.patches.gaps import MAX_BLOCK_SIDE, GapSource, mirror_pad
 from emdiffuse.patches.origins import MIN_PATCH_STD, TRAINING, VALIDATION, PatchOrigin
 from emdiffuse.runtime.files.atomic import atomic_file
 from emdiffuse.runtime.files.work_folders import resumable_work_folder
 from emdiffuse.runtime.progress import progress
 from emdiffuse.stores.provenance import digest
 
-DEFAULT_RESTORER = "vemdiffuse@4"
-"""The model used if no `restorer` is set. It is pinned, so that patches depend only on the settings."""
+RESTORER = "vemdiffuse"
 PATCHES_PER_BLOCK = 750
-"""If the user sets a `restorer`, one training block is restored per this many patches of `patches.limit`."""
-MAX_BLOCKS_PER_SPLIT = {TRAINING: MAX_BLOCKS, VALIDATION: 2}
-"""Largest number of blocks per volume; for training, it applies only with the default restorer."""
+"""One training block is restored per this many patches of `patches.limit`."""
+VALIDATION_BLOCKS = 2
+"""Largest number of validation blocks per volume."""
 
 Images = NDArray[np.float32]
 
@@ -71,10 +70,8 @@ class RestoredSource(GapSource):
     def _blocks(self) -> dict[int, list[Box]]:
         """The boxes of the blocks, chosen at random, for each split (training or validation)."""
         splits = (TRAINING, VALIDATION) if self.validated else (TRAINING,)
-        max_counts = dict(MAX_BLOCKS_PER_SPLIT)
-        if self.model.patches.restorer:
-            blocks_in_all_datasets = self.model.patches.limit / PATCHES_PER_BLOCK
-            max_counts[TRAINING] = ceil(blocks_in_all_datasets / len(self.model.datasets))
+        training_blocks = ceil(self.model.patches.limit / PATCHES_PER_BLOCK / len(self.model.datasets))
+        max_counts = {TRAINING: training_blocks, VALIDATION: VALIDATION_BLOCKS}
         return {split: list(islice(self._tissue_boxes(split), max_counts[split])) for split in splits}
 
     @property
@@ -91,10 +88,10 @@ class RestoredSource(GapSource):
         """Restore a block into a file, which is memory-mapped for each use to keep memory bounded."""
         from emdiffuse.models.blocks import restore_block  # which loads PyTorch
 
-        restorer = self.model.patches.restorer or DEFAULT_RESTORER
-        path = self.work / f"{digest(self.made.hash, restorer, str(box))}.npy"
+        restorer = model_ref(RESTORER)
+        path = self.work / f"{digest(self.made.hash, restorer.version, str(box))}.npy"
         if not path.exists():
-            block = restore_block(model_folder(restorer), self._read(box), self._slice_grid(box))
+            block = restore_block(restorer.folder, self._read(box), self._slice_grid(box))
             with atomic_file(path) as temporary, temporary.open("wb") as file:
                 np.save(file, block.astype(np.float16))
         return path

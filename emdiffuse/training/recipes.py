@@ -17,7 +17,7 @@ from numpy.typing import NDArray
 
 from emdiffuse.config import Patches
 from emdiffuse.config.datasets import Disturbances
-from emdiffuse.config.shipped import is_shipped_name, model_folder, newest_version, shipped_model_for
+from emdiffuse.config.shipped import is_shipped_name, model_folder, shipped_model_for
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.imaging.noise import haar_noise, row_difference_noise_ratio
 from emdiffuse.imaging.sampling import tissue_windows
@@ -88,8 +88,7 @@ def fine_tuning_recipe(task: str, start: str, device: DeviceKind, side: int = 0)
     if device == "cpu with bfloat16":
         training["precision"] = "bfloat16"
     if task == "vemdiffuse-a":
-        restorer = f"vemdiffuse@{newest_version('vemdiffuse')}"
-        patches |= {"restored_planes": True, "restorer": restorer}
+        patches["restored_planes"] = True
         training["learning_rate"] = 4e-4  # the pretrained model has little to learn, and much to forget
     if not TASKS[task].volumetric:
         has_mean = bool(inherited.get("mean"))  # without it, a reverse process would start from scratch

@@ -50,7 +50,7 @@ from emdiffuse.models.networks.weights import save_model
 from emdiffuse.models.specs import PluginSpec
 from emdiffuse.patches.cut import PatchStore
 from emdiffuse.patches.held_out import read_regions
-from emdiffuse.patches.lateral import DEFAULT_RESTORER
+from emdiffuse.patches.lateral import RESTORER
 from emdiffuse.patches.provenance import Reference, reference_of
 from emdiffuse.runtime.errors import DataError, ModelError
 from emdiffuse.runtime.files.atomic import atomic_file
@@ -460,5 +460,5 @@ def _inherited_sources(model: Model) -> tuple[SourceFile, ...]:
     """Return the training sources of the starting model, and of the one that restored the patches."""
     teachers = [model.training.init_from]
     if model.patches.restored_planes:
-        teachers.append(model.patches.restorer or DEFAULT_RESTORER)
+        teachers.append(RESTORER)
     return tuple(source for name in teachers if name for source in training_sources(model_folder(name)))

@@ -79,8 +79,6 @@ RESIDUAL_SCALE_PATCHES = 256
 """Number of patches on which the scale of the residual is measured."""
 STATE_DICT_FIELDS = ("network", "average", "optimizer", "scaler")
 MEAN_WEIGHT_PREFIXES = ("mean.", "timing.", "adapters.")
-LAST_WITH_SAMPLER = {"emdiffuse-n": "emdiffuse-n@8", "emdiffuse-r": "emdiffuse-r@4"}
-"""Models that supply the native network (e.g. for a blind spot) if the starting one has a reverse process."""
 
 
 @dataclass
@@ -222,10 +220,10 @@ def _load_initial_weights(network: nn.Module, spec: NetworkSpec, start: Restorat
             name,
         )
 
-    # A model with a reverse process has no separate sampler, so take that from an older shipped model.
+    # A model with a reverse process consists of its mean network, and has no weights for any other.
     if initial.reverse_process and not spec.reverse_process:
-        predecessor = RestorationModel.load(model_folder(LAST_WITH_SAMPLER[start.description.task]))
-        _copy_matching_weights(predecessor.network, network, with_mean=False)
+        untrained = "the sampler" if new_mean else "the whole network"
+        logger.info("training.init_from: '%s' has other layers, so %s starts from scratch", name, untrained)
 
     # Copy the weights of the starting model, in the way that the difference of the architectures allows.
     shape_keys = {"conditions", "channels", "multipliers"}

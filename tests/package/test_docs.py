@@ -61,8 +61,6 @@ def workspace(tmp_path, samples, models, monkeypatch):
     copy_samples(tmp_path)
     monkeypatch.setattr("emdiffuse.acquisition.samples.write_samples", copy_samples)
     monkeypatch.setattr(shipped, "SHIPPED_FOLDER", models)
-    for module in ("patches.lateral", "training.result"):  # the small models have no versions
-        monkeypatch.setattr(f"emdiffuse.{module}.DEFAULT_RESTORER", "vemdiffuse")
     monkeypatch.setattr("emdiffuse.decision.decision.SHIPPED_GAP_FILLER", shipped.model_ref("vemdiffuse"))
     monkeypatch.setitem(SLICE_CORRECTION_KEYS, "denoiser", "emdiffuse-n@1")
     monkeypatch.setattr("emdiffuse.training.recipes.steps_for_minutes", lambda minutes: 2)

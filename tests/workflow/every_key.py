@@ -48,7 +48,7 @@ def _sections(annotation: Any) -> Iterator[type[BaseModel]]:
         yield from _sections(part)
 
 
-KEYS = list(keys_of(Config))
+KEYS = [key for key in keys_of(Config) if key != "models.patches.restorer"]  # which is ignored
 STEP = 8
 """Unless the run is exhaustive, every `STEP`-th key is changed."""
 
@@ -189,10 +189,6 @@ MODELS: dict[str, tuple[Values, Any]] = {
     "patches.restored_planes": (OF_PLANES, True),
     "patches.published_range": (OF_UNET, True),
     "patches.measured_planes": ({**OF_PLANES, "network": OF_UNET["network"]}, True),
-    "patches.restorer": (
-        {**OF_PLANES, "patches": {**OF_PLANES["patches"], "restored_planes": True}},
-        "vemdiffuse@5",
-    ),
     "examples.simulated": (
         {**OF_TWO, "examples": {"simulated": {"iso": 1, "iso2": 1}}},
         {"iso": 1, "iso2": 9},

@@ -234,7 +234,7 @@ def size_of_patches(model: Model, voxels: float) -> WorkSize:
 
     from emdiffuse.patches import gaps, lateral  # slow to import
 
-    validation_blocks = 2 * len(model.datasets)
+    validation_blocks = lateral.VALIDATION_BLOCKS * len(model.datasets)
     blocks = ceil(settings.limit / lateral.PATCHES_PER_BLOCK) + validation_blocks
     pixels = min(blocks * gaps.MAX_BLOCK_SIDE**3 / max(model.factors), voxels)
     denoiser = read_description(model_folder("emdiffuse-n"))

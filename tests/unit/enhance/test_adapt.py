@@ -23,7 +23,7 @@ from typer.testing import CliRunner
 
 from emdiffuse.cli import app
 from emdiffuse.config import Model
-from emdiffuse.config.shipped import model_folder, model_ref, newest_version
+from emdiffuse.config.shipped import model_folder, model_ref
 from emdiffuse.enhance.adapt import adapt, resumed_adaptation
 from emdiffuse.enhance.one_file import Enhancement
 from emdiffuse.models.description import ModelDescription, NativeSpec, read_description
@@ -222,9 +222,8 @@ def test_interrupted_work_keeps_its_model_and_recipe_and_takes_the_new_time(
 def test_work_without_a_stored_recipe_resumes_with_that_of_its_provenance(thin, tmp_path, monkeypatch):
     settings = Enhancement(model_folder("vemdiffuse"), factor=Fraction(6))
     _, today = recipe_of(monkeypatch, thin, tmp_path / "mine", settings)
-    assert today.patches.restorer == f"vemdiffuse@{newest_version('vemdiffuse')}"
     earlier = today.but(
-        patches=today.patches.but(restorer=None, limit=7),
+        patches=today.patches.but(restorer="vemdiffuse@8", limit=7),
         training=today.training.but(optimizer="adamw", uncertainty_share=0.0, precision="auto"),
     )
     state = tmp_path / ".mine.adapting/adapting.json"

@@ -17,11 +17,10 @@ def restorers(monkeypatch):
     """The name of the restorer of each block that was restored."""
     names = []
 
-    def repeat_slices(name, slices, grid):
-        names.append(name)
+    def repeat_slices(folder, slices, grid):
+        names.append(folder.name)
         return slices[(np.arange(int(grid.slices * grid.factor)) / float(grid.factor)).astype(int)]
 
-    monkeypatch.setattr(lateral, "model_folder", str)
     monkeypatch.setattr("emdiffuse.models.blocks.restore_block", repeat_slices)
     return names
 
@@ -44,11 +43,11 @@ def test_planes_come_from_the_block_that_holds_their_first_voxel(tmp_path, resto
     assert_close(planes, np.moveaxis(mirrored[:, 20:21, 8:], 2, 0), 1e-3)
 
 
-def test_block_is_restored_once_by_each_restorer(tmp_path, restorers):
-    for restorer in (None, None, "vemdiffuse@5"):
-        source = restored(tmp_path, noise(3, 16, 16), patches={"restorer": restorer}, validated=False)
+def test_block_is_restored_once_and_by_the_current_model(tmp_path, restorers):
+    for _ in range(2):
+        source = restored(tmp_path, noise(3, 16, 16), patches={"restorer": "vemdiffuse@4"}, validated=False)
         assert not list(source.held_out())
-    assert restorers == [lateral.DEFAULT_RESTORER, "vemdiffuse@5"]
+    assert restorers == ["vemdiffuse"]
 
 
 def test_held_out_block_is_stored_as_planes_along_y_and_x(tmp_path, restorers):
@@ -108,7 +107,7 @@ def test_only_blocks_of_tissue_are_restored_and_more_for_a_larger_budget(tmp_pat
     values[:, :, :40] = 0.5
 
     def first_columns(limit):
-        patches = {"limit": limit, "restorer": "vemdiffuse@8"}
+        patches = {"limit": limit}
         source = restored(tmp_path, values, patches=patches, validated=False)
         source.volume = masked(source.volume, np.s_[:, :, :200])
         source.volume.tissue_mask.cells[:, :, 80:120] = False

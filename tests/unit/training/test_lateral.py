@@ -70,7 +70,8 @@ def test_loss_averages_along_z_at_every_step(tmp_path, transposition):
 @pytest.mark.slow
 def test_patches_come_from_a_few_restored_blocks_of_tissue(tmp_path, monkeypatch):
     monkeypatch.setattr(lateral, "MAX_BLOCK_SIDE", 1)  # as small as the patches allow
-    monkeypatch.setattr(lateral, "MAX_BLOCKS_PER_SPLIT", {TRAINING: 2, VALIDATION: 1})
+    monkeypatch.setattr(lateral, "PATCHES_PER_BLOCK", settings().patches.limit / 2)
+    monkeypatch.setattr(lateral, "VALIDATION_BLOCKS", 1)
     tissue = field(2, (96, 160, 144))
     mask = np.zeros((32, 160, 144), bool)
     mask[:, :, 48:] = True
@@ -114,7 +115,7 @@ def test_restored_block_has_every_slice_in_its_place(factor, thickness):
     grid = SliceGrid(4, factor, (), Fraction(thickness))
     levels = np.float32([float(grid.centre(z)) / 10 - 0.5 for z in range(4)])
     slices = levels[:, None, None] + np.zeros((4, 21, 30), np.float32)
-    block = restore_block(model_folder(lateral.DEFAULT_RESTORER), slices, grid)
+    block = restore_block(model_folder(lateral.RESTORER), slices, grid)
     assert block.shape == (grid.length, 21, 30)
     np.testing.assert_allclose(block.mean((1, 2))[1:-2], np.arange(1, grid.length - 2) / 10 - 0.5, atol=0.05)
 

@@ -4,7 +4,7 @@ import numpy as np
 import pytest
 import simulated
 import torch
-from helpers import ROOT, write_pairs, write_volume
+from helpers import ROOT, write_pairs
 
 import emdiffuse
 from benchmarks.quality.diffusion import scores_of, with_noise
@@ -165,16 +165,6 @@ def test_fine_tuning_keeps_the_weights_and_the_process_of_its_start(start, keys,
     for name, weights in state.network.state_dict().items():
         if name in before or not name.endswith("mixture"):
             assert torch.equal(weights, before.get(name, 0 * weights))
-
-
-@pytest.mark.slow
-def test_learning_from_noisy_images_starts_from_trained_weights(specimen, tmp_path):
-    model = denoiser(training={"init_from": MODEL})
-    store = write_volume(tmp_path / "a", simulated.with_noise(specimen[:8, :64, :64], 25), (10, 10, 10))
-    cut_patches([store], model, tmp_path / "patches.zarr")
-    state = new_state(model, PatchStore(tmp_path / "patches.zarr"), torch.device("cpu"))
-    trained = RestorationModel.load(model_folder("emdiffuse-n@8")).network.state_dict()
-    assert all(torch.equal(weights, trained[name]) for name, weights in state.network.state_dict().items())
 
 
 @pytest.mark.slow

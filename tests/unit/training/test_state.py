@@ -14,7 +14,7 @@ from emdiffuse.models.networks.weights import save_model
 from emdiffuse.models.specs import MeanSpec, NativeSpec, Unet3dSpec, UnetSpec
 from emdiffuse.patches.cut import PatchStore
 from emdiffuse.runtime.errors import ConfigError, DataError, StoreError
-from emdiffuse.training import checkpoints, state
+from emdiffuse.training import checkpoints
 from emdiffuse.training.examples.gaps import MAX_GAP_NARROWING
 from emdiffuse.training.state import load_saved_state, network_spec, new_state, save_state, saved_weight_names
 
@@ -207,14 +207,10 @@ def test_inputs_for_what_a_denoiser_removed_begin_anew(tiny_gaps, tmp_path):
     assert parts_unlike(begun.network, folder) == {"removed_entry", "bypass"}
 
 
-def test_blind_spot_network_starts_from_the_last_sampler_and_is_not_compared(
-    tiny_pairs, tmp_path, monkeypatch
-):
-    predecessor = save_tiny_model(tmp_path / "predecessor")
-    monkeypatch.setitem(state.LAST_WITH_SAMPLER, "emdiffuse-n", str(predecessor))
+def test_blind_spot_network_says_that_it_starts_from_scratch_and_is_not_compared(tiny_pairs, tmp_path, log):
     model = tiny_model(training={"init_from": str(save_tiny_model(tmp_path / "start", network=REVERSE))})
     begun = new_state(model, open_patches(tiny_pairs, noisy="hidden pixels"), CPU)
-    assert not parts_unlike(begun.network, predecessor)
+    assert "whole network starts from scratch" in log.text
     assert begun.start is None and begun.process.blind_spot == (0, 0)
 
 
