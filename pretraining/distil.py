@@ -1,13 +1,13 @@
-"""Give a volume model with a detail path its start, by letting it imitate one without.
+"""Train the pretrained volume model further, on a mixture of its own results and the truth.
 
     python pretraining/distil.py PATCHES OUT [--minutes 80] [--start STAGE]
 
-PATCHES is the patch store of `config/pretrained/vemdiffuse-long.yaml`, and OUT the model folder to write. The
-trunk starts from the weights of the teacher. Simulating and denoising an example takes several times as long
-as learning from it, so a pool of examples is made once, and each step takes flipped crops from it.
+PATCHES is the patch store of `config/pretrained/vemdiffuse-long.yaml`, and OUT the model folder to write.
+Simulating and denoising an example takes several times as long as learning from it, so a pool of examples is
+made once, and each step takes flipped crops from it.
 
-With `--start`, an earlier student learns further. It sees more of the truth, and most often the examples on
-which it is furthest behind the teacher.
+With `--start`, another native network is the student, such as a smaller one. It sees more of the truth, and
+most often the examples on which it is furthest behind the teacher.
 """
 
 from __future__ import annotations
@@ -28,12 +28,13 @@ from emdiffuse.config import Model, read_config
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.batch import Batch
 from emdiffuse.core.flow import NativeProcess
-from emdiffuse.core.networks.native import TIME_FREQUENCY_COUNT, NativeNetwork
+from emdiffuse.core.networks.native import NativeNetwork
 from emdiffuse.core.process import Draws
 from emdiffuse.core.slice_grid import CONDITION_OFFSETS
+from emdiffuse.models.description import read_description
 from emdiffuse.models.filters import reproducible_gaussian
 from emdiffuse.models.inference import RestorationModel
-from emdiffuse.models.networks.build import build_network, load_network
+from emdiffuse.models.networks.build import load_network
 from emdiffuse.models.networks.weights import save_model
 from emdiffuse.patches.cut import PatchStore
 from emdiffuse.runtime.allocator import keep_freed_memory
@@ -42,10 +43,7 @@ from emdiffuse.training.optimizers import Muon, optimizer_step, update_average
 from emdiffuse.training.sections import SectionLoss
 
 RECIPE = Path(__file__).parents[1] / "config" / "pretrained" / "vemdiffuse-long.yaml"
-TEACHER = "vemdiffuse@8"
-STUDENT = {"multipliers": (1, 2), "detail_channels": 32}
-DROPPED_LAYERS = 3
-"""Layers with which the teacher's decoder begins, and which the student lacks."""
+TEACHER = "vemdiffuse"
 EXAMPLE_SIDE = 96
 CROP_SIDE = 64
 CROP_SLICES = 4
@@ -94,7 +92,7 @@ def main() -> None:
     parser.add_argument("out", type=Path, help="The model folder to write.")
     parser.add_argument("--minutes", type=float, default=80, help="CPU time of the training.")
     parser.add_argument("--examples", type=int, default=5500, help="Size of the pool; each takes 0.4 MB.")
-    parser.add_argument("--start", type=Path, help="The folder of an earlier student.")
+    parser.add_argument("--start", type=Path, help="The folder of the student to start from.")
     options = parser.parse_args()
     keep_freed_memory()
     teacher = RestorationModel.load(model_folder(TEACHER), "cpu")
@@ -151,16 +149,11 @@ def distil(
     pool: list[Example], teacher: RestorationModel, stage: Path | None, minutes: float, out: Path
 ) -> None:
     """Train the student for some minutes, and save the moving average of its weights from time to time."""
-    spec = teacher.description.network.but(**STUDENT)
-    description = teacher.description.but(network=spec, made=None, training={"init_from": TEACHER})
+    start_folder = stage or teacher.directory
+    description = read_description(start_folder).but(made=None, training={"init_from": TEACHER})
     torch.manual_seed(0)
-    network = native_network(build_network(spec))
-    if stage is None:
-        inherit_weights(teacher.network, network)
-        schedule, chances = FIRST_STAGE, None
-    else:
-        network.load_state_dict(load_network(stage).state_dict(), strict=False)  # it may lack a variance head
-        schedule, chances = LATER_STAGE, chances_by_lag(pool, network)
+    network = native_network(load_network(start_folder)).train().requires_grad_()
+    schedule, chances = (LATER_STAGE, chances_by_lag(pool, network)) if stage else (FIRST_STAGE, None)
     average = copy.deepcopy(network).requires_grad_(False)
     optimizer = Muon(network.parameters(), schedule.learning_rate, WEIGHT_DECAY)
     process = NativeProcess(network.residual_scale, mean_share=1 - 1 / BATCH)
@@ -199,25 +192,6 @@ def native_network(network: nn.Module) -> NativeNetwork:
     """Return the network, which must be a native one."""
     assert isinstance(network, NativeNetwork)
     return network
-
-
-@torch.no_grad()
-def inherit_weights(teacher: nn.Module, student: nn.Module) -> None:
-    """Copy the teacher's weights into the trunk of the student, whose pixels are twice as large."""
-    taught = teacher.state_dict()
-    for name, weight in student.state_dict().items():
-        part, *rest = name.split(".")
-        if part in ("detail", "head") or name.startswith("bypass.gates"):
-            continue
-        if part == "up":
-            rest[0] = str(int(rest[0]) + DROPPED_LAYERS)
-        source = taught[".".join([part, *rest])]
-        if source.shape != weight.shape:  # its first half of the inputs came from the dropped level
-            source = source.chunk(2, dim=min(source.ndim - 1, 1))[1]
-        weight.copy_(source)
-    # In its own pixels, the trunk's gaps are half as wide.
-    factor_weights = student.get_parameter("embed.0.weight")[:, 2 * TIME_FREQUENCY_COUNT]
-    student.get_parameter("embed.0.bias").sub_(0.5 * factor_weights)
 
 
 def crop(example: Example, truth_weight: float, random: np.random.Generator) -> tuple[Tensor, ...]:

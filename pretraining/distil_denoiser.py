@@ -1,13 +1,13 @@
-"""Train the small emdiffuse-n, mostly by letting it imitate a denoiser of twice its size.
+"""Train a denoiser, mostly by letting it imitate the pretrained one.
 
     python pretraining/distil_denoiser.py mean RAW OUT [--minutes 60] [--start STAGE]
     python pretraining/distil_denoiser.py later_steps RAW OUT --start STAGE [--minutes 10]
     python pretraining/distil_denoiser.py variance RAW OUT --start STAGE [--minutes 2]
 
-RAW is the folder that `prepare.py` writes, and OUT the model folder to write. The student starts with some of
-the teacher's blocks, and with its variance head. That head and the later steps belong to one mean, so train
-them last. An example takes longer to make than to learn from, so each step takes flipped crops from a pool,
-and replaces only its oldest example. A fixed pool would be memorised.
+RAW is the folder that `prepare.py` writes, and OUT the model folder to write. The student starts as a copy of
+the teacher, or of `--start`. The variance head and the later steps belong to one mean, so train them last. An
+example takes longer to make than to learn from, so each step takes flipped crops from a pool, and replaces
+only its oldest example. A fixed pool would be memorised.
 """
 
 from __future__ import annotations
@@ -29,23 +29,18 @@ from torch import Tensor, nn
 from emdiffuse.config import Sampler
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.batch import Batch
-from emdiffuse.core.networks.mean import MeanNetwork, PlainBlock
+from emdiffuse.core.networks.mean import MeanNetwork
 from emdiffuse.core.networks.reverse import ReverseNetwork
 from emdiffuse.models.description import ModelDescription, read_description, training_sources
 from emdiffuse.models.inference import RestorationModel
-from emdiffuse.models.networks.build import build_network, load_network
+from emdiffuse.models.networks.build import load_network
 from emdiffuse.models.networks.precision import autocast_for
 from emdiffuse.models.networks.weights import save_model
-from emdiffuse.models.specs import NativeSpec
 from emdiffuse.runtime.allocator import keep_freed_memory
 from emdiffuse.training.optimizers import Muon, optimizer_step, update_average
 from emdiffuse.version import __version__
 
-TEACHER = "emdiffuse-n@9"
-STUDENT = {"encoder_blocks": (2, 1, 1), "decoder_blocks": (2, 0, 0)}
-"""Most blocks stay at the finest level, where leaving one out costs most."""
-KEPT_BLOCKS = (0, 1, 3, 5, 10, 11)
-"""The blocks of the teacher with which the student starts, counted in the order in which they run."""
+TEACHER = "emdiffuse-n"
 POOL_SIZE = 2000
 CROP_SIDE = 112
 """In much smaller crops, the network always sees the padding, and then smooths whole images too much."""
@@ -76,7 +71,7 @@ def main() -> None:
     parser.add_argument("raw", type=Path, help="The folder that prepare.py has written.")
     parser.add_argument("out", type=Path, help="The model folder to write.")
     parser.add_argument("--minutes", type=float, default=60, help="CPU time of the training.")
-    parser.add_argument("--start", type=Path, help="The folder of an earlier student.")
+    parser.add_argument("--start", type=Path, help="The folder of the student to start from.")
     parser.add_argument("--seed", type=int, default=0, help="Give each stage its own.")
     parser.add_argument("--rate", type=float, default=1e-3, help="The highest learning rate.")
     parser.add_argument("--precision", default="float32", help="bfloat16 is faster on some CPUs.")
@@ -84,7 +79,8 @@ def main() -> None:
     keep_freed_memory()
     torch.manual_seed(options.seed)
     teacher = RestorationModel.load(model_folder(TEACHER))
-    student = reverse_network(load_network(options.start)) if options.start else new_student(teacher)
+    start = options.start or teacher.directory
+    student = reverse_network(load_network(start))
     examples = Examples(options.raw, reverse_network(teacher.network).mean, options.seed)
     autocast, _ = autocast_for("cpu", options.precision)
 
@@ -101,39 +97,17 @@ def main() -> None:
     for part in trained:
         part.requires_grad_()
     for average in train(student, losses, options.minutes, options.rate):
-        save_model(options.out, average, student_description())
+        save_model(options.out, average, student_description(start))
 
 
-def student_description() -> ModelDescription:
+def student_description(start: Path) -> ModelDescription:
     """Return the description of the student, which inherits the training data of the teacher."""
-    teacher = read_description(model_folder(TEACHER))
-    assert isinstance(teacher.network, NativeSpec) and teacher.network.mean
-    return teacher.but(
-        network=teacher.network.but(mean=teacher.network.mean.but(**STUDENT)),
-        knows_resampling=True,
+    return read_description(start).but(
         training={"init_from": TEACHER},
         sources=training_sources(model_folder(TEACHER)),
         made=None,
         emdiffuse=__version__,
     )
-
-
-def new_student(teacher: RestorationModel) -> ReverseNetwork:
-    """Return a student with the weights of its teacher, as far as it has their layers."""
-    taught = reverse_network(teacher.network)
-    student = reverse_network(build_network(student_description().network))
-    for name in ("mean.entry", "mean.narrow", "mean.widen", "mean.exit", "uncertainty"):
-        student.get_submodule(name).load_state_dict(taught.get_submodule(name).state_dict())
-    sources = blocks_in_order(taught.mean)
-    for block, number in zip(blocks_in_order(student.mean), KEPT_BLOCKS, strict=True):
-        block.load_state_dict(sources[number].state_dict())
-    return student
-
-
-def blocks_in_order(network: MeanNetwork) -> list[PlainBlock]:
-    """Return the blocks of a network in the order in which they run."""
-    levels = [*network.down, *reversed(network.up)]
-    return [block for level in levels for block in level.children() if isinstance(block, PlainBlock)]
 
 
 def reverse_network(network: nn.Module) -> ReverseNetwork:

@@ -165,7 +165,6 @@ class Recipe(NamedTuple):
     steps: int
     learning_rate: float
     simulator: type[Simulator] = Simulator
-    denoiser: str = "emdiffuse-n@2"
     start: Callable[[], dict[str, Tensor]] | None = None
 
 
@@ -182,7 +181,6 @@ RECIPES = {
         steps=36_000,
         learning_rate=2e-3,
         simulator=VariedSimulator,
-        denoiser="emdiffuse-n@4",
     ),
 }
 RECIPES["student.tuning"] = RECIPES["student"]._replace(
@@ -196,7 +194,7 @@ RECIPES["student.tuning"] = RECIPES["student"]._replace(
 
 def simulate(recipe: Recipe, data: Path, work: Path, precision: str) -> list[Tensor]:
     """Return the examples of a recipe, stacked; those that `work` lacks are simulated."""
-    model = RestorationModel.load(model_folder(recipe.denoiser), precision=precision)
+    model = RestorationModel.load(model_folder("emdiffuse-n"), precision=precision)
     example = partial(recipe.example, recipe.simulator(data), model)
     paths = [work / f"examples-{shard}.pt" for shard in range(recipe.shards)]
     for shard, path in enumerate(progress(paths, len(paths), "simulating", "file")):

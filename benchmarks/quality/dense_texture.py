@@ -1,17 +1,17 @@
-"""How much of dense, fine texture survives denoising, beside the previous version of the denoiser.
+"""How much of dense, fine texture survives denoising.
 
-    python -m benchmarks dense_texture DATA
+    python -m benchmarks dense_texture DATA [--models emdiffuse-n experiments/emdiffuse-n/best]
 
 DATA is the folder of public files that `config/pretrained/README.md` lists. A field of simulated granules or
 filaments replaces a part of real tissue, and noise is added to both. "Kept" is the share of the field's
 contrast in the result, and the PSNR is that of the field; the Gaussian filter is oracle-tuned. In a stack,
 the texture differs from slice to slice, so the neighbours do not help to recognise it.
 
-The second table gives the change in PSNR on whole images without such a field.
+The second table gives the mean PSNR of whole images without such a field.
 """
 
 import logging
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from itertools import product
 from pathlib import Path
 from typing import Annotated, Any
@@ -26,14 +26,13 @@ from benchmarks.support.data import SIGMAS, Images
 from benchmarks.support.tables import Table
 from emdiffuse.evaluation.metrics import psnr
 
-BEFORE, AFTER = "emdiffuse-n@9", "emdiffuse-n"
 SIDE, NOISE = 256, 12
 """Side of an image, and sigma of its noise."""
 FIELD, INNER = np.s_[..., 64:192, 64:192], np.s_[..., 80:176, 80:176]
 CONTRASTS = (12, 18, 30)
 SLICES, MIDDLE = 5, 2
 Restoration = Callable[[Images, str], Images]
-"""Returns the middle slice of a stack, as a version of the denoiser leaves it."""
+"""Returns the middle slice of a stack, as a denoiser leaves it."""
 
 
 def smoothed_noise(random: np.random.Generator, shape: tuple[int, ...], sigma: float) -> Images:
@@ -73,13 +72,14 @@ def read(data: Path, name: str, pages: int | slice = slice(None)) -> Images:
     return tifffile.imread(data / "more" / f"{name}.tif")[pages].astype(np.float32)
 
 
-def measure_fields(data: Path) -> None:
+def measure_fields(data: Path, models: Sequence[str]) -> None:
     hela = downscale_local_mean(read(data, "hela_sbfsem_a_5x2000", slice(2, 3)), (1, 2, 2))[:, 300:, 300:]
     medulla = read(data, "medulla_validation_far_250", slice(100, 100 + SLICES))
     medulla = np.pad(medulla, ((0, 0), (0, SIDE), (0, SIDE)), "reflect")
     table = Table(
-        *("input", "texture", "contrast", "kept before", "kept"),
-        *("PSNR of scan", "best Gaussian", "PSNR before", "PSNR"),
+        *("input", "texture", "contrast"),
+        *(f"kept by {model}" for model in models),
+        *("PSNR of scan", "best Gaussian", *models),
     )
     inputs: list[tuple[str, Images, float, Restoration]] = [
         ("image", hela, 0, as_image),
@@ -92,7 +92,7 @@ def measure_fields(data: Path) -> None:
         truth = np.broadcast_to(tissue[:, :SIDE, :SIDE], (SLICES, SIDE, SIDE)).copy()
         truth[FIELD] = truth.mean() + contrast * draw(random, truth[FIELD].shape)
         scan = (truth + NOISE * smoothed_noise(random, truth.shape, width)).astype(np.float32)
-        results = [restore(scan, denoiser) for denoiser in (BEFORE, AFTER)]
+        results = [restore(scan, model) for model in models]
         table.row(name, draw.__name__, contrast, *field_scores(truth[MIDDLE], scan[MIDDLE], results))
 
 
@@ -126,18 +126,21 @@ def ordinary_images(data: Path) -> Iterator[tuple[str, list[tuple[Images, Images
     yield "real scans of metal spheres", list(zip(*roles, strict=True))
 
 
-def measure_ordinary_images(data: Path) -> None:
-    table = Table("images", "number", "mean change in dB", "worst", "best")
+def measure_ordinary_images(data: Path, models: Sequence[str]) -> None:
+    table = Table("images", "number", "PSNR of scan", *models)
     for name, pairs in ordinary_images(data):
-        changes = []
+        scores = []
         for scan, truth in pairs:
-            results = [emdiffuse.restore(scan.astype(np.float32), model) for model in (BEFORE, AFTER)]
-            before, after = (psnr(np.asarray(result), truth, 255) for result in results)
-            changes.append(after - before)
-        table.row(name, len(pairs), *(f"{f(changes):+.3f}" for f in (np.mean, np.min, np.max)))
+            results = [np.asarray(emdiffuse.restore(scan.astype(np.float32), model)) for model in models]
+            scores.append([psnr(image, truth, 255) for image in (scan, *results)])
+        table.row(name, len(pairs), *np.mean(scores, axis=0))
 
 
-def main(data: Annotated[Path, "the folder of public files"]) -> None:
+def main(
+    data: Annotated[Path, "the folder of public files"],
+    *,
+    models: Annotated[Sequence[str], "shipped models or folders"] = ("emdiffuse-n",),
+) -> None:
     logging.disable(logging.WARNING)
-    measure_fields(data)
-    measure_ordinary_images(data)
+    measure_fields(data, models)
+    measure_ordinary_images(data, models)

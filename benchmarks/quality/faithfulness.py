@@ -1,6 +1,6 @@
 """What models invent in noise, what they keep of lattices, and what that costs in PSNR.
 
-    python -m benchmarks faithfulness raw --models emdiffuse-n@6 emdiffuse-n --picture faithfulness.png
+    python -m benchmarks faithfulness raw [--models emdiffuse-n FOLDER] [--picture faithfulness.png]
 
 `pretraining/prepare.py` writes the folder `raw`; only its held-out images are used.
 
@@ -51,10 +51,7 @@ NUCLEUS = np.s_[0, 870:1126, 870:1126]
 def main(
     raw: Path,
     *,
-    models: Annotated[Sequence[str], "shipped models or folders, of one task"] = (
-        "emdiffuse-n@6",
-        "emdiffuse-n",
-    ),
+    models: Annotated[Sequence[str], "shipped models or folders, of one task"] = ("emdiffuse-n",),
     picture: Annotated[Path | None, "where to draw nucleoplasm, noise and a lattice"] = None,
 ) -> None:
     task = TASKS[read_description(model_folder(models[0])).task]

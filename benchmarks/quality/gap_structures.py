@@ -1,6 +1,6 @@
 """What a volume model loses and invents: particles, lattices, sudden changes, and detail in pure noise.
 
-    python -m benchmarks gap_structures raw/held_out [--models vemdiffuse@2 vemdiffuse]
+    python -m benchmarks gap_structures raw/held_out [--models vemdiffuse FOLDER]
 
 All slices are six voxels apart, and the models run with their defaults. Noise is relative to the standard
 deviation of the tissue. For structures, each cell gives the share of the contrast that is left. The

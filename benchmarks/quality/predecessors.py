@@ -1,4 +1,4 @@
-"""Whether a model may be shipped: it is compared with its predecessors, row by row.
+"""Whether a model may be shipped: it is compared with the shipped one that it would succeed, row by row.
 
     python -m benchmarks predecessors raw/held_out DATA [--model experiments/vemdiffuse/best]
     python -m benchmarks predecessors raw/held_out DATA --model emdiffuse-r
@@ -7,20 +7,20 @@ DATA is the folder of public files. Models of images restore clean images, the s
 (`diffusion`). Cells are gains in dB over the input or its cubic interpolation. Where a denoiser is given a
 clean image, they are the PSNR against that image.
 
-A volume model restores the same slices as ``enhance --instrument`` does without an alignment, so a pinned
-version runs the steps that it was shipped with. Cells are mean gains in dB over the best smoothed
-interpolation; `thick_slices` describes the slices and that baseline. Measured thin slices are not scored,
-because the truth shares their noise. Coarse grain and smooth tissue have passed a Gaussian of 1 pixel;
-together, they have the spectrum of a real block-face stack. `gap_structures` describes the invented detail.
-The last two columns give the model's gain in each volume, and the mean gain of plain cubic interpolation.
+A volume model restores the same slices as ``enhance --instrument`` does without an alignment. Cells are
+mean gains in dB over the best smoothed interpolation; `thick_slices` describes the slices and that baseline.
+Measured thin slices are not scored, because the truth shares their noise. Coarse grain and smooth tissue have
+passed a Gaussian of 1 pixel; together, they have the spectrum of a real block-face stack. `gap_structures`
+describes the invented detail. The last two columns give the model's gain in each volume, and the mean gain of
+plain cubic interpolation.
 
 Further tables give the membranes that are found at a factor of 8 in all the volumes together (`membranes`),
 the gain of `check` on real sections that are left out, and the contrast that the structures of real sections
 keep (`ultrastructure`).
 
-The exit code is 1 if a row of images falls more than 0.5 dB below the best predecessor. For a volume model,
-the limits are 0.05 dB and 3 points of contrast. Beside the last predecessor, it may also miss 1 point of the
-oblique or flat membranes, and take a tenth more time or invent a tenth more detail.
+The exit code is 1 if a row of images falls more than 0.5 dB below the shipped model. For a volume model,
+the limits are 0.05 dB and 3 points of contrast. It may also miss 1 point of the oblique or flat membranes,
+and take a tenth more time or invent a tenth more detail.
 """
 
 from __future__ import annotations
@@ -55,11 +55,6 @@ from emdiffuse.imaging.resampling import enlarge
 from emdiffuse.imaging.warping import bin_image
 from emdiffuse.models.description import read_description
 
-PREDECESSORS = {
-    "emdiffuse-n": ("emdiffuse-n@9",),
-    "emdiffuse-r": ("emdiffuse-r@6",),
-    "vemdiffuse": ("vemdiffuse@9",),
-}
 CLEAN: dict[str, tuple[str, Any]] = {
     "axons": ("more/axon_sem_rat7_1024.tif", np.s_[300:524, 300:524]),
     "HeLa": ("more/hela_sbfsem_a_5x2000.tif", np.s_[2, 800:1024, 800:1024]),
@@ -97,11 +92,10 @@ def main(
     data: Path,
     *,
     model: Annotated[str, "a shipped model or a folder"] = "vemdiffuse",
-    predecessors: Annotated[Sequence[str], "oldest first; by default, those that matter"] = (),
     volumes: Sequence[str] = VOLUMES,
 ) -> None:
     description = read_description(model_folder(model))
-    models = (*(predecessors or PREDECESSORS[shipped_model_for(description.task)]), model)
+    models = (shipped_model_for(description.task), model)
     if description.fills_gaps:
         truths = {name: tifffile.imread(held_out / f"{name}.tif")[LARGEST] for name in volumes}
         failed = compare_on_simulated_stacks(truths, models)
@@ -111,7 +105,7 @@ def main(
     else:
         failed = compare_on_images(data, description.scale, models)
     if failed:
-        raise SystemExit(f"{model} is behind its predecessors in: {'; '.join(failed)}")
+        raise SystemExit(f"{model} is behind the shipped model in: {'; '.join(failed)}")
 
 
 def compare_on_images(data: Path, scale: int, models: Sequence[str]) -> list[str]:

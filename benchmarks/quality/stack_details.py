@@ -1,6 +1,6 @@
 """The contrast that particles and lattices keep when a stack is denoised.
 
-    python -m benchmarks stack_details VOLUME.tif [--models emdiffuse-n emdiffuse-n@4]
+    python -m benchmarks stack_details VOLUME.tif [--models emdiffuse-n FOLDER]
 
 A pattern is added to seven slices from the far corner of a volume, with noise of sigma 16 that is correlated
 along the lines. Its contrast is the regression of the change in the central slice on the pattern, in percent.

@@ -1,6 +1,6 @@
 """How much of the ultrastructure that real sections show is still there in the isotropic volume.
 
-    python -m benchmarks ultrastructure DATA [--models vemdiffuse@9 vemdiffuse] [--parts resolved real]
+    python -m benchmarks ultrastructure DATA [--models vemdiffuse FOLDER] [--parts resolved real]
 
 DATA is the folder of public files (`config/pretrained/README.md`). No model was trained on these fields.
 Each result is averaged over the depth of every section. Fine detail is what a Gaussian of 1.2 pixels removes.
@@ -101,7 +101,7 @@ class Sites(NamedTuple):
 def main(
     data: Path,
     *,
-    models: Annotated[Sequence[str], "shipped models or folders"] = ("vemdiffuse@9", "vemdiffuse"),
+    models: Annotated[Sequence[str], "shipped models or folders"] = ("vemdiffuse",),
     parts: Sequence[Part] = get_args(Part),
     picture: Annotated[Path | None, "where to draw the real stacks, and what was removed"] = None,
 ) -> None:

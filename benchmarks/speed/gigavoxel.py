@@ -1,11 +1,11 @@
 """CPU minutes per gigavoxel of output for every shipped model, beside BM4D, BM3D and SciPy's cubic zoom.
 
-    python -m benchmarks gigavoxel VOLUME.tif [--sections CORTEX.tif] [--earlier emdiffuse-n@4]
+    python -m benchmarks gigavoxel VOLUME.tif [--sections CORTEX.tif] [--candidates FOLDER]
 
 An isotropic volume is mirrored to slices of `--side` pixels. Denoisers get it with noise of sigma 16, and the
 models that fill gaps get every sixth slice, or thick slices with that noise. The time of a model is that of
 `emdiffuse.restore(...).save(...)` from one TIFF to another, on one thread and with the default settings,
-after a small run that pays for the imports. `--earlier` adds rows for other versions. The other methods work
+after a small run that pays for the imports. `--candidates` adds rows for your models. The other methods work
 on arrays in memory. BM4D and BM3D (`pip install bm4d bm3d`; omitted without them) are so slow that they get
 only a corner.
 
@@ -30,13 +30,15 @@ import emdiffuse
 from benchmarks.support.data import Images, temporary_folder, to_uint8
 from benchmarks.support.tables import Table
 from benchmarks.support.timing import timed
+from emdiffuse.config.shipped import model_folder, shipped_model_for
+from emdiffuse.models.description import read_description
+from emdiffuse.models.networks.build import load_network
+from emdiffuse.models.networks.weights import save_model
 from emdiffuse.runtime.allocator import keep_freed_memory
 
 FACTOR, SIGMA, SLICES = 6, 16, 16
 SECTIONS_FACTOR = 5
 """Anisotropy factor of the mouse cortex among the public files."""
-WITHOUT_STUDENT = "emdiffuse-n@4"
-"""A shipped model that denoises stacks by the slower method, as the models that users train do."""
 WARM_UP = np.s_[:4, :64, :64]
 Shape = tuple[int, ...]
 Method = Callable[[Images], Shape]
@@ -49,7 +51,7 @@ def main(
     sections: Path | None = None,
     side: int = 640,
     precision: str = "auto",
-    earlier: Sequence[str] = (),
+    candidates: Sequence[str] = (),
 ) -> None:
     keep_freed_memory()
     torch.set_num_threads(1)
@@ -57,7 +59,7 @@ def main(
     clean = np.pad(clean, [(0, 0), *((0, side - length) for length in clean.shape[1:])], mode="symmetric")
     real = tifffile.imread(sections)[:SLICES, :side, :side] if sections else None
     table = Table("task", "method", "output", "CPU minutes per gigavoxel")
-    for task, name, method, values in cases(clean, real, precision, earlier):
+    for task, name, method, values in cases(clean, real, precision, candidates):
         method(values[WARM_UP] if name not in ("BM4D", "BM3D") else values[:8, :16, :16])
         with timed() as elapsed:
             shape = method(values)
@@ -65,42 +67,50 @@ def main(
 
 
 def cases(
-    clean: Images, sections: Images | None, precision: str, earlier: Sequence[str]
+    clean: Images, sections: Images | None, precision: str, candidates: Sequence[str]
 ) -> Iterator[tuple[str, str, Method, Images]]:
     """Yield the task, the name of a method, the method, and its input."""
     noisy = to_uint8(np.random.default_rng(0).normal(clean[:SLICES], SIGMA))
     images, distant = noisy[:: SLICES // 4], clean[::FACTOR]
 
-    def versions(model: str, **settings: Any) -> Iterator[tuple[str, Method]]:
-        for name in (model, *(name for name in earlier if name.partition("@")[0] == model)):
+    def variants(model: str, **settings: Any) -> Iterator[tuple[str, Method]]:
+        rivals = [name for name in candidates if shipped_model_for(task_of(name)) == model]
+        for name in (model, *rivals):
             yield f"`{name}`", partial(restore_file, model=name, precision=precision, **settings)
 
-    for name, method in versions("emdiffuse-n", neighbours=True):
+    for name, method in variants("emdiffuse-n", neighbours=True):
         yield "denoise a stack", name, method, noisy
-    without_student = partial(restore_file, model=WITHOUT_STUDENT, precision=precision, neighbours=True)
-    yield "denoise a stack", "the slower method", without_student, noisy
+    with temporary_folder() as folder:  # models that users train have no student network
+        shipped = model_folder("emdiffuse-n")
+        save_model(folder, load_network(shipped), read_description(shipped).but(student=False))
+        without_student = partial(restore_file, model=folder, precision=precision, neighbours=True)
+        yield "denoise a stack", "the slower method", without_student, noisy
     if find_spec("bm4d"):
         yield "denoise a stack", "BM4D", partial(block_matching, "bm4d"), noisy[:, :64, :64]
-    for name, method in versions("emdiffuse-n"):
+    for name, method in variants("emdiffuse-n"):
         yield "denoise images", name, method, images
     if find_spec("bm3d"):
         yield "denoise images", "BM3D", lambda stack: block_matching("bm3d", stack[0]), images[:, :256, :256]
     small = images[:, : len(clean[0]) // 2, : len(clean[0]) // 2]
-    for name, method in versions("emdiffuse-r"):
+    for name, method in variants("emdiffuse-r"):
         yield "enlarge images", name, method, small
     yield "enlarge images", "cubic zoom", lambda stack: np.shape([zoom(image, 2) for image in stack]), small
     for model in ("vemdiffuse", "linear"):
-        for name, method in versions(model, factor=FACTOR):
+        for name, method in variants(model, factor=FACTOR):
             yield "fill gaps", name, method, distant
     yield "fill gaps", "cubic zoom", lambda stack: zoom(stack, (FACTOR, 1, 1)).shape, distant[:, :256, :256]
     thick = to_uint8(
         np.random.default_rng(0).normal(clean.reshape(-1, FACTOR, *clean.shape[1:]).mean(1), SIGMA)
     )
-    for name, method in versions("vemdiffuse", factor=FACTOR, thickness=1):
+    for name, method in variants("vemdiffuse", factor=FACTOR, thickness=1):
         yield "fill gaps of noisy, thick slices", name, method, thick
     if sections is not None:
-        for name, method in versions("vemdiffuse", instrument="serial-sections", factor=SECTIONS_FACTOR):
+        for name, method in variants("vemdiffuse", instrument="serial-sections", factor=SECTIONS_FACTOR):
             yield "restore real sections", name, method, sections
+
+
+def task_of(model: str) -> str:
+    return read_description(model_folder(model)).task
 
 
 def restore_file(values: Images, **settings: Any) -> Shape:

@@ -141,6 +141,5 @@ def main(
         for job in results[0]:
             table.row(job, *(f"{r.get(job, 0):.1f}; {r.get(job, 0) / r['plain copy']:.1f}" for r in results))
         for cores in CORES:
-            workers = [min(cores, MAX_PROCESSES_PER_GPU), 1]  # version 0.3.0 has one for each card
-            shares = (busy(rates, cores, count) for rates, count in zip(results, workers, strict=False))
+            shares = (busy(rates, cores, min(cores, MAX_PROCESSES_PER_GPU)) for rates in results)
             table.row(f"card busy with {cores} cores (upper bound)", *(f"{share:.0%}" for share in shares))

@@ -1,6 +1,6 @@
-"""Time and memory of versions of the volume model: the network alone, and whole restorations.
+"""Time and memory of volume models: the network alone, and whole restorations.
 
-    python -m benchmarks volume_models Lucchi++/Test_In [--models vemdiffuse@8 vemdiffuse]
+    python -m benchmarks volume_models Lucchi++/Test_In [--models vemdiffuse FOLDER]
 
 Groups of eight slices of an isotropic volume are averaged into twelve thick slices. The noisy ones get noise
 of sigma 12. The clean ones pass a Gaussian of 1 pixel, so that they need no denoising. A restoration runs all
@@ -38,7 +38,7 @@ REPEATS = 7
 def main(
     volume: Annotated[Path, "a file, or a folder of slices"],
     *,
-    models: Annotated[Sequence[str], "shipped models or folders"] = ("vemdiffuse@8", "vemdiffuse"),
+    models: Annotated[Sequence[str], "shipped models or folders"] = ("vemdiffuse",),
 ) -> None:
     planes = emdiffuse.open(volume)[: FACTOR * SLICES]
     thick = planes.reshape(-1, FACTOR, *planes.shape[1:]).mean(1)

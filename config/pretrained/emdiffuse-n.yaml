@@ -1,4 +1,4 @@
-# The denoiser, in three stages from version 8, at its full size; see README.md.
+# The denoiser, in three stages from the pretrained one; see README.md.
 #   snakemake --profile profiles/local --configfile config/pretrained/emdiffuse-n.yaml
 datasets:
   # In these pairs, both images are the same clean one.
@@ -26,7 +26,7 @@ models:
       simulated: {tissue: 20, cells: 20, coarse: 8, sections: 3, organelles: 4}
       recorded: {coarse: 6, brain: 1, spheres: 3, scans: 2}
       heavy: {slow_brain: 22, organelles: 4, sections: 4, coarse: 2, tissue: 4, cells: 12}
-      teacher: emdiffuse-n@8
+      teacher: emdiffuse-n@10
     # After training on patches of 64 pixels, the network smooths whole images too much.
     # This overlap gives an odd stride, so the patches meet the network's grid in every phase.
     patches: {size: 128, overlap: 0.74, limit: 3200, validation: 0.75, validation_datasets: [validation]}
@@ -34,7 +34,7 @@ models:
     augmentation: {gain: 0.3, inversion: 0.15, transposition: false}
     network: {reverse_process: true}
     training: &training
-      init_from: emdiffuse-n@8
+      init_from: emdiffuse-n@10
       steps: 1400
       batch: 5
       mean_share: 1

@@ -1,4 +1,4 @@
-# The super-resolution model, in three stages from version 7; see README.md.
+# The super-resolution model, in three stages from the pretrained one; see README.md.
 #   snakemake --profile profiles/local --configfile config/pretrained/emdiffuse-r.yaml
 datasets:
   # Training simulates its own scans, so only the validation uses the coarse images of these pairs.
