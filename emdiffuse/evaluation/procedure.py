@@ -108,6 +108,7 @@ class RestorationProcedure:
     * grid: the positions of the result's slices; a `SliceGrid` if gaps were filled, else an `ImageStack`
     * voxel_size: the voxel size (z, y, x) of the result, in nanometers
     * adjusted: the number of thick slices that the result was adjusted to match
+    * denoiser_training: the sentences on how the user trained the model that denoised the slices first
     """
 
     facts: RestoredMetadata
@@ -117,6 +118,7 @@ class RestorationProcedure:
     model: CitedModel
     instrument: Instrument | None = None
     adjusted: int = 0
+    denoiser_training: tuple[str, ...] = ()
 
     @property
     def models(self) -> list[CitedModel]:
@@ -139,6 +141,34 @@ class RestorationProcedure:
         return (
             f"{self._subject()}{self._voxel_size_phrase()} {verb} {join_with_and(list(self._step_phrases()))}"
         )
+
+    def plain_summary(self) -> str:
+        """Return what was done in one sentence, for a reader who does not know the method."""
+        count = self.grid.slices
+        steps = ["aligned"] if self.source.slices_aligned else []
+        if isinstance(self.grid, SliceGrid):
+            step = self.facts.denoising
+            if self.facts.real_slices or (step and (step.replaced or self.grid.thick)):
+                steps.append("denoised")
+            method = "a neural network" if self._has_network else "interpolation"
+            slices = f"{count} measured slices"
+            sentence = f"The gaps between the {slices} were filled by {method}"
+            if steps:
+                sentence = f"The {slices} were {join_with_and(steps)}, and {method} filled the gaps"
+            return f"{sentence}{self._spacing_clause()}."
+
+        action = "processed without denoising" if self._is_unchanged else self._action_phrase()
+        steps.append(f"{action} by a neural network" if self._has_network else action)
+        subject = f"The {count} {'images' if self._is_images else 'slices'} were"
+        return f"{subject if count > 1 else 'The image was'} {join_with_and(steps)}."
+
+    def _spacing_clause(self) -> str:
+        if not isinstance(self.grid, SliceGrid) or self.grid.factor == 1:
+            return ""
+        clause = f", which gives {self.grid.length} slices"
+        if size := known_pixel_size(self.voxel_size[2]):
+            clause += f" that are {size:.4g} nm apart instead of {size * float(self.grid.factor):.4g} nm"
+        return clause
 
     def details(self) -> list[str]:
         """Return the sentences that follow the summary."""
@@ -244,6 +274,7 @@ class RestorationProcedure:
             yield "The denoising also drew on the adjacent slices."
         if step is None:
             return
+        yield from self.denoiser_training
         yield from self._strength_sentences()
         if self.grid.thick:  # no measured slice is part of the result
             return
@@ -398,8 +429,23 @@ def methods_paragraph(plan: Plan, instrument: Instrument | None = None) -> str:
     model = cite_model(plan.model, str(plan.facts.model), plan.facts.weights)
     size = restored_voxel_size(plan, source)
     return RestorationProcedure(
-        plan.facts, source.facts, plan.grid.z, size, model, instrument, _count_adjusted_slices(plan)
+        plan.facts,
+        source.facts,
+        plan.grid.z,
+        size,
+        model,
+        instrument,
+        _count_adjusted_slices(plan),
+        _denoiser_training(plan, project=Path()),
     ).paragraph()
+
+
+def _denoiser_training(plan: Plan, project: Path) -> tuple[str, ...]:
+    """Return the sentences on the training of a plan's denoiser; none if that ships with emdiffuse."""
+    step = plan.facts.denoising
+    if not (step and plan.denoiser):
+        return ()
+    return cite_model(project / plan.denoiser, step.model, step.weights).training
 
 
 def _count_adjusted_slices(plan: Plan) -> int:
@@ -429,6 +475,7 @@ def read_procedure(store: Path) -> RestorationProcedure:
         model,
         decided_instrument(store),
         _count_adjusted_slices(plan),
+        _denoiser_training(plan, _project_folder(store, plan)),
     )
 
 

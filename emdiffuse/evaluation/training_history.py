@@ -6,6 +6,7 @@ import json
 from collections.abc import Iterator
 from pathlib import Path
 
+from emdiffuse.config.shipped import model_name_of
 from emdiffuse.models.description import read_description
 from emdiffuse.patches.provenance import data_history, reference_of
 from emdiffuse.runtime.wording import plural
@@ -26,8 +27,9 @@ def training_sentences(folder: Path) -> Iterator[str]:
     if not (settings and provenance and provenance.stage == "train" and (folder / "metrics.json").is_file()):
         return
     metrics = json.loads((folder / "metrics.json").read_bytes())
+    name = model_name_of(folder)
     if metrics.get("outlook", {}).get("kept_step") == 0:
-        yield "Fine-tuning brought no clear gain on held-out data, so the starting model was kept."
+        yield f"Fine-tuning brought no clear gain on held-out data, so {name} equals its starting model."
         return
 
     # The inputs of the training are the patches and, for fine-tuning, the starting model.
@@ -37,7 +39,7 @@ def training_sentences(folder: Path) -> Iterator[str]:
     optimizer = OPTIMIZER_NAMES[str(settings.get("optimizer", "adamw"))]
     size = patches.settings["size"]
     yield (
-        f"The network of the task {description.task} was {start} for {plural(metrics['steps'], 'step')} "
+        f"The model {name} (task {description.task}) was {start} for {plural(metrics['steps'], 'step')} "
         f"({optimizer}, peak learning rate {settings['learning_rate']:g}, batches of {settings['batch']} "
         f"patches of {size} x {size} pixels), and the weights that did best on held-out data were kept."
     )

@@ -309,3 +309,21 @@ def test_procedure_of_a_store_outlasts_its_input_and_the_move_of_its_project(tmp
     (source / "zarr.json").rename(copy / "zarr.json")
     monkeypatch.chdir(tmp_path)
     assert procedure.read_procedure(project.rename(tmp_path / "moved") / plan.restored) == steps
+
+
+def test_training_of_the_denoiser_is_told_only_if_it_denoised():
+    trained = replace(BLOCK_FACE, denoiser_training=("The model mine was fine-tuned.",))
+    assert "mine was fine-tuned" in trained.paragraph()
+    assert "mine" not in replace(trained, facts=trained.facts.but(denoising=None)).paragraph()
+
+
+def test_plain_summary_names_only_the_steps_that_reach_the_result():
+    summary = BLOCK_FACE.plain_summary()
+    assert all(part in summary for part in ("aligned and denoised", "70 slices", "10 nm apart", "70 nm"))
+    for_the_network = BLOCK_FACE.facts.but(denoising=DENOISING.but(replaced=0))
+    thin = replace(BLOCK_FACE, facts=for_the_network, grid=SliceGrid(10, Fraction(7)), voxel_size=(1, 1, 1))
+    assert "denoised" not in thin.plain_summary() and " nm" not in thin.plain_summary()
+    assert "network" not in replace(thin, model=CitedModel("linear", None)).plain_summary()
+    scan = RestoredMetadata(kind="images", task="emdiffuse-n")
+    image = replace(BLOCK_FACE, facts=scan, source=VolumeMetadata(), grid=ImageStack(1))
+    assert image.plain_summary().startswith("The image was denoised")
