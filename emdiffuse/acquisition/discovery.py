@@ -77,7 +77,6 @@ class DiscoveryOptions:
       from an option.
     * explicit: whether the option states the kind directly, as an instrument does, rather than implying it,
       as a slice spacing does.
-    * instrument_alone: the instrument, if no other option gives a slice spacing or speaks of slices.
     * results: whether the user has asked for "one" result, or for one for "each" file.
     * reading, repair, canvas: how a stack is opened; see `open_source`.
     * any_names: whether files may be stacked whatever their names; this is `images` of `open_source`.
@@ -87,7 +86,6 @@ class DiscoveryOptions:
 
     kind: Literal["volume", "images"] | None = None
     explicit: bool = False
-    instrument_alone: str | None = None
     results: ResultGrouping = None
     reading: Reading = DEFAULT_READING
     repair: bool = False
@@ -113,13 +111,10 @@ class DiscoveryOptions:
         corrects_slices = request.align or request.repair or request.brightness or reading.damage_mask
         relates_slices = request.sampler.neighbours or request.thickness
         is_volume = explicit or has_spacing or selects_slices or corrects_slices or relates_slices
-        gives_spacing = (size and size[0]) or request.factor or reading.positions
-        needs_stack = names_gap_filler or gives_spacing or selects_slices or request.sampler.neighbours
         enlarges = model is not None and model.task == "emdiffuse-r"
         return cls(
             kind="volume" if is_volume else None,
             explicit=explicit,
-            instrument_alone=None if needs_stack else request.instrument,
             results=results,
             reading=reading,
             repair=request.repair,
@@ -323,9 +318,7 @@ def _group_files(
     source = typed_path or pattern_for(input_files)
     is_named_as_volume = typed_path and options.explicit
     is_declared_volume = options.kind == "volume" and (series or is_named_as_volume)
-    if series and root is None and _lacks_spacing(source, series, options):
-        _warn_of_missing_spacing(source, series)
-    elif options.results == "each" and not is_declared_volume:
+    if options.results == "each" and not is_declared_volume:
         _suggest_stack(input_files, series, options)
     elif source is None:
         _refuse_partial_series(input_files, series, options)
@@ -401,27 +394,6 @@ def _open_as_stack(
         pattern_for(files) or "slice_*.tif",
     )
     return None
-
-
-def _lacks_spacing(source: str | None, series: Sequence[Path], options: DiscoveryOptions) -> bool:
-    """Return whether numbered images, whose results go into a folder, cannot be their instrument's volume."""
-    if options.results != "each" or not options.instrument_alone:
-        return False
-    # The spacing may follow from the positions of all files. If they form no stack, the first one decides.
-    for candidate in filter(None, (source, str(series[0]))):
-        with suppress(DataError), silence_logging():
-            spacing, _, _ = open_combined(candidate, options.reading, canvas=options.canvas).stated_size
-            return spacing is None
-    return False
-
-
-def _warn_of_missing_spacing(source: str | None, series: Sequence[Path]) -> None:
-    logger.warning(
-        "%s: no slice spacing is known, so each file is taken as an image; for one volume, give '%s' as the "
-        "input, with its `voxel_size` in nanometers",
-        abbreviated_list(series, 2),
-        source or series[0].parent,
-    )
 
 
 def _are_slices(series: Sequence[Path], options: DiscoveryOptions) -> bool:

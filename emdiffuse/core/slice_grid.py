@@ -27,8 +27,6 @@ from math import ceil, floor
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.core.former_names import FormerName
-
 CONDITION_OFFSETS = (-1, 0, 1, 2)
 """Real slices that condition a gap, relative to the one before it; missing ones repeat the nearest."""
 
@@ -66,11 +64,6 @@ class SliceGrid:
     def start(self, real: int) -> Fraction:
         """Return where a real slice begins, in output slices."""
         return Fraction(self.offsets[real]).limit_denominator(1000) if self.offsets else real * self.factor
-
-    @property
-    def widest_window(self) -> Fraction:
-        """Largest number of output slices that any real slice integrates over."""
-        return self.slab_depth(int(np.argmax(np.diff(self.offsets)))) if self.offsets else self.window
 
     def slab_depth(self, real: int) -> Fraction:
         """Return how many output slices a real slice integrates over; the last is like its predecessor."""
@@ -205,12 +198,6 @@ class SliceGrid:
             gap = min(max(following, 1), self.gaps) - 1  # clamped to the outermost gaps
             self._location_cache[z] = (gap, int(index) if is_real else None)
         return self._location_cache[z]
-
-    window_of = FormerName("slab_depth")
-    preceding = FormerName("preceding_slice")
-    good = FormerName("bounding_slices")
-    thickness_of = FormerName("relative_thickness")
-    integrated = FormerName("integration_weights")
 
 
 @dataclass(frozen=True)

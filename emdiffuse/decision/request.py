@@ -22,16 +22,6 @@ from emdiffuse.runtime.paths import local_path
 if TYPE_CHECKING:
     from emdiffuse.models.inference import RestorationModel
 
-DEFAULT_SWITCHES = (
-    "hide_annotations",
-    "neighbours",
-    "denoise_first",
-    "smooth_uncertainty",
-    "chain",
-    "same_by_name",
-)
-"""Default of `Request.default_switches`, which has no effect and is kept only for earlier programs."""
-
 
 @dataclass(frozen=True)
 class Request:
@@ -55,7 +45,6 @@ class Request:
     * place: position (z, y, x) of the first voxel of an array, in nanometers.
     * tissue_mask: path of a mask outside which nothing is restored, or an `InMemoryMask`.
     * model_named: whether the user chose the model; if not, the data decide how they are denoised.
-    * default_switches: accepted for earlier programs, and without effect.
     * instrument: the kind of acquisition; `with_settings` applies its defaults.
     * denoiser: the model of the denoising step, or its folder.
     * even_if_thin: whether to turn on `sampler.even` if gaps between thin slices are filled, and there is
@@ -77,7 +66,6 @@ class Request:
     place: tuple[float, float, float] | None = None
     model_named: bool = True
     precision: str = "auto"
-    default_switches: tuple[str, ...] = DEFAULT_SWITCHES
     tissue_mask: str | None = None
     instrument: Instrument | None = None
     denoiser: ModelRef | Path | None = None

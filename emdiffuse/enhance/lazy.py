@@ -192,11 +192,8 @@ class Restored(_OpenedArray):
         """The steps that restore the input, and their reasons."""
         return self._data.decision
 
-    def log_hint(self, command: object = None, quick: bool = False) -> None:
-        """Say if naming the instrument would give a better result; a `quick` hint ignores the alignment.
-
-        `command` is accepted for earlier programs, and has no effect.
-        """
+    def log_hint(self, quick: bool = False) -> None:
+        """Say if naming the instrument would give a better result; a `quick` hint ignores the alignment."""
         log_hint(self._data, displaced=not quick and self.is_displaced)
 
     @cached_property

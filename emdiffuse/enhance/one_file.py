@@ -83,7 +83,6 @@ def enhance(
     overwrite: bool = False,
     computed: RestoredVolume | None = None,
     format: VolumeFormat | None = None,
-    named: bool = True,
     dry_run: bool = False,
 ) -> Forecast | None:
     """Restore a file, a folder of slices or an array, and write the result. An interrupted call resumes.
@@ -94,7 +93,6 @@ def enhance(
     * overwrite: whether to replace an existing file that is not an earlier result of the same input and task.
     * computed: the same restoration on demand, whose tiles are reused.
     * format: by default that of the extension.
-    * named: accepted for earlier programs; has no effect.
     * dry_run: write nothing, but list the steps, refuse what the run would refuse, describe the result, and
       return its forecast.
     """
@@ -286,7 +284,7 @@ def _write_outputs(plan: Plan, data: OpenedInput, outputs: OutputFiles, methods:
 
 def _has_results(work: Path) -> bool:
     """Return whether the work folder holds computed voxels from which a restoration can resume."""
-    patterns = ("restored.ome.zarr/*/0/c/*/*/*", f"{WORK_PREFIX}*/strips/*/*", "tiles.zarr/c/*/*/*/*")
+    patterns = ("restored.ome.zarr/*/0/c/*/*/*", f"{WORK_PREFIX}*/strips/*/*")
     return any(any(work.glob(pattern)) for pattern in patterns)
 
 

@@ -32,7 +32,7 @@ from emdiffuse.runtime.errors import StoreError
 from emdiffuse.runtime.files.atomic import write_json
 from emdiffuse.runtime.files.work_folders import work_folder
 
-UNRECORDED_FIELDS = ("model", "default_switches", "device", "precision", "memory")
+UNRECORDED_FIELDS = ("model", "device", "precision", "memory")
 """Fields of `Enhancement` that are recorded elsewhere, or change voxels at most by rounding."""
 SETTINGS_FILE = "settings.json"
 OTHER_MODEL_ADVICE = "add `--model {}`"

@@ -73,7 +73,6 @@ from emdiffuse.runtime.threads import map_in_order, thread_count
 from emdiffuse.stores.array import Box
 from emdiffuse.stores.provenance import (
     Provenance,
-    backup_path,
     digest,
     raw_file_provenance,
     restore_from_backup,
@@ -188,13 +187,6 @@ def evaluate(
     result = restore_from_backup(out, provenance) if provenance else None
     if result:
         logger.info("%s: already measured on the same data; nothing to do", out)
-        if shifts and "truth_shifts" not in result:
-            logger.warning(
-                "%s: an earlier version ignored that the ground truth is displaced; "
-                "delete this file and %s to measure again",
-                out,
-                backup_path(out).name,
-            )
     else:
         for sentence in (alignment.correction if shifts else "", alignment.warning):
             if sentence:

@@ -14,8 +14,6 @@ from typing import Literal
 import numpy as np
 from numpy.typing import ArrayLike
 
-from emdiffuse.core.former_names import FormerName
-
 Outcome = Literal["better", "worse", "same", "mixed", "unknown", "equal"]
 """``same`` means no clear difference, ``unknown`` means no interval, and ``equal`` a perfect result."""
 GAIN_FORMATS = {"PSNR": (2, " dB"), "SSIM": (3, ""), "resolution": (1, " %")}
@@ -100,8 +98,6 @@ class Gain:
             return f"{capitalise_first(self.measure)}: equal to the ground truth."
         interval = f" ({self.interval})" if self.interval else ""
         return f"{capitalise_first(self.measure)}: {self.amount}{interval} against {self.rival}."
-
-    of_regions = FormerName("from_regions")
 
 
 def overall_outcome(gains: Sequence[Gain]) -> Outcome:

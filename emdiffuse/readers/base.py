@@ -34,7 +34,6 @@ from numpy.typing import NDArray
 from emdiffuse.config.reading import Crop
 from emdiffuse.config.slice_numbers import with_file_names
 from emdiffuse.config.voxel_sizes import UNKNOWN_SIZE
-from emdiffuse.core.former_names import FormerName
 from emdiffuse.imaging.voxels import LazyVoxels
 from emdiffuse.readers.contents import format_shape
 from emdiffuse.readers.reasons import warn_once
@@ -473,10 +472,3 @@ class Source(ABC):
 
         The region is within bounds, and the result has native byte order.
         """
-
-    shown = FormerName("tiff_transform")
-    recorded = FormerName("placement_record")
-    identify = FormerName("compute_fingerprint")
-    altered = FormerName("correction_history")
-    take_description = FormerName("copy_common_metadata")
-    rows_around = FormerName("cropped_rows")

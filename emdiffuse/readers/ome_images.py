@@ -44,11 +44,6 @@ class StoredImage:
     facts: dict[str, Any]
     axes: tuple[str, ...] = ()
 
-    @property
-    def place(self) -> str:
-        """The former name of `group`, which other programs use."""
-        return self.group
-
 
 def find_images(store: Path) -> list[StoredImage]:
     """List the images of a store: the store itself, and those in its groups, up to two levels deep.

@@ -32,7 +32,6 @@ from numpy.typing import NDArray
 from scipy.sparse import csr_array
 
 from emdiffuse.config.migrations import migrate, with_format_version
-from emdiffuse.core.former_names import FormerName
 from emdiffuse.imaging.warping import Matrix, PositionMap, homography_about_centre, warp
 from emdiffuse.runtime.errors import DataError, StoreError
 from emdiffuse.runtime.files.atomic import atomic_folder, write_json
@@ -210,9 +209,6 @@ class SliceTransforms:
             path,
             with_format_version("transforms", {"program": PROGRAM, **metadata, **size, "slices": slices}),
         )
-
-    still = FormerName("unmoved")
-    largest_move = FormerName("max_displacement")
 
 
 def meshes_path(path: Path) -> Path:

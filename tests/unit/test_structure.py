@@ -3,7 +3,6 @@
 import ast
 import functools
 import graphlib
-import importlib
 import json
 import re
 import sys
@@ -171,11 +170,3 @@ def test_new_keys_do_not_change_hashes():
         assert not added, f"{section}: declare {', '.join(added)} with `added_field`"
         gone = sorted(set(keys) - set(now.get(section, ())))
         assert not gone, f"{section}: {', '.join(gone)} must go on being written, or every hash changes"
-
-
-def test_forwarding_modules_stay_importable():
-    """Nothing here uses them any more, so they look like dead code."""
-    assert importlib.import_module("emdiffuse.enhance.tiff").write_tiff
-    assert importlib.import_module("emdiffuse.viewing.precomputed").export_precomputed
-    assert importlib.import_module("emdiffuse.viewing.images").find_images
-    assert importlib.import_module("emdiffuse.stores.resampling").enlarge

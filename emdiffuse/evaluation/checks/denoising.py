@@ -23,7 +23,6 @@ from typing import Any
 
 import numpy as np
 
-from emdiffuse.core.former_names import FormerName
 from emdiffuse.evaluation.checks.answer import RESTORE_ADVICE, CheckResult
 from emdiffuse.evaluation.checks.dense_texture import LostTexture
 from emdiffuse.evaluation.checks.drawing import Panel, draw_check_picture
@@ -479,9 +478,6 @@ class NoiseCheck(CheckResult):
             "worst_place": worst_region.window.as_json(),
             "lost_texture": None if lost is None else round(lost.fraction, 4),
         }
-
-    measurable = FormerName("is_measurable")
-    worst = FormerName("worst_region")
 
 
 def _gain_with_interval(

@@ -23,7 +23,6 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.core.former_names import FormerName
 from emdiffuse.evaluation.checks.answer import RESTORE_ADVICE, CheckResult
 from emdiffuse.evaluation.checks.drawing import draw_check_picture
 from emdiffuse.evaluation.checks.left_out import Image, LeftOutSlice
@@ -304,10 +303,6 @@ class GapCheck(CheckResult):
             "noise": round(self.noise, 3),
             "places": places,
         }
-
-    worse = FormerName("worse_regions")
-    unusual = FormerName("unusual_regions")
-    smooths = FormerName("erases_detail")
 
 
 def interpolation_phrase(baseline: str) -> str:

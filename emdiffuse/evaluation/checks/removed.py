@@ -25,7 +25,6 @@ from numpy.typing import NDArray
 from scipy.ndimage import gaussian_filter, laplace, maximum_filter, minimum_filter, uniform_filter
 
 from emdiffuse.core.boxes import slice_around
-from emdiffuse.core.former_names import FormerName
 from emdiffuse.evaluation.checks.second_scan import Image, ScanComparison, fine_structure
 from emdiffuse.evaluation.checks.spectra import (
     InventedDetail,
@@ -71,19 +70,6 @@ class DenoiserResponse(NamedTuple):
     change: float
     noise_covariance: float
 
-    @property
-    def remaining(self) -> float:
-        """The former name of `remaining_noise`."""
-        return self.remaining_noise
-
-    @property
-    def passed(self) -> float:
-        """The former name of `noise_covariance`."""
-        return self.noise_covariance
-
-
-Response = DenoiserResponse  # the name in pickles of version 0.4.0
-
 
 @dataclass(frozen=True)
 class RemovalMeasurement:
@@ -109,16 +95,6 @@ class RemovalMeasurement:
     lattice: LostLattice | None
     invention: InventedDetail | None = None
     second: ScanComparison | None = None
-
-    removable = FormerName("removable_fraction")
-
-    def __setstate__(self, state: dict[str, object]) -> None:
-        """Take the fields from a pickle, which may have their former names."""
-        for name, value in state.items():
-            object.__setattr__(self, "removable_fraction" if name == "removable" else name, value)
-
-
-Removal = RemovalMeasurement  # the name in pickles of version 0.4.0
 
 
 class NoiseSample(NamedTuple):

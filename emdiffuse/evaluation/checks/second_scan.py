@@ -40,9 +40,6 @@ class ScanComparison:
     rings: list[Image]
 
 
-SecondScan = ScanComparison  # the name in pickles of version 0.4.0
-
-
 def compare_scans(first: Image, second: Image, restored: tuple[Image, Image]) -> ScanComparison:
     """Compare two scans (y, x) of one field, and their restorations."""
     from skimage.registration import phase_cross_correlation

@@ -42,17 +42,11 @@ class InventedDetail(NamedTuple):
     fraction: float
 
 
-Invention = InventedDetail  # the name in pickles of version 0.4.0
-
-
 class LostLattice(NamedTuple):
     """A periodic pattern in the removed part: its period in pixels, and the fraction of it that is lost."""
 
     period: float
     lost: float
-
-
-Lattice = LostLattice  # the name in pickles of version 0.4.0
 
 
 def random_field(image: Image, seed: int = 0) -> Image:

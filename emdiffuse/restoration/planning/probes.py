@@ -60,9 +60,6 @@ class ProbeWindow(NamedTuple):
         return {"z": self.z, "y": [self.y.start, self.y.stop], "x": [self.x.start, self.x.stop]}
 
 
-Window = ProbeWindow  # the name in pickles of version 0.4.0
-
-
 def spread_windows(volume: Volume, slices: Sequence[int], side: int, count: int) -> list[ProbeWindow]:
     """Return up to `count` windows in the tissue, at most `side` pixels wide, ordered by slice."""
     if not volume.tissue_mask:

@@ -89,22 +89,6 @@ def test_options_declare_or_imply_a_volume(keys, is_volume, is_explicit):
 
 
 @pytest.mark.parametrize(
-    ("keys", "is_alone"),
-    [
-        ({}, True),
-        ({"voxel_size": (None, 5, 5)}, True),
-        ({"voxel_size": (5, 5, 5)}, False),
-        ({"factor": 3}, False),
-        ({"reading": Reading(without=(2,))}, False),
-        ({"sampler": Sampler(neighbours=True)}, False),
-    ],
-)
-def test_instrument_is_alone_unless_an_option_speaks_of_slices(keys, is_alone):
-    options = DiscoveryOptions.from_request(Request(None, instrument="sbf-sem", **keys))
-    assert options.instrument_alone == ("sbf-sem" if is_alone else None)
-
-
-@pytest.mark.parametrize(
     ("model", "neighbours", "any_names", "uses_neighbours"),
     [
         ("emdiffuse-n", None, True, True),
@@ -159,13 +143,6 @@ def test_slices_with_a_result_for_each_get_advice_only_if_neighbours_would_help(
     assert "consecutive slices" not in caplog.text
     assert sources("raw", results="each") == files and "look like consecutive slices" in caplog.text
     assert sources("raw", results="each", kind="volume") == ["raw"]
-
-
-def test_numbered_images_without_a_spacing_cannot_be_the_volume_of_an_instrument(caplog):
-    files = slices("raw")
-    assert sources(*files, options=VOLUME, results="each", instrument_alone="sbf-sem") == files
-    assert "`voxel_size`" in caplog.text
-    assert len(sources(*files, options=VOLUME, results="each")) == 1
 
 
 def test_part_of_a_declared_series_is_refused():
@@ -322,13 +299,6 @@ def test_denoiser_may_stack_files_of_any_names(options, is_stack):
 def test_gap_in_the_numbers_is_filled_only_on_request():
     Path(slices("raw", side=16, count=4)[2]).unlink()
     assert find_datasets(["raw"], DiscoveryOptions(repair=True))[0].opened.missing == (2,)
-
-
-def test_advice_on_a_missing_spacing_names_the_folder_of_a_partial_series(caplog):
-    some = slices("raw", side=16, count=13)[8:12]
-    assert sources(*some, options=VOLUME, results="each", instrument_alone="fib-sem") == some
-    assert "give 'raw' as the input" in caplog.text
-    assert sources("raw", options=VOLUME, results="each", instrument_alone="fib-sem") == ["raw"]
 
 
 def test_volumes_that_form_no_stack_get_no_advice_to_stack_them(caplog):

@@ -21,8 +21,6 @@ from emdiffuse.cli import app
 from emdiffuse.readers import source_files
 from emdiffuse.runtime import machine
 from emdiffuse.runtime.errors import EmdiffuseError
-from emdiffuse.writers import write
-from emdiffuse.writers.output_image import OutputImage
 
 DEPTH = 5
 LAYOUTS = {
@@ -198,30 +196,16 @@ def test_option_for_volumes_gets_a_message_about_a_single_image(option, raw, cap
     assert f"`{next(iter(option))}` has no effect" in caplog.text
 
 
-@pytest.mark.parametrize("entry_point", ["enhance", "check"])
-@pytest.mark.parametrize("numbers", ["12345", "14"], ids=["all", "some"])
-def test_numbered_images_of_an_instrument_stay_images_without_a_spacing(
-    datasets_of, caplog, entry_point, numbers
-):
-    files = [f"block/slice_000{number}.tif" for number in numbers]
-    assert datasets_of(entry_point, files, {"instrument": "fib-sem"}) == files
-    assert re.search(r"give '\S*block\S*' as the input, with its `--voxel-size`", caplog.text)
-
-
 @pytest.mark.parametrize(
     ("path", "options"),
     [
         ("block/*.tif", {"factor": 4}),
         ("block/*.tif", {"voxel_size": "z=40"}),
         ("block/*.tif", {"neighbours": True}),
+        ("block/*.tif", {}),
         ("block", {}),
     ],
     ids=str,
 )
-def test_spacing_neighbours_or_a_folder_keep_them_a_volume(datasets_of, path, options):
+def test_numbered_images_of_an_instrument_are_a_volume(datasets_of, path, options):
     assert datasets_of("enhance", [path], {"instrument": "fib-sem", **options}) == [files_of("block")]
-
-
-def test_spacing_in_the_files_keeps_them_a_volume(datasets_of, tmp_path):
-    write(tmp_path / "slices", OutputImage(tifffile.imread("stack.tif"), (40, 10, 10)))
-    assert len(datasets_of("enhance", expanded(f"{tmp_path}/slices/*.tif"), {"instrument": "fib-sem"})) == 1

@@ -47,16 +47,6 @@ def test_outermost_slices_are_repeated_around_the_outermost_gaps():
     assert [grid.around(gap) for gap in range(3)] == [[0, 0, 1, 3], [0, 1, 3, 4], [1, 3, 4, 4]]
 
 
-def test_former_names_still_work():
-    grid = SliceGrid(5, Fraction(3), missing=(2,))
-    assert grid.good == [0, 1, 3, 4] and grid.preceding(7) == SliceGrid.preceding(grid, 7) == 2
-
-
-def test_widest_window_is_that_of_the_slice_before_the_widest_gap():
-    assert SliceGrid(**UNEVEN, thickness=Fraction(1, 2)).widest_window == 3
-    assert SliceGrid(4, Fraction(4), thickness=Fraction(1, 2)).widest_window == 2
-
-
 def test_offsets_are_read_as_simple_fractions():
     grid = SliceGrid(3, Fraction(3), offsets=(0, 7 / 3, 6.001))
     assert [grid.start(real) for real in range(3)] == [0, Fraction(7, 3), Fraction(6001, 1000)]

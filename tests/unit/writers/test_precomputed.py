@@ -12,7 +12,8 @@ from emdiffuse.readers import open_source
 from emdiffuse.readers.ome_images import find_images
 from emdiffuse.runtime.errors import DataError, EmdiffuseError, StoreError
 from emdiffuse.viewing.layers import napari_layers
-from emdiffuse.viewing.precomputed import export_precomputed
+from emdiffuse.writers import VolumeFormat
+from emdiffuse.writers.export import export_volume
 
 VALUES = np.random.default_rng(0).integers(0, 256, (70, 66, 130), np.uint8)
 FINE, COARSE = (40.0, 8.0, 8.0), (40.0, 16.0, 16.0)
@@ -50,7 +51,7 @@ def test_zarr_2_image_can_be_viewed(tmp_path):
 
 def test_every_level_is_written_voxel_for_voxel(tmp_path):
     source = write_old(tmp_path / "old.ome.zarr")
-    export_precomputed(source, tmp_path / "out")
+    export_volume(source, tmp_path / "out", VolumeFormat.precomputed)
     for scale, (values, size) in enumerate([(VALUES, FINE), (VALUES[:, ::2, ::2], COARSE)]):
         result = opened(tmp_path / "out", scale)
         np.testing.assert_array_equal(result[..., 0].read().result().transpose(2, 1, 0), values)
@@ -62,8 +63,8 @@ def test_one_image_of_several_must_be_named(tmp_path):
         write_volume(tmp_path / "a.ome.zarr" / name, VALUES[:2, :64, :64], FINE)
     zarr.open_group(tmp_path / "a.ome.zarr", mode="a")
     with pytest.raises(StoreError, match=r"restored, uncertainty.*a.ome.zarr/restored"):
-        export_precomputed(tmp_path / "a.ome.zarr", tmp_path / "out")
-    export_precomputed(tmp_path / "a.ome.zarr/restored", tmp_path / "out")
+        export_volume(tmp_path / "a.ome.zarr", tmp_path / "out", VolumeFormat.precomputed)
+    export_volume(tmp_path / "a.ome.zarr/restored", tmp_path / "out", VolumeFormat.precomputed)
     assert opened(tmp_path / "out").shape == (64, 64, 2, 1)
 
 
@@ -74,7 +75,7 @@ def test_invalid_export_is_refused_and_leaves_nothing(values, tmp_path):
     else:
         write_old(tmp_path / "a.zarr", values=values)
     with pytest.raises(DataError):
-        export_precomputed(tmp_path / "a.zarr", tmp_path / "out")
+        export_volume(tmp_path / "a.zarr", tmp_path / "out", VolumeFormat.precomputed)
     assert not (tmp_path / "out").exists()
 
 
@@ -82,7 +83,11 @@ def test_foreign_folder_is_not_replaced(tmp_path):
     (tmp_path / "out").mkdir()
     (tmp_path / "out/mine.txt").write_text("mine")
     with pytest.raises(EmdiffuseError):
-        export_precomputed(write_old(tmp_path / "a.zarr", values=VALUES[:4, :8, :8]), tmp_path / "out")
+        export_volume(
+            write_old(tmp_path / "a.zarr", values=VALUES[:4, :8, :8]),
+            tmp_path / "out",
+            VolumeFormat.precomputed,
+        )
     assert (tmp_path / "out/mine.txt").read_text() == "mine"
 
 
@@ -104,7 +109,7 @@ def test_stores_whose_path_is_not_utf8_are_refused_with_that_reason(tmp_path):
     for use in (
         lambda: open_source(str(copy)),
         lambda: open_source(archive),
-        lambda: export_precomputed(store, folder / "out"),
+        lambda: export_volume(store, folder / "out", VolumeFormat.precomputed),
         lambda: write_volume(folder / "b.ome.zarr", VALUES[:4, :8, :8], FINE),
     ):
         with pytest.raises(EmdiffuseError, match="UTF-8"):

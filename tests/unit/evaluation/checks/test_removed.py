@@ -6,7 +6,6 @@ from scipy.ndimage import gaussian_filter
 
 from emdiffuse.evaluation.checks import removed
 from emdiffuse.evaluation.checks.denoising import NoiseCheck
-from emdiffuse.evaluation.checks.removed import RemovalMeasurement
 from emdiffuse.evaluation.checks.second_scan import fine_structure
 
 NOISE, OTHER_NOISE = np.random.default_rng(0).normal(0, 4, (2, 48, 64))
@@ -37,12 +36,6 @@ def test_sampled_noise_follows_the_brightness_and_comes_from_flat_tissue(monkeyp
     assert sample.removable_fraction == pytest.approx(0.25)
     assert sample.noise[:, :24].std() == pytest.approx(4, rel=0.15)
     assert sample.noise[:, 54:].std() == pytest.approx(4 * 3.1, rel=0.2)
-
-
-def test_pickles_with_the_former_name_of_a_field_are_read():
-    measurement = RemovalMeasurement.__new__(RemovalMeasurement)
-    measurement.__setstate__({"removable": 0.4, "lattice": None})
-    assert vars(measurement) == {"removable_fraction": 0.4, "lattice": None}
 
 
 def test_linear_denoiser_keeps_its_fraction_of_the_detail_and_of_the_added_noise():
