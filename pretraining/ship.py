@@ -83,9 +83,7 @@ def ship(name: str, out: Path, *rounds: Path) -> None:
     description = read_description(source)
     if description.task != SHIPPED_TASKS[name]:
         sys.exit(f"{source}: its task is {description.task}, but {name} needs {SHIPPED_TASKS[name]}")
-    sources = (file.but(path=in_raw(file.path)) for file in training_sources(source))
-    training, current = description.training or {}, read_description(SHIPPED_FOLDER / name)
-    initial = training.get("init_from") and Path(str(training["init_from"])).name
+    current = read_description(SHIPPED_FOLDER / name)
     spec = description.network
     if (mean := getattr(spec, "mean", None)) and (filtered := getattr(current.network, "mean", None)):
         spec = spec.but(mean=mean.but(**filtered.model_dump(include=MEAN_FILTER_FIELDS)))
@@ -94,8 +92,7 @@ def ship(name: str, out: Path, *rounds: Path) -> None:
         "name": name,
         "network": spec,
         "shortfall": None,  # `predecessors` judges that, and the card states it
-        "sources": tuple(dict.fromkeys(sources)),  # several datasets may share one file
-        "training": training | {"init_from": initial},
+        "sources": training_sources(source),
     }
     shipped = description.but(**updates)
     network = load_network(source)
@@ -124,12 +121,6 @@ def shared(row: ShippedFile, new: ShippedFile) -> ShippedFile:
         return row
     (SHIPPED_FOLDER / row.file).unlink(missing_ok=True)
     return row._replace(file=new.file)
-
-
-def in_raw(path: str) -> str:
-    """Return a path from the folder `raw` onwards, without the part that is specific to one machine."""
-    _, raw, inner = path.rpartition("raw/")
-    return raw + inner
 
 
 def checksum(file: str) -> str:

@@ -27,7 +27,6 @@ from emdiffuse.models.neighbours.covariance import EPSILON
 from emdiffuse.models.neighbours.risk import error_estimator
 from emdiffuse.models.neighbours.wiener import WienerFilter
 from emdiffuse.patches.origins import tissue_range
-from emdiffuse.patches.provenance import ESTIMATED_TARGETS
 from emdiffuse.restoration.corrections.denoising import fuse_array, posterior_mean
 from emdiffuse.restoration.planning.probes import probe_stacks
 from emdiffuse.runtime.errors import DataError
@@ -37,7 +36,7 @@ from emdiffuse.stores.array import write_plane
 from emdiffuse.stores.facts import PairField, PairsMetadata, VolumeMetadata
 from emdiffuse.stores.intensity import Intensity
 from emdiffuse.stores.pairs import finish_pairs
-from emdiffuse.stores.provenance import stage_provenance
+from emdiffuse.stores.provenance import ESTIMATED_TARGETS, stage_provenance
 from emdiffuse.stores.tissue import masked_provenance
 from emdiffuse.stores.volume import Volume, write_image_metadata
 from emdiffuse.training.choice import Improvement, Measurement

@@ -19,7 +19,7 @@ from emdiffuse.models.description import DESCRIPTION_FILE, SOURCES_FILE, WEIGHTS
 from emdiffuse.runtime.files.links import link_file
 
 MODEL_FILES = (WEIGHTS_FILE, SOURCES_FILE, "metrics.json", "batch.png", DESCRIPTION_FILE)
-"""Files of a model, the description last: a model with a description is complete."""
+"""Files of a model, of which only earlier versions have the picture. One with a description is complete."""
 
 
 def backup_folder(model: Path) -> Path:

@@ -3,35 +3,40 @@
 Conventions
 -----------
 * A card contains only what ``model.json`` and ``metrics.json`` record; authors extend it before sharing a
-  model.
+  model. A card that may have been edited is never deleted.
 * The front matter follows the Hugging Face hub (Mitchell et al. 2019, "Model cards", arXiv 1810.03993).
 """
 
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Sequence
+from functools import partial
 from math import inf
 from pathlib import Path
 from typing import Any
 
 from emdiffuse.config.registry import PLUGINS_VARIABLE
+from emdiffuse.config.shipped import model_file
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.models.description import ModelDescription, read_description, training_sources
 from emdiffuse.models.specs import NativeSpec, PluginSpec
-from emdiffuse.runtime.files.atomic import write_atomically
+from emdiffuse.runtime.files.atomic import atomic_file, write_bytes
+from emdiffuse.runtime.files.manifest import CHECKSUM_PLACEHOLDER, write_checksums
+from emdiffuse.runtime.files.moving import move_aside
+from emdiffuse.runtime.files.replacing import keep_if_foreign
+from emdiffuse.runtime.paths import without_folders
 from emdiffuse.runtime.progress import format_clock
 from emdiffuse.runtime.wording import plural
 from emdiffuse.stores.provenance import SourceFile
 
 CARD_FILE = "README.md"
 MAX_LISTED_SOURCES = 10
-PICTURE_NOTICE = """
-
-The training wrote the file `batch.png` beside this card. It shows patches of these images, and the model does
-not need it. No other file holds any of their pixels, so leave this one out if they are unpublished:
-
-    hf upload REPOSITORY FOLDER . --exclude batch.png"""
+LISTED_PATH = re.compile(rb"(?<=\n\* `).+(?=` \(sha256 `)")
+"""A training file in the list of a card."""
+PICTURE_NOTICE = re.compile(rb"\s+The training wrote the file `batch\.png`.+?--exclude batch\.png", re.DOTALL)
+"""The warning in the cards of earlier versions, whose models held a picture of their training data."""
 SCORE_CAPTIONS = {
     "measured": "On held-out patches of its datasets:",
     "degraded": "On degraded copies of held-out patches of its datasets; real scans may score otherwise:",
@@ -42,6 +47,7 @@ SCORE_CAPTIONS = {
 CARD_TEMPLATE = """\
 ---
 library_name: emdiffuse
+# {checksum}emdiffuse keeps a card that no longer matches this.
 pipeline_tag: image-to-image
 tags: [electron-microscopy, image-restoration, diffusion]
 ---
@@ -53,7 +59,7 @@ Task {task}.
 
 ## Training data
 
-{sources}{picture}
+{sources}
 
 ## Results
 
@@ -71,7 +77,34 @@ def write_card(directory: Path) -> None:
     """Write the card of a trained or imported model into its folder."""
     metrics_file = directory / "metrics.json"
     metrics = json.loads(metrics_file.read_text(encoding="utf-8")) if metrics_file.exists() else None
-    write_atomically(directory / CARD_FILE, card_text(directory, metrics))
+    with atomic_file(directory / CARD_FILE) as new_card:
+        new_card.write_bytes(card_text(directory, metrics).encode(errors="backslashreplace"))
+        write_checksums(new_card)
+        _keep_edited_card(directory, new_card.read_bytes())
+
+
+def copy_card(source: Path, directory: Path) -> None:
+    """Give a copy of a model the card of the original, or a new one if that has none."""
+    card = model_file(source, CARD_FILE)
+    if not card.exists():
+        write_card(directory)
+        return
+    content = without_private_parts(card.read_bytes())
+    _keep_edited_card(directory, content)
+    write_bytes(directory / CARD_FILE, content)
+
+
+def without_private_parts(card: bytes) -> bytes:
+    """Return a card, in any encoding, without the folders and the warning that earlier versions wrote."""
+    card = LISTED_PATH.sub(lambda path: without_folders(path[0].decode("latin-1")).encode("latin-1"), card)
+    return PICTURE_NOTICE.sub(b"", card)
+
+
+def _keep_edited_card(directory: Path, new_content: bytes) -> None:
+    """Make way for a new card. An edited one is kept outside the model, since it may name folders."""
+    card = directory / CARD_FILE
+    if card.is_file() and card.read_bytes() != new_content:
+        keep_if_foreign(card, keep=partial(move_aside, folder=directory.absolute().parent))
 
 
 def card_text(directory: Path, metrics: dict[str, Any] | None) -> str:
@@ -81,11 +114,11 @@ def card_text(directory: Path, metrics: dict[str, Any] | None) -> str:
     name = description.name or description.task
     zoom = f" ({description.scale}x)" if description.scale > 1 else ""
     return CARD_TEMPLATE.format(
+        checksum=CHECKSUM_PLACEHOLDER,
         name=name,
         task=f"`{description.task}`: {task.title}{zoom}",
         usage=_usage_section(description),
         sources=_sources_section(training_sources(directory)),
-        picture=PICTURE_NOTICE if metrics else "",
         results=_results_section(description, metrics),
         limits=_limits_section(description),
     )

@@ -30,7 +30,7 @@ from emdiffuse.models.backups import (
     link_files,
     restore_backup,
 )
-from emdiffuse.models.card import CARD_FILE, write_card
+from emdiffuse.models.card import CARD_FILE, copy_card, write_card
 from emdiffuse.models.description import (
     DESCRIPTION_FILE,
     UNHASHED_KEYS,
@@ -43,7 +43,6 @@ from emdiffuse.models.description import (
 from emdiffuse.models.saving import require_model_folder, write_model
 from emdiffuse.models.specs import LinearSpec
 from emdiffuse.runtime.errors import ModelError
-from emdiffuse.runtime.files.atomic import write_atomically
 from emdiffuse.runtime.files.moving import earlier_name
 from emdiffuse.runtime.files.outputs import is_own_output
 from emdiffuse.runtime.files.replacing import Replacement, prepare_replacement
@@ -91,11 +90,7 @@ def import_model(model: PathLike, task: str, out: Path) -> None:
     require_model_folder(out, [source, *source.iterdir()])
     _keep_other_model(out, lambda: is_copy(out, source))
     save(out, description=description)
-    card = model_file(source, CARD_FILE)
-    if card.exists():
-        write_atomically(out / CARD_FILE, card.read_text(encoding="utf-8"))
-    else:
-        write_card(out)
+    copy_card(source, out)
     back_up_model(out)
 
 
@@ -123,6 +118,7 @@ def _keep_other_model(out: Path, is_same: Callable[[], bool]) -> None:
     def copy_aside(description: Path) -> Path:  # the folder may hold other files too
         aside = earlier_name(out)
         link_files(out, aside, (CARD_FILE, *MODEL_FILES))
+        (out / CARD_FILE).unlink(missing_ok=True)
         return aside
 
     if is_own_output(out / DESCRIPTION_FILE):

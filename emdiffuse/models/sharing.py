@@ -35,7 +35,7 @@ from emdiffuse.core.batch import plain_estimate
 from emdiffuse.core.networks.native import NativeNetwork
 from emdiffuse.core.networks.reverse import ReverseNetwork
 from emdiffuse.core.slice_grid import CONDITION_OFFSETS
-from emdiffuse.models.card import CARD_FILE, card_text
+from emdiffuse.models.card import CARD_FILE, card_text, without_private_parts
 from emdiffuse.models.description import model_provenance, read_description
 from emdiffuse.models.networks.build import load_network
 from emdiffuse.runtime.errors import ConfigError
@@ -164,6 +164,8 @@ def export_torch(model: Path, out: Path, factor: int | None = None, side: int = 
         raise ConfigError(f"--side: {side} is not a multiple of {mean.multiple} up to {MAX_GRAPH_SIDE}")
     with torch.no_grad():
         graph = torch.export.export(mean, (example_input(mean, side),))
+    for node in graph.graph.nodes:
+        node.meta.pop("stack_trace", None)  # it names the folder of the installation
     with atomic_file(out) as partial:
         partial.write_bytes(_serialize(torch.export.save, graph))
         _stamp_archive(partial, model, out)
@@ -188,6 +190,16 @@ def _serialize(save: Callable[[Any, io.BytesIO], None], graph: Any) -> bytes:
     """Serialize a graph in memory, because torch's file writer kills the process on a full disk."""
     buffer = io.BytesIO()
     save(graph, buffer)
+    return buffer.getvalue()
+
+
+def _without_debug_records(script: bytes) -> bytes:
+    """Return a TorchScript archive without its stack traces, which name the folder of the installation."""
+    buffer = io.BytesIO()
+    with ZipFile(io.BytesIO(script)) as archive, ZipFile(buffer, "w") as copy:
+        for name in archive.namelist():
+            if not name.endswith(".debug_pkl"):
+                copy.writestr(name, archive.read(name))
     return buffer.getvalue()
 
 
@@ -226,13 +238,13 @@ def _write_package(model: Path, out: Path, factor: int | None, license_id: str) 
 
     # Write the files of the package into a temporary folder, then describe and zip them.
     with scratch_folder(out.absolute()) as folder:
-        (folder / "weights.pt").write_bytes(graph)
+        (folder / "weights.pt").write_bytes(_without_debug_records(graph))
         np.save(folder / "test_input.npy", condition.numpy())
         np.save(folder / "test_output.npy", restored.numpy())
         _draw_cover(folder / "cover.png", condition, restored)
         card = model_file(model, CARD_FILE)
-        text = card.read_text(encoding="utf-8") if card.exists() else card_text(model, None)
-        (folder / CARD_FILE).write_text(text, encoding="utf-8")
+        text = card.read_bytes() if card.exists() else card_text(model, None).encode()
+        (folder / CARD_FILE).write_bytes(without_private_parts(text))
         try:
             package = _describe(model, mean, folder, license_id)
         except ValidationError as error:

@@ -10,12 +10,10 @@ from collections.abc import Iterator, Sequence
 from typing import Literal
 
 from emdiffuse.config import Model
-from emdiffuse.stores.provenance import Provenance, stage_provenance
+from emdiffuse.stores.provenance import ESTIMATED_TARGETS, Provenance, stage_provenance
 
 Reference = Literal["measured", "degraded", "estimated"]
 """What a restoration is scored against: a measured truth, the original of a degraded copy, or an estimate."""
-ESTIMATED_TARGETS = "estimated targets"
-"""The name in the provenance of pairs whose targets a model has estimated."""
 KEYS_HASHED_IF_ON = ("measured_planes", "published_range")
 """Keys that are hashed only if they are on, so that switching one off gives the hash of earlier versions."""
 

@@ -14,7 +14,7 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Iterator
-from pathlib import Path
+from pathlib import Path, PureWindowsPath
 
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.system import WINDOWS
@@ -42,6 +42,12 @@ def local_path(path: PathLike) -> Path:
 def make_absolute(path: PathLike) -> Path:
     """Return an absolute path without ``..``."""
     return _collapse_parents(Path(path).absolute())
+
+
+def without_folders(recorded: str) -> str:
+    """Return the last name in a path or a URL that was recorded on any system."""
+    path = recorded.partition("?")[0] if _URL_PATTERN.match(recorded) else recorded
+    return PureWindowsPath(path).name  # this class knows both separators
 
 
 def files_below(folder: Path) -> Iterator[Path]:

@@ -14,7 +14,7 @@ from fractions import Fraction
 from pathlib import Path
 from typing import Annotated, Any, Literal, TypeVar
 
-from pydantic import Field, JsonValue, PlainSerializer
+from pydantic import AfterValidator, Field, JsonValue, PlainSerializer
 
 from emdiffuse.config import Sampler
 from emdiffuse.config.settings import Record, added_field, parse_record
@@ -24,7 +24,7 @@ from emdiffuse.runtime.errors import StoreError
 from emdiffuse.stores.findings import Finding
 from emdiffuse.stores.intensity import Intensity
 from emdiffuse.stores.placement import GridStep, Placement
-from emdiffuse.stores.provenance import Provenance, SourceFile
+from emdiffuse.stores.provenance import Provenance, SourceFile, without_paths
 from emdiffuse.stores.survey import InputSurvey
 
 Task = Literal["emdiffuse-n", "emdiffuse-r", "vemdiffuse-i", "vemdiffuse-a"]
@@ -203,9 +203,13 @@ class DenoisingSummary(Record):
 
 
 class RestoredMetadata(VolumeMetadata):
-    """The metadata of a restored volume or image, and of the other images in its store."""
+    """The metadata of a restored volume or image, and of the other images in its store.
+
+    It identifies training data only by their checksums, also where an earlier version has recorded names.
+    """
 
     stage: Literal["restored"] = "restored"
+    made: Annotated[Provenance, AfterValidator(lambda made: made.without_training_names())] | None = None
     version: str | None = None
     model: str | None = None
     task: Task | None = None
@@ -213,7 +217,7 @@ class RestoredMetadata(VolumeMetadata):
     sampler: Sampler | None = None
     weights: str | None = None
     calibration: CalibrationMetadata | None = None
-    training_sources: tuple[SourceFile, ...] = ()
+    training_sources: Annotated[tuple[SourceFile, ...], AfterValidator(without_paths)] = ()
     zoom: Literal[3, 4] | None = added_field(None)
     real_slices: RealSlices | None = None
     denoising: DenoisingSummary | None = added_field(None)

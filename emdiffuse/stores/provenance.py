@@ -16,7 +16,7 @@ from __future__ import annotations
 import hashlib
 import json
 import os
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path, PurePath
 from typing import Annotated, Any, Literal
 
@@ -33,6 +33,8 @@ from emdiffuse.runtime.progress import logger
 from emdiffuse.runtime.wording import abbreviated_list
 
 Sha256 = Annotated[str, Field(pattern="^[0-9a-f]{64}$")]
+ESTIMATED_TARGETS = "estimated targets"
+"""The name in the provenance of pairs whose targets a model has estimated."""
 
 
 class SourceFile(Record):
@@ -61,6 +63,11 @@ class SourceFile(Record):
         if self.sha256 != other.sha256 or crops_are_disjoint(self.crop, other.crop):
             return False
         return not (self.pages and other.pages and set(self.pages).isdisjoint(other.pages))
+
+
+def without_paths(sources: Iterable[SourceFile]) -> tuple[SourceFile, ...]:
+    """Return raw files, each once, with nothing but their content to identify them."""
+    return tuple(dict.fromkeys(file.but(path="") if file.path else file for file in sources))
 
 
 def digest(*values: object) -> str:
@@ -96,6 +103,13 @@ class Provenance(Record):
         yield depth, self
         for provenance in self.inputs:
             yield from provenance.chain(depth + 1)
+
+    def without_training_names(self, is_training_data: bool = False) -> Provenance:
+        """Return the chain without the names of the data on which its models were trained."""
+        is_training_data = is_training_data or self.stage == "patches"
+        is_private = is_training_data and self.name != ESTIMATED_TARGETS
+        inputs = tuple(source.without_training_names(is_training_data) for source in self.inputs)
+        return self.but(name="" if is_private else self.name, inputs=inputs)
 
     def reading(self) -> dict[str, JsonValue]:
         """Return the options with which the raw files were read; empty if they are not recorded."""

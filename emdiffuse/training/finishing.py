@@ -49,7 +49,7 @@ class TrainedModel:
         return TrainedModel(load_network(start), read_description(start).but(**history), metrics)
 
     def write(self, folder: Path) -> None:
-        """Write all files of the model but its picture."""
+        """Write all files of the model."""
         # On a stack, the neighbouring slices gain more than most training does.
         description = self.description.but(neighbours=self.description.replaces_denoiser)
         write_json(folder / "metrics.json", self.metrics)

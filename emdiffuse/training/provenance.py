@@ -139,7 +139,7 @@ def has_unfinished_state(experiment: Path, provenance: Provenance) -> bool:
 
 def record_settings(run: Path, provenance: Provenance) -> None:
     """Record the settings, the data and the starting model of the run whose state is in `run`."""
-    write_json(run / SETTINGS_FILE, {"made": provenance.as_json()})
+    write_json(run / SETTINGS_FILE, {"made": provenance.without_training_names().as_json()})
 
 
 def recorded_starting_version(model: Model, name: str, patches: Provenance, experiment: Path) -> str | None:

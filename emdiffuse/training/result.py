@@ -96,11 +96,11 @@ NOISE_QUANTILE = 0.95
 
 
 def finish(run: TrainingRun, best: Path) -> None:
-    """Write the model into a folder, with a picture of its first examples; all other processes wait."""
+    """Write the model into a folder, and draw its first examples beside the saved state; the others wait."""
     if run.ranks.first:
         slots = np.arange(min(run.model.training.batch, PREVIEW_ROWS))
         examples = draw_batch(run.patches, run.model, step=0, slots=slots)
-        with atomic_file(best / "batch.png") as picture:
+        with atomic_file(run.folder / "batch.png") as picture:
             picture.write_bytes(imagecodecs.png_encode(batch_picture(*examples)))
         _write_model(run, best)
         run.status.unlink(missing_ok=True)

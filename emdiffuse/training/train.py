@@ -27,6 +27,7 @@ from emdiffuse.core.devices import to_device
 from emdiffuse.core.process import Draws
 from emdiffuse.models.devices import may_be_out_of_memory
 from emdiffuse.models.networks.precision import arithmetic_settings
+from emdiffuse.runtime.files.moving import move_aside
 from emdiffuse.runtime.interruption import StopRequest
 from emdiffuse.runtime.paths import local_path
 from emdiffuse.runtime.progress import logger
@@ -63,8 +64,8 @@ def train(
     name : str
         Name of the model, for its description.
     experiment : Path
-        Folder to write: ``best/`` with ``model.safetensors``, ``model.json``, ``metrics.json`` and
-        ``batch.png``; ``run/`` with the state to resume from.
+        Folder to write: ``best/`` with ``model.safetensors``, ``model.json`` and ``metrics.json``;
+        ``run/`` with the state to resume from, and ``batch.png``, a picture of the first examples.
     device : str
         "auto", "cpu" or a CUDA device.
     stop : Stop, optional
@@ -82,6 +83,8 @@ def train(
     experiment = local_path(experiment)
     best = experiment / "best"
     with open_run(local_path(store), model, name, experiment, device, stop or StopRequest()) as run:
+        if run.ranks.first and (picture := best / "batch.png").exists():  # as earlier versions left it
+            move_aside(picture, run.folder)
         _run_steps(run)
         if model.training.uncertainty_share:
             last_round = UncertaintyRound.after(run)

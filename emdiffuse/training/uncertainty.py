@@ -37,7 +37,6 @@ from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.networks.precision import autocast_for
 from emdiffuse.models.networks.weights import save_model
 from emdiffuse.patches.held_out import read_regions
-from emdiffuse.runtime.files.atomic import atomic_file
 from emdiffuse.runtime.files.moving import remove
 from emdiffuse.runtime.mentions import filter_messages
 from emdiffuse.runtime.progress import logger
@@ -142,8 +141,6 @@ class UncertaintyRound(TrainingRun):
             unscaled = self.folder / "model"
             save_model(unscaled, mean.network, description)
             network.get_buffer("gain").mul_(self._calibration_factor(unscaled))
-            with atomic_file(out / "batch.png") as picture:
-                picture.write_bytes((mean_folder / "batch.png").read_bytes())
             replace(mean, description=description).write(out)
             remove(mean_folder)
             self.status.unlink(missing_ok=True)

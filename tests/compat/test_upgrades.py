@@ -76,7 +76,7 @@ def two_versions(small_model, tmp_path, monkeypatch):
 
 def remove_outputs(model: Path) -> None:
     """Remove what Snakemake removes before a job runs again."""
-    for name in ("model.safetensors", "model.json", "metrics.json", "batch.png"):
+    for name in ("model.safetensors", "model.json", "metrics.json"):
         (model / name).unlink(missing_ok=True)
 
 

@@ -8,8 +8,8 @@ rule train:
     beside Snakemake that submits the training and follows its job, which requeues itself. Otherwise it is an
     ordinary job.
 
-    Output: experiments/{model}/best/model.safetensors, with model.json, metrics.json and batch.png. The state for
-    resuming is in experiments/{model}/run, which is no output, so Snakemake never deletes it.
+    Output: experiments/{model}/best/model.safetensors, with model.json and metrics.json. The state for resuming,
+    and a picture of the first batch, are in experiments/{model}/run, which Snakemake never deletes.
     """
     input:
         patches=PATCHES,
@@ -18,7 +18,6 @@ rule train:
         weights=WEIGHTS,
         model=DESCRIPTION,
         metrics=HISTORY,
-        batch="experiments/{model}/best/batch.png",
     log:
         "logs/train/{model}.log",
     benchmark:

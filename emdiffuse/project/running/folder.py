@@ -22,7 +22,7 @@ from emdiffuse.stores.provenance import backup_path, read_provenance
 
 RUN_LOCK_FILE = Path(".snakemake/emdiffuse.lock")
 MARKED_SUFFIXES = (".html", ".csv", ".png", ".json", ".safetensors")
-UNMARKED_OUTPUTS = ("zarr.json", "metrics.json", "batch.png")
+UNMARKED_OUTPUTS = ("zarr.json", "metrics.json")
 """The parts of stores and models that do not say who wrote them."""
 
 

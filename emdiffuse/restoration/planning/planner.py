@@ -69,7 +69,7 @@ from emdiffuse.stores.array import SHARD_SHAPE
 from emdiffuse.stores.context import require_neighbours
 from emdiffuse.stores.facts import DenoisingSummary, RealSlices, RestoredMetadata, require_provenance
 from emdiffuse.stores.placement import UNKNOWN_PIXEL_SIZE, known_pixel_size
-from emdiffuse.stores.provenance import Provenance
+from emdiffuse.stores.provenance import Provenance, without_paths
 from emdiffuse.stores.survey import InputSurvey
 from emdiffuse.stores.volume import Volume, open_volume
 from emdiffuse.version import __version__
@@ -161,9 +161,7 @@ def plan_chain(
         files = (*training_sources(chain.model), *volume.restoration.training_sources)
         if chain.denoiser and plan.facts.denoising:
             files += training_sources(chain.denoiser)
-        unique = {(file.sha256, file.kept_every, file.seen_as, file.pages, file.crop): file for file in files}
-        sources = tuple(unique.values())
-        plan = plan.but(facts=plan.facts.but(training_sources=sources))
+        plan = plan.but(facts=plan.facts.but(training_sources=without_paths(files)))
     _make_stores(plan, volume)
     plan = _with_skipped_tiles(plan, volume)
 

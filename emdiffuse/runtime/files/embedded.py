@@ -137,6 +137,11 @@ def _zip_text(file: Path) -> str | None:
         return "" if archive.comment.partition(b" ")[0] == PROGRAM.encode() else None
 
 
+def _card_text(file: Path) -> str | None:
+    front_matter = re.search(f"library_name: {PROGRAM}\r?\n(# checksum:.*)?", _read_header(file))
+    return front_matter and (front_matter[1] or "")
+
+
 def _marker_text(file: Path) -> str | None:
     """Recognise the file by which a job says that it is done, which the user may give any name."""
     return _match_header(r"\A(done\n|[0-9a-f]{32}\n([a-z0-9.-]+\n.+\n)?)\Z", file)
@@ -160,7 +165,7 @@ _READERS: dict[str, Callable[[Path], str | None]] = {
     ".png": _png_text,
     ".json": _json_text,
     ".safetensors": _safetensors_text,
-    ".md": partial(_match_header, f"library_name: {PROGRAM}\r?\n"),  # the header of a model card
+    ".md": _card_text,
     ".html": partial(_match_header, f'<meta name="generator" content="{PROGRAM}">'),
     ".csv": partial(_match_header, f"^({'|'.join(CSV_HEADINGS)})\r?\n"),
 }

@@ -9,8 +9,8 @@ Conventions
 * A folder has the file `MANIFEST` from the start. Once the folder is finished, each line after the first
   names a group or an array, or else a file and, after a tab, its checksum. Files of Zarr's metadata have
   none, because users add attributes to them.
-* Earlier versions wrote the same without checksums, as reports and models still do. What has no checksum
-  counts as unchanged.
+* Earlier versions wrote the same without checksums, as reports and weights still do. What has no checksum
+  counts as unchanged, except for a model card.
 * The stores of a project list no files, since their metadata name all shards (`shards`). A restored volume
   is written in place, and lists its groups and arrays before they are created.
 
@@ -87,6 +87,11 @@ class Manifest:
         return self._text is not None
 
     @property
+    def has_checksum(self) -> bool:
+        """Whether a change to a file would be noticed."""
+        return self._checksum != NO_CHECKSUM
+
+    @property
     def history(self) -> str:
         """The part of its metadata that says how it was made."""
         if not self.path.is_dir():
@@ -134,7 +139,7 @@ class Manifest:
 
     def first_changed_file(self) -> Path | None:
         """Return a file that differs from what emdiffuse wrote, if there is any."""
-        if self._checksum != NO_CHECKSUM:
+        if self.has_checksum:
             return None if _file_checksum(self.path, self._checksum) == self._checksum else self.path
         files = {self.path / name: checksum for name, checksum in self._file_checksums.items() if checksum}
         existing = (file for file in _with_progress(files, self.path) if file.exists())

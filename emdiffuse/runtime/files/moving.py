@@ -72,9 +72,9 @@ def discard(folder: Path) -> None:
     shutil.rmtree(renamed, ignore_errors=True)
 
 
-def move_aside(path: Path) -> Path:
-    """Rename a file or folder to ``NAME-earlier-1``, or the next free number, and return that path."""
-    aside = earlier_name(path)
+def move_aside(path: Path, folder: Path | None = None) -> Path:
+    """Rename a path to ``NAME-earlier-1``, or the next free number, in its own `folder` or another."""
+    aside = earlier_name(folder / path.name if folder else path)
     move(path, aside, output=path)
     return aside
 

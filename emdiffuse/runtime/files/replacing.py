@@ -184,10 +184,10 @@ def _damage(output: Path, origin: OutputOrigin) -> str | None:
     return "cannot be checked for changes" if has_lost_manifest else None
 
 
-def keep_if_foreign(path: Path) -> None:
+def keep_if_foreign(path: Path, keep: Keeper | None = None) -> None:
     """Give a file or a folder of ours another name if it holds anything that emdiffuse did not write."""
     if reason := _foreign_content(path):
-        _set_aside(path, reason)
+        _set_aside(path, reason, keep)
 
 
 def _foreign_content(path: Path) -> str | None:
@@ -201,6 +201,8 @@ def _foreign_content(path: Path) -> str | None:
         return "is open in another program"
     if manifest.first_changed_file():
         return "was changed after emdiffuse wrote it"
+    if path.suffix == ".md" and not manifest.has_checksum:  # model cards are meant to be edited
+        return "may have been edited"
     added = [*_additions_to(path), *(attribute_additions(path) if path.is_dir() else ())]
     return f"holds {added[0].name}, which emdiffuse did not write" if added else None
 

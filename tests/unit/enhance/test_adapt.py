@@ -145,7 +145,7 @@ def test_killed_adaptation_leaves_no_broken_model_and_resumes(
         assert not new or RestorationModel.load(out)
     adapt(thin, out, Enhancement(small_model, voxel_size=(60, 10, 10), device="cpu"))
     assert read_description(out).task == "vemdiffuse-a" and RestorationModel.load(out)
-    files = {"model.safetensors", "model.json", "metrics.json", "batch.png", "README.md", "run"}
+    files = {"model.safetensors", "model.json", "metrics.json", "README.md", "run"}
     assert {path.name for path in out.iterdir()} == files
     assert not list(tmp_path.glob(".mine*"))
 

@@ -159,7 +159,7 @@ def test_model_card_states_data_scores_and_baseline(tmp_path):
     (folder / "metrics.json").write_text(json.dumps(metrics))
     write_card(folder)
     card = (folder / "README.md").read_text()
-    for part in ("raw/a.tif", "0123456789abcdef…", "| this model | 27.39 | 0.700 |", "factors from 4 to 6"):
+    for part in ("`a.tif`", "0123456789abcdef…", "| this model | 27.39 | 0.700 |", "factors from 4 to 6"):
         assert part in card
     assert "| linear interpolation | 25.78 | 0.600 |" in card
 
@@ -206,8 +206,12 @@ def write_archive(content, file):
 @pytest.fixture
 def graphs(monkeypatch):
     """Replace the graph of a network by the shape of its input."""
-    monkeypatch.setattr(torch.export, "export", lambda network, inputs: tuple(inputs[0].shape))
-    monkeypatch.setattr(torch.export, "save", write_archive)
+
+    def export(network, inputs):
+        return SimpleNamespace(shape=tuple(inputs[0].shape), graph=SimpleNamespace(nodes=[]))
+
+    monkeypatch.setattr(torch.export, "export", export)
+    monkeypatch.setattr(torch.export, "save", lambda program, file: write_archive(program.shape, file))
 
 
 @pytest.mark.parametrize(

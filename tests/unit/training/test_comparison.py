@@ -121,7 +121,9 @@ def test_adapting_to_displaced_pairs_states_the_gain_on_new_scans(specimen, tmp_
     assert not read_description(tmp_path / "mine").network.mean.keep_periodic
     assert read_description(tmp_path / "mine").input_noise  # although it saw other noise too
     own, *others = training_sources(tmp_path / "mine")
-    assert own.path.endswith("0.tif") and set(others) > set(training_sources(model_folder("emdiffuse-n")))
+    assert own.path == "0.tif"
+    inherited = {file.sha256 for file in training_sources(model_folder("emdiffuse-n"))}
+    assert {file.sha256 for file in others} > inherited
 
 
 @pytest.mark.slow

@@ -124,10 +124,9 @@ def test_best_weights_are_written_with_their_history_and_their_deficit(run_of, f
     assert "with the shipped model" in log.text
     card = (written.folder / "README.md").read_text(encoding="utf-8")
     assert "--denoiser FOLDER" in card and written.description.neighbours
-    assert "--exclude batch.png" in card
-    assert imagecodecs.imread(written.folder / "batch.png").shape == (40, 40)  # 2 scans and their targets
+    assert imagecodecs.imread(run.folder / "batch.png").shape == (40, 40)  # 2 scans and their targets
     assert weights_hash(backup_folder(written.folder)) == weights_hash(written.folder)
-    assert [file.name for file in run.folder.iterdir()] == ["best.pt"]
+    assert {file.name for file in run.folder.iterdir()} == {"best.pt", "batch.png"}
 
 
 @pytest.mark.parametrize(("trained", "words"), [(20.01, "no clear gain"), (None, "diverged")])
@@ -341,5 +340,5 @@ def test_rising_curve_points_to_a_higher_limit_and_a_large_batch_is_shown_in_par
     run.state.history = [run.state.history[0] | {"step": n, "validation_psnr": n} for n in range(1, 6)]
     written = finish(run, trained=21, shipped=20)
     assert written.verdict == "more" and "raise the limit" in log.text
-    height, width = imagecodecs.imread(written.folder / "batch.png").shape
+    height, width = imagecodecs.imread(run.folder / "batch.png").shape
     assert 2 < height / (width / 2) < 10  # a row holds a scan and its target

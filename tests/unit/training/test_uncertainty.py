@@ -25,7 +25,7 @@ from emdiffuse.patches.cut import cut_patches
 from emdiffuse.patches.held_out import read_regions
 from emdiffuse.runtime.interruption import Interrupted, StopRequest
 from emdiffuse.runtime.status import TRAINING_STATUS_FILE
-from emdiffuse.stores.provenance import stage_provenance
+from emdiffuse.stores.provenance import stage_provenance, without_paths
 from emdiffuse.training import checkpoints, result, uncertainty
 from emdiffuse.training import train as training
 from emdiffuse.training.comparison import HeldOutTrial, region_trials
@@ -89,7 +89,8 @@ def test_denoiser_gets_a_calibrated_map_and_samples_around_its_frozen_mean(speci
     pairs = write_pairs(tmp_path / "a.zarr", list(zip(scans[1:], clean[1:], strict=True)))
     cut_patches([pairs], model, tmp_path / "p.zarr")
     training.train(tmp_path / "p.zarr", model, "m", tmp_path / "m", "cpu")
-    assert set(training_sources(tmp_path / "m/best")) >= set(training_sources(model_folder("emdiffuse-n@3")))
+    sources = without_paths(training_sources(tmp_path / "m/best"))
+    assert set(sources) >= set(without_paths(training_sources(model_folder("emdiffuse-n@3"))))
     mean = emdiffuse.restore(scans[0], tmp_path / "m", uncertainty=True)
     np.testing.assert_array_equal(mean, emdiffuse.restore(scans[0], "emdiffuse-n@3"))
     error = np.asarray(mean) - clean[0]
@@ -156,7 +157,7 @@ def test_round_resumes_leaves_the_mean_alone_and_calibrates_its_map(tiny_pairs, 
 
     assert read_description(backup_folder(best)).has_variance
     assert [source.path for source in training_sources(best)] == ["x.tif"]
-    assert (best / "batch.png").exists() and "--uncertainty" in (best / "README.md").read_text("utf-8")
+    assert not list(best.glob("*.png")) and "--uncertainty" in (best / "README.md").read_text("utf-8")
     for name in ("mean", "unfinished", TRAINING_STATUS_FILE):
         assert not (tmp_path / "run" / name).exists()
 
@@ -167,7 +168,6 @@ def round_after(tmp_path, monkeypatch):
 
     def write_mean(run, folder):
         save_tiny_model(folder, run.model.task)
-        (folder / "batch.png").touch()
         (folder / "metrics.json").write_text("null")
 
     def begin(model, steps=1, seconds=1):

@@ -61,7 +61,7 @@ def test_plan_for_images_keeps_the_facts_of_the_slices(planned):
 def test_plan_lists_the_files_on_which_its_input_was_trained(planned):
     facts = {"model": "n", "estimator": "mean", "weights": "w", "training_sources": [raw_file("b")]}
     plan = planned(facts=facts, real_slices="n")
-    assert [file.path for file in plan.facts.training_sources] == ["b.tif"]
+    assert [file.sha256 for file in plan.facts.training_sources] == [raw_file("b")["sha256"]]
     origin = open_volume(plan.input).made.hash
     assert plan.facts.real_slices == RealSlices(model="n", estimator="mean", weights="w", hash=origin)
 
@@ -148,7 +148,7 @@ def test_plan_lists_the_training_files_of_both_models_once(tmp_path):
     dataset = write_volume(tmp_path / "a.ome.zarr", VALUES, (60, 10, 10))
     settings = Restoration(dataset="a", model="m", denoiser="n", sampler={"denoise_first": True})
     plan = make_plan(dataset, model, settings, tmp_path / "out/plan.json", denoiser=denoiser)
-    assert [file.path for file in plan.facts.training_sources] == ["a.tif", "b.tif", "c.tif"]
+    assert [file.sha256 for file in plan.facts.training_sources] == [raw_file(n)["sha256"] for n in "abc"]
 
 
 def test_calibration_adds_the_bounds_to_the_outputs_and_keeps_the_tiles(planned, tmp_path):
