@@ -1,15 +1,15 @@
-"""Blocks, tiles and windows: pure arithmetic on global voxel positions.
+"""Tiles and windows: pure arithmetic on global voxel positions.
 
 * Axes are (z, y, x) of the restored volume; boxes are half open. A *gap* lies between two measured slices.
-* The tile grid is global: it depends only on the volume and the tile size, not on blocks or workers. Along
+* The tile grid is global: it depends only on the volume and the tile size, not on the workers. Along
   z a tile is one gap; along y and x tiles overlap, and their *windows* (blending weights) add up to one::
 
       tile i      |h h|------------------|~~~~|h h|
       tile i + 1                     |h h|~~~~|------------------|h h|
                                           seam            h: halo, discarded
 
-* A block is a box of tiles. Its *support* is the box in which the windows of its tiles are not zero, so
-  neighbouring blocks overlap only by a seam. Blocks fix the order in which tiles are summed.
+* The *support* of a tile is the box in which its window is not zero, so neighbours overlap only by a seam.
+* A *block* is a box of tiles, which limits the size of a batch.
 """
 
 from __future__ import annotations
@@ -18,7 +18,8 @@ import itertools
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
-from functools import cached_property, partial
+from functools import cached_property
+from math import ceil, prod
 from typing import NamedTuple
 
 import numpy as np
@@ -104,24 +105,8 @@ class TileAxis:
 
 
 @dataclass(frozen=True)
-class Block:
-    """A box of tiles.
-
-    * index: its position (z, y, x) in the grid of blocks.
-    * gaps, rows, columns: the indices of its tiles along z, y and x.
-    * box: its support, in voxels.
-    """
-
-    index: tuple[int, int, int]
-    gaps: range
-    rows: range
-    columns: range
-    box: Box
-
-
-@dataclass(frozen=True)
 class BlockGrid:
-    """All blocks of a volume, computed on demand.
+    """All tiles of a volume, computed on demand. Its length is the number of blocks.
 
     * z, y, x: the tiles along each axis.
     * block: the number of gaps, rows and columns of tiles in a block.
@@ -138,66 +123,16 @@ class BlockGrid:
         return (self.z.length, self.y.length, self.x.length)
 
     @property
-    def counts(self) -> tuple[int, int, int]:
-        """Number of blocks along z, y and x."""
-        z, y, x = (-(-tiles // size) for tiles, size in zip(self._tile_counts, self.block, strict=True))
-        return (z, y, x)
+    def tiles_per_block(self) -> int:
+        """Number of tiles in the largest block."""
+        return prod(map(min, self._tile_counts, self.block))
 
     def __len__(self) -> int:
-        z, y, x = self.counts
-        return z * y * x
+        return prod(ceil(tiles / size) for tiles, size in zip(self._tile_counts, self.block, strict=True))
 
-    @cached_property
-    def chunk(self) -> tuple[int, int, int]:
-        """Shape (z, y, x) that holds the support of any block; earlier versions stored blocks in it."""
-        counts = self.counts
-
-        # With even spacing, the depths of the blocks repeat, so one period and the last block suffice.
-        is_regular = isinstance(self.z, ImageStack) or not (self.z.missing or self.z.offsets)
-        period = min(counts[0], self.z.factor.denominator + 1) if is_regular else counts[0]
-        candidates = ([*range(period), counts[0] - 1], list(range(counts[1])), list(range(counts[2])))
-        spans = ([self._span(axis, i) for i in indices] for axis, indices in enumerate(candidates))
-        z, y, x = (max(span.stop - span.start for span in axis_spans) for axis_spans in spans)
-        return (z, y, x)
-
-    @cached_property
+    @property
     def _tile_counts(self) -> tuple[int, int, int]:
         return (self.z.gaps, self.y.count, self.x.count)
-
-    def _tiles(self, axis: int, i: int) -> range:
-        """Return the numbers of the tiles in the `i`-th block along an axis."""
-        return range(i * self.block[axis], min((i + 1) * self.block[axis], self._tile_counts[axis]))
-
-    def _span(self, axis: int, i: int) -> slice:
-        """Return the support of the `i`-th block along an axis."""
-        tiles = self._tiles(axis, i)
-        if axis == 0:
-            return slice(self.z.first(tiles.start), min(self.z.first(tiles.stop), self.z.length))
-        return slice(*(self.y if axis == 1 else self.x).support(tiles.start, tiles.stop))
-
-    def at(self, index: tuple[int, int, int]) -> Block:
-        """Return the block at a position (z, y, x) of the grid."""
-        gaps, rows, columns = (self._tiles(axis, i) for axis, i in enumerate(index))
-        box = tuple(self._span(axis, i) for axis, i in enumerate(index))
-        return Block(index, gaps, rows, columns, box)
-
-    def __getitem__(self, number: int) -> Block:
-        if not 0 <= number < len(self):
-            raise IndexError(number)
-        _, ny, nx = self.counts
-        return self.at((number // (ny * nx), number // nx % ny, number % nx))
-
-    def is_empty_block(self, block: Block) -> bool:
-        """Return whether a block has nothing to restore because its gaps contain no slice."""
-        return not any(self.z.restored(gap) for gap in block.gaps)
-
-    def overlapping(self, box: Box) -> Iterator[Block]:
-        """Yield the blocks whose support overlaps a box, in the order of their numbers."""
-        hits = (
-            _overlapping_spans(n, partial(self._span, axis), box[axis]) for axis, n in enumerate(self.counts)
-        )
-        for z, y, x in itertools.product(*hits):
-            yield self.at((z, y, x))
 
 
 def _overlapping_spans(count: int, span: Callable[[int], slice], side: slice) -> range:
@@ -212,12 +147,6 @@ class Tile(NamedTuple):
     gap: int
     row: int
     column: int
-
-
-def tiles_of_block(grid: BlockGrid, block: Block) -> list[Tile]:
-    """Return the tiles of a block that have slices to restore, in the order in which they are summed."""
-    gaps = [gap for gap in block.gaps if grid.z.restored(gap)]
-    return [Tile(gap, row, column) for gap in gaps for row in block.rows for column in block.columns]
 
 
 def tiles_in_box(grid: BlockGrid, box: Box) -> list[Tile]:

@@ -86,10 +86,9 @@ def plan_in_small_shards(dataset, model, folder, **others):
 
 def add_tile_store(plan):
     """Give a plan the empty tile store with which earlier versions began a small volume."""
-    chunk = (len(plan.quantities), *plan.grid.chunk)
-    shape = (chunk[0], *(n * side for n, side in zip(plan.grid.counts, plan.grid.chunk, strict=True)))
+    chunk = (len(plan.quantities), *plan.shape)
     attributes = {"hash": plan.restored_by.hash, "temporary": True}
-    return array.create_array(plan.tiles, shape, "float32", chunk=chunk, attributes=attributes)
+    return array.create_array(plan.tiles, chunk, "float32", chunk=chunk, attributes=attributes)
 
 
 def shard_files(plan):

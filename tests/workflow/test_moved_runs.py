@@ -164,7 +164,6 @@ def test_deleted_intermediate_stores_and_other_workers_rerun_nothing(project):
     results = project.folder / "results"
     for store in (*results.glob("acquired"), *results.glob("patches"), *results.glob("registered/*.zarr")):
         shutil.rmtree(store)
-    shutil.rmtree(project.output / "tiles.zarr", ignore_errors=True)
     shutil.rmtree(project.folder / "experiments/gap v1.2/run")
     assert project.pending("--set-scatter", "restore=5", "stitch=3") == set()
     cropped(project)

@@ -19,7 +19,7 @@ several output slices. Tiles are in *network units*, in which the intensity rang
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import cached_property, reduce
 from itertools import groupby
 from typing import Any, NamedTuple
@@ -29,7 +29,7 @@ import torch
 from numpy.typing import NDArray
 from torch import Tensor
 
-from emdiffuse.core.boxes import Box, bounding_box, expand, intersect, overlaps, relative_to, shape_of
+from emdiffuse.core.boxes import Box, expand, intersect, overlaps, relative_to, shape_of
 from emdiffuse.core.slice_grid import ImageStack, SliceGrid
 from emdiffuse.core.tiles import BlockGrid, Tile
 from emdiffuse.models.devices import translate_device_errors, upload
@@ -74,34 +74,16 @@ class TileValues(NamedTuple):
 def blend_tiles(grid: BlockGrid, parts: Mapping[Tile, TileValues], quantity: int, box: Box) -> Tensor:
     """Return the sum of tiles in a box (z, y, x); their windows add up to one.
 
-    `quantity` is an index into `Plan.quantities`. The tiles of each block (a fixed group of tiles) are added
-    first, as in `compat.tile_store`, so that both round in the same way.
+    `quantity` is an index into `Plan.quantities`. The order of the sum is fixed, and so is its rounding.
     """
-
-    def block_of(tile: Tile) -> tuple[int, int, int]:
-        return tile.gap, tile.row // grid.block[1], tile.column // grid.block[2]
-
     gaps = range(grid.z.gap_of(box[0].start), grid.z.gap_of(box[0].stop - 1) + 1)
     inside = (tile for tile in parts if tile.gap in gaps and overlaps(parts[tile].box, box))
-    tiles = sorted(inside, key=lambda tile: (block_of(tile), tile))
     device = next((part.values.device for part in parts.values()), None)
     total = torch.zeros(shape_of(box), device=device)
-    for _, group in groupby(tiles, block_of):
-        members = [TileValues(parts[tile].box, parts[tile].values[quantity]) for tile in group]
-        if len(members) > 1:  # replace the block's tiles by their sum
-            common = intersect(bounding_box(member.box for member in members), box)
-            members = [
-                TileValues(common, add_parts(torch.zeros(shape_of(common), device=device), common, members))
-            ]
-        add_parts(total, box, members)
-    return total
-
-
-def add_parts(total: Tensor, box: Box, parts: Iterable[TileValues]) -> Tensor:
-    """Add parts (z, y, x) to the tensor that covers a box, in their order."""
-    for part in parts:
+    for tile in sorted(inside):
+        part = parts[tile]
         overlap = intersect(part.box, box)
-        total[relative_to(overlap, box)].add_(part.values[relative_to(overlap, part.box)])
+        total[relative_to(overlap, box)].add_(part.values[quantity][relative_to(overlap, part.box)])
     return total
 
 

@@ -28,7 +28,6 @@ from numpy.typing import NDArray
 
 from emdiffuse.core.boxes import Box, overlapping_cells, relative_to, shape_of
 from emdiffuse.core.tiles import worker_indices
-from emdiffuse.restoration.compat.begun import has_tile_store, remove_used_tile_store
 from emdiffuse.restoration.corrections.empty import BIN_SIZE, MIN_CONTRAST, NOISE_FACTOR, EmptyRegions
 from emdiffuse.restoration.planning.plan import (
     Plan,
@@ -73,10 +72,6 @@ def stitch(plan: Plan, worker: int, workers: int, done: Path | None = None) -> N
     roots = _assigned_to_worker(list(np.ndindex(*restored.levels[root_level].grid)), worker, workers)
     shards = [shard for root in roots for shard in restored.dependencies(root_level, root)]
     label = "stitching" if workers == 1 else f"stitching, worker {worker} of {workers}"
-    if has_tile_store(plan):
-        from emdiffuse.restoration.compat.tile_store import TileStore  # loads PyTorch
-
-        TileStore(plan, volume).write_shards(index for level, index in shards if not level)
 
     # Build the coarser levels.
     coarser = [
@@ -95,7 +90,7 @@ def stitch(plan: Plan, worker: int, workers: int, done: Path | None = None) -> N
         raise _discard_lost_shards(plan, lost)
 
     # Summarise the empty regions and the uncertainty.
-    if not (has_tile_store(plan) or is_finished(plan.restored)):  # else level 0 may be unfinished
+    if not is_finished(plan.restored):
         summaries = SummaryBuilder(plan, volume)
         parts = _assigned_to_worker(list(summaries.parts), worker, workers)
         try:
@@ -159,7 +154,6 @@ def pyramid(plan: Plan, description: str = "") -> None:
 
     # Remove the intermediate files.
     discard(plan.strips)
-    remove_used_tile_store(plan)
     # Keep the work folder if it has several summaries, which save later runs from reading the whole volume,
     # or lists slabs that were kept from an earlier result, which `progress` reports.
     if len(summaries.parts) <= 1 and not kept_slabs(plan):

@@ -13,7 +13,6 @@ from typing import NamedTuple
 
 import numpy as np
 
-from emdiffuse.restoration.compat.begun import block_workload, has_tile_store
 from emdiffuse.restoration.planning.plan import Plan, kept_slabs
 from emdiffuse.restoration.running.shards import OutputShards
 from emdiffuse.runtime.files.moving import remove
@@ -44,12 +43,9 @@ def measure_progress(plan: Plan, window_seconds: float) -> RestorationProgress:
     work = np.ones(array.grid)
     if plan.skipped or kept_slabs(plan):
         work += OutputShards(plan).work  # blank and kept shards hardly count
-    if has_tile_store(plan) and len(written) < work.size:
-        written = Array(plan.tiles).written()
-        work = block_workload(plan)
 
     # While level 0 is incomplete, weight each shard by its work.
-    if len(written) < np.count_nonzero(work):
+    if len(written) < work.size:
         # The speed is measured since the start of the window, or since planning if that was later.
         since = max(now - window_seconds, (plan.folder / "plan.json").stat().st_mtime)
         done = float(sum(work[index] for index in written))
@@ -84,7 +80,7 @@ def discard_chunks(plan: Plan, stage: str = "restore") -> None:
         plan.remove_markers("stitch")
     if stage == "restore":
         plan.remove_markers("restore")
-        folders += [plan.work, plan.tiles, *(plan.restored / name / "0" / "c" for name in plan.outputs)]
+        folders += [plan.work, *(plan.restored / name / "0" / "c" for name in plan.outputs)]
     for chunks in folders:
         remove(chunks)
 

@@ -20,11 +20,11 @@ from emdiffuse.models.specs import NativeSpec, PluginSpec
 from emdiffuse.stores.array import SHARD_SHAPE
 from emdiffuse.stores.cached import CACHE_BYTES
 
-LIBRARY_MB = {"restore": 1000, "stitch": 1000, "pyramid": 150}
+LIBRARY_MB = {"restore": 1000, "stitch": 150, "pyramid": 150}
 """Memory for the imports of each stage.
 
 With torch, 580 to 890 MB were measured, depending on machine and build, mostly library pages; without it, 100
-to 115 MB. Stitching needs torch only for a tile store.
+to 115 MB.
 """
 WARM_UP_MB = 200
 """Libraries loaded at first calls, and memory kept by allocators: 50 to 100 MB were measured."""
@@ -115,9 +115,8 @@ def gpu_batch_size(grid: BlockGrid, description: ModelDescription, memory: int) 
     `memory` is the GPU's total memory, not what is free at the moment, because the batch size affects the
     rounding of the result.
     """
-    block = grid[0]
     tiles_that_fit = GPU_MEMORY_FRACTION * memory / tile_bytes(grid, description)
-    max_tiles = min(len(block.gaps) * len(block.rows) * len(block.columns), tiles_that_fit)
+    max_tiles = min(grid.tiles_per_block, tiles_that_fit)
     exponent = max(int(max_tiles), 1).bit_length() - 1
     return 1 << exponent
 
@@ -126,21 +125,19 @@ def memory_mb(grid: BlockGrid, quantities: int, description: ModelDescription) -
     """Return the memory in MB that a worker of each stage needs, for a number of quantities per voxel."""
     shard_voxels = prod(min(side, length) for side, length in zip(SHARD_SHAPE, grid.volume, strict=True))
     voxels = prod(grid.volume)
-    # A tile store holds four blocks of float32: summed, waiting, written and encoded.
-    block_bytes = 4 * FLOAT32_BYTES * quantities * prod(grid.chunk)
     # The input has two caches: one of small pieces, and one of whole slices.
     cache_bytes = 2 * min(CACHE_BYTES, FLOAT32_BYTES * grid.z.slices * prod(grid.volume[1:]))
     # Assembly holds one or two copies in float32, and 2 more bytes per voxel for the result and its encoding.
     copies = 2 if grid.z.thick or quantities > 1 else 1
     assembly_bytes = (FLOAT32_BYTES * copies + 2) * min(MAX_CONCURRENT_SHARDS * shard_voxels, 2 * voxels)
     # Tiles count twice, because they fragment the heap.
-    held_bytes = max(2 * FLOAT32_BYTES * quantities * max_held_voxels(grid), block_bytes)
+    held_bytes = 2 * FLOAT32_BYTES * quantities * max_held_voxels(grid)
     if description.fills_gaps:
         carried_pixels = CARRIED_SLICES * tiles_per_region(grid) * grid.y.tile * grid.x.tile
         held_bytes += FLOAT32_BYTES * quantities * carried_pixels
     needed = {
         "restore": tile_bytes(grid, description) + held_bytes + cache_bytes + assembly_bytes,
-        "stitch": block_bytes + cache_bytes + STITCH_BYTES_PER_VOXEL * shard_voxels,
+        "stitch": cache_bytes + STITCH_BYTES_PER_VOXEL * shard_voxels,
         "pyramid": cache_bytes + STITCH_BYTES_PER_VOXEL * shard_voxels,
     }
     return {stage: LIBRARY_MB[stage] + WARM_UP_MB + int(size / 1e6) for stage, size in needed.items()}

@@ -27,8 +27,6 @@ from emdiffuse.core.tiles import Tile
 from emdiffuse.models.description import model_provenance, read_description
 from emdiffuse.models.devices import resolve_device
 from emdiffuse.models.inference import RestorationModel
-from emdiffuse.restoration.compat.begun import has_tile_store
-from emdiffuse.restoration.compat.tile_store import TileStore
 from emdiffuse.restoration.output.assembly import TileValues
 from emdiffuse.restoration.planning.plan import Plan, open_input
 from emdiffuse.restoration.running.engine import Engine
@@ -142,12 +140,6 @@ class _Worker:
         """Restore the worker's shards, reusing the `known_tiles`."""
         assigned = self.shards.owned(self.number, self.count)
         all_shards = self.shards.owned(worker=1, workers=1)
-        # Finish a restoration that an earlier version began in its own format.
-        if has_tile_store(self.plan) and not all(self.shards.written(index) for index in all_shards):
-            store = TileStore(self.plan, self.volume)
-            store.restore(self.engine, self.number, self.count, self.label)
-            store.write_shards(assigned)
-            return
         busy = [index for index in all_shards if self.shards.work[index]]
         if self.count > 1 and len(busy) < MIN_SHARDS_PER_WORKER * self.count:
             # Divide the tiles. This worker then writes its shards that are not busy, and those it completed.

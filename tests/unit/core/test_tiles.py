@@ -2,7 +2,6 @@
 
 import tracemalloc
 from fractions import Fraction
-from itertools import product
 
 import numpy as np
 import pytest
@@ -11,18 +10,17 @@ from hypothesis import strategies as st
 from numpy import s_
 
 from emdiffuse.config import Tiling
-from emdiffuse.core.boxes import overlaps, shape_of
-from emdiffuse.core.slice_grid import ImageStack, SliceGrid
+from emdiffuse.core.boxes import overlaps
+from emdiffuse.core.slice_grid import SliceGrid
 from emdiffuse.core.tiles import (
     TILE_MULTIPLE,
-    Block,
     BlockGrid,
+    Tile,
     TileAxis,
     batch_tiles,
     require_worker,
     tile_support,
     tiles_in_box,
-    tiles_of_block,
     worker_indices,
 )
 from emdiffuse.models.specs import NativeSpec, UnetSpec
@@ -169,18 +167,15 @@ def test_missing_slices_are_generated_and_others_are_unchanged(slices, factor, m
 
 
 def test_grid_of_100_terabytes_is_not_materialised():
-    """100,000 x 100,000 x 10,000 voxels: no list of blocks is built, and a shard finds its blocks at once."""
+    """100,000 x 100,000 x 10,000 voxels: no list of tiles is built, and a shard finds its own at once."""
     axis = TileAxis(100_000, 256, 24, 16)
     grid = BlockGrid(SliceGrid(1667, Fraction(6)), axis, axis, (4, 2, 2))
     assert grid.volume == (9997, 100_000, 100_000) and len(grid) == 417 * 261 * 261
     tracemalloc.start()
-    assert grid.chunk == (24, 408, 408)
-    blocks = list(grid.overlapping(np.s_[5000:5064, 50_176:50_688, 99_328:99_840]))
-    last = grid[len(grid) - 1]
+    tiles = tiles_in_box(grid, np.s_[5000:5064, 50_176:50_688, 99_328:99_840])
     assert tracemalloc.get_traced_memory()[1] < 2**20
     tracemalloc.stop()
-    assert tuple(side.stop for side in last.box) == (9996, 100_000, 100_000)
-    assert 4 * 2 * 2 <= len(blocks) <= 4 * 3 * 3
+    assert 11 * 3 * 3 <= len(tiles) <= 12 * 4 * 4
 
 
 def test_tile_positions_match_hand_computed_values():
@@ -214,32 +209,15 @@ def test_blend_windows_sum_to_one_and_exclude_the_halo(axis):
     assert axis.starts[-1] + axis.tile - axis.length < TILE_MULTIPLE
 
 
-@given(block_grids())
-@settings(max_examples=15)
-def test_blocks_partition_the_tiles(grid):
-    tiles = [tile for block in grid for tile in product(block.gaps, block.rows, block.columns)]
-    assert len(tiles) == len(set(tiles)) == grid.z.gaps * len(grid.y.starts) * len(grid.x.starts)
-    for block in grid:
-        assert all(0 < size <= most for size, most in zip(shape_of(block.box), grid.chunk, strict=True))
-        made = [z for gap in block.gaps for z in grid.z.generated(gap)]
-        assert all(block.box[0].start <= z < block.box[0].stop for z in made)
-
-
 @pytest.mark.slow
 @given(block_grids(), st.data())
 @settings(max_examples=60)
-def test_overlapping_finds_exactly_the_blocks_that_meet_a_box(grid, data):
+def test_exactly_the_tiles_that_meet_a_box_are_found(grid, data):
     begin = tuple(data.draw(st.integers(0, n - 1)) for n in grid.volume)
     end = tuple(data.draw(st.integers(b + 1, n)) for b, n in zip(begin, grid.volume, strict=True))
     box = tuple(map(slice, begin, end))
-    meets = [block.index for block in grid if overlaps(block.box, box)]
-    assert [block.index for block in grid.overlapping(box)] == meets
-    tiles = [
-        tile
-        for block in grid
-        for tile in tiles_of_block(grid, block)
-        if overlaps(tile_support(grid, tile), box)
-    ]
+    every = map(Tile._make, np.ndindex(grid.z.gaps, grid.y.count, grid.x.count))
+    tiles = [tile for tile in every if grid.z.restored(tile.gap) and overlaps(tile_support(grid, tile), box)]
     assert sorted(tiles_in_box(grid, box)) == sorted(tiles)
 
 
@@ -317,53 +295,25 @@ def test_range_meets_the_tiles_whose_support_it_enters(side, tiles):
     assert list(ROWS.overlapping(side)) == tiles
 
 
-def test_blocks_are_numbered_with_x_fastest():
-    assert (GRID.volume, GRID.counts, len(GRID)) == ((16, 100, 160), (3, 2, 2), 12)
-    assert [block.index for block in GRID] == list(np.ndindex(3, 2, 2))
-    assert GRID[5] == Block((1, 0, 1), range(2, 4), range(2), range(3, 4), s_[6:12, 0:68, 106:160])
-    assert GRID[10] == Block((2, 1, 0), range(4, 5), range(2, 3), range(3), s_[12:15, 60:100, 0:118])
-    with pytest.raises(IndexError):
-        GRID[-1]
-
-
-@pytest.mark.parametrize(
-    ("slices", "depth"),
-    [
-        (ImageStack(5), 1),
-        (SliceGrid(9, Fraction(9, 4)), 3),
-        (SliceGrid(9, Fraction(4), thickness=Fraction(1, 2)), 5),
-        (SliceGrid(9, Fraction(3), restores_real=True), 4),
-        (SliceGrid(9, Fraction(3), missing=(5,)), 6),
-        (SliceGrid(6, Fraction(3), offsets=(0, 2, 4, 6, 13, 15)), 7),
-    ],
-)
-def test_chunk_holds_the_deepest_block_wherever_it_lies(slices, depth):
-    assert BlockGrid(slices, ROWS, COLUMNS, (1, 1, 1)).chunk == (depth, 44, 54)
-
-
-def test_box_meets_the_blocks_and_tiles_that_contribute_to_it():
+def test_box_meets_the_tiles_that_contribute_to_it():
     box = s_[5:8, 70:72, 100:110]
-    assert [block.index for block in GRID.overlapping(box)] == [(0, 1, 0), (0, 1, 1), (1, 1, 0), (1, 1, 1)]
     assert tiles_in_box(GRID, box) == [(1, 2, 2), (2, 2, 2), (1, 2, 3), (2, 2, 3)]
     assert tiles_in_box(GRID, s_[6:7, 70:72, 100:110]) == [], "a real slice needs no tile"
 
 
 def test_tile_contributes_to_its_generated_slices_within_its_support():
-    tiles = tiles_of_block(GRID, GRID[5])
-    assert tiles == [(2, 0, 3), (2, 1, 3), (3, 0, 3), (3, 1, 3)]
-    assert tile_support(GRID, tiles[1]) == s_[7:9, 36:68, 106:160]
-    assert tile_support(GRID, tiles[0]._replace(column=1)) == s_[7:9, 0:44, 42:86]
+    assert tile_support(GRID, Tile(2, 1, 3)) == s_[7:9, 36:68, 106:160]
+    assert tile_support(GRID, Tile(2, 0, 1)) == s_[7:9, 0:44, 42:86]
 
 
 def test_gaps_without_slices_have_no_tiles():
     grid = BlockGrid(SliceGrid(5, Fraction(5, 4), offsets=(0, 1, 2, 3, 5)), ROWS, ROWS, (2, 3, 3))
-    assert [grid.is_empty_block(block) for block in grid] == [True, False]
-    assert {tile.gap for tile in tiles_of_block(grid, grid[1])} == {3}
+    assert {tile.gap for tile in tiles_in_box(grid, s_[0:6, 0:100, 0:100])} == {3}
 
 
 def test_batch_holds_only_tiles_with_equally_many_slices():
     grid = BlockGrid(SliceGrid(3, Fraction(5, 2), offsets=(0, 2, 5)), ROWS, COLUMNS, (2, 3, 1))
-    batches = batch_tiles(grid, tiles_of_block(grid, grid[0]), 2)
+    batches = batch_tiles(grid, [Tile(gap, row, 0) for gap in range(2) for row in range(3)], 2)
     assert [[tile.gap for tile in batch] for batch in batches] == [[0, 0], [0], [1, 1], [1]]
 
 

@@ -1,6 +1,7 @@
 """Blended tiles become the outputs: scaled, faded, corrected, and completed with the measured pixels."""
 
 from dataclasses import replace
+from itertools import permutations
 from types import SimpleNamespace
 
 import numpy as np
@@ -292,11 +293,12 @@ def test_thick_slices_outside_the_tissue_are_not_extrapolated_at_the_ends():
     assert_close(assembled(volume)[[0, -1]], MEASURED[[0, -1]])
 
 
-def test_tiles_are_summed_block_by_block_so_that_rounding_never_changes():
-    grid = plan_for(volume_of(MEASURED), tiling=Tiling(block=(1, 2, 2))).grid
+def test_sum_of_tiles_does_not_depend_on_the_order_in_which_they_were_computed():
+    grid = plan_for(volume_of(MEASURED)).grid
     box = np.s_[1:2, 0:1, 0:1]
     values = {(1, 3): -1e8, (1, 1): 2, (0, 2): 1e8, (0, 1): 1}  # float32 rounds 1e8 + 3 to 1e8
     parts = {
         Tile(0, *at): TileValues(box, torch.full((1, 1, 1, 1), float(value))) for at, value in values.items()
     }
-    assert assembly.blend_tiles(grid, parts, 0, box).item() == 3
+    sums = {assembly.blend_tiles(grid, dict(order), 0, box).item() for order in permutations(parts.items())}
+    assert len(sums) == 1

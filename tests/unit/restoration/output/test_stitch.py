@@ -8,17 +8,14 @@ import numpy as np
 import pytest
 from helpers import INTENSITY, write_volume
 from made_up_plans import plan_for, tissue, volume_of, with_stores
-from restoring import add_tile_store
 
 from emdiffuse.config import Restoration
 from emdiffuse.config.shipped import model_folder
-from emdiffuse.restoration.compat import begun
 from emdiffuse.restoration.output import stitch, written
 from emdiffuse.restoration.output.stitch import SummaryBuilder
 from emdiffuse.restoration.planning.planner import make_plan
 from emdiffuse.restoration.running.worker import restore
 from emdiffuse.runtime.errors import StoreError
-from emdiffuse.runtime.files.manifest import write_manifest
 from emdiffuse.stores.array import Array, create_array
 from emdiffuse.stores.facts import DenoisingSummary, Reliability
 from emdiffuse.stores.volume import open_volume
@@ -71,13 +68,6 @@ def test_speed_is_that_of_the_recent_shards(planned, window, seconds_left, plan,
     assert written.measure_progress(plan, window) == ("restore", 0.5, seconds_left, bool(seconds_left))
 
 
-def test_progress_of_a_tile_store_is_that_of_its_blocks(plan):
-    (plan.folder / "plan.json").touch()
-    plan = plan.but(tiling=plan.tiling.but(block=(1, 2, 2)))
-    write_shard(add_tile_store(plan), (0, 1, 0, 0))
-    assert written.measure_progress(plan, 1)[:2] == ("restore", 0.5)
-
-
 def test_progress_of_stitching_is_that_of_the_coarser_levels(tmp_path, monkeypatch):
     monkeypatch.setattr(written, "time", SimpleNamespace(time=lambda: 1000))
     plan = with_stores(plan_for(VOLUME), tmp_path, (9, 6, 40))
@@ -102,21 +92,6 @@ def test_discarding_a_stage_keeps_the_work_of_earlier_ones(stage, count, plan):
     written.discard_chunks(plan, stage)
     assert [folder.exists() for folder in folders] == [False, count > 0, count > 0]
     assert markers(plan) == MARKERS[:count] and not (plan.restored / "zarr.json").exists()
-
-
-def test_tile_store_is_removed_if_it_is_stale_or_used(plan):
-    plan.work.mkdir()
-    add_tile_store(plan)
-    begun.remove_stale_tile_store(plan)
-    assert plan.tiles.exists()
-    begun.remove_used_tile_store(plan)
-    assert not plan.tiles.exists() and not plan.strips.exists()
-    add_tile_store(plan.but(restored_by=plan.source))
-    write_manifest(plan.tiles)
-    begun.remove_used_tile_store(plan)
-    assert plan.tiles.exists()
-    begun.remove_stale_tile_store(plan)
-    assert not plan.tiles.exists()
 
 
 def test_finished_volume_marks_its_empty_part_and_has_no_leftovers(specimen, tmp_path):

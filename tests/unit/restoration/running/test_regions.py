@@ -11,7 +11,7 @@ import torch
 import zarr
 from exhaustive import marked
 from helpers import write_volume
-from restoring import add_tile_store, content, flip, image_model, run, settings, volumes
+from restoring import content, flip, image_model, run, settings, volumes
 from torch.nn.modules.module import register_module_forward_hook
 from watched_model import WatchedModel
 
@@ -130,20 +130,16 @@ def test_each_slice_is_denoised_once_across_slabs_and_gaps_of_two_depths(specime
     ],
     ids=["even", "thick", "enlarged"],
 )
-def test_shards_strips_and_old_tile_stores_give_the_same_bytes(
-    specimen, small_model, tmp_path, facts, sampler
-):
+def test_shards_and_strips_give_the_same_bytes(specimen, small_model, tmp_path, facts, sampler):
     images = "kind" in facts
     values = specimen[:2, :70, :70] if images else specimen[:29:4, :70, :48]
     volume = write_volume(tmp_path / "a.ome.zarr", values, (55, 10, 10), **facts)
     model = image_model(tmp_path / "model", "emdiffuse-r") if images else small_model
-    old = make_plan(volume, model, settings(**sampler), tmp_path / "old" / "plan.json")
-    add_tile_store(old)
-    alone, shared, completed = (
+    alone, shared = (
         content(run(volume, model, tmp_path / name, workers=workers, **sampler).restored)
-        for name, workers in (("alone", 1), ("shared", 7), ("old", 2))
+        for name, workers in (("alone", 1), ("shared", 7))
     )
-    assert alone == shared == completed and not old.tiles.exists()
+    assert alone == shared
 
 
 @pytest.mark.parametrize(("dtype", "invert"), [("i1", True), ("u2", False)])

@@ -9,17 +9,15 @@ import torch
 from helpers import write_volume
 from learning import save_tiny_model
 from made_up_plans import RANGE, plan_for, tissue, volume_of, windowed, with_stores
-from restoring import add_tile_store, cut, flip, volumes
+from restoring import cut, flip, volumes
 from torch.nn.modules.module import register_module_forward_hook
 from watched_model import WatchedModel
 
-from emdiffuse.config import Restoration, Tiling
+from emdiffuse.config import Restoration
 from emdiffuse.config.layout import comparison
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.tiles import Tile
 from emdiffuse.models.description import model_provenance
-from emdiffuse.restoration.compat.tile_store import TileStore
-from emdiffuse.restoration.output.stitch import pyramid, stitch
 from emdiffuse.restoration.planning.planner import make_plan
 from emdiffuse.restoration.running import regions, shards, strips, worker
 from emdiffuse.restoration.running.engine import Engine
@@ -28,7 +26,6 @@ from emdiffuse.restoration.running.shards import OutputShards
 from emdiffuse.restoration.running.strips import StripStore
 from emdiffuse.runtime.errors import StoreError
 from emdiffuse.runtime.progress import WorkCancelled, observe_progress
-from emdiffuse.stores.array import Array
 from emdiffuse.stores.provenance import stage_provenance
 from emdiffuse.stores.volume import open_volume
 
@@ -180,41 +177,6 @@ def test_worker_makes_up_for_the_lost_tiles_of_finished_ones(plan, model):
     for number in (2, 3, 4):
         run(plan, model, number, 4)
     assert np.array_equal(volumes(plan)[0], RESULT)
-
-
-@pytest.fixture
-def old_plan(stored, tmp_path):
-    """A plan that an earlier version began in a tile store, with two blocks."""
-    tiling = Tiling(tile=32, halo=4, blend=8, block=(2, 1, 2))
-    plan = with_stores(plan_for(VOLUME, tiling=tiling, **stored), tmp_path, (9, 16, 32))
-    add_tile_store(plan)
-    return plan
-
-
-def test_tile_store_of_an_earlier_version_is_completed(old_plan, model):
-    TileStore(old_plan, VOLUME).restore(Engine(lambda: model), 2, 2, "")
-    assert model.computed == [TILES[2], TILES[5]]
-    run(old_plan, model, 1, 1)
-    restored, uncertainty = volumes(old_plan)
-    assert sorted(model.computed) == TILES and np.array_equal(restored, RESULT)
-    np.testing.assert_allclose(uncertainty[5:8], RESULT[5:8] / 10, rtol=1e-5)
-
-
-def test_stitching_writes_the_shards_that_an_earlier_version_left_in_its_tile_store(old_plan, model):
-    TileStore(old_plan, VOLUME).restore(Engine(lambda: model), 1, 1, "")
-    for number in (2, 1):
-        stitch(old_plan, number, 2)
-    np.testing.assert_array_equal(volumes(old_plan)[0], RESULT)
-
-
-def test_only_the_damaged_block_of_a_tile_store_is_computed_again(old_plan, model):
-    TileStore(old_plan, VOLUME).restore(Engine(lambda: model), 1, 1, "")
-    flip(Array(old_plan.tiles).chunk_path((0, 0, 0, 1)))
-    stitch(old_plan, 1, 1)
-    with pytest.raises(StoreError, match=r"restored/0/c/.*shard"):
-        pyramid(old_plan)
-    run(old_plan, model, 1, 1)
-    assert model.computed[6:] == [TILES[2], TILES[5]] and np.array_equal(volumes(old_plan)[0], RESULT)
 
 
 @pytest.mark.parametrize("role", ["model", "denoiser"])
