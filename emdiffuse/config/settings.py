@@ -24,7 +24,7 @@ from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, TypeAdapter,
 
 from emdiffuse.config.migrations import migrate, with_format_version
 from emdiffuse.config.tables import without_digit_groups
-from emdiffuse.config.text import SchemaNode, parse_yaml_or_json
+from emdiffuse.config.text import SchemaNode, parse_json, parse_yaml
 from emdiffuse.config.unknown_keys import unknown_key_advice
 from emdiffuse.runtime.errors import ConfigError, EmdiffuseError, SettingError, printable
 
@@ -162,7 +162,8 @@ def parse(section: type[SectionType], values: Any, where: str = "config", contex
     * context: passed to pydantic's validators.
     """
     if isinstance(values, str):
-        values = parse_yaml_or_json(values, where, section)
+        is_from_workflow = values.startswith('{"')  # see `Section.canonical`; YAML takes 1e-05 for text
+        values = parse_json(values, where) if is_from_workflow else parse_yaml(values, where, section)
     if not isinstance(values, dict):
         raise ConfigError(f"{where}: expected a mapping of keys to values, not {type(values).__name__}")
     try:

@@ -33,7 +33,7 @@ from emdiffuse.config.tables import (
     read_table,
     with_decimal_point,
 )
-from emdiffuse.config.text import SchemaNode, parse_yaml_or_json, read_text_file
+from emdiffuse.config.text import SchemaNode, parse_yaml, read_text_file
 from emdiffuse.config.units import UNIT_BY_SPELLING
 from emdiffuse.config.unknown_keys import unknown_key_advice
 from emdiffuse.config.voxel_sizes import voxel_size_keys
@@ -209,7 +209,7 @@ def _parse_cell(column: str, cell: str, where: str) -> Any:
         return parts[0] if len(parts) == 1 else parts
     is_bracketed = cell[0] + cell[-1] in ("[]", "{}")
     if is_bracketed and column not in path_keys(Dataset):
-        return parse_yaml_or_json(cell, where)
+        return parse_yaml(cell, where)
     if column == "alignment":
         return {"method": cell}
     if column == "slice_thickness":

@@ -1,9 +1,9 @@
-"""Decode and parse configuration files and sample sheets.
+"""Decode text, and parse configuration files.
 
 Conventions
 -----------
-* All commands and the workflow use this reader. It accepts YAML and JSON, in the encodings that editors and
-  spreadsheets write.
+* All text that other programs or people have written is decoded here.
+* A file whose name ends in ``.json`` is JSON, and any other is YAML.
 * A *section* is a pydantic model of a part of the configuration. Its JSON schema guides the parser.
 * Where a section expects text, a value is taken as typed: a dataset may be named ``2026-03-14``, ``012`` or
   ``no``, which YAML alone reads as a date, the number 10 and false. Keys are always text.
@@ -13,20 +13,22 @@ Conventions
 
 from __future__ import annotations
 
-import codecs
 import json
+import math
 import re
 from collections.abc import Iterable, Iterator, Sequence
 from functools import cache
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import yaml
 from pydantic import BaseModel
 
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.files.disks import read_regular_file
-from emdiffuse.runtime.progress import logger
+
+if TYPE_CHECKING:
+    from charset_normalizer import CharsetMatch
 
 MAX_FILE_BYTES = 32 * 2**20
 """Maximum size of a file, which is enough for 300,000 datasets."""
@@ -36,15 +38,17 @@ MAX_VALUE_COUNT = 3_000_000
 """Maximum number of values, those of aliases counted each time."""
 MAX_SEARCH_DEPTH = 4
 """Depth to which sections are searched for a misplaced key; a schema may be recursive."""
-BYTE_ORDER_MARKS = {
-    codecs.BOM_UTF8: "utf-8-sig",
-    codecs.BOM_UTF32_LE: "utf-32",  # before UTF-16, whose mark it begins with
-    codecs.BOM_UTF32_BE: "utf-32",
-    codecs.BOM_UTF16_LE: "utf-16",
-    codecs.BOM_UTF16_BE: "utf-16",
+ENCODINGS = ["utf_8", "utf_16", "cp1252", "latin_1"]
+"""The encodings of editors, spreadsheets and microscopes, in order of precedence. The last fits any bytes."""
+MAX_CHAOS = 0.2
+"""Share of implausible characters above which a file is in another code page, as the library counts."""
+PASTED_MARKS = {
+    re.compile(r"^```", re.MULTILINE): "a code fence (```) was pasted with the text; remove it",
+    re.compile(r"^[ -]*(\xa0|[\w.-]+(:\xa0|\xa0:))|\{[^{}\n]*\w:\xa0", re.MULTILINE): (
+        "there is a no-break space beside a key, as in text from a web page; type an ordinary space"
+    ),
 }
-COMMON_SYMBOLS = bytes.fromhex("a0 91 92 93 94 96 97 85 80 a3 a7 b0 b1 b2 b3 b7 d7").decode("cp1252")
-"""Non-ASCII symbols that are plausible in a Windows-1252 file: quotation marks, dashes, degrees and so on."""
+"""What text from a web page or a chat brings along, and the message for it."""
 LIST_ITEM = re.compile(r"[\d.]|[zyx]=|(u?int|float)\d|(big|little)$")
 """How an item begins in values such as ``70,10,10``, ``z=0:8,y=0:64`` or ``8,64,64,uint16,big``."""
 TEXT_TAG = "tag:yaml.org,2002:str"
@@ -53,54 +57,67 @@ Loader = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
 """Parser of libyaml, if PyYAML was built with it."""
 
 
+def decode_text(content: bytes) -> str:
+    """Decode text in the first of the `ENCODINGS` that fits."""
+    return str(_match_encoding(content))
+
+
+def _match_encoding(content: bytes) -> CharsetMatch:
+    from charset_normalizer import from_bytes
+
+    # The library's own ranking would take valid UTF-8 with a euro sign or Greek letters for Windows-1252.
+    matches = from_bytes(content, cp_isolation=ENCODINGS, threshold=math.inf)
+    return min(matches, key=lambda match: ENCODINGS.index(match.encoding))
+
+
 def read_text_file(path: Path) -> str:
-    """Read a text file in UTF-8, UTF-16 or UTF-32, or as Windows-1252 with a warning."""
+    """Read a file that a user has saved with an editor or a spreadsheet."""
     try:
         content = read_regular_file(path, MAX_FILE_BYTES)
     except OSError as error:
         raise ConfigError(f"{path}: cannot be read ({error.strerror}); check the path") from None
     if content.startswith(b"PK\3\4"):  # the signature of ZIP files, which include .xlsx
         raise ConfigError(f"{path}: this is a workbook or an archive; save the sheet as text (tab delimited)")
-    encoding = next((name for start, name in BYTE_ORDER_MARKS.items() if content.startswith(start)), None)
-    if encoding is None and b"\0" in content[:4]:  # UTF-16 without a byte order mark
-        encoding = "utf-16-be" if content[:1] == b"\0" else "utf-16-le"
-    try:
-        return content.decode(encoding or "utf-8")
-    except UnicodeDecodeError as error:
-        if encoding is None and (text := _decode_windows(content)) is not None:
-            line = text.count("\n", 0, error.start) + 1
-            logger.warning(
-                "%s: read as Windows-1252, not UTF-8 (line %d: '%s'); save it as UTF-8 if that is wrong",
-                path, line, text.splitlines()[line - 1].strip()[:80],
-            )  # fmt: skip
-            return text
-        raise ConfigError(f"{path}: the encoding is unknown; save the file as UTF-8") from None
+    match = _match_encoding(content)
+    is_garbled = not match.encoding.startswith("utf") and match.chaos > MAX_CHAOS
+    if is_garbled or "\0" in str(match):
+        raise ConfigError(f"{path}: the encoding is unknown; save the file as UTF-8")
+    return str(match)
 
 
-def _decode_windows(content: bytes) -> str | None:
-    """Decode Windows-1252; return None if the result is implausible, as it is for other code pages."""
-    try:
-        text = content.decode("cp1252")
-    except UnicodeDecodeError:
-        return None
-    is_plausible = all(
-        letter.isalpha() or letter in COMMON_SYMBOLS for letter in set(text) if not letter.isascii()
-    )
-    has_control_characters = bool(re.search(r"[\0-\x08\x0e-\x1f\x7f]", text))
-    return text if is_plausible and not has_control_characters else None
+def read_mapping(path: Path, section: type[BaseModel]) -> dict[str, Any]:
+    """Read the keys and values of a section from a file, without validating them."""
+    text = read_text_file(path)
+    is_json = path.suffix.lower() == ".json"
+    values = parse_json(text, str(path)) if is_json and text.strip() else parse_yaml(text, str(path), section)
+    if values is None:
+        raise ConfigError(f"{path}: the file is empty; see config/README.md for the keys to write")
+    if not isinstance(values, dict):
+        raise ConfigError(f"{path}: expected a mapping of keys to values; see config/README.md")
+    return values
 
 
-def parse_yaml_or_json(text: str, where: str, section: type[BaseModel] | None = None) -> Any:
-    """Parse JSON or YAML; the schema of `section` decides which scalars stay text.
-
-    Invalid syntax, a repeated key or an exceeded limit raises a `ConfigError` that begins with `where`.
-    """
+def parse_json(text: str, where: str) -> Any:
+    """Parse JSON; invalid syntax or a repeated key raises a `ConfigError` that begins with `where`."""
     try:
         return json.loads(text, object_pairs_hook=_unique_keys)
     except ConfigError as error:
         raise ConfigError(f"{where}: {error}") from None
-    except (ValueError, RecursionError):
-        pass  # it is not JSON, so try YAML
+    except RecursionError:
+        raise ConfigError(f"{where}: nested too deeply; check the brackets") from None
+    except ValueError as error:
+        raise ConfigError(f"{where}: not valid JSON: {error}") from None
+
+
+def parse_yaml(text: str, where: str, section: type[BaseModel] | None = None) -> Any:
+    """Parse YAML; the schema of `section` decides which scalars stay text.
+
+    Invalid syntax, a repeated key or an exceeded limit raises a `ConfigError` that begins with `where`.
+    """
+    for pattern, problem in PASTED_MARKS.items():
+        if mark := pattern.search(text):
+            line = text.count("\n", 0, mark.start()) + 1
+            raise ConfigError(f"{where}: line {line}: {problem}")
     try:
         _require_within_limits(yaml.parse(text, Loader))
         document = yaml.compose(text, Loader)

@@ -15,8 +15,7 @@ UNIT_SPELLINGS = {
     "picometer": ("pm",),
     "angstrom": ("a", "å", "ang", "ångström", "ångstrom", "angstroem"),
     "nanometer": ("nm", "nanometre"),
-    # "âµm" and "\ufffdm" are what "µm" becomes when it is read in the wrong encoding.
-    "micrometer": ("um", "µm", "μm", "âµm", "\ufffdm", "micron", "micrometre"),
+    "micrometer": ("um", "µm", "μm", "micron", "micrometre"),
     "millimeter": ("mm", "millimetre"),
     "centimeter": ("cm", "centimetre"),
     "meter": ("m", "metre"),

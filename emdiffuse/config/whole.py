@@ -25,7 +25,7 @@ from emdiffuse.config.references import (
 )
 from emdiffuse.config.settings import parse
 from emdiffuse.config.sheet import expand_sheet
-from emdiffuse.config.text import parse_yaml_or_json, read_text_file
+from emdiffuse.config.text import read_mapping
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.paths import PathLike, local_path
 
@@ -119,7 +119,7 @@ def read_config(path: PathLike) -> Config:
         If it cannot be read, or is wrong; one sentence.
     """
     file = local_path(path)
-    return validate(parse_yaml_or_json(read_text_file(file), str(file), Config), str(file), [file.parent])
+    return validate(read_mapping(file, Config), str(file), [file.parent])
 
 
 def json_schema() -> dict[str, Any]:

@@ -1,4 +1,4 @@
-"""Files of contiguous uncompressed pixels: MRC, raw, FIB-SEM, Amira, NRRD, NumPy, old TIFF.
+"""Files of contiguous uncompressed pixels: MRC, raw, FIB-SEM, Amira, NRRD, NIfTI, NumPy, old TIFF.
 
 Files are read through memory maps that are reopened for each part, so that parts already read do not stay in
 memory.
@@ -9,7 +9,7 @@ from __future__ import annotations
 import bz2
 import gzip
 import tempfile
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import nullcontext
 from math import prod
 from pathlib import Path
@@ -90,7 +90,7 @@ def uncompressed_file(location: Location) -> Path | IO[bytes]:
     if opener is None:
         return location.file
     with read_errors(location.name, "packed file"), opener(location.file, "rb") as packed:
-        return scratch_file(iter(lambda: packed.read(2**20), b""))
+        return scratch_copy(packed)
 
 
 def scratch_file(pieces: Iterable[bytes]) -> IO[bytes]:
@@ -101,13 +101,9 @@ def scratch_file(pieces: Iterable[bytes]) -> IO[bytes]:
     return scratch
 
 
-def decompress_stream(source: IO[bytes], decompressor: Any) -> Iterator[bytes]:
-    """Yield the output of a zlib or bz2 decompressor, from the file position to the end of the stream."""
-    while not decompressor.eof:
-        part = source.read(2**20)
-        if not part:
-            raise EOFError("unexpected end of the compressed pixels")
-        yield decompressor.decompress(part)
+def scratch_copy(stream: IO[bytes]) -> IO[bytes]:
+    """Return a `scratch_file` with all that is left of a stream."""
+    return scratch_file(iter(lambda: stream.read(2**20), b""))
 
 
 def read_head(file: Path | IO[bytes], count: int) -> bytes:

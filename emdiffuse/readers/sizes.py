@@ -13,6 +13,7 @@ import re
 from collections.abc import Sequence
 from typing import Any
 
+from emdiffuse.config.text import decode_text
 from emdiffuse.config.units import NANOMETERS_BY_SPELLING
 from emdiffuse.config.voxel_sizes import PartialVoxelSize as Size
 from emdiffuse.readers.contents import Axis
@@ -39,7 +40,7 @@ def unit_in_nanometers(text: Any) -> float | None:
     if isinstance(text, float):
         return text
     if isinstance(text, bytes):
-        text = text.decode(errors="replace")
+        text = decode_text(text)
     # ImageJ writes µ as \u00B5
     unescaped = re.sub(r"\\u([0-9a-fA-F]{4})", lambda code: chr(int(code[1], 16)), str(text))
     return NANOMETERS_BY_SPELLING.get(unescaped.strip().strip("\0").lower())

@@ -19,7 +19,7 @@ from emdiffuse.acquisition.pairs.purpose import PairSearch
 from emdiffuse.config import MAXIMUM_FACTOR, Config, validate
 from emdiffuse.config.instruments import Instrument, has_gaps
 from emdiffuse.config.tasks import TASKS
-from emdiffuse.config.text import parse_yaml_or_json
+from emdiffuse.config.text import parse_yaml
 from emdiffuse.config.voxel_sizes import complete_voxel_size, parse_voxel_size
 from emdiffuse.decision.request import Request
 from emdiffuse.decision.steps import Denoise
@@ -181,7 +181,7 @@ def initialise(folder: Path, options: InitOptions, ask: AskFunction | None = Non
     try:
         with contextlib.chdir(folder):
             config_path = str(folder / "config.yaml")
-            config = validate(parse_yaml_or_json(files["config.yaml"], config_path, Config), config_path)
+            config = validate(parse_yaml(files["config.yaml"], config_path, Config), config_path)
             _log_steps(complete_config(config, config_path), proposal, options)
     except EmdiffuseError:
         for name in files:

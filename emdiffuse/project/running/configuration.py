@@ -9,9 +9,9 @@ from typing import Any, NoReturn
 
 from emdiffuse.config import Config, validate
 from emdiffuse.config.paths import missing_raw_data_message
-from emdiffuse.config.text import parse_yaml_or_json, read_text_file
+from emdiffuse.config.text import read_mapping
 from emdiffuse.project.completion import Project, complete_config
-from emdiffuse.runtime.errors import ConfigError, EmdiffuseError
+from emdiffuse.runtime.errors import EmdiffuseError
 
 SAMPLES_COMMAND = (
     "`pip install --no-deps napari-quantem && emdiffuse samples` (`make demo` does so and runs it)"
@@ -36,10 +36,7 @@ class ConfigOrigin:
         """Return the values as they are now."""
         combined: dict[str, Any] = {}
         for file in self.files:
-            values = parse_yaml_or_json(read_text_file(Path(file)), file, Config)
-            if not isinstance(values, dict):
-                raise ConfigError(f"{file}: expected a mapping of keys to values; see config/README.md")
-            combined = merge_configs(combined, values)
+            combined = merge_configs(combined, read_mapping(Path(file), Config))
         return merge_configs(combined, self.values)
 
     def validated(self, values: dict[str, Any], folder: Path) -> Project:

@@ -4,9 +4,11 @@ Conventions
 -----------
 * A lattice of nx x ny x nz is stored with x fastest, so the array is (z, y, x).
 * The header is text. A line such as ``Lattice { byte Data } @1(HxZip,1234)`` declares the type of the voxels,
-  the number of their data section, and optionally its compression and compressed size.
+  the number of their data section, and optionally its compression and compressed size. Several such lines
+  are channels.
 * The bounding box joins the centres of the first and last voxel, so the voxel size is its length divided by
-  n - 1. Its unit is the parameter ``Coordinates``; without that, the size is unknown.
+  n - 1. Its unit is the parameter ``Coordinates``; without that, the size is unknown. Quoted texts and
+  nested sections may hold the box of an earlier state, which does not count.
 * Compressed pixels (HxZip, HxByteRLE) are decompressed once, into an unnamed scratch file.
 """
 
@@ -15,13 +17,24 @@ from __future__ import annotations
 import io
 import re
 import zlib
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
+from math import prod
 from pathlib import Path
+from typing import IO, Any
 
 import numpy as np
 
-from emdiffuse.readers.contents import Axis, FileImage, Level, Location, single_level_image
-from emdiffuse.readers.flat import MappedArray, decompress_stream, read_head, scratch_file
+from emdiffuse.config.text import decode_text
+from emdiffuse.readers.contents import (
+    Axis,
+    Channel,
+    FileImage,
+    Level,
+    Location,
+    PlanewiseArray,
+    single_level_image,
+)
+from emdiffuse.readers.flat import MappedArray, read_head, scratch_file
 from emdiffuse.readers.reasons import ReadFailure
 
 DTYPE_CODES = {
@@ -29,62 +42,96 @@ DTYPE_CODES = {
 }  # fmt: skip
 MAX_HEADER_BYTES = 2**20
 """Bytes in which the header must end."""
-_LATTICE = re.compile(r"define\s+Lattice\s+(\d+)\s+(\d+)\s+(\d+)")
-_DATA_DECLARATION = re.compile(
-    r"Lattice\s*\{\s*(\w+)(\[\d+\])?\s+\w+\s*\}\s*(?:=\s*)?@(\d+)(?:\((Hx\w+),(\d+)\))?", re.IGNORECASE
+_LATTICE = re.compile(r"^\s*define\s+Lattice\s+(\d+)\s+(\d+)\s+(\d+)", re.MULTILINE)
+_DECLARATION = re.compile(
+    r"^\s*Lattice\s*\{\s*(?P<type>\w+(?:\[\d+\])?)\s+(?P<name>\w+)\s*\}\s*(?:=\s*)?"
+    r"@(?P<number>\d+)(?:\((?P<compression>Hx\w+),(?P<bytes>\d+)\))?",
+    re.IGNORECASE | re.MULTILINE,
 )
-_BOUNDING_BOX = re.compile(r"BoundingBox\s+([-+.\deE\s]+)")
+_SECTION_START = re.compile(rb"\n\s*@(\d+)[ \t]*\r?\n")
+_TOKEN = re.compile(r'"(?:\\"(?!,?\r?\n)|[^"])*"|#.*|[{},\n]|[^\s{},"]+')
+"""A quoted text, a comment, a separator or a word. A backslash before a line's last quote ends a path."""
 _LABELS = re.compile(
     r"Content\s+\"[^\"]*\blabels?\b|^\s*Materials\s*\{|\{\s*\w+\s+Labels\s*\}", re.IGNORECASE | re.MULTILINE
 )
 """Signs of a segmentation: its materials, or the name of its lattice."""
-_UNIT = re.compile(r"Coordinates\s+\"([^\"]+)\"")
 
 
 def images(location: Location) -> list[FileImage]:
-    """Return the first lattice of an Amira file."""
+    """Return the volume of an Amira file."""
     content = read_head(location.file, MAX_HEADER_BYTES)
-    first_line = content.split(b"\n", 1)[0].decode(errors="replace")
-    if not re.match(r"#\s*(AmiraMesh|Avizo|HyperMesh)", first_line):
+    first_line = content.split(b"\n", 1)[0]
+    if not re.match(rb"#\s*(AmiraMesh|Avizo|HyperMesh)", first_line):
         raise ValueError("judging by its first line")
-    if "BINARY" not in first_line.upper():
+    if b"BINARY" not in first_line.upper():
         raise ReadFailure("the pixels are stored as text; export it as binary")
-    # the data begin after a line "@1", which the header names
-    data_marker = re.search(rb"\n\s*@1[ \t]*\r?\n", content)
-    text = content[: data_marker.start() if data_marker else len(content)].decode(errors="replace")
+    first_section = _SECTION_START.search(content)
+    text = decode_text(content[: first_section.start()]) if first_section else ""
     lattice = _LATTICE.search(text)
-    data = _DATA_DECLARATION.search(text)
-    if data_marker is None or lattice is None or data is None:
+    declarations = sorted(_DECLARATION.finditer(text), key=lambda declaration: int(declaration["number"]))
+    if first_section is None or lattice is None or not declarations:
         raise ReadFailure(
             "there is no data lattice in this Amira file (`Lattice { byte Data } @1`); "
             "export the volume itself"
         )
-    type_name, components, number, compression, packed_bytes = data.groups()
-    if type_name.lower() not in DTYPE_CODES or components or number != "1":
-        raise ReadFailure(
-            f"a lattice of '{type_name}{components or ''}' is not one grayscale image; convert it"
-        )
-    stored = np.dtype(("<" if "LITTLE" in first_line.upper() else ">") + DTYPE_CODES[type_name.lower()])
-    xyz_lengths = [int(n) for n in lattice.groups()]
-    if compression is None:
-        array = MappedArray(location.file, xyz_lengths[::-1], stored, data_marker.end())
-    else:
-        pixels = _decompress(location.file, data_marker.end(), compression, int(packed_bytes))
-        array = MappedArray(scratch_file(pixels), xyz_lengths[::-1], stored)
-    return [
-        single_level_image(Level(array, _axes(text, xyz_lengths)), labels=_LABELS.search(text) is not None)
-    ]
+    is_segmentation = _LABELS.search(text) is not None
+    if is_segmentation:  # further lattices hold the probabilities of the labels
+        declarations = declarations[:1]
+    stored = np.dtype(("<" if b"LITTLE" in first_line.upper() else ">") + _dtype_code(declarations))
+    shape = [int(n) for n in lattice.groups()][::-1]
+    arrays = list(_map_sections(location.file, first_section.start(), declarations, shape, stored))
+    axes = _axes(text, shape)
+    if len(arrays) == 1:
+        return [single_level_image(Level(arrays[0], axes), labels=is_segmentation)]
+    if any(array.available_bytes < array.needed_bytes for array in arrays):
+        raise EOFError("unexpected end of a channel")
+    stacked = PlanewiseArray(
+        [len(arrays)], shape, arrays[0].dtype, lambda index, part: arrays[index[0]][part]
+    )
+    channels = [Channel(declaration["name"]) for declaration in declarations]
+    return [single_level_image(Level(stacked, [Axis("c"), *axes]), channels=channels)]
 
 
-def _decompress(file: Path, start: int, compression: str, packed_bytes: int) -> Iterator[bytes]:
+def _dtype_code(declarations: Sequence[re.Match[str]]) -> str:
+    """Return NumPy's code for the type that all lattices have."""
+    first, *others = names = sorted({declaration["type"].lower() for declaration in declarations})
+    if others or first not in DTYPE_CODES:
+        raise ReadFailure(f"a lattice of '{' and '.join(names)}' is not one grayscale image; convert it")
+    return DTYPE_CODES[first]
+
+
+def _map_sections(
+    file: Path, position: int, declarations: Sequence[re.Match[str]], shape: list[int], stored: np.dtype[Any]
+) -> Iterator[MappedArray]:
+    """Yield the voxels of the data sections, which follow each other from a `position` in the file."""
     with file.open("rb") as source:
-        source.seek(start)
-        if compression.lower() == "hxzip":
-            yield from decompress_stream(source, zlib.decompressobj())
-        elif compression.lower() == "hxbyterle":
-            yield decode_run_lengths(source.read(packed_bytes))
-        else:
-            raise ReadFailure(f"pixels packed as {compression} cannot be read; export it uncompressed")
+        for declaration in declarations:
+            source.seek(position)
+            marker = _SECTION_START.search(source.read(MAX_HEADER_BYTES))
+            if marker is None:
+                raise EOFError("unexpected end of a channel")
+            if marker[1].decode() != declaration["number"]:
+                raise ReadFailure("other data precede its lattice; export the volume alone")
+            start = source.seek(position + marker.end())
+            size = int(declaration["bytes"] or prod(shape) * stored.itemsize)
+            position = start + size
+            if compression := declaration["compression"]:
+                yield MappedArray(scratch_file(_decompress(source, compression, size)), shape, stored)
+            else:
+                yield MappedArray(file, shape, stored, start)
+
+
+def _decompress(source: IO[bytes], compression: str, packed_bytes: int) -> Iterator[bytes]:
+    if compression.lower() == "hxbyterle":
+        yield decode_run_lengths(source.read(packed_bytes))
+    elif compression.lower() == "hxzip":
+        decompressor = zlib.decompressobj()
+        while not decompressor.eof:
+            if not (part := source.read(2**20)):
+                raise EOFError("unexpected end of the compressed pixels")
+            yield decompressor.decompress(part)
+    else:
+        raise ReadFailure(f"pixels packed as {compression} cannot be read; export it uncompressed")
 
 
 def decode_run_lengths(packed: bytes) -> bytes:
@@ -101,17 +148,33 @@ def decode_run_lengths(packed: bytes) -> bytes:
     return b"".join(parts)
 
 
-def _axes(text: str, xyz_lengths: list[int]) -> list[Axis]:
-    box = _BOUNDING_BOX.search(text)
-    unit = _UNIT.search(text)
-    ends = [float(value) for value in box[1].split()[:6]] if box else []
+def _parameters(header: str) -> dict[tuple[int, str], list[str]]:
+    """Return the values in a header, by the number of sections around them and their name."""
+    parameters = {}
+    depth = 0
+    words: list[str] = []
+    for token in _TOKEN.findall(header):
+        if token not in "{},\n":
+            words.append(token.strip('"'))
+            continue
+        if words[1:]:
+            parameters[depth, words[0]] = words[1:]
+        words = []
+        depth += (token == "{") - (token == "}")
+    return parameters
+
+
+def _axes(header: str, shape: list[int]) -> list[Axis]:
+    parameters = _parameters(header)
+    ends = [float(value) for value in parameters.get((1, "BoundingBox"), [])[:6]]
+    unit = parameters.get((2, "Coordinates"), parameters.get((1, "Coordinates")))  # usually within Units
     if len(ends) != 6 or unit is None:
         return [Axis(letter) for letter in "zyx"]
     # The box lists the minimum and maximum of x, then of y, then of z.
     minima = ends[0::2]
     maxima = ends[1::2]
-    sides = zip("zyx", minima[::-1], maxima[::-1], xyz_lengths[::-1], strict=True)
+    sides = zip("zyx", minima[::-1], maxima[::-1], shape, strict=True)
     return [
-        Axis(letter, (high - low) / (n - 1) if n > 1 else None, unit[1], low)
+        Axis(letter, (high - low) / (n - 1) if n > 1 else None, unit[0], low)
         for letter, low, high, n in sides
     ]

@@ -18,6 +18,7 @@ from typing import Any
 
 import numpy as np
 
+from emdiffuse.config.text import decode_text
 from emdiffuse.readers.contents import Axis
 
 VELOX_IMAGE_PATH = re.compile(r"/Data/Image/[^/]+/Data")
@@ -122,4 +123,4 @@ def axis_from_positions(dim: Any) -> Axis:
 def attribute_text(value: Any) -> str:
     """Return an attribute as text; Imaris stores an array of characters."""
     array = np.asarray("" if value is None else value)
-    return b"".join(array.ravel().tolist()).decode() if array.dtype.kind == "S" else str(array)
+    return decode_text(b"".join(array.ravel().tolist())) if array.dtype.kind == "S" else str(array)

@@ -13,6 +13,7 @@ import struct
 
 import numpy as np
 
+from emdiffuse.config.text import decode_text
 from emdiffuse.readers.contents import Axis, Channel, FileImage, Level, Location, single_level_image
 from emdiffuse.readers.flat import MappedArray, read_head, uncompressed_file
 from emdiffuse.readers.reasons import ReadFailure
@@ -47,7 +48,7 @@ def images(location: Location) -> list[FileImage]:
         (pixel_nm,) = struct.unpack_from(">f", header, 464)
         name_fields = [(380, 10), (390, 18), (410, 20), (430, 20)]
     names = [
-        header[offset : offset + length].split(b"\0")[0].decode(errors="replace").strip()
+        decode_text(header[offset : offset + length].split(b"\0")[0]).strip()
         for offset, length in name_fields
     ]
     recorded = [name for name, flag in zip(names, header[DETECTOR_FLAGS], strict=True) if flag]

@@ -7,67 +7,120 @@ Conventions
 * Voxel sizes come from ``space directions`` or ``spacings``, with their units. An axis that is stored against
   its direction in space is reversed, since our volumes begin at their lowest position.
 * Uncompressed pixels are read from their file, and gzip and bzip2 are decompressed once into a scratch file;
-  pynrrd reads everything else (text, several files) when the first pixel is read.
+  pynrrd reads pixels that are stored as text.
 """
 
 from __future__ import annotations
 
 import bz2
-import zlib
-from collections.abc import Mapping, Sequence
-from functools import cache
-from typing import Any
+import gzip
+import io
+import re
+from collections.abc import Callable, Mapping, Sequence
+from functools import cache, partial
+from itertools import islice, takewhile
+from math import prod
+from pathlib import Path
+from types import ModuleType
+from typing import IO, Any
 
 import numpy as np
 from numpy.typing import NDArray
 
+from emdiffuse.config.text import decode_text
 from emdiffuse.imaging.voxels import LazyVoxels, Voxels
 from emdiffuse.readers.contents import Axis, FileImage, Level, Location, single_level_image
-from emdiffuse.readers.flat import MappedArray, decompress_stream, scratch_file
+from emdiffuse.readers.flat import MappedArray, scratch_copy
 from emdiffuse.readers.reasons import ReadFailure
 from emdiffuse.runtime.extras import require
 
 BACKWARDS = slice(None, None, -1)
 AXIS_KINDS = {"space": "space", "domain": "space", "time": "time", "RGB-color": "s", "RGBA-color": "s"}
 """Our kind of axis for each of NRRD's ``kinds``; "s" means colour samples. All others are channels."""
+OPENERS: dict[str, Callable[..., Any]] = {
+    "gzip": gzip.open,
+    "gz": gzip.open,
+    "bzip2": bz2.open,
+    "bz2": bz2.open,
+}
+"""What decompresses each of NRRD's compressed encodings."""
+TEXT_ENCODINGS = ("ascii", "text", "txt")
+_SEVERAL_FILES = re.compile(r"^data ?file: *(LIST\b|.*%\d*d.*( +-?\d+){3})", re.MULTILINE)
 
 
 def images(location: Location) -> list[FileImage]:
     """Return the volume of an NRRD file."""
     nrrd = require("nrrd", "formats", f"{location.file}: reading NRRD")
     with location.file.open("rb") as file:
-        header = nrrd.read_header(file)
+        text = decode_text(b"".join(takewhile(bytes.strip, file)))  # pynrrd itself would drop the µ of µm
         header_end = file.tell()
-        # Find the type and shape of the pixels, and where they are: after the header, or in a data file.
-        stored = np.dtype(nrrd.reader._determine_datatype(header))
-        encoding = str(header.get("encoding", "raw")).lower()
-        shape = [int(n) for n in header["sizes"]][::-1]
-        byte_skip = int(header.get("byte skip", header.get("byteskip", 0)))
-        data_file = str(header.get("data file", header.get("datafile", "")))
-        pixel_file = location.file.parent / data_file if data_file else location.file
-        line_skip = int(header.get("line skip", header.get("lineskip", 0)))
-        needs_pynrrd = byte_skip < 0 or line_skip or len(data_file.split()) > 1
-        axes, view = _axes(header, shape[::-1])
-        # Map the pixels directly, or after decompressing them, or else let pynrrd read them all.
-        array: Voxels
-        if not pixel_file.is_file() and not needs_pynrrd:
-            raise ReadFailure(f"its pixels are in '{data_file}', which is not beside it; copy it there")
-        if encoding == "raw" and not needs_pynrrd:
-            array = MappedArray(
-                pixel_file, shape, stored, byte_skip + (0 if data_file else header_end), view=view
-            )
-        elif encoding in ("gzip", "gz", "bzip2", "bz2") and not needs_pynrrd and not data_file:
-            # 47 is 32 + 15: accept a gzip or a zlib header, and the largest window.
-            decompressor = zlib.decompressobj(wbits=47) if encoding.startswith("g") else bz2.BZ2Decompressor()
-            array = MappedArray(
-                scratch_file(decompress_stream(file, decompressor)), shape, stored, byte_skip, view=view
-            )
-        else:
-            read_all = cache(lambda: nrrd.read(str(location.file), index_order="C")[0][view])
-            array = LazyVoxels(tuple(shape), stored.newbyteorder("="), lambda part: read_all()[part].copy())
+    if _SEVERAL_FILES.search(text):
+        raise ReadFailure(
+            "its pixels are spread over several files, which is not supported; join them, as with "
+            "`unu save -f nrrd`"
+        )
+    header = nrrd.read_header(re.split(r"\r?\n", text))
+    stored = _stored_dtype(nrrd, header)
+    shape = tuple(int(n) for n in header["sizes"])[::-1]
+    axes, view = _axes(header, shape[::-1])
+
+    # The pixels follow the header, or are in a data file.
+    data_file = header.get("data file", header.get("datafile"))
+    pixel_file = location.file.parent / data_file if data_file else location.file
+    if not pixel_file.is_file():
+        raise ReadFailure(f"its pixels are in '{data_file}', which is not beside it; copy it there")
+    open_pixels = partial(_map_pixels, pixel_file, 0 if data_file else header_end, header, stored, view)
+    encoding = header["encoding"].lower()
+    array: Voxels
+    if encoding in TEXT_ENCODINGS:
+        array = _opened_later(lambda: nrrd.read(str(location.file), index_order="C")[0][view], shape, stored)
+    elif encoding in OPENERS and data_file:  # the workflow opens a small header at every start
+        array = _opened_later(open_pixels, shape, stored)
+    elif encoding in OPENERS or encoding == "raw":
+        array = open_pixels()
+    else:
+        raise ReadFailure(f"pixels encoded as {encoding} cannot be read; save it as raw or gzip")
     is_segmentation = any(str(key).startswith("Segment0_") for key in header)  # as written by 3D Slicer
     files = [location.file, pixel_file] if data_file else None
     return [single_level_image(Level(array, axes), labels=is_segmentation, files=files)]
+
+
+def _stored_dtype(nrrd: ModuleType, header: Mapping[str, Any]) -> np.dtype[Any]:
+    """Return the type of the pixels, by letting pynrrd read a single one."""
+    byte_order = {"endian": "little"} if header["encoding"].lower() in TEXT_ENCODINGS else {}
+    fields = byte_order | {key: header[key] for key in ("type", "endian") if key in header}
+    one_pixel = {**fields, "dimension": 1, "sizes": np.array([1]), "encoding": "raw"}
+    dtype: np.dtype[Any] = nrrd.read_data(one_pixel, io.BytesIO(bytes(8))).dtype
+    return dtype
+
+
+def _opened_later(
+    open_pixels: Callable[[], Any], shape: tuple[int, ...], stored: np.dtype[Any]
+) -> LazyVoxels:
+    """Return an array that is opened when its first pixel is read."""
+    pixels = cache(open_pixels)
+    return LazyVoxels(shape, stored.newbyteorder("="), lambda part: pixels()[part].copy())
+
+
+def _map_pixels(
+    file: Path, start: int, header: Mapping[str, Any], stored: np.dtype[Any], view: tuple[slice, ...]
+) -> MappedArray:
+    """Map binary pixels, whose section of a file begins at the byte `start`."""
+    shape = header["sizes"].tolist()[::-1]
+    pixels: Path | IO[bytes] = file
+    with file.open("rb") as stream:
+        stream.seek(start)
+        skipped_lines = islice(stream, header.get("line skip", header.get("lineskip", 0)))
+        start += sum(map(len, skipped_lines))
+        if opener := OPENERS.get(header["encoding"].lower()):
+            with opener(stream) as packed:
+                pixels = scratch_copy(packed)
+            start = 0
+    skipped = header.get("byte skip", header.get("byteskip", 0))
+    if skipped < 0:  # the pixels are the last bytes
+        end = file.stat().st_size if isinstance(pixels, Path) else pixels.seek(0, io.SEEK_END)
+        skipped = max(end - start - prod(shape) * stored.itemsize, 0)
+    return MappedArray(pixels, shape, stored, start + skipped, view=view)
 
 
 def _axes(header: Mapping[str, Any], lengths: Sequence[int]) -> tuple[list[Axis], tuple[slice, ...]]:

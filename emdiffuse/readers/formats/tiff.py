@@ -32,6 +32,7 @@ import numpy as np
 import tifffile
 from numpy.typing import NDArray
 
+from emdiffuse.config.text import decode_text
 from emdiffuse.core.boxes import intersect, overlapping_cells, relative_to, shape_of
 from emdiffuse.imaging.voxels import LazyVoxels, Voxels
 from emdiffuse.readers.base import LARGE_SLICE_BYTES
@@ -155,7 +156,7 @@ def _open_tiff(location: Location) -> tifffile.TiffFile:
             f"what its pages mean is stated in '{companion_file.name}', which is not beside it; copy it there"
         )
     tif.close()
-    return tifffile.TiffFile(location.file, omexml=companion_file.read_text(encoding="utf-8"))
+    return tifffile.TiffFile(location.file, omexml=decode_text(companion_file.read_bytes()))
 
 
 def _plane_shape(series: Any) -> tuple[int, int]:

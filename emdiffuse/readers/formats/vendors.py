@@ -12,7 +12,6 @@ Conventions
 
 from __future__ import annotations
 
-import codecs
 import contextlib
 import os
 import re
@@ -21,6 +20,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 from xml.etree import ElementTree
 
+from emdiffuse.config.text import decode_text
 from emdiffuse.config.units import NANOMETERS_BY_SPELLING
 from emdiffuse.readers.sizes import plausible_size, unit_in_nanometers
 
@@ -91,12 +91,6 @@ def tag_text(page: Any, code: int) -> str:
     """Return a tag of a page as text; empty without one."""
     value = page.tags.valueof(code)
     return decode_text(value) if isinstance(value, bytes) else str(value or "")
-
-
-def decode_text(text: bytes) -> str:
-    """Decode text of unknown encoding."""
-    utf16 = text.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-    return text.decode("utf-16" if utf16 else "latin-1", errors="replace")
 
 
 def _parse_properties(text: str, columns: int, rows: int) -> VendorMetadata:

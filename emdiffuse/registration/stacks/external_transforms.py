@@ -25,6 +25,7 @@ from pathlib import Path
 import numpy as np
 from numpy.typing import NDArray
 
+from emdiffuse.config.text import decode_text
 from emdiffuse.imaging.warping import Matrix, homography_about_centre
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.reasons import read_errors, warn_once
@@ -114,7 +115,7 @@ def read_transforms(path: Path, shape: tuple[int, int, int], upright: bool = Tru
     if suffix == ".npy":
         return _read_sofima(_require_small(path), shape)
     try:
-        content = json.loads(path.read_text(encoding="utf-8"))
+        content = json.loads(decode_text(path.read_bytes()))
     except (ValueError, RecursionError):
         raise DataError(f"{path}: not readable as JSON; give {SUPPORTED_FORMATS}") from None
     return parse_transforms(path, content, shape)
@@ -130,7 +131,7 @@ def _require_small(path: Path) -> Path:
 def _read_text(path: Path) -> str:
     open_file = gzip.open if path.suffix.lower() == ".gz" else open
     with read_errors(str(path), "file of transforms"), open_file(_require_small(path), "rb") as file:
-        return file.read(MAX_BYTES).decode("utf-8-sig", errors="replace")
+        return decode_text(file.read(MAX_BYTES))
 
 
 def _parse_numbers(text: str) -> list[float]:

@@ -14,7 +14,7 @@ from emdiffuse.cli import app
 from emdiffuse.config import layout, validate
 from emdiffuse.config.shipped import model_ref
 from emdiffuse.config.slice_numbers import MAX_LISTED_SLICES, parse_slice_numbers, with_file_names
-from emdiffuse.config.text import parse_yaml_or_json
+from emdiffuse.config.text import parse_yaml
 from emdiffuse.registration.stacks.coverage import common_box
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.stores.transforms import SliceTransforms, rigid_matrix
@@ -56,7 +56,7 @@ def test_misplaced_key_is_told_its_section(section, key, advice):
 )
 def test_list_with_commas_may_stand_within_braces(entry):
     key, value = entry.split(": ")
-    parsed = parse_yaml_or_json(f"{{source: a, {entry}, images}}", "config")
+    parsed = parse_yaml(f"{{source: a, {entry}, images}}", "config")
     assert parsed == {"source": "a", key: value, "images": None}
 
 

@@ -45,7 +45,7 @@ def test_positions_are_read_from_a_spreadsheet(tmp_path, table, delimiter, point
 @settings(max_examples=150)
 @given(
     steps=st.lists(st.integers(40, 400), min_size=4, max_size=8),
-    unit=st.sampled_from(sorted(set(UNIT_BY_SPELLING) - {"\ufffdm"})),
+    unit=st.sampled_from(sorted(UNIT_BY_SPELLING)),
     heading=st.sampled_from(["z ({})", "Z [{}]", "depth in {}", "z_{}", "position of a slice / {}"]),
     case=st.sampled_from([str.lower, str.capitalize]),
     title=st.sampled_from(

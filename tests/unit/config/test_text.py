@@ -12,7 +12,9 @@ from emdiffuse.config.settings import parse
 from emdiffuse.config.text import (
     MAX_NESTING_DEPTH,
     MAX_VALUE_COUNT,
-    parse_yaml_or_json,
+    decode_text,
+    parse_yaml,
+    read_mapping,
     read_text_file,
 )
 from emdiffuse.runtime.errors import ConfigError
@@ -34,18 +36,73 @@ VALUES = st.recursive(
 @example({"<<": None}, False)
 def test_yaml_output_round_trips(values, flow):
     text = yaml.safe_dump(values, allow_unicode=True, default_flow_style=flow)
-    assert parse_yaml_or_json(text, "it") == values
+    assert parse_yaml(text, "it") == values
 
 
 def test_merged_keys_give_way_to_those_of_the_mapping():
     text = "first: &shared {a: 1, b: 2}\nsecond: {<<: *shared, b: 3}"
-    assert parse_yaml_or_json(text, "it")["second"] == {"a": 1, "b": 3}
+    assert parse_yaml(text, "it")["second"] == {"a": 1, "b": 3}
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-32", "cp1252"])
-def test_file_is_read_in_the_encodings_of_editors(tmp_path, encoding):
-    (tmp_path / "config.yaml").write_bytes("title: Müller “Café”\r\n".encode(encoding))
-    assert parse_yaml_or_json(read_text_file(tmp_path / "config.yaml"), "it") == {"title": "Müller “Café”"}
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "cp1252"])
+@pytest.mark.parametrize("title", ["Müller “Café”", "5 µm", "20 €", "Å"])
+def test_file_is_read_in_the_encodings_of_editors(tmp_path, encoding, title):
+    (tmp_path / "config.yaml").write_bytes(f"title: {title}\r\n".encode(encoding))
+    assert read_mapping(tmp_path / "config.yaml", Config) == {"title": title}
+
+
+@settings(max_examples=200)
+@given(LETTERS, st.sampled_from(["utf-8", "utf-8-sig", "utf-16"]))
+@example('units: "\N{GREEK SMALL LETTER MU}m" "\N{GREEK SMALL LETTER MU}m"', "utf-8-sig")
+def test_unicode_is_never_taken_for_a_code_page(text, encoding):
+    assert decode_text(text.encode(encoding)) == text
+
+
+@settings(max_examples=100)
+@given(st.binary(max_size=40))
+def test_keys_of_a_microscope_are_found_among_any_bytes(noise):
+    assert "PixelSize=4" in decode_text(b"PixelSize=4\n" + noise)
+
+
+def test_suffix_decides_between_json_and_yaml(tmp_path):
+    """YAML reads a number without a decimal point, but with an exponent, as text."""
+    for name in ("a.JSON", "a.yaml"):
+        (tmp_path / name).write_text('{"rate": 1e-05}')
+    assert read_mapping(tmp_path / "a.JSON", Config) == {"rate": 1e-5}
+    assert read_mapping(tmp_path / "a.yaml", Config) == {"rate": "1e-05"}
+
+
+def test_settings_of_a_job_are_those_that_the_workflow_wrote():
+    config = Config(title="\N{MICROSCOPE}", datasets={"a": {"source": "a.tif"}})
+    assert parse(Config, config.canonical()) == config
+
+
+@pytest.mark.parametrize(
+    ("name", "text", "message"),
+    [
+        ("a.yaml", "", "is empty"),
+        ("a.yaml", "# title: a\n", "is empty"),
+        ("a.json", "\n", "is empty"),
+        ("a.yaml", "- a", "expected a mapping"),
+        ("a.json", "title: a", "not valid JSON: .*line 1"),
+        ("a.json", '{"a": 1, "a": 2}', "the key 'a' appears twice"),
+        ("a.yaml", "```yaml\ntitle: a\n```", "line 1: a code fence"),
+        ("a.yaml", "title: a\nseed:\xa01", "line 2: .*no-break space"),
+        ("a.yaml", "datasets:\n\xa0\xa0a: {}", "line 2: .*no-break space"),
+        ("a.yaml", "datasets:\n  a: {source:\xa0a.tif}", "line 2: .*no-break space"),
+    ],
+)
+def test_refusal_of_a_file_names_the_cause(tmp_path, name, text, message):
+    (tmp_path / name).write_text(text, encoding="utf-8")
+    with pytest.raises(ConfigError, match=f"{name}: .*{message}"):
+        read_mapping(tmp_path / name, Config)
+
+
+def test_no_break_spaces_within_values_are_kept():
+    assert parse_yaml("title: Foie, 5\xa0nm\nz:\n- 1\xa0250", "it") == {
+        "title": "Foie, 5\xa0nm",
+        "z": ["1\xa0250"],
+    }
 
 
 @pytest.mark.parametrize("name", ["2026-03-14", "012", "7", "3.10", "no", "1e3", "0x1F", "on"])
@@ -114,13 +171,12 @@ def test_config_beyond_a_size_limit_is_refused_early(name):
     ],
 )
 def test_yaml_is_read_as_it_was_meant(text, expected):
-    assert parse_yaml_or_json(text, "it") == expected
+    assert parse_yaml(text, "it") == expected
 
 
 @pytest.mark.parametrize(
     ("text", "message"),
     [
-        ('{"a": 1, "a": 2}', "^it: the key 'a' appears twice"),
         ("a:\n\tb: 1", "not tabs$"),
         ("a: 1\n[b]: 1", "line 2: a key must be text"),
         ("<<: 1", "merges only mappings"),
@@ -128,30 +184,27 @@ def test_yaml_is_read_as_it_was_meant(text, expected):
 )
 def test_invalid_yaml_is_explained(text, message):
     with pytest.raises(ConfigError, match=message):
-        parse_yaml_or_json(text, "it")
+        parse_yaml(text, "it")
 
 
 @pytest.mark.parametrize(("limit", "needed"), [("MAX_VALUE_COUNT", 10), ("MAX_NESTING_DEPTH", 2)])
 def test_limits_count_an_alias_like_its_value(monkeypatch, limit, needed):
     text = "[&one 1, *one, &two [2, 3], *two, 4]"
     monkeypatch.setattr(f"emdiffuse.config.text.{limit}", needed)
-    assert parse_yaml_or_json(text, "it") == [1, 1, [2, 3], [2, 3], 4]
+    assert parse_yaml(text, "it") == [1, 1, [2, 3], [2, 3], 4]
     monkeypatch.setattr(f"emdiffuse.config.text.{limit}", needed - 1)
     with pytest.raises(ConfigError, match=f"more than {needed - 1}"):
-        parse_yaml_or_json(text, "it")
-
-
-def test_guessed_encoding_is_reported_with_its_line(tmp_path, caplog):
-    (tmp_path / "a").write_bytes("ab".encode("utf-16-be"))
-    assert read_text_file(tmp_path / "a") == "ab"
-    (tmp_path / "a").write_bytes(f"\nb\n{'µ' * 90}\nc".encode("cp1252"))
-    read_text_file(tmp_path / "a")
-    assert "line 3: 'µµµ" in caplog.text
+        parse_yaml(text, "it")
 
 
 @pytest.mark.parametrize(
     ("content", "message"),
-    [(b"PK\3\4", "workbook"), (b"\xfc\xa4", "unknown"), (b"\xfcabc\0", "unknown"), (b"\xff\xfea", "unknown")],
+    [
+        (b"PK\3\4", "workbook"),
+        ("title: Клетка печени".encode("cp1251"), "as UTF-8"),
+        ("title: 小鼠肝脏".encode("gbk"), "as UTF-8"),
+        ("title: a".encode("utf-32"), "as UTF-8"),
+    ],
 )
 def test_file_that_is_no_plausible_text_is_refused(tmp_path, content, message):
     (tmp_path / "a").write_bytes(content)

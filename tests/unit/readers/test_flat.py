@@ -1,8 +1,6 @@
 """Files of contiguous pixels, with or without a header."""
 
-import io
 import struct
-import zlib
 
 import numpy as np
 import pytest
@@ -40,13 +38,6 @@ def mapped(content, **options):
 def test_complete_slices_of_a_truncated_file_are_counted(size, options, complete):
     array = mapped(bytes(size), **options)
     assert (array.complete_slices, array.available_bytes, array.needed_bytes) == (complete, size + 3, 123)
-
-
-def test_compressed_stream_must_reach_its_end():
-    pieces = flat.decompress_stream(io.BytesIO(zlib.compress(b"pixels")), zlib.decompressobj())
-    assert flat.read_head(flat.scratch_file(pieces), 3) == b"pix"
-    with pytest.raises(EOFError):
-        list(flat.decompress_stream(io.BytesIO(zlib.compress(b"pixels")[:-2]), zlib.decompressobj()))
 
 
 @pytest.mark.parametrize(("high_step", "swapped"), [(2, False), (40, True), (-40, True)])
@@ -98,7 +89,7 @@ def test_fibsem_header_must_be_complete_and_state_pixels(tmp_path):
         (b"\n@1\n", b"\n", "no data lattice"),
         (b"ushort", b"ushort[3]", r"'ushort\[3\]' is not one grayscale image"),
         (b"ushort", b"complex", "'complex' is not one grayscale image"),
-        (b"} @1", b"} @2", "not one grayscale image"),
+        (b"} @1", b"} @2", "other data precede"),
         (b"} @1", b"} @1(HxOther,5)", "packed as HxOther"),
     ],
 )
