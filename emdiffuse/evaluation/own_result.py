@@ -57,8 +57,7 @@ class ResultComparison(NamedTuple):
     * pictures: (2, y, x), the worst region as it was measured and in the result.
     * worst: a clause on that region.
     * warning: the loss and its remedy, or nothing.
-    * unjudged: the slices in which a loss would not have been noticed.
-    * is_doubtful: whether any of these may well be smoothed.
+    * unjudged: the slices that have lost so much that either noise or a blur could be the cause.
     * fraction: the part of each slice that was compared; NaN if it was not recorded.
     """
 
@@ -69,13 +68,17 @@ class ResultComparison(NamedTuple):
     worst: str
     warning: str
     unjudged: NDArray[np.int64]
-    is_doubtful: bool
     fraction: float
+
+    @property
+    def is_doubtful(self) -> bool:
+        """Whether any slice may be blurred."""
+        return len(self.unjudged) > 0
 
     @property
     def verdict(self) -> str:
         """The outcome in words, if there is no warning."""
-        if len(self.unjudged):
+        if self.is_doubtful:
             verdict = (
                 f"the result could not be judged in {len(self.unjudged)} of {len(self.kept)} slices, which "
                 f"are too noisy, too small or too densely textured: even a blur of {TEST_BLUR} pixels would "
@@ -129,14 +132,12 @@ def compare_result(plan: Plan) -> ResultComparison | None:
     count = _compared_count(len(windows), plan.slices * prod(shape_of(volume.valid)))
     sums = np.zeros((plan.slices, len(Detail._fields)))
     judged_power = np.zeros(plan.slices)
-    wiped, doubtful = set(), set()
+    wiped = set()
     worst = None
     for section in _sections(plan, volume, windows, count):
         sums[section.window.z] += section.whole
         if section.is_judged:
             judged_power[section.window.z] += section.whole.power
-        elif section.may_be_smoothed:
-            doubtful.add(section.window.z)
         if section.is_smoothed:
             wiped.add(section.window.z)
         worst = worst_section([worst or section, section])
@@ -160,7 +161,6 @@ def compare_result(plan: Plan) -> ResultComparison | None:
         worst.describe_worst_region(),
         warning,
         unjudged,
-        is_doubtful=bool(doubtful.intersection(unjudged)),
         fraction=count / len(windows),
     )
 

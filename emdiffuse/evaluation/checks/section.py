@@ -5,7 +5,8 @@ gives the *unexplained* loss, which is that beyond the noise. It is judged in a 
 up to a few hundred pixels, and in each small *region* of it.
 
 In noisy slices, that allows almost any loss. Where the adjacent slices show the same tissue, the loss of this
-*shared* detail is therefore judged too. If a blur would pass both tests, the section cannot be judged.
+*shared* detail is therefore judged too. A section cannot be judged if a blur would pass both tests, and the
+result keeps as little detail as that blur.
 """
 
 from __future__ import annotations
@@ -43,8 +44,10 @@ STANDARD_ERRORS = 4
 """Margin by which that loss must be exceeded, since a large stack has thousands of sections."""
 TEST_BLUR = 2
 """Sigma of the Gaussian, in pixels, that must be noticed before a section counts as judged."""
-KEPT_BY_BLUR = 0.5
-"""Fraction of the detail that this Gaussian keeps at most, in noisy slices."""
+MAX_KEPT_BY_BLUR = 0.6
+"""Fraction of the detail that rules this Gaussian out. It keeps 0.3 to 0.55 in real, noisy slices."""
+MAX_SHARED_KEPT_BY_BLUR = 0.8
+"""The same for the shared detail, of which it keeps up to 0.7."""
 
 
 @dataclass(frozen=True)
@@ -114,22 +117,20 @@ class RestoredSection:
 
     @property
     def is_judged(self) -> bool:
-        """Whether the result is intact, or a loss was noticed, or a blur would have been."""
+        """Whether a blur is ruled out, or a loss was noticed, or a blur would have been."""
         if self.cells is None:
             return False
-        is_intact = 1 - self.whole.kept < MAX_SECTION_LOSS and 1 - self.kept < MAX_REGION_LOSS
-        if is_intact or self.is_smoothed:
+        if self._keeps_more_than_blur or self.is_smoothed:
             return True
         blurred = _blur(self.measured, TEST_BLUR)
         blurred[np.isnan(self.restored)] = np.nan
         return replace(self, restored=blurred).is_smoothed
 
     @property
-    def may_be_smoothed(self) -> bool:
-        """Whether so much is gone that a blur could be the cause, although noise could be too."""
+    def _keeps_more_than_blur(self) -> bool:
         if self.shared:
-            return self.shared.kept < 1 - MAX_SHARED_LOSS
-        return bool(self.whole.kept < KEPT_BY_BLUR)
+            return self.shared.kept > MAX_SHARED_KEPT_BY_BLUR
+        return bool(self.whole.kept > MAX_KEPT_BY_BLUR)
 
     @property
     def kept(self) -> float:

@@ -99,15 +99,15 @@ def test_result_is_compared_only_within_its_tissue_mask(tmp_path):
     np.testing.assert_allclose(compare_result(plan).kept, 1, atol=0.01)
 
 
-@pytest.mark.parametrize(("sigma", "level"), [(0.5, "INFO"), (2.5, "WARNING")])
-def test_noisy_slices_without_shared_tissue_get_no_all_clear(tmp_path, caplog, sigma, level):
+@pytest.mark.parametrize(("sigma", "unjudged"), [(0.5, []), (2.5, [0, 1, 2])])
+def test_noisy_slices_are_in_doubt_only_if_they_may_be_blurred(tmp_path, caplog, sigma, unjudged):
     measured = np.random.default_rng(0).normal(128, 30, (3, 128, 128))
     plan = restored_copy(tmp_path, measured)
     put_result(plan, gaussian_filter(measured, (0, sigma, sigma)))
     comparison = compare_result(plan)
-    assert not comparison.warning and comparison.as_json()["unjudged"] == [0, 1, 2]
-    logged_level, text = logged(comparison, caplog)
-    assert logged_level == level and "too noisy" in text and "no slice" not in text
+    assert not comparison.warning and comparison.as_json()["unjudged"] == unjudged
+    level, text = logged(comparison, caplog)
+    assert (level == "WARNING") == ("too noisy" in text) == ("no slice" not in text) == bool(unjudged)
 
 
 @pytest.mark.parametrize("is_copy", [False, True])
@@ -197,12 +197,15 @@ def test_project_warns_of_a_loss_until_its_remedy_is_taken(folder):
 
 
 @pytest.mark.slow
-def test_comparison_that_version_0_6_saved_is_still_reported(folder):
+def test_comparisons_that_earlier_versions_saved_are_still_reported(folder):
     config = restore({"consistent": True})
     with np.load(SAVED) as saved:
-        earlier = {name: saved[name] for name in ("hash", "kept", "wiped", "pictures", "worst", "warning")}
-    np.savez(SAVED, **earlier, explained=[0.05, np.nan, 0.05, 0.05, 0.8, 0.05])
+        earlier = {name: saved[name] for name in ("hash", "wiped", "pictures", "worst", "warning")}
+    earlier |= {"kept": [1, np.nan, 1, 0.9, 0.4, 1], "explained": [0.05, np.nan, 0.05, 0.8, 0.8, 0.05]}
+    np.savez(SAVED, **earlier)
     assert "could not be judged in 1 of 6 slices" in report(folder, config)
+    np.savez(SAVED, **earlier, unjudged=[3], is_doubtful=False, fraction=1.0)
+    assert "could not be judged" not in report(folder, config)
 
 
 @pytest.mark.slow

@@ -1,6 +1,5 @@
 """A loss of detail in a section is noticed and located, and a section that cannot be judged says so."""
 
-from dataclasses import replace
 from functools import cache
 
 import numpy as np
@@ -70,22 +69,24 @@ def test_loss_is_judged_in_the_section_and_in_each_region(fraction, box, is_wipe
 def test_adjacent_slices_judge_a_grainy_section(result):
     section = grainy_section(RESULTS[result], adjacent_tissue=tissue())
     assert section.is_judged
-    assert section.is_smoothed == section.may_be_smoothed == (result != "the truth")
+    assert section.is_smoothed == (result != "the truth")
     if result == "a blur":
         assert f"keeps {100 * section.shared.kept:.0f} % of" in section.describe_worst_region()
 
 
-@pytest.mark.parametrize("result", ["the truth", "a blur"])
-def test_grainy_section_between_other_tissue_is_not_judged(result):
-    section = grainy_section(RESULTS[result], adjacent_tissue=tissue(seed=4))
+def test_blur_of_a_grainy_section_between_other_tissue_is_not_judged():
+    section = grainy_section(RESULTS["a blur"], adjacent_tissue=tissue(seed=4))
     assert not section.is_judged and not section.is_smoothed
 
 
-def test_unchanged_section_is_judged_however_grainy_it_is():
-    section = grainy_section(lambda measured: measured, adjacent_tissue=tissue(seed=4))
-    assert section.is_judged
-    slightly_smoothed = 0.8 * section.measured + 0.2 * gaussian_filter(section.measured, 5)
-    assert not replace(section, restored=slightly_smoothed).is_judged
+@pytest.mark.parametrize("adjacent_seed", [0, 4], ids=["same tissue", "other tissue"])
+@pytest.mark.parametrize("kept", [1, 0.85])
+def test_section_that_keeps_most_of_its_detail_is_judged_however_grainy_it_is(kept, adjacent_seed):
+    def restore(measured):
+        return kept * measured + (1 - kept) * gaussian_filter(measured, 5)
+
+    section = grainy_section(restore, tissue(adjacent_seed))
+    assert section.is_judged and not section.is_smoothed
 
 
 def test_section_that_is_too_small_is_not_judged():
