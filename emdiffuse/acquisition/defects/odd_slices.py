@@ -334,6 +334,7 @@ def _inverted_in_resin(
     grey scale, so the median of an inverted slice leaps, and any outline of the specimen is inverted too.
     """
     zs = list(slices)
+    matching = matching_slices(slices)
     opposite = {}
     for before, z, after in zip(zs, zs[1:], zs[2:], strict=False):
         leaps = [slices[z].median - slices[n].median for n in (before, after)]
@@ -342,13 +343,25 @@ def _inverted_in_resin(
         matches = any(heights.get(pair, (0.0,))[0] > MIN_MATCH_PEAK for pair in ((before, z), (z, after)))
         if matches or not leaps_and_returns:
             continue
-        correlation = np.mean([correlations.get(pair, 0.0) for pair in ((before, z), (z, after))])
+        sides = {before: correlations.get((before, z), 0.0), after: correlations.get((z, after), 0.0)}
         max_deviation = min(abs(leap) for leap in leaps) / UNCONFIRMED_LEAP
         is_plain = {n: reread(n).coarse_deviation < max_deviation for n in (before, z, after)}
-        in_plain_resin = is_plain[z] and (is_plain[before] or is_plain[after])
-        if in_plain_resin or correlation < MAX_COARSE_CORRELATION:
+        witnesses = [n for n in sides if is_plain[z] and is_plain[n]]
+        if not witnesses and np.mean(list(sides.values())) < MAX_COARSE_CORRELATION:
+            witnesses = [n for n, correlation in sides.items() if correlation < 0]
+        # A witness may itself be the inverted one, so the resin nearby decides.
+        resin = [n for n in range(z - CONTEXT_SLICES, z + CONTEXT_SLICES + 1) if n not in matching]
+        medians = [slices[n].median for n in {*resin, *witnesses, z} if n in slices]
+        if any(_is_rarer(slices[z].median, slices[n].median, medians) for n in witnesses):
             opposite[z] = before
     return opposite
+
+
+def _is_rarer(level: float, other: float, levels: Sequence[float]) -> bool:
+    """Return whether fewer of some `levels` lie near one level than near another."""
+    is_near = np.abs(np.subtract.outer((level, other), levels)) < abs(level - other) / 4
+    count, other_count = is_near.sum(axis=1)
+    return bool(count < other_count)
 
 
 def _inverted_runs(

@@ -391,6 +391,19 @@ def test_inverted_resin_is_told_by_its_brightness_at_both_ends(intact):
     assert judged(stack).inverted == (1, 11)
 
 
+@pytest.mark.parametrize("order", [1, -1])
+@pytest.mark.parametrize("shading", [0, 20])
+@pytest.mark.parametrize(
+    ("count", "inverted", "found"), [(5, [3], [3]), (5, [1, 3], [1, 3]), (5, [2, 3], []), (2, [0], [])]
+)
+def test_intact_resin_beside_inverted_resin_is_not_inverted(intact, count, inverted, found, shading, order):
+    resin = np.full((count, 96, 96), 220.0) + np.linspace(0, shading, 96)
+    stack = np.concatenate([resin, intact[:6] / 2 + 60])
+    stack[inverted] = 255 - stack[inverted]
+    numbers = range(len(stack))[::order]
+    assert set(found) <= {numbers[z] for z in judged(stack[::order]).inverted} <= set(inverted)
+
+
 def test_quiet_slices_before_a_lasting_rise_of_the_noise_are_no_repeats(specimen):
     stack = np.float32(specimen[:12, :64, :64])
     stack[6:] += np.random.default_rng(1).normal(0, 40, stack[6:].shape)
