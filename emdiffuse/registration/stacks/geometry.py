@@ -77,7 +77,7 @@ def _doubt_about_spacing(
         fact += ", no more than the width of a pixel, so no gaps between them are filled"
 
     estimate = contradicting_spacing(source, factor) if reads_images else None
-    if estimate:
+    if estimate and estimate != max(round(factor), 1):  # no estimate is less than a pixel
         fact += f", but the images suggest about {format_distance(estimate, pixel_size)}"
         settings = _spacing_settings(source, size, estimate * pixel if pixel_size else estimate)
         return Doubt(

@@ -40,6 +40,13 @@ def test_true_spacing_is_not_doubted():
     assert doubt_about_geometry(stack(), (12, 4, 4), None) is None
 
 
+@pytest.mark.parametrize("spacing", [2, 4, 5])
+def test_slices_that_are_much_alike_get_no_advice_to_state_cubic_voxels_again(spacing):
+    resampled = ArraySource(np.linspace(VOLUME[0], VOLUME[1], 9, dtype=np.float32), "a")
+    assert doubt_about_geometry(resampled, (spacing, 4, 4), "fib-sem") is None
+    assert doubt_about_geometry(resampled, (20, 4, 4), "fib-sem").remedy.settings["voxel_size"]["z"] == 4
+
+
 @pytest.mark.parametrize("source", [stack(1), stack(evenly_spaced=False)])
 def test_stack_without_one_spacing_is_not_doubted(source):
     assert doubt_about_geometry(source, (4, 4, 4), "sbf-sem") is None
