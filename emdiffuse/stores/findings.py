@@ -52,6 +52,7 @@ MAX_BRIDGED_SLICES = 3
 """Maximum number of consecutive slices that the user is advised to leave out."""
 MAX_NAMED_REGIONS = 3
 """Maximum number of regions of a slice that a message names."""
+MAY_BE_TISSUE = "It can also be tissue that only one slice shows, such as a lump of myelin."
 
 
 class Finding(Record):
@@ -132,7 +133,7 @@ class Finding(Record):
         if self.kind in ("excluded", "missing", "masked", "noisy"):
             return ""
         if self.action == "filled in":
-            return "To keep it as it was measured, use `repair: false`."
+            return f"{MAY_BE_TISSUE} To keep it as it was measured, use `repair: false`."
         if self.action == "turned back":
             return "If the side views show that this was wrong, use `alignment: {method: check}`."
         if self.action != "kept":
@@ -140,7 +141,7 @@ class Finding(Record):
         if self.uncertain:
             return "If it is damage, mark it with `damage_mask: FILE` to fill it in."
         if self.kind == "damaged":
-            return "To fill it in, use `repair: true`."
+            return f"{MAY_BE_TISSUE} If it is not, fill it in with `repair: true`."
         if self.kind in ("brighter", "darker"):
             return "To give all slices the same brightness, use `repair: brightness`."
         if self.kind == "unrelated":

@@ -48,3 +48,8 @@ def test_description_says_what_was_done_and_which_setting_changes_that(fields, s
     this = finding(**fields)
     description = this.describe([finding("excluded", 1, 2), finding("blank", 8, 8)])
     assert description.startswith(this.statement) and this.action in description and setting in description
+
+
+@pytest.mark.parametrize("action", ["kept", "filled in"])
+def test_even_certain_damage_is_said_to_be_possibly_tissue(action):
+    assert "myelin" in finding(kind="damaged", action=action).describe([])
