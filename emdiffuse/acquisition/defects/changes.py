@@ -6,7 +6,8 @@
 * Each measure is followed along z, first for whole slices and then for each region.
 * Tissue changes gradually, so a defect shows as an *episode*: a run of slices that begins with a jump of the
   measure, and ends when the measure is back within half of the jump threshold of its earlier level.
-* Whole slices are also compared with the best slices of the stack, which reveals a slow drift of the focus.
+* Whole slices are also compared with the best slices of the stack, which reveals a slow drift.
+* Tissue can imitate a loss of sharpness, so `focus` has to confirm it.
 """
 
 from __future__ import annotations

@@ -40,12 +40,22 @@ def findings_with_changes(volume: Volume, source: Source) -> tuple[Finding, ...]
     crop = volume.facts.sources[0].crop
     changes = find_changes(cell_statistics(volume), explained)
     changes = [entry for entry in changes if not _is_only_motion(source, entry)]
+    changes = [entry for entry in changes if not _is_only_smoother_tissue(volume, entry)]
     changes = [with_suggested_crop(entry, source.shape[0], crop) for entry in changes]
     warn_of_findings(source, [finding for finding in changes if finding not in known])
 
     # Blur explains why a slice matches no neighbour, so such a slice is not also reported as unmatched.
     blurred = affected_slices(finding for finding in changes if finding.kind == "blurred")
     return *(entry for entry in screened if entry.kind != "unmatched" or entry.first not in blurred), *changes
+
+
+def _is_only_smoother_tissue(volume: Volume, finding: Finding) -> bool:
+    """Return whether slices may seem blurred only because of what they show."""
+    if finding.kind != "blurred":
+        return False
+    from emdiffuse.acquisition.defects.focus import is_out_of_focus  # loads OpenCV
+
+    return not is_out_of_focus(volume, finding)
 
 
 def _is_only_motion(source: Source, finding: Finding) -> bool:
