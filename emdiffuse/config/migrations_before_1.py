@@ -54,7 +54,7 @@ def _with_provenance(content: FileContent) -> FileContent:
 
 
 def model(content: FileContent) -> FileContent:
-    """Migrate a model description; the old native network is now `networks.native_before_1`."""
+    """Migrate a model description; the old native network is now `compat.first_network`."""
     network = content.get("network")
     if (
         content.pop("version", 2) == 1

@@ -100,7 +100,7 @@ class NativeSpec(Record):
 
 
 class FirstNativeSpec(NativeSpec):
-    """The native network of models before version 1: arguments of `networks.native_before_1`."""
+    """The arguments of `compat.first_network`."""
 
     architecture: Literal["native-0"] = "native-0"  # type: ignore[assignment]
     slots: Literal[1, 11] = 11

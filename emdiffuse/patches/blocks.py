@@ -84,8 +84,7 @@ class Blocks:
     * origins, layouts: one entry per block.
     * cells: (N, 7), the boxes of valid offsets; see the module.
     * read: returns the values of one block.
-    * positions: the positions of each block's target slices between its input slices. Only stores of earlier
-      versions have them; there, each block is a single patch at offset zero.
+    * positions: only if each block is a finished patch: where its target slices lie between its input slices.
     """
 
     origins: list[PatchOrigin]
@@ -135,31 +134,6 @@ class Blocks:
             cells,
             lambda layout: values[(slice(layout.start, layout.start + layout.size),)],
         )
-
-    @classmethod
-    def of_patches(
-        cls, condition: Array, target: Array, origins: NDArray[np.int64], positions: NDArray[np.float32]
-    ) -> Blocks:
-        """Treat each training patch in the store of an earlier version as a block.
-
-        Here, the `start` of a layout is the row of the patch in `condition` and `target`.
-        """
-        training = {
-            row: PatchOrigin(*o)
-            for row, o in enumerate(origins.tolist())
-            if PatchOrigin(*o).split == TRAINING
-        }
-        planes = condition.shape[1] + target.shape[1]
-        height, width = target.shape[2:]
-
-        def read(layout: BlockLayout) -> NDArray[np.float16]:
-            parts = [array[layout.start : layout.start + 1, :, :, :].ravel() for array in (condition, target)]
-            return np.nan_to_num(np.concatenate(parts))
-
-        layouts = [BlockLayout(row, planes, height, width, depth=planes, step=1) for row in training]
-        # Each block has one cell, which holds only the offset (0, 0, 0).
-        cells = np.array([(number, 0, 0, 0, 1, 1, 1) for number in range(len(training))])
-        return cls(list(training.values()), layouts, cells, read, positions[list(training)])
 
 
 def write_blocks(store: Path, sources: Sequence[PatchSource], budget: int) -> set[int]:

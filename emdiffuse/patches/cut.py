@@ -37,6 +37,7 @@ from typing import Any, Literal
 import numpy as np
 from numpy.typing import NDArray
 
+from emdiffuse.compat.patch_stores import patches_as_blocks
 from emdiffuse.config import Model
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.patches.blocks import Blocks, write_blocks
@@ -349,10 +350,10 @@ class PatchStore:
 
     @cached_property
     def blocks(self) -> Blocks:
-        """The blocks from which training crops; in a store of an earlier version, its training patches."""
+        """The blocks from which training crops."""
         if self.facts.blocks:
             return Blocks.open(self.path)
-        return Blocks.of_patches(self.condition, self.target, self.origins, self.positions)
+        return patches_as_blocks(self.condition, self.target, self.origins, self.positions)
 
     @cached_property
     def cubes(self) -> dict[int, NDArray[np.float32]]:

@@ -90,9 +90,8 @@ class CropSampler:
         steps = np.array([[blocks.layouts[number].step] for number in block_numbers])
         offsets = first_offsets + steps * random.integers(offset_counts)
         origins = [blocks.origins[number] for number in block_numbers]
-        # Only stores of earlier versions have `positions`; their patches already have a slice thickness.
         _, max_thickness = self.model.thicknesses
-        if max_thickness and blocks.positions is None:
+        if max_thickness and blocks.positions is None:  # finished patches already have a thickness
             origins = [with_random_thickness(origin, self.model, random) for origin in origins]
         fields = zip(block_numbers.tolist(), origins, offsets.tolist(), strict=True)
         return [PatchCrop(number, origin, tuple(offset)) for number, origin, offset in fields]

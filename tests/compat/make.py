@@ -2,9 +2,8 @@
 
     PYTHONPATH=tests/support python tests/compat/make.py NAME
 
-writes ``NAME.tar.xz`` beside this file, from simulated tissue. `test_compat` opens, resumes and runs them
-again with every later version. Its ``record.json`` holds the commands, checksums and hashes, and all names
-that programs can use (`surface`).
+writes ``NAME.tar.xz`` beside this file, from simulated tissue. `replay.py` opens, resumes and runs them
+again with every later version. Its ``record.json`` holds the commands, checksums and hashes.
 """
 
 from __future__ import annotations
@@ -24,7 +23,6 @@ from pathlib import Path
 import tifffile
 import torch
 from simulated import tissue, with_noise
-from surface import surface
 
 from emdiffuse.cli import app
 from emdiffuse.config import Model, read_config
@@ -228,7 +226,6 @@ def make(out: Path) -> None:
             "adapt": ADAPT,
             "pixels": {path: checksum(path) for path in images},
             "provenance": {path: read_provenance(Path(path)).hash for path in known},
-            "surface": surface(),
         }
         Path("record.json").write_text(json.dumps(record), encoding="utf-8")
         for folder in [*Path().rglob("tensorboard"), *Path().glob("experiments/*/run")]:

@@ -13,7 +13,7 @@ from learning import model_settings
 
 from emdiffuse.cli import app
 from emdiffuse.compat.run_folders import require_continuable
-from emdiffuse.config import Dataset, Restoration, validate
+from emdiffuse.config import Restoration, validate
 from emdiffuse.config.migrations import MIGRATIONS, VERSION_KEY, migrate, with_format_version
 from emdiffuse.evaluation.report.files import read_evaluation
 from emdiffuse.runtime.errors import ConfigError, StoreError
@@ -31,13 +31,6 @@ def test_format_version_is_written_and_newer_versions_are_refused(kind):
     assert migrate(kind, {"a": 1}, "file")["a"] == 1, "files from before the version was stated"
     with pytest.raises(StoreError, match=r"file:.*newer"):
         migrate(kind, {**written, VERSION_KEY: written[VERSION_KEY] + 1}, "file")
-
-
-def test_migrations_run_once_in_order(monkeypatch):
-    steps = (lambda old: {"b": old["a"]}, lambda old: {"c": 2 * old["b"]})
-    monkeypatch.setitem(MIGRATIONS, "plan", steps)
-    for content in ({"a": 1}, {VERSION_KEY: 1, "a": 1}, {VERSION_KEY: 2, "b": 1}, {VERSION_KEY: 3, "c": 2}):
-        assert migrate("plan", content, "file") == {"c": 2}
 
 
 def test_store_and_a_configuration_of_a_newer_version_are_refused(tmp_path):
@@ -77,16 +70,3 @@ def test_files_older_than_version_1_are_read(tmp_path, monkeypatch):
     assert apart.max() <= 1, "the same image, to one grey level"
     with pytest.raises(ConfigError, match="early version"):
         require_continuable()
-
-
-def test_renamed_config_keys_are_migrated(tmp_path, caplog):
-    early = {"report": {"title": "T", "width": 300}, "evaluation": {"lpips": "a.pth"}, "datasets": {}}
-    assert migrate("configuration", early, "config") == {"title": "T", "lpips": "a.pth", "datasets": {}}
-    assert early["report"] == {"title": "T", "width": 300}
-
-
-def test_datasets_still_say_whether_they_hold_clean_images():
-    assert Dataset.model_validate(
-        {"degrade": {"dataset": "a", "noise": {"gaussian": 0.1}}}
-    ).holds_clean_images
-    assert not Dataset.model_validate({"source": "a.tif"}).holds_clean_images

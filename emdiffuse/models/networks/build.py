@@ -13,6 +13,7 @@ from pathlib import Path
 import torch
 from torch import Tensor, nn
 
+from emdiffuse.compat.first_network import FirstNativeNetwork
 from emdiffuse.config.registry import NETWORKS
 from emdiffuse.core.networks.joint import JointNetwork
 from emdiffuse.core.networks.layers import NativeBlock, zero_module
@@ -20,7 +21,6 @@ from emdiffuse.core.networks.native import NativeNetwork
 from emdiffuse.core.networks.reverse import ReverseNetwork
 from emdiffuse.core.networks.unet import UNet
 from emdiffuse.models.description import read_description
-from emdiffuse.models.networks.native_before_1 import FirstNativeNetwork
 from emdiffuse.models.networks.plugin import PluginNetwork, warn_if_edited
 from emdiffuse.models.networks.weights import load_weights, require_weights
 from emdiffuse.models.specs import (

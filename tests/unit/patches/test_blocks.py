@@ -9,6 +9,7 @@ from helpers import write_pairs
 from noise_volumes import assert_close, masked, noise, numbered, origin_at, settings, slice_numbers, stored
 from numpy.lib.stride_tricks import sliding_window_view
 
+from emdiffuse.compat.patch_stores import patches_as_blocks
 from emdiffuse.patches import blocks
 from emdiffuse.patches.blocks import Blocks, write_blocks
 from emdiffuse.patches.gaps import GapSource
@@ -75,7 +76,7 @@ def test_training_patches_of_an_earlier_version_are_blocks():
     target[:, 2] = np.nan
     origins = [origin_at(z=1), origin_at(split=VALIDATION), origin_at(z=2)]
     positions = noise(3, 3)
-    earlier = Blocks.of_patches(condition, target, np.array(origins), positions)
+    earlier = patches_as_blocks(condition, target, np.array(origins), positions)
     assert earlier.origins == origins[::2] and earlier.layouts == [(0, 7, 5, 6, 7, 1), (2, 7, 5, 6, 7, 1)]
     assert earlier.cells.tolist() == [[0, 0, 0, 0, 1, 1, 1], [1, 0, 0, 0, 1, 1, 1]]
     assert_close(earlier.positions, positions[::2])

@@ -1,9 +1,9 @@
-"""The architecture of emdiffuse's own ("native") models before version 1, kept so that they still work.
+"""The network `native-0`, with which users trained models before the formats had versions.
 
 The network computes D slices in the *gap* between two measured slices. It always works on a fixed number of
 *slots*, which are evenly spaced positions in the gap (11, or 1 for images). The slices are spread over the
 slots by linear interpolation, and the output is interpolated back. Everything else is as in
-`networks.native`.
+`core.networks.native`.
 """
 
 from __future__ import annotations
