@@ -207,7 +207,9 @@ def doctor(
 
 @app.command(rich_help_panel=PROJECTS_PANEL)
 def estimate(
-    config: Annotated[Path, typer.Argument(metavar="CONFIG", help="The configuration, such as config.yaml.")],
+    config: Annotated[
+        Path, typer.Argument(metavar="CONFIG", help="The configuration, or the folder of a project.")
+    ] = Path(),
     workers: Annotated[
         int | None,
         typer.Option(
@@ -231,9 +233,12 @@ def estimate(
     from emdiffuse.project.estimation.stage_costs import stage_costs
     from emdiffuse.runtime import machine
 
+    if config.is_dir():
+        config /= "config.yaml"
     work = estimate_work(read_config(config), [config.parent])
     folder = config.parent if (config.parent / "profiles").is_dir() else Path()
-    capacity = read_capacity(usual_profile(folder))
+    megabytes = max((cost.memory["restore"] for cost in work.restorations), default=0)
+    capacity = read_capacity(usual_profile(folder), megabytes)
     restores_on_cores = capacity and capacity.on_cluster and "restore" not in capacity.gpu_rules
     trials = SpeedTrials("cpu" if restores_on_cores else device)
     cores = machine.available_cores()

@@ -57,6 +57,8 @@ RULES = {
 """The profile of each rule, in the order of the pipeline."""
 GPU_RULES = ("train", "restore")
 """The rules whose jobs can use a GPU."""
+WORKER_RULES = ("convert", "motion", "align", "restore", "stitch")
+"""The rules of which many jobs share the work on a large volume."""
 PARENT_RULES = {name: rule.part_of for name, rule in RULES.items() if rule.part_of}
 """Maps each rule that does only a part of a stage to the rule that finishes this stage."""
 INTERMEDIATE_RULES = ("acquire", "keep_every", "degrade", "register", "split_pairs", "patches", *PARENT_RULES)

@@ -10,9 +10,10 @@
 #   owner    only for another account
 #   few      a user may have one job in the queue
 #   brief    a job may use one minute of one core; longer ones are accepted, and never start
-# Two more clusters have one node each and no accounting; SLURM_CONF=$STATE/NAME/slurm.conf selects them:
+# Three more clusters have one node each and no accounting; SLURM_CONF=$STATE/NAME/slurm.conf selects them:
 #   plain    has one partition
 #   routed   its script job_submit.lua sends jobs to cpu or gpu, and refuses those that name a partition
+#   typed    has GPUs of two types, and gives each job in its partition cpu the whole node
 #
 #   cluster.sh start [--nodes N] [--cpus C]   start it, or whatever of it is down; returns when every node is up
 #   cluster.sh stop                           end its jobs and daemons and remove all it wrote
@@ -27,7 +28,7 @@ set -euo pipefail
 
 readonly STATE=/tmp/emdiffuse-slurm
 readonly CONF=/etc/slurm/slurm.conf GRES=/etc/slurm/gres.conf DBD=/etc/slurm/slurmdbd.conf
-readonly SMALL=(plain routed)
+readonly SMALL=(plain routed typed)
 readonly MARK="# Written by emdiffuse's tests/cluster/cluster.sh, which also removes it."
 readonly START_SECONDS=60
 
@@ -179,6 +180,13 @@ PartitionName=gpu Nodes=ALL MaxTime=15 State=UP
 END
   echo "Name=gpu File=/dev/null" >"$STATE/routed/gres.conf"
   cp "$(dirname "$0")/job_submit.lua" "$STATE/routed"
+  write_small_cluster typed 16813 <<END
+GresTypes=gpu
+NodeName=typed1 NodeHostname=localhost NodeAddr=127.0.0.1 Port=16814 CPUs=6 RealMemory=40000 Gres=gpu:a100:1,gpu:tesla_v100-sxm2:1
+PartitionName=cpu Nodes=ALL Default=YES MaxTime=60 State=UP OverSubscribe=EXCLUSIVE
+PartitionName=gpu Nodes=ALL MaxTime=60 State=UP
+END
+  printf 'Name=gpu Type=%s File=%s\n' a100 /dev/null tesla_v100-sxm2 /dev/zero >"$STATE/typed/gres.conf"
 }
 
 # Configures a cluster without accounting, with the name $1, the port $2, and the further lines on standard input.

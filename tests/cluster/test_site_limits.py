@@ -13,6 +13,7 @@ from jobs import finished, run, submit, wait_until
 from emdiffuse.runtime.slurm.site import query_site
 
 WITHOUT_ACCOUNTING = "/tmp/emdiffuse-slurm/plain/slurm.conf"
+TYPED_GPUS = "/tmp/emdiffuse-slurm/typed/slurm.conf"
 ALONE = ("--resources", "group_minutes=0")
 
 
@@ -119,6 +120,25 @@ def test_chain_starts_without_accounting(start, log, tmp_path):
     workflow = start(SLURM_CONF=WITHOUT_ACCOUNTING)
     assert workflow.wait(400) == 0 and converted(tmp_path) == 2, log()
     assert "run in the partition batch" in log()
+
+
+@pytest.mark.parametrize(
+    ("options", "restoring"),
+    [
+        ("--set-resources restore:gpu=1 restore:gres=gpu:a100:1", "gpu:a100:1"),
+        ("--default-resources gpu_model=a100", "gpu:a100:1"),
+        ("--set-resources restore:gpu=1 restore:gpu_model=tesla_v100-sxm2", "gpu:tesla_v100-sxm2:1"),
+        ("--set-resources restore:gpu=0 restore:slurm_partition=cpu", "--threads 6 restore"),
+    ],
+)
+def test_worker_gets_its_type_of_gpu_or_its_whole_node(start, log, tmp_path, monkeypatch, options, restoring):
+    marker = "results/restored/a/m/restored.ome.zarr/zarr.json"
+    workflow = start(*options.split(), "--until", "restore", "--", marker, SLURM_CONF=TYPED_GPUS)
+    assert workflow.wait(400) == 0, log()
+    monkeypatch.setenv("SLURM_CONF", TYPED_GPUS)
+    jobs = [job for job in run("scontrol", "--oneliner", "show", "job").splitlines() if f"{tmp_path} " in job]
+    assert restoring in (jobs[-1] if "gpu:" in restoring else log())
+    assert not any("gpu:" in job for job in jobs[:-1])
 
 
 def test_cancelled_snakemake_job_cancels_its_jobs_and_a_new_run_those_of_a_killed_one(start, log, tmp_path):

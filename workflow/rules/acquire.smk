@@ -20,7 +20,7 @@ rule convert:
     localrule: IN_CLUSTER_JOB
     conda:
         "../envs/emdiffuse.yaml"
-    threads: 2
+    threads: worker_threads("convert", 2)
     resources:
         **requests("convert"),
     params:

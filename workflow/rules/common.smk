@@ -151,6 +151,13 @@ def threads_of(rule):
     return SCHEDULING.threads(renamed(rule), threads)
 
 
+def worker_threads(rule, usual):
+    """Return the threads of a worker: the `usual` number, or the cores of a node that it gets to itself."""
+    return SCHEDULING.threads(
+        renamed(rule), lambda wildcards: SCHEDULING.workload.node_cores.get(rule, usual)
+    )
+
+
 def markers(rule, pattern):
     """Return the marker files of as many workers as the work warrants, at most those of `set-scatter`."""
 

@@ -3,7 +3,7 @@ import json
 import shlex
 
 from emdiffuse.project.patch_settings import model_with_patch_settings
-from emdiffuse.project.running.cluster.sbatch import gpu_count
+from emdiffuse.project.running.cluster.gpus import gpu_count
 
 
 def acquisition_settings(wildcards):

@@ -20,7 +20,7 @@ rule motion:
     localrule: IN_CLUSTER_JOB
     conda:
         "../envs/emdiffuse.yaml"
-    threads: 2
+    threads: worker_threads("motion", 2)
     resources:
         **requests("motion"),
     params:
@@ -83,7 +83,7 @@ rule align:
     localrule: IN_CLUSTER_JOB
     conda:
         "../envs/emdiffuse.yaml"
-    threads: 1
+    threads: worker_threads("align", 1)
     resources:
         **requests("align"),
     params:

@@ -102,7 +102,7 @@ rule stitch:
     localrule: IN_CLUSTER_JOB
     conda:
         "../envs/emdiffuse.yaml"
-    threads: 1
+    threads: worker_threads("stitch", 1)
     resources:
         **requests("stitch"),
     shell:

@@ -25,7 +25,7 @@ from emdiffuse.project.creation.entries import GIVEN_DENOISER_ENTRY, MAX_SHIPPED
 from emdiffuse.project.creation.holding_out import held_out_names
 from emdiffuse.project.creation.proposal import GivenModel, ModelProposal, ModelToTrain
 from emdiffuse.project.creation.survey import RawData
-from emdiffuse.project.estimation.costs import MAX_GPU_THREADS, MAX_GPU_WORKERS, cores_per_gpu
+from emdiffuse.project.estimation.costs import MAX_GPU_THREADS, cores_per_gpu
 from emdiffuse.project.estimation.workload import MAX_MINUTES, MAX_OPENED_DATASETS
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.files.atomic import write_atomically
@@ -202,9 +202,7 @@ def local_profile(cores: int, gpus: int, datasets: int = 1) -> str:
 def slurm_profile(cluster: ClusterSettings) -> str:
     """Return the profile of a cluster."""
     threads = min(cluster.cores_per_gpu or 0, MAX_GPU_THREADS)
-    return _render(
-        "slurm.yaml.j2", cluster=cluster, gpu_threads=threads, gpu_workers=MAX_GPU_WORKERS, day=MAX_MINUTES
-    )
+    return _render("slurm.yaml.j2", cluster=cluster, gpu_threads=threads, day=MAX_MINUTES)
 
 
 def write_folder(folder: Path, files: dict[str, str]) -> None:

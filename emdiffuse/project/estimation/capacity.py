@@ -3,19 +3,23 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
 import yaml
 
 from emdiffuse.project.estimation import costs
-from emdiffuse.project.rules import GPU_RULES
+from emdiffuse.project.rules import GPU_RULES, RULES
+from emdiffuse.project.running.cluster.gpus import resources_of_rule
 from emdiffuse.project.running.cluster.sbatch import as_request
 from emdiffuse.runtime import machine
 from emdiffuse.runtime.errors import ConfigError
-from emdiffuse.runtime.slurm.obstacles import cores_per_gpu, granted_accesses
-from emdiffuse.runtime.slurm.site import concurrent_jobs, query_site
+from emdiffuse.runtime.slurm.choice import complete_request
+from emdiffuse.runtime.slurm.obstacles import concurrent_jobs, cores_per_gpu, granted_accesses, whole_node
+from emdiffuse.runtime.slurm.requests import JobRequest
+from emdiffuse.runtime.slurm.site import Site, query_site
+from emdiffuse.runtime.slurm.trials import TrialSubmitter
 
 SITE_KEYS = {"slurm_partition", "slurm_account"}
 """The resources which show that a profile has been set up for a cluster."""
@@ -49,8 +53,11 @@ def usual_profile(folder: Path) -> Path:
     return cluster if is_set_up else folder / "profiles" / "local"
 
 
-def read_capacity(profile: Path) -> Capacity | None:
-    """Return the capacity that a profile gives to a run, or None if there is no such profile."""
+def read_capacity(profile: Path, megabytes: int = RULES["restore"].megabytes) -> Capacity | None:
+    """Return the capacity that a profile gives to a run, or None if there is no such profile.
+
+    `megabytes` is the memory that a process needs to restore.
+    """
     options = _read_profile(profile)
     if not options:
         return None
@@ -62,22 +69,40 @@ def read_capacity(profile: Path) -> Capacity | None:
 
     # On a cluster, the site says whether its partitions have GPUs, and how many jobs may run.
     site = query_site()
-    requests = {rule: as_request({"gpu": 1} | _resources(options, rule), {}) for rule in GPU_RULES}
-    accesses = {rule: granted_accesses(site, request) for rule, request in requests.items()}
-    gpu_rules = tuple(
-        rule
-        for rule, granted in accesses.items()
-        if requests[rule].gpus and (not granted or any(access.suits(uses_gpu=True) for access in granted))
-    )
-    on_gpu = "restore" in gpu_rules
-    offered = min(cores_per_gpu(site, requests["restore"]) or costs.DEFAULT_CORES, costs.MAX_GPU_THREADS)
-    threads = _count(_section(options, "set-threads").get("restore"))
-    cores = threads or (offered if on_gpu else costs.DEFAULT_CORES)
-    jobs = _count(options.get("jobs")) or costs.MAX_HELPERS
-    allowed = min(jobs, concurrent_jobs(accesses["restore"], cores) or jobs)
-    at_once = min(workers or costs.default_worker_limit(allowed, on_gpu), allowed)
-    jobs = jobs if on_gpu else allowed
-    return Capacity(jobs, at_once, cores, True, gpu_rules, is_set=at_once == workers, profile=profile)
+    requests = {rule: _request(site, options, rule) for rule in (*GPU_RULES, "convert")}
+    gpu_rules = tuple(rule for rule in GPU_RULES if requests[rule].gpus)
+    restoring = _sized_worker(site, options, requests["restore"], megabytes)
+    converting = replace(requests["convert"], cpus=costs.DEFAULT_CORES, memory_mb=RULES["convert"].megabytes)
+
+    most = _count(options.get("jobs")) or costs.MAX_HELPERS
+    jobs, allowed = (min(concurrent_jobs(site, job) or most, most) for job in (converting, restoring))
+    if restoring.gpus and (gpus := _count(_section(options, "resources").get("gpu"))):
+        allowed = min(allowed, max(gpus // restoring.gpus, 1))
+    at_once = min(workers or costs.default_worker_limit(allowed, bool(restoring.gpus)), allowed)
+    return Capacity(jobs, at_once, restoring.cpus, True, gpu_rules, at_once == workers, profile)
+
+
+def _request(site: Site, options: Mapping[str, Any], rule: str) -> JobRequest:
+    """Return the request of a rule, in the partition that the run will choose."""
+    settings = {key.removeprefix("slurm-").replace("-", "_"): value for key, value in options.items()}
+    stated = as_request({"gpu": int(rule in GPU_RULES)} | _resources(options, rule), settings)
+    trials = TrialSubmitter()
+    request = complete_request(site, stated, trials)
+    accesses = granted_accesses(site, request)
+    if accesses and not any(access.suits(uses_gpu=True) for access in accesses):
+        return complete_request(site, replace(stated, gpus=0), trials)
+    return request
+
+
+def _sized_worker(site: Site, options: Mapping[str, Any], request: JobRequest, megabytes: int) -> JobRequest:
+    """Return the request of a worker that restores, with its cores and its memory."""
+    cores = _count(_section(options, "set-threads").get("restore"))
+    if request.gpus:
+        cores = cores or min(cores_per_gpu(site, request) or costs.DEFAULT_CORES, costs.MAX_GPU_THREADS)
+        megabytes = costs.gpu_worker_megabytes(megabytes, cores)
+    cores = cores or whole_node(site, request).get("cpu", costs.DEFAULT_CORES)
+    stated = _count(_own_resources(options, "restore").get("mem_mb"))
+    return replace(request, cpus=cores, memory_mb=stated or megabytes)
 
 
 def _read_profile(profile: Path) -> dict[str, Any]:
@@ -100,11 +125,15 @@ def _section(options: Mapping[str, Any], name: str) -> dict[str, Any]:
 
 
 def _resources(options: Mapping[str, Any], rule: str) -> dict[str, Any]:
-    """Return the resources that a profile gives to a rule, whose `gpu` does not follow the default."""
+    """Return the resources that a profile gives to a rule."""
+    return resources_of_rule(rule, _section(options, "default-resources"), _own_resources(options, rule))
+
+
+def _own_resources(options: Mapping[str, Any], rule: str) -> dict[str, Any]:
+    """Return the resources of a rule under `set-resources`."""
     given = _section(options, "set-resources")
     listed = {key.removeprefix(f"{rule}:"): given[key] for key in given if key.startswith(f"{rule}:")}
-    defaults = {key: value for key, value in _section(options, "default-resources").items() if key != "gpu"}
-    return defaults | listed | _section(given, rule)
+    return listed | _section(given, rule)
 
 
 def _count(value: object) -> int:

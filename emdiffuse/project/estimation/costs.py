@@ -18,6 +18,7 @@ from emdiffuse.config import Dataset, Model
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.models.description import read_description
 from emdiffuse.models.specs import LinearSpec, MeanSpec, NativeSpec, NetworkSpec
+from emdiffuse.restoration.planning.footprint import DRIVER_MB, MAX_PROCESSES_PER_GPU
 
 SAMPLED_VOXELS = 64 * 32 * 256**2
 """Most voxels that an evaluation measures; see `evaluation.blocks`, which is slow to import."""
@@ -187,6 +188,11 @@ def restoring_seconds(size: WorkSize, gpu_cores: int = 0, slowness: float = 1) -
 def cores_per_gpu(cores: int, gpus: int) -> int:
     """Return the number of cores that a job gets with its GPU, given the machine's cores and GPUs."""
     return min(max(cores // max(gpus, 1), 1), MAX_GPU_THREADS)
+
+
+def gpu_worker_megabytes(per_process: int, cores: int) -> int:
+    """Return the memory that a worker asks for, as several processes may share its GPU and its cores."""
+    return min(cores, MAX_PROCESSES_PER_GPU) * (per_process + DRIVER_MB)
 
 
 def helper_count(kind: str, size: WorkSize) -> int:

@@ -96,6 +96,7 @@ class Workload:
     * compared: the restorations with `only_if_better`, for which the job `decide` must compare two models.
     * set_threads: the threads that the profile gives to some rules.
     * max_jobs: the number of workers that the profile and the cluster let restore at a time.
+    * node_cores: the cores of the workers of those rules whose jobs get a whole node.
     """
 
     datasets: Mapping[str, Dataset]
@@ -108,6 +109,7 @@ class Workload:
     compared: Collection[str] = ()
     set_threads: Mapping[str, int] = field(default_factory=dict)
     max_jobs: int = costs.MAX_HELPERS
+    node_cores: Mapping[str, int] = field(default_factory=dict)
 
     def seconds(self, rule: str, wildcards: Mapping[str, str], planned: Planned = UNPLANNED) -> float:
         """Return the estimated time of a job."""
@@ -121,7 +123,7 @@ class Workload:
     def threads(self, rule: str, wildcards: Mapping[str, str]) -> int:
         """Return the threads of a job; a short one, most of which is start-up, gets only one."""
         if rule == "restore":  # on one machine, each core has a worker of its own
-            return self.gpu_cores or (costs.DEFAULT_CORES if self.on_cluster else 1)
+            return self.gpu_cores or self.node_cores.get(rule, costs.DEFAULT_CORES if self.on_cluster else 1)
         seconds = self._total_seconds(rule, wildcards)
         if rule == "export_result" and seconds > self._worker_seconds:
             return self.export_cores
@@ -130,7 +132,10 @@ class Workload:
     def workers(self, rule: str, wildcards: Mapping[str, str]) -> int:
         """Return how many workers share the restoration or the stitching of a volume."""
         limit = self.limits[rule] or self._default_limit(rule)
-        workers = ceil(self._total_seconds(rule, wildcards) / self._worker_seconds)
+        seconds = self._total_seconds(rule, wildcards)
+        if rule == "restore" and not self.gpu_cores:  # a whole node does the work of several small workers
+            seconds /= ceil(self.node_cores.get(rule, 1) / costs.DEFAULT_CORES)
+        workers = ceil(seconds / self._worker_seconds)
         if not self.on_cluster:  # the cores or GPUs are divided among the restorations by their size
             restored = self._size(f"{wildcards['dataset']}/{wildcards['model']}").restored
             workers = max(workers, round(limit * restored / max(self._size("").restored, 1)))

@@ -217,6 +217,8 @@ class MainProcessListener(EventListener):
             self.scheduling.require_valid_resources()
         except EmdiffuseError as error:
             exit_with_error(error)
+        if self.invocation.names_slurm:
+            self.scheduling.respell_gpus()
         for notice in [*startup_notices(config), unit_notice(config, self.run.results)]:
             if notice:
                 logger.warning(notice)

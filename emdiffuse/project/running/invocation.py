@@ -1,8 +1,8 @@
 """What Snakemake was asked to do, and the jobs that it plans.
 
 Apart from the patch in `reruns`, only this module touches Snakemake's objects, and it changes nothing but
-the limits that an option has dropped. The options come from the settings classes of Snakemake's API, and the
-jobs from the interfaces that it publishes for scheduler and executor plug-ins.
+the limits that an option has dropped, and the spelling of GPUs. The options come from the settings classes of
+Snakemake's API, and the jobs from the interfaces that it publishes for scheduler and executor plug-ins.
 
 A *profile* is a YAML file of Snakemake's options. Its *sections*, such as ``set-resources`` and
 ``default-resources``, correspond to the options of the same names. An option on the command line makes
@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import io
 import os
+import re
 import shlex
 import sys
 from collections.abc import Callable, Collection, Hashable, Iterable, Mapping
@@ -178,7 +179,12 @@ class Invocation:
     @property
     def is_for_slurm(self) -> bool:
         """Whether the plugin for SLURM submits the jobs, or would if this were not a dry run."""
-        return self.uses_slurm or (self.submits and self._command_line.get("executor") == "slurm")
+        return self.uses_slurm or (self.submits and self.names_slurm)
+
+    @property
+    def names_slurm(self) -> bool:
+        """Whether the options name the plugin for SLURM; this is known before Snakemake has loaded it."""
+        return self._command_line.get("executor") == "slurm"
 
     @cached_property
     def profile_files(self) -> list[Path]:
@@ -253,6 +259,10 @@ class Invocation:
         for name, value in self._profile_sections.get(LIMITS_SECTION, {}).items():
             if name not in self._settings.resources:
                 self._workflow.register_resource(name, value)
+
+    def change_resources(self, rule: str, changes: Mapping[str, str | None]) -> None:
+        """Change resources of a rule, even those under `set-resources`; None removes one."""
+        self._workflow.get_rule(rule).resources.update(changes)
 
     @cached_property
     def set_resources(self) -> dict[str, dict[str, str]]:
@@ -402,7 +412,11 @@ def _as_written(resources: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _as_text(resources: Mapping[str, Any]) -> dict[str, str]:
-    return {name: str(value).strip("'\"") for name, value in _as_written(resources).items()}
+    """Return resources as text, without the quotes that keep Snakemake from evaluating them."""
+    return {
+        name: re.sub(r"""^(['"])(.*)\1$""", r"\2", str(value))
+        for name, value in _as_written(resources).items()
+    }
 
 
 def _resource_value(name: str, written: int | str) -> int | Callable[..., Any]:

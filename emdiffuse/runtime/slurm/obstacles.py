@@ -81,6 +81,36 @@ def cores_per_gpu(site: Site, request: JobRequest) -> int | None:
     return min((limit for limit in limits if limit), default=None)
 
 
+def whole_node(site: Site, request: JobRequest) -> dict[str, int]:
+    """Return the "cpu" and "mem" that a job can count on if it gets a node to itself; otherwise nothing."""
+    accesses = granted_accesses(site, request)
+    if not all(_is_exclusive(site, request, access) for access in accesses):
+        return {}
+    amounts = {}
+    for resource in ("cpu", "mem"):
+        sizes = [node[resource] for access in accesses for node in access.partition.nodes]
+        sizes += [access.max_per_node(resource) or 0 for access in accesses]
+        amounts[resource] = min(filter(None, sizes), default=0)
+    return amounts if amounts["cpu"] else {}
+
+
+def concurrent_jobs(site: Site, request: JobRequest) -> int | None:
+    """Return how many such jobs can run at a time in the best of their partitions, if that is known."""
+    job = {"cpu": request.cores, "mem": request.megabytes, GPU_RESOURCE: request.gpus}
+    counts = []
+    for access in granted_accesses(site, request):
+        models = [request.gpu_model] if request.gpu_model else access.partition.gpu_models
+        # A limit on one type of GPU binds only those jobs that cannot get another type.
+        typed = {f"{GPU_RESOURCE}:{models[0]}": request.gpus} if len(models) == 1 else {}
+        counts.append(access.concurrent_jobs(job | typed, _is_exclusive(site, request, access)) or 0)
+    return max(counts, default=0) or None
+
+
+def _is_exclusive(site: Site, request: JobRequest, access: PartitionAccess) -> bool:
+    schedules_nodes = site.settings.get("SelectType") == "select/linear"
+    return schedules_nodes or access.partition.is_exclusive or request.is_exclusive
+
+
 def find_obstacle(site: Site, request: JobRequest) -> Obstacle | None:
     """Return why a job may never start, if the site shows a reason."""
     if not site.partitions:

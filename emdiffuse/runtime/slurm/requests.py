@@ -25,7 +25,6 @@ class JobRequest:
     * is_routed: whether the job names no partition; `partition` is then where we expect the site to send it.
     * is_training: whether we submit the job ourselves, with one task per GPU. Snakemake's plugin submits all
       other jobs.
-    * tasks: for those other jobs, the number of tasks per GPU, or in total if there is no GPU.
     """
 
     partition: str = ""
@@ -47,7 +46,6 @@ class JobRequest:
     is_routed: bool = False
     is_training: bool = False
     has_cpus_per_gpu: bool = False
-    tasks: int | None = None
 
     @property
     def named_partition(self) -> str:
@@ -58,6 +56,11 @@ class JobRequest:
     def has_gpu_option(self) -> bool:
         """Whether `gres` or `extra` asks for GPUs."""
         return bool(re.search(r"--gpus|--gres[= ]+\S*gpu", f"{self.extra} --gres={self.gres}"))
+
+    @property
+    def is_exclusive(self) -> bool:
+        """Whether `extra` asks for whole nodes."""
+        return "--exclusive" in split_options(self.extra)
 
     @property
     def cores(self) -> int:
@@ -73,7 +76,7 @@ class JobRequest:
         return for_all_cores or self.memory_mb or 0
 
     def options(self) -> dict[str, object]:
-        """Return the options for sbatch, without those in `extra`."""
+        """Return the options of a job that we submit or try ourselves, without those in `extra`."""
         values = {name: getattr(self, name) for name in SBATCH_FIELDS}
         values |= {"partition": self.named_partition, "clusters": self.cluster, "time": self.minutes or 1}
         if self.gpus and not self.has_gpu_option:
@@ -81,10 +84,6 @@ class JobRequest:
             values["gpus-per-node" if self.is_training else "gpus"] = gpus
         if self.is_training:
             values["ntasks-per-node"] = max(self.gpus, 1)
-        elif self.gpus:
-            values["ntasks-per-gpu"] = self.tasks
-        else:
-            values["ntasks"] = self.tasks or 1
         values["cpus-per-gpu" if self.has_cpus_per_gpu else "cpus-per-task"] = self.cpus
         if self.memory_mb_per_cpu:
             values["mem-per-cpu"] = self.memory_mb_per_cpu
@@ -92,14 +91,10 @@ class JobRequest:
             values["mem"] = TRIAL_MEMORY_MB if self.memory_mb is None else self.memory_mb
         return {name: value for name, value in values.items() if value}  # --mem=0 would mean all memory
 
-    def extra_arguments(self) -> list[str]:
-        """Split `extra` into arguments, as a shell would."""
-        try:
-            return shlex.split(os.path.expandvars(self.extra))
-        except ValueError:
-            # The quotes are unbalanced if text from a Snakemake profile has lost its outer ones. The job
-            # that Snakemake plans later has the whole value.
-            return []
+    def arguments(self) -> tuple[str, ...]:
+        """Return all arguments for sbatch, with a name and a comment, which a site's script may require."""
+        values = {"job-name": "emdiffuse", "comment": "emdiffuse", **self.options()}
+        return *(f"--{name}={value}" for name, value in values.items()), *split_options(self.extra)
 
     def with_login_defaults(self) -> JobRequest:
         """Add the account, the QOS and the reservation that sbatch takes from the environment."""
@@ -108,3 +103,11 @@ class JobRequest:
             name: getattr(self, name) or os.environ.get(f"SBATCH_{name.upper()}", "") for name in names
         }
         return replace(self, **values)
+
+
+def split_options(text: str) -> list[str]:
+    """Split options into arguments, as a shell would; there are none if their quotes are unbalanced."""
+    try:
+        return shlex.split(os.path.expandvars(text))
+    except ValueError:  # the job that Snakemake plans later has the whole value, or sbatch refuses it
+        return []

@@ -117,6 +117,12 @@ class Partition:
         return any(self.record.get(key) == "YES" for key in ("Hidden", "RootOnly", "ReqResv"))
 
     @property
+    def is_exclusive(self) -> bool:
+        """Whether each job gets whole nodes. SLURM reports that under `Exclusive` from version 26.05."""
+        is_listed = self.record.get("Exclusive") in ("NODE", "TOPO")
+        return is_listed or self.record.get("OverSubscribe") == "EXCLUSIVE"
+
+    @property
     def preempts(self) -> bool:
         """Whether its jobs may be preempted by other jobs."""
         return not {"CANCEL", "REQUEUE"}.isdisjoint(self.names("PreemptMode"))
@@ -222,12 +228,25 @@ class PartitionAccess:
         scopes: tuple[LimitScope, ...] = ("job", "user", "account", "group")
         return _tightest_limit(self.limits.get((scope, resource)) for scope in scopes)
 
-    def concurrent_jobs(self, cores: int) -> int | None:
-        """Return how many jobs with so many cores the limits and the partition allow at a time."""
+    def concurrent_jobs(self, job: Mapping[str, int], is_exclusive: bool) -> int | None:
+        """Return how many jobs the limits and the nodes allow at a time.
+
+        * job: the amount of each resource that a job requests on its one node.
+        * is_exclusive: whether a job gets the whole node, all of whose cores and GPUs then count.
+        """
+        kinds = [node for node in self.partition.nodes if node[GPU_RESOURCE] >= job.get(GPU_RESOURCE, 0)]
+        per_node = max((_jobs_that_fit(job, node) or 0 for node in kinds), default=0)
+        if is_exclusive and kinds:
+            per_node = 1
+            job = {**min(kinds, key=lambda node: node["cpu"]), "mem": job["mem"]}
+
         scopes: tuple[LimitScope, ...] = ("user", "account", "group")
-        totals = [self.partition.size("TotalCPUs"), *(self.limits.get((scope, "cpu")) for scope in scopes)]
-        by_cores = [max(total // cores, 1) for total in totals if total]
-        return _tightest_limit([self.total("running"), self.total("queued"), *by_cores])
+        bounds = [self.total("running"), self.total("queued")]
+        totals = [{"cpu": self.partition.size("TotalCPUs"), "node": self.partition.size("TotalNodes")}]
+        totals += [{name: self.limits.get((scope, name)) for name in (*job, "node")} for scope in scopes]
+        for total in totals:
+            bounds += [_jobs_that_fit(job, total), per_node * (total["node"] or 0) or None]
+        return _tightest_limit(bounds)
 
     def min_per_job(self, resource: str) -> int:
         """Return the amount of a resource that each job must request."""
@@ -363,9 +382,13 @@ def common_time_limit(accesses: Iterable[PartitionAccess]) -> int | None:
     return _tightest_limit(access.minutes or None for access in accesses)
 
 
-def concurrent_jobs(accesses: Iterable[PartitionAccess], cores: int) -> int | None:
-    """Return how many jobs with so many cores can run at a time in the best of some accesses, if known."""
-    return max((access.concurrent_jobs(cores) or 0 for access in accesses), default=0) or None
+def _jobs_that_fit(job: Mapping[str, int], total: Mapping[str, int | None]) -> int | None:
+    """Return how many jobs fit into the known amounts of some resources; at least one is assumed to."""
+    return _tightest_limit(
+        max(available // amount, 1)
+        for name, amount in job.items()
+        if amount and (available := total.get(name))
+    )
 
 
 def query_site(cluster: str = "") -> Site:

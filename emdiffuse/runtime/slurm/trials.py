@@ -46,17 +46,18 @@ class TrialSubmitter:
     """Makes one test submission per request, and none after SLURM has failed to answer."""
 
     def __init__(self) -> None:
-        self.verdict = cache(self._submit_trial)
+        self.verdict_on = cache(self._submit_trial)
         self._is_unresponsive = False
 
-    def _submit_trial(self, request: JobRequest) -> TrialVerdict:
-        """Return what ``sbatch --test-only`` says about a request."""
+    def verdict(self, request: JobRequest) -> TrialVerdict:
+        """Return what SLURM says about a request."""
+        return self.verdict_on(request.arguments())
+
+    def _submit_trial(self, arguments: tuple[str, ...]) -> TrialVerdict:
+        """Return what ``sbatch --test-only`` says about a job with these arguments."""
         if self._is_unresponsive:
             return TrialVerdict("unknown")
-        # The trial has all the options of a real job, as a site's script may require any of them.
-        values = {"job-name": "emdiffuse", "comment": "emdiffuse", **request.options()}
-        options = [f"--{name}={value}" for name, value in values.items()]
-        trial = commands.run("sbatch", "--test-only", *options, *request.extra_arguments(), "--wrap=true")
+        trial = commands.run("sbatch", "--test-only", *arguments, "--wrap=true")
         if trial is None:
             self._is_unresponsive = True
             return TrialVerdict("unknown")

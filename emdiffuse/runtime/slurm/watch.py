@@ -22,13 +22,18 @@ PERSISTENT_REASONS = {
     r"(QOS|Assoc)MaxNodePerJob|QOSMinNode": "change `nodes`",
     r"(QOS|Assoc)Max\w+Per(Job|Node)|QOSMin": "change `set-threads`, `mem_mb` or `gpu`",
     r"AccountNotAllowed|InvalidAccount|Job's.account.not": "change `slurm_partition` or `slurm_account`",
+    r"uid.\d+.not.in.group": "change `slurm_partition`",
     r"QOSNotAllowed|InvalidQOS|Job's.QOS.not": "change `slurm_partition` or `qos`",
     r"PartitionConfig|BadConstraints": "change `slurm_partition`, `constraint` or the size of the job",
-    r"ReservationDeleted": "remove `slurm-reservation`",
+    r"Reservation(Deleted|Invalid|.\S+.(was.deleted|is.invalid))": "remove `slurm-reservation`",
     r"DependencyNeverSatisfied": "remove the dependency from `slurm_extra`",
-    r"launch.failed.requeued.held|JobHoldMaxRequeue": "list faulty nodes in `slurm-exclude-failed-nodes`",
+    r".*fail.*requeued.held|JobHoldMaxRequeue": "list faulty nodes in `slurm-exclude-failed-nodes`",
 }
-"""Patterns of the pending reasons that seldom go away by waiting, each with what to change in a profile."""
+"""Patterns of the pending reasons that seldom go away by waiting, each with what to change in a profile.
+
+Where SLURM has a description of a reason, it shows that instead of the code, and scontrol writes its spaces
+as underscores. The descriptions are the values of ``state_desc`` in the source of slurmctld.
+"""
 STUCK_MINUTES = 5
 """How long such a reason must last before a job is cancelled. By default, SLURM checks once a minute."""
 NEVER_STARTS_MESSAGE = "can never start"

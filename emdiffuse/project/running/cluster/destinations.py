@@ -20,8 +20,9 @@ from functools import cache, partial
 from typing import Any
 
 from emdiffuse.project.estimation.costs import DEFAULT_CORES, MAX_GPU_THREADS
-from emdiffuse.project.rules import GPU_RULES
+from emdiffuse.project.rules import GPU_RULES, WORKER_RULES
 from emdiffuse.project.running.cluster import sbatch
+from emdiffuse.project.running.cluster.gpus import gpu_count, resources_of_rule
 from emdiffuse.project.running.invocation import parse_minutes
 from emdiffuse.project.running.run import WorkflowRun
 from emdiffuse.runtime.errors import ConfigError
@@ -29,22 +30,17 @@ from emdiffuse.runtime.slurm.choice import complete_request, describe_choice
 from emdiffuse.runtime.slurm.obstacles import (
     Obstacle,
     RequestField,
+    concurrent_jobs,
     cores_per_gpu,
     find_obstacle,
     granted_accesses,
     join_with_or,
     suitable_partitions,
+    whole_node,
 )
 from emdiffuse.runtime.slurm.requests import JobRequest
-from emdiffuse.runtime.slurm.site import (
-    PartitionAccess,
-    Site,
-    common_time_limit,
-    concurrent_jobs,
-    query_clusters,
-    query_site,
-)
-from emdiffuse.runtime.slurm.trials import TrialSubmitter
+from emdiffuse.runtime.slurm.site import PartitionAccess, Site, common_time_limit, query_clusters, query_site
+from emdiffuse.runtime.slurm.trials import TrialSubmitter, TrialVerdict
 from emdiffuse.runtime.slurm.watch import STUCK_MINUTES
 from emdiffuse.runtime.wording import join_with_and
 
@@ -67,8 +63,6 @@ RESOURCE_NAMES: dict[RequestField, str] = {
 """The names that the parts of a request have in a profile."""
 LOCATION_HINTS = {"slurm_account": " (under `default-resources`)", "slurm-reservation": ""}
 """Where these settings belong in a profile, for messages; all others belong to the resources of a rule."""
-UNDETERMINED = "<TBD>"
-"""Snakemake's value for a resource that depends on a file that does not exist yet."""
 
 
 class JobDestinations:
@@ -87,12 +81,9 @@ class JobDestinations:
         self._accesses = cache(self._find_accesses)
 
     def given(self, rule: str) -> dict[str, str]:
-        """Return the resources that the profile gives to a rule. Its own `gpu` overrides a default."""
-        name = self.run.name_of(rule)
-        given = self.invocation.resources(name)
-        if rule in GPU_RULES and "gpu" not in self.invocation.set_resources.get(name, {}):
-            given.pop("gpu", None)
-        return given
+        """Return the resources that the profile gives to a rule."""
+        own = self.invocation.set_resources.get(self.run.name_of(rule), {})
+        return resources_of_rule(rule, self.invocation.default_resources, own)
 
     def stated_request(self, rule: str, gpus: int = 0, threads: int = 1) -> JobRequest:
         """Return the request that the profile states for a rule with these GPUs and threads."""
@@ -145,9 +136,15 @@ class JobDestinations:
             default=DEFAULT_CORES,
         )
 
-    def concurrent_jobs(self, rule: str, cores: int) -> int | None:
-        """Return how many jobs of a rule the site runs at a time, if that is known."""
-        return concurrent_jobs(self._accesses(rule), cores)
+    def whole_node(self, rule: str) -> dict[str, int]:
+        """Return the "cpu" and "mem" of the node that each job of a rule gets to itself, if it does."""
+        request = self._request(rule)
+        return whole_node(self._site(request.cluster), request) if self._accesses(rule) else {}
+
+    def concurrent_jobs(self, rule: str, **amounts: Any) -> int | None:
+        """Return how many jobs of a rule run at a time, if known; `amounts` are fields of their request."""
+        request = replace(self._request(rule), **amounts)
+        return concurrent_jobs(self._site(request.cluster), request) if self._accesses(rule) else None
 
     def cores_per_gpu(self, rule: str) -> int:
         """Return the cores that the nodes of a rule have for each GPU, up to the number that is of use."""
@@ -181,10 +178,7 @@ class JobDestinations:
             request = sbatch.as_request(resources, self.invocation.slurm_settings)
             if not self._can_be_tried(request):
                 continue
-            trial_request = request
-            if not (request.partition or request.is_training):  # the plugin may add one
-                trial_request = replace(request, partition=self._imposed_partition(), is_routed=False)
-            verdict = self._trials.verdict(trial_request)
+            verdict = self._try(resources, request.partition)
 
             # Look for a cause in the partition that the job would get, and report each problem once.
             if not request.partition:
@@ -216,6 +210,8 @@ class JobDestinations:
             if request.is_routed or "slurm_partition" in self.chosen_resources(rule):
                 choice = describe_choice(request, suitable_partitions(site, request), "`slurm_partition`")
                 yield f"Jobs {choice}."
+            if rule in WORKER_RULES and (node := self.whole_node(rule)):
+                yield f"Jobs in the partition {request.partition} get whole nodes, of {node['cpu']} cores."
             if rule not in GPU_RULES or "gpu" in self.given(rule) or not self.lacks_gpus(rule):
                 continue
             if resources := self._resources_for_gpu(request):
@@ -237,9 +233,17 @@ class JobDestinations:
                 return {"slurm_partition": with_gpus[0], **other_account}
         return {}
 
+    def _try(self, resources: Mapping[str, Any], partition: str) -> TrialVerdict:
+        """Return what SLURM says about a job in a partition, or in none."""
+        if not (partition or sbatch.is_training(resources)):  # the plugin may add one
+            partition = self._imposed_partition()
+        return self._trials.verdict_on(
+            sbatch.trial_arguments(resources, self.invocation.slurm_settings, partition)
+        )
+
     def _can_be_tried(self, request: JobRequest) -> bool:
         """Return whether SLURM answers, and the request is the one that it will get."""
-        if UNDETERMINED in str(request) or (self._plugin_chooses_partition() and not request.partition):
+        if sbatch.UNDETERMINED in str(request) or self._has_unknown_partition(request):
             return False
         return bool(self._site(request.cluster).partitions or self._site("").partitions)
 
@@ -253,7 +257,12 @@ class JobDestinations:
             key = next(key for key in sbatch.CLUSTER_RESOURCES if resources.get(key))
             if known := query_clusters():
                 return f": set `{key}` to {join_with_or(known)}{self._profile_lines(key, request.cluster)}"
-        if self._trials.verdict(replace(request, is_routed=True)).outcome != "accepted":
+        if (
+            self._trials.verdict_on(
+                sbatch.trial_arguments(resources, self.invocation.slurm_settings, "")
+            ).outcome
+            != "accepted"
+        ):
             return f": change its resources (under `set-resources`, for `{self.run.name_of(rule)}`)"
         if request.is_routed and (imposed := self._imposed_partition()):
             return (
@@ -289,14 +298,19 @@ class JobDestinations:
 
     def _find_accesses(self, rule: str) -> list[PartitionAccess]:
         request = self._request(rule)
-        is_unknown = self._plugin_chooses_partition() and not request.partition
-        return [] if is_unknown else granted_accesses(self._site(request.cluster), request)
+        if self._has_unknown_partition(request):
+            return []
+        return granted_accesses(self._site(request.cluster), request)
+
+    def _has_unknown_partition(self, request: JobRequest) -> bool:
+        return self._plugin_chooses_partition() and not request.partition
 
     def _advice(self, rule: str, resources: Mapping[str, Any], obstacle: Obstacle) -> str:
         """Return the setting to change, with the values that would work and its lines in the profile."""
         name = self.run.name_of(rule)
         given = {
             **resources,
+            **{key: value for key, value in self.given(rule).items() if key in ("gpu_model", "gres")},
             **{f"slurm-{key}": value for key, value in self.invocation.slurm_settings.items()},
         }
         key = RESOURCE_NAMES.get(obstacle.key) or sbatch.cores_resource(resources)
@@ -307,11 +321,11 @@ class JobDestinations:
         if not values:
             return f"remove `{key}`{lines}" if obstacle.key in OPTIONAL_KEYS else "ask your administrator"
 
-        if obstacle.key == "cores" and sbatch.gpu_count(resources) > 1:
+        if obstacle.key == "cores" and gpu_count(resources) > 1:
             values += ", divided by the number of GPUs"
         if key == "_cores":
             return f"under `set-threads`, set `{name}` to {values}{self._profile_lines(name, given.get(key))}"
-        if key in ("gpu", "gpu_model") and "gpu" in str(given.get("gres")):
+        if (key == "gpu" or (key == "gpu_model" and not lines)) and "gpu" in str(given.get("gres")):
             field = "number" if key == "gpu" else "type"
             return f"set the {field} in `gres` to {values}{self._profile_lines('gres', given['gres'])}"
         location = lines or LOCATION_HINTS.get(key, f" (under `set-resources`, for `{name}`)")

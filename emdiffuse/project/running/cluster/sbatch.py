@@ -1,27 +1,30 @@
 """Translate the Snakemake resources of a job into a request to SLURM's ``sbatch``.
 
-Most jobs are submitted by Snakemake's plugin for SLURM ("the plugin"), and this module predicts what it will
-request. Training jobs are submitted by emdiffuse itself. `settings` are the options ``--slurm-*``.
+Most jobs are submitted by Snakemake's plugin for SLURM ("the plugin"), which also builds the options of their
+trials. Training jobs are submitted by emdiffuse itself. `settings` are the options ``--slurm-*``.
 """
 
 from __future__ import annotations
 
 import os
 import re
-from collections.abc import Mapping
+import shlex
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import asdict, replace
 from functools import cache
 from types import SimpleNamespace
 from typing import Any
 
+from emdiffuse.project.running.cluster.gpus import gpu_count, gpu_model
 from emdiffuse.runtime.errors import LaunchError
 from emdiffuse.runtime.progress import logger
 from emdiffuse.runtime.slurm import commands
-from emdiffuse.runtime.slurm.requests import TRIAL_MEMORY_MB, JobRequest
+from emdiffuse.runtime.slurm.requests import TRIAL_MEMORY_MB, JobRequest, split_options
 
 NO_PARTITION_FILTER = "left-to-the-site"
 """A filter with which sinfo lists no partition."""
-NON_TRAINING_FIELDS = ("is_routed", "is_training", "has_cpus_per_gpu", "tasks")
+NON_TRAINING_FIELDS = ("is_routed", "is_training", "has_cpus_per_gpu")
 """The parts of a request that are not keys of `training.submission.Resources`."""
 CLUSTER_RESOURCES = ("cluster", "clusters", "slurm_cluster")
 """The names under which Snakemake's plugin for SLURM accepts a cluster."""
@@ -29,6 +32,8 @@ IGNORED_RESOURCES = ("tasks", "tasks_per_node", "tasks_per_gpu", "mpi")
 """Resources of Snakemake's plugin for SLURM that do not apply to training, which has one task per GPU."""
 IGNORED_SETTINGS = ("jobname_prefix", "logdir", "partition_config", "efficiency_report")
 """Options of that plugin that would concern a training job, but are not passed on."""
+UNDETERMINED = "<TBD>"
+"""Snakemake's value for a resource that depends on a file that does not exist yet."""
 
 
 def as_request(resources: Mapping[str, Any], settings: Mapping[str, Any]) -> JobRequest:
@@ -42,7 +47,6 @@ def as_request(resources: Mapping[str, Any], settings: Mapping[str, Any]) -> Job
         return int(value) if value.isdecimal() else None
 
     cores = cores_resource(resources)
-    gpus = gpu_count(resources)
     reservation = re.search(r"--reservation[= ]+['\"]?([^\s'\"]+)", text("slurm_extra"))
     request = JobRequest(
         cluster=next((text(name) for name in CLUSTER_RESOURCES if text(name)), ""),
@@ -55,10 +59,9 @@ def as_request(resources: Mapping[str, Any], settings: Mapping[str, Any]) -> Job
         constraint=text("constraint"),
         gres=text("gres"),
         extra=text("slurm_extra"),
-        gpu_model=text("gpu_model") or next(iter(commands.parse_gpus(text("gres"))), ""),
-        gpus=gpus,
+        gpu_model=gpu_model(resources),
+        gpus=gpu_count(resources),
         nodes=number("nodes") or 1,
-        tasks=(gpus and number("tasks_per_gpu")) or number("tasks"),
         cpus=number(cores) or 0,  # a negative number leaves them to SLURM
         has_cpus_per_gpu=cores == "cpus_per_gpu" and not is_training(resources),
         memory_mb=number("mem_mb"),
@@ -67,6 +70,38 @@ def as_request(resources: Mapping[str, Any], settings: Mapping[str, Any]) -> Job
         is_training=is_training(resources),
     ).with_login_defaults()
     return replace(request, account="") if settings.get("no_account") else request
+
+
+def trial_arguments(
+    resources: Mapping[str, Any], settings: Mapping[str, Any], partition: str
+) -> tuple[str, ...]:
+    """Return the arguments of sbatch with which a job will be submitted to a partition, or to none."""
+    request = replace(as_request(resources, settings), partition=partition, is_routed=False)
+    if request.is_training:
+        return request.arguments()
+
+    from snakemake.iocontainers import ResourceList
+    from snakemake_executor_plugin_slurm.submit_string import get_submit_command
+    from snakemake_executor_plugin_slurm.utils import set_gres_string
+    from snakemake_executor_plugin_slurm.validation import validate_slurm_extra
+
+    values = {name: value for name, value in resources.items() if value != UNDETERMINED}
+    values |= {name: TRIAL_MEMORY_MB for name in resources.keys() - values if name.startswith("mem_mb")}
+    job = SimpleNamespace(resources=ResourceList(fromdict=values), threads=values.get("_cores", 1))
+    parameters = {
+        "run_uuid": "emdiffuse",
+        "comment_str": "emdiffuse",
+        "slurm_logfile": os.devnull,
+        "workdir": "",
+        "account": request.account and shlex.quote(f"--account={request.account}"),
+        "partition": partition and shlex.quote(f"--partition={partition}"),
+    }
+    options = {name: settings.get(name) for name in ("requeue", "no_requeue", "qos", "reservation")}
+    excluded = commands.parse_names(request.exclude)
+    with _plugin_errors():
+        validate_slurm_extra(job)
+        command = get_submit_command(job, parameters, SimpleNamespace(**options), excluded)
+        return tuple(split_options(command + set_gres_string(job))[1:])
 
 
 def training_request(resources: Mapping[str, Any], settings: Mapping[str, Any]) -> dict[str, Any]:
@@ -94,21 +129,6 @@ def cores_resource(resources: Mapping[str, Any]) -> str:
     return "cpus_per_gpu" if resources.get("cpus_per_gpu") and gpu_count(resources) else "_cores"
 
 
-def gpu_count(resources: Mapping[str, Any]) -> int:
-    """Return the GPUs per node in the resources of a rule: by `slurm_extra`, by `gres`, or by `gpu`."""
-    # Write both resources as options of sbatch, without quotes.
-    options = re.sub("['\"]", "", f"{resources.get('slurm_extra', '')} --gres={resources.get('gres', '')}")
-    for name, value in re.findall(r"--(gres|gpus|gpus-per-node)[= ]+(\S+)", options):
-        # Convert the value of --gpus to the syntax of --gres: "a100:2" becomes ",gpu:a100:2".
-        listed = value if name == "gres" else re.sub("^|,", ",gpu:", value)
-        if counts := commands.parse_gpus(listed).values():
-            nodes = str(resources.get("nodes"))
-            is_for_all_nodes = name == "gpus" and nodes.isdecimal()
-            return sum(counts) // (max(int(nodes), 1) if is_for_all_nodes else 1)
-    count = str(resources.get("gpu", 0))
-    return int(count) if count.isdecimal() else 1
-
-
 def is_training(resources: Mapping[str, Any]) -> bool:
     """Return whether a job is submitted by emdiffuse, and not by the plugin."""
     return resources.get("launcher") == "submitit"
@@ -131,16 +151,20 @@ def require_accepted_by_plugin(resources: Any) -> None:
 
     If they fail for a group, the plugin (2.8) reports nothing, and Snakemake waits forever.
     """
-    try:
-        from snakemake_executor_plugin_slurm.utils import set_gres_string
-        from snakemake_executor_plugin_slurm.validation import validate_slurm_extra
+    from snakemake_executor_plugin_slurm.utils import set_gres_string
+    from snakemake_executor_plugin_slurm.validation import validate_slurm_extra
 
+    with _plugin_errors():
         for check in (validate_slurm_extra, set_gres_string):
             check(SimpleNamespace(resources=resources))
         for account in str(resources.get("slurm_account", "")).replace(",", " ").split():
             _require_account(account)
-    except ImportError:  # another version of the plugin
-        return
+
+
+@contextmanager
+def _plugin_errors() -> Iterator[None]:
+    try:
+        yield
     except Exception as error:
         raise LaunchError(f"the jobs cannot be submitted: {' '.join(str(error).split())}") from None
 

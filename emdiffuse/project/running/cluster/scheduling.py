@@ -18,10 +18,16 @@ from typing import Any, NamedTuple
 from snakemake_interface_common.exceptions import WorkflowError
 
 from emdiffuse.project.estimation import workload
-from emdiffuse.project.estimation.costs import DEFAULT_CORES, MAX_EXPORT_THREADS, MAX_HELPERS
-from emdiffuse.project.rules import GPU_RULES, PARENT_RULES, RULES
+from emdiffuse.project.estimation.costs import (
+    DEFAULT_CORES,
+    MAX_EXPORT_THREADS,
+    MAX_HELPERS,
+    gpu_worker_megabytes,
+)
+from emdiffuse.project.rules import GPU_RULES, PARENT_RULES, RULES, WORKER_RULES
 from emdiffuse.project.running.cluster import sbatch
 from emdiffuse.project.running.cluster.destinations import JobDestinations
+from emdiffuse.project.running.cluster.gpus import gpu_count, gpu_model, respelled_gpus, without_gpus
 from emdiffuse.project.running.cluster.groups import (
     MAX_SHORT_JOB_SECONDS,
     ShortJob,
@@ -32,7 +38,7 @@ from emdiffuse.project.running.data.keeping import refused_conversions, with_dep
 from emdiffuse.project.running.invocation import DEFAULTS_SECTION, THREADS_SECTION, parse_minutes
 from emdiffuse.project.running.run import WorkflowRun
 from emdiffuse.project.running.status.jobs import Job
-from emdiffuse.restoration.planning.footprint import DRIVER_MB, MAX_PROCESSES_PER_GPU
+from emdiffuse.restoration.planning.footprint import DRIVER_MB
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.training.slurm import sbatch_options
 from emdiffuse.training.starting_model import width_notices
@@ -42,6 +48,8 @@ DEFAULT_GROUP_MINUTES = 60
 """Estimated work in a group, unless the resource `group_minutes` says otherwise."""
 UNSCHEDULED_MB = 1
 """The memory that SLURM reports for the nodes of a site that does not schedule it."""
+USABLE_MEMORY_FRACTION = 0.9
+"""The part of a node's memory that a job can count on, as sites reserve some for the system."""
 RESOURCE_PATTERNS = {
     "launcher": ("local|submitit", "local or submitit"),
     "requeues": (r"\d+", "a whole number"),
@@ -87,20 +95,26 @@ class Scheduling:
             threads = {rule: int(text) for rule, text in given.items() if text.isdecimal()}
             offered = self.destinations.cores_per_gpu("restore") if submits else 1
             gpu_cores = threads.get("restore", offered) if has_gpu else 0
+            nodes = {rule: self.destinations.whole_node(rule) for rule in WORKER_RULES}
+            node_cores = {rule: threads.get(rule, node["cpu"]) for rule, node in nodes.items() if node}
+            cores = gpu_cores or threads.get("restore") or node_cores.get("restore", DEFAULT_CORES)
             return fields | {
+                "node_cores": node_cores,
                 "gpu_cores": gpu_cores,
                 "on_cluster": submits,
                 "export_cores": self._export_cores(),
                 "set_threads": threads,
-                "max_jobs": self._max_restoring_jobs(gpu_cores or threads.get("restore") or DEFAULT_CORES),
+                "max_jobs": self._max_restoring_jobs(cores, has_gpu),
             }
 
         return workload.Workload(run.config.datasets, limits=self.limits, **self._frozen("workload", measure))
 
-    def _max_restoring_jobs(self, cores: int) -> int:
-        """Return how many workers with so many cores the profile and the site let restore at a time."""
-        jobs = self.invocation.max_jobs or MAX_HELPERS
-        return min(jobs, self.destinations.concurrent_jobs("restore", cores) or jobs)
+    def _max_restoring_jobs(self, cores: int, gpus: int) -> int:
+        """Return how many workers with so many cores and GPUs the profile and the site allow at a time."""
+        stated = self._rule_setting("restore", "mem_mb")
+        megabytes = int(stated) if stated.isdecimal() else RULES["restore"].megabytes
+        allowed = self.destinations.concurrent_jobs("restore", cpus=cores, gpus=gpus, memory_mb=megabytes)
+        return min(self.invocation.max_jobs or MAX_HELPERS, allowed or sys.maxsize)
 
     def _export_cores(self) -> int:
         """Return the cores of a long export. On one machine, Snakemake lowers them to those that it has."""
@@ -112,17 +126,32 @@ class Scheduling:
 
     @cached_property
     def gpus(self) -> dict[str, int]:
-        """The GPUs that rules declare: one, unless the partition has none or the profile uses `gres`."""
+        """The GPUs that rules declare: one, unless the partition has none or the profile uses `gres`.
+
+        A rule that names a type of GPU always asks for it, so that its trial says if there is none.
+        """
 
         def count(rule: str) -> int:
-            return int(
-                not (
-                    self.destinations.stated_request(rule).has_gpu_option
-                    or self.destinations.lacks_gpus(rule)
-                )
-            )
+            request = self.destinations.stated_request(rule)
+            if request.has_gpu_option:
+                return 0
+            return int(bool(request.gpu_model) or not self.destinations.lacks_gpus(rule))
 
         return dict(self._frozen("gpus", lambda: {rule: count(rule) for rule in GPU_RULES}))
+
+    def respell_gpus(self) -> None:
+        """Let each rule request its GPUs in one way that SLURM and Snakemake's plugin accept."""
+        for rule, used in self.run.rules.items():
+            written = self.invocation.resources(used.name)
+            if not (gpu_model(written) or gpu_count(written | {"gpu": "0"})):
+                continue  # `gpu` alone is always accepted
+            given = {"gpu": int(rule in GPU_RULES)} | self._resources(rule)
+            not_inherited = {
+                name: given.get(name)
+                for name in without_gpus(written).keys() - {"gpu"}
+                if given.get(name) != written[name]
+            }
+            self.invocation.change_resources(used.name, not_inherited | respelled_gpus(given))
 
     @property
     def submits_training(self) -> bool:
@@ -142,12 +171,14 @@ class Scheduling:
         if rule == "train":  # one process for each GPU, or a single one on the CPU
             gpus = self.destinations.stated_request(rule, self.gpus[rule]).gpus
             return gpus * (needed + DRIVER_MB) or needed
-        cores = self.workload.gpu_cores if rule == "restore" else 0
-        driver = DRIVER_MB if cores else 0
-        # Several processes may share a GPU. Fewer run if memory is short, so only the first one must fit.
-        processes = min(cores, MAX_PROCESSES_PER_GPU) if cores and planned else 1
-        wanted = processes * (needed * attempt + driver)
-        return max(needed + driver, min(wanted, largest or sys.maxsize))
+        if rule == "restore" and self.workload.gpu_cores:
+            least = needed + DRIVER_MB
+            wanted = gpu_worker_megabytes(needed * attempt, self.workload.gpu_cores if planned else 1)
+            return max(least, min(wanted, largest or sys.maxsize))
+        if rule in WORKER_RULES and (node := self.destinations.whole_node(rule)):
+            wanted = needed * attempt * math.ceil(node["cpu"] / DEFAULT_CORES)  # for all its threads
+            return max(needed, min(wanted, int(USABLE_MEMORY_FRACTION * node["mem"])))
+        return max(needed, min(needed * attempt, largest or sys.maxsize))
 
     def threads(self, name: str, default: int | Callable[..., int]) -> Any:
         """Return the threads that a rule declares: those of the profile, if Snakemake has dropped them."""

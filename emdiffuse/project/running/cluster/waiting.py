@@ -29,7 +29,7 @@ from snakemake_interface_logger_plugins.common import LogEvent
 from emdiffuse.config import layout
 from emdiffuse.project.rules import RULES
 from emdiffuse.project.running.cluster.destinations import JobDestinations
-from emdiffuse.project.running.cluster.sbatch import as_request, hide_default_partition
+from emdiffuse.project.running.cluster.sbatch import hide_default_partition, trial_arguments
 from emdiffuse.project.running.invocation import Invocation, once_per_workflow
 from emdiffuse.project.running.status.jobs import Job
 from emdiffuse.runtime.slurm import commands
@@ -155,8 +155,9 @@ class QueueWatch:
 
     def _limit_reached(self, resources: Mapping[str, Any]) -> str:
         """Return the limit on queued jobs by which sbatch would refuse a job now, if any."""
-        request = as_request(resources, self._invocation.slurm_settings)
-        limit = FULL_QUEUE_REASONS.search(TrialSubmitter().verdict(request).words)
+        partition = str(resources.get("slurm_partition", ""))
+        arguments = trial_arguments(resources, self._invocation.slurm_settings, partition)
+        limit = FULL_QUEUE_REASONS.search(TrialSubmitter().verdict_on(arguments).words)
         return limit[0] if limit else ""
 
     def _record_submission(self, number: str) -> None:

@@ -57,6 +57,17 @@ def test_small_partition_limits_the_workers(monkeypatch):
 
 
 @pytest.mark.parametrize(
+    ("record", "expected"), [("TotalNodes=1", (4, 6)), ("TotalNodes=3 OverSubscribe=EXCLUSIVE", (3, 6))]
+)
+def test_gpus_of_the_partition_that_the_run_will_choose_limit_the_workers(record, expected, monkeypatch):
+    records = f"PartitionName=cpu\nPartitionName=gpu {record}"
+    answer(monkeypatch, {"sinfo --all": f"{CPU}\n{GPU}", "show partition": records})
+    write_profiles(slurm_profile(ClusterSettings()))
+    capacity = read_capacity(SLURM)
+    assert (capacity.workers, capacity.cores) == expected
+
+
+@pytest.mark.parametrize(
     "sections",
     [
         "set-scatter: [restore=37]\nset-threads: [restore=4]\nset-resources: ['restore:gpu=0']",

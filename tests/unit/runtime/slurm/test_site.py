@@ -10,6 +10,7 @@ from slurm_answers import answer
 from emdiffuse.runtime.slurm import site
 from emdiffuse.runtime.slurm.choice import complete_request
 from emdiffuse.runtime.slurm.obstacles import (
+    concurrent_jobs,
     cores_per_gpu,
     find_obstacle,
     granted_accesses,
@@ -266,4 +267,22 @@ def test_only_qos_of_a_partition_is_named_unless_the_user_has_named_it(given, ch
 )
 def test_jobs_of_two_cores_that_run_at_a_time_follow_the_tightest_limit(limits, record, jobs):
     cluster = site_of(CPU, records={"main": record}, limits=limits)
-    assert site.concurrent_jobs(granted_accesses(cluster, JobRequest()), cores=2) == jobs
+    assert concurrent_jobs(cluster, JobRequest(cpus=2)) == jobs
+
+
+@pytest.mark.parametrize(
+    ("limits", "record", "model", "jobs"),
+    [
+        ({("user", "gres/gpu"): 1}, {}, "", 1),
+        ({("group", "gres/gpu:a100"): 1}, {}, "a100", 1),
+        ({("group", "gres/gpu:a100"): 1}, {}, "", None),
+        ({("account", "mem"): 3500}, {}, "", 3),
+        ({("user", "node"): 2}, {}, "", 2 * 6),
+        (None, {"TotalNodes": "3"}, "a100", 3 * 2),
+        (None, {"TotalNodes": "3", "OverSubscribe": "EXCLUSIVE"}, "", 3),
+        ({("user", "gres/gpu"): 12}, {"OverSubscribe": "EXCLUSIVE"}, "", 12 // 6),
+    ],
+)
+def test_jobs_with_a_gpu_are_limited_by_gpus_memory_and_nodes(limits, record, model, jobs):
+    cluster = site_of(GPU, records={"accel": record}, limits=limits)
+    assert concurrent_jobs(cluster, JobRequest("accel", gpus=1, gpu_model=model, memory_mb=1000)) == jobs

@@ -255,6 +255,9 @@ def test_silent_command_is_given_up_once(silent, tmp_path, monkeypatch):
         *("QOSMaxBillingPerJob", "QOSMaxGRESPerNode", "QOSMaxMemoryPerJob", "QOSMinGRES", "QOSNotAllowed"),
         "Job's account not permitted to use this partition (a allows b not c)",
         "Job's_QOS_not_permitted_to_use_this_partition_(a_allows_b_not_c)",
+        *("launch failure limit exceeded requeued held", "user_env_retrieval_failed_requeued_held"),
+        *("launch failed requeued held", "Reservation em_1 was deleted", "Reservation_em_1_is_invalid"),
+        "uid 1000 not in group permitted to use this partition (a). groups allowed: b",
     ],
 )
 def test_lasting_reason_has_a_remedy_unless_another_partition_may_take_the_job(reason):
@@ -267,6 +270,7 @@ def test_lasting_reason_has_a_remedy_unless_another_partition_may_take_the_job(r
         *("AssocGrpCPUMinutesLimit", "AssocGrpGRES", "AssocMaxJobsLimit", "BeginTime", "Dependency"),
         *("JobHeldUser", "MaxGRESPerAccount", "None", "PartitionDown", "PartitionNodeLimit", "Priority"),
         *("QOSMaxGRESPerUser", "QOSMaxJobsPerUserLimit", "ReqNodeNotAvail, Reserved for maintenance"),
+        *("Reservation", "job requeued in held state"),
     ],
 )
 def test_reason_that_may_pass_is_waited_for(reason):

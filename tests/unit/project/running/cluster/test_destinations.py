@@ -1,14 +1,11 @@
 """Only SLURM refuses a job; what we read of the site chooses defaults, warns and explains."""
 
-import shlex
 from contextlib import nullcontext
 from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
 from slurm_answers import answer
-from snakemake_executor_plugin_slurm.submit_string import get_submit_command
-from snakemake_executor_plugin_slurm.utils import set_gres_string
 
 from emdiffuse.project.running.cluster.destinations import JobDestinations
 from emdiffuse.runtime.errors import ConfigError
@@ -60,7 +57,7 @@ def site(monkeypatch):
         }
         calls = answer(monkeypatch, answers)
         invocation = SimpleNamespace(is_main=True, submits=True, is_for_slurm=True, slurm_settings=settings)
-        invocation.resources = lambda name: dict(given or {})
+        invocation.default_resources = given or {}
         invocation.limits = limits or {}
         invocation.set_resources = {}
         invocation.profile_files = []
@@ -159,31 +156,19 @@ def test_patience_may_be_set_for_the_run_or_for_a_rule(site):
     assert site(accepting, given={"stuck_minutes": "1h"})[0].stuck_minutes("plan") == 60
 
 
-class Resources(dict):
-    __getattr__ = dict.get
-
-
 @pytest.mark.parametrize(
-    "resources",
+    ("resources", "option"),
     [
-        {"qos": "long", "constraint": "amd", "slurm_extra": "--wckey=lab --exclusive"},
-        {"gpu": 2, "gpu_model": "a100", "cpus_per_gpu": 3, "tasks_per_gpu": 1},
-        {"gres": "gpu:1", "cpus_per_task": -1, "mem_mb_per_cpu": 500},
+        ({"gpu": 1, "gres": "gpu:a100:1"}, "--gpus=1"),
+        ({"gpu_model": "a100"}, "--gpus=a100:1"),
+        ({"gpu": 2, "tasks_per_gpu": 3}, "--ntasks-per-gpu=3"),
+        ({"mem_mb": "<TBD>", "qos": "long"}, "--qos=long --mem 1000"),
     ],
 )
-def test_trial_has_the_options_that_the_plugin_submits(site, resources):
-    resources = FITS | {"nodes": 1, "runtime": 30, "_cores": 2} | resources
-    destinations, calls = site(accepting)
-    list(destinations.check({"plan": resources}))
-    (trial,) = (call for call in calls if call.startswith("sbatch"))
-
-    job = SimpleNamespace(resources=Resources(resources), threads=2)
-    names = dict.fromkeys(("run_uuid", "comment_str", "slurm_logfile"), "emdiffuse")
-    real = get_submit_command(job, names | {"account": "", "partition": "--partition cpu", "workdir": ""})
-    real = real.replace(" -t ", " --time ").replace(" -C ", " --constraint ") + set_gres_string(job)
-    tried, submitted = (set(shlex.split(line.replace("=", " "))) for line in (trial, real))
-    assert tried - submitted == {"--test-only", "--wrap", "true"}
-    assert submitted - tried == {"--parsable", "--output", "--export", "ALL"}
+def test_trial_has_what_the_plugin_adds(site, resources, option):
+    destinations, _ = site(forbidding(option))
+    with pytest.raises(ConfigError, match="SLURM refuses the rule plan"):
+        list(destinations.check({"plan": FITS | resources}))
 
 
 def test_limits_of_a_rule_are_those_of_all_its_partitions(site):
@@ -286,7 +271,7 @@ def test_unknown_cluster_is_refused_with_the_names_of_the_others(site, monkeypat
 )
 def test_squeue_cannot_follow_several_clusters(site, plan, restore, command, is_refused):
     destinations, _ = site(accepting, status_command=command)
-    destinations.invocation.resources = {"plan": plan, "restore": restore}.get
+    destinations.invocation.set_resources = {"plan": plan, "restore": restore}
     with pytest.raises(ConfigError, match=r"to sacct$") if is_refused else nullcontext():
         assert list(destinations.check({})) == []
 

@@ -7,6 +7,7 @@ from slurm_answers import answer
 from snakemake_executor_plugin_slurm import accounts
 
 from emdiffuse.project.running.cluster import sbatch
+from emdiffuse.project.running.cluster.gpus import gpu_count
 from emdiffuse.runtime.errors import LaunchError
 from emdiffuse.runtime.slurm.requests import JobRequest
 
@@ -24,7 +25,7 @@ def test_each_resource_and_setting_has_its_field():
         "qos": "a",
     }
     resources |= {"constraint": "amd", "gres": "gpu:t4:2", "slurm_extra": "--reservation='em' --exclusive"}
-    resources |= {"nodes": 3, "tasks_per_gpu": 4, "tasks": 9, "cpus_per_gpu": 5, "_cores": 9}
+    resources |= {"nodes": 3, "cpus_per_gpu": 5, "_cores": 9}
     resources |= {"mem_mb": 600, "mem_mb_per_cpu": 70, "runtime": 80}
     settings = {"qos": "long", "reservation": "other", "exclude_failed_nodes": "c1"}
     request = sbatch.as_request(resources, settings)
@@ -39,13 +40,12 @@ def test_each_resource_and_setting_has_its_field():
         "gres": "gpu:t4:2",
         "nodes": 3,
         "time": 80,
-        "ntasks-per-gpu": 4,
         "cpus-per-gpu": 5,
         "mem-per-cpu": 70,
     }
     assert (request.gpu_model, request.gpus, request.memory_mb) == ("t4", 2, 600)
     assert (request.cores, request.megabytes) == (10, 700)
-    assert request.extra_arguments() == ["--reservation=em", "--exclusive"]
+    assert request.arguments()[-2:] == ("--reservation=em", "--exclusive") and request.is_exclusive
 
 
 @pytest.mark.parametrize(
@@ -53,8 +53,8 @@ def test_each_resource_and_setting_has_its_field():
     [
         ({"runtime": "2 * attempt", "mem_mb": "<TBD>", "cpus_per_task": -1}, {"cpus": 0}),
         ({"slurm_partition": ""}, {"is_routed": True}),
-        ({"tasks": 2, "tasks_per_gpu": 3, "cpus_per_gpu": 4}, {"tasks": 2}),
-        ({"tasks": 2, "gpu": "<TBD>"}, {"tasks": 2, "gpus": 1}),
+        ({"cpus_per_gpu": 4}, {}),
+        ({"gpu": "<TBD>"}, {"gpus": 1}),
         ({"mem_mb_per_cpu": "<TBD>"}, {"memory_mb_per_cpu": 1000}),
         ({"gpu": 2, "cpus_per_gpu": 4, "launcher": "submitit"}, {"gpus": 2, "cpus": 4, "is_training": True}),
     ],
@@ -82,14 +82,14 @@ def test_login_shell_supplies_what_the_profile_leaves_open():
     ],
 )
 def test_gpus_are_counted_per_node(resources, gpus):
-    assert sbatch.gpu_count(resources) == gpus
+    assert gpu_count(resources) == gpus
 
 
 @pytest.mark.parametrize(
     ("request_", "options", "cores", "megabytes"),
     [
-        (JobRequest("cpu", is_routed=True), {"ntasks": 1, "cpus-per-task": 1, "mem": 1000}, 1, 0),
-        (JobRequest(tasks=2, cpus=0, memory_mb=0), {"ntasks": 2}, 0, 0),
+        (JobRequest("cpu", is_routed=True), {"cpus-per-task": 1, "mem": 1000}, 1, 0),
+        (JobRequest(cpus=0, memory_mb=0), {}, 0, 0),
         (
             JobRequest(gpus=2, gpu_model="t4", memory_mb=5),
             {"gpus": "t4:2", "cpus-per-task": 1, "mem": 5},

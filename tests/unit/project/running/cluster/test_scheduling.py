@@ -7,6 +7,8 @@ from types import SimpleNamespace
 
 import pytest
 from slurm_answers import answer
+from snakemake.iocontainers import ResourceList
+from snakemake_executor_plugin_slurm.utils import set_gres_string
 
 from emdiffuse.config import Config, Model
 from emdiffuse.project.rules import RULES
@@ -39,8 +41,8 @@ def schedule(monkeypatch, tmp_path):
     monkeypatch.setattr(scheduling.workload, "measure_workload", lambda *_: {"sizes": {}})
     monkeypatch.setattr(scheduling, "refused_conversions", lambda run: {})
 
-    def make(given=None, partitions=(CPU, GPU), snakefile="", declared=None, **changes):
-        answer(monkeypatch, {"sbatch": "", "sinfo --all": "\n".join(partitions)})
+    def make(given=None, partitions=(CPU, GPU), snakefile="", declared=None, records="", **changes):
+        answer(monkeypatch, {"sbatch": "", "sinfo --all": "\n".join(partitions), "show partition": records})
         (tmp_path / "Snakefile").write_text(snakefile, encoding="utf-8")
         invocation = SimpleNamespace(
             **dict.fromkeys(("is_main", "submits", "may_submit", "is_for_slurm"), True),
@@ -91,6 +93,80 @@ def test_gpus_and_their_cores_follow_the_site_and_the_profile(
     assert requests.gpus == {"train": gpus, "restore": gpus}
     work = requests.workload
     assert (work.gpu_cores, work.on_cluster, work.limits) == (gpu_cores, on_cluster, {"restore": 5})
+
+
+def submitted_gpus(requests, rule):
+    """Return the options for GPUs with which the plugin submits the jobs of a rule."""
+    changes = {}
+    requests.invocation.change_resources = changes.__setitem__
+    requests.respell_gpus()
+    declared = {"gpu": requests.gpus[rule]} if rule in requests.gpus else {}
+    invocation = requests.invocation
+    values = invocation.default_resources | declared | invocation.set_resources.get(rule, {})
+    values = {name: value for name, value in (values | changes.get(rule, {})).items() if value is not None}
+    job = SimpleNamespace(resources=ResourceList(fromdict=values))
+    return f"{set_gres_string(job)} {values.get('slurm_extra', '')}".split()
+
+
+@pytest.mark.parametrize("model", ["a100", "nvidia_a100-sxm4-80gb", "1g.10gb+me", "4090"])
+@pytest.mark.parametrize(
+    "spelling",
+    [
+        {"gpu_model": "MODEL"},
+        {"gres": "gpu:MODEL:1"},
+        {"slurm_extra": "--gpus-per-node=MODEL:1"},
+        {"gres": "gpu:1", "gpu_model": "MODEL"},
+        {"slurm_extra": "--gpus-per-node=1", "gpu_model": "MODEL"},
+    ],
+)
+@pytest.mark.parametrize("own", [{}, {"gpu": "1"}])
+@pytest.mark.parametrize("is_default", [False, True])
+def test_type_of_gpu_is_requested_once_and_only_for_work_on_a_gpu(schedule, model, spelling, own, is_default):
+    typed = {name: value.replace("MODEL", model) for name, value in spelling.items()}
+    defaults, own = (typed, own) if is_default else ({}, own | typed)
+    requests = schedule({"restore": own}, default_resources=defaults)
+    (option,) = submitted_gpus(requests, "restore")
+    assert option.endswith(f"{model}:1")
+    assert submitted_gpus(requests, "acquire") == []
+
+
+@pytest.mark.parametrize(
+    ("defaults", "own", "rule", "options"),
+    [
+        ({"gpu_model": "a100"}, {"gpu": 0}, "restore", []),
+        ({"gpu_model": "a100"}, {"gres": "gpu:h100:2"}, "restore", ["--gres=gpu:h100:2"]),
+        ({"gres": "gpu:a100:1"}, {"gpu_model": "h100"}, "restore", ["--gres=gpu:h100:1"]),
+        ({"gpu_model": "a100", "gpu": "1"}, {}, "acquire", ["--gpus=a100:1"]),
+        (
+            {"gres": "tmp:9", "slurm_extra": "--nice"},
+            {"gpu_model": "a-1"},
+            "restore",
+            ["--gres=tmp:9", "--nice", "--gpus-per-node=a-1:1"],
+        ),
+    ],
+)
+def test_own_gpus_of_a_rule_come_first_and_other_options_stay(schedule, defaults, own, rule, options):
+    assert submitted_gpus(schedule({rule: own}, default_resources=defaults), rule) == options
+
+
+@pytest.mark.parametrize(
+    ("record", "extra", "cores"),
+    [
+        ("OverSubscribe=EXCLUSIVE", "", 64),
+        ("Exclusive=NODE OverSubscribe=NO", "", 64),
+        ("OverSubscribe=NO", "--exclusive", 64),
+        ("Exclusive=USER OverSubscribe=NO", "--exclusive=user", 2),
+    ],
+)
+def test_worker_uses_the_cores_and_the_memory_of_a_whole_node(schedule, record, extra, cores):
+    requests = schedule(
+        partitions=["cpu*|2:00:00|(null)|64|100000"],
+        records=f"PartitionName=cpu TotalCPUs=256 TotalNodes=4 {record}",
+        default_resources={"slurm_extra": extra},
+    )
+    work = requests.workload
+    assert (work.threads("restore", {}), min(work.max_jobs, 100)) == (cores, min(256 // cores, 100))
+    assert 1000 * cores <= requests.megabytes("restore", 1, 4000) < 100000
 
 
 @pytest.mark.parametrize("rule", ["acquire", "plan", "train", "restore"])

@@ -198,7 +198,7 @@ def test_job_is_held_back_while_the_queue_is_full(watch, clock, monkeypatch, lim
     log("job_info")
     waiting.logger.info("Job 0 has been submitted with SLURM jobid 4 (log: a.log).")
     if limit:
-        assert len(clock.pauses) == 60 and "--mem=700" in calls[0]
+        assert len(clock.pauses) == 60 and "--mem 700" in calls[0]
         assert clock.pauses[1] < clock.pauses[-1] / 2
         assert len(clock.said) == 1 and FULL in clock.said[0]
     else:
