@@ -1,7 +1,8 @@
 """Let a switch take the values of its key, as in ``--repair stripes`` or ``--auto-correct false``.
 
 Typer's switches take no value, so it would read that word as a path. The values are therefore taken out of
-the command before it is parsed. Any other word after a switch remains an argument.
+the command before it is parsed. Every *bare* word after a switch, one without a suffix or a slash, counts as
+its value, so that a misspelt value never becomes the name of an output. Only an existing input may be bare.
 """
 
 from __future__ import annotations
@@ -12,20 +13,17 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, get_args
 
-from emdiffuse.config import Alignment
 from emdiffuse.config.datasets import RepairKind
 from emdiffuse.config.instruments import IF_NEEDED
+from emdiffuse.config.sources import matching_files
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.files.manifest import is_own_folder
 
 TRUTH_VALUES = dict.fromkeys(("true", "yes", "on", "1"), True) | dict.fromkeys(
     ("false", "no", "off", "0"), False
 )
-UNSET_VALUES = ("auto", "none", "null")
-"""Words for a key that is left to the data, which is done by omitting the switch."""
 CHOICES: dict[str, tuple[str, ...]] = {"repair": get_args(RepairKind), "align": ("elastic", IF_NEEDED)}
 """The values of a switch besides true and false."""
-ALIGNMENT_METHODS = get_args(Alignment.model_fields["method"].annotation)
 
 
 def take_switch_values(words: Sequence[str], parameters: Sequence[Any]) -> tuple[list[str], dict[str, Any]]:
@@ -61,28 +59,24 @@ def take_switch_values(words: Sequence[str], parameters: Sequence[Any]) -> tuple
 def _pop_values(words: list[str], switch: str, key: str, has_argument: bool) -> list[str]:
     """Remove the values of a switch from the start of the words that follow it, and return them."""
     values: list[str] = []
-    while words and _is_value(words[0], key):
-        word = words[0]
-        if os.path.lexists(word):
-            if not (has_argument or is_own_folder(Path(word))):  # the input, such as a folder named slices
-                break
+    while words and _is_bare(word := words[0]):
+        is_ambiguous = os.path.lexists(word) and word.lower() in (*TRUTH_VALUES, *CHOICES.get(key, ()))
+        if is_ambiguous and (has_argument or is_own_folder(Path(word))):
             raise ConfigError(
                 f"{switch} {word}: this may be a value or a path; write {switch}={word}, or ./{word}"
             )
+        if not has_argument and (os.path.lexists(word) or any(matching_files(word))):  # the input
+            break
         values.append(words.pop(0))
         if key != "repair":  # no other switch takes several words
             break
     return values
 
 
-def _is_value(word: str, key: str) -> bool:
-    """Return whether a word is meant as a value of a key, even one that its switch cannot take."""
-    if word.startswith("-") or Path(word).suffix or Path(word).name != word:
-        return False
-    known = {*TRUTH_VALUES, *UNSET_VALUES, *CHOICES.get(key, ())}
-    if key == "align":
-        known.update(ALIGNMENT_METHODS)
-    return not known.isdisjoint(_items(word) if key in CHOICES else [word.lower()])
+def _is_bare(word: str) -> bool:
+    """Return whether a word is no option, and has neither a slash nor a suffix; 0.5 has none."""
+    has_suffix = any(map(str.isalpha, Path(word).suffix))
+    return not (word.startswith("-") or has_suffix) and Path(word).name == word
 
 
 def _items(text: str) -> list[str]:
@@ -103,7 +97,8 @@ def _parse_values(typed: Sequence[str], switch: str, option: Any) -> list[bool |
     accepted = ", ".join(["true", "false", *(() if is_negative else choices)])
     elsewhere = "; for other methods, run `emdiffuse align` first" if option.name == "align" else ""
     raise ConfigError(
-        f"{switch}: '{text}' is not one of {accepted}; omit the switch for its default{elsewhere}"
+        f"{switch}: '{text}' is not one of {accepted}; omit the switch for its default, and put any path "
+        f"or name before it{elsewhere}"
     )
 
 

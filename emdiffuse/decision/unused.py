@@ -62,11 +62,10 @@ def _unused_volume_options(decision: Decision[RequestType], survey: InputSurvey)
     if survey.stack:
         no_volume_reason += "; set `--instrument`"
     if decision.images:  # the slices are treated as separate images
-        yield from _unused_if_set(
-            no_volume_reason,
-            repair=request.repair or request.brightness,
-            odd_slices=reading.odd_slices == "correct",
-        )
+        unused_repairs = ",".join(kind for kind in request.repairs if kind != "stripes")
+        if unused_repairs:  # stripes are removed from any image
+            yield f"repair {unused_repairs}" if request.stripes else "repair", no_volume_reason
+        yield from _unused_if_set(no_volume_reason, odd_slices=reading.odd_slices == "correct")
     if not decision.alignment:
         yield from _unused_if_set(no_volume_reason, align=request.align not in (False, default_align))
         yield from _unused_if_set("the slices are not aligned", drift=request.drift == "remove")

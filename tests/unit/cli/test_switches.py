@@ -39,7 +39,7 @@ def run(line):
 )
 def test_every_switch_takes_true_and_false_in_any_position(name):
     parameters = COMMANDS[name].params
-    paths = " ".join("linear" for each in parameters if each.param_type_name == "argument" and each.required)
+    paths = " ".join("./a" for each in parameters if each.param_type_name == "argument" and each.required)
     rest = f"{paths} {REQUIRED.get(name, '')}"
     for option in (each for each in parameters if getattr(each, "is_flag", False)):
         switch = option.opts[0]
@@ -47,23 +47,27 @@ def test_every_switch_takes_true_and_false_in_any_position(name):
         assert bare[option.name] is True
         assert parsed(f"{name} {switch} True {rest}") == parsed(f"{name} {rest} {switch}=yes") == bare
         assert parsed(f"{name} {rest} {switch} false") == bare | {option.name: False}
+        for word in ("stripe", "2", "0.5"):
+            for line in (f"{name} {rest} {switch} {word}", f"{name} {switch} {word} {rest}"):
+                with pytest.raises(ConfigError, match=f"^{switch}: '{word}' is not one of"):
+                    parsed(line)
 
 
 @pytest.mark.parametrize(
     ("words", "expected"),
     [
         ("a --repair stripes", {"repair": ("stripes",), "output": None}),
-        ("--repair Stripes a b", {"repair": ("stripes",), "source": "a", "output": "b"}),
+        ("--repair Stripes a.tif b", {"repair": ("stripes",), "source": "a.tif", "output": "b"}),
         ("a --repair=stripes,brightness", {"repair": ("stripes", "brightness")}),
-        ("a --repair [stripes, brightness] b", {"repair": ("stripes", "brightness"), "output": "b"}),
+        ("a --repair [stripes, brightness] b.h5", {"repair": ("stripes", "brightness"), "output": "b.h5"}),
         ("a --repair --repair stripes", {"repair": ("slices", "stripes")}),
         ("a --align if-needed", {"align": "if-needed", "output": None}),
         ("a --align elastic", {"align": True, "output": None}),
         ("a --no-align false", {"align": True}),
-        ("a --repair cleaned", {"repair": True, "output": "cleaned"}),
+        ("a cleaned --repair", {"repair": True, "output": "cleaned"}),
         ("a --repair stripes.tif", {"repair": True, "output": "stripes.tif"}),
         ("a --align rigid/", {"align": True}),
-        ("a --align 2024", {"align": True, "output": "2024"}),
+        ("a --align ./2024", {"align": True}),
         ("a --repair -- stripes", {"repair": True, "output": "stripes"}),
         ("a --series --repair stripes", {"repair": False, "output": "stripes"}),
     ],
@@ -74,7 +78,7 @@ def test_word_after_a_switch_is_its_value_or_an_ordinary_path(words, expected):
 
 @pytest.mark.parametrize(
     "words",
-    ["--align rigid", "--align '{method: shift}'", "--repair stripes,x", "--repair=x", "--neighbours auto"],
+    ["--align rigid", "--align '{method: shift}'", "--repair stripes,x", "--repair=x", "--repair stripes x"],
 )
 def test_value_that_a_switch_cannot_take_is_refused(words):
     with pytest.raises(ConfigError, match=f"^{words.replace('=', ' ').split()[0]}: .* is not one of true"):
@@ -86,6 +90,15 @@ def test_folder_with_the_name_of_a_value_stays_the_input_and_never_becomes_the_o
     assert parsed("enhance --repair slices b").items() >= {"source": "slices", "repair": True}.items()
     with pytest.raises(ConfigError, match="write --repair=slices"):
         parsed("enhance a --repair slices")
+
+
+@pytest.mark.parametrize("source", ["scans", "scan*"])
+def test_existing_input_may_follow_a_switch_but_no_existing_output(source):
+    Path("scans").mkdir()
+    Path("scan_1.tif").touch()
+    assert parsed(f"enhance --overwrite {source} b")["source"] == source
+    with pytest.raises(ConfigError, match="is not one of"):
+        parsed(f"enhance a --overwrite {source}")
 
 
 @pytest.mark.parametrize(("value", "has_map"), [("true", True), ("false", False)])
@@ -131,3 +144,12 @@ def test_repair_evens_the_brightness_and_reaches_a_project(specimen):
 
     run("init run --yes --raw a.tif --voxel-size 20,10,10 --repair stripes,brightness")
     assert read_config("run/config.yaml").datasets["a"].repair == ("stripes", "brightness")
+
+
+@pytest.mark.slow
+def test_only_the_repair_that_separate_images_lack_is_said_to_have_no_effect(curtains):
+    assert "no effect" not in run("enhance a.tif b.tif --repair stripes")
+    assert "`--repair brightness` has no effect" in run("enhance a.tif c.tif --repair stripes,brightness")
+    written = tifffile.imread("c.tif")
+    assert (written - curtains).mean(axis=1).std() < 14 / 2
+    np.testing.assert_array_equal(written, tifffile.imread("b.tif"))
