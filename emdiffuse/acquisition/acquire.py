@@ -202,7 +202,7 @@ def convert_source(
     source.repair = conversion.repair
     if conversion.float32:
         source.dtype = source.stored = np.dtype(np.float32)
-    # earlier versions did not flip bottom-up files, so their stores must not be reused
+    # What the reader has changed is hashed too, so that a store without these changes is not reused.
     reader_changes = {"turned": not source.upright, "altered": source.correction_history}
     source, size = canonical_source(
         source, conversion.voxel_size, conversion.images, reading, conversion.override

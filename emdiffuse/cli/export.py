@@ -135,7 +135,7 @@ def export(
             sharing.export_torch(Path(source), out, factor, side)
         return
 
-    from emdiffuse.evaluation.history import missing_description
+    from emdiffuse.compat.descriptions import missing_description
     from emdiffuse.writers.export import export_volume
 
     warn_if_given(context, ["factor", "license", "side"], "a volume is exported, not a model")

@@ -15,7 +15,7 @@ import typer
 
 from emdiffuse.cli.app import STAGES_PANEL, TOOLS_PANEL, DeviceOption, app, folder, text_or_file
 from emdiffuse.cli.options import DenoiserOption, TissueMaskOption
-from emdiffuse.cli.values import parse_batch, parse_worker_slot, warn_obsolete
+from emdiffuse.cli.values import parse_batch, parse_worker_slot
 from emdiffuse.config import Alignment, Calibration, Config, Dataset, Degrade, Model, Restoration, layout
 from emdiffuse.config.datasets import Disturbances
 from emdiffuse.config.instruments import Instrument
@@ -48,8 +48,6 @@ StopIfGpuUnusable = Annotated[
 DoneMarkerOption = Annotated[
     Path | None, typer.Option(help="File to write when this worker's share is done.")
 ]
-ObsoleteWorkersOption = Annotated[int | None, typer.Option(hidden=True)]
-"""An option of earlier versions: the number of threads is now set by `--threads`."""
 OptionalWorkerOption = Annotated[
     str | None,
     typer.Option(
@@ -85,10 +83,8 @@ def acquire(
     last_file: Annotated[
         Path | None, typer.Option(help="End a stack with this file, whatever has arrived since.")
     ] = None,
-    workers: ObsoleteWorkersOption = None,
 ) -> None:
     """Convert a raw volume of any supported format, or image pairs, to OME-Zarr."""
-    warn_obsolete("--workers", workers)
     from emdiffuse.readers.arrivals import stacks_ending_at
 
     dataset = parse(Dataset, settings, f"datasets.{name}")
@@ -107,9 +103,9 @@ def _acquire(
     """
     from emdiffuse.acquisition.acquire import convert_source, warn_of_lost_tilt_angles
     from emdiffuse.acquisition.conversion.provenance import ConversionSettings
-    from emdiffuse.acquisition.conversion.recorded_size import keep_recorded_size
     from emdiffuse.acquisition.conversion.surveying import inspect_dataset
     from emdiffuse.acquisition.image_pairs import acquire_pairs
+    from emdiffuse.compat.voxel_sizes import keep_recorded_size
     from emdiffuse.project.running.data.raw_inputs import RawInput
     from emdiffuse.registration.stacks.geometry import warn_of_geometry
     from emdiffuse.runtime.files.replacing import Replacement, require_replaceable
@@ -181,10 +177,8 @@ def keep_every(
     ] = None,
     worker: OptionalWorkerOption = None,
     done: DoneMarkerOption = None,
-    workers: ObsoleteWorkersOption = None,
 ) -> None:
     """Make an anisotropic volume from an isotropic one by keeping every n-th slice."""
-    warn_obsolete("--workers", workers)
     from emdiffuse.acquisition.acquire import keep_every as run
 
     added_disturbances = parse(Disturbances, disturbances, "--disturbances") if disturbances else None
@@ -380,7 +374,6 @@ def plan(
     tissue_mask: TissueMaskOption = None,
     denoiser: DenoiserOption = None,
     decision: DecisionOption = None,
-    workers: Annotated[int, typer.Option(min=1, hidden=True)] = 1,  # of earlier versions; no effect
 ) -> None:
     """Plan the restoration of a volume: tiles, settings and their hash."""
     from emdiffuse.decision.record import read_decision
@@ -591,10 +584,8 @@ def evaluate(
         Path | None, typer.Option(help="Output of `emdiffuse baselines`; measured here by default.")
     ] = None,
     lpips: LpipsOption = None,
-    beside: Annotated[list[Path] | None, typer.Option(hidden=True)] = None,
 ) -> None:
     """Evaluate a restored volume against ground truth, alongside classical methods on the same voxels."""
-    warn_obsolete("--beside", beside)
     from emdiffuse.evaluation.evaluate import evaluate as run
 
     run(restored, dataset, truth, out, baselines, lpips)

@@ -122,9 +122,3 @@ def restored_store_in(folder: Path | str) -> Path | None:
     for store in stores:
         logger.info("%s: taking its restored store, %s", folder, store)
     return next(iter(stores), None)
-
-
-def warn_obsolete(option: str, value: object) -> None:
-    """Warn that an option of earlier versions is accepted, but no longer needed."""
-    if value:
-        logger.warning("%s has no effect any more; remove it", option)

@@ -6,6 +6,7 @@ Snakemake deletes the output files of a rule before its job starts, so the job i
 from __future__ import annotations
 
 from pathlib import Path
+from typing import Any
 
 from emdiffuse.config import layout
 from emdiffuse.runtime.errors import ConfigError, StoreError
@@ -27,6 +28,11 @@ def back_up_plans(run: Path) -> None:
     for plan in run.glob(str(layout.plan(layout.RESULTS, "*", "*"))):
         if not backup_path(plan).exists():
             link_file(plan, backup_path(plan))
+
+
+def without_permissions(entry: list[Any]) -> list[Any]:
+    """Return a receipt's entry for a raw file without the permissions, which preceded its last field."""
+    return [*entry[:3], entry[-1]]
 
 
 def require_continuable(run: Path = Path()) -> None:

@@ -112,12 +112,6 @@ def raw_voxel_size(store: Path) -> tuple[float, float, float] | None:
     return None
 
 
-def was_cropped(made: Provenance | None) -> bool:
-    """Return whether a store that does not record its placement was cropped, judging by its provenance."""
-    readings = (link.settings.get("reading") for _, link in (made.chain() if made else ()))
-    return any(isinstance(reading, dict) and reading.get("crop") for reading in readings)
-
-
 def first_version(model: ModelRef) -> ModelRef:
     """Return the oldest version of a model, which is the one that `adapt` used before it recorded that."""
     names = version_names(model)

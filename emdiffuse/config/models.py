@@ -284,10 +284,7 @@ class Training(Section):
         "is the distance over which the noise is correlated.",
     )
     validate_every: int = Field(500, ge=1, description="Steps between validations.")
-    feed: Literal["auto", "device", "workers"] = Field(
-        "auto",
-        description="No longer has an effect: batches are always prepared on the device.",
-    )
+    feed: SkipJsonSchema[str] = "auto"  # ignored, but stored hashes include it
     checkpoint_minutes: float = Field(2.0, gt=0, description="Minutes between saved states.")
     precision: Literal["auto", "float32", "tf32", "bfloat16", "float16"] = Field(
         "auto", description="Precision of the network; auto chooses it by device."

@@ -22,7 +22,7 @@ from typing import Annotated, Any, ClassVar, Self, TypeVar, get_args
 
 from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, TypeAdapter, ValidationError
 
-from emdiffuse.config.migrations import migrate, with_format_version
+from emdiffuse.compat.migrations import migrate, with_format_version
 from emdiffuse.config.tables import without_digit_groups
 from emdiffuse.config.text import SchemaNode, parse_json, parse_yaml
 from emdiffuse.config.unknown_keys import unknown_key_advice
@@ -101,7 +101,7 @@ def _key_validator(section: type[Section], key: str) -> TypeAdapter[Any]:
 class Record(Section):
     """A file, or part of one, that one stage writes and another reads.
 
-    `written_as` is the name of the file's format in `config.migrations.MIGRATIONS`, or None for a part of a
+    `written_as` is the name of the file's format in `compat.migrations.MIGRATIONS`, or None for a part of a
     file.
     """
 
@@ -117,9 +117,9 @@ class Record(Section):
 
 
 def added_field(default: Any, **options: Any) -> Any:
-    """Declare a key that earlier versions lacked; it is written and hashed only if it is not the default.
+    """Declare a key that is written and hashed only if it is not the default, so that stored hashes stay.
 
-    The default must reproduce the behaviour from before the key existed. `options` go to `pydantic.Field`.
+    `options` go to `pydantic.Field`.
     """
     return Field(default, exclude_if=lambda value: bool(value == default), **options)
 

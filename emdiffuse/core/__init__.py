@@ -15,7 +15,7 @@ Read it in this order:
 
 `published` and `networks.unet` are the process and the network of Lu et al. (Nature Communications 2024), and
 `networks.joint` is that network in 3-D.
-`boxes`, `devices`, `errors` and `former_names` are small helpers.
+`boxes`, `devices` and `errors` are small helpers.
 
 Conventions
 -----------

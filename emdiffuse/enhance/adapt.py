@@ -39,10 +39,10 @@ from emdiffuse.acquisition.pairs.layouts import PairListing
 from emdiffuse.acquisition.pairs.purpose import PairSearch
 from emdiffuse.acquisition.pairs.words import find_test_names
 from emdiffuse.compat.adaptations import predates_recorded_settings, read_original_recipe
+from emdiffuse.compat.migrations import migrate, with_format_version
 from emdiffuse.compat.unrecorded import first_version
 from emdiffuse.config import Alignment, Model
 from emdiffuse.config.datasets import Degrade
-from emdiffuse.config.migrations import migrate, with_format_version
 from emdiffuse.config.reading import PAIR_READING_KEYS, Reading
 from emdiffuse.config.settings import parse, parse_record
 from emdiffuse.config.shipped import model_ref, shipped_model_for

@@ -21,8 +21,8 @@ from emdiffuse.acquisition.discovery import (
     find_datasets,
     with_distinct_names,
 )
+from emdiffuse.compat.migrations import with_format_version
 from emdiffuse.config import Restoration
-from emdiffuse.config.migrations import with_format_version
 from emdiffuse.decision.steps import Decision
 from emdiffuse.enhance.check import check, check_volume
 from emdiffuse.enhance.lazy import Restored

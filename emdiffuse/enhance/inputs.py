@@ -21,7 +21,6 @@ import numpy as np
 from emdiffuse.acquisition.acquire import acquire, canonical_source, filtered_source, sized_placement
 from emdiffuse.acquisition.conversion.checksums import source_checksums, source_state
 from emdiffuse.acquisition.conversion.provenance import ConversionSettings
-from emdiffuse.acquisition.conversion.recorded_size import as_recorded
 from emdiffuse.acquisition.conversion.sizes import (
     agreed_voxel_size,
     require_fillable,
@@ -32,6 +31,7 @@ from emdiffuse.acquisition.conversion.streaming import default_thread_count
 from emdiffuse.acquisition.defects.repair import is_screened_in_parts
 from emdiffuse.acquisition.frames.sources import open_combined
 from emdiffuse.acquisition.intensities.counts import use_float32_for_low_counts
+from emdiffuse.compat.voxel_sizes import as_recorded
 from emdiffuse.config import Dataset, anisotropy_factor
 from emdiffuse.config.instruments import IF_NEEDED, searches_large_rotations
 from emdiffuse.config.reading import Reading

@@ -27,7 +27,7 @@ from functools import cache
 from pathlib import Path
 from typing import NamedTuple
 
-from emdiffuse.config.migrations import VERSION_KEY, current_version, migrate
+from emdiffuse.compat.migrations import VERSION_KEY, current_version, migrate
 from emdiffuse.enhance.one_file import Enhancement, enhance
 from emdiffuse.enhance.resuming import ResolvedSettings, resumed_watch
 from emdiffuse.models.description import model_provenance, read_description

@@ -20,6 +20,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.acquisition.defects.evidence import load_arrays, main_findings
+from emdiffuse.compat.findings import recorded_corrections
 from emdiffuse.config import Restoration, layout
 from emdiffuse.evaluation.report.files import read_json
 from emdiffuse.runtime.errors import EmdiffuseError
@@ -57,7 +58,7 @@ def dataset_findings(results: Path, dataset: str, further: Sequence[Finding] = (
     if registered and registered.made and metadata.made in registered.made.inputs:
         # The registered store was made from this conversion, and adds the findings in the aligned slices.
         metadata = metadata.but(findings=registered.findings)
-    findings = [*(metadata.findings or _recorded_corrections(metadata)), *further]
+    findings = [*(metadata.findings or recorded_corrections(metadata.made)), *further]
     explained = affected_slices(finding for finding in findings if finding.action == "left out")
     findings += findings_for_slices("missing", set(metadata.missing) - explained, "left out")
 
@@ -76,13 +77,6 @@ def slice_file_name(metadata: VolumeMetadata, z: int) -> str:
     if z < len(metadata.slice_files):
         return metadata.slice_files[z]
     return Path(metadata.sources[0].path).name if len(metadata.sources) == 1 else ""
-
-
-def _recorded_corrections(metadata: VolumeMetadata) -> list[Finding]:
-    """Return the corrections in the provenance of a store that is too old to have recorded findings."""
-    corrections: Any = metadata.made.settings.get("corrections", {}) if metadata.made else {}
-    inverted = findings_for_slices("inverted", corrections.get("inverted", ()), "inverted back")
-    return inverted + findings_for_slices("damaged", corrections.get("repaired", ()), "filled in")
 
 
 def _update_after_alignment(findings: list[Finding], quality: Mapping[str, Any]) -> list[Finding]:
@@ -107,7 +101,7 @@ def _update_after_alignment(findings: list[Finding], quality: Mapping[str, Any])
 
 def _worst_region(finding: Finding, quality: Mapping[str, Any]) -> Region | None:
     """Return the region (top, bottom, left, right) that is displaced most, or None if all are displaced."""
-    if "regions" not in quality:  # a report of an earlier version
+    if "regions" not in quality:
         return None
     # The field is divided into a grid of regions. Take the largest offset of each in the finding's slices.
     offsets = np.max(quality["regions"]["offsets"][finding.first : finding.last + 1], axis=0)

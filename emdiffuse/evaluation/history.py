@@ -47,15 +47,15 @@ def cited_origin(plan: Plan) -> str:
 def result_description(plan: Plan) -> str:
     """Return the description of a project's result, which is stored with every copy and export of it."""
     # A repeated job must not change the description of a stored result.
-    paragraph = _earlier_paragraph(plan)
+    paragraph = _stored_paragraph(plan)
     if paragraph == "":  # the result was stored without a paragraph
         return describe_origin(plan.facts)
     paragraph = paragraph or methods_paragraph(plan, decided_instrument(plan.restored))
     return cited_origin(plan) + methods_entry(paragraph)
 
 
-def _earlier_paragraph(plan: Plan) -> str | None:
-    """Return the methods paragraph that an earlier version stored with this same result.
+def _stored_paragraph(plan: Plan) -> str | None:
+    """Return the methods paragraph that another version stored with this same result.
 
     Returns "" if the result was stored without one, and None if a new paragraph is to be written.
     """
@@ -66,16 +66,6 @@ def _earlier_paragraph(plan: Plan) -> str | None:
         if is_same and f"emdiffuse {__version__}," not in paragraph:
             return str(json.loads(f'"{paragraph}"'))  # undo the escapes of the JSON file
     return None
-
-
-def missing_description(store: Path) -> str:
-    """Return the description that a result of an earlier version lacks, or "" for any other path."""
-    with suppress(EmdiffuseError):
-        if store.name == "restored.ome.zarr" and not Manifest(store).methods:
-            procedure = read_procedure(store.resolve())
-            origin = describe_origin(procedure.facts.but(weights=procedure.model.weights))
-            return origin + methods_entry(procedure.paragraph())
-    return ""
 
 
 def read_methods_paragraph(path: Path) -> str:

@@ -10,13 +10,13 @@ Conventions
 from __future__ import annotations
 
 import json
-import re
 from collections.abc import Sequence
 from functools import partial
 from math import inf
 from pathlib import Path
 from typing import Any
 
+from emdiffuse.compat.model_folders import without_private_parts
 from emdiffuse.config.registry import PLUGINS_VARIABLE
 from emdiffuse.config.shipped import model_file
 from emdiffuse.config.tasks import TASKS
@@ -26,17 +26,12 @@ from emdiffuse.runtime.files.atomic import atomic_file, write_bytes
 from emdiffuse.runtime.files.manifest import CHECKSUM_PLACEHOLDER, write_checksums
 from emdiffuse.runtime.files.moving import move_aside
 from emdiffuse.runtime.files.replacing import keep_if_foreign
-from emdiffuse.runtime.paths import without_folders
 from emdiffuse.runtime.progress import format_clock
 from emdiffuse.runtime.wording import plural
 from emdiffuse.stores.provenance import SourceFile
 
 CARD_FILE = "README.md"
 MAX_LISTED_SOURCES = 10
-LISTED_PATH = re.compile(rb"(?<=\n\* `).+(?=` \(sha256 `)")
-"""A training file in the list of a card."""
-PICTURE_NOTICE = re.compile(rb"\s+The training wrote the file `batch\.png`.+?--exclude batch\.png", re.DOTALL)
-"""The warning in the cards of earlier versions, whose models held a picture of their training data."""
 SCORE_CAPTIONS = {
     "measured": "On held-out patches of its datasets:",
     "degraded": "On degraded copies of held-out patches of its datasets; real scans may score otherwise:",
@@ -92,12 +87,6 @@ def copy_card(source: Path, directory: Path) -> None:
     content = without_private_parts(card.read_bytes())
     _keep_edited_card(directory, content)
     write_bytes(directory / CARD_FILE, content)
-
-
-def without_private_parts(card: bytes) -> bytes:
-    """Return a card, in any encoding, without the folders and the warning that earlier versions wrote."""
-    card = LISTED_PATH.sub(lambda path: without_folders(path[0].decode("latin-1")).encode("latin-1"), card)
-    return PICTURE_NOTICE.sub(b"", card)
 
 
 def _keep_edited_card(directory: Path, new_content: bytes) -> None:

@@ -29,13 +29,14 @@ import torch
 import torch.nn.functional as F
 from torch import Tensor, nn
 
+from emdiffuse.compat.model_folders import without_private_parts
 from emdiffuse.config.shipped import model_file
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.core.batch import plain_estimate
 from emdiffuse.core.networks.native import NativeNetwork
 from emdiffuse.core.networks.reverse import ReverseNetwork
 from emdiffuse.core.slice_grid import CONDITION_OFFSETS
-from emdiffuse.models.card import CARD_FILE, card_text, without_private_parts
+from emdiffuse.models.card import CARD_FILE, card_text
 from emdiffuse.models.description import model_provenance, read_description
 from emdiffuse.models.networks.build import load_network
 from emdiffuse.runtime.errors import ConfigError

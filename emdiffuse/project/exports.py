@@ -8,35 +8,26 @@
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
 from glob import escape
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from emdiffuse.config import Config, layout
+from emdiffuse.config import layout
 from emdiffuse.config.restorations import DEFAULT_LABEL
-from emdiffuse.runtime.files.additions import SLICE_PATTERN
 from emdiffuse.runtime.files.atomic import write_atomically
-from emdiffuse.runtime.files.embedded import PROGRAM
 from emdiffuse.runtime.files.manifest import Manifest, describe_loss
 from emdiffuse.runtime.files.replacing import Replacement, prepare_replacement
-from emdiffuse.runtime.wording import abbreviated_list
-from emdiffuse.stores.metadata import is_finished
 from emdiffuse.stores.provenance import digest, read_provenance, recorded_sources
 from emdiffuse.writers import VolumeFormat
 
 if TYPE_CHECKING:
     from emdiffuse.writers.stamps import Stamp
 
-MAX_LISTED_FILES = 3
-"""Most files that a warning names."""
-
 
 def export_result(restored: Path, out: Path, format: str, marker: Path) -> None:
     """Write a result in a format. A file that another program has written or changed is refused."""
-    from emdiffuse.evaluation.history import missing_description
+    from emdiffuse.compat.descriptions import missing_description
     from emdiffuse.writers.export import export_volume  # the workflow need not import the readers
 
     result_hash = read_provenance(restored).hash
@@ -108,41 +99,3 @@ def reason_to_export(restored: Path, out: Path, format: str, marker: Path) -> st
     manifest = Manifest(out)
     lost = manifest.missing() if out.is_file() or manifest.is_ours else out
     return describe_loss(lost) if lost else None
-
-
-def unit_notice(config: Config, results: Path) -> str | None:
-    """Return a warning if exported TIFFs state their spacing in nanometers, as up to version 0.3.0."""
-    if config.export not in ("tiff", "tiff-slices"):
-        return None
-    exports = {
-        layout.exported_path(results, item.file_name, config.export): item for item in config.restorations
-    }
-    old = [path for path in exports if _has_spacing_in_nanometers(path)]
-    if not old:
-        return None
-    stores = (layout.restored_store(results, exports[path].dataset, exports[path].label) for path in old)
-    remedy = "add `--forcerun export_result`"
-    if not all(is_finished(store) for store in stores):
-        copy = old[0].with_stem(f"{old[0].stem}-micron")
-        # A dot in the name of a folder would pass for an extension.
-        command = ["emdiffuse", "export", str(old[0]), str(copy), "--format", config.export]
-        remedy = f"write a copy, as by `{shlex.join(command)}`"
-    names = abbreviated_list([str(path) for path in old], MAX_LISTED_FILES)
-    return (
-        f"warning: {names}: an earlier version stated the unit nm, with "
-        f"which Bio-Formats and OMERO find the slices 1,000 times too far apart; to correct that, {remedy}"
-    )
-
-
-def _has_spacing_in_nanometers(export: Path) -> bool:
-    file = min(export.glob(SLICE_PATTERN), default=export)
-    if not file.is_file():
-        return False
-    import tifffile  # the workflow need not import it otherwise
-
-    with suppress(Exception), tifffile.TiffFile(file) as tif:  # a damaged file is reported elsewhere
-        properties = tif.imagej_metadata or {}
-        return (
-            tif.pages.first.software == PROGRAM and properties.get("unit") == "nm" and "spacing" in properties
-        )
-    return False

@@ -20,7 +20,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.compat.unrecorded import was_cropped
+from emdiffuse.compat.crops import warn_of_unplaced_crop
 from emdiffuse.config.slice_numbers import describe_slices
 from emdiffuse.core.boxes import Box, round_up_to_multiple
 from emdiffuse.imaging.uniform import any_in_ranges
@@ -52,12 +52,7 @@ def with_tissue_mask(volume: Volume, mask: Any) -> Volume:
     """Return a volume with a tissue mask, which is given as a path, a URL, an array or None."""
     if mask is None:
         return volume
-    if volume.facts.placement is None and was_cropped(volume.facts.made):
-        warn_once(
-            "%s: an earlier version cropped this, so a tissue mask that states no voxel size is taken to "
-            "cover the crop, not the whole file",
-            volume.path,
-        )
+    warn_of_unplaced_crop(volume)
     return replace(volume, tissue_mask=read_tissue_mask(mask, volume.placement))
 
 

@@ -78,8 +78,6 @@ def open_run(
     model = pin_starting_model(model, name, patches_provenance, experiment)
     for notice in (*faults, *width_notices(model, name)):
         logger.warning("%s", notice)
-    if model.training.feed != "auto":
-        logger.info("`training.feed` has no effect, because batches are always prepared on the device")
     initial = model.training.init_from
     folder = experiment / "run"
     require_model_folder(experiment / "best", [store, *([model_folder(initial)] if initial else [])])

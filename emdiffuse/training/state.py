@@ -26,9 +26,9 @@ import numpy as np
 import torch
 from torch import nn
 
+from emdiffuse.compat.migrations import migrate, with_format_version
 from emdiffuse.compat.training_states import upgrade_training_state
 from emdiffuse.config import Model, Network
-from emdiffuse.config.migrations import migrate, with_format_version
 from emdiffuse.config.registry import PLUGIN_ARCHITECTURE, import_plugins
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.config.tasks import TASKS

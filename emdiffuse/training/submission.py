@@ -194,11 +194,7 @@ def _may_follow(record: dict[str, Any], state: JobState, work: TrainingJob, reso
     if record["identity"] != work.identity:
         logger.info("job %s is training with other settings or data; cancelling it", job)
         return False
-    if "request" in record:
-        is_changed = record["request"] != resources.request()
-    else:  # earlier versions did not record it
-        is_moved = resources.partition not in (None, state.partition)
-        is_changed = is_moved or state.time_limit != 60 * resources.minutes
+    is_changed = record.get("request") != resources.request()
     if state.state != "PENDING":
         logger.info("job %s (%s) is already training; following it", job, work.job_name)
         if is_changed:

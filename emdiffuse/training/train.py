@@ -21,13 +21,13 @@ from pathlib import Path
 import torch
 from torch import Tensor
 
+from emdiffuse.compat.model_folders import move_training_picture
 from emdiffuse.config import Model
 from emdiffuse.core.batch import Batch
 from emdiffuse.core.devices import to_device
 from emdiffuse.core.process import Draws
 from emdiffuse.models.devices import may_be_out_of_memory
 from emdiffuse.models.networks.precision import arithmetic_settings
-from emdiffuse.runtime.files.moving import move_aside
 from emdiffuse.runtime.interruption import StopRequest
 from emdiffuse.runtime.paths import local_path
 from emdiffuse.runtime.progress import logger
@@ -83,8 +83,8 @@ def train(
     experiment = local_path(experiment)
     best = experiment / "best"
     with open_run(local_path(store), model, name, experiment, device, stop or StopRequest()) as run:
-        if run.ranks.first and (picture := best / "batch.png").exists():  # as earlier versions left it
-            move_aside(picture, run.folder)
+        if run.ranks.first:
+            move_training_picture(best, run.folder)
         _run_steps(run)
         if model.training.uncertainty_share:
             last_round = UncertaintyRound.after(run)

@@ -100,7 +100,7 @@ def corrections_to_record(
 ) -> dict[str, Any]:
     """Return the provenance settings for the corrections of a source, and for its `rescaled` slices.
 
-    Doubtful slices are omitted: earlier versions left them out too, and their stores keep their hash.
+    Doubtful slices are omitted, so that stored hashes stay.
     """
     settings: dict[str, Any] = {"rescaled": rescaled} if rescaled else {}
     if isinstance(source, CorrectedSource):

@@ -25,7 +25,6 @@ from emdiffuse.config import Sampler
 from emdiffuse.config.shipped import version_names
 from emdiffuse.config.slice_numbers import describe_slices
 from emdiffuse.core.boxes import slice_around
-from emdiffuse.core.former_names import FormerName
 from emdiffuse.evaluation.verdict import format_percent
 from emdiffuse.imaging.kept_detail import CELL_SIDE, Detail, SharedDetail, compare_detail, compare_shared
 from emdiffuse.restoration.planning.probes import ProbeWindow
@@ -187,8 +186,6 @@ class RestoredSection:
         if self.shared and self._shared_severity > 1:
             fractions.append(MAX_SHARED_LOSS / 2 / (1 - self.shared.kept))
         return float(min(fractions))
-
-    denoised = FormerName("restored")
 
 
 def worst_section(sections: Iterable[RestoredSection]) -> RestoredSection:

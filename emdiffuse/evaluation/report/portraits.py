@@ -36,7 +36,7 @@ from emdiffuse.stores.volume import Volume, open_volume
 
 SLICE_MEASURES = ("tissue", "brightness", "contrast", "noise", "sharpness")
 MAX_UNMEASURED_VOXELS = 2**32
-"""Maximum size of an earlier version's store that the report measures itself, which takes some minutes."""
+"""Maximum size of a store without findings that the report examines itself, which takes some minutes."""
 
 
 class PortraitHeader(Section):
@@ -105,8 +105,7 @@ def _portrait_from_arrays(arrays: dict[str, NDArray[Any]]) -> StackPortrait | No
 def _make_portrait(
     acquired: Volume, registered: Volume, findings: list[Finding], stores_hash: str
 ) -> StackPortrait:
-    # Take the curves of the slices. Earlier versions did not look for defects, so for their stores that is
-    # done here, unless they are too large.
+    # Take the curves of the slices. A store without findings, such as a derived one, is examined here.
     array = acquired.array
     is_examined = acquired.facts.findings is not None
     curves = dict.fromkeys(SLICE_MEASURES, np.full(array.shape[0], np.nan, np.float32))

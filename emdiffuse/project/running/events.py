@@ -29,7 +29,6 @@ from snakemake_interface_logger_plugins.common import LogEvent
 
 from emdiffuse.acquisition.pairs.held_out import require_held_out
 from emdiffuse.config import layout
-from emdiffuse.project.exports import unit_notice
 from emdiffuse.project.notices import startup_notices
 from emdiffuse.project.rules import RULES
 from emdiffuse.project.running.cluster.job_warnings import JobWarnings
@@ -219,9 +218,8 @@ class MainProcessListener(EventListener):
             exit_with_error(error)
         if self.invocation.names_slurm:
             self.scheduling.respell_gpus()
-        for notice in [*startup_notices(config), unit_notice(config, self.run.results)]:
-            if notice:
-                logger.warning(notice)
+        for notice in startup_notices(config):
+            logger.warning(notice)
 
     def run_info(self, record: Any) -> None:
         """Explain why jobs run and, unless this is a dry run, prepare their start."""

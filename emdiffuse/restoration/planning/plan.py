@@ -35,6 +35,11 @@ from typing import Annotated, Any, Literal, cast
 import numpy as np
 from pydantic import Field, TypeAdapter
 
+from emdiffuse.compat.plans import (
+    had_denoising_step,
+    unversioned_checksum,
+    without_retired_fields,
+)
 from emdiffuse.config import MINIMUM_FACTOR, Sampler, Tiling
 from emdiffuse.config.settings import Record, added_field, parse_record
 from emdiffuse.config.tasks import Scale
@@ -44,11 +49,6 @@ from emdiffuse.decision.keys import denoising_from_keys
 from emdiffuse.decision.steps import NO_DENOISING, DenoisingStep, ReturnedDetail
 from emdiffuse.imaging.mirroring import Annotations
 from emdiffuse.imaging.voxels import Voxels
-from emdiffuse.restoration.compat.plans import (
-    had_denoising_step,
-    unversioned_checksum,
-    without_retired_fields,
-)
 from emdiffuse.restoration.planning.grids import tile_axes
 from emdiffuse.runtime.errors import StoreError
 from emdiffuse.runtime.files.atomic import write_atomically, write_json

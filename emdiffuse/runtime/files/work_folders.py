@@ -62,9 +62,6 @@ def resumable_work_folder(
     """
     work = work_folder(output, activity)
     require_short_path(work, output)
-    renamed = work.with_name(f"{work.name}-done")  # as earlier versions did before removing it
-    if (renamed / MANIFEST).is_file():
-        remove(renamed)
     with _hold_lock(work, activity, output):
         if (work / OBSOLETE_MARKER).exists():
             _clear(work)

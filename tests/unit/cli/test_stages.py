@@ -142,12 +142,6 @@ def test_verify_reports_a_lost_chunk_and_changes_nothing(volume):
             run("verify", "a.ome.zarr")
 
 
-def test_obsolete_option_is_accepted_with_a_warning(volume):
-    assert "--workers has no effect" in run(
-        "acquire", "a", "a.ome.zarr", "--settings", DATASET, "--workers", 2
-    )
-
-
 @pytest.mark.parametrize(
     ("words", "settings", "problem"),
     [

@@ -114,12 +114,6 @@ def test_raw_voxel_size_locates_only_slices_that_were_not_moved(tmp_path, acquir
     assert unrecorded.raw_voxel_size(tmp_path / "gone") is None
 
 
-@pytest.mark.parametrize("crop", [None, {"z": [0, 1]}])
-def test_crop_is_found_in_an_earlier_stage(crop):
-    made = stage_provenance("restore", "", {}, stage_provenance("acquire", "", {"reading": {"crop": crop}}))
-    assert unrecorded.was_cropped(made) == bool(crop)
-
-
 def test_output_without_a_stamp_is_recognised_by_its_history():
     histories = ("restored from the dataset a, converted from b", "converted from b", "drawn by hand")
     assert [unrecorded.unstamped_kind(history) for history in histories] == ["result", "export", ""]

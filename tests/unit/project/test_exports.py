@@ -1,9 +1,7 @@
 """The key `export` keeps a file of each result up to date, and replaces nothing else."""
 
-import shlex
 import shutil
 from pathlib import Path
-from types import SimpleNamespace
 from typing import get_args
 
 import direct_project
@@ -12,11 +10,9 @@ import numpy as np
 import pytest
 import tifffile
 from direct_project import RESTORED
-from typer.testing import CliRunner
 
 import emdiffuse
-from emdiffuse.cli import app
-from emdiffuse.config import Restoration, layout, validate
+from emdiffuse.config import layout, validate
 from emdiffuse.project.completion import complete_config
 from emdiffuse.project.exports import (
     existing_exports,
@@ -24,7 +20,6 @@ from emdiffuse.project.exports import (
     export_stamp,
     exported_file,
     reason_to_export,
-    unit_notice,
 )
 from emdiffuse.runtime.errors import ConfigError, OutputError
 from emdiffuse.runtime.files.manifest import Manifest
@@ -115,34 +110,3 @@ def test_two_results_cannot_share_a_file():
     values["datasets"]["a-m"] = values["datasets"]["a"]
     with pytest.raises(ConfigError, match="two results would be called 'a-m'"):
         complete_config(validate(values))
-
-
-@pytest.mark.parametrize("format", ["tiff", "tiff-slices"])
-def test_project_says_if_its_tiff_has_the_old_unit(format):
-    dataset, label = RESTORED.parts[-3:-1]
-    item = Restoration(dataset=dataset, model=label)
-    config = SimpleNamespace(export=format, restorations=[item])
-    out = layout.exported_path(layout.RESULTS, item.file_name, format)
-    assert unit_notice(config, layout.RESULTS) is None
-    file = out if format == "tiff" else out / "slice_0000.tif"
-    file.parent.mkdir(parents=True)
-    earlier_metadata = {"unit": "nm", "spacing": 10.0}
-    tifffile.imwrite(
-        file, direct_project.scan(0), imagej=True, software="emdiffuse", metadata=earlier_metadata
-    )
-    assert all(text in unit_notice(config, layout.RESULTS) for text in (str(out), "--forcerun export_result"))
-
-    shutil.copytree(RESTORED, layout.restored_store(layout.RESULTS, dataset, "kept"))
-    kept = item.but(name="kept")
-    copy = shutil.copytree if out.is_dir() else shutil.copy
-    copy(out, layout.exported_path(layout.RESULTS, kept.file_name, format))
-    both = SimpleNamespace(export=format, restorations=[item, kept])
-    purged = RESTORED.rename("purged")
-    assert "--forcerun" not in unit_notice(both, layout.RESULTS)
-    remedy = unit_notice(config, layout.RESULTS).split("`")[1]
-    assert remedy == f"emdiffuse export {out} {out.parent}/a-m-micron{out.suffix} --format {format}"
-    assert CliRunner().invoke(app, shlex.split(remedy)[1:]).exit_code == 0
-    purged.rename(RESTORED)
-    out.rename("earlier")
-    export_result(RESTORED, out, format, Path("done"))
-    assert unit_notice(config, layout.RESULTS) is None

@@ -218,8 +218,7 @@ def test_training_that_an_earlier_version_began_can_be_shortened(train, tiny_pai
 @pytest.mark.exhaustive
 def test_other_settings_begin_anew_and_the_old_ones_find_their_state_again(train, log):
     first = train(validate_every=2, stop_after=3)
-    other = train(seed=1, stop_after=1, feed="device")
-    assert "`training.feed` has no effect" in log.text
+    other = train(seed=1, stop_after=1)
     assert other.saved["step"] == 1 and latest_validation(other.folder) == ""
     assert "was made with other settings or data; it is kept in" in log.text
     assert not (other.folder / "best.pt").exists()

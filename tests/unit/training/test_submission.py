@@ -1,7 +1,6 @@
 """What follows from the states in which SLURM reports a submitted training."""
 
 import io
-import json
 import logging
 import os
 import pickle
@@ -243,20 +242,14 @@ def test_job_that_leaves_no_model_is_submitted_once_more(cluster, tmp_path, monk
         (RUNNING._replace(name="another job"), {}, "gone", "submitted job 2"),
     ],
 )
-@pytest.mark.parametrize("has_request", [True, False], ids=["recorded", "of an earlier version"])
 def test_job_of_an_earlier_start_is_followed_only_if_it_does_the_same(
-    cluster, monkeypatch, log, has_request, state, change, outcome, words
+    cluster, monkeypatch, log, state, change, outcome, words
 ):
     with pytest.raises(KeyboardInterrupt):  # the first start dies without cancelling its job
         cluster.train({0: KeyboardInterrupt()}, partition="gpu", minutes=60)
-    if not has_request:
-        record = json.loads((file := cluster.folder / "run/job.json").read_text())
-        del record["request"]
-        file.write_text(json.dumps(record))
 
     resources = {"partition": "gpu", "minutes": 60} | change
     monkeypatch.setattr(TrainingJob, "identity", resources.pop("identity", "a"))
-    state = state and state._replace(partition="gpu", time_limit=3600)
     cluster.train({0: state, 1: SUCCESS}, {0: SUCCESS}, **resources)
     assert len(cluster.jobs) == (1 if outcome == "followed" else 2) and words in log.text
     assert cluster.cancelled == (["1"] if outcome == "replaced" else [])

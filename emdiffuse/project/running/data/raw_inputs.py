@@ -28,6 +28,7 @@ from emdiffuse.acquisition.conversion.provenance import (
     conversion_provenance,
     selection_in_file,
 )
+from emdiffuse.compat.run_folders import without_permissions
 from emdiffuse.config import Config, Dataset, layout
 from emdiffuse.config.sources import MARKER_FILES, is_pattern, parse_source, source_files
 from emdiffuse.project.exports import existing_exports, export_stamp
@@ -565,9 +566,8 @@ class RawFiles:
 
 
 def _receipt_entries(receipt: dict[str, Any]) -> dict[str, DirectoryEntry]:
-    # Skip the permissions, which receipts of earlier versions list before the last field.
     return {
-        path: DirectoryEntry._make([*entry[:3], entry[-1]])
+        path: DirectoryEntry._make(without_permissions(entry))
         for path, entry in receipt.get("entries", {}).items()
     }
 

@@ -7,8 +7,9 @@ import numpy as np
 import pytest
 from helpers import write_volume
 
-from emdiffuse.acquisition.conversion import recorded_size, sizes
+from emdiffuse.acquisition.conversion import sizes
 from emdiffuse.acquisition.conversion.sizes import agreed_voxel_size
+from emdiffuse.compat.voxel_sizes import keep_recorded_size
 from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.runtime.remedies import Export, advising
 from emdiffuse.stores.provenance import stage_provenance
@@ -166,7 +167,7 @@ def test_size_of_an_earlier_conversion_is_kept_if_it_was_only_read_differently(
     made = stage_provenance("register", "a", {}, stage_provenance("acquire", "a", {"voxel_size": recorded}))
     store = write_volume(tmp_path / "a.zarr", np.ones((1, 2, 2), np.uint8), (1, 1, 1), made=made)
     opened = SimpleNamespace(voxel_size=(None, 4, 4), nominal_sides=nominal)
-    recorded_size.keep_recorded_size(opened, store)
+    keep_recorded_size(opened, store)
     assert opened.voxel_size == expected
 
 

@@ -129,16 +129,6 @@ def test_half_removed_work_is_not_resumed(monkeypatch, error):
         assert {path.name for path in WORK.iterdir()} == {".emdiffuse", work_folders.LOCK_FILE}
 
 
-@pytest.mark.parametrize("is_ours", [True, False])
-def test_folder_that_an_earlier_version_was_removing_is_removed(is_ours):
-    renamed = Path(f"{WORK}-done")
-    renamed.mkdir()
-    if is_ours:
-        write_manifest(renamed)
-    with resumable_work_folder(OUT, "restoring"):
-        assert renamed.exists() != is_ours
-
-
 def test_joining_keeps_what_other_workers_wrote():
     work = join_work_folder(Path("new/folder") / WORK)
     assert Manifest(work).is_ours

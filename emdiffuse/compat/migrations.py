@@ -2,7 +2,7 @@
 
 Every persistent file states its format version under `VERSION_KEY`; without it, the version is 1 (commit
 efc07a6). When a format changes, a function in `MIGRATIONS` migrates its content before validation. A new key
-needs no migration; see `config.settings.added_field`. `migrations_before_1` handles still older files.
+needs no migration; see `config.settings.added_field`. `unversioned` handles still older files.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from pathlib import Path
 
-from emdiffuse.config.migrations_before_1 import LEGACY_MIGRATIONS, FileContent
+from emdiffuse.compat.unversioned import LEGACY_MIGRATIONS, FileContent
 from emdiffuse.runtime.errors import EmdiffuseError, StoreError
 
 VERSION_KEY = "format_version"

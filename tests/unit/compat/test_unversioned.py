@@ -2,7 +2,7 @@
 
 import pytest
 
-from emdiffuse.config import migrations_before_1 as migrate
+from emdiffuse.compat import unversioned as migrate
 
 
 @pytest.mark.parametrize(
