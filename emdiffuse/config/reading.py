@@ -105,7 +105,7 @@ class Reading(Section):
         "refuse", description="`fill`: read missing chunks as the fill value, instead of refusing them."
     )
     nan: Literal["refuse", "mask"] = Field(
-        "refuse", description="`mask`: NaN marks voxels without data, which are ignored and stay NaN."
+        "refuse", description="`mask`: NaN marks missing data. It stays NaN, except in a single thick slice."
     )
     without: SliceNumbers = added_field(
         (),

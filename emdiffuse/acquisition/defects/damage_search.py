@@ -23,7 +23,16 @@ from numpy.typing import NDArray
 from emdiffuse.acquisition.defects.appearance import SliceAppearance, appearance_of
 from emdiffuse.acquisition.defects.damage import find_damage
 from emdiffuse.acquisition.defects.thumbnails import BinnedArea
-from emdiffuse.core.boxes import Box, bounding_box, expand, intersect, overlaps, relative_to, shape_of
+from emdiffuse.core.boxes import (
+    Box,
+    bounding_box,
+    expand,
+    intersect,
+    overlaps,
+    relative_to,
+    shape_of,
+    slice_around,
+)
 from emdiffuse.imaging.morphology import Mask
 from emdiffuse.imaging.warping import Image
 from emdiffuse.readers.base import Source
@@ -38,6 +47,8 @@ TASK_DEPTH_RANGE = (8, 64)
 """Limits of the number of slices in one task of the search. Within them, it is the source's chunk depth."""
 MAX_TASK_BINS = 2**25
 """Maximum number of bins in a task, which takes fewer slices if they are very wide."""
+MIN_HOLE_FRACTION = 0.25
+"""Fraction of NaN from which a piece of damage is a hole. Its outline includes a margin."""
 Outline = NDArray[Any]
 """The corners (n, 1, 2) of a piece of damage as (x, y), in the bins of a thumbnail."""
 DamageOutlines = list[tuple[int, Outline, bool]]
@@ -79,6 +90,13 @@ class Damage(NamedTuple):
         # Convert to pixels, shift, and convert to the other area's bins. The offset is reversed to (x, y).
         outline = (self.outline * self.area.binning + offset[::-1]) // area.binning
         return np.asarray(cv2.fillPoly(np.zeros(area.shape, np.uint8), [outline.astype(np.int32)], 1) > 0)
+
+    def is_hole(self, source: Source) -> bool:
+        """Return whether this piece is a hole of NaN, judging by its central part if it is very large."""
+        box = tuple(slice_around((side.start + side.stop) // 2, MAX_BLOCK_SIDE, side) for side in self.box)
+        marked = np.zeros(shape_of(box), np.bool_)
+        self.mark(marked, box)
+        return bool(np.isnan(source.plane(self.z, *box))[marked].sum() > MIN_HOLE_FRACTION * marked.sum())
 
     def lies_within(self, others: Iterable[Damage]) -> bool:
         """Return whether more than half of this piece is covered by other pieces."""

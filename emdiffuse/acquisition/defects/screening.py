@@ -187,6 +187,8 @@ def classify_slices(
         damage += search_blocks(usable, source.valid if source.repair else region.box, zs, journal=None)
     else:
         damage += search_blocks(usable, region.box, zs, journal)
+    if source.masked:  # a restoration fills in holes by itself
+        damage = [piece for piece in damage if not piece.is_hole(source)]
 
     # Near damaged or filled-in slices, ordinary slices seem unusually alike, so no thin cut is reported.
     damaged = {item.z for item in damage}

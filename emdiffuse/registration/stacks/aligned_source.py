@@ -2,7 +2,7 @@
 
 Each pixel is interpolated once from the stored slice, independently of the region that is read. Unmoved
 slices are returned unchanged. Outside a slice its edge is repeated for `EDGE_MARGIN_PIXELS` pixels; beyond
-that, pixels are 0, or NaN in a masked source. Labels take the value of the nearest pixel. A data bar is no
+that, pixels are 0, unless the edge is NaN. Labels take the value of the nearest pixel. A data bar is no
 part of the slice in this sense, and stays where it is.
 
 The *origin* of an aligned pixel is its position (y, x) in the stored slice. *Padding* is a region of constant
@@ -102,9 +102,8 @@ class AlignedSource(SourceView):
         # the slice.
         extremes = np.stack([origins.min((1, 2)), origins.max((1, 2))], 1)[..., None]
         is_outside = self._is_outside(origins) if self._is_outside(extremes).any() else np.False_
-        fill_value = np.nan if self.masked and self.dtype.kind == "f" else 0
-        if is_outside.all():
-            return np.full(origins.shape[1:], fill_value, self.dtype)
+        if is_outside.all() and not self.masked:
+            return np.zeros(origins.shape[1:], self.dtype)
         values, corner = self._stored_around(z, extremes)
         if self.labels:
             nearest = (np.rint(origins) - corner).astype(int)
@@ -122,7 +121,7 @@ class AlignedSource(SourceView):
                 )
                 lanczos = partial(resample_shifted, first=first_origin, shape=origins.shape[1:])
             tile = resample_with_padding(values, origins, lanczos)
-        tile[is_outside] = fill_value
+        tile[is_outside & ~np.isnan(tile)] = 0
         return tile
 
     def _is_outside(self, origins: PositionMap) -> NDArray[np.bool_]:

@@ -92,15 +92,7 @@ def write_shards(array: Array, stack: AlignedSource, digests: Sequence[str], jou
         # The grid of the bends depends on all slices, and matters only to those that are bent.
         bends = [bend if bend.any() else None for bend in transforms.bends[box[0]]]
         moves = (order, transforms.matrices[box[0]], bends)
-        return (
-            "aligned",
-            box,
-            stack.valid,
-            array.dtype.name,
-            stack.masked,
-            [digests[z] for z in order],
-            moves,
-        )
+        return "aligned", box, stack.valid, array.dtype.name, [digests[z] for z in order], moves
 
     def write_anew(index: tuple[int, ...]) -> str:
         box = array.box(index)
@@ -122,10 +114,6 @@ def write_shards(array: Array, stack: AlignedSource, digests: Sequence[str], jou
 
     label = "write aligned slices"
     journal.map("shards", write, len(shards), label, "shard", threads=thread_count(4), is_intact=is_intact)
-
-
-def _holds_nan(array: Array) -> bool:
-    return array.dtype.kind == "f" and any(np.isnan(array[box]).any() for box in array.boxes())
 
 
 class AlignmentJob:
@@ -257,8 +245,6 @@ class AlignmentJob:
         if slices_move:
             if array.attributes.get("hash") not in (self.provenance.hash, None):  # earlier versions had none
                 raise ReplacedError(self.path)
-            # Margins of NaN would keep a volume that has no other NaN from being evaluated.
-            stack.masked = stack.masked and _holds_nan(self.volume.array)
             write_shards(array, stack, digests, journal)
             slice_statistics, digests = measure_slices(
                 array, self.volume.valid, label, journal, thread_count(4)

@@ -1,4 +1,4 @@
-"""Find the unmeasured pixels of a slice: annotations, and the margin that an alignment leaves.
+"""Find the unmeasured pixels of a slice: holes of NaN, annotations, and the margin that an alignment leaves.
 
 The *margin* of an aligned slice consists of the pixels that come from beyond the edges of the original slice.
 The volume repeats the slice's edge there, and is blank further out. `Volume.placement` records the transforms
@@ -19,8 +19,9 @@ from typing import TYPE_CHECKING
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.core.boxes import Box, shape_of
+from emdiffuse.core.boxes import Box, expand, relative_to, shape_of
 from emdiffuse.restoration.planning.plan import Plan
+from emdiffuse.stores.intensity import MEDIAN_RADIUS
 from emdiffuse.stores.volume import Volume
 
 if TYPE_CHECKING:
@@ -32,10 +33,28 @@ Mask = NDArray[np.bool_]
 
 
 def unmeasured_mask(plan: Plan, volume: Volume, z: int, yx_box: Box) -> Mask:
-    """Return the mask of the pixels of a box (y, x) that are annotated in a slice, or lie in its margin."""
+    """Return which pixels of a box (y, x) lie in a hole of a slice, in an annotation, or in its margin."""
+    holes = _hole_mask(volume, z, yx_box)
     if volume.annotations is None:
+        return holes
+    return holes | volume.annotations.mask(z, *yx_box) | common_margin_mask(plan, volume, [z], yx_box)
+
+
+def _hole_mask(volume: Volume, z: int, yx_box: Box) -> Mask:
+    """Return which pixels of a box (y, x) are NaN, and too far from others to be inpainted from them.
+
+    The box may reach beyond the slice, which is mirrored there.
+    """
+    if volume.array.dtype.kind != "f":
         return np.zeros(shape_of(yx_box), np.bool_)
-    return volume.annotations.mask(z, *yx_box) | common_margin_mask(plan, volume, [z], yx_box)
+    padded = expand(yx_box, MEDIAN_RADIUS, volume.array.shape[1:])
+    holes = np.isnan(volume.array[slice(z, z + 1), *padded][0])
+    if holes.any():
+        from emdiffuse.imaging.morphology import dilate  # which loads OpenCV
+
+        holes = ~dilate(~holes, MEDIAN_RADIUS)
+    beyond = [(0, max(side.stop - inside.stop, 0)) for side, inside in zip(yx_box, padded, strict=True)]
+    return np.pad(holes, beyond, "symmetric")[relative_to(yx_box, padded)]
 
 
 def common_margin_mask(plan: Plan, volume: Volume, slices: Sequence[int], yx_box: Box) -> Mask:

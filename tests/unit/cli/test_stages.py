@@ -1,7 +1,6 @@
 """The commands of the stages, on a small real volume. `tests/workflow` runs them as jobs."""
 
 import json
-from dataclasses import replace
 from pathlib import Path
 
 import numpy as np
@@ -15,7 +14,6 @@ from project_stages import run, run_stages
 import emdiffuse
 from emdiffuse.models.description import read_description
 from emdiffuse.runtime.errors import ConfigError, EmdiffuseError, StoreError
-from emdiffuse.stores.transforms import SliceTransforms, rigid_matrix
 
 DATASET = json.dumps({"source": "a.tif", "voxel_size": {"z": 10, "y": 10, "x": 10}, "auto_correct": False})
 RESTORATION = "{dataset: thin, model: linear}"
@@ -91,34 +89,20 @@ def test_stages_of_a_project_give_the_voxels_of_enhance(specimen, volume):
     np.testing.assert_array_equal(emdiffuse.open(run_stages(Path("run"))), tifffile.imread("b.tif"))
 
 
-def test_masked_voxels_stay_masked_in_a_project_whose_slices_are_aligned(specimen, volume):
-    slices = specimen[:4, :96, :96].astype(np.float32)
-    slices[2] = np.roll(slices[2], 7, axis=1)
-    slices[:, :8] = np.nan
+@pytest.mark.parametrize("has_nan", [False, True])
+def test_project_and_enhance_agree_on_masked_slices_that_move_far(specimen, volume, has_nan):
+    slices = specimen[:12:2, :128, 24:152].astype(np.float32)
+    slices[2] = specimen[4, :128, 2:130]
+    if has_nan:
+        slices[:, :8] = slices[4, 50:80, 50:80] = np.nan
     tifffile.imwrite("a.tif", slices, photometric="minisblack")
     options = ["--instrument", "serial-sections", "--voxel-size", "20,10,10", "--nan", "mask"]
     run("init", "run", "--yes", "--raw", "a.tif", *options)
     run("enhance", "a.tif", "b.tif", *options)
-    run("export-result", run_stages(Path("run")), "c.tif", "--format", "tiff", "--done", "exported")
-    restored = tifffile.imread("c.tif")
-    assert np.isnan(restored[:, :7]).all() and np.isfinite(restored[:, 16:80, 16:80]).all()
+    restored = np.asarray(emdiffuse.open(run_stages(Path("run")), nan="mask"))
     np.testing.assert_array_equal(restored, tifffile.imread("b.tif"))
-
-
-@pytest.mark.parametrize("has_nan", [False, True])
-def test_wide_margins_of_an_aligned_volume_are_masked_only_if_other_voxels_are(volume, has_nan):
-    """Otherwise, `nan: mask` alone would keep a volume from being evaluated."""
-    slices = volume.astype(np.float32)
-    if has_nan:
-        slices[-1, -1, -1] = np.nan
-    tifffile.imwrite("a.tif", slices, photometric="minisblack")
-    matrices = np.stack([rigid_matrix((32, 32), (x, 0)) for x in (0, 20, 0, 0, 0, 0, 0)])
-    replace(SliceTransforms.unmoved(7, (32, 32)), matrices=matrices).write(Path("moves.json"), conclusion="")
-    run("acquire", "a", "a.ome.zarr", "--settings", json.dumps(json.loads(DATASET) | {"nan": "mask"}))
-    alignment = "{method: rigid, transforms: moves.json}"
-    run("register", "a.ome.zarr", "b.ome.zarr", "b.json", "b.png", "--settings", alignment)
-    aligned = np.asarray(emdiffuse.open("b.ome.zarr", nan="mask"))
-    np.testing.assert_array_equal(aligned[1, :, -1], np.nan if has_nan else 0)
+    assert np.isnan(restored[:, :7]).all() == np.isnan(restored).any() == has_nan
+    assert np.isfinite(restored[:, 16:]).all()
 
 
 def test_slices_that_count_as_images_are_aligned_as_by_enhance(specimen, volume):

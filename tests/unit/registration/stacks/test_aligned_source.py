@@ -33,10 +33,20 @@ def test_edge_is_repeated_for_sixteen_pixels_and_the_rest_is_empty(kind, shift, 
     source.labels, source.masked = kind == "labels", kind.startswith("masked")
     stack = AlignedSource(source, shifted((0, 0), shift, (0, 0)))
     with_edge = np.pad(values[1], 16, "edge")
-    canvas = np.pad(with_edge, 34, constant_values=np.nan if kind == "masked" else 0)
+    canvas = np.pad(with_edge, 34)
     expected = np.stack([values[0], canvas[50 + shift[0] :, 50 + shift[1] :][:50, :70], values[2]])
     np.testing.assert_array_equal(stack.read(0, 3), expected, strict=True)
     np.testing.assert_array_equal(stack.read(1, 3, slice(7, 31), slice(13, 40)), expected[1:, 7:31, 13:40])
+
+
+def test_masked_edge_continues_through_the_margin(monkeypatch):
+    monkeypatch.setattr(aligned_source, "TILE_SIDE", 12)
+    values = VALUES.astype(np.float32)
+    values[:, :10] = np.nan
+    source = ArraySource(values)
+    source.masked = True
+    margin = AlignedSource(source, shifted((0, 0), (0, 45), (0, 0))).plane(1)[:, 45:]
+    assert np.isnan(margin[:10]).all() and not margin[10:].any()
 
 
 @pytest.mark.parametrize("shift", [(9.5, -3), (-20, 4)])

@@ -73,6 +73,19 @@ def test_voxel_without_a_value_takes_no_tissue_with_it(consistent):
     assert np.isnan(restored).sum() <= FACTOR
 
 
+@pytest.mark.parametrize("z", [0, 2])
+def test_hole_in_one_thick_slice_is_filled_with_tissue_and_is_no_defect(specimen, caplog, z):
+    slices = specimen[:20, :96, :96].reshape(5, 4, 96, 96).mean(1, np.float32)
+    truth = slices[z, 34:62, 34:62].copy()
+    slices[z, 28:68, 28:68] = np.nan
+    restored = emdiffuse.restore(
+        slices, instrument="sbf-sem", voxel_size=(40, 10, 10), nan="mask", align=False
+    )
+    filled = restored[4 * z : 4 * z + 4, 34:62, 34:62].mean(0)
+    assert filled.std() > truth.std() / 2 and np.corrcoef(filled.ravel(), truth.ravel())[0, 1] > 0.5
+    assert "damaged" not in caplog.text
+
+
 @pytest.mark.parametrize(
     "instrument", [pytest.param("sbf-sem", marks=pytest.mark.exhaustive), "serial-sections"]
 )
