@@ -4,8 +4,7 @@ Conventions
 -----------
 * An array is ``file.h5:/path``. Axes are those of ``axistags`` (ilastik, vigra) or of HDF5's dimension
   labels.
-* The voxel size is that of ``element_size_um`` (ImageJ, ilastik; one number or one per axis), or of
-  ``resolution`` (CREMI, in nanometers, with ``offset``).
+* The module `attributes` reads the voxel size and the position.
 * BigDataViewer stores unsigned pixels as signed ones. Imaris pads its chunks beyond the stated size.
 * HDF5 reads a chunk that was never written as its fill value. Here it counts as missing, as in any other
   store.
@@ -25,7 +24,6 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.readers.axes import axis_letters, default_letters
 from emdiffuse.readers.contents import (
     Axis,
     Channel,
@@ -39,6 +37,7 @@ from emdiffuse.readers.contents import (
     named_axes,
 )
 from emdiffuse.readers.formats import emd
+from emdiffuse.readers.formats.attributes import with_attributes
 from emdiffuse.readers.formats.bigdataviewer import read_view_setups
 from emdiffuse.readers.reasons import ReadFailure
 from emdiffuse.runtime.extras import install_advice, require
@@ -183,9 +182,8 @@ def _explain_no_image(location: Location, images: dict[str, Any], arrays: dict[s
 
 
 def _open_level(node: Any) -> Level:
-    return Level(
-        Hdf5Array(node), emd.emd_axes(node) or _with_voxel_sizes(node, _named_axes(node)), node.chunks
-    )
+    axes = emd.emd_axes(node) or with_attributes(_named_axes(node), node.shape, node.attrs)
+    return Level(Hdf5Array(node), axes, node.chunks)
 
 
 def _named_axes(node: Any) -> list[Axis]:
@@ -199,51 +197,6 @@ def _named_axes(node: Any) -> list[Axis]:
         (dim.label or None, emd.axis_from_positions(dim[0]) if len(dim) else Axis()) for dim in node.dims
     ]
     return [axis._replace(name=label or axis.name) for label, axis in scales]
-
-
-def _with_voxel_sizes(node: Any, axes: list[Axis]) -> list[Axis]:
-    """Return the axes with the voxel size and offset from the attributes, which are in stored order."""
-    letters = axis_letters(axes) if any(axis.name for axis in axes) else default_letters(node.shape)
-    spatial = [i for i, letter in enumerate(letters) if letter in "zyx"]
-    for key, default_unit in (("element_size_um", "um"), ("resolution", "nm")):
-        steps = _attribute_numbers(node.attrs.get(key))
-        # The attribute has a number either for every axis, or for the spatial ones.
-        positions = range(len(letters)) if len(steps) == len(letters) else spatial
-        if len(steps) == 1:  # one number applies to all axes
-            steps = steps * len(positions)
-        if not steps or len(steps) != len(positions):
-            continue
-        unit = _stated_unit(node.attrs, key, default_unit)
-        starts = _offsets(node.attrs, key, len(steps))
-        for i, step, start in zip(positions, steps, starts, strict=True):
-            axes[i] = axes[i]._replace(step=step, unit=unit, start=start)
-        break
-    return axes
-
-
-def _stated_unit(attributes: Any, key: str, default: str) -> str:
-    """Return the unit of the voxel size in the attribute `key`."""
-    general = attributes.get("units") if key == "resolution" else None
-    stated = attributes.get(f"{key}_unit", general)
-    return default if stated is None else str(np.atleast_1d(stated)[0])
-
-
-def _offsets(attributes: Any, key: str, count: int) -> list[float]:
-    """Return the position of the first voxel along `count` axes, in the unit of the attribute `key`."""
-    offsets = _attribute_numbers(attributes.get("offset"))
-    if len(offsets) != count:
-        return [0.0] * count
-    if key == "element_size_um":  # the offset is in nanometers nevertheless
-        return [offset / 1000 for offset in offsets]
-    return offsets
-
-
-def _attribute_numbers(value: Any) -> list[float]:
-    """Return an attribute as numbers; empty if it is free text."""
-    try:
-        return [] if value is None else [float(v) for v in np.asarray(value, float).ravel()]
-    except (TypeError, ValueError):
-        return []
 
 
 class StackedDatasets(PlanewiseArray):

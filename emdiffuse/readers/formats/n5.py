@@ -30,10 +30,12 @@ import numpy as np
 import xxhash
 
 from emdiffuse.readers.chunked import RepackedArray, TensorstoreArray, open_chunked, reverse_axes
-from emdiffuse.readers.contents import Axis, FileImage, Level, Location, Metadata, format_shape
+from emdiffuse.readers.contents import Axis, FileImage, Level, Location, Metadata, format_shape, named_axes
+from emdiffuse.readers.formats.attributes import with_attributes
 from emdiffuse.readers.formats.bigdataviewer import read_view_setups
 from emdiffuse.readers.groups import images_below
 from emdiffuse.readers.reasons import ReadFailure
+from emdiffuse.readers.sizes import unit_in_nanometers
 from emdiffuse.readers.stores import key_value_store, read_json, read_optional_json
 
 COMPRESSIONS = ("raw", "gzip", "bzip2", "xz", "blosc", "zstd", "lz4")
@@ -127,7 +129,7 @@ def _open_level(path: str, number: int, attributes: Metadata, group_attributes: 
         spec = {"driver": "n5", "kvstore": key_value_store(path), "metadata": metadata}
         open_direct = partial(TensorstoreArray, path, spec | {"assume_metadata": True}, reverse_axes)
         array = open_chunked(path, open_direct, partial(open_repacked, {"attributes.json": metadata}))
-    return Level(array, _axes(path, attributes, group_attributes, number, len(array.shape)), array.block)
+    return Level(array, _axes(path, attributes, group_attributes, number, array.shape), array.block)
 
 
 def decompress_lz4_block(_: str, block: bytes) -> bytes:
@@ -149,12 +151,15 @@ def block_key(block_shape: Sequence[int], first_voxel: Sequence[int]) -> list[st
     return ["/".join(str(n // step) for n, step in zip(first_voxel[::-1], block_shape, strict=True))]
 
 
-def _axes(path: str, attributes: Metadata, group_attributes: Metadata, number: int, rank: int) -> list[Axis]:
+def _axes(
+    path: str, attributes: Metadata, group_attributes: Metadata, number: int, shape: Sequence[int]
+) -> list[Axis]:
     """Return the axes of a level, slowest first: with its own sizes, or those of its group."""
-    level_axes = _parse_axes(attributes, rank)
-    group_axes = _parse_axes(group_attributes, rank)
+    rank = len(shape)
+    level_axes = _parse_axes(attributes, shape)
+    group_axes = _parse_axes(group_attributes, shape)
     names = [axis.name for axis in (level_axes if any(axis.name for axis in level_axes) else group_axes)]
-    if any(axis.unit for axis in level_axes):
+    if _states_size(level_axes) or not (_states_size(group_axes) or number):
         # The level states its own voxel size. As in N5 Viewer, a `pixelResolution` is the size before
         # downsampling, so only then do the level's factors apply.
         sized_axes = level_axes
@@ -166,7 +171,7 @@ def _axes(path: str, attributes: Metadata, group_attributes: Metadata, number: i
         factors = _downsampling_factors(attributes, group_attributes, number, rank)
     # A BigDataViewer dataset has paths like STORE.n5/setup0/..., and its voxel size in an XML file.
     view = re.match(r"((.+\.n5)/setup(\d+))/", path)
-    if view and not any(axis.unit for axis in sized_axes):
+    if view and not _states_size(sized_axes):
         setup_folder, store, setup_number = view.groups()
         if setup := read_view_setups(Path(store)).get(int(setup_number)):
             _, sized_axes = setup
@@ -177,31 +182,15 @@ def _axes(path: str, attributes: Metadata, group_attributes: Metadata, number: i
     ]
 
 
-def _parse_axes(attributes: Metadata, rank: int) -> list[Axis]:
-    """Parse axes, slowest first, from COSEM's ``transform`` or from the usual fastest-first attributes."""
-    transform = attributes.get("transform")
-    if isinstance(transform, dict) and transform.get("scale"):
-        fields = [transform.get(key) for key in ("axes", "scale", "units", "translate")]
-        is_slowest_first = str(transform.get("ordering", "C")).upper() != "F"
-    else:
-        size: Any = attributes.get("pixelResolution", attributes.get("resolution"))
-        unit = attributes.get("units")
-        if isinstance(size, dict):
-            size, unit = size.get("dimensions"), size.get("unit")
-        fields = [attributes.get("axes"), size, unit, attributes.get("offset")]
-        is_slowest_first = False
-    # Bring each field (names, steps, units, offsets) to one value per axis, slowest first.
-    columns = []
-    for values in fields:
-        column = list(values) if isinstance(values, list) else [values] * rank
-        fastest_first = column[::-1] if is_slowest_first else column
-        # If the number of values is not the rank, they describe the fastest axes: x, y and z.
-        padded = (fastest_first + [None] * rank)[:rank]
-        columns.append(padded[::-1])
-    return [
-        Axis(str(name) if name else name, step, unit, offset or 0)
-        for name, step, unit, offset in zip(*columns, strict=True)
-    ]
+def _states_size(axes: Sequence[Axis]) -> bool:
+    return any(axis.step and unit_in_nanometers(axis.unit) for axis in axes)
+
+
+def _parse_axes(attributes: Metadata, shape: Sequence[int]) -> list[Axis]:
+    """Return the axes, slowest first, as the attributes of a level or of its group describe them."""
+    names = attributes.get("axes")
+    axes = named_axes(names[::-1] if isinstance(names, list) else [], len(shape))
+    return with_attributes(axes, shape, attributes, fastest_first=True)
 
 
 def _downsampling_factors(

@@ -3,6 +3,7 @@
 Conventions
 -----------
 * Axes are named by OME-Zarr, by ``dimension_names`` (Zarr 3), or by ``_ARRAY_DIMENSIONS`` (xarray).
+* The module `attributes` reads the voxel size and the position of a plain array.
 * An array within a store is named by its path: ``volume.zarr/raw``. In a group that is not an image, all
   images below it are found.
 * tensorstore reads most arrays; zarr-python reads the codecs and the archives that it cannot.
@@ -20,6 +21,7 @@ from typing import Any
 from emdiffuse.readers.chunked import TensorstoreArray, open_chunked
 from emdiffuse.readers.contents import Axis, FileImage, Level, Location, Metadata, format_shape, named_axes
 from emdiffuse.readers.formats import ome
+from emdiffuse.readers.formats.attributes import with_attributes
 from emdiffuse.readers.groups import images_at, images_below
 from emdiffuse.readers.reasons import ReadFailure
 from emdiffuse.readers.stores import (
@@ -125,7 +127,7 @@ def _array_image(path: str, attributes: Metadata, array: Metadata) -> FileImage:
 
 
 def _open_level(path: str, axes: Sequence[Axis]) -> Level:
-    """Open an array; its dimension names apply if the image does not name its axes."""
+    """Open an array; its own names and attributes apply if no image describes its axes."""
     attributes, metadata = read_node(path)
     if metadata is None:
         raise ReadFailure(f"its level '{path.rpartition('/')[2]}' is not an array; copy the store again")
@@ -133,7 +135,7 @@ def _open_level(path: str, axes: Sequence[Axis]) -> Level:
     rank = len(array.shape)
     names = metadata.get("dimension_names") or attributes.get("_ARRAY_DIMENSIONS") or []
     if len(axes) != rank:
-        axes = named_axes(names, rank)
+        axes = with_attributes(named_axes(names, rank), array.shape, attributes)
     return Level(array, axes, array.block)
 
 

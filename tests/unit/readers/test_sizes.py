@@ -127,7 +127,9 @@ def test_voxel_size_is_read_from_hdf5_attributes(tmp_path, attributes, size):
         ({"axes": ["z", "y", "x"], "resolution": [40, 8, 8], "units": ["nm", "nm", "nm"]}, (40, 8, 8)),
         ({"transform": COSEM}, (40, 8, 8)),
         ({"pixelResolution": {"dimensions": [1, 1, 1], "unit": "pixel"}}, None),
-        ({"resolution": [8, 8, 40]}, None),
+        ({"resolution": [8, 8, 40]}, (40, 8, 8)),
+        ({"resolution": [0.008, 0.008, 0.04]}, None),
+        ({"pixelResolution": [8, 8, 40]}, None),
     ],
     ids=str,
 )  # fmt: skip

@@ -73,10 +73,10 @@ def test_single_group_does_not_make_a_dialect(file, group):
     ("attributes", "geometry"),
     [
         ({"resolution": [30, 4, 5], "offset": [1, 2, 3]}, [(30, "nm", 1), (4, "nm", 2), (5, "nm", 3)]),
-        ({"resolution": [9, 30, 4, 5], "units": ["A", "B"]}, [(30, "A", 0), (4, "A", 0), (5, "A", 0)]),
+        ({"resolution": [9, 30, 4, 5], "units": "A"}, [(30, "A", 0), (4, "A", 0), (5, "A", 0)]),
         ({"element_size_um": 2, "resolution": 7, "units": "A", "offset": [500] * 3}, [(2, "um", 0.5)] * 3),
         (
-            {"element_size_um": [1, 2], "resolution": 7, "resolution_unit": "A", "offset": 5},
+            {"element_size_um": "none", "resolution": 7, "resolution_unit": "A", "offset": 5},
             [(7, "A", 0)] * 3,
         ),
         ({"resolution": "high"}, [(None, None, 0)] * 3),
