@@ -332,9 +332,9 @@ class Dataset(Reading):
     source: PathText | None = Field(
         None,
         min_length=1,
-        description="A file (TIFF, MRC, DM3, DM4, CZI, Amira, NRRD, NumPy, FIB-SEM .dat, Imaris, "
+        description="A file (TIFF, MRC, DM3, DM4, TIA, CZI, Amira, NRRD, NIfTI, NumPy, FIB-SEM .dat, Imaris, "
         "headerless pixels), an array in one (file.h5:/path), a folder of numbered slices or a pattern of "
-        "them (`s_{z}.tif`); Zarr, OME-Zarr, N5, Neuroglancer precomputed or webknossos, also at a URL.",
+        "them (`s_{z}.tif`); Zarr, N5, precomputed or webknossos, also at a URL.",
     )
     images: bool = Field(
         False,

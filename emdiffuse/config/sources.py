@@ -36,7 +36,7 @@ from emdiffuse.runtime.system import SEPARATORS, WINDOWS, as_posix
 
 SourceFormat = Literal[
     "image", "mrc", "hdf5", "zarr", "n5", "precomputed", "webknossos", "dm", "czi", "amira", "fibsem", "nrrd",
-    "npy", "raw",
+    "npy", "raw", "tia", "nifti",
 ]  # fmt: skip
 FORMAT_BY_SCHEME: dict[str, SourceFormat] = {
     "precomputed": "precomputed",
@@ -64,12 +64,16 @@ FORMAT_BY_EXTENSION: dict[str, SourceFormat] = {
     ".am": "amira",
     ".dat": "fibsem",
     **dict.fromkeys((".nrrd", ".nhdr"), "nrrd"),
+    **dict.fromkeys((".emi", ".ser"), "tia"),
+    ".nii": "nifti",
     ".npy": "npy",
     ".raw": "raw",
     **dict.fromkeys((".h5", ".hdf5", ".hdf", ".ims", ".emd"), "hdf5"),
 }
 """Formats by file extension; files only."""
 COMPRESSION_EXTENSIONS = (".gz", ".bz2")
+COMPANION_RANKS = {".ser": 1, ".nii": 1, ".emi": 2}
+"""Files that usually accompany those of a lower rank: the originals of exported images, or their labels."""
 SLICE_NUMBER_WILDCARD = "{z}"
 """The wildcard for the slice number in a pattern."""
 MAX_SUGGESTED_SOURCES = 4
@@ -114,7 +118,8 @@ def parse_source(source: str) -> ParsedSource:
     if scheme in FORMAT_BY_SCHEME and rest:
         return ParsedSource(FORMAT_BY_SCHEME[scheme], _without_final_separator(_strip_file_scheme(rest)))
     source = _strip_file_scheme(source)
-    if match := _HDF5_SOURCE.fullmatch(source):
+    match = _HDF5_SOURCE.fullmatch(source)
+    if match and (match[2] or SLICE_NUMBER_WILDCARD not in source):
         return ParsedSource("hdf5", match[1], _inner_path(match[2] or ""))
     match = _HDF5_WITH_SLASH.match(source)  # as ilastik writes it: file.h5/data
     if match and Path(match[1]).is_file():
@@ -184,6 +189,13 @@ def is_slice_file(file: Path) -> bool:
 
 def _is_image_name(name: str) -> bool:
     return not name.startswith(".") and _extension(name) is not None
+
+
+def without_companions(files: Sequence[Path]) -> list[Path]:
+    """Return the files without those that accompany others; see `COMPANION_RANKS`."""
+    ranks = {file: COMPANION_RANKS.get(_extension(file.name) or "", 0) for file in files}
+    lowest = min(ranks.values(), default=0)
+    return [file for file in files if ranks[file] == lowest]
 
 
 def is_pattern(location: str) -> bool:
@@ -303,7 +315,7 @@ def image_files(location: str) -> list[Path]:
         if not files:
             problem = "no image matching this pattern" if is_pattern(location) else "no such file or folder"
             raise DataError(f"{location}: there is {problem}; check the path")
-        return _require_one_format(location, without_own_files(files))
+        return _require_one_format(location, without_companions(without_own_files(files)))
     try:
         entries = [file for file in path.iterdir() if file.is_file() and not file.name.startswith(".")]
     except PermissionError:
@@ -317,7 +329,7 @@ def image_files(location: str) -> list[Path]:
             f"{location}: this folder contains no image (.tif, .tiff, .png, .mrc, "
             f"...){other}; check the path, or export the images as TIFF"
         )
-    return _require_one_format(location, without_own_files(files))
+    return _require_one_format(location, without_companions(without_own_files(files)))
 
 
 def _refuse_images_below(location: str) -> None:

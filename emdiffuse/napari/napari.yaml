@@ -23,7 +23,8 @@ contributions:
         "*.tif", "*.tiff", "*.btf", "*.tf8", "*.tf2", "*.png", "*.jpg", "*.jpeg", "*.jp2", "*.bmp",
         "*.webp", "*.gif", "*.pgm", "*.mrc", "*.mrcs", "*.rec", "*.st", "*.map", "*.ali", "*.preali",
         "*.ccp4", "*.dm3", "*.dm4", "*.czi", "*.am", "*.dat", "*.nrrd", "*.nhdr", "*.npy", "*.raw", "*.h5",
-        "*.hdf5", "*.hdf", "*.ims", "*.emd", "*.zarr", "*.n5", "*.zip", "*.ozx", "*.gz", "*.bz2",
+        "*.hdf5", "*.hdf", "*.ims", "*.emd", "*.emi", "*.ser", "*.nii", "*.zarr", "*.n5", "*.zip", "*.ozx",
+        "*.gz", "*.bz2",
       ]
       accepts_directories: true
   sample_data:

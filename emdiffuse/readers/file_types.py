@@ -40,8 +40,8 @@ _SIGNATURES = {
     rb"NRRD": FileType("an NRRD file", ".nrrd"),
     rb"\x93NUMPY": FileType("a NumPy array", ".npy"),
     rb"\xd3\xed\xf5\xf2": FileType("a FIB-SEM .dat file", ".dat"),
-    rb"II\x97\x01": FileType("a TIA series (.ser)", EXPORT_ADVICE),
-    rb"JK": FileType("a TIA file (.emi)", EXPORT_ADVICE),
+    rb"II\x97\x01": FileType("a TIA series", ".ser"),
+    rb"JK": FileType("a TIA file", ".emi"),
     rb"IMGBLO": FileType("a NanoMegas blockfile", EXPORT_ADVICE),
     rb"MQ1": FileType("a Merlin file (.mib)", EXPORT_ADVICE),
     rb"AAMVHFSS": FileType("a Bruker file (.bcf)", EXPORT_ADVICE),
@@ -49,7 +49,8 @@ _SIGNATURES = {
     rb"\xda\xce\xbe\x0a": FileType("a Nikon image (.nd2)", EXPORT_ADVICE),
     rb"OLYMPUSRAWFORMAT": FileType("an Olympus image (.oir)", EXPORT_ADVICE),
     rb"\xd0\xcf\x11\xe0": FileType("an OLE file (such as .oib, .zvi, .txm, .doc)", EXPORT_ADVICE),
-    rb"\x5c\x01\0\0|\0\0\x01\x5c": FileType("a NIfTI image", EXPORT_ADVICE),
+    rb".{344}n\+1\0|.{4}n\+2\0": FileType("a NIfTI image", ".nii"),
+    rb"\x5c\x01\0\0|\0\0\x01\x5c": FileType("an Analyze header", EXPORT_ADVICE),
     rb"MATLAB 5\.0": FileType("a MATLAB file before version 7.3", "save it with '-v7.3', or as TIFF"),
     rb"SIMPLE  =": FileType("a FITS image", EXPORT_ADVICE),
     rb"ObjectType|NDims": FileType("a MetaImage", EXPORT_ADVICE),
@@ -67,7 +68,7 @@ _SIGNATURES = {
 }
 """Regular expressions for the first bytes of files."""
 _NAMES_BY_EXTENSION = {
-    r"nii|nii\.gz|hdr\.gz|img\.gz": "a NIfTI image",
+    r"hdr\.gz|img\.gz": "an Analyze image",
     r"dcm|dicom": "a DICOM image",
     r"mha|mhd": "a MetaImage",
     r"fits?|fits\.gz": "a FITS image",

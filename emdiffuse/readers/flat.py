@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import nullcontext
 from math import prod
 from pathlib import Path
+from types import EllipsisType
 from typing import IO, Any, Literal
 
 import numpy as np
@@ -41,7 +42,7 @@ class MappedArray:
         stored: np.dtype[Any],
         offset: int = 0,
         order: Literal["C", "F"] = "C",
-        view: tuple[slice, ...] = (),
+        view: tuple[slice | EllipsisType, ...] = (),
     ) -> None:
         self.shape = tuple(map(int, shape))
         self.dtype = stored.newbyteorder("=")

@@ -37,6 +37,7 @@ FORMAT_NAMES = {
     "dm": "DigitalMicrograph file", "amira": "Amira file", "fibsem": "FIB-SEM .dat file",
     "nrrd": "NRRD file", "npy": "NumPy array", "raw": "headerless file", "zarr": "Zarr array",
     "n5": "N5 array", "precomputed": "precomputed volume", "webknossos": "webknossos dataset",
+    "tia": "TIA file", "nifti": "NIfTI file",
 }  # fmt: skip
 MAX_LISTED_IMAGES = 5
 """Maximum number of images that a message lists."""

@@ -12,7 +12,7 @@ from emdiffuse.runtime.system import WINDOWS
 EXTRAS: dict[str, tuple[str, ...]] = {
     "workflow": ("snakemake", "tensorboard"),
     "cluster": ("snakemake_executor_plugin_slurm", "submitit"),
-    "formats": ("h5py", "hdf5plugin", "mrcfile", "nrrd", "rsciio"),
+    "formats": ("h5py", "hdf5plugin", "mrcfile", "nibabel", "nrrd", "rsciio"),
     "czi": ("pylibCZIrw",),
     "napari": ("napari",),
     "bioimageio": ("bioimageio.spec",),

@@ -11,7 +11,7 @@ import pytest
 import tifffile
 import zarr
 from hostile import as_text, bounded, damages, odd_files, variants
-from microscope_files import amira, czi, digital_micrograph, fibsem, imaris, n5, nrrd, webknossos
+from microscope_files import amira, czi, digital_micrograph, fibsem, imaris, n5, nifti, nrrd, tia, webknossos
 
 from emdiffuse.config.reading import Raw, Reading
 from emdiffuse.config.sources import SourceFormat, parse_source
@@ -92,6 +92,8 @@ MAKERS = {
     "fibsem": lambda folder: fibsem(folder / "a.dat", VALUES[0][..., None]),
     "nrrd": lambda folder: nrrd(folder / "a.nrrd", VALUES),
     "nrrd, packed": lambda folder: nrrd(folder / "a.nrrd", VALUES, gzipped=True),
+    "nifti": lambda folder: nifti(folder / "a.nii", VALUES),
+    "tia": lambda folder: tia(folder / "a.ser", VALUES),
     "npy": _array,
     "raw": _bare,
 }

@@ -186,6 +186,32 @@ def nrrd(path, values, gzipped=False, nanometers=(8.0, 8.0, 40.0)):
     return path
 
 
+def nifti(path, values, affine=None, unit="micron", **options):
+    """Write a NIfTI volume with nibabel, whose arrays are (x, y, z)."""
+    import nibabel
+
+    image = nibabel.Nifti1Image(values.T, affine, **options)
+    image.header.set_xyzt_units(unit)
+    nibabel.save(image, path)
+    return path
+
+
+def tia(path, images, steps=(4e-9, 5e-9), offsets=(1e-7, 2e-7)):
+    """Write a TIA series of images, which no library can. `steps` and `offsets` are (x, y), in meters."""
+    count, height, width = images.shape
+    header = struct.pack("<3H4I", 0x4949, 0x0197, 0x0210, 0x4122, 0x4152, count, count)
+    dimension = struct.pack("<I2d2I6sI", count, 0, 1, 0, 6, b"Number", 0)
+    table_start = len(header) + 8 + len(dimension)
+    calibration = struct.pack("<2dI2dI", offsets[0], steps[0], 0, offsets[1], steps[1], 0)
+    layout = struct.pack("<H2I", {"uint8": 1, "uint16": 2, "float32": 7}[images.dtype.name], width, height)
+    tag = struct.pack("<2HI", 0x4152, 0, 0)
+    elements = [calibration + layout + image[::-1].tobytes() + tag for image in images]  # bottom row first
+    starts = table_start + 8 * count + len(elements[0]) * np.arange(count)
+    table = np.concatenate([starts, starts + len(elements[0]) - len(tag)]).astype("<u4").tobytes()
+    path.write_bytes(header + struct.pack("<2I", table_start, 1) + dimension + table + b"".join(elements))
+    return path
+
+
 def digital_micrograph(path, images, version=3, sizes=(8.0, 8.0, 40.0), cut=None):
     """Write a DM3 or DM4 file: a thumbnail, and images (z, y, x) or (y, x), with voxels in nanometers.
 

@@ -41,7 +41,7 @@ from emdiffuse.acquisition.pairs.words import (
 )
 from emdiffuse.config import Dataset
 from emdiffuse.config.reading import DEFAULT_READING, Reading
-from emdiffuse.config.sources import PICTURE_EXTENSIONS, SUFFIXES, is_slice_file
+from emdiffuse.config.sources import PICTURE_EXTENSIONS, SUFFIXES, is_slice_file, without_companions
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.files.outputs import is_own_output
 from emdiffuse.runtime.files.own_files import DERIVED_NAME, without_own_files
@@ -199,11 +199,9 @@ def _images_below(folder: Path) -> Iterator[Path]:
     """
     for parent, subfolders, names in os.walk(folder):
         subfolders[:] = [name for name in subfolders if not name.startswith(".")]
-        for name in names:
-            path = Path(parent, name)
-            if not is_slice_file(path):
-                continue
-            stray_result = DERIVED_NAME.search(name) and is_own_output(path)
+        paths = (Path(parent, name) for name in names)
+        for path in without_companions([path for path in paths if is_slice_file(path)]):
+            stray_result = DERIVED_NAME.search(path.name) and is_own_output(path)
             if not stray_result:
                 yield path
 

@@ -57,7 +57,7 @@ def test_error_names_type_of_non_image_file(tmp_path, ending, content, named):
 
 
 @pytest.mark.parametrize(
-    "ending", ["tif", "mrc", "h5", "dm3", "dm4", "czi", "nrrd", "npy", "am", "dat", "png"]
+    "ending", ["tif", "mrc", "h5", "dm3", "dm4", "czi", "nrrd", "npy", "am", "dat", "png", "ser", "nii"]
 )
 def test_random_bytes_give_one_line_error(tmp_path, ending):
     location = tmp_path / f"a.{ending}"
@@ -71,7 +71,7 @@ def test_random_bytes_give_one_line_error(tmp_path, ending):
         (b"\x93NUMPY" + bytes(900), "tif", ".npy"),
         (b"\x1f\x8b" + bytes(900), "tif", "unpack"),
         (b"\x89HDF\r\n\x1a\n" + bytes(900), "mat", ".h5"),
-        (b"\x1f\x8b" + bytes(900), "nii.gz", "NIfTI"),
+        (bytes(344) + b"n+1\0" + bytes(900), "tif", ".nii"),
         (bytes(128) + b"DICM" + bytes(900), "img", "DICOM"),
         (b"\x89PNG" + bytes(900), "png", "damaged"),
         (b"\x80" * 900, "xyz", "`raw`"),
@@ -347,7 +347,7 @@ def test_error_names_the_source_as_given(tmp_path, monkeypatch):
         ("a.mrc.gz", GZIP, "MRC file", ValueError("bad"), "this is a gzip archive, but damaged"),
         ("a.mrc", GZIP, "MRC file", ValueError("bad"), "this is a gzip archive, which cannot be read"),
         ("a.mrc", b"\x01a", "MRC file", ValueError("bad"), "not a readable MRC file"),
-        ("a.NII", UNKNOWN, "TIFF", ValueError("bad"), "this is a NIfTI image"),
+        ("a.DCM", UNKNOWN, "TIFF", ValueError("bad"), "this is a DICOM image"),
     ],
 )
 def test_cause_is_told_from_the_exception_and_the_content(tmp_path, name, content, format_name, error, start):
