@@ -6,12 +6,14 @@ volumes, so they are joined only in one of these cases:
 * The numbers in their names rise by their depths, as in 0, 100, 200 for parts of 100 slices.
 * The tissue continues from one file to the next.
 * The user marks the number in the names with ``{z}``.
+
+Parts that state different positions must adjoin there.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from itertools import accumulate, pairwise
 from pathlib import Path
 from typing import Any
@@ -32,6 +34,7 @@ from emdiffuse.readers.continuity import (
 from emdiffuse.readers.names import FileNumbers, placeholder_pattern
 from emdiffuse.readers.reasons import advise_cropping_on_error
 from emdiffuse.runtime.errors import DataError
+from emdiffuse.runtime.wording import plural
 
 
 class MissingPartError(DataError):
@@ -120,11 +123,44 @@ def require_one_stack(stack: JoinedParts, numbers: FileNumbers, was_joined: bool
         )
 
 
-def _is_continuous(stack: JoinedParts) -> bool:
-    """Return whether most files begin where the previous one ends.
+def require_adjoining(stack: JoinedParts, positions: Mapping[Path, Sequence[float]], may_shift: bool) -> None:
+    """Refuse parts that overlap, leave a gap or lie side by side, according to their files.
 
-    If the images are too small or too noisy to tell, a pattern counts as one stack, and a folder does not.
+    * positions: the position (z, y, x) of each part's first voxel in nanometers, if its file can be read.
+    * may_shift: whether the parts may be displaced along y and x, because they will be aligned.
     """
+    voxel_size = [side or np.inf for side in stack.stated_size]  # along an unknown side, nothing is displaced
+    heights = [z for z, _, _ in positions.values()]
+    states_z = len(set(heights)) > 1 and stack.stated_size[0]
+    # A microscope may count z downwards. Only the tissue tells that from files in the wrong order.
+    may_descend = states_z and heights[-1] < heights[0] and _tissue_continues(stack)
+    for (before, after), depth in zip(pairwise(stack.parts), np.diff(stack.starts), strict=False):
+        if before not in positions or after not in positions:
+            continue
+        slices, rows, columns = (np.subtract(positions[after], positions[before]) / voxel_size).round()
+        gap = (abs(slices) if may_descend else slices) - depth
+        if (rows or columns) and not may_shift:
+            problem = f"are displaced by {abs(rows):.0f} rows and {abs(columns):.0f} columns"
+        elif states_z and gap:
+            count = plural(int(abs(gap)), "slice")
+            problem = f"leave a gap of {count}" if gap > 0 else f"overlap by {count}"
+            problem = "are in reverse order" if gap < -depth else problem
+        else:
+            continue
+        raise DataError(
+            f"{stack.name}: by their stated positions, '{before.name}' and '{after.name}' {problem}, so they "
+            "are not one stack; give each on its own, or export parts that adjoin, with `crop`"
+        )
+
+
+def _is_continuous(stack: JoinedParts) -> bool:
+    """Return whether the tissue continues; if it cannot tell, a pattern is one stack, and a folder is not."""
+    verdict = _tissue_continues(stack)
+    return not Path(stack.name).is_dir() if verdict is None else verdict
+
+
+def _tissue_continues(stack: JoinedParts) -> bool | None:
+    """Return whether most files begin where the previous one ends; None if they are too small or noisy."""
     box = central_box(stack.shape[1:], COMPARISON_WINDOW)
     verdicts = []
     for start, stop in list(pairwise(stack.starts[:-1]))[:COMPARED_PAIRS]:
@@ -137,6 +173,4 @@ def _is_continuous(stack: JoinedParts) -> bool:
             # The next part must resemble the end of this one more than its beginning. Otherwise it may be
             # the same volume, as recorded by another detector.
             verdicts.append(similarity(last, following) > max(MIN_SIMILARITY, similarity(first, following)))
-    if not verdicts:
-        return not Path(stack.name).is_dir()
-    return 2 * sum(verdicts) >= len(verdicts)
+    return 2 * sum(verdicts) >= len(verdicts) if verdicts else None

@@ -167,7 +167,7 @@ def open_series(
         numbers = number_parts(source, files)
         lowest_file = next(iter(numbers))  # `{z}` may have left out the first file
         if (archived.get(lowest_file) or _open_file(lowest_file, reading, labels).shape[0]) > 1:
-            return _open_parts(source, numbers, reading, labels, archived)
+            return _open_parts(location, numbers, reading, archived)
     # Otherwise each file is one slice, and must match the first.
     slices = sort_slices(source, files, repair=repair, step=reading.step, images=images)
     lowest_file = next(file for file in slices if file)
@@ -218,11 +218,13 @@ def _without_doubtful_sides(stack: Source, sizes: Set[tuple[float | None, ...]],
 
 
 def _open_parts(
-    source: str, numbers: dict[Path, int], reading: Reading, labels: bool, archived: Mapping[Path, int]
+    location: Location, numbers: dict[Path, int], reading: Reading, archived: Mapping[Path, int]
 ) -> Source:
     """Open numbered files with several slices each."""
-    from emdiffuse.readers.parts import JoinedParts, require_one_stack
+    from emdiffuse.readers.parts import JoinedParts, require_adjoining, require_one_stack
 
+    source = location.name
+    labels = location.labels
     files = list(numbers)
     substitutes = dict.fromkeys(archived, next(file for file in files if file not in archived))
 
@@ -232,6 +234,7 @@ def _open_parts(
     first = open_part(files[0])
     first.close()
     depths: dict[Path, int] = {}
+    positions = {}
     for file in files:
         part = _read_header(substitutes.get(file, file), sum(depths.values()), reading, labels)
         if part is None:
@@ -243,10 +246,13 @@ def _open_parts(
             )
         _require_same_format(part, first, canvas=False)
         depths[file] = archived.get(file) or part.shape[0]
+        if file not in archived:
+            positions[file] = part.translation
     if len(depths) == 1:
         return open_part(files[0])
     stack = JoinedParts(source, depths, open_part)
     require_one_stack(stack, numbers, was_joined=bool(archived))
+    require_adjoining(stack, positions, may_shift=location.canvas or stack.frames)
     return stack
 
 

@@ -5,10 +5,14 @@ from pathlib import Path
 
 import numpy as np
 import pytest
+from scipy.ndimage import gaussian_filter1d
 
-from emdiffuse.readers import continuity, parts
+from emdiffuse.readers import continuity, open_source, parts
 from emdiffuse.readers.arrays import ArraySource
+from emdiffuse.readers.corrected import as_upright
 from emdiffuse.runtime.errors import DataError
+from emdiffuse.writers import write
+from emdiffuse.writers.output_image import OutputImage
 
 VALUES = np.arange(9 * 5 * 6, dtype=np.uint16).reshape(9, 5, 6)
 FIELDS = dict(
@@ -136,3 +140,53 @@ def test_parts_whose_own_slices_are_unrelated_are_one_stack_only_if_a_pattern_na
     parts.require_one_stack(in_pattern, numbers)
     with pytest.raises(DataError, match="separate volumes"):
         parts.require_one_stack(in_folder, numbers)
+
+
+def slowly_changing_tissue():
+    """Return 12 slices of which even the first and the sixth are clearly alike."""
+    return gaussian_filter1d(np.random.default_rng(1).normal(0, 1, (12, 64, 64)), 4, axis=0).astype(
+        np.float32
+    )
+
+
+def test_two_detectors_are_not_joined_although_the_tissue_changes_slowly(tmp_path):
+    first, later = np.split(slowly_changing_tissue(), 2)
+    second_detector = 2 * first + np.random.default_rng(2).normal(0, 0.05, first.shape).astype(np.float32)
+    assert continuity.similarity(first[-1], second_detector[0]) > 1.5 * continuity.MIN_SIMILARITY
+    np.save(tmp_path / "1.npy", first)
+    np.save(tmp_path / "2.npy", second_detector)
+    with pytest.raises(DataError, match="separate volumes"):
+        open_source(tmp_path)
+    np.save(tmp_path / "2.npy", later)
+    assert open_source(tmp_path).shape == (12, 64, 64)
+
+
+def save_parts(folder, suffix, volumes, origins):
+    for number, (values, origin) in enumerate(zip(volumes, origins, strict=True)):
+        write(folder / f"part_{number}.{suffix}", OutputImage(values, (40, 5, 4), origin, volume=True))
+    return f"{folder}/part_{{z}}.{suffix}"
+
+
+@pytest.mark.parametrize("suffix", ["tif", "ome.tif", "mrc", "h5"])
+@pytest.mark.parametrize(
+    ("second", "problem"),
+    [
+        ((400 + 4 * 40, 50, 80), None),
+        ((400, 50, 80), None),  # a program that copies the position of the whole stack into each part
+        ((400 + 3 * 40, 50, 80), "overlap by (1|one) slice"),
+        ((400 + 7 * 40, 50, 80), "gap of (3|three) slices"),
+        ((400 - 4 * 40, 50, 80), "reverse order"),
+        ((400, 50, 80 + 6 * 4), "6 columns"),
+    ],
+)
+def test_parts_must_adjoin_at_their_stated_positions(tmp_path, suffix, second, problem):
+    pattern = save_parts(tmp_path, suffix, np.split(VALUES, [4]), [(400, 50, 80), second])
+    with pytest.raises(DataError, match=problem) if problem else nullcontext():
+        np.testing.assert_array_equal(as_upright(open_source(pattern)).read(0, 9), VALUES)
+
+
+def test_stage_may_descend_and_may_drift_before_an_alignment(tmp_path):
+    pattern = save_parts(
+        tmp_path, "ome.tif", np.split(slowly_changing_tissue(), 2), [(0, 0, 0), (-240, 10, 0)]
+    )
+    assert open_source(pattern, canvas=True).shape == (12, 64, 64)

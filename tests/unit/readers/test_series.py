@@ -227,3 +227,13 @@ def test_slices_are_freed_without_garbage_collection(tmp_path, name):
         gc.enable()
     # a block larger than all slices is Python's table of interned strings, which may grow at any time
     assert sum(size for size in blocks if size <= planes.nbytes) < planes.nbytes / 2
+
+
+@pytest.mark.parametrize("odd_slice", [1, 37, 63])
+def test_one_slice_at_another_magnification_is_found_in_a_long_series(tmp_path, odd_slice):
+    for z in range(64):
+        pixels_per_micron = 100 if z == odd_slice else 200
+        calibration = {"resolution": (pixels_per_micron,) * 2, "metadata": {"unit": "um"}}
+        tifffile.imwrite(tmp_path / f"s{z}.tif", PLANE, imagej=True, **calibration)
+    with pytest.raises(DataError, match=rf"s{odd_slice}\.tif: pixels are 10 nm"):
+        open_source(tmp_path)
