@@ -14,6 +14,7 @@ Conventions
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
@@ -220,12 +221,8 @@ def _imagej_options(image: OutputImage, original: TiffMetadata) -> dict[str, Any
     """
     spacing, *_ = image.voxel_size
     display = image.display
-    properties = {**original.imagej, "axes": image.axes.upper()}
-    properties["Info"] = _description(image, original)
-    if "vunit" in properties:
-        # The unit of the values is stored in an ASCII description, where ImageJ writes µ as \u00B5
-        unit = str(properties["vunit"])
-        properties["vunit"] = re.sub(r"[^ -~]", lambda match: rf"\u{ord(match[0]):04X}", unit)
+    properties = {key: _as_imagej_value(key, value) for key, value in original.imagej.items()}
+    properties |= {"axes": image.axes.upper(), "Info": _description(image, original)}
     options: dict[str, Any] = {"metadata": properties}
     if resolution := _resolution_options(image, unit="micron", tag="NONE"):
         properties["unit"] = "micron"
@@ -243,6 +240,13 @@ def _imagej_options(image: OutputImage, original: TiffMetadata) -> dict[str, Any
     if image.labels:
         properties["Labels"] = list(image.labels)
     return options
+
+
+def _as_imagej_value(key: str, value: Any) -> Any:
+    r"""Return a property as it is stored: most are in an ASCII description, where µ is ``\u00B5``."""
+    if key == "Info" or not isinstance(value, str):
+        return value
+    return re.sub(r"[^ -~]", lambda match: rf"\u{ord(match[0]):04X}", value)
 
 
 def _ome_options(image: OutputImage, original: TiffMetadata) -> dict[str, Any]:
@@ -273,7 +277,8 @@ def _ome_options(image: OutputImage, original: TiffMetadata) -> dict[str, Any]:
 
 def _description(image: OutputImage, original: TiffMetadata) -> str:
     """Return the texts of the source, followed by the history."""
-    texts = [original.imagej.get("Info"), original.description, image.history]
+    settings = json.dumps(original.settings) if original.settings else None
+    texts = [original.imagej.get("Info"), original.description, settings, image.history]
     return "\n".join(text for text in texts if text)
 
 
@@ -286,9 +291,14 @@ def _plain_options(image: OutputImage, original: TiffMetadata) -> dict[str, Any]
         if origin > 0 and calibrated:
             centimeters = Fraction(origin / NANOMETERS_BY_SPELLING["cm"]).limit_denominator(2**31)
             tags.append((code, RATIONAL_TYPE, 1, (centimeters.numerator, centimeters.denominator), True))
+    description = original.description or image.history
+    if original.settings:  # with the shape, tifffile finds them again
+        depth, *sides = image.voxels.shape
+        sides = sides[::-1] if original.tiff_transform.transposed else sides
+        description = json.dumps({"shape": sides if depth == 1 else [depth, *sides], **original.settings})
     return {
         "metadata": None,
-        "description": (original.description or image.history).encode(errors="replace"),
+        "description": description.encode(errors="replace"),
         "extratags": tags,
     } | _resolution_options(image)
 

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import contextlib
 import json
+import re
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
@@ -35,8 +36,16 @@ KEPT_TAGS = {269, 271, 272, 285, 306, 315, 316, 33432}
 """DocumentName, Make, Model, PageName, DateTime, Artist, HostComputer and Copyright."""
 FORMAT_TAGS = {34665, 34853, 50838, 50839, IMAGE_HISTORY_TAG, PLACEMENT_TIFF_TAG}
 """The only private tags that are not kept: the Exif and GPS directories, ImageJ's two, and emdiffuse's."""
-KEPT_IMAGEJ_KEYS = ("Info", "Properties", "cf", "c0", "c1", "vunit")
-"""Properties of ImageJ that are independent of the pixel grid: texts, and the calibration of intensities."""
+LAYOUT_KEYS = re.compile(
+    r"imagej|axes|images|channels|slices|frames|hyperstack|mode|loop|fps|finterval|spacing"
+    r"|[tyz]?unit|[xyz]origin|min|max|8bitcolor|labels|ranges|luts|roi|overlays|plot",
+    re.IGNORECASE,
+)
+"""Properties of ImageJ that describe the layout of a file or refer to its pixels, and are not copied."""
+GRID_KEYS = re.compile(
+    r"pixel|voxel|spacing|^unit$|resolution|scale|shape|width|height|hfw|fov", re.IGNORECASE
+)
+"""Parts of the names of users' settings that hold only for the original pixels."""
 KEPT_OME_KEYS = ("Name", "AcquisitionDate", "Description")
 
 
@@ -45,6 +54,7 @@ class TiffMetadata:
     """Metadata of a TIFF.
 
     * kind: "imagej", "ome" or "plain".
+    * settings: what the user passed to tifffile as the `metadata` of a plain TIFF.
     * labels: ImageJ's slice names.
     * tags: other tags, as tifffile's (code, type, count, value, once).
     * stored: the data type in the file, which is restored on writing.
@@ -53,6 +63,7 @@ class TiffMetadata:
 
     kind: str = "plain"
     description: str | None = None
+    settings: dict[str, Any] = field(default_factory=dict)
     imagej: dict[str, Any] = field(default_factory=dict)
     ome: dict[str, str] = field(default_factory=dict)
     labels: tuple[str, ...] = ()
@@ -62,8 +73,21 @@ class TiffMetadata:
     tiff_transform: PixelTransform = field(default_factory=PixelTransform)
 
     def without_private_tags(self) -> TiffMetadata:
-        """Return the metadata without the tags of microscopes, which refer to the pixels of the file."""
-        return replace(self, tags=tuple(tag for tag in self.tags if tag[0] < FIRST_PRIVATE_TAG))
+        """Return the metadata without the microscope's tags and settings that refer to the file's pixels."""
+        return replace(
+            self,
+            tags=tuple(tag for tag in self.tags if tag[0] < FIRST_PRIVATE_TAG),
+            settings=_without_grid(self.settings),
+            imagej=_without_grid(self.imagej),
+        )
+
+
+def _without_grid(settings: dict[str, Any]) -> dict[str, Any]:
+    return {
+        key: _without_grid(value) if isinstance(value, dict) else value
+        for key, value in settings.items()
+        if not GRID_KEYS.search(key)
+    }
 
 
 def facts_of(source: Source, reading: Reading | None = None) -> TiffMetadata:
@@ -113,10 +137,12 @@ def read_tiff_metadata(path: Path, number: int = 0) -> TiffMetadata:
             texts = element.attrib | {str(child.tag): child.text for child in element if child.text}
             image = {key: texts[key] for key in KEPT_OME_KEYS if key in texts}
         labels = imagej.get("Labels", ())
+        description = "" if page.is_shaped else page.description
         return TiffMetadata(
             kind=kind,
-            description=_user_description(page) if kind == "plain" else image.pop("Description", None),
-            imagej={key: imagej[key] for key in KEPT_IMAGEJ_KEYS if key in imagej},
+            description=(description if kind == "plain" else image.pop("Description", None)) or None,
+            settings=_user_settings(page),
+            imagej={key: value for key, value in imagej.items() if not LAYOUT_KEYS.fullmatch(key)},
             ome=image,
             labels=(labels,) if isinstance(labels, str) else tuple(labels),
             tags=tuple(tag.astuple() for tag in page.tags if _is_kept(tag.code)),
@@ -134,18 +160,13 @@ def _is_kept(code: int) -> bool:
     return code in KEPT_TAGS or (code >= FIRST_PRIVATE_TAG and code not in FORMAT_TAGS)
 
 
-def _user_description(page: Any) -> str | None:
-    """Return a page's description, without the shape, axes and sizes that tifffile writes there."""
-    text: str = page.description
-    if page.is_shaped:
-        content = json.loads(text)
-        texts = {
-            key: value
-            for key, value in content.items()
-            if isinstance(value, str) and key not in ("axes", "unit")
-        }
-        text = json.dumps(texts) if texts else ""
-    return text or None
+def _user_settings(page: Any) -> dict[str, Any]:
+    """Return the JSON that tifffile writes into a description, without the layout of the file."""
+    try:
+        content = json.loads(page.shaped_description or "{}")
+    except ValueError:  # early versions of tifffile wrote only the shape, and not as JSON
+        return {}
+    return {key: value for key, value in content.items() if key not in ("shape", "axes", "truncated")}
 
 
 def labels_of_output_slices(labels: Sequence[str], real: Sequence[int | None]) -> tuple[str, ...]:

@@ -1,5 +1,6 @@
 """Texts and headers that are copied from an input into an output."""
 
+import json
 import struct
 from itertools import product
 
@@ -70,6 +71,45 @@ def test_any_text_survives_an_export(tmp_path, source, extension, slices):
         assert "Müller: 5 µm & <52°>" in text
     if source == "OME" and extension == "ome.tif":
         assert open_source(str(out)).channel == TEXT
+
+
+SETTINGS = {
+    "by": TEXT,
+    "dwell_time": 2e-6,
+    "pixel_size": {"x": 1e-8},
+    "stage": {"tilt": 0.3, "path": [1, 2], "shape": None},
+}
+
+
+@pytest.mark.parametrize("values", [VALUES[0], VALUES], ids=["image", "stack"])
+@pytest.mark.parametrize("extension", ["tif", "ome.tif"])
+def test_settings_that_tifffile_saved_are_kept(tmp_path, values, extension):
+    tifffile.imwrite(tmp_path / "a.tif", values, metadata=SETTINGS, photometric="minisblack")
+    export_volume(tmp_path / "a.tif", tmp_path / f"b.{extension}")
+    with tifffile.TiffFile(tmp_path / f"b.{extension}") as tif:
+        np.testing.assert_array_equal(tif.asarray(), values)
+        if tif.is_ome:
+            text = tifffile.xml2dict(tif.ome_metadata)["OME"]["Image"]["Description"]
+        else:
+            text = tif.imagej_metadata["Info"] if tif.is_imagej else json.dumps(tif.shaped_metadata[0])
+    assert json.loads(text.splitlines()[0]).items() >= SETTINGS.items()
+
+
+def test_settings_lose_only_what_refers_to_the_pixels_if_these_change(tmp_path):
+    size = {"resolution": (1e6, 1e6), "resolutionunit": "CENTIMETER"}
+    tifffile.imwrite(tmp_path / "a.tif", VALUES[0], metadata=SETTINGS, **size)
+    export_volume(tmp_path / "a.tif", tmp_path / "b.tif", voxel_size=(None, 20, 20))
+    with tifffile.TiffFile(tmp_path / "b.tif") as tif:
+        (kept,) = tif.shaped_metadata
+    assert (kept["shape"], kept["dwell_time"], kept["stage"]["tilt"]) == ([8, 12], 2e-6, 0.3)
+    assert "pixel_size" not in kept
+
+
+def test_own_properties_of_an_imagej_file_are_kept(tmp_path):
+    tifffile.imwrite(tmp_path / "a.tif", VALUES, imagej=True, metadata={"axes": "ZYX", "dwell_time": 2e-6})
+    export_volume(tmp_path / "a.tif", tmp_path / "b.tif", reading=Reading(crop={"z": (0, 2)}))
+    with tifffile.TiffFile(tmp_path / "b.tif") as tif:
+        assert (tif.imagej_metadata["dwell_time"], tif.imagej_metadata["slices"]) == (2e-6, 2)
 
 
 @pytest.mark.parametrize("extension", ["tif", "mrc", "h5", "png", "ome.zarr"])

@@ -164,7 +164,7 @@ def test_only_tags_and_texts_that_outlast_the_pixel_grid_are_read(tmp_path):
     tifffile.imwrite(tmp_path / "a.tif", VALUES[0], append=True, compression="zlib")
     first, second, beyond = (tiff_facts.read_tiff_metadata(tmp_path / "a.tif", number) for number in range(3))
     assert [tag[0] for tag in first.tags] == [315, 32768]
-    assert (first.kind, first.description, first.compressed) == ("plain", '{"by": "me"}', False)
+    assert (first.kind, first.settings, first.compressed) == ("plain", {"by": "me", "n": 1}, False)
     assert second == TiffMetadata() and beyond == first
 
 
