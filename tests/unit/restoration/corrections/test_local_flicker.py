@@ -16,6 +16,7 @@ from emdiffuse.stores.intensity import to_network_units
 from emdiffuse.stores.volume import open_volume
 
 ROWS, WIDTH = 32, 1024
+FIRST_CELL = (slice(0, ROWS), slice(0, 128))
 LAST_CELL = (slice(0, ROWS), slice(WIDTH - 128, WIDTH))
 
 
@@ -44,6 +45,19 @@ def test_values_are_interpolated_between_the_centres_of_cells():
     assert grid.interpolate(values, grid.whole, rows, columns) == pytest.approx(expected)
     part = (slice(0, 2), slice(2, 4))
     assert grid.interpolate(values[part], part, rows, columns[2:]) == pytest.approx(expected[:, 2:])
+
+
+def test_boxes_of_equal_size_each_get_their_own_flicker(tmp_path):
+    values = strip()
+    values[3, :, :256] -= 20
+    values[3, :, -256:] += 20
+    volume = stored(values, tmp_path)
+
+    def correction(box):
+        flicker = local_flicker(SimpleNamespace(by_cell=True), volume, 3, box)
+        return flicker.correction(in_network_units(volume, 3, box), *(np.r_[side] for side in box)).mean()
+
+    assert correction(FIRST_CELL) > 0 > correction(LAST_CELL)
 
 
 def test_flicker_of_one_tile_is_removed_and_can_be_put_back(tmp_path):
