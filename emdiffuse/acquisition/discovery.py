@@ -33,6 +33,7 @@ from emdiffuse.config.sources import (
     matching_files,
     parse_source,
     pattern_for,
+    without_companions,
     without_wildcards,
 )
 from emdiffuse.config.tiles import refuse_tiles_in_subfolders
@@ -167,7 +168,12 @@ def find_datasets(paths: Sequence[str], options: DiscoveryOptions) -> list[Input
 
 def find_single_source(paths: Sequence[str], options: DiscoveryOptions) -> str:
     """Return the source of the one dataset at the given paths, and refuse several."""
-    first, *others = datasets = find_datasets(paths, replace(options, results="one"))
+    return only_source(paths, find_datasets(paths, replace(options, results="one")))
+
+
+def only_source(paths: Sequence[str], datasets: Sequence[InputDataset]) -> str:
+    """Return the source of the dataset that was found at some paths, and refuse several."""
+    first, *others = datasets
     if others:
         sources = abbreviated_list([dataset.source for dataset in datasets], MAX_NAMES_IN_MESSAGE)
         subject = paths[0] if len(paths) == 1 else f"{len(paths)} paths"
@@ -280,7 +286,8 @@ def _select_data_paths(entries: Sequence[Path]) -> list[Path]:
     """Return the images and stores among the given paths; an archive counts only if there is nothing else."""
     visible = [path for path in entries if not path.name.startswith(".")]
     data = [path for path in visible if is_slice_file(path) or parse_source(str(path)).kind != "image"]
-    return without_own_files([path for path in data if is_slice_file(path) or path.is_dir()] or data)
+    unpacked = [path for path in data if is_slice_file(path) or path.is_dir()]
+    return without_companions(without_own_files(unpacked or data))
 
 
 def _is_subfolder(path: Path) -> bool:
@@ -308,8 +315,7 @@ def _group_files(
     keeps_own_name = typed_path is None or (options.results == "each" and not options.explicit)
     if len(files) == 1 and (keeps_own_name or not is_slice_file(files[0])):
         return [InputDataset.from_source(files[0], root)]
-    if typed_path and options.results == "one":
-        _warn_of_lost_names(typed_path, files, options)
+    if typed_path and options.results == "one" and (options.kind or not are_separate_images(files)):
         return [InputDataset.from_source(typed_path, root)]
 
     # Try to open the files as one stack, unless the user wants one result for each.
@@ -435,13 +441,4 @@ def _refuse_partial_series(files: Sequence[Path], series: Sequence[Path], option
         raise DataError(
             f"{abbreviated_list(files, 2)}: a volume is made of all the files of a series, but these are "
             "only some; give its folder or pattern, and select slices with `--crop z=FIRST:END`"
-        )
-
-
-def _warn_of_lost_names(source: str, files: Sequence[Path], options: DiscoveryOptions) -> None:
-    if options.kind is None and are_separate_images(files):
-        logger.warning(
-            "%s: these files show different fields, but are taken as one stack without their names; to keep "
-            "them apart, restore them into a folder, with the option --out of `emdiffuse enhance`",
-            source,
         )

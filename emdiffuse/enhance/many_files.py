@@ -1,7 +1,8 @@
 """Distinguish inputs from outputs on the command line, and restore several datasets in one call.
 
-By default, ``scan.png`` becomes ``scan_restored.png`` in the same folder. In an output folder, files keep
-their names and subfolders. JPEG becomes PNG, and formats that emdiffuse cannot write become TIFF.
+By default, ``scan.png`` becomes ``scan_restored.png`` in the same folder, and a folder ``scans`` of unrelated
+images becomes ``scans_restored``. In an output folder, files keep their names and subfolders. JPEG becomes
+PNG, and formats that emdiffuse cannot write become TIFF.
 
 Several input files may be separate datasets, the *slices* of one volume, or *frames*: repeated scans of one
 image, which are combined.
@@ -18,11 +19,11 @@ from emdiffuse.acquisition.discovery import (
     DiscoveryOptions,
     InputDataset,
     find_datasets,
-    find_single_source,
+    only_source,
     with_distinct_names,
 )
 from emdiffuse.config.reading import ALL_CHANNELS, Reading
-from emdiffuse.config.sources import parse_source
+from emdiffuse.config.sources import is_slice_file, parse_source
 from emdiffuse.enhance.calls import narrowed_to
 from emdiffuse.enhance.forecast import Forecast
 from emdiffuse.enhance.named_slices import enhance_series, keeps_slices, open_series
@@ -36,7 +37,7 @@ from emdiffuse.runtime.files.manifest import is_own_folder
 from emdiffuse.runtime.files.outputs import is_own_output
 from emdiffuse.runtime.files.replacing import may_overwrite, require_closed
 from emdiffuse.runtime.files.work_folders import work_folder
-from emdiffuse.runtime.paths import local_path
+from emdiffuse.runtime.paths import local_path, make_absolute
 from emdiffuse.runtime.progress import logger, report_error
 
 
@@ -84,11 +85,17 @@ def assign_paths(
         return SingleJob(
             tuple(sources) if len(sources) > 1 else sources[0], output or default_output(paths[0])
         )
-    # One folder as the input and one as the output: the input may hold several datasets.
-    if output and plain and _is_new_folder(output) and len(paths) == 1 and Path(paths[0]).is_dir():
-        datasets = find_datasets(paths, DiscoveryOptions.from_request(settings))
+    # A folder may hold several datasets, whose results go into another folder.
+    options = DiscoveryOptions.from_request(settings)
+    is_one_folder = plain and len(paths) == 1 and Path(paths[0]).is_dir()
+    if is_one_folder and output and _is_new_folder(output):
+        datasets = find_datasets(paths, options)
         return FolderJob(datasets, output) if len(datasets) > 1 else SingleJob(datasets[0].source, output)
-    source = find_single_source(paths, DiscoveryOptions.from_request(settings))
+    datasets = find_datasets(paths, replace(options, results="one"))
+    are_loose_images = all(is_slice_file(Path(data.source)) and not data.subfolders() for data in datasets)
+    if is_one_folder and not output and len(datasets) > 1 and are_loose_images:
+        return FolderJob(datasets, Path(f"{make_absolute(local_path(paths[0]))}_restored"))
+    source = only_source(paths, datasets)
     return SingleJob(source, output or default_output(source))
 
 

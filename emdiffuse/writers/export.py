@@ -154,11 +154,12 @@ def _open_image(source: Path | str, reading: Reading, labels: bool | None) -> Ou
 
     # Anything else goes through the general readers.
     opened = open_source(source, reading=reading)
-    if opened.separate and are_separate_images(opened.files):
-        logger.warning(
-            "%s: these files show different fields, but become one stack without their names; to keep the "
-            "names, export each file",
-            source,
+    is_declared_stack = not path.is_dir() or opened.stated_size[0] or reading.cropped_slices or reading.step
+    if opened.separate and not is_declared_stack and are_separate_images(opened.files):
+        pattern = (path / f"*{opened.files[0].suffix}").as_posix()
+        raise DataError(
+            f"{source}: these files show different fields, and one stack would lose their names and sizes; "
+            f"export each file, or, if they are slices, give '{pattern}' in quotes"
         )
     return image_of_source(opened, path, reading)
 

@@ -124,11 +124,11 @@ def test_unrelated_fields_are_separate_unless_something_declares_a_stack(caplog)
     assert sources("raw") == files and "consecutive files show different fields" in caplog.text
     assert sources("raw", kind="volume") == ["raw"]
     assert sources("raw/s*.tif") == ["raw/s*.tif"]
-    assert find_single_source(["raw"], NO_OPTIONS) == "raw"
-
-    caplog.clear()
-    assert sources("raw", results="one", kind="volume") == ["raw"] and "their names" not in caplog.text
-    assert sources("raw", results="one") == ["raw"] and "one stack without their names" in caplog.text
+    assert sources("raw", results="one") == files
+    assert sources("raw", results="one", kind="volume") == ["raw"]
+    assert find_single_source(["raw/s*.tif"], NO_OPTIONS) == "raw/s*.tif"
+    with pytest.raises(ConfigError, match=r"3 datasets.*--out"):
+        find_single_source(["raw"], NO_OPTIONS)
 
 
 def test_fields_that_are_too_small_to_compare_are_one_stack():

@@ -157,8 +157,7 @@ def expected(layout, option, entry_point):
     if option != "nothing" or len(singles) == 1:
         return stacks, ""
     if content != "volumes":
-        is_one_array = entry_point == "restore" and layout == "a folder of images"
-        return (stacks, "different fields") if is_one_array else (singles, "")
+        return singles, ""
     # Without any option, a command that makes a result for each file leaves it at that, and says so.
     is_batch = entry_point == "enhance" or (entry_point == "check" and isinstance(path, list))
     return (singles, "--neighbours") if is_batch else (stacks, "")

@@ -1,6 +1,7 @@
 """The options of an export change the voxels, the geometry and the metadata together."""
 
 import logging
+from contextlib import nullcontext
 from dataclasses import replace
 from pathlib import Path
 
@@ -207,14 +208,15 @@ def test_voxel_size_of_labels_needs_all_three_sides():
     np.testing.assert_array_equal(tifffile.imread("out.tif"), VALUES)
 
 
-@pytest.mark.parametrize(("spacing", "warns"), [(1, False), (25, True)])
-def test_stacking_of_unrelated_files_is_reported(specimen, caplog, spacing, warns):
+@pytest.mark.parametrize(("spacing", "is_refused"), [(1, False), (25, True)])
+def test_unrelated_files_become_one_stack_only_if_a_pattern_names_them(specimen, spacing, is_refused):
     Path("scans").mkdir()
     for number in range(3):
         corner = (spacing - 1) * number  # the same field, or one that lies deeper and aside
         tifffile.imwrite(f"scans/{number}.tif", specimen[spacing * number, :96, corner : corner + 96])
-    exported("scans", labels=False)
-    assert ("show different fields" in caplog.text) == warns
+    with pytest.raises(DataError, match=r"different fields.*scans/\*\.tif") if is_refused else nullcontext():
+        exported("scans", labels=False)
+    exported("scans/*.tif", "pattern.tif", labels=False)
 
 
 @pytest.mark.parametrize("name", ["b.mrc", "b.h5", "b.precomputed"])
