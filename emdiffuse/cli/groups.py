@@ -96,6 +96,7 @@ def parse_options(section: type[Section], values: dict[str, Any]) -> Any:
     except SettingError as error:
         subject = option_name(str(error.keys[0])) if error.keys else "options"
         error.args = (f"{subject}: {error.problem}",)
+        error.__notes__ = []  # they name keys, and not options
         raise
 
 

@@ -21,7 +21,7 @@ from emdiffuse.config.models import Model
 from emdiffuse.config.settings import Section, SectionType, path_keys
 from emdiffuse.config.shipped import MODEL_ALIASES, SHIPPED_TASKS, model_file, model_folder
 from emdiffuse.config.sources import FORMAT_BY_SCHEME, parse_source, source_text
-from emdiffuse.runtime.errors import ConfigError
+from emdiffuse.runtime.errors import ConfigError, collected_in, with_others
 from emdiffuse.runtime.extras import install_advice
 from emdiffuse.runtime.paths import make_absolute
 
@@ -49,13 +49,16 @@ def resolve_entry_paths(
     * require_raw: whether raw data must exist, unless they are already converted.
     """
     datasets = {name: _with_resolved_paths(dataset, folders) for name, dataset in config.datasets.items()}
+    errors: list[ValueError] = []
     for name, dataset in datasets.items():
         if require_raw and (message := missing_raw_data_message(name, dataset, folders, where)):
-            raise ConfigError(message)
-    models = {
-        name: _resolve_model(model, f"{where}: models.{name}", folders, config)
-        for name, model in config.models.items()
-    }
+            errors.append(ConfigError(message))
+    models = {}
+    for name, model in config.models.items():
+        with collected_in(errors):
+            models[name] = _resolve_model(model, f"{where}: models.{name}", folders, config)
+    if errors:
+        raise with_others(errors)
     restorations = tuple(_with_resolved_paths(restoration, folders) for restoration in config.restorations)
     return {"datasets": datasets, "models": models, "restorations": restorations}
 

@@ -16,6 +16,7 @@ from __future__ import annotations
 import functools
 import json
 import os
+from collections.abc import Mapping
 from inspect import Signature
 from pathlib import Path
 from typing import Annotated, Any, ClassVar, Self, TypeVar, get_args
@@ -26,7 +27,14 @@ from emdiffuse.compat.migrations import migrate, with_format_version
 from emdiffuse.config.tables import without_digit_groups
 from emdiffuse.config.text import SchemaNode, parse_json, parse_yaml
 from emdiffuse.config.unknown_keys import unknown_key_advice
-from emdiffuse.runtime.errors import ConfigError, EmdiffuseError, SettingError, printable
+from emdiffuse.runtime.errors import (
+    ConfigError,
+    EmdiffuseError,
+    SettingError,
+    error_sentences,
+    printable,
+    with_others,
+)
 
 
 class _DeferredSignature:
@@ -69,7 +77,7 @@ class Section(BaseModel):
         try:
             _key_validator(type(self), key).validate_python(value)
         except ValidationError as error:
-            raise SettingError(key, *_first_problem(type(self), value, error)) from None
+            raise _setting_errors(key, type(self), value, error)[0] from None
 
     def canonical(self, only: set[str] | None = None) -> str:
         """Return the section, or only some of its keys, as JSON with sorted keys.
@@ -158,7 +166,8 @@ RecordType = TypeVar("RecordType", bound=Record)
 def parse(section: type[SectionType], values: Any, where: str = "config", context: Any = None) -> SectionType:
     """Validate a mapping, or its JSON or YAML text, against a section.
 
-    * where: the name of the input. A `ConfigError` begins with it, and names the first invalid key.
+    * where: the name of the input. A `ConfigError` begins with it, and names the first invalid key. Its
+      notes name the others.
     * context: passed to pydantic's validators.
     """
     if isinstance(values, str):
@@ -179,7 +188,7 @@ def parse(section: type[SectionType], values: Any, where: str = "config", contex
             respelled = _normalise_spelling(respelled, _key_path(values, problem["loc"]), problem["type"])
         if respelled != values:
             return parse(section, respelled, where, context)
-        raise SettingError(where, *_first_problem(section, values, error)) from None
+        raise with_others(_setting_errors(where, section, values, error)) from None
 
 
 def _normalise_spelling(values: Any, keys: list[int | str], error_type: str) -> Any:
@@ -247,7 +256,7 @@ def parse_record(
     except EmdiffuseError:
         raise
     except ValidationError as error:
-        invalid = SettingError(str(path), *_first_problem(record, values, error))
+        invalid = _setting_errors(str(path), record, values, error)[0]
         raise error_type(f"{invalid} ({remedy})", path) from None
     except (ValueError, RecursionError):
         raise error_type(f"{path}: not valid JSON, perhaps truncated ({remedy})", path) from None
@@ -273,33 +282,45 @@ def _describe_value(value: Any) -> str:
     return "empty" if value is None else repr(value)
 
 
-def _first_problem(
-    section: type[Section], values: Any, error: ValidationError
-) -> tuple[list[int | str], str]:
-    """Return the keys that lead to pydantic's first error, and the error in plain words."""
-    errors = error.errors()
-    first = errors[0]
-    location = _key_path(values, first["loc"])
-    message = first["msg"].removeprefix("Value error, ")
-    if first["type"] == "extra_forbidden":
+def _setting_errors(
+    where: str, section: type[Section], values: Any, error: ValidationError
+) -> list[SettingError]:
+    """Return pydantic's errors in plain words, one for each invalid value."""
+    errors = []
+    explained: set[tuple[int | str, ...]] = set()
+    for details in error.errors():
+        keys = tuple(_key_path(values, details["loc"]))
+        if keys in explained:  # each type of a union fails, and so does a list that has lost its items
+            continue
+        explained.update(keys[:depth] for depth in range(len(keys) + 1))
+        _, *others = error_sentences(details.get("ctx", {}).get("error"))
+        problems = [_describe_problem(section, values, details), *others]
+        errors += [SettingError(where, keys, problem) for problem in problems]
+    return errors
+
+
+def _describe_problem(section: type[Section], values: Any, details: Mapping[str, Any]) -> str:
+    """Return one of pydantic's errors in plain words."""
+    location = details["loc"]
+    value = details["input"]
+    if details["type"] == "extra_forbidden":
         schema = SchemaNode.of(section)
-        known_keys = schema.at(first["loc"][:-1]).keys
-        advice = unknown_key_advice(str(first["loc"][-1]), known_keys, schema, location[:-1])
-        message = f"unknown key; {advice}" if advice else f"unknown key; known keys: {', '.join(known_keys)}"
-    elif first["type"] == "missing":
-        message = "this key is missing"
-    elif first["type"] in _TYPE_DESCRIPTIONS:
-        message = (
-            f"{_TYPE_DESCRIPTIONS[first['type']]} is expected, but it is {_describe_value(first['input'])}"
-        )
-        required = SchemaNode.of(section).at(first["loc"]).required
-        if required and first["type"] == "model_type":
+        known_keys = schema.at(location[:-1]).keys
+        advice = unknown_key_advice(_key_path(values, location), value, known_keys, schema, values)
+        return f"unknown key; {advice}" if advice else f"unknown key; known keys: {', '.join(known_keys)}"
+    if details["type"] == "missing":
+        return "this key is missing"
+    if details["type"] in _TYPE_DESCRIPTIONS:
+        message = f"{_TYPE_DESCRIPTIONS[details['type']]} is expected, but it is {_describe_value(value)}"
+        required = SchemaNode.of(section).at(location).required
+        if required and details["type"] == "model_type":
             entries = ", ".join(f"{key}: ..." for key in required)
             message += f"; write {{{entries}}}"
-    elif "input" in first and not isinstance(first["input"], dict | list | tuple | BaseModel):
-        message = f"{message[0].lower()}{message[1:]}, but it is {first['input']!r}"
-    suffix = f" (and {len(errors) - 1} more)" if len(errors) > 1 else ""
-    return location, f"{message}{suffix}"
+        return message
+    message = details["msg"].removeprefix("Value error, ")
+    if isinstance(value, dict | list | tuple | BaseModel):
+        return message
+    return f"{message[0].lower()}{message[1:]}, but it is {value!r}"
 
 
 def _key_path(values: Any, location: tuple[int | str, ...]) -> list[int | str]:

@@ -127,7 +127,7 @@ def _read_rows(path: Path, table: Table) -> dict[int, dict[str, str]]:
         if not key:
             continue
         if key.partition(".")[0] not in (*ALLOWED_COLUMNS, *NOTE_COLUMNS):
-            advice = unknown_key_advice(key, ALLOWED_COLUMNS, SchemaNode.of(Entries), ())
+            advice = unknown_key_advice([key], "VALUE", ALLOWED_COLUMNS, SchemaNode.of(Entries), {})
             hint = advice or f"known: {', '.join(ALLOWED_COLUMNS)}"
             raise ConfigError(f"{path}: unknown column '{key}'; {hint}")
         if keys.count(key) > 1:

@@ -26,7 +26,7 @@ from emdiffuse.config.references import (
 from emdiffuse.config.settings import parse
 from emdiffuse.config.sheet import expand_sheet
 from emdiffuse.config.text import read_mapping
-from emdiffuse.runtime.errors import ConfigError
+from emdiffuse.runtime.errors import ConfigError, collected_in, with_others
 from emdiffuse.runtime.paths import PathLike, local_path
 
 
@@ -63,14 +63,20 @@ class Config(Entries):
     def _check_references(self) -> Config:
         if not self.datasets:
             raise ValueError("`datasets` is missing: list the datasets, or give a `sheet` of them")
-        require_distinct_names(self)
+        errors: list[ValueError] = []
+        with collected_in(errors):
+            require_distinct_names(self)
         for name in self.models:
-            check_model(self, name)
-        # While the workflow still has to choose models or steps, restorations can be checked only in part.
-        awaits_completion = self.has_requests and not self.is_complete
-        check = check_incomplete_restoration if awaits_completion else check_restoration
+            with collected_in(errors):
+                check_model(self, name)
+        # Restorations can be checked only in part while their models are invalid, or still have to be chosen.
+        is_partial = errors or (self.has_requests and not self.is_complete)
+        check = check_incomplete_restoration if is_partial else check_restoration
         for index in range(len(self.restorations)):
-            check(self, index)
+            with collected_in(errors):
+                check(self, index)
+        if errors:
+            raise with_others(errors)
         return self
 
 
@@ -93,7 +99,7 @@ def validate(
     Raises
     ------
     ConfigError
-        One sentence that names the key.
+        One sentence that names the key. Further errors are its notes.
     """
     if isinstance(values, dict):
         values = migrate("configuration", values, where, ConfigError)

@@ -2,7 +2,8 @@
 
 Every class derives from `EmdiffuseError`, which the command line prints as ``error: <sentence>`` before it
 exits with the class's exit code. Any other exception is a defect of emdiffuse, and keeps its traceback.
-Code that handles an error checks its class and `path`; the sentence is for people.
+Code that handles an error checks its class and `path`; the sentence is for people. If a file has several
+errors, the first one is raised, and the others are its notes.
 
 A *store* is a folder of Zarr arrays that emdiffuse has written.
 """
@@ -10,12 +11,16 @@ A *store* is a folder of Zarr arrays that emdiffuse has written.
 from __future__ import annotations
 
 import shlex
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 
 from emdiffuse.core.errors import DataError as DataError
 from emdiffuse.core.errors import EmdiffuseError as EmdiffuseError
 from emdiffuse.core.errors import escape_unprintable as printable
+
+MAX_LISTED_ERRORS = 20
+"""Most errors that are shown for one file, as a sample sheet may repeat one in every row."""
 
 
 class ConfigError(EmdiffuseError):
@@ -35,6 +40,35 @@ class SettingError(ConfigError):
         super().__init__(": ".join(part for part in (where, key_path, problem) if part))
         self.keys = tuple(keys)
         self.problem = printable(problem)
+
+
+@contextmanager
+def collected_in(errors: list[ValueError]) -> Iterator[None]:
+    """Append the error of a check to a list, so that the next checks still run."""
+    try:
+        yield
+    except ValueError as error:
+        errors.append(error)
+
+
+def with_others(errors: Sequence[ValueError]) -> ValueError:
+    """Return the first of some errors, with the others as its notes."""
+    first, *others = errors
+    for other in others:
+        first.add_note(str(other))
+    return first
+
+
+def error_sentences(error: object) -> list[str]:
+    """Return the sentence of an error, followed by those of the other errors in the same file."""
+    return [str(error), *getattr(error, "__notes__", ())]
+
+
+def format_errors(sentences: Sequence[str]) -> str:
+    """Return the lines with which errors are shown."""
+    text = "\n".join(f"error: {sentence}" for sentence in sentences[:MAX_LISTED_ERRORS])
+    unlisted = len(sentences) - MAX_LISTED_ERRORS
+    return f"{text} (and {unlisted} more)" if unlisted > 0 else text
 
 
 class StoreError(EmdiffuseError):

@@ -21,7 +21,7 @@ from typing import Any, TextIO, TypeVar
 
 from tqdm import tqdm
 
-from emdiffuse.runtime.errors import printable
+from emdiffuse.runtime.errors import error_sentences, format_errors, printable
 from emdiffuse.runtime.status import (
     BRIEF_VARIABLE,
     SNAPSHOT_VARIABLE,
@@ -165,7 +165,8 @@ def report_error(error: BaseException) -> None:
             handler.handle(record)
         else:
             handler.filter(record)  # rewords the message; see `mentions.rewrite_messages`
-    print(f"error: {record.getMessage()}", file=sys.stderr)
+    _, *others = error_sentences(error)
+    print(format_errors([record.getMessage(), *others]), file=sys.stderr)
 
 
 def format_duration(seconds: float) -> str:

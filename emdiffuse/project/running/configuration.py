@@ -11,7 +11,7 @@ from emdiffuse.config import Config, validate
 from emdiffuse.config.paths import missing_raw_data_message
 from emdiffuse.config.text import read_mapping
 from emdiffuse.project.completion import Project, complete_config
-from emdiffuse.runtime.errors import EmdiffuseError
+from emdiffuse.runtime.errors import EmdiffuseError, error_sentences, format_errors
 
 SAMPLES_COMMAND = (
     "`pip install --no-deps napari-quantem && emdiffuse samples` (`make demo` does so and runs it)"
@@ -91,5 +91,5 @@ def merge_configs(base: dict[str, Any], changes: dict[str, Any]) -> dict[str, An
 
 
 def exit_with_error(error: object) -> NoReturn:
-    """Exit with a one-line error, without Snakemake's traceback."""
-    sys.exit(f"error: {error}")
+    """Exit with one line for each error, without Snakemake's traceback."""
+    sys.exit(format_errors(error_sentences(error)))

@@ -11,12 +11,13 @@ from helpers import write_volume
 from typer.testing import CliRunner
 
 from emdiffuse.cli import app
-from emdiffuse.config import layout, validate
+from emdiffuse.config import layout, read_config, validate
 from emdiffuse.config.shipped import model_ref
 from emdiffuse.config.slice_numbers import MAX_LISTED_SLICES, parse_slice_numbers, with_file_names
 from emdiffuse.config.text import parse_yaml
 from emdiffuse.registration.stacks.coverage import common_box
 from emdiffuse.runtime.errors import ConfigError
+from emdiffuse.runtime.progress import report_error
 from emdiffuse.stores.transforms import SliceTransforms, rigid_matrix
 
 
@@ -32,14 +33,15 @@ def run(command):
 @pytest.mark.parametrize(
     ("section", "key", "advice"),
     [
-        ("restoration", "strength", "it belongs under restorations.0.sampler$"),
-        ("restoration", "without", "it belongs under datasets.NAME"),
-        ("restoration", "align", "'alignment', which belongs under datasets.NAME"),
+        ("restoration", "strength", "under restorations.0, as `sampler: {strength: 1}`$"),
+        ("restoration", "without", "it belongs under datasets.a, as `without: 1`"),
+        ("restoration", "align", "'alignment', which belongs under datasets.a, as `alignment: 1`"),
         ("restoration", "denoser", "did you mean 'denoiser'"),
-        ("dataset", "model", "it belongs under restorations.N$"),
-        ("dataset", "export", "at the top"),
+        ("dataset", "model", "under restorations, as `- {dataset: a, model: 1}`$"),
+        ("dataset", "strength", "under restorations, as `- {dataset: a, sampler: {strength: 1}}`$"),
+        ("dataset", "export", "at the top, without indentation, as `export: 1`"),
         ("dataset", "thickness", "did you mean 'slice_thickness'"),
-        ("top", "instrument", "it belongs under datasets.NAME$"),
+        ("top", "instrument", "it belongs under datasets.NAME, as `instrument: 1`$"),
     ],
 )
 def test_misplaced_key_is_told_its_section(section, key, advice):
@@ -49,6 +51,35 @@ def test_misplaced_key_is_told_its_section(section, key, advice):
         validate(
             {"datasets": {"a": parts["dataset"]}, "restorations": [parts["restoration"]], **parts["top"]}
         )
+
+
+@pytest.mark.parametrize(
+    ("text", "keys"),
+    [
+        (
+            "datasets: {a: {source: a.tif, invert: [], voxel_size: [1, x, 1]}}\n"
+            "models: {m: {task: emdiffuse-n, datasets: [a], minutes: 20}}",
+            ["datasets.a.voxel_size", "datasets.a.invert", "models.m.minutes"],
+        ),
+        (
+            "datasets: {a: {source: a.tif}}\nmodels: {m: {task: emdiffuse-n, datasets: [b]}}\n"
+            "restorations: [{dataset: c, model: m}, {dataset: a, model: n}]",
+            ["models.m.datasets", "restorations.0.dataset", "restorations.1.model"],
+        ),
+        (
+            "datasets: {a: {source: a.tif}, b: {source: b.tif}}\nmodels: {m: {task: emdiffuse-n, weights: w}}",
+            ["datasets.a.source", "datasets.b.source", "models.m.weights"],
+        ),
+    ],
+)
+def test_all_errors_of_a_file_are_shown_once_each(text, keys, capsys):
+    Path("config.yaml").write_text(text)
+    with pytest.raises(ConfigError) as raised:
+        read_config("config.yaml")
+    report_error(raised.value)
+    lines = capsys.readouterr().err.splitlines()
+    assert len(lines) == len(keys)
+    assert all(any(line.startswith(f"error: config.yaml: {key}") for line in lines) for key in keys)
 
 
 @pytest.mark.parametrize(
