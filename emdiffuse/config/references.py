@@ -42,12 +42,12 @@ def require_distinct_names(config: Entries) -> None:
             continue
         if first.dataset == restoration.dataset:
             raise ValueError(
-                f"restorations.{index}: '{restoration.dataset}' with '{restoration.label}' is listed twice; "
+                f"restorations.{index}: '{restoration.title}' is listed twice; "
                 "to keep both results, give this one a `name` of its own"
             )
         raise ValueError(
-            f"restorations: '{first.dataset}' by '{first.label}' and '{restoration.dataset}' by "
-            f"'{restoration.label}' would share their log files; rename one of them"
+            f"restorations: '{first.title}' and '{restoration.title}' would share their log files; rename "
+            "one of them"
         )
     export_name_counts = Counter(restoration.file_name.casefold() for restoration in config.restorations)
     for name, count in export_name_counts.items():

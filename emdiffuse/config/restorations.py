@@ -31,6 +31,11 @@ class Precision(StrEnum):
     float16 = "float16"
 
 
+def shown_name(subject: str) -> str:
+    """Return ``dataset/label`` as messages show it: without the default label, which no user has chosen."""
+    return subject.removesuffix(f"/{DEFAULT_LABEL}")
+
+
 class Sampler(Section):
     """How a trained network is run."""
 
@@ -286,6 +291,11 @@ class Restoration(Section):
     def label(self) -> str:
         """The name that distinguishes the restorations of a dataset, in paths and in the report."""
         return self.name or self.model or DEFAULT_LABEL
+
+    @property
+    def title(self) -> str:
+        """The name of the restoration in messages."""
+        return shown_name(f"{self.dataset}/{self.label}")
 
     @property
     def file_name(self) -> str:

@@ -152,7 +152,7 @@ def loss_warnings(results: Path, restorations: Iterable[Restoration]) -> list[st
     for item in restorations:
         saved = saved_comparison(layout.restored_store(results, item.dataset, item.label))
         if warning := str(saved.get("warning", "")):
-            lines.append(f"Warning: {item.dataset}/{item.label}: {warning}")
+            lines.append(f"Warning: {item.title}: {warning}")
     if len(lines) > MAX_LISTED_FINDINGS:
         lines[MAX_LISTED_FINDINGS:] = [
             f"  and {len(lines) - MAX_LISTED_FINDINGS} more, which the report lists"

@@ -104,7 +104,7 @@ def forward_messages(show: Callable[[str], object]) -> Iterator[None]:
 
     class Forwarder(logging.Handler):
         def emit(self, record: logging.LogRecord) -> None:
-            if record.levelno > logging.INFO or hasattr(record, "announcement"):
+            if is_important(record):
                 show(record.getMessage())
 
     handler = Forwarder()
@@ -131,9 +131,8 @@ def with_user_paths(names: Mapping[Path, Path | str], quiet: bool = False) -> Ab
         return message
 
     def keep(record: logging.LogRecord) -> bool:
-        important = record.levelno > logging.INFO or hasattr(record, "announcement")
         # Lines of progress carry their completed fraction as `share`.
-        return not quiet or important or getattr(record, "share", 1) < 1
+        return not quiet or is_important(record) or getattr(record, "share", 1) < 1
 
     return rewrite_messages(rename, keep)
 
@@ -141,6 +140,11 @@ def with_user_paths(names: Mapping[Path, Path | str], quiet: bool = False) -> Ab
 def announce(message: str, *values: object) -> None:
     """Log a decision or a doubt that affects the result, even where routine messages are hidden."""
     logger.info(message, *values, extra={"announcement": True})
+
+
+def is_important(record: logging.LogRecord) -> bool:
+    """Return whether a message is a warning or an announcement."""
+    return record.levelno > logging.INFO or hasattr(record, "announcement")
 
 
 def warn_no_effect(keys: Iterable[str], reason: str) -> None:

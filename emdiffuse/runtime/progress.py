@@ -7,6 +7,7 @@ end. Neural networks report each forward pass, so that progress also advances wi
 
 from __future__ import annotations
 
+import json
 import logging
 import math
 import os
@@ -22,13 +23,14 @@ from typing import Any, TextIO, TypeVar
 from tqdm import tqdm
 
 from emdiffuse.runtime.errors import error_sentences, format_errors, printable
+from emdiffuse.runtime.mentions import is_important
 from emdiffuse.runtime.status import (
     BRIEF_VARIABLE,
     SNAPSHOT_VARIABLE,
     Status,
     earlier_log,
+    messages_file,
     status_file,
-    warnings_file,
 )
 from emdiffuse.runtime.wording import plural
 from emdiffuse.version import __version__
@@ -60,7 +62,7 @@ class _LogFileHandler(logging.FileHandler):
         super().__init__(log, mode="a", encoding="utf-8", errors="backslashreplace")
         # The variable is set only in jobs of the workflow, which reads their status files.
         self._status_file = status_file(log) if SNAPSHOT_VARIABLE in os.environ else None
-        self._warnings_file = warnings_file(log)
+        self._messages_file = messages_file(log)
         if self._status_file:
             Status().write(self._status_file)  # clears the status that a requeued job has left
 
@@ -70,10 +72,11 @@ class _LogFileHandler(logging.FileHandler):
         status = Status(error=record.getMessage()) if failed else getattr(record, "status", None)
         if status and self._status_file:
             status.write(self._status_file)
-        # Collect the warnings that are marked with `status.REPEAT_IN_WORKFLOW_LOG`.
-        if self._status_file and getattr(record, "for_the_run", False):
-            with suppress(OSError), self._warnings_file.open("a", encoding="utf-8", errors="replace") as file:
-                file.write(f"{record.getMessage()}\n")
+        # Collect the announcements, and the warnings that are marked with `status.REPEAT_IN_WORKFLOW_LOG`.
+        if self._status_file and (hasattr(record, "announcement") or hasattr(record, "for_the_run")):
+            text = "\n".join(map(printable, record.getMessage().split("\n")))
+            with suppress(OSError), self._messages_file.open("a", encoding="utf-8") as file:
+                file.write(f"{json.dumps([record.levelno, text])}\n")
 
 
 class _ProgressBar:
@@ -118,7 +121,7 @@ def setup_logging(log: Path | None = None) -> None:
     handlers: list[logging.Handler] = [console]
     if log is not None:
         if os.environ.get(BRIEF_VARIABLE):
-            console.setLevel(logging.WARNING)
+            console.addFilter(is_important)
         log.parent.mkdir(parents=True, exist_ok=True)
         handlers.append(_LogFileHandler(log))
     for handler in handlers:

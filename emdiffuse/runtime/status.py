@@ -17,7 +17,7 @@ SNAPSHOT_VARIABLE = "EMDIFFUSE_SNAPSHOT"
 """Environment variable that is set in the jobs of the workflow. It names a file of their run, which the next
 run removes; a job can thus tell that it is superseded."""
 BRIEF_VARIABLE = "EMDIFFUSE_BRIEF"
-"""Environment variable by which the workflow asks its jobs to print only warnings, and to log the rest."""
+"""Environment variable by which the workflow asks its jobs to print only warnings and announcements."""
 SUPERSEDED_MESSAGE = "the workflow was started again, so this job of an earlier run is no longer needed"
 TRAINING_STATUS_FILE = "progress.json"
 """Name of the status file in the folder of a training run. Training may run as a separate cluster job."""
@@ -74,6 +74,6 @@ def status_file(log: Path) -> Path:
     return log.with_name(f".{log.name}.status")
 
 
-def warnings_file(log: Path) -> Path:
-    """Return the file that lists a command's warnings marked `REPEAT_IN_WORKFLOW_LOG`, one per line."""
-    return log.with_name(f".{log.name}.warnings")
+def messages_file(log: Path) -> Path:
+    """Return the file with the messages that the workflow repeats, each as a line of JSON: [level, text]."""
+    return log.with_name(f".{log.name}.messages")

@@ -29,9 +29,10 @@ from snakemake_interface_logger_plugins.common import LogEvent
 
 from emdiffuse.acquisition.pairs.held_out import require_held_out
 from emdiffuse.config import layout
+from emdiffuse.config.restorations import shown_name
 from emdiffuse.project.notices import startup_notices
 from emdiffuse.project.rules import RULES
-from emdiffuse.project.running.cluster.job_warnings import JobWarnings
+from emdiffuse.project.running.cluster.job_messages import JobMessages
 from emdiffuse.project.running.cluster.scheduling import Scheduling
 from emdiffuse.project.running.cluster.waiting import queue_watch
 from emdiffuse.project.running.configuration import exit_with_error
@@ -48,10 +49,11 @@ from emdiffuse.project.running.invocation import PlannedJob, once_per_workflow
 from emdiffuse.project.running.run import WorkflowRun
 from emdiffuse.project.running.status.ending import print_findings, print_results, print_verdicts
 from emdiffuse.project.running.status.jobs import Job, is_newer
+from emdiffuse.project.running.status.outlook import describe_outlook
 from emdiffuse.project.running.status.terminal import StageProgress, hide_routine_messages
 from emdiffuse.project.running.targets import check_targets
 from emdiffuse.readers.arrivals import describe_waiting, stacks_ending_at
-from emdiffuse.runtime.errors import EmdiffuseError
+from emdiffuse.runtime.errors import EmdiffuseError, format_errors
 from emdiffuse.runtime.journal import record_folders
 from emdiffuse.runtime.mentions import forward_messages
 from emdiffuse.runtime.paths import files_below
@@ -108,6 +110,7 @@ def scheduled_run(workflow: Any, folder: Path) -> tuple[WorkflowRun, Scheduling]
         listener = MainProcessListener(run, scheduling)
         logger.addHandler(listener)
         logger.addFilter(listener.reword_missing_input)
+        logger.addFilter(listener.keep_header)
         if any(argument.startswith("--delete-all") for argument in sys.argv):  # it logs no event
             back_up_records(run.folder)
             logger.warning(DELETE_WARNING)
@@ -167,7 +170,7 @@ class MainProcessListener(EventListener):
         self.scheduling = scheduling
         self._has_begun = False
         self._queue = queue_watch(run.invocation)
-        self._warnings = JobWarnings(logger.warning)
+        self._messages = JobMessages(logger.log)
         self._progress = StageProgress()
         self._jobs: dict[int, Job] = {}  # those of the run, once it has started
         self._registered_numbers: set[int] = set()  # of the jobs of all rules that are known to run
@@ -185,17 +188,27 @@ class MainProcessListener(EventListener):
         awaited = self.run.missing_input_errors
         self.run.missing_input_errors = {}
         paths = awaited.keys() & (line.strip() for line in record.getMessage().splitlines())
-        for path in paths:
-            print(f"error: {awaited[path]}", file=sys.stderr)
+        if paths:  # Snakemake stops at the first
+            errors = dict.fromkeys([*self.run.missing_raw_data(), *map(awaited.__getitem__, paths)])
+            print(format_errors(list(errors)), file=sys.stderr)
         return not paths
+
+    def keep_header(self, record: logging.LogRecord) -> bool:
+        """Keep the header with the command and the versions in the log, from which `quiet: host` removes it.
+
+        This is a logging filter, so it sees the header before the terminal does.
+        """
+        if getattr(record, "event", None) == LogEvent.WORKFLOW_STARTED and not self.invocation.is_dry_run:
+            vars(record).pop("quietness", None)
+            if self.invocation.is_brief:
+                hide_routine_messages(self.run.jobs)
+        return True
 
     def workflow_started(self, record: Any) -> None:
         """Say which raw data were found; exit if resources are invalid, or test data would be trained on."""
         config = self.run.config
         self._has_begun = True
         os.environ[BRIEF_VARIABLE] = "1" if self.invocation.is_brief else ""
-        if self.invocation.is_brief:
-            hide_routine_messages(self.run.jobs)
         check_targets(self.run)
         for name in self.run.raw_names:
             raw = self.run.raw(name)
@@ -247,7 +260,7 @@ class MainProcessListener(EventListener):
                     self._submitted.add(job)
                     job.remove_log()
                     if self.invocation.submits:  # local jobs print their own
-                        self._warnings.follow(job)
+                        self._messages.follow(job)
                 self.run.record.update([job], state="submitted", reason="")
                 self.run.record.update([job], since=self.run.record.now())
                 if job.rule == "acquire":
@@ -258,8 +271,7 @@ class MainProcessListener(EventListener):
         if job := self._jobs.get(record.job_id):
             self._finish(job)
             if self.invocation.is_brief:
-                running = self._registered_numbers & self._jobs.keys()
-                self._progress.job_finished(job, [self._jobs[number] for number in running])
+                self._progress.job_finished(job)
 
     def job_error(self, record: Any) -> None:
         """Record that a job has failed, which Snakemake may retry."""
@@ -288,7 +300,7 @@ class MainProcessListener(EventListener):
         """List the results. After failures, also report on the finished ones, and list what failed."""
         super().close()
         self._queue.end()
-        self._warnings.end()
+        self._messages.end()
         if self._has_begun:  # with nothing to do, there was no `run_info`
             self.run.require_producers()
         refusals = self._refusals
@@ -297,6 +309,9 @@ class MainProcessListener(EventListener):
             exit_with_error("\nerror: ".join(dict.fromkeys(refusals.values())))
         if self._jobs:
             self._conclude()
+        elif self._has_begun and self.invocation.is_dry_run and (jobs := self.run.unfinished_jobs):
+            outlook = describe_outlook(self.run.config, jobs, self.scheduling.workload, self.invocation.slots)
+            print(*outlook, sep="\n", file=sys.stderr)
         has_begun = self._has_begun
         self._has_begun = False
         # Fail if new raw files were left out: a warning would go unread in the log of an unattended run.
@@ -366,6 +381,7 @@ class MainProcessListener(EventListener):
                     run.record.begin(run.origin)
                 run.record.add(jobs.values())
                 self._jobs |= jobs
+                self._progress.add(job for job in jobs.values() if job.state == "waiting")
         except (EmdiffuseError, OSError) as error:
             exit_with_error(error)
 
@@ -456,7 +472,8 @@ class MainProcessListener(EventListener):
         if not (finished and any(job.rule == "report" and job.state == "waiting" for job in jobs)):
             return
         failures = [
-            {"name": job.name, "stage": job.rule, "reason": job.reason, "log": job.log} for job in failed
+            {"name": shown_name(job.name), "stage": job.rule, "reason": job.reason, "log": job.log}
+            for job in failed
         ]
         settings = config.but(restorations=finished).canonical()
         report = layout.report(results)

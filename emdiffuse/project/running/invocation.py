@@ -161,6 +161,11 @@ class Invocation:
         return None if jobs == sys.maxsize else jobs
 
     @property
+    def slots(self) -> int:
+        """The most jobs that run at a time."""
+        return (self._settings.nodes if self.submits else self._settings.cores) or 1
+
+    @property
     def submits(self) -> bool:
         """Whether jobs are submitted to a scheduler, or would be if this were not a dry run."""
         if self.is_dry_run:

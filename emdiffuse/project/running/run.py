@@ -23,6 +23,7 @@ from snakemake.io import contains_wildcard, local
 from snakemake.logging import logger
 
 from emdiffuse.config import layout
+from emdiffuse.config.restorations import shown_name
 from emdiffuse.evaluation.report.files import read_json
 from emdiffuse.project.completion import Project
 from emdiffuse.project.running.cluster.containers import (
@@ -160,6 +161,12 @@ class WorkflowRun:
         self.missing_input_errors[inputs[0]] = message
         return inputs
 
+    def missing_raw_data(self) -> list[str]:
+        """Return the error of each dataset whose raw data are missing, and are made by no rule."""
+        names = [name for name in self.raw_names if not self.can_fetch(self.raw(name))]
+        errors = (self.origin.missing_raw_data(self.config, name, self.folder) for name in names)
+        return [error for error in errors if error]
+
     def refusal(self, name: str) -> str | None:
         """Return why a dataset is not converted again."""
         return None if self.confirms_loss(name) else self.raw(name).refusal
@@ -263,7 +270,7 @@ class WorkflowRun:
         if rule == "report" and not cause:
             cause = self._left_out_files_changed()
         if cause:
-            self.rerun_reasons.add(f"{job_subject(wildcards) or rule}: {cause}")
+            self.rerun_reasons.add(f"{shown_name(job_subject(wildcards)) or rule}: {cause}")
         return cause
 
 

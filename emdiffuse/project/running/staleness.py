@@ -332,7 +332,7 @@ class StalenessChecker:
         if reason := describe_difference(plan.restored_by, expected):
             return reason
         for warning in stored_plan_warnings(plan, description):
-            self._notify(f"'{dataset}' by '{model}': {warning}")
+            self._notify(f"{item.title}: {warning}")
 
         # Compare what does not change these voxels, and look for lost files.
         if item.calibration:

@@ -67,13 +67,14 @@ def test_misplaced_key_is_told_its_section(section, key, advice):
             ["models.m.datasets", "restorations.0.dataset", "restorations.1.model"],
         ),
         (
-            "datasets: {a: {source: a.tif}, b: {source: b.tif}}\nmodels: {m: {task: emdiffuse-n, weights: w}}",
+            "datasets: {a: {source: a.tif}, b: {source: b.tif}}\n"
+            "models: {m: {task: emdiffuse-n, weights: w}}",
             ["datasets.a.source", "datasets.b.source", "models.m.weights"],
         ),
     ],
 )
 def test_all_errors_of_a_file_are_shown_once_each(text, keys, capsys):
-    Path("config.yaml").write_text(text)
+    Path("config.yaml").write_text(text, encoding="utf-8")
     with pytest.raises(ConfigError) as raised:
         read_config("config.yaml")
     report_error(raised.value)

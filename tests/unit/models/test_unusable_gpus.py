@@ -5,7 +5,7 @@ import torch
 
 from emdiffuse.models import cuda_builds, devices
 from emdiffuse.models.cuda_builds import GpuInfo
-from emdiffuse.project.running.cluster.job_warnings import JobWarnings
+from emdiffuse.project.running.cluster.job_messages import JobMessages
 from emdiffuse.project.running.status.jobs import Job
 from emdiffuse.runtime import machine
 from emdiffuse.runtime.errors import AccessError
@@ -77,7 +77,7 @@ def test_job_without_a_real_card_goes_on(driver, monkeypatch, gpu):
 def test_run_repeats_once_what_the_jobs_that_go_on_warn_of(driver, tmp_path, monkeypatch):
     monkeypatch.setenv(SNAPSHOT_VARIABLE, __file__)
     said = []
-    warnings = JobWarnings(said.append)
+    warnings = JobMessages(lambda level, text: said.append(text))
     for worker in "12":
         job = Job("restore", {}, [], str(tmp_path / f"{worker}.log"))
         warnings.follow(job)
@@ -88,4 +88,4 @@ def test_run_repeats_once_what_the_jobs_that_go_on_warn_of(driver, tmp_path, mon
     warnings.end()
     assert len(said) == 1 and all(word in said[0] for word in ("restore", "A100", "535.104.05", "cu126"))
     job.remove_log()
-    assert not job.warnings()
+    assert not job.messages()

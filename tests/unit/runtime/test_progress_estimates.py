@@ -11,6 +11,7 @@ import pytest
 
 from emdiffuse.runtime import progress as module
 from emdiffuse.runtime import status
+from emdiffuse.runtime.mentions import announce
 from emdiffuse.runtime.progress import Progress, logger, observe_progress, preserve_logger, setup_logging
 from emdiffuse.runtime.status import Status
 
@@ -129,8 +130,7 @@ def test_job_of_a_workflow_keeps_its_status_and_warnings_beside_its_log(in_workf
     assert [*seen, latest()] == (
         [Status(), Status("work", 0.5), Status(error="torn")] if in_workflow else [old] * 3
     )
-    warnings = status.warnings_file(log)
-    assert (warnings.exists() and warnings.read_text()) == (in_workflow and "take care ?\n")
+    assert status.messages_file(log).exists() == in_workflow
     assert log.read_text().startswith("first attempt\n") and "on node node7" in log.read_text()
     assert "take care \\udcff" in log.read_text()
 
@@ -165,10 +165,14 @@ def test_console_returns_to_standard_error_once_its_stream_is_closed(capsys):
     assert printed.endswith("second")
 
 
-def test_job_of_a_brief_run_prints_only_its_warnings_and_logs_everything(tmp_path, monkeypatch, capsys):
+def test_job_of_a_brief_run_prints_only_warnings_and_announcements_and_logs_everything(
+    tmp_path, monkeypatch, capsys
+):
     monkeypatch.setenv(status.BRIEF_VARIABLE, "1")
     setup_logging(tmp_path / "a.log")
     Progress(1, "reading", "slice").advance()
     logger.warning("take care")
-    (printed,) = capsys.readouterr().err.splitlines()
-    assert "take care" in printed and "reading" in (tmp_path / "a.log").read_text()
+    announce("the earlier one is kept")
+    warning, announcement = capsys.readouterr().err.splitlines()
+    assert "take care" in warning and "kept" in announcement
+    assert "reading" in (tmp_path / "a.log").read_text()

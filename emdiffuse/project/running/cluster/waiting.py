@@ -239,7 +239,7 @@ class QueueWatch:
         logger.warning(f"SLURM job {queued.number} {cause}.")
         record = destinations.run.record
         for job in members[:1]:  # the first of a group is blamed
-            record.update([job], state="failed", reason=f"{job.name}: the job `{job.rule}` {cause}")
+            record.update([job], state="failed", reason=f"{job.title} {cause}")
         record.update(members[1:], state="waiting")
         commands.run("scancel", queued.number, cluster=cluster)  # it takes up room in the queue
         self._submitted.remove(queued.number)

@@ -131,7 +131,7 @@ class StoreCleaner:
             if item not in self._finished:
                 names = (item.dataset, config.truth(item), item.second_scan)
                 for name in (name for name in names if name):
-                    waiting[config.origin(name)] = f"{item.dataset}/{item.label} is not finished"
+                    waiting[config.origin(name)] = f"{item.title} is not finished"
         for name, model in config.models.items():
             if model.datasets and not self._is_trained(name):
                 for dataset in model.datasets:

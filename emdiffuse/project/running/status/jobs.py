@@ -16,12 +16,13 @@ from pathlib import Path
 from typing import Any, Literal, TypeVar
 
 from emdiffuse.config import layout
+from emdiffuse.config.restorations import shown_name
 from emdiffuse.project.rules import PARENT_RULES
 from emdiffuse.project.running.configuration import ConfigOrigin
 from emdiffuse.runtime.files.atomic import safe_name
 from emdiffuse.runtime.files.disks import DISK_FULL_ERRNOS, MIN_FREE_BYTES, describe_failure
 from emdiffuse.runtime.slurm.watch import NEVER_STARTS_MESSAGE, NOT_REQUEUED_MESSAGE
-from emdiffuse.runtime.status import Status, earlier_log, status_file, warnings_file
+from emdiffuse.runtime.status import Status, earlier_log, messages_file, status_file
 
 JobState = Literal["waiting", "submitted", "done", "failed"]
 Key = TypeVar("Key")
@@ -62,6 +63,11 @@ class Job:
         return job_subject(self.wildcards) or self.rule
 
     @property
+    def title(self) -> str:
+        """The beginning of a sentence about the job."""
+        return f"{shown_name(self.name)}: the job `{self.rule}`"
+
+    @property
     def was_refused(self) -> bool:
         """Whether the job failed because SLURM did not accept it, or would not run it."""
         return REFUSED_PHRASE in self.reason or self.is_stuck
@@ -91,7 +97,7 @@ class Job:
 
     def remove_log(self) -> None:
         """Remove the log of an earlier run, which would be cited if the job never started."""
-        for file in (Path(self.log), earlier_log(Path(self.log)), warnings_file(Path(self.log))):
+        for file in (Path(self.log), earlier_log(Path(self.log)), messages_file(Path(self.log))):
             file.unlink(missing_ok=True)
 
     def status(self) -> Status:
@@ -99,12 +105,11 @@ class Job:
         file = status_file(Path(self.log))
         return Status.read(file) if is_newer(file, self.since) else Status()
 
-    def warnings(self) -> list[str]:
-        """Return the warnings that the job has left for the run."""
-        with suppress(OSError):
-            return (
-                warnings_file(Path(self.log)).read_text(encoding="utf-8", errors="replace").split("\n")[:-1]
-            )
+    def messages(self) -> list[tuple[int, str]]:
+        """Return the level and text of the warnings and announcements that the job has left for the run."""
+        with suppress(OSError, ValueError):
+            *lines, _being_written = messages_file(Path(self.log)).read_bytes().split(b"\n")
+            return [tuple(json.loads(line)) for line in lines]
         return []
 
     def work_folders(self, run: Path) -> Iterator[Path]:
@@ -128,14 +133,13 @@ class Job:
             return self.reason
         if error := self.status().error or next(self._full_disk_errors(), ""):
             return error
-        job = f"{self.name}: the job `{self.rule}`"
         if refusal:
-            return f"{job} {REFUSED_PHRASE}: {' '.join(refusal.split())}"
+            return f"{self.title} {REFUSED_PHRASE}: {' '.join(refusal.split())}"
         if state := next((state for state in FAILURE_EXPLANATIONS if state in message), None):
-            return f"{job} {FAILURE_EXPLANATIONS[state]}"
+            return f"{self.title} {FAILURE_EXPLANATIONS[state]}"
         return (
-            f"{job} ended without a message; unless you stopped it, it crashed or was killed, perhaps for "
-            "lack of memory"
+            f"{self.title} ended without a message; unless you stopped it, it crashed or was killed, "
+            "perhaps for lack of memory"
         )
 
     def _full_disk_errors(self) -> Iterator[str]:

@@ -21,6 +21,7 @@ from typing import Literal, get_args
 from tqdm import tqdm
 
 from emdiffuse.config import layout
+from emdiffuse.config.restorations import shown_name
 from emdiffuse.project.rules import PARENT_RULES, RULES
 from emdiffuse.project.running.folder import enter_run_folder, is_running
 from emdiffuse.project.running.staleness import StalenessChecker
@@ -284,7 +285,7 @@ def format_progress(stages: Sequence[StageStatus], disk: dict[str, int], active:
     """Return an overview: a line for each dataset, model and restoration, the totals, and the disk use."""
     by_name: dict[str, list[StageStatus]] = defaultdict(list)
     for stage in stages:
-        by_name[stage.name].append(stage)
+        by_name[shown_name(stage.name)].append(stage)
     names: dict[tuple[str, str], list[str]] = defaultdict(list)
     for name, its_stages in by_name.items():
         # Names with the same key share a line. In a short list, the key includes the name, so none do.

@@ -10,7 +10,8 @@ from __future__ import annotations
 import logging
 import re
 import time
-from collections.abc import Collection, Container
+from collections import Counter
+from collections.abc import Container, Iterable
 
 from snakemake.logging import logger
 from snakemake_interface_logger_plugins.common import LogEvent
@@ -21,6 +22,7 @@ from emdiffuse.runtime.progress import format_clock
 from emdiffuse.runtime.wording import plural
 
 ROUTINE_EVENTS = (
+    LogEvent.WORKFLOW_STARTED,
     LogEvent.RESOURCES_INFO,
     LogEvent.RUN_INFO,
     LogEvent.GROUP_INFO,
@@ -58,17 +60,24 @@ class StageProgress:
 
     def __init__(self) -> None:
         self._start = self._last_line = time.monotonic()
+        self._planned = Counter[str | None]()
+        self._done = Counter[str | None]()
 
-    def job_finished(self, finished: Job, jobs: Collection[Job]) -> None:
-        """Count a job among the `jobs` that the run has to execute."""
-        stage = _stage_of(finished)
-        members = [job for job in jobs if _stage_of(job) == stage]
-        done = sum(job.state == "done" for job in members)
+    def add(self, jobs: Iterable[Job]) -> None:
+        """Count jobs that the run has to execute."""
+        self._planned.update(map(_stage_of, jobs))
+
+    def job_finished(self, job: Job) -> None:
+        """Count one of these jobs as done."""
+        stage = _stage_of(job)
+        self._done[stage] += 1
+        done = self._done[stage]
+        planned = self._planned[stage]
         now = time.monotonic()
-        if stage and (done == len(members) or now - self._last_line >= MIN_LINE_SECONDS):
+        if stage and (done == planned or now - self._last_line >= MIN_LINE_SECONDS):
             self._last_line = now
             clock = format_clock(now - self._start)
-            logger.info(f"{clock:>7}  {stage}: {done} of {plural(len(members), 'job')} done")
+            logger.info(f"{clock:>7}  {stage}: {done} of {plural(planned, 'job')} done")
 
 
 def _stage_of(job: Job) -> str | None:

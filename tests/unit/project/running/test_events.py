@@ -6,6 +6,7 @@ Snakemake itself is played here. It really runs in `tests/workflow`.
 import json
 import logging
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -405,6 +406,13 @@ def test_terminal_shows_stages_and_the_log_shows_jobs(is_brief, capsys):
 def test_dry_run_shows_every_job_although_the_profile_is_quiet(capsys):
     Snakemake("acquire", executor="dryrun", quiet={Quietness.HOST}).start().submit(0)
     assert "rule acquire:" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(("executor", "is_shown"), [("dryrun", True), ("local", False)])
+def test_dry_run_ends_with_the_steps_that_are_left_the_jobs_and_their_time(executor, is_shown, capsys):
+    Snakemake("plan", "restore", "stitch", "pyramid", "check", executor=executor).start().end()
+    steps = r"a/m +fill gaps with linear, check\nIts 5 jobs would take roughly \d+ s;.*\n$"
+    assert bool(re.search(steps, capsys.readouterr().err)) == is_shown
 
 
 def test_long_stage_shows_its_progress_now_and_then(capsys, monkeypatch):

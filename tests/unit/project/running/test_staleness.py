@@ -373,7 +373,7 @@ def test_result_that_showed_imported_weights_another_range_stays_with_a_warning(
     edit(model("n") / "model.json", objective={"prediction": "epsilon", "schedule": dict(PUBLISHED_SCHEDULE)})
     messages = []
     assert reasons(jobs=["plan a/n"], notify=messages.append) == {}
-    assert len(messages) == 1 and messages[0].startswith("'a' by 'n': an earlier version began this result")
+    assert len(messages) == 1 and messages[0].startswith("a/n: an earlier version began this result")
 
 
 def test_models_keep_the_shipped_version_that_they_began_with(copied_project):

@@ -8,11 +8,13 @@ import pytest
 from direct_project import settings
 
 from emdiffuse.project.running import folder
-from emdiffuse.project.running.cluster.job_warnings import JobWarnings
+from emdiffuse.project.running.cluster.job_messages import JobMessages
 from emdiffuse.project.running.configuration import ConfigOrigin, merge_configs
 from emdiffuse.project.running.status.jobs import Job, JobRecord, is_newer
 from emdiffuse.runtime.errors import ConfigError
-from emdiffuse.runtime.status import earlier_log, warnings_file
+from emdiffuse.runtime.mentions import announce
+from emdiffuse.runtime.progress import logger, preserve_logger, setup_logging
+from emdiffuse.runtime.status import REPEAT_IN_WORKFLOW_LOG, SNAPSHOT_VARIABLE, earlier_log, messages_file
 
 
 @pytest.fixture(autouse=True)
@@ -70,7 +72,7 @@ def test_job_has_finished_once_all_its_outputs_are_as_new_as_its_submission():
 
 def test_empty_log_is_not_cited_and_an_old_one_is_removed_with_its_companions():
     job = Job("plan", {}, [], "logs/a.log")
-    write(job.log, earlier_log(Path(job.log)), warnings_file(Path(job.log)))
+    write(job.log, earlier_log(Path(job.log)), messages_file(Path(job.log)))
     assert not job.has_log()
     write(job.log, text="x")
     assert job.has_log()
@@ -78,14 +80,21 @@ def test_empty_log_is_not_cited_and_an_old_one_is_removed_with_its_companions():
     assert not any(Path("logs").iterdir())
 
 
-def test_warnings_of_a_job_are_repeated_by_the_end_of_the_run():
+def test_messages_of_cluster_jobs_are_repeated_once_by_the_end_of_the_run(monkeypatch):
+    monkeypatch.setenv(SNAPSHOT_VARIABLE, __file__)
     said = []
-    watcher = JobWarnings(said.append)
-    job = Job("restore", {}, [], "restore.log")
-    watcher.follow(job)
-    warnings_file(Path(job.log)).write_bytes(b"no GPU \xff\nbeing writ")
+    watcher = JobMessages(lambda level, text: said.append(text))
+    for worker in "12":
+        watcher.follow(Job("convert", {}, [], f"{worker}.log"))
+        with preserve_logger():
+            setup_logging(Path(f"{worker}.log"))
+            logger.info("routine")
+            announce("the steps are\n  1. align")
+            logger.warning("a doubt \udcff", extra=REPEAT_IN_WORKFLOW_LOG)
+    with messages_file(Path("1.log")).open("a") as file:
+        file.write('[20, "being writ')
     watcher.end()
-    assert said == ["warning: rule restore: no GPU \ufffd"]
+    assert said == ["the steps are\n  1. align", "warning: rule convert: a doubt \\udcff"]
 
 
 def test_second_run_is_refused_while_the_first_holds_the_lock():
