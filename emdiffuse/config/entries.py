@@ -71,11 +71,11 @@ class Entries(Section):
         None,
         description="Also write each result in this format to `results/exported`, named after its dataset.",
     )
-    title: str = Field(
-        "emdiffuse",
+    title: str | None = Field(
+        None,
         max_length=200,
         pattern=r"^[^\x00-\x1f\x7f]*$",
-        description="Title of the report, one line.",
+        description="Title of the report, one line; by default the name of the project's folder.",
     )
 
     @model_validator(mode="before")

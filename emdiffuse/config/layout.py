@@ -87,6 +87,11 @@ def exported_path(results: Path, name: str, format: ExportFormat) -> Path:
     return results / "exported" / f"{name}{EXPORT_EXTENSIONS[format]}"
 
 
+def specimen_page(results: Path, name: str) -> Path:
+    """Return the page that is handed over with an exported result; `name` is as for `exported_path`."""
+    return results / "exported" / f"{name}.html"
+
+
 def export_marker(results: Path, dataset: str, model: str) -> Path:
     """Return the marker file that records which result of a restoration was exported."""
     return plan(results, dataset, model).with_name("exported.done")

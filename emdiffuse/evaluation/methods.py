@@ -16,6 +16,7 @@ from __future__ import annotations
 
 from importlib.util import find_spec
 
+from emdiffuse.config.restorations import DEFAULT_LABEL
 from emdiffuse.evaluation.verdict import capitalise_first
 from emdiffuse.runtime.extras import install_advice
 
@@ -33,9 +34,6 @@ METHOD_NAMES = {
     "smoothed": ("Tuned smoothing", "tuned smoothing"),
     "restored": ("Restored", "the restoration"),
     "sample": ("Diffusion sample", "a diffusion sample"),
-    "measured": ("Measured", "the measured slice"),
-    "averaged": ("Restored, averaged over its thickness", "the result at that slice"),
-    "removed": ("Removed (mid-grey is 0)", "their difference"),
     "truth": ("Ground truth", "the ground truth"),
     "uncertainty": ("Uncertainty", "the predicted error, or the spread of the samples"),
 }
@@ -46,7 +44,7 @@ BM3D_MISSING_MESSAGE = (
 )
 UNHASHED_BASELINES = ("back_projection",)
 """Baselines that are left out of the provenance, so that stored baselines without them remain valid."""
-_OTHER_MODEL_PREFIX = "restored by "
+_OTHER_MODEL_PREFIX = "variant "
 
 
 def available_baselines(task: str, thick: bool = False) -> tuple[str, ...]:
@@ -76,9 +74,14 @@ def reference_baseline(task: str) -> str:
     return {"emdiffuse-n": "input", "emdiffuse-r": "cubic"}.get(task, "linear")
 
 
-def other_model_method(model: str) -> str:
-    """Return the method name of a restoration of the same input by another model."""
-    return f"{_OTHER_MODEL_PREFIX}{model}"
+def variant_name(label: str) -> str:
+    """Return what the pages call a restoration among the others of its dataset, given its label."""
+    return "default" if label == DEFAULT_LABEL else label
+
+
+def other_model_method(label: str) -> str:
+    """Return the method name of another restoration of the same input."""
+    return f"{_OTHER_MODEL_PREFIX}{variant_name(label)}"
 
 
 def is_other_model(name: str) -> bool:

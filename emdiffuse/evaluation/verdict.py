@@ -21,12 +21,6 @@ GAIN_FORMATS = {"PSNR": (2, " dB"), "SSIM": (3, ""), "resolution": (1, " %")}
 PERCENTAGE_POINT_FORMAT = (1, " points")
 """The same for all other measures, which are percentages."""
 OUTCOME_PHRASES = {"better": "better than", "worse": "worse than", "same": "not clearly different from"}
-SHORT_OUTCOME_PHRASES = {
-    "equal": "perfect",
-    "better": "better",
-    "worse": "worse",
-    "same": "no clear difference",
-}
 SHIPPED_MODEL = "the pretrained model"
 
 
@@ -124,22 +118,6 @@ def verdict_sentence(subject: str, baseline: str, gains: Sequence[Gain]) -> str:
     return f"{subject} is {conjunction.join(clauses)}."
 
 
-def short_verdict(gains: Sequence[Gain]) -> str:
-    """Return the verdict in a few words."""
-    outcome = overall_outcome(gains)
-    if outcome == "unknown":
-        return "Too little data to tell"
-    if outcome == "equal":
-        return "Equals the ground truth"
-    if all(gain.outcome == outcome for gain in gains):
-        return capitalise_first(SHORT_OUTCOME_PHRASES[outcome])
-    parts = [
-        f"{SHORT_OUTCOME_PHRASES[outcome]} in {measures}"
-        for outcome, measures in _measures_by_outcome(gains).items()
-    ]
-    return capitalise_first(", ".join(parts))
-
-
 def verdict_against_shipped(gain: Gain) -> str:
     """Return the verdict on a trained model, given its gain over the shipped one, without a full stop."""
     if gain.mean is None:
@@ -169,6 +147,6 @@ def _measures_by_outcome(gains: Sequence[Gain]) -> dict[str, str]:
     """Return the names of the measures with each outcome, the clear differences first."""
     names = {
         outcome: [gain.measure for gain in gains if gain.outcome == outcome]
-        for outcome in SHORT_OUTCOME_PHRASES
+        for outcome in ("equal", *OUTCOME_PHRASES)
     }
     return {outcome: " and ".join(measures) for outcome, measures in names.items() if measures}

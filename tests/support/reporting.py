@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import base64
 import json
 import math
+import re
 import shutil
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 
+import imagecodecs
 import numpy as np
 import pytest
 from helpers import INTENSITY, made_once, volume_facts, without_bm3d, write_volume
@@ -67,10 +70,9 @@ CALIBRATION = {
 
 @contextmanager
 def whole_range():
-    """Let panels show the smallest value as black and the largest as white; the toy volumes are small."""
+    """Let panels show the smallest value as black and the largest as white."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("emdiffuse.imaging.figures.DISPLAY_PERCENTILES", (0, 100))
-        patch.setattr("emdiffuse.evaluation.report.pictures.MAX_REGION_SIDE", 64)
         yield
 
 
@@ -109,6 +111,28 @@ def measure(folder: Path) -> dict:
 def report(folder: Path, config: dict = CONFIG) -> str:
     write_report(parse(Config, config), folder / "results", folder / "experiments", folder / "report.html")
     return (folder / "report.html").read_text()
+
+
+def embedded_pictures(text: str) -> list[np.ndarray]:
+    """Return the grey values of every picture in a page, also of those that only its scripts draw."""
+    encoded = re.findall(r"data:image/\w+;base64,([\w+/=]+)", text)
+    return [np.atleast_3d(imagecodecs.imread(base64.b64decode(data)))[..., 0] for data in encoded]
+
+
+def write_specimens(folder: Path, volumes: dict[str, np.ndarray], **keys: object) -> dict:
+    """Write results of which every fourth slice was measured, and return their configuration."""
+    results = folder / "results"
+    for name, volume in volumes.items():
+        write(results / f"registered/{name}.ome.zarr", volume[::4], (40, 10, 10))
+        facts = {"dataset": name, "model": "vemdiffuse", "estimator": "posterior mean"}
+        write(results / f"restored/{name}/restorer/restored.ome.zarr", volume, **facts)
+    size = {"z": 40, "y": 10, "x": 10}
+    return {
+        "datasets": {name: {"source": f"{name}.tif", "voxel_size": size} for name in volumes},
+        "models": {"restorer": {"task": "vemdiffuse-i", "weights": "vemdiffuse"}},
+        "restorations": [{"dataset": name, "model": "restorer"} for name in volumes],
+        **keys,
+    }
 
 
 def restored_of(truth: np.ndarray) -> np.ndarray:

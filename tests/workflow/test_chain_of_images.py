@@ -154,8 +154,7 @@ def test_noisy_volume_is_denoised_and_filled_by_an_adapted_model(tmp_path, speci
     metrics = json.loads((project.folder / "experiments/mine/best/metrics.json").read_text())
     assert [entry["step"] for entry in metrics["history"]] == [0, 3, 6] and metrics["outlook"]["gain"] >= 0
     report = (project.folder / "results/report.html").read_text()
-    assert "between slices denoised by denoise" in report
-    assert f"first restored by the model denoise ({facts.estimator})" in report
+    assert "denoised (denoise)" in report
     slices["sampler"] = {"ensemble": 8}
     stages = {
         f"{stage} noisy {model}"

@@ -52,14 +52,12 @@ def test_demo_leads_with_its_volume_and_shows_each_task_with_its_gain(tmp_path, 
     alignment = json.loads((tmp_path / "results/registered/block.quality.json").read_text(encoding="utf-8"))
     assert alignment["aligned"] and "slices were moved" in alignment["conclusion"]
     rows = csv.DictReader((tmp_path / "results/report.csv").read_text(encoding="utf-8").splitlines())
-    assert [row["verdict"].split()[0] for row in rows if row["verdict"]] == 4 * ["Better"]
+    assert ["better than" in row["verdict"].lower() for row in rows if row["verdict"]] == 4 * [True]
     with browsed(tmp_path / "results/report.html", 1280) as page:
-        result = page.locator(".gallery img.restored").first
-        box = result.bounding_box()
-        assert result.get_attribute("alt").startswith("block: ")
-        assert box["height"] > 150 and box["y"] + box["height"] < 1000
-        assert page.get_by_alt_text("islet_noisy: Diffusion sample").is_visible()
-        side_view = page.locator("#stack-1 .whole-stack").last.bounding_box()
+        assert page.locator(".overview th a").all_inner_texts() == ["block", "islet_noisy", "islet_coarse"]
+        assert page.locator(".thumbnails img").last.bounding_box()["y"] < 700
+        assert page.get_by_alt_text("Diffusion sample, xy plane").count()
+        side_view = page.locator("#specimen-1 .whole-stack").last.bounding_box()
         assert side_view["width"] / side_view["height"] == pytest.approx(184 / 96, rel=0.02)
 
 

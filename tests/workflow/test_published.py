@@ -41,6 +41,6 @@ def test_published_checkpoint_is_evaluated_beside_other_models(beside):
     assert ours["ground"] == theirs["ground"], "measured on the same voxels"
     assert ours["methods"]["flow"] == theirs["methods"]["flow"]
     text = (results / "report.html").read_text()
-    message = "Restored by published: another restoration of the same data"
+    message = "Variant published: another restoration of the same data"
     assert f"{message} (one sample of 1 network evaluation (ddpm))" in text
     assert "20_Network_ema.pth" in text

@@ -14,7 +14,7 @@ def test_every_stage_was_timed(finished):
     trained = json.loads((finished.folder / "experiments/gap v1.2/best/metrics.json").read_text())
     assert rows["train"]["seconds"] == trained["seconds"]
     text = (finished.folder / "results/report.html").read_text()
-    timed = re.findall(r'\d\. (\w+)</th><td class="work">[^<]+</td>\s*<td>\d+:\d\d</td>', text)
+    timed = re.findall(r"(\w+)</th><td>\d+:\d\d</td>", text)
     assert timed == ["Acquire", "Register", "Patches", "Train", "Restore", "Evaluate"]
 
 

@@ -304,11 +304,10 @@ def test_report_of_a_new_project_has_the_times_of_grouped_stages_and_names_the_m
     output = sheet(1, RUN)("--retries", "0")
     assert "Short jobs are grouped" in output and (tmp_path / "results/report.html").exists(), output
     files = {file.suffix: file.read_text(encoding="utf-8") for file in tmp_path.glob("results/report.*")}
-    timed = re.findall(r'\d\. (\w+)</th><td class="work">[^<]+</td>\s*<td>\d+:\d\d</td>', files[".html"])
+    timed = re.findall(r"(\w+)</th><td>\d+:\d\d</td>", files[".html"])
     assert timed == ["Acquire", "Restore", "Evaluate"]
-    text = files[".html"].replace("results/restored/s0/restorer/", "")
     assert files[".csv"].splitlines()[1].startswith("s0,restorer,")
-    assert "restorer" not in text  # the key of the model, which scripts rely on
+    assert "restorer" not in files[".html"]  # the key of the model, which scripts rely on
 
 
 def test_failed_row_leaves_a_report_of_the_others(sheet, tmp_path, commands):

@@ -61,7 +61,7 @@ def test_template_for_pairs_trains_and_compares(tmp_path, specimen, commands):
     done = project.run(*ONE_WORKER)
     assert "Trained models:\n  experiments/mine/best\n" in done.stderr
     report = (tmp_path / "results/report.html").read_text(encoding="utf-8")
-    assert "Restored by shipped" in report and "results/restored/scans/mine/" in report
+    assert "Variant shipped" in report and "results/restored/scans/mine" in report
 
     subprocess.check_output(["emdiffuse", "clean", "--yes"], cwd=tmp_path, env=commands)
     assert not list(tmp_path.glob("results/registered/**/*.zarr"))

@@ -2,11 +2,13 @@
 
 
 rule report:
-    """Write the report of the whole project.
+    """Write the report of the whole project, and with `export` a page for each result.
 
-    It is built from the finished stores and scores, so its settings change no number.
+    They are built from the finished stores and scores, so their settings change no number. The pages are not
+    declared outputs, because Snakemake would delete them all whenever a specimen is added. A job for each would
+    take far longer to start than to draw its page.
 
-    Output: results/report.html, with its numbers in report.csv and report.json.
+    Output: results/report.html, with its numbers in report.csv and report.json; the pages in results/exported.
     """
     input:
         restored=restored_volumes,

@@ -26,20 +26,14 @@ def model_name(config: Config, key: str) -> str:
     if name is None:
         return f"{key} (trained here)"
     is_ambiguous = sum(_weights_name(model) == name for model in config.models.values()) > 1
-    return f"{name} ({key})" if is_ambiguous and name != key else name
+    return f"{name} ({key})" if is_ambiguous and key not in (name, DEFAULT_LABEL) else name
 
 
 def restoration_name(config: Config, restoration: Restoration) -> str:
     """Return the name of a restoration's model, with the label that distinguishes it within its dataset."""
     model = model_name(config, restoration.model)
-    is_only_restoration = (
-        restoration.label == DEFAULT_LABEL and len(config.restorations_of(restoration.dataset)) == 1
-    )
-    return (
-        model
-        if is_only_restoration or restoration.label == restoration.model
-        else f"{model}: {restoration.label}"
-    )
+    is_named = restoration.label not in (DEFAULT_LABEL, restoration.model)
+    return f"{model}: {restoration.label}" if is_named else model
 
 
 def _weights_name(model: Model) -> str | None:

@@ -4,8 +4,7 @@ Conventions
 -----------
 * The *excerpt* of a restoration holds the region of its input and ground truth that the last report showed,
   with a margin for the filters of the baselines. It is valid until the result or its evaluation changes.
-* A *view* (`RestorationView`) is the volumes of a restoration together with the region that is shown. A
-  report that is made from an excerpt shows the same region, or its middle if its size budget is smaller.
+* A *view* (`RestorationView`) is the volumes of a restoration together with the region that is shown.
 * Of every intermediate store, a copy of the metadata is kept as well.
 """
 
@@ -28,7 +27,6 @@ from emdiffuse.core.boxes import (
     intersect,
     relative_to,
     shape_of,
-    slice_around,
 )
 from emdiffuse.core.slice_grid import SliceGrid
 from emdiffuse.evaluation.baselines import CONTEXT_MARGIN, SPLINE_RADIUS
@@ -101,27 +99,18 @@ def save_excerpt(config: Config, restoration: Restoration, results: Path, view: 
 
 
 def open_excerpt(
-    config: Config, restoration: Restoration, results: Path, scores: dict[str, Any], side: int
+    config: Config, restoration: Restoration, results: Path, scores: dict[str, Any]
 ) -> RestorationView:
-    """Return the view that an excerpt holds, with at most `side` voxels a side; see `open_view`."""
+    """Return the view that an excerpt holds; see `open_view`."""
     path = layout.excerpt(results, restoration.dataset, restoration.label)
     with np.load(path) as file:
         header = ExcerptHeader.model_validate_json(file["header"].item())
         volumes = {name: _excerpt_volume(path, part, file[name]) for name, part in header.parts.items()}
         sample = file.get("sample")
-
-    # This report may have less room than the one that kept the excerpt.
-    saved_box = tuple(slice(start, stop) for start, stop in header.box)
-    box = tuple(
-        slice_around(middle, side, limits) for middle, limits in zip(header.middle, saved_box, strict=True)
-    )
-    if sample is not None:
-        _, y, x = relative_to(box, saved_box)
-        sample = sample[y, x]
     return RestorationView(
         volumes=volumes | open_results(config, restoration, results),
         grid=output_grid(volumes["input"], config.models[restoration.model].task),
-        box=box,
+        box=tuple(slice(start, stop) for start, stop in header.box),
         middle=header.middle,
         contrast=header.contrast,
         smoothing=tuned_smoothing(scores),

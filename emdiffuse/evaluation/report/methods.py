@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
 from collections.abc import Mapping
 from functools import partial
 from pathlib import Path
@@ -19,10 +18,13 @@ from emdiffuse.evaluation.report.verdicts import result_gains
 from emdiffuse.evaluation.verdict import Gain
 from emdiffuse.models.description import WEIGHTS_FILE
 from emdiffuse.models.importing import have_same_weights
-from emdiffuse.runtime.wording import abbreviated_list, join_with_and
+from emdiffuse.runtime.wording import join_with_and
 
-MAX_LISTED_TESTS = 5
-"""A common paragraph is followed by the tests of its restorations only if there are at most this many."""
+VALIDATION_OPENINGS = {
+    "left-out slices": "When every second slice was left out and restored, the gain over interpolation",
+    "binned copy": "When a binned copy was enlarged again, the estimated gain over interpolation",
+    "truth": "Against a ground truth, the gain over the best classical method",
+}
 REFERENCES = {
     "emdiffuse": ("Lu et al. 2024, Nature Communications", "10.1038/s41467-024-49125-z", "EMDiffuse"),
     "ddpm": ("Ho et al. 2020", "10.48550/arXiv.2006.11239", "the DDPM sampler"),
@@ -55,22 +57,10 @@ REFERENCES = {
 """Citations (text, doi, subject), by the name of the metric, method, sampler or key that needs them."""
 
 
-def methods_paragraphs(results: Path, restorations: list[RestorationRow]) -> list[tuple[str, str]]:
-    """Return a pair (names of datasets, text) for each distinct methods paragraph.
-
-    The text is the paragraph, followed by a sentence on how each of its restorations was tested.
-    """
-    groups = defaultdict(list)
-    for row in restorations:
-        stored_paragraph = read_methods_paragraph(layout.restored_store(results, row.name, row.item.label))
-        groups[stored_paragraph or row.procedure.paragraph()].append(row)
-    paragraphs = []
-    for paragraph, rows in groups.items():
-        names = list(dict.fromkeys(row.name for row in rows))
-        tests = [_validation_sentence(row.result) for row in rows] if len(rows) <= MAX_LISTED_TESTS else []
-        text = " ".join(part for part in [paragraph, *tests] if part)
-        paragraphs.append((abbreviated_list(names), text))
-    return paragraphs
+def methods_paragraph(results: Path, row: RestorationRow) -> str:
+    """Return the paragraph that is stored with a result, followed by a sentence on how it was tested."""
+    stored = read_methods_paragraph(layout.restored_store(results, row.name, row.item.label))
+    return f"{stored or row.procedure.paragraph()} {_validation_sentence(row.result)}".rstrip()
 
 
 def procedure_from_view(
@@ -97,25 +87,14 @@ def describe_model_origin(name: str, model: Model, folder: Path, metrics: Mappin
     return f"The model {name} equals {start}, which fine-tuning on {data} did not improve."
 
 
-def _validation_sentence(result: dict[str, Any]) -> str | None:
+def _validation_sentence(result: dict[str, Any]) -> str:
     """Describe the outcome of an evaluation or a check, if it has one."""
-    gains = result_gains(result)
     if result.get("kind") == "removed noise":
-        return f"The noise that was removed from {result['dataset']} was examined for lost structure."
-    amounts = " and ".join(_describe_gain(gain) for gain in gains if gain.interval)
+        return "The noise that was removed was examined for lost structure."
+    amounts = " and ".join(_describe_gain(gain) for gain in result_gains(result) if gain.interval)
     if not amounts:
-        return None
-    if result.get("kind") == "left-out slices":
-        return (
-            f"When every second slice of {result['dataset']} was left out and restored, the gain over the "
-            f"best interpolation was {amounts}."
-        )
-    if result.get("kind") == "binned copy":
-        return (
-            f"When a binned copy of {result['dataset']} was enlarged again, the estimated gain over the best "
-            f"interpolation was {amounts}."
-        )
-    return f"With {result['truth']} as ground truth, the gain over the best classical method was {amounts}."
+        return ""
+    return f"{VALIDATION_OPENINGS[result.get('kind', 'truth')]} was {amounts}."
 
 
 def _describe_gain(gain: Gain) -> str:

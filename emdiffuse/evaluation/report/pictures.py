@@ -22,7 +22,7 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace
 from functools import cache
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any
 
 import imagecodecs
 import numpy as np
@@ -36,7 +36,6 @@ from emdiffuse.evaluation.baselines import compute_baseline
 from emdiffuse.evaluation.blocks import PLANE_NORMAL_AXES
 from emdiffuse.evaluation.comparison import open_uncertainty, output_grid
 from emdiffuse.evaluation.methods import other_model_method
-from emdiffuse.evaluation.metrics.structures import segment_structures
 from emdiffuse.evaluation.procedure import restoration_metadata
 from emdiffuse.evaluation.smoothing import Smoothing
 from emdiffuse.evaluation.truth_alignment import shifted_view
@@ -51,12 +50,10 @@ WEBP_QUALITIES = (None, 98, 96, 94, 92, 90, 87, 84, 80, 75, 68, 60)
 """WebP qualities, best first; None is lossless."""
 LOSSLESS_OPTIONS: dict[str, Any] = {"lossless": True, "level": 25, "method": 2}
 """Low encoder effort: on EM images the default takes three times as long and saves 0.3 %."""
-BYTES_PER_PIXEL = 16
-"""Bytes that all images of a restoration need together, per pixel of its region, if few slices are shown."""
 MAX_REGION_SIDE = 320
 """Largest side of the region that is shown, in pixels."""
-CARD_BYTES = 200_000
-"""Budget of the pictures of a restoration on the first screen."""
+FIGURE_QUALITY = 80
+"""WebP quality of the figures of other stages."""
 
 
 @dataclass(frozen=True)
@@ -162,11 +159,6 @@ class RestorationView:
         return self.read(name, tuple(box)).squeeze(axis)
 
 
-def affordable_side(budget: int) -> int:
-    """Return the side of the largest region whose images fit into a budget of bytes."""
-    return min(MAX_REGION_SIDE, math.isqrt(budget // BYTES_PER_PIXEL))
-
-
 def open_view(
     config: Config,
     restoration: Restoration,
@@ -262,120 +254,19 @@ def display_limits(values: NDArray[Any]) -> tuple[float, float]:
     return low, high if high > low else low + 1
 
 
-def side_by_side(view: RestorationView, names: Sequence[str], budget: int) -> dict[str, Any]:
-    """Return pictures of some methods, in the plane that changes most: xz if gaps were filled, else xy."""
-    plane = "xy" if view.images else "xz"
-    axis = PLANE_NORMAL_AXES[plane]
-    planes = [to_gray(view.plane(name, axis), *view.contrast) for name in names]
-    *_, width = shape_of(view.box)
-    bar = scale_bar_fields(width, view.pixel_size)
-    pictures = dict(zip(names, encode_webp(planes, budget), strict=True))
-    return {"pictures": pictures, "plane": plane, "bar": bar}
-
-
-def overview_pictures(view: RestorationView, evaluation: dict[str, Any] | None) -> dict[str, Any]:
-    """Return the pictures of the input, the best or usual baseline, the result, a sample and the truth."""
-    baseline = evaluation["best"]["psnr"]["method"] if evaluation else view.baseline
-    if baseline in ("input", "bm3d"):  # the input is shown anyway, and BM3D may not be installed
-        baseline = view.baseline
-    truth = ["truth"] if "truth" in view.volumes else []
-    sample = ["sample"] if view.images and view.sample is not None else []
-    return side_by_side(view, ["input", baseline, "restored", *sample, *truth], CARD_BYTES)
-
-
-def panel_rows(
-    view: RestorationView, names: list[str], budget: int, hatched: NDArray[np.float32] | None
-) -> tuple[list[dict[str, Any]], float | None]:
-    """Return the rows of images of a restoration, and the error that is shown as white, if there is a truth.
-
-    The rows show the three planes. With ground truth, they also show the errors and the segmented structures
-    in xy, and without it, a measured slice. A diffusion sample gets its own row.
-
-    * names: the methods to show
-    * budget: the total size of the images, in bytes
-    * hatched: the restored xy plane with its empty regions hatched, if it has any
-    """
-    xy_row = _row_of_plane(view, names, "xy")
-    rows = [xy_row]
-    if hatched is not None:
-        rows.append(xy_row._replace(kind="empty", cells={"restored": hatched}))
-    if view.sample is not None:
-        compared = {name: xy_row.cells[name] for name in names if name in ("restored", "truth")}
-        rows.append(xy_row._replace(kind="sample", cells={"sample": view.sample, **compared}))
-
-    # With a truth, add the errors and the segmentations; without one, compare with a measured slice.
-    max_error = None
-    if "truth" in xy_row.cells:
-        differences = _row_of_differences(view, xy_row)
-        _, max_error = differences.contrast
-        structures = {
-            name: _segmentation_picture(values, view.voxel) for name, values in xy_row.cells.items()
-        }
-        rows += [differences, _PanelRow("structures", xy_row.position, structures, (0, 255))]
-    elif isinstance(view.grid, SliceGrid):
-        rows.append(_row_of_section(view, view.grid))
+def panel_rows(view: RestorationView, budget: int) -> list[dict[str, Any]]:
+    """Return still images of the main methods within `budget` bytes: a row for xy, and for gaps xz."""
+    names = ["input", view.baseline, "restored", *(["truth"] if "truth" in view.volumes else [])]
+    planes = {"xy": names if view.sample is None else [*names, "sample"]}
     if not view.images:
-        rows += [_row_of_plane(view, names, plane) for plane in ("xz", "yz")]
-
-    # Encode all images together, so that they get the same quality.
-    pictures = [to_gray(values, *row.contrast) for row in rows for values in row.cells.values()]
-    encoded = iter(encode_webp(pictures, budget))
-    template_rows = []
-    for row in rows:
-        height, width = next(iter(row.cells.values())).shape
-        cells = {name: next(encoded) for name in row.cells}
-        bar = scale_bar_fields(width, view.pixel_size)
-        template_rows.append(
-            {"kind": row.kind, "at": row.position, "bar": bar, "wide": width >= 2 * height, "cells": cells}
-        )
-    return template_rows, max_error
-
-
-class _PanelRow(NamedTuple):
-    """Images of one plane, by name, and the values that are shown as black and white."""
-
-    kind: str
-    position: str
-    cells: dict[str, NDArray[np.float32]]
-    contrast: tuple[float, float]
-
-
-def _row_of_plane(view: RestorationView, names: list[str], plane: str) -> _PanelRow:
-    """Return the middle plane of an orientation."""
-    axis = PLANE_NORMAL_AXES[plane]
-    cells = {name: view.plane(name, axis) for name in names}
-    return _PanelRow(plane, view.position(axis, view.middle[axis]), cells, view.contrast)
-
-
-def _row_of_section(view: RestorationView, grid: SliceGrid) -> _PanelRow:
-    """Return a measured slice, the result averaged over its thickness, and their difference on mid-grey."""
-    z, _ = grid.beside(view.middle[0])  # the measured slice before the middle gap
-    window = view.box[1:]
-    first, weights = grid.integration_weights(z)
-    (measured,) = np.nan_to_num(view.input.array[slice(z, z + 1), *window].astype(np.float32))
-    covered_slices = slice(first, first + len(weights))
-    averaged = np.tensordot(weights, view.read("restored", (covered_slices, *window)), axes=1)
-    removed = measured - averaged + np.mean(view.contrast)
-    cells = {"measured": measured, "averaged": averaged, "removed": removed}
-    return _PanelRow("section", f"slice {z}", cells, view.contrast)
-
-
-def _row_of_differences(view: RestorationView, xy_row: _PanelRow) -> _PanelRow:
-    """Return the absolute errors of a row's images against its truth, and any predicted uncertainty."""
-    truth = xy_row.cells["truth"]
-    errors = {name: np.abs(values - truth) for name, values in xy_row.cells.items() if name != "truth"}
-    white = max(float(np.percentile(values, 99)) for values in errors.values())
-    if white > 1:
-        white = float(np.ceil(white))
-    if "uncertainty" in view.volumes:
-        errors["uncertainty"] = view.plane("uncertainty", axis=0)
-    return _PanelRow("difference", xy_row.position, errors, (0, white or 1.0))
-
-
-def _segmentation_picture(plane: NDArray[np.float32], voxel: float) -> NDArray[np.float32]:
-    """Return the segmentation of a plane: membranes white, large dark regions grey."""
-    masks = segment_structures(plane, voxel)
-    return np.where(masks["membranes"], 255, np.where(masks["dark"], 120, 0)).astype(np.float32)
+        planes["xz"] = names
+    rows = []
+    for plane, methods in planes.items():
+        axis = PLANE_NORMAL_AXES[plane]
+        pictures = [to_gray(view.plane(name, axis), *view.contrast) for name in methods]
+        cells = dict(zip(methods, encode_webp_within_budget(pictures, budget // len(planes)), strict=True))
+        rows.append({"plane": plane, "at": view.position(axis, view.middle[axis]), "cells": cells})
+    return rows
 
 
 def to_gray(values: NDArray[Any], black: float, white: float) -> NDArray[np.uint8]:
@@ -412,9 +303,17 @@ def encode_webp_within_budget(pictures: list[NDArray[np.uint8]], budget: int) ->
         pictures = [bin_image(picture, 2).astype(np.uint8) for picture in pictures]
 
 
-def data_uri(data: bytes, kind: str = "webp") -> str:
-    """Return the content of an image file as a data URI."""
-    return f"data:image/{kind};base64,{base64.b64encode(data).decode()}"
+def figure_uri(figure: Path) -> str:
+    """Return a PNG file as a compressed data URI, or "" if it does not exist."""
+    if not figure.exists():
+        return ""
+    pixels = imagecodecs.png_decode(figure.read_bytes())[..., :3]
+    return data_uri(bytes(imagecodecs.webp_encode(pixels.copy(), lossless=False, level=FIGURE_QUALITY)))
+
+
+def data_uri(data: bytes) -> str:
+    """Return a WebP image as a data URI."""
+    return f"data:image/webp;base64,{base64.b64encode(data).decode()}"
 
 
 def picture_bytes(picture: str) -> int:

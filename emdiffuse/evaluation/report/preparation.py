@@ -7,12 +7,12 @@ from pathlib import Path
 from typing import Any
 
 from emdiffuse.config import Config, layout
-from emdiffuse.config.shipped import shipped_model_for
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.evaluation.report.captions import describe_data_kind
 from emdiffuse.evaluation.report.charts import training_chart
 from emdiffuse.evaluation.report.files import read_json
-from emdiffuse.evaluation.report.pictures import data_uri
+from emdiffuse.evaluation.report.methods import describe_model_origin
+from emdiffuse.evaluation.report.pictures import figure_uri
 from emdiffuse.evaluation.report.portraits import stack_datasets
 from emdiffuse.evaluation.report.settings import used_datasets
 from emdiffuse.evaluation.report.shipped import gains_naming_datasets
@@ -40,16 +40,6 @@ def datasets_with_alignment_section(config: Config) -> list[str]:
     return [name for name in used_datasets(config) if not (config.datasets[name].images or name in stacks)]
 
 
-def spacing_caveats(config: Config, results: Path) -> list[str]:
-    """Return a sentence for each of the first datasets whose images contradict their slice spacing."""
-    caveats = [
-        f"In {name}, {doubt}; check its voxel size."
-        for name in config.datasets
-        if (doubt := (read_json(layout.alignment_quality(results, name)) or {}).get("doubt"))
-    ]
-    return caveats[:MAX_SHOWN_DATASETS]
-
-
 def alignment_sections(config: Config, results: Path) -> list[dict[str, Any]]:
     """Return the sections on the alignment of the first few datasets, misaligned ones first."""
     qualities = {
@@ -63,7 +53,8 @@ def alignment_sections(config: Config, results: Path) -> list[dict[str, Any]]:
             "name": name,
             "data_kind": describe_data_kind(config, [name]),
             "conclusion": quality.get("conclusion"),
-            "image": _png_data_uri(layout.alignment_quality(results, name).with_suffix(".png")),
+            "doubt": quality.get("doubt"),
+            "image": figure_uri(layout.alignment_quality(results, name).with_suffix(".png")),
             "fields": pair_rows(quality.get("fields", [])),
         }
         for name in names[:MAX_SHOWN_DATASETS]
@@ -74,7 +65,7 @@ def alignment_sections(config: Config, results: Path) -> list[dict[str, Any]]:
 def training_section(
     config: Config, experiments: Path, name: str, metrics: dict[str, Any], tested: dict[str, Gain]
 ) -> dict[str, Any]:
-    """Return the section on a model's training: its gains on test data, a summary line, curves and a batch.
+    """Return the section on a model's training: its gains on test data, its data, and its curves.
 
     * experiments: the folder that holds the training runs
     * name: the model's key in the configuration
@@ -104,14 +95,8 @@ def training_section(
         "name": name,
         "facts": ", ".join(summary_parts),
         "tested": [verdict_against_shipped(gain) for gain in gains_naming_datasets(tested)],
-        "shipped": shipped_model_for(model.task),
         "outlook": metrics.get("outlook", {}).get("sentences", []),
         "charts": [curve for curve in charts if curve],
-        "batch": _png_data_uri(experiments / name / "best" / "batch.png"),
+        "origin": describe_model_origin(name, model, experiments / name / "best", metrics),
         "data_kind": describe_data_kind(config, model.datasets, degraded=TASKS[model.task].volumetric),
     }
-
-
-def _png_data_uri(path: Path) -> str | None:
-    """Return a PNG as a data URI, or None if it does not exist."""
-    return data_uri(path.read_bytes(), "png") if path.exists() else None

@@ -1,4 +1,4 @@
-"""The settings of every model and restoration, and versions, as text for the report."""
+"""What the report says about the configuration: what is used, how variants differ, and the versions."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from importlib.metadata import PackageNotFoundError, version
 from typing import Any
 
 from emdiffuse.config import Config, Restoration
-from emdiffuse.evaluation.report.captions import model_name, restoration_name
+from emdiffuse.evaluation.report.captions import model_name
 from emdiffuse.version import __version__
 
 REPORTED_PACKAGES = (
@@ -25,19 +25,21 @@ REPORTED_PACKAGES = (
 )
 
 
-def settings_groups(config: Config, restorations: Sequence[Restoration]) -> list[dict[str, Any]]:
-    """Return the settings of every model, and of the given restorations."""
-    groups = []
-    for name in models_in_use(config):
-        # The training settings of the configuration do not apply to weights that were given.
-        keys = {"task", "weights"} if config.models[name].weights else None
-        values = config.models[name].model_dump(mode="json", include=keys)
-        groups.append({"name": f"Model {model_name(config, name)}", "values": flatten_settings(values)})
-    for restoration in restorations:
-        name = f"Restoration of {restoration.dataset} by {restoration_name(config, restoration)}"
-        values = restoration.model_dump(mode="json", exclude={"dataset", "model", "name"})
-        groups.append({"name": name, "values": flatten_settings(values)})
-    return groups
+def describe_differences(config: Config, variants: Sequence[Restoration]) -> list[str]:
+    """Return, for each restoration of one dataset, its settings that the others do not all share."""
+    settings = [_settings_of(config, item) for item in variants]
+    shared = set.intersection(*(set(values.items()) for values in settings))
+    return [
+        ", ".join(f"{key}: {value}" for key, value in values.items() if (key, value) not in shared)
+        for values in settings
+    ]
+
+
+def _settings_of(config: Config, item: Restoration) -> dict[str, str]:
+    values = item.model_dump(mode="json", exclude={"dataset", "name", "decide", "sampler"})
+    values |= {key: model_name(config, values[key]) for key in ("model", "denoiser") if values.get(key)}
+    sampler = {key: value for key, value in item.sampler if key != "name"}
+    return flatten_settings(values | sampler | {"sampler": item.sampler.name})
 
 
 def installed_versions() -> dict[str, str]:
@@ -51,11 +53,8 @@ def installed_versions() -> dict[str, str]:
 
 def models_in_use(config: Config) -> list[str]:
     """Return the models that are used, and those they start from."""
-    return list(
-        dict.fromkeys(
-            name for restoration in config.restorations for name in config.lineage(restoration.model)
-        )
-    )
+    used = (name for restoration in config.restorations for name in restoration.models)
+    return list(dict.fromkeys(ancestor for name in used for ancestor in config.lineage(name)))
 
 
 def used_datasets(config: Config) -> list[str]:

@@ -1,4 +1,4 @@
-"""The opening of the report: each stack from the side, its curves along z, and its findings.
+"""A whole stack from the side, with its curves along z and its findings.
 
 A *finding* is a defect in some slices; it is *open* if it reaches the result. The *portrait* of a stack holds
 its saved side view, its per-slice measures and the pictures of its findings; see `portraits`.
@@ -6,7 +6,7 @@ its saved side view, its per-slice measures and the pictures of its findings; se
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -44,14 +44,8 @@ from emdiffuse.stores.facts import VolumeMetadata
 from emdiffuse.stores.findings import Finding, affected_slices
 from emdiffuse.stores.volume import open_volume
 
-MAX_SHOWN_STACKS = 24
-"""Maximum number of stacks with a section of their own; those with open findings take precedence."""
-TOTAL_PICTURE_BYTES = 3_000_000
-"""Maximum size of the pictures of all stacks, in bytes."""
 MAX_STACK_BYTES = 1_200_000
 """Maximum size of the pictures of one stack, in bytes."""
-MAX_STACK_CHARACTERS = 80_000
-"""Maximum number of characters of the curves and the text of one stack."""
 CHART_COLUMNS = {
     "Brightness": ("brightness",),
     "Noise": ("noise",),
@@ -67,16 +61,8 @@ SHALLOW_ASPECT_RATIO = 2.5
 FindingsByDataset = dict[str, list[Finding]]
 
 
-def reserved_characters(stack_count: int) -> int:
-    """Return an upper limit on the characters of the sections of some stacks, with pictures in Base64."""
-    return (
-        min(stack_count * MAX_STACK_BYTES, TOTAL_PICTURE_BYTES) * 4 // 3
-        + min(stack_count, MAX_SHOWN_STACKS) * MAX_STACK_CHARACTERS
-    )
-
-
 def all_findings(config: Config, results: Path) -> FindingsByDataset:
-    """Return the findings of each stack, beginning with the stacks that have open ones."""
+    """Return the findings of each stack."""
     by_dataset = {}
     for name in stack_datasets(config):
         changes = []
@@ -87,33 +73,12 @@ def all_findings(config: Config, results: Path) -> FindingsByDataset:
                 for change in header.changes
             ]
         by_dataset[name] = dataset_findings(results, name, changes)
-
-    # False sorts first: stacks with open findings, then those with other findings, and then the rest.
-    ranks = {
-        name: (not any(finding.is_open for finding in findings), not findings)
-        for name, findings in by_dataset.items()
-    }
-    return {name: by_dataset[name] for name in sorted(ranks, key=ranks.__getitem__)}
+    return by_dataset
 
 
-def stack_sections(
-    config: Config, results: Path, names: Collection[str], rows: list[RestorationRow]
-) -> list[dict[str, Any]]:
-    """Write the table of each stack, and return the sections of the first ones.
-
-    A stack is shown with a restoration that has erased detail, or else preferably with one that fills gaps.
-    """
-    sections: list[dict[str, Any]] = []
-    wiped = {row.name for row in rows if row.loss}
-    for name in sorted(names, key=lambda name: name not in wiped):
-        restorations = (row for row in rows if row.name == name)
-        shown = max(restorations, key=lambda row: (bool(row.loss), isinstance(row.procedure.grid, SliceGrid)))
-        stack = StackSection(config, results, shown)
-        stack.write_table()
-        if len(sections) < MAX_SHOWN_STACKS:
-            equal_share = TOTAL_PICTURE_BYTES // min(len(names), MAX_SHOWN_STACKS)
-            sections.append(stack.section(budget=min(equal_share, MAX_STACK_BYTES)))
-    return sections
+def telling_restoration(rows: Sequence[RestorationRow]) -> RestorationRow:
+    """Return the restoration to show with a stack: one that erased detail, or else one that fills gaps."""
+    return max(rows, key=lambda row: (bool(row.loss), isinstance(row.procedure.grid, SliceGrid)))
 
 
 class StackSection:

@@ -107,7 +107,7 @@ def report_table(restorations: list[RestorationRow]) -> str:
     for row in restorations:
         names = {"dataset": row.name, "model": row.item.label, "truth": row.result.get("truth")}
         cells = names | {
-            "verdict": row.verdict,
+            "verdict": row.verdict.headline,
             "findings": len(row.findings),
             "open_findings": sum(finding.is_open for finding in row.findings),
             "result": row.path,

@@ -8,34 +8,40 @@ restoration scores better than a classical method.
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Any
-
-import imagecodecs
+from typing import Any, NamedTuple
 
 from emdiffuse.compat.checks import WORSE_THAN_GAUSSIAN
 from emdiffuse.evaluation.checks.answer import RESTORE_ADVICE
-from emdiffuse.evaluation.methods import method_label, method_phrase
-from emdiffuse.evaluation.report.pictures import data_uri
+from emdiffuse.evaluation.methods import method_phrase
+from emdiffuse.evaluation.report.pictures import figure_uri
 from emdiffuse.evaluation.verdict import (
-    GAIN_FORMATS,
     Gain,
     capitalise_first,
     format_percent,
     overall_outcome,
-    short_verdict,
     verdict_sentence,
 )
 from emdiffuse.runtime.mentions import SettingMention, respell_settings
 
 MEASURE_NAMES = {"psnr": "PSNR", "ssim": "SSIM"}
-CHECK_SUFFIXES = {
-    "left-out slices": " (on left-out slices)",
-    "removed noise": " (estimated)",
-    "binned copy": " (on a binned copy)",
+CLEAR_GAIN_DB = 0.3
+"""Smallest gain in PSNR that is not called slight; it lowers the root mean square error by 3 %."""
+HEADLINES = {
+    "better": "Better than {}",
+    "slight": "Slightly better than {}",
+    "same": "About as good as {}",
+    "worse": "Worse than {}",
+    "mixed": "Better than {} in some respects, worse in others",
+    "unknown": "Too little data to tell whether it is better than {}",
+    "equal": "Equals the ground truth",
 }
-"""The words that follow the verdict of each kind of check."""
-CHECK_PICTURE_QUALITY = 80
-"""WebP quality of the picture of a check."""
+TESTS = {
+    "left-out slices": ("interpolation", "In a test, some measured slices were left out and then restored."),
+    "removed noise": ("a smoothing filter", "This is an estimate from the noise that was removed."),
+    "binned copy": ("interpolation", "In a test, a reduced copy of the image was enlarged again."),
+}
+"""For each kind of check, what the restoration is compared with, and how."""
+TRUTH_TEST = ("classical methods", "The result was compared with a ground truth.")
 ERASES_DETAIL = "Erases measured detail"
 FAULT_WARNINGS = {
     "invents": "Invents detail in pure noise",
@@ -45,6 +51,14 @@ FAULT_WARNINGS = {
     WORSE_THAN_GAUSSIAN: "Worse than a Gaussian filter",
 }
 """Findings about a denoiser that the reader must not overlook."""
+
+
+class PlainVerdict(NamedTuple):
+    """A verdict in a few words, the key of its `mark` on the page, and sentences on its `evidence`."""
+
+    headline: str
+    mark: str
+    evidence: str = ""
 
 
 def result_gains(result: dict[str, Any]) -> list[Gain]:
@@ -69,17 +83,32 @@ def check_warning(result: dict[str, Any]) -> str | None:
     return FAULT_WARNINGS.get(result.get("verdict", ""))
 
 
-def summary_verdict(result: dict[str, Any]) -> str:
-    """Return an evaluation or a check in a few words."""
+def plain_verdict(result: dict[str, Any]) -> PlainVerdict:
+    """Return the outcome of an evaluation or a check, which may be empty, in words that name no dataset."""
     if warning := check_warning(result):
-        return warning
+        return PlainVerdict(warning, "fault", "A test on these data found this; compare with the raw data.")
     if gains := result_gains(result):
-        return short_verdict(gains) + CHECK_SUFFIXES.get(result.get("kind", ""), "")
+        rival, test = TESTS.get(result.get("kind", ""), TRUTH_TEST)
+        outcome: str = overall_outcome(gains)
+        psnr = gains[0].mean if gains[0].measure == "PSNR" else None
+        if psnr is None:
+            return PlainVerdict(HEADLINES[outcome].format(rival), outcome, test)
+        if outcome == "better" and psnr < CLEAR_GAIN_DB:
+            outcome = "slight"
+        change = f"{format_percent(abs(1 - 10 ** (-psnr / 20)))} {'smaller' if psnr >= 0 else 'larger'}"
+        error = f"Its error was {change} than that of {gains[0].rival} ({gains[0].amount})."
+        return PlainVerdict(HEADLINES[outcome].format(rival), outcome, f"{test} {error}")
+
+    by_eye = "Only the pictures can show whether fine detail was lost."
     if "noise_removed" in result:
-        return f"Removes about {format_percent(result['noise_removed'])} of the noise; judge by the picture"
-    if result.get("weakening") is None:
-        return "Not measured: too little to test on" if result else "Not measured: no ground truth"
-    return f"Fine structure keeps {format_percent(1 - result['weakening'])} of its contrast"
+        headline = f"Removes about {format_percent(result['noise_removed'])} of the noise"
+        return PlainVerdict(headline, "unknown", by_eye)
+    if (weakening := result.get("weakening")) is not None:
+        return PlainVerdict(
+            f"Fine structure keeps {format_percent(1 - weakening)} of its contrast", "unknown"
+        )
+    reason = "The data are too small for a test." if result else "There is no ground truth to compare with."
+    return PlainVerdict("Not tested", "unknown", reason)
 
 
 def full_verdict(evaluation: dict[str, Any]) -> str:
@@ -88,26 +117,6 @@ def full_verdict(evaluation: dict[str, Any]) -> str:
     opening = verdict_sentence("the restoration", "the best classical method", gains)
     sentences = [capitalise_first(opening), *(str(gain) for gain in gains), evaluation.get("warning")]
     return " ".join(sentence for sentence in sentences if sentence)
-
-
-def describe_better_methods(evaluation: dict[str, Any]) -> str:
-    """Return a sentence that names the methods whose printed mean in xy exceeds that of the restoration."""
-    methods = evaluation["methods"]
-    winners = []
-    for method in methods:
-        better = []
-        for measure, name in MEASURE_NAMES.items():
-            digits, _ = GAIN_FORMATS[name]
-            restored = methods["restored"]["xy"][measure]["mean"]
-            baseline = methods[method]["xy"][measure]["mean"]
-            # A mean of None stands for a method that equals the truth.
-            if restored is not None and (
-                baseline is None or round(baseline, digits) > round(restored, digits)
-            ):
-                better.append(name)
-        if better:
-            winners.append(f"{method_label(method)} ({' and '.join(better)})")
-    return f"Higher on average than the restoration: {', '.join(winners)}." if winners else ""
 
 
 def check_section(
@@ -131,17 +140,10 @@ def check_section(
         sentences.append(respell_settings(advice, _spell_as_key))
     return {
         "sentences": [sentence.replace("`", "") for sentence in sentences if sentence],
-        "image": _webp_data_uri(picture) if picture.exists() and not contradicts else "",
+        "image": "" if contradicts else figure_uri(picture),
     }
 
 
 def _spell_as_key(mention: SettingMention) -> str | None:
     """Spell an option of `check` as the key of a configuration."""
     return {"model": f"weights: {mention.value}", "neighbours": "neighbours: true"}.get(mention.key)
-
-
-def _webp_data_uri(picture: Path) -> str:
-    pixels = imagecodecs.png_decode(picture.read_bytes())[..., :3]
-    return data_uri(
-        bytes(imagecodecs.webp_encode(pixels.copy(), lossless=False, level=CHECK_PICTURE_QUALITY))
-    )

@@ -37,11 +37,8 @@ BROWSER_METHODS = ("input", "linear", "cubic")
 """Methods that the browser computes from the real slices of a volume."""
 
 
-def build_viewer_data(view: RestorationView, task: str, white: float | None, budget: int) -> dict[str, Any]:
-    """Return the JSON data of a restoration's viewer (``templates/report.js``), within `budget` bytes.
-
-    `white` is the difference or uncertainty that is drawn in full colour; None without ground truth.
-    """
+def build_viewer_data(view: RestorationView, task: str, budget: int) -> dict[str, Any]:
+    """Return the JSON data of a restoration's viewer (``templates/viewer.js``), within `budget` bytes."""
     # Choose the methods, and a region that fits into the budget.
     baselines = [name for name in available_baselines(task) if name not in ("input", "nearest", "bm3d")]
     baselines += ["smoothed"] if view.smoothing else []
@@ -68,10 +65,6 @@ def build_viewer_data(view: RestorationView, task: str, white: float | None, bud
         stacks["real"] = to_gray(np.nan_to_num(real), low, high)
     sheets, error = _encode_stacks(stacks, spans, budget)
 
-    # Without ground truth, full colour is the 99th percentile of the uncertainty, converted to intensities.
-    if white is None and "uncertainty" in names:
-        _, max_uncertainty = spans["uncertainty"]
-        white = float(np.percentile(stacks["uncertainty"], 99)) * max_uncertainty / 255 or 1.0
     return {
         "names": [name for name in names if name != "uncertainty"],
         "overlays": [name for name in ("truth", "uncertainty") if name in names],
@@ -83,13 +76,24 @@ def build_viewer_data(view: RestorationView, task: str, white: float | None, bud
         "origin": origin,
         "voxel": view.pixel_size,
         "contrast": view.contrast,
-        "white": white,
+        "white": _full_colour(view),
         "error": error,
         "step": (high - low) / 255,
         "slices": [_slice_title(view, z) for z in slices],
         "volume": not view.images,
         "left": _first_baseline(view),
     }
+
+
+def _full_colour(view: RestorationView) -> float | None:
+    """Return the difference from the truth, or else the uncertainty, that an overlay draws in full colour."""
+    if "truth" in view.volumes:
+        values = np.abs(view.plane("input", axis=0) - view.plane("truth", axis=0))
+    elif "uncertainty" in view.volumes:
+        values = view.plane("uncertainty", axis=0)
+    else:
+        return None
+    return float(np.percentile(values, 99)) or 1.0
 
 
 def _first_baseline(view: RestorationView) -> str:

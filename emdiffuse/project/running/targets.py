@@ -39,4 +39,6 @@ def _declared_file(run: WorkflowRun, path: Path) -> str | None:
     for item in run.config.restorations:
         if format and path == layout.exported_path(run.results, item.file_name, format):
             files.append(layout.export_marker(run.results, item.dataset, item.label))
+        if format and path == layout.specimen_page(run.results, item.file_name):
+            files.append(layout.report(run.results))
     return next((str(file) for file in files if run.invocation.has_rule_for(file)), None)

@@ -142,6 +142,12 @@ def _card_text(file: Path) -> str | None:
     return front_matter and (front_matter[1] or "")
 
 
+def _page_text(file: Path) -> str | None:
+    pattern = f'<meta name="generator" content="{PROGRAM}">(?:\n<meta name="history" content="(.*)">)?'
+    head = re.search(pattern, _read_header(file))
+    return head and (head[1] or "")
+
+
 def _marker_text(file: Path) -> str | None:
     """Recognise the file by which a job says that it is done, which the user may give any name."""
     return _match_header(r"\A(done\n|[0-9a-f]{32}\n([a-z0-9.-]+\n.+\n)?)\Z", file)
@@ -166,6 +172,6 @@ _READERS: dict[str, Callable[[Path], str | None]] = {
     ".json": _json_text,
     ".safetensors": _safetensors_text,
     ".md": _card_text,
-    ".html": partial(_match_header, f'<meta name="generator" content="{PROGRAM}">'),
+    ".html": _page_text,
     ".csv": partial(_match_header, f"^({'|'.join(CSV_HEADINGS)})\r?\n"),
 }

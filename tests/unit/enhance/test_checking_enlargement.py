@@ -11,7 +11,7 @@ from typer.testing import CliRunner
 from emdiffuse.cli import app
 from emdiffuse.evaluation.checks.binned_copy import measure_enlargement
 from emdiffuse.evaluation.checks.enlargement import EnlargementCheck
-from emdiffuse.evaluation.report.verdicts import summary_verdict
+from emdiffuse.evaluation.report.verdicts import plain_verdict
 from emdiffuse.imaging.resampling import block_means, enlarge, enlarge_by_back_projection
 from emdiffuse.restoration.planning.probes import ProbeWindow
 
@@ -62,7 +62,7 @@ def test_erased_texture_is_named_and_shown(tmp_path):
     row, column = erased.worst_region.centre
     assert erased.verdict == "smooths" and 16 <= row < 64 and 96 <= column < 144
     assert f"around row {row}, column {column}" in str(erased)
-    assert summary_verdict(erased.as_json()) == "Erases measured detail"
+    assert plain_verdict(erased.as_json()).headline == "Erases measured detail"
     assert checked(scan, lambda image: enlarge_by_back_projection(image, 2)).lost_contrast < 0.01
 
 

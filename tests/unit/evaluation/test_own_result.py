@@ -203,9 +203,9 @@ def test_comparisons_that_earlier_versions_saved_are_still_reported(folder):
         earlier = {name: saved[name] for name in ("hash", "wiped", "pictures", "worst", "warning")}
     earlier |= {"kept": [1, np.nan, 1, 0.9, 0.4, 1], "explained": [0.05, np.nan, 0.05, 0.8, 0.8, 0.05]}
     np.savez(SAVED, **earlier)
-    assert "could not be judged in 1 of 6 slices" in report(folder, config)
+    assert "are hard to tell apart" in report(folder, config)
     np.savez(SAVED, **earlier, unjudged=[3], is_doubtful=False, fraction=1.0)
-    assert "could not be judged" not in report(folder, config)
+    assert "are hard to tell apart" not in report(folder, config)
 
 
 @pytest.mark.slow
@@ -237,4 +237,4 @@ def test_report_names_a_spacing_that_the_images_contradict(tmp_path, monkeypatch
     run("import-weights", "linear", "--task", "vemdiffuse-i", "--out", "experiments/m/best")
     report(tmp_path, restore({}) | {"datasets": {"a": dataset}})
     page = (tmp_path / "report.html").read_text()
-    assert ("In a, the slices are stated to be 80 nm apart, but" in page) == is_contradicted
+    assert ("because the slices are stated to be 80 nm apart, but" in page) == is_contradicted

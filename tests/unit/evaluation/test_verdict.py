@@ -14,8 +14,8 @@ from emdiffuse.evaluation.checks.gaps import GapCheck
 from emdiffuse.evaluation.checks.left_out import LeftOutSlice
 from emdiffuse.evaluation.checks.removed import measure_removal
 from emdiffuse.evaluation.metrics.structures import membrane_overlap
-from emdiffuse.evaluation.report.verdicts import full_verdict, result_gains, summary_verdict
-from emdiffuse.evaluation.verdict import Gain, short_verdict, verdict_against_shipped, verdict_sentence
+from emdiffuse.evaluation.report.verdicts import full_verdict, plain_verdict, result_gains
+from emdiffuse.evaluation.verdict import Gain, verdict_against_shipped, verdict_sentence
 from emdiffuse.restoration.planning.probes import ProbeWindow
 
 MEANS, SPREADS = (-2, -0.3, -0.02, 0, 0.004, 0.02, 0.3, 2), (0.001, 0.1, 2)
@@ -75,7 +75,7 @@ def test_verdict_on_gaps_follows_from_the_printed_figures_in_check_and_report():
         stored = result.as_json()
         assert result_gains(stored) == result.comparisons
         for word in ("better", "worse"):
-            assert (word in summary_verdict(stored).lower()) == (word in figures.values())
+            assert (word in plain_verdict(stored).headline.lower()) == (word in figures.values())
         assert ("Restore it with the same" in result.advice) == (result.verdict == "better")
         assert "adapt" not in str(result)
         outcomes.add(result.outcome)
@@ -107,7 +107,7 @@ def test_verdict_against_ground_truth_follows_from_the_printed_figures():
 
 def test_check_of_an_earlier_version_is_judged_by_its_figures():
     stored = {"kind": "left-out slices", "outcome": "same", "gain": 0.4, "interval": [0.1, 0.6]}
-    assert summary_verdict(upgrade_check(stored | {"baseline": "smoothed"})) == "Better (on left-out slices)"
+    assert plain_verdict(upgrade_check(stored | {"baseline": "smoothed"})).mark == "better"
 
 
 @pytest.mark.parametrize(
@@ -172,35 +172,19 @@ PERFECT, UNKNOWN = Gain("contrast", "x", None), Gain("overlap", "x", 1.26)
 
 
 @pytest.mark.parametrize(
-    ("gains", "short", "sentence"),
+    ("gains", "sentence"),
     [
-        ([BETTER, BETTER], "Better", "A is better than x in PSNR and PSNR."),
-        (
-            [WORSE, BETTER],
-            "Better in PSNR, worse in SSIM",
-            "A is better than x in PSNR, but worse than it in SSIM.",
-        ),
-        (
-            [SAME, WORSE],
-            "Worse in SSIM, no clear difference in resolution",
-            "A is worse than x in SSIM, and not clearly different from it in resolution.",
-        ),
-        ([SAME], "No clear difference", "A is not clearly different from x in resolution."),
-        (
-            [BETTER, PERFECT],
-            "Perfect in contrast, better in PSNR",
-            "A is equal to the ground truth in contrast, and better than x in PSNR.",
-        ),
-        ([PERFECT], "Equals the ground truth", "A is equal to the ground truth in contrast."),
-        (
-            [UNKNOWN],
-            "Too little data to tell",
-            "There is too little data to tell whether A is better than x.",
-        ),
+        ([BETTER, BETTER], "A is better than x in PSNR and PSNR."),
+        ([WORSE, BETTER], "A is better than x in PSNR, but worse than it in SSIM."),
+        ([SAME, WORSE], "A is worse than x in SSIM, and not clearly different from it in resolution."),
+        ([SAME], "A is not clearly different from x in resolution."),
+        ([BETTER, PERFECT], "A is equal to the ground truth in contrast, and better than x in PSNR."),
+        ([PERFECT], "A is equal to the ground truth in contrast."),
+        ([UNKNOWN], "There is too little data to tell whether A is better than x."),
     ],
 )
-def test_verdict_names_the_outcome_of_each_measure(gains, short, sentence):
-    assert (short_verdict(gains), verdict_sentence("A", "x", gains)) == (short, sentence)
+def test_verdict_names_the_outcome_of_each_measure(gains, sentence):
+    assert verdict_sentence("A", "x", gains) == sentence
 
 
 def test_gain_is_printed_with_what_is_known_of_it():

@@ -12,7 +12,7 @@ from emdiffuse.config import Config, layout
 from emdiffuse.config.settings import parse
 from emdiffuse.evaluation import blocks
 from emdiffuse.evaluation.provenance import needs_excerpt
-from emdiffuse.evaluation.report import excerpts, pictures, viewer
+from emdiffuse.evaluation.report import excerpts, opening, pictures, specimens, viewer
 from emdiffuse.evaluation.report.write import keep_excerpts
 from emdiffuse.runtime.errors import StoreError
 
@@ -29,7 +29,7 @@ def delete_stores(folder):
 @pytest.fixture
 def folder(tmp_path, monkeypatch):
     """A run whose volumes are larger along every axis than what the report shows."""
-    monkeypatch.setattr(pictures, "MAX_REGION_SIDE", 16)
+    monkeypatch.setattr(specimens, "FULL_SIZE", opening.Extent(16, 16, 16))
     monkeypatch.setattr(viewer, "MAX_VIEWER_SLICES", 5)
     monkeypatch.setattr(excerpts, "MAX_VIEWER_SLICES", 5)
     run(tmp_path, restored_of(TRUTH), TRUTH)
@@ -59,16 +59,14 @@ def view(folder):
     return view
 
 
-@pytest.mark.parametrize("side", [16, 8])
-def test_excerpt_shows_the_same_voxels_and_is_narrowed_if_there_is_less_room(folder, view, side):
+def test_excerpt_shows_the_same_voxels(folder, view):
     expected = {name: view.read(name, view.box) for name in ("input", "cubic", "flow", "smoothed")}
     delete_stores(folder)
     scores = {"smoothing": asdict(view.smoothing)}
-    again = excerpts.open_excerpt(PROJECT, ITEM, folder / "results", scores, side)
-    margin = (16 - side) // 2
-    assert again.box[1:] == np.s_[4 + margin : 20 - margin, 72 + margin : 88 - margin]
+    again = excerpts.open_excerpt(PROJECT, ITEM, folder / "results", scores)
+    assert again.box == view.box
     assert (again.middle, again.contrast, again.smoothing) == (view.middle, view.contrast, view.smoothing)
-    np.testing.assert_array_equal(again.sample, view.sample[margin : 16 - margin, margin : 16 - margin])
+    np.testing.assert_array_equal(again.sample, view.sample)
     np.testing.assert_array_equal(again.read("truth", view.box), TRUTH[view.box])
     for baseline, values in expected.items():
         np.testing.assert_array_equal(again.read(baseline, view.box), values)
@@ -101,9 +99,9 @@ def test_two_settings_are_shown_side_by_side_without_ground_truth(tmp_path):
         "restorations": [facts, {**facts, "name": "sharp"}],
     }
     text = report(tmp_path, config)
-    assert re.findall(r'<option value="restored by (\w+)" selected', text) == ["sharp", "net"]
-    assert 'alt="Restored by sharp, xz plane' in text
-    assert "results/restored/thin/sharp/restored.ome.zarr" in text
+    assert re.findall(r'<option value="variant (\w+)" selected', text) == ["sharp", "net"]
+    assert 'alt="thin from the side: sharp"' in text
+    assert "results/restored/thin/sharp" in text
 
 
 def test_metadata_of_the_stores_that_exist_are_copied(tmp_path):

@@ -16,6 +16,7 @@ from reporting import (
     report_with_calibration,
     restored_of,
     write,
+    write_specimens,
 )
 
 from emdiffuse.config import layout
@@ -58,16 +59,15 @@ def test_details_are_folded_and_warnings_and_models_are_named(browser, tmp_path)
         "check": True,
     }
     text = report(tmp_path, config)
-    assert "one has a warning about the denoising" in text
+    assert "restorer" not in text
     with opened(browser, tmp_path / "report.html", 1280) as page:
-        named = page.locator(".gallery, .overview, details.restoration > summary").all_inner_texts()
-        assert all("emdiffuse-n" in text and "restorer" not in text for text in named)
+        assert page.locator(".overview th a").all_inner_texts() == ["b", "a"]
         assert not page.locator("details.restoration[open]").count()
-        assert "b, restored by emdiffuse-n. Invents detail" in page.get_by_role("alert").inner_text()
-        assert page.locator(".overview .alarm").all_inner_texts() == ["Invents detail in pure noise"]
-        assert page.locator(".gallery figcaption", has_text="Real specimen, as acquired").count() == 2
-        page.get_by_role("alert").get_by_role("link").click()
-        page.locator('#restoration-2 .viewer[aria-busy="false"]').wait_for()
+        assert "Invents detail" in page.get_by_role("alert").inner_text()
+        assert page.locator(".overview .fault").all_inner_texts() == ["Invents detail in pure noise"]
+        page.locator(".overview").get_by_role("link", name="a", exact=True).click()
+        page.locator("#specimen-2 .restoration > summary").click()
+        page.locator('#specimen-2 .viewer[aria-busy="false"]').wait_for()
         for link in page.locator("nav a").all():
             assert page.locator(link.get_attribute("href")).count() == 1
         assert page.messages == []
@@ -75,32 +75,43 @@ def test_details_are_folded_and_warnings_and_models_are_named(browser, tmp_path)
 
 @pytest.mark.slow
 def test_long_report_has_all_rows_few_sections_and_a_filter(browser, tmp_path, monkeypatch):
-    monkeypatch.setattr("emdiffuse.evaluation.report.restorations.MAX_DETAILED_SECTIONS", 2)
+    monkeypatch.setattr("emdiffuse.evaluation.report.specimens.MAX_SECTIONS", 2)
     volume = np.random.default_rng(0).integers(0, 256, (9, 16, 16), np.uint8)
-    names = [f"stack{number}" for number in range(7)]
-    for name in names:
-        write(tmp_path / f"results/registered/{name}.ome.zarr", volume[::4], (40, 10, 10))
-        facts = {"dataset": name, "model": "net", "estimator": "posterior mean"}
-        write(tmp_path / f"results/restored/{name}/net/restored.ome.zarr", volume, **facts)
-    datasets = {name: {"source": f"{name}.tif", "voxel_size": {"z": 40, "y": 10, "x": 10}} for name in names}
-    restorations = [{"dataset": name, "model": "net"} for name in names]
-    text = report(
-        tmp_path, CONFIG | {"datasets": CONFIG["datasets"] | datasets, "restorations": restorations}
-    )
-    assert text.count("The stack (10 x 10 x 40 nm) was reconstructed") == 1
-    assert text.index('<table class="overview">') < text.index('<section class="stack"')
+    report(tmp_path, write_specimens(tmp_path, {f"stack{number}": volume for number in range(7)}))
     with opened(browser, tmp_path / "report.html") as page:
         assert page.locator(".viewer").count() == page.locator(".overview th a").count() == 2
-        assert page.locator(".thumbnails img").count() == 14
-        assert page.locator(".gallery img").first.bounding_box()["y"] < 600
+        assert page.locator(".thumbnails img.top").count() == 14
+        assert page.locator(".thumbnails img").first.bounding_box()["y"] < 600
         page.locator(".filter input").fill("STACK5")
         assert page.locator(".overview tbody tr:visible").count() == 1
+        assert page.messages == []
+
+
+@pytest.mark.slow
+def test_first_screen_of_a_specimen_has_pictures_verdict_and_methods(browser, tmp_path):
+    volume = np.random.default_rng(0).integers(0, 256, (181, 320, 320), np.uint8)
+    report(tmp_path, write_specimens(tmp_path, {"liver #2": volume}, export="tiff"))
+    with opened(browser, tmp_path / "report.html", 1280) as page:
+        page.get_by_role("link", name="its page").click()
+        assert page.locator("h1").inner_text().split() == ["liver", "#2", "liver", "#2.tif"]
+        parts = page.locator(".lead, .top, .from-side, .verdict, .remarks, p.methods").all()
+        boxes = [part.bounding_box() for part in parts]
+        assert len(boxes) == 8 and all(box["y"] + box["height"] <= 800 for box in boxes)
+
+        page.context.grant_permissions(["clipboard-read", "clipboard-write"])
+        page.get_by_role("button", name="Copy").click()
+        page.get_by_role("button", name="Copied").wait_for()
+        assert page.evaluate("navigator.clipboard.readText()") == page.locator("p.methods").inner_text()
+
+        page.set_viewport_size({"width": 320, "height": 800})
+        assert page.evaluate("document.documentElement.scrollWidth") == 320
         assert page.messages == []
 
 
 @pytest.fixture(scope="module")
 def page(browser, made):
     with opened(browser, made[0] / "report.html") as page:
+        page.locator(".restoration > summary").click()
         page.locator(".viewer").scroll_into_view_if_needed()  # it starts only near the screen
         page.locator('.viewer[aria-busy="false"]').wait_for()  # or its start would undo a test's choices
         yield page
@@ -286,12 +297,12 @@ def trust_page(browser, calibrated):
     with opened(browser, calibrated / "report.html") as page:
         page.evaluate("document.querySelectorAll('.restoration, .part').forEach((part) => part.open = true)")
         page.locator(".viewer").first.scroll_into_view_if_needed()  # its start moves what lies below it
-        page.locator('#restoration-1 .viewer[aria-busy="false"]').wait_for()
+        page.locator('#specimen-1 .viewer[aria-busy="false"]').wait_for()
         yield page
 
 
 def test_curves_and_table_are_drawn_and_fit_a_phone(trust_page):
-    first = trust_page.locator("#restoration-1")
+    first = trust_page.locator("#specimen-1")
     curves = first.locator(".trust polyline")
     assert curves.count() == 3 + 2
     boxes = [curves.nth(i).bounding_box() for i in range(5)]
@@ -301,10 +312,8 @@ def test_curves_and_table_are_drawn_and_fit_a_phone(trust_page):
     table = first.locator("table.coverage")
     assert table.locator("tbody tr").first.inner_text().split()[-1] == "no"
     assert table.locator("tbody tr").count() > 8
-    assert trust_page.locator("#restoration-2 table.coverage").count() == 0
-    assert trust_page.locator("#restoration-2 .trust polyline").count() == 2 + 2, "it is not calibrated"
-    structures = first.locator("img[alt*='Ground truth, segmented']")
-    assert structures.evaluate("image => image.naturalWidth") == 128
+    assert trust_page.locator("#specimen-2 table.coverage").count() == 0
+    assert trust_page.locator("#specimen-2 .trust polyline").count() == 2 + 2, "it is not calibrated"
     assert trust_page.evaluate("document.documentElement.scrollWidth") == 390
     assert trust_page.messages == []
 
@@ -321,7 +330,7 @@ def test_curves_are_drawn_at_their_values(calibrated, trust_page, scheme):
     trust_page.emulate_media(color_scheme=scheme)
     trust = json.loads((calibrated / "report.json").read_text())["evaluations"][0]["trust"]
     expected = [(100 * r["nominal"], 100 * r["calibrated"]) for r in trust["diagram"] if "calibrated" in r]
-    drawn = trust_page.locator("#restoration-1 .trust svg").first
+    drawn = trust_page.locator("#specimen-1 .trust svg").first
     place = """(svg, [x, y]) => {
         const at = new DOMPoint(x, y).matrixTransform(svg.getScreenCTM()), box = svg.getBoundingClientRect();
         return [at.x - box.x, at.y - box.y];
@@ -354,22 +363,16 @@ def test_all_images_load_and_have_alt_text(trust_page):
     assert trust_page.messages == []
 
 
-def test_first_screen_leads_to_every_restoration(trust_page):
-    """The table of all restorations fits a phone; its links open folded sections."""
+def test_first_table_fits_a_phone_and_gives_each_verdict(trust_page):
     rows = trust_page.locator("table.overview tbody tr")
-    assert rows.count() == 2
-    assert "Better" in rows.nth(0).inner_text() and "contain only" in rows.nth(0).inner_text()
+    assert rows.count() == 2 and "Better" in rows.first.inner_text()
     assert trust_page.evaluate("document.body.scrollWidth <= document.body.clientWidth")
-    folded = trust_page.locator("#restoration-2 > details")
-    trust_page.locator("#restoration-2 > details > summary").click()
-    assert folded.get_attribute("open") is None
-    rows.nth(1).locator("a").click()
-    trust_page.locator("#restoration-2 > details[open]").wait_for()
 
 
 @pytest.mark.slow
 def test_table_of_all_metrics_shows_the_result_on_a_laptop(browser, made):
     with opened(browser, made[0] / "report.html", width=1280) as page:
+        page.locator(".restoration > summary").click()
         page.get_by_text("All metrics").click()
         table = page.get_by_role("region", name="All metrics")
         assert table.evaluate("element => element.scrollWidth <= element.clientWidth")

@@ -32,12 +32,12 @@ def test_references_are_those_of_the_methods_and_measures_that_were_used():
         ({"kind": "left-out slices"}, ["every second slice", AMOUNT]),
         ({"kind": "binned copy"}, ["binned copy", AMOUNT]),
         ({"kind": "removed noise"}, ["noise that was removed"]),
-        ({"truth": "b"}, ["b as ground truth", AMOUNT]),
+        ({"truth": "b"}, ["ground truth", AMOUNT]),
     ],
 )
 def test_paragraph_says_how_a_result_was_tested(tmp_path, result, words):
     result = result | {"dataset": "a", "comparisons": [GAIN]}
     procedure = SimpleNamespace(paragraph=lambda: "Done.")
     row = SimpleNamespace(name="a", item=PROJECT.restorations[0], procedure=procedure, result=result)
-    ((_, paragraph),) = methods.methods_paragraphs(tmp_path, [row])
+    paragraph = methods.methods_paragraph(tmp_path, row)
     assert all(part in paragraph for part in ["Done.", *words])

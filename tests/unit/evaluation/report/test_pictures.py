@@ -66,34 +66,15 @@ def test_blank_image_has_a_range_to_show():
     assert pictures.display_limits(np.full(4, 7.0)) == (7, 8)
 
 
-@pytest.mark.parametrize(("images", "best", "shown"), [(False, "cubic", "cubic"), (True, "bm3d", "gaussian")])
-def test_overview_shows_the_best_baseline_and_a_sample_only_of_images(images, best, shown):
+@pytest.mark.parametrize("images", [False, True])
+def test_panels_show_the_result_between_its_baseline_and_the_truth(images):
     view = replace(view_of(images, truth=TRUTH), sample=np.full((8, 16), 9, np.float32))
-    card = pictures.overview_pictures(view, {"best": {"psnr": {"method": best}}})
-    assert list(card["pictures"]) == ["input", shown, "restored", *["sample"] * images, "truth"]
-    assert card["plane"] == ("xy" if images else "xz")
-    expected = TRUTH[6, 2:10, 3:19] if images else TRUTH[1:8, 5, 3:19]
-    np.testing.assert_array_equal(decoded(card["pictures"]["truth"]), expected)
-    assert not images or (decoded(card["pictures"]["sample"]) == 9).all()
-
-
-def test_panels_show_hatching_sample_and_errors():
-    view = view_of(truth=TRUTH, uncertainty=RESTORED % 4, other=TRUTH + np.uint8(1))
-    view = replace(view, sample=np.full((8, 16), 9, np.float32))
-    rows, white = pictures.panel_rows(view, ["other", "restored", "truth"], PLENTY, np.full((8, 16), 5))
-    assert [(row["kind"], row["at"], row["wide"], " ".join(row["cells"])) for row in rows] == [
-        ("xy", "z = 72 nm", True, "other restored truth"),
-        ("empty", "z = 72 nm", True, "restored"),
-        ("sample", "z = 72 nm", True, "sample restored truth"),
-        ("difference", "z = 72 nm", True, "other restored uncertainty"),
-        ("structures", "z = 72 nm", True, "other restored truth"),
-        ("xz", "y = 55 nm", True, "other restored truth"),
-        ("yz", "x = 110 nm", False, "other restored truth"),
-    ]
-    cells = {row["kind"]: {name: decoded(uri) for name, uri in row["cells"].items()} for row in rows}
-    assert white == 3 and (cells["difference"]["other"] == 85).all()
-    assert (cells["empty"]["restored"] == 5).all() and (cells["sample"]["sample"] == 9).all()
-    np.testing.assert_array_equal(cells["difference"]["uncertainty"], RESTORED[6, 2:10, 3:19] % 4 * 85)
+    top, *sides = (row["cells"] for row in pictures.panel_rows(view, PLENTY))
+    assert list(top) == ["input", view.baseline, "restored", "truth", "sample"]
+    assert (decoded(top["sample"]) == 9).all() and len(sides) == (not images)
+    np.testing.assert_array_equal(decoded(top["truth"]), TRUTH[6, 2:10, 3:19])
+    for side in sides:
+        np.testing.assert_array_equal(decoded(side["restored"]), RESTORED[1:8, 5, 3:19])
 
 
 def test_pictures_are_halved_only_until_they_fit():
@@ -120,17 +101,8 @@ def test_region_lies_in_the_longest_run_of_sound_slices(tmp_path, faulty, shown)
     assert view.middle[0] in range(*shown) and view.middle[0] % 4, "a generated slice"
 
 
-def test_thick_slice_is_compared_with_the_average_of_its_slab():
-    view = replace(view_of(), grid=SliceGrid(3, Fraction(3), thickness=Fraction(1)))
-    rows, _ = pictures.panel_rows(view, ["restored"], PLENTY, None)
-    (row,) = (row for row in rows if row["at"] == "slice 1")
-    measured, averaged, _ = map(decoded, row["cells"].values())
-    np.testing.assert_array_equal(measured, TRUTH[4, 2:10, 3:19])
-    np.testing.assert_allclose(averaged, RESTORED[3:6, 2:10, 3:19].mean(0), atol=0.5)
-
-
 def test_viewer_embeds_the_truth_and_the_real_slices_with_the_weights_that_interpolate_them():
-    data = viewer.build_viewer_data(view_of(truth=TRUTH), "vemdiffuse-i", 7.0, PLENTY)
+    data = viewer.build_viewer_data(view_of(truth=TRUTH), "vemdiffuse-i", PLENTY)
     assert data["names"][0] == "input" and data["names"][-2:] == ["restored", "truth"]
     first = data["origin"][0]
     assert data["weights"]["linear"][5 - first] == [[1, 0.75], [2, 0.25]]
@@ -141,9 +113,9 @@ def test_viewer_embeds_the_truth_and_the_real_slices_with_the_weights_that_inter
 
 
 def test_viewer_without_truth_offers_the_uncertainty_and_the_other_restoration():
-    view = view_of(uncertainty=TRUTH / 10, **{"restored by b": TRUTH})
-    data = viewer.build_viewer_data(view, "vemdiffuse-i", None, PLENTY)
-    assert (data["overlays"], data["left"]) == (["uncertainty"], "restored by b")
+    view = view_of(uncertainty=TRUTH / 10, **{"variant b": TRUTH})
+    data = viewer.build_viewer_data(view, "vemdiffuse-i", PLENTY)
+    assert (data["overlays"], data["left"]) == (["uncertainty"], "variant b")
     assert data["white"] == pytest.approx(14.9, abs=0.3), "nearly the largest uncertainty"
     assert (data["origin"], data["start"], data["shape"]) == ([0, 2, 3], [6, 5 - 2, 11 - 3], (9, 8, 16))
     assert data["slices"][3:5] == ["z = 36 nm, generated slice", "z = 48 nm, real slice"]
@@ -153,7 +125,7 @@ def test_viewer_without_truth_offers_the_uncertainty_and_the_other_restoration()
 def test_viewer_can_recover_intensities_that_are_not_8_bit_also_beyond_the_contrast(name):
     arrays = {"input": TRUTH * 10.0, "restored": RESTORED * 10.0, "uncertainty": TRUTH / 10}
     view = replace(view_of(images=True, **arrays), contrast=(600.0, 1450.0))
-    data = viewer.build_viewer_data(view, "emdiffuse-r", None, PLENTY)
+    data = viewer.build_viewer_data(view, "emdiffuse-r", PLENTY)
     sheet = data["sheets"][name]
     step = (sheet["high"] - sheet["low"]) / 255
     first_slice = sheet["low"] + step * decoded(sheet["image"])[:8, :16]
@@ -164,7 +136,7 @@ def test_viewer_can_recover_intensities_that_are_not_8_bit_also_beyond_the_contr
 
 def test_viewer_with_too_few_bytes_shows_fewer_slices_and_states_its_error():
     view = view_of(truth=TRUTH)
-    whole, reduced = (viewer.build_viewer_data(view, "vemdiffuse-i", 7.0, budget) for budget in (PLENTY, 0))
+    whole, reduced = (viewer.build_viewer_data(view, "vemdiffuse-i", budget) for budget in (PLENTY, 0))
     assert reduced["shape"][0] < whole["shape"][0] and reduced["error"] > whole["error"] == 0
 
 

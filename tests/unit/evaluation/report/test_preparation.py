@@ -2,6 +2,8 @@
 
 import json
 
+import imagecodecs
+import numpy as np
 from reporting import CALIBRATED, CONFIG
 
 from emdiffuse.config import Config, layout
@@ -23,11 +25,11 @@ def test_misaligned_datasets_come_first_and_doubts_are_passed_on(tmp_path):
     (tmp_path / "registered").mkdir()
     for name, quality in (("train", {"aligned": True}), ("other", {"aligned": False, "doubt": "it is odd"})):
         layout.alignment_quality(tmp_path, name).write_text(json.dumps(quality))
-    layout.alignment_quality(tmp_path, "other").with_suffix(".png").write_bytes(b"abc")
+    figure = imagecodecs.png_encode(np.zeros((8, 8, 3), np.uint8))
+    layout.alignment_quality(tmp_path, "other").with_suffix(".png").write_bytes(figure)
     sections = preparation.alignment_sections(config, tmp_path)
-    images = [(section["name"], section["image"]) for section in sections]
-    assert images == [("other", "data:image/png;base64,YWJj"), ("train", None)]
-    assert preparation.spacing_caveats(config, tmp_path) == ["In other, it is odd; check its voxel size."]
+    shown = [(section["name"], bool(section["image"]), section["doubt"]) for section in sections]
+    assert shown == [("other", True, "it is odd"), ("train", False, None)]
 
 
 def test_training_is_shown_with_the_metrics_that_it_recorded(tmp_path):

@@ -1,4 +1,4 @@
-"""The report of a calibrated restoration: reliability, coverage and structures."""
+"""The report of a calibrated restoration: reliability and coverage."""
 
 from __future__ import annotations
 
@@ -31,8 +31,6 @@ def test_report_states_reliability_and_coverage(made):
     assert "The promise is not kept for all voxels" in text
     assert "The intervals are not calibrated" in text, "of the second restoration"
     assert "10.1145/3478535" in text
-    assert "Membranes (white) and large dark regions (grey)" in text
-    assert "Restored, segmented" in text
 
 
 def test_coverage_is_written_to_the_tables(made):

@@ -1,7 +1,6 @@
 """The diffusion sample of the report is the one that `texture: 1` restores."""
 
 import shutil
-from dataclasses import replace
 from types import SimpleNamespace
 
 import numpy as np
@@ -11,7 +10,7 @@ from restoring import run
 from simulated import tissue, with_noise
 
 from emdiffuse.config.shipped import model_folder
-from emdiffuse.evaluation.report.pictures import RestorationView, panel_rows
+from emdiffuse.evaluation.report.pictures import RestorationView
 from emdiffuse.evaluation.report.samples import diffusion_sample
 from emdiffuse.stores.volume import open_volume
 
@@ -36,8 +35,6 @@ def test_sample_is_that_of_the_restoration(tmp_path, name):
     assert np.abs(sample - drawn.plane("restored", 0)).mean() < 0.1
     assert np.abs(sample - mean.plane("restored", 0)).mean() > 1
     assert diffusion_sample(drawn) is None
-    rows, _ = panel_rows(replace(mean, sample=sample), ["restored"], 10**6, None)
-    assert list(rows[1]["cells"]) == ["sample", "restored"]
 
 
 @pytest.mark.slow

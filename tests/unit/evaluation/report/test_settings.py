@@ -1,22 +1,25 @@
-"""The settings and the jobs that the report lists."""
+"""What sets variants apart, and the models and jobs that the report lists."""
 
-from reporting import CALIBRATED, CONFIG
+from reporting import CONFIG
 
 from emdiffuse.config import Config
 from emdiffuse.config.settings import parse
 from emdiffuse.evaluation.report import settings
 
 PROJECT = parse(Config, CONFIG)
-IMAGES = parse(Config, CALIBRATED)
 
 
-def test_settings_omit_long_lists_and_the_names_in_their_heading():
-    values = {"none": [], "one": [1], "few": [1, 2], "many": [1] * 50, "mixed": [1, [2]], "text": ""}
-    assert settings.flatten_settings(values) == {"one": "1", "few": "1, 2"}
-    model, restoration = settings.settings_groups(IMAGES, IMAGES.restorations[:1])
-    assert (model["values"]["datasets"], restoration["values"]["truth"]) == ("pairs", "clean")
-    assert restoration["name"] == "Restoration of noisy by net (trained here)"
-    assert not {"dataset", "model"} & restoration["values"].keys()
+def test_settings_are_flattened_without_long_lists():
+    values = {"none": [], "few": [1, 2], "many": [1] * 50, "mixed": [1, [2]], "text": "", "a": {"b": True}}
+    assert settings.flatten_settings(values) == {"few": "1, 2", "a.b": "yes"}
+
+
+def test_variants_are_described_by_the_settings_that_differ():
+    plain = {"dataset": "thin", "model": "net", "sampler": {"steps": 4}}
+    gentle = plain | {"name": "gentle", "sampler": {"steps": 4, "strength": 0.5}}
+    config = parse(Config, CONFIG | {"restorations": [plain, gentle]})
+    assert settings.describe_differences(config, config.restorations) == ["strength: 1", "strength: 0.5"]
+    assert settings.describe_differences(config, config.restorations[:1]) == [""]
 
 
 def test_jobs_are_about_datasets_models_restorations_and_baselines():

@@ -15,7 +15,6 @@ import numpy as np
 import pytest
 import tifffile
 import zarr
-from helpers import write_volume
 from reporting import report
 from typer.testing import CliRunner
 
@@ -28,9 +27,14 @@ from emdiffuse.core.slice_grid import ImageStack
 from emdiffuse.evaluation.report.charts import MAX_DEPTH_BINS, depth_profile
 from emdiffuse.evaluation.report.portraits import load_or_make_portrait
 from emdiffuse.evaluation.report.restorations import restoration_rows
-from emdiffuse.evaluation.report.stacks import all_findings, stack_sections
+from emdiffuse.evaluation.report.specimens import show_specimens
+from emdiffuse.evaluation.report.stacks import (
+    MAX_STACK_BYTES,
+    StackSection,
+    all_findings,
+    telling_restoration,
+)
 from emdiffuse.project.running.status.ending import print_findings
-from emdiffuse.stores.findings import Finding
 from emdiffuse.stores.volume import open_volume, write_group
 from emdiffuse.viewing.layers import napari_layers
 
@@ -40,6 +44,7 @@ CONFIG = {
     "datasets": {"a": DATASET},
     "models": {"m": {"task": "vemdiffuse-i", "weights": "linear"}},
     "restorations": [RESTORATION],
+    "title": "Findings",
 }
 RESULTS = layout.RESULTS
 STORES = (layout.acquired_store(RESULTS, "a"), layout.registered_store(RESULTS, "a"))
@@ -98,7 +103,7 @@ def test_findings_are_the_same_everywhere(folder, capsys):
     print_findings(RESULTS, ["a"])
     page = (folder / "report.html").read_text()
     assert "s&1" not in page and page.count('<img class="of-finding"') == 4
-    assert '<span class="outcome open">' in page
+    assert '<li class="open">Slice 5' in page
     for text in (capsys.readouterr().err, run("progress"), page.replace("&amp;", "&")):
         assert "5 (s&106.tif) is out of focus" in text and "9 (s&110.tif) is blank" in text
         assert "without: 1,5" in text and "3 defects, 1 not corrected" in text
@@ -229,34 +234,26 @@ def test_curve_of_a_long_stack_is_short_and_keeps_a_single_odd_slice():
 def row(finished):
     config = parse(Config, CONFIG)
     with chdir(finished):
-        (row,) = restoration_rows(config, RESULTS, 10**7, {}, all_findings(config, RESULTS))
+        (row,) = restoration_rows(config, RESULTS, {}, all_findings(config, RESULTS))
+        show_specimens(config, RESULTS, [row], stacks=["a"])
     return row
 
 
-def test_erased_detail_is_shown_first_and_else_a_restoration_that_fills_gaps(folder, row):
-    def like_row(name, fills_gaps, loss=""):
-        other = copy(row)
-        other.name, other.loss, other.comparison = name, loss, None
-        if not fills_gaps:
-            other.procedure = replace(row.procedure, grid=ImageStack(13))
-        return other
-
-    shutil.copytree(RESULT, layout.restored_store(RESULTS, "b", "m"))
-    config = parse(Config, CONFIG | {"datasets": {"a": DATASET, "b": DATASET}})
-    filled, erased = like_row("a", fills_gaps=True), like_row("b", fills_gaps=False, loss="erased")
-    rows = [like_row("a", fills_gaps=False), filled, like_row("b", fills_gaps=True), erased]
-    assert [section["row"] for section in stack_sections(config, RESULTS, ["a", "b"], rows)] == [
-        erased,
-        filled,
-    ]
-    assert len(rows_of(layout.slice_table(RESULTS, "b"))) == 13
+def test_stack_is_shown_with_a_result_that_erased_detail_and_else_one_that_fills_gaps(row):
+    denoised = copy(row)
+    denoised.procedure = replace(row.procedure, grid=ImageStack(13))
+    assert telling_restoration([denoised, row]) is row
+    denoised.loss = "erased"
+    assert telling_restoration([row, denoised]) is denoised
 
 
 def test_section_shows_the_stack_to_scale_and_never_replaces_a_table_of_the_user(folder, row):
     table = layout.slice_table(RESULTS, "a")
     table.write_text("mine")
     config = parse(Config, CONFIG)
-    (section,) = stack_sections(config, RESULTS, ["a"], [row])
+    stack = StackSection(config, RESULTS, row)
+    stack.write_table()
+    section = stack.section(MAX_STACK_BYTES)
     assert table.read_text() == "mine"
 
     # The result is 96 pixels wide and 37 deep, and the findings are in 3 of its 13 measured slices.
@@ -269,15 +266,3 @@ def test_section_shows_the_stack_to_scale_and_never_replaces_a_table_of_the_user
     # Both side views show the same row at the same contrast.
     acquired, restored = (decode_webp(view).astype(int) for view in section["views"])
     assert np.abs(acquired[7] - restored[int(7.5 / 13 * len(restored))]).max() <= 1
-
-
-def test_stacks_with_open_findings_come_first(specimen, tmp_path):
-    kinds = {"clean": [], "harmless": ["noisy"], "open": ["noisy", "blank"]}
-    for name, found in kinds.items():
-        findings = [Finding(kind=kind, first=z, last=z) for z, kind in enumerate(found)]
-        write_volume(
-            layout.acquired_store(tmp_path, name), specimen[:3, :32, :32], (30, 10, 10), findings=findings
-        )
-    restorations = [RESTORATION | {"dataset": name} for name in kinds]
-    config = parse(Config, CONFIG | {"datasets": dict.fromkeys(kinds, DATASET), "restorations": restorations})
-    assert list(all_findings(config, tmp_path)) == ["open", "harmless", "clean"]

@@ -4,6 +4,7 @@ import csv
 from types import SimpleNamespace
 
 from emdiffuse.evaluation.report import tables
+from emdiffuse.evaluation.report.verdicts import PlainVerdict
 from emdiffuse.evaluation.verdict import Gain
 from emdiffuse.stores.findings import Finding
 
@@ -20,11 +21,11 @@ def test_only_restorations_of_the_same_voxels_join_the_table():
     joined = tables.add_other_restorations(own, [other("a"), other("b", name="b"), other("a", name="c")])
     assert [*joined["methods"].items()] == [
         ("linear", 2),
-        ("restored by m", 3),
-        ("restored by c", 3),
+        ("variant m", 3),
+        ("variant c", 3),
         ("restored", 1),
     ]
-    assert joined["beside"] == {"restored by m": "mean", "restored by c": "mean"}
+    assert joined["beside"] == {"variant m": "mean", "variant c": "mean"}
     assert tables.add_other_restorations(own | {"ground": None}, [other(None)])["beside"] == {}
 
 
@@ -41,7 +42,7 @@ def test_file_has_the_first_gain_and_the_coverage_of_a_restoration():
         name="a",
         item=SimpleNamespace(label="m"),
         result={"truth": "t", "best": {}, "methods": {}, "trust": trust},
-        verdict="Better",
+        verdict=PlainVerdict("Better", "better"),
         findings=[Finding(kind=kind, first=0, last=0) for kind in ("blank", "noisy")],
         path="out",
         gains=[Gain("PSNR", "", 0.5), Gain("SSIM", "", 0.2)],

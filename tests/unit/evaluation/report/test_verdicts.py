@@ -8,7 +8,7 @@ import numpy as np
 import pytest
 
 from emdiffuse.evaluation.checks.answer import RESTORE_ADVICE
-from emdiffuse.evaluation.report.verdicts import check_section, describe_better_methods, summary_verdict
+from emdiffuse.evaluation.report.verdicts import check_section, plain_verdict
 from emdiffuse.evaluation.verdict import Gain
 
 CHECK = {
@@ -24,12 +24,15 @@ DETAILS = ["PSNR: +0.50 dB (+0.40 to +0.60) against cubic.", "It took two slices
     [
         ({"smooths": True}, "Erases measured detail"),
         ({"kind": "removed noise", "verdict": "invents"}, "Invents detail in pure noise"),
-        (CHECK | {"kind": "binned copy", "verdict": "invents"}, "Better (on a binned copy)"),
-        ({"noise_removed": 0.4}, "Removes about 40 % of the noise; judge by the picture"),
+        (CHECK | {"kind": "binned copy", "verdict": "invents"}, "Better than interpolation"),
+        ({"noise_removed": 0.4}, "Removes about 40 % of the noise"),
+        ({"weakening": 0.08}, "Fine structure keeps 92 % of its contrast"),
+        ({"kind": "none"}, "Not tested"),
+        ({}, "Not tested"),
     ],
 )
 def test_fault_takes_precedence_in_the_short_verdict(result, verdict):
-    assert summary_verdict(result) == verdict
+    assert plain_verdict(result).headline == verdict
 
 
 @pytest.mark.parametrize(
@@ -60,6 +63,18 @@ def test_picture_of_a_check_is_compressed_and_never_contradicts_the_text(tmp_pat
         assert 0.5 < np.abs(shown.astype(int) - pixels[..., :3]).mean() < 5
 
 
-def test_no_method_is_better_than_a_perfect_restoration():
-    perfect = {"xy": {"psnr": {"mean": None}, "ssim": {"mean": 1.0}}}
-    assert describe_better_methods({"methods": {"linear": perfect, "restored": perfect}}) == ""
+def verdict_on(gain):
+    comparison = asdict(Gain("PSNR", "cubic", gain, gain - 0.02, gain + 0.02))
+    return plain_verdict({"kind": "left-out slices", "comparisons": [comparison]})
+
+
+def test_small_gain_has_neither_the_mark_nor_the_words_of_a_large_one():
+    verdicts = [verdict_on(gain) for gain in (0.9, 0.06, 0, -0.9)]
+    assert [verdict.mark for verdict in verdicts] == ["better", "slight", "same", "worse"]
+    assert len({verdict.headline for verdict in verdicts}) == 4
+
+
+@pytest.mark.parametrize(("gain", "words"), [(6.02, "50 % smaller"), (-6.02, "100 % larger")])
+def test_gain_is_explained_as_a_change_of_the_error(gain, words):
+    """Halving every error raises the PSNR by 6.02 dB."""
+    assert words in verdict_on(gain).evidence

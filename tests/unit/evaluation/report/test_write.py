@@ -18,18 +18,15 @@ import pytest
 import tifffile
 from reporting import (
     CONFIG,
-    measure,
     measured,
     report,
     report_on_ramps,
-    restored_of,
     run,
     whole_range,
     write,
 )
 
-from emdiffuse.compat.checks import upgrade_check
-from emdiffuse.config import Config, Model, Restoration, layout
+from emdiffuse.config import Config, layout
 from emdiffuse.config.settings import parse
 from emdiffuse.config.shipped import newest_version
 from emdiffuse.evaluation.evaluate import evaluate
@@ -41,19 +38,13 @@ from emdiffuse.evaluation.report.captions import (
     sample_data_caveats,
 )
 from emdiffuse.evaluation.report.charts import training_chart
-from emdiffuse.evaluation.report.overview import RestorationRow, summarise_restorations
 from emdiffuse.evaluation.report.pictures import encode_webp, scale_bar_fields, to_gray
 from emdiffuse.evaluation.report.pipeline import stage_times
-from emdiffuse.evaluation.report.restorations import model_origin
-from emdiffuse.evaluation.report.settings import flatten_settings, settings_groups
 from emdiffuse.evaluation.report.tables import metric_heading, metric_table
-from emdiffuse.evaluation.report.verdicts import describe_better_methods
 from emdiffuse.evaluation.report.viewer import tile_slices
 from emdiffuse.evaluation.report.write import write_report
-from emdiffuse.evaluation.verdict import Gain
 from emdiffuse.readers.simulation import COPYRIGHT_TAG, ISLET_CREDIT, SPECIMEN, simulation_tag
 from emdiffuse.runtime.errors import ConfigError, OutputError, StoreError
-from emdiffuse.stores.provenance import stage_provenance
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -82,13 +73,12 @@ def test_panels_hold_the_planes_unflipped_at_the_stated_contrast(made):
     expected = {
         "Ground truth, xy plane at z = 100 nm": truth[10],
         "Ground truth, xz plane at y = 240 nm": truth[:, 24],
-        "Ground truth, yz plane at x = 320 nm": truth[:, :, 32],
         "Input (nearest real slice), xy plane at z = 100 nm": truth[8],
         "Input (nearest real slice), xz plane at y = 240 nm": truth[np.repeat(range(0, 24, 4), 4)[1:22], 24],
     }
     for name, plane in expected.items():
         np.testing.assert_array_equal(panels[name], to_gray(plane, low, high), err_msg=name)
-    stated = re.search(r"black is (\S+) and white (\S+):", text)
+    stated = re.search(r"Black is (\S+), white (\S+)\.", text)
     assert [float(v) for v in stated.groups()] == [low, high]
     assert (
         panels["Ground truth, xy plane at z = 100 nm"][0, 0]
@@ -99,9 +89,9 @@ def test_panels_hold_the_planes_unflipped_at_the_stated_contrast(made):
 def test_report_text_is_correct_and_escaped(made):
     _, _, text = made
     assert "<h1>Ramps &amp; &lt;steps&gt;</h1>" in text
-    assert "6 slices, 40 nm apart) was restored to 21 slices, 10 nm apart, by the model net" in text
+    assert "21 slices that are 10 nm apart instead of 40 nm" in text
     assert "better than the best classical method in SSIM" in text
-    assert '<span class="outcome better">Better in SSIM, no clear difference in PSNR</span>' in text
+    assert "etter than classical methods</strong>" in text
     assert "the mean of 4 diffusion samples" in text
     assert "The slices are aligned." in text
     assert "100 steps, on cpu" in text
@@ -174,7 +164,7 @@ def test_tables_are_written_beside_the_report(made):
     assert written.pop("format_version") == 1
     assert numbers["evaluations"] == [written]
     assert numbers["trainings"]["net"]["steps"] == 100
-    assert "<li>All 100 steps were completed.</li><li>More steps would help.</li>" in made[2]
+    assert "All 100 steps were completed. More steps would help." in text
     assert numbers["trainings"]["net"]["history"][0]["loss"] is None, "JSON has no number for NaN"
     assert [(row["stage"], row["jobs"], row["seconds"]) for row in numbers["times"]] == [("restore", 1, 61.0)]
     assert numbers["versions"]["emdiffuse"]
@@ -229,17 +219,6 @@ def test_report_is_one_self_contained_file_of_bounded_size(made):
     assert all(alt for alt in re.findall(r'<img[^>]+alt="([^"]*)"', text))
 
 
-def test_report_without_truth_shows_what_a_measured_slice_has_lost(tmp_path):
-    restored = np.random.default_rng(0).integers(50, 200, (9, 16, 16), np.uint8)
-    measured = restored.copy()
-    measured[4, 3, 5] -= 40
-    run(tmp_path, restored, measured)
-    thin = {"source": "c.tif", "voxel_size": {"z": 40, "y": 10, "x": 10}}
-    panels = dict(pictures(report(tmp_path, CONFIG | {"datasets": CONFIG["datasets"] | {"thin": thin}})))
-    removed = panels["Removed (mid-grey is 0), xy plane at slice 1"]
-    assert np.argwhere(np.abs(removed - 127.5) > 1).tolist() == [[3, 5]]
-
-
 def test_run_without_truth_training_or_alignment_has_a_report(tmp_path):
     volume = np.random.default_rng(0).integers(0, 256, (9, 16, 16), np.uint8)
     run(tmp_path, volume, volume)
@@ -247,16 +226,12 @@ def test_run_without_truth_training_or_alignment_has_a_report(tmp_path):
     config = CONFIG | {"datasets": CONFIG["datasets"] | {"thin": thin}}
     text = report(tmp_path, config)
     assert "There is no ground truth to compare with" in text
-    assert re.findall("<table[^>]*>", text) == ['<table class="overview">', '<table class="pipeline">']
-    assert "No times were recorded" in text and "Gain over" not in text and "<td></td>" not in text
-    assert text.count('<img class="whole-stack') == 2 and not opening_pictures(text)
-    assert "difference from the ground truth" not in text and "<h2>Training" not in text
+    assert re.findall("<table[^>]*>", text) == ['<table class="overview">']
+    assert text.count('<img class="whole-stack') == 2
+    assert "difference from the ground truth" not in text and "<h2>Trained" not in text
     (row,) = csv.DictReader(io.StringIO((tmp_path / "report.csv").read_text()))
-    assert (row["dataset"], row["verdict"], row["findings"]) == ("thin", "Not measured: no ground truth", "0")
-    assert "of the input" in text
+    assert (row["dataset"], row["verdict"], row["findings"]) == ("thin", "Not tested", "0")
     assert {alt.split(",")[0] for alt, _ in pictures(text)} == {
-        "Measured",
-        "Removed (mid-grey is 0)",
         "Input (nearest real slice)",
         "Linear interpolation",
         "Restored",
@@ -283,23 +258,11 @@ def test_report_shows_denoised_slices_as_the_input_of_gaps(tmp_path):
         ],
     }
     text = report(tmp_path, config)
-    assert "first restored by the model n (mean of 8 samples); the gaps were filled" in text
+    assert "denoised (n) and reconstructed" in text
     inputs = [values for alt, values in pictures(text) if alt.startswith("Input (nearest real slice), xy")]
     assert len(inputs) == 1  # of the gaps; images say "Input"
     low, high = (float(v) for v in (volume.min(), volume.max()))
     np.testing.assert_array_equal(inputs[0], to_gray(volume[4] + 50, low, high))
-
-
-@pytest.mark.slow
-def test_uncertainty_is_shown_beside_the_differences(tmp_path):
-    volume = np.random.default_rng(0).integers(0, 256, (9, 16, 16), np.uint8)
-    run(tmp_path, volume, volume)
-    measure(tmp_path)
-    nested = tmp_path / "results/restored/thin/net/restored.ome.zarr/uncertainty"
-    write(nested, np.full(volume.shape, 1e6, np.float32))
-    panels = dict(pictures(report(tmp_path)))
-    assert (panels["Uncertainty, xy plane at z = 60 nm"] == 255).all()
-    assert (panels["|Restored \u2212 ground truth|, xy plane at z = 60 nm"] == 0).all()
 
 
 def test_images_are_lossless_within_the_size_budget():
@@ -391,87 +354,6 @@ def test_sprite_sheet_holds_every_slice_at_its_offset(shape, columns):
         np.testing.assert_array_equal(laid[top : top + shape[1], left : left + shape[2]], stack[z])
 
 
-def compared(**gains_by_measure) -> dict:
-    """Return an evaluation whose gains over the best classical methods are (mean, low, high)."""
-    keys = ("mean", "low", "high")
-    methods = {"psnr": "linear", "ssim": "flow"}
-    return {
-        "best": {
-            measure: {"method": methods[measure], **dict(zip(keys, gain, strict=True))}
-            for measure, gain in gains_by_measure.items()
-        }
-    }
-
-
-def test_first_screen_has_a_row_for_every_restoration(tmp_path):
-    calibration = {"dataset": "held"}
-    sampler = {"samples": 4}
-    restorations = [
-        {"dataset": "thin", "model": "net"},
-        {"dataset": "thin", "model": "net", "sampler": sampler, "calibration": calibration},
-    ]
-    config = parse(Config, CONFIG)
-    items = [parse(Restoration, values) for values in restorations]
-    better = compared(psnr=(0.5, 0.4, 0.6), ssim=(0.1, 0.05, 0.2))
-    held = {"mean": 0.8, "low": 0.7, "high": 0.85}
-    rows = [
-        RestorationRow(config, items[0], {}),
-        RestorationRow(config, items[1], better | {"trust": {"coverage": [held]}}),
-    ]
-    assert rows[0].verdict == "Not measured: no ground truth" and rows[0].trust == ""
-    assert rows[1].outcome == "better" and rows[1].done == "gaps between slices filled"
-    assert rows[1].trust == "Calibrated 90 % intervals, which contain only 80.0 % of the true values"
-    assert summarise_restorations(rows) == (
-        "Of the two restorations, one has not been compared with a ground truth, and one is better "
-        "than the best classical method."
-    )
-    tests = [
-        {"kind": "left-out slices", "verdict": "worse", "gain": -0.42, "interval": [-0.6, -0.2]},
-        {"kind": "removed noise", "weakening": 0.08},
-        {"kind": "none"},
-    ]
-    rows = [RestorationRow(config, items[0], upgrade_check(test)) for test in tests]
-    assert [row.verdict for row in rows] == [
-        "Worse (on left-out slices)",
-        "Fine structure keeps 92 % of its contrast",
-        "Not measured: too little to test on",
-    ]
-    assert rows[0].gains[0].amount == "-0.42 dB" and rows[0].gains[0].interval == "-0.60 to -0.20"
-    assert (
-        summarise_restorations(rows[:1])
-        == "The restoration predicts left-out slices worse than interpolation."
-    )
-    assert (
-        summarise_restorations(rows[1:2] * 3)
-        == "All three restorations show no fault in a check of the removed noise."
-    )
-
-
-@pytest.mark.parametrize(("gain", "listed", "successes"), [(0.0, 2, 1), (0.0, 1, 1), (0.3, 2, 2)])
-def test_headline_counts_an_unchanged_model_once(gain, listed, successes):
-    models = CONFIG["models"] | {"shipped": {"task": "vemdiffuse-i", "weights": "vemdiffuse"}}
-    restorations = [{"dataset": "thin", "model": model} for model in models][:listed]
-    config = parse(Config, CONFIG | {"models": models, "restorations": restorations})
-    better = compared(psnr=(0.5, 0.4, 0.6), ssim=(0.1, 0.05, 0.2))
-    over_shipped = {"net": Gain("PSNR", "the pretrained model", gain, gain, gain)}
-    rows = [
-        RestorationRow(config, item, better, over_shipped.get(item.model)) for item in config.restorations
-    ]
-    assert summarise_restorations(rows).startswith("Both restorations are better") == (successes == 2)
-    assert ("one is identical" in summarise_restorations(rows)) == (successes < listed)
-
-
-@pytest.mark.parametrize("has_mean", [True, False])
-def test_sample_beside_its_mean_raises_no_alarm(has_mean):
-    mean = {"dataset": "thin", "model": "net"}
-    sample = mean | {"name": "sample", "sampler": {"texture": 1}}
-    config = parse(Config, CONFIG | {"restorations": [sample, mean] if has_mean else [sample]})
-    worse = compared(psnr=(-2, -2.1, -1.9), ssim=(-0.1, -0.2, -0.05))
-    row = RestorationRow(config, config.restorations[0], worse, Gain("PSNR", "the pretrained model", 0, 0, 0))
-    assert row.warns == bool(row.shipped) == (not has_mean)
-    assert ("diffusion sample" in summarise_restorations([row])) == has_mean
-
-
 def test_pictures_say_what_is_simulated(tmp_path):
     tifffile.imwrite(tmp_path / "a.tif", np.zeros((8, 8), np.uint8), extratags=[simulation_tag([SPECIMEN])])
     sample = CONFIG["datasets"]["train"] | {"source": str(tmp_path / "a.tif")}
@@ -490,31 +372,6 @@ def test_gaps_are_shown_beside_smoothed_interpolation(made):
     assert '<option value="smoothed" selected>' in made[2]
 
 
-def test_report_omits_training_settings_of_imported_model():
-    config = parse(Config, CONFIG | {"models": {"net": {"task": "vemdiffuse-i", "weights": "vemdiffuse"}}})
-    shown = {group["name"]: group["values"] for group in settings_groups(config, [])}
-    assert shown["Model vemdiffuse"] == {"task": "vemdiffuse-i", "weights": "vemdiffuse"}
-
-
-def test_better_baselines_are_named():
-    methods = {
-        "linear": numbers(20.004, 0.5),
-        "flow": numbers(20.0, 0.6),
-        "restored by other": numbers(None, 0.6),
-        "restored": numbers(20.0, 0.55),
-    }
-    message = describe_better_methods({"methods": methods})
-    assert (
-        message
-        == "Higher on average than the restoration: Along the optical flow (SSIM), Restored by other (PSNR "
-        "and SSIM)."
-    )
-    assert (
-        describe_better_methods({"methods": {"linear": methods["linear"], "restored": methods["restored"]}})
-        == ""
-    )
-
-
 def test_charts_omit_nan():
     history = [{"step": 0, "loss": math.nan}, {"step": 10, "loss": 2.0}, {"step": 20, "loss": 1.0}]
     drawn = training_chart("Loss", history, {"loss": "training", "other": "missing"})
@@ -522,29 +379,6 @@ def test_charts_omit_nan():
     assert [x for x, _ in drawn["lines"]["training"]] == [150, 300]
     assert all(0 <= y <= 150 for _, y in drawn["lines"]["training"])
     assert training_chart("Loss", history[:2], {"loss": "training"}) is None
-
-
-def test_settings_are_flattened():
-    assert flatten_settings({"a": {"b": 0.001, "c": [1, 2]}, "d": None, "e": True, "f": [{"g": 1}]}) == {
-        "a.b": "0.001",
-        "a.c": "1, 2",
-        "e": "yes",
-    }
-
-
-def opening_pictures(text: str) -> dict[str, np.ndarray]:
-    first_screen = text[: text.index('<table class="overview">')]
-    found = re.findall(r'<img class="(\w+)" src="data:image/webp;base64,([^"]+)"', first_screen)
-    return {name: imagecodecs.webp_decode(base64.b64decode(data))[..., 0] for name, data in found}
-
-
-def test_pipeline_lists_the_stages_with_the_times_that_are_known(made):
-    pattern = r'\d\. (\w+)</th><td class="work">([^<]+)</td>\s*<td>([^<]+)</td>'
-    rows = {stage: (work, time) for stage, work, time in re.findall(pattern, made[2])}
-    assert list(rows) == ["Acquire", "Register", "Patches", "Train", "Restore", "Evaluate"]
-    assert "a.tif" in rows["Acquire"][0] and "b.tif" in rows["Acquire"][0]
-    assert "moved no slice" in rows["Register"][0] and "net from scratch" in rows["Train"][0]
-    assert (rows["Restore"][1], rows["Acquire"][1]) == ("1:01", "not recorded")
 
 
 def test_samples_come_with_their_caveats(tmp_path):
@@ -567,50 +401,6 @@ def test_results_of_faulty_versions_are_named_with_their_remedy():
     )
     assert "vemdiffuse@7, which restored a, c, erases" in sentence
     assert f"name vemdiffuse@{newest_version('vemdiffuse')} as" in sentence
-
-
-def test_provenance_omits_the_history_of_a_model_and_its_key(tmp_path):
-    volume = np.random.default_rng(0).integers(0, 256, (9, 16, 16), np.uint8)
-    run(tmp_path, volume, volume)
-    model = stage_provenance(
-        "model", "vemdiffuse", {"weights": "abc"}, stage_provenance("train", "ancestor", {})
-    )
-    source = stage_provenance(
-        "acquire", "thin", {"crop": None, "bin": 2}, stage_provenance("raw", "b.tif", {})
-    )
-    link = stage_provenance("restore", "thin by restorer", {}, source, model)
-    write(
-        tmp_path / "results/restored/thin/net/restored.ome.zarr",
-        volume,
-        model="net",
-        made=link,
-        weights="abc",
-    )
-    chain = re.search(r'<pre class="chain">(.*?)</pre>', report(tmp_path), re.DOTALL)[1].splitlines()
-    assert chain[0] == f"{link.hash[:12]}  restore thin"
-    assert [line.split(maxsplit=1)[1] for line in chain[1:]] == [
-        "acquire thin  (bin 2)",
-        "raw b.tif",
-        "model vemdiffuse  (weights abc)",
-    ]
-
-
-def test_report_opens_with_input_best_baseline_result_and_truth(made):
-    folder, truth, text = made
-    shown = opening_pictures(text)
-    best = json.loads((folder / "report.json").read_text())["evaluations"][0]["best"]["psnr"]["method"]
-    assert list(shown) == ["input", best, "restored", "truth"]
-    for name, values in {"restored": restored_of(truth), "truth": truth}.items():
-        np.testing.assert_array_equal(shown[name], to_gray(values[:, 24], truth.min(), truth.max()))
-    assert ">Uncertainty<" not in text, "no restoration has one"
-
-
-def test_training_data_are_reported_when_known():
-    given = Model.model_validate({"task": "emdiffuse-n", "weights": "old/20_Network_ema.pth"})
-    assert model_origin(given).startswith("whose weights were read from 20_Network_ema.pth")
-    shipped = Model.model_validate({"task": "emdiffuse-n", "weights": "emdiffuse-n"})
-    assert model_origin(shipped) == "which comes with emdiffuse"
-    assert "interpolates" in model_origin(Model(task="vemdiffuse-i", weights="linear"))
 
 
 @pytest.mark.parametrize("name", ["report.htm", "report.html", "report.csv", "report.json"])

@@ -10,8 +10,7 @@ from restoring import image_model, run
 from emdiffuse.config import Sampler
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.evaluation.baselines import interpolate
-from emdiffuse.evaluation.report import restorations as empty_regions
-from emdiffuse.evaluation.report.pictures import RestorationView, panel_rows
+from emdiffuse.evaluation.report.restorations import describe_empty_regions
 from emdiffuse.models.description import read_description
 from emdiffuse.restoration.corrections import empty
 from emdiffuse.restoration.corrections.empty import BIN_SIZE, HALO_PIXELS, detect_structure
@@ -158,8 +157,7 @@ def test_posterior_mean_of_an_image_is_smooth_in_resin_and_only_marked(mussel, t
         np.testing.assert_array_equal(values[key], values[None])
     facts = open_volume(plans[None].restored).restoration
     assert (
-        facts.sampler.empty == "mark"
-        and "restored like the rest" in empty_regions.describe_empty_regions(facts, True)[0]
+        facts.sampler.empty == "mark" and "restored like the rest" in describe_empty_regions(facts, True)[0]
     )
     assert not (plans["restore"].restored / EMPTY_LAYER).exists()
     (layer,) = Array(plans[None].restored / EMPTY_LAYER / "0")[:, :, :]
@@ -189,26 +187,8 @@ def test_empty_regions_of_an_image_keep_their_local_mean(mussel, tmp_path, task)
     assert empty.BIN_SIZE * scale == open_volume(plan.restored).restoration.empty.block
 
 
-def test_report_shows_empty_regions(gap):
-    volume, plans = gap
-    facts = {key: open_volume(plan.restored) for key, plan in plans.items()}
-    grid = plans["plain"].grid.z
-    shape = facts["plain"].array.shape
-    box = (slice(0, 5), slice(3, shape[1]), slice(6, shape[2] - 5))
-    for key, restored in facts.items():
-        view = RestorationView(
-            {"input": volume, "restored": restored}, grid, box, (2, 60, 100), (100.0, 250.0)
-        )
-        message, shown = (
-            empty_regions.describe_empty_regions(restored.restoration, False),
-            empty_regions.hatch_empty_regions(view),
-        )
-        assert bool(message) == (shown is not None) == (key == "plain")
-        if shown is not None:
-            changed = shown != view.plane("restored", 0)
-            layer = (
-                Array(restored.path / EMPTY_LAYER / "0")[:, :, :][2].repeat(BIN_SIZE, 0).repeat(BIN_SIZE, 1)
-            )
-            assert not changed[layer[3:, 6:-5] < 128].any() and changed.any()
-            (first, *_), _ = panel_rows(view, ["input", "restored"], 10**6, shown)
-            assert "was interpolated" in message[0] and first["kind"] == "xy"
+def test_report_mentions_empty_regions(gap):
+    _, plans = gap
+    for key, plan in plans.items():
+        sentences = describe_empty_regions(open_volume(plan.restored).restoration, images=False)
+        assert ("was interpolated" in "".join(sentences)) == (key == "plain")

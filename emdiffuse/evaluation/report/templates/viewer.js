@@ -1,14 +1,12 @@
-"use strict";
 // Draws the viewers: a small volume for each method, sliced along its axes; viewer.py embeds the data.
 
 const PLANES = { xy: { row: 1, column: 2, cut: 0 }, xz: { row: 0, column: 2, cut: 1 }, yz: { row: 1, column: 0, cut: 2 } };
 const ABOVE = [255, 140, 0], BELOW = [40, 130, 255];
 
-// Enlarged images keep sharp pixels; reduced images are averaged by the browser.
+// Enlarged planes keep sharp pixels; reduced ones are averaged by the browser.
 function sharpen() {
-  for (const picture of document.querySelectorAll(".frame img, .plane canvas")) {
-    const pixels = picture.naturalWidth ?? picture.width;
-    picture.classList.toggle("enlarged", picture.clientWidth * devicePixelRatio >= pixels);
+  for (const picture of document.querySelectorAll(".plane canvas")) {
+    picture.classList.toggle("enlarged", picture.clientWidth * devicePixelRatio >= picture.width);
   }
 }
 
@@ -169,30 +167,4 @@ const observer = new IntersectionObserver((entries) => {
 }, { rootMargin: "200%" });
 document.querySelectorAll(".viewer").forEach((viewer) => observer.observe(viewer));
 
-// The filter of a long table hides the rows that do not contain its text.
-document.querySelector(".filter input")?.addEventListener("input", ({ target }) => {
-  const text = target.value.toLowerCase();
-  for (const row of document.querySelectorAll(".overview tbody tr")) row.hidden = !row.textContent.toLowerCase().includes(text);
-});
-
-// A link to a restoration opens it.
-function reveal() {
-  const part = document.getElementById(location.hash.slice(1));
-  if (!part) return;
-  part.querySelectorAll(":scope > details.restoration").forEach((details) => (details.open = true));
-  part.scrollIntoView();
-}
-addEventListener("hashchange", reveal);
-addEventListener("click", ({ target }) => target.hash === location.hash && reveal());
-reveal();
-document.addEventListener("toggle", sharpen, true);
 addEventListener("resize", sharpen);
-addEventListener("load", sharpen);
-
-// On paper, the still images replace the viewers; long lists stay closed, as report.json has them.
-let opened = [];
-addEventListener("beforeprint", () => {
-  opened = [...document.querySelectorAll("details")].map((part) => [part, part.open]);
-  for (const [part] of opened) part.open = "print" in part.dataset;
-});
-addEventListener("afterprint", () => { for (const [part, open] of opened) part.open = open; });

@@ -1,0 +1,72 @@
+"""The page beside an exported result is drawn once, and again only if what it shows has changed."""
+
+import shutil
+
+import numpy as np
+import pytest
+from reporting import report, write_specimens
+
+from emdiffuse.config import layout
+from emdiffuse.runtime.files.atomic import write_json
+
+VOLUME = np.random.default_rng(0).integers(0, 256, (9, 16, 24), np.uint8)
+
+
+@pytest.fixture
+def config(tmp_path):
+    """The configuration of two finished specimens, which is reported without the second."""
+    config = write_specimens(tmp_path, {"liver": VOLUME, "kidney": VOLUME[::-1]}, export="tiff")
+    report(tmp_path, config | {"restorations": config["restorations"][:1]})
+    return config
+
+
+@pytest.fixture
+def page(tmp_path, config):
+    return tmp_path / "results/exported/liver.html"
+
+
+def with_a_fault(folder, config):
+    """Return the configuration with a check, which finds that the liver has lost detail."""
+    check = {"kind": "binned copy", "smooths": True, "sentence": "", "remarks": []}
+    write_json(layout.check(folder / "results", "liver", "restorer"), check)
+    return config | {"check": True}
+
+
+def test_project_without_exports_has_no_pages(tmp_path):
+    report(tmp_path, write_specimens(tmp_path, {"liver": VOLUME}))
+    assert not (tmp_path / "results/exported").exists()
+
+
+def test_page_is_not_drawn_again_for_a_new_specimen(tmp_path, config, page):
+    before = page.stat()
+    assert 'href="results/exported/kidney.html"' in report(tmp_path, config)
+    assert page.with_stem("kidney").exists()
+    assert (page.stat().st_ino, page.stat().st_mtime_ns) == (before.st_ino, before.st_mtime_ns)
+
+
+def test_page_follows_its_verdict_and_the_format(tmp_path, config, page):
+    report(tmp_path, with_a_fault(tmp_path, config))
+    assert "Erases measured detail" in page.read_text()
+    report(tmp_path, config | {"export": "mrc"})
+    assert "liver.mrc" in page.read_text() and not list(page.parent.glob("*earlier*"))
+
+
+@pytest.mark.parametrize("keeps_our_text", [True, False])
+def test_what_a_user_wrote_under_its_name_is_kept(tmp_path, config, page, keeps_our_text):
+    edited = keeps_our_text * page.read_text() + "<p>Imaged by Kim.</p>"
+    page.write_text(edited)
+    report(tmp_path, with_a_fault(tmp_path, config))
+    assert "Erases measured detail" in page.read_text()
+    assert edited in [file.read_text() for file in page.parent.iterdir()]
+
+
+def test_deleted_page_is_drawn_the_same_without_the_input(tmp_path, config, page):
+    before = page.read_text()
+    page.unlink()
+    shutil.rmtree(layout.registered_store(tmp_path / "results", "liver"))
+    report(tmp_path, config)
+    assert page.read_text() == before
+
+
+def test_page_names_no_folder_and_no_internal_label(tmp_path, page):
+    assert not [text for text in (str(tmp_path), "results/", "restorer") if text in page.read_text()]

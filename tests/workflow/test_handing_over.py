@@ -1,0 +1,115 @@
+"""What a facility hands over holds no name, folder or pixel of another group's specimen or of the training.
+
+Both of these have a marker in their names and folders, and a grating in their pixels.
+"""
+
+import re
+
+import cv2
+import numpy as np
+import pytest
+import tifffile
+from reporting import embedded_pictures
+from small_project import Project
+
+from emdiffuse.config import layout
+from emdiffuse.project.exports import export_result
+
+pytestmark = pytest.mark.slow
+
+MARKER = "zq4711"
+GRATING_PERIOD = 8
+
+
+def grating(side, period=GRATING_PERIOD):
+    return np.sin(2 * np.pi * np.indices((side, side)).sum(0) / period).astype(np.float32)
+
+
+def shows_grating(picture):
+    """Return whether any part of a picture has the grating, also if mirrored, reduced or enlarged."""
+    periods = [scale * GRATING_PERIOD for scale in (0.5, 1, 2, 3, 4)]
+    templates = [grating(int(3 * period), period) for period in periods if 3 * period <= min(picture.shape)]
+    views = [picture.astype(np.float32), picture[::-1].astype(np.float32)]
+    matches = (cv2.matchTemplate(view, part, cv2.TM_CCOEFF_NORMED) for view in views for part in templates)
+    return any(match.max() > 0.7 for match in matches)
+
+
+def save(path, values, noise):
+    path.parent.mkdir(parents=True, exist_ok=True)
+    noisy = values + np.random.default_rng(0).normal(0, noise, values.shape)
+    tifffile.imwrite(path, noisy.clip(0, 255).astype(np.uint8), photometric="minisblack")
+
+
+@pytest.fixture(scope="module")
+def project(tmp_path_factory, specimen, commands):
+    """A project in which a trained denoiser has restored the liver, and another group has an image."""
+    folder = tmp_path_factory.mktemp(MARKER)
+    marked = 64 + specimen[:3, :96, :96] / 2 + 60 * grating(96)
+    save(folder / "liver.tif", specimen[:16:4, 100:164, 100:164], noise=20)
+    save(folder / f"{MARKER}_group/{MARKER}.tif", marked[0], noise=10)
+    for number, image in enumerate(marked):
+        save(folder / f"{MARKER}_scans/fast/{MARKER}{number}.tif", image, noise=20)
+        save(folder / f"{MARKER}_scans/slow/{MARKER}{number}.tif", image, noise=2)
+    pairs = {"pairs": {"folder": f"{MARKER}_scans"}, "alignment": {"method": "check"}}
+    training = {"init_from": "emdiffuse-n", "steps": 2, "batch": 2, "validate_every": 1}
+    model = {"task": "emdiffuse-n", "datasets": [f"{MARKER}_pairs"], "patches": {"size": 32}}
+    config = {
+        "datasets": {
+            "liver": {"source": "liver.tif", "voxel_size": [40, 10, 10]},
+            f"{MARKER}_other": {"source": f"{MARKER}_group/{MARKER}.tif", "images": True},
+            f"{MARKER}_pairs": pairs | {"voxel_size": [10, 10, 10]},
+        },
+        "models": {"mine": model | {"training": training}},
+        "restorations": [{"dataset": "liver", "denoiser": "mine"}, {"dataset": f"{MARKER}_other"}],
+        "decide": True,
+        "export": "tiff",
+    }
+    project = Project.existing(folder, config, commands)
+    project.run("--set-scatter", "restore=1", "stitch=1")
+    return project
+
+
+def files_of(path):
+    return [file for file in (path, *path.rglob("*")) if file.is_file()]
+
+
+def test_report_shows_the_markers_and_the_training_of_the_denoiser(project):
+    text = (project.folder / "results/report.html").read_text(encoding="utf-8")
+    assert f"{MARKER}_other" in text and any(shows_grating(picture) for picture in embedded_pictures(text))
+    training = re.search(r'(?s)<section id="training">.*?</section>', text)[0]
+    assert "mine" in training and f"{MARKER}_pairs" in training and "<polyline" in training
+    assert "restorer" not in text
+
+
+def test_page_holds_no_marker(project):
+    text = (project.folder / "results/exported/liver.html").read_text(encoding="utf-8")
+    pictures = embedded_pictures(text)
+    assert "mine" in text and MARKER not in text
+    assert len(pictures) >= 4 and not any(shows_grating(picture) for picture in pictures)
+
+
+@pytest.mark.parametrize("format", layout.EXPORT_EXTENSIONS)
+def test_exported_result_holds_no_marker(project, format, tmp_path, monkeypatch):
+    monkeypatch.chdir(project.folder)
+    out = layout.exported_path(tmp_path, "liver", format)
+    export_result(layout.restored_store(layout.RESULTS, "liver", "restorer"), out, format, tmp_path / "done")
+    files = files_of(out)
+    assert files and not [file for file in files if MARKER.encode() in file.read_bytes()]
+
+
+def test_model_holds_no_picture_and_no_folder(project):
+    for file in files_of(project.folder / "experiments/mine/best"):
+        assert file.suffix in (".json", ".md", ".safetensors")
+        content = file.read_bytes()
+        assert b"data:image" not in content
+        assert f"{MARKER}_scans".encode() not in content and str(project.folder).encode() not in content
+
+
+def test_deleted_page_is_made_again_by_the_report_alone(project):
+    page = project.folder / "results/exported/liver.html"
+    moved = page.rename(project.folder / "sent.html")
+    pending = project.pending()
+    refusal = project.run("--dry-run", "results/exported/liver.html", check=False)
+    moved.rename(page)
+    assert pending == {"report"}
+    assert "ask for results/report.html" in refusal.stdout + refusal.stderr
