@@ -169,8 +169,10 @@ def is_copy(folder: Path, source: Path) -> bool:
     copy = read_description(folder)
     original = _for_task(read_description(source), copy.task)
     hashed_keys = {*ModelDescription.model_fields} - UNHASHED_KEYS
-    keys = hashed_keys | {"made"}  # "made" is the provenance
-    if any(getattr(copy, key) != getattr(original, key) for key in keys):
+    if any(getattr(copy, key) != getattr(original, key) for key in hashed_keys):
+        return False
+    # Only the hashes of the provenances are equal, because a copy omits the names of the training data.
+    if (copy.made and copy.made.hash) != (original.made and original.made.hash):
         return False
     return not has_complete_weights(folder) or have_same_weights(folder, source)
 

@@ -17,7 +17,7 @@ import emdiffuse
 from emdiffuse.models import sharing
 from emdiffuse.models.card import write_card
 from emdiffuse.models.description import model_provenance, training_sources
-from emdiffuse.models.importing import import_model
+from emdiffuse.models.importing import import_model, is_copy
 from emdiffuse.stores.provenance import stage_provenance
 
 FOLDER = "patient_4711"
@@ -64,6 +64,7 @@ def test_written_model_names_files_without_their_folders_and_keeps_its_hash(earl
     assert FOLDER.encode() not in content and b"batch.png" not in content and NOTE in content
     assert [file.path for file in training_sources(copy)] == ["liver.tif", "lung.tif", "gut.zarr"]
     assert model_provenance(copy).hash == model_provenance(earlier_model).hash
+    assert is_copy(copy, earlier_model), "or a project would import it and restore again in every run"
 
 
 @pytest.mark.slow
