@@ -1,6 +1,6 @@
 """The protocol by which other methods of isotropic reconstruction are scored on the EPFL hippocampus.
 
-    python -m benchmarks epfl Lucchi++/Test_In [--factors 4 8 10] [--side 512] [--model vemdiffuse]
+    python -m benchmarks epfl Lucchi++/Test_In [--factors 4 8 10] [--side 512] [--kept-out]
 
 The volume is the isotropic FIB-SEM of hippocampus from EPFL (Lucchi et al.), with voxels of 5 nm, or a crop
 of it. It is not shipped; give the folder of its slices, or one TIFF (z, y, x). It is scored slab by slab.
@@ -14,6 +14,9 @@ spaced blocks of each slab.
 The original is noisy, and a quarter of its noise variance survives the mean of four slices. The protocol thus
 rewards a method that keeps this noise, as `consistent` does. To save a second restoration, that row applies
 the option's correction to the default result.
+
+With `--kept-out`, the middle slice of each group stays out of its average, and PSNR and SSIM are those of
+these slices alone. No result then shares their noise.
 """
 
 from __future__ import annotations
@@ -57,12 +60,17 @@ class Reconstructions:
     A *section* is one such average, and a *slab* is a run of sections.
     """
 
-    def __init__(self, volume: LazyArray, factor: int, side: int | None, model: str) -> None:
+    def __init__(
+        self, volume: LazyArray, factor: int, side: int | None, model: str, kept_out: bool = False
+    ) -> None:
         self.volume = volume
         self.factor = factor
         self.field = np.s_[:side, :side]
         count = len(volume) // factor
-        self.slices = np.stack([to_uint8(self.truth(range(z, z + 1)).mean(0)) for z in range(count)])
+        omitted = [factor // 2] if kept_out else []
+        self.scored = np.s_[factor // 2 :: factor] if kept_out else np.s_[:]
+        groups = (np.delete(self.truth(range(z, z + 1)), omitted, axis=0) for z in range(count))
+        self.slices = np.stack([to_uint8(group.mean(0)) for group in groups])
         self.grid = SliceGrid(count, Fraction(factor), thickness=Fraction(1))
         self.best = self._best_interpolation()
         size = (factor * PIXEL, PIXEL, PIXEL)
@@ -105,10 +113,10 @@ class Reconstructions:
         """Return the kind and the sigma of the interpolation with the least error."""
         centre = central_box(self.slices.shape[1:], (TUNING_SIDE, TUNING_SIDE))
         planes = slice(0, self.grid.length)
-        slices, truth = self.slices[:, *centre], self.volume[planes, *centre]
+        slices, truth = self.slices[:, *centre], self.volume[planes, *centre][self.scored]
         return min(
             product(("linear", "cubic", "spline"), SIGMAS),
-            key=lambda method: squared_error(self._interpolated(slices, planes, *method), truth),
+            key=lambda method: squared_error(self._interpolated(slices, planes, *method)[self.scored], truth),
         )
 
     def _consistent(self, restored: Images, slab: range) -> Images:
@@ -142,10 +150,11 @@ def scores(reconstructions: Reconstructions) -> dict[str, tuple[float, float, li
     """Return each method's PSNR, its SSIM, and the table's cells for its membranes."""
     errors, similarities = defaultdict(list), defaultdict(list)
     membranes = MembraneTally()
+    scored = reconstructions.scored
     for slab in reconstructions.slabs():
         truth, results = reconstructions.truth(slab), reconstructions.results(slab)
         for method, result in results.items():
-            for plane, true_plane in zip(result, truth, strict=True):
+            for plane, true_plane in zip(result[scored], truth[scored], strict=True):
                 errors[method].append(squared_error(plane, true_plane))
                 similarities[method].append(ssim(plane, true_plane, 255))
         for block in membrane_blocks(truth.shape[1:]):
@@ -162,10 +171,11 @@ def main(
     factors: Sequence[int] = (4, 8, 10),
     side: Annotated[int | None, "use only so many rows and columns"] = None,
     model: Annotated[str, "a shipped model or a folder"] = "vemdiffuse",
+    kept_out: Annotated[bool, "score only slices that the averages leave out"] = False,
 ) -> None:
     table = Table("factor", "method", "PSNR", "over cubic", "SSIM", *KINDS)
     for factor in factors:
-        by_method = scores(Reconstructions(emdiffuse.open(volume), factor, side, model))
+        by_method = scores(Reconstructions(emdiffuse.open(volume), factor, side, model, kept_out))
         cubic, *_ = by_method["cubic interpolation"]
         for method, (decibels, similarity, membranes) in by_method.items():
             table.row(factor, method, decibels, f"{decibels - cubic:+.2f}", f"{similarity:.3f}", *membranes)

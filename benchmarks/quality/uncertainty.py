@@ -21,8 +21,7 @@ import tifffile
 from matplotlib.figure import Figure
 
 import emdiffuse
-from benchmarks.quality.denoising import Case, Image, real_pairs
-from benchmarks.quality.scan_texture import inner
+from benchmarks.quality.denoising import MARGIN, Case, Image, real_pairs
 from benchmarks.support.data import to_uint8
 from benchmarks.support.tables import Table
 from emdiffuse.config.shipped import model_folder
@@ -35,6 +34,11 @@ LEVELS = (3, 8, 20)
 HALF_WIDTH = 1.645
 """Half the width of the nominal 90 % interval, in standard deviations."""
 TIMED_SIDE = 768
+
+
+def inner(image: Image) -> Image:
+    """Return the part of an image that is scored."""
+    return np.clip(image, 0, 255).astype(np.float32)[MARGIN:-MARGIN, MARGIN:-MARGIN]
 
 
 def main(

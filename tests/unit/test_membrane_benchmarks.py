@@ -82,3 +82,12 @@ def test_slabs_of_a_folder_score_like_the_whole_volume(tmp_path, monkeypatch):
     for method, whole in wholes.items():
         decibels, *_ = scores[method]
         assert decibels == pytest.approx(psnr(np.asarray(whole), truth[:40], 255), abs=0.02), method
+
+
+def test_kept_out_slices_are_scored_but_reach_no_input():
+    volume = np.full((16, 64, 64), 100, np.uint8)
+    volume[2::4] = 110
+    parts = epfl.Reconstructions(volume, 4, None, "linear", kept_out=True)
+    assert (parts.slices == 100).all()
+    decibels, *_ = epfl.scores(parts)["cubic interpolation"]
+    assert decibels == pytest.approx(20 * np.log10(255 / 10))
