@@ -10,7 +10,6 @@ from __future__ import annotations
 import inspect
 import pkgutil
 import re
-from collections import Counter
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any
@@ -115,7 +114,7 @@ def _table_text(text: str) -> str:
 def commands() -> str:
     """Return the help of the users' commands, then their advanced options, then the workflow's stages."""
     leaves = dict(_leaves("", typer.main.get_command(app)))
-    stages = {name: command for name, command in leaves.items() if command.rich_help_panel == STAGES_PANEL}
+    stages = [name for name, command in leaves.items() if command.rich_help_panel == STAGES_PANEL]
     lines = ["", "## Commands for users"]
     explained: dict[str, str] = {}
     panels: dict[str, dict[str, str]] = {}
@@ -152,23 +151,11 @@ def _basic_options(name: str, parameters: list[Any], explained: dict[str, str]) 
     return lines
 
 
-def _stages(stages: dict[str, Any]) -> list[str]:
-    """Return one table of the stages, and one of their options."""
-    lines = ["", "## Stages of the workflow", "", "Snakemake runs these commands for you.", ""]
-    lines += ["| `emdiffuse ...` | purpose | options |", "| --- | --- | --- |"]
-    users: dict[str, list[str]] = {}
-    for name, command in stages.items():
-        options = [p for p in _documented(command) if p.param_type_name == "option"]
-        usage = _usage(name, command).removesuffix(" [OPTIONS]")
-        lines.append(f"| `{usage}` | {_table_text(command.help)} | {_names(options)} |")
-        for option in options:
-            users.setdefault(_option_row(option), []).append(name)
-    names = Counter(row.split(" | ")[0] for row in users)
-    rows = []
-    for row, used_by in sorted(users.items()):
-        option, rest = row.split(" | ", 1)
-        rows.append(f"{option} of {', '.join(used_by)} | {rest}" if names[option] > 1 else row)
-    return [*lines, *_options_table(rows)]
+def _stages(names: Iterable[str]) -> list[str]:
+    """Return the names of the stages."""
+    listed = ", ".join(f"`{name}`" for name in names)
+    text = f"Snakemake runs these commands for you, and `--help` explains each: {listed}."
+    return ["", "## Stages of the workflow", "", text]
 
 
 def _documented(command: Any) -> list[Any]:

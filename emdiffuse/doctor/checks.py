@@ -98,7 +98,7 @@ def check_machine(folder: Path) -> Iterator[Check]:
     size = f"{machine.available_cores()} cores, {machine.available_memory() / 2**30:.0f} GiB of memory"
     yield Check("machine", f"{size}, {platform.platform(terse=True)}")
     if machine.has_native_bfloat16():
-        advice = "on it, `--precision bfloat16` is up to twice as fast, for 0.1 grey levels RMS of change"
+        advice = "on it, `--precision bfloat16` is 1.1 to 1.35 times as fast, for a change of one grey level"
         yield Check("processor", "supports bfloat16", advice)
     yield from _check_disk(folder)
     yield from _check_slurm()
