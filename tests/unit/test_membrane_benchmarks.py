@@ -85,9 +85,11 @@ def test_slabs_of_a_folder_score_like_the_whole_volume(tmp_path, monkeypatch):
 
 
 def test_kept_out_slices_are_scored_but_reach_no_input():
-    volume = np.full((16, 64, 64), 100, np.uint8)
-    volume[2::4] = 110
+    sections = np.clip(simulated.tissue((6, 64, 64)), 0, 200).astype(np.uint8)
+    volume = np.repeat(sections, 4, axis=0)
+    volume[2::4] = 255
     parts = epfl.Reconstructions(volume, 4, None, "linear", kept_out=True)
-    assert (parts.slices == 100).all()
+    assert np.array_equal(parts.slices, sections)
     decibels, *_ = epfl.scores(parts)["cubic interpolation"]
-    assert decibels == pytest.approx(20 * np.log10(255 / 10))
+    cubic = interpolate(sections, parts.grid, range(24), "cubic")
+    assert decibels == pytest.approx(psnr(cubic[2::4], volume[2::4], 255), abs=0.05)
