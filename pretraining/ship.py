@@ -6,32 +6,32 @@
     python pretraining/ship.py                   # update only the checksums, after editing a card
 
 The new version takes over what no training run sets: the filters of the mean network, and the `SWITCHES` of
-`model.json`. The current version is kept as NAME@N for existing work; use `--replace` only for a version that
-was never released. To ship new behaviour with the same weights, ship emdiffuse/models/weights/NAME again and
-then edit its `model.json`; the weights are then stored only once.
+`model.json`. The version shipped so far is retired, and `--fault` says why; use `--replace` only for a
+version that was never released. To ship new behaviour with the same weights, ship
+emdiffuse/models/weights/NAME again and then edit its `model.json`.
 
 The card, `emdiffuse/models/weights/NAME/README.md`, is not generated: update it and the benchmarks with
-`python -m benchmarks shipped_models` and `python -m benchmarks faithfulness`. Add a row for NAME@N to the
-card of the earlier versions, `emdiffuse/models/weights/README.md`.
+`python -m benchmarks shipped_models` and `python -m benchmarks faithfulness`.
 """
 
 from __future__ import annotations
 
 import argparse
 import hashlib
-import shutil
 import sys
 from pathlib import Path
 
+from emdiffuse.compat.model_versions import model_identity
 from emdiffuse.config.shipped import (
     MODEL_TABLE_FILE,
+    RETIRED_TABLE_FILE,
     SHIPPED_FOLDER,
     SHIPPED_TASKS,
+    RetiredModel,
     ShippedFile,
     read_model_table,
 )
-from emdiffuse.models.card import CARD_FILE
-from emdiffuse.models.description import SOURCES_FILE, WEIGHTS_FILE, read_description, training_sources
+from emdiffuse.models.description import model_provenance, read_description, training_sources, weights_hash
 from emdiffuse.models.networks.build import load_network
 from emdiffuse.models.networks.weights import save_model
 from emdiffuse.models.specs import MEAN_FILTER_FIELDS
@@ -46,35 +46,36 @@ def main() -> None:
         "name", nargs="?", choices=SHIPPED_TASKS, help="Without it, only checksums are written."
     )
     parser.add_argument("rounds", type=Path, nargs="*", help="Folders of models; experiments/NAME/best.")
-    parser.add_argument("--replace", action="store_true", help="Keep no copy of the version shipped so far.")
+    parser.add_argument(
+        "--replace", action="store_true", help="Keep the number of the version shipped so far."
+    )
+    parser.add_argument("--fault", default="restores less well than its successor", help="Why it is retired.")
     parser.add_argument("--stage", type=Path, help="Write the model into this folder instead of shipping it.")
     options = parser.parse_args()
     rounds = options.rounds or [Path("experiments", options.name or "", "best")]
     if options.stage:
         ship(options.name, options.stage, *rounds)
         return
-    rows = list(read_model_table(SHIPPED_FOLDER))
+    versions = {row.name: row.version for row in read_model_table(SHIPPED_FOLDER)}
     if options.name:
-        rows = add_version(rows, options.name, rounds, options.replace)
-    write_table(rows)
+        retired = as_retired(options.name, versions[options.name], options.fault)
+        ship(options.name, SHIPPED_FOLDER / options.name, *rounds)
+        if not options.replace:
+            with (SHIPPED_FOLDER / RETIRED_TABLE_FILE).open("a", encoding="utf-8", newline="\n") as table:
+                print(*retired, sep="\t", file=table)
+            versions[options.name] += 1
+    write_table(versions)
 
 
-def add_version(rows: list[ShippedFile], name: str, rounds: list[Path], replace: bool) -> list[ShippedFile]:
-    """Ship the next version of a model, or `replace` the newest; return the new rows of the table."""
-    version = max(row.version for row in rows if row.name == name)
-    if replace:
-        rows = [row for row in rows if (row.name, row.version) != (name, version)]
-    else:
-        version += 1
-    rows = [set_aside(row, name, f"{name}@{version - 1}") for row in rows]
-    ship(name, SHIPPED_FOLDER / name, *rounds)
-    for path in sorted((SHIPPED_FOLDER / name).glob("[!.]*")):
-        file = f"{name}/{path.name}"
-        new = ShippedFile(name, version, file, checksum(file))
-        if path.name in (WEIGHTS_FILE, SOURCES_FILE):
-            rows = [shared(row, new) for row in rows]
-        rows.append(new)
-    return rows
+def as_retired(name: str, version: int, fault: str) -> RetiredModel:
+    """Return the row by which the shipped version of a model is recognised once it is retired."""
+    folder = SHIPPED_FOLDER / name
+    link = model_provenance(folder)
+    description = read_description(folder)
+    denoiser = description.denoiser if description.fills_gaps else "-"
+    return RetiredModel(
+        f"{name}@{version}", model_identity(link), link.hash, weights_hash(folder), denoiser, fault
+    )
 
 
 def ship(name: str, out: Path, *rounds: Path) -> None:
@@ -88,7 +89,7 @@ def ship(name: str, out: Path, *rounds: Path) -> None:
     if (mean := getattr(spec, "mean", None)) and (filtered := getattr(current.network, "mean", None)):
         spec = spec.but(mean=mean.but(**filtered.model_dump(include=MEAN_FILTER_FIELDS)))
     updates = {
-        **current.model_dump(include=SWITCHES - {"denoiser"} if description.sees_removed else SWITCHES),
+        **current.model_dump(include=SWITCHES),
         "name": name,
         "network": spec,
         "shortfall": None,  # `predecessors` judges that, and the card states it
@@ -103,36 +104,17 @@ def ship(name: str, out: Path, *rounds: Path) -> None:
     save_model(out, network.half(), shipped)
 
 
-def set_aside(row: ShippedFile, folder: str, earlier: str) -> ShippedFile:
-    """Copy a file that lies in the `folder` of the newest version to that of an `earlier` one."""
-    file = Path(row.file)
-    if file.parent.name != folder:
-        return row
-    if file.name == CARD_FILE:  # the earlier versions share one
-        return row._replace(file=CARD_FILE)
-    (SHIPPED_FOLDER / earlier).mkdir(exist_ok=True)
-    shutil.copy(SHIPPED_FOLDER / file, SHIPPED_FOLDER / earlier)
-    return row._replace(file=f"{earlier}/{file.name}")
-
-
-def shared(row: ShippedFile, new: ShippedFile) -> ShippedFile:
-    """Let an earlier version use a new file, if its own is the same."""
-    if (row.name, row.sha256) != (new.name, new.sha256):
-        return row
-    (SHIPPED_FOLDER / row.file).unlink(missing_ok=True)
-    return row._replace(file=new.file)
-
-
 def checksum(file: str) -> str:
     """Return the SHA-256 of a shipped file."""
     return hashlib.sha256((SHIPPED_FOLDER / file).read_bytes()).hexdigest()
 
 
-def write_table(rows: list[ShippedFile]) -> None:
-    """Write the table of the shipped files, with their current checksums."""
+def write_table(versions: dict[str, int]) -> None:
+    """Write the table of the shipped files, with the `versions` of their models and their checksums."""
     lines = ["\t".join(ShippedFile._fields)]
-    for name, version, file, _ in sorted(rows):
-        lines.append(f"{name}\t{version}\t{file}\t{checksum(file)}")
+    for name, version in sorted(versions.items()):
+        files = (f"{name}/{path.name}" for path in (SHIPPED_FOLDER / name).glob("[!.]*"))
+        lines += [f"{name}\t{version}\t{file}\t{checksum(file)}" for file in sorted(files)]
     (SHIPPED_FOLDER / MODEL_TABLE_FILE).write_text("\n".join(lines) + "\n", encoding="utf-8", newline="\n")
     read_model_table.cache_clear()
 

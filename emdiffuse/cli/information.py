@@ -9,7 +9,7 @@ import typer
 from emdiffuse.cli.app import START_PANEL, TOOLS_PANEL, app
 from emdiffuse.cli.values import restored_store_in
 from emdiffuse.config import json_schema
-from emdiffuse.config.shipped import SHIPPED_TASKS, model_folder, version_names
+from emdiffuse.config.shipped import SHIPPED_TASKS, model_folder
 from emdiffuse.config.sources import FORMAT_BY_EXTENSION, SUFFIXES
 from emdiffuse.runtime.errors import DataError
 
@@ -54,8 +54,6 @@ def list_models(context: typer.Context) -> None:
             print(
                 f"  {(folder / WEIGHTS_FILE).stat().st_size / 2**20:.1f} MiB, licence {licence}, {data_terms}"
             )
-            if earlier_versions := version_names(name)[1:]:
-                print(f"  earlier versions: {', '.join(earlier_versions)}")
             print(f"  training data, results and limits: {folder / 'README.md'}\n")
 
 

@@ -1,92 +1,116 @@
-"""Find the version of a shipped model with which existing work began, so that the work continues with it.
+"""Recognise the retired versions of the shipped models in what they have made.
 
-A *shipped* model is a pretrained one that comes with emdiffuse. Its versions are named like ``vemdiffuse@5``.
-If the user names a version in that way, the model is *pinned*, and that version is used in any case.
+A version belongs to a finished result or to a begun training, and to nothing else. These record the model as
+a *link* of their provenance. That link stands in for the model when their hash is compared, so that they are
+not made again although the model's name now means a later version.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Iterable
 from pathlib import Path
 
-from emdiffuse.config.shipped import ModelRef, model_folder, model_ref, newest_version, version_names
-from emdiffuse.runtime.progress import logger
+from emdiffuse.config.shipped import (
+    SHIPPED_TASKS,
+    ModelRef,
+    RetiredModel,
+    model_folder,
+    model_ref,
+    retired_models,
+    shipped_name,
+)
+from emdiffuse.models.description import (
+    UNHASHED_KEYS,
+    DefaultSampler,
+    ModelDescription,
+    model_provenance,
+    network_provenance,
+    read_description,
+)
+from emdiffuse.runtime.errors import StoreError
+from emdiffuse.stores.provenance import Provenance, digest, metadata_file, read_raw_metadata
 
-IsRecorded = Callable[[Path], bool]
-"""Tells whether existing work was made with the model in a folder."""
 LAST_STANDALONE_VERSIONS = {"emdiffuse-n": 6, "emdiffuse-r": 3, "vemdiffuse": 4}
-"""The last standalone version of each model; see `is_standalone_version`. These numbers are final."""
-KNOWN_FAULTS = {
-    **{f"vemdiffuse@{number}": "invents more detail than later versions" for number in (3, 4)},
-    **{f"vemdiffuse@{number}": "erases vesicles and other detail in real sections" for number in (5, 6, 7)},
-    **{f"vemdiffuse@{number}": "can fill microtubules in noisy sections" for number in (8, 9)},
-    "emdiffuse-n@2": "turns noise into fine detail, and erases fine lattices",
-    **{f"emdiffuse-n@{number}": "can draw faint ridges into very noisy scans" for number in (3, 4, 5, 6)},
-    "emdiffuse-n@7": "can turn dense filaments and granules into smooth grey",
-    **{f"emdiffuse-n@{number}": "can fill microtubules in stacks of noisy sections" for number in (8, 9)},
-    "emdiffuse-r@2": "turns noise into fine detail, and weakens fine lattices",
-    "emdiffuse-r@5": "oversharpens some clean images",
-    "emdiffuse-r@6": "can erase cristae and vesicles in clean images",
-}
-"""The versions that erase or invent detail, as their card says. Their results should be made again."""
+"""Up to these versions, an instrument added no steps around a model that was named by its number."""
+FLOW_SAMPLER = DefaultSampler(name="unipc", steps=8)
+"""The default sampler of all retired versions without a reverse process."""
 
 
-def fault_notices(*models: ModelRef | str | None) -> list[str]:
-    """Return a warning for each of the named models that is a version with a known fault."""
-    versions = dict.fromkeys(model_ref(model).as_typed for model in models if model)
+def model_identity(link: Provenance) -> str:
+    """Return the hash of a model without its weights, which a project's copy has in another precision."""
+    settings = {key: value for key, value in link.settings.items() if key != "weights"}
+    return digest(settings, [source.hash for source in link.inputs])
+
+
+def retired_model_of(link: Provenance) -> RetiredModel | None:
+    """Return the retired version that a link describes, if any."""
+    identity = model_identity(link)
+    return next((model for model in retired_models().values() if model.identity == identity), None)
+
+
+def retired_model_in(folder: Path) -> RetiredModel | None:
+    """Return the retired version of which a folder holds a copy, even one that has lost its weights."""
+    return retired_model_of(network_provenance(read_description(folder)))
+
+
+def require_not_retired(folder: Path) -> None:
+    """Refuse a copy of a retired version."""
+    if retired := retired_model_in(folder):
+        raise retired.refusal(folder)
+
+
+def restoration_link(result: Provenance) -> Provenance:
+    """Return the link of a result whose inputs are the volume, the model, and any mask and denoiser."""
+    return result.inputs[0] if result.stage == "intervals" else result
+
+
+def retired_models_behind(store: Path) -> list[RetiredModel]:
+    """Return the retired versions that have restored a store; none if it is unfinished."""
+    try:
+        metadata = read_raw_metadata(metadata_file(store))
+        made = Provenance.model_validate(metadata["made"])
+    except (StoreError, KeyError, ValueError):
+        return []
+    own_denoiser = (metadata.get("denoising") or {}).get("model")  # which is no link of the provenance
+    models = [*map(retired_model_of, restoration_link(made).inputs), retired_models().get(own_denoiser or "")]
+    return list(dict.fromkeys(filter(None, models)))
+
+
+def starting_version(training: Provenance) -> str | None:
+    """Return the current or retired version of a shipped model from which a training began, if any."""
+    current = (model_ref(name) for name in SHIPPED_TASKS)
+    versions = {model_identity(model_provenance(model)): f"{model.name}@{model.version}" for model in current}
+    versions |= {retired.identity: retired.name for retired in retired_models().values()}
+    return next(filter(None, (versions.get(model_identity(link)) for link in training.inputs)), None)
+
+
+def stands_for(retired: RetiredModel | None, name: str | None) -> bool:
+    """Return whether a retired version is what a name once meant, with or without its number."""
+    return retired is not None and shipped_name(name or "") in (retired.name, retired.model)
+
+
+def recorded_link(name: str | None, links: Iterable[Provenance]) -> Provenance | None:
+    """Return the link of a retired version for which a model's name stood, if there is one."""
+    return next((link for link in links if stands_for(retired_model_of(link), name)), None)
+
+
+def retired_versions_of(model: ModelRef) -> list[RetiredModel]:
+    """Return the retired versions of a model; only a shipped one has any."""
     return [
-        f"{version} {KNOWN_FAULTS[version]}; name {version_names(model_ref(version).name)[0]} instead, "
-        "unless you need to reproduce an earlier result"
-        for version in versions
-        if version in KNOWN_FAULTS
+        retired for retired in retired_models().values() if model.is_shipped and retired.model == model.name
     ]
 
 
-def is_standalone_version(model: ModelRef) -> bool:
-    """Return whether a model is pinned to an early version that is applied alone.
-
-    With later versions, naming an instrument adds steps around the model that correct and denoise a volume.
-    """
-    if model.version is None or not model.pinned:
-        return False
-    return model.version <= LAST_STANDALONE_VERSIONS.get(model.name, 0)
-
-
-def version_used(model: ModelRef | str, is_recorded: IsRecorded) -> str | None:
-    """Return the version of a shipped model that existing work was made with, or None."""
-    return next((name for name in version_names(model) if is_recorded(model_folder(name))), None)
+def recorded_description(link: Provenance) -> ModelDescription:
+    """Return the description of a retired version; what its link lacks is that of the current one."""
+    retired = retired_model_of(link)
+    assert retired is not None
+    current = read_description(model_folder(retired.model))
+    recorded = {key: value for key, value in link.settings.items() if key != "weights"}
+    description = ModelDescription(**current.model_dump(include=UNHASHED_KEYS - {"made"}), **recorded)
+    return description if description.has_reverse_process else description.but(sampler=FLOW_SAMPLER)
 
 
-def newer_version_notice(version: str | None, instruction: str) -> str | None:
-    """Return a notice that a newer version exists, or None.
-
-    ``{}`` in `instruction` is replaced by the name of that version.
-    """
-    model = str(version).partition("@")[0]
-    if version is None:
-        return None
-    latest = f"{model}@{newest_version(model)}"
-    if version == latest:
-        return None
-    remedy = instruction.format(latest)
-    fault = f" and which {KNOWN_FAULTS[version]}" if version in KNOWN_FAULTS else ""
-    return f"continues with {version}, which it started with{fault}; {remedy} to use the newer version"
-
-
-def warn_if_outdated(version: str, work: Path | str, instruction: str) -> bool:
-    """Warn if existing work continues with an older version of a model; return whether it does."""
-    if notice := newer_version_notice(version, instruction):
-        logger.warning("%s: %s", work, notice)
-    return bool(notice)
-
-
-def continued_model(model: ModelRef, is_recorded: IsRecorded, work: Path | str, instruction: str) -> ModelRef:
-    """Return the model with which existing work continues, and warn if it is an older version.
-
-    * model: the requested model.
-    * is_recorded: tells whether the work was made with the model in a folder.
-    * work: what the warning calls the work.
-    * instruction: how to get the newer version; see `newer_version_notice`.
-    """
-    version = version_used(model, is_recorded)
-    return model_ref(version) if version and warn_if_outdated(version, work, instruction) else model
+def ran_alone(retired: RetiredModel) -> bool:
+    """Return whether a version that was named by its number ran without the steps of an instrument."""
+    return int(retired.name.partition("@")[2]) <= LAST_STANDALONE_VERSIONS[retired.model]

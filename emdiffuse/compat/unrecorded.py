@@ -10,16 +10,13 @@
 
 from __future__ import annotations
 
-import re
-from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from emdiffuse.config import Sampler, Tiling
-from emdiffuse.config.shipped import ModelRef, model_ref, version_names
+from emdiffuse.config import Tiling
 from emdiffuse.runtime.errors import StoreError
-from emdiffuse.stores.provenance import Provenance, read_provenance, stage_provenance
+from emdiffuse.stores.provenance import digest, read_provenance
 
 RESTORED_PHRASE = "restored from the dataset"
 """The words by which a result without a stamp is recognised; converted and aligned files lack them."""
@@ -34,10 +31,11 @@ def unstamped_kind(history: str) -> str:
     return "export" if CONVERTED_PHRASE in history else ""
 
 
-def legacy_watch_hashes(settings: Any, model: Provenance) -> list[str]:
+def legacy_watch_hashes(settings: Any, model: str) -> list[str]:
     """Return the hashes under which earlier versions of `emdiffuse watch` recorded an `Enhancement`.
 
-    There are two, because later versions hashed more keys. Neither includes the setting `repair`.
+    `model` is the hash of its model. There are two, because later versions hashed more keys. Neither includes
+    the setting `repair`.
     """
     keys = {
         "sampler": settings.sampler.model_dump(mode="json"),
@@ -52,44 +50,7 @@ def legacy_watch_hashes(settings: Any, model: Provenance) -> list[str]:
     later_keys = keys | {"model_named": settings.model_named, "align": settings.align}
     if settings.tiling.fit:
         later_keys["tile"] = "fit"
-    return [
-        stage_provenance("enhance", "", recorded_keys, model).hash for recorded_keys in (keys, later_keys)
-    ]
-
-
-def plan_matches_request(settings: Any, resolved: Sampler, sampler: Sampler, tiling: Tiling) -> bool:
-    """Return whether a plan that did not record its request matches an `Enhancement`.
-
-    * settings: the `Enhancement`. Sampler keys that the user left unset may have any value.
-    * resolved: the user's sampler, as the model resolves it.
-    * sampler, tiling: those of the plan.
-    """
-    unset_keys = {key: getattr(sampler, key) for key, value in settings.sampler if value is None}
-    same_sampler = resolved.but(**unset_keys) == sampler and resolved.draws == sampler.draws
-    same_tiling = settings.tiling.fit or settings.tiling == tiling
-    has_further_steps = settings.instrument or settings.denoiser
-    return same_sampler and same_tiling and not has_further_steps
-
-
-def denoiser_name_from_path(recorded: str) -> str:
-    """Return the name of a shipped denoiser that was recorded by its path; other text is unchanged."""
-    _, separator, name = recorded.replace("\\", "/").rpartition("emdiffuse/models/weights/")
-    # The newest version was reached through the folder of its predecessor: NAME@3/../NAME means NAME@4.
-    if pinned := re.fullmatch(r"(.+)@(\d+)/\.\./\1", name):
-        return f"{pinned[1]}@{int(pinned[2]) + 1}"
-    return name if separator else recorded
-
-
-def find_starting_version(
-    model: str, identity: str | None, identities: Callable[[str], list[str]]
-) -> str | None:
-    """Return the version of a shipped model from which a checkpoint was trained, or None.
-
-    * model: the name of the shipped model.
-    * identity: the hash that the checkpoint records.
-    * identities: returns the hashes that the training run would have if it started from a given version.
-    """
-    return next((name for name in version_names(model) if identity and identity in identities(name)), None)
+    return [digest("enhance", recorded_keys, [model]) for recorded_keys in (keys, later_keys)]
 
 
 def raw_voxel_size(store: Path) -> tuple[float, float, float] | None:
@@ -110,9 +71,3 @@ def raw_voxel_size(store: Path) -> tuple[float, float, float] | None:
             z, y, x = settings["voxel_size"]
             return z, y, x
     return None
-
-
-def first_version(model: ModelRef) -> ModelRef:
-    """Return the oldest version of a model, which is the one that `adapt` used before it recorded that."""
-    names = version_names(model)
-    return model_ref(names[-1]) if names else model

@@ -340,8 +340,7 @@ class Model(Section):
     weights: PathText | None = Field(
         None,
         description="Use existing weights instead of training: a pretrained model (emdiffuse-n, emdiffuse-r, "
-        "vemdiffuse), a model folder, or a published checkpoint (.pth). A project keeps the version of a "
-        "pretrained model that it first used, until you name another, such as emdiffuse-n@10.",
+        "vemdiffuse), a model folder, or a published checkpoint (.pth).",
     )
     recipe: Literal["published"] | None = added_field(
         None,

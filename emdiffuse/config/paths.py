@@ -19,7 +19,7 @@ from emdiffuse.config.datasets import Dataset
 from emdiffuse.config.entries import Entries
 from emdiffuse.config.models import Model
 from emdiffuse.config.settings import Section, SectionType, path_keys
-from emdiffuse.config.shipped import MODEL_ALIASES, SHIPPED_TASKS, model_file, model_folder
+from emdiffuse.config.shipped import MODEL_ALIASES, SHIPPED_TASKS, model_folder, retired_model_named
 from emdiffuse.config.sources import FORMAT_BY_SCHEME, parse_source, source_text
 from emdiffuse.runtime.errors import ConfigError, collected_in, with_others
 from emdiffuse.runtime.extras import install_advice
@@ -151,6 +151,8 @@ def _resolve_model(model: Model, key: str, folders: Folders, config: Entries) ->
     weights = _resolve_alias(model.weights, folders)
     init_from = model.training.init_from
     shipped = ", ".join(SHIPPED_TASKS)
+    if retired_model_named(weights or init_from):  # it is refused only if it is needed for new work
+        return model
     if weights is not None:
         path = existing_path(source_text(weights), folders, lambda text: model_folder(text).exists())
         if path is None:
@@ -160,7 +162,7 @@ def _resolve_model(model: Model, key: str, folders: Folders, config: Entries) ->
             )
         folder = model_folder(path)
         for name in ("model.json", "model.safetensors"):
-            if folder.is_dir() and not model_file(folder, name).is_file():
+            if folder.is_dir() and not (folder / name).is_file():
                 raise ConfigError(
                     f"{key}.weights: '{weights}' is not the folder of a model: it has no {name}"
                 )

@@ -1,23 +1,26 @@
-"""The *shipped* models: pretrained ones that come with the package, in numbered versions.
+"""The *shipped* models: pretrained ones that come with the package.
 
 Their names can be given wherever a model folder is expected. A model that the user trains lies in the
 subfolder ``best`` of its *experiment*, the folder of its training.
 
-The table ``weights/models.tsv`` lists every file of every version, with its checksum. Versions with the same
-weights list the same file. New work uses the newest version; existing work keeps the one that it recorded
-(`compat.model_versions`), unless the user names another by its number.
+The table ``weights/models.tsv`` lists their files with checksums. The package holds only the current
+version of each model. The table ``weights/retired.tsv`` lists the earlier ones, which are refused for new
+work, and recognised in the results that they made (`compat.model_versions`).
 """
 
 from __future__ import annotations
 
 import os
+from collections.abc import Callable
 from dataclasses import dataclass, replace
 from functools import cache
 from pathlib import Path
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
 from emdiffuse.runtime.errors import ModelError
 from emdiffuse.runtime.paths import PathLike, local_path, make_absolute
+
+Row = TypeVar("Row")
 
 SHIPPED_TASKS = {
     "emdiffuse-n": "emdiffuse-n",
@@ -32,6 +35,7 @@ MODEL_ALIASES = {"vemdiffuse-i": "vemdiffuse"}
 
 SHIPPED_FOLDER = Path(__file__).parents[1] / "models" / "weights"
 MODEL_TABLE_FILE = "models.tsv"
+RETIRED_TABLE_FILE = "retired.tsv"
 
 
 class ShippedFile(NamedTuple):
@@ -47,12 +51,49 @@ class ShippedFile(NamedTuple):
     sha256: str
 
 
+class RetiredModel(NamedTuple):
+    """A row of the table of retired versions.
+
+    * name: the model and its number, as in ``vemdiffuse@9``.
+    * identity: the hash of its provenance without the weights, which a project's copy shares.
+    * hash: the hash of its provenance.
+    * weights: the SHA-256 of its weights, which results cite.
+    * denoiser: the version that denoised for it, or "-".
+    * fault: why it was retired, as a predicate.
+    """
+
+    name: str
+    identity: str
+    hash: str
+    weights: str
+    denoiser: str
+    fault: str
+
+    @property
+    def model(self) -> str:
+        """The name without the number."""
+        return self.name.partition("@")[0]
+
+    @property
+    def successor(self) -> str:
+        """The name and number of the current version."""
+        return f"{self.model}@{model_ref(self.model).version}"
+
+    def refusal(self, copy: Path | None = None) -> ModelError:
+        """Return the error for new work with this version, or with a `copy` of it."""
+        subject = f"{copy}: its model {self.name}" if copy else self.name
+        return ModelError(
+            f"{subject} was retired, as it {self.fault}; name {self.model} (now {self.successor}) instead, "
+            "or install the release that made a result to reproduce it"
+        )
+
+
 @dataclass(frozen=True)
 class ModelRef:
     """A reference to a model, shipped or trained by the user.
 
     * version: the number of a shipped model; None for any other.
-    * pinned: whether the user named that version, as in ``emdiffuse-n@2``.
+    * pinned: whether the user named that version, as in ``emdiffuse-n@10``.
     """
 
     name: str
@@ -67,7 +108,7 @@ class ModelRef:
 
     @property
     def label(self) -> str:
-        """The name in messages and results; it includes the version only if that is not the newest."""
+        """The name in messages and results."""
         return model_name_of(self.folder)
 
     @property
@@ -84,25 +125,39 @@ class ModelRef:
         return str(self.folder)
 
 
-@cache
-def read_model_table(folder: Path) -> tuple[ShippedFile, ...]:
-    """Read the table of the shipped models in a folder."""
-    path = folder / MODEL_TABLE_FILE
+def _read_rows(path: Path, parse: Callable[..., Row]) -> tuple[Row, ...]:
     try:
-        _header, *rows = (line.split() for line in path.read_text(encoding="utf-8").splitlines())
-        return tuple(ShippedFile(name, int(version), file, sha256) for name, version, file, sha256 in rows)
-    except (OSError, ValueError):
+        _header, *lines = path.read_text(encoding="utf-8").splitlines()
+        return tuple(parse(*line.split("\t")) for line in lines)
+    except (OSError, ValueError, TypeError):
         raise ModelError(f"{path} is missing or damaged; install emdiffuse again", path) from None
 
 
 @cache
+def read_model_table(folder: Path) -> tuple[ShippedFile, ...]:
+    """Read the table of the shipped models in a folder."""
+    return _read_rows(
+        folder / MODEL_TABLE_FILE, lambda name, version, *rest: ShippedFile(name, int(version), *rest)
+    )
+
+
+def retired_models() -> dict[str, RetiredModel]:
+    """Return the retired versions by their names."""
+    return _retired_by_name(SHIPPED_FOLDER)
+
+
+@cache
+def _retired_by_name(folder: Path) -> dict[str, RetiredModel]:
+    return {model.name: model for model in _read_rows(folder / RETIRED_TABLE_FILE, RetiredModel)}
+
+
+@cache
 def _models_by_name(folder: Path) -> dict[str, ModelRef]:
-    """Return the shipped models in a folder by all their names, with and without a number."""
+    """Return the shipped models in a folder by their names, with and without the number."""
     models = {}
-    for row in sorted(read_model_table(folder)):  # so that a name without a number ends up with the newest
-        file = folder / row.file
-        if file.name == "model.json":
-            model = ModelRef(row.name, file.parent, row.version)
+    for row in read_model_table(folder):
+        if row.name in SHIPPED_TASKS:
+            model = ModelRef(row.name, folder / row.name, row.version)
             models[row.name] = model
             models[f"{row.name}@{row.version}"] = replace(model, pinned=True)
     return models
@@ -114,24 +169,43 @@ def shipped_model_for(task: str) -> str:
 
 
 def is_shipped_name(name: str) -> bool:
-    """Return whether a name is that of a shipped model, or of one of its versions."""
-    return name in _models_by_name(SHIPPED_FOLDER)
+    """Return whether a name is that of a shipped model, or of its current or a retired version."""
+    return name in _models_by_name(SHIPPED_FOLDER) or name in retired_models()
+
+
+def shipped_name(name: PathLike) -> str | None:
+    """Return our spelling of the name of a shipped model or version; None if a path is meant."""
+    if is_shipped_name(str(name)):
+        return str(name)
+    model, separator, version = str(name).lower().partition("@")  # the paper writes "EMDiffuse-n"
+    normalised = f"{MODEL_ALIASES.get(model, model)}{separator}{version}"
+    return normalised if is_shipped_name(normalised) and not local_path(name).exists() else None
+
+
+def retired_model_named(name: PathLike | None) -> RetiredModel | None:
+    """Return the retired version that a name means, if any."""
+    return retired_models().get(shipped_name(name or "") or "")
+
+
+def name_or_successor(name: str) -> str:
+    """Return the name of a model, or of the current version if it is a retired one."""
+    retired = retired_model_named(name)
+    return retired.successor if retired else name
 
 
 def model_ref(name: PathLike) -> ModelRef:
     """Resolve a model from its name, its weights file, its folder, or the folder of its experiment.
 
-    Write ``./vemdiffuse`` for your own folder if it has the name of a shipped model.
+    A retired version is refused. Write ``./vemdiffuse`` for your own folder if it has the name of a shipped
+    model.
     """
     if isinstance(name, ModelRef):
         return name
-    if is_shipped_name(str(name)):
-        return _models_by_name(SHIPPED_FOLDER)[str(name)]
+    if retired := retired_model_named(name):
+        raise retired.refusal()
+    if shipped := shipped_name(name):
+        return _models_by_name(SHIPPED_FOLDER)[shipped]
     path = local_path(name)
-    model, separator, version = str(name).lower().partition("@")  # the paper writes "EMDiffuse-n"
-    normalised = f"{MODEL_ALIASES.get(model, model)}{separator}{version}"
-    if is_shipped_name(normalised) and not path.exists():
-        return model_ref(normalised)
     # `Path` shortens ./vemdiffuse to vemdiffuse, which would later be mistaken for the shipped model.
     if is_shipped_name(str(path)) and path.is_dir():
         path = make_absolute(path)
@@ -162,32 +236,8 @@ def model_name_of(model: Path) -> str:
     return (folder.parent if folder.name == "best" else folder).name
 
 
-def shipped_file(folder: PathLike, name: str) -> ShippedFile | None:
-    """Return the row of the table for a file of a model; None if the model is not a shipped one."""
+def shipped_checksum(folder: PathLike, name: str) -> str | None:
+    """Return the SHA-256 that a file of a shipped model must have; None for any other file."""
     model = model_in_folder(Path(folder))
-    for row in read_model_table(SHIPPED_FOLDER):
-        if (row.name, row.version) == (model.name, model.version) and Path(row.file).name == name:
-            return row
-    return None
-
-
-def model_file(folder: PathLike, name: str) -> Path:
-    """Return the path of a file of a model."""
-    row = shipped_file(folder, name)
-    return SHIPPED_FOLDER / row.file if row else Path(folder) / name
-
-
-def newest_version(model: str) -> int:
-    """Return the number of the newest version of a shipped model."""
-    return max(row.version for row in read_model_table(SHIPPED_FOLDER) if row.name == model)
-
-
-def version_names(model: ModelRef | str) -> list[str]:
-    """Return the names of all versions of a shipped model, the newest first.
-
-    The list is empty if the model is not a shipped one, or if it was given with a version number.
-    """
-    name = model_ref(model).as_typed
-    if name not in SHIPPED_TASKS:
-        return []
-    return [f"{name}@{number}" for number in range(newest_version(name), 0, -1)]
+    checksums = {row.file: row.sha256 for row in read_model_table(SHIPPED_FOLDER)}
+    return checksums.get(f"{model.name}/{name}") if model.is_shipped else None

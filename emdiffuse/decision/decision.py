@@ -141,7 +141,7 @@ def explicit_chain(
     if denoiser:
         steps.append(denoising_step(denoiser, "evenly"))
     elif description.fills_gaps and has_own_denoiser and denoising.slices != "none":
-        steps.append(DenoiseForNetwork(description.denoiser))
+        steps.append(DenoiseForNetwork())
 
     if description.fills_gaps:
         steps.append(filling_step(model, sampler, survey, denoised=denoiser is not None))
@@ -165,10 +165,10 @@ def default_model(survey: InputSurvey) -> ModelRef:
 
 
 def default_denoiser(request: Request) -> ModelRef:
-    """Return the shipped denoiser: the newest, or that which belongs to a named version of vemdiffuse."""
+    """Return the shipped denoiser, named by its number if vemdiffuse is."""
     model = request.named_model
     if model and model.pinned and model.name == SHIPPED_GAP_FILLER.name and request.adds_steps:
-        return model_ref(read_description(model).denoiser)
+        return replace(SHIPPED_DENOISER, pinned=True)
     return SHIPPED_DENOISER
 
 
@@ -283,7 +283,7 @@ def _denoise_before_filling(
     instrument_denoises = request.adds_steps and (sampler.denoise_first or not is_baseline)
     if not (instrument_denoises or request.adjusts_denoising):
         has_own_denoiser = filler.corrects_slices or filler.noise
-        return DenoiseForNetwork(filler.denoiser) if has_own_denoiser else None
+        return DenoiseForNetwork() if has_own_denoiser else None
 
     neighbours = sampler.neighbours
     if neighbours is None:

@@ -17,7 +17,7 @@ from emdiffuse.config import Dataset, Sampler, layout
 from emdiffuse.config.instruments import IF_NEEDED, Instrument
 from emdiffuse.config.names import Name
 from emdiffuse.config.settings import Section, added_field
-from emdiffuse.config.shipped import ModelRef, model_in_folder, model_ref, newest_version
+from emdiffuse.config.shipped import ModelRef, model_in_folder, model_ref, name_or_successor
 from emdiffuse.decision.decision import SHIPPED_DENOISER, SHIPPED_GAP_FILLER, DefaultModels, decide
 from emdiffuse.decision.record import ModelChoice, SavedDecision, Verdict
 from emdiffuse.decision.request import Request
@@ -32,6 +32,7 @@ from emdiffuse.stores.placement import known_pixel_size
 from emdiffuse.stores.provenance import Provenance, stage_provenance
 from emdiffuse.stores.survey import InputSurvey
 from emdiffuse.stores.volume import Volume, open_volume
+from emdiffuse.version import __version__
 
 Judge = Callable[[Volume, ModelRef, Decision[Request], Decision[Request]], Verdict]
 """Tests a trained model on a volume, given the steps with it and the steps without it."""
@@ -175,6 +176,7 @@ def decide_restoration(
         sampler=decision.sampler,
         made=provenance,
         choices=tuple(choices),
+        version=__version__,
     )
     write_json(out, saved.as_json())
 
@@ -191,8 +193,8 @@ def is_pinned_version(weights: str | None) -> bool:
     """Return whether `weights` name a shipped model by its version, and that model has several."""
     if weights is None:
         return False
-    model = model_ref(weights)
-    return model.pinned and newest_version(model.name) > 1
+    model = model_ref(name_or_successor(weights))
+    return model.pinned and model.version != 1
 
 
 def _survey_of(volume: Volume, request: ProjectRequest, find_distance: DistanceFinder) -> InputSurvey:

@@ -1,8 +1,9 @@
 """The decision for a restoration of a project, as the job `decide` saves it for the later jobs.
 
 A *decision* lists the steps and models that restore a dataset. Once saved, it stays in force until the user's
-settings or the data change, so an upgrade of emdiffuse repeats no finished work. Models are named by their
-entries in the section `models` of the configuration.
+settings or the data change, so an upgrade of emdiffuse repeats no finished work. But no voxels are computed
+from the decision of another release. Models are named by their entries in the section `models` of the
+configuration.
 """
 
 from __future__ import annotations
@@ -47,6 +48,7 @@ class SavedDecision(Record):
     """The file ``steps.json``: the `steps` in words, and what the planner needs to execute them.
 
     `model` and `denoiser` are entries of `models`. `choices` say how `only_if_better` turned out.
+    `version` is that of emdiffuse.
     """
 
     written_as = "decision"
@@ -57,6 +59,7 @@ class SavedDecision(Record):
     sampler: Sampler
     made: Provenance
     choices: tuple[ModelChoice, ...] = added_field(())
+    version: str | None = added_field(None)
 
     def applied_to(self, restoration: Restoration) -> Restoration:
         """Return a copy of a restoration with the decided models and settings."""

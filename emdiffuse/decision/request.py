@@ -9,7 +9,6 @@ from fractions import Fraction
 from pathlib import Path
 from typing import TYPE_CHECKING, Literal
 
-from emdiffuse.compat.model_versions import is_standalone_version
 from emdiffuse.config import Sampler, Tiling
 from emdiffuse.config.instruments import Instrument
 from emdiffuse.config.names import MAX_NAME_BYTES
@@ -125,12 +124,7 @@ class Request:
 
     @property
     def adds_steps(self) -> bool:
-        """Whether a named instrument adds steps around the model, which correct a volume and denoise it.
-
-        Some early versions of models run without these steps, unless a denoiser is named too.
-        """
-        if self.named_model and is_standalone_version(self.named_model) and not self.denoiser:
-            return False
+        """Whether a named instrument adds steps around the model, which correct a volume and denoise it."""
         return self.instrument is not None
 
     @property

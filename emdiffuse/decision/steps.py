@@ -58,12 +58,7 @@ class Denoise:
 
 @dataclass(frozen=True)
 class DenoiseForNetwork:
-    """Denoise noisy slices only as input for the model that fills the gaps; the result keeps them raw.
-
-    `denoiser` is the name of the shipped denoiser that belongs to that model.
-    """
-
-    denoiser: str | None
+    """Denoise noisy slices only as input for the model that fills the gaps; the result keeps them raw."""
 
 
 @dataclass(frozen=True)

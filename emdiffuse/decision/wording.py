@@ -46,11 +46,7 @@ def _describe_step(step: RestorationStep, request: Request, survey: InputSurvey)
         case Denoise():
             return _describe_denoising(step, request, survey)
         case DenoiseForNetwork():
-            with_denoiser = f" with {step.denoiser}" if step.denoiser else ""
-            line = f"denoise the noisy slices{with_denoiser}, but only as the input of the next step"
-            if request.instrument and not request.adds_steps:
-                line += "; to denoise the result too, name a model with `--denoiser`"
-            return line
+            return "denoise the noisy slices with emdiffuse-n, but only as the input of the next step"
         case FillGaps():
             return "; ".join(
                 [_describe_filling(step, request, survey), *_filling_remarks(step, request, survey)]

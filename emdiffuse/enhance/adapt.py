@@ -40,7 +40,6 @@ from emdiffuse.acquisition.pairs.purpose import PairSearch
 from emdiffuse.acquisition.pairs.words import find_test_names
 from emdiffuse.compat.adaptations import predates_recorded_settings, read_original_recipe
 from emdiffuse.compat.migrations import migrate, with_format_version
-from emdiffuse.compat.unrecorded import first_version
 from emdiffuse.config import Alignment, Model
 from emdiffuse.config.datasets import Degrade
 from emdiffuse.config.reading import PAIR_READING_KEYS, Reading
@@ -62,11 +61,11 @@ from emdiffuse.enhance.distillation import MIN_SLICES, TOO_DISTANT, estimate_gai
 from emdiffuse.enhance.hints import log_hint
 from emdiffuse.enhance.inputs import OpenedInput
 from emdiffuse.enhance.lazy import Restored
-from emdiffuse.enhance.resuming import OTHER_MODEL_ADVICE, ResolvedSettings, model_with_hash
+from emdiffuse.enhance.resuming import ResolvedSettings
 from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.models.backups import MODEL_FILES as MODEL_FILES
 from emdiffuse.models.card import CARD_FILE
-from emdiffuse.models.description import DESCRIPTION_FILE, model_provenance, read_description
+from emdiffuse.models.description import DESCRIPTION_FILE, read_description
 from emdiffuse.models.devices import resolve_device
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.saving import require_model_folder
@@ -154,9 +153,9 @@ def adapt(
         datasets = _survey(discovered, settings)
     proposal = _proposal(datasets, settings)
 
-    # Choose the starting model and the recipe; interrupted work resumes with those that it began with.
+    # Choose the starting model and the recipe; interrupted work resumes with its own recipe.
     start = settings.named_model or model_ref(shipped_model_for(proposal.model.task))
-    settings = resumed_adaptation(replace(settings, model=start), out)
+    settings = replace(settings, model=start)
     data_digest = digest(roles, [(realpath(data.typed_path), data.shape, data.size) for data in datasets])
     interrupted = _interrupted_state(out)
     finished = _finished_state(out, settings, data_digest)
@@ -165,7 +164,7 @@ def adapt(
     if recorded and not predates_recorded_settings(recorded):
         model = _with_recorded_recipe(model, recorded, settings, out)
     state: dict[str, Any] = {
-        "settings": ResolvedSettings.of(settings, settings).as_json(),
+        "settings": ResolvedSettings.of(settings).as_json(),
         "recipe": model.model_dump(mode="json"),
         "data": data_digest,
         "finish": corrected_command(Remedy({"minutes": SHORTEST_MINUTES})),
@@ -448,7 +447,7 @@ def _with_recorded_recipe(
 
     The time limit, the seed and the starting model are always taken from the proposal.
     """
-    if _recorded_settings(recorded, out) != ResolvedSettings.of(settings, settings):
+    if not _recorded_settings(recorded, out).is_for(settings):
         return proposed
     work = work_folder(out, "adapting")
     recorded_recipe = recorded.get("recipe") or read_original_recipe(work / "model" / "run" / SETTINGS_FILE)
@@ -488,19 +487,7 @@ def _finished_state(out: Path, settings: Enhancement, data_digest: str) -> dict[
     if may_overwrite() or recorded.get("data") != data_digest:
         return None
     recorded = migrate("adaptation", recorded, file)
-    return recorded if _recorded_settings(recorded, out) == ResolvedSettings.of(settings, settings) else None
-
-
-def resumed_adaptation(settings: Enhancement, out: Path) -> Enhancement:
-    """Return the settings, with the model version and the defaults of an interrupted adaptation."""
-    recorded = _interrupted_state(out)
-    if recorded is None:
-        return settings
-    if "settings" in recorded:
-        return _recorded_settings(recorded, out).continued(settings, out, OTHER_MODEL_ADVICE) or settings
-    # Earlier versions recorded only the hash of the starting model, and the first version nothing.
-    model = recorded.get("model") or model_provenance(first_version(settings.given_model)).hash
-    return replace(settings, model=model_with_hash(settings.given_model, model, out))
+    return recorded if _recorded_settings(recorded, out).is_for(settings) else None
 
 
 def _require_free(out: Path, inputs: list[Path]) -> None:

@@ -172,7 +172,7 @@ def check_interpolation(volume: Volume, decision: EnhancementDecision, name: str
             f"{name}: there is nothing to test, because for slices that are less than two pixels apart only "
             "the denoising can be tested; omit `denoise_first: false`"
         )
-    denoiser = decision.denoiser or model_ref(read_description(decision.model).denoiser)
+    denoiser = decision.denoiser or SHIPPED_DENOISER
     sampler = Sampler(neighbours=bool(decision.sampler.neighbours), strength=decision.sampler.strength)
     result = check_noise(volume, _decision_variant(decision, denoiser, None, sampler), name)
     return replace(result, interpolator=_model_name(decision))
@@ -198,7 +198,7 @@ def _test_windows(
 def _model_name(decision: EnhancementDecision) -> str:
     """Return the name of a model; a project's copy of a shipped one goes by the name of its original."""
     version = shipped_version(decision.model.folder)
-    return model_ref(version).label if version else decision.model.label
+    return version.partition("@")[0] if version else decision.model.label
 
 
 def _with_shipped_model(decision: EnhancementDecision, task: str) -> EnhancementDecision:
@@ -448,7 +448,7 @@ def check_gaps(volume: Volume, decision: EnhancementDecision, name: str) -> GapC
     sections = measure_sections(volume, decision, typical.window)
     worst = worst_section(sections)
     wiped = tuple(section.window.z for section in sections if section.is_smoothed)
-    remedy = worst.remedy(decision.sampler, slice_grid(volume).thick, shipped_version(decision.model.folder))
+    remedy = worst.remedy(decision.sampler, slice_grid(volume).thick)
     return replace(result, side=side, section=worst, wiped=wiped, remedy=remedy)
 
 

@@ -20,6 +20,7 @@ from pathlib import Path
 
 import numpy as np
 
+from emdiffuse.compat.model_versions import retired_model_of
 from emdiffuse.evaluation.checks.stack_denoising import model_errors
 from emdiffuse.models.description import model_provenance
 from emdiffuse.models.inference import RestorationModel
@@ -35,8 +36,9 @@ from emdiffuse.runtime.progress import progress
 from emdiffuse.stores.array import write_plane
 from emdiffuse.stores.facts import PairField, PairsMetadata, VolumeMetadata
 from emdiffuse.stores.intensity import Intensity
+from emdiffuse.stores.metadata import is_finished
 from emdiffuse.stores.pairs import finish_pairs
-from emdiffuse.stores.provenance import ESTIMATED_TARGETS, stage_provenance
+from emdiffuse.stores.provenance import ESTIMATED_TARGETS, read_provenance, stage_provenance
 from emdiffuse.stores.tissue import masked_provenance
 from emdiffuse.stores.volume import Volume, write_image_metadata
 from emdiffuse.training.choice import Improvement, Measurement
@@ -55,6 +57,13 @@ TOO_DISTANT = "the slices lie so far apart that a denoiser learns from them to e
 
 def write_pairs(volume: Volume, start: RestorationModel, out: Path) -> Path:
     """Write a store of training pairs from windows of a volume, and return its path."""
+    source = masked_provenance(volume.made, volume.tissue_provenance)
+    if is_finished(out):
+        stored_source, estimator = read_provenance(out).inputs
+        # A stopped training needs the same pairs, and a retired model cannot make them again.
+        if stored_source.hash == source.hash and retired_model_of(estimator):
+            return out
+
     # Denoise each window with its neighbours. The `share` of a result is the weight that they were given.
     training_slices, _ = _split_slices(volume)
     stacks = probe_stacks(volume, TRAINING_WINDOWS, training_slices)
@@ -74,7 +83,6 @@ def write_pairs(volume: Volume, start: RestorationModel, out: Path) -> Path:
     # Write each pair as a group, in which "moving" is the input and "fixed" is the target.
     fields = tuple(PairField(group=f"{number:04d}") for number in range(len(pairs)))
     image_metadata = VolumeMetadata(stage="acquire", kind="images", intensity=Intensity(low=-1, high=1))
-    source = masked_provenance(volume.made, volume.tissue_provenance)
     provenance = stage_provenance("acquire", ESTIMATED_TARGETS, {}, source, model_provenance(start.directory))
     with atomic_folder(out, [volume.path]) as store:
         for field, images in zip(fields, pairs, strict=True):

@@ -9,7 +9,6 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
-from emdiffuse.compat.model_versions import fault_notices
 from emdiffuse.config import MAX_FILLED_FACTOR
 from emdiffuse.config.instruments import Instrument, guess_instrument, has_gaps
 from emdiffuse.decision.steps import Enlarge
@@ -23,7 +22,7 @@ INSTRUMENT_CHOICES = f"{Instrument.fib_sem}, {Instrument.sbf_sem} or {Instrument
 
 
 def log_steps(data: OpenedInput, other_output: Path | None = None) -> None:
-    """List the steps, and warn of options without effect, of a faulty model, and of a doubtful geometry.
+    """List the steps, and warn of options without effect and of a doubtful geometry.
 
     `other_output` is for a corrected command that has another task.
     """
@@ -33,8 +32,6 @@ def log_steps(data: OpenedInput, other_output: Path | None = None) -> None:
     if doubt := data.doubt():
         # The result of another task would not be replaced, so the corrected command needs another output.
         logger.warning("%s", doubt.message(None if data.decision.fills_gaps else other_output))
-    for notice in fault_notices(data.settings.named_model, data.settings.named_denoiser):
-        logger.warning("%s", notice)
 
 
 def log_hint(data: OpenedInput, other_output: Path | None = None, displaced: bool = False) -> None:

@@ -33,7 +33,6 @@ from emdiffuse.enhance.one_file import (
     restored_image,
     uncertainty_image,
 )
-from emdiffuse.enhance.resuming import resumed_decision
 from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.evaluation.procedure import methods_paragraph
 from emdiffuse.models.description import read_description
@@ -90,7 +89,6 @@ def enhance_series(
     * model: the model, if it is already loaded.
     """
     start = time.monotonic()
-    data.decision = resumed_decision(data, stack) or data.decision
 
     # Find the outputs of each slice, and check them before any work is done.
     files = {file.name: file for file in data.raw.files}

@@ -28,10 +28,6 @@ from emdiffuse.enhance.forecast import Forecast, describe_shape, require_creatab
 from emdiffuse.enhance.hints import log_hint, log_steps
 from emdiffuse.enhance.inputs import OpenedInput
 from emdiffuse.enhance.results import stamp_store
-from emdiffuse.enhance.resuming import (
-    record_request,
-    resumed_decision,
-)
 from emdiffuse.enhance.settings import Enhancement, with_settings
 from emdiffuse.evaluation.history import cited_origin
 from emdiffuse.evaluation.own_result import compare_result
@@ -112,7 +108,7 @@ def _enhance(
 ) -> Forecast | None:
     start = time.monotonic()
 
-    # Open the input, and check the outputs. Interrupted work keeps the decision that it began with.
+    # Open the input, and check the outputs.
     source = source_text(source) if isinstance(source, str | Path) else source
     output = local_path(output)
     if uncertainty and settings.sampler.samples == 1:
@@ -121,8 +117,6 @@ def _enhance(
     _, restored_format = outputs["restored"]
     data = OpenedInput(source, settings, integers=restored_format is VolumeFormat.png)
     data.bottom_up = restored_format is VolumeFormat.mrc
-    earlier_decision = resumed_decision(data, output)
-    data.decision = earlier_decision or data.decision
     for path, output_format in outputs.values():  # fail before the computation
         data.require_output(path, output_format)
     outcomes = {name: f"{path}: {write_status(path)}" for name, (path, _) in outputs.items()}
@@ -139,7 +133,7 @@ def _enhance(
     # Restore the input and write the outputs, unless a forecast shows that their formats do not suit.
     with filter_messages(lambda record: False):  # planning will give its warnings
         _require_outputs(Forecast(data).plan, outputs)
-    reusable = None if earlier_decision or is_screened_in_parts(data.raw) else computed
+    reusable = None if is_screened_in_parts(data.raw) else computed
     with computed_plan(data, outputs, model, reusable) as plan:
         methods = methods_paragraph(plan, data.settings.instrument)
         _write_outputs(plan, data, outputs, methods_entry(methods))
@@ -227,7 +221,6 @@ def _convert_and_plan(data: OpenedInput, work: Path, outputs: OutputFiles) -> Pl
     settings = decision.restoration(data.name)
     converted = with_tissue_mask(open_volume(volume), data.settings.tissue_mask)
     plan = plan_chain(converted, decision, settings, path, temporary=temporary)
-    record_request(data.settings, plan)
     _require_outputs(plan, outputs)
     return plan
 

@@ -1,9 +1,4 @@
-"""Continue stopped work with the versions of the models that it began with, and from its stored plan.
-
-A work folder stores the *request*, which is the settings that the user changed (`ResolvedSettings`), and the
-*plan*, which fixes the models and steps of the restoration. As long as the request stays the same, the stored
-plan is used. Later changes to defaults, or new versions of models, therefore need no special handling here.
-"""
+"""Record the settings with which a watch or an adaptation began, so that the same call can continue it."""
 
 from __future__ import annotations
 
@@ -12,65 +7,39 @@ from pathlib import Path
 
 from pydantic import ConfigDict, JsonValue
 
-from emdiffuse.compat.model_versions import continued_model
-from emdiffuse.compat.unrecorded import (
-    denoiser_name_from_path,
-    legacy_watch_hashes,
-    plan_matches_request,
-)
-from emdiffuse.config.settings import Record, Section, added_field, parse_record
-from emdiffuse.config.shipped import ModelRef
-from emdiffuse.decision.decision import SHIPPED_DENOISER, correction_for, explicit_chain
-from emdiffuse.decision.steps import Align, Decision, RestorationStep
-from emdiffuse.decision.wording import describe_steps
-from emdiffuse.enhance.inputs import OpenedInput
+from emdiffuse.compat.model_versions import retired_versions_of
+from emdiffuse.compat.unrecorded import legacy_watch_hashes
+from emdiffuse.config.settings import Record, Section, parse_record
+from emdiffuse.config.shipped import ModelRef, RetiredModel
 from emdiffuse.enhance.settings import Enhancement
-from emdiffuse.models.description import model_provenance, read_description
-from emdiffuse.restoration.planning.begun import read_started_plan
-from emdiffuse.restoration.planning.plan import Plan
+from emdiffuse.models.description import model_provenance
 from emdiffuse.runtime.errors import StoreError
-from emdiffuse.runtime.files.atomic import write_json
-from emdiffuse.runtime.files.work_folders import work_folder
 
 UNRECORDED_FIELDS = ("model", "device", "precision", "memory")
 """Fields of `Enhancement` that are recorded elsewhere, or change voxels at most by rounding."""
-SETTINGS_FILE = "settings.json"
-OTHER_MODEL_ADVICE = "add `--model {}`"
-"""How to get the newest version of a model for an output."""
-OTHER_FOLDER_ADVICE = "choose another folder"
-"""How to get the newest version of a model for a watched folder."""
 
 
 class ResolvedSettings(Record):
-    """The settings that the user changed (`request`), and the hashes of the model and of any plan."""
+    """The settings that the user changed (`request`), and the hash of the model."""
 
     model_config = ConfigDict(extra="ignore")  # stored records may also list the defaults of their time
     request: dict[str, JsonValue]
     model: str
-    plan: str | None = added_field(None)
 
     @classmethod
-    def of(cls, requested: Enhancement, resolved: Enhancement) -> ResolvedSettings:
-        """Return the record of some settings, and of the model that is used for them."""
-        return cls(
-            request=_non_default_settings(requested), model=model_provenance(resolved.given_model).hash
-        )
+    def of(cls, settings: Enhancement) -> ResolvedSettings:
+        """Return the record of some settings."""
+        return cls(request=_non_default_settings(settings), model=model_provenance(settings.given_model).hash)
 
     def is_for(self, settings: Enhancement) -> bool:
-        """Return whether this record matches the current settings."""
-        recorded = dict(self.request)
-        if "denoiser" in recorded:
-            recorded["denoiser"] = denoiser_name_from_path(str(recorded["denoiser"]))
-        return recorded == _non_default_settings(settings)
+        """Return whether this records some settings, perhaps with a retired version of their model."""
+        current = ResolvedSettings.of(settings)
+        has_same_model = self.model == current.model or self.retired_version_of(settings.given_model)
+        return self.request == current.request and bool(has_same_model)
 
-    def continued(self, settings: Enhancement, work: Path, instruction: str) -> Enhancement | None:
-        """Return the settings with which the work continues; None if others are requested now."""
-        if not self.is_for(settings):
-            return None
-        model = model_with_hash(settings.given_model, self.model, work, instruction)
-        if model_provenance(model).hash != self.model:
-            return None
-        return replace(settings, model=model)
+    def retired_version_of(self, model: ModelRef) -> RetiredModel | None:
+        """Return the recorded model, if it is a retired version of the given one."""
+        return next((retired for retired in retired_versions_of(model) if retired.hash == self.model), None)
 
 
 def _non_default_settings(settings: Enhancement) -> dict[str, JsonValue]:
@@ -86,82 +55,11 @@ def _non_default_settings(settings: Enhancement) -> dict[str, JsonValue]:
     return request
 
 
-def model_with_hash(
-    model: ModelRef, recorded: str, work: Path, instruction: str = OTHER_MODEL_ADVICE
-) -> ModelRef:
-    """Return the version of a shipped model that has the recorded hash, or else the model itself."""
-    return continued_model(
-        model, lambda version: model_provenance(version).hash == recorded, work, instruction
-    )
-
-
-def record_request(settings: Enhancement, plan: Plan) -> None:
-    """Record next to a plan which request it was made for."""
-    record = ResolvedSettings(
-        request=_non_default_settings(settings), model=plan.model_link.hash, plan=plan.hash
-    )
-    write_json(plan.folder / SETTINGS_FILE, record.as_json())
-
-
-def resumed_decision(data: OpenedInput, output: Path) -> Decision[Enhancement] | None:
-    """Return the steps with which the interrupted work on an output began; None if there is no such work."""
-    # An edited plan is made again, but it still names the models whose shards can be kept.
-    plan = read_started_plan(work_folder(output, "restoring") / "plan.json", verify=False)
-    current = data.decision
-    if plan is None or not _is_plan_for(plan, data):
-        return None
-    # Find the versions of the models with which the plan was made.
-    model = model_with_hash(current.model, plan.model_link.hash, output)
-    if model_provenance(model).hash != plan.model_link.hash:
-        return None
-    denoiser = None
-    if plan.denoiser_provenance:
-        requested = current.denoiser or SHIPPED_DENOISER
-        denoiser = model_with_hash(requested, plan.denoiser_provenance.hash, output, "add `--denoiser {}`")
-        if model_provenance(denoiser).hash != plan.denoiser_provenance.hash:
-            return None
-
-    # Rebuild the steps from the plan.
-    steps: list[RestorationStep] = []
-    if plan.facts.kind == "volume":
-        steps.append(correction_for(current.request))
-    if align := current.step(Align):
-        steps.append(align)
-    steps += explicit_chain(model, denoiser, plan.sampler, data.survey, plan.denoising).steps
-    decision = Decision(tuple(steps), replace(current.request, tiling=plan.tiling), plan.sampler)
-    return replace(decision, lines=describe_steps(decision, data.survey), unused=current.unused)
-
-
-def _is_plan_for(plan: Plan, data: OpenedInput) -> bool:
-    """Return whether a plan was made for the same request. The planner notices a changed input."""
-    if plan.slices != data.raw.shape[0]:
-        return False
-    file = plan.folder / SETTINGS_FILE
-    # Earlier versions did not record the request, so compare it with the plan itself.
-    if not file.exists():
-        sampler = read_description(data.decision.model).resolve(data.settings.sampler)
-        return not plan.denoiser_provenance and plan_matches_request(
-            data.settings, sampler, plan.sampler, plan.tiling
-        )
-    try:
-        record = parse_record(ResolvedSettings, file.read_bytes(), file, StoreError)
-    except (StoreError, OSError):  # a damaged record means new work
-        return False
-    return record.is_for(data.settings) and record.plan in (None, plan.hash)
-
-
-def resumed_watch(settings: Enhancement, recorded: str, file: Path) -> Enhancement | None:
-    """Return the settings with which a watch continues; None if its folder was made with other settings.
-
-    `recorded` is the text in the marker `file` of the output folder: `ResolvedSettings` as JSON, or, from
-    earlier versions, a hash of the settings and the model.
-    """
+def watched_settings(settings: Enhancement, recorded: str, marker: Path) -> ResolvedSettings | None:
+    """Return the record in the `marker` of a watch; None if it is only a hash, and not that of `settings`."""
     if recorded.startswith("{"):
-        record = parse_record(ResolvedSettings, recorded, file, StoreError, OTHER_FOLDER_ADVICE)
-        return record.continued(settings, file.parent, OTHER_FOLDER_ADVICE)
-
-    def is_recorded(model: Path) -> bool:
-        return recorded in legacy_watch_hashes(settings, model_provenance(model))
-
-    model = continued_model(settings.given_model, is_recorded, file.parent, OTHER_FOLDER_ADVICE)
-    return replace(settings, model=model) if is_recorded(model.folder) else None
+        return parse_record(ResolvedSettings, recorded, marker, StoreError, "choose another folder")
+    current = ResolvedSettings.of(settings)
+    models = [current.model, *(retired.hash for retired in retired_versions_of(settings.given_model))]
+    matches = (model for model in models if recorded in legacy_watch_hashes(settings, model))
+    return next((current.but(model=model) for model in matches), None)

@@ -7,7 +7,8 @@
 * A file in ``OUT`` that emdiffuse did not write, or made from another image, is never replaced. If an
   earlier output is open in another program, the new one waits as a hidden file until that is closed.
 * Folders are polled, since network shares send no notifications.
-* An output folder belongs to one watch at a time, and to one model and set of settings.
+* An output folder belongs to one watch at a time, and to one model and set of settings. After an upgrade,
+  its results stay, and new images get the current version of that model.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ from typing import NamedTuple
 
 from emdiffuse.compat.migrations import VERSION_KEY, current_version, migrate
 from emdiffuse.enhance.one_file import Enhancement, enhance
-from emdiffuse.enhance.resuming import ResolvedSettings, resumed_watch
+from emdiffuse.enhance.resuming import ResolvedSettings, watched_settings
 from emdiffuse.models.description import model_provenance, read_description
 from emdiffuse.readers import READABLE, SUFFIXES
 from emdiffuse.runtime.errors import AccessError, ConfigError, DataError, InUseError, StoreError, printable
@@ -90,7 +91,7 @@ def watch(
     if settings.instrument:
         _advise_a_project(folder, settings)
     out.mkdir(parents=True, exist_ok=True)
-    with _claim_folder(out, settings) as settings:
+    with _claim_folder(out, settings):
         watcher = _Watcher(folder, out, settings, settle, patience)
         logger.info("watching %s; stop with Ctrl-C", folder)
         try:
@@ -114,8 +115,8 @@ def _advise_a_project(folder: Path, settings: Enhancement) -> None:
 
 
 @contextlib.contextmanager
-def _claim_folder(out: Path, settings: Enhancement) -> Iterator[Enhancement]:
-    """Lock the output folder, record or verify its settings, and yield the settings to use."""
+def _claim_folder(out: Path, settings: Enhancement) -> Iterator[None]:
+    """Lock the output folder, and record or verify its settings."""
     path = out / MARKER_FILE
     with path.open("a+", encoding="utf-8", newline="\n") as file:
         try:
@@ -128,21 +129,32 @@ def _claim_folder(out: Path, settings: Enhancement) -> Iterator[Enhancement]:
         recorded, _, version = file.read().strip().partition("\n")
         if version:
             migrate("watch", {VERSION_KEY: int(version) if version.isdecimal() else version}, path)
-        resolved = resumed_watch(settings, recorded, path) if recorded else settings
-        if resolved is None:
-            raise StoreError(
-                f"{out}: contains results of another model or other settings; choose another folder"
-            )
-        record = ResolvedSettings.of(settings, resolved).canonical()
+        if recorded:
+            _require_same_settings(settings, recorded, path)
+        record = ResolvedSettings.of(settings).canonical()
         if record != recorded:
             file.truncate(0)
             file.write(f"{record}\n{current_version('watch')}\n")
             file.flush()
         try:
             remove_leftovers(out)  # temporary files of a watch that was killed
-            yield resolved
+            yield
         finally:
             remove_leftovers(out)  # those of this watch, if its own cleanup was interrupted
+
+
+def _require_same_settings(settings: Enhancement, recorded: str, marker: Path) -> None:
+    """Refuse a folder whose `marker` has `recorded` other settings, and warn if its model is retired."""
+    out = marker.parent
+    made_with = watched_settings(settings, recorded, marker)
+    if made_with is None or not made_with.is_for(settings):
+        raise StoreError(f"{out}: contains results of another model or other settings; choose another folder")
+    if retired := made_with.retired_version_of(settings.given_model):
+        logger.warning(
+            "%s: its results so far were made by %s, which %s; new images get %s. To make the others again, "
+            "repeat this command with another output folder",
+            out, retired.name, retired.fault, retired.successor,
+        )  # fmt: skip
 
 
 def _images_in(folder: Path) -> list[FolderEntry]:

@@ -27,10 +27,9 @@ from emdiffuse.evaluation.findings import saved_comparison
 from emdiffuse.evaluation.verdict import format_percent
 from emdiffuse.imaging.kept_detail import Detail
 from emdiffuse.imaging.resampling import block_means
-from emdiffuse.models.importing import shipped_version
 from emdiffuse.restoration.planning.plan import Plan
 from emdiffuse.restoration.planning.probes import ProbeWindow
-from emdiffuse.runtime.errors import EmdiffuseError, OutputError, StoreError
+from emdiffuse.runtime.errors import OutputError, StoreError
 from emdiffuse.runtime.mentions import announce
 from emdiffuse.runtime.progress import logger
 from emdiffuse.stores.array import SHARD_SHAPE, Array
@@ -147,7 +146,7 @@ def compare_result(plan: Plan) -> ResultComparison | None:
     warning = ""
     if wiped:
         loss = volume.facts.with_file_names(worst.describe_loss(wiped))
-        warning = f"{loss}. {worst.remedy(plan.sampler, plan.grid.z.thick, _model_version(plan))}"
+        warning = f"{loss}. {worst.remedy(plan.sampler, plan.grid.z.thick)}"
     slices = Detail(*sums.T)
     unjudged = np.flatnonzero(judged_power < slices.power / 2)  # some windows may show only resin
     shown = worst.around_worst_region(PICTURE_SIDE)
@@ -181,13 +180,6 @@ def load_or_compare(plan: Plan) -> ResultComparison | None:
         if is_stack and measured.made.hash == plan.source.hash and (comparison := compare_result(plan)):
             save_arrays(layout.comparison(plan.restored), {"hash": plan.hash, **comparison._asdict()})
     return comparison
-
-
-def _model_version(plan: Plan) -> str | None:
-    """Return the version of a shipped model, unless its folder is gone."""
-    with suppress(EmdiffuseError):
-        return shipped_version(plan.model)
-    return None
 
 
 def _compared_count(window_count: int, pixels: int) -> int:

@@ -20,13 +20,13 @@ from functools import cache
 from pathlib import Path
 from typing import cast
 
+from emdiffuse.compat.model_versions import restoration_link, retired_model_of
 from emdiffuse.config import MINIMUM_FACTOR, Sampler, layout
 from emdiffuse.config.instruments import Instrument
-from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.slice_grid import ImageStack, SliceGrid
 from emdiffuse.evaluation.training_history import training_sentences
 from emdiffuse.models.description import weights_hash
-from emdiffuse.models.importing import shipped_version
+from emdiffuse.models.importing import shipped_version, shipped_weights_hash
 from emdiffuse.restoration.planning.plan import Plan, read_plan, restored_voxel_size
 from emdiffuse.restoration.planning.planner import (
     BLENDED_ESTIMATOR,
@@ -78,7 +78,7 @@ def cite_model(folder: Path, name: str, weights: str | None) -> CitedModel:
     with suppress(EmdiffuseError):  # the model may have been deleted
         if weights == weights_hash(folder):
             if version := shipped_version(folder):
-                return CitedModel(version, weights_hash(model_folder(version)))
+                return CitedModel(version, shipped_weights_hash(version))
             return CitedModel(name, weights, tuple(training_sentences(folder)))
     return CitedModel(name, weights)
 
@@ -86,6 +86,13 @@ def cite_model(folder: Path, name: str, weights: str | None) -> CitedModel:
 def cite_model_of_store(store: Path, metadata: RestoredMetadata) -> CitedModel:
     """Cite the model of a restored store, whose folder the plan beside it names."""
     name = str(metadata.model)
+    # The project's copy of a retired version may have been replaced since.
+    if (
+        metadata.weights
+        and metadata.made
+        and (retired := retired_model_of(restoration_link(metadata.made).inputs[1]))
+    ):
+        return CitedModel(retired.name, retired.weights)
     try:
         plan = read_plan(store.with_name("plan.json"))
     except EmdiffuseError:

@@ -18,7 +18,6 @@ from typing import Any
 
 from emdiffuse.compat.model_folders import without_private_parts
 from emdiffuse.config.registry import PLUGINS_VARIABLE
-from emdiffuse.config.shipped import model_file
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.models.description import ModelDescription, read_description, training_sources
 from emdiffuse.models.specs import NativeSpec, PluginSpec
@@ -80,7 +79,7 @@ def write_card(directory: Path) -> None:
 
 def copy_card(source: Path, directory: Path) -> None:
     """Give a copy of a model the card of the original, or a new one if that has none."""
-    card = model_file(source, CARD_FILE)
+    card = source / CARD_FILE
     if not card.exists():
         write_card(directory)
         return

@@ -35,7 +35,7 @@ from pydantic import Field, JsonValue, model_validator
 
 from emdiffuse.config import MAXIMUM_FACTOR, MINIMUM_FACTOR, Sampler
 from emdiffuse.config.settings import Record, added_field, parse_record
-from emdiffuse.config.shipped import SHIPPED_TASKS, model_file, shipped_file, shipped_model_for
+from emdiffuse.config.shipped import SHIPPED_TASKS, shipped_checksum, shipped_model_for
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.models.specs import LinearSpec, NativeSpec, NetworkSpec, PluginSpec, has_direct_mean
 from emdiffuse.models.unfinished import unfinished_training_message
@@ -93,9 +93,6 @@ INPUT_NOISE_TOLERANCE = 1.3
 CURRENT_REVISION = 2
 """The `ModelDescription.revision` of new models."""
 
-SLICE_CORRECTION_KEYS: dict[str, Any] = {"corrects_slices": True, "noise": None, "denoiser": "emdiffuse-n@4"}
-"""Keys of the description of a volume model that was trained with simulated noise, flicker and warps."""
-
 UNHASHED_KEYS = {"format", "name", "factors", "objective", "sampler", "training", "augmentation", "sources"}
 UNHASHED_KEYS |= {"emdiffuse", "made", "pixels", "noise", "input_noise", "shortfall"}
 """Keys that are left out of a model's hash, because they do not affect the restored voxels. The default
@@ -112,7 +109,6 @@ class ModelDescription(Record):
     * noise: noise of the training slices relative to their contrast; volume models only.
     * input_noise: for a model of one kind of scan, the range of its noise along y, and that along x.
     * shortfall: how many dB worse it was than the shipped model on its held-out data; 0 if unclear.
-    * denoiser: the version of the shipped denoiser for noisy slices.
     * corrects_slices: whether a volume model was trained on disturbed slices; see `corrections.trust`.
     * prefers_dark_membranes: whether slices with bright membranes are inverted for a volume model.
     * helps_in_narrow_gaps: whether it improves on interpolation even in gaps of less than two pixels.
@@ -123,7 +119,7 @@ class ModelDescription(Record):
     * untrained_sampler: whether the native network learned only the mean, and draws no samples itself.
     * published_range: whether it sees intensities as the authors scale them; see `needs_published_range`.
     * zoom: the magnification of a super-resolution model, unless it is 2.
-    * revision: part of the hash that identifies a model in results; it has no effect on voxels.
+    * denoiser, revision: parts of the hash that identifies a model in results; they have no effect on voxels.
     * sources: raw training files; empty if they are listed separately (`training_sources`).
     * made: provenance; None for models of earlier versions.
     """
@@ -146,7 +142,7 @@ class ModelDescription(Record):
     noise: float | None = added_field(None)
     input_noise: tuple[tuple[float, float], tuple[float, float]] | None = added_field(None)
     shortfall: float | None = added_field(None)
-    denoiser: str = added_field("emdiffuse-n@2", pattern=r"^emdiffuse-n@\d+$")
+    denoiser: str = added_field("emdiffuse-n@2")
     corrects_slices: bool = added_field(False)
     prefers_dark_membranes: bool = added_field(False)
     helps_in_narrow_gaps: bool = added_field(False)
@@ -546,8 +542,8 @@ def _parse_description(text: bytes, path: Path) -> ModelDescription:
 
 def training_sources(directory: PathLike) -> tuple[SourceFile, ...]:
     """Return the raw files that a model was trained on."""
-    path = model_file(directory, SOURCES_FILE)
-    if not (path.exists() or shipped_file(directory, SOURCES_FILE)):
+    path = Path(directory) / SOURCES_FILE
+    if not (path.exists() or shipped_checksum(directory, SOURCES_FILE)):
         return read_description(directory).sources
     try:
         return tuple(SourceFile(**file) for file in json.loads(path.read_bytes()))
@@ -557,9 +553,7 @@ def training_sources(directory: PathLike) -> tuple[SourceFile, ...]:
 
 def weights_hash(directory: PathLike) -> str:
     """Return the SHA-256 of a model's weights; for a shipped model, verify it against the listed one."""
-    path = model_file(directory, WEIGHTS_FILE)
-    shipped = shipped_file(directory, WEIGHTS_FILE)
-    return verified_sha256(path, shipped.sha256 if shipped else None)
+    return verified_sha256(Path(directory) / WEIGHTS_FILE, shipped_checksum(directory, WEIGHTS_FILE))
 
 
 def verified_sha256(path: Path, expected: str | None) -> str:
@@ -582,8 +576,12 @@ def _installed_sha256(path: Path, _modified: int) -> str:
 
 def model_provenance(directory: PathLike) -> Provenance:
     """Return the provenance of a model, which covers its network, its weights and how it was made."""
-    description = read_description(directory)
+    return network_provenance(read_description(directory), weights=weights_hash(directory))
+
+
+def network_provenance(description: ModelDescription, **more_settings: str) -> Provenance:
+    """Return the provenance of a model as far as its description states it."""
     settings = description.model_dump(mode="json", exclude=UNHASHED_KEYS, exclude_none=True)
     inputs = () if description.made is None else (description.made,)
     name = description.name or description.task
-    return stage_provenance("model", name, {**settings, "weights": weights_hash(directory)}, *inputs)
+    return stage_provenance("model", name, settings | more_settings, *inputs)

@@ -1,6 +1,6 @@
 """Import models that were trained elsewhere: published checkpoints, and model folders.
 
-A *shipped* model is one that comes with the package. It has numbered versions, such as ``emdiffuse-n@3``.
+A *shipped* model is one that comes with the package.
 """
 
 from __future__ import annotations
@@ -14,18 +14,17 @@ import numpy as np
 from safetensors import SafetensorError, safe_open
 from safetensors.numpy import load_file, save_file
 
-from emdiffuse.compat.model_versions import continued_model, version_used
+from emdiffuse.compat.model_versions import require_not_retired, retired_model_in
 from emdiffuse.config.shipped import (
-    is_shipped_name,
-    model_file,
+    SHIPPED_TASKS,
     model_in_folder,
     model_ref,
+    retired_models,
 )
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.models.backups import (
     MODEL_FILES,
     back_up_model,
-    backup_folder,
     has_complete_weights,
     link_files,
     restore_backup,
@@ -52,12 +51,8 @@ from emdiffuse.stores.provenance import Provenance, raw_provenance, stage_proven
 
 
 def import_model(model: PathLike, task: str, out: Path) -> None:
-    """Import a ``.pth`` checkpoint or a model folder, writing its weights, description and card.
-
-    If `out` already holds an earlier version of the same shipped model, that version is kept, unless `model`
-    names another by its number.
-    """
-    reference = continued_model(model_ref(model), partial(_holds_model, out), out, "give `{}`")
+    """Import a ``.pth`` checkpoint or a model folder, writing its weights, description and card."""
+    reference = model_ref(model)
     source = reference.folder
     if reference.is_shipped:
         # Verify the checksum. A copy of damaged weights would later be mistaken for the user's own model.
@@ -82,6 +77,7 @@ def import_model(model: PathLike, task: str, out: Path) -> None:
         return
 
     # Copy a model folder.
+    require_not_retired(source)
     description = _for_task(read_description(source), task)
     if description.task != task:
         raise ModelError(f"{source}: its task is {description.task}, not {task}; correct `task`", source)
@@ -107,7 +103,7 @@ def _shipped_saver(source: Path) -> Callable[..., None]:
 
     Its checksum makes loading the network unnecessary, which saves the seconds of importing PyTorch.
     """
-    stored = load_file(model_file(source, WEIGHTS_FILE))
+    stored = load_file(source / WEIGHTS_FILE)
     weights = {name: values.astype(np.float32) for name, values in stored.items()}
     return partial(write_model, save_weights=partial(save_file, weights))
 
@@ -139,32 +135,29 @@ def import_provenance(name: str, task: str, checkpoint: Provenance) -> Provenanc
     return stage_provenance("import", name, {"task": task}, checkpoint)
 
 
-def imported_version(source: str, out: Path) -> str | None:
-    """Return the version of a shipped model that a folder or its backup holds."""
-    return version_used(source, partial(_holds_model, out))
-
-
 def shipped_version(folder: Path) -> str | None:
     """Return the name and version of a shipped model, or of a copy of it; None for any other model."""
-    model = model_in_folder(folder)
-    if model.is_shipped:
-        return f"{model.name}@{model.version}"
     name = read_description(folder).name or ""
-    return imported_version(name, folder) if is_shipped_name(name) else None
+    if name not in SHIPPED_TASKS:
+        return None
+    current = model_ref(name)
+    if model_in_folder(folder).is_shipped or is_copy(folder, current.folder):
+        return f"{name}@{current.version}"
+    retired = retired_model_in(folder)
+    return retired.name if retired else None
 
 
-def _holds_model(out: Path, source: Path) -> bool:
-    """Return whether a folder or its backup holds a copy of the `source` model."""
-    folders = (out, backup_folder(out))
-    return any(is_own_output(folder / DESCRIPTION_FILE) and is_copy(folder, source) for folder in folders)
+def shipped_weights_hash(version: str) -> str:
+    """Return the SHA-256 of the weights with which a current or retired version was shipped."""
+    retired = retired_models().get(version)
+    return retired.weights if retired else weights_hash(model_ref(version))
 
 
 def is_copy(folder: Path, source: Path) -> bool:
     """Return whether the model in `folder` was imported from `source`.
 
     That is so if they agree in everything that affects the restored voxels. Missing or truncated weights are
-    not compared: when an import is forced to run again, its backup has no weights, but its description still
-    identifies the version.
+    not compared.
     """
     copy = read_description(folder)
     original = _for_task(read_description(source), copy.task)
@@ -181,7 +174,7 @@ def have_same_weights(folder: Path, source: Path, ignored: str | tuple[()] = ())
     """Return whether two models have equal weights, except for those whose names begin with `ignored`."""
     with (
         safe_open(folder / WEIGHTS_FILE, "np") as copied,
-        safe_open(model_file(source, WEIGHTS_FILE), "np") as reference,
+        safe_open(source / WEIGHTS_FILE, "np") as reference,
     ):
         names = {name for name in copied.keys() if not name.startswith(ignored)}  # noqa: SIM118
         reference_names = {name for name in reference.keys() if not name.startswith(ignored)}  # noqa: SIM118

@@ -25,7 +25,7 @@ import torch
 from torch import Tensor, nn
 
 from emdiffuse.config import Sampler
-from emdiffuse.config.shipped import SHIPPED_FOLDER, model_folder, version_names
+from emdiffuse.config.shipped import SHIPPED_FOLDER, model_folder
 from emdiffuse.core.batch import Batch
 from emdiffuse.core.devices import to_device
 from emdiffuse.core.flow import NativeProcess
@@ -254,12 +254,11 @@ def _has_student(folder: Path) -> bool:
     """Return whether the student network may stand in for the denoiser in a folder.
 
     The student (`neighbours.student`) is a small network for stacks. It may replace only a denoiser that has
-    the weights of a shipped one.
+    the weights of the shipped one.
     """
-    shipped = (model_folder(version) for version in version_names("emdiffuse-n"))
     if folder.is_relative_to(SHIPPED_FOLDER):
         return True
-    return any(have_same_weights(folder, source, ignored=UNCERTAINTY_PREFIX) for source in shipped)
+    return have_same_weights(folder, model_folder("emdiffuse-n"), ignored=UNCERTAINTY_PREFIX)
 
 
 def ensemble_mean(network: Callable[[Tensor], Tensor], images: Tensor, count: int) -> Tensor:

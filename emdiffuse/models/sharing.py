@@ -30,7 +30,6 @@ import torch.nn.functional as F
 from torch import Tensor, nn
 
 from emdiffuse.compat.model_folders import without_private_parts
-from emdiffuse.config.shipped import model_file
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.core.batch import plain_estimate
 from emdiffuse.core.networks.native import NativeNetwork
@@ -243,7 +242,7 @@ def _write_package(model: Path, out: Path, factor: int | None, license_id: str) 
         np.save(folder / "test_input.npy", condition.numpy())
         np.save(folder / "test_output.npy", restored.numpy())
         _draw_cover(folder / "cover.png", condition, restored)
-        card = model_file(model, CARD_FILE)
+        card = model / CARD_FILE
         text = card.read_bytes() if card.exists() else card_text(model, None).encode()
         (folder / CARD_FILE).write_bytes(without_private_parts(text))
         try:

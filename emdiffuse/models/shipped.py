@@ -3,7 +3,6 @@
 Conventions
 -----------
 * Each model is a folder in ``weights``: ``model.safetensors``, ``model.json`` and the card, ``README.md``.
-  The earlier versions share one card, which lies in ``weights`` itself.
 * `emdiffuse.config.shipped` reads the table of these files, and finds a model by its name. Nothing is ever
   downloaded.
 """
@@ -31,7 +30,7 @@ def read_licences(folder: Path) -> tuple[str, list[str]]:
 
 def verify_shipped(folder: Path = SHIPPED_FOLDER) -> int:
     """Compare the files of the shipped models with their checksums; return their number."""
-    files = sorted({(row.file, row.sha256) for row in read_model_table(folder)})
-    for name, expected in files:
-        verified_sha256(folder / name, expected)
+    files = read_model_table(folder)
+    for row in files:
+        verified_sha256(folder / row.file, row.sha256)
     return len(files)

@@ -17,7 +17,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from emdiffuse.config import Model
-from emdiffuse.config.shipped import model_folder
+from emdiffuse.config.shipped import is_shipped_name, model_folder
 from emdiffuse.models.description import DESCRIPTION_FILE, read_description
 from emdiffuse.patches.provenance import matches_settings
 from emdiffuse.runtime.errors import StoreError
@@ -43,7 +43,7 @@ def with_published_patches(model: Model, start_has_range: bool) -> Model:
 
 def has_published_range(name: str | None) -> bool:
     """Return whether a name or folder refers to a model that was trained in the authors' range."""
-    if name is None or not (model_folder(name) / DESCRIPTION_FILE).is_file():
+    if name is None or is_shipped_name(name) or not (model_folder(name) / DESCRIPTION_FILE).is_file():
         return False
     return read_description(model_folder(name)).needs_published_range
 

@@ -17,21 +17,26 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from contextlib import suppress
+from dataclasses import replace
 from functools import lru_cache
 from pathlib import Path
 from typing import ClassVar
 
 from pydantic import Field
 
+from emdiffuse.compat.model_versions import ran_alone
 from emdiffuse.config import Alignment, Config, Dataset, Model, Restoration, Tiling
 from emdiffuse.config.instruments import IF_NEEDED
 from emdiffuse.config.settings import parse
 from emdiffuse.config.shipped import (
     SHIPPED_TASKS,
     ModelRef,
+    RetiredModel,
     is_shipped_name,
     model_folder,
     model_ref,
+    name_or_successor,
+    retired_model_named,
     shipped_model_for,
 )
 from emdiffuse.config.slice_positions import mean_spacing
@@ -157,7 +162,15 @@ def expected_decision(
 ) -> Decision[Request]:
     """Return the decision for a request; without a `survey`, the configuration describes the data."""
     resolved = request.as_request(lambda name: _model_or_placeholder(models[name]))
+    retired = _retired_model(request, models)
+    if retired and ran_alone(retired) and not request.denoiser:  # its finished result must keep its steps
+        resolved = replace(resolved, instrument=None)
     return _decide(resolved, survey or survey_from_config(request.dataset))
+
+
+def _retired_model(request: ProjectRequest, models: Mapping[str, Model]) -> RetiredModel | None:
+    """Return the retired version that a request names as its model, if any."""
+    return retired_model_named(models[request.model].weights) if request.model else None
 
 
 @lru_cache(maxsize=64)  # most datasets of a sample sheet have the same request
@@ -167,8 +180,9 @@ def _decide(request: Request, survey: InputSurvey) -> Decision[Request]:
 
 def _model_or_placeholder(model: Model) -> ModelRef:
     """Return the reference of a model, or of a shipped one for the same task if it has no folder yet."""
-    if model.weights and model_folder(model.weights).is_dir():
-        return model_ref(model.weights)
+    weights = model.weights and name_or_successor(model.weights)
+    if weights and model_folder(weights).is_dir():
+        return model_ref(weights)
     return model_ref(shipped_model_for(model.task))
 
 
@@ -311,6 +325,9 @@ class _ConfigCompleter:
         only_denoises = request.model is None and (is_uncertain or not decision.fills_gaps)
         if request.denoiser is None and (only_denoises or decision.denoiser):
             weights = default_denoiser(decision.request).as_typed
+            retired = _retired_model(request, self.models)
+            if retired and "@" in weights:  # a version that is named by its number brings its own
+                weights = retired.denoiser
             request = request.but(default_denoiser=self._shipped_entry(weights))
         return request
 

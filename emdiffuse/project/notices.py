@@ -1,11 +1,10 @@
-"""Warnings at the start of a run: about what is unused, omitted denoising, and faulty model versions."""
+"""Warnings at the start of a run: about what is unused, and omitted denoising."""
 
 from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterator
 
-from emdiffuse.compat.model_versions import fault_notices
 from emdiffuse.config import Restoration
 from emdiffuse.decision.in_project import ProjectRequest
 from emdiffuse.decision.steps import Denoise
@@ -23,9 +22,6 @@ def startup_notices(project: Project) -> Iterator[str]:
     yield from _models_left_out(project)
     yield from _missing_steps(project)
     yield from _unused_keys(project)
-    yield from fault_notices(
-        *(model.weights or model.training.init_from for model in project.models.values())
-    )
 
 
 def _format_names(names: list[str]) -> str:

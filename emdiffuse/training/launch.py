@@ -42,7 +42,7 @@ from emdiffuse.stores.facts import PatchMetadata, parse_metadata, require_proven
 from emdiffuse.stores.provenance import Provenance, read_provenance
 from emdiffuse.stores.volume import read_store_metadata
 from emdiffuse.training.checkpoints import saved_steps
-from emdiffuse.training.provenance import expected_provenance, has_unfinished_state, pin_starting_model
+from emdiffuse.training.provenance import expected_provenance, has_unfinished_state
 
 if TYPE_CHECKING:  # submitit is only installed for clusters
     import submitit
@@ -86,8 +86,7 @@ class TrainingJob:
     def _provenance(self) -> Provenance:
         facts = parse_metadata(PatchMetadata, read_store_metadata(self.store), self.store)
         patches = require_provenance(facts, self.store)
-        model = pin_starting_model(self.model, self.name, patches, self.experiment)
-        return expected_provenance(model, self.name, patches, self.experiment)
+        return expected_provenance(self.model, self.name, patches, self.experiment)
 
     def _is_current(self, model: Path) -> bool:
         """Return whether a finished model has these settings, and its training has not continued since."""

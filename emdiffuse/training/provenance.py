@@ -6,24 +6,24 @@
   requested training, so the limits may change at any time.
 * An *experiment* is the folder of a run, with the finished model in ``best`` and the saved state in ``run``.
 * `model` is the user's settings. The *starting model* is the one that is fine-tuned (`init_from`).
+* A training that began from a version which is now retired keeps that link, finished or stopped.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
-from functools import partial
 from math import inf
 from pathlib import Path
 from typing import Any
 
-from emdiffuse.compat.model_versions import version_used, warn_if_outdated
-from emdiffuse.compat.unrecorded import find_starting_version
+from emdiffuse.compat.model_versions import recorded_link, retired_model_of
 from emdiffuse.config import Model, Network, Training
 from emdiffuse.config.registry import LOSSES, NETWORKS
-from emdiffuse.config.shipped import model_folder, version_names
+from emdiffuse.config.shipped import model_folder, shipped_name
 from emdiffuse.models.backups import backup_folder
 from emdiffuse.models.description import model_provenance
+from emdiffuse.models.importing import shipped_version
 from emdiffuse.patches.provenance import matches_settings
 from emdiffuse.runtime.errors import ModelError, StoreError
 from emdiffuse.runtime.files.atomic import write_json
@@ -42,20 +42,23 @@ UNFINISHED_MARKER = "unfinished"
 """The file next to the saved state that exists until a model is made from that state."""
 LIMIT_KEYS = ("steps", "minutes", "patience")
 """The limits in the section `training`. The last one, `extra_steps`, is recorded outside of it."""
-NEWER_START_ADVICE = "set `init_from: {}`"
 UNHASHED_KEYS = {"training": ("accumulate", "feed", "precision"), "network": ("checkpointing",)}
 """Keys that affect only rounding, memory or speed, and may therefore change during a training run."""
 
 
 def training_provenance(
-    model: Model, name: str, patches: Provenance, rounding: Mapping[str, Any] | None = None
+    model: Model,
+    name: str,
+    patches: Provenance,
+    rounding: Mapping[str, Any] | None = None,
+    start: Provenance | None = None,
 ) -> Provenance:
     """Return the provenance of a model.
 
     The checkpoint interval is left out. The keys of `UNHASHED_KEYS` are hashed with their default values,
     whatever the user has set. To reproduce the hash of an earlier version, `rounding` can supply other values
     for them, as ``{section: {key: value}}``. Datasets, plug-ins and the starting model are identified by
-    their content.
+    their content; `start` is the link of a retired starting model.
     """
     start_name = model.training.init_from
     _, *extra_steps = model.training.rounds
@@ -77,13 +80,13 @@ def training_provenance(
         kinds = model.examples.model_dump(exclude={"teacher"}).items()
         settings["examples"] = {kind: [weights.get(n, 0) for n in model.datasets] for kind, weights in kinds}
         settings["examples"] |= model.examples.model_dump(include={"teacher"})
-    start = [] if start_name is None else [model_provenance(model_folder(start_name))]
+    starts = [] if start_name is None else [start or model_provenance(model_folder(start_name))]
     installed = [
         NETWORKS.installed_file(model.network.architecture),
         LOSSES.installed_file(model.training.loss),
     ]
     code = [raw_file_provenance(Path(file)) for file in (*model.plugins, *installed) if file]
-    return stage_provenance("train", name, settings, patches, *start, *code)
+    return stage_provenance("train", name, settings, patches, *starts, *code)
 
 
 def training_identity(provenance: Provenance) -> str:
@@ -99,7 +102,50 @@ def expected_provenance(model: Model, name: str, patches: Provenance, experiment
 
     A finished model keeps its provenance unless a limit is raised, because nothing more would be trained.
     """
-    current = training_provenance(model, name, patches)
+    start = _retired_start(model, patches, _stopped_provenances(experiment))
+    for finished in _readable_provenances(*_finished_folders(experiment)):
+        link = _retired_start(model, patches, [finished])
+        if link and not _raises_a_limit(training_provenance(model, name, patches, start=link), finished):
+            start = link
+    return _provenance_in_folder(model, name, patches, experiment, start)
+
+
+def provenance_to_train(model: Model, name: str, patches: Provenance, experiment: Path) -> Provenance:
+    """Return the provenance of a run that starts now, which has a retired link only if it resumes."""
+    start = _retired_start(model, patches, _stopped_provenances(experiment))
+    return _provenance_in_folder(model, name, patches, experiment, start)
+
+
+def can_resume(provenance: Provenance, experiment: Path) -> bool:
+    """Return whether a folder holds a saved state of a training."""
+    return training_identity(provenance) in map(training_identity, _stopped_provenances(experiment))
+
+
+def _stopped_provenances(experiment: Path) -> list[Provenance]:
+    """Return the provenance of the saved state in a folder, if there is one."""
+    run = experiment / "run"
+    return list(_readable_provenances(run / SETTINGS_FILE)) if (run / "state.pt").exists() else []
+
+
+def _retired_start(model: Model, patches: Provenance, records: Iterable[Provenance]) -> Provenance | None:
+    """Return the link of the retired version from which a recorded run with these settings began."""
+    start = model.training.init_from
+    for recorded in records:
+        if start is None or not any(map(retired_model_of, recorded.inputs)):
+            continue
+        # A project's copy of a shipped model stands for all its versions, as its name does.
+        name = shipped_name(start) or (shipped_version(model_folder(start)) or "").partition("@")[0]
+        link = recorded_link(name, recorded.inputs)
+        requested = training_provenance(model, "", patches, start=link)
+        if link and training_identity(requested) == training_identity(recorded):
+            return link
+    return None
+
+
+def _provenance_in_folder(
+    model: Model, name: str, patches: Provenance, experiment: Path, start: Provenance | None
+) -> Provenance:
+    current = training_provenance(model, name, patches, start=start)
     identity = training_identity(current)
     for finished in _readable_provenances(*_finished_folders(experiment)):
         is_same = training_identity(finished) == identity and not has_unfinished_state(experiment, current)
@@ -107,11 +153,11 @@ def expected_provenance(model: Model, name: str, patches: Provenance, experiment
             return finished.but(name=name)
     for recorded in recorded_provenances(experiment):
         if training_identity(recorded) == identity:
-            return training_provenance(model, name, patches, recorded.settings)
+            return training_provenance(model, name, patches, recorded.settings, start)
 
     # The first versions of emdiffuse recorded no settings, only a saved state. Its hash includes the actual
     # values of `UNHASHED_KEYS`.
-    earlier = training_provenance(model, name, patches, model.model_dump(mode="json"))
+    earlier = training_provenance(model, name, patches, model.model_dump(mode="json"), start)
     run = experiment / "run"
     if earlier == current or (run / SETTINGS_FILE).exists():
         return current
@@ -142,26 +188,6 @@ def record_settings(run: Path, provenance: Provenance) -> None:
     write_json(run / SETTINGS_FILE, {"made": provenance.without_training_names().as_json()})
 
 
-def recorded_starting_version(model: Model, name: str, patches: Provenance, experiment: Path) -> str | None:
-    """Return the version of a shipped starting model with which this run began in a folder, if any."""
-    initial = model.training.init_from or ""
-    run = experiment / "run"
-    if not version_names(initial):
-        return None
-
-    def identities(version: str) -> list[str]:
-        provenance = expected_provenance(with_starting_model(model, version), name, patches, experiment)
-        return [training_identity(provenance), provenance.hash]  # the first versions saved the latter
-
-    for recorded in recorded_provenances(experiment):
-        version = version_used(initial, partial(_is_input, recorded))
-        if version and training_identity(recorded) in identities(version):
-            return version
-    if (run / SETTINGS_FILE).exists():
-        return None
-    return find_starting_version(initial, checkpoints.saved_identity_in(run), identities)
-
-
 def has_begun(model: Model, name: str, experiment: Path) -> bool:
     """Return whether a folder holds a finished or stopped run with these settings, on whatever data."""
     for recorded in recorded_provenances(experiment):
@@ -174,24 +200,6 @@ def has_begun(model: Model, name: str, experiment: Path) -> bool:
             if training_identity(recorded) == training_identity(training_provenance(model, name, patches)):
                 return True
     return False
-
-
-def with_starting_model(model: Model, start: Path | str) -> Model:
-    """Return the model's settings with another starting model."""
-    training = model.training.but(init_from=str(start))
-    return model.but(training=training)
-
-
-def pin_starting_model(model: Model, name: str, patches: Provenance, experiment: Path) -> Model:
-    """Return the settings, pinned to the starting model's version that an existing run recorded."""
-    version = recorded_starting_version(model, name, patches, experiment)
-    if version and warn_if_outdated(version, name, NEWER_START_ADVICE):  # true if there is a newer version
-        return with_starting_model(model, version)
-    return model
-
-
-def _is_input(training: Provenance, model: Path) -> bool:
-    return model_provenance(model).hash in {source.hash for source in training.inputs}
 
 
 def recorded_provenances(experiment: Path) -> Iterator[Provenance]:

@@ -37,12 +37,10 @@ from emdiffuse.imaging.noise import directional_noise_ratios, haar_noise_ratio, 
 from emdiffuse.imaging.polarity import BRIGHT_MEMBRANE_THRESHOLD, membrane_darkness
 from emdiffuse.models.description import (
     PUBLISHED_SAMPLER,
-    SLICE_CORRECTION_KEYS,
     DefaultSampler,
     ModelDescription,
     Objective,
     model_provenance,
-    read_description,
     training_sources,
 )
 from emdiffuse.models.inference import RestorationModel
@@ -339,8 +337,7 @@ def _describe_trained_model(run: TrainingRun) -> ModelDescription:
     provenance = run.provenance
     is_native = isinstance(state.process, NativeProcess)
     zoom = patches.facts.zoom
-    init_from = model.training.init_from
-    start = read_description(model_folder(init_from)) if init_from else None
+    start = state.origin
     objective = Objective(prediction="flow" if is_native else "epsilon")
     is_plain_denoiser = model.task == "emdiffuse-n" and not model.patches.context
     return ModelDescription(
@@ -440,15 +437,11 @@ def _still_prefers_dark_membranes(patches: PatchStore, start: ModelDescription) 
 def _training_slice_keys(patches: PatchStore, model: Model, start: ModelDescription | None) -> dict[str, Any]:
     """Return the fields of the description that say what quality of input slices the model is trained for.
 
-    They say whether it corrects disturbed slices, which denoiser it expects, or else up to which noise level
-    it was trained. What the starting model was trained for counts too.
+    They say whether it corrects disturbed slices, or else up to which noise level it was trained.
+    What the starting model was trained for counts too.
     """
-    denoiser_of_start = start.denoiser if start and start.sees_removed else None
-    denoiser = model.augmentation.denoiser or denoiser_of_start
-    if denoiser:
-        return SLICE_CORRECTION_KEYS | {"denoiser": denoiser}
-    if model.augmentation.disturbances or (start and start.corrects_slices):
-        return SLICE_CORRECTION_KEYS
+    if model.augmentation.denoiser or model.augmentation.disturbances or (start and start.corrects_slices):
+        return {"corrects_slices": True, "noise": None}
     inherited = start.noise if start else 0.0
     if inherited is None or not TASKS[model.task].volumetric:
         return {"noise": None}

@@ -6,6 +6,7 @@ Conventions
 * A state of other settings or data is never overwritten. It moves to a folder in ``run/earlier``, and
   returns when those settings do.
 * Earlier versions saved the hash of the whole provenance instead. Such a state gets its identity here.
+* A state that began with retired models continues, and their current versions take their places.
 """
 
 from __future__ import annotations
@@ -13,8 +14,11 @@ from __future__ import annotations
 from contextlib import suppress
 from pathlib import Path
 
+from emdiffuse.compat.model_versions import recorded_description, require_not_retired, retired_model_of
+from emdiffuse.config import Model
+from emdiffuse.config.shipped import model_folder, name_or_successor
 from emdiffuse.models.backups import link_files
-from emdiffuse.models.description import model_provenance, weights_hash
+from emdiffuse.models.description import ModelDescription, model_provenance, weights_hash
 from emdiffuse.runtime.errors import ModelError, StoreError
 from emdiffuse.runtime.files.moving import remove
 from emdiffuse.runtime.progress import logger
@@ -24,6 +28,7 @@ from emdiffuse.training.curve import STATS_FILE
 from emdiffuse.training.provenance import (
     SETTINGS_FILE,
     UNFINISHED_MARKER,
+    can_resume,
     record_settings,
     recorded_provenances,
     training_identity,
@@ -54,6 +59,32 @@ def prepare_run_folder(run: Path, provenance: Provenance) -> None:
                 break
     record_settings(run, provenance)
     (run / UNFINISHED_MARKER).touch()
+
+
+def with_current_models(
+    model: Model, provenance: Provenance, experiment: Path
+) -> tuple[Model, ModelDescription | None]:
+    """Return the settings without retired models, and the description of a retired starting model.
+
+    A training that does not resume is refused if it names a retired model.
+    """
+    examples = model.examples
+    teacher = examples.teacher if examples else None
+    denoiser = model.augmentation.denoiser
+    start = model.training.init_from
+    if not can_resume(provenance, experiment):
+        for name in filter(None, (start, denoiser, teacher)):
+            require_not_retired(model_folder(name))
+        return model, None
+
+    if denoiser:
+        model = model.but(augmentation=model.augmentation.but(denoiser=name_or_successor(denoiser)))
+    if examples and teacher:
+        model = model.but(examples=examples.but(teacher=name_or_successor(teacher)))
+    for link in provenance.inputs:
+        if retired := retired_model_of(link):
+            return model.but(training=model.training.but(init_from=retired.model)), recorded_description(link)
+    return model, None
 
 
 def copy_states(source: Path, target: Path) -> None:

@@ -23,7 +23,6 @@ from typing import TYPE_CHECKING
 import numpy as np
 from torch import Tensor
 
-from emdiffuse.compat.model_versions import fault_notices
 from emdiffuse.config import Model, Training
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.batch import Batch
@@ -45,8 +44,8 @@ from emdiffuse.training.convergence import DurationEstimator
 from emdiffuse.training.curve import STATS_FILE
 from emdiffuse.training.feed import batches, crops_of_step
 from emdiffuse.training.parallel import ProcessRank, process_group
-from emdiffuse.training.provenance import expected_provenance, pin_starting_model, training_identity
-from emdiffuse.training.resuming import CURVES_FOLDER, prepare_run_folder
+from emdiffuse.training.provenance import provenance_to_train, training_identity
+from emdiffuse.training.resuming import CURVES_FOLDER, prepare_run_folder, with_current_models
 from emdiffuse.training.starting_model import width_notices
 from emdiffuse.training.state import (
     TrainingState,
@@ -74,9 +73,9 @@ def open_run(
     patches = PatchStore(store)
     require_matching_patches(patches, model)
     patches_provenance = require_provenance(patches.facts, store)
-    faults = fault_notices(model.training.init_from)
-    model = pin_starting_model(model, name, patches_provenance, experiment)
-    for notice in (*faults, *width_notices(model, name)):
+    provenance = provenance_to_train(model, name, patches_provenance, experiment)
+    model, retired_start = with_current_models(model, provenance, experiment)
+    for notice in width_notices(model, name):
         logger.warning("%s", notice)
     initial = model.training.init_from
     folder = experiment / "run"
@@ -89,11 +88,10 @@ def open_run(
         checkpoints.training_lock(folder / "lock") if ranks.first else nullcontext(),
     ):
         ranks.require_divisible_batch(model.training.batch)
-        provenance = expected_provenance(model, name, patches_provenance, experiment)
         if ranks.first:
             prepare_run_folder(folder, provenance)
         ranks.wait()
-        state = new_state(model, patches, ranks.device, saved_weight_names(folder))
+        state = new_state(model, patches, ranks.device, saved_weight_names(folder), retired_start)
         run = TrainingRun(state, model, patches, folder, provenance, ranks, stop)
         run.resume()
         with _open_tensorboard(folder, state) if ranks.first else nullcontext() as run.board:

@@ -14,11 +14,11 @@ import numpy as np
 import torch
 from torch import Tensor, nn
 
-from emdiffuse.config.shipped import ModelRef, model_ref
+from emdiffuse.config.shipped import ModelRef
 from emdiffuse.core.batch import Batch
 from emdiffuse.core.flow import NativeProcess
 from emdiffuse.core.slice_grid import CONDITION_OFFSETS
-from emdiffuse.decision.decision import denoises_alone
+from emdiffuse.decision.decision import SHIPPED_DENOISER, denoises_alone
 from emdiffuse.models.devices import upload
 from emdiffuse.models.filters import reproducible_gaussian
 from emdiffuse.models.inference import RestorationModel, load_cached_model
@@ -84,14 +84,11 @@ class SectionLoss:
         return Batch.of_gaps(torch.stack(gaps), positions, factor, thickness=1.0), denoised[BLOCK_DEPTH // 2]
 
     def _measured_and_denoised(self, number: int) -> Tensor:
-        """Return a block (2, z, y, x) as it was measured, and behind the denoiser of the starting model."""
+        """Return a block (2, z, y, x) as it was measured, and behind the denoiser."""
         measured = upload(self.sections.blocks[number], self.start.device)
-        name = self.start.description.denoiser
-        if name is None:
-            return torch.stack([measured, measured])
         if number not in self._denoised:
             factor = float(self.sections.factors[number])
-            self._denoised[number] = self._denoise(measured, model_ref(name), factor)
+            self._denoised[number] = self._denoise(measured, SHIPPED_DENOISER, factor)
         return torch.stack([measured, self._denoised[number]])
 
     def _denoise(self, sections: Tensor, denoiser: ModelRef, factor: float) -> Tensor:

@@ -37,7 +37,7 @@ from emdiffuse.core.flow import NativeProcess
 from emdiffuse.core.networks.native import NativeNetwork, blocks_per_level
 from emdiffuse.core.networks.reverse import ADAPTER_RANK
 from emdiffuse.core.process import Process
-from emdiffuse.models.description import CURRENT_REVISION
+from emdiffuse.models.description import CURRENT_REVISION, ModelDescription
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.networks.build import build_network, copy_into_deeper_network
 from emdiffuse.models.networks.plugin import plugin_spec
@@ -87,6 +87,7 @@ class TrainingState:
 
     * average: the network with the moving average of the weights.
     * start: the starting model, if it can be compared with this one.
+    * origin: the description of the model whose weights the run began with.
     * section_loss: the loss on real sections, if the patch store has any.
     * revision: the model revision when the run began, kept so that an upgrade does not alter the model.
     * best: the highest validation score, in dB.
@@ -106,6 +107,7 @@ class TrainingState:
     autocast: torch.autocast
     scaler: torch.amp.GradScaler
     start: RestorationModel | None = None
+    origin: ModelDescription | None = None
     section_loss: SectionLoss | None = None
     revision: int = CURRENT_REVISION
     step: int = 0
@@ -119,9 +121,16 @@ class TrainingState:
 
 
 def new_state(
-    model: Model, patches: PatchStore, device: torch.device, saved_weights: Collection[str] = ()
+    model: Model,
+    patches: PatchStore,
+    device: torch.device,
+    saved_weights: Collection[str] = (),
+    retired_start: ModelDescription | None = None,
 ) -> TrainingState:
-    """Build the network, its moving average and the optimizer; see also `_spec_of_saved_run`."""
+    """Build the network, its moving average and the optimizer; see also `_spec_of_saved_run`.
+
+    A saved run that began from a `retired_start` keeps that network, and is compared with the current one.
+    """
     training = model.training
     import_plugins(model.plugins)
     torch.manual_seed(training.seed)
@@ -137,7 +146,8 @@ def new_state(
     start = None
     if training.init_from:
         start = RestorationModel.load(model_folder(training.init_from), str(device))
-    initial = start.description.network if start else None
+    origin = retired_start or (start.description if start else None)
+    initial = origin.network if origin else None
     if start and start.description.zoom != patches.facts.zoom and isinstance(initial, NativeSpec):
         # These parts were trained for another super-resolution factor, and are not inherited.
         initial = initial.but(uncertainty=False, reverse_process=False, adapter_rank=0)
@@ -160,7 +170,7 @@ def new_state(
     # Build the network and everything that updates it.
     spec = _spec_of_saved_run(network_spec(model, scale, initial, spot), model, saved_weights)
     network, average = (build_network(spec, model.network.checkpointing) for _ in range(2))
-    if start:
+    if start and not retired_start:
         _load_initial_weights(network, spec, start)
     if start and getattr(initial, "blind_spot", None) != spot:
         logger.info("the starting model sees pixels that are hidden here, so the two cannot be compared")
@@ -173,7 +183,7 @@ def new_state(
     process = new_process(network, training, noisy=patches.facts.noisy is not None)
     autocast, scaler = autocast_for(device, training.precision, training=True)
     loss = loss_function(training.loss, process)
-    state = TrainingState(process, loss, spec, network, average, optimizer, autocast, scaler, start)
+    state = TrainingState(process, loss, spec, network, average, optimizer, autocast, scaler, start, origin)
     if start and patches.sections and isinstance(process, NativeProcess):
         state.section_loss = SectionLoss(patches.sections, start, process)
     return state

@@ -1,179 +1,139 @@
-"""A new version of a shipped model applies only to new work; existing results keep their version."""
+"""A retired model stays with the finished results and the trainings that it began; new work gets today's."""
 
-import json
+import re
 import shutil
-from pathlib import Path
 
 import pytest
+import simulated
 import tifffile
 from helpers import list_as_shipped
-from learning import model_settings
-from restoring import image_model
+from learning import model_settings, save_tiny_model
 
-from emdiffuse.compat.model_versions import version_used
-from emdiffuse.config.shipped import model_ref, version_names
-from emdiffuse.enhance import adapt
-from emdiffuse.enhance.one_file import Enhancement, enhance
-from emdiffuse.enhance.resuming import ResolvedSettings
+import emdiffuse
+from emdiffuse.compat.model_versions import model_identity, retired_model_in
+from emdiffuse.config import json_schema, validate
+from emdiffuse.config.shipped import RetiredModel, model_folder, model_ref, retired_models
+from emdiffuse.enhance.one_file import Enhancement
 from emdiffuse.enhance.watch import watch
 from emdiffuse.models.description import model_provenance, weights_hash
 from emdiffuse.models.importing import import_model
-from emdiffuse.project.running.folder import back_up_records
-from emdiffuse.runtime.errors import StoreError
-from emdiffuse.stores.provenance import read_provenance
+from emdiffuse.project.completion import complete_config
+from emdiffuse.runtime.errors import ModelError
+from emdiffuse.stores.provenance import read_provenance, stage_provenance
 from emdiffuse.training.launch import TrainingJob, train_locally
 
-PROMISED = {
-    "emdiffuse-n": (
-        "57eaad3cb7b906a3f459603deafb53ce",
-        "6a35c5218b5abd664e316f1dd4fde99e",
-        "4e8b5a225b358252022aa42dfdd5bc27",
-        "3dde106c08870baf6c3b0a5229bf46c5",
-        "ad9a956e88da70e63d3290034a1ea018",
-        "6b5bc3116c07a01e30459141ee41583f",
-        "730c1e57c9291ab9e7d9fdaa7bbfea94",
-    ),
-    "emdiffuse-r": (
-        "6ea184e2eac1359e473e43fddc8175a3",
-        "36e546f9852d254ab4bd9a30ec5b5593",
-        "648bbb2c869de6e1d3c7b6b3697a4916",
-        "13d19715a0be1a4aee4c12228682c8ff",
-    ),
-    "vemdiffuse": (
-        "c2e18481187cc8c46602bc367c86d456",
-        "7fd0eb875af1329d1d84fd5ae38b2327",
-        "108ad4ed07aa6b24396642f3416f96df",
-        "10996939a08797eb0783e49b09889e0c",
-        "78bc311f818b085825aef29594377c94",
-    ),
-}
-"""Hashes of all versions of the shipped models, which users' results record."""
-
-
-@pytest.mark.parametrize("name", PROMISED)
-def test_recorded_model_versions_are_still_shipped(name):
-    known = {model_provenance(model_ref(version)).hash for version in version_names(name)}
-    assert known >= set(PROMISED[name])
+TASKS = {"vemdiffuse": "vemdiffuse-i", "emdiffuse-n": "emdiffuse-n"}
 
 
 @pytest.fixture
-def two_versions(small_model, tmp_path, monkeypatch):
-    """Shipped models `vemdiffuse` and `emdiffuse-n` of which there are two versions."""
-    image = image_model(tmp_path / "image")
-    for name, maker in (
-        ("vemdiffuse@1", "first"),
-        ("vemdiffuse", ""),
-        ("emdiffuse-n@1", "first"),
-        ("emdiffuse-n", ""),
-    ):
-        shutil.copytree(image if name.startswith("e") else small_model, tmp_path / "weights" / name)
-        file = tmp_path / "weights" / name / "model.json"
-        made = {"stage": "train", "settings": {"maker": maker}}
-        file.write_text(json.dumps({**json.loads(file.read_text()), "made": made}))
-    list_as_shipped(tmp_path / "weights")
-    monkeypatch.setattr("emdiffuse.config.shipped.SHIPPED_FOLDER", tmp_path / "weights")
+def upgrade(tmp_path, monkeypatch):
+    """Install tiny models as version 1, and return a function that retires them for a version 2."""
+
+    def install(version, retired=()):
+        folder = tmp_path / f"release {version}"
+        for name, task in TASKS.items():
+            made = stage_provenance("train", name, {"version": version})
+            save_tiny_model(folder / name, task, {"channels": 8 * version}, made=made)
+        for name in ("emdiffuse-r", "linear"):
+            shutil.copytree(model_folder(name), folder / name)
+        list_as_shipped(folder, version, retired)
+        monkeypatch.setattr("emdiffuse.config.shipped.SHIPPED_FOLDER", folder)
+
+    def retire(name):
+        link = model_provenance(model_folder(name))
+        return RetiredModel(
+            f"{name}@1", model_identity(link), link.hash, link.settings["weights"], "-", "blurs"
+        )
+
+    install(1)
+    return lambda: install(2, [retire(name) for name in TASKS])
 
 
-def remove_outputs(model: Path) -> None:
-    """Remove what Snakemake removes before a job runs again."""
-    for name in ("model.safetensors", "model.json", "metrics.json"):
-        (model / name).unlink(missing_ok=True)
+@pytest.mark.parametrize("name", retired_models())
+def test_retired_version_is_refused_with_its_fault_and_its_successor(name):
+    model = name.partition("@")[0]
+    with pytest.raises(ModelError, match=f"{name} was retired, as it .*; name {model} .*install the release"):
+        emdiffuse.restore(simulated.tissue((5, 32, 32)), name, factor=4)
 
 
-@pytest.mark.usefixtures("two_versions")
-def test_finished_model_is_not_trained_again(store, tmp_path, caplog):
-    def job(start):
-        settings = model_settings(steps=2, validate_every=2, init_from=start)
-        return TrainingJob(store, settings, "mine", tmp_path / "experiments/mine", "cpu")
+@pytest.mark.parametrize("name", retired_models())
+def test_configuration_that_names_a_retired_version_loads(name):
+    task = "vemdiffuse-i" if name.startswith("vem") else name.partition("@")[0]
+    dataset = {"source": "a.tif", "voxel_size": {"z": 40, "y": 10, "x": 10}, "instrument": "fib-sem"}
+    tuned = {"task": task, "datasets": ["a"], "training": {"init_from": name}}
+    values = {
+        "datasets": {"a": dataset},
+        "models": {"tuned": tuned | {"task": "vemdiffuse-a", "factor": 4}} if name.startswith("vem") else {},
+        "restorations": [{"dataset": "a", "model": name}],
+    }
+    assert complete_config(validate(values, require_raw=False)).models[name].weights == name
 
-    caplog.set_level("INFO", "emdiffuse")
+
+def test_no_key_gives_a_retired_version_as_its_example():
+    assert set(re.findall(r"[\w-]+@\d+", str(json_schema()))).isdisjoint(retired_models())
+
+
+def test_copy_of_a_retired_version_is_recognised_and_replaced(upgrade, tmp_path):
+    copy = tmp_path / "experiments/given/best"
+    import_model("vemdiffuse", "vemdiffuse-i", copy)
+    upgrade()
+    with pytest.raises(ModelError, match="its model vemdiffuse@1 was retired, as it blurs"):
+        emdiffuse.restore(simulated.tissue((5, 32, 32)), copy, factor=3, denoise_first=False)
+    import_model("vemdiffuse", "vemdiffuse-i", copy)
+    assert retired_model_in(copy) is None
+
+
+def training(store, folder, start="vemdiffuse", **keys):
+    settings = model_settings(**{"steps": 2, "validate_every": 2, "init_from": start} | keys)
+    return TrainingJob(store, settings, "mine", folder / "experiments/mine", "cpu")
+
+
+@pytest.mark.parametrize("start", ["vemdiffuse", "vemdiffuse@1"])
+def test_finished_model_is_not_trained_again(start, upgrade, store, tmp_path):
     best = tmp_path / "experiments/mine/best"
-    train_locally(job("vemdiffuse@1"))
-    identity, weights = read_provenance(best).hash, weights_hash(best)
-    remove_outputs(best)
+    train_locally(training(store, tmp_path, start))
+    before = read_provenance(best).hash, weights_hash(best)
     shutil.rmtree(best.parent / "run")  # large, and not needed any more
-    train_locally(job("vemdiffuse"))
-    assert (read_provenance(best).hash, weights_hash(best)) == (identity, weights)
-    assert "continues with vemdiffuse@1" in caplog.text and "`init_from: vemdiffuse@2`" in caplog.text
-    assert job("vemdiffuse").identity == identity != job("vemdiffuse@2").identity
+    upgrade()
+    for name in ("model.safetensors", "model.json", "metrics.json"):  # as Snakemake does before a job
+        (best / name).unlink()
+    train_locally(training(store, tmp_path, start))
+    assert (read_provenance(best).hash, weights_hash(best)) == before
 
 
-@pytest.mark.usefixtures("two_versions")
-@pytest.mark.parametrize("remaining", ["settings.json", "state.pt"])  # earlier versions wrote only the second
-def test_interrupted_training_keeps_its_starting_model(store, tmp_path, remaining):
-    def job(start, steps=2, seed=0):
-        settings = model_settings(steps=steps, seed=seed, validate_every=2, init_from=start)
-        return TrainingJob(store, settings, "mine", tmp_path / "mine", "cpu")
-
-    train_locally(job("vemdiffuse@1"))
-    for file in [*(tmp_path / "mine").rglob("*")]:
-        if file.is_file() and file.name != remaining:
-            file.unlink()
-    assert job("vemdiffuse").identity == job("vemdiffuse@1").identity
-    assert job("vemdiffuse", steps=4).identity == job("vemdiffuse@1", steps=4).identity, "it is continued"
-    assert job("vemdiffuse", seed=1).identity == job("vemdiffuse@2", seed=1).identity, "this is new work"
+@pytest.mark.parametrize("start", ["vemdiffuse", "vemdiffuse@1"])
+def test_stopped_training_keeps_its_progress(start, upgrade, store, tmp_path):
+    experiment = tmp_path / "experiments/mine"
+    train_locally(training(store, tmp_path, start))
+    _, first_start = read_provenance(experiment / "best").inputs
+    for folder in experiment.glob("*best*"):
+        shutil.rmtree(folder)
+    upgrade()
+    train_locally(training(store, tmp_path, start, steps=4))
+    assert read_provenance(experiment / "best").inputs[1] == first_start
+    assert not (experiment / "run/earlier").exists()
 
 
-@pytest.mark.usefixtures("two_versions")
-def test_imported_model_keeps_its_version(tmp_path, caplog):
-    caplog.set_level("INFO", "emdiffuse")
-    best = tmp_path / "experiments/given/best"
-    import_model(model_ref("vemdiffuse@1"), "vemdiffuse-i", best)
-    shutil.rmtree(best.parent / ".best.kept")  # which efc07a6 did not make
-    back_up_records(tmp_path)
-    before = model_provenance(best).hash
-    remove_outputs(best)
-    import_model(model_ref("vemdiffuse"), "vemdiffuse-i", best)
-    assert model_provenance(best).hash == before and "vemdiffuse@2" in caplog.text
-    remove_outputs(best)
-    (best.parent / ".best.kept/model.safetensors").unlink()  # as for a forced job
-    caplog.clear()
-    import_model(model_ref("vemdiffuse"), "vemdiffuse-i", best)
-    assert model_provenance(best).hash == before and "nothing to do" not in caplog.text
-    import_model(model_ref("vemdiffuse@2"), "vemdiffuse-i", best)
-    assert model_provenance(best).hash != before
-    assert version_used(
-        "vemdiffuse", lambda folder: read_provenance(folder).hash == read_provenance(best).hash
-    )
+def test_other_training_starts_from_the_current_version(upgrade, store, tmp_path):
+    train_locally(training(store, tmp_path))
+    upgrade()
+    with pytest.raises(ModelError, match="vemdiffuse@1 was retired"):
+        train_locally(training(store, tmp_path, "vemdiffuse@1", seed=1))
+    train_locally(training(store, tmp_path, seed=1))
+    _, start = read_provenance(tmp_path / "experiments/mine/best").inputs
+    assert start.hash == model_provenance(model_folder("vemdiffuse")).hash
 
 
-@pytest.mark.usefixtures("two_versions")
-def test_watched_folder_keeps_its_model_version(specimen, tmp_path, caplog):
-    caplog.set_level("INFO", "emdiffuse")
-    (tmp_path / "in").mkdir()
-    tifffile.imwrite(tmp_path / "in/a.tif", specimen[0, :48, :48])
-    once = {"once": True, "settle": 0, "poll": 0}
-    watch(tmp_path / "in", tmp_path / "out", Enhancement(model_ref("emdiffuse-n@1")), **once)
-    watch(tmp_path / "in", tmp_path / "out", Enhancement(model_ref("emdiffuse-n")), **once)
-    assert "continues with emdiffuse-n@1" in caplog.text
-    with pytest.raises(StoreError, match="another model"):
-        watch(tmp_path / "in", tmp_path / "out", Enhancement(model_ref("emdiffuse-n@2")), **once)
+def test_watched_folder_keeps_its_results_and_gives_new_images_the_current_model(upgrade, tmp_path, caplog):
+    def add_and_watch(name):
+        (tmp_path / "in").mkdir(exist_ok=True)
+        tifffile.imwrite(tmp_path / "in" / name, simulated.tissue()[0, :48, :48])
+        settings = Enhancement(model_ref("emdiffuse-n"))
+        watch(tmp_path / "in", tmp_path / "out", settings, once=True, settle=0, poll=0)
+        return {file.name[0]: file.read_bytes() for file in (tmp_path / "out").glob("*.tif")}
 
-
-@pytest.mark.usefixtures("two_versions")
-def test_interrupted_restoration_keeps_its_model_version(specimen, tmp_path, monkeypatch):
-    tifffile.imwrite(tmp_path / "a.tif", specimen[0, :48, :48])
-    with monkeypatch.context() as patch:
-        patch.setattr("emdiffuse.enhance.one_file.stitch", lambda *_: 1 / 0)
-        with pytest.raises(ZeroDivisionError):
-            enhance(tmp_path / "a.tif", tmp_path / "b.ome.zarr", Enhancement(model_ref("emdiffuse-n@1")))
-    enhance(tmp_path / "a.tif", tmp_path / "b.ome.zarr", Enhancement(model_ref("emdiffuse-n")))
-    made = read_provenance(tmp_path / "b.ome.zarr")
-    assert made.inputs[1].hash == model_provenance(model_ref("emdiffuse-n@1")).hash
-
-
-@pytest.mark.usefixtures("two_versions")
-def test_interrupted_adaptation_keeps_its_model(tmp_path):
-    settings, state = Enhancement(model_ref("vemdiffuse")), tmp_path / ".mine.adapting/adapting.json"
-    assert adapt.resumed_adaptation(settings, tmp_path / "mine") == settings
-    state.with_name("model").mkdir(parents=True)  # without a record, as commit efc07a6 left it
-    assert adapt.resumed_adaptation(settings, tmp_path / "mine").model == model_ref("vemdiffuse@1")
-    older = Enhancement(model_ref("vemdiffuse@1"))
-    for version, record in (
-        ("vemdiffuse@1", {}),
-        ("vemdiffuse@1", {"model": model_provenance(model_ref("vemdiffuse@1")).hash}),
-        ("vemdiffuse@1", {"settings": ResolvedSettings.of(settings, older).as_json()}),
-        ("vemdiffuse", {"model": model_provenance(model_ref("vemdiffuse")).hash}),
-    ):
-        state.write_text(json.dumps(record))
-        assert adapt.resumed_adaptation(settings, tmp_path / "mine").model == model_ref(version)
+    before = add_and_watch("a.tif")
+    upgrade()
+    after = add_and_watch("b.tif")
+    assert after["a"] == before["a"] and b"emdiffuse-n@2" in after["b"]
+    assert caplog.text.count("emdiffuse-n@1, which blurs") == 1

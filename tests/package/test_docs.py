@@ -20,7 +20,7 @@ from typer.testing import CliRunner
 from emdiffuse.cli import app
 from emdiffuse.config import json_schema, read_config, shipped
 from emdiffuse.core.networks.unet import UNet
-from emdiffuse.models.description import SLICE_CORRECTION_KEYS, ModelDescription
+from emdiffuse.models.description import ModelDescription
 from emdiffuse.models.networks.build import build_network
 from emdiffuse.models.networks.weights import save_model
 from emdiffuse.models.specs import NativeSpec
@@ -62,7 +62,6 @@ def workspace(tmp_path, samples, models, monkeypatch):
     monkeypatch.setattr("emdiffuse.acquisition.samples.write_samples", copy_samples)
     monkeypatch.setattr(shipped, "SHIPPED_FOLDER", models)
     monkeypatch.setattr("emdiffuse.decision.decision.SHIPPED_GAP_FILLER", shipped.model_ref("vemdiffuse"))
-    monkeypatch.setitem(SLICE_CORRECTION_KEYS, "denoiser", "emdiffuse-n@1")
     monkeypatch.setattr("emdiffuse.training.recipes.steps_for_minutes", lambda minutes: 2)
     monkeypatch.chdir(tmp_path)
     return tmp_path

@@ -13,6 +13,7 @@ import simulated
 import tifffile
 import yaml
 from helpers import write_volume
+from own_models import own
 from slurm_answers import answer
 
 from emdiffuse.acquisition.discovery import InputDataset
@@ -219,9 +220,11 @@ def test_isotropic_volume_trains_for_the_stated_factor(size, raw, tmp_path):
     assert config.voxel_size("deep_held_out_thin") == (4 * size[1], *size[1:])
 
 
-@pytest.mark.parametrize(("weights", "baselines"), [("emdiffuse-n", []), ("emdiffuse-n@3", ["shipped"])])
+@pytest.mark.parametrize(("weights", "baselines"), [("emdiffuse-n", []), ("own-denoiser", ["shipped"])])
 def test_named_model_is_scored_on_pairs(weights, baselines, raw, tmp_path):
-    config = written(tmp_path / "run", raw, "pairs", train=False, model=GivenModel(weights, "emdiffuse-n"))
+    config = written(
+        tmp_path / "run", raw, "pairs", train=False, model=GivenModel(own(weights), "emdiffuse-n")
+    )
     assert [item.model for item in config.restorations] == ["restorer", *baselines]
     assert all(map(config.truth, config.restorations)) and not config.datasets["pairs"].pairs.selection
     assert not any(model.datasets for model in config.models.values())

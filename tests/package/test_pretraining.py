@@ -12,11 +12,14 @@ import simulated
 import torch
 import yaml
 from helpers import ROOT
+from learning import save_tiny_model
 from safetensors.torch import load_file
 
-from emdiffuse.config.shipped import SHIPPED_FOLDER, model_folder, newest_version, read_model_table
+from emdiffuse.config.shipped import SHIPPED_FOLDER, model_folder
+from emdiffuse.models.importing import import_model
 from emdiffuse.models.networks.build import load_network
 from emdiffuse.models.shipped import verify_shipped
+from emdiffuse.runtime.errors import ModelError
 
 
 @pytest.fixture
@@ -43,27 +46,19 @@ def weights_of(model):
     return load_network(Path(model)).state_dict()
 
 
-def test_shipping_keeps_the_previous_version_and_lists_the_checksums(load, tmp_path, monkeypatch):
+def test_shipping_retires_the_previous_version_and_lists_the_checksums(load, tmp_path, monkeypatch):
     ship = load("ship")
-    name = "emdiffuse-r"
-    shipped = tmp_path / "weights"
-    shutil.copytree(SHIPPED_FOLDER / name, shipped / name)
-    shutil.copy(SHIPPED_FOLDER / "README.md", shipped)
-    version = newest_version(name)
+    shipped = shutil.copytree(SHIPPED_FOLDER, tmp_path / "weights")
     monkeypatch.setattr(ship, "SHIPPED_FOLDER", shipped)
-    ship.write_table(
-        [row for row in read_model_table(SHIPPED_FOLDER) if (row.name, row.version) == (name, version)]
-    )
+    import_model("emdiffuse-r", "emdiffuse-r", tmp_path / "copy")
+    successor = save_tiny_model(tmp_path / "successor", "emdiffuse-r")
 
-    run(ship, name, model_folder(f"{name}@2"))
-    previous = f"{name}@{version}/model.safetensors"
-    assert (shipped / previous).read_bytes() == (SHIPPED_FOLDER / name / "model.safetensors").read_bytes()
-    assert_trained(weights_of(shipped / name), weights_of(SHIPPED_FOLDER / name))
-
-    run(ship, name, model_folder(f"{name}@2"))  # the same weights again
-    weights = [row.file for row in read_model_table(shipped) if row.file.endswith(".safetensors")]
-    assert weights == [previous, f"{name}/model.safetensors", f"{name}/model.safetensors"]
-    assert verify_shipped(shipped) == len([*shipped.glob("*/*"), "README.md"])
+    run(ship, "emdiffuse-r", successor, "--fault", "blurs")
+    monkeypatch.setattr("emdiffuse.config.shipped.SHIPPED_FOLDER", shipped)
+    assert weights_of(shipped / "emdiffuse-r").keys() == weights_of(successor).keys()
+    assert verify_shipped(shipped) == len(list(shipped.glob("*/*")))
+    with pytest.raises(ModelError, match=r"emdiffuse-r@7 was retired, as it blurs.*emdiffuse-r@8"):
+        import_model(tmp_path / "copy", "emdiffuse-r", tmp_path / "another")
 
 
 @pytest.mark.exhaustive

@@ -96,12 +96,17 @@ def snapshot(folder):
     }
 
 
-def list_as_shipped(folder):
-    """Write the table of a folder of models, in which NAME is the version after the last NAME@N."""
-    lines = ["name version file sha256"]
-    for file in sorted(folder.glob("*/*")):
-        name, _, number = file.parent.name.partition("@")
-        version = number or 1 + len(list(folder.glob(f"{name}@*")))
-        checksum = hashlib.sha256(file.read_bytes()).hexdigest()
-        lines.append(f"{name} {version} {file.parent.name}/{file.name} {checksum}")
-    (folder / "models.tsv").write_text("\n".join(lines))
+def list_as_shipped(folder, version=1, retired=()):
+    """Write the tables of a folder of models, which all have one `version`; `retired` are rows."""
+    files = [
+        (
+            file.parent.name,
+            version,
+            f"{file.parent.name}/{file.name}",
+            hashlib.sha256(file.read_bytes()).hexdigest(),
+        )
+        for file in sorted(folder.glob("*/*"))
+    ]
+    for name, rows in {"models.tsv": files, "retired.tsv": retired}.items():
+        lines = ["\t".join(map(str, row)) for row in rows]
+        (folder / name).write_text("\n".join(["header", *lines]))

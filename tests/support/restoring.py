@@ -12,11 +12,14 @@ from emdiffuse.core.networks.native import NativeNetwork
 from emdiffuse.models.description import ModelDescription
 from emdiffuse.models.networks.weights import save_model
 from emdiffuse.restoration.output.stitch import pyramid, stitch
-from emdiffuse.restoration.planning.plan import read_plan
+from emdiffuse.restoration.planning.dependencies import BUILD_KEY
+from emdiffuse.restoration.planning.plan import read_plan, write_plan
 from emdiffuse.restoration.planning.planner import make_plan
 from emdiffuse.restoration.running.worker import restore
 from emdiffuse.stores import array
 from emdiffuse.stores.array import Array
+from emdiffuse.stores.digests import read_digests, write_digests
+from emdiffuse.stores.provenance import digest
 
 SAMPLER = {"name": "dpm++", "steps": 2, "samples": 2, "texture": 0.5, "seed": 3}
 
@@ -84,13 +87,6 @@ def plan_in_small_shards(dataset, model, folder, **others):
         return make_plan(dataset, model, settings(**others), folder / "plan.json")
 
 
-def add_tile_store(plan):
-    """Give a plan the empty tile store with which earlier versions began a small volume."""
-    chunk = (len(plan.quantities), *plan.shape)
-    attributes = {"hash": plan.restored_by.hash, "temporary": True}
-    return array.create_array(plan.tiles, chunk, "float32", chunk=chunk, attributes=attributes)
-
-
 def shard_files(plan):
     """Return the file of every shard of the restored image."""
     restored = Array(plan.restored / "restored/0")
@@ -108,3 +104,12 @@ def cut(path: Path) -> None:
     """Truncate a file to its first half."""
     values = path.read_bytes()
     path.write_bytes(values[: len(values) // 2])
+
+
+def as_of_release(plan, version):
+    """Make a plan and its store look as if another release had written them."""
+    write_plan(plan.but(facts=plan.facts.but(version=version)), plan.folder / "plan.json")
+    digests = read_digests(plan.finest_level)
+    values = tuple(digest(value, version) for value in digests.values)
+    settings = digests.settings | {BUILD_KEY: version}
+    write_digests(plan.finest_level, digests.but(values=values, settings=settings))

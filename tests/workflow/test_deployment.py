@@ -157,7 +157,7 @@ def test_image_of_the_same_version_with_other_models_is_refused(check_image, tmp
     shutil.copytree(ROOT / "emdiffuse", tmp_path / "emdiffuse", ignore=shutil.ignore_patterns("__pycache__"))
     shutil.copy(ROOT / "pyproject.toml", tmp_path)
     check_image(f"export PYTHONPATH={tmp_path}")
-    (tmp_path / "emdiffuse/models/weights/vemdiffuse@1/model.safetensors").write_bytes(b"other weights")
+    (tmp_path / "emdiffuse/models/weights/vemdiffuse/model.safetensors").write_bytes(b"other weights")
     with pytest.raises(LaunchError, match="has another build"):
         check_image(f"export PYTHONPATH={tmp_path}")
 

@@ -123,13 +123,13 @@ def test_init_project_for_noisy_thick_slices_is_checked_and_survives_a_copy(tmp_
 
 @pytest.mark.parametrize("key", ["float32", "instrument"])
 def test_project_converts_as_enhance_does(key, tmp_path, specimen, commands):
-    """Few counts become floats, and the slices for a pinned denoiser are aligned as separate images."""
+    """Few counts become floats, and an instrument has the slices aligned."""
     values, options = specimen[:8:2, :96, :96].copy(), ["--voxel-size", "20,10,10"]
     if key == "float32":
         values = np.random.default_rng(0).poisson(values[0] / 80).astype(np.uint8)
     else:
         values[2] = np.roll(values[2], 6, axis=1)
-        options += ["--instrument", "sbf-sem", "--model", "emdiffuse-n@6"]
+        options += ["--instrument", "sbf-sem"]
     tifffile.imwrite(tmp_path / "scan.tif", values, photometric="minisblack")
     for words in (["enhance", "scan.tif", "out.tif"], ["init", ".", "--raw", "scan.tif", "--yes"]):
         subprocess.run(["emdiffuse", *words, *options], cwd=tmp_path, env=commands, check=True)

@@ -16,7 +16,6 @@ if (SOURCE / "pyproject.toml").is_file():
 
 import emdiffuse
 from emdiffuse.config.registry import announce_plugins
-from emdiffuse.config.shipped import model_file, model_folder
 from emdiffuse.project.running.cluster.containers import configure_apptainer
 from emdiffuse.project.running.events import scheduled_run
 from emdiffuse.project.running.invocation import SCATTER_SECTION

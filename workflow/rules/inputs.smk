@@ -1,4 +1,5 @@
 # The input files of the rules: one function per input, in pipeline order.
+from emdiffuse.config.shipped import model_folder, retired_model_named
 from emdiffuse.evaluation.provenance import needs_check, needs_excerpt
 
 
@@ -54,9 +55,12 @@ def initial_model(wildcards):
 
 def imported_files_of(name):
     """Return the files of a model that is not trained here."""
-    source = model_folder(CONFIG.models[name].weights)
+    weights = CONFIG.models[name].weights
+    if retired_model_named(weights):
+        return []
+    source = model_folder(weights)
     files = ("model.json", "model.safetensors")
-    return [model_file(source, file) for file in files] if source.is_dir() else [source]
+    return [source / file for file in files] if source.is_dir() else [source]
 
 
 def imported_weights(wildcards):

@@ -22,7 +22,6 @@ from numpy.lib.stride_tricks import sliding_window_view
 from numpy.typing import NDArray
 
 from emdiffuse.config import Sampler
-from emdiffuse.config.shipped import version_names
 from emdiffuse.config.slice_numbers import describe_slices
 from emdiffuse.core.boxes import slice_around
 from emdiffuse.evaluation.verdict import format_percent
@@ -164,8 +163,8 @@ class RestoredSection:
         named = describe_slices(sorted(set(slices)))
         return f"more was removed from {named} than noise can explain: {self.describe_worst_region()}"
 
-    def remedy(self, sampler: Sampler, is_thick: bool, version: str | None) -> str:
-        """Return how to keep what this section has lost; a shipped model has a `version`."""
+    def remedy(self, sampler: Sampler, is_thick: bool) -> str:
+        """Return how to keep what this section has lost."""
         if is_thick and not sampler.consistent:
             advice = "To keep all that was measured, with its noise, use `sampler.consistent: true`."
         elif sampler.even:
@@ -173,8 +172,7 @@ class RestoredSection:
         else:
             strength = floor(20 * sampler.strength * self._safe_fraction()) / 20
             advice = f"To keep more, with some of the noise, use `sampler.strength: {strength:g}`."
-        newest, *_ = version_names(version.partition("@")[0]) if version else [None]
-        return advice if version == newest else f"Try the newer model {newest}. {advice}"
+        return advice
 
     def _safe_fraction(self) -> float:
         """Return the fraction of the present loss that is well within the limits."""

@@ -6,10 +6,9 @@ from collections import defaultdict
 from collections.abc import Iterable
 from pathlib import Path
 
-from emdiffuse.compat.model_versions import KNOWN_FAULTS
 from emdiffuse.config import Config, Model, Restoration
 from emdiffuse.config.restorations import DEFAULT_LABEL
-from emdiffuse.config.shipped import SHIPPED_TASKS, version_names
+from emdiffuse.config.shipped import SHIPPED_TASKS, retired_models
 from emdiffuse.readers.simulation import DEGRADATION, SPECIMEN, shows_islet, simulated_parts
 from emdiffuse.runtime.wording import abbreviated_list
 
@@ -83,19 +82,16 @@ def raw_source(config: Config, name: str) -> str:
 
 
 def faulty_version_warnings(restorations: Iterable[tuple[str, str]]) -> list[str]:
-    """Return advice on repeating results that a faulty model made, given (dataset, model version) pairs."""
+    """Return advice on repeating results that a retired model made, given (dataset, model version) pairs."""
     datasets = defaultdict(list)
     for dataset, version in restorations:
-        if version in KNOWN_FAULTS:
-            datasets[version].append(dataset)
-    sentences = []
-    for version, names in datasets.items():
-        latest = version_names(strip_version(version))[0]
-        sentences.append(
-            f"{version}, which restored {abbreviated_list(names)}, {KNOWN_FAULTS[version]}. To correct that, "
-            f"name {latest} as the model of the restoration, and run the project again."
-        )
-    return sentences
+        if retired := retired_models().get(version):
+            datasets[retired].append(dataset)
+    return [
+        f"{retired.name}, which restored {abbreviated_list(names)}, was retired, as it {retired.fault}. Each "
+        f"run of the project ends with the command that repeats the restoration with {retired.successor}."
+        for retired, names in datasets.items()
+    ]
 
 
 def sample_data_caveats(config: Config) -> list[str]:

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from functools import partial
 from pathlib import Path
 from typing import Any
 
-from emdiffuse.compat.model_versions import version_used
+from emdiffuse.compat.model_versions import starting_version
 from emdiffuse.config import Config, Model, Restoration, layout
 from emdiffuse.config.instruments import Instrument
 from emdiffuse.evaluation.history import read_methods_paragraph
@@ -16,8 +15,7 @@ from emdiffuse.evaluation.report.overview import RestorationRow
 from emdiffuse.evaluation.report.pictures import RestorationView
 from emdiffuse.evaluation.report.verdicts import result_gains
 from emdiffuse.evaluation.verdict import Gain
-from emdiffuse.models.description import WEIGHTS_FILE
-from emdiffuse.models.importing import have_same_weights
+from emdiffuse.models.description import read_description
 from emdiffuse.runtime.wording import join_with_and
 
 VALIDATION_OPENINGS = {
@@ -82,8 +80,8 @@ def describe_model_origin(name: str, model: Model, folder: Path, metrics: Mappin
         return f"The model {name} was trained on {data}."
     if metrics.get("outlook", {}).get("kept_step") != 0:
         return f"The model {name} was fine-tuned from {start} on {data}."
-    if (folder / WEIGHTS_FILE).exists():
-        start = version_used(start, partial(have_same_weights, folder)) or start
+    if training := read_description(folder).made:
+        start = starting_version(training) or start
     return f"The model {name} equals {start}, which fine-tuning on {data} did not improve."
 
 

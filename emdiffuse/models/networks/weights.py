@@ -14,7 +14,6 @@ from safetensors import safe_open
 from safetensors.torch import load_file, save_file
 from torch import Tensor, nn
 
-from emdiffuse.config.shipped import model_file
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.core.networks.unet import UNet
 from emdiffuse.models.description import (
@@ -58,7 +57,7 @@ def load_weights(directory: Path | str, network: nn.Module, skip_prefix: tuple[s
 
     Weights whose names begin with `skip_prefix` keep their current values.
     """
-    path = model_file(directory, WEIGHTS_FILE)
+    path = Path(directory) / WEIGHTS_FILE
     with translate_read_errors(path):
         weights = load_file(path)
     require_finite_weights(path, buffers=any(not buffer.is_floating_point() for buffer in network.buffers()))
@@ -73,7 +72,7 @@ def require_weights(directory: Path | str, network: nn.Module) -> None:
     Only the header of the file is read, before the network of the description is allocated, so that an edited
     description cannot exhaust the memory.
     """
-    path = model_file(directory, WEIGHTS_FILE)
+    path = Path(directory) / WEIGHTS_FILE
     with translate_read_errors(path), safe_open(path, framework="pt") as file:
         shapes = {name: tuple(file.get_slice(name).get_shape()) for name in file.keys()}  # noqa: SIM118
     _require_shapes(network, shapes, path)

@@ -25,7 +25,7 @@ from emdiffuse.acquisition.pairs.layouts import dataset_pairs
 from emdiffuse.config import Config, Dataset, Restoration, anisotropy_factor
 from emdiffuse.config.paths import converted_store
 from emdiffuse.config.registry import import_plugins
-from emdiffuse.config.shipped import model_folder
+from emdiffuse.config.shipped import model_folder, name_or_successor
 from emdiffuse.config.sources import parse_source
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.config.voxel_sizes import complete_voxel_size
@@ -210,7 +210,7 @@ def _model_description(config: Config, name: str) -> ModelDescription:
         return ModelDescription(
             task=model.task, factors=model.factors, network=network, zoom=config.zoom(model)
         )
-    folder = model_folder(model.weights)
+    folder = model_folder(name_or_successor(model.weights))
     if folder.is_dir():
         return read_description(folder)
     task = TASKS[model.task]

@@ -13,7 +13,7 @@ from math import ceil, inf
 from typing import NamedTuple
 
 from emdiffuse.config import Config
-from emdiffuse.config.shipped import SHIPPED_TASKS, model_folder
+from emdiffuse.config.shipped import SHIPPED_TASKS, model_folder, name_or_successor
 from emdiffuse.core.slice_grid import CONDITION_OFFSETS
 from emdiffuse.core.tiles import tiles_in_box
 from emdiffuse.models.networks.build import build_network
@@ -228,7 +228,7 @@ class _WorkCounter(NamedTuple):
 
 def _import_work(weights: str) -> StageWork:
     """Return the work of copying a model; shipped weights double in size, as they become float32."""
-    source = model_folder(weights)
+    source = model_folder(name_or_successor(weights))
     files = source.glob("*.safetensors") if source.is_dir() else (path for path in [source] if path.exists())
     size = sum(file.stat().st_size for file in files)
     if weights in SHIPPED_TASKS:

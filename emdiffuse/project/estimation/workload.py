@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from emdiffuse.config import Config, Dataset, Restoration, Sampler, Tiling, Training, layout
-from emdiffuse.config.shipped import model_folder
+from emdiffuse.config.shipped import model_folder, name_or_successor
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.decision.decision import DISTANT_FACTOR
 from emdiffuse.models.description import ModelDescription, read_description
@@ -321,7 +321,7 @@ def known_description(config: Config, name: str) -> ModelDescription | None:
     start = config.models[config.lineage(name)[-1]]
     if weights := config.models[name].weights or start.weights or start.training.init_from:
         with suppress(EmdiffuseError):  # a published checkpoint has no description
-            return read_description(model_folder(weights))
+            return read_description(model_folder(name_or_successor(weights)))
     return None
 
 
@@ -332,7 +332,7 @@ def _denoiser_seconds(config: Config, item: Restoration) -> float:
     description = known_description(config, item.model)
     if not (description and description.corrects_slices) or item.sampler.denoise_first is False:
         return 0.0
-    return costs.network_seconds(read_description(model_folder(description.denoiser)).network)
+    return costs.network_seconds(read_description(model_folder("emdiffuse-n")).network)
 
 
 def _neighbour_seconds(config: Config, item: Restoration, anisotropy: float) -> float:

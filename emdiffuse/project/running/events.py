@@ -46,6 +46,7 @@ from emdiffuse.project.running.folder import (
     restore_plan_file,
 )
 from emdiffuse.project.running.invocation import PlannedJob, once_per_workflow
+from emdiffuse.project.running.retired_results import print_retired_work
 from emdiffuse.project.running.run import WorkflowRun
 from emdiffuse.project.running.status.ending import print_findings, print_results, print_verdicts
 from emdiffuse.project.running.status.jobs import Job, is_newer
@@ -314,6 +315,8 @@ class MainProcessListener(EventListener):
             print(*outlook, sep="\n", file=sys.stderr)
         has_begun = self._has_begun
         self._has_begun = False
+        if has_begun:
+            print_retired_work(self.run.config, self.run.folder, self.invocation.targets)
         # Fail if new raw files were left out: a warning would go unread in the log of an unattended run.
         for name in self.run.left_out if has_begun else ():
             if self.run.refusal(name) and self.run.raw(name).new_files:
@@ -354,6 +357,7 @@ class MainProcessListener(EventListener):
         run.find_jobs()
         run.require_producers()
         run.require_extras()
+        run.require_current_models()
         run.require_images()
         self._refusals = refused_conversions(run)
         jobs = {

@@ -16,10 +16,10 @@ from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
+from emdiffuse.compat.model_versions import retired_models_behind
 from emdiffuse.config import Config, layout
 from emdiffuse.config.sources import parse_source
 from emdiffuse.models.backups import backup_folder, discard_training
-from emdiffuse.models.description import WEIGHTS_FILE
 from emdiffuse.project.rules import PARENT_RULES
 from emdiffuse.project.running.data.remaking import StoreDependencies
 from emdiffuse.project.running.status.jobs import Job, plan_path
@@ -70,8 +70,7 @@ def discard_forced(jobs: list[Job], config: Config, folder: Path) -> list[str]:
         elif job.rule == "train":
             discard_training(layout.model(folder, job.name))
         elif job.rule == "import_weights":
-            # Delete only the weights: the rest of the backup says which version of a model was imported.
-            (backup_folder(layout.model(folder, job.name)) / WEIGHTS_FILE).unlink(missing_ok=True)
+            shutil.rmtree(backup_folder(layout.model(folder, job.name)), ignore_errors=True)
         elif job.rule not in ALWAYS_RECOMPUTED:
             for work in job.work_folders(folder):
                 shutil.rmtree(work, ignore_errors=True)
@@ -106,7 +105,7 @@ def require_remakable(jobs: list[Job], config: Config, folder: Path) -> None:
     for job in jobs:
         # A rule that does only a part of the work, such as `align`, counts as the rule that finishes it.
         stage = PARENT_RULES.get(job.rule, job.rule)
-        if stage in ("restore", "stitch", "pyramid"):
+        if stage in ("restore", "stitch", "pyramid") or _replans_retired_result(job, results):
             output = layout.restored_store(results, job.wildcards["dataset"], job.wildcards["model"])
         elif stage == "train":
             output = layout.model(folder, job.name)
@@ -117,6 +116,11 @@ def require_remakable(jobs: list[Job], config: Config, folder: Path) -> None:
         if remaking.obstacle(output):
             # The replacement carries the error about the lost inputs, which `require_replaceable` raises.
             require_replaceable(output, remaking.future_replacement(output))
+
+
+def _replans_retired_result(job: Job, results: Path) -> bool:
+    """Return whether a job plans a result that a retired model has made, which is then restored again."""
+    return job.rule == "plan" and bool(retired_models_behind(layout.restored_store(results, **job.wildcards)))
 
 
 def _discard_alignment(quality: Path, config: Config, results: Path) -> str | None:
@@ -165,7 +169,7 @@ def _hashes_hiding_changes(job: Job, config: Config, results: Path) -> Iterator[
 
     This is so for a restoration, and for the conversion of data at a URL. Other jobs yield nothing.
     """
-    if job.rule == "restore":
+    if job.rule == "restore" or _replans_retired_result(job, results):
         yield read_plan(plan_path(job.name, results)).hash
     elif job.rule in ("acquire", "convert") and parse_source(config.datasets[job.name].source or "").remote:
         file = metadata_file(layout.acquired_store(results, job.name))

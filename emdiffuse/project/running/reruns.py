@@ -7,7 +7,9 @@ Snakemake lacks what this needs, its own triggers decide, after a warning.
 
 Snakemake also reruns every job that depends on one that runs. An intermediate store that is made again only
 because it was deleted, wholly or in part, changes no result, so `DAG.update_needrun` is wrapped to hide the
-jobs that depend on it. If that is impossible, those jobs run, also after a warning.
+jobs that depend on it. If that is impossible, those jobs run, also after a warning. The same wrapper adds
+the jobs that are *required* only because another one runs (`upgrades`). The copy of a retired model is then
+replaced like a deleted store, without repeating the results that it has made.
 
 Terms: the DAG is Snakemake's graph of jobs. Each job has a `Reason` object, which is true if the job must
 run. The *judge* is our function that compares the recorded provenance of a result with the expected one.
@@ -31,9 +33,11 @@ RuleChanges = Literal["nothing", "execution", "result"]
 """What a user has changed with ``use rule ... with:``. Inputs and parameters change the result."""
 RerunCheck = Callable[[str, Mapping[str, str], list[Path]], str | None]
 """Given a rule, and the wildcards and outputs of its job, says why the job must run again, if it must."""
+REPEATABLE_RULES = (*INTERMEDIATE_RULES, "import_weights")
+"""The rules whose jobs can run again without a change to the results that were made from theirs."""
 TRIGGERS = ("params_changed", "input_changed", "code_changed", "software_stack_changed")
 METADATA_ATTRIBUTES = ("no_metadata", "outdated_metadata")
-DAG_ATTRIBUTES = ("jobs", "depending", "forcerules", "forcefiles", "job_dependencies")
+DAG_ATTRIBUTES = ("jobs", "depending", "forcerules", "forcefiles", "job_dependencies", "needrun")
 """What the wrapper of `DAG.update_needrun` uses. Most of it exists only once the graph is built."""
 UNKNOWN_VERSION_MESSAGE = "emdiffuse does not know this version of Snakemake ({})"
 
@@ -43,6 +47,18 @@ class UsedRule(NamedTuple):
 
     name: str
     changes: RuleChanges
+
+
+class RequiredJob(NamedTuple):
+    """A job that must run because another one does, and the `cause` that the user is told."""
+
+    rule: str
+    wildcards: Mapping[str, str]
+    cause: str
+
+
+Requirements = Callable[[str, Mapping[str, str], bool], Iterable[RequiredJob]]
+"""Given a rule, the wildcards of its job and whether that is forced, yields the jobs that it requires."""
 
 
 class RerunPolicy:
@@ -57,8 +73,9 @@ class RerunPolicy:
     A user's Snakefile may rename our rules. The keys of `rules` are their names in our own Snakefile.
     """
 
-    def __init__(self, workflow: Any, judge: RerunCheck) -> None:
+    def __init__(self, workflow: Any, judge: RerunCheck, required_by: Requirements) -> None:
         self._workflow = workflow
+        self._required_by = required_by
         self._judge = judge
         self.rules: dict[str, UsedRule] = {}
         self._originals: dict[str, str] = {}  # our name of each rule, by the user's name for it
@@ -111,9 +128,8 @@ class RerunPolicy:
             rule = self.original_name(job.name)
             if rule is None or self.rules[rule].changes not in reason_classes:
                 return None
-            (target,) = job.get_target_spec()
             outputs = [Path(output) for output in job.output]
-            judge = partial(self._judge, rule, target.wildcards_dict, outputs)
+            judge = partial(self._judge, rule, _wildcards(job), outputs)
             reason_class = reason_classes[self.rules[rule].changes]
             return reasons.setdefault((job.name, *job.output), reason_class(judge))
 
@@ -137,7 +153,7 @@ class RerunPolicy:
 
         def lacks_a_result(job: Any) -> bool:
             """Return whether an output is missing that is not an intermediate store."""
-            may_be_deleted = self.original_name(job.name) in INTERMEDIATE_RULES
+            may_be_deleted = self.original_name(job.name) in REPEATABLE_RULES
             return not may_be_deleted and not all(os.path.exists(output) for output in job.output)  # noqa: PTH110
 
         def reproduces_result(dag: Any, job: Any) -> bool:
@@ -154,13 +170,32 @@ class RerunPolicy:
                 )
             return first_answers[key]
 
+        asked = set[Any]()
+
+        def add_required_jobs(dag: Any) -> bool:
+            """Give a cause to the jobs that those which run require; return whether there are new ones."""
+            ours = [job for job in dag.jobs if reason_of(job) is not None]
+            running = [job for job in ours if dag.needrun(job) and job not in asked]
+            asked.update(running)
+            causes = {
+                _job_key(required.rule, required.wildcards): required.cause
+                for job in running
+                for required in self._required_by(
+                    self._originals[job.name], _wildcards(job), _is_forced(dag, job)
+                )
+            }
+            idle = [job for job in ours if not dag.needrun(job)] if causes else []
+            for job in idle:
+                reason_of(job).required = causes.get(_job_key(self._originals[job.name], _wildcards(job)))
+            return any(reason_of(job).required for job in idle)
+
         async def update_needrun(dag: Any, *arguments: Any, **options: Any) -> None:
             if missing := [name for name in DAG_ATTRIBUTES if not hasattr(dag, name)]:
                 _warn_of_dependent_reruns(f"DAG.{missing[0]}")
                 await original(dag, *arguments, **options)
                 return
             # While Snakemake decides what must run, hide the edges from these stores to later jobs.
-            stores = [job for job in dag.jobs if self.original_name(job.name) in INTERMEDIATE_RULES]
+            stores = [job for job in dag.jobs if self.original_name(job.name) in REPEATABLE_RULES]
             hidden = {job: dag.depending[job] for job in stores if reproduces_result(dag, job)}
             for job, followers in hidden.items():
                 dag.depending[job] = {
@@ -170,6 +205,8 @@ class RerunPolicy:
                 }
             try:
                 await original(dag, *arguments, **options)
+                while add_required_jobs(dag):
+                    await original(dag, *arguments, **options)
             finally:
                 dag.depending.update(hidden)
 
@@ -219,6 +256,15 @@ def _warn_of_dependent_reruns(name: str) -> None:
     )
 
 
+def _wildcards(job: Any) -> Mapping[str, str]:
+    (target,) = job.get_target_spec()
+    return dict(target.wildcards_dict)
+
+
+def _job_key(rule: str, wildcards: Mapping[str, str]) -> tuple[object, ...]:
+    return (rule, *sorted(wildcards.items()))
+
+
 def _is_forced(dag: Any, job: Any) -> bool:
     return job.rule in dag.forcerules or not dag.forcefiles.isdisjoint(job.output)
 
@@ -238,12 +284,13 @@ def _reason_classes() -> dict[RuleChanges, type]:
         def __init__(self, judge: Callable[[], str | None]) -> None:
             super().__init__()
             self.judge = cache(judge)
+            self.required: str | None = None
             self.cause: str | None = None
 
         def __bool__(self) -> bool:
             if super().__bool__():
                 return True
-            self.cause = self.judge()
+            self.cause = self.judge() or self.required
             return bool(self.cause) and not self.finished
 
         def __str__(self) -> str:

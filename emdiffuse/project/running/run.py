@@ -34,7 +34,7 @@ from emdiffuse.project.running.cluster.containers import (
 from emdiffuse.project.running.configuration import ConfigOrigin, LoadedConfig, exit_with_error
 from emdiffuse.project.running.data.raw_inputs import RawInput
 from emdiffuse.project.running.invocation import PlannedJob, invocation_of
-from emdiffuse.project.running.reruns import RerunPolicy
+from emdiffuse.project.running.reruns import RequiredJob, RerunPolicy
 from emdiffuse.project.running.status.jobs import Job, JobRecord, is_newer, job_subject
 from emdiffuse.runtime.errors import EmdiffuseError, LaunchError
 from emdiffuse.runtime.extras import require_extra
@@ -43,6 +43,7 @@ from emdiffuse.writers import VolumeFormat, require_library
 
 if TYPE_CHECKING:
     from emdiffuse.project.running.staleness import StalenessChecker
+    from emdiffuse.project.running.upgrades import Upgrades
 
 PATH_VARIABLE = re.compile(r"<\w+>")
 
@@ -62,7 +63,7 @@ class WorkflowRun:
         self.results = folder / layout.RESULTS
         self.record = JobRecord(folder)
         self.origin = ConfigOrigin([], {})
-        self.reruns = RerunPolicy(workflow, self._judge)
+        self.reruns = RerunPolicy(workflow, self._judge, self._required_by)
         self.rules = self.reruns.rules
         self.planned: dict[int, PlannedJob] = {}
         self.jobs: dict[int, Job] = {}
@@ -219,6 +220,17 @@ class WorkflowRun:
         except EmdiffuseError as error:
             exit_with_error(error)
 
+    def require_current_models(self) -> None:
+        """Exit if new work needs a retired model that the configuration names."""
+        from emdiffuse.project.running.upgrades import require_importable
+
+        for job in self.unfinished_jobs:
+            try:
+                if job.rule == "import_weights":
+                    require_importable(str(self.config.models[job.name].weights))
+            except EmdiffuseError as error:
+                exit_with_error(f"models.{job.name}: {error}")
+
     def require_images(self) -> None:
         """Exit if the image of some jobs is missing, or has another emdiffuse. A dry run only warns."""
         for image in self.invocation.images(self.jobs) - self._checked_images:
@@ -253,6 +265,18 @@ class WorkflowRun:
         from emdiffuse.project.running.staleness import StalenessChecker
 
         return StalenessChecker(self.config, self.folder, logger.info, self.invocation.deploys_software)
+
+    @cached_property
+    def _upgrades(self) -> Upgrades:
+        from emdiffuse.project.running.upgrades import Upgrades
+
+        return Upgrades(self.config, self.folder)
+
+    def _required_by(self, rule: str, wildcards: Mapping[str, str], is_forced: bool) -> list[RequiredJob]:
+        """Return the jobs that must run because another one does."""
+        if not self.invocation.is_main:
+            return []
+        return list(self._upgrades.required_by(rule, wildcards, is_forced))
 
     def _left_out_files_changed(self) -> str | None:
         """Return why the report is out of date, if it names other files as left out."""

@@ -6,7 +6,8 @@ modification times and Snakemake's metadata play no part, and a project can be c
 
 A missing result is not out of date: Snakemake makes it if something needs it. An intermediate store that was
 deleted is judged by the provenance that later results keep of it. A store that has lost some of its files is
-made again, since other programs would read them as black.
+made again, since other programs would read them as black. A result that a retired model has made is judged
+with the link that it records of that model.
 
 Terms:
 
@@ -30,9 +31,9 @@ from emdiffuse.acquisition.conversion.provenance import (
     degradation_provenance,
     thinning_provenance,
 )
-from emdiffuse.compat.model_versions import newer_version_notice
+from emdiffuse.compat.model_versions import recorded_description, recorded_link, retired_model_in, stands_for
 from emdiffuse.config import Config, Restoration, layout
-from emdiffuse.config.shipped import model_folder
+from emdiffuse.config.shipped import model_folder, shipped_name
 from emdiffuse.config.sources import parse_source
 from emdiffuse.decision.in_project import decision_provenance
 from emdiffuse.decision.record import read_decision, with_decisions
@@ -47,8 +48,8 @@ from emdiffuse.evaluation.provenance import (
     report_hash,
 )
 from emdiffuse.models.backups import has_complete_weights
-from emdiffuse.models.description import WEIGHTS_FILE, model_provenance, read_description
-from emdiffuse.models.importing import import_provenance, imported_version, is_copy
+from emdiffuse.models.description import WEIGHTS_FILE, ModelDescription, model_provenance, read_description
+from emdiffuse.models.importing import import_provenance, is_copy
 from emdiffuse.patches.provenance import patches_provenance
 from emdiffuse.project.completion import complete_config
 from emdiffuse.project.exports import reason_to_export
@@ -58,7 +59,7 @@ from emdiffuse.project.running.data.raw_inputs import RawInput
 from emdiffuse.project.running.data.remaking import StoreDependencies
 from emdiffuse.readers.tissue import needs_placement, tissue_provenances
 from emdiffuse.registration.provenance import alignment_provenance, is_widely_spaced, split_provenance
-from emdiffuse.restoration.planning.begun import stored_plan_warnings, with_stored_defaults
+from emdiffuse.restoration.planning.begun import has_finished_result, is_of_this_release, with_stored_defaults
 from emdiffuse.restoration.planning.plan import Plan, read_plan
 from emdiffuse.restoration.planning.provenance import intervals_provenance, restoration_provenance
 from emdiffuse.runtime.errors import EmdiffuseError
@@ -68,13 +69,8 @@ from emdiffuse.stores.metadata import is_finished
 from emdiffuse.stores.provenance import Provenance, raw_file_provenance, read_provenance, read_raw_metadata
 from emdiffuse.stores.tissue import masked_provenance
 from emdiffuse.stores.volume import open_volume
-from emdiffuse.training.provenance import (
-    NEWER_START_ADVICE,
-    expected_provenance,
-    has_unfinished_state,
-    recorded_starting_version,
-    with_starting_model,
-)
+from emdiffuse.training.provenance import expected_provenance, has_unfinished_state
+from emdiffuse.version import __version__
 
 CONFIG_KEY_OF_SETTING = {"kind": "images", "thickness": "slice_thickness", "within": "source"}
 """Configuration keys of the conversion settings that are recorded under other names."""
@@ -177,7 +173,9 @@ class StalenessChecker:
         if rule not in ("train", "import_weights"):
             return None
         model = layout.model(self.folder, names["model"])
-        return None if has_complete_weights(model) else describe_loss(model / WEIGHTS_FILE)
+        if has_complete_weights(model) or retired_model_in(model):
+            return None
+        return describe_loss(model / WEIGHTS_FILE)
 
     def _has_lost_an_input(self, wildcards: Mapping[str, str]) -> bool:
         """Return whether a mask or transforms are gone with the raw data, so that a job could only fail."""
@@ -271,9 +269,6 @@ class StalenessChecker:
         patches = self._patches_provenance(model)
         folder = layout.model(self.folder, model)
         recorded = read_provenance(folder)
-        if version := recorded_starting_version(settings, model, patches, folder.parent):
-            settings = with_starting_model(settings, version)
-            self._offer_upgrade(model, version, NEWER_START_ADVICE)
         expected = expected_provenance(settings, model, patches, folder.parent)
         unfinished = "its training is unfinished" if has_unfinished_state(folder.parent, expected) else None
         return describe_difference(recorded, expected) or unfinished
@@ -284,10 +279,8 @@ class StalenessChecker:
         folder = layout.model(self.folder, model)
         if self._description(model).task != settings.task:
             return "task changed"
-        if version := imported_version(settings.weights or "", folder):
-            # The configuration may lack this entry, which then needs its task too.
-            self._offer_upgrade(model, version, f"set `task: {settings.task}` and `weights: {{}}`")
-            return None
+        if stands_for(retired_model_in(folder), settings.weights):
+            return None  # it is replaced once new work needs it; see `upgrades`
         source = model_folder(settings.weights or "")
         if source.is_dir():
             is_unchanged = is_copy(folder, source)
@@ -302,37 +295,42 @@ class StalenessChecker:
         """Judge the decision for a restoration."""
         item = self._restorations[dataset, model]
         request = self.config.request_of(item)
-        models = [self._model_link(name) for name in request.models]
+        decision = read_decision(layout.decision(self.results, dataset, model))
+        # Whatever versions of the shipped models another release has decided with, its plan judges them.
+        recorded = decision.made.inputs[1:] if decision.version != __version__ else ()
+        shipped = {
+            name: link for name, link in zip(request.models, recorded, strict=False) if self._is_shipped(name)
+        }
+        models = [shipped.get(name) or self._model_link(name) for name in request.models]
         expected = decision_provenance(dataset, request, self._input_provenance(item), models)
-        return describe_difference(
-            read_decision(layout.decision(self.results, dataset, model)).made, expected
-        )
+        return describe_difference(decision.made, expected)
 
     def plan(self, dataset: str, model: str) -> str | None:
         """Judge the plan of a restoration. Values that were measured in the input are not measured again."""
         item = self._restorations[dataset, model]
         plan = self._plan(dataset, model)
+        if not (is_of_this_release(plan) or has_finished_result(plan)):
+            return "it starts afresh, as another release began it"
         decision = layout.decision(self.results, dataset, model)
         if item.decide and not decision.exists():
             return "its steps have yet to be decided"
         denoising = read_decision(decision).denoising if item.decide else plan.denoising
 
         # Compare the provenance of the restored voxels.
-        description = self._description(item.model)
-        denoiser = self._description(item.denoiser) if item.denoiser else None
+        recorded = plan.restored_by
+        description = self._description_in(recorded, item.model)
+        denoiser = self._description_in(recorded, item.denoiser) if item.denoiser else None
         tissue = self._tissue_provenance(self.config.restoration_mask(item), dataset)
         expected = restoration_provenance(
             with_stored_defaults(plan, item, description, denoiser),
             self._input_provenance(item),
-            self._model_link(item.model),
+            self._link_in(recorded, item.model),
             tissue,
-            self._denoiser_provenance(item),
+            self._link_in(recorded, item.denoiser) if item.denoiser else None,
             detail=denoising.returned_detail,
         )
-        if reason := describe_difference(plan.restored_by, expected):
+        if reason := describe_difference(recorded, expected):
             return reason
-        for warning in stored_plan_warnings(plan, description):
-            self._notify(f"{item.title}: {warning}")
 
         # Compare what does not change these voxels, and look for lost files.
         if item.calibration:
@@ -411,12 +409,10 @@ class StalenessChecker:
     def check(self, dataset: str, model: str) -> str | None:
         """Judge the check of a restoration without ground truth."""
         item = self._restorations[dataset, model]
-        recorded = layout.check(self.results, dataset, model)
+        recorded = read_provenance(layout.check(self.results, dataset, model))
         source = self._masked_provenance(self._input_provenance(item), dataset)
-        expected = check_provenance(
-            item, source, self._model_link(item.model), self._denoiser_provenance(item)
-        )
-        return describe_difference(read_provenance(recorded), expected)
+        models = (self._link_in(recorded, name) for name in (item.model, item.denoiser) if name)
+        return describe_difference(recorded, check_provenance(item, source, *models))
 
     def report(self) -> str | None:
         """Judge the report, and the pages that its job writes beside the exported results."""
@@ -434,9 +430,17 @@ class StalenessChecker:
         finished = is_finished(plan.restored) and self._restored_provenance(dataset, model).hash == plan.hash
         return None if finished or marker.read_bytes().strip() == plan.hash.encode() else "its plan changed"
 
-    def _offer_upgrade(self, model: str, version: str, instruction: str) -> None:
-        if message := newer_version_notice(version, instruction):
-            self._notify(f"models.{model}: {message}")
+    def _is_shipped(self, entry: str) -> bool:
+        return shipped_name(self.config.models[entry].weights or "") is not None
+
+    def _link_in(self, result: Provenance, entry: str) -> Provenance:
+        """Return the link that a result should have for a model: a retired one, or else the project's."""
+        return recorded_link(self.config.models[entry].weights, result.inputs) or self._model_link(entry)
+
+    def _description_in(self, result: Provenance, entry: str) -> ModelDescription:
+        """Return the description that belongs to `_link_in`."""
+        link = recorded_link(self.config.models[entry].weights, result.inputs)
+        return recorded_description(link) if link else self._description(entry)
 
     def _acquired_provenance(self, dataset: str) -> Provenance:
         """Return the provenance of a converted store, even if the store was deleted."""
@@ -504,9 +508,6 @@ class StalenessChecker:
         if is_finished(store):
             return placed if needs_placement(mask, open_volume(store).placement) else covering
         return placed if placed.hash in self._provenance_by_hash else covering
-
-    def _denoiser_provenance(self, item: Restoration) -> Provenance | None:
-        return self._model_link(item.denoiser) if item.denoiser else None
 
     def _input_provenance(self, item: Restoration) -> Provenance:
         if item.real_slices:

@@ -33,6 +33,7 @@ from numpy.typing import NDArray
 
 from emdiffuse.config import Sampler
 from emdiffuse.core.boxes import Box, expand, shape_of
+from emdiffuse.decision.decision import SHIPPED_DENOISER
 from emdiffuse.imaging.measures import CellMeasures
 from emdiffuse.imaging.polarity import BRIGHT_MEMBRANE_THRESHOLD
 from emdiffuse.models.description import read_description
@@ -133,7 +134,7 @@ def with_verdicts(plan: Plan, volume: Volume, slices: range, yx_box: Box | None 
     if plan.trust is not None and plan.sampler.consistent is None:
         fields["trust"] = compact_per_slice(means.trust)
     if plan.denoising_step or means.denoised.any():
-        fields["denoiser"] = plan.denoiser or description.denoiser
+        fields["denoiser"] = plan.denoiser or SHIPPED_DENOISER.name
         fields["denoised"] = compact_per_slice(means.denoised)
         fields["replaced"] = compact_per_slice(means.replaced)
     return plan.but(**fields)

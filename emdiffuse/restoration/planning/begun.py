@@ -1,25 +1,24 @@
-"""Continue a restoration from its stored plan.
+"""Decide whether a restoration continues from its stored plan.
 
-A later version may choose other defaults, or judge a slice differently. If it planned a stopped restoration
-anew, it would discard the written shards or leave a seam beside them. So the choices of a stored plan stay in
-force until the request, the input or a model changes.
+Another release may compute other voxels under the same hash, so its shards are never mixed with new ones.
+What it has finished is kept, and what it has left unfinished starts afresh.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from pathlib import Path
 
+from emdiffuse.compat.model_versions import retired_models_behind
 from emdiffuse.config import Restoration, Sampler
 from emdiffuse.models.description import ModelDescription
-from emdiffuse.restoration.compat.begun import has_tile_store, stored_tiling, with_earlier_defaults
+from emdiffuse.restoration.compat.begun import stored_tiling, with_earlier_defaults
 from emdiffuse.restoration.planning.dependencies import PER_SLICE_FIELDS
 from emdiffuse.restoration.planning.plan import Plan, matches_plan, read_plan
 from emdiffuse.restoration.planning.provenance import complete_sampler
 from emdiffuse.runtime.errors import StoreError
+from emdiffuse.runtime.files.shards import lost_files
 from emdiffuse.stores.array import Array
-from emdiffuse.stores.metadata import is_finished
-from emdiffuse.stores.provenance import file_or_backup
+from emdiffuse.stores.provenance import file_or_backup, metadata_file, read_provenance
 from emdiffuse.version import __version__
 
 UNHASHED_FIELDS = (
@@ -29,19 +28,42 @@ UNHASHED_FIELDS = (
 """Fields of a plan that change voxels, but that its hash does not cover."""
 
 
-def read_started_plan(path: Path, verify: bool = True) -> Plan | None:
-    """Return the plan that is stored at a path, if anything has been computed for it; see `read_plan`."""
+def read_started_plan(path: Path) -> Plan | None:
+    """Return the plan that is stored at a path, if anything that was computed for it can be kept."""
     try:
-        plan = read_plan(file_or_backup(path), verify)
+        plan = read_plan(file_or_backup(path))
     except StoreError:
         return None
-    return plan if _has_voxels(plan) else None
+    if is_of_this_release(plan):
+        return plan if _has_voxels(plan) else None
+    return plan if keeps_finished_result(plan) else None
+
+
+def is_of_this_release(plan: Plan) -> bool:
+    """Return whether a plan was made by this version of emdiffuse."""
+    return plan.facts.version == __version__
 
 
 def _has_voxels(plan: Plan) -> bool:
     has_shards = matches_plan(plan, plan.finest_level) and Array(plan.finest_level).written()
-    has_strips = any(plan.strips.glob("*/*"))
-    return bool(has_shards or has_strips or has_tile_store(plan))
+    return bool(has_shards or any(plan.strips.glob("*/*")))
+
+
+def has_finished_result(plan: Plan) -> bool:
+    """Return whether the result of a plan was finished, even if Snakemake has removed its metadata since."""
+    try:
+        return read_provenance(metadata_file(plan.restored)).hash == plan.hash
+    except StoreError:
+        return False
+
+
+def keeps_finished_result(plan: Plan) -> bool:
+    """Return whether a plan has a finished result with all its voxels, which no retired model has made."""
+    if not has_finished_result(plan) or retired_models_behind(plan.restored):
+        return False
+    shard_folders = [plan.restored / name / "0" / "c" for name in plan.outputs]
+    lost = lost_files(plan.restored)
+    return not any(file.is_relative_to(folder) for file in lost for folder in shard_folders)
 
 
 def with_stored_defaults(
@@ -62,25 +84,9 @@ def _stored_sampler(
     return with_earlier_defaults(sampler, settings, model, plan)
 
 
-def stored_plan_warnings(plan: Plan, model: ModelDescription) -> Iterator[str]:
-    """Yield a warning for each fault that a result can get because an earlier version began it."""
-    if model.needs_published_range and not plan.published_range:
-        yield (
-            "an earlier version began this result with too much contrast for the imported weights; import "
-            "the checkpoint again to correct it (in a project, with `--forcerun import_weights`)"
-        )
-    is_of_other_version = plan.facts.version != __version__
-    denoises_stack = not plan.single_images if plan.images else bool(plan.facts.denoising)
-    if is_of_other_version and denoises_stack and not is_finished(plan.restored) and _has_voxels(plan):
-        yield (
-            "another version began this result, and noisy slices can get a seam where it stopped; to rule "
-            "that out, restore them into a new output (in a project, use `--forcerun plan restore`)"
-        )
-
-
 def with_stored_choices(stored: Plan, plan: Plan) -> Plan:
     """Return a plan with the choices of a stored one. Its paths stay, since the folders may have moved."""
     choices = {name: getattr(stored, name) for name in UNHASHED_FIELDS}
     if not plan.denoiser_provenance:  # a model's own denoiser has a name and no path
         choices["denoiser"] = stored.denoiser
-    return plan.but(**choices)
+    return plan.but(**choices, facts=plan.facts.but(version=stored.facts.version))

@@ -44,6 +44,8 @@ SEPARATELY_HASHED_FIELDS = {
     *("model", "denoiser", "tiling", "restored_by", "facts"),
 }
 """Fields of a plan of which the digest covers only the content, or the part that concerns a slab."""
+BUILD_KEY = "the version of emdiffuse"
+"""The setting that identifies the code and the shipped models."""
 IGNORED_FIELDS = {"reliable", "blocks", "memory_mb", "skipped"}
 """Fields of a plan that change no voxel."""
 
@@ -101,7 +103,7 @@ def _global_settings(plan: Plan, volume: Volume) -> dict[str, Any]:
     # The mean spacing of uneven slices changes with their number, so their own positions count instead.
     spacing = "uneven" if plan.offsets else str(plan.factor)
     return {
-        "the version of emdiffuse": current_build_digest(),
+        BUILD_KEY: current_build_digest(),
         "the model": plan.model_link.hash,
         "the denoiser": plan.denoiser_provenance.hash if plan.denoiser_provenance else None,
         "the sampler": plan.sampler,

@@ -19,11 +19,12 @@ from math import ceil, prod
 from pathlib import Path
 from typing import Any
 
+from emdiffuse.compat.model_versions import require_not_retired
 from emdiffuse.config import MINIMUM_FACTOR, Restoration, Sampler, anisotropy_factor
 from emdiffuse.config.shipped import ModelRef, model_folder, model_in_folder, model_name_of
 from emdiffuse.config.slice_numbers import describe_slices
 from emdiffuse.core.slice_grid import ImageStack, SliceGrid
-from emdiffuse.decision.decision import explicit_chain
+from emdiffuse.decision.decision import SHIPPED_DENOISER, explicit_chain
 from emdiffuse.decision.steps import DenoiseForNetwork, DenoisingStep, StepChain
 from emdiffuse.models.description import (
     WEIGHTS_FILE,
@@ -34,15 +35,14 @@ from emdiffuse.models.description import (
     weights_hash,
 )
 from emdiffuse.models.finite_weights import require_finite_weights
-from emdiffuse.models.importing import shipped_version
+from emdiffuse.models.importing import shipped_version, shipped_weights_hash
 from emdiffuse.readers.tissue import with_tissue_mask
-from emdiffuse.restoration.compat.begun import remove_stale_tile_store
+from emdiffuse.restoration.compat.begun import remove_tile_store
 from emdiffuse.restoration.corrections.flicker import result_intensity
 from emdiffuse.restoration.corrections.trust import initial_trust, with_verdicts
 from emdiffuse.restoration.output.intervals import read_calibration
 from emdiffuse.restoration.planning.begun import (
     read_started_plan,
-    stored_plan_warnings,
     with_stored_choices,
     with_stored_defaults,
 )
@@ -151,8 +151,6 @@ def plan_chain(
     plan = draft_plan(volume, chain, settings, calibration, started).but(folder=out.parent)
     if started and (started.restored_by.hash, started.shape) == (plan.restored_by.hash, plan.shape):
         plan = _with_verdict_metadata(with_stored_choices(started, plan), volume)
-        for warning in stored_plan_warnings(started, description):
-            logger.warning("%s", warning)
     else:
         plan = with_noise_verdicts(plan, volume)
 
@@ -162,7 +160,7 @@ def plan_chain(
         if chain.denoiser and plan.facts.denoising:
             files += training_sources(chain.denoiser)
         plan = plan.but(facts=plan.facts.but(training_sources=without_paths(files)))
-    _make_stores(plan, volume)
+    _make_stores(plan, volume, continues=started is not None)
     plan = _with_skipped_tiles(plan, volume)
 
     # Report the plan, and write it.
@@ -198,6 +196,8 @@ def draft_plan(
     model = chain.model.folder
     description = read_description(model)
     grid = _output_slice_grid(volume, chain)
+    for step_model in chain.models:
+        require_not_retired(step_model.folder)
     _check_model(chain.model, volume)
     _check_sampler(settings.sampler, chain, volume, grid)
     slices, height, width = volume.array.shape
@@ -289,9 +289,8 @@ def _choose_denoiser(chain: StepChain, volume: Volume) -> str | None:
     """Return the `Plan.denoiser`, as far as it is known before single slices are judged."""
     if chain.denoiser:
         return str(chain.denoiser.folder)
-    own_step = chain.step(DenoiseForNetwork)
-    if own_step and is_too_noisy_for(read_description(chain.model), volume):
-        return own_step.denoiser
+    if chain.step(DenoiseForNetwork) and is_too_noisy_for(read_description(chain.model), volume):
+        return SHIPPED_DENOISER.name
     return None
 
 
@@ -322,7 +321,7 @@ def denoising_summary(plan: Plan) -> DenoisingSummary | None:
     in_part = sum(plan.replaced_weight(z) < 1 for z in replaced)
     version = shipped_version(folder)
     name = version or model_name_of(folder)
-    weights = weights_hash(model_folder(version) if version else folder)
+    weights = shipped_weights_hash(version) if version else weights_hash(folder)
     return DenoisingSummary(
         model=name, weights=weights, slices=len(denoised), replaced=len(replaced), in_part=in_part
     )
@@ -477,9 +476,9 @@ def _with_skipped_tiles(plan: Plan, volume: Volume) -> Plan:
     return plan.but(skipped=float(1 - expected.mean()))
 
 
-def _make_stores(plan: Plan, volume: Volume) -> None:
+def _make_stores(plan: Plan, volume: Volume, continues: bool) -> None:
     """Create level 0 of the restored volume unless it belongs to this plan, and remove what does not."""
     require_latest_run()
     require_not_an_input(plan.restored, (plan.input, plan.model))
-    remove_stale_tile_store(plan)
-    renew_store(plan, volume)
+    renew_store(plan, volume, continues)
+    remove_tile_store(plan)

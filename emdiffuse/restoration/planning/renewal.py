@@ -23,7 +23,8 @@ from math import ceil
 from pathlib import Path
 
 from emdiffuse.acquisition.conversion.checksums import has_lost_sources
-from emdiffuse.restoration.planning.dependencies import slab_digests
+from emdiffuse.restoration.planning.begun import keeps_finished_result
+from emdiffuse.restoration.planning.dependencies import BUILD_KEY, slab_digests
 from emdiffuse.restoration.planning.plan import (
     MARKER_PATTERNS,
     WORK_PREFIX,
@@ -63,8 +64,12 @@ from emdiffuse.writers.footprints import Footprint
 from emdiffuse.writers.same_input import has_same_input
 
 
-def renew_store(plan: Plan, volume: Volume) -> None:
-    """Make the restored volume belong to a plan, unless it already does; `volume` is the plan's input."""
+def renew_store(plan: Plan, volume: Volume, continues: bool) -> None:
+    """Make the restored volume belong to a plan, unless it already does; `volume` is the plan's input.
+
+    Unless the plan `continues` a stored one, shards with its hash are kept only if they are a finished
+    result, or if this build has computed them.
+    """
     _repair_finished_store(plan, volume)
     input_digests = read_digests(volume.array.path)
     pixels = input_digests.input_slice_digests if input_digests else ()
@@ -79,7 +84,9 @@ def renew_store(plan: Plan, volume: Volume) -> None:
     # A forced alignment may move the slices in another way under the same hash.
     has_other_pixels = earlier is None or earlier.inputs != pixels
     may_have_moved = has_other_pixels and volume.facts.slices_moved and old_footprint.placement
-    if has_hash and not (may_have_moved and old_footprint.displacement(new_footprint)):
+    is_of_this_build = earlier is not None and earlier.settings.get(BUILD_KEY) == digests.settings[BUILD_KEY]
+    may_resume = continues or is_of_this_build or keeps_finished_result(plan)
+    if has_hash and may_resume and not (may_have_moved and old_footprint.displacement(new_footprint)):
         volume.array.require_whole()  # or later jobs would unfinish the result, and then fail
         _revise_digests(plan, earlier, digests)
         return
@@ -176,8 +183,8 @@ def _unchanged_slabs(earlier: Digests | None, digests: Digests) -> set[int]:
 def _revise_digests(plan: Plan, earlier: Digests | None, digests: Digests) -> None:
     """Update the digests of a resumed store, so that they stay true.
 
-    The same provenance can have other digests, after an upgrade or if the data at a URL have changed. Shards
-    are never discarded for that. A slab that was already begun may then mix old and new shards, so it gets
+    The same provenance can have other digests, in another build or if the data at a URL have changed. Shards
+    are not discarded for that. A slab that was already begun may then mix old and new shards, so it gets
     the `UNKNOWN_DIGEST`.
     """
     if earlier is None or earlier == digests or earlier.depth != digests.depth:

@@ -101,7 +101,7 @@ def test_endless_list_of_slices_is_refused_before_it_is_expanded():
 
 def test_name_of_the_paper_means_the_shipped_model_unless_a_folder_has_it():
     assert model_ref("vEMDiffuse-i") == model_ref("vemdiffuse")
-    assert model_ref("vemdiffuse-i@5") == model_ref("vemdiffuse@5")
+    assert model_ref("vemdiffuse-i@10") == model_ref("vemdiffuse@10")
     Path("vemdiffuse-i").mkdir()
     assert not model_ref("vemdiffuse-i").is_shipped
 

@@ -7,6 +7,7 @@ import shutil
 import numpy as np
 import pytest
 import tifffile
+from own_models import own
 from typer.main import get_command
 from typer.testing import CliRunner
 
@@ -22,7 +23,7 @@ VALUES = {
     "sharpen": "0.5",
     "ensemble": "8",
     "seed": "1",
-    "denoiser": "emdiffuse-n@3",
+    "denoiser": own("own-denoiser"),
     "instrument": "sbf-sem",
     "thickness": "1",
     "crop": "y=0:32",

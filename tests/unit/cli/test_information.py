@@ -14,7 +14,6 @@ def test_every_model_is_listed_with_an_example_and_its_licence():
     entries = run("models").strip().split("\n\n")
     assert [entry.splitlines()[0] for entry in entries] == list(SHIPPED_TASKS)
     assert all("emdiffuse enhance" in entry and "licence" in entry for entry in entries)
-    assert "emdiffuse-n@1" in entries[0]
 
 
 def test_schema_has_the_keys_of_a_configuration():

@@ -26,7 +26,7 @@ from emdiffuse.cli import app
 from emdiffuse.cli.app import Application
 from emdiffuse.config import Config, Dataset, read_config, validate
 from emdiffuse.config.settings import Section, path_keys
-from emdiffuse.config.shipped import SHIPPED_FOLDER, model_folder, model_ref, newest_version, version_names
+from emdiffuse.config.shipped import SHIPPED_FOLDER, model_folder, model_ref
 from emdiffuse.config.sources import source_text
 from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.runtime.errors import ConfigError
@@ -399,9 +399,8 @@ def test_output_at_a_url_is_refused(arguments, url, remedy, tmp_path, monkeypatc
 
 
 def test_pinned_model_stays_pinned():
-    pinned = model_ref(f"emdiffuse-n@{newest_version('emdiffuse-n')}")
-    assert version_names(model_folder("emdiffuse-n"))
-    assert not version_names(Enhancement(model_ref(str(pinned))).model)
+    assert not model_ref(model_folder("emdiffuse-n")).pinned
+    assert Enhancement(model_ref(str(model_ref("emdiffuse-n@10")))).given_model.pinned
 
 
 def test_folder_with_the_name_of_a_shipped_model(tmp_path, monkeypatch):

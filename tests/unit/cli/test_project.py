@@ -22,7 +22,7 @@ def _in_empty_folder(tmp_path, monkeypatch):
 def test_init_writes_its_options_as_keys_and_says_how_to_run(option, profile, specimen):
     specimen[:6, :40, :48].tofile("a.raw")
     options = "--instrument fib-sem --voxel-size 40,10,10 --thickness 0.5 --crop z=1:6 --repair stripes"
-    options += " --raw-layout 6,40,48,uint8 --model linear --denoiser emdiffuse-n@3"
+    options += " --raw-layout 6,40,48,uint8 --model linear --denoiser emdiffuse-n@10"
     said = run(*f"init run --yes --raw a.raw {options} {option}".split())
     config = read_config("run/config.yaml")
     dataset, (restoration,) = config.datasets["a"], config.restorations
@@ -30,7 +30,7 @@ def test_init_writes_its_options_as_keys_and_says_how_to_run(option, profile, sp
     assert (dataset.slice_thickness, dataset.crop.z, dataset.repair) == (0.5, (1, 6), ("stripes",))
     assert dataset.raw.shape == (6, 40, 48)
     assert config.models[restoration.model].weights == "linear"
-    assert config.models[restoration.denoiser].weights == "emdiffuse-n@3"
+    assert config.models[restoration.denoiser].weights == "emdiffuse-n@10"
     assert f"snakemake --profile profiles/{profile}\n" in said
 
 

@@ -112,7 +112,7 @@ def test_slices_that_count_as_images_are_aligned_as_by_enhance(specimen, volume)
     keys = {"instrument": "serial-sections", "voxel_size": "10,10,10"}
     run("acquire", "a", "a.ome.zarr", "--settings", json.dumps({"source": "a.tif", "images": True, **keys}))
     aligned = np.asarray(emdiffuse.open("a.ome.zarr"))
-    np.testing.assert_array_equal(aligned, emdiffuse.restore("a.tif", "emdiffuse-n@3", **keys).scan)
+    np.testing.assert_array_equal(aligned, emdiffuse.restore("a.tif", **keys).scan)
     assert np.corrcoef(aligned[2].ravel(), specimen[2, :96, :96].ravel())[0, 1] > 0.8
     assert not list(Path().glob(".*aligning"))
 

@@ -4,13 +4,12 @@ import json
 
 import pytest
 
-from emdiffuse.compat import model_versions, unrecorded
+from emdiffuse.compat import unrecorded
 from emdiffuse.compat.adaptations import predates_recorded_settings, read_original_recipe
 from emdiffuse.compat.checks import upgrade_check
 from emdiffuse.compat.run_folders import back_up_plans, require_continuable
 from emdiffuse.compat.training_states import upgrade_training_state
-from emdiffuse.config import Sampler, Tiling
-from emdiffuse.config.shipped import model_folder, model_ref, newest_version
+from emdiffuse.config import Tiling
 from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.stores.provenance import stage_provenance
@@ -66,38 +65,6 @@ def test_folder_with_early_results_is_not_continued(tmp_path, early):
 
 
 @pytest.mark.parametrize(
-    ("request_keys", "planned", "matches"),
-    [
-        ({}, Sampler(name="ddim"), True),
-        ({}, Sampler(seed=1), False),
-        ({}, Sampler(steps=4), False),
-        ({"tiling": Tiling()}, Sampler(), True),
-        ({"tiling": Tiling(tile=512)}, Sampler(), False),
-        ({"denoiser": model_ref("emdiffuse-n")}, Sampler(), False),
-    ],
-)
-def test_old_plan_matches_a_request_that_leaves_its_other_keys_open(request_keys, planned, matches):
-    request = Enhancement(None, **request_keys)
-    assert unrecorded.plan_matches_request(request, Sampler(), planned, Tiling()) == matches
-
-
-def test_versions_of_shipped_models_are_inferred():
-    paths = ["C:\\emdiffuse\\models\\weights\\n@3", "emdiffuse/models/weights/n@3/../n", "mine"]
-    assert [unrecorded.denoiser_name_from_path(path) for path in paths] == ["n@3", "n@4", "mine"]
-    assert unrecorded.first_version(model_ref("vemdiffuse")).as_typed == "vemdiffuse@1"
-    assert (
-        unrecorded.find_starting_version("vemdiffuse", "vemdiffuse@2", lambda name: [name]) == "vemdiffuse@2"
-    )
-    names = ("vemdiffuse@4", "vemdiffuse@5", "linear", "linear@1")
-    assert [model_versions.is_standalone_version(model_ref(name)) for name in names] == [
-        True,
-        False,
-        False,
-        False,
-    ]
-
-
-@pytest.mark.parametrize(
     ("acquired", "registered", "size"),
     [
         ({}, {}, (30, 4, 5)),
@@ -120,23 +87,8 @@ def test_output_without_a_stamp_is_recognised_by_its_history():
 
 
 def test_watch_hashed_the_tile_unless_it_was_the_default():
-    model = stage_provenance("train", "", {})
-
     def hashes(**tiling):
-        return set(unrecorded.legacy_watch_hashes(Enhancement(None, tiling=Tiling(**tiling)), model))
+        return set(unrecorded.legacy_watch_hashes(Enhancement(None, tiling=Tiling(**tiling)), "a model"))
 
     assert hashes().isdisjoint(hashes(tile=512))
     assert len(hashes(fit=True) & hashes()) == 1, "only the later versions recorded `fit`"
-
-
-def test_work_continues_with_its_version_of_a_model_and_is_told_of_its_fault(caplog):
-    def continued(name, recorded):
-        is_recorded = model_folder(recorded).samefile
-        return model_versions.continued_model(model_ref(name), is_recorded, "run", "add {}").as_typed
-
-    assert continued("vemdiffuse", recorded="vemdiffuse") == "vemdiffuse" and not caplog.text
-    assert continued("vemdiffuse@3", recorded="vemdiffuse@5") == "vemdiffuse@3"
-    assert continued("vemdiffuse", recorded="vemdiffuse@5") == "vemdiffuse@5"
-    assert "erases" in caplog.text and f"add vemdiffuse@{newest_version('vemdiffuse')}" in caplog.text
-    (notice,) = model_versions.fault_notices("vemdiffuse@5", None, "vemdiffuse", "vemdiffuse@5")
-    assert notice.startswith("vemdiffuse@5 erases")

@@ -30,8 +30,8 @@ def model(kind, keys=""):
         ("factor: 4", "isotropic lateral"),
         ("thickness: 1", "isotropic lateral"),
         ("augmentation: {disturbances: true}", "isotropic lateral"),
-        ("augmentation: {denoiser: emdiffuse-n@8}", "isotropic lateral"),
-        ("augmentation: {denoiser: emdiffuse-n@8}, network: {architecture: unet}", ""),
+        ("augmentation: {denoiser: emdiffuse-n@10}", "isotropic lateral"),
+        ("augmentation: {denoiser: emdiffuse-n@10}, network: {architecture: unet}", ""),
         ("augmentation: {scan_noise: {share: 0.1}}", "denoiser"),
         ("augmentation: {scan_noise: {share: 0, level: [0.1, 0.1]}}", ALL),
         ("augmentation: {scan_noise: {level: [0.2, 0.1]}}", ""),
@@ -59,7 +59,7 @@ def model(kind, keys=""):
         ("examples: {recorded: {a: 1}}", ALL),
         ("examples: {simulated: {a: 1}}", "denoiser upsampler isotropic"),
         ("examples: {heavy: {a: 1}}", "denoiser upsampler"),
-        ("examples: {recorded: {a: 1}, teacher: emdiffuse-n@8}", "denoiser"),
+        ("examples: {recorded: {a: 1}, teacher: emdiffuse-n@10}", "denoiser"),
     ],
 )
 def test_key_is_accepted_only_where_it_has_an_effect(keys, accepting):

@@ -8,12 +8,8 @@ import pytest
 from emdiffuse.config import read_config, validate
 from emdiffuse.config.paths import describe_search, existing_path
 from emdiffuse.config.shipped import (
-    SHIPPED_TASKS,
-    model_file,
     model_in_folder,
     model_ref,
-    newest_version,
-    version_names,
 )
 from emdiffuse.runtime.errors import ConfigError
 
@@ -87,7 +83,6 @@ def test_own_model_is_named_by_its_folder_its_experiment_or_a_file(text, name, f
     touch("run/best/model.json both/model.json both/best/model.json")
     model = model_ref(text)
     assert (model.name, str(model), model.as_typed) == (name, folder, os.path.realpath(folder))
-    assert version_names(model) == [] and model_file(model, "a") == Path(folder, "a")
 
 
 def test_own_folder_is_not_mistaken_for_a_shipped_model(tmp_path):
@@ -95,17 +90,6 @@ def test_own_folder_is_not_mistaken_for_a_shipped_model(tmp_path):
     assert model_ref("./vemdiffuse").folder == tmp_path / "vemdiffuse"
     shipped = model_ref("vemdiffuse")
     assert model_in_folder(shipped.folder) == shipped and not shipped.pinned
-
-
-@pytest.mark.parametrize("name", SHIPPED_TASKS)
-def test_shipped_model_is_its_newest_version_and_every_version_has_its_files(name):
-    versions = [model_ref(version) for version in version_names(name)]
-    assert [model.version for model in versions] == list(range(newest_version(name), 0, -1))
-    assert versions[0].folder == model_ref(name).folder
-    for model in versions:
-        assert model.pinned and model_ref(model.as_typed) == model
-        assert model_file(model, "model.json") == model.folder / "model.json"
-        assert model_file(model, "model.safetensors").is_file()
 
 
 def test_path_is_found_as_typed_or_else_expanded_or_beside_the_configuration(tmp_path, monkeypatch):

@@ -7,8 +7,10 @@ from itertools import combinations, product
 from pathlib import Path
 
 import pytest
+from own_models import own
+from restoring import image_model
 
-from emdiffuse.config.shipped import model_folder, model_ref, newest_version
+from emdiffuse.config.shipped import model_folder, model_ref
 from emdiffuse.decision.decision import decide, explicit_chain
 from emdiffuse.decision.keys import denoising_from_keys
 from emdiffuse.decision.request import ascii_name
@@ -18,13 +20,14 @@ from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.stores.survey import InputSurvey
 
 FIB, SBF = {"instrument": "fib-sem"}, {"instrument": "sbf-sem"}
-FIFTH = {"model": "vemdiffuse@5"}
-OWN = "emdiffuse-n@3"
+OWN = own("own-denoiser")
 NAMES = {CorrectDefects: "correct", Align: "align", DenoiseForNetwork: "denoise"}
 
 
 def request(model=None, **options):
-    return with_settings(Enhancement(model_ref(model or "emdiffuse-n"), model_named=bool(model)), options)
+    return with_settings(
+        Enhancement(model_ref(own(model) or "emdiffuse-n"), model_named=bool(model)), options
+    )
 
 
 def stack(factor, **found):
@@ -47,12 +50,12 @@ TABLE = [
     ({}, stack(3), "emdiffuse-n+"),
     ({}, stack(4), "emdiffuse-n"),
     ({"model": "emdiffuse-n"}, stack(3), "emdiffuse-n"),
-    ({"denoiser": OWN}, stack(4), f"{OWN}+"),
+    ({"denoiser": OWN}, stack(3), "own-denoiser+"),
     ({"without": "3"}, stack(1, missing=True), "correct emdiffuse-n+"),
     ({"damage_mask": "a.tif"}, stack(1), "correct emdiffuse-n+"),
     ({"model": "emdiffuse-r"}, stack(1), "emdiffuse-r"),
     ({"model": "vemdiffuse"}, stack(4), "correct denoise vemdiffuse"),
-    ({"model": "vemdiffuse@2", "align": True}, stack(4), "correct align denoise vemdiffuse@2"),
+    ({"model": "clean-filler", "align": True}, stack(4), "correct align denoise clean-filler"),
     ({"model": "vemdiffuse", "strength": 0.5}, stack(3), "correct emdiffuse-n+? vemdiffuse"),
     (FIB, stack(1.05), "correct align emdiffuse-n+"),
     (FIB, stack(0.5, missing=True), "correct align emdiffuse-n+"),
@@ -62,7 +65,7 @@ TABLE = [
     (FIB, stack(3), "correct align emdiffuse-n+? vemdiffuse"),
     (FIB, stack(4), "correct align emdiffuse-n? vemdiffuse"),
     (SBF, stack(9), "correct align emdiffuse-n? vemdiffuse"),
-    (SBF | FIFTH, stack(9), "correct align emdiffuse-n@7+? vemdiffuse@5"),
+    (SBF | {"model": "plain-filler"}, stack(9), "correct align emdiffuse-n? plain-filler"),
     ({"model": "vemdiffuse", "denoise_first": False}, stack(4), "correct vemdiffuse"),
     (FIB | {"denoise_first": True}, stack(4), "correct align emdiffuse-n vemdiffuse"),
     (FIB | {"denoise_first": False}, stack(4), "correct align vemdiffuse"),
@@ -71,9 +74,7 @@ TABLE = [
     (SBF | {"model": "linear"}, stack(4), "correct align linear"),
     (SBF | {"model": "linear", "denoise_first": True}, stack(4), "correct align emdiffuse-n linear"),
     (SBF | {"model": "emdiffuse-n"}, stack(3), "correct align emdiffuse-n+"),
-    (SBF | {"model": "emdiffuse-n@6"}, stack(4), "align emdiffuse-n@6"),
-    (SBF | {"model": "vemdiffuse@3"}, stack(4), "correct align denoise vemdiffuse@3"),
-    (SBF | {"model": "vemdiffuse@3", "denoiser": OWN}, stack(4), f"correct align {OWN}+? vemdiffuse@3"),
+    (SBF | {"denoiser": OWN}, stack(3), "correct align own-denoiser+? vemdiffuse"),
 ]
 
 
@@ -193,8 +194,9 @@ def test_steps_give_lengths_in_nanometres_if_they_are_known(options, survey, exp
     assert expected in lines[-1] and "sample" not in " ".join(lines)
 
 
-def test_map_in_one_pass_needs_a_variance_head_in_every_model():
-    for options in ({"model": OWN}, FIB | {"denoiser": OWN}):
+def test_map_in_one_pass_needs_a_variance_head_in_every_model(tmp_path):
+    headless = image_model(tmp_path)
+    for options in ({"model": headless}, FIB | {"denoiser": headless}):
         with pytest.raises(ConfigError, match="samples"):
             decide(request(**options, uncertainty=True), stack(4))
         assert decide(request(**options, uncertainty=True, samples=2), stack(4)).sampler.has_map
@@ -228,13 +230,9 @@ def test_viewer_gets_even_slices_only_where_raw_ones_remain(model, options, even
 def test_shipped_model_gives_the_same_by_default_by_name_and_by_number(survey):
     default = decide(request(**FIB), survey)
     name = default.model.label
-    for model in (name, f"{name}@{newest_version(name)}"):
+    for model in (name, f"{name}@{model_ref(name).version}"):
         named = decide(request(model, **FIB), survey)
         assert named.restoration("a") == default.restoration("a") and named.lines == default.lines
-
-
-def test_version_that_runs_alone_says_how_to_denoise_the_result():
-    assert "`--denoiser`" in decide(request("vemdiffuse@4", **FIB), stack(4)).lines[-2]
 
 
 def test_programs_may_give_a_folder_or_an_empty_path():
@@ -275,7 +273,7 @@ def test_request_still_gives_the_settings_of_a_restoration():
         ({"model": "emdiffuse-n"}, stack(4), 1, "all slices with emdiffuse-n$"),
         (SBF | {"model": "emdiffuse-n"}, stack(4), 3, "`--denoiser`"),
         (SBF | {"model": "emdiffuse-n", "neighbours": False}, stack(1), 3, "emdiffuse-n$"),
-        (FIFTH, stack(4), 2, "emdiffuse-n@7, but only"),
+        ({"model": "plain-filler"}, stack(4), 2, "emdiffuse-n, but only"),
         ({"model": "linear"}, stack(1, missing=True), 2, "missing slices by linear interpolation$"),
         ({"model": "linear"}, stack(2, missing=True, pixel_size=4), 2, "8 nm apart.*missing"),
         ({"model": "emdiffuse-r"}, stack(1), 1, "all slices 2-fold"),
@@ -288,8 +286,8 @@ def test_each_step_has_a_numbered_line(options, survey, number, pattern):
     assert re.match(rf"{number}\. .*{pattern}", decide(request(**options), survey).lines[number - 1])
 
 
-def test_early_version_leaves_narrow_gaps_to_interpolation():
-    line = decide(request("vemdiffuse@2"), stack(1.5, pixel_size=4)).lines[-1]
+def test_own_model_leaves_narrow_gaps_to_interpolation():
+    line = decide(request("clean-filler"), stack(1.5, pixel_size=4)).lines[-1]
     assert "in gaps of less than 8 nm, use interpolation instead; only interpolate empty regions" in line
 
 
@@ -332,7 +330,7 @@ def test_defaults_of_the_sampler_yield_to_the_user():
 def test_restoration_records_the_models_and_the_tiling():
     decision = decide(request("linear", denoiser=OWN), stack(4))
     restoration = decision.restoration("a")
-    assert (restoration.model, restoration.denoiser) == ("linear", "emdiffuse-n_3")
+    assert (restoration.model, restoration.denoiser) == ("linear", "own-denoiser")
     assert (restoration.sampler, restoration.tiling) == (decision.sampler, decision.request.tiling)
     assert ascii_name("é" * 99, "") == "e" * 70 and ascii_name("_図", "model") == "model"
 
@@ -351,8 +349,6 @@ def test_restoration_records_the_models_and_the_tiling():
         ({"instrument": "serial-sections"}, stack(10), "alone, with detail at structures"),
         (SBF | {"neighbours": True}, stack(8), "neighbours with safeguards"),
         ({}, stack(1, has_spacing=False), "neighbours with safeguards"),
-        ({"denoiser": "emdiffuse-n@9"}, stack(1), "neighbours with safeguards"),
-        (SBF | {"denoiser": "emdiffuse-n@9"}, stack(8), "neighbours with safeguards"),
     ],
 )
 def test_distance_of_the_slices_decides_how_they_are_denoised(options, survey, expected):

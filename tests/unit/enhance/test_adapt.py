@@ -24,7 +24,7 @@ from typer.testing import CliRunner
 from emdiffuse.cli import app
 from emdiffuse.config import Model
 from emdiffuse.config.shipped import model_folder, model_ref
-from emdiffuse.enhance.adapt import adapt, resumed_adaptation
+from emdiffuse.enhance.adapt import adapt
 from emdiffuse.enhance.one_file import Enhancement
 from emdiffuse.models.description import ModelDescription, NativeSpec, read_description
 from emdiffuse.models.importing import have_same_weights
@@ -202,14 +202,10 @@ def test_work_without_recorded_settings_learns_from_interpolated_planes(thin, tm
         assert model.patches.left_out_slices and not model.patches.restored_planes
 
 
-def test_interrupted_work_keeps_its_model_and_recipe_and_takes_the_new_time(
-    thin, tmp_path, monkeypatch, caplog
-):
+def test_interrupted_work_keeps_its_recipe_and_takes_the_new_time(thin, tmp_path, monkeypatch, caplog):
     out = tmp_path / "mine"
-    settings = Enhancement(model_ref("vemdiffuse@2"), factor=Fraction(6))
+    settings = Enhancement(model_ref("vemdiffuse"), factor=Fraction(6))
     _, first = recipe_of(monkeypatch, thin, out, settings, 1)
-    newest = Enhancement(model_ref("vemdiffuse"), factor=Fraction(6))
-    assert resumed_adaptation(newest, out).model.folder == settings.model.folder
 
     _, second = recipe_of(monkeypatch, thin, out, settings, 20)
     assert second.patches == first.patches and "cut for less time" in caplog.text

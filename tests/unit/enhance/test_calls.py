@@ -8,6 +8,7 @@ import mrcfile
 import numpy as np
 import pytest
 import tifffile
+from own_models import own
 from typer.testing import CliRunner
 
 import emdiffuse
@@ -177,6 +178,6 @@ def test_python_repeats_every_argument(tissue):
 @pytest.mark.slow
 def test_hint_turns_a_named_model_into_the_denoiser_of_the_instrument(tissue):
     save("a.tif", tissue, (40, 10, 10))
-    (command,) = advised(run("enhance a.tif --model emdiffuse-n@3 --strength 0.5 --dry-run"))
-    assert "--denoiser emdiffuse-n@3" in command and "--strength 0.5" in command
+    (command,) = advised(run(f"enhance a.tif --model {own('own-denoiser')} --strength 0.5 --dry-run"))
+    assert f"--denoiser {own('own-denoiser')}" in command and "--strength 0.5" in command
     assert "vemdiffuse" in run(command)

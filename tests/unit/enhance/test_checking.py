@@ -9,8 +9,9 @@ import numpy as np
 import pytest
 import tifffile
 from exhaustive import marked
+from own_models import own
 from safetensors.numpy import load_file, save_file
-from scipy.ndimage import gaussian_filter
+from scipy.ndimage import gaussian_filter, maximum_filter
 from typer.testing import CliRunner
 
 import emdiffuse
@@ -195,9 +196,9 @@ def test_second_scan_separates_noise_from_tissue(specimen):
 
 
 @pytest.mark.slow
-def test_check_knows_the_version_of_the_model_and_the_pixel_size(specimen):
-    result = emdiffuse.check(specimen[0, :64, :64], "emdiffuse-n@2", voxel_size=(30, 5, 5))
-    assert (result.model, result.pixel_size) == ("emdiffuse-n@2", 5)
+def test_check_knows_the_model_and_the_pixel_size(specimen):
+    result = emdiffuse.check(specimen[0, :64, :64], own("own-denoiser"), voxel_size=(30, 5, 5))
+    assert (result.model, result.pixel_size) == ("own-denoiser", 5)
 
 
 @pytest.mark.slow
@@ -326,7 +327,7 @@ def test_erased_lattice_is_named_but_stripes_are_not(scan):
 def test_invented_fibres_are_noticed():
     grain = 100 + gaussian_filter(np.random.default_rng(0).normal(0, 40, (128, 128)), 0.85)
     assert measure_invention(grain, blur).fraction < 0.02
-    assert emdiffuse.check(grain.astype(np.float32), "emdiffuse-n@2").verdict == "invents"
+    assert measure_invention(grain, lambda image: maximum_filter(blur(image), 3)).fraction > 0.05
 
 
 def test_lattice_that_is_kept_does_not_count_as_invented():

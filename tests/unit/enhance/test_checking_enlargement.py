@@ -72,13 +72,10 @@ def test_blank_image_loses_nothing():
 
 
 @pytest.mark.slow
-def test_command_warns_of_version_6_and_not_of_a_model_that_keeps_texture(real_data, tmp_path):
+def test_command_does_not_warn_of_a_model_that_keeps_texture(real_data, tmp_path):
     section = tifffile.imread(real_data / "more/fly_sections_real_fold_3x1000.tif")[0, 300:622, 300:620]
     tifffile.imwrite(tmp_path / "scan.tif", np.rint(block_means(section, 2)).astype(np.uint8))
-    verdicts = []
-    for model in ("emdiffuse-r@6", "emdiffuse-r"):
-        arguments = [tmp_path / "scan.tif", "--model", model, "--json", tmp_path, "--overwrite"]
-        result = CliRunner().invoke(app, ["check", *map(str, arguments)], catch_exceptions=False)
-        assert "back-projection" in result.output and (tmp_path / "scan.check.png").exists()
-        verdicts.append(json.loads((tmp_path / "scan.check.json").read_text())["verdict"])
-    assert verdicts[0] == "smooths" and verdicts[1] in ("same", "better")
+    arguments = [tmp_path / "scan.tif", "--model", "emdiffuse-r", "--json", tmp_path]
+    result = CliRunner().invoke(app, ["check", *map(str, arguments)], catch_exceptions=False)
+    assert "back-projection" in result.output and (tmp_path / "scan.check.png").exists()
+    assert json.loads((tmp_path / "scan.check.json").read_text())["verdict"] in ("same", "better")

@@ -15,8 +15,8 @@ from emdiffuse.cli import app
 from emdiffuse.enhance.command import enhance_command
 
 EVERY_OPTION = (
-    "--tissue-mask tissue.tif --instrument sbf-sem --denoiser emdiffuse-n@3 "
-    "--model vemdiffuse@1 --thickness 0.5 --repair --override --device cpu --align --frames --strength 0.7 "
+    "--tissue-mask tissue.tif --instrument sbf-sem --denoiser emdiffuse-n "
+    "--model vemdiffuse --thickness 0.5 --repair --override --device cpu --align --frames --strength 0.7 "
     "--no-neighbours --no-denoise-first --hide-annotations --empty restore --samples 3 --smooth-uncertainty "
     "--consistent --steps 4 --ensemble 8 --seed 5 --channel 1 --series 'first one' --timepoint 2 --level 1 "
     "--axes zcyx --crop z=1:4,x=0:50 --raw 9,64,64,uint16,big,512 --step 2 --missing-chunks fill "

@@ -6,17 +6,14 @@ import numpy as np
 import pytest
 import tifffile
 import yaml
+from own_models import own
 from project_stages import run, run_stages
 
 import emdiffuse
-from emdiffuse.acquisition.conversion.provenance import conversion_provenance
-from emdiffuse.config import read_config
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.evaluation.own_result import load_or_compare
 from emdiffuse.models.description import weights_hash
-from emdiffuse.project.completion import complete_config
 from emdiffuse.restoration.planning.plan import read_plan
-from emdiffuse.stores.provenance import read_provenance
 
 pytestmark = pytest.mark.slow
 
@@ -79,27 +76,6 @@ def test_entrances_agree(instrument, step, spacing, side, name, specimen, tmp_pa
     np.testing.assert_array_equal(edited, written)
     paragraph = run("provenance", tmp_path / "out.tif").splitlines()[1]
     assert "inverted" in paragraph and "unusable" in paragraph and ("aligned" in paragraph) == (step > 1)
-
-
-@pytest.mark.parametrize(("instrument", "shift"), [("fib-sem", 0), ("serial-sections", 7)])
-def test_pinned_denoiser_sees_separate_images_in_a_project_too(instrument, shift, specimen, tmp_path):
-    slices = noisy(specimen[:10:2, :96, :96], 10)
-    slices[1], slices[3] = slices[1] // 2, np.roll(slices[3], shift, axis=1)
-    tifffile.imwrite(path := tmp_path / "a.tif", slices)
-    options = ["--instrument", instrument, "--voxel-size", "20,10,10", "--model", "emdiffuse-n@3"]
-    assert ("were moved" in run("enhance", path, tmp_path / "out.tif", *options)) == bool(shift)
-    written = tifffile.imread(tmp_path / "out.tif")
-    np.testing.assert_array_equal(project(tmp_path / "run", "--raw", path, *options), written)
-    assert not list(tmp_path.glob("run/.*.aligning"))
-
-    recorded, dataset = (
-        read_provenance(tmp_path / "run/a.ome.zarr"),
-        complete_config(read_config(tmp_path / "run/config.yaml")).datasets["a"],
-    )
-    assert conversion_provenance(dataset, recorded).hash == recorded.hash
-    assert (
-        conversion_provenance(dataset.model_copy(update={"instrument": None}), recorded).hash != recorded.hash
-    )
 
 
 def test_project_denoises_a_stack_without_an_instrument_as_enhance_does(specimen, tmp_path):
@@ -177,17 +153,19 @@ def test_denoised_slices_have_an_uncertainty(specimen):
     assert np.asarray(emdiffuse.restore(noisy(specimen[:5:2, :32, :32]), **options).uncertainty).min() > 0
 
 
-@pytest.mark.parametrize(("model", "runs"), [("vemdiffuse@5", False), ("vemdiffuse", True)])
+@pytest.mark.parametrize(("model", "runs"), [("plain-filler", False), ("vemdiffuse", True)])
 def test_only_the_weights_that_ran_are_credited(model, runs, specimen, tmp_path):
     tifffile.imwrite(path := tmp_path / "a.tif", noisy(specimen[:5, :48, :48]))
-    restored = emdiffuse.restore(path, model, instrument="fib-sem", factor=1.6, denoiser="emdiffuse-n@3")
+    restored = emdiffuse.restore(
+        path, own(model), instrument="fib-sem", factor=1.6, denoiser=own("own-denoiser")
+    )
     command = shlex.split(restored.command)[1:]
     listed = run(*command, "--dry-run")
-    assert "with emdiffuse-n@3" in listed and list(tmp_path.iterdir()) == [path]
+    assert "with own-denoiser" in listed and list(tmp_path.iterdir()) == [path]
     run(*command)
     record = run("provenance", tmp_path / "a_restored.tif")
-    assert weights_hash(model_folder("emdiffuse-n@3"))[:12] in record.splitlines()[1]
-    assert (weights_hash(model_folder(model))[:12] in record) == runs
+    assert weights_hash(own("own-denoiser"))[:12] in record.splitlines()[1]
+    assert (weights_hash(model_folder(own(model)))[:12] in record) == runs
 
 
 def test_resumed_run_keeps_its_alignment(specimen, tmp_path, monkeypatch):

@@ -7,6 +7,7 @@ import numpy as np
 import pytest
 import tifffile
 from exhaustive import marked
+from own_models import own
 from typer.testing import CliRunner
 
 import emdiffuse
@@ -178,7 +179,7 @@ def test_new_project_aligns_displaced_slices(options, displaced, tmp_path, monke
 
 def test_nearly_cubic_voxels_get_cubic_interpolation(specimen, caplog):
     stack, grid = specimen[:6, :48, :48], SliceGrid(6, Fraction(8, 5))
-    restored = emdiffuse.restore(stack, "vemdiffuse@5", voxel_size=(8, 5, 5), denoise_first=False)
+    restored = emdiffuse.restore(stack, own("plain-filler"), voxel_size=(8, 5, 5), denoise_first=False)
     expected = interpolate(stack.astype(np.float32), grid, range(grid.length), "cubic")
     assert np.abs(restored - expected).mean() < 0.5 and "trained for" not in caplog.text
     assert "cubic interpolation" in repr(restored)
@@ -191,7 +192,7 @@ def test_network_improves_on_the_interpolation_of_nearly_cubic_voxels(thickness,
     grid = SliceGrid(len(slices), Fraction(3, 2), thickness=Fraction(thickness))
     interpolated, blended = (
         score(np.asarray(emdiffuse.restore(slices, model, factor=1.5, thickness=thickness)), truth, grid)
-        for model in ("vemdiffuse@5", "vemdiffuse")
+        for model in (own("plain-filler"), "vemdiffuse")
     )
     assert blended > interpolated + 0.2
 

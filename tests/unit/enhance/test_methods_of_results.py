@@ -8,7 +8,6 @@ import tifffile
 from typer.testing import CliRunner
 
 from emdiffuse.cli import app
-from emdiffuse.config.shipped import version_names
 
 pytestmark = pytest.mark.slow
 
@@ -32,14 +31,14 @@ def test_provenance_prints_the_paragraph_of_every_format(run, extension):
     log = run(f"enhance scan.tif out.{extension} --strength 0.7 --voxel-size 10,10,10")
     assert f"emdiffuse provenance out.{extension}" in log
     paragraph = run(f"provenance out.{extension}").splitlines()[1]
-    model = version_names("emdiffuse-n")[0]
+    model = "emdiffuse-n@10"
     assert paragraph.startswith(f"The image (10 nm pixels) was denoised by a neural network ({model}), using")
     assert "30 % of the original ones." in paragraph and paragraph.endswith(f"({model}).")
     assert "aligned" not in paragraph
 
 
 def test_mrc_gets_the_paragraph_in_the_log_and_whole_in_its_header(run):
-    assert "neural network (emdiffuse-n@3)," in run("enhance scan.tif out.mrc --model emdiffuse-n@3")
+    assert "neural network (emdiffuse-n@10)," in run("enhance scan.tif out.mrc")
     paragraph = run("provenance out.mrc").splitlines()[1]
     assert "Lu et al" in paragraph and "checksum of the weights" in paragraph
 
@@ -51,4 +50,4 @@ def test_paragraph_states_the_alignment_and_the_version(run, samples):
     run("enhance stack.tif out.tif --instrument serial-sections --voxel-size 20,10,10")
     paragraph = run("provenance out.tif").splitlines()[1]
     assert paragraph.startswith("The serial-section stack (10 x 10 x 20 nm) was aligned")
-    assert f"to isotropic 10 nm voxels by a neural network ({version_names('vemdiffuse')[0]})," in paragraph
+    assert "to isotropic 10 nm voxels by a neural network (vemdiffuse@10)," in paragraph

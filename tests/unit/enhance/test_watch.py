@@ -105,7 +105,7 @@ def test_folder_of_an_earlier_version_is_continued(era, settings, tmp_path):
 
 def test_folder_belongs_to_the_value_of_every_setting(settings, tmp_path):
     sections = {"sampler": Sampler(seed=1), "reading": Reading(frames=True), "tiling": Tiling(tile=128)}
-    sections["denoiser"] = "emdiffuse-n@3"
+    sections["denoiser"] = "emdiffuse-n"
     watch_nothing(tmp_path, settings)
     for key in {field.name for field in fields(settings)} - set(UNRECORDED_FIELDS):
         other = replace(settings, **{key: sections.get(key, not getattr(settings, key))})

@@ -6,14 +6,14 @@ from dataclasses import replace
 from fractions import Fraction
 from pathlib import Path
 
-import exhaustive
 import numpy as np
 import pytest
 from helpers import write_volume
+from learning import save_tiny_model
 
 from emdiffuse.config import Model, Restoration, Sampler, layout
 from emdiffuse.config.instruments import Instrument
-from emdiffuse.config.shipped import model_folder, version_names
+from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.slice_grid import ImageStack, SliceGrid
 from emdiffuse.evaluation import procedure
 from emdiffuse.evaluation.history import cited_weights, shorten_provenance
@@ -57,7 +57,7 @@ def test_paragraph_states_no_size_that_is_unknown_and_no_weights_that_were_not_u
     assert "checksum" not in linear.paragraph()
 
 
-@pytest.mark.parametrize("model", ["emdiffuse-n", "emdiffuse-n@8", "vemdiffuse"])
+@pytest.mark.parametrize("model", ["emdiffuse-n", "vemdiffuse"])
 @pytest.mark.parametrize(
     ("options", "phrases"),
     [
@@ -99,8 +99,8 @@ def test_enlarged_images_have_both_pixel_sizes():
     assert images.summary().startswith("The images (6 nm pixels) were enlarged to 2 nm pixels")
 
 
-@pytest.mark.parametrize("version", exhaustive.marked(version_names("vemdiffuse"), step=9))
-def test_imported_model_is_cited_as_its_shipped_version_also_in_the_provenance(version, tmp_path):
+def test_imported_model_is_cited_as_its_shipped_version_also_in_the_provenance(tmp_path):
+    version = "vemdiffuse@10"
     import_model(model_folder(version), "vemdiffuse-i", tmp_path)
     cited = cite_model(tmp_path, "m", weights_hash(tmp_path))
     assert cited == CitedModel(version, weights_hash(model_folder(version)))
@@ -117,11 +117,12 @@ def test_imported_model_is_cited_as_its_shipped_version_also_in_the_provenance(v
 
 
 def test_methods_credit_a_training_only_if_it_changed_the_weights(tmp_path):
-    import_model(model_folder("emdiffuse-n"), "emdiffuse-n", tmp_path)
+    training = stage_provenance("train", "mine", {}, model_provenance(model_folder("emdiffuse-n")))
+    save_tiny_model(tmp_path, made=training)
     model = Model(task="emdiffuse-n", datasets=["pairs"], training={"init_from": "emdiffuse-n"})
     assert "was fine-tuned" in describe_model_origin("mine", model, tmp_path, {"outlook": {"kept_step": 40}})
     unchanged = describe_model_origin("mine", model, tmp_path, {"outlook": {"kept_step": 0}})
-    assert unchanged.startswith(f"The model mine equals {version_names('emdiffuse-n')[0]}, ")
+    assert unchanged.startswith("The model mine equals emdiffuse-n@10, ")
 
 
 THIN = SliceGrid(10, Fraction(4))

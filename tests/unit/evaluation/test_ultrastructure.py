@@ -30,8 +30,9 @@ def test_solid_particles_do_not_become_rings(sections):
     assert ultrastructure.count_rings(volume, sections.std()) == 0
 
 
-@pytest.mark.parametrize(("model", "erases"), [("vemdiffuse@7", True), ("vemdiffuse", False)])
-def test_check_and_report_warn_of_erased_detail(sections, model, erases):
-    result = emdiffuse.check(to_uint8(sections[:5, :160, :160]), model, factor=FIELD.factor, thickness=1)
-    assert ("erases measured detail" in result.conclusion) == erases
-    assert bool(check_warning(result.as_json())) == erases
+def test_check_and_report_find_no_erased_detail(sections):
+    result = emdiffuse.check(
+        to_uint8(sections[:5, :160, :160]), "vemdiffuse", factor=FIELD.factor, thickness=1
+    )
+    assert "erases measured detail" not in result.conclusion
+    assert not check_warning(result.as_json())

@@ -5,6 +5,7 @@ from fractions import Fraction
 import numpy as np
 import pytest
 import tifffile
+from own_models import own
 from scipy.fft import dct
 from scipy.ndimage import gaussian_filter
 
@@ -35,7 +36,7 @@ def test_noise_is_estimated_relative_to_contrast(specimen, strength):
 def test_excess_noise_is_reported_once(specimen, tmp_path, caplog, strength, warnings):
     noise = strength * np.random.default_rng(0).standard_normal((3, 64, 64))
     slices = np.clip(specimen[:13:6, :64, :64] + noise, 0, 255).astype(np.uint8)
-    restored = emdiffuse.restore(slices, "vemdiffuse@2", factor=6, denoise_first=False)
+    restored = emdiffuse.restore(slices, own("clean-filler"), factor=6, denoise_first=False)
     np.asarray(restored[0]), np.asarray(restored[5])
     assert caplog.text.count("denoise it first") == warnings
     caplog.clear()
@@ -43,7 +44,7 @@ def test_excess_noise_is_reported_once(specimen, tmp_path, caplog, strength, war
     enhance(
         tmp_path / "a.tif",
         tmp_path / "b.tif",
-        Enhancement(model_folder("vemdiffuse@2"), Sampler(denoise_first=False), Fraction(6)),
+        Enhancement(model_folder(own("clean-filler")), Sampler(denoise_first=False), Fraction(6)),
     )
     assert caplog.text.count("denoise it first") == warnings
 

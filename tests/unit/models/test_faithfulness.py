@@ -2,7 +2,7 @@
 
 import numpy as np
 import pytest
-from scipy.ndimage import gaussian_filter, zoom
+from scipy.ndimage import gaussian_filter, maximum_filter, zoom
 
 import emdiffuse
 from benchmarks.quality.faithfulness import NOISE, invented, kept, lattice, restored, scrambled, white
@@ -13,9 +13,9 @@ def correlated(side):
 
 
 @pytest.mark.exhaustive
-def test_invented_detail_is_found_in_version_2_and_not_in_a_blur():
+def test_invented_detail_is_found_in_ridges_and_not_in_a_blur():
     noise = correlated(256)
-    assert invented(noise, restored(noise, "emdiffuse-n@2")) > 0.04
+    assert invented(noise, maximum_filter(gaussian_filter(noise, 1.5, mode="wrap"), 3, mode="wrap")) > 0.04
     assert invented(noise, gaussian_filter(noise, 1.5, mode="wrap")) < 0.015
 
 
@@ -33,8 +33,7 @@ def test_very_noisy_scan_does_not_get_ridges(specimen):
     noise = gaussian_filter(white((256, 256)), (0, 0.6), mode="wrap")
     tissue = zoom(specimen[40].astype(float), 2)[:256, :256]
     field = scrambled(tissue + 1.5 * tissue.std() * noise / noise.std())
-    before, now = (invented(field, restored(field, model)) for model in ("emdiffuse-n@3", "emdiffuse-n"))
-    assert now < min(0.03, 0.85 * before)
+    assert invented(field, restored(field, "emdiffuse-n")) < 0.03
 
 
 @pytest.mark.parametrize(

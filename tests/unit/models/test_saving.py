@@ -75,8 +75,6 @@ def test_version_of_a_shipped_model_is_known_in_its_copies(tmp_path):
     importing.import_model("linear", "vemdiffuse-i", tmp_path / "best")
     folders = (model_folder("linear"), tmp_path / "best", saved(tmp_path / "mine"))
     assert [importing.shipped_version(folder) for folder in folders] == ["linear@1", "linear@1", None]
-    shutil.rmtree(tmp_path / "best")
-    assert importing.imported_version("linear", tmp_path / "best") == "linear@1"
 
 
 def test_deleted_import_returns_from_its_backup_only_for_the_same_task(tmp_path, caplog):

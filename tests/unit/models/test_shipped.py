@@ -14,7 +14,7 @@ from typer.testing import CliRunner
 import emdiffuse
 from emdiffuse.cli import app
 from emdiffuse.config import validate
-from emdiffuse.config.shipped import MODEL_TABLE_FILE, SHIPPED_FOLDER, SHIPPED_TASKS, model_folder
+from emdiffuse.config.shipped import SHIPPED_FOLDER, SHIPPED_TASKS, model_folder
 from emdiffuse.models.card import CARD_FILE
 from emdiffuse.models.description import read_description, training_sources
 from emdiffuse.models.importing import import_model
@@ -69,20 +69,18 @@ def test_modified_model_files_are_detected(tmp_path):
         verify_shipped(tmp_path / "weights")
 
 
-@pytest.mark.parametrize("fault", ["missing", "of the next version"])
+@pytest.mark.parametrize("fault", ["missing", "of another model"])
 def test_version_never_runs_other_weights(fault, tmp_path, monkeypatch):
-    shutil.copy(SHIPPED_FOLDER / MODEL_TABLE_FILE, tmp_path)
-    for version in ("emdiffuse-r@2", "emdiffuse-r@3"):
-        shutil.copytree(SHIPPED_FOLDER / version, tmp_path / version)
+    shutil.copytree(SHIPPED_FOLDER, tmp_path, dirs_exist_ok=True)
     monkeypatch.setattr("emdiffuse.config.shipped.SHIPPED_FOLDER", tmp_path)
-    (tmp_path / "emdiffuse-r@2/model.safetensors").unlink()
+    (tmp_path / "emdiffuse-r/model.safetensors").unlink()
     if fault != "missing":
-        shutil.copy(tmp_path / "emdiffuse-r@3/model.safetensors", tmp_path / "emdiffuse-r@2")
-    message = r"emdiffuse-r@2.model\.safetensors.*install emdiffuse again"
+        shutil.copy(tmp_path / "emdiffuse-n/model.safetensors", tmp_path / "emdiffuse-r")
+    message = r"emdiffuse-r.model\.safetensors.*install emdiffuse again"
     with pytest.raises(ModelError, match=message):
-        emdiffuse.restore(np.eye(32), "emdiffuse-r@2")
+        emdiffuse.restore(np.eye(32), "emdiffuse-r")
     with pytest.raises(ModelError, match=message):
-        import_model("emdiffuse-r@2", "emdiffuse-r", tmp_path / "best")
+        import_model("emdiffuse-r", "emdiffuse-r", tmp_path / "best")
 
 
 def test_models_command_lists_and_verifies():
@@ -111,14 +109,6 @@ def test_map_of_an_image_holds_its_error_and_changes_no_voxel(request, tissue, m
     assert (
         0.75 < np.mean(abs(np.asarray(restored) - clean) <= 1.645 * np.asarray(restored.uncertainty)) < 0.97
     )
-
-
-def test_correlated_noise_on_fine_tissue_is_removed_better_than_by_version_6(real_medulla):
-    truth = real_medulla[40, :183, :183].reshape(61, 3, 61, 3).mean((1, 3))
-    noise = gaussian_filter(np.random.default_rng(0).normal(size=truth.shape), 0.45)
-    scan = (truth + 0.5 * truth.std() * noise / noise.std()).astype(np.float32)
-    new, old = (np.std(emdiffuse.restore(scan, model) - truth) for model in ("emdiffuse-n", "emdiffuse-n@6"))
-    assert new < 0.97 * old
 
 
 @pytest.mark.each_value_once

@@ -5,6 +5,7 @@ import pytest
 import simulated
 import tifffile
 from exhaustive import marked
+from own_models import own
 
 import emdiffuse
 from benchmarks.support.data import best_interpolation, thick_slices
@@ -52,9 +53,9 @@ def test_noisy_slices_are_denoised_in_full_unless_it_is_switched_off(truth):
 
 
 @pytest.mark.slow
-def test_earlier_version_finds_the_noise_of_tissue_that_is_off_centre(truth):
+def test_own_model_finds_the_noise_of_tissue_that_is_off_centre(truth):
     slices = thick_slices(truth, FACTOR, Disturbances(noise=0.2))
-    plan = measured(restore(np.pad(slices, ((0, 0), (0, 0), (0, 500))), "vemdiffuse@3"))
+    plan = measured(restore(np.pad(slices, ((0, 0), (0, 0), (0, 500))), own("plain-filler")))
     assert plan.denoiser and plan.denoised == 1
     assert plan.trust == 0.5, "only the blank one of the two cells is trusted"
 
@@ -65,9 +66,9 @@ def test_earlier_version_finds_the_noise_of_tissue_that_is_off_centre(truth):
     [
         (Disturbances(), "vemdiffuse", {}),
         (DISTURBED, "vemdiffuse", {"consistent": True}),
-        (DISTURBED, "vemdiffuse@2", {}),
+        (DISTURBED, own("clean-filler"), {}),
     ],
-    ids=["clean", "on request", "version 2"],
+    ids=["clean", "on request", "trained on clean slices"],
 )
 def test_slices_are_reproduced(truth, disturbances, model, options):
     slices = thick_slices(truth[: 4 * FACTOR], FACTOR, disturbances)

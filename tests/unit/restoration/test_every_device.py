@@ -16,6 +16,7 @@ import torch
 from exhaustive import marked
 from helpers import write_volume
 from learning import model_settings, train_briefly
+from own_models import own
 from restoring import image_model, settings, volumes
 from torch.nn.modules.module import register_module_forward_hook
 
@@ -49,7 +50,7 @@ NETWORKS = {
 SECTIONS = {"factor": 6, "instrument": "serial-sections", "align": False}
 TASKS = {
     "gaps": ("vemdiffuse", np.s_[:13:6], {"factor": 6}),
-    "noisy gaps": ("vemdiffuse@2", np.s_[:13:6], {"factor": 6, "denoise_first": True}),
+    "noisy gaps": (own("clean-filler"), np.s_[:13:6], {"factor": 6, "denoise_first": True}),
     "thick gaps": ("vemdiffuse", np.s_[:13:6], {"factor": 6, "thickness": 1, "consistent": False}),
     "sections": ("vemdiffuse", np.s_[:13:6], SECTIONS),
     "image": ("emdiffuse-n", 0, {}),
@@ -110,9 +111,8 @@ def test_autocast_of_the_caller_changes_no_voxel(specimen, task, device):
 
 @pytest.mark.slow
 @on_each(A100, M2)
-@pytest.mark.parametrize("model", ["emdiffuse-n@8", "emdiffuse-n"], ids=["grain", "reverse"])
-def test_map_and_sample_are_those_of_the_cpu(specimen, usage, model):
-    options = {"model": model, "uncertainty": True, "texture": 1, "steps": 2}
+def test_map_and_sample_are_those_of_the_cpu(specimen, usage):
+    options = {"uncertainty": True, "texture": 1, "steps": 2}
     ours, theirs = (
         emdiffuse.restore(noisy(specimen[0, :32, :32]), device=on, **options) for on in ("auto", "cpu")
     )

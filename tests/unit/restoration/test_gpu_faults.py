@@ -8,6 +8,7 @@ import numpy as np
 import pytest
 import torch
 from helpers import write_volume
+from own_models import own
 from restoring import settings
 from scipy.ndimage import gaussian_filter
 
@@ -189,7 +190,9 @@ def test_batch_follows_the_memory_of_the_card_but_not_what_is_free(tmp_path, mon
 def test_denoising_ahead_of_gap_filling_has_the_chosen_precision(specimen):
     slices = noisy(specimen[:19:6, :64, :64], 40)
     with simulated(A100, dry=True) as usage:
-        lazy = emdiffuse.restore(slices, "vemdiffuse@2", factor=6, denoise_first=True, precision="float16")
+        lazy = emdiffuse.restore(
+            slices, own("clean-filler"), factor=6, denoise_first=True, precision="float16"
+        )
         np.asarray(lazy[9])
     assert usage.operations["relu_"], "only the denoiser has these"
     assert usage.convolutions == {"half"}

@@ -5,6 +5,7 @@ import pytest
 import simulated
 import tifffile
 from helpers import write_volume
+from own_models import own
 
 import emdiffuse
 from emdiffuse.config import Restoration
@@ -59,9 +60,9 @@ def test_pale_clefts_between_dark_membranes_do_not_count_as_bright(real_data):
 
 
 @pytest.mark.slow
-def test_earlier_versions_see_the_contrast_as_it_is():
+def test_other_models_see_the_contrast_as_it_is():
     slices = SECTIONS[8:, :64, :64]
-    dark, bright = (np.asarray(restore(each, "vemdiffuse@5")) for each in (slices, 255 - slices))
+    dark, bright = (np.asarray(restore(each, own("plain-filler"))) for each in (slices, 255 - slices))
     assert np.std(255 - bright - dark) > 0.5
 
 

@@ -7,7 +7,8 @@ import pytest
 import tifffile
 import torch
 from helpers import write_volume
-from restoring import run, volumes
+from own_models import own
+from restoring import image_model, run, volumes
 
 import emdiffuse
 from emdiffuse.cli import app
@@ -104,15 +105,15 @@ def test_map_of_a_chain_includes_the_denoising(filler, denoiser, image_models, s
 
 
 @pytest.mark.slow
-def test_head_stands_in_for_samples_of_a_volume_with_too_few_steps(stack):
+def test_head_stands_in_for_samples_of_a_volume_with_too_few_steps(stack, tmp_path):
     def uncertainty(model="vemdiffuse", **settings):
         return np.asarray(emdiffuse.restore(stack[:3, :48, :48], model, factor=3, **settings).uncertainty)
 
     of_head = uncertainty(uncertainty=True, empty="restore")
     np.testing.assert_array_equal(uncertainty(samples=2, steps=2, empty="restore"), of_head)
     assert not np.array_equal(uncertainty(samples=2, steps=4, empty="restore"), of_head)
-    assert uncertainty("vemdiffuse@5", samples=2, steps=2).mean() > 0.9 * of_head.mean()
-    assert uncertainty(samples=2, steps=2, denoiser="emdiffuse-n@1").any()  # which has no head
+    assert uncertainty(own("plain-filler"), samples=2, steps=2).mean() > 0.9 * of_head.mean()
+    assert uncertainty(samples=2, steps=2, denoiser=image_model(tmp_path)).any()  # which has no head
 
 
 def test_file_alone_asks_for_the_map(denoiser, stack, tmp_path, monkeypatch):

@@ -51,7 +51,7 @@ OTHER = {
     Augmentation: {
         "disturbances": True, "gain": 0.1, "inversion": 0.5, "transposition": False,
         "blur": 0.5, "noise": 0.1, "contrast": 0.1, "brightness_jump": 0.1,
-        "scan_noise": ScanNoise(), "denoiser": "emdiffuse-n@1",
+        "scan_noise": ScanNoise(), "denoiser": "emdiffuse-n@10",
     },
     Network: {
         "options": {"width": 8},

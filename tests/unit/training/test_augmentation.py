@@ -201,7 +201,7 @@ def denoised(monkeypatch):
     def results(values, is_clean=False):
         slices = torch.tensor(values)[:, None, None].expand(200, 4, 1, 1)
         clean = slices if is_clean else slices * torch.tensor([1, 1, 0, 1])[:, None, None]
-        result, removed = denoise_some_gaps(slices, clean, "emdiffuse-n@7", Draws(0, 200)).split(4, 1)
+        result, removed = denoise_some_gaps(slices, clean, "emdiffuse-n", Draws(0, 200)).split(4, 1)
         assert torch.equal(result + removed, slices)
         return Counter(map(tuple, result.flatten(1).tolist()))
 

@@ -7,6 +7,7 @@ import pytest
 import simulated
 import torch
 from helpers import ROOT, write_volume
+from own_models import own
 
 import emdiffuse
 from emdiffuse.config import Config, Model, Sampler
@@ -23,7 +24,7 @@ from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.training.augmentation import denoise_some_gaps
 from emdiffuse.training.train import train
 
-DENOISER = "emdiffuse-n@7"
+DENOISER = "emdiffuse-n"
 SETTINGS = {
     "task": "vemdiffuse-i",
     "datasets": ["a"],
@@ -32,7 +33,13 @@ SETTINGS = {
     "examples": {"simulated": {"a": 1}},
     "patches": {"size": 32, "overlap": 0, "validation": 0.4, "limit": 12},
     "augmentation": {"disturbances": True, "denoiser": DENOISER},
-    "training": {"init_from": "vemdiffuse@4", "steps": 3, "batch": 4, "learning_rate": 1e-5, "warmup": 0},
+    "training": {
+        "init_from": own("plain-filler"),
+        "steps": 3,
+        "batch": 4,
+        "learning_rate": 1e-5,
+        "warmup": 0,
+    },
 }
 
 
@@ -86,9 +93,9 @@ def test_new_inputs_at_first_change_nothing_and_then_learn(small_model):
 
 
 @pytest.mark.slow
-def test_model_names_its_denoiser_and_still_interpolates_narrow_gaps(trained):
+def test_model_sees_what_was_removed_and_still_interpolates_narrow_gaps(trained):
     description = read_description(trained)
-    assert description.sees_removed and description.has_variance and description.denoiser == DENOISER
+    assert description.sees_removed and description.has_variance
     assert description.only_interpolates(Fraction(8, 5), Sampler())
 
 

@@ -13,7 +13,7 @@ from emdiffuse.runtime.interruption import Interrupted, StopRequest
 from emdiffuse.stores.provenance import stage_provenance
 from emdiffuse.training import checkpoints
 from emdiffuse.training.launch import TrainingJob
-from emdiffuse.training.provenance import has_begun, pin_starting_model, record_settings, training_provenance
+from emdiffuse.training.provenance import has_begun, record_settings, training_provenance
 from emdiffuse.training.train import train
 
 OTHER = {"accumulate": 2, "feed": "device", "precision": "float16"}
@@ -86,21 +86,3 @@ def test_run_has_begun_if_its_folder_records_the_same_settings(tiny_pairs, tmp_p
     )
     for keys in ({"training": {"seed": 1}}, {"patches": {"size": 32}}, {"training": {"init_from": "unmade"}}):
         assert not has_begun(tiny_model(**keys), "m", tmp_path)
-
-
-@pytest.mark.parametrize("recorded", ["settings", "state"])
-def test_run_keeps_the_version_of_the_shipped_model_that_it_began_with(tiny_gaps, tmp_path, recorded):
-    def model(start, seed=0):
-        return tiny_model("vemdiffuse-i", training={"init_from": start, "seed": seed})
-
-    patches = PatchStore(tiny_gaps).facts.made
-    version = "vemdiffuse@4"
-    made = training_provenance(model(version), "m", patches)
-    if recorded == "settings":
-        record_settings(tmp_path / "run", made)
-        assert pin_starting_model(model("vemdiffuse", seed=1), "m", patches, tmp_path) == model(
-            "vemdiffuse", seed=1
-        )
-    else:
-        checkpoints.write(tmp_path / "run/state.pt", {"identity": made.hash})
-    assert pin_starting_model(model("vemdiffuse"), "m", patches, tmp_path) == model(version)

@@ -91,11 +91,11 @@ def test_run_has_begun_even_beside_an_imported_model_and_one_of_other_patches(tm
 
 
 def test_shares_of_examples_are_recorded_in_the_order_of_the_datasets():
-    examples = {"recorded": {"b": 2}, "simulated": {"b": 1, "a": 3}, "teacher": "emdiffuse-n@8"}
+    examples = {"recorded": {"b": 2}, "simulated": {"b": 1, "a": 3}, "teacher": "emdiffuse-n@10"}
     made = training_provenance(tiny_model(datasets=["a", "b"], examples=examples), "m", PATCHES)
     recorded = made.settings["examples"]
     assert (recorded["recorded"], recorded["simulated"]) == ([0, 2], [3, 1])
-    assert recorded["teacher"] == "emdiffuse-n@8"
+    assert recorded["teacher"] == "emdiffuse-n@10"
 
 
 def test_rounds_are_recorded_apart_and_the_interval_of_saving_not_at_all():

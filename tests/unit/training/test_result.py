@@ -288,23 +288,17 @@ def start_for_gaps(sees_removed=False, **keys):
 
 
 @pytest.mark.parametrize(
-    ("augmentation", "start", "corrects", "denoiser"),
+    ("augmentation", "start", "corrects"),
     [
-        ({"disturbances": True}, None, True, "emdiffuse-n@4"),
-        (
-            {"denoiser": "emdiffuse-n@7"},
-            start_for_gaps(True, denoiser="emdiffuse-n@9"),
-            True,
-            "emdiffuse-n@7",
-        ),
-        ({}, start_for_gaps(True, denoiser="emdiffuse-n@9"), True, "emdiffuse-n@9"),
-        ({}, start_for_gaps(corrects_slices=True, denoiser="emdiffuse-n@9"), True, "emdiffuse-n@4"),
-        ({}, start_for_gaps(), None, None),
+        ({"disturbances": True}, None, True),
+        ({"denoiser": "emdiffuse-n"}, start_for_gaps(), True),
+        ({}, start_for_gaps(corrects_slices=True), True),
+        ({}, start_for_gaps(), None),
     ],
 )
-def test_model_for_gaps_records_how_its_slices_were_prepared(augmentation, start, corrects, denoiser):
+def test_model_for_gaps_records_how_its_slices_were_prepared(augmentation, start, corrects):
     keys = result._training_slice_keys(None, tiny_model(**GAPS, augmentation=augmentation), start)
-    assert (keys.get("corrects_slices"), keys.get("denoiser"), keys["noise"]) == (corrects, denoiser, None)
+    assert (keys.get("corrects_slices"), keys["noise"]) == (corrects, None)
 
 
 @pytest.mark.parametrize("membranes", ["dark", "bright"])

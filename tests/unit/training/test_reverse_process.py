@@ -11,7 +11,7 @@ from benchmarks.quality.diffusion import scores_of, with_noise
 from benchmarks.quality.faithfulness import read
 from emdiffuse.config import Config, Model, Sampler
 from emdiffuse.config.settings import parse
-from emdiffuse.config.shipped import model_folder, newest_version
+from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.batch import Batch
 from emdiffuse.core.networks.reverse import ReverseNetwork
 from emdiffuse.core.process import Draws, after_each_evaluation
@@ -156,9 +156,8 @@ def test_recipe_trains_one_network_whose_samples_match_its_error(specimen, tmp_p
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("start", "keys"), [("emdiffuse-n@8", {"reverse_process": True}), (MODEL, {})])
-def test_fine_tuning_keeps_the_weights_and_the_process_of_its_start(start, keys, specimen, tmp_path):
-    model = denoiser(network=keys, training={"init_from": start})
+def test_fine_tuning_keeps_the_weights_and_the_process_of_its_start(specimen, tmp_path):
+    model = denoiser(training={"init_from": MODEL})
     state = new_state(model, patches_for(model, specimen, tmp_path), torch.device("cpu"))
     assert isinstance(state.process, ReverseProcess)
     before = state.start.network.state_dict()
@@ -197,7 +196,7 @@ def test_denoiser_restores_structure_in_heavy_noise(real_data):
 def test_teacher_of_a_stage_changes_only_targets_of_the_first_step(name, scale, specimen, tmp_path):
     model, *_ = parse(Config, (ROOT / f"config/pretrained/{name}.yaml").read_text()).models.values()
     model = model.but(patches=denoiser().patches, training=model.training.but(batch=16, mean_share=0.6))
-    model = model.but(examples=model.examples.but(teacher=f"{name}@{newest_version(name)}"))
+    model = model.but(examples=model.examples.but(teacher=name))
     crops = CropSampler(patches_for(model, specimen, tmp_path, scale), model, 0)
     slots = np.arange(model.training.batch)
     _, taught = draw_examples(crops, model, 0, slots)
@@ -213,8 +212,8 @@ def test_teacher_of_a_stage_changes_only_targets_of_the_first_step(name, scale, 
     [
         ({"task": "vemdiffuse-i", "factor": 4}, "single images"),
         ({}, "uncertainty_share"),
-        ({"training": {"init_from": "emdiffuse-n@1", "uncertainty_share": 0.1}}, "no mean network"),
-        ({"examples": {"heavy": {"a": 1}, "teacher": "emdiffuse-r@4"}}, "another task"),
+        ({"training": {"init_from": "vemdiffuse", "uncertainty_share": 0.1}}, "no mean network"),
+        ({"examples": {"heavy": {"a": 1}, "teacher": "emdiffuse-r"}}, "another task"),
     ],
 )
 def test_impossible_settings_are_refused(keys, message):

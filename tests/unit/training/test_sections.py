@@ -155,7 +155,7 @@ def test_network_sees_denoised_or_measured_sections_and_what_was_removed(monkeyp
         return SimpleNamespace(denoised=stack[0] - 3)
 
     monkeypatch.setattr("emdiffuse.training.sections.fuse_tensors", darken)
-    loss = loss_on(np.full_like(BLOCKS, 8), denoiser="emdiffuse-n@7", sees_removed=True)
+    loss = loss_on(np.full_like(BLOCKS, 8), sees_removed=True)
     examples = [loss.example(np.random.default_rng(seed)) for seed in range(10)]
     shown = {tuple(batch.condition[0, :, 0, 0].tolist()) for batch, _ in examples}
     assert shown == {(8, 8, 8, 8, 0, 0, 0, 0), (5, 5, 5, 5, 3, 3, 3, 3)}

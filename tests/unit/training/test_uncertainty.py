@@ -77,7 +77,7 @@ def test_denoiser_gets_a_calibrated_map_and_samples_around_its_frozen_mean(speci
     clean = specimen[::10, :96, :96].astype(np.float32)
     scans = np.random.default_rng(0).normal(clean, 12).astype(np.float32)
     settings = {
-        "init_from": "emdiffuse-n@3",
+        "init_from": "emdiffuse-n",
         "steps": 12,
         "batch": 2,
         "mean_share": 1,
@@ -90,9 +90,9 @@ def test_denoiser_gets_a_calibrated_map_and_samples_around_its_frozen_mean(speci
     cut_patches([pairs], model, tmp_path / "p.zarr")
     training.train(tmp_path / "p.zarr", model, "m", tmp_path / "m", "cpu")
     sources = without_paths(training_sources(tmp_path / "m/best"))
-    assert set(sources) >= set(without_paths(training_sources(model_folder("emdiffuse-n@3"))))
+    assert set(sources) >= set(without_paths(training_sources(model_folder("emdiffuse-n"))))
     mean = emdiffuse.restore(scans[0], tmp_path / "m", uncertainty=True)
-    np.testing.assert_array_equal(mean, emdiffuse.restore(scans[0], "emdiffuse-n@3"))
+    np.testing.assert_array_equal(mean, emdiffuse.restore(scans[0], "emdiffuse-n"))
     error = np.asarray(mean) - clean[0]
     assert 0.85 < np.mean(abs(error) <= 1.645 * np.asarray(mean.uncertainty)) < 0.95
     sample = np.asarray(emdiffuse.restore(scans[0], tmp_path / "m", texture=1))

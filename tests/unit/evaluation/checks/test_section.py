@@ -7,7 +7,6 @@ import pytest
 from scipy.ndimage import gaussian_filter
 
 from emdiffuse.config import Sampler
-from emdiffuse.config.shipped import version_names
 from emdiffuse.evaluation.checks.section import RestoredSection, worst_section
 from emdiffuse.restoration.planning.probes import ProbeWindow
 
@@ -45,7 +44,7 @@ def grainy_section(restore, adjacent_tissue):
 
 
 def advised_strength(section):
-    return float(section.remedy(Sampler(), is_thick=False, version=None).split(": ")[-1].rstrip("`."))
+    return float(section.remedy(Sampler(), is_thick=False).split(": ")[-1].rstrip("`."))
 
 
 RESULTS = {
@@ -126,11 +125,4 @@ def test_advised_strength_ends_the_loss(section):
     ],
 )
 def test_remedy_is_the_setting_that_caused_the_loss(sampler, is_thick, setting):
-    assert f"`sampler.{setting}" in section_keeping(0.6).remedy(sampler, is_thick, None)
-
-
-def test_only_an_earlier_version_of_a_model_is_advised_to_be_replaced():
-    newest, earlier, *_ = version_names("vemdiffuse")
-    section = section_keeping(0.6)
-    assert newest in section.remedy(Sampler(), False, earlier)
-    assert "model" not in section.remedy(Sampler(), False, newest)
+    assert f"`sampler.{setting}" in section_keeping(0.6).remedy(sampler, is_thick)

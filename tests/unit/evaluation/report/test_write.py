@@ -28,7 +28,6 @@ from reporting import (
 
 from emdiffuse.config import Config, layout
 from emdiffuse.config.settings import parse
-from emdiffuse.config.shipped import newest_version
 from emdiffuse.evaluation.evaluate import evaluate
 from emdiffuse.evaluation.report.captions import (
     ISLET_CAVEAT,
@@ -399,8 +398,8 @@ def test_results_of_faulty_versions_are_named_with_their_remedy():
     (sentence,) = faulty_version_warnings(
         [("a", "vemdiffuse@7"), ("b", "vemdiffuse@10"), ("c", "vemdiffuse@7")]
     )
-    assert "vemdiffuse@7, which restored a, c, erases" in sentence
-    assert f"name vemdiffuse@{newest_version('vemdiffuse')} as" in sentence
+    assert "vemdiffuse@7, which restored a, c, was retired, as it erases" in sentence
+    assert "vemdiffuse@10" in sentence
 
 
 @pytest.mark.parametrize("name", ["report.htm", "report.html", "report.csv", "report.json"])

@@ -4,6 +4,7 @@ import numpy as np
 import pytest
 import simulated
 import torch
+from own_models import own
 
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.models.inference import load_cached_model
@@ -15,9 +16,9 @@ CLEAN = torch.tensor(simulated.tissue()[NEAREST_FIRST, :64, :80] / 100, dtype=to
 NOISY = CLEAN + 0.3 * torch.randn(CLEAN.shape, generator=torch.Generator().manual_seed(0))
 
 
-@pytest.fixture(params=["emdiffuse-n", "emdiffuse-n@4"], ids=["student", "refiner"])
+@pytest.fixture(params=["emdiffuse-n", "own-denoiser"], ids=["student", "refiner"])
 def model(request):
-    return load_cached_model(model_folder(request.param), "cpu")
+    return load_cached_model(model_folder(own(request.param)), "cpu")
 
 
 def error_of(image):

@@ -10,6 +10,7 @@ import pytest
 import simulated
 import tifffile
 import torch
+from own_models import own
 from scipy.fft import dctn, idctn
 from scipy.ndimage import correlate1d, gaussian_filter
 
@@ -20,8 +21,6 @@ from emdiffuse.core.process import after_each_evaluation
 from emdiffuse.enhance.adapt import adapt
 from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.imaging.warping import identity_map, resample
-from emdiffuse.models.description import WEIGHTS_FILE, training_sources
-from emdiffuse.models.importing import import_model, imported_version
 from emdiffuse.models.inference import RestorationModel, load_cached_model
 from emdiffuse.models.neighbours.bands import BAND_CENTRES, FrequencyBands, as_tensor
 from emdiffuse.models.neighbours.fusion import make_draft
@@ -46,9 +45,9 @@ def gain(result, baseline, truth):
     return 10 * np.log10(errors[0] / errors[1])
 
 
-@pytest.fixture(scope="module", params=["emdiffuse-n@4", "emdiffuse-n"], ids=["refiner", "student"])
+@pytest.fixture(scope="module", params=["own-denoiser", "emdiffuse-n"], ids=["refiner", "student"])
 def model(request):
-    return load_cached_model(model_folder(request.param), "cpu")
+    return load_cached_model(model_folder(own(request.param)), "cpu")
 
 
 @pytest.mark.parametrize("shape", [(31, 48), (32, 47)])
@@ -159,18 +158,11 @@ def test_interpolated_slices_do_not_pass_their_noise_off_as_tissue(sources):
     for z, weights in sources.items():
         scan[z] = np.rint(sum(weight * scan[n] for n, weight in weights.items())).clip(0, 255)
     alone = np.asarray(emdiffuse.restore(scan, "emdiffuse-n"))
-    new, pinned = (
+    student, refiner = (
         min(map(gain, np.asarray(emdiffuse.restore(scan, model, neighbours=True)), alone, truth))
-        for model in ("emdiffuse-n", "emdiffuse-n@5")
+        for model in ("emdiffuse-n", own("own-denoiser"))
     )
-    assert new > -1.5 and pinned > -1.5
-
-
-@pytest.mark.slow
-def test_ordinary_stack_has_the_same_voxels_in_versions_5_and_6():
-    scan = noisy(TISSUE[:7, :48, :48])
-    older, newer = (emdiffuse.restore(scan, f"emdiffuse-n@{n}", neighbours=True) for n in (5, 6))
-    assert np.array_equal(older, newer)
+    assert student > -1.5 and refiner > -1.5
 
 
 @pytest.mark.parametrize("z", [0, 1])
@@ -237,13 +229,6 @@ def test_grain_of_distant_slices_is_not_taken_for_noise(real_data):
     assert all(gain(restored, gaussian_filter(1.0 * scan, (0.3, s, s)), truth) > 0 for s in (0.5, 0.6, 0.7))
 
 
-def test_versions_with_shared_weights_stay_distinct(tmp_path):
-    older, newer = model_folder("emdiffuse-n@4"), model_folder("emdiffuse-n@5")
-    assert training_sources(older) == training_sources(newer) != () and not (older / WEIGHTS_FILE).exists()
-    import_model(older, "emdiffuse-n", tmp_path / "best")
-    assert imported_version("emdiffuse-n", tmp_path / "best") == "emdiffuse-n@4"
-
-
 @pytest.mark.each_value_once
 @pytest.mark.parametrize(
     "share",
@@ -280,7 +265,7 @@ def test_any_region_equals_the_saved_volume(tmp_path, settings):
 @pytest.mark.slow
 def test_gaps_of_noisy_volumes_are_filled_from_denoised_slices():
     truth, generated = TISSUE[:13], np.arange(13) % 4 > 0
-    scan, fill = noisy(truth[::4]), partial(emdiffuse.restore, model="vemdiffuse@2", factor=4)
+    scan, fill = noisy(truth[::4]), partial(emdiffuse.restore, model=own("clean-filler"), factor=4)
     restored, plain = np.asarray(fill(scan)), np.asarray(fill(scan, denoise_first=False))
     assert gain(restored[generated], plain[generated], truth[generated]) > 2
     assert np.array_equal(restored[::4], scan)
@@ -291,7 +276,7 @@ def test_gaps_of_noisy_volumes_are_filled_from_denoised_slices():
 def test_even_denoises_thick_slices():
     truth = TISSUE[:16, :48, :48]
     scan = noisy(truth.reshape(4, 4, 48, 48).mean(1))
-    fill = partial(emdiffuse.restore, scan, "vemdiffuse@2", factor=4, thickness=1)
+    fill = partial(emdiffuse.restore, scan, own("clean-filler"), factor=4, thickness=1)
     assert gain(fill(even=True), fill(), truth) > 4
 
 

@@ -13,7 +13,7 @@ from restoring import settings
 from safetensors.torch import load_file, save_file
 
 from benchmarks.support.plain_unet import PlainUNet, random_weights
-from emdiffuse.config.shipped import SHIPPED_TASKS, model_folder, version_names
+from emdiffuse.config.shipped import SHIPPED_TASKS, model_folder
 from emdiffuse.models.description import ModelDescription, read_description
 from emdiffuse.models.importing import import_model
 from emdiffuse.models.networks.build import UNet, build_network, load_network
@@ -264,7 +264,7 @@ def test_non_finite_output_names_the_model(small_model, dataset, tmp_path, monke
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", [version for model in SHIPPED_TASKS for version in version_names(model)])
+@pytest.mark.parametrize("name", SHIPPED_TASKS)
 def test_import_of_a_shipped_model_has_the_bytes_that_its_network_saves(name, tmp_path):
     """The provenance of a project's results holds the checksum of this file."""
     description = read_description(model_folder(name))

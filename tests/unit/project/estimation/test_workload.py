@@ -8,6 +8,7 @@ import simulated
 import tifffile
 from estimating import CUBIC, DENOISER, SHIPPED, THICK, TRAINED, large_stack, restoring
 from helpers import write_volume
+from own_models import own
 
 from emdiffuse.config import Config, Restoration, Training, layout
 from emdiffuse.config.shipped import model_folder
@@ -95,7 +96,7 @@ def test_neighbours_save_time_only_if_they_are_close_and_the_denoiser_has_a_stud
         return together / alone
 
     assert 0.5 < ratio(DENOISER, 10) < 1 == ratio(DENOISER, 100)
-    assert 2 < ratio(DENOISER | {"weights": "emdiffuse-n@4"}, 10) < 5  # it runs twice, and then a refiner
+    assert 2 < ratio(DENOISER | {"weights": own("own-denoiser")}, 10) < 5  # it runs twice, and then a refiner
 
 
 def test_model_that_is_still_to_be_trained_costs_as_much_as_its_start_or_its_settings():

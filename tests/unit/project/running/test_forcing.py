@@ -67,7 +67,7 @@ def test_forced_models_cannot_come_back_from_their_backups():
     for _ in range(2):
         assert discarded("train own", "import_weights m") == {"train own"}
     assert not backup_folder(model("own")).exists()
-    assert [file.name for file in backup_folder(model("m")).iterdir()] == ["model.json"]
+    assert not backup_folder(model("m")).exists()
 
 
 def test_later_stages_of_a_restoration_keep_its_voxels():

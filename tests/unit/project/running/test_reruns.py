@@ -25,9 +25,15 @@ OUR_RULES = "".join(
     for rule, source in INPUTS.items()
 )
 SNAKEFILE = """
-from emdiffuse.project.running.reruns import RerunPolicy
+from emdiffuse.project.running.reruns import RequiredJob, RerunPolicy
 
-workflow.policy = RerunPolicy(workflow, lambda rule, wildcards, outputs: config.get(outputs[0].name))
+def required_by(rule, wildcards, is_forced):
+    return [RequiredJob(other, wildcards, "it is required") for other in config.get(rule + " requires", ())]
+
+def judge(rule, wildcards, outputs):
+    return config.get(outputs[0].name)
+
+workflow.policy = RerunPolicy(workflow, judge, required_by)
 
 rule all:
     input: "pyramid", "{target}"
@@ -84,6 +90,12 @@ def reasons(workflow):
 
 def running(*arguments, **keywords):
     return set(reasons(dry_run(*arguments, **keywords)))
+
+
+def test_required_job_runs_only_with_the_job_that_requires_it():
+    requirement = {"pyramid requires": ["plan"]}
+    assert not running(requirement)
+    assert running(requirement | {"pyramid": "its plan changed"}) == {"plan", "pyramid"}
 
 
 def test_newer_inputs_rerun_only_the_rules_of_users(warnings):

@@ -1,7 +1,6 @@
 """Each change makes exactly those jobs out of date that it concerns, and the reason names it."""
 
 import json
-import re
 import shutil
 from contextlib import chdir
 from pathlib import Path
@@ -14,15 +13,13 @@ from every_rule import (
     model,
     output,
     plan,
-    record_model,
     registered,
     save_mask,
 )
 from restoring import cut
 
-from emdiffuse.config import Model, layout
+from emdiffuse.config import layout
 from emdiffuse.config.layout import RESULTS
-from emdiffuse.config.shipped import model_folder, newest_version
 from emdiffuse.evaluation.metrics import MEASURES
 from emdiffuse.evaluation.provenance import evaluation_provenance
 from emdiffuse.evaluation.report.excerpts import copy_store_metadata
@@ -32,7 +29,6 @@ from emdiffuse.project.running.staleness import StalenessChecker, describe_diffe
 from emdiffuse.registration.provenance import registration_provenance
 from emdiffuse.stores.provenance import read_provenance, stage_provenance
 from emdiffuse.stores.volume import store_kind
-from emdiffuse.training.provenance import training_provenance, with_starting_model
 
 JOBS = [
     *("acquire a", "acquire iso", "acquire pairs", "keep_every thin", "degrade noisy"),
@@ -369,23 +365,6 @@ def test_alignment_is_expected_as_its_job_records_it(copied_project, dataset, me
     assert reasons(changes, jobs) == {}
 
 
-def test_result_that_showed_imported_weights_another_range_stays_with_a_warning(copied_project):
+def test_result_that_showed_imported_weights_another_range_stays(copied_project):
     edit(model("n") / "model.json", objective={"prediction": "epsilon", "schedule": dict(PUBLISHED_SCHEDULE)})
-    messages = []
-    assert reasons(jobs=["plan a/n"], notify=messages.append) == {}
-    assert len(messages) == 1 and messages[0].startswith("a/n: an earlier version began this result")
-
-
-def test_models_keep_the_shipped_version_that_they_began_with(copied_project):
-    changes = {"models.n.weights": "emdiffuse-n", "models.own.training.init_from": "emdiffuse-n"}
-    shutil.rmtree(model("n"))
-    shutil.copytree(model_folder("emdiffuse-n@1"), model("n"))
-    settings = with_starting_model(configured(changes).models["own"], "emdiffuse-n@1")
-    record_model("own", training_provenance(settings, "own", read_provenance(output("patches own"))))
-    messages = []
-    assert reasons(changes, ["import_weights n", "train own"], messages.append) == {}
-    newest = f"emdiffuse-n@{newest_version('emdiffuse-n')}"
-    assert [message.partition(":")[0] for message in messages] == ["models.n", "models.own"]
-    assert f"`weights: {newest}`" in messages[0] and f"`init_from: {newest}`" in messages[1]
-    advised = dict(re.findall(r"`(\w+): (.+?)`", messages[0]))
-    assert Model(**advised).weights == newest, "the advice is a whole entry, which a project may lack"
+    assert reasons(jobs=["plan a/n"]) == {}

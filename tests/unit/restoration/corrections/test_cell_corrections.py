@@ -153,7 +153,7 @@ def test_missing_slice_gets_the_verdicts_of_the_nearest_trusted_one():
 
 @pytest.fixture
 def correcting_model(tmp_path):
-    keys = {"corrects_slices": True, "prefers_dark_membranes": True, "denoiser": "emdiffuse-n@4"}
+    keys = {"corrects_slices": True, "prefers_dark_membranes": True}
     return save_tiny_model(tmp_path / "model", "vemdiffuse-i", **keys)
 
 

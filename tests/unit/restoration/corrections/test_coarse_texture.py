@@ -3,18 +3,14 @@
 import numpy as np
 import pytest
 import torch
+from own_models import own
 from scipy.ndimage import gaussian_filter
 
 import emdiffuse
-from emdiffuse.config.shipped import model_folder
 from emdiffuse.imaging.resampling import block_means, enlarge
-from emdiffuse.models.description import read_description
-from emdiffuse.models.networks.build import load_network
-from emdiffuse.models.networks.weights import save_model
 from emdiffuse.restoration.corrections.coarse_texture import keep_coarse_texture, scan_and_removed
 from emdiffuse.restoration.corrections.texture import NoiseBound
 
-FORGETFUL = "emdiffuse-r@6"
 SHAPE = (96, 224)
 INNER = np.s_[16:80, 8:56]
 
@@ -22,18 +18,6 @@ INNER = np.s_[16:80, 8:56]
 def grain(shape, sigma, seed=0):
     field = gaussian_filter(np.random.default_rng(seed).standard_normal(shape), sigma)
     return field / field.std()
-
-
-def copy_of(name, folder, **changes):
-    original = model_folder(name)
-    save_model(folder, load_network(original), read_description(original).but(sources=(), **changes))
-    return folder
-
-
-@pytest.fixture(scope="module")
-def guarded(tmp_path_factory):
-    """A network that erases granules, with the correction."""
-    return copy_of(FORGETFUL, tmp_path_factory.mktemp("model"), keeps_texture=True)
 
 
 @pytest.fixture(scope="module")
@@ -58,30 +42,23 @@ def test_scan_is_recovered_from_its_enlargement():
     assert torch.equal(removed, recovered)
 
 
-@pytest.mark.exhaustive
-def test_granules_survive(guarded, granular):
-    scan, granules = granular
-    before, after = (kept(emdiffuse.restore(scan, model), granules) for model in (FORGETFUL, guarded))
-    assert before < 0.65 and after > 0.75
-
-
-def test_pretrained_model_needs_the_correction_for_the_finest_granules(granular, tmp_path):
+def test_pretrained_model_needs_the_correction_for_the_finest_granules(granular):
     scan, coarser = granular
     granules = np.where(coarser, 16 * grain(SHAPE, 0.5, 1), 0)
     scan = np.float32(scan - coarser + granules)
     with_correction = kept(emdiffuse.restore(scan, "emdiffuse-r"), granules)
-    unguarded = copy_of("emdiffuse-r", tmp_path, keeps_texture=False)
+    unguarded = own("smoothing-enlarger")
     assert with_correction > kept(emdiffuse.restore(scan, unguarded), granules) + 0.1
 
 
 @pytest.mark.slow
-def test_granules_that_fill_their_tile_survive_without_a_seam(guarded, granular):
+def test_granules_that_fill_their_tile_survive_without_a_seam(granular):
     scan, granules = granular
-    tiled = emdiffuse.restore(scan, guarded, tile=128)
+    tiled = emdiffuse.restore(scan, "emdiffuse-r", tile=128)
     part = tiled[40:100, 90:200]
     tiled = np.asarray(tiled)
     assert kept(tiled, granules) > 0.75 and np.array_equal(part, tiled[40:100, 90:200])
-    difference = tiled - np.asarray(emdiffuse.restore(scan, guarded))
+    difference = tiled - np.asarray(emdiffuse.restore(scan, "emdiffuse-r"))
     assert difference.std(0).max() < 0.1 * scan.std()
 
 

@@ -6,6 +6,7 @@ import numpy as np
 import pytest
 import simulated
 import tifffile
+from own_models import own
 
 import emdiffuse
 from emdiffuse.acquisition.acquire import acquire
@@ -85,13 +86,13 @@ def test_planning_for_a_model_of_clean_slices_reads_no_pixels(noise, is_denoised
     acquire(tmp_path / "a.tif", (30, 10, 10), tmp_path / "a.ome.zarr", "a")
     monkeypatch.delattr(Array, "__getitem__")
     settings = Restoration(dataset="a", model="m", sampler={"denoise_first": True})
-    model = model_folder("vemdiffuse@2")
+    model = model_folder(own("clean-filler"))
     plan = make_plan(tmp_path / "a.ome.zarr", model, settings, tmp_path / "out" / "plan.json")
     assert bool(plan.denoiser) == is_denoised
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("model", ["vemdiffuse", "vemdiffuse@2"])
+@pytest.mark.parametrize("model", ["vemdiffuse", "clean-filler"])
 @pytest.mark.parametrize("canvas", [(0, 0, 0), (110, 120, 130)])
 def test_planning_knows_the_canvas_from_the_record(model, canvas, tmp_path, monkeypatch):
     values = np.broadcast_to(np.uint8(canvas)[:, None, None], (3, 128, 2048)).copy()
@@ -100,7 +101,9 @@ def test_planning_knows_the_canvas_from_the_record(model, canvas, tmp_path, monk
     acquire(tmp_path / "a.tif", (30, 10, 10), tmp_path / "a.ome.zarr", "a")
     monkeypatch.delattr(Array, "__getitem__")
     settings = Restoration(dataset="a", model="m", tiling={"tile": 256})
-    plan = make_plan(tmp_path / "a.ome.zarr", model_folder(model), settings, tmp_path / "out" / "plan.json")
+    plan = make_plan(
+        tmp_path / "a.ome.zarr", model_folder(own(model)), settings, tmp_path / "out" / "plan.json"
+    )
     assert (plan.skipped > 0.5) == (len(set(canvas)) == 1)
 
 

@@ -5,6 +5,7 @@ import pytest
 import simulated
 import tifffile
 from awkward import KINDS, SPACING, awkward, sections
+from own_models import own
 from scipy.ndimage import gaussian_filter
 
 import emdiffuse
@@ -186,7 +187,7 @@ def test_denoised_slices_enter_the_result_gradually():
     in_full = emdiffuse.restore(scan, uncertainty=True, denoise_first=True, **options)
     np.testing.assert_allclose(in_part[4] - scan[2], shares[3] * (in_full[4] - scan[2]), atol=0.01)
     assert (in_part.uncertainty[4] >= in_full.uncertainty[4]).all(), "the noise that is left is an error too"
-    assert judged(scan, "vemdiffuse@5").replaced_weight(2) == shares[3]
+    assert judged(scan, own("plain-filler")).replaced_weight(2) == shares[3]
 
 
 @pytest.mark.parametrize("level", [30, 230])
@@ -213,7 +214,7 @@ def test_noise_along_the_scan_lines_counts_in_full():
 @pytest.mark.parametrize("kind", ["off-centre", "mostly resin"])
 def test_models_for_clean_slices_judge_the_tissue(kind, noise, expected, caplog):
     _, volume = measured(awkward(kind, noise=noise).values[:4])
-    description = read_description(model_folder("vemdiffuse@2"))
+    description = read_description(model_folder(own("clean-filler")))
     warn_if_noisy(volume, description, range(4))
     assert ("denoise it first" in caplog.text) == expected
     assert is_too_noisy_for(description, volume) == expected

@@ -6,6 +6,7 @@ import simulated
 import tifffile
 import torch
 from awkward import sections
+from own_models import own
 
 import emdiffuse
 from emdiffuse.core.batch import Batch
@@ -125,5 +126,5 @@ def test_narrow_gaps_among_wider_ones_cause_no_warning(caplog):
     slices = SECTIONS[:4, :48, :48]
     emdiffuse.restore(slices, "vemdiffuse", voxel_size=(22, 10, 10), positions="0,17,42,66")
     assert "trained for" not in caplog.text
-    emdiffuse.restore(slices, "vemdiffuse@5", voxel_size=(22, 10, 10), positions="0,17,42,66")
+    emdiffuse.restore(slices, own("plain-filler"), voxel_size=(22, 10, 10), positions="0,17,42,66")
     assert "trained for" in caplog.text

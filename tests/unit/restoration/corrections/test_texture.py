@@ -3,6 +3,7 @@
 import numpy as np
 import pytest
 import torch
+from own_models import own
 from scipy.ndimage import gaussian_filter, rotate, zoom
 
 import emdiffuse
@@ -12,7 +13,7 @@ from emdiffuse.restoration.running import noise_bounds
 
 SHAPE = (96, 256)
 FIELD, INNER = np.s_[..., :96], np.s_[..., 16:80, 16:80]
-NEW, OLD = "emdiffuse-n@8", "emdiffuse-n@7"
+KEEPING, SMOOTHING = "emdiffuse-n", own("smoothing-denoiser")
 
 
 def grain(random, shape, sigma):
@@ -39,7 +40,7 @@ def kept(result, granules):
 @pytest.mark.exhaustive
 def test_granules_survive_in_an_image():
     (scan,), (granules,) = specimen()
-    before, after = (np.asarray(emdiffuse.restore(scan, model)) for model in (OLD, NEW))
+    before, after = (np.asarray(emdiffuse.restore(scan, model)) for model in (SMOOTHING, KEEPING))
     assert kept(before, granules) < 0.4 and kept(after, granules) > 0.7
     assert np.array_equal(after[:, 160:], before[:, 160:])
 
@@ -47,12 +48,12 @@ def test_granules_survive_in_an_image():
 @pytest.mark.parametrize("options", [{"texture": 1.0}, {"uncertainty": True}, {"strength": 0.9}])
 def test_granules_survive_with_other_options(options):
     (scan,), (granules,) = specimen()
-    assert kept(emdiffuse.restore(scan, NEW, **options), granules) > 0.7
+    assert kept(emdiffuse.restore(scan, KEEPING, **options), granules) > 0.7
 
 
 def test_granules_survive_in_a_stack():
     scan, granules = specimen(slices=3)
-    assert kept(emdiffuse.restore(scan, NEW, neighbours=True)[1], granules[1]) > 0.7
+    assert kept(emdiffuse.restore(scan, KEEPING, neighbours=True)[1], granules[1]) > 0.7
 
 
 @pytest.mark.slow
@@ -66,9 +67,9 @@ def test_texture_that_fills_its_tile_is_judged_by_the_surroundings(monkeypatch):
     monkeypatch.setattr(noise_bounds, "BLOCK_SIZE", 80)
     (scan,), (granules,) = specimen()
     scan = np.pad(scan, ((0, 0), (64, 0)), "symmetric")  # now the first tile shows only granules
-    whole = np.asarray(emdiffuse.restore(scan, NEW, tile=128))
+    whole = np.asarray(emdiffuse.restore(scan, KEEPING, tile=128))
     assert kept(whole[:, 64:], granules) > 0.7
-    assert np.array_equal(emdiffuse.restore(scan, NEW, tile=128)[20:50, 70:130], whole[20:50, 70:130])
+    assert np.array_equal(emdiffuse.restore(scan, KEEPING, tile=128)[20:50, 70:130], whole[20:50, 70:130])
 
 
 def noises():
@@ -110,14 +111,16 @@ def test_noise_of_an_enlarged_image_is_not_put_back(factor, order):
     truth, scan = (
         zoom(image, factor, order=order, grid_mode=True, mode="reflect") for image in (tissue, noisy)
     )
-    before, after = (np.std(emdiffuse.restore(np.rint(scan), model) - truth) for model in (OLD, NEW))
+    before, after = (
+        np.std(emdiffuse.restore(np.rint(scan), model) - truth) for model in (SMOOTHING, KEEPING)
+    )
     assert after < 1.02 * before
 
 
 @pytest.mark.slow
 def test_check_names_and_shows_texture_that_was_erased(tmp_path):
     (scan,), _ = specimen()
-    erased, saved = (emdiffuse.check(scan[:, ::-1], model) for model in (OLD, NEW))
+    erased, saved = (emdiffuse.check(scan[:, ::-1], model) for model in (SMOOTHING, KEEPING))
     _, y, x = erased.lost_texture.window
     row, column = np.add((y.start, x.start), erased.lost_texture.centre)
     assert erased.verdict == "smooths" and column >= 160

@@ -9,7 +9,8 @@ import pytest
 import simulated
 import zarr
 from helpers import write_volume
-from restoring import add_tile_store, settings, shard_files, small_shards, volumes
+from own_models import own
+from restoring import settings, shard_files, small_shards, volumes
 
 from emdiffuse.config import Restoration
 from emdiffuse.config.shipped import model_folder
@@ -22,7 +23,6 @@ from emdiffuse.restoration.planning.planner import make_plan
 from emdiffuse.restoration.running.worker import restore
 from emdiffuse.stores.array import Array
 from emdiffuse.stores.provenance import digest, stage_provenance
-from emdiffuse.version import __version__
 
 MEAN = {"steps": 1, "samples": 1, "texture": None}
 PLAN = "results/restored/a/m/plan.json"
@@ -36,7 +36,7 @@ def planned(tmp_path):
 
     def plan(**sampler):
         with small_shards():
-            return make_plan(dataset, model_folder("vemdiffuse@5"), settings(**sampler), tmp_path / PLAN)
+            return make_plan(dataset, model_folder(own("plain-filler")), settings(**sampler), tmp_path / PLAN)
 
     return plan
 
@@ -64,22 +64,6 @@ def test_rest_of_a_stopped_run_gets_the_verdicts_of_its_written_shards(planned, 
 
     discard_chunks(plan)
     assert planned(**MEAN).denoiser and not plan.denoiser, "without voxels, the slices are judged anew"
-
-
-@pytest.mark.parametrize(
-    ("version", "slices", "warns"),
-    [("0.5.0", "noisy", True), ("0.5.0", "not denoised", False), (__version__, "noisy", False)],
-)
-def test_noisy_slices_that_another_version_began_get_a_warning_of_a_seam(
-    version, slices, warns, planned, tmp_path, caplog
-):
-    sampler = MEAN if slices == "noisy" else MEAN | {"denoise_first": False}
-    begun = planned(**sampler)
-    write_first_shard(begun)
-    write_plan(begun.but(facts=begun.facts.but(version=version)), tmp_path / PLAN)
-
-    planned(**sampler)
-    assert ("a seam" in caplog.text) == warns
 
 
 @pytest.mark.slow
@@ -112,7 +96,7 @@ def test_stopped_run_keeps_the_tiles_that_an_earlier_version_fitted(tmp_path):
     assert planned(fit=True, halo=48).tiling.tile == 768
 
 
-def test_plan_has_started_once_it_has_a_shard_a_strip_or_a_tile_store(reference, tmp_path):
+def test_plan_has_started_once_it_has_a_shard_or_a_strip(reference, tmp_path):
     path = shutil.copytree(reference.folder, tmp_path / "copy") / "plan.json"
     plan = read_plan(path)
     assert read_started_plan(path) == plan
@@ -121,9 +105,6 @@ def test_plan_has_started_once_it_has_a_shard_a_strip_or_a_tile_store(reference,
     (plan.strips / "0").mkdir(parents=True)
     assert read_started_plan(path) is None
     (plan.strips / "0/tile").touch()
-    assert read_started_plan(path) == plan
-    shutil.rmtree(plan.strips)
-    add_tile_store(plan)
     assert read_started_plan(path) == plan
 
 

@@ -7,6 +7,7 @@ import simulated
 from helpers import raw_file, write_volume
 from learning import save_tiny_model
 from made_up_plans import DENOISING, MODEL, plan_for, volume_of
+from own_models import own
 
 from emdiffuse.config import Restoration
 from emdiffuse.config.shipped import model_folder
@@ -27,7 +28,7 @@ FACTS = {"thickness": 0.5, "missing": (2,), "positions": (0, 40, 60, 80, 160), "
 def planned(tmp_path, small_model, image_models):
     """A function that plans the restoration of some slices; further keys belong to the `Restoration`."""
     models = {"gaps": small_model, "linear": model_folder("linear"), "shipped": model_folder("vemdiffuse")}
-    models["earlier"] = model_folder("vemdiffuse@5")
+    models["own"] = model_folder(own("plain-filler"))
     models |= {"denoiser": image_models / "emdiffuse-n", "upsampler": image_models / "emdiffuse-r"}
 
     def plan(model="gaps", values=VALUES, spacing=60, facts=None, denoiser=None, calibration=None, **keys):
@@ -165,7 +166,7 @@ def test_calibration_adds_the_bounds_to_the_outputs_and_keeps_the_tiles(planned,
 
 @pytest.mark.parametrize(
     ("model", "missing", "is_blended", "needs_weights"),
-    [("shipped", (), True, True), ("earlier", (), False, False), ("earlier", (2,), False, True)],
+    [("shipped", (), True, True), ("own", (), False, False), ("own", (2,), False, True)],
 )
 def test_plan_names_the_weights_unless_interpolation_fills_all_gaps(
     model, missing, is_blended, needs_weights, planned

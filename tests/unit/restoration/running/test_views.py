@@ -40,7 +40,6 @@ def test_only_noise_that_is_correlated_along_columns_counts():
     [
         ("vemdiffuse", {"factor": 3, "instrument": "fib-sem"}),
         ("vemdiffuse", {"factor": 3, "instrument": "sbf-sem"}),
-        ("vemdiffuse@5", {"factor": 3, "instrument": "sbf-sem"}),
         ("emdiffuse-n", {"neighbours": True}),
         ("emdiffuse-n", {"neighbours": False}),
     ],
