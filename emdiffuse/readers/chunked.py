@@ -25,11 +25,13 @@ from emdiffuse.readers.contents import Index, as_box, chunk_boxes, format_shape
 from emdiffuse.readers.reasons import ReadFailure, read_errors
 from emdiffuse.readers.stores import (
     MISSING_IN_SHARD_MESSAGE,
+    SMALL_ENTRY_BYTES,
     RedirectError,
     is_http,
     is_stored,
     missing_chunk_error,
     read_file,
+    require_entries_within,
     retry_while_busy,
     store_errors,
 )
@@ -40,6 +42,9 @@ ChunkKeys = Callable[[Sequence[int]], Sequence[str]]
 """Returns the keys under which a chunk may be stored, given its first voxel."""
 MAX_CHUNK_BYTES = 2**30
 """Maximum bytes of a chunk, since several are in memory at a time."""
+MAX_VOXEL_BYTES = 10
+"""Most bytes that a stored voxel takes: eight for its value, and the overhead of a codec."""
+CHUNK_KEY_PATTERN = r"c?[\d./]+"
 MAX_QUERIED_CHUNKS = 2**18
 """Maximum number of chunks about which tensorstore is asked at once; it may look for each of them."""
 
@@ -53,6 +58,7 @@ class KeyedArray:
     """
 
     def __init__(self, path: str, chunks: Sequence[int], key: ChunkKeys | None) -> None:
+        require_entries_within(path, CHUNK_KEY_PATTERN, MAX_VOXEL_BYTES * prod(chunks) + SMALL_ENTRY_BYTES)
         self.chunks = chunks
         self.fill = False
         self._path = path

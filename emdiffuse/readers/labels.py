@@ -43,6 +43,8 @@ SAMPLE_SIDE = 512
 """Side of the patches that are examined to recognise a segmentation, in pixels."""
 MAX_SEARCHED_VOXELS = 2**30
 """Number of voxels that are searched if chunks are missing, since a damaged header may imply any size."""
+MAX_SEARCHED_CHUNKS = 2**12
+"""The same limit for small chunks, each of which takes its own request."""
 BAND_PIXELS = 2**22
 """Number of pixels whose positions are computed at once."""
 Indices = NDArray[np.intp]
@@ -136,8 +138,9 @@ def _random_patches(labels: Source) -> Iterator[NDArray[Any]]:
         round_up_to_multiple(side, block)
         for side, block in zip((1, SAMPLE_SIDE, SAMPLE_SIDE), labels.block, strict=True)
     ]
-    is_sparse = next(labels.missing_chunks(), None) is not None
-    max_cells = MAX_SEARCHED_VOXELS // prod(cell) + 1 if is_sparse else prod(labels.shape)
+    may_be_sparse = "://" in labels.name or next(labels.missing_chunks(), None) is not None
+    max_voxels = min(MAX_SEARCHED_VOXELS, MAX_SEARCHED_CHUNKS * prod(labels.block))
+    max_cells = max_voxels // prod(cell) + 1 if may_be_sparse else prod(labels.shape)
     for box in random_cells(labels.shape, cell, max_cells):
         for plane in labels.voxels[box]:
             yield from (plane[part] for part in grid_boxes(plane.shape, (SAMPLE_SIDE, SAMPLE_SIDE)))

@@ -65,6 +65,10 @@ MISSING_IN_SHARD_MESSAGE = re.compile(
     r"NOT_FOUND: chunk .* stored at .* in (?:local file \"(.*?)\"|(\S+://\S+)) is missing"
 )
 """tensorstore's message for a chunk that is not in its shard, or whose shard is missing."""
+SMALL_ENTRY_BYTES = 2**20
+"""Size up to which any entry of a ZIP archive is unpacked."""
+MAX_METADATA_BYTES = 2**26
+"""Size up to which a JSON file in a ZIP archive is unpacked."""
 Result = TypeVar("Result")
 
 
@@ -119,20 +123,47 @@ class RewrittenArchive(NamedTuple):
 
 def rewritten_archive(path: str) -> RewrittenArchive | None:
     """Return the store at a path if it is in a ZIP archive that has several entries of one name."""
-    file, inside = (None, "") if "://" in path else split_archive_path(path)
-    if file and (names := _names_if_repeated(file, file.stat().st_mtime_ns)):
-        return RewrittenArchive(file, f"{inside}/" if inside else "", names)
+    file, prefix = _archive_of(path)
+    if file and (names := _list_archive(file, file.stat().st_mtime_ns).names_if_repeated):
+        return RewrittenArchive(file, prefix, names)
     return None
+
+
+def require_entries_within(path: str, keys: str, limit: int) -> None:
+    """Refuse a zipped store if an entry whose key matches a pattern inflates to over `limit` bytes."""
+    file, prefix = _archive_of(path)
+    if file is None:
+        return
+    for name, size in _list_archive(file, file.stat().st_mtime_ns).large_entries.items():
+        if size > limit and re.fullmatch(re.escape(prefix) + keys, name):
+            raise ReadFailure(
+                f"its entry '{name}' unpacks to {size / 1e6:.0f} MB, far more than it can hold; pack the "
+                "store again"
+            )
+
+
+def _archive_of(path: str) -> tuple[Path | None, str]:
+    """Return the ZIP archive of a store, or None, and the beginning of the names of its entries."""
+    file, inside = (None, "") if "://" in path else split_archive_path(path)
+    return file, f"{inside}/" if inside else ""
+
+
+class _ArchiveListing(NamedTuple):
+    """The names in an archive if any is repeated, and the size of each entry above `SMALL_ENTRY_BYTES`."""
+
+    names_if_repeated: frozenset[str]
+    large_entries: dict[str, int]
 
 
 @lru_cache(8)
-def _names_if_repeated(file: Path, modified: int) -> frozenset[str] | None:
-    """Return the names in an archive if any is repeated; the time only serves as a key of the cache."""
+def _list_archive(file: Path, modified: int) -> _ArchiveListing:
+    """Read the directory of an archive; the time only serves as a key of the cache."""
+    entries = []
     with suppress(BadZipFile, OSError), ZipFile(file) as archive:  # tensorstore reports any damage
-        names = archive.namelist()
-        if len(set(names)) < len(names):
-            return frozenset(names)
-    return None
+        entries = archive.infolist()
+    sizes = {entry.filename: entry.file_size for entry in entries}
+    large_entries = {name: size for name, size in sizes.items() if size > SMALL_ENTRY_BYTES}
+    return _ArchiveListing(frozenset(sizes if len(sizes) < len(entries) else ()), large_entries)
 
 
 def key_value_store(path: str) -> dict[str, Any]:
@@ -223,6 +254,7 @@ def read_file(path: str, key: str, part: slice | None = None) -> bytes | None:
 
 def read_json(path: str, key: str) -> dict[str, Any] | None:
     """Return a JSON file of a store, or None if it does not exist."""
+    require_entries_within(path, re.escape(key), MAX_METADATA_BYTES)
     text = read_file(path, key)
     if text is None:
         return None

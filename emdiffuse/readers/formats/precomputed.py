@@ -90,6 +90,8 @@ def _open_scale(path: str, info: Metadata, number: int, names_of_chunk: ChunkKey
     spec = {"driver": DRIVER, "scale_index": number}
     sharded = "sharding" in scale  # many chunks share a file, so a chunk has no file name
     folder = Path(path) / str(scale.get("key"))
+    is_local = "://" not in path and Path(path).is_dir()
+    suffixes = {file.suffix for file in folder.glob("*")} if is_local else set()
 
     def open_repacked() -> RepackedArray:
         return RepackedArray(
@@ -103,15 +105,15 @@ def _open_scale(path: str, info: Metadata, number: int, names_of_chunk: ChunkKey
 
     def open_direct(url: str = path) -> TensorstoreArray:
         spec_with_store = spec | {"kvstore": key_value_store(url)}
-        known_names = None if sharded else names_of_chunk
+        is_empty = is_local and not suffixes  # then every chunk is missing, whatever its shard is called
+        known_names = None if sharded and not is_empty else names_of_chunk
         return TensorstoreArray(url, spec_with_store, reverse_axes, known_names, sharded)
 
     def open_after_redirect() -> TensorstoreArray:
         # Only tensorstore can read shards, so it is given the URL to which the server redirects.
         return open_direct(redirect_target(path, "info")) if sharded else open_repacked()
 
-    is_local_folder = "://" not in path and folder.is_dir()
-    if is_local_folder and any(file.suffix in DECODERS for file in folder.iterdir()):
+    if not suffixes.isdisjoint(DECODERS):
         return open_repacked()
     return open_chunked(path, direct=open_direct, fallback=open_after_redirect)
 

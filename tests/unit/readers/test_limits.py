@@ -1,6 +1,7 @@
 """Headers that state absurd sizes, and arrays that are no images."""
 
 import json
+import shutil
 import struct
 import zlib
 
@@ -46,8 +47,9 @@ def write_n5(path):
     return path / "a.n5"
 
 
-def write_precomputed(path):
+def write_precomputed(path, **options):
     scale = {"key": "0", "size": HUGE, "resolution": [8] * 3, "chunk_sizes": [[64, 64, 8]], "encoding": "raw"}
+    scale |= options
     header = {"type": "image", "data_type": "uint8", "num_channels": 1, "scales": [scale]}
     (path / "info").write_text(json.dumps(header), encoding="utf-8")
     return path
@@ -79,6 +81,28 @@ def test_huge_empty_store_is_not_searched_for_labels_to_its_end(tmp_path, store,
     monkeypatch.setattr("emdiffuse.readers.chunked.MAX_QUERIED_CHUNKS", 2**10)
     with pytest.raises(DataError, match="`missing_chunks"):
         export_volume(STORES[store](tmp_path), tmp_path.with_suffix(".ome.zarr"))
+
+
+def test_precomputed_store_without_any_shard_is_refused(tmp_path):
+    bits = dict.fromkeys(("preshift_bits", "minishard_bits", "shard_bits"), 2)
+    sharding = {"@type": "neuroglancer_uint64_sharded_v1", "hash": "identity", **bits}
+    with pytest.raises(DataError, match="`missing_chunks"):
+        export_volume(write_precomputed(tmp_path, sharding=sharding), tmp_path.with_suffix(".tif"))
+
+
+def test_empty_store_with_millions_of_small_chunks_is_refused(tmp_path):
+    zarr.create_array(tmp_path / "a.zarr", shape=(4_000_000, 256, 256), chunks=(1, 8, 8), dtype="u1")
+    with pytest.raises(DataError, match="`missing_chunks"):
+        export_volume(tmp_path / "a.zarr", tmp_path / "a.tif")
+
+
+@pytest.mark.parametrize(("zarr_format", "key"), [(3, "c/0/0/0"), (3, "zarr.json"), (2, "0.0.0")])
+def test_zipped_entry_that_inflates_beyond_its_possible_size_is_refused(tmp_path, zarr_format, key):
+    store = write_zarr(tmp_path, CHUNK.shape, zarr_format=zarr_format)
+    assert open_source(shutil.make_archive(tmp_path / "whole", "zip", store)).read(0, 8).all()
+    (store / key).write_bytes(bytes(70_000_000))
+    with pytest.raises(DataError, match=f"inflated.zip: .*'{key}' unpacks to 70 MB"):
+        open_source(shutil.make_archive(tmp_path / "inflated", "zip", store))
 
 
 def test_crop_of_a_huge_store_needs_only_its_own_chunks(tmp_path):
