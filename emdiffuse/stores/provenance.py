@@ -25,7 +25,7 @@ from pydantic import BaseModel, Field, JsonValue, ValidationError, model_validat
 from emdiffuse.config.reading import Crop, crops_are_disjoint
 from emdiffuse.config.settings import Record, Section, added_field
 from emdiffuse.runtime.errors import StoreError
-from emdiffuse.runtime.files.additions import ADDED_ATTRIBUTES_FILE, added_attributes
+from emdiffuse.runtime.files.additions import ADDED_ATTRIBUTES_FILE, added_attributes, json_or_empty
 from emdiffuse.runtime.files.atomic import WriteCheck, as_json, write_atomically, write_json
 from emdiffuse.runtime.files.manifest import Manifest
 from emdiffuse.runtime.paths import make_absolute
@@ -224,15 +224,29 @@ def remove_with_backup(path: Path) -> None:
 def discard_provenance(path: Path) -> None:
     """Remove an identifying file, so that its store or result is recomputed.
 
-    A store keeps its backup, but without the provenance. Any other backup is removed.
+    A store keeps its backup with the user's attributes, but without the provenance. Any other is removed.
     """
-    if path.name != "zarr.json":
+    content = _intact_metadata(path) if path.name == "zarr.json" else None
+    if content is None:
         remove_with_backup(path)
-    elif file_or_backup(path).exists():
-        content = json.loads(file_or_backup(path).read_bytes())
-        content["attributes"].get("emdiffuse", {}).pop("made", None)
-        write_json(backup_path(path), content)
-        path.unlink(missing_ok=True)
+        return
+    content["attributes"].get("emdiffuse", {}).pop("made", None)
+    write_json(backup_path(path), content)
+    path.unlink(missing_ok=True)
+
+
+def mark_unfinished(store: Path) -> None:
+    """Remove the metadata of a store, but keep its provenance and the user's attributes in the backup."""
+    file = store / "zarr.json"
+    if content := _intact_metadata(file):
+        write_json(backup_path(file), content)
+    file.unlink(missing_ok=True)
+
+
+def _intact_metadata(path: Path) -> dict[str, Any] | None:
+    """Return the content of a ``zarr.json``, or that of its backup if it is missing or damaged."""
+    contents = map(json_or_empty, (path, backup_path(path)))
+    return next((content for content in contents if isinstance(content.get("attributes"), dict)), None)
 
 
 def reuse_if_current(

@@ -27,7 +27,7 @@ from emdiffuse.runtime.threads import map_in_order, thread_count
 from emdiffuse.runtime.wording import plural
 from emdiffuse.stores.array import Array
 from emdiffuse.stores.damage import MISSING
-from emdiffuse.stores.provenance import remove_with_backup
+from emdiffuse.stores.provenance import discard_provenance
 
 Index = tuple[int, ...]
 
@@ -70,7 +70,7 @@ def verify_store(store: Path, repair: bool = False, share: tuple[int, int] = (1,
     report_lost_files(store, lost, total, repair)
     if repair and lost:
         for damaged in (store, *_linked_stores(store, lost)):
-            remove_with_backup(damaged / ZARR_METADATA)
+            discard_provenance(damaged / ZARR_METADATA)
             logger.info("%s: marked as unfinished: the next run of the workflow recomputes it", damaged)
 
 

@@ -10,8 +10,8 @@ from __future__ import annotations
 from pathlib import Path
 
 from emdiffuse.restoration.planning.plan import create_output, read_plan
-from emdiffuse.runtime.files.shards import ZARR_METADATA
 from emdiffuse.runtime.progress import logger
+from emdiffuse.stores.provenance import mark_unfinished
 from emdiffuse.stores.verification import find_lost_files, report_lost_files
 from emdiffuse.stores.volume import open_volume
 
@@ -39,7 +39,7 @@ def verify_restoration(path: Path, repair: bool = False, share: tuple[int, int] 
     report_lost_files(plan.restored, lost, total, repair)
     if not (repair and lost):
         return
-    (plan.restored / ZARR_METADATA).unlink(missing_ok=True)
+    mark_unfinished(plan.restored)
     for loss in lost:
         # An array lies at <output name>/<pyramid level>.
         name = loss.node.parent.name

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import numpy as np
 import pytest
+import zarr
 from helpers import write_pairs, write_volume
 from restoring import cut, flip
 
@@ -18,6 +19,7 @@ from emdiffuse.evaluation.comparison import read_finite
 from emdiffuse.patches.cut import PatchStore, cut_patches
 from emdiffuse.registration.register import register
 from emdiffuse.runtime.errors import DamagedChunkError, LostPartsError, StoreError
+from emdiffuse.runtime.files.additions import added_attributes
 from emdiffuse.stores.array import Array, create_array, link_array
 from emdiffuse.stores.metadata import is_finished
 from emdiffuse.stores.verification import find_lost_files, first_damaged_shard, verify_store
@@ -177,9 +179,10 @@ def test_repaired_store_counts_as_unfinished(made, tmp_path, kind):
     with pytest.raises(StoreError, match=f"^{chunk}: missing.*--repair`"):
         verify_store(store)
     assert before == {path: path.read_bytes() for path in folder.rglob("*") if path.is_file()}
+    zarr.open_group(store, mode="r+").attrs["specimen"] = "mouse 12"
     verify_store(store, repair=True)
     gone = before.keys() - {path for path in folder.rglob("*") if path.is_file()}
-    assert gone == {store / "zarr.json", store / ".zarr.json.kept"}
+    assert gone == {store / "zarr.json"} and added_attributes(store) == {"specimen": "mouse 12"}
 
 
 @pytest.mark.exhaustive  # the same is tested below with smaller stores

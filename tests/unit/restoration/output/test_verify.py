@@ -3,6 +3,7 @@
 from contextlib import suppress
 
 import pytest
+import zarr
 from helpers import write_volume
 from restoring import content
 
@@ -32,6 +33,7 @@ def test_lost_shard_is_reported_and_made_again(level, kept, specimen, tmp_path):
     plan = planned(specimen, tmp_path)
     run_stages(plan)
     whole = content(plan.restored / "restored")
+    zarr.open_group(plan.restored, mode="r+").attrs["specimen"] = "mouse 12"
     (plan.restored / f"restored/{level}/c/0/0/0").unlink()
     with pytest.raises(StoreError, match="--repair"):
         verify_restoration(plan.folder / "plan.json")
@@ -42,6 +44,7 @@ def test_lost_shard_is_reported_and_made_again(level, kept, specimen, tmp_path):
     assert [path.name for path in plan.folder.glob("*.done")] == kept
     run_stages(plan)
     assert content(plan.restored / "restored") == whole
+    assert zarr.open_group(plan.restored, mode="r").attrs["specimen"] == "mouse 12"
 
 
 def test_stitching_that_misses_a_shard_lets_the_workers_run_again(specimen, tmp_path):
