@@ -84,8 +84,10 @@ def copy_card(source: Path, directory: Path) -> None:
         write_card(directory)
         return
     content = without_private_parts(card.read_bytes())
-    _keep_edited_card(directory, content)
-    write_bytes(directory / CARD_FILE, content)
+    copy = directory / CARD_FILE
+    if not (copy.is_file() and copy.read_bytes() == content):
+        _keep_edited_card(directory, content)
+        write_bytes(copy, content)
 
 
 def _keep_edited_card(directory: Path, new_content: bytes) -> None:

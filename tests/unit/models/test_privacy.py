@@ -102,3 +102,9 @@ def test_card_of_an_earlier_version_is_kept_outside_the_model(earlier_model, tmp
     shutil.copy(earlier_model / "README.md", folder)
     write_card(folder)
     assert NOTE in everything_in(folder.parent) and FOLDER.encode() not in everything_in(folder)
+
+
+def test_importing_a_model_again_sets_no_card_aside(tmp_path):
+    for _ in range(2):
+        import_model("linear", "vemdiffuse-i", tmp_path / "best")
+    assert list(tmp_path.rglob("*-earlier-*")) == []
