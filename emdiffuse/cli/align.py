@@ -5,7 +5,14 @@ from typing import Annotated, Literal
 
 import typer
 
-from emdiffuse.cli.app import TOOLS_PANEL, OverwriteOption, app, source_argument, source_option
+from emdiffuse.cli.app import (
+    TOOLS_PANEL,
+    OverwriteOption,
+    app,
+    require_outputs,
+    source_argument,
+    source_option,
+)
 from emdiffuse.cli.groups import warn_if_given, with_options
 from emdiffuse.cli.options import READING_KEYS, VoxelSizeOption, reading_options
 from emdiffuse.config.reading import Reading
@@ -75,10 +82,13 @@ def align(
 
         stack_options = ["method", "drift", "transforms", *(key.name for key in READING_KEYS)]
         warn_if_given(context, stack_options, "two images are aligned, not a stack")
+        require_outputs(out)
         run(Path(moving), fixed, out, scale, weights, size)
         return
     from emdiffuse.registration.align_stack import StackOptions, align_stack
 
+    if fixed.suffix.lower() == ".json":  # the writers check the path of a volume
+        require_outputs(fixed)
     warn_if_given(context, ["scale", "weights"], "a stack is aligned, not two images")
     if transforms:
         warn_if_given(context, ["method", "drift"], "the transforms are given")
@@ -107,6 +117,7 @@ def train_raft(
     from emdiffuse.training.raft_training import RaftSettings, read_sources
     from emdiffuse.training.raft_training import train_raft as run
 
+    require_outputs(out)
     pairs = []
     for text in pair or []:
         noisy, _, clean = text.partition(",")

@@ -32,6 +32,7 @@ from emdiffuse.enhance.calls import ShellCall
 from emdiffuse.runtime import system
 from emdiffuse.runtime.allocator import keep_freed_memory
 from emdiffuse.runtime.errors import ConfigError, LostPartsError
+from emdiffuse.runtime.files.containers import require_outside_containers
 from emdiffuse.runtime.files.disks import as_user_error
 from emdiffuse.runtime.interruption import accept_sigterm, exit_on_sigterm
 from emdiffuse.runtime.paths import local_path
@@ -274,6 +275,12 @@ def folder(text: str) -> Path:
 def text_or_file(text: str) -> str:
     """Return a text, or the content of the file if it is ``@FILE``."""
     return read_text_file(local_path(text[1:])) if text.startswith("@") else text
+
+
+def require_outputs(*paths: Path | None) -> None:
+    """Refuse any of the given outputs that lies inside a store or a file."""
+    for path in filter(None, paths):
+        require_outside_containers(path)
 
 
 def source_argument(metavar: str, help: str | None = None, **options: Any) -> Any:

@@ -5,7 +5,7 @@ from typing import Annotated, Literal
 
 import typer
 
-from emdiffuse.cli.app import TOOLS_PANEL, OverwriteOption, app, folder, source_option
+from emdiffuse.cli.app import TOOLS_PANEL, OverwriteOption, app, folder, require_outputs, source_option
 from emdiffuse.cli.groups import warn_if_given, with_options
 from emdiffuse.cli.options import selection_options
 from emdiffuse.cli.values import parse_range, restored_store_in
@@ -40,6 +40,7 @@ def import_weights(
     """Read a published EMDiffuse checkpoint, or a model trained elsewhere, into a model folder."""
     from emdiffuse.models.importing import import_model
 
+    require_outputs(out)
     import_model(source, task, out)
 
 
@@ -124,6 +125,7 @@ def export(
     if format in MODEL_FORMATS.values():
         if reading != Reading() or labels is not None or like or drawn_on:
             raise ConfigError(f"{out}: options for reading a volume do not apply to a model; omit them")
+        require_outputs(out)
         from emdiffuse.models import sharing
 
         other_format_option = "side" if format == "bioimageio" else "license"

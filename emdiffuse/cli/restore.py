@@ -7,7 +7,15 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from emdiffuse.cli.app import START_PANEL, TOOLS_PANEL, OverwriteOption, app, source_argument, source_option
+from emdiffuse.cli.app import (
+    START_PANEL,
+    TOOLS_PANEL,
+    OverwriteOption,
+    app,
+    require_outputs,
+    source_argument,
+    source_option,
+)
 from emdiffuse.cli.groups import with_options
 from emdiffuse.cli.options import (
     ADVANCED_PANEL,
@@ -101,6 +109,7 @@ def enhance(
     # The job is either several inputs with a folder for their results, or one input and its output.
     job = assign_paths(paths, out, settings, has_default_outputs)
     if isinstance(job, FolderJob):
+        require_outputs(job.folder)
         if not has_default_outputs:
             raise ConfigError("--out: several files take neither --uncertainty nor --format; omit them")
         _log_expected_time(enhance_several(job.datasets, job.folder, settings, dry_run))
@@ -144,6 +153,7 @@ def watch(
     """Restore each image that arrives in a folder, until Ctrl-C."""
     from emdiffuse.enhance.watch import watch as run
 
+    require_outputs(out)
     run(folder, out, settings, once, settle, patience)
 
 
@@ -182,6 +192,7 @@ def check(
             )
         )
 
+    require_outputs(out, json)
     check_files([source, *(more or [])], settings, report, out, json, second_scan)
 
 
@@ -233,4 +244,5 @@ def adapt(
     """
     from emdiffuse.enhance.adapt import adapt as run
 
+    require_outputs(out)
     run([volume, *(more or [])], out, settings, minutes, seed, parse_roles(roles))

@@ -94,6 +94,7 @@ from emdiffuse.runtime.files.additions import json_or_empty
 from emdiffuse.runtime.files.atomic import write_json
 from emdiffuse.runtime.files.moving import move, move_aside, remove
 from emdiffuse.runtime.files.outputs import is_own_output
+from emdiffuse.runtime.files.permissions import copy_permissions, copy_permissions_within
 from emdiffuse.runtime.files.replacing import Replacement, may_overwrite, prepare_replacement
 from emdiffuse.runtime.files.work_folders import require_short_path, resumable_work_folder, work_folder
 from emdiffuse.runtime.mentions import rewrite_messages, warn_no_effect, with_user_paths
@@ -412,6 +413,9 @@ def _adaptation_folder(out: Path, state: dict[str, Any], continues: bool) -> Ite
         kept_state = with_format_version("adaptation", state | {"finish": None})
         write_json(best / STATE_FOLDER / ADAPTATION_FILE, kept_state)
         _require_free(out, inputs=[])  # the user may have added to it meanwhile
+        if out.exists():
+            copy_permissions(out, best)
+            copy_permissions_within(out, best)
         successor = Replacement(
             has_input_of=lambda _: _is_continuation(best, out), side_files=_marked_files(out)
         )

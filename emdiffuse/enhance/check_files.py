@@ -38,6 +38,7 @@ from emdiffuse.readers.tissue import with_tissue_mask
 from emdiffuse.restoration.planning.planner import chain_from_settings
 from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.runtime.files.atomic import write_json
+from emdiffuse.runtime.files.containers import outside_containers
 from emdiffuse.runtime.files.embedded import PROGRAM
 from emdiffuse.runtime.files.manifest import CHECKSUM_PLACEHOLDER, write_checksums
 from emdiffuse.runtime.files.outputs import require_replaceable_file
@@ -170,7 +171,7 @@ def _output_path(
 ) -> Path:
     """Return the path of an output: the `target` itself, or a file in it that is named after the source."""
     if not _is_file(target):
-        return target.joinpath(*subfolders, f"{_stem(source)}.check{suffix}")
+        return outside_containers(target.joinpath(*subfolders, f"{_stem(source)}.check{suffix}"))
     if has_several:
         raise ConfigError(f"{target}: several files need a folder for their outputs; give one")
     if target.suffix.lower() != suffix:

@@ -13,6 +13,7 @@ from emdiffuse.config.sources import parse_source, without_wildcards
 from emdiffuse.readers import READABLE
 from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.runtime.files.atomic import atomic_file, write_json
+from emdiffuse.runtime.files.containers import outside_containers
 from emdiffuse.runtime.files.manifest import Manifest, write_checksums
 from emdiffuse.runtime.paths import local_path
 from emdiffuse.stores.metadata import read_metadata
@@ -45,9 +46,9 @@ def output_name(source: str, tag: str = "") -> str:
 
 
 def default_output(source: str) -> Path:
-    """Return the default output: next to the source, or in the working directory for a URL."""
+    """Return the default output: next to the source or its container, or in the working folder for a URL."""
     folder = Path() if parse_source(source).remote else source_path(source).parent
-    return folder / output_name(source, "_restored")
+    return outside_containers(folder / output_name(source, "_restored"))
 
 
 def source_path(source: str) -> Path:

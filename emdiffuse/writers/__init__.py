@@ -26,8 +26,10 @@ from emdiffuse.runtime.extras import require
 from emdiffuse.runtime.files import hdf5_additions
 from emdiffuse.runtime.files.additions import NO_GRID, ImageGrid
 from emdiffuse.runtime.files.atomic import NESTED_PATH_LENGTH, scratch_folder, swap_in
+from emdiffuse.runtime.files.containers import require_outside_containers
 from emdiffuse.runtime.files.disks import is_io_error
 from emdiffuse.runtime.files.embedded import HDF5_SUFFIXES, MRC_SUFFIXES, TIFF_SUFFIXES
+from emdiffuse.runtime.files.inputs import are_of_one_series, require_not_an_input
 from emdiffuse.runtime.files.manifest import write_checksums, write_manifest
 from emdiffuse.runtime.files.moving import move, unused_name
 from emdiffuse.runtime.files.replacing import (
@@ -85,6 +87,8 @@ _WRITERS = {
     VolumeFormat.png: ("png", "write_png"),
 }
 """The module and the function that write each format."""
+VOLUME_SUFFIX = ".ome.zarr"
+"""The extension that a message suggests for a volume."""
 WRITING_ACTIVITY = "writing"
 """The suffix of an output's work folder."""
 _LIBRARIES = {VolumeFormat.mrc: "mrcfile", VolumeFormat.hdf5: "h5py"}
@@ -97,6 +101,7 @@ def format_of(path: Path) -> VolumeFormat:
     for format, extensions in FORMAT_SUFFIXES.items():
         if path.suffix.lower() in extensions:
             return format
+    require_outside_containers(path, VOLUME_SUFFIX)  # as in data.h5:raw
     supported = ", ".join(extensions[0] for extensions in FORMAT_SUFFIXES.values())
     raise ConfigError(
         f"{path}: choose the format by the extension: {supported}, or none for a folder of slices"
@@ -115,21 +120,35 @@ def require_writable(
     format: VolumeFormat | None = None,
     origin: OutputOrigin | None = None,
 ) -> None:
-    """Refuse an output if the library for its format is missing, or if it may not be replaced.
+    """Refuse an output that lies in a container, lacks the library for its format, or may not be replaced.
 
     * inputs: the paths that it is made from, with the image first.
     * format: by default, that of the extension.
     * origin: what it is made from, which an earlier output at this path must match.
     """
-    from emdiffuse.writers.stamps import is_result_of
-
+    require_outside_containers(path, VOLUME_SUFFIX)
     format = format or format_of(path)
     require_library(format, path)
-    if inputs and path.exists() and is_result_of(Path(inputs[0]), path):
+    require_not_an_input(path, inputs)
+    if inputs and path.exists():
+        _require_no_source(path, Path(inputs[0]))
+    require_replaceable(path, Replacement(is_folder=format.folder, origin=origin))
+
+
+def _require_no_source(output: Path, source: Path) -> None:
+    """Refuse an existing output from which the source was made, or which is another scan of its series."""
+    from emdiffuse.writers.stamps import is_made_from, is_result_of
+
+    if is_result_of(source, output):
         raise OutputError(
-            f"{path}: {inputs[0]} was made from this, and cannot take its place; choose another output"
+            f"{output}: {source} was made from this, and cannot take its place; choose another output"
         )
-    require_replaceable(path, Replacement(is_folder=format.folder, inputs=inputs, origin=origin))
+    is_empty = output.is_dir() and not any(output.iterdir())
+    if are_of_one_series(source, output) and not (is_empty or is_made_from(output, source)):
+        raise OutputError(
+            f"{output}: this seems to be another scan of the series of {source}, and is not replaced; choose "
+            "another output"
+        )
 
 
 def require_supported_shape(path: Path, shape: Sequence[int], format: VolumeFormat | None = None) -> None:

@@ -1,5 +1,6 @@
 """No entrance destroys a file that emdiffuse did not write, not even if the user allows overwriting."""
 
+import os
 import shutil
 from pathlib import Path
 
@@ -67,14 +68,90 @@ def plant(paths):
     return set(planted.values())
 
 
-@pytest.mark.parametrize(
-    "command",
-    [*QUICK_COMMANDS, *(pytest.param(command, marks=pytest.mark.slow) for command in SLOW_COMMANDS)],
+@pytest.fixture(
+    params=[*QUICK_COMMANDS, *(pytest.param(command, marks=pytest.mark.slow) for command in SLOW_COMMANDS)]
 )
-def test_command_keeps_foreign_files_in_the_place_of_all_its_outputs(command):
-    if command.startswith("adapt"):  # which needs more images
+def command(request):
+    """Each command that writes something, with enough images for it."""
+    if request.param.startswith("adapt"):
         for z in range(3, 12):
             tifffile.imwrite(f"scans/s_{z}.tif", np.roll(tifffile.imread("scans/s_0.tif"), 8 * z, axis=0))
+    return request.param
+
+
+def modes():
+    """Return the mode of each output, and of all that it contains, except for hidden files."""
+    visible = (path for path in Path("out").rglob("*") if "/." not in path.as_posix())
+    return {path: oct(path.stat().st_mode) for path in visible}
+
+
+@pytest.mark.skipif(os.name == "nt", reason="Windows has no modes")
+def test_replaced_outputs_keep_their_permissions(command):
+    run(command)
+    for path in Path("out").rglob("*"):
+        path.chmod(0o750 if path.is_dir() else 0o640)
+    before = modes()
+    run(f"{command} --overwrite")
+    assert modes() == before
+
+
+@pytest.mark.parametrize("container", ["cell.zarr/volumes", "cell.n5", "cell.h5:", "cell.h5", "group"])
+def test_output_inside_a_container_is_refused_before_any_work(command, container):
+    zarr.open_group("cell.zarr", mode="w").create_group("volumes")
+    zarr.open_group("group", mode="w", zarr_format=2)
+    h5py.File("cell.h5", "w").close()
+    before = set(Path().rglob("*"))
+    with pytest.raises(OutputError, match="cannot be written into a store or a file"):
+        run(command.replace(" out", f" {container}/out"))
+    assert set(Path().rglob("*")) == before
+
+
+@pytest.mark.parametrize("output", ["cell.zarr/volumes/iso", "data.h5:/iso", "data.h5:iso", "a.n5/b.tif"])
+def test_path_that_is_advised_instead_of_a_container_works(output):
+    with pytest.raises(OutputError, match="such as ") as refusal:
+        emdiffuse.restore("stack.tif", "linear", factor=2).save(output)
+    advised = str(refusal.value).split()[-1]
+    run(f"export stack.tif {advised}")
+    assert emdiffuse.open(advised).shape == (5, 64, 64)
+
+
+def test_default_output_lies_beside_the_container_of_its_input():
+    zarr.open_group("cell.zarr", mode="w").create_array("volumes/raw", data=tifffile.imread("stack.tif"))
+    before = set(Path("cell.zarr").rglob("*"))
+    run(f"enhance cell.zarr/volumes/raw {LINEAR}")
+    (result,) = Path().glob("cell_*")
+    assert emdiffuse.open(result).shape[0] > 5 and set(Path("cell.zarr").rglob("*")) == before
+
+
+@pytest.mark.parametrize("suffix", [".tif", ".mrc", ".h5", ".ome.zarr", "_slices"])
+def test_restoration_replaces_only_a_restoration(suffix):
+    restore = f"enhance stack.tif a{suffix} {LINEAR} --overwrite"
+    run(f"export scans a{suffix}")
+    run(restore)
+    (export,) = earlier_copies()
+    assert emdiffuse.open(export).shape == (3, 96, 96)
+    run(f"{restore} --crop x=0:32")
+    assert earlier_copies() == [export]
+
+
+@pytest.mark.parametrize("command_line", ["enhance", "export", "align --voxel-size 20,10,10"])
+def test_second_scan_of_a_series_is_never_the_output(command_line):
+    for number in (9, 10):
+        run(f"export stack.tif scan_{number}.tif")
+    before = contents()
+    with pytest.raises(OutputError, match=r"scan_10\.tif: .* another scan"):
+        run(f"{command_line} scan_9.tif scan_10.tif --overwrite")  # as the shell expands scan_*.tif
+    assert contents() == before
+
+
+def test_numbered_output_of_the_same_input_is_replaced():
+    shutil.copy("stack.tif", "step1.tif")
+    for _ in range(2):
+        run(f"enhance step1.tif step2.tif {LINEAR}")
+    assert not earlier_copies()
+
+
+def test_command_keeps_foreign_files_in_the_place_of_all_its_outputs(command):
     run(command)
     # The first run shows which files the command writes. A folder gets a file of the user's in addition.
     outputs = [path for path in Path("out").iterdir() if not (path.match(".*") or path.match("model.json"))]
@@ -114,23 +191,25 @@ def test_labels_and_attributes_stay_with_the_output_on_which_they_were_made():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("command", ["enhance", "export"])
-def test_result_never_takes_the_place_of_its_source(command):
+@pytest.mark.parametrize("name", ["enhance", "export"])
+def test_result_never_takes_the_place_of_its_source(name):
     shutil.copy("scans/s_0.tif", "scan.tif")
     run("enhance scan.tif")
     before = contents()
     with pytest.raises(OutputError, match=r"scan\.tif: scan_restored\.tif was made from this"):
-        run(f"{command} scan_restored.tif scan.tif --overwrite")  # as the shell may expand *.tif
+        run(f"{name} scan_restored.tif scan.tif --overwrite")  # as the shell may expand *.tif
     assert contents() == before
 
 
 @pytest.mark.slow
-def test_python_keeps_foreign_files():
+def test_python_keeps_foreign_files_and_says_so(caplog):
     planted = plant(map(Path, ("a.tif", "picture.jpg")))
     restored = emdiffuse.restore("scans/s_0.tif")
     restored.save("a.tif", overwrite=True)
     emdiffuse.check("scans/s_0.tif").save("picture.jpg")
     assert planted == {path.read_bytes() for path in earlier_copies()}
+    warnings = " ".join(record.getMessage() for record in caplog.records if record.levelname == "WARNING")
+    assert all(path.name in warnings for path in earlier_copies())
 
 
 def test_stage_keeps_a_foreign_file_in_the_place_of_its_marker():

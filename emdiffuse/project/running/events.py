@@ -377,9 +377,9 @@ class MainProcessListener(EventListener):
                 return
             if is_first:
                 self._start()
-            self._discard_forced_work(jobs)
             with forward_messages(logger.warning):
                 keep_foreign_outputs(job for job in jobs.values() if job.state == "waiting")
+            self._discard_forced_work(jobs)
             if jobs:
                 if not self._jobs:
                     run.record.begin(run.origin)

@@ -16,6 +16,7 @@ from emdiffuse.runtime.errors import ConfigError, StoreError
 from emdiffuse.runtime.files.additions import added_attributes
 from emdiffuse.runtime.files.links import link_file
 from emdiffuse.runtime.files.locks import lock
+from emdiffuse.runtime.files.permissions import remember_permissions
 from emdiffuse.runtime.files.replacing import keep_if_foreign
 from emdiffuse.runtime.system import lock_descriptor
 from emdiffuse.stores.provenance import backup_path, read_provenance
@@ -84,8 +85,10 @@ def restore_plan_file(results: Path, dataset: str, model: str) -> None:
 
 
 def keep_foreign_outputs(jobs: Iterable[Job]) -> None:
-    """Keep what users have put in the place of the outputs of jobs, since Snakemake would delete it."""
+    """Keep the permissions of jobs' outputs, and users' files in their place, which Snakemake deletes."""
     for output in (Path(name) for job in jobs for name in job.outputs):
+        if output.is_file():
+            remember_permissions(output)
         if output.suffix in MARKED_SUFFIXES and output.name not in UNMARKED_OUTPUTS:
             keep_if_foreign(output)
 

@@ -34,6 +34,7 @@ from emdiffuse.runtime.files.embedded import IMAGE_HISTORY_TAG, PROGRAM
 from emdiffuse.runtime.files.manifest import CHECKSUM_PLACEHOLDER, write_checksums
 from emdiffuse.runtime.files.moving import move
 from emdiffuse.runtime.files.outputs import require_replaceable_file
+from emdiffuse.runtime.files.permissions import copy_permissions
 from emdiffuse.runtime.files.replacing import prepare_replacement
 from emdiffuse.runtime.progress import logger
 from emdiffuse.writers.same_input import replacement_by
@@ -112,6 +113,8 @@ def align(
             for image in (source, result.moving)
         )
         draw_pair_registration(moving.name, ncc, before, after, result.displacement, folder / figure_name)
+        for file in filter(Path.exists, side_files):
+            copy_permissions(file, folder / file.name)
         prepare_replacement(out, replacement_by(folder / out.name, side_files=side_files))
         for path in sorted(folder.iterdir(), key=lambda path: path.name == out.name):  # image last
             move(path, out.with_name(path.name))

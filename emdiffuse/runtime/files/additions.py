@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from emdiffuse.runtime.files.links import link_tree
+from emdiffuse.runtime.files.permissions import writable
 
 MANIFEST = ".emdiffuse"
 """File that marks a folder as written by emdiffuse, and lists its contents."""
@@ -275,4 +276,5 @@ def _add_attributes(node: Path, values: dict[str, Any]) -> None:
             content = values | content
         else:
             content["attributes"] = values | content.get("attributes", {})
-        file.write_text(json.dumps(content, indent=2), encoding="utf-8")
+        with writable(file):
+            file.write_text(json.dumps(content, indent=2), encoding="utf-8")

@@ -6,7 +6,7 @@ Conventions
   part.
 * Only files made by this program are replaced, and never an input (see `replacing`). A file that carries our
   mark replaces only one that does too, so any other file of that name is kept. This holds for every caller.
-* Files and folders have the permissions given by the user's umask.
+* A replacement keeps the permissions of the earlier output (`permissions`).
 * Temporary files have unique names (`leftovers`), so writers need no locks.
 * A `check` is called between writing and renaming, and raises if the file is no longer wanted. To shut out
   writers that are still running, a process first makes their check fail, and then removes their temporary
@@ -38,6 +38,7 @@ from emdiffuse.runtime.files.locks import lock_file
 from emdiffuse.runtime.files.manifest import Manifest, write_checksums, write_manifest
 from emdiffuse.runtime.files.moving import move, remove
 from emdiffuse.runtime.files.outputs import require_replaceable_folder
+from emdiffuse.runtime.files.permissions import copy_permissions, hide_like, placeholder_of
 from emdiffuse.runtime.files.replacing import (
     Replacement,
     keep_if_foreign,
@@ -81,13 +82,18 @@ def atomic_file(path: Path, check: WriteCheck = None) -> Iterator[Path]:
         with _temporary_sibling(path) as temporary:
             temporary.touch()
             mode = stat.S_IMODE(temporary.stat().st_mode)
+            earlier = path if path.is_file() else placeholder_of(path)
+            hide_like(earlier, temporary)
             yield temporary
             temporary.chmod(mode)  # a library may have replaced the file
+            with contextlib.suppress(FileNotFoundError):
+                copy_permissions(earlier, temporary)
             check()
             require_latest_run()
             if os.path.lexists(path) and not path.is_dir() and is_marked(temporary, path.suffix):
                 keep_if_foreign(path)
             move(temporary, path)
+            placeholder_of(path).unlink(missing_ok=True)
     except OSError:
         check()  # if another run has removed the file, this raises a clearer error
         raise
@@ -101,6 +107,7 @@ def scratch_folder(path: Path) -> Iterator[Path]:
     """
     with _temporary_sibling(path) as folder:
         folder.mkdir()
+        hide_like(path, folder)
         try:
             yield folder
         except (KeyboardInterrupt, SystemExit):

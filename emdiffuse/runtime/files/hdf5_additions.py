@@ -8,6 +8,7 @@ from typing import Any
 from emdiffuse.runtime.files.additions import ImageGrid
 from emdiffuse.runtime.files.embedded import HDF5_SUFFIXES, detect_suffix
 from emdiffuse.runtime.files.hdf5 import open_hdf5
+from emdiffuse.runtime.files.permissions import writable
 
 RAW_DATASET = "raw"
 DATASET_ATTRIBUTES = {"axistags", "description", "element_size_um", "resolution", "offset", "display_range"}
@@ -69,7 +70,7 @@ def copy_additions(old: Path, new: Path) -> None:
 
     if not find_additions(old):
         return
-    with open_hdf5(old) as old_file, open_hdf5(new, "a") as new_file:
+    with writable(new), open_hdf5(old) as old_file, open_hdf5(new, "a") as new_file:
         for name in set(old_file) - {RAW_DATASET}:
             link = old_file.get(name, getlink=True)
             if isinstance(link, h5py.HardLink):

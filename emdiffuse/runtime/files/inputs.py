@@ -5,6 +5,7 @@ Paths are compared by device and inode, so that neither links nor mounts hide th
 
 from __future__ import annotations
 
+import re
 from collections.abc import Hashable, Iterable, Iterator
 from functools import cache
 from pathlib import Path
@@ -29,6 +30,11 @@ def require_not_an_input(output: Path, inputs: Iterable[Path | str]) -> None:
             raise OutputError(f"{output}: this is inside the input {path}; choose an output outside it")
         if output_id and any(file_id(parent) == output_id for parent in _parents(path)):
             raise OutputError(f"{output}: this folder contains the input {path}; choose another output")
+
+
+def are_of_one_series(first: Path, second: Path) -> bool:
+    """Return whether two paths differ only in their numbers, like those that ``scan_*.tif`` stands for."""
+    return re.split(r"\d+", str(make_absolute(first))) == re.split(r"\d+", str(make_absolute(second)))
 
 
 def _file_id(path: Path) -> Hashable:

@@ -45,6 +45,7 @@ from emdiffuse.runtime.files.additions import (
 from emdiffuse.runtime.files.embedded import HDF5_SUFFIXES, METHODS_PATTERN, detect_suffix, embedded_text
 from emdiffuse.runtime.files.hdf5 import open_hdf5
 from emdiffuse.runtime.files.members import recorded_members
+from emdiffuse.runtime.files.permissions import writable
 from emdiffuse.runtime.files.shards import ZARR_METADATA, first_lost_file, lost_files
 from emdiffuse.runtime.files.truncation import is_truncated
 from emdiffuse.runtime.paths import make_absolute
@@ -219,6 +220,11 @@ def write_checksums(path: Path) -> None:
     if path.is_dir():
         _write_folder_checksums(path)
         return
+    with writable(path):
+        _write_file_checksum(path)
+
+
+def _write_file_checksum(path: Path) -> None:
     earlier = Manifest(path)._checksum  # an interrupted call may have written one
     field = f"checksum:{_file_checksum(path, earlier)}; "
     if detect_suffix(path) in HDF5_SUFFIXES:

@@ -5,7 +5,8 @@ same tissue, or if the user allows it. Callers describe the `Replacement` as far
 `require_replaceable` before the work, to fail early, and `prepare_replacement` before the exchange, since the
 user may have changed the output meanwhile. The latter keeps an output unless it is known to be covered.
 
-What emdiffuse did not write is never destroyed, whatever the user allows; see `keep_if_foreign`.
+What emdiffuse did not write is never destroyed, whatever the user allows; see `keep_if_foreign`. Nor
+does an export or an alignment, which may be all that is left of raw data, give way to another kind of output.
 
 A command that has the option ``--overwrite`` runs inside an `overwrite_option` block. Outside such a block,
 as in the jobs of a workflow, errors do not suggest that option. There the output is also assumed to follow a
@@ -38,8 +39,10 @@ from emdiffuse.runtime.files.additions import (
 from emdiffuse.runtime.files.inputs import require_not_an_input
 from emdiffuse.runtime.files.manifest import Manifest, is_own_folder
 from emdiffuse.runtime.files.moving import move_aside
-from emdiffuse.runtime.mentions import announce
+from emdiffuse.runtime.files.permissions import copy_permissions, copy_permissions_within
 from emdiffuse.runtime.paths import make_absolute
+from emdiffuse.runtime.progress import logger
+from emdiffuse.runtime.status import REPEAT_IN_WORKFLOW_LOG
 
 _overwrite: ContextVar[bool | None] = ContextVar("overwrite", default=None)
 """Whether ``--overwrite`` was given; None outside an `overwrite_option` block."""
@@ -149,8 +152,13 @@ def require_replaceable(output: Path, successor: Replacement) -> str | None:
 def prepare_replacement(output: Path, successor: Replacement, keep: Keeper | None = None) -> None:
     """Check an output just before it is replaced, and keep it under another name if that is required.
 
-    `keep` saves the whole of which the output is a part, such as the folder of a model.
+    A finished successor gets its permissions. `keep` saves the whole of which the output is a part, such as
+    the folder of a model.
     """
+    if successor.finished and output.exists():
+        copy_permissions(output, successor.finished)
+        if not successor.is_intermediate:  # the files of such a store may be links to those of another
+            copy_permissions_within(output, successor.finished)
     if successor.origin and (damage := _damage(output, successor.origin)):
         _set_aside(output, damage)
     loss = require_replaceable(output, successor)
@@ -158,6 +166,8 @@ def prepare_replacement(output: Path, successor: Replacement, keep: Keeper | Non
     paths += filter(os.path.lexists, successor.side_files)
     if paths and not (successor.is_intermediate or may_overwrite()):
         loss = loss or _uncovered_part(paths[0], successor)
+    elif output in paths and successor.finished:
+        loss = loss or _other_kind(output, successor.finished)
     for path in paths:
         is_checked = path == output and not may_overwrite()  # its additions are carried over
         if reason := loss or (None if is_checked else _foreign_content(path)):
@@ -173,6 +183,14 @@ def _uncovered_part(output: Path, successor: Replacement) -> str | None:
     if successor.has_input_of is None:
         return "cannot be compared with the new one"
     return None if successor.has_input_of(output) else "may come from other data"
+
+
+def _other_kind(output: Path, finished: Path) -> str | None:
+    """Return a clause if an output may be the last copy of raw data, and its successor is of another kind."""
+    earlier = Manifest(output)
+    new_kind = Manifest(finished).kind
+    is_expendable = earlier.kind in ("result", new_kind)
+    return "may be raw data" if earlier.is_ours and new_kind and not is_expendable else None
 
 
 def _damage(output: Path, origin: OutputOrigin) -> str | None:
@@ -209,7 +227,9 @@ def _foreign_content(path: Path) -> str | None:
 
 def _set_aside(path: Path, reason: str, keep: Keeper | None = None) -> None:
     aside = (keep or move_aside)(path)
-    announce("%s: the earlier one %s, and is kept as %s", path, reason, aside)
+    logger.warning(
+        "%s: the earlier one %s, and is kept as %s", path, reason, aside, extra=REPEAT_IN_WORKFLOW_LOG
+    )
 
 
 def _is_taken(output: Path, successor: Replacement) -> bool:

@@ -22,6 +22,7 @@ from emdiffuse.runtime.files.locks import lock_file
 from emdiffuse.runtime.files.manifest import write_manifest
 from emdiffuse.runtime.files.moving import remove
 from emdiffuse.runtime.files.outputs import require_replaceable_folder
+from emdiffuse.runtime.files.permissions import hide_like
 from emdiffuse.runtime.paths import make_absolute
 from emdiffuse.runtime.progress import logger
 
@@ -65,6 +66,7 @@ def resumable_work_folder(
     with _hold_lock(work, activity, output):
         if (work / OBSOLETE_MARKER).exists():
             _clear(work)
+        hide_like(output, work)
         write_manifest(work)
         try:
             yield work

@@ -38,6 +38,7 @@ from emdiffuse.project.rules import RULES
 from emdiffuse.project.running import events
 from emdiffuse.project.running.folder import hold_lock, is_running
 from emdiffuse.project.running.status.jobs import Job, JobRecord
+from emdiffuse.runtime.files.atomic import write_atomically
 from emdiffuse.runtime.journal import partial_store
 from emdiffuse.runtime.slurm import commands
 from emdiffuse.runtime.status import BRIEF_VARIABLE, SNAPSHOT_VARIABLE, earlier_log
@@ -201,6 +202,25 @@ def test_file_of_the_user_is_set_aside_before_snakemake_deletes_it_as_an_output(
     snakemake.jobs[0].output = ["report.html"]
     snakemake.start()
     assert {path.name: path.read_text() for path in Path().glob("*.html")} == {name: "text"}
+
+
+def test_forced_job_discards_no_file_of_the_user():
+    write("a.quality.png")
+    snakemake = Snakemake("register", forced=["register"])
+    snakemake.jobs[0].output = ["a.quality.png"]
+    snakemake.start()
+    assert [path.read_text() for path in Path().glob("*.png")] == ["text"]
+
+
+@pytest.mark.skipif(os.name == "nt", reason="Windows has no modes")
+def test_output_keeps_its_permissions_although_snakemake_deletes_it():
+    output = Path("0.out")
+    write(output)
+    output.chmod(0o600)
+    Snakemake("report").start()
+    output.unlink()
+    write_atomically(output, "new")
+    assert output.stat().st_mode & 0o777 == 0o600 and list(Path().glob(".0.out*")) == []
 
 
 @pytest.mark.parametrize("executor", ["dryrun", "touch"])
