@@ -1,11 +1,11 @@
-"""Recognise what earlier versions left behind, where their files do not state it.
+"""Open what earlier releases have stored. New work needs none of this.
 
-* `model_versions` recognises retired versions of the shipped models in the work that they made.
-* `unrecorded` recognises folders that do not record their settings, and outputs without a stamp (the note in
-  their metadata that says what they were made from).
-* `checks`, `training_states` and `adaptations` translate old records of checks, training runs and
-  adaptations.
-* `run_folders` protects the results in a workflow folder that lack a backup or provenance.
+* `migrations` gives each file format its version, and `unversioned` reads files that state none.
+* `model_versions` recognises retired models in the work that they made.
+* `first_network`, `model_folders`, `patch_stores`, `training_states` and `adaptations` keep users' models
+  and stopped trainings.
+* `plans`, `restorations`, `voxel_sizes` and `run_folders` keep finished results from being made again.
+* `checks`, `comparisons`, `crops`, `descriptions`, `findings` and `unrecorded` supply what old files lack.
 
-Changes of file formats are in `config.migrations`, and the old ways of restoring in `restoration.compat`.
+A module here may import any layer that its users may import.
 """

@@ -23,6 +23,11 @@ def predates_recorded_settings(recorded: Container[str] | None) -> bool:
     return recorded is not None and "settings" not in recorded
 
 
+def with_first_limits(recipe: dict[str, Any]) -> dict[str, Any]:
+    """Return a recipe with the steps of the first one, which did not depend on the time."""
+    return recipe | {"training": recipe["training"] | {"steps": 100_000}}
+
+
 def read_original_recipe(provenance: Path) -> dict[str, Any]:
     """Read the recipe from the provenance file of a training run; it is empty if the run had not begun."""
     if not provenance.is_file():

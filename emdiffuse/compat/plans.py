@@ -4,7 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
+from emdiffuse.config import Sampler
 from emdiffuse.config.settings import Record
+from emdiffuse.decision.keys import denoising_from_keys
+from emdiffuse.decision.steps import DenoisingStep
 from emdiffuse.stores.provenance import Provenance, digest
 
 RETIRED_FIELDS = ("evened", "denoises_empty", "finds_far_padding", "smooth_consistency", "weakened_by_trust")
@@ -16,13 +19,11 @@ def without_retired_fields(content: dict[str, Any]) -> dict[str, Any]:
     return {key: value for key, value in content.items() if key not in RETIRED_FIELDS}
 
 
-def had_denoising_step(restored_by: Provenance) -> bool:
-    """Return whether a plan has a separate denoising step, judging by its provenance.
-
-    Up to commit 8981ede4, the plan recorded this nowhere else.
-    """
+def unrecorded_denoising(sampler: Sampler, images: bool, restored_by: Provenance) -> DenoisingStep:
+    """Return the denoising step of a plan up to commit 8981ede4, which recorded none."""
     # The first two inputs are the volume and the main model, so any further model is a denoiser.
-    return any(provenance.stage == "model" for provenance in restored_by.inputs[2:])
+    has_denoiser = any(provenance.stage == "model" for provenance in restored_by.inputs[2:])
+    return denoising_from_keys(sampler, not images, has_denoiser)
 
 
 def unversioned_checksum(plan: Record) -> str:

@@ -13,6 +13,7 @@ from __future__ import annotations
 from math import ceil
 from typing import Any
 
+from emdiffuse.compat.adaptations import with_first_limits
 from emdiffuse.config import Model, Patches
 from emdiffuse.config.settings import parse
 from emdiffuse.enhance.settings import Enhancement
@@ -38,8 +39,6 @@ TRAINING_SCHEDULE = {
 }
 SPLIT_MARGIN_ROWS = 16
 """Rows between the training part and the validation part of a slice."""
-LEGACY_RECIPE_STEPS = 100_000
-"""Number of steps in the recipe of earlier versions, whatever the time limit."""
 MIN_PAIRS = 8
 """Minimum number of pairs, however short the time is, so that two fields can be held out."""
 SECONDS_PER_PAIR = 4
@@ -78,10 +77,8 @@ def proposed_model(
     if model.factors:
         keys["factor"] = model.factors
     keys["network"] = network | keys.get("network", {})
-    keys["training"] |= {"init_from": start, "minutes": minutes, "seed": seed}
-    keys["training"] |= {"steps": LEGACY_RECIPE_STEPS, "patience": None}
-    if not is_first_recipe:
-        keys = fit_to_time_budget(keys, device, minutes)
+    keys["training"] |= {"init_from": start, "minutes": minutes, "seed": seed, "patience": None}
+    keys = with_first_limits(keys) if is_first_recipe else fit_to_time_budget(keys, device, minutes)
     return parse(Model, {"task": model.task, "datasets": model.datasets, **keys})
 
 
@@ -122,7 +119,7 @@ def _noisy_slices_recipe(proposal: ModelProposal, start: ModelDescription, name:
 def _interpolated_planes_recipe(
     proposal: ModelProposal, factors: tuple[int, ...], start: ModelDescription, thickness: float
 ) -> dict[str, Any]:
-    """Return the recipe of a published network that fills gaps; earlier versions used it for all networks."""
+    """Return the recipe of a published network that fills gaps."""
     # Training may also leave out every second slice and predict it. That doubles the anisotropy factor, so
     # the network must support this factor, and the slices must be thin.
     ratio = proposal.sources[0].ratio

@@ -8,7 +8,7 @@ from __future__ import annotations
 from contextlib import suppress
 from pathlib import Path
 
-from emdiffuse.compat.unrecorded import RESTORED_PHRASE
+from emdiffuse.compat.unrecorded import unstamped_kind
 from emdiffuse.config.sources import parse_source, without_wildcards
 from emdiffuse.readers import READABLE
 from emdiffuse.runtime.errors import EmdiffuseError
@@ -80,5 +80,4 @@ def is_result(path: Path) -> bool:
         if path.is_dir() and read_raw_metadata(path).get("stage") == "restored":
             return True
     history = Manifest(path).history
-    # The first text is part of a stamp. Earlier versions wrote no stamps, but can be told by the phrase.
-    return "result-of:" in history or RESTORED_PHRASE in history
+    return "result-of:" in history or unstamped_kind(history) == "result"

@@ -487,7 +487,7 @@ def read_procedure(store: Path) -> RestorationProcedure:
 
 
 def restoration_metadata(result: Volume) -> RestoredMetadata:
-    """Return a result's metadata, with the denoising that earlier versions recorded only in its plan."""
+    """Return a result's metadata, with the denoising of its plan if they state none."""
     metadata = result.restoration
     with suppress(EmdiffuseError):
         step = metadata.denoising or denoising_summary(read_plan(result.path.with_name("plan.json")))

@@ -5,24 +5,22 @@ Conventions
 * A state belongs to a training if it has its identity, which leaves out the limits (`training.provenance`).
 * A state of other settings or data is never overwritten. It moves to a folder in ``run/earlier``, and
   returns when those settings do.
-* Earlier versions saved the hash of the whole provenance instead. Such a state gets its identity here.
 * A state that began with retired models continues, and their current versions take their places.
 """
 
 from __future__ import annotations
 
-from contextlib import suppress
 from pathlib import Path
 
 from emdiffuse.compat.model_versions import recorded_description, require_not_retired, retired_model_of
+from emdiffuse.compat.training_states import has_former_identity, upgrade_uncertainty_state
 from emdiffuse.config import Model
 from emdiffuse.config.shipped import model_folder, name_or_successor
 from emdiffuse.models.backups import link_files
-from emdiffuse.models.description import ModelDescription, model_provenance, weights_hash
-from emdiffuse.runtime.errors import ModelError, StoreError
+from emdiffuse.models.description import ModelDescription
 from emdiffuse.runtime.files.moving import remove
 from emdiffuse.runtime.progress import logger
-from emdiffuse.stores.provenance import Provenance, digest, read_provenance
+from emdiffuse.stores.provenance import Provenance, digest
 from emdiffuse.training import checkpoints
 from emdiffuse.training.curve import STATS_FILE
 from emdiffuse.training.provenance import (
@@ -30,7 +28,6 @@ from emdiffuse.training.provenance import (
     UNFINISHED_MARKER,
     can_resume,
     record_settings,
-    recorded_provenances,
     training_identity,
 )
 
@@ -42,7 +39,7 @@ CURVES_FOLDER = "tensorboard"
 
 def prepare_run_folder(run: Path, provenance: Provenance) -> None:
     """Leave the state of this training in a folder, or none, and mark the training as unfinished."""
-    _upgrade_uncertainty_state(run)
+    upgrade_uncertainty_state(run)
     if (saved := checkpoints.saved_identity_in(run)) and not _adopt_state(run, provenance):
         kept = run / EARLIER_FOLDER / digest(saved)[:12]
         _move_state(run, kept)
@@ -99,7 +96,7 @@ def copy_curves(source: Path, target: Path) -> None:
     from tensorboard.backend.event_processing.event_accumulator import EventAccumulator
     from torch.utils.tensorboard import SummaryWriter
 
-    if not (source / CURVES_FOLDER).is_dir():  # earlier versions of `adapt` kept none
+    if not (source / CURVES_FOLDER).is_dir():
         return
     curves = EventAccumulator(str(source / CURVES_FOLDER), {"scalars": 0}).Reload()  # 0 keeps all points
     remove(target / CURVES_FOLDER)
@@ -122,29 +119,7 @@ def _adopt_state(folder: Path, provenance: Provenance) -> bool:
     saved = checkpoints.saved_identity_in(folder)
     if saved == identity:
         return True
-    if saved is None or not _was_saved_by_earlier_version(folder, provenance):
+    if saved is None or not has_former_identity(folder, provenance):
         return False
     checkpoints.relabel(folder / "state.pt", saved, identity)
     return True
-
-
-def _was_saved_by_earlier_version(folder: Path, provenance: Provenance) -> bool:
-    """Return whether a state has the hash of this training, with any limits that are on record."""
-    records = [provenance, *recorded_provenances(folder.parent)]
-    with suppress(StoreError):
-        records.append(read_provenance(folder / SETTINGS_FILE))
-    hashes = {record.hash for record in records if training_identity(record) == training_identity(provenance)}
-    saved = checkpoints.peek(folder / "state.pt")
-    # The hash of a later round is not on record, but the final state of the first round was kept.
-    is_later_round = len(saved.get("round_starts", ())) > 1
-    first_round = checkpoints.saved_identity_in(folder / "round-0")
-    return saved["identity"] in hashes or (is_later_round and first_round in hashes)
-
-
-def _upgrade_uncertainty_state(run: Path) -> None:
-    """Identify the state of the last round by the weights of its mean, and not by their provenance."""
-    with suppress(ModelError):  # the mean exists only while that round is unfinished
-        mean = run / "mean"
-        earlier = model_provenance(mean).hash
-        if checkpoints.saved_identity_in(run / "uncertainty") == earlier:
-            checkpoints.relabel(run / "uncertainty" / "state.pt", earlier, weights_hash(mean))

@@ -9,9 +9,9 @@ from __future__ import annotations
 from pathlib import Path
 
 from emdiffuse.compat.model_versions import retired_models_behind
+from emdiffuse.compat.restorations import stored_tiling, with_earlier_defaults
 from emdiffuse.config import Restoration, Sampler
 from emdiffuse.models.description import ModelDescription
-from emdiffuse.restoration.compat.begun import stored_tiling, with_earlier_defaults
 from emdiffuse.restoration.planning.dependencies import PER_SLICE_FIELDS
 from emdiffuse.restoration.planning.plan import Plan, matches_plan, read_plan
 from emdiffuse.restoration.planning.provenance import complete_sampler

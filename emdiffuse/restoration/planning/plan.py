@@ -36,7 +36,7 @@ import numpy as np
 from pydantic import Field, TypeAdapter
 
 from emdiffuse.compat.plans import (
-    had_denoising_step,
+    unrecorded_denoising,
     unversioned_checksum,
     without_retired_fields,
 )
@@ -45,7 +45,6 @@ from emdiffuse.config.settings import Record, added_field, parse_record
 from emdiffuse.config.tasks import Scale
 from emdiffuse.core.slice_grid import ImageStack, SliceGrid
 from emdiffuse.core.tiles import BlockGrid
-from emdiffuse.decision.keys import denoising_from_keys
 from emdiffuse.decision.steps import NO_DENOISING, DenoisingStep, ReturnedDetail
 from emdiffuse.imaging.mirroring import Annotations
 from emdiffuse.imaging.voxels import Voxels
@@ -95,10 +94,10 @@ class Plan(Record):
     * memory_mb: memory that a worker of each stage needs.
     * denoiser: name or folder of the model that denoises the slices around a gap before it is filled.
     * replaced: the weight with which denoised slices enter the result too, which needs a `denoising_step`.
-    * denoising: which slices are denoised, and how; `read_plan` adds it to the plans of earlier versions.
+    * denoising: which slices are denoised, and how.
     * denoised: if there is a denoiser, the weight of its result in what the network sees.
     * trust: for thick slices that the model corrects, how far they are trusted; see `corrections.trust`.
-    * matched_ranges: true in every plan after commit 3dacf897, so that `compat.begun` knows earlier ones.
+    * matched_ranges: true in every new plan, so that `compat.restorations` knows others.
     * published_range: whether the network sees the authors' range. A stored plan may lack it although its
       model needs it, and then keeps its contrast, so that its shards match.
     * inverted: 1 for the slices with bright membranes, whose following gap the network sees inverted.
@@ -268,11 +267,6 @@ class Plan(Record):
     def calibration(self) -> CalibrationMetadata | None:
         """Calibration of the intervals, if any."""
         return self.facts.calibration
-
-    @property
-    def tiles(self) -> Path:
-        """Path of the tile store, which only plans of earlier versions have; see `compat.tile_store`."""
-        return self.folder / "tiles.zarr"
 
     @property
     def work(self) -> Path:
@@ -475,8 +469,7 @@ def matches_plan(plan: Plan, path: Path) -> bool:
 def open_plan_array(plan: Plan, path: Path) -> Array:
     """Open an array that `make_plan` created for this plan."""
     array = Array(path)
-    made = plan.restored_by if path == plan.tiles else plan.made
-    if array.attributes.get("hash") != made.hash:
+    if array.attributes.get("hash") != plan.made.hash:
         raise StoreError(
             f"{path}: made with other settings than {plan.folder}/plan.json; run the stage `plan` again", path
         )
@@ -517,8 +510,6 @@ def read_plan(path: Path, verify: bool = True) -> Plan:
             path,
         )
 
-    # Earlier versions did not record the denoising step.
     if "denoising" not in content:
-        denoising = denoising_from_keys(plan.sampler, not plan.images, had_denoising_step(plan.restored_by))
-        plan = plan.but(denoising=denoising)
+        plan = plan.but(denoising=unrecorded_denoising(plan.sampler, plan.images, plan.restored_by))
     return plan.but(folder=path.parent)

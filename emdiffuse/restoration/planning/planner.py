@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import Any
 
 from emdiffuse.compat.model_versions import require_not_retired
+from emdiffuse.compat.restorations import remove_tile_store
 from emdiffuse.config import MINIMUM_FACTOR, Restoration, Sampler, anisotropy_factor
 from emdiffuse.config.shipped import ModelRef, model_folder, model_in_folder, model_name_of
 from emdiffuse.config.slice_numbers import describe_slices
@@ -37,7 +38,6 @@ from emdiffuse.models.description import (
 from emdiffuse.models.finite_weights import require_finite_weights
 from emdiffuse.models.importing import shipped_version, shipped_weights_hash
 from emdiffuse.readers.tissue import with_tissue_mask
-from emdiffuse.restoration.compat.begun import remove_tile_store
 from emdiffuse.restoration.corrections.flicker import result_intensity
 from emdiffuse.restoration.corrections.trust import initial_trust, with_verdicts
 from emdiffuse.restoration.output.intervals import read_calibration

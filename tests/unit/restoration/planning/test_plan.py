@@ -9,8 +9,8 @@ import pytest
 from helpers import write_volume
 from made_up_plans import DENOISING, MODEL, RANGE, plan_for, tissue, volume_of, with_stores
 
+from emdiffuse.compat.restorations import with_earlier_defaults
 from emdiffuse.config import Restoration, Sampler
-from emdiffuse.restoration.compat.begun import with_earlier_defaults
 from emdiffuse.restoration.planning import plan as plans
 from emdiffuse.runtime.errors import StoreError
 from emdiffuse.stores.provenance import digest, stage_provenance
