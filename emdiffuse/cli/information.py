@@ -12,6 +12,7 @@ from emdiffuse.config import json_schema
 from emdiffuse.config.shipped import SHIPPED_TASKS, model_folder
 from emdiffuse.config.sources import FORMAT_BY_EXTENSION, SUFFIXES
 from emdiffuse.runtime.errors import DataError
+from emdiffuse.runtime.progress import echo
 
 MODEL_PURPOSES = {
     "emdiffuse-n": ("Removes noise from images and stacks. The default.", "scan.tif"),
@@ -72,7 +73,7 @@ def samples(
     """Write simulated images and volumes to try emdiffuse on; the tutorials start from them."""
     from emdiffuse.acquisition.samples import ISLET_PACKAGE, load_islet, write_samples
 
-    print(
+    echo(
         f"Wrote {len(write_samples(folder))} files to {folder}. Try: emdiffuse enhance {folder / 'scan.tif'}"
     )
     if load_islet() is None:
@@ -104,8 +105,8 @@ def provenance(
     else:
         steps = describe_provenance(path, everything)
     if methods := read_methods_paragraph(path):
-        print(f"For a methods section:\n{methods}\n")
-    print(steps)
+        echo(f"For a methods section:\n{methods}\n")
+    echo(steps)
 
 
 @app.command(rich_help_panel=TOOLS_PANEL)

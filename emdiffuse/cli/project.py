@@ -33,7 +33,7 @@ from emdiffuse.config.reading import Raw, Reading
 from emdiffuse.config.settings import parse
 from emdiffuse.config.voxel_sizes import parse_voxel_size
 from emdiffuse.runtime.errors import ConfigError, StoreError
-from emdiffuse.runtime.progress import logger
+from emdiffuse.runtime.progress import echo, logger
 from emdiffuse.runtime.system import NO_WORKFLOW_MESSAGE, WINDOWS
 from emdiffuse.runtime.wording import plural
 
@@ -176,9 +176,9 @@ def init(
     # Write the folder, and tell the user how to run it.
     is_interactive = not yes and sys.stdin and sys.stdin.isatty()
     initialise(folder, options, _ask if is_interactive else None)
-    print(f"{folder} is ready. Check {folder / 'config.yaml'}, then run:")
+    echo(f"{folder} is ready. Check {folder / 'config.yaml'}, then run:")
     profile = usual_profile(folder).name
-    print(f"  cd {shlex.quote(str(folder))}")
+    echo(f"  cd {shlex.quote(str(folder))}")
     print(f"  snakemake --profile profiles/{profile} --dry-run   # what would run")
     print(f"  snakemake --profile profiles/{profile}")
     if WINDOWS:
@@ -196,11 +196,11 @@ def doctor(
     from emdiffuse.doctor.checks import check_machine, check_models, format_checks
 
     checks = list(check_machine(folder))
-    print(format_checks(checks), flush=True)
+    echo(format_checks(checks))
     if not any(check.fatal for check in checks):
         for check in check_models(device):  # line by line, in case a driver ends the process
             checks.append(check)
-            print(format_checks([check]), flush=True)
+            echo(format_checks([check]))
     if any(check.fatal for check in checks):
         raise typer.Exit(1)
 
@@ -249,7 +249,7 @@ def estimate(
     if workers:
         capacity = dataclasses.replace(capacity, jobs=workers, workers=workers, is_set=False)
     stages = stage_costs(work, trials, capacity)
-    print(summary.format_estimate(work, stages, capacity, trials.gpu_cores, card or ()), flush=True)
+    echo(summary.format_estimate(work, stages, capacity, trials.gpu_cores, card or ()))
     if warning := summary.disk_warning(stages, folder):
         logger.warning("%s", warning)
 
@@ -282,7 +282,8 @@ def progress(
         else:
             clear_screen = "\x1b[H\x1b[2J" if watch and sys.stdout.isatty() else ""
             lines = [format_progress(stages, disk, is_active), *findings.finding_lines(dataset_findings)]
-            print(clear_screen + "\n".join(lines), flush=True)
+            print(clear_screen, end="")
+            echo("\n".join(lines))
         if is_last_update:
             return
         time.sleep(WATCH_SECONDS)
@@ -311,7 +312,7 @@ def clean(
             hold_lock(Path.cwd())
         cleaning = StoreCleaner(config, run)
         stores = cleaning.stores()
-        print(format_cleaning_plan(stores), flush=True)
+        echo(format_cleaning_plan(stores))
         unneeded = [store.path for store in stores if not store.kept]
         if dry_run or not unneeded:
             return

@@ -29,7 +29,7 @@ from emdiffuse.cli.values import format_option, parse_roles
 from emdiffuse.enhance.calls import narrowed_to
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.mentions import respell_settings, warn_no_effect
-from emdiffuse.runtime.progress import logger
+from emdiffuse.runtime.progress import echo, logger
 from emdiffuse.runtime.system import shell_command
 from emdiffuse.writers import VolumeFormat
 
@@ -186,7 +186,7 @@ def check(
 
     def report(answer: str) -> None:
         # Where the answer mentions a setting of the sampler, write it as an option.
-        print(
+        echo(
             respell_settings(
                 answer, lambda mention: format_option(mention, {"strength", "consistent", "even"})
             )

@@ -10,6 +10,7 @@ A *store* is a folder of Zarr arrays that emdiffuse has written.
 
 from __future__ import annotations
 
+import re
 import shlex
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
@@ -62,6 +63,11 @@ def with_others(errors: Sequence[ValueError]) -> ValueError:
 def error_sentences(error: object) -> list[str]:
     """Return the sentence of an error, followed by those of the other errors in the same file."""
     return [str(error), *getattr(error, "__notes__", ())]
+
+
+def escape_controls(text: str) -> str:
+    """Escape the characters that a terminal would obey, such as those in a file's name; lines are kept."""
+    return re.sub(r"[\x00-\x08\x0b-\x1f\x7f-\x9f]", lambda match: printable(match[0]), text)
 
 
 def format_errors(sentences: Sequence[str]) -> str:

@@ -18,7 +18,7 @@ from typing import Any, NamedTuple
 
 import yaml
 
-from emdiffuse.runtime.errors import EmdiffuseError
+from emdiffuse.runtime.errors import EmdiffuseError, escape_controls
 
 _MENTION_PATTERN = re.compile(
     r"`(?:--(?P<option>[a-z][a-z-]*)|(?:sampler\.)?(?P<key>[a-z_]+))"  # an option, or a key or keyword
@@ -154,8 +154,8 @@ def warn_no_effect(keys: Iterable[str], reason: str) -> None:
 
 
 def python_wording() -> AbstractContextManager[None]:
-    """Spell the settings in messages as keyword arguments."""
-    return rewrite_messages(lambda message: respell_settings(message, _as_keyword))
+    """Spell the settings in messages as keyword arguments, and escape their control characters."""
+    return rewrite_messages(lambda message: escape_controls(respell_settings(message, _as_keyword)))
 
 
 def _as_keyword(mention: SettingMention) -> str:

@@ -22,7 +22,7 @@ from typing import Any, TextIO, TypeVar
 
 from tqdm import tqdm
 
-from emdiffuse.runtime.errors import error_sentences, format_errors, printable
+from emdiffuse.runtime.errors import error_sentences, escape_controls, format_errors, printable
 from emdiffuse.runtime.mentions import is_important
 from emdiffuse.runtime.status import (
     BRIEF_VARIABLE,
@@ -41,6 +41,16 @@ LOG_INTERVAL_SECONDS = 10.0
 """Interval between two lines of progress in a log."""
 logger = logging.getLogger("emdiffuse")
 Item = TypeVar("Item")
+
+
+class _Formatter(logging.Formatter):
+    """Formats a message with its time and level, so that no name in it can control a terminal."""
+
+    def __init__(self) -> None:
+        super().__init__("%(asctime)s %(levelname)s %(message)s", "%H:%M:%S")
+
+    def format(self, record: logging.LogRecord) -> str:
+        return escape_controls(super().format(record))
 
 
 class _ConsoleHandler(logging.StreamHandler[TextIO]):
@@ -83,7 +93,7 @@ class _ProgressBar:
     """A bar that appears at its first update, ends at 100 %, and is then cleared from a terminal."""
 
     def __init__(self, label: str) -> None:
-        self._label = label
+        self._label = printable(label)
         self._tqdm: Any = None
         self._in_notebook = "ipykernel" in sys.modules
         # standard error is None in some GUI processes
@@ -125,7 +135,7 @@ def setup_logging(log: Path | None = None) -> None:
         log.parent.mkdir(parents=True, exist_ok=True)
         handlers.append(_LogFileHandler(log))
     for handler in handlers:
-        handler.setFormatter(logging.Formatter("%(asctime)s %(levelname)s %(message)s", "%H:%M:%S"))
+        handler.setFormatter(_Formatter())
         logger.addHandler(handler)
     if log is not None:
         node = os.environ.get("SLURMD_NODENAME") or socket.gethostname()
@@ -158,6 +168,11 @@ def silence_logging() -> Iterator[None]:
         yield
     finally:
         logging.disable(previous_level)
+
+
+def echo(text: str) -> None:
+    """Print an answer that may name users' files."""
+    print(escape_controls(text), flush=True)
 
 
 def report_error(error: BaseException) -> None:

@@ -12,7 +12,7 @@ from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.extras import install_advice
 from emdiffuse.runtime.mentions import forward_messages
-from emdiffuse.runtime.progress import logger
+from emdiffuse.runtime.progress import echo, logger
 from emdiffuse.viewing.layers import napari_layers
 
 LOOPBACK = "127.0.0.1"
@@ -52,9 +52,9 @@ def view(store: Path | str, host: str = LOOPBACK, port: int = 0, how: Enhancemen
     with browser(host, port) as (viewer, address), forward_messages(partial(show_message, viewer)):
         restored = show(viewer, store, how)
         try:
-            print(f"Open this address to look at {store} (stop with Ctrl-C):\n{address}", flush=True)
+            echo(f"Open this address to look at {store} (stop with Ctrl-C):\n{address}")
             if restored is not None and restored.command:
-                print(f"To write what you see:\n{restored.command}", flush=True)
+                echo(f"To write what you see:\n{restored.command}")
             if restored is not None:
                 restored.log_hint()  # slow, so it runs last
             wait()

@@ -49,12 +49,12 @@ from emdiffuse.project.running.invocation import PlannedJob, once_per_workflow
 from emdiffuse.project.running.retired_results import print_retired_work
 from emdiffuse.project.running.run import WorkflowRun
 from emdiffuse.project.running.status.ending import print_findings, print_results, print_verdicts
-from emdiffuse.project.running.status.jobs import Job, is_newer
+from emdiffuse.project.running.status.jobs import SILENT_END_PHRASE, Job, is_newer
 from emdiffuse.project.running.status.outlook import describe_outlook
 from emdiffuse.project.running.status.terminal import StageProgress, hide_routine_messages
 from emdiffuse.project.running.targets import check_targets
 from emdiffuse.readers.arrivals import describe_waiting, stacks_ending_at
-from emdiffuse.runtime.errors import EmdiffuseError, format_errors
+from emdiffuse.runtime.errors import EmdiffuseError, escape_controls, format_errors
 from emdiffuse.runtime.journal import record_folders
 from emdiffuse.runtime.mentions import forward_messages
 from emdiffuse.runtime.paths import files_below
@@ -112,6 +112,8 @@ def scheduled_run(workflow: Any, folder: Path) -> tuple[WorkflowRun, Scheduling]
         logger.addHandler(listener)
         logger.addFilter(listener.reword_missing_input)
         logger.addFilter(listener.keep_header)
+        logger.addFilter(listener.notice_stop)
+        logger.addFilter(_escape_message)
         if any(argument.startswith("--delete-all") for argument in sys.argv):  # it logs no event
             back_up_records(run.folder)
             logger.warning(DELETE_WARNING)
@@ -170,6 +172,7 @@ class MainProcessListener(EventListener):
         super().__init__(run)
         self.scheduling = scheduling
         self._has_begun = False
+        self._is_stopped = False  # by Ctrl-C
         self._queue = queue_watch(run.invocation)
         self._messages = JobMessages(logger.log)
         self._progress = StageProgress()
@@ -203,6 +206,11 @@ class MainProcessListener(EventListener):
             vars(record).pop("quietness", None)
             if self.invocation.is_brief:
                 hide_routine_messages(self.run.jobs)
+        return True
+
+    def notice_stop(self, record: logging.LogRecord) -> bool:
+        """Notice Ctrl-C, which Snakemake only mentions in a message. This is a logging filter."""
+        self._is_stopped |= str(record.msg).startswith("Terminating processes on user request")
         return True
 
     def workflow_started(self, record: Any) -> None:
@@ -334,6 +342,10 @@ class MainProcessListener(EventListener):
                 self.run.raw(job.name).restore_metadata()
             elif job.rule == "plan" and job.state == "failed":
                 restore_plan_file(self.run.results, **job.wildcards)
+        if self._is_stopped:
+            stopped = [job for job in jobs if SILENT_END_PHRASE in job.reason]
+            self.run.record.update(stopped, state="waiting", reason="")
+            print("The run was stopped; start it again to do what is left.", file=sys.stderr)
         print_findings(self.run.results, self.run.config.datasets, self.run.config.restorations)
         if any(job.rule == "report" and job.state == "done" for job in jobs):
             print_verdicts(self.run.results)
@@ -487,6 +499,13 @@ class MainProcessListener(EventListener):
         subprocess.run([str(argument) for argument in command], check=True)
         total = plural(len(config.restorations), "restoration")
         print(f"{report} shows the {len(finished)} of {total} that finished.", file=sys.stderr)
+
+
+def _escape_message(record: logging.LogRecord) -> bool:
+    """Keep the names in a message from controlling the terminal. This is a logging filter."""
+    if isinstance(record.msg, str):
+        record.msg = escape_controls(record.msg)
+    return True
 
 
 def _slurm_comment(job: PlannedJob, group: str) -> str:

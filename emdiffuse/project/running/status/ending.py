@@ -13,6 +13,7 @@ from emdiffuse.evaluation.findings import finding_lines, findings_by_dataset, lo
 from emdiffuse.evaluation.report.files import read_json
 from emdiffuse.project.exports import exported_file
 from emdiffuse.project.running.status.jobs import Job
+from emdiffuse.runtime.errors import escape_controls
 
 MAX_LISTED = 10
 """Maximum number of verdicts, or of paths of one kind."""
@@ -35,20 +36,20 @@ def print_results(jobs: Iterable[Job], submitted: Collection[Job]) -> None:
         lines.append("To look at a result, and to get a paragraph for your methods section, run:")
         lines += [f"  emdiffuse view {path}", f"  emdiffuse provenance {path}"]
     for line in lines:
-        print(line, file=sys.stderr)
+        print(escape_controls(line), file=sys.stderr)
 
 
 def print_findings(results: Path, datasets: Iterable[str], restorations: Iterable[Restoration] = ()) -> None:
     """List what was found in the slices of some datasets, and which restorations have erased detail."""
     for line in finding_lines(findings_by_dataset(results, datasets)) + loss_warnings(results, restorations):
-        print(line, file=sys.stderr)
+        print(escape_controls(line), file=sys.stderr)
 
 
 def print_verdicts(results: Path) -> None:
     """List the report's verdict on each restoration."""
     numbers = read_json(layout.report(results).with_suffix(".json")) or {}
     for line in _format_list("Verdicts:", numbers.get("verdicts", ())):
-        print(line, file=sys.stderr)
+        print(escape_controls(line), file=sys.stderr)
 
 
 def _format_list(heading: str, items: Sequence[object]) -> list[str]:

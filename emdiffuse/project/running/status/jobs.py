@@ -27,6 +27,7 @@ from emdiffuse.runtime.status import Status, earlier_log, messages_file, status_
 JobState = Literal["waiting", "submitted", "done", "failed"]
 Key = TypeVar("Key")
 REFUSED_PHRASE = "was refused by SLURM"
+SILENT_END_PHRASE = "ended without a message"
 FAILURE_EXPLANATIONS = {
     "TIMEOUT": "reached its time limit without saving any work; raise `runtime` of this rule in the profile",
     "OUT_OF_MEMORY": "ran out of memory; raise `mem_mb` of this rule in the profile",
@@ -137,10 +138,7 @@ class Job:
             return f"{self.title} {REFUSED_PHRASE}: {' '.join(refusal.split())}"
         if state := next((state for state in FAILURE_EXPLANATIONS if state in message), None):
             return f"{self.title} {FAILURE_EXPLANATIONS[state]}"
-        return (
-            f"{self.title} ended without a message; unless you stopped it, it crashed or was killed, "
-            "perhaps for lack of memory"
-        )
+        return f"{self.title} {SILENT_END_PHRASE}; it crashed or was killed, perhaps for lack of memory"
 
     def _full_disk_errors(self) -> Iterator[str]:
         """Yield an error for each file of the job that has no room. Only writing reveals a full quota."""

@@ -379,6 +379,16 @@ def test_run_ends_with_the_cause_of_a_failure_once_for_all_workers(message, caus
     assert cause in error and "1.log" in error
 
 
+def test_job_that_ends_by_ctrl_c_has_not_failed(capsys):
+    snakemake = Snakemake("restore").start()
+    snakemake.submit(0)
+    snakemake.log("job_error", jobid=0, rule_msg=None)
+    logger.info("Terminating processes on user request, this might take some time.")
+    snakemake.end()
+    shown = capsys.readouterr().err
+    assert "was stopped" in shown and "memory" not in shown and "failed" not in shown
+
+
 @pytest.mark.parametrize(
     ("written", "expected"),
     [([], ["waiting", "failed"]), (["1.log", "1.out", "0.log"], ["failed", "waiting"])],
