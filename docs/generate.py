@@ -117,8 +117,8 @@ def commands() -> str:
     stages = [name for name, command in leaves.items() if command.rich_help_panel == STAGES_PANEL]
     lines = ["", "## Commands for users"]
     explained: dict[str, str] = {}
-    panels: dict[str, dict[str, str]] = {}
-    listed_by: dict[str, str] = {}
+    panels: dict[str, dict[str, Any]] = {}
+    listed_by: dict[str, tuple[str, list[Any]]] = {}
     for name, command in leaves.items():
         if name in stages:
             continue
@@ -128,13 +128,13 @@ def commands() -> str:
         lines += _basic_options(name, [p for p in parameters if not p.rich_help_panel], explained)
         for panel in dict.fromkeys(p.rich_help_panel for p in parameters if p.rich_help_panel):
             members = [p for p in parameters if p.rich_help_panel == panel]
-            first = listed_by.setdefault(_names(members), name)
-            names = _names(members) if first == name else f"as for [{first}](#{first})"
+            first, listed = listed_by.setdefault(panel, (name, members))
+            names = _names(members) if first == name else _compared(members, listed, first)
             lines += ["", f"[{panel}](#{panel.lower().replace(' ', '-')}): {names}."]
             for parameter in members:
-                panels.setdefault(panel, {}).setdefault(parameter.name, _option_row(parameter))
-    for panel, rows in panels.items():
-        lines += ["", f"## {panel}", *_options_table(rows.values())]
+                panels.setdefault(panel, {}).setdefault(parameter.name, parameter)
+    for panel, options in panels.items():
+        lines += ["", f"## {panel}", *_advanced_options(list(options.values()))]
     return "\n".join([*lines, *_stages(stages)]) + "\n"
 
 
@@ -148,6 +148,27 @@ def _basic_options(name: str, parameters: list[Any], explained: dict[str, str]) 
     lines = _options_table(map(_option_row, by_command.pop(name, [])))
     for first, shared in by_command.items():
         lines += ["", f"As for [{first}](#{first}): {_names(shared)}."]
+    return lines
+
+
+def _compared(options: list[Any], listed: list[Any], command: str) -> str:
+    """Name some options, or how they differ from those `listed` for another command if that is shorter."""
+    missing = [p for p in listed if p.opts[0] not in {option.opts[0] for option in options}]
+    if len(missing) >= len(options) or len(options) + len(missing) != len(listed):
+        return _names(options)
+    return f"as for [{command}](#{command})" + (f", except {_names(missing)}" if missing else "")
+
+
+def _advanced_options(options: list[Any]) -> list[str]:
+    """Return a table of options, and a link for those that the keys of a dataset explain already."""
+    descriptions = {field.description for field in Reading.model_fields.values()}
+    keys = [option for option in options if option.help in descriptions]
+    lines = _options_table(_option_row(option) for option in options if option not in keys)
+    if keys:
+        lines += [
+            "",
+            f"These work like the [keys of a dataset](configuration.md#datasetsname): {_names(keys)}.",
+        ]
     return lines
 
 
