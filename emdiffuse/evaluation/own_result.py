@@ -32,6 +32,7 @@ from emdiffuse.restoration.planning.probes import ProbeWindow
 from emdiffuse.runtime.errors import OutputError, StoreError
 from emdiffuse.runtime.mentions import announce
 from emdiffuse.runtime.progress import logger
+from emdiffuse.runtime.threads import map_in_threads
 from emdiffuse.stores.array import SHARD_SHAPE, Array
 from emdiffuse.stores.tissue import TissueMask
 from emdiffuse.stores.volume import Volume, open_volume
@@ -133,9 +134,10 @@ def compare_result(plan: Plan) -> ResultComparison | None:
     judged_power = np.zeros(plan.slices)
     wiped = set()
     worst = None
-    for section in _sections(plan, volume, windows, count):
+    sections = _sections(plan, volume, windows, count)
+    for section, is_judged in map_in_threads(lambda section: (section, section.is_judged), sections):
         sums[section.window.z] += section.whole
-        if section.is_judged:
+        if is_judged:
             judged_power[section.window.z] += section.whole.power
         if section.is_smoothed:
             wiped.add(section.window.z)
@@ -221,15 +223,17 @@ def _sections_in(
     around = range(plan.slices)[max(slab.start - 1, 0) : slab.stop + 1]
     images = volume.array[slice(around.start, around.stop), y, x]
     measured = {z: image for z, image in zip(around, images, strict=True) if z not in plan.missing}
-    sections = []
-    for z, average in zip(slices, averages, strict=True):
-        if z in measured:
-            window = ProbeWindow(z, y, x)
-            restored = block_means(average, plan.scale) if plan.scale > 1 else average
-            if mask:
-                restored = np.where(_marked_pixels(mask, window), restored, np.nan)
-            sections.append(RestoredSection(window, measured[z], restored, _adjacent(measured, z)))
-    return [section for section in sections if section.cells]
+
+    def compare(numbered: tuple[int, NDArray[Any]]) -> RestoredSection:
+        z, average = numbered
+        window = ProbeWindow(z, y, x)
+        restored = block_means(average, plan.scale) if plan.scale > 1 else average
+        if mask:
+            restored = np.where(_marked_pixels(mask, window), restored, np.nan)
+        return RestoredSection(window, measured[z], restored, _adjacent(measured, z))
+
+    present = ((z, average) for z, average in zip(slices, averages, strict=True) if z in measured)
+    return [section for section in map_in_threads(compare, present) if section.cells]
 
 
 def _adjacent(measured: dict[int, NDArray[Any]], z: int) -> NDArray[Any] | None:

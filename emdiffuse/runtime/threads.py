@@ -1,4 +1,4 @@
-"""Background threads that prefetch inputs and write outputs.
+"""Threads that share the work of a loop, prefetch inputs and write outputs.
 
 Items keep their order, and the number in flight is bounded. A thread's exception is raised when its result is
 requested, or when the next item is submitted.
@@ -22,6 +22,9 @@ from emdiffuse.runtime.errors import DataError
 
 Item = TypeVar("Item")
 Result = TypeVar("Result")
+MAX_THREADS = 8
+"""Number of threads among which a loop is shared at most. Each holds the memory of one item."""
+_SHARING_THREAD = "sharing"
 _END: Any = object()
 
 
@@ -60,6 +63,22 @@ def map_in_order(
     finally:
         for future in pending:
             future.cancel()
+
+
+def map_in_threads(
+    work: Callable[[Item], Result], items: Iterable[Item], limit: int = MAX_THREADS
+) -> Iterator[Result]:
+    """Yield the results of `work` in the order of the items, computing them in up to `limit` threads.
+
+    The items are taken only as they are needed. A loop within `work` stays in its thread, so that neither the
+    threads nor their memory multiply.
+    """
+    count = thread_count(limit)
+    if count == 1 or threading.current_thread().name.startswith(_SHARING_THREAD):
+        yield from map(work, items)
+        return
+    with ThreadPoolExecutor(count, _SHARING_THREAD) as pool:
+        yield from map_in_order(pool, work, items, count)
 
 
 @contextmanager

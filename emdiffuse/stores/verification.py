@@ -13,7 +13,6 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable, Iterator, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -23,7 +22,7 @@ import numpy as np
 from emdiffuse.runtime.errors import DamagedChunkError, LostPartsError, StoreError
 from emdiffuse.runtime.files.shards import ZARR_METADATA, member_paths
 from emdiffuse.runtime.progress import logger, progress
-from emdiffuse.runtime.threads import map_in_order, thread_count
+from emdiffuse.runtime.threads import map_in_threads
 from emdiffuse.runtime.wording import plural
 from emdiffuse.stores.array import Array
 from emdiffuse.stores.damage import MISSING
@@ -129,11 +128,9 @@ def find_lost_files(
     # Read this worker's chunks.
     worker, workers = share
     chunks = chunks[worker - 1 :: workers]
-    threads = thread_count(8)
-    with ThreadPoolExecutor(threads) as pool:
-        checked = map_in_order(pool, lambda chunk: _check_chunk(*chunk), chunks, threads)
-        results = progress(checked, len(chunks), f"verifying {store}", "chunk")
-        lost += [loss for loss in results if loss]
+    checked = map_in_threads(lambda chunk: _check_chunk(*chunk), chunks)
+    results = progress(checked, len(chunks), f"verifying {store}", "chunk")
+    lost += [loss for loss in results if loss]
     return lost, len(nodes) + len(chunks)
 
 

@@ -16,7 +16,6 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Iterable, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from functools import cached_property, partial
 from math import prod
 from pathlib import Path
@@ -43,7 +42,7 @@ from emdiffuse.acquisition.intensities.ranges import (
 from emdiffuse.acquisition.intensities.statistics import measure_intensities
 from emdiffuse.imaging.voxels import LazyVoxels
 from emdiffuse.readers.base import WHOLE_AXIS, Source
-from emdiffuse.runtime.threads import ThreadSafeCache, thread_count
+from emdiffuse.runtime.threads import ThreadSafeCache, map_in_threads
 from emdiffuse.stores.array import Array, Box
 from emdiffuse.stores.facts import VolumeMetadata
 from emdiffuse.stores.header import VolumeHeader
@@ -142,9 +141,8 @@ class SourceVolume:
         groups = [
             list(group) for _, group in itertools.groupby(unmeasured, lambda z: z // self.source.block[0])
         ]
-        with ThreadPoolExecutor(thread_count(limit=4)) as pool:
-            for group, statistics in zip(groups, pool.map(self._measure, groups), strict=True):
-                self._statistics.update(zip(group, statistics, strict=True))
+        for group, statistics in zip(groups, map_in_threads(self._measure, groups, limit=4), strict=True):
+            self._statistics.update(zip(group, statistics, strict=True))
         return [self._statistics[z] for z in requested]
 
     def _measure(self, slices: Sequence[int]) -> list[SliceStatistics]:

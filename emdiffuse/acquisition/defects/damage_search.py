@@ -12,7 +12,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections import deque
 from collections.abc import Collection, Iterable, Iterator, Sequence
-from itertools import product
+from itertools import chain, product
 from math import ceil, prod
 from typing import Any, NamedTuple
 
@@ -37,6 +37,7 @@ from emdiffuse.imaging.morphology import Mask
 from emdiffuse.imaging.warping import Image
 from emdiffuse.readers.base import Source
 from emdiffuse.runtime.journal import NO_JOURNAL, Journal
+from emdiffuse.runtime.threads import map_in_threads
 from emdiffuse.stores.findings import Action, Finding
 
 MAX_BLOCK_SIDE = 1024
@@ -139,20 +140,25 @@ def search_thumbnails(
     * binning: the side of a thumbnail's pixel, in pixels of the stack.
     * core: the part of a block that damage must reach to count.
     """
-    recent: deque[tuple[int, SliceAppearance]] = deque(maxlen=3)
-    damaged = []
-    for last, thumbnail in thumbnails:
-        if thumbnail.min() == thumbnail.max():  # the slices beside a blank one are compared across it
-            continue
-        recent.append((last, appearance_of(thumbnail)))
-        numbers, appearances = zip(*recent, strict=True)
-        if len(recent) < 3:
-            continue
-        for index, z in enumerate(numbers):
+    # The slices beside a blank one are compared across it.
+    shown = {z: thumbnail for z, thumbnail in thumbnails if thumbnail.min() != thumbnail.max()}
+
+    def triples() -> Iterator[dict[int, SliceAppearance]]:
+        recent: deque[tuple[int, SliceAppearance]] = deque(maxlen=3)
+        for numbered in zip(shown, map_in_threads(appearance_of, shown.values()), strict=True):
+            recent.append(numbered)
+            if len(recent) == 3:
+                yield dict(recent)
+
+    def search(triple: dict[int, SliceAppearance]) -> DamageOutlines:
+        damaged = []
+        for index, z in enumerate(triple):
             if index == 1 or z in ends:
-                for mask, is_certain in find_damage(appearances, binning, core, index):
+                for mask, is_certain in find_damage(list(triple.values()), binning, core, index):
                     damaged += [(z, outline, is_certain) for outline in _outlines(mask)]
-    return damaged
+        return damaged
+
+    return list(chain.from_iterable(map_in_threads(search, triples())))
 
 
 def _outlines(mask: Mask) -> Sequence[Outline]:

@@ -11,7 +11,6 @@ volume, which passes the range of slices that it reads as `among`.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from functools import lru_cache, partial
 from itertools import chain, groupby, islice, pairwise
@@ -32,9 +31,9 @@ from emdiffuse.acquisition.defects.local_repair import RepairedSource
 from emdiffuse.acquisition.defects.odd_slices import OddSlices, find_odd_slices, matching_slices
 from emdiffuse.acquisition.defects.slice_comparison import (
     MAX_LAG,
-    SliceComparer,
     SliceComparison,
     SliceFeatures,
+    compare_slices,
     slice_features,
 )
 from emdiffuse.acquisition.defects.thumbnails import READ_DEPTH, BinnedArea
@@ -47,7 +46,7 @@ from emdiffuse.readers.base import Source
 from emdiffuse.readers.corrected import CorrectedSource, Corrections
 from emdiffuse.runtime.journal import NO_JOURNAL, Journal, slices_per_task
 from emdiffuse.runtime.mentions import announce
-from emdiffuse.runtime.threads import map_in_order, thread_count
+from emdiffuse.runtime.threads import map_in_threads
 from emdiffuse.stores.findings import affected_slices, findings_for_slices
 
 MARGIN_SLICES = 12
@@ -297,12 +296,11 @@ def _compare_previews(
     binning: int,
 ) -> list[ComparedSlice]:
     """Compare some numbered thumbnails, which follow the `preceding` ones."""
-    comparer = SliceComparer()
+    thumbnails = dict([*preceding, *previews])
     damaged = search_thumbnails([*preceding[-2:], *previews], ends, binning)
     last = max(dict(previews), default=None)
     rows = []
-    for z, thumbnail in (*preceding, *previews):
-        compared = comparer.compare(z, slice_features(thumbnail))
+    for (z, thumbnail), compared in zip(thumbnails.items(), compare_slices(thumbnails), strict=True):
         rows.append((float(np.median(thumbnail)), compared, damaged if z == last else []))
     return rows[len(preceding) :]
 
@@ -310,8 +308,6 @@ def _compare_previews(
 def _read_previews(source: Source, region: BinnedArea, zs: range) -> Iterator[Image]:
     """Yield the previews of slices, reading ahead in several threads."""
     step = min(source.block[0], READ_DEPTH)
-    threads = thread_count(8)
     starts = range(zs.start // step * step, zs.stop, step)
     slabs = [range(max(z, zs.start), min(z + step, zs.stop)) for z in starts]
-    with ThreadPoolExecutor(threads) as pool:
-        yield from chain.from_iterable(map_in_order(pool, partial(region.read, source), slabs, threads))
+    return chain.from_iterable(map_in_threads(partial(region.read, source), slabs))

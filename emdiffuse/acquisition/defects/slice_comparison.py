@@ -12,7 +12,7 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -30,6 +30,7 @@ from emdiffuse.imaging.phase_correlation import (
     windowed_spectrum,
 )
 from emdiffuse.imaging.warping import Image, gaussian_blur
+from emdiffuse.runtime.threads import map_in_threads
 
 MAX_LAG = 3
 """Number of preceding slices that a slice is compared with, enough to skip two defective ones in a row."""
@@ -78,6 +79,11 @@ class SliceFeatures(NamedTuple):
     padding: Mask
     median: float
     coarse: Image
+
+    @property
+    def is_usable(self) -> bool:
+        """Whether the slice shows enough to be compared."""
+        return self.extent * min(self.texture.shape) >= 2 * MIN_CELL_SIDE and bool(self.contrast.any())
 
     @property
     def deviation(self) -> float:
@@ -165,42 +171,46 @@ class SliceComparison(NamedTuple):
     correlations: Mapping[SlicePair, float] = {}
 
 
-class SliceComparer:
-    """Compares each slice that it is given with the preceding ones."""
+def compare_slices(thumbnails: Mapping[int, Image]) -> Iterator[SliceComparison]:
+    """Yield the comparison of each numbered thumbnail with the last `MAX_LAG` usable ones before it."""
 
-    def __init__(self) -> None:
-        self._recent: deque[tuple[int, SliceFeatures]] = deque(maxlen=MAX_LAG)
+    def with_predecessors() -> Iterator[tuple[int, SliceFeatures, dict[int, SliceFeatures]]]:
+        recent: deque[tuple[int, SliceFeatures]] = deque(maxlen=MAX_LAG)
+        for z, features in zip(thumbnails, map_in_threads(slice_features, thumbnails.values()), strict=True):
+            yield z, features, dict(recent)
+            if features.is_usable:
+                recent.append((z, features))
 
-    def compare(self, z: int, current: SliceFeatures) -> SliceComparison:
-        """Compare slice number `z` with the last `MAX_LAG` usable slices, and remember it if it is usable."""
-        is_too_small = current.extent * min(current.texture.shape) < 2 * MIN_CELL_SIDE
-        if is_too_small or not current.contrast.any():
-            return SliceComparison(current.contrast, heights={}, differences={})
+    return map_in_threads(lambda task: _compare_slice(*task), with_predecessors())
 
-        correlations: dict[SlicePair, float] = {}
-        heights: dict[SlicePair, tuple[float, float]] = {}
-        differences: dict[SlicePair, float] = {}
-        margin_change = 0.0
-        for earlier_z, earlier in self._recent:
-            pair = (earlier_z, z)
-            correlations[pair] = overlap_correlation(earlier.coarse, current.coarse)
-            extent = max(earlier.extent, current.extent)
-            surface = correlation_z_scores(earlier.spectrum, current.spectrum, extent)
-            heights[pair] = peak_heights(surface)
-            if earlier_z == z - 1:
-                shift = integer_peak(np.abs(surface))
-                differences[pair] = 1 - abs(overlap_correlation(earlier.texture, current.texture, shift))
-                margin_change = covered_fraction(earlier.padding != current.padding) / current.extent**2
-        self._recent.append((z, current))
-        return SliceComparison(
-            contrast=current.contrast,
-            heights=heights,
-            differences=differences,
-            margin_change=margin_change,
-            median=current.median,
-            deviation=current.deviation,
-            correlations=correlations,
-        )
+
+def _compare_slice(z: int, current: SliceFeatures, preceding: dict[int, SliceFeatures]) -> SliceComparison:
+    if not current.is_usable:
+        return SliceComparison(current.contrast, heights={}, differences={})
+
+    correlations: dict[SlicePair, float] = {}
+    heights: dict[SlicePair, tuple[float, float]] = {}
+    differences: dict[SlicePair, float] = {}
+    margin_change = 0.0
+    for earlier_z, earlier in preceding.items():
+        pair = (earlier_z, z)
+        correlations[pair] = overlap_correlation(earlier.coarse, current.coarse)
+        extent = max(earlier.extent, current.extent)
+        surface = correlation_z_scores(earlier.spectrum, current.spectrum, extent)
+        heights[pair] = peak_heights(surface)
+        if earlier_z == z - 1:
+            shift = integer_peak(np.abs(surface))
+            differences[pair] = 1 - abs(overlap_correlation(earlier.texture, current.texture, shift))
+            margin_change = covered_fraction(earlier.padding != current.padding) / current.extent**2
+    return SliceComparison(
+        contrast=current.contrast,
+        heights=heights,
+        differences=differences,
+        margin_change=margin_change,
+        median=current.median,
+        deviation=current.deviation,
+        correlations=correlations,
+    )
 
 
 def correlation_z_scores(fixed: Spectrum, moving: Spectrum, extent: float) -> Image:
@@ -228,7 +238,9 @@ def overlap_correlation(fixed: Image, moving: Image, shift: ArrayLike = (0, 0)) 
     dy, dx = np.asarray(shift)
     a = fixed[_overlap(-dy), _overlap(-dx)].astype(np.float64).ravel()
     b = moving[_overlap(dy), _overlap(dx)].astype(np.float64).ravel()
-    return float(a @ b) / (float(np.linalg.norm(a) * np.linalg.norm(b)) + 1e-12)
+    # The operator `@` would start the threads of BLAS, which cost far more than such short sums.
+    product, power_a, power_b = (np.einsum("i,i", *pair) for pair in ((a, b), (a, a), (b, b)))
+    return float(product / (np.sqrt(power_a * power_b) + 1e-12))
 
 
 def _overlap(shift: int) -> slice:

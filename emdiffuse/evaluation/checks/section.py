@@ -12,7 +12,7 @@ result keeps as little detail as that blur.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import cached_property
 from math import floor, inf
 from typing import Any
@@ -48,22 +48,29 @@ MAX_SHARED_KEPT_BY_BLUR = 0.8
 """The same for the shared detail, of which it keeps up to 0.7."""
 
 
-@dataclass(frozen=True)
+@dataclass
 class RestoredSection:
     """A window of a slice (y, x), as it was measured and in the result; NaN is not compared.
 
-    `adjacent` is the mean of the measured slices beside it, if they are known.
+    * adjacent: the mean of the measured slices beside it, if they are known.
+    * cells: the detail in each cell, unless the window holds too little to compare.
+    * shared: the detail that the adjacent slices show too, unless there is too little of it.
     """
 
     window: ProbeWindow
     measured: NDArray[Any]
     restored: NDArray[Any]
     adjacent: NDArray[Any] | None = None
+    cells: Detail | None = field(init=False)
+    shared: SharedDetail | None = field(init=False, default=None)
 
-    @cached_property
-    def cells(self) -> Detail | None:
-        """The detail in each cell, unless the window holds too little to compare."""
-        return compare_detail(self.measured, self.restored)
+    def __post_init__(self) -> None:
+        # In Python 3.11, a `cached_property` would let only one thread at a time measure a section.
+        self.cells = compare_detail(self.measured, self.restored)
+        if self.cells is not None and self.adjacent is not None:
+            shared = compare_shared(self.measured, self.restored, self.adjacent, self.cells.power > 0)
+            if shared.power.sum() > MIN_SHARED * self.whole.power:
+                self.shared = shared
 
     @cached_property
     def whole(self) -> Detail:
@@ -79,14 +86,6 @@ class RestoredSection:
         row, column = np.unravel_index(np.nanargmax(regions.unexplained), regions.power.shape)
         y, x = (int(index) * CELL_SIDE + REGION_SIDE // 2 for index in (row, column))
         return Detail(*(float(values[row, column]) for values in regions)), (y, x)
-
-    @cached_property
-    def shared(self) -> SharedDetail | None:
-        """The detail that the adjacent slices show too, unless there is too little of it."""
-        if self.cells is None or self.adjacent is None:
-            return None
-        shared = compare_shared(self.measured, self.restored, self.adjacent, self.cells.power > 0)
-        return shared if shared.power.sum() > MIN_SHARED * self.whole.power else None
 
     @property
     def severity(self) -> float:

@@ -26,7 +26,7 @@ from emdiffuse.imaging.slice_matching.patches import (
 )
 from emdiffuse.imaging.slice_matching.poses import Pose, find_nearby_pose, search_all_poses
 from emdiffuse.imaging.warping import Image, bin_image
-from emdiffuse.runtime.threads import ThreadSafeCache
+from emdiffuse.runtime.threads import MAX_THREADS, ThreadSafeCache, thread_count
 
 MIN_CONTROL_RATIO = 1.35
 """Factor by which a weak match must exceed its control. Neighbours at an anisotropy of 10 reach about 1.9."""
@@ -41,7 +41,7 @@ elastic mesh could have moved back.
 MIN_TISSUE_CORRELATION = 0.65
 """Correlation between adjacent pixels of a texture that noise stays below; tissue has about 0.8."""
 CACHED_SLICES = 5
-"""Number of slices whose textures are kept."""
+"""Number of slices whose textures and matches are kept, besides one for each thread."""
 
 
 class SliceMatcher:
@@ -68,7 +68,9 @@ class SliceMatcher:
         self.finest = finest or levels[-1].binning
         self.may_rotate = may_rotate
         self.size = levels[-1].size
-        self._textures: ThreadSafeCache[Image] = ThreadSafeCache(CACHED_SLICES * len(levels))
+        slices = CACHED_SLICES + thread_count(MAX_THREADS)
+        self._textures: ThreadSafeCache[Image] = ThreadSafeCache(slices * len(levels))
+        self._nearby: ThreadSafeCache[tuple[PatchMatches, bool]] = ThreadSafeCache(slices)
 
     def _whole_box(self, binning: int) -> Box:
         return tuple(slice(0, n // binning) for n in self.size)
@@ -102,22 +104,37 @@ class SliceMatcher:
 
     def match(self, first: int, second: int, any_angle: bool = False) -> PatchMatches | None:
         """Match two slices as they are, or else in the pose that their thumbnails suggest."""
-        best = self._refine_pose(first, second, Pose())
-        if best.is_convincing:
+        best, is_settled = self.search_nearby(first, second)
+        if is_settled:
             return best
-        searches: list[Callable[[Image, Image], Pose | None]] = [
-            partial(find_nearby_pose, may_rotate=self.may_rotate)
-        ]
         if any_angle and self.may_rotate:
-            searches.append(search_all_poses)
-        for find_pose in searches:
-            if pose := find_pose(self.overviews[first], self.overviews[second]):
-                posed = self._refine_pose(first, second, pose)
-                if _is_better(posed, best, is_reoriented=pose.is_reoriented):
-                    best = posed
-            if best.significance > MIN_SIGNIFICANCE and self._beats_chance(first, second, best):
-                return best
+            best = self._with_pose(first, second, best, search_all_poses)
         return best if self._beats_chance(first, second, best) else None
+
+    def search_nearby(self, first: int, second: int) -> tuple[PatchMatches, bool]:
+        """Return the best match without a large rotation, and whether it needs no further search.
+
+        The result is cached, so that other threads can search ahead of `match`.
+        """
+
+        def search() -> tuple[PatchMatches, bool]:
+            best = self._refine_pose(first, second, Pose())
+            if best.is_convincing:
+                return best, True
+            best = self._with_pose(first, second, best, partial(find_nearby_pose, may_rotate=self.may_rotate))
+            return best, best.significance > MIN_SIGNIFICANCE and self._beats_chance(first, second, best)
+
+        return self._nearby.get((first, second), search)
+
+    def _with_pose(
+        self, first: int, second: int, current: PatchMatches, find_pose: Callable[[Image, Image], Pose | None]
+    ) -> PatchMatches:
+        """Return the match in the pose that a search finds, if it is better than the `current` one."""
+        pose = find_pose(self.overviews[first], self.overviews[second])
+        if pose is None:
+            return current
+        posed = self._refine_pose(first, second, pose)
+        return posed if _is_better(posed, current, is_reoriented=pose.is_reoriented) else current
 
     def match_near(self, first: int, second: int, shift: Float64Array) -> PatchMatches | None:
         """Match two slices around an expected shift (y, x) in unbinned pixels."""

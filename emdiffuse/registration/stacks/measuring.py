@@ -14,7 +14,6 @@ from __future__ import annotations
 
 import base64
 from collections.abc import Callable, Iterator, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 from functools import cache, lru_cache, partial
 from math import prod
@@ -39,7 +38,7 @@ from emdiffuse.imaging.warping import Image, bin_image
 from emdiffuse.readers.base import Source
 from emdiffuse.registration.stacks.fine_shift import fine_detail, shift_refinement
 from emdiffuse.runtime.journal import Journal
-from emdiffuse.runtime.threads import thread_count
+from emdiffuse.runtime.threads import map_in_threads
 from emdiffuse.stores.digests import UNKNOWN_DIGEST
 
 STRETCH_SLICES = 32
@@ -65,6 +64,8 @@ MAX_REFINED_PIXELS = 2**19
 """Maximum number of pixels of a slice whose shift is refined. In larger ones, tissue motion cancels."""
 REGION_SIDE = 1024
 """Side of the regions in which a chunked volume is read, in pixels."""
+MAX_READING_THREADS = 4
+"""Number of threads that hold such a region at once."""
 MAX_LINK_CANDIDATES = 4
 """Number of earlier slices among which a slice looks for its match."""
 MAX_RECENT_FAILURES = 5
@@ -221,14 +222,13 @@ def measure_stretch(
     # Slices with room for only one patch stay unlinked, since no other patch could confirm its match.
     if shorter < binning * PATCH_SIDE or longer < binning * (PATCH_SIDE + SEARCH_RADIUS):
         return [SliceMatch(z, z - 1, is_blank=z not in needed).packed() for z in zs]
-    with ThreadPoolExecutor(thread_count(4)) as pool:
-        stretch = _StretchMatcher(source, needed, pool, binning, any_angle)
-        by_slice = stretch.links(zs.start)
-        links = [by_slice.get(z, SliceMatch(z, z - 1, is_blank=True, has_tissue=False)) for z in zs]
-        for grid in stretch.finer_levels:
-            links = stretch.refined(links, grid)
-        if shorter * longer <= MAX_REFINED_PIXELS:
-            links = [stretch.with_fine_shift(link) for link in links]
+    stretch = _StretchMatcher(source, needed, binning, any_angle)
+    by_slice = stretch.links(zs.start)
+    links = [by_slice.get(z, SliceMatch(z, z - 1, is_blank=True, has_tissue=False)) for z in zs]
+    for grid in stretch.finer_levels:
+        links = stretch.refined(links, grid)
+    if shorter * longer <= MAX_REFINED_PIXELS:
+        links = list(map_in_threads(stretch.with_fine_shift, links))
     return [link.packed() for link in links]
 
 
@@ -240,11 +240,8 @@ class _StretchMatcher(SliceMatcher):
     large to be held in memory.
     """
 
-    def __init__(
-        self, source: Source, zs: list[int], pool: ThreadPoolExecutor, finest: int, any_angle: bool
-    ) -> None:
+    def __init__(self, source: Source, zs: list[int], finest: int, any_angle: bool) -> None:
         self.source = source
-        self.pool = pool
         # `source.block` is the shape that is decoded at once. Larger regions are read if it spans only one
         # slice.
         self.region = REGION_SIDE if source.block[0] > 1 else 4 * REGION_SIDE
@@ -258,8 +255,9 @@ class _StretchMatcher(SliceMatcher):
         whole = self._whole_box(self.binning)
         overviews = np.empty((len(zs), *shape_of(whole)), np.float32)
         for _, box in overlapping_cells(whole, (self.region // self.binning,) * 2, shape_of(whole)):
-            for overview, z in zip(overviews, zs, strict=True):
-                overview[box] = self._read(z, self.binning, box)
+            read = partial(self._read, binning=self.binning, box=box)
+            for overview, part in zip(overviews, map_in_threads(read, zs, MAX_READING_THREADS), strict=True):
+                overview[box] = part
         self.overviews = {z: image for z, image in zip(zs, overviews, strict=True) if np.ptp(image) > 0}
 
     def _read(self, z: int, binning: int, box: Box) -> Image:
@@ -278,25 +276,30 @@ class _StretchMatcher(SliceMatcher):
         """Link the slices from the one before `start` on, by their overviews."""
         links: dict[int, SliceMatch] = {}
         failures = 0.0
-        with_image = list(self.overviews)
-        for number, z in enumerate(with_image):
-            if z >= start - 1:
-                nearest_first = with_image[:number][::-1]
-                candidates = nearest_first[:MAX_LINK_CANDIDATES]
-                links[z] = self._link(z, candidates, links, search_widely=failures < MAX_RECENT_FAILURES)
-                # A match cancels only a quarter of a failure, so that lone matches among many failures do not
-                # restart the slow searches.
-                is_significant = links[z].significance > MIN_SIGNIFICANCE
-                failures = (
-                    max(failures - 0.25, 0) if is_significant else min(failures + 1, MAX_RECENT_FAILURES + 1)
-                )
+        # A link depends on the earlier ones, but the search in the nearest slice does not, and runs ahead.
+        for z in map_in_threads(self._searched, [z for z in self.overviews if z >= start - 1]):
+            links[z] = self._link(z, links, search_widely=failures < MAX_RECENT_FAILURES)
+            # A match cancels only a quarter of a failure, so that lone matches among many failures do not
+            # restart the slow searches.
+            if links[z].significance > MIN_SIGNIFICANCE:
+                failures = max(failures - 0.25, 0)
+            else:
+                failures = min(failures + 1, MAX_RECENT_FAILURES + 1)
         links = {z: self._with_opposite_step(link, links) for z, link in links.items()}
         return {z: replace(link, is_swapped=self._is_swapped(z, links)) for z, link in links.items()}
 
-    def _link(
-        self, z: int, candidates: list[int], links: dict[int, SliceMatch], search_widely: bool
-    ) -> SliceMatch:
-        """Link slice z to the first of the earlier `candidates`, nearest first, that it matches.
+    def _candidates(self, z: int) -> list[int]:
+        """Return the earlier slices to which a slice may be linked, the nearest first."""
+        return [earlier for earlier in reversed(self.overviews) if earlier < z][:MAX_LINK_CANDIDATES]
+
+    def _searched(self, z: int) -> int:
+        """Search for the nearest candidate in a slice, and return the number of that slice."""
+        if candidates := self._candidates(z):
+            self.search_nearby(candidates[0], z)
+        return z
+
+    def _link(self, z: int, links: dict[int, SliceMatch], search_widely: bool) -> SliceMatch:
+        """Link slice z to the first of its candidates that it matches.
 
         The `links` of the candidates themselves help to reject three kinds of chance matches:
 
@@ -305,6 +308,7 @@ class _StretchMatcher(SliceMatcher):
         * A doubtful match with a large shift, if the slice before that candidate matches clearly better. This
           happens beside a mirrored slice.
         """
+        candidates = self._candidates(z)
         has_tissue = self.has_tissue(z)
         link = SliceMatch(z, z - 1, has_tissue=has_tissue)
         for number, earlier in enumerate(candidates if search_widely else candidates[:1]):
@@ -397,7 +401,7 @@ class _StretchMatcher(SliceMatcher):
             self.run(searches[n], links[n].earlier, links[n].z, region)
 
         for region in grid.regions(self.region):
-            list(self.pool.map(partial(run, region), searches))
+            list(map_in_threads(partial(run, region), searches, MAX_READING_THREADS))
         refined = list(links)
         for n, search in searches.items():
             result = search.result()

@@ -19,6 +19,7 @@ from emdiffuse.imaging.phase_correlation import integer_peak, phase_correlation
 from emdiffuse.imaging.sampling import central_windows
 from emdiffuse.readers.base import Source
 from emdiffuse.runtime.progress import logger
+from emdiffuse.runtime.threads import map_in_threads
 
 SAMPLED_PAIRS = 9
 """Number of slice pairs that are compared."""
@@ -80,7 +81,8 @@ def _median_lag(source: Source, measure: Callable[[Source, int, slice, slice], f
     if not slices or min(sides) < 4 * MAXIMUM_FACTOR:
         return None
     windows = central_windows(source.voxels, slices, FIELD_SIDE, SAMPLED_PAIRS)
-    return float(np.median([measure(source, *window) for window in windows])) if windows else None
+    lags = list(map_in_threads(lambda window: measure(source, *window), windows))
+    return float(np.median(lags)) if lags else None
 
 
 def _equivalent_lag(source: Source, z: int, y: slice, x: slice) -> float:

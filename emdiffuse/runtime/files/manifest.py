@@ -24,7 +24,6 @@ import os
 import re
 import zlib
 from collections.abc import Collection, Iterable, Iterator
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import cached_property, lru_cache
 from pathlib import Path
@@ -50,7 +49,7 @@ from emdiffuse.runtime.files.shards import ZARR_METADATA, first_lost_file, lost_
 from emdiffuse.runtime.files.truncation import is_truncated
 from emdiffuse.runtime.paths import make_absolute
 from emdiffuse.runtime.progress import progress
-from emdiffuse.runtime.threads import map_in_order, thread_count
+from emdiffuse.runtime.threads import map_in_threads
 
 MANIFEST_HEADING = (
     "This folder was made by emdiffuse. When it is made again, the following is replaced; what you added "
@@ -324,9 +323,7 @@ def _read_spans(path: Path, spans: Iterable[range]) -> Iterator[bytes]:
     if sum(len(block) for block in blocks) <= READ_BLOCK_BYTES:
         yield from (read(block) for block in blocks)
         return
-    threads = thread_count(MAX_READERS)
-    with ThreadPoolExecutor(threads) as pool:
-        yield from map_in_order(pool, read, _with_progress(blocks, path), threads)
+    yield from map_in_threads(read, _with_progress(blocks, path), MAX_READERS)
 
 
 def _checksum_position(path: Path, recorded: str) -> int:

@@ -11,6 +11,7 @@ from emdiffuse.runtime.threads import (
     ThreadSafeCache,
     background_writer,
     map_in_order,
+    map_in_threads,
     prefetch,
     without_autocast,
 )
@@ -30,6 +31,31 @@ def test_items_come_in_order_at_most_two_ahead():
             assert len(made) <= n + 4
         assert next(taken, None) is None
     assert threading.main_thread() not in {thread for _, thread in made}
+
+
+def test_shared_loop_runs_at_once_in_order_and_takes_few_items_ahead(monkeypatch):
+    monkeypatch.setenv("OMP_NUM_THREADS", "3")
+    together = threading.Barrier(3, timeout=60)
+    items = iter(range(300))
+
+    def square(n):
+        if n < 3:
+            together.wait()
+        return n**2
+
+    results = map_in_threads(square, items)
+    assert [next(results) for _ in range(5)] == [0, 1, 4, 9, 16]
+    assert next(items) < 12
+
+
+def test_loop_within_a_shared_loop_starts_no_threads(monkeypatch):
+    monkeypatch.setenv("OMP_NUM_THREADS", "3")
+
+    def inner_threads(_):
+        return set(map_in_threads(lambda _: threading.current_thread(), range(9)))
+
+    threads = set().union(*map_in_threads(inner_threads, range(9)))
+    assert len(threads) <= 3 and threading.current_thread() not in threads
 
 
 def test_producer_error_is_raised_at_its_item():

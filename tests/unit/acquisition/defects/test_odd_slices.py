@@ -13,7 +13,7 @@ from emdiffuse.acquisition.acquire import acquire
 from emdiffuse.acquisition.conversion import on_demand
 from emdiffuse.acquisition.defects import odd_slices, repair, screening
 from emdiffuse.acquisition.defects.odd_slices import OddSlices, find_odd_slices
-from emdiffuse.acquisition.defects.slice_comparison import SliceComparer, slice_features
+from emdiffuse.acquisition.defects.slice_comparison import compare_slices, slice_features
 from emdiffuse.config.reading import Reading
 from emdiffuse.config.slice_numbers import describe_slices, parse_slice_numbers
 from emdiffuse.enhance.one_file import enhance
@@ -319,9 +319,8 @@ def test_real_sections_in_a_narrow_field_are_not_inverted(real_data):
 
 def compared_slices(stack):
     """Return the comparisons of the slices, and the function that returns their features."""
-    features = [slice_features(np.float32(image)) for image in stack]
-    comparer = SliceComparer()
-    return {z: comparer.compare(z, each) for z, each in enumerate(features)}, features.__getitem__
+    images = dict(enumerate(map(np.float32, stack)))
+    return dict(enumerate(compare_slices(images))), lambda z: slice_features(images[z])
 
 
 def judged(stack, open_ends=()):

@@ -5,7 +5,7 @@ import pytest
 from scipy.ndimage import gaussian_filter
 
 from emdiffuse.acquisition.defects import slice_comparison as comparison
-from emdiffuse.acquisition.defects.slice_comparison import SliceComparer, slice_features
+from emdiffuse.acquisition.defects.slice_comparison import compare_slices, slice_features
 
 TISSUE = np.float32(100 + 80 * gaussian_filter(np.random.default_rng(0).normal(size=(72, 96)), 1))
 
@@ -15,12 +15,9 @@ def padded(columns, image=TISSUE):
 
 
 def test_slice_is_compared_with_the_last_usable_ones():
-    comparer = SliceComparer()
     moved = np.roll(TISSUE, (3, -5), (0, 1))
     images = [TISSUE, TISSUE, 0 * TISSUE, TISSUE, TISSUE, 255 - moved]
-    *_, blank, after_blank, _, last = (
-        comparer.compare(z, slice_features(each)) for z, each in enumerate(images)
-    )
+    *_, blank, after_blank, _, last = compare_slices(dict(enumerate(images)))
     assert (blank.heights, blank.differences, after_blank.differences) == ({}, {}, {})
     assert after_blank.correlations == pytest.approx({(0, 3): 1, (1, 3): 1})
     assert (3, 5) in last.heights and (2, 5) not in last.heights
@@ -31,10 +28,7 @@ def test_slice_is_compared_with_the_last_usable_ones():
 
 
 def test_change_of_the_padding_is_relative_to_the_area_with_data():
-    comparer = SliceComparer()
-    first, second = slice_features(padded(11)), slice_features(padded(35))
-    comparer.compare(0, first)
-    compared = comparer.compare(1, second)
+    _, compared = compare_slices({0: padded(11), 1: padded(35)})
     assert compared.margin_change == pytest.approx(24 / (96 - 35), abs=0.02)
 
 
@@ -67,9 +61,8 @@ def test_contrast_follows_a_gain_but_the_texture_does_not():
     ("image", "is_compared"), [(TISSUE, True), (TISSUE[:30], False), (padded(80), False)]
 )
 def test_slices_with_too_little_data_are_not_compared(image, is_compared):
-    comparer = SliceComparer()
-    comparer.compare(0, slice_features(image))
-    assert bool(comparer.compare(1, slice_features(image)).heights) == is_compared
+    _, compared = compare_slices({0: image, 1: image})
+    assert bool(compared.heights) == is_compared
 
 
 def test_peak_at_a_large_shift_counts_less():
