@@ -76,7 +76,7 @@ def main(
             slices = f"{'thick' if thick else 'thin'}, factor {factor}"
             table.row(name, slices, *gaps_row(volumes[name][: 14 * factor], factor, thick))
     if "denoising" in parts:
-        table = Table("volume", "sigma", "input", "verdict", "error", "true PSNR", "contrast")
+        table = Table("volume", "sigma", "input", "verdict", "stated gain", "true PSNR")
         for name, sigma, count in product((*DENOISED, *binned), (8, 24), (1, 10)):
             kind = "stack" if count > 1 else "image"
             table.row(name, sigma, kind, *denoising_row(volumes[name][:count], sigma))
@@ -120,15 +120,15 @@ def effect_of_grain(result: GapCheck) -> float:
 
 
 def denoising_row(truth: Images, sigma: float) -> tuple[str, ...]:
-    """Return the verdict, the gain in error as estimated and as it is, and the gain in contrast."""
+    """Return the verdict, and the gain as it is stated and as it is."""
     scan = to_uint8(truth + np.random.default_rng(0).normal(0, sigma, truth.shape))
     restored = emdiffuse.restore(scan)
     result = emdiffuse.check(restored)
     assert isinstance(result, NoiseCheck)
     widths = product((0, 0.4, 0.6, 0.8, 1.1, 1.5), (0.3, 0.4, 0.5, 0.6, 0.8, 1.1, 1.5, 2))
     best = max(psnr(gaussian_filter(scan.astype(float), (z, xy, xy)), truth) for z, xy in widths)
-    error, contrast = [f"{gain.amount} ({gain.interval})" for gain in result.estimates] or ["", ""]
-    return result.outcome, error, f"{psnr(np.asarray(restored), truth) - best:+.2f}", contrast
+    stated = "".join(f"{gain.amount} ({gain.interval})" for gain in result.comparisons)
+    return result.outcome, stated, f"{psnr(np.asarray(restored), truth) - best:+.2f}"
 
 
 def psnr(values: Images, truth: Images) -> float:

@@ -15,7 +15,6 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterator, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager
 from dataclasses import replace
 from functools import partial
@@ -32,7 +31,6 @@ from emdiffuse.config.reading import Reading
 from emdiffuse.config.shipped import ModelRef, model_ref, shipped_model_for
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.core.slice_grid import SliceGrid
-from emdiffuse.core.tiles import TILE_MULTIPLE
 from emdiffuse.decision.decision import (
     SHIPPED_DENOISER,
     correction_for,
@@ -55,19 +53,18 @@ from emdiffuse.evaluation.checks.removed import RemovalMeasurement, measure_remo
 from emdiffuse.evaluation.checks.second_scan import Image, compare_scans, median_displacement
 from emdiffuse.evaluation.checks.section import RestoredSection, worst_section
 from emdiffuse.evaluation.checks.spectra import measure_invention, random_field
-from emdiffuse.evaluation.checks.stack_denoising import compare_denoisers
+from emdiffuse.evaluation.checks.stack_denoising import DenoisedStack, StackGain, gain_over_gaussians
 from emdiffuse.imaging.fill import with_mean_for_nan
 from emdiffuse.models.description import read_description
 from emdiffuse.models.importing import shipped_version
-from emdiffuse.models.inference import RestorationModel
 from emdiffuse.registration.stacks.alignment_check import slice_distance
 from emdiffuse.restoration.planning.grids import slice_grid
 from emdiffuse.restoration.planning.probes import MIN_WINDOW_SIDE, ProbeWindow, spread_windows
-from emdiffuse.restoration.running.conditions import neighbourhood
+from emdiffuse.restoration.running.conditions import denoising_slices, neighbourhood
 from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.runtime.mentions import filter_messages
 from emdiffuse.runtime.progress import logger, progress
-from emdiffuse.runtime.threads import map_in_order, thread_count
+from emdiffuse.runtime.threads import map_in_threads
 from emdiffuse.stores.context import context_slices
 from emdiffuse.stores.survey import InputSurvey
 from emdiffuse.stores.volume import Volume
@@ -141,9 +138,9 @@ def check_volume(
     if enlarges:
         return check_enlargement(volume, decision, name)
     result = check_noise(volume, decision, name, second)
-    gains = _denoiser_gains(volume, decision, [removal.window for removal in result.removals])
+    gain = _gain_in_stack(volume, decision, [removal.window for removal in result.removals])
     usable = volume.array.shape[0] - len(volume.facts.missing)
-    return replace(result, gains=gains, adaptable=gains is not None and usable >= MIN_SLICES)
+    return replace(result, stack_gain=gain, adaptable=gain is not None and usable >= MIN_SLICES)
 
 
 def _uses_own_network_in_narrow_gaps(volume: Volume, decision: EnhancementDecision) -> bool:
@@ -204,9 +201,9 @@ def _model_name(decision: EnhancementDecision) -> str:
 def _with_shipped_model(decision: EnhancementDecision, task: str) -> EnhancementDecision:
     """Return the steps with which the user would restore the same data without training."""
     # Keep texture and sharpening for a fair comparison, because a sample has a larger error than a mean.
-    kept = {"hide_annotations", "texture", "sharpen"}
+    kept = {"hide_annotations", "texture", "sharpen", "strength"}
     if decision.denoiser:
-        kept |= {"denoise_first", "neighbours", "strength"}
+        kept |= {"denoise_first", "neighbours"}
     sampler = Sampler.model_validate(decision.sampler.model_dump(include=kept))
     return _decision_variant(decision, model_ref(shipped_model_for(task)), decision.denoiser, sampler)
 
@@ -255,7 +252,7 @@ def measure_noise(
     texture = TextureTest(volume)
     dense = texture.densest_windows(sorted({window.z for window in windows}), side, count)
     with _quiet():
-        measured = map_in_threads(partial(_measure, texture, second, decision), windows)
+        measured = _test_each(partial(_measure, texture, second, decision), windows)
         removals = _with_invention_test(
             list(progress(measured, len(windows), "check", "region")), decision, volume
         )
@@ -313,7 +310,7 @@ def _lost_texture(
     tested = [removal.window for removal in removals]
     others = [window for window in dense if window not in tested]
     if others:
-        results += map_in_threads(denoise, others)
+        results += _test_each(denoise, others)
     return texture.worst_loss(results)
 
 
@@ -370,7 +367,8 @@ def _denoise(
 
 def _restore(stack: list[Image], z: int, decision: EnhancementDecision, volume: Volume) -> Image:
     """Return one restored slice of a stack that was cut from a volume."""
-    decision = _for_region(decision, Reading(data_bar=0, odd_slices="keep"))
+    reading = Reading(data_bar=0, odd_slices="keep", particles=decision.request.reading.particles)
+    decision = _for_region(decision, reading)
     images = np.array(stack, np.float32)
     return restored_slices(images, decision, slice(z, z + 1), volume.intensity.invert)[0].astype(float)
 
@@ -380,24 +378,23 @@ def _read(window: ProbeWindow, volume: Volume) -> Image:
     return with_mean_for_nan(window.read(volume).astype(float))
 
 
-def _denoiser_gains(
+def _gain_in_stack(
     volume: Volume, decision: EnhancementDecision, windows: list[ProbeWindow]
-) -> dict[str, float] | None:
-    """Compare ways to denoise a stack, if its slices are close enough; see `compare_denoisers`."""
+) -> StackGain | None:
+    """Estimate the gain of the restoration over Gaussian filters, if the slices are close enough."""
     count = volume.array.shape[0]
-    if count < 3 or not read_description(decision.model).denoises_images:
+    if count < 3:
         return None
-    stacks = []
-    for window in windows:
-        # Stack the window's slice and its neighbours, the nearest first.
-        slices = sorted(
-            set(neighbourhood(window.z, count)) - set(volume.facts.missing), key=lambda z: abs(z - window.z)
-        )
-        stack = np.nan_to_num(np.stack([window._replace(z=z).read(volume) for z in slices]).astype(float))
-        # Scale three standard deviations to 1, and pad y and x to the multiple that the network needs.
-        padding = [(0, 0), *((0, -side % TILE_MULTIPLE) for side in stack.shape[1:])]
-        stacks.append(np.pad((stack - stack.mean()) / (3 * stack.std() or 1), padding, mode="symmetric"))
-    return compare_denoisers(stacks, RestorationModel.load(decision.model.folder))
+    texture = TextureTest(volume)
+
+    def stack_at(window: ProbeWindow) -> DenoisedStack:
+        slices = np.stack([_read(window._replace(z=z), volume) for z in denoising_slices(volume, window.z)])
+        alone = _denoise_with_reference(decision, volume, slices[0])
+        # The estimate adds noise only to the first slice, so the others can come from the volume.
+        return DenoisedStack(slices, alone, lambda stack: _denoise(texture, decision, window, stack[0]))
+
+    with _quiet():
+        return gain_over_gaussians([stack_at(window) for window in windows])
 
 
 def check_enlargement(volume: Volume, decision: EnhancementDecision, name: str) -> EnlargementCheck:
@@ -428,7 +425,7 @@ def measure_binned_copy(volume: Volume, decision: EnhancementDecision, name: str
         return measure_enlargement(window, _read(window, volume), enlarge, scale, reference)
 
     with _quiet():
-        regions = tuple(progress(map_in_threads(measure, windows), len(windows), "check", "region"))
+        regions = tuple(progress(_test_each(measure, windows), len(windows), "check", "region"))
     return EnlargementCheck(name, _model_name(decision), regions, pixel_size=volume.voxel_size[2])
 
 
@@ -466,7 +463,7 @@ def measure_gaps(volume: Volume, decision: EnhancementDecision, name: str) -> Ga
     factor = volume.voxel_size[0] / volume.voxel_size[2]
     compare = partial(compare_with_interpolation, volume, partial(_fill_gaps, volume, decision))
     with _quiet():
-        compared = tuple(progress(map_in_threads(compare, windows), len(windows), "check", "region"))
+        compared = tuple(progress(_test_each(compare, windows), len(windows), "check", "region"))
     return GapCheck(name, _model_name(decision), factor, compared, pixel_size=volume.voxel_size[2])
 
 
@@ -482,7 +479,7 @@ def measure_sections(
     windows = [window, *spread_windows(volume, _usable_slices(volume), WINDOW_SIDE, SECTION_WINDOW_COUNT)]
     restore = partial(restore_section, volume, partial(_fill_gaps, volume, decision))
     with _quiet():
-        return tuple(progress(map_in_threads(restore, windows), len(windows), "check", "section"))
+        return tuple(progress(_test_each(restore, windows), len(windows), "check", "section"))
 
 
 def _fill_gaps(
@@ -546,9 +543,7 @@ def negative(values: NDArray[Any]) -> NDArray[Any]:
     return np.asarray(~values if values.dtype.kind in "iu" else -values)
 
 
-def map_in_threads(test: Callable[[ProbeWindow], Result], windows: list[ProbeWindow]) -> Iterator[Result]:
+def _test_each(test: Callable[[ProbeWindow], Result], windows: list[ProbeWindow]) -> Iterator[Result]:
     """Yield the results of a test in the order of the windows."""
     yield test(windows[0])  # before the threads start, as the first test loads the model for all
-    count = thread_count(limit=8)
-    with ThreadPoolExecutor(count) as pool:
-        yield from map_in_order(pool, test, windows[1:], count)
+    yield from map_in_threads(test, windows[1:])

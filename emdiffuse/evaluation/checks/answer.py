@@ -14,6 +14,7 @@ from emdiffuse.evaluation.verdict import SHIPPED_MODEL, Gain, verdict_against_sh
 
 RESTORE_ADVICE = "Restore it with the same options."
 """The advice if the model helps; the command line gives the command instead."""
+JUDGE_ADVICE = "Judge by the picture: the removed part should show no membranes or other tissue."
 
 
 class CheckResult(ABC):

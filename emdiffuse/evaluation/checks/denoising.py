@@ -1,7 +1,8 @@
 """Report how much noise a denoiser removes, what structure it loses, and what it invents.
 
 There is no clean image to compare with. The module `removed` therefore denoises a few regions twice, once as
-they are and once with added noise, and this module turns its measurements into a verdict.
+they are and once with added noise, and this module turns its measurements into a verdict. A gain
+over Gaussian filters is stated only for a stack of close slices; a single image can show only a clear loss.
 
 * The *scan* is the noisy image, and the *removed part* is the scan minus its restoration.
 * *Fine structure* is the high-pass filtered image without its noise. *Weakening* is its loss of contrast.
@@ -23,14 +24,15 @@ from typing import Any
 
 import numpy as np
 
-from emdiffuse.evaluation.checks.answer import RESTORE_ADVICE, CheckResult
+from emdiffuse.evaluation.checks.answer import JUDGE_ADVICE, RESTORE_ADVICE, CheckResult
 from emdiffuse.evaluation.checks.dense_texture import LostTexture
 from emdiffuse.evaluation.checks.drawing import Panel, draw_check_picture
 from emdiffuse.evaluation.checks.pictures import denoised_row, mark_block
 from emdiffuse.evaluation.checks.removed import GAUSSIAN_SIGMAS, DenoiserResponse, RemovalMeasurement
 from emdiffuse.evaluation.checks.second_scan import ScanComparison, lost_structure_fraction, scan_resolutions
 from emdiffuse.evaluation.checks.spectra import InventedDetail, LostLattice
-from emdiffuse.evaluation.verdict import Gain, format_percent, overall_outcome, verdict_sentence
+from emdiffuse.evaluation.checks.stack_denoising import StackGain
+from emdiffuse.evaluation.verdict import Gain, format_percent, verdict_sentence
 from emdiffuse.imaging.noise import excess_over_white
 from emdiffuse.runtime.wording import format_two_digits, plural
 
@@ -53,14 +55,16 @@ STACK_ACCURACY_DB = 0.6
 NETWORK_BIAS_POINTS = 5.0
 """Further points by which the error reduction of a network may be overestimated, unlike that of a filter."""
 DOUBT_LIMITS = (0.1, 0.5)
-"""Two limits of `NoiseCheck.doubt`: above the first, inconclusive gains are hidden; the second is its cap."""
-FAULT_CONCLUSIONS = {
+"""Two limits of `NoiseCheck.doubt`: above the first, an unclear gain is hidden; the second is its cap."""
+CONCLUSIONS = {
     "erases": "{model} erases a periodic pattern in {source}.",
     "smooths": "{model} erases dense texture in {source}.",
     "invents": "{model} invents detail in noise like that of {source}.",
     "ineffective": "{model} leaves most of the noise in {source}.",
     "unclear": "The test cannot tell whether {model} is better than a Gaussian filter on {source}, whose "
     "fine structure it cannot separate from the noise.",
+    "good": "{model} shows no fault on {source}; its gain cannot be measured without close slices or a "
+    "clean image.",
 }
 """Conclusions that replace the comparison with a Gaussian filter, by outcome."""
 
@@ -71,8 +75,7 @@ class NoiseCheck(CheckResult):
 
     * source, model: the names of the data and of the model.
     * removals: the measurements in the tested regions; at least one.
-    * gains: for a stack of similar slices, the gains in dB over denoising each slice alone: of the model with
-      neighbouring slices (``volume``), and of the best Gaussians (``gaussian_2d``, ``gaussian_3d``).
+    * stack_gain: the gain over the best Gaussian filter, if the data are a stack of similar slices.
     * neighbours, strength: the values of these settings in the tested restoration.
     * pixel_size: in nanometres, if it is known.
     * shipped: the result of the shipped model, if the user trained this one.
@@ -85,7 +88,7 @@ class NoiseCheck(CheckResult):
     source: str
     model: str
     removals: tuple[RemovalMeasurement, ...]
-    gains: dict[str, float] | None = None
+    stack_gain: StackGain | None = None
     neighbours: bool = False
     strength: float = 1.0
     pixel_size: float | None = None
@@ -203,19 +206,18 @@ class NoiseCheck(CheckResult):
         """Resolution before and after in pixels, by Fourier ring correlation; None without a second scan."""
         return scan_resolutions(self.second_scans) if self.second_scans else None
 
-    def error_reduction(self, sigma: float | None = None, strength: float = 1.0) -> float:
-        """Estimate by how many percent the model, or a Gaussian, lowers the squared error of the scan.
+    def error_reduction(self, sigma: float | None = None) -> float:
+        """Estimate by how many percent the model, or a Gaussian of `sigma`, lowers the squared error.
 
-        `sigma` selects a Gaussian instead of the model, and `strength` scales the change made to the scan.
+        This can be 10 points too high, which is more than a good model gains over a Gaussian.
 
         By Stein's unbiased risk estimate, the squared error grows by the mean squared change, plus twice the
         covariance of that change with the noise. The true noise variance is taken to lie midway between its
         two limits, so twice the variance is ``1 + 1 / removable_fraction`` times that of the added noise.
         """
         error_increase = sum(
-            strength**2 * response.change
-            + strength
-            * (response.noise_covariance - removal.unchanged.noise_covariance)
+            response.change
+            + (response.noise_covariance - removal.unchanged.noise_covariance)
             * (1 + 1 / removal.removable_fraction)
             for removal, response in zip(self.removals, _responses(self.removals, sigma), strict=True)
         )
@@ -233,22 +235,10 @@ class NoiseCheck(CheckResult):
     @property
     def better_gaussian(self) -> float | None:
         """The `best_gaussian` if its estimated error is clearly below the model's, or None."""
-        return self.best_gaussian if self.is_measurable and self._error_gain.outcome == "worse" else None
+        return self.best_gaussian if self.is_measurable and self._image_gain.outcome == "worse" else None
 
     @property
-    def better_strength(self) -> float | None:
-        """A `strength` whose estimated error is clearly below that of the tested one, or None."""
-        if not (self.strength and self.is_measurable):
-            return None
-        reductions = {
-            strength: self.error_reduction(strength=strength / self.strength)
-            for strength in (0.3, 0.5, 0.7, 1.0)
-        }
-        best = max(reductions, key=reductions.__getitem__)
-        return best if reductions[best] > self.error_reduction() + ACCURACY_POINTS else None
-
-    @property
-    def _error_gain(self) -> Gain:
+    def _image_gain(self) -> Gain:
         """The error reduction of the model minus that of the best Gaussian, in points."""
         gain = self.error_reduction() - self.error_reduction(self.best_gaussian)
         baseline = f"the best Gaussian (sigma = {self.best_gaussian:g})"
@@ -257,40 +247,20 @@ class NoiseCheck(CheckResult):
         )
 
     @property
-    def _gaussian_phrase(self) -> str:
-        return f"a Gaussian with sigma = {self.gaussian_sigma:.2g}"
-
-    @property
     def comparisons(self) -> list[Gain]:
-        """The `estimates` that are worth stating; with a large `doubt`, only those that remain clear."""
-        if self.doubt <= DOUBT_LIMITS[0]:
-            return self.estimates
-        clear = [gain for gain in self.estimates if gain.outcome != "same"]
-        # The first estimate is the gain in error. Unless it is clear, only a loss is stated.
-        is_decided = overall_outcome(clear) == "worse" or clear[:1] == self.estimates[:1]
-        return clear if is_decided else []
-
-    @cached_property
-    def estimates(self) -> list[Gain]:
-        """The gains over Gaussian filters in error and in contrast; a stack allows 3-D filters too."""
+        """The gain in a stack, unless a large `doubt` leaves it open; in single images, only a clear loss."""
         if not self.is_measurable:
             return []
-        contrast_gain = 100 * (self.gaussian_weakening - self.weakening)
-        contrast = _gain_with_interval(
-            "contrast of fine structure", self._gaussian_phrase, contrast_gain, doubt=100 * self.doubt
-        )
-        if self.gains is None:
-            return [self._error_gain, contrast]
-
-        # In a stack, the error is estimated from neighbouring slices instead, and stated in dB.
-        best = max(("gaussian_2d", "gaussian_3d"), key=self.gains.__getitem__)
-        dimensions = best[-2]  # "2" or "3"
-        gain = (self.gains["volume"] if self.neighbours else 0) - self.gains[best]
+        if self.stack_gain is None:
+            return [self._image_gain] if self.better_gaussian else []
+        baseline = f"the best {self.stack_gain.dimensions}-D Gaussian"
         doubt = float(10 * np.log10(1 + self.doubt))
-        return [
-            _gain_with_interval("PSNR", f"the best {dimensions}-D Gaussian", gain, STACK_ACCURACY_DB, doubt),
-            contrast,
-        ]
+        gain = _gain_with_interval("PSNR", baseline, self.stack_gain.decibels, STACK_ACCURACY_DB, doubt)
+        return [] if self._is_doubtful and gain.outcome == "same" else [gain]
+
+    @property
+    def _is_doubtful(self) -> bool:
+        return self.doubt > DOUBT_LIMITS[0]
 
     def gain_over(self, other: NoiseCheck, baseline: str) -> Gain:
         """Return the gain over another model that denoised the same regions."""
@@ -300,29 +270,27 @@ class NoiseCheck(CheckResult):
 
     @property
     def outcome(self) -> str:
-        """The most serious of the `FAULT_CONCLUSIONS`, or else the outcome of the `comparisons` together."""
+        """The most serious fault, or else the outcome of the comparison, or "good" if there is none."""
         faults = {
             "erases": self.lattice,
             "smooths": self.texture is not None and self.texture.fraction > MAX_TEXTURE_LOSS,
             "invents": round(self.invented or 0, 3) > MAX_INVENTED_CONTRAST,
             "ineffective": self.noise_removed < MIN_NOISE_REMOVED,
-            "unclear": not self.comparisons,
+            "unclear": not self.comparisons and (self._is_doubtful or not self.is_measurable),
         }
-        outcome = overall_outcome(self.comparisons)
-        if outcome == "better" and self.comparisons[0].outcome != "better":  # contrast alone is no gain
-            outcome = "same"
+        outcome = self.comparisons[0].outcome if self.comparisons else "good"
         return next((fault for fault, applies in faults.items() if applies), outcome)
 
     @property
     def verdict(self) -> str:
         """The `outcome` if it is a fault or "worse", and otherwise "good"."""
-        return self.outcome if self.outcome in (*FAULT_CONCLUSIONS, "worse") else "good"
+        return "good" if self.outcome in ("better", "same") else self.outcome
 
     @property
     def conclusion(self) -> str:
         """The first sentence of the answer: whether the model helps."""
-        if self.outcome in FAULT_CONCLUSIONS:
-            return FAULT_CONCLUSIONS[self.outcome].format(model=self.model, source=self.source)
+        if self.outcome in CONCLUSIONS:
+            return CONCLUSIONS[self.outcome].format(model=self.model, source=self.source)
         return verdict_sentence(self.model, f"a Gaussian filter on {self.source}", self.comparisons)
 
     @property
@@ -339,32 +307,24 @@ class NoiseCheck(CheckResult):
             return "Look at the marked region; if its texture is tissue, restore it with `strength: 0.5`."
         if self.outcome == "invents":
             return "Do not trust fine texture in the result."
-        if self.better_strength is not None:
-            return f"Restore it with `strength: {self.better_strength:g}`, whose estimated error is smaller."
-        if self.gains and not self.neighbours and self.gains["volume"] > STACK_ACCURACY_DB / 2:
-            gain = f"{self.gains['volume']:+.2f} dB"
-            return f"Check again with `--neighbours`, which denoises it as a volume (about {gain})."
+        if self.strength < 1 and self.outcome in ("ineffective", "worse"):
+            return "Check again with a higher `strength`, which removes more of the noise."
+        if self.stack_gain and not self.neighbours:
+            return "Check again with `--neighbours`, which denoises it as a volume."
         if self._meets_unfamiliar_noise:
             command = "emdiffuse adapt --model emdiffuse-n" if self.adaptable else "emdiffuse init --train"
             return f"The model does not know this noise: train it on these data with `{command}`."
         if self.outcome == "better":
             return RESTORE_ADVICE
-        if not self.comparisons:
-            return "Judge by the picture: the removed part should show no membranes or other tissue."
-        if (reduction := self.error_reduction()) > ACCURACY_POINTS:
-            return f"Judge by the picture; the model lowers the error of the scan by about {reduction:.0f} %."
-        return "Judge by the picture; the test cannot confirm that the model lowers the error."
+        if self.outcome == "good":
+            return f"{JUDGE_ADVICE} {RESTORE_ADVICE}"
+        return JUDGE_ADVICE
 
     @property
     def _meets_unfamiliar_noise(self) -> bool:
         """Whether the shipped model leaves noise that a Gaussian removes; training helps in that case."""
-        loses_to_gaussian = self.is_measurable and self.estimates[0].outcome == "worse"
-        return (
-            loses_to_gaussian
-            and self.outcome == "ineffective"
-            and self.strength == 1
-            and self.shipped is None
-        )
+        loses_to_gaussian = any(gain.outcome == "worse" for gain in self.comparisons)
+        return loses_to_gaussian and self.outcome == "ineffective" and self.shipped is None
 
     @property
     def sentence(self) -> str:
@@ -383,7 +343,7 @@ class NoiseCheck(CheckResult):
             low, high = (round(100 * end) for end in self.limits)
             remarks = [
                 f"Fine structure loses {format_percent(self.weakening)} of its contrast ({low} to {high} %). "
-                f"Some loss is unavoidable; {self._gaussian_phrase} costs "
+                f"Some loss is unavoidable; a Gaussian with sigma = {self.gaussian_sigma:.2g} costs "
                 f"{format_percent(self.gaussian_weakening)}."
             ]
         if self.lost_texture is not None:
@@ -396,7 +356,7 @@ class NoiseCheck(CheckResult):
             remarks[0] += (
                 f" Look at the region that loses most ({self._describe_position(self.worst_region)})."
             )
-        if self.is_measurable and self.doubt > DOUBT_LIMITS[0]:
+        if self.is_measurable and self._is_doubtful:
             remarks.append("The test cannot tell this grain from fine tissue, so more of it may be lost.")
         if self.lattice is not None:
             remarks.append(
@@ -471,8 +431,6 @@ class NoiseCheck(CheckResult):
             "lattice": None if self.lattice is None else self.lattice._asdict(),
             "noise": round(self.noise, 3),
             "better_gaussian": self.better_gaussian,
-            "better_strength": self.better_strength,
-            "gains": self.gains,
             "resolutions": self.resolutions,
             "places": [removal.window.as_json() for removal in self.removals],
             "worst_place": worst_region.window.as_json(),

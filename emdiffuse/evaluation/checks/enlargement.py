@@ -16,7 +16,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.evaluation.checks.answer import RESTORE_ADVICE, CheckResult
+from emdiffuse.evaluation.checks.answer import JUDGE_ADVICE, RESTORE_ADVICE, CheckResult
 from emdiffuse.evaluation.checks.binned_copy import ENLARGEMENT_BASELINES, EnlargedRegion
 from emdiffuse.evaluation.checks.drawing import draw_check_picture
 from emdiffuse.evaluation.checks.pictures import enlarged_row
@@ -159,7 +159,7 @@ class EnlargementCheck(CheckResult):
             return (
                 "Interpolate these images, or fine-tune the model on finer ones with `emdiffuse init --task`."
             )
-        return "Judge by the picture: the removed part should show no membranes or other tissue."
+        return JUDGE_ADVICE
 
     @property
     def _worst_position(self) -> str:

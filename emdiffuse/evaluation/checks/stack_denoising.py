@@ -1,4 +1,4 @@
-"""Compare ways to denoise a stack by their errors, which are estimated from neighbouring slices.
+"""Compare a denoiser with Gaussian filters by their errors, which are estimated from neighbouring slices.
 
 Here a *stack* is one slice followed by its neighbours in order of distance: the two adjacent slices, then the
 two beyond them, and so on. A method denoises the first slice. An *estimator* belongs to one stack, and
@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from functools import partial
 from math import log10
+from typing import NamedTuple
 
 import numpy as np
 from scipy.ndimage import gaussian_filter
@@ -25,6 +26,21 @@ from emdiffuse.restoration.corrections.denoising import fuse_array, posterior_me
 ErrorEstimator = Callable[[StackDenoiser], float]
 
 
+class DenoisedStack(NamedTuple):
+    """A stack, its first slice as a reference denoiser gives it `alone`, and the tested `method` for it."""
+
+    slices: FloatArray
+    alone: FloatArray
+    method: StackDenoiser
+
+
+class StackGain(NamedTuple):
+    """The gain of a method over the best Gaussian filter, which has 2 or 3 `dimensions`."""
+
+    decibels: float
+    dimensions: int
+
+
 def model_errors(estimators: Sequence[ErrorEstimator], model: RestorationModel) -> tuple[float, float]:
     """Return the total errors of a denoiser on some stacks: with neighbouring slices, and without them."""
     as_volume = _total_error(estimators, lambda stack: fuse_array(model, stack).denoised)
@@ -32,30 +48,27 @@ def model_errors(estimators: Sequence[ErrorEstimator], model: RestorationModel) 
     return as_volume, alone
 
 
-def compare_denoisers(stacks: Sequence[FloatArray], model: RestorationModel) -> dict[str, float] | None:
-    """Return the gains in dB of denoising as a volume, and of the best Gaussians, over slice-wise denoising.
-
-    The result is None if the slices differ too much to separate their noise from the tissue.
-    """
+def gain_over_gaussians(stacks: Sequence[DenoisedStack]) -> StackGain | None:
+    """Return the gain of a method; None if the slices differ too much to tell their noise from tissue."""
     # Use only the stacks whose neighbours help a Wiener filter, and give up if they are fewer than half.
     estimators = []
+    methods = []
     for stack in stacks:
-        wiener = WienerFilter(stack, posterior_mean(model, stack[0]))
+        wiener = WienerFilter(stack.slices, stack.alone)
         if wiener.gain > GAIN_RAMP_DB[0]:
-            estimators.append(error_estimator(stack, wiener))
+            estimators.append(error_estimator(stack.slices, wiener))
+            methods.append(stack.method)
     if 2 * len(estimators) < len(stacks):
         return None
 
     def gaussian_error(in_plane: float, along_z: float = 0) -> float:
         return _total_error(estimators, partial(_gaussian_denoise, in_plane, along_z))
 
-    as_volume, alone = model_errors(estimators, model)
-    errors = {"volume": as_volume}
-    for sigma_count, name in enumerate(("gaussian_2d", "gaussian_3d"), start=1):
-        errors[name] = gaussian_error(*best_sigmas(gaussian_error, sigma_count))
-    if min(alone, *errors.values()) <= 0:
+    error = sum(estimate(method) for estimate, method in zip(estimators, methods, strict=True))
+    flat, deep = (gaussian_error(*best_sigmas(gaussian_error, count)) for count in (1, 2))
+    if min(error, flat, deep) <= 0:
         return None
-    return {name: round(10 * log10(alone / error), 2) for name, error in errors.items()}
+    return StackGain(10 * log10(min(flat, deep) / error), dimensions=3 if deep < flat else 2)
 
 
 def _total_error(estimators: Sequence[ErrorEstimator], method: StackDenoiser) -> float:

@@ -131,10 +131,36 @@ def test_close_slices_promise_a_gain_from_their_neighbours():
     with_blank_slice = np.insert(CLOSE_SLICES, 0, 0, axis=0)
     result = emdiffuse.check(with_blank_slice, without=[0])
     assert 0 not in [removal.window.z for removal in result.removals]
-    assert result.gains["volume"] > max(0, result.gains["gaussian_3d"])
-    assert result.gains["gaussian_3d"] > result.gains["gaussian_2d"]
+    assert result.stack_gain.decibels > 0 and result.stack_gain.dimensions == 3
     assert result.noise == pytest.approx(30, rel=0.2)
     assert not result.adaptable, "five slices are too few to hold some out"
+
+
+@pytest.mark.slow
+def test_stated_gain_follows_the_true_gain_of_each_setting():
+    truth = simulated.tissue()[26:35, :64, :64]
+    scan = simulated.with_noise(truth, 30).astype(np.float32)
+
+    def stated_and_true(**settings):
+        restored = emdiffuse.restore(scan, **settings)
+        (gain,) = emdiffuse.check(restored).comparisons
+        return gain.mean, -10 * np.log10(np.mean((np.asarray(restored) - truth) ** 2))
+
+    default = stated_and_true()
+    for settings in ({"strength": 0.1}, {"strength": 0.6}, {"neighbours": False}, {"texture": 1}):
+        stated, true = np.subtract(stated_and_true(**settings), default)
+        assert true < -0.5 and stated == pytest.approx(true, rel=0.25, abs=0.5), settings
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "settings", [{"strength": 0.3}, {"consistent": True}, {"denoise_first": False}], ids=str
+)
+def test_gaps_are_filled_with_the_given_settings(settings):
+    stack = simulated.with_noise(simulated.tissue()[:16, :64, :64].reshape(4, 4, 64, 64).mean(1), 20)
+    options = {"instrument": "serial-sections", "voxel_size": (40, 10, 10), "align": False}
+    restored = emdiffuse.restore(stack, **options, **settings)
+    np.testing.assert_allclose(emdiffuse.check(restored).side["restored"], restored[:, 32], atol=1)
 
 
 def test_network_sees_inverted_data_with_the_usual_contrast():

@@ -12,6 +12,7 @@ from emdiffuse.evaluation.checks.dense_texture import LostTexture
 from emdiffuse.evaluation.checks.removed import GAUSSIAN_SIGMAS, DenoiserResponse, RemovalMeasurement
 from emdiffuse.evaluation.checks.second_scan import ScanComparison
 from emdiffuse.evaluation.checks.spectra import InventedDetail, LostLattice
+from emdiffuse.evaluation.checks.stack_denoising import StackGain
 from emdiffuse.restoration.planning.probes import ProbeWindow
 
 SCAN = np.array([[13.0, 7, 10, 90]])
@@ -68,25 +69,26 @@ def inventing(fraction):
     return region(invention=InventedDetail(SCAN + fraction, RESTORED, fraction))
 
 
-def stack_gains(volume, flat=-2.0, deep=-1.0):
-    return {"volume": volume, "gaussian_2d": flat, "gaussian_3d": deep}
+def stack(decibels, *regions, **fields):
+    return check(*regions, stack_gain=StackGain(decibels, 3), **{"neighbours": True} | fields)
 
 
 def figures(gain):
     return gain.mean, gain.low, gain.high
 
 
-def test_text_states_the_gains_the_loss_and_the_advice():
-    text = str(check(region(loss=0.1, removed=0.4, reduction=70)))
-    for part in ("is better than a Gaussian", "+20.0 points", "40 % of the noise", "loses 10 %", RESTORE):
-        assert part in text
+def test_text_states_the_loss_and_the_advice_and_a_gain_only_for_a_stack():
+    image, volume = str(check(region(loss=0.1, removed=0.4))), str(stack(2.5))
+    assert all(part in image and part in volume for part in ("40 % of the noise", "loses 10 %", RESTORE))
+    assert "shows no fault" in image and "better" not in image and " points" not in image
+    assert "is better than a Gaussian" in volume and "+2.50 dB" in volume and "3-D" in volume
 
 
 def test_json_has_the_rounded_measurements():
     invention = InventedDetail(SCAN, RESTORED, 0.012345)
     stored = check(region(0.123456, 0.412345, invention=invention), texture=texture(0.312345)).as_json()
     expected = {
-        "outcome": "better",
+        "outcome": "good",
         "verdict": "good",
         "noise_removed": 0.4123,
         "weakening": 0.1235,
@@ -94,7 +96,6 @@ def test_json_has_the_rounded_measurements():
         "invented": 0.0123,
         "lattice": None,
         "better_gaussian": None,
-        "better_strength": None,
         "resolutions": None,
         "places": [{"z": 0, "y": [20, 21], "x": [30, 34]}],
         "worst_place": {"z": 3, "y": [100, 101], "x": [200, 204]},
@@ -138,17 +139,6 @@ def test_image_without_structure_gets_no_verdict():
     assert figures(result.gain_over(check(), "other")) == (pytest.approx(-60), None, None)
 
 
-@pytest.mark.parametrize(
-    ("change", "strength", "better"),
-    [(9, 1, None), (18, 1, 0.5), (4.5, 0.5, 1), (18, 0, None)],
-)
-def test_other_strength_is_advised_if_it_gains_clearly(change, strength, better):
-    """At s times the tested strength, the squared error of 15 falls by 18 s - change * s^2."""
-    result = check(region(model=DenoiserResponse(90, 18, 4, change, 4)), strength=strength)
-    assert result.better_strength == better
-    assert (f"`strength: {better}`, whose estimated error" in result.advice) == bool(better)
-
-
 def test_blank_image_has_no_noise_to_remove():
     nothing = DenoiserResponse(0, 0, 0, 0, 0)
     result = check(region(model=nothing, unchanged=nothing))
@@ -158,32 +148,32 @@ def test_blank_image_has_no_noise_to_remove():
 @pytest.mark.parametrize(
     ("result", "outcome", "advice"),
     [
-        (check(region(lattice=LostLattice(4, 0.1))), "better", RESTORE),
+        (check(region(lattice=LostLattice(4, 0.1))), "good", RESTORE),
         (
             check(region(lattice=LostLattice(4, 0.7)), texture=texture(0.9)),
             "erases",
             "Use the model only if",
         ),
-        (check(texture=texture(0.3)), "better", RESTORE),
+        (check(texture=texture(0.3)), "good", RESTORE),
         (check(inventing(0.1), texture=texture(0.8)), "smooths", "Look at the marked region"),
-        (check(inventing(0.02)), "better", RESTORE),
+        (check(inventing(0.02)), "good", RESTORE),
         (check(inventing(0.01), inventing(0.08)), "invents", "Do not trust fine texture"),
-        (check(region(removed=0.12)), "ineffective", "lowers the error of the scan by about 70 %"),
-        (check(region(reduction=52)), "same", "lowers the error of the scan by about 52 %"),
-        (check(region(0.5, reduction=15)), "worse", "lowers the error of the scan by about"),
-        (check(region(0.5, reduction=1)), "worse", "cannot confirm that the model lowers the error"),
+        (check(region(removed=0.12)), "ineffective", JUDGE),
+        (check(region(reduction=52)), "good", JUDGE),
+        (check(region(0.5, reduction=15)), "worse", JUDGE),
         (check(region(0.1, 0.2, 20)), "ineffective", "on these data with `emdiffuse init --train`"),
         (check(region(0.1, 0.2, 20), adaptable=True), "ineffective", "`emdiffuse adapt --model emdiffuse-n`"),
-        (check(region(0.1, 0.2, 20), strength=0.9), "ineffective", "Judge by the picture;"),
+        (check(region(0.1, 0.2, 20), strength=0.9), "ineffective", "a higher `strength`"),
         (
             check(region(0.1, 0.2, 20), shipped=check(region(reduction=5))),
             "ineffective",
-            "Judge by the picture;",
+            JUDGE,
         ),
-        (check(shipped=check(region(reduction=66))), "better", "Restore it with `--model ours`."),
-        (check(gains=stack_gains(0.1)), "better", RESTORE),
-        (check(gains=stack_gains(0.9)), "better", "denoises it as a volume (about +0.90 dB)."),
-        (check(gains=stack_gains(0.9), neighbours=True), "better", RESTORE),
+        (check(shipped=check(region(reduction=66))), "good", "Restore it with `--model ours`."),
+        (stack(2), "better", RESTORE),
+        (stack(0.1), "same", JUDGE),
+        (stack(-2), "worse", JUDGE),
+        (stack(2, neighbours=False), "better", "`--neighbours`"),
         (check(region(removed=0.1), interpolator="gaps"), "ineffective", RESTORE),
         (check(region(0.5, reduction=20), interpolator="gaps"), "worse", "`denoise_first: false`"),
     ],
@@ -214,17 +204,11 @@ def test_range_of_the_loss_widens_if_the_regions_disagree():
     assert low < 0.3 < high and check(region(0.3), region(0.3)).limits == pytest.approx((0.3, 0.3))
 
 
-@pytest.mark.parametrize(("reduction", "outcomes"), [(70, []), (140, ["better"])])
-def test_gain_is_stated_only_if_it_exceeds_the_doubt_about_the_noise(reduction, outcomes):
-    result = check(grainy(loss=0.3, reduction=reduction))
+@pytest.mark.parametrize(("decibels", "outcomes"), [(0.8, []), (4, ["better"]), (-2, ["worse"])])
+def test_gain_is_stated_only_if_it_exceeds_the_doubt_about_the_noise(decibels, outcomes):
+    result = stack(decibels, grainy(loss=0.3))
     assert [gain.outcome for gain in result.comparisons] == outcomes
     assert "cannot tell this grain" in result.remarks[-1]
-
-
-@pytest.mark.parametrize(("flat", "gain", "rival"), [(-2, 2.5, "3-D"), (-0.5, 2, "2-D")])
-def test_stack_is_compared_with_the_better_of_two_gaussians(flat, gain, rival):
-    psnr, _ = check(gains=stack_gains(1.5, flat, deep=-1), neighbours=True).estimates
-    assert psnr.mean == pytest.approx(gain) and rival in psnr.rival
 
 
 def test_region_that_loses_most_is_named():

@@ -78,7 +78,8 @@ def test_check_estimates_the_gain_of_volume_denoising(real_data):
     truth = tifffile.imread(real_data / "more/medulla_validation_far_250.tif")[:12, :96, :96]
     scan = noisy(truth)
     expected = gain(emdiffuse.restore(scan), emdiffuse.restore(scan, "emdiffuse-n"), truth)
-    assert emdiffuse.check(scan).gains["volume"] == pytest.approx(expected, abs=0.6)
+    together, alone = emdiffuse.check(scan).stack_gain, emdiffuse.check(scan, "emdiffuse-n").stack_gain
+    assert together.decibels - alone.decibels == pytest.approx(expected, abs=0.6)
 
 
 @pytest.mark.each_value_once
