@@ -38,7 +38,7 @@ from emdiffuse.runtime.files.moving import discard, move
 from emdiffuse.runtime.files.work_folders import join_work_folder, resumable_work_folder, work_folder
 from emdiffuse.runtime.memory import ResultCache, decode_result, encode_result
 from emdiffuse.runtime.progress import Progress, WorkCancelled
-from emdiffuse.runtime.threads import map_in_order
+from emdiffuse.runtime.threads import SHARING_THREAD, map_in_order
 
 MAX_TASKS = 1024
 """Number of tasks into which a step is cut by default."""
@@ -127,9 +127,9 @@ class Journal:
 
         with tracker.bar:
             # First pass: run the pending tasks, but skip those that another process has locked.
-            with ThreadPoolExecutor(threads) as pool:
+            with ThreadPoolExecutor(threads, SHARING_THREAD) as pool:
                 try:
-                    if threads > 1:
+                    if threads > 1 and len(pending) > 1:  # a single task may share its own loops
                         outcomes = map_in_order(pool, run_task, pending, threads)
                     else:
                         outcomes = (run_task(task) for task in pending)

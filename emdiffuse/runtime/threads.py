@@ -24,7 +24,8 @@ Item = TypeVar("Item")
 Result = TypeVar("Result")
 MAX_THREADS = 8
 """Number of threads among which a loop is shared at most. Each holds the memory of one item."""
-_SHARING_THREAD = "sharing"
+SHARING_THREAD = "sharing"
+"""Prefix of the names of threads that share a loop, and therefore run any loop within it alone."""
 _END: Any = object()
 
 
@@ -74,10 +75,10 @@ def map_in_threads(
     threads nor their memory multiply.
     """
     count = thread_count(limit)
-    if count == 1 or threading.current_thread().name.startswith(_SHARING_THREAD):
+    if count == 1 or threading.current_thread().name.startswith(SHARING_THREAD):
         yield from map(work, items)
         return
-    with ThreadPoolExecutor(count, _SHARING_THREAD) as pool:
+    with ThreadPoolExecutor(count, SHARING_THREAD) as pool:
         yield from map_in_order(pool, work, items, count)
 
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import warnings
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from functools import partial
 from typing import Any
 
@@ -22,7 +22,7 @@ from emdiffuse.imaging.cell_grid import CellGrid
 from emdiffuse.imaging.measures import UNMEASURED, CellMeasures, Values, measure_cell
 from emdiffuse.imaging.noise import Spectra
 from emdiffuse.imaging.voxels import Voxels
-from emdiffuse.runtime.threads import ThreadSafeCache
+from emdiffuse.runtime.threads import MAX_THREADS, ThreadSafeCache, map_in_threads
 from emdiffuse.stores.array import SHARD_SHAPE
 
 POLARITY_STRIDE = 7
@@ -90,13 +90,26 @@ class CellStatistics(ABC):
             index = (box[1].start + row, box[2].start + column)
             cell = relative_to(self.grid.box(*index), area)
             images = {z: image[cell] for z, image in zip(zs, pixels, strict=True) if z not in self.missing}
-            spectra: ThreadSafeCache[Spectra] = ThreadSafeCache(3)  # for a slice and its two neighbours
-            for n, z in enumerate(range(box[0].start, box[0].stop)):
-                if z in images and (selected is None or selected[n, row, column]):
-                    values[n, row, column] = _measure_with_neighbours(
-                        images, spectra, z, self._measures_polarity(z, *index)
-                    )
+            chosen = [
+                z
+                for n, z in enumerate(range(box[0].start, box[0].stop))
+                if z in images and (selected is None or selected[n, row, column])
+            ]
+            for z, measures in zip(chosen, self._measure_cell(images, chosen, index), strict=True):
+                values[z - box[0].start, row, column] = measures
         return values
+
+    def _measure_cell(
+        self, images: dict[int, NDArray[Any]], slices: list[int], index: tuple[int, int]
+    ) -> Iterator[Values]:
+        """Yield the measures of the cell at an index (row, column) in some slices."""
+        # Each thread needs a slice and its two neighbours.
+        spectra: ThreadSafeCache[Spectra] = ThreadSafeCache(MAX_THREADS + 3)
+
+        def measure(z: int) -> Values:
+            return _measure_with_neighbours(images, spectra, z, self._measures_polarity(z, *index))
+
+        return map_in_threads(measure, slices)
 
     def _measures_polarity(self, z: int, row: int, column: int) -> bool:
         """Return whether polarity is measured in a cell; slices with few cells use a shorter stride."""

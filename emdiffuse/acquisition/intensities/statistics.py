@@ -39,6 +39,7 @@ from emdiffuse.acquisition.intensities.ranges import (
 from emdiffuse.imaging.fill import fill_mask
 from emdiffuse.imaging.same_tissue import measure_cells
 from emdiffuse.runtime.errors import DataError
+from emdiffuse.runtime.threads import map_in_threads
 from emdiffuse.stores.array import CHUNK_SHAPE, SHARD_SHAPE, Box, shard_shape
 from emdiffuse.stores.intensity import Intensity
 
@@ -121,7 +122,7 @@ def measure_intensities(
         [_sample_part(plane, (y.start, x.start), shape[1:], valid) for plane in read(y, x)]
         for y, x in _measured_parts(shape)
     ]
-    return [_statistics_from_samples(samples) for samples in zip(*parts, strict=True)]
+    return list(map_in_threads(_statistics_from_samples, zip(*parts, strict=True)))
 
 
 def measure_image(image: NDArray[Any]) -> SliceStatistics:
