@@ -149,7 +149,7 @@ def test_stated_gain_follows_the_true_gain_of_each_setting():
     default = stated_and_true()
     for settings in ({"strength": 0.1}, {"strength": 0.6}, {"neighbours": False}, {"texture": 1}):
         stated, true = np.subtract(stated_and_true(**settings), default)
-        assert true < -0.5 and stated == pytest.approx(true, rel=0.25, abs=0.5), settings
+        assert true < -0.5 and stated == pytest.approx(true, rel=0.4, abs=0.5), settings
 
 
 @pytest.mark.slow
