@@ -16,15 +16,14 @@ def test_voxels_and_warnings_do_not_depend_on_the_threads(specimen, tmp_path, mo
     stack[6] = np.rot90(stack[6])
     stack[9, 70:82] = 3
     options = ["--model", "linear", "--instrument", "serial-sections", "--voxel-size", "20,10,10"]
+    monkeypatch.chdir(tmp_path)
     results = []
     for threads in ("1", "5"):
-        (tmp_path / threads).mkdir()
-        monkeypatch.chdir(tmp_path / threads)
         monkeypatch.setenv("OMP_NUM_THREADS", threads)
-        tifffile.imwrite("a.tif", stack, photometric="minisblack")
-        said = run("enhance", "a.tif", "b.tif", *options)
-        warnings = re.findall("WARNING.*", said)
-        results.append((tifffile.imread("b.tif"), warnings))
+        tifffile.imwrite(f"{threads}.tif", stack, photometric="minisblack")
+        said = run("enhance", f"{threads}.tif", f"out{threads}.tif", *options)
+        warnings = re.findall(r"WARNING \S+ (.*)", said)
+        results.append((tifffile.imread(f"out{threads}.tif"), warnings))
     (voxels, warnings), (shared_voxels, shared_warnings) = results
     np.testing.assert_array_equal(shared_voxels, voxels)
     assert shared_warnings == warnings and "inverted" in str(warnings)

@@ -93,7 +93,7 @@ def test_only_a_changed_model_is_compared_with_the_shipped_one(thin, tmp_path, n
     offset = {key: np.full_like(values, key == "head.exit.bias") for key, values in weights.items()}
     save_file(offset, folder / "model.safetensors")  # zeros alone would interpolate, which is hardly worse
     ruined = emdiffuse.check(data, shutil.copytree(folder, tmp_path / "mine"), **options)
-    assert ruined.model == "mine" and ruined.shipped.remarks[0] == copied.remarks[0]
+    assert ruined.model == "mine" and ruined.shipped.sentence == copied.sentence
     assert ruined.as_json()["over_shipped"]["mean"] < 0
 
 
