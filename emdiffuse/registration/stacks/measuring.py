@@ -290,7 +290,9 @@ class _StretchMatcher(SliceMatcher):
 
     def _candidates(self, z: int) -> list[int]:
         """Return the earlier slices to which a slice may be linked, the nearest first."""
-        return [earlier for earlier in reversed(self.overviews) if earlier < z][:MAX_LINK_CANDIDATES]
+        return sorted((earlier for earlier in self.overviews if earlier < z), reverse=True)[
+            :MAX_LINK_CANDIDATES
+        ]
 
     def _searched(self, z: int) -> int:
         """Search for the nearest candidate in a slice, and return the number of that slice."""
