@@ -125,11 +125,7 @@ class MeanNetwork(nn.Module):
         """
         remaining = iter(modulations)
 
-        # An entry kernel with a mean of zero ignores the brightness.
-        entry = kernel(self.entry)
-        entry = entry - entry.mean((1, 2, 3), keepdim=True)
-        # The padding repeats the border, since zeros would look like an edge.
-        h = F.conv2d(F.pad(space_to_depth(image), (1, 1, 1, 1), mode="replicate"), entry)
+        h = _entry_convolution(space_to_depth(image), kernel(self.entry))
 
         # Run the encoder.
         skips = []
@@ -156,6 +152,20 @@ def _blocks(width: int, count: int) -> nn.Sequential:
 def _block_sizes(levels: Sequence[tuple[int, int]]) -> list[tuple[int, int]]:
     """Return the stride and the channels of each block, given the channels and blocks of each level."""
     return [(2 << level, width) for level, (width, count) in enumerate(levels) for _ in range(count)]
+
+
+def _entry_convolution(image: Tensor, kernel: Tensor) -> Tensor:
+    """Apply a 3 x 3 kernel without its mean, so that the result ignores the brightness.
+
+    This needs full precision: in half, the rounded brightness and mean would draw a checkerboard.
+    """
+    device = image.device.type
+    dtype = torch.get_autocast_dtype(device) if torch.is_autocast_enabled(device) else image.dtype
+    with torch.autocast(device, enabled=False):
+        kernel = kernel.to(image.dtype)
+        kernel = kernel - kernel.mean((1, 2, 3), keepdim=True)
+        padded = F.pad(image, (1, 1, 1, 1), mode="replicate")  # zeros would look like an edge
+        return F.conv2d(padded, kernel).to(dtype)
 
 
 def _output_convolution(h: Tensor, kernel: Tensor) -> Tensor:

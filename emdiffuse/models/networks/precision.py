@@ -69,15 +69,13 @@ def arithmetic_settings(
 ) -> Iterator[None]:
     """Lock a GPU for this thread, and set how it computes in float32 until the block ends.
 
-    Matrix products use full float32. Convolutions use TF32 if `precision` is "tf32", and full float32 if it
-    is "float32"; otherwise their setting stays. With `reproducible`, cuDNN uses only deterministic
-    algorithms.
+    Matrix products use full float32. So do convolutions outside autocast, unless `precision` is "tf32".
+    With `reproducible`, cuDNN uses only deterministic algorithms.
     """
     with device_lock(device), ExitStack() as undo:
         if device.type == "cuda":
             _use_exact_products(undo)
-            if precision in ("float32", "tf32"):
-                _set_convolutions(undo, tf32=precision == "tf32")
+            _set_convolutions(undo, tf32=precision == "tf32")
             if reproducible:
                 cudnn = torch.backends.cudnn
                 for name, value in {"deterministic": True, "benchmark": False}.items():

@@ -67,7 +67,7 @@ def backends(monkeypatch):
         ((True, "tf32", "none"), "float32", (False, "ieee", "ieee")),
         ((False, "none", "none"), "tf32", (True, "tf32", "tf32")),
         ((True, "tf32", "none"), "tf32", (True, "tf32", "none")),
-        ((True, "tf32", "none"), "auto", (True, "tf32", "none")),
+        ((True, "tf32", "none"), "auto", (False, "ieee", "ieee")),
     ],
 )
 def test_convolutions_use_the_named_precision_only_within_the_block(backends, before, name, within):
