@@ -164,6 +164,10 @@ class SliceGrid:
         gap = self.gap_of(z)
         return self.bounding_slices[gap], self.bounding_slices[gap + 1]
 
+    def nearest(self, z: int) -> int:
+        """Return the nearer of the two real slices `beside` an output slice."""
+        return min(self.beside(z), key=lambda real: abs(self.centre(real) - z))
+
     def _real_position(self, z: int) -> Fraction:
         """Return the position of an output slice as a fractional index into the real slices."""
         if not self.offsets:

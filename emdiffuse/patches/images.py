@@ -229,13 +229,14 @@ class PairSource(FieldSource):
         for field in fields:
             image = self.image(field, condition_name)
             values = image.array[self.input_box(box)]
-            parts.append(enlarge(network_input(values, image.intensity.at([0])), self.scale))
+            parts.append(enlarge(network_input(values, image.intensity.at([0]), hides_fill=True), self.scale))
         # Match the contrast and brightness of the target to those of the input.
         target = self.image(origin.axis, target_name).array[box]
         if likeness := self.fields[origin.axis].likeness:
             contrast, brightness = likeness
             target = (target - brightness) / contrast if origin.end else contrast * target + brightness
-        images = np.concatenate([np.concatenate(parts)[:, :height, :width], network_input(target, scaling)])
+        inputs = np.concatenate(parts)[:, :height, :width]
+        images = np.concatenate([inputs, network_input(target, scaling, hides_fill=True)])
         return self._to_model_range(images, scaling, self.image(origin.axis, condition_name).array.dtype)
 
 

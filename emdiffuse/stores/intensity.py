@@ -306,27 +306,27 @@ def particle_mask(plane: NDArray[Any], scaling: IntensityScaling) -> NDArray[np.
     return dilate(remove_specks(outliers), 1) & outliers
 
 
-def network_input(values: ArrayLike, scaling: IntensityScaling) -> NDArray[np.float32]:
+def network_input(
+    values: ArrayLike, scaling: IntensityScaling, hides_fill: bool = False
+) -> NDArray[np.float32]:
     """Map intensities (z, y, x) to network input: `to_network_units`, with outliers and padding inpainted.
 
-    This affects voxels that are not finite, exceed `MAX_NETWORK_INPUT`, or are padding (an area of constant
-    value outside the range). They take the median of nearby valid pixels, in several passes for larger spots.
-    Remaining outliers are clipped; remaining padding and NaN become 0.
+    Voxels are hidden if they are not finite, or exceed `MAX_NETWORK_INPUT`. They take the median of nearby
+    valid pixels, in several passes for larger spots. Remaining outliers are clipped; remaining NaN and
+    padding (hidden runs of equal values) become 0.
+
+    With `hides_fill`, all runs outside the range are hidden. That suits images, whose result copies them.
+    Across a gap they must be continued instead, as they may be tissue that is clipped to black or white.
     """
     with np.errstate(over="ignore", invalid="ignore"):
         scaled = to_network_units(values, scaling)
-
-    # Find the voxels that must be hidden.
-    fill_masks = [fill_mask(plane) for plane in np.asarray(values)]
-    if (
-        not any(mask.any() for mask in fill_masks)
-        and scaled.min() >= -MAX_NETWORK_INPUT
-        and scaled.max() <= MAX_NETWORK_INPUT
-    ):
-        return scaled
     magnitude = np.abs(scaled)
-    padding = np.stack(fill_masks) & (magnitude > 1)
-    hidden = padding | ~(magnitude <= MAX_NETWORK_INPUT)  # the negation also catches NaN
+    hidden = ~(magnitude <= MAX_NETWORK_INPUT)  # the negation also catches NaN
+    if not (hides_fill or hidden.any()):
+        return scaled
+    padding = np.stack([fill_mask(plane) for plane in np.asarray(values)])
+    padding &= (magnitude > 1) if hides_fill else hidden
+    hidden |= padding
     if not hidden.any():
         return scaled
 

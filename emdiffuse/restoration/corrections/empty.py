@@ -111,6 +111,7 @@ class EmptyRegions:
     """
 
     def __init__(self, plan: Plan, volume: Volume, yx_box: Box) -> None:
+        self.plan = plan
         self.volume = volume
         self.size = BIN_SIZE * plan.scale
         scale = plan.scale
@@ -129,7 +130,7 @@ class EmptyRegions:
         """Return the analysis of an input slice."""
 
         def compute() -> StructureAnalysis:
-            (pixels,) = network_input(self._pixels(z), self.volume.intensity.at(z))
+            (pixels,) = network_input(self._pixels(z), self.volume.intensity.at(z), self.plan.images)
             return StructureAnalysis(*detect_structure(pixels), pixels)
 
         return self._recent.get(z, compute)

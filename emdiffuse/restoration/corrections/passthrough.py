@@ -4,7 +4,8 @@
 * *Fill*: NaN, and runs of equal values (`imaging.fill`) outside the intensity range of their slice. Between
   two slices it must be the same in both.
 * With the setting ``empty: mark``, also *open canvas*: a wide area of a single value, even within the range.
-* In denoised images, particles far brighter or darker than the tissue (gold, precipitates).
+* *Particles*, which are too bright or too dark to be shown to a network (gold, precipitates). In a gap, those
+  of the nearer slice.
 * Data bars and annotations (`imaging.annotations`); between two slices, those of the first.
 """
 
@@ -19,13 +20,16 @@ from numpy.typing import NDArray
 
 from emdiffuse.core.boxes import expand, relative_to
 from emdiffuse.imaging.fill import OPEN_CANVAS_DISTANCE, fill_mask, open_canvas_mask
-from emdiffuse.restoration.planning.plan import Plan, is_denoising
+from emdiffuse.restoration.corrections.margins import unmeasured_mask
+from emdiffuse.restoration.planning.plan import Plan
 from emdiffuse.stores.array import Box
 from emdiffuse.stores.intensity import particle_mask, to_network_units
 from emdiffuse.stores.volume import Volume
 
 Plane = NDArray[np.generic]
 Mask = NDArray[np.bool_]
+PARTICLE_REACH = 4
+"""Distance in pixels beyond which nothing decides whether a pixel belongs to a particle."""
 
 
 class PassthroughPixels:
@@ -36,10 +40,11 @@ class PassthroughPixels:
     """
 
     def __init__(self, plan: Plan, volume: Volume, yx_box: Box, denoised: bool = False) -> None:
+        self.plan = plan
         self.volume = volume
         self.scale = plan.scale
         self.passes_any_canvas = plan.sampler.empty == "mark"
-        self.particles = denoised or is_denoising(plan)
+        self.particles = denoised or plan.images
         # `self.yx_box` is in input pixels. `self.inside` crops its enlargement to the requested output
         # pixels.
         self.yx_box = tuple(slice(side.start // plan.scale, -(-side.stop // plan.scale)) for side in yx_box)
@@ -56,12 +61,22 @@ class PassthroughPixels:
                 mask = mask & other_mask & ((other == plane) | (other != other))  # equal, or NaN
         return self._upsample(plane), self._upsample(mask | self._annotation_mask(slices))
 
+    def particles_of(self, z: int) -> tuple[Plane, Mask]:
+        """Return a slice of a volume with gaps, and the mask of the particles that were measured in it."""
+        padded = expand(self.yx_box, PARTICLE_REACH, self.volume.array.shape[1:])
+        inner = relative_to(self.yx_box, padded)
+        plane = self.volume.array[(slice(z, z + 1), *padded)][0]
+        mask = particle_mask(plane, self.volume.intensity.at(z))[inner]
+        if mask.any():
+            mask &= ~unmeasured_mask(self.plan, self.volume, z, self.yx_box)
+        return plane[inner], mask
+
     def _upsample(self, part: NDArray[Any]) -> NDArray[Any]:
         """Return a part of the input, enlarged to the pixel grid of the box."""
         return part if self.scale == 1 else part.repeat(self.scale, 0).repeat(self.scale, 1)[self.inside]
 
     def _find_fill(self, z: int) -> tuple[Plane, Mask]:
-        """Return a slice, and the mask of its fill, its NaN and, if it is denoised, its particles."""
+        """Return a slice, and the mask of its fill, its NaN and, if it is restored, its particles."""
         padded = expand(self.yx_box, OPEN_CANVAS_DISTANCE, self.volume.array.shape[1:])
         inner = relative_to(self.yx_box, padded)
         plane = self.volume.array[(slice(z, z + 1), *padded)][0]

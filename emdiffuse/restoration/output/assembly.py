@@ -20,7 +20,7 @@ several output slices. Tiles are in *network units*, in which the intensity rang
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from functools import cached_property, reduce
+from functools import cached_property, lru_cache, reduce
 from itertools import groupby
 from typing import Any, NamedTuple
 
@@ -126,6 +126,7 @@ class _Assembly:
         self.yx_box = yx_box
         self.grid = plan.grid.z
         self.passthrough = PassthroughPixels(plan, volume, yx_box)
+        self._particles = lru_cache(maxsize=1)(self.passthrough.particles_of)
         self.fades = Fades.of(plan, volume, yx_box)
         self._residuals: dict[int, Tensor | None] = {}  # of the last range, as the next one shares some
 
@@ -211,6 +212,9 @@ class _Assembly:
 
     def copy_unchanged(self, values: Tensor, zs: slice) -> Tensor:
         """Copy real slices and the other pass-through pixels from the input."""
+        if isinstance(self.grid, SliceGrid):
+            for z, image in zip(_indices(zs), values, strict=True):
+                _copy_where(image, *self._particles(self.grid.nearest(z)))
         for slices, gap in self._computed_runs(zs):
             _copy_where(values[gap], *self.passthrough.at(slices))
         self._copy_real_slices(values, zs, self.volume)
@@ -288,8 +292,9 @@ class _Assembly:
         average = reduce(torch.add, terms)
         measured = read_without_flicker(self.plan, self.volume, z, self.yx_box)
         residual = (_to_device_of(section, measured) - average).nan_to_num_(0)  # NaN would spread
-        hidden = unmeasured_mask(self.plan, self.volume, z, self.yx_box)
-        if hidden.any():  # nothing was measured there
+        _, particles = self._particles(z)  # these are copied, and would cast a halo
+        hidden = particles | unmeasured_mask(self.plan, self.volume, z, self.yx_box)
+        if hidden.any():
             residual.masked_fill_(upload(hidden, section.device), 0)
         trust = _to_device_of(section, consistency)
         if not returned_detail:

@@ -59,7 +59,13 @@ def nearest_trusted_slices(volume: Volume, z: int) -> tuple[int, int]:
 
 
 def read_image(
-    volume: Volume, z: int, origin: tuple[int, int], shape: tuple[int, int], scale: int, depth: int = 1
+    volume: Volume,
+    z: int,
+    origin: tuple[int, int],
+    shape: tuple[int, int],
+    scale: int,
+    depth: int = 1,
+    hides_fill: bool = False,
 ) -> NDArray[np.float32]:
     """Return `depth` input slices from z on, on the output's grid, in a tile that may extend past the edges.
 
@@ -73,7 +79,8 @@ def read_image(
     values = volume.tissue((slice(z, z + depth), slice(begin[0], ends[0]), slice(begin[1], ends[1])))
 
     # Scale and enlarge them, crop them to the tile, and mirror them beyond the edges.
-    pixels = enlarge(network_input(values, volume.intensity.at(range(z, z + depth))), scale)
+    scaling = volume.intensity.at(range(z, z + depth))
+    pixels = enlarge(network_input(values, scaling, hides_fill), scale)
     pixels = pixels[:, origin[0] % scale :, origin[1] % scale :][:, : shape[0], : shape[1]]
     padding = [(0, n - length) for n, length in zip(shape, pixels.shape[1:], strict=True)]
     return pixels if pixels.shape[1:] == shape else np.pad(pixels, [(0, 0), *padding], mode="symmetric")

@@ -55,9 +55,8 @@ class RemovalBoundEstimator(NoiseBoundEstimator):
     @torch.inference_mode()
     def _probe(self, volume: Volume, z: int, y: int, x: int) -> tuple[Tensor, Tensor]:
         """Return the scan in a probe, and what the model removes from it."""
-        (pixels,) = read_image(
-            volume, z, (SCALE * y, SCALE * x), (SCALE * PROBE_SIZE, SCALE * PROBE_SIZE), SCALE
-        )
+        shape = (SCALE * PROBE_SIZE, SCALE * PROBE_SIZE)
+        (pixels,) = read_image(volume, z, (SCALE * y, SCALE * x), shape, SCALE, hides_fill=True)
         condition = upload(pixels, self.model.working_device)
         with after_each_evaluation(lambda: None):  # a probe is not a step of the tile's progress
             return scan_and_removed(condition, denoise(self.model, condition))

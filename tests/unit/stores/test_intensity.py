@@ -60,7 +60,7 @@ def ranges(values, **options):
 
 def seen(values, **options):
     """Return each slice as the network sees it."""
-    return network_input(values, measured(values, **options).at(range(len(values))))
+    return network_input(values, measured(values, **options).at(range(len(values))), hides_fill=True)
 
 
 def generated(values):
@@ -581,7 +581,7 @@ def test_wide_spot_continues_the_tissue_at_its_edge_and_stays_bounded_beyond(hid
 
 @pytest.mark.parametrize(("fill", "shown"), [(2, 0), (-9, 0), (0.75, 0.75)])
 def test_fill_outside_the_range_is_mid_grey_beyond_its_edge(fill, shown):
-    seen = network_input([[[0.5] + [fill] * 30]], UNIT)
+    seen = network_input([[[0.5] + [fill] * 30]], UNIT, hides_fill=True)
     assert seen[0, 0, 0] == 0.5 and (seen[..., 10:] == shown).all()
 
 
