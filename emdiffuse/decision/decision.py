@@ -15,8 +15,8 @@ The decision depends on the *request* (the user's settings), the descriptions of
 steps.
 
 * A *gap* is the space between two measured slices. The survey's `factor` is its width in pixels.
-* Close slices are denoised with their neighbours, and distant ones alone if the denoiser allows that. The
-  choice holds for the whole stack.
+* Close slices are denoised with their neighbours, and distant ones alone. The choice holds for the whole
+  stack. Thick slices get back a share of their fine detail.
 * The *sampler* is the part of the request that says how the models are run.
 * emdiffuse-n is the shipped denoiser, and also the name of its task. vemdiffuse is the shipped gap filler.
 * An *instrument* is the kind of microscope. Naming one adds steps around the model (`Request.adds_steps`).
@@ -44,7 +44,6 @@ from emdiffuse.decision.steps import (
     FillGaps,
     RequestType,
     RestorationStep,
-    ReturnedDetail,
     StepChain,
 )
 from emdiffuse.decision.unused import unused_options
@@ -126,27 +125,24 @@ def explicit_chain(
     * denoising: the denoising step of a saved decision; by default it is derived from the sampler's keys.
     """
     description = read_description(model)
-    is_saved = denoising is not None
     if denoising is None:
         denoising = denoising_from_keys(sampler, description.fills_gaps, has_denoiser=denoiser is not None)
-
-    def denoising_step(model: ModelRef, detail: ReturnedDetail | None = None) -> Denoise:
-        step = denoising.with_model(model)
-        return step if is_saved else _suited_to_distance(step, survey, detail)
+        if denoiser:
+            denoising = replace(denoising, returned_detail="evenly")
 
     # A gap filler that was trained on disturbed slices (`corrects_slices`) comes with its own denoiser. One
     # that was trained only on clean slices, whose `noise` level is known, gets its denoiser only on request.
     has_own_denoiser = description.corrects_slices or (description.noise and sampler.denoise_first)
     steps: list[RestorationStep] = []
     if denoiser:
-        steps.append(denoising_step(denoiser, "evenly"))
+        steps.append(denoising.with_model(denoiser))
     elif description.fills_gaps and has_own_denoiser and denoising.slices != "none":
         steps.append(DenoiseForNetwork())
 
     if description.fills_gaps:
         steps.append(filling_step(model, sampler, survey, denoised=denoiser is not None))
     elif description.task == "emdiffuse-n":
-        steps.append(denoising_step(model))
+        steps.append(denoising.with_model(model))
     else:
         steps.append(Enlarge(model))
     return StepChain(tuple(steps))
@@ -222,8 +218,7 @@ def _complete_sampler(sampler: Sampler, chain: StepChain) -> Sampler:
     """Return the user's sampler settings, completed by the defaults and by the keys for a chain's steps."""
     if sampler.hide_annotations is None:
         sampler = sampler.but(hide_annotations=True)
-    # Smoothing is the default only for shipped models, so that the maps of users' own models do not change.
-    if sampler.smooth_uncertainty is None and sampler.samples > 1 and chain.model.is_shipped:
+    if sampler.smooth_uncertainty is None and sampler.samples > 1:
         sampler = sampler.but(smooth_uncertainty=True)
     return with_denoising_keys(chain, sampler)
 
@@ -255,15 +250,14 @@ def _denoising_step(request: Request, survey: InputSurvey, model: ModelRef) -> D
     if sampler.denoise_first is False and request.adds_steps:
         return Denoise(model, "none", neighbours=bool(sampler.neighbours))
     if sampler.neighbours is not None:
-        return _suited_to_distance(Denoise(model, "all", sampler.neighbours), survey)
+        return Denoise(model, "all", sampler.neighbours)
 
     description = read_description(model)
-    is_chosen_by_user = _has_chosen_model(request) and not request.denoiser
-    # Neighbours help unless a model was chosen to run as it is, or was trained on noisy images alone.
-    suits_neighbours = description.neighbours or not (is_chosen_by_user or description.learned_from)
-    neighbours = survey.stack and description.denoises_images and suits_neighbours
-    neighbours = neighbours and not denoises_alone(model, survey.slice_distance)
-    return _suited_to_distance(Denoise(model, "all", neighbours), survey)
+    # A denoiser that is named as the `model` runs as it was trained.
+    is_run_as_trained = _has_chosen_model(request) and not request.denoiser
+    takes_neighbours = description.denoises_images and (description.neighbours or not is_run_as_trained)
+    has_close_slices = survey.stack and not are_distant(survey.slice_distance)
+    return Denoise(model, "all", takes_neighbours and has_close_slices)
 
 
 def _denoise_before_filling(
@@ -287,33 +281,22 @@ def _denoise_before_filling(
 
     neighbours = sampler.neighbours
     if neighbours is None:
-        learned_from_clean = read_description(denoiser).learned_from is None
-        neighbours = learned_from_clean and not denoises_alone(denoiser, survey.slice_distance)
+        neighbours = not are_distant(survey.slice_distance)
     # Cubic voxels are always denoised, also if a few slices have to be filled in.
     mainly_denoises = not has_gaps(survey.factor) and not _has_chosen_model(request)
-    step = Denoise(denoiser, "all" if sampler.denoise_first or mainly_denoises else "noisy", neighbours)
     # In a block face, more than an even share would return grain, and no anatomy.
     is_sectioned = request.instrument == Instrument.serial_sections
-    return _suited_to_distance(step, survey, "at structures" if is_sectioned else "evenly")
+    return Denoise(
+        denoiser,
+        slices="all" if sampler.denoise_first or mainly_denoises else "noisy",
+        neighbours=neighbours,
+        returned_detail="at structures" if is_sectioned else "evenly",
+    )
 
 
-def denoises_alone(denoiser: ModelRef, distance: float | None) -> bool:
+def are_distant(distance: float) -> bool:
     """Return whether slices at a distance in pixels are denoised without their neighbours by default."""
-    is_distant = distance is not None and distance >= DISTANT_FACTOR
-    return is_distant and read_description(denoiser).knows_resampling
-
-
-def _suited_to_distance(step: Denoise, survey: InputSurvey, detail: ReturnedDetail | None = None) -> Denoise:
-    """Complete a denoising step by what follows from the distance of the slices.
-
-    `detail` says where distant slices get back fine detail, if the gaps between them are filled.
-    """
-    distance = survey.slice_distance
-    if denoises_alone(step.model, distance):
-        return step if step.neighbours else replace(step, returned_detail=detail)
-    # Earlier denoisers keep the safeguards with which they were measured.
-    is_close = distance is not None and read_description(step.model).knows_resampling
-    return replace(step, close_neighbours=step.neighbours and is_close)
+    return distance >= DISTANT_FACTOR
 
 
 def _has_chosen_model(request: Request) -> bool:

@@ -14,7 +14,7 @@ from pathlib import Path
 from pydantic import Field
 
 from emdiffuse.config import Dataset, Sampler, layout
-from emdiffuse.config.instruments import IF_NEEDED, Instrument
+from emdiffuse.config.instruments import IF_NEEDED, Instrument, has_gaps
 from emdiffuse.config.names import Name
 from emdiffuse.config.settings import Section, added_field
 from emdiffuse.config.shipped import ModelRef, model_in_folder, model_ref, name_or_successor
@@ -36,8 +36,8 @@ from emdiffuse.version import __version__
 
 Judge = Callable[[Volume, ModelRef, Decision[Request], Decision[Request]], Verdict]
 """Tests a trained model on a volume, given the steps with it and the steps without it."""
-DistanceFinder = Callable[[Volume], float | None]
-"""Returns the distance in pixels between the slices of a store, if it can be found."""
+DistanceFinder = Callable[[Volume], float]
+"""Returns the distance in pixels between the slices of a store."""
 
 
 class ProjectRequest(Section):
@@ -142,7 +142,9 @@ def decide_restoration(
         denoiser=models.get(request.default_denoiser or "", SHIPPED_DENOISER),
         filler=models.get(request.default_filler or "", SHIPPED_GAP_FILLER),
     )
-    survey = _survey_of(volume, request, find_distance)
+    survey = _survey_of(volume, request)
+    if survey.stack and not has_gaps(survey.factor):
+        survey = replace(survey, estimated_factor=find_distance(volume))
 
     def decision_for(request: ProjectRequest) -> Decision[Request]:
         return decide(request.as_request(models.__getitem__), survey, defaults)
@@ -197,20 +199,15 @@ def is_pinned_version(weights: str | None) -> bool:
     return model.pinned and model.version != 1
 
 
-def _survey_of(volume: Volume, request: ProjectRequest, find_distance: DistanceFinder) -> InputSurvey:
+def _survey_of(volume: Volume, request: ProjectRequest) -> InputSurvey:
     """Return the stored survey of the raw data, or else derive one from the volume's metadata."""
     metadata = volume.facts
     spacing, pixel_size, _ = volume.voxel_size
     if metadata.kind == "images":
         # Data that are stored as separate images may still be consecutive slices of a stack.
         are_slices = bool(request.dataset.instrument) or not request.dataset.images
-        survey = InputSurvey(pixel_size=known_pixel_size(pixel_size), has_spacing=False)
-        if not are_slices or volume.array.shape[0] == 1:
-            return survey
-        # Their gaps are not filled, but their distance chooses the denoising.
-        stated = request.dataset.whole_voxel_size
-        distance = stated[0] / min(stated[1:]) if stated else find_distance(volume)
-        return replace(survey, stack=True, estimated_factor=distance)
+        is_stack = are_slices and volume.array.shape[0] > 1
+        return InputSurvey(is_stack, pixel_size=known_pixel_size(pixel_size))
     if metadata.survey is not None:
         return metadata.survey
     is_stack = volume.array.shape[0] > 1

@@ -5,6 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Annotated, Generic, Literal, TypeVar
 
+from pydantic import ConfigDict, with_config
+
 from emdiffuse.config import Restoration, Sampler
 from emdiffuse.config.settings import added_field
 from emdiffuse.config.shipped import ModelRef
@@ -45,14 +47,12 @@ class Denoise:
 
     * slices: which slices are denoised.
     * neighbours: whether each slice is denoised together with the slices before and after it.
-    * close_neighbours: whether these are known to be close, and so need no safeguards.
     * returned_detail: where thick slices get back fine detail, once the gaps between them are filled.
     """
 
     model: ModelRef
     slices: Literal["all", "noisy", "none"]
     neighbours: bool
-    close_neighbours: bool = False
     returned_detail: ReturnedDetail | None = None
 
 
@@ -79,6 +79,7 @@ class Enlarge:
     model: ModelRef
 
 
+@with_config(ConfigDict(extra="ignore"))  # stored steps may also have `close_neighbours`
 @dataclass(frozen=True)
 class DenoisingStep:
     """A `Denoise` or `DenoiseForNetwork` step without its model, as a plan stores it for the workers.
@@ -89,12 +90,11 @@ class DenoisingStep:
     slices: Literal["all", "noisy", "none"]
     neighbours: bool
     shown_in_result: bool
-    close_neighbours: Annotated[bool, added_field(False)] = False
     returned_detail: Annotated[ReturnedDetail | None, added_field(None)] = None
 
     def with_model(self, model: ModelRef) -> Denoise:
         """Return this as a `Denoise` step."""
-        return Denoise(model, self.slices, self.neighbours, self.close_neighbours, self.returned_detail)
+        return Denoise(model, self.slices, self.neighbours, self.returned_detail)
 
 
 NO_DENOISING = DenoisingStep("none", neighbours=False, shown_in_result=False)
@@ -159,7 +159,6 @@ class StepChain:
                 denoise.slices,
                 denoise.neighbours,
                 shown_in_result=True,
-                close_neighbours=denoise.close_neighbours,
                 returned_detail=denoise.returned_detail,
             )
         if self.step(DenoiseForNetwork):

@@ -45,7 +45,7 @@ from emdiffuse.config.datasets import Degrade
 from emdiffuse.config.reading import PAIR_READING_KEYS, Reading
 from emdiffuse.config.settings import parse, parse_record
 from emdiffuse.config.shipped import model_ref, shipped_model_for
-from emdiffuse.decision.decision import denoises_alone
+from emdiffuse.decision.decision import are_distant
 from emdiffuse.decision.request import ascii_name
 from emdiffuse.enhance.adapt_choice import (
     TargetData,
@@ -280,16 +280,11 @@ def _open_dataset(data: RawData, settings: Enhancement, proposal: ModelProposal)
             f"{path}: a denoiser learns from neighbouring slices, and needs {MIN_SLICES} or more; to "
             "train it on separate noisy images, make a project with `emdiffuse init --train`"
         )
-    if _uses_distillation(proposal, settings) and _is_denoised_alone(opened, settings):
+    if _uses_distillation(proposal, settings) and are_distant(opened.survey.slice_distance):
         logger.warning(
             "%s: %s, so the result will not be used; add pairs with clean images", path, TOO_DISTANT
         )
     return opened
-
-
-def _is_denoised_alone(data: OpenedInput, settings: Enhancement) -> bool:
-    """Return whether the starting model denoises the slices of a stack without their neighbours."""
-    return denoises_alone(settings.given_model, data.survey.slice_distance)
 
 
 def _uses_distillation(proposal: ModelProposal, settings: Enhancement) -> bool:
@@ -360,7 +355,7 @@ def _train_without_pairs(
             _train(job, [write_pairs(volume, start, out) for volume, out in zip(noisy, pairs, strict=True)])
         if has_new_weights(job):
             measurement = estimate_gain(noisy, start, job.experiment / "best")
-            if any(_is_denoised_alone(data, settings) for data in inputs):
+            if any(are_distant(data.survey.slice_distance) for data in inputs):
                 measurement = measurement._replace(fault=TOO_DISTANT)
             apply_choice(choose("noisy stack", measurement), job)
     else:  # self-supervised training on the data themselves

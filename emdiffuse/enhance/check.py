@@ -33,9 +33,9 @@ from emdiffuse.config.tasks import TASKS
 from emdiffuse.core.slice_grid import SliceGrid
 from emdiffuse.decision.decision import (
     SHIPPED_DENOISER,
+    are_distant,
     correction_for,
     decide,
-    denoises_alone,
     explicit_chain,
     filling_step,
 )
@@ -231,7 +231,7 @@ def _with_shipped_denoiser(volume: Volume, decision: EnhancementDecision) -> Enh
     """Return the steps with which the user would denoise the same data without training."""
     sampler = _with_shipped_model(decision, "emdiffuse-n").sampler
     survey = decision.survey or _survey_of_store(volume)
-    neighbours = survey.stack and not denoises_alone(SHIPPED_DENOISER, survey.slice_distance)
+    neighbours = survey.stack and not are_distant(survey.slice_distance)
     sampler = sampler.but(neighbours=neighbours)
     return Decision(explicit_chain(SHIPPED_DENOISER, None, sampler, survey).steps, decision.request, sampler)
 
@@ -240,7 +240,7 @@ def _survey_of_store(volume: Volume) -> InputSurvey:
     """Return whether a dataset of a project is a stack, and how far apart its slices are."""
     if len(_usable_slices(volume)) < 2:
         return InputSurvey()
-    return InputSurvey(stack=True, has_spacing=False, estimated_factor=slice_distance(volume))
+    return InputSurvey(stack=True, estimated_factor=slice_distance(volume))
 
 
 def measure_noise(

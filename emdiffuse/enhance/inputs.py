@@ -33,7 +33,7 @@ from emdiffuse.acquisition.frames.sources import open_combined
 from emdiffuse.acquisition.intensities.counts import use_float32_for_low_counts
 from emdiffuse.compat.voxel_sizes import as_recorded
 from emdiffuse.config import Dataset, anisotropy_factor
-from emdiffuse.config.instruments import IF_NEEDED, searches_large_rotations
+from emdiffuse.config.instruments import IF_NEEDED, has_gaps, searches_large_rotations
 from emdiffuse.config.reading import Reading
 from emdiffuse.config.slice_positions import mean_spacing
 from emdiffuse.config.sources import parse_source
@@ -112,7 +112,7 @@ class OpenedInput:
         _, is_pixel_known = self.known
         pixel_size = min(self.size[1:]) if is_pixel_known else None
         self.survey = survey_source(raw, factor, pixel_size)
-        if self.survey.stack and not has_spacing:
+        if self.survey.stack and not has_gaps(factor):
             self.survey = _with_estimated_spacing(self.survey, raw)
 
         # Decide on the steps, and check that the input suits them.
@@ -348,10 +348,10 @@ def _pixel_size_with_positions(source: Source, settings: Enhancement) -> tuple[f
 
 
 def _with_estimated_spacing(survey: InputSurvey, source: Source) -> InputSurvey:
-    """Return the survey of a stack that states no spacing, with the one that its images suggest."""
-    from emdiffuse.registration.stacks.spacing import estimated_spacing  # loads OpenCV
+    """Return the survey of a stack that states no gaps, with the spacing that its images suggest."""
+    from emdiffuse.registration.stacks.spacing import spacing_for_denoising  # loads OpenCV
 
-    return replace(survey, has_spacing=False, estimated_factor=estimated_spacing(source))
+    return replace(survey, estimated_factor=spacing_for_denoising(source, survey.factor))
 
 
 def _voxel_size(

@@ -115,7 +115,7 @@ class ModelDescription(Record):
     * keeps_texture: whether dense texture that the network removed is put back; see `corrections.texture`.
     * neighbours: whether stacks are denoised with their neighbouring slices by default.
     * student: whether `neighbours.student` does that, instead of this network and `neighbours.fusion`.
-    * knows_resampling: whether it was trained on resampled noise, and so can denoise aligned slices alone.
+    * knows_resampling: has no effect, but is part of the hash of the models that state it.
     * untrained_sampler: whether the native network learned only the mean, and draws no samples itself.
     * published_range: whether it sees intensities as the authors scale them; see `needs_published_range`.
     * zoom: the magnification of a super-resolution model, unless it is 2.

@@ -13,7 +13,7 @@ from pydantic import ConfigDict, with_config
 from emdiffuse.config.settings import added_field
 
 
-@with_config(ConfigDict(extra="ignore"))  # stored surveys may also have a sample of the `noise`
+@with_config(ConfigDict(extra="ignore"))  # stored surveys may also have `noise` and `has_spacing`
 @dataclass(frozen=True)
 class InputSurvey:
     """What was measured of an input; see `decision.survey`.
@@ -22,8 +22,7 @@ class InputSurvey:
     * factor: mean distance between the slices in pixels; 1 if it is unknown.
     * uneven, missing: whether the slices have stated positions, and whether some are absent or left out.
     * pixel_size: in nanometers, if it is known. It is used only to describe the steps, not to choose them.
-    * has_spacing: whether the `factor` is known.
-    * estimated_factor: if it is not, what the images suggest; None if they cannot tell.
+    * estimated_factor: how far apart the slices of a stack without gaps really lie, if that is known.
     """
 
     stack: bool = False
@@ -31,12 +30,9 @@ class InputSurvey:
     uneven: bool = False
     missing: bool = False
     pixel_size: float | None = None
-    has_spacing: Annotated[bool, added_field(True)] = True
     estimated_factor: Annotated[float | None, added_field(None)] = None
 
     @property
-    def slice_distance(self) -> float | None:
-        """The distance between the slices of a stack in pixels, as stated or else as estimated."""
-        if not self.stack:
-            return None
-        return self.factor if self.has_spacing else self.estimated_factor
+    def slice_distance(self) -> float:
+        """The distance between the slices in pixels, which decides how they are denoised."""
+        return self.estimated_factor or self.factor

@@ -147,7 +147,7 @@ def _simulate_microscope(batch: Batch, is_clean: Tensor, settings: Augmentation,
         configured = None if settings.disturbances is True else settings.disturbances
         condition = disturb_gaps(condition, batch.thickness, draws, configured)
     if settings.denoiser:
-        condition = denoise_some_gaps(condition, batch.condition, settings.denoiser, draws)
+        condition = denoise_some_gaps(condition, batch.condition, batch.factor, settings.denoiser, draws)
     if settings.scan_noise is not None:
         condition = torch.where(is_clean, add_scan_noise(condition, settings.scan_noise, draws), condition)
     return batch._replace(condition=condition)

@@ -369,7 +369,6 @@ def _describe_trained_model(run: TrainingRun) -> ModelDescription:
         helps_in_narrow_gaps=start is not None and start.helps_in_narrow_gaps,
         # In super-resolution, keeping the texture would undo the deblurring that real pairs teach.
         keeps_texture=is_plain_denoiser and start is not None and start.keeps_texture,
-        knows_resampling=is_plain_denoiser and start is not None and start.knows_resampling,
         **_training_slice_keys(patches, model, start),
     )
 

@@ -18,7 +18,7 @@ from emdiffuse.config.shipped import ModelRef
 from emdiffuse.core.batch import Batch
 from emdiffuse.core.flow import NativeProcess
 from emdiffuse.core.slice_grid import CONDITION_OFFSETS
-from emdiffuse.decision.decision import SHIPPED_DENOISER, denoises_alone
+from emdiffuse.decision.decision import SHIPPED_DENOISER, are_distant
 from emdiffuse.models.devices import upload
 from emdiffuse.models.filters import reproducible_gaussian
 from emdiffuse.models.inference import RestorationModel, load_cached_model
@@ -94,12 +94,11 @@ class SectionLoss:
     def _denoise(self, sections: Tensor, denoiser: ModelRef, factor: float) -> Tensor:
         """Denoise sections (z, y, x), with their neighbours if a restoration would use these."""
         model = load_cached_model(denoiser.folder, str(self.start.device))
-        count = 1 if denoises_alone(denoiser, factor) else BLOCK_DEPTH
-        is_close = model.description.knows_resampling
+        count = 1 if are_distant(factor) else BLOCK_DEPTH
         denoised = []
         for z in range(BLOCK_DEPTH):
             # `fuse_tensors` denoises the first slice of its input with the help of the others.
             nearest_first = sorted(range(BLOCK_DEPTH), key=lambda n: abs(n - z))
             stack = sections[nearest_first[:count]]
-            denoised.append(fuse_tensors(model, stack, is_close=is_close).denoised)
+            denoised.append(fuse_tensors(model, stack).denoised)
         return torch.stack(denoised).to(sections.device)

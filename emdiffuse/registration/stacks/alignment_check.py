@@ -34,8 +34,8 @@ from emdiffuse.registration.stacks.judging import (
 from emdiffuse.registration.stacks.solving import SolverSettings, can_be_judged, min_field_side
 from emdiffuse.registration.stacks.spacing import (
     contradicting_spacing,
-    estimated_spacing,
     spacing_for_alignment,
+    spacing_for_denoising,
 )
 from emdiffuse.registration.stacks.stack_figure import draw_quality
 from emdiffuse.runtime.errors import DataError
@@ -179,11 +179,10 @@ def quality_report(volume: Volume, quality: AlignmentQuality) -> dict[str, Any]:
     return {"program": PROGRAM, "dataset": dataset, **quality, "doubt": _doubt_about_spacing(volume)}
 
 
-def slice_distance(volume: Volume) -> float | None:
-    """Return the distance in pixels between the slices of a store, as stated or else as estimated."""
+def slice_distance(volume: Volume) -> float:
+    """Return the `spacing_for_denoising` of a store; images without a spacing have cubic voxels."""
     z, _, x = volume.voxel_size
-    has_spacing = volume.facts.kind == "volume" or z != x  # images without one are stored with cubic voxels
-    return z / x if has_spacing else estimated_spacing(CachedVolume(volume))
+    return spacing_for_denoising(CachedVolume(volume), z / x)
 
 
 def _doubt_about_spacing(volume: Volume) -> str:

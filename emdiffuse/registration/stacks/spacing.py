@@ -15,6 +15,7 @@ from numpy.typing import ArrayLike
 
 from emdiffuse.acquisition.defects.slice_comparison import SliceFeatures, overlap_correlation, slice_features
 from emdiffuse.config.datasets import MAXIMUM_FACTOR
+from emdiffuse.config.instruments import has_gaps
 from emdiffuse.imaging.phase_correlation import integer_peak, phase_correlation
 from emdiffuse.imaging.sampling import central_windows
 from emdiffuse.readers.base import Source
@@ -31,6 +32,8 @@ CONTRADICTION_RATIO = 2.5
 """Ratio between the estimate and a stated spacing from which they contradict each other."""
 NOISELESS_LAG_SCALE = 1.5
 """Factor by which the estimate from three slices may fall short of the true spacing."""
+CHANCE_MARGIN = 1.5
+"""Factor by which related slices correlate better than when one of them is mirrored."""
 
 
 def slice_spacing(source: Source) -> float:
@@ -49,12 +52,6 @@ def slice_spacing(source: Source) -> float:
     return spacing
 
 
-def estimated_spacing(source: Source) -> int | None:
-    """Return the spacing in pixels that the images suggest; None if they are too small, or show no tissue."""
-    lag = _median_lag(source, _equivalent_lag)
-    return None if lag is None else round(lag)
-
-
 def contradicting_spacing(source: Source, stated: float) -> int | None:
     """Return the spacing in pixels that the images suggest, if it clearly contradicts the stated one."""
     estimate = _median_lag(source, _equivalent_lag)
@@ -71,6 +68,16 @@ def spacing_for_alignment(source: Source, stated: float) -> float:
     if CONTRADICTION_RATIO * stated > MAXIMUM_FACTOR:  # no estimate is that large
         return stated
     return max(stated, contradicting_spacing(source, stated) or stated)
+
+
+def spacing_for_denoising(source: Source, stated: float) -> float:
+    """Return the stated spacing in pixels, unless it leaves no gaps between slices that lie far apart.
+
+    Many headers repeat the pixel size along z. A spacing that is unknown is `stated` as 1.
+    """
+    if has_gaps(stated):
+        return stated
+    return contradicting_spacing(source, 1) or stated
 
 
 def _median_lag(source: Source, measure: Callable[[Source, int, slice, slice], float]) -> float | None:
@@ -96,14 +103,21 @@ def _noiseless_lag(source: Source, z: int, y: slice, x: slice) -> float:
     """Return the spacing from three slices around z, which noise and distortions do not raise.
 
     Slices z and z + 2 are as far apart as z and z + 1 with a lateral shift of sqrt(3) times the spacing. Both
-    correlations are between different slices, so these defects lower them alike.
+    correlations are between different slices, so these defects lower them alike. Slices that are no more
+    alike than by chance, such as unrelated images, are infinitely far apart.
     """
-    start = min(z, source.shape[0] - 3)
-    if start < 0:
+    depth = source.shape[0]
+    start = max(min(z, depth - 3), 0)
+    images = np.nan_to_num(source.read(start, min(start + 3, depth), y, x))
+    first, second = map(slice_features, images[:2])
+    shift, adjacent = _best_match(first, second)
+    mirrored = (slice_features(np.flip(images[1], axis)) for axis in (0, 1))
+    by_chance = max(_best_match(first, each)[1] for each in mirrored)
+    if adjacent < CHANCE_MARGIN * by_chance:
+        return math.inf
+    if depth < 3:
         return 0
-    first, second, third = map(slice_features, np.nan_to_num(source.read(start, start + 3, y, x)))
-    shift, _ = _best_match(first, second)
-    _, correlation = _best_match(first, third)
+    _, correlation = _best_match(first, slice_features(images[2]))
     return _distance_at(correlation, first, second, shift) / math.sqrt(3)
 
 
@@ -120,6 +134,9 @@ def _distance_at(correlation: float, first: SliceFeatures, second: SliceFeatures
         shifts = np.add(shift, [(lag, 0), (0, lag), (-lag, 0), (0, -lag)])
         return float(np.mean([overlap_correlation(first.texture, second.texture, each) for each in shifts]))
 
-    curve = np.array([correlation_at(lag) for lag in range(MAXIMUM_FACTOR + 1)])
-    falling = np.minimum.accumulate(curve * np.sign(curve[0]))
+    curve = [correlation_at(0)]
+    sign = np.sign(curve[0])
+    while len(curve) <= MAXIMUM_FACTOR and sign * curve[-1] >= correlation:
+        curve.append(correlation_at(len(curve)))
+    falling = np.minimum.accumulate(sign * np.array(curve))
     return float(np.interp(-correlation, -falling, np.arange(len(curve))))

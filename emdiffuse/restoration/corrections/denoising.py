@@ -31,11 +31,6 @@ from emdiffuse.models.neighbours.networks import estimate_error
 from emdiffuse.models.neighbours.student import fuse_by_student
 from emdiffuse.models.neighbours.wiener import WienerFilter
 from emdiffuse.restoration.corrections.coarse_texture import keep_coarse_texture
-from emdiffuse.restoration.corrections.distant_neighbours import (
-    BoundedWienerFilter,
-    fuse_with_fallback,
-    keep_dense_tissue,
-)
 from emdiffuse.restoration.corrections.texture import NoiseBound, keep_texture
 from emdiffuse.restoration.planning.plan import Plan
 
@@ -46,13 +41,11 @@ class NoisyStack(NamedTuple):
     * slices: the slice to denoise, followed by its neighbours, (n, y, x).
     * spectra: their spectra, if they are already computed.
     * bound: the upper bound of the noise in the first slice, if there is one.
-    * is_close: whether the neighbours are known to be close; see `distant_neighbours`.
     """
 
     slices: Tensor
     spectra: Tensor | None
     bound: NoiseBound | None
-    is_close: bool = False
 
 
 def denoise(model: RestorationModel, image: Tensor, ensemble: int = 1) -> Tensor:
@@ -88,19 +81,13 @@ def fuse_array(model: RestorationModel, stack: FloatArray) -> FusedSlice[FloatAr
 
 @torch.inference_mode()
 def fuse_tensors(
-    model: RestorationModel,
-    stack: Tensor,
-    ensemble: int = 1,
-    spectra: Tensor | None = None,
-    is_close: bool = False,
+    model: RestorationModel, stack: Tensor, ensemble: int = 1, spectra: Tensor | None = None
 ) -> FusedSlice[Tensor]:
     """Denoise the first slice of a stack (n, y, x) with the help of the others.
 
     A Wiener filter averages the slices. The model's description says which of two auxiliary networks, the
-    "student" or the "refiner", improves the result; see `models.neighbours.student` and `fusion`. Unless the
-    slices are known to be close, they get the safeguards of `distant_neighbours`.
+    "student" or the "refiner", improves the result; see `models.neighbours.student` and `fusion`.
     """
-    new_filter = WienerFilter if is_close else BoundedWienerFilter
     stack = stack.to(model.working_device)
     denoise_image = partial(denoise, model, ensemble=ensemble)
     with torch.autocast(stack.device.type, enabled=False):  # the filter always needs float32
@@ -108,11 +95,10 @@ def fuse_tensors(
             return FusedSlice(denoise_image(stack[0]), stack[0], 0.0)
         if model.description.student:
             student = partial(ensemble_mean, partial(estimate_error, model, "student"), count=ensemble)
-            fuse = fuse_by_student if is_close else fuse_with_fallback
-            return fuse(new_filter(stack, spectra=spectra), denoise_image, student)
+            return fuse_by_student(WienerFilter(stack, spectra=spectra), denoise_image, student)
         single_slice = denoise_image(stack[0])
         refiner = partial(estimate_error, model, "refiner")
-        wiener = new_filter(stack, single_slice, spectra)
+        wiener = WienerFilter(stack, single_slice, spectra)
         return fuse_by_refiner(wiener, single_slice, denoise_image, refiner)
 
 
@@ -178,12 +164,9 @@ def _fuse_with_texture(
 
     A model that keeps no texture has no `bound`.
     """
-    stack, spectra, bound, is_close = noisy
-    denoised, average, _ = fuse_tensors(model, stack, ensemble, spectra, is_close)
-    denoised = keep_texture(stack[0], denoised, bound)
-    if bound and len(stack) > 1 and not is_close:
-        denoised = keep_dense_tissue(stack[0], denoised)
-    return denoised, average
+    stack, spectra, bound = noisy
+    denoised, average, _ = fuse_tensors(model, stack, ensemble, spectra)
+    return keep_texture(stack[0], denoised, bound), average
 
 
 def _mean_sampler(ensemble: int) -> Sampler:

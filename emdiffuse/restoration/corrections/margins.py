@@ -4,8 +4,7 @@ The *margin* of an aligned slice consists of the pixels that come from beyond th
 The volume repeats the slice's edge there, and is blank further out. `Volume.placement` records the transforms
 of the alignment, so the margins are known exactly, in slices of any size.
 
-Like annotations, margins are only hidden with the setting `hide_annotations`. They also require a separate
-denoising step, so that a model on its own gives the same results as in earlier versions.
+Like annotations, margins are only hidden with the setting `hide_annotations`.
 
 Among the slices around a gap, an unmeasured pixel is replaced from the nearest slices that measured it. The
 cost is proportional to the number of these pixels.
@@ -60,7 +59,7 @@ def _hole_mask(volume: Volume, z: int, yx_box: Box) -> Mask:
 def common_margin_mask(plan: Plan, volume: Volume, slices: Sequence[int], yx_box: Box) -> Mask:
     """Return which pixels of a box (y, x) of the output lie in the margins of all slices."""
     steps = volume.placement.all_steps
-    if not (plan.denoising_step and volume.annotations and steps and steps[-1].alignment):
+    if plan.images or not (volume.annotations and steps and steps[-1].alignment):
         return np.zeros(shape_of(yx_box), np.bool_)
     from emdiffuse.stores.transforms import unpack_transforms  # which loads OpenCV
 

@@ -6,7 +6,8 @@ it covers. Two fine bands of it get back a share. Flicker lies in the coarser re
 
 * *Evenly*, the share is the same everywhere, so that no region goes blank.
 * *At structures*, it rises with kept / (kept + removed), the local powers of the average and of the residual
-  in that band. Plain regions thus stay smooth, and no estimate of the noise is needed.
+  in that band. Plain regions thus stay smooth, and no estimate of the noise is needed. Where the denoiser
+  has left no structure at all, `erased_tissue` takes over.
 
 A pixel depends on those up to `reach.DETAIL_RADIUS` away, and its rounding does not depend on the box.
 """
@@ -23,41 +24,38 @@ FINEST_STEPS = (1, 1)
 """The binomial filters that remove the finest band, as a Gaussian of 1 pixel would."""
 FINE_STEPS = (1, 2, 4)
 """Those that then remove the second band, up to a Gaussian of about 3.5 pixels."""
-WINDOW_STEPS = (1, 1, 1, 2)
-"""Those that average the powers, as a Gaussian of about 2 pixels would."""
+WINDOW_STEPS = (1, 1, 2, 2, 4)
+"""Those that average the powers, as a Gaussian of about 3.5 pixels would."""
 EVEN_SHARES = (0.02, 0.2)
 """The shares of the finest band and of the next. The finest holds most of the grain."""
-PLAIN_SHARES = (0.05, 0.5)
-"""The shares where the result shows no structure."""
-STRUCTURE_SHARES = (0.75, 0.75)
-"""The shares where it shows far more than was removed."""
+FINEST_STRUCTURE_SHARE = 0.7
+"""The share of the finest band where the result shows far more than was removed; that of the next is 1."""
 
 
 def measured_detail(residual: Tensor, average: Tensor, where: ReturnedDetail) -> Tensor:
     """Return the part (y, x) of a slice's residual that is added back."""
     removed = _fine_bands(residual)
-    shares: list[Tensor | float] = [*EVEN_SHARES]
-    if where == "at structures":
-        structure = _structure_fraction(_fine_bands(average), removed)
-        ranges = zip(PLAIN_SHARES, STRUCTURE_SHARES, structure, strict=True)
-        shares = [fraction * (high - low) + low for low, high, fraction in ranges]
-    return removed[0] * shares[0] + removed[1] * shares[1]
+    if where == "evenly":
+        return removed[0] * EVEN_SHARES[0] + removed[1] * EVEN_SHARES[1]
+    finest, fine = _structure_fraction(_fine_bands(average), removed)
+    # In heavy noise, the result still keeps half of the second band. The square holds that noise back.
+    return removed[0] * (finest * FINEST_STRUCTURE_SHARE) + removed[1] * (fine * fine)
 
 
 def _structure_fraction(kept: Tensor, removed: Tensor) -> Tensor:
     """Return the fraction (band, y, x) of the local power that the result has kept."""
-    kept_power = _blur(kept * kept, WINDOW_STEPS)
-    removed_power = _blur(removed * removed, WINDOW_STEPS)
+    kept_power = blur(kept * kept, WINDOW_STEPS)
+    removed_power = blur(removed * removed, WINDOW_STEPS)
     return (kept_power / (kept_power + removed_power)).nan_to_num_(0)  # blank regions have no power
 
 
 def _fine_bands(image: Tensor) -> Tensor:
     """Return the two fine bands (2, y, x) of an image."""
-    smooth = _blur(image[None], FINEST_STEPS)
-    return torch.cat([image - smooth, smooth - _blur(smooth, FINE_STEPS)])
+    smooth = blur(image[None], FINEST_STEPS)
+    return torch.cat([image - smooth, smooth - blur(smooth, FINE_STEPS)])
 
 
-def _blur(images: Tensor, steps: tuple[int, ...]) -> Tensor:
+def blur(images: Tensor, steps: tuple[int, ...]) -> Tensor:
     """Apply binomial filters to images (n, y, x); they reach as far as the sum of their steps."""
     for step in steps:
         images = binomial_filter(images, step)

@@ -25,7 +25,7 @@ UNCERTAINTY_SIGMA = 8
 """Standard deviation, in pixels, of the Gaussian that smooths the variance of the samples."""
 UNCERTAINTY_RADIUS = 24
 """Distance in pixels at which that Gaussian is cut off."""
-DETAIL_RADIUS = 14
+DETAIL_RADIUS = 19
 """Distance in pixels over which `measured_detail` filters a residual."""
 
 

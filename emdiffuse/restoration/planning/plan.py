@@ -222,8 +222,7 @@ class Plan(Record):
     @property
     def returned_detail(self) -> ReturnedDetail | None:
         """Where thick slices get back fine detail, as far as they are not trusted."""
-        is_left_to_trust = self.trust is not None and self.sampler.consistent is None
-        return self.denoising.returned_detail if is_left_to_trust else None
+        return self.denoising.returned_detail if self.sampler.consistent is None else None
 
     def denoised_weight(self, z: int) -> float:
         """Return the weight of the denoiser's result in what the network sees of a slice."""

@@ -15,8 +15,9 @@ import torch
 from numpy.typing import ArrayLike
 
 from emdiffuse.core.batch import Batch, cubic_interpolation, linear_interpolation
-from emdiffuse.core.slice_grid import CONDITION_OFFSETS
+from emdiffuse.core.slice_grid import CONDITION_OFFSETS, SliceGrid
 from emdiffuse.models.inference import uncertainty_at_strength
+from emdiffuse.restoration.corrections.consistency import smooth_profile
 from emdiffuse.restoration.corrections.flicker import removed_flicker_fraction
 from emdiffuse.restoration.corrections.surfaces import with_measured_brightness
 from emdiffuse.restoration.running.prediction import ModelInput, make_batch, predict
@@ -40,6 +41,7 @@ def restore_gaps(
         gap = make_batch(source, [model_input])
         estimate = _keep_surfaces(estimate, model_input.slices, gap)
         estimate = _blend_narrow_gap(estimate, model_input.slices, gap)
+        estimate = _return_erased_tissue(estimate, model_input.slices)
         estimate = _add_input_errors(estimate, model_input.slices, gap)
         yield _with_measured_slices(model_input.slices, estimate)
 
@@ -106,6 +108,27 @@ def _blend_narrow_gap(estimate: SliceEstimate, slices: TileSlices, gap: Batch) -
     values = cubic_interpolation(gap)[0]
     if plan.blended:
         values = torch.lerp(values, estimate.values, NETWORK_WEIGHT)
+    return estimate._replace(values=values)
+
+
+def _return_erased_tissue(estimate: SliceEstimate, slices: TileSlices) -> SliceEstimate:
+    """Give sections back the dense tissue that the denoiser has erased.
+
+    It is added after the network, which would smooth most of it away again.
+    """
+    source = slices.source
+    if source.plan.returned_detail != "at structures":
+        return estimate
+    grid = source.grid.z
+    assert isinstance(grid, SliceGrid)
+    generated = grid.generated(slices.tile.gap)
+    values = estimate.values
+    for z in dict.fromkeys(slices.numbers):
+        if slices.verdicts(z).is_denoised and z not in grid.missing:
+            start, weights = smooth_profile(grid, z)
+            profile = dict(enumerate(weights, start))
+            fractions = np.array([profile.get(n, 0) for n in generated], np.float32)
+            values = torch.addcmul(values, source.upload(fractions)[:, None, None], slices.erased(z))
     return estimate._replace(values=values)
 
 

@@ -38,8 +38,8 @@ class NoiseBoundEstimator:
 
     def around(self, volume: Volume, z: int, yx_box: Box) -> NoiseBound | None:
         """Return the bound for some rows and columns of a slice."""
-        rows = _blocks_around(yx_box[0], volume.array.shape[1])
-        columns = _blocks_around(yx_box[1], volume.array.shape[2])
+        rows = blocks_around(yx_box[0], volume.array.shape[1])
+        columns = blocks_around(yx_box[1], volume.array.shape[2])
         if not (rows and columns):
             return None
         key = (z, rows[0].start, columns[0].start)
@@ -68,7 +68,7 @@ def _read_powers(volume: Volume, z: int, yx_box: Box) -> Tensor:
     return band_powers(torch.from_numpy(image))
 
 
-def _blocks_around(side: slice, length: int) -> list[slice]:
+def blocks_around(side: slice, length: int) -> list[slice]:
     """Return the blocks along an axis that surround the centre of a range of pixels."""
     end = length // CELL_SIZE * CELL_SIZE
     starts = range(0, end, BLOCK_SIZE)

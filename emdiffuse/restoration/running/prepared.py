@@ -37,6 +37,7 @@ from emdiffuse.restoration.corrections.denoising import (
     load_denoiser,
     restore_with_neighbours,
 )
+from emdiffuse.restoration.corrections.erased_tissue import erased_tissue
 from emdiffuse.restoration.corrections.exposure import LocalExposure, local_exposure
 from emdiffuse.restoration.corrections.filled_in import filling_error
 from emdiffuse.restoration.corrections.local_flicker import LocalFlicker, local_flicker
@@ -48,6 +49,7 @@ from emdiffuse.restoration.planning.plan import Plan, with_matched_ranges
 from emdiffuse.restoration.running.conditions import denoising_slices, read_image
 from emdiffuse.restoration.running.noise import tile_noise
 from emdiffuse.restoration.running.noise_bounds import NoiseBoundEstimator
+from emdiffuse.restoration.running.noise_colours import NoiseColourEstimator
 from emdiffuse.restoration.running.removal_bounds import RemovalBoundEstimator
 from emdiffuse.restoration.running.views import NetworkView
 from emdiffuse.runtime.threads import ThreadSafeCache
@@ -56,8 +58,8 @@ from emdiffuse.stores.record import cell_statistics
 from emdiffuse.stores.volume import Volume
 
 Origin = tuple[int, int]
-CACHE_ENTRIES_PER_TILE = 52
-"""Slices, spectra and measurements that are cached for one tile; a gap between noisy slices uses about 44."""
+CACHE_ENTRIES_PER_TILE = 57
+"""Slices, spectra and measurements that are cached for one tile; a gap between noisy slices uses about 49."""
 CACHE_ENTRIES_PER_THREAD = 5
 """Further entries for each thread, as each works on a gap of its own."""
 
@@ -156,6 +158,14 @@ class SliceSource:
         bounds: RemovalBoundEstimator = self.recent.get("removal bounds", new_bounds)
         return bounds.around(self._scaled, z, yx_box)
 
+    def noise_colour(self, z: int, yx_box: Box) -> Tensor | None:
+        """Return the colour of the noise around a tile. This runs the denoiser, so `read` must not."""
+        if self.grid.y.count == self.grid.x.count == 1:
+            return None  # the only tile is the whole slice, and gives its own colour
+        new_estimator = partial(NoiseColourEstimator, self.denoiser, self._scaled)
+        estimator: NoiseColourEstimator = self.recent.get("noise colours", new_estimator)
+        return estimator.around(self.with_neighbours(z), yx_box)
+
     def upload(self, array: NDArray[Any]) -> Tensor:
         """Return an array on the device of the slices."""
         return upload(array, self.model.working_device)
@@ -184,7 +194,8 @@ class SliceSource:
 
     def _read_slice(self, z: int, origin: Origin) -> tuple[Tensor, bool]:
         """Return a slice, and whether it was scanned along its columns."""
-        (pixels,) = read_image(self._scaled, z, origin, self.shape, self.plan.scale)
+        plan = self.plan
+        (pixels,) = read_image(self._scaled, z, origin, self.shape, plan.scale, hides_fill=plan.images)
         if cell_flicker := self.flicker_around(z, origin):
             rows, columns = self._tile_box(origin)
             pixels += cell_flicker.correction(pixels, np.r_[rows], np.r_[columns])
@@ -275,6 +286,16 @@ class TileSlices:
 
         return source.cache.denoised(z, self.origin, denoise)
 
+    def erased(self, z: int) -> Tensor:
+        """Return the dense tissue (y, x) that the denoiser has taken for noise in a slice."""
+
+        def find() -> Tensor:
+            removed = self.images[z] - self.denoised(z).values[0]
+            return erased_tissue(removed, self.source.noise_colour(z, self.yx_box))
+
+        tissue: Tensor = self.source.recent.get(("erased", z, self.origin), find)
+        return tissue
+
     def restored(self, z: int) -> SliceEstimate:
         """Return a slice as the denoiser restores it with the plan's sampler."""
         denoiser = self.source.denoiser
@@ -301,10 +322,9 @@ class TileSlices:
         if len(numbers) == 1:
             return view, NoisyStack(stack, None, self.bounds.get(z))
 
-        is_close = self.source.plan.denoising.close_neighbours
         bands = cached_bands(tuple(stack.shape[1:]), stack.device)
         spectra = []
         for n, image in zip(numbers, stack.split(1), strict=True):
             key = ("spectrum", n, self.origin, view)
             spectra.append(self.source.recent.get(key, partial(bands.spectra, image)))
-        return view, NoisyStack(stack, torch.cat(spectra), self.bounds.get(z), is_close)
+        return view, NoisyStack(stack, torch.cat(spectra), self.bounds.get(z))

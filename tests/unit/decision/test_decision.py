@@ -1,6 +1,5 @@
 """The deciding function, as tables. No network is loaded."""
 
-import json
 import re
 from dataclasses import replace
 from itertools import combinations, product
@@ -87,7 +86,7 @@ def test_steps(options, survey, expected):
     # the keys that a plan hashes stand for the step that its workers execute
     hashed = denoising_from_keys(decision.sampler, decision.fills_gaps, decision.denoiser is not None)
     if decision.step(Denoise) or decision.step(DenoiseForNetwork):
-        assert hashed == replace(decision.denoising, close_neighbours=False, returned_detail=None)
+        assert hashed == replace(decision.denoising, returned_detail=None)
     elif decision.fills_gaps:
         assert not hashed.shown_in_result
     # a stopped run finds its steps again from these keys
@@ -241,15 +240,6 @@ def test_programs_may_give_a_folder_or_an_empty_path():
     assert Enhancement(Path()).model is None
 
 
-def test_denoiser_that_learned_from_noisy_images_sees_no_neighbours(tmp_path):
-    own = tmp_path / "own"
-    own.mkdir()
-    description = json.loads((model_folder("emdiffuse-n") / "model.json").read_text())
-    (own / "model.json").write_text(json.dumps(description | {"learned_from": "second scan"}))
-    for survey in (stack(1), stack(4)):
-        assert not decide(request(**FIB, denoiser=own), survey).step(Denoise).neighbours
-
-
 def test_denoiser_must_denoise():
     with pytest.raises(ConfigError, match="--denoiser"):
         decide(request(denoiser="emdiffuse-r"), InputSurvey())
@@ -338,26 +328,22 @@ def test_restoration_records_the_models_and_the_tiling():
 @pytest.mark.parametrize(
     ("options", "survey", "expected"),
     [
-        ({}, stack(1), "close neighbours"),
-        (SBF, stack(3), "close neighbours"),
-        (SBF | {"neighbours": True}, stack(3), "close neighbours"),
-        ({}, stack(1, has_spacing=False, estimated_factor=2), "close neighbours"),
-        ({}, stack(4), "alone"),
-        ({}, stack(1, has_spacing=False, estimated_factor=6), "alone"),
-        (SBF | {"neighbours": False}, stack(3), "alone"),
-        (SBF, stack(4), "alone, with detail evenly"),
-        ({"instrument": "serial-sections"}, stack(10), "alone, with detail at structures"),
-        (SBF | {"neighbours": True}, stack(8), "neighbours with safeguards"),
-        ({}, stack(1, has_spacing=False), "neighbours with safeguards"),
+        ({}, stack(1), (True, None)),
+        ({}, stack(1, estimated_factor=2), (True, None)),
+        ({}, stack(4), (False, None)),
+        ({}, stack(1, estimated_factor=6), (False, None)),
+        (SBF, stack(3), (True, "evenly")),
+        (SBF, stack(4), (False, "evenly")),
+        (SBF | {"neighbours": False}, stack(3), (False, "evenly")),
+        (SBF | {"neighbours": True}, stack(8), (True, "evenly")),
+        ({"instrument": "serial-sections"}, stack(2), (True, "at structures")),
+        ({"instrument": "serial-sections"}, stack(10), (False, "at structures")),
     ],
 )
-def test_distance_of_the_slices_decides_how_they_are_denoised(options, survey, expected):
-    decision = decide(request(**options), survey)
+@pytest.mark.parametrize("denoiser", [{}, {"denoiser": OWN}], ids=["pretrained", "own"])
+def test_distance_of_the_slices_decides_how_they_are_denoised(denoiser, options, survey, expected):
+    decision = decide(request(**options, **denoiser), survey)
     step = decision.denoising
-    if step.neighbours:
-        assert expected == ("close neighbours" if step.close_neighbours else "neighbours with safeguards")
-        assert step.returned_detail is None
-    else:
-        assert expected == (f"alone, with detail {step.returned_detail}" if step.returned_detail else "alone")
+    assert (step.neighbours, step.returned_detail) == expected
     resumed = explicit_chain(decision.model, decision.denoiser, decision.sampler, survey, step)
     assert resumed.denoising == step

@@ -144,7 +144,7 @@ def test_saved_decision_keeps_how_slices_are_denoised(decide, tmp_path):
     distant = decide(40, **sections).denoising
     assert (distant.neighbours, distant.returned_detail) == (False, "at structures")
     close = decide(10, **sections).denoising
-    assert (close.neighbours, close.close_neighbours, close.returned_detail) == (True, True, None)
+    assert (close.neighbours, close.returned_detail) == (True, "at structures")
 
 
 @pytest.mark.parametrize(
@@ -152,13 +152,12 @@ def test_saved_decision_keeps_how_slices_are_denoised(decide, tmp_path):
     [
         ({}, 1, True),
         ({}, 10, False),
-        ({"voxel_size": "50,5,5"}, 1, False),
-        ({"voxel_size": "5,5,5"}, 10, True),
+        ({"voxel_size": "5,5,5"}, 10, False),
         ({"images": True}, 1, False),
         (SBF | {"images": True}, 1, True),
     ],
 )
-def test_images_of_a_stack_use_their_neighbours_if_the_stated_or_else_the_found_distance_is_small(
+def test_images_of_a_stack_use_their_neighbours_if_they_are_close(
     dataset, distance, uses_neighbours, decide, tmp_path
 ):
     shutil.copy(model_folder("emdiffuse-n") / "model.json", layout.model(tmp_path, "own_n"))

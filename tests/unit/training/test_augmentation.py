@@ -201,7 +201,8 @@ def denoised(monkeypatch):
     def results(values, is_clean=False):
         slices = torch.tensor(values)[:, None, None].expand(200, 4, 1, 1)
         clean = slices if is_clean else slices * torch.tensor([1, 1, 0, 1])[:, None, None]
-        result, removed = denoise_some_gaps(slices, clean, "emdiffuse-n", Draws(0, 200)).split(4, 1)
+        factors = torch.tensor([2, 8]).repeat(100)  # close and distant slices
+        result, removed = denoise_some_gaps(slices, clean, factors, "emdiffuse-n", Draws(0, 200)).split(4, 1)
         assert torch.equal(result + removed, slices)
         return Counter(map(tuple, result.flatten(1).tolist()))
 

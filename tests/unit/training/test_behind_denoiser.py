@@ -71,7 +71,8 @@ def test_some_gaps_are_denoised_and_the_condition_adds_up_to_the_slices(specimen
     clean = torch.from_numpy(specimen[:48, :32, :32].astype(np.float32) / 128 - 1).view(12, 4, 32, 32)
     noisy = clean + 0.3 * Draws(0, 12).normal(4, 32, 32)
     noisy[:, 0] = noisy[:, 1]  # as at the end of a volume
-    denoised, removed = denoise_some_gaps(noisy, clean, DENOISER, Draws(1, 12)).split(4, 1)
+    factors = torch.tensor([2, 8]).repeat(6)
+    denoised, removed = denoise_some_gaps(noisy, clean, factors, DENOISER, Draws(1, 12)).split(4, 1)
     torch.testing.assert_close(denoised + removed, noisy)
     assert torch.equal(denoised[:, 0], denoised[:, 1])
     changed = removed.flatten(2).any(2)[:, 1:]

@@ -243,7 +243,7 @@ def test_small_lead_over_the_shipped_model_proves_nothing_without_clean_images(
         ),
         (
             {"start": {"keeps_texture": True}},
-            {"keeps_texture": True, "knows_resampling": False, "helps_in_narrow_gaps": False},
+            {"keeps_texture": True, "helps_in_narrow_gaps": False},
         ),
         (
             {
@@ -254,8 +254,8 @@ def test_small_lead_over_the_shipped_model_proves_nothing_without_clean_images(
             {"keeps_texture": False, "pixels": None},
         ),
         (
-            SIMULATED | {"start": {"pixels": (8, 9), "knows_resampling": True}},
-            {"pixels": (5, 9), "input_noise": None, "knows_resampling": True},
+            SIMULATED | {"start": {"pixels": (8, 9)}},
+            {"pixels": (5, 9), "input_noise": None},
         ),
         ({"augmentation": {"scan_noise": {}}, "start": {}}, {"pixels": None, "input_noise": None}),
         ({"augmentation": {"scan_noise": {"share": 0.5}}, "start": {"pixels": (8, 9)}}, {"pixels": (5, 5)}),

@@ -26,16 +26,14 @@ def error_of(image):
 
 
 def test_close_neighbours_lower_the_error(model):
-    fused = fuse_tensors(model, NOISY, is_close=model.description.student)
+    fused = fuse_tensors(model, NOISY)
     assert fused.share == 1
     assert error_of(fused.denoised) < 0.8 * error_of(denoise(model, NOISY[0]))
     assert error_of(fused.average) < 0.6 * error_of(NOISY[0])
 
 
-@pytest.mark.each_value_once
-@pytest.mark.parametrize("is_close", [True, False])
-def test_slice_among_blank_ones_is_denoised_alone(model, is_close):
-    fused = fuse_tensors(model, torch.stack([NOISY[0], 0 * NOISY[0], 0 * NOISY[0]]), is_close=is_close)
+def test_slice_among_blank_ones_is_denoised_alone(model):
+    fused = fuse_tensors(model, torch.stack([NOISY[0], 0 * NOISY[0], 0 * NOISY[0]]))
     assert fused.share == 0
     assert fused.denoised.equal(denoise(model, NOISY[0]))
 

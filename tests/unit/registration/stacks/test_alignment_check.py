@@ -257,12 +257,12 @@ def test_report_remarks_on_other_tissue_on_a_drift_and_on_a_small_field(tmp_path
     ("kind", "size", "distance", "doubt"),
     [
         ("volume", (14, 5, 4), 3.5, ""),
-        ("volume", (4, 4, 4), 1, "stated to be 4 nm apart, but the images suggest about 12 nm"),
+        ("volume", (4, 4, 4), 3, "stated to be 4 nm apart, but the images suggest about 12 nm"),
         ("images", (14, 5, 4), 3.5, ""),
         ("images", (4, 4, 4), 3, ""),
     ],
 )
-def test_spacing_is_estimated_for_images_without_one_and_doubted_for_a_volume(
+def test_spacing_without_gaps_is_estimated_and_that_of_a_volume_doubted(
     tmp_path, kind, size, distance, doubt
 ):
     isotropic = gaussian_filter(

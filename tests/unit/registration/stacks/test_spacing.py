@@ -9,9 +9,9 @@ from emdiffuse.readers.arrays import ArraySource
 from emdiffuse.registration.align_stack import aligned
 from emdiffuse.registration.stacks.spacing import (
     contradicting_spacing,
-    estimated_spacing,
     slice_spacing,
     spacing_for_alignment,
+    spacing_for_denoising,
 )
 
 VOLUME = gaussian_filter(np.random.default_rng(0).standard_normal((13, 100, 120), np.float32), 3, mode="wrap")
@@ -71,8 +71,14 @@ def test_missing_slices_are_left_out_of_the_estimate(caplog):
     values[2] = values[2, ::-1]
     source = ArraySource(values)
     source.missing = (2, 4)
-    assert estimated_spacing(source) == 3
+    assert round(slice_spacing(source)) == 3
     assert f"using {slice_spacing(source):g} pixels" in caplog.text
+
+
+@pytest.mark.parametrize("count", [2, 4])
+def test_unrelated_images_are_far_apart(count):
+    images = gaussian_filter(np.random.default_rng(0).normal(size=(count, 128, 128)), (0, 3, 3))
+    assert spacing_for_denoising(ArraySource(np.float32(images)), 1) >= 4
 
 
 def test_two_slices_cannot_show_that_they_are_farther_apart_than_stated():

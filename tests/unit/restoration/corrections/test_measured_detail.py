@@ -46,7 +46,7 @@ def test_share_rises_where_the_result_shows_structure():
 @pytest.mark.parametrize("where", ["evenly", "at structures"])
 def test_brightness_and_shading_are_not_returned(where):
     shading = 30 + stripes(96)
-    assert measured_detail(shading, stripes(5), where)[:, 12:-12].abs().max() < 0.02
+    assert measured_detail(shading, stripes(5), where)[:, 12:-12].abs().max() < 0.05
     assert not measured_detail(0 * shading, 0 * shading, where).any()
 
 

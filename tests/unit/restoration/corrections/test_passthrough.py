@@ -105,9 +105,8 @@ def test_common_margin_is_the_narrowest(aligned, slices, width):
     assert np.array_equal(mask, marked(np.s_[:, 40 - width :]))
 
 
-def test_margins_are_unmeasured_only_with_a_denoising_step_and_hidden_annotations(aligned):
+def test_margins_are_unmeasured_only_with_hidden_annotations(aligned):
     plan = plan_for(aligned, **DENOISING)
     label = marked(np.s_[2:4, 30:38])
     assert np.array_equal(margins.unmeasured_mask(plan, aligned, 1, WHOLE), label | marked(np.s_[:, 35:]))
-    assert np.array_equal(margins.unmeasured_mask(plan_for(aligned), aligned, 1, WHOLE), label)
     assert not margins.common_margin_mask(plan, replace(aligned, annotations=None), [1], WHOLE).any()

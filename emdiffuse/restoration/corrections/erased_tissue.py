@@ -1,0 +1,65 @@
+"""Find dense tissue, such as a cloud of vesicles, in what a denoiser has removed from a section.
+
+Such tissue makes the *removed part* coarser than noise is, whereas more noise only makes it stronger. Its
+*colour* is the local power of its fine bands, relative to that of its very finest grain. Most of a section
+loses only noise, so the median colour is that of the noise; see `running.noise_colours`.
+
+Images are (y, x), with sides that are multiples of `CELL_SIZE`.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+
+import torch
+import torch.nn.functional as F
+from torch import Tensor
+
+from emdiffuse.restoration.corrections.measured_detail import FINE_STEPS, FINEST_STEPS, blur
+from emdiffuse.restoration.corrections.texture import EPSILON
+
+CELL_SIZE = 4
+"""Side of the cells in which the colour is measured, in pixels."""
+WINDOW_STEPS = (1, 1, 1, 1)
+"""The binomial filters that average the powers of the cells, as a Gaussian of 6 pixels would."""
+GRAIN_ORDER = 3
+"""Number of high-pass filters that leave only the very finest grain."""
+MAX_NOISE_COLOUR = 1.6
+"""Multiple of the median colour that noise reaches by chance."""
+HOLE_CELLS = 9
+"""Width in cells below which a hole in erased tissue is closed."""
+
+
+def erased_tissue(removed: Tensor, noise_colour: Tensor | None = None) -> Tensor:
+    """Return what is tissue in a removed part. By default, the colour of the noise is measured in it."""
+    fine = _fine_part(removed)
+    colour = _colour(removed, fine)
+    if noise_colour is None:
+        noise_colour = colour.nanmedian()
+    excess = (1 - MAX_NOISE_COLOUR * noise_colour / colour).nan_to_num_(0).clamp_(min=0)
+    share = _without_holes(excess.sqrt_())
+    return F.interpolate(share[None], scale_factor=CELL_SIZE, mode="bilinear")[0, 0] * fine[0]
+
+
+def colours(removed: Tensor) -> Tensor:
+    """Return the colour of each cell of a removed part; NaN where nothing was removed, as in padding."""
+    return _colour(removed, _fine_part(removed))
+
+
+def _without_holes(share: Tensor) -> Tensor:
+    """Close the holes in the shares (1, row, column), which would be blank patches within a cloud."""
+    maximum = partial(F.max_pool2d, kernel_size=HOLE_CELLS, stride=1, padding=HOLE_CELLS // 2)
+    return blur(-maximum(-maximum(share)), (1,))
+
+
+def _fine_part(removed: Tensor) -> Tensor:
+    return removed - blur(removed[None], FINEST_STEPS + FINE_STEPS)
+
+
+def _colour(removed: Tensor, fine: Tensor) -> Tensor:
+    grain = removed[None]
+    for _ in range(GRAIN_ORDER):
+        grain = grain - blur(grain, (1,))
+    powers = torch.cat([blur(fine, (1,)), grain]).square_()
+    fine_power, grain_power = blur(F.avg_pool2d(powers, CELL_SIZE), WINDOW_STEPS).split(1)
+    return (fine_power / grain_power).where(grain_power > EPSILON, torch.nan)
