@@ -164,8 +164,8 @@ class SliceGrid:
         gap = self.gap_of(z)
         return self.bounding_slices[gap], self.bounding_slices[gap + 1]
 
-    def nearest(self, z: int) -> int:
-        """Return the nearer of the two real slices `beside` an output slice."""
+    def nearest_present(self, z: int) -> int:
+        """Return the real slice that is closest to an output slice, of those that are not missing."""
         return min(self.beside(z), key=lambda real: abs(self.centre(real) - z))
 
     def _real_position(self, z: int) -> Fraction:

@@ -214,7 +214,7 @@ class _Assembly:
         """Copy real slices and the other pass-through pixels from the input."""
         if isinstance(self.grid, SliceGrid):
             for z, image in zip(_indices(zs), values, strict=True):
-                _copy_where(image, *self._particles(self.grid.nearest(z)))
+                _copy_where(image, *self._particles(self.grid.nearest_present(z)))
         for slices, gap in self._computed_runs(zs):
             _copy_where(values[gap], *self.passthrough.at(slices))
         self._copy_real_slices(values, zs, self.volume)

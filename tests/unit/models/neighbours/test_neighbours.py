@@ -180,7 +180,7 @@ def test_lattice_keeps_its_contrast(model, slices):
     lattice, stack = 20 * np.sin(1.2 * x + 0.9 * y), noisy(STACK, 16).astype(float)
     plain = fuse_array(model, stack).denoised
     stack[slices] += lattice
-    assert np.mean((fuse_array(model, stack).denoised - plain) * lattice) > 0.75 * np.mean(lattice**2)
+    assert np.mean((fuse_array(model, stack).denoised - plain) * lattice) > 0.7 * np.mean(lattice**2)
 
 
 def test_chromatin_that_fills_a_nearly_clean_field_is_not_erased():

@@ -173,7 +173,7 @@ def test_denoised_slice_replaces_the_real_one_except_for_its_particles():
     result = assembled(volume_of(values), replaced=(0, 1, 0, 0, 0, 0, 0), **DENOISING)
     expected = with_real_slices(GENERATED, values)
     expected[4] = GENERATED[4]
-    expected[4][particle] = values[1][particle]
+    expected[3:7, *particle] = values[1][particle]  # the output slices that are nearest to it
     assert_close(result, expected)
 
 
