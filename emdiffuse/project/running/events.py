@@ -48,7 +48,7 @@ from emdiffuse.project.running.folder import (
 from emdiffuse.project.running.invocation import PlannedJob, once_per_workflow
 from emdiffuse.project.running.retired_results import print_retired_work
 from emdiffuse.project.running.run import WorkflowRun
-from emdiffuse.project.running.status.ending import print_findings, print_results, print_verdicts
+from emdiffuse.project.running.status.ending import print_findings, print_results, print_unlisted
 from emdiffuse.project.running.status.jobs import SILENT_END_PHRASE, Job, is_newer
 from emdiffuse.project.running.status.outlook import describe_outlook
 from emdiffuse.project.running.status.terminal import StageProgress, hide_routine_messages
@@ -316,6 +316,8 @@ class MainProcessListener(EventListener):
         self._refusals = {}
         if refusals and self.invocation.is_dry_run:
             exit_with_error("\nerror: ".join(dict.fromkeys(refusals.values())))
+        if self._has_begun and not self.invocation.is_dry_run:
+            print_unlisted(self.run.config, self.run.folder)
         if self._jobs:
             self._conclude()
         elif self._has_begun and self.invocation.is_dry_run and (jobs := self.run.unfinished_jobs):
@@ -347,14 +349,14 @@ class MainProcessListener(EventListener):
             self.run.record.update(stopped, state="waiting", reason="")
             print("The run was stopped; start it again to do what is left.", file=sys.stderr)
         print_findings(self.run.results, self.run.config.datasets, self.run.config.restorations)
-        if any(job.rule == "report" and job.state == "done" for job in jobs):
-            print_verdicts(self.run.results)
-        print_results(jobs, self._submitted)
+        has_report = any(job.rule == "report" and job.state == "done" for job in jobs)
         # A job that failed in the same way in several attempts is listed once.
-        failures = {(job.name, job.reason): job for job in jobs if job.state == "failed"}
-        if failed := list(failures.values()):
+        failed = list({(job.name, job.reason): job for job in jobs if job.state == "failed"}.values())
+        if failed:
             with suppress(OSError, subprocess.CalledProcessError):
-                self._report_finished(jobs, failed)
+                has_report |= self._report_finished(jobs, failed)
+        print_results(self.run.config, self.run.results, jobs, self._submitted, has_report)
+        if failed:
             _list_failures(failed)
 
     def _converted_files(self, name: str) -> RawFiles | None:
@@ -475,8 +477,8 @@ class MainProcessListener(EventListener):
             lines.append(f"Short jobs are grouped: {len(jobs)} jobs run as {submitted} cluster jobs.")
         return lines
 
-    def _report_finished(self, jobs: list[Job], failed: list[Job]) -> None:
-        """Write a report on the restorations that finished, although other jobs have failed."""
+    def _report_finished(self, jobs: list[Job], failed: list[Job]) -> bool:
+        """Write a report on the restorations that finished despite failures; return whether there is one."""
         config = self.run.config
         results = self.run.results
         unfinished = {job.name for job in jobs if job.state != "done"}
@@ -486,7 +488,7 @@ class MainProcessListener(EventListener):
             if unfinished.isdisjoint((item.dataset, f"{item.dataset}/{item.label}"))
         )
         if not (finished and any(job.rule == "report" and job.state == "waiting" for job in jobs)):
-            return
+            return False
         failures = [
             {"name": shown_name(job.name), "stage": job.rule, "reason": job.reason, "log": job.log}
             for job in failed
@@ -499,6 +501,7 @@ class MainProcessListener(EventListener):
         subprocess.run([str(argument) for argument in command], check=True)
         total = plural(len(config.restorations), "restoration")
         print(f"{report} shows the {len(finished)} of {total} that finished.", file=sys.stderr)
+        return True
 
 
 def _escape_message(record: logging.LogRecord) -> bool:

@@ -1,61 +1,138 @@
-"""The last lines of a run: the findings, the verdicts, where the results are, and how to view them."""
+"""The last lines of a run: the findings, a table of the results, and how to view them."""
 
 from __future__ import annotations
 
+import json
 import os
 import shlex
 import sys
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
+from typing import Any, NamedTuple
 
-from emdiffuse.config import Restoration, layout
+from emdiffuse.config import Config, Restoration, layout
+from emdiffuse.decision.record import with_decisions
 from emdiffuse.evaluation.findings import finding_lines, findings_by_dataset, loss_warnings
-from emdiffuse.evaluation.report.files import read_json
+from emdiffuse.evaluation.report.captions import model_name
 from emdiffuse.project.exports import exported_file
 from emdiffuse.project.running.status.jobs import Job
-from emdiffuse.runtime.errors import escape_controls
+from emdiffuse.runtime.files.additions import json_or_empty
+from emdiffuse.runtime.files.atomic import write_atomically
+from emdiffuse.runtime.wording import abbreviated_list
 
-MAX_LISTED = 10
-"""Maximum number of verdicts, or of paths of one kind."""
+MAX_ROWS = 30
+"""Most results in the table; the report has all."""
+MAX_UNLISTED = 10
+"""Most results that are named as no longer listed."""
 
 
-def print_results(jobs: Iterable[Job], submitted: Collection[Job]) -> None:
-    """List the finished results among the jobs of a run, those that it has `submitted` first."""
-    finished = [job for job in jobs if job.state == "done" and all(map(os.path.exists, job.outputs))]
-    finished.sort(key=lambda job: (job not in submitted, job.name))
-    models = [Path(job.outputs[0]).parent for job in finished if job.rule == "train"]
-    volumes = [Path(job.outputs[0]).parent for job in finished if job.rule == "pyramid"]
-    exports = [exported_file(Path(job.outputs[0])) for job in finished if job.rule == "export_result"]
-    reports = [Path(job.outputs[0]).with_suffix(".html") for job in finished if job.rule == "report"]
+class ResultRow(NamedTuple):
+    """A trained model or a restoration in the table; the fields are its headings."""
 
-    lines = [*_format_list("Trained models:", models), *_format_list("Restored data:", volumes)]
-    lines += _format_list("Exported files:", exports)
-    lines += _format_list("The report, to open in a browser:", reports)
-    if volumes:
-        path = shlex.quote(str(volumes[0]))
-        lines.append("To look at a result, and to get a paragraph for your methods section, run:")
-        lines += [f"  emdiffuse view {path}", f"  emdiffuse provenance {path}"]
+    specimen: str
+    model: str
+    variant: str
+    verdict: str
+    path: str
+    new: str
+
+
+def print_results(
+    config: Config, results: Path, jobs: Iterable[Job], submitted: Collection[Job], has_report: bool
+) -> None:
+    """Print the finished results among the jobs of a run, in the order of the configuration.
+
+    * submitted: the jobs that this run has executed.
+    * has_report: whether the report is up to date, so that its verdicts apply.
+    """
+    done = [job for job in jobs if job.state == "done" and all(map(os.path.exists, job.outputs))]
+    finished = {(job.rule, job.name): job for job in done}
+    numbers = json_or_empty(layout.report(results).with_suffix(".json")) if has_report else {}
+    entries = {f"{entry['dataset']}/{entry['label']}": entry for entry in numbers.get("results", ())}
+    config = with_decisions(config, results)
+
+    rows = []
+    for name, model in config.models.items():
+        if job := finished.get(("train", name)):
+            subject = (abbreviated_list(model.datasets, 2), name, "", _training_verdict(job))
+            rows.append(ResultRow(*subject, *_location(job, submitted)))
+    stores = []
+    for item in config.restorations:
+        if job := finished.get(("pyramid", f"{item.dataset}/{item.label}")):
+            subject = _describe_restoration(config, item, entries.get(job.name, {}))
+            rows.append(ResultRow(*subject, *_location(job, submitted)))
+            stores.append(rows[-1])
+
+    lines = _format_table(rows)
+    lines += [note for entry in entries.values() for note in entry.get("notes", ())][:MAX_ROWS]
+    if exports := [exported_file(Path(job.outputs[0])) for job in done if job.rule == "export_result"]:
+        lines.append(f"Exported: {abbreviated_list(sorted(exports), 3)}")
+    if has_report:
+        lines.append(f"The report, to open in a browser: {layout.report(results)}")
+    if stores:
+        path = shlex.quote(max(stores, key=lambda row: row.new).path)
+        lines.append(f"To look at a result: emdiffuse view {path}")
     for line in lines:
-        print(escape_controls(line), file=sys.stderr)
+        print(line, file=sys.stderr)
+
+
+def _training_verdict(job: Job) -> str:
+    return ""
+
+
+def _describe_restoration(
+    config: Config, item: Restoration, entry: Mapping[str, Any]
+) -> tuple[str, str, str, str]:
+    """Return the specimen, the models, the variant and the verdict; `entry` is what the report says."""
+    models = " + ".join(model_name(config, name) for name in (item.denoiser, item.model) if name)
+    gain = f" ({entry['gain']})" if entry.get("gain") else ""
+    return item.dataset, models, entry.get("differences", ""), entry.get("verdict", "") + gain
+
+
+def _location(job: Job, submitted: Collection[Job]) -> tuple[str, str]:
+    """Return the path of a job's result, and whether this run has made it."""
+    return str(Path(job.outputs[0]).parent), "yes" if job in submitted else "no"
+
+
+def _format_table(rows: Sequence[ResultRow]) -> list[str]:
+    """Return the lines of the table, without empty columns. If it is too long, earlier results give way."""
+    if not rows:
+        return []
+    shown = set(sorted(rows, key=lambda row: row.new, reverse=True)[:MAX_ROWS])
+    table = [ResultRow._fields, *(row for row in rows if row in shown)]
+    columns = [column for column in zip(*table, strict=True) if any(column[1:])]
+    padded = [[cell.ljust(max(map(len, column))) for cell in column] for column in columns]
+    lines = ["  ".join(cells).rstrip() for cells in zip(*padded, strict=True)]
+    return [*lines, f"and {len(rows) - MAX_ROWS} more"] if len(rows) > MAX_ROWS else lines
 
 
 def print_findings(results: Path, datasets: Iterable[str], restorations: Iterable[Restoration] = ()) -> None:
     """List what was found in the slices of some datasets, and which restorations have erased detail."""
     for line in finding_lines(findings_by_dataset(results, datasets)) + loss_warnings(results, restorations):
-        print(escape_controls(line), file=sys.stderr)
+        print(line, file=sys.stderr)
 
 
-def print_verdicts(results: Path) -> None:
-    """List the report's verdict on each restoration."""
-    numbers = read_json(layout.report(results).with_suffix(".json")) or {}
-    for line in _format_list("Verdicts:", numbers.get("verdicts", ())):
-        print(escape_controls(line), file=sys.stderr)
+def print_unlisted(config: Config, folder: Path) -> None:
+    """Name the results in a run's folder that the configuration no longer lists, unless a run has done so."""
+    unlisted = sorted(map(str, _unlisted_results(config, folder)))
+    record = layout.workflow_state(folder) / "unlisted.json"
+    named = json_or_empty(record).get("paths", [])
+    if unnamed := sorted(set(unlisted).difference(named)):
+        paths = abbreviated_list(unnamed, MAX_UNLISTED)
+        print(f"No longer in the configuration or the report, but kept on disk: {paths}", file=sys.stderr)
+    if unlisted != named:
+        with suppress(OSError):
+            write_atomically(record, json.dumps({"paths": unlisted}))
 
 
-def _format_list(heading: str, items: Sequence[object]) -> list[str]:
-    if not items:
-        return []
-    lines = [heading, *(f"  {item}" for item in items[:MAX_LISTED])]
-    if len(items) > MAX_LISTED:
-        lines.append(f"  and {len(items) - MAX_LISTED} more")
-    return lines
+def _unlisted_results(config: Config, folder: Path) -> Iterator[Path]:
+    results = folder / layout.RESULTS
+    listed = {layout.restored_store(results, item.dataset, item.label) for item in config.restorations}
+    for metadata in results.glob(f"{layout.restored_store(Path(), '*', '*').as_posix()}/zarr.json"):
+        if metadata.parent not in listed:
+            yield metadata.parent
+    for run in folder.glob(layout.training_run(Path(), "*").as_posix()):
+        model = layout.model(folder, run.parent.name)
+        if run.parent.name not in config.models and model.exists():
+            yield model

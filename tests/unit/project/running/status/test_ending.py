@@ -2,12 +2,14 @@
 
 import json
 import os
+import re
 from pathlib import Path
 
 import pytest
+from direct_project import settings
 
-from emdiffuse.config import layout
-from emdiffuse.project.running.status.ending import print_results, print_verdicts
+from emdiffuse.config import Config, layout
+from emdiffuse.project.running.status.ending import print_results, print_unlisted
 from emdiffuse.project.running.status.jobs import Job
 from emdiffuse.project.running.status.progress import disk_use
 
@@ -17,32 +19,58 @@ def _in_empty_folder(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
 
 
-def finished(rule, name, state="done"):
-    Path(name).mkdir()
-    Path(name, "output.json").touch()
-    job = Job(rule, {"dataset": name, "model": "m"}, [f"{name}/output.json"], log=name)
-    job.state = state
-    return job
+def project(*names):
+    """Return a configuration in which each dataset is interpolated."""
+    datasets = {name: settings()["datasets"]["a"] for name in names}
+    restorations = [{"dataset": name, "model": "m"} for name in names]
+    return Config.model_validate(settings() | {"datasets": datasets, "restorations": restorations})
 
 
-def test_new_results_come_first_and_unfinished_ones_are_left_out(capsys):
-    old, new, deleted = (finished("pyramid", name) for name in ("a", "new one", "deleted"))
+def restored(name, state="done"):
+    metadata = layout.restored_store(layout.RESULTS, name, "m") / "zarr.json"
+    metadata.parent.mkdir(parents=True)
+    metadata.touch()
+    return Job("pyramid", {"dataset": name, "model": "m"}, [str(metadata)], log=name, state=state)
+
+
+def table(capsys):
+    return [re.split("  +", line) for line in capsys.readouterr().err.splitlines()]
+
+
+@pytest.mark.parametrize("has_report", [True, False])
+def test_table_has_the_finished_results_in_the_order_of_the_configuration(has_report, capsys):
+    new, old, deleted = (restored(name) for name in ("new one", "old", "deleted"))
     Path(deleted.outputs[0]).unlink()
-    others = [finished("pyramid", "failed", "failed"), finished("train", "model"), finished("report", "page")]
-    print_results([old, new, deleted, *others], submitted=[new])
-    lines = capsys.readouterr().err.splitlines()
-    assert lines[:5] == ["Trained models:", "  model", "Restored data:", "  new one", "  a"]
-    assert lines[6] == "  page/output.html" and lines[-2] == "  emdiffuse view 'new one'"
+    entry = {"dataset": "old", "label": "m", "differences": "seed: 2", "verdict": "Better", "gain": "+1 dB"}
+    Path("results/report.json").write_text(json.dumps({"results": [entry]}), encoding="utf-8")
+    jobs = [new, restored("failed", "failed"), deleted, old]
+    print_results(project("old", "failed", "deleted", "new one"), layout.RESULTS, jobs, [new], has_report)
+
+    _, first, second, *_, (advice,) = table(capsys)
+    judged = ["seed: 2", "Better (+1 dB)"] if has_report else []
+    assert first == ["old", "linear", *judged, "results/restored/old/m/restored.ome.zarr", "no"]
+    assert second == ["new one", "linear", "results/restored/new one/m/restored.ome.zarr", "yes"]
+    assert advice.endswith("emdiffuse view 'results/restored/new one/m/restored.ome.zarr'")
 
 
-def test_long_list_of_verdicts_is_cut_and_says_how_many_are_left_out(capsys):
-    verdicts = [f"verdict {number}" for number in range(100)]
-    report = layout.report(Path())
-    report.parent.mkdir(exist_ok=True)
-    report.with_suffix(".json").write_text(json.dumps({"verdicts": verdicts}), encoding="utf-8")
-    print_verdicts(Path())
-    _, *listed, rest = (line.strip() for line in capsys.readouterr().err.splitlines())
-    assert listed == verdicts[: len(listed)] and f" {100 - len(listed)} more" in rest
+def test_long_table_keeps_the_new_results_and_counts_those_left_out(capsys):
+    names = [f"s{number}" for number in range(100)]
+    jobs = [restored(name) for name in names]
+    print_results(project(*names), layout.RESULTS, jobs, jobs[-1:], has_report=False)
+    _, *rows, (rest,), _ = table(capsys)
+    assert [row[0] for row in rows] == [*names[: len(rows) - 1], "s99"] and f" {100 - len(rows)} more" in rest
+
+
+def test_result_that_is_no_longer_listed_is_named_once_each_time_that_it_is_dropped(capsys):
+    restored("a")
+    restored("b")
+    is_named = []
+    for names in ("ab", "a", "a", "ab", "a"):
+        print_unlisted(project(*names), Path())
+        said = capsys.readouterr().err
+        is_named.append("restored/b/m" in said)
+        assert "restored/a/m" not in said
+    assert is_named == [False, True, False, False, True]
 
 
 def test_hard_links_count_once():
