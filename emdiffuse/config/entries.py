@@ -62,10 +62,10 @@ class Entries(Section):
         "Without internet, give the path of "
         "`alexnet-owt-7be5be79.pth` from download.pytorch.org/models.",
     )
-    check: bool = added_field(
-        False,
-        description="Run `check` for each restoration that has no ground truth, and show the result in the "
-        "report.",
+    check: bool | None = added_field(
+        None,
+        description="Run `check` for each restoration that has no ground truth, and report its verdict. By "
+        "default, only stacks with gaps are checked, on left-out slices.",
     )
     export: layout.ExportFormat | None = added_field(
         None,
@@ -302,7 +302,9 @@ class Entries(Section):
 
     def is_checked(self, item: Restoration) -> bool:
         """Return whether a restoration is checked on its own data, for lack of ground truth."""
-        return self.check and self.truth(item) is None
+        if self.check is False or self.truth(item):
+            return False
+        return self.check or (self.task_of(item).volumetric and self.models[item.model].weights != "linear")
 
     def voxel_size(self, dataset: str) -> tuple[float, float, float] | None:
         """Return the voxel size (z, y, x) of a dataset in nanometers, or None if it depends on its source.

@@ -32,10 +32,10 @@ def psnr_by_method(table):
 def test_demo_leads_with_its_volume_and_shows_each_task_with_its_gain(tmp_path, samples, commands):
     with_figures = {name: value for name, value in commands.items() if name != BLANK}
     output = run_on_samples("config.yaml", tmp_path, samples, with_figures)
-    progress, ending = output.split("Verdicts:")
-    assert len(output.splitlines()) < 60 and "block, by vemdiffuse:" in ending
+    progress, ending = re.split(r"(?m)^specimen  .*", output)
+    assert len(output.splitlines()) < 60 and re.search(r"(?m)^block .*vemdiffuse", ending)
     (finding,) = re.findall(r"(?m)^  block: .*", progress)
-    assert len(re.findall(r"(?m)^  \w+, by .*: [+-]\d.* dB", ending)) == 4
+    assert len(re.findall(r"(?m)\([+-]\d\S* dB\) +results/", ending)) == 4
     assert re.search(r"streak_denoiser.* dB better than the pretrained model", ending)
     assert "09.tif" in finding and "out of focus" in finding
     tuned = psnr_by_method(tmp_path / "results/evaluation/islet_noisy/streak_denoiser.csv")

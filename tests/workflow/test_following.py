@@ -32,7 +32,7 @@ def test_each_run_takes_the_files_that_were_complete_at_its_start(tmp_path, monk
     command = project.command("--snakefile", "arrival.smk", "--set-scatter", "convert=2", "--", "all")
     done = subprocess.run(command, env=commands, capture_output=True, text=True, check=True)
     assert_exported(6)
-    assert f"Exported files:\n  {EXPORTED}" in done.stderr
+    assert f"Exported: {EXPORTED}" in done.stderr
 
     file_of(0).unlink()  # it was archived
     save(7, 8)

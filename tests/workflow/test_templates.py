@@ -1,5 +1,6 @@
 """The templates in `config/` run as they are, and a fresh clone says what to do first."""
 
+import re
 import shutil
 import subprocess
 
@@ -59,7 +60,7 @@ def test_template_for_pairs_trains_and_compares(tmp_path, specimen, commands):
     project = from_template("pairs.yaml", tmp_path, commands)
     project.config["models"]["mine"]["training"] |= {"steps": 2, "batch": 2, "warmup": 1}
     done = project.run(*ONE_WORKER)
-    assert "Trained models:\n  experiments/mine/best\n" in done.stderr
+    assert re.search(r"(?m) mine .* experiments/mine/best +yes$", done.stderr)
     report = (tmp_path / "results/report.html").read_text(encoding="utf-8")
     assert "Variant shipped" in report and "results/restored/scans/mine" in report
 

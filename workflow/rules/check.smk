@@ -2,7 +2,7 @@
 
 
 rule check:
-    """Test a model on the data themselves, if there is no ground truth and the configuration has `check: true`.
+    """Test a model on the data themselves, without ground truth: for stacks with gaps, or for all with `check: true`.
 
     For a model of gaps, measured slices are left out, and are both restored and interpolated from the others. For a
     denoiser, what it removed is examined for traces of tissue. Super-resolution enlarges a binned copy.

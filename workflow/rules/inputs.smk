@@ -1,6 +1,6 @@
 # The input files of the rules: one function per input, in pipeline order.
 from emdiffuse.config.shipped import model_folder, retired_model_named
-from emdiffuse.evaluation.provenance import needs_check, needs_excerpt
+from emdiffuse.evaluation.provenance import needs_excerpt
 
 
 def raw_files(wildcards):
@@ -181,11 +181,7 @@ def evaluations(wildcards):
 
 
 def checks(wildcards):
-    return [
-        file_of(CHECK, item)
-        for item in CONFIG.restorations
-        if needs_check(CONFIG, item, FOLDERS["results"])
-    ]
+    return [file_of(CHECK, CONFIG.restorations[index]) for index in RUN.checked]
 
 
 def targets(wildcards):

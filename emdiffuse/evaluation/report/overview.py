@@ -110,15 +110,12 @@ class RestorationRow:
         return [f"{verdict}." for verdict in (*verdicts, *self.choices)]
 
     @property
-    def verdict_line(self) -> str:
-        """The verdict with the first gain, and with that over the shipped model, for the terminal."""
-        sentences = [f"{self.name}, by {self.model}: {self.verdict.headline}."]
-        sentences += [str(gain) for gain in self.gains[:1]]
-        if self.shipped:
-            sentences.append(f"{verdict_against_shipped(self.shipped)}.")
+    def notes(self) -> list[str]:
+        """What the terminal adds to the verdict: the gain over the shipped model, and any doubt."""
+        sentences = [f"{verdict_against_shipped(self.shipped)}."] if self.shipped else []
         if self.comparison and self.comparison.is_doubtful:  # on a cluster, only a log has this warning
             sentences.append(self.kept_detail)
-        return " ".join(sentences)
+        return [f"{self.item.title}: {sentence}" for sentence in sentences]
 
 
 def _is_sample_beside_mean(config: Config, item: Restoration) -> bool:

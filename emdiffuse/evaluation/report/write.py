@@ -82,7 +82,6 @@ def write_report(
         "title": title,
         **({"failures": failures} if failures else {"inputs": report_hash(config, results)}),
         **({"left_out": left_out} if left_out else {}),
-        "verdicts": [row.verdict_line for row in urgent_first(restorations)],
         "results": _results_as_json(config, specimens),
         "findings": findings_as_json(findings),
         "kept_detail": [
@@ -131,7 +130,7 @@ def write_report(
     write_atomically(out, page)
 
 
-def _results_as_json(config: Config, specimens: Sequence[Specimen]) -> list[dict[str, str]]:
+def _results_as_json(config: Config, specimens: Sequence[Specimen]) -> list[dict[str, Any]]:
     """Return what the first table says of each restoration, in the order of the configuration."""
     entries = {
         (row.name, row.item.label): {
@@ -143,6 +142,7 @@ def _results_as_json(config: Config, specimens: Sequence[Specimen]) -> list[dict
             "verdict": row.verdict.headline,
             "mark": row.verdict.mark,
             "gain": row.gain,
+            "notes": row.notes,
             "path": row.path,
         }
         for specimen in specimens

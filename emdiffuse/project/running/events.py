@@ -48,7 +48,7 @@ from emdiffuse.project.running.folder import (
 from emdiffuse.project.running.invocation import PlannedJob, once_per_workflow
 from emdiffuse.project.running.retired_results import print_retired_work
 from emdiffuse.project.running.run import WorkflowRun
-from emdiffuse.project.running.status.ending import print_findings, print_results, print_unlisted
+from emdiffuse.project.running.status.ending import print_findings, print_lines, print_results, print_unlisted
 from emdiffuse.project.running.status.jobs import SILENT_END_PHRASE, Job, is_newer
 from emdiffuse.project.running.status.outlook import describe_outlook
 from emdiffuse.project.running.status.terminal import StageProgress, hide_routine_messages
@@ -322,7 +322,7 @@ class MainProcessListener(EventListener):
             self._conclude()
         elif self._has_begun and self.invocation.is_dry_run and (jobs := self.run.unfinished_jobs):
             outlook = describe_outlook(self.run.config, jobs, self.scheduling.workload, self.invocation.slots)
-            print(*outlook, sep="\n", file=sys.stderr)
+            print_lines(outlook)
         has_begun = self._has_begun
         self._has_begun = False
         if has_begun:

@@ -68,9 +68,7 @@ def _restorations(config: Config, folder: Path) -> Iterator[RetiredWork]:
             # A version that is named by its number brings its own denoiser, which goes when it does.
             if not any(model and model.denoiser == retired.name for model in named):
                 is_pinned = retired in named
-                yield RetiredWork(
-                    retired, f"{item.dataset}/{item.label}", is_pinned, None if is_pinned else plan
-                )
+                yield RetiredWork(retired, item.title, is_pinned, None if is_pinned else plan)
 
 
 def _trainings(config: Config, folder: Path) -> Iterator[RetiredWork]:

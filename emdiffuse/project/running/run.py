@@ -22,8 +22,9 @@ from typing import TYPE_CHECKING, Any
 from snakemake.io import contains_wildcard, local
 from snakemake.logging import logger
 
-from emdiffuse.config import layout
+from emdiffuse.config import Restoration, layout
 from emdiffuse.config.restorations import shown_name
+from emdiffuse.evaluation.provenance import needs_check
 from emdiffuse.evaluation.report.files import read_json
 from emdiffuse.project.completion import Project
 from emdiffuse.project.running.cluster.containers import (
@@ -130,6 +131,30 @@ class WorkflowRun:
             return {name: [str(path) for path in paths] for name, paths in files.items() if paths}
 
         return dict(self.invocation.snapshot.frozen(f"files left out of {self.folder}", find))
+
+    @cached_property
+    def checked(self) -> list[int]:
+        """The indices of the restorations that are checked on their own data."""
+
+        def find() -> list[int]:
+            return [index for index, item in enumerate(self.config.restorations) if self._is_checked(item)]
+
+        return list(self.invocation.snapshot.frozen(f"checks of {self.folder}", find))
+
+    def _is_checked(self, item: Restoration) -> bool:
+        """Return whether a restoration is checked.
+
+        By default, a result of an earlier release stays as it is: its input or its model may be gone.
+        """
+        if not needs_check(self.config, item, self.results):
+            return False
+        names = (self.results, item.dataset, item.label)
+        if self.config.check or layout.check(*names).exists():
+            return True
+        plan = layout.plan(*names)
+        if not _has_earlier_result(plan) or self.invocation.forces_file(plan):
+            return True
+        return bool(self._staleness.reason("plan", {"dataset": item.dataset, "model": item.label}, [plan]))
 
     def find_jobs(self) -> None:
         """Record the jobs that Snakemake has planned so far; a user's ``checkpoint`` adds more."""
@@ -296,6 +321,17 @@ class WorkflowRun:
         if cause:
             self.rerun_reasons.add(f"{shown_name(job_subject(wildcards)) or rule}: {cause}")
         return cause
+
+
+def _has_earlier_result(file: Path) -> bool:
+    """Return whether another release has made a plan, and finished its result."""
+    from emdiffuse.restoration.planning.begun import has_finished_result, is_of_this_release  # slow to import
+    from emdiffuse.restoration.planning.plan import read_plan
+
+    with suppress(EmdiffuseError):
+        plan = read_plan(file)
+        return has_finished_result(plan) and not is_of_this_release(plan)
+    return False
 
 
 def add_command_to_path() -> None:

@@ -144,7 +144,7 @@ class StoreCleaner:
         outputs = {"plan": layout.plan(*names), "pyramid": layout.restored_store(*names) / "zarr.json"}
         if self.config.truth(item):
             outputs["evaluate"] = layout.evaluation(*names)
-        if self.config.is_checked(item):
+        if self.config.is_checked(item) and (self.config.check or layout.check(*names).exists()):
             outputs["check"] = layout.check(*names)
         wildcards = {"dataset": item.dataset, "model": item.label}
         return all(self._is_current(rule, wildcards, output) for rule, output in outputs.items())

@@ -17,6 +17,7 @@ from emdiffuse.evaluation.findings import finding_lines, findings_by_dataset, lo
 from emdiffuse.evaluation.report.captions import model_name
 from emdiffuse.project.exports import exported_file
 from emdiffuse.project.running.status.jobs import Job
+from emdiffuse.runtime.errors import escape_controls
 from emdiffuse.runtime.files.additions import json_or_empty
 from emdiffuse.runtime.files.atomic import write_atomically
 from emdiffuse.runtime.wording import abbreviated_list
@@ -38,6 +39,12 @@ class ResultRow(NamedTuple):
     new: str
 
 
+def print_lines(lines: Iterable[str]) -> None:
+    """Print lines that may contain the names of files."""
+    for line in lines:
+        print(escape_controls(line), file=sys.stderr)
+
+
 def print_results(
     config: Config, results: Path, jobs: Iterable[Job], submitted: Collection[Job], has_report: bool
 ) -> None:
@@ -55,7 +62,7 @@ def print_results(
     rows = []
     for name, model in config.models.items():
         if job := finished.get(("train", name)):
-            subject = (abbreviated_list(model.datasets, 2), name, "", _training_verdict(job))
+            subject = (abbreviated_list(model.datasets, 2), name, "", "")
             rows.append(ResultRow(*subject, *_location(job, submitted)))
     stores = []
     for item in config.restorations:
@@ -73,12 +80,7 @@ def print_results(
     if stores:
         path = shlex.quote(max(stores, key=lambda row: row.new).path)
         lines.append(f"To look at a result: emdiffuse view {path}")
-    for line in lines:
-        print(line, file=sys.stderr)
-
-
-def _training_verdict(job: Job) -> str:
-    return ""
+    print_lines(lines)
 
 
 def _describe_restoration(
@@ -109,8 +111,7 @@ def _format_table(rows: Sequence[ResultRow]) -> list[str]:
 
 def print_findings(results: Path, datasets: Iterable[str], restorations: Iterable[Restoration] = ()) -> None:
     """List what was found in the slices of some datasets, and which restorations have erased detail."""
-    for line in finding_lines(findings_by_dataset(results, datasets)) + loss_warnings(results, restorations):
-        print(line, file=sys.stderr)
+    print_lines(finding_lines(findings_by_dataset(results, datasets)) + loss_warnings(results, restorations))
 
 
 def print_unlisted(config: Config, folder: Path) -> None:
@@ -120,7 +121,7 @@ def print_unlisted(config: Config, folder: Path) -> None:
     named = json_or_empty(record).get("paths", [])
     if unnamed := sorted(set(unlisted).difference(named)):
         paths = abbreviated_list(unnamed, MAX_UNLISTED)
-        print(f"No longer in the configuration or the report, but kept on disk: {paths}", file=sys.stderr)
+        print_lines([f"No longer in the configuration or the report, but kept on disk: {paths}"])
     if unlisted != named:
         with suppress(OSError):
             write_atomically(record, json.dumps({"paths": unlisted}))

@@ -29,8 +29,8 @@ def row(result=None, **keys):
 @pytest.mark.parametrize("unjudged", [[], [4]])
 def test_verdict_in_the_terminal_repeats_a_doubt_about_the_detail(unjudged):
     comparison = SimpleNamespace(warning="", is_doubtful=unjudged, unjudged=np.array(unjudged), extent="")
-    line = row({"comparisons": [asdict(BETTER)]}, comparison=comparison).verdict_line
-    assert "Better" in line and ("slice 4" in line) == bool(unjudged)
+    line = " ".join(row({"comparisons": [asdict(BETTER)]}, comparison=comparison).notes)
+    assert ("slice 4" in line) == bool(unjudged)
 
 
 def test_loss_of_detail_outweighs_a_gain_and_names_its_slices():

@@ -20,6 +20,7 @@ from types import SimpleNamespace
 import pytest
 import snakemake.api  # `snakemake.dag` cannot be imported first
 from direct_project import ACQUIRED, RESTORED, file_of, raw, save, settings
+from direct_project import run as run_stages
 from slurm_answers import answer
 from snakemake.logging import logger
 from snakemake.settings.enums import Quietness
@@ -34,6 +35,7 @@ from snakemake_interface_executor_plugins.settings import ExecMode
 from snakemake_interface_logger_plugins.common import LogEvent
 
 from emdiffuse.config import layout
+from emdiffuse.config.shipped import SHIPPED_TASKS, model_folder
 from emdiffuse.project.rules import RULES
 from emdiffuse.project.running import events
 from emdiffuse.project.running.folder import hold_lock, is_running
@@ -328,6 +330,31 @@ def test_restorations_that_finished_get_a_report_although_another_failed(monkeyp
     options = dict(pairwise(launched[-1]))
     assert [item["dataset"] for item in json.loads(options["--settings"])["restorations"]] == ["a"]
     assert [(job["name"], job["stage"]) for job in json.loads(options["--failures"])] == [("b/m", "plan")]
+
+
+@pytest.mark.parametrize(
+    ("weights", "check", "is_checked"),
+    [
+        ("vemdiffuse", None, True),
+        ("vemdiffuse", False, False),
+        ("linear", None, False),
+        ("emdiffuse-n", None, False),
+        ("emdiffuse-n", True, True),
+    ],
+)
+def test_stacks_with_gaps_are_checked_by_default(weights, check, is_checked):
+    models = {"m": {"task": SHIPPED_TASKS[weights], "weights": weights}}
+    assert bool(Snakemake(models=models, check=check).run.checked) == is_checked
+
+
+def test_upgrade_alone_adds_no_check_to_a_finished_result(monkeypatch):
+    run_stages()
+    models = {"m": {"task": "vemdiffuse-i", "weights": str(model_folder("linear"))}}
+    assert Snakemake(models=models).run.checked
+    monkeypatch.setattr("emdiffuse.restoration.planning.begun.__version__", "99")
+    assert not Snakemake(models=models).run.checked
+    assert Snakemake(models=models, check=True).run.checked
+    assert Snakemake(models=models, forced={str(layout.plan(layout.RESULTS, "a", "m"))}).run.checked
 
 
 def test_jobs_after_a_checkpoint_join_the_record():

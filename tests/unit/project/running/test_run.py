@@ -34,7 +34,7 @@ def run(tmp_path, monkeypatch):
     policy = SimpleNamespace(rules={"plan": UsedRule("my_plan", "nothing")})
     policy.original_name = {"my_plan": "plan", "restore": "restore"}.get
     monkeypatch.setattr(run_module, "invocation_of", lambda workflow: invocation)
-    monkeypatch.setattr(run_module, "RerunPolicy", lambda workflow, judge: policy)
+    monkeypatch.setattr(run_module, "RerunPolicy", lambda *arguments: policy)
     return WorkflowRun(None, Path("em"))
 
 
