@@ -202,7 +202,7 @@ class MainProcessListener(EventListener):
 
         This is a logging filter, so it sees the header before the terminal does.
         """
-        if getattr(record, "event", None) == LogEvent.WORKFLOW_STARTED and not self.invocation.is_dry_run:
+        if getattr(record, "event", None) == LogEvent.WORKFLOW_STARTED and self.invocation.writes_log:
             vars(record).pop("quietness", None)
             if self.invocation.is_brief:
                 hide_routine_messages(self.run.jobs)

@@ -133,6 +133,11 @@ class Invocation:
         return self._executor_has("dryrun_exec")
 
     @property
+    def writes_log(self) -> bool:
+        """Whether Snakemake writes a log file; unlike `is_dry_run`, this is known from the first message."""
+        return not self._workflow.output_settings.dryrun
+
+    @property
     def is_brief(self) -> bool:
         """Whether the terminal shows stages instead of jobs, as ``quiet: host`` in our profiles asks."""
         settings = self._workflow.output_settings

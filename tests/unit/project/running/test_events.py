@@ -22,7 +22,7 @@ import snakemake.api  # `snakemake.dag` cannot be imported first
 from direct_project import ACQUIRED, RESTORED, file_of, raw, save, settings
 from direct_project import run as run_stages
 from slurm_answers import answer
-from snakemake.logging import logger
+from snakemake.logging import DefaultFilter, logger
 from snakemake.settings.enums import Quietness
 from snakemake.settings.types import (
     ConfigSettings,
@@ -458,6 +458,15 @@ def test_terminal_shows_stages_and_the_log_shows_jobs(is_brief, capsys):
     assert all(text in terminal for text in ("rule mine:", "Waiting at most", "Error in rule mine"))
     assert "rule acquire:" in Path("snakemake.log").read_text(encoding="utf-8")
     assert bool(os.environ[BRIEF_VARIABLE]) == is_brief
+
+
+def test_log_keeps_the_header_that_the_quiet_terminal_hides(capsys):
+    snakemake = Snakemake("acquire", quiet={Quietness.HOST})
+    for handler in logger.handlers[:2]:
+        handler.addFilter(DefaultFilter({Quietness.HOST}, False, False, False, False))
+    snakemake.log("workflow_started", "Command: snakemake", quietness=Quietness.HOST)
+    assert "Command" in Path("snakemake.log").read_text(encoding="utf-8")
+    assert "Command" not in capsys.readouterr().err
 
 
 def test_dry_run_shows_every_job_although_the_profile_is_quiet(capsys):
