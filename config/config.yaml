@@ -1,7 +1,6 @@
 # The demo, on the files that `emdiffuse samples` writes; `make demo` runs both.
 # For your own data, start from config/volumes.yaml or config/pairs.yaml.
 title: Diffusion models on a simulated stack and a real islet
-decide: true
 export: tiff
 
 datasets:
@@ -14,10 +13,7 @@ datasets:
 
   # This detector leaves streaky noise, which the pretrained denoiser does not know. RAFT registers one pair of a fast and a
   # slow scan to train on. Other fields of the islet get the same noise, or half the resolution, to test on.
-  islet_pair:
-    pairs: {folder: samples/islet/pairs}
-    voxel_size: {z: 50, y: 5, x: 5}
-    alignment: {equal_brightness: true}  # a denoiser must not learn a difference in brightness between the scans
+  islet_pair: {pairs: samples/islet/pairs}
   islet: {source: samples/islet/test.tif, images: true}
   islet_noisy:
     degrade: {dataset: islet, noise: {gaussian: 0.12, correlation: 0.8}}
@@ -30,20 +26,8 @@ models:
   streak_denoiser:
     task: emdiffuse-n
     datasets: [islet_pair]
-    patches: {size: 48, validation: 0.3}
-    augmentation: {transposition: false}  # the streaks run along the rows
-    network: {reverse_process: true}
-    training:
-      init_from: emdiffuse-n
-      steps: 100
-      batch: 4
-      optimizer: muon
-      learning_rate: 1.0e-3
-      warmup: 20
-      ema: 0.99
-      mean_share: 0.75  # the rest of each batch trains with the diffusion loss
-      uncertainty_share: 0.1
-      validate_every: 100
+    patches: {validation: 0.3}
+    training: {steps: 100}
 
 restorations:
   # Two workers restore the volume, as many would on a cluster.

@@ -20,9 +20,8 @@ datasets:
     images: true
 
   brain_pair:
-    pairs: {folder: resources/demo/brain}
+    pairs: resources/demo/brain
     voxel_size: {z: 50, y: 3.3, x: 3.3, unit: nanometer}
-    alignment: {equal_brightness: true}  # the clean scan is darker, which a denoiser must not learn
   brain_noisy: &fields
     source: resources/demo/brain_fields/test_noisy.tif
     images: true
@@ -32,22 +31,8 @@ datasets:
   brain_held_clean: {<<: *fields, source: resources/demo/brain_fields/held_clean.tif}
 
 models:
-  vemdiffuse: {task: vemdiffuse-i, weights: vemdiffuse}
-  emdiffuse-n: {task: emdiffuse-n, weights: emdiffuse-n}
-  emdiffuse-r: {task: emdiffuse-r, weights: emdiffuse-r}
-
-  vemdiffuse-tuned:
-    task: vemdiffuse-a
-    datasets: [medulla_60nm]
-    factor: 6
-    patches: {size: 64, overlap: 0.75}
-    training: &tuning
-      {init_from: vemdiffuse, steps: 150, batch: 8, learning_rate: 2.0e-4, warmup: 20, ema: 0.98, mean_share: 0.75, validate_every: 50}
-  emdiffuse-n-tuned:
-    task: emdiffuse-n
-    datasets: [brain_pair]
-    patches: {size: 64, overlap: 0.75}
-    training: {<<: *tuning, init_from: emdiffuse-n}
+  vemdiffuse-tuned: {task: vemdiffuse-a, datasets: [medulla_60nm], factor: 6, patches: {limit: 1500}, training: {steps: 150}}
+  emdiffuse-n-tuned: {task: emdiffuse-n, datasets: [brain_pair], training: {steps: 150}}
 
 restorations:
   # `even` gives measured and generated slices the same texture; without it, rows of dots show along z

@@ -16,7 +16,6 @@ datasets:
   islet_pairs:
     pairs: {folder: samples/islet/pairs}
     voxel_size: {z: 50, y: 5, x: 5, unit: nanometer}
-    alignment: {equal_brightness: true}  # a denoiser must not learn a difference in brightness between the scans
   islet_test_clean:
     source: samples/islet/test.tif
     images: true
@@ -48,7 +47,7 @@ models:
     factor: 6
     patches: {size: 64, overlap: 0.5}
     training: &training
-      {steps: 1200, minutes: 4, batch: 8, learning_rate: 1.0e-3, ema: 0.99, warmup: 50, mean_share: 0.75, validate_every: 200}
+      {init_from: null, steps: 1200, minutes: 4, batch: 8, ema: 0.99, warmup: 50, mean_share: 0.75, validate_every: 200}
 
   lateral6:
     task: vemdiffuse-a

@@ -34,36 +34,22 @@ datasets:
   islet_held_noisy:
     degrade: {dataset: islet_held, noise: *fast, seed: 1}
     images: true
-  islet_pair:
-    pairs: {folder: samples/islet/pairs}
-    voxel_size: {z: 50, y: 5, x: 5, unit: nanometer}
-    alignment: {equal_brightness: true}  # a denoiser must not learn a difference in brightness between the scans
+  islet_pair: {pairs: samples/islet/pairs}
 
 models:
-  vemdiffuse: {task: vemdiffuse-i, weights: vemdiffuse}
-  emdiffuse-n: {task: emdiffuse-n, weights: emdiffuse-n}
-  emdiffuse-r: {task: emdiffuse-r, weights: emdiffuse-r}
-
   vemdiffuse-adapted:
     task: vemdiffuse-a
     datasets: [specimen_60nm]
     factor: 6
     thickness: 1
-    patches: {size: 48, restored_planes: true, validation: 0.25, overlap: 0.75, limit: 1200}
+    patches: {overlap: 0.75, limit: 1200}
     augmentation: {disturbances: {noise: 0.05, correlation: 0.3, flicker: 0.01, contrast: 0.02, warp: 0.15}}
-    training:
-      <<: &briefly {batch: 4, optimizer: muon, warmup: 20, ema: 0.99, uncertainty_share: 0.15}
-      init_from: vemdiffuse
-      steps: 47
-      learning_rate: 4.0e-4
-      mean_share: 0.75
-      validate_every: 40
+    training: {steps: 47, uncertainty_share: 0.15, validate_every: 40}
   emdiffuse-n-islet:
     task: emdiffuse-n
     datasets: [islet_pair]
-    patches: {size: 48, validation: 0.3}
-    augmentation: {transposition: false}
-    training: {<<: *briefly, init_from: emdiffuse-n, steps: 100, learning_rate: 1.0e-3, mean_share: 1, validate_every: 85}
+    patches: {validation: 0.3}
+    training: {steps: 100, mean_share: 1, uncertainty_share: 0.15, validate_every: 85}
 
 # With `uncertainty`, a model predicts its own error, and the report also shows one of its diffusion samples.
 restorations:

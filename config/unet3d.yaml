@@ -13,7 +13,7 @@ models:
     <<: &gaps {task: vemdiffuse-i, datasets: [medulla], factor: 6, patches: {size: 32, overlap: 0, limit: 3000}}
     network: {architecture: unet3d, channels: 16, multipliers: [1, 2], blocks: 1}
     training: &training
-      {steps: 400, batch: 4, mean_share: 0.75, optimizer: muon, learning_rate: 3.0e-3, warmup: 20, ema: 0.99}
+      {init_from: null, steps: 400, batch: 4, mean_share: 0.75, optimizer: muon, learning_rate: 3.0e-3, warmup: 20, ema: 0.99}
   native:
     <<: *gaps
     training: *training

@@ -19,10 +19,9 @@ models:
     augmentation: {gain: 0.3, disturbances: true}
     network: {channels: 64}
     training:
+      init_from: null
       minutes: 240
-      steps: 720000  # the time ends the training before the steps do
       batch: 96
-      optimizer: muon
       mean_share: 0.75
       uncertainty_share: 0.1
       validate_every: 2000

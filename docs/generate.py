@@ -20,6 +20,7 @@ import typer
 from emdiffuse.cli import app
 from emdiffuse.cli.app import STAGES_PANEL
 from emdiffuse.config import json_schema
+from emdiffuse.config.defaults import fine_tuning_defaults
 from emdiffuse.config.reading import Reading
 
 DOCS = Path(__file__).resolve().parent
@@ -39,6 +40,7 @@ def configuration() -> str:
     schema = json_schema()
     paths = {"": ""}
     _locate_sections(schema, schema["$defs"], "", paths)
+    fine_tuning = fine_tuning_defaults("emdiffuse-n")
     lines = []
     for name, path in paths.items():
         section = schema["$defs"].get(name, schema)
@@ -50,6 +52,9 @@ def configuration() -> str:
         inherited = Reading.model_fields if name == "Dataset" else ()  # less important than `source`
         for key, value in sorted(section["properties"].items(), key=lambda item: item[0] in inherited):
             default = "required" if key in section.get("required", ()) else _default(value)
+            tuned = _default({"default": fine_tuning.get(name.lower(), {}).get(key)})
+            if tuned not in ("", default):
+                default = f"{tuned}; from scratch {default}"
             meaning = _table_text(value.get("description", ""))
             lines.append(f"| `{key}` | {_type(value, paths)} | {default} | {meaning} |")
     return "\n".join(lines) + "\n"

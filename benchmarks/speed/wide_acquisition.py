@@ -84,7 +84,7 @@ def create_project(folder: Path, model: str, profile: str) -> None:
     subprocess.run(command, cwd=folder, check=True, capture_output=True)
     dataset = {"source": "sections", "instrument": "serial-sections", "voxel_size": "40,10,10"}
     restoration = {"dataset": "sections", "model": model, "sampler": {"denoise_first": model != "linear"}}
-    config = {"datasets": {"sections": dataset}, "restorations": [restoration], "decide": True}
+    config = {"datasets": {"sections": dataset}, "restorations": [restoration]}
     (folder / "config.yaml").write_text(yaml.safe_dump(config), encoding="utf-8")
     for file in folder.glob("profiles/slurm/*.yaml"):  # the GPUs of the test cluster are only names
         file.write_text(file.read_text(encoding="utf-8").replace("gpu: 1", "gpu: 0"), encoding="utf-8")

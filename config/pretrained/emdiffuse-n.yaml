@@ -5,7 +5,7 @@ datasets:
   tissue: &pairs
     pairs: {folder: raw/tissue}
     voxel_size: {z: 50, y: 20, x: 20}
-    alignment: {method: check, tolerance: 10, least_correlation: 0}
+    alignment: {method: check, tolerance: 10, least_correlation: 0, equal_brightness: false}
   cells: {<<: *pairs, pairs: {folder: raw/cells}, voxel_size: {z: 50, y: 40, x: 40}}
   sections: &fine {<<: *pairs, pairs: {folder: raw/sections}, voxel_size: {z: 50, y: 6, x: 6}}
   organelles: {<<: *fine, pairs: {folder: raw/organelles}}

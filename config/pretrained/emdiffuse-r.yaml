@@ -5,7 +5,7 @@ datasets:
   brain: &pairs
     pairs: {folder: raw/scales/brain}
     voxel_size: {z: 50, y: 6.6, x: 6.6}
-    alignment: {method: check, tolerance: 10, least_correlation: 0}
+    alignment: {method: check, tolerance: 10, least_correlation: 0, equal_brightness: false}
   sections: &fine {<<: *pairs, pairs: {folder: raw/scales/sections}, voxel_size: {z: 50, y: 12, x: 12}}
   organelles: {<<: *fine, pairs: {folder: raw/scales/organelles}}
   neuropil: &coarse {<<: *pairs, pairs: {folder: raw/scales/neuropil}, voxel_size: {z: 50, y: 30, x: 30}}

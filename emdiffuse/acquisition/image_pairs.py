@@ -15,7 +15,7 @@ from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from functools import cache
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 import numpy as np
 from numpy.typing import NDArray
@@ -51,7 +51,7 @@ SAMPLED_PAIRS = 9
 
 def acquire_pairs(
     folder: str,
-    voxel_size: Sequence[float],
+    voxel_size: Sequence[float | None] | None,
     out: Path,
     name: str,
     pattern: str | None = None,
@@ -70,8 +70,8 @@ def acquire_pairs(
     ----------
     folder : str
         Folder of the images.
-    voxel_size : sequence of float
-        Voxel size (z, y, x) of the fixed images, in nanometers.
+    voxel_size : sequence of float or None
+        Voxel size (z, y, x) of the fixed images, in nanometers. By default it is read from them, if possible.
     out : Path
         The store to write.
     name : str
@@ -106,7 +106,12 @@ def acquire_pairs(
         scale = 1
     listing = find_pairs(Path(folder), pattern, scale, scans, roles, reading).select(selection or {}, folder)
     logger.info("%s: %s", folder, listing.summary())
-    settings = pairs_settings(pattern, voxel_size, scale, keep_going, invert, scans, roles, reading)
+    if voxel_size is None or None in voxel_size:
+        fixed = typical_pair(listing, reading, scale).sources[1]
+        size = agreed_voxel_size(fixed, voxel_size, override, images=True)
+    else:
+        size = cast("Sequence[float]", voxel_size)
+    settings = pairs_settings(pattern, size, scale, keep_going, invert, scans, roles, reading)
     settings |= selection or {}
     files = [Path(path) for path in listing.files()]
     state = fingerprint_files(files)
@@ -142,7 +147,7 @@ def acquire_pairs(
     with atomic_folder(out, [folder, *listing.files()]) as temporary:
         for pair in progress(listing.pairs, len(listing.pairs), f"acquire {name}", "pair"):
             try:
-                images = _read_pair(pair, typical, scale, reading, None if override else voxel_size)
+                images = _read_pair(pair, typical, scale, reading, None if override else size)
             except DataError as error:
                 if not keep_going:
                     raise
@@ -163,7 +168,7 @@ def acquire_pairs(
         logger.info("%s: %d of %d pairs can be used", name, len(fields), len(listing.pairs))
 
         # Write the metadata.
-        sizes = _voxel_sizes(voxel_size, typical.ratio, integer_scale)
+        sizes = _voxel_sizes(size, typical.ratio, integer_scale)
         write_fields(temporary, fields, sizes, name, statistics, invert)
         used_files = [file for file in sources() if Path(file.path) in pages]
         metadata = PairsMetadata(

@@ -66,7 +66,7 @@ def init(
         list[str] | None,
         typer.Option(
             metavar="Z,Y,X",
-            help="Voxel size in nanometres, if the files do not state it: once for all, or once per --raw.",
+            help="Voxel size in nanometres: once for all files that do not state it, or once per --raw.",
         ),
     ] = None,
     images: Annotated[

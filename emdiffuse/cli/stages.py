@@ -125,10 +125,10 @@ def _acquire(
         raw_input.set_aside_last_exports()
 
     # Convert the pairs, or the volume.
-    if pairs is not None and dataset.whole_voxel_size is not None:
+    if pairs is not None:
         acquire_pairs(
             pairs.folder,
-            dataset.whole_voxel_size,
+            ConversionSettings.of(dataset).voxel_size,
             out,
             name,
             pairs.pattern,

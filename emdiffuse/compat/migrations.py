@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from pathlib import Path
 
+from emdiffuse.compat.mode_keys import without_mode_keys
 from emdiffuse.compat.unversioned import LEGACY_MIGRATIONS, FileContent
 from emdiffuse.runtime.errors import EmdiffuseError, StoreError
 
@@ -18,7 +19,7 @@ LAST_LEGACY_VERSION = 2
 """Plans and models used to be numbered under the key `version`. Numbers up to this one mean format 1."""
 
 MIGRATIONS: dict[str, tuple[Callable[[FileContent], FileContent], ...]] = {
-    "configuration": (),
+    "configuration": (without_mode_keys,),
     "volume": (),
     "pairs": (),
     "patches": (),

@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import Annotated
 
 from pydantic import Field, model_validator
+from pydantic.json_schema import SkipJsonSchema
 
 from emdiffuse.config.datasets import Disturbances
 from emdiffuse.config.settings import Section, added_field
@@ -79,13 +80,8 @@ class Augmentation(Section):
         "stacks, so that the model learns to remove them. `true` covers all kinds of stacks. Stating "
         "those of your own gains more; `emdiffuse init` measures their noise.",
     )
-    denoiser: str | None = added_field(
-        None,
-        pattern=r"^emdiffuse-n@\d+$",
-        description="Train a native model for gaps behind this version of the pretrained denoiser, such as "
-        "emdiffuse-n@10. Some gaps are denoised first. The network also sees what was removed, and learns "
-        "how much of it is tissue.",
-    )
+    # For pretraining; see config/pretrained.
+    denoiser: SkipJsonSchema[str | None] = added_field(None, pattern=r"^emdiffuse-n@\d+$")
     scan_noise: ScanNoise | None = added_field(
         None,
         description="Realistic scan noise, which is drawn anew for every example. It applies to pairs that "

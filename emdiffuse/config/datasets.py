@@ -4,13 +4,13 @@
   its *origin* (`keep_every` or `degrade`).
 * The *anisotropy factor* is the slice spacing divided by the pixel size. Models make a volume isotropic by
   filling the *gaps* between its slices.
-* "Where the steps are decided" means that the workflow chooses the processing steps from the data.
 * `Dataset` inherits from `Reading` the keys that say how a source is read, such as `crop`, `frames` and
   `without`. Its attribute `reading` holds those keys alone.
 """
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterable, Sequence
 from fractions import Fraction
 from math import ceil, floor
@@ -264,7 +264,7 @@ class Alignment(Section):
     equal_brightness: bool = added_field(
         False,
         description="Give the clean image of a pair the brightness and contrast of the noisy one, so that "
-        "the model learns to preserve them.",
+        "the model learns to preserve them. This is the default for `pairs`.",
     )
 
     @model_validator(mode="after")
@@ -348,7 +348,7 @@ class Dataset(Reading):
     )
     instrument: Literal["fib-sem", "sbf-sem", "serial-sections"] | None = added_field(
         None,
-        description="How the volume was acquired. Where the steps are decided, it is then corrected, and "
+        description="How the volume was acquired. It is then corrected, and "
         "denoised if it is noisy. This also sets the defaults of `slice_thickness` (0 for "
         "`fib-sem`, otherwise 1) and of `alignment.method` (`elastic` for `serial-sections`, otherwise "
         "`if-needed`). With `images`, the slices are aligned in this way, and then count as separate images.",
@@ -361,7 +361,7 @@ class Dataset(Reading):
     float32: bool | Literal["auto"] = added_field(
         False,
         description="Store and restore a `source` as float32. `auto` does so for images of only a few "
-        "counts, whose restoration would be lost in rounding; it is the default where the steps are decided.",
+        "counts, whose restoration would be lost in rounding; it is the default unless they train a model.",
     )
     repair: bool | RepairKind | tuple[RepairKind, ...] = Field(
         False,
@@ -385,7 +385,8 @@ class Dataset(Reading):
         None, description="Instead of `source`: keep every n-th slice of another dataset."
     )
     pairs: Pairs | None = Field(
-        None, description="Instead of `source`: image pairs to learn from or to evaluate on."
+        None,
+        description="Instead of `source`: image pairs to learn from or to evaluate on, or just their folder.",
     )
     degrade: Degrade | None = Field(
         None, description="Instead of `source`: pairs made by degrading the slices of another dataset."
@@ -393,6 +394,11 @@ class Dataset(Reading):
     alignment: Alignment = Field(
         default_factory=Alignment, description="Registration of pairs, and alignment check of slices."
     )
+
+    @field_validator("pairs", mode="before")
+    @classmethod
+    def _accept_folder(cls, pairs: Any) -> Any:
+        return {"folder": pairs} if isinstance(pairs, str | os.PathLike) else pairs
 
     @field_validator("voxel_size", mode="before")
     @classmethod
@@ -431,11 +437,10 @@ class Dataset(Reading):
         origins = (self.source, self.pairs, self.keep_every, self.degrade)
         if sum(origin is not None for origin in origins) != 1:
             raise ValueError("give exactly one of `source`, `pairs`, `keep_every` and `degrade`")
-        if self.derived is None and self.whole_voxel_size is None and not self.images:
-            # The format "raw" is a headerless file, which cannot state a voxel size.
-            has_metadata = self.source is not None and parse_source(self.source).kind != "raw"
-            if not has_metadata:
-                raise ValueError("`voxel_size` is missing, or lacks one of `z`, `y` and `x`")
+        # The format "raw" is a headerless file, which cannot state a voxel size.
+        is_headerless = self.source is not None and parse_source(self.source).kind == "raw"
+        if is_headerless and self.whole_voxel_size is None and not self.images:
+            raise ValueError("`voxel_size` is missing, or lacks one of `z`, `y` and `x`")
         if self.source is None:
             self._refuse_reading_keys()
         self._check_stack_keys()

@@ -2,8 +2,8 @@
 
 * An *entry* is a dataset, a model, or a *restoration*: one dataset restored by one model. Parameters named
   `item` are restorations.
-* A restoration is *decided* if the workflow chooses its steps (such as denoising and filling gaps) from the
-  data, instead of running only those that are written.
+* The steps of a restoration (such as denoising and filling gaps) are *decided* from its raw data. Derived
+  data and pairs serve to score a model, so they get that model alone.
 * A *derived* dataset is simulated from a raw one, its *origin*, by `keep_every` or `degrade`.
 * *Baselines* are the scores of classical methods, with which a restoration is compared.
 * A *registered store* is the OME-Zarr copy of a dataset after alignment.
@@ -24,6 +24,7 @@ from emdiffuse.config.models import Model
 from emdiffuse.config.names import Name
 from emdiffuse.config.restorations import Restoration
 from emdiffuse.config.settings import PathText, Section, added_field, optional_keys_config
+from emdiffuse.config.shipped import SHIPPED_TASKS
 from emdiffuse.config.tasks import TASKS, Task
 
 
@@ -43,17 +44,14 @@ class Entries(Section):
         'restoration with the dataset "*" stands for one per row.',
     )
     models: dict[Name, Model] = Field(
-        description="The models, by name. Pretrained ones need not be listed; the `weights` of an entry "
-        "named `vemdiffuse` or `emdiffuse-n` are used wherever the workflow chooses that model.",
+        description="The models, by name; each is trained or imported. Pretrained ones need not be listed; "
+        "the `weights` of an entry named `vemdiffuse` or `emdiffuse-n` are used wherever the workflow "
+        "chooses that model.",
     )
     restorations: tuple[Restoration, ...] = Field(
-        (), description="Which model restores which dataset, and with which settings."
-    )
-    decide: bool | None = added_field(
-        None,
-        description="Choose the steps of each restoration as `emdiffuse enhance` does, restore every "
-        "`source` that nothing else uses, and train every model. Without `restorations`, every dataset with "
-        "an `instrument` is restored. The default is true if there are no `models`; `init` writes true.",
+        (),
+        description="Which model restores which dataset, and with which settings. A `source` that is not "
+        "listed here is restored by the pretrained models, unless it only serves to train or score one.",
     )
     lpips: PathText | None = Field(
         None,
@@ -84,11 +82,6 @@ class Entries(Section):
         return {"models": {}, **values} if isinstance(values, dict) else values
 
     @property
-    def decides(self) -> bool:
-        """The value of `decide`. It defaults to true without `models`, so older files keep their meaning."""
-        return not self.models if self.decide is None else self.decide
-
-    @property
     def lists_all_models(self) -> bool:
         """Whether `models` is not empty, and contains every model that a restoration names."""
         model_names = (
@@ -96,28 +89,9 @@ class Entries(Section):
         )
         return bool(self.models) and all(name in self.models for name in model_names)
 
-    @property
-    def has_requests(self) -> bool:
-        """Whether the workflow still has to fill in any models or steps."""
-        return (
-            self.decides
-            or not self.lists_all_models
-            or any(restoration.decide for restoration in self.restorations)
-        )
-
-    def can_be_decided(self, item: Restoration) -> bool:
-        """Return whether the steps of a restoration can be chosen automatically, which needs a raw input."""
-        return self.datasets[item.dataset].source is not None and item.real_slices is None
-
     def is_decided(self, item: Restoration) -> bool:
-        """Return whether the steps of a restoration are chosen by the workflow."""
-        if not self.can_be_decided(item):
-            return False
-        if not item.model:
-            return True
-        if item.decide is not None:
-            return item.decide
-        return self.decides or item.model not in self.models
+        """Return whether the steps of a restoration are decided from its data, which needs a raw input."""
+        return self.datasets[item.dataset].source is not None and item.real_slices is None
 
     def supporting_datasets(self) -> set[str]:
         """Return the datasets that serve as training data, as a reference, or as the origin of another."""
@@ -131,14 +105,6 @@ class Entries(Section):
             if name
         }
         return names
-
-    def models_to_make(self) -> list[str]:
-        """Return the models that a run trains or imports; without `decide`, an unused one is left out."""
-        if self.decides or not self.restorations:
-            return list(self.models)
-        named = [name for restoration in self.restorations for name in restoration.models]
-        used = {ancestor for name in named for ancestor in self.lineage(name)}
-        return [name for name in self.models if name in used]
 
     def learns_from_noisy(self, model: str) -> bool:
         """Return whether a denoiser is trained on noisy images alone, because some data have no ground truth.
@@ -224,6 +190,8 @@ class Entries(Section):
         starting_model = model.training.init_from
         if starting_model is None or starting_model not in self.models:
             return model
+        if starting_model in SHIPPED_TASKS and self.models[starting_model].weights == starting_model:
+            return model  # it must not matter whether some restoration adds a copy of the pretrained model
         training = model.training.but(init_from=layout.model(run, starting_model).as_posix())
         return model.but(training=training)
 

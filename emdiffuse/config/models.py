@@ -61,9 +61,8 @@ class Patches(Section):
     axes: tuple[Literal["z", "y", "x"], ...] = Field(
         ("z",),
         min_length=1,
-        description="Axes of an isotropic volume along which gaps are cut (vemdiffuse-i). Adding y and x "
-        "gives more patches, which helps if there are few slices, but samples then vary too little along "
-        "z.",
+        description="Axes of an isotropic volume along which gaps are cut (vemdiffuse-i). Fine-tuning uses "
+        "all three, which gives more patches, but samples then vary too little along z.",
     )
     left_out_slices: bool = Field(
         False,
@@ -74,7 +73,7 @@ class Patches(Section):
         False,
         description="For vemdiffuse-a: cut the lateral planes from blocks that the pretrained model has "
         "restored, instead of interpolating them, and learn only what the slices measured. One block is "
-        "restored for every 750 patches of `limit`.",
+        "restored for every 750 patches of `limit`. This is the default in fine-tuning.",
     )
     restorer: SkipJsonSchema[str | None] = added_field(None)  # ignored, but stored hashes include it
     measured_planes: bool | None = added_field(
@@ -239,7 +238,7 @@ class Training(Section):
         description="Continue a finished run for this many steps, with a new warm-up and decay of the "
         "learning rate. To continue once more, make it a list and append a number.",
     )
-    minutes: float | None = Field(None, gt=0, description="Wall time after which training stops early.")
+    minutes: float | None = Field(None, gt=0, description="Wall time after which training stops.")
     patience: int | None = Field(
         10,
         ge=1,
@@ -292,9 +291,9 @@ class Training(Section):
     init_from: PathText | None = Field(
         None,
         description="The model to fine-tune: another model of the configuration, a pretrained model, or a "
-        "model folder. Its network must be the same, except that a native one may have fewer `blocks`. It "
-        "is kept unless the trained model restores held-out data clearly better or, with "
-        "`examples.simulated`, no worse.",
+        "model folder; null starts from scratch. The default is the pretrained model, unless `network` sets "
+        "another architecture or width, or there are no clean images. The starting model is kept unless the "
+        "trained one restores held-out data clearly better.",
     )
     seed: int = Field(0, ge=0, description="Random seed of weights, data order and noise.")
     optimizer: Literal["adamw", "muon"] = added_field(
@@ -358,11 +357,7 @@ class Model(Section):
         "or a range from which it is drawn.",
     )
     patches: Patches = Field(default_factory=Patches, description="The patch store.")
-    examples: Examples | None = added_field(
-        None,
-        description="Simulated examples, and the share of each dataset, for a model that must work on many "
-        "kinds of data. By default, training crops from all datasets.",
-    )
+    examples: SkipJsonSchema[Examples | None] = added_field(None)  # for pretraining; see config/pretrained
     augmentation: Augmentation = Field(
         default_factory=Augmentation, description="Random changes to the training examples."
     )
@@ -392,6 +387,18 @@ class Model(Section):
     def thicknesses(self) -> tuple[float, float]:
         """The range of thicknesses, lowest first."""
         return range_bounds(self.thickness)
+
+    @property
+    def starts_from_pretrained(self) -> bool:
+        """Whether the entry leaves `init_from` open, and its network fits the pretrained weights."""
+        has_own_width = self.network.model_fields_set & {"channels", "multipliers", "detail_channels", "mean"}
+        fits = self.network.architecture == "native" and not (has_own_width or self.patches.context)
+        return fits and not self.examples and "init_from" not in self.training.model_fields_set
+
+    @property
+    def is_fine_tuned(self) -> bool:
+        """Whether training starts from another model, by the user's choice or by default."""
+        return bool(self.training.init_from) or self.starts_from_pretrained
 
     @property
     def simulates_examples(self) -> bool:
@@ -473,7 +480,7 @@ class Model(Section):
         adds_scan_noise = noise is not None and noise.share > 0
         if adds_scan_noise and not (is_denoiser and sees_single_images):
             raise ValueError("`augmentation.scan_noise.share` is for denoisers of single images; remove it")
-        if self.training.uncertainty_share == 1 and not self.training.init_from:
+        if self.training.uncertainty_share == 1 and not self.is_fine_tuned:
             raise ValueError("`training.uncertainty_share: 1` leaves no steps for the mean; lower it")
         if self.training.blind_spot and not is_denoiser:
             raise ValueError("`training.blind_spot` is for emdiffuse-n; remove it")

@@ -66,7 +66,7 @@ def check_model(config: Entries, name: str) -> None:
             raise ValueError(f"models.{name}.datasets: {model.task} learns from {kind}, not '{dataset}'")
     for dataset in model.patches.sections or ():
         _require_known(f"models.{name}.patches.sections", dataset, config.datasets)
-        if config.datasets[dataset].holds_pairs or not model.training.init_from:
+        if config.datasets[dataset].holds_pairs or not model.is_fine_tuned:
             raise ValueError(
                 f"models.{name}.patches.sections: it needs volumes, and `training.init_from`; "
                 f"remove '{dataset}'"
@@ -84,16 +84,10 @@ def check_incomplete_restoration(config: Entries, index: int) -> None:
         name = getattr(restoration, role)
         if name and not is_shipped_name(name):
             _require_known(f"{key}.{role}", name, {**config.models, **SHIPPED_TASKS})
-    if config.can_be_decided(restoration):
-        return
-    reason = "has `real_slices`" if restoration.real_slices else "is not a `source`"
-    if not restoration.model:
+    if not (restoration.model or config.is_decided(restoration)):
+        reason = "has `real_slices`" if restoration.real_slices else "is not a `source`"
         raise ValueError(
             f"{key}.model: this key is needed, as '{restoration.dataset}' {reason}; name a model"
-        )
-    if restoration.decide:
-        raise ValueError(
-            f"{key}.decide: the steps cannot be decided, as '{restoration.dataset}' {reason}; remove it"
         )
 
 
@@ -139,7 +133,7 @@ def _check_sampler(config: Entries, key: str, restoration: Restoration) -> None:
     model_names = [name for name in (restoration.model, restoration.denoiser) if name]
     for name in model_names:
         model = config.models[name]
-        may_have_variance_head = model.weights or model.training.uncertainty_share or model.training.init_from
+        may_have_variance_head = model.weights or model.training.uncertainty_share or model.is_fine_tuned
         if not may_have_variance_head:
             raise ValueError(f"{key}.sampler.uncertainty: '{name}' needs `training.uncertainty_share` for it")
 

@@ -4,7 +4,6 @@
 * A *native* model has emdiffuse's own network, which predicts that mean in one pass. Its *variance head*, if
   it has one, also predicts the variance of the error.
 * A *gap* is the space between two measured slices of a volume, which a model fills with new slices.
-* "Where the steps are decided" means that the workflow chooses the processing steps from the data.
 """
 
 from __future__ import annotations
@@ -109,12 +108,12 @@ class Sampler(Section):
         None,
         description="Show the network mirrored tissue in place of data bars, scale bars, labels and padding, "
         "and noise on a clipped background; noise would otherwise remain near them. They stay in the result. "
-        "On by default on the command line, in Python, and where the steps are decided.",
+        "On by default for raw data.",
     )
     neighbours: bool | None = added_field(
         None,
         description="Denoise each slice of a stack together with the slices before and after it, wherever "
-        "they show the same tissue. The default wherever the steps are decided, unless a model is named.",
+        "they show the same tissue. The default for raw data, unless a model is named.",
     )
     denoise_first: bool | None = added_field(
         None,
@@ -224,19 +223,8 @@ class Restoration(Section):
     dataset: Name = Field(description="The dataset to restore.")
     model: Name = Field(
         description="The model that restores it: an entry of `models`, or a pretrained model such as "
-        "`vemdiffuse@10`. Without it, the data decide, as in `emdiffuse enhance`.",
-    )
-    decide: bool | None = added_field(
-        None,
-        description="Choose the steps around the `model` as `emdiffuse enhance` does, from the instrument "
-        "and the data. With false, only the steps that are written here run. The default is true for a "
-        "model that is not an entry of `models`, and otherwise the configuration's own `decide`.",
-    )
-    only_if_better: bool = added_field(
-        False,
-        description="Test each model that the project trains on this dataset, with the steps that will run, "
-        "and use it only if it beats the model that it started from, or else the pretrained one. The report "
-        "says which was used, and why. This needs `decide`, and does not apply with a `calibration`.",
+        "`vemdiffuse`. Without it, the data decide, as in `emdiffuse enhance`. A model that the project "
+        "trains is used only where it beats the pretrained one, unless the result is scored or calibrated.",
     )
     name: Name | None = added_field(
         None,
@@ -256,7 +244,9 @@ class Restoration(Section):
         "slices instead of the measured ones.",
     )
     sampler: Sampler = Field(default_factory=Sampler, description="The sampler.")
-    tiling: Tiling = Field(default_factory=Tiling, description="Tiles and blocks.")
+    tiling: Tiling = Field(
+        default_factory=Tiling, description="Tiles and blocks; by default fitted to the images."
+    )
     truth: Name | None = Field(
         None,
         description="The isotropic dataset to compare with; for `keep_every`, the dataset it was made from.",
@@ -296,6 +286,11 @@ class Restoration(Section):
     def title(self) -> str:
         """The name of the restoration in messages."""
         return shown_name(f"{self.dataset}/{self.label}")
+
+    @property
+    def key(self) -> str:
+        """The name that distinguishes all restorations of a project."""
+        return f"{self.dataset}/{self.label}"
 
     @property
     def file_name(self) -> str:

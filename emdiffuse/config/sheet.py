@@ -68,12 +68,11 @@ def expand_sheet(values: Any, folders: Sequence[Path] = ()) -> Any:
     restored_datasets = {
         restoration.get("dataset") for restoration in restorations if isinstance(restoration, dict)
     }
-    # If the workflow chooses the steps (`decide`), it later adds the missing restorations itself. A row with
-    # a truth needs its restoration now, since only a restoration can hold that key.
-    if values.get("decide", not values.get("models")):
-        restorations += [
-            {"dataset": name, "truth": truths[name]} for name in truths if name not in restored_datasets
-        ]
+    # The workflow adds the missing restorations later. A row with a truth needs its restoration now, since
+    # only a restoration can hold that key.
+    restorations += [
+        {"dataset": name, "truth": truths[name]} for name in truths if name not in restored_datasets
+    ]
     return {**values, "datasets": {**datasets, **rows}, "restorations": restorations}
 
 

@@ -23,6 +23,7 @@ from emdiffuse.config.references import (
     check_restoration,
     require_distinct_names,
 )
+from emdiffuse.config.restorations import Restoration
 from emdiffuse.config.settings import parse
 from emdiffuse.config.sheet import expand_sheet
 from emdiffuse.config.text import read_mapping
@@ -70,14 +71,19 @@ class Config(Entries):
             with collected_in(errors):
                 check_model(self, name)
         # Restorations can be checked only in part while their models are invalid, or still have to be chosen.
-        is_partial = errors or (self.has_requests and not self.is_complete)
-        check = check_incomplete_restoration if is_partial else check_restoration
-        for index in range(len(self.restorations)):
+        has_valid_models = not errors
+        for index, item in enumerate(self.restorations):
+            is_whole = has_valid_models and (self.is_complete or self._has_final_models(item))
+            check = check_restoration if is_whole else check_incomplete_restoration
             with collected_in(errors):
                 check(self, index)
         if errors:
             raise with_others(errors)
         return self
+
+    def _has_final_models(self, item: Restoration) -> bool:
+        """Return whether all models are listed, and no `denoiser` replaces the one that is named."""
+        return self.lists_all_models and (not item.denoiser or self.task_of(item).volumetric)
 
 
 def validate(

@@ -47,7 +47,7 @@ class ModelChoice(Record):
 class SavedDecision(Record):
     """The file ``steps.json``: the `steps` in words, and what the planner needs to execute them.
 
-    `model` and `denoiser` are entries of `models`. `choices` say how `only_if_better` turned out.
+    `model` and `denoiser` are entries of `models`. `choices` say whether each trained one is used.
     `version` is that of emdiffuse.
     """
 
@@ -80,7 +80,7 @@ def read_decision(path: Path) -> SavedDecision:
 def choices_of(item: Restoration, results: Path) -> tuple[ModelChoice, ...]:
     """Return the choices that were made between the trained models of a restoration and their fallbacks."""
     path = layout.decision(results, item.dataset, item.label)
-    return read_decision(path).choices if item.only_if_better and item.decide and path.exists() else ()
+    return read_decision(path).choices if path.exists() and not item.real_slices else ()
 
 
 def with_decisions(config: ConfigType, results: Path) -> ConfigType:
@@ -94,7 +94,7 @@ def with_decisions(config: ConfigType, results: Path) -> ConfigType:
 
 def _apply_saved_decision(restoration: Restoration, config: Config, results: Path) -> Restoration:
     """Apply the saved decision to a restoration, unless it is missing, unreadable or outdated."""
-    if not restoration.decide:
+    if not config.is_decided(restoration):
         return restoration
     with suppress(StoreError):
         decision = read_decision(layout.decision(results, restoration.dataset, restoration.label))

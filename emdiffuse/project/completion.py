@@ -20,12 +20,13 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import lru_cache
 from pathlib import Path
-from typing import ClassVar
+from typing import ClassVar, NamedTuple
 
 from pydantic import Field
 
 from emdiffuse.compat.model_versions import ran_alone
 from emdiffuse.config import Alignment, Config, Dataset, Model, Restoration, Tiling
+from emdiffuse.config.defaults import with_defaults, with_training_defaults
 from emdiffuse.config.instruments import IF_NEEDED
 from emdiffuse.config.settings import parse
 from emdiffuse.config.shipped import (
@@ -56,16 +57,24 @@ ASSUMED_ANISOTROPY = 6
 class Project(Config):
     """A configuration that lists every model and restoration.
 
-    A restoration with `decide` has the models and settings that are expected, and `requests` has what the
-    user wrote for it, under ``dataset/label``.
+    A restoration whose steps are decided has the models and settings that are expected, and `requests` has
+    what the user wrote for it, under its `key`.
     """
 
     is_complete: ClassVar[bool] = True
     requests: dict[str, ProjectRequest] = Field(default_factory=dict, exclude=True)
 
+    def is_decided(self, item: Restoration) -> bool:
+        """Return whether the job `decide` chooses the steps of a restoration."""
+        return item.key in self.requests
+
+    def compares_models(self, item: Restoration) -> bool:
+        """Return whether that job first tests a trained model against the one that it would replace."""
+        return self.is_decided(item) and bool(self.request_of(item).fallbacks)
+
     def request_of(self, item: Restoration) -> ProjectRequest:
-        """Return the request for a restoration that has `decide`."""
-        return self.requests[f"{item.dataset}/{item.label}"]
+        """Return the request for a restoration whose steps are decided."""
+        return self.requests[item.key]
 
     def as_snapshot(self) -> dict[str, object]:
         """Return all values as JSON data, from which `model_validate` makes an equal project."""
@@ -73,15 +82,34 @@ class Project(Config):
         return {**self.model_dump(mode="json"), "requests": requests}
 
 
-def complete_config(config: Config, where: str = "config", folder: Path = Path()) -> Project:
+class KeptWork(NamedTuple):
+    """The stored work whose entries get no defaults, as these would change its hashes.
+
+    * models: the names of models.
+    * results: the keys of restorations, of which some ran without a decision (`undecided`), and some used a
+      trained model without a test (`untested`).
+    """
+
+    models: frozenset[str] = frozenset()
+    results: frozenset[str] = frozenset()
+    undecided: frozenset[str] = frozenset()
+    untested: frozenset[str] = frozenset()
+
+
+NOTHING_KEPT = KeptWork()
+
+
+def complete_config(
+    config: Config, where: str = "config", folder: Path = Path(), kept: KeptWork = NOTHING_KEPT
+) -> Project:
     """Return the configuration of a run's `folder` with all its entries; errors begin with `where`."""
     if isinstance(config, Project):
         return config
-    project = _complete_entries(config, where)
+    project = _complete_entries(config, where, kept)
     images = _unmarked_images(config, project, folder)
     if not images:
         return project
-    return _complete_entries(config.but(datasets=config.datasets | images), where)
+    return _complete_entries(config.but(datasets=config.datasets | images), where, kept)
 
 
 def _unmarked_images(config: Config, project: Project, folder: Path) -> dict[str, Dataset]:
@@ -102,47 +130,56 @@ def _unmarked_images(config: Config, project: Project, folder: Path) -> dict[str
     return images
 
 
-def _complete_entries(config: Config, where: str) -> Project:
-    if not config.has_requests:
-        return Project.model_construct(config.model_fields_set, **dict(config))
-
-    completion = _ConfigCompleter(config, where)
+def _complete_entries(config: Config, where: str, kept: KeptWork) -> Project:
+    completion = _ConfigCompleter(config, where, kept)
     listed = (*config.restorations, *_unlisted_restorations(config))
     restorations = tuple(completion.restoration(item, index) for index, item in enumerate(listed))
     datasets = {name: completion.dataset(name) for name in config.datasets}
-    completed = config.but(
-        datasets=datasets, models=completion.models, restorations=restorations, decide=config.decides
-    )
+    completed = config.but(datasets=datasets, models=completion.models, restorations=restorations)
     project = parse(Project, completed.model_dump(mode="json"), where)
     for item in restorations:
-        if item.decide:
+        if item.key in completion.requests:
             completion.include_alignment(item, datasets[item.dataset].alignment)
     return project.but(requests=completion.requests)
 
 
 def _unlisted_restorations(config: Config) -> list[Restoration]:
-    """Return a restoration for each raw dataset that is meant to be restored without being listed."""
-    if not config.decides:
-        return []
-    used = config.supporting_datasets() | {item.dataset for item in config.restorations}
-    restorations = []
-    for name, dataset in config.datasets.items():
-        named_for_restoring = dataset.instrument and not config.restorations
-        if dataset.source and (named_for_restoring or name not in used):
-            restorations.append(Restoration(dataset=name, model=""))
-    return restorations
+    """Return a restoration for each specimen that has none.
+
+    A source is no specimen if results are scored against it, or if it has no instrument, and only serves to
+    train a model or to derive other data.
+    """
+    taken = {item.dataset for item in config.restorations}
+    taken |= {config.origin(name) for name in taken}
+    taken |= {name for item in config.restorations for name in (item.truth, item.second_scan) if name}
+    supporting = config.supporting_datasets()
+    return [
+        Restoration(dataset=name, model="")
+        for name, dataset in config.datasets.items()
+        if dataset.source and name not in taken and (dataset.instrument or name not in supporting)
+    ]
 
 
-def _is_relied_on(item: Restoration, config: Config) -> bool:
+def _undecided_restorations(config: Config, kept: KeptWork) -> set[str]:
+    """Return the keys of the restorations that run their model alone.
+
+    A calibration holds only for the steps that it was measured with, so both its sides are treated alike.
+    """
+    keys = {item.key for item in config.restorations if not config.is_decided(item)} | kept.undecided
+    calibrations = [(item, config.calibrated_on(item)) for item in config.restorations]
+    sides = [{item.key, other.key} for item, other in calibrations if other and item.model]
+    for _ in range(2):  # several restorations may share one calibration
+        keys = keys.union(*(pair for pair in sides if pair & keys))
+    return keys
+
+
+def _needs_its_model(item: Restoration, config: Config) -> bool:
     """Return whether a restoration must use exactly the model that it names, and no fallback.
 
-    This is so if it is calibrated, or if it provides the calibration or the input of another restoration.
+    This is so if it is scored or calibrated, or if it provides the input of another restoration.
     """
-    return item.calibration is not None or any(
-        config.calibrated_on(other) == item
-        or (other.dataset, other.real_slices) == (item.dataset, item.label)
-        for other in config.restorations
-    )
+    is_input = any(other.real_slices == item.label for other in config.restorations_of(item.dataset))
+    return bool(item.truth or item.second_scan or item.calibration or is_input)
 
 
 def survey_from_config(dataset: Dataset) -> InputSurvey:
@@ -189,23 +226,41 @@ def _model_or_placeholder(model: Model) -> ModelRef:
 class _ConfigCompleter:
     """Collects the `models`, and the `requests` and expected decisions of the restorations."""
 
-    def __init__(self, config: Config, where: str) -> None:
+    def __init__(self, config: Config, where: str, kept: KeptWork) -> None:
         self.config = config
         self.where = where
-        self.models = dict(config.models)
+        self.kept = kept
+        self.models = {name: self._model(name) for name in config.models}
+        self._undecided = _undecided_restorations(config, kept)
         self.requests: dict[str, ProjectRequest] = {}
         self._expected: dict[str, list[Decision[Request]]] = {}
         # Datasets that must be converted exactly as configured, since other work depends on them.
         self._fixed_datasets = config.supporting_datasets()
+        self._kept_datasets = {name for model in kept.models for name in config.models[model].datasets}
+        self._kept_datasets |= {item.dataset for item in config.restorations if item.key in kept.results}
+
+    def _model(self, name: str) -> Model:
+        """Return a model with the defaults of its training."""
+        model = self.config.models[name]
+        if name in self.kept.models:
+            return model
+        completed = with_training_defaults(model, self.config.learns_from_noisy(name))
+        start = shipped_model_for(model.task)
+        is_name_taken = start in self.config.models and not self.config.models[start].weights
+        if not (is_name_taken and completed.training.init_from and model.starts_from_pretrained):
+            return completed
+        # An entry that is trained has the name of the pretrained model, whose number tells the two apart.
+        return completed.but(training=completed.training.but(init_from=f"{start}@{model_ref(start).version}"))
 
     def restoration(self, item: Restoration, index: int) -> Restoration:
         """Return a restoration with the models and settings that are expected for it."""
         key = f"{self.where}: restorations.{index}"
-        is_decided = self.config.is_decided(item)
         for name in item.models:
             if name not in self.models:
                 self._add_shipped(name, name)
-        if not is_decided:
+        if "tiling" not in item.model_fields_set and item.key not in self.kept.undecided:
+            item = item.but(tiling=Tiling(fit=True))
+        if item.key in self._undecided:
             self._fixed_datasets.add(item.dataset)
             return item
 
@@ -226,20 +281,17 @@ class _ConfigCompleter:
         is_uncertain = self._may_differ_from_files(item)
         if is_uncertain and item.truth:
             raise ConfigError(f"{key}.truth: the comparison depends on the task; also name the `model`")
+        if item.calibration and decision.denoiser:
+            raise ConfigError(
+                f"{key}.calibration: it cannot cover denoised slices; "
+                "add `denoise_first: false` to both samplers"
+            )
 
         request = self._with_defaults(request, decision, is_uncertain)
-        self.requests[f"{item.dataset}/{item.label}"] = request
+        self.requests[item.key] = request
         self._expected.setdefault(item.dataset, []).append(decision)
         model, denoiser = request.entries_of(decision)
-        tiling = item.tiling if "tiling" in item.model_fields_set else Tiling(fit=True)
-        return item.but(
-            name=item.label,
-            model=model,
-            denoiser=denoiser,
-            sampler=decision.sampler,
-            tiling=tiling,
-            decide=True,
-        )
+        return item.but(name=item.label, model=model, denoiser=denoiser, sampler=decision.sampler)
 
     def dataset(self, name: str) -> Dataset:
         """Return a dataset with the conversion settings that the command `enhance` would choose for it.
@@ -248,6 +300,8 @@ class _ConfigCompleter:
         conversion.
         """
         dataset = self.config.datasets[name]
+        if dataset.pairs and name not in self._kept_datasets:
+            return dataset.but(alignment=with_defaults(dataset.alignment, {"equal_brightness": True}))
         expected_decisions = self._expected.get(name)
         if not expected_decisions or name in self._fixed_datasets:
             return dataset
@@ -264,22 +318,27 @@ class _ConfigCompleter:
 
     def include_alignment(self, item: Restoration, alignment: Alignment) -> None:
         """Copy a dataset's final alignment settings into the request, so that the steps list them."""
-        key = f"{item.dataset}/{item.label}"
-        request = self.requests[key]
-        self.requests[key] = request.but(dataset=request.dataset.but(alignment=alignment))
+        request = self.requests[item.key]
+        self.requests[item.key] = request.but(dataset=request.dataset.but(alignment=alignment))
 
     def _fallbacks(self, item: Restoration) -> tuple[tuple[str, str], ...]:
-        """Return pairs (trained model, fallback) for a restoration with `only_if_better`, the denoiser first.
+        """Return pairs (trained model, fallback) for a restoration, the denoiser first.
 
         The fallback is the entry of the model that is used unless the trained one proves better.
         """
-        if not item.only_if_better or _is_relied_on(item, self.config):
+        is_kept = item.key in self.kept.results
+        if item.key in self.kept.untested or (not is_kept and _needs_its_model(item, self.config)):
             return ()
         fallbacks = []
         for name in filter(None, (item.denoiser, item.model)):
             model = self.models[name]
-            if not (model.weights or self.config.zoom(model)):  # no other model has such a zoom
+            if model.weights or self.config.zoom(model):  # no other model has such a zoom
+                continue
+            if is_kept:
                 fallbacks.append((name, self._entry_of_start(name)))
+            elif not model.recipe:  # the user has asked for the published method by name
+                trained = [entry for entry in self.config.lineage(name) if not self.models[entry].weights]
+                fallbacks.append((name, self._entry_of_start(trained[-1])))
         return tuple(fallbacks)
 
     def _entry_of_start(self, trained: str) -> str:

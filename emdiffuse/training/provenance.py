@@ -17,7 +17,7 @@ from math import inf
 from pathlib import Path
 from typing import Any
 
-from emdiffuse.compat.model_versions import recorded_link, retired_model_of
+from emdiffuse.compat.model_versions import model_identity, recorded_link, retired_model_of
 from emdiffuse.config import Model, Network, Training
 from emdiffuse.config.registry import LOSSES, NETWORKS
 from emdiffuse.config.shipped import model_folder, shipped_name
@@ -142,9 +142,23 @@ def _retired_start(model: Model, patches: Provenance, records: Iterable[Provenan
     return None
 
 
+def _recorded_pretrained_start(model: Model, experiment: Path) -> Provenance | None:
+    """Return the link that a folder records of a pretrained starting model, or of a project's copy of it.
+
+    The two differ only in the precision of their weights, so one stands for the other.
+    """
+    start = model.training.init_from
+    if start is None or not shipped_version(model_folder(start)):
+        return None
+    identity = model_identity(model_provenance(model_folder(start)))
+    links = (link for recorded in recorded_provenances(experiment) for link in recorded.inputs)
+    return next((link for link in links if model_identity(link) == identity), None)
+
+
 def _provenance_in_folder(
     model: Model, name: str, patches: Provenance, experiment: Path, start: Provenance | None
 ) -> Provenance:
+    start = start or _recorded_pretrained_start(model, experiment)
     current = training_provenance(model, name, patches, start=start)
     identity = training_identity(current)
     for finished in _readable_provenances(*_finished_folders(experiment)):

@@ -2,53 +2,52 @@
 
 A *recipe* holds sections of a model's configuration, such as `patches` and `training`.
 
-On a CPU, time is short, so recipes use small batches of small patches, which allow the most steps. A GPU gets
+A CPU gets the defaults of a project (`config.defaults`). A GPU gets
 steps of at least 0.5 TFLOP, so that it does not wait for kernel launches. Every fine-tuned model provides the
 posterior mean, its variance, and samples. ``python -m benchmarks training`` measures the recipes for a CPU.
 """
 
 from __future__ import annotations
 
-from math import ceil, sqrt
+from math import sqrt
 from typing import Any, Literal
 
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.config import Patches
+from emdiffuse.config import Network, Patches
 from emdiffuse.config.datasets import Disturbances
+from emdiffuse.config.defaults import (
+    CPU_MINUTES,
+    Recipe,
+    RecipeSection,
+    fine_tuning_defaults,
+    steps_for_minutes,
+)
 from emdiffuse.config.shipped import is_shipped_name, model_folder, shipped_model_for
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.imaging.noise import haar_noise, row_difference_noise_ratio
 from emdiffuse.imaging.sampling import tissue_windows
 from emdiffuse.imaging.voxels import Voxels
-from emdiffuse.models.description import read_description
+from emdiffuse.models.description import ModelDescription, read_description
 from emdiffuse.runtime import machine
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.training.starting_model import inherited_network_settings
 
-RecipeSection = dict[str, Any]
-Recipe = dict[str, RecipeSection]
 DeviceKind = Literal["cpu", "cpu with bfloat16", "gpu"]
 
 TYPICAL_DISTURBANCES = Disturbances(noise=0.04, correlation=0.3, flicker=0.02, contrast=0.04, warp=0.25)
 """Moderate imaging faults (disturbances) of thick slices."""
 RESIDUAL_DISTURBANCES = {"flicker": 0.01, "contrast": 0.02, "warp": 0.15}
 """What is typically left of them after alignment and the correction of brightness."""
-FINE_TUNING_SETTINGS = {"optimizer": "muon", "learning_rate": 1e-3, "ema": 0.99, "uncertainty_share": 0.1}
-"""Training settings of every fine-tuning."""
-CPU_MINUTES = 10
-"""Default training time on a CPU, to which the amount of data in a recipe is matched."""
 GPU_MINUTES = 20
-"""The same for a GPU."""
+"""Default training time on a GPU."""
 DETAIL_PATH_SPEED_UP = 2.5
 """A network with a detail path does so much less work that a GPU needs a batch this many times as large."""
 FEWER_BLOCKS_SPEED_UP = 2
 """The same for a denoiser that lacks blocks at its coarse levels, as the pretrained one does."""
 DATA_SCALE_RANGE = (0.1, 12)
 """The amount of data scales with the training time, within these limits; the upper one bounds the store."""
-STEPS_PER_MINUTE = 3000
-"""More steps than any device takes with these recipes, so that a run uses all its time."""
 NOISE_WINDOW_COUNT = 8
 """Number of windows in which the noise of a volume is measured."""
 NOISE_WINDOW_SIDE = 256
@@ -76,28 +75,33 @@ def fine_tuning_recipe(task: str, start: str, device: DeviceKind, side: int = 0)
             f"--model {start}: it cannot learn from these data; use `--model {shipped_model_for(task)}`"
         )
 
-    patches, training = gpu_settings(side) if device == "gpu" else _cpu_settings(task)
-    if device == "gpu" and getattr(description.network, "detail_channels", None):
-        training["batch"] = round(DETAIL_PATH_SPEED_UP * training["batch"])
-    mean = getattr(description.network, "mean", None)
-    if device == "gpu" and mean and mean.decoder_blocks:
-        training["batch"] *= FEWER_BLOCKS_SPEED_UP
-    training = {"init_from": start, **training, **FINE_TUNING_SETTINGS}
-    network = {} if is_shipped_name(start) else inherited
-    augmentation: dict[str, Any] = {}
+    recipe = fine_tuning_defaults(task)
+    recipe["network"] = {} if is_shipped_name(start) else inherited
+    recipe["training"]["init_from"] = start
+    if device == "gpu":
+        _fit_to_gpu(recipe, description, side)
     if device == "cpu with bfloat16":
-        training["precision"] = "bfloat16"
-    if task == "vemdiffuse-a":
-        patches["restored_planes"] = True
-        training["learning_rate"] = 4e-4  # the pretrained model has little to learn, and much to forget
+        recipe["training"]["precision"] = "bfloat16"
     if not TASKS[task].volumetric:
         has_mean = bool(inherited.get("mean"))  # without it, a reverse process would start from scratch
-        network["reverse_process"] = has_mean
-        training["mean_share"] = 0.75 if has_mean else 1.0
-        augmentation["transposition"] = False  # scan noise has a direction
-    if task == "emdiffuse-n":  # without simulated noise, it would forget all other kinds
-        augmentation["scan_noise"] = {"share": 0.25, "level": [0.01, 0.12]}
-    return {"patches": patches, "augmentation": augmentation, "network": network, "training": training}
+        recipe["network"]["reverse_process"] = has_mean
+        recipe["training"]["mean_share"] = 0.75 if has_mean else 1.0
+    return recipe
+
+
+def _fit_to_gpu(recipe: Recipe, start: ModelDescription, side: int) -> None:
+    """Give a recipe the larger patches and batches that keep a GPU busy, for as long as its time lasts."""
+    patches, training = gpu_settings(side)
+    if getattr(start.network, "detail_channels", None):
+        training["batch"] = round(DETAIL_PATH_SPEED_UP * training["batch"])
+    mean = getattr(start.network, "mean", None)
+    if mean and mean.decoder_blocks:
+        training["batch"] *= FEWER_BLOCKS_SPEED_UP
+    if "axes" in recipe["patches"]:
+        patches["axes"] = ["z"]
+    recipe["patches"] |= {**patches, "limit": Patches().limit}
+    recipe["training"] |= training
+    del recipe["training"]["steps"]
 
 
 def self_supervised_recipe(start: str | None, device: DeviceKind, side: int = 0) -> Recipe:
@@ -107,7 +111,7 @@ def self_supervised_recipe(start: str | None, device: DeviceKind, side: int = 0)
     network: RecipeSection = {"blocks": 1}  # half as many blocks allow twice as many steps
     if device == "gpu":
         patches, training = gpu_settings(side)
-        network = {}
+        network = {"blocks": Network().blocks}
     if start is not None:
         network = {} if is_shipped_name(start) else inherited_network_settings(start) | {"mean": None}
         training = {"init_from": start, **training}
@@ -128,19 +132,6 @@ def fit_to_time_budget(recipe: Recipe, device: DeviceKind, minutes: float | None
     scale = float(np.clip((minutes or default_minutes) / default_minutes, *DATA_SCALE_RANGE))
     patches["limit"] = round(scale * patches.get("limit", Patches().limit))
     return recipe | {"patches": patches, "training": training}
-
-
-def steps_for_minutes(minutes: float) -> int:
-    """Return more steps than any device completes in this time."""
-    return ceil(STEPS_PER_MINUTE * minutes)
-
-
-def _cpu_settings(task: str) -> tuple[RecipeSection, RecipeSection]:
-    # A CPU gets little data, of which a smaller held-out part would not show a gain reliably.
-    patches: RecipeSection = {"size": 48, "validation": 0.25, "limit": 6000}
-    if task == "vemdiffuse-i":  # more patches matter more than samples along z
-        patches["axes"] = ["z", "y", "x"]
-    return patches, {"steps": 1000, "batch": 4, "mean_share": 0.75, "warmup": 20, "validate_every": 100}
 
 
 def gpu_settings(side: int) -> tuple[RecipeSection, RecipeSection]:

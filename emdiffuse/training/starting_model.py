@@ -60,5 +60,5 @@ def width_notices(model: Model, name: str) -> Iterator[str]:
         if getattr(model.network, key) not in (getattr(inherited, key), getattr(Network(), key)):
             yield (
                 f"models.{name}.network.{key} has no effect, as fine-tuning keeps the width of '{start}'; to "
-                "train a network of this width from scratch, remove `training.init_from`"
+                "train a network of this width from scratch, set `training.init_from: null`"
             )

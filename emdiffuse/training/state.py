@@ -212,7 +212,7 @@ def _load_initial_weights(network: nn.Module, spec: NetworkSpec, start: Restorat
     if isinstance(spec, PluginSpec) != isinstance(initial, PluginSpec):
         raise ConfigError(
             f"training.init_from: '{name}' has another architecture, so its weights do not fit; "
-            "remove this key to train from scratch"
+            "set it to null to train from scratch"
         )
     if not (isinstance(spec, NativeSpec) and isinstance(initial, NativeSpec)):
         load_weights(start.directory, network)

@@ -94,7 +94,7 @@ def test_init_configures_every_kind_of_data(case, raw, tmp_path):
     assert (model.task, list(model.datasets)) == (task, learned)
     trained = [item for item in config.restorations if item.model != "shipped"]
     assert [item.dataset for item in trained] == restored
-    assert all(item.only_if_better == (not config.truth(item)) for item in trained)
+    assert all(config.compares_models(item) == (not config.truth(item)) for item in trained)
     for item in trained:  # the shipped model restores the test data, and nothing else
         baselines = [config.models[other.model].weights for other in config.beside(item)]
         assert baselines == ([shipped_model_for(task)] if config.truth(item) else [])

@@ -45,6 +45,7 @@ def save(*numbers: int) -> None:
 def settings(**keys) -> dict:
     """Return a configuration whose dataset `a` has some further keys."""
     dataset = {"source": "stack", "voxel_size": {"z": 10 * FACTOR, "y": 10, "x": 10}, "odd_slices": "keep"}
+    dataset |= {"float32": False, "alignment": {"method": "auto"}}
     return {
         "datasets": {"a": dataset | keys},
         "models": {"m": {"task": "vemdiffuse-i", "weights": "linear"}},
@@ -73,7 +74,11 @@ def run(**keys) -> None:
     model = layout.model(Path(), "m")
     if not model.exists():
         shutil.copytree(model_folder("linear"), model)
-    plan = make_plan(REGISTERED, model, config.restorations[0], layout.plan(RESULTS, "a", "m"))
+    (item,) = config.restorations
+    if config.is_decided(item):
+        decision = layout.decision(RESULTS, "a", "m")
+        stages.decide(REGISTERED, Path(), decision, config.request_of(item).canonical())
+    plan = make_plan(REGISTERED, model, item, layout.plan(RESULTS, "a", "m"))
     restore(plan, 1, 1, "cpu")
     stitch(plan, 1, 1)
     pyramid(plan)

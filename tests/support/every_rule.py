@@ -60,7 +60,7 @@ SETTINGS = {
         "a/n": {"model": "n"},
         "a/after-n": {"model": "linear", "name": "after-n", "real_slices": "n"},
         "thin/with-n": {"model": "linear", "name": "with-n", "denoiser": "n"},
-        "a/linear": {"model": "linear", "decide": True},
+        "a/linear": {"model": "linear"},
         "pairs/n": {"model": "n"},
     },
     "export": "tiff",
@@ -165,7 +165,7 @@ def plan(name: str, config: Project) -> Plan:
     source = registered(config.input_store(item))
     if item.real_slices:
         source = layout.restored_store(RESULTS, item.dataset, item.real_slices)
-    if item.decide:
+    if config.is_decided(item):
         stages.decide(source, Path(), output(f"decide {name}"), config.request_of(item).canonical())
     stages.plan(
         source,
@@ -175,7 +175,7 @@ def plan(name: str, config: Project) -> Plan:
         calibration=output(f"calibrate {name}") if item.calibration else None,
         tissue_mask=config.restoration_mask(item),
         denoiser=model_in_folder(model(item.denoiser)) if item.denoiser else None,
-        decision=output(f"decide {name}") if item.decide else None,
+        decision=output(f"decide {name}") if config.is_decided(item) else None,
     )
     return read_plan(output(f"plan {name}"))
 

@@ -139,7 +139,7 @@ DATASETS: dict[str, tuple[Values, Any]] = {
     "alignment.least_correlation": (PAIRS, 0.1),
     "alignment.transforms": (GAPS, "moves.json"),
     "alignment.drift": ({**GAPS, "alignment": {"method": "shift"}}, "remove"),
-    "alignment.equal_brightness": (PAIRS, True),
+    "alignment.equal_brightness": (PAIRS, False),
 }
 ALSO = {
     "raw.offset": {"raw.shape": [4, 32, 32]},  # the shape must match the file size
@@ -239,14 +239,11 @@ RESTORATIONS: dict[str, tuple[Values, Any]] = {
     "calibration.block": (CALIBRATED, 24),
     "reliable": (SAMPLED, 0.5),
     "name": (RESTORATION, "second"),
-    "decide": (RESTORATION, True),
-    "only_if_better": (RESTORATION, True),
 }
 
 WHOLE: dict[str, Any] = {
     "sheet": "sheet.tsv",
     "lpips": "alexnet.pth",
-    "decide": False,
     "check": True,
     "title": "Another",
     "export": "tiff",

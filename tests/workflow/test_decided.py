@@ -52,15 +52,14 @@ def test_each_row_of_a_sheet_gets_its_own_steps(tmp_path, specimen, commands):
     assert again == {"decide", "plan", "restore", "stitch", "pyramid"}
 
 
-def test_trained_model_that_loses_gives_way_unless_it_is_named(tmp_path, specimen, commands):
+def test_trained_model_that_loses_gives_way_to_the_pretrained_one(tmp_path, specimen, commands):
     save(tmp_path / "stack.tif", specimen[:4, :96, :64], 10, sigma=25)
     network = {"channels": 8, "multipliers": [1, 2], "blocks": 1}
     model = {"task": "emdiffuse-n", "datasets": ["stack"], "network": network, "patches": {"size": 32}}
     config = {
         "datasets": {"stack": {"source": "stack.tif"}},
         "models": {"mine": model | {"training": {"steps": 1, "batch": 2}}},
-        "restorations": [{"dataset": "stack", "model": "mine", "name": "restorer", "only_if_better": True}],
-        "decide": True,
+        "restorations": [{"dataset": "stack", "model": "mine", "name": "restorer"}],
     }
     project = Project.existing(tmp_path, config, commands)
     project.run()
@@ -70,22 +69,10 @@ def test_trained_model_that_loses_gives_way_unless_it_is_named(tmp_path, specime
     assert "emdiffuse-n is used, and not the trained model" in report and "judged by close slices" in report
     assert list(json.loads((tmp_path / "results/report.json").read_text())["trainings"]) == ["mine"]
 
-    del project.config["restorations"][0]["only_if_better"]
-    project.run("--until", "plan")
-    assert (
-        json.loads((tmp_path / "results/restored/stack/restorer/steps.json").read_text())["model"] == "mine"
-    )
 
-
-def test_spelled_out_configuration_keeps_its_meaning_and_says_what_it_leaves_out(project):
+def test_added_specimen_and_model_are_made_and_nothing_else(project):
     project.config["datasets"]["later"] = {"source": "test.tif", "instrument": "fib-sem"}
     project.config["models"]["spare"] = project.config["models"]["gap v1.2"]
-    done = project.run("--dry-run")
-    warnings = [line for line in (done.stdout + done.stderr).splitlines() if line.startswith("Left out")]
-    assert len(warnings) == 2 and "later" in warnings[0] and "spare" in warnings[1]
-    assert project.pending() == {"report"}
-
-    project.config["decide"] = True
     pending = project.pending()
     assert {"train spare", "restore later restorer"} <= pending
     assert not [job for job in pending if "gap v1.2" in job]

@@ -61,7 +61,6 @@ def project(tmp_path_factory, specimen, commands):
         },
         "models": {"mine": model | {"training": training}},
         "restorations": [{"dataset": "liver", "denoiser": "mine"}, {"dataset": f"{MARKER}_other"}],
-        "decide": True,
         "export": "tiff",
     }
     project = Project.existing(folder, config, commands)

@@ -93,7 +93,7 @@ def memory(name):
         return SCHEDULING.megabytes(name, attempt, plan["memory_mb"][name])
 
     def deciding(wildcards, input, attempt):
-        runs_networks = restoration(wildcards).only_if_better
+        runs_networks = CONFIG.compares_models(restoration(wildcards))
         return SCHEDULING.megabytes("check" if runs_networks else name, attempt)
 
     if name == "decide":

@@ -1,11 +1,11 @@
-# The decision on the steps of each restoration that has `decide`.
+# The decision on the steps of each restoration of raw data.
 
 
 rule decide:
     """Choose the steps of a restoration, as `emdiffuse enhance` does.
 
-    They follow from the instrument, and from the spacing of the slices that `acquire` has surveyed. With
-    `only_if_better`, a trained model is first tested on the dataset, against the model that it would replace.
+    They follow from the instrument, and from the spacing of the slices that `acquire` has surveyed.
+    A trained model is first tested on the dataset, against the model that it would replace.
 
     Output: results/restored/{dataset}/{model}/steps.json.
     """

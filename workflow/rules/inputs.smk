@@ -102,7 +102,7 @@ def candidate_models(wildcards):
 
 def decision_file(wildcards):
     item = restoration(wildcards)
-    return [file_of(DECISION, item)] if item.decide else []
+    return [file_of(DECISION, item)] if CONFIG.is_decided(item) else []
 
 
 def calibration_file(wildcards):
@@ -186,17 +186,13 @@ def checks(wildcards):
 
 def targets(wildcards):
     """Return the targets of a run: the models, the volumes, the report and its tables."""
-    models = expand(DESCRIPTION, model=CONFIG.models_to_make())
+    models = expand(DESCRIPTION, model=CONFIG.models)
     if not CONFIG.restorations:
         return [*models, *unfinished_stores()]
     tables = [
         Path(file).with_suffix(".csv") for file in (REPORT, *evaluations(wildcards))
     ]
     reports = [REPORT, Path(REPORT).with_suffix(".json"), *tables]
-    if (
-        not CONFIG.decides
-    ):  # finished results then do not depend on the presence of their models
-        models = []
     volumes = restored_volumes(wildcards)
     if CONFIG.export:
         volumes += [file_of(EXPORT_DONE, item) for item in CONFIG.restorations]

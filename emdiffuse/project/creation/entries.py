@@ -36,7 +36,6 @@ class RestorationEntry:
     model: str | None = None
     denoiser: str | None = None
     neighbours: bool | None = None
-    only_if_better: bool = False
 
 
 def restoration_entry(
@@ -50,20 +49,9 @@ def restoration_entry(
     if model.factors and not data.anisotropic:  # a gap-filling model, but no gaps to fill
         return entry
 
-    # Use the trained model only if it beats a shipped one. The exceptions are the published recipe, which the
-    # user has asked for by name, and a zoom that no shipped model has.
-    has_alternative = not model.is_published and all(
-        pairs.scale <= MAX_SHIPPED_ZOOM for pairs in proposal.training
-    )
-    entry = replace(entry, only_if_better=has_alternative)
-
     # Self-supervised and published models are used alone, without neighbouring slices or further steps.
     suits_chain = not (model.noisy or model.is_published)
     denoises_slices = model.task == "emdiffuse-n" and suits_chain and data.kind == "volume"
-    for part in proposal.other_proposals:
-        if data in part.restored:  # its gaps are filled by a model of their own
-            own_denoiser = model.name if denoises_slices else None
-            return replace(entry, model=part.model_name, denoiser=entry.denoiser or own_denoiser)
     if not denoises_slices or data.ratio > MAX_FILLED_FACTOR:
         return replace(entry, model=model.name)
     if data.isotropic:

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from emdiffuse.acquisition.conversion.sizes import SQUARE_TOLERANCE, unknown_size_error
-from emdiffuse.acquisition.discovery import DiscoveryOptions, find_datasets
+from emdiffuse.acquisition.discovery import DiscoveryOptions, InputDataset, find_datasets
 from emdiffuse.acquisition.pairs.purpose import PairSearch
 from emdiffuse.config import MAXIMUM_FACTOR, Config, validate
 from emdiffuse.config.instruments import Instrument, has_gaps
@@ -320,7 +320,7 @@ def _survey_all(folder: Path, options: InitOptions, options_are_shared: bool) ->
     thicknesses = _for_each_source("--thickness", options.thickness, options.raw)
     # If each path has an instrument of its own, its slices may differ in size, and get a common canvas.
     canvas = len(options.instrument) == len(options.raw)
-    datasets = []
+    found = []
     for raw, size, instrument, thickness in zip(options.raw, sizes, instruments, thicknesses, strict=True):
         opening = replace(options.opening, size=size, canvas=canvas, images=options.images)
         if options.training_factor:
@@ -333,12 +333,26 @@ def _survey_all(folder: Path, options: InitOptions, options_are_shared: bool) ->
             is_declared_otherwise=options_apply and stated.explicit,
             has_slices=options_apply and stated.kind == "volume",
         )
-        for dataset_input in find_datasets(
-            [raw] if isinstance(raw, str) else raw, replace(stated, pairs=search)
-        ):
-            inspected = describe_dataset(dataset_input, folder, opening)
-            datasets += [replace(data, instrument=instrument, thickness=thickness) for data in inspected]
+        inputs = find_datasets([raw] if isinstance(raw, str) else raw, replace(stated, pairs=search))
+        found += [(dataset_input, opening, instrument, thickness) for dataset_input in inputs]
+
+    # One voxel size among several datasets is meant for the volumes that lack theirs, if there are any.
+    is_shared = len(options.sizes) == 1 and len(found) > 1 and not options.opening.override
+    needs_size = [is_shared and _lacks_size(dataset_input, opening) for dataset_input, opening, *_ in found]
+    datasets = []
+    for (dataset_input, opening, instrument, thickness), is_needed in zip(found, needs_size, strict=True):
+        size = opening.size if is_needed or not any(needs_size) else None
+        inspected = describe_dataset(dataset_input, folder, replace(opening, size=size))
+        datasets += [replace(data, instrument=instrument, thickness=thickness) for data in inspected]
     return datasets
+
+
+def _lacks_size(dataset_input: InputDataset, opening: SourceOptions) -> bool:
+    """Return whether a dataset is a volume whose files do not state its whole voxel size."""
+    if dataset_input.pairs or opening.images:
+        return False
+    source = dataset_input.opened or opening.open(dataset_input.source)
+    return source.shape[0] > 1 and None in complete_voxel_size(None, source.voxel_size)
 
 
 def _stated_properties(

@@ -19,10 +19,10 @@ Conventions
 * Without pairs, clean images are degraded, and a denoiser learns from noisy ones alone.
 * Training fine-tunes a shipped model on every device, and the shipped one is kept unless the result is
   better.
-* A project restores all the images and volumes that it was given, except isotropic volumes that train a
-  gap-filling model.
+* A project restores all the images and volumes that it was given, except isotropic volumes without an
+  instrument that train a gap-filling model.
 * A *given* model is used unchanged: its folder, or the name of a shipped one. If none is named and the data
-  contain nothing to learn from, a shipped model is proposed. A named model is scored on any pairs.
+  contain no pairs, a shipped model is proposed. A named model is scored on any pairs.
 """
 
 from __future__ import annotations
@@ -270,7 +270,8 @@ def propose(datasets: Sequence[RawData], wish: TrainingChoices) -> ModelProposal
     """Choose the models to train, and the data that they restore. Volumes must have a voxel size."""
     pairs = tuple(data for data in datasets if data.kind == "pairs")
     if pairs and not (wish.task or wish.start):
-        return _propose_from_all_data(pairs, datasets, wish)
+        _require_supported_ratios(datasets)
+        return _propose_from_pairs(pairs, _without_pairs(datasets))
     task = wish.task or likely_task(datasets, wish.start)
     training = suitable_training_data(datasets, task)
     if not training:
@@ -291,8 +292,13 @@ def propose(datasets: Sequence[RawData], wish: TrainingChoices) -> ModelProposal
 
 
 def with_unused_data_restored(proposal: ModelProposal, datasets: Sequence[RawData]) -> ModelProposal:
-    """Return a proposal that also restores the images and volumes for which it had no purpose."""
-    remaining = [data for data in _without_pairs(datasets) if data.typed_path not in proposal.used_paths]
+    """Return a proposal that also restores the specimens, and the data for which it had no purpose."""
+    restored = {data.typed_path for data in proposal.restored}
+    remaining = [
+        data
+        for data in _without_pairs(datasets)
+        if data.typed_path not in restored and (data.instrument or data.typed_path not in proposal.used_paths)
+    ]
     return replace(proposal, restored=(*proposal.restored, *remaining))
 
 
@@ -314,12 +320,9 @@ def _require_supported_ratios(datasets: Sequence[RawData]) -> None:
 
 
 def suitable_shipped_model(datasets: Sequence[RawData]) -> GivenModel | None:
-    """Return the shipped model that suits the data, or None if they include training data."""
+    """Return the shipped model that suits the data, or None if they include pairs, which are to train one."""
     volumes = [data for data in datasets if data.kind == "volume"]
-    isotropic = any(volume.isotropic for volume in volumes)
-    only_denoised = all(volume.isotropic and volume.instrument for volume in volumes)
-    has_examples = isotropic and len(volumes) > 1 and not only_denoised
-    if has_examples or any(data.kind == "pairs" for data in datasets):
+    if any(data.kind == "pairs" for data in datasets):
         return None
     largest_ratio = max((volume.ratio for volume in volumes), default=1)
     name = default_model(InputSurvey(stack=True, factor=largest_ratio)).name
@@ -430,26 +433,6 @@ def _as_images(data: RawData) -> RawData:
     )
 
 
-def _propose_from_all_data(
-    pairs: tuple[RawData, ...], datasets: Sequence[RawData], wish: TrainingChoices
-) -> ModelProposal:
-    """Propose a model for each kind of pairs, and one for gaps if there are both kinds of volumes."""
-    _require_supported_ratios(datasets)
-    images = tuple(data for data in datasets if data.kind == "images")
-    isotropic, anisotropic = (
-        suitable_training_data(datasets, task) for task in ("vemdiffuse-i", "vemdiffuse-a")
-    )
-    if not (isotropic and anisotropic):
-        return _propose_from_pairs(pairs, _without_pairs(datasets))
-    proposal = _propose_from_pairs(pairs, images + anisotropic)
-    gaps = _propose_gap_filling("vemdiffuse-i", isotropic, anisotropic, wish)
-    return replace(
-        proposal,
-        reason=f"{proposal.reason}; {gaps.reason}",
-        other_proposals=(*proposal.other_proposals, gaps),
-    )
-
-
 def _propose_from_pairs(pairs: tuple[RawData, ...], restored: tuple[RawData, ...]) -> ModelProposal:
     """Propose a model for each kind of pairs; the first restores images or the slices of volumes."""
     kinds = defaultdict(list)
@@ -516,7 +499,9 @@ def _propose_gap_filling(
     factor = training_factors(ratios[-1:])[-1] if wish.factor else factors[-1]
     thickness = max((data.slice_thickness for data in anisotropic), default=0)
     if not tests:
-        training, tests = holding_out.split_volumes(training, factor, thickness)
+        whole = training
+        training, tests = holding_out.split_volumes(whole, factor, thickness)
+        training = tuple(data if data in whole else _as_training_part(data) for data in training)
     if wish.task:
         for volume in training:
             holding_out.require_depth(volume, factor, thickness)
@@ -526,6 +511,11 @@ def _propose_gap_filling(
     return ModelProposal(
         replace(model, datasets=_names(training)), anisotropic, training, thinned, reason, tests
     )
+
+
+def _as_training_part(part: RawData) -> RawData:
+    """Return a part of a volume under a name of its own, if the whole volume is a specimen to restore."""
+    return replace(part, name=f"{part.name}_training", instrument=None) if part.instrument else part
 
 
 def _names(datasets: Sequence[RawData]) -> tuple[str, ...]:

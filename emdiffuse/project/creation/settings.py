@@ -11,8 +11,10 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any
 
-from emdiffuse.config import Patches
+from emdiffuse.config import Model, Patches
+from emdiffuse.config.defaults import with_training_defaults
 from emdiffuse.config.published import PUBLISHED_DEFAULTS
+from emdiffuse.config.settings import parse
 from emdiffuse.config.shipped import shipped_model_for
 from emdiffuse.patches.gaps import gap_length
 from emdiffuse.patches.origins import split_bounds
@@ -50,9 +52,29 @@ def with_recipe(proposal: ModelProposal, wish: TrainingChoices, device: DeviceKi
     keys = fit_to_time_budget(keys, device, wish.minutes)
     if wish.start:
         keys["training"]["init_from"] = wish.start.weights
+    if wish.recipe != "published":
+        keys = _without_defaults(keys, model, has_own_start=bool(wish.start) or model.noisy)
     settings = {key: value for key, value in keys.items() if value}
     other_proposals = tuple(with_recipe(part, wish, device) for part in proposal.other_proposals)
     return replace(proposal, model=replace(model, settings=settings), other_proposals=other_proposals)
+
+
+def _without_defaults(keys: dict[str, Any], model: ModelToTrain, has_own_start: bool) -> dict[str, Any]:
+    """Return the limit of a recipe, and the keys that a model would not get by default."""
+    entry = {"task": model.task, "datasets": model.datasets, "factor": model.factors or None}
+    # These keys decide what the other defaults are.
+    stated = ("init_from", "minutes") if has_own_start else ("minutes",)
+    training = {key: keys["training"][key] for key in stated if key in keys["training"]}
+    default = with_training_defaults(parse(Model, {**entry, "training": training}), model.noisy)
+    proposed = parse(Model, entry | keys)
+
+    def changed(name: str) -> dict[str, Any]:
+        ours, theirs = getattr(proposed, name), getattr(default, name)
+        return {key: value for key, value in keys[name].items() if getattr(ours, key) != getattr(theirs, key)}
+
+    sections = {name: changed(name) for name, section in keys.items() if isinstance(section, dict)}
+    limit = {} if "minutes" in training else {"steps": proposed.training.steps}  # for the user to change
+    return keys | sections | {"training": training | limit | sections["training"]}
 
 
 def fine_tuning_settings(

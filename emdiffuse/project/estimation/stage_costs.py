@@ -218,9 +218,9 @@ class _WorkCounter(NamedTuple):
             yield export._replace(max_workers=costs.MAX_EXPORT_THREADS if is_long else 1)
         if config.is_checked(cost.item):
             yield StageWork("check", work_seconds("check", size))
-        if cost.item.only_if_better:
+        if config.compares_models(cost.item):
             yield StageWork("decide", work_seconds("check", size))
-        for kind, runs in (("decide", cost.item.decide), ("calibrate", cost.item.calibration)):
+        for kind, runs in (("decide", config.is_decided(cost.item)), ("calibrate", cost.item.calibration)):
             if runs:
                 yield self._work(kind, size)
         yield from (self._work(kind, size) for kind in ("plan", "pyramid"))

@@ -93,7 +93,7 @@ class Workload:
     * gpu_cores: the cores of a job that restores on a GPU; 0 without a GPU.
     * unmeasured: the restorations whose input lacks slice statistics, which the job `plan` must then measure.
     * export_cores: the cores of a long export.
-    * compared: the restorations with `only_if_better`, for which the job `decide` must compare two models.
+    * compared: the restorations for which the job `decide` must compare two models.
     * set_threads: the threads that the profile gives to some rules.
     * max_jobs: the number of workers that the profile and the cluster let restore at a time.
     * node_cores: the cores of the workers of those rules whose jobs get a whole node.
@@ -259,7 +259,7 @@ def measure_workload(
         if task.volumetric and _lacks_record(item, folder):
             unmeasured.append(name)
     sizes[""] = WorkSize(len(config.restorations), restored=total)
-    compared = [f"{item.dataset}/{item.label}" for item in config.restorations if item.only_if_better]
+    compared = [item.key for item in config.restorations if config.compares_models(item)]
     return {"sizes": sizes, "unmeasured": unmeasured, "compared": compared}
 
 

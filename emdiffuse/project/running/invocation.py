@@ -322,6 +322,12 @@ class Invocation:
         is_named = job.rule in self._forced_names or any(self.forces_file(output) for output in job.outputs)
         return job.runs and (self._workflow.dag_settings.forceall or is_named)
 
+    def forces_any(self, rules: Iterable[str], files: Iterable[Path]) -> bool:
+        """Return whether the user forces one of some rules or files, before the jobs are known."""
+        settings = self._workflow.dag_settings
+        is_named = not self._forced_names.isdisjoint(rules) or any(map(self.forces_file, files))
+        return is_named or bool(settings and settings.forceall)
+
     def forces_file(self, file: Path | str) -> bool:
         """Return whether the user forces a file by its name."""
         return make_absolute(file) in (make_absolute(name) for name in self._forced_names)

@@ -86,7 +86,7 @@ class WorkflowRun:
                 values = self.invocation.configuration()  # parsed again, as the commands would
             self.origin = getattr(values, "origin", None) or ConfigOrigin([], values)
             try:
-                self.config = self.origin.validated(values, self.folder)
+                self.config = self.origin.validated(values, self.folder, self.invocation.forces_any)
             except EmdiffuseError as error:
                 exit_with_error(error)
             snapshot.frozen(key, self.config.as_snapshot)

@@ -312,9 +312,9 @@ class StalenessChecker:
         if not (is_of_this_release(plan) or has_finished_result(plan)):
             return "it starts afresh, as another release began it"
         decision = layout.decision(self.results, dataset, model)
-        if item.decide and not decision.exists():
+        if self.config.is_decided(item) and not decision.exists():
             return "its steps have yet to be decided"
-        denoising = read_decision(decision).denoising if item.decide else plan.denoising
+        denoising = read_decision(decision).denoising if self.config.is_decided(item) else plan.denoising
 
         # Compare the provenance of the restored voxels.
         recorded = plan.restored_by

@@ -42,7 +42,8 @@ class Upgrades:
             yield from self._plan(wildcards["dataset"], wildcards["model"])
         elif rule in ("decide", "plan", "check"):
             item = self._restorations[wildcards["dataset"], wildcards["model"]]
-            yield from self._imports(self.config.request_of(item).models if item.decide else item.models)
+            request = self.config.request_of(item) if self.config.is_decided(item) else item
+            yield from self._imports(request.models)
             if rule == "plan":
                 yield from self._decision(item.dataset, item.label)
                 yield from self._check(item.dataset, item.label)

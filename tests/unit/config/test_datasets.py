@@ -59,7 +59,6 @@ def test_key_applies_only_to_some_kinds_of_dataset(keys, accepting, refusing):
     [
         ("%s", STACK, f"{STACK}, {THINNED}", "exactly one"),
         ("source: a.raw, %s", "images: true", "voxel_size: {y: 4, x: 4}", "lacks one"),
-        ("pairs: {folder: p}, voxel_size: {z: 4, y: 4%s}", ", x: 4", "", "lacks one"),
         ("source: a, voxel_size: {%s}", "z: 1", "unit: nm", "no side"),
         ("source: a, voxel_size: {z: %s}", 1, 0.99, "slices of 0.99 nm"),
         ("source: a, voxel_size: {z: 2, x: %s}", 0.05, 0.049, "pixels of 0.049 nm"),

@@ -33,32 +33,21 @@ def entries(*restorations, models=MODELS, **keys):
 
 
 @pytest.mark.parametrize(
-    ("restoration", "keys", "is_decided", "has_requests"),
+    ("restoration", "is_decided"),
     [
-        ("raw, model: gaps", {}, False, False),
-        ("raw, model: gaps", {"decide": True}, True, True),
-        ("raw, model: gaps, decide: true", {}, True, True),
-        ("raw, model: gaps, decide: false", {"decide": True}, False, True),
-        ("raw, model: gaps, denoiser: emdiffuse-n", {}, False, True),
-        ("raw, model: vemdiffuse", {}, True, True),
-        ("raw, decide: false", {}, True, True),
-        ("raw, real_slices: denoiser", {}, False, True),
-        ("thin, model: vemdiffuse", {"models": {}}, False, True),
+        ("raw", True),
+        ("raw, model: gaps", True),
+        ("raw, model: gaps, real_slices: denoiser", False),
+        ("thin, model: vemdiffuse", False),
     ],
 )
-def test_steps_are_decided_for_raw_data_without_a_listed_model(restoration, keys, is_decided, has_requests):
-    config = entries(restoration, **keys)
-    assert (config.is_decided(config.restorations[0]), config.has_requests) == (is_decided, has_requests)
+def test_steps_are_decided_for_raw_data(restoration, is_decided):
+    config = entries(restoration)
+    assert config.is_decided(config.restorations[0]) == is_decided
 
 
-def test_one_decided_restoration_is_a_request():
-    assert entries("raw, model: gaps", "other, model: gaps, decide: true").has_requests
-
-
-def test_only_used_models_and_their_ancestors_are_made():
-    config = entries("raw, model: tuned, denoiser: noisy")
-    assert config.models_to_make() == ["gaps", "tuned", "noisy"]
-    assert entries().models_to_make() == config.but(decide=True).models_to_make() == list(MODELS)
+def test_start_and_kind_of_a_training():
+    config = entries()
     starts = [config.model_to_train(name, Path("run")).training.init_from for name in list(MODELS)[:3]]
     assert starts == [None, "run/experiments/gaps/best", "vemdiffuse"]
     assert [name for name in MODELS if config.learns_from_noisy(name)] == ["noisy"]

@@ -43,7 +43,7 @@ def model(kind, keys=""):
         ("patches: {measured_planes: true}, network: {architecture: unet}", "lateral"),
         ("patches: {sections: [a]}", "isotropic"),
         ("patches: {context: 1}", "denoiser stack"),
-        ("training: {uncertainty_share: 1}", ""),
+        ("training: {uncertainty_share: 1, init_from: null}", ""),
         ("training: {uncertainty_share: 1, init_from: other}", ALL),
         ("training: {blind_spot: [0, 1]}", "denoiser stack"),
         ("network: {mean: {}}", "denoiser upsampler"),

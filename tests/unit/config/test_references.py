@@ -21,8 +21,8 @@ datasets:
   other_pairs: {pairs: {folder: q}, voxel_size: 4}
   scans: {pairs: {folder: s, scans: [a, b]}, voxel_size: 4}
 models:
-  gaps: {task: vemdiffuse-i, datasets: [train], factor: 3}
-  denoiser: {task: emdiffuse-n, datasets: [pairs]}
+  gaps: {task: vemdiffuse-i, datasets: [train], factor: 3, training: {init_from: null}}
+  denoiser: {task: emdiffuse-n, datasets: [pairs], training: {init_from: null}}
   given: {task: emdiffuse-n, weights: w}
 """)
 GAPS = "models: {m: {task: vemdiffuse-i, factor: 3, datasets: [train], %s}}"
@@ -52,7 +52,7 @@ def configuration(text):
         (RESTORE, "thick", "x", "0.dataset: there is no 'x'"),
         (RESTORE, "thick, denoiser: emdiffuse-n@2", "thick, denoiser: x", "0.denoiser: there is no 'x'"),
         (RESTORE, "thin, model: linear", "thin", "key is needed, as 'thin' is not a `source`"),
-        (RESTORE % "thick, model: gaps, decide: true%s", "", ", real_slices: given", "has `real_slices`"),
+        (RESTORE % "thick%s", "", ", real_slices: given", "has `real_slices`"),
         (RESTORE % "thick, model: gaps, truth: %s", "test", "x", "0.truth: there is no 'x'"),
         (RESTORE % "%s, model: gaps, truth: test", "thick", "degraded", "contains image pairs"),
         (RESTORE % "%s, model: gaps", "thick", "images", "not the images of"),
@@ -61,7 +61,7 @@ def configuration(text):
         (RESTORE % "%s, model: denoiser", "other_pairs", "same_pairs", "trained on the pairs"),
         (RESTORE % "thick, model: gaps, denoiser: %s", "given", "gaps", "not an emdiffuse-n model"),
         (RESTORE % "thick, model: gaps, sampler: {uncertainty: true, samples: %s}", 2, 1, "'gaps' needs"),
-        (f"{GAPS % 'training: {%s}'}, {RESTORE % UNCERTAIN}", "uncertainty_share: 0.1", "", "'m' needs"),
+        (f"{GAPS % 'training: {init_from: null, %s}'}, {RESTORE % UNCERTAIN}", "uncertainty_share: 0.1", "", "'m' needs"),
         (f"{GAPS % 'training: {init_from: gaps}'}, {RESTORE % (UNCERTAIN + ', denoiser: %s')}", "given", "denoiser", "'denoiser' needs"),
         (GAPS % "plugins: [a.py], network: {architecture: mine}" + ", " + RESTORE % "thick, model: m, sampler: {samples: %s}", 1, 2, "plug-in network"),
         (DENOISER % "datasets: [images]" + ", " + RESTORE % "%s, model: m, second_scan: %s", ("images", "thick"), ("thick", "images"), "trained on 'images'"),

@@ -139,7 +139,7 @@ def test_faulty_sheet_is_explained(tmp_path, text, message):
 def test_rows_are_restored_with_their_truth(tmp_path):
     values = {"sheet": sheet(tmp_path, "name|source|truth\na|a.tif|b\nb|b.tif|")}
     assert expand_sheet(values)["restorations"] == [{"dataset": "a", "truth": "b"}]
-    assert expand_sheet(values | {"models": {"m": {}}})["restorations"] == []
+    assert expand_sheet(values | {"models": {"m": {}}})["restorations"] == [{"dataset": "a", "truth": "b"}]
     expanded = expand_sheet(values | {"restorations": [{"dataset": "c"}, {"dataset": "*"}]})
     assert expanded["restorations"] == [{"dataset": "c"}, {"dataset": "a", "truth": "b"}, {"dataset": "b"}]
     with pytest.raises(ConfigError, match="'b' is also a dataset"):

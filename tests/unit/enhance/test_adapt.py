@@ -258,7 +258,9 @@ def test_preparation_follows_the_minutes_and_the_stored_recipe_is_resumed(thin, 
     _, short = recipe_of(monkeypatch, thin, tmp_path / "short", settings, 1)
     _, long = recipe_of(monkeypatch, thin, tmp_path / "long", settings, 20)
     assert long.patches.limit == 20 * short.patches.limit
-    monkeypatch.setitem(recipes.FINE_TUNING_SETTINGS, "optimizer", "adamw")  # as a later version might
+    later = recipes.fine_tuning_defaults("vemdiffuse-a")
+    later["training"]["optimizer"] = "adamw"  # as a later version might
+    monkeypatch.setattr(recipes, "fine_tuning_defaults", lambda task: later)
     assert recipe_of(monkeypatch, thin, tmp_path / "short", settings, 1)[1] == short
     assert recipe_of(monkeypatch, thin, tmp_path / "new", settings, 1)[1] != short
 

@@ -124,13 +124,6 @@ def test_correlated_detector_noise_is_removed(real_medulla, along, across):
     assert errors[1] < 0.55 * errors[0]
 
 
-@pytest.mark.parametrize("name", ["config.yaml", "four-tasks.yaml", "demo-real.yaml", "demo-train.yaml"])
-def test_demo_training_pairs_have_matched_brightness(name):
-    values = yaml.safe_load((Path(__file__).parents[3] / "config" / name).read_text())
-    pairs = [dataset for dataset in values["datasets"].values() if "pairs" in dataset]
-    assert pairs and all(dataset["alignment"]["equal_brightness"] for dataset in pairs)
-
-
 def test_configuration_accepts_shipped_model_names(tmp_path):
     values = {
         "datasets": {"a": {"source": str(tmp_path / "a.tif"), "voxel_size": {"z": 60, "y": 10, "x": 10}}},

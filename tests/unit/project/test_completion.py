@@ -59,36 +59,78 @@ def test_conversion_follows_the_decision_unless_a_model_learns_from_it():
     assert project(plain | {"voxel_size": CUBES}).datasets["a"].images
     assert not project({"voxel_size": CUBES}).datasets["a"].images
     keys = {"models": OWN, "restorations": [{"dataset": "a", "model": "own"}]}
-    assert project(plain, decide=True, **keys).datasets == project(plain, **keys).datasets
+    assert project(plain, **keys).datasets["a"] == Dataset(source="a.tif", voxel_size=SLABS)
 
 
-def test_spelled_out_configuration_is_unchanged_but_gets_one_warning():
-    item = {"dataset": "a", "model": "gaps"}
-    config = project(models=GAPS, restorations=[item])
-    assert summary(config) == [("a", "gaps", "gaps", None)] and "decide" not in config.canonical()
-    (warning,) = startup_notices(config)
-    assert "`decide: true`" in warning
-    assert not list(startup_notices(project(models=GAPS, restorations=[item | {"decide": False}])))
-    asked = project(models=GAPS, restorations=[item | {"decide": True}])
-    assert summary(asked) == [("a", "gaps", "gaps", "emdiffuse-n")] and not list(startup_notices(asked))
+@pytest.mark.parametrize("earlier", [{}, {"decide": False}, {"decide": True, "only_if_better": True}])
+def test_listing_a_model_switches_no_step_off(earlier):
+    config = project(models=GAPS, restorations=[{"dataset": "a", "model": "gaps", **earlier}], decide=False)
+    assert summary(config) == [("a", "gaps", "gaps", "emdiffuse-n")] and not list(startup_notices(config))
 
 
-def test_whatever_is_listed_is_made_or_named():
-    others = {"b": {"source": "b.tif"}, "scans": {"pairs": {"folder": "scans"}, "voxel_size": CUBES}}
-    keys = {"models": GAPS | OWN, "restorations": [{"dataset": "a", "model": "gaps", "decide": False}]}
-    old = project(others=others, **keys)
-    assert old.models_to_make() == ["gaps"]
-    assert [notice.split(": ")[1].split(".")[0] for notice in startup_notices(old)] == ["b", "scans", "own"]
-    new = project(others=others, decide=True, **keys)
-    assert "own" in new.models_to_make() and [item.dataset for item in new.restorations] == ["a", "b"]
-    assert [notice.split(": ")[1].split(".")[0] for notice in startup_notices(new)] == ["scans"]
+def test_every_specimen_is_restored_but_no_training_data_and_no_truth():
+    volume = {"source": "v.tif", "voxel_size": CUBES}
+    specimen = volume | {"instrument": "fib-sem"}
+    others = {"plain": volume, "examples": volume, "both": specimen, "truth": specimen | {"source": "t.tif"}}
+    models = {"own": {"task": "vemdiffuse-i", "datasets": ["examples", "both"], "factor": 4}}
+    restorations = [{"dataset": "a", "model": "own", "truth": "truth"}]
+    config = project(others=others | {"scans": {"pairs": "scans"}}, models=models, restorations=restorations)
+    assert [item.dataset for item in config.restorations] == ["a", "plain", "both"]
+    assert [notice.split(": ")[1].split(".")[0] for notice in startup_notices(config)] == ["scans"]
+
+
+def denoiser(name="own", pairs=None, **keys):
+    models = {name: {"task": "emdiffuse-n", "datasets": ["scans"], **keys}}
+    others = {"scans": {"pairs": "scans", **(pairs or {})}}
+    return project(others=others, models=models, restorations=[{"dataset": "a", "denoiser": name}])
+
+
+def test_short_entry_fine_tunes_the_pretrained_model_and_must_beat_it():
+    config = denoiser(training={"minutes": 20})
+    training = config.models["own"].training
+    assert (training.init_from, training.optimizer) == ("emdiffuse-n", "muon")
+    assert training.steps > 20_000 and training.uncertainty_share
+    assert config.datasets["scans"].alignment.equal_brightness
+    assert config.requests["a/restorer"].fallbacks == (("own", "emdiffuse-n"),)
+
+
+def test_what_the_user_states_replaces_a_default():
+    stated = {"optimizer": "adamw", "uncertainty_share": 0, "steps": 7}
+    config = denoiser(training=stated, pairs={"alignment": {"equal_brightness": False}})
+    assert {key: getattr(config.models["own"].training, key) for key in stated} == stated
+    assert not config.datasets["scans"].alignment.equal_brightness
+
+
+def test_more_time_changes_only_the_limits_of_a_training():
+    short, long = (denoiser(training={"minutes": minutes}).models["own"] for minutes in (1, 100))
+    assert short.but(training=short.training.but(minutes=100.0, steps=long.training.steps)) == long
+
+
+@pytest.mark.parametrize(
+    "keys",
+    [
+        {"training": {"init_from": None}},
+        {"network": {"channels": 64}},
+        {"network": {"architecture": "unet"}},
+        {"recipe": "published"},
+        {"datasets": ["a"]},
+    ],
+)
+def test_other_networks_and_noisy_images_start_from_scratch(keys):
+    config = denoiser(**keys)
+    assert config.models["own"].training.init_from is None
+    assert config.compares_models(config.restorations[0]) == ("recipe" not in keys)
+
+
+def test_model_with_the_name_of_the_pretrained_one_does_not_start_from_itself():
+    assert denoiser("emdiffuse-n").models["emdiffuse-n"].training.init_from.startswith("emdiffuse-n@")
 
 
 def test_entry_with_the_name_of_a_shipped_model_is_the_default_unless_it_is_trained():
     pinned = {"vemdiffuse": {"task": "vemdiffuse-i", "weights": "vemdiffuse@5"}}
-    assert project(models=pinned, decide=True).restorations[0].model == "vemdiffuse"
+    assert project(models=pinned).restorations[0].model == "vemdiffuse"
     trained = {"vemdiffuse": OWN["own"]}
-    assert project(models=trained, decide=True).restorations[0].model == "shipped-vemdiffuse"
+    assert project(models=trained).restorations[0].model == "shipped-vemdiffuse"
 
 
 def test_key_without_effect_is_named():
@@ -104,7 +146,6 @@ def test_key_without_effect_is_named():
         ({"dataset": "a", "model": "vemdiffuse@99"}, "restorations.0.model"),
         ({"dataset": "a", "denoiser": "emdiffuse-r"}, "restorations.0: denoiser"),
         ({"dataset": "thin"}, "restorations.0.model"),
-        ({"dataset": "thin", "model": "vemdiffuse", "decide": True}, "restorations.0.decide"),
         ({"dataset": "unsized", "truth": "a"}, "restorations.0.truth"),
         ({"dataset": "far"}, "restorations.0.dataset"),
     ],
@@ -172,16 +213,21 @@ def test_dataset_is_a_volume_if_any_restoration_needs_one():
     assert config.requests["a/restorer"].dataset.alignment.method == "if-needed"
 
 
-def test_restoration_without_decide_fixes_the_conversion_of_its_dataset():
-    restorations = [{"dataset": "a"}, {"dataset": "a", "model": "gaps", "decide": False}]
-    dataset = project({"instrument": None}, models=GAPS, restorations=restorations).datasets["a"]
-    assert dataset == Dataset(source="a.tif", voxel_size=SLABS)
+def test_both_sides_of_a_calibration_get_the_same_steps():
+    others = {
+        "iso": {"source": "iso.tif", "voxel_size": CUBES},
+        "thin": {"keep_every": {"dataset": "iso", "factor": 4}},
+    }
+    item = {"model": "vemdiffuse", "sampler": {"uncertainty": True}}
+    restorations = [{"dataset": "a", "calibration": {"dataset": "thin"}, **item}, {"dataset": "thin", **item}]
+    calibrated, reference = project(others=others, restorations=restorations).restorations
+    assert (calibrated.sampler, calibrated.denoiser) == (reference.sampler, reference.denoiser)
 
 
 def compared(start=None, more=(), **item):
     models = GAPS | {"own": OWN["own"] | {"training": {"init_from": start}}}
-    restoration = {"dataset": "a", "model": "own", "only_if_better": True, **item}
-    return project(models=models, restorations=[restoration, *more], decide=True)
+    restoration = {"dataset": "a", "model": "own", **item}
+    return project(models=models, restorations=[restoration, *more])
 
 
 @pytest.mark.parametrize(
@@ -190,7 +236,6 @@ def compared(start=None, more=(), **item):
 def test_trained_model_falls_back_on_its_start(start, fallback):
     config = compared(start, [{"dataset": "a", "model": "gaps"}], denoiser="emdiffuse-n")
     assert config.requests["a/own"].fallbacks == (("own", fallback),)
-    assert "only_if_better" not in "".join(startup_notices(config))
 
 
 def test_start_in_a_folder_gets_an_entry(small_model):
@@ -201,38 +246,22 @@ def test_start_in_a_folder_gets_an_entry(small_model):
 
 def test_model_whose_result_another_restoration_reads_has_no_fallback():
     models = {"own": {"task": "emdiffuse-n", "datasets": ["a"]}}
-    denoising = {"dataset": "a", "model": "own", "only_if_better": True}
+    denoising = {"dataset": "a", "model": "own"}
     filling = {"dataset": "a", "model": "linear", "real_slices": "own"}
-    assert project(models=models, restorations=[denoising], decide=True).requests["a/own"].fallbacks
-    chained = project(models=models, restorations=[denoising, filling], decide=True)
+    assert project(models=models, restorations=[denoising]).requests["a/own"].fallbacks
+    chained = project(models=models, restorations=[denoising, filling])
     assert not chained.requests["a/own"].fallbacks
 
 
-def test_model_that_is_not_trained_has_no_fallback_and_gets_a_notice():
-    assert "`only_if_better` has no effect on a" in "".join(startup_notices(compared(model="gaps")))
+def test_scored_restoration_uses_the_model_that_it_names():
+    restoration = {"dataset": "a", "model": "own", "truth": "iso"}
+    others = {"iso": {"source": "iso.tif", "voxel_size": CUBES}, "b": {"source": "b.tif"}}
+    models = {"own": OWN["own"] | {"datasets": ["b"]}}
+    config = project(others=others, models=models, restorations=[restoration])
+    assert not config.compares_models(config.restorations[0])
 
 
-@pytest.mark.parametrize(
-    ("dataset", "task", "item", "is_warned"),
-    [
-        ({"voxel_size": CUBES}, "emdiffuse-n", {}, True),
-        ({"voxel_size": CUBES}, "emdiffuse-n", {"sampler": {"neighbours": True}}, False),
-        ({"voxel_size": CUBES}, "emdiffuse-r", {}, False),
-        ({"instrument": None}, "vemdiffuse-i", {}, False),
-        ({}, "vemdiffuse-i", {"sampler": {"denoise_first": False}}, False),
-    ],
-)
-def test_omitted_denoising_is_reported_only_where_enhance_would_do_it(dataset, task, item, is_warned):
-    models = {"m": {"task": task, "weights": task.removesuffix("-i")}}
-    config = project(dataset, models=models, restorations=[{"dataset": "a", "model": "m", **item}])
-    assert ("leave out denoising" in "".join(startup_notices(config))) == is_warned
-
-
-def test_notices_suggest_the_first_unused_entry():
-    others = {name: {"source": f"{name}.tif"} for name in "bc"}
-    models = GAPS | OWN | {"next": OWN["own"]}
-    config = project(
-        others=others, models=models, restorations=[{"dataset": "a", "model": "gaps", "decide": False}]
-    )
-    datasets, unused_models = startup_notices(config)
-    assert "add `- dataset: b`" in datasets and "'experiments/own/best/model.json'" in unused_models
+def test_model_that_starts_from_a_trained_one_must_beat_the_pretrained_one():
+    models = OWN | {"next": OWN["own"] | {"training": {"init_from": "own"}}}
+    config = project(models=models, restorations=[{"dataset": "a", "model": "next"}])
+    assert config.requests["a/next"].fallbacks == (("next", "vemdiffuse"),)

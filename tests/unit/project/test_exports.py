@@ -106,7 +106,7 @@ def test_export_describes_its_result_and_is_not_replaced_by_another():
 
 
 def test_two_results_cannot_share_a_file():
-    values = direct_project.settings() | {"export": "tiff", "decide": True}
+    values = direct_project.settings() | {"export": "tiff"}
     values["datasets"]["a-m"] = values["datasets"]["a"]
     with pytest.raises(ConfigError, match="two results would be called 'a-m'"):
         complete_config(validate(values))

@@ -28,35 +28,19 @@ def data(kind="volume", spacing=40, name="a", **fields):
         (data(), GIVEN, {"model": "restorer"}),
         (data(), replace(GIVEN, named=False), {}),
         (data(spacing=10), GAPS, {}),
-        (data(), GAPS, {"model": "gaps", "only_if_better": True}),
+        (data(), GAPS, {"model": "gaps"}),
         (data(), PUBLISHED, {"model": "denoise"}),
-        (data(), NOISY, {"model": "denoise", "only_if_better": True}),
-        (data("images", 10), DENOISE, {"model": "denoise", "only_if_better": True}),
-        (data(spacing=10), DENOISE, {"model": "denoise", "neighbours": True, "only_if_better": True}),
-        (data(spacing=100), DENOISE, {"name": "gaps", "denoiser": "denoise", "only_if_better": True}),
-        (data(spacing=400), DENOISE, {"model": "denoise", "only_if_better": True}),
+        (data(), NOISY, {"model": "denoise"}),
+        (data("images", 10), DENOISE, {"model": "denoise"}),
+        (data(spacing=10), DENOISE, {"model": "denoise", "neighbours": True}),
+        (data(spacing=100), DENOISE, {"name": "gaps", "denoiser": "denoise"}),
+        (data(spacing=400), DENOISE, {"model": "denoise"}),
     ],
 )
 def test_entry_uses_the_model_where_it_suits(restored, model, expected):
     proposal = ModelProposal(model, (restored,))
     assert entries.restoration_entry(restored, proposal, None) == RestorationEntry("a", **expected)
     assert entries.restoration_entry(restored, proposal, GIVEN).denoiser == "denoiser"
-
-
-@pytest.mark.parametrize(("scale", "is_compared"), [(2, True), (3, False)])
-def test_model_is_compared_only_at_a_zoom_that_a_shipped_one_has(scale, is_compared):
-    proposal = ModelProposal(DENOISE, (), (data("pairs"), data("pairs", scale=scale)))
-    assert entries.restoration_entry(data("images"), proposal, None).only_if_better == is_compared
-
-
-@pytest.mark.parametrize(
-    ("model", "given", "denoiser"),
-    [(DENOISE, None, "denoise"), (NOISY, None, None), (DENOISE, GIVEN, "denoiser")],
-)
-def test_gaps_are_filled_by_their_own_model_after_the_trained_denoiser(model, given, denoiser):
-    proposal = ModelProposal(model, (data(),), other_proposals=(ModelProposal(GAPS, (data(),)),))
-    expected = RestorationEntry("a", model="gaps", denoiser=denoiser, only_if_better=True)
-    assert entries.restoration_entry(data(), proposal, given) == expected
 
 
 @pytest.mark.parametrize(

@@ -58,9 +58,14 @@ def test_task_follows_from_the_data_and_the_starting_model(datasets, start, task
 
 @pytest.mark.parametrize(
     ("datasets", "weights"),
-    [([SECTIONS], "vemdiffuse"), ([CUBES], "emdiffuse-n"), ([CUBES, SECTIONS], None), ([PAIRS], None)],
+    [
+        ([SECTIONS], "vemdiffuse"),
+        ([CUBES], "emdiffuse-n"),
+        ([CUBES, SECTIONS], "vemdiffuse"),
+        ([PAIRS], None),
+    ],
 )
-def test_shipped_model_is_proposed_unless_there_are_examples(datasets, weights):
+def test_shipped_model_is_proposed_unless_there_are_pairs(datasets, weights):
     given = proposal.suitable_shipped_model(datasets)
     assert (given and given.weights) == weights and not (given and given.named)
 
@@ -139,12 +144,12 @@ def test_noisy_images_must_hold_a_training_and_a_validation_patch(shape, is_enou
             propose(images, TrainingChoices())
 
 
-def test_each_kind_of_examples_trains_its_own_model():
+def test_each_kind_of_pairs_trains_its_own_model():
     zoomed = [data(f"zoom{scale}", "pairs", scale=scale) for scale in (2, 3)]
     proposed = propose([PAIRS, *zoomed, CUBES, SECTIONS, IMAGES], TrainingChoices())
-    assert [part.model_name for part in proposed.parts] == ["denoise", "sharpen", "sharpen_3x", "gaps"]
-    assert [names(part.restored) for part in proposed.parts] == [["images", "sections"], [], [], ["sections"]]
-    assert all(words in proposed.reason for words in ("'sharpen_3x'", "'denoise' restores", "fill gaps"))
+    assert [part.model_name for part in proposed.parts] == ["denoise", "sharpen", "sharpen_3x"]
+    assert [names(part.restored) for part in proposed.parts] == [["cubes", "sections", "images"], [], []]
+    assert all(words in proposed.reason for words in ("'sharpen_3x'", "'denoise' restores"))
     with pytest.raises(ConfigError, match="times as long as wide"):
         propose([PAIRS, data("flat", size=(5, 10, 10))], TrainingChoices())
 
@@ -167,9 +172,17 @@ def test_isotropic_volumes_of_a_named_instrument_are_denoised():
     named = data("named", instrument=Instrument("fib-sem"))
     assert proposal.likely_task([named, CUBES], None) == "emdiffuse-n"
     assert proposal.suitable_shipped_model([named, named]).weights == "emdiffuse-n"
-    assert proposal.suitable_shipped_model([named, CUBES]) is None
+    assert proposal.suitable_shipped_model([named, CUBES]).weights == "emdiffuse-n"
     assert proposal.suitable_shipped_model([IMAGES]).weights == "emdiffuse-n"
     assert proposal.suitable_shipped_model([SECTIONS, SECTIONS]).weights == "vemdiffuse"
+
+
+def test_specimen_that_trains_a_model_is_restored_whole():
+    specimen = data("specimen", instrument=Instrument("fib-sem"))
+    proposed = propose([specimen, SECTIONS], TrainingChoices("vemdiffuse-i"))
+    proposed = proposal.with_unused_data_restored(proposed, [specimen, SECTIONS])
+    assert proposed.restored == (SECTIONS, specimen)
+    assert [(part.name, part.instrument) for part in proposed.training] == [("specimen_training", None)]
 
 
 def test_given_model_is_scored_on_the_pairs_that_are_named_for_testing():

@@ -5,6 +5,7 @@ from types import SimpleNamespace
 import pytest
 import simulated
 
+from emdiffuse.config.defaults import fine_tuning_defaults
 from emdiffuse.project.creation import settings
 from emdiffuse.project.creation.proposal import GivenModel, ModelProposal, ModelToTrain, TrainingChoices
 from emdiffuse.project.creation.survey import RawData
@@ -37,14 +38,15 @@ def recipe(proposed, wish=TrainingChoices(), device="cpu"):  # noqa: B008
 def test_denoiser_without_clean_images_is_fine_tuned_only_on_request(wish, start):
     keys = recipe(proposal("emdiffuse-n", [data()], noisy=True), wish)
     assert keys["training"].get("init_from") == start
-    assert ("network" in keys) == (start is None)
 
 
-def test_every_model_gets_a_recipe():
+def test_every_model_gets_its_limit_and_no_other_default():
     other = proposal("emdiffuse-r", [data()])
     both = ModelProposal(ModelToTrain("n", "emdiffuse-n", ("a",)), (data(),), other_proposals=(other,))
     parts = settings.with_recipe(both, TrainingChoices(), "cpu").parts
-    assert [part.model.settings["training"]["init_from"] for part in parts] == ["emdiffuse-n", "emdiffuse-r"]
+    assert [part.model.settings for part in parts] == 2 * [{"training": {"steps": 1000}}]
+    parts = settings.with_recipe(both, TrainingChoices(minutes=10), "cpu").parts
+    assert [part.model.settings for part in parts] == 2 * [{"training": {"minutes": 10}}]
 
 
 @pytest.mark.usefixtures("_tissue_in_every_file")
@@ -88,7 +90,8 @@ def test_patches_shrink_to_fit_the_smallest_training_data(task, wish, device):
     def patch_size(side):
         volumes = [data((5, 600, 600)), data((99, side, 600), name="small")]
         proposed = proposal(task, volumes, [data()], factors=(4,) if task.startswith("v") else ())
-        return recipe(proposed, wish, device)["patches"]["size"]
+        default = fine_tuning_defaults(task)["patches"]
+        return (default | recipe(proposed, wish, device).get("patches", {}))["size"]
 
     side = 100 if task == "emdiffuse-n" else 40
     assert patch_size(side) <= side

@@ -9,6 +9,7 @@ from estimating import CUBIC, SHIPPED, THICK, large_stack, restoring, training
 
 from emdiffuse.config import Config
 from emdiffuse.config.shipped import model_folder
+from emdiffuse.project.completion import complete_config
 from emdiffuse.project.estimation.capacity import Capacity
 from emdiffuse.project.estimation.estimate import estimate
 from emdiffuse.project.estimation.speed import NetworkSpeed
@@ -49,7 +50,7 @@ def pixels_of(config):
 
 def test_stages_are_listed_in_the_order_of_the_pipeline():
     stages = costs_of(restoring(THICK | {"alignment": {"method": "check"}}))
-    assert " ".join(stages) == "acquire register import_weights plan restore stitch pyramid report"
+    assert " ".join(stages) == "acquire register import_weights decide plan restore stitch pyramid report"
     assert stages["register"].bytes == 0, "checking the alignment writes no store"
 
 
@@ -117,7 +118,7 @@ def test_requests_and_estimates_have_the_same_costs_which_grow_on_a_slow_machine
     tifffile.imwrite("a.tif", np.random.default_rng(0).integers(256, size=(40, 200, 200), dtype=np.uint8))
     moved = THICK | {"alignment": {"method": "elastic"}}
     config = restoring(moved, SHIPPED | {"weights": "linear"}, export="tiff")
-    fields = measure_workload(config, Path(), lambda name: [Path("a.tif")])
+    fields = measure_workload(complete_config(config), Path(), lambda name: [Path("a.tif")])
     work = Workload(config.datasets, limits={"convert": 1, "align": 1}, on_cluster=False, **fields)
     stages, slow = (costs_of(config, seconds=0, slowness=slowness) for slowness in (1, 3))
     for rule in ("acquire", "motion", "align", "restore", "stitch", "export_result"):

@@ -82,7 +82,7 @@ def test_each_network_sample_and_overlap_adds_to_the_time():
     assert network_seconds(model=SHIPPED | {"weights": "linear"}) == 0 < plain
     assert network_seconds(denoiser="n") > 1.2 * plain
     assert network_seconds(sampler=alone | {"steps": 4, "samples": 3}) == pytest.approx((1 + 4 * 3) * plain)
-    assert network_seconds(sampler=alone, tiling={"fit": True}) < 0.8 * plain
+    assert plain < 0.8 * network_seconds(sampler=alone, tiling={"fit": False})
     assert 50 * plain < network_seconds(model=SHIPPED | {"weights": "published.pth"}) < 10**4 * plain
 
 

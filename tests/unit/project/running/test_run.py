@@ -29,6 +29,7 @@ def run(tmp_path, monkeypatch):
         deploys_software=False,
         snapshot=SimpleNamespace(saved=False, values=frozen),
         has_loaded=lambda values: False,
+        forces_any=lambda rules, files: False,
     )
     invocation.snapshot.frozen = lambda key, compute: frozen.setdefault(key, compute())
     policy = SimpleNamespace(rules={"plan": UsedRule("my_plan", "nothing")})

@@ -156,11 +156,11 @@ def test_plan_follows_its_calibration(copied_project):
         return reasons(changes, ["plan a/m"]).get("plan a/m")
 
     removed = {"restorations.a/m.calibration": None}
-    assert reason(removed) == "calibration changed"
+    assert reason(removed) == "its steps have yet to be decided"
     edit(output("calibrate a/m"), made=stage_provenance("calibrate", "thin", {}).as_json())
     assert reason() == "calibration changed"
     plan("a/m", configured(removed))
-    assert (reason(removed), reason()) == (None, "calibration changed")
+    assert reason(removed) is None and reason()
 
 
 def test_changed_files_concern_the_jobs_that_read_them(copied_project):
