@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 from emdiffuse.config import Restoration, Sampler, Tiling
 from emdiffuse.models.description import ModelDescription
 from emdiffuse.restoration.planning.plan import Plan
 from emdiffuse.restoration.planning.tile_size import fit_tiling
+from emdiffuse.runtime.files.additions import MANIFEST, list_nodes, read_attributes
+from emdiffuse.runtime.files.manifest import write_manifest
 from emdiffuse.runtime.files.moving import remove
 from emdiffuse.runtime.files.outputs import prepare_output_folder
 
@@ -45,3 +49,12 @@ def remove_tile_store(plan: Plan) -> None:
     tiles = plan.folder / "tiles.zarr"
     if tiles.exists():
         remove(prepare_output_folder(tiles, (plan.input, plan.model)))
+
+
+def add_missing_manifest(store: Path) -> None:
+    """List our arrays in an unfinished restoration of 0.3.0 or earlier, which has only their hashes."""
+    if (store / MANIFEST).exists() or (store / "zarr.json").exists():
+        return
+    arrays = [node for node in list_nodes(store) if "hash" in read_attributes(store / node)]
+    if arrays:
+        write_manifest(store, arrays)

@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import Any
 
 from emdiffuse.compat.model_versions import require_not_retired
-from emdiffuse.compat.restorations import remove_tile_store
+from emdiffuse.compat.restorations import add_missing_manifest, remove_tile_store
 from emdiffuse.config import MINIMUM_FACTOR, Restoration, Sampler, anisotropy_factor
 from emdiffuse.config.shipped import ModelRef, model_folder, model_in_folder, model_name_of
 from emdiffuse.config.slice_numbers import describe_slices
@@ -480,5 +480,6 @@ def _make_stores(plan: Plan, volume: Volume, continues: bool) -> None:
     """Create level 0 of the restored volume unless it belongs to this plan, and remove what does not."""
     require_latest_run()
     require_not_an_input(plan.restored, (plan.input, plan.model))
+    add_missing_manifest(plan.restored)
     renew_store(plan, volume, continues)
     remove_tile_store(plan)

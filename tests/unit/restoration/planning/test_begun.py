@@ -10,7 +10,7 @@ import simulated
 import zarr
 from helpers import write_volume
 from own_models import own
-from restoring import settings, shard_files, small_shards, volumes
+from restoring import as_of_release, settings, shard_files, small_shards, volumes
 
 from emdiffuse.config import Restoration
 from emdiffuse.config.shipped import model_folder
@@ -21,6 +21,7 @@ from emdiffuse.restoration.planning.begun import read_started_plan, with_stored_
 from emdiffuse.restoration.planning.plan import read_plan, write_plan
 from emdiffuse.restoration.planning.planner import make_plan
 from emdiffuse.restoration.running.worker import restore
+from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.stores.array import Array
 from emdiffuse.stores.provenance import digest, stage_provenance
 
@@ -64,6 +65,26 @@ def test_rest_of_a_stopped_run_gets_the_verdicts_of_its_written_shards(planned, 
 
     discard_chunks(plan)
     assert planned(**MEAN).denoiser and not plan.denoiser, "without voxels, the slices are judged anew"
+
+
+@pytest.mark.parametrize("has_manifest", [True, False])
+def test_work_that_another_release_began_starts_afresh(has_manifest, planned):
+    begun = planned(**MEAN)
+    write_first_shard(begun)
+    as_of_release(begun, "0.3.0")
+    if not has_manifest:
+        (begun.restored / ".emdiffuse").unlink()
+    assert not any(file.exists() for file in shard_files(planned(**MEAN)))
+
+
+def test_work_that_another_release_began_is_kept_while_its_input_is_damaged(planned):
+    begun = planned(**MEAN)
+    write_first_shard(begun)
+    as_of_release(begun, "0.7.0")
+    next(file for file in begun.input.glob("0/c/**/*") if file.is_file()).unlink()
+    with pytest.raises(EmdiffuseError):
+        planned(**MEAN)
+    assert shard_files(begun)[0].exists()
 
 
 @pytest.mark.slow
