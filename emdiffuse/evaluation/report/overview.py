@@ -68,6 +68,7 @@ class RestorationRow:
         self.path = store.as_posix()
         self.folder = store.parents[1 if item.label == DEFAULT_LABEL else 0].as_posix()
         self.data_kind = describe_data_kind(config, [item.dataset])
+        self.trained = [name for name in item.models if not config.models[name].weights]
         self.gains = result_gains(result)
         self.is_open = any(finding.is_open for finding in findings)
 

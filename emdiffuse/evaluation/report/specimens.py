@@ -20,6 +20,7 @@ from emdiffuse.evaluation.report.overview import RestorationRow, urgent_first
 from emdiffuse.evaluation.report.restorations import details_of, load_view
 from emdiffuse.evaluation.report.settings import describe_differences
 from emdiffuse.evaluation.report.stacks import MAX_STACK_BYTES, StackSection, telling_restoration
+from emdiffuse.runtime.progress import progress
 from emdiffuse.runtime.wording import join_with_and
 
 MAX_SECTIONS = 24
@@ -59,7 +60,7 @@ def show_specimens(
     specimens = _group_by_specimen(config, rows, stacks)
     with_section = specimens[:MAX_SECTIONS]
     detailed = [row for specimen in with_section for row in specimen.rows][:MAX_DETAILED]
-    for position, specimen in enumerate(specimens):
+    for position, specimen in enumerate(progress(specimens, len(specimens), "pictures", "specimen")):
         has_section = position < MAX_SECTIONS
         side = (FULL_SIZE if has_section else THUMBNAIL_SIZE).width
         views = [load_view(config, row, results, side, with_sample=row in detailed) for row in specimen.rows]

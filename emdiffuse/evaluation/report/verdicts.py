@@ -7,6 +7,7 @@ restoration scores better than a classical method.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -24,6 +25,7 @@ from emdiffuse.evaluation.verdict import (
 from emdiffuse.runtime.mentions import SettingMention, respell_settings
 
 MEASURE_NAMES = {"psnr": "PSNR", "ssim": "SSIM"}
+MEASURE_CLAUSES = {"SSIM": "Fine structure matched", "membrane overlap": "The membranes matched"}
 CLEAR_GAIN_DB = 0.3
 """Smallest gain in PSNR that is not called slight; it lowers the root mean square error by 3 %."""
 HEADLINES = {
@@ -36,9 +38,9 @@ HEADLINES = {
     "equal": "Equals the ground truth",
 }
 TESTS = {
-    "left-out slices": ("interpolation", "In a test, some measured slices were left out and then restored."),
-    "removed noise": ("a smoothing filter", "This is an estimate from the noise that was removed."),
-    "binned copy": ("interpolation", "In a test, a reduced copy of the image was enlarged again."),
+    "left-out slices": ("interpolation", "As a test, some measured slices were left out and then restored."),
+    "removed noise": ("a smoothing filter", "This is estimated from the noise that was removed."),
+    "binned copy": ("interpolation", "As a test, a reduced copy of the image was enlarged again."),
 }
 """For each kind of check, what the restoration is compared with, and how."""
 TRUTH_TEST = ("classical methods", "The result was compared with a ground truth.")
@@ -89,15 +91,9 @@ def plain_verdict(result: dict[str, Any]) -> PlainVerdict:
         return PlainVerdict(warning, "fault", "A test on these data found this; compare with the raw data.")
     if gains := result_gains(result):
         rival, test = TESTS.get(result.get("kind", ""), TRUTH_TEST)
-        outcome: str = overall_outcome(gains)
-        psnr = gains[0].mean if gains[0].measure == "PSNR" else None
-        if psnr is None:
-            return PlainVerdict(HEADLINES[outcome].format(rival), outcome, test)
-        if outcome == "better" and psnr < CLEAR_GAIN_DB:
-            outcome = "slight"
-        change = f"{format_percent(abs(1 - 10 ** (-psnr / 20)))} {'smaller' if psnr >= 0 else 'larger'}"
-        error = f"Its error was {change} than that of {gains[0].rival} ({gains[0].amount})."
-        return PlainVerdict(HEADLINES[outcome].format(rival), outcome, f"{test} {error}")
+        mark = _mark_of(gains)
+        sentences = [test, *_explain_gains(gains), *_explain_denoising(result)]
+        return PlainVerdict(HEADLINES[mark].format(rival), mark, " ".join(sentences))
 
     by_eye = "Only the pictures can show whether fine detail was lost."
     if "noise_removed" in result:
@@ -109,6 +105,35 @@ def plain_verdict(result: dict[str, Any]) -> PlainVerdict:
         )
     reason = "The data are too small for a test." if result else "There is no ground truth to compare with."
     return PlainVerdict("Not tested", "unknown", reason)
+
+
+def _mark_of(gains: list[Gain]) -> str:
+    """Return the outcome of some gains, or "slight" if they are better by too little to be seen."""
+    outcome = overall_outcome(gains)
+    is_small = any(gain.measure == "PSNR" and (gain.mean or 0) < CLEAR_GAIN_DB for gain in gains)
+    return "slight" if outcome == "better" and is_small else outcome
+
+
+def _explain_gains(gains: list[Gain]) -> Iterator[str]:
+    """Yield the gain in PSNR as a change of the error, and any measure that has another clear outcome."""
+    first, *others = gains
+    if first.measure != "PSNR" or first.mean is None:
+        return
+    change = format_percent(abs(1 - 10 ** (-first.mean / 20)))
+    direction = "smaller" if first.mean >= 0 else "larger"
+    doubt = ", which could be chance" if first.outcome == "same" else ""
+    yield f"The error was {change} {direction} than with {first.rival}{doubt}."
+    for gain in others:
+        if gain.outcome in ("better", "worse") and gain.outcome != first.outcome:
+            clause = MEASURE_CLAUSES.get(gain.measure, f"The {gain.measure} was")
+            yield f"{clause} {gain.outcome}."
+
+
+def _explain_denoising(result: dict[str, Any]) -> Iterator[str]:
+    if (removed := result.get("noise_removed")) is not None:
+        yield f"About {format_percent(removed)} of the noise is gone."
+    if (weakening := result.get("weakening")) is not None:
+        yield f"Fine structure keeps about {format_percent(min(1 - weakening, 1))} of its contrast."
 
 
 def full_verdict(evaluation: dict[str, Any]) -> str:

@@ -43,6 +43,7 @@ from emdiffuse.runtime.files.atomic import write_atomically, write_json
 from emdiffuse.runtime.files.embedded import PROGRAM
 from emdiffuse.runtime.files.outputs import require_replaceable_file
 from emdiffuse.runtime.paths import make_absolute
+from emdiffuse.runtime.progress import progress
 
 
 def write_report(
@@ -158,7 +159,7 @@ def _write_pages(
     if not config.export:
         return {}
     exports = {}
-    for specimen in specimens:
+    for specimen in progress(specimens, len(specimens), "pages", "specimen"):
         for row in specimen.rows:
             file = layout.exported_path(results, row.item.file_name, config.export)
             write_page(config, results, specimen, row, file)
