@@ -600,7 +600,7 @@ def report(
     failures: Annotated[str, typer.Option(callback=text_or_file, hidden=True)] = "[]",
     left_out: Annotated[str, typer.Option(callback=text_or_file, hidden=True)] = "{}",
 ) -> None:
-    """Write the report: one HTML file with images, tables and parameters."""
+    """Write the report, and a page beside each exported result."""
     from emdiffuse.decision.record import with_decisions
     from emdiffuse.evaluation.report.write import write_report
     from emdiffuse.project.completion import complete_config
