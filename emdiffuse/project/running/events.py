@@ -176,6 +176,7 @@ class MainProcessListener(EventListener):
         self._queue = queue_watch(run.invocation)
         self._messages = JobMessages(logger.log)
         self._progress = StageProgress()
+        self._outlook: list[str] = []  # the last lines of a dry run
         self._jobs: dict[int, Job] = {}  # those of the run, once it has started
         self._registered_numbers: set[int] = set()  # of the jobs of all rules that are known to run
         self._submitted: set[Job] = set()
@@ -257,6 +258,9 @@ class MainProcessListener(EventListener):
             logger.info(
                 f"Running {plural(len(jobs), 'job')}; `emdiffuse progress` and logs/ have the details."
             )
+        if self.invocation.is_dry_run and (jobs := self.run.unfinished_jobs):
+            workload = self.scheduling.workload
+            self._outlook = describe_outlook(self.run.config, jobs, workload, self.invocation.slots)
 
     def job_info(self, record: Any) -> None:
         """Record that a job is started or submitted."""
@@ -320,9 +324,8 @@ class MainProcessListener(EventListener):
             print_unlisted(self.run.config, self.run.folder)
         if self._jobs:
             self._conclude()
-        elif self._has_begun and self.invocation.is_dry_run and (jobs := self.run.unfinished_jobs):
-            outlook = describe_outlook(self.run.config, jobs, self.scheduling.workload, self.invocation.slots)
-            print_lines(outlook)
+        print_lines(self._outlook)
+        self._outlook = []
         has_begun = self._has_begun
         self._has_begun = False
         if has_begun:
