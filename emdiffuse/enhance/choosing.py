@@ -98,14 +98,15 @@ def choose_on_new_data(measurement: Measurement, volume: Volume, model: ModelDes
 
 
 def _verdict(choice: WeightsChoice) -> Verdict:
-    """Return a choice in words. A model that is used without a significant gain has won in its training."""
+    """Return a choice in words. It has no figure, as a model's one figure is that of its training."""
     gain, error = choice.measurement.gain
-    if choice.trained and gain <= 0:
-        return Verdict(
-            True, "it did better on held-out pairs with the same noise, and shows no new fault here"
-        )
-    confirmation = ", and it also did better on held-out data" if choice.trained and gain <= error else ""
-    return Verdict(choice.trained, f"it is {choice.reason}{confirmation}")
+    test = f"a test on {choice.measurement.data}"
+    if choice.trained and gain > error:
+        return Verdict(True, f"it did better in {test}")
+    if choice.trained:
+        return Verdict(True, "it did better on held-out data, and shows no new fault here")
+    outcome = "it did worse" if gain < 0 else choice.measurement.fault or "it showed no clear gain"
+    return Verdict(False, f"{outcome} in {test}")
 
 
 def _measurement(gain: Gain, reference: Reference, data: str, fault: str) -> Measurement:

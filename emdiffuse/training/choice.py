@@ -139,6 +139,13 @@ class WeightsChoice(NamedTuple):
         return cls(False, Measurement(Improvement(0.0, inf), "measured", data="", fault=reason))
 
     @property
+    def verdict(self) -> str:
+        """What the model is that results from this choice, in words."""
+        if self.trained:
+            return str(self.measurement)
+        return f"no better than {self.measurement.baseline}, whose weights it keeps"
+
+    @property
     def reason(self) -> str:
         """The measurement in words, and why it does not suffice if the trained model has lost."""
         measurement = self.measurement

@@ -45,6 +45,7 @@ class TrainedModel:
         metrics = self.metrics | {"outlook": assessment.as_json()}
         if choice.trained:
             return replace(self, metrics=metrics)
+        metrics.pop("verdict", None)  # it was about the weights that have now lost
         history = {key: getattr(self.description, key) for key in HISTORY_KEYS}
         return TrainedModel(load_network(start), read_description(start).but(**history), metrics)
 

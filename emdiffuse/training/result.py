@@ -8,6 +8,8 @@ its ``model.json``. Throughout, `model` is the user's settings, and `facts` is t
 * A starting model with another *zoom* (super-resolution factor) cannot be kept. The gain is then stated over
   the best that the user could have done without training.
 * A model that is trained on side views (*lateral planes*) must also win along z; only that gain is stated.
+* The *verdict* is the one comparison with the shipped model, which the log, the table at the end of a run and
+  the report all quote.
 * A model that loses to the shipped one records by how much, and warns whenever it is used.
 """
 
@@ -40,9 +42,9 @@ from emdiffuse.models.description import (
     DefaultSampler,
     ModelDescription,
     Objective,
-    model_provenance,
     training_sources,
 )
+from emdiffuse.models.importing import is_copy
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.networks.weights import save_model
 from emdiffuse.models.specs import PluginSpec
@@ -137,28 +139,51 @@ def _write_model(run: TrainingRun, best: Path) -> None:
         logger.info("%s: %s", name, message)
     if kept.description.underperformance_warning:
         logger.warning("%s", kept.description.underperformance_warning)
+    else:
+        logger.info("%s is %s", name, kept.metrics["verdict"])
     if outlook["verdict"] == "more":
         logger.info("%s: to continue this training, raise the limit that ended it, and start again", name)
 
 
 def _compared(trained: TrainedModel, run: TrainingRun, work: Path) -> TrainedModel:
-    """Return the better of a trained model and its starting model, with any deficit to the shipped one."""
+    """Return the better of a trained model and its starting model, with its verdict."""
     kept = trained
     start = run.state.start
+    shipped = model_folder(shipped_model_for(run.model.task))
+    pretrained = f"the pretrained {shipped.name}"
     if start:
         comparison = _ModelComparison(start, run.model, run.patches, work)
         description, choice = comparison.choose(trained.network, trained.description)
         description = description.but(sources=trained.description.sources)  # it was read from disk
+        is_verdict = is_copy(start.directory, shipped) and not description.zoom
+        if is_verdict:
+            choice = choice._replace(measurement=choice.measurement._replace(baseline=pretrained))
         kept = replace(trained, description=description).with_choice(choice, start.directory)
+        if is_verdict:
+            return _with_verdict(kept, choice.verdict, deficit=None)
 
-    deficit = None
-    shipped = model_folder(shipped_model_for(run.model.task))
-    starts_from_shipped = start and model_provenance(start.directory).hash == model_provenance(shipped).hash
-    if not starts_from_shipped or kept.description.zoom:
-        baseline = RestorationModel.load(shipped, str(run.ranks.device))
-        comparison = _ModelComparison(baseline, run.model, run.patches, work / "shipped", step=3)
-        deficit = comparison.deficit(kept.network, kept.description)
-    return replace(kept, description=kept.description.but(shortfall=deficit))
+    baseline = RestorationModel.load(shipped, str(run.ranks.device))
+    comparison = _ModelComparison(baseline, run.model, run.patches, work / "shipped", step=3)
+    gain = comparison.gain(kept.network, kept.description)
+    deficit = _deficit(gain, kept.description, run.patches)
+    outcome = f"{deficit:.2f} dB worse" if deficit else "not clearly better"
+    if deficit is None and gain.is_clear:
+        outcome = f"{gain.decibels:.2f} dB better"
+    return _with_verdict(kept, f"{outcome} than {pretrained} on its held-out data", deficit)
+
+
+def _with_verdict(model: TrainedModel, verdict: str, deficit: float | None) -> TrainedModel:
+    description = model.description.but(shortfall=deficit)
+    return replace(model, description=description, metrics=model.metrics | {"verdict": verdict})
+
+
+def _deficit(gain: Improvement, description: ModelDescription, patches: PatchStore) -> float | None:
+    """Return by how many dB a model is worse than the pretrained one; 0 if unclear, None if not worse."""
+    if -gain.decibels > MIN_GAIN_DB:
+        return round(-gain.decibels, 2)
+    # Without clean images the scores are only estimates, so a small lead proves nothing.
+    is_estimated = description.learned_from == "hidden pixels" and not patches.facts.measured
+    return 0 if is_estimated and gain.decibels < MAX_ESTIMATE_ERROR_DB else None
 
 
 def _reference(patches: PatchStore) -> Reference:
@@ -230,19 +255,14 @@ class _ModelComparison:
             measurement = measurement._replace(samples=samples, fault=fault)
         return choose("simulated examples" if self.model.simulates_examples else "held-out data", measurement)
 
-    def deficit(self, network: nn.Module, description: ModelDescription) -> float | None:
-        """Return by how many dB a network is worse than the other model; 0 if unclear, None if not worse."""
+    def gain(self, network: nn.Module, description: ModelDescription) -> Improvement:
+        """Return the gain of a network over the other model."""
         score = self._scores
         if not self.trials and (description.context or description.learned_from == "hidden pixels"):
             score = partial(denoising_scores, patches=self.patches, augmentation=self.model.augmentation)
         other_scores = score(self.start)
         trained_scores = score(self._save_and_load(network, description, "trained"))
-        loss_db = other_scores.gain_over(trained_scores).decibels
-        if loss_db > MIN_GAIN_DB:
-            return round(loss_db, 2)
-        # Without clean images the scores are only estimates, so a small lead proves nothing.
-        is_estimated = description.learned_from == "hidden pixels" and not self.patches.facts.measured
-        return 0 if is_estimated and loss_db > -MAX_ESTIMATE_ERROR_DB else None
+        return trained_scores.gain_over(other_scores)
 
     def _choose_along_z(self, trained: RestorationModel, lateral: Improvement) -> WeightsChoice:
         """Keep weights only if they predict left-out slices better, as well as the lateral planes."""

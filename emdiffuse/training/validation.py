@@ -127,8 +127,10 @@ def validate(
     title = "validation: input, plain estimate, restored, target"
     board.add_image(title, _preview(examples), state.step, dataformats="HW")
     board.flush()
-    logger.info("step %d (%s): %s", state.step, format_clock(state.seconds), describe_validation(entry))
+    # The score of the starting model is not logged. Small patches can rank two models otherwise than the
+    # regions on which the verdict is measured.
     if model is None:
+        logger.info("step %d (%s): %s", state.step, format_clock(state.seconds), describe_validation(entry))
         state.stale += 1
         if validation_score(entry) > state.best:
             state.best = validation_score(entry)

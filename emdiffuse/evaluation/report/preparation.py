@@ -76,7 +76,9 @@ def training_section(
     summary_parts = [
         formatter(metrics[key]) for key, formatter in TRAINING_FORMATTERS.items() if key in metrics
     ]
-    history = [entry for entry in metrics.get("history", []) if "step" in entry]
+    verdicts = [f"{name} is {metrics['verdict']}"] if "verdict" in metrics else []
+    # Step 0 is the starting model, with which only the verdict compares.
+    history = [entry for entry in metrics.get("history", []) if entry.get("step")]
     charts = [
         training_chart("Training loss", history, {"loss": "training"}),
         training_chart(
@@ -94,7 +96,7 @@ def training_section(
     return {
         "name": name,
         "facts": ", ".join(summary_parts),
-        "tested": [verdict_against_shipped(gain) for gain in gains_naming_datasets(tested)],
+        "tested": [*verdicts, *(verdict_against_shipped(gain) for gain in gains_naming_datasets(tested))],
         "outlook": metrics.get("outlook", {}).get("sentences", []),
         "charts": [curve for curve in charts if curve],
         "origin": describe_model_origin(name, model, experiments / name / "best", metrics),

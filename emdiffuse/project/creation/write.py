@@ -80,8 +80,6 @@ def config_text(
         entries = list(distinct_entries)
     # If the user has named no model and none is trained, the workflow chooses the models itself.
     is_decided = isinstance(proposal.model, GivenModel) and not proposal.model.named
-    shown = [data.name for data in (*proposal.restored, *tested)]
-    shown += [data.name for part in proposal.parts for data in part.tests if data not in proposal.restored]
     return _render(
         "config.yaml.j2",
         version=__version__,
@@ -98,7 +96,6 @@ def config_text(
         entries=entries,
         others={GIVEN_DENOISER_ENTRY: denoiser} if denoiser else {},
         noisy=isinstance(proposal.model, ModelToTrain) and proposal.model.noisy,
-        title_of_report=(" and ".join(shown) if len(shown) <= 3 else f"{len(shown)} datasets")[:200],
     )
 
 

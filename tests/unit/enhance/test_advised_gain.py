@@ -44,7 +44,7 @@ def _brief(monkeypatch):
     train_briefly(monkeypatch, steps=20)
     monkeypatch.setattr("emdiffuse.patches.held_out.MAX_VOLUME_REGIONS", 3)
     monkeypatch.setattr("emdiffuse.enhance.check.LEFT_OUT_WINDOW_COUNT", 3)
-    monkeypatch.setattr("emdiffuse.training.result._ModelComparison.deficit", lambda *_: None)
+    monkeypatch.setattr("emdiffuse.training.result._ModelComparison.gain", lambda *_: Improvement(0, 0))
 
     def hurried(*arguments):
         model = proposed_model(*arguments)

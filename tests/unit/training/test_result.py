@@ -120,6 +120,7 @@ def test_best_weights_are_written_with_their_history_and_their_deficit(run_of, f
     assert (written.metrics["steps"], written.metrics["seconds"]) == (3, 1.3)
     assert (written.metrics["history"], written.kept_step, written.gain) == (run.state.history, 2, None)
     assert written.description.shortfall == 1.23 and "mine was 1.23 dB worse" in log.text
+    assert written.metrics["verdict"].startswith("1.23 dB worse than the pretrained")
     assert "mine: kept: the state after step 2" in log.text and "raise the limit" not in log.text
     assert "with the shipped model" in log.text
     card = (written.folder / "README.md").read_text(encoding="utf-8")
@@ -135,6 +136,7 @@ def test_start_that_is_not_beaten_is_written_under_the_new_name(run_of, finish, 
     run = run_of(start={"sources": [raw_file("y")], "pixels": (1, 2)}, facts=sections)
     written = finish(run, shipped_name="start", trained=trained, start=20)
     assert words in written.sentences[1] and (written.kept_step, written.gain) == (0, 0)
+    assert written.metrics["verdict"].startswith("no better than the pretrained")
     assert weights_hash(written.folder) == weights_hash(tmp_path / "start")
     description = written.description
     assert (description.name, description.pixels, description.shortfall) == ("mine", (1, 2), None)
@@ -204,7 +206,8 @@ def test_store_without_regions_compares_the_models_on_its_patches(run_of, finish
     run.patches = PatchStore(shutil.copytree(run.patches.path, tmp_path / "older", ignore=without_regions))
     written = finish(run, "start")  # the trained weight brightens the scan far more than that of the start
     assert (
-        written.kept_step == 0 and "worse than the starting model on held-out patches" in written.sentences[1]
+        written.kept_step == 0
+        and "worse than the pretrained start on held-out patches" in written.sentences[1]
     )
 
 

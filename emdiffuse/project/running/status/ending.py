@@ -62,7 +62,8 @@ def print_results(
     rows = []
     for name, model in config.models.items():
         if job := finished.get(("train", name)):
-            subject = (abbreviated_list(model.datasets, 2), name, "", "")
+            metrics = json_or_empty(Path(job.outputs[0]).with_name("metrics.json"))
+            subject = (abbreviated_list(model.datasets, 2), name, "", metrics.get("verdict", ""))
             rows.append(ResultRow(*subject, *_location(job, submitted)))
     stores = []
     for item in config.restorations:
