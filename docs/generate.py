@@ -101,7 +101,7 @@ def _type(schema: dict[str, Any], paths: dict[str, str]) -> str:
         return f"{_type(schema['additionalProperties'], paths)} by name"
     if schema.get("type") == "object" and "patternProperties" in schema:
         return f"{_type(next(iter(schema['patternProperties'].values())), paths)} by name"
-    words = {"integer": "integer", "number": "number", "string": "text", "boolean": "true or false"}
+    words = {"integer": "integer", "number": "number", "string": "text", "boolean": "boolean"}
     return words.get(schema.get("type", ""), "any")
 
 
@@ -205,12 +205,13 @@ def _usage(name: str, command: Any) -> str:
 
 def _options_table(rows: Iterable[str]) -> list[str]:
     lines = list(rows)
-    return ["", "| option | meaning | default |", "| --- | --- | --- |", *lines] if lines else []
+    return ["", "| option | meaning |", "| --- | --- |", *lines] if lines else []
 
 
 def _option_row(parameter: Any) -> str:
-    cells = (_parameter(parameter), parameter.help, _option_default(parameter))
-    return f"| {' | '.join(map(_table_text, cells))} |"
+    default = _option_default(parameter)
+    meaning = f"{parameter.help} Default: {default}." if default else parameter.help
+    return f"| {_table_text(_parameter(parameter))} | {_table_text(meaning)} |"
 
 
 def _leaves(path: str, command: Any) -> Iterator[tuple[str, Any]]:

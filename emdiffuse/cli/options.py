@@ -51,7 +51,7 @@ SAMPLER_KEYS = (
     KeyOption(
         "samples", "N", "Number of diffusion samples. With 2 or more, their spread is the uncertainty."
     ),
-    KeyOption("smooth_uncertainty", help="Smooth the spread of the samples. On for pretrained models."),
+    KeyOption("smooth_uncertainty", help="Smooth the spread of the samples. On by default."),
     KeyOption("steps", "N", "Network evaluations per sample; by default the model's own number."),
     KeyOption(
         "texture", "0..1", "How much generated texture to keep: 0 gives the mean, 1 a diffusion sample."

@@ -76,9 +76,8 @@ class Augmentation(Section):
     )
     disturbances: bool | Disturbances = added_field(
         False,
-        description="Give the real slices of a gap the noise, flicker, warps and changes of contrast of real "
-        "stacks, so that the model learns to remove them. `true` covers all kinds of stacks. Stating "
-        "those of your own gains more; `emdiffuse init` measures their noise.",
+        description="Add the noise, flicker, warps and changes of contrast of real stacks to the slices of "
+        "a gap. `true` covers all kinds; stating your own gains more.",
     )
     # For pretraining; see config/pretrained.
     denoiser: SkipJsonSchema[str | None] = added_field(None, pattern=r"^emdiffuse-n@\d+$")

@@ -222,13 +222,10 @@ class Alignment(Section):
 
     method: Literal["auto", "check", "shift", "rigid", "affine", "elastic", "warp", "if-needed"] = Field(
         "auto",
-        description="`check` only measures the alignment, and `auto` warps pairs and checks volumes. "
-        "`shift`, `rigid`, `affine` and `elastic` align the slices of a volume, and name the most flexible "
-        "transform that a slice may get. "
-        "For a volume, `warp` and `if-needed` equal `elastic`: every method leaves "
-        "slices as they are where none is displaced by more than `tolerance`. "
-        "With the `instrument` of a block face, `if-needed` and `shift` do not search for slices that are "
-        "mirrored or rotated far.",
+        description="`check` only measures, and `auto` warps pairs and checks volumes. `shift`, `rigid`, "
+        "`affine` and `elastic` name the most flexible transform that a slice may get. For a volume, `warp` "
+        "and `if-needed` equal `elastic`. In a block face, `if-needed` and `shift` do not search for "
+        "mirrored or far rotated slices.",
     )
     tolerance: float = Field(
         1.0,
@@ -251,20 +248,18 @@ class Alignment(Section):
     )
     transforms: PathText | None = added_field(
         None,
-        description="Transforms that are applied to a volume instead of estimated ones: a file from "
-        "`emdiffuse align` (.json), IMOD (.xf, .xg), TrakEM2 (.xml) or SOFIMA (.npy), or the folder of XML "
-        "files from Fiji's Register Virtual Stack Slices.",
+        description="Transforms to apply instead of estimated ones, from `emdiffuse align`, IMOD, TrakEM2, "
+        "SOFIMA or Fiji's Register Virtual Stack Slices.",
     )
     drift: Literal["keep", "remove"] = added_field(
         "keep",
-        description="What to do with a steady drift of a volume, which looks like oblique tissue. `remove` "
-        "needs a `method` that aligns the slices, and also undoes the jumps of a field that is too "
-        "small to judge.",
+        description="A steady drift looks like oblique tissue. `remove` undoes it, and the jumps of a small "
+        "field, if `method` aligns the slices.",
     )
     equal_brightness: bool = added_field(
         False,
-        description="Give the clean image of a pair the brightness and contrast of the noisy one, so that "
-        "the model learns to preserve them. This is the default for `pairs`.",
+        description="Give the clean image of a pair the brightness and contrast of the noisy one; the "
+        "default for `pairs`.",
     )
 
     @model_validator(mode="after")
@@ -291,13 +286,13 @@ class Pairs(Section):
     scans: tuple[str, ...] | None = Field(
         None,
         min_length=2,
-        description="If there are no clean images: the `{role}` names of two or more noisy scans of each "
-        "field. Each scan learns to predict the next, and vice versa (Noise2Noise).",
+        description="Without clean images: the `{role}` names of two or more noisy scans of each field "
+        "(Noise2Noise).",
     )
     scale: Scale | None = Field(
         None,
-        description="The pixel size of the input divided by that of the clean image: 1 for denoising, 2 to 4 "
-        "for super-resolution. It is needed if a folder contains both kinds of pairs.",
+        description="The pixel size of the input divided by that of the clean image. It is needed if a "
+        "folder has pairs of several scales.",
     )
     keep_going: bool = Field(False, description="Skip unusable pairs with a warning, instead of stopping.")
     only: tuple[str, ...] = added_field(
@@ -332,19 +327,18 @@ class Dataset(Reading):
     source: PathText | None = Field(
         None,
         min_length=1,
-        description="A file (TIFF, MRC, DM3, DM4, TIA, CZI, Amira, NRRD, NIfTI, NumPy, FIB-SEM .dat, Imaris, "
-        "headerless pixels), an array in one (file.h5:/path), a folder of numbered slices or a pattern of "
-        "them (`s_{z}.tif`); Zarr, N5, precomputed or webknossos, also at a URL.",
+        description="A file or store in a supported format, an array in one (file.h5:/path), a folder of "
+        "numbered slices, a pattern of them (`s_{z}.tif`), or a URL.",
     )
     images: bool = Field(
         False,
-        description="Whether the source holds separate images rather than the slices of a volume; a file "
-        "with one image needs no such key. With `degrade`, only the degraded images are written.",
+        description="Whether the source holds separate images rather than the slices of a volume. With "
+        "`degrade`, only the degraded images are written.",
     )
     voxel_size: VoxelSize | None = Field(
         None,
-        description="The voxel size, also written as in `--voxel-size`; for pairs, that of the clean images. "
-        "A volume needs the sides that its `source` does not state, and the others must agree.",
+        description="The voxel size, also written as in `--voxel-size`; for pairs, that of the clean "
+        "images. A volume needs the sides that its `source` does not state.",
     )
     instrument: Literal["fib-sem", "sbf-sem", "serial-sections"] | None = added_field(
         None,
@@ -361,25 +355,22 @@ class Dataset(Reading):
     float32: bool | Literal["auto"] = added_field(
         False,
         description="Store and restore a `source` as float32. `auto` does so for images of only a few "
-        "counts, whose restoration would be lost in rounding; it is the default unless they train a model.",
+        "counts, and is the default unless they train a model.",
     )
     repair: bool | RepairKind | tuple[RepairKind, ...] = Field(
         False,
-        description="`slices` (or true): folds, debris, and slices that are missing in a numbered series are "
-        "filled in. `stripes`: stripes (curtaining, line noise) are removed where they are "
-        "found. `brightness`: all slices of a volume get the same brightness and contrast. A list applies "
-        "several.",
+        description="`slices` (or true) fills in folds, debris and missing files, `stripes` removes "
+        "curtaining and line noise, and `brightness` gives all slices the same brightness and contrast.",
     )
     slice_thickness: Thickness = Field(
         0.0,
-        description="The thickness of a slice, as a fraction of the slice spacing. Use 1 for serial "
-        "sections and SBF-SEM, and 0 for thin slices, as in FIB-SEM. See also `sampler.consistent`.",
+        description="The thickness of a slice as a fraction of the spacing: 1 for serial sections and "
+        "SBF-SEM, and 0 for FIB-SEM.",
     )
     tissue_mask: PathText | None = added_field(
         None,
-        description="An image or volume in any resolution that is drawn on the raw data and is "
-        "not 0 in the tissue. Only the tissue is restored, trained on and checked; the rest is interpolated "
-        "or copied. Derived datasets inherit it.",
+        description="A mask in any resolution, drawn on the raw data, that is not 0 in the tissue. Only the "
+        "tissue is restored, trained on and checked. Derived datasets inherit it.",
     )
     keep_every: KeepEvery | None = Field(
         None, description="Instead of `source`: keep every n-th slice of another dataset."

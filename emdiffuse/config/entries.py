@@ -55,10 +55,9 @@ class Entries(Section):
     )
     lpips: PathText | None = Field(
         None,
-        description="Measure LPIPS too, which needs the extra `lpips`. With `torchvision`, that package "
-        "fetches its AlexNet weights (244 MB) once; if it cannot, the report says so and leaves LPIPS out. "
-        "Without internet, give the path of "
-        "`alexnet-owt-7be5be79.pth` from download.pytorch.org/models.",
+        description="Measure LPIPS too (extra `lpips`): `torchvision` fetches the weights (244 MB), and the "
+        "report says if that fails. Without internet, give the path of `alexnet-owt-7be5be79.pth` from "
+        "download.pytorch.org/models.",
     )
     check: bool | None = added_field(
         None,

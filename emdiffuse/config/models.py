@@ -71,9 +71,9 @@ class Patches(Section):
     )
     restored_planes: bool = added_field(
         False,
-        description="For vemdiffuse-a: cut the lateral planes from blocks that the pretrained model has "
-        "restored, instead of interpolating them, and learn only what the slices measured. One block is "
-        "restored for every 750 patches of `limit`. This is the default in fine-tuning.",
+        description="For vemdiffuse-a, and its default in fine-tuning: cut the lateral planes from blocks "
+        "that the pretrained model has restored, one for every 750 patches of `limit`, and learn only what "
+        "the slices measured.",
     )
     restorer: SkipJsonSchema[str | None] = added_field(None)  # ignored, but stored hashes include it
     measured_planes: bool | None = added_field(
@@ -109,8 +109,7 @@ class Patches(Section):
     limit: int = Field(
         20000,
         ge=1,
-        description="The amount of training data: the stored blocks hold about as many pixels as this many "
-        "patches, and are drawn evenly from all the data.",
+        description="The amount of training data, in patches; they are drawn evenly from all the data.",
     )
 
 
@@ -180,8 +179,8 @@ class Network(Section):
         ge=0,
         le=2048,
         multiple_of=8,
-        description="For gaps: run the levels on slices that are binned 2 x 2, and add the fine detail with "
-        "a path of this many channels, which is faster. Fine-tuning keeps the path of the starting model.",
+        description="For gaps: run the levels on binned slices, which is faster, and add the fine detail "
+        "with this many channels. Fine-tuning keeps those of the starting model.",
     )
     dropout: float = Field(0.0, ge=0, lt=1, description="Dropout in the residual blocks (of the U-Nets).")
     checkpointing: bool = Field(
@@ -190,15 +189,13 @@ class Network(Section):
     )
     mean: MeanNetwork | None = added_field(
         None,
-        description="Adds a separate network for the posterior mean of images, which preserves brightness "
-        "and contrast. The native network then only draws samples. By default, fine-tuning keeps the mean "
-        "network of the starting model.",
+        description="A separate network for the posterior mean of images; the native one then only draws "
+        "samples. Fine-tuning keeps that of the starting model.",
     )
     reverse_process: bool = added_field(
         False,
-        description="For images: train the mean network at all noise levels, down to the clean image, "
-        "so that it also sharpens and draws samples. The model then has no other sampler. Fine-tuning keeps "
-        "the reverse process of the starting model.",
+        description="For images: train the mean network at all noise levels, so that it also sharpens and "
+        "draws samples. Fine-tuning keeps that of the starting model.",
     )
     options: dict[str, Any] = added_field(
         {}, description="For the network of a plug-in: keyword arguments of its constructor."
@@ -230,13 +227,12 @@ class Training(Section):
     steps: int = Field(
         20000,
         ge=1,
-        description="Optimiser steps. Like `minutes` and `patience`, they can be raised or lowered at any "
-        "time: the training continues from its saved state, or finishes at once if it is past the limit.",
+        description="Optimiser steps. Like `minutes` and `patience`, they can change during a training.",
     )
     extra_steps: StepCount | tuple[StepCount, ...] = added_field(
         (),
-        description="Continue a finished run for this many steps, with a new warm-up and decay of the "
-        "learning rate. To continue once more, make it a list and append a number.",
+        description="Continue a finished run for this many steps, with a new warm-up and decay; a list "
+        "gives several rounds.",
     )
     minutes: float | None = Field(None, gt=0, description="Wall time after which training stops.")
     patience: int | None = Field(
@@ -273,14 +269,13 @@ class Training(Section):
         ge=0,
         le=1,
         description="Fraction of `steps` and `minutes` for a last round, in which a native model learns the "
-        "errors of its mean: their variance, which gives the uncertainty in one pass, and for images without "
-        "a reverse process their grain. With 1, the mean of the starting model is kept.",
+        "variance of its errors, and for images without a reverse process their grain. With 1, the starting "
+        "model's mean is kept.",
     )
     blind_spot: tuple[BlindSpotRadius, BlindSpotRadius] | None = Field(
         None,
-        description="For training on noisy images alone: the number of pixels on each side of a hidden "
-        "pixel that are hidden too, along y and x. [0, 0] hides single pixels (Noise2Void). By default, it "
-        "is the distance over which the noise is correlated.",
+        description="For noisy images alone: how many pixels on each side of a hidden one are hidden too, "
+        "along y and x. By default, as far as the noise is correlated; [0, 0] is Noise2Void.",
     )
     validate_every: int = Field(500, ge=1, description="Steps between validations.")
     feed: SkipJsonSchema[str] = "auto"  # ignored, but stored hashes include it
@@ -290,10 +285,9 @@ class Training(Section):
     )
     init_from: PathText | None = Field(
         None,
-        description="The model to fine-tune: another model of the configuration, a pretrained model, or a "
-        "model folder; null starts from scratch. The default is the pretrained model, unless `network` sets "
-        "another architecture or width, or there are no clean images. The starting model is kept unless the "
-        "trained one restores held-out data clearly better.",
+        description="The model to fine-tune: an entry of `models`, a pretrained model or a folder; null "
+        "starts from scratch. The default is the pretrained model, unless `network` sets another "
+        "architecture or width, or there are no clean images.",
     )
     seed: int = Field(0, ge=0, description="Random seed of weights, data order and noise.")
     optimizer: Literal["adamw", "muon"] = added_field(
@@ -333,8 +327,7 @@ class Model(Section):
     datasets: tuple[Name, ...] = Field(
         (),
         description="The training datasets. The model is never evaluated on them, except on slices that "
-        "`keep_every` left out. If one has no clean images, emdiffuse-n is trained on noisy data alone, "
-        "and cannot draw samples.",
+        "`keep_every` left out. If one has no clean images, emdiffuse-n learns from noisy data alone.",
     )
     weights: PathText | None = Field(
         None,
@@ -353,8 +346,7 @@ class Model(Section):
     )
     thickness: Thickness | tuple[Thickness, Thickness] = Field(
         0.0,
-        description="The slice thickness to train for, as a fraction of the slice spacing. Give one number, "
-        "or a range from which it is drawn.",
+        description="The slice thickness to train for, as a fraction of the spacing; a number or a range.",
     )
     patches: Patches = Field(default_factory=Patches, description="The patch store.")
     examples: SkipJsonSchema[Examples | None] = added_field(None)  # for pretraining; see config/pretrained
@@ -367,8 +359,8 @@ class Model(Section):
     )
     plugins: tuple[PathText, ...] = added_field(
         (),
-        description="Python files that register the model's network or loss. They are executed, so name only "
-        "files that you trust. If one of them changes, the model is trained again.",
+        description="Python files that register the model's network or loss. They are executed, and a "
+        "change in one repeats the training.",
     )
 
     @property

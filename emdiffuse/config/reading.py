@@ -98,8 +98,8 @@ class Reading(Section):
     raw: Raw | None = Field(None, description="Shape and data type of a headerless file.")
     data_bar: Literal["auto"] | int = Field(
         "auto",
-        description="Height in rows of the microscope's data bar at the bottom, or 0 if there is none. With "
-        "`auto`, it is detected from the metadata or by its appearance.",
+        description="Height in rows of the microscope's data bar at the bottom, or 0 for none; `auto` "
+        "detects it.",
     )
     missing_chunks: Literal["refuse", "fill"] = Field(
         "refuse", description="`fill`: read missing chunks as the fill value, instead of refusing them."
@@ -113,8 +113,8 @@ class Reading(Section):
     )
     positions: SlicePositions = added_field(
         (),
-        description="For unevenly spaced slices: the position of each along z in nanometres, as a list such "
-        "as `0,50,110`, or a text or CSV file. Replaces the slice spacing of the voxel size.",
+        description="For unevenly spaced slices: their positions in nanometres, as a list such as "
+        "`0,50,110`, or a text or CSV file.",
     )
     auto_correct: bool = added_field(
         True,
@@ -124,19 +124,19 @@ class Reading(Section):
     )
     odd_slices: Literal["auto", "correct", "keep"] = added_field(
         "auto",
-        description="Inverted, repeated, magnified or partly empty slices of a volume. `correct` inverts "
-        "them back or leaves them out; `keep` does not look for them; `auto` is like `correct`, but a "
-        "viewer or a lazy array compares only the slices around those that it reads of a large stack.",
+        description="`correct` inverts back or leaves out inverted, repeated, magnified and partly empty "
+        "slices, and `keep` does not. `auto` corrects too, but a viewer or a lazy array compares only the "
+        "slices near those that it reads.",
     )
     damage_mask: PathText | None = added_field(
         None,
-        description="A stack that is drawn on the source and is not 0 where a slice is damaged. These "
-        "regions are filled in from the neighbouring slices.",
+        description="A stack, drawn on the source, that is not 0 where a slice is to be filled in from its "
+        "neighbours.",
     )
     particles: Literal["keep", "restore"] = added_field(
         "keep",
-        description="Particles that are far brighter or darker than the tissue, such as gold. `keep` leaves "
-        "them as they are; `restore` denoises them too, but gives a worse result in the tissue.",
+        description="Very bright or dark particles, such as gold: `keep` leaves them as they are, and "
+        "`restore` denoises them too, but gives worse tissue.",
     )
     frames: bool = added_field(
         False, description="Treat the images as repeated scans of one field: align and average them into one."

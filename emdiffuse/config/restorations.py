@@ -45,9 +45,8 @@ class Sampler(Section):
         None,
         ge=1,
         le=100_000,
-        description="The number of sampling steps, each of which takes one network evaluation (two with "
-        "Heun). The default is that of the model, which is usually 8; fewer steps give samples that "
-        "are too smooth and too similar. For a native model, 1 gives the posterior mean, and 2 or more ask "
+        description="Sampling steps, each of one network evaluation (two with Heun); by default the model's "
+        "own, usually 8. Fewer give too smooth samples. For a native model, 1 gives the mean, and more ask "
         "for a sample.",
     )
     samples: int = Field(
@@ -60,24 +59,22 @@ class Sampler(Section):
     )
     uncertainty: bool = added_field(
         False,
-        description="Also write the uncertainty: the standard deviation of the error, which the model's "
-        "variance head predicts in one pass. With 2 or more `samples`, it is their spread instead.",
+        description="Also write the standard deviation of the error, which the variance head predicts, or "
+        "with 2 or more `samples` their spread.",
     )
     texture: float | None = Field(
         None,
         ge=0,
         le=1,
-        description="How much of a sample's texture to keep: 0 gives the mean, and 1 a sample. The result "
-        "is mean + t * (sample - mean), with up to 1 + t^2 times the squared error of the mean. The default "
-        "is 0, or 1 if `steps` asks for a single sample.",
+        description="How much of a sample's texture to keep: mean + t * (sample - mean). The default is 0, "
+        "or 1 if `steps` asks for a single sample.",
     )
     sharpen: float = Field(
         0.0,
         ge=0,
         le=1,
-        description="Make the mean less smooth, for display; try 0.3. A model with a reverse process, such "
-        "as emdiffuse-n and emdiffuse-r, sharpens membranes. Others, such as vemdiffuse, only add "
-        "grain. It needs a native model, and cannot be combined with `texture`.",
+        description="Make the mean less smooth, for display; try 0.3. It sharpens images, but only adds "
+        "grain between slices. It needs a native model, and excludes `texture`.",
     )
     ensemble: Literal[1, 8] = Field(
         1,
@@ -96,24 +93,22 @@ class Sampler(Section):
         1.0,
         ge=0,
         le=1,
-        description="How strongly an image is restored: 0 leaves it unchanged, and 1 gives the full "
-        "restoration. The result is image + s * (restored - image).",
+        description="How strongly an image is restored: image + s * (restored - image).",
     )
     even: bool = added_field(
         False,
         description="Give the measured slices of a volume the texture of the new ones, by interpolating "
-        "each from the new slices beside it. Otherwise thin measured slices are kept with their noise.",
+        "them from these.",
     )
     hide_annotations: bool | None = added_field(
         None,
-        description="Show the network mirrored tissue in place of data bars, scale bars, labels and padding, "
-        "and noise on a clipped background; noise would otherwise remain near them. They stay in the result. "
-        "On by default for raw data.",
+        description="Hide data bars, scale bars, labels, padding and a clipped background from the network; "
+        "they stay in the result. On by default for raw data.",
     )
     neighbours: bool | None = added_field(
         None,
-        description="Denoise each slice of a stack together with the slices before and after it, wherever "
-        "they show the same tissue. The default for raw data, unless a model is named.",
+        description="Denoise each slice together with its neighbours. The default for close slices of raw "
+        "data, unless a model is named.",
     )
     denoise_first: bool | None = added_field(
         None,
@@ -123,8 +118,8 @@ class Sampler(Section):
     )
     smooth_uncertainty: bool | None = added_field(
         None,
-        description="Write the spread of two or more samples as a smooth map, instead of each voxel's own, "
-        "which is noisy with few samples. The default of the command line and Python for pretrained models.",
+        description="Smooth the spread of two or more samples, which is noisy if they are few. On by "
+        "default.",
     )
     consistent: bool | None = Field(
         None,
@@ -184,8 +179,7 @@ class Tiling(Section):
     )
     fit: bool = added_field(
         False,
-        description="Choose the size of the tiles for each image, from `tile` upwards, so that overlaps "
-        "cost as little as possible within 0.8 GB per tile. Blocks keep their size in pixels.",
+        description="Enlarge the tiles for each image, within 0.8 GB per tile, so that overlaps cost least.",
     )
 
     @model_validator(mode="after")
@@ -228,15 +222,13 @@ class Restoration(Section):
     )
     name: Name | None = added_field(
         None,
-        description="The name of the result's folder, by default that of the model, or `restorer`. "
-        "With different names, "
-        "one model can restore a dataset with several settings, which the report shows side by side.",
+        description="The name of the result's folder, by default that of the model, or `restorer`. It tells "
+        "variants of one model apart.",
     )
     denoiser: Name | None = added_field(
         None,
-        description="A denoising model of the configuration, for the step before gaps are filled. Noisy "
-        "slices are denoised in the result too; `sampler.denoise_first`, `neighbours` and `strength` apply "
-        "to this step. Unlike `real_slices`, it stores no volume of its own.",
+        description="A denoising model of the configuration, for the step before gaps are filled. Unlike "
+        "`real_slices`, it stores no volume of its own.",
     )
     real_slices: Name | None = Field(
         None,
@@ -253,8 +245,8 @@ class Restoration(Section):
     )
     second_scan: Name | None = Field(
         None,
-        description="If there is no ground truth: a dataset of the same fields, scanned again with the same "
-        "settings and aligned; the `calibration` of other restorations may then name this dataset.",
+        description="Instead of a `truth`, for a `calibration`: a dataset of the same fields, scanned again "
+        "with the same settings and aligned.",
     )
     calibration: Calibration | None = Field(
         None, description="Also write an interval for every voxel, calibrated on other data."
