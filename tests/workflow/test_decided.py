@@ -49,7 +49,7 @@ def test_each_row_of_a_sheet_gets_its_own_steps(tmp_path, specimen, commands):
 
     project.config["restorations"] = [{"dataset": "noisy", "sampler": {"strength": 0.5}}]
     again = {job.split()[0] for job in project.pending() if "noisy" in job}
-    assert again == {"decide", "plan", "restore", "stitch", "pyramid"}
+    assert again == {"decide", "plan", "restore", "stitch", "pyramid", "check"}
 
 
 def test_trained_model_that_loses_gives_way_to_the_pretrained_one(tmp_path, specimen, commands):

@@ -34,7 +34,7 @@ def free_space(monkeypatch, free):
         (
             ClusterSettings("cpu", "gpu", cores_per_gpu=6),
             [],
-            "8 workers (`set-scatter`), each with a GPU and 6",
+            "8 workers, each with a GPU and 6",
         ),
         (ClusterSettings("cpu", gpu=False), [], "100 workers, each with 2 cores"),
         (ClusterSettings("cpu", gpu=False), ["--workers", "7"], "7 workers, each with 2 cores"),
