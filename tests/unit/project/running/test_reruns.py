@@ -145,7 +145,7 @@ def test_deleted_store_is_made_again_without_its_readers():
 
 @pytest.mark.parametrize("is_deleted", [False, True])
 def test_store_counts_as_changed_if_it_follows_a_result_that_is_made_again(monkeypatch, is_deleted):
-    monkeypatch.setattr(reruns, "INTERMEDIATE_RULES", ["register"])
+    monkeypatch.setattr(reruns, "REPEATABLE_RULES", ["register"])
     if is_deleted:
         Path("acquire").unlink()
     assert running({"register": LOST}) == ({*INPUTS} - {"convert"} if is_deleted else {"register"})
