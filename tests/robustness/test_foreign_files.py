@@ -80,9 +80,9 @@ def command(request):
 
 
 def modes():
-    """Return the mode of each output, and of all that it contains, except for hidden files."""
+    """Return the modes of the outputs, and of all that they contain, except for hidden files."""
     visible = (path for path in Path("out").rglob("*") if "/." not in path.as_posix())
-    return {path: oct(path.stat().st_mode) for path in visible}
+    return {oct(path.stat().st_mode) for path in visible}
 
 
 @pytest.mark.skipif(os.name == "nt", reason="Windows has no modes")

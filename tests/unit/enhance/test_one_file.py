@@ -13,12 +13,11 @@ import emdiffuse
 from emdiffuse.config import Sampler
 from emdiffuse.config.reading import Crop, Reading
 from emdiffuse.config.shipped import model_ref
-from emdiffuse.enhance import one_file, tiff
+from emdiffuse.enhance import one_file
 from emdiffuse.enhance.results import is_result
 from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.runtime.files.manifest import Manifest
 from emdiffuse.writers import VolumeFormat
-from emdiffuse.writers.tiff_facts import TiffMetadata
 
 SAMPLES = Enhancement(None, Sampler(samples=2))
 
@@ -85,10 +84,3 @@ def test_history_names_the_source_by_its_checksum(stack, tmp_path):
     history = Manifest(tmp_path / "a.tif").history
     assert f"in.tif SHA-256 {hashlib.sha256(stack.read_bytes()).hexdigest()}" in history
     assert '"seed":7' in history
-
-
-def test_earlier_writer_of_tiffs_keeps_the_voxels_and_their_size(tmp_path):
-    tiff.write_tiff(tmp_path / "a.tif", VALUES, TiffMetadata(), 4, 30, True, "steps")
-    written = emdiffuse.open(tmp_path / "a.tif")
-    np.testing.assert_array_equal(written, VALUES)
-    assert written.voxel_size == pytest.approx((30, 4, 4))

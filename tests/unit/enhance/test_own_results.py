@@ -84,7 +84,8 @@ def test_result_of_another_file_is_kept(run, suffix):
     assert snapshot(Path("cleaned")) == before
     assert is_result(Path(f"cleaned/a{suffix}")) and not is_result(Path(f"day1/a{suffix}"))
     run(f"enhance day2/a{suffix} --out cleaned --overwrite")
-    run(f"export day1/a{suffix} day2/a{suffix} --overwrite")
+    Path(f"day2/a{suffix}").rename(f"day2/former{suffix}")
+    run(f"export day1/a{suffix} day2/a{suffix}")
     run(f"enhance ./day1/../day2/a{suffix} --out cleaned")  # the same path, with other content
     with pytest.raises(EmdiffuseError, match=f"a{suffix}: .*another file"):
         run(f"enhance day1/a{suffix} cleaned/a{suffix}")
