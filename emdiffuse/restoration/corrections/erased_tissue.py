@@ -9,8 +9,6 @@ Images are (y, x), with sides that are multiples of `CELL_SIZE`.
 
 from __future__ import annotations
 
-from functools import partial
-
 import torch
 import torch.nn.functional as F
 from torch import Tensor
@@ -24,10 +22,10 @@ WINDOW_STEPS = (1, 1, 1, 1)
 """The binomial filters that average the powers of the cells, as a Gaussian of 6 pixels would."""
 GRAIN_ORDER = 3
 """Number of high-pass filters that leave only the very finest grain."""
-MAX_NOISE_COLOUR = 1.6
-"""Multiple of the median colour that noise reaches by chance."""
-HOLE_CELLS = 9
-"""Width in cells below which a hole in erased tissue is closed."""
+REGION_STEPS = (1, 1, 2, 2, 4)
+"""Those that then average the colours. A smaller region would give islands of grain, and holes in clouds."""
+MAX_NOISE_COLOUR = 1.5
+"""Multiple of the median colour that noise reaches by chance in such a region."""
 
 
 def erased_tissue(removed: Tensor, noise_colour: Tensor | None = None) -> Tensor:
@@ -36,20 +34,14 @@ def erased_tissue(removed: Tensor, noise_colour: Tensor | None = None) -> Tensor
     colour = _colour(removed, fine)
     if noise_colour is None:
         noise_colour = colour.nanmedian()
-    excess = (1 - MAX_NOISE_COLOUR * noise_colour / colour).nan_to_num_(0).clamp_(min=0)
-    share = _without_holes(excess.sqrt_())
+    relative = blur((colour / noise_colour).nan_to_num_(1), REGION_STEPS)
+    share = (1 - MAX_NOISE_COLOUR / relative).clamp_(min=0).sqrt_()
     return F.interpolate(share[None], scale_factor=CELL_SIZE, mode="bilinear")[0, 0] * fine[0]
 
 
 def colours(removed: Tensor) -> Tensor:
     """Return the colour of each cell of a removed part; NaN where nothing was removed, as in padding."""
     return _colour(removed, _fine_part(removed))
-
-
-def _without_holes(share: Tensor) -> Tensor:
-    """Close the holes in the shares (1, row, column), which would be blank patches within a cloud."""
-    maximum = partial(F.max_pool2d, kernel_size=HOLE_CELLS, stride=1, padding=HOLE_CELLS // 2)
-    return blur(-maximum(-maximum(share)), (1,))
 
 
 def _fine_part(removed: Tensor) -> Tensor:
