@@ -51,9 +51,9 @@ def on_page_markdown(markdown: str, page: Page, **context: Any) -> str:
 
 
 def cards() -> str:
-    """Return the model cards as one page, without front matter, earlier versions last."""
+    """Return the model cards as one page, without front matter, and with the credits last."""
     paths = [*sorted((ROOT / CARDS).glob("*/README.md")), ROOT / CARDS / "README.md"]
-    texts = (path.read_text(encoding="utf-8").split("---\n", 2)[2] for path in paths)
+    texts = (path.read_text(encoding="utf-8").split("---\n", 2)[-1] for path in paths)
     return "# The pretrained models\n\n" + "\n".join(re.sub(r"(?m)^(#+ )", r"#\1", text) for text in texts)
 
 
