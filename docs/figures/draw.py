@@ -219,10 +219,10 @@ def draw_report() -> None:
 
     with sync_playwright() as driver:
         browser = driver.chromium.launch(executable_path=shutil.which("chromium"), args=["--no-sandbox"])
-        page = browser.new_page(viewport={"width": 1280, "height": 1200})
+        page = browser.new_page(viewport={"width": 1280, "height": 862})
         page.goto((HERE.parents[1] / "results" / "report.html").as_uri())
-        of_islet = page.locator(".overview tr", has_text="islet").locator("figure")
-        of_islet.evaluate_all("figures => figures.forEach(figure => figure.remove())")
+        of_islet = page.locator(".overview tr, .overview + .note", has_text="islet")
+        of_islet.evaluate_all("parts => parts.forEach(part => part.remove())")
         page.screenshot(path=HERE / "report.png")
 
 

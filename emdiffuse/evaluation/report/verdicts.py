@@ -31,9 +31,10 @@ CLEAR_GAIN_DB = 0.3
 HEADLINES = {
     "better": "Better than {}",
     "slight": "Slightly better than {}",
+    "partly": "Partly better than {}",
     "same": "About as good as {}",
     "worse": "Worse than {}",
-    "mixed": "Better than {} in some respects, worse in others",
+    "mixed": "Partly better than {}, partly worse",
     "unknown": "Too little data to tell whether it is better than {}",
     "equal": "Equals the ground truth",
 }
@@ -108,10 +109,12 @@ def plain_verdict(result: dict[str, Any]) -> PlainVerdict:
 
 
 def _mark_of(gains: list[Gain]) -> str:
-    """Return the outcome of some gains, or "slight" if they are better by too little to be seen."""
+    """Return the outcome of some gains; "better" needs a gain in PSNR that can be seen."""
     outcome = overall_outcome(gains)
-    is_small = any(gain.measure == "PSNR" and (gain.mean or 0) < CLEAR_GAIN_DB for gain in gains)
-    return "slight" if outcome == "better" and is_small else outcome
+    psnr = next((gain.mean for gain in gains if gain.measure == "PSNR"), None)
+    if outcome != "better" or psnr is None or psnr >= CLEAR_GAIN_DB:
+        return outcome
+    return "slight" if psnr > 0 else "partly"
 
 
 def _explain_gains(gains: list[Gain]) -> Iterator[str]:

@@ -83,5 +83,5 @@ def test_gain_is_explained_as_a_change_of_the_error(gain, words):
 def test_verdict_that_rests_on_another_measure_says_so():
     gains = Gain("PSNR", "cubic", -0.1, -0.3, 0.1), Gain("membrane overlap", "cubic", 2, 1, 3)
     verdict = plain_verdict({"kind": "left-out slices", "comparisons": [asdict(gain) for gain in gains]})
-    assert verdict.mark == "slight"
+    assert verdict.headline == "Partly better than interpolation"
     assert "could be chance" in verdict.evidence and "membranes matched better" in verdict.evidence
