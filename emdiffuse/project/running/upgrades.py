@@ -10,7 +10,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from emdiffuse.compat.model_versions import require_not_retired, retired_model_in, retired_models_behind
+from emdiffuse.compat.model_versions import retired_model_in, retired_models_behind
 from emdiffuse.config import layout
 from emdiffuse.config.shipped import model_folder, retired_model_named
 from emdiffuse.decision.record import read_decision
@@ -18,7 +18,7 @@ from emdiffuse.project.completion import Project
 from emdiffuse.project.running.reruns import RequiredJob
 from emdiffuse.restoration.planning.begun import is_of_this_release
 from emdiffuse.restoration.planning.plan import read_plan
-from emdiffuse.runtime.errors import EmdiffuseError
+from emdiffuse.runtime.errors import EmdiffuseError, ModelError
 from emdiffuse.version import __version__
 
 
@@ -74,5 +74,9 @@ class Upgrades:
 def require_importable(weights: str) -> None:
     """Refuse to import a retired version, or a copy of one."""
     folder = model_folder(weights)
-    if folder.is_dir():
-        require_not_retired(folder)
+    try:
+        retired = retired_model_in(folder)
+    except ModelError:  # a checkpoint, or a damaged model, which only its own job should fail for
+        return
+    if retired:
+        raise retired.refusal(folder)
