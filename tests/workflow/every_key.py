@@ -195,10 +195,10 @@ MODELS: dict[str, tuple[Values, Any]] = {
     ),
     "examples.recorded": (OF_TWO, {"iso2": 1}),
     "examples.heavy": (OF_PAIRS, {"pairs": 1}),
-    "examples.teacher": ({**OF_PAIRS, "examples": {"recorded": {"pairs": 1}}}, "emdiffuse-n"),
+    "examples.teacher": ({**OF_PAIRS, "examples": {"recorded": {"pairs": 1}}}, "emdiffuse-n@10"),
     "augmentation.noise": (MODEL, 0.1),
     "augmentation.disturbances.noise": (MODEL, 0.05),
-    "augmentation.denoiser": (MODEL, "emdiffuse-n"),
+    "augmentation.denoiser": (MODEL, "emdiffuse-n@10"),
     "network.channels": (MODEL, 16),
     "network.mean.channels": (OF_MEAN, 16),
     "training.batch": (MODEL, 3),  # not `steps`: more of them continue a training, whose rate has decayed

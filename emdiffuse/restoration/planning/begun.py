@@ -18,7 +18,7 @@ from emdiffuse.restoration.planning.provenance import complete_sampler
 from emdiffuse.runtime.errors import StoreError
 from emdiffuse.runtime.files.shards import lost_files
 from emdiffuse.stores.array import Array
-from emdiffuse.stores.provenance import file_or_backup, metadata_file, read_provenance
+from emdiffuse.stores.provenance import file_or_backup, metadata_file, read_provenance, read_raw_metadata
 from emdiffuse.version import __version__
 
 UNHASHED_FIELDS = (
@@ -55,6 +55,13 @@ def has_finished_result(plan: Plan) -> bool:
         return read_provenance(metadata_file(plan.restored)).hash == plan.hash
     except StoreError:
         return False
+
+
+def was_finished_by_this_release(plan: Plan) -> bool:
+    """Return whether the result of a plan was finished, and says that this version has made it."""
+    if not has_finished_result(plan):
+        return False
+    return read_raw_metadata(metadata_file(plan.restored)).get("version") == __version__
 
 
 def keeps_finished_result(plan: Plan) -> bool:

@@ -23,7 +23,7 @@ from math import ceil
 from pathlib import Path
 
 from emdiffuse.acquisition.conversion.checksums import has_lost_sources
-from emdiffuse.restoration.planning.begun import keeps_finished_result
+from emdiffuse.restoration.planning.begun import keeps_finished_result, was_finished_by_this_release
 from emdiffuse.restoration.planning.dependencies import BUILD_KEY, slab_digests
 from emdiffuse.restoration.planning.plan import (
     MARKER_PATTERNS,
@@ -68,7 +68,7 @@ def renew_store(plan: Plan, volume: Volume, continues: bool) -> None:
     """Make the restored volume belong to a plan, unless it already does; `volume` is the plan's input.
 
     Unless the plan `continues` a stored one, shards with its hash are kept only if they are a finished
-    result, or if this build has computed them.
+    result, or if this release has computed them.
     """
     _repair_finished_store(plan, volume)
     input_digests = read_digests(volume.array.path)
@@ -85,7 +85,8 @@ def renew_store(plan: Plan, volume: Volume, continues: bool) -> None:
     has_other_pixels = earlier is None or earlier.inputs != pixels
     may_have_moved = has_other_pixels and volume.facts.slices_moved and old_footprint.placement
     is_of_this_build = earlier is not None and earlier.settings.get(BUILD_KEY) == digests.settings[BUILD_KEY]
-    may_resume = continues or is_of_this_build or keeps_finished_result(plan)
+    is_of_this_release = is_of_this_build or was_finished_by_this_release(plan)
+    may_resume = continues or is_of_this_release or keeps_finished_result(plan)
     if has_hash and may_resume and not (may_have_moved and old_footprint.displacement(new_footprint)):
         volume.array.require_whole()  # or later jobs would unfinish the result, and then fail
         _revise_digests(plan, earlier, digests)

@@ -92,8 +92,8 @@ def test_sharpening_starts_from_the_mean_with_only_a_part_of_the_noise(network):
 @pytest.mark.parametrize(
     ("model", "slices", "expected"),
     [
-        ("emdiffuse-n@10", 1, [0.0964, 0.1182, 0.1597, -0.08919, -0.2417, 0.526]),
-        ("vemdiffuse@10", 4, [0.4401, 0.7966, 1.539]),
+        ("emdiffuse-n@10", 1, [0.09932, 0.1335, 0.1595]),
+        ("vemdiffuse@10", 4, [0.4385, 0.81, 1.526]),
     ],
 )
 def test_stored_heads_get_the_features_that_they_were_trained_on(model, slices, expected):

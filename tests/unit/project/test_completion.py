@@ -40,8 +40,7 @@ def summary(config):
 def test_expected_models(dataset, restoration, expected):
     config = project(dataset, restorations=[{"dataset": "a", **restoration}])
     assert summary(config) == [("a", *expected)]
-    faulty_versions = {model for model in expected if "@" in str(model)}
-    assert {notice.split()[0] for notice in startup_notices(config)} == faulty_versions
+    assert not list(startup_notices(config))
     assert Project.model_validate(config.as_snapshot()).as_snapshot() == config.as_snapshot()
 
 

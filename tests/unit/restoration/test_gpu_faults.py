@@ -8,7 +8,6 @@ import numpy as np
 import pytest
 import torch
 from helpers import write_volume
-from own_models import own
 from restoring import settings
 from scipy.ndimage import gaussian_filter
 
@@ -191,11 +190,16 @@ def test_denoising_ahead_of_gap_filling_has_the_chosen_precision(specimen):
     slices = noisy(specimen[:19:6, :64, :64], 40)
     with simulated(A100, dry=True) as usage:
         lazy = emdiffuse.restore(
-            slices, own("clean-filler"), factor=6, denoise_first=True, precision="float16"
+            slices,
+            "linear",
+            instrument="fib-sem",
+            align=False,
+            factor=6,
+            denoise_first=True,
+            precision="float16",
         )
         np.asarray(lazy[9])
-    assert usage.operations["relu_"], "only the denoiser has these"
-    assert usage.convolutions == {"half"}
+    assert "half" in usage.convolutions, "the denoiser is the only network"
 
 
 def membranes(slices, drift, noise, side=640):

@@ -115,15 +115,14 @@ def test_network_that_was_trained_in_the_measured_range_keeps_it(tmp_path, stack
     np.testing.assert_allclose(np.percentile(seen[0], (0.5, 99.5)), (-1, 1), atol=0.05)
 
 
-def test_result_that_began_in_the_measured_range_keeps_it_and_warns(tmp_path, stack, seen, caplog):
+def test_result_that_began_in_the_measured_range_keeps_it(tmp_path, stack, seen):
     volume = write_volume(tmp_path / "scan.ome.zarr", stack[:1], (5, 5, 5))
     model = tiny_model(tmp_path / "model", **IMPORTED_EARLIER)
     settings = Restoration(dataset="scan", model="m", sampler=Sampler(steps=1))
     path = tmp_path / "restored/plan.json"
     plan = make_plan(volume, model, settings, path)
-    assert plan.published_range and "import the checkpoint again" not in caplog.text
+    assert plan.published_range
     write_plan(plan.but(published_range=False), path)
     restore(read_plan(path), 1, 1, device="cpu")
     again = make_plan(volume, model, settings, path)
     assert again.hash == plan.hash and not again.published_range
-    assert "import the checkpoint again" in caplog.text

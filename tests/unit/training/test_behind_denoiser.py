@@ -24,7 +24,7 @@ from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.training.augmentation import denoise_some_gaps
 from emdiffuse.training.train import train
 
-DENOISER = "emdiffuse-n"
+DENOISER = "emdiffuse-n@10"
 SETTINGS = {
     "task": "vemdiffuse-i",
     "datasets": ["a"],

@@ -294,7 +294,7 @@ def start_for_gaps(sees_removed=False, **keys):
     ("augmentation", "start", "corrects"),
     [
         ({"disturbances": True}, None, True),
-        ({"denoiser": "emdiffuse-n"}, start_for_gaps(), True),
+        ({"denoiser": "emdiffuse-n@10"}, start_for_gaps(), True),
         ({}, start_for_gaps(corrects_slices=True), True),
         ({}, start_for_gaps(), None),
     ],

@@ -11,7 +11,7 @@ from benchmarks.quality.diffusion import scores_of, with_noise
 from benchmarks.quality.faithfulness import read
 from emdiffuse.config import Config, Model, Sampler
 from emdiffuse.config.settings import parse
-from emdiffuse.config.shipped import model_folder
+from emdiffuse.config.shipped import model_folder, model_ref
 from emdiffuse.core.batch import Batch
 from emdiffuse.core.networks.reverse import ReverseNetwork
 from emdiffuse.core.process import Draws, after_each_evaluation
@@ -196,7 +196,7 @@ def test_denoiser_restores_structure_in_heavy_noise(real_data):
 def test_teacher_of_a_stage_changes_only_targets_of_the_first_step(name, scale, specimen, tmp_path):
     model, *_ = parse(Config, (ROOT / f"config/pretrained/{name}.yaml").read_text()).models.values()
     model = model.but(patches=denoiser().patches, training=model.training.but(batch=16, mean_share=0.6))
-    model = model.but(examples=model.examples.but(teacher=name))
+    model = model.but(examples=model.examples.but(teacher=f"{name}@{model_ref(name).version}"))
     crops = CropSampler(patches_for(model, specimen, tmp_path, scale), model, 0)
     slots = np.arange(model.training.batch)
     _, taught = draw_examples(crops, model, 0, slots)
@@ -213,7 +213,7 @@ def test_teacher_of_a_stage_changes_only_targets_of_the_first_step(name, scale, 
         ({"task": "vemdiffuse-i", "factor": 4}, "single images"),
         ({}, "uncertainty_share"),
         ({"training": {"init_from": "vemdiffuse", "uncertainty_share": 0.1}}, "no mean network"),
-        ({"examples": {"heavy": {"a": 1}, "teacher": "emdiffuse-r"}}, "another task"),
+        ({"examples": {"heavy": {"a": 1}, "teacher": "emdiffuse-r@7"}}, "another task"),
     ],
 )
 def test_impossible_settings_are_refused(keys, message):

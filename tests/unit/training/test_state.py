@@ -47,7 +47,7 @@ def spec_for(keys, start=None, blind_spot=None):
         ({"examples": {"simulated": {"a": 1}}}, {"factors": (1, 1)}),
         (GAPS, {"conditions": 4, "factors": (3, 5), "thickness": (0.25, 0.5), "sees_removed": False}),
         (GAPS | {"examples": {"simulated": {"a": 1}}}, {"factors": (3 - MAX_GAP_NARROWING, 5)}),
-        (GAPS | {"augmentation": {"denoiser": "emdiffuse-n"}}, {"sees_removed": True}),
+        (GAPS | {"augmentation": {"denoiser": "emdiffuse-n@10"}}, {"sees_removed": True}),
         (
             {
                 "network": {"reverse_process": True, "channels": 16, "multipliers": [1, 2], "blocks": [1, 3]},
@@ -202,7 +202,7 @@ def test_only_the_parts_that_the_start_lacks_begin_anew(patches, tmp_path, log, 
 
 def test_inputs_for_what_a_denoiser_removed_begin_anew(tiny_gaps, tmp_path):
     folder = save_tiny_model(tmp_path / "start", "vemdiffuse-i")
-    keys = {"training": {"init_from": str(folder)}, "augmentation": {"denoiser": "emdiffuse-n"}}
+    keys = {"training": {"init_from": str(folder)}, "augmentation": {"denoiser": "emdiffuse-n@10"}}
     begun = new_state(tiny_model("vemdiffuse-i", **keys), open_patches(tiny_gaps, residual_scale=0.3), CPU)
     assert parts_unlike(begun.network, folder) == {"removed_entry", "bypass"}
 

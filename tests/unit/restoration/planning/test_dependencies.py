@@ -112,7 +112,7 @@ OF_ONE_SLICE = {
 }
 OF_ALL_SLICES = {
     "model": {"model": OTHER},
-    "denoiser": {"plan": {"denoiser": "emdiffuse-n"}},
+    "denoiser": {"plan": {"denoiser": None}},
     "sampler": {"sampler": {"seed": 5}},
     "tiling": {"tiling": {"tile": 320}},
     "calibration": {"result": {"calibration": CalibrationMetadata(scale=2, sampler=Sampler(), weights="")}},

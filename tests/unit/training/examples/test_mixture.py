@@ -88,7 +88,7 @@ def test_teacher_contributes_only_to_the_ordinary_targets_of_the_mean(draw, monk
     teacher = SimpleNamespace(mean=MeanNetwork(**TINY_NETWORK))
     teacher.mean.residual = lambda scans: scans - 8
     monkeypatch.setattr(mixture, "load_cached_model", lambda *_: SimpleNamespace(network=teacher))
-    with_teacher = ALL_KINDS | {"teacher": "emdiffuse-n"}
+    with_teacher = ALL_KINDS | {"teacher": "emdiffuse-n@10"}
     kinds, truth = draw(ALL_KINDS, range(10, 40))
     is_taught = (np.arange(10, 40) < 20) & (kinds < HEAVY)
     np.testing.assert_allclose(
