@@ -169,13 +169,10 @@ def test_denoiser_of_noisy_images_meets_the_shipped_one_on_the_last_image(raw, t
     assert [item.model for item in config.restorations_of("grainy_held_out")] == ["denoise", "shipped"]
 
 
-def test_pairs_and_both_kinds_of_volumes_train_a_denoiser_and_a_model_of_gaps(raw, tmp_path):
+def test_pairs_train_only_a_denoiser_for_both_kinds_of_volumes(raw, tmp_path):
     config = written(tmp_path / "run", raw, "pairs", "cubes.tif", "thick.tif", sizes=(CUBE, CUBE, THICK))
-    (item,) = config.restorations_of("thick")
-    assert (config.models[item.model].datasets, config.models[item.denoiser].datasets) == (
-        ("cubes",),
-        ("pairs",),
-    )
+    assert [name for name, model in config.models.items() if model.datasets] == ["denoise"]
+    assert all("denoise" in config.restorations_of(name)[0].models for name in ("cubes", "thick"))
 
 
 def test_model_that_cannot_be_fine_tuned_is_used_as_it_is(raw, tmp_path, caplog):
@@ -293,25 +290,26 @@ def test_init_proposes_the_shipped_denoiser_for_noisy_images(raw, tmp_path):
 
 
 def test_init_trains_on_noisy_images_alone_on_request(raw, tmp_path):
-    """Comments give the reason and the alternatives, including the shipped model."""
     config = written(tmp_path / "run", raw, "noisy.tif", "scans", sizes=(CUBE,))
     model = config.models["denoise"]
     assert (model.task, model.datasets) == ("emdiffuse-n", ("noisy",))  # the others are too small
     assert [item.dataset for item in config.restorations] == ["noisy", "cell_a", "cell_b", "cell_c"]
     assert {item.model for item in config.restorations} == {"denoise"} and model.training.minutes
     text = (tmp_path / "run/config.yaml").read_text()
-    assert "learns from the noisy images alone" in text and "`weights: emdiffuse-n` instead of" in text
+    assert "learns from the noisy images alone" in text
 
 
-def test_commented_alternative_is_a_valid_configuration(raw, tmp_path):
-    written(tmp_path / "run", raw, "noisy.tif", sizes=(CUBE,))
-    values = yaml.safe_load((tmp_path / "run/config.yaml").read_text())
-    model = values["models"]["denoise"]
-    for key in ("datasets", "patches", "network", "training"):
-        del model[key]
-    model["weights"] = "emdiffuse-n"
-    with contextlib.chdir(tmp_path / "run"):
-        assert validate(values).models["denoise"].weights == "emdiffuse-n"
+@pytest.mark.parametrize("other", ["sized.ome.zarr", "pairs"])
+def test_one_voxel_size_goes_only_to_the_volume_that_lacks_it(other, raw, tmp_path):
+    config = written(tmp_path / "run", raw, "cubes.tif", other, sizes=((50, 5, 5),), train=False)
+    assert config.voxel_size("cubes") == (50, 5, 5)
+    assert config.voxel_size(other.partition(".")[0]) == (None if other == "pairs" else THICK)
+
+
+def test_volumes_of_both_kinds_are_restored_without_training(raw, tmp_path):
+    config = written(tmp_path / "run", raw, "thick.tif", "cubes.tif", sizes=(THICK, CUBE), train=False)
+    assert [item.dataset for item in config.restorations] == ["thick", "cubes"]
+    assert all(model.weights for model in config.models.values())
 
 
 @pytest.mark.parametrize("sheet", [True, False])

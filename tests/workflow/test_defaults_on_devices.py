@@ -109,7 +109,7 @@ def run(command, environment):
 def shorten(model):
     """Lower the amount of training in the settings of a model."""
     model["training"] |= {"steps": 3, "batch": 2}
-    model["patches"]["limit"] = 8
+    model.setdefault("patches", {})["limit"] = 8
 
 
 def assert_trained_on(device, model):

@@ -62,7 +62,7 @@ def test_template_for_pairs_trains_and_compares(tmp_path, specimen, commands):
     done = project.run(*ONE_WORKER)
     assert re.search(r"(?m) mine .* experiments/mine/best +yes$", done.stderr)
     report = (tmp_path / "results/report.html").read_text(encoding="utf-8")
-    assert "Variant shipped" in report and "results/restored/scans/mine" in report
+    assert "Variant emdiffuse-n" in report and "results/restored/scans/mine" in report
 
     subprocess.check_output(["emdiffuse", "clean", "--yes"], cwd=tmp_path, env=commands)
     assert not list(tmp_path.glob("results/registered/**/*.zarr"))

@@ -34,7 +34,7 @@ from emdiffuse.core.tiles import BlockGrid
 from emdiffuse.imaging.uniform import uniform_value
 from emdiffuse.models.description import ModelDescription, read_description
 from emdiffuse.models.specs import UnetSpec
-from emdiffuse.project.completion import complete_config
+from emdiffuse.project.completion import Project, complete_config
 from emdiffuse.project.estimation.costs import WorkSize
 from emdiffuse.project.estimation.workload import MAX_OPENED_DATASETS, known_description
 from emdiffuse.readers import open_source
@@ -175,7 +175,7 @@ class RestorationCost:
 class Estimate:
     """The work of a configuration; `training_runs` describes the models that are to be trained."""
 
-    config: Config
+    config: Project
     extents: dict[str, DatasetExtent]
     restorations: tuple[RestorationCost, ...]
     training_runs: dict[str, ModelDescription]

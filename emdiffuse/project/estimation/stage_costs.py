@@ -12,11 +12,11 @@ from collections.abc import Iterator
 from math import ceil, inf
 from typing import NamedTuple
 
-from emdiffuse.config import Config
 from emdiffuse.config.shipped import SHIPPED_TASKS, model_folder, name_or_successor
 from emdiffuse.core.slice_grid import CONDITION_OFFSETS
 from emdiffuse.core.tiles import tiles_in_box
 from emdiffuse.models.networks.build import build_network
+from emdiffuse.project.completion import Project
 from emdiffuse.project.estimation import costs
 from emdiffuse.project.estimation.capacity import Capacity
 from emdiffuse.project.estimation.costs import WorkSize, work_seconds
@@ -184,7 +184,7 @@ class _WorkCounter(NamedTuple):
                 seconds += self.trials.slowness * COMPARISON_SECONDS
             yield StageWork("train", seconds, TRAINING_THREADS, stored, modelled=modelled)
 
-    def _restoration(self, config: Config, cost: RestorationCost) -> Iterator[StageWork]:
+    def _restoration(self, config: Project, cost: RestorationCost) -> Iterator[StageWork]:
         trials = self.trials
         speed = trials.restoration(cost)
         size = cost.work(speed.seconds)

@@ -24,7 +24,7 @@ from emdiffuse.config.tasks import TASKS
 from emdiffuse.decision.decision import DISTANT_FACTOR
 from emdiffuse.models.description import ModelDescription, read_description
 from emdiffuse.models.specs import NativeSpec
-from emdiffuse.project.completion import ASSUMED_ANISOTROPY
+from emdiffuse.project.completion import ASSUMED_ANISOTROPY, Project
 from emdiffuse.project.estimation import costs
 from emdiffuse.project.estimation.costs import WorkSize
 from emdiffuse.project.rules import RULES
@@ -215,7 +215,7 @@ def training_minutes(training: Training) -> int:
 
 
 def measure_workload(
-    config: Config, folder: Path, raw_paths: Callable[[str], Sequence[Path]]
+    config: Project, folder: Path, raw_paths: Callable[[str], Sequence[Path]]
 ) -> dict[str, object]:
     """Return the fields of a `Workload` that follow from the data; `raw_paths` lists those of a dataset."""
     raw = {
