@@ -65,7 +65,7 @@ def with_attributes(
         units = ["nm"]
     for field, values in (("step", steps), ("unit", units), ("start", starts)):
         positions = _described_axes(letters, len(values))
-        for_each_axis = values * len(positions) if len(values) == 1 else values
+        for_each_axis: Sequence[Any] = values * len(positions) if len(values) == 1 else values
         for position, value in zip(positions[::-1], for_each_axis[::-1], strict=False):
             axes[position] = axes[position]._replace(**{field: value})
     return axes
@@ -109,7 +109,8 @@ def _geometry(attributes: Metadata, fastest_first: bool) -> _Geometry:
         return geometry.reversed_if(_is_fastest_first(transform))
     size = attributes.get("pixelResolution")
     if isinstance(size, dict):
-        size, units = size.get("dimensions"), _texts(size.get("unit"))
+        units = _texts(size.get("unit"))
+        size = size.get("dimensions")
     if steps := _numbers(size):
         return _Geometry(steps, units or ["pixel"], starts).reversed_if(True)
     if steps := _numbers(attributes.get("resolution")):
