@@ -5,7 +5,7 @@
 An isotropic volume is mirrored to the size that each stack needs. Both installations restore it from one TIFF
 to another, on one thread and in float32. They run at once, and exchange their cores every second, because
 the speed of each core of a shared machine varies. A time is that of the whole process, averaged over the
-repeats.
+repeats. The last row is a folder of 200 small images instead of one TIFF.
 """
 
 from __future__ import annotations
@@ -26,6 +26,7 @@ from benchmarks.support.data import Images, temporary_folder, to_uint8
 from benchmarks.support.tables import Table
 
 SIGMA = 12
+INTO_FOLDER = "--out restored"
 
 
 def main(volume: Path, other: Path, *, side: int = 1024, slices: int = 24, repeats: int = 2) -> None:
@@ -55,6 +56,8 @@ def stacks(volume: Images, side: int, slices: int) -> Iterator[tuple[str, Images
     yield "clean slices, factor 8", volume[::8], "--instrument fib-sem --voxel-size 80,10,10"
     noisy = to_uint8(random.normal(volume[:slices], SIGMA))
     yield "a noisy isotropic stack", noisy, "--instrument fib-sem --voxel-size 10,10,10"
+    images = volume[random.integers(len(volume), size=200), :256, :256]
+    yield "200 images of 256 pixels", to_uint8(random.normal(images, SIGMA)), INTO_FOLDER
 
 
 def take_turns(pid: int, turn: int) -> None:
@@ -67,12 +70,17 @@ def take_turns(pid: int, turn: int) -> None:
 
 def enhance(python: Path, turn: int, values: Images, options: str) -> tuple[float, Images]:
     """Return the CPU seconds that an installation takes for a stack, and its result."""
-    command = f"-m emdiffuse.cli --threads 1 enhance in.tif out.tif --device cpu {options}"
+    is_folder = options == INTO_FOLDER
+    paths = "images" if is_folder else "in.tif restored/out.tif"
+    command = f"-m emdiffuse.cli --threads 1 enhance {paths} --device cpu {options}"
+    files = {f"images/{n}.tif": image for n, image in enumerate(values)} if is_folder else {"in.tif": values}
     with temporary_folder() as folder, (folder / "log").open("wb") as log:
-        tifffile.imwrite(folder / "in.tif", values, photometric="minisblack")
+        (folder / "images").mkdir()
+        for name, content in files.items():
+            tifffile.imwrite(folder / name, content, photometric="minisblack")
         with subprocess.Popen([python, *command.split()], cwd=folder, stdout=log, stderr=log) as process:
             take_turns(process.pid, turn)
             _, status, usage = os.wait4(process.pid, 0)
         if status:
             sys.exit((folder / "log").read_text(encoding="utf-8"))
-        return usage.ru_utime + usage.ru_stime, tifffile.imread(folder / "out.tif")
+        return usage.ru_utime + usage.ru_stime, tifffile.imread(sorted(folder.glob("restored/*.tif")))

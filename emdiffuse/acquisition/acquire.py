@@ -18,7 +18,7 @@ from dataclasses import replace
 from fractions import Fraction
 from functools import cache, partial
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 import numpy as np
 from numpy.typing import NDArray
@@ -49,12 +49,14 @@ from emdiffuse.acquisition.defects.repair import (
 from emdiffuse.acquisition.defects.stripes import DestripedSource, find_artefacts
 from emdiffuse.acquisition.intensities.brightness import EqualisedSource
 from emdiffuse.acquisition.intensities.ranges import EMPTY_ENDS, apply_particle_option
+from emdiffuse.acquisition.intensities.statistics import StackStatistics, finite_extremes, measure_intensities
 from emdiffuse.config.datasets import Disturbances
 from emdiffuse.config.reading import Reading
 from emdiffuse.config.slice_numbers import describe_slices
 from emdiffuse.config.slice_positions import mean_spacing
 from emdiffuse.config.sources import parse_source, source_text
 from emdiffuse.imaging.slabs import slab_depth, slab_weights
+from emdiffuse.imaging.voxels import LazyVoxels
 from emdiffuse.readers import open_source
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.corrected import as_upright
@@ -199,16 +201,7 @@ def convert_source(
 ) -> None:
     """Convert an opened source. For the parameters see `acquire`."""
     reading = conversion.reading
-    source.repair = conversion.repair
-    if conversion.float32:
-        source.dtype = source.stored = np.dtype(np.float32)
-    # What the reader has changed is hashed too, so that a store without these changes is not reused.
-    reader_changes = {"turned": not source.upright, "altered": source.correction_history}
-    source, size = canonical_source(
-        source, conversion.voxel_size, conversion.images, reading, conversion.override
-    )
-    conversion = replace(conversion, voxel_size=size)
-    settings = conversion.settings() | {key: value for key, value in reader_changes.items() if value}
+    source, size, settings = _prepare(source, conversion)
     require_not_an_input(out, source.files)
 
     # Work in a partial store that is specific to this code, these settings and the state of the files.
@@ -218,11 +211,7 @@ def convert_source(
         out, "acquiring", key, share, reusable_store(out), keep_after_error=is_unavailable
     ) as store:
         # Checksums are slow, so they are computed only when they are first needed.
-        source_files = cache(
-            lambda: tuple(
-                file.but(crop=reading.crop) for file in source_checksums(source, name, store.journal, out)
-            )
-        )
+        source_files = cache(partial(_source_files, source, reading, name, store.journal, out))
         if reuse_if_current(
             out,
             lambda: stage_provenance(
@@ -266,6 +255,45 @@ def convert_source(
             store.finish()
 
 
+def convert_in_memory(source: Source, conversion: ConversionSettings, name: str) -> Volume:
+    """Return small, separate images as `convert_source` would store them, without writing anything."""
+    source, size, settings = _prepare(source, conversion)
+    state = source_state(source)
+    filtered = filtered_source(source, conversion.stripes, conversion.brightness, threads=1)
+    values = filtered.read(0, source.shape[0])
+    slices = measure_intensities(lambda y, x: values[:, y, x], values.shape, source.valid)
+    statistics = StackStatistics(values.dtype, slices, finite_extremes(values[:, : source.valid[0].stop]))
+    files = _source_files(source, conversion.reading, name)
+    metadata, corrections = _describe(source, source, filtered, statistics, conversion, name, files)
+    require_same_state(source.files, state, source.name)
+    provenance = stage_provenance("acquire", name, settings | corrections, raw_provenance(files))
+    voxels = LazyVoxels(values.shape, values.dtype, lambda box: values[box].copy())
+    position = _first_voxel_position(source, size, conversion.reading)
+    return Volume(Path(source.name), cast(Array, voxels), size, metadata.but(made=provenance), position)
+
+
+def _prepare(
+    source: Source, conversion: ConversionSettings
+) -> tuple[Source, tuple[float, float, float], dict[str, Any]]:
+    """Return the `canonical_source` and its voxel size, and the settings for its provenance."""
+    source.repair = conversion.repair
+    if conversion.float32:
+        source.dtype = source.stored = np.dtype(np.float32)
+    # What the reader has changed is hashed too, so that a store without these changes is not reused.
+    reader_changes = {"turned": not source.upright, "altered": source.correction_history}
+    source, size = canonical_source(
+        source, conversion.voxel_size, conversion.images, conversion.reading, conversion.override
+    )
+    settings = replace(conversion, voxel_size=size).settings()
+    return source, size, settings | {key: value for key, value in reader_changes.items() if value}
+
+
+def _source_files(
+    source: Source, reading: Reading, name: str, journal: Journal = NO_JOURNAL, store: Path | None = None
+) -> tuple[SourceFile, ...]:
+    return tuple(file.but(crop=reading.crop) for file in source_checksums(source, name, journal, store))
+
+
 def _first_voxel_position(
     source: Source, size: Sequence[float], reading: Reading
 ) -> tuple[float, float, float]:
@@ -295,7 +323,7 @@ def _copy_and_measure(
     images = conversion.images
     if source.separate:  # a last file that is still being written must not end hours of work
         source.require_last_row()
-    positions = conversion.reading.slice_positions(source.shape[0], source.name)
+    conversion.reading.slice_positions(source.shape[0], source.name)  # refuses a wrong number of them
 
     # Chain the corrections, which are applied as the voxels are read.
     corrected = source if images else correct_odd_slices(source, journal)
@@ -306,9 +334,34 @@ def _copy_and_measure(
     statistics = copy_into_array(
         array, read, source.valid, f"acquire {name}", journal, threads, filtered.block
     )
+    metadata, corrections = _describe(
+        source, corrected, filtered, statistics, conversion, name, source_files()
+    )
+    if not images:
+        fill_untrusted(array, metadata.missing, journal)
+    if has_record:
+        record = StoredCellStatistics(array, source.valid, metadata.missing, statistics.digests)
+        record.write(f"acquire {name}: noise and sharpness", journal, threads)
+    return metadata, corrections
+
+
+def _describe(
+    source: Source,
+    corrected: Source,
+    filtered: Source,
+    statistics: StackStatistics,
+    conversion: ConversionSettings,
+    name: str,
+    files: tuple[SourceFile, ...],
+) -> tuple[VolumeMetadata, dict[str, Any]]:
+    """Return the metadata of a source, and the corrections to record in its provenance.
+
+    Its odd slices are `corrected` first, and it is then `filtered`; the `statistics` are those of the result.
+    """
+    images = conversion.images
     statistics.extremes(source.name)  # raises an error if the data are constant
 
-    # Find the unusable slices, and fill them in if this is a volume.
+    # Find the unusable slices.
     missing = list(source.missing)
     findings = list(corrected.findings)
     if images:
@@ -324,10 +377,6 @@ def _copy_and_measure(
         doubtful = statistics.doubtful(corrected.missing)
         missing = untrusted_slices(corrected, doubtful)
         findings += doubtful_findings(corrected, doubtful)
-        fill_untrusted(array, missing, journal)
-    if has_record:
-        record = StoredCellStatistics(array, source.valid, missing, statistics.digests)
-        record.write(f"acquire {name}: noise and sharpness", journal, threads)
 
     # Choose the intensity range of each slice.
     rescaled = [] if images else statistics.locally_changed(missing)
@@ -342,10 +391,10 @@ def _copy_and_measure(
         stage="acquire",
         kind="images" if images else "volume",
         dataset=name,
-        sources=source_files(),
+        sources=files,
         thickness=0.0 if images else conversion.thickness,
         missing=tuple(missing),
-        positions=positions,
+        positions=conversion.reading.slice_positions(source.shape[0], source.name),
         artefacts=filtered.artefacts or (),
         corrected=corrected.corrected,
         destriped=filtered.destriped,

@@ -35,6 +35,7 @@ from emdiffuse.runtime.errors import ConfigError, LostPartsError
 from emdiffuse.runtime.files.containers import require_outside_containers
 from emdiffuse.runtime.files.disks import as_user_error
 from emdiffuse.runtime.interruption import accept_sigterm, exit_on_sigterm
+from emdiffuse.runtime.machine import limit_threads
 from emdiffuse.runtime.paths import local_path
 from emdiffuse.runtime.progress import logger, preserve_logger, report_error, setup_logging
 from emdiffuse.runtime.remedies import advising
@@ -134,7 +135,9 @@ class PlainHelpCommand(TyperCommand):
         options = [each for each in self.params if each.param_type_name == "option"]
         keys = {each.name: each.opts[0].removeprefix("--").replace("-", "_") for each in options}
         settings = {key: values[name] for name, key in keys.items() if was_given(ctx, name)}
-        call = ShellCall(name=ctx.info_name, inputs=(*paths, *more), settings=settings, keys=keys.values())
+        call = ShellCall(
+            name=ctx.info_name, inputs=(*paths, *more), settings=settings, keys=set(keys.values())
+        )
         if self.name == "init":
             sources = settings.pop("raw")
             settings["raw"] = settings.pop("raw_layout", None)
@@ -338,8 +341,7 @@ def common(
     # busy-wait between small images.
     os.environ.setdefault("OPENCV_FOR_THREADS_NUM", "1")
     if threads is not None:
-        for variable in ("OMP_NUM_THREADS", "MKL_NUM_THREADS", "OPENBLAS_NUM_THREADS"):
-            os.environ[variable] = str(threads)
+        limit_threads(threads)
 
 
 def _report_thread_error(failure: threading.ExceptHookArgs) -> None:

@@ -139,10 +139,10 @@ def parse_source(source: str) -> ParsedSource:
 def _kind_on_disk(location: str) -> SourceFormat:
     """Return the kind of a file, a folder or a pattern whose name does not mark it as a store."""
     path = Path(location)
-    for kind, markers in MARKER_FILES.items():
-        if any((path / marker).is_file() for marker in markers):
-            return kind
     if path.is_dir():
+        for kind, markers in MARKER_FILES.items():
+            if any((path / marker).is_file() for marker in markers):
+                return kind
         layer = next(path.glob("*/header.wkw"), None)  # each magnification is a subfolder
         return "image" if layer is None else "webknossos"
     if not path.exists() and is_pattern(location):

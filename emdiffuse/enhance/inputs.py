@@ -18,9 +18,15 @@ from typing import Any
 
 import numpy as np
 
-from emdiffuse.acquisition.acquire import acquire, canonical_source, filtered_source, sized_placement
+from emdiffuse.acquisition.acquire import (
+    canonical_source,
+    convert_in_memory,
+    convert_source,
+    filtered_source,
+    sized_placement,
+)
 from emdiffuse.acquisition.conversion.checksums import source_checksums, source_state
-from emdiffuse.acquisition.conversion.provenance import ConversionSettings
+from emdiffuse.acquisition.conversion.provenance import ConversionSettings, selection_in_file
 from emdiffuse.acquisition.conversion.sizes import (
     agreed_voxel_size,
     require_fillable,
@@ -36,7 +42,7 @@ from emdiffuse.config import Dataset, anisotropy_factor
 from emdiffuse.config.instruments import IF_NEEDED, has_gaps, searches_large_rotations
 from emdiffuse.config.reading import Reading
 from emdiffuse.config.slice_positions import mean_spacing
-from emdiffuse.config.sources import parse_source
+from emdiffuse.config.sources import parse_source, source_text
 from emdiffuse.config.voxel_sizes import complete_voxel_size
 from emdiffuse.core.boxes import central_box
 from emdiffuse.decision.decision import decide
@@ -47,6 +53,7 @@ from emdiffuse.enhance.results import is_result
 from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.imaging.segmentations import is_segmentation
 from emdiffuse.models.description import read_description
+from emdiffuse.readers import open_source
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.labels import SAMPLE_SIDE
 from emdiffuse.readers.reasons import warn_once
@@ -59,6 +66,7 @@ from emdiffuse.stores.context import require_several_slices
 from emdiffuse.stores.placement import known_pixel_size
 from emdiffuse.stores.provenance import digest
 from emdiffuse.stores.survey import InputSurvey
+from emdiffuse.stores.volume import Volume
 from emdiffuse.writers import VolumeFormat, require_writable
 from emdiffuse.writers.stamps import Stamp, make_stamp
 
@@ -255,20 +263,37 @@ class OpenedInput:
 
     def acquire(self, volume: Path) -> None:
         """Write the data as the pipeline's first stage does."""
-        is_unaltered_file = isinstance(self.given, str | Path) and not self.source.correction_history
-        acquire(
-            str(self.given) if is_unaltered_file else self.source,
-            as_recorded(self.source_size, volume),
-            volume,
-            self.name,
+        conversion = self._conversion(as_recorded(self.source_size, volume))
+        source = self.source
+        if text := self._unaltered_path:  # opened anew, as a project does
+            repair = conversion.repair and not conversion.images
+            source = open_source(text, repair, conversion.reading, conversion.images)
+        convert_source(source, conversion, volume, self.name, consecutive=bool(self.settings.instrument))
+
+    def in_memory(self) -> Volume:
+        """Return small, separate images as `acquire` would write them."""
+        return convert_in_memory(self.source, self._conversion(self.source_size), self.name)
+
+    @property
+    def _unaltered_path(self) -> str | None:
+        """The path or URL of the input, unless its slices have been altered since they were read."""
+        is_unaltered = isinstance(self.given, str | Path) and not self.source.correction_history
+        return source_text(self.given) if is_unaltered else None
+
+    def _conversion(self, size: Sequence[float]) -> ConversionSettings:
+        return ConversionSettings(
+            within=selection_in_file(self._unaltered_path),
+            reading=self.settings.reading,
+            voxel_size=size,
+            override=True,  # the voxel size was already checked against that of the file
+            thickness=self.settings.thickness,
             images=self.decision.images,
             repair=self.settings.repair,
             stripes=self.settings.stripes,
             brightness=self._evens_brightness,
-            reading=self.settings.reading,
-            override=True,  # the voxel size was already checked against that of the file
-            thickness=self.settings.thickness,
-            consecutive=self.settings.instrument is not None,
+            invert=False,
+            float32=False,
+            aligned_by=None,
         )
 
 

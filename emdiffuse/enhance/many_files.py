@@ -10,8 +10,10 @@ image, which are combined.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Generator, Sequence
+from contextlib import closing
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
@@ -24,12 +26,14 @@ from emdiffuse.acquisition.discovery import (
 )
 from emdiffuse.config.reading import ALL_CHANNELS, Reading
 from emdiffuse.config.sources import is_slice_file, parse_source
+from emdiffuse.decision.decision import SHIPPED_DENOISER
 from emdiffuse.enhance.calls import narrowed_to
 from emdiffuse.enhance.forecast import Forecast
 from emdiffuse.enhance.named_slices import enhance_series, keeps_slices, open_series
 from emdiffuse.enhance.one_file import enhance
 from emdiffuse.enhance.results import default_output, has_output_suffix, is_result, output_name
 from emdiffuse.enhance.settings import Enhancement
+from emdiffuse.models.description import read_description
 from emdiffuse.readers import open_source
 from emdiffuse.runtime.errors import ConfigError, OutputError
 from emdiffuse.runtime.files.disks import as_user_error
@@ -37,8 +41,19 @@ from emdiffuse.runtime.files.manifest import is_own_folder
 from emdiffuse.runtime.files.outputs import is_own_output
 from emdiffuse.runtime.files.replacing import may_overwrite, require_closed
 from emdiffuse.runtime.files.work_folders import work_folder
+from emdiffuse.runtime.machine import available_cores, available_memory, gpu_names
 from emdiffuse.runtime.paths import local_path, make_absolute
+from emdiffuse.runtime.process_pool import try_in_processes
 from emdiffuse.runtime.progress import logger, report_error
+from emdiffuse.runtime.remedies import Call, advising, current_call
+from emdiffuse.runtime.threads import thread_count
+
+MAX_SMALL_FILE_BYTES = 2**22
+"""Size of a file, times the evaluations of the network, up to which several are restored at once."""
+MIN_FILES_PER_PROCESS = 24
+"""Number of small images that take about as long as the start of a process."""
+BYTES_PER_PROCESS = 2 * 10**9
+"""Memory that is set aside for each process, which needs 0.5 to 1.2 GB."""
 
 
 class SingleJob(NamedTuple):
@@ -172,14 +187,20 @@ def enhance_several(
                 )
             owners[name] = data.source
 
-    # Load a given model once. Without one, each dataset gets the model that suits it.
-    model = settings.load_model() if settings.model and not dry_run else None
+    # A model or a device that cannot be used is refused once, and not for each file.
+    is_chosen = settings.named_model or (settings.device, settings.precision) != ("auto", "auto")
+    if settings.model and is_chosen and not dry_run:
+        settings.load_model()
     by_source = {data.source: data for data in datasets}
     forecasts: list[Forecast | None] = []
+    small = {data.source: _single_job(data, out) for data in datasets if _is_small_file(data, settings)}
+    attempts = _try_on_all_cores([] if dry_run else list(small.values()), settings)
 
     def restore(source: str) -> None:
+        if source in small and next(attempts, False):
+            return
         data = by_source[source]
-        output = out.joinpath(*data.subfolders(), output_name(source))
+        output = _single_job(data, out).output
         slices = {file.name: out / name for file, name in zip(data.slices, _output_names(data), strict=False)}
         # A series whose slices each give one output slice is written file by file.
         if slices:
@@ -187,13 +208,39 @@ def enhance_several(
             with narrowed_to(source, out=next(iter(slices.values())).parent, overwrite=None):
                 opened = open_series(source, slices, settings)
                 if keeps_slices(opened):
-                    forecasts.append(enhance_series(opened, slices, output, model, dry_run))
+                    forecasts.append(enhance_series(opened, slices, output, dry_run))
                     return
         with narrowed_to(source, output, out=None):
-            forecasts.append(enhance(source, output, settings, model=model, dry_run=dry_run))
+            forecasts.append(enhance(source, output, settings, dry_run=dry_run))
 
-    for_each_file(list(by_source), restore, "restored")
+    with closing(attempts):
+        for_each_file(list(by_source), restore, "restored")
     return [forecast for forecast in forecasts if forecast]
+
+
+def _single_job(data: InputDataset, out: Path) -> SingleJob:
+    return SingleJob(data.source, out.joinpath(*data.subfolders(), output_name(data.source)))
+
+
+def _is_small_file(data: InputDataset, settings: Enhancement) -> bool:
+    """Return whether a dataset is one file that takes only seconds, and has too few tiles for all cores."""
+    file = Path(data.source)
+    calls = read_description(settings.model or SHIPPED_DENOISER).calls(settings.sampler)
+    return Path(file).is_file() and file.stat().st_size * calls <= MAX_SMALL_FILE_BYTES
+
+
+def _try_on_all_cores(jobs: Sequence[SingleJob], settings: Enhancement) -> Generator[bool, None, None]:
+    """Yield whether other processes have done each job; yield nothing if starting them would not pay."""
+    cores = thread_count(limit=available_cores())
+    processes = min(cores, len(jobs) // MIN_FILES_PER_PROCESS, available_memory() // BYTES_PER_PROCESS)
+    if processes > 1 and (settings.device == "cpu" or not gpu_names()):  # a card may admit only one process
+        restore = partial(_restore_in_process, settings, current_call(), may_overwrite())
+        yield from try_in_processes(restore, jobs, processes, cores // processes)
+
+
+def _restore_in_process(settings: Enhancement, call: Call | None, overwrite: bool, job: SingleJob) -> None:
+    with advising(call), narrowed_to(str(job.source), job.output, out=None):
+        enhance(*job, settings, overwrite=overwrite)
 
 
 def _drop_slices_if_single_output(data: InputDataset, settings: Enhancement) -> InputDataset:

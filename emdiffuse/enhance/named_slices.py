@@ -14,7 +14,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
@@ -26,11 +26,11 @@ from emdiffuse.enhance.hints import log_hint, log_steps
 from emdiffuse.enhance.inputs import OpenedInput
 from emdiffuse.enhance.one_file import (
     OutputFiles,
-    computed_plan,
     history_of_result,
     keeps_pixels,
     outputs_for,
     restored_image,
+    stored_result,
     uncertainty_image,
 )
 from emdiffuse.enhance.settings import Enhancement
@@ -48,9 +48,6 @@ from emdiffuse.writers.output_image import OutputImage
 from emdiffuse.writers.stamps import make_stamp, methods_entry, stamp_of_image
 from emdiffuse.writers.tiff import without_calibration
 from emdiffuse.writers.tiff_facts import facts_of
-
-if TYPE_CHECKING:
-    from emdiffuse.models.inference import RestorationModel
 
 
 class _SliceOutputs(NamedTuple):
@@ -79,14 +76,12 @@ def enhance_series(
     data: OpenedInput,
     paths: Mapping[str, Path],
     stack: Path,
-    model: RestorationModel | None,
     dry_run: bool,
 ) -> Forecast | None:
     """Restore a series for which `keeps_slices` holds; a dry run only returns its forecast.
 
     * paths: the output path for the name of each input file.
     * stack: the path that the result would have as one file. It is not written, but names the work folder.
-    * model: the model, if it is already loaded.
     """
     start = time.monotonic()
 
@@ -111,10 +106,11 @@ def enhance_series(
         return forecast
 
     # Restore the whole stack in the work folder, and then write it slice by slice.
-    with computed_plan(data, outputs_for(stack, None, None, data.settings), model) as plan:
-        image = restored_image(plan, data, data.stamp_for(stack))
+    with stored_result(data, outputs_for(stack, None, None, data.settings)) as result:
+        plan = result.plan
+        image = restored_image(result, data, data.stamp_for(stack))
         if "uncertainty" in slices[0].outputs:
-            uncertainty = uncertainty_image(plan, image, data.stamp_for(stack))
+            uncertainty = uncertainty_image(result, image, data.stamp_for(stack))
             _write_slices(plan, data, "uncertainty", uncertainty, slices)
         _write_slices(plan, data, "restored", image, slices)
     elapsed = format_duration(time.monotonic() - start)

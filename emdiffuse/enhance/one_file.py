@@ -8,17 +8,19 @@ Conventions
   that identifies its input. `plan.facts` is the metadata of the result.
 * The stages work in a folder beside the output (`runtime.files.work_folders`), from which the same call
   resumes after an interruption. The output appears complete, or not at all.
+* One small image stays in memory instead, because its stores would take longer than the network.
 """
 
 from __future__ import annotations
 
 import json
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
+from math import prod
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from emdiffuse.acquisition.defects.repair import is_screened_in_parts
 from emdiffuse.config.reading import Reading
@@ -32,21 +34,30 @@ from emdiffuse.enhance.settings import Enhancement, with_settings
 from emdiffuse.evaluation.history import cited_origin
 from emdiffuse.evaluation.own_result import compare_result
 from emdiffuse.evaluation.procedure import methods_paragraph
+from emdiffuse.imaging.voxels import Voxels
+from emdiffuse.models.description import read_description
 from emdiffuse.readers.tissue import with_tissue_mask
 from emdiffuse.restoration.output.stitch import pyramid, stitch
 from emdiffuse.restoration.planning.plan import WORK_PREFIX, Plan, restored_origin, restored_voxel_size
-from emdiffuse.restoration.planning.planner import plan_chain
+from emdiffuse.restoration.planning.planner import (
+    announce_inversion,
+    draft_plan,
+    plan_chain,
+    with_noise_verdicts,
+)
 from emdiffuse.restoration.running.shards import OutputShards
+from emdiffuse.restoration.running.unfamiliar_noise import warn_if_noisy
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.files.atomic import swap_in, write_json
 from emdiffuse.runtime.files.replacing import overwrite_option
-from emdiffuse.runtime.files.work_folders import resumable_work_folder
+from emdiffuse.runtime.files.work_folders import resumable_work_folder, work_folder
 from emdiffuse.runtime.mentions import filter_messages, with_user_paths
 from emdiffuse.runtime.paths import local_path
-from emdiffuse.runtime.progress import format_duration, logger
+from emdiffuse.runtime.progress import Progress, format_duration, logger
 from emdiffuse.stores.array import Array
+from emdiffuse.stores.grids import whole_box
 from emdiffuse.stores.provenance import SourceFile
-from emdiffuse.stores.volume import DEFAULT_ORIGIN, open_volume
+from emdiffuse.stores.volume import DEFAULT_ORIGIN, Volume, open_volume
 from emdiffuse.writers import (
     VolumeFormat,
     format_of,
@@ -68,6 +79,16 @@ if TYPE_CHECKING:
 
 OutputFiles = dict[str, tuple[Path, VolumeFormat]]
 """The path and the format of the output of each quantity."""
+MAX_PIXELS_IN_MEMORY = 2**20
+"""Pixels of a result, times the evaluations of the network, that take too few seconds to need resuming."""
+
+
+class Result(NamedTuple):
+    """A computed restoration: its plan, its converted input, and the voxels of each quantity."""
+
+    plan: Plan
+    input: Volume
+    voxels: Mapping[str, Voxels]
 
 
 def enhance(
@@ -130,13 +151,19 @@ def _enhance(
     if dry_run:
         return _dry_run(data, outputs)
 
-    # Restore the input and write the outputs, unless a forecast shows that their formats do not suit.
-    with filter_messages(lambda record: False):  # planning will give its warnings
-        _require_outputs(Forecast(data).plan, outputs)
-    reusable = None if is_screened_in_parts(data.raw) else computed
-    with computed_plan(data, outputs, model, reusable) as plan:
-        methods = methods_paragraph(plan, data.settings.instrument)
-        _write_outputs(plan, data, outputs, methods_entry(methods))
+    # Restore the input and write the outputs.
+    has_tiles = computed and computed.cache.snapshot()
+    if not has_tiles and _stays_in_memory(data, outputs):
+        restoration = _result_in_memory(data, outputs, model)
+    else:
+        with filter_messages(lambda record: False):  # planning will give its warnings
+            _require_outputs(Forecast(data).plan, outputs)
+        reusable = None if is_screened_in_parts(data.raw) else computed
+        restoration = stored_result(data, outputs, model, reusable)
+    with restoration as result:
+        plan = result.plan
+        methods = methods_paragraph(plan, data.settings.instrument, result.input)
+        _write_outputs(result, data, outputs, methods_entry(methods))
 
     # Report the result.
     if restored_format is VolumeFormat.mrc:  # other programs show only the titles of such a file
@@ -151,14 +178,47 @@ def _enhance(
     return None
 
 
+def _stays_in_memory(data: OpenedInput, outputs: OutputFiles) -> bool:
+    """Return whether an input is one small image, whose restoration needs no stores and has not begun."""
+    output, output_format = outputs["restored"]
+    description = read_description(data.decision.model)
+    pixels = prod(data.raw.shape) * description.scale**2 * description.calls(data.decision.sampler)
+    is_small = data.raw.shape[0] == 1 and pixels <= MAX_PIXELS_IN_MEMORY
+    needs_stores = output_format is VolumeFormat.ome_zarr or data.settings.instrument
+    return is_small and not needs_stores and not work_folder(output, "restoring").exists()
+
+
 @contextmanager
-def computed_plan(
+def _result_in_memory(
+    data: OpenedInput, outputs: OutputFiles, model: RestorationModel | None
+) -> Iterator[Result]:
+    """Convert, plan and restore a small image, and yield the result while routine messages are hidden."""
+    from emdiffuse.restoration.running.in_memory import restore_box  # loads PyTorch
+
+    with with_user_paths({}, quiet=True):
+        volume = with_tissue_mask(data.in_memory(), data.settings.tissue_mask)
+        draft = draft_plan(volume, data.decision, data.decision.restoration(data.name))
+        plan = with_noise_verdicts(draft, volume)
+        _require_outputs(plan, outputs)
+        announce_inversion(plan)
+        if plan.sampler.hide_annotations:
+            volume = replace(volume, annotations=plan.annotations(volume.array, volume.valid, volume.path))
+        model = _model_of(plan, data.settings, model)
+        warn_if_noisy(volume, model.description, range(plan.slices))
+        tracker = Progress(1, "restoring", "image")
+        with tracker.bar:
+            voxels = restore_box(plan, volume, model, whole_box(plan.shape), tracker.advance)
+        yield Result(plan, volume, dict(zip(plan.quantities, voxels, strict=True)))
+
+
+@contextmanager
+def stored_result(
     data: OpenedInput,
     outputs: OutputFiles,
-    model: RestorationModel | None,
+    model: RestorationModel | None = None,
     computed: RestoredVolume | None = None,
-) -> Iterator[Plan]:
-    """Restore an input in the work folder of its output, and yield the plan while that folder exists."""
+) -> Iterator[Result]:
+    """Restore an input in the work folder of its output, and yield the result while that folder exists."""
     output, _ = outputs["restored"]
     with resumable_work_folder(output, "restoring", _has_results) as work:
         data.work = work
@@ -167,7 +227,8 @@ def computed_plan(
             _compute(plan, data.settings, model, computed)
             if data.survey.stack and (comparison := compare_result(plan)):
                 comparison.log(data.source.name)
-            yield plan
+            voxels = {quantity: Array(plan.restored / quantity / "0") for quantity in plan.quantities}
+            yield Result(plan, open_volume(plan.input), voxels)
 
 
 def _dry_run(data: OpenedInput, outputs: OutputFiles) -> Forecast:
@@ -236,14 +297,28 @@ def _require_outputs(plan: Plan, outputs: OutputFiles) -> None:
         require_supported_shape(output, plan.shape, kind)
 
 
+def _model_of(
+    plan: Plan, request: Enhancement, loaded: RestorationModel | None, computed: RestoredVolume | None = None
+) -> RestorationModel:
+    """Return the model of a plan, which may be the one that is already `loaded` for the request."""
+    from emdiffuse.models.devices import resolve_device
+    from emdiffuse.models.inference import load_cached_model
+
+    if loaded and request.model and plan.model == request.given_model.folder:
+        return loaded
+    if computed:
+        return computed.model
+    device = resolve_device(request.device)
+    return load_cached_model(plan.model, device, request.precision, plan.model_link.hash)
+
+
 def _compute(
     plan: Plan, request: Enhancement, model: RestorationModel | None, computed: RestoredVolume | None
 ) -> None:
     """Compute and write the missing parts of the result, at full resolution."""
     from emdiffuse.restoration.running.worker import restore
 
-    if model is None or request.model is None or plan.model != request.given_model.folder:
-        model = computed.model if computed else replace(request, model=plan.model).load_model()
+    model = _model_of(plan, request, model, computed)
     reuse = None
     if computed is not None and (computed.plan.tiling, computed.plan.sampler) == (plan.tiling, plan.sampler):
         reuse = computed.computed_tiles(plan)
@@ -252,13 +327,14 @@ def _compute(
     restore(plan, 1, 1, model=model, reuse=reuse)  # as worker 1 of 1
 
 
-def _write_outputs(plan: Plan, data: OpenedInput, outputs: OutputFiles, methods: str) -> None:
+def _write_outputs(result: Result, data: OpenedInput, outputs: OutputFiles, methods: str) -> None:
     """Write the stitched volume in the formats of the outputs; `methods` ends its history."""
+    plan = result.plan
     input_stamp = data.stamp_for(outputs["restored"][0])
-    image = restored_image(plan, data, input_stamp)
+    image = restored_image(result, data, input_stamp)
     if "uncertainty" in outputs:
         path, output_format = outputs["uncertainty"]
-        write(path, uncertainty_image(plan, image, data.stamp_for(path)), output_format, identity=plan.hash)
+        write(path, uncertainty_image(result, image, data.stamp_for(path)), output_format, identity=plan.hash)
     path, output_format = outputs["restored"]
     if output_format is not VolumeFormat.ome_zarr:
         write(path, replace(image, history=image.history + methods), output_format, identity=plan.hash)
@@ -293,17 +369,18 @@ def _remove_length_unit(image: Path) -> None:
             write_json(path, metadata)
 
 
-def restored_image(plan: Plan, data: OpenedInput, input_stamp: Stamp) -> OutputImage:
+def restored_image(result: Result, data: OpenedInput, input_stamp: Stamp) -> OutputImage:
     """Return the restored volume with all the metadata of its source; unknown sizes are omitted."""
+    plan = result.plan
     source = data.raw
     reading = data.settings.reading
     spacing_known, pixel_known = data.known
-    z, y, x = restored_voxel_size(plan)
+    z, y, x = restored_voxel_size(plan, result.input)
     tiff_metadata = facts_of(source, reading)
     # For each output slice, the index of the same slice in the source; None if it is newly generated.
     source_slices = [index if plan.images else plan.grid.z.real(index) for index in range(plan.shape[0])]
     spacing = z if spacing_known else None
-    _, input_y, _ = open_volume(plan.input).voxel_size
+    _, input_y, _ = result.input.voxel_size
 
     # Find the y position of the lowest row, if the source stores that row first. Positions refer to pixel
     # centres, so they shift by half the difference between the input's and the output's pixel size.
@@ -312,9 +389,9 @@ def restored_image(plan: Plan, data: OpenedInput, input_stamp: Stamp) -> OutputI
         _, input_bottom, _ = source.translation_at((z, input_y, input_y))
         bottom = input_bottom - (input_y - y) / 2
     return OutputImage(
-        Array(plan.restored / "restored" / "0"),
+        result.voxels["restored"],
         (spacing, y, x) if pixel_known else UNKNOWN_SIZE,
-        restored_origin(plan) if pixel_known else DEFAULT_ORIGIN,
+        restored_origin(plan, result.input) if pixel_known else DEFAULT_ORIGIN,
         volume=plan.facts.kind == "volume" or (spacing_known and plan.shape[0] > 1),
         display=plan.facts.display,
         name=plan.facts.dataset or "restored",
@@ -336,12 +413,12 @@ def keeps_pixels(plan: Plan, reading: Reading) -> bool:
     return plan.images and plan.scale == 1 and not is_cropped and not reading.square_pixels
 
 
-def uncertainty_image(plan: Plan, picture: OutputImage, input_stamp: Stamp) -> OutputImage:
+def uncertainty_image(result: Result, picture: OutputImage, input_stamp: Stamp) -> OutputImage:
     """Return the uncertainty map of a restored picture, with its geometry but not its intensity scale."""
     return replace(
         picture,
-        voxels=Array(plan.restored / "uncertainty" / "0"),
-        history=history_of_result(plan, "uncertainty", input_stamp),
+        voxels=result.voxels["uncertainty"],
+        history=history_of_result(result.plan, "uncertainty", input_stamp),
         display=picture.display.but(window=None),
         tiff_metadata=without_calibration(picture.tiff_metadata) if picture.tiff_metadata else None,
     )

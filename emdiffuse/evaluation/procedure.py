@@ -430,9 +430,9 @@ def _slices_phrase(count: int) -> str:
     return "one slice" if count == 1 else f"{spell_count(count)} slices"
 
 
-def methods_paragraph(plan: Plan, instrument: Instrument | None = None) -> str:
-    """Return the paragraph on the restoration of a plan, whose input exists."""
-    source = open_volume(plan.input)
+def methods_paragraph(plan: Plan, instrument: Instrument | None = None, source: Volume | None = None) -> str:
+    """Return the paragraph on the restoration of a plan; `source` is its input, if that is already open."""
+    source = source or open_volume(plan.input)
     model = cite_model(plan.model, str(plan.facts.model), plan.facts.weights)
     size = restored_voxel_size(plan, source)
     return RestorationProcedure(

@@ -14,9 +14,10 @@ import signal
 import sys
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from contextlib import suppress
 from multiprocessing.connection import Connection
+from multiprocessing.process import BaseProcess
 from types import SimpleNamespace
 from typing import Any
 
@@ -69,10 +70,7 @@ class HelperProcess:
     def close(self) -> None:
         """End the process, after giving it time to save its work."""
         self._is_closing = True
-        self._process.terminate()
-        self._process.join(SHUTDOWN_SECONDS)
-        self._process.kill()
-        self._process.join(SHUTDOWN_SECONDS)
+        end_processes([self._process])
 
     def _listen(self, connection: Connection, work: bytes, advance: ProgressCallback) -> None:
         """Send the pickled work, which blocks until the child reads it, and relay messages until None."""
@@ -99,13 +97,11 @@ def _run_helper(connection: Connection) -> None:
         with lock:
             connection.send(message)
 
-    threading.Thread(target=_end_with_parent, daemon=True).start()
-    signal.signal(signal.SIGINT, signal.SIG_IGN)  # the parent answers Ctrl-C with SIGTERM
-    signal.signal(signal.SIGTERM, _exit_on_signal)
+    prepare_child_process()
+    signal.signal(signal.SIGTERM, exit_on_signal)
     # Log records go through the pipe too: `QueueHandler` needs only an object with `put_nowait`.
     queue: Any = SimpleNamespace(put_nowait=send)
     logger.addHandler(logging.handlers.QueueHandler(queue))
-    keep_freed_memory()
     try:
         work = pickle.loads(connection.recv_bytes())
         work(send)
@@ -116,6 +112,23 @@ def _run_helper(connection: Connection) -> None:
     send(None)
 
 
+def end_processes(processes: Collection[BaseProcess]) -> None:
+    """End child processes, after giving them time to save their work."""
+    for process in processes:
+        process.terminate()
+    for process in processes:
+        process.join(SHUTDOWN_SECONDS)
+        process.kill()
+        process.join(SHUTDOWN_SECONDS)
+
+
+def prepare_child_process() -> None:
+    """Make this process end with its parent, and leave Ctrl-C to that."""
+    threading.Thread(target=_end_with_parent, daemon=True).start()
+    signal.signal(signal.SIGINT, signal.SIG_IGN)  # the parent answers Ctrl-C with SIGTERM
+    keep_freed_memory()
+
+
 def _end_with_parent() -> None:
     parent = multiprocessing.parent_process()
     assert parent is not None
@@ -123,6 +136,7 @@ def _end_with_parent() -> None:
     os._exit(1)
 
 
-def _exit_on_signal(signal_number: int, frame: object) -> None:
+def exit_on_signal(signal_number: int, frame: object) -> None:
+    """Answer a signal with `SystemExit`, so that work is saved and partial files are removed."""
     signal.signal(signal_number, signal.SIG_IGN)  # SLURM and the parent may both send it
     sys.exit(128 + signal_number)  # the shell's exit code for a process that a signal ended

@@ -37,6 +37,12 @@ def available_cores() -> int:
     return os.cpu_count() or 1  # macOS and Windows
 
 
+def limit_threads(count: int) -> None:
+    """Set the number of threads for numerical work, in the libraries that are loaded from now on."""
+    for variable in ("OMP_NUM_THREADS", "MKL_NUM_THREADS", "OPENBLAS_NUM_THREADS"):
+        os.environ[variable] = str(count)
+
+
 def available_memory() -> int:
     """Return the memory that this process may use, in bytes: that of the machine, or of its control group."""
     import psutil

@@ -6,6 +6,7 @@ from pathlib import Path
 import torch
 
 from emdiffuse.cli import main
+from emdiffuse.enhance import one_file
 
 
 def stall_if_resumable(module, inputs):
@@ -17,5 +18,6 @@ def stall_if_resumable(module, inputs):
 
 
 if __name__ == "__main__":
+    one_file.MAX_PIXELS_IN_MEMORY = 0  # so that even a small image is stored
     torch.nn.modules.module.register_module_forward_pre_hook(stall_if_resumable)
     main()

@@ -164,13 +164,7 @@ def plan_chain(
     plan = _with_skipped_tiles(plan, volume)
 
     # Report the plan, and write it.
-    if plan.facts.shown_inverted:
-        announce(
-            "the membranes are bright in %d of %d slices, which the network therefore sees inverted; "
-            "the result keeps their contrast",
-            plan.facts.shown_inverted,
-            plan.slices,
-        )
+    announce_inversion(plan)
     shards = prod(ceil(length / side) for length, side in zip(plan.shape, SHARD_SHAPE, strict=True))
     logger.info(
         "%s voxels; shards: %d; tiles of %d x %d pixels; network evaluations per tile: %d",
@@ -179,6 +173,17 @@ def plan_chain(
     )  # fmt: skip
     write_plan(plan, out)
     return plan
+
+
+def announce_inversion(plan: Plan) -> None:
+    """Say if the network sees any slices with their contrast inverted."""
+    if plan.facts.shown_inverted:
+        announce(
+            "the membranes are bright in %d of %d slices, which the network therefore sees inverted; "
+            "the result keeps their contrast",
+            plan.facts.shown_inverted,
+            plan.slices,
+        )
 
 
 def draft_plan(

@@ -8,6 +8,7 @@ must. The size follows from the image and the network alone, so it is the same o
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import lru_cache
 from itertools import product
 
 from emdiffuse.config import Tiling
@@ -65,6 +66,7 @@ def _with_halo(tiling: Tiling, halo: int) -> Tiling:
     return tiling.but(halo=halo, tile=tiling.tile + growth, width=width)
 
 
+@lru_cache(16)  # the images in a folder mostly have one size
 def _candidate_axes(tiling: Tiling, length: int, longest: int) -> list[TileAxis]:
     """Return, for each possible number of tiles, the shortest tiling that covers an axis."""
     sizes = range(tiling.tile, max(longest, tiling.tile) + 1, TILE_MULTIPLE)

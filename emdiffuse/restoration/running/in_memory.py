@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 from typing import Any
 
@@ -16,9 +17,19 @@ from emdiffuse.restoration.running.skipping import needed_tiles
 from emdiffuse.stores.volume import Volume
 
 
-def restore_box(plan: Plan, volume: Volume, model: RestorationModel, box: Box) -> list[NDArray[Any]]:
-    """Return a box (z, y, x) of the result of a plan, followed by any uncertainty; `volume` is its input."""
+def restore_box(
+    plan: Plan,
+    volume: Volume,
+    model: RestorationModel,
+    box: Box,
+    advance: Callable[[float], None] = lambda fraction: None,
+) -> list[NDArray[Any]]:
+    """Return a box (z, y, x) of the result of a plan, followed by any uncertainty; `volume` is its input.
+
+    `advance` is called with each further fraction of the work that is done.
+    """
     tiles = needed_tiles(plan, volume, box)
-    parts = Engine(lambda: model).compute(plan, volume, tiles, lambda count: None)
+    calls = len(tiles) * model.description.calls(plan.sampler)
+    parts = Engine(lambda: model).compute(plan, volume, tiles, lambda count: advance(count / calls))
     read_sums = partial(blend_tiles, plan.grid, dict(zip(tiles, parts, strict=True)))
     return [assemble(plan, volume, read_sums, name, box) for name in plan.quantities]

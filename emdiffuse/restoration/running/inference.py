@@ -131,6 +131,8 @@ def tile_thread_count(grid: BlockGrid, model: RestorationModel) -> int:
     """Return the number of threads that prepare or compute batches."""
     if model.device.type == "cuda":
         return max(GPU_THREAD_RANGE[0], thread_count(GPU_THREAD_RANGE[1]))
+    if torch.get_num_threads() == 1:  # measuring the memory would take 2 % of the time of a small image
+        return 1
     tiles_that_fit = int(TILE_MEMORY_FRACTION * available_memory()) // tile_bytes(grid, model.description)
     return max(1, min(torch.get_num_threads(), tiles_that_fit))
 

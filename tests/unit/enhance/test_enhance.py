@@ -152,6 +152,5 @@ def test_input_pixel_aspect_is_not_copied(specimen, image_models, tmp_path):
     enhance(
         tmp_path / "raw.tif", tmp_path / "out.tif", Enhancement(image_models / "emdiffuse-r", device="cpu")
     )
-    description = read_tiff_metadata(tmp_path / "out.tif").description or ""
-    assert "a person" in description and "shape" not in description
+    assert read_tiff_metadata(tmp_path / "out.tif").settings == {"operator": "a person"}
     assert tifffile.imread(tmp_path / "out.tif").shape == (3, 80, 80)

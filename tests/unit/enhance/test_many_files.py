@@ -1,5 +1,8 @@
 """`emdiffuse enhance` without an output, with several files, and with a folder."""
 
+import os
+import re
+import shutil
 from pathlib import Path
 
 import numpy as np
@@ -13,6 +16,7 @@ from typer.testing import CliRunner
 import emdiffuse
 from emdiffuse.acquisition.discovery import InputDataset
 from emdiffuse.cli import app
+from emdiffuse.enhance import many_files
 from emdiffuse.enhance.many_files import default_output, enhance_several, output_name
 from emdiffuse.runtime.errors import ConfigError, OutputError
 from emdiffuse.runtime.files.manifest import Manifest
@@ -181,3 +185,30 @@ def test_earlier_results_are_not_restored_again(denoiser, specimen, tmp_path, ca
     assert f"earlier{suffix}: skipped" in caplog.text
     emdiffuse.restore(result, denoiser)
     assert "already a result" in caplog.text
+
+
+@pytest.mark.slow
+def test_several_processes_give_the_results_and_messages_of_one(denoiser, specimen, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(many_files, "MIN_FILES_PER_PROCESS", 2)
+    monkeypatch.setattr(many_files, "available_cores", lambda: 2)
+    Path("scans").mkdir()
+    for number in range(6):
+        tifffile.imwrite(f"scans/{number}.tif", specimen[number, :32, :32])
+    Path("scans/2.tif").write_bytes(b"II*\0 damaged")
+
+    def run(threads):
+        monkeypatch.setenv("OMP_NUM_THREADS", str(threads))
+        shutil.rmtree("out", ignore_errors=True)
+        enhance(denoiser, "scans/5.tif", "out/4.tif")  # the result of another file, which may be replaced
+        command = f"enhance scans --out out --overwrite --device cpu --model {denoiser}"
+        result = CliRunner().invoke(app, command.split())
+        assert "1 of 6 files" in str(result.exception)
+        files = {file.name: (tifffile.imread(file), Manifest(file).history) for file in Path("out").iterdir()}
+        return files, re.sub(r"\d\d:\d\d:\d\d|restored in .*|.*left\n", "", result.stderr)
+
+    alone = run(threads=1)
+    assert len(alone[0]) == 5 and "out/4.tif: replaced" in alone[1]
+    children_time = os.times().children_user
+    np.testing.assert_equal(run(threads=2), alone)
+    assert os.times().children_user > children_time

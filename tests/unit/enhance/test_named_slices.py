@@ -29,7 +29,7 @@ def _series(tmp_path, monkeypatch):
 
 
 def restore():
-    enhance_series(open_series("in", PATHS, SETTINGS), PATHS, Path("out/stack.tif"), None, dry_run=False)
+    enhance_series(open_series("in", PATHS, SETTINGS), PATHS, Path("out/stack.tif"), dry_run=False)
 
 
 def test_each_slice_gets_its_own_tissue_tags_and_uncertainty():
@@ -60,4 +60,4 @@ def test_slices_keep_their_names_only_if_none_is_added():
 def test_dry_run_refuses_a_folder_that_cannot_be_made():
     Path("out").touch()
     with pytest.raises(OutputError, match="in the way"):
-        enhance_series(open_series("in", PATHS, SETTINGS), PATHS, Path("stack.tif"), None, dry_run=True)
+        enhance_series(open_series("in", PATHS, SETTINGS), PATHS, Path("stack.tif"), dry_run=True)

@@ -8,6 +8,8 @@ import numpy as np
 import pytest
 import simulated
 import tifffile
+from exhaustive import marked
+from PIL import Image, ImageDraw
 
 import emdiffuse
 from emdiffuse.config import Sampler
@@ -16,6 +18,7 @@ from emdiffuse.config.shipped import model_ref
 from emdiffuse.enhance import one_file
 from emdiffuse.enhance.results import is_result
 from emdiffuse.enhance.settings import Enhancement
+from emdiffuse.readers import open_source
 from emdiffuse.runtime.files.manifest import Manifest
 from emdiffuse.writers import VolumeFormat
 
@@ -84,3 +87,51 @@ def test_history_names_the_source_by_its_checksum(stack, tmp_path):
     history = Manifest(tmp_path / "a.tif").history
     assert f"in.tif SHA-256 {hashlib.sha256(stack.read_bytes()).hexdigest()}" in history
     assert '"seed":7' in history
+
+
+def with_data_bar_and_stripes(image):
+    striped = image + np.random.default_rng(0).normal(0, 12, image.shape[1])
+    return np.pad(striped.clip(0, 255).astype(np.uint8), ((0, 24), (0, 0)))
+
+
+def with_lettering(image):
+    picture = Image.fromarray(image)
+    ImageDraw.Draw(picture).text((10, 10), "500 nm", fill=255, font_size=20)
+    return np.asarray(picture)
+
+
+SMALL_IMAGES = {
+    "plain": (np.asarray, "a.tif", {}),
+    "16 bits as MRC": (lambda image: image * np.uint16(200), "a.mrc", {"uncertainty": True}),
+    "few counts": (lambda image: image // 40, "a.tif", {}),
+    "lettering": (with_lettering, "a.png", {}),
+    "canvas": (lambda image: np.pad(image[:60, :60], ((0, 70), (0, 600))), "a.tif", {}),
+    "stripes": (with_data_bar_and_stripes, "a.tif", {"repair": "stripes", "data_bar": 24}),
+    "enlarged crop": (np.asarray, "a.ome.tif", {"model": "emdiffuse-r", "crop": "y=8:72,x=16:80"}),
+    "mask": (np.asarray, "a.tif", {"tissue_mask": np.tri(128, dtype=bool)}),
+    "samples": (np.asarray, "a.tif", {"samples": 2, "steps": 2}),
+}
+
+
+@pytest.mark.parametrize("case", marked(list(SMALL_IMAGES), 4))
+def test_small_image_in_memory_gives_the_files_and_warnings_of_a_stored_run(
+    tmp_path, monkeypatch, caplog, case
+):
+    alter, name, settings = SMALL_IMAGES[case]
+    image = simulated.with_noise(simulated.tissue()[30, :128, :128], 12).clip(0, 255).astype(np.uint8)
+    calibration = {"resolution": (1e6, 1e6), "resolutionunit": "CENTIMETER"}
+    tifffile.imwrite(tmp_path / "scan.tif", alter(image), **calibration)
+
+    def run(folder):
+        restored = emdiffuse.restore(tmp_path / "scan.tif", **settings)
+        caplog.clear()
+        restored.save(tmp_path / folder / name)
+        outputs = {}
+        for file in (tmp_path / folder).iterdir():
+            source = open_source(file)
+            outputs[file.name] = source.read(0, 1), source.voxel_size, source.start, Manifest(file).history
+        return outputs, [record.getMessage() for record in caplog.records if record.levelname == "WARNING"]
+
+    in_memory = run("first")
+    monkeypatch.setattr(one_file, "MAX_PIXELS_IN_MEMORY", 0)
+    np.testing.assert_equal(in_memory, run("second"))
