@@ -382,8 +382,8 @@ def _gain_in_stack(
     volume: Volume, decision: EnhancementDecision, windows: list[ProbeWindow]
 ) -> StackGain | None:
     """Estimate the gain of the restoration over Gaussian filters, if the slices are close enough."""
-    count = volume.array.shape[0]
-    if count < 3:
+    survey = decision.survey or _survey_of_store(volume)
+    if volume.array.shape[0] < 3 or are_distant(survey.slice_distance):
         return None
     texture = TextureTest(volume)
 

@@ -103,7 +103,7 @@ def _typical(values: NDArray[Any]) -> float:
 def _log_amplitudes(image: Image) -> NDArray[Any]:
     """Return the fine and the coarse detail (2, row, column) of each block; NaN where it has no structure."""
 
-    def block_powers(values: Image) -> NDArray[Any]:
+    def block_powers(values: NDArray[Any]) -> NDArray[Any]:
         rows, columns = (side // BLOCK_SIDE * BLOCK_SIDE for side in values.shape)
         return block_means(np.square(values[:rows, :columns], dtype=np.float64), BLOCK_SIDE)
 

@@ -136,6 +136,11 @@ def test_close_slices_promise_a_gain_from_their_neighbours():
     assert not result.adaptable, "five slices are too few to hold some out"
 
 
+def test_distant_slices_get_no_gain_and_no_advice_to_use_their_neighbours():
+    result = emdiffuse.check(CLOSE_SLICES, "emdiffuse-n", voxel_size=(80, 10, 10))
+    assert result.stack_gain is None and "neighbours" not in result.advice
+
+
 @pytest.mark.slow
 def test_stated_gain_follows_the_true_gain_of_each_setting():
     truth = simulated.tissue()[26:35, :64, :64]
