@@ -145,7 +145,7 @@ class Scheduling:
             written = self.invocation.resources(used.name)
             if not (gpu_model(written) or gpu_count(written | {"gpu": "0"})):
                 continue  # `gpu` alone is always accepted
-            given = {"gpu": int(rule in GPU_RULES)} | self._resources(rule)
+            given = {"gpu": str(int(rule in GPU_RULES))} | self._resources(rule)
             not_inherited = {
                 name: given.get(name)
                 for name in without_gpus(written).keys() - {"gpu"}
