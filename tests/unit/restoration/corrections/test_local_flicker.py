@@ -57,7 +57,8 @@ def test_boxes_of_equal_size_each_get_their_own_flicker(tmp_path):
         flicker = local_flicker(SimpleNamespace(by_cell=True), volume, 3, box)
         return flicker.correction(in_network_units(volume, 3, box), *(np.r_[side] for side in box)).mean()
 
-    assert correction(FIRST_CELL) > 0 > correction(LAST_CELL)
+    assert correction(FIRST_CELL) > 0
+    assert correction(LAST_CELL) == pytest.approx(-correction(FIRST_CELL), rel=0.3)
 
 
 def test_flicker_of_one_tile_is_removed_and_can_be_put_back(tmp_path):
