@@ -15,17 +15,13 @@ import signal
 import sys
 from collections.abc import Callable, Generator, Sequence
 from concurrent.futures import BrokenExecutor, ProcessPoolExecutor
-from contextlib import closing
-from functools import partial
 from types import SimpleNamespace
 from typing import Any, TypeVar
 
 from emdiffuse.runtime.helpers import end_processes, exit_on_signal, prepare_child_process
 from emdiffuse.runtime.machine import limit_threads
 from emdiffuse.runtime.progress import logger
-from emdiffuse.runtime.threads import map_in_order
 
-TASKS_AHEAD_PER_PROCESS = 4
 Item = TypeVar("Item")
 
 
@@ -38,12 +34,11 @@ def try_in_processes(
     """
     others = set(multiprocessing.active_children())
     context = multiprocessing.get_context("spawn")  # tensorstore does not survive a fork
-    pool = ProcessPoolExecutor(processes, context, _start, (threads,))
-    results = map_in_order(pool, partial(_attempt, work), items, TASKS_AHEAD_PER_PROCESS * processes)
-    # The pool closes first: in Python 3.11, it fails if it loses a process after a task was cancelled.
-    with closing(results), pool:
+    with ProcessPoolExecutor(processes, context, _start, (threads,)) as pool:
         try:
-            for records in results:
+            # `map` would cancel tasks, after which the pool of Python 3.11 fails when a process ends.
+            for task in [pool.submit(_attempt, work, item) for item in items]:
+                records = task.result()
                 for record in records or ():
                     logger.handle(record)
                 yield records is not None

@@ -2,6 +2,7 @@
 
 import multiprocessing
 import signal
+import threading
 import time
 from contextlib import closing
 from itertools import islice
@@ -34,4 +35,17 @@ def test_closing_ends_processes_that_are_busy():
     others = multiprocessing.active_children()
     with closing(try_in_processes(time.sleep, [0, *[3600] * 9], processes=2, threads=1)) as attempts:
         assert next(attempts)
+    assert set(multiprocessing.active_children()) <= set(others)
+
+
+@pytest.mark.filterwarnings("error")
+def test_interruption_of_the_wait_ends_the_processes_quietly(request):
+    earlier = signal.signal(signal.SIGINT, signal.default_int_handler)  # a background job ignores it
+    request.addfinalizer(lambda: signal.signal(signal.SIGINT, earlier))
+    others = multiprocessing.active_children()
+    attempts = try_in_processes(time.sleep, [0, *[3600] * 19], processes=2, threads=1)
+    assert next(attempts)
+    with pytest.raises(KeyboardInterrupt):
+        threading.Timer(0.2, signal.pthread_kill, (threading.get_ident(), signal.SIGINT)).start()
+        next(attempts)
     assert set(multiprocessing.active_children()) <= set(others)
