@@ -159,7 +159,8 @@ class StepChain:
                 denoise.slices,
                 denoise.neighbours,
                 shown_in_result=True,
-                returned_detail=denoise.returned_detail,
+                # Slices this close share their fine detail, so what the denoiser removes is noise.
+                returned_detail=None if self.narrow_gaps else denoise.returned_detail,
             )
         if self.step(DenoiseForNetwork):
             return DenoisingStep("noisy", neighbours=False, shown_in_result=False)

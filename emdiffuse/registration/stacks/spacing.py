@@ -77,6 +77,8 @@ def spacing_for_denoising(source: Source, stated: float) -> float:
     """
     if has_gaps(stated):
         return stated
+    if source.shape[0] == 2:  # the second estimate needs three slices, and one neighbour helps little
+        return _median_lag(source, _equivalent_lag) or stated
     return contradicting_spacing(source, 1) or stated
 
 
@@ -106,18 +108,17 @@ def _noiseless_lag(source: Source, z: int, y: slice, x: slice) -> float:
     correlations are between different slices, so these defects lower them alike. Slices that are no more
     alike than by chance, such as unrelated images, are infinitely far apart.
     """
-    depth = source.shape[0]
-    start = max(min(z, depth - 3), 0)
-    images = np.nan_to_num(source.read(start, min(start + 3, depth), y, x))
-    first, second = map(slice_features, images[:2])
+    start = min(z, source.shape[0] - 3)
+    if start < 0:
+        return 0
+    images = np.nan_to_num(source.read(start, start + 3, y, x))
+    first, second, third = map(slice_features, images)
     shift, adjacent = _best_match(first, second)
     mirrored = (slice_features(np.flip(images[1], axis)) for axis in (0, 1))
     by_chance = max(_best_match(first, each)[1] for each in mirrored)
     if adjacent < CHANCE_MARGIN * by_chance:
         return math.inf
-    if depth < 3:
-        return 0
-    _, correlation = _best_match(first, slice_features(images[2]))
+    _, correlation = _best_match(first, third)
     return _distance_at(correlation, first, second, shift) / math.sqrt(3)
 
 

@@ -332,6 +332,7 @@ def test_restoration_records_the_models_and_the_tiling():
         ({}, stack(1, estimated_factor=2), (True, None)),
         ({}, stack(4), (False, None)),
         ({}, stack(1, estimated_factor=6), (False, None)),
+        (SBF, stack(1.5), (True, None)),
         (SBF, stack(3), (True, "evenly")),
         (SBF, stack(4), (False, "evenly")),
         (SBF | {"neighbours": False}, stack(3), (False, "evenly")),
