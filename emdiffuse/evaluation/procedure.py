@@ -86,13 +86,9 @@ def cite_model(folder: Path, name: str, weights: str | None) -> CitedModel:
 def cite_model_of_store(store: Path, metadata: RestoredMetadata) -> CitedModel:
     """Cite the model of a restored store, whose folder the plan beside it names."""
     name = str(metadata.model)
-    # The project's copy of a retired version may have been replaced since.
-    if (
-        metadata.weights
-        and metadata.made
-        and (retired := retired_model_of(restoration_link(metadata.made).inputs[1]))
-    ):
-        return CitedModel(retired.name, retired.weights)
+    if metadata.weights and metadata.made:  # the project's copy of a retired version may be gone
+        retired = retired_model_of(restoration_link(metadata.made).inputs[1])
+        name = retired.name if retired else name
     try:
         plan = read_plan(store.with_name("plan.json"))
     except EmdiffuseError:
