@@ -1,5 +1,6 @@
 """The flicker of a part of a wide slice is measured, removed and put back."""
 
+from dataclasses import replace
 from types import SimpleNamespace
 
 import numpy as np
@@ -13,6 +14,7 @@ from emdiffuse.imaging.cell_grid import CellGrid
 from emdiffuse.restoration.corrections.flicker import read_without_flicker
 from emdiffuse.restoration.corrections.local_flicker import local_flicker
 from emdiffuse.stores.intensity import to_network_units
+from emdiffuse.stores.record import cell_statistics
 from emdiffuse.stores.volume import open_volume
 
 ROWS, WIDTH = 32, 1024
@@ -52,6 +54,7 @@ def test_boxes_of_equal_size_each_get_their_own_flicker(tmp_path):
     values[3, :, :256] -= 20
     values[3, :, -256:] += 20
     volume = stored(values, tmp_path)
+    volume = replace(volume, record=cell_statistics(volume))  # which all tiles of a worker share
 
     def correction(box):
         flicker = local_flicker(SimpleNamespace(by_cell=True), volume, 3, box)
