@@ -467,7 +467,8 @@ class Life:
             size = {"z": 10, "y": 10, "x": 10}
             config["datasets"]["isotropic"] = {"source": "raw/isotropic.tif", "voxel_size": size}
             config["models"] = {
-                "own": TRAINED | {"training": TRAINED["training"] | {"seed": self.training_seed}}
+                "own": TRAINED | {"training": TRAINED["training"] | {"seed": self.training_seed}},
+                "vemdiffuse": {"task": "vemdiffuse-i", "weights": "linear"},  # a quick model to fall back on
             }
         return yaml.safe_dump(config)
 

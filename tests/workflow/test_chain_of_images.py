@@ -133,7 +133,7 @@ def test_noisy_volume_is_denoised_and_filled_by_an_adapted_model(tmp_path, speci
         "mine": {
             "task": "vemdiffuse-a", "datasets": ["noisy"], "factor": 3, "network": network,
             "patches": {"size": 32, "validation": 0.25, "left_out_slices": True},
-            "training": {**training, "init_from": str(small_model)},
+            "training": {**training, "init_from": str(small_model), "uncertainty_share": 0},
         },
     }  # fmt: skip
     tiling = project.config["restorations"][0]["tiling"]
@@ -161,6 +161,6 @@ def test_noisy_volume_is_denoised_and_filled_by_an_adapted_model(tmp_path, speci
         for stage in ("plan", "restore", "stitch", "pyramid")
         for model in ("denoise", "mine")
     }
-    assert project.pending(*ONE_WORKER) == stages | {"report"}, (
+    assert project.pending(*ONE_WORKER) == stages | {"decide noisy denoise", "report"}, (
         "other slices redo what lies between them, but no training"
     )

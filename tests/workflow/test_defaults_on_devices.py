@@ -124,6 +124,38 @@ def assert_shows_tissue(result):
     assert voxels.std() == pytest.approx(simulated.tissue().std(), rel=0.5)
 
 
+@pytest.mark.parametrize(("name", "device"), on_devices(["mine"]))
+def test_short_configuration_trains_restores_and_grows(machine, device, name):
+    stack = {"source": "sections.tif", "instrument": "sbf-sem", "voxel_size": "30,10,10"}
+    model = {"task": "emdiffuse-n", "datasets": ["dwell"], "training": {"steps": 3}}
+    settings = {
+        "datasets": {"liver": stack, "dwell": {"pairs": "pairs"}},
+        "models": {name: model},
+        "restorations": [{"dataset": "liver", "denoiser": name}],
+    }
+    command = f"snakemake --snakefile {ROOT}/workflow/Snakefile --configfile my.yaml --cores 1"
+    command += " --set-scatter restore=1 stitch=1"
+    Path("my.yaml").write_text(yaml.safe_dump(settings), encoding="utf-8")
+    run(command, machine)
+    metrics = layout.model(Path(), name) / "metrics.json"
+    assert_trained_on(device, metrics.parent)
+    finished = [metrics, layout.restored_store(layout.RESULTS, "liver", "restorer") / "zarr.json"]
+    times = [file.stat().st_mtime_ns for file in finished]
+
+    settings["datasets"]["cell"] = {"source": "stack.tif", "instrument": "fib-sem", "voxel_size": "10,10,10"}
+    weaker = {"dataset": "liver", "denoiser": name, "name": "weaker", "sampler": {"strength": 0.5}}
+    settings["restorations"].append(weaker)
+    Path("my.yaml").write_text(yaml.safe_dump(settings), encoding="utf-8")
+    run(command, machine)
+    assert [file.stat().st_mtime_ns for file in finished] == times
+    results = layout.find_restored_stores(Path())
+    assert len(results) == 3
+    for result in results:
+        assert_shows_tissue(result)
+    report = layout.report(layout.RESULTS).read_text(encoding="utf-8")
+    assert json.loads(metrics.read_text(encoding="utf-8"))["verdict"] in report
+
+
 @pytest.mark.parametrize(("project", "device"), on_devices(PROJECTS))
 def test_project_of_init_runs(machine, device, project, monkeypatch):
     Path("lab").mkdir()

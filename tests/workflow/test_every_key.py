@@ -97,7 +97,7 @@ def without_durations(path):
     if path.name in ("metrics.json", "model.json", "report.json"):
         return json.dumps(without_times(json.loads(path.read_text()))).encode()
     if path.name == "README.md":
-        return re.sub(rb"\d+:\d\d", b"", path.read_bytes())
+        return re.sub(rb"checksum:\w+|\d+:\d\d", b"", path.read_bytes())
     if path.name == "report.html":
         return re.sub(rb"<td>(?:\d+(?::\d\d)+|[\d.]+ [MG]iB)</td>", b"", path.read_bytes())
     return path.read_bytes()
