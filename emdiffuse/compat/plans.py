@@ -26,6 +26,15 @@ def unrecorded_denoising(sampler: Sampler, images: bool, restored_by: Provenance
     return denoising_from_keys(sampler, not images, has_denoiser)
 
 
-def unversioned_checksum(plan: Record) -> str:
+def unversioned_checksum(plan: Record, content: dict[str, Any]) -> str:
     """Return a plan's checksum from before files had versions, which also covers fields without a value."""
-    return digest({"version": 2, **plan.model_dump(mode="json")})
+    return digest({"version": 2, **_with_stored_values(plan.model_dump(mode="json"), content)})
+
+
+def _with_stored_values(parsed: Any, stored: Any) -> Any:
+    """Put back what parsing has changed, such as the names of training data, which it removes."""
+    if isinstance(parsed, dict) and isinstance(stored, dict):
+        return {key: _with_stored_values(value, stored.get(key, value)) for key, value in parsed.items()}
+    if isinstance(parsed, list) and isinstance(stored, list):
+        return list(map(_with_stored_values, parsed, stored))
+    return stored

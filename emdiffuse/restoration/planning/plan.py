@@ -502,7 +502,7 @@ def read_plan(path: Path, verify: bool = True) -> Plan:
         fields = text
         checksum = None  # refused below
     plan = parse_record(Plan, fields, path, StoreError, "run the stage `plan` again")
-    if verify and checksum != digest(content) and checksum != unversioned_checksum(plan):
+    if verify and checksum != digest(content) and checksum != unversioned_checksum(plan, content):
         raise StoreError(
             f"{path}: the checksum does not match the content: the plan was edited; run the stage `plan` "
             "again",

@@ -22,7 +22,13 @@ from typing import Any
 from emdiffuse.compat.model_versions import require_not_retired
 from emdiffuse.compat.restorations import add_missing_manifest, remove_tile_store
 from emdiffuse.config import MINIMUM_FACTOR, Restoration, Sampler, anisotropy_factor
-from emdiffuse.config.shipped import ModelRef, model_folder, model_in_folder, model_name_of
+from emdiffuse.config.shipped import (
+    ModelRef,
+    model_folder,
+    model_in_folder,
+    model_name_of,
+    retired_model_named,
+)
 from emdiffuse.config.slice_numbers import describe_slices
 from emdiffuse.core.slice_grid import ImageStack, SliceGrid
 from emdiffuse.decision.decision import SHIPPED_DENOISER, explicit_chain
@@ -321,15 +327,22 @@ def denoising_summary(plan: Plan) -> DenoisingSummary | None:
     denoised = [z for z in trusted if plan.denoised_weight(z)]
     if not denoised:
         return None
-    folder = model_folder(str(plan.denoiser))
     replaced = [z for z in denoised if plan.replaces(z)]
     in_part = sum(plan.replaced_weight(z) < 1 for z in replaced)
-    version = shipped_version(folder)
-    name = version or model_name_of(folder)
-    weights = shipped_weights_hash(version) if version else weights_hash(folder)
+    name, weights = _name_and_checksum(str(plan.denoiser))
     return DenoisingSummary(
         model=name, weights=weights, slices=len(denoised), replaced=len(replaced), in_part=in_part
     )
+
+
+def _name_and_checksum(model: str) -> tuple[str, str]:
+    """Return how a result cites a model: a shipped one by its version, even if that is retired."""
+    if retired := retired_model_named(model):
+        return retired.name, retired.weights
+    folder = model_folder(model)
+    if version := shipped_version(folder):
+        return version, shipped_weights_hash(version)
+    return model_name_of(folder), weights_hash(folder)
 
 
 def _denoiser_provenance(chain: StepChain, sampler: Sampler) -> Provenance | None:
