@@ -110,11 +110,6 @@ class Request:
         """The model of the denoising step, if the user has chosen it."""
         return model_ref(self.denoiser) if self.denoiser else None
 
-    @property
-    def model_name(self) -> str:
-        """Name of the model: that of its folder, or of its experiment."""
-        return self.given_model.label
-
     def load_model(self) -> RestorationModel:
         """Load the model on its device, and with it PyTorch."""
         from emdiffuse.models.devices import resolve_device

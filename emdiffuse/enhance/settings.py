@@ -12,7 +12,7 @@ from enum import StrEnum
 from fractions import Fraction
 from typing import Any, get_args
 
-from emdiffuse.config import Restoration, Sampler, Tiling
+from emdiffuse.config import Sampler, Tiling
 from emdiffuse.config.datasets import RepairKind, repair_kinds
 from emdiffuse.config.instruments import Drift, Instrument
 from emdiffuse.config.reading import InMemoryMask, Reading
@@ -20,22 +20,13 @@ from emdiffuse.config.restorations import Precision
 from emdiffuse.config.settings import parse
 from emdiffuse.config.sources import source_text
 from emdiffuse.config.voxel_sizes import parse_voxel_size
-from emdiffuse.decision.decision import decide
 from emdiffuse.decision.request import Request
 from emdiffuse.readers.labels import mask_as_setting
 from emdiffuse.runtime.errors import ConfigError
-from emdiffuse.stores.survey import InputSurvey
 
 
 class Enhancement(Request):
     """How a file is restored: a `Request`, with the fields that are described there."""
-
-    def settings(self, dataset: str, stack: bool = False) -> Restoration:
-        """Return these settings as a restoration in a project's configuration.
-
-        The data are not opened; `stack` says whether the dataset has several slices.
-        """
-        return decide(self, InputSurvey(stack)).restoration(dataset)
 
 
 def _parse_numbers(name: str, value: Any, *counts: int) -> tuple[float, ...]:

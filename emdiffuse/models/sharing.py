@@ -43,7 +43,7 @@ from emdiffuse.runtime.extras import install_advice
 from emdiffuse.runtime.files.atomic import atomic_file, scratch_folder
 from emdiffuse.runtime.files.embedded import PROGRAM
 from emdiffuse.runtime.files.outputs import require_replaceable_file
-from emdiffuse.runtime.files.replacing import Replacement, overwrite_option, prepare_replacement
+from emdiffuse.runtime.files.replacing import Replacement, prepare_replacement
 
 PACKAGE_HALO = 48
 """Input pixels at each side of a tile that a package tells other programs to discard."""
@@ -210,15 +210,8 @@ def example_input(mean: PosteriorMean, side: int = TEST_IMAGE_SIDE) -> Tensor:
     return F.interpolate(coarse, (side, side), mode="bilinear")
 
 
-def export_bioimageio(
-    model: Path, out: Path, factor: int | None = None, license_id: str = "MIT", overwrite: bool = False
-) -> None:
+def export_bioimageio(model: Path, out: Path, factor: int | None = None, license_id: str = "MIT") -> None:
     """Write the one-evaluation mean as a BioImage Model Zoo package (a ZIP with TorchScript weights)."""
-    with overwrite_option(overwrite):
-        _write_package(model, out, factor, license_id)
-
-
-def _write_package(model: Path, out: Path, factor: int | None, license_id: str) -> None:
     require_replaceable_file(out, [model])
     if find_spec("bioimageio") is None or find_spec("bioimageio.spec") is None:
         raise ConfigError(f"--format bioimageio needs bioimageio.spec; {install_advice('bioimageio')}")

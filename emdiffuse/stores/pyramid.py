@@ -109,13 +109,6 @@ class Pyramid:
         return tuple(coarse // fine for coarse, fine in pairs)
 
 
-def build_pyramid(image: Path, voxel_size: Sequence[float]) -> list[tuple[int, int, int]]:
-    """Add the coarser levels beside level ``0`` of an image; return the downsampling of every level."""
-    pyramid = Pyramid(image, voxel_size)
-    pyramid.complete()
-    return pyramid.scales
-
-
 def level_scales(shape: Sequence[int], voxel_size: Sequence[float]) -> list[tuple[int, int, int]]:
     """Return the downsampling (z, y, x) of every level of an image."""
     scale = (1, 1, 1)

@@ -1,9 +1,11 @@
 """Folders that have the metadata of Zarr stores, but no voxels."""
 
 import json
+from collections.abc import Sequence
 from pathlib import Path
 
 from emdiffuse.runtime.files.additions import ImageGrid
+from emdiffuse.stores.pyramid import Pyramid
 
 GRID = ImageGrid((4, 6, 8), (40, 10, 20), (80, 30, 100))
 
@@ -36,3 +38,10 @@ def image(path, grid=GRID, **attributes):
 
 def files(folder):
     return sorted(path.relative_to(folder).as_posix() for path in Path(folder).rglob("*") if path.is_file())
+
+
+def build_pyramid(image: Path, voxel_size: Sequence[float]) -> list[tuple[int, int, int]]:
+    """Add the coarser levels beside level ``0`` of an image; return the downsampling of every level."""
+    pyramid = Pyramid(image, voxel_size)
+    pyramid.complete()
+    return pyramid.scales

@@ -484,8 +484,8 @@ def write_plan(plan: Plan, path: Path) -> None:
     backup_path(path).unlink(missing_ok=True)  # or `begun` could read the previous plan from it
 
 
-def read_plan(path: Path, verify: bool = True) -> Plan:
-    """Read a plan, or raise `StoreError`. With `verify`, an edited plan is refused too."""
+def read_plan(path: Path) -> Plan:
+    """Read a plan; raise `StoreError` if it is missing, damaged or edited."""
     try:
         text = read_regular_file(path)
     except OSError as error:
@@ -502,7 +502,7 @@ def read_plan(path: Path, verify: bool = True) -> Plan:
         fields = text
         checksum = None  # refused below
     plan = parse_record(Plan, fields, path, StoreError, "run the stage `plan` again")
-    if verify and checksum != digest(content) and checksum != unversioned_checksum(plan, content):
+    if checksum != digest(content) and checksum != unversioned_checksum(plan, content):
         raise StoreError(
             f"{path}: the checksum does not match the content: the plan was edited; run the stage `plan` "
             "again",

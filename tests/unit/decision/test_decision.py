@@ -245,11 +245,6 @@ def test_denoiser_must_denoise():
         decide(request(denoiser="emdiffuse-r"), InputSurvey())
 
 
-def test_request_still_gives_the_settings_of_a_restoration():
-    assert request().settings("a", stack=True).sampler.neighbours
-    assert request("vemdiffuse").settings("a").sampler.denoise_first
-
-
 @pytest.mark.parametrize(
     ("options", "survey", "number", "pattern"),
     [

@@ -10,6 +10,7 @@ import numpy as np
 import pytest
 import zarr
 from helpers import write_volume
+from made_up_stores import build_pyramid
 
 from emdiffuse.runtime.errors import AccessError, LostPartsError, StoreError
 from emdiffuse.runtime.files.atomic import atomic_folder, write_atomically
@@ -18,7 +19,6 @@ from emdiffuse.stores.facts import DisplayHints, RestoredMetadata, VolumeMetadat
 from emdiffuse.stores.intensity import cast_to
 from emdiffuse.stores.metadata import read_metadata
 from emdiffuse.stores.placement import GridStep, Placement, VoxelGrid
-from emdiffuse.stores.pyramid import build_pyramid
 from emdiffuse.stores.volume import (
     convert_to_time_axis,
     multiscale,

@@ -11,6 +11,7 @@ import torch
 import zarr
 from exhaustive import marked
 from helpers import write_volume
+from made_up_stores import build_pyramid
 from restoring import content, flip, image_model, run, settings, volumes
 from torch.nn.modules.module import register_module_forward_hook
 from watched_model import WatchedModel
@@ -37,7 +38,6 @@ from emdiffuse.runtime.errors import ConfigError, StoreError
 from emdiffuse.runtime.progress import observe_progress
 from emdiffuse.stores import array
 from emdiffuse.stores.array import Array
-from emdiffuse.stores.pyramid import build_pyramid
 from emdiffuse.stores.volume import open_volume
 
 SHARD = (32, 64, 64)
