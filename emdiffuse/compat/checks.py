@@ -6,7 +6,11 @@ denoiser. The kind "left-out slices" tests how well a model fills in slices, com
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import Any
+
+from emdiffuse.config import Config, Restoration, layout
+from emdiffuse.evaluation.provenance import needs_excerpt
 
 WORSE_THAN_GAUSSIAN = "worse than a Gaussian"
 """The verdict that replaces "worse" in an old check of a denoiser, which stored no numbers for it."""
@@ -45,3 +49,15 @@ def upgrade_check(check: dict[str, Any]) -> dict[str, Any]:
         "sentence": None,
         "outcome_in_picture": check.get("outcome"),
     }
+
+
+def needs_check(config: Config, restoration: Restoration, results: Path) -> bool:
+    """Return whether a run is to check a restoration.
+
+    Up to version 0.4.0, super-resolution had no check. A deleted input is not converted again only for that.
+    """
+    enlarges = config.task_of(restoration).scale > 1
+    is_missing = not layout.check(results, restoration.dataset, restoration.label).exists()
+    if enlarges and is_missing and needs_excerpt(config, restoration, results):
+        return False
+    return config.is_checked(restoration)

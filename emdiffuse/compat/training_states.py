@@ -6,16 +6,24 @@ A state used to be identified by the hash of its whole provenance, which include
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
+from emdiffuse.config import Model
 from emdiffuse.models.description import model_provenance, weights_hash
+from emdiffuse.models.specs import NativeSpec, NetworkSpec, Unet3dSpec
+from emdiffuse.patches.provenance import matches_settings
 from emdiffuse.runtime.errors import ModelError, StoreError
 from emdiffuse.stores.provenance import Provenance, read_provenance
 from emdiffuse.training import checkpoints
-from emdiffuse.training.provenance import SETTINGS_FILE, recorded_provenances, training_identity
+from emdiffuse.training.provenance import (
+    SETTINGS_FILE,
+    recorded_provenances,
+    training_identity,
+    training_provenance,
+)
 
 
 def upgrade_training_state(saved: dict[str, Any], round_steps: Sequence[int]) -> dict[str, Any]:
@@ -49,3 +57,39 @@ def upgrade_uncertainty_state(run: Path) -> None:
         earlier = model_provenance(mean).hash
         if checkpoints.saved_identity_in(run / "uncertainty") == earlier:
             checkpoints.relabel(run / "uncertainty" / "state.pt", earlier, weights_hash(mean))
+
+
+def has_begun(model: Model, name: str, experiment: Path) -> bool:
+    """Return whether a folder holds a finished or stopped run with these settings, on whatever data."""
+    for recorded in recorded_provenances(experiment):
+        if recorded.stage != "train":
+            continue
+        patches = recorded.inputs[0]
+        if not matches_settings(model, patches):
+            continue
+        with suppress(ModelError):  # the starting model is still to be made
+            if training_identity(recorded) == training_identity(training_provenance(model, name, patches)):
+                return True
+    return False
+
+
+def began_without_published_patches(stated: Model, current: Model, name: str, experiment: Path) -> bool:
+    """Return whether a run began before 0.5.0, with the `stated` patches and not today's defaults."""
+    return has_begun(stated, name, experiment) and not has_begun(current, name, experiment)
+
+
+def saved_weight_names(run: Path) -> Collection[str]:
+    """Return the names of the weights of the state that is saved in a folder, if any."""
+    weights = checkpoints.peek(run / "state.pt").get("network")
+    return set(weights) if isinstance(weights, dict) else ()
+
+
+def spec_of_saved_run(
+    spec: NetworkSpec, saved_weights: Collection[str], published_spec: Callable[[], NetworkSpec]
+) -> NetworkSpec:
+    """Return the network with which a saved run must resume; the names of its weights reveal its form."""
+    if isinstance(spec, Unet3dSpec) and "cond_embed.0.weight" in saved_weights:
+        return published_spec()  # without a residual
+    if isinstance(spec, NativeSpec) and saved_weights and "adapters.0.filters" not in saved_weights:
+        return spec.but(adapter_rank=0)
+    return spec

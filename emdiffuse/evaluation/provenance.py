@@ -113,18 +113,6 @@ def needs_excerpt(config: Config, restoration: Restoration, results: Path) -> bo
     return not has_stores(config, restoration, results) and has_excerpt(config, restoration, results)
 
 
-def needs_check(config: Config, restoration: Restoration, results: Path) -> bool:
-    """Return whether a run is to check a restoration.
-
-    Up to version 0.4.0, super-resolution had no check. A deleted input is not converted again only for that.
-    """
-    enlarges = config.task_of(restoration).scale > 1
-    is_missing = not layout.check(results, restoration.dataset, restoration.label).exists()
-    if enlarges and is_missing and needs_excerpt(config, restoration, results):
-        return False
-    return config.is_checked(restoration)
-
-
 def report_hash(config: Config, results: Path) -> str:
     """Return a hash of the configuration and of all results that a report shows."""
     paths = [layout.alignment_quality(results, name) for name in sorted(config.datasets)]

@@ -10,10 +10,10 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from emdiffuse.compat.training_states import began_without_published_patches
 from emdiffuse.config import Config, Model, layout
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.patches.published import has_published_range, with_published_patches
-from emdiffuse.training.provenance import has_begun
 
 
 def model_with_patch_settings(config: Config, name: str, run: Path) -> Model:
@@ -24,10 +24,7 @@ def model_with_patch_settings(config: Config, name: str, run: Path) -> Model:
     start = config.models[name].training.init_from
     current = with_published_patches(stated, _has_published_range(config, start, run))
     experiment = layout.model(run, name).parent
-    # A training run that an earlier version began without these defaults keeps its settings.
-    if has_begun(stated, name, experiment) and not has_begun(current, name, experiment):
-        return stated
-    return current
+    return stated if began_without_published_patches(stated, current, name, experiment) else current
 
 
 def _has_published_range(config: Config, start: str | None, run: Path) -> bool:

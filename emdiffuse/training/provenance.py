@@ -24,8 +24,7 @@ from emdiffuse.config.shipped import model_folder, shipped_name
 from emdiffuse.models.backups import backup_folder
 from emdiffuse.models.description import model_provenance
 from emdiffuse.models.importing import shipped_version
-from emdiffuse.patches.provenance import matches_settings
-from emdiffuse.runtime.errors import ModelError, StoreError
+from emdiffuse.runtime.errors import StoreError
 from emdiffuse.runtime.files.atomic import write_json
 from emdiffuse.stores.provenance import (
     Provenance,
@@ -200,20 +199,6 @@ def has_unfinished_state(experiment: Path, provenance: Provenance) -> bool:
 def record_settings(run: Path, provenance: Provenance) -> None:
     """Record the settings, the data and the starting model of the run whose state is in `run`."""
     write_json(run / SETTINGS_FILE, {"made": provenance.without_training_names().as_json()})
-
-
-def has_begun(model: Model, name: str, experiment: Path) -> bool:
-    """Return whether a folder holds a finished or stopped run with these settings, on whatever data."""
-    for recorded in recorded_provenances(experiment):
-        if recorded.stage != "train":
-            continue
-        patches = recorded.inputs[0]
-        if not matches_settings(model, patches):
-            continue
-        with suppress(ModelError):  # the starting model is still to be made
-            if training_identity(recorded) == training_identity(training_provenance(model, name, patches)):
-                return True
-    return False
 
 
 def recorded_provenances(experiment: Path) -> Iterator[Provenance]:

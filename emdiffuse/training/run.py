@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING
 import numpy as np
 from torch import Tensor
 
+from emdiffuse.compat.training_states import saved_weight_names
 from emdiffuse.config import Model, Training
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.batch import Batch
@@ -52,7 +53,6 @@ from emdiffuse.training.state import (
     load_saved_state,
     new_state,
     save_state,
-    saved_weight_names,
 )
 from emdiffuse.training.validation import validate
 

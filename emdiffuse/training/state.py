@@ -27,7 +27,7 @@ import torch
 from torch import nn
 
 from emdiffuse.compat.migrations import migrate, with_format_version
-from emdiffuse.compat.training_states import upgrade_training_state
+from emdiffuse.compat.training_states import spec_of_saved_run, upgrade_training_state
 from emdiffuse.config import Model, Network
 from emdiffuse.config.registry import PLUGIN_ARCHITECTURE, import_plugins
 from emdiffuse.config.shipped import model_folder
@@ -127,7 +127,7 @@ def new_state(
     saved_weights: Collection[str] = (),
     retired_start: ModelDescription | None = None,
 ) -> TrainingState:
-    """Build the network, its moving average and the optimizer; see also `_spec_of_saved_run`.
+    """Build the network, its moving average and the optimizer; see also `spec_of_saved_run`.
 
     A saved run that began from a `retired_start` keeps that network, and is compared with the current one.
     """
@@ -168,7 +168,8 @@ def new_state(
         if model.network.reverse_process:
             raise ConfigError("network.reverse_process: it cannot be learned without clean images; remove it")
     # Build the network and everything that updates it.
-    spec = _spec_of_saved_run(network_spec(model, scale, initial, spot), model, saved_weights)
+    spec = network_spec(model, scale, initial, spot)
+    spec = spec_of_saved_run(spec, saved_weights, lambda: _published_spec(model))
     network, average = (build_network(spec, model.network.checkpointing) for _ in range(2))
     if start and not retired_start:
         _load_initial_weights(network, spec, start)
@@ -424,22 +425,6 @@ def save_state(run: Path, identity: str, state: TrainingState) -> None:
     checkpoints.write(
         run / "state.pt", with_format_version("training", {"identity": identity, **content, **parts})
     )
-
-
-def saved_weight_names(run: Path) -> Collection[str]:
-    """Return the names of the weights of the state that is saved in a folder, if any."""
-    weights = checkpoints.peek(run / "state.pt").get("network")
-    return set(weights) if isinstance(weights, dict) else ()
-
-
-def _spec_of_saved_run(spec: NetworkSpec, model: Model, saved_weights: Collection[str]) -> NetworkSpec:
-    """Return the network with which a saved run must resume, if an earlier version began it."""
-    # The names of the saved weights reveal which form of the architecture that version used.
-    if model.network.kind.restores_whole_gaps and "cond_embed.0.weight" in saved_weights:
-        return _published_spec(model)  # without a residual
-    if isinstance(spec, NativeSpec) and saved_weights and "adapters.0.filters" not in saved_weights:
-        return spec.but(adapter_rank=0)
-    return spec
 
 
 def load_saved_state(run: Path, identity: str, state: TrainingState, round_steps: Sequence[int] = ()) -> None:

@@ -22,9 +22,9 @@ from typing import TYPE_CHECKING, Any
 from snakemake.io import contains_wildcard, local
 from snakemake.logging import logger
 
+from emdiffuse.compat.checks import needs_check
 from emdiffuse.config import Restoration, layout
 from emdiffuse.config.restorations import shown_name
-from emdiffuse.evaluation.provenance import needs_check
 from emdiffuse.evaluation.report.files import read_json
 from emdiffuse.project.completion import Project
 from emdiffuse.project.running.cluster.containers import (

@@ -6,6 +6,7 @@ from types import SimpleNamespace
 import numpy as np
 import pytest
 
+from emdiffuse.compat.checks import needs_check
 from emdiffuse.config import Calibration, Config, layout
 from emdiffuse.config.paths import TORCHVISION_WEIGHTS
 from emdiffuse.evaluation import provenance
@@ -71,7 +72,7 @@ def test_deleted_input_is_not_converted_again_only_to_check_an_enlargement(
         record(layout.evaluation(tmp_path, "a", "m"))
     if absent == "reason":
         record(layout.check(tmp_path, "a", "m"))
-    assert provenance.needs_check(config, RESTORATION, tmp_path) == is_needed
+    assert needs_check(config, RESTORATION, tmp_path) == is_needed
 
 
 def test_hash_of_the_report_changes_with_each_result(tmp_path):

@@ -3,13 +3,13 @@
 import pytest
 from learning import tiny_model
 
+from emdiffuse.compat.training_states import has_begun
 from emdiffuse.patches.provenance import patches_provenance
 from emdiffuse.runtime.files.atomic import write_json
 from emdiffuse.stores.provenance import stage_provenance
 from emdiffuse.training import checkpoints
 from emdiffuse.training.provenance import (
     expected_provenance,
-    has_begun,
     has_unfinished_state,
     record_settings,
     training_identity,
