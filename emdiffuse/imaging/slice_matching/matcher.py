@@ -50,6 +50,7 @@ class SliceMatcher:
     * overviews: the binned slices, by their numbers.
     * binning: the binning of the overviews.
     * levels: the grids of patches, from coarse to fine.
+    * finest: the only binning at which a weak match counts; by default that of the last level.
     * may_rotate: whether rotations beyond the reach of the patches are searched.
     """
 
@@ -58,11 +59,13 @@ class SliceMatcher:
         overviews: Mapping[int, Image],
         binning: int,
         levels: Sequence[PatchGrid],
+        finest: int = 0,
         may_rotate: bool = True,
     ) -> None:
         self.overviews = overviews
         self.binning = binning
         self.levels = levels
+        self.finest = finest or levels[-1].binning
         self.may_rotate = may_rotate
         self.size = levels[-1].size
         slices = CACHED_SLICES + thread_count(MAX_THREADS)
@@ -180,7 +183,7 @@ class SliceMatcher:
                 guess = result
             # An insignificant result is kept only at the finest level, and only if no coarser level has
             # matched.
-            is_last_resort = grid.binning == self.levels[-1].binning and not matches.significance
+            is_last_resort = grid.binning == self.finest and not matches.significance
             if result.significance > MIN_SIGNIFICANCE or is_last_resort:
                 matches = result
         return matches
