@@ -106,6 +106,7 @@ def acquire_pairs(
         scale = 1
     listing = find_pairs(Path(folder), pattern, scale, scans, roles, reading).select(selection or {}, folder)
     logger.info("%s: %s", folder, listing.summary())
+    size: Sequence[float]
     if voxel_size is None or None in voxel_size:
         fixed = typical_pair(listing, reading, scale).sources[1]
         size = agreed_voxel_size(fixed, voxel_size, override, images=True)
