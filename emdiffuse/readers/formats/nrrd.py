@@ -52,9 +52,8 @@ def images(location: Location) -> list[FileImage]:
     """Return the volume of an NRRD file."""
     nrrd = require("nrrd", "formats", f"{location.file}: reading NRRD")
     with location.file.open("rb") as file:
-        text = decode_text(
-            b"".join(takewhile(lambda line: line.strip(), file))
-        )  # pynrrd itself would drop the µ of µm
+        lines = takewhile(lambda line: line.strip(), file)
+        text = decode_text(b"".join(lines))  # pynrrd itself would drop the µ of µm
         header_end = file.tell()
     if _SEVERAL_FILES.search(text):
         raise ReadFailure(
