@@ -109,7 +109,7 @@ def acquire_pairs(
     size: Sequence[float]
     if voxel_size is None or None in voxel_size:
         fixed = typical_pair(listing, reading, scale).sources[1]
-        size: Sequence[float] = agreed_voxel_size(fixed, voxel_size, override, images=True)
+        size = agreed_voxel_size(fixed, voxel_size, override, images=True)
     else:
         size = cast("Sequence[float]", voxel_size)
     settings = pairs_settings(pattern, size, scale, keep_going, invert, scans, roles, reading)
