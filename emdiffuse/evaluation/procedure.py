@@ -23,6 +23,7 @@ from typing import cast
 from emdiffuse.compat.model_versions import restoration_link, retired_model_of
 from emdiffuse.config import MINIMUM_FACTOR, Sampler, layout
 from emdiffuse.config.instruments import Instrument
+from emdiffuse.config.tasks import TASKS
 from emdiffuse.core.slice_grid import ImageStack, SliceGrid
 from emdiffuse.evaluation.training_history import training_sentences
 from emdiffuse.models.description import weights_hash
@@ -485,9 +486,11 @@ def read_procedure(store: Path) -> RestorationProcedure:
 def restoration_metadata(result: Volume) -> RestoredMetadata:
     """Return a result's metadata, with the denoising of its plan if they state none."""
     metadata = result.restoration
-    with suppress(EmdiffuseError):
-        step = metadata.denoising or denoising_summary(read_plan(result.path.with_name("plan.json")))
-        return metadata.but(denoising=step)
+    fills_gaps = metadata.task is not None and TASKS[metadata.task].volumetric
+    if fills_gaps and metadata.denoising is None:
+        with suppress(EmdiffuseError):
+            plan = read_plan(result.path.with_name("plan.json"))
+            return metadata.but(denoising=denoising_summary(plan))
     return metadata
 
 

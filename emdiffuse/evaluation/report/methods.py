@@ -69,7 +69,8 @@ def procedure_from_view(
     model = cite_model_of_store(result.path, view.facts)
     instrument_name = config.datasets[config.origin(restoration.dataset)].instrument
     instrument = Instrument(instrument_name) if instrument_name else None
-    return RestorationProcedure(view.facts, view.input.facts, view.grid, result.voxel_size, model, instrument)
+    facts = view.facts.but(training_sources=())  # hundreds of records, which each row would hold in memory
+    return RestorationProcedure(facts, view.input.facts, view.grid, result.voxel_size, model, instrument)
 
 
 def describe_model_origin(name: str, model: Model, folder: Path, metrics: Mapping[str, Any]) -> str:

@@ -15,6 +15,8 @@ from numpy.typing import NDArray
 from emdiffuse.core.boxes import Box, central_slice, downscale_box
 from emdiffuse.evaluation.report.pictures import (
     MAX_REGION_SIDE,
+    WEBP_QUALITIES,
+    Qualities,
     RestorationView,
     display_limits,
     encode_webp_within_budget,
@@ -31,19 +33,33 @@ class Extent(NamedTuple):
     height: int
     width: int
 
+    def for_width(self, width: int) -> Extent:
+        """Return the region of a narrower picture that is no taller on the page, where it is enlarged."""
+        enlargement = min(max(self.width / width, 1), MAX_ENLARGEMENT)
+        return Extent(int(self.depth / enlargement), int(self.height / enlargement), self.width)
 
+
+MAX_ENLARGEMENT = 3
+"""The most by which the style sheet enlarges a picture."""
 FULL_SIZE = Extent(176, MAX_REGION_SIDE, MAX_REGION_SIDE)
 THUMBNAIL_SIZE = Extent(36, 96, 128)
+THUMBNAIL_QUALITIES = (75,)
+"""One quality saves the search for the best, which every run would repeat for every specimen."""
 
 
 def opening_pictures(
-    views: Sequence[RestorationView], is_stack: bool, extent: Extent, budget: int
+    views: Sequence[RestorationView],
+    is_stack: bool,
+    extent: Extent,
+    budget: int,
+    qualities: Qualities = WEBP_QUALITIES,
 ) -> dict[str, Any]:
     """Return the same region of the input and of each result, at the same contrast, within `budget` bytes.
 
     The first view sets the region. The lists ``tops`` (xy) and ``sides`` (xz) begin with the input.
     """
     first = views[0]
+    extent = extent.for_width(first.restored.array.shape[2])
     window = tuple(
         central_slice(side.stop - side.start, limit // first.scale, side.start)
         for side, limit in zip(downscale_box(first.box[1:], first.scale), extent[1:], strict=True)
@@ -63,7 +79,9 @@ def opening_pictures(
         aspect = width / (len(sides[0]) * _slice_spacing(first))
 
     limits = display_limits(tops[0])
-    pictures = encode_webp_within_budget([to_gray(plane, *limits) for plane in tops + sides], budget)
+    pictures = encode_webp_within_budget(
+        [to_gray(plane, *limits) for plane in tops + sides], budget, qualities
+    )
     return {
         "tops": pictures[: len(tops)],
         "sides": pictures[len(tops) :],

@@ -46,6 +46,7 @@ from emdiffuse.stores.facts import RestoredMetadata
 from emdiffuse.stores.placement import known_pixel_size
 from emdiffuse.stores.volume import Volume, open_volume
 
+Qualities = Sequence[int | None]
 WEBP_QUALITIES = (None, 98, 96, 94, 92, 90, 87, 84, 80, 75, 68, 60)
 """WebP qualities, best first; None is lossless."""
 LOSSLESS_OPTIONS: dict[str, Any] = {"lossless": True, "level": 25, "method": 2}
@@ -275,12 +276,14 @@ def to_gray(values: NDArray[Any], black: float, white: float) -> NDArray[np.uint
     return np.rint((shown - np.float32(black)) * np.float32(255 / (white - black))).astype(np.uint8)
 
 
-def encode_webp(pictures: list[NDArray[np.uint8]], budget: int) -> list[str]:
+def encode_webp(
+    pictures: list[NDArray[np.uint8]], budget: int, qualities: Qualities = WEBP_QUALITIES
+) -> list[str]:
     """Return grey images as data URIs, in the best quality that stays within the budget in bytes."""
 
     @cache
     def encoded(level: int) -> list[bytes]:
-        quality = WEBP_QUALITIES[level]
+        quality = qualities[level]
         options = LOSSLESS_OPTIONS if quality is None else {"lossless": False, "level": quality}
         colors = (np.dstack([picture] * 3) for picture in pictures)
         return [bytes(imagecodecs.webp_encode(color, **options)) for color in colors]
@@ -288,15 +291,17 @@ def encode_webp(pictures: list[NDArray[np.uint8]], budget: int) -> list[str]:
     def fits(level: int) -> bool:
         return sum(len(data) for data in encoded(level)) <= budget
 
-    # Try lossless first, and then bisect the lossy qualities. The lowest is taken even if it does not fit.
-    best = 0 if fits(0) else bisect_left(range(len(WEBP_QUALITIES) - 1), True, lo=1, key=fits)
+    # Try the best quality first, and then bisect the others. The lowest is taken even if it does not fit.
+    best = 0 if fits(0) else bisect_left(range(len(qualities) - 1), True, key=fits)
     return [data_uri(data) for data in encoded(best)]
 
 
-def encode_webp_within_budget(pictures: list[NDArray[np.uint8]], budget: int) -> list[str]:
+def encode_webp_within_budget(
+    pictures: list[NDArray[np.uint8]], budget: int, qualities: Qualities = WEBP_QUALITIES
+) -> list[str]:
     """Return grey images as `encode_webp` does, but halve their size until they fit."""
     while True:
-        encoded = encode_webp(pictures, budget)
+        encoded = encode_webp(pictures, budget, qualities)
         size = sum(picture_bytes(uri) for uri in encoded)
         if size <= budget or min(min(picture.shape) for picture in pictures) < 2:
             return encoded

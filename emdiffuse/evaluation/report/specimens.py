@@ -15,7 +15,12 @@ from typing import Any
 from emdiffuse.config import Config, layout
 from emdiffuse.evaluation.report.files import read_json
 from emdiffuse.evaluation.report.methods import methods_paragraph, procedure_from_view
-from emdiffuse.evaluation.report.opening import FULL_SIZE, THUMBNAIL_SIZE, opening_pictures
+from emdiffuse.evaluation.report.opening import (
+    FULL_SIZE,
+    THUMBNAIL_QUALITIES,
+    THUMBNAIL_SIZE,
+    opening_pictures,
+)
 from emdiffuse.evaluation.report.overview import RestorationRow, urgent_first
 from emdiffuse.evaluation.report.restorations import details_of, load_view
 from emdiffuse.evaluation.report.settings import describe_differences
@@ -73,7 +78,7 @@ def show_specimens(
 
         is_stack = specimen.is_stack
         budget = THUMBNAILS_BYTES // len(specimens)
-        specimen.thumbnails = opening_pictures(views, is_stack, THUMBNAIL_SIZE, budget)
+        specimen.thumbnails = opening_pictures(views, is_stack, THUMBNAIL_SIZE, budget, THUMBNAIL_QUALITIES)
         if has_section:
             budget = OPENINGS_BYTES // len(with_section)
             specimen.opening = opening_pictures(views, is_stack, FULL_SIZE, budget)

@@ -88,8 +88,9 @@ def test_long_report_has_all_rows_few_sections_and_a_filter(browser, tmp_path, m
 
 
 @pytest.mark.slow
-def test_first_screen_of_a_specimen_has_pictures_verdict_and_methods(browser, tmp_path):
-    volume = np.random.default_rng(0).integers(0, 256, (181, 320, 320), np.uint8)
+@pytest.mark.parametrize("shape", [(181, 320, 320), (181, 128, 128), (181, 320, 64), (5, 64, 1500)], ids=str)
+def test_first_screen_of_a_specimen_has_pictures_verdict_and_methods(browser, tmp_path, shape):
+    volume = np.random.default_rng(0).integers(0, 256, shape, np.uint8)
     report(tmp_path, write_specimens(tmp_path, {"liver #2": volume}, export="tiff"))
     with opened(browser, tmp_path / "report.html", 1280) as page:
         page.get_by_role("link", name="its page").click()

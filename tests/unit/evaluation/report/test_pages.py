@@ -1,12 +1,14 @@
 """The page beside an exported result is drawn once, and again only if what it shows has changed."""
 
+import re
 import shutil
 
 import numpy as np
 import pytest
-from reporting import report, write_specimens
+from reporting import report, write, write_specimens
 
 from emdiffuse.config import layout
+from emdiffuse.evaluation.evaluate import evaluate
 from emdiffuse.runtime.files.atomic import write_json
 
 VOLUME = np.random.default_rng(0).integers(0, 256, (9, 16, 24), np.uint8)
@@ -70,3 +72,23 @@ def test_deleted_page_is_drawn_the_same_without_the_input(tmp_path, config, page
 
 def test_page_names_no_folder_and_no_internal_label(tmp_path, page):
     assert not [text for text in (str(tmp_path), "results/", "restorer") if text in page.read_text()]
+
+
+def test_page_holds_nothing_of_the_ground_truth_or_the_title(tmp_path):
+    config = write_specimens(tmp_path, {"liver": VOLUME}, export="tiff", title="zq4711")
+    config["datasets"]["zq4711"] = {"source": "zq4711.tif", "voxel_size": [10, 10, 10]}
+    config["restorations"][0]["truth"] = "zq4711"
+    results = tmp_path / "results"
+    stores = [layout.registered_store(results, name) for name in ("liver", "zq4711")]
+    page = results / "exported/liver.html"
+    pictures = []
+    for truth in (VOLUME // 2, VOLUME // 3):
+        write(stores[1], truth, dataset="zq4711")
+        restored = layout.restored_store(results, "liver", "restorer")
+        evaluate(restored, *stores, layout.evaluation(results, "liver", "restorer"))
+        assert "zq4711" in report(tmp_path, config)
+        text = page.read_text()
+        assert "ground truth" in text and "zq4711" not in text
+        pictures.append(re.findall(r"data:image/webp[^\"]+", text))
+        page.unlink()
+    assert pictures[0] and pictures[0] == pictures[1]
