@@ -161,6 +161,6 @@ def test_noisy_volume_is_denoised_and_filled_by_an_adapted_model(tmp_path, speci
         for stage in ("plan", "restore", "stitch", "pyramid")
         for model in ("denoise", "mine")
     }
-    assert project.pending(*ONE_WORKER) == stages | {"decide noisy denoise", "report"}, (
+    assert project.pending(*ONE_WORKER) == stages | {"decide noisy denoise", "check noisy mine", "report"}, (
         "other slices redo what lies between them, but no training"
     )
