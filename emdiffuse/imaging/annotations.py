@@ -2,7 +2,7 @@
 
 A network mistakes their sharp edges for strong signal, and leaves the adjacent tissue noisy; `mirroring`
 hides them from it. Boxes are recognised as runs of equal pixels (`fill_mask`) that end at straight edges,
-whereas clipped regions (vacuum, resin, charging) have ragged or soft outlines.
+whereas clipped regions (vacuum, resin, charging) have ragged or soft outlines. Padding may also be slanted.
 
 A pixel in such a run is called *flat*. Detection works on whole slices, so all tiles of a slice agree.
 
@@ -47,6 +47,12 @@ MAX_FLAT_OUTSIDE = 0.2
 """Largest fraction of flat pixels just outside them."""
 MAX_FLAT_FRACTION = 0.9
 """An image with a larger flat fraction is noise-free rather than annotated."""
+MAX_FIELD_CORNERS = 8
+"""Number of corners that a rotated image can have on its canvas."""
+MAX_FIELD_BEND = 0.01
+"""Distance by which its sides may deviate from straight lines, as a fraction of the canvas."""
+MAX_PADDING_BULGE = 0.15
+"""Fraction of the padding that may bulge into that image; of a round body in a corner, a third does."""
 JPEG_BLOCK = 8
 """Side of the blocks of a JPEG, in pixels."""
 MIN_FLAT_FRACTION = 1e-3
@@ -109,10 +115,11 @@ def find_annotations(plane: NDArray[Any]) -> Mask | None:
             boxes = [*boxes, *_find_flat_boxes(nearly_flat, depth=JPEG_BLOCK)]
             margin = ANTIALIASING_MARGIN
 
-    # Mark the boxes, then the text outside them.
+    # Mark the boxes, then the slanted padding and the text outside them.
     for box, mask in boxes:
         annotated[box] |= mask
     annotated = dilate(annotated, margin)
+    annotated |= _slanted_padding(plane, flat & ~annotated)
     for box, mask in find_lettering(plane, annotated):
         annotated[box] |= mask
     return annotated if 0 < covered_fraction(annotated) <= MAX_FLAT_FRACTION else None
@@ -217,6 +224,45 @@ def _find_frame(mask: Mask, box: Box, shape: tuple[int, ...]) -> Mask | None:
     frame = rows[:, None] | columns
     agreement = (frame == mask).mean()
     return frame if agreement >= 1 - (1 - MIN_FLAT_INSIDE) ** 2 and not frame.all() else None
+
+
+def _slanted_padding(plane: NDArray[Any], flat: Mask) -> Mask:
+    """Return the padding that an alignment leaves in the corners of a slice which it has rotated."""
+    padding = np.zeros_like(flat)
+    corners = np.ix_([0, -1], [0, -1])
+    for value in np.unique(plane[corners][flat[corners]]):
+        blank = plane == value
+        outside = _outside_polygon(~blank)
+        if outside is None:
+            continue
+        found = np.zeros_like(flat)
+        for box, mask in connected_components(blank & (flat | outside), min_size=2 * MIN_RUN_LENGTH):
+            if flat[box][mask].any() and outside[box][mask].mean() >= 1 - MAX_PADDING_BULGE:
+                found[box] |= mask
+        if _has_sharp_edge(plane, found, float(value)):
+            padding |= found
+    return dilate(padding, 1)  # the outermost pixels of the image were interpolated with the padding
+
+
+def _has_sharp_edge(plane: NDArray[Any], region: Mask, value: float) -> bool:
+    """Return whether the pixels two steps from a region are nearer to the tissue than to its `value`."""
+    ring = plane[dilate(region, 2) & ~dilate(region, 1)]
+    if not ring.size:
+        return False
+    tissue = plane[~region][::MIN_RUN_LENGTH]
+    return bool(abs(np.median(ring) - value) > abs(np.median(tissue) - value) / 2)
+
+
+def _outside_polygon(imaged: Mask) -> Mask | None:
+    """Return what is not within the convex hull of a mask; None unless that has a few straight sides."""
+    outlines, _ = cv2.findContours(imaged.view(np.uint8), cv2.RETR_EXTERNAL, cv2.CHAIN_APPROX_SIMPLE)
+    if not outlines:
+        return None
+    hull = cv2.convexHull(np.concatenate(outlines))
+    if len(cv2.approxPolyDP(hull, MAX_FIELD_BEND * max(imaged.shape), closed=True)) > MAX_FIELD_CORNERS:
+        return None
+    inside = cv2.fillConvexPoly(np.zeros(imaged.shape, np.uint8), hull, 1)
+    return dilate(inside == 0, 1)
 
 
 class Glyph(NamedTuple):

@@ -5,7 +5,7 @@ import io
 import numpy as np
 import pytest
 from PIL import Image, ImageDraw, ImageFont
-from scipy.ndimage import maximum_filter
+from scipy.ndimage import affine_transform, maximum_filter
 
 import emdiffuse
 from emdiffuse.imaging.annotations import (
@@ -302,3 +302,35 @@ def test_image_with_values_that_are_not_finite_is_not_searched():
     image = np.float32(drawn("bar below")[0])
     image[9, 9] = np.nan
     assert find_annotations(image) is None
+
+
+@pytest.mark.parametrize("value", [0, 255])
+@pytest.mark.parametrize("zoom", [1, 1.3], ids=["in the corners", "all around"])
+@pytest.mark.parametrize("degrees", [1, 3, -10, 45])
+def test_padding_of_a_rotated_image_is_found(degrees, zoom, value):
+    cos, sin = np.cos(np.radians(degrees)), np.sin(np.radians(degrees))
+    matrix = zoom * np.array([[cos, -sin], [sin, cos]])
+    centre = np.array(TISSUE.shape) / 2
+    offset = centre - matrix @ centre
+    image = affine_transform(TISSUE, matrix, offset, order=1, cval=value)
+    padding = affine_transform(np.ones(TISSUE.shape), matrix, offset, order=0) == 0
+    mask = find_annotations(image)
+    assert mask[padding].mean() > 0.95
+    assert not mask[~maximum_filter(padding, 5)].any()
+
+
+@pytest.mark.parametrize("centre", [(0, 0), (-10, -10), (0, WIDTH // 2)])
+@pytest.mark.parametrize("radius", [40, 90])
+def test_black_body_at_the_border_is_no_padding(centre, radius):
+    body = np.hypot(Y - centre[0], X - centre[1]) < radius
+    assert find_annotations(np.where(body, 0, TISSUE)) is None
+
+
+def test_black_background_of_a_round_specimen_is_no_padding():
+    specimen = np.hypot(Y - HEIGHT / 2, X - WIDTH / 2) < 0.4 * min(TISSUE.shape)
+    assert find_annotations(np.where(specimen, TISSUE, 0)) is None
+
+
+def test_straight_surface_that_fades_into_a_clipped_background_is_no_padding():
+    background = np.clip((120 - X - 0.5 * Y) / 12, 0, 1)
+    assert find_annotations(np.uint8(TISSUE + background * (255 - TISSUE))) is None
