@@ -97,6 +97,16 @@ def test_each_task_gives_the_voxels_of_the_cpu(specimen, usage, task):
 
 
 @pytest.mark.slow
+@on_each(A100, M2)
+def test_sections_in_several_tiles_give_the_voxels_of_the_cpu(specimen, usage):
+    strip = noisy(np.tile(specimen[:7:6, :48, :48], 3))
+    ours, theirs = (
+        np.asarray(emdiffuse.restore(strip, device=on, tile=128, **SECTIONS)) for on in ("auto", "cpu")
+    )
+    assert np.abs(ours.astype(int) - theirs).max() <= 1
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("task", TASKS)
 @pytest.mark.parametrize("device", marked(["cpu", "cuda"], 2))
 def test_autocast_of_the_caller_changes_no_voxel(specimen, task, device):
