@@ -139,7 +139,7 @@ class _Assembly:
         values = self.read_evened(self.restored, zs)
         if plan.sampler.even:
             self._finish_evened(values, zs)
-        restored = to_numpy(values, dtype)
+        restored = to_numpy(self._copy_particles(values, zs), dtype)
         if name == REMOVED_OUTPUT:
             return self.volume.array[(zs, *self.yx_box)].astype(np.float32) - restored.astype(np.float32)
         if name not in BOUND_OUTPUTS:
@@ -149,7 +149,8 @@ class _Assembly:
         floor = uncertainty_floor(plan.intensity.at(_indices(zs)))
         bounds = interval_bounds(restored, self.uncertainty(zs).cpu().numpy(), plan.calibration.scale, floor)
         bound = torch.from_numpy(bounds[BOUND_OUTPUTS.index(name)].astype(np.float32))
-        return to_numpy(self.copy_unchanged(bound, zs), dtype)
+        self.copy_unchanged(bound, zs)
+        return to_numpy(self._copy_particles(bound, zs), dtype)
 
     def read_evened(self, read: Callable[[slice], Tensor], zs: slice) -> Tensor:
         """Return the slices that `read` gives for a range.
@@ -212,12 +213,16 @@ class _Assembly:
 
     def copy_unchanged(self, values: Tensor, zs: slice) -> Tensor:
         """Copy real slices and the other pass-through pixels from the input."""
-        if isinstance(self.grid, SliceGrid):
-            for z, image in zip(_indices(zs), values, strict=True):
-                _copy_where(image, *self._particles(self.grid.nearest_present(z)))
         for slices, gap in self._computed_runs(zs):
             _copy_where(values[gap], *self.passthrough.at(slices))
         self._copy_real_slices(values, zs, self.volume)
+        return values
+
+    def _copy_particles(self, values: Tensor, zs: slice) -> Tensor:
+        """Copy the particles of the nearest real slice. This comes last, as `even` would extrapolate them."""
+        if isinstance(self.grid, SliceGrid):
+            for z, image in zip(_indices(zs), values, strict=True):
+                _copy_where(image, *self._particles(self.grid.nearest_present(z)))
         return values
 
     def _finish_evened(self, values: Tensor, zs: slice) -> None:

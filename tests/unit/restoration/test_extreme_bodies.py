@@ -77,3 +77,15 @@ def test_black_and_white_bodies_stay_as_they_were_measured(real_data, entrance, 
     distance = np.array([distance_transform_edt(~each) if each.any() else each + SIDE for each in everywhere])
     beside = (distance > 5) & (distance < 12)
     assert np.std((result - clean)[beside]) < 0.7 * contrast, "a body casts a halo"
+
+
+@pytest.mark.parametrize("factor", [2, 3, 4])
+@pytest.mark.parametrize("z", range(4))
+def test_evening_keeps_a_particle_in_its_own_slice(specimen, factor, z):
+    tissue = specimen[: 4 * factor : factor]
+    stack = np.uint16(30_000 + 1_000 * (tissue - tissue.mean()) / tissue.std())
+    stack[z, 30:32, 30:32] = 65_535
+    restored = emdiffuse.restore(stack, "linear", factor=factor, even=True)
+    column = np.asarray(restored)[::factor, 31, 31].astype(float)
+    assert column[z] == 65_535
+    assert np.abs(np.delete(column, z) - 30_000).max() < 10_000
