@@ -1,7 +1,7 @@
 """Read the GPUs that a profile requests, and spell them as SLURM and Snakemake's plugin accept them.
 
-Users give the number in `gpu`, `gres` or `slurm_extra`, and the type in `gpu_model`, `gres` or `slurm_extra`.
-The plugin passes on all of these, but SLURM refuses a job that requests GPUs with and without a type.
+Users give the number in `gpu`, `gres` or `slurm_extra`, and the type there or in `gpu_model`. The plugin
+forbids most options in `slurm_extra`, and SLURM refuses a job that requests GPUs with and without a type.
 """
 
 from __future__ import annotations
@@ -13,8 +13,10 @@ from typing import Any
 from emdiffuse.project.rules import GPU_RULES
 from emdiffuse.runtime.slurm.commands import parse_gpus
 
-GPU_OPTION = re.compile(r"--gpus-per-node[= ]+\S+")
-"""The option with which `slurm_extra` may request GPUs; the plugin forbids the others."""
+GPU_OPTION = re.compile(r"--gpus(-per-node)?[= ]+\S+|--gres[= ]+gpu(:[^\s,]+)?(?!\S)")
+"""The options of sbatch that request nothing but GPUs."""
+TYPED_COUNT = re.compile(r"[\w.+-]+:\d+")
+"""A value of `gpu` that names a type, as in ``a100:2``."""
 MODEL_NAME = re.compile(r"[\w.+-]+")
 """A type of GPU, as opposed to an expression that Snakemake evaluates."""
 FORBIDDEN_CHARACTERS = re.compile("[+-]")
@@ -35,16 +37,22 @@ def gpu_model(resources: Mapping[str, Any]) -> str:
 
 
 def _listed_gpus(resources: Mapping[str, Any]) -> dict[str, int]:
-    """Return the GPUs per node that `slurm_extra` or else `gres` requests, by type."""
-    # Write both resources as options of sbatch, without quotes.
+    """Return the GPUs per node by type, from `slurm_extra`, or else `gres`, or else a typed `gpu`."""
+    # Write these resources as options of sbatch, without quotes.
     options = re.sub("['\"]", "", f"{resources.get('slurm_extra', '')} --gres={resources.get('gres', '')}")
-    for name, value in re.findall(r"--(gres|gpus|gpus-per-node)[= ]+(\S+)", options):
+    if _has_typed_count(resources):
+        options += f" --gpus-per-node={resources['gpu']}"
+    for name, value in re.findall(r"--(gres|gpus|gpus-per-node)[= ]+(?!--)(\S+)", options):
         # Convert the value to the syntax of --gres: "a100:2" becomes ",gpu:a100:2".
         if counts := parse_gpus(value if name == "gres" else re.sub("^|,", ",gpu:", value)):
             nodes = str(resources.get("nodes"))
             sharing = max(int(nodes), 1) if name == "gpus" and nodes.isdecimal() else 1
             return {model: count // sharing for model, count in counts.items()}
     return {}
+
+
+def _has_typed_count(resources: Mapping[str, Any]) -> bool:
+    return bool(TYPED_COUNT.fullmatch(str(resources.get("gpu"))))
 
 
 def resources_of_rule(rule: str, defaults: Mapping[str, Any], own: Mapping[str, Any]) -> dict[str, Any]:
@@ -55,7 +63,8 @@ def resources_of_rule(rule: str, defaults: Mapping[str, Any], own: Mapping[str, 
     """
     inherited = dict(defaults)
     if rule in GPU_RULES:
-        inherited.pop("gpu", None)  # these rules declare their own
+        if not _has_typed_count(defaults):
+            inherited.pop("gpu", None)  # these rules declare their own
     elif not gpu_count({"gpu": own.get("gpu", defaults.get("gpu", 0))}):
         inherited |= without_gpus(defaults)
     if _listed_gpus(own):  # only the type is still open
@@ -91,10 +100,12 @@ def respelled_gpus(resources: Mapping[str, Any]) -> dict[str, Any]:
 
     amount = f"{model}:{count}".removeprefix(":")
     changes = without_gpus(resources)
-    needs_extra = FORBIDDEN_CHARACTERS.search(model) or changes.get("gres")  # it takes one entry in `gres`
-    if "slurm_extra" in changes or needs_extra:
+    is_forbidden = FORBIDDEN_CHARACTERS.search(model)
+    has_gres = "--gres" in resources["slurm_extra"] if "slurm_extra" in changes else "gres" in changes
+    other_gres = changes.get("gres", resources.get("gres"))  # the plugin takes only one entry there
+    if has_gres and not (other_gres or is_forbidden):
+        return changes | {"gres": f"gpu:{amount}"}
+    if has_gres or is_forbidden or "slurm_extra" in changes or _has_typed_count(resources):
         others = changes.get("slurm_extra", resources.get("slurm_extra")) or ""
         return changes | {"slurm_extra": f"{others} --gpus-per-node={amount}".strip()}
-    if "gres" in changes:
-        return changes | {"gres": f"gpu:{amount}"}
     return {"gpu_model": model} if model.isdecimal() else {}  # Snakemake would read 4090 as a number

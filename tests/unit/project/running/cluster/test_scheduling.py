@@ -115,6 +115,8 @@ def submitted_gpus(requests, rule):
         {"gpu_model": "MODEL"},
         {"gres": "gpu:MODEL:1"},
         {"slurm_extra": "--gpus-per-node=MODEL:1"},
+        {"slurm_extra": "--gres=gpu:MODEL:1"},
+        {"slurm_extra": "--gpus=MODEL:1"},
         {"gres": "gpu:1", "gpu_model": "MODEL"},
         {"slurm_extra": "--gpus-per-node=1", "gpu_model": "MODEL"},
     ],
@@ -136,6 +138,9 @@ def test_type_of_gpu_is_requested_once_and_only_for_work_on_a_gpu(schedule, mode
         ({"gpu_model": "a100"}, {"gpu": 0}, "restore", []),
         ({"gpu_model": "a100"}, {"gres": "gpu:h100:2"}, "restore", ["--gres=gpu:h100:2"]),
         ({"gres": "gpu:a100:1"}, {"gpu_model": "h100"}, "restore", ["--gres=gpu:h100:1"]),
+        ({}, {"gpu": "a100:2"}, "restore", ["--gpus-per-node=a100:2"]),
+        ({"gpu": "a100:1"}, {}, "restore", ["--gpus-per-node=a100:1"]),
+        ({}, {"slurm_extra": "--gres gpu:2 --nice"}, "restore", ["--gres=gpu:2", "--nice"]),
         ({"gpu_model": "a100", "gpu": "1"}, {}, "acquire", ["--gpus=a100:1"]),
         (
             {"gres": "tmp:9", "slurm_extra": "--nice"},
