@@ -29,6 +29,7 @@ import numpy as np
 from emdiffuse.config.text import decode_text
 from emdiffuse.readers.axes import axis_letters, default_letters
 from emdiffuse.readers.contents import Axis, Metadata
+from emdiffuse.readers.sizes import unit_in_nanometers
 
 MIN_SIZE_WITHOUT_UNIT = 0.1
 """Voxel size below which a number without a unit is not in nanometers, but in some larger unit."""
@@ -96,7 +97,8 @@ def _with_names(axes: Sequence[Axis], attributes: Metadata) -> list[Axis]:
 
 def _geometry(attributes: Metadata, fastest_first: bool) -> _Geometry:
     """Return the sizes, units and positions, slowest axis first."""
-    units = _texts(attributes.get("units"))
+    # A single `unit` may be that of the intensities.
+    units = _texts(attributes.get("units")) or [*filter(unit_in_nanometers, _texts(attributes.get("unit")))]
     offsets = _numbers(attributes.get("offset"))
     starts = offsets if len(offsets) > 1 else []  # a single number is an offset of the intensities
     if steps := _numbers(attributes.get("element_size_um")):
@@ -117,7 +119,7 @@ def _geometry(attributes: Metadata, fastest_first: bool) -> _Geometry:
         units = _texts(attributes.get("resolution_unit")) or units
         return _Geometry(steps, units, starts).reversed_if(fastest_first)
     if steps := _numbers(attributes.get("voxel_size")):
-        return _Geometry(steps, units, starts)
+        return _Geometry(steps, _texts(attributes.get("voxel_size_unit")) or units, starts)
     return _Geometry([], units, starts).reversed_if(fastest_first)
 
 

@@ -70,6 +70,19 @@ def test_names_and_units_of_the_axes_are_followed(tmp_path, container):
 
 
 @pytest.mark.parametrize(
+    ("attributes", "side"),
+    [
+        ({"voxel_size": [0.2] * 3, "unit": "um"}, 200),
+        ({"voxel_size": [0.2] * 3, "voxel_size_unit": "um"}, 200),
+        ({"resolution": [8e-9] * 3, "unit": "m"}, 8),
+        ({"resolution": [8] * 3, "unit": "counts"}, 8),
+    ],
+)
+def test_stated_unit_of_length_is_followed(tmp_path, container, attributes, side):
+    assert open_source(saved(tmp_path, container, attributes)).voxel_size == pytest.approx([side] * 3)
+
+
+@pytest.mark.parametrize(
     "attributes",
     [
         {"resolution": [1024, 768]},
