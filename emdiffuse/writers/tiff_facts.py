@@ -25,7 +25,7 @@ import tifffile
 from emdiffuse.config.reading import Reading
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.file_types import detect_type
-from emdiffuse.readers.formats.tiff_sizes import ome_image
+from emdiffuse.readers.formats.tiff_sizes import ome_root
 from emdiffuse.readers.formats.tiff_transform import PixelTransform
 from emdiffuse.runtime.files.embedded import IMAGE_HISTORY_TAG
 from emdiffuse.stores.placement import PLACEMENT_TIFF_TAG
@@ -65,7 +65,7 @@ class TiffMetadata:
     description: str | None = None
     settings: dict[str, Any] = field(default_factory=dict)
     imagej: dict[str, Any] = field(default_factory=dict)
-    ome: dict[str, str] = field(default_factory=dict)
+    ome: dict[str, Any] = field(default_factory=dict)
     labels: tuple[str, ...] = ()
     tags: tuple[tuple[Any, ...], ...] = ()
     compressed: bool = True
@@ -79,6 +79,7 @@ class TiffMetadata:
             tags=tuple(tag for tag in self.tags if tag[0] < FIRST_PRIVATE_TAG),
             settings=_without_grid(self.settings),
             imagej=_without_grid(self.imagej),
+            ome=_without_grid(self.ome),
         )
 
 
@@ -131,11 +132,9 @@ def read_tiff_metadata(path: Path, number: int = 0) -> TiffMetadata:
         page = tif.series[number].keyframe if number < len(tif.series) else tif.pages.first
         kind = _kind_of(tif)
         imagej = tif.imagej_metadata or {}
-        image: dict[str, str] = {}
+        image: dict[str, Any] = {}
         with contextlib.suppress(KeyError, IndexError, TypeError, ValueError):
-            element = ome_image(tif, number)
-            texts = element.attrib | {str(child.tag): child.text for child in element if child.text}
-            image = {key: texts[key] for key in KEPT_OME_KEYS if key in texts}
+            image = _ome_texts(tif, number)
         labels = imagej.get("Labels", ())
         description = "" if page.is_shaped else page.description
         return TiffMetadata(
@@ -148,6 +147,18 @@ def read_tiff_metadata(path: Path, number: int = 0) -> TiffMetadata:
             tags=tuple(tag.astuple() for tag in page.tags if _is_kept(tag.code)),
             compressed=page.compression != tifffile.COMPRESSION.NONE,
         )
+
+
+def _ome_texts(tif: tifffile.TiffFile, number: int) -> dict[str, Any]:
+    """Return the texts and the key-value pairs of an OME image, as tifffile takes them for writing."""
+    root = ome_root(tif)
+    image = root.findall("Image")[number]
+    texts = image.attrib | {str(child.tag): child.text for child in image if child.text}
+    linked = {link.get("ID") for link in image.findall("AnnotationRef")}
+    tables = [table for table in root.iter("MapAnnotation") if table.get("ID") in linked]
+    pairs = {pair.get("K", ""): pair.text or "" for table in tables for pair in table.iter("M")}
+    kept = {key: texts[key] for key in KEPT_OME_KEYS if key in texts}
+    return {**kept, "MapAnnotation": {"Value": pairs}} if pairs else kept
 
 
 def _kind_of(tif: tifffile.TiffFile) -> str:

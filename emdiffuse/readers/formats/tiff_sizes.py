@@ -120,7 +120,12 @@ def _downsampling_factor(length: int, reduced: int) -> float:
 
 
 def ome_image(tif: tifffile.TiffFile, series: int) -> ElementTree.Element:
-    """Return the OME metadata of an image, without namespaces; raise KeyError if there are none.
+    """Return the part of the `ome_root` that describes an image."""
+    return ome_root(tif).findall("Image")[series]
+
+
+def ome_root(tif: tifffile.TiffFile) -> ElementTree.Element:
+    """Return the OME metadata of a file, without namespaces; raise KeyError if there are none.
 
     Values stay strings; tifffile's own parser would turn a name such as "488" into an integer.
     """
@@ -129,7 +134,7 @@ def ome_image(tif: tifffile.TiffFile, series: int) -> ElementTree.Element:
     root = ElementTree.fromstring(tif.ome_metadata)
     for element in root.iter():
         element.tag = str(element.tag).rpartition("}")[2]
-    return root.findall("Image")[series]
+    return root
 
 
 def tiff_channels(tif: tifffile.TiffFile, series: int) -> list[Channel]:

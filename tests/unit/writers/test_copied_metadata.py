@@ -105,6 +105,16 @@ def test_settings_lose_only_what_refers_to_the_pixels_if_these_change(tmp_path):
     assert "pixel_size" not in kept
 
 
+def test_key_value_pairs_of_an_ome_tiff_are_kept(tmp_path):
+    pairs = {"Voltage": "1.5 kV", "Description": "<µ & m>", "Pixel size": "4"}
+    metadata = {"axes": "ZYX", "MapAnnotation": {"Value": pairs}}
+    tifffile.imwrite(tmp_path / "a.ome.tif", VALUES, metadata=metadata)
+    export_volume(tmp_path / "a.ome.tif", tmp_path / "b.ome.tif")
+    annotations = tifffile.xml2dict(tifffile.tiffcomment(tmp_path / "b.ome.tif"), sanitize=True)["OME"]
+    kept = annotations["StructuredAnnotations"]["MapAnnotation"]["Value"]["M"]
+    assert {pair["K"]: str(pair["value"]) for pair in kept} == pairs
+
+
 def test_own_properties_of_an_imagej_file_are_kept(tmp_path):
     tifffile.imwrite(tmp_path / "a.tif", VALUES, imagej=True, metadata={"axes": "ZYX", "dwell_time": 2e-6})
     export_volume(tmp_path / "a.tif", tmp_path / "b.tif", reading=Reading(crop={"z": (0, 2)}))
