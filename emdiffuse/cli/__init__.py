@@ -10,8 +10,13 @@ Conventions
   are imported.
 """
 
-# each module registers its commands
-from emdiffuse.cli import align, export, information, project, restore, stages  # noqa: F401
-from emdiffuse.cli.app import app, main, run_program
+import signal
+
+try:
+    # each module registers its commands
+    from emdiffuse.cli import align, export, information, project, restore, stages  # noqa: F401
+    from emdiffuse.cli.app import app, main, run_program
+except KeyboardInterrupt:  # end as Typer does once it runs
+    raise SystemExit(128 + signal.SIGINT) from None
 
 __all__ = ["app", "main", "run_program"]

@@ -107,6 +107,12 @@ def test_quick_exit_keeps_the_exit_code_the_output_and_exit_handlers(arguments, 
     assert done.returncode == code and done.stdout.endswith("handled")
 
 
+def test_interrupt_during_the_imports_shows_no_traceback(tmp_path):
+    (tmp_path / "typer.py").write_text("raise KeyboardInterrupt", encoding="utf-8")
+    done = subprocess.run([sys.executable, "-m", "emdiffuse.cli"], cwd=tmp_path, capture_output=True)
+    assert (done.returncode, done.stderr) == (130, b"")
+
+
 @pytest.mark.parametrize(
     ("typed", "advised"),
     [
