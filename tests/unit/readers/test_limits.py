@@ -11,10 +11,12 @@ import numpy as np
 import pytest
 import tifffile
 import zarr
+from serving import Files, served_folder
 
 import emdiffuse
 from emdiffuse.config.reading import Reading
 from emdiffuse.readers import open_source
+from emdiffuse.readers.labels import open_segmentation
 from emdiffuse.runtime.errors import DataError, EmdiffuseError
 from emdiffuse.writers.export import export_volume
 
@@ -94,6 +96,21 @@ def test_empty_store_with_millions_of_small_chunks_is_refused(tmp_path):
     zarr.create_array(tmp_path / "a.zarr", shape=(4_000_000, 256, 256), chunks=(1, 8, 8), dtype="u1")
     with pytest.raises(DataError, match="`missing_chunks"):
         export_volume(tmp_path / "a.zarr", tmp_path / "a.tif")
+
+
+def test_search_for_labels_at_a_url_is_limited(tmp_path, monkeypatch):
+    monkeypatch.setattr("emdiffuse.readers.labels.MAX_SEARCHED_CHUNKS", 4)
+    zarr.create_array(tmp_path / "a.zarr", shape=(2000, 64, 64), chunks=(1, 64, 64), dtype="u4")
+    requested = set()
+
+    class CountedFiles(Files):
+        def do_GET(self):
+            requested.add(self.path)
+            super().do_GET()
+
+    with served_folder(tmp_path, CountedFiles) as url:
+        assert open_segmentation(f"{url}/a.zarr", Reading(missing_chunks="fill")) is None
+    assert 0 < sum("/c/" in path for path in requested) < 200
 
 
 @pytest.mark.parametrize(("zarr_format", "key"), [(3, "c/0/0/0"), (3, "zarr.json"), (2, "0.0.0")])
