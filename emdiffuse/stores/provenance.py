@@ -17,6 +17,7 @@ import hashlib
 import json
 import os
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
 from pathlib import Path, PurePath
 from typing import Annotated, Any, Literal
 
@@ -28,6 +29,7 @@ from emdiffuse.runtime.errors import StoreError
 from emdiffuse.runtime.files.additions import ADDED_ATTRIBUTES_FILE, added_attributes, json_or_empty
 from emdiffuse.runtime.files.atomic import WriteCheck, as_json, write_atomically, write_json
 from emdiffuse.runtime.files.manifest import Manifest
+from emdiffuse.runtime.files.permissions import copy_permissions
 from emdiffuse.runtime.paths import make_absolute
 from emdiffuse.runtime.progress import logger
 from emdiffuse.runtime.wording import abbreviated_list
@@ -189,6 +191,8 @@ def write_with_backup(path: Path, content: dict[str, Any], check: WriteCheck = N
     text = as_json(content)
     write_atomically(backup_path(path), text, check)
     write_atomically(path, text, check)
+    with suppress(FileNotFoundError):  # a later run may have removed them
+        copy_permissions(path, backup_path(path))
     (path.parent / ADDED_ATTRIBUTES_FILE).unlink(missing_ok=True)
 
 

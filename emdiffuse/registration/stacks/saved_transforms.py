@@ -19,6 +19,7 @@ from emdiffuse.registration.stacks.external_transforms import read_transforms
 from emdiffuse.runtime.errors import DataError, StoreError
 from emdiffuse.runtime.files.additions import json_or_empty
 from emdiffuse.runtime.files.moving import discard
+from emdiffuse.runtime.files.permissions import remove_until_rewritten
 from emdiffuse.stores.placement import Placement
 from emdiffuse.stores.provenance import (
     Provenance,
@@ -105,7 +106,7 @@ class SavedTransforms:
     def discard(self) -> None:
         """Remove the transforms, so that they are estimated again."""
         self._kept_metadata.unlink(missing_ok=True)
-        self.path.unlink(missing_ok=True)
+        remove_until_rewritten(self.path)
         discard(meshes_path(self.path))
 
     @property

@@ -36,6 +36,7 @@ from emdiffuse.restoration.running.skipping import needed_tiles
 from emdiffuse.restoration.running.strips import StripStore
 from emdiffuse.restoration.running.unfamiliar_noise import warn_if_noisy
 from emdiffuse.runtime.errors import StoreError
+from emdiffuse.runtime.files.permissions import remove_until_rewritten
 from emdiffuse.runtime.helpers import HelperProcess, ProgressCallback
 from emdiffuse.runtime.progress import Progress, logger
 from emdiffuse.runtime.threads import background_writer, prefetch
@@ -75,7 +76,7 @@ def restore(
     ):
         if provenance and model_provenance(str(folder)).hash != provenance.hash:
             raise StoreError(f"{folder}: changed since the plan was made; run the stage `plan` again")
-    layout.comparison(plan.restored).unlink(missing_ok=True)  # new voxels may differ under the same hash
+    remove_until_rewritten(layout.comparison(plan.restored))  # new voxels may differ under the same hash
     if worker == 1 and not plan.facts.denoising:
         warn_if_noisy(volume, read_description(plan.model), range(plan.slices))
     engine = Engine(partial(_load_model, model or plan.model, device, precision, compilation), batch)

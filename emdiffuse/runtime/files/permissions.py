@@ -88,3 +88,11 @@ def remember_permissions(file: Path) -> None:
         placeholder.unlink()
     else:
         copy_permissions(file, placeholder)
+
+
+def remove_until_rewritten(file: Path) -> None:
+    """Delete a file, if it exists, so that the next one of its name gets its permissions."""
+    with suppress(FileNotFoundError):  # another worker may be faster
+        if file.exists():
+            remember_permissions(file)
+            file.unlink()

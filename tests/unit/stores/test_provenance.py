@@ -211,6 +211,14 @@ def test_discarded_store_keeps_the_attributes_of_users_but_is_not_reused(tmp_pat
     assert json.loads(file.read_bytes())["attributes"] == ours["attributes"] | {"note": "mine"}
 
 
+def test_backup_has_the_permissions_of_its_file(tmp_path):
+    file = tmp_path / "plan.json"
+    write_with_backup(file, {"a": 1})
+    file.chmod(0o600)
+    write_with_backup(file, {"a": 2})
+    assert [path.stat().st_mode & 0o777 for path in tmp_path.iterdir()] == [0o600, 0o600]
+
+
 def test_nothing_is_written_once_the_check_fails(tmp_path):
     file = tmp_path / "a.json"
 

@@ -174,6 +174,14 @@ def test_discarded_transforms_leave_nothing_to_recover(saved, tmp_path):
     assert saved.recover(MADE) is None
 
 
+def test_transforms_that_are_estimated_again_keep_their_permissions(saved):
+    saved.write(SHIFTED, MADE, "")
+    saved.path.chmod(0o600)
+    saved.discard()
+    saved.write(STILL, MADE, "")
+    assert saved.path.stat().st_mode & 0o777 == 0o600
+
+
 def test_checksum_is_a_setting_that_can_be_replaced_and_removed():
     changed = with_checksum(with_checksum(MADE, "old"), "new")
     assert changed.settings == {"method": "rigid", "transforms": "new"}
