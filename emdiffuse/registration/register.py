@@ -18,6 +18,7 @@ from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.files.atomic import atomic_file
 from emdiffuse.runtime.files.manifest import Manifest
 from emdiffuse.runtime.files.outputs import require_replaceable_file
+from emdiffuse.runtime.files.permissions import copy_permissions
 from emdiffuse.runtime.progress import logger
 from emdiffuse.stores.metadata import is_finished
 from emdiffuse.stores.provenance import (
@@ -72,6 +73,7 @@ def register(
     record = {"made": provenance.model_dump(mode="json"), "registered": read_provenance(out).hash}
     write_with_backup(quality, {**json.loads(quality.read_text(encoding="utf-8")), **record})
     _copy_atomically(figure, backup_path(figure))
+    copy_permissions(figure, backup_path(figure))
     shutil.rmtree(_work_folder(out), ignore_errors=True)
 
 
