@@ -6,7 +6,7 @@ from typing import Annotated
 
 import typer
 
-from emdiffuse.cli.app import START_PANEL, TOOLS_PANEL, app
+from emdiffuse.cli.app import START_PANEL, TOOLS_PANEL, app, require_outputs
 from emdiffuse.cli.values import restored_store_in
 from emdiffuse.config import json_schema
 from emdiffuse.config.shipped import SHIPPED_TASKS, model_folder
@@ -73,6 +73,7 @@ def samples(
     """Write simulated images and volumes to try emdiffuse on; the tutorials start from them."""
     from emdiffuse.acquisition.samples import ISLET_PACKAGE, load_islet, write_samples
 
+    require_outputs(folder)
     echo(
         f"Wrote {len(write_samples(folder))} files to {folder}. Try: emdiffuse enhance {folder / 'scan.tif'}"
     )

@@ -11,7 +11,15 @@ from typing import Annotated, Literal
 
 import typer
 
-from emdiffuse.cli.app import PROJECTS_PANEL, TOOLS_PANEL, DeviceOption, app, source_argument, source_option
+from emdiffuse.cli.app import (
+    PROJECTS_PANEL,
+    TOOLS_PANEL,
+    DeviceOption,
+    app,
+    require_outputs,
+    source_argument,
+    source_option,
+)
 from emdiffuse.cli.groups import section_options, with_options
 from emdiffuse.cli.options import (
     READING_KEYS,
@@ -137,6 +145,7 @@ def init(
     from emdiffuse.project.creation.proposal import named_model
     from emdiffuse.project.estimation.capacity import usual_profile
 
+    require_outputs(folder)
     # If the shell has expanded an unquoted pattern after --raw, its other files arrive in `more`. Refuse them
     # if there are several --raw, or if one of the files seems to have been taken for the folder.
     if more:

@@ -106,6 +106,13 @@ def test_output_inside_a_container_is_refused_before_any_work(command, container
     assert set(Path().rglob("*")) == before
 
 
+@pytest.mark.parametrize("words", ["samples a.zarr/b", "init a.zarr/b --raw stack.tif --yes"])
+def test_folder_to_work_in_is_not_made_inside_a_container(words):
+    with pytest.raises(OutputError, match="cannot be written into a store or a file"):
+        run(words)
+    assert not Path("a.zarr").exists()
+
+
 @pytest.mark.parametrize("output", ["cell.zarr/volumes/iso", "data.h5:/iso", "data.h5:iso", "a.n5/b.tif"])
 def test_path_that_is_advised_instead_of_a_container_works(output):
     with pytest.raises(OutputError, match="such as ") as refusal:
