@@ -298,7 +298,7 @@ def test_procedure_of_a_store_outlasts_its_input_and_the_move_of_its_project(tmp
     plan = make_plan(
         source, model, Restoration(dataset="a", model="m"), layout.plan(layout.RESULTS, "a", "m")
     )
-    write_volume(plan.restored, voxels, (5, 5, 5), model="m", weights="w")
+    write_volume(plan.restored, voxels, (5, 5, 5), model="m", weights="w", made=plan.facts.made)
     decision = stage_provenance("decide", "a", {"instrument": Instrument.fib_sem.value})
     write_with_backup(plan.restored.with_name("steps.json"), {"made": decision.as_json()})
 
