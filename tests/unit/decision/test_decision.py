@@ -217,7 +217,7 @@ def test_steps_say_if_measured_slices_are_evened(even):
         ("vemdiffuse", {}, True),
         ("vemdiffuse", {"thickness": 1}, False),
         ("vemdiffuse", FIB, False),
-        (OWN, {}, False),
+        pytest.param(OWN, {}, False, id="denoiser"),
     ],
 )
 def test_viewer_gets_even_slices_only_where_raw_ones_remain(model, options, even):
