@@ -93,7 +93,7 @@ def test_folder_of_an_earlier_version_is_continued(era, settings, tmp_path):
     record = (tmp_path / MARKER_FILE).read_text()
     defaults = {"default_switches": ["neighbours"], "tiling": {}, "odd_slices": "keep"}
     earlier = [
-        *legacy_watch_hashes(settings, model_provenance(settings.model)),
+        *legacy_watch_hashes(settings, model_provenance(settings.model).hash),
         json.dumps(json.loads(record.splitlines()[0]) | defaults),
     ]
     (tmp_path / MARKER_FILE).write_text(earlier[era])

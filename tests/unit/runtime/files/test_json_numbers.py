@@ -12,11 +12,13 @@ from emdiffuse.runtime.files.atomic import as_json, as_json_line, write_json
 NOT_WRITTEN = {
     "cli/project.py": "printed",
     "config/settings.py": "hashed, or handed to a command",
+    "config/unknown_keys.py": "printed",
     "models/saving.py": "a model's description, with one line for each key",
     "runtime/files/additions.py": "attributes of users, which are copied unchanged, NaN included",
     "runtime/journal.py": "temporary results, which must come back exactly, NaN included",
     "registration/stacks/estimation.py": "a temporary estimate, which must come back exactly",
     "runtime/memory.py": "hashed, or remembered results, which must also come back exactly",
+    "runtime/progress.py": "the messages of a job, which are text",
     "runtime/status.py": "the progress of a job, which only emdiffuse reads",
     "project/running/status/jobs.py": "the states of jobs: names and times",
     "project/running/events.py": "handed to a command",
@@ -26,7 +28,7 @@ NOT_WRITTEN = {
     "training/raft_training.py": "hashed",
     "stores/provenance.py": "hashed, or printed",
     "writers/hdf5.py": "text of another format's metadata",
-    "writers/tiff_facts.py": "text of another format's metadata",
+    "writers/tiff.py": "text of another format's metadata",
 }
 """Modules whose JSON text is not a result, and its use."""
 
