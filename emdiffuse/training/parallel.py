@@ -53,16 +53,17 @@ class ProcessRank:
         """Whether this process validates and saves."""
         return self.rank == 0
 
-    def require_divisible_batch(self, batch: int) -> None:
-        """Raise ConfigError unless a batch can be divided equally."""
-        if batch % self.size:
-            raise ConfigError(
-                f"training.batch: {batch} is not a multiple of the number of processes, {self.size}"
-            )
-
     def part(self, batch: int) -> NDArray[np.int64]:
-        """Return this process's rows of a batch: every size-th, which mixes kinds of examples."""
-        return np.arange(self.rank, batch, self.size)
+        """Return this process's rows of a batch: every size-th, which mixes kinds of examples.
+
+        If there are more processes than rows, several compute the same row.
+        """
+        return np.arange(self.rank % batch, batch, self.size)
+
+    def weight(self, batch: int) -> float:
+        """Return the factor of this process's loss with which the mean of all is the loss of the batch."""
+        copies = len(range(self.rank % batch, self.size, batch))
+        return len(self.part(batch)) * self.size / (batch * copies)
 
     def broadcast_weights(self, network: nn.Module) -> None:
         """Give all processes the weights of the first."""

@@ -87,7 +87,6 @@ def open_run(
         translate_device_errors("lower `patches.size`"),
         checkpoints.training_lock(folder / "lock") if ranks.first else nullcontext(),
     ):
-        ranks.require_divisible_batch(model.training.batch)
         if ranks.first:
             prepare_run_folder(folder, provenance)
         ranks.wait()

@@ -156,7 +156,8 @@ def _backward(run: TrainingRun, examples: tuple[Batch, Tensor], micro_batch_size
         with state.autocast:
             output = state.network(*part)
         output = axis.as_measured(output, part_objective) if axis else output
-        loss = state.loss(output, part_objective) * (len(part_objective) / len(objective))
+        share = ranks.weight(training.batch) * len(part_objective) / len(objective)
+        loss = state.loss(output, part_objective) * share
         state.scaler.scale(loss).backward()
         losses.append(loss.detach())
     # This example is the same in every process, so that their number does not matter.

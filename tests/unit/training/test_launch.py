@@ -88,6 +88,14 @@ def losses(experiment: Path) -> list[float]:
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("batch", [2, 4])
+def test_processes_need_not_divide_the_batch(store, tmp_path, batch):
+    for processes in (1, 3):
+        Command(store, tmp_path / str(processes), processes, batch=batch, checkpoint_minutes=60).output(0)
+    assert losses(tmp_path / "3") == pytest.approx(losses(tmp_path / "1"), rel=1e-4)
+
+
+@pytest.mark.slow
 def test_two_processes_equal_one_and_resume_after_a_kill(store, tmp_path):
     Command(store, tmp_path / "one", 1, checkpoint_minutes=60).output(0)
     command = Command(store, tmp_path / "killed", 2)

@@ -79,13 +79,19 @@ def test_each_process_takes_its_own_gpu(group, environment, variables, device, e
     assert group == events
 
 
-def test_processes_must_fit_the_gpus_and_the_batch(group, environment):
+def test_processes_must_fit_the_gpus(group, environment):
     environment.update(WORLD_SIZE="3", RANK="2")
     with pytest.raises(ConfigError, match="3 processes on a machine with 2 GPUs"), process_group("cuda"):
         pass
-    ProcessRank(CPU, 0, 3).require_divisible_batch(6)
-    with pytest.raises(ConfigError, match="4 is not a multiple"):
-        ProcessRank(CPU, 0, 3).require_divisible_batch(4)
+
+
+@pytest.mark.parametrize("batch", [1, 4, 9])
+@pytest.mark.parametrize("size", [1, 2, 3, 6, 8])
+def test_any_number_of_processes_gives_the_loss_of_the_whole_batch(batch, size):
+    losses = torch.rand(batch, generator=torch.Generator().manual_seed(0))
+    ranks = [ProcessRank(CPU, rank, size) for rank in range(size)]
+    total = sum(losses[each.part(batch)].mean() * each.weight(batch) for each in ranks)
+    assert total / size == pytest.approx(losses.mean())
 
 
 @pytest.mark.parametrize(

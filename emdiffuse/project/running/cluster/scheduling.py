@@ -289,7 +289,7 @@ class Scheduling:
         return resources
 
     def _check_training(self, model: str, resources: Mapping[str, Any]) -> Iterator[str]:
-        """Yield warnings about a training job; raise `ConfigError` if its GPUs cannot share the batch."""
+        """Yield warnings about a training job; raise `ConfigError` if it cannot be submitted."""
         request = sbatch.as_request(resources, self.invocation.slurm_settings)
         processes = per_node = max(request.gpus, 1)
         if request.is_training:
@@ -301,10 +301,10 @@ class Scheduling:
         if self.run.config.models[model].training.init_from not in self.run.config.models:
             yield from width_notices(settings, model)
         batch = settings.training.batch
-        if batch % processes:
-            raise ConfigError(
-                f"models.{model}.training.batch: {processes} processes cannot share a batch of "
-                f"{batch}; make it a multiple of that number, or change `gpu` or `nodes` of the rule train"
+        if batch < processes:
+            yield (
+                f"models.{model}.training.batch: a batch of {batch} gains nothing from more than {batch} of "
+                f"the {processes} processes; raise it, or lower `gpu` or `nodes` of the rule train"
             )
         if self.invocation.submits and 0 < request.megabytes < per_node * RULES["train"].megabytes:
             needed = self.megabytes("train", attempt=1)

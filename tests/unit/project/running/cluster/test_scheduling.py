@@ -297,17 +297,17 @@ def test_what_the_plugin_would_not_submit_is_refused_at_the_start(schedule):
         checked(schedule(uses_slurm=True), job)
 
 
-@pytest.mark.parametrize(
-    ("resources", "problem"),
-    [
-        ({"gpu": 2, "nodes": 3}, "batch: 2 processes cannot share a batch of 9"),
-        ({"gpu": 2, "nodes": 3, "launcher": "submitit"}, "batch: 6 processes cannot share a batch of 9"),
-        ({"launcher": "submitit", "slurm_extra": "-x"}, "'-x' is not of the form"),
-    ],
-)
-def test_training_that_cannot_start_is_refused(schedule, resources, problem):
+@pytest.mark.parametrize(("launcher", "warns"), [("local", False), ("submitit", True)])
+def test_more_gpus_than_patches_in_a_batch_are_a_warning(schedule, launcher, warns):
+    resources = {"gpu": 4, "nodes": 3, "launcher": launcher}
+    warnings, _ = checked(schedule(), ("train", OWN, resources, "waiting"))
+    assert any("more than 9 of the 12 processes" in warning for warning in warnings) == warns
+
+
+def test_training_that_cannot_start_is_refused(schedule):
+    resources = {"launcher": "submitit", "slurm_extra": "-x"}
     assert checked(schedule(), ("train", OWN, resources, "done")) == ([], {})
-    with pytest.raises(ConfigError, match=problem):
+    with pytest.raises(ConfigError, match="'-x' is not of the form"):
         checked(schedule(), ("train", OWN, resources, "waiting"))
 
 
