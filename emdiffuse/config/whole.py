@@ -16,6 +16,7 @@ from pydantic import field_validator, model_validator
 from emdiffuse.compat.migrations import VERSION_KEY, current_version, migrate
 from emdiffuse.config.datasets import Dataset
 from emdiffuse.config.entries import Entries
+from emdiffuse.config.further_errors import further_errors
 from emdiffuse.config.paths import existing_path, require_lpips, resolve_entry_paths
 from emdiffuse.config.references import (
     check_incomplete_restoration,
@@ -27,7 +28,7 @@ from emdiffuse.config.restorations import Restoration
 from emdiffuse.config.settings import parse
 from emdiffuse.config.sheet import expand_sheet
 from emdiffuse.config.text import read_mapping
-from emdiffuse.runtime.errors import ConfigError, collected_in, with_others
+from emdiffuse.runtime.errors import ConfigError, collected_in, error_sentences, with_others
 from emdiffuse.runtime.paths import PathLike, local_path
 
 
@@ -114,7 +115,15 @@ def validate(
     def find_file(text: str) -> str:
         return existing_path(text, search_folders, os.path.isfile) or text
 
-    config = parse(Config, expand_sheet(values, search_folders), where, context=find_file)
+    values = expand_sheet(values, search_folders)
+    try:
+        config = parse(Config, values, where, context=find_file)
+    except ConfigError as error:
+        for sentence in further_errors(values, where, search_folders, require_raw):
+            location = sentence.partition(": there is no")[0]
+            if not any(shown.startswith(f"{location}:") for shown in error_sentences(error)):
+                error.add_note(sentence)
+        raise
     updates = resolve_entry_paths(config, search_folders, where, require_raw)
     if config.lpips is not None:
         updates["lpips"] = find_file(config.lpips)
