@@ -80,9 +80,9 @@ CASES = {
     "an isotropic volume alone": (("deep.tif",), (CUBE,), "vemdiffuse-i", ["deep"], ["deep_held_out_thin"]),
     "noisy isotropic ones": (("grainy.tif", "cubes.tif"), (CUBE,), "emdiffuse-n", ["grainy", "cubes"], ["grainy", "cubes"]),
     "clean images": (("clean.tif",), (CUBE,), "emdiffuse-n", ["clean_pairs"], ["clean", "clean_held_out_degraded"]),
-    "pairs and images": (("pairs", "scans"), (CUBE,), "emdiffuse-n", ["pairs"], ["cell_a", "cell_b", "cell_c", "pairs_test"]),
+    "pairs and images": (("pairs", "scans"), (CUBE,), "emdiffuse-n", ["pairs"], ["cell_a", "cell_b", "cell_c"]),
     "pairs alone": (("pairs",), (CUBE,), "emdiffuse-n", ["pairs"], ["pairs_test"]),
-    "pairs and a volume": (("pairs", "thick.tif"), (CUBE, THICK), "emdiffuse-n", ["pairs"], ["thick", "pairs_test"]),
+    "pairs and a volume": (("pairs", "thick.tif"), (CUBE, THICK), "emdiffuse-n", ["pairs"], ["thick"]),
 }  # fmt: skip
 
 
@@ -250,7 +250,7 @@ def test_init_uses_a_shipped_model_without_training_data(names, size, weights, r
     assert config.restorations[0].model == weights
     text = (tmp_path / "run/config.yaml").read_text()
     values = yaml.safe_load(text)
-    assert "models" not in values and [list(item) for item in values["restorations"]] == [["dataset"]]
+    assert not {"models", "restorations"} & set(values)
     assert len(text.splitlines()) < 25
     assert [item.dataset for item in config.restorations] == restored
     assert all(item.sampler.samples == 1 for item in config.restorations)
@@ -286,7 +286,6 @@ def test_init_accepts_any_voxel_size_for_a_denoiser(raw, tmp_path):
 def test_init_proposes_the_shipped_denoiser_for_noisy_images(raw, tmp_path):
     config = written(tmp_path / "run", raw, "noisy.tif", "scans", sizes=(CUBE,), train=False)
     assert [item.model for item in config.restorations] == ["emdiffuse-n"] * 4
-    assert "`emdiffuse init --train`" in (tmp_path / "run/config.yaml").read_text()
 
 
 def test_init_trains_on_noisy_images_alone_on_request(raw, tmp_path):

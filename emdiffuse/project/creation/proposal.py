@@ -14,7 +14,8 @@ Conventions
 * The user's `TrainingChoices` (`wish`) may name the task, the recipe and the starting model. A task is
   trained on all data that suit it. If no task is named, it follows from the data (`likely_task`).
 * Pairs are training data, except for those that are held out to evaluate the model: the owner's own test
-  data, or else a few. Each kind of pairs trains a model of its own, and the first restores the other data.
+  data, or else a few, if the user chose the training or there is nothing else to restore. Each kind of pairs
+  trains a model of its own, and the first restores the other data.
 * Volumes and images whose names say "test" or "validation" are not trained on either.
 * Without pairs, clean images are degraded, and a denoiser learns from noisy ones alone.
 * Training fine-tunes a shipped model on every device, and the shipped one is kept unless the result is
@@ -159,6 +160,7 @@ class ModelProposal:
     * tests: the data that only evaluate the model: pairs, a part of what is restored, or the truths of the
       last `derived` datasets.
     * other_proposals: a proposal for each other model.
+    * holds_out: whether a few pairs are held out if none are named for testing.
     """
 
     model: GivenModel | ModelToTrain
@@ -168,6 +170,7 @@ class ModelProposal:
     reason: str = ""
     tests: tuple[RawData, ...] = ()
     other_proposals: tuple[ModelProposal, ...] = ()
+    holds_out: bool = True
 
     @property
     def parts(self) -> tuple[ModelProposal, ...]:
@@ -201,7 +204,7 @@ class ModelProposal:
     def tested(self) -> list[RawData]:
         """The training data of which some pairs are held out and scored, which needs clean images."""
         scored = [data for data in self.training if not data.keys.scans]
-        if self.tests or any(data.reserved_for_testing for data in scored):
+        if self.tests or not self.holds_out or any(data.reserved_for_testing for data in scored):
             return [data for data in scored if data.reserved_for_testing]
         return [data for data in scored if held_out_names(data)]
 
@@ -271,7 +274,8 @@ def propose(datasets: Sequence[RawData], wish: TrainingChoices) -> ModelProposal
     pairs = tuple(data for data in datasets if data.kind == "pairs")
     if pairs and not (wish.task or wish.start):
         _require_supported_ratios(datasets)
-        return _propose_from_pairs(pairs, _without_pairs(datasets))
+        proposal = _propose_from_pairs(pairs, _without_pairs(datasets))
+        return replace(proposal, holds_out=wish.is_stated or not proposal.restored)
     task = wish.task or likely_task(datasets, wish.start)
     training = suitable_training_data(datasets, task)
     if not training:

@@ -74,12 +74,15 @@ def config_text(
     supporting = (data for part in proposal.parts for data in (*part.training, *part.tests))
     training = [data for data in supporting if data not in proposal.restored]
     tested = [data for part in proposal.parts for data in part.tested]
+    # If the user has named no model and none is trained, the workflow chooses the models itself.
+    is_decided = isinstance(proposal.model, GivenModel) and not proposal.model.named
+    is_checked_by_default = _fills_gaps_of_all(proposal, entries)
+    if is_decided and not denoiser:
+        entries = []
     # If all datasets of a sheet get the same restoration, one entry stands for all rows.
     distinct_entries = {replace(entry, dataset=EVERY_ROW) for entry in entries}
     if sheet and len(distinct_entries) == 1:
         entries = list(distinct_entries)
-    # If the user has named no model and none is trained, the workflow chooses the models itself.
-    is_decided = isinstance(proposal.model, GivenModel) and not proposal.model.named
     return _render(
         "config.yaml.j2",
         version=__version__,
@@ -94,9 +97,16 @@ def config_text(
         shipped_tasks=SHIPPED_TASKS,
         tasks=TASKS,
         entries=entries,
+        is_checked_by_default=is_checked_by_default,
         others={GIVEN_DENOISER_ENTRY: denoiser} if denoiser else {},
         noisy=isinstance(proposal.model, ModelToTrain) and proposal.model.noisy,
     )
+
+
+def _fills_gaps_of_all(proposal: ModelProposal, entries: list[RestorationEntry]) -> bool:
+    """Return whether all restored datasets are stacks whose gaps are filled."""
+    fills_gaps = TASKS[proposal.model.task].volumetric or not any(entry.model for entry in entries)
+    return fills_gaps and all(data.anisotropic for data in proposal.restored)
 
 
 def _baselines(proposal: ModelProposal, always: bool) -> dict[str, tuple[str, list[str]]]:

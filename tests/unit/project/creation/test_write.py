@@ -50,6 +50,12 @@ def test_configuration_lists_training_data_tests_and_the_shipped_model():
     assert restorations == [("a", "denoise"), ("pairs_test", "denoise"), ("pairs_test", "shipped")]
 
 
+@pytest.mark.parametrize(("kind", "keys"), [("volume", ["datasets"]), ("images", ["datasets", "check"])])
+def test_plain_specimen_needs_no_entry_but_its_own(kind, keys):
+    proposal = ModelProposal(replace(GIVEN, named=False), (data("a", kind),))
+    assert list(config(proposal, [RestorationEntry("a")])) == keys
+
+
 def test_models_are_listed_only_if_the_user_named_one():
     named, chosen = (
         config(ModelProposal(replace(GIVEN, named=flag), (data("a"),))) for flag in (True, False)
