@@ -545,15 +545,18 @@ def check_dataset(
     tissue_mask: TissueMaskOption = None,
     denoiser: DenoiserOption = None,
     decision: DecisionOption = None,
+    particles: Annotated[str, typer.Option(help="That key of the dataset: keep or restore.")] = "keep",
 ) -> None:
     """Test a model on a dataset that it restores without ground truth."""
+    from emdiffuse.config.reading import Reading
     from emdiffuse.enhance.check_files import check_dataset as run
 
     restoration = parse(Restoration, settings)
     denoiser_folder = denoiser.folder if denoiser else None
     if decision is not None:
         restoration, model, denoiser_folder = _apply_decision(decision, restoration, model)
-    run(dataset, model, restoration, out, device, tissue_mask, denoiser_folder)
+    reading = parse(Reading, {"particles": particles})
+    run(dataset, model, restoration, out, device, tissue_mask, denoiser_folder, reading)
 
 
 @app.command(rich_help_panel=STAGES_PANEL)

@@ -23,6 +23,7 @@ from emdiffuse.acquisition.discovery import (
 )
 from emdiffuse.compat.migrations import with_format_version
 from emdiffuse.config import Restoration
+from emdiffuse.config.reading import DEFAULT_READING, Reading
 from emdiffuse.decision.steps import Decision
 from emdiffuse.enhance.check import check, check_volume
 from emdiffuse.enhance.lazy import Restored
@@ -193,6 +194,7 @@ def check_dataset(
     device: str = "auto",
     tissue_mask: str | None = None,
     denoiser: Path | None = None,
+    reading: Reading = DEFAULT_READING,
 ) -> None:
     """Check a model on a dataset of a project; write the result as JSON, and its picture next to it.
 
@@ -215,7 +217,7 @@ def check_dataset(
 
     # Run the check with the steps of the restoration.
     chain = chain_from_settings(volume, model, restoration, denoiser)
-    request = Enhancement(chain.model, device=device, tiling=restoration.tiling)
+    request = Enhancement(chain.model, reading=reading, device=device, tiling=restoration.tiling)
     decision = Decision(chain.steps, request, restoration.sampler)
     try:
         result = check_volume(volume, decision, restoration.dataset)
@@ -225,7 +227,7 @@ def check_dataset(
     else:
         logger.info("%s", result.conclusion)
         if result.over_shipped and result.over_shipped.outcome == "worse":
-            logger.warning("%s by '%s': %s", *names.values(), verdict_against_shipped(result.over_shipped))
+            logger.warning("%s: %s", restoration.title, verdict_against_shipped(result.over_shipped))
         content = result.as_json()
         replace(result, pixel_size=known_pixel_size(volume.voxel_size[2])).save(picture)
     write_with_backup(

@@ -35,6 +35,8 @@ rule check:
         mask=check_mask_option,
         denoiser=denoiser_option,
         decision=decision_option,
+        particles=particles_option,
     shell:
         "emdiffuse --log {log:q} --threads {threads} check-dataset {input.source:q} {input.model:q} {output:q}"
         " --settings {params.settings:q} {params.mask:q} {params.denoiser:q} {params.decision:q}"
+        " {params.particles:q}"

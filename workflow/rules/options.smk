@@ -160,6 +160,10 @@ def check_mask_option(wildcards):
     return mask_option(CONFIG.tissue_mask(wildcards.dataset))
 
 
+def particles_option(wildcards):
+    return f"--particles={CONFIG.datasets[wildcards.dataset].particles}"
+
+
 def denoiser_option(wildcards, input):
     return [f"--denoiser={file}" for file in input.get("denoiser", [])[:1]]
 

@@ -131,6 +131,18 @@ def test_dataset_is_checked_once(specimen, tmp_path, log):
     assert "already checked" in log.messages[-1]
 
 
+def test_check_of_a_dataset_treats_particles_as_its_restoration_does(specimen, tmp_path):
+    image = specimen[:1, :96, :96] + np.random.default_rng(0).normal(0, 8, (1, 96, 96)).astype(np.float32)
+    image[0, 46:49, 46:49] = 5000
+    store = write_volume(tmp_path / "scan.ome.zarr", image, (10, 10, 10))
+    restoration = Restoration(dataset="scan", model="mine")
+    for particles in ("keep", "restore"):
+        out = tmp_path / f"{particles}.json"
+        reading = Reading(particles=particles)
+        check_files.check_dataset(store, model_folder("emdiffuse-n"), restoration, out, reading=reading)
+    assert (tmp_path / "keep.json").read_bytes() != (tmp_path / "restore.json").read_bytes()
+
+
 def test_too_little_data_is_recorded_as_not_tested(specimen, tmp_path):
     saved = check_dataset(tmp_path, specimen[:2, :8, :8])
     assert saved["kind"] == "none" and saved["sentence"].startswith("Not tested")
