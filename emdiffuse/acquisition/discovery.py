@@ -343,7 +343,8 @@ def _group_files(
     if len(by_folder) > 1:
         return [dataset for group in by_folder.values() for dataset in _group_files(group, options)]
     if len(files) > 1:
-        logger.info("%s: each of its %d files is taken as a dataset", source or files[0].parent, len(files))
+        folder = typed_path or files[0].parent
+        logger.info("%s: each of its %d files is taken as a dataset", folder, len(files))
     return [InputDataset.from_source(file, root) for file in files]
 
 

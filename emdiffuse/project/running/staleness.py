@@ -416,11 +416,11 @@ class StalenessChecker:
 
     def report(self) -> str | None:
         """Judge the report, and the pages that its job writes beside the exported results."""
+        report_data = json.loads(layout.report(self.results).with_suffix(".json").read_bytes())
         exported = self.config.restorations if self.config.export else ()
         for page in (layout.specimen_page(self.results, item.file_name) for item in exported):
             if not page.exists():
                 return f"{page} is missing"
-        report_data = json.loads(layout.report(self.results).with_suffix(".json").read_bytes())
         is_current = report_data.get("inputs") == report_hash(self.config, self.results)
         return None if is_current else "the configuration or the results changed"
 

@@ -74,6 +74,9 @@ def print_results(
 
     lines = _format_table(rows)
     lines += [note for entry in entries.values() for note in entry.get("notes", ())][:MAX_ROWS]
+    has_untested = any(not (config.is_checked(item) or config.truth(item)) for item in config.restorations)
+    if has_report and has_untested and config.check is None:
+        lines.append("To test every result on its own data, add `check: true` to the configuration.")
     if exports := [exported_file(Path(job.outputs[0])) for job in done if job.rule == "export_result"]:
         lines.append(f"Exported: {abbreviated_list(sorted(exports), 3)}")
     if has_report:

@@ -53,6 +53,12 @@ def test_table_has_the_finished_results_in_the_order_of_the_configuration(has_re
     assert advice.endswith("emdiffuse view 'results/restored/new one/m/restored.ome.zarr'")
 
 
+@pytest.mark.parametrize(("check", "advises"), [(None, True), (True, False), (False, False)])
+def test_untested_result_comes_with_the_way_to_test_it(check, advises, capsys):
+    print_results(project("a").but(check=check), layout.RESULTS, [restored("a")], [], has_report=True)
+    assert ("`check: true`" in capsys.readouterr().err) == advises
+
+
 def test_long_table_keeps_the_new_results_and_counts_those_left_out(capsys):
     names = [f"s{number}" for number in range(100)]
     jobs = [restored(name) for name in names]
