@@ -123,7 +123,7 @@ def _restore_if_up_to_date(provenance: Provenance, out: Path, quality: Path, fig
     """Return whether the registration is up to date; if so, restore missing outputs from their copies."""
     copies = [backup_path(path) for path in (out / "zarr.json", quality, figure)]
     metadata_copy, _, figure_copy = copies
-    if not all(copy.is_file() for copy in copies) or Manifest(out).missing():
+    if not all(copy.is_file() for copy in copies) or not reusable_store(out) or Manifest(out).missing():
         return False
     report = restore_from_backup(quality, provenance)
     if report is None:

@@ -185,6 +185,16 @@ def test_repaired_store_counts_as_unfinished(made, tmp_path, kind):
     assert gone == {store / "zarr.json"} and added_attributes(store) == {"specimen": "mouse 12"}
 
 
+@pytest.mark.parametrize("kind", ["registered", "patches"])
+def test_repaired_store_is_made_again_by_its_stage(made, tmp_path, kind):
+    folder = shutil.copytree(made, tmp_path / "copy")
+    store = folder / KEPT[kind]
+    flip(next(path for path in sorted(store.rglob("*")) if path.name.isdigit() and path.is_file()))
+    verify_store(store, repair=True)
+    patches(folder, registered(folder))
+    verify_store(store)
+
+
 @pytest.mark.exhaustive  # the same is tested below with smaller stores
 @pytest.mark.parametrize("damaged", ["acquired", "registered"])
 def test_store_sharing_a_damaged_chunk_is_rebuilt_too(specimen, tmp_path, damaged):
