@@ -104,8 +104,9 @@ def test_added_dataset_runs_only_its_own_jobs(project, specimen):
     tifffile.imwrite(project.folder / "second.tif", specimen[30:41, 100:184, 100:184])
     project.config["datasets"]["second"] = {"source": "second.tif", "voxel_size": {"z": 30, "y": 10, "x": 10}}
     project.config["restorations"].append({**project.config["restorations"][0], "dataset": "second"})
-    stages = ("plan", "restore", "stitch", "pyramid")
+    stages = ("decide", "plan", "restore", "stitch", "pyramid", "check")
     added = {"acquire second", "register second"} | {f"{stage} second gap v1.2" for stage in stages}
+    added.add("import_weights vemdiffuse")  # without a truth, the trained model must first beat this one
     assert project.pending() == added | {"report"}
 
 

@@ -62,7 +62,7 @@ rule chosen:
 """
 STORE = "results/restored/sbf/m/restored.ome.zarr"
 RESTORED = f"{STORE}/zarr.json"
-STAGES = ["acquire", "register", "import_weights", "plan", "restore", "stitch", "pyramid"]
+STAGES = ["acquire", "register", "import_weights", "decide", "plan", "restore", "stitch", "pyramid"]
 
 
 class Folder:
