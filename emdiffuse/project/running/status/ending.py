@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import os
 import shlex
 import sys
@@ -19,7 +18,7 @@ from emdiffuse.project.exports import exported_file
 from emdiffuse.project.running.status.jobs import Job
 from emdiffuse.runtime.errors import escape_controls
 from emdiffuse.runtime.files.additions import json_or_empty
-from emdiffuse.runtime.files.atomic import write_atomically
+from emdiffuse.runtime.files.atomic import write_json
 from emdiffuse.runtime.wording import abbreviated_list
 
 MAX_ROWS = 30
@@ -128,7 +127,7 @@ def print_unlisted(config: Config, folder: Path) -> None:
         print_lines([f"No longer in the configuration or the report, but kept on disk: {paths}"])
     if unlisted != named:
         with suppress(OSError):
-            write_atomically(record, json.dumps({"paths": unlisted}))
+            write_json(record, {"paths": unlisted})
 
 
 def _unlisted_results(config: Config, folder: Path) -> Iterator[Path]:
