@@ -121,7 +121,9 @@ def test_job_of_an_earlier_run_leaves_the_results_of_the_next(sheet, tmp_path, c
     sheet_file, config = tmp_path / "datasets.tsv", tmp_path / "config.yaml"
     if rule == "acquire":
         sheet_file.write_text(sheet_file.read_text().replace("\t4", "\t5"))
-    config.write_text(config.read_text().replace("fit: true", "tile: 128"))
+    edited = yaml.safe_load(config.read_text())
+    edited["restorations"][0]["tiling"] = {"tile": 128}
+    config.write_text(yaml.safe_dump(edited))
     command, slow = shutil.which("emdiffuse", path=commands["PATH"]), tmp_path / "bin/emdiffuse"
     slow.write_text(f'#!/bin/sh\ntouch begun; until [ -e go ]; do sleep 0.1; done; exec {command} "$@"\n')
     slow.chmod(0o755)
@@ -305,7 +307,7 @@ def test_report_of_a_new_project_has_the_times_of_grouped_stages_and_names_the_m
     assert "Short jobs are grouped" in output and (tmp_path / "results/report.html").exists(), output
     files = {file.suffix: file.read_text(encoding="utf-8") for file in tmp_path.glob("results/report.*")}
     timed = re.findall(r"(\w+)</th><td>\d+:\d\d</td>", files[".html"])
-    assert timed == ["Acquire", "Restore", "Evaluate"]
+    assert timed == ["Acquire", "Register", "Restore", "Evaluate"], "copying a model is no training"
     assert files[".csv"].splitlines()[1].startswith("s0,restorer,")
     assert "restorer" not in files[".html"]  # the key of the model, which scripts rely on
 

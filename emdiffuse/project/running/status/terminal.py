@@ -60,8 +60,8 @@ class StageProgress:
 
     def __init__(self) -> None:
         self._start = self._last_line = time.monotonic()
-        self._planned = Counter[str | None]()
-        self._done = Counter[str | None]()
+        self._planned = Counter[str]()
+        self._done = Counter[str]()
 
     def add(self, jobs: Iterable[Job]) -> None:
         """Count jobs that the run has to execute."""
@@ -74,14 +74,11 @@ class StageProgress:
         done = self._done[stage]
         planned = self._planned[stage]
         now = time.monotonic()
-        if stage and (done == planned or now - self._last_line >= MIN_LINE_SECONDS):
+        if done == planned or now - self._last_line >= MIN_LINE_SECONDS:
             self._last_line = now
             clock = format_clock(now - self._start)
             logger.info(f"{clock:>7}  {stage}: {done} of {plural(planned, 'job')} done")
 
 
-def _stage_of(job: Job) -> str | None:
-    """Return the stage of a job; none if it only copies a model, which should not be called training."""
-    if job.rule == "import_weights":
-        return None
+def _stage_of(job: Job) -> str:
     return next(stage for stage, rules in RULES_BY_STAGE.items() if job.rule in rules)
