@@ -18,7 +18,7 @@ import shlex
 import sys
 from collections.abc import Callable, Collection, Hashable, Iterable, Mapping
 from contextlib import redirect_stderr, suppress
-from functools import cached_property, partial
+from functools import cache, cached_property, partial
 from itertools import count
 from pathlib import Path
 from typing import Any, NamedTuple, TypeVar
@@ -26,6 +26,7 @@ from typing import Any, NamedTuple, TypeVar
 import yaml
 from snakemake.resources import Resource
 from snakemake.settings.enums import Quietness
+from snakemake.settings.types import DAGSettings
 from snakemake_interface_executor_plugins.settings import DeploymentMethod, ExecMode
 
 from emdiffuse.project.running.cluster.containers import ContainerImage
@@ -324,9 +325,8 @@ class Invocation:
 
     def forces_any(self, rules: Iterable[str], files: Iterable[Path]) -> bool:
         """Return whether the user forces one of some rules or files, before the jobs are known."""
-        settings = self._workflow.dag_settings
         is_named = not self._forced_names.isdisjoint(rules) or any(map(self.forces_file, files))
-        return is_named or bool(settings and settings.forceall)
+        return is_named or self._dag_settings.forceall
 
     def forces_file(self, file: Path | str) -> bool:
         """Return whether the user forces a file by its name."""
@@ -338,10 +338,13 @@ class Invocation:
 
     @property
     def _forced_names(self) -> set[str]:
-        settings = self._workflow.dag_settings
-        if settings is None:  # as with --list-rules
-            return set()
+        settings = self._dag_settings
         return {*settings.forcerun, *(settings.targets if settings.forcetargets else ())}
+
+    @property
+    def _dag_settings(self) -> DAGSettings:
+        """The options that choose jobs, which Snakemake sets only once it has read the Snakefile."""
+        return self._workflow.dag_settings or _forcing_options(*sys.argv[1:])
 
     def jobs(self) -> dict[int, PlannedJob]:
         """Return the jobs that still have to run and all that they depend on, by number."""
@@ -407,6 +410,19 @@ def _parse_options(*arguments: str) -> dict[str, Any]:
         _, options = parse_args(list(arguments))
         return dict(vars(options))
     return {}
+
+
+@cache
+def _forcing_options(*arguments: str) -> DAGSettings:
+    """Return what a command line forces; nothing if another program has started Snakemake."""
+    from snakemake.cli import get_argument_parser
+
+    with suppress(SystemExit), redirect_stderr(io.StringIO()):
+        given = get_argument_parser().parse_args(list(arguments))
+        return DAGSettings(
+            targets=given.targets, forcetargets=given.force, forceall=given.forceall, forcerun=given.forcerun
+        )
+    return DAGSettings()
 
 
 def _resources_by_rule(options: Mapping[str, Any]) -> dict[str, dict[str, Any]]:

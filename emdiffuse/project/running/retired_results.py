@@ -20,9 +20,9 @@ from emdiffuse.runtime.wording import abbreviated_list
 from emdiffuse.stores.provenance import read_provenance
 
 SELECTING_OPTIONS = re.compile(
-    r"-[nfFp]*[nfF]p?|-[RUO]|--(dry-?run|force|forceall|forcerun|until|omit-from)(=.*)?"
+    r"-[nfFp]*[nfF]p?|-[RUO-]|--(dry-?run|force|forceall|forcerun|until|omit-from)(=.*)?"
 )
-"""Options that choose which jobs run, and so are left out when a command is repeated."""
+"""Options that choose which jobs run, and the ``--`` before targets; a repeated command leaves them out."""
 
 
 class RetiredWork(NamedTuple):

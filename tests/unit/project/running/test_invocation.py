@@ -165,5 +165,20 @@ def test_job_is_forced_by_its_rule_or_any_of_its_outputs(workflow, options, is_f
     job = PlannedJob("plan", {}, ["a", "b"], [], [], True, dict)
     process = Invocation(workflow)
     assert process.forces(job) == is_forced and not process.forces(job._replace(runs=False))
+
+
+@pytest.mark.parametrize(
+    ("options", "is_forced"),
+    [
+        ("-F", True),
+        ("-R plan", True),
+        ("--forcerun ./b", True),
+        ("-f b", True),
+        ("b", False),
+        ("--odd", False),
+    ],
+)
+def test_forced_work_is_known_while_the_snakefile_is_read(workflow, options, is_forced, monkeypatch):
     workflow.dag_settings = None
-    assert not process.forces_file("b")
+    monkeypatch.setattr("sys.argv", ["snakemake", *options.split()])
+    assert Invocation(workflow).forces_any(["plan"], [Path("b")]) == is_forced
