@@ -24,7 +24,7 @@ from typing import ClassVar, NamedTuple
 
 from pydantic import Field
 
-from emdiffuse.compat.model_versions import ran_alone
+from emdiffuse.compat.model_versions import is_retired, ran_alone
 from emdiffuse.config import Alignment, Config, Dataset, Model, Restoration, Tiling
 from emdiffuse.config.defaults import with_defaults, with_training_defaults
 from emdiffuse.config.instruments import IF_NEEDED
@@ -338,8 +338,17 @@ class _ConfigCompleter:
                 fallbacks.append((name, self._entry_of_start(name)))
             elif not model.recipe:  # the user has asked for the published method by name
                 trained = [entry for entry in self.config.lineage(name) if not self.models[entry].weights]
-                fallbacks.append((name, self._entry_of_start(trained[-1])))
+                fallbacks.append((name, self._entry_to_beat(trained[-1])))
         return tuple(fallbacks)
+
+    def _entry_to_beat(self, trained: str) -> str:
+        """Return the entry of a training's start, or of the current shipped model if that was retired."""
+        model = self.models[trained]
+        start = model.training.init_from
+        weights = self.config.models[start].weights if start in self.config.models else start
+        if weights and is_retired(weights):
+            return self._shipped_entry(shipped_model_for(model.task))
+        return self._entry_of_start(trained)
 
     def _entry_of_start(self, trained: str) -> str:
         """Return the entry for the model that a training starts from, or else for the shipped one."""

@@ -7,7 +7,7 @@ from typing import Any
 
 from emdiffuse.config import Model, Network
 from emdiffuse.config.models import MeanNetwork
-from emdiffuse.config.shipped import model_folder
+from emdiffuse.config.shipped import model_folder, retired_model_named
 from emdiffuse.models.description import DESCRIPTION_FILE, read_description
 from emdiffuse.models.specs import (
     FirstNativeSpec,
@@ -49,7 +49,9 @@ def inherited_network_settings(start: str) -> dict[str, Any]:
 def width_notices(model: Model, name: str) -> Iterator[str]:
     """Yield a warning for each width that fine-tuning ignores, because the starting model has another."""
     start = model.training.init_from
-    if not start or not (model_folder(start) / DESCRIPTION_FILE).is_file():  # it is still to be made
+    if not start or retired_model_named(start):  # a stopped training continues without that model
+        return
+    if not (model_folder(start) / DESCRIPTION_FILE).is_file():  # it is still to be made
         return
     spec = read_description(model_folder(start)).network
     if not isinstance(spec, NativeSpec | UnetSpec | Unet3dSpec):

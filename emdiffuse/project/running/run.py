@@ -247,11 +247,17 @@ class WorkflowRun:
 
     def require_current_models(self) -> None:
         """Exit if new work needs a retired model that the configuration names."""
-        from emdiffuse.project.running.upgrades import require_importable
+        from emdiffuse.project.running.upgrades import require_importable, require_trainable
 
-        for job in self.unfinished_jobs:
+        for number, job in self.jobs.items():
+            if job.state == "done":
+                continue
             try:
-                if job.rule == "import_weights":
+                if job.rule == "train":
+                    model = self.config.model_to_train(job.name, self.folder)
+                    is_forced = self.invocation.forces(self.planned[number])
+                    require_trainable(model, layout.model(self.folder, job.name).parent, is_forced)
+                elif job.rule == "import_weights":
                     require_importable(str(self.config.models[job.name].weights))
             except EmdiffuseError as error:
                 exit_with_error(f"models.{job.name}: {error}")

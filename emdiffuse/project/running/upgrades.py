@@ -11,7 +11,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from emdiffuse.compat.model_versions import retired_model_in, retired_models_behind
-from emdiffuse.config import layout
+from emdiffuse.config import Model, layout
 from emdiffuse.config.shipped import model_folder, retired_model_named
 from emdiffuse.decision.record import read_decision
 from emdiffuse.project.completion import Project
@@ -69,6 +69,13 @@ class Upgrades:
     def _check(self, dataset: str, label: str) -> Iterator[RequiredJob]:
         if retired_models_behind(layout.restored_store(self.results, dataset, label)):
             yield RequiredJob("check", {"dataset": dataset, "model": label}, "it is checked anew")
+
+
+def require_trainable(model: Model, experiment: Path, is_forced: bool) -> None:
+    """Refuse a training that names a retired version as its start, unless it may continue a saved state."""
+    retired = retired_model_named(model.training.init_from)
+    if retired and (is_forced or not (experiment / "run" / "state.pt").exists()):
+        raise retired.refusal()
 
 
 def require_importable(weights: str) -> None:
