@@ -262,6 +262,10 @@ def _make_results(config: Project) -> None:
     models = (model_provenance(model(name)) for name in ("linear", "n"))
     _record("check thin/with-n", evaluation.check_provenance(config.restorations[4], source, *models))
     output("report").touch()
+    for item in config.restorations:
+        page = layout.specimen_page(RESULTS, item.file_name)
+        page.parent.mkdir(exist_ok=True)
+        page.touch()
     inputs = evaluation.report_hash(with_decisions(config, RESULTS), RESULTS)
     write_json(output("report").with_suffix(".json"), {"inputs": inputs})
 

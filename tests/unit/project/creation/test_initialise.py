@@ -234,4 +234,4 @@ def test_gpu_does_not_change_what_is_delivered(specimen, monkeypatch):
     initialise(Path("gpu"), options)
     plain, config = (yaml.safe_load(Path(name, "config.yaml").read_bytes()) for name in ("cpu", "gpu"))
     assert config["restorations"] == plain["restorations"]
-    assert config["models"]["gaps"]["training"]["init_from"] == "vemdiffuse"
+    assert "init_from" not in config["models"]["gaps"]["training"]  # so it fine-tunes the pretrained model
