@@ -333,7 +333,7 @@ def test_restorations_with_colliding_log_paths_are_refused():
     config["datasets"][f"{dataset}-x"] = config["datasets"][dataset]
     config["models"][f"x-{model}"] = config["models"][model]
     config["restorations"] = [{**first, "model": f"x-{model}"}, {**first, "dataset": f"{dataset}-x"}]
-    with pytest.raises(ConfigError, match=f"restorations: '{dataset}'.*'{dataset}-x'.*log"):
+    with pytest.raises(ConfigError, match=f"restorations: '{dataset}/x-.*'{dataset}-x/.*log"):
         validate(config)
 
 
