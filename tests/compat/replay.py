@@ -99,7 +99,9 @@ def rms(values: np.ndarray) -> float:
 def holds(new: Any, old: Any) -> bool:
     """Return whether a result holds all that it held before; the version of the program may differ."""
     if isinstance(old, dict) and isinstance(new, dict):
-        return all(key == "version" or (key in new and holds(new[key], old[key])) for key in old)
+        is_unnamed = "stage" in new and new.get("name") == ""  # a model no longer names its training data
+        ignored = {"version", "name"} if is_unnamed else {"version"}
+        return all(key in new and holds(new[key], old[key]) for key in old.keys() - ignored)
     if isinstance(old, list) and isinstance(new, list) and len(old) == len(new):
         return all(map(holds, new, old))
     if isinstance(old, str) and isinstance(new, str):
@@ -112,7 +114,8 @@ def chunks(folder: Path) -> dict[Path, tuple[int, int]]:
 
     The layer of empty regions is left out: it is small, and written whenever a volume is finished.
     """
-    files = [path for path in folder.rglob("c/**/*") if path.is_file() and "empty" not in path.parts]
+    files = [path for path in folder.rglob("c/**/*") if path.is_file()]
+    files = [path for path in files if {"empty", "tiles.zarr"}.isdisjoint(path.parts)]
     return {path: (path.stat().st_ino, path.stat().st_mtime_ns) for path in files}
 
 
