@@ -133,7 +133,8 @@ def task_of(wildcards):
 
 
 def run_folder(wildcards):
-    return str(RUN_FOLDER)
+    """Return the folder that holds `experiments`, which `replace_prefix` may separate from `results`."""
+    return str(FOLDERS["experiments"].parent)
 
 
 def request_settings(wildcards):
