@@ -100,7 +100,7 @@ def broken(folder):
     tifffile.imwrite(folder / "colour.tif", np.zeros((32, 32, 3), np.uint8) + VALUES[0][..., None])
     (folder / "unlike").mkdir()
     for z in range(3):
-        tifffile.imwrite(folder / f"unlike/{z}.tif", VALUES[0, : 32 - 8 * (z == 1)])
+        tifffile.imwrite(folder / f"unlike/{z}.tif", VALUES[0].astype(np.uint16 if z == 1 else np.uint8))
     (folder / "gap").mkdir()
     for z in (0, 1, 3):
         tifffile.imwrite(folder / f"gap/{z}.tif", VALUES[z % 3])
@@ -116,12 +116,14 @@ def broken(folder):
         "nan": "nan.tif", "colour": "colour.tif", "unlike": "unlike", "gap": "gap", "lost": "lost.zarr",
         "bad": "bad.zarr", "mrc": "no.mrc", "hdf5": "no.h5",
     }  # fmt: skip
-    return {name: {"source": source, "voxel_size": SIZE, "images": False} for name, source in whole.items()}
+    return {name: {"source": source, "voxel_size": SIZE | {"z": 20}} for name, source in whole.items()}
 
 
 def test_unusable_data_end_with_one_line_errors(folder, commands):
     datasets = broken(folder)
-    config = {**GOOD, "datasets": datasets, "restorations": [{"dataset": n, "model": "n"} for n in datasets]}
+    # A denoiser would accept a single image, or files with a gap in their numbers.
+    restorations = [{"dataset": name, "model": "vemdiffuse"} for name in datasets]
+    config = {"datasets": datasets, "restorations": restorations}
     (folder / "my.yaml").write_text(yaml.safe_dump(config))
     wanted = [f"results/acquired/{name}.ome.zarr/zarr.json" for name in datasets]
     lines = snakemake(folder, commands, "--keep-going", *wanted)

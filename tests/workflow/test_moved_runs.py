@@ -110,7 +110,7 @@ def test_init_project_for_noisy_thick_slices_is_checked_and_survives_a_copy(tmp_
     project = Project.existing(tmp_path, yaml.safe_load((tmp_path / "config.yaml").read_text()), commands)
     project.run()
     page, numbers = (tmp_path / f"results/report.{suffix}" for suffix in ("html", "json"))
-    assert "on left-out slices" in page.read_text() and "was denoised" in page.read_text()
+    assert "were left out and then" in page.read_text() and "was denoised" in page.read_text()
     (check,) = json.loads(numbers.read_text())["checks"]
     assert check["kind"] == "left-out slices" and check["over_shipped"] is None
     assert "vemdiffuse" in check["conclusion"] and check["conclusion"] in page.read_text()
@@ -137,7 +137,7 @@ def test_project_converts_as_enhance_does(key, tmp_path, specimen, commands):
     project = Project.existing(tmp_path, config, commands)
     project.run()
     (store,) = tmp_path.glob("results/restored/*/*/restored.ome.zarr")
-    restored = np.asarray(emdiffuse.open(store)).reshape(values.shape)
+    restored = np.asarray(emdiffuse.open(store)).squeeze()
     np.testing.assert_array_equal(restored, tifffile.imread(tmp_path / "out.tif"), strict=True)
     assert not project.pending()
 

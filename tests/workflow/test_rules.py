@@ -55,9 +55,9 @@ def test_every_rule_is_listed_and_declares_its_resources():
     rules = re.findall(r"^rule (\w+):\n((?:(?: .*)?\n)+)", text, re.MULTILINE)
     assert {name for name, _ in rules} == set(RULES)
     for name, body in rules:
-        assert re.search(
-            rf'^    threads: (\d+|threads_of\("{name}"\)|.*renamed\("{name}"\))', body, re.MULTILINE
-        ), name
+        assert re.search(rf'(?m)^    threads: (\d+|.*(threads_of|worker_threads|renamed)\("{name}")', body), (
+            name
+        )
         assert "emdiffuse --log {log:q} --threads {threads} " in body, name
         assert f'**requests("{name}"' in body and "IN_CLUSTER_JOB" in body, name
         assert (f'short_jobs("{name}")' in body) == (f'previous_job("{name}")' in body), name
@@ -84,15 +84,17 @@ def test_deleted_table_is_made_again(project, name):
     assert {job.split()[0] for job in project.pending()} == {"report", *(["evaluate"] if "/" in name else [])}
 
 
-def test_small_project_takes_five_submissions_and_gpus_must_share_the_batch(tmp_path, specimen, commands):
+def test_small_project_takes_five_submissions_and_names_gpus_beyond_its_batch(tmp_path, specimen, commands):
     project = Project(tmp_path / "run", specimen, commands)
     done = project.run("--dry-run", profile="slurm")
     assert "run as 5 cluster jobs" in done.stdout + done.stderr
     gpus = ("--dry-run", "--set-resources", "train:launcher=submitit")
     done = project.run(*gpus, "train:gres=gpu:a100:4", profile="slurm")
     assert re.search(r"rule train:(\n .*)*mem_mb=32000", done.stdout + done.stderr)
-    done = project.run(*gpus, "train:gpu=3", profile="slurm", check=False)
-    assert done.returncode and "3 processes" in done.stderr and "batch of 4" in done.stderr
+    for count in (3, 5):
+        done = project.run(*gpus, f"train:gpu={count}", profile="slurm")
+        is_named = re.search(f"batch of 4 .* {count} processes", done.stdout + done.stderr)
+        assert bool(is_named) == (count > 4)
 
 
 def test_option_changes_only_the_resources_that_it_names(tmp_path, specimen, commands):
