@@ -117,10 +117,10 @@ def test_membranes_are_compared_as_dark_ridges(invert, sign):
 
 def test_result_is_averaged_over_a_thick_slice():
     def numbered(slices, grid, wanted):
-        return np.arange(grid.length)[wanted, None, None]
+        return np.arange(grid.length)[wanted, None, None] * np.ones(slices.shape[1:])
 
     section = restore_section(stack(thickness=1), numbered, WINDOW)
-    assert section.restored.item() == pytest.approx(10), "the mean of the output slices 9 to 11"
+    assert section.restored == pytest.approx(10), "the mean of the output slices 9 to 11"
 
 
 def test_section_with_one_neighbour_is_restored():
