@@ -99,8 +99,8 @@ def rms(values: np.ndarray) -> float:
 def holds(new: Any, old: Any) -> bool:
     """Return whether a result holds all that it held before; the version of the program may differ."""
     if isinstance(old, dict) and isinstance(new, dict):
-        is_unnamed = "stage" in new and new.get("name") == ""  # a model no longer names its training data
-        ignored = {"version", "name"} if is_unnamed else {"version"}
+        # A model no longer names its training data.
+        ignored = {"version", *(key for key in ("name", "path") if new.get(key) == "")}
         return all(key in new and holds(new[key], old[key]) for key in old.keys() - ignored)
     if isinstance(old, list) and isinstance(new, list) and len(old) == len(new):
         return all(map(holds, new, old))
