@@ -142,6 +142,8 @@ class StoreCleaner:
         """Return whether a restoration, with its evaluation or check, exists and is up to date."""
         names = (self.results, item.dataset, item.label)
         outputs = {"plan": layout.plan(*names), "pyramid": layout.restored_store(*names) / "zarr.json"}
+        if self.config.is_decided(item):  # the plan follows the saved decision, even an outdated one
+            outputs["decide"] = layout.decision(*names)
         if self.config.truth(item):
             outputs["evaluate"] = layout.evaluation(*names)
         if self.config.is_checked(item) and (self.config.check or layout.check(*names).exists()):
