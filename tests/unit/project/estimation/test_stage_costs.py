@@ -50,7 +50,8 @@ def pixels_of(config):
 
 def test_stages_are_listed_in_the_order_of_the_pipeline():
     stages = costs_of(restoring(THICK | {"alignment": {"method": "check"}}))
-    assert " ".join(stages) == "acquire register import_weights decide plan restore stitch pyramid report"
+    order = "acquire register import_weights decide plan restore stitch pyramid check report"
+    assert " ".join(stages) == order
     assert stages["register"].bytes == 0, "checking the alignment writes no store"
 
 
