@@ -27,7 +27,7 @@ def test_renamed_attribute_is_named_once_and_snakemake_decides(name, warnings, m
         updated.append(dag)
 
     monkeypatch.setattr(DAG, "update_needrun", update_needrun)
-    reruns.RerunPolicy(None, judge=None)
+    reruns.RerunPolicy(None, judge=None, required_by=None)
     graph = SimpleNamespace(**{known: () for known in reruns.DAG_ATTRIBUTES if known != name})
     for _ in range(2):
         asyncio.run(DAG.update_needrun(graph))
@@ -43,14 +43,14 @@ def test_new_arguments_reach_snakemake(attributes, warnings, monkeypatch):
         received.extend((first, second))
 
     monkeypatch.setattr(DAG, "update_needrun", update_needrun)
-    reruns.RerunPolicy(None, judge=None)
+    reruns.RerunPolicy(None, judge=None, required_by=None)
     asyncio.run(DAG.update_needrun(SimpleNamespace(**{name: {} for name in attributes}), 1, second=2))
     assert received == [1, 2]
 
 
 def test_workflow_without_a_modifier_is_left_to_snakemake(warnings, monkeypatch):
     monkeypatch.setattr(DAG, "update_needrun", DAG.update_needrun)
-    policy = reruns.RerunPolicy(SimpleNamespace(), judge=None)
+    policy = reruns.RerunPolicy(SimpleNamespace(), judge=None, required_by=None)
     assert not policy.is_unchanged() and not warnings
     for _ in range(2):
         policy.adopt(rules=None)
@@ -60,5 +60,5 @@ def test_workflow_without_a_modifier_is_left_to_snakemake(warnings, monkeypatch)
 
 def test_method_that_is_no_longer_a_coroutine_is_left_alone(warnings, monkeypatch):
     monkeypatch.setattr(DAG, "update_needrun", print)
-    reruns.RerunPolicy(None, judge=None)
+    reruns.RerunPolicy(None, judge=None, required_by=None)
     assert DAG.update_needrun is print and len(warnings) == 1
