@@ -95,6 +95,7 @@ def test_restoration_is_finished_once_all_its_outputs_exist_and_are_up_to_date(o
     truth = {"truth": "b"} if score == "evaluate" else {}
     config = configured({"dataset": "a", "model": "m", **truth}, check=True)
     outputs = {
+        "decide": layout.decision(RESULTS, "a", "m"),
         "plan": layout.plan(RESULTS, "a", "m"),
         "pyramid": layout.restored_store(RESULTS, "a", "m") / "zarr.json",
         score: (layout.evaluation if truth else layout.check)(RESULTS, "a", "m"),
