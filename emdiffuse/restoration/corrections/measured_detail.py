@@ -29,7 +29,9 @@ WINDOW_STEPS = (1, 1, 2, 2, 4)
 EVEN_SHARES = (0.02, 0.2)
 """The shares of the finest band and of the next. The finest holds most of the grain."""
 FINEST_STRUCTURE_SHARE = 0.7
-"""The share of the finest band where the result shows far more than was removed; that of the next is 1."""
+"""The share of the finest band where the result shows far more than was removed."""
+FINE_STRUCTURE_RAMP = (0.43, 0.92)
+"""Kept fractions between which the share of the next band rises from 0 to 1. Noise reaches the first."""
 
 
 def measured_detail(residual: Tensor, average: Tensor, where: ReturnedDetail) -> Tensor:
@@ -38,8 +40,9 @@ def measured_detail(residual: Tensor, average: Tensor, where: ReturnedDetail) ->
     if where == "evenly":
         return removed[0] * EVEN_SHARES[0] + removed[1] * EVEN_SHARES[1]
     finest, fine = _structure_fraction(_fine_bands(average), removed)
-    # In heavy noise, the result still keeps half of the second band. The square holds that noise back.
-    return removed[0] * (finest * FINEST_STRUCTURE_SHARE) + removed[1] * (fine * fine)
+    low, high = FINE_STRUCTURE_RAMP
+    fine_share = ((fine - low) / (high - low)).clamp_(0, 1)
+    return removed[0] * (finest * FINEST_STRUCTURE_SHARE) + removed[1] * fine_share
 
 
 def _structure_fraction(kept: Tensor, removed: Tensor) -> Tensor:

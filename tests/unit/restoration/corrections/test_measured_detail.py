@@ -38,7 +38,8 @@ def test_share_rises_where_the_result_shows_structure():
     residual = stripes(5)
     average = 5 * residual * (torch.arange(96) < 48)[:, None]
     detail = measured_detail(residual, average, "at structures")
-    assert 1 > returned_share(detail[:36], residual[:36]) > 2 * returned_share(detail[60:], residual[60:]) > 0
+    assert 1 > returned_share(detail[:36], residual[:36]) > 0.5
+    assert returned_share(detail[60:], residual[60:]) < 0.1
     evenly = measured_detail(residual, average, "evenly")
     assert evenly[:36].equal(evenly[60:])
 
