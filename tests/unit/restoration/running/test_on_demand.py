@@ -301,10 +301,11 @@ def test_box_that_exceeds_the_cache_is_read_in_parts_with_the_same_result():
 
 def test_progress_of_a_large_read_rises_to_the_whole():
     volume = emdiffuse.restore(STACK, "linear", factor=4).volume
-    fractions = []
-    with observe_progress(lambda label, fraction, seconds: fractions.append(fraction)):
+    reports = []
+    with observe_progress(lambda label, fraction, seconds: reports.append((label, fraction))):
         values = volume.read_with_progress("restored", BOX)
     np.testing.assert_array_equal(values, volume.read("restored", BOX))
+    fractions = [fraction for label, fraction in reports if label == "restoring"]
     assert fractions == sorted(fractions) and fractions[0] < fractions[-1] == 1
 
 
