@@ -33,7 +33,7 @@ def workspace(tmp_path_factory, specimen, store):
     folder = tmp_path_factory.mktemp("workspace")
     (folder / "in").mkdir()
     for number, name in enumerate(("scan.tif", "scan2.tif", "in/scan.tif")):
-        tifffile.imwrite(folder / name, specimen[number, :128, :128])
+        tifffile.imwrite(folder / name, specimen[number, :160, :160])  # more than the room on a full disk
     write_volume(folder / "v.ome.zarr", specimen[:48, :64, :64], (10.0, 10.0, 10.0))
     shutil.copytree(store, folder / "p.zarr")
     image_model(folder / "model")
