@@ -146,13 +146,25 @@ def save_fields(related, side=64):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("related", "first"), [(False, "liver_1.tif"), (True, "slice_0000.tif")])
-def test_separate_images_keep_their_names(related, first):
-    save_fields(related)
+def test_separate_images_keep_their_names():
+    save_fields(related=False)
     run("enhance fields cleaned")
-    assert min(Path("cleaned").glob("*.tif")).name == first
-    assert ("--out" in run("enhance fields stack.tif")) != related
-    assert ("without their names" in run("export fields copies")) != related
+    assert min(Path("cleaned").glob("*.tif")).name == "liver_1.tif"
+    with pytest.raises(EmdiffuseError, match=r"3 datasets.*--out"):
+        run("enhance fields stack.tif")
+    with pytest.raises(EmdiffuseError, match="lose their names"):
+        run("export fields copies")
+    assert not Path("stack.tif").exists() and not Path("copies").exists()
+
+
+@pytest.mark.slow
+def test_related_images_are_one_stack():
+    save_fields(related=True)
+    run("enhance fields cleaned")
+    assert min(Path("cleaned").glob("*.tif")).name == "slice_0000.tif"
+    assert "--out" not in run("enhance fields stack.tif")
+    run("export fields copies")
+    assert len(list(Path("copies").glob("*.tif"))) == 3
 
 
 def test_adapt_sends_separate_images_to_a_project():
