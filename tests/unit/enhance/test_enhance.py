@@ -33,7 +33,7 @@ def test_enhance_equals_the_pipeline(specimen, small_model, tmp_path):
     raw = tmp_path / "raw.tif"
     tifffile.imwrite(raw, specimen[:19:6, :70, :90], photometric="minisblack")
     acquire(str(raw), (60, 10, 10), tmp_path / "a.ome.zarr", "a")
-    settings = Restoration(dataset="a", model="m", sampler=SAMPLER)
+    settings = Restoration(dataset="a", model="m", sampler=SAMPLER.but(smooth_uncertainty=True))
     plan = make_plan(tmp_path / "a.ome.zarr", small_model, settings, tmp_path / "plan.json")
     for worker in (1, 2, 3):
         restore(read_plan(tmp_path / "plan.json"), worker, 3, "cpu")

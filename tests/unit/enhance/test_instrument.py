@@ -54,7 +54,8 @@ def displaced(specimen, tmp_path):
         ("sbf-sem", 10.2, {"model": "emdiffuse-n", "neighbours": True, "instrument": "fib-sem"}),
         ("fib-sem", 16, {"model": "vemdiffuse", "denoiser": "emdiffuse-n"}),
         ("sbf-sem", 125, {"model": "vemdiffuse", "denoiser": "emdiffuse-n", "thickness": 1}),
-        ("serial-sections", 30, {"model": "vemdiffuse", "denoiser": "emdiffuse-n", "thickness": 1}),
+        # At wider gaps, sections get their detail back at structures, for which there is no option.
+        ("serial-sections", 16, {"model": "vemdiffuse", "denoiser": "emdiffuse-n", "thickness": 1}),
     ],
 )
 def test_instrument_equals_the_explicit_settings(instrument, spacing, explicit, specimen, caplog):
