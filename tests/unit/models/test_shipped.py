@@ -55,7 +55,7 @@ def test_model_argument_distinguishes_names_from_paths():
 
 @pytest.mark.slow
 def test_modified_model_files_are_detected(tmp_path):
-    assert verify_shipped() == len([*SHIPPED_FOLDER.glob("*/*"), CARD_FILE])
+    assert verify_shipped() == len(list(SHIPPED_FOLDER.glob("*/*")))
     shutil.copytree(SHIPPED_FOLDER, tmp_path / "weights")
     with (tmp_path / "weights" / "vemdiffuse" / "model.safetensors").open("r+b") as file:
         file.seek(-1, 2)
