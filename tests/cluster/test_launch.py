@@ -95,7 +95,7 @@ def test_restarted_launcher_reattaches_to_its_job(store, tmp_path, monkeypatch):
     snapshots = [tmp_path / f"run-{number}.json" for number in (1, 2)]  # of two runs of the workflow
     snapshots[0].touch()
     monkeypatch.setenv(SNAPSHOT_VARIABLE, str(snapshots[0]))
-    launcher = Launcher(store, tmp_path, {"minutes": 0.25})
+    launcher = Launcher(store, tmp_path, {"minutes": 0.75})  # outlasts a restart on a busy machine
     launcher.wait_for("step 10 ")
     job = launcher.job
     launcher.process.kill()

@@ -10,6 +10,7 @@ from learning import TINY_NETWORK, save_tiny_model
 from torch.utils.flop_counter import FlopCounterMode
 
 from emdiffuse.config import Config, Model, Network, read_config
+from emdiffuse.config.defaults import with_training_defaults
 from emdiffuse.config.settings import parse
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.config.tasks import TASKS
@@ -72,7 +73,8 @@ def test_minutes_of_init_set_steps_and_data_on_either_device(specimen, tmp_path,
         cluster = ClusterSettings(gpu_partition=partition)
         options = InitOptions((str(tmp_path / "scans.tif"),), images=True, cluster=cluster, minutes=minutes)
         initialise(folder, replace(options, task="emdiffuse-n"))
-        return next(model for model in read_config(folder / "config.yaml").models.values() if model.datasets)
+        (model,) = (model for model in read_config(folder / "config.yaml").models.values() if model.datasets)
+        return with_training_defaults(model, is_noisy=bool(noise))
 
     on_cpu, on_gpu = ([trained(partition, minutes) for minutes in (5, 50)] for partition in (None, "gpu"))
     for short, long in (on_cpu, on_gpu):
