@@ -17,10 +17,17 @@ from exchange import run
 
 import emdiffuse
 from emdiffuse.acquisition.samples import fast_scan
+from emdiffuse.enhance import one_file
 from emdiffuse.runtime import system
 from emdiffuse.runtime.files import moving
 from emdiffuse.runtime.files.locks import lock
 from emdiffuse.runtime.progress import logger
+
+
+@pytest.fixture(autouse=True)
+def _stored_work(monkeypatch):
+    """Give the small test image a work folder, as a large one has."""
+    monkeypatch.setattr(one_file, "MAX_PIXELS_IN_MEMORY", 0)
 
 
 @pytest.fixture
