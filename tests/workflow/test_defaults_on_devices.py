@@ -26,6 +26,7 @@ from emdiffuse.config import layout, read_config
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.models.description import training_sources
 from emdiffuse.models.unfinished import ADAPTATION_FILE
+from emdiffuse.project.completion import complete_config
 from emdiffuse.runtime.files.work_folders import work_folder
 
 DEVICES = {"A100": "cuda", "T4": "cuda", "M2": "mps", "bfloat16": "cpu"}
@@ -167,7 +168,7 @@ def test_project_of_init_runs(machine, device, project, monkeypatch):
         shorten(model)
     Path("config.yaml").write_text(yaml.safe_dump(settings), encoding="utf-8")
 
-    restorations = read_config("config.yaml").restorations
+    restorations = complete_config(read_config("config.yaml")).restorations
     results = [layout.restored_store(layout.RESULTS, item.dataset, item.label) for item in restorations]
     targets = " ".join(str(result / "zarr.json") for result in results)
     run(f"snakemake --profile profiles/local --cores 1 -- {targets}", machine)

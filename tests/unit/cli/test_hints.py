@@ -47,6 +47,7 @@ def run(command):
 def test_misplaced_key_is_told_its_section(section, key, advice):
     parts = {"dataset": {"source": "a.tif"}, "restoration": {"dataset": "a"}, "top": {}}
     parts[section][key] = 1
+    Path("a.tif").touch()
     with pytest.raises(ConfigError, match=advice):
         validate(
             {"datasets": {"a": parts["dataset"]}, "restorations": [parts["restoration"]], **parts["top"]}
@@ -64,7 +65,7 @@ def test_misplaced_key_is_told_its_section(section, key, advice):
         (
             "datasets: {a: {source: a.tif}}\nmodels: {m: {task: emdiffuse-n, datasets: [b]}}\n"
             "restorations: [{dataset: c, model: m}, {dataset: a, model: n}]",
-            ["models.m.datasets", "restorations.0.dataset", "restorations.1.model"],
+            ["models.m.datasets", "restorations.0.dataset", "restorations.1.model", "datasets.a.source"],
         ),
         (
             "datasets: {a: {source: a.tif}, b: {source: b.tif}}\n"

@@ -230,9 +230,9 @@ def compared(start=None, more=(), **item):
 
 
 @pytest.mark.parametrize(
-    ("start", "fallback"), [(None, "vemdiffuse"), ("gaps", "gaps"), ("vemdiffuse@5", "vemdiffuse@5")]
+    ("start", "fallback"), [(None, "vemdiffuse"), ("gaps", "gaps"), ("vemdiffuse@5", "vemdiffuse")]
 )
-def test_trained_model_falls_back_on_its_start(start, fallback):
+def test_trained_model_falls_back_on_its_start_unless_that_is_retired(start, fallback):
     config = compared(start, [{"dataset": "a", "model": "gaps"}], denoiser="emdiffuse-n")
     assert config.requests["a/own"].fallbacks == (("own", fallback),)
 
