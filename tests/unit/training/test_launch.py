@@ -20,7 +20,7 @@ from submitit.core.utils import DelayedSubmission
 from emdiffuse.cli import main
 from emdiffuse.config import Model
 from emdiffuse.config.settings import parse
-from emdiffuse.runtime.errors import ConfigError, DataError
+from emdiffuse.runtime.errors import ConfigError, DataError, ModelError
 from emdiffuse.runtime.interruption import Interrupted
 from emdiffuse.runtime.progress import setup_logging
 from emdiffuse.runtime.slurm.jobs import JobState, is_preempted, parse_job, requeue_if_preempted
@@ -123,8 +123,8 @@ def test_terminated_training_saves_its_state_and_resumes(store, tmp_path, proces
 @pytest.mark.slow
 def test_error_in_a_spawned_process_reaches_the_parent(store, tmp_path, monkeypatch):
     monkeypatch.setenv("OMP_NUM_THREADS", "2")
-    model = Model.model_validate({**SETTINGS, "training": {"batch": 3}})
-    with pytest.raises(ConfigError, match=r"^training.batch: 3 .* 2$"):
+    model = Model.model_validate({**SETTINGS, "training": {"steps": 1, "init_from": "vemdiffuse@5"}})
+    with pytest.raises(ModelError, match="retired"):
         launch.train_locally(TrainingJob(store, model, "m", tmp_path, "cpu"), 2)
 
 
