@@ -291,7 +291,8 @@ class TileSlices:
 
         def find() -> Tensor:
             removed = self.images[z] - self.denoised(z).values[0]
-            return erased_tissue(removed, self.source.noise_colour(z, self.yx_box))
+            _, height, width = self.source.volume.array.shape
+            return erased_tissue(removed, height * width, self.source.noise_colour(z, self.yx_box))
 
         tissue: Tensor = self.source.recent.get(("erased", z, self.origin), find)
         return tissue

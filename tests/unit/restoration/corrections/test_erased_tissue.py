@@ -26,7 +26,7 @@ def returned_share(result, original):
 
 
 def returned(removed):
-    return erased_tissue(torch.from_numpy(np.float32(removed))).numpy()
+    return erased_tissue(torch.from_numpy(np.float32(removed)), removed.size).numpy()
 
 
 def test_texture_that_is_coarser_than_the_noise_is_returned_where_it_lies():
@@ -52,3 +52,18 @@ def test_real_cloud_of_vesicles_keeps_its_fine_structure_in_tiles_of_any_size(re
     restored = emdiffuse.restore(stack, instrument="serial-sections", factor=10, align=False, tile=tile)
     kept, measured = band(restored[10:20].mean(0)), band(stack[1])
     assert returned_share(kept[TERMINAL], measured[TERMINAL]) > 0.62
+
+
+@pytest.mark.parametrize(("field_pixels", "is_kept"), [(128**2, True), (1024**2, False)])
+def test_coarse_grain_is_kept_in_part_only_where_it_might_be_a_cloud(field_pixels, is_kept):
+    grain = torch.from_numpy(np.float32(gaussian_filter(NOISE, 1)))
+    share = returned_share(erased_tissue(grain, field_pixels), grain)
+    assert 0.15 < share < 0.5 if is_kept else share < 0.05
+
+
+@pytest.mark.slow
+def test_real_cloud_that_fills_a_crop_is_not_wiped(real_data):
+    stack = tifffile.imread(real_data / "more/vnc_vesicle_cloud_4x384.tif")[:3, 98:226, 198:326]
+    restored = emdiffuse.restore(stack, instrument="serial-sections", factor=5, align=False)
+    kept, measured = band(restored[5:10].mean(0)), band(stack[1])
+    assert returned_share(kept[24:104, 24:104], measured[24:104, 24:104]) > 0.35
