@@ -1,86 +1,204 @@
-"""CPU time of `enhance` beside that of another installation, and how much their results differ.
+"""CPU time of everyday jobs beside that of another installation, and the share of it that is serial.
 
-    python -m benchmarks releases VOLUME.tif OTHER/bin/python [--side 1024] [--slices 24] [--repeats 2]
+    python -m benchmarks releases VOLUME.tif SECTIONS.tif OTHER/bin/python [--jobs stack] [--sizes small]
 
-An isotropic volume is mirrored to the size that each stack needs. Both installations restore it from one TIFF
-to another, on one thread and in float32. They run at once, and exchange their cores every second, because
-the speed of each core of a shared machine varies. A time is that of the whole process, averaged over the
-repeats. The last row is a folder of 200 small images instead of one TIFF.
+VOLUME is isotropic, and gives a block face, a stack and images, all with added noise. SECTIONS are real, at
+an anisotropy factor of 5. Both are mirrored to the size that a job needs.
+
+* CPU time is that of whole processes on one thread. Both installations run at once on the same core, because
+  the speed of a shared machine varies. Compile the bytecode of both first.
+* The serial share is the main thread's part of the CPU time with two threads, without the heavy imports.
+* The wall time of a folder is measured on all cores, and needs a quiet machine.
 """
 
 from __future__ import annotations
 
 import os
+import shlex
 import subprocess
 import sys
-import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
+from typing import Annotated, Literal, NamedTuple
 
 import numpy as np
 import tifffile
 
 from benchmarks.support.data import Images, temporary_folder, to_uint8
 from benchmarks.support.tables import Table
+from benchmarks.support.timing import timed
 
-SIGMA = 12
-INTO_FOLDER = "--out restored"
+Size = Literal["small", "large"]
+SIGMA, FACTOR = 12, 5
+SHAPES = {
+    "small": {"sections": (15, 256, 256), "stack": (16, 256, 256), "image": (1, 1024, 1024), "files": (20,)},
+    "large": {"sections": (20, 480, 480), "stack": (40, 512, 512), "image": (1, 3072, 3072), "files": (200,)},
+}
+
+COMMAND = "from emdiffuse.cli import run_program; run_program()"
+SNAKEMAKE = "from snakemake.cli import main; main()"
+WITH_SERIAL_SHARE = """
+import pathlib, time, cv2, scipy.fft, scipy.ndimage, tensorstore, tifffile, torch
+import emdiffuse.cli, emdiffuse.enhance.command, emdiffuse.enhance.lazy, emdiffuse.enhance.one_file
+main_thread, all_threads = time.thread_time(), time.process_time()
+try:
+    {script}
+finally:
+    share = (time.thread_time() - main_thread) / (time.process_time() - all_threads)
+    pathlib.Path("share").write_text(str(share))
+"""
 
 
-def main(volume: Path, other: Path, *, side: int = 1024, slices: int = 24, repeats: int = 2) -> None:
-    table = Table("stack", "other (s)", "this (s)", "times as fast", "RMS difference (grey levels)")
+class Job(NamedTuple):
+    """A line of Python with its arguments, which reads `data` as `in.tif` or as the folder `in`.
+
+    `preparation` is a command of emdiffuse that runs first, and is not timed.
+    """
+
+    data: str
+    script: str
+    arguments: str = ""
+    preparation: str = ""
+
+
+def command(data: str, arguments: str) -> Job:
+    return Job(data, COMMAND, arguments)
+
+
+def python(data: str, keywords: str, use: str) -> Job:
+    return Job(data, f"import emdiffuse; emdiffuse.restore('in.tif', {keywords}){use}")
+
+
+def project(data: str, raw: str, options: str = "") -> Job:
+    arguments = f"--profile profiles/local --cores 1 {options}"
+    return Job(data, SNAKEMAKE, arguments, preparation=f"init . --raw {raw}")
+
+
+SECTIONS = "in.tif --instrument serial-sections --voxel-size 30,6,6"
+BLOCK_FACE = "in.tif --instrument sbf-sem --voxel-size 50,10,10"
+STACK = "in.tif --instrument fib-sem --voxel-size 10,10,10"
+SECTIONS_KEYWORDS = "instrument='serial-sections', voxel_size=(30, 6, 6)"
+STACK_KEYWORDS = "instrument='fib-sem', voxel_size=(10, 10, 10)"
+JOBS = {
+    "sections": command("sections", f"enhance {SECTIONS}"),
+    "sections-python": python("sections", SECTIONS_KEYWORDS, ".save('out.tif')"),
+    "sections-project": project("sections", SECTIONS),
+    "stack": command("stack", f"enhance {STACK}"),
+    "stack-python": python("stack", STACK_KEYWORDS, ".save('out.tif')"),
+    "stack-project": project("stack", STACK),
+    "block-face": command("block face", f"enhance {BLOCK_FACE}"),
+    "image": command("image", "enhance in.tif"),
+    "super-resolution": command("coarse image", "enhance in.tif --model emdiffuse-r"),
+    "region": python("sections", SECTIONS_KEYWORDS, "[32, :256, :256]"),
+    "dask": python("sections", SECTIONS_KEYWORDS, ".dask.mean().compute(scheduler='synchronous')"),
+    "check": command("sections", f"check {SECTIONS}"),
+    "align": command("sections", "align in.tif out.tif --voxel-size 30,6,6"),
+    "export": command("sections", "export in.tif out.ome.zarr --voxel-size 30,6,6"),
+    "dry-run": project("sections", SECTIONS, "--dry-run"),
+    "folder": command("files", "enhance in --out out"),
+}
+SHARED_AMONG_THREADS = ("sections", "sections-python", "stack", "stack-python")
+
+
+def main(
+    volume: Path,
+    sections: Path,
+    other: Path,
+    *,
+    jobs: Annotated[Sequence[str], ", ".join(JOBS)] = tuple(JOBS),
+    sizes: Sequence[Size] = ("small", "large"),
+) -> None:
+    table = Table("job", "input", "measure", "other", "this", "this / other")
     pythons = [other.absolute(), Path(sys.executable)]
-    for name, values, options in stacks(tifffile.imread(volume), side, slices):
-        run = partial(enhance, values=values, options=options)
-        seconds = np.zeros((repeats, len(pythons)))
-        for repeat in range(repeats):
-            with ThreadPoolExecutor() as pool:
-                seconds[repeat], results = zip(*pool.map(run, pythons, range(2)), strict=True)
-        before, now = seconds.mean(0)
-        difference = np.subtract(results[0], results[1], dtype=np.float32)
-        table.row(name, f"{before:.1f}", f"{now:.1f}", before / now, np.sqrt(np.mean(difference**2)))
+    for size in sizes:
+        inputs = make_inputs(tifffile.imread(volume), tifffile.imread(sections), size)
+        for name in jobs:
+            values = inputs[JOBS[name].data]
+            for measure, (before, now) in compare(name, values, pythons):
+                table.row(name, " x ".join(map(str, values.shape)), measure, before, now, now / before)
 
 
-def stacks(volume: Images, side: int, slices: int) -> Iterator[tuple[str, Images, str]]:
-    """Yield the name of each stack, its slices, and the options that describe it."""
+def make_inputs(volume: Images, sections: Images, size: Size) -> dict[str, Images]:
+    """Return the slices of each kind of data."""
     random = np.random.default_rng(0)
-    volume = volume[: 8 * slices, :side, :side]
-    lacking = np.subtract((8 * slices, side, side), volume.shape)
-    volume = np.pad(volume, [(0, length) for length in lacking], mode="symmetric")
-
-    thick = [volume[np.arange(9 * z, 9 * z + 9) // 2].mean(0) for z in range(slices)]
-    noisy = to_uint8(random.normal(thick, SIGMA))
-    yield "noisy thick slices, factor 4.5", noisy, "--instrument sbf-sem --voxel-size 45,10,10"
-    yield "clean slices, factor 8", volume[::8], "--instrument fib-sem --voxel-size 80,10,10"
-    noisy = to_uint8(random.normal(volume[:slices], SIGMA))
-    yield "a noisy isotropic stack", noisy, "--instrument fib-sem --voxel-size 10,10,10"
-    images = volume[random.integers(len(volume), size=200), :256, :256]
-    yield "200 images of 256 pixels", to_uint8(random.normal(images, SIGMA)), INTO_FOLDER
-
-
-def take_turns(pid: int, turn: int) -> None:
-    """Move a process to the next core at every full second, until it ends."""
-    cores = sorted(os.sched_getaffinity(0))
-    while not os.waitid(os.P_PID, pid, os.WEXITED | os.WNOHANG | os.WNOWAIT):
-        os.sched_setaffinity(pid, [cores[(int(time.time()) + turn) % len(cores)]])
-        time.sleep(1 - time.time() % 1)
+    shapes = SHAPES[size]
+    slices, height, width = shapes["sections"]
+    thin = mirrored(volume, (FACTOR * slices, height, width))
+    image = mirrored(volume, shapes["image"])
+    clean = {
+        "block face": thin.reshape(slices, FACTOR, height, width).mean(1),
+        "stack": mirrored(volume, shapes["stack"]),
+        "image": image,
+        "coarse image": image[:, ::2, ::2],
+        "files": mirrored(volume, (*shapes["files"], 256, 256)),
+    }
+    noisy = {name: to_uint8(random.normal(values, SIGMA)) for name, values in clean.items()}
+    return noisy | {"sections": mirrored(sections, shapes["sections"])}
 
 
-def enhance(python: Path, turn: int, values: Images, options: str) -> tuple[float, Images]:
-    """Return the CPU seconds that an installation takes for a stack, and its result."""
-    is_folder = options == INTO_FOLDER
-    paths = "images" if is_folder else "in.tif restored/out.tif"
-    command = f"-m emdiffuse.cli --threads 1 enhance {paths} --device cpu {options}"
-    files = {f"images/{n}.tif": image for n, image in enumerate(values)} if is_folder else {"in.tif": values}
-    with temporary_folder() as folder, (folder / "log").open("wb") as log:
-        (folder / "images").mkdir()
+def mirrored(volume: Images, shape: Sequence[int]) -> Images:
+    """Crop or mirror a volume to a shape."""
+    cropped = volume[tuple(slice(length) for length in shape)]
+    lacking = np.subtract(shape, cropped.shape)
+    return np.pad(cropped, [(0, length) for length in lacking], mode="reflect")
+
+
+def compare(name: str, values: Images, pythons: Sequence[Path]) -> Iterator[tuple[str, list[float]]]:
+    """Yield each measure that applies to a job, and its value for each installation."""
+    job = JOBS[name]
+    one_core = [max(os.sched_getaffinity(0))]
+    with ThreadPoolExecutor(initializer=partial(os.sched_setaffinity, 0, one_core)) as pool:
+        yield "CPU time (s)", list(pool.map(partial(cpu_time, job, values), pythons))
+    if name in SHARED_AMONG_THREADS:
+        yield "serial share (%)", [serial_share(job, values, python) for python in pythons]
+    if job.data == "files":
+        yield "wall time (s)", [wall_time(job, values, python) for python in pythons]
+
+
+def cpu_time(job: Job, values: Images, python: Path) -> float:
+    with prepared_folder(job, values, python) as folder:
+        return run(python, job, folder, threads=1)
+
+
+def serial_share(job: Job, values: Images, python: Path) -> float:
+    measuring = job._replace(script=WITH_SERIAL_SHARE.format(script=job.script))
+    with prepared_folder(job, values, python) as folder:
+        run(python, measuring, folder, threads=2)
+        return 100 * float((folder / "share").read_text(encoding="utf-8"))
+
+
+def wall_time(job: Job, values: Images, python: Path) -> float:
+    with prepared_folder(job, values, python) as folder, timed() as elapsed:
+        run(python, job, folder, threads=len(os.sched_getaffinity(0)))
+    return elapsed.wall
+
+
+@contextmanager
+def prepared_folder(job: Job, values: Images, python: Path) -> Iterator[Path]:
+    """Yield a temporary folder in which a job can run."""
+    is_folder = job.data == "files"
+    files = {f"in/{n}.tif": image for n, image in enumerate(values)} if is_folder else {"in.tif": values}
+    with temporary_folder() as folder:
         for name, content in files.items():
-            tifffile.imwrite(folder / name, content, photometric="minisblack")
-        with subprocess.Popen([python, *command.split()], cwd=folder, stdout=log, stderr=log) as process:
-            take_turns(process.pid, turn)
-            _, status, usage = os.wait4(process.pid, 0)
-        if status:
-            sys.exit((folder / "log").read_text(encoding="utf-8"))
-        return usage.ru_utime + usage.ru_stime, tifffile.imread(sorted(folder.glob("restored/*.tif")))
+            (folder / name).parent.mkdir(exist_ok=True)
+            tifffile.imwrite(folder / name, content.squeeze(), photometric="minisblack")
+        if job.preparation:
+            run(python, command(job.data, job.preparation), folder, threads=1)
+        yield folder
+
+
+def run(python: Path, job: Job, folder: Path, threads: int) -> float:
+    """Run a job without a GPU, and return the CPU seconds of all its processes."""
+    arguments = [str(python), "-c", job.script, *shlex.split(job.arguments)]
+    environment = os.environ | {"OMP_NUM_THREADS": str(threads), "CUDA_VISIBLE_DEVICES": ""}
+    with (
+        (folder / "log").open("wb") as log,
+        subprocess.Popen(arguments, cwd=folder, env=environment, stdout=log, stderr=log) as process,
+    ):
+        _, status, usage = os.wait4(process.pid, 0)
+    if status:
+        sys.exit((folder / "log").read_text(encoding="utf-8"))
+    return usage.ru_utime + usage.ru_stime
