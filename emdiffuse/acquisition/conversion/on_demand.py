@@ -138,6 +138,8 @@ class SourceVolume:
         """Measure slices, several at a time; those that are decoded together are read together."""
         requested = list(slices)
         unmeasured = [z for z in requested if z not in self._statistics]
+        for z in unmeasured:  # screen first, because within the threads below it would use only one
+            self._corrected_source(z)
         groups = [
             list(group) for _, group in itertools.groupby(unmeasured, lambda z: z // self.source.block[0])
         ]

@@ -41,6 +41,7 @@ from emdiffuse.acquisition.defects.slice_comparison import (
 from emdiffuse.imaging.morphology import dilate
 from emdiffuse.imaging.phase_correlation import windowed_spectrum
 from emdiffuse.imaging.warping import warp_affine
+from emdiffuse.runtime.threads import map_in_threads
 
 PART_SLICES = 64
 """Number of slices that are judged together."""
@@ -536,8 +537,12 @@ def _best_scale(
     """Return the scale that raises the peak of any of some pairs most; None if no scale clearly does."""
     if not unscaled:
         return None
-    trials = product(unscaled, TRIAL_SCALES)
-    _, scale, best = max((height(pair, trial) - unscaled[pair], trial, pair) for pair, trial in trials)
+
+    def try_scale(trial: tuple[SlicePair, float]) -> tuple[float, float, SlicePair]:
+        pair, scale = trial
+        return height(pair, scale) - unscaled[pair], scale, pair
+
+    _, scale, best = max(map_in_threads(try_scale, product(unscaled, TRIAL_SCALES)))
     for step in (0.025, 0.0125):  # refine by a half and a quarter of the step between the trial scales
         scale = max(scale * np.exp([-step, 0, step]), key=partial(height, best))
     gain = (height(best, scale) ** 2 - unscaled[best] ** 2) / 2
