@@ -46,13 +46,10 @@ from emdiffuse.writers.stamps import make_stamp, quick_checksums
 class StackOptions:
     """Options of `align_stack`; most of them are described in `aligned`.
 
-    * spacing: the slice spacing in pixels, or None to take it from the data
     * voxel_size: a size (z, y, x) in nanometers that replaces the file's
     """
 
     method: str = "elastic"
-    spacing: float | None = None
-    tolerance: float = 1.0
     transforms: Path | None = None
     reading: Reading = field(default_factory=Reading)
     voxel_size: PartialVoxelSize | None = None
@@ -84,9 +81,9 @@ def align_stack(path: str, out: Path, options: StackOptions = StackOptions()) ->
     for side_file in (transforms_file, figure):
         require_replaceable_file(side_file, inputs, input_stamp)
 
-    spacing = options.spacing or (1.0 if options.transforms else slice_spacing(source))
+    spacing = 1.0 if options.transforms else slice_spacing(source)
     stack, alignment = aligned(
-        source, spacing, options.method, options.tolerance, options.transforms, drift=options.drift
+        source, spacing, options.method, transforms=options.transforms, drift=options.drift
     )
 
     # Write the aligned stack, its transforms and the figure.

@@ -60,19 +60,24 @@ def test_stack_is_written_with_its_transforms_and_a_figure(caplog, out, rows):
     ("options", "shift", "is_warned"),
     [
         ({}, 0, True),
-        ({"spacing": 1}, -5, False),
-        ({"spacing": 1, "tolerance": 9}, 0, False),
+        ({"voxel_size": (4, 4, 4)}, -5, False),
         ({"drift": "remove"}, -5, False),
     ],
 )
 def test_options_decide_whether_a_jump_is_removed(caplog, options, shift, is_warned):
     """At the spacing of the voxel size, the field is too small to tell a jump from the motion of tissue."""
     tifffile.imwrite("raw.tif", cut([0, 0, 0, 5, 5]))
-    options = StackOptions(voxel_size=(8, 4, 4), reading=GIVEN.reading, **options)
+    options = StackOptions(reading=GIVEN.reading, **{"voxel_size": (8, 4, 4), **options})
     align_stack("raw.tif", Path("out.json"), options)
     matrices = read_transforms(Path("out.json"), (5, 64, 80)).matrices
     assert matrices[3, 1, 2] - matrices[2, 1, 2] == pytest.approx(shift, abs=0.3)
     assert ("raw.tif: the content jumps" in caplog.text) == is_warned
+
+
+@pytest.mark.parametrize(("tolerance", "is_moved"), [(1, True), (9, False)])
+def test_jump_within_the_tolerance_stays(tolerance, is_moved):
+    _, alignment = aligned(ArraySource(cut([0, 0, 0, 5, 5])), spacing=1, tolerance=tolerance, pixel_size=4)
+    assert bool(alignment.transforms.moved) == is_moved
 
 
 def test_sections_may_differ_in_size_and_leave_out_a_number():

@@ -45,7 +45,7 @@ def sections(specimen, tmp_path):
 def test_sections_of_different_sizes_are_aligned_on_a_canvas(sections, tmp_path):
     with pytest.raises(DataError, match="`emdiffuse align`"):
         open_source(sections)
-    align_stack(str(sections), tmp_path / "out.tif", StackOptions("shift", spacing=1))
+    align_stack(str(sections), tmp_path / "out.tif", StackOptions("shift", voxel_size=(10, 10, 10)))
     result = tifffile.imread(tmp_path / "out.tif")
     assert result.shape == (6, 150, 150)
     entries = json.loads((tmp_path / "out.transforms.json").read_bytes())["slices"]

@@ -61,7 +61,7 @@ def test_align_detects_reports_and_corrects_transforms(tmp_path, jumping):
     path = saved(tmp_path / "stack.tif", values)
     source = open_source(str(path))
     assert not check_stack(source, 2)["aligned"]
-    align_stack(str(path), tmp_path / "out.tif", StackOptions(spacing=2))
+    align_stack(str(path), tmp_path / "out.tif", StackOptions(voxel_size=(20, 10, 10)))
     result = tifffile.imread(tmp_path / "out.tif")
     transforms = json.loads((tmp_path / "out.transforms.json").read_text())
     for message in ("lice 3 was mirrored", "lice 6 matches none", "lices 8 and 9 were in the wrong order"):
@@ -81,7 +81,7 @@ def test_align_detects_reports_and_corrects_transforms(tmp_path, jumping):
 def test_aligned_stack_stays_bit_identical(tmp_path, specimen):
     path = saved(tmp_path / "stack.tif", specimen[:12:2])
     assert check_stack(open_source(str(path)), 2)["aligned"]
-    align_stack(str(path), tmp_path / "out.tif", StackOptions(spacing=2))
+    align_stack(str(path), tmp_path / "out.tif", StackOptions(voxel_size=(20, 10, 10)))
     np.testing.assert_array_equal(tifffile.imread(tmp_path / "out.tif"), specimen[:12:2])
 
 
