@@ -17,7 +17,7 @@ from itertools import tee
 from typing import TYPE_CHECKING
 
 from emdiffuse.core.tiles import Tile, batch_tiles
-from emdiffuse.restoration.planning.footprint import DRIVER_MB, memory_mb, tile_bytes
+from emdiffuse.restoration.planning.footprint import DRIVER_MB, gpu_batch_size, memory_mb, tile_bytes
 from emdiffuse.restoration.planning.plan import Plan
 from emdiffuse.runtime.errors import ConfigError, ModelError
 from emdiffuse.runtime.machine import available_memory
@@ -80,9 +80,8 @@ class Engine:
         return sorted(tiles, key=lambda tile: len(grid.generated(tile.gap)))
 
     def _batch_size(self, plan: Plan) -> int:
-        from emdiffuse.restoration.running.inference import default_batch_size
-
-        return self._batch or default_batch_size(plan.grid, self.model)
+        """Return the number of tiles per network call: one on a CPU, whose cores work on different tiles."""
+        return self._batch or gpu_batch_size(plan.grid, self.model.description, self.model.memory)
 
     def fetch(
         self,

@@ -28,7 +28,7 @@ from emdiffuse.models.devices import translate_device_errors
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.networks.precision import arithmetic_settings
 from emdiffuse.restoration.output.assembly import TileValues
-from emdiffuse.restoration.planning.footprint import gpu_batch_size, tile_bytes
+from emdiffuse.restoration.planning.footprint import tile_bytes
 from emdiffuse.restoration.running.gaps import restore_gaps
 from emdiffuse.restoration.running.images import restore_images
 from emdiffuse.restoration.running.prepared import SliceEstimate, SliceSource, TileSlices
@@ -120,11 +120,6 @@ def apply_window(slices: TileSlices, estimate: SliceEstimate) -> TileValues:
     for values, out in zip(quantities, weighted, strict=True):
         torch.mul(values[:, *relative_to(box[1:], slices.yx_box)], weights, out=out)
     return TileValues(box, weighted)
-
-
-def default_batch_size(grid: BlockGrid, model: RestorationModel) -> int:
-    """Return the number of tiles per network call: one on a CPU, whose cores work on different tiles."""
-    return gpu_batch_size(grid, model.description, model.memory)
 
 
 def tile_thread_count(grid: BlockGrid, model: RestorationModel) -> int:

@@ -23,9 +23,9 @@ from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.processes import Batch
 from emdiffuse.restoration.output import assembly
+from emdiffuse.restoration.planning.footprint import gpu_batch_size
 from emdiffuse.restoration.planning.plan import read_plan
 from emdiffuse.restoration.planning.planner import make_plan
-from emdiffuse.restoration.running.inference import default_batch_size
 from emdiffuse.restoration.running.worker import restore
 from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.stores.survey import InputSurvey
@@ -181,7 +181,8 @@ def test_batch_follows_the_memory_of_the_card_but_not_what_is_free(tmp_path, mon
         with simulated(card), monkeypatch.context() as patch:
             total = int(card.memory * 2**30)
             patch.setattr(torch.cuda, "mem_get_info", lambda _, sizes=(free * total, total): sizes)
-            batches.append(default_batch_size(grid, RestorationModel.load(model, "cuda")))
+            loaded = RestorationModel.load(model, "cuda")
+            batches.append(gpu_batch_size(grid, loaded.description, loaded.memory))
     assert batches == [2, 16, 16]
 
 

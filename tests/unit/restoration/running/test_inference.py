@@ -19,10 +19,10 @@ from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.networks.build import NativeNetwork, UNet, to_channels_last
 from emdiffuse.models.networks.compilation import CompiledNetwork
 from emdiffuse.restoration.output.stitch import pyramid, stitch
+from emdiffuse.restoration.planning.footprint import gpu_batch_size
 from emdiffuse.restoration.planning.plan import read_plan
 from emdiffuse.restoration.planning.planner import make_plan
 from emdiffuse.restoration.running.engine import Engine
-from emdiffuse.restoration.running.inference import default_batch_size
 from emdiffuse.restoration.running.worker import restore
 from emdiffuse.runtime.errors import ConfigError
 
@@ -56,7 +56,8 @@ def restored(dataset, small_model, folder, model, batch):
 
 
 def test_cpu_batch_size_is_one(small_model, reference):
-    assert default_batch_size(reference.grid, RestorationModel.load(small_model)) == 1
+    model = RestorationModel.load(small_model)
+    assert gpu_batch_size(reference.grid, model.description, model.memory) == 1
     assert resolve_device("cpu") == "cpu" and resolve_device("auto") in ("cpu", "cuda", "mps")
 
 
