@@ -59,9 +59,8 @@ from emdiffuse.imaging.slabs import slab_depth, slab_weights
 from emdiffuse.imaging.voxels import LazyVoxels
 from emdiffuse.readers import open_source
 from emdiffuse.readers.base import Source
-from emdiffuse.readers.corrected import as_upright
+from emdiffuse.readers.corrected import LoadedSource, as_upright
 from emdiffuse.readers.resampled import SquarePixelSource
-from emdiffuse.readers.stores import is_unavailable
 from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.runtime.files.inputs import require_not_an_input
 from emdiffuse.runtime.files.outputs import require_replaceable_folder
@@ -200,6 +199,8 @@ def convert_source(
     consecutive: bool = False,
 ) -> None:
     """Convert an opened source. For the parameters see `acquire`."""
+    from emdiffuse.readers.stores import is_unavailable  # loads tensorstore
+
     reading = conversion.reading
     source, size, settings = _prepare(source, conversion)
     require_not_an_input(out, source.files)
@@ -259,7 +260,7 @@ def convert_in_memory(source: Source, conversion: ConversionSettings, name: str)
     """Return small, separate images as `convert_source` would store them, without writing anything."""
     source, size, settings = _prepare(source, conversion)
     state = source_state(source)
-    filtered = filtered_source(source, conversion.stripes, conversion.brightness, threads=1)
+    filtered = filtered_source(LoadedSource(source), conversion.stripes, conversion.brightness, threads=1)
     values = filtered.read(0, source.shape[0])
     slices = measure_intensities(lambda y, x: values[:, y, x], values.shape, source.valid)
     statistics = StackStatistics(values.dtype, slices, finite_extremes(values[:, : source.valid[0].stop]))

@@ -113,57 +113,43 @@ def enhance(
     * dry_run: write nothing, but list the steps, refuse what the run would refuse, describe the result, and
       return its forecast.
     """
-    with overwrite_option(overwrite):
-        return _enhance(source, output, how, uncertainty, model, computed, format, dry_run)
-
-
-def _enhance(
-    source: Any,
-    output: Path,
-    settings: Enhancement,
-    uncertainty: Path | None,
-    model: RestorationModel | None,
-    computed: RestoredVolume | None,
-    format: VolumeFormat | None,
-    dry_run: bool,
-) -> Forecast | None:
     start = time.monotonic()
-
-    # Open the input, and check the outputs.
     source = source_text(source) if isinstance(source, str | Path) else source
     output = local_path(output)
-    if uncertainty and settings.sampler.samples == 1:
-        settings = with_settings(settings, {"uncertainty": True})
+    settings = with_settings(how, {"uncertainty": True}) if uncertainty and how.sampler.samples == 1 else how
     outputs = outputs_for(output, format, local_path(uncertainty) if uncertainty else None, settings)
     _, restored_format = outputs["restored"]
-    data = OpenedInput(source, settings, integers=restored_format is VolumeFormat.png)
-    data.bottom_up = restored_format is VolumeFormat.mrc
-    for path, output_format in outputs.values():  # fail before the computation
-        data.require_output(path, output_format)
-    outcomes = {name: f"{path}: {write_status(path)}" for name, (path, _) in outputs.items()}
 
-    # Log the steps, and any hint at a better command.
-    if computed is None:
-        log_steps(data, _isotropic_output_path(output))
-    is_displaced = data.is_displaced()
-    if is_displaced or computed is None:  # `emdiffuse.restore` has already logged any other hint
-        log_hint(data, _isotropic_output_path(output), is_displaced)
-    if dry_run:
-        return _dry_run(data, outputs)
+    with overwrite_option(overwrite):
+        # Open the input, and check the outputs.
+        data = OpenedInput(source, settings, integers=restored_format is VolumeFormat.png)
+        data.bottom_up = restored_format is VolumeFormat.mrc
+        for path, output_format in outputs.values():  # fail before the computation
+            data.require_output(path, output_format)
+        outcomes = {name: f"{path}: {write_status(path)}" for name, (path, _) in outputs.items()}
 
-    # Restore the input and write the outputs.
-    has_tiles = computed and computed.cache.snapshot()
-    if not has_tiles and _stays_in_memory(data, outputs):
-        restoration = _result_in_memory(data, outputs, model)
-    else:
-        with filter_messages(lambda record: False):  # planning will give its warnings
-            _require_outputs(Forecast(data).plan, outputs)
-        reusable = None if is_screened_in_parts(data.raw) else computed
-        restoration = stored_result(data, outputs, model, reusable)
-    with restoration as result:
-        plan = result.plan
-        methods = methods_paragraph(plan, data.settings.instrument, result.input)
-        _write_outputs(result, data, outputs, methods_entry(methods))
+        # Log the steps, and any hint at a better command.
+        if computed is None:
+            log_steps(data, _isotropic_output_path(output))
+        is_displaced = data.is_displaced()
+        if is_displaced or computed is None:  # `emdiffuse.restore` has already logged any other hint
+            log_hint(data, _isotropic_output_path(output), is_displaced)
+        if dry_run:
+            return _dry_run(data, outputs)
+
+        # Restore the input and write the outputs.
+        has_tiles = computed and computed.cache.snapshot()
+        if not has_tiles and _stays_in_memory(data, outputs):
+            restoration = _result_in_memory(data, outputs, model)
+        else:
+            with filter_messages(lambda record: False):  # planning will give its warnings
+                _require_outputs(Forecast(data).plan, outputs)
+            reusable = None if is_screened_in_parts(data.raw) else computed
+            restoration = stored_result(data, outputs, model, reusable)
+        with restoration as result:
+            plan = result.plan
+            methods = methods_paragraph(plan, data.settings.instrument, result.input)
+            _write_outputs(result, data, outputs, methods_entry(methods))
 
     # Report the result.
     if restored_format is VolumeFormat.mrc:  # other programs show only the titles of such a file

@@ -56,7 +56,7 @@ def with_mean_for_nan(values: NDArray[Any]) -> NDArray[Any]:
 def crop_padding(image: NDArray[Any]) -> NDArray[Any]:
     """Return an image without the rows and columns that are mostly fill."""
     filled = fill_mask(image)
-    return image[filled.mean(1) < 0.5][:, filled.mean(0) < 0.5]
+    return image[filled.mean(1) < 0.5][:, filled.mean(0) < 0.5] if filled.any() else image
 
 
 def inner_rectangle(

@@ -66,6 +66,17 @@ class SourceView(Source):
         return self._source.where(z)
 
 
+class LoadedSource(SourceView):
+    """A small stack that is decoded once, and then read from memory."""
+
+    def __init__(self, source: Source) -> None:
+        self.wrap(source)
+        self._values = source.read(0, source.shape[0])
+
+    def _read(self, z0: int, z1: int, y: slice, x: slice) -> NDArray[Any]:
+        return self._values[z0:z1, y, x].copy()
+
+
 class CorrectedSource(SourceView):
     """A view of a stack whose defective slices are corrected or marked as missing."""
 

@@ -21,13 +21,12 @@ import os
 import shutil
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from functools import partial
+from functools import cache, partial
 from math import prod
 from pathlib import Path
 from typing import Any
 
 import numpy as np
-import tensorstore as ts
 from numpy.typing import DTypeLike, NDArray
 
 from emdiffuse.core.boxes import Box as Box
@@ -64,9 +63,13 @@ MAX_READ_BYTES = 2**26
 BLANK_COMPRESSION_RATIO = 32
 """A chunk (or shard) that holds a single value is compressed by more than this ratio."""
 
-_CONTEXT = ts.Context(
-    {"data_copy_concurrency": {"limit": thread_count(16)}, "file_io_concurrency": {"limit": 4}}
-)
+
+@cache
+def _context() -> Any:
+    import tensorstore as ts  # takes half a second, which a small image does not need
+
+    limits = {"data_copy_concurrency": {"limit": thread_count(16)}, "file_io_concurrency": {"limit": 4}}
+    return ts.Context(limits)
 
 
 class Array:
@@ -82,6 +85,8 @@ class Array:
     earlier: Path | None = None
 
     def __init__(self, path: Path, cache_bytes: int = 0) -> None:
+        import tensorstore as ts
+
         require_tensorstore_threads()
         self.path = path
         self._metadata = metadata = read_metadata(path, "array")
@@ -90,7 +95,7 @@ class Array:
         if cache_bytes:
             spec |= {"cache_pool": {"total_bytes_limit": cache_bytes}, "recheck_cached_data": False}
         try:
-            self._store = ts.open(spec, open=True, context=_CONTEXT).result()
+            self._store = ts.open(spec, open=True, context=_context()).result()
         except ValueError as error:
             if os_error_number(error):
                 raise AccessError(describe_failure(path, "read", os_error_number(error))) from None
@@ -221,13 +226,15 @@ class Array:
 
     def _encode(self, index: Sequence[int], values: NDArray[Any]) -> bytes:
         """Return the bytes of a chunk (or shard), by writing it to an empty copy of the array in memory."""
+        import tensorstore as ts
+
         spec = {
             "driver": "zarr3",
             "kvstore": {"driver": "memory"},
             "metadata": self._metadata,
             **NO_FILL_OPTIONS,
         }
-        context = ts.Context({"memory_key_value_store": {}}, parent=_CONTEXT)
+        context = ts.Context({"memory_key_value_store": {}}, parent=_context())
         store = ts.open(spec, create=True, context=context).result()
         self._write(store, self.box(index), values, copy=False)
         assert store.kvstore is not None

@@ -10,8 +10,6 @@ import errno
 import re
 from pathlib import Path
 
-import tensorstore as ts
-
 from emdiffuse.core.boxes import Box
 from emdiffuse.runtime.errors import AccessError
 from emdiffuse.runtime.files.disks import describe_failure
@@ -31,6 +29,8 @@ def diagnose_chunk(path: Path, metadata: Path, box: Box, chunk_bytes: int) -> st
     * box: the voxels that the chunk holds.
     * chunk_bytes: its size when decoded.
     """
+    import tensorstore as ts
+
     try:
         content = path.read_bytes()
         metadata_content = metadata.read_bytes()

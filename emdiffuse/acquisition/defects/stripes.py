@@ -81,16 +81,13 @@ def find_artefacts(source: Source, will_remove: bool = False) -> tuple[Artefact,
         edge = 0 if (y, x) == centre else min(CELL_SIZE, max(min(image.shape) - MIN_IMAGE_SIDE, 0) // 2)
         return crop_padding(image[edge : -edge or None, edge : -edge or None])  # an outline is no stripe
 
-    # The windows are read twice, to keep only one in memory. The first pass samples the intensity range.
-    images = enumerate(read(window) for window in windows)
-    samples = {n: image[::4, ::4].ravel() for n, image in images if min(image.shape) >= MIN_IMAGE_SIDE}
-    if not samples:
+    images = [image for image in map(read, windows) if min(image.shape) >= MIN_IMAGE_SIDE]
+    if not images:
         logger.info("%s: the images are too small to look for stripes", source.name)
         return ()
-    low, high = _range_without_spikes(np.concatenate(list(samples.values())))
-    clipped = (np.clip(read(windows[n]), low, high) for n in samples)
+    low, high = _range_without_spikes(np.concatenate([image[::4, ::4].ravel() for image in images]))
     span = (high - low) / (1 + 2 * SPIKE_MARGIN)  # without the margin for spikes at each end
-    detected = detect_artefacts(clipped, span)
+    detected = detect_artefacts((np.clip(image, low, high) for image in images), span)
     for artefact in detected:
         finding = f"{source.name}: {artefact.description} (standard deviation)"
         if artefact.kind == "line jitter":
@@ -116,19 +113,8 @@ def detect_artefacts(images: Iterable[Image], span: float) -> tuple[Artefact, ..
         ("horizontal stripes", MIN_STRIPE_AMPLITUDE * span),
         ("line jitter", MIN_JITTER),
     ]
-    measured = np.array(
-        [
-            (
-                stripe_covariances(image),
-                stripe_covariances(image.T),
-                jitter_covariances(image),
-                stripe_covariances(image.T, NARROW_STRIPE_SIGMA),
-            )
-            for image in images
-        ]
-    )
-    # Each of the four measures becomes an array (image, pair of bands). The last is of narrow stripes only.
-    *by_kind, narrow = measured.swapaxes(0, 1)
+    # Each of the four measures becomes an array (image, pair of bands).
+    *by_kind, narrow = np.stack([_measure(image) for image in images], 1)
     for (kind, threshold), pairs in zip(kinds, by_kind, strict=True):
         mean = float(pairs.mean())
         is_banded = kind == "horizontal stripes" and narrow.mean() < MIN_NARROW_FRACTION * mean
@@ -144,13 +130,23 @@ def detect_artefacts(images: Iterable[Image], span: float) -> tuple[Artefact, ..
     return tuple(detected)
 
 
-def stripe_covariances(image: Image, sigma: float = MAX_STRIPE_WIDTH / 2) -> NDArray[np.float64]:
-    """Return the covariances of the column profiles of bands, one for each pair of bands."""
+def _measure(image: Image) -> list[NDArray[np.float64]]:
+    """Return the covariances of vertical stripes, horizontal ones, jitter, and narrow horizontal stripes."""
+    columns = _column_profiles(image)
+    lines = _column_profiles(image.T)
+    return [
+        _covariances(columns - _smooth_rows(columns, MAX_STRIPE_WIDTH / 2)),
+        _covariances(lines - _smooth_rows(lines, MAX_STRIPE_WIDTH / 2)),
+        jitter_covariances(image),
+        _covariances(lines - _smooth_rows(lines, NARROW_STRIPE_SIGMA)),
+    ]
+
+
+def _column_profiles(image: Image) -> NDArray[np.float64]:
     # The median of each column is the mean of its middle two sorted values. This is faster than `np.median`.
     bands = (np.sort(band, axis=0) for band in np.array_split(image, BAND_COUNT))
     medians = [band[[(len(band) - 1) // 2, len(band) // 2]].mean(0) for band in bands]
-    profiles = np.stack(medians, dtype=np.float64)
-    return _covariances(profiles - _smooth_rows(profiles, sigma))
+    return np.stack(medians, dtype=np.float64)
 
 
 def jitter_covariances(image: Image) -> NDArray[np.float64]:

@@ -208,12 +208,13 @@ def _statistics_from_samples(samples: Sequence[_PartSample]) -> SliceStatistics:
     low = high = np.nan
     tissue = extent = (np.nan, np.nan)
     specimen = _specimen_values(values, fill, edge)
+    # Percentiles of sorted values are found several times as fast, and NumPy sorts floats fastest.
+    ordered = np.sort(specimen.astype(np.promote_types(specimen.dtype, np.float32))).astype(specimen.dtype)
     if len(specimen) > MIN_SPECIMEN_FRACTION * len(values) or _is_small_specimen(specimen):
-        percentiles = np.percentile(specimen, [LOW_PERCENTILE, HIGH_PERCENTILE], method="inverted_cdf")
-        low, high = percentiles.astype(float)
+        low, high = _percentile_range(ordered)
         extent = _range_with_particles(specimen, low, high)
         if not structure.size or np.median(structure) > MIN_TISSUE_STRUCTURE:
-            tissue = _range_without_particles(specimen, low, high)
+            tissue = _range_without_particles(ordered, low, high)
         else:
             # The background is empty, so rare objects are the specimen. Include them if they stand far out.
             if extent[1] - extent[0] > 2 * (high - low):
@@ -226,7 +227,7 @@ def _statistics_from_samples(samples: Sequence[_PartSample]) -> SliceStatistics:
     if len(values):
         extremes = (float(values.min()), float(values.max()))
         clipped = max(float(np.mean(values == extreme)) for extreme in extremes)
-    median = float(np.median(specimen)) if len(specimen) >= MIN_MEDIAN_SAMPLES else np.nan
+    median = float(np.median(ordered)) if len(specimen) >= MIN_MEDIAN_SAMPLES else np.nan
     return SliceStatistics(low, high, *extremes, clipped, reduce(xor, digests), tissue, extent, median, cells)
 
 
@@ -265,11 +266,12 @@ def _range_without_particles(specimen: NDArray[Any], low: float, high: float) ->
     upper_limit = middle + PARTICLE_DISTANCE_FACTOR * (bright - middle)
     if not (dark < middle < bright) or (lower_limit <= low and high <= upper_limit):
         return low, high
-    kept = specimen[(specimen >= lower_limit) & (specimen <= upper_limit)]
-    low, high = (
-        np.percentile(kept, [LOW_PERCENTILE, HIGH_PERCENTILE], method="inverted_cdf").astype(float).tolist()
-    )
-    return low, high
+    return _percentile_range(specimen[(specimen >= lower_limit) & (specimen <= upper_limit)])
+
+
+def _percentile_range(values: NDArray[Any]) -> tuple[float, float]:
+    low, high = np.percentile(values, [LOW_PERCENTILE, HIGH_PERCENTILE], method="inverted_cdf")
+    return float(low), float(high)
 
 
 @dataclass

@@ -18,7 +18,7 @@ def require_not_an_input(output: Path, inputs: Iterable[Path | str]) -> None:
     """Raise `OutputError` if the output is an input, contains one, or lies inside one. URLs are ignored."""
     file_id = cache(_file_id)  # thousands of inputs may share their folders
     output_id = file_id(output)
-    ancestor_ids = {file_id(parent) for parent in _parents(output)}
+    ancestor_ids = {file_id(parent) for parent in _parents(output)} if inputs else ()
     for name in inputs:
         path = Path(name)
         input_id = file_id(path)

@@ -41,16 +41,16 @@ def temporary_name(name: str) -> Iterator[str]:
 
 def remove_leftovers(folder: Path, name: str | None = None) -> None:
     """Remove what killed processes left in a folder: of all outputs, or of the one called `name`."""
-    pattern = re.compile(rf"\.{'.+' if name is None else re.escape(name)}\.partial-([0-9a-f]{{8,20}})")
+    pattern = re.compile(r"\.(?P<name>.+)\.partial-(?P<token>[0-9a-f]{8,20})")
     # Names are matched before paths are made, since this runs for each of the many records in a folder.
     for entry in os.listdir(folder):  # noqa: PTH208
         match = pattern.fullmatch(entry)
-        if match is None:
+        if match is None or name not in (None, match["name"]):
             continue
         path = folder / match[0]
         if not path.is_symlink():
             with contextlib.suppress(OSError):
-                if _writer_has_ended(match[1]) or _is_abandoned(path):
+                if _writer_has_ended(match["token"]) or _is_abandoned(path):
                     remove(path)
 
 

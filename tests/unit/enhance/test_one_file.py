@@ -1,6 +1,8 @@
 """The restoration of one file names its outputs, and records how it was made."""
 
 import hashlib
+import subprocess
+import sys
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -135,3 +137,12 @@ def test_small_image_in_memory_gives_the_files_and_warnings_of_a_stored_run(
     in_memory = run("first")
     monkeypatch.setattr(one_file, "MAX_PIXELS_IN_MEMORY", 0)
     np.testing.assert_equal(in_memory, run("second"))
+
+
+@pytest.mark.slow
+def test_small_image_is_restored_without_loading_tensorstore(specimen, tmp_path):
+    tifffile.imwrite(tmp_path / "a.tif", specimen[0])
+    command = [sys.executable, "-X", "importtime", "-m", "emdiffuse.cli", "enhance", tmp_path / "a.tif"]
+    process = subprocess.run(command, capture_output=True, text=True, check=True)
+    imported = {line.split()[-1] for line in process.stderr.splitlines() if line.startswith("import time")}
+    assert "tifffile" in imported and "tensorstore" not in imported
