@@ -10,8 +10,8 @@ image, which are combined.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Sequence
-from contextlib import closing
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -50,8 +50,8 @@ from emdiffuse.runtime.threads import thread_count
 
 MAX_SMALL_FILE_BYTES = 2**22
 """Size of a file, times the evaluations of the network, up to which several are restored at once."""
-MIN_FILES_PER_PROCESS = 24
-"""Number of small images that take about as long as the start of a process."""
+MIN_FILES_PER_PROCESS = 12
+"""Number of small images that the command restores while another process is still starting."""
 BYTES_PER_PROCESS = 2 * 10**9
 """Memory that is set aside for each process, which needs 0.5 to 1.2 GB."""
 
@@ -187,14 +187,9 @@ def enhance_several(
                 )
             owners[name] = data.source
 
-    # A model or a device that cannot be used is refused once, and not for each file.
-    is_chosen = settings.named_model or (settings.device, settings.precision) != ("auto", "auto")
-    if settings.model and is_chosen and not dry_run:
-        settings.load_model()
     by_source = {data.source: data for data in datasets}
     forecasts: list[Forecast | None] = []
     small = {data.source: _single_job(data, out) for data in datasets if _is_small_file(data, settings)}
-    attempts = _try_on_all_cores([] if dry_run else list(small.values()), settings)
 
     def restore(source: str) -> None:
         if source in small and next(attempts, False):
@@ -213,7 +208,11 @@ def enhance_several(
         with narrowed_to(source, output, out=None):
             forecasts.append(enhance(source, output, settings, dry_run=dry_run))
 
-    with closing(attempts):
+    with _try_on_all_cores([] if dry_run else list(small.values()), settings) as attempts:
+        # A model or a device that cannot be used is refused once, and not for each file.
+        is_chosen = settings.named_model or (settings.device, settings.precision) != ("auto", "auto")
+        if settings.model and is_chosen and not dry_run:
+            settings.load_model()
         for_each_file(list(by_source), restore, "restored")
     return [forecast for forecast in forecasts if forecast]
 
@@ -226,16 +225,17 @@ def _is_small_file(data: InputDataset, settings: Enhancement) -> bool:
     """Return whether a dataset is one file that takes only seconds, and has too few tiles for all cores."""
     file = Path(data.source)
     calls = read_description(settings.model or SHIPPED_DENOISER).calls(settings.sampler)
-    return Path(file).is_file() and file.stat().st_size * calls <= MAX_SMALL_FILE_BYTES
+    return file.is_file() and file.stat().st_size * calls <= MAX_SMALL_FILE_BYTES
 
 
-def _try_on_all_cores(jobs: Sequence[SingleJob], settings: Enhancement) -> Generator[bool, None, None]:
-    """Yield whether other processes have done each job; yield nothing if starting them would not pay."""
+def _try_on_all_cores(jobs: list[SingleJob], settings: Enhancement) -> AbstractContextManager[Iterator[bool]]:
+    """Share the jobs with other processes, if starting them pays; see `try_in_processes`."""
     cores = thread_count(limit=available_cores())
     processes = min(cores, len(jobs) // MIN_FILES_PER_PROCESS, available_memory() // BYTES_PER_PROCESS)
     if processes > 1 and (settings.device == "cpu" or not gpu_names()):  # a card may admit only one process
         restore = partial(_restore_in_process, settings, current_call(), may_overwrite())
-        yield from try_in_processes(restore, jobs, processes, cores // processes)
+        return try_in_processes(restore, jobs, processes, cores // processes)
+    return nullcontext(iter(()))
 
 
 def _restore_in_process(settings: Enhancement, call: Call | None, overwrite: bool, job: SingleJob) -> None:

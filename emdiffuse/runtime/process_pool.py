@@ -1,4 +1,4 @@
-"""Let other processes try many small tasks, and log their messages as if each task had run here in its turn.
+"""Share many small tasks with other processes, and log their messages as if each had run here in its turn.
 
 Threads would not do, since such tasks spend half of their time in Python. Whatever a process does not finish,
 because of an error or because it is killed, is left to the caller, which thus meets any error itself.
@@ -13,8 +13,9 @@ import multiprocessing
 import os
 import signal
 import sys
-from collections.abc import Callable, Generator, Sequence
-from concurrent.futures import BrokenExecutor, ProcessPoolExecutor
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import BrokenExecutor, Future, ProcessPoolExecutor
+from contextlib import contextmanager, suppress
 from types import SimpleNamespace
 from typing import Any, TypeVar
 
@@ -23,29 +24,42 @@ from emdiffuse.runtime.machine import limit_threads
 from emdiffuse.runtime.progress import logger
 
 Item = TypeVar("Item")
+Messages = list[logging.LogRecord]
 
 
+@contextmanager
 def try_in_processes(
     work: Callable[[Item], object], items: Sequence[Item], processes: int, threads: int
-) -> Generator[bool, None, None]:
-    """Yield whether the work on each item is done, after logging its messages; closing ends the processes.
+) -> Iterator[Iterator[bool]]:
+    """Start other processes, and yield an iterator that says whether they have done each item.
 
-    `threads` is the number of threads in each of the `processes`. If one is killed, nothing more is yielded.
+    The caller is the first of the `processes`, and is left its share of the items. Each of the others has
+    `threads` threads. If one is killed, the iterator ends.
     """
     others = set(multiprocessing.active_children())
     context = multiprocessing.get_context("spawn")  # tensorstore does not survive a fork
-    with ProcessPoolExecutor(processes, context, _start, (threads,)) as pool:
+    with ProcessPoolExecutor(processes - 1, context, _start, (threads,)) as pool:
         try:
             # `map` would cancel tasks, after which the pool of Python 3.11 fails when a process ends.
-            for task in [pool.submit(_attempt, work, item) for item in items]:
-                records = task.result()
-                for record in records or ():
-                    logger.handle(record)
-                yield records is not None
-        except BrokenExecutor:
-            logger.warning("an extra process was killed or has crashed, so the rest is done without any")
+            tasks = []
+            with suppress(BrokenExecutor):  # the tasks so far report it
+                for number, item in enumerate(items):
+                    tasks.append(pool.submit(_attempt, work, item) if number % processes else None)
+            yield _outcomes(tasks)
         finally:
             end_processes(set(multiprocessing.active_children()) - others)
+
+
+def _outcomes(tasks: Sequence[Future[Messages | None] | None]) -> Iterator[bool]:
+    """Wait for each task, log its messages, and yield whether it is done."""
+    try:
+        for task in tasks:
+            records = task.result() if task else None
+            for record in records or ():
+                logger.handle(record)
+            yield records is not None
+    except BrokenExecutor:
+        logger.warning("an extra process was killed or has crashed, so the rest is done without any")
 
 
 def _start(threads: int) -> None:
@@ -56,9 +70,9 @@ def _start(threads: int) -> None:
     sys.stderr = io.StringIO()  # no terminal, so that no progress bars garble each other
 
 
-def _attempt(work: Callable[[Item], object], item: Item) -> list[logging.LogRecord] | None:
+def _attempt(work: Callable[[Item], object], item: Item) -> Messages | None:
     """Do the work on an item, and return its messages; None if it fails."""
-    records: list[logging.LogRecord] = []
+    records: Messages = []
     queue: Any = SimpleNamespace(put_nowait=records.append)
     logger.handlers = [logging.handlers.QueueHandler(queue)]
     # The pool would swallow a `SystemExit`, and hand this process its next task.
