@@ -289,7 +289,8 @@ def _describe_input(mean: PosteriorMean, channels: list[str], example: Any) -> A
     from bioimageio.spec.model import v0_5
 
     size = v0_5.ParameterizedSize(min=TEST_IMAGE_SIDE, step=lcm(mean.multiple, SIDE_MULTIPLE))
-    space = [v0_5.SpaceInputAxis(id=axis, size=size) for axis in "yx"]
+    # The default would promise that tiles give exactly the result of the whole image.
+    space = [v0_5.SpaceInputAxis(id=axis, size=size, concatenable=True) for axis in "yx"]
     return v0_5.InputTensorDescr(
         id="input",
         axes=[v0_5.BatchAxis(), v0_5.ChannelAxis(channel_names=channels), *space],
