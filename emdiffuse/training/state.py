@@ -30,7 +30,7 @@ from emdiffuse.compat.migrations import migrate, with_format_version
 from emdiffuse.compat.training_states import spec_of_saved_run, upgrade_training_state
 from emdiffuse.config import Model, Network
 from emdiffuse.config.registry import PLUGIN_ARCHITECTURE, import_plugins
-from emdiffuse.config.shipped import model_folder
+from emdiffuse.config.shipped import model_folder, shipped_model_for
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.core.batch import BlindSpotRadii, plain_estimate
 from emdiffuse.core.flow import NativeProcess
@@ -146,6 +146,11 @@ def new_state(
     start = None
     if training.init_from:
         start = RestorationModel.load(model_folder(training.init_from), str(device))
+    if start and start.description.fills_gaps != model.volumetric:
+        raise ConfigError(
+            f"training.init_from: '{training.init_from}' is a model for {start.description.task}, not for "
+            f"{model.task}; start from {shipped_model_for(model.task)}, or set it to null"
+        )
     origin = retired_start or (start.description if start else None)
     initial = origin.network if origin else None
     if start and start.description.zoom != patches.facts.zoom and isinstance(initial, NativeSpec):

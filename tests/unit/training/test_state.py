@@ -145,6 +145,14 @@ def test_unit_of_the_output_is_the_error_of_the_plain_estimate(tiny_pairs):
     assert scale(with_noise, residual_scale=0.3) == pytest.approx(np.hypot(0.3, 0.4))
 
 
+@pytest.mark.parametrize(("task", "other"), [("emdiffuse-n", "vemdiffuse"), ("vemdiffuse-i", "emdiffuse-n")])
+def test_start_for_the_other_kind_of_task_is_refused(task, other, tiny_pairs, tiny_gaps):
+    model = tiny_model(task, training={"init_from": other})
+    patches = open_patches(tiny_gaps if model.volumetric else tiny_pairs, residual_scale=0.3)
+    with pytest.raises(ConfigError, match=f"^training.init_from: .*{other}"):
+        new_state(model, patches, CPU)
+
+
 def test_data_without_anything_to_learn_need_a_starting_model(tiny_pairs, tmp_path):
     patches = PatchStore(tiny_pairs)
     patches.condition = patches.target
