@@ -13,7 +13,7 @@ from pathlib import Path
 
 from emdiffuse.config import Config, Model, Restoration, layout
 from emdiffuse.config.defaults import with_training_defaults
-from emdiffuse.project.completion import NOTHING_KEPT, KeptWork, Project, complete_config
+from emdiffuse.project.completion import NOTHING_KEPT, KeptWork, Project, all_restorations, complete_config
 from emdiffuse.project.rules import IncompleteStoreReason
 from emdiffuse.project.running.staleness import StalenessChecker
 from emdiffuse.runtime.errors import EmdiffuseError
@@ -55,10 +55,13 @@ def _earlier_work(config: Config, folder: Path) -> KeptWork:
     trained = {name for name, model in config.models.items() if not model.weights}
     models = {name for name in trained if _was_trained_as_written(config, name, folder)}
     finished, undecided, untested = set(), set(), set()
-    for item in config.restorations:
+    for item in all_restorations(config):
         decision = layout.decision(results, item.dataset, item.label)
         store = layout.restored_store(results, item.dataset, item.label)
-        is_affected = trained.intersection(item.models) if decision.exists() else item.model
+        states_images = "images" in config.datasets[item.dataset].model_fields_set  # false was overridden
+        is_affected = (
+            (states_images or trained.intersection(item.models)) if decision.exists() else item.model
+        )
         if not (is_affected and _is_of_earlier_release(store)):
             continue
         finished.add(item.key)

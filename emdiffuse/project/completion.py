@@ -132,7 +132,7 @@ def _unmarked_images(config: Config, project: Project, folder: Path) -> dict[str
 
 def _complete_entries(config: Config, where: str, kept: KeptWork) -> Project:
     completion = _ConfigCompleter(config, where, kept)
-    listed = (*config.restorations, *_unlisted_restorations(config))
+    listed = all_restorations(config)
     restorations = tuple(completion.restoration(item, index) for index, item in enumerate(listed))
     datasets = {name: completion.dataset(name) for name in config.datasets}
     completed = config.but(datasets=datasets, models=completion.models, restorations=restorations)
@@ -143,8 +143,8 @@ def _complete_entries(config: Config, where: str, kept: KeptWork) -> Project:
     return project.but(requests=completion.requests)
 
 
-def _unlisted_restorations(config: Config) -> list[Restoration]:
-    """Return a restoration for each specimen that has none.
+def all_restorations(config: Config) -> list[Restoration]:
+    """Return the listed restorations, and one for each specimen that has none.
 
     A source is no specimen if results are scored against it, or if it has no instrument, and only serves to
     train a model or to derive other data.
@@ -153,7 +153,7 @@ def _unlisted_restorations(config: Config) -> list[Restoration]:
     taken |= {config.origin(name) for name in taken}
     taken |= {name for item in config.restorations for name in (item.truth, item.second_scan) if name}
     supporting = config.supporting_datasets()
-    return [
+    return list(config.restorations) + [
         Restoration(dataset=name, model="")
         for name, dataset in config.datasets.items()
         if dataset.source and name not in taken and (dataset.instrument or name not in supporting)
@@ -237,7 +237,7 @@ class _ConfigCompleter:
         # Datasets that must be converted exactly as configured, since other work depends on them.
         self._fixed_datasets = config.supporting_datasets()
         self._kept_datasets = {name for model in kept.models for name in config.models[model].datasets}
-        self._kept_datasets |= {item.dataset for item in config.restorations if item.key in kept.results}
+        self._kept_datasets |= {item.dataset for item in all_restorations(config) if item.key in kept.results}
 
     def _model(self, name: str) -> Model:
         """Return a model with the defaults of its training."""
@@ -365,6 +365,8 @@ class _ConfigCompleter:
     def _needs_volume(self, name: str) -> bool:
         """Return whether a dataset has a key or a model that separate images cannot have."""
         dataset = self.config.datasets[name]
+        if "images" in dataset.model_fields_set and name not in self._kept_datasets:
+            return True
         if dataset.repairs_slices or dataset.repairs_brightness or dataset.positions:
             return True
         if dataset.alignment != Alignment(method=dataset.alignment.method):

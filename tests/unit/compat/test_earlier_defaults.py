@@ -5,6 +5,7 @@ from pathlib import Path
 import direct_project
 import pytest
 
+from emdiffuse.cli import stages
 from emdiffuse.compat import earlier_defaults
 from emdiffuse.config import layout, validate
 from emdiffuse.config.shipped import model_folder
@@ -72,6 +73,37 @@ def test_copy_of_the_pretrained_model_stands_for_it():
     model = completed(training()).models["mine"]
     begin(model, link)
     assert expected_provenance(model, "mine", PATCHES, EXPERIMENT).inputs[1].hash == link.hash
+
+
+@pytest.mark.slow
+def test_result_whose_volume_was_taken_for_images_stays_until_it_is_forced(monkeypatch):
+    values = {"datasets": {"a": {"source": "stack", "voxel_size": "10,10,10", "images": False}}}
+    earlier = complete_config(validate(values, require_raw=False), kept=KeptWork(results={"a/restorer"}))
+    monkeypatch.setattr(direct_project, "configured", lambda: earlier)
+    direct_project.save(*range(4))
+    direct_project.convert()
+    store = direct_project.REGISTERED
+    quality = direct_project.QUALITY
+    stages.register(
+        direct_project.ACQUIRED,
+        store,
+        quality,
+        quality.with_suffix(".png"),
+        earlier.alignment("a").canonical(),
+    )
+    (item,) = earlier.restorations
+    model = layout.model(Path(), item.model)
+    import_model("emdiffuse-n", "emdiffuse-n", model)
+    decision = layout.decision(layout.RESULTS, "a", item.label)
+    plan = layout.plan(layout.RESULTS, "a", item.label)
+    stages.decide(store, Path(), decision, earlier.request_of(item).canonical())
+    stages.plan(store, model, plan, item.canonical(), decision=decision)
+    for stage in (stages.restore, stages.stitch, stages.pyramid):
+        stage(plan)
+
+    monkeypatch.setattr(earlier_defaults, "EARLIER_VERSIONS", (__version__,))
+    assert completed(values).datasets["a"].images
+    assert not completed(values, ["restore"]).datasets["a"].images
 
 
 def test_result_without_a_decision_stays_until_it_must_be_made_again(monkeypatch):

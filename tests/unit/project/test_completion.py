@@ -195,6 +195,7 @@ def test_configuration_stands_in_for_the_survey(keys, survey):
         {"alignment": {"method": "shift", "transforms": "a.json"}},
         {"alignment": {"method": "check"}},
         {"slice_thickness": 1},
+        {"images": False},
     ],
 )
 def test_key_about_slices_keeps_a_denoised_dataset_a_volume(keys):
