@@ -57,7 +57,7 @@ from emdiffuse.enhance.adapt_choice import (
 from emdiffuse.enhance.adapt_settings import proposed_model, usable_pair_count
 from emdiffuse.enhance.adapt_stacks import choose_on_pages, held_out_pages
 from emdiffuse.enhance.check import volume_to_test
-from emdiffuse.enhance.distillation import MIN_SLICES, TOO_DISTANT, estimate_gain, write_pairs
+from emdiffuse.enhance.distillation import MIN_SLICES, estimate_gain, write_pairs
 from emdiffuse.enhance.hints import log_hint
 from emdiffuse.enhance.inputs import OpenedInput
 from emdiffuse.enhance.lazy import Restored
@@ -281,8 +281,9 @@ def _open_dataset(data: RawData, settings: Enhancement, proposal: ModelProposal)
             "train it on separate noisy images, make a project with `emdiffuse init --train`"
         )
     if _uses_distillation(proposal, settings) and are_distant(opened.survey.slice_distance):
-        logger.warning(
-            "%s: %s, so the result will not be used; add pairs with clean images", path, TOO_DISTANT
+        raise DataError(
+            f"{path}: the slices lie so far apart that a denoiser would learn from them to erase fine "
+            "tissue; give pairs with clean images, or make a project with `emdiffuse init --images --train`"
         )
     return opened
 
@@ -355,8 +356,6 @@ def _train_without_pairs(
             _train(job, [write_pairs(volume, start, out) for volume, out in zip(noisy, pairs, strict=True)])
         if has_new_weights(job):
             measurement = estimate_gain(noisy, start, job.experiment / "best")
-            if any(are_distant(data.survey.slice_distance) for data in inputs):
-                measurement = measurement._replace(fault=TOO_DISTANT)
             apply_choice(choose("noisy stack", measurement), job)
     else:  # self-supervised training on the data themselves
         _train(job, volumes, settings.tissue_mask)

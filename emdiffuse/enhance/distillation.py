@@ -51,8 +51,6 @@ HELD_OUT_FRACTION = 0.25
 """Fraction of the slices that is held out."""
 MIN_SLICES = 8
 """Smallest number of slices that allows this split."""
-TOO_DISTANT = "the slices lie so far apart that a denoiser learns from them to erase fine tissue"
-"""The fault of a model that was adapted to slices which are otherwise denoised alone."""
 
 
 def write_pairs(volume: Volume, start: RestorationModel, out: Path) -> Path:

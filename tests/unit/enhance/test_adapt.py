@@ -316,30 +316,25 @@ def test_device_is_checked_before_the_data_are_searched(tmp_path):
         adapt(tmp_path / "missing", tmp_path / "mine", Enhancement(None, device="cuda:99"))
 
 
-@pytest.mark.parametrize(("spacing", "is_distant"), [(10, False), (80, True)])
-def test_denoiser_is_dropped_if_it_loses_on_its_stack_or_learned_from_distant_slices(
-    spacing, is_distant, specimen, image_models, tmp_path, monkeypatch, caplog
-):
+def test_denoiser_is_dropped_if_it_loses_on_its_stack(specimen, image_models, tmp_path, monkeypatch):
     noisy = simulated.with_noise(specimen[:8, :64, :48], 25)
     tifffile.imwrite(tmp_path / "a.tif", noisy, photometric="minisblack")
     train_briefly(monkeypatch)
     skip_training(monkeypatch, result=image_models / "emdiffuse-n")
     start = model_folder("emdiffuse-n")
-    adapt(tmp_path / "a.tif", tmp_path / "mine", Enhancement(start, voxel_size=(spacing, 10, 10)))
+    adapt(tmp_path / "a.tif", tmp_path / "mine", Enhancement(start, voxel_size=(10, 10, 10)))
     card = (tmp_path / "mine/README.md").read_text(encoding="utf-8")
     assert have_same_weights(tmp_path / "mine", start) and "dB worse" in card
-    assert ("far apart" in caplog.text) == ("far apart" in card) == is_distant
 
 
-@pytest.mark.slow
-def test_denoiser_that_learned_from_real_sections_alone_is_rejected(real_data, tmp_path, monkeypatch):
-    train_briefly(monkeypatch, steps=60)
+@pytest.mark.parametrize("voxel_size", [(46, 4.6, 4.6), None])
+def test_denoiser_does_not_learn_from_real_sections_alone(voxel_size, real_data, tmp_path):
     sections = tifffile.imread(real_data / "more/vnc_sections_13x512.tif")[:8, :160, :160]
     tifffile.imwrite(tmp_path / "a.tif", sections, photometric="minisblack")
-    settings = Enhancement(model_folder("emdiffuse-n"), voxel_size=(46, 4.6, 4.6), device="cpu")
-    adapt(tmp_path / "a.tif", tmp_path / "mine", settings, minutes=5)
-    card = (tmp_path / "mine/README.md").read_text()
-    assert "the starting model, unchanged" in card and "far apart" in card
+    settings = Enhancement(model_folder("emdiffuse-n"), voxel_size=voxel_size, device="cpu")
+    with pytest.raises(EmdiffuseError, match="far apart"):
+        adapt(tmp_path / "a.tif", tmp_path / "mine", settings, minutes=0.02)
+    assert [path.name for path in tmp_path.iterdir()] == ["a.tif"]
 
 
 def test_denoiser_is_adapted_to_a_narrow_stack(specimen, tmp_path, monkeypatch):

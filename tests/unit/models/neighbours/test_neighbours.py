@@ -27,6 +27,7 @@ from emdiffuse.models.neighbours.fusion import make_draft
 from emdiffuse.models.neighbours.student import linear_draft
 from emdiffuse.models.neighbours.wiener import WienerFilter
 from emdiffuse.restoration.corrections.denoising import denoise, fuse_array, fuse_tensors, posterior_mean
+from emdiffuse.runtime.errors import DataError
 
 TISSUE = simulated.tissue((61, 96, 96))
 STACK = TISSUE[[3, 2, 4, 1, 5, 0, 6], :56, :64]
@@ -294,6 +295,6 @@ def test_denoiser_adapted_to_a_noisy_volume_is_not_worse(tmp_path, caplog, monke
     assert "has estimated" in card and "degraded" not in card and "input |" not in card
     assert gain(emdiffuse.restore(scan, tmp_path / "mine"), emdiffuse.restore(scan), truth) > -0.03
     tifffile.imwrite(tmp_path / "far.tif", np.stack([np.rot90(image, n) for n, image in enumerate(scan)]))
-    adapt(tmp_path / "far.tif", tmp_path / "other", settings, minutes=0.02)
-    card = (tmp_path / "other/README.md").read_text(encoding="utf-8")
-    assert "the starting model, unchanged" in card and "far apart" in caplog.text
+    with pytest.raises(DataError, match="far apart"):
+        adapt(tmp_path / "far.tif", tmp_path / "other", settings, minutes=0.02)
+    assert not (tmp_path / "other").exists()
