@@ -30,7 +30,7 @@ from emdiffuse.runtime.files.containers import require_outside_containers
 from emdiffuse.runtime.files.disks import is_io_error
 from emdiffuse.runtime.files.embedded import HDF5_SUFFIXES, MRC_SUFFIXES, TIFF_SUFFIXES
 from emdiffuse.runtime.files.inputs import are_of_one_series, require_not_an_input
-from emdiffuse.runtime.files.manifest import write_checksums, write_manifest
+from emdiffuse.runtime.files.manifest import Manifest, write_checksums, write_manifest
 from emdiffuse.runtime.files.moving import move, unused_name
 from emdiffuse.runtime.files.replacing import (
     OutputOrigin,
@@ -144,7 +144,9 @@ def _require_no_source(output: Path, source: Path) -> None:
             f"{output}: {source} was made from this, and cannot take its place; choose another output"
         )
     is_empty = output.is_dir() and not any(output.iterdir())
-    if are_of_one_series(source, output) and not (is_empty or is_made_from(output, source)):
+    is_result_of_a_scan = Manifest(output).kind == "result" and Manifest(source).kind != "result"
+    is_no_scan = is_empty or is_result_of_a_scan
+    if are_of_one_series(source, output) and not (is_no_scan or is_made_from(output, source)):
         raise OutputError(
             f"{output}: this seems to be another scan of the series of {source}, and is not replaced; choose "
             "another output"

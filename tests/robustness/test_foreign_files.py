@@ -158,6 +158,16 @@ def test_numbered_output_of_the_same_input_is_replaced():
     assert not earlier_copies()
 
 
+def test_numbered_restoration_is_no_scan_unless_the_input_is_one_too():
+    shutil.copy("stack.tif", "step1.tif")
+    for number in (2, 3):
+        run(f"enhance stack.tif step{number}.tif {LINEAR}")
+    run(f"enhance step1.tif step2.tif {LINEAR} --crop x=0:32 --overwrite")
+    assert emdiffuse.open("step2.tif").shape[2] == 32
+    with pytest.raises(OutputError, match="another scan"):
+        run("export step2.tif step3.tif --overwrite")
+
+
 def test_command_keeps_foreign_files_in_the_place_of_all_its_outputs(command):
     run(command)
     # The first run shows which files the command writes. A folder gets a file of the user's in addition.
