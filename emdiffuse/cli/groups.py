@@ -14,12 +14,12 @@ from typing import Annotated, Any, Literal, NamedTuple, get_args, get_origin
 import typer
 from pydantic.fields import FieldInfo
 
-from emdiffuse.cli.values import format_option
+from emdiffuse.cli.values import with_option_names
 from emdiffuse.config.notation import option_name
 from emdiffuse.config.settings import Section, parse, path_keys
 from emdiffuse.config.sources import source_text
 from emdiffuse.runtime.errors import SettingError
-from emdiffuse.runtime.mentions import respell_settings, rewrite_messages, warn_no_effect
+from emdiffuse.runtime.mentions import rewrite_messages, warn_no_effect
 
 Function = Callable[..., Any]
 
@@ -53,13 +53,11 @@ def with_options(**groups: Function) -> Callable[[Function], Function]:
                 parameters.append(parameter)
             else:
                 parameters.extend(signature(group).parameters.values())
-        format_as_option = functools.partial(
-            format_option, available={parameter.name for parameter in parameters}
-        )
+        available = {parameter.name for parameter in parameters}
 
         @functools.wraps(command)
         def run(**values: Any) -> Any:
-            with rewrite_messages(lambda message: respell_settings(message, format_as_option)):
+            with rewrite_messages(lambda message: with_option_names(message, available)):
                 # Replace the values of each group's options by the object that the group builds from them.
                 for name, group in groups.items():
                     values[name] = group(**{key: values.pop(key) for key in signature(group).parameters})

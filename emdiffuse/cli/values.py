@@ -13,7 +13,7 @@ from emdiffuse.config import layout
 from emdiffuse.config.notation import option_words
 from emdiffuse.config.tables import without_digit_groups
 from emdiffuse.runtime.errors import ConfigError
-from emdiffuse.runtime.mentions import SettingMention
+from emdiffuse.runtime.mentions import SettingMention, respell_settings
 from emdiffuse.runtime.progress import logger
 from emdiffuse.runtime.wording import abbreviated_list
 
@@ -38,6 +38,13 @@ def join_lists(words: Sequence[str]) -> list[str]:
                 continue
         joined.append(word)
     return joined
+
+
+def with_option_names(message: str, available: Collection[str]) -> str:
+    """Word a message for a command with the `available` parameters, which may take no separate images."""
+    if format_option(SettingMention("images"), available) is None:
+        message = re.sub("; [^;]*`images: true`$", "", message)
+    return respell_settings(message, lambda mention: format_option(mention, available))
 
 
 def format_option(mention: SettingMention, available: Collection[str]) -> str | None:

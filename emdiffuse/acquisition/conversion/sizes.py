@@ -176,12 +176,12 @@ def _require_agreement(source: Source, given: Sequence[float], images: bool) -> 
         return
     in_file = " x ".join("?" if side is None else f"{side:.5g}" for side in source.stated_size)
     in_settings = " x ".join(f"{side:.5g}" for side in given)
-    fact = f"the file states a voxel of {in_file} nm (z, y, x), but `voxel_size` is {in_settings} nm"
+    fact = f"the file states a voxel of {in_file} nm (z, y, x), but you give {in_settings} nm"
     if all(disagreeing):
         warn_once("%s: %s; the latter is used", source.name, fact)
         return
     remedy = advise(Remedy({"override": True}, "if the file is wrong", source=source.name))
-    raise DataError(f"{source.name}: {fact}; {remedy}, or else correct or remove it")
+    raise DataError(f"{source.name}: {fact}; {remedy}, or else correct or remove your value")
 
 
 def square_voxel_size(size: tuple[float, float, float]) -> tuple[float, float, float]:

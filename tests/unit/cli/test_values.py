@@ -23,7 +23,7 @@ from emdiffuse.cli.values import (
 )
 from emdiffuse.config.notation import parse_crop, parse_raw
 from emdiffuse.config.reading import Raw
-from emdiffuse.runtime.errors import ConfigError
+from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.runtime.mentions import SettingMention, python_wording, respell_settings
 
 COUNTS = st.integers(1, 10**6)
@@ -170,3 +170,26 @@ def test_list_may_be_typed_with_spaces(typed, value, rest, tmp_path, monkeypatch
     monkeypatch.chdir(tmp_path)
     Path("12").mkdir()
     assert join_lists(typed.split())[1:] == [value, *rest]
+
+
+@pytest.mark.parametrize(
+    ("words", "problem", "absent"),
+    [
+        ("export mixed b.tif", "not numbered alike", "images: true"),
+        ("align mixed b.tif", "not numbered alike", "images: true"),
+        ("enhance a.tif b.tif --model linear --factor 8", "states a voxel", "--voxel-size"),
+        ("init run --raw a.tif --factor 8", "states a voxel", "--voxel-size"),
+    ],
+)
+def test_error_names_no_setting_that_the_user_has_not_given_or_cannot_give(
+    words, problem, absent, specimen, tmp_path, monkeypatch
+):
+    monkeypatch.chdir(tmp_path)
+    size = {"resolution": (100, 100), "metadata": {"axes": "ZYX", "spacing": 0.04, "unit": "um"}}
+    tifffile.imwrite("a.tif", specimen[:5, :32, :32], imagej=True, **size)
+    Path("mixed").mkdir()
+    for name in ("liver", "brain"):
+        tifffile.imwrite(f"mixed/{name}.tif", specimen[0])
+    with pytest.raises(DataError, match=problem) as refusal:
+        CliRunner().invoke(app, words.split(), catch_exceptions=False)
+    assert absent not in str(refusal.value)

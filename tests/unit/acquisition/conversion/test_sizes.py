@@ -64,7 +64,7 @@ def test_given_sides_are_completed_by_the_file(stated, given, options, expected)
         ((30, 100, 110), None, {}, "100 nm high and 110 nm wide"),
         ((None, None, None), (30, 100, 110), {}, "100 nm high and 110 nm wide"),
         ((30, None, 5), None, {}, "does not state its voxel size"),
-        ((100, None, 5), (110, 5, 5), {}, r"100 x \? x 5 nm \(z, y, x\), but `voxel_size` is 110 x 5 x 5"),
+        ((100, None, 5), (110, 5, 5), {}, r"100 x \? x 5 nm \(z, y, x\), but you give 110 x 5 x 5"),
         ((30, 6, 5), (30, 5, 5), {"images": True}, "the file states"),
         ((30, 150, 110), (30, 100, 100), {"square": False}, "the file states"),
         ((30, 100, 150), (30, 100, 140), {"square": False}, "the file states"),
