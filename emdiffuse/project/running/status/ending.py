@@ -136,6 +136,11 @@ def _unlisted_results(config: Config, folder: Path) -> Iterator[Path]:
     for metadata in results.glob(f"{layout.restored_store(Path(), '*', '*').as_posix()}/zarr.json"):
         if metadata.parent not in listed:
             yield metadata.parent
+    listed_folders = {store.parent for store in listed}
+    for marker in results.glob(layout.export_marker(Path(), "*", "*").as_posix()):
+        export = exported_file(marker)
+        if export.exists() and marker.parent not in listed_folders:
+            yield export
     for run in folder.glob(layout.training_run(Path(), "*").as_posix()):
         model = layout.model(folder, run.parent.name)
         if run.parent.name not in config.models and model.exists():
