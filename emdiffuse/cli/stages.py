@@ -60,6 +60,9 @@ StageInstrumentOption = Annotated[
     Instrument | None,
     typer.Option(help="How a volume was acquired, which limits how far its slices may turn."),
 ]
+StagePrecisionOption = Annotated[
+    Precision, typer.Option(help="Numerical precision of the network. auto: half precision on a GPU.")
+]
 DecisionOption = Annotated[
     Path | None,
     typer.Option(help="Output of `decide`, whose sampler and models are used; they must lie beside MODEL."),
@@ -419,9 +422,7 @@ def restore(
             "replay each call as a CUDA graph; max-autotune: also try several kernels. Needs a C++ compiler.",
         ),
     ] = None,
-    precision: Annotated[
-        Precision, typer.Option(help="Numerical precision of the network. auto: half precision on a GPU.")
-    ] = Precision.auto,
+    precision: StagePrecisionOption = Precision.auto,
     stop_if_gpu_unusable: StopIfGpuUnusable = False,
 ) -> None:
     """Restore and write a worker's share of the volume; finished parts are skipped.
@@ -472,9 +473,11 @@ def pyramid(plan: Path) -> None:
     from emdiffuse.evaluation.own_result import load_or_compare
     from emdiffuse.restoration.output.stitch import pyramid as run
     from emdiffuse.restoration.planning.plan import read_plan
+    from emdiffuse.runtime.files.replacing import spread_permissions
 
     planned = read_plan(plan)
     run(planned, result_description(planned))
+    spread_permissions(planned.restored)
     if comparison := load_or_compare(planned):
         comparison.log(str(planned.restored))
 
@@ -546,6 +549,7 @@ def check_dataset(
     denoiser: DenoiserOption = None,
     decision: DecisionOption = None,
     particles: Annotated[str, typer.Option(help="That key of the dataset: keep or restore.")] = "keep",
+    precision: StagePrecisionOption = Precision.auto,
 ) -> None:
     """Test a model on a dataset that it restores without ground truth."""
     from emdiffuse.config.reading import Reading
@@ -556,7 +560,7 @@ def check_dataset(
     if decision is not None:
         restoration, model, denoiser_folder = _apply_decision(decision, restoration, model)
     reading = parse(Reading, {"particles": particles})
-    run(dataset, model, restoration, out, device, tissue_mask, denoiser_folder, reading)
+    run(dataset, model, restoration, out, device, tissue_mask, denoiser_folder, reading, str(precision))
 
 
 @app.command(rich_help_panel=STAGES_PANEL)

@@ -195,6 +195,7 @@ def check_dataset(
     tissue_mask: str | None = None,
     denoiser: Path | None = None,
     reading: Reading = DEFAULT_READING,
+    precision: str = "auto",
 ) -> None:
     """Check a model on a dataset of a project; write the result as JSON, and its picture next to it.
 
@@ -217,7 +218,9 @@ def check_dataset(
 
     # Run the check with the steps of the restoration.
     chain = chain_from_settings(volume, model, restoration, denoiser)
-    request = Enhancement(chain.model, reading=reading, device=device, tiling=restoration.tiling)
+    request = Enhancement(
+        chain.model, reading=reading, device=device, precision=precision, tiling=restoration.tiling
+    )
     decision = Decision(chain.steps, request, restoration.sampler)
     try:
         result = check_volume(volume, decision, restoration.dataset)

@@ -3,6 +3,7 @@
 import fcntl
 import json
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -136,6 +137,15 @@ def test_profile_sets_how_the_network_runs(tmp_path, specimen, commands):
     ):
         done = project.run("--dry-run", "--printshellcmds", *given)
         assert (done.stdout + done.stderr).count(expected) == 2  # workers
+
+
+def test_profile_sets_the_precision_of_a_check(tmp_path, specimen, commands):
+    project = Project(tmp_path / "project", specimen, commands)
+    tifffile.imwrite(project.folder / "second.tif", specimen[30:41, 100:184, 100:184])
+    project.config["datasets"]["second"] = {"source": "second.tif", "voxel_size": "30,10,10"}
+    project.config["restorations"].append({"dataset": "second"})
+    done = project.run("--dry-run", "--printshellcmds", "--set-resources", "check:precision=bfloat16")
+    assert re.search("check-dataset .* --precision bfloat16", done.stdout + done.stderr)
 
 
 def test_config_error_gives_one_line(project):

@@ -36,7 +36,8 @@ rule check:
         denoiser=denoiser_option,
         decision=decision_option,
         particles=particles_option,
+        precision=precision_option,
     shell:
         "emdiffuse --log {log:q} --threads {threads} check-dataset {input.source:q} {input.model:q} {output:q}"
         " --settings {params.settings:q} {params.mask:q} {params.denoiser:q} {params.decision:q}"
-        " {params.particles:q}"
+        " {params.particles:q} {params.precision}"

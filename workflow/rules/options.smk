@@ -175,13 +175,17 @@ def calibration_option(wildcards, input):
     )
 
 
+def precision_option(wildcards, resources):
+    return f"--precision {resources.get('precision', 'auto')}"
+
+
 def device_options(wildcards, resources):
     """Return how the network runs; this depends on the device, so the profile sets it."""
     mode = resources.get("compile")
     compiled = f" --compile {mode}" if mode else ""
-    precision = resources.get("precision", "auto")
+    precision = precision_option(wildcards, resources)
     batch = resources.get("batch", "auto")
-    return f"--batch {batch} --precision {precision}{compiled}{gpu_option(resources)}"
+    return f"--batch {batch} {precision}{compiled}{gpu_option(resources)}"
 
 
 def calibration_settings(wildcards):

@@ -30,6 +30,7 @@ from typing import Protocol
 from emdiffuse.runtime.errors import EmdiffuseError, InUseError, OutputError
 from emdiffuse.runtime.files import hdf5_additions
 from emdiffuse.runtime.files.additions import (
+    MANIFEST,
     NO_GRID,
     ImageGrid,
     attribute_additions,
@@ -174,6 +175,14 @@ def prepare_replacement(output: Path, successor: Replacement, keep: Keeper | Non
             _set_aside(path, reason, keep)
             if keep:
                 return
+
+
+def spread_permissions(store: Path) -> None:
+    """Give what was written anew in a store the permissions of its folder and its manifest, which stay."""
+    additions = Manifest(store).additions
+    for path in store.rglob("*"):
+        if not any(map(path.is_relative_to, additions)):
+            copy_permissions(store if path.is_dir() else store / MANIFEST, path)
 
 
 def _uncovered_part(output: Path, successor: Replacement) -> str | None:

@@ -1,6 +1,7 @@
 """The commands of the stages, on a small real volume. `tests/workflow` runs them as jobs."""
 
 import json
+import os
 from pathlib import Path
 
 import numpy as np
@@ -13,6 +14,8 @@ from project_stages import run, run_stages
 
 import emdiffuse
 from emdiffuse.models.description import read_description
+from emdiffuse.restoration.output.written import discard_chunks
+from emdiffuse.restoration.planning.plan import read_plan
 from emdiffuse.runtime.errors import ConfigError, EmdiffuseError, StoreError
 
 DATASET = json.dumps({"source": "a.tif", "voxel_size": {"z": 10, "y": 10, "x": 10}, "auto_correct": False})
@@ -54,6 +57,27 @@ def test_workers_convert_thin_out_and_restore_a_volume(volume):
     run("baselines", *stores[1:], "baselines.json", "--task", "vemdiffuse-i")
     run("evaluate", *stores, "scores.json", "--baselines", "baselines.json")
     assert "linear" in Path("scores.json").read_text(encoding="utf-8")
+
+
+@pytest.mark.skipif(os.name == "nt", reason="Windows has no modes")
+def test_result_that_is_restored_again_keeps_its_permissions(volume):
+    def restore():
+        run("plan", "thin.ome.zarr", "linear", "out/plan.json", "--settings", RESTORATION)
+        for stage in ("restore", "stitch", "pyramid"):
+            run(stage, "out/plan.json")
+
+    run("acquire", "a", "a.ome.zarr", "--settings", DATASET)
+    run("keep-every", "a.ome.zarr", 3, "thin", "thin.ome.zarr")
+    restore()
+    store = Path("out/restored.ome.zarr")
+    for path in (store, *store.rglob("*")):
+        path.chmod(0o750 if path.is_dir() else 0o640)
+    notes = store / "notes.txt"
+    notes.touch(0o600)
+    discard_chunks(read_plan(Path("out/plan.json")))  # as a forced run does
+    restore()
+    assert {path.stat().st_mode & 0o777 for path in store.rglob("*") if path != notes} == {0o750, 0o640}
+    assert notes.stat().st_mode & 0o777 == 0o600
 
 
 def test_derived_volumes_have_thicker_slices_or_larger_pixels(volume):
