@@ -59,7 +59,8 @@ def take_switch_values(words: Sequence[str], parameters: Sequence[Any]) -> tuple
 def _pop_values(words: list[str], switch: str, key: str, has_argument: bool) -> list[str]:
     """Remove the values of a switch from the start of the words that follow it, and return them."""
     values: list[str] = []
-    while words and _is_bare(word := words[0]):
+    while words and _is_bare(words[0]):
+        word = words[0]
         is_ambiguous = os.path.lexists(word) and word.lower() in (*TRUTH_VALUES, *CHOICES.get(key, ()))
         if is_ambiguous and (has_argument or is_own_folder(Path(word))):
             raise ConfigError(

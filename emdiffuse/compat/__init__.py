@@ -3,7 +3,7 @@
 * `migrations` gives each file format its version, and `unversioned` reads files that state none.
 * `model_versions` recognises retired models in the work that they made.
 * `first_network`, `model_folders`, `patch_stores`, `training_states` and `adaptations` keep users' models
-  and stopped trainings.
+  and stopped training runs.
 * `plans`, `restorations`, `voxel_sizes` and `run_folders` keep finished results from being made again.
 * `checks`, `comparisons`, `crops`, `descriptions`, `findings` and `unrecorded` supply what old files lack.
 

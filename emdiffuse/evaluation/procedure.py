@@ -152,7 +152,8 @@ class RestorationProcedure:
         steps = ["aligned"] if self.source.slices_aligned else []
         if isinstance(self.grid, SliceGrid):
             step = self.facts.denoising
-            if self.facts.real_slices or (step and (step.replaced or self.grid.thick)):
+            shows_denoised = step is not None and (step.replaced or self.grid.thick)
+            if self.facts.real_slices or shows_denoised:
                 steps.append("denoised")
             method = "a neural network" if self._has_network else "interpolation"
             slices = f"{count} measured slices"

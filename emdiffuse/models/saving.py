@@ -52,7 +52,7 @@ def _for_sharing(description: ModelDescription) -> ModelDescription:
     training = description.training
     if training and (start := training.get("init_from")):
         training = training | {"init_from": without_folders(str(start))}
-    made = description.made and description.made.without_training_names()
+    made = description.made.without_training_names() if description.made else None
     return description.but(sources=tuple(dict.fromkeys(sources)), training=training, made=made)
 
 

@@ -1,4 +1,4 @@
-"""A retired model stays with the finished results and the trainings that it began; new work gets today's."""
+"""A retired model stays with its finished results and stopped training runs; new work gets today's."""
 
 import re
 import shlex

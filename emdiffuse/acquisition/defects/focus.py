@@ -4,7 +4,7 @@ A loss of focus takes the fine detail from tissue that continues, and from all o
 smoother tissue enters the field bit by bit, and in another field the tissue does not continue. So adjacent
 slices are compared block by block, and only what happens to the typical block counts.
 
-A focus that drifts away over many slices cannot be told from the specimen, and is not confirmed.
+A focus that drifts away over many slices looks like a change of the specimen, and is not confirmed.
 """
 
 from __future__ import annotations

@@ -50,7 +50,7 @@ class UsedRule(NamedTuple):
 
 
 class RequiredJob(NamedTuple):
-    """A job that must run because another one does, and the `cause` that the user is told."""
+    """A job that must run because another one does, and the `cause` that is shown to the user."""
 
     rule: str
     wildcards: Mapping[str, str]

@@ -41,7 +41,7 @@ class RetiredWork(NamedTuple):
 
 def print_retired_work(config: Config, folder: Path, targets: Collection[str]) -> None:
     """List the work of retired models in a run's folder, if there is any; `targets` are those of the run."""
-    works = [*_restorations(config, folder), *_trainings(config, folder)]
+    works = [*_restorations(config, folder), *_training_runs(config, folder)]
     if not works:
         return
     subjects = defaultdict(list)
@@ -71,7 +71,7 @@ def _restorations(config: Config, folder: Path) -> Iterator[RetiredWork]:
                 yield RetiredWork(retired, item.title, is_pinned, None if is_pinned else plan)
 
 
-def _trainings(config: Config, folder: Path) -> Iterator[RetiredWork]:
+def _training_runs(config: Config, folder: Path) -> Iterator[RetiredWork]:
     for name, model in config.models.items():
         start = model.training.init_from
         if start is None:

@@ -139,13 +139,13 @@ def _zip_text(file: Path) -> str | None:
 
 def _card_text(file: Path) -> str | None:
     front_matter = re.search(f"library_name: {PROGRAM}\r?\n(# checksum:.*)?", _read_header(file))
-    return front_matter and (front_matter[1] or "")
+    return front_matter.groups(default="")[0] if front_matter else None
 
 
 def _page_text(file: Path) -> str | None:
     pattern = f'<meta name="generator" content="{PROGRAM}">(?:\n<meta name="history" content="(.*)">)?'
     head = re.search(pattern, _read_header(file))
-    return head and (head[1] or "")
+    return head.groups(default="")[0] if head else None
 
 
 def _marker_text(file: Path) -> str | None:

@@ -325,7 +325,8 @@ class JobDestinations:
             values += ", divided by the number of GPUs"
         if key == "_cores":
             return f"under `set-threads`, set `{name}` to {values}{self._profile_lines(name, given.get(key))}"
-        if (key == "gpu" or (key == "gpu_model" and not lines)) and "gpu" in str(given.get("gres")):
+        may_stem_from_gres = key == "gpu" or (key == "gpu_model" and not lines)
+        if may_stem_from_gres and "gpu" in str(given.get("gres")):
             field = "number" if key == "gpu" else "type"
             return f"set the {field} in `gres` to {values}{self._profile_lines('gres', given['gres'])}"
         location = lines or LOCATION_HINTS.get(key, f" (under `set-resources`, for `{name}`)")
