@@ -96,7 +96,7 @@ JOBS = {
     "dask": python("sections", SECTIONS_KEYWORDS, ".dask.mean().compute(scheduler='synchronous')"),
     "check": command("sections", f"check {SECTIONS}"),
     "align": command("sections", "align in.tif out.tif --voxel-size 30,6,6"),
-    "export": command("sections", "export in.tif out.ome.zarr --voxel-size 30,6,6"),
+    "export": command("sections", "export in.tif out.ome.zarr"),
     "dry-run": project("sections", SECTIONS, "--dry-run"),
     "folder": command("files", "enhance in --out out"),
 }
