@@ -29,6 +29,7 @@ from emdiffuse.readers.base import Source
 from emdiffuse.readers.corrected import SourceView
 from emdiffuse.runtime.mentions import announce
 from emdiffuse.runtime.progress import logger
+from emdiffuse.runtime.threads import map_in_threads
 from emdiffuse.stores.facts import Artefact
 from emdiffuse.stores.intensity import cast_to
 
@@ -114,7 +115,7 @@ def detect_artefacts(images: Iterable[Image], span: float) -> tuple[Artefact, ..
         ("line jitter", MIN_JITTER),
     ]
     # Each of the four measures becomes an array (image, pair of bands).
-    *by_kind, narrow = np.stack([_measure(image) for image in images], 1)
+    *by_kind, narrow = np.stack(list(map_in_threads(_measure, images)), 1)
     for (kind, threshold), pairs in zip(kinds, by_kind, strict=True):
         mean = float(pairs.mean())
         is_banded = kind == "horizontal stripes" and narrow.mean() < MIN_NARROW_FRACTION * mean
