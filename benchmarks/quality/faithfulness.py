@@ -56,7 +56,7 @@ def main(
 ) -> None:
     task = TASKS[read_description(model_folder(models[0])).task]
     if task.volumetric:
-        raise SystemExit(f"{models[0]} restores volumes; see `python -m benchmarks gap_structures --help`")
+        raise SystemExit(f"{models[0]} restores volumes; see `python -m benchmarks predecessors --help`")
     methods = [partial(restored, model=model) for model in models]
     table = Table("invented detail in noise like", *models)
     for name, noise in structureless(raw / "held_out"):

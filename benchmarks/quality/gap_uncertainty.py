@@ -29,9 +29,8 @@ from scipy import ndimage, stats
 
 import emdiffuse
 from benchmarks.quality.faithfulness import white
-from benchmarks.quality.thick_slices import VOLUMES
 from benchmarks.quality.uncertainty import HALF_WIDTH, cost_of_map
-from benchmarks.support.data import Images, thick_slices, to_uint8
+from benchmarks.support.data import HELD_OUT_VOLUMES, Images, thick_slices, to_uint8
 from benchmarks.support.tables import Table
 from emdiffuse.config.datasets import Disturbances
 from emdiffuse.imaging.specimen import Structure, simulate_specimen
@@ -46,7 +45,7 @@ def main(
     held_out: Path,
     *,
     model: Annotated[str, "a shipped model or a folder"] = "vemdiffuse",
-    volumes: Sequence[str] = VOLUMES,
+    volumes: Sequence[str] = HELD_OUT_VOLUMES,
 ) -> None:
     truths = [tifffile.imread(held_out / f"{name}.tif")[LARGEST] for name in volumes]
     table = Table("slices", *volumes, "rank correlation")

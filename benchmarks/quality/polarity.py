@@ -15,8 +15,7 @@ import numpy as np
 import tifffile
 
 import emdiffuse
-from benchmarks.quality.thick_slices import VOLUMES
-from benchmarks.support.data import Images
+from benchmarks.support.data import HELD_OUT_VOLUMES, Images
 from benchmarks.support.tables import Table
 from emdiffuse.evaluation.metrics import psnr
 
@@ -27,7 +26,7 @@ def main(
     held_out: Path,
     *,
     models: Sequence[str] = ("vemdiffuse",),
-    volumes: Sequence[str] = VOLUMES,
+    volumes: Sequence[str] = HELD_OUT_VOLUMES,
     factor: int = 8,
 ) -> None:
     table = Table("model", *volumes, "mean")

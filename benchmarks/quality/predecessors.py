@@ -8,11 +8,12 @@ DATA is the folder of public files. Models of images restore clean images, the s
 clean image, they are the PSNR against that image.
 
 A volume model restores the same slices as ``enhance --instrument`` does without an alignment. Cells are
-mean gains in dB over the best smoothed interpolation; `thick_slices` describes the slices and that baseline.
-Measured thin slices are not scored, because the truth shares their noise. Coarse grain and smooth tissue have
-passed a Gaussian of 1 pixel; together, they have the spectrum of a real block-face stack. `gap_structures`
-describes the invented detail. The last two columns give the model's gain in each volume, and the mean gain of
-plain cubic interpolation.
+mean gains in dB over the interpolation and the in-plane Gaussian that score best against the truth. Thick
+slices are means of six voxels, and their noise and flicker are relative to the contrast. Measured thin slices
+are not scored, because the truth shares their noise. Coarse grain and smooth tissue have passed a Gaussian of
+1 pixel; together, they have the spectrum of a real block-face stack. `faithfulness` describes the invented
+detail. The last two columns give the model's gain in each volume, and the mean gain of plain cubic
+interpolation.
 
 Further tables give the membranes that are found at a factor of 8 in all the volumes together (`membranes`),
 the gain of `check` on real sections that are left out, and the contrast that the structures of real sections
@@ -40,8 +41,7 @@ from benchmarks.quality import diffusion, ultrastructure
 from benchmarks.quality.checking import SECTIONS, instrument_of
 from benchmarks.quality.faithfulness import invented, scrambled, white
 from benchmarks.quality.membranes import INSTRUMENTS, INTERPOLATIONS, count_membranes
-from benchmarks.quality.thick_slices import CONDITIONS, LARGEST, VOLUMES
-from benchmarks.support.data import Images, best_interpolation, thick_slices, to_uint8
+from benchmarks.support.data import HELD_OUT_VOLUMES, Images, best_interpolation, thick_slices, to_uint8
 from benchmarks.support.membranes import KINDS
 from benchmarks.support.tables import Table
 from benchmarks.support.timing import timed
@@ -66,7 +66,17 @@ CLEAN: dict[str, tuple[str, Any]] = {
     "another cell": ("more/cem_patches_10x224.tif", np.s_[8]),
 }
 """Files, and the clean images in them."""
+LARGEST = np.s_[:96, :160, :160]
 FACTOR = 6
+CONDITIONS = {
+    "clean": Disturbances(),
+    "noise 0.15": Disturbances(noise=0.15),
+    "noise 0.3": Disturbances(noise=0.3),
+    "noise 0.15, flicker 0.15": Disturbances(noise=0.15, flicker=0.15),
+    "the same, and warp 0.6": Disturbances(noise=0.15, flicker=0.15, warp=0.6),
+    "correlated noise 0.6": Disturbances(noise=0.6, correlation=0.4),
+}
+"""The disturbances of thick slices."""
 THIN = ((2, 0.0), (4, 0.0), (8, 0.0), (4, 0.3))
 """Anisotropy factors of thin slices, and their added noise relative to the contrast."""
 MAX_LOSS, MAX_CONTRAST_LOSS, MAX_RATIO = 0.05, 0.03, 1.1
@@ -92,10 +102,11 @@ def main(
     data: Path,
     *,
     model: Annotated[str, "a shipped model or a folder"] = "vemdiffuse",
-    volumes: Sequence[str] = VOLUMES,
+    volumes: Sequence[str] = HELD_OUT_VOLUMES,
 ) -> None:
     description = read_description(model_folder(model))
-    models = (shipped_model_for(description.task), model)
+    shipped = shipped_model_for(description.task)
+    models = [shipped] if model == shipped else [shipped, model]
     if description.fills_gaps:
         truths = {name: tifffile.imread(held_out / f"{name}.tif")[LARGEST] for name in volumes}
         failed = compare_on_simulated_stacks(truths, models)
@@ -116,7 +127,7 @@ def compare_on_images(data: Path, scale: int, models: Sequence[str]) -> list[str
     for name, pairs in (*clean_pairs(data, scale), *noisy):
         gains = np.mean([[gain_in_image(*pair, model) for model in models] for pair in pairs], 0)
         table.row(name, *(f"{gain:+.2f}" for gain in gains))
-        failed += [name] * bool(gains[-1] < gains[:-1].max() - MAX_IMAGE_LOSS)
+        failed += [name] * bool(gains[-1] < gains[0] - MAX_IMAGE_LOSS)
     return failed
 
 
@@ -146,7 +157,7 @@ def compare_on_left_out_sections(data: Path, models: Sequence[str]) -> list[str]
         results = [check(model) for model in models]
         gains = np.array([result.gains.mean() for result in results if isinstance(result, GapCheck)])
         table.row(name, *(f"{gain:+.2f}" for gain in gains))
-        failed += [name] * bool(gains[-1] < gains[:-1].max() - MAX_LOSS)
+        failed += [name] * bool(gains[-1] < gains[0] - MAX_LOSS)
     return failed
 
 
@@ -162,7 +173,7 @@ def compare_on_sections(data: Path, models: Sequence[str]) -> list[str]:
     failed = []
     for name, row in zip(sites, shares.T, strict=True):
         table.row(name, *ultrastructure.percent(row))
-        failed += [name] * bool(row[-1] < row[:-1].max() - MAX_CONTRAST_LOSS)
+        failed += [name] * bool(row[-1] < row[0] - MAX_CONTRAST_LOSS)
     return failed
 
 
@@ -177,7 +188,8 @@ def compare_on_membranes(truths: Sequence[Images], models: Sequence[str]) -> lis
             name = f"{kind} membranes, {slices} slices"
             row = [tally.percent(method)[kind] for method in methods]
             table.row(name, *(f"{percent:.1f}" for percent in row))
-            failed += [name] * bool(kind != "upright" and row[-1] < row[-2] - MAX_MEMBRANE_LOSS)
+            loss = tally.percent(models[0])[kind] - tally.percent(models[-1])[kind]
+            failed += [name] * bool(kind != "upright" and loss > MAX_MEMBRANE_LOSS)
     return failed
 
 
@@ -196,12 +208,12 @@ def compare_on_simulated_stacks(volumes: Mapping[str, Images], models: Sequence[
         cubic = np.mean([gain_of_cubic(truth, stack) for truth, stack in zip(truths, stacks, strict=True)])
         table.row(name, *(f"{gain:+.2f}" for gain in gains), by_volume, f"{cubic:+.2f}")
         seconds += times
-        failed += [name] * bool(gains[-1] < gains[:-1].max() - MAX_LOSS)
+        failed += [name] * bool(gains[-1] < gains[0] - MAX_LOSS)
     gaussian = thick_slices(scrambled(truths[0])[: 4 * FACTOR], FACTOR, Disturbances())
     detail = [100 * invented(gaussian, restored(gaussian, FACTOR, True, each)[2 * FACTOR]) for each in models]
-    for name, values in (("relative CPU time", seconds / seconds[-2]), ("invented detail (%)", detail)):
+    for name, values in (("relative CPU time", seconds / seconds[0]), ("invented detail (%)", detail)):
         table.row(name, *values)
-        failed += [name] * bool(values[-1] > MAX_RATIO * values[-2])
+        failed += [name] * bool(values[-1] > MAX_RATIO * values[0])
     return failed
 
 

@@ -22,6 +22,8 @@ if TYPE_CHECKING:  # the package is imported late, so that a process can measure
 
 DEMO = Path(__file__).parents[2] / "resources" / "demo"
 """Real data, which `python resources/real_demo.py` writes."""
+HELD_OUT_VOLUMES = ("medulla_far", "hemibrain", "gala", "celegans", "cortex_30nm")
+"""The isotropic volumes that `pretraining/prepare.py` excludes from training."""
 INTENSITY = {"minimum": 0.0, "maximum": 255.0, "low": 20.0, "high": 230.0}
 SIGMAS = (0, 0.4, 0.5, 0.6, 0.7, 0.8, 0.9, 1.0, 1.2, 1.4, 1.7, 2.0, 2.5)
 FACTOR = 6
