@@ -2,10 +2,11 @@
 
     python -m benchmarks findings STACK.tif ...
 
-The defects are added to the first 20 slices of each stack. Each counts as found if there is exactly one
-finding, and that is about the right slices.
+The defects are added to the first 20 slices of each stack, which is then converted. Each counts as found if
+there is exactly one finding of blur or noise, and that is about the right slices.
 """
 
+import logging
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
@@ -15,9 +16,9 @@ import numpy as np
 import tifffile
 from numpy.typing import NDArray
 
+from benchmarks.support.data import acquired, temporary_folder
 from benchmarks.support.tables import Table
-from emdiffuse.acquisition.defects.changes import find_changes
-from emdiffuse.stores.record import CellCache, LazyCellStatistics
+from emdiffuse.stores.volume import open_volume
 
 DEFECTS = {
     "one slice, blur 2": (range(9, 10), 2.0, 5),
@@ -29,16 +30,18 @@ DEFECTS = {
 
 
 def is_found(stack: NDArray[Any], slices: range, blur: float, noise: float) -> bool:
-    """Add a defect to a stack, and return whether it is the only finding."""
+    """Add a defect to a stack, and return whether it is found."""
     stack = stack[:20, :256, :256].astype(np.float32)
     for z in slices:
         stack[z] = np.random.default_rng(z).normal(cv2.GaussianBlur(stack[z], (0, 0), blur), noise)
-    field = tuple(slice(0, side) for side in stack.shape[1:])
-    findings = find_changes(LazyCellStatistics(stack, field, (), CellCache()))
-    return [finding.slices for finding in findings] == [slices]
+    with temporary_folder() as folder:
+        store = acquired(stack, folder / "stack.ome.zarr", (10, 10, 10), workers=1)
+        findings = open_volume(store).facts.findings or ()
+    return [finding.slices for finding in findings if finding.kind in ("blurred", "noisy")] == [slices]
 
 
 def main(stacks: Sequence[Path]) -> None:
+    logging.getLogger("emdiffuse").setLevel(logging.ERROR)
     table = Table("stack", *DEFECTS)
     for path in stacks:
         stack = tifffile.imread(path)
