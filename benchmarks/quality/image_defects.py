@@ -117,7 +117,7 @@ def main(images: Sequence[Path]) -> None:
         for name, pixels, expected in trials:
             fired = examine(pixels)
             if expected:
-                counts.update({(expected, "defects"): 1, (expected, "hits"): fired[expected]})
+                counts.update({(expected, "defects"): 1, (expected, "hits"): int(fired[expected])})
                 continue
             counts.update((detector, "ordinary") for detector in fired)
             counts.update((detector, "alarms") for detector in fired if fired[detector])
