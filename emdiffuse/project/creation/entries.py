@@ -52,6 +52,10 @@ def restoration_entry(
     # Self-supervised and published models are used alone, without neighbouring slices or further steps.
     suits_chain = not (model.noisy or model.is_published)
     denoises_slices = model.task == "emdiffuse-n" and suits_chain and data.kind == "volume"
+    for part in proposal.other_proposals:
+        if data in part.restored:  # its gaps are filled by a model of their own
+            own_denoiser = model.name if denoises_slices else None
+            return replace(entry, model=part.model_name, denoiser=entry.denoiser or own_denoiser)
     if not denoises_slices or data.ratio > MAX_FILLED_FACTOR:
         return replace(entry, model=model.name)
     if data.isotropic:

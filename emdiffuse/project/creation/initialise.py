@@ -198,6 +198,7 @@ def _training_choices(options: InitOptions) -> TrainingChoices:
         options.model if options.trains else None,
         factor=options.training_factor,
         minutes=options.minutes,
+        train=options.train,
     )
 
 

@@ -96,6 +96,7 @@ class TrainingChoices:
       denoiser is trained on the neighbouring slices of a volume, however clean these are.
     * factor: the anisotropy factor for which isotropic volumes are to train a model.
     * minutes: the training time.
+    * train: whether ``--train`` was given. Otherwise pairs train their models, and volumes beside them none.
     """
 
     task: str | None = None
@@ -104,14 +105,15 @@ class TrainingChoices:
     for_project: bool = True
     factor: float | None = None
     minutes: float | None = None
+    train: bool = False
 
     @property
     def is_stated(self) -> bool:
-        """Whether the user has made any choice other than `minutes`.
+        """Whether the user has made any choice other than `minutes` and `train`.
 
         The report then always compares the trained model with the shipped one.
         """
-        return self != TrainingChoices(minutes=self.minutes)
+        return self != TrainingChoices(minutes=self.minutes, train=self.train)
 
     def with_recipe_of_start(self) -> TrainingChoices:
         """Add the recipe that the starting model needs, and refuse options that do not suit it."""
@@ -273,8 +275,7 @@ def propose(datasets: Sequence[RawData], wish: TrainingChoices) -> ModelProposal
     """Choose the models to train, and the data that they restore. Volumes must have a voxel size."""
     pairs = tuple(data for data in datasets if data.kind == "pairs")
     if pairs and not (wish.task or wish.start):
-        _require_supported_ratios(datasets)
-        proposal = _propose_from_pairs(pairs, _without_pairs(datasets))
+        proposal = _propose_from_all_data(pairs, datasets, wish)
         return replace(proposal, holds_out=wish.is_stated or not proposal.restored)
     task = wish.task or likely_task(datasets, wish.start)
     training = suitable_training_data(datasets, task)
@@ -435,6 +436,22 @@ def _as_images(data: RawData) -> RawData:
     return (
         data if data.opening.needs_volume else replace(data, kind="images", instrument=None, thickness=None)
     )
+
+
+def _propose_from_all_data(
+    pairs: tuple[RawData, ...], datasets: Sequence[RawData], wish: TrainingChoices
+) -> ModelProposal:
+    """Propose a model for each kind of pairs, and if asked one for gaps, given both kinds of volumes."""
+    _require_supported_ratios(datasets)
+    isotropic = suitable_training_data(datasets, "vemdiffuse-i")
+    anisotropic = suitable_training_data(datasets, "vemdiffuse-a")
+    if not (wish.train and isotropic and anisotropic):
+        return _propose_from_pairs(pairs, _without_pairs(datasets))
+    restored = tuple(data for data in _without_pairs(datasets) if data not in isotropic)
+    proposal = _propose_from_pairs(pairs, restored)
+    gaps = _propose_gap_filling("vemdiffuse-i", isotropic, anisotropic, wish)
+    reason = f"{proposal.reason}; {gaps.reason}"
+    return replace(proposal, reason=reason, other_proposals=(*proposal.other_proposals, gaps))
 
 
 def _propose_from_pairs(pairs: tuple[RawData, ...], restored: tuple[RawData, ...]) -> ModelProposal:

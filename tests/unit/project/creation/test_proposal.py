@@ -10,6 +10,7 @@ from raw_data import data
 
 from emdiffuse.config.instruments import Instrument
 from emdiffuse.project.creation import proposal
+from emdiffuse.project.creation.entries import restoration_entry
 from emdiffuse.project.creation.proposal import GivenModel, TrainingChoices, propose
 from emdiffuse.project.creation.survey import PairsKeys, RawData
 from emdiffuse.runtime.errors import ConfigError
@@ -152,6 +153,14 @@ def test_each_kind_of_pairs_trains_its_own_model():
     assert all(words in proposed.reason for words in ("'sharpen_3x'", "'denoise' restores"))
     with pytest.raises(ConfigError, match="times as long as wide"):
         propose([PAIRS, data("flat", size=(5, 10, 10))], TrainingChoices())
+
+
+def test_volumes_beside_pairs_train_a_model_when_training_is_asked_for():
+    proposed = propose([PAIRS, CUBES, SECTIONS, IMAGES], TrainingChoices(train=True))
+    assert [part.model.task for part in proposed.parts] == ["emdiffuse-n", "vemdiffuse-i"]
+    assert names(proposed.restored) == ["sections", "images"]
+    entry = restoration_entry(SECTIONS, proposed, None)
+    assert (entry.model, entry.denoiser) == ("gaps", "denoise")
 
 
 def test_task_without_its_data_is_refused_with_one_that_suits():
