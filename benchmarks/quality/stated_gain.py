@@ -29,6 +29,7 @@ from benchmarks.support.data import Images, acquired, temporary_folder, to_uint8
 from benchmarks.support.tables import Table
 from emdiffuse.acquisition.image_pairs import acquire_pairs
 from emdiffuse.config import Alignment, read_config
+from emdiffuse.config.defaults import with_training_defaults
 from emdiffuse.config.shipped import model_in_folder, model_ref
 from emdiffuse.enhance.adapt import adapt
 from emdiffuse.enhance.check import volume_to_test
@@ -91,7 +92,8 @@ class Trial:
         """Train the denoiser that `init` proposes for some raw data, on their converted `store`."""
         options = InitOptions((str(raw),), images=images, task="emdiffuse-n", minutes=self.minutes)
         initialise(self.folder / "run", options)
-        model = read_config(self.folder / "run" / "config.yaml").models["denoise"]
+        config = read_config(self.folder / "run" / "config.yaml")
+        model = with_training_defaults(config.models["denoise"], config.learns_from_noisy("denoise"))
         cut_patches([store], model, self.folder / "patches.zarr")
         train(self.folder / "patches.zarr", model, "denoise", self.model.parent, "cpu")
 
@@ -188,7 +190,7 @@ def project(trial: Trial) -> Iterator[Row]:
     trial.train_in_project(raw, registered)
     yield trial.row("a project's denoiser on images", trial.gain(noisy[200::12], clean[200::12]))
     stack = np.s_[200:224, :128, :128]
-    yield trial.row("the same on a stack", trial.gain([noisy[stack]], [clean[stack]]))
+    yield trial.judged_row("the same on a stack", noisy[stack], trial.gain([noisy[stack]], [clean[stack]]))
 
 
 def enlarging(trial: Trial) -> Iterator[Row]:
