@@ -41,9 +41,18 @@ def warn_once(message: str, *values: object, once_for: object = None) -> None:
     `once_for` is the key that identifies repetitions; by default it is the text of the warning.
     """
     text = message % values
-    if logger.isEnabledFor(logging.WARNING) and (once_for or text) not in _already_logged:
-        _already_logged.add(once_for or text)
-        logger.warning("%s", text)
+    logger.warning("%s", text, extra={"once_for": once_for or text})
+
+
+def _is_first(record: logging.LogRecord) -> bool:
+    """Return whether a warning is new, whether it was given here or has come from another process."""
+    key = vars(record)["once_for"]
+    is_new = key not in _already_logged
+    _already_logged.add(key)
+    return is_new
+
+
+logger.addFilter(_is_first)
 
 
 def announce_once(text: str) -> None:

@@ -56,7 +56,7 @@ def _outcomes(tasks: Sequence[Future[Messages | None] | None]) -> Iterator[bool]
         for task in tasks:
             records = task.result() if task else None
             for record in records or ():
-                logger.handle(record)
+                logging.getLogger(record.name).handle(record)
             yield records is not None
     except BrokenExecutor:
         logger.warning("an extra process was killed or has crashed, so the rest is done without any")

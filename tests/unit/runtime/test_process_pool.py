@@ -8,6 +8,7 @@ import time
 
 import pytest
 
+from emdiffuse.readers.reasons import warn_once
 from emdiffuse.runtime.process_pool import try_in_processes
 from emdiffuse.runtime.progress import logger
 
@@ -22,6 +23,15 @@ def test_messages_keep_the_order_of_the_tasks(caplog):
                 logger.warning(text)
     assert caplog.messages == texts
     assert sum(record.process == os.getpid() for record in caplog.records) == 10
+
+
+def test_warning_that_is_given_once_is_not_repeated_by_each_process(caplog):
+    texts = ["about the folder"] * 8 + ["about one file"]
+    with try_in_processes(warn_once, texts, processes=3, threads=1) as attempts:
+        for text, is_done in zip(texts, attempts, strict=True):
+            if not is_done:
+                warn_once(text)
+    assert caplog.messages == ["about the folder", "about one file"]
 
 
 def test_failed_task_does_not_stop_the_others():
