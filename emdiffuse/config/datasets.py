@@ -332,8 +332,9 @@ class Dataset(Reading):
     )
     images: bool = Field(
         False,
-        description="Whether the source holds separate images rather than the slices of a volume. With "
-        "`degrade`, only the degraded images are written.",
+        description="Whether the source holds separate images rather than the slices of a volume. Unless "
+        "you write `false`, slices that are only denoised count as images. With `degrade`, only the degraded "
+        "images are written.",
     )
     voxel_size: VoxelSize | None = Field(
         None,
