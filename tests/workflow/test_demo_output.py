@@ -38,6 +38,7 @@ def test_demo_leads_with_its_volume_and_shows_each_task_with_its_gain(tmp_path, 
     assert len(re.findall(r"(?m)\([+-]\d\S* dB\) +results/", ending)) == 4
     assert re.search(r"streak_denoiser.* dB better than the pretrained model", ending)
     assert "09.tif" in finding and "out of focus" in finding
+    assert ".aligning" not in output, "no message names a hidden work folder"
     tuned = psnr_by_method(tmp_path / "results/evaluation/islet_noisy/streak_denoiser.csv")
     shipped = psnr_by_method(tmp_path / "results/evaluation/islet_noisy/emdiffuse-n.csv")
     assert tuned["restored"] > max(shipped.values()) + 0.3

@@ -42,6 +42,7 @@ from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.files.atomic import atomic_folder, write_json
 from emdiffuse.runtime.files.embedded import PROGRAM
 from emdiffuse.runtime.memory import ResultCache
+from emdiffuse.runtime.mentions import with_user_paths
 from emdiffuse.runtime.progress import logger
 from emdiffuse.runtime.wording import format_distance
 from emdiffuse.stores.array import Array, link_array
@@ -219,7 +220,8 @@ def link_registered(
     }
     metadata = volume.facts
     if metadata.findings is not None:  # derived volumes and those of earlier versions were never examined
-        metadata = metadata.but(findings=findings_with_changes(volume, CachedVolume(volume)))
+        with with_user_paths({volume.path: name}):  # an aligned volume still lies in its work folder
+            metadata = metadata.but(findings=findings_with_changes(volume, CachedVolume(volume)))
     with atomic_folder(out, [volume.path]) as temporary:
         link_array(volume.array.path, temporary / "0")
         if memory is not None:
