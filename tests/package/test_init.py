@@ -169,8 +169,11 @@ def test_denoiser_of_noisy_images_meets_the_shipped_one_on_the_last_image(raw, t
     assert [item.model for item in config.restorations_of("grainy_held_out")] == ["denoise", "shipped"]
 
 
-def test_pairs_train_only_a_denoiser_for_both_kinds_of_volumes(raw, tmp_path):
-    config = written(tmp_path / "run", raw, "pairs", "cubes.tif", "thick.tif", sizes=(CUBE, CUBE, THICK))
+def test_volumes_beside_pairs_train_a_model_only_if_asked(raw, tmp_path):
+    files, sizes = ("pairs", "cubes.tif", "thick.tif"), (CUBE, CUBE, THICK)
+    config = written(tmp_path / "asked", raw, *files, sizes=sizes)
+    assert set(config.restorations_of("thick")[0].models) >= {"denoise", "gaps"}
+    config = written(tmp_path / "run", raw, *files, sizes=sizes, train=False)
     assert [name for name, model in config.models.items() if model.datasets] == ["denoise"]
     assert all("denoise" in config.restorations_of(name)[0].models for name in ("cubes", "thick"))
 
