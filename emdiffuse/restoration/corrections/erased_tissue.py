@@ -3,7 +3,7 @@
 Such tissue makes the *removed part* coarser than noise is, whereas more noise only makes it stronger. Its
 *colour* is the local power of its fine bands, relative to that of its very finest grain. Most of a section
 loses only noise, so the median colour is that of the noise; see `running.noise_colours`. But a cloud can
-fill a small field, where it cannot be told from a coarse grain. Some of either is then returned everywhere.
+fill a small field, where it looks just like a coarse grain. Some of either is then returned everywhere.
 
 Images are (y, x), with sides that are multiples of `CELL_SIZE`.
 """
