@@ -6,8 +6,6 @@ Each row is a measured value beside its bound, and the exit code is 1 if one exc
 images are in grey levels of 255.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator, Sequence
 from functools import partial

@@ -5,8 +5,6 @@
 Each page keeps its introduction, up to `MARK`. A test checks that the committed pages are current.
 """
 
-from __future__ import annotations
-
 import inspect
 import pkgutil
 import re

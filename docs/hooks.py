@@ -3,8 +3,6 @@
 The README is the home page; the benchmarks and model cards are pages too, so that no text is duplicated.
 """
 
-from __future__ import annotations
-
 import posixpath
 import re
 from pathlib import Path

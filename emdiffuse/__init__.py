@@ -3,8 +3,6 @@
 A notebook needs `open` and `restore` alone; ``docs/tutorials/python.md`` shows how.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from emdiffuse.enhance import DEFAULT_MODEL
@@ -12,7 +10,6 @@ from emdiffuse.enhance import DEFAULT_MODEL
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from emdiffuse.config.registry import ComponentType
     from emdiffuse.enhance.lazy import Restored, Scan
     from emdiffuse.evaluation.checks.denoising import NoiseCheck
     from emdiffuse.evaluation.checks.enlargement import EnlargementCheck
@@ -211,7 +208,7 @@ def check(
         return check(restored, second_scan)
 
 
-def register_network(name: str) -> Callable[[ComponentType], ComponentType]:
+def register_network[Component: Callable[..., Any]](name: str) -> Callable[[Component], Component]:
     """Return a decorator that makes a `torch.nn.Module` class available as ``network.architecture``.
 
     Parameters
@@ -229,7 +226,7 @@ def register_network(name: str) -> Callable[[ComponentType], ComponentType]:
     return NETWORKS.register(name)
 
 
-def register_loss(name: str) -> Callable[[ComponentType], ComponentType]:
+def register_loss[Component: Callable[..., Any]](name: str) -> Callable[[Component], Component]:
     """Return a decorator that makes a function available as ``training.loss``.
 
     Parameters

@@ -7,8 +7,6 @@ teacher, which has far less variance than the truth. But a teacher hands its fau
 * It never sees resampled noise, which it takes for tissue. The scan and its target are resampled afterwards.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple

@@ -10,8 +10,6 @@ With `--start`, another native network is the student, such as a smaller one. It
 most often the examples on which it is furthest behind the teacher.
 """
 
-from __future__ import annotations
-
 import argparse
 import copy
 import time

@@ -10,8 +10,6 @@ example takes longer to make than to learn from, so each step takes flipped crop
 only its oldest example. A fixed pool would be memorised.
 """
 
-from __future__ import annotations
-
 import argparse
 import copy
 import time
@@ -19,7 +17,7 @@ from collections import deque
 from collections.abc import Iterator
 from itertools import count, islice
 from pathlib import Path
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import numpy as np
 import torch
@@ -53,8 +51,6 @@ WARMUP_STEPS = 30
 WEIGHT_DECAY = 0.01
 AVERAGE_DECAY = 0.997
 STEPS_PER_SAVE = 500
-
-Example = TypeVar("Example")
 
 
 class LaterStep(NamedTuple):
@@ -185,7 +181,7 @@ def variance_losses(network: ReverseNetwork, teacher: ReverseNetwork, examples: 
         yield (deviation.log() + (error / deviation).square() / 2).mean()
 
 
-def batches(examples: Iterator[Example], random: np.random.Generator) -> Iterator[list[Example]]:
+def batches[Example](examples: Iterator[Example], random: np.random.Generator) -> Iterator[list[Example]]:
     """Yield random batches from a pool of the latest examples."""
     pool = deque(islice(examples, POOL_SIZE), maxlen=POOL_SIZE)
     for example in examples:

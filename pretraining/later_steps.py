@@ -7,8 +7,6 @@ them, and they take hours to learn again. This fits new corrections, which lead 
 kernels as closely as their rank allows.
 """
 
-from __future__ import annotations
-
 import argparse
 from pathlib import Path
 

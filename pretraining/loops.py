@@ -3,8 +3,6 @@
 `emdiffuse train` cannot do their work: they train parts of a model, or on losses of their own.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import NamedTuple
 

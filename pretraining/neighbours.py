@@ -10,8 +10,6 @@ Each network learns from what the earlier ones give, so the order matters. Examp
 in `--work`, and an interrupted run resumes. The weights are written into the package.
 """
 
-from __future__ import annotations
-
 import argparse
 from collections.abc import Callable
 from functools import partial

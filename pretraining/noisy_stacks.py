@@ -1,7 +1,5 @@
 """Simulated stacks for `neighbours.py`: real tissue with the noise and the faults of real acquisitions."""
 
-from __future__ import annotations
-
 from functools import partial
 from pathlib import Path
 

@@ -5,8 +5,6 @@ for noise, because each lies in one section. Lengths are in voxels of 4 to 8 nm,
 membrane.
 """
 
-from __future__ import annotations
-
 import numpy as np
 from numpy.typing import NDArray
 from scipy import ndimage

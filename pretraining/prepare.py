@@ -18,8 +18,6 @@ The two scans of a pair are up to 5 pixels apart. In training pairs, the clean i
 noisy one, so that the noise is never interpolated. Held-out pairs are left unchanged.
 """
 
-from __future__ import annotations
-
 import argparse
 from pathlib import Path
 

@@ -4,8 +4,6 @@ Each folder holds pairs of an image and its copy with 2 x 2 binning. Reducing an
 grain, and makes its membranes, vesicles and cristae as dense as those of a coarse scan.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any

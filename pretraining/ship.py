@@ -14,8 +14,6 @@ The card, `emdiffuse/models/weights/NAME/README.md`, is not generated: update it
 `python -m benchmarks shipped_models` and `python -m benchmarks faithfulness`.
 """
 
-from __future__ import annotations
-
 import argparse
 import hashlib
 import sys

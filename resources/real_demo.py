@@ -6,8 +6,6 @@ The originals are read from the folder in the variable EMDIFFUSE_DATA. Without i
 their publishers into resources/downloads. Either way, their pixels must have the recorded checksums.
 """
 
-from __future__ import annotations
-
 import functools
 import hashlib
 import os
@@ -129,7 +127,7 @@ def _read(file: Path) -> Pixels:
     """Read grey values; publishers may store them in three equal channels, or as another type."""
     try:
         values = np.squeeze(imagecodecs.imread(file) if file.suffix == ".png" else tifffile.imread(file))
-    except (ValueError, RuntimeError):
+    except ValueError, RuntimeError:
         raise DataError(f"{file}: this is not a readable image; delete or replace it") from None
     return np.asarray(values[..., 0] if values.shape[-1] in (3, 4) else values, np.uint8)
 

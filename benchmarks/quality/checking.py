@@ -12,8 +12,6 @@ DATA is the folder of public files (`config/pretrained/README.md`).
 * sections: real serial sections and a real block-face stack, which have no truth.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Sequence
 from itertools import product

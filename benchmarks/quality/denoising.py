@@ -7,8 +7,6 @@ Where two scans are equally noisy, the variance of the other one's noise is subt
 truth gets the brightness and contrast of the scan, which a denoiser must keep.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from importlib.util import find_spec

@@ -11,8 +11,6 @@ The *change* is the RMS difference between the two results where the slices were
 Whatever of it exceeds the noise of the volume is tissue.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from fractions import Fraction
 from functools import partial

@@ -14,8 +14,6 @@ DATA holds the files that `config/pretrained/README.md` lists. No model was trai
 * `faithfulness` describes the detail that is invented in noise.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path

@@ -19,8 +19,6 @@ With `--kept-out`, the middle slice of each group stays out of its average, and 
 these slices alone. No result then shares their noise.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from fractions import Fraction

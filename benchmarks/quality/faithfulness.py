@@ -13,8 +13,6 @@
   had before noise was added counts as truth.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from pathlib import Path

@@ -21,8 +21,6 @@ planned. A step is asked only about the files that do not need it, and fails as 
 Only the first five are asked about altered data. Every failure is listed below the table.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import Counter
 from collections.abc import Iterable, Iterator

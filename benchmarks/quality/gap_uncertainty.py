@@ -15,8 +15,6 @@ It gives the probability that the map is higher on such a vesicle than in the cy
 which is 0.5 by chance.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 from itertools import product

@@ -6,8 +6,6 @@ A data bar, a label and gold particles are drawn on a crop of every file. Its fr
 have hot pixels, a fixed pattern or no defect. `false_alarms` asks the detectors about intact images.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence

@@ -12,8 +12,6 @@ ones are averages. Both are restored with all the default steps. The "best inter
 the smoothing with the highest PSNR.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from fractions import Fraction
 from pathlib import Path

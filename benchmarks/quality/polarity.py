@@ -6,8 +6,6 @@ Thin slices of each held-out volume are restored as they are, and with their con
 compared with the truth of its own polarity, in the generated slices.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 

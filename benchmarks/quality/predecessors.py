@@ -24,8 +24,6 @@ the limits are 0.05 dB and 3 points of contrast. It may also miss 1 point of the
 and take a tenth more time or invent a tenth more detail.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from fractions import Fraction
 from functools import partial

@@ -14,8 +14,6 @@ process is slow. The published network trains on batches of 4: in so little time
 batches of 8.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path

@@ -13,8 +13,6 @@ The second table gives the mean squared gradient along z over that along x, whic
 and the bands that remain: the jumps of the mean brightness from one section's depth to the next.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from fractions import Fraction
 from itertools import pairwise

@@ -8,8 +8,6 @@ their own), correlated along x as detectors make it, and removed by `emdiffuse-n
 registered scans of one field, the second one, whose noise is independent, stands in for the truth.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Sequence
 from pathlib import Path

@@ -33,8 +33,6 @@ results, `theirs/LABEL.tif`: 8-bit grey levels, in the shape of the restoration 
 PSNR is over a range of 255 (8-bit data), in dB; means over planes or images.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace

@@ -7,8 +7,6 @@ random sample in each variation of `benchmarks.support.real_data`. It is stated 
 then a wrong one: cubic voxels if its slices are 3 or more pixels apart, and 6 pixels if its voxels are cubic.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path

@@ -12,8 +12,6 @@ DATA is the folder of public files. Cells are gains in dB over cubic interpolati
   the four output pixels.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from pathlib import Path

@@ -18,8 +18,6 @@ If slices were displaced, the PSNR is measured after the median displacement of 
 baseline is not aligned. The command fails if the laws hold in less than 95 % of the draws.
 """
 
-from __future__ import annotations
-
 import logging
 import sys
 from collections import Counter
@@ -89,7 +87,7 @@ def score(parts: Sequence[Image], truths: Sequence[Image], draw: Draw) -> Score:
     for part, truth in zip(parts, truths, strict=True):
         part, truth = (np.ascontiguousarray(each[inner]) for each in (part, truth))
         at_slices = slice(draw.thickness // 2, None, draw.factor)
-        motions = np.array(list(map(motion_of, part[at_slices], truth[at_slices])))
+        motions = np.array(list(map(motion_of, part[at_slices], truth[at_slices], strict=True)))
         motions = motions[np.isfinite(motions).all((1, 2))]
         side = part.shape[1]
         points = np.array([[1, 1, 3, 3], [1, 3, 1, 3], [4 / side] * 4]) * side / 4

@@ -21,8 +21,6 @@ true anisotropy factor and into just two slices.
 `rings`: The number of rings in Gaussian noise with the spectrum of the sections, and in solid balls.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from fractions import Fraction
 from math import ceil

@@ -8,8 +8,6 @@ gets white noise; for super-resolution it is binned once more. Each row pools th
 posterior sample lies 3 dB below the mean. With `--real`, a denoiser also restores the held-out real pairs.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import groupby

@@ -8,8 +8,6 @@ z and in the plane. BM4D (`pip install bm4d`; omitted without it) is given the t
 volume's own noise counts as truth, which favours methods that know what noise was added.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from importlib import import_module
 from importlib.util import find_spec

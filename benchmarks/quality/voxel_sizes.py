@@ -11,8 +11,6 @@ The noise is relative to the standard deviation of a volume. The interpolation a
 oracle-tuned, and only generated slices are scored. Cells are gains over that interpolation, in dB.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from fractions import Fraction
 from itertools import product

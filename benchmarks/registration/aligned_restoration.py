@@ -8,8 +8,6 @@ compared with the truth inside the fields: as it is, and with every slice shifte
 drift is indistinguishable from oblique tissue.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Annotated

@@ -9,8 +9,6 @@ hit if its slice alone gets an open finding. A jump at lost sections is a hit if
 remain, or if a finding names the gap. Intact stacks are aligned too.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence

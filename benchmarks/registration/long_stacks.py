@@ -16,8 +16,6 @@ The error is the RMS distance of a pixel from its true position, per axis, witho
 share. `--side-views FILE.png` draws the last stack as it should be, as given, and after each method.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import pairwise, product

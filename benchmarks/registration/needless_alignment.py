@@ -15,8 +15,6 @@ changes at all, and *badly* if one moves by more than the slice spacing. The las
 distance of a displaced slice from its place afterwards.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path

@@ -8,8 +8,6 @@ right cause), warned (named without a cause), missed, false (a warning names an 
 (an intact slice is inverted or left out).
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Sequence
 from itertools import product

@@ -6,8 +6,6 @@ FOLDER contains `brain22_level07_input.tif`, `brain22_level07_gt.tif` and `medul
 sources config/pretrained/README.md names. Only held-out parts are used.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any

@@ -18,8 +18,6 @@ what is not rigid, beyond what was so before. All are root mean squares in pixel
 ruined one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from itertools import product
 from pathlib import Path

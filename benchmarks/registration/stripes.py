@@ -7,8 +7,6 @@ varying by 30 % along them, like ion-beam curtaining. "Clean" is the filter forc
 which `repair: stripes` never does; detections there are listed too. PSNR is over 255 grey levels, in dB.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any

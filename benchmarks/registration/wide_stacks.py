@@ -10,8 +10,6 @@ RMS distance from where it belongs, without the part that all slices share. The 
 of cells of 128 pixels, and keeps what a Gaussian of 10 slices lets through. See `stack_alignment` for SOFIMA.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from functools import partial

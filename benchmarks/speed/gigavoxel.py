@@ -12,8 +12,6 @@ only a corner.
 `--sections` adds real serial sections at an anisotropy factor of 5, with all of their steps.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from importlib import import_module

@@ -16,11 +16,9 @@ published one folds the repetition of pixels into three kernels, the native one 
 between evaluations.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
-from typing import Annotated, Any, TypeVar
+from typing import Annotated, Any
 
 import torch
 import torch.nn.functional as F
@@ -37,7 +35,6 @@ ALLOCATORS = ("stock", "workers")
 FACTOR = 6
 
 Call = Callable[[], Tensor]
-Network = TypeVar("Network", bound=nn.Module)
 Shapes = list[tuple[tuple[int, ...], tuple[int, ...]]]
 
 
@@ -72,7 +69,7 @@ NETWORKS: dict[str, Callable[[int], tuple[Call, Call]]] = {
 }
 
 
-def healthy(network: Network) -> tuple[Network, dict[str, Tensor]]:
+def healthy[Network: nn.Module](network: Network) -> tuple[Network, dict[str, Tensor]]:
     """Give a network random weights, none of them zero; return both."""
     shapes = {name: list(tensor.shape) for name, tensor in network.state_dict().items()}
     weights = random_weights(shapes, seed=0)

@@ -11,8 +11,6 @@ an anisotropy factor of 5. Both are mirrored to the size that a job needs.
 * The wall time of a folder is measured on all cores, and needs a quiet machine.
 """
 
-from __future__ import annotations
-
 import os
 import shlex
 import subprocess

@@ -3,11 +3,9 @@
 Axes are (z, y, x), and lengths are in pixels. The truth has a mean of `MEAN` and a contrast of `CONTRAST`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, fields
-from typing import Any, TypeVar
+from typing import Any
 
 import cv2
 import numpy as np
@@ -28,7 +26,6 @@ FACTORS = {
 ENCODINGS = {"uint8": (1, 0), "uint16": (30, 20000), "float32": (1 / 255, 0)}
 """Gain and offset of the stored values of each type."""
 Image = NDArray[np.float32]
-Choice = TypeVar("Choice")
 
 
 @dataclass(frozen=True)
@@ -53,7 +50,7 @@ class Draw:
         """Return the acquisition that a seed stands for; every tenth stack is long."""
         random = np.random.default_rng(seed)
 
-        def pick(choices: Sequence[Choice]) -> Choice:
+        def pick[Choice](choices: Sequence[Choice]) -> Choice:
             return choices[int(random.integers(len(choices)))]
 
         instrument = pick(list(FACTORS))
@@ -143,7 +140,7 @@ class Acquisition:
         draw = self.draw
         side = draw.side + 2 * MARGIN
         positions = (np.array(zs), np.arange(side), np.arange(side))
-        rows, columns = map(_mirrored, positions[1:], self._corner[1:], self._tissue.shape[1:])
+        rows, columns = map(_mirrored, positions[1:], self._corner[1:], self._tissue.shape[1:], strict=True)
         tissue = self._tissue[np.ix_(self._depths(positions[0]), rows, columns)]
         z, y, x = np.ix_(*positions)
         # Every structure changes within the first slices, which are scored in a long stack too.

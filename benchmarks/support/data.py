@@ -1,7 +1,5 @@
 """Data, scores and pipeline runs that several benchmarks use."""
 
-from __future__ import annotations
-
 import functools
 import os
 import tempfile

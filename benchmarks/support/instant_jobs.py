@@ -3,8 +3,6 @@
 emdiffuse is imported only after `use_checkout`, so that any version can be measured.
 """
 
-from __future__ import annotations
-
 import io
 import multiprocessing
 import os

@@ -5,8 +5,6 @@ Every volume thus has equally many, and sharpening cannot raise a score by itsel
 *Upright* membranes cross the slices at 60 degrees or more, and *flat* ones at less than 30 degrees.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import numpy as np

@@ -4,8 +4,6 @@ It reads a state dict by its names and shares no code with the package: the refe
 the package's network. Levels and blocks are those of the default network.
 """
 
-from __future__ import annotations
-
 import math
 
 import torch

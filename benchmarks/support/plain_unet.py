@@ -4,8 +4,6 @@ It reads a state dict by its published names and shares no code with the package
 cost of the package's network. Only the 2-D network of the default size is covered.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """The real images and stacks in the folder of public files, and variations of them that are still intact."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any, NamedTuple

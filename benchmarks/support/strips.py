@@ -1,7 +1,5 @@
 """Random wide strips of stitched tiles, whose truth is known; see `acquisitions` for the conventions."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

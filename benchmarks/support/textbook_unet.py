@@ -28,7 +28,7 @@ class TextbookUNet(nn.Module):
     def __init__(self, inputs: int, positions: Tensor) -> None:
         super().__init__()
         self.positions = positions[None, :, None, None]
-        self.down = nn.ModuleList(map(_block, (inputs, *WIDTHS), WIDTHS))
+        self.down = nn.ModuleList(map(_block, (inputs, *WIDTHS), WIDTHS, strict=False))
         self.up = nn.ModuleList(_block(WIDTHS[n + 1] + WIDTHS[n], WIDTHS[n]) for n in (1, 0))
         self.exit = nn.Conv2d(WIDTHS[0], len(positions), 1)
         for parameter in self.exit.parameters():

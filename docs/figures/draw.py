@@ -11,8 +11,6 @@ which show only what was computed from real data. For these, set EMDIFFUSE_DATA 
 screen, such as that of `xvfb-run`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

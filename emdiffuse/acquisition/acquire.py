@@ -11,8 +11,6 @@
   the process that finishes it, and interrupted work resumes: see `emdiffuse.runtime.journal`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from fractions import Fraction

@@ -11,8 +11,6 @@
 * Values are rounded and clipped to the type of the volume; a slice is cropped to a multiple of `bin`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import astuple
 from itertools import pairwise

@@ -14,8 +14,6 @@ a folder of pairs       the pairs, if the command can train on them
 ======================  ===========================================================================
 """
 
-from __future__ import annotations
-
 import os
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Sequence

@@ -8,8 +8,6 @@
 * Every image has its own intensity range.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections import defaultdict
 from collections.abc import Mapping, Sequence

@@ -4,8 +4,6 @@ If the package napari-quantem is installed, parts of its real SEM image of a pan
 Each file says in its TIFF tag DocumentName what is simulated in it, so that reports can say so.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Iterator
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The Typer application, its global options, and error reporting."""
 
-from __future__ import annotations
-
 import atexit
 import functools
 import gc
@@ -17,7 +15,7 @@ from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import replace
 from itertools import pairwise
 from pathlib import Path
-from typing import Annotated, Any, TypeVar
+from typing import Annotated, Any
 
 import typer
 from typer.core import TyperCommand, TyperGroup
@@ -39,8 +37,6 @@ from emdiffuse.runtime.machine import limit_threads
 from emdiffuse.runtime.paths import local_path
 from emdiffuse.runtime.progress import logger, preserve_logger, report_error, setup_logging
 from emdiffuse.runtime.remedies import advising
-
-Function = TypeVar("Function", bound=Callable[..., Any])
 
 # Headings in the list of commands.
 START_PANEL = "Start here"
@@ -226,7 +222,9 @@ def _equivalent_of_stage(name: str, arguments: list[str]) -> str | None:
 class Application(typer.Typer):
     """A Typer application whose commands are of the class `PlainHelpCommand`, and receive local paths."""
 
-    def command(self, name: str | None = None, **options: Any) -> Callable[[Function], Function]:
+    def command[Function: Callable[..., Any]](
+        self, name: str | None = None, **options: Any
+    ) -> Callable[[Function], Function]:
         """Return the decorator that registers a command."""
         any_case = {"token_normalize_func": str.lower}  # choices may be typed in upper or lower case
         register = super().command(name, cls=PlainHelpCommand, context_settings=any_case, **options)

@@ -7,7 +7,8 @@ A *section* is a pydantic model of one part of the configuration, and a *key* is
 """
 
 import functools
-from collections.abc import Callable, Iterable, Sequence
+from annotationlib import Format
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from inspect import Parameter, Signature, signature
 from typing import Annotated, Any, Literal, NamedTuple, get_args, get_origin
 
@@ -47,12 +48,12 @@ def with_options(**groups: Function) -> Callable[[Function], Function]:
 
     def decorate(command: Function) -> Function:
         parameters: list[Parameter] = []
-        for parameter in signature(command).parameters.values():
+        for parameter in parameters_of(command).values():
             group = groups.get(parameter.name)
             if group is None:
                 parameters.append(parameter)
             else:
-                parameters.extend(signature(group).parameters.values())
+                parameters.extend(parameters_of(group).values())
         available = {parameter.name for parameter in parameters}
 
         @functools.wraps(command)
@@ -60,12 +61,17 @@ def with_options(**groups: Function) -> Callable[[Function], Function]:
             with rewrite_messages(lambda message: with_option_names(message, available)):
                 # Replace the values of each group's options by the object that the group builds from them.
                 for name, group in groups.items():
-                    values[name] = group(**{key: values.pop(key) for key in signature(group).parameters})
+                    values[name] = group(**{key: values.pop(key) for key in parameters_of(group)})
                 return command(**values)
 
         return _with_signature(run, parameters)
 
     return decorate
+
+
+def parameters_of(function: Function) -> Mapping[str, Parameter]:
+    """Return the parameters of a command or a group, whose result may have a type that is not imported."""
+    return signature(function, annotation_format=Format.FORWARDREF).parameters
 
 
 def section_options(section: type[Section], keys: Sequence[KeyOption], panel: str) -> Function:

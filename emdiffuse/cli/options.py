@@ -246,7 +246,7 @@ def input_options(
     override: OverrideOption = False,
     tissue_mask: TissueMaskOption = None,
     device: AdvancedDeviceOption = "auto",
-) -> "Enhancement":
+) -> Enhancement:
     """Return a request without a model, with what the options say about the input."""
     from emdiffuse.enhance.settings import Enhancement, repair_fields
 
@@ -271,14 +271,14 @@ def enhancement_options(
     model: ModelOption = DEFAULT_DENOISER,
     denoiser: DenoiserOption = None,
     sampler: Sampler,
-    request: "Enhancement",
+    request: Enhancement,
     even: EvenOption = False,
     align: AlignOption = False,
     drift: DriftOption = Drift.keep,
     frames: FramesOption = False,
     tile: TileOption = 256,
     precision: PrecisionOption = Precision.auto,
-) -> "Enhancement":
+) -> Enhancement:
     """Return the settings of `enhance`, `watch` and `check`."""
     tiling = parse_options(Tiling, {"tile": tile} if was_given(context, "tile") else {"fit": True})
     request = replace(
@@ -301,7 +301,7 @@ def viewing_options(
     model: ViewedModelOption = None,
     denoiser: DenoiserOption = None,
     sampler: Sampler,
-    request: "Enhancement",
+    request: Enhancement,
     uncertainty: Annotated[
         bool, typer.Option("--uncertainty", help="Also show the uncertainty.", rich_help_panel=ADVANCED_PANEL)
     ] = False,
@@ -309,7 +309,7 @@ def viewing_options(
     align: AlignOption = False,
     drift: DriftOption = Drift.keep,
     frames: FramesOption = False,
-) -> "Enhancement":
+) -> Enhancement:
     """Return the settings of `view`, for which the model is optional."""
     if not (model or denoiser or request.instrument):
         restoration_options = [key.name for key in SAMPLER_KEYS]
@@ -343,13 +343,13 @@ def viewing_options(
 
 @with_options(request=input_options)
 def adaptation_options(
-    context: typer.Context, *, model: StartingModelOption = DEFAULT_GAP_FILLER, request: "Enhancement"
-) -> "Enhancement":
+    context: typer.Context, *, model: StartingModelOption = DEFAULT_GAP_FILLER, request: Enhancement
+) -> Enhancement:
     """Return the settings of `adapt`, which does not sample."""
     return _apply_typed_options(context, replace(request, model=model), even=False, frames=False)
 
 
-def _apply_typed_options(context: typer.Context, request: "Enhancement", **switches: bool) -> "Enhancement":
+def _apply_typed_options(context: typer.Context, request: Enhancement, **switches: bool) -> Enhancement:
     """Apply the defaults of the request's instrument, except where the user typed an option.
 
     `switches` are further settings, which apply in any case.

@@ -64,7 +64,7 @@ def enhance(
     ] = None,
     more: Annotated[list[str] | None, source_argument("INPUT", hidden=True)] = None,
     *,
-    settings: "Enhancement",
+    settings: Enhancement,
     out: Annotated[
         Path | None,
         typer.Option(
@@ -124,7 +124,7 @@ def enhance(
         logger.info("for a methods section, run: %s", command)
 
 
-def _log_expected_time(forecasts: "list[Forecast]") -> None:
+def _log_expected_time(forecasts: list[Forecast]) -> None:
     """Log how long the work that a dry run has planned would take, if there is any."""
     if forecasts:
         from emdiffuse.enhance.forecast_time import describe_time  # loads PyTorch
@@ -148,7 +148,7 @@ def watch(
             help="Seconds after which an unreadable file is skipped, with the reason in OUT/failed."
         ),
     ] = 60,
-    settings: "Enhancement",
+    settings: Enhancement,
 ) -> None:
     """Restore each image that arrives in a folder, until Ctrl-C."""
     from emdiffuse.enhance.watch import watch as run
@@ -163,7 +163,7 @@ def check(
     *,
     source: Annotated[str, source_argument("INPUT", "A file, a folder, a pattern or a store.")],
     more: Annotated[list[str] | None, source_argument("INPUT", "More files.")] = None,
-    settings: "Enhancement",
+    settings: Enhancement,
     out: Annotated[
         Path | None,
         typer.Option(
@@ -200,7 +200,7 @@ def check(
 @with_options(settings=viewing_options)
 def view(
     path: Annotated[str, source_argument("PATH", "An OME-Zarr volume, or any file that `enhance` takes.")],
-    settings: "Enhancement",
+    settings: Enhancement,
     host: Annotated[str, typer.Option(help="Address to listen on; by default only this machine.")] = LOOPBACK,
     port: Annotated[int, typer.Option(help="Port; 0 for a free one.")] = 0,
     napari: Annotated[bool, typer.Option("--napari", help="Use napari instead of the browser.")] = False,
@@ -230,7 +230,7 @@ def adapt(
     ],
     more: Annotated[list[str] | None, source_argument("DATA", hidden=True)] = None,
     out: Annotated[Path, typer.Option(metavar="MODEL", help="Folder for the adapted model.")],
-    settings: "Enhancement",
+    settings: Enhancement,
     minutes: Annotated[
         float, typer.Option(min=0.01, help="Total training time; change it to continue or to end a training.")
     ] = 10,

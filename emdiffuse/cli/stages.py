@@ -4,8 +4,6 @@ A *store* is an OME-Zarr folder that a stage writes. Some stages can be divided 
 *workers*. A *worker slot* is the pair (number of this worker, number of workers), typed as ``I-of-N``.
 """
 
-from __future__ import annotations
-
 import json
 import shutil
 from pathlib import Path

@@ -5,8 +5,6 @@ the command before it is parsed. Every *bare* word after a switch, one without a
 its value, so that a misspelt value never becomes the name of an output. Only an existing input may be bare.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """The text form of option values: parsed into settings, and written back for messages."""
 
-from __future__ import annotations
-
 import math
 import os
 import re
@@ -74,7 +72,7 @@ def parse_factor(text: str) -> Fraction:
         factor = Fraction(text)
         if not 0 < factor < 10**6:
             raise ValueError
-    except (ValueError, ZeroDivisionError):
+    except ValueError, ZeroDivisionError:
         raise ConfigError(f"--factor: '{text}' is not a number such as 6, 5.5 or 45/8") from None
     return factor
 

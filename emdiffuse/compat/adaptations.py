@@ -4,8 +4,6 @@ An *adaptation* is a run of `emdiffuse adapt`, which fine-tunes a model. Its *re
 for training and for cutting the training patches.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container
 from pathlib import Path
 from typing import Any

@@ -4,8 +4,6 @@ A *check* tests a model without ground truth, and its result is a dictionary. Th
 denoiser. The kind "left-out slices" tests how well a model fills in slices, compared with a baseline.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Complete the comparisons of results with their measured slices that earlier versions saved."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Recognise a store that was cropped before stores recorded where they lie in their raw data."""
 
-from __future__ import annotations
-
 from emdiffuse.readers.reasons import warn_once
 from emdiffuse.stores.volume import Volume
 

@@ -1,7 +1,5 @@
 """Describe a result that was stored before results carried a methods paragraph."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from pathlib import Path
 

@@ -6,8 +6,6 @@ an entry is still taken as written while its stored work is up to date. Once it 
 its settings or its data have changed or it is forced, it gets today's defaults.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from pathlib import Path
 

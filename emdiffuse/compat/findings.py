@@ -1,7 +1,5 @@
 """Recover the findings of a store that was converted before they were recorded."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from emdiffuse.stores.findings import Finding, findings_for_slices

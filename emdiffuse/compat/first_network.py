@@ -6,8 +6,6 @@ slots by linear interpolation, and the output is interpolated back. Everything e
 `core.networks.native`.
 """
 
-from __future__ import annotations
-
 import math
 
 import torch

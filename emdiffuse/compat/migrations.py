@@ -5,8 +5,6 @@ efc07a6). When a format changes, a function in `MIGRATIONS` migrates its content
 needs no migration; see `config.settings.added_field`. `unversioned` handles still older files.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Load a configuration of 0.7.0 or earlier, whose keys `decide` and `only_if_better` chose between modes."""
 
-from __future__ import annotations
-
 from typing import Any
 
 MODE_KEYS = ("decide", "only_if_better")

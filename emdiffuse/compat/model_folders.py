@@ -1,7 +1,5 @@
 """Take private data out of a model's folder, which up to 0.7.0 held paths and a picture of training data."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -5,8 +5,6 @@ a *link* of their provenance. That link stands in for the model when their hash 
 not made again although the model's name now means a later version.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from pathlib import Path
 
@@ -78,7 +76,7 @@ def retired_models_behind(store: Path) -> list[RetiredModel]:
     try:
         metadata = read_raw_metadata(metadata_file(store))
         made = Provenance.model_validate(metadata["made"])
-    except (StoreError, KeyError, ValueError):
+    except StoreError, KeyError, ValueError:
         return []
     own_denoiser = (metadata.get("denoising") or {}).get("model")  # which is no link of the provenance
     models = [*map(retired_model_of, restoration_link(made).inputs), retired_models().get(own_denoiser or "")]

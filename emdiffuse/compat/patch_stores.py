@@ -4,8 +4,6 @@ Releases before commit e42a836f cut such stores. A training that was stopped on 
 the stage `train` is given only the store.
 """
 
-from __future__ import annotations
-
 import numpy as np
 from numpy.typing import NDArray
 

@@ -1,7 +1,5 @@
 """Translate the plans of earlier versions."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from emdiffuse.config import Sampler
@@ -36,5 +34,5 @@ def _with_stored_values(parsed: Any, stored: Any) -> Any:
     if isinstance(parsed, dict) and isinstance(stored, dict):
         return {key: _with_stored_values(value, stored.get(key, value)) for key, value in parsed.items()}
     if isinstance(parsed, list) and isinstance(stored, list):
-        return list(map(_with_stored_values, parsed, stored))
+        return list(map(_with_stored_values, parsed, stored, strict=True))
     return stored

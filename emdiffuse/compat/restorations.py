@@ -1,7 +1,5 @@
 """Recognise a restoration that an earlier version made with other defaults or another layout."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from emdiffuse.config import Restoration, Sampler, Tiling

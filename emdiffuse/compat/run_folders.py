@@ -3,8 +3,6 @@
 Snakemake deletes the output files of a rule before its job starts, so the job itself cannot protect them.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -4,8 +4,6 @@ A training run consists of *rounds*: the original training, and one more each ti
 A state used to be identified by the hash of its whole provenance, which includes the limits.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from pathlib import Path

@@ -8,8 +8,6 @@
 * An `Enhancement` holds the user's settings for restoring a file.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from pathlib import Path
 from typing import Any

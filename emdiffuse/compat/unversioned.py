@@ -5,8 +5,6 @@ Old stores have no *provenance*, the record (under the key `made`) of the stage 
 them, so one is built from their sources and settings.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from typing import Any

@@ -4,8 +4,6 @@ Those versions took the rounding errors of a header for a part of the size, and 
 The size enters the hash of a conversion, so reading it better would make finished work run again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from math import isclose

@@ -7,8 +7,6 @@ Conventions
 * ``emdiffuse schema`` prints their JSON schema, for editors that complete and check keys.
 """
 
-from __future__ import annotations
-
 from emdiffuse.config.augmentation import Augmentation
 from emdiffuse.config.datasets import (
     MAX_FILLED_FACTOR,

@@ -4,8 +4,6 @@ An example consists of a *condition*, the degraded input of the network, and a *
 should produce. A *gap* is the space between two measured (*real*) slices of a volume, which a model fills.
 """
 
-from __future__ import annotations
-
 from typing import Annotated
 
 from pydantic import Field, model_validator

@@ -8,8 +8,6 @@
   `without`. Its attribute `reading` holds those keys alone.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable, Sequence
 from fractions import Fraction

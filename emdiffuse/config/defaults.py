@@ -8,13 +8,11 @@ No default depends on the device or on `minutes`, except for `steps`: the traini
 with another profile or a longer time. ``python -m benchmarks training`` measures these settings.
 """
 
-from __future__ import annotations
-
 from math import ceil
 from typing import Any
 
 from emdiffuse.config.models import Model
-from emdiffuse.config.settings import SectionType
+from emdiffuse.config.settings import Section
 from emdiffuse.config.shipped import is_shipped_name, shipped_model_for
 from emdiffuse.config.tasks import TASKS
 
@@ -100,7 +98,7 @@ def with_training_defaults(model: Model, is_noisy: bool) -> Model:
     return model.but(**{name: with_defaults(getattr(model, name), keys) for name, keys in recipe.items()})
 
 
-def with_defaults(section: SectionType, defaults: RecipeSection) -> SectionType:
+def with_defaults[SectionType: Section](section: SectionType, defaults: RecipeSection) -> SectionType:
     """Return a section with the given values for those keys that the user has not set."""
     values = type(section)(**defaults)
     return section.but(**{key: getattr(values, key) for key in defaults.keys() - section.model_fields_set})

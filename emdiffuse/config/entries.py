@@ -11,8 +11,6 @@
 `emdiffuse.config.references` checks that the entries are consistent.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any, Literal
 

@@ -4,8 +4,6 @@ The checks that span entries need all of them to be valid. These checks work on 
 so that one wrong key does not hide the other errors of a file.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any
@@ -14,7 +12,7 @@ from emdiffuse.config.datasets import Dataset
 from emdiffuse.config.entries import Entries
 from emdiffuse.config.models import Model
 from emdiffuse.config.paths import Folders, resolve_entry_paths
-from emdiffuse.config.settings import SectionType, parse
+from emdiffuse.config.settings import Section, parse
 from emdiffuse.config.shipped import SHIPPED_TASKS, is_shipped_name
 from emdiffuse.runtime.errors import ConfigError, error_sentences
 
@@ -61,7 +59,9 @@ def _items(section: Any, key: str) -> dict[Any, Any]:
     return value if isinstance(value, dict) else {}
 
 
-def _valid_entries(section: type[SectionType], entries: dict[Any, Any]) -> dict[str, SectionType]:
+def _valid_entries[SectionType: Section](
+    section: type[SectionType], entries: dict[Any, Any]
+) -> dict[str, SectionType]:
     """Return the entries that are valid once their unknown keys are left out."""
     valid = {}
     for name, entry in entries.items():

@@ -6,8 +6,6 @@ FIB-SEM and SBF-SEM image the *block face*, the surface of the specimen after ea
 cut first, and then imaged one by one.
 """
 
-from __future__ import annotations
-
 from enum import StrEnum
 from typing import Final, Literal
 

@@ -6,8 +6,6 @@ A *store* is a Zarr folder, and a *restoration* is one dataset restored by one m
 These paths are part of the public interface; see ``docs/reference/files.md``.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Literal
 

@@ -8,8 +8,6 @@
 * *Lateral planes* are the side views of a volume, (z, x) and (z, y), on which vemdiffuse-a is trained.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, Any, Literal
 
 from pydantic import AfterValidator, Field, field_validator, model_validator

@@ -1,7 +1,5 @@
 """The names of datasets and models, which become parts of file names."""
 
-from __future__ import annotations
-
 import re
 import unicodedata
 from typing import Annotated

@@ -4,8 +4,6 @@
 Each parser takes a `prefix`, with which its error messages begin.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Any

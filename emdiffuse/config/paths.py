@@ -5,8 +5,6 @@ An existing path is taken literally, relative to the working directory. Otherwis
 already converted may be missing, since they are often archived.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Callable, Sequence
@@ -18,7 +16,7 @@ from emdiffuse.config import layout
 from emdiffuse.config.datasets import Dataset
 from emdiffuse.config.entries import Entries
 from emdiffuse.config.models import Model
-from emdiffuse.config.settings import Section, SectionType, path_keys
+from emdiffuse.config.settings import Section, path_keys
 from emdiffuse.config.shipped import MODEL_ALIASES, SHIPPED_TASKS, model_folder, retired_model_named
 from emdiffuse.config.sources import FORMAT_BY_SCHEME, parse_source, source_text
 from emdiffuse.runtime.errors import ConfigError, collected_in, with_others
@@ -97,7 +95,7 @@ def _candidate_paths(text: str, folders: Folders) -> list[str]:
     return [text, *(prefix + candidate for candidate in (expanded, *relative))]
 
 
-def _with_resolved_paths(section: SectionType, folders: Folders) -> SectionType:
+def _with_resolved_paths[SectionType: Section](section: SectionType, folders: Folders) -> SectionType:
     """Resolve the paths in a section and its subsections; a path that is not found stays as it is."""
     updates: dict[str, Any] = {}
     for key, value in section:

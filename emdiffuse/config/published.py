@@ -5,8 +5,6 @@ GPUs. The module `patches.published` adds their intensity range and their way of
 an anisotropic volume. ``docs/explanation/coming-from-emdiffuse.md`` lists what still differs.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 PUBLISHED_DEFAULTS: dict[str, dict[str, Any]] = {

@@ -4,8 +4,6 @@ These keys appear next to `source` in a dataset, and are also command-line optio
 Only `square_pixels`, `frames`, `damage_mask` and `channel: all` change the values that are read.
 """
 
-from __future__ import annotations
-
 from typing import Any, Literal
 
 from pydantic import Field, ValidationInfo, ValidatorFunctionWrapHandler, field_validator, model_validator

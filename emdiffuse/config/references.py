@@ -8,8 +8,6 @@ Every check raises ValueError with one sentence that begins with the key.
 * The task emdiffuse-n is denoising. The *volumetric* tasks (vemdiffuse) fill the gaps between slices.
 """
 
-from __future__ import annotations
-
 import os
 from collections import Counter
 from typing import Any

@@ -11,8 +11,6 @@ Conventions
 The contract of a plug-in is described in ``docs/how-to/plug-ins.md``.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import pkgutil
@@ -22,7 +20,7 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
 from importlib.util import find_spec, module_from_spec, spec_from_file_location
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from emdiffuse.runtime.errors import ConfigError, EmdiffuseError
 
@@ -31,7 +29,6 @@ PLUGINS_VARIABLE = "EMDIFFUSE_PLUGINS"
 PLUGIN_MODULE_PREFIX = "emdiffuse_plugin_"
 """Start of the module name under which a plug-in file is imported."""
 COMPONENT_NAME_PATTERN = r"^[\w.+-]{1,80}$"
-ComponentType = TypeVar("ComponentType", bound=Callable[..., Any])
 
 
 @dataclass(frozen=True)
@@ -87,7 +84,9 @@ class Registry:
         self.built_in = built_in
         self._registered: dict[str, Callable[..., Any]] = {}
 
-    def register(self, name: str) -> Callable[[ComponentType], ComponentType]:
+    def register[ComponentType: Callable[..., Any]](
+        self, name: str
+    ) -> Callable[[ComponentType], ComponentType]:
         """Return a decorator that registers a class or function under a name."""
         if not isinstance(name, str) or name in self.built_in:
             raise ConfigError(

@@ -6,8 +6,6 @@
 * A *gap* is the space between two measured slices of a volume, which a model fills with new slices.
 """
 
-from __future__ import annotations
-
 from enum import StrEnum
 from typing import Any, Literal
 

@@ -11,15 +11,13 @@ Conventions
   nor hashed, so that everything made before it is still recognized.
 """
 
-from __future__ import annotations
-
 import functools
 import json
 import os
 from collections.abc import Mapping
 from inspect import Signature
 from pathlib import Path
-from typing import Annotated, Any, ClassVar, Self, TypeVar, get_args
+from typing import Annotated, Any, ClassVar, Self, get_args
 
 from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, TypeAdapter, ValidationError
 
@@ -159,11 +157,10 @@ def path_keys(section: type[Section]) -> list[str]:
 INT64_LIMIT = 2**63
 """Upper bound of seeds, counts and sizes: files and random generators store int64."""
 
-SectionType = TypeVar("SectionType", bound=Section)
-RecordType = TypeVar("RecordType", bound=Record)
 
-
-def parse(section: type[SectionType], values: Any, where: str = "config", context: Any = None) -> SectionType:
+def parse[SectionType: Section](
+    section: type[SectionType], values: Any, where: str = "config", context: Any = None
+) -> SectionType:
     """Validate a mapping, or its JSON or YAML text, against a section.
 
     * where: the name of the input. A `ConfigError` begins with it, and names the first invalid key. Its
@@ -234,7 +231,7 @@ def _has_surrogates(text: str) -> bool:
     return text.encode("utf-8", "replace") != text.encode("utf-8", "surrogatepass")
 
 
-def parse_record(
+def parse_record[RecordType: Record](
     record: type[RecordType],
     content: bytes | str | dict[str, Any],
     path: Path,
@@ -258,7 +255,7 @@ def parse_record(
     except ValidationError as error:
         invalid = _setting_errors(str(path), record, values, error)[0]
         raise error_type(f"{invalid} ({remedy})", path) from None
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise error_type(f"{path}: not valid JSON, perhaps truncated ({remedy})", path) from None
     except (TypeError, ArithmeticError) as error:  # raised by pydantic for an invalid fraction
         raise error_type(f"{path}: it contains an invalid number: {error} ({remedy})", path) from None

@@ -11,8 +11,6 @@ Conventions
 * A restoration with the dataset ``"*"`` is repeated for every row.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import unicodedata

@@ -8,19 +8,15 @@ version of each model. The table ``weights/retired.tsv`` lists the earlier ones,
 work, and recognised in the results that they made (`compat.model_versions`).
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from functools import cache
 from pathlib import Path
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from emdiffuse.runtime.errors import ModelError
 from emdiffuse.runtime.paths import PathLike, local_path, make_absolute
-
-Row = TypeVar("Row")
 
 SHIPPED_TASKS = {
     "emdiffuse-n": "emdiffuse-n",
@@ -125,11 +121,11 @@ class ModelRef:
         return str(self.folder)
 
 
-def _read_rows(path: Path, parse: Callable[..., Row]) -> tuple[Row, ...]:
+def _read_rows[Row](path: Path, parse: Callable[..., Row]) -> tuple[Row, ...]:
     try:
         _header, *lines = path.read_text(encoding="utf-8").splitlines()
         return tuple(parse(*line.split("\t")) for line in lines)
-    except (OSError, ValueError, TypeError):
+    except OSError, ValueError, TypeError:
         raise ModelError(f"{path} is missing or damaged; install emdiffuse again", path) from None
 
 

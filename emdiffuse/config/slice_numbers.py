@@ -1,7 +1,5 @@
 """Numbers of slices as users write them: ``17``, ``17,40-42``, or a list of both."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Sequence
 from itertools import islice

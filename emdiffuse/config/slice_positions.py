@@ -9,8 +9,6 @@ A file may hold a plain list, or a table as a spreadsheet saves it (see the modu
   Most of this module serves to tell these cases apart.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 import os
@@ -289,7 +287,7 @@ def _nanometers_per_unit(heading: str, title: str) -> float | None:
 def _parse_number(value: Any) -> float:
     try:
         number = float(value)
-    except (TypeError, ValueError, OverflowError):
+    except TypeError, ValueError, OverflowError:
         number = math.nan
     if not math.isfinite(number):
         raise ValueError(f"{str(value)[:30]!r} is not a number; give positions in nanometers, without a unit")

@@ -15,8 +15,6 @@ Conventions
   ``[`` or ``{z}``, which matches the slice number.
 """
 
-from __future__ import annotations
-
 import glob
 import os
 import re

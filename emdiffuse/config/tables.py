@@ -7,8 +7,6 @@ Conventions
 * A number may have a decimal comma, and separators between its thousands.
 """
 
-from __future__ import annotations
-
 import csv
 import io
 import re

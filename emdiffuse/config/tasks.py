@@ -9,8 +9,6 @@ Conventions
 Source: Lu et al., Nature Communications 2024, doi 10.1038/s41467-024-49125-z.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Literal
 

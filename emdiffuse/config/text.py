@@ -11,8 +11,6 @@ Conventions
   is refused before its values are built.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import re

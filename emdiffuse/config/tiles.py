@@ -1,7 +1,5 @@
 """Recognise the unstitched tiles of a montage by the names that acquisition programs give them."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterable, Iterator

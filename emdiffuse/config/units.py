@@ -1,7 +1,5 @@
 """Units of length, in nanometers, by their names in OME-Zarr and in the configuration."""
 
-from __future__ import annotations
-
 NANOMETERS_PER_UNIT = {
     "picometer": 1e-3,
     "angstrom": 0.1,

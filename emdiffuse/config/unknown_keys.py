@@ -5,8 +5,6 @@ the actual keys that lead to a section, such as ("restorations", 0, "sampler"). 
 schema, with placeholders for indices and names: ("restorations", "N", "sampler").
 """
 
-from __future__ import annotations
-
 import difflib
 import json
 import math

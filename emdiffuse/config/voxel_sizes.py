@@ -9,8 +9,6 @@ Conventions
 * A comma is a decimal one if the sides are named, or are separated by something else.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Mapping, Sequence
@@ -65,7 +63,7 @@ def voxel_size_keys(value: Any, unit: str = "") -> dict[str, Any]:
     """
     try:
         sides, unit = _convert_to_one_unit(_split_sides(value), unit)
-    except (KeyError, TypeError, ValueError):
+    except KeyError, TypeError, ValueError:
         sides = {}
     if not sides or not all(0 < side < math.inf for side in sides.values()):
         raise ValueError(

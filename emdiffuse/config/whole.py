@@ -4,8 +4,6 @@
 checks that involve several of them.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 from pathlib import Path

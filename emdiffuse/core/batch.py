@@ -15,8 +15,6 @@ Sources: Krull et al. 2019 (Noise2Void, arXiv 1811.10980); Batson and Royer 2019
 1901.11365); Broaddus et al. 2020 (structured blind spots, doi 10.1109/ISBI45749.2020.9098336).
 """
 
-from __future__ import annotations
-
 import functools
 from typing import NamedTuple
 

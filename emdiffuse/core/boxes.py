@@ -1,7 +1,5 @@
 """Arithmetic on boxes: tuples of half-open slices with explicit bounds and a step of one."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Iterable, Iterator, Sequence
 

@@ -1,7 +1,5 @@
 """Choose data types and copy tensors in the way that suits each PyTorch device."""
 
-from __future__ import annotations
-
 import torch
 from torch import Tensor
 

@@ -1,7 +1,5 @@
 """The errors that the core raises for unusable data; `runtime.errors` adds the others."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 The *residual* is the target minus a *plain estimate*: the input image, or the interpolation of two slices.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 

@@ -15,8 +15,6 @@ Conventions
 * Images are (N, C, ...), levels are tensors of shape (N,); losses are scalars in float32.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Literal, get_args
 

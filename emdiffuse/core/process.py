@@ -10,8 +10,6 @@ Conventions
   ``white(step)`` is standard normal noise of that shape.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

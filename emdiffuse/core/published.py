@@ -1,7 +1,5 @@
 """Training and sampling as published by Lu et al., and the extension to all slices of a gap at once."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 import torch

@@ -16,8 +16,6 @@ the membranes that earlier ones found.
 Noise is exchanged only once, because fresh noise in every step gives blurred samples.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from itertools import pairwise
 from math import sqrt

@@ -12,8 +12,6 @@ Conventions
 * `x` is never modified, and no random numbers are drawn: noise is an argument.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Sequence
 from itertools import pairwise

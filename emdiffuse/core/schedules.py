@@ -10,8 +10,6 @@ Conventions
 * Log-SNR is ``log(gamma / (1 - gamma))``: minus infinity for pure noise.
 """
 
-from __future__ import annotations
-
 import numpy as np
 import torch
 from numpy.typing import ArrayLike, NDArray

@@ -12,8 +12,6 @@
 * A *block* is a box of tiles, which limits the size of a batch.
 """
 
-from __future__ import annotations
-
 import itertools
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator
@@ -125,7 +123,7 @@ class BlockGrid:
     @property
     def tiles_per_block(self) -> int:
         """Number of tiles in the largest block."""
-        return prod(map(min, self._tile_counts, self.block))
+        return prod(map(min, self._tile_counts, self.block, strict=True))
 
     def __len__(self) -> int:
         return prod(ceil(tiles / size) for tiles, size in zip(self._tile_counts, self.block, strict=True))

@@ -11,8 +11,6 @@ training run therefore gives samples with the right variance.
 the random numbers of a training batch, and ``white(step)`` the standard normal noise of a sampling step.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 

@@ -22,8 +22,6 @@ steps.
 * An *instrument* is the kind of microscope. Naming one adds steps around the model (`Request.adds_steps`).
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from fractions import Fraction
 from typing import NamedTuple
@@ -42,7 +40,6 @@ from emdiffuse.decision.steps import (
     DenoisingStep,
     Enlarge,
     FillGaps,
-    RequestType,
     RestorationStep,
     StepChain,
 )
@@ -74,7 +71,7 @@ class DefaultModels(NamedTuple):
     filler: ModelRef
 
 
-def decide(
+def decide[RequestType: Request](
     request: RequestType, survey: InputSurvey, defaults: DefaultModels | None = None
 ) -> Decision[RequestType]:
     """Return the steps that restore an input, and the options that none of them uses."""
@@ -202,7 +199,7 @@ def _last_model(request: Request, survey: InputSurvey, defaults: DefaultModels) 
     return model
 
 
-def _apply_even_if_thin(request: RequestType) -> RequestType:
+def _apply_even_if_thin[RequestType: Request](request: RequestType) -> RequestType:
     """Turn on `sampler.even` if the request has `even_if_thin`, and raw thin slices would stand out.
 
     `even` gives the measured slices the texture of the generated ones. Without it, thin slices that are not

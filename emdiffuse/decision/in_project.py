@@ -5,8 +5,6 @@ configuration into a request for `decision.decide`, and writes the answer to ``s
 may have a *fallback*: another entry that is used instead, unless the trained one does better on the data.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path

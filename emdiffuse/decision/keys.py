@@ -11,8 +11,6 @@ the translation must never change. The keys are:
 A *chain* is the list of steps. ``sampler.but(...)`` returns a copy with some keys changed.
 """
 
-from __future__ import annotations
-
 from emdiffuse.config import Sampler
 from emdiffuse.decision.steps import Denoise, DenoiseForNetwork, DenoisingStep, StepChain
 

@@ -6,11 +6,9 @@ from the decision of another release. Models are named by their entries in the s
 configuration.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from pathlib import Path
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from emdiffuse.config import Config, Restoration, Sampler, layout
 from emdiffuse.config.settings import Record, added_field, parse_record
@@ -19,7 +17,6 @@ from emdiffuse.runtime.errors import StoreError
 from emdiffuse.runtime.files.disks import read_regular_file
 from emdiffuse.stores.provenance import Provenance
 
-ConfigType = TypeVar("ConfigType", bound=Config)
 DECISION_REMEDY = "run the stage `decide`"
 
 
@@ -83,7 +80,7 @@ def choices_of(item: Restoration, results: Path) -> tuple[ModelChoice, ...]:
     return read_decision(path).choices if path.exists() and not item.real_slices else ()
 
 
-def with_decisions(config: ConfigType, results: Path) -> ConfigType:
+def with_decisions[ConfigType: Config](config: ConfigType, results: Path) -> ConfigType:
     """Return a configuration whose restorations have the steps that were decided for them, if any."""
     return config.but(
         restorations=tuple(

@@ -1,7 +1,5 @@
 """The user's request for a restoration, from the command line, Python or a viewer."""
 
-from __future__ import annotations
-
 import re
 import unicodedata
 from dataclasses import dataclass, field

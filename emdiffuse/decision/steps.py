@@ -1,9 +1,7 @@
 """The steps of a restoration, and the decision that lists them."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
-from typing import Annotated, Generic, Literal, TypeVar
+from typing import Annotated, Literal
 
 from pydantic import ConfigDict, with_config
 
@@ -13,7 +11,6 @@ from emdiffuse.config.shipped import ModelRef
 from emdiffuse.decision.request import Request, ascii_name
 from emdiffuse.stores.survey import InputSurvey
 
-RequestType = TypeVar("RequestType", bound=Request)
 ReturnedDetail = Literal["evenly", "at structures"]
 """Where a share of the fine detail that was removed is returned; see `corrections.measured_detail`."""
 
@@ -100,7 +97,6 @@ class DenoisingStep:
 NO_DENOISING = DenoisingStep("none", neighbours=False, shown_in_result=False)
 
 RestorationStep = CorrectDefects | Align | Denoise | DenoiseForNetwork | FillGaps | Enlarge
-StepType = TypeVar("StepType", bound=RestorationStep)
 
 
 @dataclass(frozen=True)
@@ -109,7 +105,7 @@ class StepChain:
 
     steps: tuple[RestorationStep, ...]
 
-    def step(self, kind: type[StepType]) -> StepType | None:
+    def step[StepType: RestorationStep](self, kind: type[StepType]) -> StepType | None:
         """Return the step of a kind, if there is one."""
         return next((step for step in self.steps if isinstance(step, kind)), None)
 
@@ -168,7 +164,7 @@ class StepChain:
 
 
 @dataclass(frozen=True)
-class Decision(StepChain, Generic[RequestType]):
+class Decision[RequestType: Request](StepChain):
     """The steps that were chosen for a request.
 
     * sampler: the request's sampler settings, completed for these steps.

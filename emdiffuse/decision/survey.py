@@ -1,7 +1,5 @@
 """Collect what a decision needs to know about an input, without reading a pixel."""
 
-from __future__ import annotations
-
 from emdiffuse.readers.base import Source
 from emdiffuse.stores.survey import InputSurvey
 

@@ -4,12 +4,11 @@ A *decision* holds the steps of a restoration, and the *request* (the user's set
 for. The *survey* describes the input: whether it is a `stack`, and its `factor`, the slice spacing in pixels.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import chain
 
-from emdiffuse.decision.steps import Decision, Denoise, DenoiseForNetwork, RequestType
+from emdiffuse.decision.request import Request
+from emdiffuse.decision.steps import Decision, Denoise, DenoiseForNetwork
 from emdiffuse.models.description import read_description
 from emdiffuse.models.specs import LinearSpec
 from emdiffuse.stores.survey import InputSurvey
@@ -18,7 +17,9 @@ UnusedOptions = Iterator[tuple[str, str]]
 """Names of options, each with the reason why it has no effect."""
 
 
-def unused_options(decision: Decision[RequestType], survey: InputSurvey) -> tuple[tuple[str, str], ...]:
+def unused_options[RequestType: Request](
+    decision: Decision[RequestType], survey: InputSurvey
+) -> tuple[tuple[str, str], ...]:
     """Return each option that was given but has no effect, with the reason."""
     return tuple(
         chain(
@@ -34,7 +35,9 @@ def _unused_if_set(reason: str, **options: object) -> UnusedOptions:
     return ((option, reason) for option, value in options.items() if value)
 
 
-def _unused_volume_options(decision: Decision[RequestType], survey: InputSurvey) -> UnusedOptions:
+def _unused_volume_options[RequestType: Request](
+    decision: Decision[RequestType], survey: InputSurvey
+) -> UnusedOptions:
     request = decision.request
     reading = request.reading
     default_thickness = request.instrument.thickness if request.instrument else 0
@@ -75,7 +78,7 @@ def _unused_volume_options(decision: Decision[RequestType], survey: InputSurvey)
         )
 
 
-def _unused_denoising_options(decision: Decision[RequestType]) -> UnusedOptions:
+def _unused_denoising_options[RequestType: Request](decision: Decision[RequestType]) -> UnusedOptions:
     request = decision.request
     sampler = request.sampler
     is_forbidden = sampler.denoise_first is False
@@ -95,7 +98,7 @@ def _unused_denoising_options(decision: Decision[RequestType]) -> UnusedOptions:
         yield "model", "`--denoiser` replaces it"
 
 
-def _unused_model_options(decision: Decision[RequestType]) -> UnusedOptions:
+def _unused_model_options[RequestType: Request](decision: Decision[RequestType]) -> UnusedOptions:
     request = decision.request
     sampler = request.sampler
     description = read_description(decision.model)

@@ -4,8 +4,6 @@ The lines are for microscopists. Lengths are in nanometres if the voxel size is 
 user's settings, and the *survey* the geometry of the input; its `factor` is the slice spacing in pixels.
 """
 
-from __future__ import annotations
-
 from emdiffuse.config import MINIMUM_FACTOR
 from emdiffuse.config.instruments import IF_NEEDED, has_gaps
 from emdiffuse.decision.request import Request
@@ -17,7 +15,6 @@ from emdiffuse.decision.steps import (
     DenoiseForNetwork,
     Enlarge,
     FillGaps,
-    RequestType,
     RestorationStep,
 )
 from emdiffuse.models.description import read_description
@@ -26,7 +23,9 @@ from emdiffuse.runtime.wording import format_distance, join_with_and
 from emdiffuse.stores.survey import InputSurvey
 
 
-def describe_steps(decision: Decision[RequestType], survey: InputSurvey) -> tuple[str, ...]:
+def describe_steps[RequestType: Request](
+    decision: Decision[RequestType], survey: InputSurvey
+) -> tuple[str, ...]:
     """Return a numbered line for each step."""
     request = decision.request
     lines = [_describe_step(step, request, survey) for step in decision.steps]

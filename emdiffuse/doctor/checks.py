@@ -3,8 +3,6 @@
 A check changes nothing; files written to measure the speed of a disk are removed.
 """
 
-from __future__ import annotations
-
 import ctypes
 import importlib.util
 import os

@@ -1,7 +1,5 @@
 """Run the shipped models on a device, and compare their results with the CPU's; for `emdiffuse doctor`."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Mapping
 from functools import cache

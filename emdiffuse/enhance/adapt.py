@@ -20,8 +20,6 @@ Conventions
   trained on noisy images continues to predict hidden pixels (`training.blind_spot`).
 """
 
-from __future__ import annotations
-
 import json
 import random
 from collections.abc import Iterator, Sequence

@@ -5,8 +5,6 @@ data. Here both models restore the *targets*, which are the user's own datasets,
 `enhance` would run around them. The tests are in `choosing`.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable
 from dataclasses import replace

@@ -8,8 +8,6 @@ denoisers that are trained on noisy slices.
 In a recipe, `mean_share` is the fraction of examples that train the posterior mean, rather than sampling.
 """
 
-from __future__ import annotations
-
 from math import ceil
 from typing import Any
 

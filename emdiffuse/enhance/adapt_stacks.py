@@ -7,8 +7,6 @@ compared once more: on the held-out pages, together with their neighbours.
 The "moving" image of a pair is the noisy one. A *field* is the index of a pair among the registered pairs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from itertools import islice
 from pathlib import Path

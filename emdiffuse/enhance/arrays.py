@@ -7,8 +7,6 @@ Conventions
   first.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from math import prod

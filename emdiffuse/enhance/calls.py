@@ -4,8 +4,6 @@ A call holds what the user meant: the inputs, the outputs, and the value of each
 the only function that changes one. It gives no command rather than one that changes more than the remedy.
 """
 
-from __future__ import annotations
-
 import os
 from abc import ABC, abstractmethod
 from collections.abc import Collection, Mapping

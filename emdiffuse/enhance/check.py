@@ -11,8 +11,6 @@ A *decision* holds the steps of a restoration, with their models and settings. A
 comes with the package. `volume.facts` is the metadata of a volume, and `name` is what messages call the data.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager
@@ -20,7 +18,7 @@ from dataclasses import replace
 from functools import partial
 from math import ceil, prod
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
@@ -87,7 +85,6 @@ WINDOW_SIDE = 256
 """Height and width of a region, in pixels: one tile."""
 MAX_SCREENED_VOXELS = 2**28
 """Number of voxels up to which all slices are examined before the test."""
-Result = TypeVar("Result")
 EnhancementDecision = Decision[Enhancement]
 AnyCheck = GapCheck | NoiseCheck | EnlargementCheck
 
@@ -543,7 +540,7 @@ def negative(values: NDArray[Any]) -> NDArray[Any]:
     return np.asarray(~values if values.dtype.kind in "iu" else -values)
 
 
-def _test_each(test: Callable[[ProbeWindow], Result], windows: list[ProbeWindow]) -> Iterator[Result]:
+def _test_each[Result](test: Callable[[ProbeWindow], Result], windows: list[ProbeWindow]) -> Iterator[Result]:
     """Yield the results of a test in the order of the windows."""
     yield test(windows[0])  # before the threads start, as the first test loads the model for all
     yield from map_in_threads(test, windows[1:])

@@ -4,8 +4,6 @@ A *check* tests a model on data without ground truth (see `check`). Each output 
 identifies its input, so that it is not overwritten by the result of another input.
 """
 
-from __future__ import annotations
-
 import os
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence

@@ -21,8 +21,6 @@ rate a model that has learned to remove streaks as worse, although it gains 0.4 
 same noise as the model's training pairs, the held-out pairs decide, and these tests only look for faults.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from functools import partial
 from math import inf

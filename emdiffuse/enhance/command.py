@@ -1,7 +1,5 @@
 """Build the command line that is equivalent to some settings, for viewers and `check` to show."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

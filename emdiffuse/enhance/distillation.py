@@ -12,8 +12,6 @@ Conventions
   starting weights are kept unless the new ones are clearly better on the volume.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from math import ceil, inf
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Plan a restoration before any work is done: to refuse it early, and to describe its result."""
 
-from __future__ import annotations
-
 import errno
 import os
 from copy import copy

@@ -5,8 +5,6 @@ of the input) and "stitch", have known rates. These are scaled by the *slowness*
 trial also measures.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from emdiffuse.config.instruments import IF_NEEDED

@@ -4,8 +4,6 @@ The option `--instrument` says how a stack was acquired, such as by FIB-SEM. It 
 lets emdiffuse align the slices and fill the gaps between them.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

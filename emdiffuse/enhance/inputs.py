@@ -7,8 +7,6 @@ OME-Zarr, upright and with square pixels. The anisotropy *factor* is the slice s
 Voxel sizes are (z, y, x) in nanometers. For a volume the ratio z/y must be known, from the file or the user.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from fractions import Fraction

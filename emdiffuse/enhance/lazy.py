@@ -9,8 +9,6 @@ Conventions
 * Both arrays are cheap to send to another process, which opens the source again and loads the model once.
 """
 
-from __future__ import annotations
-
 import base64
 import html
 from contextlib import suppress

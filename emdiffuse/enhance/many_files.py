@@ -8,8 +8,6 @@ Several input files may be separate datasets, the *slices* of one volume, or *fr
 image, which are combined.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import replace

@@ -7,8 +7,6 @@ therefore hold other files too.
 A *quantity* is "restored" or "uncertainty". A *stamp* in each output identifies the input that it came from.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator, Mapping
 from contextlib import closing

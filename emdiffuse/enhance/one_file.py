@@ -11,8 +11,6 @@ Conventions
 * One small image stays in memory instead, because its stores would take longer than the network.
 """
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Iterator, Mapping, Sequence

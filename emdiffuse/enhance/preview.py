@@ -1,7 +1,5 @@
 """A picture of what was restored, for a notebook: scan and result side by side, with a scale bar."""
 
-from __future__ import annotations
-
 import io
 from typing import Any
 

@@ -3,8 +3,6 @@
 A *stamp* is a short text in the metadata of an output that identifies the input from which it was made.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from pathlib import Path
 

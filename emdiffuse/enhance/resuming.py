@@ -1,7 +1,5 @@
 """Record the settings with which a watch or an adaptation began, so that the same call can continue it."""
 
-from __future__ import annotations
-
 from dataclasses import fields, replace
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Make a request from the keywords of Python and of the command line, and check their values."""
 
-from __future__ import annotations
-
 import contextlib
 import difflib
 import math

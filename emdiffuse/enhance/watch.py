@@ -11,8 +11,6 @@
   its results stay, and new images get the current version of that model.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import gc
@@ -96,7 +94,7 @@ def watch(
         logger.info("watching %s; stop with Ctrl-C", folder)
         try:
             watcher.run(once, poll)
-        except (KeyboardInterrupt, SystemExit):  # the command line turns SIGTERM into SystemExit
+        except KeyboardInterrupt, SystemExit:  # the command line turns SIGTERM into SystemExit
             accept_sigterm()
             logger.info("stopped")
         logger.info("%d restored, %d set aside", watcher.restored, watcher.set_aside)

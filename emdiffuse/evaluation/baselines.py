@@ -19,8 +19,6 @@ Conventions
 * Values are rounded and clipped to the dtype of the input like those of a restored volume (`cast_to`).
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Sequence
 from functools import lru_cache

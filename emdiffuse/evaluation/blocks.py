@@ -19,8 +19,6 @@ Sampling
   each gap as it takes to cover `MIN_COSTLY_VOXELS` voxels, and at least one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from functools import cached_property

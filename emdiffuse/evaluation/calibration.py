@@ -15,8 +15,6 @@ Conventions
 * Acquired slices that are copied to the result do not count. Training data are refused (`comparison`).
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from math import ceil, exp, log
 from pathlib import Path

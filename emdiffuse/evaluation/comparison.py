@@ -10,8 +10,6 @@ Conventions
 * Training data are never used for evaluation: they are recognized by the checksums of the raw files.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any

@@ -25,8 +25,6 @@ Conventions
   that the numbers do not depend on the number or timing of threads.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
@@ -133,7 +131,7 @@ def _read_baselines(path: Path, expected: Provenance, task: str) -> tuple[Proven
         baselines = (scores, Smoothing(**content["smoothing"])) if is_usable else None
     except StoreError:
         raise
-    except (ValueError, KeyError, TypeError, AttributeError):
+    except ValueError, KeyError, TypeError, AttributeError:
         raise DataError(f"{path}: not a file of baselines; delete it and start again") from None
     # The first two inputs are the data. A third is the weights of LPIPS.
     if [link.hash for link in stored.inputs[:2]] != [link.hash for link in expected.inputs[:2]]:

@@ -8,8 +8,6 @@ alignment, which writes the *registered* store and a JSON report of its `quality
 Only metadata are read, which are kept even after the stores are deleted.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial

@@ -9,8 +9,6 @@
 A `Plan` specifies one restoration, and its `facts` are the metadata of the result.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from contextlib import suppress

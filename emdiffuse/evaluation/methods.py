@@ -12,8 +12,6 @@ Conventions
   between the slices of a volume.
 """
 
-from __future__ import annotations
-
 from importlib.util import find_spec
 
 from emdiffuse.config.restorations import DEFAULT_LABEL

@@ -6,8 +6,6 @@
 * In a project, the outcome is saved beside the plan, so that it outlasts the store of the input.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from itertools import islice, pairwise, product

@@ -9,8 +9,6 @@ specification of a restoration that is stored beside its result. *Measured* slic
 *gap* is the space between two of them, and a *thick* slice averages over several slices of the result.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Iterator, Sequence

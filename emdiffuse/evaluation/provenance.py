@@ -7,8 +7,6 @@ A *check* tests a model without ground truth. An *excerpt* is a small file with 
 the report shows, so that the report can still be written after the large stores are deleted.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
@@ -98,7 +96,7 @@ def has_excerpt(config: Config, restoration: Restoration, results: Path) -> bool
     try:
         with np.load(layout.excerpt(results, restoration.dataset, restoration.label)) as excerpt:
             return bool(excerpt["hash"] == excerpt_hash(config, restoration, results))
-    except (OSError, EOFError, ValueError, KeyError, BadZipFile):
+    except OSError, EOFError, ValueError, KeyError, BadZipFile:
         return False
 
 

@@ -24,8 +24,6 @@ Conventions
   those from ground truth, and contain the truth more often than they promise.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

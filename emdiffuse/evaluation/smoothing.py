@@ -10,8 +10,6 @@ Conventions
   is an oracle, which a user without ground truth could at best equal.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import astuple, dataclass
 from functools import partial

@@ -5,8 +5,6 @@ or a classical baseline, and an orientation is a set of parallel planes, such as
 difference between the restoration and a baseline on the same planes.
 """
 
-from __future__ import annotations
-
 import csv
 import io
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence

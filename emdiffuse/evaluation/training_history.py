@@ -1,7 +1,5 @@
 """Describe how a user's model was trained, for the methods section of a paper; see `procedure`."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from pathlib import Path

@@ -15,8 +15,6 @@ Conventions
   10.1007/978-3-030-01234-2_40).
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from itertools import pairwise
 from math import ceil, prod

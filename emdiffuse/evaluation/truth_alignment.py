@@ -10,8 +10,6 @@ Conventions
 * Likeness is measured by the *unexplained variance*, 1 - r^2, where r is the correlation of the two images.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from functools import partial
 from math import ceil, floor

@@ -5,8 +5,6 @@ the whole confidence interval of the gain lies above zero, and worse if it lies 
 first rounded as it is printed, so that a reader can verify every verdict.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Literal

@@ -13,8 +13,6 @@ from the ink, anti-aliased and compressed text is accepted; if it is clipped to 
 counts only if it is a straight bar. A line of text must stand clear of other ink.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from math import ceil, floor

@@ -4,8 +4,6 @@ At the end of an axis, a remainder of less than half a cell is added to the last
 therefore a single cell. A *box* is a tuple of slices (y, x).
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from functools import cached_property
 from typing import Any

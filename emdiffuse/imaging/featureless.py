@@ -3,8 +3,6 @@
 They are usually much brighter or darker than the tissue, and would distort any statistic of its contrast.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Shared parts of figures: display contrast, image panels and scale bars."""
 
-from __future__ import annotations
-
 import math
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple

@@ -5,8 +5,6 @@
 * *Open canvas* is fill that has nothing but its own value for `OPEN_CANVAS_DISTANCE` pixels around it.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -5,8 +5,6 @@ noise-free background noisy. It is therefore shown the background with as much n
 background itself keeps its values in the result.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import cv2

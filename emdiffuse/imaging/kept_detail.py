@@ -10,8 +10,6 @@
   <m, n> - <r, n>, needs no estimate of the noise.
 """
 
-from __future__ import annotations
-
 from functools import cache
 from typing import Any, NamedTuple
 

@@ -4,8 +4,6 @@ The middle of the fine image is reduced by each ratio in turn, and searched for 
 normalised cross-correlation. Both are band-passed, so that neither noise nor shading counts.
 """
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 import cv2

@@ -7,8 +7,6 @@
   plain resin, only if there is too little else.
 """
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 import numpy as np

@@ -1,7 +1,5 @@
 """The median of a few hundred values, for which `numpy.median` spends most of its time on overhead."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -9,8 +9,6 @@
 A slice is searched when it is first read, and the result is cached.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from copy import copy
 from functools import lru_cache, partial

@@ -3,8 +3,6 @@
 They use OpenCV, because SciPy takes ten times as long, both to import and to process large slices.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import cv2

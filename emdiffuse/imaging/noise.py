@@ -6,8 +6,6 @@ The estimators are not interchangeable: thresholds and model descriptions depend
 so shows in the middle band of frequencies rather than in the finest.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from functools import cache
 from typing import Any

@@ -5,8 +5,6 @@ between phase correlation and plain cross-correlation, and tolerates the noise o
 in pixels: ``moving(p + shift)`` matches ``fixed(p)``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import lru_cache
 from typing import Any, NamedTuple

@@ -5,8 +5,6 @@ most on the direction, it is therefore positive if the lines are dark. Noise and
 have both signs equally often, and the skewness of the grey values says nothing about membranes.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

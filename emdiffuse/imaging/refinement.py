@@ -8,8 +8,6 @@
 * Window sums and steps are computed only at every `GRID_SPACING`-th pixel.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import cv2

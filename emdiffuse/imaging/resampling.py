@@ -3,8 +3,6 @@
 Pixels are areas: pixel i of an image enlarged n times covers the n-th part of pixel i // n.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -4,8 +4,6 @@ Noise, shading, contrast and its sign, and a shift by a small part of the field 
 test of significance, the measure needs most of the field to agree, so a common scale bar does not suffice.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

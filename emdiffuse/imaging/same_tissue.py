@@ -8,8 +8,6 @@ A *cell* is a square region of a slice, and consists of small *blocks* of pixels
 the means of its blocks, which have less noise than single pixels.
 """
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 import numpy as np

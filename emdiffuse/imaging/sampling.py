@@ -10,8 +10,6 @@
   is nothing else. Where nothing stands out from the noise, everything but padding counts as tissue.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from itertools import pairwise

@@ -4,8 +4,6 @@ A segmentation consists of regions of one value, or has only two values. In an i
 differs from its neighbours, or else, if it is smooth, by a single grey level.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Thick slices as averages of the slices of an isotropic volume."""
 
-from __future__ import annotations
-
 from math import ceil
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Interpolate between two slices (y, x) along the optical flow."""
 
-from __future__ import annotations
-
 from functools import cached_property
 
 import cv2

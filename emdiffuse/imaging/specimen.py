@@ -5,8 +5,6 @@ cristae, tubules, vesicles and grain. Axes are (z, y, x), and all lengths are in
 has no noise: that is added by the microscope. No shipped model was trained on it, and none should be.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import IntEnum
 from typing import Any

@@ -1,7 +1,5 @@
 """Tune the Gaussian filter that a restoration has to beat."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import cache
 

@@ -1,7 +1,5 @@
 """Find the empty parts of arrays: blank canvas, or regions in which a mask is not set."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Voxels that are read or computed box by box."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Protocol

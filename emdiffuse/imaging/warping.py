@@ -6,8 +6,6 @@
 * Outside the moving image, a warped image repeats its edge; `is_inside` returns the valid positions.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import cv2

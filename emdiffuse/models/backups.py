@@ -7,8 +7,6 @@ Conventions
 * A job that would produce the same model restores the backup instead of computing it again.
 """
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Callable, Sequence
 from pathlib import Path
@@ -32,7 +30,7 @@ def has_complete_weights(model: Path) -> bool:
     try:
         with safe_open(model / WEIGHTS_FILE, "np"):
             return True
-    except (FileNotFoundError, SafetensorError):
+    except FileNotFoundError, SafetensorError:
         return False
 
 

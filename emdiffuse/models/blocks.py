@@ -4,8 +4,6 @@ Unlike a full restoration, this uses no tiles and applies no corrections. A *gap
 adjacent measured ("real") slices; a `SliceGrid` says which output slices lie in each gap.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import numpy as np

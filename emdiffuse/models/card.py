@@ -7,8 +7,6 @@ Conventions
 * The front matter follows the Hugging Face hub (Mitchell et al. 2019, "Model cards", arXiv 1810.03993).
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from functools import partial

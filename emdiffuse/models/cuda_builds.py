@@ -4,8 +4,6 @@ The generations are those of PyTorch's support matrix (RELEASE.md), and the driv
 for each major version of CUDA.
 """
 
-from __future__ import annotations
-
 import re
 from importlib.util import find_spec
 from pathlib import Path

@@ -21,8 +21,6 @@ Conventions
 * A field that is declared with `added_field` is written and hashed only if it differs from its default.
 """
 
-from __future__ import annotations
-
 import difflib
 import json
 from collections.abc import Iterable
@@ -533,7 +531,7 @@ def read_description(directory: PathLike) -> ModelDescription:
 def _parse_description(text: bytes, path: Path) -> ModelDescription:
     try:
         content: Any = json.loads(text)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise ModelError(f"{path} is not valid JSON, perhaps truncated", path) from None
     if not isinstance(content, dict) or content.get("format") != "emdiffuse-model":
         raise ModelError(f"{path} does not describe an emdiffuse model", path)

@@ -9,8 +9,6 @@ Conventions
 * Sizes are in bytes. Free memory includes what PyTorch's allocator has reserved but does not use.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import threading

@@ -4,8 +4,6 @@ Images are restored in tiles, and a pixel should get the same value whichever ti
 errors of these functions therefore do not depend on the shape of the image, except in `fast_gaussian`.
 """
 
-from __future__ import annotations
-
 from functools import cache, lru_cache
 from typing import Any
 

@@ -8,8 +8,6 @@ Conventions
   offset of every tensor), and the tensors. IEEE 754 numbers whose exponent bits are all set are not finite.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from contextlib import contextmanager

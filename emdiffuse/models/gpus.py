@@ -4,8 +4,6 @@ Each GPU has a number of *slots*, which are lock files in the temporary folder. 
 it uses the GPU, so independent programs can see how busy each GPU is.
 """
 
-from __future__ import annotations
-
 import itertools
 import os
 import tempfile

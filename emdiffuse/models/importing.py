@@ -3,8 +3,6 @@
 A *shipped* model is one that comes with the package.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial

@@ -12,8 +12,6 @@ Conventions
 * Mean and standard deviation over samples are streamed: only the first and the current one are in memory.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, replace

@@ -13,8 +13,6 @@ Slices are (N, S, H, W): S slices of each of N volumes. *Network units* are inte
 (N, a, b). `python -m benchmarks real_stacks` measures real stacks in the same terms.
 """
 
-from __future__ import annotations
-
 from math import log
 from typing import Any, NamedTuple
 

@@ -4,8 +4,6 @@ A *process* defines how a network is trained and how it restores (see `core.proc
 built-in networks are in `emdiffuse.core`; that of plug-in networks, which users supply, is defined here.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from torch import Tensor, nn

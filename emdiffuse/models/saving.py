@@ -1,7 +1,5 @@
 """Write the folder of a model. See `description` for its files."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterable
 from contextlib import nullcontext

@@ -13,8 +13,6 @@ Conventions
 * H and W are multiples of the network's stride. For super-resolution, that applies to the enlarged image.
 """
 
-from __future__ import annotations
-
 import io
 import warnings
 from collections.abc import Callable

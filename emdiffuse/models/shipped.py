@@ -7,8 +7,6 @@ Conventions
   downloaded.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import yaml

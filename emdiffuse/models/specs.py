@@ -8,8 +8,6 @@ neighbouring slices, and 4 for the slices around a gap. A field that is declared
 and hashed only if it differs from its default.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, Literal
 
 from pydantic import Field, JsonValue, model_validator

@@ -1,7 +1,5 @@
 """Say how to get a model from a training that was stopped: by a limit that it has already reached."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

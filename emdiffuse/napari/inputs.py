@@ -6,8 +6,6 @@
 * A `Scan` is a file that emdiffuse has opened as a lazy array. *Geometry* means scale, position and units.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any

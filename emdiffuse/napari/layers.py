@@ -8,8 +8,6 @@ napari reads them in its drawing thread, so they never wait for the neural netwo
   `_read` of its subclass with a box.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 from typing import Any

@@ -3,8 +3,6 @@
 A model either restores single images, or *fills gaps*: it generates slices between those of a volume.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from qtpy import QtWidgets as qt

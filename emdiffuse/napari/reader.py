@@ -1,7 +1,5 @@
 """The napari reader: every format that emdiffuse knows, read lazily and with its voxel size."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 
@@ -20,7 +18,7 @@ def get_reader(path: str | list[str]) -> Callable[[str | list[str]], list[LayerD
     try:
         for source in [path] if isinstance(path, str) else path:
             source_files(source)
-    except (DataError, OSError):
+    except DataError, OSError:
         return None
     return read
 

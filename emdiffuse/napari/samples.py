@@ -1,7 +1,5 @@
 """Simulated data to try the widget on (*File → Open Sample*)."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from emdiffuse.acquisition.samples import ANISOTROPY_FACTOR, fast_scan, isotropic_volume

@@ -4,8 +4,6 @@ The restored layer appears at once and is computed as it is viewed. Aligning and
 worker; Qt is used only in the main thread.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import ExitStack
 from functools import partial

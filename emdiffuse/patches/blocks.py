@@ -14,8 +14,6 @@ Conventions
   has the number of its block, its first offset (3), and its number of offsets (3).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property, partial

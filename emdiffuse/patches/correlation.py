@@ -13,8 +13,6 @@ Conventions
   (Broaddus et al. 2020, doi 10.1109/ISBI45749.2020.9098336).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from itertools import takewhile
 

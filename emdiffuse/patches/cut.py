@@ -25,8 +25,6 @@ Conventions
 * The store may also hold blocks of real, thick `sections`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import nullcontext
 from functools import cached_property

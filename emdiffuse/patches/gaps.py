@@ -29,8 +29,6 @@ Conventions
   the exception: they span most of a volume, and a repeated row does them no harm.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Iterator, Sequence
 from functools import cached_property

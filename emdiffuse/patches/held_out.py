@@ -12,8 +12,6 @@ A region is the group ``held_out/N`` of a patch store, with images in their raw 
 * ``input``: for pairs, the noisy or coarse image, with the intensity range of its whole field.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass

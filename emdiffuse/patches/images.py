@@ -20,8 +20,6 @@ Conventions
   `SPLIT_MARGIN` pixels away from the rest.
 """
 
-from __future__ import annotations
-
 from abc import abstractmethod
 from collections.abc import Iterator, Sequence
 from functools import lru_cache

@@ -16,8 +16,6 @@ the trained model is evaluated against the measured slices (`training.comparison
 What is learned along y and x holds along z only if the tissue changes no faster along z; see `roughness`.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager

@@ -12,8 +12,6 @@ Conventions
 * A *flaw* makes a voxel unsuitable for training: it is padding, or a mask excludes it.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from math import ceil, prod

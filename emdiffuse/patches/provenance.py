@@ -4,8 +4,6 @@ Both the job that cuts the patches and the workflow compute it here. `model` is 
 model, not a network.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Literal
 

@@ -11,8 +11,6 @@ Neither setting existed before version 0.5.0. A patch store that was cut without
 so keeps its hash.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from pathlib import Path
 

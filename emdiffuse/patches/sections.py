@@ -4,8 +4,6 @@ A block is `BLOCK_DEPTH` consecutive sections, scaled to [-1, 1]. The patch stor
 array ``sections``, and the anisotropy factor of each in ``section_factors``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from itertools import islice
 from pathlib import Path

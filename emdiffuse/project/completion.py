@@ -13,8 +13,6 @@ The decision made here is only the *expected* one. The job `decide` later repeat
 data, and the restoration follows that second decision.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import replace

@@ -6,8 +6,6 @@
 * manifest: what an exported file or folder records about itself: its stamp (in `history`) and checksums.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from glob import escape
 from pathlib import Path

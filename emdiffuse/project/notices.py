@@ -1,7 +1,5 @@
 """Warnings at the start of a run, about datasets and keys that have no effect."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator
 

@@ -6,8 +6,6 @@ are needed before that starting model exists, and after the patches have been de
 from the configuration, and from the provenance of any training run that has begun.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from emdiffuse.compat.training_states import began_without_published_patches

@@ -1,7 +1,5 @@
 """The one list of the workflow's rules, with what the scheduling knows about each."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 

@@ -3,8 +3,6 @@
 Only the header of its file is read.
 """
 
-from __future__ import annotations
-
 import json
 from contextlib import suppress
 from pathlib import Path

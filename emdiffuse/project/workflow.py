@@ -1,7 +1,5 @@
 """What a Snakefile needs to use the packaged workflow as a module."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

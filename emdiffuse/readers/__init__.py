@@ -10,8 +10,6 @@ Conventions
   source, imports none, because the workflow does so at every start.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING

@@ -9,8 +9,6 @@ Conventions
   error.
 """
 
-from __future__ import annotations
-
 import hashlib
 import itertools
 import mmap

@@ -7,8 +7,6 @@ Only a project (a Snakemake workflow) defers files, because its next run picks t
 start, so it opens only the latest files. All other commands read every file, and fail on an incomplete one.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Callable, Iterator, Sequence

@@ -8,13 +8,11 @@ Conventions
 * If there are several channels or time points, none is chosen silently.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass
 from math import prod
-from typing import Any, TypeVar
+from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
@@ -38,7 +36,6 @@ RECIPROCAL_UNIT = re.compile(r"1 ?/|.*(\^ ?-1|⁻¹)|m?rad(ian)?s?$", re.IGNOREC
 """Units of the axes of Fourier transforms and diffraction patterns, such as 1/nm or mrad."""
 MAX_CHANNELS = 8
 """A last axis up to this length is ambiguous if the others are much longer: it may hold channels."""
-Value = TypeVar("Value")
 
 
 @dataclass(frozen=True)
@@ -78,7 +75,7 @@ class AxisLayout:
         z, y, x = (int(size) for size in self.pick_zyx(sizes or (), default=1))
         return z, y, x
 
-    def pick_zyx(self, values: Sequence[Value], default: Value) -> tuple[Value, ...]:
+    def pick_zyx[Value](self, values: Sequence[Value], default: Value) -> tuple[Value, ...]:
         """Pick the entries for z, y and x from one value per stored axis; absent axes get the default."""
         by_letter = dict(zip(self.letters, values, strict=False))
         return tuple(by_letter.get(letter, default) for letter in "zyx")

@@ -18,8 +18,6 @@ Conventions
   outside the stack is a fault of the caller, and raises `IndexError`.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field, fields

@@ -4,8 +4,6 @@ The canvas is as large as the largest section. Each section lies in the top left
 for `EDGE_MARGIN_PIXELS` pixels, and the rest is 0.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 

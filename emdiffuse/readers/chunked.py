@@ -10,8 +10,6 @@ Conventions
   and `fill` (whether missing files are read as the fill value); see `contents.ChunkedArray`.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from math import prod

@@ -10,8 +10,6 @@ Conventions
 * Axes are listed as stored, slowest first. A *box* is a tuple of slices, one per axis.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field

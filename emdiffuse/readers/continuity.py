@@ -3,8 +3,6 @@
 Two images count as related if their phase correlation has a clear peak; see `similarity`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any

@@ -7,8 +7,6 @@ The classes here are views of another `Source`. They copy its fields with `Sourc
 `_source`. A *finding* describes a defect of some slices, and what was done about it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any

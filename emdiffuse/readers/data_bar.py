@@ -10,8 +10,6 @@ Conventions
   lines of one grey on another, over the whole width, below an image with many greys.
 """
 
-from __future__ import annotations
-
 from itertools import takewhile
 from typing import Any
 

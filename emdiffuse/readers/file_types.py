@@ -1,7 +1,5 @@
 """File type detection by signature or extension, for messages about unreadable files."""
 
-from __future__ import annotations
-
 import codecs
 import re
 from pathlib import Path

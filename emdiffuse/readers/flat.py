@@ -4,8 +4,6 @@ Files are read through memory maps that are reopened for each part, so that part
 memory.
 """
 
-from __future__ import annotations
-
 import bz2
 import gzip
 import tempfile

@@ -6,8 +6,6 @@ Conventions
 * A multiscale image counts as one image, not as its levels. Arrays with one axis are tables, and are ignored.
 """
 
-from __future__ import annotations
-
 import zipfile
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress

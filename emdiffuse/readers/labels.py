@@ -11,8 +11,6 @@ Conventions
 * The classes here are views of another `Source`, which `Source.wrap` keeps as `_source`.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 from collections.abc import Iterator, Sequence

@@ -4,8 +4,6 @@ Crops and alignments are applied by nearest neighbour, so no value is interpolat
 excluded is black here, whereas other sources return a neighbouring slice in its place.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

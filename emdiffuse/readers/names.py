@@ -13,8 +13,6 @@ Conventions
 * Nothing here reads a file or imports a numerical library, because the workflow lists files too.
 """
 
-from __future__ import annotations
-
 import glob
 import logging
 import re

@@ -3,8 +3,6 @@
 * An *image* is a group with ``multiscales`` of OME-Zarr 0.4 or 0.5; `group` is its path in the store.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from dataclasses import dataclass

@@ -10,8 +10,6 @@ volumes, so they are joined only in one of these cases:
 Parts that state different positions must adjoin there.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Callable, Mapping, Sequence
 from itertools import accumulate, pairwise

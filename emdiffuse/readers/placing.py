@@ -19,8 +19,6 @@ Only a tissue mask may have any resolution without stating it. If such a mask is
 all slices.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from itertools import takewhile
 from math import floor, isclose

@@ -8,8 +8,6 @@ Conventions
 * A full disk or a defect of emdiffuse has nothing to do with the file, and is passed through.
 """
 
-from __future__ import annotations
-
 import errno
 import logging
 import textwrap
@@ -71,7 +69,7 @@ def read_errors(subject: str, format_name: str) -> Iterator[None]:
     """Convert exceptions into a `DataError` that begins with `subject`, the file or part being read."""
     try:
         yield
-    except (EmdiffuseError, MemoryError, NameError):  # NameError is a defect of emdiffuse
+    except EmdiffuseError, MemoryError, NameError:  # NameError is a defect of emdiffuse
         raise
     except Exception as error:
         if isinstance(error, OSError) and error.errno in (errno.ENOSPC, errno.EDQUOT):

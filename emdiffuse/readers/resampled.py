@@ -8,8 +8,6 @@ Conventions
   depends only on its position, so that any part equals the same part of the whole.
 """
 
-from __future__ import annotations
-
 from math import ceil
 from typing import Any
 

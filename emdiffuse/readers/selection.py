@@ -8,8 +8,6 @@ Conventions
   resolution *levels*. A *window* is the part of a level's array that the image fills; see `contents`.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Sequence
 from dataclasses import replace

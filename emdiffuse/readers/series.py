@@ -9,8 +9,6 @@ Conventions
 * An *archived* file is one that an earlier run converted, and that has since been moved off the disk.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Mapping, Sequence, Set

@@ -4,8 +4,6 @@ Either the `SPECIMEN` or only its `DEGRADATION`, such as noise, may be simulated
 the tag that says so.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import chain, islice
 from pathlib import Path
@@ -53,5 +51,5 @@ def _tag_values(source: str | Path, code: int) -> set[str]:
             return {text for file in islice(files, MAX_SAMPLE_FILES) for text in _tag_values(file, code)}
         with tifffile.TiffFile(path) as tif:
             return {str(tif.pages.first.tags.valueof(code))}
-    except (OSError, ValueError, IndexError):
+    except OSError, ValueError, IndexError:
         return set()

@@ -6,8 +6,6 @@ Conventions
 * A size of 1 x 1 x 1 is a placeholder that programs write if the size is unknown.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Sequence
@@ -101,6 +99,6 @@ def frame_interval(axis: Axis) -> float | None:
 def _finite_float(value: Any) -> float | None:
     try:
         number = float(value)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return None
     return number if math.isfinite(number) else None

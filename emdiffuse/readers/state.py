@@ -1,7 +1,5 @@
 """Tell from their directory entries whether files may have changed, without reading them."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator, Sequence
 from pathlib import Path

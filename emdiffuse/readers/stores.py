@@ -11,8 +11,6 @@ Conventions
   tensorstore refuses such a *rewritten* archive, so Python reads it.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re
@@ -21,7 +19,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import lru_cache
 from pathlib import Path
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 from urllib.parse import quote, urlsplit, urlunsplit
 from zipfile import BadZipFile, ZipFile
 
@@ -69,10 +67,9 @@ SMALL_ENTRY_BYTES = 2**20
 """Size up to which any entry of a ZIP archive is unpacked."""
 MAX_METADATA_BYTES = 2**26
 """Size up to which a JSON file in a ZIP archive is unpacked."""
-Result = TypeVar("Result")
 
 
-def retry_while_busy(path: str, action: Callable[[ts.Context], Result]) -> Result:
+def retry_while_busy[Result](path: str, action: Callable[[ts.Context], Result]) -> Result:
     """Run a tensorstore action in a context, and run it again patiently if the server turns out to be busy.
 
     Over HTTP, this also honours ``Retry-After``, which tensorstore ignores.
@@ -183,7 +180,7 @@ def key_value_store(path: str) -> dict[str, Any]:
     return {"driver": "http", "base_url": file_url(path, "")}
 
 
-def _ask_store(path: str, request: Callable[[ts.KvStore], ts.Future[Result]]) -> Result:
+def _ask_store[Result](path: str, request: Callable[[ts.KvStore], ts.Future[Result]]) -> Result:
     """Open a store, and return its answer to a request."""
 
     def ask(context: ts.Context) -> Result:

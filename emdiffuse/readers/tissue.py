@@ -8,8 +8,6 @@
 * Positions are in voxels, whose centres are integers, so voxel i extends from i - 0.5 to i + 0.5.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterator, Sequence
 from dataclasses import replace

@@ -3,8 +3,6 @@
 Unlike tensorstore, these follow redirects, and an unanswered request does not delay the exit of the program.
 """
 
-from __future__ import annotations
-
 import logging
 from ssl import SSLEOFError
 from typing import Any, Self

@@ -7,8 +7,6 @@ receives only the transforms. See `stacks.estimation` for the method and `stores
 * A *stamp* is a text in an output that identifies its input. It is checked before the file is replaced.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path

@@ -5,8 +5,6 @@
 * The hue of a displacement shows its direction, and the saturation its length, up to the length in the title.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import numpy as np

@@ -4,8 +4,6 @@ A *provenance* records the settings and the inputs of a result. Its hash decides
 still up to date. `warp` and `elastic` are values of the setting `alignment.method`.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from emdiffuse.config import Alignment

@@ -5,8 +5,6 @@ provenance, including the settings of the check, under the key `made`, and the h
 under `registered`. If both are up to date, nothing is registered again.
 """
 
-from __future__ import annotations
-
 import json
 import shutil
 from pathlib import Path

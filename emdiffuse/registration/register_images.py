@@ -1,7 +1,5 @@
 """Register separate images, which need no alignment and are copied by hard links."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import numpy as np

@@ -6,8 +6,6 @@ again, which makes a network up to 1.65x slower (``python -m benchmarks network_
 does not raise its peak if all threads share one heap.
 """
 
-from __future__ import annotations
-
 import os
 
 from emdiffuse.runtime.system import c_function

@@ -8,8 +8,6 @@ errors, the first one is raised, and the others are its notes.
 A *store* is a folder of Zarr arrays that emdiffuse has written.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Iterator, Sequence

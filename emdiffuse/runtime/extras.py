@@ -1,7 +1,5 @@
 """Optional dependencies: the extras of the package, and the error if one is missing."""
 
-from __future__ import annotations
-
 import importlib
 from importlib.util import find_spec
 from types import ModuleType
@@ -53,7 +51,7 @@ def require_torchvision(purpose: str) -> None:
     """Raise `ConfigError` unless torchvision is installed and was built for this PyTorch."""
     try:
         importlib.import_module("torchvision")
-    except (ImportError, RuntimeError, OSError):  # "operator torchvision::nms does not exist"
+    except ImportError, RuntimeError, OSError:  # "operator torchvision::nms does not exist"
         import torch
 
         version, _, build = torch.__version__.partition("+")

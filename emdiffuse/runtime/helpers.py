@@ -4,8 +4,6 @@ A helper sends three kinds of message through a pipe: a number for progress, a l
 end. If it fails or hangs, the job only logs a warning, and then does that work itself.
 """
 
-from __future__ import annotations
-
 import logging.handlers
 import multiprocessing
 import os

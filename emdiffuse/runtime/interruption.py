@@ -8,8 +8,6 @@ Conventions
 * The exit code is 128 plus the number of the signal, as in a shell.
 """
 
-from __future__ import annotations
-
 import _thread
 import signal
 import sys

@@ -15,8 +15,6 @@
 * A later version may resume the run, so a step needs a new name when the form of its results changes.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 import threading
@@ -26,7 +24,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from emdiffuse.runtime.errors import EmdiffuseError, ReplacedError
 from emdiffuse.runtime.files.atomic import GRACE_SECONDS, atomic_file, safe_name, swap_in
@@ -49,7 +47,6 @@ MIN_TASK_SLICES = 64
 (the files of a Zarr array)."""
 MAX_TASK_SLICES = 512
 """Most slices in such a task."""
-Result = TypeVar("Result")
 WorkerSlot = tuple[int, int]
 """The number of a worker, counted from 1, and the number of workers."""
 
@@ -74,7 +71,7 @@ class Journal:
     share: WorkerSlot | None = None
     memory: ResultCache | None = field(default=None, repr=False)
 
-    def map(
+    def map[Result](
         self,
         step: str,
         compute: Callable[[range], Iterable[Result]],
@@ -144,13 +141,13 @@ class Journal:
                 ordered_results += results[task] or run_task(task, wait=True) or ()
             return ordered_results
 
-    def compute_once(self, step: str, compute: Callable[[], Result]) -> Result:
+    def compute_once[Result](self, step: str, compute: Callable[[], Result]) -> Result:
         """Return a result that is the same in all processes, and that usually only one of them computes."""
         records = _StepRecords(self, step)
         results: list[Result] = records.read_or_compute(range(1), lambda: [compute()], wait=True) or []
         return results[0]
 
-    def cached_result(self, inputs: object, compute: Callable[[], Result]) -> Result:
+    def cached_result[Result](self, inputs: object, compute: Callable[[], Result]) -> Result:
         """Return the cached result for the same inputs, or compute it; see `ResultCache`."""
         if self.memory is None:
             return compute()
@@ -185,7 +182,7 @@ class _StepRecords:
             return None
         try:
             results = list(decode_result(json.loads((self.folder / f"{task.start}.json").read_bytes())))
-        except (OSError, ValueError, TypeError, KeyError):
+        except OSError, ValueError, TypeError, KeyError:
             return None
         if len(results) != len(task):
             return None

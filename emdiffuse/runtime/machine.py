@@ -6,8 +6,6 @@ Conventions
 * Memory is in bytes.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 from collections.abc import Iterator
@@ -25,7 +23,7 @@ def command_output(*command: str) -> str | None:
     """Return the output of a command, or None if it is missing, fails, or takes too long."""
     try:
         process = subprocess.run(command, capture_output=True, errors="replace", timeout=TIMEOUT_SECONDS)
-    except (OSError, subprocess.TimeoutExpired):
+    except OSError, subprocess.TimeoutExpired:
         return None
     return process.stdout if process.returncode == 0 else None
 

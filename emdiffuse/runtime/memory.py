@@ -6,8 +6,6 @@
 * The results lie in a hidden folder of the store. A new store inherits only those that it uses.
 """
 
-from __future__ import annotations
-
 import gzip
 import hashlib
 import json
@@ -17,7 +15,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import numpy as np
 
@@ -27,7 +25,6 @@ from emdiffuse.runtime.files.links import link_file
 from emdiffuse.version import build_digest
 
 CACHE_FOLDER = ".memory"
-Result = TypeVar("Result")
 
 current_build_digest = cache(build_digest)
 
@@ -43,7 +40,7 @@ class ResultCache:
     store: Path
     earlier: Path | None = None
 
-    def cached_result(
+    def cached_result[Result](
         self, inputs: object, compute: Callable[[], Result], check: WriteCheck = None
     ) -> Result:
         """Return the result that was cached for the same `inputs`, or compute it.
@@ -79,7 +76,7 @@ class ResultCache:
 def _read_compressed(file: Path) -> bytes | None:
     try:
         return gzip.decompress(file.read_bytes()) or None
-    except (OSError, EOFError, zlib.error):
+    except OSError, EOFError, zlib.error:
         return None
 
 

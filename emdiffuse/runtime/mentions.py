@@ -6,8 +6,6 @@ keyword (`nan='mask'`), with or without the value. Other text, such as a file na
 An *announcement* is an informational message that is shown even where routine ones are hidden (`announce`).
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import re
@@ -57,7 +55,7 @@ def _parse_value(text: str | None) -> Any:
         return text
     try:
         return yaml.safe_load(text)
-    except (yaml.YAMLError, ValueError):
+    except yaml.YAMLError, ValueError:
         return text
 
 

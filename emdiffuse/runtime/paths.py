@@ -9,8 +9,6 @@ Conventions
 * Code that needs the parents of a path calls `make_absolute`, since `Path.absolute` keeps ``..``.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ Threads would not do, since such tasks spend half of their time in Python. Whate
 because of an error or because it is killed, is left to the caller, which thus meets any error itself.
 """
 
-from __future__ import annotations
-
 import gc
 import io
 import logging.handlers
@@ -17,18 +15,17 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import BrokenExecutor, Future, ProcessPoolExecutor
 from contextlib import contextmanager, suppress
 from types import SimpleNamespace
-from typing import Any, TypeVar
+from typing import Any
 
 from emdiffuse.runtime.helpers import end_processes, exit_on_signal, prepare_child_process
 from emdiffuse.runtime.machine import limit_threads
 from emdiffuse.runtime.progress import logger
 
-Item = TypeVar("Item")
 Messages = list[logging.LogRecord]
 
 
 @contextmanager
-def try_in_processes(
+def try_in_processes[Item](
     work: Callable[[Item], object], items: Sequence[Item], processes: int, threads: int
 ) -> Iterator[Iterator[bool]]:
     """Start other processes, and yield an iterator that says whether they have done each item.
@@ -70,7 +67,7 @@ def _start(threads: int) -> None:
     sys.stderr = io.StringIO()  # no terminal, so that no progress bars garble each other
 
 
-def _attempt(work: Callable[[Item], object], item: Item) -> Messages | None:
+def _attempt[Item](work: Callable[[Item], object], item: Item) -> Messages | None:
     """Do the work on an item, and return its messages; None if it fails."""
     records: Messages = []
     queue: Any = SimpleNamespace(put_nowait=records.append)

@@ -5,8 +5,6 @@ any bar. A bar appears after `BAR_DELAY_SECONDS`; a line is logged every `LOG_IN
 end. Neural networks report each forward pass, so that progress also advances within one long item.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import math
@@ -18,7 +16,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Any, TextIO, TypeVar
+from typing import Any, TextIO
 
 from tqdm import tqdm
 
@@ -40,7 +38,6 @@ BAR_DELAY_SECONDS = 1.0
 LOG_INTERVAL_SECONDS = 10.0
 """Interval between two lines of progress in a log."""
 logger = logging.getLogger("emdiffuse")
-Item = TypeVar("Item")
 
 
 class _Formatter(logging.Formatter):
@@ -310,7 +307,7 @@ class Progress:
                 handler.handle(record)
 
 
-def progress(
+def progress[Item](
     items: Iterable[Item],
     total: int,
     label: str,

@@ -5,8 +5,6 @@ or how they asked. The command line and the Python functions do: they declare th
 drops the remedies that miss the goal, and adds the whole corrected command.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager
 from contextvars import ContextVar

@@ -3,8 +3,6 @@
 A *run* is one start of the workflow. A job is *superseded* if a later run has started in the same folder.
 """
 
-from __future__ import annotations
-
 import json
 import os
 from contextlib import suppress

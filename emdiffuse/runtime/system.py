@@ -1,7 +1,5 @@
 """Differences between operating systems that no library hides for us."""
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import os

@@ -4,8 +4,6 @@ Items keep their order, and the number in flight is bounded. A thread's exceptio
 requested, or when the next item is submitted.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import threading
@@ -14,14 +12,12 @@ from collections.abc import Callable, Generator, Hashable, Iterable, Iterator
 from concurrent.futures import Executor, Future, ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager
 from itertools import repeat, takewhile
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from cachetools import LRUCache
 
 from emdiffuse.runtime.errors import DataError
 
-Item = TypeVar("Item")
-Result = TypeVar("Result")
 MAX_THREADS = 8
 """Number of threads among which a loop is shared at most. Each holds the memory of one item."""
 SHARING_THREAD = "sharing"
@@ -49,9 +45,9 @@ def without_autocast() -> Iterator[None]:
         yield
 
 
-def map_in_order(
+def map_in_order[Item, Result](
     pool: Executor, work: Callable[[Item], Result], items: Iterable[Item], ahead: int
-) -> Generator[Result, None, None]:
+) -> Generator[Result]:
     """Yield the results of `work` in the order of the items, submitting up to `ahead` in advance."""
     pending: deque[Future[Result]] = deque()
     try:
@@ -66,7 +62,7 @@ def map_in_order(
             future.cancel()
 
 
-def map_in_threads(
+def map_in_threads[Item, Result](
     work: Callable[[Item], Result], items: Iterable[Item], limit: int = MAX_THREADS
 ) -> Iterator[Result]:
     """Yield the results of `work` in the order of the items, computing them in up to `limit` threads.
@@ -83,7 +79,7 @@ def map_in_threads(
 
 
 @contextmanager
-def prefetch(items: Iterable[Item], depth: int = 2) -> Iterator[Iterator[Item]]:
+def prefetch[Item](items: Iterable[Item], depth: int = 2) -> Iterator[Iterator[Item]]:
     """Produce items in a thread, up to `depth` ahead of their use, and yield them in order."""
     with ThreadPoolExecutor(max_workers=1) as pool:
         # Each task takes one item from the same iterator, and gives `_END` once that is exhausted.
@@ -111,10 +107,7 @@ def background_writer(function: Callable[..., None]) -> Iterator[Callable[..., N
             future.result()
 
 
-Value = TypeVar("Value")
-
-
-class ThreadSafeCache(Generic[Value]):
+class ThreadSafeCache[Value]:
     """A least-recently-used cache of `capacity` values, in which different keys are computed in parallel.
 
     Unlike with `cachetools.cached`, a thread can see that another is computing a key, and do other work.

@@ -13,8 +13,6 @@
   (`AccessError`) proves nothing, and nothing is deleted.
 """
 
-from __future__ import annotations
-
 import hashlib
 import itertools
 import os

@@ -1,7 +1,5 @@
 """Views of a stored array for long jobs: one that notices its replacement, and a cache of decoded voxels."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from math import prod
 from typing import Any

@@ -6,8 +6,6 @@ cells is indexed by (z, row, column) of the grid, not by pixels.
 The module `record` decides when they are measured, and where they are stored.
 """
 
-from __future__ import annotations
-
 import warnings
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Iterator, Sequence

@@ -5,8 +5,6 @@ At the ends of the volume, the only neighbour is used on both sides. Slices that
 untrusted and are skipped, since they are copies of other slices.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 

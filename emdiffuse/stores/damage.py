@@ -4,8 +4,6 @@
   permission, or an unresponsive disk or network drive prove nothing about it.
 """
 
-from __future__ import annotations
-
 import errno
 import re
 from pathlib import Path

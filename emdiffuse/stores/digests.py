@@ -8,8 +8,6 @@
 * Digests are an attribute of the array. Linking the array keeps them, and recreating it drops them.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterator, Mapping
 from pathlib import Path
@@ -64,7 +62,7 @@ def read_digests(array: Path) -> Digests | None:
     try:
         attributes = read_attributes(array, "array")
         return Digests.model_validate(attributes[DIGESTS_ATTRIBUTE])
-    except (StoreError, KeyError, ValidationError):
+    except StoreError, KeyError, ValidationError:
         return None
 
 

@@ -8,11 +8,9 @@
   reference.
 """
 
-from __future__ import annotations
-
 from fractions import Fraction
 from pathlib import Path
-from typing import Annotated, Any, Literal, TypeVar
+from typing import Annotated, Any, Literal
 
 from pydantic import AfterValidator, Field, JsonValue, PlainSerializer
 
@@ -322,10 +320,9 @@ class PatchMetadata(StoreMetadata):
     blocks: bool = added_field(False)
 
 
-MetadataType = TypeVar("MetadataType", bound=StoreMetadata)
-
-
-def parse_metadata(kind: type[MetadataType], content: Any, path: Path) -> MetadataType:
+def parse_metadata[MetadataType: StoreMetadata](
+    kind: type[MetadataType], content: Any, path: Path
+) -> MetadataType:
     """Parse the metadata of a store from its attribute, as a record of the class `kind`."""
     remedy = "it was edited, or made by another version; run the stage that created it again"
     if not isinstance(content, dict):

@@ -5,8 +5,6 @@ report, the command `progress` and the table of slices all take their wording fr
 from 0 within any crop, as in the setting `without`, which leaves slices out.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from typing import Literal
 

@@ -1,7 +1,5 @@
 """Regular grids of cells over an array, such as its chunks or shards. The last cells may be cropped."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from emdiffuse.core.boxes import Box, overlapping_cells

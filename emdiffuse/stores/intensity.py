@@ -13,8 +13,6 @@
   to what the network sees; see `to_published_range`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass
 from functools import cached_property

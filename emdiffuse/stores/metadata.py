@@ -1,7 +1,5 @@
 """The metadata of the arrays and groups of a store."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any
@@ -24,7 +22,7 @@ def read_metadata(path: Path, node_type: str) -> dict[str, Any]:
     """Return the ``zarr.json`` of a node, which must be of the given `node_type`: "array" or "group"."""
     try:
         metadata: dict[str, Any] = json.loads(read_regular_file(path / "zarr.json"))
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         raise StoreError(
             f"{path}: there is no finished Zarr {node_type}; run the stage that creates it"
         ) from None

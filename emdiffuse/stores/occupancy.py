@@ -7,8 +7,6 @@ they are few, which shows which of their slices are blank.
 In an `Array`, `read_chunk` is the shape of a chunk, and `chunk` is the shape of a shard (a file of chunks).
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from math import prod

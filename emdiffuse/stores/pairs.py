@@ -8,8 +8,6 @@
 * A field with the key ``excluded`` is not trained on, for the reason given there.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from pathlib import Path
 

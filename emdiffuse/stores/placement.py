@@ -10,8 +10,6 @@ Conventions
   from the new grid to the earlier one, that is, towards the raw data.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from itertools import accumulate

@@ -11,8 +11,6 @@
   else.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os
@@ -206,7 +204,7 @@ def restore_from_backup(path: Path, provenance: Provenance, **names: Any) -> dic
         content: dict[str, Any] = json.loads(text)
         metadata = _metadata_in(content)
         stored_hash = metadata["made"]["hash"]
-    except (OSError, ValueError, KeyError, TypeError):
+    except OSError, ValueError, KeyError, TypeError:
         return None
     if stored_hash != provenance.hash:
         return None
@@ -310,7 +308,7 @@ def read_raw_metadata(path: Path) -> dict[str, Any]:
         raise StoreError(
             f"{file}: cannot be read ({error.strerror}); give a store, a model or a result", path
         ) from None
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         raise StoreError(f"{file}: its provenance is not recorded; create it again", file) from None
 
 

@@ -6,8 +6,6 @@
 * To divide the work, each worker builds some shards of a coarse level, and all the shards below them.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator, Sequence
 from math import prod

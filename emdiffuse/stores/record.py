@@ -13,8 +13,6 @@ the `grid` of cells, its `shape`, and the `missing` slices.
 * A part that is damaged or missing, as in the stores of earlier versions, is measured when it is read.
 """
 
-from __future__ import annotations
-
 import io
 import threading
 from collections.abc import Collection, Iterator, Sequence

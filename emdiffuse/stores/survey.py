@@ -3,8 +3,6 @@
 A converted volume stores them, since its raw data may be archived.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Annotated
 

@@ -6,8 +6,6 @@
 * Boxes are (z, y, x), in voxels of the volume.
 """
 
-from __future__ import annotations
-
 import zipfile
 import zlib
 from dataclasses import dataclass
@@ -67,7 +65,7 @@ class TissueMask:
             with path.open("rb") as file, np.load(file) as content:
                 if str(content["made"]) == made.hash:
                     return cls(content["cells"], tuple(content["cell"].tolist()), made)
-        except (FileNotFoundError, EOFError, ValueError, KeyError, zipfile.BadZipFile, zlib.error):
+        except FileNotFoundError, EOFError, ValueError, KeyError, zipfile.BadZipFile, zlib.error:
             pass
         raise StoreError(f"{path}: missing, damaged or made from another mask; run the stage `plan` again")
 

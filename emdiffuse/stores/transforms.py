@@ -16,8 +16,6 @@
 * Large bends lie in a Zarr array beside the file, which names it under `meshes`, with its checksum.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import zlib
@@ -246,7 +244,7 @@ def unpack_transforms(text: str, shape: tuple[int, int, int]) -> SliceTransforms
         matrices = np.frombuffer(content, "<f8", count=9 * depth, offset=header.nbytes).reshape(depth, 3, 3)
         bends = np.frombuffer(content, "<f4", offset=header.nbytes + matrices.nbytes)
         bends = bends.reshape(depth, 2, *header[:2])
-    except (ValueError, zlib.error):
+    except ValueError, zlib.error:
         raise DataError("the alignment that a result records is damaged; restore it again") from None
     return SliceTransforms((height, width), matrices, bends, tuple(header[2:].tolist()))
 
@@ -321,7 +319,7 @@ def parse_transforms(path: Path, content: Any, shape: tuple[int, int, int]) -> S
             valid = np.isfinite(matrix).all() and np.isfinite(bend).all() and 0 <= source < depth
             if not valid or bend.ndim != 3 or min(bend.shape) < 2 or abs(np.linalg.det(matrix)) < 1e-6:
                 raise ValueError
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             raise DataError(f"{path}: the transform of slice {z} cannot be used; correct it") from None
         matrices.append(matrix)
         bends.append(bend)

@@ -9,8 +9,6 @@
   unfinished; the stage replaces the rest.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
@@ -162,7 +160,7 @@ def _walk_nodes(path: Path, expected: set[str]) -> Iterator[tuple[Path, str | No
         metadata = _read_node_metadata(path)
     except FileNotFoundError:
         problem = MISSING
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         problem = "damaged (not the metadata of a Zarr 3 group or array)"
     else:
         if metadata["node_type"] == "array":

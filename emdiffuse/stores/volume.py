@@ -11,8 +11,6 @@
 * A group's ``zarr.json`` is written last: a store without it is unfinished, and cannot be opened.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from math import inf
@@ -190,7 +188,7 @@ def open_volume(path: Path) -> Volume:
         z, y, x = (float(side) for side in level["coordinateTransformations"][0]["scale"])
         level_path = PurePosixPath(level["path"])
         origin = _origin(image, level)
-    except (KeyError, IndexError, TypeError, ValueError, AttributeError):
+    except KeyError, IndexError, TypeError, ValueError, AttributeError:
         raise StoreError(f"{path}: this Zarr group is not an OME-Zarr 0.5 image") from None
     if axes not in (["z", "y", "x"], ["t", "y", "x"]):
         raise StoreError(f"{path}: the axes must be z, y, x, but are {', '.join(axes)}")

@@ -19,8 +19,6 @@ Scan noise
   weaker correlation across them (registered images), dependence on brightness, and offsets of whole lines.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from enum import IntEnum, auto
 

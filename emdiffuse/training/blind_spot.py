@@ -14,8 +14,6 @@ Conventions
   the loss counts only these. Augmentation is applied afterwards (`training.augmentation`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from math import ceil
 

@@ -9,8 +9,6 @@ Conventions
 * PyTorch is imported only when there is a file to read or write: every job of the workflow loads this module.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager

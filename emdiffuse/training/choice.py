@@ -4,8 +4,6 @@ Every test of the two gives a `Measurement`, and `choose` applies the rule of th
 with a fault loses in any situation.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from math import inf, isfinite, log, sqrt
 from typing import Literal, NamedTuple

@@ -24,8 +24,6 @@ Conventions
 * Errors are averaged in blocks, whose paired differences give the uncertainty of a gain.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from fractions import Fraction

@@ -11,8 +11,6 @@ Conventions
   this schedule would not help, not that nothing more could be learned.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from dataclasses import dataclass

@@ -14,8 +14,6 @@ Conventions
   crop. Most weights just select one plane, but a thick slice averages several.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial

@@ -1,7 +1,5 @@
 """Describe the validations of a training run, for its log and for ``emdiffuse progress``."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 
@@ -33,5 +31,5 @@ def latest_validation(run: Path) -> str:
     try:
         entry = json.loads((run / STATS_FILE).read_text(encoding="utf-8").splitlines()[-1])
         return f"step {entry['step']}: {describe_validation(entry)}"
-    except (OSError, IndexError, KeyError, TypeError, ValueError):
+    except OSError, IndexError, KeyError, TypeError, ValueError:
         return ""

@@ -12,8 +12,6 @@ Conventions
 * With the setting `examples`, threads simulate examples in advance on the CPU (`training.examples`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from itertools import count

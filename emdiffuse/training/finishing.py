@@ -3,8 +3,6 @@
 A training writes its model here, and so do the round of the uncertainty and the later tests of `adapt`.
 """
 
-from __future__ import annotations
-
 import json
 from dataclasses import dataclass, replace
 from pathlib import Path

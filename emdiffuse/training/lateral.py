@@ -7,8 +7,6 @@ In a stored patch, z is the vertical axis. Every second step transposes its whol
 learns fine detail in both directions.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 import torch

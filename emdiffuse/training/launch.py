@@ -11,8 +11,6 @@ Conventions
   others, which would otherwise wait for it in NCCL.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import pickle

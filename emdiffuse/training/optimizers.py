@@ -6,8 +6,6 @@ kellerjordan.github.io/posts/muon). The size of an update is like that of AdamW 
 2502.16982), so learning rates mean the same.
 """
 
-from __future__ import annotations
-
 import math
 from collections import defaultdict
 from collections.abc import Callable, Iterable

@@ -10,8 +10,6 @@ Conventions
 * A process that fails leaves without waiting for the others, and whatever started them ends them.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterator

@@ -9,8 +9,6 @@
 * A training that began from a version which is now retired keeps that link, finished or stopped.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from math import inf

@@ -10,8 +10,6 @@
   deformations.
 """
 
-from __future__ import annotations
-
 import copy
 import hashlib
 import json

@@ -7,8 +7,6 @@ steps of at least 0.5 TFLOP, so that it does not wait for kernel launches. Every
 posterior mean, its variance, and samples. ``python -m benchmarks training`` measures the recipes for a CPU.
 """
 
-from __future__ import annotations
-
 from math import sqrt
 from typing import Any, Literal
 

@@ -13,8 +13,6 @@ its ``model.json``. Throughout, `model` is the user's settings, and `facts` is t
 * A model that loses to the shipped one records by how much, and warns whenever it is used.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 from functools import partial

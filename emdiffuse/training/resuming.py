@@ -8,8 +8,6 @@ Conventions
 * A state that began with retired models continues, and their current versions take their places.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from emdiffuse.compat.model_versions import recorded_description, require_not_retired, retired_model_of

@@ -7,8 +7,6 @@
 * Several processes may train together. `ranks` describes this one, and exchanges values with the others.
 """
 
-from __future__ import annotations
-
 import math
 import shlex
 import signal

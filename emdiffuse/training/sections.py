@@ -6,8 +6,6 @@ section, the result must return it, denoised. Nothing is learned about slices th
 so a test on left-out sections stays fair.
 """
 
-from __future__ import annotations
-
 from math import ceil
 
 import numpy as np

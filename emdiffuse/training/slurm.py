@@ -1,7 +1,5 @@
 """The environment of a training job, the meaning of its end, and its log."""
 
-from __future__ import annotations
-
 import logging
 import os
 import shlex

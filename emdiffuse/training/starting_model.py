@@ -1,7 +1,5 @@
 """Which models can be fine-tuned, and which settings of the network their weights require."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -14,8 +14,6 @@ Conventions
   The *residual* is the target minus that estimate.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
@@ -447,7 +445,7 @@ def load_saved_state(run: Path, identity: str, state: TrainingState, round_steps
             continue
         try:
             getattr(state, name).load_state_dict(saved[name])
-        except (RuntimeError, ValueError, KeyError, TypeError, AttributeError):
+        except RuntimeError, ValueError, KeyError, TypeError, AttributeError:
             raise StoreError(
                 f"{path}: `{name}` of this saved training cannot be used; {remedy}", path
             ) from None

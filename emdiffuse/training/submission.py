@@ -11,8 +11,6 @@ Conventions
 * SIGINT and SIGTERM cancel the job. SIGKILL and a lost connection do not: start again to follow it.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import signal

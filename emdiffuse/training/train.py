@@ -11,8 +11,6 @@ Conventions
   `validation` measures them. A last round in the same loop learns the errors of the result (`uncertainty`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from math import ceil

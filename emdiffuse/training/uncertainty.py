@@ -14,8 +14,6 @@ Conventions
   model serves other tissues too.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from copy import deepcopy
 from dataclasses import dataclass, replace

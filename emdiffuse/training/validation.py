@@ -14,8 +14,6 @@ Conventions
 * Metrics refer to [-1, 1], a range of 2. Images are uint8, with -1 black and 1 white.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from functools import partial

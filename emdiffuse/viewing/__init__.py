@@ -1,7 +1,5 @@
 """View a volume in Neuroglancer or napari, optionally restoring the visible region on demand."""
 
-from __future__ import annotations
-
 from functools import partial
 from importlib.util import find_spec
 from pathlib import Path

@@ -8,8 +8,6 @@
 * The *removed* output of a denoiser is the scan minus the result.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import socket
 import time

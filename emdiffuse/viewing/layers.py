@@ -8,8 +8,6 @@ missing chunk is an error rather than a black region.
 * `Enhancement` holds the settings for reading and restoring; ``Enhancement(None)`` is the default.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path

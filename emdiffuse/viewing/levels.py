@@ -7,8 +7,6 @@
   not be seen in them.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Sequence
 from math import inf, prod

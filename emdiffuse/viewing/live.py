@@ -8,8 +8,6 @@ A *box* is a tuple of slices (z, y, x), in restored voxels. An *output* is one i
 "restored", "uncertainty", or "removed", which is the input of a denoiser minus its result.
 """
 
-from __future__ import annotations
-
 import atexit
 import threading
 import time

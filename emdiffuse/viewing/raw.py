@@ -7,8 +7,6 @@
   *stamp* with a digest of the input's path.
 """
 
-from __future__ import annotations
-
 import glob
 import re
 from collections.abc import Iterator, Sequence

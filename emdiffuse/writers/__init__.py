@@ -11,8 +11,6 @@ Conventions
 * A *journal* records which parts of a large file are written, so that an interrupted call can resume.
 """
 
-from __future__ import annotations
-
 import importlib
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager

@@ -9,8 +9,6 @@ records nothing. A record has the checksum of its band, and counts only if the f
 system may lose writes and report this to another thread, as Lustre does.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import replace

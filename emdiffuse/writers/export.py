@@ -8,8 +8,6 @@ records its *history* (a line on how it was made), its *placement* (where its vo
 a *stamp* that identifies its input, so that an export replaces only its own earlier version.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Sequence
 from dataclasses import replace

@@ -11,8 +11,6 @@ Slices that cannot be identified count as different. A slice without labels may 
 to the last slices of a stack that is still being acquired.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -249,7 +247,7 @@ def _label_arrays(added: Sequence[Path], image: Placement) -> list[Source]:
     """
     try:
         arrays = [open_labels(path) for addition in added for path in _finest_arrays(addition)]
-    except (DataError, OSError):  # such as a table of points
+    except DataError, OSError:  # such as a table of points
         return []
     return arrays if all(_has_grid_of_image(array, image) for array in arrays) else []
 

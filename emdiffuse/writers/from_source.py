@@ -1,7 +1,5 @@
 """Convert a `Source`, which is a file that a reader has opened, into an `OutputImage` for the writers."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from emdiffuse.config.reading import Reading

@@ -12,8 +12,6 @@ Conventions
   the chunks' byte offsets. This bypasses the HDF5 library, which is neither parallel nor safe against a kill.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from dataclasses import replace

@@ -7,8 +7,6 @@ placement that the file records. `locate_layer` finds the map between two placem
 The *measured* slices are the acquired ones; a *restored* volume has more slices, and cubic voxels.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 

@@ -4,8 +4,6 @@ Existing coarser levels are copied; otherwise each is averaged from the one that
 the image itself is read once. Labels are subsampled instead.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from math import inf

@@ -9,8 +9,6 @@ Conventions
   as text in the extended header, unless that holds the per-slice *records* of a tilt series.
 """
 
-from __future__ import annotations
-
 from math import prod
 from pathlib import Path
 from typing import Any

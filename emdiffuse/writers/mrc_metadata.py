@@ -7,8 +7,6 @@ Conventions
 * Records are kept only if each slice of the output is one of the input. Otherwise there is a warning.
 """
 
-from __future__ import annotations
-
 import struct
 import warnings
 from collections.abc import Iterable

@@ -6,8 +6,6 @@ Conventions
 * The origin is the centre of the first voxel, in the coordinates of the source.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from pathlib import Path

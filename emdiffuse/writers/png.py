@@ -3,8 +3,6 @@
 A PNG holds one image of 8 or 16 bits. Its text states the program and how the image was made.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -10,8 +10,6 @@ Conventions
 * Chunks are uncompressed, 64 voxels a side; a web server may compress them in transit.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from math import floor

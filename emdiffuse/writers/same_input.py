@@ -6,8 +6,6 @@ again, so some are compared at the same positions in the raw data. What cannot b
 data. Only `prepare_replacement` acts on the answer.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from functools import partial

@@ -13,8 +13,6 @@ Every output carries a *history*, a line of text on how it was made. It includes
   only renamed, and that an input is still the same.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Callable, Iterable, Sequence

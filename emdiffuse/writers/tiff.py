@@ -12,8 +12,6 @@ Conventions
   the OME description, the ImageJ info, or an otherwise empty description.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator, Sequence

@@ -9,8 +9,6 @@ Conventions
 * Values that cannot be parsed are ignored.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import re

@@ -7,8 +7,6 @@ Conventions
   the corner of the volume.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from math import ceil, prod
 from typing import Any

@@ -6,8 +6,6 @@ Conventions
 * The metadata of the group are written last: without them the store is unfinished.
 """
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

@@ -6,8 +6,6 @@ writes ``NAME.tar.xz`` beside this file, from simulated tissue. `replay.py` open
 again with every later version. Its ``record.json`` holds the commands, checksums and hashes.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

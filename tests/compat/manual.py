@@ -3,8 +3,6 @@
 `python tests/compat/manual.py` records those of a release in ``manual.txt``, one on each line.
 """
 
-from __future__ import annotations
-
 import inspect
 import pkgutil
 import re

@@ -6,8 +6,6 @@ prints one line per fault, and exits with 0 only without faults. With words, onl
 one of them run. A kit is made by `make.py`.
 """
 
-from __future__ import annotations
-
 import hashlib
 import importlib.machinery
 import importlib.util
@@ -103,7 +101,7 @@ def holds(new: Any, old: Any) -> bool:
         ignored = {"version", *(key for key in ("name", "path") if new.get(key) == "")}
         return all(key in new and holds(new[key], old[key]) for key in old.keys() - ignored)
     if isinstance(old, list) and isinstance(new, list) and len(old) == len(new):
-        return all(map(holds, new, old))
+        return all(map(holds, new, old, strict=True))
     if isinstance(old, str) and isinstance(new, str):
         return VERSION.sub("", new) == VERSION.sub("", old)
     return bool(new == old)

@@ -143,7 +143,7 @@ class MutationRun:
         def run_tests():
             try:
                 mutant.apply(functions)
-            except (LookupError, ValueError):
+            except LookupError, ValueError:
                 return 2
             successors = [*(item for item, _ in tests[1:]), None]
             for (item, seconds), successor in zip(tests, successors, strict=True):

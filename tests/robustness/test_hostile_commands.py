@@ -2,7 +2,6 @@
 
 import json
 import shutil
-from inspect import signature
 from itertools import product
 
 import pytest
@@ -16,6 +15,7 @@ from restoring import image_model, run, settings
 
 import emdiffuse.cli  # noqa: F401  (registers the commands)
 from emdiffuse.cli.app import app
+from emdiffuse.cli.groups import parameters_of
 from emdiffuse.cli.options import input_options, sampler_options, selection_options
 from emdiffuse.config.notation import option_name
 from emdiffuse.runtime.errors import ConfigError
@@ -116,9 +116,7 @@ def tries(name, given=None):
 NOT_TRIED = {"--help", "--host"}
 """An arbitrary host would be looked up on the network."""
 SHARED = {
-    option
-    for group in (input_options, sampler_options)
-    for option in map(option_name, signature(group).parameters)
+    option for group in (input_options, sampler_options) for option in map(option_name, parameters_of(group))
 }
 """Options that one function parses for all commands with a model; they are tried with `enhance` only."""
 
@@ -133,7 +131,7 @@ def every_try(name, given=None):
     start = len(name.split())
     skipped = NOT_TRIED | (SHARED if name in ("watch", "check", "adapt", "view") else set())
     if name == "export":
-        skipped |= set(map(option_name, signature(selection_options).parameters))
+        skipped |= set(map(option_name, parameters_of(selection_options)))
     options = [option for option in known if option.startswith("--") and option not in skipped]
     for option, text in product(options, TEXTS):
         rest = list(given)
@@ -184,7 +182,7 @@ def call(samples, tmp_path, monkeypatch):
         try:
             with bounded():
                 COMMANDS[""].main(arguments, standalone_mode=False)  # `app()` would rebuild every command
-        except (typer.Exit, typer.Abort):
+        except typer.Exit, typer.Abort:
             pass
         except Exception as error:
             if type(error).__module__.startswith(("click", "typer")):  # a sentence on how it is used

@@ -2,17 +2,14 @@
 
 from collections import Counter
 from collections.abc import Iterable, Sequence
-from typing import TypeVar
 
 import pytest
 
 enabled = False
 """Whether all cases run; `conftest.py` sets it before the tests are collected."""
 
-Case = TypeVar("Case")
 
-
-def subset(cases: Iterable[Case], step: int) -> list[Case]:
+def subset[Case](cases: Iterable[Case], step: int) -> list[Case]:
     """Return every `step`-th of the cases that one test loops over, or all of them in an exhaustive run.
 
     For a product of two sets, choose a step that has no common factor with the size of the inner one.

@@ -1,7 +1,5 @@
 """Results of the stages on disk, and two finished reports that the tests share."""
 
-from __future__ import annotations
-
 import base64
 import json
 import math

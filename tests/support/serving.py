@@ -1,7 +1,5 @@
 """A local web server that shuts down completely when its test ends."""
 
-from __future__ import annotations
-
 import contextlib
 import http.server
 import threading

@@ -87,7 +87,7 @@ class Project:
     @classmethod
     def existing(
         cls, folder: Path, config: dict[str, Any] = SMALL, commands: dict[str, str] | None = None
-    ) -> "Project":
+    ) -> Project:
         """A project in an existing folder."""
         project = object.__new__(cls)
         project.folder, project.config, project.commands = folder, copy.deepcopy(config), commands

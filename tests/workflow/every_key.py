@@ -3,8 +3,6 @@
 Each key has a separate dataset, model or restoration, named after it, so that one run changes many keys.
 """
 
-from __future__ import annotations
-
 import copy
 import json
 import typing

@@ -5,8 +5,6 @@ have, and they round and fail as those of a real device do; see `nvidia` and `ap
 emdiffuse, so that earlier versions can run on the same cards.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import AbstractContextManager, ExitStack, contextmanager

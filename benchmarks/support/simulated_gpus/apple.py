@@ -5,8 +5,6 @@ device has been reported to end the process or to compute wrongly: when two thre
 issues 197805 and 167541), and when it inverts matrices that are not contiguous (165850).
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """A backward pass in Python, because PyTorch's own asks the CUDA driver for its streams."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Any
 

@@ -3,8 +3,6 @@
 PyTorch's own `pytree` handles any container, and so would take most of the time of a simulated operation.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -4,8 +4,6 @@ Products are rounded as tensor cores round them: to half precision, or to TF32 w
 it. Tensors cannot be mixed with those of the CPU, and every copy is seen with its `non_blocking` flag.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from functools import partial

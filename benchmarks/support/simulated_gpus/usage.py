@@ -1,7 +1,5 @@
 """What a simulated card was asked to do, and how long a roofline model of an A100 would take for it."""
 
-from __future__ import annotations
-
 import re
 import threading
 import time

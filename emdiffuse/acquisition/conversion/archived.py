@@ -6,8 +6,6 @@ The stack keeps its numbering, and the new store records the checksums of the ar
 the result is that of the whole stack, and the files can be brought back at any time.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Sequence
 from itertools import groupby

@@ -7,8 +7,6 @@
 * Sources that are gone or have shrunk count as unchanged: their store may be the only complete copy.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
@@ -62,7 +60,7 @@ def _was_hashed_whole(store: Path) -> bool:
     try:
         sources = read_raw_metadata(backup_path(store / "zarr.json"))["sources"]
         return any(file["bytes"] > MAX_WHOLE_FILE_BYTES and "piece_bytes" not in file for file in sources)
-    except (StoreError, KeyError, TypeError):
+    except StoreError, KeyError, TypeError:
         return False
 
 

@@ -12,8 +12,6 @@ pair of intensities by which it is normalised, and depends on the slices around 
 * Sources that decode only whole slices get an LRU cache of `CACHE_BYTES`.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Iterable, Mapping, Sequence
 from functools import cached_property, partial

@@ -4,8 +4,6 @@ A *provenance* records the stage, settings and inputs from which a store was mad
 existing store is still current.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Any

@@ -4,8 +4,6 @@
 * Pixels are square, or resampled to be, because networks are trained on square pixels.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

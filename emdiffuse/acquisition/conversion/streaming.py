@@ -10,8 +10,6 @@
   number of jobs and threads.
 """
 
-from __future__ import annotations
-
 import io
 import tempfile
 import threading

@@ -3,8 +3,6 @@
 The *survey* holds the measurements of the data from which the way to restore them is decided.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import NamedTuple
 

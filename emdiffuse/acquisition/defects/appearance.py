@@ -4,8 +4,6 @@ Background is *padding* (a constant value where there are no data), *resin* (the
 medium), or the bare support beside a section.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

@@ -10,8 +10,6 @@
 * Tissue can imitate a loss of sharpness, so `focus` has to confirm it.
 """
 
-from __future__ import annotations
-
 import warnings
 from collections.abc import Collection
 from math import ceil, log, prod, sqrt

@@ -25,8 +25,6 @@ All images are thumbnails (binned slices), and lengths are in their pixels. Inte
 deviations of the tissue. Only pixels that lie within the specimen in all three slices are compared.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from itertools import product
 from math import dist

@@ -5,8 +5,6 @@ recognised by marking most of the stack, or by being *persistent*: marking the s
 consecutive slices, which real damage does not.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from math import prod
 

@@ -7,8 +7,6 @@
   block, and damage in slices that are displaced by a large part of a block.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections import deque
 from collections.abc import Collection, Iterable, Iterator, Sequence

@@ -3,8 +3,6 @@
 They are taken during the conversion, because a store does not keep what was left out or filled in.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from itertools import zip_longest

@@ -5,8 +5,6 @@ of focus, noise and brightness are added here, from the *cell statistics*: measu
 slice, which are recorded during the conversion.
 """
 
-from __future__ import annotations
-
 from emdiffuse.acquisition.defects import evidence
 from emdiffuse.acquisition.defects.changes import find_changes
 from emdiffuse.acquisition.defects.findings import slice_files, warn_of_findings, with_suggested_crop

@@ -1,7 +1,5 @@
 """Add file names and a suggested crop to findings (the defects reported for a stack), and warn of them."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from emdiffuse.config.reading import Crop

@@ -7,8 +7,6 @@ slices are compared block by block, and only what happens to the typical block c
 A focus that drifts away over many slices looks like a change of the specimen, and is not confirmed.
 """
 
-from __future__ import annotations
-
 from itertools import pairwise
 from typing import Any
 

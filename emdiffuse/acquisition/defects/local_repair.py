@@ -6,8 +6,6 @@ onto the slice and interpolated, and this *estimate* is blended into the surroun
 Slices are repaired in the tiles of a fixed grid, so the result does not depend on which region is read.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
 from itertools import islice

@@ -16,8 +16,6 @@ the specimen. Throughout, `zs` are slice numbers in order, and `reread` and `ope
 `find_odd_slices`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial

@@ -9,8 +9,6 @@
   corrections that it recorded, even if the version that wrote it did not look for odd slices.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from math import prod

@@ -8,8 +8,6 @@ A volume that is converted is screened as a whole, whatever its size. That is to
 volume, which passes the range of slices that it reads as `among`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import lru_cache, partial

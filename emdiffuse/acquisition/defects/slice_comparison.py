@@ -9,8 +9,6 @@
   inverted. The *height* of a peak is in standard deviations of the correlation surface.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple

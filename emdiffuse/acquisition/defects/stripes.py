@@ -13,8 +13,6 @@
   unmaintained.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from math import sqrt
 from typing import Any, Literal

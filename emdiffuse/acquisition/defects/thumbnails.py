@@ -3,8 +3,6 @@
 The result is a *thumbnail*. Its pixels are called *bins*, to tell them from the pixels of the slice.
 """
 
-from __future__ import annotations
-
 from math import ceil, sqrt
 from typing import NamedTuple
 

@@ -8,8 +8,6 @@
 Frames are read one at a time, several times over; only thumbnails and displacements stay in memory.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass

@@ -11,8 +11,6 @@ pattern is accepted only if this model predicts each frame from the others bette
 the ordinary alignment, and a stationary specimen that changes steadily.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any

@@ -4,8 +4,6 @@
 image; it is passed on unchanged.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Sequence
 from itertools import product

@@ -4,8 +4,6 @@ Regressing one noisy image on another underestimates the slope. The rows a few p
 share its signal but not its noise, so they serve as an instrumental variable instead.
 """
 
-from __future__ import annotations
-
 import numpy as np
 from numpy.typing import NDArray
 

@@ -7,8 +7,6 @@ ignored in all bands, and the primary image is smoothed to a similar noise level
 between the detectors, as from a slower amplifier, is corrected first.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from itertools import pairwise

@@ -4,8 +4,6 @@ Images are (y, x). A displacement (y, x), in pixels, leads from a template pixel
 frame, as in `imaging.warping`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 

@@ -4,8 +4,6 @@ A *source* is a stack of images that is read lazily. *Frames* are repeated scans
 aligned and averaged. Detectors are stored as channels, and are fused into one image with less noise.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -10,8 +10,6 @@
 * The *levels* of a slice are an array (2, rows, columns) with the brightness and the contrast of its cells.
 """
 
-from __future__ import annotations
-
 import warnings
 from collections.abc import Iterator
 from math import ceil

@@ -3,8 +3,6 @@
 Their restored values lie between the integers, so they are processed as float32 instead of being rounded.
 """
 
-from __future__ import annotations
-
 from itertools import product
 
 import numpy as np

@@ -15,8 +15,6 @@ back by the steady range removes the flicker. Missing and uniform slices are ski
 `INFLUENCE_RADIUS` usable slices on each side.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from functools import lru_cache
 from itertools import pairwise

@@ -9,8 +9,6 @@ regions. Arrays of *neighbours* have an extra first axis of length 2 * reach + 1
 before to `reach` after each slice. The slice itself is at index `reach`.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 import numpy as np

@@ -11,8 +11,6 @@
 * `ranges` interprets the measurements.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
 from functools import reduce

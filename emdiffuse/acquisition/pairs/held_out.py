@@ -3,8 +3,6 @@
 `config.references` compares the entries of a configuration; here their files are compared, by content.
 """
 
-from __future__ import annotations
-
 import filecmp
 from collections import defaultdict
 from collections.abc import Iterable

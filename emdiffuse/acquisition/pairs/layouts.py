@@ -18,8 +18,6 @@ way of naming the files.
   show twice the field, with the clean one in the middle.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterator, Mapping, Sequence

@@ -4,8 +4,6 @@ The paths of two partners are the same but for a *role*: a folder (``fast/1.tif`
 words of the name (``area1_low_dose.tif`` and ``area1.tif``), or both. What remains names the field.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence

@@ -6,8 +6,6 @@
   given the type of the input. Registration does the rest.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from math import floor
 from pathlib import Path

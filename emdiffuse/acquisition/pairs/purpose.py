@@ -7,8 +7,6 @@ A project's configuration states that a folder holds pairs. The commands `init` 
 since matching images may also be two detectors of one volume, or repeated scans of which neither is clean.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass

@@ -3,8 +3,6 @@
 A *role* is the part of a path that tells the two images of a pair apart, such as "fast" and "slow".
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Sequence

@@ -4,8 +4,6 @@ It has the blocks of the published U-Net, but only predicts a residual to linear
 One evaluation therefore gives the posterior mean. It is local, so its tiles agree where they overlap.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import torch

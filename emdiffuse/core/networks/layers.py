@@ -7,10 +7,7 @@ Conventions
 * Normalisation is local: over the channels of a pixel (Ba et al. 2016, arXiv 1607.06450).
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
-from typing import TypeVar
 
 import torch
 import torch.nn.functional as F
@@ -19,7 +16,6 @@ from torch.utils.checkpoint import checkpoint
 
 from emdiffuse.core.boxes import round_up_to_multiple
 
-LayerType = TypeVar("LayerType", bound=nn.Module)
 CPU_CHUNK_ACTIVATIONS = 2**17
 """Number of activations that the head computes at a time on a CPU. Four times as many took up to a fifth
 longer."""
@@ -31,7 +27,7 @@ def is_cpu_inference(x: Tensor) -> bool:
     return x.device.type == "cpu" and not is_recorded
 
 
-def zero_module(layer: LayerType) -> LayerType:
+def zero_module[LayerType: nn.Module](layer: LayerType) -> LayerType:
     """Set the weights of a layer to zero, so that a new residual branch adds nothing."""
     for parameter in layer.parameters():
         nn.init.zeros_(parameter)

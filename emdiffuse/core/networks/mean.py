@@ -10,8 +10,6 @@ Conventions
 * Every convolution is local, so a tile with enough halo gives the same result as the whole image.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from itertools import pairwise
 from typing import cast

@@ -34,8 +34,6 @@ The set of noisy slices follows Zaheer et al. 2017 (arXiv 1703.06114), the modul
 1709.07871).
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Mapping, Sequence
 from functools import cache

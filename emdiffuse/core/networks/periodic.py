@@ -9,8 +9,6 @@ Windows lie on a grid of `WINDOW_STEP` pixels, as tiles do, and the result at a 
 `WINDOW_STEP` pixels around it.
 """
 
-from __future__ import annotations
-
 import torch
 import torch.nn.functional as F
 from torch import Tensor

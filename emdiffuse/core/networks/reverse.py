@@ -10,8 +10,6 @@ Conventions
 * All of these start at zero, so a trained mean network is a useful starting point for every step.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any
 

@@ -9,8 +9,6 @@ Conventions
 * Both are local, and their last layers start at zero.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 import torch

@@ -15,8 +15,6 @@ Conventions
   is that of the weights, and equivalent operations keep what the backward pass needs.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Sequence
 from functools import partial

@@ -4,8 +4,6 @@ A *check* tests a model on a few regions of the user's data, without ground trut
 pretrained one that comes with emdiffuse.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from dataclasses import asdict
 from typing import Any, Self

@@ -10,8 +10,6 @@ The *scan* is the acquired image, of which one *window* is tested in two ways.
   is removed evenly everywhere, so a region that loses much more than the others has lost tissue.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial

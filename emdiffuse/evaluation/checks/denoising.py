@@ -13,8 +13,6 @@ over Gaussian filters is stated only for a stack of close slices; a single image
 * A *lattice* is a periodic pattern. *Points* are percentage points.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property, partial

@@ -10,8 +10,6 @@ of the noise. From that level, a `bound` gives the upper limit of the noise powe
 *Network units* are intensities scaled to about -1 to 1.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 

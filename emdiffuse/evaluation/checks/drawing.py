@@ -3,8 +3,6 @@
 Pillow does this, because Matplotlib's figures take longer than the test of a small image itself.
 """
 
-from __future__ import annotations
-
 import textwrap
 from collections.abc import Sequence
 from pathlib import Path

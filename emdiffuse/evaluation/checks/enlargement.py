@@ -6,8 +6,6 @@ the scan, and a penalty for keeping the scan's noise. Some of the apparent noise
 are computed both with the full penalty and with only its certain part.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from functools import cached_property
 from pathlib import Path

@@ -12,8 +12,6 @@ measured slice, and estimates it from the others by each method. This module tur
   noise cancels.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import cached_property

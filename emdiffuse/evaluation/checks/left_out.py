@@ -10,8 +10,6 @@ Conventions
 * The model is given the kept slices as a volume with twice the slice spacing (`metrics.left_out`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from functools import partial

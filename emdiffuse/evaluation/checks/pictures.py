@@ -4,8 +4,6 @@ Each row shows one region: as it was acquired (the *scan*, or *measured* slice),
 after the model. Squares of `ERROR_BLOCK_SIDE` pixels (*blocks*) are outlined where the model does worst.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

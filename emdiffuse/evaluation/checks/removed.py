@@ -13,8 +13,6 @@
 * Holes, grid bars and padding have hardly any noise, and are ignored together with their edges.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from itertools import product

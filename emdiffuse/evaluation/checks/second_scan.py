@@ -7,8 +7,6 @@
   after restoration may be too good.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 

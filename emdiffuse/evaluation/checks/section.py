@@ -9,8 +9,6 @@ In noisy slices, that allows almost any loss. Where the adjacent slices show the
 result keeps as little detail as that blur.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
 from functools import cached_property

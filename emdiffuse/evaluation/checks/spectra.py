@@ -9,8 +9,6 @@
 Images are (y, x).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import NamedTuple
 

@@ -5,8 +5,6 @@ two beyond them, and so on. A method denoises the first slice. An *estimator* be
 estimates the squared error of any method on it without a clean image.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 from math import log10

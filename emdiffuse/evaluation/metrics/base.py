@@ -13,13 +13,11 @@ Conventions
   themselves.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, ClassVar, TypeVar
+from typing import Any, ClassVar
 
 import numpy as np
 from numpy.typing import NDArray
@@ -30,7 +28,6 @@ Image = NDArray[Any]
 Vector = NDArray[np.float64]
 Scores = dict[str, dict[str, Vector]]
 """Values of all planes, by orientation and name; NaN where undefined."""
-DerivedValue = TypeVar("DerivedValue")
 
 
 @dataclass(frozen=True)
@@ -119,7 +116,7 @@ class Piece:
         self.setting = setting
         self._cache: dict[Callable[[Piece], Any], Any] = {}
 
-    def once(self, make: Callable[[Piece], DerivedValue]) -> DerivedValue:
+    def once[DerivedValue](self, make: Callable[[Piece], DerivedValue]) -> DerivedValue:
         """Return `make(self)`, cached so that values of the truth are computed once for all methods."""
         if make not in self._cache:
             self._cache[make] = make(self)

@@ -8,8 +8,6 @@ absolute difference of two neighbouring slices. For each slice, the metric sums 
 (`ours`) and those of the truth, and finally divides the two.
 """
 
-from __future__ import annotations
-
 from itertools import pairwise
 
 import numpy as np

@@ -4,8 +4,6 @@ A volume is scored block by block, and a *tile* is the part of a plane in one bl
 measured only on the slices listed in `block.costly`.
 """
 
-from __future__ import annotations
-
 from functools import lru_cache
 from math import log, pi, sqrt
 from typing import Any

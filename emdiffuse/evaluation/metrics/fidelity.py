@@ -5,8 +5,6 @@ per plane, and `block.places` gives the indices of a block's planes in them, for
 restoration; its `planes` are the scored voxels (z, y, x), minus the middle of the intensity range.
 """
 
-from __future__ import annotations
-
 from math import inf, log10, sqrt
 
 import numpy as np

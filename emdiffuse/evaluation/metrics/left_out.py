@@ -5,8 +5,6 @@ among the output slices; its `factor` is their spacing in pixels, and its `thick
 spacing that a slice integrates over.
 """
 
-from __future__ import annotations
-
 from fractions import Fraction
 from typing import Any
 

@@ -10,8 +10,6 @@ Conventions
 * Torch is imported only if LPIPS is requested.
 """
 
-from __future__ import annotations
-
 import socket
 import tempfile
 from functools import lru_cache

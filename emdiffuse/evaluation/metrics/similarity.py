@@ -11,8 +11,6 @@ Conventions
   is within 1e-6 of double precision.
 """
 
-from __future__ import annotations
-
 from math import prod
 
 import cv2

@@ -12,8 +12,6 @@ Conventions
   frequency, whatever the shape, so that rings can be summed over planes and boxes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import lru_cache, reduce
 from typing import Any

@@ -11,8 +11,6 @@ Conventions
   only the slices listed in `block.costly` are used; `block.places[0]` gives their indices in the `sums`.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import cv2

@@ -1,7 +1,5 @@
 """Captions of the report: the names of models, which data are simulated, and caveats."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable
 from pathlib import Path

@@ -4,8 +4,6 @@ A *depth* chart stands beside the side view of a stack, so its slices run from t
 SVG, y points down.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable
 from typing import Any

@@ -8,8 +8,6 @@ Conventions
 * Of every intermediate store, a copy of the metadata is kept as well.
 """
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 from typing import Any, cast

@@ -1,7 +1,5 @@
 """Read the result files of the stages. Missing ones are omitted; a damaged one stops the report."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

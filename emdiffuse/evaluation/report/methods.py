@@ -1,7 +1,5 @@
 """The report's paragraphs on the methods, to paste into a paper, and their references."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any

@@ -3,8 +3,6 @@
 They come from the specimen's own input and results alone, so that they can be handed over.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Sequence
 from typing import Any, NamedTuple

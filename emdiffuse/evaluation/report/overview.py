@@ -4,8 +4,6 @@ A restoration is tested by an *evaluation* against ground truth, or else by a *c
 restorations of one dataset are its *variants*. The *shipped* model is the pretrained one of emdiffuse.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

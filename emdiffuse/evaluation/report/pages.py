@@ -6,8 +6,6 @@
   someone has edited it.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 

@@ -13,8 +13,6 @@ Conventions
 * Memory is bounded by the region shown, not by the volume.
 """
 
-from __future__ import annotations
-
 import base64
 import math
 from bisect import bisect_left

@@ -8,8 +8,6 @@
 * For a training run, the time that it recorded itself, over all its starts and without queueing, is used.
 """
 
-from __future__ import annotations
-
 import csv
 import os
 import re

@@ -6,8 +6,6 @@ of the stores, which may be deleted. The *acquired* store holds the slices as th
 files, and the *registered* store holds them after alignment.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from math import prod
 from pathlib import Path

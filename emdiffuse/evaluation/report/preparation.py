@@ -1,7 +1,5 @@
 """The alignment of datasets and the training of models, for the report."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any

@@ -6,8 +6,6 @@
   remains as the most uncertain voxels are removed. Both need ground truth; `evaluation.trust` measures them.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from emdiffuse.evaluation.report.charts import line_chart

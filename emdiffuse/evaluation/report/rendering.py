@@ -1,7 +1,5 @@
 """Fill in the templates of the pages."""
 
-from __future__ import annotations
-
 from functools import cache
 
 import jinja2

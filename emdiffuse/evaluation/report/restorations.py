@@ -4,8 +4,6 @@ All images come from a *view*, which is the restoration's volumes together with 
 *excerpt* is a saved copy of that region, which stands in for stores that were deleted.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path

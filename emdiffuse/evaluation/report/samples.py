@@ -3,8 +3,6 @@
 A restoration is usually the smooth mean of all plausible images. A sample is one of them, with its texture.
 """
 
-from __future__ import annotations
-
 import numpy as np
 from numpy.typing import NDArray
 

@@ -1,7 +1,5 @@
 """What the report says about the configuration: what is used, how variants differ, and the versions."""
 
-from __future__ import annotations
-
 import platform
 from collections.abc import Sequence
 from contextlib import suppress

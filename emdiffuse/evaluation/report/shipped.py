@@ -5,8 +5,6 @@ configuration lists one. Without it, the gain comes from the *check*, a test on 
 run both models. Validation during training never counts.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from operator import attrgetter
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Side views of a whole volume: one xz plane through all slices, binned to the size of a picture."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from math import ceil
 

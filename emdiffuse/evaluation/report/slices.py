@@ -1,7 +1,5 @@
 """The table with a row for each slice of a stack, whose columns are also the curves of the report."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from typing import Any

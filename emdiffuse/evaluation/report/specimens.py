@@ -4,8 +4,6 @@ Every specimen has a row with thumbnails. The first ones also have a *section*, 
 these have *details*. Each kind of picture has its own budget of bytes, which keeps the report below 15 MB.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field

@@ -4,8 +4,6 @@ A *finding* is a defect in some slices; it is *open* if it reaches the result. T
 its saved side view, its per-slice measures and the pictures of its findings; see `portraits`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path

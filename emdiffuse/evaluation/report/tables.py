@@ -4,8 +4,6 @@ An evaluation is the result of `evaluation.evaluate`. The best value of a column
 is better by definition; other metrics are not ranked. Values that print the same are all marked.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator
 from dataclasses import asdict

@@ -5,8 +5,6 @@ classical method in each metric, and a check by its key ``kind``. A *gain* is th
 restoration scores better than a classical method.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, NamedTuple

@@ -13,8 +13,6 @@ Conventions
   intensity.
 """
 
-from __future__ import annotations
-
 import base64
 import math
 from typing import Any

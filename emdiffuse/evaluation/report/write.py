@@ -4,8 +4,6 @@ The report shows what the evaluation, the registration and the training have rec
 omitted. Each page is one HTML file that needs no network, and whose content security policy forbids one.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping, Sequence
 from contextlib import suppress

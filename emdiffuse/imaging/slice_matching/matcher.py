@@ -7,8 +7,6 @@
 * A *control* is the same match with one slice rotated by 180 degrees, which shows what chance can reach.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Warp the thumbnail of a neighbouring slice onto that of a slice, as the alignment of the stack would."""
 
-from __future__ import annotations
-
 import cv2
 import numpy as np
 

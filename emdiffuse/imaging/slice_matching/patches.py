@@ -8,8 +8,6 @@
   patches, and a patch *agrees* with the map if its residual is below `AGREEMENT_RADIUS`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import cached_property
@@ -384,7 +382,9 @@ def _search_areas(texture: TextureReader, centres: Float64Array, linear: Float64
     high = np.ceil(centres.max(0) + offsets.max(1)).astype(int) + 1
     # The positions are (2, n, pixels of an area), relative to the box from `low` to `high` that is read.
     positions = (centres - low).T.astype(np.float32, "C")[..., None] + offsets.astype(np.float32)[:, None]
-    return warp(texture(tuple(map(slice, low, high))), positions, cubic=False).reshape(-1, side, side)
+    return warp(texture(tuple(map(slice, low, high, strict=True))), positions, cubic=False).reshape(
+        -1, side, side
+    )
 
 
 def correlate(patches: Image, areas: Image) -> Image:

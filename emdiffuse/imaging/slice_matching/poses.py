@@ -10,8 +10,6 @@
   slice thus stays as it is unless another pose is clearly better.
 """
 
-from __future__ import annotations
-
 from functools import cached_property, lru_cache
 from typing import NamedTuple
 

@@ -8,8 +8,6 @@
 * Images and spectra are float32 tensors on any device. Values per band are small float64 arrays on the host.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from functools import lru_cache
 from typing import Any

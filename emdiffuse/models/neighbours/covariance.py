@@ -9,8 +9,6 @@
 In the subscripts of `einsum`, b counts the bands, and n and m the slices; "bnn->bn" takes the diagonals.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 import numpy as np

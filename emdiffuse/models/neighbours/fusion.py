@@ -9,10 +9,8 @@
 The *removed part* is the noisy slice minus a denoised version of it. Ideally it contains only noise.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import Generic, NamedTuple, TypeVar
+from typing import NamedTuple
 
 import numpy as np
 import torch
@@ -39,10 +37,9 @@ DETAIL_SIGMA = 1.0
 POWER_WINDOW_SIGMA = 3.0
 """Sigma of the Gaussian that averages the power of that part, in pixels."""
 ImageOperator = Callable[[Tensor], Tensor]
-ImageType = TypeVar("ImageType", Tensor, FloatArray)
 
 
-class FusedSlice(NamedTuple, Generic[ImageType]):
+class FusedSlice[ImageType: (Tensor, FloatArray)](NamedTuple):
     """A slice that was denoised with its neighbours.
 
     * denoised: the result (y, x).

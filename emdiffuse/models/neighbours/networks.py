@@ -8,8 +8,6 @@ The input channels of the refiner or the student are called its *context*. Inter
 weights, so new weights need new files and a new version of the denoiser.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import cache, partial
 from pathlib import Path

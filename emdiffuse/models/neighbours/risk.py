@@ -6,8 +6,6 @@ spectrum (Ramani, Blu and Unser 2008, doi 10.1109/TIP.2008.2001404). The plain d
 slice would not do: it favours blur, and methods that have seen that slice.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import numpy as np

@@ -7,8 +7,6 @@ takes three larger networks. It suits only close slices, as it takes for noise w
 its neighbours, and `wiener.level` is the standard deviation of its noise.
 """
 
-from __future__ import annotations
-
 import numpy as np
 import torch
 from torch import Tensor

@@ -13,8 +13,6 @@ Conventions
 * In the subscripts of `einsum`, b counts the bands, and n and m the slices.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

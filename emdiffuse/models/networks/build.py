@@ -5,8 +5,6 @@ scaled to [-1, 1], with the condition (the measured input) first and the noisy i
 diffusion's signal level, from 0 for pure noise to 1; see `emdiffuse.core`.
 """
 
-from __future__ import annotations
-
 from itertools import groupby
 from pathlib import Path
 

@@ -8,8 +8,6 @@ Conventions
 * The result differs from the eager network only by rounding.
 """
 
-from __future__ import annotations
-
 import torch
 from torch import Tensor, nn
 

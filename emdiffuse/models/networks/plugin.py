@@ -12,8 +12,6 @@ Conventions
   the reciprocal of the anisotropy factor. Every slice of a gap is a separate image of the batch.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import torch

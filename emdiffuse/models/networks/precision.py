@@ -13,8 +13,6 @@ Conventions
   ``allow_tf32``, which raises an error while the two disagree, so both are set.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from typing import Any

@@ -4,8 +4,6 @@ Nothing that is read is executed: weights are safetensors, and checkpoints are r
 ``weights_only=True``. See `models.description` for the files of a model.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from pathlib import Path
 

@@ -4,8 +4,6 @@ The *site* is the cluster's partitions, accounts and limits. A *trial* asks sbat
 request. An *obstacle* is a reason why a request could never start, with the values that would work.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 

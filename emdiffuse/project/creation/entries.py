@@ -5,8 +5,6 @@ gap-filling model. *Gaps* are the missing slices between those of an anisotropic
 the pretrained ones that come with the package; "emdiffuse-n" is the task of denoising.
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass, replace
 

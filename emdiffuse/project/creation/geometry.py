@@ -1,7 +1,5 @@
 """Check the geometry of each volume of a new project, before its configuration is written."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from itertools import count
 from pathlib import Path

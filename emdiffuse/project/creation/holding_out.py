@@ -5,8 +5,6 @@ a model must fill each *gap* between two kept slices. Clean images are *degraded
 are (z, y, x), and `thickness` is that of a slice as a fraction of the slice spacing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from itertools import takewhile

@@ -4,14 +4,12 @@ Information missing from the files is taken from the options, or asked for. With
 names the option to add: nothing is guessed.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from emdiffuse.acquisition.conversion.sizes import SQUARE_TOLERANCE, unknown_size_error
 from emdiffuse.acquisition.discovery import DiscoveryOptions, InputDataset, find_datasets
@@ -72,7 +70,6 @@ from emdiffuse.training.recipes import DeviceKind, local_cpu_kind
 
 AskFunction = Callable[[str, str], str]
 """Function that asks the user a question with a default; an empty default requires an answer."""
-Answer = TypeVar("Answer")
 PLACEHOLDER_VOXEL_SIZE: Size = (1.0, 1.0, 1.0)
 """Voxel size of images that do not state one; see `stores.placement.UNKNOWN_PIXEL_SIZE`."""
 NEARLY_ISOTROPIC_RATIO = 1.5
@@ -418,7 +415,7 @@ def _complete_metadata(data: RawData, options: InitOptions, ask: AskFunction | N
     return data
 
 
-def _ask_choice(ask: AskFunction, question: str, answers: Mapping[str, Answer]) -> Answer:
+def _ask_choice[Answer](ask: AskFunction, question: str, answers: Mapping[str, Answer]) -> Answer:
     """Repeat a question until one of the `answers` is given; the first is the default."""
     while (answer := ask(question, next(iter(answers))).strip().lower()) not in answers:
         logger.warning("please answer %s or %s", *[choice for choice in answers if len(choice) == 1])

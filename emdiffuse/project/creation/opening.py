@@ -1,7 +1,5 @@
 """How `init` opens a source: with the options of `enhance`, which become keys of its dataset."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from fractions import Fraction
 from typing import Any

@@ -26,8 +26,6 @@ Conventions
   contain no pairs, a shipped model is proposed. A named model is scored on any pairs.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace

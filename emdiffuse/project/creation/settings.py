@@ -5,8 +5,6 @@ paper. The tasks "vemdiffuse-i" and "vemdiffuse-a" fill the gaps between slices;
 isotropic volumes, and the second from the xy planes of anisotropic ones. Shapes are (z, y, x).
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any

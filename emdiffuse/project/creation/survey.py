@@ -5,8 +5,6 @@ image (`moving`) and a clean one (`fixed`) of the same *field* of view. Pairs ar
 the same ratio of pixel sizes (`scale`). The workflow `folder` is that of the new project.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections import defaultdict

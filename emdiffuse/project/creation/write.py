@@ -5,8 +5,6 @@ default, and is marked with EDIT for the user. The folder ``profiles`` of the re
 module writes for a machine with two cores and for an unknown cluster.
 """
 
-from __future__ import annotations
-
 import builtins
 import csv
 import io
@@ -147,7 +145,7 @@ def _resource_value(text: str) -> str:
     """
     try:
         names = compile(text, "resource", "eval").co_names
-    except (SyntaxError, ValueError):
+    except SyntaxError, ValueError:
         evaluates = text.startswith("?")  # the mark of a template in a profile
     else:
         evaluates = not text.isdecimal() and (not names or names[0] in (*dir(builtins), *SNAKEMAKE_NAMES))

@@ -1,7 +1,5 @@
 """Read from a project's Snakemake profile how many cores and GPUs its run will have."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -110,7 +108,7 @@ def _read_profile(profile: Path) -> dict[str, Any]:
     for file in sorted(profile.glob("*.yaml")):
         try:
             return dict(yaml.safe_load(file.read_bytes()) or {})
-        except (yaml.YAMLError, TypeError, ValueError):
+        except yaml.YAMLError, TypeError, ValueError:
             raise ConfigError(f"{file}: this profile is not a mapping in YAML; correct it") from None
     return {}
 

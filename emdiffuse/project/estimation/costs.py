@@ -9,8 +9,6 @@ Conventions
   ``python -m benchmarks cluster_run`` compares the model with a whole run.
 """
 
-from __future__ import annotations
-
 from math import ceil, inf
 from typing import NamedTuple
 

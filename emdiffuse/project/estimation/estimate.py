@@ -9,8 +9,6 @@ estimated. `stage_costs` turns the counts into time and disk space.
 * shard: one file of a Zarr array.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from fractions import Fraction

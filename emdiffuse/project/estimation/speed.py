@@ -4,8 +4,6 @@ Data sheets do not predict the speed of small networks. On a CPU, a trial runs o
 the workflow, and counts CPU time. The networks get random weights, which are as fast as trained ones.
 """
 
-from __future__ import annotations
-
 import tempfile
 import time
 import timeit

@@ -5,8 +5,6 @@ times are predictions for an A100 GPU, made on a machine that has none. Times ar
 bytes.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator
 from math import ceil, inf

@@ -1,7 +1,5 @@
 """Formatting of an estimate as text."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Mapping, Sequence
 from math import ceil

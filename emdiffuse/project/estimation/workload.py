@@ -8,8 +8,6 @@ A *worker* is one of several jobs that share a stage; its wildcard "scatteritem"
 store.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress

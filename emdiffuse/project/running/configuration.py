@@ -1,7 +1,5 @@
 """Read the configuration of a run as the emdiffuse commands do, and not as Snakemake would."""
 
-from __future__ import annotations
-
 import sys
 from dataclasses import dataclass
 from pathlib import Path

@@ -8,8 +8,6 @@ Snakemake again and has a `ClusterJobListener`, which requeues the job before it
 set of short jobs that share one cluster job.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import os

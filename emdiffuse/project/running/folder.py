@@ -1,7 +1,5 @@
 """Enter the folder of a run, and protect it against a second run and Snakemake's removal of outputs."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from collections.abc import Iterable, Iterator

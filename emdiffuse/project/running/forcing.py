@@ -9,8 +9,6 @@ and restorations that are run again. Later jobs would not notice such a change, 
 from these two are discarded as well. Labels and attributes that users added to a store are kept.
 """
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator
 from contextlib import suppress

@@ -9,8 +9,6 @@ A *profile* is a YAML file of Snakemake's options. Its *sections*, such as ``set
 Snakemake drop the whole section of the profile; this module reads the profiles again to recover those values.
 """
 
-from __future__ import annotations
-
 import io
 import os
 import re
@@ -21,7 +19,7 @@ from contextlib import redirect_stderr, suppress
 from functools import cache, cached_property, partial
 from itertools import count
 from pathlib import Path
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 import yaml
 from snakemake.resources import Resource
@@ -34,7 +32,6 @@ from emdiffuse.project.running.configuration import ConfigOrigin, LoadedConfig, 
 from emdiffuse.project.running.data.snapshot import RunSnapshot
 from emdiffuse.runtime.paths import make_absolute
 
-Instance = TypeVar("Instance")
 LOCAL_EXECUTORS = (None, "local", "dryrun", "touch")
 SITE_RESOURCES = ("slurm_account", "qos", "constraint", "clusters", "slurm_extra")
 """Resources that describe the cluster, and stay in force when another profile replaces the defaults."""
@@ -468,7 +465,7 @@ def _resource_value(name: str, written: int | str) -> int | Callable[..., Any]:
     return written if isinstance(written, int) else value
 
 
-def once_per_workflow(create: Callable[..., Instance]) -> Callable[..., Instance]:
+def once_per_workflow[Instance](create: Callable[..., Instance]) -> Callable[..., Instance]:
     """Cache a function whose first argument is a workflow, which cannot be hashed."""
     instances: dict[tuple[object, ...], tuple[Any, Instance]] = {}
 

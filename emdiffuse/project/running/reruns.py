@@ -15,8 +15,6 @@ Terms: the DAG is Snakemake's graph of jobs. Each job has a `Reason` object, whi
 run. The *judge* is our function that compares the recorded provenance of a result with the expected one.
 """
 
-from __future__ import annotations
-
 import inspect
 import os
 from collections.abc import Callable, Iterable, Mapping

@@ -1,7 +1,5 @@
 """Tell the user which finished work of a project rests on a retired model, and how to make it again."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import sys

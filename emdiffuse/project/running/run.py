@@ -7,8 +7,6 @@ job. Values that all must agree on are computed by the main process and passed o
 (`data.snapshot`). "Our" rules are those of emdiffuse, as opposed to rules that the user's Snakefile adds.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import sys

@@ -18,8 +18,6 @@ Terms:
 * marker: the small file that a worker leaves as its output when it has written its part of a store.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import cache, cached_property
@@ -145,7 +143,7 @@ class StalenessChecker:
                 or self._check_lost_files(stage, names)
                 or self._check_lost_weights(stage, names)
             )
-        except (EmdiffuseError, OSError, ValueError, KeyError, TypeError, IndexError):
+        except EmdiffuseError, OSError, ValueError, KeyError, TypeError, IndexError:
             if not exists or self._has_lost_an_input(wildcards):
                 return None
             return (

@@ -4,8 +4,6 @@ Stores, models and exported files are no outputs of rules, because Snakemake del
 before it starts. The rules declare a file that is written last instead.
 """
 
-from __future__ import annotations
-
 import shlex
 from pathlib import Path
 

@@ -4,8 +4,6 @@ A project may hold plans and decisions of another release, and copies of retired
 only finished results rest on them. Once a job is to compute with one, the job that made it runs again first.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path

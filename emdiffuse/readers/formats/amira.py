@@ -12,8 +12,6 @@ Conventions
 * Compressed pixels (HxZip, HxByteRLE) are decompressed once, into an unnamed scratch file.
 """
 
-from __future__ import annotations
-
 import io
 import re
 import zlib

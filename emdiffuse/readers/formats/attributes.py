@@ -18,8 +18,6 @@ attribute               written by                    order of its numbers
 spatial axis. Lengths without a unit are in nanometers, as gunpowder and funlib mean them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import zip_longest
 from typing import Any, NamedTuple
@@ -142,5 +140,5 @@ def _numbers(value: Any) -> list[float]:
     """Return an attribute as numbers; empty if it is free text."""
     try:
         return [] if value is None else [float(number) for number in np.asarray(value, float).ravel()]
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return []

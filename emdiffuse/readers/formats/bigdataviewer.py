@@ -3,8 +3,6 @@
 A *view setup* is BigDataViewer's term for one image of a dataset, such as a channel or a tile.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from xml.etree import ElementTree
 

@@ -7,8 +7,6 @@ Conventions
 * Bounding boxes come from the finest level, because those of a pyramid are rounded up.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Sequence
 from typing import Any

@@ -8,8 +8,6 @@ Conventions
 * RosettaSciIO is licensed under the GPL, so it is an extra, imported only when such a file is opened.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

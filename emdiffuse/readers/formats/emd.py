@@ -9,8 +9,6 @@ Conventions
   (or ``dim0``) and so on, with its name and units. Without names, x is the first axis.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable
@@ -103,7 +101,7 @@ def _parse_json(read: Callable[[], Any]) -> dict[str, Any]:
     """Return the JSON object in the text that a function reads; empty if there is none."""
     try:
         parsed = json.loads(read())
-    except (TypeError, ValueError, IndexError):
+    except TypeError, ValueError, IndexError:
         return {}
     return parsed if isinstance(parsed, dict) else {}
 

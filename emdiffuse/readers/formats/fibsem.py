@@ -7,8 +7,6 @@ Conventions
   square; the header does not state the slice spacing.
 """
 
-from __future__ import annotations
-
 import struct
 
 import numpy as np

@@ -11,8 +11,6 @@ Conventions
 * Additional compressions (Blosc, LZ4, Zstandard, ...) need hdf5plugin.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import re

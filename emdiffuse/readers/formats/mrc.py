@@ -14,8 +14,6 @@ Conventions
 * Old programs omit the machine stamp and the map identifier, which mrcfile's permissive mode tolerates.
 """
 
-from __future__ import annotations
-
 import warnings
 from typing import Any
 

@@ -16,8 +16,6 @@ The framing of ``LZ4BlockOutputStream``
 * The checksum is XXH32 (github.com/Cyan4973/xxHash, doc/xxhash_spec.md), without its highest four bits.
 """
 
-from __future__ import annotations
-
 import io
 import re
 import struct

@@ -9,8 +9,6 @@ Conventions
 * Values are scaled as the header says.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

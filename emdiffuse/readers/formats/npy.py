@@ -3,8 +3,6 @@
 Arrays of Python objects are refused, because reading one executes code from the file.
 """
 
-from __future__ import annotations
-
 import io
 
 from numpy.lib import format as npy

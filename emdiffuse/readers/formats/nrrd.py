@@ -10,8 +10,6 @@ Conventions
   pynrrd reads pixels that are stored as text.
 """
 
-from __future__ import annotations
-
 import bz2
 import gzip
 import io

@@ -9,8 +9,6 @@ Conventions
   transformations of the whole image then lead to other coordinate systems, and are not applied.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from math import nan
@@ -130,7 +128,7 @@ def _parse_transformation(step: Metadata, rank: int) -> tuple[Any, Any]:
     unknown = (1.0 if kind == "translation" else nan), nan  # an unreadable translation still keeps the scale
     try:
         values = np.array(step.get(str(kind)), float)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return unknown
     if kind == "scale" and values.shape == (rank,):
         return values, 0.0

@@ -8,8 +8,6 @@ Conventions
   are ignored, because they refer to printing.
 """
 
-from __future__ import annotations
-
 import io
 import re
 import struct

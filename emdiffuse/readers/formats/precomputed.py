@@ -10,8 +10,6 @@ Conventions
   each requested region are then decompressed here, and decoded by tensorstore in memory.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 from math import prod
@@ -47,7 +45,7 @@ def images(location: Location) -> list[FileImage]:
         ]
         numbers.sort(key=lambda n: prod(map(float, scales[n]["resolution"])))
         size = scales[numbers[0]]["size"]
-    except (KeyError, IndexError, TypeError, ValueError):
+    except KeyError, IndexError, TypeError, ValueError:
         raise ReadFailure(
             "there is no precomputed volume ('info' with a scale); check the path, "
             "or prefix it with zarr:// or n5://"

@@ -4,8 +4,6 @@ Without a stated byte order, pixels that make sense only in the other one are re
 files.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

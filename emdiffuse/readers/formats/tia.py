@@ -8,8 +8,6 @@ Conventions
 * The library reads a whole file at once, and turns its rows so that the top one is first.
 """
 
-from __future__ import annotations
-
 import glob
 from collections.abc import Mapping
 from pathlib import Path

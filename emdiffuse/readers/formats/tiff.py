@@ -14,8 +14,6 @@ Conventions
 * The file is opened for each part, so threads do not wait for each other.
 """
 
-from __future__ import annotations
-
 import io
 import logging
 import re

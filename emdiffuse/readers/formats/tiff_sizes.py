@@ -7,8 +7,6 @@ Conventions
 * Sizes are those of the finest level. The pixels of other levels are larger by their downsampling factor.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Sequence
 from functools import partial

@@ -1,7 +1,5 @@
 """Conversion between stored and shown pixels of a TIFF: photometric, orientation, palette; see `tiff`."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any

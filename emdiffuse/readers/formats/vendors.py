@@ -10,8 +10,6 @@ Conventions
 * A *sidecar* is a text file with metadata beside an image file. It describes only the first image.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

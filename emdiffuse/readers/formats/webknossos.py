@@ -19,8 +19,6 @@ WKW
 * A cube without a file was never written, and counts as a missing chunk.
 """
 
-from __future__ import annotations
-
 import os
 import posixpath
 import struct

@@ -9,8 +9,6 @@ Conventions
 * tensorstore reads most arrays; zarr-python reads the codecs and the archives that it cannot.
 """
 
-from __future__ import annotations
-
 import zipfile
 from collections.abc import Sequence
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Zarr arrays read by zarr-python: the fallback for codecs that tensorstore lacks, and for redirects."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 from importlib.util import find_spec

@@ -10,8 +10,6 @@ beside it:
 * ``OUT.png``: a figure.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

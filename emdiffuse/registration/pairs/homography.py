@@ -8,8 +8,6 @@
   implausible, as happens in narrow images, a similarity transform is fitted instead.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any
 

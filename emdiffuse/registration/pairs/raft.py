@@ -9,8 +9,6 @@
   dictionary with torchvision's names, read with ``weights_only=True``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from pathlib import Path
 

@@ -12,8 +12,6 @@ clean image "fixed", although it is the clean one that is warped here. The `fact
 metadata, and ``but(...)`` returns a copy of such a record with some values changed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any

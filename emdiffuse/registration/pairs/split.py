@@ -9,8 +9,6 @@
   the number of clean pixels per input pixel along an axis.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from tempfile import TemporaryDirectory

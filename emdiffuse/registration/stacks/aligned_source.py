@@ -9,8 +9,6 @@ The *origin* of an aligned pixel is its position (y, x) in the stored slice. *Pa
 value in a stored slice, and *masked* pixels are NaN.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import cache, partial
 from typing import Any

@@ -5,8 +5,6 @@ dictionary that is saved as the quality file. A *field* is a box (y, x) that is 
 `facts` of a volume are its metadata.
 """
 
-from __future__ import annotations
-
 import logging
 from math import isqrt, prod
 from pathlib import Path

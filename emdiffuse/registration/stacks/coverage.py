@@ -1,7 +1,5 @@
 """Find the part of an aligned stack that all of its slices cover."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from emdiffuse.stores.transforms import SliceTransforms

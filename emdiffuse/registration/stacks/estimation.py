@@ -8,8 +8,6 @@ it.
 * A *bend* is the elastic part of a slice's transform.
 """
 
-from __future__ import annotations
-
 import json
 from contextlib import suppress
 from dataclasses import dataclass, field, replace

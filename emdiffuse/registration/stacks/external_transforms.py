@@ -14,8 +14,6 @@ The *placement* of a source lists the steps, such as cropping or binning, that l
 disk to the voxels that are read. A source is *upright* if its first row is the top one.
 """
 
-from __future__ import annotations
-
 import gzip
 import json
 import re
@@ -116,7 +114,7 @@ def read_transforms(path: Path, shape: tuple[int, int, int], upright: bool = Tru
         return _read_sofima(_require_small(path), shape)
     try:
         content = json.loads(decode_text(path.read_bytes()))
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise DataError(f"{path}: not readable as JSON; give {SUPPORTED_FORMATS}") from None
     return parse_transforms(path, content, shape)
 
@@ -227,7 +225,7 @@ def _read_trakem2(path: Path, shape: tuple[int, int, int]) -> SliceTransforms:
 def _read_sofima(path: Path, shape: tuple[int, int, int]) -> SliceTransforms:
     try:
         values = np.load(path, allow_pickle=False)
-    except (ValueError, EOFError):
+    except ValueError, EOFError:
         raise DataError(f"{path}: not an array that numpy can read") from None
     if values.ndim != 4 or values.shape[:2] != (2, shape[0]) or min(values.shape[2:]) < 2:
         raise DataError(

@@ -12,8 +12,6 @@ corrections reduce the error:
   difference of two links. In medulla at an anisotropy of 6, this leaves about a tenth less jitter.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from math import ceil
 

@@ -3,8 +3,6 @@
 A doubt only leads to a warning: the stated voxel size is never changed. Sizes are (z, y, x) in nanometers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any, NamedTuple

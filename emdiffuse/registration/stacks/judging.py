@@ -15,8 +15,6 @@ A *link* is the match of a slice to an earlier one, and its *step* is the shift 
 * A stack is called aligned only if no slice is unmatched or bridged, or has damage that was not repaired.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from itertools import pairwise
 from typing import Any

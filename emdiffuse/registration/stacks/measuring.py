@@ -10,8 +10,6 @@
   levels of large slices are then read region by region, for all slices together, because these share chunks.
 """
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace

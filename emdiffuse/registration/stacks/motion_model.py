@@ -19,8 +19,6 @@ If a minority of the slices explains the jitter equally well, only these count a
 them is finally tested on its own.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property

@@ -12,8 +12,6 @@ interruption (`runtime.journal`). The transforms end up beside the quality file,
   A volume has its own as `made`, and its other metadata as `facts`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from functools import partial
 from pathlib import Path

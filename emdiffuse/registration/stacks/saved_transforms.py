@@ -8,8 +8,6 @@ The provenance of the aligned volume includes a *checksum* of the transforms, so
 new estimate. It is empty for the transforms of versions up to 0.5.0, whose results thus keep their hashes.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path

@@ -19,8 +19,6 @@ oblique neurite keeps its slope. In a field that is too small to judge, the same
 Medulla is the fly brain tissue on which the constants were chosen, and a *factor* is its anisotropy.
 """
 
-from __future__ import annotations
-
 import base64
 import zlib
 from collections.abc import Sequence

@@ -5,8 +5,6 @@ next slice. The estimate serves where the file states no spacing, and as a test 
 spacing would make alignment mistake oblique tissue for drift, and the changes of tissue for distortions.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 

@@ -4,8 +4,6 @@ The file is an animated PNG that alternates between before and after. A slice is
 green, so matching structures are grey.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

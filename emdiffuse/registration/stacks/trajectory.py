@@ -15,8 +15,6 @@ pixels on to the next, and small moves of a wandering field decay over the follo
 do not add up, and replacing or appending a slice leaves distant ones exactly as they were.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict, deque
 from collections.abc import Sequence
 from dataclasses import replace

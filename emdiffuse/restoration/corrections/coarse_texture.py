@@ -14,8 +14,6 @@ resampling. In a nearly clean scan the bound is close to zero, so the result ave
 * A `NoiseBound` gives each band a power relative to the level (`colour`), and a floor (`least`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import torch

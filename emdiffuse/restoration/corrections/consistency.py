@@ -9,8 +9,6 @@ which vanishes at its borders, then restores the section's average. A residual t
 sections, and no further.
 """
 
-from __future__ import annotations
-
 import numpy as np
 from numpy.typing import NDArray
 

@@ -6,8 +6,6 @@ Images are (y, x) in units of [-1, 1], with sides that are multiples of the netw
 depends only on its own pixels and its `NoiseBound`, so it is the same however the work is divided.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 from typing import NamedTuple

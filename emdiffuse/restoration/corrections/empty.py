@@ -15,8 +15,6 @@
   that mean is as smooth as the block means (variances of 7 and 6 against the scan's 54) and less mottled.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import reduce
 from typing import Any, NamedTuple

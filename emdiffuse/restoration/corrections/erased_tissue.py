@@ -8,8 +8,6 @@ fill a small field, where it looks just like a coarse grain. Some of either is t
 Images are (y, x), with sides that are multiples of `CELL_SIZE`.
 """
 
-from __future__ import annotations
-
 import torch
 import torch.nn.functional as F
 from torch import Tensor

@@ -8,8 +8,6 @@ cells leaves no seam. Pooling the ranges of adjacent cells cost up to 1.2 dB bes
 are in *network units*, in which the range of a slice is [-1, 1].
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 

@@ -5,8 +5,6 @@ all slices of a gap between two input slices. `output.assembly` blends the two e
 the tiles that `running.strips` saves must keep full precision at the blended pixels.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

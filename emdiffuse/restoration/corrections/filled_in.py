@@ -6,8 +6,6 @@ mask is needed, so the stack may have been cropped or aligned since. The error o
 interpolation, which grows with the difference between the neighbours, and with their noise.
 """
 
-from __future__ import annotations
-
 import torch
 import torch.nn.functional as F
 from torch import Tensor

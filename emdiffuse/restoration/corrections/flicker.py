@@ -12,8 +12,6 @@ A volume without matched ranges is scaled by its ordinary ones. `local_flicker` 
 wide slice.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -10,8 +10,6 @@ The network never sees this flicker. It is put back into the result to the exten
 they were measured.
 """
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary
 

@@ -10,8 +10,6 @@ Among the slices around a gap, an unmeasured pixel is replaced from the nearest 
 cost is proportional to the number of these pixels.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 

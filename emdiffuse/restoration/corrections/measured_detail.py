@@ -12,8 +12,6 @@ it covers. Two fine bands of it get back a share. Flicker lies in the coarser re
 A pixel depends on those up to `reach.DETAIL_RADIUS` away, and its rounding does not depend on the box.
 """
 
-from __future__ import annotations
-
 import torch
 from torch import Tensor
 

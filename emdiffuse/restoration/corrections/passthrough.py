@@ -9,8 +9,6 @@
 * Data bars and annotations (`imaging.annotations`); between two slices, those of the first.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import cached_property
 from typing import Any

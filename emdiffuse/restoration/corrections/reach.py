@@ -12,8 +12,6 @@ measured, and *generated* ones lie between them. Three settings of the sampler n
 * `smooth_uncertainty` filters the uncertainty within each slice.
 """
 
-from __future__ import annotations
-
 from emdiffuse.core.boxes import Box, expand
 from emdiffuse.core.slice_grid import ImageStack, SliceGrid
 from emdiffuse.restoration.corrections.consistency import affected_output_slices

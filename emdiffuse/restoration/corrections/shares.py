@@ -9,8 +9,6 @@ cell beyond the cell that needs it, and fades out over the next half. A pixel's 
 box that is requested.
 """
 
-from __future__ import annotations
-
 from functools import cached_property
 
 import numpy as np

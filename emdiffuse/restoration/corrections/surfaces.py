@@ -8,8 +8,6 @@ get the coarse brightness of a linear interpolation.
 Values are in network units, in which the intensity range of a slice is [-1, 1].
 """
 
-from __future__ import annotations
-
 import torch.nn.functional as F
 from torch import Tensor
 

@@ -15,8 +15,6 @@ Conventions
 Texture is still erased if it has the colour of the noise, or if it leaves no plain region.
 """
 
-from __future__ import annotations
-
 from functools import lru_cache
 from typing import NamedTuple
 

@@ -8,8 +8,6 @@ The mask is stored in *cells* of several pixels. A *gap* is the space between tw
 * The cheap estimate is the linear interpolation of these two slices, or the input image on the output's grid.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from math import ceil
 from typing import Any

@@ -21,8 +21,6 @@ slices do not share. The noise thresholds are relative to the contrast of the ti
 0.12 to 0.2, its averaged slices 0.06 to 0.15, and real serial sections 0.25 or more.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from math import prod, sqrt
 from typing import Any, NamedTuple

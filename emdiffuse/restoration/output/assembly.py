@@ -17,8 +17,6 @@ several output slices. Tiles are in *network units*, in which the intensity rang
   are used, each rounded on its own, and sums have a fixed order. float32 holds every stored type exactly.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import cached_property, lru_cache, reduce
 from itertools import groupby

@@ -1,7 +1,5 @@
 """Confidence intervals for the restored voxels: their uncertainty, times a scale calibrated on other data."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any

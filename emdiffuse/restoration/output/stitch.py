@@ -12,8 +12,6 @@ The layer ``empty`` has one uint8 per *block* of `empty.BIN_SIZE` input pixels: 
 a small file with its number of empty blocks and histograms of its uncertainty. `pyramid` adds these up.
 """
 
-from __future__ import annotations
-
 import itertools
 import zlib
 from collections.abc import Iterator

@@ -5,8 +5,6 @@ level 0 are rewritten from the plan. The next run recomputes what is missing, in
 groups.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from emdiffuse.restoration.planning.plan import create_output, read_plan

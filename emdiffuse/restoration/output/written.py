@@ -4,8 +4,6 @@ The stage "restore" writes the shards (files of voxels) of level 0, the full res
 and "pyramid" add the coarser levels. A *slab* is a layer of shards along z.
 """
 
-from __future__ import annotations
-
 import time
 from math import ceil, prod
 from pathlib import Path

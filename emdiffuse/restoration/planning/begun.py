@@ -4,8 +4,6 @@ Another release may compute other voxels under the same hash, so its shards are 
 What it has finished is kept, and what it has left unfinished starts afresh.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from emdiffuse.compat.model_versions import retired_models_behind

@@ -4,8 +4,6 @@ Noise is measured in *cells*, the squares of a slice for which `stores.cells` ke
 standard deviation of the finest detail, divided by the contrast.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import islice
 from math import prod

@@ -11,8 +11,6 @@ must give it the same voxels, in all outputs, so that it need not be computed ag
 A digest may cover too much, which only costs time. It must never cover too little.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

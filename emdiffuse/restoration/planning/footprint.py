@@ -10,8 +10,6 @@ Conventions
   compares them with measurements. On a GPU they are for host memory, without that of the GPU driver.
 """
 
-from __future__ import annotations
-
 from math import prod
 
 from emdiffuse.core.tiles import BlockGrid, TileAxis

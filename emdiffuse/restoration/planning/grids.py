@@ -4,8 +4,6 @@
 spaced, the *offsets* give the distance of each from the first, also in pixels.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from fractions import Fraction
 

@@ -21,8 +21,6 @@ Conventions
   is missing.
 """
 
-from __future__ import annotations
-
 import json
 from contextlib import suppress
 from dataclasses import replace
@@ -498,7 +496,7 @@ def read_plan(path: Path) -> Plan:
         content = json.loads(text)
         checksum = content.pop("checksum", None)
         fields: dict[str, Any] | bytes = without_retired_fields(content)
-    except (ValueError, RecursionError, AttributeError, TypeError):
+    except ValueError, RecursionError, AttributeError, TypeError:
         fields = text
         checksum = None  # refused below
     plan = parse_record(Plan, fields, path, StoreError, "run the stage `plan` again")

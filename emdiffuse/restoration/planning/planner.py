@@ -12,8 +12,6 @@ A *gap* is the space between two input slices, and a *thick* slice averages over
 *facts* of a volume or plan are its metadata. ``x.but(...)`` returns a copy of x with some fields changed.
 """
 
-from __future__ import annotations
-
 from fractions import Fraction
 from math import ceil, prod
 from pathlib import Path

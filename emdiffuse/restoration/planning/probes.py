@@ -8,8 +8,6 @@ Conventions
 * With a tissue mask, windows lie within it, and are smaller if the tissue is narrow.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 

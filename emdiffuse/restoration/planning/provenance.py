@@ -1,7 +1,5 @@
 """The provenance of a restoration, as both its plan and the workflow compute it."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from emdiffuse.config import Restoration, Sampler

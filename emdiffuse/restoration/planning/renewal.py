@@ -13,8 +13,6 @@ state. So a kill is harmless after any of these steps:
 4. The arrays get the new shape and hash, and last of all the new digests are recorded.
 """
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Collection
 from contextlib import suppress
@@ -241,7 +239,7 @@ def _mark_unfinished(plan: Plan) -> None:
     for group in (plan.restored, *(plan.restored / name for name in (*plan.outputs, EMPTY_LAYER))):
         try:
             discard_provenance(group / "zarr.json")
-        except (ValueError, KeyError, TypeError, AttributeError):  # damaged
+        except ValueError, KeyError, TypeError, AttributeError:  # damaged
             (group / "zarr.json").unlink(missing_ok=True)
 
 

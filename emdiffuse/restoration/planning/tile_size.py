@@ -5,8 +5,6 @@ tiles overlap less, but need more memory, and tiles that do not divide the image
 must. The size follows from the image and the network alone, so it is the same on every machine.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import lru_cache
 from itertools import product

@@ -1,7 +1,5 @@
 """Describe gaps that are wider or narrower than those that a model was trained for."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from emdiffuse.config.slice_numbers import describe_slices

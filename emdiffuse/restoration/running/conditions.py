@@ -8,8 +8,6 @@ Conventions
 * Beyond the volume's edges the input is mirrored, and also at annotations (`Volume.tissue`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import numpy as np

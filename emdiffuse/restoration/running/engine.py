@@ -6,8 +6,6 @@ Cluster workers, ``enhance``, the viewers and the Python interface all run this 
 they keep the tiles. PyTorch is not imported until the first tile is computed.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import closing

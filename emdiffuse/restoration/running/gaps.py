@@ -6,8 +6,6 @@ and freed of local *flicker*, the jumps in brightness from slice to slice. After
 and the flicker is put back as far as the plan keeps it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 import numpy as np

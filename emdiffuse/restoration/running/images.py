@@ -3,8 +3,6 @@
 Here, `Tile.gap` is the number of the slice, since each image counts as a gap of its own (`ImageStack`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 import torch

@@ -1,7 +1,5 @@
 """Restore a small box at once, with a loaded model and without storing anything."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any

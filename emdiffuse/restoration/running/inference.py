@@ -7,8 +7,6 @@
   require.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
@@ -16,7 +14,6 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from functools import lru_cache
 from itertools import repeat
-from typing import TypeVar
 
 import torch
 from torch import Tensor
@@ -40,8 +37,6 @@ GPU_THREAD_RANGE = (3, 8)
 """Minimum and maximum number of threads that read and write for a GPU."""
 TILE_MEMORY_FRACTION = 0.5
 """Fraction of the memory that tiles may use together."""
-Item = TypeVar("Item")
-Result = TypeVar("Result")
 
 
 @dataclass(frozen=True)
@@ -132,7 +127,7 @@ def tile_thread_count(grid: BlockGrid, model: RestorationModel) -> int:
     return max(1, min(torch.get_num_threads(), tiles_that_fit))
 
 
-def map_on_threads(
+def map_on_threads[Item, Result](
     work: Callable[[Item], Result], items: Iterable[Item], threads: int, max_ahead: int | None = None
 ) -> Iterator[Result]:
     """Map items in order on the process's pool of `threads`, at most `max_ahead` items in advance."""

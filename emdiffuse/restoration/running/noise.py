@@ -14,10 +14,8 @@ On a GPU, `device_noise` draws the same bits:
   rounded only once, and the bits would differ from the CPU's. All tiles of a batch share the launches.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 import numpy as np
 import torch
@@ -45,7 +43,6 @@ LOG_2 = (0.693359375, -2.12194440e-4)
 """Logarithm of 2, split into a float32 whose product with an exponent is exact, and the remainder."""
 SQRT_HALF = 0.70710678118654752
 
-Values = TypeVar("Values", NDArray[np.float32], Any)
 
 _LOW_32_BITS = 2**32 - 1
 # The constants of Philox 4x64: its multipliers, and the increments of its key in each round.
@@ -119,7 +116,7 @@ def _noise_cells(
     )
 
 
-def polynomial(x: Values, coefficients: tuple[float, ...]) -> Values:
+def polynomial[Values: (NDArray[np.float32], Any)](x: Values, coefficients: tuple[float, ...]) -> Values:
     """Return a polynomial by Horner's scheme, highest power first; each operation is rounded separately."""
     value = x * coefficients[0] + coefficients[1]
     for coefficient in coefficients[2:]:
@@ -127,7 +124,7 @@ def polynomial(x: Values, coefficients: tuple[float, ...]) -> Values:
     return value
 
 
-def logarithm(mantissa: Values, exponent: Values, where: Any) -> Values:
+def logarithm[Values: (NDArray[np.float32], Any)](mantissa: Values, exponent: Values, where: Any) -> Values:
     """Return the natural logarithm of ``mantissa * 2**exponent``, the mantissa in [1/2, 1).
 
     The inputs are float32, as returned by `frexp`; `where` is ``numpy.where`` or ``torch.where``.
@@ -141,14 +138,16 @@ def logarithm(mantissa: Values, exponent: Values, where: Any) -> Values:
     return x + value + exponent * LOG_2[0]
 
 
-def cos_sin(angle: Values) -> tuple[Values, Values]:
+def cos_sin[Values: (NDArray[np.float32], Any)](angle: Values) -> tuple[Values, Values]:
     """Return cosine and sine of angles in [-pi / 4, pi / 4]."""
     square = angle * angle
     cosine = polynomial(square, _COSINE_COEFFICIENTS) * square * square - square * 0.5 + 1
     return cosine, polynomial(square, _SINE_COEFFICIENTS) * square * angle + angle
 
 
-def rotate_quarters(cosine: Values, sine: Values, quarter: Any, where: Any) -> tuple[Values, Values]:
+def rotate_quarters[Values: (NDArray[np.float32], Any)](
+    cosine: Values, sine: Values, quarter: Any, where: Any
+) -> tuple[Values, Values]:
     """Rotate points on a circle by 0 to 3 quarter turns, which is exact."""
     odd = (quarter == 1) | (quarter == 3)
     x = where(odd, -sine, cosine)

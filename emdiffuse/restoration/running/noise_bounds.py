@@ -7,8 +7,6 @@ The surroundings are `BLOCKS_PER_SIDE` x `BLOCKS_PER_SIDE` blocks of a grid that
 of a smaller slice. The bound thus depends on one slice alone, and not on which other tiles are computed.
 """
 
-from __future__ import annotations
-
 from functools import partial
 
 import numpy as np

@@ -4,8 +4,6 @@ The denoiser is run on *probes*, small squares in the blocks that `noise_bounds`
 have fixed positions in the slice, so neighbouring tiles get nearly the same colour, whatever their size.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 from itertools import product
@@ -38,7 +36,7 @@ class NoiseColourEstimator:
     def around(self, slices: Sequence[int], yx_box: Box) -> Tensor:
         """Return the colour for some rows and columns of the first slice, which is denoised with the rest."""
         probes = []
-        for origin in product(*map(_probe_starts, yx_box, self.volume.array.shape[1:])):
+        for origin in product(*map(_probe_starts, yx_box, self.volume.array.shape[1:], strict=True)):
             probes.append(self._probes.get((slices[0], origin), partial(self._probe, slices, origin)))
         return torch.cat(probes).nanmedian()
 

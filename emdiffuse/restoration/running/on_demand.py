@@ -7,8 +7,6 @@ and with the *verdicts* on the slices: how far each is denoised, trusted and inv
 The *support* of a tile is the box of voxels that it contributes to.
 """
 
-from __future__ import annotations
-
 import threading
 from collections import Counter, OrderedDict
 from collections.abc import Iterator, Sequence

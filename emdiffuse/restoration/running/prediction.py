@@ -7,8 +7,6 @@ Slices arrive scaled to [-1, 1] by their own intensity range. Networks imported 
 expect the authors' scaling instead, the *published range*, to which they are converted here.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from fractions import Fraction
 from typing import NamedTuple

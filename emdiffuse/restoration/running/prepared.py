@@ -10,8 +10,6 @@
   `TileSlices` are asked for a denoised slice.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property, partial

@@ -6,8 +6,6 @@ Tiles stay on the model's device until the last shard of the region that needs t
 a tile that reaches into an unwritten shard of another region or worker is stored as a strip (`strips`).
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing
@@ -104,7 +102,7 @@ class ShardRegion:
                     self._write, self._ready_shards(parts, save), threads, MAX_CONCURRENT_SHARDS
                 ):
                     pass
-            except (KeyboardInterrupt, SystemExit, WorkCancelled):
+            except KeyboardInterrupt, SystemExit, WorkCancelled:
                 self._checkpoint(save)
                 raise
 

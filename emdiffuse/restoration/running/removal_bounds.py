@@ -5,8 +5,6 @@ the network is run on a *probe*, a small square, in each of these blocks. The pr
 the slice, so neighbouring tiles get the same or nearly the same bound, whatever their size.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from itertools import product
 

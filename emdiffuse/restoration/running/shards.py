@@ -9,8 +9,6 @@ Each worker owns a run of consecutive busy shards, with about the same amount of
 other shards.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Iterable
 from functools import cached_property

@@ -11,8 +11,6 @@ in two cases:
 without reading it, which serves only to divide the work and to predict its time.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Sequence
 from contextlib import suppress

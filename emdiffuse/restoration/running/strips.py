@@ -10,8 +10,6 @@ empty regions and at the border of a tissue mask, those that are corrected to av
 uncertainty.
 """
 
-from __future__ import annotations
-
 import zipfile
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
@@ -73,7 +71,7 @@ class StripStore:
         try:
             with self._path(tile).open("rb") as file, np.load(file) as content:
                 part = unpack_strip(self.plan, content, device)
-        except (OSError, EOFError, ValueError, KeyError, zipfile.BadZipFile):
+        except OSError, EOFError, ValueError, KeyError, zipfile.BadZipFile:
             return None
         is_complete = intersect(box, part.box) == box and len(part.values) == len(self.plan.quantities)
         return part if is_complete else None

@@ -3,8 +3,6 @@
 A model's description uses other noise estimators than a store's statistics, so a few windows are read here.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from statistics import median
 

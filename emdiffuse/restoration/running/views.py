@@ -4,8 +4,6 @@ The shipped networks know dark membranes best, and noise that is correlated alon
 therefore inverted for them, and slices that were scanned along their columns are transposed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 

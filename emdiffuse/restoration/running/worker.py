@@ -11,8 +11,6 @@ batches, and so give the same voxels. If a helper hangs or fails, as on a card i
 writes that helper's shards itself.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack, closing, nullcontext

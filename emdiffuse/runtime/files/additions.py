@@ -9,8 +9,6 @@ position, or if a restored volume only gains slices at its end, and if these vox
 (`writers.footprints`). Otherwise `replacing` refuses to replace the result.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

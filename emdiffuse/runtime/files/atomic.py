@@ -14,8 +14,6 @@ Conventions
 * A job of the workflow replaces nothing once a later run has started.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import hashlib
@@ -110,7 +108,7 @@ def scratch_folder(path: Path) -> Iterator[Path]:
         hide_like(path, folder)
         try:
             yield folder
-        except (KeyboardInterrupt, SystemExit):
+        except KeyboardInterrupt, SystemExit:
             # a library thread may be writing a file, and would recreate it after its removal
             time.sleep(GRACE_SECONDS)
             raise
@@ -140,7 +138,7 @@ def _discard(path: Path) -> None:
     with contextlib.suppress(OSError):
         try:
             remove(path)
-        except (KeyboardInterrupt, SystemExit):
+        except KeyboardInterrupt, SystemExit:
             with contextlib.suppress(OSError):
                 remove(path)
             raise

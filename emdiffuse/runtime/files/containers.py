@@ -3,8 +3,6 @@
 Their arrays can be read, but an output is always a file or a store of its own.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from itertools import dropwhile, takewhile

@@ -1,7 +1,5 @@
 """Messages for failures of files and disks: the true cause, the disk, and the remedy."""
 
-from __future__ import annotations
-
 import errno
 import os
 import re

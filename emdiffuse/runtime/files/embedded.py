@@ -5,8 +5,6 @@ metadata, and has a reader here, which returns the text ("" if the file only nam
 or None for a file of another program.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import struct

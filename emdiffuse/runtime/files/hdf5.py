@@ -1,7 +1,5 @@
 """Open HDF5 files, also on file systems that refuse locks."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

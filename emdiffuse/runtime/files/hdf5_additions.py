@@ -1,7 +1,5 @@
 """What users add to an HDF5 file of emdiffuse, such as labels; `additions` does the same for folders."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -3,8 +3,6 @@
 Paths are compared by device and inode, so that neither links nor mounts hide that two are the same.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Hashable, Iterable, Iterator
 from functools import cache
@@ -41,7 +39,7 @@ def _file_id(path: Path) -> Hashable:
     """Return what identifies a file under all its names; None if it does not exist."""
     try:
         status = path.stat()
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
     # Some network file systems have no inodes.
     return (status.st_dev, status.st_ino) if status.st_ino else path.resolve()

@@ -5,8 +5,6 @@ process. A free lock would not prove that its writer has ended, because locks ma
 another machine left is therefore removed only after it has not changed for `ABANDONED_SECONDS`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import os

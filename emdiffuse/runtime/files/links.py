@@ -1,7 +1,5 @@
 """Copy files cheaply with hard links."""
 
-from __future__ import annotations
-
 import errno
 import os
 import shutil

@@ -7,8 +7,6 @@ Conventions
 * On Windows, no other process can read a locked file, and the folder that contains it cannot be renamed.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import logging

@@ -17,8 +17,6 @@ Conventions
 A *store* is a Zarr folder, and a *shard* is one of the files that hold the chunks of its arrays.
 """
 
-from __future__ import annotations
-
 import mmap
 import os
 import re
@@ -27,7 +25,7 @@ from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
 from functools import cached_property, lru_cache
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import xxhash
 
@@ -70,7 +68,6 @@ MAX_READERS = 4
 MAX_PARTS_WITHOUT_PROGRESS = 64
 """Number of blocks or files up to which no progress is shown."""
 JSON_FILES = (ZARR_METADATA, ".zattrs", ".zarray", ".zgroup", "info")
-Part = TypeVar("Part")
 
 
 class Manifest:
@@ -331,7 +328,7 @@ def _checksum_position(path: Path, recorded: str) -> int:
         return content.find(f"checksum:{recorded}; ".encode())
 
 
-def _with_progress(parts: Collection[Part], path: Path) -> Iterable[Part]:
+def _with_progress[Part](parts: Collection[Part], path: Path) -> Iterable[Part]:
     return (
         progress(parts, len(parts), f"checksum of {path.name}", "part")
         if len(parts) > MAX_PARTS_WITHOUT_PROGRESS

@@ -4,8 +4,6 @@ They complete the list in a `manifest`, which earlier versions did not write, an
 deleted. A name alone never makes a part ours.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path, PurePosixPath

@@ -5,8 +5,6 @@ a folder that contains one. Virus scanners, indexers and previews open new files
 Even if a reader allows the deletion, the file stays in its folder until it is closed, as it does on NFS.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os
@@ -16,16 +14,14 @@ import time
 from collections.abc import Callable
 from itertools import count
 from pathlib import Path
-from typing import TypeVar
 
 from emdiffuse.runtime.errors import InUseError
 
 RETRY_DELAY_SECONDS = (0.01, 0.05, 0.2, 0.5, 1.0, 2.0)
 """Seconds before each retry."""
-Result = TypeVar("Result")
 
 
-def retry_while_denied(action: Callable[[], Result]) -> Result:
+def retry_while_denied[Result](action: Callable[[], Result]) -> Result:
     """Call a function, and call it again for a few seconds while access is denied."""
     for pause in RETRY_DELAY_SECONDS:
         with contextlib.suppress(PermissionError):

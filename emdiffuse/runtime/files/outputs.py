@@ -1,7 +1,5 @@
 """Check whether a file or folder may be replaced (see `replacing`), and clear an output folder."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from pathlib import Path
 

@@ -8,8 +8,6 @@ Conventions
 * If every file would be skipped, none is.
 """
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from collections.abc import Callable, Sequence

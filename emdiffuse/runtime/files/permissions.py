@@ -4,8 +4,6 @@ The *permissions* of a path are its mode, its group and its access control list.
 user's umask. The owner can always write into our folders, since they could otherwise not be moved.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import stat

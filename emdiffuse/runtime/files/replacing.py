@@ -17,8 +17,6 @@ for what may be raw data.
 wrote it, and its *history* says what it was made from.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import contextmanager

@@ -6,8 +6,6 @@ each level gives its shards. Only the index at the end of each shard is read, an
 A store is a Zarr 3 folder, and a *shard* is a file that holds several chunks of an array.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from itertools import product
@@ -34,7 +32,7 @@ def lost_files(node: Path) -> Iterator[Path]:
     try:
         # Snakemake removes the metadata of a store before its job, but not their copy.
         metadata = json.loads((file if file.exists() else node / METADATA_BACKUP).read_bytes())
-    except (FileNotFoundError, ValueError):
+    except FileNotFoundError, ValueError:
         yield file
         return
     if metadata["node_type"] == "array":
@@ -56,7 +54,7 @@ def _lost_shards(array: Path, metadata: dict[str, Any]) -> Iterator[Path]:
         shard = array.joinpath("c", *map(str, index))
         try:
             is_lost = is_shard_truncated(shard, chunks_per_shard)
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             is_lost = True
         if is_lost:
             yield shard

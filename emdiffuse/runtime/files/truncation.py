@@ -4,8 +4,6 @@ The structure of each format says where its file must end. A file that was edite
 complete, even if its size has changed.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import struct

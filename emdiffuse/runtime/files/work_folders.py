@@ -7,8 +7,6 @@ Conventions
   `OBSOLETE_MARKER`, so that no partly removed store is ever reused.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path

@@ -6,8 +6,6 @@
 * An *access* is a combination of a partition, an account and a QOS that the user may use.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable, Iterator
 from dataclasses import replace

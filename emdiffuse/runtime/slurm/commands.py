@@ -3,8 +3,6 @@
 Only text output is used, as the schema of ``--json`` changes with every version and many sites lack it.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil
@@ -48,7 +46,7 @@ def run(
             env=environment,
             timeout=seconds,
         )
-    except (OSError, subprocess.TimeoutExpired):
+    except OSError, subprocess.TimeoutExpired:
         return None
 
 

@@ -8,8 +8,6 @@ Conventions
   https://slurm.schedmd.com/job_reason_codes.html.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections import defaultdict

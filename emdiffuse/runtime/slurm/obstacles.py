@@ -7,8 +7,6 @@ of another group.
 An *access* is a combination of a partition, an account and a QOS that the user may use, with its limits.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The request of a job, and its options for sbatch."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

@@ -10,8 +10,6 @@ Conventions
 * The rules are those of https://slurm.schedmd.com/resource_limits.html.
 """
 
-from __future__ import annotations
-
 import getpass
 import time
 from collections import Counter

@@ -3,8 +3,6 @@
 A trial is the only check on which emdiffuse refuses to submit a job; all others merely give advice.
 """
 
-from __future__ import annotations
-
 import re
 from functools import cache
 from typing import Literal, NamedTuple

@@ -4,8 +4,6 @@ A *reason* is SLURM's code for why a job is pending. A *situation* is any value 
 the state of a job; the job's clock starts again whenever that value changes.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Hashable
 from functools import cache

@@ -9,8 +9,6 @@ lattices, which a network must not mistake for noise, and some are replaced by G
 spectrum, in which it must not find structure. Values lie in about [-1, 1].
 """
 
-from __future__ import annotations
-
 from math import ceil, sqrt
 from typing import Any
 

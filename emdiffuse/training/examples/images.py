@@ -14,10 +14,8 @@ Conventions
   structure to recognise. It is no sample of the specimen, so the sampler is not trained on it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 import cv2
 import numpy as np
@@ -29,7 +27,6 @@ from emdiffuse.imaging.resampling import block_means, enlarge
 
 Image = NDArray[np.floating[Any]]
 Pair = tuple[Image, Image]
-Option = TypeVar("Option")
 
 CANVAS_MARGIN = 16
 """Pixels by which the canvas is larger than the patch."""
@@ -445,7 +442,7 @@ class CoarseScanSimulator(ScanSimulator):
         return cv2.remap(noise, x, y, method, borderMode=cv2.BORDER_REFLECT).astype(float)
 
 
-def weighted_choice(random: np.random.Generator, weights: Mapping[Option, float]) -> Option:
+def weighted_choice[Option](random: np.random.Generator, weights: Mapping[Option, float]) -> Option:
     """Draw a key of a mapping, with a probability proportional to its value."""
     values = np.array(list(weights.values()), float)
     return list(weights)[random.choice(len(values), p=values / values.sum())]

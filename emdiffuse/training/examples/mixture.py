@@ -8,8 +8,6 @@
   depends only on (seed, step, slot).
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import partial
 

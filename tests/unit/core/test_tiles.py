@@ -215,7 +215,7 @@ def test_blend_windows_sum_to_one_and_exclude_the_halo(axis):
 def test_exactly_the_tiles_that_meet_a_box_are_found(grid, data):
     begin = tuple(data.draw(st.integers(0, n - 1)) for n in grid.volume)
     end = tuple(data.draw(st.integers(b + 1, n)) for b, n in zip(begin, grid.volume, strict=True))
-    box = tuple(map(slice, begin, end))
+    box = tuple(map(slice, begin, end, strict=True))
     every = map(Tile._make, np.ndindex(grid.z.gaps, grid.y.count, grid.x.count))
     tiles = [tile for tile in every if grid.z.restored(tile.gap) and overlaps(tile_support(grid, tile), box)]
     assert sorted(tiles_in_box(grid, box)) == sorted(tiles)

@@ -1,7 +1,5 @@
 """Interpolation of slices: exact at real slices, correct between them, independent of blocks."""
 
-from __future__ import annotations
-
 import sys
 import types
 from fractions import Fraction

@@ -1,7 +1,5 @@
 """How an evaluation divides a volume into blocks and samples them, on layouts worked out by hand."""
 
-from __future__ import annotations
-
 from collections import Counter
 from fractions import Fraction
 from itertools import product

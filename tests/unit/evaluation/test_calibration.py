@@ -1,7 +1,5 @@
 """Calibration on synthetic data with known answers: the bound, the scale, the guarantee, and errors."""
 
-from __future__ import annotations
-
 import json
 import math
 

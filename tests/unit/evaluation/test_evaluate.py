@@ -1,7 +1,5 @@
 """Evaluation on tiny volumes with known answers, and against whole planes measured at once."""
 
-from __future__ import annotations
-
 import csv
 import json
 

@@ -1,7 +1,5 @@
 """Coverage, sparsification and flagged regions on data with known errors."""
 
-from __future__ import annotations
-
 import itertools
 from types import SimpleNamespace
 

@@ -233,5 +233,5 @@ def test_launches_and_waits_per_tile_stay_within_their_budget(
             plan = make_plan(volume, model, restoration, tmp_path / run / "plan.json")
             usage.reset()
             restore(read_plan(tmp_path / run / "plan.json"), 1, 1, model=loaded)
-    tiles = len(tiles_in_box(plan.grid, tuple(map(slice, (0, 0, 0), plan.shape))))
+    tiles = len(tiles_in_box(plan.grid, tuple(map(slice, (0, 0, 0), plan.shape, strict=True))))
     assert usage.launches <= launches * tiles and usage.waits <= waits * tiles

@@ -92,7 +92,7 @@ class Project:
         tifffile.imwrite(path, image)
         return path
 
-    def append(self, slices: int) -> "Project":
+    def append(self, slices: int) -> Project:
         for z in range(self.slices, self.slices + slices):
             self.save(z, scan(z))
         self.slices += slices

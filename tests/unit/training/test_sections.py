@@ -72,7 +72,7 @@ def test_training_learns_from_the_sections(tiny_gaps, tmp_path, monkeypatch, no_
     plain = state_after("plain", None)
     taught = state_after("taught", SectionBlocks(noise(1, 5, 8, 8), np.float32([4])))
     assert taught["history"][-1]["loss"] > plain["history"][-1]["loss"]
-    assert not all(map(torch.equal, taught["network"].values(), plain["network"].values()))
+    assert not all(map(torch.equal, taught["network"].values(), plain["network"].values(), strict=True))
 
 
 def project(model=None, **restoration):

@@ -170,7 +170,7 @@ def patches(tiny_pairs):
 def test_first_weights_depend_on_the_seed_alone_and_are_their_own_average(patches):
     first, again, other = (new_state(tiny_model(training={"seed": seed}), patches, CPU) for seed in (1, 1, 2))
     torch.testing.assert_close(first.network.state_dict(), again.average.state_dict(), rtol=0, atol=0)
-    assert not all(map(torch.equal, first.network.parameters(), other.network.parameters()))
+    assert not all(map(torch.equal, first.network.parameters(), other.network.parameters(), strict=True))
     assert not first.average.training and not any(w.requires_grad for w in first.average.parameters())
     assert (first.step, first.stale, first.round_starts) == (0, 0, [(0, 0)])
 

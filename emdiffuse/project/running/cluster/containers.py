@@ -4,8 +4,6 @@ By default a container sees only the working directory and ``/tmp``, and no GPU,
 environment variables.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

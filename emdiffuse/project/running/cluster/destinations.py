@@ -9,8 +9,6 @@ What the user's Snakemake profile states is kept, and the rest is chosen to suit
 * the plugin: Snakemake's executor plugin for SLURM, which submits the jobs.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping

@@ -4,8 +4,6 @@ Users give the number in `gpu`, `gres` or `slurm_extra`, and the type there or i
 forbids most options in `slurm_extra`, and SLURM refuses a job that requests GPUs with and without a type.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Any

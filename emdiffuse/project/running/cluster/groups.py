@@ -12,8 +12,6 @@
 A group consists of the short jobs of one class within one part. Jobs are identified by their numbers.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Collection, Hashable, Mapping
 from graphlib import TopologicalSorter

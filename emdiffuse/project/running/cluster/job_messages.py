@@ -1,7 +1,5 @@
 """Repeat in the run's own output what its cluster jobs announce or warn of, such as an unusable GPU."""
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections.abc import Callable

@@ -4,8 +4,6 @@ Most jobs are submitted by Snakemake's plugin for SLURM ("the plugin"), which al
 trials. Training jobs are submitted by emdiffuse itself. `settings` are the options ``--slurm-*``.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

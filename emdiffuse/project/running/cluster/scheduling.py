@@ -5,8 +5,6 @@ by side. So each job of a group takes the previous one as an input, which makes 
 only in the main process: the cluster job runs its jobs one after another anyway.
 """
 
-from __future__ import annotations
-
 import math
 import re
 import sys

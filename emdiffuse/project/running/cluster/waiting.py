@@ -8,8 +8,6 @@ A job is *stuck* if it can never start; it is then cancelled. The run is at a *s
 jobs and no other job is queued or running; Snakemake is then stopped.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import re

@@ -5,8 +5,6 @@ Converted volumes, registered volumes and training patches can be recomputed fro
 users have added nothing to it.
 """
 
-from __future__ import annotations
-
 import shutil
 import uuid
 from collections import Counter

@@ -6,8 +6,6 @@ Otherwise the conversion job fails with an error, so no job that depends on it s
 the numbers that Snakemake gives them.
 """
 
-from __future__ import annotations
-
 from emdiffuse.project.running.run import WorkflowRun
 from emdiffuse.project.running.status.jobs import with_dependents
 

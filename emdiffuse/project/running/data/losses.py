@@ -5,8 +5,6 @@ files is then the only copy. A doubtful file counts as lost: at worst, the user 
 conversion.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from pathlib import Path

@@ -12,8 +12,6 @@ Only touched files are read and compared with their checksums. If they are too l
 to a job, unless the files were merely copied together with the folder of their run.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 from collections.abc import Collection, Sequence
@@ -266,7 +264,7 @@ class RawInput:
             return "its raw data cannot be read"
         try:
             return files.change(self.record.parent)
-        except (EmdiffuseError, OSError):
+        except EmdiffuseError, OSError:
             return "its raw data cannot be read"
 
     @property

@@ -5,8 +5,6 @@ or marking it as unfinished, is safe only if a later run can recompute it. An *o
 run could, such as lost raw files; it is a clause for a message.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from functools import cache, partial
 from pathlib import Path

@@ -6,8 +6,6 @@ environment variable names. The next run removes this file; a job of the earlier
 running then finds it missing, and stops.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import uuid

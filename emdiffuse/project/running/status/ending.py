@@ -1,7 +1,5 @@
 """The last lines of a run: the findings, a table of the results, and how to view them."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import sys

@@ -5,15 +5,13 @@ first line of a job describes it; later ones update its fields. Times are those 
 they can be compared with files that other machines wrote.
 """
 
-from __future__ import annotations
-
 import json
 import tempfile
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field, fields
 from pathlib import Path
-from typing import Any, Literal, TypeVar
+from typing import Any, Literal
 
 from emdiffuse.config import layout
 from emdiffuse.config.restorations import shown_name
@@ -25,7 +23,6 @@ from emdiffuse.runtime.slurm.watch import NEVER_STARTS_MESSAGE, NOT_REQUEUED_MES
 from emdiffuse.runtime.status import Status, earlier_log, messages_file, status_file
 
 JobState = Literal["waiting", "submitted", "done", "failed"]
-Key = TypeVar("Key")
 REFUSED_PHRASE = "was refused by SLURM"
 SILENT_END_PHRASE = "ended without a message"
 FAILURE_EXPLANATIONS = {
@@ -229,7 +226,7 @@ def _relative_to_cwd(file: str) -> str:
     return file
 
 
-def with_dependents(jobs: set[Key], needs: Mapping[Key, Iterable[Key]]) -> set[Key]:
+def with_dependents[Key](jobs: set[Key], needs: Mapping[Key, Iterable[Key]]) -> set[Key]:
     """Return some jobs, and all that need their results, directly or not.
 
     `needs` maps each job to the jobs that it depends on.

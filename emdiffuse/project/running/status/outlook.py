@@ -1,7 +1,5 @@
 """The last lines of a dry run: the steps that are left for each specimen, the jobs, and their time."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Collection, Iterator, Sequence
 from graphlib import TopologicalSorter

@@ -6,8 +6,6 @@ themselves, which also show work that was done outside the workflow.
 A *stage* is the work of one rule on one dataset, model or restoration; several jobs (*workers*) may share it.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import time
@@ -324,7 +322,7 @@ def outdated_jobs(folder: Path, jobs: Sequence[Job], done: Collection[StageKey])
                 )
                 if reason := staleness.reason(rule, wildcards, outputs.get(key, [])):
                     reasons[key] = reason
-    except (EmdiffuseError, OSError):  # the next run reports what is wrong with the configuration
+    except EmdiffuseError, OSError:  # the next run reports what is wrong with the configuration
         return {}
     later = dict.fromkeys(_dependent_stages(reasons, jobs), "an earlier stage is stale")
     return {key: reason for key, reason in (later | reasons).items() if key in done}

@@ -5,8 +5,6 @@ dry run. So a logging filter is added to the handlers that write to the terminal
 only messages that are known to be routine.
 """
 
-from __future__ import annotations
-
 import logging
 import re
 import time

@@ -33,7 +33,7 @@ def test_blurred_slices_are_found(tissue, tmp_path, slices):
 
 def test_focus_that_is_lost_within_a_few_slices_is_found(tissue, tmp_path):
     sigmas = np.clip(0.7 * (np.arange(12) - 4), 0, 4)
-    found = blurred_slices(tmp_path, list(map(gaussian_filter, tissue, sigmas)))
+    found = blurred_slices(tmp_path, list(map(gaussian_filter, tissue, sigmas, strict=True)))
     assert set(range(9, 12)) <= set(found) <= set(range(5, 12))
 
 

@@ -1,7 +1,5 @@
 """The scores that metrics sum over many small blocks, against each plane or tile measured at once."""
 
-from __future__ import annotations
-
 from fractions import Fraction
 from itertools import product
 

@@ -1,7 +1,5 @@
 """The grids and the block errors of the test that leaves out every second slice."""
 
-from __future__ import annotations
-
 from fractions import Fraction
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Metrics against manual calculations, scikit-image and piq."""
 
-from __future__ import annotations
-
 import math
 
 import numpy as np

@@ -1,7 +1,5 @@
 """LPIPS against torchmetrics, with a backbone of random weights; and the errors without one."""
 
-from __future__ import annotations
-
 import importlib.util
 import json
 import re

@@ -1,7 +1,5 @@
 """Segmented structures on drawings with known answers, and against SciPy."""
 
-from __future__ import annotations
-
 import numpy as np
 import pytest
 from evaluating import tissue

@@ -1,7 +1,5 @@
 """The report in Chromium: what is drawn, and whether the controls work."""
 
-from __future__ import annotations
-
 import json
 import re
 from fractions import Fraction

@@ -1,7 +1,5 @@
 """The report of a calibrated restoration: reliability and coverage."""
 
-from __future__ import annotations
-
 import csv
 import io
 import json

@@ -1,7 +1,5 @@
 """The report: correct images at the correct contrast, and correct text."""
 
-from __future__ import annotations
-
 import base64
 import csv
 import html

@@ -160,7 +160,7 @@ def test_interpolated_slices_do_not_pass_their_noise_off_as_tissue(sources):
         scan[z] = np.rint(sum(weight * scan[n] for n, weight in weights.items())).clip(0, 255)
     alone = np.asarray(emdiffuse.restore(scan, "emdiffuse-n"))
     student, refiner = (
-        min(map(gain, np.asarray(emdiffuse.restore(scan, model, neighbours=True)), alone, truth))
+        min(map(gain, np.asarray(emdiffuse.restore(scan, model, neighbours=True)), alone, truth, strict=True))
         for model in ("emdiffuse-n", own("own-denoiser"))
     )
     assert student > -1.5 and refiner > -1.5
@@ -203,7 +203,7 @@ def test_distant_sections_are_denoised_after_an_alignment_has_resampled_them(fac
     scan = moved(truth + np.random.default_rng(0).normal(0, 25, truth.shape))
     options = {"instrument": "fib-sem", "align": False, "voxel_size": (10 * factor, 10, 10)}
     restored = np.asarray(emdiffuse.restore(scan, **options))[::factor]
-    assert min(map(gain, restored, scan, moved(truth))) > 6
+    assert min(map(gain, restored, scan, moved(truth), strict=True)) > 6
 
 
 def test_noise_that_an_alignment_has_damped_is_not_overestimated(real_data):
