@@ -26,8 +26,6 @@ END_STATE_REASONS = {
     "TIMEOUT": "its time limit passed before it could save; request more (`runtime` of the rule `train`)",
 }
 """States of an ended job, and what they mean if it left no result."""
-CONNECTION_VARIABLES = ("SLURM_CONF", "SLURM_CONF_SERVER", "SLURM_CLUSTERS", "SLURM_JWT")
-"""Environment variables by which SLURM's commands find the controller."""
 
 
 def sbatch_options(text: str) -> dict[str, str | bool]:
@@ -79,7 +77,7 @@ def require_plain_folder(folder: Path) -> None:
 
 def cancel(job: str) -> None:
     """Cancel a job, which first saves its state, and wait for its end."""
-    commands.run("scancel", job, seconds=60)
+    commands.run("scancel", job, seconds=commands.LONG_TIMEOUT_SECONDS)
     deadline = time.monotonic() + 60
     while time.monotonic() < deadline:
         state = query_job(job)
@@ -95,10 +93,8 @@ def submission_environment(overridden: Collection[str] = ()) -> Iterator[None]:
     These are the variables of the job that this process runs in, if any, and those that begin with
     ``SBATCH_`` and one of `overridden`: they would take precedence over the options in the job's script.
     """
-    prefixes = [f"SBATCH_{name}" for name in overridden]
-    if "SLURM_JOB_ID" in os.environ:
-        prefixes += ["SLURM_", "SRUN_"]
-    names = [key for key in os.environ if key.startswith(tuple(prefixes)) and key not in CONNECTION_VARIABLES]
+    prefixes = tuple(f"SBATCH_{name}" for name in overridden)
+    names = [key for key in os.environ if key.startswith(prefixes)] + commands.enclosing_job_variables()
     hidden = {key: os.environ.pop(key) for key in names}
     try:
         yield

@@ -16,6 +16,7 @@ import os
 import signal
 import sys
 import time
+from contextlib import closing
 from dataclasses import dataclass, field, replace
 from typing import Any, NoReturn
 
@@ -28,9 +29,11 @@ from emdiffuse.runtime.extras import require
 from emdiffuse.runtime.files.atomic import write_json
 from emdiffuse.runtime.interruption import Interrupted, StopRequest, catch_signals
 from emdiffuse.runtime.progress import logger
-from emdiffuse.runtime.slurm.jobs import FULL_QUEUE_REASONS, JobState, query_job
+from emdiffuse.runtime.slurm.jobs import JobState, query_job
 from emdiffuse.runtime.slurm.requests import JobRequest
+from emdiffuse.runtime.slurm.temporary import wait_for_controller
 from emdiffuse.runtime.slurm.watch import NOT_REQUEUED_MESSAGE, STUCK_MINUTES, StuckJobMonitor
+from emdiffuse.runtime.slurm.wrapping import SlurmWrappers
 from emdiffuse.training import slurm
 from emdiffuse.training.checkpoints import saved_steps, training_lock
 from emdiffuse.training.launch import TrainingJob
@@ -40,8 +43,6 @@ POLL_SECONDS = 10.0
 """Longest time between two queries to SLURM."""
 GRACE_SECONDS = 15.0
 """Time that a result may take to appear on a shared file system after its job has ended."""
-FULL_QUEUE_SECONDS = 30
-"""Time between two attempts to submit to a full queue."""
 NODE_FAILURES = ("NODE_FAIL", "BOOT_FAIL")
 MAX_NODE_LOSSES_WITHOUT_PROGRESS = 3
 """Jobs in a row that may lose a node without having saved a new state."""
@@ -64,10 +65,6 @@ class Preempted(LaunchError):
 
 class NodeLost(LaunchError):
     """Raised if a job has lost a node and SLURM does not requeue it."""
-
-
-class QueueIsFull(LaunchError):
-    """Raised if SLURM accepts no job until others have ended."""
 
 
 class Resources(Section):
@@ -154,16 +151,19 @@ def _check_node_losses(lost: NodeLost, node_losses: list[object], limit: int | N
 
 
 def _submit_when_accepted(work: TrainingJob, resources: Resources, stop: StopRequest) -> tuple[str, bool]:
-    """Return the job to follow, and whether it is new, as soon as the queue accepts it."""
-    watch = StuckJobMonitor(logger.warning)
-    while not stop.number:
-        try:
-            return _attach_or_submit(work, resources)
-        except QueueIsFull as full:
-            watch.warn_once(str(full))
-        for _ in range(FULL_QUEUE_SECONDS):
-            if not stop.number:
-                time.sleep(1)
+    """Return the job to follow, and whether it is new, as soon as SLURM accepts it."""
+
+    def is_stopped() -> bool:
+        return bool(stop.number)
+
+    wait_for_controller(logger.warning, is_stopped)  # it is asked about the job of an earlier start
+    try:
+        if not is_stopped():
+            with closing(SlurmWrappers(logger.warning, is_stopped)):
+                return _attach_or_submit(work, resources)
+    except LaunchError:
+        if not is_stopped():
+            raise
     signal_name = signal.Signals(stop.number).name
     raise Interrupted(stop.number, f"received {signal_name}: {work.job_name} was not submitted")
 
@@ -241,10 +241,6 @@ def _submit(work: TrainingJob, resources: Resources) -> str:
         try:
             return str(executor.submit(work).job_id)
         except FailedJobError as error:
-            if limit := FULL_QUEUE_REASONS.search(str(error)):
-                raise QueueIsFull(
-                    f"{work.job_name}: the queue is full ({limit[0]}); waiting for room"
-                ) from None
             reason = " ".join(str(error).replace("sbatch: error:", "").split())
             raise LaunchError(f"{work.job_name}: sbatch refused the job: {reason}") from None
 

@@ -13,15 +13,14 @@
 # Three more clusters have one node each and no accounting; SLURM_CONF=$STATE/NAME/slurm.conf selects them:
 #   plain    has one partition
 #   routed   its script job_submit.lua sends jobs to cpu or gpu, and refuses those that name a partition
-#   typed    has GPUs of two types, and gives each job in its partition cpu the whole node
+#   typed    has GPUs of two types, and gives each job in its partition cpu the whole node, but for two reserved cores
 #
 #   cluster.sh start [--nodes N] [--cpus C]   start it, or whatever of it is down; returns when every node is up
 #   cluster.sh stop                           end its jobs and daemons and remove all it wrote
 #   cluster.sh status                         one line; exit code 0: every node is up, 1: some are not, 3: it does not run
 #   cluster.sh node NAME start|stop           bring one node back, or lose it: its daemon and its jobs are killed
 #
-# All state is in $STATE, but for /etc/slurm/{slurm,gres,slurmdbd}.conf: Snakemake's SLURM executor strips SLURM_CONF from
-# its jobs, so the configuration has to be where SLURM looks by default. A configuration that this script
+# All state is in $STATE, but for /etc/slurm/{slurm,gres,slurmdbd}.conf, where SLURM looks by default. A configuration that this script
 # did not write is never touched. The daemons are distinguished from others on the machine by the log in $STATE that they hold
 # open, so no pid file is ever trusted, and a machine that died with the cluster up needs no cleaning.
 set -euo pipefail
@@ -182,7 +181,7 @@ END
   cp "$(dirname "$0")/job_submit.lua" "$STATE/routed"
   write_small_cluster typed 16813 <<END
 GresTypes=gpu
-NodeName=typed1 NodeHostname=localhost NodeAddr=127.0.0.1 Port=16814 CPUs=6 RealMemory=40000 Gres=gpu:a100:1,gpu:tesla_v100-sxm2:1
+NodeName=typed1 NodeHostname=localhost NodeAddr=127.0.0.1 Port=16814 CPUs=8 CpuSpecList=6,7 RealMemory=40000 Gres=gpu:a100:1,gpu:tesla_v100-sxm2:1
 PartitionName=cpu Nodes=ALL Default=YES MaxTime=60 State=UP OverSubscribe=EXCLUSIVE
 PartitionName=gpu Nodes=ALL MaxTime=60 State=UP
 END

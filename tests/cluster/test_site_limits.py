@@ -1,8 +1,12 @@
 """Runs that meet the rules of a site: a full queue, jobs that never start, and no accounting."""
 
+import os
 import shlex
+import shutil
+import signal
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 import tifffile
@@ -116,10 +120,28 @@ def test_job_that_can_never_start_ends_the_run_with_advice(start, log):
     assert not run("squeue", "--noheader", "--partition=brief")
 
 
-def test_chain_starts_without_accounting(start, log, tmp_path):
-    workflow = start(SLURM_CONF=WITHOUT_ACCOUNTING)
+def test_chain_starts_within_a_job_without_accounting_and_outlasts_a_silent_controller(
+    start, log, tmp_path, commands, monkeypatch
+):
+    # The controller is frozen just before the second submission, and accepts that job after the timeout.
+    controller = int(Path(WITHOUT_ACCOUNTING).parent.with_suffix(".pid").read_text())
+    sbatch = tmp_path / "bin/sbatch"
+    sbatch.parent.mkdir()
+    sbatch.write_text(f"""#!/bin/sh
+[ "$1" = --test-only ] || mkdir first 2>/dev/null || ! mkdir second 2>/dev/null || kill -STOP {controller}
+exec {shutil.which("sbatch")} "$@"
+""")
+    sbatch.chmod(0o755)
+    variables = {"SLURM_CONF": WITHOUT_ACCOUNTING, "PATH": f"{sbatch.parent}:{commands['PATH']}"}
+    try:
+        workflow = start(*ALONE, "--retries", "0", SLURM_JOB_ID="999", **variables)
+        wait_until(lambda: workflow.poll() is not None or "does not answer" in log(), 180, "the run waits")
+    finally:
+        os.kill(controller, signal.SIGCONT)
     assert workflow.wait(400) == 0 and converted(tmp_path) == 2, log()
     assert "run in the partition batch" in log()
+    monkeypatch.setenv("SLURM_CONF", WITHOUT_ACCOUNTING)
+    assert run("squeue", "--states=all", "--format=%Z").splitlines().count(str(tmp_path)) == 2
 
 
 @pytest.mark.parametrize(

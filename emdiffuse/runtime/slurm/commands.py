@@ -8,11 +8,18 @@ import re
 import shutil
 import subprocess
 import time
+from pathlib import Path
 
 from emdiffuse.runtime.errors import ConfigError
 
 TIMEOUT_SECONDS = 10.0
 """Timeout of a SLURM command."""
+LONG_TIMEOUT_SECONDS = 60.0
+"""Timeout of a command whose answer is needed, or whose own error tells that the controller is silent."""
+WRAPPERS = Path(__file__).with_name("wrappers")
+"""The folder of the commands that libraries get instead of SLURM's own; see `wrapping`."""
+CONNECTION_VARIABLES = ("SLURM_CONF", "SLURM_CONF_SERVER", "SLURM_CLUSTERS", "SLURM_JWT")
+"""Environment variables by which SLURM's commands find the controller."""
 DISPLAY_VARIABLE_PREFIXES = ("SINFO_", "SQUEUE_", "SCANCEL_", "SLURM_TIME_FORMAT")
 """Prefixes of the environment variables with which users filter or format the output."""
 MEGABYTES_PER_UNIT = {"K": 2**-10, "M": 1, "G": 2**10, "T": 2**20, "P": 2**30}
@@ -28,22 +35,36 @@ def require_slurm() -> None:
             )
 
 
+def enclosing_job_variables() -> list[str]:
+    """Return the variables that describe the job of this process, and must not reach the jobs it submits."""
+    if "SLURM_JOB_ID" not in os.environ:
+        return []
+    names = [name for name in os.environ if name.startswith(("SLURM_", "SRUN_"))]
+    return [name for name in names if name not in CONNECTION_VARIABLES]
+
+
+def environment(cluster: str = "") -> dict[str, str]:
+    """Return the environment for SLURM's own commands, and for this or another `cluster`."""
+    variables = {
+        key: value for key, value in os.environ.items() if not key.startswith(DISPLAY_VARIABLE_PREFIXES)
+    }
+    variables["PATH"] = os.pathsep.join(folder for folder in os.get_exec_path() if folder != str(WRAPPERS))
+    if cluster:
+        variables["SLURM_CLUSTERS"] = cluster
+    return variables
+
+
 def run(
     *command: str, cluster: str = "", seconds: float = TIMEOUT_SECONDS
 ) -> subprocess.CompletedProcess[str] | None:
     """Run a command for this or another `cluster`; return None if it is missing or times out."""
-    environment = {
-        key: value for key, value in os.environ.items() if not key.startswith(DISPLAY_VARIABLE_PREFIXES)
-    }
-    if cluster:
-        environment["SLURM_CLUSTERS"] = cluster
     try:
         return subprocess.run(
             command,
             stdin=subprocess.DEVNULL,
             capture_output=True,
             errors="replace",
-            env=environment,
+            env=environment(cluster),
             timeout=seconds,
         )
     except OSError, subprocess.TimeoutExpired:

@@ -16,8 +16,6 @@ from typing import NamedTuple
 from emdiffuse.runtime.errors import LaunchError
 from emdiffuse.runtime.slurm import commands
 
-FULL_QUEUE_REASONS = re.compile(r"\w*(?:Max|Grp)SubmitJob\w*")
-"""The reasons with which sbatch refuses a job while too many are in the queue."""
 OWN_JOB_LIMIT_REASONS = re.compile(r"QOSMax\w+PerUser|AssocMax(Submit)?Job")
 """The reasons for waiting that last until some of the user's own jobs end."""
 
@@ -67,7 +65,9 @@ def parse_job(text: str) -> JobState:
 
 def query_job(job: str) -> JobState | None:
     """Return the state of a job, or None if SLURM does not know it."""
-    process = commands.run("scontrol", "--oneliner", "show", "job", job, seconds=60)
+    process = commands.run(
+        "scontrol", "--oneliner", "show", "job", job, seconds=commands.LONG_TIMEOUT_SECONDS
+    )
     if process is None:
         raise LaunchError(f"SLURM does not respond about job {job}")
     if process.returncode and "Invalid job id" in process.stderr:

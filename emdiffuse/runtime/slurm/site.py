@@ -49,6 +49,7 @@ ASSOCIATION_LIMITS: dict[str, tuple[LimitScope, str]] = {
 QOS_LIMITS: dict[str, tuple[LimitScope, str]] = {
     **COMMON_LIMITS,
     "MaxJobsPerUser": ("user", "running"),
+    "MaxJobsPerAccount": ("account", "running"),
     "MaxSubmitJobsPerUser": ("user", "queued"),
     "MaxSubmitJobsPerAccount": ("account", "queued"),
     "MaxTRESPerUser": ("user", ""),
@@ -72,8 +73,8 @@ class Partition:
     """A SLURM partition.
 
     * minutes: its time limit, or None if it has none.
-    * nodes: the resources of each kind of node, under "cpu", "mem", "gres/gpu" and "gres/gpu:MODEL". 0 cores
-      or megabytes mean that the amount is unknown.
+    * nodes: the resources of each kind of node, under "cpu", "mem", "gres/gpu" and "gres/gpu:MODEL", without
+      those that it keeps for its system. 0 cores or megabytes mean that the amount is unknown.
     * features: the features of its nodes, which a constraint can name.
     * record: its fields as scontrol shows them.
     """
@@ -409,12 +410,38 @@ def query_site(cluster: str = "") -> Site:
         name: "".join(parse_names(record.get("PartitionName", ""))) for name, record in records.items()
     }
     site = Site(partitions, settings, groups=user_groups(), reservations=reservations)
-    if not (site.has_accounting and site.enforces("associations")):
-        return site  # without accounting, sacctmgr would wait for a database
+    if site.has_accounting and site.enforces("associations"):  # or sacctmgr would wait for a database
+        site = _with_accounts(site, query)
 
-    # Read the user's accounts and QOS from the accounting database.
+    # Read the nodes last, as that takes longest on a large cluster.
+    nodes = parse_records(query("scontrol", "--all", "--oneliner", "show", "node"), "NodeName").values()
+    usable = {name: _without_reserved(partition, nodes) for name, partition in partitions.items()}
+    return replace(site, partitions=usable)
+
+
+def _without_reserved(partition: Partition, records: Iterable[Mapping[str, str]]) -> Partition:
+    """Subtract the cores and the memory that nodes keep for their system, which sinfo counts too."""
+    reserved: dict[tuple[int, int], set[tuple[int, int]]] = {}  # by the cores and megabytes of a node
+    for record in records:
+        if partition.name in parse_names(record.get("Partitions", "")):
+            cores, usable_cores, megabytes, reserved_megabytes = (
+                _parse_size(record.get(key, ""))
+                for key in ("CPUTot", "CPUEfctv", "RealMemory", "MemSpecLimit")
+            )
+            reserved_cores = cores - usable_cores if usable_cores else 0
+            reserved.setdefault((cores, megabytes), set()).add((reserved_cores, reserved_megabytes))
+    kinds = tuple(
+        kind - Counter(cpu=cores, mem=megabytes)
+        for kind in partition.nodes
+        for cores, megabytes in sorted(reserved.get((kind["cpu"], kind["mem"]), [(0, 0)]))
+    )
+    return replace(partition, nodes=kinds)
+
+
+def _with_accounts(site: Site, query: Query) -> Site:
+    """Add the user's accounts and QOS from the accounting database."""
     rows = _query_database(query, ASSOCIATION_COLUMNS, "user", getpass.getuser(), "withassoc")
-    cluster_rows = [row for row in rows if row["Cluster"] == settings.get("ClusterName", "").lower()]
+    cluster_rows = [row for row in rows if row["Cluster"] == site.settings.get("ClusterName", "").lower()]
     qualities = {row["Name"]: parse_qos(row) for row in _query_database(query, QOS_COLUMNS, "qos")}
     associations = tuple(
         parse_association(row, _account_lineage(row["Account"].lower(), site, query)) for row in cluster_rows

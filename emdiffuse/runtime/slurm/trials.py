@@ -8,15 +8,12 @@ from functools import cache
 from typing import Literal, NamedTuple
 
 from emdiffuse.runtime.slurm import commands
-from emdiffuse.runtime.slurm.jobs import FULL_QUEUE_REASONS
 from emdiffuse.runtime.slurm.obstacles import Obstacle
 from emdiffuse.runtime.slurm.requests import JobRequest
+from emdiffuse.runtime.slurm.temporary import temporary_error
 
-INCONCLUSIVE_ERRORS = re.compile(
-    r"fatal:|Unable to contact|Communication \w+ failure|Connection refused|timed out|Zero Bytes|standby mode"
-    r"|temporarily|try again$|nodes are busy|test-only|--wrap"
-)
-"""Errors that are temporary or caused by the test submission itself, and say nothing about the request."""
+INCONCLUSIVE_ERRORS = re.compile(r"fatal:|nodes are busy|test-only|--wrap")
+"""Errors that are caused by the test submission itself, and say nothing about the request."""
 NO_NODES_ERRORS = re.compile(r"Requested \w+ configuration (is )?not available|Required node not available")
 """Errors that a trial also gets while the nodes are drained, although a submitted job would wait for them."""
 
@@ -70,7 +67,7 @@ def parse_verdict(exit_code: int, text: str) -> TrialVerdict:
     text = re.sub(r"sbatch: (error: )?|allocation failure: (Unspecified error)?", "", text)
     lines = [line.strip() for line in text.splitlines()]
     message = "; ".join(line for line in lines if line)
-    if not message or INCONCLUSIVE_ERRORS.search(message) or FULL_QUEUE_REASONS.search(message):
+    if not message or INCONCLUSIVE_ERRORS.search(message) or temporary_error(message):
         return TrialVerdict("unknown", message)
     if NO_NODES_ERRORS.search(message):
         return TrialVerdict("no nodes", message)

@@ -12,10 +12,12 @@ from types import SimpleNamespace
 import numpy as np
 import pytest
 import submitit
+from slurm_answers import answer
 from submitit.core.utils import FailedJobError
 
 from emdiffuse.runtime.errors import DataError, LaunchError
 from emdiffuse.runtime.interruption import Interrupted
+from emdiffuse.runtime.slurm import temporary
 from emdiffuse.runtime.slurm.jobs import JobState
 from emdiffuse.training import checkpoints, slurm, submission
 from emdiffuse.training.launch import TrainingJob
@@ -37,7 +39,7 @@ def clock(monkeypatch):
         clock.now += seconds
         assert clock.now < 9000
 
-    for module in (submission, slurm):
+    for module in (submission, slurm, temporary):
         monkeypatch.setattr(module, "time", SimpleNamespace(monotonic=lambda: clock.now, sleep=sleep))
     return clock
 
@@ -198,18 +200,24 @@ def test_cancelling_can_be_turned_off(cluster):
     assert not cluster.cancelled
 
 
-@pytest.mark.parametrize("gives_up", [False, True])
-def test_training_waits_for_room_in_the_queue_unless_a_signal_comes(cluster, clock, log, gives_up):
-    def refuse_for_a_while():
-        if gives_up:
-            signal.raise_signal(signal.SIGTERM)
-        if clock.now < 1100:
-            raise FailedJobError("sbatch: error: AssocMaxSubmitJobLimit")
+def test_signal_ends_the_wait_for_room_in_the_queue(cluster):
+    def give_up():
+        signal.raise_signal(signal.SIGTERM)
+        raise FailedJobError("the run was stopped")
 
-    cluster.on_submission = refuse_for_a_while
-    with pytest.raises(Interrupted, match=r"SIGTERM: .* was not submitted") if gives_up else nullcontext():
+    cluster.on_submission = give_up
+    with pytest.raises(Interrupted, match=r"SIGTERM: .* was not submitted"):
         cluster.train({0: SUCCESS})
-    assert len(cluster.jobs) == (not gives_up) and log.text.count("the queue is full") == 1
+    assert not cluster.jobs
+
+
+def test_training_waits_for_a_silent_controller(cluster, clock, log, monkeypatch):
+    def sinfo(line):
+        return (1, "sinfo: Unable to contact slurm controller") if clock.now < 1100 else (0, "")
+
+    answer(monkeypatch, {"sinfo": sinfo})
+    cluster.train({0: SUCCESS})
+    assert cluster.starts[0] >= 1100 and log.text.count("controller does not answer") == 1
 
 
 def test_job_that_leaves_no_model_is_submitted_once_more(cluster, tmp_path, monkeypatch):

@@ -17,6 +17,8 @@ from dataclasses import replace
 from functools import cache, partial
 from typing import Any
 
+from snakemake.logging import logger
+
 from emdiffuse.project.estimation.costs import DEFAULT_CORES, MAX_GPU_THREADS
 from emdiffuse.project.rules import GPU_RULES, WORKER_RULES
 from emdiffuse.project.running.cluster import sbatch
@@ -38,6 +40,7 @@ from emdiffuse.runtime.slurm.obstacles import (
 )
 from emdiffuse.runtime.slurm.requests import JobRequest
 from emdiffuse.runtime.slurm.site import PartitionAccess, Site, common_time_limit, query_clusters, query_site
+from emdiffuse.runtime.slurm.temporary import wait_for_controller
 from emdiffuse.runtime.slurm.trials import TrialSubmitter, TrialVerdict
 from emdiffuse.runtime.slurm.watch import STUCK_MINUTES
 from emdiffuse.runtime.wording import join_with_and
@@ -148,10 +151,6 @@ class JobDestinations:
         """Return the cores that the nodes of a rule have for each GPU, up to the number that is of use."""
         request = self._request(rule)
         return min(cores_per_gpu(self._site(request.cluster), request) or DEFAULT_CORES, MAX_GPU_THREADS)
-
-    def limits_the_queue(self) -> bool:
-        """Return whether the site is known to limit the number of queued jobs of any rule."""
-        return any(access.total("queued") for rule in self.run.rules for access in self._accesses(rule))
 
     def clusters(self) -> set[str]:
         """Return the clusters to which Snakemake submits jobs; that of this machine is ""."""
@@ -349,4 +348,10 @@ class JobDestinations:
         return has_option or "SNAKEMAKE_SLURM_PARTITIONS" in os.environ
 
     def _ask_site(self, cluster: str) -> Site:
-        return query_site(cluster) if self.invocation.is_main and self.invocation.submits else Site()
+        if not (self.invocation.is_main and self.invocation.submits):
+            return Site()
+        site = query_site(cluster)
+        if site.partitions or not self.invocation.uses_slurm:
+            return site
+        wait_for_controller(logger.warning, cluster=cluster)
+        return query_site(cluster)

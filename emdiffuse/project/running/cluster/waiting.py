@@ -1,8 +1,7 @@
-"""Keep a run on SLURM from failing at a full queue, and from waiting for what cannot happen.
+"""Keep a run on SLURM from failing at a temporary error, and from waiting for what cannot happen.
 
-Snakemake's plugin submits whatever is ready, and waits for every job that SLURM has accepted. Snakemake logs
-each job before it hands it to the plugin, so a filter on its logger can hold that job back until the queue
-has room. A thread meanwhile reads why the submitted jobs wait.
+Snakemake's plugin submits whatever is ready, and waits for every job that SLURM has accepted. `SlurmWrappers`
+hold a submission back until SLURM can take it. A thread meanwhile reads why the submitted jobs wait.
 
 A job is *stuck* if it can never start; it is then cancelled. The run is at a *standstill* if it has stuck
 jobs and no other job is queued or running; Snakemake is then stopped.
@@ -12,36 +11,32 @@ import logging
 import os
 import re
 import signal
-import sys
 import threading
 import time
-from collections.abc import Collection, Mapping
+from collections.abc import Collection
 from contextlib import suppress
 from pathlib import Path
 from types import FrameType
-from typing import Any
 
 from snakemake.logging import logger
-from snakemake_interface_logger_plugins.common import LogEvent
 
 from emdiffuse.config import layout
 from emdiffuse.project.rules import RULES
 from emdiffuse.project.running.cluster.destinations import JobDestinations
-from emdiffuse.project.running.cluster.sbatch import hide_default_partition, trial_arguments
+from emdiffuse.project.running.cluster.sbatch import hide_default_partition
 from emdiffuse.project.running.invocation import Invocation, once_per_workflow
 from emdiffuse.project.running.status.jobs import Job
 from emdiffuse.runtime.slurm import commands
-from emdiffuse.runtime.slurm.jobs import FULL_QUEUE_REASONS, OWN_JOB_LIMIT_REASONS, QueuedJob, queued_jobs
-from emdiffuse.runtime.slurm.trials import TrialSubmitter
+from emdiffuse.runtime.slurm.jobs import OWN_JOB_LIMIT_REASONS, QueuedJob, queued_jobs
 from emdiffuse.runtime.slurm.watch import NOT_REQUEUED_MESSAGE, StuckJobMonitor, remedy_for
+from emdiffuse.runtime.slurm.wrapping import SlurmWrappers
 
 SUBMITTED_MESSAGE = re.compile(r"Job \S+ has been submitted with SLURM jobid (\d+)")
+INTERRUPTED_MESSAGE = "Terminating processes on user request"
 MIN_POLL_SECONDS = 5.0
 """Seconds between two queries of the queue after a submission."""
 MAX_POLL_SECONDS = 60.0
 """Seconds to which that interval grows while nothing is submitted."""
-SUBMISSION_SECONDS = 30.0
-"""Longest wait for the plugin to submit the previous job."""
 TRANSIENT_REASONS = ("None", "BeginTime", "Cleaning", "Prolog")
 """Reasons that pass within moments, and are not worth a message."""
 SUBMISSIONS_FILE = layout.workflow_state(Path()) / "submissions.txt"
@@ -57,23 +52,21 @@ class QueueWatch:
     """
 
     def __init__(self, invocation: Invocation) -> None:
-        # The SLURM job in which Snakemake itself runs, if any. The plugin will remove the variable.
-        self._enclosing_job = os.environ.get("SLURM_JOB_ID", "")
-        self._invocation = invocation
+        self._enclosing_job = os.environ.get("SLURM_JOB_ID", "")  # in which Snakemake itself runs, if any
+        if invocation.names_slurm:
+            # If the plugin finds itself in a job, it also removes the variables that lead to the controller.
+            for name in commands.enclosing_job_variables():
+                del os.environ[name]
         self._destinations: list[JobDestinations] = []  # one for each run
         self._clusters: set[str] = set()  # "" is the default cluster
-
-        # Used by Snakemake's threads, to hold jobs back.
-        self._checks_queue_limit = False  # whether a submission is first tried out, as the queue may be full
-        self._no_submission_pending = threading.Event()  # clear while the plugin is submitting a job
-        self._next_job_starts_group = False  # whether a group was logged, but none of its jobs yet
+        self._wrappers: SlurmWrappers | None = None
 
         # Shared between Snakemake's threads and the thread that polls the queue.
         self._submitted: set[str] = set()  # SLURM's numbers of the submitted jobs
-        self._full_queue_reason = ""  # empty unless a job is being held back
         self._poll_seconds = MIN_POLL_SECONDS
         self._monitor = StuckJobMonitor(logger.warning)
         self._is_giving_up = False  # tells the handler of SIGTERM that a standstill caused the signal
+        self._is_stopped = False  # by a signal, after which nothing more is submitted
         self._has_ended = threading.Event()
 
     def add(self, destinations: JobDestinations) -> None:
@@ -82,13 +75,12 @@ class QueueWatch:
         if destinations.site_routes_jobs():
             hide_default_partition()
         self._clusters |= destinations.clusters()
-        self._checks_queue_limit |= destinations.limits_the_queue()
         if len(self._destinations) > 1:
             return  # the rest is set up once, for the first run
         if len(self._clusters) == 1 and "" not in self._clusters:  # the plugin's squeue names no cluster
             os.environ["SLURM_CLUSTERS"] = min(self._clusters)
         self._cancel_earlier_jobs()
-        self._no_submission_pending.set()
+        self._wrappers = SlurmWrappers(logger.warning, lambda: self._is_stopped)
         logger.addFilter(self._handle_record)
         if threading.current_thread() is threading.main_thread():
             self._snakemakes_handler = signal.signal(signal.SIGTERM, self._terminate)
@@ -97,6 +89,8 @@ class QueueWatch:
     def end(self) -> None:
         """Stop watching."""
         self._has_ended.set()
+        if self._wrappers:
+            self._wrappers.close()
 
     def _cancel_earlier_jobs(self) -> None:
         """Cancel the jobs that a killed run has left waiting. They would only start to stop again."""
@@ -116,52 +110,16 @@ class QueueWatch:
 
     # The methods below run in Snakemake's threads.
 
-    def _handle_record(self, record: Any) -> bool:
+    def _handle_record(self, record: logging.LogRecord) -> bool:
         """Act on a record before it is logged."""
-        event = getattr(record, "event", None)
-        if event == LogEvent.GROUP_INFO:
-            self._next_job_starts_group = True
-        elif event == LogEvent.JOB_INFO:
-            # A group is submitted once, with its first job. Snakemake logs the jobs of a group indented.
-            is_submission = self._next_job_starts_group or not (
-                record.local or getattr(record, "indent", False)
-            )
-            self._next_job_starts_group = False
-            if is_submission:
-                self._wait_for_room(dict(record.resources.items()))
-        elif event in (LogEvent.JOB_ERROR, LogEvent.GROUP_ERROR):
-            refusal = f"{getattr(record, 'rule_msg', '')} {getattr(sys.exception(), 'output', '')}"
-            if FULL_QUEUE_REASONS.search(refusal):  # a limit that we could not see; the retry waits
-                self._checks_queue_limit = True
-            self._no_submission_pending.set()
-        elif record.levelno == logging.INFO and (submission := SUBMITTED_MESSAGE.match(str(record.msg))):
+        self._is_stopped |= str(record.msg).startswith(INTERRUPTED_MESSAGE)
+        if record.levelno == logging.INFO and (submission := SUBMITTED_MESSAGE.match(str(record.msg))):
             self._record_submission(submission[1])
         return True
-
-    def _wait_for_room(self, resources: Mapping[str, Any]) -> None:
-        """Return when SLURM would accept another job with these resources."""
-        if self._checks_queue_limit:
-            self._no_submission_pending.wait(SUBMISSION_SECONDS)  # it counts towards the limit
-        self._no_submission_pending.clear()
-        pause = MIN_POLL_SECONDS
-        while self._checks_queue_limit and (limit := self._limit_reached(resources)):
-            self._full_queue_reason = limit
-            self._monitor.warn_once(f"The queue is full ({limit}); further jobs are submitted as others end.")
-            time.sleep(pause)
-            pause = min(pause + 1, MAX_POLL_SECONDS)
-        self._full_queue_reason = ""
-
-    def _limit_reached(self, resources: Mapping[str, Any]) -> str:
-        """Return the limit on queued jobs by which sbatch would refuse a job now, if any."""
-        partition = str(resources.get("slurm_partition", ""))
-        arguments = trial_arguments(resources, self._invocation.slurm_settings, partition)
-        limit = FULL_QUEUE_REASONS.search(TrialSubmitter().verdict_on(arguments).words)
-        return limit[0] if limit else ""
 
     def _record_submission(self, number: str) -> None:
         self._submitted.add(number)
         self._poll_seconds = MIN_POLL_SECONDS
-        self._no_submission_pending.set()
         with suppress(OSError), SUBMISSIONS_FILE.open("a", encoding="utf-8") as file:
             file.write(f"{number}\n")
 
@@ -171,11 +129,12 @@ class QueueWatch:
         If Snakemake itself runs in a SLURM job, it has only seconds left; at a standstill, waiting is
         useless. In both cases, cancel the submitted jobs and stop at once.
         """
+        self._is_stopped = True
         if self._has_ended.is_set() or not (self._enclosing_job or self._is_giving_up):
             if callable(self._snakemakes_handler):
                 self._snakemakes_handler(number, frame)
             return
-        self.end()
+        self._has_ended.set()
         self._cancel(self._submitted)
         raise KeyboardInterrupt
 
@@ -254,7 +213,8 @@ class QueueWatch:
     def _cancel_own_job_if_blocking(self, queue: list[QueuedJob]) -> None:
         """Cancel the job that runs Snakemake if it alone uses up the user's limits."""
         others = [job for job in queue if job.number != self._enclosing_job and job.state != "PREEMPTED"]
-        reasons = [job.reason for job in others] or [self._full_queue_reason]
+        refusals = self._wrappers.errors() if self._wrappers else []
+        reasons = [job.reason for job in others] or refusals or [""]
         is_blocked = all(job.state == "PENDING" for job in others) and all(
             OWN_JOB_LIMIT_REASONS.match(reason) for reason in reasons
         )

@@ -11,7 +11,7 @@ from slurm_answers import answer
 from emdiffuse.project.creation.cluster import ClusterSettings, complete_cluster
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.slurm import choice, commands, jobs, site, watch
-from emdiffuse.runtime.slurm.obstacles import find_obstacle, granted_accesses
+from emdiffuse.runtime.slurm.obstacles import concurrent_jobs, find_obstacle, granted_accesses, whole_node
 from emdiffuse.runtime.slurm.requests import JobRequest
 from emdiffuse.runtime.slurm.site import query_site
 from emdiffuse.runtime.slurm.trials import TrialSubmitter, parse_verdict
@@ -321,3 +321,24 @@ def test_no_output_crashes_a_parser(text):
     assert site.parse_association(row, ()).partition == text
     assert parse_verdict(0, text).outcome == "accepted" != parse_verdict(1, text).outcome
     assert not site.parse_records(text, "ReservationName")
+
+
+def test_limit_on_the_running_jobs_of_an_account_bounds_the_workers(university):
+    found = university(qualities=[{"Name": "normal", "MaxJobsPerAccount": "3"}])
+    assert concurrent_jobs(found, JobRequest("main", "lab")) == 3
+
+
+@pytest.mark.parametrize(
+    ("fields", "usable"),
+    [
+        ("CPUEfctv=56 MemSpecLimit=4000 Partitions=other,cpu", {"cpu": 56, "mem": 60000}),
+        ("CPUEfctv=56 Partitions=other", {"cpu": 64, "mem": 64000}),
+        ("Partitions=cpu", {"cpu": 64, "mem": 64000}),
+    ],
+)
+def test_whole_node_lacks_what_it_keeps_for_its_system(monkeypatch, fields, usable):
+    nodes = [f"NodeName=n1 CPUTot=64 RealMemory=64000 {fields}"]
+    nodes.append("NodeName=n2 CPUTot=64 RealMemory=64000 CPUEfctv=64 Partitions=cpu")
+    answers = {"sinfo": "cpu*|1:00:00|(null)|64|64000", "show node": "\n".join(nodes)}
+    answer(monkeypatch, answers | {"show partition": "PartitionName=cpu OverSubscribe=EXCLUSIVE"})
+    assert whole_node(query_site(), JobRequest("cpu")) == usable

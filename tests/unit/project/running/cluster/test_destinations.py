@@ -57,6 +57,7 @@ def site(monkeypatch):
         }
         calls = answer(monkeypatch, answers)
         invocation = SimpleNamespace(is_main=True, submits=True, is_for_slurm=True, slurm_settings=settings)
+        invocation.uses_slurm = False
         invocation.default_resources = given or {}
         invocation.limits = limits or {}
         invocation.set_resources = {}
@@ -176,7 +177,7 @@ def test_limits_of_a_rule_are_those_of_all_its_partitions(site):
     for names, megabytes, cores in (("cpu,big", 64000, 6), ("unknown", 0, 2), ("alias", None, 2)):
         destinations, _ = site(accepting, given={"slurm_partition": names}, listed=listed)
         assert (destinations.max_megabytes("plan"), destinations.max_cores("plan")) == (megabytes, cores)
-    assert not destinations.limits_the_queue() and not destinations.lacks_gpus("restore")
+    assert not destinations.lacks_gpus("restore")
 
 
 @pytest.mark.parametrize(("no_account", "account"), [(False, {"slurm_account": "lab"}), (True, {})])

@@ -6,12 +6,10 @@ import signal
 import threading
 from contextlib import suppress
 from pathlib import Path
-from subprocess import CalledProcessError
 from types import SimpleNamespace
 
 import pytest
 from slurm_answers import answer
-from snakemake_interface_logger_plugins.common import LogEvent
 
 from emdiffuse.project.running.cluster import waiting
 from emdiffuse.project.running.status.jobs import Job, JobRecord
@@ -30,11 +28,15 @@ def jobs():
 
 @pytest.fixture
 def clock(monkeypatch):
-    """The time in seconds that the watch sees, its setting `stuck_minutes`, and what it has said."""
-    clock = SimpleNamespace(now=0, stuck_minutes=5, said=[], pauses=[])
-    monkeypatch.setattr(
-        waiting, "time", SimpleNamespace(monotonic=lambda: clock.now, sleep=clock.pauses.append)
-    )
+    """The time that the watch sees, its `stuck_minutes`, what it has said, and what its wrappers know."""
+    clock = SimpleNamespace(now=0, stuck_minutes=5, said=[], refusals=[], is_stopped=None)
+    monkeypatch.setattr(waiting, "time", SimpleNamespace(monotonic=lambda: clock.now))
+
+    def wrappers(warn, is_stopped):
+        clock.is_stopped = is_stopped
+        return SimpleNamespace(errors=lambda: clock.refusals, close=bool)
+
+    monkeypatch.setattr(waiting, "SlurmWrappers", wrappers)
     return clock
 
 
@@ -48,11 +50,9 @@ def watch(jobs, clock, tmp_path, monkeypatch):
         waiting.threading, "main_thread", object
     )  # so it starts no thread, and handles no signal
     monkeypatch.setattr(waiting.logger, "warning", clock.said.append)
-    watch = waiting.QueueWatch(SimpleNamespace(slurm_settings={}))
+    watch = waiting.QueueWatch(SimpleNamespace(names_slurm=False))
     run = SimpleNamespace(jobs=dict(enumerate(jobs)), record=JobRecord(Path()))
-    destinations = SimpleNamespace(
-        run=run, clusters=lambda: {""}, limits_the_queue=bool, site_routes_jobs=bool
-    )
+    destinations = SimpleNamespace(run=run, clusters=lambda: {""}, site_routes_jobs=bool)
     destinations.stuck_minutes = lambda rule="": clock.stuck_minutes
     watch.add(destinations)
     for number in (2, 3):
@@ -130,20 +130,10 @@ def test_snakemake_ends_if_its_own_job_uses_up_the_users_limit(watch, clock, mon
     assert cancelled(calls) == (["1"] if ends else [])
 
 
-FULL = "QOSMaxSubmitJobPerUserLimit"
-
-
-def log(event, **fields):
-    """Log an event of Snakemake; by default, it concerns a job for the cluster."""
-    usual = {"local": False, "resources": {"mem_mb": 700}}
-    waiting.logger.info("", extra={"event": LogEvent(event), **usual | fields})
-
-
-def destinations_in(*clusters, is_limited=False, is_routed=False):
+def destinations_in(*clusters, is_routed=False):
     return SimpleNamespace(
         run=SimpleNamespace(jobs={}),
         clusters=lambda: set(clusters),
-        limits_the_queue=lambda: is_limited,
         site_routes_jobs=lambda: is_routed,
     )
 
@@ -153,7 +143,7 @@ def fresh_watch(watch, monkeypatch):
     """The watch of a later run in the same folder, to which nothing has been added yet."""
     monkeypatch.setattr(os, "environ", {})
     answer(monkeypatch, {})
-    return waiting.QueueWatch(SimpleNamespace())
+    return waiting.QueueWatch(SimpleNamespace(names_slurm=False))
 
 
 @pytest.mark.parametrize(
@@ -181,28 +171,32 @@ def test_waiting_jobs_of_a_killed_run_are_cancelled_but_not_by_a_copy(watch, mon
         "2|PENDING|main|None|/run|own"
     ]
     calls = answer(monkeypatch, {"--states=PENDING": "\n".join(queue)})
-    waiting.QueueWatch(SimpleNamespace()).add(destinations_in(""))
+    waiting.QueueWatch(SimpleNamespace(names_slurm=False)).add(destinations_in(""))
     assert [line for line in calls if "scancel" in line] == ([] if is_copy else ["scancel 3"])
     assert file.read_bytes() == bytes(Path.cwd()) + b"\n"
 
 
-@pytest.mark.parametrize("limit", ["configured", "met by a job", "met by a group", None])
-def test_job_is_held_back_while_the_queue_is_full(watch, clock, monkeypatch, limit):
-    refusals = [FULL] * 60
-    calls = answer(monkeypatch, {"sbatch": lambda line: (1, refusals.pop()) if refusals else (0, "")})
-    watch.add(destinations_in("", is_limited=limit == "configured"))
-    try:
-        raise CalledProcessError(1, "sbatch", FULL if limit == "met by a group" else "")
-    except CalledProcessError:
-        log("job_error", rule_msg=FULL if limit == "met by a job" else "it crashed")
-    log("job_info")
-    waiting.logger.info("Job 0 has been submitted with SLURM jobid 4 (log: a.log).")
-    if limit:
-        assert len(clock.pauses) == 60 and "--mem 700" in calls[0]
-        assert clock.pauses[1] < clock.pauses[-1] / 2
-        assert len(clock.said) == 1 and FULL in clock.said[0]
-    else:
-        assert calls == []
+def test_snakemake_ends_if_its_own_job_fills_the_queue(watch, clock, monkeypatch):
+    clock.refusals.append("QOSMaxSubmitJobPerUserLimit")
+    calls = answer(monkeypatch, {"squeue": SNAKEMAKE})
+    for clock.now in (0, 300):
+        watch.check_queue()
+    assert cancelled(calls) == ["1"]
+
+
+def test_nothing_is_submitted_after_ctrl_c(watch, clock):
+    assert not clock.is_stopped()
+    waiting.logger.info("Terminating processes on user request, this might take some time.")
+    assert clock.is_stopped()
+
+
+@pytest.mark.parametrize("submits", [True, False])
+def test_run_within_a_job_keeps_only_the_way_to_the_controller(monkeypatch, submits):
+    site = {"SLURM_CONF": "/apps/slurm.conf", "SLURM_JWT": "token"}
+    job = {"SLURM_JOB_ID": "1", "SLURM_MEM_PER_NODE": "2000"}
+    monkeypatch.setattr(os, "environ", site | job)
+    waiting.QueueWatch(SimpleNamespace(names_slurm=submits))
+    assert os.environ == (site if submits else site | job)
 
 
 def test_ordinary_reasons_to_wait_are_mentioned_once(watch, clock, monkeypatch):
@@ -226,7 +220,7 @@ def test_sigterm_cancels_the_jobs_if_snakemake_is_itself_a_job(watch, monkeypatc
     monkeypatch.setattr(waiting.threading, "main_thread", threading.current_thread)
     monkeypatch.setattr(signal, "signal", install)
     calls = answer(monkeypatch, {"squeue": f"{SNAKEMAKE}\n4|RUNNING|main|None|/run|rule_b"})
-    later_watch = waiting.QueueWatch(SimpleNamespace())
+    later_watch = waiting.QueueWatch(SimpleNamespace(names_slurm=False))
     later_watch.add(destinations_in(""))
     waiting.logger.info("Job 0 has been submitted with SLURM jobid 4 (log: a.log).")
     with suppress(KeyboardInterrupt):
@@ -252,7 +246,7 @@ def test_snakemake_is_stopped_once_only_a_stuck_job_is_left(watch, jobs, clock, 
     calls = answer(monkeypatch, {"squeue": ""})
     destinations = destinations_in("")
     destinations.run.jobs = dict(enumerate(jobs))
-    waiting.QueueWatch(SimpleNamespace()).add(destinations)
+    waiting.QueueWatch(SimpleNamespace(names_slurm=False)).add(destinations)
     assert signals == [signal.SIGTERM] * (other_state == "done")
     assert 2 <= len(calls) < 60, "one sighting is not enough, and SLURM is spared frequent queries"
 

@@ -1,0 +1,80 @@
+"""Make the libraries that submit our jobs wait at a full queue, and for a silent controller.
+
+Snakemake's plugin and submitit both run ``sbatch`` once, and take any error for a failure of the job. So the
+folder ``wrappers`` is put first on PATH, and its ``sbatch`` runs `submitting`. That process shares a folder
+of *notes* with the run, and gives up when the folder is gone.
+"""
+
+import os
+import shutil
+import sys
+import tempfile
+import threading
+from collections.abc import Callable
+from contextlib import suppress
+from functools import cache
+from pathlib import Path
+
+from emdiffuse.runtime.slurm import commands
+from emdiffuse.runtime.slurm.temporary import describe_wait
+
+NOTES_VARIABLE = "EMDIFFUSE_SLURM_NOTES"
+PYTHON_VARIABLE = "EMDIFFUSE_SLURM_PYTHON"
+OWNER_VARIABLE = "EMDIFFUSE_SLURM_OWNER"
+"""Has the number of the run's process."""
+WAITING_SUFFIX = ".waiting"
+"""Marks a note with the error for which a submission waits."""
+ANSWERS_FILE = "answers"
+"""The note with the answers of sbatch, and so with the numbers of the jobs that the run knows."""
+
+
+class SlurmWrappers:
+    """Wraps SLURM's commands for the programs that this process starts, until it is closed.
+
+    `warn` is told why submissions wait. They are given up once the caller `is_stopped`.
+    """
+
+    def __init__(self, warn: Callable[[str], object], is_stopped: Callable[[], bool] = bool) -> None:
+        self._warn_once = cache(warn)
+        self._is_stopped = is_stopped
+        self._has_stopped = threading.Event()
+        self._notes = Path(tempfile.mkdtemp(prefix="emdiffuse-slurm-"))
+        settings = commands.output("scontrol", "show", "config")
+        (self._notes / "settings").write_text(settings or "", encoding="utf-8")
+        (self._notes / ANSWERS_FILE).touch()
+        variables = {
+            "PATH": os.pathsep.join([str(commands.WRAPPERS), *os.get_exec_path()]),
+            NOTES_VARIABLE: str(self._notes),
+            PYTHON_VARIABLE: sys.executable,
+            OWNER_VARIABLE: str(os.getpid()),
+        }
+        self._earlier_values = {name: os.environ[name] for name in variables if name in os.environ}
+        os.environ.update(variables)
+        threading.Thread(target=self._report_until_stopped, daemon=True).start()
+
+    def errors(self) -> list[str]:
+        """Return the errors for which submissions are waiting now."""
+        errors = []
+        for note in self._notes.glob(f"*{WAITING_SUFFIX}"):
+            with suppress(FileNotFoundError):
+                errors.append(note.read_text(encoding="utf-8"))
+        return [error for error in errors if error]  # a note is empty while it is written
+
+    def stop(self) -> None:
+        """Let the waiting submissions fail, and all later ones."""
+        self._has_stopped.set()
+        shutil.rmtree(self._notes, ignore_errors=True)
+
+    def close(self) -> None:
+        """Stop, and restore the environment."""
+        self.stop()
+        for name in (NOTES_VARIABLE, PYTHON_VARIABLE, OWNER_VARIABLE):
+            os.environ.pop(name, None)
+        os.environ.update(self._earlier_values)
+
+    def _report_until_stopped(self) -> None:
+        while not self._has_stopped.wait(0.5):
+            for error in self.errors():
+                self._warn_once(describe_wait(error))
+            if self._is_stopped():
+                self.stop()
