@@ -13,10 +13,6 @@ Conventions
 * H and W are multiples of the network's stride. For super-resolution, that applies to the enlarged image.
 """
 
-import io
-import warnings
-from collections.abc import Callable
-from importlib.util import find_spec
 from math import gcd, lcm
 from pathlib import Path
 from typing import Any
@@ -35,9 +31,10 @@ from emdiffuse.core.networks.reverse import ReverseNetwork
 from emdiffuse.core.slice_grid import CONDITION_OFFSETS
 from emdiffuse.models.card import CARD_FILE, card_text
 from emdiffuse.models.description import model_provenance, read_description
+from emdiffuse.models.graphs import ONNX_OPSET, onnx_graph, torch_graph
 from emdiffuse.models.networks.build import load_network
 from emdiffuse.runtime.errors import ConfigError
-from emdiffuse.runtime.extras import install_advice
+from emdiffuse.runtime.extras import require_extra
 from emdiffuse.runtime.files.atomic import atomic_file, scratch_folder
 from emdiffuse.runtime.files.embedded import PROGRAM
 from emdiffuse.runtime.files.outputs import require_replaceable_file
@@ -160,12 +157,9 @@ def export_torch(model: Path, out: Path, factor: int | None = None, side: int = 
     mean = load_posterior_mean(model, factor)
     if not 1 <= side <= MAX_GRAPH_SIDE or side % mean.multiple:
         raise ConfigError(f"--side: {side} is not a multiple of {mean.multiple} up to {MAX_GRAPH_SIDE}")
-    with torch.no_grad():
-        graph = torch.export.export(mean, (example_input(mean, side),))
-    for node in graph.graph.nodes:
-        node.meta.pop("stack_trace", None)  # it names the folder of the installation
+    graph = torch_graph(mean, example_input(mean, side))
     with atomic_file(out) as partial:
-        partial.write_bytes(_serialize(torch.export.save, graph))
+        partial.write_bytes(graph)
         _stamp_archive(partial, model, out)
 
 
@@ -184,23 +178,6 @@ def _stamp_archive(zip_file: Path, model: Path, out: Path) -> None:
     prepare_replacement(out, Replacement(has_input_of=has_same_model))
 
 
-def _serialize(save: Callable[[Any, io.BytesIO], None], graph: Any) -> bytes:
-    """Serialize a graph in memory, because torch's file writer kills the process on a full disk."""
-    buffer = io.BytesIO()
-    save(graph, buffer)
-    return buffer.getvalue()
-
-
-def _without_debug_records(script: bytes) -> bytes:
-    """Return a TorchScript archive without its stack traces, which name the folder of the installation."""
-    buffer = io.BytesIO()
-    with ZipFile(io.BytesIO(script)) as archive, ZipFile(buffer, "w") as copy:
-        for name in archive.namelist():
-            if not name.endswith(".debug_pkl"):
-                copy.writestr(name, archive.read(name))
-    return buffer.getvalue()
-
-
 def example_input(mean: PosteriorMean, side: int = TEST_IMAGE_SIDE) -> Tensor:
     """Return an example condition (1, C, side, side): smooth noise in [-1, 1]."""
     channels = len(CONDITION_OFFSETS) if mean.factor > 1 else 1
@@ -209,27 +186,22 @@ def example_input(mean: PosteriorMean, side: int = TEST_IMAGE_SIDE) -> Tensor:
 
 
 def export_bioimageio(model: Path, out: Path, factor: int | None = None, license_id: str = "MIT") -> None:
-    """Write the one-evaluation mean as a BioImage Model Zoo package (a ZIP with TorchScript weights)."""
+    """Write the one-evaluation mean as a BioImage Model Zoo package (a ZIP with ONNX weights)."""
     require_replaceable_file(out, [model])
-    if find_spec("bioimageio") is None or find_spec("bioimageio.spec") is None:
-        raise ConfigError(f"--format bioimageio needs bioimageio.spec; {install_advice('bioimageio')}")
+    require_extra("bioimageio", "--format bioimageio")
     from bioimageio.spec import save_bioimageio_package
     from pydantic import ValidationError
 
     mean = load_posterior_mean(model, factor)
     in_grey_values = GreyValueWrapper(mean).eval()
     condition = (example_input(mean) + 1) / 2  # grey values from 0 to 1
-    with torch.no_grad(), warnings.catch_warnings():
-        # TorchScript is deprecated, but the zoo supports no newer graph format. The tracer also warns that
-        # it fixes the branches on the number of channels, which is intended.
-        warnings.simplefilter("ignore", FutureWarning)
-        warnings.simplefilter("ignore", torch.jit.TracerWarning)
+    with torch.no_grad():
         restored = in_grey_values(condition)
-        graph = _serialize(torch.jit.save, torch.jit.trace(in_grey_values, condition))
+    graph = onnx_graph(in_grey_values, condition)
 
     # Write the files of the package into a temporary folder, then describe and zip them.
     with scratch_folder(out.absolute()) as folder:
-        (folder / "weights.pt").write_bytes(_without_debug_records(graph))
+        (folder / "weights.onnx").write_bytes(graph)
         np.save(folder / "test_input.npy", condition.numpy())
         np.save(folder / "test_output.npy", restored.numpy())
         _draw_cover(folder / "cover.png", condition, restored)
@@ -275,9 +247,7 @@ def _describe(model: Path, mean: PosteriorMean, folder: Path, license_id: str) -
         inputs=[_describe_input(mean, inputs, FileDescr(source=folder / "test_input.npy"))],
         outputs=[_describe_output(mean, outputs, FileDescr(source=folder / "test_output.npy"))],
         weights=v0_5.WeightsDescr(
-            torchscript=v0_5.TorchscriptWeightsDescr(
-                source=folder / "weights.pt", pytorch_version=torch.__version__.split("+")[0]
-            )
+            onnx=v0_5.OnnxWeightsDescr(source=folder / "weights.onnx", opset_version=ONNX_OPSET)
         ),
     )
 

@@ -23,7 +23,7 @@ longer."""
 
 def is_cpu_inference(x: Tensor) -> bool:
     """Return whether this is eager inference on a CPU, where branching on values is safe and cheap."""
-    is_recorded = torch.is_grad_enabled() or torch.compiler.is_compiling() or torch.jit.is_tracing()
+    is_recorded = torch.is_grad_enabled() or torch.compiler.is_compiling()
     return x.device.type == "cpu" and not is_recorded
 
 
@@ -275,7 +275,7 @@ class Head(nn.Module):
         scale, shift = self.affine(embedding)[:, :, None, None].chunk(2, dim=1)
         if len(features) == 1 and noisy is None and is_cpu_inference(h):
             return self._forward_in_chunks(h, 1 + scale, shift)
-        if len(features) == 1 and not torch.jit.is_tracing():  # all slices are of one gap
+        if len(features) == 1 and not torch.compiler.is_exporting():  # all slices are of one gap
             h = torch.addcmul(shift, h, 1 + scale)
         else:
             h = select_examples(h, gaps)

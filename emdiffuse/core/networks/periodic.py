@@ -37,7 +37,7 @@ def periodic_part(images: Tensor, guides: Tensor | None = None) -> Tensor:
     taper = taper[:, None] * taper  # its squares add up to one where windows overlap
     windows = _sliding_windows(images)
     guide_spectra = torch.fft.rfft2(_sliding_windows(images if guides is None else guides) * taper)
-    real, imaginary = torch.view_as_real(guide_spectra.detach()).unbind(-1)
+    real, imaginary = torch.view_as_real(guide_spectra).detach().unbind(-1)
     power = _average_adjacent_windows(torch.addcmul(real * real, imaginary, imaginary))
 
     def filter_windows(chosen: Tensor | slice) -> Tensor:
@@ -87,7 +87,9 @@ def _may_have_peak(power: Tensor) -> Tensor:
 def _peak_gains(power: Tensor) -> Tensor:
     """Map power spectra (..., fy, fx >= 0) to Wiener gains around their peaks, and to zero elsewhere."""
     ratio = power / (_background_power(power) + 1e-20)
-    is_resolved = torch.fft.fftfreq(2 * WINDOW_STEP, device=power.device).abs() < 1 / SHORTEST_PERIOD
+    indices = torch.arange(2 * WINDOW_STEP, device=power.device)
+    cycles = torch.minimum(indices, 2 * WINDOW_STEP - indices)  # per window; ONNX has no `fftfreq`
+    is_resolved = cycles < 2 * WINDOW_STEP / SHORTEST_PERIOD
     low, high = PEAK_RATIO_RANGE
     may_pass = is_resolved[:, None] & is_resolved[: WINDOW_STEP + 1]  # (fy, fx)
     peaks = (ratio.clamp(low, high) - low) * (may_pass / (high - low))

@@ -2,7 +2,9 @@
 
 import io
 import json
+import subprocess
 import sys
+from importlib.machinery import ModuleSpec
 from types import ModuleType, SimpleNamespace
 from zipfile import ZipFile
 
@@ -12,6 +14,7 @@ import pytest
 import simulated
 import torch
 from exhaustive import marked
+from helpers import ROOT
 
 from emdiffuse.config import Sampler
 from emdiffuse.config.shipped import model_folder
@@ -94,7 +97,7 @@ def test_bioimageio_package_validates_and_reproduces_its_test_output(model, tmp_
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("name", "factor"), [("emdiffuse-n", None), ("vemdiffuse", 4)])
-def test_package_gives_the_same_grey_values_in_tiles(name, factor, tmp_path):
+def test_package_gives_our_grey_values_whole_and_in_tiles(name, factor, tmp_path):
     from bioimageio.core import load_description, predict
 
     sharing.export_bioimageio(model_folder(name), tmp_path / "package.zip", factor)
@@ -110,6 +113,9 @@ def test_package_gives_the_same_grey_values_in_tiles(name, factor, tmp_path):
         .data
         for steps in (None, 3)
     )
+    network = sharing.GreyValueWrapper(sharing.load_posterior_mean(model_folder(name), factor))
+    with torch.no_grad():
+        assert abs(whole - network(torch.from_numpy(images[None])).numpy()).max() < 1e-4 * np.ptp(tissue)
     assert abs(tiled - whole).max() < 0.01 * np.ptp(tissue)
     assert np.mean((tiled.values[0] - truth) ** 2) < np.mean((images[1 if factor else 0] - truth) ** 2) / 2
 
@@ -126,7 +132,19 @@ def test_exported_graph_equals_the_network(model, tmp_path):
 
 
 @pytest.mark.slow
-def test_unsupported_export_is_refused_by_name(tmp_path):
+@pytest.mark.parametrize("name", ["model.pt2", "model.zip"])
+def test_export_shows_no_warning_of_a_library_and_names_no_folder(name, tmp_path):
+    command = [sys.executable, "-m", "emdiffuse.cli", "export", "emdiffuse-n", name]
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=True)
+    assert all(name in line for line in (done.stdout + done.stderr).splitlines())
+    with ZipFile(tmp_path / name) as archive:
+        content = b"".join(map(archive.read, archive.namelist()))
+    for folder in (ROOT, sys.prefix, tmp_path):
+        assert str(folder).encode() not in content
+
+
+@pytest.mark.slow
+def test_unsupported_export_is_refused_by_name(graphs, tmp_path):
     gap, denoise = (make_model(tmp_path / task, task) for task in ("vemdiffuse-i", "emdiffuse-n"))
     for folder, factor, side, message in [
         (gap, None, 256, r"--factor: .*\[4, 6\].*choose"),
@@ -207,11 +225,13 @@ def write_archive(content, file):
 def graphs(monkeypatch):
     """Replace the graph of a network by the shape of its input."""
 
-    def export(network, inputs):
-        return SimpleNamespace(shape=tuple(inputs[0].shape), graph=SimpleNamespace(nodes=[]))
+    def graph(network, example):
+        content = io.BytesIO()
+        write_archive(tuple(example.shape), content)
+        return content.getvalue()
 
-    monkeypatch.setattr(torch.export, "export", export)
-    monkeypatch.setattr(torch.export, "save", lambda program, file: write_archive(program.shape, file))
+    monkeypatch.setattr(sharing, "torch_graph", graph)
+    monkeypatch.setattr(sharing, "onnx_graph", graph)
 
 
 @pytest.mark.parametrize(
@@ -284,16 +304,15 @@ def zoo(monkeypatch):
                 archive.write(file, file.name)
 
     spec = Keywords("spec")
+    spec.__spec__ = ModuleSpec("spec", None)
     spec.save_bioimageio_package, spec.v0_5 = save, spec
     for name in ("bioimageio.spec", "bioimageio.spec.common", "bioimageio.spec.model"):
         monkeypatch.setitem(sys.modules, name, spec)
-    monkeypatch.setattr(sharing, "find_spec", lambda name: spec)
     return packages
 
 
-@pytest.mark.filterwarnings("ignore:.*torch.jit.load")
 @pytest.mark.parametrize(("model", "factor", "scale"), [("gaps", 3, 1), ("enlarger", None, 2)])
-def test_package_describes_its_graph_and_its_test_images(models, zoo, tmp_path, model, factor, scale):
+def test_package_describes_its_graph_and_its_test_images(models, graphs, zoo, tmp_path, model, factor, scale):
     sharing.export_bioimageio(models / model, tmp_path / "out.zip", factor, license_id="CC0-1.0")
     (package,) = zoo
     (given,), (returned,) = package.inputs, package.outputs
@@ -303,9 +322,7 @@ def test_package_describes_its_graph_and_its_test_images(models, zoo, tmp_path, 
     assert package.license == "CC0-1.0" and b"## Limits" in files["README.md"].read()
 
     images, restored = (np.load(files[tensor.test_tensor.source.name]) for tensor in (given, returned))
-    graph = torch.jit.load(files[package.weights.torchscript.source.name])
-    with torch.no_grad():
-        np.testing.assert_allclose(graph(torch.from_numpy(images)), restored, atol=1e-5)
+    assert package.weights.onnx.source.name in files
     assert 0 <= images.min() < images.max() <= 1
     for tensor, values in ((given, images), (returned, restored)):
         assert len(tensor.axes[1].channel_names) == values.shape[1]

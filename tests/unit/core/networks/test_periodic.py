@@ -1,7 +1,5 @@
 """The filter that finds periodic structure in what a denoiser removed."""
 
-import warnings
-
 import numpy as np
 import pytest
 import torch
@@ -10,6 +8,7 @@ from scipy.ndimage import gaussian_filter
 
 from emdiffuse.core.networks.mean import MeanNetwork
 from emdiffuse.core.networks.periodic import WINDOW_STEP, periodic_part
+from emdiffuse.models.graphs import onnx_graph
 
 Y, X = np.mgrid[:128, :128]
 WHITE = np.random.default_rng(0).normal(size=X.shape)
@@ -80,14 +79,14 @@ def test_denoiser_that_keeps_periodic_structure_puts_it_back():
 @pytest.mark.slow
 @torch.no_grad()
 def test_exported_networks_keep_periodic_structure():
+    from onnxruntime import InferenceSession
+
     torch.manual_seed(0)
     network = MeanNetwork(8, (1, 2), 1, keep_periodic=True).eval()
     torch.nn.init.normal_(network.exit.weight, std=0.1)
     image = batch(fringes(3, 0.3) + WHITE)[..., :72, :104]  # no multiples of the distance between windows
     expected = network(image)
     assert (expected - image + network.residual(image)).std() > 0.05
-    with warnings.catch_warnings():
-        warnings.simplefilter("ignore")  # TorchScript is deprecated, but the BioImage Model Zoo needs it
-        traced = torch.jit.trace(network, image[..., :64, :64])
-    torch.testing.assert_close(traced(image), expected)
+    graph = InferenceSession(onnx_graph(network, image[..., :64, :64]))
+    np.testing.assert_allclose(graph.run(None, {"input": image.numpy()})[0], expected, atol=1e-4)
     torch.testing.assert_close(torch.export.export(network, (image,)).module()(image), expected)
