@@ -13,7 +13,7 @@ EXTRAS: dict[str, tuple[str, ...]] = {
     "formats": ("h5py", "hdf5plugin", "mrcfile", "nibabel", "nrrd", "rsciio"),
     "czi": ("pylibCZIrw",),
     "napari": ("napari",),
-    "bioimageio": ("bioimageio.spec",),
+    "bioimageio": ("bioimageio.spec", "onnxscript"),
     "lpips": ("torchmetrics",),
     "bm3d": ("bm3d",),
     "pairs": ("torchvision",),
@@ -54,10 +54,9 @@ def require_torchvision(purpose: str) -> None:
     except ImportError, RuntimeError, OSError:  # "operator torchvision::nms does not exist"
         import torch
 
-        version, _, build = torch.__version__.partition("+")
-        minor = int(version.split(".")[1]) + 15  # torchvision 0.24 belongs to PyTorch 2.9
+        _, _, build = torch.__version__.partition("+")
         index = f" --index-url https://download.pytorch.org/whl/{build}" if build else ""
         raise ConfigError(
-            f"{purpose} needs torchvision, built for the same PyTorch ({torch.__version__}); run pip install "
-            f"--force-reinstall --no-deps 'torchvision==0.{minor}.*'{index}"
+            f"{purpose} needs torchvision, built like your PyTorch ({torch.__version__}); run pip install "
+            f"--force-reinstall --no-deps torchvision{index}"
         ) from None

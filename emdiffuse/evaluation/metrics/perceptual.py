@@ -2,8 +2,8 @@
 
 Conventions
 -----------
-* Torchmetrics computes LPIPS, with AlexNet as backbone. The user supplies its weights, or torchvision
-  downloads them. If that fails, LPIPS is NaN, and the report says why.
+* The backbone is AlexNet. The user supplies its weights, or torchvision downloads them. If that fails, LPIPS
+  is NaN, and the report says why.
 * A volume is scored block by block, and a *tile* is the part of a plane in one block. LPIPS is slow, so it is
   measured only on the slices listed in `block.costly`.
 * The backbone was trained on photographs, so the distance ranks methods but guarantees nothing about tissue.
@@ -11,11 +11,9 @@ Conventions
 """
 
 import socket
-import tempfile
 from functools import lru_cache
 from http.client import HTTPException
 from pathlib import Path
-from threading import Lock
 from typing import Any
 
 import numpy as np
@@ -24,7 +22,6 @@ from numpy.typing import NDArray
 from emdiffuse.config.paths import ALEXNET_URL, TORCHVISION_WEIGHTS, require_lpips
 from emdiffuse.evaluation.blocks import EvaluationBlock
 from emdiffuse.evaluation.metrics.base import Measure, Metric, Piece, Scores, Setting, safe_divide
-from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.extras import require_torchvision
 from emdiffuse.runtime.progress import logger
 
@@ -51,33 +48,9 @@ class Lpips:
     def __init__(self, backbone: Path) -> None:
         require_lpips(backbone, "LPIPS")
         require_torchvision("LPIPS")
-        import torch
-        from torchmetrics.image.lpip import LearnedPerceptualImagePatchSimilarity
-        from torchvision.models import alexnet
+        from emdiffuse.evaluation.metrics.lpips_network import LpipsNetwork
 
-        if backbone == TORCHVISION_WEIGHTS:
-            backbone = _fetch_backbone()
-        try:
-            # weights_only: unpickling, as torchvision does, could run code
-            weights = torch.load(backbone, map_location="cpu", weights_only=True)
-            with torch.device("meta"):
-                alexnet().load_state_dict(weights, assign=True)  # checks names and shapes
-        except Exception:
-            raise ConfigError(
-                f"{backbone}: not torchvision's AlexNet weights, or truncated; download {ALEXNET_URL}"
-            ) from None
-        hub_folder = torch.hub.get_dir()
-        with tempfile.TemporaryDirectory() as folder:
-            # Put the weights into a temporary hub cache, where torchvision finds them instead of downloading.
-            cached = Path(folder) / "checkpoints" / Path(ALEXNET_URL).name
-            cached.parent.mkdir()
-            torch.save(weights, cached)
-            torch.hub.set_dir(folder)
-            try:
-                self.network = LearnedPerceptualImagePatchSimilarity(net_type="alex", reduction="none")
-            finally:
-                torch.hub.set_dir(hub_folder)
-        self._lock = Lock()
+        self.network = LpipsNetwork(_fetch_backbone() if backbone == TORCHVISION_WEIGHTS else backbone)
 
     def distance(self, image: NDArray[Any], truth: NDArray[Any], low: float, data_range: float) -> float:
         """Return the distance of two planes, clipped to the intensity range; NaN if they are too small."""
@@ -85,12 +58,9 @@ class Lpips:
 
         if min(truth.shape) < MIN_PLANE_SIDE:
             return float("nan")
-        scaled = (np.clip((v.astype(np.float32) - low) * (2 / data_range) - 1, -1, 1) for v in (image, truth))
-        pictures = [torch.from_numpy(plane).expand(1, 3, *truth.shape) for plane in scaled]
-        with self._lock, torch.inference_mode():  # the metric accumulates until it is reset
-            distance = float(self.network(*pictures))
-            self.network.reset()
-        return distance
+        planes = np.stack([image, truth]).astype(np.float32)
+        scaled = np.clip((planes - low) * (2 / data_range) - 1, -1, 1)
+        return self.network(torch.from_numpy(scaled)[:, None])
 
 
 def _fetch_backbone() -> Path:

@@ -1,13 +1,12 @@
 """Read and write model weights, and read published checkpoints.
 
-Nothing that is read is executed: weights are safetensors, and checkpoints are read with
-``weights_only=True``. See `models.description` for the files of a model.
+Nothing that is read is executed: weights are safetensors, and checkpoints are read by
+`state_files`. See `models.description` for the files of a model.
 """
 
 from functools import partial
 from pathlib import Path
 
-import torch
 from safetensors import safe_open
 from safetensors.torch import load_file, save_file
 from torch import Tensor, nn
@@ -25,6 +24,7 @@ from emdiffuse.models.finite_weights import (
     require_finite_weights,
     translate_read_errors,
 )
+from emdiffuse.models.networks.state_files import read_state_dict
 from emdiffuse.models.saving import write_model
 from emdiffuse.models.specs import UnetSpec
 from emdiffuse.runtime.errors import ModelError
@@ -87,7 +87,7 @@ def import_published(path: Path | str, task: str) -> tuple[UNet, ModelDescriptio
         raise ModelError(f"{task!r} is not a task; the tasks are {', '.join(TASKS)}")
     weights = {
         name.removeprefix("denoise_fn."): tensor
-        for name, tensor in _read_checkpoint(path).items()
+        for name, tensor in read_state_dict(path).items()
         if name not in SCHEDULE_BUFFERS
     }
     spec = UnetSpec(in_channels=TASKS[task].published_channels, slice_index=TASKS[task].volumetric)
@@ -106,24 +106,6 @@ def import_published(path: Path | str, task: str) -> tuple[UNet, ModelDescriptio
         published_range=True,
     )
     return network.eval(), description
-
-
-def _read_checkpoint(path: Path) -> dict[str, Tensor]:
-    if path.exists() and not path.is_file():  # a pipe or a device may never end
-        raise ModelError(f"{path} is not a regular file; give a checkpoint or a model folder", path)
-    try:
-        state = torch.load(path, map_location="cpu", weights_only=True)
-    except OSError as error:
-        raise ModelError(f"{path} cannot be read: {error.strerror or error}", path) from error
-    except MemoryError:
-        raise
-    except Exception as error:  # a foreign file can raise anything
-        raise ModelError(
-            f"{path} is not a checkpoint that contains only weights, or it is truncated", path
-        ) from error
-    if not isinstance(state, dict) or not all(isinstance(tensor, Tensor) for tensor in state.values()):
-        raise ModelError(f"{path} is not a state dict: it contains more than named weights", path)
-    return state
 
 
 def _load_state(network: nn.Module, weights: dict[str, Tensor], path: Path) -> None:

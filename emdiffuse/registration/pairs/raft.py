@@ -15,14 +15,16 @@ from pathlib import Path
 import numpy as np
 import torch
 from numpy.typing import NDArray
+from safetensors import SafetensorError
 from safetensors.torch import load_file
 from torch import Tensor
 
 from emdiffuse.core.boxes import round_up_to_multiple
 from emdiffuse.imaging.warping import normalise_contrast
 from emdiffuse.models.devices import resolve_device
+from emdiffuse.models.networks.state_files import read_state_dict
 from emdiffuse.registration.provenance import weights_file
-from emdiffuse.runtime.errors import DataError
+from emdiffuse.runtime.errors import DataError, ModelError
 from emdiffuse.runtime.extras import require_torchvision
 
 MIN_IMAGE_SIDE = 128
@@ -68,7 +70,9 @@ def load_raft(weights: str) -> torch.nn.Module:
         from torchvision.models.optical_flow import Raft_Small_Weights
 
         try:
-            state = Raft_Small_Weights.DEFAULT.get_state_dict(progress=False, check_hash=True)
+            state = Raft_Small_Weights.DEFAULT.get_state_dict(
+                progress=False, check_hash=True, weights_only=True
+            )
         except OSError as error:
             raise DataError(
                 f"weights 'torchvision' cannot be downloaded ({error}); use 'shipped', or the path of a file"
@@ -89,17 +93,14 @@ def build_raft(large: bool = False) -> torch.nn.Module:
 
 def _read_weights(path: Path) -> dict[str, Tensor]:
     """Read a state dictionary from a file, without executing anything in it."""
+    if path.suffix.lower() != ".safetensors":
+        return read_state_dict(path)
     try:
-        if path.suffix.lower() == ".safetensors":
-            return dict(load_file(path))
-        state = torch.load(path, map_location="cpu", weights_only=True)
-    except Exception as error:  # a damaged or foreign file can raise almost any exception
-        raise DataError(
-            f"{path}: these weights cannot be read ({type(error).__name__}); is the file complete?"
+        return load_file(path)
+    except (OSError, SafetensorError) as error:
+        raise ModelError(
+            f"{path}: these weights cannot be read ({error}); copy the file again", path
         ) from None
-    if not (isinstance(state, dict) and all(isinstance(value, Tensor) for value in state.values())):
-        raise DataError(f"{path}: not a state dictionary of RAFT")
-    return state
 
 
 def _network_from_state(state: Mapping[str, Tensor], where: str) -> torch.nn.Module:

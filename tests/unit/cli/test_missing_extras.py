@@ -59,7 +59,7 @@ def test_command_names_the_missing_extra_before_any_work(extra, command, folder,
     done = CliRunner().invoke(app, command.split())
     assert isinstance(done.exception, EmdiffuseError), done.output
     assert "pip install" in str(done.exception)
-    assert f"[{extra}]" in str(done.exception) or "torchvision==" in str(done.exception)
+    assert f"[{extra}]" in str(done.exception) or "--no-deps torchvision" in str(done.exception)
     # `init` needs the extra only once it has found and listed pairs
     assert all("target clean/" in line for line in done.output.splitlines())
     assert sorted(folder.rglob("*")) == before

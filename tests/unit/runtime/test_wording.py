@@ -33,8 +33,8 @@ def test_errors_keep_their_paths_and_begin_with_what_they_concern():
     assert str(SettingError("", ["a", 0], "wrong")) == "a.0: wrong"
 
 
-def test_missing_torchvision_is_matched_to_the_version_of_pytorch(monkeypatch):
+def test_missing_torchvision_is_matched_to_the_build_of_pytorch(monkeypatch):
     monkeypatch.setitem(sys.modules, "torchvision", None)
-    monkeypatch.setattr(torch, "__version__", "2.9.1+cu128")
-    with pytest.raises(ConfigError, match=r"'torchvision==0\.24\.\*' --index-url \S+/cu128$"):
+    monkeypatch.setattr(torch, "__version__", "2.14.1+cu128")
+    with pytest.raises(ConfigError, match=r"torchvision --index-url \S+/cu128$"):
         extras.require_torchvision("Registering")
