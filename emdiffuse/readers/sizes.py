@@ -39,7 +39,7 @@ def unit_in_nanometers(text: Any) -> float | None:
         return text
     if isinstance(text, bytes):
         text = decode_text(text)
-    # ImageJ writes µ as \u00B5
+    # Scripts often write µ as ImageJ does, as \u00B5, which tifffile then keeps literally.
     unescaped = re.sub(r"\\u([0-9a-fA-F]{4})", lambda code: chr(int(code[1], 16)), str(text))
     return NANOMETERS_BY_SPELLING.get(unescaped.strip().strip("\0").lower())
 

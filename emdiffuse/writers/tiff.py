@@ -219,8 +219,7 @@ def _imagej_options(image: OutputImage, original: TiffMetadata) -> dict[str, Any
     """
     spacing, *_ = image.voxel_size
     display = image.display
-    properties = {key: _as_imagej_value(key, value) for key, value in original.imagej.items()}
-    properties |= {"axes": image.axes.upper(), "Info": _description(image, original)}
+    properties = original.imagej | {"axes": image.axes.upper(), "Info": _description(image, original)}
     options: dict[str, Any] = {"metadata": properties}
     if resolution := _resolution_options(image, unit="micron", tag="NONE"):
         properties["unit"] = "micron"
@@ -238,13 +237,6 @@ def _imagej_options(image: OutputImage, original: TiffMetadata) -> dict[str, Any
     if image.labels:
         properties["Labels"] = list(image.labels)
     return options
-
-
-def _as_imagej_value(key: str, value: Any) -> Any:
-    r"""Return a property as it is stored: most are in an ASCII description, where µ is ``\u00B5``."""
-    if key == "Info" or not isinstance(value, str):
-        return value
-    return re.sub(r"[^ -~]", lambda match: rf"\u{ord(match[0]):04X}", value)
 
 
 def _ome_options(image: OutputImage, original: TiffMetadata) -> dict[str, Any]:
@@ -306,13 +298,8 @@ def _resolution_options(image: OutputImage, unit: str = "cm", tag: str = "CENTIM
     _, height, width = image.voxel_size
     if width is None or height is None:
         return {}
-    resolution = tuple(_rational(NANOMETERS_BY_SPELLING[unit] / side) for side in (width, height))
+    resolution = tuple(NANOMETERS_BY_SPELLING[unit] / side for side in (width, height))
     return {"resolution": resolution, "resolutionunit": tag}
-
-
-def _rational(value: float) -> tuple[int, int]:
-    """Return the nearest ratio of 32-bit integers; older versions of tifffile round large values coarsely."""
-    return Fraction(value).limit_denominator(int((2**32 - 1) / max(value, 1))).as_integer_ratio()
 
 
 def without_calibration(original: TiffMetadata) -> TiffMetadata:

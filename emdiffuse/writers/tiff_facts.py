@@ -133,7 +133,6 @@ def read_tiff_metadata(path: Path, number: int = 0) -> TiffMetadata:
         image: dict[str, Any] = {}
         with contextlib.suppress(KeyError, IndexError, TypeError, ValueError):
             image = _ome_texts(tif, number)
-        labels = imagej.get("Labels", ())
         description = "" if page.is_shaped else page.description
         return TiffMetadata(
             kind=kind,
@@ -141,7 +140,7 @@ def read_tiff_metadata(path: Path, number: int = 0) -> TiffMetadata:
             settings=_user_settings(page),
             imagej={key: value for key, value in imagej.items() if not LAYOUT_KEYS.fullmatch(key)},
             ome=image,
-            labels=(labels,) if isinstance(labels, str) else tuple(labels),
+            labels=tuple(imagej.get("Labels", ())),
             tags=tuple(tag.astuple() for tag in page.tags if _is_kept(tag.code)),
             compressed=page.compression != tifffile.COMPRESSION.NONE,
         )

@@ -42,8 +42,8 @@ MAX_SINGLE_VOLUME_SPACE_GROUP = 400
 def images(location: Location) -> list[FileImage]:
     """Return the image of an MRC file."""
     mrcfile = require("mrcfile", "formats", f"{location.file}: reading MRC")
-    with warnings.catch_warnings(record=True) as header_warnings:
-        warnings.simplefilter("always")
+    with warnings.catch_warnings(record=True, action="ignore") as header_warnings:
+        warnings.simplefilter("always", RuntimeWarning)  # mrcfile's findings; other warnings concern its code
         with mrcfile.open(location.file, header_only=True, permissive=True) as file:
             header = file.header
             extended = file.extended_header

@@ -91,7 +91,7 @@ def test_imagej_file_states_geometry_labels_and_unit(written):
     original = TiffMetadata(imagej={"Info": "info", "vunit": "µA"}, description="text")
     file = written(tiff_metadata=original, labels=["a", "b"], origin=(60, 0, -12))
     keys = ("spacing", "zorigin", "yorigin", "xorigin", "Labels", "Info", "vunit")
-    expected = [0.03, -2, None, 3, ["a", "b"], "info\ntext\nfirst; second", r"\u00B5A"]
+    expected = [0.03, -2, None, 3, ["a", "b"], "info\ntext\nfirst; second", "µA"]
     assert [file.imagej_metadata.get(key) for key in keys] == expected
     page = file.pages.first
     assert (page.resolution, page.resolutionunit, page.software) == ((250, 125), 1, "emdiffuse")
@@ -144,7 +144,7 @@ def test_each_slice_has_its_position_and_label_and_only_the_first_the_history(tm
     )
     tiff.write_slices(tmp_path, image, tmp_path)
     assert (tmp_path / ".placement.json").read_text() == PLACEMENT.text
-    for z, texts in enumerate([("a", "first; second"), ("b", "first")]):
+    for z, texts in enumerate([(["a"], "first; second"), (["b"], "first")]):
         with tifffile.TiffFile(tmp_path / f"slice_000{z}.tif") as file:
             metadata = file.imagej_metadata
             assert (metadata["Labels"], metadata["Info"]) == texts and metadata.get("zorigin") == depths[z]

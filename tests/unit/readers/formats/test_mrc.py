@@ -1,6 +1,7 @@
 """What the header of an MRC file says about its pixels, axes and position."""
 
 import struct
+import warnings
 
 import mrcfile
 import numpy as np
@@ -94,6 +95,16 @@ def test_consecutive_volumes_are_time_points(image_with, group, depth, leading):
 )
 def test_first_row_is_the_bottom_with_two_exceptions(image_with, fields, upright):
     assert image_with(**fields).upright == upright
+
+
+def test_deprecation_within_the_library_is_no_finding(image_with, caplog, monkeypatch):
+    def open_with_deprecation(*arguments, open_file=mrcfile.open, **options):
+        warnings.warn("NumPy will remove this", DeprecationWarning, stacklevel=1)
+        return open_file(*arguments, **options)
+
+    monkeypatch.setattr(mrcfile, "open", open_with_deprecation)
+    image_with()
+    assert not caplog.messages
 
 
 def test_unusual_header_gets_a_warning_and_an_empty_one_is_refused(image_with, caplog):
