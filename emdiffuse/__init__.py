@@ -3,13 +3,12 @@
 A notebook needs `open` and `restore` alone; ``docs/tutorials/python.md`` shows how.
 """
 
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 from emdiffuse.enhance import DEFAULT_MODEL
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from emdiffuse.enhance.lazy import Restored, Scan
     from emdiffuse.evaluation.checks.denoising import NoiseCheck
     from emdiffuse.evaluation.checks.enlargement import EnlargementCheck
@@ -29,7 +28,7 @@ def __getattr__(name: str) -> Any:
     return __version__
 
 
-def open(source: Any, *, voxel_size: Any = None, **settings: Any) -> Scan:
+def open(source: Any, *, voxel_size: Any = None, **settings: Any) -> "Scan":
     """Open an image or a volume as a lazy array, which reads only the regions that are indexed.
 
     Parameters
@@ -80,7 +79,7 @@ def restore(
     voxel_size: Any = None,
     factor: Any = None,
     **settings: Any,
-) -> Restored:
+) -> "Restored":
     """Restore an image or a volume as a lazy array, which computes only the regions that are indexed.
 
     Every region equals the same region of the result that ``emdiffuse enhance`` and the workflow write with
@@ -149,7 +148,7 @@ def restore(
 
 def check(
     source: Any, model: Any = DEFAULT_MODEL, *, second_scan: Any = None, **settings: Any
-) -> GapCheck | NoiseCheck | EnlargementCheck:
+) -> "GapCheck | NoiseCheck | EnlargementCheck":
     """Test a model on the user's own data, without ground truth.
 
     A model that fills gaps restores slices that were left out, and is compared with the best interpolation.

@@ -94,7 +94,7 @@ def enhance(
     output: Path,
     how: Enhancement,
     uncertainty: Path | None = None,
-    model: RestorationModel | None = None,
+    model: "RestorationModel | None" = None,
     overwrite: bool = False,
     computed: RestoredVolume | None = None,
     format: VolumeFormat | None = None,

@@ -49,7 +49,7 @@ def open_source(
     reading: Reading | None = None,
     images: bool = False,
     canvas: bool = False,
-) -> Source:
+) -> "Source":
     """Open raw data, and check the metadata of all its files.
 
     Parameters

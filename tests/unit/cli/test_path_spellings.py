@@ -10,7 +10,7 @@ import re
 import shlex
 import shutil
 from pathlib import Path
-from typing import Annotated, NamedTuple, get_args, get_origin, get_type_hints
+from typing import Annotated, NamedTuple, get_args, get_origin
 
 import numpy as np
 import pytest
@@ -24,6 +24,7 @@ from typer.testing import CliRunner
 import emdiffuse
 from emdiffuse.cli import app
 from emdiffuse.cli.app import Application
+from emdiffuse.cli.groups import parameters_of
 from emdiffuse.config import Config, Dataset, read_config, validate
 from emdiffuse.config.settings import Section, path_keys
 from emdiffuse.config.shipped import SHIPPED_FOLDER, model_folder, model_ref
@@ -88,10 +89,10 @@ def contains(annotation, kind):
 def parameters():
     """Yield the command, the name, the type and Typer's declaration of every argument and option."""
     for command in app.registered_commands:
-        hints = get_type_hints(command.callback, include_extras=True)
-        for name in inspect.signature(command.callback).parameters:
-            declaration = get_args(hints[name])[1] if get_origin(hints[name]) is Annotated else None
-            yield get_command_name(command.callback.__name__), name, hints[name], declaration
+        for name, parameter in inspect.signature(command.callback).parameters.items():
+            hint = parameter.annotation
+            declaration = get_args(hint)[1] if get_origin(hint) is Annotated else None
+            yield get_command_name(command.callback.__name__), name, hint, declaration
 
 
 PATH_PARAMETERS = [
@@ -299,7 +300,7 @@ def test_every_command_and_function_with_a_path_is_called():
     assert {command for command, _, _ in PATH_PARAMETERS} - called == {"doctor", "clean"}
     for name, location in PROMISED.items():
         function = pkgutil.resolve_name(location)
-        if inspect.isfunction(function) and "Path" in str(inspect.signature(function).parameters):
+        if inspect.isfunction(function) and "Path" in str(parameters_of(function)):
             assert name in {*functions(str), *CHECKED_ELSEWHERE}
 
 
