@@ -2,7 +2,7 @@
 #   docker build --tag emdiffuse .                                  for CPUs
 #   docker build --tag emdiffuse:cuda --build-arg VARIANT=cuda .    for NVIDIA GPUs
 #   docker run --rm --volume "$PWD:/data" emdiffuse enhance scan.tif clean.tif
-ARG PYTHON=3.11-slim-bookworm
+ARG PYTHON=3.14-slim-trixie
 FROM python:${PYTHON}
 
 ARG VARIANT=cpu
@@ -24,7 +24,13 @@ COPY pyproject.toml setup.py README.md LICENSE MANIFEST.in ./
 COPY emdiffuse emdiffuse
 COPY workflow workflow
 COPY profiles profiles
-RUN pip install --no-cache-dir --constraint requirements.lock ".[cluster,formats]" \
+# Snakemake needs immutables, which has no wheel for this Python.
+# hadolint ignore=DL3008
+RUN apt-get update \
+ && apt-get install --yes --no-install-recommends gcc libc6-dev \
+ && pip install --no-cache-dir --constraint requirements.lock ".[cluster,formats]" \
+ && apt-get purge --yes --auto-remove gcc libc6-dev \
+ && rm -rf /var/lib/apt/lists/* \
  && useradd --uid 1000 --create-home microscopist
 
 USER 1000

@@ -29,9 +29,8 @@ from emdiffuse.runtime.system import NO_WORKFLOW_MESSAGE, WINDOWS
 from emdiffuse.runtime.wording import plural
 from emdiffuse.version import __version__
 
-# The range of Python versions that the tests run with.
-OLDEST_PYTHON = (3, 11)
-NEWEST_PYTHON = (3, 13)
+TESTED_PYTHON = (3, 14)
+"""The version of Python that the tests run with."""
 TRIAL_BYTES = 64 * 2**20
 """Bytes that are written to measure the speed of a disk."""
 TRIAL_FILES = 200
@@ -47,7 +46,7 @@ EXTRA_PURPOSES = {
     "workflow": "the whole pipeline, with training",
     "cluster": "SLURM",
     "formats": "HDF5, MRC and microscope formats",
-    "czi": "Zeiss CZI files (from Python 3.14 on, this needs a C++ compiler)",
+    "czi": "Zeiss CZI files (this needs CMake and a C++ compiler)",
     "napari": "the plugin, and `view --napari`",
     "bioimageio": "packages of the BioImage Model Zoo",
     "lpips": "the metric LPIPS",
@@ -147,10 +146,8 @@ def format_checks(checks: list[Check]) -> str:
 
 def _check_python() -> Check:
     finding = f"{platform.python_version()} ({sys.executable})"
-    oldest = ".".join(map(str, OLDEST_PYTHON))
-    newest = ".".join(map(str, NEWEST_PYTHON))
-    advice = f"the tests run with {oldest} to {newest} only"
-    return Check("Python", finding, advice if sys.version_info[:2] > NEWEST_PYTHON else "")
+    advice = f"the tests run with {'.'.join(map(str, TESTED_PYTHON))} only"
+    return Check("Python", finding, advice if sys.version_info[:2] > TESTED_PYTHON else "")
 
 
 def _check_torch() -> Iterator[Check]:

@@ -32,7 +32,7 @@ def _eager_method(name: str) -> Callable[..., Any]:
 class NDArrayMethodsMixin:
     """Adds the methods of `numpy.ndarray`, as `numpy.lib.mixins.NDArrayOperatorsMixin` adds its operators.
 
-    They must be real attributes: since Python 3.12, `isinstance` with a protocol ignores `__getattr__`.
+    They must be real attributes, because `isinstance` with a protocol ignores `__getattr__`.
     """
 
     def __setitem__(self, *arguments: Any, **options: Any) -> None:

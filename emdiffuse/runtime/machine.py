@@ -30,9 +30,7 @@ def command_output(*command: str) -> str | None:
 
 def available_cores() -> int:
     """Return the number of cores that this process may use."""
-    if hasattr(os, "sched_getaffinity"):
-        return len(os.sched_getaffinity(0))
-    return os.cpu_count() or 1  # macOS and Windows
+    return os.process_cpu_count() or 1
 
 
 def limit_threads(count: int) -> None:

@@ -198,7 +198,6 @@ def main() -> int:
     faults = 0
     with tempfile.TemporaryDirectory() as scratch:
         with tarfile.open(sys.argv[1]) as packed:
-            packed.extraction_filter = lambda member, path: member  # Python 3.11.2 takes none in the call
             packed.extractall(scratch)
         os.chdir(scratch)
         for check in Kit(json.loads(Path("record.json").read_text(encoding="utf-8"))).checks():

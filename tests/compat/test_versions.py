@@ -56,7 +56,6 @@ def test_incomplete_checkpoint_is_refused(store, tmp_path):
 
 def test_files_older_than_version_1_are_read(tmp_path, monkeypatch):
     with tarfile.open(EARLY) as packed:
-        packed.extraction_filter = lambda member, path: member  # Python 3.11.2 takes none in the call
         packed.extractall(tmp_path)
     monkeypatch.chdir(tmp_path)
     assert open_volume(Path("results/registered/noisy.ome.zarr")).made.stage == "register"

@@ -56,13 +56,17 @@ def restored_voxels(project: Path) -> np.ndarray:
 
 def install_program(user: OrdinaryUser, name: str) -> Path:
     """Install a program from conda-forge, put it last on the user's PATH, and return its prefix."""
-    if not shutil.which("micromamba"):
-        pytest.skip("micromamba is missing")
     prefix = user.folder / name
-    options = ["--quiet", "--yes", "--override-channels", "--channel", "conda-forge"]
-    subprocess.run(["micromamba", "create", *options, "--prefix", prefix, name], check=True)
+    _create_environment("--prefix", prefix, name)
     user.environment["PATH"] += f":{prefix}/bin"
     return prefix
+
+
+def _create_environment(*arguments: str | Path) -> None:
+    if not shutil.which("micromamba"):
+        pytest.skip("micromamba is missing")
+    options = ["--quiet", "--yes", "--override-channels", "--channel", "conda-forge"]
+    subprocess.run(["micromamba", "create", *options, *arguments], check=True)
 
 
 def install_conda(user: OrdinaryUser) -> None:
@@ -73,14 +77,14 @@ def install_conda(user: OrdinaryUser) -> None:
 def borrowed_image(user: OrdinaryUser) -> dict[str, str]:
     """Return the variables for an image that needs no build: an empty one, which borrows the host's files."""
     image = user.folder / "empty"
-    lent = [Path("/usr"), user.installation, user.dependencies]
+    lent = [Path("/usr"), user.python_prefix, user.installation, user.dependencies]
     for name in ("dev", "etc", "proc", "sys", "tmp", "usr", "var/tmp"):
         (image / name).mkdir(parents=True)
     for name in ("bin", "lib", "lib64"):
         (image / name).symlink_to(f"usr/{name}")
     return {
         "EMDIFFUSE_IMAGE": str(image),
-        "APPTAINER_BIND": ",".join(map(str, lent)),
+        "APPTAINER_BIND": ",".join(dict.fromkeys(map(str, lent))),
         "APPTAINERENV_PREPEND_PATH": str(user.installation / "bin"),
     }
 
@@ -114,12 +118,10 @@ def _bootstrap_debian(user: OrdinaryUser) -> Path:
     subprocess.run(
         ["debootstrap", "--variant=minbase", "--include=ca-certificates", "bookworm", base], check=True
     )
-    install_python = (
-        "apt-get install --yes --no-install-recommends python3-venv && python3 -m venv /usr/local"
-    )
-    subprocess.run(
-        ["chroot", base, "sh", "-c", install_python], env={"PATH": "/usr/sbin:/usr/bin"}, check=True
-    )
+    python = f"python={(ROOT / '.python-version').read_text().strip()}"
+    (base / "usr/local").rename(base / "usr/local.debian")  # micromamba fills only a new folder
+    place = ["--prefix", base / "usr/local", "--relocate-prefix", "/usr/local", "--always-copy"]
+    _create_environment(*place, python, "pip")
     subprocess.run(["find", base / "dev", "-type", "c", "-delete"], check=True)  # a user cannot copy devices
 
     settings = ["[global]"]

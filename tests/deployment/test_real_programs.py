@@ -9,7 +9,7 @@ import deploying
 import numpy as np
 import pytest
 from deploying import SNAKEMAKE, create_project, restored_voxels
-from locking import LOCK, locked
+from locking import locked
 from ordinary_user import ordinary_user
 from packaging.utils import canonicalize_name
 
@@ -61,7 +61,7 @@ def run_in_container(user, project, *options, **variables):
 def assert_locked(pip_list):
     """Check the output of `pip list --format json`."""
     installed = {canonicalize_name(each["name"]): each["version"] for each in json.loads(pip_list)}
-    lock = locked(LOCK.read_text())
+    lock = locked()
     unlocked = {name for name, version in installed.items() if lock.get(name) != version}
     assert "torch" in installed and unlocked <= {"emdiffuse", "pip", "wheel"}
 
@@ -94,7 +94,7 @@ def test_conda_gives_the_voxels_of_the_virtual_environment(user, expected):
     deploying.install_conda(user)
     project = create_project(user, "conda")
     # conda's pip takes this for an installed package, but jobs do not see it.
-    version = locked(LOCK.read_text())["mrcfile"]
+    version = locked()["mrcfile"]
     metadata = project / f"modules/mrcfile-{version}.dist-info/METADATA"
     metadata.parent.mkdir(parents=True)
     metadata.write_text(f"Metadata-Version: 2.1\nName: mrcfile\nVersion: {version}\n")

@@ -1,35 +1,36 @@
-"""Run tests with the lowest versions that pyproject.toml allows.
+"""Run tests with the lowest versions that pyproject.toml allows, those of PyTorch included.
 
     python tests/package/lowest.py FOLDER [arguments of pytest]
 
-The versions are installed into a new environment in FOLDER. PyTorch, a download of gigabytes, and the test
-tools come from the running environment.
+The versions are installed into a new environment in FOLDER. The test tools come from the running environment.
 """
 
 import os
 import subprocess
 import sys
 import sysconfig
-import tomllib
 import venv
 from pathlib import Path
 
-ROOT = Path(__file__).parents[2]
-EXTRAS = ("workflow", "cluster", "formats", "bioimageio")
-SUBJECTS = ("cli", "readers", "enhance/test_enhance.py", "models/test_sharing.py", "stores/test_volume.py")
+from locking import ROOT, asked
+
+EXTRAS = ("cluster", "formats", "bioimageio", "lpips")
+SUBJECTS = (
+    "cli",
+    "readers",
+    "enhance/test_enhance.py",
+    "evaluation/metrics/test_perceptual.py",
+    "models/test_sharing.py",
+    "stores/test_volume.py",
+    "training/test_run.py",
+)
 
 
 def install(folder: Path) -> None:
-    project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
-    optional = [text for extra in EXTRAS for text in project["optional-dependencies"][extra]]
-    wanted = [
-        text for text in project["dependencies"] + optional if not text.startswith(("torch", "emdiffuse"))
-    ]
-    venv.create(folder, with_pip=True)
-    python = folder / "bin/python"
-    subprocess.run([python, "-m", "pip", "install", "--quiet", "uv"], check=True)
-    options = ["--quiet", "--upgrade", "--resolution", "lowest-direct"]
-    subprocess.run([python, "-m", "uv", "pip", "install", *options, *wanted], check=True)
+    venv.create(folder, symlinks=True)
+    options = ["--quiet", "--upgrade", "--python", folder, "--resolution", "lowest-direct"]
+    wanted = map(str, asked(EXTRAS).values())
+    subprocess.run([sys.executable, "-m", "uv", "pip", "install", *options, *wanted], check=True)
     (site,) = folder.glob("lib/python*/site-packages")
     (site / "fallback.pth").write_text(f"{ROOT}\n{sysconfig.get_path('purelib')}\n")
 

@@ -46,13 +46,13 @@ def fails(command: list[str], folder: Path, **variables: str) -> bool:
 def test_make_fails_if_any_of_its_programs_does(target, failing, tmp_path):
     shutil.copy(ROOT / "Makefile", tmp_path)
     write_stubs(tmp_path / ".venv/bin", "python ruff mypy snakefmt snakemake pytest")
-    write_stubs(tmp_path, "pyproject.toml requirements.lock")
-    command = ["make", target, "SAMPLES=", "PYTHON=true"]
+    command = ["make", target, "SAMPLES=", "--old-file=env", "--old-file=bytecode"]
     assert fails(command, tmp_path, FAILING=failing) == (failing != NOTHING)
 
 
 @pytest.mark.parametrize(
-    "failing", [NOTHING, "make env", "cluster.sh start", "make test", "make test-slow", "make test-windows"]
+    "failing",
+    [NOTHING, "make env", "make czi", "cluster.sh start", "make test", "make test-slow", "make test-windows"],
 )
 def test_ci_fails_if_any_of_its_phases_does(failing, tmp_path):
     shutil.copytree(ROOT / ".ci", tmp_path / ".ci")

@@ -16,13 +16,12 @@ import tifffile
 import yaml
 from building import build_wheel
 from helpers import ROOT
-from locking import PROJECT, closure, locked
-from packaging.requirements import Requirement
-from packaging.specifiers import SpecifierSet
+from locking import PROJECT, asked, locked
 from packaging.utils import canonicalize_name
+from packaging.version import Version
 
-OLDEST = "3.11.2"
-"""The oldest Python on which the locked packages must install: that of Debian 12."""
+OF_THE_BUILD = ("torch", "triton", "cuda-", "nvidia-")
+"""How the names of the packages begin whose versions depend on the build of PyTorch."""
 PYPI_LIMIT = 100 * 2**20
 """The largest file that PyPI accepts, in bytes: 100 MiB."""
 
@@ -126,39 +125,26 @@ def test_wheel_and_source_distribution_are_small_enough_for_pypi(wheel):
 
 def test_base_install_has_no_workflow_engine():
     engine = {"snakemake", "snakemake-executor-plugin-slurm", "submitit", "tensorboard", "napari"}
-    plain = {canonicalize_name(Requirement(text).name) for text in PROJECT["dependencies"]}
-    assert not plain & engine
-    reached = set(closure(extras=frozenset({"cluster"})))
-    assert engine - {"napari"} <= reached and "napari" not in reached
+    assert not engine & asked().keys()
+    assert engine & asked(["cluster"]).keys() == engine - {"napari"}
 
 
 def test_lock_file_matches_the_installed_packages():
-    entries, installed = locked((ROOT / "requirements.lock").read_text()), closure()
-    other_python = None in entries.values()  # what it takes instead may need packages that are not listed
-    different = {
-        name: (version, entries.get(name))
-        for name, version in installed.items()
-        if not name.startswith(("cuda-", "nvidia-"))  # which depend on the build of PyTorch
-        and entries.get(name, version if other_python else "missing") not in (version, None)
+    # The public version omits the build, as in the "+cpu" of PyTorch.
+    installed = {
+        canonicalize_name(each.name): Version(each.version).public for each in metadata.distributions()
     }
-    assert not different, "run `make lock` where the tests pass, or `pip install -c requirements.lock`"
-
-
-def test_locked_packages_install_on_the_oldest_python():
-    asked = {name: metadata.metadata(name).get("Requires-Python") or "" for name in closure()}
-    assert not {name: version for name, version in asked.items() if OLDEST not in SpecifierSet(version)}
+    different = {
+        name: (installed[name], version)
+        for name, version in locked().items()
+        if installed.get(name, version) != version and not name.startswith(OF_THE_BUILD)
+    }
+    assert not different, "run `make env`"
 
 
 def test_lock_file_is_within_the_ranges_of_the_project():
-    entries = locked((ROOT / "requirements.lock").read_text())
-    asked = [
-        *PROJECT["dependencies"],
-        *(text for extra in PROJECT["optional-dependencies"].values() for text in extra),
-    ]
-    for requirement in map(Requirement, asked):
-        name = canonicalize_name(requirement.name)
-        if name not in ("emdiffuse", "bm3d"):  # the tests do not install BM3D
-            assert entries[name] is None or requirement.specifier.contains(entries[name]), requirement
+    for name, requirement in asked(["test", "czi"]).items():
+        assert locked()[name] in requirement.specifier, "run `make lock`"
 
 
 def test_extras_that_messages_name_exist():

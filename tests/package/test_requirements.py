@@ -5,16 +5,19 @@ import re
 import pytest
 import yaml
 from helpers import ROOT
-from locking import CONDA, CONDA_EXTRAS, CUDA, LOCK, PROJECT, asked, closure, locked
+from locking import PROJECT, PYTHON, asked, locked
+from packaging.requirements import Requirement
 
-REQUIREMENTS = {each.name: each for each in asked(frozenset(PROJECT["optional-dependencies"]) - {"test"})}
+REQUIREMENTS = asked(PROJECT["optional-dependencies"].keys() - {"test"})
+CONDA = ROOT / "workflow/envs/emdiffuse.yaml"
 TOO_OLD = {
-    "bioimageio.spec": "0.5.10",
+    "bioimageio-spec": "0.5.10",
     "dask": "2024.9.0",  # cannot open arrays of zarr-python 3
     "opencv-python-headless": "4.10.0.82",  # built for NumPy 1
     "pynrrd": "1.0.0",
     "snakemake": "9.18.99",  # does not find profile.yaml
     "tensorstore": "0.1.80",  # cannot read a range of bytes
+    "tifffile": "2026.11.16",  # does not escape the properties of ImageJ
     "typer": "0.15.4",
     "zarr": "3.0.8",
 }
@@ -26,7 +29,7 @@ def test_versions_known_to_fail_are_excluded(name):
 
 
 def test_every_requirement_has_a_lower_bound():
-    assert {name for name, each in REQUIREMENTS.items() if ">=" not in str(each.specifier)} == {"emdiffuse"}
+    assert not {name for name, each in REQUIREMENTS.items() if ">=" not in str(each.specifier)}
 
 
 def test_workflow_requires_the_same_snakemake_as_the_package():
@@ -40,22 +43,25 @@ def test_neuroglancer_is_required_only_where_it_has_wheels(machine, needed):
     assert REQUIREMENTS["neuroglancer"].marker.evaluate({"platform_machine": machine}) is needed
 
 
-@pytest.mark.parametrize(("python", "has_wheel"), [("3.11", True), ("3.13", True), ("3.14", False)])
-def test_formats_bring_czi_only_where_it_has_wheels(python, has_wheel):
-    (czi,) = (each for each in asked(frozenset({"formats"})) if each.name == "pylibCZIrw")
-    assert czi.marker.evaluate({"python_version": python}) is has_wheel
+def test_only_its_own_extra_brings_the_czi_library_which_has_no_wheel():
+    extras = PROJECT["optional-dependencies"]
+    assert [extra for extra in extras if "pylibczirw" in asked([extra])] == ["czi"]
+
+
+def test_every_environment_has_the_same_python():
+    assert PROJECT["requires-python"] == f">={PYTHON}"
+    assert f"python ={PYTHON}" in yaml.safe_load(CONDA.read_text())["dependencies"]
+    for recipe in ("Dockerfile", "apptainer.def"):
+        assert f"{PYTHON}-slim" in (ROOT / recipe).read_text()
 
 
 def test_conda_environment_has_the_locked_version_of_all_that_jobs_need():
-    python, _, others = yaml.safe_load(CONDA.read_text())["dependencies"]
-    assert python == "python =" + re.search(r"Python (3\.\d+)", LOCK.read_text())[1]
-    lock = {line.partition(" ;")[0] for line in LOCK.read_text().splitlines()}
-    pins = {line.partition(" ;")[0] for line in others["pip"]}
-    assert pins <= lock, "run `make lock`"
-
-    # Another Python, or another build of PyTorch, needs packages that are not locked.
-    needed = {name for name in closure(CONDA_EXTRAS) if not name.startswith(CUDA)} & locked(
-        LOCK.read_text()
-    ).keys()
-    assert {"mrcfile", "torchvision", "submitit"} <= needed
-    assert needed <= {pin.partition("==")[0] for pin in pins}, "run `make lock`"
+    *_, others = yaml.safe_load(CONDA.read_text())["dependencies"]
+    entries = map(Requirement, others["pip"])
+    on_linux = [
+        each for each in entries if not each.marker or each.marker.evaluate({"sys_platform": "linux"})
+    ]
+    pins = {each.name: str(each.specifier).removeprefix("==") for each in on_linux}
+    assert pins.items() <= locked().items(), "run `make lock`"
+    needed = {name for name, each in asked(["cluster", "formats", "pairs"]).items() if not each.marker}
+    assert needed <= pins.keys(), "run `make lock`"

@@ -6,6 +6,7 @@ import struct
 
 import h5py
 import numpy as np
+import programs
 import tensorstore as ts
 import tifffile
 import zarr
@@ -85,6 +86,7 @@ def wkw(folder, values, packing=2, corner=(0, 0, 0), block=4, blocks=2):
 
 def czi(folder, values, channels=1, scenes=1, meters=(4e-8, 8e-9, 8e-9)):
     """Write a CZI file with `values` + s + c in scene s and channel c."""
+    programs.require("pylibCZIrw")
     from pylibCZIrw import czi as library
 
     path = folder / "a.czi"

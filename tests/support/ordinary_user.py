@@ -1,7 +1,7 @@
 """A user without privileges, with an installation of this checkout that the user cannot change.
 
 Under root, this is `nobody`, who may be unable to read the checkout and its Python. So the installation
-lies in a folder of its own, and uses the system's Python with the packages of the tests' environment.
+lies in a folder of its own, and shares the Python and the packages of the tests' environment.
 """
 
 import os
@@ -9,18 +9,17 @@ import pwd
 import shutil
 import subprocess
 import sys
+import sysconfig
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-import pytest
 import yaml
 from helpers import ROOT
 
 from emdiffuse.version import __version__
 
-SYSTEM_PYTHON = Path("/usr/bin") / f"python{sys.version_info.major}.{sys.version_info.minor}"
 COMMANDS = {"emdiffuse": "emdiffuse.cli", "snakemake": "snakemake"}
 """The commands of the installation, and the modules that they run."""
 PERSONAL_VARIABLES = ("XDG_", "PYTHON", "CONDA", "MAMBA", "TMPDIR", "VIRTUAL_ENV")
@@ -42,6 +41,7 @@ class OrdinaryUser:
             self.prefix = ["setpriv", *identity, "--clear-groups"]
         self.folder = folder
         self.installation = folder / "installation"
+        self.python_prefix = Path(sys.base_prefix).resolve()
         self.dependencies = Path(yaml.__file__).parents[1]
         self.home = folder / "home"
         self.environment = {
@@ -80,9 +80,11 @@ class OrdinaryUser:
         self.folder.chmod(0o755)
         self.home.mkdir()
         self.give(self.home)
-        self._share_dependencies()
+        self.python_prefix = self._shared(self.python_prefix, "python")
+        self.dependencies = self._shared(self.dependencies, "dependencies")
 
-        subprocess.run([SYSTEM_PYTHON, "-m", "venv", "--without-pip", self.installation], check=True)
+        base_python = self.python_prefix / f"bin/python{sysconfig.get_python_version()}"
+        subprocess.run([base_python, "-m", "venv", "--without-pip", self.installation], check=True)
         (packages,) = self.installation.glob("lib/*/site-packages")
         (packages / "dependencies.pth").write_text(f"{self.dependencies}\n")
         shutil.copytree(ROOT / "emdiffuse", packages / "emdiffuse")
@@ -98,22 +100,19 @@ class OrdinaryUser:
             python.with_name(name).write_text(f'#!/bin/sh\nexec {python} -P -m {module} "$@"\n')
             python.with_name(name).chmod(0o755)
 
-    def _share_dependencies(self) -> None:
-        """Link or copy the packages of the tests' environment, if they lie in a private folder."""
-        if self.attempt("test", "-r", self.dependencies).returncode == 0:
-            return
-        shared = self.folder / "dependencies"
-        same_disk = self.dependencies.stat().st_dev == self.folder.stat().st_dev
+    def _shared(self, folder: Path, name: str) -> Path:
+        """Return a folder if this user can read it, and otherwise a linked or real copy under that name."""
+        if self.attempt("test", "-r", folder).returncode == 0:
+            return folder
+        same_disk = folder.stat().st_dev == self.folder.stat().st_dev
         options = ["--archive", "--link"] if same_disk else ["--archive"]
-        subprocess.run(["cp", *options, self.dependencies, shared], check=True)
-        self.dependencies = shared
+        subprocess.run(["cp", *options, folder, self.folder / name], check=True)
+        return self.folder / name
 
 
 @contextmanager
 def ordinary_user() -> Iterator[OrdinaryUser]:
     """Yield an ordinary user, and remove the user's folder afterwards. pytest's own folders are private."""
-    if not SYSTEM_PYTHON.exists():
-        pytest.skip(f"{SYSTEM_PYTHON} is missing")
     with tempfile.TemporaryDirectory(prefix="emdiffuse-user-", dir="/tmp") as folder:
         user = OrdinaryUser(Path(folder))
         user.set_up()

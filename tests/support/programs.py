@@ -3,6 +3,7 @@
 import os
 import shutil
 import subprocess
+from importlib.util import find_spec
 from pathlib import Path
 
 import pytest
@@ -26,6 +27,7 @@ REMEDIES = {
     "ImageJ": "apt-get install libij-java",
     "debootstrap": "apt-get install debootstrap",
     "micromamba": "install micromamba as its manual describes",
+    "pylibCZIrw": "apt-get install cmake g++ libeigen3-dev libzstd-dev && make czi",
     "a CUDA build of PyTorch": "make env TORCH=cu130",
     DATA: f"export {DATA}=FOLDER, with the real data that CONTRIBUTING.md lists",
 }
@@ -37,9 +39,11 @@ def cluster_status() -> int:
 
 
 def find(program: str) -> str | None:
-    """Return the path of a program on PATH. SLURM counts only if the test cluster has been started."""
+    """Return the path of a program or a library. SLURM counts only if the test cluster has been started."""
     if program == "ImageJ":
         return str(IMAGEJ) if IMAGEJ.exists() else None
+    if program == "pylibCZIrw":
+        return spec.origin if (spec := find_spec(program)) else None
     path = next(filter(None, map(shutil.which, COMMANDS[program])), None)
     return None if path and program == "SLURM" and cluster_status() == NOT_RUNNING else path
 

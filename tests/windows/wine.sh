@@ -3,7 +3,9 @@
 # The set-up needs micromamba and, to install Wine itself, root on Debian or Ubuntu.
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
-cache=${XDG_CACHE_HOME:-~/.cache}/emdiffuse/windows
+root=$here/../..
+version=$(cat "$root/.python-version")
+cache=${XDG_CACHE_HOME:-~/.cache}/emdiffuse/windows-$version
 
 # Wine 8 lacks the C runtime's complex functions (NumPy), so Python's copy of it is used, and OpenMP's NUMA calls (PyTorch).
 export WINEPREFIX=$cache/prefix WINEDEBUG=-all WINEDLLOVERRIDES="mscoree,mshtml=;winedbg.exe=d" KMP_AFFINITY=disabled
@@ -26,7 +28,8 @@ install_wine() {
 
 install_python() {
   rm -rf "$cache/py"
-  micromamba create --yes --prefix "$cache/py" --platform win-64 --override-channels -c conda-forge python=3.11
+  micromamba create --yes --prefix "$cache/py" --platform win-64 --override-channels -c conda-forge "python=$version" &&
+    rm "$cache/py/DLLs/_wmi.pyd" # it calls a function that Wine 8 lacks; `platform` works without it
 }
 
 # Extensions in Rust (pydantic, safetensors) take random numbers from a library that Wine 8 lacks, so the call is forwarded.
@@ -37,8 +40,14 @@ create_prefix() {
     x86_64-w64-mingw32-ld --shared -e 0 -o "$1" "$cache/empty.o" "$cache/forward.def"
 }
 
-install_wheels() {
-  python -m pip install --no-deps --no-compile --only-binary=:all: --platform win_amd64 --python-version 3.11 --target "$@"
+for_windows=(--python-platform windows --python-version "$version")
+
+# The locked packages, without large ones that the tests never import. Later versions of Qt need a library (ICU) that Wine 8 lacks.
+wanted_packages() {
+  printf '%s\n' pytest tensorboard pyqt6==6.8.1 pyqt6-qt6==6.8.2 |
+    uv pip compile "$root/pyproject.toml" - --extra formats --extra napari "${for_windows[@]}" \
+      --constraints <(grep -Ev '^pyqt6(-qt6)?==' "$root/requirements.lock") \
+      --no-emit-package napari-console --no-emit-package pywin32 --quiet --no-header --no-annotate
 }
 
 setup() {
@@ -52,10 +61,10 @@ setup() {
   local forwarder=$WINEPREFIX/drive_c/windows/system32/bcryptprimitives.dll
   [ -f "$forwarder" ] || quietly create_prefix "$forwarder" 9>&-
   mkdir -p "$WINEPREFIX/dosdevices/unc/server/share" # Wine serves it as \\server\share
-  python "$here/wheels.py" >"$cache/wanted.txt"
+  wanted_packages >"$cache/wanted.txt"
   if ! cmp --silent "$cache/wanted.txt" "$cache/site/installed.txt"; then
     rm -rf "$cache/site"
-    quietly install_wheels "$cache/site" --upgrade --requirement "$cache/wanted.txt"
+    quietly uv pip install --no-deps "${for_windows[@]}" --target "$cache/site" --requirements "$cache/wanted.txt"
     cp "$cache/wanted.txt" "$cache/site/installed.txt"
   fi
 }

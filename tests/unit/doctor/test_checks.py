@@ -79,7 +79,7 @@ def test_plain_machine_is_described_and_nothing_is_left_behind(tmp_path, monkeyp
 
 @pytest.mark.parametrize(("newest", "has_advice"), [(sys.version_info[:2], False), ((3, 0), True)])
 def test_untested_python_is_pointed_out(patch, found, newest, has_advice):
-    patch(NEWEST_PYTHON=newest)
+    patch(TESTED_PYTHON=newest)
     assert [bool(check.advice) for check in found("Python")] == [has_advice]
 
 

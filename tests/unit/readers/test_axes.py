@@ -437,17 +437,20 @@ def test_min_is_white_values_are_inverted(tmp_path, dtype):
     assert (contents(tmp_path / "series") == image).all()
 
 
-def test_layer_and_scene_bounds_are_honoured(tmp_path):
-    location = webknossos(tmp_path, VOLUME)
-    np.testing.assert_array_equal(contents(location), VOLUME)
-    with pytest.raises(DataError, match=r"'nuclei'.*'color'.*segmentation"):
-        opened(location, series="nuclei")
+def test_scenes_and_channels_of_czi_are_chosen(tmp_path):
     scenes = czi(tmp_path, VOLUME, channels=2, scenes=2)
     with pytest.raises(DataError, match=r"2 images.*`series`"):
         opened(scenes)
     with pytest.raises(DataError, match="2 channels"):
         opened(scenes, series=1)
     np.testing.assert_array_equal(contents(scenes, series=1, channel=1), VOLUME + 2)
+
+
+def test_layer_bounds_and_channels_are_honoured(tmp_path):
+    location = webknossos(tmp_path, VOLUME)
+    np.testing.assert_array_equal(contents(location), VOLUME)
+    with pytest.raises(DataError, match=r"'nuclei'.*'color'.*segmentation"):
+        opened(location, series="nuclei")
     file = imaris(tmp_path, VOLUME, channels=2)
     np.testing.assert_array_equal(contents(file, channel=1), VOLUME + 1)
     with pytest.raises(DataError, match="2 channels"):

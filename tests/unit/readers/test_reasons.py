@@ -13,6 +13,7 @@ import zipfile
 import h5py
 import mrcfile
 import numpy as np
+import programs
 import pytest
 import tifffile
 import zarr
@@ -51,6 +52,8 @@ def error_of(location):
     ],
 )
 def test_error_names_type_of_non_image_file(tmp_path, ending, content, named):
+    if ending == "czi":
+        programs.require("pylibCZIrw")
     location = tmp_path / f"a.{ending}"
     location.write_bytes(content)
     assert named in error_of(location).removeprefix(str(location))

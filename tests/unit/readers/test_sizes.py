@@ -137,9 +137,12 @@ def test_voxel_size_is_read_from_n5_attributes(tmp_path, attributes, size):
     assert size_of(n5(tmp_path, VOLUME, **attributes)) == size
 
 
+def test_voxel_size_is_read_from_czi(tmp_path):
+    assert size_of(czi(tmp_path, VOLUME)) == pytest.approx((40, 8, 8))
+
+
 def test_voxel_size_is_read_from_other_formats(tmp_path):
     expected = pytest.approx((40, 8, 8))
-    assert size_of(czi(tmp_path, VOLUME)) == expected
     assert size_of(imaris(tmp_path, VOLUME)) == expected
     assert size_of(webknossos(tmp_path, VOLUME)) == expected
     assert size_of(nrrd(tmp_path / "a.nrrd", VOLUME)) == expected

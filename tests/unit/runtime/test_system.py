@@ -47,12 +47,13 @@ def test_gpus_are_listed_only_if_the_driver_answers(code, names, monkeypatch):
     assert machine.gpu_names() == names
 
 
-@pytest.mark.parametrize(("count", "cores"), [(None, 1), (6, 6)])
-def test_cores_are_counted_without_an_affinity(count, cores, monkeypatch):
-    monkeypatch.setattr(machine, "os", SimpleNamespace(cpu_count=lambda: count))
-    assert machine.available_cores() == cores
-    monkeypatch.setattr(machine, "os", SimpleNamespace(sched_getaffinity={0: {3, 4}}.get))
-    assert machine.available_cores() == 2
+def test_only_the_cores_of_this_process_are_counted():
+    cores = os.sched_getaffinity(0)
+    os.sched_setaffinity(0, [min(cores)])
+    try:
+        assert machine.available_cores() == 1
+    finally:
+        os.sched_setaffinity(0, cores)
 
 
 @pytest.mark.parametrize(("flags", "is_native"), [(b"sse \xff amx_bf16", True), (b"sse avx512", False)])

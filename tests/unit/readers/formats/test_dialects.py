@@ -10,6 +10,7 @@ import imagecodecs
 import mrcfile
 import nrrd
 import numpy as np
+import programs
 import pytest
 import tensorstore as ts
 import tifffile
@@ -20,7 +21,6 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from microscope_files import amira, fibsem
 from PIL import Image
-from pylibCZIrw import czi
 from rsciio.emd import file_reader, file_writer
 from serving import served_folder
 from zarr.codecs.numcodecs import Delta
@@ -127,6 +127,9 @@ def test_non_spatial_axes_are_refused(tmp_path, unit, refused):
 
 
 def test_czi_z_index_may_start_anywhere(tmp_path):
+    programs.require("pylibCZIrw")
+    from pylibCZIrw import czi
+
     with czi.create_czi(str(tmp_path / "a.czi")) as file:
         for z, plane in enumerate(VOLUME, 5):
             file.write(data=plane[..., None], plane={"Z": z, "C": 0, "T": 0}, location=(100, 50))
