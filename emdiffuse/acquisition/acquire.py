@@ -279,7 +279,11 @@ def _prepare(
     if conversion.float32:
         source.dtype = source.stored = np.dtype(np.float32)
     # What the reader has changed is hashed too, so that a store without these changes is not reused.
-    reader_changes = {"turned": not source.upright, "altered": source.correction_history}
+    reader_changes = {
+        "turned": not source.upright,
+        "altered": source.correction_history,
+        "backward": source.directions is not None and source.directions.has_backward_axis,
+    }
     source, size = canonical_source(
         source, conversion.voxel_size, conversion.images, conversion.reading, conversion.override
     )

@@ -8,6 +8,7 @@ paths                   datasets
 ======================  ===========================================================================
 a file, store or URL    one
 a folder or a pattern   one stack, if its files are consecutive slices; otherwise one for each file
+                        stores, NIfTI files and each detector of TIA are taken apart from the others
 several files           those of the pattern that the shell has expanded
 a folder of subfolders  those of each subfolder
 a folder of pairs       the pairs, if the command can train on them
@@ -24,6 +25,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Literal
 
 from emdiffuse.acquisition.frames.sources import open_combined
+from emdiffuse.config.companions import detector_of, detectors_of_scans, without_companions
+from emdiffuse.config.extensions import format_of_file
 from emdiffuse.config.reading import DEFAULT_READING, Reading
 from emdiffuse.config.sources import (
     SLICE_NUMBER_WILDCARD,
@@ -31,7 +34,6 @@ from emdiffuse.config.sources import (
     matching_files,
     parse_source,
     pattern_for,
-    without_companions,
     without_wildcards,
 )
 from emdiffuse.config.tiles import refuse_tiles_in_subfolders
@@ -45,6 +47,7 @@ from emdiffuse.readers.continuity import (
     are_unrelated,
     show_same_field,
 )
+from emdiffuse.readers.labels import open_segmentation
 from emdiffuse.readers.names import group_into_stacks
 from emdiffuse.readers.parts import MissingPartError
 from emdiffuse.runtime.errors import ConfigError, DataError
@@ -158,7 +161,7 @@ def find_datasets(paths: Sequence[str], options: DiscoveryOptions) -> list[Input
     for are_files, group in groupby(paths, lambda path: is_slice_file(Path(path))):
         group_paths = list(group)
         if are_files and len(group_paths) > 1 and not options.reading.frames:
-            datasets += _group_files([Path(path) for path in group_paths], options)
+            datasets += _group_files(without_companions([Path(path) for path in group_paths]), options)
         else:
             datasets += [dataset for path in group_paths for dataset in _datasets_at_path(path, options)]
     return datasets
@@ -285,7 +288,19 @@ def _select_data_paths(entries: Sequence[Path]) -> list[Path]:
     visible = [path for path in entries if not path.name.startswith(".")]
     data = [path for path in visible if is_slice_file(path) or parse_source(str(path)).kind != "image"]
     unpacked = [path for path in data if is_slice_file(path) or path.is_dir()]
-    return without_companions(without_own_files(unpacked or data))
+    return _without_label_stores(without_companions(without_own_files(unpacked or data)))
+
+
+def _without_label_stores(paths: list[Path]) -> list[Path]:
+    """Return the paths without the stores of labels that lie beside image files."""
+    stores = [path for path in paths if path.is_dir()]
+    if len(stores) == len(paths):
+        return paths
+    with silence_logging():
+        labels = [store for store in stores if open_segmentation(store, DEFAULT_READING)]
+    if labels:
+        announce("%s: skipped as labels", abbreviated_list(labels, MAX_NAMES_IN_MESSAGE))
+    return [path for path in paths if path not in labels]
 
 
 def _is_subfolder(path: Path) -> bool:
@@ -310,6 +325,8 @@ def _group_files(
 
     `typed_path` is the folder or pattern that the user gave for them, if any.
     """
+    if len(kinds := _split_by_kind(files)) > 1:
+        return [dataset for group in kinds for dataset in _group_files(group, options, root=root)]
     keeps_own_name = typed_path is None or (options.results == "each" and not options.explicit)
     if len(files) == 1 and (keeps_own_name or not is_slice_file(files[0])):
         return [InputDataset.from_source(files[0], root)]
@@ -344,6 +361,17 @@ def _group_files(
         folder = typed_path or files[0].parent
         logger.info("%s: each of its %d files is taken as a dataset", folder, len(files))
     return [InputDataset.from_source(file, root) for file in files]
+
+
+def _split_by_kind(files: Sequence[Path]) -> list[list[Path]]:
+    """Separate the files that never form a stack with others: stores, NIfTI, TIA and each detector."""
+    has_detectors = bool(detectors_of_scans(files))
+    kinds = defaultdict(list)
+    for file in files:
+        kind = "store" if file.is_dir() else format_of_file(file.name)
+        detector = detector_of(file) if has_detectors else None
+        kinds[kind if kind in ("store", "nifti", "tia") else "", detector].append(file)
+    return list(kinds.values())
 
 
 def _numbered_images(files: Sequence[Path], reading: Reading) -> list[Path]:

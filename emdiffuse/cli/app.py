@@ -23,7 +23,8 @@ from typer.core import TyperCommand, TyperGroup
 from emdiffuse.cli.groups import was_given
 from emdiffuse.cli.switches import take_switch_values
 from emdiffuse.cli.values import join_lists
-from emdiffuse.config.sources import FORMAT_BY_EXTENSION, source_text
+from emdiffuse.config.extensions import FORMAT_BY_EXTENSION
+from emdiffuse.config.sources import source_text
 from emdiffuse.config.tables import without_digit_groups
 from emdiffuse.config.text import read_text_file
 from emdiffuse.enhance.calls import ShellCall

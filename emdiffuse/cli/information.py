@@ -9,8 +9,8 @@ import typer
 from emdiffuse.cli.app import START_PANEL, TOOLS_PANEL, app, require_outputs
 from emdiffuse.cli.values import restored_store_in
 from emdiffuse.config import json_schema
+from emdiffuse.config.extensions import FORMAT_BY_EXTENSION, SUFFIXES
 from emdiffuse.config.shipped import SHIPPED_TASKS, model_folder
-from emdiffuse.config.sources import FORMAT_BY_EXTENSION, SUFFIXES
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.progress import echo
 

@@ -7,7 +7,8 @@ Conventions
   for marker files. A file with an unknown extension gets the format "image"; the readers later identify it
   by its first bytes.
 * Every job of the workflow lists the files of its sources, so listing must be quick. Files are opened only to
-  leave out those that emdiffuse itself wrote into the same folder (`runtime.files.own_files`).
+  leave out those that emdiffuse itself wrote into the same folder (`runtime.files.own_files`), and labels
+  (`companions`).
 * A URL begins with ``http://``, ``https://``, ``gs://`` or ``s3://``. The prefix ``precomputed://``,
   ``zarr://``, ``n5://`` or ``webknossos://``, before a URL or a folder, states the format. ``file://`` names
   a local path.
@@ -23,19 +24,23 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from itertools import islice, takewhile
 from pathlib import Path
-from typing import Literal
 from urllib.parse import unquote
 
+from emdiffuse.config.companions import without_companions
+from emdiffuse.config.extensions import (
+    FORMAT_BY_EXTENSION,
+    SUFFIXES,
+    SourceFormat,
+    extension_of,
+    format_of_file,
+    stem_of,
+)
 from emdiffuse.config.tiles import MAX_SEARCHED_FOLDERS, refuse_tiles_in_subfolders
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.files.own_files import without_own_files
 from emdiffuse.runtime.paths import PathLike, local_path
 from emdiffuse.runtime.system import SEPARATORS, WINDOWS, as_posix
 
-SourceFormat = Literal[
-    "image", "mrc", "hdf5", "zarr", "n5", "precomputed", "webknossos", "dm", "czi", "amira", "fibsem", "nrrd",
-    "npy", "raw", "tia", "nifti",
-]  # fmt: skip
 FORMAT_BY_SCHEME: dict[str, SourceFormat] = {
     "precomputed": "precomputed",
     "zarr": "zarr",
@@ -51,27 +56,6 @@ MARKER_FILES: dict[SourceFormat, tuple[str, ...]] = {
     "precomputed": ("info",),
 }
 """Files that identify the format of a folder, in order of precedence."""
-SUFFIXES = (".tif", ".tiff", ".btf", ".tf8", ".tf2")
-"""The extensions of TIFF and BigTIFF files."""
-PICTURE_EXTENSIONS = (".png", ".jpg", ".jpeg", ".jp2", ".bmp", ".webp", ".gif", ".pgm")
-FORMAT_BY_EXTENSION: dict[str, SourceFormat] = {
-    **dict.fromkeys((*SUFFIXES, *PICTURE_EXTENSIONS), "image"),
-    **dict.fromkeys((".mrc", ".mrcs", ".rec", ".st", ".map", ".ali", ".preali", ".ccp4"), "mrc"),
-    **dict.fromkeys((".dm3", ".dm4"), "dm"),
-    ".czi": "czi",
-    ".am": "amira",
-    ".dat": "fibsem",
-    **dict.fromkeys((".nrrd", ".nhdr"), "nrrd"),
-    **dict.fromkeys((".emi", ".ser"), "tia"),
-    ".nii": "nifti",
-    ".npy": "npy",
-    ".raw": "raw",
-    **dict.fromkeys((".h5", ".hdf5", ".hdf", ".ims", ".emd"), "hdf5"),
-}
-"""Formats by file extension; files only."""
-COMPRESSION_EXTENSIONS = (".gz", ".bz2")
-COMPANION_RANKS = {".ser": 1, ".nii": 1, ".emi": 2}
-"""Files that usually accompany those of a lower rank: the originals of exported images, or their labels."""
 SLICE_NUMBER_WILDCARD = "{z}"
 """The wildcard for the slice number in a pattern."""
 MAX_SUGGESTED_SOURCES = 4
@@ -167,33 +151,13 @@ def _inner_path(path: str) -> str:
     return as_posix(path).strip("/")
 
 
-def _extension(name: str) -> str | None:
-    """Return the key of `FORMAT_BY_EXTENSION` that ends a file name, ignoring a compression suffix."""
-    name = name.lower()
-    for suffix in COMPRESSION_EXTENSIONS:
-        name = name.removesuffix(suffix)
-    return next((ending for ending in FORMAT_BY_EXTENSION if name.endswith(ending)), None)
-
-
-def format_of_file(file: str) -> SourceFormat:
-    """Return the format by the extension of a file; "image" if unknown."""
-    return FORMAT_BY_EXTENSION.get(_extension(file) or "", "image")
-
-
 def is_slice_file(file: Path) -> bool:
     """Return whether a file of a folder may be a slice of a series, judged by its name."""
     return _is_image_name(file.name) and file.is_file()
 
 
 def _is_image_name(name: str) -> bool:
-    return not name.startswith(".") and _extension(name) is not None
-
-
-def without_companions(files: Sequence[Path]) -> list[Path]:
-    """Return the files without those that accompany others; see `COMPANION_RANKS`."""
-    ranks = {file: COMPANION_RANKS.get(_extension(file.name) or "", 0) for file in files}
-    lowest = min(ranks.values(), default=0)
-    return [file for file in files if ranks[file] == lowest]
+    return not name.startswith(".") and extension_of(name) is not None
 
 
 def is_pattern(location: str) -> bool:
@@ -256,7 +220,7 @@ def without_wildcards(location: str) -> Path:
     if not is_pattern(location) or path.exists():
         return path
     folder = Path(*takewhile(lambda part: not is_pattern(part), path.parent.parts))
-    stem = _WILDCARDS.sub("", path.stem).strip("_-. ")
+    stem = _WILDCARDS.sub("", stem_of(path.name)).strip("_-. ")
     if stem:
         return folder / stem
     return folder if folder.name else Path(Path.cwd().name)

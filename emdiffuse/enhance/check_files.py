@@ -21,6 +21,7 @@ from emdiffuse.acquisition.discovery import (
 )
 from emdiffuse.compat.migrations import with_format_version
 from emdiffuse.config import Restoration
+from emdiffuse.config.extensions import stem_of
 from emdiffuse.config.reading import DEFAULT_READING, Reading
 from emdiffuse.decision.steps import Decision
 from emdiffuse.enhance.check import check, check_volume
@@ -162,7 +163,7 @@ def _is_file(target: Path) -> bool:
 
 def _stem(source: str) -> str:
     path = source_path(source)
-    return path.name.removesuffix(".zarr").removesuffix(".ome") if path.is_dir() else path.stem
+    return path.name.removesuffix(".zarr").removesuffix(".ome") if path.is_dir() else stem_of(path.name)
 
 
 def _output_path(

@@ -6,6 +6,7 @@ from typing import Any
 import numpy as np
 
 from emdiffuse.config import Tiling
+from emdiffuse.config.extensions import stem_of
 from emdiffuse.config.reading import InMemoryMask
 from emdiffuse.config.settings import Section
 from emdiffuse.config.voxel_sizes import format_voxel_size
@@ -30,7 +31,7 @@ def enhance_command(source: Any, settings: Enhancement, dtype: np.dtype[Any]) ->
     if "name" in changes or any(isinstance(value, InMemoryMask) for value in changes.values()):
         return None
     if changes.pop("uncertainty", False):  # the option takes a file name
-        changes["uncertainty"] = f"{ascii_name(Path(source).stem, 'image')}.uncertainty.tif"
+        changes["uncertainty"] = f"{ascii_name(stem_of(Path(source).name), 'image')}.uncertainty.tif"
     output = default_output(str(source))
     would_be_rounded = output.suffix.lower() == ".png" and dtype.kind == "f"
     # PNG cannot hold floats, so name a TIFF instead of the default output.

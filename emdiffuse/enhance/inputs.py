@@ -25,6 +25,7 @@ from emdiffuse.acquisition.acquire import (
 )
 from emdiffuse.acquisition.conversion.checksums import source_checksums, source_state
 from emdiffuse.acquisition.conversion.provenance import ConversionSettings, selection_in_file
+from emdiffuse.acquisition.conversion.sideways import require_sections_along_z
 from emdiffuse.acquisition.conversion.sizes import (
     agreed_voxel_size,
     require_fillable,
@@ -54,6 +55,7 @@ from emdiffuse.models.description import read_description
 from emdiffuse.readers import open_source
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.labels import SAMPLE_SIDE
+from emdiffuse.readers.mirroring import require_recorded_directions
 from emdiffuse.readers.reasons import warn_once
 from emdiffuse.readers.tissue import locate_tissue, open_tissue_mask
 from emdiffuse.registration.stacks.geometry import Doubt, doubt_about_geometry
@@ -113,6 +115,8 @@ class OpenedInput:
         is_movie = raw.frames and not description
         needs_spacing = is_volumetric and raw.shape[0] > 1 and not is_movie
         self.size, self.known = _voxel_size(raw, settings, needs_spacing)
+        if not as_images and (raw.files or isinstance(given, np.ndarray)):  # others are expensive to read
+            require_sections_along_z(raw, self.size)
         has_spacing = all(self.known) or settings.factor
         factor = self.size[0] / min(self.size[1:]) if has_spacing else 1.0
         _, is_pixel_known = self.known
@@ -155,6 +159,7 @@ class OpenedInput:
         if self.settings.tissue_mask:
             mask = open_tissue_mask(self.settings.tissue_mask)
             self.inputs += mask.files
+            require_recorded_directions([mask, raw])
             if not (reading.square_pixels or decision.alignment):
                 locate_tissue(mask, sized_placement(raw, self.size, decision.images, reading))
 

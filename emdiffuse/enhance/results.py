@@ -7,6 +7,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from emdiffuse.compat.unrecorded import unstamped_kind
+from emdiffuse.config.extensions import uncompressed_name
 from emdiffuse.config.sources import parse_source, without_wildcards
 from emdiffuse.readers import READABLE
 from emdiffuse.runtime.errors import EmdiffuseError
@@ -30,7 +31,7 @@ def has_output_suffix(path: Path) -> bool:
 
 def output_name(source: str, tag: str = "") -> str:
     """Return the output's file name for a source, with `tag` before the extension."""
-    name = source_path(source).name
+    name = uncompressed_name(source_path(source).name)
     if name.lower().endswith(".ome.zarr"):
         store_name = name[: -len(".ome.zarr")]
         return f"{store_name}{tag}.ome.zarr"

@@ -159,7 +159,9 @@ def _images_in(folder: Path) -> list[FolderEntry]:
     """Return the images of a folder, without results that lie among them."""
     entries: dict[Path, FolderEntry] = {}
     for path in folder.iterdir():
-        if not path.name.startswith(".") and path.name.lower().endswith(READABLE):
+        name = path.name.lower()
+        # The pixels of an .emi file are those of its .ser files.
+        if not name.startswith(".") and name.endswith(READABLE) and not name.endswith(".emi"):
             with contextlib.suppress(OSError):  # deleted meanwhile
                 status = path.stat()
                 if stat.S_ISREG(status.st_mode):

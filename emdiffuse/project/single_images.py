@@ -8,9 +8,10 @@ from contextlib import suppress
 from pathlib import Path
 
 from emdiffuse.config import Dataset, layout
+from emdiffuse.config.extensions import COMPRESSION_EXTENSIONS
 from emdiffuse.config.reading import ALL_CHANNELS
 from emdiffuse.config.settings import parse
-from emdiffuse.config.sources import COMPRESSION_EXTENSIONS, parse_source
+from emdiffuse.config.sources import parse_source
 from emdiffuse.readers import open_source
 from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.runtime.progress import silence_logging

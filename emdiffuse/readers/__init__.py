@@ -14,18 +14,9 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from emdiffuse.config.extensions import COMPRESSION_EXTENSIONS, FORMAT_BY_EXTENSION, SUFFIXES, format_of_file
 from emdiffuse.config.reading import Reading
-from emdiffuse.config.sources import (
-    COMPRESSION_EXTENSIONS,
-    FORMAT_BY_EXTENSION,
-    SUFFIXES,
-    format_of_file,
-    image_files,
-    parse_source,
-    require_source,
-    source_files,
-    source_text,
-)
+from emdiffuse.config.sources import image_files, parse_source, require_source, source_files, source_text
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.paths import PathLike
 from emdiffuse.runtime.remedies import opening
@@ -84,6 +75,7 @@ def open_source(
 def apply_reading(source: Source, reading: Reading) -> Source:
     """Apply the reading options: crop, data bar, NaN mask, missing chunks and omitted slices."""
     source.masked = reading.nan == "mask"
+    source.trusted_axes = reading.axes is not None
     if reading.data_bar != "auto":
         source.bar = reading.data_bar
     if source.bar >= source.shape[1]:

@@ -41,7 +41,7 @@ from emdiffuse.runtime.mentions import announce
 from emdiffuse.runtime.remedies import Remedy, advise
 from emdiffuse.stores.facts import Artefact
 from emdiffuse.stores.findings import Finding, affected_slices
-from emdiffuse.stores.placement import GridStep, Placement, VoxelGrid
+from emdiffuse.stores.placement import Directions, GridStep, Placement, VoxelGrid
 
 if TYPE_CHECKING:
     from emdiffuse.readers.formats.tiff_transform import PixelTransform
@@ -87,6 +87,7 @@ class Source(ABC):
     * stored_axes: the value of `axes` that describes how the array is read; empty for several files.
     * start: position (z, y, x) of the whole image's first voxel in nanometers; 0 if not stated.
     * upright: whether row 0 is the top of the picture; in MRC files it is the bottom.
+    * directions: those that a NIfTI or NRRD file states for its axes.
     * bar: rows of the microscope's data bar at the bottom.
     * series: the number of the image in its file.
     * channel: name of the selected channel.
@@ -104,6 +105,7 @@ class Source(ABC):
     What the user asks for:
 
     * masked: whether NaN marks voxels without data, and is kept.
+    * trusted_axes: whether the user has stated the axes, or they were checked against the images.
     * evenly_spaced: False if the user lists the positions of the slices.
     * auto_correct, odd_slices, particles: the options for correcting defects; see `Reading`.
     * repair: whether detected damage is filled in.
@@ -141,6 +143,7 @@ class Source(ABC):
     stored_axes: str = ""
     start: tuple[float, float, float] = (0.0, 0.0, 0.0)
     upright: bool = True
+    directions: Directions | None = None
     bar: int = 0
     series: int = 0
     channel: str | None = None
@@ -157,6 +160,7 @@ class Source(ABC):
 
     # what the user asks for
     masked: bool = False
+    trusted_axes: bool = False
     evenly_spaced: bool = True
     auto_correct: bool = True
     odd_slices: str = "auto"
@@ -216,6 +220,7 @@ class Source(ABC):
         self.nominal_sides = first.nominal_sides
         self.bar = first.bar
         self.upright = first.upright
+        self.directions = first.directions
         self.display_range = first.display_range
         self.channel = first.channel
         self.channel_count = first.channel_count
@@ -275,27 +280,33 @@ class Source(ABC):
         """Position of these voxels in the file, and in the raw data from which the file was made."""
         if self._placement is not None:
             return self._placement
-        origin = np.nan_to_num(self.translation).tolist()
-        grid = VoxelGrid(shape=self.shape, voxel_size=self.stated_size, origin=origin, upright=self.upright)
-        return Placement(raw=grid, earlier=self._recorded_placement())
+        record = self._recorded_placement()
+        grid = VoxelGrid(
+            shape=self.shape,
+            voxel_size=self.stated_size,
+            origin=np.nan_to_num(self.translation).tolist(),
+            upright=self.upright,
+            directions=record.raw.directions if record else self.directions,
+        )
+        # The recorded steps do not hold if the file was resized, or a coarser level is read.
+        has_steps = record is not None and record.shape == self.shape and record.all_steps
+        return Placement(raw=grid, earlier=record if has_steps else None)
 
     @placement.setter
     def placement(self, placement: Placement | None) -> None:
         self._placement = placement
 
     def _recorded_placement(self) -> Placement | None:
-        """Return the placement that the file records, unless it was resized or a coarser level is read."""
+        """Return the placement that the file records, if any."""
         if not self.placement_record:
             return None
         try:
             if isinstance(self.placement_record, str | bytes):
-                record = Placement.model_validate_json(self.placement_record)
-            else:
-                record = Placement.model_validate(self.placement_record)
+                return Placement.model_validate_json(self.placement_record)
+            return Placement.model_validate(self.placement_record)
         except ValueError:
             warn_once("%s: its record of where it lies in the raw data is damaged, and is ignored", self.name)
             return None
-        return record if record.shape == self.shape and record.all_steps else None
 
     @property
     def translation(self) -> tuple[float, float, float]:

@@ -19,13 +19,14 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, runtime_checkable
 import numpy as np
 from numpy.typing import NDArray
 
+from emdiffuse.config.extensions import SourceFormat
 from emdiffuse.config.reading import Raw
-from emdiffuse.config.sources import SourceFormat
 from emdiffuse.core.boxes import Box, overlapping_cells
 from emdiffuse.imaging.voxels import Voxels
 
 if TYPE_CHECKING:
     from emdiffuse.readers.formats.tiff_transform import PixelTransform
+    from emdiffuse.stores.placement import Sign
 
 Index = tuple[slice | int, ...]
 """A part of an array: for each axis a number, or a slice with both ends."""
@@ -123,6 +124,8 @@ class Axis(NamedTuple):
     * factor: downsampling factor of this level.
     * is_nominal: whether the step is only a setting of the microscope or a leftover, which may not hold for
       these data. A voxel size that the user gives then replaces it without `override`.
+    * sign: whether the coordinate rises (1) or falls (-1) with the index; 0 if not stated. The `start` is
+      counted in that direction.
     """
 
     name: str | None = None
@@ -132,6 +135,7 @@ class Axis(NamedTuple):
     kind: str | None = None
     factor: float = 1
     is_nominal: bool = False
+    sign: Sign = 0
 
 
 def named_axes(names: Sequence[str | None], rank: int) -> list[Axis]:
@@ -178,6 +182,7 @@ class FileImage:
     * files: its files, if it spans more than the one that was opened.
     * metadata: fingerprint of the content at a URL.
     * placement: the record of where it lies in its raw data, if emdiffuse wrote it.
+    * space: see `Directions`; None for a format that has no directions.
     """
 
     levels: Sequence[Callable[[], Level]]
@@ -191,6 +196,7 @@ class FileImage:
     files: Sequence[Path] | None = None
     metadata: Metadata | None = None
     placement: Any = None
+    space: str | None = None
 
 
 class PlanewiseArray:

@@ -11,7 +11,6 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import nullcontext
 from math import prod
 from pathlib import Path
-from types import EllipsisType
 from typing import IO, Any, Literal
 
 import numpy as np
@@ -30,7 +29,6 @@ class MappedArray:
 
     * stored: type of the pixels, with its byte order.
     * offset: position of the first pixel in the file, in bytes.
-    * view: an index that is applied to the stored array, to reverse some of its axes.
     """
 
     def __init__(
@@ -40,7 +38,6 @@ class MappedArray:
         stored: np.dtype[Any],
         offset: int = 0,
         order: Literal["C", "F"] = "C",
-        view: tuple[slice | EllipsisType, ...] = (),
     ) -> None:
         self.shape = tuple(map(int, shape))
         self.dtype = stored.newbyteorder("=")
@@ -51,15 +48,14 @@ class MappedArray:
         self._stored = stored
         self._offset = offset
         self._order = order
-        self._view = view
 
     @property
     def complete_slices(self) -> int:
         """Number of slices along the first axis that the file holds completely.
 
-        In Fortran order, or with reversed axes, a truncated file counts as having none.
+        In Fortran order, a truncated file counts as having none.
         """
-        if self._order == "F" or self._view:
+        if self._order == "F":
             return self.shape[0] if self.available_bytes >= self.needed_bytes else 0
         return max(self.available_bytes - self._offset, 0) // self._slice_bytes
 
@@ -79,8 +75,7 @@ class MappedArray:
     def _map(self) -> NDArray[Any]:
         file: Any = self._file
         shape = (min(self.complete_slices, self.shape[0]), *self.shape[1:])
-        mapped = np.memmap(file, self._stored, mode="r", offset=self._offset, shape=shape, order=self._order)
-        return mapped[self._view]
+        return np.memmap(file, self._stored, mode="r", offset=self._offset, shape=shape, order=self._order)
 
 
 def uncompressed_file(location: Location) -> Path | IO[bytes]:

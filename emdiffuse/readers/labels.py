@@ -30,6 +30,7 @@ from emdiffuse.readers.arrays import ArraySource, snapshot
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.contents import bounding_box, read_at_indices
 from emdiffuse.readers.corrected import SourceView, UprightSource, as_upright
+from emdiffuse.readers.mirroring import require_recorded_directions
 from emdiffuse.readers.placing import locate_layer, require_overlap
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.stores.grids import grid_boxes, grid_shape
@@ -98,6 +99,7 @@ def open_mask(path_or_array: Any, name: str = "the mask", gaps: bool = False) ->
 def attach_damage_mask(source: Source, path_or_array: Any) -> None:
     """Attach the user's mask of damaged regions to a source, and include it in the source's fingerprint."""
     mask = as_upright(open_mask(path_or_array))
+    require_recorded_directions([mask, source])
     mapping = locate_layer(mask.placement.for_copy(), source.placement, mask.name)
     require_overlap(mapping, mask.placement, source.placement, mask.name)
     damage = warp_labels(mask, mapping, source.shape)

@@ -26,12 +26,9 @@ from pathlib import Path
 from statistics import median_low
 from typing import NamedTuple
 
-from emdiffuse.config.sources import (
-    COMPRESSION_EXTENSIONS,
-    FORMAT_BY_EXTENSION,
-    MAX_SUGGESTED_SOURCES,
-    SLICE_NUMBER_WILDCARD,
-)
+from emdiffuse.config.companions import detectors_of_scans
+from emdiffuse.config.extensions import COMPRESSION_EXTENSIONS, FORMAT_BY_EXTENSION
+from emdiffuse.config.sources import MAX_SUGGESTED_SOURCES, SLICE_NUMBER_WILDCARD
 from emdiffuse.config.tiles import refuse_unstitched_tiles
 from emdiffuse.readers.reasons import warn_once
 from emdiffuse.runtime.errors import DataError
@@ -253,6 +250,7 @@ def _numbers_at_placeholder(source: str, files: Sequence[Path]) -> FileNumbers:
 
 def _infer_numbers(source: str, files: Sequence[Path]) -> FileNumbers:
     """Return the slice number of each file, from among all the numbers in its name."""
+    _refuse_detectors(source, files)
     names = {file: _split_at_numbers(file) for file in files}
     _require_same_pattern(source, names)
     # Collect one column for each number in the names, with one entry per file.
@@ -275,6 +273,16 @@ def _infer_numbers(source: str, files: Sequence[Path]) -> FileNumbers:
             f"'{_DIGITS.sub(SLICE_NUMBER_WILDCARD, files[0].name, count=1)}'"
         )
     return dict(zip(names, candidates[0], strict=True))
+
+
+def _refuse_detectors(source: str, files: Sequence[Path]) -> None:
+    """Refuse to take the detectors of one scan for slices."""
+    if detectors := detectors_of_scans(files):
+        first, second, *_ = detectors
+        raise DataError(
+            f"{source}: '{first.name}' and '{second.name}' are two detectors of one scan; select one with a "
+            f"pattern such as '*_{detectors[first]}{first.suffix}', or write {{z}} for the slice number"
+        )
 
 
 def _likeliest_columns(columns: list[list[int]]) -> list[list[int]]:

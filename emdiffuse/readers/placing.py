@@ -15,6 +15,8 @@ these conditions is chosen, in this order:
 2. Judging by their voxel sizes, the grid and the layer cover the same region.
 3. The grid is that of the raw file, and the layer's voxel size and position place it there.
 
+Arrays are compared as they are stored, and refused if their files state opposite `Directions`.
+
 Only a tissue mask may have any resolution without stating it. If such a mask is a single image, it applies to
 all slices.
 """
@@ -41,6 +43,7 @@ from emdiffuse.stores.placement import (
 MAX_SCALE_RATIO = 1.1
 """Largest ratio of a mask's scales along y and x, beyond what rounding explains."""
 VOXEL_SIZE_ADVICE = "save it with its voxel size and position"
+DIRECTIONS_ADVICE = "save it with the orientation of the volume, or as a TIFF if the two arrays already match"
 
 
 class GridStage(NamedTuple):
@@ -73,8 +76,9 @@ def locate_layer(
     * tissue: whether it is a tissue mask, which may have any resolution without stating it.
     * remedy: the advice in the error message.
     """
-    # The layer may derive from one of the volume's grids.
     original_grid = _original_placement(layer).raw
+    _require_same_directions(original_grid, _original_placement(volume).raw, name)
+    # The layer may derive from one of the volume's grids.
     layer_stage = GridStage(original_grid, original_grid, layer.all_steps)
     if mapping := _match_by_shape(layer_stage, volume):
         return mapping
@@ -115,6 +119,22 @@ def require_overlap(mapping: CoordinateMap, layer: Placement, volume: Placement,
         raise DataError(f"{name}: by its position, it lies outside the volume; give one of the same region")
     if coverage < 1 and not mapping.rounded:
         warn_once("%s: by its position, it covers %.3g %% of the volume; the rest is 0", name, 100 * coverage)
+
+
+def _require_same_directions(layer: VoxelGrid, volume: VoxelGrid, name: str) -> None:
+    """Refuse a layer that may be mirrored against a volume; either its array or its header may be wrong."""
+    if layer.directions and volume.directions and (axes := layer.directions.opposed_axes(volume.directions)):
+        raise DataError(
+            f"{name}: its direction along {' and '.join(axes)} is opposite to that of the volume, so it may "
+            f"be mirrored; {DIRECTIONS_ADVICE}"
+        )
+    is_oriented = volume.directions is not None and any(volume.directions.signs)
+    is_placed_backwards = layer.has_backward_axis and layer.has_position and volume.has_pixel_size
+    if is_placed_backwards and not is_oriented and _overlaps(layer, volume):
+        raise DataError(
+            f"{name}: its position is counted along a backward direction, but the volume states no "
+            f"directions, so it may be mirrored; {DIRECTIONS_ADVICE}"
+        )
 
 
 def _original_placement(placement: Placement) -> Placement:
@@ -167,7 +187,7 @@ def _match_by_voxel_size(
     # The layer covers the same region as none of the grids, so place it in the raw file.
     raw_stage = stages[0]
     raw = raw_stage.grid
-    if layer.shape == raw.shape and not layer.has_position:
+    if layer.shape == raw.shape and (not layer.has_position or np.allclose(layer.origin, raw.origin)):
         warn_once("%s: it has the shape of the raw data, so its different voxel size is ignored", name)
         return raw_stage, GridStep(shape=raw.shape), True
     z = _z_map_from_depths(layer, raw, tissue) or _map_from_position(layer, raw, axis=0)

@@ -15,7 +15,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from emdiffuse.config.sources import COMPRESSION_EXTENSIONS, PICTURE_EXTENSIONS, SUFFIXES, format_of_file
+from emdiffuse.config.extensions import COMPRESSION_EXTENSIONS, PICTURE_EXTENSIONS, SUFFIXES, format_of_file
 from emdiffuse.readers.file_types import EXPORT_ADVICE, UNPACK_ADVICE, FileType, detect_type
 from emdiffuse.runtime.errors import DataError, EmdiffuseError
 from emdiffuse.runtime.mentions import announce
@@ -137,6 +137,9 @@ def _diagnose(file: Path, format_name: str, text: str, is_eof_error: bool, menti
         return f"the file is empty; {remedy}"
     kind = format_of_file(file.name)
     matches_extension = format_of_file(remedy) == kind if remedy.startswith(".") else not remedy
+    if matches_extension and file.suffix.lower() in COMPRESSION_EXTENSIONS and not is_eof_error:
+        alternative = "" if remedy else " if it was unpacked, or else copy it again"
+        return f"it is not compressed, despite its extension; rename it to '{file.stem}'{alternative}"
     if is_eof_error or (matches_extension and mentions_truncation):
         return f"it ends early: the {format_name} is truncated; copy or export it again"
     has_image_extension = file.name.lower().endswith((*SUFFIXES, *PICTURE_EXTENSIONS))

@@ -29,6 +29,7 @@ from emdiffuse.readers.reasons import ReadFailure, read_errors, warn_once
 from emdiffuse.readers.sizes import frame_interval, origin_from_axes, voxel_size_from_axes
 from emdiffuse.runtime.remedies import Remedy, corrected_call
 from emdiffuse.stores.grids import grid_shape
+from emdiffuse.stores.placement import Directions
 
 FORMAT_NAMES = {
     "tiff": "TIFF", "pictures": "picture", "mrc": "MRC file", "hdf5": "HDF5 file", "czi": "CZI file",
@@ -71,6 +72,8 @@ class SelectedStack(Source):
         self._array = array
         self._format_name = format_name
         self._layout = layout
+        if image.space is not None:
+            self.directions = Directions(signs=[axis.sign for axis in axes], space=image.space)
         if image.metadata is not None:
             self.compute_fingerprint = json.dumps(image.metadata, sort_keys=True).encode
         channel = layout.fixed.get(layout.letters.find("c"), 0)  # the selected one; 0 without a channel axis

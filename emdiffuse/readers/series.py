@@ -19,8 +19,8 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from emdiffuse.config.extensions import format_of_file
 from emdiffuse.config.reading import Reading
-from emdiffuse.config.sources import format_of_file
 from emdiffuse.core.boxes import shape_of
 from emdiffuse.readers.base import LARGE_SLICE_BYTES, Source
 from emdiffuse.readers.canvas import (

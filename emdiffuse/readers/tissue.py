@@ -25,6 +25,7 @@ from emdiffuse.imaging.uniform import any_in_ranges
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.corrected import as_upright
 from emdiffuse.readers.labels import open_mask
+from emdiffuse.readers.mirroring import require_recorded_in_store
 from emdiffuse.readers.placing import locate_layer, require_overlap
 from emdiffuse.readers.reasons import warn_once
 from emdiffuse.runtime.errors import DataError
@@ -51,7 +52,9 @@ def with_tissue_mask(volume: Volume, mask: Any) -> Volume:
     if mask is None:
         return volume
     warn_of_unplaced_crop(volume)
-    return replace(volume, tissue_mask=read_tissue_mask(mask, volume.placement))
+    opened = open_tissue_mask(mask)
+    require_recorded_in_store(opened, volume)
+    return replace(volume, tissue_mask=_read_opened_mask(opened, volume.placement))
 
 
 def open_tissue_mask(path_or_array: Any) -> Source:
@@ -96,7 +99,10 @@ def _needs_placement(mapping: CoordinateMap) -> bool:
 
 def read_tissue_mask(path_or_array: Any, volume: Placement) -> TissueMask:
     """Read a mask, given as a path, a URL or an array, onto the cells of a volume."""
-    mask = open_tissue_mask(path_or_array)
+    return _read_opened_mask(open_tissue_mask(path_or_array), volume)
+
+
+def _read_opened_mask(mask: Source, volume: Placement) -> TissueMask:
     mapping = locate_tissue(mask, volume)
     cell_shape = _cell_shape(volume.shape, MIN_CELL_SIDE)
     pool_shape = _cell_shape(mask.shape, side=1)

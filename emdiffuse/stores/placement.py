@@ -14,7 +14,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from itertools import accumulate
 from math import isclose
-from typing import Annotated, Any
+from typing import Annotated, Any, Literal
 
 import numpy as np
 from numpy.typing import NDArray
@@ -27,6 +27,7 @@ Coordinates = NDArray[np.float64]
 Position = tuple[Any, Any, Any]
 """Coordinates along z, y and x: numbers, or arrays that broadcast."""
 VoxelSide = Annotated[float, Field(gt=0)] | None
+Sign = Literal[-1, 0, 1]
 
 UNKNOWN_PIXEL_SIZE = 1.0
 """Placeholder, in nanometers, that a store records if its pixel size is unknown."""
@@ -49,18 +50,44 @@ def known_pixel_size(pixel: float) -> float | None:
     return None if pixel == UNKNOWN_PIXEL_SIZE else pixel
 
 
+class Directions(Record):
+    """The directions in which a NIfTI or NRRD file stores its axes. They never change how it is read.
+
+    * signs: for z, y and x, whether the coordinate rises (1) or falls (-1) with the index; 0 if not stated.
+    * space: where the coordinates x, y and z point, such as "RAS" or "LPS"; empty if not stated.
+    """
+
+    signs: tuple[Sign, Sign, Sign] = (0, 0, 0)
+    space: str = Field("", pattern="^([A-Z]{3})?$")
+
+    @property
+    def has_backward_axis(self) -> bool:
+        """Whether a coordinate falls along its axis."""
+        return -1 in self.signs
+
+    def opposed_axes(self, other: Directions) -> list[str]:
+        """Return the names of the axes that two files state to run in opposite directions."""
+        products = np.multiply(self.signs, other.signs)
+        if self.space and other.space:
+            is_turned = [ours != theirs for ours, theirs in zip(self.space, other.space, strict=True)]
+            products[is_turned[::-1]] *= -1
+        return [axis for axis, product in zip("zyx", products, strict=True) if product < 0]
+
+
 class VoxelGrid(Record):
     """A grid of voxels in physical space; all tuples are (z, y, x).
 
     * voxel_size: in nanometers; None along the axes for which it is not stated.
-    * origin: centre of the first voxel, in nanometers.
+    * origin: centre of the first voxel, in nanometers, counted along the stored direction of each axis.
     * upright: false if the position along y refers to the lowest row, as in MRC files.
+    * directions: those of the NIfTI or NRRD file that the voxels come from, if any.
     """
 
     shape: tuple[PositiveInt, PositiveInt, PositiveInt]
     voxel_size: tuple[VoxelSide, VoxelSide, VoxelSide] = added_field(UNKNOWN_SIZE)
     origin: tuple[float, float, float] = added_field((0.0, 0.0, 0.0))
     upright: bool = added_field(True)
+    directions: Directions | None = added_field(None)
 
     @property
     def has_pixel_size(self) -> bool:
@@ -69,9 +96,24 @@ class VoxelGrid(Record):
 
     @property
     def has_position(self) -> bool:
-        """Whether a position is stated; a file without one has the first centre, or its corner, at 0."""
+        """Whether a position is stated; a file without one has the first centre, or its corner, at 0.
+
+        nibabel instead gives such a file a backward axis, and puts its middle at 0.
+        """
+        if self.has_backward_axis and self._is_centred:
+            return False
         sides = zip(self.origin, self.voxel_size, strict=True)
         return any(centre != 0 and not isclose(centre, (size or 0.0) / 2) for centre, size in sides)
+
+    @property
+    def has_backward_axis(self) -> bool:
+        """Whether the file states that a coordinate falls along its axis."""
+        return self.directions is not None and self.directions.has_backward_axis
+
+    @property
+    def _is_centred(self) -> bool:
+        sides = zip(self.origin, self.voxel_size, self.shape, strict=True)
+        return all(isclose(-first, (size or 0.0) * (n - 1) / 2, rel_tol=1e-5) for first, size, n in sides)
 
     def after(self, step: GridStep) -> VoxelGrid:
         """Return the grid that results from applying a step to this one."""
@@ -184,8 +226,8 @@ class Placement(Record):
 
     @property
     def text(self) -> str:
-        """The JSON that an output file records; empty if the file is on the grid of its raw data."""
-        return self.model_dump_json(exclude_none=True) if self.all_steps else ""
+        """The JSON that an output file records; empty if it has neither steps nor directions."""
+        return self.model_dump_json(exclude_none=True) if self.all_steps or self.raw.directions else ""
 
     def then(self, step: GridStep) -> Placement:
         """Return the placement after one more step."""

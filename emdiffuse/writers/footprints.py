@@ -22,8 +22,8 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from emdiffuse.config.extensions import format_of_file
 from emdiffuse.config.reading import Reading
-from emdiffuse.config.sources import format_of_file
 from emdiffuse.readers import open_stack
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.contents import Location
@@ -134,6 +134,10 @@ class Footprint:
 
     def displacement(self, new: Footprint, added: Sequence[Path] = ()) -> str | None:
         """Describe how a new image takes its voxels from other raw positions; None if it does not."""
+        is_unrecorded = self.placement is None or self.placement.raw.directions is None
+        is_backward = new.placement is not None and new.placement.raw.has_backward_axis
+        if is_unrecorded and is_backward:  # see `readers.mirroring`
+            return "the tissue may be mirrored, because backward axes are no longer reversed"
         any_placement = self.placement or new.placement
         if any_placement is None or self.placement == new.placement:
             return None

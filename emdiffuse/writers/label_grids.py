@@ -13,6 +13,7 @@ from pathlib import Path
 from emdiffuse.compat.unrecorded import raw_voxel_size
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.contents import format_shape
+from emdiffuse.readers.mirroring import require_recorded_directions
 from emdiffuse.readers.placing import locate_layer
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.progress import logger
@@ -32,6 +33,8 @@ def mapping_to_labels(
     * measured_size: the voxel size of the measured slices, for a file that does not state it.
     * drawn_on: the volume on which the labels were drawn, if that is another one.
     """
+    require_recorded_directions([labels, drawn_on or volume])
+
     # Chain two maps: from the volume to the annotated one, and from that to the labels.
     if drawn_on is not None:
         label_placement = labels.placement.but(earlier=None)

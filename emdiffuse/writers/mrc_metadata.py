@@ -15,7 +15,7 @@ from itertools import takewhile
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from emdiffuse.config.sources import format_of_file
+from emdiffuse.config.extensions import format_of_file
 from emdiffuse.runtime.files.embedded import PROGRAM
 
 if TYPE_CHECKING:

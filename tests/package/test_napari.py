@@ -13,7 +13,7 @@ from helpers import ROOT, write_volume
 from npe2 import PluginManifest
 from programs import require
 
-from emdiffuse.config.sources import FORMAT_BY_EXTENSION
+from emdiffuse.config.extensions import FORMAT_BY_EXTENSION
 
 NUMBER = 77 + os.getpid() % 1000
 

@@ -13,8 +13,9 @@ import zarr
 from hostile import as_text, bounded, damages, odd_files, variants
 from microscope_files import amira, czi, digital_micrograph, fibsem, imaris, n5, nifti, nrrd, tia, webknossos
 
+from emdiffuse.config.extensions import SourceFormat
 from emdiffuse.config.reading import Raw, Reading
-from emdiffuse.config.sources import SourceFormat, parse_source
+from emdiffuse.config.sources import parse_source
 from emdiffuse.readers import open_source
 from emdiffuse.writers import VolumeFormat
 from emdiffuse.writers.export import export_volume

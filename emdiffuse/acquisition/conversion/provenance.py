@@ -14,7 +14,7 @@ from emdiffuse.config.reading import Reading
 from emdiffuse.config.sources import parse_source
 from emdiffuse.stores.provenance import Provenance, stage_provenance
 
-SETTINGS_FROM_FILES = ("corrections", "turned", "altered")
+SETTINGS_FROM_FILES = ("corrections", "turned", "altered", "backward")
 """Recorded settings that follow from the raw files and the other settings."""
 
 

@@ -38,8 +38,10 @@ from emdiffuse.acquisition.pairs.words import (
     has_scan_word,
 )
 from emdiffuse.config import Dataset
+from emdiffuse.config.companions import without_companions
+from emdiffuse.config.extensions import PICTURE_EXTENSIONS, SUFFIXES
 from emdiffuse.config.reading import DEFAULT_READING, Reading
-from emdiffuse.config.sources import PICTURE_EXTENSIONS, SUFFIXES, is_slice_file, without_companions
+from emdiffuse.config.sources import is_slice_file
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.files.outputs import is_own_output
 from emdiffuse.runtime.files.own_files import DERIVED_NAME, without_own_files

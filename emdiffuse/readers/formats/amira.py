@@ -21,8 +21,10 @@ from pathlib import Path
 from typing import IO, Any
 
 import numpy as np
+from numpy.typing import NDArray
 
 from emdiffuse.config.text import decode_text
+from emdiffuse.imaging.segmentations import is_segmentation
 from emdiffuse.readers.contents import (
     Axis,
     Channel,
@@ -49,10 +51,10 @@ _DECLARATION = re.compile(
 _SECTION_START = re.compile(rb"\n\s*@(\d+)[ \t]*\r?\n")
 _TOKEN = re.compile(r'"(?:\\"(?!,?\r?\n)|[^"])*"|#.*|[{},\n]|[^\s{},"]+')
 """A quoted text, a comment, a separator or a word. A backslash before a line's last quote ends a path."""
-_LABELS = re.compile(
-    r"Content\s+\"[^\"]*\blabels?\b|^\s*Materials\s*\{|\{\s*\w+\s+Labels\s*\}", re.IGNORECASE | re.MULTILINE
-)
-"""Signs of a segmentation: its materials, or the name of its lattice."""
+_LABELS = re.compile(r"Content\s+\"[^\"]*\blabels?\b|\{\s*\w+\s+Labels\s*\}", re.IGNORECASE)
+"""Signs of a segmentation: its description, or the name of its lattice."""
+_MATERIALS = re.compile(r"^\s*Materials\s*\{", re.IGNORECASE | re.MULTILINE)
+"""The list of the classes of a segmentation, which a grey image may have too."""
 
 
 def images(location: Location) -> list[FileImage]:
@@ -72,15 +74,19 @@ def images(location: Location) -> list[FileImage]:
             "there is no data lattice in this Amira file (`Lattice { byte Data } @1`); "
             "export the volume itself"
         )
-    is_segmentation = _LABELS.search(text) is not None
-    if is_segmentation:  # further lattices hold the probabilities of the labels
-        declarations = declarations[:1]
-    stored = np.dtype(("<" if b"LITTLE" in first_line.upper() else ">") + _dtype_code(declarations))
+    byte_order = "<" if b"LITTLE" in first_line.upper() else ">"
     shape = [int(n) for n in lattice.groups()][::-1]
-    arrays = list(_map_sections(location.file, first_section.start(), declarations, shape, stored))
+
+    def map_lattices(declared: Sequence[re.Match[str]]) -> list[MappedArray]:
+        stored = np.dtype(byte_order + _dtype_code(declared))
+        return list(_map_sections(location.file, first_section.start(), declared, shape, stored))
+
+    (first,) = map_lattices(declarations[:1])
     axes = _axes(text, shape)
-    if len(arrays) == 1:
-        return [single_level_image(Level(arrays[0], axes), labels=is_segmentation)]
+    is_labels = bool(_LABELS.search(text) or (_MATERIALS.search(text) and is_segmentation(_planes(first))))
+    if is_labels or len(declarations) == 1:  # further lattices hold the probabilities of the labels
+        return [single_level_image(Level(first, axes), labels=is_labels)]
+    arrays = map_lattices(declarations)
     if any(array.available_bytes < array.needed_bytes for array in arrays):
         raise EOFError("unexpected end of a channel")
     stacked = PlanewiseArray(
@@ -88,6 +94,11 @@ def images(location: Location) -> list[FileImage]:
     )
     channels = [Channel(declaration["name"]) for declaration in declarations]
     return [single_level_image(Level(stacked, [Axis("c"), *axes]), channels=channels)]
+
+
+def _planes(array: MappedArray) -> Iterator[NDArray[Any]]:
+    depth, height, width = array.shape
+    return (array[z, 0:height, 0:width] for z in range(min(depth, array.complete_slices)))
 
 
 def _dtype_code(declarations: Sequence[re.Match[str]]) -> str:

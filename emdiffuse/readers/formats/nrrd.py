@@ -4,8 +4,7 @@ Conventions
 -----------
 * NRRD lists axes fastest first: sizes (x, y, z) are an array (z, y, x); ``kinds`` marks axes that are not
   spatial, and ``space directions`` state which axis of space the others are.
-* Voxel sizes come from ``space directions`` or ``spacings``, with their units. An axis that is stored against
-  its direction in space is reversed, since our volumes begin at their lowest position.
+* Voxel sizes come from ``space directions`` or ``spacings``, with their units. No axis is reversed.
 * Uncompressed pixels are read from their file, and gzip and bzip2 are decompressed once into a scratch file;
   pynrrd reads pixels that are stored as text.
 """
@@ -14,7 +13,7 @@ import bz2
 import gzip
 import io
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from functools import cache, partial
 from itertools import islice, takewhile
 from math import prod
@@ -31,8 +30,8 @@ from emdiffuse.readers.contents import Axis, FileImage, Level, Location, single_
 from emdiffuse.readers.flat import MappedArray, scratch_copy
 from emdiffuse.readers.reasons import ReadFailure
 from emdiffuse.runtime.extras import require
+from emdiffuse.stores.placement import Sign
 
-BACKWARDS = slice(None, None, -1)
 AXIS_KINDS = {"space": "space", "domain": "space", "time": "time", "RGB-color": "s", "RGBA-color": "s"}
 """Our kind of axis for each of NRRD's ``kinds``; "s" means colour samples. All others are channels."""
 OPENERS: dict[str, Callable[..., Any]] = {
@@ -61,18 +60,18 @@ def images(location: Location) -> list[FileImage]:
     header = nrrd.read_header(re.split(r"\r?\n", text))
     stored = _stored_dtype(nrrd, header)
     shape = tuple(int(n) for n in header["sizes"])[::-1]
-    axes, view = _axes(header, shape[::-1])
+    axes = _axes(header, len(shape))
 
     # The pixels follow the header, or are in a data file.
     data_file = header.get("data file", header.get("datafile"))
     pixel_file = location.file.parent / data_file if data_file else location.file
     if not pixel_file.is_file():
         raise ReadFailure(f"its pixels are in '{data_file}', which is not beside it; copy it there")
-    open_pixels = partial(_map_pixels, pixel_file, 0 if data_file else header_end, header, stored, view)
+    open_pixels = partial(_map_pixels, pixel_file, 0 if data_file else header_end, header, stored)
     encoding = header["encoding"].lower()
     array: Voxels
     if encoding in TEXT_ENCODINGS:
-        array = _opened_later(lambda: nrrd.read(str(location.file), index_order="C")[0][view], shape, stored)
+        array = _opened_later(lambda: nrrd.read(str(location.file), index_order="C")[0], shape, stored)
     elif encoding in OPENERS and data_file:  # the workflow opens a small header at every start
         array = _opened_later(open_pixels, shape, stored)
     elif encoding in OPENERS or encoding == "raw":
@@ -81,7 +80,14 @@ def images(location: Location) -> list[FileImage]:
         raise ReadFailure(f"pixels encoded as {encoding} cannot be read; save it as raw or gzip")
     is_segmentation = any(str(key).startswith("Segment0_") for key in header)  # as written by 3D Slicer
     files = [location.file, pixel_file] if data_file else None
-    return [single_level_image(Level(array, axes), labels=is_segmentation, files=files)]
+    return [single_level_image(Level(array, axes), labels=is_segmentation, files=files, space=_space(header))]
+
+
+def _space(header: Mapping[str, Any]) -> str:
+    """Return the initials of an anatomical space, such as "left-posterior-superior"; empty for any other."""
+    name = str(header.get("space", "")).upper()
+    initials = "".join(word[:1] for word in name.split("-")) if "-" in name else name
+    return initials[:3] if re.match("[LR][AP][SI]", initials) else ""
 
 
 def _stored_dtype(nrrd: ModuleType, header: Mapping[str, Any]) -> np.dtype[Any]:
@@ -101,9 +107,7 @@ def _opened_later(
     return LazyVoxels(shape, stored.newbyteorder("="), lambda part: pixels()[part].copy())
 
 
-def _map_pixels(
-    file: Path, start: int, header: Mapping[str, Any], stored: np.dtype[Any], view: tuple[slice, ...]
-) -> MappedArray:
+def _map_pixels(file: Path, start: int, header: Mapping[str, Any], stored: np.dtype[Any]) -> MappedArray:
     """Map binary pixels, whose section of a file begins at the byte `start`."""
     shape = header["sizes"].tolist()[::-1]
     pixels: Path | IO[bytes] = file
@@ -119,19 +123,15 @@ def _map_pixels(
     if skipped < 0:  # the pixels are the last bytes
         end = file.stat().st_size if isinstance(pixels, Path) else pixels.seek(0, io.SEEK_END)
         skipped = max(end - start - prod(shape) * stored.itemsize, 0)
-    return MappedArray(pixels, shape, stored, start + skipped, view=view)
+    return MappedArray(pixels, shape, stored, start + skipped)
 
 
-def _axes(header: Mapping[str, Any], lengths: Sequence[int]) -> tuple[list[Axis], tuple[slice, ...]]:
-    """Return the axes, slowest first, and the index that reverses those that are stored backwards.
-
-    `lengths` is the shape of the array, fastest axis first. The index is empty if no axis is reversed.
-    """
-    rank = len(lengths)
+def _axes(header: Mapping[str, Any], rank: int) -> list[Axis]:
+    """Return the axes, slowest first."""
     kinds = [str(kind).strip() for kind in header.get("kinds") or ["domain"] * rank]
     spatial = [i for i, kind in enumerate(kinds) if AXIS_KINDS.get(kind) == "space"]
     if len(kinds) != rank or len(spatial) > 3:
-        return [Axis()] * rank, ()
+        return [Axis()] * rank
     directions = [_direction_vector(direction) for direction in header.get("space directions", [None] * rank)]
     # For each stored axis, the axis of space (0 for x, 1 for y, 2 for z) along which it mainly runs.
     dominant = [None if direction is None else int(np.abs(direction).argmax()) for direction in directions]
@@ -142,7 +142,6 @@ def _axes(header: Mapping[str, Any], lengths: Sequence[int]) -> tuple[list[Axis]
     spacings = header.get("spacings", [None] * rank)
     origin = header.get("space origin", [0.0] * rank)
     axes = []
-    view = [slice(None)] * rank
     for i, kind in enumerate(kinds):
         if i not in spatial:
             axes.append(_non_spatial_axis(kind))
@@ -151,15 +150,12 @@ def _axes(header: Mapping[str, Any], lengths: Sequence[int]) -> tuple[list[Axis]
         dominant_axis = dominant[i]
         space_axis = dominant_axis if is_oriented and dominant_axis is not None else spatial.index(i)
         step = float(np.linalg.norm(direction)) if direction is not None else spacings[i]
-        start = origin[space_axis]
-        if is_oriented and direction is not None and direction[space_axis] < 0:  # it is stored backwards
-            start = start + direction[space_axis] * (lengths[i] - 1)
-            view[i] = BACKWARDS
+        sign: Sign = 0
+        if is_oriented and direction is not None:
+            sign = -1 if direction[space_axis] < 0 else 1
         unit = space_units[space_axis] if space_axis < len(space_units) else units[i]
-        axes.append(Axis("xyz"[space_axis], step, unit, start))
-    if BACKWARDS not in view:
-        return axes[::-1], ()
-    return axes[::-1], tuple(view[::-1])  # NRRD lists the fastest axis first
+        axes.append(Axis("xyz"[space_axis], step, unit, (sign or 1) * origin[space_axis], sign=sign))
+    return axes[::-1]  # NRRD lists the fastest axis first
 
 
 def _non_spatial_axis(kind: str) -> Axis:

@@ -1,6 +1,7 @@
 """Hold what a stack states about its geometry against its instrument and its images.
 
-A doubt only leads to a warning: the stated voxel size is never changed. Sizes are (z, y, x) in nanometers.
+A doubt only leads to a warning: the stated voxel size is never changed. Only a stack that is read sideways is
+refused. Sizes are (z, y, x) in nanometers.
 """
 
 from collections.abc import Callable
@@ -8,6 +9,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from emdiffuse.acquisition.conversion.provenance import ConversionSettings
+from emdiffuse.acquisition.conversion.sideways import require_sections_along_z
 from emdiffuse.acquisition.conversion.sizes import agreed_voxel_size, reslicing_remedy
 from emdiffuse.config import Dataset
 from emdiffuse.config.instruments import Instrument, has_gaps
@@ -47,6 +49,8 @@ def doubt_about_geometry(
     source: Source, size: tuple[float, float, float], instrument: str | None, reads_images: bool = True
 ) -> Doubt | None:
     """Return what is doubtful about a stack that is to be restored as a volume with this voxel size."""
+    if reads_images:
+        require_sections_along_z(source, size)
     if source.shape[0] < 2 or not source.evenly_spaced:
         return None
     if source.frames:

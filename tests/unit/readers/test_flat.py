@@ -32,7 +32,6 @@ def mapped(content, **options):
         (0, {}, 0),
         (119, {"order": "F"}, 0),
         (120, {"order": "F"}, 5),
-        (119, {"view": np.s_[::-1,]}, 0),
     ],
 )
 def test_complete_slices_of_a_truncated_file_are_counted(size, options, complete):

@@ -4,6 +4,7 @@ import zlib
 
 import numpy as np
 import pytest
+from microscope_files import amira
 
 from emdiffuse.config.reading import Reading
 from emdiffuse.readers import open_source
@@ -63,3 +64,12 @@ def test_truncated_channel_is_refused(tmp_path, packed, missing_bytes):
     file.write_bytes(file.read_bytes()[:-missing_bytes])
     with pytest.raises(DataError, match="truncated"):
         open_source(file, reading=Reading(channel=0))
+
+
+def test_materials_do_not_make_an_image_labels(tmp_path):
+    values = np.random.default_rng(0).integers(0, 256, (2, 24, 32), np.uint8)
+    file = amira(tmp_path / "a.am", values)
+    file.write_bytes(
+        file.read_bytes().replace(b"Parameters {", b"Parameters {\n  Materials { Exterior { } }")
+    )
+    np.testing.assert_array_equal(open_source(file).read(0, 2), values)

@@ -182,7 +182,8 @@ def test_nrrd_voxels_follow_the_header_geometry(tmp_path, signs, encoding):
     values, first = source.read(0, source.shape[0]), source.translation
     assert source.voxel_size == SIZE
     indices = np.stack(np.indices(VOLUME.shape), -1).reshape(-1, 3)
-    z, y, x = np.round(((indices @ directions + origin)[:, ::-1] - first) / source.voxel_size).astype(int).T
+    positions = (indices @ directions + origin)[:, ::-1] * source.directions.signs
+    z, y, x = np.round((positions - first) / source.voxel_size).astype(int).T
     np.testing.assert_array_equal(values[z, y, x], VOLUME.reshape(-1))
     part = source.read(1, 3, slice(2, 5), slice(1, 4))
     np.testing.assert_array_equal(part, values[1:3, 2:5, 1:4])
@@ -318,7 +319,7 @@ def test_label_images_are_refused_in_every_format(tmp_path):
     group.create_array("0", data=numbers)
     group.attrs.update({"multiscales": [{"datasets": [{"path": "0"}]}], "image-label": {}})
     nrrd.write(str(tmp_path / "b.nrrd"), numbers, {"Segment0_ID": "cell"}, index_order="C")
-    amira(tmp_path / "c.am", VOLUME)
+    amira(tmp_path / "c.am", VOLUME % 2)
     text = (
         (tmp_path / "c.am")
         .read_bytes()

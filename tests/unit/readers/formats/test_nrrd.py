@@ -63,21 +63,21 @@ def test_missing_data_file_is_named(tmp_path):
 @pytest.mark.parametrize(
     ("encoding", "encode"), [("raw", bytes), ("gzip", gzip.compress), ("text", lambda _: b"0 1 2 3 4 5")]
 )
-def test_reversed_axis_is_read_forwards_in_every_encoding(tmp_path, encoding, encode):
+def test_backward_axis_is_read_as_stored_in_every_encoding(tmp_path, encoding, encode):
     header = f"{HEADER}encoding: {encoding}\nspace dimension: 2\nspace directions: (-4,0) (0,5)\n\n"
     (tmp_path / "a.nrrd").write_bytes(header.encode() + encode(PIXELS))
-    assert open_source(tmp_path / "a.nrrd").plane(0).tolist() == [[2, 1, 0], [5, 4, 3]]
+    assert open_source(tmp_path / "a.nrrd").plane(0).tolist() == [[0, 1, 2], [3, 4, 5]]
 
 
-def test_axes_follow_their_directions_and_begin_at_their_lowest_position(tmp_path):
-    """The fastest axis runs backwards along y, so the image is transposed, and starts 2 steps lower."""
+def test_axes_follow_their_directions_along_which_their_positions_count(tmp_path):
+    """The fastest axis runs backwards along y, so the image is transposed, and its y is negated."""
     fields = (
         'space dimension: 2\nspace directions: (0,-4) (5,0)\nspace origin: (1,100)\nspace units: "nm" "nm"'
     )
     (tmp_path / "a.nrrd").write_bytes(f"{HEADER}encoding: raw\n{fields}\n\n".encode() + PIXELS)
     source = open_source(tmp_path / "a.nrrd")
-    assert source.plane(0).tolist() == [[2, 5], [1, 4], [0, 3]]
-    assert (source.voxel_size, source.start) == ((None, 4, 5), (0, 100 - 2 * 4, 1))
+    assert source.plane(0).tolist() == [[0, 3], [1, 4], [2, 5]]
+    assert (source.voxel_size, source.start) == ((None, 4, 5), (0, -100, 1))
 
 
 def test_spacings_count_if_there_are_no_directions(tmp_path):

@@ -47,5 +47,30 @@ def test_folder_gives_each_slice_once_and_prefers_exported_images(tmp_path):
     np.testing.assert_array_equal(open_source(tmp_path).read(0, 3), VALUES)
     for z, plane in enumerate(VALUES):
         tifffile.imwrite(tmp_path / f"s{z}.tif", plane + 1)
-    nifti(tmp_path / "labels.nii.gz", VALUES)
+    nifti(tmp_path / "outlines.nii.gz", VALUES % 2)
     np.testing.assert_array_equal(open_source(tmp_path).read(0, 3), VALUES + 1)
+
+
+def test_detectors_are_not_slices(tmp_path):
+    for z, plane in enumerate(VALUES):
+        for detector in (1, 2):
+            tia(tmp_path / f"s{z}_{detector}.ser", plane[None] + detector)
+    for source in (tmp_path, tmp_path / "s0_*.ser"):
+        with pytest.raises(DataError, match=r"two detectors.*'\*_1\.ser'"):
+            open_source(source)
+    np.testing.assert_array_equal(open_source(tmp_path / "*_2.ser").read(0, 3), VALUES + 2)
+
+
+@pytest.mark.parametrize("name", ["a.emi", "a_1.ser"])
+@pytest.mark.parametrize("count", [1, 3])
+def test_interrupted_copy_is_named_wherever_it_ends(tmp_path, name, count):
+    (tmp_path / "a.emi").write_bytes(b"JK")
+    series = tia(tmp_path / "a_1.ser", VALUES[:count])
+    content = series.read_bytes()
+    for end in range(4, len(content), 7):
+        series.write_bytes(content[:end])
+        with pytest.raises(DataError, match=r"a_1\.ser: .*truncated"):
+            open_source(tmp_path / name)
+    series.write_bytes(content[:-30] + bytes(30))  # the space was reserved before the copy began
+    with pytest.raises(DataError, match=r"a_1\.ser: .*incomplete"):
+        open_source(tmp_path / name)
