@@ -59,7 +59,7 @@ class Specimens(ScanSimulator):
 
     def dense(self) -> Pair:
         """Return tissue in which a region is full of fine texture, with light noise."""
-        contrast = max(self.clean.std(), 20)
+        contrast = np.maximum(self.clean.std(), 20)
         textures = {self.rings: 2, self.dots: 2, self.filaments: 3, self.granules: 1, self.crowd: 3}
         texture = weighted_choice(self.random, textures)()
         texture = (texture - texture.mean()) / (texture.std() + 1e-6)

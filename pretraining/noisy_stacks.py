@@ -76,7 +76,7 @@ class Simulator:
 
     def tissue(self) -> FloatArray:
         """Return consecutive slices, at any scale, spacing and orientation."""
-        side, axes = self.shape[1], self.random.permutation(3)
+        side, axes = self.shape[1], self.random.permutation(3).tolist()
         step = self.random.choice([1, 2, 3, 4], p=[0.7, 0.17, 0.07, 0.06])
         kind = self.random.choice(
             ["plain", "coarse", "fine", "sections", "image"], p=[0.3, 0.2, 0.15, 0.2, 0.15]
@@ -131,7 +131,7 @@ class Simulator:
             stack = stack * self.random.uniform(0.8, 1.2, (DEPTH, 1, 1))
         z = self.random.integers(CENTRE - 1, CENTRE + 2)
         if self.chance(0.05):
-            stack[z] = np.roll(stack[z], self.random.integers(-12, 13, 2), (0, 1))
+            stack[z] = np.roll(stack[z], self.random.integers(-12, 13, 2).tolist(), (0, 1))
         if self.chance(0.12):
             size = self.between(1.5, 6)
             particles = np.clip(5 * (self.field((0, size, size))[0] - 2.6), 0, 1)

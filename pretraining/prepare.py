@@ -267,7 +267,7 @@ def write_validation(data: Path, raw: Path) -> None:
             pair(raw / "validation", f"{number}_{name}", noisy.astype(np.uint8), image)
 
 
-def binned(images: NDArray[np.generic], size: int = 2) -> NDArray[np.uint8]:
+def binned(images: NDArray[np.uint8], size: int = 2) -> NDArray[np.uint8]:
     """Return the means of `size` x `size` pixels of a stack (z, y, x) of uint8."""
     depth, height, width = (n // step * step for n, step in zip(images.shape, (1, size, size), strict=True))
     parts = images[:, :height, :width].reshape(depth, height // size, size, width // size, size)

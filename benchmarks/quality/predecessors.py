@@ -170,7 +170,7 @@ def compare_on_sections(data: Path, models: Sequence[str]) -> list[str]:
     table = Table("contrast kept in real sections", *models)
     failed = []
     for name, row in zip(sites, shares.T, strict=True):
-        table.row(name, *ultrastructure.percent(row))
+        table.row(name, *ultrastructure.percent(row.tolist()))
         failed += [name] * bool(row[-1] < row[0] - MAX_CONTRAST_LOSS)
     return failed
 

@@ -166,11 +166,12 @@ def alter(sample: Sample, random: Random) -> Sample:
         lambda: _stretched(random.normal(values, 8), 0.5, 90),
         lambda: random.poisson(random.choice([0.3, 3]) * values / values.mean()),
         lambda: [
-            np.roll(each, random.integers(-8, 9, 2), (0, 1)) * random.uniform(0.7, 1.3) for each in values
+            np.roll(each, random.integers(-8, 9, 2).tolist(), (0, 1)) * random.uniform(0.7, 1.3)
+            for each in values
         ],
         lambda: beside(y < 0.77 + 0.22 * x, -1, 1),
         lambda: beside((y < 0.8) | (np.abs(x - 0.5 * y) < 0.07), 256, 1),
-        lambda: beside(x < 4 * z - 0.8 if len(values) > 1 else x < 0.4, 190, random.choice([1, 4])),
+        lambda: beside(x < 4 * z - 0.8 if len(values) > 1 else x < 0.4, 190, int(random.choice([1, 4]))),
     ]
     return sample._replace(pixels=to_uint8(np.asarray(alterations[random.integers(len(alterations))]())))
 

@@ -53,7 +53,8 @@ def train_unet(inputs: Tensor, targets: Tensor, positions: Tensor, seconds: floa
     optimizer, begin = torch.optim.Adam(network.parameters()), time.process_time()
     while (fraction := (time.process_time() - begin) / seconds) < 1:
         optimizer.param_groups[0]["lr"] = LEARNING_RATE * (1 + math.cos(math.pi * fraction)) / 2
-        rows, flips = random.integers(len(inputs), size=BATCH), [a for a in (2, 3) if random.random() < 0.5]
+        rows = torch.from_numpy(random.integers(len(inputs), size=BATCH))
+        flips = [axis for axis in (2, 3) if random.random() < 0.5]
         optimizer.zero_grad()
         F.mse_loss(network(inputs[rows].flip(flips)), targets[rows].flip(flips)).backward()
         optimizer.step()

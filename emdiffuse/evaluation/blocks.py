@@ -275,6 +275,6 @@ def sample_boxes(parts: Sequence[Sequence[slice]], limit: int) -> list[Box]:
     numbers = np.random.default_rng(SAMPLING_SEED).choice(total, min(limit, total), replace=False)
     positions = (np.unravel_index(number, counts) for number in sorted(numbers))
     return [
-        tuple(intervals[index] for intervals, index in zip(parts, position, strict=True))
+        tuple(intervals[int(index)] for intervals, index in zip(parts, position, strict=True))
         for position in positions
     ]

@@ -135,7 +135,7 @@ def resolution_gain(
     does not change. The result is None if the images are blank.
     """
     resolutions = {name: entry["xy"]["frc_resolution"] for name, entry in scores.items()}
-    measured = np.isfinite(list(resolutions.values())).all(axis=0)
+    measured = np.isfinite(np.array(list(resolutions.values()))).all(axis=0)
     if not measured.any():
         return None
     best = min(baselines, key=lambda name: resolutions[name][measured].mean())

@@ -189,7 +189,7 @@ def _mean_squared_changes(slices: Images, spacing: float, thickness: int) -> tup
         for axis, width in ((1, thickness), (2, round(spacing))):
             planes = sliding_window_view(planes, width, axis).mean(axis=-1)
         # Unlike the mean square, the variance ignores a change in the brightness of a whole slice.
-        along_z += np.diff(planes, axis=0).var(axis=(1, 2)).mean()
+        along_z += float(np.diff(planes, axis=0).var(axis=(1, 2)).mean())
         # The spacing may be fractional, so interpolate between the two nearest whole distances.
         steps = [floor(spacing), floor(spacing) + 1]
         changes = [np.square(planes[:, step:] - planes[:, :-step]).mean() for step in steps]

@@ -139,7 +139,7 @@ def tail_rise(history: History) -> tuple[float, float] | None:
     steps = np.array([entry["step"] for entry in history])
     values = np.array([validation_score(entry) for entry in history])
     tail = np.searchsorted(steps, math.floor(steps[-1] * (1 - TAIL_FRACTION)))
-    first = min(tail, len(steps) - MIN_VALIDATIONS)
+    first = min(int(tail), len(steps) - MIN_VALIDATIONS)
     # Scale the steps to a span of 1, so that the fitted slope is the rise over the whole tail.
     x = steps[first:] / np.ptp(steps[first:])
     (rise, _), covariance = np.polyfit(x, values[first:] - values[first], deg=1, cov=True)

@@ -202,7 +202,7 @@ def _residual_scale(patches: PatchStore, spot: BlindSpotRadii | None) -> float:
         return patches.facts.residual_scale
     squares = []
     stride = max(len(patches.training) // RESIDUAL_SCALE_PATCHES, 1)
-    for row in patches.training[::stride]:
+    for row in patches.training[::stride].tolist():
         batch, target = read_batch(patches, row)
         estimate = plain_estimate(batch.condition, batch.positions, spot)
         squares.append(float((target - estimate).square().nanmean()))

@@ -434,10 +434,12 @@ class _SliceWithNeighbours:
         evidence = np.zeros_like(image)
         for contrast, (start, stop) in sorted(segments, key=itemgetter(0)):
             if contrast > 0:
-                cv2.line(evidence, start, stop, color=contrast, thickness=2 * CLOSING_RADIUS)
+                cv2.line(
+                    evidence, start.tolist(), stop.tolist(), color=contrast, thickness=2 * CLOSING_RADIUS
+                )
 
         # A fold may be curved, so the evidence is summed over all segments that touch each other.
-        _, labels = cv2.connectedComponents((evidence > 0).view(np.uint8))
+        labels = _numbered_regions(evidence > 0)
         drawn_width = 2 * CLOSING_RADIUS + 1
         sums = np.bincount(labels.ravel(), weights=evidence.ravel()) / drawn_width
         for label in np.flatnonzero(sums > self.threshold_factor * MIN_CREASE_EVIDENCE):
@@ -489,7 +491,7 @@ class _SliceWithNeighbours:
     def _voids(self, difference: Image, flat: Mask) -> Iterator[Mask]:
         """Yield the connected flat regions that have a large `difference` from the mean of the neighbours."""
         flat = flat & self.compared
-        _, labels = cv2.connectedComponents(flat.view(np.uint8), connectivity=4)
+        labels = _numbered_regions(flat, connectivity=4)
         evidence = np.bincount(labels[flat], weights=(difference - OUTLINE_DIFFERENCE)[flat])
         for label in np.flatnonzero(evidence > MIN_VOID_EVIDENCE):
             yield dilate(labels == label, CLOSING_RADIUS)
@@ -511,7 +513,7 @@ class _SliceWithNeighbours:
         tile_offset = np.zeros_like(offset)
         has_offset = binary_closing(offset > INTACT_DIFFERENCE, CLOSING_RADIUS)
         interiors = ~dilate(~has_offset, SURROUNDINGS_RADIUS)  # an erosion
-        _, labels = cv2.connectedComponents(interiors.view(np.uint8))
+        labels = _numbered_regions(interiors)
         areas = np.bincount(labels[interiors])
         for label in np.flatnonzero(areas > (2 * SURROUNDINGS_RADIUS) ** 2):
             interior = labels == label
@@ -525,6 +527,12 @@ class _SliceWithNeighbours:
         reference = self.reference.texture * ~flat
         expected = np.mean([neighbour.texture[region] for neighbour in self.neighbours], axis=0)
         return float(reference[region] @ expected / (expected @ expected + EPSILON))
+
+
+def _numbered_regions(mask: Mask, connectivity: int = 8) -> NDArray[np.int32]:
+    """Return the number of the connected region to which each pixel belongs; 0 outside the mask."""
+    _, labels = cv2.connectedComponents(mask.view(np.uint8), connectivity=connectivity)
+    return np.asarray(labels, np.int32)
 
 
 def _line_contrast(ends: NDArray[Any], image: Image, neighbours: Sequence[Image]) -> float:

@@ -137,7 +137,7 @@ def _cross_spectrum(fixed: Image, moving: Image, taper: float) -> tuple[CrossSpe
     return first.conj() * second, shape
 
 
-def _correlation_surface(cross: CrossSpectrum, padded: Sequence[int], shape: Sequence[int]) -> Image:
+def _correlation_surface(cross: CrossSpectrum | Image, padded: Sequence[int], shape: Sequence[int]) -> Image:
     """Return the correlation at the shifts that are searched, with zero shift at the centre."""
     reach = [int(MAX_DRIFT_FRACTION * side) for side in shape]
     searched = tuple(slice(n // 2 - side, n // 2 + side + 1) for n, side in zip(padded, reach, strict=True))

@@ -102,7 +102,7 @@ def measure_enlargement(
     return EnlargedRegion(window, scan, restored, errors, float(losses.max()), (row, column))
 
 
-def _means_of_quarters(image: Image) -> NDArray[np.float64]:
+def _means_of_quarters(image: NDArray[np.floating]) -> NDArray[np.float64]:
     """Return the mean of each quadrant of an image, without its border."""
     halves = np.array_split(image[IGNORED_BORDER:-IGNORED_BORDER, IGNORED_BORDER:-IGNORED_BORDER], 2)
     return np.array([quarter.mean() for half in halves for quarter in np.array_split(half, 2, axis=1)])

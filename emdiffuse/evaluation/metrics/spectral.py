@@ -58,7 +58,7 @@ def _hann_window(shape: tuple[int, ...]) -> NDArray[np.float32]:
 def _radial_frequencies(shape: tuple[int, ...]) -> NDArray[np.float32]:
     """Return the frequency of every Fourier coefficient of a real transform."""
     axes = [fft.fftfreq(n) for n in shape[:-1]] + [fft.rfftfreq(shape[-1])]
-    return np.sqrt(sum(f**2 for f in np.ix_(*axes))).astype(np.float32)
+    return np.asarray(np.sqrt(sum(f**2 for f in np.ix_(*axes))), np.float32)
 
 
 def _multiplicities(shape: tuple[int, ...]) -> NDArray[np.float32]:

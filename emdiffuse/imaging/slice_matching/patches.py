@@ -198,7 +198,9 @@ class PatchMatches:
     @property
     def similarity(self) -> float:
         """The mean correlation of the patches that show something."""
-        return float(self.correlations.sum(dtype=np.float64) / max(np.count_nonzero(self.correlations), 1))
+        return float(
+            self.correlations.sum(dtype=np.float64) / max(int(np.count_nonzero(self.correlations)), 1)
+        )
 
     @cached_property
     def agreement(self) -> float:
@@ -236,7 +238,7 @@ class PatchMatches:
         """Return where the affine map takes positions."""
         return positions @ self.linear.T + self.shift
 
-    def local_displacements(self, positions: Float64Array, sigma: float) -> Image:
+    def local_displacements(self, positions: NDArray[np.floating], sigma: float) -> Image:
         """Return the local displacements from the affine map at positions (n, m, 2).
 
         They are the residuals without outliers, averaged over `sigma` patches.

@@ -52,7 +52,7 @@ EDGE_STEP = 3.5
 
 def search_discount(pose_count: ArrayLike) -> Float64Array:
     """Return the factor by which the best of a number of poses must exceed a single match."""
-    return np.asarray(np.sqrt(1 + SEARCH_COST * np.log(pose_count)))
+    return np.asarray(np.sqrt(1 + SEARCH_COST * np.log(np.asarray(pose_count, np.float64))))
 
 
 class Pose(NamedTuple):

@@ -9,6 +9,7 @@
 In the subscripts of `einsum`, b counts the bands, and n and m the slices; "bnn->bn" takes the diagonals.
 """
 
+from itertools import compress
 from typing import NamedTuple
 
 import numpy as np
@@ -98,7 +99,7 @@ class StackCovariance:
             # strong, but not over the finest column, which may be damped along the other axis.
             middle, fine, finest = np.log(rows[-3:, -3:-1]).mean(1)
             # This is the lowest log power that the finest row can have without damping.
-            lowest = fine + MAX_FALLOFF_RATIO * min(fine - middle, 0)
+            lowest = fine + MAX_FALLOFF_RATIO * np.minimum(fine - middle, 0)
             # The divisor allows for the damping of the second finest row, from which `lowest` was predicted.
             damping = max(lowest - finest, 0) / (1 - (1 + MAX_FALLOFF_RATIO) * ADJACENT_DAMPING_RATIO)
             rows[-1] *= np.exp(damping)
@@ -194,10 +195,8 @@ def _drop_interpolated(covariance: FloatArray) -> list[int]:
         if unpredictable.min() < MIN_UNPREDICTABLE_FRACTION and worst == 0:
             # Slice 0 is interpolated. Drop the neighbours that resemble it, and always the most similar one.
             similarity = np.abs(correlation[band, 0, kept[1:]])
-            kept = [
-                0,
-                *np.compress(similarity < min(MIN_SOURCE_CORRELATION, similarity.max()), kept[1:]).tolist(),
-            ]
+            is_unlike = (similarity < MIN_SOURCE_CORRELATION) & (similarity < similarity.max())
+            kept = [0, *compress(kept[1:], is_unlike)]
         elif unpredictable.min() < MIN_UNPREDICTABLE_FRACTION:
             del kept[worst]  # a neighbour that is interpolated from other slices of the stack
         elif finest.min() < MIN_UNPREDICTABLE_RATIO * finest[0]:

@@ -219,7 +219,7 @@ def _unmatched_slices(
     for first, second in pairwise(link for link in links if not link.is_blank):
         continues = second.matches is not None or (second.z - first.z == 1 and not is_large)
         if second.z - second.earlier > 1:
-            continues = second.significance > MIN_SIGNIFICANCE and speeds[second.earlier] <= max_step
+            continues = second.significance > MIN_SIGNIFICANCE and bool(speeds[second.earlier] <= max_step)
         if first.has_tissue and second.has_tissue and not continues:
             unmatched.append(first.z)
     return unmatched

@@ -632,7 +632,7 @@ def _lengths(motions: Float64Array) -> Float64Array:
     return np.hypot(motions[..., 0], motions[..., 1])
 
 
-def _mirror_matrix(is_mirrored: bool) -> Float64Array:
+def _mirror_matrix(is_mirrored: bool | np.bool) -> Float64Array:
     return np.diag([1.0, -1.0 if is_mirrored else 1.0])
 
 

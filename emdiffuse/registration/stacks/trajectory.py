@@ -307,7 +307,7 @@ class Trajectory:
         max_quiet_step = max(
             MAX_IGNORED_WALK_STEP * np.sqrt(chain.spacing), MIN_STEP_SIGNIFICANCE / 2 * error
         )
-        self._walked = walk is not None and chain.steps_of(walk).std() > max_quiet_step
+        self._walked = walk is not None and bool(chain.steps_of(walk).std() > max_quiet_step)
         self._jumps = chain.jumps_among(motions)
         jumps |= self._jumps
 

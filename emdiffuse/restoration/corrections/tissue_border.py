@@ -93,7 +93,7 @@ class TissueBorder:
 
 def _window_sums(cells: NDArray[Any], radius: int) -> NDArray[np.int16]:
     """Return the sums over square windows; the outermost cells continue beyond the edges."""
-    sums = np.pad(cells, radius, mode="edge").astype(np.int16)
+    sums: NDArray[Any] = np.pad(cells, radius, mode="edge").astype(np.int16)
     for axis in (0, 1):
         sums = np.asarray(sum(np.moveaxis(sliding_window_view(sums, 2 * radius + 1, axis), -1, 0)))
     return sums

@@ -39,7 +39,7 @@ class OutputShards:
         # `_required_ranges[axis][n]` is the range of voxels that the n-th shard along an axis is assembled
         # from. It does not depend on the other axes, so the shard with index 0 along these stands for all.
         self._required_ranges = [
-            [required_box(plan, self.box(np.eye(3, dtype=int)[axis] * n))[axis] for n in range(count)]
+            [required_box(plan, self.box([n * (a == axis) for a in range(3)]))[axis] for n in range(count)]
             for axis, count in enumerate(self._array.grid)
         ]
 

@@ -87,7 +87,7 @@ def simulated_gap(
 
 def _upright_block(volume: Block, shape: tuple[int, int, int], random: np.random.Generator) -> Block:
     """Cut a block along the axes, in any order and direction; a volume that is too small is mirrored."""
-    axis_order = random.permutation(3)
+    axis_order = random.permutation(3).tolist()
     flipped_axes = tuple(np.flatnonzero(random.random(3) < 0.5).tolist())
     volume = np.flip(volume.transpose(axis_order), flipped_axes)
     last_corner = np.maximum(np.subtract(volume.shape, shape), 0)

@@ -88,7 +88,7 @@ class ScanSimulator:
         is_magnified = not for_mean and self.chance(0.8)
         clean = self.rotated_and_zoomed() if is_magnified else self.clean
         low, high = (0.8, 2.8) if for_mean else (0.5, 2)
-        level = self.random.uniform(low, high) * max(clean.std(), MIN_CONTRAST)
+        level = self.random.uniform(low, high) * np.maximum(clean.std(), MIN_CONTRAST)
         if for_mean and self.chance(HEAVY_FIELD_FRACTION):
             return self.in_network_units(self.fast_scan_of_field(level))
         if not for_mean and self.chance(self.resin_probability):
@@ -128,7 +128,7 @@ class ScanSimulator:
     def in_network_units(self, pair: Pair) -> tuple[NDArray[np.float32], NDArray[np.float32]]:
         """Cut a scan and its target from their canvases, and scale them."""
         scan, target = (image[: self.side - CANVAS_MARGIN, : self.side - CANVAS_MARGIN] for image in pair)
-        unit = GREY_LEVELS_PER_UNIT * max(1, scan.std() / MAX_CONTRAST)
+        unit = GREY_LEVELS_PER_UNIT * np.maximum(1, scan.std() / MAX_CONTRAST)
         return (scan / unit).astype(np.float32), (target / unit).astype(np.float32)
 
     def example_weights(self) -> tuple[dict[Callable[[], Pair], float], dict[Callable[[], Pair], float]]:
