@@ -96,7 +96,7 @@ def enhance(
     uncertainty: Path | None = None,
     model: "RestorationModel | None" = None,
     overwrite: bool = False,
-    computed: RestoredVolume | None = None,
+    computed: "RestoredVolume | None" = None,
     format: VolumeFormat | None = None,
     dry_run: bool = False,
 ) -> Forecast | None:

@@ -39,6 +39,7 @@ from emdiffuse.runtime.files.atomic import atomic_file, scratch_folder
 from emdiffuse.runtime.files.embedded import PROGRAM
 from emdiffuse.runtime.files.outputs import require_replaceable_file
 from emdiffuse.runtime.files.replacing import Replacement, prepare_replacement
+from emdiffuse.runtime.progress import logger
 
 PACKAGE_HALO = 48
 """Input pixels at each side of a tile that a package tells other programs to discard."""
@@ -197,6 +198,7 @@ def export_bioimageio(model: Path, out: Path, factor: int | None = None, license
     condition = (example_input(mean) + 1) / 2  # grey values from 0 to 1
     with torch.no_grad():
         restored = in_grey_values(condition)
+    logger.info("%s: converting the network to ONNX, which can take a minute", out)
     graph = onnx_graph(in_grey_values, condition)
 
     # Write the files of the package into a temporary folder, then describe and zip them.

@@ -46,7 +46,14 @@ def fails(command: list[str], folder: Path, **variables: str) -> bool:
 def test_make_fails_if_any_of_its_programs_does(target, failing, tmp_path):
     shutil.copy(ROOT / "Makefile", tmp_path)
     write_stubs(tmp_path / ".venv/bin", "python ruff mypy snakefmt snakemake pytest")
-    command = ["make", target, "SAMPLES=", "--old-file=env", "--old-file=bytecode"]
+    write_stubs(tmp_path, "pyproject.toml requirements.lock .venv/pyvenv.cfg")
+    command = [
+        "make",
+        target,
+        "SAMPLES=",
+        "UV=true",
+        "PYTHON_VERSION=",
+    ]  # the stub of Python states no version
     assert fails(command, tmp_path, FAILING=failing) == (failing != NOTHING)
 
 

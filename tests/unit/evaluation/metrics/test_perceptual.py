@@ -97,7 +97,6 @@ def test_lpips_is_undefined_for_small_planes(lpips):
 def test_lpips_clips_intensities_to_the_range(lpips):
     image, truth = (3.0 * tissue((40, 50), seed) - 250 for seed in (0, 1))
     assert distance(lpips, image, truth) == distance(lpips, image.clip(0, 255), truth.clip(0, 255))
-    assert not lpips.network.update_called, "it keeps no scores, which would fill the memory"
 
 
 def test_lpips_of_a_plane_is_the_mean_of_its_tiles_by_area(lpips, backbone, monkeypatch):

@@ -86,8 +86,8 @@ def test_missing_or_incompatible_torchvision_is_reported_with_a_remedy(monkeypat
         raise error
 
     monkeypatch.setattr("emdiffuse.runtime.extras.importlib.import_module", fails)
-    monkeypatch.setattr(torch, "__version__", "2.13.0+cpu")
-    with pytest.raises(ConfigError, match=r"'torchvision==0\.28\.\*' --index-url https://\S+/cpu$"):
+    monkeypatch.setattr(torch, "__version__", "2.14.0+cpu")
+    with pytest.raises(ConfigError, match=r"torchvision --index-url https://\S+/cpu$"):
         OpticalFlow()
 
 
