@@ -9,7 +9,6 @@
 import gzip
 import hashlib
 import json
-import shutil
 import zlib
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -21,7 +20,7 @@ import numpy as np
 
 from emdiffuse.runtime.files.atomic import WriteCheck, atomic_file
 from emdiffuse.runtime.files.leftovers import TEMPORARY_PATTERN
-from emdiffuse.runtime.files.links import link_file
+from emdiffuse.runtime.files.links import link_folder
 from emdiffuse.version import build_digest
 
 CACHE_FOLDER = ".memory"
@@ -67,10 +66,7 @@ class ResultCache:
     def copy_results_to(self, store: Path) -> None:
         """Copy the cached results to another store, which supersedes the one that is being built."""
         if (self.store / CACHE_FOLDER).exists():
-            ignored = shutil.ignore_patterns(TEMPORARY_PATTERN)
-            shutil.copytree(
-                self.store / CACHE_FOLDER, store / CACHE_FOLDER, ignore=ignored, copy_function=link_file
-            )
+            link_folder(self.store / CACHE_FOLDER, store / CACHE_FOLDER, ignored=[TEMPORARY_PATTERN])
 
 
 def _read_compressed(file: Path) -> bytes | None:

@@ -4,9 +4,11 @@ import ctypes
 import errno
 import os
 import shlex
+import shutil
 import subprocess
 import sys
 from collections.abc import Iterable
+from contextlib import suppress
 from functools import cache
 from pathlib import Path
 from typing import Any
@@ -20,6 +22,10 @@ AT_FDCWD = -100
 """The constant of Linux for paths that are relative to the working directory."""
 RENAME_EXCHANGE = 2
 """The flag of Linux with which renameat2 exchanges two paths."""
+COPYFILE_ACL = 1
+"""The flag of macOS with which copyfile copies only the access control list."""
+DACL_SECURITY_INFORMATION = 4
+"""The flag of Windows for the part of a security descriptor that is the access control list."""
 
 
 def as_posix(path: str) -> str:
@@ -58,6 +64,23 @@ def exchange_paths(first: Path, second: Path) -> bool:
     if code not in (errno.ENOSYS, errno.EINVAL, errno.ENOTSUP):
         raise OSError(code, os.strerror(code), str(second))
     return False
+
+
+def copy_access_list(source: Path, target: Path) -> None:
+    """Copy the access control list of a path, if that is possible; its mode and times may go with it."""
+    with suppress(OSError):
+        shutil.copystat(source, target)  # this includes the list only on Linux
+    if sys.platform == "darwin":
+        c_function("copyfile")(os.fsencode(source), os.fsencode(target), None, COPYFILE_ACL)
+    elif sys.platform == "win32":
+        security = ctypes.windll.advapi32
+        size = ctypes.c_ulong()
+        security.GetFileSecurityW(str(source), DACL_SECURITY_INFORMATION, None, 0, ctypes.byref(size))
+        descriptor = ctypes.create_string_buffer(size.value)
+        if security.GetFileSecurityW(
+            str(source), DACL_SECURITY_INFORMATION, descriptor, size, ctypes.byref(size)
+        ):
+            security.SetFileSecurityW(str(target), DACL_SECURITY_INFORMATION, descriptor)
 
 
 def lock_descriptor(descriptor: int, wait: bool, shared: bool = False) -> None:

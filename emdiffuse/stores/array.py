@@ -35,7 +35,7 @@ from emdiffuse.runtime.files.additions import METADATA_BACKUP
 from emdiffuse.runtime.files.atomic import WriteCheck, atomic_file, write_bytes, write_json
 from emdiffuse.runtime.files.disks import describe_failure
 from emdiffuse.runtime.files.leftovers import TEMPORARY_PATTERN
-from emdiffuse.runtime.files.links import link_file
+from emdiffuse.runtime.files.links import link_folder
 from emdiffuse.runtime.files.outputs import prepare_output_folder
 from emdiffuse.runtime.files.shards import first_lost_file
 from emdiffuse.runtime.paths import files_below, make_absolute
@@ -493,6 +493,5 @@ def write_plane(path: Path, image: NDArray[Any], check: WriteCheck = None) -> No
 def link_array(source: Path, target: Path) -> None:
     """Create an array from the chunks of another: hard links, or copies on another file system."""
     Array(source).require_whole()
-    ignored = shutil.ignore_patterns(TEMPORARY_PATTERN, "zarr.json")
-    shutil.copytree(source, target, ignore=ignored, copy_function=link_file)
+    link_folder(source, target, ignored=[TEMPORARY_PATTERN, "zarr.json"])
     shutil.copyfile(source / "zarr.json", target / "zarr.json")

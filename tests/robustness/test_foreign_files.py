@@ -1,5 +1,6 @@
 """No entrance destroys a file that emdiffuse did not write, not even if the user allows overwriting."""
 
+import errno
 import os
 import shutil
 from pathlib import Path
@@ -90,6 +91,22 @@ def test_replaced_outputs_keep_their_permissions(command):
     run(command)
     for path in Path("out").rglob("*"):
         path.chmod(0o750 if path.is_dir() else 0o640)
+    before = modes()
+    run(f"{command} --overwrite")
+    assert modes() == before
+
+
+@pytest.mark.skipif(os.name == "nt", reason="Windows has no modes")
+def test_outputs_are_written_and_stay_private_on_a_share_that_refuses_modes(command, monkeypatch):
+    def refuse(*arguments, **options):
+        raise OSError(errno.ENOTSUP, "Operation not supported")
+
+    chmod = os.chmod
+    for name in ("chmod", "fchmod", "setxattr"):
+        monkeypatch.setattr(os, name, refuse, raising=False)
+    run(command)
+    for path in Path("out").rglob("*"):
+        chmod(path, 0o700 if path.is_dir() else 0o600)
     before = modes()
     run(f"{command} --overwrite")
     assert modes() == before

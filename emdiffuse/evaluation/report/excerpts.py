@@ -8,7 +8,6 @@ Conventions
 * Of every intermediate store, a copy of the metadata is kept as well.
 """
 
-import shutil
 from pathlib import Path
 from typing import Any, cast
 
@@ -35,6 +34,7 @@ from emdiffuse.evaluation.report.viewer import MAX_VIEWER_SLICES
 from emdiffuse.imaging.voxels import LazyVoxels
 from emdiffuse.runtime.errors import OutputError, StoreError
 from emdiffuse.runtime.files.atomic import atomic_file
+from emdiffuse.runtime.files.permissions import copy_file
 from emdiffuse.stores.array import Array
 from emdiffuse.stores.facts import RestoredMetadata, VolumeMetadata, parse_metadata
 from emdiffuse.stores.volume import Volume
@@ -122,7 +122,7 @@ def copy_store_metadata(config: Config, results: Path) -> None:
         for store in (layout.acquired_store(results, name), layout.registered_store(results, name)):
             if (store / "zarr.json").exists():
                 with atomic_file(layout.metadata_copy(results, store) / "zarr.json") as temporary:
-                    shutil.copy2(store / "zarr.json", temporary)
+                    copy_file(store / "zarr.json", temporary)
 
 
 def _input_region(view: RestorationView, shown: Box) -> Box:

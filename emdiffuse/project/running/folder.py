@@ -1,7 +1,6 @@
 """Enter the folder of a run, and protect it against a second run and Snakemake's removal of outputs."""
 
 import os
-import shutil
 from collections.abc import Iterable, Iterator
 from contextlib import chdir, contextmanager, suppress
 from functools import cache
@@ -14,7 +13,7 @@ from emdiffuse.runtime.errors import ConfigError, StoreError
 from emdiffuse.runtime.files.additions import added_attributes
 from emdiffuse.runtime.files.links import link_file
 from emdiffuse.runtime.files.locks import lock
-from emdiffuse.runtime.files.permissions import remember_permissions
+from emdiffuse.runtime.files.permissions import copy_file, remember_permissions
 from emdiffuse.runtime.files.replacing import keep_if_foreign
 from emdiffuse.runtime.system import lock_descriptor
 from emdiffuse.stores.provenance import backup_path, read_provenance
@@ -105,4 +104,4 @@ def back_up_records(run: Path) -> None:
     for pattern in PROVENANCE_FILES:
         for file in run.glob(pattern):
             if file.name == "zarr.json" and added_attributes(file.parent):
-                shutil.copy2(file, backup_path(file))
+                copy_file(file, backup_path(file))

@@ -36,7 +36,7 @@ from emdiffuse.runtime.files.locks import lock_file
 from emdiffuse.runtime.files.manifest import Manifest, write_checksums, write_manifest
 from emdiffuse.runtime.files.moving import move, remove
 from emdiffuse.runtime.files.outputs import require_replaceable_folder
-from emdiffuse.runtime.files.permissions import copy_permissions, hide_like, placeholder_of
+from emdiffuse.runtime.files.permissions import copy_permissions, hide_like, placeholder_of, set_mode
 from emdiffuse.runtime.files.replacing import (
     Replacement,
     keep_if_foreign,
@@ -83,7 +83,7 @@ def atomic_file(path: Path, check: WriteCheck = None) -> Iterator[Path]:
             earlier = path if path.is_file() else placeholder_of(path)
             hide_like(earlier, temporary)
             yield temporary
-            temporary.chmod(mode)  # a library may have replaced the file
+            set_mode(temporary, mode)  # a library may have replaced the file
             with contextlib.suppress(FileNotFoundError):
                 copy_permissions(earlier, temporary)
             check()

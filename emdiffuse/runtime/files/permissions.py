@@ -2,6 +2,8 @@
 
 The *permissions* of a path are its mode, its group and its access control list. A new output follows the
 user's umask. The owner can always write into our folders, since they could otherwise not be moved.
+
+Some network shares refuse every change of a mode. Work goes on there, as long as nothing gains readers.
 """
 
 import os
@@ -11,8 +13,64 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
+from emdiffuse.runtime.errors import AccessError
+from emdiffuse.runtime.files.leftovers import temporary_name
+from emdiffuse.runtime.system import copy_access_list
+
 MAX_STEM_LENGTH = 60
 """Characters of a name that can be extended, even if each takes four of the 255 bytes that are allowed."""
+
+
+def set_mode(path: Path, mode: int) -> None:
+    """Change the mode of a path; where that is refused, only make sure that it has no further readers."""
+    with suppress(OSError):
+        path.chmod(mode)
+        return
+    if _has_further_readers(path, mode):
+        with temporary_name(path.name[:MAX_STEM_LENGTH]) as name:
+            _create_again(path, mode, path.with_name(name))
+    if _has_further_readers(path, mode):
+        raise AccessError(
+            f"{path.parent}: this drive would let others read the replacement of a private output; choose "
+            "another place for it, or remove the earlier output"
+        )
+
+
+def _has_further_readers(path: Path, mode: int) -> bool:
+    reading = stat.S_IRGRP | stat.S_IROTH
+    if path.is_dir():  # whoever may enter it can read the files whose names they know
+        reading |= stat.S_IXGRP | stat.S_IXOTH
+    return bool(path.stat().st_mode & reading & ~mode)
+
+
+def _create_again(path: Path, mode: int, fresh: Path) -> None:
+    """Replace a path by one with the same content, which is created at `fresh` with a mode."""
+    present = path.stat()
+    if path.is_dir():
+        fresh.mkdir(mode | stat.S_IRWXU)
+    else:
+        fresh.touch(mode | stat.S_IWUSR)
+    if fresh.stat().st_gid != present.st_gid:
+        os.chown(fresh, -1, present.st_gid)
+    if path.is_dir():
+        for entry in list(path.iterdir()):
+            entry.rename(fresh / entry.name)
+    else:
+        shutil.copyfile(path, fresh)
+    _set_times(fresh, present)
+    fresh.replace(path)
+
+
+def _set_times(path: Path, times: os.stat_result) -> None:
+    with suppress(OSError):  # a share that refuses modes may refuse times too
+        os.utime(path, ns=(times.st_atime_ns, times.st_mtime_ns))
+
+
+def copy_file(source: Path, target: Path) -> None:
+    """Copy a file with its permissions and its times."""
+    shutil.copyfile(source, target)
+    copy_permissions(source, target)
+    _set_times(target, source.stat())
 
 
 def copy_permissions(earlier: Path, new: Path) -> None:
@@ -25,10 +83,9 @@ def copy_permissions(earlier: Path, new: Path) -> None:
             os.chown(new, -1, wanted.st_gid)
         except OSError:  # the user is no member of that group, and their own must not get its rights
             mode &= ~stat.S_IRWXG
-    with suppress(PermissionError):  # some network drives have no permissions
-        shutil.copystat(earlier, new)  # for the access control list; it also copies the times
-        os.utime(new, ns=(present.st_atime_ns, present.st_mtime_ns))
-        new.chmod(mode)
+    copy_access_list(earlier, new)
+    _set_times(new, present)
+    set_mode(new, mode)
 
 
 def copy_permissions_within(earlier: Path, new: Path) -> None:
@@ -47,14 +104,18 @@ def copy_permissions_within(earlier: Path, new: Path) -> None:
 
 def hide_like(output: Path, work: Path) -> None:
     """Close a temporary file or folder to all who may not read the output that is about to be replaced."""
-    with suppress(OSError):  # there is no such output, or the folder is a colleague's
+    with suppress(OSError):  # there is no such output
         earlier = output.stat()
         present = work.stat()
-        if earlier.st_mode & stat.S_IROTH:
+        if earlier.st_mode & stat.S_IROTH or _is_a_colleagues(work):
             return
         has_same_readers = earlier.st_mode & stat.S_IRGRP and earlier.st_gid == present.st_gid
         closed = stat.S_IRWXO if has_same_readers else stat.S_IRWXO | stat.S_IRWXG
-        work.chmod(stat.S_IMODE(present.st_mode) & ~closed)
+        set_mode(work, stat.S_IMODE(present.st_mode) & ~closed)
+
+
+def _is_a_colleagues(path: Path) -> bool:
+    return hasattr(os, "geteuid") and os.geteuid() not in (0, path.stat().st_uid)
 
 
 @contextmanager
@@ -64,11 +125,11 @@ def writable(file: Path) -> Iterator[None]:
     if mode & stat.S_IWUSR:
         yield
         return
-    file.chmod(mode | stat.S_IWUSR)
+    set_mode(file, mode | stat.S_IWUSR)
     try:
         yield
     finally:
-        file.chmod(mode)
+        set_mode(file, mode)
 
 
 def placeholder_of(file: Path) -> Path:

@@ -13,7 +13,6 @@ to a job, unless the files were merely copied together with the folder of their 
 """
 
 import os
-import shutil
 from collections.abc import Collection, Sequence
 from contextlib import suppress
 from functools import cached_property
@@ -44,6 +43,7 @@ from emdiffuse.runtime.errors import DataError, EmdiffuseError
 from emdiffuse.runtime.files.additions import json_or_empty
 from emdiffuse.runtime.files.atomic import atomic_file, write_atomically, write_json
 from emdiffuse.runtime.files.manifest import Manifest
+from emdiffuse.runtime.files.permissions import copy_file
 from emdiffuse.runtime.files.replacing import Replacement, prepare_replacement
 from emdiffuse.runtime.progress import silence_logging
 from emdiffuse.stores.provenance import (
@@ -305,7 +305,7 @@ class RawInput:
         file = self.store / "zarr.json"
         if not file.exists() and self._conversion_provenance():
             with suppress(OSError, EmdiffuseError), atomic_file(file) as temporary:
-                shutil.copy2(backup_path(file), temporary)  # its time tells which raw files are newer
+                copy_file(backup_path(file), temporary)  # its time tells which raw files are newer
 
     def inputs(self) -> list[Path]:
         """Return the inputs of the conversion: the files, or the folder in which a rule has made them."""

@@ -4,6 +4,7 @@ import errno
 import json
 import os
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 from helpers import snapshot
@@ -281,3 +282,18 @@ def test_folder_that_appears_at_the_last_moment_is_checked_too(is_ours, monkeypa
         with pytest.raises(OutputError, match="not made by emdiffuse"):
             swap_in(partial, OUT)
     assert content_of(OUT) == ("new" if is_ours else "faster")
+
+
+@pytest.mark.skipif(os.name == "nt", reason="Windows has no modes")
+def test_private_file_is_kept_where_every_new_one_is_readable(tmp_path, monkeypatch):
+    private = tmp_path / "private.txt"
+    private.write_text("earlier", encoding="utf-8")
+    private.chmod(0o600)
+    create = os.open
+    monkeypatch.setattr(
+        os, "open", lambda path, flags, mode=0, **options: create(path, flags, 0o644, **options)
+    )
+    monkeypatch.setattr(os, "chmod", Mock(side_effect=PermissionError))
+    with pytest.raises(AccessError, match="would let others read"):
+        write_atomically(private, "new")
+    assert private.read_text(encoding="utf-8") == "earlier" and list(tmp_path.glob(".*")) == []
