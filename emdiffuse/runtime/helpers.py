@@ -12,11 +12,11 @@ import signal
 import sys
 import threading
 import time
-from collections.abc import Callable, Collection
-from contextlib import suppress
+from collections.abc import Callable, Collection, Iterator
+from contextlib import contextmanager, suppress
 from multiprocessing.connection import Connection
 from multiprocessing.process import BaseProcess
-from types import SimpleNamespace
+from types import ModuleType, SimpleNamespace
 from typing import Any
 
 from emdiffuse.runtime.allocator import keep_freed_memory
@@ -29,7 +29,22 @@ MAX_SILENCE_SECONDS = 60.0
 """Seconds without progress after which a waiting job ends its helper and takes over the work. On a GPU, a
 step takes less than one second."""
 TAKEOVER_WARNING = "an extra process %s, so the job does its work"
+START_ERRORS = (AssertionError, OSError, RuntimeError)
+"""Raised where no process can be started, as in the worker of a pool, or at a limit of the system."""
 ProgressCallback = Callable[[float], None]
+_main_module_lock = threading.Lock()
+
+
+@contextmanager
+def without_main_module() -> Iterator[None]:
+    """Keep the processes that are spawned in this block from importing, and so running, the user's script."""
+    with _main_module_lock:
+        main = sys.modules["__main__"]
+        sys.modules["__main__"] = ModuleType("__main__")
+        try:
+            yield
+        finally:
+            sys.modules["__main__"] = main
 
 
 class HelperProcess:
@@ -46,7 +61,8 @@ class HelperProcess:
         context = multiprocessing.get_context("spawn")  # neither CUDA nor tensorstore survives a fork
         parent_end, child_end = context.Pipe()
         self._process = context.Process(target=_run_helper, args=(child_end,))
-        with child_end:
+        # If the process cannot start, the listener finds the pipe closed.
+        with child_end, without_main_module(), suppress(*START_ERRORS):
             self._process.start()
         arguments = (parent_end, pickle.dumps(work), advance)
         self._listener = threading.Thread(target=self._listen, args=arguments, daemon=True)
@@ -68,7 +84,8 @@ class HelperProcess:
     def close(self) -> None:
         """End the process, after giving it time to save its work."""
         self._is_closing = True
-        end_processes([self._process])
+        if self._process.pid:
+            end_processes([self._process])
 
     def _listen(self, connection: Connection, work: bytes, advance: ProgressCallback) -> None:
         """Send the pickled work, which blocks until the child reads it, and relay messages until None."""
@@ -84,7 +101,8 @@ class HelperProcess:
             return
         # This is reached only if the pipe broke before the final None arrived.
         if not self._is_closing:
-            logger.warning(TAKEOVER_WARNING, "was killed or has crashed", extra=REPEAT_IN_WORKFLOW_LOG)
+            cause = "was killed or has crashed" if self._process.pid else "cannot be started"
+            logger.warning(TAKEOVER_WARNING, cause, extra=REPEAT_IN_WORKFLOW_LOG)
 
 
 def _run_helper(connection: Connection) -> None:

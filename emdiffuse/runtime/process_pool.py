@@ -12,15 +12,26 @@ import os
 import signal
 import sys
 from collections.abc import Callable, Iterator, Sequence
-from concurrent.futures import BrokenExecutor, Future, ProcessPoolExecutor
-from contextlib import contextmanager, suppress
+from concurrent.futures import BrokenExecutor, ProcessPoolExecutor
+from contextlib import ExitStack, contextmanager
+from functools import partial
+from itertools import compress
 from types import SimpleNamespace
 from typing import Any
 
-from emdiffuse.runtime.helpers import end_processes, exit_on_signal, prepare_child_process
+from emdiffuse.runtime.helpers import (
+    START_ERRORS,
+    end_processes,
+    exit_on_signal,
+    prepare_child_process,
+    without_main_module,
+)
 from emdiffuse.runtime.machine import limit_threads
 from emdiffuse.runtime.progress import logger
+from emdiffuse.runtime.system import WINDOWS
 
+MAX_WORKERS_ON_WINDOWS = 61
+"""The largest pool that Python allows there."""
 Messages = list[logging.LogRecord]
 
 
@@ -31,27 +42,31 @@ def try_in_processes[Item](
     """Start other processes, and yield an iterator that says whether they have done each item.
 
     The caller is the first of the `processes`, and is left its share of the items. Each of the others has
-    `threads` threads. If one is killed, the iterator ends.
+    `threads` threads. If one is killed or cannot be started, the iterator ends.
     """
     others = set(multiprocessing.active_children())
     context = multiprocessing.get_context("spawn")  # tensorstore does not survive a fork
-    with ProcessPoolExecutor(processes - 1, context, _start, (threads,)) as pool:
+    workers = min(processes - 1, MAX_WORKERS_ON_WINDOWS) if WINDOWS else processes - 1
+    is_shared = [number % processes != 0 for number in range(len(items))]
+    with ExitStack() as running:
         try:
-            # `map` would cancel tasks, after which the pool of Python 3.11 fails when a process ends.
-            tasks = []
-            with suppress(BrokenExecutor):  # the tasks so far report it
-                for number, item in enumerate(items):
-                    tasks.append(pool.submit(_attempt, work, item) if number % processes else None)
-            yield _outcomes(tasks)
-        finally:
-            end_processes(set(multiprocessing.active_children()) - others)
+            pool = running.enter_context(ProcessPoolExecutor(workers, context, _start, (threads,)))
+            running.callback(lambda: end_processes(set(multiprocessing.active_children()) - others))
+            with without_main_module():
+                results = pool.map(partial(_attempt, work), compress(items, is_shared))
+        except START_ERRORS:
+            running.close()
+            outcomes: Iterator[bool] = iter(())
+        else:
+            outcomes = _outcomes(results, is_shared)
+        yield outcomes
 
 
-def _outcomes(tasks: Sequence[Future[Messages | None] | None]) -> Iterator[bool]:
-    """Wait for each task, log its messages, and yield whether it is done."""
+def _outcomes(results: Iterator[Messages | None], is_shared: Sequence[bool]) -> Iterator[bool]:
+    """Wait for each item that is shared, log its messages, and yield whether it is done."""
     try:
-        for task in tasks:
-            records = task.result() if task else None
+        for has_result in is_shared:
+            records = next(results) if has_result else None
             for record in records or ():
                 logging.getLogger(record.name).handle(record)
             yield records is not None

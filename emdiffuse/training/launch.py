@@ -32,6 +32,7 @@ from emdiffuse.runtime.allocator import keep_freed_memory
 from emdiffuse.runtime.errors import EmdiffuseError, LaunchError
 from emdiffuse.runtime.files.atomic import atomic_file
 from emdiffuse.runtime.files.disks import as_user_error
+from emdiffuse.runtime.helpers import without_main_module
 from emdiffuse.runtime.interruption import Interrupted, catch_signals
 from emdiffuse.runtime.progress import logger, setup_logging
 from emdiffuse.runtime.slurm.jobs import is_preempted
@@ -227,7 +228,8 @@ def _train_in_processes(jobs: list[TrainingJob]) -> None:
     failures = get_context("spawn").SimpleQueue()
     with catch_signals(signal.SIGINT, signal.SIGTERM) as stop:
         arguments = (jobs, free_port(), log, failures)
-        workers = start_processes(_train_rank, arguments, processes, join=False, start_method="spawn")
+        with without_main_module():
+            workers = start_processes(_train_rank, arguments, processes, join=False, start_method="spawn")
         has_forwarded_signal = False
         try:
             while not workers.join(0.5, grace_period=GRACE_SECONDS):

@@ -3,6 +3,8 @@
 import multiprocessing
 import os
 import signal
+import subprocess
+import sys
 import threading
 import time
 
@@ -62,3 +64,26 @@ def test_interruption_of_the_wait_ends_the_processes_quietly(request):
         threading.Timer(0.2, signal.pthread_kill, (threading.get_ident(), signal.SIGINT)).start()
         next(attempts)
     assert set(multiprocessing.active_children()) <= set(others)
+
+
+SCRIPT = """
+import multiprocessing, sys
+from emdiffuse.runtime.helpers import HelperProcess
+from emdiffuse.runtime.process_pool import try_in_processes
+
+multiprocessing.current_process().daemon = sys.argv[1] == "worker"
+print("started")
+with try_in_processes(int, "0123", processes=2, threads=1) as attempts:
+    print(sum(attempts))
+helper = HelperProcess(id, print)
+helper.wait()
+helper.close()
+"""
+
+
+@pytest.mark.parametrize(("place", "shared"), [("script", "2"), ("worker", "0")])
+def test_script_without_a_guard_runs_once_and_a_worker_does_all_itself(tmp_path, place, shared):
+    (tmp_path / "script.py").write_text(SCRIPT, encoding="utf-8")
+    done = subprocess.run([sys.executable, tmp_path / "script.py", place], capture_output=True, text=True)
+    assert done.stdout.split() == ["started", shared] and not done.returncode, done.stderr
+    assert "Traceback" not in done.stderr

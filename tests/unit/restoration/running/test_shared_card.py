@@ -35,6 +35,8 @@ def work(advance):
 
 if __name__ == "__main__":
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
+    from job import work  # a helper does not import the main module
+
     with closing(HelperProcess(work, lambda count: print("working", flush=True))):
         time.sleep(600)
 """
