@@ -13,6 +13,7 @@ Conventions
   ``allow_tf32``, which raises an error while the two disagree, so both are set.
 """
 
+import re
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from typing import Any
@@ -28,6 +29,8 @@ PRECISION_DTYPES = {
     "float16": torch.float16,
 }
 """Precisions; tf32 is float32 with 10-bit products in convolutions, on a GPU's tensor cores."""
+CARDS_WITHOUT_FLOAT16 = re.compile(r"GTX 16|\b(T([4-6]\d0|1[02]00|2000)|MX ?[45]50)(?!\d)")
+"""The Turing cards without tensor cores, on which cuDNN's float16 convolutions return NaN."""
 
 
 def autocast_for(
@@ -54,8 +57,8 @@ def dtype_for(device: torch.device | str, precision: str = "auto", training: boo
         raise ValueError(
             f"the precision must be 'auto' or one of {', '.join(PRECISION_DTYPES)}, not {precision!r}"
         )
-    if target.type != "cuda" or "GTX 16" in torch.cuda.get_device_name(target):
-        return torch.float32  # cuDNN's float16 convolutions return NaN on the GTX 16 series
+    if target.type != "cuda" or CARDS_WITHOUT_FLOAT16.search(torch.cuda.get_device_name(target)):
+        return torch.float32
     if training and torch.cuda.is_bf16_supported(including_emulation=False):
         return torch.bfloat16
     return torch.float16

@@ -18,7 +18,11 @@ CUDA = torch.device("cuda")
         ("A100", True, True, torch.bfloat16),
         ("A100", True, False, torch.float16),
         ("V100", False, True, torch.float16),
-        ("GTX 1660", False, False, torch.float32),
+        *((card, False, False, torch.float16) for card in ("Tesla T4", "RTX 2000 Ada", "GeForce MX570")),
+        *(
+            (card, False, False, torch.float32)
+            for card in ("GTX 1660", "NVIDIA T400 4GB", "T550 Laptop GPU", "Quadro T2000", "GeForce MX450")
+        ),
     ],
 )
 def test_automatic_precision_depends_on_the_card(card, has_bfloat16, training, dtype, monkeypatch):
