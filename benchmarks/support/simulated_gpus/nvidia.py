@@ -2,6 +2,7 @@
 
 Products are rounded as tensor cores round them: to half precision, or to TF32 where PyTorch's settings allow
 it. Tensors cannot be mixed with those of the CPU, and every copy is seen with its `non_blocking` flag.
+A card is full when the tensors that are still alive exceed its memory.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -85,8 +86,17 @@ class Kernels(TorchDispatchMode):
             leaves = tree_leaves((args, kwargs))
             places = [each.device if isinstance(each, Tensor) else each for each in leaves]
             if any(isinstance(place, torch.device) and place.type == "cuda" for place in places):
-                return self._on_card(func, name, args, kwargs, leaves)
+                return self._allocate(self._on_card(func, name, args, kwargs, leaves))
         return func(*args, **kwargs)
+
+    def _allocate(self, result: Any) -> Any:
+        """Count the memory of an operation's result, and fail if the card has no room for it."""
+        for tensor in tree_leaves(result):
+            if isinstance(tensor, CudaTensor):
+                self.usage.hold(tensor.held.untyped_storage())
+        if self.usage.held_bytes > min(self.usage.max_bytes, self.card.memory * 2**30):
+            raise torch.OutOfMemoryError("CUDA out of memory.")
+        return result
 
     def _on_card(self, func: Any, name: str, args: Any, kwargs: dict[str, Any], leaves: list[Any]) -> Any:
         """Decompose, copy or run an operation that involves the card."""

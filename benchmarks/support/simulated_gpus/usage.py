@@ -3,14 +3,15 @@
 import re
 import threading
 import time
+import weakref
 from collections import Counter, defaultdict
 from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import cache
-from math import prod
+from math import inf, prod
 from pathlib import Path
 
-from torch import Tensor
+from torch import Tensor, UntypedStorage
 
 BANDWIDTH, PCIE = 1.2e12, 10e9
 """Bytes per second within the card's memory, and between it and the host."""
@@ -27,15 +28,21 @@ class Usage:
     and inversions take several kernels. A *wait* is a call that returns only when the card has done all its
     work. `seconds` is the modelled time of kernels and copies, and `convolutions` holds their precisions.
     `overhead` holds the CPU seconds that each thread has spent on the simulation itself.
+
+    `held_bytes` is the memory of the tensors that are alive on an NVIDIA card, and `peak_bytes` its maximum.
+    Lowering `max_bytes` stands for another program that takes the rest.
     """
 
     def __init__(self) -> None:
-        self._lock = threading.Lock()
+        self._lock = threading.RLock()  # a tensor may be freed at any time
+        self._storages: weakref.WeakSet[UntypedStorage] = weakref.WeakSet()
+        self.held_bytes = 0
+        self.max_bytes = inf
         self.reset()
 
     def reset(self) -> None:
         """Forget everything so far."""
-        self.launches = self.copies = self.waits = 0
+        self.launches = self.copies = self.waits = self.peak_bytes = 0
         self.seconds = 0.0
         self.operations: Counter[str] = Counter()
         self.convolutions: set[str] = set()
@@ -76,6 +83,19 @@ class Usage:
             self.seconds += tensor.nbytes / PCIE
             if down:
                 self.downloads.append(tensor.to("meta"))
+
+    def hold(self, storage: UntypedStorage) -> None:
+        """Count the memory of a tensor, once for all its views, until it is freed."""
+        with self._lock:
+            if storage not in self._storages:
+                self._storages.add(storage)
+                self._count_bytes(storage.nbytes())
+                weakref.finalize(storage, self._count_bytes, -storage.nbytes())
+
+    def _count_bytes(self, change: int) -> None:
+        with self._lock:
+            self.held_bytes += change
+            self.peak_bytes = max(self.peak_bytes, self.held_bytes)
 
     def wait(self) -> None:
         """Count a wait."""

@@ -1,5 +1,6 @@
 """What a real GPU would get wrong, or do slowly, on the simulated ones."""
 
+import gc
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import replace
@@ -159,6 +160,27 @@ def test_error_of_cudnn_is_quoted(plan, small_model, caplog):
             read_plan(plan), 1, 1, model=replace(RestorationModel.load(small_model, "cuda"), network=network)
         )
     assert said in caplog.text and "out of memory" not in caplog.text
+
+
+@pytest.mark.slow
+def test_card_that_fills_up_gets_smaller_batches_without_a_garbage_collection(
+    dataset, small_model, tmp_path, caplog, request
+):
+    def restore_within(max_bytes, name):
+        plan = make_plan(dataset, small_model, settings(**MEAN), tmp_path / name / "plan.json")
+        with simulated(A100, dry=True) as usage:
+            usage.max_bytes = max_bytes
+            restore(plan, 1, 1, "cuda")
+        return usage.peak_bytes
+
+    needed = restore_within(np.inf, "free")
+    assert "memory" not in caplog.text
+    request.addfinalizer(gc.enable)
+    gc.disable()
+    restore_within(0.6 * needed, "shared")
+    assert "memory" in caplog.text
+    with pytest.raises(EmdiffuseError, match="not even one tile"):
+        restore_within(0.1 * needed, "full")
 
 
 @pytest.mark.slow
