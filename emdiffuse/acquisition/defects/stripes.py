@@ -8,6 +8,8 @@
   share only the artefact, so their covariance estimates its variance.
 * An artefact is reported if its mean over `SAMPLED_SLICES` slices exceeds `MIN_SIGNIFICANCE` standard errors,
   and `MIN_STRIPE_AMPLITUDE` of the intensity range or `MIN_JITTER` pixels.
+* A membrane that crosses a small image looks like a broad stripe, but not like a narrow one. So broad
+  offsets need more evidence where the lines are short.
 * Only directions with stripes are filtered, with the wavelet-Fourier filter of Münch et al. 2009 (doi
   10.1364/OE.17.008567). Of the alternatives, pyvsnr takes minutes per slice without a GPU and pystripe is
   unmaintained.
@@ -15,7 +17,7 @@
 
 from collections.abc import Iterable, Sequence
 from math import sqrt
-from typing import Any, Literal
+from typing import Any, Literal, NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
@@ -49,6 +51,9 @@ MAX_MEASURED_SIDE = 768
 MIN_SIGNIFICANCE = 5.0
 """Standard errors by which an artefact must stand out. The error is estimated from only six pairs of bands:
 at 3, tissue passes for stripes in 6 % of the profiles of real images, and at 5 in 1 %."""
+MIN_BROAD_EVIDENCE = 1100.0
+"""For broad offsets, the least ratio of their covariance to that by chance, times the length of the lines.
+Lines of 64 pixels thus need a ratio of 17, and those of 256 pixels a ratio of 4."""
 MIN_STRIPE_AMPLITUDE = 0.005
 """Weakest stripes that are reported, as a fraction of the intensity range."""
 MIN_JITTER = 0.1
@@ -64,6 +69,21 @@ the highest PSNR for stripes of 12 grey levels on medulla, brain, liver and C. e
 
 ArtefactKind = Literal["vertical stripes", "horizontal stripes", "brightness bands", "line jitter"]
 Image = NDArray[Any]
+
+
+class Offsets(NamedTuple):
+    """What the profiles of an image share in one direction.
+
+    * pairs: the covariance of each pair of bands.
+    * narrow: the part of their mean that lies in narrow stripes.
+    * chance: the standard deviation that their mean would have without an artefact.
+    * length: the length of the lines, in pixels.
+    """
+
+    pairs: NDArray[np.float64]
+    narrow: float
+    chance: float
+    length: int
 
 
 def find_artefacts(source: Source, will_remove: bool = False) -> tuple[Artefact, ...]:
@@ -106,39 +126,66 @@ def _range_without_spikes(values: NDArray[Any]) -> tuple[float, float]:
 
 def detect_artefacts(images: Iterable[Image], span: float) -> tuple[Artefact, ...]:
     """Return the artefacts of images (y, x) with the intensity range `span`; see the module."""
-    detected = []
-    kinds: list[tuple[ArtefactKind, float]] = [
-        ("vertical stripes", MIN_STRIPE_AMPLITUDE * span),
-        ("horizontal stripes", MIN_STRIPE_AMPLITUDE * span),
-        ("line jitter", MIN_JITTER),
-    ]
-    # Each of the four measures becomes an array (image, pair of bands).
-    *by_kind, narrow = np.stack(list(map_in_threads(_measure, images)), 1)
-    for (kind, threshold), pairs in zip(kinds, by_kind, strict=True):
-        mean = float(pairs.mean())
-        is_banded = kind == "horizontal stripes" and narrow.mean() < MIN_NARROW_FRACTION * mean
-        estimates = pairs.mean(1) if len(pairs) > 2 else pairs.ravel()
-        # The standard error comes from the scatter among the images.
-        error = float(estimates.std(ddof=1)) / sqrt(len(estimates))
-        # Slices of similar tissue are not independent, so the scatter among the pairs of bands counts too.
-        error = max(error, float(pairs.mean(0).std(ddof=1)) / sqrt(pairs.shape[1]))
-        if mean > MIN_SIGNIFICANCE * error and sqrt(mean) >= threshold:
-            unit = "pixels" if kind == "line jitter" else "grey levels"
-            reported_kind: ArtefactKind = "brightness bands" if is_banded else kind
-            detected.append(Artefact(kind=reported_kind, amount=float(f"{sqrt(mean):.3g}"), unit=unit))
-    return tuple(detected)
+    vertical, horizontal, jitter = zip(*map_in_threads(_measure, images), strict=True)
+    amounts: dict[ArtefactKind, float] = {}
+    if amount := _offset_amount(vertical, span):
+        amounts["vertical stripes"] = amount
+    if amount := _offset_amount(horizontal, span):
+        amounts["brightness bands" if _are_broad(horizontal) else "horizontal stripes"] = amount
+    if amount := _significant_amount(np.stack(jitter), MIN_JITTER):
+        amounts["line jitter"] = amount
+    return tuple(
+        Artefact(
+            kind=kind,
+            amount=float(f"{amount:.3g}"),
+            unit="pixels" if kind == "line jitter" else "grey levels",
+        )
+        for kind, amount in amounts.items()
+    )
 
 
-def _measure(image: Image) -> list[NDArray[np.float64]]:
-    """Return the covariances of vertical stripes, horizontal ones, jitter, and narrow horizontal stripes."""
-    columns = _column_profiles(image)
-    lines = _column_profiles(image.T)
-    return [
-        _covariances(columns - _smooth_rows(columns, MAX_STRIPE_WIDTH / 2)),
-        _covariances(lines - _smooth_rows(lines, MAX_STRIPE_WIDTH / 2)),
-        jitter_covariances(image),
-        _covariances(lines - _smooth_rows(lines, NARROW_STRIPE_SIGMA)),
-    ]
+def _offset_amount(offsets: Sequence[Offsets], span: float) -> float:
+    """Return the standard deviation of the offsets in one direction, or 0 if they may be tissue."""
+    amount = _significant_amount(np.stack([each.pairs for each in offsets]), MIN_STRIPE_AMPLITUDE * span)
+    chance_per_pixel = np.mean([each.chance / each.length for each in offsets])
+    may_be_tissue = _are_broad(offsets) and amount**2 < MIN_BROAD_EVIDENCE * chance_per_pixel
+    return 0.0 if may_be_tissue else amount
+
+
+def _are_broad(offsets: Sequence[Offsets]) -> bool:
+    variance = sum(float(each.pairs.mean()) for each in offsets)
+    return sum(each.narrow for each in offsets) < MIN_NARROW_FRACTION * variance
+
+
+def _significant_amount(pairs: NDArray[np.float64], threshold: float) -> float:
+    """Return the root of the mean of covariances (image, pair of bands), or 0 if it is weak or uncertain."""
+    mean = float(pairs.mean())
+    estimates = pairs.mean(1) if len(pairs) > 2 else pairs.ravel()
+    # The standard error comes from the scatter among the images.
+    error = float(estimates.std(ddof=1)) / sqrt(len(estimates))
+    # Slices of similar tissue are not independent, so the scatter among the pairs of bands counts too.
+    error = max(error, float(pairs.mean(0).std(ddof=1)) / sqrt(pairs.shape[1]))
+    return sqrt(mean) if mean > MIN_SIGNIFICANCE * error and sqrt(mean) >= threshold else 0.0
+
+
+def _measure(image: Image) -> tuple[Offsets, Offsets, NDArray[np.float64]]:
+    """Return the offsets of the columns and of the lines, and the covariances of jitter."""
+    return _column_offsets(image), _column_offsets(image.T), jitter_covariances(image)
+
+
+def _column_offsets(image: Image) -> Offsets:
+    profiles = _column_profiles(image)
+    narrow = profiles - _smooth_rows(profiles, NARROW_STRIPE_SIGMA)
+    profiles = profiles - _smooth_rows(profiles, MAX_STRIPE_WIDTH / 2)
+    pairs = _covariances(profiles)
+
+    # The variance of a covariance by chance follows from the spectrum of what the bands do not share.
+    unshared = profiles - profiles.mean(0)
+    count = profiles.shape[1]
+    spectra = np.abs(np.fft.fft(unshared - unshared.mean(1, keepdims=True))) ** 2 / count
+    spectrum = spectra.sum(0) / (BAND_COUNT - 1)
+    chance = sqrt((spectrum**2).mean() / (count * len(pairs)))
+    return Offsets(pairs, float(_covariances(narrow).mean()), chance, len(image))
 
 
 def _column_profiles(image: Image) -> NDArray[np.float64]:

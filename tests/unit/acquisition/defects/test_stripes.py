@@ -88,6 +88,15 @@ def test_tissue_seldom_passes_for_stripes(real_data):
     assert sum(bool(detected_amounts(image[None])) for image in images) <= 2
 
 
+def test_small_images_seldom_show_stripes_unless_they_have_some(real_data):
+    """Without the stricter test of broad offsets, membranes pass for them in 6 % of such images."""
+    tissue = tifffile.imread(real_data / "more/medulla_validation_far_250.tif")
+    images = [simulated.with_noise(image[z % 180 :, :64][:64], 20, z)[None] for z, image in enumerate(tissue)]
+    assert np.mean([bool(detected_amounts(image).keys() - {"line jitter"}) for image in images]) < 0.02
+    found = ["vertical stripes" in detected_amounts(striped(image, 0, amount=25)) for image in images[::5]]
+    assert np.mean(found) > 0.6
+
+
 def test_jitter_is_measured_and_reported_without_a_remedy(clean, caplog):
     (found,) = stripes.find_artefacts(ArraySource(jittered(clean["image"], 0.7)), will_remove=True)
     assert (found.kind, found.amount, found.unit) == ("line jitter", pytest.approx(0.7, rel=0.25), "pixels")
