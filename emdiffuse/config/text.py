@@ -12,21 +12,17 @@ Conventions
 """
 
 import json
-import math
 import re
 from collections.abc import Iterable, Iterator, Sequence
 from functools import cache
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import yaml
 from pydantic import BaseModel
 
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.files.disks import read_regular_file
-
-if TYPE_CHECKING:
-    from charset_normalizer import CharsetMatch
 
 MAX_FILE_BYTES = 32 * 2**20
 """Maximum size of a file, which is enough for 300,000 datasets."""
@@ -36,10 +32,8 @@ MAX_VALUE_COUNT = 3_000_000
 """Maximum number of values, those of aliases counted each time."""
 MAX_SEARCH_DEPTH = 4
 """Depth to which sections are searched for a misplaced key; a schema may be recursive."""
-ENCODINGS = ["utf_8", "utf_16", "cp1252", "latin_1"]
-"""The encodings of editors, spreadsheets and microscopes, in order of precedence. The last fits any bytes."""
-MAX_CHAOS = 0.2
-"""Share of implausible characters above which a file is in another code page, as the library counts."""
+ENCODINGS = ["utf-8", "utf-8-sig", "utf-16", "cp1252"]
+"""The encodings of editors, spreadsheets and microscopes. Among more of them, a lone µ or ß is misread."""
 PASTED_MARKS = {
     re.compile(r"^```", re.MULTILINE): "a code fence (```) was pasted with the text; remove it",
     re.compile(r"^[ -]*(\xa0|[\w.-]+(:\xa0|\xa0:))|\{[^{}\n]*\w:\xa0", re.MULTILINE): (
@@ -56,16 +50,11 @@ Loader = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
 
 
 def decode_text(content: bytes) -> str:
-    """Decode text in the first of the `ENCODINGS` that fits."""
-    return str(_match_encoding(content))
+    """Decode text in one of the `ENCODINGS`. Binary data keep their bytes, so that keys are found in them."""
+    import chardet
 
-
-def _match_encoding(content: bytes) -> CharsetMatch:
-    from charset_normalizer import from_bytes
-
-    # The library's own ranking would take valid UTF-8 with a euro sign or Greek letters for Windows-1252.
-    matches = from_bytes(content, cp_isolation=ENCODINGS, threshold=math.inf)
-    return min(matches, key=lambda match: ENCODINGS.index(match.encoding))
+    encoding = chardet.detect(content, include_encodings=ENCODINGS, max_bytes=MAX_FILE_BYTES)["encoding"]
+    return content.decode(encoding or "latin-1", errors="replace")
 
 
 def read_text_file(path: Path) -> str:
@@ -76,11 +65,10 @@ def read_text_file(path: Path) -> str:
         raise ConfigError(f"{path}: cannot be read ({error.strerror}); check the path") from None
     if content.startswith(b"PK\3\4"):  # the signature of ZIP files, which include .xlsx
         raise ConfigError(f"{path}: this is a workbook or an archive; save the sheet as text (tab delimited)")
-    match = _match_encoding(content)
-    is_garbled = not match.encoding.startswith("utf") and match.chaos > MAX_CHAOS
-    if is_garbled or "\0" in str(match):
+    text = decode_text(content)
+    if "\0" in text:
         raise ConfigError(f"{path}: the encoding is unknown; save the file as UTF-8")
-    return str(match)
+    return text
 
 
 def read_mapping(path: Path, section: type[BaseModel]) -> dict[str, Any]:

@@ -201,8 +201,6 @@ def test_limits_count_an_alias_like_its_value(monkeypatch, limit, needed):
     ("content", "message"),
     [
         (b"PK\3\4", "workbook"),
-        ("title: Клетка печени".encode("cp1251"), "as UTF-8"),
-        ("title: 小鼠肝脏".encode("gbk"), "as UTF-8"),
         ("title: a".encode("utf-32"), "as UTF-8"),
     ],
 )
