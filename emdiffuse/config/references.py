@@ -31,7 +31,8 @@ def require_distinct_names(config: Entries) -> None:
             other = by_lowercase.setdefault(name.casefold(), name)
             if other != name:
                 raise ValueError(
-                    f"{key}: '{other}' and '{name}' differ only in case, which some disks ignore; rename one"
+                    f"{key}.{name}: '{other}' and '{name}' differ only in case, which some disks ignore; "
+                    "rename one"
                 )
     by_log_name: dict[str, Restoration] = {}
     for index, restoration in enumerate(config.restorations):

@@ -8,13 +8,16 @@ Conventions
 * A mapping or a list is written as in the configuration, or as in the option of the same name.
 * Cells stay text until the configuration validates them, so ``040`` is 40 as a number, but 040 as a name.
 * Paths are relative to the run's folder, like those of the configuration.
+* An error about a dataset of the sheet names the sheet and the line, instead of the configuration.
 * A restoration with the dataset ``"*"`` is repeated for every row.
 """
 
 import os
 import re
 import unicodedata
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from functools import lru_cache
 from pathlib import Path
 from typing import Any
 
@@ -35,7 +38,7 @@ from emdiffuse.config.text import SchemaNode, parse_yaml, read_text_file
 from emdiffuse.config.units import UNIT_BY_SPELLING
 from emdiffuse.config.unknown_keys import unknown_key_advice
 from emdiffuse.config.voxel_sizes import voxel_size_keys
-from emdiffuse.runtime.errors import ConfigError
+from emdiffuse.runtime.errors import ConfigError, error_sentences, printable, with_others
 
 EVERY_ROW = "*"
 """The dataset of a restoration that is repeated for every row."""
@@ -54,13 +57,15 @@ def expand_sheet(values: Any, folders: Sequence[Path] = ()) -> Any:
     The sheet is searched for in the working directory and `folders`. Values without a sheet are returned
     unchanged.
     """
-    if not isinstance(values, dict) or not isinstance(values.get("sheet"), str | os.PathLike):
+    path = _find_sheet(values, folders)
+    if path is None:
         return values
-    path = Path(existing_path(os.fspath(values["sheet"]), folders, os.path.isfile) or values["sheet"])
     rows = read_sheet(path, _restored_names(folders))
     datasets = dict(values.get("datasets") or {})
     if duplicates := sorted(datasets.keys() & rows.keys()):
-        raise ConfigError(f"{path}: '{duplicates[0]}' is also a dataset of the configuration; rename one")
+        name = duplicates[0]
+        line = _lines_by_name(path, folders)[name]
+        raise ConfigError(f"{path}: line {line}: '{name}' is also a dataset of the configuration; rename one")
     truths = {name: row.pop("truth") for name, row in rows.items() if "truth" in row}
     restorations = _repeat_for_rows(values.get("restorations") or [], rows, truths)
     restored_datasets = {
@@ -72,6 +77,67 @@ def expand_sheet(values: Any, folders: Sequence[Path] = ()) -> Any:
         {"dataset": name, "truth": truths[name]} for name in truths if name not in restored_datasets
     ]
     return {**values, "datasets": {**datasets, **rows}, "restorations": restorations}
+
+
+@contextmanager
+def errors_at_their_lines(values: Any, where: str, folders: Sequence[Path]) -> Iterator[None]:
+    """Pass the configuration errors of a block through `at_their_lines`."""
+    try:
+        yield
+    except ConfigError as error:
+        sentences = error_sentences(error)
+        located = at_their_lines(sentences, values, where, folders)
+        if located == sentences:
+            raise
+        raise with_others([ConfigError(sentence) for sentence in located]) from None
+
+
+def at_their_lines(sentences: list[str], values: Any, where: str, folders: Sequence[Path]) -> list[str]:
+    """Let the errors about rows of a sheet begin with the sheet and the line.
+
+    * values: the configuration.
+    * where: its name, with which the errors begin.
+    """
+    path = _find_sheet(values, folders)
+    if path is None:
+        return sentences
+    lines = _lines_by_name(path, folders)
+    lines_by_key = {f"datasets.{printable(name)}": line for name, line in lines.items()}
+    restorations = values.get("restorations")
+    for index, item in enumerate(restorations if isinstance(restorations, list) else ()):
+        if isinstance(item, dict) and (line := lines.get(str(item.get("dataset")))):
+            lines_by_key |= {f"restorations.{index}.{key}": line for key in ("dataset", "truth")}
+
+    def locate(sentence: str) -> str:
+        problem = sentence.removeprefix(f"{where}: ")
+        # A name may contain dots, so the longest key that fits is taken.
+        for end in reversed(list(re.finditer("[.:]", problem))):
+            if line := lines_by_key.get(problem[: end.start()]):
+                return f"{path}: line {line}: {problem}"
+        return sentence
+
+    return [locate(sentence) for sentence in sentences]
+
+
+def _find_sheet(values: Any, folders: Sequence[Path]) -> Path | None:
+    """Return the path of a configuration's sheet, if it names one."""
+    if not isinstance(values, dict) or not isinstance(values.get("sheet"), str | os.PathLike):
+        return None
+    return Path(existing_path(os.fspath(values["sheet"]), folders, os.path.isfile) or values["sheet"])
+
+
+def _lines_by_name(path: Path, folders: Sequence[Path]) -> dict[str, int]:
+    return _parse_lines(path, read_text_file(path), frozenset(_restored_names(folders)))
+
+
+@lru_cache(maxsize=1)  # the raw data of every row may be missing
+def _parse_lines(path: Path, text: str, names: Collection[str]) -> dict[str, int]:
+    rows = _read_rows(path, _parse_table(path, text, names))
+    return {_name_of(row): line for line, row in rows.items()}
+
+
+def _name_of(row: Mapping[str, str]) -> str:
+    return row.get("name", "").removeprefix("'")  # spreadsheets mark text with an apostrophe
 
 
 def _restored_names(folders: Sequence[Path]) -> set[str]:
@@ -103,13 +169,13 @@ def read_sheet(path: Path, names: Collection[str] = ()) -> dict[str, dict[str, A
 
     A row that starts with one of the `names` is read even if it looks like a comment.
     """
-    rows = _read_rows(path, _read_table(path, names))
+    rows = _read_rows(path, _parse_table(path, read_text_file(path), names))
     has_decimal_commas = any(
         DECIMAL_COMMA.fullmatch(row.get(key, "")) for row in rows.values() for key in "zyx"
     )
     datasets: dict[str, dict[str, Any]] = {}
     for line_number, row in rows.items():
-        name = row.get("name", "").removeprefix("'")  # spreadsheets mark text with an apostrophe
+        name = _name_of(row)
         if not name or name in datasets:
             problem = f"a second '{name}'" if name else "no name"
             raise ConfigError(f"{path}: line {line_number} has {problem}; give each row a unique name")
@@ -120,15 +186,16 @@ def read_sheet(path: Path, names: Collection[str] = ()) -> dict[str, dict[str, A
 def _read_rows(path: Path, table: Table) -> dict[int, dict[str, str]]:
     """Return the rows by line number, each as a mapping from keys to its non-empty cells."""
     keys = _headings_as_keys(table.headings)
+    header = f"{path}: line {table.header_line}"
     for key in keys:
         if not key:
             continue
         if key.partition(".")[0] not in (*ALLOWED_COLUMNS, *NOTE_COLUMNS):
             advice = unknown_key_advice([key], "VALUE", ALLOWED_COLUMNS, SchemaNode.of(Entries), {})
             hint = advice or f"known: {', '.join(ALLOWED_COLUMNS)}"
-            raise ConfigError(f"{path}: unknown column '{key}'; {hint}")
+            raise ConfigError(f"{header}: unknown column '{key}'; {hint}")
         if keys.count(key) > 1:
-            raise ConfigError(f"{path}: there are two columns '{key}'; keep one")
+            raise ConfigError(f"{header}: there are two columns '{key}'; keep one")
     if not table.rows:
         raise ConfigError(f"{path}: there are no rows below the header line; write one per dataset")
     rows = {}
@@ -142,20 +209,23 @@ def _read_rows(path: Path, table: Table) -> dict[int, dict[str, str]]:
     return rows
 
 
-def _read_table(path: Path, names: Collection[str]) -> Table:
+def _parse_table(path: Path, text: str, names: Collection[str]) -> Table:
     """Return the table of a sheet, whatever separates its columns."""
 
     def is_comment(cell: str) -> bool:
         return cell.startswith("#") and cell not in names
 
-    text = read_text_file(path)
+    problems = {}
     for separator in reversed(CELL_SEPARATORS):  # ends with tabs, to which the messages below refer
         try:
             table = read_table(text, separator, _find_header, is_comment)
         except ValueError as error:
-            raise ConfigError(f"{path}: {error}") from None
+            problems[separator] = error  # it may be due to a wrong separator
+            continue
         if table.headings:
             return table
+    if problems:
+        raise ConfigError(f"{path}: {problems[max(problems, key=text.count)]}")
     if not table.rows:
         raise ConfigError(f"{path}: the sheet is empty; write a header line, and one line per dataset")
     line_number, first_row = next(iter(table.rows.items()))

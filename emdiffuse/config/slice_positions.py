@@ -132,7 +132,7 @@ def _column_cells(column: int, rows_by_line: Mapping[int, Sequence[str]]) -> lis
 
 def _read_positions(text: str) -> list[float]:
     """Return the positions in a list or a table, in nanometers."""
-    title, headings, rows_by_line = _parse_table(_without_comments(text))
+    title, headings, rows_by_line, _ = _parse_table(_without_comments(text))
     rows = list(rows_by_line.values())
 
     # Without other separators, the numbers or columns may be separated by spaces.
@@ -181,7 +181,7 @@ def _split_heading(heading: str) -> list[str]:
 
 def _may_be_columns(text: str) -> bool:
     """Return whether the spaces in a file may separate a column of positions from others."""
-    _, headings, rows_by_line = _parse_table(_without_comments(text))
+    _, headings, rows_by_line, _ = _parse_table(_without_comments(text))
     rows = [" ".join(row).split(" ") for row in rows_by_line.values()]
     is_one_column = len(headings) == 1 and len(_split_heading(headings[0])) == 1
     if is_one_column or len(headings) > 1 or len(rows) < 2:

@@ -3,6 +3,7 @@
 Conventions
 -----------
 * Cells are separated by tabs, semicolons or commas, and may be quoted. Empty lines and columns are skipped.
+* A quoted cell may have several lines, unless a stray quotation mark has made it swallow other cells.
 * The header line may follow a title.
 * A number may have a decimal comma, and separators between its thousands.
 """
@@ -10,7 +11,7 @@ Conventions
 import csv
 import io
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from itertools import zip_longest
 from typing import NamedTuple
 
@@ -33,11 +34,13 @@ class Table(NamedTuple):
     * title: the text above the header line.
     * headings: the cells of the header line; empty if there is none.
     * rows: the cells of each row by line number, padded to the same length.
+    * header_line: the number of the header line; 0 if there is none.
     """
 
     title: str
     headings: Cells
     rows: dict[int, Cells]
+    header_line: int = 0
 
 
 def read_table(
@@ -51,18 +54,13 @@ def read_table(
     * find_header: given the first non-empty lines, returns the index of the header line, or None.
     * is_comment: given the first cell of a line, returns whether the line is skipped.
     """
-    try:
-        lines = [
-            [cell.strip() for cell in line]
-            for line in csv.reader(io.StringIO(text, newline=""), delimiter=separator)
-        ]
-    except csv.Error as error:
-        raise ValueError(f"not a table ({error}); save it as text (tab delimited)") from None
-
-    # Drop comments and empty lines, but remember the line numbers of the others.
-    lines = [[] if line and is_comment(line[0]) else line for line in lines]
-    line_numbers = [number for number, line in enumerate(lines, 1) if any(line)]
-    filled_lines = [line for line in lines if any(line)]
+    lines = {
+        number: cells
+        for number, cells in _split_rows(text, separator)
+        if any(cells) and not is_comment(cells[0])
+    }
+    line_numbers = list(lines)
+    filled_lines = list(lines.values())
 
     # Everything above the header is the title.
     header_index = find_header(filled_lines[: MAX_TITLE_LINES + 1])
@@ -73,8 +71,44 @@ def read_table(
     columns = [column for column in zip_longest(*filled_lines[start:], fillvalue="") if any(column)]
     padded_rows = [list(row) for row in zip(*columns, strict=True)]
     rows = dict(zip(line_numbers[start:], padded_rows, strict=True))
-    headings = [] if header_index is None else rows.pop(line_numbers[header_index])
-    return Table(title, headings, rows)
+    header_line = 0 if header_index is None else line_numbers[header_index]
+    headings = rows.pop(header_line, [])
+    return Table(title, headings, rows, header_line)
+
+
+def _split_rows(text: str, separator: str) -> Iterator[tuple[int, Cells]]:
+    """Yield the number of the line at which each row begins, and its cells."""
+    # Only a cell whose quotation mark is never closed can reach the empty line that is added at the end.
+    lines = [*io.StringIO(text, newline=""), "\n"]
+    reader = csv.reader(lines, delimiter=separator)
+    number = 1
+    try:
+        for cells in reader:
+            is_unclosed = bool(cells) and reader.line_num == len(lines)
+            if is_unclosed or any(_holds_cells(cell, column, separator) for column, cell in enumerate(cells)):
+                raise ValueError(
+                    f'line {number}: a quotation mark (") makes one cell of those that follow it; remove the '
+                    "mark, and write out the value for which a ditto mark stands"
+                )
+            yield number, [cell.strip() for cell in cells]
+            number = reader.line_num + 1
+    except csv.Error as error:
+        remedy = "check its quotation marks, or save it as text (tab delimited)"
+        raise ValueError(f"line {number}: not a table ({error}); {remedy}") from None
+
+
+def _holds_cells(cell: str, column: int, separator: str) -> bool:
+    """Return whether a cell, with `column` cells before it, is really the text between two stray marks."""
+    text = re.sub(r"\r\n?", "\n", cell).strip(" ")
+    if "\n" not in text:  # two ditto marks in one row
+        return text.startswith(separator) and text.endswith(separator)
+    lines = text.splitlines(keepends=True)
+    if lines[0].startswith(separator):  # the mark stood alone in its cell
+        return True
+    # A row has separators at least up to this column, whereas a note has white space after each comma.
+    pattern = separator if separator == "\t" else rf"{separator}(?!\s)"
+    needed = max(column, 1) if lines[0].strip() else 1
+    return any(len(re.findall(pattern, line)) >= needed for line in lines)
 
 
 def without_digit_groups(text: str) -> str:

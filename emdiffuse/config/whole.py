@@ -24,7 +24,7 @@ from emdiffuse.config.references import (
 )
 from emdiffuse.config.restorations import Restoration
 from emdiffuse.config.settings import parse
-from emdiffuse.config.sheet import expand_sheet
+from emdiffuse.config.sheet import errors_at_their_lines, expand_sheet
 from emdiffuse.config.text import read_mapping
 from emdiffuse.runtime.errors import ConfigError, collected_in, error_sentences, with_others
 from emdiffuse.runtime.paths import PathLike, local_path
@@ -109,11 +109,15 @@ def validate(
     if isinstance(values, dict):
         values = migrate("configuration", values, where, ConfigError)
     search_folders = [local_path(folder) for folder in folders]
+    values = expand_sheet(values, search_folders)
+    with errors_at_their_lines(values, where, search_folders):
+        return _validate_expanded(values, where, search_folders, require_raw)
 
+
+def _validate_expanded(values: Any, where: str, search_folders: list[Path], require_raw: bool) -> Config:
     def find_file(text: str) -> str:
         return existing_path(text, search_folders, os.path.isfile) or text
 
-    values = expand_sheet(values, search_folders)
     try:
         config = parse(Config, values, where, context=find_file)
     except ConfigError as error:

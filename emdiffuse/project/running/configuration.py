@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, NoReturn
 
 from emdiffuse.config import Config, validate
 from emdiffuse.config.paths import missing_raw_data_message
+from emdiffuse.config.sheet import at_their_lines, errors_at_their_lines
 from emdiffuse.config.text import read_mapping
 from emdiffuse.project.completion import Project
 from emdiffuse.runtime.errors import EmdiffuseError, error_sentences, format_errors
@@ -47,7 +48,8 @@ class ConfigOrigin:
         from emdiffuse.compat.earlier_defaults import complete_project  # which jobs need not import
 
         config = validate(values, self._label, self._folders(folder), require_raw=False)
-        return complete_project(config, self._label, folder, is_forced)
+        with errors_at_their_lines(values, self._label, self._folders(folder)):
+            return complete_project(config, self._label, folder, is_forced)
 
     def missing_raw_data(self, config: Config, name: str, folder: Path) -> str | None:
         """Return the error message if the raw data of a dataset are neither present nor converted."""
@@ -60,7 +62,9 @@ class ConfigOrigin:
                     f"{self._label}: the data of the demo are missing ('{location}'); write them with "
                     f"{command}, or start a project for your own data with `emdiffuse init DIR --raw PATH`"
                 )
-        return message
+        if not message:
+            return None
+        return at_their_lines([message], {"sheet": config.sheet}, self._label, self._folders(folder))[0]
 
     @property
     def _label(self) -> str:

@@ -113,7 +113,7 @@ MISTAKES = {
     "a mapping for a list": (("restorations",), {"dataset": "a"}, "restorations: .*list.*mapping"),
     "an empty source": (("datasets", "specimen_train", "source"), "", "specimen_train.source: "),
     "a name that is too long": (("models",), {"x" * 90: DEMO["models"]["gap6"]}, "models.x+: .*80"),
-    "names that differ in case alone": (("datasets", "SPECIMEN_test"), DEMO["datasets"]["specimen_test"], "datasets: 'specimen_test'.*'SPECIMEN_test'"),
+    "names that differ in case alone": (("datasets", "SPECIMEN_test"), DEMO["datasets"]["specimen_test"], "datasets.*'specimen_test'.*'SPECIMEN_test'"),
     "task of another day": (("models", "gap6", "task"), "vemdiffuse-z", "models.gap6.task: .*'vemdiffuse-z'"),
 }  # fmt: skip
 

@@ -150,3 +150,71 @@ def test_title_may_precede_the_header(tmp_path):
     assert list(read_sheet(sheet(tmp_path, "title\n" * 5 + "name|source\na|b"))) == ["a"]
     with pytest.raises(ConfigError, match="no header line"):
         read_sheet(sheet(tmp_path, "title\n" * 100 + "name|source\na|b"))
+
+
+def sheet_with_notes(folder, notes, separator, column=2):
+    rows = [["name", "source"], *([f"s{number}", f"s{number}.tif"] for number in range(len(notes)))]
+    for row, note in zip(rows, ["notes", *notes], strict=True):
+        row.insert(column, note)
+    (folder / "a.tsv").write_text("\n".join(map(separator.join, rows)), encoding="utf-8")
+    return folder / "a.tsv"
+
+
+@pytest.mark.parametrize("separator", "\t;,")
+@pytest.mark.parametrize("column", [0, 1, 2])
+@pytest.mark.parametrize(
+    "notes",
+    [
+        ['"'],
+        ['"', '"'],
+        ['"', "", '"'],
+        ['" ', '" ', '" '],
+        ['"as above', ""],
+        ['"as above', '"'],
+        ['"', '"a"'],
+    ],
+)
+def test_stray_quotation_mark_is_refused_with_its_line(tmp_path, notes, column, separator):
+    sheet = sheet_with_notes(tmp_path, ['"two\nlines"', *notes], separator, column)
+    with pytest.raises(ConfigError, match=r"a.tsv: line 4: .*quotation mark"):
+        read_sheet(sheet)
+
+
+@pytest.mark.parametrize("separator", "\t;,")
+@pytest.mark.parametrize("column", [0, 1, 2])
+@pytest.mark.parametrize(
+    "note",
+    ['"fixed,\nwashed,\nrinsed, stained, cut; dried"', '"\nfixed\r\n\nand cut\n"', '3" grid', '"a ""b""\nc"'],
+)
+def test_note_may_have_several_lines_and_quotation_marks(tmp_path, note, column, separator):
+    assert list(read_sheet(sheet_with_notes(tmp_path, [note, "", note], separator, column))) == [
+        "s0",
+        "s1",
+        "s2",
+    ]
+
+
+@pytest.mark.parametrize(
+    ("row", "words"),
+    [
+        ("b.1\tb.tif\tforty", "forty"),
+        ("b/c\tb.tif\t40", "a name may"),
+        ("B\tb.tif\t40", "only in case"),
+        ("c\tmissing.tif\t40", "missing.tif"),
+        ('c\tb.tif\t"\t"', "quotation mark"),
+        ("own\tb.tif\t40", "also a dataset"),
+    ],
+)
+def test_error_in_a_row_names_the_sheet_and_the_line(tmp_path, row, words):
+    (tmp_path / "b.tif").touch()
+    rows = ["name\tsource\tz\tnotes", 'b\tb.tif\t40\t"two\nlines"', "", row]
+    (tmp_path / "a.tsv").write_text("\n".join(rows), encoding="utf-8")
+    values = {"sheet": "a.tsv", "datasets": {"own": {"source": "b.tif"}}}
+    with pytest.raises(ConfigError, match=f"^[^:]*a.tsv: line 5: .*{words}"):
+        validate(values, "config.yaml", [tmp_path])
+
+
+def test_error_in_the_configuration_is_not_blamed_on_the_sheet(tmp_path):
+    (tmp_path / "a.tsv").write_text("name\tsource\nb\ta.tsv\n", encoding="utf-8")
+    with pytest.raises(ConfigError, match=r"^config.yaml: datasets.b2.source"):
+        validate({"sheet": "a.tsv", "datasets": {"b2": {"source": "no.tif"}}}, "config.yaml", [tmp_path])
