@@ -28,8 +28,7 @@ install_wine() {
 
 install_python() {
   rm -rf "$cache/py"
-  micromamba create --yes --prefix "$cache/py" --platform win-64 --override-channels -c conda-forge "python=$version" &&
-    rm "$cache/py/DLLs/_wmi.pyd" # it calls a function that Wine 8 lacks; `platform` works without it
+  micromamba create --yes --prefix "$cache/py" --platform win-64 --override-channels -c conda-forge "python=$version"
 }
 
 # Extensions in Rust (pydantic, safetensors) take random numbers from a library that Wine 8 lacks, so the call is forwarded.
@@ -74,6 +73,6 @@ if [ "${1:-}" = --setup ]; then
   exit
 fi
 export WINEDLLOVERRIDES="$WINEDLLOVERRIDES;ucrtbase=n,b" WINEPATH="Z:$cache/py;Z:$cache/py/Library/bin"
-export PYTHONPATH="${WINDOWS_PYTHONPATH:+$WINDOWS_PYTHONPATH;}Z:$cache/site"
+export PYTHONPATH="${WINDOWS_PYTHONPATH:+$WINDOWS_PYTHONPATH;}Z:$cache/site;Z:$here/startup"
 # Under Wine, Python cannot write to a redirected file, only to a pipe.
 wine "$cache/py/python.exe" "$@" </dev/null 2>&1 | cat

@@ -63,6 +63,8 @@ def test_error_names_type_of_non_image_file(tmp_path, ending, content, named):
     "ending", ["tif", "mrc", "h5", "dm3", "dm4", "czi", "nrrd", "npy", "am", "dat", "png", "ser", "nii"]
 )
 def test_random_bytes_give_one_line_error(tmp_path, ending):
+    if ending == "czi":
+        programs.require("pylibCZIrw")
     location = tmp_path / f"a.{ending}"
     location.write_bytes(np.random.default_rng(3).integers(128, 255, 5000).astype(np.uint8).tobytes())
     assert "NoneType" not in error_of(location)
