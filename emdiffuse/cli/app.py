@@ -387,6 +387,7 @@ def run_program() -> None:
 
     Unloading would take 0.3 s with PyTorch. Threads are still awaited, and libraries' exit handlers run.
     """
+    _hide_library_warnings()
     exit_codes: list[int] = []
     atexit.register(_exit_at_once, exit_codes)  # handlers run in reverse order, so this one runs last
     try:
@@ -395,6 +396,13 @@ def run_program() -> None:
         if isinstance(exit_request.code, int):
             exit_codes.append(exit_request.code)
         raise
+
+
+def _hide_library_warnings() -> None:
+    """Hide Python's warnings unless PYTHONWARNINGS asks for them; what concerns users is logged instead."""
+    if not sys.warnoptions:
+        logging.captureWarnings(True)  # unlike a filter, this also holds for libraries that add their own
+        os.environ["PYTHONWARNINGS"] = "ignore"  # for the processes that this one starts
 
 
 def _exit_at_once(exit_codes: list[int]) -> None:

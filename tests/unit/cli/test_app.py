@@ -171,3 +171,16 @@ def test_full_disk_in_the_thread_of_a_library_is_reported_without_a_traceback(em
     thread.start()
     thread.join()
     assert "curves" in caplog.text
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("options", "is_shown"), [([], False), (["-W", "default"], True)])
+def test_warnings_of_libraries_are_shown_only_on_request(options, is_shown):
+    script = (
+        "import sys, warnings; from emdiffuse import cli; module = sys.modules['emdiffuse.cli.app']; "
+        "module.main = lambda: warnings.warn('an old interface', FutureWarning); cli.run_program()"
+    )
+    done = subprocess.run(
+        [sys.executable, *options, "-c", script], capture_output=True, text=True, check=True
+    )
+    assert ("an old interface" in done.stderr) == is_shown

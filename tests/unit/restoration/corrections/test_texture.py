@@ -155,7 +155,7 @@ def test_all_bands_but_the_finest_are_put_back_into_a_scan_without_noise():
     assert_close(texture.keep_texture(scan, denoised, bound), expected)
 
 
-@pytest.mark.parametrize(("band", "frequency"), enumerate(texture.BAND_CENTRES))
+@pytest.mark.parametrize(("band", "frequency"), list(enumerate(texture.BAND_CENTRES)))
 def test_stripes_have_their_power_in_the_band_of_their_frequency(band, frequency):
     stripes = torch.cos(torch.pi * frequency * (torch.arange(96) + 0.5)).expand(32, 96)
     assert band_powers(stripes).mean((1, 2)).argmax() == band

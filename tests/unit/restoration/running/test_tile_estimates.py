@@ -261,7 +261,7 @@ def test_missing_image_is_interpolated_between_the_restored_ones(sampler):
     made = source(volume_of(VALUES, missing=(2, 3, 5)), images=True, sampler=sampler)
     values, deviation = estimate(made, gap=2)
     assert_close(values, between(SEEN[[1, 4]], [1 / 3]) + 0.1)
-    assert_close(deviation, np.hypot(0.03, interpolation_error(SEEN[1], SEEN[4])) if sampler else 0)
+    assert_close(deviation, np.hypot(0.03, interpolation_error(SEEN[1], SEEN[4]).numpy()) if sampler else 0)
     assert_close(estimate(made, gap=5).values, SEEN[4] + 0.1)
 
 
