@@ -20,6 +20,7 @@ dependencies:
       - "cachetools==8.0.5"
       - "certifi==2026.10.19.post1"
       - "cffi==2.1.1 ; platform_machine != 'aarch64' and platform_python_implementation != 'PyPy'"
+      - "chardet==7.9.0"
       - "charset-normalizer==3.5.3"
       - "click==8.5.1"
       - "cloudpickle==3.1.2"
