@@ -35,7 +35,7 @@ SHOWN = {
     "make",
     "napari",
     "pip",
-    "python3",
+    "python3.14",
     "sbatch",
     "sed",
     "snakemake",

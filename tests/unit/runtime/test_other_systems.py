@@ -23,6 +23,7 @@ ONLY_LINUX = {
 def mac(monkeypatch):
     for name in ONLY_LINUX:
         monkeypatch.delattr(os, name, raising=False)
+    monkeypatch.setattr(os, "process_cpu_count", os.cpu_count)
     monkeypatch.setattr(psutil, "virtual_memory", lambda: SimpleNamespace(total=2**34))
     monkeypatch.setattr(machine, "memory_limits", list)
     with simulated(M2) as usage:
