@@ -4,7 +4,6 @@ A check changes nothing; files written to measure the speed of a disk are remove
 """
 
 import ctypes
-import importlib.util
 import os
 import platform
 import re
@@ -19,7 +18,7 @@ from pathlib import Path
 
 from emdiffuse.runtime import machine
 from emdiffuse.runtime.errors import ConfigError
-from emdiffuse.runtime.extras import EXTRAS, install_advice, require_torchvision
+from emdiffuse.runtime.extras import EXTRAS, install_advice, is_installed, require_torchvision
 from emdiffuse.runtime.slurm.choice import complete_request
 from emdiffuse.runtime.slurm.obstacles import find_obstacle, join_with_or
 from emdiffuse.runtime.slurm.requests import JobRequest
@@ -101,7 +100,7 @@ def check_machine(folder: Path) -> Iterator[Check]:
     yield from _check_slurm()
     yield _check_browser()
     yield from _check_extras()
-    if _is_installed("napari") and sys.platform == "linux":
+    if is_installed("napari") and sys.platform == "linux":
         yield _check_qt_libraries()
 
 
@@ -162,7 +161,7 @@ def _check_torch() -> Iterator[Check]:
         "PyTorch", f"{torch.__version__} (CUDA {cuda})" if cuda else f"{torch.__version__} (CPU only)"
     )
     yield from _check_gpus(machine.gpu_names())
-    if _is_installed("torchvision"):
+    if is_installed("torchvision"):
         try:
             require_torchvision("Registering pairs")
         except ConfigError as error:
@@ -335,7 +334,7 @@ def _check_browser() -> Check:
 def _check_extras() -> Iterator[Check]:
     """Check which extras are installed."""
     for extra, modules in EXTRAS.items():
-        missing = [module for module in modules if not _is_installed(module)]
+        missing = [module for module in modules if not is_installed(module)]
         finding = f"[{extra}] {'missing: ' + ', '.join(missing) if missing else 'installed'}"
         advice = f"for {EXTRA_PURPOSES[extra]}: {install_advice(extra)}" if missing else ""
         yield Check("extra", finding, advice)
@@ -353,10 +352,3 @@ def _check_qt_libraries() -> Check:
         return Check("napari", "has the system libraries that it needs")
     advice = f"on Debian or Ubuntu: sudo apt install {' '.join(missing)}"
     return Check("napari", f"cannot open windows: {len(missing)} system libraries are missing", advice)
-
-
-def _is_installed(module: str) -> bool:
-    try:
-        return importlib.util.find_spec(module) is not None
-    except ModuleNotFoundError:  # the parent package is missing
-        return False

@@ -40,10 +40,18 @@ def require(module: str, extra: str, purpose: str) -> ModuleType:
         raise ConfigError(f"{purpose} needs {module.partition('.')[0]}; {install_advice(extra)}") from None
 
 
+def is_installed(module: str) -> bool:
+    """Return whether a module exists, without importing it."""
+    try:
+        return find_spec(module) is not None
+    except ModuleNotFoundError:  # the parent package is missing
+        return False
+
+
 def require_extra(extra: str, purpose: str) -> None:
     """Raise a `ConfigError` unless an extra is installed, without importing its modules."""
     for module in EXTRAS[extra]:
-        if find_spec(module) is None:
+        if not is_installed(module):
             raise ConfigError(f"{purpose} needs {module}; {install_advice(extra)}")
 
 

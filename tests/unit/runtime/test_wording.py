@@ -33,6 +33,13 @@ def test_errors_keep_their_paths_and_begin_with_what_they_concern():
     assert str(SettingError("", ["a", 0], "wrong")) == "a.0: wrong"
 
 
+@pytest.mark.parametrize("module", ["absent_package", "absent_package.part", "json.absent_part"])
+def test_missing_extra_is_named_with_its_remedy(monkeypatch, module):
+    monkeypatch.setitem(extras.EXTRAS, "some", ("json", module))
+    with pytest.raises(ConfigError, match=rf"needs {module}; .*\[some\]"):
+        extras.require_extra("some", "This")
+
+
 def test_missing_torchvision_is_matched_to_the_build_of_pytorch(monkeypatch):
     monkeypatch.setitem(sys.modules, "torchvision", None)
     monkeypatch.setattr(torch, "__version__", "2.14.1+cu128")
