@@ -182,7 +182,7 @@ def _open_level(
     series = tif.series[series_index].levels[level]
     keyframe = series.keyframe
     transform, dtype = pixel_transform(location.file, keyframe, series.dtype, location.labels)
-    names = _axis_names(location.file, tif, series)
+    names = _axis_names(tif, series)
     lengths = list(series.shape)
     plane_count = prod(lengths[: -keyframe.ndim])
     array: Voxels
@@ -196,6 +196,7 @@ def _open_level(
                 f"a page is not a plane of rows and columns ({series.axes}); export it as plain slices"
             )
         _check_pages(tif, series, plane_count)
+        _check_imagej_count(location.file, tif, series)
         if transform.inverted:
             warn_once("%s: the file states that 0 is white; read inverted, as viewers show it", location.file)
         if keyframe.compression in LOSSY_COMPRESSIONS:
@@ -301,6 +302,29 @@ def _check_pages(tif: tifffile.TiffFile, series: Any, plane_count: int) -> None:
         raise ReadFailure("the list of pages is incomplete: the file is truncated; copy or export it again")
 
 
+def _check_imagej_count(file: Path, tif: tifffile.TiffFile, series: Any) -> None:
+    """Check the pages against ImageJ's metadata, which tifffile ignores if they state too many images.
+
+    Programs that cut slices out of a stack often keep its metadata, so fewer pages need not be a fault.
+    """
+    properties = tif.imagej_metadata or {}
+    is_ignored = series.kind in ("generic", "uniform")
+    if not properties or not (is_ignored or series.kind == "imagej"):
+        return
+    stated, present = int(properties.get("images", 1)), len(tif.pages)
+    if present >= stated:
+        return
+    page = series.keyframe
+    if present == 1:  # a large stack has only its first page, which the pixels of the others follow
+        if is_ignored and page.is_final and page.dataoffsets[0] + 2 * page.nbytes <= tif.filehandle.size:
+            raise ReadFailure("the file is truncated; copy or export it again")
+        return
+    mismatch = f"ImageJ's metadata state {stated} images, but there are {present}"
+    if is_ignored and 1 < int(properties.get("channels", 1)) < stated:
+        raise ReadFailure(f"{mismatch}, so its channels cannot be told apart; export it again")
+    warn_once("%s: %s; these are read", file, mismatch)
+
+
 def _open_pages(
     name: str,
     file: _OpenFile,
@@ -342,7 +366,7 @@ def _open_pages(
     return PlanewiseArray(leading_shape, shape, dtype, read, file.close)
 
 
-def _axis_names(file: Path, tif: tifffile.TiffFile, series: Any) -> list[str]:
+def _axis_names(tif: tifffile.TiffFile, series: Any) -> list[str]:
     """Return the axes of a series as named in the file, ignoring tifffile's guesses."""
     names = list(series.axes.lower())
     page = series.keyframe
@@ -353,16 +377,9 @@ def _axis_names(file: Path, tif: tifffile.TiffFile, series: Any) -> list[str]:
         is_grey_with_alpha = sample_count == 2 and len(extra) == 1 and extra[0] in (1, 2)
         if not is_grey_with_alpha:
             names[names.index("s")] = "c"  # detectors side by side, not colours
-    if series.kind == "imagej":
-        properties = tif.imagej_metadata or {}
-        # Unless ImageJ's metadata state channels, such an axis is only a guess of tifffile.
-        if "channels" not in properties and "c" in names:
-            names[names.index("c")] = "?"
-        page_count = len(tif.pages)
-        image_count = int(properties.get("images", 1))
-        if 1 < page_count < image_count:
-            message = "%s: ImageJ's metadata state %d images, but there are %d; these are read"
-            warn_once(message, file, image_count, page_count)
+    # Unless ImageJ's metadata state channels, such an axis is only a guess of tifffile.
+    if series.kind == "imagej" and "channels" not in (tif.imagej_metadata or {}) and "c" in names:
+        names[names.index("c")] = "?"
     return names
 
 

@@ -43,6 +43,36 @@ def test_sections_keep_the_order_of_the_file(file, caplog, labels):
     assert open_stack(file, Reading(series=1), canvas=True).shape == (1, 6, 12)
 
 
+def imagej_pages(count, layout, **options):
+    first = {"data": PLANE, "description": f"ImageJ=1.54\nimages=10\n{layout}\n"}
+    return [page | options for page in (first, *[{"data": PLANE}] * (count - 1))]
+
+
+@pytest.mark.parametrize("compression", [None, "zlib"])
+@pytest.mark.parametrize("count", [1, 7])
+def test_slices_that_were_cut_out_of_a_stack_of_imagej_are_read(file, caplog, count, compression):
+    write(file, *imagej_pages(count, "slices=10", compression=compression))
+    assert open_source(file).shape == (count, *PLANE.shape)
+    assert ("10 images" in caplog.text) == (count > 1)
+
+
+@pytest.mark.parametrize("compression", [None, "zlib"])
+@pytest.mark.parametrize("count", [6, 9])
+def test_channels_of_imagej_with_missing_pages_are_refused(file, caplog, count, compression):
+    write(file, *imagej_pages(count, "slices=5\nchannels=2", compression=compression))
+    with pytest.raises(DataError, match=r"10 (images|planes)"):
+        open_source(file)
+    assert not caplog.text
+
+
+def test_truncated_stack_of_imagej_with_one_page_is_not_taken_for_an_image(file):
+    tifffile.imwrite(file, np.stack([PLANE] * 10), imagej=True, truncate=True, metadata={"axes": "ZYX"})
+    assert open_source(file).shape == (10, *PLANE.shape)
+    file.write_bytes(file.read_bytes()[: -3 * PLANE.nbytes])
+    with pytest.raises(DataError, match="truncated"):
+        open_source(file)
+
+
 def test_photographs_and_reduced_pages_are_auxiliary(file):
     photograph = {"data": np.dstack([PLANE] * 3), "photometric": "rgb"}
     write(file, photograph, PLANE, PLANE[:7], {"data": PLANE[:5], "subfiletype": 1})
