@@ -21,19 +21,21 @@ ComputeCapability = tuple[int, int]
 class TorchBuild(NamedTuple):
     """A CUDA build of PyTorch.
 
+    * cuda: how the versions of CUDA begin whose builds suit the same GPUs and drivers.
     * driver: the oldest major version of the driver that it runs on.
     * oldest, newest: the range of compute capabilities that it supports.
     """
 
     name: str
+    cuda: str
     driver: int
     oldest: ComputeCapability
     newest: ComputeCapability
 
 
 TORCH_BUILDS = (
-    TorchBuild("cu130", driver=580, oldest=(7, 5), newest=(99, 0)),  # no upper limit
-    TorchBuild("cu126", driver=525, oldest=(5, 0), newest=(9, 0)),
+    TorchBuild("cu132", cuda="13.", driver=580, oldest=(7, 5), newest=(99, 0)),  # no upper limit
+    TorchBuild("cu126", cuda="12.6", driver=525, oldest=(5, 0), newest=(9, 0)),
 )
 """The builds that can be recommended, in the order of preference."""
 
@@ -69,7 +71,7 @@ class GpuInfo(NamedTuple):
         install = f"install the build {build.name} with `{command}`"
 
         # Advise to update the driver, to install the build, or both.
-        is_installed = build.name == f"cu{installed_cuda}".replace(".", "")
+        is_installed = (installed_cuda or "").startswith(build.cuda)
         if driver < build.driver:
             update = f"have the driver updated to {build.driver} or later"
             return update if is_installed else f"{update}, and {install}"

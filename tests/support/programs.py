@@ -28,7 +28,7 @@ REMEDIES = {
     "debootstrap": "apt-get install debootstrap",
     "micromamba": "install micromamba as its manual describes",
     "pylibCZIrw": "apt-get install cmake g++ libeigen3-dev libzstd-dev && make czi",
-    "a CUDA build of PyTorch": "make env TORCH=cu130",
+    "a CUDA build of PyTorch": "make env TORCH=cu132",
     DATA: f"export {DATA}=FOLDER, with the real data that CONTRIBUTING.md lists",
 }
 

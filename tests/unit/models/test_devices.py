@@ -113,11 +113,11 @@ def test_other_errors_are_not_blamed_on_the_gpu():
 
 @pytest.mark.parametrize(
     ("capability", "driver", "remedy"),
-    [((7, 5), "580.1", "install the build cu130"), ((9, 0), "525.1", "install the build cu126")],
+    [((7, 5), "580.1", "install the build cu132"), ((9, 0), "525.1", "install the build cu126")],
 )
 def test_build_suits_the_gpus_and_drivers_at_its_limits(capability, driver, remedy):
     assert GpuInfo("GPU", capability, driver).remedy(None).startswith(remedy)
-    assert GpuInfo().remedy(None).startswith("install the build cu130")
+    assert GpuInfo().remedy(None).startswith("install the build cu132")
 
 
 def test_first_gpu_is_described_by_its_driver(monkeypatch):

@@ -37,12 +37,14 @@ def driver(monkeypatch, tmp_path):
     [
         ((7, 0), "580.65", "13.0", "install the build cu126"),
         ((8, 0), "550.54", "13.0", "install the build cu126"),
-        ((8, 0), "580.65", None, "install the build cu130"),
-        ((12, 0), "580.65", "12.6", "install the build cu130"),
-        ((12, 0), "570.86", "12.6", "have the driver updated to 580 or later, and install the build cu130"),
+        ((8, 0), "580.65", None, "install the build cu132"),
+        ((12, 0), "580.65", "12.6", "install the build cu132"),
+        ((12, 0), "570.86", "12.6", "have the driver updated to 580 or later, and install the build cu132"),
         ((7, 0), "470.82", "13.0", "have the driver updated to 525 or later, and install the build cu126"),
         ((3, 7), "470.82", "13.0", "no build"),
         (None, "", "13.0", "the build should suit it"),
+        ((8, 0), "580.65", "13.2", "the build should suit it"),
+        ((7, 0), "580.65", "12.8", "install the build cu126"),
     ],
 )
 def test_remedy_follows_from_the_card_and_its_driver(capability, version, installed, remedy):
