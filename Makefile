@@ -6,10 +6,12 @@ PYTHON_VERSION := $(shell cat .python-version)
 TORCH  ?= $(patsubst $(VENV)/lock-%,%,$(wildcard $(VENV)/lock-*))
 TORCH_INDEX ?= https://download.pytorch.org/whl
 LOCK   := $(if $(TORCH),$(VENV)/lock-$(TORCH),requirements.lock)
-# The machine's uv, or else one in .uv. The one that the tests use vanishes when the environment is replaced.
-UV     := $(or $(filter-out $(abspath $(BIN))/uv,$(shell command -v uv)),.uv/bin/uv)
+# The first uv on PATH that runs and is new enough, or else one in .uv. That of the environment would vanish with it.
+FIND_UV = IFS=:; for folder in $$PATH; do \
+	[ ! "$$folder" -ef $(BIN) ] && "$$folder/uv" venv --clear --help >/dev/null 2>&1 && echo "$$folder/uv" && break; done
+UV     := $(or $(shell $(FIND_UV)),.uv/bin/uv)
 OWN_UV  = $(filter .uv/%,$(UV))
-INSTALL = $(UV) pip install --quiet --python $(VENV) --compile-bytecode
+INSTALL = "$(UV)" pip install --quiet --python $(VENV) --compile-bytecode
 export PATH := $(abspath $(BIN)):$(PATH)
 
 .PHONY: demo demo-real demo-train test test-slow test-all test-lowest test-windows lint
@@ -27,8 +29,10 @@ VENV_VERSION := $(shell $(BIN)/python -c 'import sys; print(*sys.version_info[:2
 ifneq ($(VENV_VERSION),$(PYTHON_VERSION))
 .PHONY: $(VENV)/pyvenv.cfg
 $(VENV)/pyvenv.cfg: | $(OWN_UV)
+	@[ -f $@ ] || [ -z "$$(ls -A $(VENV) 2>/dev/null)" ] \
+		|| { echo "$(VENV) is not a virtual environment; remove it, and run make again." >&2; exit 1; }
 	@echo "Creating the environment $(VENV) with Python $(PYTHON_VERSION)$(if $(VENV_VERSION), instead of $(VENV_VERSION))."
-	@$(UV) venv --quiet --clear --seed --python $(PYTHON_VERSION) $(VENV) \
+	@"$(UV)" venv --quiet --clear --seed --python $(PYTHON_VERSION) $(VENV) \
 		|| { echo "Install Python $(PYTHON_VERSION), for example from python.org or with conda, put it on your PATH, and run make again." >&2; exit 1; }
 endif
 
@@ -46,7 +50,7 @@ $(VENV)/lock-%: requirements.lock $(VENV)/created
 	@sed -nE 's/^(torch|torchvision)==/\1<=/p' $< | $(INSTALL) --no-deps --reinstall --default-index $(TORCH_INDEX)/$* --requirements -
 	@rm -f $(VENV)/lock-*
 	@grep -Ev '^(torch==|torchvision==|triton==|cuda-|nvidia-)' $< > $@
-	@$(UV) pip freeze --quiet --python $(VENV) | grep -E '^torch(vision)?==' >> $@
+	@"$(UV)" pip freeze --quiet --python $(VENV) | grep -E '^torch(vision)?==' >> $@
 
 $(VENV)/installed-for-demo: pyproject.toml $(LOCK) $(VENV)/created | $(OWN_UV)
 	@echo "Installing emdiffuse, which takes a few minutes the first time."
@@ -130,7 +134,7 @@ lint: env $(SAMPLES)
 	snakefmt --check workflow
 	snakemake --lint
 
-COMPILE = $(UV) pip compile pyproject.toml --quiet --python-version $(PYTHON_VERSION) --no-annotate
+COMPILE = "$(UV)" pip compile pyproject.toml --quiet --python-version $(PYTHON_VERSION) --no-annotate
 CONDA   = workflow/envs/emdiffuse.yaml
 
 lock: | $(OWN_UV)  ## Lock the latest releases that fit together, also for conda; then run the tests.

@@ -55,16 +55,20 @@ def make(tmp_path):
     system = '[build-system]\nrequires = []\nbuild-backend = "backend"\nbackend-path = ["."]\n'
     (tmp_path / "pyproject.toml").write_text(system, encoding="utf-8")
     (tmp_path / "backend.py").write_text(BACKEND, encoding="utf-8")
+    folders = [tmp_path / name for name in (".venv/bin", "shims", "my tools")]
     environment = {
-        "PATH": os.pathsep.join([f"{sys.base_prefix}/bin", "/usr/bin", "/bin"]),
+        "PATH": os.pathsep.join([*map(str, folders), f"{sys.base_prefix}/bin", "/usr/bin", "/bin"]),
         "UV_DEFAULT_INDEX": (tmp_path / "pypi").as_uri(),
         "UV_CACHE_DIR": str(tmp_path / "cache"),
         "UV_NO_CONFIG": "1",
         "UV_PYTHON_DOWNLOADS": "never",
     }
 
+    (tmp_path / "my tools").mkdir()
+    (tmp_path / "my tools/uv").symlink_to(find_uv_bin())
+
     def make(*arguments):
-        command = ["make", f"UV={find_uv_bin()}", f"TORCH_INDEX={tmp_path.as_uri()}", *arguments]
+        command = ["make", f"TORCH_INDEX={tmp_path.as_uri()}", *arguments]
         return subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True)
 
     return make
@@ -95,8 +99,24 @@ def test_environment_is_replaced_only_if_another_python_made_it(make, tmp_path):
     assert f"torch-{LOCKED['torch']}" in installed_in(tmp_path) and not own.exists()
 
 
+def test_machines_uv_is_found_behind_that_of_the_environment_and_one_that_fails(make, tmp_path):
+    for folder, status in ((".venv/bin", 0), ("shims", 127)):
+        (tmp_path / folder).mkdir(parents=True)
+        (tmp_path / folder / "uv").write_text(f"#!/bin/sh\nexit {status}\n", encoding="utf-8")
+        (tmp_path / folder / "uv").chmod(0o755)
+    commands = make("--dry-run", "env").stdout
+    assert "my tools/uv" in commands and ".uv" not in commands
+
+
 def test_missing_python_is_named_and_the_environment_stays(make, tmp_path):
     make("env")
     (tmp_path / ".python-version").write_text("3.99\n", encoding="utf-8")
     done = make("env")
     assert done.returncode and "Install Python 3.99" in done.stderr and installed_in(tmp_path)
+
+
+def test_folder_that_is_no_environment_is_named_and_stays(make, tmp_path):
+    (tmp_path / ".venv/lib").mkdir(parents=True)
+    done = make("env")
+    assert done.returncode and "remove it" in done.stderr and "Install Python" not in done.stderr
+    assert (tmp_path / ".venv/lib").exists()
