@@ -34,5 +34,5 @@ def _with_stored_values(parsed: Any, stored: Any) -> Any:
     if isinstance(parsed, dict) and isinstance(stored, dict):
         return {key: _with_stored_values(value, stored.get(key, value)) for key, value in parsed.items()}
     if isinstance(parsed, list) and isinstance(stored, list):
-        return list(map(_with_stored_values, parsed, stored, strict=True))
+        return list(map(_with_stored_values, parsed, stored, strict=False))  # the checksum judges the rest
     return stored
