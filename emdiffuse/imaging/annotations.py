@@ -2,7 +2,8 @@
 
 A network mistakes their sharp edges for strong signal, and leaves the adjacent tissue noisy; `mirroring`
 hides them from it. Boxes are recognised as runs of equal pixels (`fill_mask`) that end at straight edges,
-whereas clipped regions (vacuum, resin, charging) have ragged or soft outlines. Padding may also be slanted.
+whereas clipped regions (vacuum, resin, charging) have ragged or soft outlines, or specks of noise all over.
+Padding may also be slanted.
 
 A pixel in such a run is called *flat*. Detection works on whole slices, so all tiles of a slice agree.
 
@@ -57,6 +58,12 @@ MIN_FLAT_FRACTION = 1e-3
 """Fraction of flat pixels above which boxes blurred by JPEG compression are searched for."""
 BLUR_RATIO = 1.1
 """Ratio of nearly flat to exactly flat pixels that indicates such blurring."""
+SPECK_BLOCK = 16
+"""Side of the blocks of a box in which specks of noise are looked for, in pixels."""
+MAX_SPECK_DEPTH = 0.35
+"""Deviation from the background, as a fraction of the image's range, beyond which a block holds ink."""
+MAX_SPECKLED_FRACTION = 0.5
+"""Fraction of the blocks that may have specks. A JPEG has them only beside text and edges."""
 
 JPEG_TOLERANCE = 0.03
 """Deviation of originally equal pixels in a JPEG, as a fraction of the image's range."""
@@ -115,7 +122,8 @@ def find_annotations(plane: NDArray[Any]) -> Mask | None:
 
     # Mark the boxes, then the slanted padding and the text outside them.
     for box, mask in boxes:
-        annotated[box] |= mask
+        if not _is_clipped_noise(plane, box):
+            annotated[box] |= mask
     annotated = dilate(annotated, margin)
     annotated |= _slanted_padding(plane, flat & ~annotated)
     for box, mask in find_lettering(plane, annotated):
@@ -192,6 +200,20 @@ def _find_flat_boxes(flat: Mask, depth: int) -> Iterator[tuple[Box, Mask | np.bo
             )
             if _has_straight_sides(flat, inner, depth):
                 yield inner, np.True_
+
+
+def _is_clipped_noise(plane: NDArray[Any], box: Box) -> bool:
+    """Return whether a flat box was imaged, like a lumen that is clipped to white but for faint specks."""
+    inside = plane[box][JPEG_BLOCK:-JPEG_BLOCK, JPEG_BLOCK:-JPEG_BLOCK]
+    rows, columns = (side // SPECK_BLOCK for side in inside.shape)
+    if not rows * columns:
+        return False
+    extremes = float(plane.min()), float(plane.max())
+    blocks = inside[: rows * SPECK_BLOCK, : columns * SPECK_BLOCK].reshape(rows, SPECK_BLOCK, columns, -1)
+    low, high = blocks.min((1, 3)).astype(np.float64), blocks.max((1, 3))
+    is_clipped = (low == extremes[0]) | (high == extremes[1])
+    is_speckled = is_clipped & (low < high) & (high - low < MAX_SPECK_DEPTH * np.ptp(extremes))
+    return bool(is_speckled.mean() > MAX_SPECKLED_FRACTION)
 
 
 def _has_straight_sides(flat: Mask, box: Box, depth: int) -> bool:

@@ -57,6 +57,15 @@ def compressed(image):
     return np.array(Image.open(file))
 
 
+@pytest.mark.parametrize("lumen", [np.s_[:, 170:], np.s_[140:], np.s_[40:140, 60:200]])
+@pytest.mark.parametrize("excess", [15, 23])  # so that 90 or 97 % of the lumen is clipped
+@pytest.mark.parametrize("is_white", [True, False])
+def test_clipped_lumen_with_straight_sides_is_no_annotation(lumen, excess, is_white):
+    image = TISSUE.copy()
+    image[lumen] = np.minimum(255 + excess + NOISE[lumen], 255)
+    assert find_annotations(image if is_white else ~image) is None
+
+
 def of_16_bits(image):
     return image.astype(np.uint16) * 257
 
