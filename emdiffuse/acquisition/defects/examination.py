@@ -5,8 +5,12 @@ of focus, noise and brightness are added here, from the *cell statistics*: measu
 slice, which are recorded during the conversion.
 """
 
+from itertools import chain
+
+import numpy as np
+
 from emdiffuse.acquisition.defects import evidence
-from emdiffuse.acquisition.defects.changes import find_changes
+from emdiffuse.acquisition.defects.changes import BRIGHTNESS_THRESHOLDS, find_changes
 from emdiffuse.acquisition.defects.findings import slice_files, warn_of_findings, with_suggested_crop
 from emdiffuse.imaging.sampling import tissue_field
 from emdiffuse.readers.base import Source
@@ -14,6 +18,9 @@ from emdiffuse.stores.facts import VolumeMetadata
 from emdiffuse.stores.findings import QUALITY_KINDS, Finding, affected_slices
 from emdiffuse.stores.record import cell_statistics
 from emdiffuse.stores.volume import Volume
+
+MIN_CONFIRMED_FRACTION = 0.4
+"""Fraction of the smallest reported change of brightness that the same tissue must show in two slices."""
 
 
 def examine_stack(volume: Volume, source: Source, has_record: bool) -> VolumeMetadata:
@@ -37,7 +44,7 @@ def findings_with_changes(volume: Volume, source: Source) -> tuple[Finding, ...]
     explained = affected_slices(finding for finding in screened if finding.kind in ("damaged", "blank"))
     crop = volume.facts.sources[0].crop
     changes = find_changes(cell_statistics(volume), explained)
-    changes = [entry for entry in changes if not _is_only_motion(source, entry)]
+    changes = [entry for entry in changes if not _may_be_motion(volume, source, entry)]
     changes = [entry for entry in changes if not _is_only_smoother_tissue(volume, entry)]
     changes = [with_suggested_crop(entry, source.shape[0], crop) for entry in changes]
     warn_of_findings(source, [finding for finding in changes if finding not in known])
@@ -56,15 +63,24 @@ def _is_only_smoother_tissue(volume: Volume, finding: Finding) -> bool:
     return not is_out_of_focus(volume, finding)
 
 
-def _is_only_motion(source: Source, finding: Finding) -> bool:
-    """Return whether slices are brighter or darker only because the field has moved to other content."""
-    # Compare an unaffected slice with the adjacent affected one, at the start of the finding if possible.
-    zs = (finding.first - 1, finding.first) if finding.first else (finding.last + 1, finding.last)
-    if finding.kind not in ("brighter", "darker") or set(zs) & {*source.missing, source.shape[0]}:
+def _may_be_motion(volume: Volume, source: Source, finding: Finding) -> bool:
+    """Return whether slices may be brighter or darker only because the field has moved to other content."""
+    if finding.kind not in ("brighter", "darker"):
         return False
     from emdiffuse.acquisition.defects.thumbnails import BinnedArea  # both load OpenCV
     from emdiffuse.imaging.slice_matching.overlay import brightness_change
 
-    usual, changed = (BinnedArea.of(source.valid).read_slice(source, z) for z in zs)
-    # It is only motion if aligning the two slices removes more than half of their difference in brightness.
-    return bool(abs(brightness_change(usual, changed)) < abs(changed.mean() - usual.mean()) / 2)
+    # Compare an affected slice with the nearest unaffected one, at the start of the finding if possible.
+    before = ((z, finding.first) for z in reversed(range(finding.first)))
+    after = ((z, finding.last) for z in range(finding.last + 1, source.shape[0]))
+    pair = next((pair for pair in chain(before, after) if pair[0] not in source.missing), None)
+    if pair is None:
+        return True
+    change = brightness_change(*(BinnedArea.of(source.valid).read_slice(source, z) for z in pair))
+    if change is None:
+        return True
+
+    # The same tissue must have changed by a good part of what the finding claims.
+    contrast = np.nanmedian(cell_statistics(volume).read(range(pair[0], pair[0] + 1)).contrast)
+    sign = 1 if finding.kind == "brighter" else -1
+    return bool(sign * change < MIN_CONFIRMED_FRACTION * BRIGHTNESS_THRESHOLDS.whole * contrast)

@@ -3,9 +3,19 @@
 import cv2
 import numpy as np
 
+from emdiffuse.imaging.fill import fill_mask
 from emdiffuse.imaging.slice_matching.matcher import SliceMatcher
 from emdiffuse.imaging.slice_matching.patches import PATCH_SIDE, SEARCH_RADIUS, PatchGrid, PatchMatches
-from emdiffuse.imaging.warping import Image, PositionMap, bin_image, identity_map, is_inside, warp
+from emdiffuse.imaging.warping import (
+    Image,
+    PositionMap,
+    bin_image,
+    correlation,
+    gaussian_blur,
+    identity_map,
+    is_inside,
+    warp,
+)
 
 MATCH_BINNING = 2
 """Binning at which thumbnails are matched, unless they are too narrow for it."""
@@ -15,6 +25,10 @@ NODE_SPACING = 8
 """Distance between the points at which a map is computed, in pixels."""
 WARP_SIGMA = 1.5
 """Width over which local displacements are averaged, in patches."""
+DETAIL_SIGMA = 4
+"""Sigma of the Gaussian whose removal leaves the tissue of a thumbnail without its shading, in pixels."""
+MIN_CORRELATION = 0.2
+"""Correlation of that detail from which two thumbnails show the same tissue."""
 
 
 def match_thumbnails(image: Image, other: Image, any_angle: bool = False) -> PatchMatches | None:
@@ -51,7 +65,17 @@ def matched_positions(matches: PatchMatches | None, shape: tuple[int, ...]) -> P
     return pixels
 
 
-def brightness_change(image: Image, other: Image) -> float:
-    """Return how much brighter another thumbnail is on average, where the two overlap after matching."""
-    positions = matched_positions(match_thumbnails(image, other), image.shape)
-    return float(np.mean(warp(other, positions) - image, where=is_inside(positions, image.shape)))
+def brightness_change(image: Image, other: Image) -> float | None:
+    """Return how much brighter the same tissue is in another thumbnail; None if they show other tissue."""
+    matches = match_thumbnails(image, other, any_angle=True)
+    positions = matched_positions(matches, image.shape)
+    warped = warp(other, positions)
+    is_padding = fill_mask(image) | (warp(fill_mask(other).astype(np.float32), positions, cubic=False) > 0)
+    overlap = is_inside(positions, image.shape) & ~is_padding
+    if not overlap.any():
+        return None
+    if matches is None:  # small thumbnails cannot be matched, but may fit as they are
+        details = (each - gaussian_blur(each, DETAIL_SIGMA) for each in (image, warped))
+        if correlation(*details, overlap) < MIN_CORRELATION:
+            return None
+    return float(np.median((warped - image)[overlap]))

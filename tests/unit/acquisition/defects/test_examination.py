@@ -74,6 +74,13 @@ def test_blur_explains_an_unmatched_slice_and_damage_explains_blur(specimen, tmp
     assert examined(tmp_path, values, findings=known) == (*known[1:], finding("blurred", 2))
 
 
+@pytest.mark.parametrize("is_darker", [False, True])
+def test_field_that_has_moved_to_other_tissue_is_not_called_darker(specimen, tmp_path, is_darker):
+    values = np.float32(specimen[:8, :80, :80]) + 200
+    values[4:] = np.float32(specimen[4:8, :80, :80] if is_darker else specimen[4:8, -80:, -80:]) + 50
+    assert ("darker" in [each.kind for each in examined(tmp_path, values)]) == is_darker
+
+
 @pytest.mark.parametrize("has_moved", [True, False])
 def test_field_that_moves_off_a_bright_cap_is_not_darker(specimen, tmp_path, has_moved):
     block = np.float32(specimen[:8, :, :128])
