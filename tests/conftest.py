@@ -264,3 +264,10 @@ def image_models(tmp_path_factory):
         spec |= {"architecture": "native", "residual_scale": 0.2}
         save_model(folder / task, network, ModelDescription(task=task, network=spec))
     return folder
+
+
+@pytest.fixture
+def without_bound(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let denoisers remove whatever their networks take for noise."""
+    for module in ("restoration.corrections.denoising", "evaluation.checks.dense_texture"):
+        monkeypatch.setattr(f"emdiffuse.{module}.erased_tissue", lambda scan, *_: scan.new_zeros(scan.shape))

@@ -468,7 +468,7 @@ def stitch(plan: Path, worker: WorkerSlotOption = "1-of-1", done: DoneMarkerOpti
 def pyramid(plan: Path) -> None:
     """Add the coarsest levels and the metadata, which finishes the restored volume."""
     from emdiffuse.evaluation.history import result_description
-    from emdiffuse.evaluation.own_result import load_or_compare
+    from emdiffuse.evaluation.own_result import load_or_compare, restores_stack
     from emdiffuse.restoration.output.stitch import pyramid as run
     from emdiffuse.restoration.planning.plan import read_plan
     from emdiffuse.runtime.files.replacing import spread_permissions
@@ -477,7 +477,7 @@ def pyramid(plan: Path) -> None:
     run(planned, result_description(planned))
     spread_permissions(planned.restored)
     if comparison := load_or_compare(planned):
-        comparison.log(str(planned.restored))
+        comparison.log(str(planned.restored), restores_stack(planned))
 
 
 @app.command(rich_help_panel=STAGES_PANEL)

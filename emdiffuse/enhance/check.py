@@ -246,7 +246,7 @@ def measure_noise(
     """Denoise parts of images, and measure whether more than noise was removed."""
     count, side = _affordable_regions(prod(volume.array.shape))
     windows = _test_windows(volume, _usable_slices(volume), count, name, "images", side)
-    texture = TextureTest(volume)
+    texture = _texture_test(volume, decision)
     dense = texture.densest_windows(sorted({window.z for window in windows}), side, count)
     with _quiet():
         measured = _test_each(partial(_measure, texture, second, decision), windows)
@@ -258,6 +258,10 @@ def measure_noise(
     strength = decision.sampler.strength
     pixel = volume.voxel_size[2]
     return NoiseCheck(name, _model_name(decision), removals, None, neighbours, strength, pixel, texture=lost)
+
+
+def _texture_test(volume: Volume, decision: EnhancementDecision) -> TextureTest:
+    return TextureTest(volume, replace(decision.request, model=decision.model).load_model())
 
 
 def _usable_slices(volume: Volume) -> list[int]:
@@ -355,11 +359,10 @@ def _denoise(
     stack = [_read(window._replace(z=z), scan or volume) for z in slices]
     stack[index] = image
     restored = _restore(stack, index, decision, volume)
-    return (
-        texture.restore_texture_from_context(window, image, restored)
-        if description.keeps_texture
-        else restored
-    )
+    if not description.native:
+        return restored
+    seen = denoising_slices(volume, window.z) if decision.sampler.neighbours else slices
+    return texture.with_tissue_from_context(window, seen, image, restored)
 
 
 def _restore(stack: list[Image], z: int, decision: EnhancementDecision, volume: Volume) -> Image:
@@ -382,7 +385,7 @@ def _gain_in_stack(
     survey = decision.survey or _survey_of_store(volume)
     if volume.array.shape[0] < 3 or are_distant(survey.slice_distance):
         return None
-    texture = TextureTest(volume)
+    texture = _texture_test(volume, decision)
 
     def stack_at(window: ProbeWindow) -> DenoisedStack:
         slices = np.stack([_read(window._replace(z=z), volume) for z in denoising_slices(volume, window.z)])

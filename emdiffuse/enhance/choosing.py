@@ -215,7 +215,7 @@ def _compare_by_neighbours(
 
 
 def _denoise_stack(model: RestorationModel, stack: FloatArray, neighbours: bool) -> FloatArray:
-    return fuse_array(model, stack).denoised if neighbours else posterior_mean(model, stack[0])
+    return fuse_array(model, stack if neighbours else stack[:1]).denoised
 
 
 def _has_won_against_truth(model: ModelDescription) -> bool:

@@ -30,7 +30,7 @@ from emdiffuse.enhance.inputs import OpenedInput
 from emdiffuse.enhance.results import stamp_store
 from emdiffuse.enhance.settings import Enhancement, with_settings
 from emdiffuse.evaluation.history import cited_origin
-from emdiffuse.evaluation.own_result import compare_result
+from emdiffuse.evaluation.own_result import compare_result, compare_voxels
 from emdiffuse.evaluation.procedure import methods_paragraph
 from emdiffuse.imaging.voxels import Voxels
 from emdiffuse.models.description import read_description
@@ -192,6 +192,8 @@ def _result_in_memory(
         tracker = Progress(1, "restoring", "image")
         with tracker.bar:
             voxels = restore_box(plan, volume, model, whole_box(plan.shape), tracker.advance)
+        if comparison := compare_voxels(plan, volume, voxels[0]):
+            comparison.log(data.source.name, is_stack=False)
         yield Result(plan, volume, dict(zip(plan.quantities, voxels, strict=True)))
 
 
@@ -209,8 +211,8 @@ def stored_result(
         with with_user_paths({work / "input.ome.zarr": data.source.name, work: output}, quiet=True):
             plan = _convert_and_plan(data, work, outputs)
             _compute(plan, data.settings, model, computed)
-            if data.survey.stack and (comparison := compare_result(plan)):
-                comparison.log(data.source.name)
+            if comparison := compare_result(plan):
+                comparison.log(data.source.name, data.survey.stack)
             voxels = {quantity: Array(plan.restored / quantity / "0") for quantity in plan.quantities}
             yield Result(plan, open_volume(plan.input), voxels)
 

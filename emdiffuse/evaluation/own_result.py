@@ -1,4 +1,4 @@
-"""Compare a finished restoration of a stack with its measured slices; `checks.section` has the verdict.
+"""Compare a finished restoration with its measured slices or images; `checks.section` has the verdict.
 
 * The stack is divided into *slabs* of consecutive slices, and the field into *windows*. In a large stack,
   only some windows of each slab are compared, and the windows take turns. No slice is skipped.
@@ -8,6 +8,7 @@
 
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
+from dataclasses import replace
 from itertools import islice, pairwise, product
 from math import ceil, prod
 from typing import Any, NamedTuple
@@ -25,6 +26,7 @@ from emdiffuse.evaluation.findings import saved_comparison
 from emdiffuse.evaluation.verdict import format_percent
 from emdiffuse.imaging.kept_detail import Detail
 from emdiffuse.imaging.resampling import block_means
+from emdiffuse.imaging.voxels import Voxels
 from emdiffuse.restoration.planning.plan import Plan
 from emdiffuse.restoration.planning.probes import ProbeWindow
 from emdiffuse.runtime.errors import OutputError, StoreError
@@ -97,13 +99,16 @@ class ResultComparison(NamedTuple):
             return f"Only {100 * self.fraction:.2g} % of each slice was compared."
         return ""
 
-    def log(self, name: str) -> None:
-        """Warn of a loss, or say what the comparison has shown."""
+    def log(self, name: str, is_stack: bool = True) -> None:
+        """Warn of a loss, or say what the comparison of a stack has shown.
+
+        Without adjacent slices, a noisy image can rarely be judged, so only a loss is told of images.
+        """
         if self.warning:
             logger.warning("%s: %s", name, f"{self.warning} {self.extent}".rstrip())
-        elif self.is_doubtful:
+        elif is_stack and self.is_doubtful:
             logger.warning("%s: %s", name, self.verdict)
-        else:
+        elif is_stack:
             announce("%s: %s", name, self.verdict)
 
     def as_json(self) -> dict[str, Any]:
@@ -123,8 +128,13 @@ def _least(fractions: NDArray[np.float64]) -> str:
 
 
 def compare_result(plan: Plan) -> ResultComparison | None:
-    """Compare the result of a plan with its stack; None if that has too little tissue."""
-    volume = open_volume(plan.input)
+    """Compare the stored result of a plan with its input; None if that has too little tissue."""
+    mask = TissueMask.load(plan.tissue_file, plan.tissue) if plan.tissue else None
+    return compare_voxels(plan, replace(open_volume(plan.input), tissue_mask=mask), Array(plan.finest_level))
+
+
+def compare_voxels(plan: Plan, volume: Volume, result: Voxels) -> ResultComparison | None:
+    """Compare the result of a plan with its input `volume`, within the tissue mask of that."""
     windows: list[Box] = list(product(*map(_window_sides, volume.valid)))
     np.random.default_rng(0).shuffle(windows)
     count = _compared_count(len(windows), plan.slices * prod(shape_of(volume.valid)))
@@ -132,7 +142,7 @@ def compare_result(plan: Plan) -> ResultComparison | None:
     judged_power = np.zeros(plan.slices)
     wiped = set()
     worst = None
-    sections = _sections(plan, volume, windows, count)
+    sections = _sections(plan, volume, result, windows, count)
     for section, is_judged in map_in_threads(lambda section: (section, section.is_judged), sections):
         sums[section.window.z] += section.whole
         if is_judged:
@@ -145,7 +155,7 @@ def compare_result(plan: Plan) -> ResultComparison | None:
 
     warning = ""
     if wiped:
-        loss = volume.facts.with_file_names(worst.describe_loss(wiped))
+        loss = volume.facts.with_file_names(worst.describe_loss(wiped, names_slice=plan.slices > 1))
         warning = f"{loss}. {worst.remedy(plan.sampler, plan.grid.z.thick)}"
     slices = Detail(*sums.T)
     unjudged = np.flatnonzero(judged_power < slices.power / 2)  # some windows may show only resin
@@ -157,7 +167,7 @@ def compare_result(plan: Plan) -> ResultComparison | None:
         slices.explained,
         np.array(sorted(wiped), int),
         pictures,
-        worst.describe_worst_region(),
+        worst.describe_worst_region(names_slice=plan.slices > 1),
         warning,
         unjudged,
         fraction=count / len(windows),
@@ -165,21 +175,28 @@ def compare_result(plan: Plan) -> ResultComparison | None:
 
 
 def load_or_compare(plan: Plan) -> ResultComparison | None:
-    """Return the comparison of a project's stack, and save it; None also if a store is no longer whole."""
-    if plan.slices < 2:
-        return None
+    """Return the comparison of a project's result, and save it; None also if a store is no longer whole."""
     if saved := saved_comparison(plan.restored):
         saved = complete_comparison(saved)
         values = (saved[name] for name in ResultComparison._fields)
         return ResultComparison._make(value if value.ndim else value.item() for value in values)
     comparison = None
     with suppress(StoreError, OutputError, OSError):  # the results may also be read-only
-        measured = open_volume(plan.input)
-        has_findings = measured.facts.findings is not None  # only consecutive slices are examined
-        is_stack = plan.facts.kind == "volume" or not plan.single_images or has_findings
-        if is_stack and measured.made.hash == plan.source.hash and (comparison := compare_result(plan)):
+        is_current = open_volume(plan.input).made.hash == plan.source.hash
+        if is_current and (comparison := compare_result(plan)):
             save_arrays(layout.comparison(plan.restored), {"hash": plan.hash, **comparison._asdict()})
     return comparison
+
+
+def restores_stack(plan: Plan) -> bool:
+    """Return whether the input of a plan consists of consecutive slices, rather than of images."""
+    if plan.slices < 2:
+        return False
+    if plan.facts.kind == "volume" or not plan.single_images:
+        return True
+    with suppress(StoreError):
+        return open_volume(plan.input).facts.findings is not None  # only consecutive slices are examined
+    return False
 
 
 def _compared_count(window_count: int, pixels: int) -> int:
@@ -188,11 +205,11 @@ def _compared_count(window_count: int, pixels: int) -> int:
     return min(ceil(fraction * window_count), window_count)
 
 
-def _sections(plan: Plan, volume: Volume, windows: list[Box], count: int) -> Iterator[RestoredSection]:
+def _sections(
+    plan: Plan, volume: Volume, result: Voxels, windows: list[Box], count: int
+) -> Iterator[RestoredSection]:
     """Yield sections in `count` of the `windows` of every slice that can be compared."""
-    result = Array(plan.finest_level)
-    mask = TissueMask.load(plan.tissue_file, plan.tissue) if plan.tissue else None
-
+    mask = volume.tissue_mask
     depth = ceil(SLAB_DEPTH / plan.factor / plan.scale**2)
     for number, start in enumerate(range(0, plan.slices, depth)):
         slab = slice(start, min(start + depth, plan.slices))
@@ -211,7 +228,7 @@ def _window_sides(side: slice) -> list[slice]:
 
 
 def _sections_in(
-    box: Box, plan: Plan, volume: Volume, result: Array, mask: TissueMask | None
+    box: Box, plan: Plan, volume: Volume, result: Voxels, mask: TissueMask | None
 ) -> list[RestoredSection]:
     """Return those sections of a box of the input that can be compared."""
     slab, y, x = box
@@ -242,7 +259,7 @@ def _adjacent(measured: dict[int, NDArray[Any]], z: int) -> NDArray[Any] | None:
 
 
 def _slice_averages(
-    result: Array, grid: SliceGrid | ImageStack, slices: range, window: Iterable[slice]
+    result: Voxels, grid: SliceGrid | ImageStack, slices: range, window: Iterable[slice]
 ) -> Iterator[NDArray[Any]]:
     """Yield a window of the result, averaged over the thickness of each of some measured slices."""
     if isinstance(grid, ImageStack):

@@ -110,7 +110,8 @@ class ModelDescription(Record):
     * corrects_slices: whether a volume model was trained on disturbed slices; see `corrections.trust`.
     * prefers_dark_membranes: whether slices with bright membranes are inverted for a volume model.
     * helps_in_narrow_gaps: whether it improves on interpolation even in gaps of less than two pixels.
-    * keeps_texture: whether dense texture that the network removed is put back; see `corrections.texture`.
+    * keeps_texture: whether super-resolution gets the tighter bound of `corrections.dense_tissue`. That would
+      undo the deblurring that real pairs teach, so users' own models have the ordinary one.
     * neighbours: whether stacks are denoised with their neighbouring slices by default.
     * student: whether `neighbours.student` does that, instead of this network and `neighbours.fusion`.
     * knows_resampling: has no effect, but is part of the hash of the models that state it.
@@ -161,10 +162,6 @@ class ModelDescription(Record):
             raise ValueError("`zoom` is for emdiffuse-r")
         if self.published_range and self.native:
             raise ValueError("`published_range` is for the published network")
-        if self.keeps_texture:
-            cannot_keep_texture = self.fills_gaps or self.context or self.zoom or not self.native
-            if cannot_keep_texture:
-                raise ValueError("`keeps_texture` is for native networks that denoise or double one image")
         if self.learned_from and not (self.native and self.task == "emdiffuse-n"):
             raise ValueError("`learned_from` is for native networks of emdiffuse-n")
         if (self.learned_from == "hidden pixels") != (getattr(self.network, "blind_spot", None) is not None):
@@ -418,7 +415,7 @@ class ModelDescription(Record):
             text = f"one evaluation of the network {self.network.name}"
         if isinstance(self.network, NativeSpec) and self.network.mean and not self.has_reverse_process:
             text += ", by a network of its own"
-        if self.keeps_texture:
+        if not self.fills_gaps:
             text += ", with texture put back where it exceeds the noise"
         if sampler.ensemble > 1:
             text += f", averaged over {sampler.ensemble} flips and rotations"

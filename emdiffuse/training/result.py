@@ -357,7 +357,6 @@ def _describe_trained_model(run: TrainingRun) -> ModelDescription:
     zoom = patches.facts.zoom
     start = state.origin
     objective = Objective(prediction="flow" if is_native else "epsilon")
-    is_plain_denoiser = model.task == "emdiffuse-n" and not model.patches.context
     return ModelDescription(
         name=provenance.name,
         made=provenance,
@@ -385,8 +384,6 @@ def _describe_trained_model(run: TrainingRun) -> ModelDescription:
         revision=state.revision,
         prefers_dark_membranes=start is not None and _still_prefers_dark_membranes(patches, start),
         helps_in_narrow_gaps=start is not None and start.helps_in_narrow_gaps,
-        # In super-resolution, keeping the texture would undo the deblurring that real pairs teach.
-        keeps_texture=is_plain_denoiser and start is not None and start.keeps_texture,
         **_training_slice_keys(patches, model, start),
     )
 

@@ -10,9 +10,7 @@ from emdiffuse.config.shipped import model_folder
 
 PLAIN_GAPS = {"prefers_dark_membranes": False, "helps_in_narrow_gaps": False}
 VARIANTS = {
-    "own-denoiser": ("emdiffuse-n", {"student": False}),
-    "smoothing-denoiser": ("emdiffuse-n", {"keeps_texture": False}),
-    "smoothing-enlarger": ("emdiffuse-r", {"keeps_texture": False}),
+    "own-denoiser": ("emdiffuse-n", {"student": False, "keeps_texture": False}),
     "plain-filler": ("vemdiffuse", PLAIN_GAPS),
     "clean-filler": ("vemdiffuse", PLAIN_GAPS | {"corrects_slices": False, "noise": 0.216}),
 }

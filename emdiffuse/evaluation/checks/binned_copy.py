@@ -23,7 +23,7 @@ from scipy.ndimage import gaussian_filter
 from emdiffuse.evaluation.checks.removed import ADDED_NOISE_STRENGTH, Denoiser, sample_noise
 from emdiffuse.evaluation.checks.second_scan import Image
 from emdiffuse.imaging.resampling import block_means, enlarge, enlarge_by_back_projection
-from emdiffuse.restoration.corrections.coarse_texture import least_removal, removed_texture
+from emdiffuse.restoration.corrections.dense_tissue import erased_tissue
 from emdiffuse.restoration.planning.probes import ProbeWindow
 
 Enlarger = Callable[[Image], NDArray[np.floating]]
@@ -97,7 +97,7 @@ def measure_enlargement(
 
     # Enlarge the scan itself, and find where it loses the most contrast.
     restored = np.asarray(model(scan), float)
-    losses = _lost_contrast(scan, scan - block_means(restored, scale))
+    losses = _lost_contrast(scan, block_means(restored, scale))
     row, column = divmod(int(losses.argmax()), width)
     return EnlargedRegion(window, scan, restored, errors, float(losses.max()), (row, column))
 
@@ -108,14 +108,9 @@ def _means_of_quarters(image: NDArray[np.floating]) -> NDArray[np.float64]:
     return np.array([quarter.mean() for half in halves for quarter in np.array_split(half, 2, axis=1)])
 
 
-def _lost_contrast(scan: Image, removed: Image) -> Image:
+def _lost_contrast(scan: Image, restored: Image) -> Image:
     """Return the fraction of the fine contrast around each pixel that was removed, beyond the noise."""
-    # Estimate how much of the removed part is noise, and keep only the texture beyond that.
-    tensors = torch.from_numpy(scan).float(), torch.from_numpy(removed).float()
-    bound = least_removal([tensors])
-    if bound is None:
-        return np.zeros_like(scan)
-    texture = removed_texture(*tensors, bound).numpy()
+    texture = erased_tissue(torch.from_numpy(scan).float(), torch.from_numpy(restored).float(), None).numpy()
 
     # High-pass filter both images. The lost fraction is their local covariance over the scan's local power.
     detail, lost = (image - gaussian_filter(image, DETAIL_SIGMA) for image in (scan, texture))

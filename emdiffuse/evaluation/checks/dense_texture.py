@@ -2,7 +2,7 @@
 
 The other tests of a denoiser measure the noise in the window that they test, and so mistake such texture for
 noise, as the denoiser did. This test takes an upper bound on the noise from the plainest regions of the slice
-(`corrections.texture`). The loss that it states is a lower limit.
+(`noise_bounds`). The loss that it states is a lower limit.
 
 Power is measured in several frequency *bands*, and in square *cells* of `CELL_SIZE` pixels. Tensors of powers
 have the shape (band, cell row, cell column). Their last band is the finest, and serves as the local *level*
@@ -18,17 +18,18 @@ import torch
 import torch.nn.functional as F
 from torch import Tensor
 
-from emdiffuse.core.boxes import slice_around
+from emdiffuse.core.boxes import Box, shape_of, slice_around
+from emdiffuse.evaluation.checks.noise_bounds import BLOCK_SIZE, NoiseBoundEstimator
 from emdiffuse.evaluation.checks.second_scan import Image
-from emdiffuse.restoration.corrections.texture import (
-    BAND_CENTRES,
-    CELL_SIZE,
-    band_powers,
-    keep_texture,
-    pool_powers,
-)
+from emdiffuse.imaging.noise import is_scanned_along_columns
+from emdiffuse.models.devices import upload
+from emdiffuse.models.inference import RestorationModel
+from emdiffuse.restoration.corrections.cell_spectra import BAND_CENTRES, CELL_SIZE, band_powers, pool_powers
+from emdiffuse.restoration.corrections.dense_tissue import erased_tissue
 from emdiffuse.restoration.planning.probes import ProbeWindow
-from emdiffuse.restoration.running.noise_bounds import BLOCK_SIZE, NoiseBoundEstimator
+from emdiffuse.restoration.running.conditions import read_image
+from emdiffuse.restoration.running.removal_probes import RemovalProbes
+from emdiffuse.restoration.running.views import NetworkView
 from emdiffuse.stores.intensity import from_network_units, to_network_units
 from emdiffuse.stores.volume import Volume
 
@@ -58,9 +59,10 @@ class LostTexture(NamedTuple):
 class TextureTest:
     """Finds dense texture in windows of a volume, by comparing them with the noise of their surroundings."""
 
-    def __init__(self, volume: Volume) -> None:
+    def __init__(self, volume: Volume, model: RestorationModel) -> None:
         self.volume = volume
         self.bounds = NoiseBoundEstimator()
+        self.probes = RemovalProbes(model, volume.array.shape[1:], self._read_probe, has_margin=False)
 
     def densest_windows(self, slices: Sequence[int], side: int, count: int) -> list[ProbeWindow]:
         """Return up to `count` square windows around the densest texture in the given slices."""
@@ -98,15 +100,32 @@ class TextureTest:
         row, column = _centre_of_highest(density)
         return float(density.max()), z, y + row, x + column
 
-    def restore_texture_from_context(self, window: ProbeWindow, scan: Image, restored: Image) -> Image:
-        """Put back the texture that the window would have kept if its whole slice had been restored."""
-        bound = self.bounds.around(self.volume, window.z, (window.y, window.x))
-        before = self._to_network_units(window, restored)
-        after = keep_texture(self._to_network_units(window, scan), before, bound)
-        if torch.equal(before, after):
+    def with_tissue_from_context(
+        self, window: ProbeWindow, slices: Sequence[int], scan: Image, restored: Image
+    ) -> Image:
+        """Put back the tissue that a window would have kept if its whole slice had been restored.
+
+        `slices` are those that the model sees, in its order.
+        """
+        if scan.shape == self.volume.array.shape[1:]:
             return restored
-        image = from_network_units(after[None].numpy(), self.volume.intensity.at(window.z))[0]
+        model = self.probes.model
+        is_transposed = model.description.prefers_scans_along_rows and is_scanned_along_columns(scan)
+        typical = self.probes.around(slices, (window.y, window.x), NetworkView(transposed=is_transposed))
+        before, after = (self._to_network_units(window, image) for image in (scan, restored))
+        tissue = erased_tissue(before.to(model.working_device), after.to(model.working_device), typical).cpu()
+        if not tissue.any():
+            return restored
+        image = from_network_units((after + tissue)[None].numpy(), self.volume.intensity.at(window.z))[0]
         return image[: scan.shape[0], : scan.shape[1]].astype(float)
+
+    def _read_probe(self, z: int, yx_box: Box) -> Tensor:
+        rows, columns = yx_box
+        height, width = shape_of(yx_box)
+        (pixels,) = read_image(
+            self.volume, z, (rows.start, columns.start), (height, width), 1, hides_fill=True
+        )
+        return upload(pixels, self.probes.model.working_device)
 
     def worst_loss(self, results: Iterable[tuple[ProbeWindow, Image, Image]]) -> LostTexture | None:
         """Return the largest loss among windows, each with its scan and restoration; None without any."""

@@ -2,7 +2,7 @@
 
 A result with thinner slices is first averaged over the thickness of the measured one. `imaging.kept_detail`
 gives the *unexplained* loss, which is that beyond the noise. It is judged in a whole *section*, a window of
-up to a few hundred pixels, and in each small *region* of it.
+up to a few hundred pixels, and in each small *region* of it. `erased_patch` looks for smaller losses.
 
 In noisy slices, that allows almost any loss. Where the adjacent slices show the same tissue, the loss of this
 *shared* detail is therefore judged too. A section cannot be judged if a blur would pass both tests, and the
@@ -22,6 +22,7 @@ from numpy.typing import NDArray
 from emdiffuse.config import Sampler
 from emdiffuse.config.slice_numbers import describe_slices
 from emdiffuse.core.boxes import slice_around
+from emdiffuse.evaluation.checks.erased_patch import MAX_KEPT_IN_FOG, ErasedPatch, find_erased_patch
 from emdiffuse.evaluation.verdict import format_percent
 from emdiffuse.imaging.kept_detail import CELL_SIDE, Detail, SharedDetail, compare_detail, compare_shared
 from emdiffuse.restoration.planning.probes import ProbeWindow
@@ -38,6 +39,8 @@ MAX_SHARED_LOSS = 0.25
 """Largest loss of shared detail. Sound results of real stacks reach 0.15, and the test blur 0.35 or more."""
 STANDARD_ERRORS = 4
 """Margin by which that loss must be exceeded, since a large stack has thousands of sections."""
+PATCH_MARGIN = 0.9
+"""Fraction of the loss at which a patch would still count as erased, to which a remedy reduces it."""
 TEST_BLUR = 2
 """Sigma of the Gaussian, in pixels, that must be noticed before a section counts as judged."""
 MAX_KEPT_BY_BLUR = 0.6
@@ -53,6 +56,7 @@ class RestoredSection:
     * adjacent: the mean of the measured slices beside it, if they are known.
     * cells: the detail in each cell, unless the window holds too little to compare.
     * shared: the detail that the adjacent slices show too, unless there is too little of it.
+    * patch: a patch of dense tissue that was erased.
     """
 
     window: ProbeWindow
@@ -61,11 +65,14 @@ class RestoredSection:
     adjacent: NDArray[Any] | None = None
     cells: Detail | None = field(init=False)
     shared: SharedDetail | None = field(init=False, default=None)
+    patch: ErasedPatch | None = field(init=False, default=None)
 
     def __post_init__(self) -> None:
-        # In Python 3.11, a `cached_property` would let only one thread at a time measure a section.
         self.cells = compare_detail(self.measured, self.restored)
-        if self.cells is not None and self.adjacent is not None:
+        if self.cells is None:
+            return
+        self.patch = find_erased_patch(self.measured, self.cells)
+        if self.adjacent is not None:
             shared = compare_shared(self.measured, self.restored, self.adjacent, self.cells.power > 0)
             if shared.power.sum() > MIN_SHARED * self.whole.power:
                 self.shared = shared
@@ -75,8 +82,20 @@ class RestoredSection:
         """The detail of the whole window."""
         return self.cells.total() if self.cells else Detail(power=1.0, lost=0.0, noise=0.0)
 
-    @cached_property
+    @property
     def worst_region(self) -> tuple[Detail, tuple[int, int]]:
+        """The detail of the worst region or patch, and its central pixel in the window."""
+        if patch := self._decisive_patch:
+            return patch.detail, patch.centre
+        return self._most_unexplained_region
+
+    @property
+    def _decisive_patch(self) -> ErasedPatch | None:
+        """The erased patch, unless there is a wider loss."""
+        return self.patch if max(self._unexplained_severity, self._shared_severity) <= 1 else None
+
+    @cached_property
+    def _most_unexplained_region(self) -> tuple[Detail, tuple[int, int]]:
         """The detail of the region with the largest unexplained loss, and its central pixel in the window."""
         regions = self.cells and self.cells.in_squares(REGION_SIDE // CELL_SIDE)
         if not regions or not regions.power.any():
@@ -88,13 +107,15 @@ class RestoredSection:
     @property
     def severity(self) -> float:
         """The largest loss, relative to its limit."""
+        if patch := self._decisive_patch:
+            return float((1 - patch.detail.kept) / (1 - MAX_KEPT_IN_FOG))
         return max(self._unexplained_severity, self._shared_severity)
 
     @property
     def _unexplained_severity(self) -> float:
         if self.cells is None:
             return -inf
-        region, _ = self.worst_region
+        region, _ = self._most_unexplained_region
         return float(max(self.whole.unexplained / MAX_SECTION_LOSS, region.unexplained / MAX_REGION_LOSS))
 
     @property
@@ -142,11 +163,16 @@ class RestoredSection:
         )
         return RestoredSection(self.window.part(y, x), self.measured[y, x], self.restored[y, x])
 
-    def describe_worst_region(self) -> str:
+    def describe_worst_region(self, names_slice: bool = True) -> str:
         """Return a clause on where the most detail is lost, and how much."""
         region, (y, x) = self.worst_region
         window = self.window
-        place = f"around x = {window.x.start + x} and y = {window.y.start + y} in slice {window.z}"
+        place = f"around x = {window.x.start + x} and y = {window.y.start + y}"
+        if names_slice:
+            place += f" in slice {window.z}"
+        if patch := self._decisive_patch:
+            kept, around = (format_percent(np.clip(each, 0, 1)) for each in (region.kept, patch.kept_around))
+            return f"{place}, a patch keeps {kept} of its fine detail, and the tissue around it {around}"
         if self.shared and self._unexplained_severity <= 1 < self._shared_severity:
             kept = format_percent(max(self.shared.kept, 0))
             return f"{place}, the result keeps {kept} of the fine detail that the adjacent slices show too"
@@ -155,10 +181,12 @@ class RestoredSection:
             f"{format_percent(region.explained)} is noise"
         )
 
-    def describe_loss(self, slices: Iterable[int]) -> str:
+    def describe_loss(self, slices: Iterable[int], names_slice: bool = True) -> str:
         """Return a clause on the loss in some slices, of which this section is the worst."""
-        named = describe_slices(sorted(set(slices)))
-        return f"more was removed from {named} than noise can explain: {self.describe_worst_region()}"
+        named = describe_slices(sorted(set(slices))) if names_slice else "the image"
+        cause = "evenly spread noise" if self._decisive_patch else "noise"
+        worst = self.describe_worst_region(names_slice)
+        return f"more was removed from {named} than {cause} can explain: {worst}"
 
     def remedy(self, sampler: Sampler, is_thick: bool) -> str:
         """Return how to keep what this section has lost."""
@@ -178,6 +206,8 @@ class RestoredSection:
             (detail.explained + MAX_SECTION_LOSS / 2) / max(1 - detail.kept, MAX_SECTION_LOSS)
             for detail in (self.whole, region)
         ]
+        if self.patch:
+            fractions.append((1 - MAX_KEPT_IN_FOG) / (1 - self.patch.detail.kept) * PATCH_MARGIN)
         if self.shared and self._shared_severity > 1:
             fractions.append(MAX_SHARED_LOSS / 2 / (1 - self.shared.kept))
         return float(min(fractions))

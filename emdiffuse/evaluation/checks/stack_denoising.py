@@ -19,7 +19,7 @@ from emdiffuse.models.neighbours.bands import FloatArray
 from emdiffuse.models.neighbours.fusion import GAIN_RAMP_DB
 from emdiffuse.models.neighbours.risk import StackDenoiser, error_estimator
 from emdiffuse.models.neighbours.wiener import WienerFilter
-from emdiffuse.restoration.corrections.denoising import fuse_array, posterior_mean
+from emdiffuse.restoration.corrections.denoising import fuse_array
 
 ErrorEstimator = Callable[[StackDenoiser], float]
 
@@ -42,7 +42,7 @@ class StackGain(NamedTuple):
 def model_errors(estimators: Sequence[ErrorEstimator], model: RestorationModel) -> tuple[float, float]:
     """Return the total errors of a denoiser on some stacks: with neighbouring slices, and without them."""
     as_volume = _total_error(estimators, lambda stack: fuse_array(model, stack).denoised)
-    alone = _total_error(estimators, lambda stack: posterior_mean(model, stack[0]))
+    alone = _total_error(estimators, lambda stack: fuse_array(model, stack[:1]).denoised)
     return as_volume, alone
 
 

@@ -33,7 +33,7 @@ class RestorationRow:
     * shipped: the gain of a trained model over the shipped one, unless the `choices` state it.
     * findings: the defects of its stack.
     * choices: the decisions between a trained model and its fallback.
-    * comparison: how much of the measured detail it has kept, if it restores a stack.
+    * comparison: how much of the measured detail it has kept.
 
     `specimens.show_specimens` adds what comes from the stores: the `procedure`, the `paragraph` for a methods
     section, and for some rows the `details`.

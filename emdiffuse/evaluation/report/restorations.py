@@ -51,7 +51,7 @@ def restoration_rows(
 
 
 def _comparison(config: Config, item: Restoration, results: Path) -> ResultComparison | None:
-    """Return the comparison of a stack with its result; it is made here if an earlier version left none."""
+    """Return the comparison of a result with its input; it is made here if an earlier version left none."""
     with suppress(StoreError):
         plan = read_plan(layout.plan(results, item.dataset, item.label))
         return load_or_compare(plan.but(input=pictures.input_store(config, item, results)))

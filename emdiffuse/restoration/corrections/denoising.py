@@ -3,7 +3,9 @@
 A *gap* is the space between two measured slices. A *native* model has emdiffuse's own architecture.
 
 Images are (y, x) in units of [-1, 1], with sides that are multiples of the network's stride. A tile's result
-depends only on its own pixels and its `NoiseBound`, so it is the same however the work is divided.
+depends only on its own pixels and its `TypicalCell`, so it is the same however the work is divided.
+
+The result of every denoiser, and of super-resolution, is bounded by `dense_tissue.erased_tissue`.
 """
 
 from collections.abc import Sequence
@@ -28,8 +30,7 @@ from emdiffuse.models.neighbours.fusion import FusedSlice, fuse_by_refiner
 from emdiffuse.models.neighbours.networks import estimate_error
 from emdiffuse.models.neighbours.student import fuse_by_student
 from emdiffuse.models.neighbours.wiener import WienerFilter
-from emdiffuse.restoration.corrections.coarse_texture import keep_coarse_texture
-from emdiffuse.restoration.corrections.texture import NoiseBound, keep_texture
+from emdiffuse.restoration.corrections.dense_tissue import TypicalCell, erased_tissue
 from emdiffuse.restoration.planning.plan import Plan
 
 
@@ -38,12 +39,12 @@ class NoisyStack(NamedTuple):
 
     * slices: the slice to denoise, followed by its neighbours, (n, y, x).
     * spectra: their spectra, if they are already computed.
-    * bound: the upper bound of the noise in the first slice, if there is one.
+    * typical: what the denoiser typically removes from the first slice; None if that is shown whole.
     """
 
     slices: Tensor
     spectra: Tensor | None
-    bound: NoiseBound | None
+    typical: TypicalCell | None
 
 
 def denoise(model: RestorationModel, image: Tensor, ensemble: int = 1) -> Tensor:
@@ -56,24 +57,35 @@ def posterior_mean(model: RestorationModel, image: FloatArray) -> FloatArray:
     return denoise(model, as_tensor(image)).cpu().numpy()
 
 
-def means_with_texture(
-    model: RestorationModel, batch: Batch, ensemble: int, bounds: Sequence[NoiseBound | None]
+def scan_and_mean(model: RestorationModel, stack: Tensor, ensemble: int) -> tuple[Tensor, Tensor]:
+    """Return the slice that a model restores from a stack (n, y, x), and its mean without the bound."""
+    if not model.description.context:
+        return stack[0], fuse_tensors(model, stack, ensemble).denoised
+    means, _ = model.restore(Batch.of_images(stack[None]), _mean_sampler(ensemble), _no_noise)
+    return stack[model.description.context], means[0, 0]
+
+
+def bounded_means(
+    model: RestorationModel, batch: Batch, ensemble: int, typicals: Sequence[TypicalCell | None]
 ) -> Tensor:
-    """Return the posterior means (N, 1, H, W) of a batch of images, with their dense texture put back.
+    """Return the posterior means (N, 1, H, W) of a batch of images, with their dense tissue put back.
 
     * ensemble: number of flipped and rotated copies that are averaged.
-    * bounds: the upper bound of the noise in each image.
+    * typicals: what the model typically removes around each image.
     """
+    description = model.description
     means, _ = model.restore(batch, _mean_sampler(ensemble), _no_noise)
-    restore_texture = keep_texture if model.description.scale == 1 else keep_coarse_texture
-    triples = zip(batch.condition[:, 0], means[:, 0], bounds, strict=False)
-    images = [restore_texture(scan, mean, bound) for scan, mean, bound in triples]
-    return torch.stack(images)[:, None]
+    triples = zip(batch.condition[:, description.context], means[:, 0], typicals, strict=True)
+    is_tight = description.keeps_texture and description.scale > 1
+    tissue = [erased_tissue(*triple, description.scale, is_tight) for triple in triples]
+    return means + torch.stack(tissue)[:, None]
 
 
 def fuse_array(model: RestorationModel, stack: FloatArray) -> FusedSlice[FloatArray]:
-    """Apply `fuse_tensors` to an array."""
-    denoised, average, fraction = fuse_tensors(model, as_tensor(stack, model.working_device))
+    """Apply `fuse_tensors` to an array, and put back its dense tissue, as a restoration would."""
+    slices = as_tensor(stack, model.working_device)
+    denoised, average, fraction = fuse_tensors(model, slices)
+    denoised = denoised + erased_tissue(slices[0], denoised, None)
     return FusedSlice(denoised.cpu().numpy(), average.cpu().numpy(), fraction)
 
 
@@ -108,7 +120,8 @@ def restore_with_neighbours(
     The variance head and the sampler see the average of the slices, in which less noise is left.
     """
     stack = noisy.slices
-    restored, average = _fuse_with_texture(model, noisy, sampler.ensemble)
+    denoised, average, _ = fuse_tensors(model, stack, sampler.ensemble, noisy.spectra)
+    restored = denoised + erased_tissue(stack[0], denoised, noisy.typical)
 
     # Add sampled detail and estimate the uncertainty, if the sampler asks for them.
     deviation = torch.zeros_like(restored)
@@ -131,20 +144,25 @@ def restore_with_neighbours(
 
 def denoise_partially(
     model: RestorationModel, noisy: NoisyStack, weight: Tensor, uncertainty: bool
-) -> list[Tensor]:
-    """Return the first slice of a stack, partially denoised, and its standard deviation.
+) -> tuple[Tensor, Tensor, Tensor]:
+    """Return the first slice of a stack partially denoised, its standard deviation, and its erased tissue.
+
+    The caller adds that tissue, before or after the gaps are filled.
 
     * weight: the weight of the denoised slice at each pixel (y, x), from 0 to 1.
     * uncertainty: whether to estimate the standard deviation. It is 0 without this, or if the denoiser has no
       variance head.
     """
     stack = noisy.slices
-    denoised, average = _fuse_with_texture(model, noisy)
+    denoised, average, _ = fuse_tensors(model, stack, spectra=noisy.spectra)
+    tissue = erased_tissue(stack[0], denoised, noisy.typical)
     image = torch.lerp(stack[0], denoised, weight)
-    if not (uncertainty and model.uncertainty):
-        return [image, image.new_zeros(()).expand_as(image)]
-    _, deviation = _restore_image(model, average, Sampler(steps=1, uncertainty=True), _no_noise, denoised)
-    return [image, uncertainty_at_strength(deviation, stack[0] - denoised, weight, predicted=True)]
+    deviation = image.new_zeros(()).expand_as(image)
+    if uncertainty and model.uncertainty:
+        mean = denoised + tissue
+        _, deviation = _restore_image(model, average, Sampler(steps=1, uncertainty=True), _no_noise, mean)
+        deviation = uncertainty_at_strength(deviation, stack[0] - mean, weight, predicted=True)
+    return image, deviation, weight * tissue
 
 
 def load_denoiser(plan: Plan, reference_model: RestorationModel) -> RestorationModel:
@@ -153,18 +171,6 @@ def load_denoiser(plan: Plan, reference_model: RestorationModel) -> RestorationM
     return load_cached_model(
         model_folder(str(plan.denoiser)), str(reference_model.device), reference_model.precision, identity
     )
-
-
-def _fuse_with_texture(
-    model: RestorationModel, noisy: NoisyStack, ensemble: int = 1
-) -> tuple[Tensor, Tensor]:
-    """Return the first slice of a stack, denoised and with its texture, and the average of the slices.
-
-    A model that keeps no texture has no `bound`.
-    """
-    stack, spectra, bound = noisy
-    denoised, average, _ = fuse_tensors(model, stack, ensemble, spectra)
-    return keep_texture(stack[0], denoised, bound), average
 
 
 def _mean_sampler(ensemble: int) -> Sampler:

@@ -43,6 +43,10 @@ class LocalExposure(NamedTuple):
         """
         return torch.cat([condition[:slices] - self.middle, condition[slices:]]).div_(self.radius)
 
+    def followed_by(self, other: LocalExposure | None) -> LocalExposure:
+        """Return the range that results if the stretched values are stretched again."""
+        return LocalExposure(*self.undo(*other)) if other else self
+
     def undo(self, values: Tensor, deviation: Tensor) -> tuple[Tensor, Tensor]:
         """Map restored slices and their standard deviation back."""
         return values * self.radius + self.middle, deviation * self.radius

@@ -7,7 +7,7 @@ it covers. Two fine bands of it get back a share. Flicker lies in the coarser re
 * *Evenly*, the share is the same everywhere, so that no region goes blank.
 * *At structures*, it rises with kept / (kept + removed), the local powers of the average and of the residual
   in that band. Plain regions thus stay smooth, and no estimate of the noise is needed. Where the denoiser
-  has left no structure at all, `erased_tissue` takes over.
+  has left no structure at all, `dense_tissue` takes over.
 
 A pixel depends on those up to `reach.DETAIL_RADIUS` away, and its rounding does not depend on the box.
 """
@@ -45,18 +45,18 @@ def measured_detail(residual: Tensor, average: Tensor, where: ReturnedDetail) ->
 
 def _structure_fraction(kept: Tensor, removed: Tensor) -> Tensor:
     """Return the fraction (band, y, x) of the local power that the result has kept."""
-    kept_power = blur(kept * kept, WINDOW_STEPS)
-    removed_power = blur(removed * removed, WINDOW_STEPS)
+    kept_power = _blur(kept * kept, WINDOW_STEPS)
+    removed_power = _blur(removed * removed, WINDOW_STEPS)
     return (kept_power / (kept_power + removed_power)).nan_to_num_(0)  # blank regions have no power
 
 
 def _fine_bands(image: Tensor) -> Tensor:
     """Return the two fine bands (2, y, x) of an image."""
-    smooth = blur(image[None], FINEST_STEPS)
-    return torch.cat([image - smooth, smooth - blur(smooth, FINE_STEPS)])
+    smooth = _blur(image[None], FINEST_STEPS)
+    return torch.cat([image - smooth, smooth - _blur(smooth, FINE_STEPS)])
 
 
-def blur(images: Tensor, steps: tuple[int, ...]) -> Tensor:
+def _blur(images: Tensor, steps: tuple[int, ...]) -> Tensor:
     """Apply binomial filters to images (n, y, x); they reach as far as the sum of their steps."""
     for step in steps:
         images = binomial_filter(images, step)

@@ -132,7 +132,8 @@ def memory_mb(grid: BlockGrid, quantities: int, description: ModelDescription) -
     held_bytes = 2 * FLOAT32_BYTES * quantities * max_held_voxels(grid)
     if description.fills_gaps:
         carried_pixels = CARRIED_SLICES * tiles_per_region(grid) * grid.y.tile * grid.x.tile
-        held_bytes += FLOAT32_BYTES * quantities * carried_pixels
+        images = quantities + grid.z.thick  # a thick slice comes with its erased tissue
+        held_bytes += FLOAT32_BYTES * images * carried_pixels
     needed = {
         "restore": tile_bytes(grid, description) + held_bytes + cache_bytes + assembly_bytes,
         "stitch": cache_bytes + STITCH_BYTES_PER_VOXEL * shard_voxels,

@@ -16,6 +16,8 @@ from emdiffuse.core.batch import Batch, cubic_interpolation, linear_interpolatio
 from emdiffuse.core.slice_grid import CONDITION_OFFSETS, SliceGrid
 from emdiffuse.models.inference import uncertainty_at_strength
 from emdiffuse.restoration.corrections.consistency import smooth_profile
+from emdiffuse.restoration.corrections.exposure import LocalExposure
+from emdiffuse.restoration.corrections.faint_tissue import faint_exposure
 from emdiffuse.restoration.corrections.flicker import removed_flicker_fraction
 from emdiffuse.restoration.corrections.surfaces import with_measured_brightness
 from emdiffuse.restoration.running.prediction import ModelInput, make_batch, predict
@@ -72,22 +74,30 @@ def _generate(source: SliceSource, inputs: Sequence[ModelInput], batch_size: int
     plan = source.plan
     all_narrow = all(plan.interpolates(model_input.slices.tile.gap) for model_input in inputs)
     if plan.blended or plan.sampler.draws or plan.sampler.uncertainty or not all_narrow:
-        estimates = predict(source, [_to_local_range(model_input) for model_input in inputs], batch_size)
-        pairs = zip(estimates, inputs, strict=True)
-        return [_from_local_range(estimate, model_input) for estimate, model_input in pairs]
+        exposures = [_exposure(model_input.slices) for model_input in inputs]
+        estimates = predict(source, list(map(_to_local_range, inputs, exposures, strict=True)), batch_size)
+        return list(map(_from_local_range, estimates, exposures, strict=True))
     batch = make_batch(source, inputs)
     return [SliceEstimate.without_error(zeros) for zeros in batch.condition.new_zeros(batch.shape)]
 
 
-def _to_local_range(model_input: ModelInput) -> ModelInput:
-    exposure = model_input.slices.exposure
+def _exposure(slices: TileSlices) -> LocalExposure | None:
+    """Return the local range in which the model sees a tile, unless it is that of the whole slices."""
+    if not slices.source.model.description.native:
+        return slices.exposure
+    measured = torch.stack([slices.images[z] for z in slices.numbers])
+    if slices.exposure is None:
+        return faint_exposure(measured)
+    return slices.exposure.followed_by(faint_exposure(slices.exposure.stretch(measured, len(measured))))
+
+
+def _to_local_range(model_input: ModelInput, exposure: LocalExposure | None) -> ModelInput:
     if exposure is None:
         return model_input
     return model_input._replace(condition=exposure.stretch(model_input.condition, len(CONDITION_OFFSETS)))
 
 
-def _from_local_range(estimate: SliceEstimate, model_input: ModelInput) -> SliceEstimate:
-    exposure = model_input.slices.exposure
+def _from_local_range(estimate: SliceEstimate, exposure: LocalExposure | None) -> SliceEstimate:
     return SliceEstimate(*exposure.undo(*estimate)) if exposure else estimate
 
 
@@ -110,23 +120,19 @@ def _blend_narrow_gap(estimate: SliceEstimate, slices: TileSlices, gap: Batch) -
 
 
 def _return_erased_tissue(estimate: SliceEstimate, slices: TileSlices) -> SliceEstimate:
-    """Give sections back the dense tissue that the denoiser has erased.
-
-    It is added after the network, which would smooth most of it away again.
-    """
+    """Give thick slices back the dense tissue that the denoiser has erased."""
     source = slices.source
-    if source.plan.returned_detail != "at structures":
-        return estimate
     grid = source.grid.z
     assert isinstance(grid, SliceGrid)
     generated = grid.generated(slices.tile.gap)
     values = estimate.values
     for z in dict.fromkeys(slices.numbers):
-        if slices.verdicts(z).is_denoised and z not in grid.missing:
+        if z not in grid.missing and (tissue := slices.erased(z)) is not None:
             start, weights = smooth_profile(grid, z)
             profile = dict(enumerate(weights, start))
             fractions = np.array([profile.get(n, 0) for n in generated], np.float32)
-            values = torch.addcmul(values, source.upload(fractions)[:, None, None], slices.erased(z))
+            if fractions.any():
+                values = torch.addcmul(values, source.upload(fractions)[:, None, None], tissue)
     return estimate._replace(values=values)
 
 
@@ -180,7 +186,7 @@ def _put_flicker_back(
     kept_fraction = 1 - removed_flicker_fraction(source.plan)
     values = estimate.values
     for z, weight in zip(numbers, weights, strict=True):
-        if kept_fraction and (cell_flicker := source.flicker_around(z, slices.origin)):
+        if kept_fraction and (cell_flicker := source.flicker_around(z, slices.yx_box)):
             factor, offset = source.upload(cell_flicker.inverse(*(np.r_[side] for side in slices.yx_box)))
             weight_map = source.upload(kept_fraction * np.asarray(weight, np.float32))[:, None, None]
             values = torch.addcmul(values, weight_map, torch.addcmul(offset, factor, estimate.values))

@@ -17,7 +17,7 @@ from torch import Tensor
 
 from emdiffuse.core.batch import Batch
 from emdiffuse.models.inference import SampleNoiseSource
-from emdiffuse.restoration.corrections.denoising import means_with_texture
+from emdiffuse.restoration.corrections.denoising import bounded_means
 from emdiffuse.restoration.running.noise import tile_noise
 from emdiffuse.restoration.running.prepared import SliceEstimate, SliceSource, TileSlices
 from emdiffuse.restoration.running.views import NetworkView, restore_in_views
@@ -53,11 +53,11 @@ def predict(source: SliceSource, inputs: Sequence[ModelInput], batch_size: int) 
 
     def restore(oriented: Batch, noise: SampleNoiseSource) -> tuple[Tensor, Tensor]:
         mean = None
-        # Put the dense texture that the model took for noise back into the posterior mean first, because the
+        # Put the dense tissue that the model took for noise back into the posterior mean first, because the
         # samples and the uncertainty are derived from that mean.
-        if model.description.keeps_texture and model.description.gives_mean(sampler):
-            bounds = [slices.noise_bound(slices.tile.gap) for slices in tiles]
-            mean = means_with_texture(model, oriented, sampler.ensemble, bounds)
+        if source.plan.images and model.description.gives_mean(sampler):
+            typicals = [slices.typical_cell(slices.tile.gap) for slices in tiles]
+            mean = bounded_means(model, oriented, sampler.ensemble, typicals)
         return model.restore(oriented, sampler, noise, mean)
 
     values, deviations = restore_in_views(

@@ -4,8 +4,7 @@
   and column.
 * *Flicker* is the jump in brightness from one slice to the next.
 * The *verdicts* on a slice say how far each pixel is denoised and trusted; see `corrections.trust`.
-* A *noise bound* is the largest power that noise can have. If a denoiser removes more, that is texture, and
-  is put back; see `corrections.texture`.
+* *Erased* tissue is what a denoiser has removed beyond the noise; see `corrections.dense_tissue`.
 * `SliceSource.read` runs no network, so that other threads can read ahead for a GPU. The denoiser runs when
   `TileSlices` are asked for a denoised slice.
 """
@@ -13,6 +12,7 @@
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property, partial
+from math import prod
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -21,7 +21,7 @@ from numpy.typing import NDArray
 from torch import Tensor
 
 from emdiffuse.config.shipped import model_folder
-from emdiffuse.core.boxes import Box, expand
+from emdiffuse.core.boxes import Box, expand, shape_of
 from emdiffuse.core.slice_grid import SliceGrid
 from emdiffuse.core.tiles import BlockGrid, Tile
 from emdiffuse.imaging.noise import is_scanned_along_columns
@@ -35,20 +35,21 @@ from emdiffuse.restoration.corrections.denoising import (
     load_denoiser,
     restore_with_neighbours,
 )
-from emdiffuse.restoration.corrections.erased_tissue import erased_tissue
+from emdiffuse.restoration.corrections.dense_tissue import TypicalCell
 from emdiffuse.restoration.corrections.exposure import LocalExposure, local_exposure
 from emdiffuse.restoration.corrections.filled_in import filling_error
 from emdiffuse.restoration.corrections.local_flicker import LocalFlicker, local_flicker
 from emdiffuse.restoration.corrections.margins import substitution_weights, unmeasured_mask
 from emdiffuse.restoration.corrections.shares import PixelVerdicts
-from emdiffuse.restoration.corrections.texture import NoiseBound
 from emdiffuse.restoration.planning.footprint import CARRIED_SLICES, tiles_per_region
 from emdiffuse.restoration.planning.plan import Plan, with_matched_ranges
 from emdiffuse.restoration.running.conditions import denoising_slices, read_image
 from emdiffuse.restoration.running.noise import tile_noise
-from emdiffuse.restoration.running.noise_bounds import NoiseBoundEstimator
-from emdiffuse.restoration.running.noise_colours import NoiseColourEstimator
-from emdiffuse.restoration.running.removal_bounds import RemovalBoundEstimator
+from emdiffuse.restoration.running.removal_probes import (
+    MAX_CACHED_PROBES,
+    MAX_SMALL_SLICE_PIXELS,
+    RemovalProbes,
+)
 from emdiffuse.restoration.running.views import NetworkView
 from emdiffuse.runtime.threads import ThreadSafeCache
 from emdiffuse.stores.context import context_slices
@@ -78,6 +79,13 @@ class SliceEstimate(NamedTuple):
         return SliceEstimate(self.values, self.deviation.hypot(error))
 
 
+class DenoisedSlice(NamedTuple):
+    """A slice as the network for gaps sees it, and any `erased` tissue (y, x) that is added afterwards."""
+
+    estimate: SliceEstimate
+    erased: Tensor | None
+
+
 class SliceCache:
     """The values that the tiles of one restoration reuse.
 
@@ -89,11 +97,12 @@ class SliceCache:
             CACHE_ENTRIES_PER_TILE + CACHE_ENTRIES_PER_THREAD * threads
         )
         self.verdicts: ThreadSafeCache[PixelVerdicts] = ThreadSafeCache(self.recent.capacity)
-        self._carried: ThreadSafeCache[ThreadSafeCache[SliceEstimate]] = ThreadSafeCache(
+        self.probes: ThreadSafeCache[Tensor] = ThreadSafeCache(MAX_CACHED_PROBES)
+        self._carried: ThreadSafeCache[ThreadSafeCache[DenoisedSlice]] = ThreadSafeCache(
             tiles_per_region(grid)
         )
 
-    def denoised(self, z: int, origin: Origin, denoise: Callable[[], SliceEstimate]) -> SliceEstimate:
+    def denoised(self, z: int, origin: Origin, denoise: Callable[[], DenoisedSlice]) -> DenoisedSlice:
         """Return a denoised slice, which is computed only if it is not cached.
 
         A worker visits every tile position (y, x) in its region of the volume before it moves on along z,
@@ -102,8 +111,8 @@ class SliceCache:
         """
         key = ("denoised", z, origin)
         carried = self._carried.get(origin, lambda: ThreadSafeCache(CARRIED_SLICES))
-        estimate: SliceEstimate = self.recent.get(key, partial(carried.get, key, denoise))
-        return estimate
+        denoised: DenoisedSlice = self.recent.get(key, partial(carried.get, key, denoise))
+        return denoised
 
 
 class SliceSource:
@@ -130,14 +139,13 @@ class SliceSource:
         images = {}
         along_columns = {}
         for z in sorted(needed):
-            read = partial(self._read_slice, z, origin)
+            read = partial(self._read_slice, z, yx_box)
             images[z], along_columns[z] = self.recent.get(("image", z, origin), read)
         substitutions = [] if self.plan.images else self._substitutions(numbers, origin)
-        bounds = self._noise_bounds(to_denoise, yx_box)
         exposure = None
         if self.plan.by_cell and not self.plan.published_range:
             exposure = local_exposure(self._scaled, numbers, yx_box, self.model.working_device)
-        return TileSlices(self, tile, yx_box, numbers, images, along_columns, substitutions, bounds, exposure)
+        return TileSlices(self, tile, yx_box, numbers, images, along_columns, substitutions, exposure)
 
     def verdicts(self, z: int, origin: Origin) -> PixelVerdicts:
         """Return the verdicts on a slice in a tile."""
@@ -148,21 +156,14 @@ class SliceSource:
         """Return a slice, followed by those that it is denoised with."""
         return denoising_slices(self.volume, z) if self.plan.denoising.neighbours else [z]
 
-    def removal_bound(self, z: int, yx_box: Box) -> NoiseBound | None:
-        """Return the noise bound of a tile that is enlarged. This runs the network, so `read` must not."""
-        if self.grid.y.count == self.grid.x.count == 1:
-            return None  # the only tile is the whole slice, and gives its own bound
-        new_bounds = partial(RemovalBoundEstimator, self.model)
-        bounds: RemovalBoundEstimator = self.recent.get("removal bounds", new_bounds)
-        return bounds.around(self._scaled, z, yx_box)
-
-    def noise_colour(self, z: int, yx_box: Box) -> Tensor | None:
-        """Return the colour of the noise around a tile. This runs the denoiser, so `read` must not."""
-        if self.grid.y.count == self.grid.x.count == 1:
-            return None  # the only tile is the whole slice, and gives its own colour
-        new_estimator = partial(NoiseColourEstimator, self.denoiser, self._scaled)
-        estimator: NoiseColourEstimator = self.recent.get("noise colours", new_estimator)
-        return estimator.around(self.with_neighbours(z), yx_box)
+    def typical_cell(self, z: int, yx_box: Box, view: NetworkView) -> TypicalCell | None:
+        """Return what the denoiser typically removes around a tile. This runs it, so `read` must not."""
+        if self.grid.y.count == self.grid.x.count == 1 and prod(self.shape) <= MAX_SMALL_SLICE_PIXELS:
+            return None  # the probes are cut from the only tile
+        slices = self.with_neighbours(z)
+        if self.plan.context:
+            slices = list(context_slices(z, self.plan.slices, self.volume.facts.missing))
+        return self._probes.around(slices, yx_box, view)
 
     def upload(self, array: NDArray[Any]) -> Tensor:
         """Return an array on the device of the slices."""
@@ -190,18 +191,33 @@ class SliceSource:
             return context_slices(tile.gap, self.plan.slices, self.volume.facts.missing)
         return [tile.gap]
 
-    def _read_slice(self, z: int, origin: Origin) -> tuple[Tensor, bool]:
+    @cached_property
+    def _probes(self) -> RemovalProbes:
+        def read(z: int, yx_box: Box) -> Tensor:
+            return self.upload(self._read_pixels(z, yx_box))
+
+        ensemble = self.plan.sampler.ensemble if self.plan.images else 1
+        return RemovalProbes(self.denoiser, self.plan.shape[1:], read, ensemble, cache=self.cache.probes)
+
+    def _read_slice(self, z: int, yx_box: Box) -> tuple[Tensor, bool]:
         """Return a slice, and whether it was scanned along its columns."""
-        plan = self.plan
-        (pixels,) = read_image(self._scaled, z, origin, self.shape, plan.scale, hides_fill=plan.images)
-        if cell_flicker := self.flicker_around(z, origin):
-            rows, columns = self._tile_box(origin)
-            pixels += cell_flicker.correction(pixels, np.r_[rows], np.r_[columns])
+        pixels = self._read_pixels(z, yx_box)
         return self.upload(pixels), is_scanned_along_columns(pixels)
 
-    def flicker_around(self, z: int, origin: Origin) -> LocalFlicker | None:
-        """Return the local flicker that is removed from a slice in a tile."""
-        inside = expand(self._tile_box(origin), 0, self.plan.shape[1:])  # a tile may overhang the slice
+    def _read_pixels(self, z: int, yx_box: Box) -> NDArray[np.float32]:
+        plan = self.plan
+        rows, columns = yx_box
+        height, width = shape_of(yx_box)
+        origin = rows.start, columns.start
+        pixels: NDArray[np.float32]
+        (pixels,) = read_image(self._scaled, z, origin, (height, width), plan.scale, hides_fill=plan.images)
+        if cell_flicker := self.flicker_around(z, yx_box):
+            pixels += cell_flicker.correction(pixels, np.r_[rows], np.r_[columns])
+        return pixels
+
+    def flicker_around(self, z: int, yx_box: Box) -> LocalFlicker | None:
+        """Return the local flicker that is removed from a box of a slice."""
+        inside = expand(yx_box, 0, self.plan.shape[1:])  # a tile may overhang the slice
         return local_flicker(self.plan, self._scaled, z, inside)
 
     def _substitutions(self, numbers: Sequence[int], origin: Origin) -> list[Tensor]:
@@ -211,12 +227,6 @@ class SliceSource:
             find = partial(unmeasured_mask, self.plan, self.volume, z, self._tile_box(origin))
             masks.append(self.recent.get(("lacking", z, origin), find))
         return [self.upload(array) for array in substitution_weights(numbers, masks)]
-
-    def _noise_bounds(self, numbers: Sequence[int], yx_box: Box) -> dict[int, NoiseBound | None]:
-        if self.plan.scale > 1 or not self.denoiser_description.keeps_texture:
-            return {}
-        bounds: NoiseBoundEstimator = self.recent.get("noise bounds", NoiseBoundEstimator)
-        return {z: bounds.around(self._scaled, z, yx_box) for z in numbers}
 
 
 @dataclass(frozen=True)
@@ -228,7 +238,6 @@ class TileSlices:
     * along_columns: whether each image was scanned along its columns.
     * stand_ins: how the unmeasured pixels of each are filled from the others; see
       `margins.substitution_weights`.
-    * bounds: the bounds of the noise of those slices whose dense texture is kept, unless they are enlarged.
     * exposure: the local range in which the model sees them, unless it is that of the whole slices.
     """
 
@@ -239,7 +248,6 @@ class TileSlices:
     images: dict[int, Tensor]
     along_columns: dict[int, bool]
     stand_ins: list[Tensor]
-    bounds: dict[int, NoiseBound | None]
     exposure: LocalExposure | None
 
     @property
@@ -251,9 +259,9 @@ class TileSlices:
         """Return the verdicts on a slice."""
         return self.source.verdicts(z, self.origin)
 
-    def noise_bound(self, z: int) -> NoiseBound | None:
-        """Return the bound of the noise of a slice whose dense texture is kept."""
-        return self.bounds[z] if self.source.plan.scale == 1 else self.source.removal_bound(z, self.yx_box)
+    def typical_cell(self, z: int) -> TypicalCell | None:
+        """Return what the denoiser typically removes from a slice; None if the tile shows all of it."""
+        return self.source.typical_cell(z, self.yx_box, self._denoiser_view(z))
 
     def is_transposed(self, z: int, model: RestorationModel) -> bool:
         """Return whether a slice is transposed for a model, so that its scan lines become rows."""
@@ -271,29 +279,29 @@ class TileSlices:
 
     def denoised(self, z: int) -> SliceEstimate:
         """Return a slice as the network for gaps sees it, denoised as far as its verdicts say."""
+        return self._denoised(z).estimate
+
+    def erased(self, z: int) -> Tensor | None:
+        """Return the tissue (y, x) that a thick slice still lacks after denoising."""
+        return self._denoised(z).erased
+
+    def _denoised(self, z: int) -> DenoisedSlice:
         source = self.source
         if not self.verdicts(z).is_denoised:
-            return SliceEstimate.without_error(self.images[z][None])
+            return DenoisedSlice(SliceEstimate.without_error(self.images[z][None]), None)
 
-        def denoise() -> SliceEstimate:
+        def denoise() -> DenoisedSlice:
             view, stack = self._denoiser_input(z)
             uncertainty = source.plan.sampler.uncertainty
             weight = view.convert_map(source.upload(self.verdicts(z).denoised_weight()))
-            image, error = denoise_partially(source.denoiser, stack, weight, uncertainty)
-            return SliceEstimate(view.convert_image(image)[None], view.convert_map(error)[None])
+            image, error, tissue = denoise_partially(source.denoiser, stack, weight, uncertainty)
+            deviation = view.convert_map(error)[None]
+            if source.grid.z.thick:  # the network would smooth most of the tissue away again
+                estimate = SliceEstimate(view.convert_image(image)[None], deviation)
+                return DenoisedSlice(estimate, view.convert_image(tissue))
+            return DenoisedSlice(SliceEstimate(view.convert_image(image + tissue)[None], deviation), None)
 
         return source.cache.denoised(z, self.origin, denoise)
-
-    def erased(self, z: int) -> Tensor:
-        """Return the dense tissue (y, x) that the denoiser has taken for noise in a slice."""
-
-        def find() -> Tensor:
-            removed = self.images[z] - self.denoised(z).values[0]
-            _, height, width = self.source.volume.array.shape
-            return erased_tissue(removed, height * width, self.source.noise_colour(z, self.yx_box))
-
-        tissue: Tensor = self.source.recent.get(("erased", z, self.origin), find)
-        return tissue
 
     def restored(self, z: int) -> SliceEstimate:
         """Return a slice as the denoiser restores it with the plan's sampler."""
@@ -313,17 +321,20 @@ class TileSlices:
             return torch.zeros_like(self.images[z])
         return filling_error(self.images[max(earlier)], self.images[z], self.images[min(later)])
 
+    def _denoiser_view(self, z: int) -> NetworkView:
+        return NetworkView(transposed=self.is_transposed(z, self.source.denoiser))
+
     def _denoiser_input(self, z: int) -> tuple[NetworkView, NoisyStack]:
         """Return the denoiser's view of a slice, and the slice with its neighbours in that view."""
-        view = NetworkView(transposed=self.is_transposed(z, self.source.denoiser))
+        view = self._denoiser_view(z)
         numbers = self.source.with_neighbours(z)
         stack = view.convert_image(torch.stack([self.images[n] for n in numbers]))
         if len(numbers) == 1:
-            return view, NoisyStack(stack, None, self.bounds.get(z))
+            return view, NoisyStack(stack, None, self.typical_cell(z))
 
         bands = cached_bands(tuple(stack.shape[1:]), stack.device)
         spectra = []
         for n, image in zip(numbers, stack.split(1), strict=True):
             key = ("spectrum", n, self.origin, view)
             spectra.append(self.source.recent.get(key, partial(bands.spectra, image)))
-        return view, NoisyStack(stack, torch.cat(spectra), self.bounds.get(z))
+        return view, NoisyStack(stack, torch.cat(spectra), self.typical_cell(z))

@@ -35,7 +35,7 @@ def volume(network=None, **keys):
 MODELS = {
     "denoiser": denoiser(),
     "variance": denoiser({"uncertainty": True, "mean": {}}, untrained_sampler=True),
-    "reverse": denoiser({"uncertainty": True, "mean": {}, "reverse_process": True}, keeps_texture=True),
+    "reverse": denoiser({"uncertainty": True, "mean": {}, "reverse_process": True}),
     "context": denoiser({"conditions": 3}),
     "noisy": denoiser(learned_from="second scan"),
     "untrained": denoiser(untrained_sampler=True, name="mine"),
@@ -76,11 +76,6 @@ def test_abilities_of_each_kind_of_model(ability, models):
         ("denoiser", {"task": "vemdiffuse-i"}, "`network` does not match"),
         ("denoiser", {"zoom": 3}, "`zoom` is for"),
         ("denoiser", {"published_range": True}, "`published_range` is for"),
-        ("enlarger", {"zoom": 3, "keeps_texture": True}, "`keeps_texture` is for"),
-        *(
-            (name, {"keeps_texture": True}, "`keeps_texture` is")
-            for name in ("volume", "context", "published")
-        ),
         *((name, {"learned_from": "second scan"}, "`learned_from` is") for name in ("enlarger", "published")),
         ("denoiser", {"learned_from": "hidden pixels"}, "`network.blind_spot` is required"),
         ("volume", {"factors": ()}, "`factors` is missing"),

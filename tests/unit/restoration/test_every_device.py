@@ -26,12 +26,9 @@ from benchmarks.support.simulated_gpus.cards import A100, GTX, H100, M2, T4, V10
 from emdiffuse.cli import app
 from emdiffuse.config import Sampler
 from emdiffuse.config.shipped import model_folder
-from emdiffuse.models.description import read_description
 from emdiffuse.models.devices import pin_if_cuda, ran_out_of_memory, resolve_device
 from emdiffuse.models.inference import RestorationModel
-from emdiffuse.models.networks.build import load_network
 from emdiffuse.models.networks.precision import dtype_for
-from emdiffuse.models.networks.weights import save_model
 from emdiffuse.models.processes import Batch, NativeProcess
 from emdiffuse.restoration.output.stitch import stitch
 from emdiffuse.restoration.planning.plan import read_plan
@@ -360,10 +357,9 @@ def test_threads_that_read_for_a_gpu_run_no_probe_of_super_resolution(specimen, 
     """A reader that waits for the GPU would hold a probe that the tiles of a missing slice wait for."""
     threads = set()
     model = image_model(tmp_path / "model", "emdiffuse-r")
-    save_model(tmp_path / "guarded", load_network(model), read_description(model).but(keeps_texture=True))
     stack = write_volume(tmp_path / "a", specimen[:3, :32, :56], (10, 10, 10), missing=(1,))
     mean = settings(name=None, steps=1, samples=1, texture=None)
-    plan = make_plan(stack, tmp_path / "guarded", mean, tmp_path / "plan.json")
+    plan = make_plan(stack, model, mean, tmp_path / "plan.json")
     with simulated(A100), register_module_forward_hook(lambda *_: threads.add(threading.current_thread())):
         restore(plan, 1, 1, "cuda", batch=1)
     assert plan.missing and threads == {threading.current_thread()}

@@ -245,16 +245,8 @@ def test_small_lead_over_the_shipped_model_proves_nothing_without_clean_images(
             {"sampler": result.PUBLISHED_SAMPLER, "untrained_sampler": False, "published_range": True},
         ),
         (
-            {"start": {"keeps_texture": True}},
-            {"keeps_texture": True, "helps_in_narrow_gaps": False},
-        ),
-        (
-            {
-                "start": {"keeps_texture": True},
-                "task": "emdiffuse-r",
-                "facts": {"pixels": (UNKNOWN_PIXEL_SIZE,) * 2},
-            },
-            {"keeps_texture": False, "pixels": None},
+            {"start": {}, "task": "emdiffuse-r", "facts": {"pixels": (UNKNOWN_PIXEL_SIZE,) * 2}},
+            {"pixels": None},
         ),
         (
             SIMULATED | {"start": {"pixels": (8, 9)}},

@@ -30,6 +30,8 @@ SEEN = torch.from_numpy(VALUES[..., 16:]) / 100 - 1.2
 MAP = {"uncertainty": True}
 CPU = torch.device("cpu")
 
+pytestmark = pytest.mark.usefixtures("without_bound")
+
 
 def assert_close(actual, expected):
     np.testing.assert_allclose(actual, np.broadcast_to(expected, actual.shape), atol=1e-5)
@@ -45,10 +47,11 @@ class Model:
     device = working_device = CPU
 
     def __init__(self, **description):
-        flags = ("keeps_texture", "sees_removed", "corrects_slices", "prefers_scans_along_rows", "mean_only")
+        flags = ("sees_removed", "corrects_slices", "prefers_scans_along_rows", "mean_only")
         self.description = SimpleNamespace(
-            **dict.fromkeys(flags, False) | {"input_noise": None} | description
+            **dict.fromkeys(flags, False) | {"input_noise": None, "native": False} | description
         )
+        self.description.gives_mean = lambda sampler: False
         self.calls = []
 
     def restore(self, batch, sampler, noise, mean=None):
@@ -72,6 +75,7 @@ def source(volume=None, model=None, **fields):
     plan = plan_for(volume, **fields)
     made = SliceSource(plan, volume, Model(**model or {}), SliceCache(plan.grid, 1))
     made.denoiser = Denoiser(draws_residuals=True) if plan.denoiser else made.model
+    made.typical_cell = lambda *_: None  # without the bound, no probes are needed
     made.denoiser_description = made.model.description
     return made
 
@@ -301,7 +305,7 @@ def test_partly_denoised_slice_counts_its_remaining_noise_as_error():
     model = Model(draws_residuals=True)
     model.uncertainty = True
     for image, error in (
-        denoising.denoise_partially(model, NOISY, torch.tensor(0.6), uncertainty=True),
+        denoising.denoise_partially(model, NOISY, torch.tensor(0.6), uncertainty=True)[:2],
         denoised_by(model, strength=0.6, uncertainty=True),
     ):
         assert_close(image, SEEN[0] + 0.06)
@@ -313,7 +317,7 @@ def test_partly_denoised_slice_counts_its_remaining_noise_as_error():
 def test_error_of_denoising_needs_a_request_and_a_network_that_predicts_it(asked, has_head):
     model = Model()
     model.uncertainty = has_head
-    _, error = denoising.denoise_partially(model, NOISY, torch.tensor(0.6), asked)
+    _, error, _ = denoising.denoise_partially(model, NOISY, torch.tensor(0.6), asked)
     assert not error.any()
 
 
