@@ -94,4 +94,5 @@ def with_stored_choices(stored: Plan, plan: Plan) -> Plan:
     choices = {name: getattr(stored, name) for name in UNHASHED_FIELDS}
     if not plan.denoiser_provenance:  # a model's own denoiser has a name and no path
         choices["denoiser"] = stored.denoiser
-    return plan.but(**choices, facts=plan.facts.but(version=stored.facts.version))
+    estimator = stored.facts.estimator or plan.facts.estimator  # it describes the voxels that are kept
+    return plan.but(**choices, facts=plan.facts.but(version=stored.facts.version, estimator=estimator))
