@@ -73,7 +73,11 @@ class SelectedStack(Source):
         self._format_name = format_name
         self._layout = layout
         if image.space is not None:
-            self.directions = Directions(signs=[axis.sign for axis in axes], space=image.space)
+            self.directions = Directions(
+                signs=[axis.sign for axis in axes],
+                space=image.space,
+                starts_at_zero=not any(axis.start for axis in axes),
+            )
         if image.metadata is not None:
             self.compute_fingerprint = json.dumps(image.metadata, sort_keys=True).encode
         channel = layout.fixed.get(layout.letters.find("c"), 0)  # the selected one; 0 without a channel axis

@@ -55,18 +55,27 @@ class Directions(Record):
 
     * signs: for z, y and x, whether the coordinate rises (1) or falls (-1) with the index; 0 if not stated.
     * space: where the coordinates x, y and z point, such as "RAS" or "LPS"; empty if not stated.
+    * starts_at_zero: whether all coordinates of the first voxel are 0, whatever their unit.
     """
 
     signs: tuple[Sign, Sign, Sign] = (0, 0, 0)
     space: str = Field("", pattern="^([A-Z]{3})?$")
+    starts_at_zero: bool = added_field(False)
 
     @property
     def has_backward_axis(self) -> bool:
         """Whether a coordinate falls along its axis."""
         return -1 in self.signs
 
+    @property
+    def are_default(self) -> bool:
+        """Whether a library gives these to a bare array; reorienting that would move its first voxel."""
+        return self.starts_at_zero and not self.has_backward_axis
+
     def opposed_axes(self, other: Directions) -> list[str]:
         """Return the names of the axes that two files state to run in opposite directions."""
+        if self.are_default and other.are_default:  # nibabel and ITK then merely name different spaces
+            return []
         products = np.multiply(self.signs, other.signs)
         if self.space and other.space:
             is_turned = [ours != theirs for ours, theirs in zip(self.space, other.space, strict=True)]

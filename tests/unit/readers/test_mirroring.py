@@ -7,11 +7,13 @@ import pytest
 import tifffile
 from microscope_files import nifti
 
+from emdiffuse.cli import app
 from emdiffuse.config.reading import Reading
 from emdiffuse.readers import open_source
 from emdiffuse.readers.mirroring import require_recorded_in_store
 from emdiffuse.readers.tissue import open_tissue_mask
 from emdiffuse.runtime.errors import DataError
+from emdiffuse.runtime.files.embedded import IMAGE_HISTORY_TAG
 from emdiffuse.stores.facts import VolumeMetadata
 from emdiffuse.stores.provenance import SourceFile
 from emdiffuse.stores.volume import Volume
@@ -75,6 +77,36 @@ def test_backward_labels_fit_a_file_of_another_program_as_stored(tmp_path):
     tifffile.imwrite(tmp_path / "cell.tif", TISSUE)
     labels = nifti(tmp_path / "dark.nii", LABELS, affine(-1, 1, 1))
     np.testing.assert_array_equal(placed(labels, tmp_path / "cell.tif"), LABELS)
+
+
+@pytest.mark.parametrize("result", ["out.tif", "out.mrc", "out.h5", "out.ome.zarr"])
+def test_backward_labels_fit_the_result_of_a_tiff(tmp_path, result):
+    tifffile.imwrite(tmp_path / "cell.tif", TISSUE, photometric="minisblack")
+    options = ["--model", "linear", "--voxel-size", "16,8,8"]
+    app(["enhance", str(tmp_path / "cell.tif"), str(tmp_path / result), *options], standalone_mode=False)
+    stacked = np.repeat(LABELS[:1], 11, axis=0)
+    labels = nifti(tmp_path / "dark.nii", stacked, np.diag([-0.008, 0.008, 0.008, 1]))
+    np.testing.assert_array_equal(placed(labels, tmp_path / result), stacked)
+
+
+@pytest.mark.parametrize("source", ["cell.nii.gz", "cell.NRRD", "cell.nhdr"])
+def test_backward_labels_are_refused_for_an_earlier_result_of_such_a_file(tmp_path, source):
+    history = f"result-of:{'0' * 12}; sources: {source} SHA-256 {'0' * 64}; sampler: {{}}"
+    tags = [(IMAGE_HISTORY_TAG, "s", 0, history)]
+    tifffile.imwrite(tmp_path / "earlier.tif", TISSUE[..., ::-1], software="emdiffuse", extratags=tags)
+    with pytest.raises(DataError, match="mirrored against"):
+        placed(nifti(tmp_path / "dark.nii", LABELS, affine(-1, 1, 1)), tmp_path / "earlier.tif")
+
+
+@pytest.mark.parametrize("like", ["cell.nii", "copy.tif"])
+def test_default_orientations_of_nibabel_and_itk_fit_unless_one_was_turned(tmp_path, like):
+    from_itk = np.diag([-1, -1, 1, 1])
+    export_volume(nifti(tmp_path / "cell.nii", TISSUE, from_itk), tmp_path / "copy.tif")
+    labels = nifti(tmp_path / "dark.nii", LABELS, np.eye(4))
+    np.testing.assert_array_equal(placed(labels, tmp_path / like), LABELS)
+    nibabel.save(nibabel.as_closest_canonical(nibabel.Nifti1Image(LABELS.T, from_itk)), labels)
+    with pytest.raises(DataError, match="opposite"):
+        placed(labels, tmp_path / like)
 
 
 def test_backward_files_are_refused_beside_an_earlier_output(tmp_path, earlier_output):
