@@ -38,6 +38,7 @@ from emdiffuse.acquisition.frames.sources import open_combined
 from emdiffuse.acquisition.intensities.counts import use_float32_for_low_counts
 from emdiffuse.compat.voxel_sizes import as_recorded
 from emdiffuse.config import Dataset, anisotropy_factor
+from emdiffuse.config.extensions import stem_of
 from emdiffuse.config.instruments import IF_NEEDED, has_gaps, searches_large_rotations
 from emdiffuse.config.reading import Reading
 from emdiffuse.config.slice_positions import mean_spacing
@@ -115,7 +116,7 @@ class OpenedInput:
         is_movie = raw.frames and not description
         needs_spacing = is_volumetric and raw.shape[0] > 1 and not is_movie
         self.size, self.known = _voxel_size(raw, settings, needs_spacing)
-        if not as_images and (raw.files or isinstance(given, np.ndarray)):  # others are expensive to read
+        if raw.files or isinstance(given, np.ndarray):  # others are expensive to read
             require_sections_along_z(raw, self.size)
         has_spacing = all(self.known) or settings.factor
         factor = self.size[0] / min(self.size[1:]) if has_spacing else 1.0
@@ -128,7 +129,7 @@ class OpenedInput:
         # Decide on the steps, and check that the input suits them.
         decision = decision or decide(settings, self.survey)
         self.decision = decision
-        self.name = ascii_name(Path(raw.name).stem, "image" if decision.images else "volume")
+        self.name = ascii_name(stem_of(Path(raw.name).name), "image" if decision.images else "volume")
         paths = [Path(parse_source(str(given)).path)] if isinstance(given, str | Path) else []
         self.inputs = [*paths, *raw.files, *(Path(model) for model in decision.models)]
         self._require_suitable()

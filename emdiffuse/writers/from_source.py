@@ -2,6 +2,7 @@
 
 from pathlib import Path
 
+from emdiffuse.config.extensions import stem_of
 from emdiffuse.config.reading import Reading
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.corrected import as_upright
@@ -30,7 +31,7 @@ def image_of_source(original: Source, path: Path, reading: Reading) -> OutputIma
         source.translation,
         volume=source.shape[0] > 1,
         display=display_settings(source),
-        name=path.stem,
+        name=stem_of(path.name),
         has_object_ids=source.labels,
         history=f"converted from {path.name}",
         labels=slice_labels(tiff_metadata, source.shape[0], reading),

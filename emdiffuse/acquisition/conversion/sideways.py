@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from typing import Any
 
 import numpy as np
+from numpy.lib.stride_tricks import sliding_window_view
 from numpy.typing import NDArray
 
 from emdiffuse.acquisition.conversion.sizes import SQUARE_TOLERANCE
@@ -19,7 +20,9 @@ from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.remedies import Remedy, advise
 
 MIN_STEP_RATIO = 1.4
-"""Ratio of the steps from which a stack is sideways; sound ones have up to 1.1, and most others over 2."""
+"""Ratio of the steps from which a stack is sideways; sound ones have up to 1.2, and most others over 2."""
+MIN_STRIPE_LENGTH = 35
+"""Length from which a line counts as a stripe, in pixels."""
 WINDOW_SHAPE = (3, 192)
 """Number of slices of a sampled window, and its side in pixels."""
 SAMPLED_WINDOWS = 3
@@ -59,14 +62,28 @@ def _axis_of_sections(source: Source) -> str | None:
 def _coarse_axis(voxels: NDArray[Any]) -> str | None:
     """Return the lateral axis whose step is much larger than both others, if there is one."""
     values = voxels.astype(np.float32)
-    along_z, along_y, along_x = (np.diff(values, axis=axis) for axis in range(3))
-    for axis, differences, others in (("y", along_y, along_x), ("x", along_x, along_y)):
-        # Stripes, such as curtains, are the same along the other lateral axis, and do not count.
-        step = np.abs(differences - differences.mean(axis=2 if axis == "y" else 1, keepdims=True)).mean()
-        other_steps = np.abs(along_z).mean(), np.abs(others).mean()
-        if min(other_steps) > 0 and step >= MIN_STEP_RATIO * max(other_steps):
-            return axis
+    for name, axis, other_axis in (("y", 1, 2), ("x", 2, 1)):
+        # Stripes, such as curtains, change slowly along the other lateral axis, and do not count.
+        detail = values - _running_mean(values, MIN_STRIPE_LENGTH, other_axis)
+        other_steps = _step(detail, 0), _step(detail, other_axis)
+        if min(other_steps) > 0 and _step(detail, axis) >= MIN_STEP_RATIO * max(other_steps):
+            return name
     return None
+
+
+def _step(values: NDArray[np.float32], axis: int) -> float:
+    """Return the step along an axis, after averaging along the other two, since noise evens out the steps."""
+    differences = np.diff(values, axis=axis)
+    for other_axis in {0, 1, 2} - {axis}:
+        differences = _running_mean(differences, 3, other_axis)
+    return float(np.abs(differences).mean())
+
+
+def _running_mean(values: NDArray[np.float32], length: int, axis: int) -> NDArray[np.float32]:
+    """Average over an odd `length` along an axis; importing SciPy for this would delay every start."""
+    margins = [(length // 2,) * 2 if each == axis else (0, 0) for each in range(3)]
+    windows = sliding_window_view(np.pad(values, margins, "symmetric"), length, axis)
+    return np.asarray(windows.mean(-1))
 
 
 def _remedy(source: Source, axis: str, size: Sequence[float]) -> Remedy:

@@ -8,6 +8,7 @@ import tifffile
 from microscope_files import nifti
 from scipy.ndimage import gaussian_filter
 
+import emdiffuse
 from emdiffuse.acquisition.conversion.sideways import require_sections_along_z
 from emdiffuse.config.reading import Reading
 from emdiffuse.readers import open_source
@@ -60,6 +61,17 @@ def test_sound_stacks_pass(tmp_path, values):
 def test_real_stacks_are_refused_only_if_they_are_sideways(tmp_path, real_data):
     for name in ("hemibrain_8nm_92x128x128", "gala_flyem_50x100x200", "mouse_cortex_atum_30nm_63x204"):
         require_sections_along_z(open_source(real_data / f"more/{name}.tif"), SIZE)
+    blocks = tifffile.imread(real_data / "more/hemibrain_8nm_92x128x128.tif")
+    curtains = gaussian_filter(np.random.default_rng(0).normal(size=blocks.shape[1:]), (15, 0.7))
+    curtained = blocks + curtains * blocks.std() / curtains.std()
+    require_sections_along_z(open_source(npy(tmp_path, curtained.astype(np.float32))), SIZE)
     sections = tifffile.imread(real_data / "more/vnc_sections_20x96x256.tif")
-    with pytest.raises(DataError, match="axes: yxz"):
-        require_sections_along_z(open_source(npy(tmp_path, sections.transpose(1, 2, 0))), SIZE)
+    noise = np.random.default_rng(0).normal(0, 0.7 * sections.std(), sections.shape).astype(np.float32)
+    for values in (sections, sections + noise):
+        with pytest.raises(DataError, match="axes: yxz"):
+            require_sections_along_z(open_source(npy(tmp_path, values.transpose(1, 2, 0))), SIZE)
+
+
+def test_model_for_single_images_is_not_applied_across_the_sections(tmp_path):
+    with pytest.raises(DataError, match="sections seem to lie along x"):
+        emdiffuse.restore(SECTIONS.transpose(1, 2, 0), "emdiffuse-n")
