@@ -51,9 +51,9 @@ MAX_MEASURED_SIDE = 768
 MIN_SIGNIFICANCE = 5.0
 """Standard errors by which an artefact must stand out. The error is estimated from only six pairs of bands:
 at 3, tissue passes for stripes in 6 % of the profiles of real images, and at 5 in 1 %."""
-MIN_BROAD_EVIDENCE = 1100.0
-"""For broad offsets, the least ratio of their covariance to that by chance, times the length of the lines.
-Lines of 64 pixels thus need a ratio of 17, and those of 256 pixels a ratio of 4."""
+LONG_LINE = 265
+"""Length of the lines, in pixels, for which broad offsets need only exceed those by chance. On lines that are
+a quarter as long, they must be four times as strong."""
 MIN_STRIPE_AMPLITUDE = 0.005
 """Weakest stripes that are reported, as a fraction of the intensity range."""
 MIN_JITTER = 0.1
@@ -147,8 +147,8 @@ def detect_artefacts(images: Iterable[Image], span: float) -> tuple[Artefact, ..
 def _offset_amount(offsets: Sequence[Offsets], span: float) -> float:
     """Return the standard deviation of the offsets in one direction, or 0 if they may be tissue."""
     amount = _significant_amount(np.stack([each.pairs for each in offsets]), MIN_STRIPE_AMPLITUDE * span)
-    chance_per_pixel = np.mean([each.chance / each.length for each in offsets])
-    may_be_tissue = _are_broad(offsets) and amount**2 < MIN_BROAD_EVIDENCE * chance_per_pixel
+    tissue_variance = np.mean([each.chance * (LONG_LINE / each.length) ** 2 for each in offsets])
+    may_be_tissue = _are_broad(offsets) and amount**2 < tissue_variance
     return 0.0 if may_be_tissue else amount
 
 

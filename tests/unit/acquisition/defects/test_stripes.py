@@ -97,6 +97,13 @@ def test_small_images_seldom_show_stripes_unless_they_have_some(real_data):
     assert np.mean(found) > 0.6
 
 
+def test_broad_bands_are_found_in_images_of_moderate_size(real_data):
+    tissue = tifffile.imread(real_data / "more/mouse_cortex_atum_nw_63x480.tif")[:, None, :128, :128]
+    bands = gaussian_filter1d(np.random.default_rng(0).normal(size=(len(tissue), 1, 128, 1)), 3, axis=2)
+    banded = (tissue + 20 * bands / bands.std()).astype(np.float32)
+    assert np.mean(["brightness bands" in detected_amounts(image) for image in banded]) > 0.3
+
+
 def test_jitter_is_measured_and_reported_without_a_remedy(clean, caplog):
     (found,) = stripes.find_artefacts(ArraySource(jittered(clean["image"], 0.7)), will_remove=True)
     assert (found.kind, found.amount, found.unit) == ("line jitter", pytest.approx(0.7, rel=0.25), "pixels")
