@@ -34,6 +34,8 @@ MAX_SEARCH_DEPTH = 4
 """Depth to which sections are searched for a misplaced key; a schema may be recursive."""
 ENCODINGS = ["utf-8", "utf-8-sig", "utf-16", "cp1252"]
 """The encodings of editors, spreadsheets and microscopes. Among more of them, a lone µ or ß is misread."""
+OTHER_SCRIPT = re.compile(rb"[\x80-\xff]{4}")
+"""A word in a code page for Cyrillic, Greek or an Asian script, which Windows-1252 would garble."""
 PASTED_MARKS = {
     re.compile(r"^```", re.MULTILINE): "a code fence (```) was pasted with the text; remove it",
     re.compile(r"^[ -]*(\xa0|[\w.-]+(:\xa0|\xa0:))|\{[^{}\n]*\w:\xa0", re.MULTILINE): (
@@ -66,7 +68,9 @@ def read_text_file(path: Path) -> str:
     if content.startswith(b"PK\3\4"):  # the signature of ZIP files, which include .xlsx
         raise ConfigError(f"{path}: this is a workbook or an archive; save the sheet as text (tab delimited)")
     text = decode_text(content)
-    if "\0" in text:
+    has_one_byte_per_letter = len(text) == len(content)
+    is_garbled = has_one_byte_per_letter and OTHER_SCRIPT.search(content)
+    if is_garbled or "\0" in text:
         raise ConfigError(f"{path}: the encoding is unknown; save the file as UTF-8")
     return text
 

@@ -45,7 +45,7 @@ def test_merged_keys_give_way_to_those_of_the_mapping():
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "cp1252"])
-@pytest.mark.parametrize("title", ["Müller “Café”", "5 µm", "20 €", "Å"])
+@pytest.mark.parametrize("title", ["Müller “Café”", "5 µm", "20 €", "Å", "Größe…"])
 def test_file_is_read_in_the_encodings_of_editors(tmp_path, encoding, title):
     (tmp_path / "config.yaml").write_bytes(f"title: {title}\r\n".encode(encoding))
     assert read_mapping(tmp_path / "config.yaml", Config) == {"title": title}
@@ -201,6 +201,9 @@ def test_limits_count_an_alias_like_its_value(monkeypatch, limit, needed):
     ("content", "message"),
     [
         (b"PK\3\4", "workbook"),
+        ("title: Клетка печени".encode("cp1251"), "as UTF-8"),
+        ("title: 小鼠肝脏".encode("gbk"), "as UTF-8"),
+        ("title: 肝臓の細胞".encode("cp932"), "as UTF-8"),
         ("title: a".encode("utf-32"), "as UTF-8"),
     ],
 )
