@@ -45,7 +45,7 @@ def detectors_of_scans(files: Sequence[Path]) -> dict[Path, int]:
     for file in files:
         if match := _DETECTOR_FILE.fullmatch(file.name):
             scans[file.with_name(f"{match['scan']}.emi")][file] = int(match["detector"])
-    detectors = {}
+    detectors: dict[Path, int] = {}
     for settings, numbers in scans.items():
         are_few = all(1 <= number <= MAX_DETECTORS for number in numbers.values())
         if len(numbers) > 1 and (are_few or settings.exists()):

@@ -429,7 +429,7 @@ class _SliceWithNeighbours:
             return
 
         # Draw each segment with its contrast as the value. Stronger segments are drawn over weaker ones.
-        end_points = lines.reshape(-1, 2, 2)  # (segment, start or stop, x or y)
+        end_points = np.asarray(lines, np.int32).reshape(-1, 2, 2)  # (segment, start or stop, x or y)
         segments = [(_line_contrast(ends, image, neighbours), ends) for ends in end_points]
         evidence = np.zeros_like(image)
         for contrast, (start, stop) in sorted(segments, key=itemgetter(0)):

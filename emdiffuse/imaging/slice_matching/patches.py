@@ -106,7 +106,7 @@ class PatchGrid:
         parts = [[slice(n, n + count) for n in range(0, len(lines), count)] for lines in self.corners]
         return list(product(*parts))
 
-    def sample(self, values: NDArray[np.floating], positions: Float64Array) -> Image:
+    def sample(self, values: NDArray[np.floating], positions: NDArray[np.floating]) -> Image:
         """Interpolate the values (rows, columns, ...) of the patches at positions (n, m, 2)."""
         return warp(values, self._indices(positions).astype(np.float32), cubic=False)
 
@@ -114,7 +114,7 @@ class PatchGrid:
         """Return the rows and the columns of the patches that are nearest to positions (n, m, 2)."""
         return tuple(np.rint(self._indices(positions)).astype(int))
 
-    def _indices(self, positions: Float64Array) -> Float64Array:
+    def _indices(self, positions: NDArray[np.floating]) -> Float64Array:
         """Return the fractional row and column (2, n, m) in the grid of positions (n, m, 2)."""
         first = self.centres[0, 0]
         last = self.centres[-1, -1]

@@ -101,7 +101,7 @@ class StackCovariance:
             # This is the lowest log power that the finest row can have without damping.
             lowest = fine + MAX_FALLOFF_RATIO * np.minimum(fine - middle, 0)
             # The divisor allows for the damping of the second finest row, from which `lowest` was predicted.
-            damping = max(lowest - finest, 0) / (1 - (1 + MAX_FALLOFF_RATIO) * ADJACENT_DAMPING_RATIO)
+            damping = np.maximum(lowest - finest, 0) / (1 - (1 + MAX_FALLOFF_RATIO) * ADJACENT_DAMPING_RATIO)
             rows[-1] *= np.exp(damping)
             rows[-2] *= np.exp(ADJACENT_DAMPING_RATIO * damping)
         return grid.ravel()

@@ -88,7 +88,7 @@ class ScanSimulator:
         is_magnified = not for_mean and self.chance(0.8)
         clean = self.rotated_and_zoomed() if is_magnified else self.clean
         low, high = (0.8, 2.8) if for_mean else (0.5, 2)
-        level = self.random.uniform(low, high) * np.maximum(clean.std(), MIN_CONTRAST)
+        level = self.random.uniform(low, high) * max(float(clean.std()), MIN_CONTRAST)
         if for_mean and self.chance(HEAVY_FIELD_FRACTION):
             return self.in_network_units(self.fast_scan_of_field(level))
         if not for_mean and self.chance(self.resin_probability):
