@@ -315,7 +315,14 @@ def _print_version(requested: bool) -> None:
         raise typer.Exit
 
 
-@app.callback()
+def _finish_job(_: object, job: Path | None, **options: object) -> None:
+    if job is not None:
+        from emdiffuse.project.jobs.orders import finish_job
+
+        finish_job(job)
+
+
+@app.callback(result_callback=_finish_job)
 def common(
     version: Annotated[
         bool,
@@ -326,6 +333,10 @@ def common(
     log: Annotated[Path | None, typer.Option(help="Also write the messages to this file.")] = None,
     threads: Annotated[
         int | None, typer.Option(min=1, help="Threads for numerical work; all cores by default.")
+    ] = None,
+    job: Annotated[
+        Path | None,
+        typer.Option(hidden=True, help="The marker of the workflow's job that this command does."),
     ] = None,
 ) -> None:
     """Isotropic reconstruction, denoising and super-resolution for FIB-SEM, SBF-SEM and serial sections.
@@ -341,6 +352,11 @@ def common(
     os.environ.setdefault("OPENCV_FOR_THREADS_NUM", "1")
     if threads is not None:
         limit_threads(threads)
+    if job is not None:
+        from emdiffuse.project.jobs.orders import begin_job
+
+        if not begin_job(job):
+            raise typer.Exit
 
 
 def _report_thread_error(failure: threading.ExceptHookArgs) -> None:
@@ -352,7 +368,6 @@ def _report_thread_error(failure: threading.ExceptHookArgs) -> None:
         threading.__excepthook__(failure)
 
 
-@preserve_logger()
 def main() -> None:
     """Run the command line."""
     # Imported objects live until exit; scanning PyTorch's for garbage would cost 0.4 s.
@@ -362,8 +377,17 @@ def main() -> None:
     threading.excepthook = _report_thread_error
     system.prepare_console()
     try:
+        run_command(system.command_arguments())
+    finally:
+        accept_sigterm()
+
+
+@preserve_logger()
+def run_command(arguments: list[str] | None) -> None:
+    """Run one command, which ends by `SystemExit`. A user's mistake gives one line."""
+    try:
         # Do not expand wildcards on Windows, because a pattern may name the files of a single stack.
-        app(system.command_arguments(), windows_expand_args=False)
+        app(arguments, windows_expand_args=False)
     except SystemExit as exit_request:
         if exit_request.code == 128 + signal.SIGTERM:  # the shell's convention for an exit by a signal
             logger.warning("stopped by SIGTERM before the work was finished; run the same command again")
@@ -378,8 +402,6 @@ def main() -> None:
             user_error = with_possible_remedy(user_error)
         report_error(user_error)
         sys.exit(user_error.exit_code)
-    finally:
-        accept_sigterm()
 
 
 def run_program() -> None:

@@ -11,7 +11,7 @@ from typing import Annotated, Literal
 
 import typer
 
-from emdiffuse.cli.app import STAGES_PANEL, TOOLS_PANEL, DeviceOption, app, folder, text_or_file
+from emdiffuse.cli.app import STAGES_PANEL, TOOLS_PANEL, DeviceOption, app, folder, run_command, text_or_file
 from emdiffuse.cli.options import DenoiserOption, TissueMaskOption
 from emdiffuse.cli.values import parse_batch, parse_worker_slot
 from emdiffuse.config import Alignment, Calibration, Config, Dataset, Degrade, Model, Restoration, layout
@@ -615,6 +615,16 @@ def report(
         config = complete_config(config)
     config = with_decisions(config, results)
     write_report(config, results, experiments, out, json.loads(failures), json.loads(left_out))
+
+
+@app.command(rich_help_panel=STAGES_PANEL)
+def short_jobs(
+    marker: Annotated[Path, typer.Argument(help="The marker of a batch of the workflow.")],
+) -> None:
+    """Run several short jobs of the workflow in one process."""
+    from emdiffuse.project.jobs.orders import run_batch
+
+    run_batch(marker, run_command)
 
 
 def _apply_decision(

@@ -1,7 +1,4 @@
-"""Protect the results of earlier versions in the folder of a workflow run.
-
-Snakemake deletes the output files of a rule before its job starts, so the job itself cannot protect them.
-"""
+"""Protect the results of earlier versions in the folder of a workflow run."""
 
 from pathlib import Path
 from typing import Any
@@ -34,10 +31,7 @@ def without_permissions(entry: list[Any]) -> list[Any]:
 
 
 def require_continuable(run: Path = Path()) -> None:
-    """Refuse a run in a folder with results from before version 1 of the formats.
-
-    Snakemake would delete the files that identify them, before the first job could refuse to replace them.
-    """
+    """Refuse a run in a folder with results from before version 1 of the formats."""
     for file in (file for pattern in PROVENANCE_FILES for file in sorted(run.glob(pattern))):
         try:
             record = read_raw_metadata(file)

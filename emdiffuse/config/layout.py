@@ -1,6 +1,6 @@
 """The layout of a run's ``results`` folder, shared by the workflow rules and everything that reads results.
 
-Names are inserted verbatim: pass ``"*"`` for a glob pattern, or ``"{dataset}"`` for a Snakemake wildcard.
+Names are inserted verbatim: pass ``"*"`` for a glob pattern.
 In the paths of a restoration, `model` is its `Restoration.label`.
 A *store* is a Zarr folder, and a *restoration* is one dataset restored by one model.
 These paths are part of the public interface; see ``docs/reference/files.md``.
@@ -143,6 +143,11 @@ def report(results: Path) -> Path:
 def benchmarks(results: Path) -> Path:
     """Return the folder with the time and memory of each job, in one subfolder per stage."""
     return results / "benchmarks"
+
+
+def receipts(results: Path) -> Path:
+    """Return the folder with the receipt of each finished job, in one subfolder per stage."""
+    return results / "receipts"
 
 
 def model(run: Path, name: str) -> Path:

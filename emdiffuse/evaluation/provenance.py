@@ -17,7 +17,6 @@ import numpy as np
 
 from emdiffuse.config import Calibration, Config, Restoration, layout
 from emdiffuse.config.paths import ALEXNET_URL, TORCHVISION_WEIGHTS
-from emdiffuse.evaluation.methods import hashed_baselines
 from emdiffuse.runtime.errors import StoreError
 from emdiffuse.stores.metadata import is_finished
 from emdiffuse.stores.provenance import Provenance, digest, read_provenance, stage_provenance
@@ -39,17 +38,6 @@ def baselines_provenance(
 ) -> Provenance:
     """Return the provenance of the scores of the classical methods."""
     return stage_provenance("baselines", name, settings, source, truth, *([lpips] if lpips else []))
-
-
-def missing_from_baselines(recorded: Provenance, task: str) -> list[str]:
-    """Return the methods and metrics that have become available since some baselines were measured."""
-    from emdiffuse.evaluation.metrics import MEASURES  # loads OpenCV
-
-    settings: dict[str, Any] = recorded.settings
-    available = {"methods": hashed_baselines(task), "measures": list(MEASURES)}
-    return [
-        name for key, names in available.items() for name in names if name not in settings.get(key, names)
-    ]
 
 
 def lpips_provenance(

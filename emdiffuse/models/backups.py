@@ -1,4 +1,4 @@
-"""Backups of finished models, which survive when Snakemake deletes a job's outputs before rerunning it.
+"""Backups of finished models, which survive when a file of the model is deleted.
 
 Conventions
 -----------
@@ -53,18 +53,14 @@ def restore_backup(model: Path, is_current: Callable[[Path], bool]) -> bool:
     if (model / DESCRIPTION_FILE).exists() or not _is_usable(backup) or not is_current(backup):
         return False
     link_files(backup, model)
-    # Snakemake expects the outputs of a job to be newer than its inputs.
-    for name in MODEL_FILES:
-        if (model / name).exists():
-            (model / name).touch()
     return True
 
 
 def keep_previous_model(model: Path, copy: Path) -> bool:
     """Keep a finished model usable while it is trained again; return whether it has a usable backup.
 
-    The model is restored from its backup. The backup is also linked to the folder `copy`, because Snakemake
-    removes the restored model again if the training job fails.
+    The model is restored from its backup. The backup is also linked to the folder `copy`, which outlasts
+    the new model.
     """
     if not _is_usable(backup_folder(model)):
         return False
@@ -76,6 +72,8 @@ def keep_previous_model(model: Path, copy: Path) -> bool:
 def discard_training(model: Path) -> None:
     """Remove the state of a training run. Its finished model stays usable in ``run/previous``."""
     state = model.with_name("run")
+    if (model / DESCRIPTION_FILE).exists():
+        back_up_model(model)
     # Without a backup, ``run/previous`` may hold the only copy of the model, and must not be removed.
     if backup_folder(model).exists() or not (state / "previous").exists():
         shutil.rmtree(state, ignore_errors=True)

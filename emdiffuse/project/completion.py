@@ -18,7 +18,7 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import lru_cache
 from pathlib import Path
-from typing import ClassVar, NamedTuple
+from typing import ClassVar
 
 from pydantic import Field
 
@@ -56,11 +56,12 @@ class Project(Config):
     """A configuration that lists every model and restoration.
 
     A restoration whose steps are decided has the models and settings that are expected, and `requests` has
-    what the user wrote for it, under its `key`.
+    what the user wrote for it, under its `key`. `written` is the configuration as the user wrote it.
     """
 
     is_complete: ClassVar[bool] = True
     requests: dict[str, ProjectRequest] = Field(default_factory=dict, exclude=True)
+    written: Config | None = Field(None, exclude=True, repr=False)
 
     def is_decided(self, item: Restoration) -> bool:
         """Return whether the job `decide` chooses the steps of a restoration."""
@@ -80,34 +81,15 @@ class Project(Config):
         return {**self.model_dump(mode="json"), "requests": requests}
 
 
-class KeptWork(NamedTuple):
-    """The stored work whose entries get no defaults, as these would change its hashes.
-
-    * models: the names of models.
-    * results: the keys of restorations, of which some ran without a decision (`undecided`), and some used a
-      trained model without a test (`untested`).
-    """
-
-    models: frozenset[str] = frozenset()
-    results: frozenset[str] = frozenset()
-    undecided: frozenset[str] = frozenset()
-    untested: frozenset[str] = frozenset()
-
-
-NOTHING_KEPT = KeptWork()
-
-
-def complete_config(
-    config: Config, where: str = "config", folder: Path = Path(), kept: KeptWork = NOTHING_KEPT
-) -> Project:
+def complete_config(config: Config, where: str = "config", folder: Path = Path()) -> Project:
     """Return the configuration of a run's `folder` with all its entries; errors begin with `where`."""
     if isinstance(config, Project):
         return config
-    project = _complete_entries(config, where, kept)
+    project = _complete_entries(config, where)
     images = _unmarked_images(config, project, folder)
-    if not images:
-        return project
-    return _complete_entries(config.but(datasets=config.datasets | images), where, kept)
+    if images:
+        project = _complete_entries(config.but(datasets=config.datasets | images), where)
+    return project.but(written=config)
 
 
 def _unmarked_images(config: Config, project: Project, folder: Path) -> dict[str, Dataset]:
@@ -128,8 +110,8 @@ def _unmarked_images(config: Config, project: Project, folder: Path) -> dict[str
     return images
 
 
-def _complete_entries(config: Config, where: str, kept: KeptWork) -> Project:
-    completion = _ConfigCompleter(config, where, kept)
+def _complete_entries(config: Config, where: str) -> Project:
+    completion = _ConfigCompleter(config, where)
     listed = all_restorations(config)
     restorations = tuple(completion.restoration(item, index) for index, item in enumerate(listed))
     datasets = {name: completion.dataset(name) for name in config.datasets}
@@ -158,12 +140,12 @@ def all_restorations(config: Config) -> list[Restoration]:
     ]
 
 
-def _undecided_restorations(config: Config, kept: KeptWork) -> set[str]:
+def _undecided_restorations(config: Config) -> set[str]:
     """Return the keys of the restorations that run their model alone.
 
     A calibration holds only for the steps that it was measured with, so both its sides are treated alike.
     """
-    keys = {item.key for item in config.restorations if not config.is_decided(item)} | kept.undecided
+    keys = {item.key for item in config.restorations if not config.is_decided(item)}
     calibrations = [(item, config.calibrated_on(item)) for item in config.restorations]
     sides = [{item.key, other.key} for item, other in calibrations if other and item.model]
     for _ in range(2):  # several restorations may share one calibration
@@ -224,24 +206,19 @@ def _model_or_placeholder(model: Model) -> ModelRef:
 class _ConfigCompleter:
     """Collects the `models`, and the `requests` and expected decisions of the restorations."""
 
-    def __init__(self, config: Config, where: str, kept: KeptWork) -> None:
+    def __init__(self, config: Config, where: str) -> None:
         self.config = config
         self.where = where
-        self.kept = kept
         self.models = {name: self._model(name) for name in config.models}
-        self._undecided = _undecided_restorations(config, kept)
+        self._undecided = _undecided_restorations(config)
         self.requests: dict[str, ProjectRequest] = {}
         self._expected: dict[str, list[Decision[Request]]] = {}
         # Datasets that must be converted exactly as configured, since other work depends on them.
         self._fixed_datasets = config.supporting_datasets()
-        self._kept_datasets = {name for model in kept.models for name in config.models[model].datasets}
-        self._kept_datasets |= {item.dataset for item in all_restorations(config) if item.key in kept.results}
 
     def _model(self, name: str) -> Model:
         """Return a model with the defaults of its training."""
         model = self.config.models[name]
-        if name in self.kept.models:
-            return model
         completed = with_training_defaults(model, self.config.learns_from_noisy(name))
         start = shipped_model_for(model.task)
         is_name_taken = start in self.config.models and not self.config.models[start].weights
@@ -256,7 +233,7 @@ class _ConfigCompleter:
         for name in item.models:
             if name not in self.models:
                 self._add_shipped(name, name)
-        if "tiling" not in item.model_fields_set and item.key not in self.kept.undecided:
+        if "tiling" not in item.model_fields_set:
             item = item.but(tiling=Tiling(fit=True))
         if item.key in self._undecided:
             self._fixed_datasets.add(item.dataset)
@@ -298,7 +275,7 @@ class _ConfigCompleter:
         conversion.
         """
         dataset = self.config.datasets[name]
-        if dataset.pairs and name not in self._kept_datasets:
+        if dataset.pairs:
             return dataset.but(alignment=with_defaults(dataset.alignment, {"equal_brightness": True}))
         expected_decisions = self._expected.get(name)
         if not expected_decisions or name in self._fixed_datasets:
@@ -324,17 +301,14 @@ class _ConfigCompleter:
 
         The fallback is the entry of the model that is used unless the trained one proves better.
         """
-        is_kept = item.key in self.kept.results
-        if item.key in self.kept.untested or (not is_kept and _needs_its_model(item, self.config)):
+        if _needs_its_model(item, self.config):
             return ()
         fallbacks = []
         for name in filter(None, (item.denoiser, item.model)):
             model = self.models[name]
             if model.weights or self.config.zoom(model):  # no other model has such a zoom
                 continue
-            if is_kept:
-                fallbacks.append((name, self._entry_of_start(name)))
-            elif not model.recipe:  # the user has asked for the published method by name
+            if not model.recipe:  # the user has asked for the published method by name
                 trained = [entry for entry in self.config.lineage(name) if not self.models[entry].weights]
                 fallbacks.append((name, self._entry_to_beat(trained[-1])))
         return tuple(fallbacks)
@@ -363,7 +337,7 @@ class _ConfigCompleter:
     def _needs_volume(self, name: str) -> bool:
         """Return whether a dataset has a key or a model that separate images cannot have."""
         dataset = self.config.datasets[name]
-        if "images" in dataset.model_fields_set and name not in self._kept_datasets:
+        if "images" in dataset.model_fields_set:
             return True
         if dataset.repairs_slices or dataset.repairs_brightness or dataset.positions:
             return True

@@ -1,11 +1,12 @@
-"""Export the results of a project, and tell whether an export is up to date.
+"""Export the results of a project.
 
-* marker: the output that Snakemake sees of an export job. It is a text file of three lines: the hash of the
+* marker: the record of an export job. It is a text file of three lines: the hash of the
   result, the format, and the path of the exported file.
 * stamp: a text in the metadata of an exported file that identifies the result and the raw files behind it.
 * manifest: what an exported file or folder records about itself: its stamp (in `history`) and checksums.
 """
 
+import shlex
 from collections.abc import Mapping, Sequence
 from glob import escape
 from pathlib import Path
@@ -13,8 +14,9 @@ from typing import TYPE_CHECKING
 
 from emdiffuse.config import layout
 from emdiffuse.config.restorations import DEFAULT_LABEL
+from emdiffuse.runtime.errors import StoreError
 from emdiffuse.runtime.files.atomic import write_atomically
-from emdiffuse.runtime.files.manifest import Manifest, describe_loss
+from emdiffuse.runtime.files.manifest import Manifest
 from emdiffuse.runtime.files.replacing import Replacement, prepare_replacement
 from emdiffuse.stores.provenance import digest, read_provenance, recorded_sources
 from emdiffuse.writers import VolumeFormat
@@ -24,10 +26,20 @@ if TYPE_CHECKING:
 
 
 def export_result(restored: Path, out: Path, format: str, marker: Path) -> None:
-    """Write a result in a format. A file that another program has written or changed is refused."""
+    """Write a result in a format. A file that another program has written or changed is refused.
+
+    So is a result with a known fault, which its recipient could not know of.
+    """
     from emdiffuse.compat.descriptions import missing_description
+    from emdiffuse.compat.faults import known_fault
     from emdiffuse.writers.export import export_volume  # the workflow need not import the readers
 
+    if fault := known_fault(restored):
+        plan = shlex.quote(str(restored.with_name("plan.json")))
+        raise StoreError(
+            f"{restored}: it is not exported, because {fault}; to make it again, start the workflow with "
+            f"`--forcerun {plan}`, or write it as it is with `emdiffuse export`"
+        )
     result_hash = read_provenance(restored).hash
     checksums = {Path(source.path): source.sha256 for source in recorded_sources(restored)}
     stamp = export_stamp(restored, list(checksums), checksums)
@@ -80,20 +92,3 @@ def existing_exports(results: Path, dataset: str) -> dict[Path, Path]:
 def exported_file(marker: Path) -> Path:
     """Return the file that a marker records."""
     return Path(marker.read_text(encoding="utf-8").splitlines()[2])
-
-
-def reason_to_export(restored: Path, out: Path, format: str, marker: Path) -> str | None:
-    """Return why a result must be exported again, or None if its export is up to date.
-
-    * restored: the store of the result.
-    * out: the path of its export.
-    * marker: the file that records the last export.
-    """
-    result_hash, earlier_format, _ = marker.read_text(encoding="utf-8").splitlines()
-    if earlier_format != format:
-        return "export changed"
-    if result_hash != read_provenance(restored).hash:
-        return "its result changed"
-    manifest = Manifest(out)
-    lost = manifest.missing() if out.is_file() or manifest.is_ours else out
-    return describe_loss(lost) if lost else None

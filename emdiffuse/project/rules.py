@@ -20,13 +20,6 @@ class RuleProfile(NamedTuple):
     is_threaded: bool = False
 
 
-class IncompleteStoreReason(str):
-    """A reason to rerun a job, of a special type: its intermediate store has merely lost files.
-
-    Making such a store again changes no result, so the jobs that depend on it need not run again.
-    """
-
-
 RULES = {
     "convert": RuleProfile(part_of="acquire", is_threaded=True),
     "acquire": RuleProfile(is_threaded=True),
@@ -59,5 +52,19 @@ WORKER_RULES = ("convert", "motion", "align", "restore", "stitch")
 """The rules of which many jobs share the work on a large volume."""
 PARENT_RULES = {name: rule.part_of for name, rule in RULES.items() if rule.part_of}
 """Maps each rule that does only a part of a stage to the rule that finishes this stage."""
-INTERMEDIATE_RULES = ("acquire", "keep_every", "degrade", "register", "split_pairs", "patches", *PARENT_RULES)
-"""The rules whose stores may be deleted once the results are finished."""
+REPEATABLE_RULES = (
+    "acquire",
+    "keep_every",
+    "degrade",
+    "register",
+    "split_pairs",
+    "patches",
+    "import_weights",
+)
+"""The rules whose results may be deleted, or replaced by their successors, once later ones are finished."""
+
+HASHED_RULES = (*REPEATABLE_RULES, "train", "decide", "plan")
+"""The rules whose results are the same if their hashes are. The voxels of a restoration may be others."""
+
+AUXILIARY_RULES = ("all", "result", "short_jobs", "finish", "raw_data")
+"""The rules that are no stages."""

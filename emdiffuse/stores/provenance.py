@@ -6,9 +6,8 @@
 * Resuming, reusing, comparing and refusing depend only on this hash.
 * The provenance is stored under the key ``made`` in an *identifying file*, such as the ``zarr.json`` of a
   store (recognised by its key ``node_type``) or the ``model.json`` of a model.
-* Snakemake removes that file before a job runs again. Therefore a backup is kept beside it
-  (``.NAME.kept``). If the backup has the right hash, the stage restores the file from it, and does nothing
-  else.
+* A backup is kept beside that file (``.NAME.kept``), which also identifies a store while it is updated. If
+  the backup has the right hash, the stage restores the file from it, and does nothing else.
 """
 
 import hashlib
@@ -170,12 +169,12 @@ def backup_path(path: Path) -> Path:
 
 
 def file_or_backup(path: Path) -> Path:
-    """Return a file, or its backup if Snakemake has removed it."""
+    """Return a file, or its backup if it was removed."""
     return path if path.exists() else backup_path(path)
 
 
 def metadata_file(store: Path) -> Path:
-    """Return the file with the metadata of a store, also while Snakemake makes it again."""
+    """Return the file with the metadata of a store, also while it is made again."""
     return file_or_backup(store / "zarr.json")
 
 

@@ -20,13 +20,14 @@ import socket
 import subprocess
 import sys
 import traceback
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from multiprocessing.queues import SimpleQueue
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from emdiffuse.config import Model
-from emdiffuse.models.backups import keep_previous_model, restore_backup
+from emdiffuse.models.backups import back_up_model, has_complete_weights, keep_previous_model, restore_backup
 from emdiffuse.models.unfinished import resuming_advice
 from emdiffuse.runtime.allocator import keep_freed_memory
 from emdiffuse.runtime.errors import EmdiffuseError, LaunchError
@@ -100,9 +101,14 @@ class TrainingJob:
         return complete and self._is_current(best)
 
     def restore_from_copy(self) -> bool:
-        """Restore the finished model from its backup if Snakemake removed it; return True on success."""
+        """Return whether the finished model exists, or could be restored from its backup."""
         best = self.experiment / "best"
-        if not restore_backup(best, self._is_current):
+        if (best / "model.json").exists():
+            back_up_model(best)
+        is_whole = False
+        with suppress(EmdiffuseError):  # its description is damaged
+            is_whole = has_complete_weights(best) and self.is_finished()
+        if not is_whole and not restore_backup(best, self._is_current):
             if keep_previous_model(best, self.run / "previous"):
                 logger.info("%s: the previous model stays usable in %s", self.name, self.run / "previous")
             return False

@@ -17,8 +17,13 @@ from emdiffuse.models.description import read_description
 from emdiffuse.training import checkpoints
 
 OFTEN = ("--slurm-init-seconds-before-status-checks", "4")
-WORKERS = [f"results/restored/-5deg/gap v1.2/restored-{number}-of-2.done" for number in (1, 2)]
-"""As targets: so small a volume would get one worker."""
+TWO_WORKERS = """
+from emdiffuse.project.estimation.workload import Workload
+
+Workload.workers = lambda self, rule, wildcards: 2 if rule == "restore" else 1
+include: "{}"
+"""
+"""A Snakefile around ours: so small a volume would get one worker."""
 
 
 def content(folder):
@@ -64,7 +69,11 @@ def on_slurm(cluster, user, specimen):
     project.config["restorations"][0]["sampler"]["steps"] = 8  # long enough to lose a node meanwhile
     log = project.folder.parent / "snakemake.log"
     with log.open("w") as file:
-        command = project.command(*OFTEN, "--printshellcmds", "--", *WORKERS, profile="slurm")
+        options = ("--printshellcmds", "--until", "restore", "--", "all")
+        command = project.command(*OFTEN, *options, profile="slurm")
+        position = command.index("--snakefile") + 1
+        (user.home / "two.smk").write_text(TWO_WORKERS.format(command[position]))
+        command[position] = str(user.home / "two.smk")
         workflow = subprocess.Popen(command, cwd=project.folder, env=project.environment(), stderr=file)
 
     def restoring():
@@ -93,11 +102,8 @@ def worker_nodes(project):
 
 
 def test_short_jobs_share_submissions(on_slurm):
-    submitted = re.findall(
-        r"submitted with SLURM jobid \d+ \(log: .*?slurm_logs/(group|rule_\w+)", on_slurm.log
-    )
-    assert submitted[:4] == ["group", "rule_plan", "rule_restore", "rule_restore"]
-    assert submitted[4:] == ["rule_restore", "group"]
+    submitted = re.findall(r"submitted with SLURM jobid \d+ \(log: .*?slurm_logs/rule_(\w+)", on_slurm.log)
+    assert submitted == ["short_jobs", "short_jobs", "restore", "restore", "restore", "short_jobs"]
 
 
 def test_stopped_training_is_shortened_and_reaches_the_report_without_repeating_a_step(
@@ -136,7 +142,7 @@ def test_stopped_training_is_shortened_and_reaches_the_report_without_repeating_
     assert (experiment / "best/README.md").exists() and (project.folder / "results/report.html").exists()
 
 
-def test_preempted_group_is_requeued_and_continues_its_logs(cluster, tmp_path, specimen):
+def test_preempted_batch_is_requeued_and_skips_its_finished_jobs(cluster, tmp_path, specimen):
     project = Project(tmp_path / "project", specimen)
     options = ("--retries", "0", "--default-resources", "slurm_partition=idle", "--until", "register")
     command = project.command(*OFTEN, *options, profile="slurm")
@@ -158,8 +164,9 @@ def test_preempted_group_is_requeued_and_continues_its_logs(cluster, tmp_path, s
     finally:
         workflow.kill()
     assert workflow.returncode == 0 and "Error in" not in messages, messages[-3000:]
-    logs = project.folder.glob("logs/acquire/*.log")
-    assert max(log.read_text().count(" on node ") for log in logs) == 2
+    for rule, starts in (("short_jobs", 2), ("acquire", 1)):
+        logs = project.folder.glob(f"logs/{rule}/*.log")
+        assert max(log.read_text().count(" on node ") for log in logs) == starts
 
 
 def test_training_runs_as_a_monitored_job(on_slurm):
@@ -188,5 +195,5 @@ def test_node_failure_does_not_change_the_restoration(on_slurm, tmp_path):
     shutil.copytree(restored, tmp_path / "restored.ome.zarr")
     shutil.rmtree(on_slurm.output)
     done = on_slurm.run("--printshellcmds", "--forcerun", "plan", "--until", "pyramid", profile="local")
-    assert "rule train" not in done.stderr and "rule restore" in done.stderr
+    assert "rule train" not in done.stderr and restored.exists()
     assert content(restored) == content(tmp_path / "restored.ome.zarr")

@@ -61,6 +61,7 @@ GOOD = {
     "evaluate": "evaluate plan/restored.ome.zarr thin.ome.zarr no.ome.zarr e.json --baselines no.json "
     "--lpips no.pth",
     "report": "report results experiments report.html --settings {}",
+    "short-jobs": "short-jobs no.done",
     "enhance": "enhance scan.tif out/clean.tif --model model --device cpu --steps 1",
     "watch": "watch in --out watched --model model --device cpu --once --settle 0 --patience 0",
     "check": "check no.tif --out picture.png --json figures.json --model gaps --device cpu",

@@ -21,7 +21,9 @@ from emdiffuse.models.backups import back_up_model
 from emdiffuse.models.description import model_provenance, read_description
 from emdiffuse.models.importing import import_provenance
 from emdiffuse.project.completion import Project, complete_config
-from emdiffuse.project.running.status.jobs import Job
+from emdiffuse.project.jobs.judging import Judge
+from emdiffuse.project.jobs.listing import list_jobs
+from emdiffuse.project.running.status.jobs import ScheduledJob
 from emdiffuse.readers.tissue import with_tissue_mask
 from emdiffuse.restoration.output.stitch import pyramid, stitch
 from emdiffuse.restoration.planning.plan import Plan, read_plan
@@ -67,6 +69,17 @@ SETTINGS = {
 }
 RESTORED = ("thin/m", "a/m", "a/n")
 """The restorations that are finished; the others are only planned."""
+FINISHED = [
+    *("acquire/a", "acquire/iso", "acquire/pairs", "keep_every/thin", "degrade/noisy", "split_pairs/pairs"),
+    *(f"register/{name}" for name in SETTINGS["datasets"]),
+    *("import_weights/m", "import_weights/n", "import_weights/linear", "patches/own", "train/own"),
+    *(f"plan/{name}" for name in SETTINGS["restorations"]),
+    *(f"pyramid/{name}" for name in RESTORED),
+    *("decide/a/linear", "decide/a/n", "calibrate/a/m", "export_result/a/m", "evaluate/thin/m"),
+    *("baselines/thin/gaps-of-iso", "baselines/pairs/emdiffuse-n-of-pairs"),
+]
+"""The IDs of the jobs that are done."""
+
 BASELINES = {"thin": "gaps-of-iso", "pairs": "emdiffuse-n-of-pairs"}
 
 
@@ -84,7 +97,17 @@ def configured(changes: dict | None = None) -> Project:
     return complete_config(Config.model_validate(values))
 
 
-def job(name: str) -> Job:
+def judge(changes: dict | None = None) -> Judge:
+    return Judge(list_jobs(configured(changes), Path()))
+
+
+def causes(changes: dict | None = None) -> dict[str, str]:
+    """Return the causes of the finished jobs whose own settings, files or results have changed."""
+    found = dict(zip(FINISHED, map(judge(changes).change, FINISHED), strict=True))
+    return {name: cause.text for name, cause in found.items() if cause and cause.purpose == "change"}
+
+
+def job(name: str) -> ScheduledJob:
     """Return a job, given as its rule and its subject: ``plan a/m``."""
     rule, _, subject = name.partition(" ")
     names = subject.split("/") if subject else []
@@ -95,7 +118,7 @@ def job(name: str) -> Job:
         wildcards["baselines"] = BASELINES[subject]
     if rule in ("convert", "motion", "align", "restore", "stitch"):
         wildcards["scatteritem"] = "1-of-1"
-    return Job(rule, wildcards, [str(output) for output in _outputs(rule, *names)], log="")
+    return ScheduledJob(rule, wildcards, [str(output) for output in _outputs(rule, *names)], log="")
 
 
 def _outputs(rule: str, *names: str) -> list[Path]:
@@ -277,3 +300,6 @@ def make_project(gap_filler: Path, denoiser: Path) -> None:
     _make_stores(config)
     _make_models(config, gap_filler, denoiser)
     _make_results(config)
+    for file in (model("own") / "metrics.json", output("evaluate thin/m").with_suffix(".csv")):
+        file.touch()
+    judge().save_adopted()

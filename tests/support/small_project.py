@@ -138,7 +138,7 @@ class Project:
             wildcards = re.search(r"wildcards: (.*)", body)
             names = dict(pair.split("=") for pair in wildcards[1].split(", ")) if wildcards else {}
             jobs.add(" ".join([rule, *(names[key] for key in ("dataset", "model") if key in names)]))
-        return jobs - {"all"}
+        return jobs - {"all", "result"}
 
     @property
     def output(self) -> Path:

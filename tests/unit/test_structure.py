@@ -125,8 +125,8 @@ def test_entrances_and_the_decision_have_no_import_cycle():
     assert len(list(graphlib.TopologicalSorter(graph).static_order())) >= len(graph)  # or CycleError
 
 
-def test_snakemake_is_only_read_outside_the_one_patch():
-    """Other modules may pass its `workflow` on, but only these two look into it."""
+def test_snakemake_is_only_read_and_only_in_one_module():
+    """Other modules may pass its `workflow` on, but only one looks into it."""
     uses = re.compile(
         r"\b_?workflow\.(?!current_basedir|rst)[a-z_]+|(?:from|import) snakemake\.(?!io|logging|utils)"
     )
@@ -135,7 +135,7 @@ def test_snakemake_is_only_read_outside_the_one_patch():
         *ROOT.glob("workflow/rules/*"),
         ROOT / "workflow/Snakefile",
     ]
-    assert {path.name for path in files if uses.search(path.read_text())} == {"invocation.py", "reruns.py"}
+    assert {path.name for path in files if uses.search(path.read_text())} == {"invocation.py"}
     tree = ast.parse((PACKAGE / "project/running/invocation.py").read_text())
     attributes = [node for node in ast.walk(tree) if isinstance(node, ast.Attribute)]
     of_others = [node for node in attributes if ast.unparse(node.value) != "self"]

@@ -99,7 +99,7 @@ def test_jobs_run_in_the_container_and_see_their_data(new_project, tmp_path):
     (new_project.folder / "emdiffuse.sif").touch()
     new_project.run("--sdm", "apptainer", "--until", "train")
     ran = (tmp_path / "ran").read_text()
-    assert "logs/patches/" in ran and "logs/train/" in ran
+    assert "logs/short_jobs/" in ran and "logs/train/" in ran
     for binds in (tmp_path / "binds").read_text().splitlines():
         assert str(tmp_path / "raw") in binds.split(",")
     assert (new_project.folder / "experiments/gap v1.2/best/model.json").exists()

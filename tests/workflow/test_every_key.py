@@ -87,7 +87,7 @@ def outputs(folder):
     contents = {}
     for path in sorted(path for name in ("results", "experiments") for path in (folder / name).rglob("*")):
         parts = path.relative_to(folder).parts
-        if path.is_file() and parts[1] != "benchmarks" and "run" not in parts:
+        if path.is_file() and parts[1] not in ("benchmarks", "receipts") and "run" not in parts:
             contents["/".join(parts)] = hashlib.sha256(without_durations(path)).hexdigest()
     return contents
 

@@ -71,7 +71,7 @@ def test_forced_run_spares_a_cleaned_and_archived_dataset_and_restores_the_other
     Path("stack").rename("other")
     before = snapshot(RESTORED)
     planned = project.run("--forceall", *ON_CLUSTER, check=False)
-    assert planned.returncode and "Short jobs are grouped" not in planned.stdout
+    assert planned.returncode and "its raw data are missing" in planned.stderr
 
     project.config["datasets"]["b"] = project.config["datasets"]["a"] | {"source": "other"}
     project.config["restorations"].append({"dataset": "b", "model": "m"})

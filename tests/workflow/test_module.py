@@ -88,7 +88,9 @@ class Folder:
         return done.stdout + done.stderr
 
     def planned(self, *options, target=RESTORED):
-        return set(re.findall(r"(?m)^(?:local)?rule (\w+):", self.run("--dry-run", *options, target=target)))
+        return set(
+            re.findall(r"(?m)^(?:local)?rule (\w+):", self.run("--dry-run", *options, target=target))
+        ) - {"result", "em_result"}
 
     def voxels(self, store=STORE):
         return zarr.open_array(self.path / store / "restored/0", mode="r")[:]
@@ -128,7 +130,11 @@ def done(original, tmp_path):
         (f"{ALL}use rule restore from restoration with:\n    threads: 1\n", RESTORED, STAGES),
         ("use rule * from restoration exclude train\n", RESTORED, STAGES),
         ("use rule * from restoration exclude train as em_*\n", RESTORED, [f"em_{rule}" for rule in STAGES]),
-        ("use rule acquire, register from restoration\n", "results/registered/sbf.quality.json", STAGES[:2]),
+        (
+            "use rule acquire, register, result from restoration\n",
+            "results/registered/sbf.quality.json",
+            STAGES[:2],
+        ),
         (ALL + MEASURE, "size.txt", [*STAGES, "measure"]),
     ],
 )
@@ -137,12 +143,10 @@ def test_rules_can_be_overridden_selected_renamed_and_added(new, rules, target, 
     assert new.planned(target=target) == set(expected)
 
 
-def test_modified_rule_keeps_the_triggers_of_snakemake(done):
-    changed = ALL + "use rule restore from restoration with:\n    params: options='--batch {}'\n"
-    done.write(changed.format(2))
-    assert "--batch 2" in done.run("--printshellcmds")
-    done.write(changed.format(3))
-    assert done.planned() == {"restore", "stitch", "pyramid"}
+def test_modified_rule_runs_as_it_was_changed_but_only_if_it_is_due(done):
+    done.write(ALL + "use rule restore from restoration with:\n    params: options='--batch 2'\n")
+    assert done.planned() == set()
+    assert "--batch 2" in done.run("--printshellcmds", "--forcerun", "restore")
 
 
 def test_rule_with_other_threads_still_follows_the_configuration(done):
@@ -154,13 +158,29 @@ def test_rule_with_other_threads_still_follows_the_configuration(done):
     assert "plan" in done.planned()
 
 
-def test_unknown_snakemake_falls_back_on_its_own_triggers(original, done):
-    unknown = "from emdiffuse.project.running import reruns\nreruns.TRIGGERS += ('removed',)\n"
-    for even in (False, True):
-        done.write(unknown + ALL, sampler={"even": even})
-        output = done.run("--dry-run")
-        assert "Snakemake's own triggers decide" in output
-        assert ("Params have changed" in output) == even
+def test_own_rule_runs_exactly_when_its_result_changes(done):
+    done.write(ALL + MEASURE, sampler={"even": True})
+    assert "measure" in done.planned(target="size.txt")
+    command = ["snakemake", "--cores", "1", "--nolock", "size.txt"]
+    subprocess.run(command, cwd=done.path, env=done.commands, check=True, capture_output=True)
+    assert done.planned(target="size.txt") == set(), (
+        "The rule `result` had inputs in the last run, and has none now. Snakemake used not to compare them, "
+        "as it has no record of that rule's marker. If it now does, users' rules run again for no reason: "
+        "see `has_metadata` in its `DAG.update_needrun`."
+    )
+    done.write(ALL + MEASURE)
+    assert {"plan", "measure"} <= done.planned(target="size.txt")
+
+
+def test_batch_gives_the_results_of_single_jobs_bit_for_bit(new, original):
+    def files(folder):
+        found = (file for file in folder.path.glob("results/re[gs]*/**/*") if file.is_file())
+        return {file.relative_to(folder.path): file.read_bytes() for file in found}
+
+    new.write()
+    new.run("--resources", "group_minutes=0")
+    assert (original.path / "logs/short_jobs").exists() and not (new.path / "logs/short_jobs").exists()
+    assert files(new) and files(new) == files(original)
 
 
 @pytest.mark.slow
@@ -183,8 +203,7 @@ def test_raw_file_may_come_from_a_rule_also_below_a_prefix(new, volumes):
 )
 def test_folders_may_be_moved_with_replace_prefix(new, prefixes, results):
     new.write(f"    replace_prefix: {prefixes}\n{ALL}")
-    output = new.run(target=RESTORED.replace("results", results))
-    assert ("own triggers decide" in output) == (results == "results/em")
+    new.run(target=RESTORED.replace("results", results))
     assert new.voxels(STORE.replace("results", results)).shape == (19, 64, 64)
 
 
@@ -349,7 +368,7 @@ def test_deleted_outputs_are_explained_shown_and_made_again(done):
     expected = done.voxels()
     zarr.open_group(done.path / STORE).attrs["proofread"] = True
     assert "use `emdiffuse clean`" in done.run("--delete-all-output")
-    assert set(done.states().values()) == {"deleted"}
+    assert done.states()["pyramid"] == "deleted"
     done.run()
     assert set(done.states().values()) == {"done"} and (done.voxels() == expected).all()
     assert json.loads((done.path / RESTORED).read_text())["attributes"]["proofread"]

@@ -16,8 +16,7 @@ from helpers import ROOT
 from small_project import Project, snakemake
 
 from emdiffuse.config.shipped import SHIPPED_FOLDER
-from emdiffuse.project.rules import PARENT_RULES, RULES
-from emdiffuse.project.running.staleness import StalenessChecker
+from emdiffuse.project.rules import AUXILIARY_RULES, RULES
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.slurm.commands import require_slurm
 
@@ -53,29 +52,39 @@ def test_memory_follows_the_plan_and_doubles_on_retry(project, tmp_path, rule):
 def test_every_rule_is_listed_and_declares_its_resources():
     text = "".join(path.read_text() for path in sorted((ROOT / "workflow/rules").glob("*.smk")))
     rules = re.findall(r"^rule (\w+):\n((?:(?: .*)?\n)+)", text, re.MULTILINE)
+    rules = [(name, body) for name, body in rules if name not in AUXILIARY_RULES]
     assert {name for name, _ in rules} == set(RULES)
     for name, body in rules:
         assert re.search(rf'(?m)^    threads: (\d+|.*(threads_of|worker_threads|renamed)\("{name}")', body), (
             name
         )
-        assert "emdiffuse --log {log:q} --threads {threads} " in body, name
+        assert "emdiffuse --log {log:q} --threads {threads} --job {output:q} " in body, name
         assert f'**requests("{name}"' in body and "IN_CLUSTER_JOB" in body, name
-        assert (f'short_jobs("{name}")' in body) == (f'previous_job("{name}")' in body), name
-        assert name in ("restore", "stitch") or hasattr(StalenessChecker, PARENT_RULES.get(name, name)), name
 
 
 def test_every_rule_says_what_it_does_and_where_its_output_goes():
-    patterns = {"Path": Path}
-    exec((ROOT / "workflow/rules/paths.smk").read_text().partition("\nFOLDERS")[0], patterns)
     text = "".join(path.read_text() for path in sorted((ROOT / "workflow/rules").glob("*.smk")))
-    rules = re.findall(r'^rule (\w+):\n    """(.*?)""".*?^    output:(.*?)^    log:', text, re.M | re.S)
-    assert {name for name, _, _ in rules} == set(RULES)
-    for name, docstring, outputs in rules:
-        _purpose, _method, stated = docstring.split("\n\n")
-        for constant in re.findall(r"\b[A-Z_]{4,}\b", outputs):
-            path = patterns[constant].removesuffix("/zarr.json")
-            folder, _, file = path.rpartition("/")
-            assert f"{folder}/" in stated and file in stated, f"{name} does not name {path}"
+    docstrings = dict(re.findall(r'^rule (\w+):\n    """(.*?)"""', text, re.M | re.S))
+    for name in RULES:
+        _purpose, _method, stated = docstrings[name].split("\n\n")
+        assert re.match(r"(?s) +Output: .*(results|experiments)/", stated), name
+
+
+def test_rule_graph_of_a_finished_project_shows_the_pipeline(project):
+    command = project.command("--rulegraph")
+    graph = subprocess.check_output(command, cwd=project.folder, env=project.environment(), text=True)
+    stages = {
+        "acquire",
+        "keep_every",
+        "register",
+        "patches",
+        "train",
+        "plan",
+        *LATER,
+        "baselines",
+        "evaluate",
+    }
+    assert set(re.findall(r'label = "(\w+)"', graph)) == {*stages, "report", "all"}
 
 
 @pytest.mark.parametrize("name", ["report.csv", "report.json", "evaluation/-5deg/gap v1.2.csv"])

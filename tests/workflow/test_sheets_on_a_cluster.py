@@ -80,12 +80,12 @@ def submissions():
 
 
 @pytest.mark.slow
-def test_broken_file_stays_out_of_the_groups_and_an_edited_sheet_is_ignored(sheet, tmp_path):
+def test_broken_file_stops_no_other_row_and_an_edited_sheet_is_ignored(sheet, tmp_path):
     edit = "printf 'new\\tmissing.tif\\n' >> datasets.tsv; echo '[' >> config.yaml"
     snakemake = sheet(7, f"{edit}; {RUN}")
     (tmp_path / "s1.tif").write_bytes((tmp_path / "s1.tif").read_bytes()[:1000])
     output = snakemake("--retries", "0", "--until", "acquire")
-    assert sorted(re.findall(r" -t (\d+)", " ".join(submissions()))) == ["10", "10"], output  # 1 and 6 rows
+    assert re.findall(r" -t (\d+)", " ".join(submissions())) == ["10", "10"], output  # 6 rows and the last
     assert all(word in line for line in submissions() for word in ("--mem 4000 ", "task=1 ", "--nodes=1 "))
     assert "srun" not in Path("jobs.log").read_text(encoding="utf-8")
     assert re.search(r"^error: .*s1\.tif: .*truncated.*\(see logs/acquire/s1\.log\)$", output, re.MULTILINE)
@@ -93,14 +93,13 @@ def test_broken_file_stays_out_of_the_groups_and_an_edited_sheet_is_ignored(shee
     assert states == {f"s{row}": "failed" if row == 1 else "done" for row in range(7)}
 
 
-def test_dataset_that_stopped_its_group_runs_on_its_own_next_time(sheet):
-    snakemake = sheet(10, "state=FAILED; mkdir -p logs/acquire; sleep 0.1; touch logs/acquire/s3.log")
-    assert "10 jobs run as 2 cluster jobs" in snakemake("--dry-run", "--until", "acquire")
-    targets = [f"results/acquired/s{row}.ome.zarr/zarr.json" for row in range(10)]
-    output = snakemake("--retries", "0", "--", *targets)
-    assert "error: s3: the job `acquire`" in output and "error: s2:" not in output
-    again = snakemake("--dry-run", "--until", "acquire")
-    assert re.search(r"^rule acquire:\n.*s3\.tif", again, re.MULTILINE), again
+def test_dataset_that_stopped_its_batch_runs_on_its_own_next_time(sheet):
+    snakemake = sheet(8)
+    targets = ["--", *(f"results/acquired/s{row}.ome.zarr/zarr.json" for row in range(8))]
+    assert "8 jobs run as 1 cluster job" in snakemake("--dry-run", *targets)
+    output = snakemake("--retries", "0", *targets)
+    assert len(re.findall(r"error: s\d: the job `acquire`", output)) == 1, output
+    assert "8 jobs run as 2 cluster jobs" in snakemake("--dry-run", *targets)
 
 
 @pytest.mark.each_value_once
@@ -157,8 +156,9 @@ def test_large_sheet_needs_few_jobs_and_no_long_argument(sheet):
     assert len(json.loads(settings)["restorations"]) == 150
 
 
-@pytest.mark.parametrize(("minutes", "jobs"), [(1, 6), (0, None), (None, 3)])
+@pytest.mark.parametrize(("minutes", "jobs"), [(1, 7), (0, None), (None, 4)])
 def test_group_minutes_may_come_from_the_command_line(sheet, minutes, jobs):
+    """With `--until`, one job of that rule runs on its own, after the batches."""
     resource = "other=1" if minutes is None else f"group_minutes={minutes}"
     output = sheet(10)("--dry-run", "--until", "plan", "--resources", resource)
     assert set(re.findall(r"41 jobs run as (\d+) cluster", output)) == ({str(jobs)} if jobs else set())
@@ -168,13 +168,7 @@ def test_profile_of_an_earlier_version_keeps_its_groups(sheet):
     snakemake, path = sheet(3), Path("profiles/slurm/profile.yaml")
     added = {"resources": {"group_minutes": 60}, "group-components": ["short-1=150", "short-2=150"]}
     path.write_text(yaml.safe_dump(yaml.safe_load(path.read_text(encoding="utf-8")) | added), "utf-8")
-    assert "26 jobs run as 4 cluster jobs" in snakemake("--dry-run")
-
-
-def test_optional_check_shares_no_group_with_the_restoration(sheet):
-    groups = re.split(r"Group job ", sheet(1)("--dry-run"))[1:]
-    rules = [set(re.findall(r"(?m)^ +(?:local)?rule (\w+):", group)) for group in groups]
-    assert {"check", "report"} in rules and any("plan" in each for each in rules), rules
+    assert "26 jobs run as 3 cluster jobs" in snakemake("--dry-run")
 
 
 def test_local_rules_stay_out_of_groups(sheet):
@@ -286,8 +280,8 @@ def test_renamed_rules_are_grouped_by_their_own_resources(sheet):
     snakemake, snakefile = sheet(10), Path("Snakefile")
     snakefile.write_text(snakefile.read_text(encoding="utf-8").rstrip() + " as em_*\n", encoding="utf-8")
     options = ("--dry-run", "--until", "em_register")
-    assert "20 jobs run as 2 cluster jobs" in snakemake(*options)
-    assert "20 jobs run as 4 cluster" in snakemake(*options, "--set-resources", "em_register:qos=short")
+    assert "20 jobs run as 3 cluster jobs" in snakemake(*options)
+    assert "20 jobs run as 6 cluster" in snakemake(*options, "--set-resources", "em_register:qos=short")
 
 
 def test_two_modules_never_share_a_group(sheet):
@@ -298,8 +292,7 @@ def test_two_modules_never_share_a_group(sheet):
     )
     snakefile.write_text("".join(modules), encoding="utf-8")
     output = snakemake("--dry-run", "--until", "a_acquire", "b_acquire", "--", "a_all", "b_all")
-    names = re.findall(r"Group job (\S+)", output)
-    assert len(names) == len(set(names)) == 4, output
+    assert output.count("10 jobs run as 3 cluster jobs") == 2, output
 
 
 def test_report_of_a_new_project_has_the_times_of_grouped_stages_and_names_the_model(sheet, tmp_path):

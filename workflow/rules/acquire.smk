@@ -7,12 +7,12 @@ rule convert:
 
     Each worker writes its own shards into a hidden folder beside the store. A small dataset needs no workers.
 
-    Output: the marker results/acquired/{dataset}-converted-{scatteritem}.done.
+    Output: shards of results/acquired/{dataset}.ome.zarr.
     """
     input:
-        conversion_inputs,
+        earlier_jobs("convert"),
     output:
-        temp(CONVERT_DONE),
+        marker("convert/{dataset}/{scatteritem}"),
     log:
         "logs/convert/{dataset}-{scatteritem}.log",
     benchmark:
@@ -24,11 +24,9 @@ rule convert:
     resources:
         **requests("convert"),
     params:
-        command=conversion_command,
-        arguments=conversion_arguments,
+        command=command("convert"),
     shell:
-        "emdiffuse --log {log:q} --threads {threads} {params.command}"
-        " --worker {wildcards.scatteritem} --done {output:q} {params.arguments:q}"
+        "emdiffuse --log {log:q} --threads {threads} --job {output:q} {params.command:q}"
 
 
 rule acquire:
@@ -40,19 +38,13 @@ rule acquire:
     Output: results/acquired/{dataset}.ome.zarr.
     """
     input:
-        raw_files,
-        helper_markers("convert", CONVERT_DONE),
-        after=previous_job("acquire"),
+        earlier_jobs("acquire"),
     output:
-        ACQUIRED,
+        marker("acquire/{dataset}"),
     log:
         "logs/acquire/{dataset}.log",
     benchmark:
         benchmark_file("acquire/{dataset}")
-    wildcard_constraints:
-        dataset=one_of(RAW),
-    group:
-        short_jobs("acquire")
     localrule: IN_CLUSTER_JOB
     conda:
         "../envs/emdiffuse.yaml"
@@ -60,11 +52,9 @@ rule acquire:
     resources:
         **requests("acquire"),
     params:
-        settings=acquisition_settings,
-        last_file=last_file_option,
+        arguments=arguments("acquire"),
     shell:
-        "emdiffuse --log {log:q} --threads {threads} acquire"
-        " --settings {params.settings:q} --survey {params.last_file:q} -- {wildcards.dataset:q} {output:q}"
+        "emdiffuse --log {log:q} --threads {threads} --job {output:q} acquire {params.arguments:q}"
 
 
 rule keep_every:
@@ -75,19 +65,13 @@ rule keep_every:
     Output: results/acquired/{dataset}.ome.zarr.
     """
     input:
-        helper_markers("convert", CONVERT_DONE),
-        volume=origin_volume,
-        after=previous_job("keep_every"),
+        earlier_jobs("keep_every"),
     output:
-        ACQUIRED,
+        marker("keep_every/{dataset}"),
     log:
         "logs/acquire/{dataset}.log",
     benchmark:
         benchmark_file("acquire/{dataset}")
-    wildcard_constraints:
-        dataset=one_of(THINNED),
-    group:
-        short_jobs("keep_every")
     localrule: IN_CLUSTER_JOB
     conda:
         "../envs/emdiffuse.yaml"
@@ -95,13 +79,9 @@ rule keep_every:
     resources:
         **requests("keep_every"),
     params:
-        factor=kept_factor,
-        thickness=kept_thickness,
-        disturbances=disturbances_option,
+        arguments=arguments("keep_every"),
     shell:
-        "emdiffuse --log {log:q} --threads {threads} keep-every"
-        " --thickness {params.thickness} {params.disturbances:q}"
-        " -- {input.volume:q} {params.factor} {wildcards.dataset:q} {output:q}"
+        "emdiffuse --log {log:q} --threads {threads} --job {output:q} keep-every {params.arguments:q}"
 
 
 rule degrade:
@@ -112,19 +92,13 @@ rule degrade:
     Output: results/acquired/{dataset}.ome.zarr.
     """
     input:
-        helper_markers("convert", CONVERT_DONE),
-        volume=origin_volume,
-        after=previous_job("degrade"),
+        earlier_jobs("degrade"),
     output:
-        ACQUIRED,
+        marker("degrade/{dataset}"),
     log:
         "logs/acquire/{dataset}.log",
     benchmark:
         benchmark_file("acquire/{dataset}")
-    wildcard_constraints:
-        dataset=one_of(DEGRADED),
-    group:
-        short_jobs("degrade")
     localrule: IN_CLUSTER_JOB
     conda:
         "../envs/emdiffuse.yaml"
@@ -132,8 +106,6 @@ rule degrade:
     resources:
         **requests("degrade"),
     params:
-        settings=degradation_settings,
-        images=images_option,
+        arguments=arguments("degrade"),
     shell:
-        "emdiffuse --log {log:q} --threads {threads} degrade"
-        " --settings {params.settings:q} {params.images} -- {input.volume:q} {wildcards.dataset:q} {output:q}"
+        "emdiffuse --log {log:q} --threads {threads} --job {output:q} degrade {params.arguments:q}"

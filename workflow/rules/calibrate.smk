@@ -10,27 +10,20 @@ rule calibrate:
     Output: results/calibration/{dataset}/{model}.json.
     """
     input:
-        restored=calibration_restored,
-        dataset=calibration_dataset,
-        truth=calibration_truth,
-        after=previous_job("calibrate"),
+        earlier_jobs("calibrate"),
     output:
-        CALIBRATION,
+        marker("calibrate/{dataset}/{model}"),
     log:
         "logs/calibrate/{dataset}-{model}.log",
     benchmark:
         benchmark_file("calibrate/{dataset}-{model}")
-    group:
-        short_jobs("calibrate")
     localrule: IN_CLUSTER_JOB
     conda:
         "../envs/emdiffuse.yaml"
-    threads: 1
+    threads: threads_of("calibrate")
     resources:
         **requests("calibrate"),
     params:
-        settings=calibration_settings,
-        second_scan=second_scan_option,
+        arguments=arguments("calibrate"),
     shell:
-        "emdiffuse --log {log:q} --threads {threads} calibrate {input.restored:q} {input.dataset:q} {input.truth:q}"
-        " {output:q} --settings {params.settings:q} {params.second_scan}"
+        "emdiffuse --log {log:q} --threads {threads} --job {output:q} calibrate {params.arguments:q}"

@@ -10,20 +10,13 @@ rule check:
     Output: results/checks/{dataset}/{model}.json.
     """
     input:
-        source=source_volume,
-        model=model_description,
-        weights=model_weights,
-        denoiser=denoiser_files,
-        decision=decision_file,
-        after=previous_job("check"),
+        earlier_jobs("check"),
     output:
-        CHECK,
+        marker("check/{dataset}/{model}"),
     log:
         "logs/check/{dataset}-{model}.log",
     benchmark:
         benchmark_file("check/{dataset}-{model}")
-    group:
-        short_jobs("check")
     localrule: IN_CLUSTER_JOB
     conda:
         "../envs/emdiffuse.yaml"
@@ -31,13 +24,7 @@ rule check:
     resources:
         **requests("check"),
     params:
-        settings=restoration_settings,
-        mask=check_mask_option,
-        denoiser=denoiser_option,
-        decision=decision_option,
-        particles=particles_option,
-        precision=precision_option,
+        arguments=arguments("check"),
+        options=lambda wildcards, resources: check_options(resources),
     shell:
-        "emdiffuse --log {log:q} --threads {threads} check-dataset {input.source:q} {input.model:q} {output:q}"
-        " --settings {params.settings:q} {params.mask:q} {params.denoiser:q} {params.decision:q}"
-        " {params.particles:q} {params.precision}"
+        "emdiffuse --log {log:q} --threads {threads} --job {output:q} check-dataset {params.arguments:q} {params.options}"

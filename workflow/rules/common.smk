@@ -2,6 +2,7 @@
 import json
 import os
 import re
+import shlex
 import sys
 from pathlib import Path
 
@@ -15,30 +16,25 @@ if (SOURCE / "pyproject.toml").is_file():
     sys.path.append(str(SOURCE))
 
 import emdiffuse
+from emdiffuse.config import layout
 from emdiffuse.config.registry import announce_plugins
 from emdiffuse.project.running.cluster.containers import configure_apptainer
+from emdiffuse.project.running.cluster.gpus import gpu_count
 from emdiffuse.project.running.events import scheduled_run
 from emdiffuse.project.running.invocation import SCATTER_SECTION
+from emdiffuse.project.running.options import check_options, gpu_option, restore_options
 from emdiffuse.project.running.run import add_command_to_path
-from emdiffuse.project.running.data.snapshot import as_argument
-from emdiffuse.runtime.files.additions import json_or_empty
 
 # With `--sdm conda`, jobs import this very package; see envs/emdiffuse.post-deploy.sh.
 os.environ.update(EMDIFFUSE_PACKAGE=str(Path(emdiffuse.__file__).parent))
 add_command_to_path()
 
 
-include: "paths.smk"
-
-
-RUN, SCHEDULING = scheduled_run(workflow, RUN_FOLDER)
+# Snakemake applies a module's `prefix` or `replace_prefix` to inputs, outputs and logs, but not to parameters.
+FOLDERS = [Path(log).parent for log in rules.folders.log]
+RUN, SCHEDULING, AGENDA = scheduled_run(workflow, *FOLDERS)
 # A cluster job runs its jobs itself. Otherwise it would start Snakemake once more for each, as a job step.
 IN_CLUSTER_JOB = RUN.invocation.is_cluster_job
-if any(RUN_FOLDER / name != folder for name, folder in FOLDERS.items()):
-    RUN.reruns.fall_back(
-        "`replace_prefix` separates or renames the folders results and experiments"
-    )
-
 if RUN.invocation.needs_default_config:
 
     configfile: "config/config.yaml"
@@ -51,15 +47,8 @@ envvars:
 
 CONFIG = RUN.configure(config)
 if RUN.invocation.uses_containers:
-    configure_apptainer(CONFIG, RUN_FOLDER)
+    configure_apptainer(CONFIG, RUN.folder)
 announce_plugins(file for model in CONFIG.models.values() for file in model.plugins)
-RESTORATIONS = {(item.dataset, item.label): item for item in CONFIG.restorations}
-THINNED = [name for name, dataset in CONFIG.datasets.items() if dataset.keep_every]
-DEGRADED = [name for name, dataset in CONFIG.datasets.items() if dataset.degrade]
-RAW = [name for name, dataset in CONFIG.datasets.items() if not dataset.derived]
-IMPORTED = [name for name, model in CONFIG.models.items() if model.weights]
-TRAINED = [name for name in CONFIG.models if name not in IMPORTED]
-
 # Numbers of workers, which profiles override with `set-scatter`. For `restore` and `stitch` this is the largest number,
 # and 0 leaves it to the size of the work. For `convert` and `align` it is the exact one, and 1 leaves it to the size.
 WORKERS = dict(convert=1, align=1, restore=2, stitch=0)
@@ -69,36 +58,48 @@ scattergather:
     **(WORKERS | RUN.invocation.declared(SCATTER_SECTION)),
 
 
-def one_of(names):
-    """Return a wildcard constraint that matches exactly these names."""
-    return "|".join(map(re.escape, names)) or "(?!)"
-
-
 # In the rules of a restoration, the wildcard `model` is its label: its `name`, or else that of its model.
 wildcard_constraints:
-    dataset=one_of(CONFIG.datasets),
-    model=one_of(sorted({*CONFIG.models, *(label for _, label in RESTORATIONS)})),
+    dataset="[^/]+",
+    model="[^/]+",
 
 
-def memory(name):
-    """Return the memory of a job. That of workers comes from the tiles and the network of their plan."""
+def marker(job):
+    """Return the output of a job: a file of this run alone, to which no `prefix` applies."""
+    return local(f"{RUN.markers}/{job}.done")
 
-    def fixed(wildcards, input, attempt):
-        return SCHEDULING.megabytes(name, attempt)
 
-    def planned(wildcards, input, attempt):
-        plan = json_or_empty(Path(input.plan))
-        if not plan:  # it is made in the same group of short jobs, or is damaged
-            return fixed(wildcards, input, attempt)
-        return SCHEDULING.megabytes(name, attempt, plan["memory_mb"][name])
+def marker_of(rule, wildcards):
+    return str(marker("/".join((rule, *wildcards))))
 
-    def deciding(wildcards, input, attempt):
-        runs_networks = CONFIG.compares_models(restoration(wildcards))
-        return SCHEDULING.megabytes("check" if runs_networks else name, attempt)
 
-    if name == "decide":
-        return deciding
-    return planned if name in ("restore", "stitch", "pyramid") else fixed
+def once_judged(find_inputs):
+    """Return an input function that first waits for the user's rules that make raw data."""
+
+    def inputs(wildcards):
+        if AGENDA.awaited_files and AGENDA.checkpoint:
+            AGENDA.checkpoint.get(folder=AGENDA.checkpoint_folder)
+        return [local(file) for file in find_inputs(wildcards)]
+
+    return inputs
+
+
+def earlier_jobs(rule):
+    """Return the inputs of a rule: the markers of the due jobs that its job waits for."""
+    return once_judged(lambda wildcards: AGENDA.before(marker_of(rule, wildcards)))
+
+
+def command(rule):
+    return lambda wildcards: AGENDA.command(marker_of(rule, wildcards))
+
+
+def arguments(rule):
+    """Return the paths and the settings that follow the name of a rule's command."""
+    return lambda wildcards: AGENDA.command(marker_of(rule, wildcards))[1:]
+
+
+def benchmark_file(job):
+    return str(layout.benchmarks(layout.RESULTS) / f"{job}.tsv")
 
 
 def gpus(rule):
@@ -113,32 +114,14 @@ def renamed(rule):
 def requests(name, **own):
     """Return the resources of a rule: time, memory, its `own`, and what depends on the site."""
 
-    def runtime(wildcards, input, attempt):
-        plan = Path(input.plan) if name == "restore" else None
-        return SCHEDULING.minutes(name, dict(wildcards.items()), attempt, plan)
+    def runtime(wildcards, attempt):
+        return SCHEDULING.minutes(name, dict(wildcards.items()), attempt)
 
-    planned = {"runtime": runtime, "mem_mb": memory(name), **own}
+    def memory(wildcards, attempt):
+        return SCHEDULING.memory(name, dict(wildcards.items()), attempt)
+
+    planned = {"runtime": runtime, "mem_mb": memory, **own}
     return SCHEDULING.resources(name, renamed(name), planned)
-
-
-def short_jobs(rule):
-    """Return the group in which a short job shares a cluster job with others."""
-
-    def group(wildcards):
-        member = SCHEDULING.member(rule, dict(wildcards.items()), decide=True)
-        return member and member.group
-
-    return group if SCHEDULING.may_group(rule) else None
-
-
-def previous_job(rule):
-    """Return the input that chains the jobs of a group. With `groupid`, Snakemake asks once groups are known."""
-
-    def files(wildcards, groupid):
-        member = SCHEDULING.member(rule, dict(wildcards.items()))
-        return [local(file) for file in member.after] if member else []
-
-    return files if SCHEDULING.may_group(rule) else []
 
 
 def threads_of(rule):
@@ -155,20 +138,3 @@ def worker_threads(rule, usual):
     return SCHEDULING.threads(
         renamed(rule), lambda wildcards: SCHEDULING.workload.node_cores.get(rule, usual)
     )
-
-
-def markers(rule, pattern):
-    """Return the marker files of as many workers as the work warrants, at most those of `set-scatter`."""
-
-    def files(wildcards):
-        names = {key: value for key, value in wildcards.items() if key != "scatteritem"}
-        workers = SCHEDULING.workload.workers(rule, names)
-        shares = [f"{number}-of-{workers}" for number in range(1, workers + 1)]
-        return expand(pattern, scatteritem=shares, **names)
-
-    return files
-
-
-def restoration(wildcards):
-    """Return the entry of `restorations` that a job belongs to."""
-    return RESTORATIONS[wildcards.dataset, wildcards.model]

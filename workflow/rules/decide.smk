@@ -10,26 +10,20 @@ rule decide:
     Output: results/restored/{dataset}/{model}/steps.json.
     """
     input:
-        source=source_volume,
-        models=candidate_models,
-        after=previous_job("decide"),
+        earlier_jobs("decide"),
     output:
-        DECISION,
+        marker("decide/{dataset}/{model}"),
     log:
         "logs/decide/{dataset}-{model}.log",
     benchmark:
         benchmark_file("decide/{dataset}-{model}")
-    group:
-        short_jobs("decide")
     localrule: IN_CLUSTER_JOB
     conda:
         "../envs/emdiffuse.yaml"
-    threads: 1
+    threads: threads_of("decide")
     resources:
         **requests("decide"),
     params:
-        run=run_folder,
-        settings=request_settings,
+        arguments=arguments("decide"),
     shell:
-        "emdiffuse --log {log:q} --threads {threads} decide --settings {params.settings:q}"
-        " -- {input.source:q} {params.run:q} {output:q}"
+        "emdiffuse --log {log:q} --threads {threads} --job {output:q} decide {params.arguments:q}"

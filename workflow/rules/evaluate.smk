@@ -10,17 +10,13 @@ rule baselines:
     Output: results/evaluation/{dataset}/baselines/{baselines}.json.
     """
     input:
-        dataset=baselines_dataset,
-        truth=baselines_truth,
-        after=previous_job("baselines"),
+        earlier_jobs("baselines"),
     output:
-        BASELINES,
+        marker("baselines/{dataset}/{baselines}"),
     log:
         "logs/baselines/{dataset}-{baselines}.log",
     benchmark:
         benchmark_file("baselines/{dataset}-{baselines}")
-    group:
-        short_jobs("baselines")
     localrule: IN_CLUSTER_JOB
     conda:
         "../envs/emdiffuse.yaml"
@@ -28,11 +24,9 @@ rule baselines:
     resources:
         **requests("baselines"),
     params:
-        task=baselines_task,
-        lpips=lpips_option,
+        arguments=arguments("baselines"),
     shell:
-        "emdiffuse --log {log:q} --threads {threads} baselines {input.dataset:q} {input.truth:q} {output:q}"
-        " --task {params.task} {params.lpips}"
+        "emdiffuse --log {log:q} --threads {threads} --job {output:q} baselines {params.arguments:q}"
 
 
 rule evaluate:
@@ -44,24 +38,13 @@ rule evaluate:
     Output: results/evaluation/{dataset}/{model}.json, and a table in results/evaluation/{dataset}/{model}.csv.
     """
     input:
-        restored=RESTORED,
-        dataset=source_volume,
-        truth=truth_volume,
-        baselines=baselines_file,
-        after=previous_job("evaluate"),
+        earlier_jobs("evaluate"),
     output:
-        json=EVALUATION,
-        table=report(
-            EVALUATION_TABLE,
-            caption="../report/evaluate.rst",
-            category="Evaluation",
-        ),
+        marker("evaluate/{dataset}/{model}"),
     log:
         "logs/evaluate/{dataset}-{model}.log",
     benchmark:
         benchmark_file("evaluate/{dataset}-{model}")
-    group:
-        short_jobs("evaluate")
     localrule: IN_CLUSTER_JOB
     conda:
         "../envs/emdiffuse.yaml"
@@ -69,7 +52,6 @@ rule evaluate:
     resources:
         **requests("evaluate"),
     params:
-        lpips=lpips_option,
+        arguments=arguments("evaluate"),
     shell:
-        "emdiffuse --log {log:q} --threads {threads} evaluate {input.restored:q} {input.dataset:q} {input.truth:q}"
-        " {output.json:q} --baselines {input.baselines:q} {params.lpips}"
+        "emdiffuse --log {log:q} --threads {threads} --job {output:q} evaluate {params.arguments:q}"

@@ -11,28 +11,20 @@ rule patches:
     Output: results/patches/{model}.zarr.
     """
     input:
-        training_volumes,
-        sections=section_volumes,
-        after=previous_job("patches"),
+        earlier_jobs("patches"),
     output:
-        PATCHES,
+        marker("patches/{model}"),
     log:
         "logs/patches/{model}.log",
     benchmark:
         benchmark_file("patches/{model}")
-    group:
-        short_jobs("patches")
     localrule: IN_CLUSTER_JOB
     conda:
         "../envs/emdiffuse.yaml"
-    threads: 1
+    threads: threads_of("patches")
     resources:
         **requests("patches"),
     params:
-        volumes=patch_volumes,
-        settings=patch_settings,
-        masks=patch_masks,
-        sections=patch_sections,
+        arguments=arguments("patches"),
     shell:
-        "emdiffuse --log {log:q} --threads {threads} patches {params.volumes:q} --out {output:q}"
-        " --settings {params.settings:q} {params.masks:q} {params.sections:q}"
+        "emdiffuse --log {log:q} --threads {threads} --job {output:q} patches {params.arguments:q}"

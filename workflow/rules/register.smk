@@ -7,12 +7,12 @@ rule motion:
 
     Patches of neighbouring slices are matched by correlation, from coarse to fine.
 
-    Output: the marker results/registered/{dataset}-measured-{scatteritem}.done.
+    Output: measurements in a hidden folder beside results/registered/{dataset}.ome.zarr.
     """
     input:
-        ACQUIRED,
+        earlier_jobs("motion"),
     output:
-        temp(MOTION_DONE),
+        marker("motion/{dataset}/{scatteritem}"),
     log:
         "logs/motion/{dataset}-{scatteritem}.log",
     benchmark:
@@ -24,12 +24,9 @@ rule motion:
     resources:
         **requests("motion"),
     params:
-        out=registered_store,
-        settings=alignment_settings,
-        instrument=instrument_option,
+        arguments=arguments("motion"),
     shell:
-        "emdiffuse --log {log:q} --threads {threads} move-slices {input:q} {params.out:q}"
-        " --settings {params.settings:q} {params.instrument} --measure --worker {wildcards.scatteritem} --done {output:q}"
+        "emdiffuse --log {log:q} --threads {threads} --job {output:q} move-slices {params.arguments:q}"
 
 
 rule displacements:
@@ -38,13 +35,12 @@ rule displacements:
     The measured motion is divided into the displacement of whole slices, which is corrected, and the slow drift of
     the tissue, which is kept.
 
-    Output: the marker results/registered/{dataset}-estimated.done.
+    Output: transforms in a hidden folder beside results/registered/{dataset}.ome.zarr.
     """
     input:
-        volume=ACQUIRED,
-        measured=helper_markers("motion", MOTION_DONE),
+        earlier_jobs("displacements"),
     output:
-        temp(DISPLACEMENTS_DONE),
+        marker("displacements/{dataset}"),
     log:
         "logs/displacements/{dataset}.log",
     benchmark:
@@ -56,12 +52,9 @@ rule displacements:
     resources:
         **requests("displacements"),
     params:
-        out=registered_store,
-        settings=alignment_settings,
-        instrument=instrument_option,
+        arguments=arguments("displacements"),
     shell:
-        "emdiffuse --log {log:q} --threads {threads} move-slices {input.volume:q} {params.out:q}"
-        " --settings {params.settings:q} {params.instrument} --done {output:q}"
+        "emdiffuse --log {log:q} --threads {threads} --job {output:q} move-slices {params.arguments:q}"
 
 
 rule align:
@@ -69,13 +62,12 @@ rule align:
 
     Each slice is resampled once, into a hidden folder that `register` then turns into the store.
 
-    Output: the marker results/registered/{dataset}-aligned-{scatteritem}.done.
+    Output: shards of results/registered/{dataset}.ome.zarr.
     """
     input:
-        volume=ACQUIRED,
-        displacements=DISPLACEMENTS_DONE,
+        earlier_jobs("align"),
     output:
-        ALIGN_DONE,
+        marker("align/{dataset}/{scatteritem}"),
     log:
         "logs/align/{dataset}-{scatteritem}.log",
     benchmark:
@@ -83,15 +75,13 @@ rule align:
     localrule: IN_CLUSTER_JOB
     conda:
         "../envs/emdiffuse.yaml"
-    threads: worker_threads("align", 1)
+    threads: threads_of("align")
     resources:
         **requests("align"),
     params:
-        out=registered_store,
-        settings=alignment_settings,
+        arguments=arguments("align"),
     shell:
-        "emdiffuse --log {log:q} --threads {threads} move-slices {input.volume:q} {params.out:q}"
-        " --settings {params.settings:q} --worker {wildcards.scatteritem} --done {output:q}"
+        "emdiffuse --log {log:q} --threads {threads} --job {output:q} move-slices {params.arguments:q}"
 
 
 rule register:
@@ -105,23 +95,13 @@ rule register:
     of each.
     """
     input:
-        volume=ACQUIRED,
-        aligned=helper_markers("align", ALIGN_DONE),
-        after=previous_job("register"),
+        earlier_jobs("register"),
     output:
-        volume=REGISTERED,
-        quality=QUALITY,
-        figure=report(
-            QUALITY_FIGURE,
-            caption="../report/register.rst",
-            category="Registration",
-        ),
+        marker("register/{dataset}"),
     log:
         "logs/register/{dataset}.log",
     benchmark:
         benchmark_file("register/{dataset}")
-    group:
-        short_jobs("register")
     localrule: IN_CLUSTER_JOB
     conda:
         "../envs/emdiffuse.yaml"
@@ -129,11 +109,9 @@ rule register:
     resources:
         **requests("register"),
     params:
-        settings=alignment_settings,
-        instrument=instrument_option,
+        arguments=arguments("register"),
     shell:
-        "emdiffuse --log {log:q} --threads {threads} register {input.volume:q}"
-        " {output.volume:q} {output.quality:q} {output.figure:q} --settings {params.settings:q} {params.instrument}"
+        "emdiffuse --log {log:q} --threads {threads} --job {output:q} register {params.arguments:q}"
 
 
 rule split_pairs:
@@ -144,17 +122,13 @@ rule split_pairs:
     Output: results/registered/{dataset}/input.ome.zarr and results/registered/{dataset}/truth.ome.zarr.
     """
     input:
-        ACQUIRED,
-        after=previous_job("split_pairs"),
+        earlier_jobs("split_pairs"),
     output:
-        images=registered("{dataset}/input"),
-        truth=registered("{dataset}/truth"),
+        marker("split_pairs/{dataset}"),
     log:
         "logs/split_pairs/{dataset}.log",
     benchmark:
         benchmark_file("split_pairs/{dataset}")
-    group:
-        short_jobs("split_pairs")
     localrule: IN_CLUSTER_JOB
     conda:
         "../envs/emdiffuse.yaml"
@@ -162,8 +136,6 @@ rule split_pairs:
     resources:
         **requests("split_pairs"),
     params:
-        pairs=own_inputs,
-        settings=alignment_settings,
+        arguments=arguments("split_pairs"),
     shell:
-        "emdiffuse --log {log:q} --threads {threads} split-pairs {params.pairs:q} {output.images:q} {output.truth:q}"
-        " --settings {params.settings:q}"
+        "emdiffuse --log {log:q} --threads {threads} --job {output:q} split-pairs {params.arguments:q}"

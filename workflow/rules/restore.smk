@@ -9,36 +9,23 @@ rule plan:
     Output: results/restored/{dataset}/{model}/plan.json.
     """
     input:
-        model=model_description,
-        weights=model_weights,
-        denoiser=denoiser_files,
-        source=source_volume,
-        decision=decision_file,
-        calibration=calibration_file,
-        after=previous_job("plan"),
+        earlier_jobs("plan"),
     output:
-        PLAN,
+        marker("plan/{dataset}/{model}"),
     log:
         "logs/plan/{dataset}-{model}.log",
     benchmark:
         benchmark_file("plan/{dataset}-{model}")
-    group:
-        short_jobs("plan")
     localrule: IN_CLUSTER_JOB
     conda:
         "../envs/emdiffuse.yaml"
-    threads: 1
+    threads: threads_of("plan")
     resources:
         **requests("plan"),
     params:
-        settings=restoration_settings,
-        calibration=calibration_option,
-        mask=plan_mask_option,
-        denoiser=denoiser_option,
-        decision=decision_option,
+        arguments=arguments("plan"),
     shell:
-        "emdiffuse --log {log:q} --threads {threads} plan {input.source:q} {input.model:q} {output:q}"
-        " --settings {params.settings:q} {params.calibration} {params.mask:q} {params.denoiser:q} {params.decision:q}"
+        "emdiffuse --log {log:q} --threads {threads} --job {output:q} plan {params.arguments:q}"
 
 
 rule restore:
@@ -47,24 +34,16 @@ rule restore:
     The networks denoise, enlarge or fill the gaps tile by tile, and the tiles are blended where they overlap. An
     interrupted worker resumes with the shards that it has not written.
 
-    Output: the finest level of results/restored/{dataset}/{model}/restored.ome.zarr, and the marker
-    results/restored/{dataset}/{model}/restored-{scatteritem}.done.
+    Output: the finest level of results/restored/{dataset}/{model}/restored.ome.zarr.
     """
     input:
-        plan=PLAN,
-        source=source_volume,
-        model=model_description,
-        weights=model_weights,
-        denoiser=denoiser_files,
-        after=previous_job("restore"),
+        earlier_jobs("restore"),
     output:
-        RESTORE_DONE,
+        marker("restore/{dataset}/{model}/{scatteritem}"),
     log:
         "logs/restore/{dataset}-{model}-{scatteritem}.log",
     benchmark:
         benchmark_file("restore/{dataset}-{model}-{scatteritem}")
-    group:
-        short_jobs("restore")
     localrule: IN_CLUSTER_JOB
     conda:
         "../envs/emdiffuse.yaml"
@@ -72,10 +51,10 @@ rule restore:
     resources:
         **requests("restore", gpu=gpus("restore")),
     params:
-        options=device_options,
+        arguments=arguments("restore"),
+        options=lambda wildcards, resources: restore_options(resources),
     shell:
-        "emdiffuse --log {log:q} --threads {threads} restore {input.plan:q} --worker {wildcards.scatteritem}"
-        " --done {output:q} {params.options}"
+        "emdiffuse --log {log:q} --threads {threads} --job {output:q} restore {params.arguments:q} {params.options}"
 
 
 rule stitch:
@@ -83,31 +62,26 @@ rule stitch:
 
     Each level is averaged from the finer one. Reading the finest also verifies the checksum of every shard.
 
-    Output: further levels of results/restored/{dataset}/{model}/restored.ome.zarr, and the marker
-    results/restored/{dataset}/{model}/stitched-{scatteritem}.done.
+    Output: further levels of results/restored/{dataset}/{model}/restored.ome.zarr.
     """
     input:
-        plan=PLAN,
-        source=source_volume,
-        restored=markers("restore", RESTORE_DONE),
-        after=previous_job("stitch"),
+        earlier_jobs("stitch"),
     output:
-        STITCH_DONE,
+        marker("stitch/{dataset}/{model}/{scatteritem}"),
     log:
         "logs/stitch/{dataset}-{model}-{scatteritem}.log",
     benchmark:
         benchmark_file("stitch/{dataset}-{model}-{scatteritem}")
-    group:
-        short_jobs("stitch")
     localrule: IN_CLUSTER_JOB
     conda:
         "../envs/emdiffuse.yaml"
-    threads: worker_threads("stitch", 1)
+    threads: threads_of("stitch")
     resources:
         **requests("stitch"),
+    params:
+        arguments=arguments("stitch"),
     shell:
-        "emdiffuse --log {log:q} --threads {threads} stitch {input.plan:q} --worker {wildcards.scatteritem}"
-        " --done {output:q}"
+        "emdiffuse --log {log:q} --threads {threads} --job {output:q} stitch {params.arguments:q}"
 
 
 rule pyramid:
@@ -119,23 +93,20 @@ rule pyramid:
     Output: results/restored/{dataset}/{model}/restored.ome.zarr.
     """
     input:
-        plan=PLAN,
-        source=source_volume,
-        stitched=markers("stitch", STITCH_DONE),
-        after=previous_job("pyramid"),
+        earlier_jobs("pyramid"),
     output:
-        RESTORED,
+        marker("pyramid/{dataset}/{model}"),
     log:
         "logs/pyramid/{dataset}-{model}.log",
     benchmark:
         benchmark_file("pyramid/{dataset}-{model}")
-    group:
-        short_jobs("pyramid")
     localrule: IN_CLUSTER_JOB
     conda:
         "../envs/emdiffuse.yaml"
-    threads: 1
+    threads: threads_of("pyramid")
     resources:
         **requests("pyramid"),
+    params:
+        arguments=arguments("pyramid"),
     shell:
-        "emdiffuse --log {log:q} --threads {threads} pyramid {input.plan:q}"
+        "emdiffuse --log {log:q} --threads {threads} --job {output:q} pyramid {params.arguments:q}"

@@ -1,6 +1,15 @@
 # Models: trained here or imported.
 
 
+def launch_options(wildcards, resources, threads):
+    """Return where a training runs."""
+    if resources.launcher == "local":
+        return f"--processes {max(gpu_count(resources), 1)}{gpu_option(resources)}"
+    request = shlex.quote(json.dumps(SCHEDULING.training_request(resources, threads)))
+    launcher = f"--launcher {resources.launcher} --resources {request}"
+    return launcher + gpu_option(resources)
+
+
 rule train:
     """Train or fine-tune a diffusion model on its patches.
 
@@ -9,21 +18,16 @@ rule train:
     ordinary job.
 
     Output: experiments/{model}/best/model.safetensors, with model.json and metrics.json. The state for resuming,
-    and a picture of the first batch, are in experiments/{model}/run, which Snakemake never deletes.
+    and a picture of the first batch, are in experiments/{model}/run.
     """
     input:
-        patches=PATCHES,
-        initial_model=initial_model,
+        earlier_jobs("train"),
     output:
-        weights=WEIGHTS,
-        model=DESCRIPTION,
-        metrics=HISTORY,
+        marker("train/{model}"),
     log:
         "logs/train/{model}.log",
     benchmark:
         benchmark_file("train/{model}")
-    wildcard_constraints:
-        model=one_of(TRAINED),
     retries: 0  # a submitted training requeues itself
     localrule: SCHEDULING.submits_training or IN_CLUSTER_JOB
     conda:
@@ -36,12 +40,10 @@ rule train:
     resources:
         **requests("train", gpu=gpus("train"), launcher="local"),
     params:
-        settings=model_settings,
+        arguments=arguments("train"),
         launch=launch_options,
     shell:
-        "emdiffuse --log {log:q} --threads {threads} train --settings {params.settings:q} {params.launch}"
-        " -- {input.patches:q} {wildcards.model:q} "
-        + prefixed("experiments/{wildcards.model:q}")
+        "emdiffuse --log {log:q} --threads {threads} --job {output:q} train {params.launch} {params.arguments:q}"
 
 
 rule import_weights:
@@ -52,30 +54,20 @@ rule import_weights:
     Output: experiments/{model}/best/model.safetensors, with model.json.
     """
     input:
-        imported_weights,
-        after=previous_job("import_weights"),
+        earlier_jobs("import_weights"),
     output:
-        weights=WEIGHTS,
-        model=DESCRIPTION,
+        marker("import_weights/{model}"),
     log:
         "logs/import_weights/{model}.log",
     benchmark:
         benchmark_file("import_weights/{model}")
-    wildcard_constraints:
-        model=one_of(IMPORTED),
-    group:
-        short_jobs("import_weights")
     localrule: IN_CLUSTER_JOB
     conda:
         "../envs/emdiffuse.yaml"
-    threads: 1
+    threads: threads_of("import_weights")
     resources:
         **requests("import_weights"),
     params:
-        source=imported_source,
-        task=task_of,
+        arguments=arguments("import_weights"),
     shell:
-        "emdiffuse --log {log:q} --threads {threads} import-weights --task {params.task}"
-        " --out "
-        + prefixed("experiments/{wildcards.model:q}/best")
-        + " -- {params.source:q}"
+        "emdiffuse --log {log:q} --threads {threads} --job {output:q} import-weights {params.arguments:q}"

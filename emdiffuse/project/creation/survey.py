@@ -19,6 +19,7 @@ from emdiffuse.acquisition.image_pairs import log_partners, typical_pair
 from emdiffuse.acquisition.pairs.layouts import PairFiles, PairListing
 from emdiffuse.acquisition.pairs.purpose import check_sides
 from emdiffuse.acquisition.pairs.words import find_test_names
+from emdiffuse.config.extensions import uncompressed_name
 from emdiffuse.config.instruments import MAX_ISOTROPIC_RATIO, Instrument
 from emdiffuse.config.names import sanitise_name
 from emdiffuse.config.reading import DEFAULT_READING, Reading
@@ -289,7 +290,7 @@ def _dataset_name(path: str) -> str:
     source = parse_source(path)
     # an array within a file is named after the array; any other colon is part of a name
     location = source.inside or as_posix(source.path)
-    stem = location.rstrip("/*").rpartition("/")[2]
+    stem = uncompressed_name(location.rstrip("/*").rpartition("/")[2])
     stem = re.sub(r"(\.ome)?\.\w+$", "", stem)
     if not stem.strip("*"):
         stem = without_wildcards(source.path).name

@@ -8,19 +8,20 @@ bytes.
 from collections import defaultdict
 from collections.abc import Iterator
 from math import ceil, inf
+from pathlib import Path
 from typing import NamedTuple
 
 from emdiffuse.config.shipped import SHIPPED_TASKS, model_folder, name_or_successor
 from emdiffuse.core.slice_grid import CONDITION_OFFSETS
 from emdiffuse.core.tiles import tiles_in_box
 from emdiffuse.models.networks.build import build_network
-from emdiffuse.project.completion import Project
 from emdiffuse.project.estimation import costs
 from emdiffuse.project.estimation.capacity import Capacity
 from emdiffuse.project.estimation.costs import WorkSize, work_seconds
 from emdiffuse.project.estimation.estimate import Estimate, RestorationCost
 from emdiffuse.project.estimation.speed import SpeedTrials
 from emdiffuse.project.estimation.workload import LOCAL_WORKER_SECONDS
+from emdiffuse.project.jobs.listing import list_jobs
 from emdiffuse.project.rules import RULES
 from emdiffuse.restoration.planning.footprint import max_held_voxels
 from emdiffuse.restoration.running.regions import CHECKPOINT_SECONDS
@@ -121,20 +122,32 @@ class _WorkCounter(NamedTuple):
 
     def works(self) -> Iterator[StageWork]:
         config = self.estimate.config
-        restorations = self.estimate.restorations
-        for name in config.datasets:
-            yield from self._dataset(name)
-        for name, model in config.models.items():
-            yield from [_import_work(model.weights)] if model.weights else self._training(name)
-        for cost in restorations:
-            yield from self._restoration(config, cost)
-
-        evaluated = [cost for cost in restorations if config.truth(cost.item)]
-        baselines = {(cost.item.dataset, config.baselines(cost.item)): cost for cost in evaluated}
-        yield from (self._work("baselines", cost.work()) for cost in baselines.values())
-        yield from (self._work("evaluate", cost.work()) for cost in evaluated)
-        if restorations:
-            yield self._work("report", WorkSize(len(restorations)), REPORT_BYTES)
+        restorations = {cost.item.key: cost for cost in self.estimate.restorations}
+        for job in list_jobs(config, Path()).values():
+            name = "/".join(job.wildcards.values())
+            match job.rule:
+                case "register":  # with the conversion before it
+                    yield from self._dataset(name)
+                case "import_weights":
+                    yield _import_work(str(config.models[name].weights))
+                case "train":  # with its patches
+                    yield from self._training(name)
+                case "pyramid":  # with its workers
+                    yield from self._restoration(restorations[name])
+                case "export_result":
+                    yield self._export(restorations[name])
+                case "check":
+                    yield StageWork("check", work_seconds("check", restorations[name].work()))
+                case "decide" | "plan" | "calibrate" | "evaluate":
+                    cost = restorations[name]
+                    yield self._work(job.rule, cost.work())
+                    if job.rule == "decide" and config.compares_models(cost.item):
+                        yield StageWork("decide", work_seconds("check", cost.work()))
+                case "baselines":
+                    item = config.restoration_with(*job.wildcards.values())
+                    yield self._work("baselines", restorations[item.key].work())
+                case "report":
+                    yield self._work("report", WorkSize(len(restorations)), REPORT_BYTES)
 
     def _work(self, kind: str, size: WorkSize, stored: float = 0.0, max_workers: int = 1) -> StageWork:
         """Return work that has a rate; that without a rule of its own is done by `register`."""
@@ -182,7 +195,7 @@ class _WorkCounter(NamedTuple):
                 seconds += self.trials.slowness * COMPARISON_SECONDS
             yield StageWork("train", seconds, TRAINING_THREADS, stored, modelled=modelled)
 
-    def _restoration(self, config: Project, cost: RestorationCost) -> Iterator[StageWork]:
+    def _restoration(self, cost: RestorationCost) -> Iterator[StageWork]:
         trials = self.trials
         speed = trials.restoration(cost)
         size = cost.work(speed.seconds)
@@ -210,18 +223,14 @@ class _WorkCounter(NamedTuple):
             )
             yield restoring._replace(cpu=seconds, modelled=modelled)
         yield self._work("stitch", size, levels, cost.shards)
-        if config.export:
-            export = self._work("export_result", WorkSize(restored=cost.voxels), cost.voxels * itemsize)
-            is_long = export.cpu > LOCAL_WORKER_SECONDS and VolumeFormat(config.export).is_written_in_bands
-            yield export._replace(max_workers=costs.MAX_EXPORT_THREADS if is_long else 1)
-        if config.is_checked(cost.item):
-            yield StageWork("check", work_seconds("check", size))
-        if config.compares_models(cost.item):
-            yield StageWork("decide", work_seconds("check", size))
-        for kind, runs in (("decide", config.is_decided(cost.item)), ("calibrate", cost.item.calibration)):
-            if runs:
-                yield self._work(kind, size)
-        yield from (self._work(kind, size) for kind in ("plan", "pyramid"))
+        yield self._work("pyramid", size)
+
+    def _export(self, cost: RestorationCost) -> StageWork:
+        stored = cost.voxels * cost.extent.source.dtype.itemsize
+        export = self._work("export_result", WorkSize(restored=cost.voxels), stored)
+        format = VolumeFormat(self.estimate.config.export)
+        is_long = export.cpu > LOCAL_WORKER_SECONDS and format.is_written_in_bands
+        return export._replace(max_workers=costs.MAX_EXPORT_THREADS if is_long else 1)
 
 
 def _import_work(weights: str) -> StageWork:

@@ -54,6 +54,19 @@ MAX_UNPACKED_BYTES = 10**8
 """Size from which a compressed file is not opened for that, as it would be unpacked."""
 COMPRESSED_SUFFIXES = (".gz", ".bz2", ".nrrd", ".nhdr")
 """Suffixes of files that may be compressed as a whole."""
+SERIAL_RULES = (
+    "import_weights",
+    "patches",
+    "calibrate",
+    "decide",
+    "plan",
+    "align",
+    "stitch",
+    "pyramid",
+    "report",
+)
+"""The rules whose jobs get one thread, unless they have a node to themselves."""
+
 HELPER_RULES = {
     "acquire": "convert",
     "keep_every": "convert",
@@ -122,6 +135,8 @@ class Workload:
         """Return the threads of a job; a short one, most of which is start-up, gets only one."""
         if rule == "restore":  # on one machine, each core has a worker of its own
             return self.gpu_cores or self.node_cores.get(rule, costs.DEFAULT_CORES if self.on_cluster else 1)
+        if rule in SERIAL_RULES:
+            return self.node_cores.get(rule, 1)
         seconds = self._total_seconds(rule, wildcards)
         if rule == "export_result" and seconds > self._worker_seconds:
             return self.export_cores

@@ -3,17 +3,14 @@
 import sys
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NoReturn
+from typing import Any, NoReturn
 
 from emdiffuse.config import Config, validate
 from emdiffuse.config.paths import missing_raw_data_message
 from emdiffuse.config.sheet import at_their_lines, errors_at_their_lines
 from emdiffuse.config.text import read_mapping
-from emdiffuse.project.completion import Project
+from emdiffuse.project.completion import Project, complete_config
 from emdiffuse.runtime.errors import EmdiffuseError, error_sentences, format_errors
-
-if TYPE_CHECKING:
-    from emdiffuse.compat.earlier_defaults import IsForced
 
 SAMPLES_COMMAND = (
     "`pip install --no-deps napari-quantem && emdiffuse samples` (`make demo` does so and runs it)"
@@ -41,15 +38,11 @@ class ConfigOrigin:
             combined = merge_configs(combined, read_mapping(Path(file), Config))
         return merge_configs(combined, self.values)
 
-    def validated(
-        self, values: dict[str, Any], folder: Path, is_forced: IsForced = lambda rules, files: False
-    ) -> Project:
+    def validated(self, values: dict[str, Any], folder: Path) -> Project:
         """Return the configuration of the run in a `folder`. Its raw data may still have to be made."""
-        from emdiffuse.compat.earlier_defaults import complete_project  # which jobs need not import
-
         config = validate(values, self._label, self._folders(folder), require_raw=False)
         with errors_at_their_lines(values, self._label, self._folders(folder)):
-            return complete_project(config, self._label, folder, is_forced)
+            return complete_config(config, self._label, folder)
 
     def missing_raw_data(self, config: Config, name: str, folder: Path) -> str | None:
         """Return the error message if the raw data of a dataset are neither present nor converted."""

@@ -4,8 +4,8 @@ These are the events of Snakemake's interface for logger plug-ins. Unlike ``onst
 also reach a module, so a Snakefile needs no lines for them.
 
 The *main* process, which the user started, has a `MainProcessListener`. On a cluster, each submitted job runs
-Snakemake again and has a `ClusterJobListener`, which requeues the job before its time limit. A *group* is a
-set of short jobs that share one cluster job.
+Snakemake again and has a `ClusterJobListener`, which requeues the job before its time limit. To Snakemake, a
+*batch* of short jobs is one job; how its members fare is read from their markers.
 """
 
 import json
@@ -28,36 +28,34 @@ from snakemake_interface_logger_plugins.common import LogEvent
 from emdiffuse.acquisition.pairs.held_out import require_held_out
 from emdiffuse.config import layout
 from emdiffuse.config.restorations import shown_name
+from emdiffuse.project.jobs.orders import BLOCKED, FAILED, outcome, read_batch, read_order
 from emdiffuse.project.notices import startup_notices
-from emdiffuse.project.rules import RULES
+from emdiffuse.project.running.agenda import Agenda
+from emdiffuse.project.running.cluster.batches import Batching
 from emdiffuse.project.running.cluster.job_messages import JobMessages
 from emdiffuse.project.running.cluster.scheduling import Scheduling
 from emdiffuse.project.running.cluster.waiting import queue_watch
 from emdiffuse.project.running.configuration import exit_with_error
-from emdiffuse.project.running.data.keeping import CONVERSION_RULES, refused_conversions, with_dependent_jobs
-from emdiffuse.project.running.data.raw_inputs import RawFiles, RawInput
+from emdiffuse.project.running.data.keeping import CONVERSION_RULES
+from emdiffuse.project.running.data.raw_inputs import RawFiles
 from emdiffuse.project.running.data.snapshot import as_argument
-from emdiffuse.project.running.folder import (
-    back_up_records,
-    hold_lock,
-    keep_foreign_outputs,
-    restore_plan_file,
-)
+from emdiffuse.project.running.folder import back_up_records, hold_lock
 from emdiffuse.project.running.invocation import PlannedJob, once_per_workflow
 from emdiffuse.project.running.retired_results import print_retired_work
 from emdiffuse.project.running.run import WorkflowRun
 from emdiffuse.project.running.status.ending import print_findings, print_lines, print_results, print_unlisted
-from emdiffuse.project.running.status.jobs import SILENT_END_PHRASE, Job, is_newer
+from emdiffuse.project.running.status.jobs import SILENT_END_PHRASE, ScheduledJob, is_newer, with_dependents
 from emdiffuse.project.running.status.outlook import describe_outlook
 from emdiffuse.project.running.status.terminal import StageProgress, hide_routine_messages
 from emdiffuse.project.running.targets import check_targets
 from emdiffuse.readers.arrivals import describe_waiting, stacks_ending_at
-from emdiffuse.runtime.errors import EmdiffuseError, escape_controls, format_errors
+from emdiffuse.runtime.errors import EmdiffuseError, escape_controls
+from emdiffuse.runtime.files.additions import json_or_empty
 from emdiffuse.runtime.journal import record_folders
 from emdiffuse.runtime.mentions import forward_messages
 from emdiffuse.runtime.paths import files_below
 from emdiffuse.runtime.slurm.commands import require_slurm
-from emdiffuse.runtime.slurm.jobs import enclosing_job_state, query_job, requeue
+from emdiffuse.runtime.slurm.jobs import enclosing_job_state, requeue
 from emdiffuse.runtime.status import (
     BRIEF_VARIABLE,
     SUPERSEDED_MESSAGE,
@@ -77,9 +75,13 @@ TOUCH_WARNING = (
     "their settings or data have changed."
 )
 DELETE_WARNING = (
-    "--delete-all-output removes only the files that mark emdiffuse's results as finished, since stores also "
-    "hold your labels: to free the disk, use `emdiffuse clean`; to recompute, use --forceall."
+    "--delete-all-output removes none of emdiffuse's stores, which also hold your labels, and only those "
+    "files that targets or your rules name: to free the disk, use `emdiffuse clean`; to recompute, "
+    "use --forceall."
 )
+BATCH_POLL_SECONDS = 2.0
+"""Time between two looks at the markers of the running batches."""
+
 FIRST_QUERY_SECONDS = 20
 """Time before a job first asks SLURM for its time limit, so that short jobs do not load the controller."""
 REQUEUE_MARGIN_SECONDS = 60
@@ -95,29 +97,29 @@ TEMPORARY_NAME_PATTERN = re.compile(r"\.partial-|[._]lock")
 
 
 @once_per_workflow
-def scheduled_run(workflow: Any, folder: Path) -> tuple[WorkflowRun, Scheduling]:
-    """Return the one run of a workflow in a folder, which from now on reacts to Snakemake's events.
+def scheduled_run(workflow: Any, *folders: Path) -> tuple[WorkflowRun, Scheduling, Agenda]:
+    """Return the one run of a workflow with some folders, which from now on reacts to Snakemake's events.
 
     Each ``use rule`` statement evaluates the Snakefile again, and gets the same run.
     """
     # Snakemake causes this warning when it evaluates its default for `disk_mb` too early.
     warnings.filterwarnings("ignore", "coroutine 'InputFiles.*' was never awaited", RuntimeWarning)
-    run = WorkflowRun(workflow, folder)
+    run = WorkflowRun(workflow, *folders)
     scheduling = Scheduling(run)
+    agenda = Agenda(run, Batching(scheduling))
     if run.invocation.is_main:
         run.invocation.restore_profile_limits()
-        listener = MainProcessListener(run, scheduling)
+        listener = MainProcessListener(run, scheduling, agenda)
         logger.addHandler(listener)
-        logger.addFilter(listener.reword_missing_input)
         logger.addFilter(listener.keep_header)
         logger.addFilter(listener.notice_stop)
         logger.addFilter(_escape_message)
-        if any(argument.startswith("--delete-all") for argument in sys.argv):  # it logs no event
+        if run.invocation.deletes_outputs:  # it logs no event
             back_up_records(run.folder)
             logger.warning(DELETE_WARNING)
     elif run.invocation.is_cluster_job:
         logger.addHandler(ClusterJobListener(run))
-    return run, scheduling
+    return run, scheduling, agenda
 
 
 class EventListener(logging.Handler):
@@ -139,7 +141,7 @@ class ClusterJobListener(EventListener):
     """Handles the events in the process that executes the jobs of a cluster job."""
 
     def emit(self, record: logging.LogRecord) -> None:
-        """Handle an event, unless a later run has started: Snakemake would remove the outputs of its jobs."""
+        """Handle an event, unless a later run has started."""
         if is_superseded():
             print(f"error: {SUPERSEDED_MESSAGE}", file=sys.stderr, flush=True)
             os._exit(1)  # this may be another thread than the main one
@@ -148,9 +150,8 @@ class ClusterJobListener(EventListener):
     def job_started(self, record: Any) -> None:
         """Watch the time limit from the first job on."""
         run = self.run
-        run.find_jobs()
-        if jobs := run.unfinished_jobs:
-            with suppress(OSError):  # the job reports a full disk
+        with suppress(OSError):  # the job reports a full disk
+            if jobs := [job for planned in self.invocation.jobs().values() for job in self._members(planned)]:
                 start = run.record.now()
                 requeue_before_time_limit(
                     lambda: any(has_saved_work(run, job, start) for job in jobs), requeue_limit(run, jobs)
@@ -158,43 +159,44 @@ class ClusterJobListener(EventListener):
 
     def job_info(self, record: Any) -> None:
         """Keep the log of an earlier attempt, which the job's command continues."""
-        if job := self.run.jobs.get(record.jobid):
+        for log in map(Path, record.log if self.run.is_ours(record.rule_name) else ()):
             with suppress(OSError):
-                Path(job.log).replace(earlier_log(Path(job.log)))
+                log.replace(earlier_log(log))
+
+    def _members(self, planned: PlannedJob) -> list[ScheduledJob]:
+        """Return our job, or the members of our batch, that Snakemake has planned."""
+        if not self.run.is_ours(planned.rule):
+            return []
+        is_batch = planned.rule == self.run.name_of("short_jobs")
+        markers = read_batch(planned.outputs[0]).members if is_batch else planned.outputs
+        orders = {marker: read_order(marker) for marker in markers}
+        return [
+            ScheduledJob(order.rule, order.wildcards, [], order.log, marker=name)
+            for name, order in orders.items()
+        ]
 
 
 class MainProcessListener(EventListener):
     """Handles the events in the process that the user started."""
 
-    def __init__(self, run: WorkflowRun, scheduling: Scheduling) -> None:
+    def __init__(self, run: WorkflowRun, scheduling: Scheduling, agenda: Agenda) -> None:
         super().__init__(run)
         self.scheduling = scheduling
+        self.agenda = agenda
         self._has_begun = False
+        self._has_started = False  # whether the folder was prepared for the first job
         self._is_stopped = False  # by Ctrl-C
         self._queue = queue_watch(run.invocation)
         self._messages = JobMessages(logger.log)
         self._progress = StageProgress()
         self._outlook: list[str] = []  # the last lines of a dry run
-        self._jobs: dict[int, Job] = {}  # those of the run, once it has started
-        self._registered_numbers: set[int] = set()  # of the jobs of all rules that are known to run
-        self._submitted: set[Job] = set()
-        self._refusals: dict[int, str] = {}  # the error of each conversion that lacks its raw data
-        self._raw_files: dict[Job, RawFiles | None] = {}  # the files as they were when a conversion began
-
-    def reword_missing_input(self, record: logging.LogRecord) -> bool:
-        """Replace Snakemake's error about missing raw data with ours, which names the configuration key.
-
-        This is a logging filter, so it returns False to drop Snakemake's message.
-        """
-        if getattr(record, "event", None) != LogEvent.ERROR:
-            return True
-        awaited = self.run.missing_input_errors
-        self.run.missing_input_errors = {}
-        paths = awaited.keys() & (line.strip() for line in record.getMessage().splitlines())
-        if paths:  # Snakemake stops at the first
-            errors = dict.fromkeys([*self.run.missing_raw_data(), *map(awaited.__getitem__, paths)])
-            print(format_errors(list(errors)), file=sys.stderr)
-        return not paths
+        self._members: dict[int, list[ScheduledJob]] = {}  # of each job of our rules, by Snakemake's number
+        self._running: set[int] = set()  # the numbers of the batches that were submitted
+        self._has_ended = threading.Event()
+        self._watcher = threading.Thread(target=self._watch_batches, daemon=True)
+        self._submitted: set[ScheduledJob] = set()
+        self._refusals: dict[ScheduledJob, str] = {}  # the error of each conversion that lacks its raw data
+        self._raw_files: dict[ScheduledJob, RawFiles | None] = {}  # as they were when a conversion began
 
     def keep_header(self, record: logging.LogRecord) -> bool:
         """Keep the header with the command and the versions in the log, from which `quiet: host` removes it.
@@ -204,7 +206,7 @@ class MainProcessListener(EventListener):
         if getattr(record, "event", None) == LogEvent.WORKFLOW_STARTED and self.invocation.writes_log:
             vars(record).pop("quietness", None)
             if self.invocation.is_brief:
-                hide_routine_messages(self.run.jobs)
+                hide_routine_messages(self._members)
         return True
 
     def notice_stop(self, record: logging.LogRecord) -> bool:
@@ -218,20 +220,11 @@ class MainProcessListener(EventListener):
         self._has_begun = True
         os.environ[BRIEF_VARIABLE] = "1" if self.invocation.is_brief else ""
         check_targets(self.run)
-        for name in self.run.raw_names:
-            raw = self.run.raw(name)
-            if raw.summary:
-                logger.info(f"datasets.{name}: {raw.summary}")
-            elif raw.missing and is_finished(raw.store):
-                logger.info(f"datasets.{name}: the raw data are missing; using the converted {raw.store}")
-            elif raw.missing and raw.loss:
-                logger.warning(f"datasets.{name}: there is no '{raw.location}'; its results are kept")
-            if not raw.missing and (refusal := self.run.refusal(name)):
-                logger.warning(f"warning: {refusal}")
-            elif raw.archived and not self.run.confirms_loss(name):
-                logger.info(f"datasets.{name}: {raw.loss}, so the converted store stands in for what is lost")
-            if raw.waiting:
-                logger.warning(f"warning: {describe_waiting(raw.waiting)}")
+        for name in self.run.raw.names:
+            self._describe_raw_data(name)
+        for name in config.datasets:
+            for file in self.run.raw.archived_inputs(name):
+                logger.info(f"datasets.{name}: its results cannot change until '{file}' is back")
         try:
             require_held_out(config)
             self.scheduling.require_valid_resources()
@@ -242,114 +235,136 @@ class MainProcessListener(EventListener):
         for notice in startup_notices(config):
             logger.warning(notice)
 
+    def _describe_raw_data(self, name: str) -> None:
+        raw = self.run.raw[name]
+        if raw.summary:
+            logger.info(f"datasets.{name}: {raw.summary}")
+        elif raw.missing and is_finished(raw.store):
+            logger.info(f"datasets.{name}: the raw data are missing; using the converted {raw.store}")
+        elif raw.missing and raw.loss:
+            logger.warning(f"datasets.{name}: there is no '{raw.location}'; its results are kept")
+        if not raw.missing and (refusal := self.run.raw.refusal(name)):
+            logger.warning(f"warning: {refusal}")
+        elif raw.archived and not self.run.raw.confirms_loss(name):
+            logger.info(f"datasets.{name}: {raw.loss}, so the converted store stands in for what is lost")
+        if raw.waiting:
+            logger.warning(f"warning: {describe_waiting(raw.waiting)}")
+
     def run_info(self, record: Any) -> None:
         """Explain why jobs run and, unless this is a dry run, prepare their start."""
         if self.invocation.only_touches:
-            self.run.find_jobs()
-            self.run.require_producers()
-            logger.warning(TOUCH_WARNING)
             return
         self._register_new_jobs()
-        for line in self._explain_reruns():
-            logger.info(line)
-        if self.invocation.is_brief and (jobs := self.run.unfinished_jobs):
+        jobs = self.run.unfinished_jobs
+        if self.invocation.is_brief and jobs:
             logger.info(
                 f"Running {plural(len(jobs), 'job')}; `emdiffuse progress` and logs/ have the details."
             )
-        if self.invocation.is_dry_run and (jobs := self.run.unfinished_jobs):
+        if self.invocation.is_dry_run and jobs:
             workload = self.scheduling.workload
             self._outlook = describe_outlook(self.run.config, jobs, workload, self.invocation.slots)
 
     def job_info(self, record: Any) -> None:
-        """Record that a job is started or submitted."""
+        """Record that a job or a batch is started or submitted."""
         # A job is new if it depended on a checkpoint.
-        if self._registered_numbers and record.jobid not in self._registered_numbers:
+        if self.run.planned and record.jobid not in self.run.planned:
             self._register_new_jobs()
-        if job := self._jobs.get(record.jobid):
-            with suppress(OSError):  # the job reports a full disk, or a file that cannot be read
+        if not self.invocation.changes_results:
+            return
+        jobs = [job for job in self._members.get(record.jobid, ()) if job.state != "done"]
+        with suppress(OSError):  # the job reports a full disk, or a file that cannot be read
+            for job in jobs:
+                Path(job.marker).unlink(missing_ok=True)  # that of a failure in an earlier attempt
                 if job not in self._submitted:
                     self._submitted.add(job)
                     job.remove_log()
                     if self.invocation.submits:  # local jobs print their own
                         self._messages.follow(job)
-                self.run.record.update([job], state="submitted", reason="")
-                self.run.record.update([job], since=self.run.record.now())
-                if job.rule == "acquire":
-                    self._raw_files[job] = self._converted_files(job.name)
+        self.run.record.update(jobs, state="submitted", reason="")
+        with suppress(OSError):
+            self.run.record.update(jobs, since=self.run.record.now() if jobs else 0)
+            self._raw_files |= {job: self._converted_files(job.name) for job in jobs if job.rule == "acquire"}
+        if any(job.group for job in jobs):
+            self._running.add(record.jobid)
+            if self._watcher.ident is None:
+                self._watcher.start()
 
     def job_finished(self, record: Any) -> None:
-        """Record that a job has succeeded."""
-        if job := self._jobs.get(record.job_id):
-            self._finish(job)
-            if self.invocation.is_brief:
-                self._progress.job_finished(job)
+        """Record the outcome of a job, or of the members of a batch."""
+        self._running.discard(record.job_id)
+        self._read_outcomes(record.job_id)
 
     def job_error(self, record: Any) -> None:
-        """Record that a job has failed, which Snakemake may retry."""
-        job = self._jobs.get(record.jobid)
-        if job and not job.group:
-            message = record.rule_msg or ""
-            refusal = re.search(r"sbatch failed\. The error message was '(.*?)'\.\n", message, re.DOTALL)
-            reason = job.cause_of_failure(message, refusal[1] if refusal else "")
-            self.run.record.update([job], state="failed", reason=reason)
+        """Record that a job has failed, which Snakemake may retry. In a batch, it is the next one."""
+        self._running.discard(record.jobid)
+        self._read_outcomes(record.jobid)
+        unfinished = [job for job in self._members.get(record.jobid, ()) if job.state == "submitted"]
+        if not unfinished or any(job.is_stuck for job in self._members[record.jobid]):
+            return
+        job, *others = unfinished
+        message = record.rule_msg or ""
+        refusal = re.search(r"sbatch failed\. The error message was '(.*?)'\.\n", message, re.DOTALL)
+        self.run.record.update(
+            [job], state="failed", reason=job.cause_of_failure(message, refusal[1] if refusal else "")
+        )
+        self.run.record.update(others, state="waiting")
 
-    def group_error(self, record: Any) -> None:
-        """Mark the job at which a group stopped as failed, and the group's other jobs as waiting.
+    def _watch_batches(self) -> None:
+        while not self._has_ended.wait(BATCH_POLL_SECONDS):
+            with self.lock:  # which Snakemake's events hold too
+                for number in self._running:
+                    self._read_outcomes(number)
 
-        Snakemake removes the outputs of all jobs of a failed group.
-        """
-        members = [job for job in self._jobs.values() if job.group == record.groupid]
-        first = sorted(members, key=lambda job: list(RULES).index(job.rule))[:1]
-        failed = [job for job in members if job.has_started() and not job.has_finished()] or first
-        for job in failed:
-            self.run.record.update(
-                [job], state="failed", reason=job.cause_of_failure(*self._group_outcome(record))
-            )
-        self.run.record.update([job for job in members if job not in failed], state="waiting")
+    def _read_outcomes(self, number: int) -> None:
+        """Record what the markers say about a job, or about the members of a batch that have ended."""
+        for job in (job for job in self._members.get(number, ()) if job.state == "submitted"):
+            ending = outcome(job.marker)
+            if ending is None:
+                return
+            if ending == FAILED:
+                self.run.record.update([job], state="failed", reason=job.cause_of_failure(""))
+            elif ending == BLOCKED:
+                self.run.record.update([job], state="waiting")
+            else:
+                self._finish(job)
 
     def close(self) -> None:
         """List the results. After failures, also report on the finished ones, and list what failed."""
         super().close()
+        self._has_ended.set()
         self._queue.end()
         self._messages.end()
-        if self._has_begun:  # with nothing to do, there was no `run_info`
-            self.run.require_producers()
-        refusals = self._refusals
-        self._refusals = {}
-        if refusals and self.invocation.is_dry_run:
-            exit_with_error("\nerror: ".join(dict.fromkeys(refusals.values())))
-        if self._has_begun and not self.invocation.is_dry_run:
-            print_unlisted(self.run.config, self.run.folder)
-        if self._jobs:
-            self._conclude()
-        print_lines(self._outlook)
-        self._outlook = []
-        has_begun = self._has_begun
+        if not self._has_begun:
+            return
         self._has_begun = False
-        if has_begun:
-            print_retired_work(self.run.config, self.run.folder, self.invocation.targets)
+        run = self.run
+        if self.invocation.only_touches:
+            logger.warning(TOUCH_WARNING)
+        if self._refusals and self.invocation.is_dry_run:
+            exit_with_error("\nerror: ".join(dict.fromkeys(self._refusals.values())))
+        if not self.invocation.is_dry_run:
+            print_unlisted(run.config, run.folder)
+        has_failed = self._conclude() if self._has_started and run.jobs else False
+        print_lines(self._outlook)
+        print_retired_work(run.config, run.folder, self.invocation.targets)
         # Fail if new raw files were left out: a warning would go unread in the log of an unattended run.
-        for name in self.run.left_out if has_begun else ():
-            if self.run.refusal(name) and self.run.raw(name).new_files:
-                exit_with_error(f"{self.run.refusal(name)}; until then, its new files are left out")
+        for name in run.raw.left_out:
+            if (refusal := run.raw.refusal(name)) and run.raw[name].new_files:
+                exit_with_error(f"{refusal}; until then, its new files are left out")
+        if has_failed and self.invocation.until:  # Snakemake has left out the rule `finish`
+            sys.exit(1)
 
-    def _conclude(self) -> None:
-        """Record the last jobs, and list the results and the failures."""
-        for number in self._jobs.keys() - self.invocation.unfinished():
-            if self._jobs[number].state == "submitted":  # with --quiet, `job_finished` is not called
-                self._finish(self._jobs[number])
-        jobs = list(self._jobs.values())
-        self._jobs = {}
-        for job in jobs:
-            if job.rule == "acquire" and job.state == "failed":
-                self.run.raw(job.name).restore_metadata()
-            elif job.rule == "plan" and job.state == "failed":
-                restore_plan_file(self.run.results, **job.wildcards)
+    def _conclude(self) -> bool:
+        """Record the last jobs, list the results and the failures, and return whether there are any."""
+        for number in self._members:  # with --quiet, `job_finished` is not called
+            self._read_outcomes(number)
+        jobs = list(self.run.jobs.values())
         if self._is_stopped:
             stopped = [job for job in jobs if SILENT_END_PHRASE in job.reason]
             self.run.record.update(stopped, state="waiting", reason="")
             print("The run was stopped; start it again to do what is left.", file=sys.stderr)
         print_findings(self.run.results, self.run.config.datasets, self.run.config.restorations)
+
         has_report = any(job.rule == "report" and job.state == "done" for job in jobs)
         # A job that failed in the same way in several attempts is listed once.
         failed = list({(job.name, job.reason): job for job in jobs if job.state == "failed"}.values())
@@ -359,75 +374,102 @@ class MainProcessListener(EventListener):
         print_results(self.run.config, self.run.results, jobs, self._submitted, has_report)
         if failed:
             _list_failures(failed)
+        return bool(failed)
 
     def _converted_files(self, name: str) -> RawFiles | None:
         """Return the files that a conversion is about to read, which a user's rule may just have made."""
-        with stacks_ending_at(self.run.last_files.get(name)):
-            return RawInput.of(self.run.config, self.run.folder, name).state()
+        with stacks_ending_at(self.run.raw.last_files.get(name)):
+            return self.run.raw.read(name).state()
 
     def _register_new_jobs(self) -> None:
         """Check and record the jobs that have joined the run, and discard the work of forced ones."""
         run = self.run
-        is_first = not self._registered_numbers
-        run.find_jobs()
-        run.require_producers()
+        numbers = self._find_new_jobs()
+        is_forced = {job: self.agenda.is_forced(job) for job in numbers}
         run.require_extras()
-        run.require_current_models()
-        run.require_images()
-        self._refusals = refused_conversions(run)
-        jobs = {
-            number: job
-            for number, job in run.jobs.items()
-            if number not in self._registered_numbers and job is not self._jobs.get(number)
-        }
-        self._registered_numbers.update(number for number, job in run.planned.items() if job.runs)
-        for number, job in jobs.items():
-            member = self.scheduling.member(job.rule, job.wildcards)
-            job.group = member.group if member else ""
-            job.comment = _slurm_comment(run.planned[number], job.group)
+        run.require_current_models(is_forced)
+        run.require_images(numbers.values())
+        for job in (job for job in numbers if job.rule in CONVERSION_RULES and job.name in run.raw.names):
+            if refusal := run.raw.refusal_of_job(job.name, is_forced[job]):
+                self._refusals[job] = refusal
         try:
-            for line in dict.fromkeys(self.scheduling.check_requests(jobs)):
+            for line in dict.fromkeys(self.scheduling.check_requests(numbers)):
                 logger.warning(line)
-            if self.invocation.is_dry_run:
-                return
-            if is_first:
-                self._start()
-            with forward_messages(logger.warning):
-                keep_foreign_outputs(job for job in jobs.values() if job.state == "waiting")
-            self._discard_forced_work(jobs)
-            if jobs:
-                if not self._jobs:
-                    run.record.begin(run.origin)
-                run.record.add(jobs.values())
-                self._jobs |= jobs
-                self._progress.add(job for job in jobs.values() if job.state == "waiting")
+            if self.invocation.changes_results:
+                self._prepare(list(numbers), [job for job in numbers if is_forced[job]])
         except (EmdiffuseError, OSError) as error:
             exit_with_error(error)
+        for line in self._explain(list(numbers)):
+            logger.info(line)
 
-    def _discard_forced_work(self, jobs: dict[int, Job]) -> None:
+    def _find_new_jobs(self) -> dict[ScheduledJob, int]:
+        """Return our newly planned jobs, with Snakemake's numbers for them or for their batches."""
+        run = self.run
+        numbers = {}
+        for number, planned in self.invocation.jobs().items():
+            if number in run.planned:
+                continue
+            run.planned[number] = planned
+            if run.is_ours(planned.rule):
+                marker = planned.outputs[0] if planned.outputs else ""
+                single = self.agenda.scheduled.get(marker)
+                self._members[number] = [single] if single else self.agenda.batches.get(marker, [])
+                for job in self._members[number]:
+                    job.comment = _slurm_comment(planned)
+                    numbers[job] = number
+                    run.jobs[job.log] = job
+        return numbers
+
+    def _prepare(self, jobs: list[ScheduledJob], forced: list[ScheduledJob]) -> None:
+        """Do all that must precede the start of some new jobs."""
+        run = self.run
+        if not self._has_started:
+            self._start()
+        if jobs:
+            # Evaluate these cached properties now, which adds their values to the snapshot that jobs read.
+            self.scheduling.workload, self.scheduling.gpus  # noqa: B018
+        self.invocation.snapshot.save()
+        if not jobs:
+            return
+        self.agenda.write_orders(jobs)
+        if forced:
+            self._discard_forced_work(forced)
+        if len(jobs) == len(run.jobs):
+            run.record.begin(run.origin)
+        finished = [job for job in self.agenda.finished_before(jobs) if job.log not in run.jobs]
+        run.jobs |= {job.log: job for job in finished}
+        run.record.add([*finished, *jobs])
+        self._progress.add(jobs)
+
+    def _discard_forced_work(self, jobs: list[ScheduledJob]) -> None:
         """Discard the work of the forced jobs, except for those that could not do it again."""
-        from emdiffuse.project.running.forcing import discard_forced, require_remakable  # slow to import
+        from emdiffuse.project.running import forcing  # slow to import
 
         run = self.run
-        blocked = with_dependent_jobs(run, set(self._refusals))
-        forced = {}
+        needs = {log: job.needs for log, job in run.jobs.items()}
+        blocked = with_dependents({job.log for job in self._refusals}, needs)
+        forced = []
         confirmed = set()
-        for number, job in jobs.items():
-            if number in blocked or not self.invocation.forces(run.planned[number]):
-                continue
-            if job.rule not in CONVERSION_RULES or not run.raw(job.name).loss:
-                forced[number] = job
-            elif run.confirms_loss(job.name):  # the store stays whole until its replacement is finished
-                run.raw(job.name).confirm_loss()
-                confirmed.add(number)
+        for job in (job for job in jobs if job.log not in blocked):
+            if (
+                job.rule not in CONVERSION_RULES
+                or job.name not in run.raw.names
+                or not run.raw[job.name].loss
+            ):
+                forced.append(job)
+            elif run.raw.confirms_loss(job.name):  # the store stays whole until its replacement is finished
+                run.raw[job.name].confirm_loss()
+                confirmed.add(job.log)
 
         # The user has accepted the loss of these raw files, so the later jobs need no check of their inputs.
-        given_up = with_dependent_jobs(run, confirmed)
-        require_remakable(
-            [job for number, job in forced.items() if number not in given_up], run.config, run.folder
-        )
-        for notice in discard_forced(list(forced.values()), run.config, run.folder):
-            logger.warning(notice)
+        given_up = with_dependents(confirmed, needs)
+        forcing.require_remakable([job for job in forced if job.log not in given_up], run.config, run.folder)
+        for job in forced:
+            if job.rule not in forcing.ALWAYS_RECOMPUTED:
+                self.agenda.receipt_of(job).unlink(missing_ok=True)
+        with forward_messages(logger.warning):
+            for notice in forcing.discard_forced(forced, run.config, run.folder):
+                logger.warning(notice)
 
     def _start(self) -> None:
         """Check the folder before the first job starts, and save what jobs need."""
@@ -439,46 +481,29 @@ class MainProcessListener(EventListener):
             os.environ.setdefault("SBATCH_OPEN_MODE", "append")  # SLURM's own log of a requeued job
         hold_lock(Path.cwd())
         require_continuable(self.run.folder)
-        back_up_records(self.run.folder)
-        # Evaluate these cached properties now, which adds their values to the snapshot that jobs will read.
-        self.scheduling.workload, self.scheduling.gpus, self.run.last_files, self.run.left_out  # noqa: B018
-        self.invocation.snapshot.save()
+        self._has_started = True
         if self.invocation.uses_slurm:
             self._queue.add(self.scheduling.destinations)
 
-    def _group_outcome(self, record: Any) -> tuple[str, str]:
-        """Return the state in which a group has ended, and why sbatch refused it, if it did.
-
-        Snakemake drops the executor's message for a group. But it logs a refusal from within the handler of
-        sbatch's exception, so `sys.exception` still has the output of sbatch.
-        """
-        if not self.invocation.uses_slurm:
-            return "", ""
-        if number := getattr(record, "external_jobid", None):
-            with suppress(EmdiffuseError):
-                state = query_job(str(number))
-                return state.state if state else "", ""
-            return "", ""
-        return "", getattr(sys.exception(), "output", "") or "add `--resources group_minutes=0` to see why"
-
-    def _finish(self, job: Job) -> None:
+    def _finish(self, job: ScheduledJob) -> None:
         self.run.record.update([job], state="done")
         if files := self._raw_files.pop(job, None):
             files.confirm(layout.acquired_store(self.run.results, job.name))
+        if self.invocation.is_brief:
+            self._progress.job_finished(job)
 
-    def _explain_reruns(self) -> list[str]:
+    def _explain(self, jobs: list[ScheduledJob]) -> list[str]:
         """Return a line for each change that makes jobs run again, and one on the grouping of jobs."""
-        jobs = self.run.unfinished_jobs
-        causes = self.run.rerun_reasons
+        causes = self.agenda.explain(jobs)
         lines = sorted(causes)[:MAX_LISTED_REASONS]
         if len(causes) > MAX_LISTED_REASONS:
             lines.append(f"... and {len(causes) - MAX_LISTED_REASONS} more")
         submitted = len({job.group or job.log for job in jobs})
-        if submitted < len(jobs):
+        if submitted < len(jobs) and self.invocation.submits:
             lines.append(f"Short jobs are grouped: {len(jobs)} jobs run as {submitted} cluster jobs.")
         return lines
 
-    def _report_finished(self, jobs: list[Job], failed: list[Job]) -> bool:
+    def _report_finished(self, jobs: list[ScheduledJob], failed: list[ScheduledJob]) -> bool:
         """Write a report on the restorations that finished despite failures; return whether there is one."""
         config = self.run.config
         results = self.run.results
@@ -490,15 +515,20 @@ class MainProcessListener(EventListener):
         )
         if not (finished and any(job.rule == "report" and job.state == "waiting" for job in jobs)):
             return False
+        has_news = any(
+            job.rule in ("pyramid", "evaluate", "check") and job.state == "done" for job in self._submitted
+        )
+        if "inputs" in json_or_empty(layout.report(results).with_suffix(".json")) and not has_news:
+            return False  # the earlier report is complete, and is current again if the change is undone
         failures = [
             {"name": shown_name(job.name), "stage": job.rule, "reason": job.reason, "log": job.log}
             for job in failed
         ]
         settings = config.but(restorations=finished).canonical()
         report = layout.report(results)
-        command = ["emdiffuse", "--threads", "1", "report", results, self.run.folder / "experiments", report]
+        command = ["emdiffuse", "--threads", "1", "report", results, self.run.experiments, report]
         command += ["--settings", as_argument(settings), "--failures", as_argument(json.dumps(failures))]
-        command += ["--left-out", as_argument(json.dumps(self.run.left_out))]
+        command += ["--left-out", as_argument(json.dumps(self.run.raw.left_out))]
         subprocess.run([str(argument) for argument in command], check=True)
         total = plural(len(config.restorations), "restoration")
         print(f"{report} shows the {len(finished)} of {total} that finished.", file=sys.stderr)
@@ -512,18 +542,16 @@ def _escape_message(record: logging.LogRecord) -> bool:
     return True
 
 
-def _slurm_comment(job: PlannedJob, group: str) -> str:
-    """Return the comment that the SLURM plugin gives to a job, or the beginning of that of its `group`."""
+def _slurm_comment(job: PlannedJob) -> str:
+    """Return the comment that the SLURM plugin gives to a job."""
     values = "_".join(job.wildcards.values()).replace("/", "_")
-    if group:
-        return f"rule_{group}_"
     return f"rule_{job.rule}_wildcards_{values}" if values else f"rule_{job.rule}"
 
 
-def _list_failures(failed: list[Job]) -> None:
-    if any(job.group and not job.was_refused for job in failed):
+def _list_failures(failed: list[ScheduledJob]) -> None:
+    if any(job.group and SILENT_END_PHRASE in job.reason for job in failed):
         print(
-            "A failure also stops its group; at the next start, its dataset runs on its own.", file=sys.stderr
+            "A crash also stops its batch; at the next start, its dataset runs on its own.", file=sys.stderr
         )
     print(f"{len(failed)} failed; correct this and start again to do what is left:", file=sys.stderr)
     for job in failed:
@@ -531,15 +559,17 @@ def _list_failures(failed: list[Job]) -> None:
         print(f"error: {job.reason}{log}", file=sys.stderr)
 
 
-def requeue_limit(run: WorkflowRun, jobs: Iterable[Job]) -> float:
+def requeue_limit(run: WorkflowRun, jobs: Iterable[ScheduledJob]) -> float:
     """Return how often a cluster job may requeue itself. Only the user limits this for training."""
     if any(job.rule == "train" for job in jobs):
         return float(run.invocation.resources(run.name_of("train")).get("requeues", "inf"))
     return MAX_REQUEUES
 
 
-def has_saved_work(run: WorkflowRun, job: Job, since: float) -> bool:
+def has_saved_work(run: WorkflowRun, job: ScheduledJob, since: float) -> bool:
     """Return whether a job has advanced since a time, in a way that its next attempt builds on."""
+    if is_newer(Path(job.marker), since) and job.has_finished():  # its batch skips it
+        return True
     if job.rule == "train":  # it saves its state when it is requeued
         return is_newer(layout.training_run(run.folder, job.name) / TRAINING_STATUS_FILE, since)
     if job.rule == "export_result" and (format := run.config.export):

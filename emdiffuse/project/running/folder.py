@@ -1,27 +1,22 @@
-"""Enter the folder of a run, and protect it against a second run and Snakemake's removal of outputs."""
+"""Enter the folder of a run, and protect it against a second run, and against ``--delete-all-output``."""
 
 import os
-from collections.abc import Iterable, Iterator
-from contextlib import chdir, contextmanager, suppress
+from collections.abc import Iterator
+from contextlib import chdir, contextmanager
 from functools import cache
 from pathlib import Path
 from typing import IO
 
-from emdiffuse.config import Config, layout
-from emdiffuse.project.running.status.jobs import Job, JobRecord
-from emdiffuse.runtime.errors import ConfigError, StoreError
+from emdiffuse.config import Config
+from emdiffuse.project.running.status.jobs import JobRecord
+from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.files.additions import added_attributes
-from emdiffuse.runtime.files.links import link_file
 from emdiffuse.runtime.files.locks import lock
-from emdiffuse.runtime.files.permissions import copy_file, remember_permissions
-from emdiffuse.runtime.files.replacing import keep_if_foreign
+from emdiffuse.runtime.files.permissions import copy_file
 from emdiffuse.runtime.system import lock_descriptor
-from emdiffuse.stores.provenance import backup_path, read_provenance
+from emdiffuse.stores.provenance import backup_path
 
 RUN_LOCK_FILE = Path(".snakemake/emdiffuse.lock")
-MARKED_SUFFIXES = (".html", ".csv", ".png", ".json", ".safetensors")
-UNMARKED_OUTPUTS = ("zarr.json", "metrics.json")
-"""The parts of stores and models that do not say who wrote them."""
 
 
 @contextmanager
@@ -67,31 +62,8 @@ def is_running(folder: Path) -> bool:
     return False
 
 
-def restore_plan_file(results: Path, dataset: str, model: str) -> None:
-    """Restore the plan of a restoration from its backup, if it still matches the finished result.
-
-    Snakemake deletes the plan before it runs the job `plan`, which may then fail without writing a new one.
-    """
-    from emdiffuse.restoration.planning.plan import read_plan
-
-    plan = layout.plan(results, dataset, model)
-    with suppress(StoreError, OSError):
-        result = read_provenance(layout.restored_store(results, dataset, model) / "zarr.json")
-        if not plan.exists() and read_plan(backup_path(plan)).hash == result.hash:
-            link_file(backup_path(plan), plan)
-
-
-def keep_foreign_outputs(jobs: Iterable[Job]) -> None:
-    """Keep the permissions of jobs' outputs, and users' files in their place, which Snakemake deletes."""
-    for output in (Path(name) for job in jobs for name in job.outputs):
-        if output.is_file():
-            remember_permissions(output)
-        if output.suffix in MARKED_SUFFIXES and output.name not in UNMARKED_OUTPUTS:
-            keep_if_foreign(output)
-
-
 def back_up_records(run: Path) -> None:
-    """Back up what exists only in files that Snakemake deletes before it reruns a job.
+    """Back up what exists only in the files that ``--delete-all-output`` may delete.
 
     That is the provenance written by earlier versions, and attributes that users added to stores.
     """

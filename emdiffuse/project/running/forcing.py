@@ -14,21 +14,23 @@ from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
-from emdiffuse.compat.model_versions import retired_models_behind
+from emdiffuse.compat.faults import known_fault
 from emdiffuse.config import Config, layout
 from emdiffuse.config.sources import parse_source
 from emdiffuse.models.backups import backup_folder, discard_training
+from emdiffuse.project.jobs.orders import keep_foreign_outputs
 from emdiffuse.project.rules import PARENT_RULES
 from emdiffuse.project.running.data.remaking import StoreDependencies
-from emdiffuse.project.running.status.jobs import Job, plan_path
+from emdiffuse.project.running.status.jobs import ScheduledJob, plan_path
 from emdiffuse.restoration.output.written import discard_chunks
 from emdiffuse.restoration.planning.plan import read_plan
 from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.runtime.files.manifest import Manifest
+from emdiffuse.runtime.files.permissions import remember_permissions
 from emdiffuse.runtime.files.replacing import require_replaceable
 from emdiffuse.stores.provenance import discard_provenance, file_or_backup, metadata_file, read_provenance
 
-ALWAYS_RECOMPUTED = ("decide", "plan", "export_result", "report")
+ALWAYS_RECOMPUTED = ("import_weights", "decide", "plan", "export_result", "report")
 """Rules that never reuse earlier work, so that there is nothing to discard."""
 STORE_OF_RULE = {
     "keep_every": layout.acquired_store,
@@ -50,7 +52,7 @@ RECORD_PATTERNS = (
 """Glob patterns of the stores and files that record their provenance."""
 
 
-def discard_forced(jobs: list[Job], config: Config, folder: Path) -> list[str]:
+def discard_forced(jobs: list[ScheduledJob], config: Config, folder: Path) -> list[str]:
     """Discard the saved work of forced jobs, and the results that would not notice their new voxels.
 
     `folder` is the folder of the run. Returns a notice for each alignment that had to be kept.
@@ -86,6 +88,9 @@ def discard_forced(jobs: list[Job], config: Config, folder: Path) -> list[str]:
     # Discard the records, except for those of alignments on which a user has drawn labels.
     notices = []
     for record in dict.fromkeys(records):
+        keep_foreign_outputs([record])
+        if record.is_file():
+            remember_permissions(record)
         if not record.name.endswith(QUALITY_SUFFIX):
             discard_provenance(record)
         elif notice := _discard_alignment(record, config, results):
@@ -93,7 +98,7 @@ def discard_forced(jobs: list[Job], config: Config, folder: Path) -> list[str]:
     return notices
 
 
-def require_remakable(jobs: list[Job], config: Config, folder: Path) -> None:
+def require_remakable(jobs: list[ScheduledJob], config: Config, folder: Path) -> None:
     """Raise `StoreError` if a forced job could not make its result again, because its inputs are lost.
 
     Call this before `discard_forced`, which would otherwise destroy the only copy of that result.
@@ -103,7 +108,7 @@ def require_remakable(jobs: list[Job], config: Config, folder: Path) -> None:
     for job in jobs:
         # A rule that does only a part of the work, such as `align`, counts as the rule that finishes it.
         stage = PARENT_RULES.get(job.rule, job.rule)
-        if stage in ("restore", "stitch", "pyramid") or _replans_retired_result(job, results):
+        if stage in ("restore", "stitch", "pyramid") or _replans_faulty_result(job, results):
             output = layout.restored_store(results, job.wildcards["dataset"], job.wildcards["model"])
         elif stage == "train":
             output = layout.model(folder, job.name)
@@ -116,9 +121,9 @@ def require_remakable(jobs: list[Job], config: Config, folder: Path) -> None:
             require_replaceable(output, remaking.future_replacement(output))
 
 
-def _replans_retired_result(job: Job, results: Path) -> bool:
-    """Return whether a job plans a result that a retired model has made, which is then restored again."""
-    return job.rule == "plan" and bool(retired_models_behind(layout.restored_store(results, **job.wildcards)))
+def _replans_faulty_result(job: ScheduledJob, results: Path) -> bool:
+    """Return whether a job plans a result with a known fault, which is then restored again."""
+    return job.rule == "plan" and bool(known_fault(layout.restored_store(results, **job.wildcards)))
 
 
 def _discard_alignment(quality: Path, config: Config, results: Path) -> str | None:
@@ -147,7 +152,7 @@ def _first_addition(dataset: str, config: Config, results: Path) -> Path | None:
     return next((addition for store in stores for addition in Manifest(store).additions), None)
 
 
-def _results_of(job: Job, results: Path) -> list[Path]:
+def _results_of(job: ScheduledJob, results: Path) -> list[Path]:
     """Return the records to discard for a job, which are usually its outputs.
 
     A worker that writes only a part of a store has no record, so those of the whole store are returned.
@@ -159,15 +164,15 @@ def _results_of(job: Job, results: Path) -> list[Path]:
             layout.registered_store(results, job.name) / "zarr.json",
             layout.alignment_quality(results, job.name),
         ]
-    return [Path(output) for output in job.outputs]
+    return [Path(output) for output in job.outputs if output.endswith(".json")]
 
 
-def _hashes_hiding_changes(job: Job, config: Config, results: Path) -> Iterator[str]:
+def _hashes_hiding_changes(job: ScheduledJob, config: Config, results: Path) -> Iterator[str]:
     """Yield the hash of a job's result if running the job again may give other voxels under the same hash.
 
     This is so for a restoration, and for the conversion of data at a URL. Other jobs yield nothing.
     """
-    if job.rule == "restore" or _replans_retired_result(job, results):
+    if job.rule == "restore" or _replans_faulty_result(job, results):
         yield read_plan(plan_path(job.name, results)).hash
     elif job.rule in ("acquire", "convert") and parse_source(config.datasets[job.name].source or "").remote:
         file = metadata_file(layout.acquired_store(results, job.name))

@@ -1,7 +1,7 @@
 """What Snakemake was asked to do, and the jobs that it plans.
 
-Apart from the patch in `reruns`, only this module touches Snakemake's objects, and it changes nothing but
-the limits that an option has dropped, and the spelling of GPUs. The options come from the settings classes of
+Only this module touches Snakemake's objects. It replaces none of their methods, and changes nothing but the
+limits that an option has dropped, and the spelling of GPUs. The options come from the settings classes of
 Snakemake's API, and the jobs from the interfaces that it publishes for scheduler and executor plug-ins.
 
 A *profile* is a YAML file of Snakemake's options. Its *sections*, such as ``set-resources`` and
@@ -16,15 +16,13 @@ import shlex
 import sys
 from collections.abc import Callable, Collection, Hashable, Iterable, Mapping
 from contextlib import redirect_stderr, suppress
-from functools import cache, cached_property, partial
-from itertools import count
+from functools import cached_property, partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
 import yaml
 from snakemake.resources import Resource
 from snakemake.settings.enums import Quietness
-from snakemake.settings.types import DAGSettings
 from snakemake_interface_executor_plugins.settings import DeploymentMethod, ExecMode
 
 from emdiffuse.project.running.cluster.containers import ContainerImage
@@ -44,21 +42,20 @@ RESOURCE_OPTION_PREFIXES = ("--prof", "--workflow-p", "--set-", "--default-r", "
 """How the options begin that give resources; Snakemake accepts abbreviations."""
 
 
+FILE_OPTION_PREFIXES = ("--report", "--summary", "-S", "--detailed", "-D", "--delete-", "--list-untracked")
+"""How the options begin that concern the files of finished jobs."""
+
+
 class PlannedJob(NamedTuple):
-    """One of Snakemake's jobs.
+    """One of the jobs that Snakemake will run.
 
     * rule: the name of its rule in the user's Snakefile.
-    * needs: the numbers of the jobs that it depends on.
-    * runs: whether it must run; otherwise its outputs are up to date.
     * resources: returns its resources, which are evaluated only when needed.
     """
 
     rule: str
     wildcards: dict[str, str]
     outputs: list[str]
-    logs: list[str]
-    needs: list[int]
-    runs: bool
     resources: Callable[[], Any]
 
 
@@ -72,7 +69,6 @@ class Invocation:
         self.is_main = mode == ExecMode.DEFAULT
         self.is_cluster_job = mode == ExecMode.REMOTE
         self.snapshot = RunSnapshot(self.is_main)
-        self.group_numbers = count(1)  # shared by all modules
 
     @property
     def snakefile(self) -> Path:
@@ -308,66 +304,81 @@ class Invocation:
         return self.default_resources | self.set_resources.get(rule, {})
 
     @property
-    def has_own_groups(self) -> bool:
-        """Whether the user assigns the groups, with ``--groups``."""
-        return bool(self._workflow.group_settings.overwrite_groups)
-
-    def forces(self, job: PlannedJob) -> bool:
-        """Return whether the user forces a job.
-
-        The options are consulted, because Snakemake's own flag is also set for the jobs of a killed run.
-        """
-        is_named = job.rule in self._forced_names or any(self.forces_file(output) for output in job.outputs)
-        return job.runs and (self._workflow.dag_settings.forceall or is_named)
-
-    def forces_any(self, rules: Iterable[str], files: Iterable[Path]) -> bool:
-        """Return whether the user forces one of some rules or files, before the jobs are known."""
-        is_named = not self._forced_names.isdisjoint(rules) or any(map(self.forces_file, files))
-        return is_named or self._dag_settings.forceall
-
-    def forces_file(self, file: Path | str) -> bool:
-        """Return whether the user forces a file by its name."""
-        return make_absolute(file) in (make_absolute(name) for name in self._forced_names)
-
-    def has_rule_for(self, path: Path) -> bool:
-        """Return whether a rule can make a file or a folder."""
-        return any(rule.is_producer(str(path)) for rule in self._workflow.rules)
+    def executes(self) -> bool:
+        """Whether jobs are run, touched or listed in a dry run, unlike with an option such as ``--dag``."""
+        return self._workflow.executor_plugin is not None
 
     @property
+    def changes_results(self) -> bool:
+        """Whether jobs really run."""
+        return self.executes and not (self.is_dry_run or self.only_touches)
+
+    @property
+    def deletes_outputs(self) -> bool:
+        """Whether the user has given ``--delete-all-output``."""
+        return any(word.startswith("--delete-all") for word in sys.argv)
+
+    @cached_property
+    def shows_all_jobs(self) -> bool:
+        """Whether an option such as ``--rulegraph`` concerns the whole pipeline, and not its files."""
+        return not (self.executes or any(word.startswith(FILE_OPTION_PREFIXES) for word in sys.argv))
+
+    @property
+    def allows_batches(self) -> bool:
+        """Whether no option needs each job under its own rule."""
+        settings = self._workflow.dag_settings
+        has_own_groups = self._workflow.group_settings.overwrite_groups
+        return not (has_own_groups or settings.omit_from or settings.allowed_rules or settings.batch)
+
+    @property
+    def until(self) -> Collection[str]:
+        """The rules and files of ``--until``."""
+        return frozenset(self._workflow.dag_settings.until)
+
+    def names_rule(self, rule: str) -> bool:
+        """Return whether an option names a rule. One without wildcards is then a target."""
+        settings = self._workflow.dag_settings
+        return rule in (*settings.targets, *settings.forcerun, *settings.until)
+
+    def forces(self, rules: Iterable[str] = (), files: Iterable[Path] = ()) -> bool:
+        """Return whether the user forces one of some rules or files."""
+        is_named = not self._forced_names.isdisjoint(rules) or any(map(self.forces_file, files))
+        return is_named or self._workflow.dag_settings.forceall
+
+    def forces_file(self, file: Path) -> bool:
+        """Return whether the user forces a file by its name."""
+        return bool(self._forced_names) and make_absolute(file) in map(make_absolute, self._forced_names)
+
+    @cached_property
     def _forced_names(self) -> set[str]:
-        settings = self._dag_settings
+        settings = self._workflow.dag_settings
         return {*settings.forcerun, *(settings.targets if settings.forcetargets else ())}
 
+    def used_names(self, rules: Any, names: Iterable[str]) -> dict[str, str]:
+        """Return which of some `rules` of a module the user's Snakefile has taken, and under which names."""
+        used = {id(rule) for rule in self._workflow.rules}
+        defined = {name: getattr(rules, name).rule for name in names}
+        return {name: rule.name for name, rule in defined.items() if id(rule) in used}
+
     @property
-    def _dag_settings(self) -> DAGSettings:
-        """The options that choose jobs, which Snakemake sets only once it has read the Snakefile."""
-        return self._workflow.dag_settings or _forcing_options(*sys.argv[1:])
+    def rule_names(self) -> set[str]:
+        """The names of all rules."""
+        return {rule.name for rule in self._workflow.rules}
+
+    def has_rule_for(self, path: Path, among: Collection[str] | None = None) -> bool:
+        """Return whether any rule, or one `among` some, can make a file or a folder."""
+        rules = (rule for rule in self._workflow.rules if among is None or rule.name in among)
+        return any(rule.is_producer(str(path)) for rule in rules)
 
     def jobs(self) -> dict[int, PlannedJob]:
-        """Return the jobs that still have to run and all that they depend on, by number."""
-        dag = self._workflow.dag
-        running = set(dag.needrun_jobs())
+        """Return the jobs that still have to run, by number."""
         jobs = {}
-        pending = list(running)
-        while pending:
-            job = pending.pop()
-            if job.jobid not in jobs:
-                (target,) = job.get_target_spec()
-                earlier = list(dag.job_dependencies(job))
-                outputs = [str(output) for output in job.output]
-                logs = [str(log) for log in job.log]
-                needs = [other.jobid for other in earlier]
-                resources = partial(getattr, job, "resources")
-                jobs[job.jobid] = PlannedJob(
-                    job.name, {**target.wildcards_dict}, outputs, logs, needs, job in running, resources
-                )
-                pending += earlier
+        for job in self._workflow.dag.needrun_jobs():
+            (target,) = job.get_target_spec()
+            outputs = [str(output) for output in job.output]
+            resources = partial(getattr, job, "resources")
+            jobs[job.jobid] = PlannedJob(job.name, {**target.wildcards_dict}, outputs, resources)
         return dict(sorted(jobs.items()))
-
-    def unfinished(self) -> Iterable[int]:
-        """Return the numbers of the jobs that have not succeeded so far."""
-        dag = self._workflow.dag
-        return [job.jobid for job in dag.needrun_jobs() if not dag.finished(job)]
 
     @cached_property
     def _command_line(self) -> dict[str, Any]:
@@ -407,19 +418,6 @@ def _parse_options(*arguments: str) -> dict[str, Any]:
         _, options = parse_args(list(arguments))
         return dict(vars(options))
     return {}
-
-
-@cache
-def _forcing_options(*arguments: str) -> DAGSettings:
-    """Return what a command line forces; nothing if another program has started Snakemake."""
-    from snakemake.cli import get_argument_parser
-
-    with suppress(SystemExit), redirect_stderr(io.StringIO()):
-        given = get_argument_parser().parse_args(list(arguments))
-        return DAGSettings(
-            targets=given.targets, forcetargets=given.force, forceall=given.forceall, forcerun=given.forcerun
-        )
-    return DAGSettings()
 
 
 def _resources_by_rule(options: Mapping[str, Any]) -> dict[str, dict[str, Any]]:

@@ -1,7 +1,7 @@
 """Name the target that makes a result whose own path was given to Snakemake.
 
-Stores, models and exported files are no outputs of rules, because Snakemake deletes the outputs of a job
-before it starts. The rules declare a file that is written last instead.
+Stores, models and exported files are no outputs of rules, because Snakemake would copy or delete them.
+The rule `result` declares a file that is written last instead.
 """
 
 import shlex

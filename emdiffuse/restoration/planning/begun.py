@@ -48,7 +48,7 @@ def _has_voxels(plan: Plan) -> bool:
 
 
 def has_finished_result(plan: Plan) -> bool:
-    """Return whether the result of a plan was finished, even if Snakemake has removed its metadata since."""
+    """Return whether the result of a plan was finished, even if its metadata were removed since."""
     try:
         return read_provenance(metadata_file(plan.restored)).hash == plan.hash
     except StoreError:

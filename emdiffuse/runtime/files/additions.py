@@ -41,7 +41,7 @@ _NODE_FILES = {"zarr.json", ".zgroup", ".zarray", "info"}
 ADDED_ATTRIBUTES_FILE = ".added.json"
 """File that holds a group's user attributes while the group is being rewritten."""
 METADATA_BACKUP = ".zarr.json.kept"
-"""Backup of a group's metadata, which survives when Snakemake deletes them; see `stores.provenance`."""
+"""Backup of a group's metadata, which survives when they are deleted; see `stores.provenance`."""
 _ATTRIBUTE_FILES = (METADATA_BACKUP, "zarr.json", ".zattrs")
 
 

@@ -30,7 +30,7 @@ def lost_files(node: Path) -> Iterator[Path]:
     """Yield the shards and the files of metadata of a group or an array that are gone or cut short."""
     file = node / ZARR_METADATA
     try:
-        # Snakemake removes the metadata of a store before its job, but not their copy.
+        # A store that is being updated has only the copy of its metadata.
         metadata = json.loads((file if file.exists() else node / METADATA_BACKUP).read_bytes())
     except FileNotFoundError, ValueError:
         yield file

@@ -296,8 +296,8 @@ CHECKED_ELSEWHERE = {"validate", "view_in_napari", "aligned", "configuration", "
 
 def test_every_command_and_function_with_a_path_is_called():
     called = {word for line in COMMANDS.splitlines() for word in line.split()[:3]}
-    # `doctor` only measures time, and `clean` needs a run of Snakemake
-    assert {command for command, _, _ in PATH_PARAMETERS} - called == {"doctor", "clean"}
+    # `doctor` only measures time, and the others need a run of Snakemake
+    assert {command for command, _, _ in PATH_PARAMETERS} - called == {"doctor", "clean", "short-jobs"}
     for name, location in PROMISED.items():
         function = pkgutil.resolve_name(location)
         if inspect.isfunction(function) and "Path" in str(parameters_of(function)):

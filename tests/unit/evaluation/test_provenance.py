@@ -10,7 +10,6 @@ from emdiffuse.compat.checks import needs_check
 from emdiffuse.config import Calibration, Config, layout
 from emdiffuse.config.paths import TORCHVISION_WEIGHTS
 from emdiffuse.evaluation import provenance
-from emdiffuse.evaluation.metrics import MEASURES
 from emdiffuse.stores.provenance import stage_provenance
 
 RAW = stage_provenance("raw", "", {})
@@ -27,18 +26,6 @@ def test_calibration_hashes_its_settings_but_not_the_name_of_its_data():
     plain, second = (provenance.calibration_provenance("a", settings, flag, RAW) for flag in (False, True))
     assert "dataset" not in plain.settings and plain.settings["block"] == 32
     assert second.settings == plain.settings | {"second_scan": True}
-
-
-def test_new_methods_and_metrics_are_missing_from_earlier_baselines():
-    settings = {
-        "methods": ["nearest", "cubic", "flow"],
-        "measures": [name for name in MEASURES if name != "fsim"],
-    }
-    assert provenance.missing_from_baselines(stage_provenance("", "", settings), "vemdiffuse-i") == [
-        "linear",
-        "fsim",
-    ]
-    assert provenance.missing_from_baselines(RAW, "vemdiffuse-i") == []
 
 
 @pytest.mark.parametrize(

@@ -6,7 +6,7 @@ import torch
 from emdiffuse.models import cuda_builds, devices
 from emdiffuse.models.cuda_builds import GpuInfo
 from emdiffuse.project.running.cluster.job_messages import JobMessages
-from emdiffuse.project.running.status.jobs import Job
+from emdiffuse.project.running.status.jobs import ScheduledJob
 from emdiffuse.runtime import machine
 from emdiffuse.runtime.errors import AccessError
 from emdiffuse.runtime.progress import preserve_logger, setup_logging
@@ -81,7 +81,7 @@ def test_run_repeats_once_what_the_jobs_that_go_on_warn_of(driver, tmp_path, mon
     said = []
     warnings = JobMessages(lambda level, text: said.append(text))
     for worker in "12":
-        job = Job("restore", {}, [], str(tmp_path / f"{worker}.log"))
+        job = ScheduledJob("restore", {}, [], str(tmp_path / f"{worker}.log"))
         warnings.follow(job)
         with preserve_logger():
             setup_logging(tmp_path / f"{worker}.log")

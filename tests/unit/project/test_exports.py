@@ -19,8 +19,8 @@ from emdiffuse.project.exports import (
     export_result,
     export_stamp,
     exported_file,
-    reason_to_export,
 )
+from emdiffuse.project.jobs.findings import lost_export
 from emdiffuse.runtime.errors import ConfigError, OutputError
 from emdiffuse.runtime.files.manifest import Manifest
 from emdiffuse.stores.provenance import digest
@@ -34,22 +34,20 @@ def test_export_has_the_voxels_and_is_replaced_in_a_moved_project(format, tmp_pa
     job = (RESTORED, out, format, Path("done"))
     export_result(*job)
     Path.cwd().rename(tmp_path / "moved")
-    assert reason_to_export(*job) is None
+    assert lost_export(out) is None
     export_result(*job)
     exported = emdiffuse.open(out)
     np.testing.assert_array_equal(exported[:], emdiffuse.open(RESTORED)[:])
     assert exported.voxel_size == pytest.approx((10, 10, 10))
 
 
-def test_export_is_out_of_date_for_another_result_or_format():
+def test_export_is_recorded_and_its_loss_is_noticed():
     out = layout.exported_path(layout.RESULTS, "a-m", "tiff")
     marker = Path("done")
     export_result(RESTORED, out, "tiff", marker)
-    assert exported_file(marker) == out and reason_to_export(RESTORED, out, "tiff", marker) is None
-    assert reason_to_export(RESTORED, out, "mrc", marker) == "export changed"
-    assert reason_to_export(direct_project.ACQUIRED, out, "tiff", marker) == "its result changed"
+    assert exported_file(marker) == out and lost_export(out) is None
     out.unlink()
-    assert reason_to_export(RESTORED, out, "tiff", marker) == f"{out} was deleted"
+    assert lost_export(out) == f"{out} was deleted"
 
 
 @pytest.mark.parametrize("format", ["mrc", pytest.param("tiff-slices", marks=pytest.mark.exhaustive)])

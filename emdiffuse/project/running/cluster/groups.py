@@ -1,8 +1,8 @@
-"""Choose which short jobs are submitted together, as one cluster job (a *group*).
+"""Choose which short jobs run together, as one batch (a *group*).
 
 * row: a raw dataset, that is, one row of the sample sheet.
-* part: a set of rows whose jobs may share groups. All stages use the same parts, because a failure stops its
-  whole group and everything that depends on it.
+* part: a set of rows whose jobs may share groups. All stages use the same parts, so that the
+  parts never wait for one another.
 * kind: the partition and devices that a job needs.
 * level: the number of changes of kind between a job and the last jobs that depend on it. A group holds only
   one level, so that it never waits for a job that in turn waits for the group.
@@ -21,9 +21,9 @@ from typing import NamedTuple
 MAX_SHORT_JOB_SECONDS = 660
 """Longest estimated time of a job that is grouped with others."""
 MAX_JOBS_PER_GROUP = 150
-"""Maximum number of jobs in a group; Snakemake names them all on one command line."""
+"""Maximum number of jobs in a group."""
 TARGET_PART_COUNT = 5
-"""Number of parts into which the rows of a sheet are divided; they run in parallel and fail independently."""
+"""Number of parts into which the rows of a sheet are divided, which run in parallel on a cluster."""
 MIN_ROWS_PER_PART = 8
 """Rows that a part may always hold, so that small sheets are not divided."""
 
@@ -36,28 +36,15 @@ class ShortJob(NamedTuple):
     seconds: float
 
 
-def dependencies_of_run(
-    needs: Mapping[int, Collection[int]], running: Collection[int]
-) -> dict[int, list[int]]:
-    """Return the dependencies among the jobs that are `running`, and the finished ones between them.
-
-    A finished job depends on a running one if a deleted store is made again. Snakemake refuses a group that
-    has such a job between two of its members, so it must count like a long job.
-    """
-    relevant: dict[int, list[int]] = {}
-    for job in TopologicalSorter(needs).static_order():
-        earlier = sorted(needed for needed in needs[job] if needed in relevant)
-        if earlier or job in running:
-            relevant[job] = earlier
-    return dict(sorted(relevant.items()))
-
-
 def form_groups(
-    needs: Mapping[int, Collection[int]], short: Mapping[int, ShortJob], max_seconds: float
+    needs: Mapping[int, Collection[int]],
+    short: Mapping[int, ShortJob],
+    max_seconds: float,
+    cores: int | None = None,
 ) -> list[list[int]]:
-    """Return groups of two or more `short` jobs, each in an order in which they can run.
+    """Return groups of `short` jobs, each in an order in which they can run; none if no two can share one.
 
-    `needs` maps every job to those that it depends on.
+    `needs` maps every job to those that it depends on. On one machine, each of its `cores` gets a part.
     """
     # Find the long jobs that each job waits for; a long job counts itself.
     order = list(TopologicalSorter(needs).static_order())
@@ -77,7 +64,9 @@ def form_groups(
         return {job: (kinds[job], awaited[job], levels[job]) for job in order if job in kinds}
 
     # Divide the rows into parts, and group the jobs of one class within each part.
-    parts = _assign_rows_to_parts(short, classify({job: short[job].kind for job in short}), max_seconds)
+    parts = _assign_rows_to_parts(
+        short, classify({job: short[job].kind for job in short}), max_seconds, cores
+    )
     # Jobs without a row, such as the report, would tie several parts together. So they are grouped only if
     # there is a single part, whose number is 0.
     if not any(parts.values()):
@@ -86,11 +75,12 @@ def form_groups(
     kinds = {number: (parts[job.row], job.kind) for number, job in short.items() if job.row in parts}
     for job, key in classify(kinds).items():
         groups[key].append(job)
-    return [group for group in groups.values() if len(group) > 1]
+    # A single job stays a group too, or its failure would keep the groups after it from starting.
+    return list(groups.values()) if any(len(group) > 1 for group in groups.values()) else []
 
 
 def _assign_rows_to_parts(
-    short: Mapping[int, ShortJob], classes: Mapping[int, Hashable], max_seconds: float
+    short: Mapping[int, ShortJob], classes: Mapping[int, Hashable], max_seconds: float, cores: int | None
 ) -> dict[str | None, int]:
     """Divide the rows into parts in which each class of jobs fits into a group; omit rows that never fit."""
     rows: dict[str, list[int]] = defaultdict(list)
@@ -107,6 +97,8 @@ def _assign_rows_to_parts(
         )
 
     rows_per_part = max(ceil(len(rows) / TARGET_PART_COUNT), MIN_ROWS_PER_PART)
+    if cores:
+        rows_per_part = ceil(len(rows) / cores)
     parts: list[list[str]] = [[]]
     for row in sorted(row for row in rows if fits_in_group([row])):
         if len(parts[-1]) >= rows_per_part or not fits_in_group([*parts[-1], row]):

@@ -5,7 +5,7 @@ import threading
 from collections.abc import Callable
 from functools import cache
 
-from emdiffuse.project.running.status.jobs import Job
+from emdiffuse.project.running.status.jobs import ScheduledJob
 
 POLL_SECONDS = 20.0
 """Time between two checks of the jobs, which may run for days."""
@@ -16,12 +16,12 @@ class JobMessages:
 
     def __init__(self, log: Callable[[int, str], object]) -> None:
         self._log_once = cache(log)
-        self._jobs: list[Job] = []
+        self._jobs: list[ScheduledJob] = []
         self._lock = threading.Lock()
         self._has_ended = threading.Event()
         self._thread = threading.Thread(target=self._poll_until_ended, daemon=True)
 
-    def follow(self, job: Job) -> None:
+    def follow(self, job: ScheduledJob) -> None:
         """Start watching a submitted job."""
         with self._lock:
             self._jobs.append(job)

@@ -25,7 +25,7 @@ from emdiffuse.project.rules import RULES
 from emdiffuse.project.running.cluster.destinations import JobDestinations
 from emdiffuse.project.running.cluster.sbatch import hide_default_partition
 from emdiffuse.project.running.invocation import Invocation, once_per_workflow
-from emdiffuse.project.running.status.jobs import Job
+from emdiffuse.project.running.status.jobs import ScheduledJob
 from emdiffuse.runtime.slurm import commands
 from emdiffuse.runtime.slurm.jobs import OWN_JOB_LIMIT_REASONS, QueuedJob, queued_jobs
 from emdiffuse.runtime.slurm.watch import NOT_REQUEUED_MESSAGE, StuckJobMonitor, remedy_for
@@ -195,14 +195,14 @@ class QueueWatch:
 
         logger.warning(f"SLURM job {queued.number} {cause}.")
         record = destinations.run.record
-        for job in members[:1]:  # the first of a group is blamed
+        for job in members[:1]:  # the first of a batch is blamed
             record.update([job], state="failed", reason=f"{job.title} {cause}")
         record.update(members[1:], state="waiting")
         commands.run("scancel", queued.number, cluster=cluster)  # it takes up room in the queue
         self._submitted.remove(queued.number)
         return True
 
-    def _members(self, comment: str) -> tuple[JobDestinations, list[Job]]:
+    def _members(self, comment: str) -> tuple[JobDestinations, list[ScheduledJob]]:
         """Return the run of the SLURM job with this comment, and the jobs in it, in the order of `RULES`."""
         for destinations in self._destinations:
             jobs = list(destinations.run.jobs.values())

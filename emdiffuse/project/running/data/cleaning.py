@@ -8,22 +8,24 @@ users have added nothing to it.
 import shutil
 import uuid
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 
 from tqdm import tqdm
 
-from emdiffuse.config import Config, Restoration, layout
+from emdiffuse.config import Restoration, layout
 from emdiffuse.config.sources import parse_source
 from emdiffuse.decision.record import with_decisions
 from emdiffuse.evaluation.provenance import has_excerpt
 from emdiffuse.evaluation.report.excerpts import copy_store_metadata
 from emdiffuse.evaluation.report.portraits import load_or_make_portrait, stack_datasets
 from emdiffuse.evaluation.report.write import keep_excerpts
+from emdiffuse.project.completion import Project
+from emdiffuse.project.jobs.judging import Judge
+from emdiffuse.project.jobs.listing import list_jobs
 from emdiffuse.project.running.data.raw_inputs import RawInput
 from emdiffuse.project.running.data.remaking import StoreDependencies
-from emdiffuse.project.running.staleness import StalenessChecker
 from emdiffuse.runtime.errors import OutputError, StoreError
 from emdiffuse.runtime.files.additions import NO_GRID, added_attributes
 from emdiffuse.runtime.files.manifest import Manifest
@@ -46,11 +48,11 @@ class IntermediateStore:
 class StoreCleaner:
     """Finds and deletes the intermediate stores of the run in a `folder`."""
 
-    def __init__(self, config: Config, folder: Path) -> None:
+    def __init__(self, config: Project, folder: Path) -> None:
         self.folder = folder
         self.results = folder / layout.RESULTS
+        self._judge = Judge(list_jobs(config, folder))
         self.config = config = with_decisions(config, self.results)
-        self._staleness = StalenessChecker(config, folder, notify=lambda message: None)
         self._finished = [item for item in config.restorations if self._is_finished(item)]
 
     def stores(self) -> list[IntermediateStore]:
@@ -91,7 +93,6 @@ class StoreCleaner:
             if not store.name.startswith(TRASH_PREFIX):
                 _require_deletable(store, remaking)
         for store in progress(stores, len(stores), "deleting", "store"):
-            self._remove_worker_markers(store)
             trash = store.rename(store.with_name(f"{TRASH_PREFIX}{uuid.uuid4().hex}"))
             shutil.rmtree(trash)
 
@@ -138,23 +139,16 @@ class StoreCleaner:
 
     def _is_finished(self, item: Restoration) -> bool:
         """Return whether a restoration, with its evaluation or check, exists and is up to date."""
-        names = (self.results, item.dataset, item.label)
-        outputs = {"plan": layout.plan(*names), "pyramid": layout.restored_store(*names) / "zarr.json"}
-        if self.config.is_decided(item):  # the plan follows the saved decision, even an outdated one
-            outputs["decide"] = layout.decision(*names)
-        if self.config.truth(item):
-            outputs["evaluate"] = layout.evaluation(*names)
-        if self.config.is_checked(item) and (self.config.check or layout.check(*names).exists()):
-            outputs["check"] = layout.check(*names)
-        wildcards = {"dataset": item.dataset, "model": item.label}
-        return all(self._is_current(rule, wildcards, output) for rule, output in outputs.items())
+        rules = ["pyramid", "evaluate"]
+        if self.config.check or layout.check(self.results, item.dataset, item.label).exists():
+            rules.append("check")
+        return self._are_current(f"{rule}/{item.key}" for rule in rules)
 
     def _is_trained(self, model: str) -> bool:
-        rule = "import_weights" if self.config.models[model].weights else "train"
-        return self._is_current(rule, {"model": model}, layout.model(self.folder, model) / "model.json")
+        return self._are_current([f"train/{model}"])
 
-    def _is_current(self, rule: str, wildcards: dict[str, str], output: Path) -> bool:
-        return output.exists() and not self._staleness.reason(rule, wildcards, [output])
+    def _are_current(self, names: Iterable[str]) -> bool:
+        return not self._judge.due(name for name in names if name in self._judge.jobs)
 
     def _configured_inputs(self) -> Iterator[Path]:
         """Yield the raw data and masks of the configuration, and all folders that contain them."""
@@ -168,13 +162,6 @@ class StoreCleaner:
             resolved = path.resolve()
             yield resolved
             yield from resolved.parents
-
-    def _remove_worker_markers(self, store: Path) -> None:
-        """Remove the markers of the workers that wrote a store, which must run again if it is needed."""
-        prefix = f"{store.name.removesuffix('.ome.zarr')}-aligned-"
-        for marker in store.parent.glob("*.done"):
-            if marker.name.startswith(prefix):
-                marker.unlink()
 
 
 def _require_deletable(store: Path, remaking: StoreDependencies) -> None:

@@ -1,33 +1,105 @@
-"""Find the conversions that must not run because raw data are lost, and the jobs that depend on them.
+"""The raw data of all datasets of a project, and the conversions that must not run because these are lost.
 
-What was made from lost data must not be replaced, but the other datasets of the run should continue. If the
-converted store fits the configuration, the run continues from that store (`WorkflowRun.raw_inputs`).
-Otherwise the conversion job fails with an error, so no job that depends on it starts. Jobs are identified by
-the numbers that Snakemake gives them.
+What was made from lost data must not be replaced, but the other datasets of a run should continue. If the
+converted store fits the configuration, it is *final*, and the run continues from it. Otherwise the conversion
+fails with an error, and so no job that depends on it does anything.
 """
 
-from emdiffuse.project.running.run import WorkflowRun
-from emdiffuse.project.running.status.jobs import with_dependents
+from collections.abc import Callable, Iterator
+from functools import cached_property
+from pathlib import Path
+
+from emdiffuse.config import Config, layout
+from emdiffuse.config.sources import parse_source
+from emdiffuse.project.running.data.raw_inputs import RawInput
+from emdiffuse.runtime.errors import EmdiffuseError
 
 CONVERSION_RULES = ("acquire", "convert")
 
 
-def refused_conversions(run: WorkflowRun) -> dict[int, str]:
-    """Return the planned conversions that lack their raw data, by number, with the error of each."""
-    refused = {}
-    for number, job in run.jobs.items():
-        planned = run.planned[number]
-        if job.rule not in CONVERSION_RULES or not planned.runs:
-            continue
-        raw = run.raw(job.name)
-        refusal = run.refusal(job.name)
-        if refusal and not run.can_fetch(raw):
-            refused[number] = refusal
-        elif raw.is_remote and run.invocation.forces(planned) and not raw.seems_convertible():
-            refused[number] = f"datasets.{job.name}: '{raw.location}' cannot be read; check the address"
-    return refused
+class RawData:
+    """The `RawInput` of each raw dataset, as it was when it was first asked for.
 
+    `is_forced` says whether the user forces a file by its name, `has_rule` whether their own rule makes it.
+    """
 
-def with_dependent_jobs(run: WorkflowRun, numbers: set[int]) -> set[int]:
-    """Return the given job numbers, and those of all jobs that depend on them."""
-    return with_dependents(numbers, {number: job.needs for number, job in run.planned.items() if job.runs})
+    def __init__(
+        self,
+        config: Config,
+        results: Path,
+        is_forced: Callable[[Path], bool] = lambda file: False,
+        has_rule: Callable[[Path], bool] = lambda file: False,
+    ) -> None:
+        self.config = config
+        self.results = results
+        self.names = [name for name, dataset in config.datasets.items() if not dataset.derived]
+        self._is_forced = is_forced
+        self._has_rule = has_rule
+        self._inputs: dict[str, RawInput] = {}
+
+    def __getitem__(self, name: str) -> RawInput:
+        if name not in self._inputs:
+            self._inputs[name] = self.read(name)
+        return self._inputs[name]
+
+    def read(self, name: str) -> RawInput:
+        """Return the raw data of a dataset as they are now."""
+        return RawInput(self.config.datasets[name], name, layout.acquired_store(self.results, name))
+
+    def forget(self) -> None:
+        """Look at the files again, as a user's rule may have made them."""
+        self._inputs.clear()
+
+    def confirms_loss(self, name: str) -> bool:
+        """Return whether the user accepts the loss of a dataset's files, by forcing its store by name."""
+        return not self[name].missing and self._is_forced(self[name].store / "zarr.json")
+
+    def can_fetch(self, name: str) -> bool:
+        """Return whether raw data are absent, and a user's rule makes them."""
+        return not self[name].path.exists() and self._has_rule(self[name].path)
+
+    def refusal(self, name: str) -> str | None:
+        """Return why a dataset is not converted again."""
+        return None if self.confirms_loss(name) else self[name].refusal
+
+    def refusal_of_job(self, name: str, is_forced: bool) -> str | None:
+        """Return the error with which the conversion of a dataset would end for lack of its data."""
+        raw = self[name]
+        if self.refusal(name) and not self.can_fetch(name):
+            return self.refusal(name)
+        if raw.is_remote and is_forced and not raw.seems_convertible():
+            return f"datasets.{name}: '{raw.location}' cannot be read; check the address"
+        return None
+
+    def is_final(self, name: str) -> bool:
+        """Return whether a converted store has to stand in for its raw data."""
+        raw = self[name]
+        return bool(self.refusal(name)) and not self.can_fetch(name) and raw.can_continue()
+
+    def change(self, name: str) -> str | None:
+        """Return how the raw files differ from those of the last conversion, if they may be converted."""
+        raw = self[name]
+        if raw.record is None or raw.refusal:
+            return None
+        try:
+            files = raw.state()
+            return files.change(raw.record.parent) if files else None
+        except EmdiffuseError, OSError:
+            return "its raw data cannot be read"
+
+    @cached_property
+    def last_files(self) -> dict[str, str]:
+        """The file with which each stack ended when the run began. Later files wait for the next run."""
+        return {name: str(file) for name in self.names if (file := self[name].last_file)}
+
+    @cached_property
+    def left_out(self) -> dict[str, list[str]]:
+        """The raw files of each dataset that were there when the run began, but that it does not take."""
+        files = {name: self[name].left_out for name in self.names if not self.confirms_loss(name)}
+        return {name: [str(path) for path in paths] for name, paths in files.items() if paths}
+
+    def archived_inputs(self, name: str) -> Iterator[str]:
+        """Yield the mask and the transforms of a dataset, if they are gone with its raw data."""
+        for file in (self.config.tissue_mask(name), self.config.alignment(name).transforms):
+            if file and not parse_source(file).exists and self[self.config.origin(name)].loss:
+                yield file

@@ -301,7 +301,7 @@ class RawInput:
         return all(key == "within" or recorded.settings.get(key) == value for key, value in settings.items())
 
     def restore_metadata(self) -> None:
-        """Restore the metadata of the converted store, which Snakemake removes before a job that may fail."""
+        """Restore the metadata of the converted store, if only their backup is left."""
         file = self.store / "zarr.json"
         if not file.exists() and self._conversion_provenance():
             with suppress(OSError, EmdiffuseError), atomic_file(file) as temporary:

@@ -8,6 +8,7 @@ running then finds it missing, and stops.
 
 import json
 import os
+import shutil
 import uuid
 from collections.abc import Callable
 from pathlib import Path
@@ -34,6 +35,8 @@ class RunSnapshot:
         if self.saved and is_superseded():
             exit_with_error(SUPERSEDED_MESSAGE)
         self._values = json.loads(Path(os.environ[SNAPSHOT_VARIABLE]).read_bytes()) if self.saved else {}
+        self.name: str = self.frozen("name", lambda: f"run-{uuid.uuid4().hex[:12]}")
+        self.markers = layout.workflow_state(Path()) / self.name
 
     def frozen(self, key: str, compute: Callable[[], Any]) -> Any:
         """Return a value that can be stored as JSON: in a job, the one that the main process computed."""
@@ -43,12 +46,14 @@ class RunSnapshot:
 
     def save(self) -> None:
         """Save the frozen values for all jobs that start from now on, and remove those of earlier runs."""
-        file = SNAPSHOT_FOLDER.absolute() / f"run-{uuid.uuid4().hex}.json"
-        earlier = list(SNAPSHOT_FOLDER.glob("run-*.json"))
+        file = SNAPSHOT_FOLDER.absolute() / f"{self.name}.json"
+        earlier = set(file.parent.glob("run-*.json")) - {file}
         write_atomically(file, json.dumps(self._values, default=str))
         os.environ[SNAPSHOT_VARIABLE] = str(file)
         for old in earlier:
             old.unlink(missing_ok=True)
+        for markers in set(self.markers.parent.glob("run-*")) - {self.markers}:
+            shutil.rmtree(markers, ignore_errors=True)
 
 
 def as_argument(settings: str) -> str:

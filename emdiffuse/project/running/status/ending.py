@@ -13,7 +13,7 @@ from emdiffuse.decision.record import with_decisions
 from emdiffuse.evaluation.findings import finding_lines, findings_by_dataset, loss_warnings
 from emdiffuse.evaluation.report.captions import model_name
 from emdiffuse.project.exports import exported_file
-from emdiffuse.project.running.status.jobs import Job
+from emdiffuse.project.running.status.jobs import ScheduledJob
 from emdiffuse.runtime.errors import escape_controls
 from emdiffuse.runtime.files.additions import json_or_empty
 from emdiffuse.runtime.files.atomic import write_json
@@ -43,7 +43,11 @@ def print_lines(lines: Iterable[str]) -> None:
 
 
 def print_results(
-    config: Config, results: Path, jobs: Iterable[Job], submitted: Collection[Job], has_report: bool
+    config: Config,
+    results: Path,
+    jobs: Iterable[ScheduledJob],
+    submitted: Collection[ScheduledJob],
+    has_report: bool,
 ) -> None:
     """Print the finished results among the jobs of a run, in the order of the configuration.
 
@@ -93,7 +97,7 @@ def _describe_restoration(
     return item.dataset, models, entry.get("differences", ""), entry.get("verdict", "") + gain
 
 
-def _location(job: Job, submitted: Collection[Job]) -> tuple[str, str]:
+def _location(job: ScheduledJob, submitted: Collection[ScheduledJob]) -> tuple[str, str]:
     """Return the path of a job's result, and whether this run has made it."""
     return str(Path(job.outputs[0]).parent), "yes" if job in submitted else "no"
 

@@ -6,6 +6,7 @@ they can be compared with files that other machines wrote.
 """
 
 import json
+import os
 import tempfile
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
@@ -15,6 +16,7 @@ from typing import Any, Literal
 
 from emdiffuse.config import layout
 from emdiffuse.config.restorations import shown_name
+from emdiffuse.project.jobs.orders import has_succeeded
 from emdiffuse.project.rules import PARENT_RULES
 from emdiffuse.project.running.configuration import ConfigOrigin
 from emdiffuse.runtime.files.atomic import safe_name
@@ -34,12 +36,14 @@ FAILURE_EXPLANATIONS = {
 
 
 @dataclass(eq=False)
-class Job:
-    """A job of one of our rules.
+class ScheduledJob:
+    """A job of one of our rules, or one of its workers, as a run schedules it.
 
+    * outputs: the files of the result that it contributes to.
     * needs: the logs of the jobs that it depends on, which identify them.
-    * group: the name of the group of short jobs with which it shares a SLURM job, if any.
-    * comment: the comment by which it is found in SLURM's queue; in a group, only the start of that comment.
+    * marker: the file that holds its outcome; see `jobs.orders`.
+    * group: the marker of the batch of short jobs to which it belongs, if any.
+    * comment: the comment by which it, or its batch, is found in SLURM's queue.
     * since: the time of its last submission.
     * reason: why it failed.
     """
@@ -49,6 +53,7 @@ class Job:
     outputs: list[str]
     log: str
     needs: list[str] = field(default_factory=list)
+    marker: str = ""
     group: str = ""
     comment: str = ""
     state: JobState = "waiting"
@@ -77,17 +82,15 @@ class Job:
 
     def runs_in(self, comment: str) -> bool:
         """Return whether the job is, or is part of, the SLURM job with this comment."""
-        if not self.comment:
-            return False
-        return comment.startswith(self.comment) if self.group else comment == self.comment
+        return bool(self.comment) and comment == self.comment
 
     def has_started(self) -> bool:
         """Return whether the job has written to its log since it was submitted."""
         return is_newer(Path(self.log), self.since)
 
     def has_finished(self) -> bool:
-        """Return whether the job has written all its outputs since it was submitted."""
-        return all(is_newer(Path(output), self.since) for output in self.outputs)
+        """Return whether the job has succeeded, which the main process may not know yet."""
+        return bool(self.marker) and has_succeeded(self.marker)
 
     def has_log(self) -> bool:
         """Return whether the log has any content; Snakemake creates an empty one for a job that never ran."""
@@ -164,12 +167,12 @@ class JobRecord:
         files = [_relative_to_cwd(file) for file in origin.files]
         self._write("w", [{"origin": asdict(ConfigOrigin(files, origin.values)), "prefix": str(self.folder)}])
 
-    def add(self, jobs: Iterable[Job]) -> None:
+    def add(self, jobs: Iterable[ScheduledJob]) -> None:
         """Describe jobs that have joined the run."""
         common = {"folder": str(self.folder), "since": self.now()}
         self._write("a", (asdict(job) | common for job in jobs))
 
-    def update(self, jobs: list[Job], **changes: Any) -> None:
+    def update(self, jobs: list[ScheduledJob], **changes: Any) -> None:
         """Change fields of some jobs, in memory and in the record."""
         for job in jobs:
             vars(job).update(changes)
@@ -182,7 +185,7 @@ class JobRecord:
         self.path.touch()
         return self.path.stat().st_mtime
 
-    def read(self) -> list[Job]:
+    def read(self) -> list[ScheduledJob]:
         """Return the jobs of the latest run, with paths that are valid from the working directory."""
         merged: dict[str, dict[str, Any]] = {}
         for event in self._events():
@@ -202,14 +205,20 @@ class JobRecord:
                 with suppress(ValueError):  # a line that is being written
                     yield json.loads(line)
 
-    def _job_from_record(self, values: dict[str, Any]) -> Job:
+    def _job_from_record(self, values: dict[str, Any]) -> ScheduledJob:
         def relocate(path: str) -> str:
             with suppress(ValueError):  # a user's rule may have its files elsewhere
                 return str(self.folder / Path(path).relative_to(values["folder"]))
             return path
 
-        job = Job(**{key.name: values[key.name] for key in fields(Job) if key.name in values})
+        job = ScheduledJob(
+            **{key.name: values[key.name] for key in fields(ScheduledJob) if key.name in values}
+        )
         job.log = relocate(job.log)
+        if job.marker:  # it lies in the working directory of the run, above any `prefix`
+            prefix = Path(values["folder"])
+            workdir = self.folder.joinpath(*[".."] * len(prefix.parts))
+            job.marker = job.marker if prefix.is_absolute() else os.path.normpath(workdir / job.marker)
         job.outputs = [relocate(output) for output in job.outputs]
         job.needs = [relocate(log) for log in job.needs]
         return job

@@ -8,7 +8,7 @@ from emdiffuse.config import Config, Dataset, Restoration
 from emdiffuse.config.instruments import IF_NEEDED
 from emdiffuse.evaluation.report.captions import model_name
 from emdiffuse.project.estimation.workload import Workload
-from emdiffuse.project.running.status.jobs import Job
+from emdiffuse.project.running.status.jobs import ScheduledJob
 from emdiffuse.runtime.progress import format_duration
 from emdiffuse.runtime.wording import join_with_and, plural
 
@@ -18,7 +18,9 @@ LATER_STEPS = {"calibrate": "calibrate", "check": "check", "evaluate": "score", 
 """The words for the rules that may accompany a restoration."""
 
 
-def describe_outlook(config: Config, jobs: Sequence[Job], workload: Workload, slots: int) -> list[str]:
+def describe_outlook(
+    config: Config, jobs: Sequence[ScheduledJob], workload: Workload, slots: int
+) -> list[str]:
     """Return what the unfinished `jobs` of a run would do; `slots` of them can run at a time."""
     rules = defaultdict(set)
     for job in jobs:
@@ -77,7 +79,7 @@ def _restoration_steps(config: Config, item: Restoration, rules: Collection[str]
     return steps + [step for rule, step in LATER_STEPS.items() if rule in rules]
 
 
-def _describe_time(config: Config, jobs: Sequence[Job], workload: Workload, slots: int) -> str:
+def _describe_time(config: Config, jobs: Sequence[ScheduledJob], workload: Workload, slots: int) -> str:
     """Return the number of jobs, and their time: that of the longest chain, or of all in the `slots`."""
     seconds = {job.log: workload.seconds(job.rule, job.wildcards) for job in jobs}
     untimed = []

@@ -20,10 +20,11 @@ from tqdm import tqdm
 
 from emdiffuse.config import layout
 from emdiffuse.config.restorations import shown_name
+from emdiffuse.project.jobs.judging import NEW, Judge
+from emdiffuse.project.jobs.listing import list_jobs
 from emdiffuse.project.rules import PARENT_RULES, RULES
 from emdiffuse.project.running.folder import enter_run_folder, is_running
-from emdiffuse.project.running.staleness import StalenessChecker
-from emdiffuse.project.running.status.jobs import Job, JobRecord, is_newer, plan_path, with_dependents
+from emdiffuse.project.running.status.jobs import JobRecord, ScheduledJob, is_newer, job_subject, plan_path
 from emdiffuse.restoration.output.written import describe_kept, measure_progress
 from emdiffuse.restoration.planning.plan import WORK_PREFIX, Plan, read_plan
 from emdiffuse.runtime.errors import EmdiffuseError, StoreError
@@ -96,8 +97,8 @@ def read_stages(folder: Path, results: Path) -> list[StageStatus]:
 
     # Mark finished stages that are out of date.
     if not active:
-        done = [key for key, stage in stages.items() if stage.state == "done"]
-        for key, reason in outdated_jobs(folder, jobs, done).items():
+        done = {key for key, stage in stages.items() if stage.state == "done"}
+        for key, reason in outdated_jobs(folder, done).items():
             stages[key] = replace(stages[key], state="stale", detail=reason)
 
     # Add the details of training runs and restorations.
@@ -137,7 +138,7 @@ def _add_results(stages: dict[tuple[str, str], StageStatus], folder: Path, resul
             stages[key] = replace(known, percent=stage.percent, seconds_left=stage.seconds_left)
 
 
-def _job_state(job: Job, queued: QueuedJob | None, active: bool) -> StageStatus:
+def _job_state(job: ScheduledJob, queued: QueuedJob | None, active: bool) -> StageStatus:
     """Return the state of a job; `active` says whether the run's main process lives."""
     stage = StageStatus(job.name, job.rule, "done", log=job.log)
     status = job.status()
@@ -145,8 +146,7 @@ def _job_state(job: Job, queued: QueuedJob | None, active: bool) -> StageStatus:
         # The rules in `PARENT_RULES` write only a part of a store, and leave no outputs of their own.
         is_kept = job.rule in PARENT_RULES or all(map(os.path.exists, job.outputs))
         return stage if is_kept else replace(stage, state="deleted")
-    # A report that appears while its job still waits is the partial one that is written after failures.
-    if job.has_finished() and (job.rule, job.state) != ("report", "waiting"):
+    if job.has_finished():
         return stage
     if job.state == "waiting":
         return replace(stage, state="waiting")
@@ -160,6 +160,8 @@ def _job_state(job: Job, queued: QueuedJob | None, active: bool) -> StageStatus:
         return replace(stage, state="stopped")
     if queued and not job.has_started():
         return replace(stage, state="queued", detail=f"in job {queued.number}")
+    if job.group and not job.has_started():
+        return replace(stage, state="waiting")
     return _with_progress(replace(stage, state="running"), status)
 
 
@@ -240,7 +242,7 @@ def _restoration_stage(name: str, plan: Plan) -> StageStatus:
     return StageStatus(name, stage, "running" if is_active else "stopped", 100 * fraction_done, seconds_left)
 
 
-def _find_in_queue(job: Job, queue: list[QueuedJob], folder: Path) -> QueuedJob | None:
+def _find_in_queue(job: ScheduledJob, queue: list[QueuedJob], folder: Path) -> QueuedJob | None:
     """Return the SLURM job of one of ours: by its comment, or by the number of its training job."""
     number = ""
     if job.rule == "train":
@@ -306,38 +308,16 @@ def _describe(stages: list[StageStatus]) -> str:
     return "; ".join(f"{', '.join(names)} {state}" for state, names in listed.items())
 
 
-def outdated_jobs(folder: Path, jobs: Sequence[Job], done: Collection[StageKey]) -> dict[StageKey, str]:
-    """Return why some of the stages that are `done` are out of date; `jobs` are those of the latest run."""
-    recorded = {(job.name, job.rule): job for job in jobs}
-    outputs = {key: [Path(file).absolute() for file in job.outputs] for key, job in recorded.items()}
+def outdated_jobs(folder: Path, done: Collection[StageKey]) -> dict[StageKey, str]:
+    """Return why some of the stages that are `done` are out of date."""
     reasons = {}
-    try:
-        with enter_run_folder(folder) as (config, prefix):
-            staleness = StalenessChecker(config, prefix, lambda message: None)
-            names = {*config.datasets, *config.models, "report"}
-            names |= {f"{item.dataset}/{item.label}" for item in config.restorations}
-            for key in (key for key in done if key[0] in names):
-                rule, wildcards = (
-                    (key[1], recorded[key].wildcards) if key in recorded else _rule_and_wildcards(*key)
-                )
-                if reason := staleness.reason(rule, wildcards, outputs.get(key, [])):
-                    reasons[key] = reason
-    except EmdiffuseError, OSError:  # the next run reports what is wrong with the configuration
-        return {}
-    later = dict.fromkeys(_dependent_stages(reasons, jobs), "an earlier stage is stale")
-    return {key: reason for key, reason in (later | reasons).items() if key in done}
-
-
-def _rule_and_wildcards(name: str, stage: str) -> tuple[str, dict[str, str]]:
-    """Return the rule that judges a stage outside the latest run, and its wildcards."""
-    if stage == "restore":
-        dataset, _, model = name.partition("/")
-        return "plan", {"dataset": dataset, "model": model}
-    return stage, {"model" if stage in ("train", "import_weights") else "dataset": name}
-
-
-def _dependent_stages(stages: Collection[StageKey], jobs: Sequence[Job]) -> set[StageKey]:
-    """Return the stages that need the results of some others, directly or not."""
-    logs = {job.log for job in jobs if (job.name, job.rule) in stages}
-    logs = with_dependents(logs, {job.log: job.needs for job in jobs})
-    return {(job.name, job.rule) for job in jobs if job.log in logs}
+    # The next run reports what is wrong with the configuration.
+    with suppress(EmdiffuseError, OSError), enter_run_folder(folder) as (config, prefix):
+        judge = Judge(list_jobs(config, prefix))
+        for job in judge.jobs.values():
+            rules = [job.rule, *job.parts, *(["acquire"] if job.rule in ACQUIRING_RULES else [])]
+            keys = [(job_subject(job.wildcards) or job.rule, rule) for rule in rules]
+            if any(key in done for key in keys) and (cause := judge.due([job.id]).get(job.id)):
+                is_stale = cause.text != NEW and (cause.purpose != "replace" or job.damage())
+                reasons |= {key: cause.text for key in keys if key in done and is_stale}
+    return reasons

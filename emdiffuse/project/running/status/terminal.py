@@ -15,7 +15,7 @@ from snakemake.logging import logger
 from snakemake_interface_logger_plugins.common import LogEvent
 
 from emdiffuse.config.stages import RULES_BY_STAGE
-from emdiffuse.project.running.status.jobs import Job
+from emdiffuse.project.running.status.jobs import ScheduledJob
 from emdiffuse.runtime.progress import format_clock
 from emdiffuse.runtime.wording import plural
 
@@ -61,11 +61,11 @@ class StageProgress:
         self._planned = Counter[str]()
         self._done = Counter[str]()
 
-    def add(self, jobs: Iterable[Job]) -> None:
+    def add(self, jobs: Iterable[ScheduledJob]) -> None:
         """Count jobs that the run has to execute."""
         self._planned.update(map(_stage_of, jobs))
 
-    def job_finished(self, job: Job) -> None:
+    def job_finished(self, job: ScheduledJob) -> None:
         """Count one of these jobs as done."""
         stage = _stage_of(job)
         self._done[stage] += 1
@@ -78,5 +78,5 @@ class StageProgress:
             logger.info(f"{clock:>7}  {stage}: {done} of {plural(planned, 'job')} done")
 
 
-def _stage_of(job: Job) -> str:
+def _stage_of(job: ScheduledJob) -> str:
     return next(stage for stage, rules in RULES_BY_STAGE.items() if job.rule in rules)

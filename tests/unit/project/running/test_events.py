@@ -18,10 +18,7 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
-import snakemake.api  # `snakemake.dag` cannot be imported first
 from direct_project import ACQUIRED, RESTORED, file_of, raw, save, settings
-from direct_project import run as run_stages
-from slurm_answers import answer
 from snakemake.logging import DefaultFilter, logger
 from snakemake.settings.enums import Quietness
 from snakemake.settings.types import (
@@ -35,12 +32,12 @@ from snakemake_interface_executor_plugins.settings import ExecMode
 from snakemake_interface_logger_plugins.common import LogEvent
 
 from emdiffuse.config import layout
-from emdiffuse.config.shipped import SHIPPED_TASKS, model_folder
-from emdiffuse.project.rules import RULES
+from emdiffuse.config.shipped import SHIPPED_TASKS
+from emdiffuse.project.jobs.orders import BLOCKED, FAILED
+from emdiffuse.project.rules import AUXILIARY_RULES, RULES
 from emdiffuse.project.running import events
 from emdiffuse.project.running.folder import hold_lock, is_running
-from emdiffuse.project.running.status.jobs import Job, JobRecord
-from emdiffuse.runtime.files.atomic import write_atomically
+from emdiffuse.project.running.status.jobs import JobRecord, ScheduledJob
 from emdiffuse.runtime.journal import partial_store
 from emdiffuse.runtime.slurm import commands
 from emdiffuse.runtime.status import BRIEF_VARIABLE, SNAPSHOT_VARIABLE, earlier_log
@@ -51,34 +48,36 @@ OUTPUTS.add(layout.export_marker(layout.RESULTS, "a", "m").as_posix())
 
 
 class SnakemakeJob:
-    """A job as Snakemake describes it. Its dataset is `a`, unless another one follows the rule."""
+    """A job as Snakemake describes it."""
 
-    def __init__(self, number, rule):
-        self.name, _, self.dataset = rule.partition(" ")
-        self.jobid, self.resources, self.container_img_path = number, {}, None
-        self.output, self.log = [f"{number}.out"], [f"{number}.log"]
-
-    def get_target_spec(self):
-        model = {} if self.name in ("acquire", "register") else {"model": "m"}
-        wildcards = {} if self.name == "report" else {"dataset": self.dataset or "a", **model}
-        return [SimpleNamespace(wildcards_dict=wildcards)]
+    def __init__(self, number, rule, wildcards, marker, log):
+        self.name, self.jobid, self.resources, self.container_img_path = rule, number, {}, None
+        self.output, self.log = [marker], [log]
+        self.get_target_spec = lambda: [SimpleNamespace(wildcards_dict=wildcards)]
 
 
 class Snakemake:
     """The workflow of a project with the dataset `a` and the model `m`, and the events that it logs.
 
-    Its jobs are numbered from 0 in the order of `rules`, and each needs the one before it. A rule that is not
-    one of ours is the user's.
+    Its jobs are numbered from 0 in the order of `rules`. Each is that rule's next due job, on the dataset
+    that follows the rule, if any. A rule that is not one of ours is the user's.
     """
 
     def __init__(
-        self, *rules, executor="local", quiet=(), targets=(), forced=(), mode=ExecMode.DEFAULT, **keys
+        self,
+        *rules,
+        executor="local",
+        quiet=(),
+        targets=(),
+        forced=(),
+        mode=ExecMode.DEFAULT,
+        workers=1,
+        **keys,
     ):
-        self.jobs = [SnakemakeJob(number, rule) for number, rule in enumerate(rules)]
-        self.finished = set()
+        self.jobs = []
         our_rules = {
             name: SimpleNamespace(rule=SimpleNamespace(name=name, is_producer=OUTPUTS.__contains__))
-            for name in RULES
+            for name in (*RULES, *AUXILIARY_RULES, "folders")
         }
         flags = {
             "dryrun_exec": executor == "dryrun",
@@ -88,7 +87,6 @@ class Snakemake:
         self.workflow = workflow = SimpleNamespace(
             main_snakefile="Snakefile",
             configfiles=[],
-            modifier=None,
             rules=[entry.rule for entry in our_rules.values()],
             executor_plugin=SimpleNamespace(name=executor, common_settings=SimpleNamespace(**flags)),
             workflow_settings=SimpleNamespace(exec_mode=mode),
@@ -96,18 +94,37 @@ class Snakemake:
             dag_settings=DAGSettings(targets=targets, forcerun=forced),
             deployment_settings=DeploymentSettings(),
             output_settings=OutputSettings(quiet=quiet, dryrun=executor == "dryrun"),
-            resource_settings=ResourceSettings(),
-            dag=SimpleNamespace(
-                needrun_jobs=lambda: self.jobs,
-                job_dependencies=lambda job: self.jobs[: job.jobid][-1:],
-                finished=lambda job: job.jobid in self.finished,
-            ),
+            resource_settings=ResourceSettings(cores=1),
+            group_settings=SimpleNamespace(overwrite_groups="short_jobs" not in rules),
+            dag=SimpleNamespace(needrun_jobs=lambda: self.jobs),
         )
         logger.handlers[:] = [logging.StreamHandler(sys.stderr), logging.FileHandler("snakemake.log")]
-        self.run, scheduling = events.scheduled_run(workflow, Path())
+        folders = map(Path, ("results", "experiments", "logs"))
+        self.run, scheduling, self.agenda = events.scheduled_run(workflow, *folders)
         self.run.configure(settings() | keys)
-        self.run.reruns.adopt(SimpleNamespace(**our_rules))
-        scheduling.limits |= {"convert": 1, "align": 1}
+        self.run.adopt(SimpleNamespace(**our_rules))
+        scheduling.limits |= {"convert": 1, "align": 1, "restore": workers, "stitch": 1}
+        if rules:
+            self.agenda.everything()
+        for rule in rules:
+            self.add(*rule.split())
+
+    def add(self, rule, dataset=None):
+        taken = {job.output[0] for job in self.jobs}
+        jobs = (job for job in self.agenda.scheduled.values() if job.rule == rule and job.marker not in taken)
+        job = next((job for job in jobs if dataset in (None, job.wildcards.get("dataset"))), None)
+        fields = (
+            (job.wildcards, job.marker, job.log)
+            if job
+            else ({}, next(iter(self.agenda.batches), "own"), "own.log")
+        )
+        self.jobs.append(SnakemakeJob(len(self.jobs), rule, *fields))
+
+    def as_cluster_job(self):
+        """Return the process that executes the first job on a cluster."""
+        remote = Snakemake(mode=ExecMode.REMOTE)
+        remote.jobs = self.jobs[:1]
+        return remote
 
     def log(self, event, message="", **fields):
         level = logging.ERROR if "error" in event else logging.INFO
@@ -120,11 +137,12 @@ class Snakemake:
 
     def submit(self, number):
         job = self.jobs[number]
-        self.log("job_info", f"rule {job.name}:", jobid=number, output=job.output)
+        self.log(
+            "job_info", f"rule {job.name}:", jobid=number, output=job.output, log=job.log, rule_name=job.name
+        )
 
     def finish(self, number):
         write(*self.jobs[number].output)
-        self.finished.add(number)
         self.log("job_finished", job_id=number)
 
     def end(self):
@@ -140,8 +158,6 @@ def _project(tmp_path, monkeypatch):
     monkeypatch.setattr(sys, "argv", ["snakemake"])
     for name in (SNAPSHOT_VARIABLE, BRIEF_VARIABLE, events.WATCHED_VARIABLE, "SLURM_JOB_ID"):
         monkeypatch.setenv(name, "")
-    for name in ("reason", "update_needrun"):
-        monkeypatch.setattr(snakemake.dag.DAG, name, getattr(snakemake.dag.DAG, name))
     for name, value in {"handlers": [], "filters": [], "propagate": False}.items():
         monkeypatch.setattr(logger, name, value)
     level = logger.level
@@ -174,13 +190,15 @@ def test_run_locks_its_folder_and_records_the_states_of_its_jobs():
     assert JobRecord(Path()).read()[0].runs_in("rule_plan_wildcards_a_m")  # as SLURM's plugin comments it
 
 
-def test_jobs_that_are_up_to_date_are_recorded_and_their_results_listed(capsys):
-    snakemake = Snakemake("pyramid", "check", "report")
-    snakemake.workflow.dag.needrun_jobs = lambda: snakemake.jobs[-1:]
-    snakemake.jobs[0].output = ["a.zarr/zarr.json"]
-    write("a.zarr/zarr.json")
-    snakemake.start().end()
-    assert states() == ["done", "done", "waiting"] and "emdiffuse view a.zarr" in capsys.readouterr().err
+def test_jobs_that_are_up_to_date_are_recorded_and_their_results_listed(finished_project, capsys):
+    Snakemake("report").start().end()
+    assert states() == [*["done"] * 8, "waiting"] and f"emdiffuse view {RESTORED}" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(("executor", "adopts"), [("local", True), ("dryrun", False), ("touch", False)])
+def test_only_a_real_run_adopts_finished_work(finished_project, executor, adopts):
+    Snakemake("report", executor=executor).start().end()
+    assert layout.receipts(layout.RESULTS).exists() == adopts
 
 
 def test_run_does_not_begin_with_a_meaningless_resource_a_missing_library_or_a_locked_folder(monkeypatch):
@@ -191,38 +209,16 @@ def test_run_does_not_begin_with_a_meaningless_resource_a_missing_library_or_a_l
     monkeypatch.setitem(sys.modules, "h5py", None)
     with pytest.raises(SystemExit, match="h5py"):
         Snakemake("export_result", export="hdf5").start()
+    hold_lock(Path.cwd()).close()
+    hold_lock.cache_clear()
     with hold_lock(Path()), pytest.raises(SystemExit, match="another run"):
         Snakemake("plan").start()
 
 
-@pytest.mark.parametrize(
-    ("executor", "name"), [("local", "report-earlier-1.html"), ("dryrun", "report.html")]
-)
-def test_file_of_the_user_is_set_aside_before_snakemake_deletes_it_as_an_output(executor, name):
-    write("report.html")
-    snakemake = Snakemake("report", executor=executor)
-    snakemake.jobs[0].output = ["report.html"]
-    snakemake.start()
-    assert {path.name: path.read_text() for path in Path().glob("*.html")} == {name: "text"}
-
-
 def test_forced_job_discards_no_file_of_the_user():
-    write("a.quality.png")
-    snakemake = Snakemake("register", forced=["register"])
-    snakemake.jobs[0].output = ["a.quality.png"]
-    snakemake.start()
-    assert [path.read_text() for path in Path().glob("*.png")] == ["text"]
-
-
-@pytest.mark.skipif(os.name == "nt", reason="Windows has no modes")
-def test_output_keeps_its_permissions_although_snakemake_deletes_it():
-    output = Path("0.out")
-    write(output)
-    output.chmod(0o600)
-    Snakemake("report").start()
-    output.unlink()
-    write_atomically(output, "new")
-    assert output.stat().st_mode & 0o777 == 0o600 and list(Path().glob(".0.out*")) == []
+    write(layout.alignment_quality(layout.RESULTS, "a"))
+    Snakemake("register", forced=["register"]).start()
+    assert [path.read_text() for path in layout.RESULTS.glob("registered/*.json")] == ["text"]
 
 
 @pytest.mark.parametrize("executor", ["dryrun", "touch"])
@@ -237,14 +233,12 @@ def test_job_gets_the_configuration_with_which_the_run_started():
     assert Snakemake(mode=ExecMode.REMOTE, title="edited meanwhile").run.config.title == "at the start"
 
 
-def test_changed_setting_reruns_its_job_and_is_named(finished_project, capsys):
-    for keys in ({}, {"invert": True}):
-        run = Snakemake("acquire", **settings(**keys))
-        assert bool(snakemake.dag.DAG.reason(None, run.jobs[0])) == bool(keys)
-    run.start()
+def test_changed_setting_is_named(finished_project, capsys):
+    Snakemake("acquire", **settings(invert=True)).start()
     assert "a: invert changed" in capsys.readouterr().err
 
 
+LOG = "logs/restore/a-m-1-of-1.log"
 STORE = str(ACQUIRED / "zarr.json")
 
 
@@ -253,7 +247,7 @@ STORE = str(ACQUIRED / "zarr.json")
     [
         (["plan"], False, True),
         (["restore"], False, False),
-        (["acquire", "restore"], True, True),
+        (["acquire"], True, True),
         (["acquire", "restore", STORE], True, False),  # naming the store accepts the loss
     ],
 )
@@ -267,55 +261,28 @@ def test_forcing_discards_a_result_unless_its_raw_data_are_lost(
     assert bool(raw().refusal) == (is_raw_file_lost and is_result_kept)
 
 
-def test_inputs_of_a_conversion_keep_snakemake_from_replacing_the_last_copy(finished_project):
-    assert Snakemake().run.raw_inputs("a") == [str(file_of(z)) for z in range(3, 9)]
-    shutil.rmtree("stack")
-    Path(STORE).unlink()  # as Snakemake does before a job
-    (unobtainable,) = Snakemake().run.raw_inputs("a")
-    assert not Path(unobtainable).exists() and Path(STORE).exists()
-    downloading = Snakemake()
-    downloading.workflow.rules.append(SimpleNamespace(is_producer=lambda file: file == "stack"))
-    assert downloading.run.raw_inputs("a") == ["stack"]
-    assert Snakemake(**settings(invert=True)).run.raw_inputs("a") == []
-
-
 @pytest.mark.parametrize(
     ("executor", "error"), [("local", "new files are left out"), ("dryrun", "another name$")]
 )
 def test_run_fails_at_its_end_if_a_loss_keeps_it_from_new_files(finished_project, executor, error, capsys):
     shutil.rmtree(ACQUIRED)
     file_of(3).rename(file_of(9)).write_bytes(file_of(4).read_bytes())
-    snakemake = Snakemake("acquire", executor=executor).start()
+    snakemake = Snakemake("acquire", executor=executor, forced=["acquire"]).start()
     assert "03.tif is gone" in capsys.readouterr().err
-    assert snakemake.run.left_out == {"a": [str(file_of(9))]}
+    assert snakemake.run.raw.left_out == {"a": [str(file_of(9))]}
     with pytest.raises(SystemExit, match=error):
         snakemake.end()
 
 
-def test_missing_raw_data_are_named_by_their_key_unless_a_job_makes_them(capsys):
+def test_missing_raw_data_are_named_by_their_key_unless_a_rule_makes_them():
     shutil.rmtree("stack")
-    snakemake = Snakemake("download")
     with pytest.raises(SystemExit, match=r"datasets\.a\.source"):
-        snakemake.run.require_raw_data()
-    assert snakemake.run.raw_inputs("a") == ["stack"]
-    snakemake.log("error", "Missing input files:\n    stack")
-    (error,) = capsys.readouterr().err.splitlines()
-    assert "datasets.a.source" in error
-    snakemake.jobs[0].output = snakemake.run.raw_inputs("a")
-    snakemake.start().end()
-
-
-@pytest.mark.parametrize(
-    ("rule", "output"), [("acquire", Path(STORE)), ("plan", layout.plan(layout.RESULTS, "a", "m"))]
-)
-def test_output_that_snakemake_has_removed_comes_back_after_a_failure(finished_project, rule, output):
-    file_of(3).unlink()  # a loss alone, without new files, lets a run end normally
-    content = output.read_bytes()
-    snakemake = Snakemake(rule).start()
-    output.unlink()
-    snakemake.log("job_error", jobid=0, rule_msg=None)
-    snakemake.end()
-    assert output.read_bytes() == content
+        Snakemake("acquire")
+    snakemake = Snakemake(executor="dryrun")
+    snakemake.workflow.rules.append(SimpleNamespace(name="download", is_producer="stack".__eq__))
+    snakemake.agenda.everything()
+    snakemake.add("acquire")
+    assert snakemake.agenda.before(*snakemake.jobs[0].output) == ["stack"]
 
 
 def test_restorations_that_finished_get_a_report_although_another_failed(monkeypatch):
@@ -324,6 +291,8 @@ def test_restorations_that_finished_get_a_report_although_another_failed(monkeyp
     datasets = dict.fromkeys("ab", settings()["datasets"]["a"])
     restorations = [{"dataset": name, "model": "m"} for name in datasets]
     snakemake = Snakemake("plan b", "plan a", "report", datasets=datasets, restorations=restorations).start()
+    snakemake.submit(0)
+    snakemake.submit(1)
     snakemake.log("job_error", jobid=0, rule_msg=None)
     snakemake.finish(1)
     snakemake.end()
@@ -344,23 +313,13 @@ def test_restorations_that_finished_get_a_report_although_another_failed(monkeyp
 )
 def test_stacks_with_gaps_are_checked_by_default(weights, check, is_checked):
     models = {"m": {"task": SHIPPED_TASKS[weights], "weights": weights}}
-    assert bool(Snakemake(models=models, check=check).run.checked) == is_checked
-
-
-def test_upgrade_alone_adds_no_check_to_a_finished_result(monkeypatch):
-    run_stages()
-    models = {"m": {"task": "vemdiffuse-i", "weights": str(model_folder("linear"))}}
-    assert Snakemake(models=models).run.checked
-    monkeypatch.setattr("emdiffuse.restoration.planning.begun.__version__", "99")
-    assert not Snakemake(models=models).run.checked
-    assert Snakemake(models=models, check=True).run.checked
-    assert Snakemake(models=models, forced={str(layout.plan(layout.RESULTS, "a", "m"))}).run.checked
+    assert ("check/a/m" in Snakemake(models=models, check=check).agenda.jobs) == is_checked
 
 
 def test_jobs_after_a_checkpoint_join_the_record():
     snakemake = Snakemake("acquire").start()
     snakemake.submit(0)
-    snakemake.jobs.append(SnakemakeJob(1, "register"))
+    snakemake.add("register")
     snakemake.submit(1)
     assert states() == ["submitted", "submitted"]
 
@@ -369,21 +328,21 @@ def test_job_whose_end_was_not_logged_counts_as_done():
     snakemake = Snakemake("plan", "restore").start()
     for number in (0, 1):
         snakemake.submit(number)
-    snakemake.finished.add(0)  # with --quiet, Snakemake logs no event for this
+    write(*snakemake.jobs[0].output)  # with --quiet, Snakemake logs no event for this
     snakemake.end()
     assert states() == ["done", "submitted"]
 
 
 def test_retry_keeps_the_log_of_its_first_attempt_but_not_that_of_an_earlier_run():
     snakemake = Snakemake("restore").start()
-    write("0.log")
+    write(LOG)
     snakemake.submit(0)
-    assert not Path("0.log").exists()
-    write("0.log")
+    assert not Path(LOG).exists()
+    write(LOG)
     snakemake.log("job_error", jobid=0, rule_msg=None)
     assert states() == ["failed"]
     snakemake.submit(0)
-    assert states() == ["submitted"] and Path("0.log").exists()
+    assert states() == ["submitted"] and Path(LOG).exists()
 
 
 @pytest.mark.parametrize(
@@ -395,15 +354,15 @@ def test_retry_keeps_the_log_of_its_first_attempt_but_not_that_of_an_earlier_run
     ],
 )
 def test_run_ends_with_the_cause_of_a_failure_once_for_all_workers(message, cause, capsys):
-    snakemake = Snakemake("restore", "restore").start()
+    snakemake = Snakemake("restore", "restore", workers=2).start()
     for number in (0, 1):
         snakemake.submit(number)
-        write(f"{number}.log")
+        write(*snakemake.jobs[number].log)
         snakemake.log("job_error", jobid=number, rule_msg=message)
     snakemake.end()
     count, error = capsys.readouterr().err.splitlines()[-2:]
     assert count.startswith("1 failed") and error.startswith("error: a/m:")
-    assert cause in error and "1.log" in error
+    assert cause in error and "2-of-2.log" in error
 
 
 def test_job_that_ends_by_ctrl_c_has_not_failed(capsys):
@@ -417,30 +376,22 @@ def test_job_that_ends_by_ctrl_c_has_not_failed(capsys):
 
 
 @pytest.mark.parametrize(
-    ("written", "expected"),
-    [([], ["waiting", "failed"]), (["1.log", "1.out", "0.log"], ["failed", "waiting"])],
+    ("outcomes", "event", "expected"),
+    [
+        (["", FAILED, BLOCKED], "job_finished", ["done", "failed", "waiting"]),
+        ([""], "job_error", ["done", "failed", "waiting"]),  # the process has died in its second job
+        ([], "job_error", ["failed", "waiting", "waiting"]),
+    ],
 )
-def test_group_fails_at_the_job_that_has_begun_but_not_finished(written, expected):
-    snakemake = Snakemake("stitch", "register", "restore").start()
-    jobs = list(snakemake.run.jobs.values())
-    snakemake.run.record.update(jobs, state="submitted", group="short-1", since=1)
-    snakemake.run.record.update(jobs[2:], group="short-2")
-    write(*written)
-    snakemake.log("group_error", groupid="short-1")
-    assert states() == [*expected, "submitted"]
-
-
-@pytest.mark.parametrize(("number", "cause"), [(7, "lost its node"), (None, "no such account")])
-def test_slurm_tells_why_a_group_has_failed(number, cause, monkeypatch):
-    answer(monkeypatch, {"show job 7": "JobState=NODE_FAIL"})
-    snakemake = Snakemake("register").start()
-    monkeypatch.setattr(type(snakemake.run.invocation), "uses_slurm", True)
-    snakemake.run.record.update([snakemake.run.jobs[0]], state="submitted", group="short-1")
-    try:
-        raise subprocess.CalledProcessError(1, "sbatch", "no such account")
-    except subprocess.CalledProcessError:
-        snakemake.log("group_error", groupid="short-1", external_jobid=number)
-    assert cause in JobRecord(Path()).read()[0].reason
+def test_batch_reports_each_of_its_members(outcomes, event, expected):
+    Path("Snakefile").touch()
+    snakemake = Snakemake("short_jobs").start()
+    snakemake.submit(0)
+    (members,) = snakemake.agenda.batches.values()
+    for job, text in zip(members, outcomes, strict=False):
+        Path(job.marker).write_text(text, encoding="utf-8")
+    snakemake.log(event, jobid=0, job_id=0, rule_msg=None)
+    assert states()[:3] == expected
 
 
 @pytest.mark.parametrize("is_brief", [True, False])
@@ -476,7 +427,7 @@ def test_dry_run_shows_every_job_although_the_profile_is_quiet(capsys):
 
 @pytest.mark.parametrize(("executor", "is_shown"), [("dryrun", True), ("local", False)])
 def test_dry_run_ends_with_the_steps_that_are_left_the_jobs_and_their_time(executor, is_shown, capsys):
-    Snakemake("plan", "restore", "stitch", "pyramid", "check", executor=executor).start().end()
+    Snakemake("plan", "restore", "stitch", "pyramid", "check", executor=executor, check=True).start().end()
     steps = r"a/m +fill gaps with linear, check\nIts 5 jobs would take roughly \d+ s;.*\n$"
     assert bool(re.search(steps, capsys.readouterr().err)) == is_shown
 
@@ -484,9 +435,10 @@ def test_dry_run_ends_with_the_steps_that_are_left_the_jobs_and_their_time(execu
 def test_long_stage_shows_its_progress_now_and_then(capsys, monkeypatch):
     clock = Counter()
     monkeypatch.setattr(time, "monotonic", lambda: clock["seconds"])
-    snakemake = Snakemake(*["restore"] * 4, quiet={Quietness.HOST}).start()
+    snakemake = Snakemake(*["restore"] * 4, quiet={Quietness.HOST}, workers=4).start()
     for number, seconds in enumerate((1, 3600, 1, 1)):
         clock["seconds"] += seconds
+        snakemake.submit(number)
         snakemake.finish(number)
     lines = [line.split() for line in capsys.readouterr().err.splitlines() if "Restore" in line]
     assert [(line[0], line[2]) for line in lines] == [("1:00:01", "2"), ("1:00:03", "4")]
@@ -512,15 +464,15 @@ def test_result_that_is_asked_for_by_its_path_names_the_target_that_makes_it(pat
 
 
 def test_cluster_job_keeps_the_log_of_its_earlier_attempt():
-    snakemake = Snakemake("restore", mode=ExecMode.REMOTE)
-    write("0.log")
+    snakemake = Snakemake("restore").start().as_cluster_job()
+    write(LOG)
     snakemake.log("job_started")
     snakemake.submit(0)
-    assert not Path("0.log").exists() and earlier_log(Path("0.log")).exists()
+    assert not Path(LOG).exists() and earlier_log(Path(LOG)).exists()
 
 
 def test_cluster_job_of_an_earlier_run_exits_before_snakemake_removes_its_outputs(monkeypatch, capsys):
-    snakemake = Snakemake("restore", mode=ExecMode.REMOTE)
+    snakemake = Snakemake("restore").start().as_cluster_job()
     monkeypatch.setenv(SNAPSHOT_VARIABLE, "removed.json")
     monkeypatch.setattr(os, "_exit", sys.exit)
     with pytest.raises(SystemExit, match=r"^1$"):
@@ -555,15 +507,15 @@ def test_job_is_requeued_a_minute_before_its_limit(limit, restarts, file, requeu
     monkeypatch.setattr(threading.Thread, "start", threading.Thread.run)
     monkeypatch.setenv("SLURM_JOB_ID", "7")
     write(file)
-    snakemake = Snakemake("acquire", mode=ExecMode.REMOTE)
-    for _ in range(2):  # as in a group, whose jobs share one watch
+    snakemake = Snakemake("acquire").start().as_cluster_job()
+    for _ in range(2):  # several jobs share one watch
         snakemake.log("job_started")
     assert requeues == ([commands.parse_seconds(limit) - 60] if requeued else [])
 
 
 def test_export_has_saved_work_once_it_has_recorded_a_band():
     run = Snakemake(export="hdf5").run
-    job = Job("export_result", {"dataset": "a", "model": "m"}, [], "")
+    job = ScheduledJob("export_result", {"dataset": "a", "model": "m"}, [], "")
     out = layout.exported_path(run.results, run.config.restorations[0].file_name, "hdf5")
     with partial_store(out, WRITING_ACTIVITY, "key") as store:
         (store.path / "output.h5").touch()
@@ -575,7 +527,7 @@ def test_export_has_saved_work_once_it_has_recorded_a_band():
 
 def test_training_may_requeue_itself_without_end_as_long_as_it_advances():
     run = Snakemake().run
-    training, restoring = (Job(rule, {"model": "own"}, [], "") for rule in ("train", "restore"))
+    training, restoring = (ScheduledJob(rule, {"model": "own"}, [], "") for rule in ("train", "restore"))
     assert events.requeue_limit(run, [restoring]) < events.requeue_limit(run, [training]) == float("inf")
     assert not events.has_saved_work(run, training, since=0)
     write("experiments/own/run/progress.json")

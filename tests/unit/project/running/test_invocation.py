@@ -8,7 +8,7 @@ import pytest
 import yaml
 from snakemake_interface_executor_plugins.settings import ExecMode
 
-from emdiffuse.project.running.invocation import Invocation, PlannedJob
+from emdiffuse.project.running.invocation import Invocation
 from emdiffuse.runtime.status import SNAPSHOT_VARIABLE
 
 
@@ -89,7 +89,7 @@ def test_configfile_option_replaces_other_files_and_config_option_overrides_all(
     workflow.configfiles = ["snakefile"]
     workflow.config_settings.config = {"seed": 2}
     process = Invocation(workflow)
-    assert process.needs_default_config and next(process.group_numbers) == 1
+    assert process.needs_default_config
     assert process.configuration() == {"file": "snakefile", "seed": 2}
     assert process.configuration("given")["file"] == "given"
     workflow.config_settings.configfiles = [Path("option")]
@@ -162,23 +162,5 @@ def test_suggested_option_repeats_what_the_user_has_typed(workflow, typed, words
 )
 def test_job_is_forced_by_its_rule_or_any_of_its_outputs(workflow, options, is_forced):
     vars(workflow.dag_settings).update(options)
-    job = PlannedJob("plan", {}, ["a", "b"], [], [], True, dict)
     process = Invocation(workflow)
-    assert process.forces(job) == is_forced and not process.forces(job._replace(runs=False))
-
-
-@pytest.mark.parametrize(
-    ("options", "is_forced"),
-    [
-        ("-F", True),
-        ("-R plan", True),
-        ("--forcerun ./b", True),
-        ("-f b", True),
-        ("b", False),
-        ("--odd", False),
-    ],
-)
-def test_forced_work_is_known_while_the_snakefile_is_read(workflow, options, is_forced, monkeypatch):
-    workflow.dag_settings = None
-    monkeypatch.setattr("sys.argv", ["snakemake", *options.split()])
-    assert Invocation(workflow).forces_any(["plan"], [Path("b")]) == is_forced
+    assert process.forces(["plan"], [Path("a"), Path("b")]) == is_forced

@@ -10,25 +10,24 @@ from helpers import snapshot
 from restoring import cut, flip
 
 from emdiffuse.config import Tiling, layout
-from emdiffuse.project.exports import export_result, reason_to_export
-from emdiffuse.project.rules import IncompleteStoreReason
-from emdiffuse.project.running.staleness import StalenessChecker
+from emdiffuse.project.exports import export_result
+from emdiffuse.project.jobs.findings import lost_export
+from emdiffuse.project.jobs.judging import Judge
+from emdiffuse.project.jobs.listing import list_jobs
 from emdiffuse.restoration.planning.planner import make_plan
 from emdiffuse.runtime.errors import DamagedChunkError, DataError
 from emdiffuse.runtime.files.manifest import Manifest
 from emdiffuse.stores.array import Array
 
-NAMES = {"acquire": {"dataset": "a"}, "register": {"dataset": "a"}, "plan": {"dataset": "a", "model": "m"}}
 FIRST_SHARD = "0/c/0/0/0"
 
 
 pytestmark = pytest.mark.usefixtures("finished_project")
 
 
-def reasons() -> dict:
-    staleness = StalenessChecker(direct_project.configured(), Path(), print)
-    found = {rule: staleness.reason(rule, names, [Path()]) for rule, names in NAMES.items()}
-    return {rule: reason for rule, reason in found.items() if reason}
+def reasons(field="text") -> dict:
+    due = Judge(list_jobs(direct_project.configured(), Path())).due(["acquire/a", "register/a", "plan/a/m"])
+    return {name.partition("/")[0]: getattr(cause, field) for name, cause in due.items()}
 
 
 def visible_files(store: Path) -> list[Path]:
@@ -77,9 +76,7 @@ def test_result_that_has_lost_its_manifest_is_renewed_for_more_slices():
 def test_intermediate_stores_are_made_again_without_changing_the_result():
     for store in (ACQUIRED, REGISTERED):
         (store / FIRST_SHARD).unlink()
-    assert {rule: type(reason) for rule, reason in reasons().items()} == dict.fromkeys(
-        ("acquire", "register"), IncompleteStoreReason
-    )
+    assert reasons("purpose") == dict.fromkeys(("acquire", "register"), "replace")
     direct_project.run()
     assert not reasons()
 
@@ -98,9 +95,9 @@ def test_lost_slice_of_an_export_is_written_again(with_manifest):
     (out / "slice_0000.tif").unlink()
     if with_manifest:
         (out / ".emdiffuse").unlink()
-    assert "was deleted" in reason_to_export(*job)
+    assert "was deleted" in lost_export(out)
     export_result(*job)
-    assert reason_to_export(*job) is None and (out / "slice_0000.tif").exists()
+    assert lost_export(out) is None and (out / "slice_0000.tif").exists()
     assert Path("exported-earlier-1").exists() == with_manifest
 
 
@@ -119,7 +116,7 @@ def test_export_that_is_cut_short_is_written_again():
     export_result(*job)
     content = out.read_bytes()
     cut(out)
-    assert reason_to_export(*job) == "a.tif is cut short"
+    assert lost_export(out) == "a.tif is cut short"
     export_result(*job)
     assert out.read_bytes() == content
 

@@ -12,31 +12,25 @@ from direct_project import settings
 from emdiffuse.project.running import run as run_module
 from emdiffuse.project.running.cluster.containers import ContainerImage
 from emdiffuse.project.running.configuration import ConfigOrigin, LoadedConfig
-from emdiffuse.project.running.invocation import PlannedJob
-from emdiffuse.project.running.reruns import UsedRule
 from emdiffuse.project.running.run import WorkflowRun, add_command_to_path
-from emdiffuse.project.running.status.jobs import Job
+from emdiffuse.project.running.status.jobs import ScheduledJob
 from emdiffuse.runtime.errors import ConfigError
 
 
 @pytest.fixture
 def run(tmp_path, monkeypatch):
-    """The run of a main process, which knows our rule `plan` as `my_plan`."""
+    """The run of a main process."""
     monkeypatch.chdir(tmp_path)
     frozen = {}
     invocation = SimpleNamespace(
         is_main=True,
         deploys_software=False,
-        snapshot=SimpleNamespace(saved=False, values=frozen),
+        snapshot=SimpleNamespace(saved=False, values=frozen, markers=Path()),
         has_loaded=lambda values: False,
-        forces_any=lambda rules, files: False,
     )
     invocation.snapshot.frozen = lambda key, compute: frozen.setdefault(key, compute())
-    policy = SimpleNamespace(rules={"plan": UsedRule("my_plan", "nothing")})
-    policy.original_name = {"my_plan": "plan", "restore": "restore"}.get
     monkeypatch.setattr(run_module, "invocation_of", lambda workflow: invocation)
-    monkeypatch.setattr(run_module, "RerunPolicy", lambda *arguments: policy)
-    return WorkflowRun(None, Path("em"))
+    return WorkflowRun(None, Path("em/results"), Path("em/experiments"), Path("em/logs"))
 
 
 def test_invalid_configuration_and_windows_end_the_run_with_one_line(run, monkeypatch):
@@ -63,32 +57,6 @@ def test_missing_data_of_a_demo_are_told_from_a_wrong_path(run, source, message)
     Path("samples").mkdir()
     Path(source).touch()
     assert origin.missing_raw_data(config, "a", Path()) is None
-
-
-def planned(rule, needs=(), runs=True, outputs=("kept", "gone"), **wildcards):
-    return PlannedJob(rule, wildcards, list(outputs), [f"{rule}.log", "second.log"], list(needs), runs, dict)
-
-
-def test_known_jobs_keep_their_state_unless_they_must_run_after_all(run):
-    Path("kept").touch()
-    jobs = {
-        1: planned("users_own"),
-        2: planned("my_plan", [1], runs=False),
-        3: planned("restore", [2], runs=False, scatteritem="1-of-2"),
-        4: planned("restore", [1, 2], scatteritem="2-of-2"),
-    }
-    run.invocation.jobs = lambda: jobs
-    run.find_jobs()
-    assert run.planned == jobs and run.unfinished_jobs == [run.jobs[4]]
-    assert {number: (job.rule, job.log, job.needs, job.outputs) for number, job in run.jobs.items()} == {
-        2: ("plan", "my_plan.log", ["users_own.log"], ["kept", "gone"]),
-        3: ("restore", "restore.log", ["my_plan.log"], ["kept"]),
-        4: ("restore", "restore.log", ["users_own.log", "my_plan.log"], ["kept", "gone"]),
-    }
-    run.jobs[4].state = "submitted"
-    jobs[2] = planned("my_plan", [1])
-    run.find_jobs()
-    assert [job.state for job in run.jobs.values()] == ["waiting", "done", "submitted"]
 
 
 def test_files_that_snakemake_would_misread_are_no_inputs(run):
@@ -118,7 +86,7 @@ def test_image_that_does_not_start_stops_a_run_unless_it_may_start_on_the_nodes(
     run.invocation.images = lambda jobs: {ContainerImage("a.sif", Path("a.sif"))}
     vars(run.invocation).update(submits=submits, is_dry_run=False, apptainer_options="")
     with nullcontext() if submits else pytest.raises(SystemExit, match="no loop device"):
-        run.require_images()
+        run.require_images([1])
 
 
 @pytest.mark.parametrize(
@@ -143,8 +111,8 @@ def test_optional_packages_are_required_only_by_jobs_that_will_run_here(
     monkeypatch.setattr(run_module, "require_library", missing)
     datasets = {"volume": dataset(None, "warp"), "checked": dataset(1, "check"), "pairs": dataset(1, "warp")}
     run.config = SimpleNamespace(datasets=datasets, export=export)
-    run.jobs = {job: Job(job.split()[0], {"dataset": job.split()[1]}, [], "") for job in jobs}
-    run.jobs["finished"] = Job("register", {"dataset": "pairs"}, [], "", state="done")
+    run.jobs = {job: ScheduledJob(job.split()[0], {"dataset": job.split()[1]}, [], "") for job in jobs}
+    run.jobs["finished"] = ScheduledJob("register", {"dataset": "pairs"}, [], "", state="done")
     if error:
         with pytest.raises(SystemExit, match=f"^error: {error}$"):
             run.require_extras()

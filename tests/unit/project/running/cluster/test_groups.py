@@ -10,7 +10,6 @@ from emdiffuse.project.estimation.workload import Workload
 from emdiffuse.project.running.cluster.groups import (
     MAX_JOBS_PER_GROUP,
     ShortJob,
-    dependencies_of_run,
     form_groups,
 )
 
@@ -69,18 +68,13 @@ def test_workers_follow_from_the_size_of_the_work(seconds, percent_of_all_voxels
     assert work.workers("restore", {"dataset": "0", "model": "m"}) == workers
 
 
-def test_finished_job_counts_only_if_it_follows_one_that_runs():
-    needs = {0: [], 1: [0], 2: [1], 3: [2, 0], 4: []}
-    assert dependencies_of_run(needs, running={1, 3}) == {1: [], 2: [1], 3: [2]}
-
-
 @pytest.mark.parametrize(("rows", "seconds"), [(3, 1), (41, 1), (8, 25)])
 def test_groups_fit_their_time_and_hold_each_short_job_once(rows, seconds):
     needs = {job: [] for job in range(rows)}
     short = {job: ShortJob(f"{job:02}", "cpu", seconds) for job in range(rows)}
     groups = form_groups(needs, short, max_seconds=100)
     assert sorted(job for group in groups for job in group) == list(range(rows))
-    assert all(1 < len(group) <= 100 / seconds for group in groups)
+    assert all(len(group) <= 100 / seconds for group in groups)
 
 
 @pytest.mark.parametrize(
@@ -89,3 +83,8 @@ def test_groups_fit_their_time_and_hold_each_short_job_once(rows, seconds):
 def test_row_with_too_many_jobs_is_not_grouped(jobs, sizes):
     needs = {job: [] for job in range(jobs)}
     assert list(map(len, form_groups(needs, dict.fromkeys(needs, ShortJob("a", "cpu", 0)), 1))) == sizes
+
+
+def test_each_core_of_one_machine_gets_a_group():
+    short = {job: ShortJob(str(job // 2), "cpu", 1) for job in range(8)}
+    assert [len(form_groups(dict.fromkeys(short, ()), short, 100, cores)) for cores in (1, 2, 9)] == [1, 2, 4]

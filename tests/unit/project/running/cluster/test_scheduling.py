@@ -1,6 +1,5 @@
 """The memory, time and GPUs that jobs request from a cluster, and the groups in which short ones run."""
 
-from dataclasses import replace
 from itertools import count
 from pathlib import Path
 from types import SimpleNamespace
@@ -10,14 +9,15 @@ from slurm_answers import answer
 from snakemake.iocontainers import ResourceList
 from snakemake_executor_plugin_slurm.utils import set_gres_string
 
-from emdiffuse.config import Config, Model
+from emdiffuse.config import Config, Model, layout
 from emdiffuse.project.rules import RULES
 from emdiffuse.project.running.cluster import scheduling
-from emdiffuse.project.running.cluster.scheduling import GroupMember, Scheduling
-from emdiffuse.project.running.invocation import DEFAULTS_SECTION, THREADS_SECTION, PlannedJob
-from emdiffuse.project.running.reruns import UsedRule
-from emdiffuse.project.running.status.jobs import REFUSED_PHRASE, Job
+from emdiffuse.project.running.cluster.batches import Batching
+from emdiffuse.project.running.cluster.scheduling import Scheduling
+from emdiffuse.project.running.invocation import DEFAULTS_SECTION, THREADS_SECTION
+from emdiffuse.project.running.status.jobs import SILENT_END_PHRASE, ScheduledJob
 from emdiffuse.runtime.errors import ConfigError, LaunchError
+from emdiffuse.runtime.files.atomic import write_json
 
 CPU = "cpu*|2:00:00|(null)|6|30000"
 GPU = "gpu|4:00:00|gpu:2|12|40000"
@@ -39,14 +39,15 @@ OWN = {"model": "own"}
 def schedule(monkeypatch, tmp_path):
     """A function that returns the scheduling of a run, given its resources by rule and its invocation."""
     monkeypatch.setattr(scheduling.workload, "measure_workload", lambda *_: {"sizes": {}})
-    monkeypatch.setattr(scheduling, "refused_conversions", lambda run: {})
 
     def make(given=None, partitions=(CPU, GPU), snakefile="", declared=None, records="", **changes):
         answer(monkeypatch, {"sbatch": "", "sinfo --all": "\n".join(partitions), "show partition": records})
         (tmp_path / "Snakefile").write_text(snakefile, encoding="utf-8")
         invocation = SimpleNamespace(
-            **dict.fromkeys(("is_main", "submits", "may_submit", "is_for_slurm"), True),
-            **dict.fromkeys(("is_dry_run", "uses_slurm", "has_own_groups"), False),
+            **dict.fromkeys(
+                ("is_main", "submits", "may_submit", "is_for_slurm", "names_slurm", "allows_batches"), True
+            ),
+            **dict.fromkeys(("is_dry_run", "uses_slurm"), False),
             **{name: {} for name in ("slurm_settings", "limits", "set_threads", "default_resources")},
             set_resources=given or {},
             resources=lambda name: invocation.default_resources | invocation.set_resources.get(name, {}),
@@ -55,18 +56,20 @@ def schedule(monkeypatch, tmp_path):
             snakefile=tmp_path / "Snakefile",
             profile_files=[],
             max_jobs=100,
-            group_numbers=count(1),
+            until=(),
+            slots=1,
+            names_rule=lambda rule: False,
         )
         vars(invocation).update(changes)
         run = SimpleNamespace(
             invocation=invocation,
             config=CONFIG,
             folder=Path(),
+            results=tmp_path,
             name_of=str,
-            rules={name: UsedRule(name, "nothing") for name in RULES},
-            reruns=SimpleNamespace(is_unchanged=lambda: True),
+            rules={name: name for name in RULES},
+            batched_rules=set(RULES),
             record=SimpleNamespace(read=list),
-            raw=lambda name: SimpleNamespace(seems_convertible=lambda: True),
         )
         return Scheduling(run)
 
@@ -228,8 +231,8 @@ def test_profile_overrides_our_resources_and_these_override_its_defaults(schedul
 )
 def test_default_memory_per_core_is_raised_to_what_a_job_needs(schedule, rule, given, attempt, per_core):
     requests = schedule({rule: given}, default_resources={"mem_mb_per_cpu": "500"})
-    resources = requests.resources(rule, rule, {"mem_mb": lambda wildcards, input, attempt: 1000 * attempt})
-    assert resources["mem_mb_per_cpu"]({}, [], attempt, threads=3) == per_core
+    resources = requests.resources(rule, rule, {"mem_mb": lambda wildcards, attempt: 1000 * attempt})
+    assert resources["mem_mb_per_cpu"]({}, attempt, threads=3) == per_core
 
 
 def test_time_covers_the_work_and_grows_with_each_attempt_up_to_the_limit(schedule, tmp_path):
@@ -237,8 +240,10 @@ def test_time_covers_the_work_and_grows_with_each_attempt_up_to_the_limit(schedu
     requests.workload = SimpleNamespace(seconds=lambda rule, wildcards, planned: 600 * (1 - planned.skipped))
     first, second, last = (requests.minutes("plan", {}, attempt) for attempt in (1, 2, 99))
     assert 10 < first < second <= last == 120  # the limit of the partition
-    (plan := tmp_path / "plan.json").write_text('{"skipped": 0.5}')
-    assert requests.minutes("restore", {}, 1, plan) < requests.minutes("restore", {}, 1)
+    names = {"dataset": "a", "model": "m"}
+    unplanned = requests.minutes("restore", names, 1)
+    write_json(layout.plan(tmp_path, "a", "m"), {"skipped": 0.5})
+    assert requests.minutes("restore", names, 1) < unplanned
     assert requests.minutes("train", OWN, 1) > CONFIG.models["own"].training.minutes
 
 
@@ -279,8 +284,8 @@ def checked(requests, *jobs):
     requests.destinations.check = lambda planned: trials.update(planned) or []
     requests.destinations.notices = lambda rules: []
     requests.run.planned = [SimpleNamespace(resources=resources.copy) for _, _, resources, _ in jobs]
-    own = [Job(rule, wildcards, [], "", state=state) for rule, wildcards, _, state in jobs]
-    return list(requests.check_requests(dict(enumerate(own)))), trials
+    own = [ScheduledJob(rule, wildcards, [], "", state=state) for rule, wildcards, _, state in jobs]
+    return list(requests.check_requests(dict(zip(own, count())))), trials
 
 
 def test_runtime_beyond_the_limit_is_a_warning_unless_the_job_trains(schedule):
@@ -340,47 +345,26 @@ def test_dry_run_tries_the_threads_of_the_profile(schedule, is_dry_run, cores):
     assert trials["plan"]["_cores"] == cores
 
 
-def test_local_and_changed_rules_and_those_in_a_users_groups_declare_no_group(schedule):
-    snakefile = "localrules: em_plan,  # not check\n    report\nrule stitch:\n    input: restore"
-    requests = schedule(snakefile=snakefile)
-    assert [rule for rule in RULES if not requests.may_group(rule)] == ["plan", "report"]
-    requests.run.reruns.is_unchanged = lambda: False
-    assert not requests.may_group("check")
-    assert not schedule(may_submit=False).may_group("check")
-    assert not schedule(has_own_groups=True).may_group("check")
-
-
 def chain(*rules, dataset="a"):
-    return [Job(rule, {"dataset": dataset}, [f"{rule} {dataset}", "other output"], "") for rule in rules]
+    return [
+        ScheduledJob(rule, {"dataset": dataset}, [f"{rule} {dataset}", "other output"], "") for rule in rules
+    ]
 
 
-def plan_jobs(requests, *chains, seconds=100):
-    """Let the run find chains of jobs, in which each job needs the one before it."""
-    run = requests.run
-    jobs = [job for jobs in chains for job in jobs]
-    firsts = [jobs[0] for jobs in chains]
-
-    def find_jobs():
-        run.jobs = dict(enumerate(jobs))
-        run.planned = {
-            number: PlannedJob(
-                "", {}, [], [], [] if job in firsts else [number - 1], job.state != "done", dict
-            )
-            for number, job in run.jobs.items()
-        }
-
-    run.find_jobs = find_jobs
-    requests.workload = SimpleNamespace(seconds=lambda *_: seconds)
-    return jobs
+def batched(requests, *chains, seconds=100):
+    """Return the batching of some chains of jobs, in which each needs the one before it, and its batches."""
+    earlier = {job: jobs[max(index - 1, 0) : index] for jobs in chains for index, job in enumerate(jobs)}
+    requests.workload = SimpleNamespace(
+        seconds=lambda *_: seconds, set_threads={}, threads=lambda *_: 1, compared=()
+    )
+    batching = Batching(requests)
+    return batching, *batching.form(list(earlier), earlier)
 
 
 def groups(requests, *chains, seconds=100):
-    """Return the groups of some chains of jobs, as lists of their first outputs."""
-    members = {}
-    for job in plan_jobs(requests, *chains, seconds=seconds):
-        if member := requests.member(job.rule, job.wildcards, decide=True):
-            members.setdefault(member.group, []).append(job.outputs[0])
-    return list(members.values())
+    """Return the batches of some chains of jobs, as lists of their first outputs."""
+    _, batches, _ = batched(requests, *chains, seconds=seconds)
+    return [[job.outputs[0] for job in members] for members in batches]
 
 
 @pytest.mark.parametrize(
@@ -388,13 +372,16 @@ def groups(requests, *chains, seconds=100):
     [
         ({}, 60, True),
         ({}, 3600, False),
-        ({"submits": False}, 1, False),
+        ({"submits": False}, 1, True),
+        ({"submits": False}, 300, False),
+        ({"allows_batches": False}, 1, False),
+        ({"given": {"register": {"qos": "attempt"}, "acquire": {"qos": "attempt"}}}, 1, False),
         ({"limits": {"group_minutes": "0"}}, 0, False),
         ({"default_resources": {"group_minutes": "4"}}, 300, False),
         ({"given": {"report": {"time_limit": "12"}}}, 300, False),
         ({"given": {"train": {"time_limit": "12"}}}, 300, True),
         ({"given": {"register": {"runtime": "30"}}}, 1, False),
-        ({"given": {"register": {"mem_mb": "9000", "disk_mb": "1"}}}, 1, True),
+        ({"given": {"register": {"mem_mb": "9000"}}}, 1, True),
         ({"given": {"register": {"constraint": "amd"}}}, 1, False),
         ({"snakefile": "localrules: register"}, 1, False),
     ],
@@ -404,60 +391,45 @@ def test_jobs_are_grouped_if_they_are_short_and_request_the_same(schedule, setti
     assert groups(schedule(**settings), chain("acquire", "register"), seconds=seconds) == expected
 
 
-@pytest.mark.parametrize("change", ["trains", "helps", "has several workers", "is done", "is changed"])
+@pytest.mark.parametrize("change", ["trains", "helps", "has several workers", "is changed"])
 def test_job_that_cannot_be_grouped_leaves_the_others_their_group(schedule, change):
     requests = schedule()
     rule = {"trains": "train", "helps": "align"}.get(change, "stitch")
     others = chain(rule) + chain(rule, dataset="b")
     for job in others:
         job.wildcards["scatteritem"] = "1-of-2" if change == "has several workers" else "1-of-1"
-        job.state = "done" if change == "is done" else "waiting"
     if change == "is changed":
-        requests.run.rules[rule] = UsedRule(rule, "execution")
+        requests.run.batched_rules.remove(rule)
     assert groups(requests, others, chain("acquire", "register")) == [["acquire a", "register a"]]
 
 
-def test_optional_checks_cannot_stop_a_group_of_other_jobs(schedule):
-    assert groups(schedule(), chain("acquire", "register", "check", "report")) == [
-        ["acquire a", "register a"],
-        ["check a", "report a"],
-    ]
-
-
-@pytest.mark.parametrize(
-    ("cause", "grouped"), [("unreadable", "bc"), ("failed", "bc"), ("lost", "bc"), ("refused", "abc")]
-)
-def test_dataset_that_is_likely_to_fail_runs_on_its_own(schedule, monkeypatch, cause, grouped):
+@pytest.mark.parametrize(("reason", "grouped"), [(SILENT_END_PHRASE, "bc"), ("its file is truncated", "abc")])
+def test_dataset_that_has_ended_a_process_runs_on_its_own(schedule, reason, grouped):
     requests = schedule()
-    earlier = Job("keep_every", {"dataset": "thin"}, [], "")
-    reasons = {"failed": "it crashed", "refused": REFUSED_PHRASE}
-    record = [replace(earlier, reason=reasons.get(cause, "")), Job("report", {}, [], "", reason="it crashed")]
-    requests.run.record.read = lambda: record
-    requests.run.raw = lambda name: SimpleNamespace(
-        seems_convertible=lambda: (name, cause) != ("a", "unreadable")
-    )
-    monkeypatch.setattr(scheduling, "refused_conversions", lambda run: {0: "lost"} if cause == "lost" else {})
+    requests.run.record.read = lambda: [
+        ScheduledJob("keep_every", {"dataset": "thin"}, [], "", reason=reason)
+    ]
     (group,) = groups(requests, *(chain("acquire", "register", dataset=name) for name in "abc"))
-    assert sorted(group) == [f"{rule} {name}" for rule in ("acquire", "register") for name in grouped]
+    assert group == [f"{rule} {name}" for name in grouped for rule in ("acquire", "register")]
 
 
-@pytest.mark.parametrize(("others", "expected"), [("", "a"), ("b", "b")])
-def test_only_dataset_is_grouped_even_if_it_is_likely_to_fail(schedule, others, expected):
-    requests = schedule()
-    requests.run.raw = lambda name: SimpleNamespace(seems_convertible=lambda: name != "a")
-    chains = [chain("acquire", "register", dataset=name) for name in "a" + others]
-    chains[-1].append(Job("report", {}, ["report"], ""))
-    assert groups(requests, *chains) == [[f"acquire {expected}", f"register {expected}", "report"]]
+def test_until_batches_only_what_it_needs_and_leaves_one_job_to_wait_for_it(schedule):
+    chains = [chain("acquire", "register", "plan", dataset=name) for name in "ab"]
+    _, (batch,), waiting = batched(schedule(until={"register"}), *chains)
+    assert batch == [*chains[0][:2], chains[1][0]] and waiting is chains[1][1]
 
 
-def test_group_is_a_chain_whose_first_job_requests_the_time_of_all(schedule):
-    requests = schedule()
-    jobs = plan_jobs(requests, chain("acquire", "register", "plan"), seconds=100)
-    assert [requests.member(job.rule, job.wildcards, decide=True) for job in jobs] == [
-        GroupMember("short-1", [], 3 * 100),
-        GroupMember("short-1", ["acquire a"], 0),
-        GroupMember("short-1", ["register a"], 0),
-    ]
+def test_batch_requests_the_time_of_all_its_jobs_and_the_resources_of_their_rules(schedule):
+    given = {"restore": {"gpu_model": "a-1", "constraint": "fast", "mem_mb": "9000"}}
+    requests = schedule(given, default_resources={"slurm_account": "007"})
+    chains = [chain("acquire", "register", "restore", dataset=name) for name in "ab"]
+    batching, (cpu, gpu), _ = batched(requests, *chains, seconds=300)
+    resources = batching.requests(lambda members: members)
+    assert (resources["runtime"](cpu, 1), resources["runtime"](cpu, 99)) == (40, 120)
+    assert (resources["mem_mb"](cpu, 2), resources["mem_mb"](gpu, 2)) == (8000, 9000)
+    keys = ("slurm_partition", "slurm_account", "constraint", "slurm_extra", "gpu")
+    assert [resources[key](cpu) for key in keys] == ["cpu", "007", None, None, None]
+    assert [resources[key](gpu) for key in keys] == ["gpu", "007", "fast", "--gpus-per-node=a-1:1", None]
 
 
 def test_only_rules_with_work_for_the_cluster_are_tried_with_their_real_request(schedule):

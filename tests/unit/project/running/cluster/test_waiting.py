@@ -12,7 +12,7 @@ import pytest
 from slurm_answers import answer
 
 from emdiffuse.project.running.cluster import waiting
-from emdiffuse.project.running.status.jobs import Job, JobRecord
+from emdiffuse.project.running.status.jobs import JobRecord, ScheduledJob
 from emdiffuse.runtime.slurm.watch import NEVER_STARTS_MESSAGE
 
 SNAKEMAKE = "1|RUNNING|main|None|/run|(null)"
@@ -21,7 +21,7 @@ SNAKEMAKE = "1|RUNNING|main|None|/run|(null)"
 @pytest.fixture
 def jobs():
     return [
-        Job("acquire", {"dataset": name}, [], name, comment=f"rule_{name}", state="submitted")
+        ScheduledJob("acquire", {"dataset": name}, [], name, comment=f"rule_{name}", state="submitted")
         for name in "ab"
     ]
 
@@ -254,8 +254,8 @@ def test_snakemake_is_stopped_once_only_a_stuck_job_is_left(watch, jobs, clock, 
 def test_stuck_group_is_blamed_on_its_first_stage(watch, jobs, clock, monkeypatch):
     jobs[0].rule = "register"
     for job in jobs:
-        job.group, job.comment = "short-1", "rule_short-1_"
-    calls = answer(monkeypatch, {"squeue": "2|PENDING|main|QOSMinCpu|/run|rule_short-1_x"})
+        job.group, job.comment = "short_jobs/1.done", "rule_short_jobs_wildcards_1"
+    calls = answer(monkeypatch, {"squeue": "2|PENDING|main|QOSMinCpu|/run|rule_short_jobs_wildcards_1"})
     for clock.now in (0, 300):
         watch.check_queue()
     assert [job.state for job in jobs] == ["waiting", "failed"] and cancelled(calls) == ["2"]

@@ -7,8 +7,10 @@ from pathlib import Path
 import pytest
 from direct_project import ACQUIRED, REGISTERED
 
-from emdiffuse.config import Config, layout
+from emdiffuse.config import layout
 from emdiffuse.config.layout import RESULTS
+from emdiffuse.project.completion import Project
+from emdiffuse.project.jobs.judging import Judge
 from emdiffuse.project.running.data.cleaning import (
     TRASH_PREFIX,
     IntermediateStore,
@@ -17,7 +19,6 @@ from emdiffuse.project.running.data.cleaning import (
 )
 from emdiffuse.project.running.data.raw_inputs import RawInput
 from emdiffuse.project.running.data.remaking import NO_TRANSFORMS_REASON, StoreDependencies
-from emdiffuse.project.running.staleness import StalenessChecker
 from emdiffuse.runtime.errors import StoreError
 from emdiffuse.runtime.files.manifest import write_manifest
 
@@ -42,13 +43,13 @@ MODELS = {"m": {"task": "emdiffuse-n", "weights": "m"}, "v": {"task": "vemdiffus
 
 @pytest.fixture(autouse=True)
 def outdated(tmp_path, monkeypatch):
-    """The rules whose outputs count as outdated. The raw data count as unchanged."""
+    """The rules whose jobs count as due; at first all. The raw data count as unchanged."""
     monkeypatch.chdir(tmp_path)
     for store in STORES:
         store.mkdir(parents=True)
-    rules = set()
+    rules = {"pyramid", "evaluate", "check", "train"}
     monkeypatch.setattr(
-        StalenessChecker, "reason", lambda self, rule, *_: "changed" if rule in rules else None
+        Judge, "due", lambda self, names: [name for name in names if name.split("/")[0] in rules]
     )
     monkeypatch.setattr(RawInput, "difference", lambda self: None)
     return rules
@@ -56,7 +57,7 @@ def outdated(tmp_path, monkeypatch):
 
 def configured(*restorations, check=False, **models):
     values = {"datasets": DATASETS, "models": MODELS | models, "restorations": restorations, "check": check}
-    return Config.model_validate(values)
+    return Project.model_validate(values)
 
 
 def kept(config):
@@ -91,25 +92,15 @@ def test_unfinished_restoration_keeps_its_input_its_truth_and_its_second_scan(re
 
 
 @pytest.mark.parametrize("score", ["evaluate", "check"])
-def test_restoration_is_finished_once_all_its_outputs_exist_and_are_up_to_date(outdated, score):
+def test_restoration_is_finished_once_none_of_its_jobs_is_due(outdated, score):
     truth = {"truth": "b"} if score == "evaluate" else {}
     config = configured({"dataset": "a", "model": "m", **truth}, check=True)
-    outputs = {
-        "decide": layout.decision(RESULTS, "a", "m"),
-        "plan": layout.plan(RESULTS, "a", "m"),
-        "pyramid": layout.restored_store(RESULTS, "a", "m") / "zarr.json",
-        score: (layout.evaluation if truth else layout.check)(RESULTS, "a", "m"),
-    }
-    for file in outputs.values():
-        touch(file)
+    outdated.clear()
     assert not kept(config)
-    for rule, file in outputs.items():
+    for rule in ("pyramid", score):
         outdated.add(rule)
         assert kept(config)
         outdated.clear()
-        file.unlink()
-        assert kept(config)
-        touch(file)
 
 
 def test_unfinished_model_keeps_its_patches_and_their_volumes(outdated):
@@ -118,11 +109,8 @@ def test_unfinished_model_keeps_its_patches_and_their_volumes(outdated):
     patches.mkdir(parents=True)
     reason = "the model own is not finished"
     assert kept(config) == {**stores_of("b", reason), patches: reason}
-    touch(layout.model(Path(), "own") / "model.json")
-    outdated.add("import_weights")
+    outdated.clear()
     assert not kept(config)
-    outdated.add("train")
-    assert kept(config) == {**stores_of("b", reason), patches: reason}
 
 
 def test_store_with_files_needs_a_manifest():

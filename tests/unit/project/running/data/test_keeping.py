@@ -35,16 +35,18 @@ from restoring import cut, flip
 from emdiffuse.cli import stages
 from emdiffuse.config import Config, layout
 from emdiffuse.project.completion import complete_config
+from emdiffuse.project.jobs.judging import Judge
+from emdiffuse.project.jobs.listing import list_jobs
 from emdiffuse.project.running.data import losses, raw_inputs
 from emdiffuse.project.running.data.cleaning import TRASH_PREFIX, StoreCleaner
+from emdiffuse.project.running.data.keeping import RawData
 from emdiffuse.project.running.data.remaking import (
     StoreDependencies,
     obstacle_to_repair,
     with_possible_remedy,
 )
 from emdiffuse.project.running.forcing import discard_forced, require_remakable
-from emdiffuse.project.running.staleness import StalenessChecker
-from emdiffuse.project.running.status.jobs import Job
+from emdiffuse.project.running.status.jobs import ScheduledJob
 from emdiffuse.registration.stacks import register_volume, saved_transforms
 from emdiffuse.registration.stacks.estimation import StackAlignment
 from emdiffuse.registration.stacks.saved_transforms import SavedTransforms
@@ -77,9 +79,13 @@ def kept(config=None):
     return {store.path: store.kept for store in StoreCleaner(config or configured(), Path()).stores()}
 
 
+def reason_to_run(job, **keys):
+    cause = Judge(list_jobs(configured(**keys), Path())).change(job)
+    return cause and cause.text
+
+
 def reason_to_convert(**keys):
-    staleness = StalenessChecker(configured(**keys), Path(), print)
-    return staleness.reason("acquire", {"dataset": "a"}, [ACQUIRED / "zarr.json"])
+    return reason_to_run("acquire/a", **keys)
 
 
 LOSSES = {
@@ -95,19 +101,26 @@ LOSSES = {
 
 
 @pytest.mark.parametrize(
-    ("rule", "wildcards", "keys"),
-    [
-        ("plan", {"model": "m"}, {"tissue_mask": "gone.tif"}),
-        ("register", {}, {"alignment": {"method": "shift", "transforms": "gone.json"}}),
-    ],
+    ("job", "keys"),
+    [("plan/a/m", {"tissue_mask": "gone.tif"}), ("register/a", {"alignment": {"transforms": "gone.json"}})],
 )
-def test_results_stay_finished_if_another_input_is_archived_with_the_raw_data(rule, wildcards, keys):
-    messages = []
-    job = (rule, {"dataset": "a", **wildcards}, [RESTORED])
-    staleness = StalenessChecker(configured(**keys), Path(), messages.append)
-    assert staleness.reason(*job), "a misspelt path must not go unnoticed"
+def test_results_stay_finished_if_another_input_is_archived_with_the_raw_data(job, keys):
+    key = "tissue_mask" if "tissue_mask" in keys else "transforms"
+    assert key in reason_to_run(job, **keys), "a misspelt path must not go unnoticed"
     shutil.rmtree("stack")
-    assert staleness.reason(*job) is None and "'gone." in messages[0]
+    (archived,) = RawData(configured(**keys), layout.RESULTS).archived_inputs("a")
+    assert key not in (reason_to_run(job, **keys) or "") and archived.startswith("gone.")
+
+
+def test_conversion_without_its_data_is_refused_unless_a_rule_makes_them():
+    def refusal(has_rule):
+        return RawData(configured(), layout.RESULTS, has_rule=lambda file: has_rule).refusal_of_job(
+            "a", False
+        )
+
+    assert refusal(False) is None
+    shutil.rmtree("stack")
+    assert "raw data are missing" in refusal(False) and refusal(True) is None
 
 
 @pytest.mark.parametrize("kind", LOSSES)
@@ -459,13 +472,9 @@ def test_registered_store_is_kept_if_the_converted_one_lacks_a_later_slab():
     assert "03.tif is gone" in kept()[REGISTERED]
 
 
-def test_clean_saves_what_the_report_shows_and_forgets_only_the_workers_of_deleted_stores():
+def test_clean_saves_what_the_report_shows():
     assert kept() == {ACQUIRED: None, REGISTERED: None}
-    ours, other = (REGISTERED.with_name(f"{name}-aligned-1-of-2.done") for name in "ab")
-    ours.touch()
-    other.touch()
     clean()
-    assert other.exists() and not ours.exists()
     assert layout.excerpt(layout.RESULTS, "a", "m").exists() and layout.portrait(layout.RESULTS, "a").exists()
     assert (layout.metadata_copy(layout.RESULTS, ACQUIRED) / "zarr.json").exists()
 
@@ -535,9 +544,15 @@ def test_repair_unfinishes_only_what_can_be_made_again(store):
 def jobs_of(*rules):
     """Return some jobs of the project, with the outputs that forcing them discards."""
     outputs = {"acquire": [ACQUIRED / "zarr.json"], "register": [REGISTERED / "zarr.json", QUALITY]}
-    of_dataset = [Job(rule, {"dataset": "a"}, outputs[rule], "log", []) for rule in rules if rule in outputs]
+    of_dataset = [
+        ScheduledJob(rule, {"dataset": "a"}, list(map(str, outputs[rule])), "log", [])
+        for rule in rules
+        if rule in outputs
+    ]
     wildcards = {"dataset": "a", "model": "m"}
-    return of_dataset + [Job(rule, wildcards, [], "log", []) for rule in rules if rule not in outputs]
+    return of_dataset + [
+        ScheduledJob(rule, wildcards, [], "log", []) for rule in rules if rule not in outputs
+    ]
 
 
 def test_nothing_relies_on_a_last_copy_with_a_changed_byte():
@@ -582,7 +597,7 @@ def test_forced_alignment_keeps_the_transforms_under_labels(has_labels):
     assert kept()[REGISTERED] is None
     if has_labels:
         add_labels()
-    notices = discard_forced([Job("align", {"dataset": "a"}, [], "")], configured(), Path())
+    notices = discard_forced([ScheduledJob("align", {"dataset": "a"}, [], "")], configured(), Path())
     assert saved.path.exists() == bool(notices) == has_labels
     assert not (REGISTERED / "zarr.json").exists()
 

@@ -10,7 +10,7 @@ from direct_project import settings
 
 from emdiffuse.config import Config, layout
 from emdiffuse.project.running.status.ending import print_results, print_unlisted
-from emdiffuse.project.running.status.jobs import Job
+from emdiffuse.project.running.status.jobs import ScheduledJob
 from emdiffuse.project.running.status.progress import disk_use
 
 
@@ -30,7 +30,7 @@ def restored(name, state="done"):
     metadata = layout.restored_store(layout.RESULTS, name, "m") / "zarr.json"
     metadata.parent.mkdir(parents=True)
     metadata.touch()
-    return Job("pyramid", {"dataset": name, "model": "m"}, [str(metadata)], log=name, state=state)
+    return ScheduledJob("pyramid", {"dataset": name, "model": "m"}, [str(metadata)], log=name, state=state)
 
 
 def table(capsys):

@@ -10,7 +10,7 @@ from direct_project import settings
 from emdiffuse.project.running import folder
 from emdiffuse.project.running.cluster.job_messages import JobMessages
 from emdiffuse.project.running.configuration import ConfigOrigin, merge_configs
-from emdiffuse.project.running.status.jobs import Job, JobRecord, is_newer
+from emdiffuse.project.running.status.jobs import JobRecord, ScheduledJob, is_newer
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.mentions import announce
 from emdiffuse.runtime.progress import logger, preserve_logger, setup_logging
@@ -30,16 +30,16 @@ def write(*names, text=""):
 
 def test_record_of_a_module_is_read_from_a_moved_folder():
     record = JobRecord(Path("work/em"))
-    job = Job("plan", {}, ["work/em/out", "/elsewhere"], "work/em/plan.log", ["work/em/earlier.log"])
-    record.add([Job("report", {}, [], "of an earlier run")])
+    job = ScheduledJob("plan", {}, ["work/em/out", "/elsewhere"], "work/em/plan.log", ["work/em/earlier.log"])
+    record.add([ScheduledJob("report", {}, [], "of an earlier run")])
     record.begin(ConfigOrigin([str(Path("a.yaml").absolute()), "/b.yaml"], {"folder": Path("raw")}))
     record.add([job])
-    record.update([job, Job("report", {}, [], "never added")], state="done", since=3)
+    record.update([job, ScheduledJob("report", {}, [], "never added")], state="done", since=3)
     with record.path.open("a", encoding="utf-8") as file:
         file.write('{"log": "work/em/plan.log", "sta')
     moved = JobRecord(Path("work").rename("moved") / "em")
     paths = (["moved/em/out", "/elsewhere"], "moved/em/plan.log", ["moved/em/earlier.log"])
-    assert list(map(vars, moved.read())) == [vars(Job("plan", {}, *paths, state="done", since=3))]
+    assert list(map(vars, moved.read())) == [vars(ScheduledJob("plan", {}, *paths, state="done", since=3))]
     assert moved.origin() == (ConfigOrigin(["a.yaml", "/b.yaml"], {"folder": "raw"}), Path("work/em"))
 
 
@@ -61,17 +61,16 @@ def test_configurations_are_merged_key_by_key():
     }
 
 
-def test_job_has_finished_once_all_its_outputs_are_as_new_as_its_submission():
-    job = Job("register", {}, ["a", "b"], "log", since=1000)
-    write("a", "b")
-    os.utime("b", (999, 999))
-    assert not job.has_finished() and not is_newer(Path("gone"), 0)
-    os.utime("b", (1000, 1000))
-    assert job.has_finished() and not job.runs_in("")
+def test_job_has_finished_once_its_marker_holds_no_failure():
+    job = ScheduledJob("register", {}, [], "log", marker="a.done")
+    assert not job.has_finished() and not is_newer(Path("gone"), 0) and not job.runs_in("")
+    for text, has_finished in (("failed", False), ("blocked", False), ("", True), ("token", True)):
+        write("a.done", text=text)
+        assert job.has_finished() == has_finished
 
 
 def test_empty_log_is_not_cited_and_an_old_one_is_removed_with_its_companions():
-    job = Job("plan", {}, [], "logs/a.log")
+    job = ScheduledJob("plan", {}, [], "logs/a.log")
     write(job.log, earlier_log(Path(job.log)), messages_file(Path(job.log)))
     assert not job.has_log()
     write(job.log, text="x")
@@ -85,7 +84,7 @@ def test_messages_of_cluster_jobs_are_repeated_once_by_the_end_of_the_run(monkey
     said = []
     watcher = JobMessages(lambda level, text: said.append(text))
     for worker in "12":
-        watcher.follow(Job("convert", {}, [], f"{worker}.log"))
+        watcher.follow(ScheduledJob("convert", {}, [], f"{worker}.log"))
         with preserve_logger():
             setup_logging(Path(f"{worker}.log"))
             logger.info("routine")

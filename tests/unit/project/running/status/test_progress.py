@@ -22,7 +22,7 @@ from emdiffuse.config.layout import RESULTS
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.project.running.configuration import ConfigOrigin
 from emdiffuse.project.running.folder import hold_lock
-from emdiffuse.project.running.status.jobs import Job, JobRecord
+from emdiffuse.project.running.status.jobs import JobRecord, ScheduledJob
 from emdiffuse.project.running.status.progress import StageStatus, format_progress, read_stages, run_folder
 from emdiffuse.restoration.planning.plan import read_plan
 from emdiffuse.restoration.running.worker import restore
@@ -47,7 +47,16 @@ def job(rule, name, state, status=None, worker="", **fields):
     log = f"{rule}{worker}.log"
     if status:
         status.write(status_file(Path(log)))
-    return Job(rule, wildcards, [f"{rule}{worker}.out"], log, state=state, comment=rule, **fields)
+    return ScheduledJob(
+        rule,
+        wildcards,
+        [f"{rule}{worker}.out"],
+        log,
+        marker=f"{rule}{worker}.out",
+        state=state,
+        comment=rule,
+        **fields,
+    )
 
 
 def stages(*jobs):
@@ -93,7 +102,7 @@ def test_run_is_named_by_its_folder_or_by_its_results(existing, given, folder, r
 
 
 def test_states_are_listed_in_the_order_of_the_pipeline_with_the_report_last():
-    write("report.out", "stitch.out")
+    write("stitch.out")
     assert shown(
         job("report", "", "waiting"),
         job("stitch", "z/m", "waiting"),
@@ -170,10 +179,9 @@ def test_submitted_training_shows_the_progress_in_its_own_folder():
 def test_changed_setting_makes_its_stage_and_the_later_ones_stale(finished_project):
     outputs = {"acquire": direct_project.ACQUIRED, "register": direct_project.REGISTERED}
     acquire, register = (
-        Job(rule, {"dataset": "a"}, [str(store / "zarr.json")], rule, state="done")
+        ScheduledJob(rule, {"dataset": "a"}, [str(store / "zarr.json")], rule, state="done")
         for rule, store in outputs.items()
     )
-    register.needs = [acquire.log]
 
     def states(**keys):
         record = JobRecord(Path())
@@ -185,7 +193,7 @@ def test_changed_setting_makes_its_stage_and_the_later_ones_stale(finished_proje
     changed = states(invert=True)
     assert changed["acquire"].state == changed["register"].state == "stale"
     assert "invert" in changed["acquire"].detail
-    assert changed["restore"].state == "done", "a stage outside the latest run is judged by its own plan"
+    assert changed["restore"].state == "stale", "also outside the latest run"
 
 
 @pytest.mark.parametrize(("count", "lines"), [(30, 30), (31, 1)])
@@ -200,14 +208,21 @@ def test_many_datasets_in_the_same_state_share_a_line(count, lines):
 
 
 def test_progress_shows_each_state_with_its_reason(slurm):
-    queue = ["CLUSTER: hpc", f"1|RUNNING|cpu|None|{Path.cwd()}|rule_short-1_acquire"]
+    queue = ["CLUSTER: hpc", f"1|RUNNING|cpu|None|{Path.cwd()}|rule_short_jobs_wildcards_1"]
     queue += [f"2|PENDING|cpu|PartitionTimeLimit|{Path.cwd()}|of_c", "3|RUNNING|cpu|None|/another/run|of_d"]
     slurm["squeue"] = "\n".join(queue)
     jobs = {
-        name: Job("acquire", {"dataset": name}, [f"results/{name}"], f"logs/{name}.log", comment=f"of_{name}")
+        name: ScheduledJob(
+            "acquire",
+            {"dataset": name},
+            [f"results/{name}"],
+            f"logs/{name}.log",
+            marker=f"results/{name}",
+            comment=f"of_{name}",
+        )
         for name in "abcde"
     }
-    jobs["b"].group, jobs["b"].comment = "short-1", "rule_short-1_"
+    jobs["b"].group, jobs["b"].comment = "short_jobs/1.done", "rule_short_jobs_wildcards_1"
     record = JobRecord(Path())
     record.begin(ConfigOrigin([], {}))
     record.add(jobs.values())
@@ -304,7 +319,7 @@ def test_full_disk_is_named_as_the_cause_of_a_silent_failure(monkeypatch):
     def full(**_):
         raise OSError(errno.EDQUOT, "Disk quota exceeded")
 
-    job = Job("acquire", {"dataset": "a"}, ["results/a"], "logs/a.log")
+    job = ScheduledJob("acquire", {"dataset": "a"}, ["results/a"], "logs/a.log")
     assert "lack of memory" in job.cause_of_failure("")
     monkeypatch.setattr(tempfile, "TemporaryFile", full)
     assert "full" in job.cause_of_failure("")

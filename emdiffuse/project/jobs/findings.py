@@ -1,0 +1,151 @@
+"""What only the files can tell about a job: the checksums of its inputs, and the state of its result."""
+
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+from emdiffuse.compat.model_versions import retired_model_in
+from emdiffuse.config import Model
+from emdiffuse.config.registry import LOSSES, NETWORKS
+from emdiffuse.config.shipped import is_shipped_name, model_folder, name_or_successor, shipped_name
+from emdiffuse.decision.record import read_decision
+from emdiffuse.evaluation.provenance import lpips_provenance
+from emdiffuse.models.backups import has_complete_weights
+from emdiffuse.models.description import WEIGHTS_FILE, model_provenance
+from emdiffuse.models.importing import is_copy
+from emdiffuse.patches.provenance import matches_settings
+from emdiffuse.runtime.errors import EmdiffuseError
+from emdiffuse.runtime.files.additions import json_or_empty
+from emdiffuse.runtime.files.manifest import Manifest, describe_loss
+from emdiffuse.stores.metadata import is_finished
+from emdiffuse.stores.provenance import Provenance, raw_file_provenance, read_provenance
+from emdiffuse.version import __version__
+
+UNREADABLE = "unreadable"
+"""The checksum of a file that cannot be read. The job then runs, and says what is wrong."""
+
+
+def checksum(key: str, value: Any) -> str:
+    """Return the hashes with which a provenance would record the files that a key names."""
+    try:
+        return " ".join(link.hash for link in _links(key, value) if link)
+    except EmdiffuseError, OSError:
+        return UNREADABLE
+
+
+def _links(key: str, value: Any) -> list[Provenance | None]:
+    match key:
+        case "tissue_mask":  # which of the two applies depends on the volume
+            from emdiffuse.readers.tissue import tissue_provenances
+
+            return list(tissue_provenances(value))
+        case "transforms" | "flow":
+            from emdiffuse.registration.provenance import transforms_provenance, weights_provenance
+
+            return [transforms_provenance(Path(value)) if key == "transforms" else weights_provenance(value)]
+        case "lpips":
+            return [lpips_provenance(value, raw_file_provenance)]
+        case "plugins":
+            return [raw_file_provenance(Path(file)) for file in value]
+        case _:  # a model; the name of a shipped one stands for all its versions
+            if is_shipped_name(value):
+                return []
+            source = model_folder(value)
+            return [model_provenance(source) if source.is_dir() else raw_file_provenance(source)]
+
+
+def code_of(model: Model) -> tuple[str, ...]:
+    """Return the files of the plug-ins that train a model."""
+    installed = [
+        NETWORKS.installed_file(model.network.architecture),
+        LOSSES.installed_file(model.training.loss),
+    ]
+    return tuple(str(file) for file in (*model.plugins, *installed) if file)
+
+
+def lost_file(store: Path) -> str | None:
+    """Return which file a finished store has lost. Other programs would read its voxels as black."""
+    lost = Manifest(store).missing() if is_finished(store) else None
+    return describe_loss(lost) if lost else None
+
+
+def lost_export(out: Path) -> str | None:
+    """Return what an exported file or folder has lost."""
+    manifest = Manifest(out)
+    lost = manifest.missing() if out.is_file() or manifest.is_ours else out
+    return describe_loss(lost) if lost else None
+
+
+def lost_weights(model: Path) -> str | None:
+    """Return what has happened to the weights of a model, if they are not whole."""
+    return None if has_complete_weights(model) else describe_loss(model / WEIGHTS_FILE)
+
+
+def unfinished_training(model: Path) -> str | None:
+    """Return why a trained model is not complete: it has lost its weights, or its training has gone on."""
+    from emdiffuse.training.provenance import has_unfinished_state
+
+    is_continued = has_unfinished_state(model.parent, read_provenance(model))
+    return "its training is unfinished" if is_continued else lost_weights(model)
+
+
+def unusable_plan(file: Path) -> str | None:
+    """Return why a restoration must be planned again before its workers can go on."""
+    from emdiffuse.restoration.planning.begun import has_finished_result, is_of_this_release
+    from emdiffuse.restoration.planning.plan import read_plan
+
+    plan = read_plan(file)
+    if not (is_of_this_release(plan) or has_finished_result(plan)):
+        return "it starts afresh, as another release began it"
+    return lost_file(plan.restored) if plan.restored.exists() else describe_loss(plan.restored)
+
+
+def share_file(plan: Path, rule: str, share: str) -> Path:
+    """Return the file in which a worker of `restore` or `stitch` notes the plan that it has served."""
+    return plan.with_name(f"restored-{share}.done" if rule == "restore" else f"stitched-{share}.done")
+
+
+def has_share(plan: Path, rule: str, share: str) -> bool:
+    """Return whether a worker has done its share of the present plan."""
+    from emdiffuse.restoration.planning.plan import read_plan
+
+    with suppress(EmdiffuseError, OSError):
+        return share_file(plan, rule, share).read_bytes().strip() == read_plan(plan).hash.encode()
+    return False
+
+
+def other_files_left_out(numbers: Path, left_out: dict[str, list[str]]) -> str | None:
+    """Return why a report is out of date, if it names other raw files as left out."""
+    return None if json_or_empty(numbers).get("left_out", {}) == left_out else "other raw files are left out"
+
+
+def is_superseded_copy(folder: Path, weights: str) -> bool:
+    """Return whether a project's copy of a model is of a retired version, or of an earlier one."""
+    with suppress(EmdiffuseError):  # it is still to be made
+        is_earlier = shipped_name(weights) and not is_copy(folder, model_folder(name_or_successor(weights)))
+        return bool(is_earlier or retired_model_in(folder))
+    return False
+
+
+def has_other_patches(record: Path, model: Model) -> bool:
+    """Return whether patches were cut with other settings, such as the defaults of another release."""
+    with suppress(EmdiffuseError):
+        return not matches_settings(model, read_provenance(record))
+    return False
+
+
+def is_earlier_decision(file: Path) -> bool:
+    """Return whether another release has chosen the steps of a restoration."""
+    with suppress(EmdiffuseError):
+        return read_decision(file).version != __version__
+    return False
+
+
+def is_earlier_plan(file: Path) -> bool:
+    """Return whether another release has planned a restoration."""
+    from emdiffuse.restoration.planning.begun import is_of_this_release
+    from emdiffuse.restoration.planning.plan import read_plan
+
+    with suppress(EmdiffuseError):
+        return not is_of_this_release(read_plan(file))
+    return False
