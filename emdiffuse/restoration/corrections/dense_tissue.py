@@ -39,6 +39,8 @@ PROBE_SPACING = 32
 """Distance between the probes of a wide slice, in cells."""
 PROBES_PER_SIDE = 3
 """Number of probes along each axis from which a bound is taken."""
+EDGE_CELLS = 2
+"""Cells beside a blank one that its edge affects: one holds the edge, and the next is pooled with it."""
 TYPICAL_QUANTILE = 0.3
 """Quantile of the losses that counts as typical, as in grainy tissue most cells lose some of that too."""
 MIN_TYPICAL_LOSS = 0.02
@@ -103,6 +105,7 @@ def erased_tissue(
         sides = (probe_sides(cells, scale) for cells in measures.shape[2:])
         probes = (measures[:, :, rows, columns] for rows, columns in product(*sides))
         typical = typical_cell(probes, slice_cells=measures[0, 0].numel())
+    typical = _or_from_all_cells(typical, measures)
 
     removed = scan - restored
     excess = pool_powers(measures[1]) / (typical.loss * _noise_level(measures[0], typical))
@@ -133,8 +136,8 @@ def measure_probe(scan: Tensor, restored: Tensor, scale: int = 1) -> Tensor:
 
 
 def typical_cell(probes: Iterable[Tensor], slice_cells: int) -> TypicalCell:
-    """Return what is typical of the cells of some probes, without holes and padding."""
-    cells = torch.cat([binomial_filter(probe, 1).flatten(2) for probe in probes], 2)
+    """Return what is typical of the cells of some probes of one size, without holes and padding."""
+    cells = _pool_away_from_blanks(torch.stack(list(probes), 2)).flatten(2)
     cells = cells.where(has_noise(cells[0, -1]), torch.nan)
     power = cells[0].nanquantile(0.5, 1)[:, None, None]
     # Dark regions have less noise, so the loss is also taken as if all cells had the typical level.
@@ -145,6 +148,26 @@ def typical_cell(probes: Iterable[Tensor], slice_cells: int) -> TypicalCell:
     doubt = _ramp(loss[0] / power[0], CLOUD_LOSSES) * is_coarse
     least_returned = doubt * (CLOUD_FRACTION if slice_cells <= MAX_CLOUD_CELLS else 0)
     return TypicalCell(power, loss.maximum(MIN_TYPICAL_LOSS * power), least_returned)
+
+
+def _pool_away_from_blanks(probes: Tensor) -> Tensor:
+    """Pool the cells of probes (2, band, probe, row, column), with NaN near a blank ground.
+
+    Its sharp edge would pass for fine noise, beside which the real noise looks like tissue.
+    """
+    is_blank = probes[0, -1] <= EPSILON
+    is_near = F.max_pool2d(is_blank.float(), 2 * EDGE_CELLS + 1, stride=1, padding=EDGE_CELLS) > 0
+    pooled = binomial_filter(probes.flatten(0, 1), 1).reshape_as(probes)
+    return pooled.masked_fill(is_near, torch.nan)
+
+
+def _or_from_all_cells(typical: TypicalCell, measures: Tensor) -> TypicalCell:
+    """Take the typical cell from the scan itself if all probes have missed a specimen on a blank ground."""
+    is_missed = typical.power.isnan().any()
+    if is_missed.device.type == "cpu" and not is_missed:  # on a GPU, waiting for the answer would cost more
+        return typical
+    own = typical_cell([measures], slice_cells=measures[0, 0].numel())
+    return TypicalCell(*(torch.where(is_missed, *pair) for pair in zip(own, typical, strict=True)))
 
 
 def _measure_cells(scan: Tensor, restored: Tensor) -> Tensor:

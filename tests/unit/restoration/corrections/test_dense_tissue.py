@@ -61,6 +61,19 @@ def test_granules_that_fill_their_tile_are_kept_as_in_the_whole_image(model):
     assert difference.std(0).max() < 0.1 * scan.std()
 
 
+@pytest.mark.parametrize("left", [280, 248], ids=["between the probes", "edge in a probe"])
+def test_specimen_on_a_blank_ground_keeps_its_granules_and_loses_its_noise(left):
+    random, shape = np.random.default_rng(0), (96, 288)
+    granules = np.zeros(shape)
+    granules[FIELD] = 3 * grain(random, (96, 96), 0.9)
+    tissue = 3 * np.tanh(3 * grain(random, shape, 4)) * (granules == 0)
+    images = np.stack([tissue + granules + grain(random, shape, 0.7), tissue])[..., ::-1]
+    scan, restored = np.pad(images, ((0, 0), (0, 0), (left, 992 - left)), constant_values=20)
+    result = returned(scan, restored)[:, left : left + shape[1]][:, ::-1]
+    assert kept(result, granules) > 0.7
+    assert result[:, 144:].std() < 0.1
+
+
 def noises():
     random, shape = np.random.default_rng(1), (192, 192)
     white, correlated = grain(random, shape, 0), grain(random, shape, 0.6)
