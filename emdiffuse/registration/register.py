@@ -13,6 +13,7 @@ from emdiffuse.config import Alignment
 from emdiffuse.config.instruments import Instrument
 from emdiffuse.registration.provenance import registration_provenance
 from emdiffuse.runtime.errors import ConfigError
+from emdiffuse.runtime.files.additions import json_or_empty
 from emdiffuse.runtime.files.atomic import atomic_file
 from emdiffuse.runtime.files.manifest import Manifest
 from emdiffuse.runtime.files.outputs import require_replaceable_file
@@ -130,8 +131,11 @@ def _restore_if_up_to_date(provenance: Provenance, out: Path, quality: Path, fig
     if store_provenance.hash != report.get("registered"):
         return False
     restore_from_backup(out / "zarr.json", store_provenance)
-    if not figure.exists():
+    is_abandoned = "registered" not in json_or_empty(quality)  # a later attempt wrote it, and did not finish
+    if is_abandoned or not figure.exists():
         _copy_atomically(figure_copy, figure)
+    if is_abandoned:
+        write_with_backup(quality, report)
     return True
 
 

@@ -89,15 +89,25 @@ def unfinished_training(model: Path) -> str | None:
     return "its training is unfinished" if is_continued else lost_weights(model)
 
 
+def unfinished_alignment(quality: Path) -> str | None:
+    """Return why a quality file may not describe its store: it is written first, and completed last."""
+    is_unfinished = quality.exists() and "registered" not in json_or_empty(quality)
+    return "its alignment was interrupted" if is_unfinished else None
+
+
 def unusable_plan(file: Path) -> str | None:
     """Return why a restoration must be planned again before its workers can go on."""
     from emdiffuse.restoration.planning.begun import has_finished_result, is_of_this_release
-    from emdiffuse.restoration.planning.plan import read_plan
+    from emdiffuse.restoration.planning.plan import matches_plan, read_plan
 
     plan = read_plan(file)
     if not (is_of_this_release(plan) or has_finished_result(plan)):
         return "it starts afresh, as another release began it"
-    return lost_file(plan.restored) if plan.restored.exists() else describe_loss(plan.restored)
+    if not plan.restored.exists():
+        return describe_loss(plan.restored)
+    if not (is_finished(plan.restored) or matches_plan(plan, plan.finest_level)):
+        return "its planning was interrupted"
+    return lost_file(plan.restored)
 
 
 def share_file(plan: Path, rule: str, share: str) -> Path:

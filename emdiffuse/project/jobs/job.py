@@ -40,7 +40,7 @@ class Job:
 
     What only the files can tell:
 
-    * change: returns how its raw data differ from those of the result.
+    * change: returns what else has changed since its result was made, such as its raw data.
     * damage: returns what its result has lost.
     * is_outdated: whether new work must not rest on its result, as on a retired model.
     * is_final: whether its result must stay, because its raw data are lost.

@@ -103,6 +103,7 @@ class _Stages:
             record=registered,
             outputs=[quality, figure],
             stores=[registered],
+            change=partial(findings.unfinished_alignment, quality),
             damage=partial(self._repairable_loss, registered),
             parts={
                 "motion": _shared([*moving, *instrument], "--measure"),

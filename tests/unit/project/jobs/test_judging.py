@@ -7,14 +7,16 @@ from pathlib import Path
 
 import pytest
 import tifffile
-from every_rule import FINISHED, causes, configured, judge, model, output, registered, save_mask
+from every_rule import FINISHED, causes, configured, judge, model, output, plan, registered, save_mask
 from restoring import cut
 
+from emdiffuse.cli.app import run_command
 from emdiffuse.config import layout
 from emdiffuse.config.layout import RESULTS
 from emdiffuse.project.jobs.judging import Judge
 from emdiffuse.project.jobs.listing import list_jobs
 from emdiffuse.project.jobs.receipts import receipt_file
+from emdiffuse.runtime.files.atomic import write_bytes, write_json
 from emdiffuse.stores.provenance import stage_provenance
 
 
@@ -145,6 +147,26 @@ def test_result_that_was_replaced_by_hand_is_noticed(copied_project, store, job,
 def test_run_that_stopped_after_a_job_continues_with_the_later_ones(copied_project):
     edit(receipt_file(RESULTS, "pyramid/a/m"), token="new")
     assert list(judge().due(FINISHED)) == ["export_result/a/m"]
+
+
+def test_plan_is_made_again_if_a_change_was_stopped_while_it_took_the_store_over(copied_project):
+    stored = output("plan a/n").read_bytes()
+    plan("a/n", configured({"restorations.a/n.tiling.halo": 40}))
+    output("plan a/n").write_bytes(stored)  # the plan is written last
+    assert list(judge().due(["pyramid/a/n"])) == ["plan/a/n", "pyramid/a/n"]
+
+
+def test_quality_of_an_alignment_that_was_stopped_and_undone_gives_way_to_that_of_the_store(copied_project):
+    quality = layout.alignment_quality(RESULTS, "iso")
+    figure = quality.with_suffix(".png")
+    before = quality.read_bytes(), figure.read_bytes()
+    begun = {key: value for key, value in json.loads(before[0]).items() if key not in ("made", "registered")}
+    write_json(quality, begun)
+    write_bytes(figure, before[1] + b"another")
+    assert causes().keys() == {"register/iso"}
+    with pytest.raises(SystemExit, match="0"):
+        run_command(judge().jobs["register/iso"].command)
+    assert (quality.read_bytes(), figure.read_bytes()) == before and causes() == {}
 
 
 def test_lost_files_are_named_and_only_lost_results_reach_later_jobs(copied_project):
