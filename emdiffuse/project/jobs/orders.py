@@ -172,9 +172,20 @@ def _token(order: Order, result: str) -> str:
     return earlier["token"] if is_replacement and earlier["release"] != order.draft["release"] else result
 
 
+def _stop_file(marker: Path | str) -> Path:
+    return Path(marker).with_suffix(".stop")
+
+
+def stop_batch(marker: str) -> None:
+    """Ask a batch to end after its present job."""
+    _stop_file(marker).touch()
+
+
 def run_batch(marker: Path, run_command: Callable[[list[str]], None]) -> None:
     """Run the jobs of a batch, except those that it finished before it was requeued or retried."""
     for member in read_batch(marker).members:
+        if _stop_file(marker).exists():
+            break
         if has_succeeded(member):
             continue
         order = read_order(member)

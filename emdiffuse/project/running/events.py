@@ -28,7 +28,7 @@ from snakemake_interface_logger_plugins.common import LogEvent
 from emdiffuse.acquisition.pairs.held_out import require_held_out
 from emdiffuse.config import layout
 from emdiffuse.config.restorations import shown_name
-from emdiffuse.project.jobs.orders import BLOCKED, FAILED, outcome, read_batch, read_order
+from emdiffuse.project.jobs.orders import BLOCKED, FAILED, outcome, read_batch, read_order, stop_batch
 from emdiffuse.project.notices import startup_notices
 from emdiffuse.project.running.agenda import Agenda
 from emdiffuse.project.running.cluster.batches import Batching
@@ -79,6 +79,8 @@ DELETE_WARNING = (
     "files that targets or your rules name: to free the disk, use `emdiffuse clean`; to recompute, "
     "use --forceall."
 )
+STOP_MESSAGES = ("Terminating processes on user request", "Will exit after finishing currently running jobs")
+"""How Snakemake's messages after Ctrl-C and after SIGTERM begin."""
 BATCH_POLL_SECONDS = 2.0
 """Time between two looks at the markers of the running batches."""
 
@@ -185,7 +187,7 @@ class MainProcessListener(EventListener):
         self.agenda = agenda
         self._has_begun = False
         self._has_started = False  # whether the folder was prepared for the first job
-        self._is_stopped = False  # by Ctrl-C
+        self._is_stopped = False  # by Ctrl-C or SIGTERM
         self._queue = queue_watch(run.invocation)
         self._messages = JobMessages(logger.log)
         self._progress = StageProgress()
@@ -210,8 +212,12 @@ class MainProcessListener(EventListener):
         return True
 
     def notice_stop(self, record: logging.LogRecord) -> bool:
-        """Notice Ctrl-C, which Snakemake only mentions in a message. This is a logging filter."""
-        self._is_stopped |= str(record.msg).startswith("Terminating processes on user request")
+        """Notice Ctrl-C or SIGTERM, which Snakemake only mentions in a message. This is a logging filter."""
+        if str(record.msg).startswith(STOP_MESSAGES):
+            self._is_stopped = True
+            with suppress(OSError):  # after SIGTERM, Snakemake would wait for the whole of each batch
+                for number in self._running.copy():
+                    stop_batch(self._members[number][0].group)
         return True
 
     def workflow_started(self, record: Any) -> None:
@@ -273,6 +279,8 @@ class MainProcessListener(EventListener):
             return
         jobs = [job for job in self._members.get(record.jobid, ()) if job.state != "done"]
         with suppress(OSError):  # the job reports a full disk, or a file that cannot be read
+            if any(job.group and job not in self._submitted for job in jobs):
+                Path(record.log[0]).unlink(missing_ok=True)  # an earlier run's batch had the same number
             for job in jobs:
                 Path(job.marker).unlink(missing_ok=True)  # that of a failure in an earlier attempt
                 if job not in self._submitted:
@@ -317,16 +325,17 @@ class MainProcessListener(EventListener):
 
     def _read_outcomes(self, number: int) -> None:
         """Record what the markers say about a job, or about the members of a batch that have ended."""
-        for job in (job for job in self._members.get(number, ()) if job.state == "submitted"):
+        # A batch that SLURM has requeued tries its failed members again.
+        for job in (job for job in self._members.get(number, ()) if job.state != "done"):
             ending = outcome(job.marker)
             if ending is None:
                 return
-            if ending == FAILED:
-                self.run.record.update([job], state="failed", reason=job.cause_of_failure(""))
-            elif ending == BLOCKED:
-                self.run.record.update([job], state="waiting")
-            else:
+            if ending not in (FAILED, BLOCKED):
                 self._finish(job)
+            elif ending == FAILED and job.state != "failed":
+                self.run.record.update([job], state="failed", reason=job.cause_of_failure(""))
+            elif ending == BLOCKED and job.state != "waiting":
+                self.run.record.update([job], state="waiting", reason="")
 
     def close(self) -> None:
         """List the results. After failures, also report on the finished ones, and list what failed."""
@@ -486,7 +495,7 @@ class MainProcessListener(EventListener):
             self._queue.add(self.scheduling.destinations)
 
     def _finish(self, job: ScheduledJob) -> None:
-        self.run.record.update([job], state="done")
+        self.run.record.update([job], state="done", reason="")
         if files := self._raw_files.pop(job, None):
             files.confirm(layout.acquired_store(self.run.results, job.name))
         if self.invocation.is_brief:

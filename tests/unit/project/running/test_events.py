@@ -33,7 +33,7 @@ from snakemake_interface_logger_plugins.common import LogEvent
 
 from emdiffuse.config import layout
 from emdiffuse.config.shipped import SHIPPED_TASKS
-from emdiffuse.project.jobs.orders import BLOCKED, FAILED
+from emdiffuse.project.jobs.orders import BLOCKED, FAILED, run_batch
 from emdiffuse.project.rules import AUXILIARY_RULES, RULES
 from emdiffuse.project.running import events
 from emdiffuse.project.running.folder import hold_lock, is_running
@@ -75,6 +75,8 @@ class Snakemake:
         **keys,
     ):
         self.jobs = []
+        if "short_jobs" in rules:
+            Path("Snakefile").touch()  # it is searched for local rules
         our_rules = {
             name: SimpleNamespace(rule=SimpleNamespace(name=name, is_producer=OUTPUTS.__contains__))
             for name in (*RULES, *AUXILIARY_RULES, "folders")
@@ -333,16 +335,18 @@ def test_job_whose_end_was_not_logged_counts_as_done():
     assert states() == ["done", "submitted"]
 
 
-def test_retry_keeps_the_log_of_its_first_attempt_but_not_that_of_an_earlier_run():
-    snakemake = Snakemake("restore").start()
-    write(LOG)
+@pytest.mark.parametrize("rule", ["restore", "short_jobs"])
+def test_retry_keeps_the_log_of_its_first_attempt_but_not_that_of_an_earlier_run(rule):
+    snakemake = Snakemake(rule).start()
+    (log,) = snakemake.jobs[0].log
+    write(log)
     snakemake.submit(0)
-    assert not Path(LOG).exists()
-    write(LOG)
+    assert not Path(log).exists()
+    write(log)
     snakemake.log("job_error", jobid=0, rule_msg=None)
-    assert states() == ["failed"]
+    assert states()[0] == "failed"
     snakemake.submit(0)
-    assert states() == ["submitted"] and Path(LOG).exists()
+    assert states()[0] == "submitted" and Path(log).exists()
 
 
 @pytest.mark.parametrize(
@@ -365,11 +369,16 @@ def test_run_ends_with_the_cause_of_a_failure_once_for_all_workers(message, caus
     assert cause in error and "2-of-2.log" in error
 
 
-def test_job_that_ends_by_ctrl_c_has_not_failed(capsys):
+AFTER_CTRL_C = "Terminating processes on user request, this might take some time."
+AFTER_SIGTERM = "Will exit after finishing currently running jobs (scheduler)."
+
+
+@pytest.mark.parametrize("message", [AFTER_CTRL_C, AFTER_SIGTERM])
+def test_job_that_ends_because_the_run_is_stopped_has_not_failed(message, capsys):
     snakemake = Snakemake("restore").start()
     snakemake.submit(0)
     snakemake.log("job_error", jobid=0, rule_msg=None)
-    logger.info("Terminating processes on user request, this might take some time.")
+    logger.info(message)
     snakemake.end()
     shown = capsys.readouterr().err
     assert "was stopped" in shown and "memory" not in shown and "failed" not in shown
@@ -384,7 +393,6 @@ def test_job_that_ends_by_ctrl_c_has_not_failed(capsys):
     ],
 )
 def test_batch_reports_each_of_its_members(outcomes, event, expected):
-    Path("Snakefile").touch()
     snakemake = Snakemake("short_jobs").start()
     snakemake.submit(0)
     (members,) = snakemake.agenda.batches.values()
@@ -392,6 +400,30 @@ def test_batch_reports_each_of_its_members(outcomes, event, expected):
         Path(job.marker).write_text(text, encoding="utf-8")
     snakemake.log(event, jobid=0, job_id=0, rule_msg=None)
     assert states()[:3] == expected
+
+
+def test_member_that_succeeds_after_a_requeue_has_not_failed():
+    snakemake = Snakemake("short_jobs").start()
+    snakemake.submit(0)
+    (members,) = snakemake.agenda.batches.values()
+    for outcomes in ([FAILED, BLOCKED], ["", ""]):
+        for job, text in zip(members, outcomes, strict=False):
+            Path(job.marker).write_text(text, encoding="utf-8")
+        snakemake.log("job_finished", job_id=0)
+    assert states()[:2] == ["done", "done"]
+
+
+def test_batch_ends_after_its_present_job_if_snakemake_gets_sigterm():
+    snakemake = Snakemake("short_jobs").start()
+    snakemake.submit(0)
+    ((batch, members),) = snakemake.agenda.batches.items()
+
+    def run_command(arguments):
+        logger.info(AFTER_SIGTERM)
+        Path(dict(pairwise(arguments))["--job"]).touch()
+
+    run_batch(Path(batch), run_command)
+    assert [job.has_finished() for job in members[:3]] == [True, False, False]
 
 
 @pytest.mark.parametrize("is_brief", [True, False])
