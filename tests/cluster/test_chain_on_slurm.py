@@ -103,7 +103,8 @@ def worker_nodes(project):
 
 def test_short_jobs_share_submissions(on_slurm):
     submitted = re.findall(r"submitted with SLURM jobid \d+ \(log: .*?slurm_logs/rule_(\w+)", on_slurm.log)
-    assert submitted == ["short_jobs", "short_jobs", "restore", "restore", "restore", "short_jobs"]
+    # The training lies between two batches. The second run has one worker, whose batch needs a GPU.
+    assert submitted == ["short_jobs", "short_jobs", "restore", "restore", "short_jobs", "short_jobs"]
 
 
 def test_stopped_training_is_shortened_and_reaches_the_report_without_repeating_a_step(
