@@ -119,7 +119,7 @@ def train_on_slurm(work: TrainingJob, resources: Resources) -> None:
     if resources.cluster:  # for the commands that follow the job
         os.environ["SLURM_CLUSTERS"] = resources.cluster
     with catch_signals(signal.SIGINT, signal.SIGTERM) as stop:
-        attempts = 2  # resubmit once if the job ended while Snakemake removed its outputs
+        attempts = 2  # resubmit once if the job ends without leaving the model
         node_losses: list[object] = []  # the saved steps at each lost node
         while attempts:
             job, is_new = _submit_when_accepted(work, resources, stop)
