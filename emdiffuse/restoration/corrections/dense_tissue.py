@@ -112,8 +112,12 @@ def erased_tissue(
     if is_tight:
         gains = _coarse_fractions(excess, typical).nan_to_num(0)
     else:
-        is_tissue = _is_tissue(measures[0], band_powers(restored), band_powers(removed), typical)
-        gains = (is_tissue * _returned_fractions(excess, typical)).nan_to_num(0)
+        richness = (measures[0] / typical.power)[1:3].mean(0, keepdim=True)
+        relative_richness = pool_powers(richness) / _noise_level(measures[0], typical)
+        is_tissue = _is_tissue(relative_richness, band_powers(restored), band_powers(removed))
+        # The least fraction is returned evenly, or noise would be left in patches.
+        fractions = (is_tissue * _returned_fractions(excess)).maximum(typical.least_returned)
+        gains = (fractions * _ramp(richness, PLAINNESS_RANGE)).nan_to_num(0)
     if gains.device.type == "cpu" and not gains.any():  # on a GPU, waiting for the answer would cost more
         return scan.new_zeros(()).expand(height, width)
     gains = F.interpolate(gains[None].contiguous(), scale_factor=CELL_SIZE, mode="bilinear")[0]
@@ -181,15 +185,14 @@ def _noise_level(power: Tensor, typical: TypicalCell) -> Tensor:
     return level * level.clamp(*NOISIER_LEVELS) / NOISIER_LEVELS[0]
 
 
-def _returned_fractions(excess: Tensor, typical: TypicalCell) -> Tensor:
+def _returned_fractions(excess: Tensor) -> Tensor:
     """Return the fraction of the removed part that is put back, in all bands but the finest.
 
     `excess` is the loss of each band and cell, relative to what noise explains.
     """
     certainty = _ramp(excess[:3].mean(0), EXCESS_RANGE)
     bands = zip(excess[:-1].clamp(min=1), RETURN_EXPONENTS, strict=True)
-    fractions = certainty * torch.stack([1 - band**-exponent for band, exponent in bands])
-    return fractions.maximum(typical.least_returned)
+    return certainty * torch.stack([1 - band**-exponent for band, exponent in bands])
 
 
 def _coarse_fractions(excess: Tensor, typical: TypicalCell) -> Tensor:
@@ -205,15 +208,13 @@ def _coarse_fractions(excess: Tensor, typical: TypicalCell) -> Tensor:
     return fractions.where(excess > 0, 0)  # what a model has sharpened stays so
 
 
-def _is_tissue(power: Tensor, left: Tensor, removed: Tensor, typical: TypicalCell) -> Tensor:
-    """Return from 0 to 1 whether each cell is tissue, given the powers of the scan and of its two parts.
+def _is_tissue(richness: Tensor, left: Tensor, removed: Tensor) -> Tensor:
+    """Return from 0 to 1 whether each cell is tissue, given its `richness` and the powers of its two parts.
 
     Resin can exceed the typical loss too, because only there does a denoiser recognise very coarse noise.
     """
     structure = pool_powers(left)[0] / (pool_powers(removed)[0] + EPSILON)
-    richness = (power / typical.power)[1:3].mean(0, keepdim=True)
-    is_rich = _ramp(pool_powers(richness) / _noise_level(power, typical), RICHNESS_RANGE)
-    return _ramp(structure, STRUCTURE_RANGE).maximum(is_rich) * _ramp(richness, PLAINNESS_RANGE)
+    return _ramp(structure, STRUCTURE_RANGE).maximum(_ramp(richness, RICHNESS_RANGE))
 
 
 def _ramp(values: Tensor, limits: tuple[float, float]) -> Tensor:

@@ -132,6 +132,12 @@ def test_coarse_grain_is_kept_in_part_only_where_it_might_be_a_cloud(side, is_ke
     assert 0.2 < share < 0.5 if is_kept else share < 0.05
 
 
+def test_coarse_grain_that_is_kept_in_part_is_not_left_in_patches():
+    scan = grain(np.random.default_rng(0), (192, 192), 0.85)
+    shares = block_means(returned(scan, 0 * scan) * scan, 32) / block_means(scan**2, 32)
+    assert shares.min() > 0.6 * shares.max()
+
+
 @pytest.mark.slow
 def test_real_cloud_that_fills_a_crop_is_not_wiped(real_data):
     stack = np.asarray(emdiffuse.open(real_data / "more/vnc_vesicle_cloud_4x384.tif"))[:3, 98:226, 198:326]
