@@ -99,7 +99,7 @@ def _difference_noise(image: NDArray[np.float64], axis: int) -> float:
     return float(np.median(np.abs(np.diff(image, DIFFERENCE_ORDER, axis))) / (0.6745 * 70**0.5))
 
 
-def is_scanned_along_columns(image: NDArray[np.float32]) -> bool:
+def is_scanned_along_columns(image: NDArray[np.floating]) -> bool:
     """Return whether the finest detail of an image (y, x), mostly noise, is clearly smoother along y."""
     if min(image.shape) <= DIFFERENCE_ORDER:
         return False

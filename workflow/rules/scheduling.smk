@@ -38,9 +38,13 @@ def targets(wildcards):
 def inputs_of_result(wildcards):
     if not RUN.invocation.is_main:
         return []
-    if not AGENDA.makes(wildcards.file):  # a missing input leaves the file to another rule
+    if not AGENDA.makes(
+        wildcards.file
+    ):  # a missing input leaves the file to another rule
         return local(f"{wildcards.file}: no job of the configuration makes it")
-    return once_judged(lambda wildcards: AGENDA.before_result(wildcards.file))(wildcards)
+    return once_judged(lambda wildcards: AGENDA.before_result(wildcards.file))(
+        wildcards
+    )
 
 
 rule result:
@@ -97,8 +101,8 @@ rule finish:
         once_judged(lambda wildcards: AGENDA.before_finish(wildcards.job)),
     output:
         touch(marker("finish/{job}")),
-    localrule: True
     retries: 0
+    localrule: True
     container:
         None
     params:

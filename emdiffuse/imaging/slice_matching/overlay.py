@@ -75,7 +75,7 @@ def brightness_change(image: Image, other: Image) -> float | None:
     if not overlap.any():
         return None
     if matches is None:  # small thumbnails cannot be matched, but may fit as they are
-        details = (each - gaussian_blur(each, DETAIL_SIGMA) for each in (image, warped))
-        if correlation(*details, overlap) < MIN_CORRELATION:
+        detail, warped_detail = (each - gaussian_blur(each, DETAIL_SIGMA) for each in (image, warped))
+        if correlation(detail, warped_detail, overlap) < MIN_CORRELATION:
             return None
     return float(np.median((warped - image)[overlap]))

@@ -228,6 +228,7 @@ class _WorkCounter(NamedTuple):
     def _export(self, cost: RestorationCost) -> StageWork:
         stored = cost.voxels * cost.extent.source.dtype.itemsize
         export = self._work("export_result", WorkSize(restored=cost.voxels), stored)
+        assert self.estimate.config.export is not None
         format = VolumeFormat(self.estimate.config.export)
         is_long = export.cpu > LOCAL_WORKER_SECONDS and format.is_written_in_bands
         return export._replace(max_workers=costs.MAX_EXPORT_THREADS if is_long else 1)

@@ -92,7 +92,7 @@ class Job:
 
 def flatten(values: Mapping[str, Any], prefix: str = "") -> Settings:
     """Return nested values under dotted keys."""
-    flat = {}
+    flat: Settings = {}
     for key, value in values.items():
         flat |= flatten(value, f"{prefix}{key}.") if isinstance(value, dict) else {f"{prefix}{key}": value}
     return flat

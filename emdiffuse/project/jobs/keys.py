@@ -45,7 +45,8 @@ def _flat(section: Section | None, only: Collection[str] | None = None, written:
     """Return the keys of a section, or `only` those below some names, or only those that were `written`."""
     if section is None:
         return {}
-    values = flatten(section.model_dump(mode="json", include=only and set(only), exclude_unset=written))
+    included = None if only is None else set(only)
+    values = flatten(section.model_dump(mode="json", include=included, exclude_unset=written))
     return {key: value for key, value in values.items() if key not in (*PATH_KEYS, *KEYS_WITHOUT_EFFECT)}
 
 

@@ -167,8 +167,8 @@ class Agenda:
                     workers = ("restore", "stitch") if earlier.rule == "pyramid" else ()
                     finished += [self._describe(earlier, rule, "1-of-1") for rule in workers]
                     finished.append(self._describe(earlier, earlier.rule))
-        for job in finished:
-            job.state = "done"
+        for described in finished:
+            described.state = "done"
         return finished
 
     # The inputs of the rules

@@ -318,6 +318,7 @@ class MainProcessListener(EventListener):
         self.run.record.update(others, state="waiting")
 
     def _watch_batches(self) -> None:
+        assert self.lock is not None
         while not self._has_ended.wait(BATCH_POLL_SECONDS):
             with self.lock:  # which Snakemake's events hold too
                 for number in self._running:

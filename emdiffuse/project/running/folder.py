@@ -7,7 +7,7 @@ from functools import cache
 from pathlib import Path
 from typing import IO
 
-from emdiffuse.config import Config
+from emdiffuse.project.completion import Project
 from emdiffuse.project.running.status.jobs import JobRecord
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.files.additions import added_attributes
@@ -20,7 +20,7 @@ RUN_LOCK_FILE = Path(".snakemake/emdiffuse.lock")
 
 
 @contextmanager
-def enter_run_folder(folder: Path) -> Iterator[tuple[Config, Path]]:
+def enter_run_folder(folder: Path) -> Iterator[tuple[Project, Path]]:
     """Change to the working directory of the latest run; yield its present configuration and folder.
 
     The two differ if the workflow is a Snakemake module with a `prefix`: `folder` is then WORKDIR/PREFIX.

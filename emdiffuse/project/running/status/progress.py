@@ -310,7 +310,7 @@ def _describe(stages: list[StageStatus]) -> str:
 
 def outdated_jobs(folder: Path, done: Collection[StageKey]) -> dict[StageKey, str]:
     """Return why some of the stages that are `done` are out of date."""
-    reasons = {}
+    reasons: dict[StageKey, str] = {}
     # The next run reports what is wrong with the configuration.
     with suppress(EmdiffuseError, OSError), enter_run_folder(folder) as (config, prefix):
         judge = Judge(list_jobs(config, prefix))
