@@ -100,7 +100,7 @@ rule finish:
     input:
         once_judged(lambda wildcards: AGENDA.before_finish(wildcards.job)),
     output:
-        touch(marker("finish/{job}")),
+        marker("finish/{job}"),
     retries: 0
     localrule: True
     container:
@@ -108,7 +108,7 @@ rule finish:
     params:
         outcomes=lambda wildcards: AGENDA.outcomes(wildcards.job),
     shell:
-        f"! grep -rqx -e {FAILED} -e {BLOCKED} {{params.outcomes:q}}"
+        f"! grep -rqx -e {FAILED} -e {BLOCKED} {{params.outcomes:q}} && touch {{output:q}}"
 
 
 checkpoint raw_data:
