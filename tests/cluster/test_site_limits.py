@@ -165,25 +165,28 @@ def test_worker_gets_its_type_of_gpu_or_its_whole_node(start, log, tmp_path, mon
 
 def test_cancelled_snakemake_job_cancels_its_jobs_and_a_new_run_those_of_a_killed_one(start, log, tmp_path):
     def held():
-        return run("squeue", "--noheader", "--partition=idle", "--states=PENDING", "--format=%i")
+        return run("squeue", "--noheader", "--partition=idle", "--states=PENDING", "--format=%i").split()
 
-    options = ("--default-resources", "slurm_partition=idle", "slurm_extra='--hold'")
+    def has_submitted_both(text):
+        return text.count("SLURM jobid") == 2
+
+    options = (*ALONE, "--default-resources", "slurm_partition=idle", "slurm_extra='--hold'")
     program = (sys.executable, "-m", "snakemake")  # a forked one would get none of the signals
     (tmp_path / "job.sh").write_text(f'#!/bin/sh\nexec {shlex.join(program)} "$@"\n')
     try:
         killed = start(*options, program=program)
         wait_until(lambda: killed.poll() is not None or "JobHeldUser" in log(), 300, "the reason is shown")
+        wait_until(lambda: has_submitted_both(log()), 60, "both jobs are submitted")
         killed.kill()
         left_behind = held()
-        assert left_behind, log()
 
         start(*options, program=("sbatch", "--parsable", "--output=job.log", "job.sh")).wait(60)
         snakemake = log().strip()
-        assert finished(left_behind, 300) == "CANCELLED"
-        wait_until(lambda: "SLURM jobid" in (tmp_path / "job.log").read_text(), 180, "a job is submitted")
+        assert [finished(job, 300) for job in left_behind] == ["CANCELLED"] * 2
+        wait_until(lambda: has_submitted_both((tmp_path / "job.log").read_text()), 180, "they are replaced")
         submitted = held()
         run("scancel", snakemake)
-        assert finished(submitted) == "CANCELLED"
+        assert [finished(job) for job in submitted] == ["CANCELLED"] * 2
     finally:
         run("scancel", "--partition=idle")
         run("scancel", "--name=job.sh")
