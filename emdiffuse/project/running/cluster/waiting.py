@@ -100,6 +100,7 @@ class QueueWatch:
             if earlier[:1] == [folder]:  # in a copied project, the jobs are those of the original
                 self._cancel(earlier, "PENDING")
         with suppress(OSError):
+            SUBMISSIONS_FILE.parent.mkdir(parents=True, exist_ok=True)
             SUBMISSIONS_FILE.write_text(f"{folder}\n", encoding="utf-8", errors="surrogateescape")
 
     def _cancel(self, numbers: Collection[str], states: str = "") -> None:

@@ -163,7 +163,6 @@ def test_plugin_is_told_where_jobs_go(fresh_watch, clusters, is_routed, environm
 @pytest.mark.parametrize("is_copy", [False, True])
 def test_waiting_jobs_of_a_killed_run_are_cancelled_but_not_by_a_copy(watch, monkeypatch, is_copy):
     file = waiting.SUBMISSIONS_FILE
-    file.parent.mkdir(parents=True)
     file.write_bytes(b"/caf\xe9\n2\n" if is_copy else bytes(Path.cwd()) + b"\n2\n")
     waiting.logger.info("Job 7 has been submitted with SLURM jobid 3 (log: a.log).")
     waiting.logger.error("Job 8 has been submitted with SLURM jobid 4 (log: a.log).")
