@@ -64,9 +64,9 @@ wildcard_constraints:
     model="[^/]+",
 
 
-def marker(job):
+def marker(job, suffix=".done"):
     """Return the output of a job: a file of this run alone, to which no `prefix` applies."""
-    return local(f"{RUN.markers}/{job}.done")
+    return local(f"{RUN.markers}/{job}{suffix}")
 
 
 def marker_of(rule, wildcards):
@@ -138,3 +138,12 @@ def worker_threads(rule, usual):
     return SCHEDULING.threads(
         renamed(rule), lambda wildcards: SCHEDULING.workload.node_cores.get(rule, usual)
     )
+
+
+def launch_options(wildcards, resources, threads):
+    """Return where a training runs."""
+    if resources.launcher == "local":
+        return f"--processes {max(gpu_count(resources), 1)}{gpu_option(resources)}"
+    request = shlex.quote(json.dumps(SCHEDULING.training_request(resources, threads)))
+    launcher = f"--launcher {resources.launcher} --resources {request}"
+    return launcher + gpu_option(resources)

@@ -1,15 +1,6 @@
 # Models: trained here or imported.
 
 
-def launch_options(wildcards, resources, threads):
-    """Return where a training runs."""
-    if resources.launcher == "local":
-        return f"--processes {max(gpu_count(resources), 1)}{gpu_option(resources)}"
-    request = shlex.quote(json.dumps(SCHEDULING.training_request(resources, threads)))
-    launcher = f"--launcher {resources.launcher} --resources {request}"
-    return launcher + gpu_option(resources)
-
-
 rule train:
     """Train or fine-tune a diffusion model on its patches.
 
