@@ -40,6 +40,17 @@ LOG_INTERVAL_SECONDS = 10.0
 logger = logging.getLogger("emdiffuse")
 
 
+class _ThreadBar(tqdm):
+    """A bar that only threads share.
+
+    tqdm's own lock is a semaphore. With a fork server, that starts a process to watch it, which warns of a
+    leak after a quick exit.
+    """
+
+
+_ThreadBar.set_lock(threading.RLock())
+
+
 class _Formatter(logging.Formatter):
     """Formats a message with its time and level, so that no name in it can control a terminal."""
 
@@ -56,7 +67,7 @@ class _ConsoleHandler(logging.StreamHandler[TextIO]):
     def emit(self, record: logging.LogRecord) -> None:
         if getattr(self.stream, "closed", False):  # a caller had redirected it for an earlier command
             self.stream = sys.stderr
-        with tqdm.external_write_mode(self.stream):
+        with _ThreadBar.external_write_mode(self.stream):
             super().emit(record)
 
 
@@ -100,7 +111,7 @@ class _ProgressBar:
         text = f"{self._label}: {status}"
         if self._tqdm is None:
             layout = "{desc} |{bar}| {percentage:3.0f} %"
-            self._tqdm = tqdm(
+            self._tqdm = _ThreadBar(
                 total=1.0, initial=fraction, desc=text, bar_format=layout, leave=self._in_notebook, miniters=0
             )
         self._tqdm.n = fraction
