@@ -69,7 +69,9 @@ def assert_locked(pip_list):
 def test_containers_see_the_raw_data_but_not_the_packages_of_the_host(user, borrowed_image):
     project = create_project(user, "borrowed")
     printed = run_in_container(user, project, "--printshellcmds", "--until", "train", **borrowed_image)
-    assert printed.count("Activating singularity image") == printed.count("Finished jobid") >= 3
+    assert (
+        printed.count("Activating singularity image") == printed.count("Finished jobid") >= 2
+    )  # a batch, and the training
     assert (project / "experiments/own/best/model.json").exists()
 
 

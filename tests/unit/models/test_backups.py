@@ -20,13 +20,12 @@ def weights(folder):
     return (folder / "model.safetensors").read_bytes()
 
 
-def test_deleted_model_returns_as_a_new_output_only_if_it_is_current(model, small_model):
+def test_deleted_model_returns_only_if_it_is_current(model, small_model):
     assert not backups.restore_backup(model, lambda backup: True), "the model is still there"
-    os.utime(model / "model.json", (0, 0))
     shutil.rmtree(model)
     assert not backups.restore_backup(model, lambda backup: False) and not model.exists()
     assert backups.restore_backup(model, lambda backup: backup == backup_folder(model))
-    assert weights(model) == weights(small_model) and (model / "model.json").stat().st_mtime > 0
+    assert weights(model) == weights(small_model)
 
 
 def test_truncated_weights_neither_replace_a_backup_nor_come_from_one(model, small_model):

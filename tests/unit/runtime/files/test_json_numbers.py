@@ -21,6 +21,8 @@ NOT_WRITTEN = {
     "runtime/progress.py": "the messages of a job, which are text",
     "runtime/status.py": "the progress of a job, which only emdiffuse reads",
     "project/running/status/jobs.py": "the states of jobs: names and times",
+    "project/jobs/orders.py": "handed to the jobs of a run",
+    "project/running/agenda.py": "handed to a command",
     "project/running/events.py": "handed to a command",
     "project/running/data/snapshot.py": "handed to the jobs of a run",
     "readers/selection.py": "text of another format's metadata",
