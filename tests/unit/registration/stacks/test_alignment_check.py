@@ -22,7 +22,7 @@ from emdiffuse.registration.stacks.alignment_check import (
     quality_report,
     slice_distance,
 )
-from emdiffuse.runtime.errors import DataError
+from emdiffuse.runtime.errors import AccessError, DataError
 from emdiffuse.stores.volume import open_volume
 
 MARGIN = 8
@@ -280,7 +280,7 @@ def test_full_disk_leaves_nothing(tmp_path, acquired, monkeypatch):
 
     monkeypatch.setattr(os, "link", full)
     out, quality, figure = paths(tmp_path)
-    with pytest.raises(OSError, match="No space left"):
+    with pytest.raises(AccessError, match="is full"):
         check_alignment(acquired, Alignment(), out, quality, figure)
     assert not out.exists()
     assert not [path for path in tmp_path.iterdir() if path.name.startswith(".")]
