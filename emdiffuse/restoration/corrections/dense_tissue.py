@@ -52,7 +52,7 @@ RETURN_EXPONENTS = (4, 3, 1, 0.5)
 tissue paler than its surroundings; the finer bands hold most of the grain."""
 COARSE_EXPONENT = 3
 """The exponent for all bands of a coarse scan that is enlarged."""
-COARSE_TOLERANCE = 1.5
+COARSE_TOLERANCE = 1.6
 """Excess that such a scan may lose, raised to `COARSE_EXPONENT`, if its finest band is all noise."""
 MIN_COARSE_FRACTION = 0.1
 """Fraction that it always gets back, as grainy tissue looks like noise everywhere."""
@@ -72,7 +72,7 @@ CLOUD_LOSSES = (0.2, 0.3)
 """Typical losses in the coarsest band, relative to its power, between which a slice may be such tissue."""
 CLOUD_COLOURS = (12, 18)
 """The same for the ratio of the losses in the second and the fourth band; white noise has 1."""
-ENLARGED_COLOURS = (40, 60)
+ENLARGED_COLOURS = (34, 40)
 """Ratios between which that doubt ends, as only the noise of an enlarged image is so coarse."""
 CLOUD_FRACTION = 0.35
 """The fraction that is returned then. More would cost over 1 dB where it is noise after all."""
