@@ -102,7 +102,7 @@ class ResultComparison(NamedTuple):
     def log(self, name: str, is_stack: bool = True) -> None:
         """Warn of a loss, or say what the comparison of a stack has shown.
 
-        Without adjacent slices, a noisy image can rarely be judged, so only a loss is told of images.
+        Without adjacent slices, a noisy image can rarely be judged, so images report only a loss.
         """
         if self.warning:
             logger.warning("%s: %s", name, f"{self.warning} {self.extent}".rstrip())

@@ -38,7 +38,7 @@ def set_mode(path: Path, mode: int) -> None:
 
 def _has_further_readers(path: Path, mode: int) -> bool:
     reading = stat.S_IRGRP | stat.S_IROTH
-    if path.is_dir():  # whoever may enter it can read the files whose names they know
+    if path.is_dir():  # a user who may enter it can read any file whose name is known
         reading |= stat.S_IXGRP | stat.S_IXOTH
     return bool(path.stat().st_mode & reading & ~mode)
 
