@@ -19,7 +19,6 @@ import hashlib
 import sys
 from pathlib import Path
 
-from emdiffuse.compat.model_versions import model_identity
 from emdiffuse.config.shipped import (
     MODEL_TABLE_FILE,
     RETIRED_TABLE_FILE,
@@ -32,6 +31,7 @@ from emdiffuse.config.shipped import (
 from emdiffuse.models.description import model_provenance, read_description, training_sources, weights_hash
 from emdiffuse.models.networks.build import load_network
 from emdiffuse.models.networks.weights import save_model
+from emdiffuse.models.retired import model_identity
 from emdiffuse.models.specs import MEAN_FILTER_FIELDS
 
 SWITCHES = {"denoiser", "keeps_texture", "neighbours", "student"}

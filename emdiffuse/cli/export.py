@@ -137,7 +137,6 @@ def export(
             sharing.export_torch(Path(source), out, factor, side)
         return
 
-    from emdiffuse.compat.descriptions import missing_description
     from emdiffuse.writers.export import export_volume
 
     warn_if_given(context, ["factor", "license", "side"], "a volume is exported, not a model")
@@ -152,7 +151,6 @@ def export(
         voxel_size = f"{voxel_size.removesuffix('px')}nm"
     size = None if voxel_size is None else parse_voxel_size(voxel_size, "--voxel-size")
     source = restored_store_in(source) or source
-    description = missing_description(Path(source))
     export_volume(
         source,
         out,
@@ -164,6 +162,5 @@ def export(
         labels,
         like,
         drawn_on,
-        description=description,
         in_pixels=in_pixels,
     )

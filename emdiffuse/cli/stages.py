@@ -104,9 +104,9 @@ def _acquire(
     """
     from emdiffuse.acquisition.acquire import convert_source, warn_of_lost_tilt_angles
     from emdiffuse.acquisition.conversion.provenance import ConversionSettings
+    from emdiffuse.acquisition.conversion.recorded_size import keep_recorded_size
     from emdiffuse.acquisition.conversion.surveying import inspect_dataset
     from emdiffuse.acquisition.image_pairs import acquire_pairs
-    from emdiffuse.compat.voxel_sizes import keep_recorded_size
     from emdiffuse.project.running.data.raw_inputs import RawInput
     from emdiffuse.registration.stacks.geometry import warn_of_geometry
     from emdiffuse.runtime.files.replacing import Replacement, require_replaceable

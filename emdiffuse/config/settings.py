@@ -21,7 +21,7 @@ from typing import Annotated, Any, ClassVar, Self, get_args
 
 from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, TypeAdapter, ValidationError
 
-from emdiffuse.compat.migrations import migrate, with_format_version
+from emdiffuse.config.migrations import migrate, with_format_version
 from emdiffuse.config.tables import without_digit_groups
 from emdiffuse.config.text import SchemaNode, parse_json, parse_yaml
 from emdiffuse.config.unknown_keys import unknown_key_advice
@@ -107,7 +107,7 @@ def _key_validator(section: type[Section], key: str) -> TypeAdapter[Any]:
 class Record(Section):
     """A file, or part of one, that one stage writes and another reads.
 
-    `written_as` is the name of the file's format in `compat.migrations.MIGRATIONS`, or None for a part of a
+    `written_as` is the name of the file's format in `config.migrations.MIGRATIONS`, or None for a part of a
     file.
     """
 

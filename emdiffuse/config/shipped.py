@@ -5,7 +5,7 @@ subfolder ``best`` of its *experiment*, the folder of its training.
 
 The table ``weights/models.tsv`` lists their files with checksums. The package holds only the current
 version of each model. The table ``weights/retired.tsv`` lists the earlier ones, which are refused for new
-work, and recognised in the results that they made (`compat.model_versions`).
+work, and recognised in the results that they made (`models.retired`).
 """
 
 import os

@@ -11,10 +11,10 @@ from typing import Any, ClassVar
 
 from pydantic import field_validator, model_validator
 
-from emdiffuse.compat.migrations import VERSION_KEY, current_version, migrate
 from emdiffuse.config.datasets import Dataset
 from emdiffuse.config.entries import Entries
 from emdiffuse.config.further_errors import further_errors
+from emdiffuse.config.migrations import VERSION_KEY, current_version, migrate
 from emdiffuse.config.paths import existing_path, require_lpips, resolve_entry_paths
 from emdiffuse.config.references import (
     check_incomplete_restoration,

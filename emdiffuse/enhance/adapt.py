@@ -36,10 +36,9 @@ from emdiffuse.acquisition.image_pairs import acquire_pairs
 from emdiffuse.acquisition.pairs.layouts import PairListing
 from emdiffuse.acquisition.pairs.purpose import PairSearch
 from emdiffuse.acquisition.pairs.words import find_test_names
-from emdiffuse.compat.adaptations import predates_recorded_settings, read_original_recipe
-from emdiffuse.compat.migrations import migrate, with_format_version
 from emdiffuse.config import Alignment, Model
 from emdiffuse.config.datasets import Degrade
+from emdiffuse.config.migrations import migrate, with_format_version
 from emdiffuse.config.reading import PAIR_READING_KEYS, Reading
 from emdiffuse.config.settings import parse, parse_record
 from emdiffuse.config.shipped import model_ref, shipped_model_for
@@ -56,6 +55,7 @@ from emdiffuse.enhance.adapt_settings import proposed_model, usable_pair_count
 from emdiffuse.enhance.adapt_stacks import choose_on_pages, held_out_pages
 from emdiffuse.enhance.check import volume_to_test
 from emdiffuse.enhance.distillation import MIN_SLICES, estimate_gain, write_pairs
+from emdiffuse.enhance.earlier_adaptations import predates_recorded_settings, read_original_recipe
 from emdiffuse.enhance.hints import log_hint
 from emdiffuse.enhance.inputs import OpenedInput
 from emdiffuse.enhance.lazy import Restored

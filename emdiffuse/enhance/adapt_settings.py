@@ -11,9 +11,9 @@ In a recipe, `mean_share` is the fraction of examples that train the posterior m
 from math import ceil
 from typing import Any
 
-from emdiffuse.compat.adaptations import with_first_limits
 from emdiffuse.config import Model, Patches
 from emdiffuse.config.settings import parse
+from emdiffuse.enhance.earlier_adaptations import with_first_limits
 from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.imaging.slabs import slab_depth
 from emdiffuse.models.description import ModelDescription, read_description
@@ -51,7 +51,7 @@ def proposed_model(
     """Return the configuration of the proposed model, with its recipe.
 
     `is_first_recipe` says that the call resumes work of an early version of emdiffuse, and must keep to the
-    recipe of that version (see `compat.adaptations`).
+    recipe of that version (see `enhance.earlier_adaptations`).
     """
     model = proposal.model
     assert isinstance(model, ModelToTrain)

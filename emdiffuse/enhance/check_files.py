@@ -19,9 +19,9 @@ from emdiffuse.acquisition.discovery import (
     find_datasets,
     with_distinct_names,
 )
-from emdiffuse.compat.migrations import with_format_version
 from emdiffuse.config import Restoration
 from emdiffuse.config.extensions import stem_of
+from emdiffuse.config.migrations import with_format_version
 from emdiffuse.config.reading import DEFAULT_READING, Reading
 from emdiffuse.decision.steps import Decision
 from emdiffuse.enhance.check import check, check_volume

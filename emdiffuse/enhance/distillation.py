@@ -18,13 +18,13 @@ from pathlib import Path
 
 import numpy as np
 
-from emdiffuse.compat.model_versions import retired_model_of
 from emdiffuse.evaluation.checks.stack_denoising import model_errors
 from emdiffuse.models.description import model_provenance
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.neighbours.covariance import EPSILON
 from emdiffuse.models.neighbours.risk import error_estimator
 from emdiffuse.models.neighbours.wiener import WienerFilter
+from emdiffuse.models.retired import retired_model_of
 from emdiffuse.patches.origins import tissue_range
 from emdiffuse.restoration.corrections.denoising import fuse_array, posterior_mean
 from emdiffuse.restoration.planning.probes import probe_stacks

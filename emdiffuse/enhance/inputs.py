@@ -25,6 +25,7 @@ from emdiffuse.acquisition.acquire import (
 )
 from emdiffuse.acquisition.conversion.checksums import source_checksums, source_state
 from emdiffuse.acquisition.conversion.provenance import ConversionSettings, selection_in_file
+from emdiffuse.acquisition.conversion.recorded_size import as_recorded
 from emdiffuse.acquisition.conversion.sideways import require_sections_along_z
 from emdiffuse.acquisition.conversion.sizes import (
     agreed_voxel_size,
@@ -36,7 +37,6 @@ from emdiffuse.acquisition.conversion.streaming import default_thread_count
 from emdiffuse.acquisition.defects.repair import is_screened_in_parts
 from emdiffuse.acquisition.frames.sources import open_combined
 from emdiffuse.acquisition.intensities.counts import use_float32_for_low_counts
-from emdiffuse.compat.voxel_sizes import as_recorded
 from emdiffuse.config import Dataset, anisotropy_factor
 from emdiffuse.config.extensions import stem_of
 from emdiffuse.config.instruments import IF_NEEDED, has_gaps, searches_large_rotations

@@ -6,7 +6,6 @@ A *stamp* is a short text in the metadata of an output that identifies the input
 from contextlib import suppress
 from pathlib import Path
 
-from emdiffuse.compat.unrecorded import unstamped_kind
 from emdiffuse.config.extensions import uncompressed_name
 from emdiffuse.config.sources import parse_source, without_wildcards
 from emdiffuse.readers import READABLE
@@ -20,6 +19,7 @@ from emdiffuse.stores.provenance import read_raw_metadata
 from emdiffuse.writers import FORMAT_SUFFIXES
 from emdiffuse.writers.png import save_png
 from emdiffuse.writers.stamps import Stamp
+from emdiffuse.writers.unrecorded import unstamped_kind
 
 LOSSY_SUFFIXES = (".jpg", ".jpeg")
 

@@ -1,17 +1,14 @@
 """Record the settings with which a watch or an adaptation began, so that the same call can continue it."""
 
 from dataclasses import fields, replace
-from pathlib import Path
 
 from pydantic import ConfigDict, JsonValue
 
-from emdiffuse.compat.model_versions import retired_versions_of
-from emdiffuse.compat.unrecorded import legacy_watch_hashes
-from emdiffuse.config.settings import Record, Section, parse_record
+from emdiffuse.config.settings import Record, Section
 from emdiffuse.config.shipped import ModelRef, RetiredModel
 from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.models.description import model_provenance
-from emdiffuse.runtime.errors import StoreError
+from emdiffuse.models.retired import retired_versions_of
 
 UNRECORDED_FIELDS = ("model", "device", "precision", "memory")
 """Fields of `Enhancement` that are recorded elsewhere, or change voxels at most by rounding."""
@@ -51,13 +48,3 @@ def _non_default_settings(settings: Enhancement) -> dict[str, JsonValue]:
             is_section = isinstance(value, Section)
             request[key] = value.model_dump(mode="json", exclude_defaults=True) if is_section else str(value)
     return request
-
-
-def watched_settings(settings: Enhancement, recorded: str, marker: Path) -> ResolvedSettings | None:
-    """Return the record in the `marker` of a watch; None if it is only a hash, and not that of `settings`."""
-    if recorded.startswith("{"):
-        return parse_record(ResolvedSettings, recorded, marker, StoreError, "choose another folder")
-    current = ResolvedSettings.of(settings)
-    models = [current.model, *(retired.hash for retired in retired_versions_of(settings.given_model))]
-    matches = (model for model in models if recorded in legacy_watch_hashes(settings, model))
-    return next((current.but(model=model) for model in matches), None)

@@ -26,9 +26,10 @@ from functools import cache
 from pathlib import Path
 from typing import NamedTuple
 
-from emdiffuse.compat.migrations import VERSION_KEY, current_version, migrate
+from emdiffuse.config.migrations import VERSION_KEY, current_version, migrate
+from emdiffuse.config.settings import parse_record
 from emdiffuse.enhance.one_file import Enhancement, enhance
-from emdiffuse.enhance.resuming import ResolvedSettings, watched_settings
+from emdiffuse.enhance.resuming import ResolvedSettings
 from emdiffuse.models.description import model_provenance, read_description
 from emdiffuse.readers import READABLE, SUFFIXES
 from emdiffuse.runtime.errors import AccessError, ConfigError, DataError, InUseError, StoreError, printable
@@ -144,8 +145,8 @@ def _claim_folder(out: Path, settings: Enhancement) -> Iterator[None]:
 def _require_same_settings(settings: Enhancement, recorded: str, marker: Path) -> None:
     """Refuse a folder whose `marker` has `recorded` other settings, and warn if its model is retired."""
     out = marker.parent
-    made_with = watched_settings(settings, recorded, marker)
-    if made_with is None or not made_with.is_for(settings):
+    made_with = parse_record(ResolvedSettings, recorded, marker, StoreError, "choose another folder")
+    if not made_with.is_for(settings):
         raise StoreError(f"{out}: contains results of another model or other settings; choose another folder")
     if retired := made_with.retired_version_of(settings.given_model):
         logger.warning(

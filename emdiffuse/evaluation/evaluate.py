@@ -38,7 +38,7 @@ import cv2
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.compat.migrations import migrate, with_format_version
+from emdiffuse.config.migrations import migrate, with_format_version
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.evaluation.baselines import compute_baseline
 from emdiffuse.evaluation.blocks import BlockLayout, EvaluationBlock, equal_parts

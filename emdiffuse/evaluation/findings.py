@@ -18,8 +18,8 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.acquisition.defects.evidence import load_arrays, main_findings
-from emdiffuse.compat.findings import recorded_corrections
 from emdiffuse.config import Restoration, layout
+from emdiffuse.evaluation.earlier_forms import recorded_corrections
 from emdiffuse.evaluation.report.files import read_json
 from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.runtime.wording import plural

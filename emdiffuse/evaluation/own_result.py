@@ -17,11 +17,11 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.acquisition.defects.evidence import save_arrays
-from emdiffuse.compat.comparisons import complete_comparison
 from emdiffuse.config import layout
 from emdiffuse.core.boxes import Box, shape_of
 from emdiffuse.core.slice_grid import ImageStack, SliceGrid
 from emdiffuse.evaluation.checks.section import TEST_BLUR, RestoredSection, worst_section
+from emdiffuse.evaluation.earlier_forms import complete_comparison
 from emdiffuse.evaluation.findings import saved_comparison
 from emdiffuse.evaluation.verdict import format_percent
 from emdiffuse.imaging.kept_detail import Detail

@@ -18,7 +18,6 @@ from functools import cache
 from pathlib import Path
 from typing import cast
 
-from emdiffuse.compat.model_versions import restoration_link, retired_model_of
 from emdiffuse.config import MINIMUM_FACTOR, Sampler, layout
 from emdiffuse.config.instruments import Instrument
 from emdiffuse.config.tasks import TASKS
@@ -26,6 +25,7 @@ from emdiffuse.core.slice_grid import ImageStack, SliceGrid
 from emdiffuse.evaluation.training_history import training_sentences
 from emdiffuse.models.description import weights_hash
 from emdiffuse.models.importing import shipped_version, shipped_weights_hash
+from emdiffuse.models.retired import restoration_link, retired_model_of
 from emdiffuse.restoration.planning.plan import Plan, read_plan, restored_voxel_size
 from emdiffuse.restoration.planning.planner import (
     BLENDED_ESTIMATOR,

@@ -115,3 +115,15 @@ def _existing_hashes(paths: list[Path]) -> list[str]:
         with suppress(StoreError):
             hashes.append(read_provenance(path).hash)
     return hashes
+
+
+def needs_check(config: Config, restoration: Restoration, results: Path) -> bool:
+    """Return whether a run is to check a restoration.
+
+    Up to version 0.4.0, super-resolution had no check. A deleted input is not converted again only for that.
+    """
+    enlarges = config.task_of(restoration).scale > 1
+    is_missing = not layout.check(results, restoration.dataset, restoration.label).exists()
+    if enlarges and is_missing and needs_excerpt(config, restoration, results):
+        return False
+    return config.is_checked(restoration)

@@ -14,10 +14,10 @@ from math import inf
 from pathlib import Path
 from typing import Any
 
-from emdiffuse.compat.model_folders import without_private_parts
 from emdiffuse.config.registry import PLUGINS_VARIABLE
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.models.description import ModelDescription, read_description, training_sources
+from emdiffuse.models.private_data import without_private_parts
 from emdiffuse.models.specs import NativeSpec, PluginSpec
 from emdiffuse.runtime.files.atomic import atomic_file, write_bytes
 from emdiffuse.runtime.files.manifest import CHECKSUM_PLACEHOLDER, write_checksums

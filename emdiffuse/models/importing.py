@@ -12,7 +12,6 @@ import numpy as np
 from safetensors import SafetensorError, safe_open
 from safetensors.numpy import load_file, save_file
 
-from emdiffuse.compat.model_versions import require_not_retired, retired_model_in
 from emdiffuse.config.shipped import (
     SHIPPED_TASKS,
     model_in_folder,
@@ -37,6 +36,7 @@ from emdiffuse.models.description import (
     training_sources,
     weights_hash,
 )
+from emdiffuse.models.retired import require_not_retired, retired_model_in
 from emdiffuse.models.saving import require_model_folder, write_model
 from emdiffuse.models.specs import LinearSpec
 from emdiffuse.runtime.errors import ModelError

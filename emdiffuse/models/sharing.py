@@ -23,7 +23,6 @@ import torch
 import torch.nn.functional as F
 from torch import Tensor, nn
 
-from emdiffuse.compat.model_folders import without_private_parts
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.core.batch import plain_estimate
 from emdiffuse.core.networks.native import NativeNetwork
@@ -33,6 +32,7 @@ from emdiffuse.models.card import CARD_FILE, card_text
 from emdiffuse.models.description import model_provenance, read_description
 from emdiffuse.models.graphs import ONNX_OPSET, onnx_graph, torch_graph
 from emdiffuse.models.networks.build import load_network
+from emdiffuse.models.private_data import without_private_parts
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.extras import require_extra
 from emdiffuse.runtime.files.atomic import atomic_file, scratch_folder

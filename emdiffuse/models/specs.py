@@ -98,7 +98,7 @@ class NativeSpec(Record):
 
 
 class FirstNativeSpec(NativeSpec):
-    """The arguments of `compat.first_network`."""
+    """The arguments of `models.networks.first_network`."""
 
     architecture: Literal["native-0"] = "native-0"  # type: ignore[assignment]
     slots: Literal[1, 11] = 11

@@ -35,11 +35,11 @@ from typing import Any, Literal
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.compat.patch_stores import patches_as_blocks
 from emdiffuse.config import Model
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.patches.blocks import Blocks, write_blocks
 from emdiffuse.patches.correlation import noise_correlation
+from emdiffuse.patches.earlier_stores import patches_as_blocks
 from emdiffuse.patches.gaps import BLOCK_SCALE_RANGE, GapSource
 from emdiffuse.patches.held_out import write_regions
 from emdiffuse.patches.images import NoisySource, PairSource

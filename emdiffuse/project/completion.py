@@ -22,7 +22,6 @@ from typing import ClassVar
 
 from pydantic import Field
 
-from emdiffuse.compat.model_versions import is_retired, ran_alone
 from emdiffuse.config import Alignment, Config, Dataset, Model, Restoration, Tiling
 from emdiffuse.config.defaults import with_defaults, with_training_defaults
 from emdiffuse.config.instruments import IF_NEEDED
@@ -44,6 +43,7 @@ from emdiffuse.decision.in_project import ProjectRequest, is_pinned_version
 from emdiffuse.decision.request import Request
 from emdiffuse.decision.steps import Decision
 from emdiffuse.models.description import read_description
+from emdiffuse.models.retired import is_retired, ran_alone
 from emdiffuse.project.single_images import as_image, is_single_image
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.stores.survey import InputSurvey

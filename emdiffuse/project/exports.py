@@ -30,8 +30,7 @@ def export_result(restored: Path, out: Path, format: str, marker: Path) -> None:
 
     So is a result with a known fault, which its recipient could not know of.
     """
-    from emdiffuse.compat.descriptions import missing_description
-    from emdiffuse.compat.faults import known_fault
+    from emdiffuse.project.faults import known_fault
     from emdiffuse.writers.export import export_volume  # the workflow need not import the readers
 
     if fault := known_fault(restored):
@@ -48,14 +47,7 @@ def export_result(restored: Path, out: Path, format: str, marker: Path) -> None:
         VolumeFormat(format).folder, [restored], origin=stamp, has_input_of=lambda _: True
     )
     prepare_replacement(out, successor)
-    export_volume(
-        restored,
-        out,
-        VolumeFormat(format),
-        labels=False,
-        input_stamp=stamp,
-        description=missing_description(restored),
-    )
+    export_volume(restored, out, VolumeFormat(format), labels=False, input_stamp=stamp)
     write_atomically(marker, f"{result_hash}\n{format}\n{out}\n")
 
 

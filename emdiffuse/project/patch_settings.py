@@ -8,10 +8,10 @@ from the configuration, and from the provenance of any training run that has beg
 
 from pathlib import Path
 
-from emdiffuse.compat.training_states import began_without_published_patches
 from emdiffuse.config import Config, Model, layout
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.patches.published import has_published_range, with_published_patches
+from emdiffuse.training.earlier_states import began_without_published_patches
 
 
 def model_with_patch_settings(config: Config, name: str, run: Path) -> Model:

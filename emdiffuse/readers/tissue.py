@@ -18,7 +18,6 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.compat.crops import warn_of_unplaced_crop
 from emdiffuse.config.slice_numbers import describe_slices
 from emdiffuse.core.boxes import Box, round_up_to_multiple
 from emdiffuse.imaging.uniform import any_in_ranges
@@ -51,7 +50,6 @@ def with_tissue_mask(volume: Volume, mask: Any) -> Volume:
     """Return a volume with a tissue mask, which is given as a path, a URL, an array or None."""
     if mask is None:
         return volume
-    warn_of_unplaced_crop(volume)
     opened = open_tissue_mask(mask)
     require_recorded_in_store(opened, volume)
     return replace(volume, tissue_mask=_read_opened_mask(opened, volume.placement))

@@ -29,7 +29,7 @@ import numpy as np
 from numpy.typing import NDArray
 from scipy.sparse import csr_array
 
-from emdiffuse.compat.migrations import migrate, with_format_version
+from emdiffuse.config.migrations import migrate, with_format_version
 from emdiffuse.imaging.warping import Matrix, PositionMap, homography_about_centre, warp
 from emdiffuse.runtime.errors import DataError, StoreError
 from emdiffuse.runtime.files.atomic import atomic_folder, write_json

@@ -15,13 +15,13 @@ from math import inf
 from pathlib import Path
 from typing import Any
 
-from emdiffuse.compat.model_versions import model_identity, recorded_link, retired_model_of
 from emdiffuse.config import Model, Network, Training
 from emdiffuse.config.registry import LOSSES, NETWORKS
 from emdiffuse.config.shipped import model_folder, shipped_name
 from emdiffuse.models.backups import backup_folder
 from emdiffuse.models.description import model_provenance
 from emdiffuse.models.importing import shipped_version
+from emdiffuse.models.retired import model_identity, recorded_link, retired_model_of
 from emdiffuse.runtime.errors import StoreError
 from emdiffuse.runtime.files.atomic import write_json
 from emdiffuse.stores.provenance import (

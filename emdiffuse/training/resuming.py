@@ -10,17 +10,17 @@ Conventions
 
 from pathlib import Path
 
-from emdiffuse.compat.model_versions import recorded_description, require_not_retired, retired_model_of
-from emdiffuse.compat.training_states import has_former_identity, upgrade_uncertainty_state
 from emdiffuse.config import Model
 from emdiffuse.config.shipped import model_folder, name_or_successor
 from emdiffuse.models.backups import link_files
 from emdiffuse.models.description import ModelDescription
+from emdiffuse.models.retired import recorded_description, require_not_retired, retired_model_of
 from emdiffuse.runtime.files.moving import remove
 from emdiffuse.runtime.progress import logger
 from emdiffuse.stores.provenance import Provenance, digest
 from emdiffuse.training import checkpoints
 from emdiffuse.training.curve import STATS_FILE
+from emdiffuse.training.earlier_states import has_former_identity, upgrade_uncertainty_state
 from emdiffuse.training.provenance import (
     SETTINGS_FILE,
     UNFINISHED_MARKER,

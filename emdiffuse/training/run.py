@@ -21,7 +21,6 @@ from typing import TYPE_CHECKING
 import numpy as np
 from torch import Tensor
 
-from emdiffuse.compat.training_states import saved_weight_names
 from emdiffuse.config import Model, Training
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.batch import Batch
@@ -41,6 +40,7 @@ from emdiffuse.stores.provenance import Provenance
 from emdiffuse.training import checkpoints
 from emdiffuse.training.convergence import DurationEstimator
 from emdiffuse.training.curve import STATS_FILE
+from emdiffuse.training.earlier_states import saved_weight_names
 from emdiffuse.training.feed import batches, crops_of_step
 from emdiffuse.training.parallel import ProcessRank, process_group
 from emdiffuse.training.provenance import provenance_to_train, training_identity

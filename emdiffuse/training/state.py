@@ -24,9 +24,8 @@ import numpy as np
 import torch
 from torch import nn
 
-from emdiffuse.compat.migrations import migrate, with_format_version
-from emdiffuse.compat.training_states import spec_of_saved_run, upgrade_training_state
 from emdiffuse.config import Model, Network
+from emdiffuse.config.migrations import migrate, with_format_version
 from emdiffuse.config.registry import PLUGIN_ARCHITECTURE, import_plugins
 from emdiffuse.config.shipped import model_folder, shipped_model_for
 from emdiffuse.config.tasks import TASKS
@@ -57,6 +56,7 @@ from emdiffuse.runtime.errors import ConfigError, DataError, StoreError
 from emdiffuse.runtime.progress import logger
 from emdiffuse.training import checkpoints
 from emdiffuse.training.blind_spot import blind_spot_extent, self_supervision_summary
+from emdiffuse.training.earlier_states import spec_of_saved_run, upgrade_training_state
 from emdiffuse.training.examples.gaps import MAX_GAP_NARROWING
 from emdiffuse.training.feed import read_batch
 from emdiffuse.training.optimizers import new_optimizer

@@ -19,13 +19,13 @@ from pathlib import Path
 import torch
 from torch import Tensor
 
-from emdiffuse.compat.model_folders import move_training_picture
 from emdiffuse.config import Model
 from emdiffuse.core.batch import Batch
 from emdiffuse.core.devices import to_device
 from emdiffuse.core.process import Draws
 from emdiffuse.models.devices import may_be_out_of_memory
 from emdiffuse.models.networks.precision import arithmetic_settings
+from emdiffuse.models.private_data import move_training_picture
 from emdiffuse.runtime.interruption import StopRequest
 from emdiffuse.runtime.paths import local_path
 from emdiffuse.runtime.progress import logger

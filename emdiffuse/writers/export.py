@@ -70,7 +70,6 @@ def export_volume(
     like: Path | str | None = None,
     drawn_on: Path | str | None = None,
     input_stamp: Stamp | None = None,
-    description: str = "",
     in_pixels: bool = False,
 ) -> None:
     """Write anything that ``enhance`` reads, or labels, in another format, atomically.
@@ -84,7 +83,6 @@ def export_volume(
     * like: a volume onto whose grid the labels are resampled.
     * drawn_on: the volume whose grid the labels have.
     * input_stamp: identifies the source instead of its path.
-    * description: replaces that of the source.
     * in_pixels: whether `voxel_size` counts voxels of the source, which then need not state their size.
     """
     inputs = [parse_source(str(path)).path for path in (source, like, drawn_on) if path is not None]
@@ -103,7 +101,7 @@ def export_volume(
         if labels is None and span:  # a range is given only for intensities
             labels = False
         image = _open_image(source, reading, labels)
-        image = replace(image, history=description or _with_methods(image.history, Path(source)))
+        image = replace(image, history=_with_methods(image.history, Path(source)))
         if voxel_size is not None:
             image = (bin_image if in_pixels else resample_image)(image, voxel_size, source)
 

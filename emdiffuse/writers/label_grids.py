@@ -10,7 +10,6 @@ The *measured* slices are the acquired ones; a *restored* volume has more slices
 from collections.abc import Sequence
 from pathlib import Path
 
-from emdiffuse.compat.unrecorded import raw_voxel_size
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.contents import format_shape
 from emdiffuse.readers.mirroring import require_recorded_directions
@@ -18,6 +17,7 @@ from emdiffuse.readers.placing import locate_layer
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.progress import logger
 from emdiffuse.stores.placement import CoordinateMap, Placement
+from emdiffuse.writers.unrecorded import raw_voxel_size
 
 REMEDY = "name the volume that they were drawn on with `--drawn-on`, or give their `--voxel-size`"
 

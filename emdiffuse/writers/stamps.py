@@ -20,7 +20,6 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Literal, NamedTuple
 
-from emdiffuse.compat.unrecorded import CONVERTED_PHRASE, unstamped_kind
 from emdiffuse.config.reading import Reading
 from emdiffuse.config.sources import ParsedSource, image_files, parse_source
 from emdiffuse.config.tasks import TASKS
@@ -30,6 +29,7 @@ from emdiffuse.runtime.files.embedded import METHODS_PATTERN
 from emdiffuse.runtime.files.manifest import Manifest
 from emdiffuse.runtime.wording import natural_key
 from emdiffuse.stores.provenance import digest, file_sha256
+from emdiffuse.writers.unrecorded import CONVERTED_PHRASE, unstamped_kind
 
 MAX_HASHED_BYTES = 2**28
 """Size of the largest input that is read only for the checksums in a stamp."""

@@ -58,6 +58,7 @@ import numpy as np
 
 from emdiffuse.cli import app
 from emdiffuse.config import Sampler, read_config
+from emdiffuse.enhance.watch import MARKER_FILE
 from emdiffuse.readers import open_source
 from emdiffuse.stores.provenance import read_provenance
 
@@ -188,6 +189,8 @@ class Kit:
     def that_a_watch_goes_on(self) -> None:
         done = Path("cleaned/a.tif").stat().st_ino
         shutil.copy("incoming/a.tif", "incoming/b.tif")
+        if not Path("cleaned", MARKER_FILE).read_text(encoding="utf-8").startswith("{"):
+            Path("cleaned", MARKER_FILE).unlink()  # before 0.2.0, it held only a hash, which is refused
         run(*next(line for line in self.record["commands"] if line[0] == "watch"))
         assert Path("cleaned/a.tif").stat().st_ino == done, "an image was restored twice"
         require_close("cleaned/a.tif", "cleaned/b.tif")

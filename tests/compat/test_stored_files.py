@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 HERE = Path(__file__).parent
-ALONE = {"d7a827b": ["opens", "restoration", "watch"]}
+ALONE = {"d7a827b": ["opens", "restoration"]}
 """Checks of a kit that differ from those of the others; by default all."""
 
 

@@ -14,13 +14,13 @@ from learning import model_settings, save_tiny_model
 from small_project import Project, snakemake
 
 import emdiffuse
-from emdiffuse.compat.model_versions import model_identity, retired_model_in
 from emdiffuse.config import json_schema, shipped, validate
 from emdiffuse.config.shipped import RetiredModel, model_folder, model_ref, retired_models
 from emdiffuse.enhance.one_file import Enhancement
 from emdiffuse.enhance.watch import watch
 from emdiffuse.models.description import model_provenance, weights_hash
 from emdiffuse.models.importing import import_model
+from emdiffuse.models.retired import model_identity, retired_model_in
 from emdiffuse.project.completion import complete_config
 from emdiffuse.runtime.errors import ModelError
 from emdiffuse.stores.provenance import read_provenance, stage_provenance

@@ -12,10 +12,10 @@ from helpers import write_volume
 from learning import model_settings
 
 from emdiffuse.cli import app
-from emdiffuse.compat.migrations import MIGRATIONS, VERSION_KEY, migrate, with_format_version
-from emdiffuse.compat.run_folders import require_continuable
 from emdiffuse.config import Restoration, validate
+from emdiffuse.config.migrations import MIGRATIONS, VERSION_KEY, migrate, with_format_version
 from emdiffuse.evaluation.report.files import read_evaluation
+from emdiffuse.project.running.earlier_runs import require_continuable
 from emdiffuse.runtime.errors import ConfigError, StoreError
 from emdiffuse.stores.pairs import open_pairs
 from emdiffuse.stores.volume import open_volume

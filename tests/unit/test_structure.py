@@ -60,18 +60,9 @@ def imported_libraries(path):
 
 
 def imports_of(package):
-    """Return the modules of other packages that a package imports.
-
-    `compat` belongs to no layer. What one of its modules imports counts for each package that uses it.
-    """
-    files, modules = list((PACKAGE / package).rglob("*.py")), set()
-    while files:
-        new = set(imported_modules(files.pop())) - modules
-        modules |= new
-        files += [
-            PACKAGE / "compat" / f"{name.split('.')[1]}.py" for name in new if name.startswith("compat.")
-        ]
-    return {name for name in modules if name.split(".")[0] not in (package, "compat")}
+    """Return the modules of other packages that a package imports."""
+    modules = {name for path in (PACKAGE / package).rglob("*.py") for name in imported_modules(path)}
+    return {name for name in modules if name.split(".")[0] != package}
 
 
 def packages_of(modules):
@@ -80,7 +71,7 @@ def packages_of(modules):
 
 def test_every_package_belongs_to_a_layer():
     packages = {path.parent.name for path in PACKAGE.glob("*/__init__.py")}
-    assert packages == INTERFACES | set(STAGES) | FOUNDATIONS | {"compat"}
+    assert packages == INTERFACES | set(STAGES) | FOUNDATIONS
 
 
 @pytest.mark.slow

@@ -4,9 +4,9 @@ import json
 from pathlib import Path
 from typing import Any
 
-from emdiffuse.compat.checks import upgrade_check
-from emdiffuse.compat.migrations import migrate
 from emdiffuse.config import Restoration, layout
+from emdiffuse.config.migrations import migrate
+from emdiffuse.evaluation.earlier_forms import upgrade_check
 from emdiffuse.runtime.errors import StoreError
 
 REQUIRED_KEYS = (

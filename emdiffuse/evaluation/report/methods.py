@@ -4,7 +4,6 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from emdiffuse.compat.model_versions import starting_version
 from emdiffuse.config import Config, Model, Restoration, layout
 from emdiffuse.config.instruments import Instrument
 from emdiffuse.evaluation.history import read_methods_paragraph
@@ -14,6 +13,7 @@ from emdiffuse.evaluation.report.pictures import RestorationView
 from emdiffuse.evaluation.report.verdicts import result_gains
 from emdiffuse.evaluation.verdict import Gain
 from emdiffuse.models.description import read_description
+from emdiffuse.models.retired import starting_version
 from emdiffuse.runtime.wording import join_with_and
 
 VALIDATION_OPENINGS = {

@@ -9,8 +9,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from emdiffuse.compat.checks import WORSE_THAN_GAUSSIAN
 from emdiffuse.evaluation.checks.answer import RESTORE_ADVICE
+from emdiffuse.evaluation.earlier_forms import WORSE_THAN_GAUSSIAN
 from emdiffuse.evaluation.methods import method_phrase
 from emdiffuse.evaluation.report.pictures import figure_uri
 from emdiffuse.evaluation.verdict import (

@@ -11,7 +11,6 @@ from pathlib import Path
 import torch
 from torch import Tensor, nn
 
-from emdiffuse.compat.first_network import FirstNativeNetwork
 from emdiffuse.config.registry import NETWORKS
 from emdiffuse.core.networks.joint import JointNetwork
 from emdiffuse.core.networks.layers import NativeBlock, zero_module
@@ -19,6 +18,7 @@ from emdiffuse.core.networks.native import NativeNetwork
 from emdiffuse.core.networks.reverse import ReverseNetwork
 from emdiffuse.core.networks.unet import UNet
 from emdiffuse.models.description import read_description
+from emdiffuse.models.networks.first_network import FirstNativeNetwork
 from emdiffuse.models.networks.plugin import PluginNetwork, warn_if_edited
 from emdiffuse.models.networks.weights import load_weights, require_weights
 from emdiffuse.models.specs import (

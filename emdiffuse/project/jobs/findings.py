@@ -4,7 +4,6 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from emdiffuse.compat.model_versions import retired_model_in
 from emdiffuse.config import Model
 from emdiffuse.config.registry import LOSSES, NETWORKS
 from emdiffuse.config.shipped import is_shipped_name, model_folder, name_or_successor, shipped_name
@@ -13,6 +12,7 @@ from emdiffuse.evaluation.provenance import lpips_provenance
 from emdiffuse.models.backups import has_complete_weights
 from emdiffuse.models.description import WEIGHTS_FILE, model_provenance
 from emdiffuse.models.importing import is_copy
+from emdiffuse.models.retired import retired_model_in
 from emdiffuse.patches.provenance import matches_settings
 from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.runtime.files.additions import json_or_empty

@@ -10,7 +10,7 @@ from math import inf
 from pathlib import Path
 from typing import Literal, NamedTuple
 
-from emdiffuse.compat.receiptless import Adoption
+from emdiffuse.project.jobs.adoption import Adoption
 from emdiffuse.project.jobs.job import Job, different_keys
 from emdiffuse.project.jobs.listing import JobList
 from emdiffuse.project.jobs.receipts import Receipt, fingerprint, read_receipt, receipt_file

@@ -4,15 +4,14 @@ from collections.abc import Callable, Iterator
 from functools import cache, cached_property, partial
 from pathlib import Path
 
-from emdiffuse.compat.begun_trainings import with_begun_trainings
-from emdiffuse.compat.checks import needs_check
-from emdiffuse.compat.model_versions import retired_models_behind
 from emdiffuse.config import Restoration, layout
 from emdiffuse.config.shipped import retired_model_named
 from emdiffuse.config.sources import parse_source
-from emdiffuse.evaluation.provenance import needs_excerpt
+from emdiffuse.evaluation.provenance import needs_check, needs_excerpt
+from emdiffuse.models.retired import retired_models_behind
 from emdiffuse.project.completion import Project
 from emdiffuse.project.jobs import findings, keys
+from emdiffuse.project.jobs.begun_trainings import with_begun_trainings
 from emdiffuse.project.jobs.job import Command, Job
 from emdiffuse.project.patch_settings import model_with_patch_settings
 from emdiffuse.project.running.data.keeping import RawData

@@ -483,7 +483,7 @@ class MainProcessListener(EventListener):
 
     def _start(self) -> None:
         """Check the folder before the first job starts, and save what jobs need."""
-        from emdiffuse.compat.run_folders import require_continuable
+        from emdiffuse.project.running.earlier_runs import require_continuable
 
         if self.invocation.uses_slurm:
             require_slurm()

@@ -67,8 +67,8 @@ def back_up_records(run: Path) -> None:
 
     That is the provenance written by earlier versions, and attributes that users added to stores.
     """
-    from emdiffuse.compat.run_folders import PROVENANCE_FILES, back_up_plans
     from emdiffuse.models.backups import back_up_model
+    from emdiffuse.project.running.earlier_runs import PROVENANCE_FILES, back_up_plans
 
     back_up_plans(run)
     for description in run.glob("experiments/*/best/model.json"):

@@ -14,10 +14,10 @@ from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
-from emdiffuse.compat.faults import known_fault
 from emdiffuse.config import Config, layout
 from emdiffuse.config.sources import parse_source
 from emdiffuse.models.backups import backup_folder, discard_training
+from emdiffuse.project.faults import known_fault
 from emdiffuse.project.jobs.orders import keep_foreign_outputs
 from emdiffuse.project.rules import PARENT_RULES
 from emdiffuse.project.running.data.remaking import StoreDependencies

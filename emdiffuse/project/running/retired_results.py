@@ -9,10 +9,10 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from emdiffuse.compat.model_versions import retired_model_of, retired_models_behind
 from emdiffuse.config import Config, layout
 from emdiffuse.config.shipped import RetiredModel, retired_model_named
 from emdiffuse.decision.record import with_decisions
+from emdiffuse.models.retired import retired_model_of, retired_models_behind
 from emdiffuse.runtime.errors import StoreError
 from emdiffuse.runtime.wording import abbreviated_list
 from emdiffuse.stores.provenance import read_provenance

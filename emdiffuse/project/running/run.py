@@ -19,9 +19,9 @@ from typing import Any
 from snakemake.io import contains_wildcard, local
 from snakemake.logging import logger
 
-from emdiffuse.compat.model_versions import retired_model_in
 from emdiffuse.config import Model, layout
 from emdiffuse.config.shipped import model_folder, retired_model_named
+from emdiffuse.models.retired import retired_model_in
 from emdiffuse.project.completion import Project
 from emdiffuse.project.rules import AUXILIARY_RULES, RULES
 from emdiffuse.project.running.cluster.containers import (

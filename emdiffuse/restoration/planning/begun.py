@@ -6,11 +6,11 @@ What it has finished is kept, and what it has left unfinished starts afresh.
 
 from pathlib import Path
 
-from emdiffuse.compat.model_versions import retired_models_behind
-from emdiffuse.compat.restorations import stored_tiling, with_earlier_defaults
 from emdiffuse.config import Restoration, Sampler
 from emdiffuse.models.description import ModelDescription
+from emdiffuse.models.retired import retired_models_behind
 from emdiffuse.restoration.planning.dependencies import PER_SLICE_FIELDS
+from emdiffuse.restoration.planning.earlier_results import stored_tiling, with_earlier_defaults
 from emdiffuse.restoration.planning.plan import Plan, matches_plan, read_plan
 from emdiffuse.restoration.planning.provenance import complete_sampler
 from emdiffuse.runtime.errors import StoreError

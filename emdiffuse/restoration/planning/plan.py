@@ -33,11 +33,6 @@ from typing import Annotated, Any, Literal, cast
 import numpy as np
 from pydantic import Field, TypeAdapter
 
-from emdiffuse.compat.plans import (
-    unrecorded_denoising,
-    unversioned_checksum,
-    without_retired_fields,
-)
 from emdiffuse.config import MINIMUM_FACTOR, Sampler, Tiling
 from emdiffuse.config.settings import Record, added_field, parse_record
 from emdiffuse.config.tasks import Scale
@@ -46,6 +41,11 @@ from emdiffuse.core.tiles import BlockGrid
 from emdiffuse.decision.steps import NO_DENOISING, DenoisingStep, ReturnedDetail
 from emdiffuse.imaging.mirroring import Annotations
 from emdiffuse.imaging.voxels import Voxels
+from emdiffuse.restoration.planning.earlier_plans import (
+    unrecorded_denoising,
+    unversioned_checksum,
+    without_retired_fields,
+)
 from emdiffuse.restoration.planning.grids import tile_axes
 from emdiffuse.runtime.errors import StoreError
 from emdiffuse.runtime.files.atomic import write_atomically, write_json
@@ -95,7 +95,7 @@ class Plan(Record):
     * denoising: which slices are denoised, and how.
     * denoised: if there is a denoiser, the weight of its result in what the network sees.
     * trust: for thick slices that the model corrects, how far they are trusted; see `corrections.trust`.
-    * matched_ranges: true in every new plan, so that `compat.restorations` knows others.
+    * matched_ranges: true in every new plan, so that `restoration.planning.earlier_results` knows others.
     * published_range: whether the network sees the authors' range. A stored plan may lack it although its
       model needs it, and then keeps its contrast, so that its shards match.
     * inverted: 1 for the slices with bright membranes, whose following gap the network sees inverted.

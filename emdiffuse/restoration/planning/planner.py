@@ -17,8 +17,6 @@ from math import ceil, prod
 from pathlib import Path
 from typing import Any
 
-from emdiffuse.compat.model_versions import require_not_retired
-from emdiffuse.compat.restorations import add_missing_manifest, remove_tile_store
 from emdiffuse.config import MINIMUM_FACTOR, Restoration, Sampler, anisotropy_factor
 from emdiffuse.config.shipped import (
     ModelRef,
@@ -41,6 +39,7 @@ from emdiffuse.models.description import (
 )
 from emdiffuse.models.finite_weights import require_finite_weights
 from emdiffuse.models.importing import shipped_version, shipped_weights_hash
+from emdiffuse.models.retired import require_not_retired
 from emdiffuse.readers.tissue import with_tissue_mask
 from emdiffuse.restoration.corrections.flicker import result_intensity
 from emdiffuse.restoration.corrections.trust import initial_trust, with_verdicts
@@ -51,6 +50,7 @@ from emdiffuse.restoration.planning.begun import (
     with_stored_defaults,
 )
 from emdiffuse.restoration.planning.clean_models import is_too_noisy_for
+from emdiffuse.restoration.planning.earlier_results import add_missing_manifest, remove_tile_store
 from emdiffuse.restoration.planning.footprint import memory_mb
 from emdiffuse.restoration.planning.grids import output_intensity, restoration_step, slice_grid
 from emdiffuse.restoration.planning.plan import Plan, open_input, write_plan

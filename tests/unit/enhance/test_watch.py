@@ -16,7 +16,6 @@ import torch
 from restoring import image_model
 
 import emdiffuse
-from emdiffuse.compat.unrecorded import legacy_watch_hashes
 from emdiffuse.config import Sampler, Tiling
 from emdiffuse.config.instruments import Instrument
 from emdiffuse.config.reading import Reading
@@ -24,7 +23,6 @@ from emdiffuse.config.shipped import model_ref
 from emdiffuse.enhance.one_file import Enhancement, enhance
 from emdiffuse.enhance.resuming import UNRECORDED_FIELDS
 from emdiffuse.enhance.watch import MARKER_FILE, output_name, watch
-from emdiffuse.models.description import model_provenance
 from emdiffuse.runtime.errors import ConfigError, InUseError, StoreError
 from emdiffuse.runtime.files.leftovers import temporary_name
 
@@ -87,20 +85,21 @@ def watch_nothing(out, settings):
     watch(out / "empty", out, settings, once=True)
 
 
-@pytest.mark.parametrize("era", [0, 1, 2])
-def test_folder_of_an_earlier_version_is_continued(era, settings, tmp_path):
+def test_folder_of_an_earlier_version_is_continued(settings, tmp_path):
     watch_nothing(tmp_path, settings)
     record = (tmp_path / MARKER_FILE).read_text()
     defaults = {"default_switches": ["neighbours"], "tiling": {}, "odd_slices": "keep"}
-    earlier = [
-        *legacy_watch_hashes(settings, model_provenance(settings.model).hash),
-        json.dumps(json.loads(record.splitlines()[0]) | defaults),
-    ]
-    (tmp_path / MARKER_FILE).write_text(earlier[era])
+    (tmp_path / MARKER_FILE).write_text(json.dumps(json.loads(record.splitlines()[0]) | defaults))
     with pytest.raises(StoreError, match="settings"):
         watch_nothing(tmp_path, replace(settings, thickness=1))
     watch_nothing(tmp_path, settings)
     assert (tmp_path / MARKER_FILE).read_text() == record
+
+
+def test_folder_that_records_only_a_hash_is_refused(settings, tmp_path):
+    (tmp_path / MARKER_FILE).write_text("8d60beafaf712530d6a028cbeae750c6\n1\n")
+    with pytest.raises(StoreError, match="choose another folder"):
+        watch_nothing(tmp_path, settings)
 
 
 def test_folder_belongs_to_the_value_of_every_setting(settings, tmp_path):

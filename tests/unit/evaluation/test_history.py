@@ -5,7 +5,6 @@ import json
 import direct_project
 import pytest
 
-from emdiffuse.compat.descriptions import missing_description
 from emdiffuse.config import layout
 from emdiffuse.evaluation import history
 from emdiffuse.evaluation.procedure import CitedModel
@@ -55,14 +54,13 @@ def plan(tmp_path, monkeypatch):
 
 def test_stored_result_keeps_its_paragraph_or_the_lack_of_one_until_it_is_made_anew(plan):
     paragraph = history.read_methods_paragraph(plan.restored)
-    assert "linear interpolation" in paragraph and paragraph in missing_description(plan.restored)
+    assert "linear interpolation" in paragraph
     assert paragraph not in history.result_description(plan)
 
     earlier = "Restored by emdiffuse 0.0.1, in µm."
     pyramid(plan, history.cited_origin(plan) + methods_entry(earlier))
     assert history.result_description(plan).endswith(earlier)
     assert history.read_methods_paragraph(plan.restored / "zarr.json") == earlier
-    assert missing_description(plan.restored) == ""
 
     other_result = plan.but(facts=plan.facts.but(made=RESTORED))
     assert history.result_description(other_result).endswith(paragraph)

@@ -6,10 +6,10 @@ from types import SimpleNamespace
 import numpy as np
 import pytest
 
-from emdiffuse.compat.checks import needs_check
 from emdiffuse.config import Calibration, Config, layout
 from emdiffuse.config.paths import TORCHVISION_WEIGHTS
 from emdiffuse.evaluation import provenance
+from emdiffuse.evaluation.provenance import needs_check
 from emdiffuse.stores.provenance import stage_provenance
 
 RAW = stage_provenance("raw", "", {})

@@ -8,11 +8,11 @@ import pytest
 from exhaustive import subset
 from scipy.ndimage import gaussian_filter
 
-from emdiffuse.compat.checks import upgrade_check
 from emdiffuse.evaluation.checks.denoising import NoiseCheck
 from emdiffuse.evaluation.checks.gaps import GapCheck
 from emdiffuse.evaluation.checks.left_out import LeftOutSlice
 from emdiffuse.evaluation.checks.removed import measure_removal
+from emdiffuse.evaluation.earlier_forms import upgrade_check
 from emdiffuse.evaluation.metrics.structures import membrane_overlap
 from emdiffuse.evaluation.report.verdicts import full_verdict, plain_verdict, result_gains
 from emdiffuse.evaluation.verdict import Gain, verdict_against_shipped, verdict_sentence

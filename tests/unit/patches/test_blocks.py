@@ -9,9 +9,9 @@ from helpers import write_pairs
 from noise_volumes import assert_close, masked, noise, numbered, origin_at, settings, slice_numbers, stored
 from numpy.lib.stride_tricks import sliding_window_view
 
-from emdiffuse.compat.patch_stores import patches_as_blocks
 from emdiffuse.patches import blocks
 from emdiffuse.patches.blocks import Blocks, write_blocks
+from emdiffuse.patches.earlier_stores import patches_as_blocks
 from emdiffuse.patches.gaps import GapSource
 from emdiffuse.patches.images import NoisySource, PairSource
 from emdiffuse.patches.origins import VALIDATION

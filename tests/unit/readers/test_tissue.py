@@ -9,7 +9,6 @@ from emdiffuse.readers import tissue
 from emdiffuse.readers.tissue import tissue_provenances
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.stores.placement import GridStep, Placement, VoxelGrid
-from emdiffuse.stores.provenance import stage_provenance
 from emdiffuse.stores.transforms import SliceTransforms
 from emdiffuse.stores.volume import open_volume
 
@@ -142,12 +141,7 @@ def test_cells_follow_a_crop_and_the_alignment_of_each_slice():
     assert np.argwhere(mask.cells).tolist() == (marked // mask.cell).tolist()
 
 
-@pytest.mark.parametrize("crop", [None, {"z": [0, 1]}])
-def test_mask_of_a_volume_with_an_unrecorded_crop_gets_a_warning(tmp_path, caplog, crop):
-    made = stage_provenance("acquire", "", {"reading": {"crop": crop}})
-    volume = open_volume(
-        write_volume(tmp_path / "a.zarr", np.ones((1, 8, 8), np.uint8), (1, 1, 1), made=made)
-    )
+def test_mask_covers_a_volume_without_a_placement(tmp_path):
+    volume = open_volume(write_volume(tmp_path / "a.zarr", np.ones((1, 8, 8), np.uint8), (1, 1, 1)))
     assert tissue.with_tissue_mask(volume, None) is volume
     assert tissue.with_tissue_mask(volume, np.eye(8)).tissue_mask.cells.tolist() == [[[1, 0], [0, 1]]]
-    assert ("an earlier version cropped this" in caplog.text) == bool(crop)

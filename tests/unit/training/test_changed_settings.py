@@ -7,12 +7,12 @@ import pytest
 import torch
 from learning import model_settings, save_tiny_model, tiny_model
 
-from emdiffuse.compat.training_states import has_begun
 from emdiffuse.config import Model
 from emdiffuse.patches.cut import PatchStore
 from emdiffuse.runtime.interruption import Interrupted, StopRequest
 from emdiffuse.stores.provenance import stage_provenance
 from emdiffuse.training import checkpoints
+from emdiffuse.training.earlier_states import has_begun
 from emdiffuse.training.launch import TrainingJob
 from emdiffuse.training.provenance import record_settings, training_provenance
 from emdiffuse.training.train import train

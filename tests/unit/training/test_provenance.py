@@ -3,11 +3,11 @@
 import pytest
 from learning import tiny_model
 
-from emdiffuse.compat.training_states import has_begun
 from emdiffuse.patches.provenance import patches_provenance
 from emdiffuse.runtime.files.atomic import write_json
 from emdiffuse.stores.provenance import stage_provenance
 from emdiffuse.training import checkpoints
+from emdiffuse.training.earlier_states import has_begun
 from emdiffuse.training.provenance import (
     expected_provenance,
     has_unfinished_state,

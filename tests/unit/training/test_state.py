@@ -5,7 +5,6 @@ import pytest
 import torch
 from learning import TINY_NETWORK, open_patches, save_tiny_model, tiny_model
 
-from emdiffuse.compat.training_states import saved_weight_names
 from emdiffuse.config import Model
 from emdiffuse.core.batch import mean_of_surroundings
 from emdiffuse.core.networks.reverse import ADAPTER_RANK
@@ -16,6 +15,7 @@ from emdiffuse.models.specs import MeanSpec, NativeSpec, Unet3dSpec, UnetSpec
 from emdiffuse.patches.cut import PatchStore
 from emdiffuse.runtime.errors import ConfigError, DataError, StoreError
 from emdiffuse.training import checkpoints
+from emdiffuse.training.earlier_states import saved_weight_names
 from emdiffuse.training.examples.gaps import MAX_GAP_NARROWING
 from emdiffuse.training.state import load_saved_state, network_spec, new_state, save_state
 

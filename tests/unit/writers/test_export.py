@@ -227,11 +227,6 @@ def test_copy_of_a_copy_carries_the_methods_paragraph_of_its_source(name):
     assert Manifest(Path(name)).methods == Manifest(Path("out.tif")).methods == paragraph
 
 
-def test_description_replaces_that_of_the_source():
-    exported(saved("a.tif"), labels=False, description="for figure 2")
-    assert Manifest(Path("out.tif")).history.endswith("; for figure 2")
-
-
 def test_copy_of_an_mrc_file_keeps_its_origin_and_its_rows():
     exported(saved("a.mrc"), "b.mrc", labels=False)
     with mrcfile.open("a.mrc") as source, mrcfile.open("b.mrc") as copy:

@@ -25,11 +25,11 @@ from emdiffuse.acquisition.conversion.provenance import (
     conversion_provenance,
     selection_in_file,
 )
-from emdiffuse.compat.run_folders import without_permissions
 from emdiffuse.config import Config, Dataset, layout
 from emdiffuse.config.sources import MARKER_FILES, is_pattern, parse_source, source_files
 from emdiffuse.project.exports import existing_exports, export_stamp
 from emdiffuse.project.running.data.losses import MAX_HASHED_BYTES, lost_files, sha256_of
+from emdiffuse.project.running.earlier_runs import without_permissions
 from emdiffuse.readers.arrivals import (
     arrived_files,
     ordered_files,

@@ -8,8 +8,8 @@ import pytest
 from helpers import write_volume
 
 from emdiffuse.acquisition.conversion import sizes
+from emdiffuse.acquisition.conversion.recorded_size import keep_recorded_size
 from emdiffuse.acquisition.conversion.sizes import agreed_voxel_size
-from emdiffuse.compat.voxel_sizes import keep_recorded_size
 from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.runtime.remedies import Export, advising
 from emdiffuse.stores.provenance import stage_provenance

@@ -9,9 +9,9 @@ import pytest
 from helpers import write_volume
 from made_up_plans import DENOISING, MODEL, RANGE, plan_for, tissue, volume_of, with_stores
 
-from emdiffuse.compat.restorations import with_earlier_defaults
 from emdiffuse.config import Restoration, Sampler
 from emdiffuse.restoration.planning import plan as plans
+from emdiffuse.restoration.planning.earlier_results import with_earlier_defaults
 from emdiffuse.runtime.errors import StoreError
 from emdiffuse.stores.provenance import digest, stage_provenance
 from emdiffuse.stores.volume import open_volume

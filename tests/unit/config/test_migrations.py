@@ -2,7 +2,7 @@
 
 import pytest
 
-from emdiffuse.compat.migrations import MIGRATIONS, migrate, with_format_version
+from emdiffuse.config.migrations import MIGRATIONS, migrate, with_format_version
 from emdiffuse.runtime.errors import StoreError
 
 EARLY = {"stage": "restore", "dataset": "a", "hash": "h", "settings": {"b": 1}, "sources": [{"sha256": "s"}]}

@@ -2,7 +2,7 @@
 
 import pytest
 
-from emdiffuse.compat import unversioned as migrate
+from emdiffuse.config import unversioned as migrate
 
 
 @pytest.mark.parametrize(

@@ -4,15 +4,13 @@ import json
 
 import pytest
 
-from emdiffuse.compat import unrecorded
-from emdiffuse.compat.adaptations import predates_recorded_settings, read_original_recipe
-from emdiffuse.compat.checks import upgrade_check
-from emdiffuse.compat.run_folders import back_up_plans, require_continuable
-from emdiffuse.compat.training_states import upgrade_training_state
-from emdiffuse.config import Tiling
-from emdiffuse.enhance.settings import Enhancement
+from emdiffuse.enhance.earlier_adaptations import predates_recorded_settings, read_original_recipe
+from emdiffuse.evaluation.earlier_forms import upgrade_check
+from emdiffuse.project.running.earlier_runs import back_up_plans, require_continuable
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.stores.provenance import stage_provenance
+from emdiffuse.training.earlier_states import upgrade_training_state
+from emdiffuse.writers import unrecorded
 
 
 def write(path, content):
@@ -84,11 +82,3 @@ def test_raw_voxel_size_locates_only_slices_that_were_not_moved(tmp_path, acquir
 def test_output_without_a_stamp_is_recognised_by_its_history():
     histories = ("restored from the dataset a, converted from b", "converted from b", "drawn by hand")
     assert [unrecorded.unstamped_kind(history) for history in histories] == ["result", "export", ""]
-
-
-def test_watch_hashed_the_tile_unless_it_was_the_default():
-    def hashes(**tiling):
-        return set(unrecorded.legacy_watch_hashes(Enhancement(None, tiling=Tiling(**tiling)), "a model"))
-
-    assert hashes().isdisjoint(hashes(tile=512))
-    assert len(hashes(fit=True) & hashes()) == 1, "only the later versions recorded `fit`"

@@ -6,7 +6,7 @@ MODE_KEYS = ("decide", "only_if_better")
 
 
 def without_mode_keys(content: dict[str, Any]) -> dict[str, Any]:
-    """Return a configuration without these keys; `receiptless` keeps what was finished under them."""
+    """Return a configuration without these keys; adoption keeps what was finished under them."""
     content = {key: value for key, value in content.items() if key != "decide"}
     if isinstance(content.get("restorations"), list | tuple):
         content["restorations"] = [_restoration(entry) for entry in content["restorations"]]

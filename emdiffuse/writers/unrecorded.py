@@ -5,16 +5,14 @@
 * A `Provenance` holds the stage, the settings and the inputs of a result. Its *chain* consists of *links*:
   that provenance, and those of all earlier stages.
 * A *placement* records where a volume lies in its raw data; see `stores.placement`.
-* An `Enhancement` holds the user's settings for restoring a file.
 """
 
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from emdiffuse.config import Tiling
 from emdiffuse.runtime.errors import StoreError
-from emdiffuse.stores.provenance import digest, read_provenance
+from emdiffuse.stores.provenance import read_provenance
 
 RESTORED_PHRASE = "restored from the dataset"
 """The words by which a result without a stamp is recognised; converted and aligned files lack them."""
@@ -27,28 +25,6 @@ def unstamped_kind(history: str) -> str:
     if RESTORED_PHRASE in history:
         return "result"
     return "export" if CONVERTED_PHRASE in history else ""
-
-
-def legacy_watch_hashes(settings: Any, model: str) -> list[str]:
-    """Return the hashes under which earlier versions of `emdiffuse watch` recorded an `Enhancement`.
-
-    `model` is the hash of its model. There are two, because later versions hashed more keys. Neither includes
-    the setting `repair`.
-    """
-    keys = {
-        "sampler": settings.sampler.model_dump(mode="json"),
-        "factor": str(settings.factor),
-        "voxel_size": settings.voxel_size,
-        "override": settings.override,
-        "thickness": settings.thickness,
-        "reading": settings.reading.model_dump(mode="json"),
-    }
-    if not settings.tiling.fit and settings.tiling != Tiling():
-        keys["tile"] = settings.tiling.tile
-    later_keys = keys | {"model_named": settings.model_named, "align": settings.align}
-    if settings.tiling.fit:
-        later_keys["tile"] = "fit"
-    return [digest("enhance", recorded_keys, [model]) for recorded_keys in (keys, later_keys)]
 
 
 def raw_voxel_size(store: Path) -> tuple[float, float, float] | None:

@@ -52,7 +52,7 @@ def _with_provenance(content: FileContent) -> FileContent:
 
 
 def model(content: FileContent) -> FileContent:
-    """Migrate a model description; the old native network is now `compat.first_network`."""
+    """Migrate a model description; the old native network is now `models.networks.first_network`."""
     network = content.get("network")
     if (
         content.pop("version", 2) == 1

@@ -6,13 +6,13 @@ from pathlib import Path
 import direct_project
 import pytest
 
-from emdiffuse.compat.begun_trainings import with_begun_trainings
 from emdiffuse.config import layout, validate
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.decision.record import read_decision
 from emdiffuse.models.description import model_provenance
 from emdiffuse.models.importing import import_model
 from emdiffuse.project.completion import complete_config
+from emdiffuse.project.jobs.begun_trainings import with_begun_trainings
 from emdiffuse.project.jobs.judging import Judge
 from emdiffuse.project.jobs.listing import list_jobs
 from emdiffuse.stores.provenance import stage_provenance
@@ -82,7 +82,7 @@ def earlier(monkeypatch):
     direct_project.save(*range(4))
     direct_project.run(invert=True)
     DECISION.unlink()
-    for module in ("compat.receiptless", "project.jobs.receipts", "restoration.planning.begun"):
+    for module in ("project.jobs.adoption", "project.jobs.receipts", "restoration.planning.begun"):
         monkeypatch.setattr(f"emdiffuse.{module}.__version__", "99")
 
     def judge(check=None, **keys):

@@ -12,19 +12,19 @@ from pathlib import Path
 from typing import Any
 
 from emdiffuse.acquisition.conversion.provenance import conversion_provenance
-from emdiffuse.compat.model_versions import (
-    model_identity,
-    recorded_description,
-    recorded_link,
-    retired_model_in,
-    stands_for,
-)
 from emdiffuse.config import Restoration, layout
 from emdiffuse.config.shipped import model_folder, shipped_name
 from emdiffuse.decision.record import SavedDecision, with_decisions
 from emdiffuse.evaluation.provenance import report_hash
 from emdiffuse.models.description import ModelDescription, model_provenance, read_description
 from emdiffuse.models.importing import is_copy
+from emdiffuse.models.retired import (
+    model_identity,
+    recorded_description,
+    recorded_link,
+    retired_model_in,
+    stands_for,
+)
 from emdiffuse.patches.provenance import patches_provenance
 from emdiffuse.project.jobs.job import Job, Settings, different_keys, flatten
 from emdiffuse.project.jobs.listing import JobList

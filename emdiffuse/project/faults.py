@@ -6,7 +6,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from emdiffuse.compat.model_versions import restoration_link, retired_models_behind
+from emdiffuse.models.retired import restoration_link, retired_models_behind
 from emdiffuse.runtime.errors import StoreError
 from emdiffuse.stores.provenance import Provenance, metadata_file, read_raw_metadata
 

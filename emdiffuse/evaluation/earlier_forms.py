@@ -1,14 +1,16 @@
-"""Translate the result of a check that an earlier version wrote, before results had the key `comparisons`.
+"""Complete the checks, comparisons and findings that earlier versions have stored.
 
 A *check* tests a model without ground truth, and its result is a dictionary. The kind "removed noise" tests a
 denoiser. The kind "left-out slices" tests how well a model fills in slices, compared with a baseline.
 """
 
-from pathlib import Path
 from typing import Any
 
-from emdiffuse.config import Config, Restoration, layout
-from emdiffuse.evaluation.provenance import needs_excerpt
+import numpy as np
+from numpy.typing import NDArray
+
+from emdiffuse.stores.findings import Finding, findings_for_slices
+from emdiffuse.stores.provenance import Provenance
 
 WORSE_THAN_GAUSSIAN = "worse than a Gaussian"
 """The verdict that replaces "worse" in an old check of a denoiser, which stored no numbers for it."""
@@ -17,6 +19,10 @@ BASELINE_NAMES = {
     "flow": "interpolation along the optical flow",
 }
 """Descriptions of the baselines of old checks; any other baseline is called "NAME interpolation"."""
+MAX_JUDGED_NOISE = 0.3
+"""Fraction of the detail from which noise hides a blur. Version 0.6.0 did not consult the adjacent slices."""
+MAX_KEPT_BY_BLUR = 0.6
+"""Fraction of the detail that rules a blur out."""
 
 
 def upgrade_check(check: dict[str, Any]) -> dict[str, Any]:
@@ -49,13 +55,16 @@ def upgrade_check(check: dict[str, Any]) -> dict[str, Any]:
     }
 
 
-def needs_check(config: Config, restoration: Restoration, results: Path) -> bool:
-    """Return whether a run is to check a restoration.
+def complete_comparison(saved: dict[str, NDArray[Any]]) -> dict[str, NDArray[Any]]:
+    """Return the saved arrays of a `ResultComparison`, with those that are missing."""
+    if not saved.get("is_doubtful", True):  # version 0.7.0 also listed slices that cannot be blurred
+        return saved | {"unjudged": np.array([], int)}
+    may_be_blurred = (saved["explained"] > MAX_JUDGED_NOISE) & (saved["kept"] <= MAX_KEPT_BY_BLUR)
+    return {"unjudged": np.flatnonzero(may_be_blurred), "fraction": np.array(np.nan)} | saved
 
-    Up to version 0.4.0, super-resolution had no check. A deleted input is not converted again only for that.
-    """
-    enlarges = config.task_of(restoration).scale > 1
-    is_missing = not layout.check(results, restoration.dataset, restoration.label).exists()
-    if enlarges and is_missing and needs_excerpt(config, restoration, results):
-        return False
-    return config.is_checked(restoration)
+
+def recorded_corrections(made: Provenance | None) -> list[Finding]:
+    """Return the findings of a conversion that has recorded its corrections only in its provenance."""
+    corrections: Any = made.settings.get("corrections", {}) if made else {}
+    inverted = findings_for_slices("inverted", corrections.get("inverted", ()), "inverted back")
+    return inverted + findings_for_slices("damaged", corrections.get("repaired", ()), "filled in")

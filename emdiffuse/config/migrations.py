@@ -8,8 +8,8 @@ needs no migration; see `config.settings.added_field`. `unversioned` handles sti
 from collections.abc import Callable
 from pathlib import Path
 
-from emdiffuse.compat.mode_keys import without_mode_keys
-from emdiffuse.compat.unversioned import LEGACY_MIGRATIONS, FileContent
+from emdiffuse.config.mode_keys import without_mode_keys
+from emdiffuse.config.unversioned import LEGACY_MIGRATIONS, FileContent
 from emdiffuse.runtime.errors import EmdiffuseError, StoreError
 
 VERSION_KEY = "format_version"
