@@ -37,7 +37,6 @@ class KeyOption(NamedTuple):
     metavar: str | None = None
     help: str | None = None
     parser: Callable[[str], Any] | None = None
-    hidden: bool = False
 
 
 def with_options(**groups: Function) -> Callable[[Function], Function]:
@@ -136,7 +135,6 @@ def _option_parameter(key: KeyOption, field: FieldInfo, panel: str, is_path: boo
         metavar=metavar,
         parser=parser,
         rich_help_panel=panel,
-        hidden=key.hidden,
     )
     return Parameter(
         key.name, Parameter.KEYWORD_ONLY, default=default, annotation=Annotated[option_type, option]

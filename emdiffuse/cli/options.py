@@ -61,7 +61,6 @@ SAMPLER_KEYS = (
         "0..1",
         "For looking: try 0.3. It sharpens images by diffusion; between slices, it only adds grain.",
     ),
-    KeyOption("ensemble", hidden=True),
     KeyOption("seed", "N"),
 )
 SELECTION_KEYS = (
@@ -175,9 +174,6 @@ ThicknessOption = Annotated[
         show_default=False,
     ),
 ]
-EvenOption = Annotated[
-    bool, typer.Option(help="Give measured slices the texture of the new ones.", hidden=True)
-]
 AlignOption = Annotated[
     bool,
     typer.Option(
@@ -272,7 +268,6 @@ def enhancement_options(
     denoiser: DenoiserOption = None,
     sampler: Sampler,
     request: Enhancement,
-    even: EvenOption = False,
     align: AlignOption = False,
     drift: DriftOption = Drift.keep,
     frames: FramesOption = False,
@@ -291,7 +286,7 @@ def enhancement_options(
         tiling=tiling,
         precision=str(precision),
     )
-    return _apply_typed_options(context, request, even=even, frames=frames)
+    return _apply_typed_options(context, request, frames=frames)
 
 
 @with_options(sampler=sampler_options, request=input_options)
@@ -305,7 +300,6 @@ def viewing_options(
     uncertainty: Annotated[
         bool, typer.Option("--uncertainty", help="Also show the uncertainty.", rich_help_panel=ADVANCED_PANEL)
     ] = False,
-    even: EvenOption = True,
     align: AlignOption = False,
     drift: DriftOption = Drift.keep,
     frames: FramesOption = False,
@@ -314,7 +308,6 @@ def viewing_options(
     if not (model or denoiser or request.instrument):
         restoration_options = [key.name for key in SAMPLER_KEYS]
         restoration_options += [
-            "even",
             "uncertainty",
             "thickness",
             "repair",
@@ -324,21 +317,17 @@ def viewing_options(
             "drift",
         ]
         warn_if_given(context, restoration_options, "nothing is restored without `--instrument` or `--model`")
-    # `even` gives measured slices the texture of the new ones. Unless the user types that option, it is left
-    # to `even_if_thin`.
-    even_is_unset = not was_given(context, "even")
     if uncertainty and sampler.samples == 1:
         sampler = sampler.but(uncertainty=True)
     request = replace(
         request,
         model=model or denoiser,
-        even_if_thin=even_is_unset,
         sampler=sampler,
         align=align,
         drift=str(drift),
         denoiser=denoiser,
     )
-    return _apply_typed_options(context, request, even=even and not even_is_unset, frames=frames)
+    return _apply_typed_options(context, request, frames=frames)
 
 
 @with_options(request=input_options)
@@ -346,17 +335,14 @@ def adaptation_options(
     context: typer.Context, *, model: StartingModelOption = DEFAULT_GAP_FILLER, request: Enhancement
 ) -> Enhancement:
     """Return the settings of `adapt`, which does not sample."""
-    return _apply_typed_options(context, replace(request, model=model), even=False, frames=False)
+    return _apply_typed_options(context, replace(request, model=model), frames=False)
 
 
-def _apply_typed_options(context: typer.Context, request: Enhancement, **switches: bool) -> Enhancement:
-    """Apply the defaults of the request's instrument, except where the user typed an option.
-
-    `switches` are further settings, which apply in any case.
-    """
+def _apply_typed_options(context: typer.Context, request: Enhancement, frames: bool) -> Enhancement:
+    """Apply the defaults of the request's instrument, except where the user typed an option."""
     from emdiffuse.enhance.settings import with_settings
 
     keys = ("instrument", "thickness", "align", "drift")
     typed_options = {key: getattr(request, key) for key in keys if was_given(context, key)}
     request = replace(request, model_named=was_given(context, "model"))
-    return with_settings(request, typed_options | switches)
+    return with_settings(request, typed_options | {"frames": frames})

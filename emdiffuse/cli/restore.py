@@ -186,11 +186,7 @@ def check(
 
     def report(answer: str) -> None:
         # Where the answer mentions a setting of the sampler, write it as an option.
-        echo(
-            respell_settings(
-                answer, lambda mention: format_option(mention, {"strength", "consistent", "even"})
-            )
-        )
+        echo(respell_settings(answer, lambda mention: format_option(mention, {"strength", "consistent"})))
 
     require_outputs(out, json)
     check_files([source, *(more or [])], settings, report, out, json, second_scan)

@@ -73,7 +73,7 @@ class Patches(Section):
         "that the pretrained model has restored, one for every 750 patches of `limit`, and learn only what "
         "the slices measured.",
     )
-    restorer: SkipJsonSchema[str | None] = added_field(None)  # ignored, but stored hashes include it
+    restorer: SkipJsonSchema[str | None] = added_field(None)  # see `removed_keys`
     measured_planes: bool | None = added_field(
         None,
         description="For vemdiffuse-a with the published U-Net: take the lateral planes with one row for "
@@ -276,7 +276,7 @@ class Training(Section):
         "along y and x. By default, as far as the noise is correlated; [0, 0] is Noise2Void.",
     )
     validate_every: int = Field(500, ge=1, description="Steps between validations.")
-    feed: SkipJsonSchema[str] = "auto"  # ignored, but stored hashes include it
+    feed: SkipJsonSchema[str] = "auto"  # see `removed_keys`
     checkpoint_minutes: float = Field(2.0, gt=0, description="Minutes between saved states.")
     precision: Literal["auto", "float32", "tf32", "bfloat16", "float16"] = Field(
         "auto", description="Precision of the network; auto chooses it by device."

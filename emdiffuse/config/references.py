@@ -17,6 +17,7 @@ from emdiffuse.config.entries import Entries
 from emdiffuse.config.models import Model
 from emdiffuse.config.reading import crops_are_disjoint
 from emdiffuse.config.registry import PLUGIN_ARCHITECTURE
+from emdiffuse.config.removed_keys import REFUSED_KEYS
 from emdiffuse.config.restorations import Restoration
 from emdiffuse.config.shipped import SHIPPED_TASKS, is_shipped_name
 from emdiffuse.config.sources import source_text
@@ -79,15 +80,23 @@ def check_incomplete_restoration(config: Entries, index: int) -> None:
     restoration = config.restorations[index]
     key = f"restorations.{index}"
     _require_known(f"{key}.dataset", restoration.dataset, config.datasets)
-    for role in ("model", "denoiser", "real_slices"):
+    for role in ("model", "denoiser"):
         name = getattr(restoration, role)
         if name and not is_shipped_name(name):
             _require_known(f"{key}.{role}", name, {**config.models, **SHIPPED_TASKS})
+    _require_earlier_result(config, key, restoration)
     if not (restoration.model or config.is_decided(restoration)):
-        reason = "has `real_slices`" if restoration.real_slices else "is not a `source`"
         raise ValueError(
-            f"{key}.model: this key is needed, as '{restoration.dataset}' {reason}; name a model"
+            f"{key}.model: this key is needed, as '{restoration.dataset}' is not a `source`; name a model"
         )
+
+
+def _require_earlier_result(config: Entries, key: str, restoration: Restoration) -> None:
+    """Refuse `real_slices` where it cannot describe a finished result, which needs its input and a model."""
+    others = [other for other in config.restorations_of(restoration.dataset) if not other.real_slices]
+    has_input = any(other.label == restoration.real_slices for other in others)
+    if restoration.real_slices and not (has_input and restoration.model):
+        raise ValueError(f"{key}.real_slices: this key was removed; {REFUSED_KEYS['real_slices']}")
 
 
 def check_restoration(config: Entries, index: int) -> None:
@@ -96,9 +105,8 @@ def check_restoration(config: Entries, index: int) -> None:
     key = f"restorations.{index}"
     _require_known(f"{key}.dataset", restoration.dataset, config.datasets)
     _require_known(f"{key}.model", restoration.model, config.models)
+    _require_earlier_result(config, key, restoration)
     _check_restorable(config, key, restoration)
-    if restoration.real_slices is not None:
-        _check_real_slices(config, f"{key}.real_slices", restoration, restoration.real_slices)
     if restoration.denoiser is not None:
         _check_denoiser(config, f"{key}.denoiser", restoration, restoration.denoiser)
     truth = config.truth(restoration)
@@ -279,20 +287,6 @@ def _check_denoiser(config: Entries, key: str, restoration: Restoration, model: 
         raise ValueError(f"{key}: '{model}' is not an emdiffuse-n model; name a denoiser")
 
 
-def _check_real_slices(config: Entries, key: str, restoration: Restoration, model: str) -> None:
-    """Refuse `real_slices` unless the same dataset is also restored by that denoiser, under its name."""
-    _check_denoiser(config, key, restoration, model)
-    denoising_restorations = [
-        other for other in config.restorations_of(restoration.dataset) if other.model == model
-    ]
-    if not denoising_restorations:
-        raise ValueError(
-            f"{key}: '{restoration.dataset}' is not restored by '{model}'; add that to `restorations`"
-        )
-    if all(other.label != model for other in denoising_restorations):
-        raise ValueError(f"{key}: remove the `name` from the restoration by '{model}' whose slices are meant")
-
-
 def _check_calibration(config: Entries, key: str, restoration: Restoration) -> None:
     """Refuse to calibrate on the same dataset, on one without truth, or on one restored differently."""
     assert restoration.calibration is not None
@@ -309,4 +303,4 @@ def _check_calibration(config: Entries, key: str, restoration: Restoration) -> N
     if reference.sampler.but(seed=restoration.sampler.seed) != restoration.sampler:
         raise ValueError(f"{key}: '{reference.dataset}' is restored with a different `sampler`; use the same")
     if len(reference.models) > 1:
-        raise ValueError(f"{key}: '{reference.dataset}' has `real_slices` or a `denoiser`; remove it there")
+        raise ValueError(f"{key}: '{reference.dataset}' has a `denoiser`; remove it there")

@@ -10,6 +10,7 @@ from enum import StrEnum
 from typing import Any, Literal
 
 from pydantic import Field, ValidatorFunctionWrapHandler, field_validator, model_validator
+from pydantic.json_schema import SkipJsonSchema
 
 from emdiffuse.config.names import Name
 from emdiffuse.config.settings import Section, added_field, optional_keys_config
@@ -74,11 +75,7 @@ class Sampler(Section):
         description="Make the mean less smooth, for display; try 0.3. It sharpens images, but only adds "
         "grain between slices. It needs a native model, and excludes `texture`.",
     )
-    ensemble: Literal[1, 8] = Field(
-        1,
-        description="With 8, the posterior mean is averaged over all flips and rotations of the plane, "
-        "which takes 8 times as long. It needs a native model.",
-    )
+    ensemble: SkipJsonSchema[Literal[1, 8]] = 1  # see `removed_keys`
     seed: int = Field(0, ge=0, lt=2**63, description="Random seed of the noise.")
     empty: Literal["plain", "mark", "restore"] | None = Field(
         None,
@@ -225,14 +222,9 @@ class Restoration(Section):
     )
     denoiser: Name | None = added_field(
         None,
-        description="A denoising model of the configuration, for the step before gaps are filled. Unlike "
-        "`real_slices`, it stores no volume of its own.",
+        description="A denoising model of the configuration, for the step before gaps are filled.",
     )
-    real_slices: Name | None = Field(
-        None,
-        description="A denoising model of the configuration. The gaps are then filled between its denoised "
-        "slices instead of the measured ones.",
-    )
+    real_slices: SkipJsonSchema[Name | None] = None  # see `removed_keys`; the label of a result's input
     sampler: Sampler = Field(default_factory=Sampler, description="The sampler.")
     tiling: Tiling = Field(
         default_factory=Tiling, description="Tiles and blocks; by default fitted to the images."
@@ -290,14 +282,12 @@ class Restoration(Section):
     @property
     def models(self) -> list[str]:
         """The names of all models that take part."""
-        return [name for name in (self.model, self.denoiser, self.real_slices) if name]
+        return [name for name in (self.model, self.denoiser) if name]
 
     @model_validator(mode="after")
     def _refuse_conflicting_keys(self) -> Restoration:
         if self.second_scan is not None and self.second_scan == self.dataset:
             raise ValueError("`second_scan` is the dataset itself; name its repeated scan")
-        if self.denoiser and self.real_slices:
-            raise ValueError("`denoiser` and `real_slices` both denoise the slices; remove one of the two")
         if self.second_scan is not None and self.truth is not None:
             raise ValueError("`second_scan` stands in for a `truth`; remove one of the two")
         return self
@@ -313,7 +303,6 @@ class Restoration(Section):
             raise ValueError(f"`calibration` sets intervals around the mean; remove it or `sampler.{key}`")
         if self.sampler.even:
             raise ValueError("`calibration` cannot cover the slices that `sampler.even` replaces; remove one")
-        if self.real_slices or self.denoiser:
-            key = "real_slices" if self.real_slices else "denoiser"
-            raise ValueError(f"`calibration` cannot cover the slices that `{key}` restores; remove one")
+        if self.denoiser:
+            raise ValueError("`calibration` cannot cover the slices that `denoiser` restores; remove one")
         return self

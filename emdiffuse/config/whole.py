@@ -22,6 +22,7 @@ from emdiffuse.config.references import (
     check_restoration,
     require_distinct_names,
 )
+from emdiffuse.config.removed_keys import warn_of_removed_keys
 from emdiffuse.config.restorations import Restoration
 from emdiffuse.config.settings import parse
 from emdiffuse.config.sheet import errors_at_their_lines, expand_sheet
@@ -106,12 +107,15 @@ def validate(
     ConfigError
         One sentence that names the key. Further errors are its notes.
     """
+    written = values
     if isinstance(values, dict):
         values = migrate("configuration", values, where, ConfigError)
     search_folders = [local_path(folder) for folder in folders]
     values = expand_sheet(values, search_folders)
     with errors_at_their_lines(values, where, search_folders):
-        return _validate_expanded(values, where, search_folders, require_raw)
+        config = _validate_expanded(values, where, search_folders, require_raw)
+    warn_of_removed_keys(written, where)
+    return config
 
 
 def _validate_expanded(values: Any, where: str, search_folders: list[Path], require_raw: bool) -> Config:

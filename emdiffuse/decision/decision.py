@@ -89,7 +89,6 @@ def decide[RequestType: Request](
         _alignment_step(request, survey, description),
     ]
     if description.fills_gaps:
-        request = _apply_even_if_thin(request)
         denoise = _denoise_before_filling(request, survey, description, denoiser or defaults.denoiser)
         steps += [
             denoise,
@@ -197,18 +196,6 @@ def _last_model(request: Request, survey: InputSurvey, defaults: DefaultModels) 
     if request.named_denoiser and read_description(model).task == "emdiffuse-n":
         return request.named_denoiser
     return model
-
-
-def _apply_even_if_thin[RequestType: Request](request: RequestType) -> RequestType:
-    """Turn on `sampler.even` if the request has `even_if_thin`, and raw thin slices would stand out.
-
-    `even` gives the measured slices the texture of the generated ones. Without it, thin slices that are not
-    denoised keep their noise in the result.
-    """
-    keeps_raw_slices = request.thickness != 1 and not (request.instrument or request.denoiser)
-    if request.even_if_thin and keeps_raw_slices:
-        return replace(request, sampler=request.sampler.but(even=True))
-    return request
 
 
 def _complete_sampler(sampler: Sampler, chain: StepChain) -> Sampler:

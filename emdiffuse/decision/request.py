@@ -44,8 +44,6 @@ class Request:
     * model_named: whether the user chose the model; if not, the data decide how they are denoised.
     * instrument: the kind of acquisition; `with_settings` applies its defaults.
     * denoiser: the model of the denoising step, or its folder.
-    * even_if_thin: whether to turn on `sampler.even` if gaps between thin slices are filled, and there is
-      neither an instrument nor a denoiser.
     """
 
     model: ModelRef | Path | None
@@ -66,7 +64,6 @@ class Request:
     tissue_mask: str | None = None
     instrument: Instrument | None = None
     denoiser: ModelRef | Path | None = None
-    even_if_thin: bool = False
     drift: str = "keep"
     stripes: bool = False
     brightness: bool = False

@@ -105,9 +105,7 @@ def _unused_model_options[RequestType: Request](decision: Decision[RequestType])
 
     if isinstance(description.network, LinearSpec):
         yield from _unused_if_set(
-            f"{decision.model.label} only interpolates",
-            ensemble=sampler.ensemble > 1,
-            precision=request.precision != "auto",
+            f"{decision.model.label} only interpolates", precision=request.precision != "auto"
         )
     if description.native and not sampler.draws:  # the network computes the mean, and draws no samples
         yield from _unused_if_set("the result is not random; see `--samples`", seed=sampler.seed)

@@ -27,8 +27,10 @@ def enhance_command(source: Any, settings: Enhancement, dtype: np.dtype[Any]) ->
     if not isinstance(source, str | Path):
         return None
     changes = _non_default_settings(settings)
-    # The command line has no way to give a mask as an array, or to set the `name` of the sampler.
-    if "name" in changes or any(isinstance(value, InMemoryMask) for value in changes.values()):
+    # The command line has no way to give a mask as an array, or to set these keys of the sampler.
+    if changes.keys() & {"name", "even"} or any(
+        isinstance(value, InMemoryMask) for value in changes.values()
+    ):
         return None
     if changes.pop("uncertainty", False):  # the option takes a file name
         changes["uncertainty"] = f"{ascii_name(stem_of(Path(source).name), 'image')}.uncertainty.tif"

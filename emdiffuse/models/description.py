@@ -358,22 +358,6 @@ class ModelDescription(Record):
             remedy = "use another model" if self.mean_only else "set `samples` to 2 or more for their spread"
             raise ConfigError(f"`uncertainty`: {self.name or 'this model'} has no variance head; {remedy}")
 
-    def require_ensemble(self, sampler: Sampler, model: Path) -> None:
-        """Refuse test-time augmentation for published networks and for asymmetric blind spots."""
-        if sampler.ensemble == 1:
-            return
-        if not self.native:
-            raise ConfigError(
-                f"sampler.ensemble: {model} is a published network, which does not give the mean directly; "
-                "remove this key"
-            )
-        blind_spot = self.network.blind_spot if isinstance(self.network, NativeSpec) else None
-        if blind_spot is not None and blind_spot[0] != blind_spot[1]:
-            raise ConfigError(
-                f"sampler.ensemble: {model} depends on the direction of the scan, which rotations "
-                "would change; remove this key"
-            )
-
     def gives_mean(self, resolved: Sampler) -> bool:
         """Return whether the one-evaluation posterior mean is computed."""
         needs_mean = resolved.texture != 1 or resolved.uncertainty or self.draws_residuals
@@ -389,7 +373,7 @@ class ModelDescription(Record):
         resolved = self.resolve(sampler)
         sampler_runs = self.samples_drawn(resolved) + bool(resolved.sharpen)  # sharpening takes one run
         sampling_calls = _evaluations_per_sample(resolved) * sampler_runs
-        mean_calls = resolved.ensemble if self.gives_mean(resolved) else 0
+        mean_calls = 1 if self.gives_mean(resolved) else 0
         return sampling_calls + mean_calls
 
     def estimator(self, sampler: Sampler) -> str:
@@ -417,8 +401,6 @@ class ModelDescription(Record):
             text += ", by a network of its own"
         if not self.fills_gaps:
             text += ", with texture put back where it exceeds the noise"
-        if sampler.ensemble > 1:
-            text += f", averaged over {sampler.ensemble} flips and rotations"
         if sampler.texture:
             text += f", plus {sampler.texture:g} of the texture of a sample of {cost}"
         if sampler.sharpen and self.has_reverse_process:

@@ -45,8 +45,6 @@ from emdiffuse.runtime.threads import ThreadSafeCache
 SampleNoiseSource = Callable[[int, int], Tensor]
 """``white(sample, step)`` returns standard normal noise with the shape of the restored slices."""
 
-SQUARE_SYMMETRIES = [(rotation, flip) for flip in (False, True) for rotation in range(4)]
-"""The eight symmetries of a square, as the number of rotations by 90 degrees and whether to flip."""
 _MODEL_CACHE: ThreadSafeCache[RestorationModel] = ThreadSafeCache(3)
 
 
@@ -145,7 +143,7 @@ class RestorationModel:
         """Do the work of `restore`, with all tensors on the model's device."""
         # Start from the posterior mean, sharpened if requested, and an uncertainty of zero.
         if mean is None and self.description.gives_mean(sampler):
-            mean = self._mean(batch, sampler)
+            mean = self._mean(batch)
         restored = mean
         deviation = torch.zeros((), device=self.device).expand(batch.shape)
         if sampler.sharpen:
@@ -203,15 +201,12 @@ class RestorationModel:
             return self.process.sharpen(self.network, batch, sampler, mean, white).float()
         return self.process.sample(self.network, batch, sampler, white).float()
 
-    def _mean(self, batch: Batch, sampler: Sampler) -> Tensor:
-        """Return the posterior mean in one evaluation, averaged over the sampler's ensemble."""
-        process = self.process
-        assert isinstance(process, NativeProcess | DirectProcess)
-
-        def evaluate(condition: Tensor) -> Tensor:
-            return process.mean(self.network, batch._replace(condition=condition))
-
-        return ensemble_mean(evaluate, batch.condition, sampler.ensemble)
+    def _mean(self, batch: Batch) -> Tensor:
+        """Return the posterior mean in one evaluation."""
+        assert isinstance(self.process, NativeProcess | DirectProcess)
+        mean = self.process.mean(self.network, batch).float()
+        report_evaluation()
+        return mean
 
 
 def load_cached_model(
@@ -257,20 +252,3 @@ def _has_student(folder: Path) -> bool:
     if folder.is_relative_to(SHIPPED_FOLDER):
         return True
     return have_same_weights(folder, model_folder("emdiffuse-n"), ignored=UNCERTAINTY_PREFIX)
-
-
-def ensemble_mean(network: Callable[[Tensor], Tensor], images: Tensor, count: int) -> Tensor:
-    """Return the mean result of a network for the first `count` flips and rotations of images (..., y, x).
-
-    Every flip or rotation of a tile covers the same pixels, with the same grid of strides, so the average
-    depends on tiles as little as a single evaluation does.
-    """
-    total = network(images).float()
-    report_evaluation()
-    for rotation, flip in SQUARE_SYMMETRIES[1:count]:
-        rotated = torch.rot90(images, rotation, (-2, -1))
-        values = network(rotated.flip(-1) if flip else rotated).float()
-        report_evaluation()
-        # Undo the flip and the rotation.
-        total += torch.rot90(values.flip(-1) if flip else values, -rotation, (-2, -1))
-    return total / count if count > 1 else total

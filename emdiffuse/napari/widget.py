@@ -99,7 +99,7 @@ class RestoreWidget(qt.QWidget):
         self.command.setReadOnly(True)
         self.command.setFixedHeight(4 * self.fontMetrics().lineSpacing())
         self.command.setToolTip("This command writes what you see.")
-        self.command.setPlaceholderText("No command writes this result, as its input is no file. Use Save.")
+        self.command.setPlaceholderText("No command writes this result. Use Save.")
         for menu in (self.layers, self.models):  # long entries must not widen the widget
             menu.setSizeAdjustPolicy(qt.QComboBox.SizeAdjustPolicy.AdjustToMinimumContentsLengthWithIcon)
         self.models.setMinimumContentsLength(MODEL_MENU_CHARACTERS)

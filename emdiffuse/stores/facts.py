@@ -177,7 +177,7 @@ class EmptyRegionSummary(Record):
 
 
 class RealSlices(Record):
-    """The restoration of a volume's real slices before its gaps were filled."""
+    """The restoration of a volume's real slices before its gaps were filled, up to version 0.8.0."""
 
     model: str
     estimator: str

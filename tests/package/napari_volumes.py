@@ -101,7 +101,7 @@ options.even.setChecked(True)
 options.repair.setChecked(True)
 restored = restore(layer)
 assert tuple(layer.scale) == tuple(labels.scale) == (50, 5, 5)
-assert widget.command.toPlainText().endswith("--model linear --voxel-size 50,5,5nm --repair --even")
+assert widget.command.toPlainText() == ""  # the command line has no option for `even`
 assert save(restored, "typed.tif").voxel_size == (5, 5, 5)
 viewer.layers.remove(restored)
 

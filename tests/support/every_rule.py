@@ -60,7 +60,6 @@ SETTINGS = {
         "thin/m": {"model": "m", "sampler": SAMPLER},
         "a/m": {"model": "m", "sampler": SAMPLER, "calibration": {"dataset": "thin"}},
         "a/n": {"model": "n"},
-        "a/after-n": {"model": "linear", "name": "after-n", "real_slices": "n"},
         "thin/with-n": {"model": "linear", "name": "with-n", "denoiser": "n"},
         "a/linear": {"model": "linear"},
         "pairs/n": {"model": "n"},
@@ -186,8 +185,6 @@ def plan(name: str, config: Project) -> Plan:
     """Run the stage `plan` with the options that the workflow gives it."""
     item = next(item for item in config.restorations if f"{item.dataset}/{item.label}" == name)
     source = registered(config.input_store(item))
-    if item.real_slices:
-        source = layout.restored_store(RESULTS, item.dataset, item.real_slices)
     if config.is_decided(item):
         stages.decide(source, Path(), output(f"decide {name}"), config.request_of(item).canonical())
     stages.plan(

@@ -24,12 +24,11 @@ from emdiffuse.stores.provenance import digest
 SAMPLER = {"name": "dpm++", "steps": 2, "samples": 2, "texture": 0.5, "seed": 3}
 
 
-def settings(block=(2, 2, 1), tile=64, by="m", real_slices=None, **sampler):
+def settings(block=(2, 2, 1), tile=64, by="m", **sampler):
     return Restoration.model_validate(
         {
             "dataset": "a",
             "model": by,
-            "real_slices": real_slices,
             "sampler": {**SAMPLER, **sampler},
             "tiling": {"tile": tile, "halo": 8, "blend": 8, "block": block},
         }

@@ -21,6 +21,7 @@ from safetensors.torch import load_file, save_file
 from torchvision.models import alexnet
 
 from emdiffuse.config import Config
+from emdiffuse.config.removed_keys import IGNORED_KEYS, REFUSED_KEYS
 from emdiffuse.core.networks.native import NativeNetwork
 from emdiffuse.models.description import ModelDescription
 from emdiffuse.models.networks.weights import save_model
@@ -46,7 +47,7 @@ def _sections(annotation: Any) -> Iterator[type[BaseModel]]:
         yield from _sections(part)
 
 
-KEYS = [key for key in keys_of(Config) if key != "models.patches.restorer"]  # which is ignored
+KEYS = [key for key in keys_of(Config) if key.partition(".")[2] not in IGNORED_KEYS | REFUSED_KEYS]
 STEP = 8
 """Unless the run is exhaustive, every `STEP`-th key is changed."""
 
@@ -222,7 +223,6 @@ RESTORATIONS: dict[str, tuple[Values, Any]] = {
     "dataset": (RESTORATION, "thin2"),
     "model": (RESTORATION, "another"),
     "denoiser": (RESTORATION, "denoiser"),
-    "real_slices": (RESTORATION, "denoiser"),
     "sampler.seed": (SAMPLED, 1),
     "sampler.strength": ({**RESTORATION, "model": "denoiser2"}, 0.5),
     "sampler.consistent": ({**RESTORATION, "dataset": "thick"}, False),

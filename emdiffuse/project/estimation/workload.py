@@ -277,12 +277,7 @@ def measure_workload(
 
 
 def _lacks_record(item: Restoration, folder: Path) -> bool:
-    """Return whether the input of a restoration lacks the statistics of its slices.
-
-    That is so for a store of an earlier version, and for an input that is itself a restoration.
-    """
-    if item.real_slices:
-        return True
+    """Return whether the input of a restoration lacks the statistics of its slices, as earlier stores do."""
     stores = (
         path(folder / layout.RESULTS, item.dataset)
         for path in (layout.acquired_store, layout.registered_store)
@@ -353,7 +348,7 @@ def _neighbour_seconds(config: Config, item: Restoration, anisotropy: float) -> 
     name = item.denoiser or item.model
     if not item.sampler.neighbours or config.models[name].volumetric:
         return 0.0
-    alone = _model_seconds(config, name, Sampler(ensemble=1 if item.denoiser else item.sampler.ensemble), 1)
+    alone = _model_seconds(config, name, Sampler(), 1)
     description = known_description(config, name)
     if not (config.models[name].weights and description and description.student):
         return (costs.FUSION_COST - 1) * alone

@@ -18,10 +18,10 @@ from torch import Tensor
 from emdiffuse.config import Sampler
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.batch import Batch
+from emdiffuse.core.process import report_evaluation
 from emdiffuse.models.inference import (
     RestorationModel,
     SampleNoiseSource,
-    ensemble_mean,
     load_cached_model,
     uncertainty_at_strength,
 )
@@ -47,9 +47,9 @@ class NoisyStack(NamedTuple):
     typical: TypicalCell | None
 
 
-def denoise(model: RestorationModel, image: Tensor, ensemble: int = 1) -> Tensor:
+def denoise(model: RestorationModel, image: Tensor) -> Tensor:
     """Return the posterior mean of an image by a native model, on the model's working device."""
-    return _restore_image(model, image, _mean_sampler(ensemble), _no_noise)[0]
+    return _restore_image(model, image, Sampler(steps=1), _no_noise)[0]
 
 
 def posterior_mean(model: RestorationModel, image: FloatArray) -> FloatArray:
@@ -57,24 +57,21 @@ def posterior_mean(model: RestorationModel, image: FloatArray) -> FloatArray:
     return denoise(model, as_tensor(image)).cpu().numpy()
 
 
-def scan_and_mean(model: RestorationModel, stack: Tensor, ensemble: int) -> tuple[Tensor, Tensor]:
+def scan_and_mean(model: RestorationModel, stack: Tensor) -> tuple[Tensor, Tensor]:
     """Return the slice that a model restores from a stack (n, y, x), and its mean without the bound."""
     if not model.description.context:
-        return stack[0], fuse_tensors(model, stack, ensemble).denoised
-    means, _ = model.restore(Batch.of_images(stack[None]), _mean_sampler(ensemble), _no_noise)
+        return stack[0], fuse_tensors(model, stack).denoised
+    means, _ = model.restore(Batch.of_images(stack[None]), Sampler(steps=1), _no_noise)
     return stack[model.description.context], means[0, 0]
 
 
-def bounded_means(
-    model: RestorationModel, batch: Batch, ensemble: int, typicals: Sequence[TypicalCell | None]
-) -> Tensor:
+def bounded_means(model: RestorationModel, batch: Batch, typicals: Sequence[TypicalCell | None]) -> Tensor:
     """Return the posterior means (N, 1, H, W) of a batch of images, with their dense tissue put back.
 
-    * ensemble: number of flipped and rotated copies that are averaged.
-    * typicals: what the model typically removes around each image.
+    `typicals` say what the model typically removes around each image.
     """
     description = model.description
-    means, _ = model.restore(batch, _mean_sampler(ensemble), _no_noise)
+    means, _ = model.restore(batch, Sampler(steps=1), _no_noise)
     triples = zip(batch.condition[:, description.context], means[:, 0], typicals, strict=True)
     is_tight = description.keeps_texture and description.scale > 1
     tissue = [erased_tissue(*triple, description.scale, is_tight) for triple in triples]
@@ -90,21 +87,19 @@ def fuse_array(model: RestorationModel, stack: FloatArray) -> FusedSlice[FloatAr
 
 
 @torch.inference_mode()
-def fuse_tensors(
-    model: RestorationModel, stack: Tensor, ensemble: int = 1, spectra: Tensor | None = None
-) -> FusedSlice[Tensor]:
+def fuse_tensors(model: RestorationModel, stack: Tensor, spectra: Tensor | None = None) -> FusedSlice[Tensor]:
     """Denoise the first slice of a stack (n, y, x) with the help of the others.
 
     A Wiener filter averages the slices. The model's description says which of two auxiliary networks, the
     "student" or the "refiner", improves the result; see `models.neighbours.student` and `fusion`.
     """
     stack = stack.to(model.working_device)
-    denoise_image = partial(denoise, model, ensemble=ensemble)
+    denoise_image = partial(denoise, model)
     with torch.autocast(stack.device.type, enabled=False):  # the filter always needs float32
         if len(stack) == 1:
             return FusedSlice(denoise_image(stack[0]), stack[0], 0.0)
         if model.description.student:
-            student = partial(ensemble_mean, partial(estimate_error, model, "student"), count=ensemble)
+            student = partial(_run_student, model)
             return fuse_by_student(WienerFilter(stack, spectra=spectra), denoise_image, student)
         single_slice = denoise_image(stack[0])
         refiner = partial(estimate_error, model, "refiner")
@@ -120,7 +115,7 @@ def restore_with_neighbours(
     The variance head and the sampler see the average of the slices, in which less noise is left.
     """
     stack = noisy.slices
-    denoised, average, _ = fuse_tensors(model, stack, sampler.ensemble, noisy.spectra)
+    denoised, average, _ = fuse_tensors(model, stack, noisy.spectra)
     restored = denoised + erased_tissue(stack[0], denoised, noisy.typical)
 
     # Add sampled detail and estimate the uncertainty, if the sampler asks for them.
@@ -131,7 +126,7 @@ def restore_with_neighbours(
     elif sampler.draws:
         sample, deviation = _restore_image(model, average, full_strength, white_noise)
         if sampler.texture or sampler.sharpen:  # add the sample's difference from its own posterior mean
-            restored = restored + sample - denoise(model, average, sampler.ensemble)
+            restored = restored + sample - denoise(model, average)
 
     # At less than full strength, put a part of what was removed back.
     strength = sampler.strength
@@ -173,8 +168,10 @@ def load_denoiser(plan: Plan, reference_model: RestorationModel) -> RestorationM
     )
 
 
-def _mean_sampler(ensemble: int) -> Sampler:
-    return Sampler.model_validate({"steps": 1, "ensemble": ensemble})
+def _run_student(model: RestorationModel, images: Tensor) -> Tensor:
+    error = estimate_error(model, "student", images).float()
+    report_evaluation()
+    return error
 
 
 def _no_noise(sample: int, step: int) -> Tensor:

@@ -11,8 +11,8 @@ several output slices. Tiles are in *network units*, in which the intensity rang
   the measured slices (`consistency`), or gets back some of their fine detail if they are noisy
   (`measured_detail`). This happens after blending, so tile borders do not show.
 * Outside a tissue mask, the result fades to a cheap estimate, and the uncertainty to 0 (`tissue_border`).
-* The uncertainty is float32. In real slices it is 0, unless another model restored them or damage was filled
-  in. The interval of a real slice is the slice itself.
+* The uncertainty is float32. In real slices it is 0, unless a denoiser restored them or damage was filled in.
+  The interval of a real slice is the slice itself.
 * A voxel must have exactly the same value, whichever box is requested. Therefore only elementwise operations
   are used, each rounded on its own, and sums have a fixed order. float32 holds every stored type exactly.
 """
@@ -52,7 +52,7 @@ from emdiffuse.restoration.corrections.tissue_border import read_enlarged_input
 from emdiffuse.restoration.output.intervals import interval_bounds, uncertainty_floor
 from emdiffuse.restoration.planning.plan import BOUND_OUTPUTS, REMOVED_OUTPUT, Plan, with_matched_ranges
 from emdiffuse.stores.intensity import IntensityScaling
-from emdiffuse.stores.volume import Volume, open_volume
+from emdiffuse.stores.volume import Volume
 
 SLAB_DEPTH = 16
 """Number of slices that are assembled at a time, so that they stay in a CPU's cache."""
@@ -200,20 +200,18 @@ class _Assembly:
                 values[gap].mul_(weight)
         values *= _to_device_of(values, plan.intensity.at(_indices(zs)).span / 2)
 
-        # Pixels that are copied from the input have no uncertainty, unless another model restored them.
+        # Pixels that are copied from the input have no uncertainty.
         for slices, gap in self._computed_runs(zs):
             _, mask = self.passthrough.at(slices)
             if mask.any():
                 values[gap].masked_fill_(upload(mask, values.device), 0)
-        if plan.facts.real_slices is not None and (plan.input / "uncertainty").exists():
-            self._copy_real_slices(values, zs, open_volume(plan.input / "uncertainty"))
         return values
 
     def copy_unchanged(self, values: Tensor, zs: slice) -> Tensor:
         """Copy real slices and the other pass-through pixels from the input."""
         for slices, gap in self._computed_runs(zs):
             _copy_where(values[gap], *self.passthrough.at(slices))
-        self._copy_real_slices(values, zs, self.volume)
+        self._copy_real_slices(values, zs)
         return values
 
     def _copy_particles(self, values: Tensor, zs: slice) -> Tensor:
@@ -230,9 +228,7 @@ class _Assembly:
             if real is not None:
                 round_to_dtype_(image, self.volume.array.dtype)
                 if annotations := self.volume.annotations:
-                    _copy_where(
-                        image, self._read_slice(self.volume, real), annotations.mask(real, *self.yx_box)
-                    )
+                    _copy_where(image, self._read_slice(real), annotations.mask(real, *self.yx_box))
 
     def _estimate(self, zs: slice) -> Tensor:
         """Return the generated intensities, before rounding."""
@@ -356,27 +352,26 @@ class _Assembly:
             members = list(group)
             yield slices, slice(members[0] - zs.start, members[-1] + 1 - zs.start)
 
-    def _copy_real_slices(self, values: Tensor, zs: slice, source: Volume) -> None:
-        """Copy the real slices of `source` into `values`; of a denoised slice, only the pixels that stay."""
+    def _copy_real_slices(self, values: Tensor, zs: slice) -> None:
+        """Copy the real slices into `values`; of a denoised slice, only the pixels that stay."""
         for z, image in zip(_indices(zs), values, strict=True):
             real = self.grid.real(z)
             if real is None:
                 continue
             if self.plan.replaces(real):
-                plane, passes_through = PassthroughPixels(self.plan, source, self.yx_box, denoised=True).at(
-                    [real]
-                )
+                pixels = PassthroughPixels(self.plan, self.volume, self.yx_box, denoised=True)
+                plane, passes_through = pixels.at([real])
                 _copy_where(
                     image, plane, passes_through | (self._pixel_verdicts(real).replaced_weight() == 0)
                 )
             else:
-                image.copy_(_to_device_of(values, self._read_slice(source, real)))
+                image.copy_(_to_device_of(values, self._read_slice(real)))
 
     def _pixel_verdicts(self, z: int) -> PixelVerdicts:
         return PixelVerdicts(self.plan, self.volume, z, self.yx_box)
 
-    def _read_slice(self, source: Volume, z: int) -> NDArray[Any]:
-        return source.array[(slice(z, z + 1), *self.yx_box)][0]
+    def _read_slice(self, z: int) -> NDArray[Any]:
+        return self.volume.array[(slice(z, z + 1), *self.yx_box)][0]
 
 
 def _indices(side: slice) -> range:

@@ -109,7 +109,7 @@ def _global_settings(plan: Plan, volume: Volume) -> dict[str, Any]:
         "the calibration": calibration,
         "the field of view": field_of_view,
         "the voxel size": [restored_voxel_size(plan, volume), spacing, grid.thick, fading_gap_count(plan)],
-        "the kind of input": [*kind_of_input, metadata.real_slices is not None],
+        "the kind of input": kind_of_input,
         "the tissue mask": volume.tissue_mask.cell if volume.tissue_mask else None,
         "the choice of steps": plan.model_dump(
             mode="json", exclude=SEPARATELY_HASHED_FIELDS | IGNORED_FIELDS

@@ -14,7 +14,7 @@ Conventions
 * A *verdict* is a weight from 0 to 1 that says how far a slice is denoised, trusted or inverted. Wide slices
   have one for each *cell*, a square of a few hundred pixels; see `corrections.trust`.
 * The *facts* are the metadata of the restored volume.
-* The *input* is a registered volume, or its slices restored by another model (`Restoration.real_slices`).
+* The *input* is a registered volume.
 * The *outputs* of a calibrated restoration include the bounds of the interval of every voxel.
 * A worker that has finished its portion leaves a *marker* file (`MARKER_PATTERNS`) beside the plan. If a
   later stage finds damage, it removes the damaged files and the markers, so that the next run recomputes what

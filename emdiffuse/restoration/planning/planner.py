@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Any
 
 from emdiffuse.config import MINIMUM_FACTOR, Restoration, Sampler, anisotropy_factor
+from emdiffuse.config.removed_keys import refuse_removed_keys
 from emdiffuse.config.shipped import (
     ModelRef,
     model_folder,
@@ -71,7 +72,7 @@ from emdiffuse.runtime.progress import logger
 from emdiffuse.runtime.status import require_latest_run
 from emdiffuse.stores.array import SHARD_SHAPE
 from emdiffuse.stores.context import require_neighbours
-from emdiffuse.stores.facts import DenoisingSummary, RealSlices, RestoredMetadata, require_provenance
+from emdiffuse.stores.facts import DenoisingSummary, RestoredMetadata, require_provenance
 from emdiffuse.stores.placement import UNKNOWN_PIXEL_SIZE, known_pixel_size
 from emdiffuse.stores.provenance import Provenance, without_paths
 from emdiffuse.stores.survey import InputSurvey
@@ -139,7 +140,7 @@ def plan_chain(
 ) -> Plan:
     """Plan the steps that restore a volume, and create the empty stores.
 
-    * volume: a registered volume, or its restoration by the model that `real_slices` names.
+    * volume: a registered volume.
     * chain: the steps to apply.
     * out: the plan's file. The stores are created beside it, unless they exist with the same hash.
     * calibration: a calibration file, which adds the bounds of intervals to the outputs.
@@ -208,6 +209,7 @@ def draft_plan(
     for step_model in chain.models:
         require_not_retired(step_model.folder)
     _check_model(chain.model, volume)
+    refuse_removed_keys(settings, settings.title)
     _check_sampler(settings.sampler, chain, volume, grid)
     slices, height, width = volume.array.shape
     shape = (grid.length, height * description.scale, width * description.scale)
@@ -412,26 +414,6 @@ def _restored_metadata(
         sampler=sampler,
         weights=None if only_cubic else weights,
         calibration=calibrated,
-        real_slices=_earlier_restoration(volume, settings),
-    )
-
-
-def _earlier_restoration(volume: Volume, settings: Restoration) -> RealSlices | None:
-    """Return the restoration of the input's real slices, or None if they are as acquired."""
-    earlier = volume.restoration
-    if earlier.model != settings.real_slices:
-        raise DataError(
-            f"{volume.path}: its slices were restored by {earlier.model or 'no model'}, but `real_slices` is "
-            f"{settings.real_slices or 'not set'}; give the matching volume",
-            volume.path,
-        )
-    if earlier.model is None:
-        return None
-    return RealSlices(
-        model=earlier.model,
-        estimator=earlier.estimator or "",
-        weights=earlier.weights or "",
-        hash=volume.made.hash,
     )
 
 
@@ -439,7 +421,6 @@ def _check_sampler(sampler: Sampler, chain: StepChain, volume: Volume, grid: Sli
     """Refuse sampler settings that do not apply to these models or to this volume."""
     model = chain.model.folder
     description = read_description(model)
-    description.require_ensemble(sampler, model)
     if sampler.neighbours and not (chain.denoiser or description.denoises_images):
         raise ConfigError(
             f"sampler.neighbours: this is for denoisers like emdiffuse-n, which {model.name} is not; omit it"

@@ -57,7 +57,7 @@ def predict(source: SliceSource, inputs: Sequence[ModelInput], batch_size: int) 
         # samples and the uncertainty are derived from that mean.
         if source.plan.images and model.description.gives_mean(sampler):
             typicals = [slices.typical_cell(slices.tile.gap) for slices in tiles]
-            mean = bounded_means(model, oriented, sampler.ensemble, typicals)
+            mean = bounded_means(model, oriented, typicals)
         return model.restore(oriented, sampler, noise, mean)
 
     values, deviations = restore_in_views(

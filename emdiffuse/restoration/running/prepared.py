@@ -196,8 +196,7 @@ class SliceSource:
         def read(z: int, yx_box: Box) -> Tensor:
             return self.upload(self._read_pixels(z, yx_box))
 
-        ensemble = self.plan.sampler.ensemble if self.plan.images else 1
-        return RemovalProbes(self.denoiser, self.plan.shape[1:], read, ensemble, cache=self.cache.probes)
+        return RemovalProbes(self.denoiser, self.plan.shape[1:], read, cache=self.cache.probes)
 
     def _read_slice(self, z: int, yx_box: Box) -> tuple[Tensor, bool]:
         """Return a slice, and whether it was scanned along its columns."""

@@ -50,14 +50,12 @@ class RemovalProbes:
         model: RestorationModel,
         shape: Sequence[int],
         read: Callable[[int, Box], Tensor],
-        ensemble: int = 1,
         has_margin: bool = True,
         cache: ThreadSafeCache[Tensor] | None = None,
     ) -> None:
         self.model = model.uncompiled()  # or it would be compiled again for the shape of the probes
         self.shape = [round_up_to_multiple(length, TILE_MULTIPLE) for length in shape]
         self.read = read
-        self.ensemble = ensemble
         is_small = prod(self.shape) <= MAX_SMALL_SLICE_PIXELS
         self.margin = SMALL_SLICE_MARGIN if is_small and has_margin else 0
         self.scale = model.description.scale
@@ -87,6 +85,6 @@ class RemovalProbes:
         outer = expand(box, self.margin, self.shape)
         stack = view.convert_image(torch.stack([self.read(z, outer) for z in slices]))
         with after_each_evaluation(lambda: None):  # a probe is not a step of the tile's progress
-            images = scan_and_mean(self.model, stack, self.ensemble)
+            images = scan_and_mean(self.model, stack)
         scan, mean = (view.convert_image(image)[relative_to(box, outer)] for image in images)
         return measure_probe(scan, mean, self.scale)

@@ -73,8 +73,6 @@ def is_computed(plan: Plan, volume: Volume, tile: Tile) -> bool:
 
 def canvas_value(plan: Plan, volume: Volume, box: Box) -> Any:
     """Return the value of a box (z, y, x) of the result if all of it is padding, and otherwise None."""
-    if plan.facts.real_slices and "uncertainty" in plan.outputs:  # the input has its own uncertainty to copy
-        return None
     slices, yx_box = _required_input(plan, box)
     pixels = in_input_pixels(plan, yx_box)
     value = _common_value(volume, slices, pixels)

@@ -21,7 +21,6 @@ VALUES = {
     "steps": "2",
     "texture": "0.5",
     "sharpen": "0.5",
-    "ensemble": "8",
     "seed": "1",
     "denoiser": own("own-denoiser"),
     "instrument": "sbf-sem",
@@ -115,7 +114,6 @@ def test_each_option_of_enhance_acts_or_is_named(kind, enhance):
         ("view a.tif", "--samples 2"),
         ("view a.tif --model linear --factor 2 --thickness 1 --napari", "--host localhost"),
         ("view a.tif --napari", "--port 8000"),
-        pytest.param("enhance a.tif --dry-run", "--even", marks=pytest.mark.slow),
         ("init made --raw a.tif --images", "--thickness 1"),
     ],
 )

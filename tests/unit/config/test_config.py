@@ -259,7 +259,7 @@ def denoised(**changes):
     """Return the demo with gaps filled between denoised slices, and some keys of both restorations changed."""
     config = copy.deepcopy(DEMO)
     first = {"dataset": "specimen_test_60nm", "model": "denoise_specimen"}
-    second = {"dataset": "specimen_test_60nm", "model": "gap6", "real_slices": "denoise_specimen"}
+    second = {"dataset": "specimen_test_60nm", "model": "gap6", "denoiser": "denoise_specimen"}
     config["restorations"] = [first | changes.get("first", {}), second | changes.get("second", {})]
     return config
 
@@ -273,29 +273,21 @@ def test_slices_of_a_volume_may_be_denoised_first():
 @pytest.mark.parametrize(
     ("changes", "message"),
     [
-        ({"second": {"real_slices": "nothing"}}, "1.real_slices: .*'nothing'.*gap6"),
-        ({"second": {"real_slices": "lateral6"}}, "1.real_slices: 'lateral6'.*emdiffuse-n"),
-        (
-            {"second": {"real_slices": "denoise"}},
-            "1.real_slices: 'specimen_test_60nm'.*'denoise'",
-        ),
-        (
-            {"first": {"real_slices": "denoise"}},
-            "0.real_slices: emdiffuse-n",
-        ),
+        ({"second": {"denoiser": "nothing"}}, "1.denoiser: .*'nothing'.*gap6"),
+        ({"second": {"denoiser": "lateral6"}}, "1.denoiser: 'lateral6'.*emdiffuse-n"),
         (
             {"second": {"sampler": {"steps": 4, "samples": 2}, "calibration": {"dataset": "specimen_train"}}},
-            "restorations.1: `calibration`.*`real_slices`",
+            "restorations.1: `calibration`.*`denoiser`",
         ),
     ],
 )
-def test_invalid_real_slices_are_refused(changes, message):
+def test_invalid_denoisers_are_refused(changes, message):
     with pytest.raises(ConfigError, match=message) as caught:
         validate(denoised(**changes))
     assert "\n" not in str(caught.value)
 
 
-def test_denoiser_of_real_slices_must_not_train_on_the_truth():
+def test_denoiser_must_not_train_on_the_truth():
     config = denoised()
     config["datasets"]["specimen_noisy"]["degrade"]["dataset"] = "specimen_test"
     with pytest.raises(ConfigError, match=r"'gap6'.*'denoise_specimen'.*trained.*'specimen_test'"):
@@ -316,7 +308,7 @@ def test_restoration_resolves_its_calibration_data():
         ({"second": {"sampler": {"steps": 2, "samples": 4}}}, "'thin'.*`sampler`"),
         ({"first": {"sampler": {"steps": 4}}}, "`calibration`.*`sampler.samples`"),
         ({"first": {"sampler": {"samples": 4, "texture": 0.5}}}, "`calibration`.*`sampler.texture`"),
-        ({"second": {"real_slices": "denoise"}}, "'thin'.*`real_slices`"),
+        ({"second": {"denoiser": "denoise"}}, "'thin'.*`denoiser`"),
         ({"first": {"calibration": {"dataset": "thin", "alpha": 1}}}, "calibration.alpha: "),
     ],
 )  # fmt: skip

@@ -52,7 +52,6 @@ def configuration(text):
         (RESTORE, "thick", "x", "0.dataset: there is no 'x'"),
         (RESTORE, "thick, denoiser: emdiffuse-n@2", "thick, denoiser: x", "0.denoiser: there is no 'x'"),
         (RESTORE, "thin, model: linear", "thin", "key is needed, as 'thin' is not a `source`"),
-        (RESTORE % "thick%s", "", ", real_slices: given", "has `real_slices`"),
         (RESTORE % "thick, model: gaps, truth: %s", "test", "x", "0.truth: there is no 'x'"),
         (RESTORE % "%s, model: gaps, truth: test", "thick", "degraded", "contains image pairs"),
         (RESTORE % "%s, model: gaps", "thick", "images", "not the images of"),
@@ -68,8 +67,6 @@ def configuration(text):
         ("datasets: {d: {source: d, voxel_size: 4, %s}}, " + RESTORE % "d, model: gaps", "without: 1", "", "factor z/y is 1"),
         ("datasets: {d: {source: d, voxel_size: 4, %s}}, " + RESTORE % "d, model: gaps", "positions: [0, 9]", "", "factor z/y is 1"),
         ("datasets: {test: {source: ./a.tif, crop: {z: [%s, 20]}}}, " + RESTORE % "thin, model: gaps", 10, 9, "trained on 'test'"),
-        ("restorations: [{dataset: thick, model: given, name: %s}, {dataset: thick, model: gaps, real_slices: given}]", "null", "n", "remove the `name`"),
-        ("restorations: [{dataset: thick, model: given, name: n}, {dataset: thick, model: given, name: %s}, {dataset: thick, model: gaps, real_slices: given}]", "null", "m", "remove the `name`"),
         ("export: %s, datasets: {thick-gaps: {source: d}}, restorations: [{dataset: thick-gaps}, {dataset: thick, model: gaps}]", "null", "tiff", "two results"),
     ],
 )  # fmt: skip

@@ -24,7 +24,6 @@ def restoration(keys):
         ("tiling: {block: [2, %s, 3]}", 1, 0, "`block`"),
         ("tiling: {tile: 64, blend: 8, halo: %s}", 20, 21, "too small"),
         ("tiling: {width: %s}", 112, 96, "too small"),
-        ("denoiser: n, real_slices: %s", "null", "n", "both denoise"),
         ("second_scan: %s", "b", "a", "the dataset itself"),
         ("second_scan: b, truth: %s", "null", "c", "stands in"),
         (CALIBRATED, "steps: 2", "sharpen: 1", "`sampler.sharpen`"),

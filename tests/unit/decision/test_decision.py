@@ -140,7 +140,7 @@ def test_no_pair_of_options_cancels_a_step_or_each_other(instrument, factor):
         ({"model": "emdiffuse-n", "denoiser": OWN}, "model"),
         (FIB | {"denoise_first": False, "strength": 0.5, "denoiser": OWN}, "denoiser strength"),
         ({"denoise_first": False}, "no_denoise_first"),
-        ({"model": "linear", "ensemble": 8, "precision": "bfloat16"}, "ensemble precision"),
+        ({"model": "linear", "precision": "bfloat16"}, "precision"),
         ({"smooth_uncertainty": True, "override": True}, "override smooth_uncertainty"),
         ({"factor": 4, "override": True}, ""),
         ({"smooth_uncertainty": True, "samples": 2}, ""),
@@ -209,20 +209,6 @@ def test_denoising_of_cubic_voxels_can_be_forbidden():
 @pytest.mark.parametrize("even", [False, True])
 def test_steps_say_if_measured_slices_are_evened(even):
     assert ("`even: false`" in decide(request("vemdiffuse", even=even), stack(4)).lines[-1]) == even
-
-
-@pytest.mark.parametrize(
-    ("model", "options", "even"),
-    [
-        ("vemdiffuse", {}, True),
-        ("vemdiffuse", {"thickness": 1}, False),
-        ("vemdiffuse", FIB, False),
-        pytest.param(OWN, {}, False, id="denoiser"),
-    ],
-)
-def test_viewer_gets_even_slices_only_where_raw_ones_remain(model, options, even):
-    decision = decide(replace(request(model, **options), even_if_thin=True), stack(4))
-    assert decision.sampler.even == even and not decision.unused
 
 
 @pytest.mark.parametrize("survey", [stack(1), stack(1, missing=True), stack(4)])

@@ -1,7 +1,6 @@
 """What you see is what you get: the command that a viewer shows writes the voxels on its screen."""
 
 import shlex
-from dataclasses import replace
 
 import numpy as np
 import pytest
@@ -18,7 +17,7 @@ EVERY_OPTION = (
     "--tissue-mask tissue.tif --instrument sbf-sem --denoiser emdiffuse-n "
     "--model vemdiffuse --thickness 0.5 --repair --override --device cpu --align --frames --strength 0.7 "
     "--no-neighbours --no-denoise-first --hide-annotations --empty restore --samples 3 --smooth-uncertainty "
-    "--consistent --steps 4 --ensemble 8 --seed 5 --channel 1 --series 'first one' --timepoint 2 --level 1 "
+    "--consistent --steps 4 --seed 5 --channel 1 --series 'first one' --timepoint 2 --level 1 "
     "--axes zcyx --crop z=1:4,x=0:50 --raw 9,64,64,uint16,big,512 --step 2 --missing-chunks fill "
     "--nan mask --without 1,3-5 --no-auto-correct --odd-slices keep --damage-mask 'a mask.tif' "
     "--particles restore --positions 0,50.5,110 --data-bar 12 --square-pixels --texture 0.25 "
@@ -32,7 +31,7 @@ def run(*words):
     return result.output
 
 
-@pytest.mark.parametrize("options", [EVERY_OPTION, "--model linear --factor 45/8 --sharpen 0.3 --no-even"])
+@pytest.mark.parametrize("options", [EVERY_OPTION, "--model linear --factor 45/8 --sharpen 0.3"])
 def test_command_has_all_settings_of_the_view(options, monkeypatch):
     given = []
     monkeypatch.setattr("emdiffuse.viewing.view", lambda path, host, port, settings: given.append(settings))
@@ -40,15 +39,11 @@ def test_command_has_all_settings_of_the_view(options, monkeypatch):
     run("view", "it's a.tif", *shlex.split(options))
     run(*shlex.split(enhance_command("it's a.tif", given[0], np.dtype("uint8")))[1:])
     viewed, written = given
-    assert written == replace(viewed, even_if_thin=False)
+    assert written == viewed
 
 
 def test_every_option_of_view_is_tried():
-    tried = {word.replace("--no-", "--") for word in EVERY_OPTION.split()} | {
-        "--factor",
-        "--sharpen",
-        "--even",
-    }
+    tried = {word.replace("--no-", "--") for word in EVERY_OPTION.split()} | {"--factor", "--sharpen"}
     options = {parameter.opts[0] for parameter in get_command(app).commands["view"].params}
     assert options - tried == {"path", "--host", "--port", "--napari"}
 

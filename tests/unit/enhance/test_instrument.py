@@ -114,7 +114,7 @@ def test_aligned_slices_are_left_as_they_are(instrument, specimen, tmp_path):
 def test_the_one_hint_is_a_command_that_needs_no_further_hint(options, displaced):
     output = run("enhance", displaced, *options.split())
     first = displaced.with_stem("my stack_restored").read_bytes()
-    assert output.count("--instrument") == 1 and "--align" not in output and "--even" not in output
+    assert output.count("--instrument") == 1 and "--align" not in output
     again = run(*hinted_command(output))
     assert "slices were moved" in again and "--instrument" not in again
     assert tifffile.imread(displaced.with_stem("my stack_isotropic")).shape[0] == 24

@@ -2,7 +2,6 @@
 
 import json
 from fractions import Fraction
-from pathlib import Path
 
 import pytest
 import torch
@@ -140,7 +139,7 @@ def test_model_is_trained_for_all_factors_between_its_own():
     ("model", "asked", "resolved", "calls"),
     [
         ("denoiser", {}, ("ddim", 1, 1, 0, "mark"), 1),
-        ("denoiser", {"ensemble": 8, "empty": "restore"}, ("ddim", 1, 1, 0, "restore"), 8),
+        ("denoiser", {"empty": "restore"}, ("ddim", 1, 1, 0, "restore"), 1),
         ("denoiser", {"steps": 1, "samples": 3}, ("ddim", 1, 1, 0, "mark"), 1),
         ("denoiser", {"steps": 3, "name": "heun"}, ("heun", 3, 1, 1, "plain"), 5),
         ("denoiser", {"samples": 2}, ("ddim", 8, 2, 0, "mark"), 17),
@@ -177,16 +176,6 @@ def test_unsupported_sampler_is_refused_with_the_reason(model, asked, message):
         MODELS[model].resolve(Sampler(**asked))
 
 
-def test_ensemble_needs_a_mean_that_does_not_depend_on_the_direction():
-    square, oblong = (denoiser({"blind_spot": (1, x)}, learned_from="hidden pixels") for x in (1, 2))
-    for model in (square, MODELS["denoiser"], MODELS["plugin"]):
-        model.require_ensemble(Sampler(ensemble=8), Path("m"))
-    for model, message in [(oblong, "direction of the scan"), (MODELS["published"], "published network")]:
-        model.require_ensemble(Sampler(), Path("m"))
-        with pytest.raises(ConfigError, match=message):
-            model.require_ensemble(Sampler(ensemble=8), Path("m"))
-
-
 @pytest.mark.parametrize(
     ("model", "asked", "phrase"),
     [
@@ -201,7 +190,6 @@ def test_ensemble_needs_a_mean_that_does_not_depend_on_the_direction():
         ("denoiser", {}, "posterior mean"),
         ("denoiser", {"texture": 0.5}, "0.5 of the texture"),
         ("denoiser", {"samples": 2, "uncertainty": True}, "uncertainty from 2 samples"),
-        ("denoiser", {"ensemble": 8}, "8 flips and rotations"),
         ("denoiser", {"strength": 0.5}, "0.5 of the way"),
         ("variance", {"uncertainty": True}, "variance head"),
         ("reverse", {"sharpen": 0.3}, "sharpened by 0.3"),

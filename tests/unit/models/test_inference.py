@@ -7,15 +7,13 @@ from unittest.mock import Mock
 import pytest
 import torch
 from learning import save_tiny_model
-from torch.testing import assert_close
 
 from emdiffuse.config import Sampler
 from emdiffuse.core.batch import Batch
 from emdiffuse.core.flow import NativeProcess
-from emdiffuse.core.process import after_each_evaluation
 from emdiffuse.core.reverse import SAMPLE_TEMPERATURE, ReverseProcess
 from emdiffuse.models.description import ModelDescription
-from emdiffuse.models.inference import RestorationModel, ensemble_mean
+from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.specs import NativeSpec, UnetSpec
 from emdiffuse.runtime.errors import ModelError
 
@@ -85,15 +83,6 @@ def test_other_networks_run_in_the_precision_of_the_model():
     model = replace(model_with(), precision="bfloat16")
     assert model.call(lambda x: (1.001 * x) @ x.mT, ONES).equal(torch.full((1, 1, 2, 2), 3.0))
     assert model.uses_half_precision and not model_with().uses_half_precision
-
-
-@pytest.mark.parametrize("count", [1, 2, 8])
-def test_ensemble_undoes_each_distinct_flip_and_rotation(count):
-    image, network, report = torch.arange(6.0).view(1, 1, 2, 3), Mock(side_effect=torch.square), Mock()
-    with after_each_evaluation(report):
-        assert_close(ensemble_mean(network, image, count), image**2)
-    shown = {tuple(call.args[0].flatten().tolist()) for call in network.call_args_list}
-    assert len(shown) == report.call_count == count
 
 
 def test_student_does_not_stand_in_for_a_denoiser_with_other_weights(tmp_path):

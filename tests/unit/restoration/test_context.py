@@ -101,7 +101,6 @@ def test_tiles_read_the_neighbours(specimen, model, tmp_path):
 
 @pytest.mark.slow
 def test_stack_is_denoised_with_context_and_then_interpolated(specimen, model, small_model, tmp_path):
-    """Denoised slices as input of another restoration give the same as `real_slices`."""
     values = specimen[:13:3, :64, :64]
     tifffile.imwrite(tmp_path / "a.tif", values, photometric="minisblack")
     context = Enhancement(model, factor=Fraction(3), device="cpu")
@@ -112,13 +111,6 @@ def test_stack_is_denoised_with_context_and_then_interpolated(specimen, model, s
     enhance(tmp_path / "denoised.tif", tmp_path / "filled.tif", settings)
     filled = tifffile.imread(tmp_path / "filled.tif")
     assert len(filled) == 13 and np.array_equal(filled[::3], denoised)
-
-    alone = {"samples": 1, "texture": None, "steps": None, "name": None}
-    store = write_volume(tmp_path / "a.ome.zarr", values, (30, 10, 10))
-    slices = run(store, model, tmp_path / "slices", by="denoise", **alone)
-    plan = run(slices.restored, small_model, tmp_path / "gaps", real_slices="denoise", **alone)
-    made = open_volume(plan.restored / "restored").array[:, :, :]
-    assert np.array_equal(made[::3], open_volume(slices.restored / "restored").array[:, :, :])
 
     tifffile.imwrite(tmp_path / "one.tif", values[0], photometric="minisblack")
     for work in (enhance, adapt):

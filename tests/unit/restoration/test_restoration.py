@@ -1,6 +1,5 @@
 """The invariants of restoration: the same volume however the work is split, killed, damaged or repeated."""
 
-import itertools
 import json
 import shutil
 from fractions import Fraction
@@ -12,12 +11,9 @@ from exhaustive import marked
 from helpers import INTENSITY, write_volume
 from restoring import image_model, run, settings, shard_files, volumes
 
-from emdiffuse.config import Sampler
 from emdiffuse.models.description import ModelDescription
-from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.networks.build import UNet
 from emdiffuse.models.networks.weights import save_model
-from emdiffuse.models.processes import Batch
 from emdiffuse.models.specs import UnetSpec
 from emdiffuse.restoration.output.intervals import interval_bounds, uncertainty_floor
 from emdiffuse.restoration.output.stitch import pyramid, stitch
@@ -88,24 +84,6 @@ def test_sharpen_applies_to_a_volume(dataset, small_model, reference, tmp_path):
     assert message in plan.facts.estimator
     assert (volumes(plan)[0] != volumes(reference)[0]).mean() > 0.1
     np.testing.assert_array_equal(volumes(plan)[1], volumes(reference)[1])
-
-
-def test_ensemble_averages_all_flips_and_rotations(tmp_path):
-    """It rotates with its input, unlike a single evaluation."""
-    model = RestorationModel.load(image_model(tmp_path / "m"))
-    image = torch.rand((1, 1, 16, 16), generator=torch.Generator().manual_seed(1)) * 2 - 1
-
-    def restored(turn, flip, ensemble):
-        turned = image.rot90(turn, (-2, -1))
-        batch = Batch.of_images(turned.flip(-1) if flip else turned)
-        values = model.restore(batch, Sampler(ensemble=ensemble), None)[0]
-        return (values.flip(-1) if flip else values).rot90(-turn, (-2, -1))
-
-    turns = list(itertools.product(range(4), (False, True)))
-    single = [restored(*turn, 1) for turn in turns]
-    assert (single[1] - single[0]).abs().max() > 1e-3
-    for turn in turns:
-        torch.testing.assert_close(restored(*turn, 8), torch.stack(single).mean(0), atol=1e-5, rtol=0)
 
 
 @pytest.mark.slow

@@ -78,19 +78,20 @@ def test_training_hash_depends_on_every_key_that_affects_weights(section, key):
 
 OTHER_WAYS = {
     "sampler": {
-        "name": "ddim", "steps": 3, "samples": 3, "texture": 0.5, "sharpen": 0.5, "ensemble": 8, "seed": 1,
+        "name": "ddim", "steps": 3, "samples": 3, "texture": 0.5, "sharpen": 0.5, "seed": 1,
         "empty": "restore", "even": True, "consistent": False, "hide_annotations": True,
         "smooth_uncertainty": True, "denoise_first": True,
     },
     "tiling": {"tile": 112, "halo": 9, "blend": 10, "block": [2, 1, 1], "width": 112},
 }  # fmt: skip
 """Another value of every key of how a volume is restored."""
-MEAN = {"sharpen", "ensemble"}
+MEAN = {"sharpen"}
 """Keys of the posterior mean alone; the others are tried where samples are drawn."""
 WAYS = [(part, key) for part, of in (("sampler", Sampler), ("tiling", Tiling)) for key in of.model_fields]
 WAYS.remove(("sampler", "strength"))  # for images: `workflow/test_every_key.py` changes it
 WAYS.remove(("sampler", "neighbours"))  # for images too
 WAYS.remove(("sampler", "uncertainty"))  # needs a variance head: see `restoration/test_variance_head.py`
+WAYS.remove(("sampler", "ensemble"))  # removed
 WAYS.remove(("tiling", "fit"))  # chooses the other keys
 
 

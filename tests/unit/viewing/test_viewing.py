@@ -277,7 +277,7 @@ def test_view_prints_its_address_and_the_command_that_writes_what_it_shows(tmp_p
     monkeypatch.setattr("emdiffuse.viewing.browser.wait", interrupted)
     monkeypatch.chdir(tmp_path)
     tifffile.imwrite("a.tif", np.arange(240, dtype=np.uint8).reshape(3, 8, 10), photometric="minisblack")
-    printed = run("view", "a.tif", "--model", "linear", "--factor", 3, "--strength", 0, "--no-even")
+    printed = run("view", "a.tif", "--model", "linear", "--factor", 3, "--strength", 0)
     assert "http://127.0.0.1:" in printed and "thin slices are assumed" in printed
     assert "emdiffuse enhance a.tif --model linear --factor 3 --strength 0\n" in printed
 
@@ -288,7 +288,7 @@ def test_napari_shows_the_scan_and_hands_its_restoration_to_the_plugin(tmp_path,
     monkeypatch.setitem(sys.modules, "napari", napari)
     values = np.arange(240, dtype=np.uint8).reshape(3, 8, 10)
     tifffile.imwrite(tmp_path / "a.tif", values, photometric="minisblack")
-    run("view", tmp_path / "a.tif", "--napari", "--model", "linear", "--factor", 3, "--no-even")
+    run("view", tmp_path / "a.tif", "--napari", "--model", "linear", "--factor", 3)
 
     scan = napari.Viewer().add_image.call_args.kwargs
     np.testing.assert_array_equal(scan["data"][0], values)

@@ -217,10 +217,10 @@ def test_student_needs_no_denoiser_and_reports_its_evaluations(monkeypatch):
     model, evaluations = RestorationModel.load(model_folder("emdiffuse-n")), []
     monkeypatch.setattr(model.network, "forward", pytest.fail)
     monkeypatch.setattr(model.network.mean, "forward", pytest.fail)
-    truth = STACK
+    scan = noisy(STACK)
     with after_each_evaluation(lambda: evaluations.append(1)):
-        once, averaged = (fuse_tensors(model, as_tensor(noisy(truth)), count).denoised for count in (1, 8))
-    assert len(evaluations) == 9 and gain(averaged.numpy(), once.numpy(), truth[0]) > 0
+        denoised = fuse_tensors(model, as_tensor(scan)).denoised
+    assert len(evaluations) == 1 and gain(denoised.numpy(), scan[0], STACK[0]) > 0
 
 
 def test_grain_of_distant_slices_is_not_taken_for_noise(real_data):

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import numpy as np
 import pytest
 import torch
-from helpers import raw_file, write_volume
+from helpers import raw_file
 from made_up_plans import DENOISING, MODEL, RANGE, GivenStatistics, mask_of, plan_for, tissue, volume_of
 from scipy.ndimage import gaussian_filter
 
@@ -18,7 +18,7 @@ from emdiffuse.restoration.corrections.consistency import smooth_profile
 from emdiffuse.restoration.output import assembly, intervals
 from emdiffuse.restoration.output.assembly import TileValues
 from emdiffuse.runtime.errors import DataError, StoreError
-from emdiffuse.stores.facts import CalibrationMetadata, RealSlices
+from emdiffuse.stores.facts import CalibrationMetadata
 from emdiffuse.stores.placement import GridStep, Placement, VoxelGrid
 from emdiffuse.stores.provenance import SourceFile
 from emdiffuse.stores.transforms import SliceTransforms
@@ -111,14 +111,6 @@ def test_variance_of_samples_is_smoothed_with_the_pixels_around_the_box():
     keys = {"generated": generated, "images": True, "sampler": {"samples": 2, "smooth_uncertainty": True}}
     result = assembled(volume_of(generated), "uncertainty", np.s_[0:1, 26:30, 25:35], **keys)
     assert_close(result[0], np.sqrt(gaussian_filter(generated[0] ** 2, 8, radius=24))[26:30, 25:35] / 10)
-
-
-def test_real_slices_of_another_model_bring_their_uncertainty(tmp_path):
-    write_volume(tmp_path / "uncertainty", MEASURED / 50, (40, 10, 10))
-    facts = {"real_slices": RealSlices(model="n", estimator="", weights="", hash="")}
-    result = assembled(volume_of(MEASURED), "uncertainty", sampler=MAP, facts=facts, input=tmp_path)
-    assert_close(result, with_real_slices(GENERATED / 10, MEASURED / 50))
-    assert_close(assembled(volume_of(MEASURED), "uncertainty", sampler=MAP, facts=facts), GENERATED[:25] / 10)
 
 
 @pytest.mark.parametrize(("name", "factor"), [("lower", 0.8), ("upper", 1.2)])

@@ -14,7 +14,7 @@ from emdiffuse.restoration.planning import dependencies
 from emdiffuse.restoration.planning.planner import make_plan
 from emdiffuse.stores.array import create_image_array
 from emdiffuse.stores.digests import DIGESTS_ATTRIBUTE, Digests
-from emdiffuse.stores.facts import CalibrationMetadata, RealSlices
+from emdiffuse.stores.facts import CalibrationMetadata
 from emdiffuse.stores.intensity import Intensity
 from emdiffuse.stores.placement import GridStep, Placement, VoxelGrid
 from emdiffuse.stores.provenance import stage_provenance
@@ -122,7 +122,6 @@ OF_ALL_SLICES = {
     "contrast": {"intensity": {"invert": True}},
     "cells of the mask": {"volume": {"tissue_mask": mask(cell=(1, 32, 32))}},
     "trust": {"plan": {"trust": 0.5}},
-    "real slices": {"result": {"real_slices": RealSlices(model="n", estimator="", weights="", hash="")}},
     "low end of the result": {"result": {"intensity": Intensity(**INTENSITY | {"low": 30.0})}},
     "high end of the result": {"result": {"intensity": Intensity(**INTENSITY | {"high": 220.0})}},
     "any other field": {"plan": {"cubic": True}},

@@ -16,7 +16,7 @@ from emdiffuse.models.description import weights_hash
 from emdiffuse.restoration.planning.plan import matches_plan, read_plan
 from emdiffuse.restoration.planning.planner import denoising_summary, has_wide_gaps, make_plan
 from emdiffuse.runtime.errors import ConfigError, DataError, OutputError
-from emdiffuse.stores.facts import CalibrationMetadata, RealSlices
+from emdiffuse.stores.facts import CalibrationMetadata
 from emdiffuse.stores.volume import open_volume
 from emdiffuse.version import __version__
 
@@ -61,20 +61,8 @@ def test_plan_for_images_keeps_the_facts_of_the_slices(planned):
 
 def test_plan_lists_the_files_on_which_its_input_was_trained(planned):
     facts = {"model": "n", "estimator": "mean", "weights": "w", "training_sources": [raw_file("b")]}
-    plan = planned(facts=facts, real_slices="n")
+    plan = planned(facts=facts)
     assert [file.sha256 for file in plan.facts.training_sources] == [raw_file("b")["sha256"]]
-    origin = open_volume(plan.input).made.hash
-    assert plan.facts.real_slices == RealSlices(model="n", estimator="mean", weights="w", hash=origin)
-
-
-@pytest.mark.parametrize(
-    ("restored_by", "asked", "message"),
-    [("n", None, "by n, .* not set"), (None, "n", "by no model, .* is n"), ("n", "r", "by n, .* is r")],
-)
-def test_slices_must_have_been_restored_as_the_request_says(restored_by, asked, message, planned):
-    facts = restored_by and {"model": restored_by, "estimator": "mean", "weights": "w"}
-    with pytest.raises(DataError, match=message):
-        planned(facts=facts, real_slices=asked)
 
 
 @pytest.mark.parametrize(

@@ -126,7 +126,7 @@ def test_each_slice_is_denoised_once_across_slabs_and_gaps_of_two_depths(specime
     ("facts", "sampler"),
     [
         ({}, {"even": True, "smooth_uncertainty": True}),
-        ({"thickness": 1.0, "missing": [3]}, MEAN | {"ensemble": 8}),
+        ({"thickness": 1.0, "missing": [3]}, MEAN),
         ({"kind": "images"}, {}),
     ],
     ids=["even", "thick", "enlarged"],

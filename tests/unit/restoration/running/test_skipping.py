@@ -28,7 +28,6 @@ from emdiffuse.restoration.running.shards import OutputShards
 from emdiffuse.restoration.running.worker import restore
 from emdiffuse.runtime.errors import StoreError
 from emdiffuse.stores.array import Array
-from emdiffuse.stores.facts import RealSlices
 from emdiffuse.stores.pyramid import average_box
 
 MEAN = {"name": None, "steps": 1, "samples": 1, "texture": None}
@@ -296,14 +295,6 @@ def test_padding_needs_a_long_run_outside_the_range_of_every_slice():
     assert [skipping.canvas_value(plan, volume, np.s_[0:5, 0:4, 0:side]) for side in (4, 64)] == [None, 10]
     volume = volume_of(volume.array, intensity={"low": 20, "high": 220, "lows": (20, 0), "highs": (220, 220)})
     assert skipping.canvas_value(plan, volume, np.s_[0:5, 0:4, 0:64]) is None
-
-
-@pytest.mark.parametrize(("uncertainty", "value"), [(False, 10), (True, None)])
-def test_canvas_of_restored_slices_may_have_an_uncertainty(uncertainty, value):
-    volume = canvas(10, 10, 128)
-    facts = {"real_slices": RealSlices(model="n", estimator="", weights="", hash="")}
-    plan = plan_for(volume, sampler={"uncertainty": uncertainty}, facts=facts)
-    assert skipping.canvas_value(plan, volume, np.s_[0:5, 0:16, 0:28]) == value
 
 
 @pytest.mark.parametrize(

@@ -323,9 +323,9 @@ def test_error_of_denoising_needs_a_request_and_a_network_that_predicts_it(asked
 
 def test_single_slice_is_denoised_alone():
     model = Model()
-    denoised, average, fraction = denoising.fuse_tensors(model, SEEN[:1], ensemble=8)
+    denoised, average, fraction = denoising.fuse_tensors(model, SEEN[:1])
     assert_close(torch.stack([denoised - 0.1, average]), SEEN[0])
-    assert fraction == 0 and model.calls[0].sampler == Sampler(steps=1, ensemble=8)
+    assert fraction == 0 and model.calls[0].sampler == Sampler(steps=1)
 
 
 def test_tile_is_cropped_to_its_support_and_weighted_by_its_window():
