@@ -9,7 +9,6 @@ import builtins
 import csv
 import io
 from dataclasses import replace
-from importlib.util import find_spec
 from pathlib import Path
 
 import jinja2
@@ -88,7 +87,6 @@ def config_text(
         sheet=sheet,
         datasets=[*listed, *training],
         thorough=thorough,
-        has_lpips=find_spec("torchmetrics") is not None,
         tested=tested,
         parts=() if is_decided else proposal.parts,
         baselines=_baselines(proposal, thorough),

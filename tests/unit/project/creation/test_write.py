@@ -85,6 +85,7 @@ def test_without_test_data_the_first_dataset_is_compared_on_request(model, thoro
     written = config(proposal, [RestorationEntry("a")], thorough=thorough)
     assert [item["dataset"] for item in written["restorations"] if item.get("model") == "shipped"] == compared
     assert ("shipped" in written["models"]) == bool(compared)
+    assert "lpips" not in written, "its weights would be downloaded unasked"
 
 
 def test_nothing_is_written_if_one_of_the_files_exists(tmp_path):
