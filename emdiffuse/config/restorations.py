@@ -213,7 +213,8 @@ class Restoration(Section):
     model: Name = Field(
         description="The model that restores it: an entry of `models`, or a pretrained model such as "
         "`vemdiffuse`. Without it, the data decide, as in `emdiffuse enhance`. A model that the project "
-        "trains is used only where it beats the pretrained one, unless the result is scored or calibrated.",
+        "trains gives way to the pretrained one if it has not won, unless the result is scored or "
+        "calibrated.",
     )
     name: Name | None = added_field(
         None,
@@ -223,6 +224,9 @@ class Restoration(Section):
     denoiser: Name | None = added_field(
         None,
         description="A denoising model of the configuration, for the step before gaps are filled.",
+    )
+    overrule_test: bool = added_field(
+        False, description="Use a trained model even on a specimen that refuses it."
     )
     real_slices: SkipJsonSchema[Name | None] = None  # see `removed_keys`; the label of a result's input
     sampler: Sampler = Field(default_factory=Sampler, description="The sampler.")

@@ -2,7 +2,7 @@
 
 A project's configuration lists its models under names, which are called *entries* here. This module turns the
 configuration into a request for `decision.decide`, and writes the answer to ``steps.json``. A trained model
-may have a *fallback*: another entry that is used instead, unless the trained one does better on the data.
+may have a *fallback*: the entry of the pretrained model, which takes its place unless its training has won.
 """
 
 from collections.abc import Callable
@@ -20,6 +20,7 @@ from emdiffuse.decision.decision import SHIPPED_DENOISER, SHIPPED_GAP_FILLER, De
 from emdiffuse.decision.record import ModelChoice, SavedDecision, Verdict
 from emdiffuse.decision.request import Request
 from emdiffuse.decision.steps import Decision, Enlarge
+from emdiffuse.decision.trained_models import refusal, verdict_of_training
 from emdiffuse.models.description import model_provenance, read_description
 from emdiffuse.models.importing import shipped_version
 from emdiffuse.readers.tissue import with_tissue_mask
@@ -37,14 +38,17 @@ Judge = Callable[[Volume, ModelRef, Decision[Request], Decision[Request]], Verdi
 DistanceFinder = Callable[[Volume], float]
 """Returns the distance in pixels between the slices of a store."""
 
+UNHASHED_FIELDS = {"dataset", "overrule_test"}
+"""The fields of a request that its hash leaves out. `overrule_test` concerns only a specimen that refuses."""
+
 
 class ProjectRequest(Section):
     """What a configuration asks for one restoration. Models are given by the names of their entries.
 
-    * dataset, model, denoiser, sampler: as the user wrote them.
+    * dataset, model, denoiser, sampler, overrule_test: as the user wrote them.
     * default_denoiser, default_filler: the models that the decision may add; None if it cannot need them.
     * pinned: the entries whose `weights` are a numbered version of a shipped model.
-    * fallbacks: for each trained model that is used only if it is better, the entry that it must beat.
+    * fallbacks: for each trained model that is used only if it has won, the entry of the pretrained one.
     """
 
     dataset: Dataset
@@ -55,6 +59,7 @@ class ProjectRequest(Section):
     default_filler: Name | None = None
     pinned: tuple[Name, ...] = ()
     fallbacks: tuple[tuple[Name, Name], ...] = added_field(())
+    overrule_test: bool = added_field(False)
 
     @property
     def models(self) -> list[str]:
@@ -109,7 +114,7 @@ def decision_provenance(
     Most settings of the dataset are left out, because the provenance of the `source` covers them. So is the
     training history of the `models`: it is long, and no step depends on it.
     """
-    settings = request.model_dump(mode="json", exclude={"dataset"})
+    settings = request.model_dump(mode="json", exclude=UNHASHED_FIELDS)
     settings["instrument"] = request.dataset.instrument
     settings["images"] = request.dataset.images
     networks = [stage_provenance(model.stage, model.name, model.settings) for model in models]
@@ -126,7 +131,7 @@ def decide_restoration(
 ) -> None:
     """Decide how a registered volume is restored by the models of a `run`, and write ``steps.json``.
 
-    A request with `fallbacks` needs a `judge`.
+    A request with `fallbacks` needs a `judge`. If the volume refuses a trained model, `DataError` is raised.
     """
     require_replaceable_file(out, [source])
     volume = open_volume(source)
@@ -147,23 +152,28 @@ def decide_restoration(
     def decision_for(request: ProjectRequest) -> Decision[Request]:
         return decide(request.as_request(models.__getitem__), survey, defaults)
 
-    # Test each trained model against its fallback, and keep the better one in the request.
     choices = []
     for trained, fallback in request.fallbacks:
         candidate = models[trained]
         if candidate not in decision_for(request).models:
             continue
-        assert judge is not None
-        denoises = read_description(candidate).task == "emdiffuse-n"
-        fallback_request = request.falling_back(trained, fallback, denoises)
-        tissue = with_tissue_mask(volume, request.dataset.tissue_mask)
-        use_trained, reason = judge(tissue, candidate, decision_for(request), decision_for(fallback_request))
-        choices.append(
-            ModelChoice(trained=trained, fallback=fallback, use_trained=use_trained, reason=reason)
-        )
-        announce("%s: %s", name, choices[-1])
-        if not use_trained:
+        task = read_description(candidate).task
+        fallback_request = request.falling_back(trained, fallback, denoises=task == "emdiffuse-n")
+        has_won, reason = verdict_of_training(folders[trained], folders[fallback], request.sampler)
+        choice = ModelChoice(trained=trained, fallback=fallback, use_trained=has_won, reason=reason)
+        if has_won:
+            assert judge is not None
+            tissue = with_tissue_mask(volume, request.dataset.tissue_mask)
+            passes, finding = judge(tissue, candidate, decision_for(request), decision_for(fallback_request))
+            choice = choice.but(
+                reason=f"{reason}, and {finding}" if passes else finding, overruled=not passes
+            )
+        else:
             request = fallback_request
+        if choice.overruled and not request.overrule_test:
+            raise refusal(name, choice, "denoiser" if request.denoiser == trained else "model", task)
+        announce("%s: %s", name, choice)
+        choices.append(choice)
 
     decision = decision_for(request)
     announce("%s: the steps are\n  %s", name, "\n  ".join(decision.lines))

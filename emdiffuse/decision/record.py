@@ -21,21 +21,29 @@ DECISION_REMEDY = "run the stage `decide`"
 
 
 class Verdict(NamedTuple):
-    """Whether to use a trained model on a dataset, and the `reason` as a clause."""
+    """Whether a training or a test speaks for a trained model, and the `reason` as a clause."""
 
     use_trained: bool
     reason: str
 
 
 class ModelChoice(Record):
-    """The choice between two entries of `models`: a `trained` one and its `fallback`."""
+    """The choice between two entries of `models`: a `trained` one and its `fallback`.
+
+    It is `overruled` if the trained one is used although it has failed its test on the specimen.
+    """
 
     trained: str
     fallback: str
     use_trained: bool
     reason: str
+    overruled: bool = added_field(False)
 
     def __str__(self) -> str:
+        if self.overruled:
+            return (
+                f"The trained model '{self.trained}' is used against the verdict of its test: {self.reason}"
+            )
         if self.use_trained:
             return f"The trained model '{self.trained}' is used, and not {self.fallback}: {self.reason}"
         return f"{self.fallback} is used, and not the trained model '{self.trained}': {self.reason}"

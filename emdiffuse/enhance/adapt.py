@@ -12,7 +12,7 @@ Conventions
   with more time continues the training.
 * Only as many pairs are taken as training can use in its time, and none whose names mark them as test data.
 * The starting model is kept unless the trained one is clearly better on held-out data (`training.result`).
-  It must not lose on the data that it is to restore either (`adapt_choice`), nor on stacks (`adapt_stacks`).
+  It must also do no harm on the data that it is to restore, or on the stacks of its pairs (`adapt_choice`).
 * All stages work in ``.NAME.adapting`` beside the model; see `runtime.files.work_folders`.
 * The model folder is moved into place by renaming: whenever the work is killed, `out` is the earlier model,
   missing, or the new one. An earlier model is kept next to it, unless the new one continues it.
@@ -52,7 +52,6 @@ from emdiffuse.enhance.adapt_choice import (
     log_verdict,
 )
 from emdiffuse.enhance.adapt_settings import proposed_model, usable_pair_count
-from emdiffuse.enhance.adapt_stacks import choose_on_pages, held_out_pages
 from emdiffuse.enhance.check import volume_to_test
 from emdiffuse.enhance.distillation import MIN_SLICES, estimate_gain, write_pairs
 from emdiffuse.enhance.earlier_adaptations import predates_recorded_settings, read_original_recipe
@@ -189,9 +188,9 @@ def adapt(
         }
         with with_user_paths(names), rewrite_messages(lambda text: for_adaptation(text, state["finish"])):
             if pairs:
-                registered = _register_pairs(datasets[0], pairs, state["pairs"], job, settings)
-                _train(job, [registered])
-                choose_on_pages(held_out_pages(job, registered, pairs.pairs, reading), job)
+                _train(job, [_register_pairs(datasets[0], pairs, state["pairs"], job, settings)])
+                if job.model.task == "emdiffuse-n":
+                    choose_on_targets(_noisy_stacks(pairs, settings), job)
             else:
                 _train_without_pairs(inputs, proposal, job, settings)
     curves = shell_command(["tensorboard", "--logdir", str(out / STATE_FOLDER / CURVES_FOLDER)])
@@ -376,9 +375,21 @@ def _targets(
             acquired, _ = _store_paths(job, number)
             yield TargetData(inputs[number], with_tissue_mask(open_volume(acquired), settings.tissue_mask))
         else:
-            yield TargetData(
-                OpenedInput(path, settings), volume_to_test(Restored(path, settings, quiet=True))
-            )
+            yield _open_target(path, settings)
+
+
+def _noisy_stacks(pairs: PairListing, settings: Enhancement) -> Iterator[TargetData]:
+    """Yield some of the stacks whose pages are the inputs of pairs.
+
+    A stack is denoised with the help of neighbouring slices, and a gain on single ones may not carry over.
+    """
+    stacks = dict.fromkeys(str(pair.moving) for pair in pairs.pairs if pair.page is not None)
+    plain = Enhancement(settings.model, reading=settings.reading, device=settings.device)
+    return (_open_target(path, plain) for path in list(stacks)[:MAX_TARGETS])
+
+
+def _open_target(path: str, settings: Enhancement) -> TargetData:
+    return TargetData(OpenedInput(path, settings), volume_to_test(Restored(path, settings, quiet=True)))
 
 
 def _train(job: TrainingJob, stores: Sequence[Path], tissue_mask: str | None = None) -> None:

@@ -1,10 +1,10 @@
-"""Decide whether a trained model restores a dataset better than the model that it would replace.
+"""Test whether a trained model does harm on a dataset, beside the model that it would replace.
 
 Both models run on the dataset itself, each with its own restoration steps. There is no ground truth, so the
 tests are those of `check`. Each gives a *gain*, and may find a *fault* that the other model does not have:
 
 =====================  ==========================================  ===================================
-task                   the gain comes from                         faults that make a model lose
+task                   the gain comes from                         faults that make a model fail
 =====================  ==========================================  ===================================
 filling gaps           slices that are left out                    erases detail of measured slices
 denoising a stack      errors estimated from neighbouring slices
@@ -12,13 +12,11 @@ denoising images       the noise that is removed                   erases textur
 enlarging images       a binned copy                               erases texture
 =====================  ==========================================  ===================================
 
-A significant gain or loss decides. Otherwise the trained model is used only if its estimated gain is
-positive, and it also won in its training, on held-out data with a measured ground truth; see
-`training.choice`.
+A model fails for a fault, or for a clear loss. Smaller differences are only reported.
 
 The two tests of single images rely on the shipped denoiser to tell noise from tissue, and can be wrong: they
-rate a model that has learned to remove streaks as worse, although it gains 0.4 dB. So if the images have the
-same noise as the model's training pairs, the held-out pairs decide, and these tests only look for faults.
+rate a model that has learned to remove streaks as worse, although it gains 0.4 dB. So they are skipped if the
+model has won on real pairs with the same noise.
 """
 
 from dataclasses import replace
@@ -58,7 +56,7 @@ from emdiffuse.restoration.running.unfamiliar_noise import unfamiliar_noise
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.mentions import filter_messages
 from emdiffuse.stores.volume import Volume
-from emdiffuse.training.choice import Improvement, Measurement, WeightsChoice, choose
+from emdiffuse.training.choice import Improvement, Measurement
 
 STACK_WINDOWS = 8
 """Number of regions of a stack in which the errors of two denoisers are estimated."""
@@ -73,46 +71,43 @@ the pattern may be interference."""
 
 
 def judge(volume: Volume, model: ModelRef, trained: Decision[Any], default: Decision[Any]) -> Verdict:
-    """Return whether the steps with a `trained` model restore a volume better than the `default` ones."""
+    """Return whether the steps with a `trained` model do no harm on a volume, beside the `default` ones.
+
+    The reason has no figure, as a model's one figure is that of its training.
+    """
     trained_steps, default_steps = (relevant_steps(model, decision) for decision in (trained, default))
     if have_same_weights(model.folder, default_steps.model.folder, UNCERTAINTY_PREFIX):
-        # With the same weights and steps, prefer the trained model for its own uncertainty network.
-        has_same_steps = trained_steps.denoising == default_steps.denoising
-        return Verdict(has_same_steps, "training brought no gain, so the two have the same weights")
-    try:
-        measurement = compare(volume, trained_steps, default_steps)
-    except DataError:
-        is_proven = _has_won_against_truth(read_description(model))
-        held_out = "it did better on held-out data" if is_proven else "nothing shows that it is better"
-        return Verdict(is_proven, f"these data are too few for a test, and {held_out}")
-    return _verdict(choose_on_new_data(measurement, volume, read_description(model)))
+        return Verdict(True, "the two restore alike")
+    is_familiar = _is_trained_for_noise(read_description(model), volume)
+    # The log has only the progress, whose records have a "share". Other messages may concern the other model.
+    with filter_messages(lambda record: hasattr(record, "share")):
+        try:
+            measurement = _compare(volume, trained_steps, default_steps, is_familiar)
+        except DataError:
+            return Verdict(True, "these data are too few for a test")
+    if measurement is None:
+        return Verdict(True, "these images have the noise of its training pairs")
+    return verdict_of_test(measurement)
 
 
-def choose_on_new_data(measurement: Measurement, volume: Volume, model: ModelDescription) -> WeightsChoice:
-    """Decide whether to use a trained model, from a test on a volume and the result of its training."""
-    if measurement.trusts_denoiser and _is_trained_for_noise(model, volume):
-        return choose("familiar noise", measurement)
-    return choose("new data, after a win" if _has_won_against_truth(model) else "new data", measurement)
-
-
-def _verdict(choice: WeightsChoice) -> Verdict:
-    """Return a choice in words. It has no figure, as a model's one figure is that of its training."""
-    gain, error = choice.measurement.gain
-    test = f"a test on {choice.measurement.data}"
-    if choice.trained and gain > error:
+def verdict_of_test(measurement: Measurement) -> Verdict:
+    """Return whether a model has passed a test, which it has unless it has a fault or a clear loss."""
+    test = f"a test on {measurement.data}"
+    if measurement.fault:
+        return Verdict(False, f"{measurement.fault} in {test}")
+    if measurement.gain.reversed.is_clear:
+        return Verdict(False, f"it did clearly worse in {test}")
+    if measurement.gain.is_clear:
         return Verdict(True, f"it did better in {test}")
-    if choice.trained:
-        return Verdict(True, "it did better on held-out data, and shows no new fault here")
-    outcome = "it did worse" if gain < 0 else choice.measurement.fault or "it showed no clear gain"
-    return Verdict(False, f"{outcome} in {test}")
+    lead = "better" if measurement.gain.decibels > 0 else "worse"
+    return Verdict(True, f"it did slightly, but not clearly, {lead} in {test}")
 
 
 def _measurement(gain: Gain, reference: Reference, data: str, fault: str) -> Measurement:
     """Return the gain that a check has found as a measurement."""
     mean = gain.mean or 0.0
     improvement = Improvement(mean, inf if gain.high is None else gain.high - mean)
-    unit = "dB" if gain.measure == "PSNR" else "points"
-    return Measurement(improvement, reference, data, fault, baseline=ALTERNATIVE, unit=unit)
+    return Measurement(improvement, reference, data, fault)
 
 
 def relevant_steps(model: ModelRef, decision: Decision[Request]) -> EnhancementDecision:
@@ -129,19 +124,20 @@ def relevant_steps(model: ModelRef, decision: Decision[Request]) -> EnhancementD
     return Decision((replace(denoise, slices="all"),), request, sampler)
 
 
-def compare(
-    volume: Volume, trained_steps: EnhancementDecision, default_steps: EnhancementDecision
-) -> Measurement:
-    """Test two ways to restore a volume on the same regions; too little data raises `DataError`."""
-    # Log only the progress, whose records have a "share". Other messages may concern the model that loses.
-    with filter_messages(lambda record: hasattr(record, "share")):
-        if trained_steps.fills_gaps:
-            return _compare_on_left_out_slices(volume, trained_steps, default_steps)
-        if trained_steps.step(Denoise) is None:
-            return _compare_on_binned_copy(volume, trained_steps, default_steps)
-        return _compare_by_neighbours(volume, trained_steps, default_steps) or _compare_on_removed_noise(
-            volume, trained_steps, default_steps
-        )
+def _compare(
+    volume: Volume, trained_steps: EnhancementDecision, default_steps: EnhancementDecision, is_familiar: bool
+) -> Measurement | None:
+    """Test two ways to restore a volume on the same regions; too little data raises `DataError`.
+
+    Return None if the training pairs are better evidence, as the volume `is_familiar` in its noise.
+    """
+    if trained_steps.fills_gaps:
+        return _compare_on_left_out_slices(volume, trained_steps, default_steps)
+    if trained_steps.step(Denoise) is None:
+        return None if is_familiar else _compare_on_binned_copy(volume, trained_steps, default_steps)
+    if measurement := _compare_by_neighbours(volume, trained_steps, default_steps, is_familiar):
+        return measurement
+    return None if is_familiar else _compare_on_removed_noise(volume, trained_steps, default_steps)
 
 
 def _compare_on_left_out_slices(
@@ -167,7 +163,7 @@ def _compare_on_binned_copy(
     )
     fault = "it erases dense texture" if trained.erases_detail and not default.erases_detail else ""
     gain = trained.gain_over(default, ALTERNATIVE)
-    return _measurement(gain, "degraded", "a binned copy", fault)._replace(trusts_denoiser=True)
+    return _measurement(gain, "degraded", "a binned copy", fault)
 
 
 def _compare_on_removed_noise(
@@ -179,11 +175,11 @@ def _compare_on_removed_noise(
     fault = DENOISER_FAULTS.get(trained.outcome, "") if trained.outcome != default.outcome else ""
     gain = trained.gain_over(default, ALTERNATIVE)
     data = "these images, judged by the noise that it removes"
-    return _measurement(gain, "estimated", data, fault)._replace(trusts_denoiser=True)
+    return _measurement(gain, "estimated", data, fault)
 
 
 def _compare_by_neighbours(
-    volume: Volume, trained_steps: EnhancementDecision, default_steps: EnhancementDecision
+    volume: Volume, trained_steps: EnhancementDecision, default_steps: EnhancementDecision, is_familiar: bool
 ) -> Measurement | None:
     """Compare two denoisers on a stack; None if its slices differ too much to tell noise from tissue."""
     decisions = (trained_steps, default_steps)
@@ -196,11 +192,10 @@ def _compare_by_neighbours(
 
     # The error estimates need the noise spectrum, and favour the model that helped to measure it. So let the
     # trained model help only if it has won on real pairs with this kind of noise.
-    is_trained_for_noise = _is_trained_for_noise(trained.description, volume)
     stacks = [stack for stack in probe_stacks(volume, STACK_WINDOWS) if len(stack) > 1]
     estimators = []
     for stack in stacks:
-        wiener = WienerFilter(stack, posterior_mean(trained, stack[0]) if is_trained_for_noise else None)
+        wiener = WienerFilter(stack, posterior_mean(trained, stack[0]) if is_familiar else None)
         if wiener.gain > GAIN_RAMP_DB[0]:  # the neighbours are similar enough to help in denoising
             estimators.append(error_estimator(stack, wiener))
     if 2 * len(estimators) <= len(stacks):  # more than half of the regions must be usable
@@ -211,24 +206,18 @@ def _compare_by_neighbours(
         return np.array([error(method) for error in estimators])
 
     gain = Improvement.of(errors(trained, trained_steps), errors(default, default_steps))
-    return Measurement(gain, "estimated", "this stack, judged by close slices", baseline=ALTERNATIVE)
+    return Measurement(gain, "estimated", "this stack, judged by close slices")
 
 
 def _denoise_stack(model: RestorationModel, stack: FloatArray, neighbours: bool) -> FloatArray:
     return fuse_array(model, stack if neighbours else stack[:1]).denoised
 
 
-def _has_won_against_truth(model: ModelDescription) -> bool:
-    """Return whether a model has not lost on held-out data whose input and truth were both measured."""
-    # `made` is the provenance of the training; a `shortfall` means that the model did not win.
-    if model.made is None or model.shortfall is not None:
-        return False
-    patches, *_ = model.made.inputs
-    return model.learned_from != "hidden pixels" and reference_of(patches) == "measured"
-
-
 def _is_trained_for_noise(model: ModelDescription, volume: Volume) -> bool:
     """Return whether a model has won on real pairs whose noise is like that of a volume."""
-    if model.input_noise is None or not _has_won_against_truth(model):
+    if model.input_noise is None or model.made is None or model.shortfall is not None:
+        return False
+    patches, *_ = model.made.inputs  # `made` is the provenance of the training
+    if model.learned_from == "hidden pixels" or reference_of(patches) != "measured":
         return False
     return unfamiliar_noise(volume, model, range(volume.array.shape[0])) is None

@@ -210,9 +210,8 @@ def _limits_section(description: ModelDescription) -> str:
         limits.append(f"* {description.underperformance_warning}.")
     if description.neighbours:
         limits.append(
-            "* On a stack, it also uses the neighbouring slices, as the pretrained model does. Unless the "
-            "results mention them, they hold only for single images: on a stack, the training gains less, "
-            "and sometimes nothing."
+            "* On a stack, it also uses the neighbouring slices, as the pretrained model does. The results "
+            "hold only for single images: on a stack, the training gains less, and sometimes nothing."
         )
     if description.learned_from:
         limits.append(

@@ -88,6 +88,9 @@ TRAINING_RANGE_TOLERANCE = 2.0
 INPUT_NOISE_TOLERANCE = 1.3
 """The corresponding factor for `ModelDescription.input_noise`, which is a narrow range."""
 
+NO_CLEAR_WIN = "not clearly better"
+"""How the stored verdict of a training begins if it has neither won nor lost against the shipped model."""
+
 CURRENT_REVISION = 2
 """The `ModelDescription.revision` of new models."""
 
@@ -466,7 +469,7 @@ class ModelDescription(Record):
         """A warning if the model was no better than the shipped one on its held-out data."""
         if self.shortfall is None:
             return None
-        outcome = f"{self.shortfall:.2f} dB worse" if self.shortfall else "not clearly better"
+        outcome = f"{self.shortfall:.2f} dB worse" if self.shortfall else NO_CLEAR_WIN
         return (
             f"{self.name} was {outcome} than the pretrained {shipped_model_for(self.task)} on its held-out "
             "data; use that model, or fine-tune it for longer"

@@ -30,7 +30,6 @@ from emdiffuse.config.shipped import (
     SHIPPED_TASKS,
     ModelRef,
     RetiredModel,
-    is_shipped_name,
     model_folder,
     model_ref,
     name_or_successor,
@@ -42,8 +41,7 @@ from emdiffuse.decision.decision import decide, default_denoiser
 from emdiffuse.decision.in_project import ProjectRequest, is_pinned_version
 from emdiffuse.decision.request import Request
 from emdiffuse.decision.steps import Decision
-from emdiffuse.models.description import read_description
-from emdiffuse.models.retired import is_retired, ran_alone
+from emdiffuse.models.retired import ran_alone
 from emdiffuse.project.single_images import as_image, is_single_image
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.stores.survey import InputSurvey
@@ -248,6 +246,7 @@ class _ConfigCompleter:
             sampler=item.sampler,
             pinned=tuple(name for name in entries if is_pinned_version(self.models[name].weights)),
             fallbacks=fallbacks,
+            overrule_test=item.overrule_test,
         )
         try:
             decision = expected_decision(request, self.models)
@@ -299,7 +298,7 @@ class _ConfigCompleter:
     def _fallbacks(self, item: Restoration) -> tuple[tuple[str, str], ...]:
         """Return pairs (trained model, fallback) for a restoration, the denoiser first.
 
-        The fallback is the entry of the model that is used unless the trained one proves better.
+        The fallback is the entry of the pretrained model, which is used unless the training has won.
         """
         if _needs_its_model(item, self.config):
             return ()
@@ -309,30 +308,8 @@ class _ConfigCompleter:
             if model.weights or self.config.zoom(model):  # no other model has such a zoom
                 continue
             if not model.recipe:  # the user has asked for the published method by name
-                trained = [entry for entry in self.config.lineage(name) if not self.models[entry].weights]
-                fallbacks.append((name, self._entry_to_beat(trained[-1])))
+                fallbacks.append((name, self._shipped_entry(shipped_model_for(model.task))))
         return tuple(fallbacks)
-
-    def _entry_to_beat(self, trained: str) -> str:
-        """Return the entry of a training's start, or of the current shipped model if that was retired."""
-        model = self.models[trained]
-        start = model.training.init_from
-        weights = self.config.models[start].weights if start in self.config.models else start
-        if weights and is_retired(weights):
-            return self._shipped_entry(shipped_model_for(model.task))
-        return self._entry_of_start(trained)
-
-    def _entry_of_start(self, trained: str) -> str:
-        """Return the entry for the model that a training starts from, or else for the shipped one."""
-        model = self.models[trained]
-        start = model.training.init_from or shipped_model_for(model.task)
-        if model.training.init_from in self.config.models:
-            return start
-        if is_shipped_name(start):
-            return self._shipped_entry(start)
-        name = f"{trained}-start"
-        self.models.setdefault(name, parse(Model, {"task": read_description(start).task, "weights": start}))
-        return name
 
     def _needs_volume(self, name: str) -> bool:
         """Return whether a dataset has a key or a model that separate images cannot have."""

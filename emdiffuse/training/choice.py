@@ -15,17 +15,7 @@ from scipy.special import stdtrit
 from emdiffuse.patches.provenance import Reference
 
 BlockErrors = NDArray[np.float64]
-Situation = Literal[
-    "held-out data",
-    "simulated examples",
-    "another zoom",
-    "held-out stacks",
-    "noisy stack",
-    "training images",
-    "new data",
-    "new data, after a win",
-    "familiar noise",
-]
+Situation = Literal["held-out data", "simulated examples", "another zoom", "noisy stack"]
 
 CONFIDENCE_LEVEL = 0.95
 """Level of the two-sided interval around a gain."""
@@ -35,18 +25,10 @@ MIN_ESTIMATED_GAIN_DB = 0.1
 """Estimated gain in dB above which a model is replaced; a smaller estimate may hide a loss."""
 
 REQUIRED_GAINS: dict[Situation, Callable[[float], float]] = {
-    # At the end of a training, on its held-out data.
     "held-out data": lambda error: max(error, MIN_GAIN_DB),
     "simulated examples": lambda error: -max(error, MIN_GAIN_DB),  # the model is meant for other data too
     "another zoom": lambda error: -inf,  # the starting model cannot take its place
-    # In `adapt`, for a denoiser that has won above.
-    "held-out stacks": lambda error: 0.0,
-    "noisy stack": lambda error: MIN_ESTIMATED_GAIN_DB,
-    "training images": lambda error: -error,  # it may be meant for noisier ones
-    # On the data that are to be restored. A win is one on held-out data with a measured truth.
-    "new data": lambda error: error,
-    "new data, after a win": lambda error: 0.0,
-    "familiar noise": lambda error: -inf,  # a win on pairs with this noise is better evidence than the test
+    "noisy stack": lambda error: MIN_ESTIMATED_GAIN_DB,  # in `adapt`, after a win on held-out data
 }
 """The gain that a trained model must exceed in each situation, given the uncertainty of that gain."""
 
@@ -100,8 +82,6 @@ class Measurement(NamedTuple):
     * fault: what speaks against the trained model, whatever its gain.
     * samples: the gain of its samples, if they were compared.
     * baseline: the other model, in words.
-    * unit: that of the gain.
-    * trusts_denoiser: whether the test relies on the shipped denoiser to tell noise from tissue.
     """
 
     gain: Improvement
@@ -110,16 +90,12 @@ class Measurement(NamedTuple):
     fault: str = ""
     samples: Improvement = Improvement(0.0, 0.0)
     baseline: str = "the starting model"
-    unit: str = "dB"
-    trusts_denoiser: bool = False
 
     def __str__(self) -> str:
         gain, error = self.gain
         amount = f"{abs(gain):.2f} ± {error:.2f}" if isfinite(error) else f"about {abs(gain):.2f}"
         direction = "better" if gain > 0 else "worse"
-        text = (
-            f"{amount} {self.unit} {direction} than {self.baseline} on {self.data}{CAVEATS[self.reference]}"
-        )
+        text = f"{amount} dB {direction} than {self.baseline} on {self.data}{CAVEATS[self.reference]}"
         if self.samples.is_clear:
             text += f"; its samples were {self.samples.decibels:.2f} dB better (CRPS)"
         return text

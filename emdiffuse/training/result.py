@@ -36,6 +36,7 @@ from emdiffuse.core.reverse import ReverseProcess
 from emdiffuse.imaging.noise import directional_noise_ratios, haar_noise_ratio, tissue_pixels
 from emdiffuse.imaging.polarity import BRIGHT_MEMBRANE_THRESHOLD, membrane_darkness
 from emdiffuse.models.description import (
+    NO_CLEAR_WIN,
     PUBLISHED_SAMPLER,
     DefaultSampler,
     ModelDescription,
@@ -164,7 +165,7 @@ def _compared(trained: TrainedModel, run: TrainingRun, work: Path) -> TrainedMod
     comparison = _ModelComparison(baseline, run.model, run.patches, work / "shipped", step=3)
     gain = comparison.gain(kept.network, kept.description)
     deficit = _deficit(gain, kept.description, run.patches)
-    outcome = f"{deficit:.2f} dB worse" if deficit else "not clearly better"
+    outcome = f"{deficit:.2f} dB worse" if deficit else NO_CLEAR_WIN
     if deficit is None and gain.is_clear:
         outcome = f"{gain.decibels:.2f} dB better"
     return _with_verdict(kept, f"{outcome} than {pretrained} on its held-out data", deficit)

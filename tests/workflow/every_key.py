@@ -237,6 +237,7 @@ RESTORATIONS: dict[str, tuple[Values, Any]] = {
     "calibration.block": (CALIBRATED, 24),
     "reliable": (SAMPLED, 0.5),
     "name": (RESTORATION, "second"),
+    "overrule_test": (RESTORATION, True),
 }
 
 WHOLE: dict[str, Any] = {

@@ -66,7 +66,7 @@ def test_trained_model_that_loses_gives_way_to_the_pretrained_one(tmp_path, spec
     default = np.asarray(emdiffuse.restore(tmp_path / "stack.tif"), float)
     np.testing.assert_allclose(result(project, "stack"), default, atol=1)  # it was converted as a volume
     report = (tmp_path / "results/report.html").read_text(encoding="utf-8")
-    assert "emdiffuse-n is used, and not the trained model" in report and "judged by close slices" in report
+    assert "emdiffuse-n is used, and not the trained model" in report and "did not win" in report
     verdict = json.loads((tmp_path / "results/report.json").read_text())["trainings"]["mine"]["verdict"]
     log = (tmp_path / "logs/train/mine.log").read_text(encoding="utf-8")
     assert "than the pretrained" in verdict and all(verdict in text for text in (log, done.stderr, report))

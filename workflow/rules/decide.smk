@@ -5,7 +5,7 @@ rule decide:
     """Choose the steps of a restoration, as `emdiffuse enhance` does.
 
     They follow from the instrument, and from the spacing of the slices that `acquire` has surveyed.
-    A trained model is first tested on the dataset, against the model that it would replace.
+    A trained model that has won is first tested on the dataset, and the job fails if it does harm there.
 
     Output: results/restored/{dataset}/{model}/steps.json.
     """

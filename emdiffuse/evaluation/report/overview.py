@@ -112,7 +112,7 @@ class RestorationRow:
     def notes(self) -> list[str]:
         """What the terminal adds to the verdict: how a trained model did on these data, and any doubt."""
         sentences = [f"{verdict_against_shipped(self.shipped)}."] if self.shipped else []
-        sentences += [f"{choice}." for choice in self.choices if not choice.use_trained]
+        sentences += [f"{choice}." for choice in self.choices if choice.overruled or not choice.use_trained]
         if self.comparison and self.comparison.is_doubtful:  # on a cluster, only a log has this warning
             sentences.append(self.kept_detail)
         return [f"{self.item.title}: {sentence}" for sentence in sentences]

@@ -34,7 +34,7 @@ def describe_differences(config: Config, variants: Sequence[Restoration]) -> lis
 
 
 def _settings_of(config: Config, item: Restoration) -> dict[str, str]:
-    values = item.model_dump(mode="json", exclude={"dataset", "name", "sampler"})
+    values = item.model_dump(mode="json", exclude={"dataset", "name", "sampler", "overrule_test"})
     values |= {key: model_name(config, values[key]) for key in ("model", "denoiser") if values.get(key)}
     sampler = {key: value for key, value in item.sampler if key != "name"}
     return flatten_settings(values | sampler | {"sampler": item.sampler.name})

@@ -7,6 +7,7 @@ from typing import Any
 from emdiffuse.config import Model
 from emdiffuse.config.registry import LOSSES, NETWORKS
 from emdiffuse.config.shipped import is_shipped_name, model_folder, name_or_successor, shipped_name
+from emdiffuse.decision.in_project import ProjectRequest
 from emdiffuse.decision.record import read_decision
 from emdiffuse.evaluation.provenance import lpips_provenance
 from emdiffuse.models.backups import has_complete_weights
@@ -142,6 +143,15 @@ def has_other_patches(record: Path, model: Model) -> bool:
     with suppress(EmdiffuseError):
         return not matches_settings(model, read_provenance(record))
     return False
+
+
+def withdrawn_overruling(file: Path, request: ProjectRequest) -> str | None:
+    """Return why a decision is void, if it has overruled a test and the user no longer asks for that."""
+    if request.fallbacks and not request.overrule_test:
+        with suppress(EmdiffuseError):
+            if any(choice.overruled for choice in read_decision(file).choices):
+                return "overrule_test changed"
+    return None
 
 
 def is_earlier_decision(file: Path) -> bool:

@@ -13,6 +13,7 @@ from emdiffuse.config.published import PUBLISHED_DEFAULTS
 from emdiffuse.config.settings import Section
 from emdiffuse.config.shipped import is_shipped_name, shipped_name
 from emdiffuse.config.sources import parse_source
+from emdiffuse.decision.in_project import UNHASHED_FIELDS
 from emdiffuse.project.completion import Project, all_restorations
 from emdiffuse.project.jobs.job import Settings, flatten
 from emdiffuse.stores.provenance import digest
@@ -123,7 +124,7 @@ class Keys:
     def of_decision(self, item: Restoration) -> JobKeys:
         """Return the keys that choose the steps of a restoration."""
         request = self.project.request_of(item)
-        settings = _flat(request, type(request).model_fields.keys() - {"dataset"})
+        settings = _flat(request, type(request).model_fields.keys() - UNHASHED_FIELDS)
         settings |= {"instrument": request.dataset.instrument, "images": request.dataset.images}
         asked = self._asked_of_item(item, "model", "denoiser", "sampler")
         asked |= self._asked_of_dataset(item.dataset, ["instrument"])

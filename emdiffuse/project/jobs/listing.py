@@ -252,6 +252,7 @@ class _Stages:
                 outputs=[decision],
                 needs=inputs,
                 renews=models,
+                change=partial(findings.withdrawn_overruling, decision, request),
                 is_outdated=partial(findings.is_earlier_decision, decision),
                 **self.keys.of_decision(item),
             )

@@ -528,6 +528,7 @@ class MainProcessListener(EventListener):
         has_news = any(
             job.rule in ("pyramid", "evaluate", "check") and job.state == "done" for job in self._submitted
         )
+        has_news |= any(job.rule == "decide" for job in failed)  # a specimen has refused its model
         if "inputs" in json_or_empty(layout.report(results).with_suffix(".json")) and not has_news:
             return False  # the earlier report is complete, and is current again if the change is undone
         failures = [

@@ -8,14 +8,17 @@ from types import SimpleNamespace
 import numpy as np
 import pytest
 from helpers import write_volume
+from safetensors.numpy import save_file
 
 from emdiffuse.config import Dataset, Sampler, layout
 from emdiffuse.config.shipped import model_folder, model_ref
 from emdiffuse.decision import in_project
 from emdiffuse.decision.in_project import ProjectRequest, decide_restoration
-from emdiffuse.decision.record import ModelChoice, Verdict, read_decision
+from emdiffuse.decision.record import Verdict, read_decision
 from emdiffuse.decision.request import Request
 from emdiffuse.decision.survey import survey_source
+from emdiffuse.decision.trained_models import verdict_of_training
+from emdiffuse.models.specs import UNCERTAINTY_PREFIX
 from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.stores.provenance import stage_provenance
 from emdiffuse.stores.survey import InputSurvey
@@ -74,25 +77,77 @@ def test_saved_decision_names_the_entries_of_its_models(decide, caplog, spacing,
     assert "emdiffuse-n" not in " ".join(saved.steps)
 
 
-@pytest.mark.parametrize(("use_trained", "entries"), [(True, ("own_v", "own_n")), (False, ("v", "n"))])
-def test_trained_models_are_used_only_if_they_beat_their_fallbacks(decide, caplog, use_trained, entries):
+TRAINED = {"model": "own_v", "denoiser": "own_n", "fallbacks": (("own_n", "n"), ("own_v", "v"))}
+
+
+@pytest.fixture
+def train(decide, tmp_path):
+    """Give all models weights, and return a function that sets the outcome of training one of them."""
+
+    def write(entry, mean=1.0, variance=0.0, verdict="1.00 dB better", **description):
+        folder = layout.model(tmp_path, entry)
+        weights = {"mean": np.array([mean]), f"{UNCERTAINTY_PREFIX}variance": np.array([variance])}
+        save_file(weights, folder / "model.safetensors")
+        (folder / "metrics.json").write_text(json.dumps({"verdict": verdict}))
+        stored = json.loads((folder / "model.json").read_text())
+        (folder / "model.json").write_text(json.dumps(stored | description))
+
+    for entry in TASKS:
+        write(entry, mean=float(entry.startswith("own")))
+    return write
+
+
+def harming(entry):
+    return lambda volume, model, *decisions: Verdict(model.folder.parent.name != entry, "so it is")
+
+
+def test_winners_are_tested_against_the_steps_without_them(decide, train, caplog):
     compared = []
 
     def judge(volume, candidate, with_it, without_it):
         compared.append([len(with_it.models), candidate in with_it.models, candidate in without_it.models])
-        return Verdict(use_trained, "so it is")
+        return Verdict(True, "so it is")
 
-    fallbacks = (("n", "v"), ("own_v", "v"), ("own_n", "n"))
-    saved = decide(model="own_v", denoiser="own_n", fallbacks=fallbacks, judge=judge)
-    assert (saved.model, saved.denoiser) == entries and compared == [[2, True, False]] * 2
-    assert saved.choices == tuple(
-        ModelChoice(trained=trained, fallback=fallback, use_trained=use_trained, reason="so it is")
-        for trained, fallback in fallbacks[1:]
-    )
+    saved = decide(judge=judge, **TRAINED)
+    assert (saved.model, saved.denoiser) == ("own_v", "own_n") and compared == [[2, True, False]] * 2
     assert caplog.messages[:2] == [f"cell: {choice}" for choice in saved.choices]
-    assert str(saved.choices[0]).startswith(
-        "The trained model 'own_v' is used" if use_trained else "v is used"
-    )
+
+
+@pytest.mark.parametrize(("loser", "entries"), [("own_n", ("own_v", "n")), ("own_v", ("v", "own_n"))])
+@pytest.mark.parametrize(
+    "outcome",
+    [
+        {"mean": 0.0, "variance": 1.0},
+        {"shortfall": 0.3},
+        {"verdict": "not clearly better than the pretrained"},
+    ],
+)
+def test_model_that_has_not_won_gives_way_whatever_the_specimen(decide, train, loser, entries, outcome):
+    train(loser, **outcome)
+    saved = decide(judge=harming(None), **TRAINED)
+    assert (saved.model, saved.denoiser) == entries
+    assert [choice.trained for choice in saved.choices if not choice.use_trained] == [loser]
+
+
+@pytest.mark.parametrize("variance", [0.0, 1.0])
+def test_model_with_the_pretrained_mean_is_used_for_an_uncertainty_of_its_own(train, variance, tmp_path):
+    train("own_n", mean=0.0, variance=variance)
+    folders = (layout.model(tmp_path, entry) for entry in ("own_n", "n"))
+    assert verdict_of_training(*folders, Sampler(uncertainty=True)).use_trained == bool(variance)
+
+
+@pytest.mark.parametrize(
+    ("entry", "line"), [("own_n", "denoiser: emdiffuse-n"), ("own_v", "model: vemdiffuse")]
+)
+def test_specimen_can_refuse_a_winner_but_never_gets_another_model(decide, train, entry, line):
+    with pytest.raises(EmdiffuseError, match=f"^cell .*'{entry}'.*so it is.*`{line}.*`overrule_test: true`"):
+        decide(judge=harming(entry), **TRAINED)
+    assert not OUT.exists()
+
+    overruled = decide(judge=harming(entry), overrule_test=True, **TRAINED)
+    assert (overruled.model, overruled.denoiser) == ("own_v", "own_n")
+    assert [choice.trained for choice in overruled.choices if choice.overruled] == [entry]
+    assert overruled.made.hash == decide(judge=harming(None), **TRAINED).made.hash
 
 
 def test_decision_replaces_no_file_of_the_user(decide):

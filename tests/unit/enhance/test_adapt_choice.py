@@ -1,11 +1,18 @@
-"""`adapt` keeps a trained model only if it also wins on the data that it is to restore."""
+"""`adapt` keeps a trained model only if it does no harm on the user's own data."""
 
 import logging
+import re
+import shlex
 
+import numpy as np
 import pytest
+import simulated
 import tifffile
 from learning import skip_training, train_briefly
+from scipy.ndimage import gaussian_filter
 
+import emdiffuse
+from emdiffuse.config.reading import Reading
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.enhance.adapt import adapt
 from emdiffuse.enhance.settings import Enhancement
@@ -26,7 +33,7 @@ def test_last_words_are_the_verdict_on_the_own_stack(
 
     assert have_same_weights(tmp_path / "mine", good)
     verdict = caplog.messages[-1]
-    assert "thin.tif" in verdict and ("dB better" if wins else "dB worse") in verdict
+    assert ("thin.tif refuses" in verdict) != wins
     assert ("use it with `--model" in verdict) == wins
 
 
@@ -38,4 +45,39 @@ def test_denoiser_that_learned_from_degraded_copies_is_dropped_if_it_loses_on_th
     skip_training(monkeypatch, result=image_models / "emdiffuse-n")
     adapt(tmp_path / "clean.tif", tmp_path / "mine", Enhancement(model_folder("emdiffuse-n")), 0.1)
     assert have_same_weights(tmp_path / "mine", model_folder("emdiffuse-n"))
-    assert "(clean.tif)" in (tmp_path / "mine/README.md").read_text(encoding="utf-8")
+    assert "clean.tif refuses" in (tmp_path / "mine/README.md").read_text(encoding="utf-8")
+
+
+@pytest.mark.parametrize("wins", [True, pytest.param(False, marks=pytest.mark.slow)])
+def test_denoiser_is_judged_and_used_with_the_neighbours(
+    specimen, image_models, tmp_path, monkeypatch, caplog, wins
+):
+    clean = gaussian_filter(specimen[:3, :64, :48], (0, 1, 1))
+    noisy = np.random.default_rng(0).normal(clean, 20).clip(0, 255).astype(np.uint8)
+    (tmp_path / "pairs").mkdir()
+    for name, stack in (("noisy", noisy), ("clean", clean)):
+        tifffile.imwrite(tmp_path / f"pairs/{name}.tif", stack, photometric="minisblack")
+    good, poor = model_folder("emdiffuse-n"), image_models / "emdiffuse-n"
+    start, trained = (poor, good) if wins else (good, poor)
+    monkeypatch.setattr("emdiffuse.registration.pairs.raft.OpticalFlow", lambda _: simulated.optical_flow)
+    skip_training(monkeypatch, result=trained)
+    out = tmp_path / "my model"
+    with caplog.at_level(logging.INFO, "emdiffuse"):
+        adapt(
+            tmp_path / "pairs",
+            out,
+            Enhancement(start, thickness=1, reading=Reading(odd_slices="keep")),
+            minutes=0.1,
+        )
+    assert re.findall(r"--(\S+)` has no effect", caplog.text) == ["odd-slices", "thickness"]
+
+    before, after = (np.asarray(emdiffuse.restore(noisy, denoiser=each)[-1], float) for each in (start, out))
+    np.testing.assert_array_equal(emdiffuse.restore(noisy, out)[-1], after)
+    if wins:
+        assert shlex.split(re.search(r"use it with `(.*)`", caplog.text)[1]) == ["--denoiser", str(out)]
+        assert np.square(after - clean[-1]).mean() < np.square(before - clean[-1]).mean()
+    else:
+        assert "use it" not in caplog.text
+        card = (out / "README.md").read_text(encoding="utf-8")
+        assert re.search("kept: the starting model.*noisy.tif refuses.*close slices", card)
+        np.testing.assert_array_equal(after, before)

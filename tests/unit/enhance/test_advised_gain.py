@@ -20,6 +20,7 @@ from emdiffuse.config import Model
 from emdiffuse.config.datasets import Degrade
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.networks.native import NativeNetwork
+from emdiffuse.decision.record import Verdict
 from emdiffuse.enhance.adapt import adapt
 from emdiffuse.enhance.adapt_settings import proposed_model
 from emdiffuse.enhance.settings import Enhancement
@@ -29,7 +30,7 @@ from emdiffuse.models.networks.weights import save_model
 from emdiffuse.models.specs import UNCERTAINTY_PREFIX
 from emdiffuse.patches.cut import cut_patches
 from emdiffuse.stores.provenance import read_provenance
-from emdiffuse.training.choice import Improvement, Measurement
+from emdiffuse.training.choice import Improvement
 from emdiffuse.training.train import train
 
 pytestmark = pytest.mark.slow
@@ -211,12 +212,12 @@ def test_start_is_kept_if_the_model_loses_on_the_volume_to_restore(tissue, tmp_p
     start = poor_model(tmp_path / "start", "vemdiffuse-i")
     tested = []
 
-    def compare(volume, ours, theirs):
+    def judge(volume, model, ours, theirs):
         tested.append((volume.array.shape, ours.model.folder.name, theirs.model.folder))
-        return Measurement(Improvement(-0.5, 0.1), "measured", "left-out slices")
+        return Verdict(False, "it did worse")
 
-    monkeypatch.setattr("emdiffuse.enhance.adapt_choice.compare", compare)
+    monkeypatch.setattr("emdiffuse.enhance.adapt_choice.judge", judge)
     adapt(tmp_path / "data", tmp_path / "mine", Enhancement(start), minutes=1)
     assert tested == [((5, 64, 64), "best", start)]
     assert have_same_weights(tmp_path / "mine", start, UNCERTAINTY_PREFIX)
-    assert "worse than the starting model on slices left out of sections.tif" in card_of(tmp_path / "mine")
+    assert "sections.tif refuses the trained model: it did worse" in card_of(tmp_path / "mine")

@@ -6,16 +6,15 @@ from helpers import write_volume
 from learning import save_tiny_model
 
 from emdiffuse.config import Restoration
-from emdiffuse.config.shipped import model_folder, model_in_folder
+from emdiffuse.config.shipped import model_in_folder
 from emdiffuse.enhance.check import volume_to_test
 from emdiffuse.enhance.check_files import check_dataset
-from emdiffuse.enhance.choosing import choose_on_new_data, compare, judge, relevant_steps
+from emdiffuse.enhance.choosing import judge, relevant_steps, verdict_of_test
 from emdiffuse.enhance.lazy import Restored
 from emdiffuse.models.description import read_description
 from emdiffuse.models.networks.build import build_network
 from emdiffuse.models.networks.weights import save_model
 from emdiffuse.stores.provenance import stage_provenance
-from emdiffuse.stores.volume import open_volume
 from emdiffuse.training.choice import Improvement, Measurement
 
 
@@ -39,13 +38,7 @@ def test_untrained_network_loses_to_the_shipped_one_and_not_conversely(
     lost = judge(volume, model_in_folder(poor), worse.decision, better.decision)
     won = judge(volume, better.decision.model, better.decision, worse.decision)
     assert won.use_trained and "better" in won.reason
-    assert not lost.use_trained and "worse" in lost.reason and test in lost.reason
-
-    # A fault counts only if the other model lacks it.
-    steps = relevant_steps(model_in_folder(poor), worse.decision)
-    tie = compare(volume, steps, steps)
-    assert tie.gain.decibels == pytest.approx(0) and not tie.fault
-    assert tie.trusts_denoiser == (values.ndim == 2)
+    assert not lost.use_trained and test in lost.reason
 
 
 def test_check_of_a_project_warns_of_a_named_model_that_loses(specimen, image_models, tmp_path, caplog):
@@ -56,16 +49,27 @@ def test_check_of_a_project_warns_of_a_named_model_that_loses(specimen, image_mo
     assert any(each.levelname == "WARNING" and "Worse than" in each.getMessage() for each in caplog.records)
 
 
+def idle_denoiser(folder, image_models, **keys):
+    """Write a fresh network, which changes nothing, and so leaves the noise where it is."""
+    description = read_description(image_models / "emdiffuse-n").but(**keys)
+    save_model(folder, build_network(description.network), description)
+    return folder
+
+
+def judged(values, model, other="emdiffuse-n", **options):
+    trained, default = (Restored.of(values, each, **options) for each in (model, other))
+    return judge(volume_to_test(default), model_in_folder(model), trained.decision, default.decision)
+
+
+def noisy(clean):
+    return np.random.default_rng(0).normal(clean, 25).astype(np.float32)
+
+
 def test_fault_counts_against_a_trained_model_only_if_the_other_lacks_it(specimen, image_models, tmp_path):
-    """A fresh network changes nothing, and so leaves the noise where it is."""
-    description = read_description(image_models / "emdiffuse-n")
-    save_model(tmp_path / "m", build_network(description.network), description)
-    values = np.random.default_rng(0).normal(specimen[0, :64, :64], 25).astype(np.float32)
-    poor, shipped = (Restored.of(values, model) for model in (tmp_path / "m", "emdiffuse-n"))
-    volume = volume_to_test(shipped)
-    measurement = compare(volume, poor.decision, shipped.decision)
-    assert "noise" in measurement.fault and measurement.gain.decibels < 0 and measurement.trusts_denoiser
-    assert not compare(volume, poor.decision, poor.decision).fault
+    image = noisy(specimen[0, :64, :64])
+    first, second = (idle_denoiser(tmp_path / name, image_models) for name in "ab")
+    assert judged(image, first).reason.startswith("it leaves most of the noise")
+    assert judged(image, first, second).use_trained
 
 
 def provenance_of_training(stage="register"):
@@ -74,56 +78,47 @@ def provenance_of_training(stage="register"):
     )
 
 
-def trained_on(stage="register", **keys):
-    return read_description(model_folder("emdiffuse-n")).but(
-        made=provenance_of_training(stage), noise=None, **keys
-    )
-
-
-ANY_NOISE, FAINT_NOISE = ((1e-3, 1e3),) * 2, ((1e-4, 1e-3),) * 2
+WON_ON_PAIRS = {"made": provenance_of_training(), "noise": None, "input_noise": ((1e-3, 1e3),) * 2}
 
 
 @pytest.mark.parametrize(
-    ("model", "mean", "trusts_denoiser", "fault", "is_used"),
+    ("keys", "depth", "is_tested"),
     [
-        (trained_on(), 2, False, "it erases detail", False),
-        (trained_on(), 0.5, False, "", True),
-        (trained_on(), -0.5, False, "", False),
-        (trained_on(shortfall=0.3), 0.5, False, "", False),
-        (trained_on(shortfall=0.3), 2, False, "", True),
-        (trained_on(learned_from="hidden pixels"), 0.5, True, "", False),
-        (trained_on("degrade", input_noise=ANY_NOISE), 0.5, True, "", False),
-        (trained_on(input_noise=ANY_NOISE), -2, True, "", True),
-        (trained_on(input_noise=FAINT_NOISE), -2, True, "", False),
-        (trained_on(input_noise=ANY_NOISE), -2, False, "", False),
+        ({}, 1, False),
+        ({}, 3, True),  # its training has not tested it with neighbours
+        ({"input_noise": ((1e-4, 1e-3),) * 2}, 1, True),
+        ({"made": provenance_of_training("degrade")}, 1, True),
+        ({"shortfall": 0.3}, 1, True),
     ],
 )
-def test_only_a_measured_truth_settles_what_the_data_leave_open(
-    model, mean, trusts_denoiser, fault, is_used, dataset
+def test_only_a_win_on_real_pairs_with_the_same_noise_spares_the_test(
+    keys, depth, is_tested, specimen, image_models, tmp_path
 ):
-    measurement = Measurement(
-        Improvement(mean, 1), "estimated", "data", fault, trusts_denoiser=trusts_denoiser
-    )
-    assert choose_on_new_data(measurement, open_volume(dataset), model).trained == is_used
+    model = idle_denoiser(tmp_path / "m", image_models, **WON_ON_PAIRS | keys)
+    verdict = judged(noisy(specimen[:depth, :64, :64]).squeeze(), model, neighbours=depth > 1)
+    assert ("in a test" in verdict.reason) == is_tested
 
 
-@pytest.mark.parametrize(("shortfall", "is_used"), [(None, True), (0.5, False)])
-def test_training_decides_if_the_data_are_too_few(shortfall, is_used, specimen, tmp_path):
-    model = save_tiny_model(
-        tmp_path / "m", "vemdiffuse-i", made=provenance_of_training(), shortfall=shortfall
-    )
-    trained, default = (Restored.of(specimen[:4:3, :32, :32], each, factor=3) for each in (model, "linear"))
-    verdict = judge(volume_to_test(default), model_in_folder(model), trained.decision, default.decision)
-    assert verdict.use_trained == is_used and "too few" in verdict.reason
+@pytest.mark.parametrize(
+    ("gain", "error", "fault", "passes"),
+    [
+        (2, 1, "it erases detail", False),
+        (-2, 1, "", False),
+        (-0.5, 1, "", True),
+        (0.5, 1, "", True),
+        (-0.01, 0.001, "", True),
+        (-9, np.inf, "", True),
+    ],
+)
+def test_model_fails_only_for_a_fault_or_a_clear_loss(gain, error, fault, passes):
+    measurement = Measurement(Improvement(gain, error), "estimated", "data", fault)
+    assert verdict_of_test(measurement).use_trained == passes
 
 
-@pytest.mark.parametrize("neighbours", [True, False])
-def test_equal_weights_are_used_only_with_equal_steps(neighbours, specimen):
-    stack = specimen[:3, :32, :32]
-    own, default = (
-        Restored.of(stack, "emdiffuse-n", neighbours=each).decision for each in (neighbours, True)
-    )
-    assert judge(None, own.model, own, default).use_trained == neighbours
+def test_data_that_are_too_few_for_a_test_refuse_nothing(specimen, tmp_path):
+    model = save_tiny_model(tmp_path / "m", "vemdiffuse-i")
+    verdict = judged(specimen[:4:3, :32, :32], model, "linear", factor=3)
+    assert verdict.use_trained and "too few" in verdict.reason
 
 
 def test_denoiser_before_the_filling_of_gaps_is_tested_alone(specimen, image_models):

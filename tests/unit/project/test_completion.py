@@ -230,18 +230,10 @@ def compared(start=None, more=(), **item):
     return project(models=models, restorations=[restoration, *more])
 
 
-@pytest.mark.parametrize(
-    ("start", "fallback"), [(None, "vemdiffuse"), ("gaps", "gaps"), ("vemdiffuse@5", "vemdiffuse")]
-)
-def test_trained_model_falls_back_on_its_start_unless_that_is_retired(start, fallback):
+@pytest.mark.parametrize("start", [None, "gaps", "vemdiffuse@5"])
+def test_trained_model_falls_back_on_the_pretrained_one_whatever_its_start(start):
     config = compared(start, [{"dataset": "a", "model": "gaps"}], denoiser="emdiffuse-n")
-    assert config.requests["a/own"].fallbacks == (("own", fallback),)
-
-
-def test_start_in_a_folder_gets_an_entry(small_model):
-    config = compared(str(small_model))
-    assert config.requests["a/own"].fallbacks == (("own", "own-start"),)
-    assert config.models["own-start"].weights == str(small_model)
+    assert config.requests["a/own"].fallbacks == (("own", "vemdiffuse"),)
 
 
 def test_model_whose_result_another_restoration_reads_has_no_fallback():

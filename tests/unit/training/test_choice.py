@@ -19,25 +19,21 @@ def is_kept(situation, gain, error, **others):
         ("held-out data", 0.001, 0.2, 0.01),  # a significant gain may still be too small to matter
         ("simulated examples", 0.3, -0.1, -0.5),
         ("simulated examples", 0.001, -0.01, -0.2),
-        ("held-out stacks", 0.3, 0.1, -0.1),
         ("noisy stack", inf, 0.3, 0.03),
-        ("training images", 0.3, -0.1, -0.5),
-        ("new data", 0.3, 0.5, 0.2),
-        ("new data, after a win", inf, 0.1, -0.1),
     ],
 )
 def test_each_situation_requires_its_own_gain(situation, error, enough, too_little):
     assert is_kept(situation, enough, error) and not is_kept(situation, too_little, error)
 
 
-def test_only_two_situations_accept_any_loss_and_none_accepts_a_fault():
+def test_only_another_zoom_excuses_a_loss_and_nothing_excuses_a_fault():
     situations = get_args(Situation)
-    assert [each for each in situations if is_kept(each, -9, 0.1)] == ["another zoom", "familiar noise"]
+    assert [each for each in situations if is_kept(each, -9, 0.1)] == ["another zoom"]
     assert not any(is_kept(each, 9, 0.1, fault="it invents detail") for each in situations)
 
 
 def test_gain_without_an_interval_is_neither_a_win_nor_a_loss():
-    assert not is_kept("new data", 9, inf) and is_kept("training images", -9, inf)
+    assert not is_kept("held-out data", 9, inf) and is_kept("simulated examples", -9, inf)
 
 
 @pytest.mark.parametrize(

@@ -45,17 +45,18 @@ def print_lines(lines: Iterable[str]) -> None:
 def print_results(
     config: Config,
     results: Path,
-    jobs: Iterable[ScheduledJob],
+    jobs: Collection[ScheduledJob],
     submitted: Collection[ScheduledJob],
     has_report: bool,
 ) -> None:
-    """Print the finished results among the jobs of a run, in the order of the configuration.
+    """Print the results among the jobs of a run, in the order of the configuration.
 
     * submitted: the jobs that this run has executed.
     * has_report: whether the report is up to date, so that its verdicts apply.
     """
     done = [job for job in jobs if job.state == "done" and all(map(os.path.exists, job.outputs))]
     finished = {(job.rule, job.name): job for job in done}
+    undecided = {job.name for job in jobs if job.rule == "decide" and job.state == "failed"}
     numbers = json_or_empty(layout.report(results).with_suffix(".json")) if has_report else {}
     entries = {f"{entry['dataset']}/{entry['label']}": entry for entry in numbers.get("results", ())}
     config = with_decisions(config, results)
@@ -72,6 +73,8 @@ def print_results(
             subject = _describe_restoration(config, item, entries.get(job.name, {}))
             rows.append(ResultRow(*subject, *_location(job, submitted)))
             stores.append(rows[-1])
+        elif item.key in undecided:
+            rows.append(ResultRow(item.dataset, "", "", "No result; see the error below", "", ""))
 
     lines = _format_table(rows)
     lines += [note for entry in entries.values() for note in entry.get("notes", ())][:MAX_ROWS]
