@@ -12,7 +12,7 @@ Conventions
   with more time continues the training.
 * Only as many pairs are taken as training can use in its time, and none whose names mark them as test data.
 * The starting model is kept unless the trained one is clearly better on held-out data (`training.result`).
-  It must also do no harm on the data that it is to restore, or on the stacks of its pairs (`adapt_choice`).
+  It must not lose on the data that it is to restore either, nor on stacks (`adapt_choice`).
 * All stages work in ``.NAME.adapting`` beside the model; see `runtime.files.work_folders`.
 * The model folder is moved into place by renaming: whenever the work is killed, `out` is the earlier model,
   missing, or the new one. An earlier model is kept next to it, unless the new one continues it.
@@ -345,7 +345,8 @@ def _train_without_pairs(
         for derived, clean, out in zip(proposal.derived, volumes, pairs, strict=True):
             degrade(clean, parse(Degrade, derived.keys["degrade"]), out, derived.name, images=False)
         _train(job, pairs)
-        choose_on_targets(_targets(inputs, proposal, job, settings), job)
+        is_for_noisier_images = job.model.task == "emdiffuse-n"
+        choose_on_targets(_targets(inputs, proposal, job, settings), job, not is_for_noisier_images)
     elif _uses_distillation(proposal, settings):  # a noisy volume, whose targets are estimated
         noisy = [with_tissue_mask(open_volume(volume), settings.tissue_mask) for volume in volumes]
         start = RestorationModel.load(settings.given_model.folder, resolve_device(settings.device))

@@ -1,4 +1,4 @@
-"""Keep the model that `adapt` has trained only if it does no harm on the user's own datasets.
+"""Keep the model that `adapt` has trained only if it also passes a test on the user's own datasets.
 
 The training run has already compared the trained network with the starting one, but only on held-out training
 data. Here `choosing.judge` tests both on the *targets*, with all the steps that `enhance` would run.
@@ -38,7 +38,7 @@ def has_new_weights(job: TrainingJob) -> bool:
     return not have_same_weights(job.experiment / "best", start, UNCERTAINTY_PREFIX)
 
 
-def choose_on_targets(targets: Iterable[TargetData], job: TrainingJob) -> None:
+def choose_on_targets(targets: Iterable[TargetData], job: TrainingJob, needs_gain: bool = True) -> None:
     """Replace a trained model by its starting model if it fails the test on any of the targets."""
     model = model_in_folder(job.experiment / "best")
     description = read_description(model)
@@ -54,7 +54,7 @@ def choose_on_targets(targets: Iterable[TargetData], job: TrainingJob) -> None:
         else:
             requests = [replace(settings, model=model, model_named=True), settings]
         with_trained, with_start = (decide(request, opened.survey) for request in requests)
-        passes, finding = judge(volume, model, with_trained, with_start)
+        passes, finding = judge(volume, model, with_trained, with_start, needs_gain)
         if not passes:
             apply_choice(WeightsChoice.unmeasured(f"{name} refuses the trained model: {finding}"), job)
             return

@@ -60,6 +60,8 @@ from emdiffuse.training.choice import Improvement, Measurement
 
 STACK_WINDOWS = 8
 """Number of regions of a stack in which the errors of two denoisers are estimated."""
+MAX_UNCERTAINTY_DB = 0.5
+"""A measured loss beyond this is clear, even if a small dataset has too few regions for a narrow interval."""
 ALTERNATIVE = "the alternative"
 DENOISER_FAULTS = {
     "smooths": "it erases dense texture",
@@ -70,10 +72,13 @@ DENOISER_FAULTS = {
 the pattern may be interference."""
 
 
-def judge(volume: Volume, model: ModelRef, trained: Decision[Any], default: Decision[Any]) -> Verdict:
+def judge(
+    volume: Volume, model: ModelRef, trained: Decision[Any], default: Decision[Any], needs_gain: bool = False
+) -> Verdict:
     """Return whether the steps with a `trained` model do no harm on a volume, beside the `default` ones.
 
-    The reason has no figure, as a model's one figure is that of its training.
+    If the model `needs_gain`, the slightest loss fails it. The reason has no figure, as a model's one figure
+    is that of its training.
     """
     trained_steps, default_steps = (relevant_steps(model, decision) for decision in (trained, default))
     if have_same_weights(model.folder, default_steps.model.folder, UNCERTAINTY_PREFIX):
@@ -87,11 +92,11 @@ def judge(volume: Volume, model: ModelRef, trained: Decision[Any], default: Deci
             return Verdict(True, "these data are too few for a test")
     if measurement is None:
         return Verdict(True, "these images have the noise of its training pairs")
-    return verdict_of_test(measurement)
+    return verdict_of_test(measurement, needs_gain)
 
 
-def verdict_of_test(measurement: Measurement) -> Verdict:
-    """Return whether a model has passed a test, which it has unless it has a fault or a clear loss."""
+def verdict_of_test(measurement: Measurement, needs_gain: bool = False) -> Verdict:
+    """Return whether a model has passed a test; see `judge`."""
     test = f"a test on {measurement.data}"
     if measurement.fault:
         return Verdict(False, f"{measurement.fault} in {test}")
@@ -99,15 +104,18 @@ def verdict_of_test(measurement: Measurement) -> Verdict:
         return Verdict(False, f"it did clearly worse in {test}")
     if measurement.gain.is_clear:
         return Verdict(True, f"it did better in {test}")
-    lead = "better" if measurement.gain.decibels > 0 else "worse"
-    return Verdict(True, f"it did slightly, but not clearly, {lead} in {test}")
+    if measurement.gain.decibels > 0:
+        return Verdict(True, f"it did better, though not clearly, in {test}")
+    return Verdict(not needs_gain, f"it did worse, though not clearly, in {test}")
 
 
 def _measurement(gain: Gain, reference: Reference, data: str, fault: str) -> Measurement:
     """Return the gain that a check has found as a measurement."""
     mean = gain.mean or 0.0
-    improvement = Improvement(mean, inf if gain.high is None else gain.high - mean)
-    return Measurement(improvement, reference, data, fault)
+    error = inf if gain.high is None else gain.high - mean
+    if gain.measure == "PSNR":
+        error = min(error, MAX_UNCERTAINTY_DB)
+    return Measurement(Improvement(mean, error), reference, data, fault)
 
 
 def relevant_steps(model: ModelRef, decision: Decision[Request]) -> EnhancementDecision:

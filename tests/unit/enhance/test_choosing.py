@@ -6,13 +6,13 @@ from helpers import write_volume
 from learning import save_tiny_model
 
 from emdiffuse.config import Restoration
-from emdiffuse.config.shipped import model_in_folder
+from emdiffuse.config.shipped import model_folder, model_in_folder
 from emdiffuse.enhance.check import volume_to_test
 from emdiffuse.enhance.check_files import check_dataset
 from emdiffuse.enhance.choosing import judge, relevant_steps, verdict_of_test
 from emdiffuse.enhance.lazy import Restored
 from emdiffuse.models.description import read_description
-from emdiffuse.models.networks.build import build_network
+from emdiffuse.models.networks.build import build_network, load_network
 from emdiffuse.models.networks.weights import save_model
 from emdiffuse.stores.provenance import stage_provenance
 from emdiffuse.training.choice import Improvement, Measurement
@@ -35,7 +35,9 @@ def test_untrained_network_loses_to_the_shipped_one_and_not_conversely(
     options = {"factor": 4} if shipped == "vemdiffuse" else {"neighbours": values.ndim == 3}
     worse, better = (Restored.of(values, model, **options) for model in (poor, shipped))
     volume = volume_to_test(better)
-    lost = judge(volume, model_in_folder(poor), worse.decision, better.decision)
+    lost = judge(
+        volume, model_in_folder(poor), worse.decision, better.decision, needs_gain=shipped == "emdiffuse-r"
+    )
     won = judge(volume, better.decision.model, better.decision, worse.decision)
     assert won.use_trained and "better" in won.reason
     assert not lost.use_trained and test in lost.reason
@@ -49,9 +51,9 @@ def test_check_of_a_project_warns_of_a_named_model_that_loses(specimen, image_mo
     assert any(each.levelname == "WARNING" and "Worse than" in each.getMessage() for each in caplog.records)
 
 
-def idle_denoiser(folder, image_models, **keys):
+def idle_denoiser(folder, image_models):
     """Write a fresh network, which changes nothing, and so leaves the noise where it is."""
-    description = read_description(image_models / "emdiffuse-n").but(**keys)
+    description = read_description(image_models / "emdiffuse-n")
     save_model(folder, build_network(description.network), description)
     return folder
 
@@ -92,9 +94,12 @@ WON_ON_PAIRS = {"made": provenance_of_training(), "noise": None, "input_noise": 
     ],
 )
 def test_only_a_win_on_real_pairs_with_the_same_noise_spares_the_test(
-    keys, depth, is_tested, specimen, image_models, tmp_path
+    keys, depth, is_tested, specimen, tmp_path
 ):
-    model = idle_denoiser(tmp_path / "m", image_models, **WON_ON_PAIRS | keys)
+    network = load_network(model_folder("emdiffuse-n"))
+    next(network.parameters()).data *= 1.01
+    model = tmp_path / "m"
+    save_model(model, network, read_description(model_folder("emdiffuse-n")).but(**WON_ON_PAIRS | keys))
     verdict = judged(noisy(specimen[:depth, :64, :64]).squeeze(), model, neighbours=depth > 1)
     assert ("in a test" in verdict.reason) == is_tested
 
@@ -113,6 +118,7 @@ def test_only_a_win_on_real_pairs_with_the_same_noise_spares_the_test(
 def test_model_fails_only_for_a_fault_or_a_clear_loss(gain, error, fault, passes):
     measurement = Measurement(Improvement(gain, error), "estimated", "data", fault)
     assert verdict_of_test(measurement).use_trained == passes
+    assert verdict_of_test(measurement, needs_gain=True).use_trained == (passes and gain > 0)
 
 
 def test_data_that_are_too_few_for_a_test_refuse_nothing(specimen, tmp_path):
