@@ -257,7 +257,7 @@ class Source(ABC):
     def metadata(self) -> bytes:
         """A fingerprint by which changes are detected in a source that has no local files.
 
-        For a URL it is made from the metadata of the store, hence the name; for an array it is a checksum.
+        For a URL it is made from the address and the metadata, hence the name; for an array it is a checksum.
         """
         return self.compute_fingerprint()
 

@@ -78,8 +78,9 @@ class SelectedStack(Source):
                 space=image.space,
                 starts_at_zero=not any(axis.start for axis in axes),
             )
-        if image.metadata is not None:
-            self.compute_fingerprint = json.dumps(image.metadata, sort_keys=True).encode
+        if image.metadata is not None:  # these attributes alone are often the same for two specimens
+            identity = [location.path, location.inside, layout.shape, image.metadata]
+            self.compute_fingerprint = json.dumps(identity, sort_keys=True).encode
         channel = layout.fixed.get(layout.letters.find("c"), 0)  # the selected one; 0 without a channel axis
         if channel < len(image.channels):
             self.channel, self.display_range = image.channels[channel]

@@ -1,7 +1,7 @@
 """Checksums of the sources of a dataset, and detection of changed sources.
 
 * A file is identified by the SHA-256 of its bytes, a folder of chunks by the names and bytes of all its
-  files, and a URL by its metadata, so that its pixels are read only once.
+  files, and a URL by its address, shape and attributes, so that its pixels are read only once.
 * SHA-256 is sequential, so a file of more than `MAX_WHOLE_FILE_BYTES` bytes is hashed in pieces, by several
   jobs. A store that recorded the checksum of such a file as a whole keeps it.
 * Sources that are gone or have shrunk count as unchanged: their store may be the only complete copy.
@@ -47,7 +47,8 @@ def source_checksums(
     `name` labels the progress.
     """
     if not source.files:
-        return (SourceFile(path=source.name, bytes=len(source.metadata), sha256=source_state(source)),)
+        size, sha256 = source.checksums.get(Path(source.name)) or (len(source.metadata), source_state(source))
+        return (SourceFile(path=source.name, bytes=size, sha256=sha256),)
     whole = store is not None and _was_hashed_whole(store)
     files = list(file_checksums(source.files, name, source.checksums, journal, whole))
     for position, file in source.archived.items():  # files that were moved away keep their recorded checksum

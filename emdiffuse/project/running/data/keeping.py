@@ -12,7 +12,6 @@ from pathlib import Path
 from emdiffuse.config import Config, layout
 from emdiffuse.config.sources import parse_source
 from emdiffuse.project.running.data.raw_inputs import RawInput
-from emdiffuse.runtime.errors import EmdiffuseError
 
 CONVERSION_RULES = ("acquire", "convert")
 
@@ -79,13 +78,7 @@ class RawData:
     def change(self, name: str) -> str | None:
         """Return how the raw files differ from those of the last conversion, if they may be converted."""
         raw = self[name]
-        if raw.record is None or raw.refusal:
-            return None
-        try:
-            files = raw.state()
-            return files.change(raw.record.parent) if files else None
-        except EmdiffuseError, OSError:
-            return "its raw data cannot be read"
+        return None if raw.refusal else raw.change()
 
     @cached_property
     def last_files(self) -> dict[str, str]:

@@ -25,11 +25,14 @@ from emdiffuse.acquisition.conversion.provenance import (
     conversion_provenance,
     selection_in_file,
 )
+from emdiffuse.acquisition.conversion.remote import keep_recorded_checksum, remote_change
 from emdiffuse.config import Config, Dataset, layout
+from emdiffuse.config.reading import ALL_CHANNELS
 from emdiffuse.config.sources import MARKER_FILES, is_pattern, parse_source, source_files
 from emdiffuse.project.exports import existing_exports, export_stamp
 from emdiffuse.project.running.data.losses import MAX_HASHED_BYTES, lost_files, sha256_of
 from emdiffuse.project.running.earlier_runs import without_permissions
+from emdiffuse.readers import open_stack
 from emdiffuse.readers.arrivals import (
     arrived_files,
     ordered_files,
@@ -257,15 +260,34 @@ class RawInput:
 
     def difference(self) -> str | None:
         """Return why a new conversion might differ from the last one; None if it would not."""
-        files = self.state()
-        if files is None or self.record is None:
-            return "its raw data are missing" if self.missing else None
-        if self.is_remote and not self.seems_convertible():
+        if self.missing:
+            return "its raw data are missing"
+        if self.record and self.is_remote and not self.seems_convertible():
             return "its raw data cannot be read"
+        return self.change()
+
+    def change(self) -> str | None:
+        """Return how the raw data differ from those of the last conversion, as far as they are there."""
+        if self.record is None:
+            return None
+        if self.is_remote and (change := self._remote_change(self.record)):
+            return change
         try:
-            return files.change(self.record.parent)
+            files = self.state()
+            return files.change(self.record.parent) if files else None
         except EmdiffuseError, OSError:
             return "its raw data cannot be read"
+
+    def _remote_change(self, record: Path) -> str | None:
+        """Return how the data at a URL have changed. If they cannot be reached, their store stands in."""
+        reading = self.dataset.reading
+        if reading.channel == ALL_CHANNELS:  # combining them would read voxels
+            reading = reading.but(channel=0)
+        with suppress(EmdiffuseError, OSError), silence_logging():
+            placement = open_stack(self.location, reading).placement
+            placement = placement.for_averaged_frames() if reading.frames else placement
+            return remote_change(self.location, placement, record)
+        return None
 
     @property
     def refusal(self) -> str | None:
@@ -326,7 +348,9 @@ class RawInput:
 
         if archived := self.archived:
             return open_with_archived_files(self.dataset, [*self.files, *self.waiting], archived, self.store)
-        return open_dataset(self.dataset)
+        source = open_dataset(self.dataset)
+        keep_recorded_checksum(source, self.record)
+        return source
 
     def seems_convertible(self) -> bool:
         """Return whether the data can be opened and, if they are small, have readable voxels that differ."""
