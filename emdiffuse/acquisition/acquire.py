@@ -67,6 +67,7 @@ from emdiffuse.runtime.memory import current_build_digest
 from emdiffuse.runtime.mentions import announce, rewrite_messages
 from emdiffuse.runtime.paths import local_path
 from emdiffuse.runtime.progress import logger
+from emdiffuse.runtime.result_warnings import collected_warnings, share_warnings, warn_of_result
 from emdiffuse.runtime.wording import plural
 from emdiffuse.stores.array import Array, Box
 from emdiffuse.stores.facts import VolumeMetadata
@@ -87,6 +88,7 @@ from emdiffuse.stores.survey import InputSurvey
 from emdiffuse.stores.volume import Volume, open_volume, write_image_metadata
 from emdiffuse.writers.footprints import require_same_tissue
 from emdiffuse.writers.from_source import display_settings
+from emdiffuse.writers.methods import earlier_methods
 from emdiffuse.writers.mrc_metadata import read_mrc_metadata
 
 
@@ -223,6 +225,7 @@ def convert_source(
         require_replaceable_folder(out)
 
         # Copy and measure the voxels; several workers can divide this.
+        share_warnings(store.path.with_name("warnings"))
         array = open_shared_array(store.path / "0", source.shape, source.dtype, store.journal)
         threads = workers or default_thread_count()
         # Only consecutive slices are examined for findings. The "record" holds their noise and sharpness.
@@ -241,6 +244,7 @@ def convert_source(
             metadata = metadata.but(made=provenance, survey=survey)
             if is_stack:
                 metadata = examine_stack(Volume(store.path, array, size, metadata), source, has_record)
+            metadata = metadata.but(warnings=collected_warnings())
             # Archived slices are read from the old store, where they are already corrected. So the pictures
             # of their findings are taken over from that store.
             if source.archived:
@@ -374,7 +378,7 @@ def _describe(
         doubtful = statistics.doubtful()
         blank = doubtful[EMPTY_ENDS] + doubtful["blank"]
         for z in sorted(blank):
-            logger.warning("%s: this image is almost uniform", source.where(z))
+            warn_of_result(source.where(z), "this image is almost uniform")
         findings += findings_for_slices("blank", set(blank).difference(missing))
     else:
         doubtful = statistics.doubtful(corrected.missing)
@@ -407,18 +411,18 @@ def _describe(
         display=display_settings(source),
         placement=source.placement,
         findings=tuple(findings) or None,
+        earlier_methods=earlier_methods(source.name, source.files),
     )
     return metadata, corrections_to_record(corrected, statistics.doubtful(source.missing), rescaled)
 
 
-def warn_of_lost_tilt_angles(volume: Path) -> None:
-    """Warn if a volume was acquired from an MRC file with an extended header, which it does not keep."""
-    sources = open_volume(volume).facts.sources
-    if sources and read_mrc_metadata(Path(sources[0].path)).extended:
-        logger.warning(
-            "%s: its extended header, which may hold tilt angles, is not kept in the results of a project; "
+def warn_of_lost_tilt_angles(files: Sequence[Path]) -> None:
+    """Warn if a source is an MRC file with an extended header, which its store does not keep."""
+    if files and read_mrc_metadata(files[0]).extended:
+        warn_of_result(
+            files[0],
+            "its extended header, which may hold tilt angles, is not kept in the results of a project; "
             "to keep it, restore the file to MRC with `emdiffuse enhance`",
-            sources[0].path,
         )
 
 
@@ -550,6 +554,8 @@ def keep_every(
             missing=tuple(missing),
             positions=original.facts.positions[::factor][:kept_count],
             artefacts=original.facts.artefacts,
+            warnings=original.facts.warnings,
+            earlier_methods=original.facts.earlier_methods,
             display=original.facts.display,
             destriped=original.facts.destriped,
             evened=original.facts.evened,

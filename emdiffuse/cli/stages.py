@@ -25,6 +25,7 @@ from emdiffuse.config.tasks import TASKS
 from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.runtime.files.atomic import write_atomically
 from emdiffuse.runtime.files.work_folders import work_folder
+from emdiffuse.runtime.result_warnings import collect_warnings
 
 # Rules pass the zarr.json of a store and the model.json of a model; users name the folder.
 StoreArgument = Annotated[Path, typer.Argument(parser=folder)]
@@ -89,7 +90,7 @@ def acquire(
     from emdiffuse.readers.arrivals import stacks_ending_at
 
     dataset = parse(Dataset, settings, f"datasets.{name}")
-    with stacks_ending_at(last_file):
+    with stacks_ending_at(last_file), collect_warnings():
         _acquire(dataset, name, out, _optional_worker_slot(worker), survey)
     _mark_done(done)
 
@@ -155,11 +156,11 @@ def _acquire(
         else:
             source = raw_input.open_source()
         keep_recorded_size(source, raw_input.record)
+        if worker_slot is None:
+            warn_of_lost_tilt_angles(source.files)
         convert_source(source, ConversionSettings.of(dataset), out, name, worker_slot, findings.survey)
         if dataset.aligned_by and worker_slot is None:
             shutil.rmtree(alignment_folder, ignore_errors=True)
-        if worker_slot is None:
-            warn_of_lost_tilt_angles(out)
     if worker_slot is None:
         raw_input.forget_confirmation()
 
@@ -386,16 +387,8 @@ def plan(
     if decision is not None:
         restoration, model, denoiser_folder = _apply_decision(decision, restoration, model)
         denoising = read_decision(decision).denoising
-    make_plan(
-        dataset,
-        model,
-        restoration,
-        out,
-        calibration,
-        tissue_mask=tissue_mask,
-        denoiser=denoiser_folder,
-        denoising=denoising,
-    )
+    with collect_warnings():
+        make_plan(dataset, model, restoration, out, calibration, tissue_mask, denoiser_folder, denoising)
 
 
 @app.command(rich_help_panel=STAGES_PANEL)

@@ -63,6 +63,7 @@ from emdiffuse.registration.stacks.geometry import Doubt, doubt_about_geometry
 from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.runtime.journal import NO_JOURNAL, Journal, WorkerSlot
 from emdiffuse.runtime.mentions import announce
+from emdiffuse.runtime.paths import without_folders
 from emdiffuse.stores.context import require_several_slices
 from emdiffuse.stores.placement import known_pixel_size
 from emdiffuse.stores.provenance import digest
@@ -271,7 +272,7 @@ class OpenedInput:
         source = self.source
         if text := self._unaltered_path:  # opened anew, as a project does
             repair = conversion.repair and not conversion.images
-            source = open_source(text, repair, conversion.reading, conversion.images)
+            source = open_source(text, repair, self.settings.reading, conversion.images)
         convert_source(source, conversion, volume, self.name, consecutive=bool(self.settings.instrument))
 
     def in_memory(self) -> Volume:
@@ -285,9 +286,12 @@ class OpenedInput:
         return source_text(self.given) if is_unaltered else None
 
     def _conversion(self, size: Sequence[float]) -> ConversionSettings:
+        reading = self.settings.reading
+        if isinstance(reading.damage_mask, str):  # a result records these settings, but no folder
+            reading = reading.but(damage_mask=without_folders(reading.damage_mask))
         return ConversionSettings(
             within=selection_in_file(self._unaltered_path),
-            reading=self.settings.reading,
+            reading=reading,
             voxel_size=size,
             override=True,  # the voxel size was already checked against that of the file
             thickness=self.settings.thickness,

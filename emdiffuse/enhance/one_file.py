@@ -50,7 +50,7 @@ from emdiffuse.runtime.files.atomic import swap_in, write_json
 from emdiffuse.runtime.files.replacing import overwrite_option
 from emdiffuse.runtime.files.work_folders import resumable_work_folder, work_folder
 from emdiffuse.runtime.mentions import filter_messages, with_user_paths
-from emdiffuse.runtime.paths import local_path
+from emdiffuse.runtime.paths import local_path, without_folders
 from emdiffuse.runtime.progress import Progress, format_duration, logger
 from emdiffuse.stores.array import Array
 from emdiffuse.stores.grids import whole_box
@@ -326,7 +326,10 @@ def _write_outputs(result: Result, data: OpenedInput, outputs: OutputFiles, meth
         write(path, replace(image, history=image.history + methods), output_format, identity=plan.hash)
         return
 
-    # The result in the work folder is already an OME-Zarr. Complete it, and move it into place.
+    # The result in the work folder is already an OME-Zarr. Complete it without the folders of its
+    # sources, as it may be handed over, and move it into place.
+    sources = tuple(file.but(path=without_folders(file.path)) for file in plan.facts.sources)
+    plan = plan.but(facts=plan.facts.but(sources=sources))
     stitch(plan, 1, 1)  # as worker 1 of 1
     pyramid(plan, cited_origin(plan))
     _, is_pixel_known = data.known

@@ -18,7 +18,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.acquisition.defects.evidence import load_arrays, main_findings
-from emdiffuse.config import Restoration, layout
+from emdiffuse.config import layout
 from emdiffuse.evaluation.earlier_forms import recorded_corrections
 from emdiffuse.evaluation.report.files import read_json
 from emdiffuse.runtime.errors import EmdiffuseError
@@ -142,20 +142,6 @@ def saved_comparison(restored: Path) -> dict[str, NDArray[Any]]:
         if saved and saved.get("hash") == read_provenance(restored).hash:
             return saved
     return {}
-
-
-def loss_warnings(results: Path, restorations: Iterable[Restoration]) -> list[str]:
-    """Return a line for each finished restoration that has erased measured detail."""
-    lines = []
-    for item in restorations:
-        saved = saved_comparison(layout.restored_store(results, item.dataset, item.label))
-        if warning := str(saved.get("warning", "")):
-            lines.append(f"Warning: {item.title}: {warning}")
-    if len(lines) > MAX_LISTED_FINDINGS:
-        lines[MAX_LISTED_FINDINGS:] = [
-            f"  and {len(lines) - MAX_LISTED_FINDINGS} more, which the report lists"
-        ]
-    return lines
 
 
 def findings_as_json(by_dataset: Mapping[str, Sequence[Finding]]) -> list[dict[str, Any]]:

@@ -40,6 +40,7 @@ from emdiffuse.stores.findings import affected_slices
 from emdiffuse.stores.placement import UNKNOWN_PIXEL_SIZE, known_pixel_size
 from emdiffuse.stores.provenance import read_provenance, read_raw_metadata
 from emdiffuse.stores.volume import Volume, open_volume
+from emdiffuse.writers.methods import continue_methods
 
 CITATION = "an independent implementation of EMDiffuse (Lu et al. 2024, doi 10.1038/s41467-024-49125-z)"
 INSTRUMENT_NAMES = {
@@ -133,9 +134,13 @@ class RestorationProcedure:
         return models
 
     def paragraph(self) -> str:
-        """Return the methods paragraph of this restoration."""
-        software = f"using emdiffuse {self.facts.version}, {CITATION}"
-        return " ".join([f"{self.summary()}, {software}.", *self.details(), *checksum_sentences(self.models)])
+        """Return the methods paragraph of this restoration, after that of its source if it has one."""
+        earlier = self.source.earlier_methods
+        citation = "" if CITATION in earlier else f", {CITATION}"
+        opening = f"{self.summary()}, using emdiffuse {self.facts.version}{citation}."
+        return continue_methods(
+            earlier, " ".join([opening, *self.details(), *checksum_sentences(self.models)])
+        )
 
     def summary(self) -> str:
         """Return the first sentence without its full stop."""

@@ -71,6 +71,18 @@ def check_provenance(settings: Restoration, source: Provenance, *models: Provena
     return stage_provenance("check", settings.dataset, {"sampler": sampler}, source, *used_models)
 
 
+def has_current_check(restoration: Restoration, results: Path) -> bool:
+    """Return whether a restoration has a check with the input, the models and the sampler of its result."""
+    names = (results, restoration.dataset, restoration.label)
+    try:
+        check = read_provenance(layout.check(*names))
+        result = read_provenance(layout.restored_store(*names))
+    except StoreError:
+        return False
+    has_same_inputs = {link.hash for link in check.inputs} <= {link.hash for _, link in result.chain()}
+    return has_same_inputs and check_provenance(restoration, *check.inputs).hash == check.hash
+
+
 def excerpt_hash(config: Config, restoration: Restoration, results: Path) -> str:
     """Return a hash of the results that an excerpt for the report belongs to."""
     paths = [layout.restored_store(results, restoration.dataset, restoration.label)]

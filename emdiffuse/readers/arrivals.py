@@ -47,7 +47,7 @@ def arrived_files(source: str, files: list[Path], reading: Reading) -> list[Path
     last = _last_file.get()
     excluded = []
     if last == LAST_COMPLETE and (excluded := waiting_files(source, files, reading)):
-        warn_once("%s", describe_waiting(excluded))
+        warn_once("%s", describe_waiting(excluded), stored=False)
     elif last in files and (ordered := list(ordered_files(source, files))):
         excluded = ordered[ordered.index(last) + 1 :]
     return sorted(set(files).difference(excluded))

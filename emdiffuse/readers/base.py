@@ -397,11 +397,11 @@ class Source(ABC):
         if len(absent) > MAX_COUNTED_CHUNKS:
             count = f"more than {MAX_COUNTED_CHUNKS}"
             more = " and so on"
-        problem = f"{self.name}: {count} of {self.chunks} chunks are missing ({listed}{more})"
+        problem = f"{count} of {self.chunks} chunks are missing ({listed}{more})"
         if not fill:
             remedy = Remedy({"missing_chunks": "fill"}, "if they stand for its fill value", source=self.name)
-            raise DataError(f"{problem}; copy the store again, or {advise(remedy)}")
-        warn_once("%s; they are read as the fill value, as set by `missing_chunks`", problem)
+            raise DataError(f"{self.name}: {problem}; copy the store again, or {advise(remedy)}")
+        warn_once("%s: %s; they are read as the fill value, as set by `missing_chunks`", self.name, problem)
 
     def read(self, z0: int, z1: int, y: slice = WHOLE_AXIS, x: slice = WHOLE_AXIS) -> NDArray[Any]:
         """Return the slices z0 to z1 - 1, or a part of them, as an array (z, y, x) of the stack's type.

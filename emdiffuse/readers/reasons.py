@@ -19,6 +19,7 @@ from emdiffuse.config.extensions import COMPRESSION_EXTENSIONS, PICTURE_EXTENSIO
 from emdiffuse.readers.file_types import EXPORT_ADVICE, UNPACK_ADVICE, FileType, detect_type
 from emdiffuse.runtime.errors import DataError, EmdiffuseError
 from emdiffuse.runtime.mentions import announce
+from emdiffuse.runtime.result_warnings import collect_warning
 from emdiffuse.runtime.system import WINDOWS
 
 MAX_MESSAGE_LENGTH = 240
@@ -33,12 +34,15 @@ _already_logged: set[object] = set()
 logger = logging.getLogger(__name__)
 
 
-def warn_once(message: str, *values: object, once_for: object = None) -> None:
+def warn_once(message: str, *values: object, once_for: object = None, stored: bool = True) -> None:
     """Log a warning about a file only once, since a file is opened several times.
 
-    `once_for` is the key that identifies repetitions; by default it is the text of the warning.
+    * once_for: the key that identifies repetitions; by default it is the text of the warning.
+    * stored: whether it is stored with the result. It must then begin with its first value, the file.
     """
     text = message % values
+    if stored:
+        collect_warning(values[0], text.removeprefix(f"{values[0]}: "), once_for)
     logger.warning("%s", text, extra={"once_for": once_for or text})
 
 

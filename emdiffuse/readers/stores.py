@@ -87,9 +87,8 @@ def retry_while_busy[Result](path: str, action: Callable[[ts.Context], Result]) 
             file = urlsplit(failed[1])._replace(query=urlsplit(path).query)
             web.wait_until_served(file.geturl())
         else:
-            warn_once(
-                "%s://%s: the bucket is busy; each request is retried for two minutes", *urlsplit(path)[:2]
-            )
+            message = "%s://%s: the bucket is busy; each request is retried for two minutes"
+            warn_once(message, *urlsplit(path)[:2], stored=False)
         context = PATIENT_CONTEXT
     return action(context)
 

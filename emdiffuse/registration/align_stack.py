@@ -30,12 +30,15 @@ from emdiffuse.runtime.files.manifest import CHECKSUM_PLACEHOLDER, write_checksu
 from emdiffuse.runtime.files.outputs import require_replaceable_file
 from emdiffuse.runtime.files.replacing import Replacement, prepare_replacement
 from emdiffuse.runtime.journal import NO_JOURNAL, Journal
+from emdiffuse.runtime.paths import without_folders
 from emdiffuse.runtime.progress import logger
+from emdiffuse.runtime.result_warnings import warn_of_result
 from emdiffuse.stores.placement import Placement, VoxelGrid
 from emdiffuse.stores.provenance import digest
 from emdiffuse.writers import VolumeFormat, format_of, require_writable, write, write_status
 from emdiffuse.writers.footprints import Footprint
 from emdiffuse.writers.from_source import image_of_source
+from emdiffuse.writers.methods import earlier_methods, reading_steps, with_methods
 from emdiffuse.writers.same_input import has_same_input
 from emdiffuse.writers.stamps import make_stamp, quick_checksums
 
@@ -96,11 +99,13 @@ def align_stack(path: str, out: Path, options: StackOptions = StackOptions()) ->
         image = image_of_source(stack, Path(path), options.reading)
         header = image.mrc_metadata.of_slices(alignment.transforms.order)
         image = replace(image, mrc_metadata=header, history=f"{input_stamp}; {image.history}")
+        steps = [*reading_steps(options.reading, image), "aligned slice by slice"]
+        image = with_methods(image, earlier_methods(path, source.files), steps)
         write(out, replace(image, checksums=checksums), keep=True, side_files=[transforms_file, figure])
     alignment.transforms.write(
         transforms_file,
         stamp=f"{CHECKSUM_PLACEHOLDER}{input_stamp}",
-        stack=path,
+        stack=without_folders(str(path)),
         method=options.method,
         conclusion=alignment.sentence,
     )
@@ -207,5 +212,5 @@ def aligned(
     source = screen_stack(source, aligning=True)
     alignment = load_or_estimate(source, saved)
     for warning in alignment.warnings:
-        logger.warning("%s: %s", source.name, source.with_file_names(warning))
+        warn_of_result(source.name, source.with_file_names(warning))
     return AlignedSource(source, alignment.transforms), alignment

@@ -81,6 +81,8 @@ class VolumeMetadata(StoreMetadata):
     * survey: what was measured of the raw data for the stage `decide`.
     * findings: the defects of the slices; None if they were not examined, as by an earlier version.
     * slice_files: the name of the file of each slice, if a stack has several.
+    * warnings: see `runtime.result_warnings`; None outside a project, and if an earlier version made it.
+    * earlier_methods: the methods paragraph of its source, if emdiffuse had made that.
     """
 
     written_as = "volume"
@@ -107,6 +109,8 @@ class VolumeMetadata(StoreMetadata):
     survey: InputSurvey | None = added_field(None)
     findings: tuple[Finding, ...] | None = added_field(None)
     slice_files: tuple[str, ...] = added_field(())
+    warnings: tuple[str, ...] | None = added_field(None)
+    earlier_methods: str = added_field("")
 
     @property
     def slices_aligned(self) -> bool:

@@ -70,7 +70,7 @@ def _recorded_reading(store: Path) -> Reading:
     with suppress(EmdiffuseError):
         for _, provenance in open_volume(store).made.chain():
             if provenance.stage == "acquire":
-                return Reading.model_validate(provenance.settings.get("reading", {}))
+                return Reading.model_validate(provenance.settings.get("reading", {})).but(damage_mask=None)
     return Reading()
 
 
@@ -86,12 +86,15 @@ def _recorded_sources(store: Path) -> Iterator[Path]:
 
 
 def _stamped_sources(result: Path) -> Iterator[Path]:
-    """Yield candidates for the input of a result file, which records only its name and stamp.
+    """Yield candidates for the input of a result of `enhance`, which records only its name and stamp.
 
     They are searched for beside the result, in the working directory, and in the subfolders of both.
     """
     history = Manifest(result).history
-    for name in _FIRST_SOURCE.findall(history):
+    names = _FIRST_SOURCE.findall(history)
+    with suppress(EmdiffuseError, IndexError):  # a store lists its sources in its metadata
+        names = names or [open_volume(result).facts.sources[0].path]
+    for name in names:
         for folder in (result.parent, Path()):
             subfolders = [path.parent for path in folder.glob(f"*/{glob.escape(Path(name).name)}")]
             # The input may be the named file itself, or a folder of slices that contains it.

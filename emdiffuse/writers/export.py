@@ -33,7 +33,6 @@ from emdiffuse.readers.placing import require_overlap
 from emdiffuse.readers.state import fingerprint_files
 from emdiffuse.runtime.errors import ConfigError, DataError, EmdiffuseError, StoreError
 from emdiffuse.runtime.files.additions import image_metadata
-from emdiffuse.runtime.files.manifest import Manifest
 from emdiffuse.runtime.progress import logger
 from emdiffuse.runtime.wording import format_sides
 from emdiffuse.stores.array import CHUNK_SHAPE
@@ -43,8 +42,9 @@ from emdiffuse.writers import VolumeFormat, require_writable, write
 from emdiffuse.writers.from_source import display_settings, image_of_source
 from emdiffuse.writers.label_grids import mapping_to_labels
 from emdiffuse.writers.levels import read_shards
+from emdiffuse.writers.methods import describe_grid, earlier_methods, reading_steps, with_methods
 from emdiffuse.writers.output_image import OutputImage
-from emdiffuse.writers.stamps import Stamp, make_stamp, methods_entry, quick_checksums, split_methods
+from emdiffuse.writers.stamps import Stamp, make_stamp, quick_checksums
 from emdiffuse.writers.tiff import without_calibration
 from emdiffuse.writers.views import resample_labels, resample_voxels, rescale_intensity
 
@@ -91,6 +91,8 @@ def export_volume(
     require_writable(out, inputs, format, input_stamp._replace(source_name=Path(source).name))
 
     # Open the source as labels on another grid, or as an image.
+    methods = ""
+    steps = []
     if like is not None:
         if labels is False:
             raise ConfigError("--like: this resamples labels; omit it, or omit `--no-labels`")
@@ -101,14 +103,22 @@ def export_volume(
         if labels is None and span:  # a range is given only for intensities
             labels = False
         image = _open_image(source, reading, labels)
-        image = replace(image, history=_with_methods(image.history, Path(source)))
+        methods = earlier_methods(source, image.files)
+        steps += reading_steps(reading, image)
         if voxel_size is not None:
             image = (bin_image if in_pixels else resample_image)(image, voxel_size, source)
+            steps.append(f"resampled to {describe_grid(image)}")
 
     # Convert the data type.
     if bits is not None:
         keeps_values = image.has_object_ids and not span
-        image = _cast_labels(image, bits, source) if keeps_values else convert_bit_depth(image, bits, span)
+        converted = (
+            _cast_labels(image, bits, source) if keeps_values else convert_bit_depth(image, bits, span)
+        )
+        if not keeps_values and converted is not image:
+            steps.append(f"scaled to {bits} bits")
+        image = converted
+    image = with_methods(image, methods, steps)
 
     # Write it; an interrupted export resumes if the files and the request are unchanged.
     checksums = input_stamp.checksums() if input_stamp.content else quick_checksums(image.files)
@@ -120,12 +130,6 @@ def export_volume(
     identity = fingerprint_files(image.files) + request if image.files else ""
     outcome = write(out, image, format, keep=True, identity=identity)
     logger.info("%s: %s", out, outcome)
-
-
-def _with_methods(history: str, source: Path) -> str:
-    """Return the history of a copy with the methods paragraph of its source, if that has one."""
-    methods = Manifest(source).methods
-    return split_methods(history)[0] + methods_entry(methods) if methods else history
 
 
 def _open_image(source: Path | str, reading: Reading, labels: bool | None) -> OutputImage:

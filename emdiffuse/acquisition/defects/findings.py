@@ -35,13 +35,13 @@ def with_suggested_crop(finding: Finding, count: int, crop: Crop | None) -> Find
 
 
 def warn_of_findings(source: Source, findings: Sequence[Finding]) -> None:
-    """Log a warning for each finding, or only a remark if it is harmless."""
+    """Log a warning for each finding, or only a remark if it is harmless. Findings are stored as such."""
     for finding in findings[:MAX_WARNINGS]:
         finding = finding.with_files(source.file_of)
         if finding.kind in HARMLESS_KINDS:
             announce("%s: %s", source.name, finding.statement)
         else:
-            warn_once("%s: %s", source.name, finding.describe(source.findings))
+            warn_once("%s: %s", source.name, finding.describe(source.findings), stored=False)
     if others := findings[MAX_WARNINGS:]:
         slices = source.with_file_names(describe_slices(sorted(affected_slices(others))))
-        warn_once("%s: there are more findings in %s", source.name, slices)
+        warn_once("%s: there are more findings in %s", source.name, slices, stored=False)

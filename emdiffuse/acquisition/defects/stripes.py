@@ -29,6 +29,7 @@ from emdiffuse.readers.base import Source
 from emdiffuse.readers.corrected import SourceView
 from emdiffuse.runtime.mentions import announce
 from emdiffuse.runtime.progress import logger
+from emdiffuse.runtime.result_warnings import warn_of_result
 from emdiffuse.runtime.threads import map_in_threads
 from emdiffuse.stores.facts import Artefact
 from emdiffuse.stores.intensity import cast_to
@@ -108,13 +109,15 @@ def find_artefacts(source: Source, will_remove: bool = False) -> tuple[Artefact,
     span = (high - low) / (1 + 2 * SPIKE_MARGIN)  # without the margin for spikes at each end
     detected = detect_artefacts((np.clip(image, low, high) for image in images), span)
     for artefact in detected:
-        finding = f"{source.name}: {artefact.description} (standard deviation)"
+        finding = f"{artefact.description} (standard deviation)"
         if artefact.kind == "line jitter":
-            logger.warning("%s", finding)
+            warn_of_result(source.name, finding)
         elif will_remove:
-            announce("%s; they are removed", finding)
+            announce("%s: %s; they are removed", source.name, finding)
         else:
-            logger.warning("%s; they stay, unless you remove them with `repair: stripes`", finding)
+            warn_of_result(
+                source.name, f"{finding}; they stay, unless you remove them with `repair: stripes`"
+            )
     return detected
 
 

@@ -21,7 +21,7 @@ from numpy.lib.stride_tricks import sliding_window_view
 from numpy.typing import NDArray
 
 from emdiffuse.readers.reasons import warn_once
-from emdiffuse.runtime.progress import logger
+from emdiffuse.runtime.result_warnings import warn_of_result
 from emdiffuse.runtime.wording import abbreviated_list
 from emdiffuse.stores.intensity import MAX_NETWORK_INPUT
 
@@ -247,5 +247,5 @@ def warn_low_contrast(
         advice = "unless they are empty, check their contrast, because lost detail cannot be restored"
         if np.any(few_levels):
             advice = "the result is rounded to whole numbers too, unless the input is converted to float32"
-        message = "%s: slices %s (counted from 0) use little of the intensity range: %.3g at most; %s"
-        logger.warning(message, where, abbreviated_list(faint.tolist()), widest, advice)
+        slices = f"slices {abbreviated_list(faint.tolist())} (counted from 0)"
+        warn_of_result(where, f"{slices} use little of the intensity range: {widest:.3g} at most; {advice}")

@@ -4,9 +4,10 @@ import json
 from pathlib import Path
 from typing import Any
 
-from emdiffuse.config import Restoration, layout
+from emdiffuse.config import Config, Restoration, layout
 from emdiffuse.config.migrations import migrate
 from emdiffuse.evaluation.earlier_forms import upgrade_check
+from emdiffuse.evaluation.provenance import has_current_check
 from emdiffuse.runtime.errors import StoreError
 
 REQUIRED_KEYS = (
@@ -54,6 +55,16 @@ def read_evaluation(results: Path, restoration: Restoration) -> dict[str, Any] |
     if evaluation is not None and restoration.name:
         evaluation["name"] = restoration.name
     return evaluation
+
+
+def read_scores(config: Config, item: Restoration, results: Path) -> dict[str, Any] | None:
+    """Read the evaluation or the check of a restoration, but none that an earlier configuration has left."""
+    if config.truth(item):
+        return read_evaluation(results, item)
+    # A stack is also checked by default if it then proves to have no gaps.
+    if config.is_checked(item) or (config.check is None and has_current_check(item, results)):
+        return read_result(layout.check(results, item.dataset, item.label))
+    return None
 
 
 def evaluation_label(evaluation: dict[str, Any]) -> str:

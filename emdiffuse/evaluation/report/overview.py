@@ -34,6 +34,7 @@ class RestorationRow:
     * findings: the defects of its stack.
     * choices: the decisions between a trained model and its fallback.
     * comparison: how much of the measured detail it has kept.
+    * warnings: its `result_warnings`. Nothing that reads like an all-clear is shown beside one.
 
     `specimens.show_specimens` adds what comes from the stores: the `procedure`, the `paragraph` for a methods
     section, and for some rows the `details`.
@@ -51,6 +52,7 @@ class RestorationRow:
         findings: Sequence[Finding] = (),
         choices: Sequence[ModelChoice] = (),
         comparison: ResultComparison | None = None,
+        warnings: Sequence[str] = (),
     ) -> None:
         self.item = item
         self.result = result
@@ -58,6 +60,7 @@ class RestorationRow:
         self.findings = list(findings)
         self.choices = choices
         self.comparison = comparison
+        self.warnings = list(warnings)
         self.details: dict[str, Any] = {}
 
         self.name = item.dataset
@@ -78,7 +81,9 @@ class RestorationRow:
         self.loss = comparison.warning if comparison else ""
         if self.loss:
             self.verdict = PlainVerdict(ERASES_DETAIL, "fault")
-        self.warns = self.verdict.mark in ("worse", "fault")
+        self.warns = bool(warnings) or self.verdict.mark in ("worse", "fault")
+        if warnings and self.verdict.mark not in ("worse", "fault"):
+            self.verdict = self.verdict._replace(mark="warned")
 
     @property
     def gain(self) -> str:
@@ -98,6 +103,8 @@ class RestorationRow:
         elif len(comparison.unjudged):
             slices = describe_slices(comparison.unjudged.tolist())
             sentence = f"In {slices}, noise and fine detail are hard to tell apart; compare them by eye."
+        elif self.warnings:
+            return ""
         else:
             sentence = "A comparison with the measured slices found no erased detail."
         return f"{sentence} {comparison.extent}".rstrip()
@@ -106,7 +113,8 @@ class RestorationRow:
     def training_verdicts(self) -> list[str]:
         """Whether a trained model is better than the shipped one. This may name other datasets."""
         verdicts = [verdict_against_shipped(self.shipped)] if self.shipped else []
-        return [f"{verdict}." for verdict in (*verdicts, *self.choices)]
+        choices = [choice for choice in self.choices if not (self.warnings and choice.use_trained)]
+        return [f"{verdict}." for verdict in (*verdicts, *choices)]
 
     @property
     def notes(self) -> list[str]:

@@ -25,7 +25,7 @@ def write_page(config: Config, results: Path, specimen: Specimen, row: Restorati
     """Write the page of a restoration beside its exported `file`, unless that page is up to date."""
     page = layout.specimen_page(results, row.item.file_name)
     made = row.procedure.facts.made
-    words = [file.name, row.paragraph, row.verdict, row.kept_detail, specimen.remarks]
+    words = [file.name, row.paragraph, row.verdict, row.kept_detail, row.warnings, specimen.remarks]
     key = f"page-of:{digest(made.hash if made else None, words, *row.findings)}"
     if Manifest(page).history == key:
         return

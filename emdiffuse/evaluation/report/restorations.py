@@ -16,7 +16,7 @@ from emdiffuse.evaluation.own_result import ResultComparison, load_or_compare
 from emdiffuse.evaluation.provenance import has_stores, needs_excerpt
 from emdiffuse.evaluation.report import pictures
 from emdiffuse.evaluation.report.excerpts import WRITE_ERRORS, open_excerpt, save_excerpt
-from emdiffuse.evaluation.report.files import read_evaluation, read_result
+from emdiffuse.evaluation.report.files import read_evaluation, read_scores
 from emdiffuse.evaluation.report.overview import RestorationRow
 from emdiffuse.evaluation.report.pictures import RestorationView, picture_bytes
 from emdiffuse.evaluation.report.reliability import trust_section
@@ -25,6 +25,7 @@ from emdiffuse.evaluation.report.shipped import gain_over_shipped
 from emdiffuse.evaluation.report.tables import add_other_restorations, metric_table
 from emdiffuse.evaluation.report.verdicts import check_section, full_verdict
 from emdiffuse.evaluation.report.viewer import build_viewer_data
+from emdiffuse.evaluation.result_warnings import result_warnings
 from emdiffuse.evaluation.verdict import Gain, format_percent
 from emdiffuse.restoration.planning.plan import read_plan
 from emdiffuse.runtime.errors import StoreError
@@ -38,7 +39,7 @@ def restoration_rows(
     """Return a row for each restoration, given the `gains_on_test_data` and the findings of each stack."""
     rows = []
     for item in config.restorations:
-        result = _read_scores(config, item, results) or {}
+        result = read_scores(config, item, results) or {}
         choices = choices_of(item, results)
         compare_with_shipped = item.model in test_gains and not choices
         shipped = (
@@ -46,7 +47,8 @@ def restoration_rows(
         )
         defects = findings.get(item.dataset, ())
         comparison = _comparison(config, item, results)
-        rows.append(RestorationRow(config, item, result, shipped, defects, choices, comparison))
+        warnings = result_warnings(config, item, results)
+        rows.append(RestorationRow(config, item, result, shipped, defects, choices, comparison, warnings))
     return rows
 
 
@@ -76,15 +78,6 @@ def load_view(
         with suppress(*WRITE_ERRORS):
             save_excerpt(config, row.item, results, view)
     return view
-
-
-def _read_scores(config: Config, item: Restoration, results: Path) -> dict[str, Any] | None:
-    """Read the evaluation or the check of a restoration, but none that an earlier configuration has left."""
-    if config.truth(item):
-        return read_evaluation(results, item)
-    if config.is_checked(item):
-        return read_result(layout.check(results, item.dataset, item.label))
-    return None
 
 
 def details_of(

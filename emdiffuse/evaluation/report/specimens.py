@@ -105,11 +105,12 @@ def _remarks_on_raw_data(results: Path, row: RestorationRow) -> list[str]:
     """Return sentences on stripes and similar artefacts, and on a slice spacing that looks wrong."""
     remarks = []
     source = row.procedure.source
-    if source.artefacts:
+    has_warnings = source.warnings is not None  # they say what is still wrong; earlier releases stored none
+    if source.artefacts and (source.destriped or not has_warnings):
         kinds = join_with_and([artefact.kind for artefact in source.artefacts])
         treatment = "Stripes were removed" if source.destriped else "This was not corrected"
         remarks.append(f"The raw data have {kinds}. {treatment}.")
     quality = read_json(layout.alignment_quality(results, row.name)) or {}
-    if doubt := quality.get("doubt"):
+    if (doubt := quality.get("doubt")) and doubt not in (source.warnings or ()):
         remarks.append(f"Check the voxel size, because {doubt}.")
     return remarks

@@ -141,6 +141,7 @@ def _results_as_json(config: Config, specimens: Sequence[Specimen]) -> list[dict
             "verdict": row.verdict.headline,
             "mark": row.verdict.mark,
             "gain": row.gain,
+            "warnings": row.warnings,
             "notes": row.notes,
             "path": row.path,
         }

@@ -59,7 +59,7 @@ def load_network(model_dir: Path | str, device: torch.device | str = "cpu") -> n
     if isinstance(spec, PluginSpec):
         # A plug-in's code may not work on the "meta" device, or in the channels-last layout.
         network = build_network(spec)
-        warn_if_edited(spec, description.made, model_dir)
+        warn_if_edited(spec, description.made, description.name)
         load_weights(model_dir, network)
         return network.to(device).eval()
     with torch.device("meta"):  # allocate nothing until the file is checked

@@ -12,8 +12,6 @@ Conventions
   the reciprocal of the anisotropy factor. Every slice of a gap is a separate image of the batch.
 """
 
-from pathlib import Path
-
 import torch
 import torch.nn.functional as F
 from torch import Tensor, nn
@@ -22,7 +20,7 @@ from emdiffuse.config.registry import NETWORKS
 from emdiffuse.core.batch import plain_estimate
 from emdiffuse.models.specs import PluginSpec
 from emdiffuse.runtime.errors import ConfigError
-from emdiffuse.runtime.progress import logger
+from emdiffuse.runtime.result_warnings import warn_of_result
 from emdiffuse.stores.provenance import Provenance, raw_file_provenance
 
 
@@ -80,17 +78,16 @@ class PluginNetwork(nn.Module):
         return output[:, :, :height, :width].to(images.dtype)
 
 
-def warn_if_edited(spec: PluginSpec, training: Provenance | None, model: Path | str) -> None:
+def warn_if_edited(spec: PluginSpec, training: Provenance | None, name: str | None) -> None:
     """Warn if the source file of a plug-in network has changed since the model was trained."""
     file = NETWORKS.tracked_file(spec.name)
     # The provenance of the training run lists the hashes of the raw files that it depended on.
     recorded = {link.hash for link in training.inputs if link.stage == "raw"} if training else set()
     if file and recorded and raw_file_provenance(file).hash not in recorded:
-        logger.warning(
-            "%s: this plug-in has changed since %s was trained, so the results may be wrong; restore the "
-            "file, or train the model again",
+        warn_of_result(
             file,
-            model,
+            f"this plug-in has changed since {name or 'the model'} was trained, so the results may be wrong; "
+            "restore the file, or train the model again",
             extra={"about_model": True},  # shown even where the messages of small restorations are hidden
         )
 

@@ -373,7 +373,7 @@ class MainProcessListener(EventListener):
             stopped = [job for job in jobs if SILENT_END_PHRASE in job.reason]
             self.run.record.update(stopped, state="waiting", reason="")
             print("The run was stopped; start it again to do what is left.", file=sys.stderr)
-        print_findings(self.run.results, self.run.config.datasets, self.run.config.restorations)
+        print_findings(self.run.results, self.run.config.datasets)
 
         has_report = any(job.rule == "report" and job.state == "done" for job in jobs)
         # A job that failed in the same way in several attempts is listed once.

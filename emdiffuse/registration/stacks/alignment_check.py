@@ -5,7 +5,6 @@ dictionary that is saved as the quality file. A *field* is a box (y, x) that is 
 `facts` of a volume are its metadata.
 """
 
-import logging
 from math import isqrt, prod
 from pathlib import Path
 from typing import Any
@@ -40,8 +39,9 @@ from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.files.atomic import atomic_folder, write_json
 from emdiffuse.runtime.files.embedded import PROGRAM
 from emdiffuse.runtime.memory import ResultCache
-from emdiffuse.runtime.mentions import with_user_paths
+from emdiffuse.runtime.mentions import announce, with_user_paths
 from emdiffuse.runtime.progress import logger
+from emdiffuse.runtime.result_warnings import collect_warnings, collected_warnings, warn_of_result
 from emdiffuse.runtime.wording import format_distance
 from emdiffuse.stores.array import Array, link_array
 from emdiffuse.stores.digests import slice_digests
@@ -169,7 +169,8 @@ def check_alignment(volume: Path, alignment: Alignment, out: Path, quality: Path
             f"{volume}: the slices are not aligned: {reason}; set `alignment: {{method: elastic}}` "
             "to align them, or raise `alignment.tolerance` of the dataset"
         )
-    link_registered(opened, report, out)
+    with collect_warnings():
+        link_registered(opened, report, out)
 
 
 def quality_report(volume: Volume, quality: AlignmentQuality) -> dict[str, Any]:
@@ -208,15 +209,19 @@ def link_registered(
     * memory: the cached results of the alignment, which are stored with the volume.
     """
     name = report["dataset"]
-    confirmed = report["aligned"] and report["conclusive"]
     conclusion = volume.facts.with_file_names(report["conclusion"])
-    logger.log(logging.INFO if confirmed else logging.WARNING, "%s: %s", name, conclusion)
+    if not report["aligned"] or report["jumps"]:
+        warn_of_result(name, conclusion)
+    elif report["conclusive"]:
+        logger.info("%s: %s", name, conclusion)
+    else:
+        announce("%s: %s", name, conclusion)
     summary = {
         key: value
         for key, value in report.items()
         if key not in ("program", "dataset", "pairs", "slices", "regions", "reason", "caveat")
     }
-    metadata = volume.facts
+    metadata = volume.facts.but(warnings=collected_warnings(volume.facts.warnings))
     if metadata.findings is not None:  # derived volumes and those of earlier versions were never examined
         with with_user_paths({volume.path: name}):  # an aligned volume still lies in its work folder
             metadata = metadata.but(findings=findings_with_changes(volume, CachedVolume(volume)))

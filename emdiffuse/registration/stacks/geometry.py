@@ -17,6 +17,7 @@ from emdiffuse.config.voxel_sizes import size_setting
 from emdiffuse.readers.base import Source
 from emdiffuse.runtime.progress import logger, silence_logging
 from emdiffuse.runtime.remedies import Remedy, advise
+from emdiffuse.runtime.result_warnings import collect_warning
 from emdiffuse.runtime.status import REPEAT_IN_WORKFLOW_LOG
 from emdiffuse.runtime.wording import format_distance
 from emdiffuse.stores.placement import known_pixel_size
@@ -42,6 +43,7 @@ def warn_of_geometry(dataset: Dataset, open_source: Callable[[], Source]) -> Non
         conversion = ConversionSettings.of(dataset)
         size = agreed_voxel_size(source, conversion.voxel_size, conversion.override, square=False)
     if doubt := doubt_about_geometry(source, size, dataset.instrument):
+        collect_warning(source.name, doubt.fact.removeprefix(f"{source.name}: "))
         logger.warning("%s", doubt.message(), extra=REPEAT_IN_WORKFLOW_LOG)
 
 

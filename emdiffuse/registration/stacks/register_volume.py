@@ -15,7 +15,7 @@ interruption (`runtime.journal`). The transforms end up beside the quality file,
 from collections.abc import Iterator, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import cast
 
 import numpy as np
 
@@ -46,6 +46,7 @@ from emdiffuse.runtime.files.work_folders import join_work_folder
 from emdiffuse.runtime.journal import NO_JOURNAL, Journal, WorkerSlot
 from emdiffuse.runtime.memory import ResultCache, current_build_digest
 from emdiffuse.runtime.progress import logger
+from emdiffuse.runtime.result_warnings import collect_warnings
 from emdiffuse.runtime.threads import thread_count
 from emdiffuse.stores.array import Array, Box, create_image_array
 from emdiffuse.stores.placement import GridStep
@@ -72,7 +73,11 @@ def align_volume(job: AlignmentJob, out: Path, quality: Path, figure: Path) -> N
     write_json(quality, report)
     draw_alignment(job.source, stack, sentence, figure)
     provenance = None if result is job.volume else with_checksum(job.result, job.checksum)
-    link_registered(result, report, out, provenance, job.memory)
+    # The conclusion repeats the warnings of the measurement, which an earlier job may have given.
+    with collect_warnings():
+        if job.transforms_file:
+            warn_of_level(job.transforms_file, cast(int, job.volume.made.reading().get("level", 0)))
+        link_registered(result, report, out, provenance, job.memory)
 
 
 def write_shards(array: Array, stack: AlignedSource, digests: Sequence[str], journal: Journal) -> None:
@@ -183,8 +188,6 @@ class AlignmentJob:
             return StackAlignment(earlier)
         # Given transforms may refer to the uncropped slices; the placement says how the volume was cropped.
         if self.transforms_file:
-            reading: Any = self.volume.made.settings.get("reading", {})
-            warn_of_level(self.transforms_file, reading.get("level", 0))
             self.source.placement = self.volume.placement
         z, _, x = self.volume.voxel_size
         # Given transforms need no journal, so no work folder is left behind if their file is refused.

@@ -64,11 +64,13 @@ from emdiffuse.restoration.planning.renewal import renew_store
 from emdiffuse.restoration.planning.tile_size import fit_tiling
 from emdiffuse.restoration.planning.untrained_gaps import describe_untrained_gaps
 from emdiffuse.restoration.running.skipping import estimate_tiles, save_expected_tiles
+from emdiffuse.restoration.running.unfamiliar_noise import warn_if_noisy
 from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.runtime.files.inputs import require_not_an_input
 from emdiffuse.runtime.files.outputs import require_replaceable_file
 from emdiffuse.runtime.mentions import announce
 from emdiffuse.runtime.progress import logger
+from emdiffuse.runtime.result_warnings import collected_warnings, warn_of_result
 from emdiffuse.runtime.status import require_latest_run
 from emdiffuse.stores.array import SHARD_SHAPE
 from emdiffuse.stores.context import require_neighbours
@@ -158,6 +160,9 @@ def plan_chain(
         plan = _with_verdict_metadata(with_stored_choices(started, plan), volume)
     else:
         plan = with_noise_verdicts(plan, volume)
+    if not plan.facts.denoising:
+        warn_if_noisy(volume, description, range(plan.slices))
+    plan = plan.but(facts=plan.facts.but(warnings=collected_warnings(volume.facts.warnings)))
 
     # List the models' training files, each once, and create the stores.
     if not temporary:
@@ -286,14 +291,18 @@ def _check_model(model: ModelRef, volume: Volume) -> None:
     description = read_description(model)
     size = volume.voxel_size[2] / description.scale
     if volume.voxel_size[2] != UNKNOWN_PIXEL_SIZE and (warning := description.pixel_size_warning(size)):
-        logger.warning("%s: %s", volume.path, warning)
+        warn_of_result(volume.path, warning)
     if warning := description.underperformance_warning:
-        logger.warning("%s", warning)
+        warn_of_result(volume.path, warning)
     if description.context:
         require_neighbours(volume)
     if not model.is_shipped:  # shipped weights are verified by their checksum instead
         is_plugin = description.network.architecture == "plugin"
         require_finite_weights(model.folder / WEIGHTS_FILE, buffers=is_plugin)
+    if description.network.architecture == "plugin":
+        from emdiffuse.models.networks.plugin import warn_if_edited  # loads PyTorch
+
+        warn_if_edited(description.network, description.made, description.name)
 
 
 def _choose_denoiser(chain: StepChain, volume: Volume) -> str | None:
@@ -450,12 +459,12 @@ def _check_gaps(grid: SliceGrid, volume: Volume, description: ModelDescription, 
     if untrained:
         pixel_size = known_pixel_size(volume.voxel_size[2])
         message = describe_untrained_gaps(grid, untrained, description.factors, pixel_size)
-        logger.warning("%s: %s", volume.path, volume.facts.with_file_names(message))
+        warn_of_result(volume.path, volume.facts.with_file_names(message))
     if end_slices := sorted(set(grid.missing) & set(grid.bounding_slices)):
-        logger.warning(
-            "%s: %s cannot be filled in at an end of the volume, so the nearest good slice is copied",
+        slices = volume.facts.with_file_names(describe_slices(end_slices))
+        warn_of_result(
             volume.path,
-            volume.facts.with_file_names(describe_slices(end_slices)),
+            f"{slices} cannot be filled in at an end of the volume, so the nearest good slice is copied",
         )
 
 

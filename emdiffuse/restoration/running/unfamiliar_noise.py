@@ -10,7 +10,7 @@ from emdiffuse.imaging.noise import directional_noise_ratios, median_haar_noise_
 from emdiffuse.imaging.resampling import enlarge
 from emdiffuse.models.description import ModelDescription
 from emdiffuse.restoration.planning.probes import spread_windows
-from emdiffuse.runtime.progress import logger
+from emdiffuse.runtime.result_warnings import warn_of_result
 from emdiffuse.stores.volume import Volume
 
 
@@ -19,7 +19,7 @@ def warn_if_noisy(volume: Volume, description: ModelDescription, slices: Sequenc
     if description.noise is None and description.input_noise is None:
         return
     if warning := unfamiliar_noise(volume, description, slices):
-        logger.warning("%s: %s", volume.path, warning)
+        warn_of_result(volume.path, warning)
 
 
 def unfamiliar_noise(volume: Volume, description: ModelDescription, slices: Sequence[int]) -> str | None:

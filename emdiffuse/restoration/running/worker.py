@@ -22,7 +22,7 @@ import numpy as np
 
 from emdiffuse.config import layout
 from emdiffuse.core.tiles import Tile
-from emdiffuse.models.description import model_provenance, read_description
+from emdiffuse.models.description import model_provenance
 from emdiffuse.models.devices import resolve_device
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.restoration.output.assembly import TileValues
@@ -32,7 +32,6 @@ from emdiffuse.restoration.running.regions import ShardRegion
 from emdiffuse.restoration.running.shards import Index, OutputShards, assign_workers, region_index
 from emdiffuse.restoration.running.skipping import needed_tiles
 from emdiffuse.restoration.running.strips import StripStore
-from emdiffuse.restoration.running.unfamiliar_noise import warn_if_noisy
 from emdiffuse.runtime.errors import StoreError
 from emdiffuse.runtime.files.permissions import remove_until_rewritten
 from emdiffuse.runtime.helpers import HelperProcess, ProgressCallback
@@ -75,8 +74,6 @@ def restore(
         if provenance and model_provenance(str(folder)).hash != provenance.hash:
             raise StoreError(f"{folder}: changed since the plan was made; run the stage `plan` again")
     remove_until_rewritten(layout.comparison(plan.restored))  # new voxels may differ under the same hash
-    if worker == 1 and not plan.facts.denoising:
-        warn_if_noisy(volume, read_description(plan.model), range(plan.slices))
     engine = Engine(partial(_load_model, model or plan.model, device, precision, compilation), batch)
     _Worker(plan, volume, engine, worker, workers, processes).run(reuse or {})
     plan.mark_done(done)

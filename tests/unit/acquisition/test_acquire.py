@@ -268,7 +268,7 @@ def test_loss_of_an_extended_header_gets_a_warning(caplog, has_extended_header):
     with mrcfile.new("tilt.mrc", SMALL.astype(np.int16)) as file:
         if has_extended_header:
             file.set_extended_header(np.ones(16, "u1").view("V1"))
-    warn_of_lost_tilt_angles(write_volume(OUT, SMALL, SIZE, sources=[raw_file("a") | {"path": "tilt.mrc"}]))
+    warn_of_lost_tilt_angles([Path("tilt.mrc")])
     assert ("tilt angles" in caplog.text) == has_extended_header
 
 

@@ -6,8 +6,7 @@ import numpy as np
 import pytest
 from helpers import raw_file
 
-from emdiffuse.acquisition.defects.evidence import save_arrays
-from emdiffuse.config import Restoration, layout
+from emdiffuse.config import layout
 from emdiffuse.evaluation import findings
 from emdiffuse.stores.facts import VolumeMetadata
 from emdiffuse.stores.findings import Finding
@@ -94,22 +93,6 @@ def test_slice_is_named_by_its_file_or_by_the_only_source(slice_files, sources, 
 )
 def test_summary_counts_the_uncorrected_defects(kinds, summary):
     assert findings.summarise_findings([finding(kind, 1) for kind in kinds]) == summary
-
-
-def test_loss_is_reported_only_for_the_store_that_it_was_found_in(tmp_path):
-    saved = {
-        "sound": (CONVERTED.hash, ""),
-        "replaced": ("other", "Lost."),
-        "wiped": (CONVERTED.hash, "Lost."),
-    }
-    for name, (made, warning) in saved.items():
-        store = layout.restored_store(tmp_path, name, "m")
-        write_metadata(store)
-        save_arrays(layout.comparison(store), {"hash": made, "warning": warning})
-    restorations = [Restoration(dataset=name, model="m") for name in ("unfinished", *saved)]
-    assert findings.loss_warnings(tmp_path, restorations) == ["Warning: wiped/m: Lost."]
-    *lines, rest = findings.loss_warnings(tmp_path, 50 * restorations[-1:])
-    assert f"and {50 - len(lines)} more" in rest
 
 
 def test_findings_are_given_as_json_with_their_dataset():

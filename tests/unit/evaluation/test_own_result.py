@@ -14,11 +14,11 @@ from scipy.ndimage import gaussian_filter
 from typer.testing import CliRunner
 
 from emdiffuse.cli import app
-from emdiffuse.config import Restoration, layout
+from emdiffuse.config import Config, Restoration, layout
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.evaluation import own_result
-from emdiffuse.evaluation.findings import loss_warnings
 from emdiffuse.evaluation.own_result import compare_result, load_or_compare
+from emdiffuse.evaluation.result_warnings import result_warnings
 from emdiffuse.restoration.output.stitch import pyramid
 from emdiffuse.restoration.planning.plan import read_plan
 from emdiffuse.restoration.planning.planner import make_plan
@@ -148,8 +148,9 @@ def restore(sampler, *options):
     return {"datasets": {"a": DATASET}, "models": models, "restorations": [restoration]}
 
 
-def warnings_of_run():
-    return loss_warnings(RESULTS, [Restoration(dataset="a", model="m")])
+def warnings_of(config):
+    config = Config.model_validate(config)
+    return result_warnings(config, config.restorations[0], RESULTS)
 
 
 @pytest.fixture(scope="module")
@@ -174,7 +175,7 @@ def folder(converted, tmp_path, monkeypatch):
 @pytest.mark.slow
 def test_project_warns_of_a_loss_until_its_remedy_is_taken(folder):
     config = restore({"consistent": False})
-    (warning,) = warnings_of_run()
+    (warning,) = warnings_of(config)
     assert "slices 2-5 than noise can explain" in warning and "`sampler.consistent: true`" in warning
 
     # The result of an earlier version is compared for the report, and that outlasts the input.
@@ -191,7 +192,7 @@ def test_project_warns_of_a_loss_until_its_remedy_is_taken(folder):
     for store in STORES:
         shutil.move(store.with_suffix(".away"), store)
     restore({"consistent": True})
-    assert not warnings_of_run()
+    assert not warnings_of(config)
     kept = load_or_compare(read_plan(PLAN)).kept
     np.testing.assert_allclose(kept, [1, np.nan, 1, 1, 1, 1], atol=0.01)
 

@@ -10,14 +10,16 @@ from typing import Any, NamedTuple
 
 from emdiffuse.config import Config, Restoration, layout
 from emdiffuse.decision.record import with_decisions
-from emdiffuse.evaluation.findings import finding_lines, findings_by_dataset, loss_warnings
+from emdiffuse.evaluation.findings import finding_lines, findings_by_dataset
+from emdiffuse.evaluation.provenance import has_current_check
 from emdiffuse.evaluation.report.captions import model_name
+from emdiffuse.evaluation.result_warnings import result_warnings, warning_lines
 from emdiffuse.project.exports import exported_file
 from emdiffuse.project.running.status.jobs import ScheduledJob
 from emdiffuse.runtime.errors import escape_controls
 from emdiffuse.runtime.files.additions import json_or_empty
 from emdiffuse.runtime.files.atomic import write_json
-from emdiffuse.runtime.wording import abbreviated_list
+from emdiffuse.runtime.wording import abbreviated_list, plural
 
 MAX_ROWS = 30
 """Most results in the table; the report has all."""
@@ -68,17 +70,20 @@ def print_results(
             subject = (abbreviated_list(model.datasets, 2), name, "", metrics.get("verdict", ""))
             rows.append(ResultRow(*subject, *_location(job, submitted)))
     stores = []
+    warnings = {}
     for item in config.restorations:
         if job := finished.get(("pyramid", f"{item.dataset}/{item.label}")):
-            subject = _describe_restoration(config, item, entries.get(job.name, {}))
+            warnings[item.title] = result_warnings(config, item, results)
+            subject = _describe_restoration(config, item, entries.get(job.name, {}), warnings[item.title])
             rows.append(ResultRow(*subject, *_location(job, submitted)))
             stores.append(rows[-1])
         elif item.key in undecided:
             rows.append(ResultRow(item.dataset, "", "", "No result; see the error below", "", ""))
 
-    lines = _format_table(rows)
+    lines = _format_table(rows) + warning_lines(warnings)
     lines += [note for entry in entries.values() for note in entry.get("notes", ())][:MAX_ROWS]
-    has_untested = any(not (config.is_checked(item) or config.truth(item)) for item in config.restorations)
+    unchecked = (item for item in config.restorations if not (config.is_checked(item) or config.truth(item)))
+    has_untested = any(not has_current_check(item, results) for item in unchecked)
     if has_report and has_untested and config.check is None:
         lines.append("To test every result on its own data, add `check: true` to the configuration.")
     if exports := [exported_file(Path(job.outputs[0])) for job in done if job.rule == "export_result"]:
@@ -92,12 +97,13 @@ def print_results(
 
 
 def _describe_restoration(
-    config: Config, item: Restoration, entry: Mapping[str, Any]
+    config: Config, item: Restoration, entry: Mapping[str, Any], warnings: Sequence[str]
 ) -> tuple[str, str, str, str]:
     """Return the specimen, the models, the variant and the verdict; `entry` is what the report says."""
     models = " + ".join(model_name(config, name) for name in (item.denoiser, item.model) if name)
     gain = f" ({entry['gain']})" if entry.get("gain") else ""
-    return item.dataset, models, entry.get("differences", ""), entry.get("verdict", "") + gain
+    parts = [entry.get("verdict", "") + gain, plural(len(warnings), "warning") if warnings else ""]
+    return item.dataset, models, entry.get("differences", ""), "; ".join(filter(None, parts))
 
 
 def _location(job: ScheduledJob, submitted: Collection[ScheduledJob]) -> tuple[str, str]:
@@ -117,9 +123,9 @@ def _format_table(rows: Sequence[ResultRow]) -> list[str]:
     return [*lines, f"and {len(rows) - MAX_ROWS} more"] if len(rows) > MAX_ROWS else lines
 
 
-def print_findings(results: Path, datasets: Iterable[str], restorations: Iterable[Restoration] = ()) -> None:
-    """List what was found in the slices of some datasets, and which restorations have erased detail."""
-    print_lines(finding_lines(findings_by_dataset(results, datasets)) + loss_warnings(results, restorations))
+def print_findings(results: Path, datasets: Iterable[str]) -> None:
+    """List what was found in the slices of some datasets."""
+    print_lines(finding_lines(findings_by_dataset(results, datasets)))
 
 
 def print_unlisted(config: Config, folder: Path) -> None:

@@ -74,7 +74,7 @@ def _restoration_steps(config: Config, item: Restoration, rules: Collection[str]
         if item.denoiser:
             steps.append(f"denoise with {model_name(config, item.denoiser)}")
         verb_for_images = "enlarge" if task.scale > 1 else "denoise"
-        verb = "fill gaps" if task.volumetric else verb_for_images
+        verb = "fill any gaps" if task.volumetric else verb_for_images
         steps.append(f"{verb} with {model_name(config, item.model)}")
     return steps + [step for rule, step in LATER_STEPS.items() if rule in rules]
 

@@ -460,7 +460,7 @@ def test_dry_run_shows_every_job_although_the_profile_is_quiet(capsys):
 @pytest.mark.parametrize(("executor", "is_shown"), [("dryrun", True), ("local", False)])
 def test_dry_run_ends_with_the_steps_that_are_left_the_jobs_and_their_time(executor, is_shown, capsys):
     Snakemake("plan", "restore", "stitch", "pyramid", "check", executor=executor, check=True).start().end()
-    steps = r"a/m +fill gaps with linear, check\nIts 5 jobs would take roughly \d+ s;.*\n$"
+    steps = r"a/m +fill any gaps with linear, check\nIts 5 jobs would take roughly \d+ s;.*\n$"
     assert bool(re.search(steps, capsys.readouterr().err)) == is_shown
 
 

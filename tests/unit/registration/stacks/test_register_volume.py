@@ -121,6 +121,7 @@ def test_moved_volume_records_its_moves_its_gaps_and_its_new_range(job_with, tmp
 
 
 def test_still_volume_is_linked_and_called_too_small_only_once(job_with, tmp_path, caplog):
+    caplog.set_level("INFO", logger="emdiffuse")
     job = job_with()
     result, report = registered(job, tmp_path)
     assert result.array.chunk_path((0, 0, 0)).samefile(job.volume.array.chunk_path((0, 0, 0)))
