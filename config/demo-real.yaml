@@ -38,7 +38,7 @@ restorations:
   # `even` gives measured and generated slices the same texture; without it, rows of dots show along z
   - {dataset: medulla_60nm, model: vemdiffuse, sampler: {even: true}}
   - {dataset: medulla_60nm, model: vemdiffuse-tuned, sampler: {even: true}}
-  - {dataset: medulla_noisy, model: emdiffuse-n, sampler: {neighbours: true}}
+  - {dataset: medulla_noisy, model: emdiffuse-n}
   - {dataset: medulla_coarse, model: emdiffuse-r}
   # the spread of the samples is the uncertainty; other fields, which have ground truth, calibrate it to intervals
   - dataset: brain_noisy

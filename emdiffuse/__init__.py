@@ -6,8 +6,6 @@ A notebook needs `open` and `restore` alone; ``docs/tutorials/python.md`` shows 
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
-from emdiffuse.enhance import DEFAULT_MODEL
-
 if TYPE_CHECKING:
     from emdiffuse.enhance.lazy import Restored, Scan
     from emdiffuse.evaluation.checks.denoising import NoiseCheck
@@ -71,7 +69,7 @@ def open(source: Any, *, voxel_size: Any = None, **settings: Any) -> "Scan":
 
 def restore(
     source: Any,
-    model: Any = DEFAULT_MODEL,
+    model: Any = None,
     *,
     instrument: str | None = None,
     denoiser: Any = None,
@@ -89,13 +87,14 @@ def restore(
     ----------
     source : path, URL or array
         Any input of `open`, or its result.
-    model : str or path
+    model : str or path, optional
         A pretrained model ("emdiffuse-n" for noisy images, "emdiffuse-r" for coarse ones, "vemdiffuse" for
-        the gaps between the slices of a volume), or the folder of another one. By default, stacks are
-        denoised with their neighbouring slices. If you name a denoiser, pass `neighbours=True` for that.
+        the gaps between the slices of a volume), or the folder of another one. Without it and without an
+        `instrument`, the data are only denoised, whereas a project would also fill their gaps.
     instrument : {"fib-sem", "sbf-sem", "serial-sections"}, optional
         How a volume was acquired. It is then corrected, aligned, denoised and filled, as far as it needs.
-        `model`, `thickness` and `align` override this.
+        `model`, `thickness` and `align` override this. Without it, a model that fills gaps gets the steps of
+        "fib-sem"; a large source then needs `align`, because an alignment reads all of it at once.
     denoiser : str or path, optional
         The model of the denoising step; the other steps stay as they are.
     samples : int
@@ -147,7 +146,7 @@ def restore(
 
 
 def check(
-    source: Any, model: Any = DEFAULT_MODEL, *, second_scan: Any = None, **settings: Any
+    source: Any, model: Any = None, *, second_scan: Any = None, **settings: Any
 ) -> "GapCheck | NoiseCheck | EnlargementCheck":
     """Test a model on the user's own data, without ground truth.
 
@@ -159,7 +158,7 @@ def check(
     ----------
     source : path, URL or array
         Any input of `restore`, or its result.
-    model : str or path
+    model : str or path, optional
         The model to test, as for `restore`.
     second_scan : path, URL or array, optional
         For a denoiser: a second scan of the same field, aligned to the first.
@@ -197,8 +196,8 @@ def check(
 
     # A result of `restore` is tested as it is, unless another model or other settings are given. Its input is
     # then restored again, by default with the model that was named for it.
-    if isinstance(source, Restored) and (settings or model is not DEFAULT_MODEL):
-        if model is DEFAULT_MODEL and source.settings.named_model:
+    if isinstance(source, Restored) and (settings or model is not None):
+        if model is None and source.settings.named_model:
             model = source.settings.named_model.as_typed
         source = source.scan
     with advising(python_call("check", source, model, settings | {"second_scan": second_scan})):

@@ -120,7 +120,7 @@ class DiscoveryOptions:
             results=results,
             reading=reading,
             repair=request.repair,
-            canvas=bool(request.align or request.instrument),
+            canvas=bool(request.align or explicit),
             any_names=model is not None and not (model.fills_gaps or model.context),
             uses_neighbours=request.sampler.neighbours is not False and not enlarges,
         )

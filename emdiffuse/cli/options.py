@@ -37,14 +37,14 @@ READING_PANEL = "Advanced options for reading the input"
 SAMPLER_KEYS = (
     KeyOption("strength", "0..1", "How strongly images or slices are denoised; 0 leaves them unchanged."),
     KeyOption(
-        "neighbours", help="Denoise each slice together with its neighbours. On, unless --model is given."
+        "neighbours", help="Denoise each slice together with its neighbours. By default, if they are close."
     ),
     KeyOption(
         "consistent", help="Make the result average to thick slices. By default only if they are clean."
     ),
     KeyOption(
         "denoise_first",
-        help="With --instrument: denoise all slices, or none. By default their noise decides.",
+        help="Before gaps are filled, denoise all slices, or none. By default their noise decides.",
     ),
     KeyOption("hide_annotations", help="Leave text, scale bars and padding as they are. On by default."),
     KeyOption("empty", "plain|mark|restore", "`restore` treats empty regions, such as resin, like tissue."),
@@ -101,8 +101,7 @@ selection_options = section_options(
 )
 
 
-# Typer passes these defaults to the parser, like the names that users type.
-DEFAULT_DENOISER: Any = "emdiffuse-n"
+# Typer passes this default to the parser, like the names that users type.
 DEFAULT_GAP_FILLER: Any = "vemdiffuse"
 
 
@@ -111,7 +110,7 @@ def _model_option(name: str, help: str) -> Any:
 
 
 ModelOption = Annotated[
-    ModelRef,
+    ModelRef | None,
     _model_option(
         "--model",
         "A pretrained model (see `emdiffuse models`), or the folder of a trained one. Without it or "
@@ -164,7 +163,7 @@ InstrumentOption = Annotated[
     ),
 ]
 ThicknessOption = Annotated[
-    float,
+    float | None,
     typer.Option(
         min=0,
         max=1,
@@ -175,9 +174,11 @@ ThicknessOption = Annotated[
     ),
 ]
 AlignOption = Annotated[
-    bool,
+    bool | None,
     typer.Option(
-        help="First align the slices of a volume; by default --instrument decides.", show_default=False
+        "--align/--no-align",
+        help="First align the slices of a volume; by default if they need it.",
+        show_default=False,
     ),
 ]
 DriftOption = Annotated[
@@ -211,7 +212,7 @@ TissueMaskOption = Annotated[
     ),
 ]
 TileOption = Annotated[
-    int,
+    int | None,
     typer.Option(
         help="Tile size in pixels; by default the fastest that needs at most 0.8 GB.",
         metavar="PIXELS",
@@ -236,7 +237,7 @@ def input_options(
     instrument: InstrumentOption = None,
     factor: FactorOption = None,
     voxel_size: VoxelSizeOption = None,
-    thickness: ThicknessOption = 0.0,
+    thickness: ThicknessOption = None,
     reading: Reading,
     repair: RepairOption = False,
     override: OverrideOption = False,
@@ -251,7 +252,7 @@ def input_options(
         factor=None if factor is None else parse_factor(factor),
         voxel_size=None if voxel_size is None else parse_voxel_size(voxel_size, "--voxel-size"),
         instrument=instrument,
-        thickness=thickness,
+        thickness=thickness or 0.0,
         reading=reading,
         override=override,
         tissue_mask=tissue_mask,
@@ -264,21 +265,22 @@ def input_options(
 def enhancement_options(
     context: typer.Context,
     *,
-    model: ModelOption = DEFAULT_DENOISER,
+    model: ModelOption = None,
     denoiser: DenoiserOption = None,
     sampler: Sampler,
     request: Enhancement,
-    align: AlignOption = False,
+    align: AlignOption = None,
     drift: DriftOption = Drift.keep,
     frames: FramesOption = False,
-    tile: TileOption = 256,
+    tile: TileOption = None,
     precision: PrecisionOption = Precision.auto,
 ) -> Enhancement:
     """Return the settings of `enhance`, `watch` and `check`."""
-    tiling = parse_options(Tiling, {"tile": tile} if was_given(context, "tile") else {"fit": True})
+    from emdiffuse.enhance.settings import with_model
+
+    tiling = parse_options(Tiling, {"fit": True} if tile is None else {"tile": tile})
     request = replace(
-        request,
-        model=model,
+        with_model(request, model),
         sampler=sampler,
         align=align,
         drift=str(drift),
@@ -300,7 +302,7 @@ def viewing_options(
     uncertainty: Annotated[
         bool, typer.Option("--uncertainty", help="Also show the uncertainty.", rich_help_panel=ADVANCED_PANEL)
     ] = False,
-    align: AlignOption = False,
+    align: AlignOption = None,
     drift: DriftOption = Drift.keep,
     frames: FramesOption = False,
 ) -> Enhancement:

@@ -220,7 +220,8 @@ class Alignment(Section):
 
     method: Literal["auto", "check", "shift", "rigid", "affine", "elastic", "warp", "if-needed"] = Field(
         "auto",
-        description="`check` only measures, and `auto` warps pairs and checks volumes. `shift`, `rigid`, "
+        description="`check` only measures. `auto` warps pairs, aligns the volumes that are restored if they "
+        "need it, and checks the others. `shift`, `rigid`, "
         "`affine` and `elastic` name the most flexible transform that a slice may get. For a volume, `warp` "
         "and `if-needed` equal `elastic`. In a block face, `if-needed` and `shift` do not search for "
         "mirrored or far rotated slices.",
@@ -328,10 +329,10 @@ class Dataset(Reading):
         description="A file or store in a supported format, an array in one (file.h5:/path), a folder of "
         "numbered slices, a pattern of them (`s_{z}.tif`), or a URL.",
     )
-    images: bool = Field(
-        False,
-        description="Whether the source holds separate images rather than the slices of a volume. Unless "
-        "you write `false`, slices that are only denoised count as images. With `degrade`, only the degraded "
+    images: bool | None = Field(
+        None,
+        description="Whether the source holds separate images rather than the slices of a volume. By "
+        "default, slices that are only denoised count as images. With `degrade`, only the degraded "
         "images are written.",
     )
     voxel_size: VoxelSize | None = Field(
@@ -352,9 +353,9 @@ class Dataset(Reading):
         "has the original contrast.",
     )
     float32: bool | Literal["auto"] = added_field(
-        False,
+        "auto",
         description="Store and restore a `source` as float32. `auto` does so for images of only a few "
-        "counts, and is the default unless they train a model.",
+        "counts.",
     )
     repair: bool | RepairKind | tuple[RepairKind, ...] = Field(
         False,
@@ -413,8 +414,8 @@ class Dataset(Reading):
             return values
         instrument = Instrument(values["instrument"])
         alignment = values.get("alignment", {})
-        if isinstance(alignment, dict):
-            alignment = {"method": instrument.alignment, **alignment}
+        if isinstance(alignment, dict) and alignment.get("method", "auto") == "auto":
+            alignment = {**alignment, "method": instrument.alignment}
         return {
             "slice_thickness": instrument.thickness,
             **values,
@@ -453,7 +454,7 @@ class Dataset(Reading):
         """Refuse the keys that say how a `source` is read, except for those that also apply to pairs."""
         allowed = PAIR_READING_KEYS if self.pairs else ()
         keys = [key for key in self.reading.changed if key not in allowed]
-        if self.float32:
+        if self.float32 is True:
             keys.append("float32")
         if self.images and self.degrade is None:
             keys.append("images")

@@ -103,13 +103,12 @@ class Sampler(Section):
     neighbours: bool | None = added_field(
         None,
         description="Denoise each slice together with its neighbours. The default for close slices of raw "
-        "data, unless a model is named.",
+        "data.",
     )
     denoise_first: bool | None = added_field(
         None,
-        description="With an instrument or a `denoiser`, true denoises all slices, false none, and by "
-        "default their noise decides. Otherwise only the network sees noisy slices denoised; a configuration "
-        "must ask for that, unless the model was trained on disturbed slices, as `vemdiffuse` was.",
+        description="Before gaps are filled, true denoises all slices and false none; by default their noise "
+        "decides. In a derived dataset without a `denoiser`, only the network sees them denoised.",
     )
     smooth_uncertainty: bool | None = added_field(
         None,

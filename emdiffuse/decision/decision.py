@@ -4,7 +4,7 @@
 step     when                                         model
 =======  ===========================================  ====================================
 Correct  the slices form a volume
-Align    the user or the instrument asks for it
+Align    gaps are filled, or an instrument is named
 Denoise  there are no gaps, or the slices are noisy   `denoiser`, `model`, or emdiffuse-n
 Fill     slices are far apart, uneven or left out     `model`, or vemdiffuse
 Enlarge  the `model` does so                          `model`
@@ -19,7 +19,7 @@ steps.
   stack. Thick slices get back a share of their fine detail.
 * The *sampler* is the part of the request that says how the models are run.
 * emdiffuse-n is the shipped denoiser, and also the name of its task. vemdiffuse is the shipped gap filler.
-* An *instrument* is the kind of microscope. Naming one adds steps around the model (`Request.adds_steps`).
+* An *instrument* is the kind of microscope. Gaps are filled with the steps of FIB-SEM unless one is named.
 """
 
 from dataclasses import replace
@@ -159,7 +159,7 @@ def default_model(survey: InputSurvey) -> ModelRef:
 def default_denoiser(request: Request) -> ModelRef:
     """Return the shipped denoiser, named by its number if vemdiffuse is."""
     model = request.named_model
-    if model and model.pinned and model.name == SHIPPED_GAP_FILLER.name and request.adds_steps:
+    if model and model.pinned and model.name == SHIPPED_GAP_FILLER.name:
         return replace(SHIPPED_DENOISER, pinned=True)
     return SHIPPED_DENOISER
 
@@ -213,7 +213,7 @@ def _correction_step(
     """Return the correction step if the input is treated as a volume."""
     reading = request.reading
     has_volume_options = bool(reading.without or reading.damage_mask)  # `without` lists slices to leave out
-    is_volume = survey.stack and (request.adds_steps or has_volume_options)
+    is_volume = survey.stack and (request.instrument or has_volume_options)
     model_needs_volume = description.fills_gaps or description.context  # the latter sees neighbouring slices
     if not (is_volume or model_needs_volume):
         return None
@@ -221,32 +221,28 @@ def _correction_step(
 
 
 def _alignment_step(request: Request, survey: InputSurvey, description: ModelDescription) -> Align | None:
-    """Return the alignment step if it is requested, and the input is a volume."""
+    """Return the alignment step of a volume, unless it is switched off."""
     is_volume = description.fills_gaps or (request.instrument and survey.stack)
-    if not (request.align and is_volume):
+    if request.align is False or not is_volume:
         return None
-    return Align(IF_NEEDED if request.align == IF_NEEDED else "elastic")
+    return Align("elastic" if request.align is True else IF_NEEDED)
 
 
 def _denoising_step(request: Request, survey: InputSurvey, model: ModelRef) -> Denoise:
     """Return the denoising step for an input whose gaps are not filled."""
     sampler = request.sampler
-    if sampler.denoise_first is False and request.adds_steps:
+    if sampler.denoise_first is False and request.instrument:
         return Denoise(model, "none", neighbours=bool(sampler.neighbours))
     if sampler.neighbours is not None:
         return Denoise(model, "all", sampler.neighbours)
 
-    description = read_description(model)
-    # A denoiser that is named as the `model` runs as it was trained.
-    is_run_as_trained = _has_chosen_model(request) and not request.denoiser
-    takes_neighbours = description.denoises_images and (description.neighbours or not is_run_as_trained)
     has_close_slices = survey.stack and not are_distant(survey.slice_distance)
-    return Denoise(model, "all", takes_neighbours and has_close_slices)
+    return Denoise(model, "all", read_description(model).denoises_images and has_close_slices)
 
 
 def _denoise_before_filling(
     request: Request, survey: InputSurvey, filler: ModelDescription, denoiser: ModelRef
-) -> Denoise | DenoiseForNetwork | None:
+) -> Denoise | None:
     """Return the step that denoises the slices before their gaps are filled, if any.
 
     * filler: the description of the model that fills the gaps.
@@ -256,18 +252,15 @@ def _denoise_before_filling(
     if sampler.denoise_first is False or sampler.strength == 0:
         return None
 
-    # Unless an instrument or an option asks for denoising, only the network sees denoised slices.
     is_baseline = isinstance(filler.network, LinearSpec)
-    instrument_denoises = request.adds_steps and (sampler.denoise_first or not is_baseline)
-    if not (instrument_denoises or request.adjusts_denoising):
-        has_own_denoiser = filler.corrects_slices or filler.noise
-        return DenoiseForNetwork() if has_own_denoiser else None
+    if is_baseline and not (sampler.denoise_first or request.adjusts_denoising):
+        return None
 
     neighbours = sampler.neighbours
     if neighbours is None:
         neighbours = not are_distant(survey.slice_distance)
     # Cubic voxels are always denoised, also if a few slices have to be filled in.
-    mainly_denoises = not has_gaps(survey.factor) and not _has_chosen_model(request)
+    mainly_denoises = not has_gaps(survey.factor)
     # In a block face, more than an even share would return grain, and no anatomy.
     is_sectioned = request.instrument == Instrument.serial_sections
     return Denoise(
@@ -281,9 +274,3 @@ def _denoise_before_filling(
 def are_distant(distance: float) -> bool:
     """Return whether slices at a distance in pixels are denoised without their neighbours by default."""
     return distance >= DISTANT_FACTOR
-
-
-def _has_chosen_model(request: Request) -> bool:
-    """Return whether the user has named a model, other than one that the instrument would bring anyway."""
-    model = request.named_model
-    return model is not None and not (request.adds_steps and model.is_shipped)

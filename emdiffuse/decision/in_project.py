@@ -90,7 +90,7 @@ class ProjectRequest(Section):
             thickness=dataset.slice_thickness,
             reading=dataset.reading,
             repair=dataset.repairs_slices,
-            align=IF_NEEDED if method == IF_NEEDED else aligns,
+            align=IF_NEEDED if method in (IF_NEEDED, "auto") else aligns,
         )
 
     def entries_of(self, decision: Decision[Request]) -> tuple[str, str | None]:
@@ -116,7 +116,7 @@ def decision_provenance(
     """
     settings = request.model_dump(mode="json", exclude=UNHASHED_FIELDS)
     settings["instrument"] = request.dataset.instrument
-    settings["images"] = request.dataset.images
+    settings["images"] = bool(request.dataset.images)
     networks = [stage_provenance(model.stage, model.name, model.settings) for model in models]
     return stage_provenance("decide", name, settings, source, *networks)
 
@@ -211,13 +211,13 @@ def _survey_of(volume: Volume, request: ProjectRequest) -> InputSurvey:
     """Return the stored survey of the raw data, or else derive one from the volume's metadata."""
     metadata = volume.facts
     spacing, pixel_size, _ = volume.voxel_size
+    if metadata.survey is not None:
+        return metadata.survey
     if metadata.kind == "images":
         # Data that are stored as separate images may still be consecutive slices of a stack.
         are_slices = bool(request.dataset.instrument) or not request.dataset.images
         is_stack = are_slices and volume.array.shape[0] > 1
         return InputSurvey(is_stack, pixel_size=known_pixel_size(pixel_size))
-    if metadata.survey is not None:
-        return metadata.survey
     is_stack = volume.array.shape[0] > 1
     return InputSurvey(
         stack=is_stack,

@@ -37,11 +37,12 @@ class Request:
     * stripes, brightness: whether stripes are removed, and the slices of a volume get the same brightness.
     * tiling: tiles and blocks; by default of the size that suits the image (`planning.tile_size`).
     * memory: memory for tiles that are computed on demand, in bytes.
-    * align: whether the slices of a volume are aligned first; see `align_stack.aligned` for "if-needed".
+    * align: whether the slices of a volume are aligned first; see `align_stack.aligned` for "if-needed",
+      which is the default wherever gaps are filled.
     * drift: whether that alignment is to "keep" or "remove" a steady drift.
     * place: position (z, y, x) of the first voxel of an array, in nanometers.
     * tissue_mask: path of a mask outside which nothing is restored, or an `InMemoryMask`.
-    * model_named: whether the user chose the model; if not, the data decide how they are denoised.
+    * model_named: whether the user chose the model; if not, an instrument replaces it by the one that suits.
     * instrument: the kind of acquisition; `with_settings` applies its defaults.
     * denoiser: the model of the denoising step, or its folder.
     """
@@ -57,7 +58,7 @@ class Request:
     repair: bool = False
     tiling: Tiling = field(default_factory=lambda: Tiling(fit=True))
     memory: int = 2**30
-    align: bool | Literal["if-needed"] = False
+    align: bool | Literal["if-needed"] | None = None
     place: tuple[float, float, float] | None = None
     model_named: bool = True
     precision: str = "auto"
@@ -111,11 +112,6 @@ class Request:
         from emdiffuse.models.inference import RestorationModel
 
         return RestorationModel.load(self.given_model.folder, resolve_device(self.device), self.precision)
-
-    @property
-    def adds_steps(self) -> bool:
-        """Whether a named instrument adds steps around the model, which correct a volume and denoise it."""
-        return self.instrument is not None
 
     @property
     def adjusts_denoising(self) -> bool:

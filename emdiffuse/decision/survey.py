@@ -4,11 +4,14 @@ from emdiffuse.readers.base import Source
 from emdiffuse.stores.survey import InputSurvey
 
 
-def survey_source(source: Source, factor: float, pixel_size: float | None = None) -> InputSurvey:
+def survey_source(
+    source: Source, factor: float, pixel_size: float | None = None, has_spacing: bool = False
+) -> InputSurvey:
     """Return the survey of an opened input.
 
     * factor: the anisotropy factor, slice spacing over pixel size.
     * pixel_size: in nanometers, if known.
+    * has_spacing: whether the slice spacing is known in nanometers too.
     """
     if source.shape[0] < 2 or source.frames:
         return InputSurvey(factor=factor, pixel_size=pixel_size)
@@ -18,4 +21,5 @@ def survey_source(source: Source, factor: float, pixel_size: float | None = None
         uneven=not source.evenly_spaced,
         missing=bool(source.missing),
         pixel_size=pixel_size,
+        has_spacing=has_spacing,
     )

@@ -7,6 +7,7 @@ for. The *survey* describes the input: whether it is a `stack`, and its `factor`
 from collections.abc import Iterator
 from itertools import chain
 
+from emdiffuse.config.instruments import has_gaps
 from emdiffuse.decision.request import Request
 from emdiffuse.decision.steps import Decision, Denoise, DenoiseForNetwork
 from emdiffuse.models.description import read_description
@@ -41,12 +42,12 @@ def _unused_volume_options[RequestType: Request](
     request = decision.request
     reading = request.reading
     default_thickness = request.instrument.thickness if request.instrument else 0
-    default_align = request.instrument.align if request.instrument else False
+    default_align = request.instrument.align if request.instrument else None
 
     if not decision.fills_gaps:
         # No gaps are filled if the voxels are nearly cubic. The user could not foresee that, so a thickness
         # gets no warning then.
-        is_nearly_cubic = survey.factor > 1 and not request.model_named
+        is_nearly_cubic = survey.factor > 1 and not has_gaps(survey.factor)
         yield from _unused_if_set(
             f"{decision.model.label} fills no gaps between slices; vemdiffuse does",
             thickness=request.thickness != default_thickness and not is_nearly_cubic,
@@ -70,7 +71,7 @@ def _unused_volume_options[RequestType: Request](
             yield f"repair {unused_repairs}" if request.stripes else "repair", no_volume_reason
         yield from _unused_if_set(no_volume_reason, odd_slices=reading.odd_slices == "correct")
     if not decision.alignment:
-        yield from _unused_if_set(no_volume_reason, align=request.align not in (False, default_align))
+        yield from _unused_if_set(no_volume_reason, align=request.align not in (None, False, default_align))
         yield from _unused_if_set("the slices are not aligned", drift=request.drift == "remove")
     if not decision.images:
         yield from _unused_if_set(
@@ -82,7 +83,7 @@ def _unused_denoising_options[RequestType: Request](decision: Decision[RequestTy
     request = decision.request
     sampler = request.sampler
     is_forbidden = sampler.denoise_first is False
-    is_only_step = not (decision.fills_gaps or request.adds_steps)
+    is_only_step = not (decision.fills_gaps or request.instrument)
     is_switched_off = is_forbidden and not is_only_step
     denoises = decision.step(Denoise) or decision.step(DenoiseForNetwork)
 

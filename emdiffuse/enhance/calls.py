@@ -15,7 +15,6 @@ from emdiffuse.config.datasets import repair_kinds
 from emdiffuse.config.notation import option_words
 from emdiffuse.config.reading import SELECTING_KEYS
 from emdiffuse.config.sources import source_text
-from emdiffuse.enhance import DefaultModel
 from emdiffuse.runtime.remedies import Remedy, advising, current_call
 from emdiffuse.runtime.system import shell_command
 
@@ -123,8 +122,7 @@ class PythonCall(Call):
 
 def python_call(function: str, source: Any, model: Any, keywords: Mapping[str, Any]) -> PythonCall:
     """Return the call of a function of the package, given its arguments."""
-    named_model = None if isinstance(model, DefaultModel) else model
-    return PythonCall(name=function, inputs=(source,), settings={"model": named_model, **keywords})
+    return PythonCall(name=function, inputs=(source,), settings={"model": model, **keywords})
 
 
 def narrowed_to(source: str, *outputs: Any, **settings: Any) -> AbstractContextManager[None]:

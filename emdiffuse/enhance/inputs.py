@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from fractions import Fraction
 from functools import cached_property
+from math import prod
 from pathlib import Path
 from typing import Any
 
@@ -34,7 +35,11 @@ from emdiffuse.acquisition.conversion.sizes import (
     unknown_size_error,
 )
 from emdiffuse.acquisition.conversion.streaming import default_thread_count
-from emdiffuse.acquisition.defects.repair import is_screened_in_parts
+from emdiffuse.acquisition.defects.repair import (
+    MAX_WHOLE_SCREENING_SLICES,
+    MAX_WHOLE_SCREENING_VOXELS,
+    is_screened_in_parts,
+)
 from emdiffuse.acquisition.frames.sources import open_combined
 from emdiffuse.acquisition.intensities.counts import use_float32_for_low_counts
 from emdiffuse.config import Dataset, anisotropy_factor
@@ -71,6 +76,9 @@ from emdiffuse.stores.survey import InputSurvey
 from emdiffuse.stores.volume import Volume
 from emdiffuse.writers import VolumeFormat, require_writable
 from emdiffuse.writers.stamps import Stamp, make_stamp
+
+MAX_FETCHED_VOXELS = 2**24
+"""Size up to which remote or computed slices are read whole for an alignment that nobody asked for."""
 
 
 class OpenedInput:
@@ -117,13 +125,13 @@ class OpenedInput:
         is_movie = raw.frames and not description
         needs_spacing = is_volumetric and raw.shape[0] > 1 and not is_movie
         self.size, self.known = _voxel_size(raw, settings, needs_spacing)
-        if raw.files or isinstance(given, np.ndarray):  # others are expensive to read
+        if self._is_local:
             require_sections_along_z(raw, self.size)
         has_spacing = all(self.known) or settings.factor
         factor = self.size[0] / min(self.size[1:]) if has_spacing else 1.0
         _, is_pixel_known = self.known
         pixel_size = min(self.size[1:]) if is_pixel_known else None
-        self.survey = survey_source(raw, factor, pixel_size)
+        self.survey = survey_source(raw, factor, pixel_size, has_spacing=all(self.known))
         if self.survey.stack and not has_gaps(factor):
             self.survey = _with_estimated_spacing(self.survey, raw)
 
@@ -156,6 +164,11 @@ class OpenedInput:
             anisotropy_factor(
                 (self.size[0], pixel, pixel), raw.name, isotropic=self.survey.missing or not self.lazy
             )
+        if self.lazy and decision.alignment and self.settings.align is None and self._is_large:
+            raise ConfigError(
+                f"{raw.name}: aligning these slices would read all of them at once; name the `instrument` "
+                "to have that done, or set `align: false` if they are aligned already"
+            )
         if read_description(decision.model).context:
             require_several_slices(raw.shape[0], raw.name)
         if self.settings.tissue_mask:
@@ -164,6 +177,17 @@ class OpenedInput:
             require_recorded_directions([mask, raw])
             if not (reading.square_pixels or decision.alignment):
                 locate_tissue(mask, sized_placement(raw, self.size, decision.images, reading))
+
+    @property
+    def _is_local(self) -> bool:
+        """Whether the pixels are cheap to read, unlike remote or lazily computed ones."""
+        return bool(self.raw.files) or isinstance(self.given, np.ndarray)
+
+    @property
+    def _is_large(self) -> bool:
+        """Whether reading all slices would keep the user of a lazy array waiting."""
+        max_voxels = MAX_WHOLE_SCREENING_VOXELS if self._is_local else MAX_FETCHED_VOXELS
+        return self.raw.shape[0] > MAX_WHOLE_SCREENING_SLICES or prod(self.raw.shape) > max_voxels
 
     @cached_property
     def source(self) -> Source:
@@ -177,15 +201,12 @@ class OpenedInput:
         from emdiffuse.registration.align_stack import aligned, summarise_alignment
 
         journal, saved = alignment_records(self.work, source, self.size, reading)
-        if self._is_converted_first:
-            # Make the slices upright and their pixels square, and screen them for defective slices.
-            source, _ = canonical_source(
-                source, self.size, images=False, reading=reading, override=True, log_shape=False
-            )
-            if not (self.lazy and is_screened_in_parts(source)):
-                source = screen_stack(source, aligning=method != IF_NEEDED, journal=journal)
-        elif reading.data_bar == "auto" and source.upright:
-            source.look_for_data_bar()
+        # Make the slices upright and their pixels square, and screen them for defective slices.
+        source, _ = canonical_source(
+            source, self.size, images=False, reading=reading, override=True, log_shape=False
+        )
+        if not (self.lazy and is_screened_in_parts(source)):
+            source = screen_stack(source, aligning=method != IF_NEEDED, journal=journal)
         z, _, x = self.source_size
         stack, alignment = aligned(
             self.filtered(source),  # stripes run along the axes only until the slices are moved
@@ -219,32 +240,24 @@ class OpenedInput:
         return self.settings.brightness and not self.decision.images
 
     @property
-    def _is_converted_first(self) -> bool:
-        """Whether slices are aligned after their conversion, as in a project."""
-        aligns_volume = self.decision.alignment is not None and not self.decision.images
-        has_instrument = self.settings.instrument is not None
-        return aligns_volume and has_instrument
-
-    @property
     def source_size(self) -> tuple[float, float, float]:
         """The voxel size of `source`."""
-        return square_voxel_size(self.size) if self._is_converted_first else self.size
+        return square_voxel_size(self.size) if self.decision.alignment else self.size
 
     def doubt(self) -> Doubt | None:
         """Return what speaks against the geometry of a stack that is to become a volume, if anything."""
         instrument = self.settings.instrument
         if not (instrument or self.decision.fills_gaps):
             return None
-        # Remote or lazily computed pixels are too expensive to check, unless an alignment reads them anyway.
-        reads_images = bool(self.raw.files or isinstance(self.given, np.ndarray) or self.decision.alignment)
+        reads_images = self._is_local or bool(self.decision.alignment)  # which reads them anyway
         return doubt_about_geometry(self.raw, self.size, instrument, reads_images)
 
     def is_displaced(self) -> bool:
         """Return whether gaps would be filled between misaligned slices; finding out takes seconds.
 
-        It is False if the user has asked for an alignment, or has named the instrument.
+        That can happen only if the user has switched the alignment off, and has named no instrument.
         """
-        if not self.decision.fills_gaps or self.settings.align or self.settings.instrument:
+        if not self.decision.fills_gaps or self.decision.alignment or self.settings.instrument:
             return False
         if not self.raw.files:  # remote or lazily computed pixels are too expensive to check
             return False
@@ -273,7 +286,8 @@ class OpenedInput:
         if text := self._unaltered_path:  # opened anew, as a project does
             repair = conversion.repair and not conversion.images
             source = open_source(text, repair, self.settings.reading, conversion.images)
-        convert_source(source, conversion, volume, self.name, consecutive=bool(self.settings.instrument))
+        consecutive = bool(self.settings.instrument)
+        convert_source(source, conversion, volume, self.name, survey=self.survey, consecutive=consecutive)
 
     def in_memory(self) -> Volume:
         """Return small, separate images as `acquire` would write them."""
@@ -331,7 +345,7 @@ def aligned_images(dataset: Dataset, work: Path, share: WorkerSlot | None) -> So
     assert dataset.aligned_by is not None
     source = open_combined(dataset.source, dataset.reading, images=True, canvas=True)
     conversion = ConversionSettings.of(dataset)
-    if dataset.float32:
+    if dataset.float32 is True:
         source.dtype = source.stored = np.dtype(np.float32)
     size = agreed_voxel_size(
         source, conversion.voxel_size, conversion.override, images=False, square=not dataset.square_pixels
@@ -426,7 +440,7 @@ def open_input_source(given: Any, settings: Enhancement, images: bool) -> Source
         settings.reading,
         repair=settings.repair and not images,
         images=images,
-        canvas=bool(settings.align),
+        canvas=not images if settings.align is None else bool(settings.align),
     )
     if not isinstance(given, str | Path):
         source.start = settings.place or source.start

@@ -28,18 +28,16 @@ from emdiffuse.acquisition.acquire import canonical_source
 from emdiffuse.acquisition.conversion.on_demand import SourceVolume
 from emdiffuse.acquisition.discovery import DiscoveryOptions, find_single_source
 from emdiffuse.config import Tiling
-from emdiffuse.config.shipped import model_ref
 from emdiffuse.config.sources import source_text
 from emdiffuse.config.voxel_sizes import complete_voxel_size
 from emdiffuse.decision.steps import Decision
-from emdiffuse.enhance import DEFAULT_MODEL, DefaultModel
 from emdiffuse.enhance.arrays import LazyArray, dask_chunk_shape
 from emdiffuse.enhance.command import enhance_command
 from emdiffuse.enhance.hints import log_hint, log_steps
 from emdiffuse.enhance.inputs import OpenedInput, open_input_source
 from emdiffuse.enhance.one_file import enhance, history_of_result
 from emdiffuse.enhance.preview import preview
-from emdiffuse.enhance.settings import Enhancement, with_settings
+from emdiffuse.enhance.settings import Enhancement, with_model, with_settings
 from emdiffuse.readers.arrays import snapshot
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.corrected import as_upright
@@ -170,7 +168,7 @@ class Restored(_OpenedArray):
         self.shape = plan.shape[1:] if _is_2d(self._data.source) else plan.shape
 
     @classmethod
-    def of(cls, source: Any, model: str | Path = DEFAULT_MODEL, **overrides: Any) -> Restored:
+    def of(cls, source: Any, model: str | Path | None = None, **overrides: Any) -> Restored:
         """Do the work of `emdiffuse.restore`, but without logging the hint to name the instrument."""
         with python_wording(), without_autocast():
             if isinstance(source, Scan):
@@ -179,10 +177,7 @@ class Restored(_OpenedArray):
             else:
                 given = _snapshot_of(source)
                 settings = _default_settings(source)
-            settings = replace(
-                settings, model=model_ref(model), model_named=not isinstance(model, DefaultModel)
-            )
-            settings = with_settings(settings, overrides)
+            settings = with_settings(with_model(settings, model), overrides)
             return cls(_resolve_dataset(given, DiscoveryOptions.from_request(settings)), settings)
 
     @property

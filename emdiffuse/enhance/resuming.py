@@ -10,7 +10,7 @@ from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.models.description import model_provenance
 from emdiffuse.models.retired import retired_versions_of
 
-UNRECORDED_FIELDS = ("model", "device", "precision", "memory")
+UNRECORDED_FIELDS = ("model", "model_named", "device", "precision", "memory")
 """Fields of `Enhancement` that are recorded elsewhere, or change voxels at most by rounding."""
 
 
@@ -30,7 +30,8 @@ class ResolvedSettings(Record):
         """Return whether this records some settings, perhaps with a retired version of their model."""
         current = ResolvedSettings.of(settings)
         has_same_model = self.model == current.model or self.retired_version_of(settings.given_model)
-        return self.request == current.request and bool(has_same_model)
+        request = {key: value for key, value in self.request.items() if key not in UNRECORDED_FIELDS}
+        return request == current.request and bool(has_same_model)
 
     def retired_version_of(self, model: ModelRef) -> RetiredModel | None:
         """Return the recorded model, if it is a retired version of the given one."""
@@ -39,7 +40,7 @@ class ResolvedSettings(Record):
 
 def _non_default_settings(settings: Enhancement) -> dict[str, JsonValue]:
     """Return the settings that differ from their defaults; settings added later are covered too."""
-    settings = replace(settings, denoiser=settings.named_denoiser)
+    settings = replace(settings, denoiser=settings.named_denoiser, align=settings.align or None)
     default = Enhancement(None)
     request = dict[str, JsonValue]()
     for key in (field.name for field in fields(settings) if field.name not in UNRECORDED_FIELDS):

@@ -8,6 +8,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import replace
 from enum import StrEnum
 from fractions import Fraction
+from pathlib import Path
 from typing import Any, get_args
 
 from emdiffuse.config import Sampler, Tiling
@@ -16,8 +17,10 @@ from emdiffuse.config.instruments import Drift, Instrument
 from emdiffuse.config.reading import InMemoryMask, Reading
 from emdiffuse.config.restorations import Precision
 from emdiffuse.config.settings import parse
+from emdiffuse.config.shipped import ModelRef, model_ref
 from emdiffuse.config.sources import source_text
 from emdiffuse.config.voxel_sizes import parse_voxel_size
+from emdiffuse.decision.decision import SHIPPED_DENOISER
 from emdiffuse.decision.request import Request
 from emdiffuse.readers.labels import mask_as_setting
 from emdiffuse.runtime.errors import ConfigError
@@ -57,6 +60,13 @@ def instrument_defaults(instrument: Instrument | None) -> Enhancement:
     if instrument is None:
         return Enhancement(None)
     return Enhancement(None, thickness=instrument.thickness, align=instrument.align, instrument=instrument)
+
+
+def with_model(settings: Enhancement, model: ModelRef | str | Path | None) -> Enhancement:
+    """Return settings with the model that the user has named, or else with the shipped denoiser."""
+    if model is None:
+        return replace(settings, model=SHIPPED_DENOISER, model_named=False)
+    return replace(settings, model=model_ref(model), model_named=True)
 
 
 def repair_fields(value: Any) -> dict[str, Any]:

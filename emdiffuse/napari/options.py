@@ -90,6 +90,7 @@ class OptionsForm(qt.QFormLayout):
         self.strength = qt.QDoubleSpinBox(maximum=1, singleStep=0.1, value=1)
         self.strength.setToolTip("0 leaves the noise in the image, and 1 gives the full denoising.")
         self.align = qt.QCheckBox("Align the slices if they need it")
+        self.align.setChecked(True)
         self.even = qt.QCheckBox("Give all slices the same texture")
         self.even.setToolTip(
             "New slices have almost no noise. Give the measured ones the same texture, instead of leaving "
@@ -142,7 +143,7 @@ class OptionsForm(qt.QFormLayout):
     def _on_instrument_changed(self, index: int = 0) -> None:
         defaults = instrument_defaults(self.instrument)
         self.thickness.setValue(defaults.thickness)
-        self.align.setChecked(bool(defaults.align))
+        self.align.setChecked(True)
         self._show_rows()
 
     def _show_rows(self) -> None:
@@ -154,7 +155,7 @@ class OptionsForm(qt.QFormLayout):
     def choose(self, settings: Enhancement) -> None:
         """Set the controls to the settings of a restoration."""
         self.instruments.setCurrentIndex(list(INSTRUMENTS.values()).index(settings.instrument))
-        self.align.setChecked(bool(settings.align))
+        self.align.setChecked(settings.align is not False)
         self.strength.setValue(settings.sampler.strength)
         self.thickness.setValue(settings.thickness)
         self.even.setChecked(settings.sampler.even)
@@ -164,14 +165,13 @@ class OptionsForm(qt.QFormLayout):
     def settings(self) -> dict[str, Any]:
         """Return the settings other than the voxel size, as keywords of `emdiffuse.restore`."""
         defaults = instrument_defaults(self.instrument)
-        should_align = self._is_volume and self.align.isChecked()
-        method = defaults.align or True  # that of the instrument, if there is one
+        keeps_positions = self._is_volume and not self.align.isChecked()
         repairs = repair_kinds(self._is_volume and self.repair.isChecked()) + self._other_repairs
         return self.choices.currentData() | {
             "strength": self.strength.value(),
             "instrument": self.instrument,
             "thickness": self.thickness.value() if self._fills_gaps else defaults.thickness,
-            "align": method if should_align else False,
+            "align": False if keeps_positions else defaults.align,
             "even": self._fills_gaps and self.even.isChecked(),
             "repair": repairs if self._other_repairs else bool(repairs),
         }

@@ -22,7 +22,7 @@ from typing import ClassVar
 
 from pydantic import Field
 
-from emdiffuse.config import Alignment, Config, Dataset, Model, Restoration, Tiling
+from emdiffuse.config import Alignment, Config, Dataset, Model, Restoration
 from emdiffuse.config.defaults import with_defaults, with_training_defaults
 from emdiffuse.config.instruments import IF_NEEDED
 from emdiffuse.config.settings import parse
@@ -65,6 +65,10 @@ class Project(Config):
         """Return whether the job `decide` chooses the steps of a restoration."""
         return item.key in self.requests
 
+    def has_slices(self, name: str) -> bool:
+        """Return whether a dataset may be a stack, even if it is converted to images."""
+        return not (self.written or self).datasets[name].images
+
     def compares_models(self, item: Restoration) -> bool:
         """Return whether that job first tests a trained model against the one that it would replace."""
         return self.is_decided(item) and bool(self.request_of(item).fallbacks)
@@ -101,7 +105,7 @@ def _unmarked_images(config: Config, project: Project, folder: Path) -> dict[str
     volumes.update(*(project.models[name].datasets for name in gap_fillers))
     images = {}
     for name, dataset in config.datasets.items():
-        is_settled = name in volumes or "images" in dataset.model_fields_set or project.datasets[name].images
+        is_settled = name in volumes or dataset.images is not None or project.datasets[name].images
         if dataset.source and not is_settled and is_single_image(name, dataset, folder):
             with suppress(ConfigError):
                 images[name] = as_image(dataset)
@@ -113,6 +117,7 @@ def _complete_entries(config: Config, where: str) -> Project:
     listed = all_restorations(config)
     restorations = tuple(completion.restoration(item, index) for index, item in enumerate(listed))
     datasets = {name: completion.dataset(name) for name in config.datasets}
+    datasets = {name: dataset.but(images=bool(dataset.images)) for name, dataset in datasets.items()}
     completed = config.but(datasets=datasets, models=completion.models, restorations=restorations)
     project = parse(Project, completed.model_dump(mode="json"), where)
     for item in restorations:
@@ -231,8 +236,8 @@ class _ConfigCompleter:
         for name in item.models:
             if name not in self.models:
                 self._add_shipped(name, name)
-        if "tiling" not in item.model_fields_set:
-            item = item.but(tiling=Tiling(fit=True))
+        if not item.tiling.model_fields_set & {"tile", "width", "fit"}:
+            item = item.but(tiling=item.tiling.but(fit=True))
         if item.key in self._undecided:
             self._fixed_datasets.add(item.dataset)
             return item
@@ -279,14 +284,11 @@ class _ConfigCompleter:
         expected_decisions = self._expected.get(name)
         if not expected_decisions or name in self._fixed_datasets:
             return dataset
-        # For averaged frames, the conversion decides about float32 in any case.
-        if "float32" not in dataset.model_fields_set and not dataset.frames:
-            dataset = dataset.but(float32="auto")
         if dataset.images:
             return dataset
         if all(decision.images for decision in expected_decisions) and not self._needs_volume(name):
             return dataset.but(images=True)
-        if "method" not in dataset.alignment.model_fields_set:  # an `instrument` also sets the method
+        if dataset.alignment.method == "auto":
             return dataset.but(alignment=dataset.alignment.but(method=IF_NEEDED))
         return dataset
 
@@ -314,7 +316,7 @@ class _ConfigCompleter:
     def _needs_volume(self, name: str) -> bool:
         """Return whether a dataset has a key or a model that separate images cannot have."""
         dataset = self.config.datasets[name]
-        if "images" in dataset.model_fields_set:
+        if dataset.images is not None:
             return True
         if dataset.repairs_slices or dataset.repairs_brightness or dataset.positions:
             return True

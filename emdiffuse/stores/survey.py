@@ -11,7 +11,7 @@ from pydantic import ConfigDict, with_config
 from emdiffuse.config.settings import added_field
 
 
-@with_config(ConfigDict(extra="ignore"))  # stored surveys may also have `noise` and `has_spacing`
+@with_config(ConfigDict(extra="ignore"))  # stored surveys may also have `noise`
 @dataclass(frozen=True)
 class InputSurvey:
     """What was measured of an input; see `decision.survey`.
@@ -20,6 +20,7 @@ class InputSurvey:
     * factor: mean distance between the slices in pixels; 1 if it is unknown.
     * uneven, missing: whether the slices have stated positions, and whether some are absent or left out.
     * pixel_size: in nanometers, if it is known. It is used only to describe the steps, not to choose them.
+    * has_spacing: whether the distance between the slices is known in nanometers.
     * estimated_factor: how far apart the slices of a stack without gaps really lie, if that is known.
     """
 
@@ -28,6 +29,7 @@ class InputSurvey:
     uneven: bool = False
     missing: bool = False
     pixel_size: float | None = None
+    has_spacing: Annotated[bool, added_field(False)] = False
     estimated_factor: Annotated[float | None, added_field(None)] = None
 
     @property

@@ -234,7 +234,8 @@ def _image_of_store(path: Path, image: StoredImage) -> OutputImage:
     history = str(image_metadata(group).get("description", f"exported from {path.name}"))
 
     # A store that emdiffuse wrote may hold unrelated images, whose spacing along z is only a placeholder.
-    is_separate_images = (image.facts.get("emdiffuse") or {}).get("kind") == "images"
+    facts = image.facts.get("emdiffuse") or {}
+    is_separate_images = facts.get("kind") == "images" and not facts.get("survey", {}).get("has_spacing")
 
     # Keep the voxel size and the position only along axes that have a physical unit.
     size_z, size_y, size_x = (

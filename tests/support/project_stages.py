@@ -23,7 +23,8 @@ def run_stages(folder):
         dataset = config.datasets[item.dataset]
         for name, model in config.models.items():
             run("import-weights", model.weights, "--task", model.task, "--out", f"experiments/{name}/best")
-        run("acquire", item.dataset, "a.ome.zarr", "--survey", "--settings", dataset.for_conversion())
+        survey = ["--survey"] * config.has_slices(item.dataset)
+        run("acquire", item.dataset, "a.ome.zarr", *survey, "--settings", dataset.for_conversion())
         alignment = dataset.alignment.canonical()
         run("register", "a.ome.zarr", "b.ome.zarr", "b.json", "b.png", "--settings", alignment)
         run("decide", "b.ome.zarr", ".", "steps.json", "--settings", config.request_of(item).canonical())

@@ -44,7 +44,9 @@ def open_with_archived_files(
     name = str(dataset.source)
     location = Location(name, name, "image", "", dataset.raw, canvas=dataset.on_canvas)
     present = [file for file in files if file not in archived]  # an archive may leave empty stubs
-    stack = open_series(location, present, dataset.reading, dataset.repairs_slices, dataset.images, depths)
+    stack = open_series(
+        location, present, dataset.reading, dataset.repairs_slices, bool(dataset.images), depths
+    )
     stack = apply_reading(stack, dataset.reading)
 
     # The archived slices must keep their numbers and their size.

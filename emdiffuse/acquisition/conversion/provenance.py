@@ -52,7 +52,7 @@ class ConversionSettings:
             voxel_size=size.nanometers if size else None,
             override=size is not None and size.override,
             thickness=dataset.slice_thickness,
-            images=dataset.images,
+            images=bool(dataset.images),
             repair=dataset.repairs_slices,
             stripes=dataset.repairs_stripes,
             brightness=dataset.repairs_brightness,

@@ -71,7 +71,7 @@ def _size_from_source(
         y = x = (y + x) / 2
     elif square:
         _require_square(source, (z, y, x), is_size_given=stated_size != source.stated_size)
-    return (min(y, x) if images or z is None else z, y, x)
+    return (z or min(y, x), y, x)
 
 
 def unknown_size_error(name: str, known: Size, alternative: str = "") -> DataError:

@@ -46,7 +46,7 @@ def open_combined(
 def open_dataset(dataset: Dataset) -> Source:
     """Open the `source` of a dataset."""
     return open_combined(
-        dataset.source, dataset.reading, dataset.repairs_slices, dataset.images, dataset.on_canvas
+        dataset.source, dataset.reading, dataset.repairs_slices, bool(dataset.images), dataset.on_canvas
     )
 
 

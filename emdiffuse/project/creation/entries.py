@@ -9,7 +9,6 @@ import re
 from dataclasses import dataclass, replace
 
 from emdiffuse.acquisition.conversion.surveying import inspect_dataset
-from emdiffuse.acquisition.intensities.counts import has_few_counts
 from emdiffuse.config import MAX_FILLED_FACTOR, Restoration
 from emdiffuse.config.instruments import IF_NEEDED
 from emdiffuse.config.shipped import shipped_model_for
@@ -33,7 +32,6 @@ class RestorationEntry:
     name: str | None = None
     model: str | None = None
     denoiser: str | None = None
-    neighbours: bool | None = None
 
 
 def restoration_entry(
@@ -57,7 +55,7 @@ def restoration_entry(
     if not denoises_slices or data.ratio > MAX_FILLED_FACTOR:
         return replace(entry, model=model.name)
     if data.isotropic:
-        return replace(entry, model=model.name, neighbours=True)
+        return replace(entry, model=model.name)
     # An anisotropic volume: the trained model denoises, and the workflow chooses a model to fill the gaps.
     return replace(entry, name="gaps", denoiser=entry.denoiser or model.name)
 
@@ -66,14 +64,12 @@ def as_training_data(data: RawData, proposal: ModelProposal) -> RawData:
     """Return a dataset with the keys that it needs if a model is trained or tested on it.
 
     The workflow does not choose the conversion settings of such data, since a change of a restoration could
-    then cause retraining. So the data type and the alignment are chosen here, and written to the entry.
+    then cause retraining. So the alignment is chosen here, and written to the entry.
     """
     models = [part.model for part in proposal.parts if isinstance(part.model, ModelToTrain)]
     is_trained_on = any(data.name in model.datasets for model in models)
     if data.kind == "pairs" or not (is_trained_on or any(data in part.tests for part in proposal.parts)):
         return data
-    if data in proposal.restored:
-        data = replace(data, float32=has_few_counts(data.open_source()))
     if data.kind != "volume" or data.instrument:
         return data
     if all(model.noisy for model in models) and not data.opening.needs_volume:
@@ -84,7 +80,7 @@ def as_training_data(data: RawData, proposal: ModelProposal) -> RawData:
 def surveyed_decision(project: Project, item: Restoration) -> Decision[Request]:
     """Return the decision that the workflow will make for a restoration; this reads a sample of pixels."""
     request = project.request_of(item)
-    survey = inspect_dataset(request.dataset, with_survey=True).survey
+    survey = inspect_dataset(request.dataset, with_survey=not request.dataset.images).survey
     return expected_decision(request, project.models, survey)
 
 

@@ -88,7 +88,6 @@ class RawData:
     roles: tuple[str, str] | None = None
     instrument: Instrument | None = None
     alignment: str | None = None
-    float32: bool = False
     keys: PairsKeys = PairsKeys()
     reserved_for_testing: tuple[str, ...] = ()
     first_scans: tuple[str, ...] = ()

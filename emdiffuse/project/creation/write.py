@@ -180,7 +180,6 @@ def _sheet_row(data: RawData) -> dict[str, str]:
         "square_pixels": "true" if data.has_rectangular_pixels else "",
         "instrument": data.instrument or "",
         "slice_thickness": "" if data.thickness is None else f"{data.thickness:g}",
-        "float32": "true" if data.float32 else "",
         "alignment": data.alignment or "",
         **{key: _sheet_cell(value) for key, value in data.further_keys.items()},
     }

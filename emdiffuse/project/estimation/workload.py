@@ -311,7 +311,7 @@ def _raw_size(config: Config, name: str, folder: Path, paths: Sequence[Path]) ->
             silence_logging(),
         ):
             shape = open_source(
-                dataset.source, repair=True, reading=dataset.reading, images=dataset.images
+                dataset.source, repair=True, reading=dataset.reading, images=bool(dataset.images)
             ).shape
             return shape[0], prod(shape)
     # Assume one slice per file, and one byte per voxel.

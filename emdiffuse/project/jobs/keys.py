@@ -74,7 +74,7 @@ class Keys:
         source = dataset.source or ""
         # These two decide what is converted. `images` may also follow from the restorations.
         selection = source if source and parse_source(source).remote else selection_in_file(source)
-        common = {"source": selection, "images": dataset.images}
+        common = {"source": selection, "images": bool(dataset.images)}
         return {"settings": settings | common, "asked": self._asked_of_dataset(name, sections) | common}
 
     def of_alignment(self, name: str) -> JobKeys:
@@ -85,7 +85,7 @@ class Keys:
 
     def _asked_of_dataset(self, name: str, sections: Collection[str]) -> Settings:
         dataset = self.written.datasets[name]
-        asked = _flat(dataset, sections, written=True)
+        asked = _without(_flat(dataset, sections, written=True), {"alignment.method": "auto"})
         if dataset.instrument is None:
             return asked
         instrument = Instrument(dataset.instrument)
@@ -125,7 +125,7 @@ class Keys:
         """Return the keys that choose the steps of a restoration."""
         request = self.project.request_of(item)
         settings = _flat(request, type(request).model_fields.keys() - UNHASHED_FIELDS)
-        settings |= {"instrument": request.dataset.instrument, "images": request.dataset.images}
+        settings |= {"instrument": request.dataset.instrument, "images": bool(request.dataset.images)}
         asked = self._asked_of_item(item, "model", "denoiser", "sampler")
         asked |= self._asked_of_dataset(item.dataset, ["instrument"])
         return {"settings": settings, "asked": asked}

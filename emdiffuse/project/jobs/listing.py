@@ -136,7 +136,7 @@ class _Stages:
             arguments = _words("--settings", dataset.for_conversion(), "--", name, acquired)
             return converting(
                 "acquire",
-                command=["acquire", "--survey", *arguments],
+                command=["acquire", *["--survey"] * self.project.has_slices(name), *arguments],
                 change=partial(self.raw.change, name),
                 is_final=partial(self.raw.is_final, name),
                 parts={"convert": _shared(["acquire", *arguments])},
@@ -151,7 +151,12 @@ class _Stages:
             command += _words("--", self._acquired(origin), thinning.factor, name, acquired)
         else:
             assert dataset.degrade is not None
-            command = ["degrade", "--settings", dataset.degrade.canonical(), *["--images"] * dataset.images]
+            command = [
+                "degrade",
+                "--settings",
+                dataset.degrade.canonical(),
+                *["--images"] * bool(dataset.images),
+            ]
             command += _words("--", self._acquired(origin), name, acquired)
         return converting(
             "keep_every" if thinning else "degrade",

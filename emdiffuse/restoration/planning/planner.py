@@ -415,6 +415,7 @@ def _restored_metadata(
         positions=() if description.fills_gaps else volume.facts.positions,
         factor=grid.factor,
         placement=volume.facts.placement_after(step),
+        survey=None if description.fills_gaps else volume.facts.survey,
         version=__version__,
         model=settings.model,
         task=description.task,

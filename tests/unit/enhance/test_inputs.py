@@ -106,7 +106,7 @@ def test_only_an_array_is_placed(file):
 
 def test_mask_counts_as_an_input_and_must_fit(file, tmp_path):
     tifffile.imwrite(tmp_path / "mask.tif", np.ones_like(VALUES))
-    data = OpenedInput(file, replace(FILLING, tissue_mask=str(tmp_path / "mask.tif")))
+    data = OpenedInput(file, replace(FILLING, tissue_mask=str(tmp_path / "mask.tif"), align=False))
     assert {file, tmp_path / "mask.tif"} <= set(data.inputs)
 
     tifffile.imwrite(tmp_path / "mask.tif", np.ones((5, 80, 9), np.uint8))
@@ -117,9 +117,9 @@ def test_mask_counts_as_an_input_and_must_fit(file, tmp_path):
 def test_displacement_is_measured_only_in_files_that_nothing_aligns(specimen, tmp_path):
     slices = [np.roll(specimen[z, :128, :128], 9 * (z % 2), axis=1) for z in range(6)]
     tifffile.imwrite(tmp_path / "a.tif", np.stack(slices))
-    filling = replace(FILLING, voxel_size=(8, 4, 4))
+    filling = replace(FILLING, voxel_size=(8, 4, 4), align=False)
     assert OpenedInput(tmp_path / "a.tif", filling).is_displaced()
-    for settings in (DENOISING, replace(filling, align=True)):
+    for settings in (DENOISING, replace(filling, align=None)):
         assert not OpenedInput(tmp_path / "a.tif", settings).is_displaced()
 
 

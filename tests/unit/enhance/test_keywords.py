@@ -25,7 +25,11 @@ PLAIN = Enhancement(None)
         ({}, {"thickness": "1"}, {"thickness": 1}),
         ({}, {"place": (20, 30)}, {"place": (0, 20, 30)}),
         ({"repair": True}, {"repair": "stripes"}, {"stripes": True}),
-        ({}, {"instrument": "sbf-sem", "align": False}, {"instrument": "sbf-sem", "thickness": 1}),
+        (
+            {},
+            {"instrument": "sbf-sem", "align": False},
+            {"instrument": "sbf-sem", "thickness": 1, "align": False},
+        ),
     ],
 )
 def test_keyword_sets_its_field_and_those_that_it_implies(before, keywords, after):

@@ -29,11 +29,10 @@ def summary(config):
         ({"voxel_size": None}, {}, ("restorer", "vemdiffuse", "emdiffuse-n")),
         ({"voxel_size": CUBES}, {}, ("restorer", "emdiffuse-n", None)),
         ({"voxel_size": CUBES, "without": "3"}, {}, ("restorer", "vemdiffuse", "emdiffuse-n")),
-        ({"instrument": None}, {}, ("restorer", "vemdiffuse", None)),
+        ({"instrument": None}, {}, ("restorer", "vemdiffuse", "emdiffuse-n")),
         ({"instrument": None, "images": True}, {}, ("restorer", "emdiffuse-n", None)),
         ({}, {"sampler": {"denoise_first": False}}, ("restorer", "vemdiffuse", None)),
         ({}, {"model": "vemdiffuse@5"}, ("vemdiffuse@5", "vemdiffuse@5", "emdiffuse-n@7")),
-        ({}, {"model": "vemdiffuse@4"}, ("vemdiffuse@4", "vemdiffuse@4", None)),
         ({}, {"denoiser": "emdiffuse-n@6", "name": "b"}, ("b", "vemdiffuse", "emdiffuse-n@6")),
     ],
 )

@@ -79,11 +79,10 @@ def test_derived_dataset_does_not_depend_on_the_name_of_its_origin():
 @pytest.mark.parametrize(
     ("keys", "with_survey", "expected"),
     [
-        ({}, True, (InputSurvey(True, 7.5, pixel_size=4), False)),
-        ({"positions": [0, 10, 40], "float32": True}, True, (InputSurvey(True, 5, pixel_size=4), True)),
-        ({"float32": "auto"}, False, (None, True)),
-        ({"float32": "auto", "images": True}, True, (None, True)),
-        ({}, False, (None, False)),
+        ({}, True, (InputSurvey(True, 7.5, pixel_size=4, has_spacing=True), True)),
+        ({"positions": [0, 10, 40]}, True, (InputSurvey(True, 5, pixel_size=4, has_spacing=True), True)),
+        ({"images": True}, False, (None, True)),
+        ({"float32": False}, False, (None, False)),
     ],
 )
 def test_inspection_finds_the_factor_and_few_counts(keys, with_survey, expected):

@@ -32,7 +32,7 @@ def data(kind="volume", spacing=40, name="a", **fields):
         (data(), PUBLISHED, {"model": "denoise"}),
         (data(), NOISY, {"model": "denoise"}),
         (data("images", 10), DENOISE, {"model": "denoise"}),
-        (data(spacing=10), DENOISE, {"model": "denoise", "neighbours": True}),
+        (data(spacing=10), DENOISE, {"model": "denoise"}),
         (data(spacing=100), DENOISE, {"name": "gaps", "denoiser": "denoise"}),
         (data(spacing=400), DENOISE, {"model": "denoise"}),
     ],
@@ -47,20 +47,18 @@ def test_entry_uses_the_model_where_it_suits(restored, model, expected):
     ("given", "models", "role", "keys"),
     [
         (data(), [GAPS], "training", {"alignment": "if-needed"}),
-        (data(), [GAPS], "restored", {"alignment": "if-needed", "float32": True}),
+        (data(), [GAPS], "restored", {"alignment": "if-needed"}),
         (data(name="b"), [GAPS], "restored", {}),
         (data(name="b"), [GAPS, GIVEN], "tests", {"alignment": "if-needed"}),
         (data("pairs"), [DENOISE], "restored", {}),
-        (data("images"), [DENOISE], "restored", {"float32": True}),
+        (data("images"), [DENOISE], "restored", {}),
         (data(instrument=Instrument("fib-sem")), [GAPS], "training", {}),
         (data(), [NOISY], "training", {}),
         (data(), [NOISY, replace(GAPS, datasets=("b",))], "training", {"alignment": "if-needed"}),
         (data(opening=SourceOptions(repair=True)), [NOISY], "training", {"alignment": "if-needed"}),
     ],
 )
-def test_training_data_state_their_conversion(given, models, role, keys, monkeypatch):
-    monkeypatch.setattr(RawData, "open_source", lambda self: None)
-    monkeypatch.setattr(entries, "has_few_counts", lambda source: True)
+def test_training_data_state_their_conversion(given, models, role, keys):
     first, *others = (ModelProposal(model, ()) for model in models)
     proposal = replace(first, other_proposals=tuple(others), **{role: (given,)})
     assert entries.as_training_data(given, proposal) == replace(given, **keys)

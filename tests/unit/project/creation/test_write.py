@@ -101,16 +101,15 @@ def test_sheet_has_the_columns_that_some_row_uses():
         has_rectangular_pixels=True,
         instrument=Instrument("sbf-sem"),
         thickness=0,
-        float32=True,
         alignment="if-needed",
         opening=SourceOptions(override=True),
         further_keys={"crop": {"y": [1, 5]}, "axes": "yzx"},
     )
     plain = data("b", "images", has_voxel_size=False)
     assert write.sheet_text((described, plain)).replace("\t", "|") == (
-        "name|source|z|y|x|override|images|square_pixels|instrument|slice_thickness|float32|alignment|crop|axes\n"
-        "'#a|#a.tif|40|10|12.5|true||true|sbf-sem|0|true|if-needed|{y: [1, 5]}|yzx\n"
-        "b|b.tif|||||true|||||||\n"
+        "name|source|z|y|x|override|images|square_pixels|instrument|slice_thickness|alignment|crop|axes\n"
+        "'#a|#a.tif|40|10|12.5|true||true|sbf-sem|0|if-needed|{y: [1, 5]}|yzx\n"
+        "b|b.tif|||||true||||||\n"
     )
     assert write.sheet_text((plain,)) == "name\tsource\tz\ty\tx\timages\nb\tb.tif\t\t\t\ttrue\n"
 
