@@ -58,6 +58,10 @@ def select_examples(x: Tensor, indices: Tensor) -> Tensor:
 
 def space_to_depth(x: Tensor) -> Tensor:
     """Turn 2 x 2 pixels into channels: (N, C, H, W) to (N, 4 C, H / 2, W / 2), channels last."""
+    if is_cpu_inference(x) and x.dtype == torch.float32 and x.is_contiguous() and not x.storage_offset() % 2:
+        # Moving two adjacent pixels as one 64-bit word is up to four times as fast.
+        pairs = x.view(torch.int64).unflatten(2, (-1, 2)).permute(0, 2, 4, 1, 3)  # (N, H / 2, W / 2, C, 2)
+        return pairs.contiguous().flatten(3).view(torch.float32).permute(0, 3, 1, 2)
     squares = x.unflatten(3, (-1, 2)).unflatten(2, (-1, 2))  # (N, C, H / 2, 2, W / 2, 2)
     planes = squares.permute(0, 1, 3, 5, 2, 4).flatten(1, 3)  # twice as fast as `F.pixel_unshuffle`
     return planes.contiguous(memory_format=torch.channels_last)

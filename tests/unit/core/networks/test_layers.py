@@ -14,10 +14,13 @@ SMALL = {"channels": 8, "multipliers": (1,), "blocks": 1}
 pytestmark = pytest.mark.usefixtures("seeded")
 
 
-def test_pixels_are_regrouped_as_by_pytorch():
+@pytest.mark.parametrize("mode", [torch.enable_grad, torch.inference_mode])
+def test_pixels_are_regrouped_as_by_pytorch(mode):
     x = torch.randn(2, 4, 6, 10)
-    assert layers.space_to_depth(x).equal(F.pixel_unshuffle(x, 2))
-    assert layers.space_to_depth(x).is_contiguous(memory_format=torch.channels_last)
+    with mode():
+        regrouped = layers.space_to_depth(x)
+    assert regrouped.equal(F.pixel_unshuffle(x, 2))
+    assert regrouped.is_contiguous(memory_format=torch.channels_last)
     assert layers.depth_to_space(x).equal(F.pixel_shuffle(x, 2))
     assert_close(layers.halve(x), F.avg_pool2d(x, 2))
 
