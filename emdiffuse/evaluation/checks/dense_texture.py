@@ -16,13 +16,13 @@ from typing import NamedTuple
 import numpy as np
 import torch
 import torch.nn.functional as F
+from numpy.typing import NDArray
 from torch import Tensor
 
 from emdiffuse.core.boxes import Box, shape_of, slice_around
 from emdiffuse.evaluation.checks.noise_bounds import BLOCK_SIZE, NoiseBoundEstimator
 from emdiffuse.evaluation.checks.second_scan import Image
 from emdiffuse.imaging.noise import is_scanned_along_columns
-from emdiffuse.models.devices import upload
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.restoration.corrections.cell_spectra import BAND_CENTRES, CELL_SIZE, band_powers, pool_powers
 from emdiffuse.restoration.corrections.dense_tissue import erased_tissue
@@ -62,7 +62,7 @@ class TextureTest:
     def __init__(self, volume: Volume, model: RestorationModel) -> None:
         self.volume = volume
         self.bounds = NoiseBoundEstimator()
-        self.probes = RemovalProbes(model, volume.array.shape[1:], self._read_probe, has_margin=False)
+        self.probes = RemovalProbes(model, volume.array.shape[1:], self._read_probe)
 
     def densest_windows(self, slices: Sequence[int], side: int, count: int) -> list[ProbeWindow]:
         """Return up to `count` square windows around the densest texture in the given slices."""
@@ -111,21 +111,23 @@ class TextureTest:
             return restored
         model = self.probes.model
         is_transposed = model.description.prefers_scans_along_rows and is_scanned_along_columns(scan)
-        typical = self.probes.around(slices, (window.y, window.x), NetworkView(transposed=is_transposed))
+        view = NetworkView(transposed=is_transposed)
+        typical = self.probes.around(slices, (window.y, window.x), view)
         before, after = (self._to_network_units(window, image) for image in (scan, restored))
-        tissue = erased_tissue(before.to(model.working_device), after.to(model.working_device), typical).cpu()
+        tissue = view.convert_map(erased_tissue(view.convert_map(before), view.convert_map(after), typical))
         if not tissue.any():
             return restored
         image = from_network_units((after + tissue)[None].numpy(), self.volume.intensity.at(window.z))[0]
         return image[: scan.shape[0], : scan.shape[1]].astype(float)
 
-    def _read_probe(self, z: int, yx_box: Box) -> Tensor:
+    def _read_probe(self, z: int, yx_box: Box) -> NDArray[np.float32]:
         rows, columns = yx_box
         height, width = shape_of(yx_box)
+        pixels: NDArray[np.float32]
         (pixels,) = read_image(
             self.volume, z, (rows.start, columns.start), (height, width), 1, hides_fill=True
         )
-        return upload(pixels, self.probes.model.working_device)
+        return pixels
 
     def worst_loss(self, results: Iterable[tuple[ProbeWindow, Image, Image]]) -> LostTexture | None:
         """Return the largest loss among windows, each with its scan and restoration; None without any."""

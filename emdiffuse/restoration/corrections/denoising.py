@@ -8,7 +8,7 @@ depends only on its own pixels and its `TypicalCell`, so it is the same however 
 The result of every denoiser, and of super-resolution, is bounded by `dense_tissue.erased_tissue`.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterable
 from functools import partial
 from typing import NamedTuple
 
@@ -32,6 +32,7 @@ from emdiffuse.models.neighbours.student import fuse_by_student
 from emdiffuse.models.neighbours.wiener import WienerFilter
 from emdiffuse.restoration.corrections.dense_tissue import TypicalCell, erased_tissue
 from emdiffuse.restoration.planning.plan import Plan
+from emdiffuse.restoration.running.noise import tile_noise
 
 
 class NoisyStack(NamedTuple):
@@ -57,25 +58,46 @@ def posterior_mean(model: RestorationModel, image: FloatArray) -> FloatArray:
     return denoise(model, as_tensor(image)).cpu().numpy()
 
 
-def scan_and_mean(model: RestorationModel, stack: Tensor) -> tuple[Tensor, Tensor]:
-    """Return the slice that a model restores from a stack (n, y, x), and its mean without the bound."""
-    if not model.description.context:
+def scan_and_result(model: RestorationModel, stack: Tensor, sampler: Sampler) -> tuple[Tensor, Tensor]:
+    """Return the slice that a model restores from a stack (n, y, x), and its result without the bound.
+
+    That is the mean of a native network, and one sample of a published one.
+    """
+    description = model.description
+    if description.native and not description.context:
         return stack[0], fuse_tensors(model, stack).denoised
-    means, _ = model.restore(Batch.of_images(stack[None]), Sampler(steps=1), _no_noise)
-    return stack[model.description.context], means[0, 0]
+    sampler = Sampler(steps=1) if description.native else sampler.but(samples=1, strength=1.0)
+    white_noise = tile_noise(sampler.seed, [(0, 0, 0)], (1, stack.shape[1], stack.shape[2]), model.device)
+    results, _ = model.restore(Batch.of_images(stack[None]), sampler, white_noise)
+    return stack[description.context], results[0, 0]
 
 
-def bounded_means(model: RestorationModel, batch: Batch, typicals: Sequence[TypicalCell | None]) -> Tensor:
-    """Return the posterior means (N, 1, H, W) of a batch of images, with their dense tissue put back.
+def restore_bounded(
+    model: RestorationModel,
+    batch: Batch,
+    white_noise: SampleNoiseSource,
+    sampler: Sampler,
+    typicals: Iterable[TypicalCell | None],
+) -> tuple[Tensor, Tensor]:
+    """Restore a batch of images as `RestorationModel.restore` does, but with their dense tissue put back.
 
     `typicals` say what the model typically removes around each image.
     """
     description = model.description
-    means, _ = model.restore(batch, Sampler(steps=1), _no_noise)
-    triples = zip(batch.condition[:, description.context], means[:, 0], typicals, strict=True)
+    scans = batch.condition[:, description.context, None]
     is_tight = description.keeps_texture and description.scale > 1
-    tissue = [erased_tissue(*triple, description.scale, is_tight) for triple in triples]
-    return means + torch.stack(tissue)[:, None]
+
+    def bounded(results: Tensor) -> Tensor:
+        triples = zip(scans[:, 0], results[:, 0], typicals, strict=True)
+        tissue = [erased_tissue(*triple, description.scale, is_tight) for triple in triples]
+        return results + torch.stack(tissue)[:, None]
+
+    if description.gives_mean(sampler) and (sampler.draws or sampler.uncertainty):
+        # The samples and the uncertainty are derived from the mean, so that gets the tissue first.
+        means, _ = model.restore(batch, Sampler(steps=1), _no_noise)
+        return model.restore(batch, sampler, white_noise, bounded(means))
+    results, deviation = model.restore(batch, sampler.but(strength=1.0), white_noise)
+    return _at_strength(scans, bounded(results), deviation, sampler)
 
 
 def fuse_array(model: RestorationModel, stack: FloatArray) -> FusedSlice[FloatArray]:
@@ -127,12 +149,17 @@ def restore_with_neighbours(
         sample, deviation = _restore_image(model, average, full_strength, white_noise)
         if sampler.texture or sampler.sharpen:  # add the sample's difference from its own posterior mean
             restored = restored + sample - denoise(model, average)
+    return _at_strength(stack[0], restored, deviation, sampler)
 
-    # At less than full strength, put a part of what was removed back.
+
+def _at_strength(
+    scan: Tensor, restored: Tensor, deviation: Tensor, sampler: Sampler
+) -> tuple[Tensor, Tensor]:
+    """Put a part of what was removed back, if the sampler has less than full strength."""
     strength = sampler.strength
     if strength == 1:
         return restored, deviation
-    removed = stack[0] - restored
+    removed = scan - restored
     weakened = restored + (1 - strength) * removed
     return weakened, uncertainty_at_strength(deviation, removed, strength, sampler.uncertainty)
 

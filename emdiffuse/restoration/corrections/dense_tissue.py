@@ -5,42 +5,37 @@ then looks like strong, coarse noise, and is smoothed away. But noise is much th
 
 The *loss* of a cell is the covariance of the *scan*, the noisy image, with what was removed from it. For the
 best possible denoiser, that equals the power of the noise, in resin and in any tissue. The typical loss in
-some fixed *probes* of the slice therefore bounds the noise, and a cell that loses much more gets it back.
+the slice therefore bounds the noise, and a cell that loses much more gets it back.
 Dense tissue that fills a small slice sets that bound itself, and looks just like a heavy, coarse grain. Some
 of either is then returned everywhere.
 
-Images are (y, x); see `cell_spectra` for cells, bands and levels.
+Images are (y, x); see `cell_spectra` for cells, bands and levels. The few numbers of each cell are judged on
+the CPU, because a GPU would spend its time on launching their many small operations.
 """
 
-from collections.abc import Iterable
-from itertools import product
 from typing import NamedTuple
 
 import torch
 import torch.nn.functional as F
 from torch import Tensor
 
-from emdiffuse.core.boxes import slice_around
-from emdiffuse.core.networks.mean import binomial_filter
+from emdiffuse.core.devices import to_device
 from emdiffuse.restoration.corrections.cell_spectra import (
     CELL_SIZE,
     EPSILON,
     band_means,
-    band_powers,
     cell_spectra,
     has_noise,
     pool_powers,
     split_into_bands,
 )
 
-PROBE_CELLS = 6
-"""Side of a probe, in cells. In much smaller ones, a network removes less than in a tile."""
-PROBE_SPACING = 32
-"""Distance between the probes of a wide slice, in cells."""
-PROBES_PER_SIDE = 3
-"""Number of probes along each axis from which a bound is taken."""
 EDGE_CELLS = 2
 """Cells beside a blank one that its edge affects: one holds the edge, and the next is pooled with it."""
+SHARP_EDGE_LEVEL = 4
+"""Level of the result, relative to the typical one of the scan, from which a cell holds a sharp edge."""
+MIN_TISSUE_CELLS = 24
+"""Number of cells with clear structure from which they alone are typical."""
 TYPICAL_QUANTILE = 0.3
 """Quantile of the losses that counts as typical, as in grainy tissue most cells lose some of that too."""
 MIN_TYPICAL_LOSS = 0.02
@@ -78,10 +73,24 @@ CLOUD_FRACTION = 0.35
 """The fraction that is returned then. More would cost over 1 dB where it is noise after all."""
 
 
-class TypicalCell(NamedTuple):
-    """The typical `power` of a scan and its `loss`, each (band, 1, 1); NaN if no probe shows noise.
+class CellPowers(NamedTuple):
+    """The powers (band, row, column) of a `scan` and of the part that was `removed`, and the `loss`."""
 
-    `least_returned` is the fraction of the removed part that all tissue gets back.
+    scan: Tensor
+    removed: Tensor
+    loss: Tensor
+
+    @property
+    def left(self) -> Tensor:
+        """The power of the result."""
+        return self.scan - 2 * self.loss + self.removed
+
+
+class TypicalCell(NamedTuple):
+    """The typical `power` of a scan and its `loss`; NaN if no cell shows noise.
+
+    Both are (band, 1, 1), or (band, row, column) if they vary across a tile. `least_returned` is the fraction
+    of the removed part that all tissue gets back.
     """
 
     power: Tensor
@@ -94,89 +103,78 @@ def erased_tissue(
 ) -> Tensor:
     """Return the tissue that a model has removed from a scan, and that is to be added to its result.
 
-    * typical: None if the scan is a whole slice, whose probes are then cut from it.
+    * typical: None if the scan is a whole slice, from which it is then taken.
     * scale: the factor by which the scan was enlarged for the model.
     * is_tight: whether to apply the tighter bound for coarse scans.
     """
     height, width = scan.shape
     scan, restored = _as_measured(scan, restored, scale)
-    measures = _measure_cells(scan, restored)
-    if typical is None:
-        sides = (probe_sides(cells, scale) for cells in measures.shape[2:])
-        probes = (measures[:, :, rows, columns] for rows, columns in product(*sides))
-        typical = typical_cell(probes, slice_cells=measures[0, 0].numel())
-    typical = _or_from_all_cells(typical, measures)
-
-    removed = scan - restored
-    excess = pool_powers(measures[1]) / (typical.loss * _noise_level(measures[0], typical))
+    cells = _cell_powers(scan, restored)
+    typical = typical or _typical_cell(cells, slice_cells=cells.loss[0].numel())
+    level = _noise_level(cells.scan, typical)
+    excess = pool_powers(cells.loss) / (typical.loss * level)
     if is_tight:
         gains = _coarse_fractions(excess, typical).nan_to_num(0)
     else:
-        richness = (measures[0] / typical.power)[1:3].mean(0, keepdim=True)
-        relative_richness = pool_powers(richness) / _noise_level(measures[0], typical)
-        is_tissue = _is_tissue(relative_richness, band_powers(restored), band_powers(removed))
+        richness = (cells.scan / typical.power)[1:3].mean(0, keepdim=True)
+        is_tissue = _has_structure(cells).maximum(_ramp(pool_powers(richness) / level, RICHNESS_RANGE))
         # The least fraction is returned evenly, or noise would be left in patches.
         fractions = (is_tissue * _returned_fractions(excess)).maximum(typical.least_returned)
         gains = (fractions * _ramp(richness, PLAINNESS_RANGE)).nan_to_num(0)
-    if gains.device.type == "cpu" and not gains.any():  # on a GPU, waiting for the answer would cost more
+    if not gains.any():
         return scan.new_zeros(()).expand(height, width)
-    gains = F.interpolate(gains[None].contiguous(), scale_factor=CELL_SIZE, mode="bilinear")[0]
-    tissue = (gains * split_into_bands(removed, len(gains))).sum(0)
+
+    gains = to_device(gains[None].contiguous(), scan.device)
+    gains = F.interpolate(gains, scale_factor=CELL_SIZE, mode="bilinear")[0]
+    tissue = gains.mul_(split_into_bands(scan - restored, len(gains))).sum(0)
     if scale > 1:
         tissue = _enlarge(_deblur(tissue, scale), scale)
     return tissue[:height, :width]
 
 
-def probe_sides(cells: int, scale: int) -> list[slice]:
-    """Return the cells of each probe along an axis. A model that enlarges costs more, and gets fewer."""
-    count = max(cells // PROBE_SPACING, PROBES_PER_SIDE if scale == 1 else PROBES_PER_SIDE - 1)
-    centres = (cells * (2 * n + 1) // (2 * count) for n in range(count))
-    return list(dict.fromkeys(slice_around(centre, PROBE_CELLS, slice(0, cells)) for centre in centres))
+def typical_of_probes(scan: Tensor, restored: Tensor, scale: int, slice_cells: int) -> TypicalCell:
+    """Return the typical cell of a scan that consists of probes from a slice with `slice_cells` cells."""
+    return _typical_cell(_cell_powers(*_as_measured(scan, restored, scale)), slice_cells)
 
 
-def measure_probe(scan: Tensor, restored: Tensor, scale: int = 1) -> Tensor:
-    """Return the power of a scan and its loss, (2, band, row, column)."""
-    return _measure_cells(*_as_measured(scan, restored, scale))
-
-
-def typical_cell(probes: Iterable[Tensor], slice_cells: int) -> TypicalCell:
-    """Return what is typical of the cells of some probes of one size, without holes and padding."""
-    cells = _pool_away_from_blanks(torch.stack(list(probes), 2)).flatten(2)
-    cells = cells.where(has_noise(cells[0, -1]), torch.nan)
-    power = cells[0].nanquantile(0.5, 1)[:, None, None]
+def _typical_cell(cells: CellPowers, slice_cells: int) -> TypicalCell:
+    """Return what is typical of some cells."""
+    powers, losses = pool_powers(cells.scan), pool_powers(cells.loss)
+    is_usable = has_noise(powers[-1].where(_representative_cells(cells), torch.nan))
+    powers, losses = (each.where(is_usable, torch.nan).flatten(1) for each in (powers, losses))
+    power = powers.nanquantile(0.5, 1)[:, None, None]
     # Dark regions have less noise, so the loss is also taken as if all cells had the typical level.
-    losses = torch.stack([cells[1], cells[1] * power[-1] / cells[0, -1]])
+    losses = torch.stack([losses, losses * power[-1] / powers[-1]])
     loss = losses.nanquantile(TYPICAL_QUANTILE, 2).amax(0)[:, None, None]
     colour = loss[1] / loss[3].clamp(min=EPSILON)
     is_coarse = _ramp(colour, CLOUD_COLOURS) - _ramp(colour, ENLARGED_COLOURS)
     doubt = _ramp(loss[0] / power[0], CLOUD_LOSSES) * is_coarse
-    least_returned = doubt * (CLOUD_FRACTION if slice_cells <= MAX_CLOUD_CELLS else 0)
+    least_returned = doubt[None] * (CLOUD_FRACTION if slice_cells <= MAX_CLOUD_CELLS else 0)
     return TypicalCell(power, loss.maximum(MIN_TYPICAL_LOSS * power), least_returned)
 
 
-def _pool_away_from_blanks(probes: Tensor) -> Tensor:
-    """Pool the cells of probes (2, band, probe, row, column), with NaN near a blank ground.
+def _representative_cells(cells: CellPowers) -> Tensor:
+    """Return which cells show the noise of the specimen: those with clear structure, if there are enough.
 
-    Its sharp edge would pass for fine noise, beside which the real noise looks like tissue.
+    A ground may have another noise, or none. Its sharp edge would pass for fine noise, beside which the real
+    noise looks like tissue.
     """
-    is_blank = probes[0, -1] <= EPSILON
-    is_near = F.max_pool2d(is_blank.float(), 2 * EDGE_CELLS + 1, stride=1, padding=EDGE_CELLS) > 0
-    pooled = binomial_filter(probes.flatten(0, 1), 1).reshape_as(probes)
-    return pooled.masked_fill(is_near, torch.nan)
+    level = cells.scan[-1]
+    is_imaged = ~_dilate(level <= EPSILON, EDGE_CELLS)
+    is_tissue = is_imaged & (cells.left[0] > cells.removed[0])
+    typical_level = level.where(is_tissue, torch.nan).nanquantile(TYPICAL_QUANTILE)
+    is_tissue &= ~_dilate(cells.left[-1] > SHARP_EDGE_LEVEL * typical_level, 1)
+    return is_tissue if is_tissue.sum() >= MIN_TISSUE_CELLS else is_imaged
 
 
-def _or_from_all_cells(typical: TypicalCell, measures: Tensor) -> TypicalCell:
-    """Take the typical cell from the scan itself if all probes have missed a specimen on a blank ground."""
-    is_missed = typical.power.isnan().any()
-    if is_missed.device.type == "cpu" and not is_missed:  # on a GPU, waiting for the answer would cost more
-        return typical
-    own = typical_cell([measures], slice_cells=measures[0, 0].numel())
-    return TypicalCell(*(torch.where(is_missed, *pair) for pair in zip(own, typical, strict=True)))
+def _dilate(mask: Tensor, radius: int) -> Tensor:
+    return F.max_pool2d(mask[None].float(), 2 * radius + 1, stride=1, padding=radius)[0] > 0
 
 
-def _measure_cells(scan: Tensor, restored: Tensor) -> Tensor:
+def _cell_powers(scan: Tensor, restored: Tensor) -> CellPowers:
     before, removed = cell_spectra(scan), cell_spectra(scan - restored)
-    return torch.stack([band_means(before * before), band_means(before * removed)])
+    products = (before * before, removed * removed, before * removed)
+    return CellPowers(*torch.stack([band_means(product) for product in products]).cpu())
 
 
 def _noise_level(power: Tensor, typical: TypicalCell) -> Tensor:
@@ -208,13 +206,12 @@ def _coarse_fractions(excess: Tensor, typical: TypicalCell) -> Tensor:
     return fractions.where(excess > 0, 0)  # what a model has sharpened stays so
 
 
-def _is_tissue(richness: Tensor, left: Tensor, removed: Tensor) -> Tensor:
-    """Return from 0 to 1 whether each cell is tissue, given its `richness` and the powers of its two parts.
+def _has_structure(cells: CellPowers) -> Tensor:
+    """Return from 0 to 1 whether the result shows coarse structure in each cell, as resin does not.
 
     Resin can exceed the typical loss too, because only there does a denoiser recognise very coarse noise.
     """
-    structure = pool_powers(left)[0] / (pool_powers(removed)[0] + EPSILON)
-    return _ramp(structure, STRUCTURE_RANGE).maximum(_ramp(richness, RICHNESS_RANGE))
+    return _ramp(pool_powers(cells.left)[0] / (pool_powers(cells.removed)[0] + EPSILON), STRUCTURE_RANGE)
 
 
 def _ramp(values: Tensor, limits: tuple[float, float]) -> Tensor:
@@ -227,7 +224,8 @@ def _as_measured(scan: Tensor, restored: Tensor, scale: int) -> tuple[Tensor, Te
     if scale > 1:
         scan, restored = _deblur(_bin(scan, scale), scale), _bin(restored, scale)
     rows, columns = (-side % CELL_SIZE for side in scan.shape)
-    scan, restored = F.pad(torch.stack([scan, restored]), (0, columns, 0, rows), mode="replicate")
+    if rows or columns:
+        scan, restored = F.pad(torch.stack([scan, restored]), (0, columns, 0, rows), mode="replicate")
     return scan, restored
 
 

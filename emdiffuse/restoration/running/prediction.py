@@ -7,8 +7,7 @@ Slices arrive scaled to [-1, 1] by their own intensity range. Networks imported 
 expect the authors' scaling instead, the *published range*, to which they are converted here.
 """
 
-from collections.abc import Iterable, Sequence
-from fractions import Fraction
+from collections.abc import Sequence
 from typing import NamedTuple
 
 import numpy as np
@@ -17,11 +16,10 @@ from torch import Tensor
 
 from emdiffuse.core.batch import Batch
 from emdiffuse.models.inference import SampleNoiseSource
-from emdiffuse.restoration.corrections.denoising import bounded_means
+from emdiffuse.restoration.corrections.denoising import restore_bounded
 from emdiffuse.restoration.running.noise import tile_noise
 from emdiffuse.restoration.running.prepared import SliceEstimate, SliceSource, TileSlices
 from emdiffuse.restoration.running.views import NetworkView, restore_in_views
-from emdiffuse.stores.intensity import to_published_range
 
 
 class ModelInput(NamedTuple):
@@ -52,13 +50,10 @@ def predict(source: SliceSource, inputs: Sequence[ModelInput], batch_size: int) 
     white_noise = tile_noise(sampler.seed, corners, (batch.shape[1], *source.shape), model.device)
 
     def restore(oriented: Batch, noise: SampleNoiseSource) -> tuple[Tensor, Tensor]:
-        mean = None
-        # Put the dense tissue that the model took for noise back into the posterior mean first, because the
-        # samples and the uncertainty are derived from that mean.
-        if source.plan.images and model.description.gives_mean(sampler):
-            typicals = [slices.typical_cell(slices.tile.gap) for slices in tiles]
-            mean = bounded_means(model, oriented, typicals)
-        return model.restore(oriented, sampler, noise, mean)
+        if not source.plan.images:
+            return model.restore(oriented, sampler, noise)
+        typicals = (slices.typical_cell(slices.tile.gap) for slices in tiles)
+        return restore_bounded(model, oriented, noise, sampler, typicals)
 
     values, deviations = restore_in_views(
         restore, batch, white_noise, [model_input.view for model_input in padded]
@@ -71,21 +66,16 @@ def predict(source: SliceSource, inputs: Sequence[ModelInput], batch_size: int) 
 
 
 def _in_published_range(model_input: ModelInput) -> ModelInput:
-    grid = model_input.slices.source.grid.z
-    centres = [grid.centre(z) for z in model_input.slices.numbers]
-    gain, offset = _published_gain_and_offset(model_input.slices.source, centres)
+    source = model_input.slices.source
+    centres = [source.grid.z.centre(z) for z in model_input.slices.numbers]
+    gain, offset = source.upload(source.published_map(centres))
     return model_input._replace(condition=model_input.condition * gain + offset)
 
 
 def _from_published_range(estimate: SliceEstimate, slices: TileSlices) -> SliceEstimate:
-    gain, offset = _published_gain_and_offset(slices.source, slices.source.grid.z.generated(slices.tile.gap))
+    source = slices.source
+    gain, offset = source.upload(source.published_map(source.grid.z.generated(slices.tile.gap)))
     return SliceEstimate((estimate.values - offset) / gain, estimate.deviation / gain)
-
-
-def _published_gain_and_offset(source: SliceSource, positions: Iterable[Fraction | int]) -> Tensor:
-    """Return the gain and the offset, (2, N, 1, 1), at some positions along z in the result."""
-    scaling = source.plan.intensity.at([float(position) for position in positions])
-    return source.upload(to_published_range(scaling, source.volume.array.dtype))
 
 
 def make_batch(source: SliceSource, inputs: Sequence[ModelInput]) -> Batch:

@@ -9,10 +9,10 @@
   `TileSlices` are asked for a denoised slice.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
+from fractions import Fraction
 from functools import cached_property, partial
-from math import prod
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -20,6 +20,7 @@ import torch
 from numpy.typing import NDArray
 from torch import Tensor
 
+from emdiffuse.config import Tiling
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.boxes import Box, expand, shape_of
 from emdiffuse.core.slice_grid import SliceGrid
@@ -43,16 +44,14 @@ from emdiffuse.restoration.corrections.margins import substitution_weights, unme
 from emdiffuse.restoration.corrections.shares import PixelVerdicts
 from emdiffuse.restoration.planning.footprint import CARRIED_SLICES, tiles_per_region
 from emdiffuse.restoration.planning.plan import Plan, with_matched_ranges
+from emdiffuse.restoration.planning.tile_size import fit_tiling
 from emdiffuse.restoration.running.conditions import denoising_slices, read_image
 from emdiffuse.restoration.running.noise import tile_noise
-from emdiffuse.restoration.running.removal_probes import (
-    MAX_CACHED_PROBES,
-    MAX_SMALL_SLICE_PIXELS,
-    RemovalProbes,
-)
+from emdiffuse.restoration.running.removal_probes import MAX_CACHED_BLOCKS, RemovalProbes
 from emdiffuse.restoration.running.views import NetworkView
 from emdiffuse.runtime.threads import ThreadSafeCache
 from emdiffuse.stores.context import context_slices
+from emdiffuse.stores.intensity import to_published_range
 from emdiffuse.stores.record import cell_statistics
 from emdiffuse.stores.volume import Volume
 
@@ -97,7 +96,7 @@ class SliceCache:
             CACHE_ENTRIES_PER_TILE + CACHE_ENTRIES_PER_THREAD * threads
         )
         self.verdicts: ThreadSafeCache[PixelVerdicts] = ThreadSafeCache(self.recent.capacity)
-        self.probes: ThreadSafeCache[Tensor] = ThreadSafeCache(MAX_CACHED_PROBES)
+        self.probes: ThreadSafeCache[TypicalCell] = ThreadSafeCache(MAX_CACHED_BLOCKS)
         self._carried: ThreadSafeCache[ThreadSafeCache[DenoisedSlice]] = ThreadSafeCache(
             tiles_per_region(grid)
         )
@@ -158,12 +157,17 @@ class SliceSource:
 
     def typical_cell(self, z: int, yx_box: Box, view: NetworkView) -> TypicalCell | None:
         """Return what the denoiser typically removes around a tile. This runs it, so `read` must not."""
-        if self.grid.y.count == self.grid.x.count == 1 and prod(self.shape) <= MAX_SMALL_SLICE_PIXELS:
-            return None  # the probes are cut from the only tile
+        if self.grid.y.count == self.grid.x.count == 1 and self._is_one_tile_by_default:
+            return None  # the tile is its own probe
         slices = self.with_neighbours(z)
         if self.plan.context:
             slices = list(context_slices(z, self.plan.slices, self.volume.facts.missing))
         return self._probes.around(slices, yx_box, view)
+
+    def published_map(self, positions: Iterable[Fraction | int]) -> NDArray[np.float32]:
+        """Return the gain and the offset (2, N, 1, 1) to the published range, at positions along z."""
+        scaling = self.plan.intensity.at([float(position) for position in positions])
+        return to_published_range(scaling, self.volume.array.dtype)
 
     def upload(self, array: NDArray[Any]) -> Tensor:
         """Return an array on the device of the slices."""
@@ -192,11 +196,26 @@ class SliceSource:
         return [tile.gap]
 
     @cached_property
-    def _probes(self) -> RemovalProbes:
-        def read(z: int, yx_box: Box) -> Tensor:
-            return self.upload(self._read_pixels(z, yx_box))
+    def _is_one_tile_by_default(self) -> bool:
+        _, height, width = self.plan.shape
+        tiling = fit_tiling(Tiling(fit=True), (height, width), self.model.description.network)
+        return height <= tiling.tile and width <= (tiling.width or tiling.tile)
 
-        return RemovalProbes(self.denoiser, self.plan.shape[1:], read, cache=self.cache.probes)
+    @cached_property
+    def _probes(self) -> RemovalProbes:
+        plan = self.plan
+
+        def read(z: int, yx_box: Box) -> NDArray[np.float32]:
+            pixels = self._read_pixels(z, yx_box)
+            if plan.images and plan.published_range:
+                gain, offset = self.published_map([z])[:, 0]
+                pixels = pixels * gain + offset
+            return pixels
+
+        is_one_tile = self._is_one_tile_by_default
+        return RemovalProbes(
+            self.denoiser, plan.shape[1:], read, is_one_tile, plan.sampler, self.cache.probes
+        )
 
     def _read_slice(self, z: int, yx_box: Box) -> tuple[Tensor, bool]:
         """Return a slice, and whether it was scanned along its columns."""

@@ -1,90 +1,136 @@
 """Measure what a denoiser typically removes around a tile; see `corrections.dense_tissue`.
 
-The denoiser is run on *probes*, small squares with fixed positions in the slice, so that neighbouring tiles
-get the same or nearly the same bound, whatever their size. Boxes are in pixels of the result.
+A slice is divided into fixed *blocks*. A few small squares of each, the *probes*, are joined into a mosaic,
+which is denoised. The typical cells of adjacent blocks fade into each other. So the bound at a pixel does not
+depend on the tiles. Boxes are in pixels of the result.
 """
 
-from collections.abc import Callable, Sequence
-from functools import partial
-from itertools import product
+from collections.abc import Callable, Iterator, Sequence
+from functools import lru_cache, partial
+from itertools import pairwise, product
 from math import ceil, prod
 
+import numpy as np
 import torch
+import torch.nn.functional as F
+from numpy.typing import NDArray
 from torch import Tensor
 
-from emdiffuse.core.boxes import Box, expand, relative_to, round_up_to_multiple
-from emdiffuse.core.process import after_each_evaluation
+from emdiffuse.config import Sampler
+from emdiffuse.core.boxes import Box, round_up_to_multiple, shape_of
 from emdiffuse.core.tiles import TILE_MULTIPLE
+from emdiffuse.models.devices import upload
 from emdiffuse.models.inference import RestorationModel
-from emdiffuse.restoration.corrections.cell_spectra import CELL_SIZE
-from emdiffuse.restoration.corrections.denoising import scan_and_mean
-from emdiffuse.restoration.corrections.dense_tissue import (
-    PROBES_PER_SIDE,
-    TypicalCell,
-    measure_probe,
-    probe_sides,
-    typical_cell,
-)
+from emdiffuse.restoration.corrections.cell_spectra import CELL_SIZE, EPSILON, band_powers
+from emdiffuse.restoration.corrections.denoising import scan_and_result
+from emdiffuse.restoration.corrections.dense_tissue import TypicalCell, typical_of_probes
 from emdiffuse.restoration.running.views import NetworkView
 from emdiffuse.runtime.threads import ThreadSafeCache
 
-MAX_SMALL_SLICE_PIXELS = 800**2
-"""Size up to which a slice is one tile by default. Its probes are then cut from that tile, at no cost."""
-SMALL_SLICE_MARGIN = 48
-"""Margin of the probes if such a slice is divided after all, so that they agree with those of one tile."""
-MAX_CACHED_PROBES = 1024
-"""Number of probes whose measures are kept, at 1.4 kB each."""
+BLOCK_CELLS = 96
+"""Approximate side of a block, in cells."""
+FADE_CELLS = 16
+"""Width over which one block fades into the next, in cells."""
+PROBE_CELLS = 6
+"""Side of a probe, in cells."""
+PROBES_PER_SIDE = 3
+"""Number of probes along each side of a block. A model that enlarges costs more, and gets one less."""
+MAX_CACHED_BLOCKS = 1024
+"""Number of blocks whose typical cells are kept."""
+MAX_CACHED_PROBES = 512
+"""Number of probes whose pixels are kept, at 37 kB each, as the next slices are denoised with them too."""
 
 
 class RemovalProbes:
-    """Measures the probes of one input, and caches those that tiles have in common.
+    """Measures the blocks of one input, and caches those that tiles have in common.
 
     * shape: the height and the width of a restored slice.
     * read: returns a box of a slice, as the model is given it.
-    * has_margin: whether the probes of a small slice get their margin, which takes four times as long.
-    * cache: the measures that earlier requests for the same input have left.
+    * is_one_tile: whether a slice is one tile by default. All of it is then the probe, as in such a tile.
+    * sampler: how a published network draws its result.
+    * cache: what earlier requests for the same input have measured.
     """
 
     def __init__(
         self,
         model: RestorationModel,
         shape: Sequence[int],
-        read: Callable[[int, Box], Tensor],
-        has_margin: bool = True,
-        cache: ThreadSafeCache[Tensor] | None = None,
+        read: Callable[[int, Box], NDArray[np.float32]],
+        is_one_tile: bool = False,
+        sampler: Sampler | None = None,
+        cache: ThreadSafeCache[TypicalCell] | None = None,
     ) -> None:
-        self.model = model.uncompiled()  # or it would be compiled again for the shape of the probes
-        self.shape = [round_up_to_multiple(length, TILE_MULTIPLE) for length in shape]
+        self.model = model.uncompiled()  # or it would be compiled again for the shape of the mosaic
+        self.shape = shape
         self.read = read
-        is_small = prod(self.shape) <= MAX_SMALL_SLICE_PIXELS
-        self.margin = SMALL_SLICE_MARGIN if is_small and has_margin else 0
+        self.read_probe = read if is_one_tile else lru_cache(MAX_CACHED_PROBES)(read)
+        self.is_one_tile = is_one_tile
+        self.sampler = sampler or Sampler()
         self.scale = model.description.scale
-        self.cell_size = CELL_SIZE * self.scale
-        self._measures = ThreadSafeCache[Tensor](MAX_CACHED_PROBES) if cache is None else cache
+        self.cell = CELL_SIZE * self.scale
+        self._typical = ThreadSafeCache[TypicalCell](MAX_CACHED_BLOCKS) if cache is None else cache
 
     def around(self, slices: Sequence[int], yx_box: Box, view: NetworkView) -> TypicalCell:
-        """Return the typical cell around a box of a slice; `slices` are all that the model sees with it."""
-        probes = []
-        for box in product(*map(self._nearest_sides, yx_box, self.shape, strict=True)):
-            measure = partial(self._measure, slices, box, view)
-            probes.append(self._measures.get((*slices, box, view), measure))
-        return typical_cell(probes, slice_cells=prod(ceil(length / self.cell_size) for length in self.shape))
+        """Return what is typical at each cell of a box; `slices` are all that the model sees, in order."""
+        typicals, maps = [], []
+        for (y, along_y), (x, along_x) in product(*map(self._blocks, yx_box, self.shape, strict=True)):
+            typical = self._typical.get((*slices, y, x, view), partial(self._measure, slices, (y, x), view))
+            typicals.append(typical)
+            maps.append(view.convert_map(along_y.outer(along_x)) * typical.power.isfinite().all())
+        weights = torch.stack(maps)[:, None] / sum(maps)
+        fields = zip(*typicals, strict=True)
+        return TypicalCell(*((weights * torch.stack(field).nan_to_num()).sum(0) for field in fields))
 
-    def _nearest_sides(self, side: slice, length: int) -> list[slice]:
-        """Return the pixels of the probes along an axis that lie nearest to a range of pixels."""
-        cell = self.cell_size
-        sides = [
-            slice(probe.start * cell, min(probe.stop * cell, length))
-            for probe in probe_sides(ceil(length / cell), self.scale)
-        ]
-        sides.sort(key=lambda probe: abs(probe.start + probe.stop - side.start - side.stop))
-        return sides[:PROBES_PER_SIDE]
+    def _blocks(self, side: slice, length: int) -> Iterator[tuple[slice, Tensor]]:
+        """Yield the blocks along an axis that reach a range of pixels, with their weights in its cells."""
+        centres = torch.arange(side.start, side.stop, self.cell) + self.cell / 2
+        count = 1 if self.is_one_tile else round(length / self.cell / BLOCK_CELLS)
+        for block in self._divide(slice(0, length), count):
+            depth = torch.minimum(centres - block.start, block.stop - centres) / self.cell
+            weights = (depth / FADE_CELLS + 0.5).clamp(0, 1)
+            if weights.any():
+                yield block, weights
+
+    def _divide(self, side: slice, count: int) -> list[slice]:
+        """Divide a range of pixels into up to `count` parts of whole cells that each hold a probe."""
+        cells = max((side.stop - side.start) // self.cell, 1)
+        count = max(min(count, cells // PROBE_CELLS), 1)
+        borders = (side.start + cells * n // count * self.cell for n in range(count + 1))
+        return [slice(*pair) for pair in pairwise(borders)]
 
     @torch.inference_mode()
-    def _measure(self, slices: Sequence[int], box: Box, view: NetworkView) -> Tensor:
-        outer = expand(box, self.margin, self.shape)
-        stack = view.convert_image(torch.stack([self.read(z, outer) for z in slices]))
-        with after_each_evaluation(lambda: None):  # a probe is not a step of the tile's progress
-            images = scan_and_mean(self.model, stack)
-        scan, mean = (view.convert_image(image)[relative_to(box, outer)] for image in images)
-        return measure_probe(scan, mean, self.scale)
+    def _measure(self, slices: Sequence[int], block: Box, view: NetworkView) -> TypicalCell:
+        boxes = self._probe_boxes(slices[self.model.description.context], block)
+        mosaics = [np.block([[self.read_probe(z, box) for box in row] for row in boxes]) for z in slices]
+        stack = view.convert_image(upload(np.stack(mosaics), self.model.working_device))
+        scan, result = scan_and_result(self.model, stack, self.sampler)
+        slice_cells = prod(ceil(length / self.cell) for length in self.shape)
+        return typical_of_probes(scan, result, self.scale, slice_cells)
+
+    def _probe_boxes(self, z: int, block: Box) -> list[list[Box]]:
+        """Return the probes of a block, row by row."""
+        if self.is_one_tile:
+            return [[tuple(slice(0, round_up_to_multiple(length, TILE_MULTIPLE)) for length in self.shape)]]
+        count = PROBES_PER_SIDE if self.scale == 1 else PROBES_PER_SIDE - 1
+        rows, columns = (self._divide(side, count) for side in block)
+        return [[self._probe_in(z, (y, x)) for x in columns] for y in rows]
+
+    def _probe_in(self, z: int, part: Box) -> Box:
+        """Return the centre of a part of a block, or its least blank square if that has blank cells."""
+        cells = [length // self.cell for length in shape_of(part)]
+        size = [min(count, PROBE_CELLS) for count in cells]
+
+        def probe_at(corner: Sequence[int]) -> Box:
+            starts = (side.start + index * self.cell for side, index in zip(part, corner, strict=True))
+            return tuple(slice(start, start + n * self.cell) for start, n in zip(starts, size, strict=True))
+
+        centre = probe_at([(count - n) // 2 for count, n in zip(cells, size, strict=True)])
+        if self._imaged_cells(self.read_probe(z, centre)).all():
+            return centre
+        (fractions,) = F.avg_pool2d(self._imaged_cells(self.read(z, part)).float(), size, stride=1)
+        return probe_at(divmod(int(fractions.argmax()), fractions.shape[1]))
+
+    def _imaged_cells(self, image: NDArray[np.float32]) -> Tensor:
+        """Return which cells (1, row, column) of an image are not blank."""
+        pixels = torch.from_numpy(image)[:: self.scale, :: self.scale]
+        return band_powers(pixels)[-1:] > EPSILON

@@ -239,8 +239,8 @@ def membranes(slices, drift, noise, side=640):
     ("name", "stack", "sampler", "launches", "waits"),
     [
         ("vemdiffuse", (5, 3, 3), {"denoise_first": False}, 300, 4),
-        ("emdiffuse-n", (4, 0, 25), {"neighbours": False}, 380, 2),
-        ("emdiffuse-n", (7, 0, 25), {"neighbours": True}, 530, 6),
+        ("emdiffuse-n", (4, 0, 25), {"neighbours": False}, 144, 2),
+        ("emdiffuse-n", (7, 0, 25), {"neighbours": True}, 400, 6),
     ],
 )
 def test_launches_and_waits_per_tile_stay_within_their_budget(

@@ -25,7 +25,7 @@ TRAINED_EARLIER = {"objective": Objective(prediction="epsilon")}
 
 
 @pytest.fixture
-def seen(monkeypatch):
+def seen(monkeypatch, without_bound):
     """Make the network draw the negative of its first condition, and collect the conditions."""
     conditions = []
 

@@ -74,6 +74,16 @@ def test_specimen_on_a_blank_ground_keeps_its_granules_and_loses_its_noise(left)
     assert result[:, 144:].std() < 0.1
 
 
+@pytest.mark.parametrize("sigma", [0, 0.2, 0.4, 0.8])
+@pytest.mark.parametrize("raggedness", [0, 40])
+def test_ground_with_another_noise_does_not_bring_that_of_the_specimen_back(sigma, raggedness):
+    random, shape = np.random.default_rng(0), (256, 256)
+    is_specimen = np.arange(shape[1]) > 128 + random.uniform(0, raggedness, (shape[0], 1))
+    truth = np.where(is_specimen, 3 * np.tanh(3 * grain(random, shape, 4)), -8)
+    scan = truth + np.where(is_specimen, grain(random, shape, 0.7), sigma * grain(random, shape, 0))
+    assert returned(scan, truth)[:, 176:].std() < 0.1
+
+
 def noises():
     random, shape = np.random.default_rng(1), (192, 192)
     white, correlated = grain(random, shape, 0), grain(random, shape, 0.6)

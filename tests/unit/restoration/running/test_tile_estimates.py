@@ -48,9 +48,8 @@ class Model:
 
     def __init__(self, **description):
         flags = ("sees_removed", "corrects_slices", "prefers_scans_along_rows", "mean_only")
-        self.description = SimpleNamespace(
-            **dict.fromkeys(flags, False) | {"input_noise": None, "native": False} | description
-        )
+        defaults = {"input_noise": None, "native": False, "keeps_texture": False, "context": 0, "scale": 1}
+        self.description = SimpleNamespace(**dict.fromkeys(flags, False) | defaults | description)
         self.description.gives_mean = lambda sampler: False
         self.calls = []
 
