@@ -147,7 +147,7 @@ class Annotations:
 
 @lru_cache(1)
 def _announce_once(name: str) -> None:
-    message = "%s: text, scale bars or padding stay as they are; `hide_annotations: false` switches this off"
+    message = "%s: the model is not shown text, scale bars or padding; `hide_annotations: false` shows them"
     announce(message, name)
 
 
