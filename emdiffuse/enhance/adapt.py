@@ -163,7 +163,7 @@ def adapt(
         model = _with_recorded_recipe(model, recorded, settings, out)
     state: dict[str, Any] = {
         "settings": ResolvedSettings.of(settings).as_json(),
-        "recipe": model.model_dump(mode="json"),
+        "recipe": model.model_dump(mode="json", exclude={"datasets": True, "training": {"init_from"}}),
         "data": data_digest,
         "finish": corrected_command(Remedy({"minutes": SHORTEST_MINUTES})),
     }

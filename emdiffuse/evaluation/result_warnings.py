@@ -1,7 +1,7 @@
 """Read the warnings about a project's result. The terminal, the report and the page all show these.
 
-The stages up to the plan have stored theirs in the result; see `runtime.result_warnings`. Those of the tests
-that follow it are in the files of these tests. Defects of single slices are listed apart, as `findings`.
+The stages up to the plan have stored theirs in the result; see `runtime.result_warnings`. Those that
+come from a test are in the file of that test. Defects of single slices are listed apart, as `findings`.
 """
 
 from collections import defaultdict
@@ -10,6 +10,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from emdiffuse.config import Config, Restoration, layout
+from emdiffuse.decision.record import choices_of
 from emdiffuse.evaluation.findings import saved_comparison
 from emdiffuse.evaluation.report.files import read_scores
 from emdiffuse.evaluation.verdict import Gain, verdict_against_shipped
@@ -29,6 +30,7 @@ def result_warnings(config: Config, item: Restoration, results: Path) -> list[st
     texts = [str(saved_comparison(store).get("warning", ""))]
     with suppress(EmdiffuseError):  # the run reports a damaged file
         texts += read_raw_metadata(store).get("warnings") or ()
+        texts += [str(choice) for choice in choices_of(item, results) if choice.overruled]
         scores = read_scores(config, item, results) or {}
         texts.append(scores.get("warning", ""))
         if (values := scores.get("over_shipped")) and Gain(**values).outcome == "worse":

@@ -27,6 +27,8 @@ def earlier_methods(source: Path | str, files: Sequence[Path]) -> str:
     stores = [folder for folder in (path, *path.parents) if folder.suffix == ".zarr"]
     if stores:  # only the root of a store has the paragraph of its images
         return _methods_of(path) or _methods_of(stores[0])
+    if files[1:] and (paragraph := Manifest(files[0].parent).methods):  # a folder of slices that we wrote
+        return paragraph
     paragraphs = {_methods_of(file) for file in {*files[:1], *files[-1:]} or [path]}
     return paragraphs.pop() if len(paragraphs) == 1 else UNRECORDED_STEPS
 

@@ -82,7 +82,9 @@ class RestorationRow:
         if self.loss:
             self.verdict = PlainVerdict(ERASES_DETAIL, "fault")
         self.warns = bool(warnings) or self.verdict.mark in ("worse", "fault")
-        if warnings and self.verdict.mark not in ("worse", "fault"):
+        is_stack = not config.datasets[item.dataset].images  # a noisy image alone can rarely be judged
+        is_unjudged = is_stack and comparison and not self.loss and comparison.is_doubtful
+        if (warnings or is_unjudged) and self.verdict.mark not in ("worse", "fault"):
             self.verdict = self.verdict._replace(mark="warned")
 
     @property
@@ -120,7 +122,7 @@ class RestorationRow:
     def notes(self) -> list[str]:
         """What the terminal adds to the verdict: how a trained model did on these data, and any doubt."""
         sentences = [f"{verdict_against_shipped(self.shipped)}."] if self.shipped else []
-        sentences += [f"{choice}." for choice in self.choices if choice.overruled or not choice.use_trained]
+        sentences += [f"{choice}." for choice in self.choices if not choice.use_trained]
         if self.comparison and self.comparison.is_doubtful:  # on a cluster, only a log has this warning
             sentences.append(self.kept_detail)
         return [f"{self.item.title}: {sentence}" for sentence in sentences]

@@ -100,9 +100,9 @@ def align(
         report = {
             "program": PROGRAM,
             "stamp": str(input_stamp),
-            "moving": str(moving),
-            "fixed": str(fixed),
-            "weights": weights,
+            "moving": moving.name,
+            "fixed": fixed.name,
+            "weights": Path(weights).name,
             **result.quality,
         }
         write_json(folder / report_name, report)

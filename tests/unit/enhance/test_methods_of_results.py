@@ -51,3 +51,15 @@ def test_paragraph_states_the_alignment_and_the_version(run, samples):
     paragraph = run("provenance out.tif").splitlines()[1]
     assert paragraph.startswith("The serial-section stack (10 x 10 x 20 nm) was aligned")
     assert "to isotropic 10 nm voxels by a neural network (vemdiffuse@10)," in paragraph
+
+
+@pytest.mark.parametrize("name", ["a.mrc", "a.ome.zarr", "slices"])
+def test_paragraph_describes_a_whole_chain_of_commands(run, specimen, name):
+    tifffile.imwrite("stack.tif", specimen[:10:2, :48, :48])
+    run("align stack.tif aligned.tif --method shift --voxel-size 20,10,10")
+    run(f"enhance aligned.tif {name} --model linear --voxel-size 20,10,10 --no-align")
+    run(f"export {name} binned.h5 --voxel-size 20")
+    run("enhance binned.h5 last.tif --model emdiffuse-n --no-align")
+    paragraph = run("provenance last.tif").splitlines()[1]
+    steps = ["aligned", "isotropic 10 nm", "resampled to 20 x 20 x 20 nm", "denoised by a neural network"]
+    assert sorted(steps, key=paragraph.index) == steps and paragraph.count("doi") == 1

@@ -18,11 +18,12 @@ from emdiffuse.acquisition.defects.evidence import save_arrays
 from emdiffuse.config import Config, layout
 from emdiffuse.config.layout import RESULTS
 from emdiffuse.config.settings import parse
+from emdiffuse.decision.record import ModelChoice, SavedDecision
 from emdiffuse.evaluation.result_warnings import result_warnings, warning_lines
 from emdiffuse.evaluation.verdict import Gain
 from emdiffuse.project.running.status.ending import print_results
 from emdiffuse.runtime.files.atomic import write_json
-from emdiffuse.stores.provenance import read_provenance
+from emdiffuse.stores.provenance import read_provenance, stage_provenance
 
 VOLUME = np.random.default_rng(0).integers(0, 256, (9, 16, 24), np.uint8)
 BETTER, WORSE = Gain("PSNR", "", 2, 1, 3), Gain("PSNR", "the pretrained model", -2, -3, -1)
@@ -81,6 +82,17 @@ def test_trained_model_that_loses_its_check_is_a_warning(gain):
     config = write_specimens(Path(), {"liver": VOLUME})
     write_json(layout.check(RESULTS, "liver", "restorer"), CHECK | {"over_shipped": asdict(gain)})
     assert ["Worse than the pretrained" in text for text in warnings_of(config)] == [True] * (gain is WORSE)
+
+
+@pytest.mark.parametrize("overruled", [False, True])
+def test_trained_model_that_is_used_against_its_test_is_a_warning(overruled):
+    config = write_specimens(Path(), {"liver": VOLUME})
+    choice = ModelChoice(trained="a", fallback="b", use_trained=True, reason="it blurs", overruled=overruled)
+    denoising = {"slices": "all", "neighbours": False, "shown_in_result": True}
+    steps = {"steps": (), "model": "restorer", "denoising": denoising, "sampler": {}}
+    decision = SavedDecision(**steps, made=stage_provenance("decide", "", {}), choices=[choice])
+    write_json(layout.decision(RESULTS, "liver", "restorer"), decision.as_json())
+    assert ["it blurs" in text for text in warnings_of(config)] == [True] * overruled
 
 
 def test_terminal_names_a_shared_warning_once_and_counts_what_it_leaves_out():

@@ -232,3 +232,25 @@ def test_copy_of_an_mrc_file_keeps_its_origin_and_its_rows():
     with mrcfile.open("a.mrc") as source, mrcfile.open("b.mrc") as copy:
         assert copy.header.origin == source.header.origin
         np.testing.assert_array_equal(copy.data, source.data)
+
+
+@pytest.mark.parametrize(
+    ("options", "words"),
+    [
+        ({"voxel_size": (30, 16, 8)}, "resampled to 8 x 16 x 30 nm voxels"),
+        ({"voxel_size": (1, 2, 2), "in_pixels": True, "bits": 16}, "8 x 16 x 30 nm voxels and scaled to 16"),
+        ({"reading": Reading(crop="x=0:8")}, "cropped"),
+        ({"reading": Reading(level=1)}, "pyramid (8 x 16 x 30 nm voxels)"),
+    ],
+)
+@pytest.mark.parametrize("earlier", ["", "It was denoised."])
+def test_methods_paragraph_gains_the_steps_of_an_export(earlier, options, words):
+    source = saved("a.ome.zarr", IMAGE, history="made" + (earlier and methods_entry(earlier)))
+    exported(source, labels=False, **options)
+    paragraph = Manifest(Path("out.tif")).methods
+    assert paragraph.startswith(earlier or "The data were") and words in paragraph
+
+
+def test_result_without_a_methods_paragraph_is_not_taken_for_raw_data():
+    exported(saved("a.tif", history="result-of:0123456789ab"), labels=False, voxel_size=(30, 16, 8))
+    assert "already been processed" in Manifest(Path("out.tif")).methods

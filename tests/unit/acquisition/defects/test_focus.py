@@ -6,7 +6,9 @@ from helpers import raw_file, write_volume
 from scipy.ndimage import gaussian_filter
 
 from emdiffuse.acquisition.defects.examination import findings_with_changes
+from emdiffuse.acquisition.defects.focus import is_out_of_focus
 from emdiffuse.readers.arrays import ArraySource
+from emdiffuse.stores.findings import Finding
 from emdiffuse.stores.volume import open_volume
 
 Z, Y, X = np.indices((12, 128, 128))
@@ -52,3 +54,13 @@ def test_vacuole_in_faint_tissue_is_not_out_of_focus(tissue, tmp_path, vacuole, 
 def test_another_field_of_smoother_tissue_is_not_out_of_focus(tissue, tmp_path, order):
     tissue[7:] = gaussian_filter(tissue[7:, ::-1, ::-1], (0, 3, 3))
     assert blurred_slices(tmp_path, tissue[::order]) == []
+
+
+@pytest.mark.parametrize(("left", "is_blurred"), [(0, False), (1408, True)])
+def test_corner_of_a_wide_slice_is_judged_by_its_own_focus(tissue, tmp_path, left, is_blurred):
+    values = np.tile(tissue[4:9], (1, 1, 12))
+    values[2, :, -128:] = gaussian_filter(tissue[6], 3)
+    noisy = np.random.default_rng(0).normal(values, 4).clip(0, 255).astype(np.uint8)
+    volume = open_volume(write_volume(tmp_path / "a.zarr", noisy, (10, 10, 10)))
+    finding = Finding(kind="blurred", first=2, last=2, region=(0, 128, left, left + 128))
+    assert is_out_of_focus(volume, finding) == is_blurred

@@ -29,8 +29,17 @@ def row(result=None, **keys):
 @pytest.mark.parametrize("unjudged", [[], [4]])
 def test_verdict_in_the_terminal_repeats_a_doubt_about_the_detail(unjudged):
     comparison = SimpleNamespace(warning="", is_doubtful=unjudged, unjudged=np.array(unjudged), extent="")
-    line = " ".join(row({"comparisons": [asdict(BETTER)]}, comparison=comparison).notes)
-    assert ("slice 4" in line) == bool(unjudged)
+    shown = row({"comparisons": [asdict(BETTER)]}, comparison=comparison)
+    assert ("slice 4" in " ".join(shown.notes)) == (shown.verdict.mark != "better") == bool(unjudged)
+
+
+@pytest.mark.parametrize("warnings", [[], ["It may do harm."]])
+def test_no_all_clear_stands_beside_a_warning(warnings):
+    comparison = SimpleNamespace(warning="", is_doubtful=False, unjudged=[], extent="")
+    choice = ModelChoice(trained="net", fallback="other", use_trained=True, reason="it shows no new fault")
+    shown = row({"comparisons": [asdict(BETTER)]}, comparison=comparison, choices=[choice], warnings=warnings)
+    all_clears = [shown.verdict.mark == "better", bool(shown.kept_detail), bool(shown.training_verdicts)]
+    assert all_clears == 3 * [not warnings]
 
 
 def test_loss_of_detail_outweighs_a_gain_and_names_its_slices():

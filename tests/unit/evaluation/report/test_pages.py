@@ -7,9 +7,12 @@ import numpy as np
 import pytest
 from reporting import report, write, write_specimens
 
-from emdiffuse.config import layout
+from emdiffuse.config import Restoration, layout
 from emdiffuse.evaluation.evaluate import evaluate
+from emdiffuse.evaluation.provenance import check_provenance
 from emdiffuse.runtime.files.atomic import write_json
+from emdiffuse.stores.findings import Finding
+from emdiffuse.stores.provenance import read_provenance
 
 VOLUME = np.random.default_rng(0).integers(0, 256, (9, 16, 24), np.uint8)
 
@@ -51,6 +54,30 @@ def test_page_follows_its_verdict_and_the_format(tmp_path, config, page):
     assert "Erases measured detail" in page.read_text()
     report(tmp_path, config | {"export": "mrc"})
     assert "liver.mrc" in page.read_text() and not list(page.parent.glob("*earlier*"))
+
+
+@pytest.mark.parametrize(
+    ("strength", "check", "is_shown"), [(1, None, True), (0.5, None, False), (1, False, False)]
+)
+def test_denoised_stack_shows_the_check_of_its_own_result(tmp_path, config, page, strength, check, is_shown):
+    """A stack is checked before it proves to have no gaps, although a denoiser is not checked by default."""
+    results = tmp_path / "results"
+    result = read_provenance(layout.restored_store(results, "liver", "restorer"))
+    checked = Restoration(dataset="liver", model="restorer", sampler={"strength": strength})
+    made = check_provenance(checked, result).model_dump(mode="json")
+    content = {"kind": "removed noise", "noise_removed": 0.8, "sentence": "", "remarks": [], "made": made}
+    write_json(layout.check(results, "liver", "restorer"), content)
+    models = {"restorer": {"task": "emdiffuse-n", "weights": "emdiffuse-n"}}
+    report(tmp_path, config | {"models": models, "check": check})
+    assert ("Not tested" not in page.read_text()) == is_shown
+
+
+def test_page_follows_its_findings(tmp_path, config, page):
+    store = layout.registered_store(tmp_path / "results", "liver")
+    for z in (1, 2):
+        write(store, VOLUME[::4], (40, 10, 10), findings=[Finding(kind="noisy", first=z, last=z)])
+        report(tmp_path, config)
+        assert f"Slice {z} " in page.read_text()
 
 
 @pytest.mark.parametrize("keeps_our_text", [True, False])
