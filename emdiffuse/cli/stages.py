@@ -7,7 +7,7 @@ A *store* is an OME-Zarr folder that a stage writes. Some stages can be divided 
 import json
 import shutil
 from pathlib import Path
-from typing import Annotated, Literal
+from typing import TYPE_CHECKING, Annotated, Literal
 
 import typer
 
@@ -26,6 +26,9 @@ from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.runtime.files.atomic import write_atomically
 from emdiffuse.runtime.files.work_folders import work_folder
 from emdiffuse.runtime.result_warnings import collect_warnings
+
+if TYPE_CHECKING:
+    from emdiffuse.decision.steps import Steps
 
 # Rules pass the zarr.json of a store and the model.json of a model; users name the folder.
 StoreArgument = Annotated[Path, typer.Argument(parser=folder)]
@@ -378,17 +381,15 @@ def plan(
     decision: DecisionOption = None,
 ) -> None:
     """Plan the restoration of a volume: tiles, settings and their hash."""
-    from emdiffuse.decision.record import read_decision
     from emdiffuse.restoration.planning.planner import make_plan
 
     restoration = parse(Restoration, settings, "restoration")
     denoiser_folder = denoiser.folder if denoiser else None
-    denoising = None
+    steps: Steps = ()
     if decision is not None:
-        restoration, model, denoiser_folder = _apply_decision(decision, restoration, model)
-        denoising = read_decision(decision).denoising
+        restoration, model, denoiser_folder, steps = _apply_decision(decision, restoration, model)
     with collect_warnings():
-        make_plan(dataset, model, restoration, out, calibration, tissue_mask, denoiser_folder, denoising)
+        make_plan(dataset, model, restoration, out, calibration, tissue_mask, denoiser_folder, steps)
 
 
 @app.command(rich_help_panel=STAGES_PANEL)
@@ -548,10 +549,13 @@ def check_dataset(
 
     restoration = parse(Restoration, settings)
     denoiser_folder = denoiser.folder if denoiser else None
+    steps: Steps = ()
     if decision is not None:
-        restoration, model, denoiser_folder = _apply_decision(decision, restoration, model)
+        restoration, model, denoiser_folder, steps = _apply_decision(decision, restoration, model)
     reading = parse(Reading, {"particles": particles})
-    run(dataset, model, restoration, out, device, tissue_mask, denoiser_folder, reading, str(precision))
+    run(
+        dataset, model, restoration, out, device, tissue_mask, denoiser_folder, reading, str(precision), steps
+    )
 
 
 @app.command(rich_help_panel=STAGES_PANEL)
@@ -622,17 +626,18 @@ def short_jobs(
 
 def _apply_decision(
     decision: Path, restoration: Restoration, model: Path
-) -> tuple[Restoration, Path, Path | None]:
-    """Apply a saved decision; return the restoration, and the folders of its model and denoiser.
+) -> tuple[Restoration, Path, Path | None, Steps]:
+    """Apply a saved decision; return the restoration, the folders of its model and denoiser, and its steps.
 
     These folders lie in the same run as `model`.
     """
     from emdiffuse.decision.record import read_decision
 
-    restoration = read_decision(decision).applied_to(restoration)
+    saved = read_decision(decision)
+    restoration = saved.applied_to(restoration)
     run = model.parent.parent.parent  # the model is in RUN/experiments/NAME/best
     denoiser = layout.model(run, restoration.denoiser) if restoration.denoiser else None
-    return restoration, layout.model(run, restoration.model), denoiser
+    return restoration, layout.model(run, restoration.model), denoiser, saved.chain
 
 
 def _optional_worker_slot(worker: str | None) -> tuple[int, int] | None:

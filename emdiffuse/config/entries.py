@@ -94,7 +94,11 @@ class Entries(Section):
         """Return the datasets that serve as training data, as a reference, or as the origin of another."""
         names = {name for model in self.models.values() for name in model.datasets}
         names |= {name for model in self.models.values() for name in model.patches.sections or ()}
-        names |= {dataset.derived.dataset for dataset in self.datasets.values() if dataset.derived}
+        return names | self.reference_datasets()
+
+    def reference_datasets(self) -> set[str]:
+        """Return the datasets that results are compared with, or that are the origin of another."""
+        names = {dataset.derived.dataset for dataset in self.datasets.values() if dataset.derived}
         names |= {
             name
             for restoration in self.restorations

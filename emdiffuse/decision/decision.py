@@ -14,12 +14,12 @@ The decision depends on the *request* (the user's settings), the descriptions of
 (the geometry of the input). It reads no pixel. Decisions about single slices are made later, within the
 steps.
 
+* There are two default requests. That of a project has no model, so the survey chooses one. That of `enhance`
+  and Python has emdiffuse-n, unless an instrument is named.
+* An *instrument* is the kind of microscope. Gaps are filled with the steps of FIB-SEM unless one is named.
 * A *gap* is the space between two measured slices. The survey's `factor` is its width in pixels.
 * Close slices are denoised with their neighbours, and distant ones alone. The choice holds for the whole
   stack. Thick slices get back a share of their fine detail.
-* The *sampler* is the part of the request that says how the models are run.
-* emdiffuse-n is the shipped denoiser, and also the name of its task. vemdiffuse is the shipped gap filler.
-* An *instrument* is the kind of microscope. Gaps are filled with the steps of FIB-SEM unless one is named.
 """
 
 from dataclasses import replace
@@ -29,23 +29,21 @@ from typing import NamedTuple
 from emdiffuse.config import Sampler
 from emdiffuse.config.instruments import IF_NEEDED, Instrument, has_gaps
 from emdiffuse.config.shipped import ModelRef, model_ref
-from emdiffuse.decision.keys import denoising_from_keys, with_denoising_keys
 from emdiffuse.decision.request import Request
 from emdiffuse.decision.steps import (
     Align,
     CorrectDefects,
     Decision,
     Denoise,
-    DenoiseForNetwork,
-    DenoisingStep,
     Enlarge,
     FillGaps,
-    RestorationStep,
+    ReturnedDetail,
+    Step,
     StepChain,
 )
 from emdiffuse.decision.unused import unused_options
 from emdiffuse.decision.wording import describe_steps
-from emdiffuse.models.description import ModelDescription, read_description
+from emdiffuse.models.description import read_description
 from emdiffuse.models.specs import LinearSpec
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.stores.survey import InputSurvey
@@ -61,11 +59,7 @@ they share too little of the fine tissue.
 
 
 class DefaultModels(NamedTuple):
-    """The models that are used unless the user names others. A project has its own copies of them.
-
-    * denoiser: the model that denoises slices.
-    * filler: the model that fills the gaps between slices.
-    """
+    """The models that are used unless the user names others. A project has its own copies of them."""
 
     denoiser: ModelRef
     filler: ModelRef
@@ -75,73 +69,49 @@ def decide[RequestType: Request](
     request: RequestType, survey: InputSurvey, defaults: DefaultModels | None = None
 ) -> Decision[RequestType]:
     """Return the steps that restore an input, and the options that none of them uses."""
-    if defaults is None:
-        defaults = DefaultModels(default_denoiser(request), SHIPPED_GAP_FILLER)
-    denoiser = request.named_denoiser
-    if denoiser and read_description(denoiser).task != "emdiffuse-n":
-        raise ConfigError(f"--denoiser: {denoiser.label} is no denoiser; name it with `--model`")
-
-    # The task of the last model determines the other steps.
-    model = _last_model(request, survey, defaults)
+    model, denoiser = choose_models(request, needs_filling(survey), defaults)
     description = read_description(model)
-    steps: list[RestorationStep | None] = [
-        _correction_step(request, survey, description),
-        _alignment_step(request, survey, description),
-    ]
-    if description.fills_gaps:
-        denoise = _denoise_before_filling(request, survey, description, denoiser or defaults.denoiser)
-        steps += [
-            denoise,
-            filling_step(model, request.sampler, survey, denoised=isinstance(denoise, Denoise)),
-        ]
-    elif description.task == "emdiffuse-n":
-        steps.append(_denoising_step(request, survey, model))
-    else:
-        steps.append(Enlarge(model))
+    steps: list[Step] = []
+    if is_volume(request, model, survey.stack):
+        steps.append(correction_for(request))
+    if request.align is not False and (description.fills_gaps or (request.instrument and survey.stack)):
+        steps.append(Align("elastic" if request.align is True else IF_NEEDED))
 
-    chain = StepChain(tuple(step for step in steps if step is not None))
-    decision = Decision(chain.steps, request, _complete_sampler(request.sampler, chain), survey=survey)
+    if description.fills_gaps:
+        denoise = _denoise_before_filling(request, survey) if denoiser else _denoise_for(model, request)
+        # In a block face, more than an even share would return grain, and no anatomy.
+        is_sectioned = request.instrument == Instrument.serial_sections
+        steps += filling_steps(request, survey, model, denoise, "at structures" if is_sectioned else "evenly")
+    elif description.task == "emdiffuse-n":
+        steps.append(_denoise_images(request, survey, model))
+    else:
+        steps.append(Enlarge(request.sampler.strength))
+
+    chain = StepChain(tuple(steps), model, denoiser)
     if request.sampler.uncertainty and request.sampler.samples == 1:
-        for step_model in decision.models:
+        for step_model in chain.models:
             read_description(step_model).require_variance()
+    sampler = request.sampler if request.alone else _recorded_sampler(request.sampler, chain)
+    decision = Decision(chain.steps, model, denoiser, request, sampler, survey=survey)
     return replace(decision, lines=describe_steps(decision, survey), unused=unused_options(decision, survey))
 
 
-def explicit_chain(
-    model: ModelRef,
-    denoiser: ModelRef | None,
-    sampler: Sampler,
-    survey: InputSurvey,
-    denoising: DenoisingStep | None = None,
-) -> StepChain:
-    """Return the steps that are given explicitly by models and sampler keys, without deciding anything.
-
-    * model: the model of the last step.
-    * denoiser: the model that denoises the slices before gaps are filled, if any.
-    * denoising: the denoising step of a saved decision; by default it is derived from the sampler's keys.
-    """
+def choose_models(
+    request: Request, gaps: bool, defaults: DefaultModels | None = None
+) -> tuple[ModelRef, ModelRef | None]:
+    """Return the `model` and the `denoiser` of the steps, for an input with or without `gaps`."""
+    defaults = defaults or DefaultModels(default_denoiser(request), SHIPPED_GAP_FILLER)
+    denoiser = request.named_denoiser
+    if denoiser and read_description(denoiser).task != "emdiffuse-n":
+        raise ConfigError(f"--denoiser: {denoiser.label} is no denoiser; name it with `--model`")
+    default = defaults.filler if gaps else defaults.denoiser
+    model = request.given_model if request.model else default
     description = read_description(model)
-    if denoising is None:
-        denoising = denoising_from_keys(sampler, description.fills_gaps, has_denoiser=denoiser is not None)
-        if denoiser:
-            denoising = replace(denoising, returned_detail="evenly")
-
-    # A gap filler that was trained on disturbed slices (`corrects_slices`) comes with its own denoiser. One
-    # that was trained only on clean slices, whose `noise` level is known, gets its denoiser only on request.
-    has_own_denoiser = description.corrects_slices or (description.noise and sampler.denoise_first)
-    steps: list[RestorationStep] = []
-    if denoiser:
-        steps.append(denoising.with_model(denoiser))
-    elif description.fills_gaps and has_own_denoiser and denoising.slices != "none":
-        steps.append(DenoiseForNetwork())
-
-    if description.fills_gaps:
-        steps.append(filling_step(model, sampler, survey, denoised=denoiser is not None))
-    elif description.task == "emdiffuse-n":
-        steps.append(denoising.with_model(model))
-    else:
-        steps.append(Enlarge(model))
-    return StepChain(tuple(steps))
+    if description.task == "emdiffuse-n":
+        return denoiser or model, None
+    if description.fills_gaps and _shows_denoised_slices(request, model):
+        return model, denoiser or defaults.denoiser
+    return model, None
 
 
 def needs_filling(survey: InputSurvey) -> bool:
@@ -164,16 +134,16 @@ def default_denoiser(request: Request) -> ModelRef:
     return SHIPPED_DENOISER
 
 
-def filling_step(model: ModelRef, sampler: Sampler, survey: InputSurvey, denoised: bool) -> FillGaps:
-    """Return the step that fills the gaps between slices.
+def are_distant(distance: float) -> bool:
+    """Return whether slices at a distance in pixels are denoised without their neighbours by default."""
+    return distance >= DISTANT_FACTOR
 
-    `denoised` says whether a denoising step comes first. Only then can the gaps of unevenly spaced or
-    isotropic slices count as narrow, which means that interpolation is used in them.
-    """
-    factor = Fraction(survey.factor).limit_denominator(1000)  # rounded as for the grid of the result
-    has_regular_gaps = factor > 1 and not survey.uneven
-    narrow_gaps = (has_regular_gaps or denoised) and read_description(model).interpolates(factor, sampler)
-    return FillGaps(model, narrow_gaps)
+
+def is_volume(request: Request, model: ModelRef, is_stack: bool) -> bool:
+    """Return whether an input is treated as a volume, rather than as separate images."""
+    description = read_description(model)
+    asks_for_volume = request.instrument or request.reading.without or request.reading.damage_mask
+    return bool(description.fills_gaps or description.context or (is_stack and asks_for_volume))
 
 
 def correction_for(request: Request) -> CorrectDefects:
@@ -187,90 +157,110 @@ def correction_for(request: Request) -> CorrectDefects:
     )
 
 
-def _last_model(request: Request, survey: InputSurvey, defaults: DefaultModels) -> ModelRef:
-    """Return the model of the last step, which determines the voxel grid of the result."""
-    if request.model:
-        model = request.given_model
-    else:
-        model = defaults.filler if needs_filling(survey) else defaults.denoiser
-    if request.named_denoiser and read_description(model).task == "emdiffuse-n":
-        return request.named_denoiser
-    return model
+def filling_steps(
+    request: Request, survey: InputSurvey, model: ModelRef, denoise: Denoise | None, detail: ReturnedDetail
+) -> list[Step]:
+    """Return any denoising and the filling of the gaps, each with its part of the user's `strength`."""
+    sampler = request.sampler
+    description = read_description(model)
+    factor = Fraction(survey.factor).limit_denominator(1000)  # rounded as for the grid of the result
+    is_shown = denoise is not None and denoise.shown_in_result
+
+    # Uneven or isotropic slices are interpolated only if they are denoised first.
+    has_regular_gaps = factor > 1 and not survey.uneven
+    is_narrow = (has_regular_gaps or is_shown) and description.interpolates(factor, sampler)
+    # Slices this close share their fine detail, so what the denoiser removes is noise.
+    returned_detail = detail if is_shown and not is_narrow else None
+    strength = sampler.strength if denoise or not sampler.strength else 1.0
+    fill = FillGaps(is_narrow, distrust=strength, removed_flicker=strength, returned_detail=returned_detail)
+    if denoise is None:
+        return [fill]
+
+    # Where the distrust applies the strength, the denoiser must not apply it a second time.
+    is_thick = Fraction(request.thickness).limit_denominator(1000) * factor > 1
+    weighs_slices = is_thick and not is_narrow and description.discounts_noisy_slices(is_shown)
+    is_applied_later = weighs_slices and sampler.consistent is None and strength > 0
+    return [replace(denoise, weight=1.0 if is_applied_later else strength), fill]
 
 
-def _complete_sampler(sampler: Sampler, chain: StepChain) -> Sampler:
-    """Return the user's sampler settings, completed by the defaults and by the keys for a chain's steps."""
+def only_denoising[RequestType: Request](decision: Decision[RequestType]) -> Decision[RequestType]:
+    """Return the denoising that precedes the filling of gaps as a decision of its own, for all slices."""
+    sampler = Sampler(neighbours=decision.denoising.neighbours, strength=decision.sampler.strength)
+    model = decision.denoiser or SHIPPED_DENOISER
+    request = replace(decision.request, model=model, denoiser=None, sampler=sampler, alone=True)
+    return replace(decide(request, InputSurvey()), survey=decision.survey)
+
+
+def _forbids_denoising(sampler: Sampler) -> bool:
+    return sampler.denoise_first is False or sampler.strength == 0
+
+
+def _shows_denoised_slices(request: Request, filler: ModelRef) -> bool:
+    """Return whether the slices are denoised in a step of their own before their gaps are filled."""
+    sampler = request.sampler
+    if request.alone:
+        return request.denoiser is not None
+    if _forbids_denoising(sampler):
+        return False
+    if request.denoiser or sampler.neighbours or sampler.strength < 1:
+        return True
+    if request.calibrated and not request.instrument:  # intervals cannot cover denoised slices
+        return False
+    is_baseline = isinstance(read_description(filler).network, LinearSpec)
+    return bool(sampler.denoise_first) or not is_baseline
+
+
+def _uses_neighbours(request: Request, survey: InputSurvey) -> bool:
+    if request.sampler.neighbours is not None or request.alone:
+        return bool(request.sampler.neighbours)
+    return survey.stack and not are_distant(survey.slice_distance)
+
+
+def _denoise_images(request: Request, survey: InputSurvey, model: ModelRef) -> Denoise:
+    """Return the denoising step for an input whose gaps are not filled."""
+    sampler = request.sampler
+    if sampler.strength == 0 or (sampler.denoise_first is False and request.instrument):
+        return Denoise("none", bool(sampler.neighbours), weight=0.0)
+    may_take_neighbours = bool(sampler.neighbours) or read_description(model).denoises_images
+    return Denoise("all", may_take_neighbours and _uses_neighbours(request, survey), sampler.strength)
+
+
+def _denoise_before_filling(request: Request, survey: InputSurvey) -> Denoise:
+    """Return the step that denoises the slices of the result before their gaps are filled."""
+    denoises_all = request.sampler.denoise_first
+    neighbours = _uses_neighbours(request, survey)
+    if denoises_all is False:
+        return Denoise("none", neighbours)
+    # Cubic voxels are always denoised, also if a few slices have to be filled in.
+    mainly_denoises = not (has_gaps(survey.factor) or request.alone)
+    return Denoise("all" if denoises_all or mainly_denoises else "noisy", neighbours)
+
+
+def _denoise_for(filler: ModelRef, request: Request) -> Denoise | None:
+    """Return the denoising that only a gap filler sees, if it needs any.
+
+    A model that was trained on disturbed slices always does. One that runs alone and knows only clean slices
+    gets it on request.
+    """
+    description = read_description(filler)
+    is_wanted = request.sampler.denoise_first or not request.alone
+    is_needed = description.corrects_slices or (description.noise and is_wanted)
+    if is_needed and not _forbids_denoising(request.sampler):
+        return Denoise("noisy", shown_in_result=False)
+    return None
+
+
+def _recorded_sampler(sampler: Sampler, chain: StepChain) -> Sampler:
+    """Return the user's sampler as the result records and hashes it, with the values that took effect."""
     if sampler.hide_annotations is None:
         sampler = sampler.but(hide_annotations=True)
     if sampler.smooth_uncertainty is None and sampler.samples > 1:
         sampler = sampler.but(smooth_uncertainty=True)
-    return with_denoising_keys(chain, sampler)
-
-
-def _correction_step(
-    request: Request, survey: InputSurvey, description: ModelDescription
-) -> CorrectDefects | None:
-    """Return the correction step if the input is treated as a volume."""
-    reading = request.reading
-    has_volume_options = bool(reading.without or reading.damage_mask)  # `without` lists slices to leave out
-    is_volume = survey.stack and (request.instrument or has_volume_options)
-    model_needs_volume = description.fills_gaps or description.context  # the latter sees neighbouring slices
-    if not (is_volume or model_needs_volume):
-        return None
-    return correction_for(request)
-
-
-def _alignment_step(request: Request, survey: InputSurvey, description: ModelDescription) -> Align | None:
-    """Return the alignment step of a volume, unless it is switched off."""
-    is_volume = description.fills_gaps or (request.instrument and survey.stack)
-    if request.align is False or not is_volume:
-        return None
-    return Align("elastic" if request.align is True else IF_NEEDED)
-
-
-def _denoising_step(request: Request, survey: InputSurvey, model: ModelRef) -> Denoise:
-    """Return the denoising step for an input whose gaps are not filled."""
-    sampler = request.sampler
-    if sampler.denoise_first is False and request.instrument:
-        return Denoise(model, "none", neighbours=bool(sampler.neighbours))
-    if sampler.neighbours is not None:
-        return Denoise(model, "all", sampler.neighbours)
-
-    has_close_slices = survey.stack and not are_distant(survey.slice_distance)
-    return Denoise(model, "all", read_description(model).denoises_images and has_close_slices)
-
-
-def _denoise_before_filling(
-    request: Request, survey: InputSurvey, filler: ModelDescription, denoiser: ModelRef
-) -> Denoise | None:
-    """Return the step that denoises the slices before their gaps are filled, if any.
-
-    * filler: the description of the model that fills the gaps.
-    * denoiser: the model to use if the denoised slices are to appear in the result.
-    """
-    sampler = request.sampler
-    if sampler.denoise_first is False or sampler.strength == 0:
-        return None
-
-    is_baseline = isinstance(filler.network, LinearSpec)
-    if is_baseline and not (sampler.denoise_first or request.adjusts_denoising):
-        return None
-
-    neighbours = sampler.neighbours
-    if neighbours is None:
-        neighbours = not are_distant(survey.slice_distance)
-    # Cubic voxels are always denoised, also if a few slices have to be filled in.
-    mainly_denoises = not has_gaps(survey.factor)
-    # In a block face, more than an even share would return grain, and no anatomy.
-    is_sectioned = request.instrument == Instrument.serial_sections
-    return Denoise(
-        denoiser,
-        slices="all" if sampler.denoise_first or mainly_denoises else "noisy",
-        neighbours=neighbours,
-        returned_detail="at structures" if is_sectioned else "evenly",
-    )
-
-
-def are_distant(distance: float) -> bool:
-    """Return whether slices at a distance in pixels are denoised without their neighbours by default."""
-    return distance >= DISTANT_FACTOR
+    if chain.denoising.neighbours or sampler.neighbours:
+        sampler = sampler.but(neighbours=chain.denoising.neighbours or None)
+    if chain.denoiser:
+        return sampler.but(denoise_first=chain.denoising.slices == "all" or None)
+    if chain.fills_gaps:
+        return sampler.but(denoise_first=not _forbids_denoising(sampler), strength=chain.filling.distrust)
+    denoise_first = False if sampler.denoise_first is False else None
+    return sampler.but(denoise_first=denoise_first, strength=chain.image_weight)

@@ -19,7 +19,7 @@ from emdiffuse.config.shipped import ModelRef, model_in_folder, model_ref, name_
 from emdiffuse.decision.decision import SHIPPED_DENOISER, SHIPPED_GAP_FILLER, DefaultModels, decide
 from emdiffuse.decision.record import ModelChoice, SavedDecision, Verdict
 from emdiffuse.decision.request import Request
-from emdiffuse.decision.steps import Decision, Enlarge
+from emdiffuse.decision.steps import Decision
 from emdiffuse.decision.trained_models import refusal, verdict_of_training
 from emdiffuse.models.description import model_provenance, read_description
 from emdiffuse.models.importing import shipped_version
@@ -27,6 +27,7 @@ from emdiffuse.readers.tissue import with_tissue_mask
 from emdiffuse.runtime.files.atomic import write_json
 from emdiffuse.runtime.files.outputs import require_replaceable_file
 from emdiffuse.runtime.mentions import announce
+from emdiffuse.runtime.progress import logger
 from emdiffuse.stores.placement import known_pixel_size
 from emdiffuse.stores.provenance import Provenance, stage_provenance
 from emdiffuse.stores.survey import InputSurvey
@@ -49,6 +50,7 @@ class ProjectRequest(Section):
     * default_denoiser, default_filler: the models that the decision may add; None if it cannot need them.
     * pinned: the entries whose `weights` are a numbered version of a shipped model.
     * fallbacks: for each trained model that is used only if it has won, the entry of the pretrained one.
+    * calibrated: see `Request`.
     """
 
     dataset: Dataset
@@ -60,6 +62,7 @@ class ProjectRequest(Section):
     pinned: tuple[Name, ...] = ()
     fallbacks: tuple[tuple[Name, Name], ...] = added_field(())
     overrule_test: bool = added_field(False)
+    calibrated: bool = added_field(False)
 
     @property
     def models(self) -> list[str]:
@@ -90,20 +93,18 @@ class ProjectRequest(Section):
             thickness=dataset.slice_thickness,
             reading=dataset.reading,
             repair=dataset.repairs_slices,
-            align=IF_NEEDED if method in (IF_NEEDED, "auto") else aligns,
+            align=IF_NEEDED if method == IF_NEEDED else aligns,
+            calibrated=self.calibrated,
         )
 
-    def entries_of(self, decision: Decision[Request]) -> tuple[str, str | None]:
-        """Return the entry names of a decision's last model, and of the denoiser before it, if any."""
-        denoiser = self.denoiser or self.default_denoiser
-        if decision.fills_gaps:
-            model = self.model or self.default_filler
-        elif decision.step(Enlarge):
-            model = self.model
+    def entries_of(self, model: ModelRef, denoiser: ModelRef | None) -> tuple[str, str | None]:
+        """Return the names of the entries for the models that `choose_models` has returned."""
+        if read_description(model).task == "emdiffuse-n":
+            entry = self.denoiser or self.model or self.default_denoiser
         else:
-            model = self.denoiser or self.model or self.default_denoiser
-        assert model is not None
-        return model, denoiser if decision.denoiser else None
+            entry = self.model or self.default_filler
+        assert entry is not None
+        return entry, (self.denoiser or self.default_denoiser) if denoiser else None
 
 
 def decision_provenance(
@@ -177,12 +178,15 @@ def decide_restoration(
 
     decision = decision_for(request)
     announce("%s: the steps are\n  %s", name, "\n  ".join(decision.lines))
-    model, denoiser = request.entries_of(decision)
+    for key, reason in decision.unused:
+        if key in (*Sampler.model_fields, "model", "denoiser"):
+            logger.warning("`%s` has no effect on %s, because %s.", key, name, reason)
+    model, denoiser = request.entries_of(decision.model, decision.denoiser)
     saved = SavedDecision(
         steps=decision.lines,
         model=model,
         denoiser=denoiser,
-        denoising=decision.denoising,
+        chain=decision.steps,
         sampler=decision.sampler,
         made=provenance,
         choices=tuple(choices),

@@ -10,9 +10,11 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
+from pydantic import ConfigDict
+
 from emdiffuse.config import Config, Restoration, Sampler, layout
 from emdiffuse.config.settings import Record, added_field, parse_record
-from emdiffuse.decision.steps import DenoisingStep
+from emdiffuse.decision.steps import Steps
 from emdiffuse.runtime.errors import StoreError
 from emdiffuse.runtime.files.disks import read_regular_file
 from emdiffuse.stores.provenance import Provenance
@@ -50,17 +52,18 @@ class ModelChoice(Record):
 
 
 class SavedDecision(Record):
-    """The file ``steps.json``: the `steps` in words, and what the planner needs to execute them.
+    """The file ``steps.json``: the `steps` in words, and as the `chain` that the planner executes.
 
     `model` and `denoiser` are entries of `models`. `choices` say whether each trained one is used.
     `version` is that of emdiffuse.
     """
 
+    model_config = ConfigDict(extra="ignore")  # up to 0.8.0, it has `denoising` instead of a `chain`
     written_as = "decision"
     steps: tuple[str, ...]
     model: str
     denoiser: str | None = None
-    denoising: DenoisingStep
+    chain: Steps = added_field(())
     sampler: Sampler
     made: Provenance
     choices: tuple[ModelChoice, ...] = added_field(())

@@ -45,6 +45,8 @@ class Request:
     * model_named: whether the user chose the model; if not, an instrument replaces it by the one that suits.
     * instrument: the kind of acquisition; `with_settings` applies its defaults.
     * denoiser: the model of the denoising step, or its folder.
+    * alone: whether only the named models run, as on the derived data of an experiment.
+    * calibrated: whether the result gets calibrated intervals, or serves to calibrate them.
     """
 
     model: ModelRef | Path | None
@@ -68,6 +70,8 @@ class Request:
     drift: str = "keep"
     stripes: bool = False
     brightness: bool = False
+    alone: bool = False
+    calibrated: bool = False
 
     def __post_init__(self) -> None:
         # A model folder stays a path, since the caller may read it back. An empty path means no model.
@@ -112,11 +116,6 @@ class Request:
         from emdiffuse.models.inference import RestorationModel
 
         return RestorationModel.load(self.given_model.folder, resolve_device(self.device), self.precision)
-
-    @property
-    def adjusts_denoising(self) -> bool:
-        """Whether an option is given that needs a denoising step."""
-        return bool(self.denoiser or self.sampler.neighbours or self.sampler.strength < 1)
 
 
 def ascii_name(text: str, fallback: str) -> str:

@@ -1,12 +1,14 @@
-"""The steps of a restoration, and the decision that lists them."""
+"""The steps of a restoration, each with its own settings, and the decision that lists them.
+
+The steps name no model, so that plans and projects can store them as they are.
+"""
 
 from dataclasses import dataclass, field
 from typing import Annotated, Literal
 
-from pydantic import ConfigDict, with_config
+from pydantic import Field
 
 from emdiffuse.config import Restoration, Sampler
-from emdiffuse.config.settings import added_field
 from emdiffuse.config.shipped import ModelRef
 from emdiffuse.decision.request import Request, ascii_name
 from emdiffuse.stores.survey import InputSurvey
@@ -29,6 +31,7 @@ class CorrectDefects:
     odd_slices: bool
     folds: bool
     marked_damage: bool
+    name: Literal["correct"] = "correct"
 
 
 @dataclass(frozen=True)
@@ -36,93 +39,79 @@ class Align:
     """Align the slices to each other."""
 
     method: Literal["elastic", "if-needed"]
+    name: Literal["align"] = "align"
 
 
 @dataclass(frozen=True)
 class Denoise:
-    """Denoise the slices, and show them denoised in the result.
+    """Denoise some `slices`.
 
-    * slices: which slices are denoised.
     * neighbours: whether each slice is denoised together with the slices before and after it.
-    * returned_detail: where thick slices get back fine detail, once the gaps between them are filled.
+    * weight: that of the denoised slice in a blend with the measured one.
+    * shown_in_result: false if only the model that fills the gaps sees the slices denoised.
     """
 
-    model: ModelRef
     slices: Literal["all", "noisy", "none"]
-    neighbours: bool
-    returned_detail: ReturnedDetail | None = None
-
-
-@dataclass(frozen=True)
-class DenoiseForNetwork:
-    """Denoise noisy slices only as input for the model that fills the gaps; the result keeps them raw."""
+    neighbours: bool = False
+    weight: float = 1.0
+    shown_in_result: bool = True
+    name: Literal["denoise"] = "denoise"
 
 
 @dataclass(frozen=True)
 class FillGaps:
     """Reconstruct the slices between the measured ones.
 
-    `narrow_gaps` says whether the gaps are narrower than those that the model was trained on.
+    * narrow_gaps: whether the gaps are narrower than those that the model was trained on.
+    * distrust: how far the result may depart from a noisy thick slice, from 0 to 1.
+    * removed_flicker: the share of the flicker of thick slices that is removed.
+    * returned_detail: where thick slices get back fine detail, as far as they are distrusted.
     """
 
-    model: ModelRef
-    narrow_gaps: bool
+    narrow_gaps: bool = False
+    distrust: float = 1.0
+    removed_flicker: float = 1.0
+    returned_detail: ReturnedDetail | None = None
+    name: Literal["fill"] = "fill"
 
 
 @dataclass(frozen=True)
 class Enlarge:
-    """Increase the resolution of each image."""
+    """Increase the resolution of each image; `weight` is that of the result in a blend with the scan."""
 
-    model: ModelRef
-
-
-@with_config(ConfigDict(extra="ignore"))  # stored steps may also have `close_neighbours`
-@dataclass(frozen=True)
-class DenoisingStep:
-    """A `Denoise` or `DenoiseForNetwork` step without its model, as a plan stores it for the workers.
-
-    `shown_in_result` is true for `Denoise`, and false for `DenoiseForNetwork`.
-    """
-
-    slices: Literal["all", "noisy", "none"]
-    neighbours: bool
-    shown_in_result: bool
-    returned_detail: Annotated[ReturnedDetail | None, added_field(None)] = None
-
-    def with_model(self, model: ModelRef) -> Denoise:
-        """Return this as a `Denoise` step."""
-        return Denoise(model, self.slices, self.neighbours, self.returned_detail)
+    weight: float = 1.0
+    name: Literal["enlarge"] = "enlarge"
 
 
-NO_DENOISING = DenoisingStep("none", neighbours=False, shown_in_result=False)
+Step = CorrectDefects | Align | Denoise | FillGaps | Enlarge
+Steps = tuple[Annotated[Step, Field(discriminator="name")], ...]
 
-RestorationStep = CorrectDefects | Align | Denoise | DenoiseForNetwork | FillGaps | Enlarge
+NO_DENOISING = Denoise("none", shown_in_result=False)
 
 
-@dataclass(frozen=True)
-class StepChain:
-    """The steps of a restoration, in order. The planner executes those that run networks."""
+class HasSteps:
+    """The questions that a decision and a plan both answer from their `steps`."""
 
-    steps: tuple[RestorationStep, ...]
+    steps: Steps
 
-    def step[StepType: RestorationStep](self, kind: type[StepType]) -> StepType | None:
+    def step[StepType: Step](self, kind: type[StepType]) -> StepType | None:
         """Return the step of a kind, if there is one."""
         return next((step for step in self.steps if isinstance(step, kind)), None)
 
     @property
-    def models(self) -> list[ModelRef]:
-        """The models of the steps, in order."""
-        return [step.model for step in self.steps if isinstance(step, Denoise | FillGaps | Enlarge)]
+    def network_steps(self) -> tuple[Step, ...]:
+        """The steps that follow the conversion and the alignment."""
+        return tuple(step for step in self.steps if isinstance(step, Denoise | FillGaps | Enlarge))
 
     @property
-    def model(self) -> ModelRef:
-        """The model of the last step, which sets the grid of the result."""
-        return self.models[-1]
+    def denoising(self) -> Denoise:
+        """The denoising step, or one that does nothing."""
+        return self.step(Denoise) or NO_DENOISING
 
     @property
-    def denoiser(self) -> ModelRef | None:
-        """The model of the denoising step before the last step, if there is one."""
-        return self.models[0] if len(self.models) > 1 else None
+    def filling(self) -> FillGaps:
+        """The step that fills the gaps, or its defaults."""
+        return self.step(FillGaps) or FillGaps()
 
     @property
     def fills_gaps(self) -> bool:
@@ -130,10 +119,27 @@ class StepChain:
         return self.step(FillGaps) is not None
 
     @property
-    def narrow_gaps(self) -> bool:
-        """Whether the gaps to fill are narrower than those that the model was trained on."""
-        fill = self.step(FillGaps)
-        return fill is not None and fill.narrow_gaps
+    def image_weight(self) -> float:
+        """The weight of the last model's result in a blend with the scan, which new slices do not have."""
+        return 1.0 if self.fills_gaps else (self.step(Enlarge) or self.denoising).weight
+
+
+@dataclass(frozen=True)
+class StepChain(HasSteps):
+    """The steps of a restoration, in order, and their models.
+
+    * model: that of the last step, which sets the grid of the result.
+    * denoiser: that of a denoising step which precedes it and is shown in the result.
+    """
+
+    steps: Steps
+    model: ModelRef
+    denoiser: ModelRef | None
+
+    @property
+    def models(self) -> list[ModelRef]:
+        """The models, in order."""
+        return [self.denoiser, self.model] if self.denoiser else [self.model]
 
     @property
     def images(self) -> bool:
@@ -146,31 +152,15 @@ class StepChain:
         align = self.step(Align)
         return align.method if align else None
 
-    @property
-    def denoising(self) -> DenoisingStep:
-        """The denoising, as a plan records it."""
-        denoise = self.step(Denoise)
-        if denoise is not None:
-            return DenoisingStep(
-                denoise.slices,
-                denoise.neighbours,
-                shown_in_result=True,
-                # Slices this close share their fine detail, so what the denoiser removes is noise.
-                returned_detail=None if self.narrow_gaps else denoise.returned_detail,
-            )
-        if self.step(DenoiseForNetwork):
-            return DenoisingStep("noisy", neighbours=False, shown_in_result=False)
-        return NO_DENOISING
-
 
 @dataclass(frozen=True)
 class Decision[RequestType: Request](StepChain):
     """The steps that were chosen for a request.
 
-    * sampler: the request's sampler settings, completed for these steps.
+    * sampler: the request's sampler, with what it left open filled in, as the result records it.
     * lines: a numbered line of text for each step.
     * unused: each option that has no effect, with the reason.
-    * survey: that of the input; None if the steps were given, and not decided here.
+    * survey: that of the input; None if the steps were read from a file.
     """
 
     request: RequestType

@@ -9,9 +9,10 @@ from itertools import chain
 
 from emdiffuse.config.instruments import has_gaps
 from emdiffuse.decision.request import Request
-from emdiffuse.decision.steps import Decision, Denoise, DenoiseForNetwork
+from emdiffuse.decision.steps import Decision, Denoise
 from emdiffuse.models.description import read_description
 from emdiffuse.models.specs import LinearSpec
+from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.stores.survey import InputSurvey
 
 UnusedOptions = Iterator[tuple[str, str]]
@@ -29,6 +30,21 @@ def unused_options[RequestType: Request](
             _unused_model_options(decision),
         )
     )
+
+
+def refuse_unused_keys(request: Request) -> None:
+    """Refuse the keys for denoising that do not apply to models which run `alone`."""
+    sampler = request.sampler
+    name = request.given_model.folder.name
+    description = read_description(request.given_model)
+    if sampler.neighbours and not (request.denoiser or description.denoises_images):
+        raise ConfigError(
+            f"sampler.neighbours: this is for denoisers like emdiffuse-n, which {name} is not; omit it"
+        )
+    if 0 < sampler.strength < 1 and description.fills_gaps and not request.denoiser:
+        raise ConfigError("sampler.strength: this weakens the denoising; name a `denoiser`, or remove it")
+    if sampler.denoise_first and not description.fills_gaps:
+        raise ConfigError(f"sampler.denoise_first: {name} fills no gaps between slices; omit it")
 
 
 def _unused_if_set(reason: str, **options: object) -> UnusedOptions:
@@ -85,7 +101,7 @@ def _unused_denoising_options[RequestType: Request](decision: Decision[RequestTy
     is_forbidden = sampler.denoise_first is False
     is_only_step = not (decision.fills_gaps or request.instrument)
     is_switched_off = is_forbidden and not is_only_step
-    denoises = decision.step(Denoise) or decision.step(DenoiseForNetwork)
+    denoises = decision.step(Denoise) is not None
 
     if is_switched_off or not denoises:
         yield from _unused_if_set(

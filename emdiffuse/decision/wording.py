@@ -6,16 +6,17 @@ user's settings, and the *survey* the geometry of the input; its `factor` is the
 
 from emdiffuse.config import MINIMUM_FACTOR
 from emdiffuse.config.instruments import IF_NEEDED, has_gaps
+from emdiffuse.config.shipped import ModelRef
 from emdiffuse.decision.request import Request
 from emdiffuse.decision.steps import (
     Align,
     CorrectDefects,
     Decision,
     Denoise,
-    DenoiseForNetwork,
     Enlarge,
     FillGaps,
-    RestorationStep,
+    Step,
+    StepChain,
 )
 from emdiffuse.models.description import read_description
 from emdiffuse.models.specs import LinearSpec
@@ -28,13 +29,13 @@ def describe_steps[RequestType: Request](
 ) -> tuple[str, ...]:
     """Return a numbered line for each step."""
     request = decision.request
-    lines = [_describe_step(step, request, survey) for step in decision.steps]
-    if decision.denoising.returned_detail and request.thickness and request.sampler.consistent is None:
+    lines = [_describe_step(step, decision, request, survey) for step in decision.steps]
+    if decision.filling.returned_detail and request.thickness and request.sampler.consistent is None:
         lines[-1] += "; return some of the measured detail, unless `consistent: false` is set"
     return tuple(f"{number}. {line}" for number, line in enumerate(lines, 1))
 
 
-def _describe_step(step: RestorationStep, request: Request, survey: InputSurvey) -> str:
+def _describe_step(step: Step, chain: StepChain, request: Request, survey: InputSurvey) -> str:
     match step:
         case CorrectDefects():
             return _describe_correction(step)
@@ -42,16 +43,15 @@ def _describe_step(step: RestorationStep, request: Request, survey: InputSurvey)
             return "check the alignment, and correct it if necessary"
         case Align():
             return "align the slices"
+        case Denoise() if step.shown_in_result:
+            return _describe_denoising(step, chain.models[0], request, survey)
         case Denoise():
-            return _describe_denoising(step, request, survey)
-        case DenoiseForNetwork():
             return "denoise the noisy slices with emdiffuse-n, but only as the input of the next step"
         case FillGaps():
-            return "; ".join(
-                [_describe_filling(step, request, survey), *_filling_remarks(step, request, survey)]
-            )
+            remarks = _filling_remarks(step, chain.model, request, survey)
+            return "; ".join([_describe_filling(chain.model, request, survey), *remarks])
         case Enlarge():
-            return _describe_enlargement(step, survey)
+            return _describe_enlargement(chain.model, survey)
 
 
 def _describe_correction(step: CorrectDefects) -> str:
@@ -69,10 +69,10 @@ def _describe_correction(step: CorrectDefects) -> str:
     return ", and ".join(actions) or "measure the intensity range of each slice"
 
 
-def _describe_denoising(step: Denoise, request: Request, survey: InputSurvey) -> str:
+def _describe_denoising(step: Denoise, model: ModelRef, request: Request, survey: InputSurvey) -> str:
     if step.slices == "none":
         return "keep the slices as they were measured, without denoising"
-    method = f"with {step.model.label}"
+    method = f"with {model.label}"
     if not survey.stack:
         return f"denoise the image {method}"
     if step.neighbours:
@@ -82,15 +82,15 @@ def _describe_denoising(step: Denoise, request: Request, survey: InputSurvey) ->
 
     line = f"denoise all slices {method}"
     # without an instrument, a hint says that the gaps remain
-    is_only_model = request.named_model == step.model and not request.denoiser
+    is_only_model = request.named_model == model and not request.denoiser
     if is_only_model and request.instrument and has_gaps(survey.factor):
         return f"{line}; to fill the gaps too, name this model with `--denoiser`"
     return line
 
 
-def _describe_filling(step: FillGaps, request: Request, survey: InputSurvey) -> str:
-    method = f"with {step.model.label}"
-    if isinstance(read_description(step.model).network, LinearSpec):
+def _describe_filling(model: ModelRef, request: Request, survey: InputSurvey) -> str:
+    method = f"with {model.label}"
+    if isinstance(read_description(model).network, LinearSpec):
         method = "by linear interpolation"
     if survey.factor <= 1 and not survey.uneven:
         return f"reconstruct the missing slices {method}"
@@ -113,9 +113,9 @@ def _describe_measured_slices(thickness: float, survey: InputSurvey) -> str:
     return f"{kind} slices ({spacing} apart)"
 
 
-def _filling_remarks(step: FillGaps, request: Request, survey: InputSurvey) -> list[str]:
+def _filling_remarks(step: FillGaps, model: ModelRef, request: Request, survey: InputSurvey) -> list[str]:
     """Return remarks on where interpolation replaces the model, and on changes to the measured slices."""
-    description = read_description(step.model)
+    description = read_description(model)
     sampler = request.sampler
     remarks = []
     if step.narrow_gaps:
@@ -136,10 +136,10 @@ def _filling_remarks(step: FillGaps, request: Request, survey: InputSurvey) -> l
     return remarks
 
 
-def _describe_enlargement(step: Enlarge, survey: InputSurvey) -> str:
-    scale = read_description(step.model).scale
+def _describe_enlargement(model: ModelRef, survey: InputSurvey) -> str:
+    scale = read_description(model).scale
     images = "all slices" if survey.stack else "the image"
     extent = f"{scale}-fold"
     if survey.pixel_size:
         extent = f"from {survey.pixel_size:.4g} nm to {survey.pixel_size / scale:.4g} nm pixels"
-    return f"enlarge {images} {extent} with {step.model.label}"
+    return f"enlarge {images} {extent} with {model.label}"

@@ -26,7 +26,7 @@ from numpy.typing import NDArray
 from emdiffuse.config import Sampler
 from emdiffuse.config.instruments import has_gaps
 from emdiffuse.config.reading import Reading
-from emdiffuse.config.shipped import ModelRef, model_ref, shipped_model_for
+from emdiffuse.config.shipped import model_ref, shipped_model_for
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.core.slice_grid import SliceGrid
 from emdiffuse.decision.decision import (
@@ -34,10 +34,10 @@ from emdiffuse.decision.decision import (
     are_distant,
     correction_for,
     decide,
-    explicit_chain,
-    filling_step,
+    filling_steps,
+    only_denoising,
 )
-from emdiffuse.decision.steps import Decision, Denoise, DenoiseForNetwork, Enlarge, RestorationStep
+from emdiffuse.decision.steps import Decision, Denoise, Enlarge, Step
 from emdiffuse.enhance.distillation import MIN_SLICES
 from emdiffuse.enhance.lazy import Restored
 from emdiffuse.enhance.settings import Enhancement
@@ -128,7 +128,7 @@ def check_volume(
     enlarges = decision.step(Enlarge) is not None
     if (decision.fills_gaps or enlarges) and second is not None:
         raise ConfigError("--second-scan is for models that denoise images; omit it")
-    if decision.narrow_gaps and not _uses_own_network_in_narrow_gaps(volume, decision):
+    if decision.filling.narrow_gaps and not _uses_own_network_in_narrow_gaps(volume, decision):
         return check_interpolation(volume, decision, name)
     if decision.fills_gaps:
         return check_gaps(volume, decision, name)
@@ -150,15 +150,6 @@ def _uses_own_network_in_narrow_gaps(volume: Volume, decision: EnhancementDecisi
     return is_own and read_description(decision.model).helps_in_narrow_gaps and has_gaps(factor)
 
 
-def _decision_variant(
-    decision: EnhancementDecision, model: ModelRef, denoiser: ModelRef | None, sampler: Sampler
-) -> EnhancementDecision:
-    """Return a decision for the same data, but with other models or sampler settings."""
-    denoising = decision.denoising if denoiser else None
-    chain = explicit_chain(model, denoiser, sampler, InputSurvey(), denoising)
-    return Decision(chain.steps, decision.request, sampler, survey=decision.survey)
-
-
 def check_interpolation(volume: Volume, decision: EnhancementDecision, name: str) -> NoiseCheck:
     """Test only the denoiser, for slices that are so close that their gaps are mostly interpolated."""
     if decision.sampler.denoise_first is False:
@@ -166,9 +157,7 @@ def check_interpolation(volume: Volume, decision: EnhancementDecision, name: str
             f"{name}: there is nothing to test, because for slices that are less than two pixels apart only "
             "the denoising can be tested; omit `denoise_first: false`"
         )
-    denoiser = decision.denoiser or SHIPPED_DENOISER
-    sampler = Sampler(neighbours=bool(decision.sampler.neighbours), strength=decision.sampler.strength)
-    result = check_noise(volume, _decision_variant(decision, denoiser, None, sampler), name)
+    result = check_noise(volume, only_denoising(decision), name)
     return replace(result, interpolator=_model_name(decision))
 
 
@@ -197,12 +186,16 @@ def _model_name(decision: EnhancementDecision) -> str:
 
 def _with_shipped_model(decision: EnhancementDecision, task: str) -> EnhancementDecision:
     """Return the steps with which the user would restore the same data without training."""
+    model = model_ref(shipped_model_for(task))
     # Keep texture and sharpening for a fair comparison, because a sample has a larger error than a mean.
     kept = {"hide_annotations", "texture", "sharpen", "strength"}
     if decision.denoiser:
         kept |= {"denoise_first", "neighbours"}
     sampler = Sampler.model_validate(decision.sampler.model_dump(include=kept))
-    return _decision_variant(decision, model_ref(shipped_model_for(task)), decision.denoiser, sampler)
+    if decision.denoiser or not decision.fills_gaps:
+        return replace(decision, model=model, sampler=sampler)
+    request = replace(decision.request, model=model, denoiser=None, sampler=sampler, alone=True)
+    return replace(decide(request, InputSurvey()), survey=decision.survey)  # with the model's own denoising
 
 
 def check_noise(
@@ -226,11 +219,10 @@ def check_noise(
 
 def _with_shipped_denoiser(volume: Volume, decision: EnhancementDecision) -> EnhancementDecision:
     """Return the steps with which the user would denoise the same data without training."""
-    sampler = _with_shipped_model(decision, "emdiffuse-n").sampler
+    shipped = _with_shipped_model(decision, "emdiffuse-n")
     survey = decision.survey or _survey_of_store(volume)
     neighbours = survey.stack and not are_distant(survey.slice_distance)
-    sampler = sampler.but(neighbours=neighbours)
-    return Decision(explicit_chain(SHIPPED_DENOISER, None, sampler, survey).steps, decision.request, sampler)
+    return replace(shipped, steps=(replace(decision.denoising, neighbours=neighbours),))
 
 
 def _survey_of_store(volume: Volume) -> InputSurvey:
@@ -254,8 +246,8 @@ def measure_noise(
             list(progress(measured, len(windows), "check", "region")), decision, volume
         )
         lost = _lost_texture(texture, decision, removals, dense)
-    neighbours = bool(decision.sampler.neighbours)
-    strength = decision.sampler.strength
+    neighbours = decision.denoising.neighbours
+    strength = decision.image_weight
     pixel = volume.voxel_size[2]
     return NoiseCheck(name, _model_name(decision), removals, None, neighbours, strength, pixel, texture=lost)
 
@@ -351,7 +343,7 @@ def _denoise(
     description = read_description(decision.model)
     count = volume.array.shape[0]
     slices = [window.z]
-    if decision.sampler.neighbours:
+    if decision.denoising.neighbours:
         slices = [z for z in neighbourhood(window.z, count) if z not in volume.facts.missing]
     elif description.context:
         slices = list(context_slices(window.z, count, volume.facts.missing))
@@ -361,7 +353,7 @@ def _denoise(
     restored = _restore(stack, index, decision, volume)
     if not description.native:
         return restored
-    seen = denoising_slices(volume, window.z) if decision.sampler.neighbours else slices
+    seen = denoising_slices(volume, window.z) if decision.denoising.neighbours else slices
     return texture.with_tissue_from_context(window, seen, image, restored)
 
 
@@ -515,15 +507,15 @@ def _for_region(decision: EnhancementDecision, reading: Reading, **geometry: Any
     original = decision.request
     request = Enhancement(decision.model, reading=reading, tiling=original.tiling, **geometry)
     request = replace(request, device=original.device, precision=original.precision, memory=original.memory)
-    steps: list[RestorationStep] = [
-        step for step in decision.steps if isinstance(step, Denoise | DenoiseForNetwork | Enlarge)
-    ]
-    if decision.fills_gaps:  # make this step anew, because leaving out slices widens the gaps
+    steps: list[Step] = list(decision.network_steps)
+    if decision.fills_gaps:  # make these steps anew, because leaving out slices widens the gaps
         survey = InputSurvey(stack=True, factor=float(geometry["factor"]))
-        steps.append(filling_step(decision.model, decision.sampler, survey, bool(decision.denoiser)))
+        detail = decision.filling.returned_detail or "evenly"
+        wider = replace(request, sampler=decision.sampler)
+        steps = filling_steps(wider, survey, decision.model, decision.step(Denoise), detail)
     if decision.fills_gaps or read_description(decision.model).context:
         steps.insert(0, correction_for(request))
-    return Decision(tuple(steps), request, decision.sampler)
+    return Decision(tuple(steps), decision.model, decision.denoiser, request, decision.sampler)
 
 
 def restored_slices(

@@ -23,7 +23,7 @@ from emdiffuse.config import Restoration
 from emdiffuse.config.extensions import stem_of
 from emdiffuse.config.migrations import with_format_version
 from emdiffuse.config.reading import DEFAULT_READING, Reading
-from emdiffuse.decision.steps import Decision
+from emdiffuse.decision.steps import Decision, Steps
 from emdiffuse.enhance.check import check, check_volume
 from emdiffuse.enhance.lazy import Restored
 from emdiffuse.enhance.many_files import for_each_file, without_results
@@ -195,6 +195,7 @@ def check_dataset(
     denoiser: Path | None = None,
     reading: Reading = DEFAULT_READING,
     precision: str = "auto",
+    steps: Steps = (),
 ) -> None:
     """Check a model on a dataset of a project; write the result as JSON, and its picture next to it.
 
@@ -216,11 +217,11 @@ def check_dataset(
         return
 
     # Run the check with the steps of the restoration.
-    chain = chain_from_settings(volume, model, restoration, denoiser)
+    chain = chain_from_settings(volume, model, restoration, denoiser, steps)
     request = Enhancement(
         chain.model, reading=reading, device=device, precision=precision, tiling=restoration.tiling
     )
-    decision = Decision(chain.steps, request, restoration.sampler)
+    decision = Decision(chain.steps, chain.model, chain.denoiser, request, restoration.sampler)
     try:
         result = check_volume(volume, decision, restoration.dataset)
     except DataError as error:

@@ -27,8 +27,8 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.config import Sampler
 from emdiffuse.config.shipped import ModelRef
+from emdiffuse.decision.decision import only_denoising
 from emdiffuse.decision.record import Verdict
 from emdiffuse.decision.request import Request
 from emdiffuse.decision.steps import Decision, Denoise
@@ -125,11 +125,9 @@ def relevant_steps(model: ModelRef, decision: Decision[Request]) -> EnhancementD
     """
     original = decision.request
     request = Enhancement(None, device=original.device, precision=original.precision, tiling=original.tiling)
-    denoise = decision.step(Denoise)
-    if denoise is None or not decision.fills_gaps or read_description(model).fills_gaps:
-        return Decision(decision.steps, request, decision.sampler)
-    sampler = Sampler(neighbours=denoise.neighbours, strength=decision.sampler.strength)
-    return Decision((replace(denoise, slices="all"),), request, sampler)
+    if decision.denoiser and not read_description(model).fills_gaps:
+        decision = only_denoising(decision)
+    return Decision(decision.steps, decision.model, decision.denoiser, request, decision.sampler)
 
 
 def _compare(

@@ -410,8 +410,6 @@ class ModelDescription(Record):
             text += f", sharpened by {sampler.sharpen:g} in {cost}"
         elif sampler.sharpen:
             text += f", sharpened from noise of level {sampler.sharpen:g} in {cost}"
-        if sampler.strength != 1 and not self.fills_gaps:
-            text += f", {sampler.strength:g} of the way from the scan"
         if self.learned_from:
             text += "; learned from noisy images alone, so there are no samples"
         if sampler.samples > 1:

@@ -163,14 +163,6 @@ class RestorationModel:
         if sampler.uncertainty:
             assert self.uncertainty is not None and mean is not None
             deviation = self.uncertainty.deviation(batch, mean)
-
-        # Blend the result with the scan.
-        if sampler.strength != 1 and not self.description.fills_gaps:
-            scan = batch.condition[:, batch.condition.shape[1] // 2, None]  # the middle channel
-            deviation = uncertainty_at_strength(
-                deviation, scan - restored, sampler.strength, sampler.uncertainty
-            )
-            restored = torch.lerp(scan, restored, sampler.strength)
         self._require_finite(restored + deviation if samples or sampler.uncertainty else restored)
         return restored, deviation
 
@@ -229,18 +221,28 @@ def _sample_statistics(samples: Iterator[Tensor]) -> tuple[Tensor, Tensor, Tenso
     return first, mean, (squares / max(count - 1, 1)).sqrt()
 
 
-def uncertainty_at_strength(
-    deviation: Tensor, removed: Tensor, strength: float | Tensor, predicted: bool
+def blend_with_scan(
+    scan: Tensor, restored: Tensor, deviation: Tensor, weight: float, predicted: bool
+) -> tuple[Tensor, Tensor]:
+    """Return an image that is restored only in part, and its `uncertainty_of_blend`."""
+    if weight == 1:
+        return restored, deviation
+    deviation = uncertainty_of_blend(deviation, scan - restored, weight, predicted)
+    return torch.lerp(scan, restored, weight), deviation
+
+
+def uncertainty_of_blend(
+    deviation: Tensor, removed: Tensor, weight: float | Tensor, predicted: bool
 ) -> Tensor:
     """Return the uncertainty of an image that is restored only in part.
 
     * deviation: the uncertainty of the fully restored image.
     * removed: the scan minus that image.
-    * strength: from 0 (the scan) to 1 (fully restored).
+    * weight: from 0 (the scan) to 1 (fully restored).
     * predicted: whether the uncertainty is a predicted error, which grows by the noise that is put back.
       Otherwise it is the spread of samples, which shrinks.
     """
-    return torch.hypot(deviation, (1 - strength) * removed) if predicted else deviation * strength
+    return torch.hypot(deviation, (1 - weight) * removed) if predicted else deviation * weight
 
 
 def _has_student(folder: Path) -> bool:

@@ -1,16 +1,12 @@
 """Complete a configuration with the models and settings that it leaves open, so that jobs can be planned.
 
 A user may merely list a dataset to restore. Snakemake, however, must know every model and conversion before
-the first job runs. So they are predicted here from the configuration alone, without reading any pixel.
+the first job runs. So each restoration gets all the models that it may need. Its steps are left to the job
+`decide`, which has the survey of the data.
 
 * request: what the user wrote about a restoration.
-* survey: the properties of the data that matter for the choice, such as their anisotropy.
-* decision: the steps and models that the function `decide` chooses for a request and a survey.
 * entry: an item under `datasets` or `models` in the configuration, or its name.
 * shipped model: a pretrained model that comes with the package.
-
-The decision made here is only the *expected* one. The job `decide` later repeats it with a survey of the real
-data, and the restoration follows that second decision.
 """
 
 from collections.abc import Mapping
@@ -37,24 +33,26 @@ from emdiffuse.config.shipped import (
     shipped_model_for,
 )
 from emdiffuse.config.slice_positions import mean_spacing
-from emdiffuse.decision.decision import decide, default_denoiser
+from emdiffuse.decision.decision import (
+    SHIPPED_DENOISER,
+    choose_models,
+    default_denoiser,
+    is_volume,
+    needs_filling,
+)
 from emdiffuse.decision.in_project import ProjectRequest, is_pinned_version
 from emdiffuse.decision.request import Request
-from emdiffuse.decision.steps import Decision
 from emdiffuse.models.retired import ran_alone
-from emdiffuse.project.single_images import as_image, is_single_image
+from emdiffuse.project.single_images import as_image, is_single_image, is_stack_without_gaps
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.stores.survey import InputSurvey
-
-ASSUMED_ANISOTROPY = 6
-"""The anisotropy factor that is assumed if only the raw files state the voxel size."""
 
 
 class Project(Config):
     """A configuration that lists every model and restoration.
 
-    A restoration whose steps are decided has the models and settings that are expected, and `requests` has
-    what the user wrote for it, under its `key`. `written` is the configuration as the user wrote it.
+    A restoration whose steps are decided has the models that it most likely gets, and `requests` has what the
+    user wrote for it, under its `key`. `written` is the configuration as the user wrote it.
     """
 
     is_complete: ClassVar[bool] = True
@@ -87,10 +85,10 @@ def complete_config(config: Config, where: str = "config", folder: Path = Path()
     """Return the configuration of a run's `folder` with all its entries; errors begin with `where`."""
     if isinstance(config, Project):
         return config
-    project = _complete_entries(config, where)
+    project = _complete_entries(config, where, folder)
     images = _unmarked_images(config, project, folder)
     if images:
-        project = _complete_entries(config.but(datasets=config.datasets | images), where)
+        project = _complete_entries(config.but(datasets=config.datasets | images), where, folder)
     return project.but(written=config)
 
 
@@ -112,8 +110,8 @@ def _unmarked_images(config: Config, project: Project, folder: Path) -> dict[str
     return images
 
 
-def _complete_entries(config: Config, where: str) -> Project:
-    completion = _ConfigCompleter(config, where)
+def _complete_entries(config: Config, where: str, folder: Path) -> Project:
+    completion = _ConfigCompleter(config, where, folder)
     listed = all_restorations(config)
     restorations = tuple(completion.restoration(item, index) for index, item in enumerate(listed))
     datasets = {name: completion.dataset(name) for name in config.datasets}
@@ -143,14 +141,19 @@ def all_restorations(config: Config) -> list[Restoration]:
     ]
 
 
+def _sides_of_calibrations(config: Config) -> list[set[str]]:
+    """Return the keys of each calibrated restoration and of the one that it is calibrated on."""
+    calibrations = [(item, config.calibrated_on(item)) for item in config.restorations]
+    return [{item.key, other.key} for item, other in calibrations if other and item.model]
+
+
 def _undecided_restorations(config: Config) -> set[str]:
     """Return the keys of the restorations that run their model alone.
 
     A calibration holds only for the steps that it was measured with, so both its sides are treated alike.
     """
     keys = {item.key for item in config.restorations if not config.is_decided(item)}
-    calibrations = [(item, config.calibrated_on(item)) for item in config.restorations]
-    sides = [{item.key, other.key} for item, other in calibrations if other and item.model]
+    sides = _sides_of_calibrations(config)
     for _ in range(2):  # several restorations may share one calibration
         keys = keys.union(*(pair for pair in sides if pair & keys))
     return keys
@@ -165,11 +168,13 @@ def _needs_its_model(item: Restoration, config: Config) -> bool:
     return bool(item.truth or item.second_scan or item.calibration or is_input)
 
 
-def survey_from_config(dataset: Dataset) -> InputSurvey:
-    """Return what a configuration says about a dataset that has a `source`."""
+def stated_survey(dataset: Dataset) -> InputSurvey | None:
+    """Return what the entry of a raw dataset says about it; None if only its files have the voxel size."""
     if dataset.images:
         return InputSurvey(stack=dataset.aligned_by is not None)
-    spacing, *pixel = dataset.whole_voxel_size or (ASSUMED_ANISOTROPY, 1, 1)
+    if dataset.whole_voxel_size is None:
+        return None
+    spacing, *pixel = dataset.whole_voxel_size
     if len(dataset.positions) > 1:
         spacing = mean_spacing(dataset.positions)
     return InputSurvey(
@@ -177,15 +182,13 @@ def survey_from_config(dataset: Dataset) -> InputSurvey:
     )
 
 
-def expected_decision(
-    request: ProjectRequest, models: Mapping[str, Model], survey: InputSurvey | None = None
-) -> Decision[Request]:
-    """Return the decision for a request; without a `survey`, the configuration describes the data."""
+def with_placeholders(request: ProjectRequest, models: Mapping[str, Model]) -> Request:
+    """Return a request in which shipped models stand in for those that are still to be made."""
     resolved = request.as_request(lambda name: _model_or_placeholder(models[name]))
     retired = _retired_model(request, models)
-    if retired and ran_alone(retired) and not request.denoiser:  # its finished result must keep its steps
-        resolved = replace(resolved, instrument=None)
-    return _decide(resolved, survey or survey_from_config(request.dataset))
+    if retired and (ran_alone(retired) or not resolved.instrument):  # its finished result has no denoiser
+        return replace(resolved, alone=True)
+    return resolved
 
 
 def _retired_model(request: ProjectRequest, models: Mapping[str, Model]) -> RetiredModel | None:
@@ -193,9 +196,7 @@ def _retired_model(request: ProjectRequest, models: Mapping[str, Model]) -> Reti
     return retired_model_named(models[request.model].weights) if request.model else None
 
 
-@lru_cache(maxsize=64)  # most datasets of a sample sheet have the same request
-def _decide(request: Request, survey: InputSurvey) -> Decision[Request]:
-    return decide(request, survey)
+_choose_models = lru_cache(maxsize=64)(choose_models)  # most datasets of a sample sheet have the same request
 
 
 def _model_or_placeholder(model: Model) -> ModelRef:
@@ -207,17 +208,25 @@ def _model_or_placeholder(model: Model) -> ModelRef:
 
 
 class _ConfigCompleter:
-    """Collects the `models`, and the `requests` and expected decisions of the restorations."""
+    """Collects the `models`, and the `requests` of the restorations, for a run in a `folder`."""
 
-    def __init__(self, config: Config, where: str) -> None:
+    def __init__(self, config: Config, where: str, folder: Path) -> None:
         self.config = config
         self.where = where
+        self.folder = folder
         self.models = {name: self._model(name) for name in config.models}
-        self._undecided = _undecided_restorations(config)
         self.requests: dict[str, ProjectRequest] = {}
-        self._expected: dict[str, list[Decision[Request]]] = {}
-        # Datasets that must be converted exactly as configured, since other work depends on them.
-        self._fixed_datasets = config.supporting_datasets()
+        self._undecided = _undecided_restorations(config)
+        self._calibrated = set[str]().union(*_sides_of_calibrations(config))
+        # The data of experiments are converted exactly as configured.
+        self._fixed_datasets = {item.dataset for item in config.restorations if item.key in self._undecided}
+        self._fixed_datasets |= config.reference_datasets()
+        self._training_datasets = config.supporting_datasets() - self._fixed_datasets
+        self._has_gaps: dict[str, bool] = {}
+        for item in config.restorations:
+            for name in item.models:
+                if name not in self.models:
+                    self._add_shipped(name, name)
 
     def _model(self, name: str) -> Model:
         """Return a model with the defaults of its training."""
@@ -231,15 +240,11 @@ class _ConfigCompleter:
         return completed.but(training=completed.training.but(init_from=f"{start}@{model_ref(start).version}"))
 
     def restoration(self, item: Restoration, index: int) -> Restoration:
-        """Return a restoration with the models and settings that are expected for it."""
+        """Return a restoration with the models that it most likely gets, and note its request."""
         key = f"{self.where}: restorations.{index}"
-        for name in item.models:
-            if name not in self.models:
-                self._add_shipped(name, name)
         if not item.tiling.model_fields_set & {"tile", "width", "fit"}:
             item = item.but(tiling=item.tiling.but(fit=True))
         if item.key in self._undecided:
-            self._fixed_datasets.add(item.dataset)
             return item
 
         fallbacks = self._fallbacks(item)
@@ -252,43 +257,51 @@ class _ConfigCompleter:
             pinned=tuple(name for name in entries if is_pinned_version(self.models[name].weights)),
             fallbacks=fallbacks,
             overrule_test=item.overrule_test,
+            calibrated=item.key in self._calibrated,
         )
+        resolved = with_placeholders(request, self.models)
+        answers = (False,) if item.model else self._may_have_gaps(item.dataset)  # a named model decides
+        if len(answers) > 1 and item.truth:
+            raise ConfigError(f"{key}.truth: the comparison depends on the task; also name the `model`")
         try:
-            decision = expected_decision(request, self.models)
+            candidates = [_choose_models(resolved, gaps) for gaps in answers]
         except ConfigError as error:
             raise ConfigError(f"{key}: {str(error).removeprefix('--')}") from None
-        is_uncertain = self._may_differ_from_files(item)
-        if is_uncertain and item.truth:
-            raise ConfigError(f"{key}.truth: the comparison depends on the task; also name the `model`")
-        if item.calibration and decision.denoiser:
+
+        # Add the entries of the shipped models that the decision may need.
+        if not item.model and True in answers:
+            request = request.but(default_filler=self._shipped_entry("vemdiffuse"))
+        may_only_denoise = not item.model and False in answers
+        if not item.denoiser and (may_only_denoise or any(denoiser for _, denoiser in candidates)):
+            request = request.but(default_denoiser=self._default_denoiser(request, resolved))
+        self.requests[item.key] = request
+        if not item.model:
+            self._has_gaps[item.dataset] = True in answers
+
+        model, denoiser = request.entries_of(*candidates[0])
+        if item.calibration and denoiser:
             raise ConfigError(
                 f"{key}.calibration: it cannot cover denoised slices; "
                 "add `denoise_first: false` to both samplers"
             )
-
-        request = self._with_defaults(request, decision, is_uncertain)
-        self.requests[item.key] = request
-        self._expected.setdefault(item.dataset, []).append(decision)
-        model, denoiser = request.entries_of(decision)
-        return item.but(name=item.label, model=model, denoiser=denoiser, sampler=decision.sampler)
+        return item.but(name=item.label, model=model, denoiser=denoiser)
 
     def dataset(self, name: str) -> Dataset:
         """Return a dataset with the conversion settings that the command `enhance` would choose for it.
 
-        Keys that the user has set are kept, and so is the whole entry if other work depends on its
-        conversion.
+        Keys that the user has set are kept. Training data do not depend on the restorations, because adding
+        one would then repeat the training.
         """
         dataset = self.config.datasets[name]
         if dataset.pairs:
             return dataset.but(alignment=with_defaults(dataset.alignment, {"equal_brightness": True}))
-        expected_decisions = self._expected.get(name)
-        if not expected_decisions or name in self._fixed_datasets:
+        if dataset.images or not dataset.source or name in self._fixed_datasets:
             return dataset
-        if dataset.images:
-            return dataset
-        if all(decision.images for decision in expected_decisions) and not self._needs_volume(name):
+        if self._may_be_images(name) and not self._has_gaps.get(name):
             return dataset.but(images=True)
-        if dataset.alignment.method == "auto":
+        tasks = {model.task for model in self.models.values() if name in model.datasets}
+        is_specimen = name not in self._training_datasets or "vemdiffuse-a" in tasks
+        if is_specimen and dataset.alignment.method == "auto":
             return dataset.but(alignment=dataset.alignment.but(method=IF_NEEDED))
         return dataset
 
@@ -313,44 +326,38 @@ class _ConfigCompleter:
                 fallbacks.append((name, self._shipped_entry(shipped_model_for(model.task))))
         return tuple(fallbacks)
 
-    def _needs_volume(self, name: str) -> bool:
-        """Return whether a dataset has a key or a model that separate images cannot have."""
+    def _may_be_images(self, name: str) -> bool:
+        """Return whether no key, model or training needs a dataset as a volume."""
         dataset = self.config.datasets[name]
-        if dataset.images is not None:
-            return True
-        if dataset.repairs_slices or dataset.repairs_brightness or dataset.positions:
-            return True
-        if dataset.alignment != Alignment(method=dataset.alignment.method):
-            return True
-        as_images = dataset.but(images=True)
-        if dataset.alignment.method != (as_images.aligned_by or "auto"):
-            return True
-        if dataset.slice_thickness and not dataset.instrument:
-            return True
-        models = (model for item in self.config.restorations_of(name) for model in item.models)
-        return any(self.models[model].patches.context for model in models)
-
-    def _may_differ_from_files(self, item: Restoration) -> bool:
-        """Return whether only the raw files can tell if there are gaps to fill."""
-        dataset = self.config.datasets[item.dataset]
-        if item.model or dataset.images:
+        if dataset.images is not None or name in self._fixed_datasets or name in self._training_datasets:
             return False
-        return dataset.whole_voxel_size is None or dataset.repairs_slices
+        has_repairs = dataset.repairs_slices or dataset.repairs_brightness
+        if has_repairs or dataset.positions or dataset.slice_thickness or dataset.alignment != Alignment():
+            return False
+        named = [self.models[entry] for item in self.config.restorations_of(name) for entry in item.models]
+        if any(model.patches.context for model in named):
+            return False
+        request = ProjectRequest(dataset=dataset).as_request(model_ref)
+        models = (SHIPPED_DENOISER, *map(_model_or_placeholder, named))
+        return not any(is_volume(request, model, is_stack=True) for model in models)
 
-    def _with_defaults(
-        self, request: ProjectRequest, decision: Decision[Request], is_uncertain: bool
-    ) -> ProjectRequest:
-        """Return a request with the entries of the shipped models that its decision may add."""
-        if request.model is None and (decision.fills_gaps or is_uncertain):
-            request = request.but(default_filler=self._shipped_entry("vemdiffuse"))
-        only_denoises = request.model is None and (is_uncertain or not decision.fills_gaps)
-        if request.denoiser is None and (only_denoises or decision.denoiser):
-            weights = default_denoiser(decision.request).as_typed
-            retired = _retired_model(request, self.models)
-            if retired and "@" in weights:  # a version that is named by its number brings its own
-                weights = retired.denoiser
-            request = request.but(default_denoiser=self._shipped_entry(weights))
-        return request
+    def _may_have_gaps(self, name: str) -> tuple[bool, ...]:
+        """Return the possible answers to whether a dataset has gaps, the likelier one first."""
+        dataset = self.config.datasets[name]
+        survey = stated_survey(dataset)
+        if survey is None:
+            # The header is read only if it decides about the conversion.
+            is_cubic = self._may_be_images(name) and is_stack_without_gaps(name, dataset, self.folder)
+            return (False,) if is_cubic else (True, False)
+        if needs_filling(survey):
+            return (True,)
+        return (False, True) if dataset.repairs_slices else (False,)  # a file may be missing
+
+    def _default_denoiser(self, request: ProjectRequest, resolved: Request) -> str:
+        """Return the entry of the shipped denoiser; a version that is named by its number brings its own."""
+        weights = default_denoiser(resolved).as_typed
+        retired = _retired_model(request, self.models)
+        return self._shipped_entry(retired.denoiser if retired and "@" in weights else weights)
 
     def _shipped_entry(self, shipped: str) -> str:
         """Return the name of the entry for a shipped model, and add that entry if necessary.

@@ -10,7 +10,7 @@ from helpers import volume_facts
 from emdiffuse.config import Sampler, Tiling
 from emdiffuse.core.slice_grid import ImageStack
 from emdiffuse.core.tiles import tile_support
-from emdiffuse.decision.steps import DenoisingStep
+from emdiffuse.decision.steps import Denoise, FillGaps
 from emdiffuse.imaging.cell_grid import CellGrid
 from emdiffuse.imaging.measures import CellMeasures
 from emdiffuse.restoration.output.assembly import TileValues
@@ -25,7 +25,7 @@ from emdiffuse.stores.volume import Volume
 RANGE = {"low": 20.0, "high": 220.0}
 """The intensity v is (v - 120) / 100 in network units."""
 MODEL = stage_provenance("model", "m", {})
-DENOISING = {"denoiser": "emdiffuse-n", "denoising": DenoisingStep("noisy", False, shown_in_result=True)}
+DENOISING = {"denoiser": "emdiffuse-n", "denoising": Denoise("noisy")}
 """The fields of a plan with a denoising step."""
 
 
@@ -43,7 +43,7 @@ def mask_of(cells, cell=(1, 4, 4)):
     return TissueMask(np.asarray(cells, bool), cell, stage_provenance("mask", "a", {}))
 
 
-def plan_for(volume, images=False, scale=1, sampler=None, facts=None, **fields):
+def plan_for(volume, images=False, scale=1, sampler=None, facts=None, denoising=None, filling=None, **fields):
     """Return a plan without corrections. Its tiles of 32 pixels begin every 16, and blend over 8."""
     slices, height, width = volume.array.shape
     grid = ImageStack(slices) if images else slice_grid(volume)
@@ -55,6 +55,7 @@ def plan_for(volume, images=False, scale=1, sampler=None, facts=None, **fields):
         "intensity": output_intensity(volume.intensity, grid),
     }
     usual = {
+        "steps": (*[denoising] * bool(denoising), *[filling or FillGaps()] * (not images)),
         "input": volume.path,
         "model": Path("m"),
         "thickness": Fraction(volume.facts.thickness),

@@ -12,11 +12,13 @@ from emdiffuse.acquisition.conversion.surveying import inspect_dataset
 from emdiffuse.config import MAX_FILLED_FACTOR, Restoration
 from emdiffuse.config.instruments import IF_NEEDED
 from emdiffuse.config.shipped import shipped_model_for
+from emdiffuse.decision.decision import decide
 from emdiffuse.decision.request import Request
 from emdiffuse.decision.steps import Decision
-from emdiffuse.project.completion import Project, expected_decision
+from emdiffuse.project.completion import Project, with_placeholders
 from emdiffuse.project.creation.proposal import GivenModel, ModelProposal, ModelToTrain
 from emdiffuse.project.creation.survey import RawData
+from emdiffuse.stores.survey import InputSurvey
 
 GIVEN_DENOISER_ENTRY = "denoiser"
 """The name under `models` of the model that ``--denoiser`` names."""
@@ -81,7 +83,7 @@ def surveyed_decision(project: Project, item: Restoration) -> Decision[Request]:
     """Return the decision that the workflow will make for a restoration; this reads a sample of pixels."""
     request = project.request_of(item)
     survey = inspect_dataset(request.dataset, with_survey=not request.dataset.images).survey
-    return expected_decision(request, project.models, survey)
+    return decide(with_placeholders(request, project.models), survey or InputSurvey())
 
 
 def describe_steps(decision: Decision[Request], proposal: ModelProposal) -> list[str]:

@@ -20,7 +20,6 @@ from emdiffuse.config.tasks import TASKS
 from emdiffuse.config.text import parse_yaml
 from emdiffuse.config.voxel_sizes import complete_voxel_size, parse_voxel_size
 from emdiffuse.decision.request import Request
-from emdiffuse.decision.steps import Denoise
 from emdiffuse.project.completion import Project, complete_config
 from emdiffuse.project.creation.cluster import ClusterSettings, complete_cluster
 from emdiffuse.project.creation.entries import (
@@ -257,7 +256,7 @@ def _log_steps(project: Project, proposal: ModelProposal, options: InitOptions) 
         logger.info(
             "%s: the steps are\n  %s", data.typed_path, "\n  ".join(describe_steps(decision, proposal))
         )
-        denoises |= decision.step(Denoise) is not None
+        denoises |= decision.denoising.shown_in_result
     if options.denoiser and not denoises:
         warn_no_effect(["denoiser"], "no step denoises")
 

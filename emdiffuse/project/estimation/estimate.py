@@ -34,7 +34,7 @@ from emdiffuse.models.description import ModelDescription, read_description
 from emdiffuse.models.specs import UnetSpec
 from emdiffuse.project.completion import Project, complete_config
 from emdiffuse.project.estimation.costs import WorkSize
-from emdiffuse.project.estimation.workload import MAX_OPENED_DATASETS, known_description
+from emdiffuse.project.estimation.workload import MAX_OPENED_DATASETS, known_description, likely_restorations
 from emdiffuse.readers import open_source
 from emdiffuse.readers.arrivals import LAST_COMPLETE, stacks_ending_at
 from emdiffuse.readers.base import Source
@@ -191,7 +191,7 @@ def estimate(config: Config, folders: Sequence[Path] = ()) -> Estimate:
     descriptions = {name: _model_description(config, name) for name in config.models}
     restorations = tuple(
         _restoration_cost(config, item, descriptions[item.model], extents[item.dataset], folders)
-        for item in config.restorations
+        for item in likely_restorations(config)
     )
     training_runs = {name: descriptions[name] for name, model in config.models.items() if not model.weights}
     return Estimate(config, extents, restorations, training_runs)

@@ -9,7 +9,7 @@ store.
 """
 
 import json
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from math import ceil, prod
@@ -22,7 +22,7 @@ from emdiffuse.config.tasks import TASKS
 from emdiffuse.decision.decision import DISTANT_FACTOR
 from emdiffuse.models.description import ModelDescription, read_description
 from emdiffuse.models.specs import NativeSpec
-from emdiffuse.project.completion import ASSUMED_ANISOTROPY, Project
+from emdiffuse.project.completion import Project
 from emdiffuse.project.estimation import costs
 from emdiffuse.project.estimation.costs import WorkSize
 from emdiffuse.project.rules import RULES
@@ -66,6 +66,9 @@ SERIAL_RULES = (
     "report",
 )
 """The rules whose jobs get one thread, unless they have a node to themselves."""
+
+TYPICAL_ANISOTROPY = 6
+"""The anisotropy factor for which time is requested if only the raw files state the voxel size."""
 
 HELPER_RULES = {
     "acquire": "convert",
@@ -249,11 +252,11 @@ def measure_workload(
     unmeasured = []
     rates: dict[object, tuple[float, float]] = {}
     total = 0.0
-    for item in config.restorations:
+    for item in likely_restorations(config):
         name = f"{item.dataset}/{item.label}"
         model = config.models[item.model]
         task = TASKS[model.task]
-        z, y, _ = config.voxel_size(item.dataset) or (ASSUMED_ANISOTROPY, 1, 1)
+        z, y, _ = config.voxel_size(item.dataset) or (TYPICAL_ANISOTROPY, 1, 1)
         slices, voxels, *_ = sizes[item.dataset]
         pixels = voxels * (config.zoom(model) or task.scale) ** 2
         factor = z / y if task.volumetric else 1
@@ -274,6 +277,16 @@ def measure_workload(
     sizes[""] = WorkSize(len(config.restorations), restored=total)
     compared = [item.key for item in config.restorations if config.compares_models(item)]
     return {"sizes": sizes, "unmeasured": unmeasured, "compared": compared}
+
+
+def likely_restorations(project: Project) -> Iterator[Restoration]:
+    """Yield the restorations, with `neighbours` wherever their work is likely to include these."""
+    for item in project.restorations:
+        z, y, _ = project.voxel_size(item.dataset) or (TYPICAL_ANISOTROPY, 1, 1)
+        is_open = project.is_decided(item) and item.sampler.neighbours is None
+        denoises = item.denoiser or project.models[item.model].task == "emdiffuse-n"
+        is_likely = is_open and denoises and project.has_slices(item.dataset) and z / y < DISTANT_FACTOR
+        yield item.but(sampler=item.sampler.but(neighbours=True)) if is_likely else item
 
 
 def _lacks_record(item: Restoration, folder: Path) -> bool:

@@ -342,7 +342,7 @@ class Adoption:
                 steps=(),
                 model=item.model,
                 denoiser=item.denoiser,
-                denoising=plan.denoising,
+                chain=plan.steps,
                 sampler=item.sampler,
                 made=decision_provenance(item.dataset, self.project.request_of(item), source, []),
                 version=plan.facts.version,

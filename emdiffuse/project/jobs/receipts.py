@@ -68,7 +68,7 @@ def fingerprint(rule: str, record: Path) -> str | None:
                 return model_provenance(record.parent).hash
             case "decide":
                 decision = read_raw_metadata(record)
-                steps = [decision.get(key) for key in ("model", "denoiser", "denoising", "sampler")]
+                steps = [decision.get(key) for key in ("model", "denoiser", "sampler")]
                 return digest(decision["made"]["hash"], steps)
             case "plan":
                 from emdiffuse.restoration.planning.plan import read_plan

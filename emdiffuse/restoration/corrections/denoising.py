@@ -23,7 +23,7 @@ from emdiffuse.models.inference import (
     RestorationModel,
     SampleNoiseSource,
     load_cached_model,
-    uncertainty_at_strength,
+    uncertainty_of_blend,
 )
 from emdiffuse.models.neighbours.bands import FloatArray, as_tensor
 from emdiffuse.models.neighbours.fusion import FusedSlice, fuse_by_refiner
@@ -96,8 +96,8 @@ def restore_bounded(
         # The samples and the uncertainty are derived from the mean, so that gets the tissue first.
         means, _ = model.restore(batch, Sampler(steps=1), _no_noise)
         return model.restore(batch, sampler, white_noise, bounded(means))
-    results, deviation = model.restore(batch, sampler.but(strength=1.0), white_noise)
-    return _at_strength(scans, bounded(results), deviation, sampler)
+    results, deviation = model.restore(batch, sampler, white_noise)
+    return bounded(results), deviation
 
 
 def fuse_array(model: RestorationModel, stack: FloatArray) -> FusedSlice[FloatArray]:
@@ -142,26 +142,13 @@ def restore_with_neighbours(
 
     # Add sampled detail and estimate the uncertainty, if the sampler asks for them.
     deviation = torch.zeros_like(restored)
-    full_strength = sampler.but(strength=1.0)
     if model.description.draws_residuals:
-        restored, deviation = _restore_image(model, average, full_strength, white_noise, restored)
+        restored, deviation = _restore_image(model, average, sampler, white_noise, restored)
     elif sampler.draws:
-        sample, deviation = _restore_image(model, average, full_strength, white_noise)
+        sample, deviation = _restore_image(model, average, sampler, white_noise)
         if sampler.texture or sampler.sharpen:  # add the sample's difference from its own posterior mean
             restored = restored + sample - denoise(model, average)
-    return _at_strength(stack[0], restored, deviation, sampler)
-
-
-def _at_strength(
-    scan: Tensor, restored: Tensor, deviation: Tensor, sampler: Sampler
-) -> tuple[Tensor, Tensor]:
-    """Put a part of what was removed back, if the sampler has less than full strength."""
-    strength = sampler.strength
-    if strength == 1:
-        return restored, deviation
-    removed = scan - restored
-    weakened = restored + (1 - strength) * removed
-    return weakened, uncertainty_at_strength(deviation, removed, strength, sampler.uncertainty)
+    return restored, deviation
 
 
 def denoise_partially(
@@ -183,7 +170,7 @@ def denoise_partially(
     if uncertainty and model.uncertainty:
         mean = denoised + tissue
         _, deviation = _restore_image(model, average, Sampler(steps=1, uncertainty=True), _no_noise, mean)
-        deviation = uncertainty_at_strength(deviation, stack[0] - mean, weight, predicted=True)
+        deviation = uncertainty_of_blend(deviation, stack[0] - mean, weight, predicted=True)
     return image, deviation, weight * tissue
 
 

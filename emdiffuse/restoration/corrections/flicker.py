@@ -70,9 +70,10 @@ def removed_flicker_fraction(plan: Plan) -> float:
     `MINIMUM_FACTOR`.
     """
     if plan.trust is not None:
-        return plan.sampler.strength
+        return plan.filling.removed_flicker
     if plan.blended and plan.grid.z.thick and not plan.sampler.consistent:
-        return plan.sampler.strength * float(np.interp(float(plan.factor), (1, MINIMUM_FACTOR), (0, 1)))
+        ramp = float(np.interp(float(plan.factor), (1, MINIMUM_FACTOR), (0, 1)))
+        return plan.filling.removed_flicker * ramp
     return 0.0
 
 

@@ -48,7 +48,7 @@ class PixelVerdicts:
         slice_value = self.plan.denoised_weight(self.z)
         if not (self.plan.by_cell and slice_value):
             return np.full((1, 1), slice_value, np.float32)
-        return self._spread_to_pixels(self.plan.denoiser_strength * self._verdicts.denoised)
+        return self._spread_to_pixels(self.plan.denoising.weight * self._verdicts.denoised)
 
     def replaced_weight(self) -> WeightMap:
         """Return the weight with which the slice that the network sees replaces the measured one."""

@@ -144,7 +144,7 @@ def judge_cells(plan: Plan, volume: Volume, z: int, cells: Box) -> CellVerdicts:
         z = min(nearest_trusted_slices(volume, z), key=lambda other: abs(other - z))
     nearby = neighbour_measures(volume, z, cells)
     noise = relative_noise(nearby, float(volume.intensity.at(z).span))
-    trust = 1 - plan.sampler.strength * noise_ramp(np.nan_to_num(noise), DISTRUST_NOISE_RANGE)
+    trust = 1 - plan.filling.distrust * noise_ramp(np.nan_to_num(noise), DISTRUST_NOISE_RANGE)
     # Large pixels overstate the noise; see `REFERENCE_PIXEL_SIZE`.
     reference_size = CUBIC_REFERENCE_PIXEL_SIZE if plan.cubic else REFERENCE_PIXEL_SIZE
     discounted = noise / np.clip(volume.voxel_size[2] / reference_size, 1, MAX_NOISE_DISCOUNT)

@@ -21,7 +21,7 @@ from emdiffuse.version import __version__
 
 UNHASHED_FIELDS = (
     *PER_SLICE_FIELDS,
-    *("by_cell", "denoising", "matched_ranges", "published_range", "cubic", "blended"),
+    *("by_cell", "steps", "matched_ranges", "published_range", "blended"),
 )
 """Fields of a plan that change voxels, but that its hash does not cover."""
 

@@ -11,6 +11,7 @@ must give it the same voxels, in all outputs, so that it need not be computed ag
 A digest may cover too much, which only costs time. It must never cover too little.
 """
 
+from dataclasses import asdict
 from typing import Any
 
 import numpy as np
@@ -39,7 +40,7 @@ PER_SLICE_FIELDS = [
 """Fields of a plan that have a value for each slice."""
 SEPARATELY_HASHED_FIELDS = {
     *("input", "slices", "missing", "offsets", "shape", *PER_SLICE_FIELDS),
-    *("model", "denoiser", "tiling", "restored_by", "facts"),
+    *("steps", "model", "denoiser", "tiling", "restored_by", "facts"),
 }
 """Fields of a plan of which the digest covers only the content, or the part that concerns a slab."""
 BUILD_KEY = "the version of emdiffuse"
@@ -100,6 +101,7 @@ def _global_settings(plan: Plan, volume: Volume) -> dict[str, Any]:
     kind_of_input = [metadata.kind, metadata.display.frames, volume.array.dtype.name, volume.intensity.invert]
     # The mean spacing of uneven slices changes with their number, so their own positions count instead.
     spacing = "uneven" if plan.offsets else str(plan.factor)
+    other_fields = plan.model_dump(mode="json", exclude=SEPARATELY_HASHED_FIELDS | IGNORED_FIELDS)
     return {
         BUILD_KEY: current_build_digest(),
         "the model": plan.model_link.hash,
@@ -111,9 +113,8 @@ def _global_settings(plan: Plan, volume: Volume) -> dict[str, Any]:
         "the voxel size": [restored_voxel_size(plan, volume), spacing, grid.thick, fading_gap_count(plan)],
         "the kind of input": kind_of_input,
         "the tissue mask": volume.tissue_mask.cell if volume.tissue_mask else None,
-        "the choice of steps": plan.model_dump(
-            mode="json", exclude=SEPARATELY_HASHED_FIELDS | IGNORED_FIELDS
-        ),
+        # The earlier steps count only through the slices that they have changed.
+        "the choice of steps": [*map(asdict, plan.network_steps), other_fields],
     }
 
 

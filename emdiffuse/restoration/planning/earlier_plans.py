@@ -1,15 +1,19 @@
 """Translate the plans of earlier versions."""
 
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from emdiffuse.config import Sampler
 from emdiffuse.config.settings import Record
-from emdiffuse.decision.keys import denoising_from_keys
-from emdiffuse.decision.steps import DenoisingStep
-from emdiffuse.stores.provenance import Provenance, digest
+from emdiffuse.decision.steps import Denoise, Enlarge, FillGaps, Steps
+from emdiffuse.stores.provenance import digest
 
-RETIRED_FIELDS = ("evened", "denoises_empty", "finds_far_padding", "smooth_consistency", "weakened_by_trust")
-"""Fields of stored plans for corrections that now always apply."""
+if TYPE_CHECKING:
+    from emdiffuse.restoration.planning.plan import Plan
+
+RETIRED_FIELDS = (
+    *("evened", "denoises_empty", "finds_far_padding", "smooth_consistency", "weakened_by_trust"),
+    *("denoising", "cubic"),
+)
+"""Fields of stored plans for corrections that now always apply, and for what the steps now say."""
 
 
 def without_retired_fields(content: dict[str, Any]) -> dict[str, Any]:
@@ -17,11 +21,32 @@ def without_retired_fields(content: dict[str, Any]) -> dict[str, Any]:
     return {key: value for key, value in content.items() if key not in RETIRED_FIELDS}
 
 
-def unrecorded_denoising(sampler: Sampler, images: bool, restored_by: Provenance) -> DenoisingStep:
-    """Return the denoising step of a plan up to commit 8981ede4, which recorded none."""
-    # The first two inputs are the volume and the main model, so any further model is a denoiser.
-    has_denoiser = any(provenance.stage == "model" for provenance in restored_by.inputs[2:])
-    return denoising_from_keys(sampler, not images, has_denoiser)
+def unlisted_steps(plan: Plan, content: dict[str, Any]) -> Steps:
+    """Return the steps of a plan up to 0.8.0, given the `content` of its file."""
+    strength = plan.sampler.strength
+    if plan.facts.task == "emdiffuse-r":
+        return (Enlarge(strength),)
+    stored = content.get("denoising") or _unrecorded_denoising(plan)
+    is_applied_by_trust = plan.trust is not None and plan.sampler.consistent is None and strength > 0
+    weight = 1.0 if is_applied_by_trust else strength
+    denoise = Denoise(stored["slices"], stored["neighbours"], weight, stored["shown_in_result"])
+    if plan.images:
+        return (denoise,)
+    return denoise, FillGaps(content.get("cubic", False), strength, strength, stored.get("returned_detail"))
+
+
+def _unrecorded_denoising(plan: Plan) -> dict[str, Any]:
+    """Return the field `denoising` for a plan up to commit 8981ede4, which lacks it."""
+    sampler = plan.sampler
+    has_denoiser = plan.denoiser_provenance is not None
+    if plan.images:
+        slices = "all" if sampler.strength else "none"
+    elif sampler.denoise_first is False:
+        slices = "none"
+    else:
+        slices = "all" if has_denoiser and sampler.denoise_first else "noisy"
+    is_shown = plan.images or has_denoiser
+    return {"slices": slices, "neighbours": bool(sampler.neighbours), "shown_in_result": is_shown}
 
 
 def unversioned_checksum(plan: Record, content: dict[str, Any]) -> str:

@@ -31,18 +31,18 @@ from pathlib import Path
 from typing import Annotated, Any, Literal, cast
 
 import numpy as np
-from pydantic import Field, TypeAdapter
+from pydantic import Field
 
 from emdiffuse.config import MINIMUM_FACTOR, Sampler, Tiling
 from emdiffuse.config.settings import Record, added_field, parse_record
 from emdiffuse.config.tasks import Scale
 from emdiffuse.core.slice_grid import ImageStack, SliceGrid
 from emdiffuse.core.tiles import BlockGrid
-from emdiffuse.decision.steps import NO_DENOISING, DenoisingStep, ReturnedDetail
+from emdiffuse.decision.steps import HasSteps, ReturnedDetail, Steps
 from emdiffuse.imaging.mirroring import Annotations
 from emdiffuse.imaging.voxels import Voxels
 from emdiffuse.restoration.planning.earlier_plans import (
-    unrecorded_denoising,
+    unlisted_steps,
     unversioned_checksum,
     without_retired_fields,
 )
@@ -78,9 +78,10 @@ PerSlice = UnitInterval | tuple[UnitInterval, ...]
 """A value from 0 to 1 for each input slice, or one for all."""
 
 
-class Plan(Record):
+class Plan(Record, HasSteps):
     """The plan of a restoration: ``plan.json``.
 
+    * steps: what the decision has chosen, each step with its settings.
     * thickness: fraction of the slice spacing that each slice averages over.
     * images: whether slices are restored, rather than the gaps between them.
     * scale: output pixels per input pixel.
@@ -92,7 +93,6 @@ class Plan(Record):
     * memory_mb: memory that a worker of each stage needs.
     * denoiser: name or folder of the model that denoises the slices around a gap before it is filled.
     * replaced: the weight with which denoised slices enter the result too, which needs a `denoising_step`.
-    * denoising: which slices are denoised, and how.
     * denoised: if there is a denoiser, the weight of its result in what the network sees.
     * trust: for thick slices that the model corrects, how far they are trusted; see `corrections.trust`.
     * matched_ranges: true in every new plan, so that `restoration.planning.earlier_results` knows others.
@@ -101,14 +101,14 @@ class Plan(Record):
     * inverted: 1 for the slices with bright membranes, whose following gap the network sees inverted.
     * by_cell: whether each cell has its own verdicts, of which the fields above are the slice means; see
       `values`.
-    * cubic: whether gaps of less than two pixels get cubic interpolation.
-    * blended: whether these gaps get a weighted mean of that and the network's result.
+    * blended: whether narrow gaps get a weighted mean of the interpolation and the network's result.
     * offsets: displacements of unevenly spaced slices; see `SliceGrid`.
     * skipped: estimated fraction of the tiles that need no network call; see `skipping`.
     * folder: the folder of the plan and its stores; not written.
     """
 
     written_as = "plan"
+    steps: Steps = added_field(())
     input: Path
     model: Path
     thickness: Fraction
@@ -125,13 +125,11 @@ class Plan(Record):
     blocks: int = 0
     memory_mb: dict[str, int] = Field(default_factory=dict)
     denoiser: str | None = added_field(None)
-    denoising: DenoisingStep = added_field(NO_DENOISING)
     denoised: PerSlice = added_field(1.0)
     replaced: PerSlice = added_field(0.0)
     trust: PerSlice | None = added_field(None)
     inverted: PerSlice = added_field(0.0)
     by_cell: bool = added_field(False)
-    cubic: bool = added_field(False)
     matched_ranges: bool = added_field(False)
     published_range: bool = added_field(False)
     blended: bool = added_field(False)
@@ -179,6 +177,11 @@ class Plan(Record):
         return self.denoising.shown_in_result and not self.images
 
     @property
+    def cubic(self) -> bool:
+        """Whether gaps of less than two pixels get cubic interpolation."""
+        return self.filling.narrow_gaps
+
+    @property
     def tissue_file(self) -> Path:
         """Path of the plan's copy of the tissue mask."""
         return self.folder / "plan.tissue.npz"
@@ -220,19 +223,11 @@ class Plan(Record):
     @property
     def returned_detail(self) -> ReturnedDetail | None:
         """Where thick slices get back fine detail, as far as they are not trusted."""
-        return self.denoising.returned_detail if self.sampler.consistent is None else None
+        return self.filling.returned_detail if self.sampler.consistent is None else None
 
     def denoised_weight(self, z: int) -> float:
         """Return the weight of the denoiser's result in what the network sees of a slice."""
-        return self.denoiser_strength * _value_at(self.denoised, z) if self.denoiser else 0.0
-
-    @property
-    def denoiser_strength(self) -> float:
-        """The largest `denoised_weight`."""
-        strength = self.sampler.strength
-        # Where the trust applies the strength, the denoiser must not apply it a second time.
-        is_applied_by_trust = self.trust is not None and self.sampler.consistent is None and strength > 0
-        return 1.0 if is_applied_by_trust else strength
+        return self.denoising.weight * _value_at(self.denoised, z) if self.denoiser else 0.0
 
     def replaces(self, z: int) -> bool:
         """Return whether the result shows a slice denoised, in full or in part."""
@@ -476,8 +471,6 @@ def open_plan_array(plan: Plan, path: Path) -> Array:
 def write_plan(plan: Plan, path: Path) -> None:
     """Write a plan with its checksum."""
     content = plan.as_json()
-    # Write even the default of this field, or `read_plan` would infer it.
-    content["denoising"] = TypeAdapter(DenoisingStep).dump_python(plan.denoising)
     write_json(path, {**content, "checksum": digest(content)})
     backup_path(path).unlink(missing_ok=True)  # or `begun` could read the previous plan from it
 
@@ -507,6 +500,4 @@ def read_plan(path: Path) -> Plan:
             path,
         )
 
-    if "denoising" not in content:
-        plan = plan.but(denoising=unrecorded_denoising(plan.sampler, plan.images, plan.restored_by))
-    return plan.but(folder=path.parent)
+    return plan.but(steps=plan.steps or unlisted_steps(plan, content), folder=path.parent)

@@ -28,8 +28,10 @@ from emdiffuse.config.shipped import (
 )
 from emdiffuse.config.slice_numbers import describe_slices
 from emdiffuse.core.slice_grid import ImageStack, SliceGrid
-from emdiffuse.decision.decision import SHIPPED_DENOISER, explicit_chain
-from emdiffuse.decision.steps import DenoiseForNetwork, DenoisingStep, StepChain
+from emdiffuse.decision.decision import SHIPPED_DENOISER, decide
+from emdiffuse.decision.request import Request
+from emdiffuse.decision.steps import StepChain, Steps
+from emdiffuse.decision.unused import refuse_unused_keys
 from emdiffuse.models.description import (
     WEIGHTS_FILE,
     ModelDescription,
@@ -95,9 +97,9 @@ def make_plan(
     calibration: Path | None = None,
     tissue_mask: Any = None,
     denoiser: Path | None = None,
-    denoising: DenoisingStep | None = None,
+    steps: Steps = (),
 ) -> Plan:
-    """Plan a restoration that a configuration spells out, or whose `denoising` a project has saved.
+    """Plan a restoration that a configuration spells out, or whose `steps` a project has saved.
 
     * dataset: the store of the input volume.
     * model, denoiser: the folders of the models that the settings name.
@@ -106,7 +108,7 @@ def make_plan(
     """
     require_replaceable_file(out, [path for path in (dataset, model, calibration, denoiser) if path])
     volume = with_tissue_mask(open_volume(dataset), tissue_mask)
-    chain = chain_from_settings(volume, model, settings, denoiser, denoising)
+    chain = chain_from_settings(volume, model, settings, denoiser, steps)
     return plan_chain(volume, chain, settings, out, calibration)
 
 
@@ -115,21 +117,23 @@ def chain_from_settings(
     model: Path,
     settings: Restoration,
     denoiser: Path | None = None,
-    denoising: DenoisingStep | None = None,
+    steps: Steps = (),
 ) -> StepChain:
-    """Return the steps that an entry of a configuration describes; see `make_plan`."""
+    """Return the saved `steps`, or else those of the named models alone; see `make_plan`."""
     if bool(settings.denoiser) != bool(denoiser):
         raise ConfigError("the key `denoiser` and the folder `--denoiser` belong together; give both")
-    is_stack = volume.array.shape[0] > 1
-    survey = InputSurvey()
-    if is_stack and read_description(model).fills_gaps:
-        survey = InputSurvey(
-            stack=True, factor=float(slice_grid(volume).factor), uneven=bool(volume.facts.positions)
-        )
-    elif is_stack and volume.facts.kind == "volume":
-        survey = InputSurvey(stack=True, factor=volume.voxel_size[0] / volume.voxel_size[2])
+    last_model = model_in_folder(model)
     denoiser_model = model_in_folder(denoiser) if denoiser else None
-    return explicit_chain(model_in_folder(model), denoiser_model, settings.sampler, survey, denoising)
+    if steps:
+        return StepChain(steps, last_model, denoiser_model)
+    survey = InputSurvey()
+    if volume.array.shape[0] > 1 and read_description(model).fills_gaps:
+        survey = InputSurvey(True, float(slice_grid(volume).factor), uneven=bool(volume.facts.positions))
+    request = Request(
+        last_model, settings.sampler, thickness=volume.facts.thickness, denoiser=denoiser_model, alone=True
+    )
+    refuse_unused_keys(request)
+    return StepChain(decide(request, survey).network_steps, last_model, denoiser_model)
 
 
 def plan_chain(
@@ -215,7 +219,7 @@ def draft_plan(
         require_not_retired(step_model.folder)
     _check_model(chain.model, volume)
     refuse_removed_keys(settings, settings.title)
-    _check_sampler(settings.sampler, chain, volume, grid)
+    _check_consistency(settings.sampler, volume, grid)
     slices, height, width = volume.array.shape
     shape = (grid.length, height * description.scale, width * description.scale)
     tiling = fit_tiling(settings.tiling, shape[1:], description.network)
@@ -231,7 +235,7 @@ def draft_plan(
         volume.tissue_provenance,
         _denoiser_provenance(chain, sampler),
     )
-    detail = chain.denoising.returned_detail
+    detail = chain.filling.returned_detail
     # Keep the sampler and tiling of a started restoration if its defaults reproduce its hash.
     if begun:
         earlier = with_stored_defaults(begun, settings, description, denoiser_description)
@@ -242,9 +246,14 @@ def draft_plan(
 
     # If the model corrects thick slices, record how closely the result must match them until they are judged.
     trust = None
-    if grid.thick and not chain.narrow_gaps and description.discounts_noisy_slices(bool(chain.denoiser)):
+    if (
+        grid.thick
+        and not chain.filling.narrow_gaps
+        and description.discounts_noisy_slices(bool(chain.denoiser))
+    ):
         trust = initial_trust(sampler)
     plan = Plan(
+        steps=chain.steps,
         input=volume.path,
         model=model,
         images=not chain.fills_gaps,
@@ -257,14 +266,12 @@ def draft_plan(
         tiling=settings.tiling,
         reliable=settings.reliable,
         restored_by=provenance,
-        facts=_restored_metadata(volume, model, provenance, settings, grid, calibration, chain.narrow_gaps),
+        facts=_restored_metadata(volume, chain, provenance, settings, grid, calibration),
         denoiser=denoiser,
-        denoising=chain.denoising,
         trust=trust,
-        cubic=chain.narrow_gaps,
         matched_ranges=True,
         published_range=description.needs_published_range,
-        blended=chain.narrow_gaps and description.helps_in_narrow_gaps,
+        blended=chain.filling.narrow_gaps and description.helps_in_narrow_gaps,
         offsets=grid.offsets if isinstance(grid, SliceGrid) else (),
     )
     blocks = plan.grid
@@ -282,7 +289,7 @@ def _output_slice_grid(volume: Volume, chain: StepChain) -> SliceGrid | ImageSta
             f"{volume.path}: a single slice has no gap to fill; at least two slices are needed", volume.path
         )
     grid = slice_grid(volume)
-    _check_gaps(grid, volume, read_description(chain.model), chain.narrow_gaps)
+    _check_gaps(grid, volume, read_description(chain.model), chain.filling.narrow_gaps)
     return grid
 
 
@@ -309,7 +316,11 @@ def _choose_denoiser(chain: StepChain, volume: Volume) -> str | None:
     """Return the `Plan.denoiser`, as far as it is known before single slices are judged."""
     if chain.denoiser:
         return str(chain.denoiser.folder)
-    if chain.step(DenoiseForNetwork) and is_too_noisy_for(read_description(chain.model), volume):
+    if (
+        chain.fills_gaps
+        and chain.denoising.slices != "none"
+        and is_too_noisy_for(read_description(chain.model), volume)
+    ):
         return SHIPPED_DENOISER.name
     return None
 
@@ -377,19 +388,16 @@ def with_measurements(plan: Plan, volume: Volume) -> Plan:
 
 def _restored_metadata(
     volume: Volume,
-    model: Path,
+    chain: StepChain,
     tile_provenance: Provenance,
     settings: Restoration,
     grid: SliceGrid | ImageStack,
     calibration: Path | None,
-    cubic: bool,
 ) -> RestoredMetadata:
     """Return the metadata of the restored volume."""
     sampler = settings.sampler
-    description = read_description(model)
-    uses_neighbours = sampler.neighbours and not description.fills_gaps
-    neighbours = ", with neighbouring slices where they agree" if uses_neighbours else ""
-    weights = weights_hash(model)
+    description = read_description(chain.model)
+    weights = weights_hash(chain.model.folder)
     provenance = tile_provenance
     calibrated = None
     if calibration is not None:
@@ -399,8 +407,12 @@ def _restored_metadata(
 
     # Describe the method. No weights are recorded if cubic interpolation alone gives the result.
     step = restoration_step(grid, volume.array.shape[1:], description.scale)
-    estimator = description.estimator(sampler) + neighbours
-    if cubic:
+    estimator = description.estimator(sampler)
+    if chain.image_weight != 1:
+        estimator += f", {chain.image_weight:g} of the way from the scan"
+    if chain.denoising.neighbours and not chain.fills_gaps:
+        estimator += ", with neighbouring slices where they agree"
+    if chain.filling.narrow_gaps:
         estimator = BLENDED_ESTIMATOR if description.helps_in_narrow_gaps else CUBIC_ESTIMATOR
     needs_network = sampler.draws or sampler.uncertainty or has_wide_gaps(grid)
     only_cubic = estimator == CUBIC_ESTIMATOR and not needs_network
@@ -427,18 +439,8 @@ def _restored_metadata(
     )
 
 
-def _check_sampler(sampler: Sampler, chain: StepChain, volume: Volume, grid: SliceGrid | ImageStack) -> None:
-    """Refuse sampler settings that do not apply to these models or to this volume."""
-    model = chain.model.folder
-    description = read_description(model)
-    if sampler.neighbours and not (chain.denoiser or description.denoises_images):
-        raise ConfigError(
-            f"sampler.neighbours: this is for denoisers like emdiffuse-n, which {model.name} is not; omit it"
-        )
-    if 0 < sampler.strength < 1 and description.fills_gaps and not chain.denoiser:
-        raise ConfigError("sampler.strength: this weakens the denoising; name a `denoiser`, or remove it")
-    if sampler.denoise_first and isinstance(grid, ImageStack):
-        raise ConfigError(f"sampler.denoise_first: {model.name} fills no gaps between slices; omit it")
+def _check_consistency(sampler: Sampler, volume: Volume, grid: SliceGrid | ImageStack) -> None:
+    """Refuse to make a result average to slices that are not thick."""
     if sampler.consistent and not grid.thick:
         raise DataError(
             f"{volume.path}: `sampler.consistent` is for thick slices, but the slice thickness is unknown; "

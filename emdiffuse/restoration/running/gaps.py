@@ -14,7 +14,7 @@ from numpy.typing import ArrayLike
 
 from emdiffuse.core.batch import Batch, cubic_interpolation, linear_interpolation
 from emdiffuse.core.slice_grid import CONDITION_OFFSETS, SliceGrid
-from emdiffuse.models.inference import uncertainty_at_strength
+from emdiffuse.models.inference import uncertainty_of_blend
 from emdiffuse.restoration.corrections.consistency import smooth_profile
 from emdiffuse.restoration.corrections.exposure import LocalExposure
 from emdiffuse.restoration.corrections.faint_tissue import faint_exposure
@@ -216,7 +216,7 @@ def _denoised_in_result(slices: TileSlices, z: int) -> SliceEstimate:
         return denoised
     weight_map = slices.source.upload(replaced)
     measured = slices.images[z][None]
-    deviation = uncertainty_at_strength(
+    deviation = uncertainty_of_blend(
         denoised.deviation, measured - denoised.values, weight_map, plan.sampler.uncertainty
     )
     return SliceEstimate(torch.lerp(measured, denoised.values, weight_map), deviation * (weight_map > 0))

@@ -15,7 +15,7 @@ import torch
 from torch import Tensor
 
 from emdiffuse.core.batch import Batch
-from emdiffuse.models.inference import SampleNoiseSource
+from emdiffuse.models.inference import SampleNoiseSource, blend_with_scan
 from emdiffuse.restoration.corrections.denoising import restore_bounded
 from emdiffuse.restoration.running.noise import tile_noise
 from emdiffuse.restoration.running.prepared import SliceEstimate, SliceSource, TileSlices
@@ -53,7 +53,9 @@ def predict(source: SliceSource, inputs: Sequence[ModelInput], batch_size: int) 
         if not source.plan.images:
             return model.restore(oriented, sampler, noise)
         typicals = (slices.typical_cell(slices.tile.gap) for slices in tiles)
-        return restore_bounded(model, oriented, noise, sampler, typicals)
+        restored, deviation = restore_bounded(model, oriented, noise, sampler, typicals)
+        scans = oriented.condition[:, model.description.context, None]
+        return blend_with_scan(scans, restored, deviation, source.plan.image_weight, sampler.uncertainty)
 
     values, deviations = restore_in_views(
         restore, batch, white_noise, [model_input.view for model_input in padded]

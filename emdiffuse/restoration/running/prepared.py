@@ -28,7 +28,7 @@ from emdiffuse.core.tiles import BlockGrid, Tile
 from emdiffuse.imaging.noise import is_scanned_along_columns
 from emdiffuse.models.description import ModelDescription, read_description
 from emdiffuse.models.devices import upload
-from emdiffuse.models.inference import RestorationModel
+from emdiffuse.models.inference import RestorationModel, blend_with_scan
 from emdiffuse.models.neighbours.bands import cached_bands
 from emdiffuse.restoration.corrections.denoising import (
     NoisyStack,
@@ -328,6 +328,8 @@ class TileSlices:
         view, stack = self._denoiser_input(z)
         white_noise = tile_noise(sampler.seed, [(z, *self.origin)], (1, *self.source.shape), denoiser.device)
         image, error = restore_with_neighbours(denoiser, stack, sampler, view.convert_noise(white_noise))
+        weight = self.source.plan.image_weight
+        image, error = blend_with_scan(stack.slices[0], image, error, weight, sampler.uncertainty)
         return SliceEstimate(view.convert_image(image)[None], view.convert_map(error)[None])
 
     def filling_error(self, z: int) -> Tensor:

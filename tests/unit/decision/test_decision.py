@@ -10,17 +10,16 @@ from own_models import own
 from restoring import image_model
 
 from emdiffuse.config.shipped import model_folder, model_ref
-from emdiffuse.decision.decision import decide, explicit_chain
-from emdiffuse.decision.keys import denoising_from_keys
+from emdiffuse.decision.decision import decide
 from emdiffuse.decision.request import ascii_name
-from emdiffuse.decision.steps import Align, CorrectDefects, Denoise, DenoiseForNetwork, FillGaps
+from emdiffuse.decision.steps import Align, CorrectDefects, Denoise, Enlarge, FillGaps
 from emdiffuse.enhance.settings import Enhancement, with_settings
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.stores.survey import InputSurvey
 
 FIB, SBF = {"instrument": "fib-sem"}, {"instrument": "sbf-sem"}
 OWN = own("own-denoiser")
-NAMES = {CorrectDefects: "correct", Align: "align", DenoiseForNetwork: "denoise"}
+NAMES = {CorrectDefects: "correct", Align: "align"}
 
 
 def request(model=None, **options):
@@ -37,7 +36,8 @@ def summary(decision):
     """Name each step, or its model; `+` stands for neighbours, and `?` for the noisy slices alone."""
     words = []
     for step in decision.steps:
-        words.append(NAMES.get(type(step)) or step.model.label)
+        model = decision.models[0] if isinstance(step, Denoise) else decision.model
+        words.append(NAMES.get(type(step)) or model.label)
         if isinstance(step, Denoise):
             words[-1] += "+" * step.neighbours + "?" * (step.slices == "noisy")
     return " ".join(words)
@@ -84,17 +84,6 @@ def test_steps(options, survey, expected):
     assert summary(decision) == expected
     lacks_volume = "instrument" in options and not survey.stack
     assert list(dict(decision.unused)) == (["instrument"] if lacks_volume else [])
-    # the keys that a plan hashes stand for the step that its workers execute
-    hashed = denoising_from_keys(decision.sampler, decision.fills_gaps, decision.denoiser is not None)
-    if decision.step(Denoise) or decision.step(DenoiseForNetwork):
-        assert hashed == replace(decision.denoising, returned_detail=None)
-    elif decision.fills_gaps:
-        assert not hashed.shown_in_result
-    # a stopped run finds its steps again from these keys
-    again = explicit_chain(decision.model, decision.denoiser, decision.sampler, survey)
-    assert again.steps == tuple(
-        step for step in decision.steps if not isinstance(step, CorrectDefects | Align)
-    )
 
 
 OPTIONS = {
@@ -109,7 +98,7 @@ OPTIONS = {
     "align": (True, lambda d: d.alignment == "elastic"),
     "thickness": (0.5, lambda d: d.fills_gaps),
     "even": (True, lambda d: d.sampler.even and d.fills_gaps),
-    "denoiser": (OWN, lambda d: d.step(Denoise).model == model_ref(OWN)),
+    "denoiser": (OWN, lambda d: d.models[0] == model_ref(OWN)),
     "neighbours": (False, lambda d: not d.sampler.neighbours),
     "strength": (0.7, lambda d: d.sampler.strength == 0.7),
     "denoise_first": (True, lambda d: bool(d.sampler.denoise_first) == bool(d.fills_gaps)),
@@ -325,7 +314,37 @@ def test_restoration_records_the_models_and_the_tiling():
 @pytest.mark.parametrize("denoiser", [{}, {"denoiser": OWN}], ids=["pretrained", "own"])
 def test_distance_of_the_slices_decides_how_they_are_denoised(denoiser, options, survey, expected):
     decision = decide(request(**options, **denoiser), survey)
-    step = decision.denoising
-    assert (step.neighbours, step.returned_detail) == expected
-    resumed = explicit_chain(decision.model, decision.denoiser, decision.sampler, survey, step)
-    assert resumed.denoising == step
+    assert (decision.denoising.neighbours, decision.filling.returned_detail) == expected
+
+
+@pytest.mark.parametrize(
+    ("options", "survey", "steps"),
+    [
+        ({}, InputSurvey(), [Denoise("all", weight=0.5)]),
+        ({"model": "emdiffuse-r"}, InputSurvey(), [Enlarge(weight=0.5)]),
+        (FIB, stack(4), [Denoise("noisy", weight=0.5), FillGaps(False, 0.5, 0.5, "evenly")]),
+        (SBF, stack(4), [Denoise("noisy", weight=1), FillGaps(False, 0.5, 0.5, "evenly")]),
+        (
+            SBF | {"consistent": False},
+            stack(4),
+            [Denoise("noisy", weight=0.5), FillGaps(False, 0.5, 0.5, "evenly")],
+        ),
+        (SBF, stack(1.5), [Denoise("noisy", True, weight=0.5), FillGaps(True, 0.5, 0.5)]),
+        (SBF | {"denoise_first": False}, stack(4), [FillGaps()]),
+        (SBF | {"strength": 0}, stack(4), [FillGaps(distrust=0, removed_flicker=0)]),
+    ],
+)
+def test_strength_weakens_the_denoising_once(options, survey, steps):
+    assert list(decide(request(**{"strength": 0.5} | options), survey).network_steps) == steps
+
+
+@pytest.mark.parametrize("model", ["vemdiffuse", "clean-filler", "linear"])
+@pytest.mark.parametrize("survey", [stack(4), stack(1.5), stack(1, missing=True), stack(3, uneven=True)])
+def test_gaps_are_filled_with_the_steps_of_fib_sem_unless_an_instrument_is_named(model, survey):
+    assert decide(request(model), survey).steps == decide(request(model, **FIB), survey).steps
+
+
+@pytest.mark.parametrize("kind", ["alone", "calibrated"])
+def test_experiments_and_calibrations_keep_the_measured_slices(kind):
+    decision = decide(replace(request("vemdiffuse"), **{kind: True}), stack(4))
+    assert decision.denoiser is None and decision.denoising == Denoise("noisy", shown_in_result=False)

@@ -72,7 +72,7 @@ def decide(tmp_path, monkeypatch, caplog):
 def test_saved_decision_names_the_entries_of_its_models(decide, caplog, spacing, keys, entries):
     saved = decide(spacing, **keys)
     assert (saved.model, saved.denoiser, saved.made.name) == (*entries, "cell")
-    assert caplog.messages == ["\n  ".join(["cell: the steps are", *saved.steps])]
+    assert caplog.messages[0] == "\n  ".join(["cell: the steps are", *saved.steps])
     assert ("by linear interpolation" in saved.steps[-1]) == entries[0].endswith("v")
     assert "emdiffuse-n" not in " ".join(saved.steps)
 
@@ -150,6 +150,11 @@ def test_specimen_can_refuse_a_winner_but_never_gets_another_model(decide, train
     assert overruled.made.hash == decide(judge=harming(None), **TRAINED).made.hash
 
 
+def test_key_without_effect_is_named(decide, caplog):
+    decide(5, sampler=Sampler(seed=3))
+    assert "`seed` has no effect on cell" in caplog.text
+
+
 def test_decision_replaces_no_file_of_the_user(decide):
     OUT.write_bytes(b"my notes")
     with pytest.raises(EmdiffuseError, match=r"steps\.json"):
@@ -196,10 +201,10 @@ def test_version_is_pinned_only_if_there_are_several(weights, pinned):
 def test_saved_decision_keeps_how_slices_are_denoised(decide, tmp_path):
     shutil.copy(model_folder("emdiffuse-n") / "model.json", layout.model(tmp_path, "own_n"))
     sections = {"dataset": {"instrument": "serial-sections"}, "denoiser": "own_n"}
-    distant = decide(40, **sections).denoising
-    assert (distant.neighbours, distant.returned_detail) == (False, "at structures")
-    close = decide(10, **sections).denoising
-    assert (close.neighbours, close.returned_detail) == (True, "at structures")
+    distant = decide(40, **sections).chain[-2:]
+    assert (distant[0].neighbours, distant[1].returned_detail) == (False, "at structures")
+    close = decide(10, **sections).chain[-2:]
+    assert (close[0].neighbours, close[1].returned_detail) == (True, "at structures")
 
 
 @pytest.mark.parametrize(
@@ -217,7 +222,7 @@ def test_images_of_a_stack_use_their_neighbours_if_they_are_close(
 ):
     shutil.copy(model_folder("emdiffuse-n") / "model.json", layout.model(tmp_path, "own_n"))
     saved = decide(facts={"kind": "images"}, distance=distance, dataset=dataset, denoiser="own_n")
-    assert (saved.model, saved.denoising.neighbours) == ("own_n", uses_neighbours)
+    assert (saved.model, saved.chain[-1].neighbours) == ("own_n", uses_neighbours)
 
 
 @pytest.mark.parametrize("facts", [{"missing": [1]}, {"positions": [0, 7]}, {"survey": InputSurvey(True, 8)}])

@@ -14,6 +14,7 @@ import emdiffuse
 from emdiffuse.config import Tiling
 from emdiffuse.config.shipped import model_ref
 from emdiffuse.enhance.arrays import DASK_CHUNK_BYTES, LazyArray, dask_chunk_shape
+from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.version import __version__
 
 VALUES = np.random.default_rng(0).integers(0, 255, (5, 18, 20), np.uint8)
@@ -161,3 +162,19 @@ def test_large_labels_are_opened_without_rounding(tmp_path):
     labels = 2**40 + VALUES[:, :4, :4].astype(np.uint64).repeat(16, 1).repeat(16, 2)
     np.save(tmp_path / "cells.npy", labels)
     assert_array_equal(emdiffuse.open(tmp_path / "cells.npy")[:], labels, strict=True)
+
+
+def test_large_lazy_stack_is_not_read_whole_for_an_alignment_that_nobody_asked_for():
+    import dask.array
+
+    read = []
+
+    def slab(block):
+        read.append(block.shape)
+        return np.random.default_rng(0).integers(60, 180, block.shape, np.uint8)
+
+    stack = dask.array.zeros((200, 512, 512), chunks=(1, 512, 512)).map_blocks(slab, meta=np.uint8([[[]]]))
+    with pytest.raises(ConfigError, match=r"instrument.*align"):
+        emdiffuse.restore(stack, "linear", factor=4)
+    assert emdiffuse.restore(stack, "linear", factor=4, align=False).shape == (797, 512, 512)
+    assert len(read) < 50

@@ -190,7 +190,6 @@ def test_unsupported_sampler_is_refused_with_the_reason(model, asked, message):
         ("denoiser", {}, "posterior mean"),
         ("denoiser", {"texture": 0.5}, "0.5 of the texture"),
         ("denoiser", {"samples": 2, "uncertainty": True}, "uncertainty from 2 samples"),
-        ("denoiser", {"strength": 0.5}, "0.5 of the way"),
         ("variance", {"uncertainty": True}, "variance head"),
         ("reverse", {"sharpen": 0.3}, "sharpened by 0.3"),
     ],

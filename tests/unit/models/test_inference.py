@@ -13,7 +13,7 @@ from emdiffuse.core.batch import Batch
 from emdiffuse.core.flow import NativeProcess
 from emdiffuse.core.reverse import SAMPLE_TEMPERATURE, ReverseProcess
 from emdiffuse.models.description import ModelDescription
-from emdiffuse.models.inference import RestorationModel
+from emdiffuse.models.inference import RestorationModel, blend_with_scan
 from emdiffuse.models.specs import NativeSpec, UnetSpec
 from emdiffuse.runtime.errors import ModelError
 
@@ -54,10 +54,8 @@ def restored(model, batch=SCAN, mean=None, **settings):
         ({}, {"sharpen": 0.3}, [3, 0]),
         ({}, {"texture": 0.25}, [1.75, 0]),
         ({}, {"samples": 2}, [2, 4.5**0.5]),
-        ({}, {"samples": 3, "strength": 0.25}, [8, 0.75]),
         ({"published": True}, {"samples": 3}, [4, 3]),
         (VARIANCE, {"uncertainty": True}, [2, 3]),
-        (VARIANCE, {"uncertainty": True, "strength": 0.5}, [6, 5]),
         (REVERSE, {"samples": 3, "sharpen": 0.3}, [3, 3 / SAMPLE_TEMPERATURE]),
     ],
 )
@@ -65,9 +63,10 @@ def test_result_and_its_uncertainty_follow_the_sampler(kind, settings, expected)
     assert restored(model_with(**kind), **settings) == pytest.approx(expected)
 
 
-def test_weak_restoration_blends_with_the_slice_between_its_neighbours():
-    batch = Batch.of_images(torch.cat([ONES, 10 * ONES, ONES], 1))
-    assert restored(model_with(conditions=3), batch, strength=0.25) == [8, 0]
+@pytest.mark.parametrize(("predicted", "expected"), [(True, [6, 5]), (False, [6, 1.5])])
+def test_noise_that_is_put_back_adds_to_an_error_but_not_to_a_spread(predicted, expected):
+    blend = blend_with_scan(10 * ONES, 2 * ONES, 3 * ONES, 0.5, predicted)
+    assert [float(part.mean()) for part in blend] == pytest.approx(expected)
 
 
 def test_non_finite_uncertainty_or_output_of_another_network_is_refused():
@@ -96,8 +95,3 @@ def test_compiled_model_returns_to_its_network(monkeypatch):
     compiler.assert_called_once_with(model.network, mode="max-autotune")
     assert compiled.network.compiled is compiler.return_value
     assert compiled.uncompiled() == model.uncompiled() == model
-
-
-def test_strength_does_not_apply_to_generated_slices():
-    description = ModelDescription(task="vemdiffuse-i", network=NativeSpec(), factors=(2,))
-    assert restored(replace(model_with(), description=description), strength=0.5) == [2, 0]

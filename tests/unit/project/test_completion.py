@@ -3,7 +3,7 @@
 import pytest
 
 from emdiffuse.config import Dataset, validate
-from emdiffuse.project.completion import Project, complete_config, survey_from_config
+from emdiffuse.project.completion import Project, complete_config, stated_survey
 from emdiffuse.project.notices import startup_notices
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.stores.survey import InputSurvey
@@ -33,6 +33,8 @@ def summary(config):
         ({"instrument": None, "images": True}, {}, ("restorer", "emdiffuse-n", None)),
         ({}, {"sampler": {"denoise_first": False}}, ("restorer", "vemdiffuse", None)),
         ({}, {"model": "vemdiffuse@5"}, ("vemdiffuse@5", "vemdiffuse@5", "emdiffuse-n@7")),
+        ({}, {"model": "vemdiffuse@4"}, ("vemdiffuse@4", "vemdiffuse@4", None)),
+        ({"instrument": None}, {"model": "vemdiffuse@5"}, ("vemdiffuse@5", "vemdiffuse@5", None)),
         ({}, {"denoiser": "emdiffuse-n@6", "name": "b"}, ("b", "vemdiffuse", "emdiffuse-n@6")),
     ],
 )
@@ -50,14 +52,16 @@ def test_both_models_are_ready_if_only_the_files_state_the_voxel_size():
     assert set(config.requests["a/restorer"].models) == {"vemdiffuse", "emdiffuse-n"}
 
 
-def test_conversion_follows_the_decision_unless_a_model_learns_from_it():
+def test_conversion_follows_the_restorations_unless_a_model_learns_from_it():
     plain = {"instrument": None}
     assert project(plain).datasets["a"].alignment.method == "if-needed"
     assert project(plain).datasets["a"].float32 == "auto"
     assert project(plain | {"voxel_size": CUBES}).datasets["a"].images
     assert not project({"voxel_size": CUBES}).datasets["a"].images
     keys = {"models": OWN, "restorations": [{"dataset": "a", "model": "own"}]}
-    assert project(plain, **keys).datasets["a"] == Dataset(source="a.tif", voxel_size=SLABS)
+    assert project(plain, **keys).datasets["a"] == Dataset(
+        source="a.tif", voxel_size=SLABS, images=False, alignment={"method": "if-needed"}
+    )
 
 
 @pytest.mark.parametrize("earlier", [{}, {"decide": False}, {"decide": True, "only_if_better": True}])
@@ -131,13 +135,6 @@ def test_entry_with_the_name_of_a_shipped_model_is_the_default_unless_it_is_trai
     assert project(models=trained).restorations[0].model == "shipped-vemdiffuse"
 
 
-def test_key_without_effect_is_named():
-    config = project({"voxel_size": CUBES}, restorations=[{"dataset": "a", "sampler": {"even": True}}])
-    assert list(startup_notices(config)) == [
-        "`even` has no effect on a, because emdiffuse-n fills no gaps between slices; vemdiffuse does."
-    ]
-
-
 @pytest.mark.parametrize(
     ("restoration", "key"),
     [
@@ -176,7 +173,6 @@ def test_tiles_fit_the_image_unless_a_tiling_is_given():
 @pytest.mark.parametrize(
     ("keys", "survey"),
     [
-        ({}, {"stack": True, "factor": 6}),
         ({"voxel_size": SLABS, "without": "2"}, {"stack": True, "factor": 4, "missing": True}),
         ({"voxel_size": SLABS | {"x": 5}, "square_pixels": True}, {"stack": True, "factor": 8}),
         ({"voxel_size": SLABS, "positions": [0, 30]}, {"stack": True, "factor": 3, "uneven": True}),
@@ -184,7 +180,7 @@ def test_tiles_fit_the_image_unless_a_tiling_is_given():
     ],
 )
 def test_configuration_stands_in_for_the_survey(keys, survey):
-    assert survey_from_config(Dataset(source="a.tif", **keys)) == InputSurvey(**survey)
+    assert stated_survey(Dataset(source="a.tif", **keys)) == InputSurvey(**survey)
 
 
 @pytest.mark.parametrize(

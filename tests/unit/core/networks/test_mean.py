@@ -67,8 +67,6 @@ def test_mean_and_samples_come_from_separate_networks(network, tmp_path):
     white = lambda sample, step: images()  # noqa: E731
     restored, _ = model.restore(batch, Sampler(), white)
     torch.testing.assert_close(restored, network.mean(images()).detach())
-    half, _ = model.restore(batch, Sampler(strength=0.5), white)
-    torch.testing.assert_close(half, (restored + images()) / 2)
 
     gamma = torch.tensor([0.0, 0.4])  # a training batch: each example reaches its network
     flow = network.train()(images(), gamma, *batch)

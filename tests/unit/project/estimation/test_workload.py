@@ -105,7 +105,9 @@ def test_model_that_is_still_to_be_trained_costs_as_much_as_its_start_or_its_set
         return network_seconds(model=TRAINED | keys)
 
     assert network_seconds(model=TRAINED | {"training": {"init_from": "vemdiffuse"}}) == network_seconds()
-    assert from_scratch(64) == pytest.approx(4 * from_scratch(32))
+    # The denoiser's time stays the same, while that of the network grows with the square of its width.
+    narrow, middle, wide = map(from_scratch, (16, 32, 64))
+    assert wide - middle == pytest.approx(4 * (middle - narrow))
 
 
 @pytest.mark.parametrize(

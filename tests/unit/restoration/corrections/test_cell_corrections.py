@@ -10,13 +10,13 @@ from learning import save_tiny_model
 from made_up_plans import DENOISING, RANGE, GivenStatistics, mask_of, plan_for, tissue, volume_of
 
 from emdiffuse.config.shipped import model_folder
-from emdiffuse.decision.steps import DenoisingStep
+from emdiffuse.decision.steps import Denoise, FillGaps
 from emdiffuse.restoration.corrections import flicker, shares, trust
 from emdiffuse.restoration.corrections.exposure import LocalExposure, local_exposure
 from emdiffuse.restoration.planning import clean_models
 
 CPU = torch.device("cpu")
-FOR_THE_NETWORK = {"denoising": DenoisingStep("noisy", False, shown_in_result=False)}
+FOR_THE_NETWORK = {"denoising": Denoise("noisy", shown_in_result=False)}
 MATCHED = ((20, 10, 20), (220, 210, 220))
 FLICKERING = RANGE | {"lows": MATCHED[0], "highs": MATCHED[1], "matched": MATCHED}
 FLICKERING["steady"] = ((20, 30, 20), (220, 130, 220))
@@ -71,13 +71,15 @@ def test_stretching_is_undone_and_treats_differences_and_deviations_like_the_sli
 )
 def test_flicker_is_removed_from_thick_slices_that_need_not_be_kept(thickness, consistent, fields, fraction):
     volume = volume_of(tissue(3, 4, 6), spacing=12.5, thickness=thickness)
-    plan = plan_for(volume, sampler={"strength": 0.8, "consistent": consistent}, **fields)
+    plan = plan_for(
+        volume, sampler={"consistent": consistent}, filling=FillGaps(removed_flicker=0.8), **fields
+    )
     assert flicker.removed_flicker_fraction(plan) == pytest.approx(fraction)
 
 
 def test_slice_is_read_in_the_range_of_the_result():
     volume = volume_of(tissue(3, 4, 6), intensity=FLICKERING)
-    plan = plan_for(volume, sampler={"strength": 0.5}, trust=0.0)
+    plan = plan_for(volume, filling=FillGaps(removed_flicker=0.5), trust=0.0)
     values = volume.array[:, 1:3, 2:5]
     assert flicker.result_intensity(plan, volume).ranges.tolist() == [[20, 20, 20], [220, 170, 220]]
     steady, changed = (flicker.read_without_flicker(plan, volume, z, np.s_[1:3, 2:5]) for z in (0, 1))
@@ -121,11 +123,10 @@ def test_uniform_slice_is_corrected_everywhere_or_nowhere(is_noisy, cells):
     assert verdicts.is_denoised == is_noisy and all((weight == is_noisy).all() for weight in weights)
 
 
-@pytest.mark.parametrize(("consistent", "denoised", "put_back"), [(None, 1, 0.5), (False, 0.5, 0)])
-def test_strength_is_applied_once_by_the_trust_or_else_by_the_denoiser(consistent, denoised, put_back):
+def test_noisy_cell_is_denoised_and_distrusted_as_far_as_the_steps_say():
     volume = row_of_cells([True, False, False, False, False])
-    verdicts = pixel_verdicts(volume, sampler={"strength": 0.5, "consistent": consistent})
-    assert (verdicts.denoised_weight().max(), verdicts.consistency().min()) == (denoised, put_back)
+    verdicts = pixel_verdicts(volume, denoising=Denoise("noisy", weight=0.5), filling=FillGaps(distrust=0.25))
+    assert (verdicts.denoised_weight().max(), verdicts.consistency().min()) == (0.5, 0.75)
 
 
 def test_tile_is_inverted_only_if_most_of_its_membranes_are_bright(correcting_model):

@@ -10,6 +10,7 @@ import tifffile
 from made_up_plans import plan_for
 
 from emdiffuse.acquisition.acquire import acquire
+from emdiffuse.decision.steps import FillGaps
 from emdiffuse.imaging.cell_grid import CellGrid
 from emdiffuse.restoration.corrections.flicker import read_without_flicker
 from emdiffuse.restoration.corrections.local_flicker import local_flicker
@@ -81,7 +82,7 @@ def test_flicker_of_one_tile_is_removed_and_can_be_put_back(tmp_path):
 
     # In the result, the strength says how much of the jump in brightness is removed.
     def jump(strength):
-        plan = plan_for(volume, sampler={"strength": strength}, by_cell=True, trust=0.0)
+        plan = plan_for(volume, filling=FillGaps(removed_flicker=strength), by_cell=True, trust=0.0)
         before, flickering = (read_without_flicker(plan, volume, z, LAST_CELL) for z in (2, 3))
         return (flickering - before).mean()
 

@@ -7,7 +7,7 @@ import pytest
 import torch
 from made_up_plans import GivenStatistics, plan_for, tissue, volume_of
 
-from emdiffuse.decision.steps import DenoisingStep
+from emdiffuse.decision.steps import Denoise, FillGaps
 from emdiffuse.restoration.corrections import trust
 from emdiffuse.restoration.corrections.filled_in import filling_error, interpolation_error
 from emdiffuse.restoration.corrections.trust import NeighbourMeasures
@@ -16,16 +16,14 @@ CLEAN, NOISY = 0.04, 0.5
 """Noise relative to the contrast: that of averaged FIB-SEM slices, and twice that of serial sections."""
 
 
-def verdicts(noise, thickness=1, cubic=False, pixel=10, darkness=1.0, strength=1, slices="noisy", shown=True):
+def verdicts(noise, thickness=1, cubic=False, pixel=10, darkness=1.0, distrust=1, slices="noisy", shown=True):
     """Return the verdicts on a cell with this noise, relative to its contrast."""
     statistics = GivenStatistics(
         (3, 1, 1), tissue=1, contrast=10, noise=10 * noise, grain=1, darkness=darkness
     )
     volume = replace(volume_of(tissue(3, 4, 6), 4 * pixel, pixel, thickness=thickness), record=statistics)
-    step = DenoisingStep(slices, False, shown_in_result=shown)
-    plan = plan_for(
-        volume, sampler={"strength": strength}, cubic=cubic, denoiser="emdiffuse-n", denoising=step
-    )
+    step = Denoise(slices, shown_in_result=shown)
+    plan = plan_for(volume, filling=FillGaps(cubic, distrust), denoiser="emdiffuse-n", denoising=step)
     return trust.CellVerdicts(*np.ravel(trust.judge_cells(plan, volume, 1, np.s_[0:1, 0:1])))
 
 
@@ -63,7 +61,7 @@ def test_slices_are_denoised_sooner_if_they_are_thick_or_will_be_interpolated(pi
 @pytest.mark.parametrize(
     ("noise", "keys", "expected"),
     [
-        (NOISY, {"strength": 0.25}, (1, 1, 0.75)),
+        (NOISY, {"distrust": 0.25}, (1, 1, 0.75)),
         (NOISY, {"shown": False}, (1, 0, 0)),
         (NOISY, {"slices": "none"}, (0, 0, 0)),
         (CLEAN, {"slices": "all"}, (1, 1, 1)),

@@ -13,7 +13,7 @@ from scipy.ndimage import gaussian_filter
 
 from emdiffuse.config import Sampler, Tiling
 from emdiffuse.core.tiles import Tile
-from emdiffuse.decision.steps import DenoisingStep
+from emdiffuse.decision.steps import FillGaps
 from emdiffuse.restoration.corrections.consistency import smooth_profile
 from emdiffuse.restoration.output import assembly, intervals
 from emdiffuse.restoration.output.assembly import TileValues
@@ -259,8 +259,8 @@ def test_trusted_part_of_the_residuals_of_thick_slices_is_added():
 
 def with_detail(measured, trust, intensity=RANGE):
     volume = volume_of(measured, thickness=1, intensity=intensity)
-    step = DenoisingStep("none", False, shown_in_result=False, returned_detail="evenly")
-    return assembled(volume, trust=trust, denoising=step, facts={"intensity": RANGE})
+    step = FillGaps(returned_detail="evenly")
+    return assembled(volume, trust=trust, filling=step, facts={"intensity": RANGE})
 
 
 def test_trust_leads_from_returning_some_detail_to_reproducing_the_thick_slices():

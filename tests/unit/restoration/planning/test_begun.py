@@ -14,6 +14,7 @@ from restoring import as_of_release, settings, shard_files, small_shards, volume
 
 from emdiffuse.config import Restoration
 from emdiffuse.config.shipped import model_folder
+from emdiffuse.decision.steps import FillGaps
 from emdiffuse.project.running.folder import back_up_records
 from emdiffuse.restoration.output.written import discard_chunks
 from emdiffuse.restoration.planning import provenance
@@ -130,11 +131,13 @@ def test_plan_has_started_once_it_has_a_shard_or_a_strip(reference, tmp_path):
 
 
 def test_every_choice_of_a_stored_plan_is_kept_but_not_the_path_of_a_denoiser(reference):
-    switches = ["by_cell", "cubic", "blended", "published_range"]
+    switches = ["by_cell", "blended", "published_range"]
     choices = dict.fromkeys(switches, True) | dict.fromkeys(
         ("denoised", "replaced", "trust", "inverted"), 0.5
     )
-    stored = reference.but(**choices, matched_ranges=False, denoiser="earlier")
+    stored = reference.but(
+        **choices, steps=(FillGaps(narrow_gaps=True),), matched_ranges=False, denoiser="earlier"
+    )
     assert with_stored_choices(stored.but(input=Path("moved")), reference) == stored
 
     inputs = (*reference.restored_by.inputs, stage_provenance("model", "denoiser", {}))

@@ -124,7 +124,7 @@ OF_ALL_SLICES = {
     "trust": {"plan": {"trust": 0.5}},
     "low end of the result": {"result": {"intensity": Intensity(**INTENSITY | {"low": 30.0})}},
     "high end of the result": {"result": {"intensity": Intensity(**INTENSITY | {"high": 220.0})}},
-    "any other field": {"plan": {"cubic": True}},
+    "any other field": {"plan": {"blended": True}},
 }
 
 

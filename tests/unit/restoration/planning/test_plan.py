@@ -10,6 +10,7 @@ from helpers import write_volume
 from made_up_plans import DENOISING, MODEL, RANGE, plan_for, tissue, volume_of, with_stores
 
 from emdiffuse.config import Restoration, Sampler
+from emdiffuse.decision.steps import Denoise, FillGaps
 from emdiffuse.restoration.planning import plan as plans
 from emdiffuse.restoration.planning.earlier_results import with_earlier_defaults
 from emdiffuse.runtime.errors import StoreError
@@ -35,29 +36,25 @@ def test_optional_inputs_are_told_apart_by_their_stage(links):
 
 
 @pytest.mark.parametrize(
-    ("trust", "consistent", "strength", "consistency", "weight"),
+    ("trust", "consistent", "denoising", "consistency", "weight"),
     [
         (None, None, 0.5, 0, 0.25),
         (None, True, 0.5, 1, 0.25),
-        ((0, 0.25, 1), None, 0.5, 0.25, 0.5),
-        (0.0, False, 0.5, 0, 0.25),
+        ((0, 0.25, 1), None, 1, 0.25, 0.5),
         (1.0, None, 0, 1, 0),
     ],
 )
-def test_strength_is_applied_by_the_trust_or_by_the_denoiser(
-    trust, consistent, strength, consistency, weight
-):
-    sampler = {"consistent": consistent, "strength": strength}
-    plan = plan_for(
-        VOLUME, sampler=sampler, trust=trust, denoised=(1, 0.5, 1), replaced=(0, 1, 1), **DENOISING
-    )
+def test_verdicts_and_the_step_give_the_weights_of_a_slice(trust, consistent, denoising, consistency, weight):
+    verdicts = {"trust": trust, "denoised": (1, 0.5, 1), "replaced": (0, 1, 1)}
+    step = DENOISING | {"denoising": Denoise("noisy", weight=denoising)}
+    plan = plan_for(VOLUME, sampler={"consistent": consistent}, **verdicts, **step)
     assert (plan.consistency(1), plan.has_consistency) == (consistency, consistency > 0)
     assert plan.denoised_weight(1) == weight and [plan.replaces(z) for z in (0, 1)] == [False, weight > 0]
 
 
 def test_only_gaps_of_less_than_two_pixels_are_interpolated():
-    plan = plan_for(VOLUME, offsets=(0, 1.5, 3.5), cubic=True)
-    assert [plan.interpolates(0), plan.interpolates(1), plan.but(cubic=False).interpolates(0)] == [
+    plan = plan_for(VOLUME, offsets=(0, 1.5, 3.5), filling=FillGaps(narrow_gaps=True))
+    assert [plan.interpolates(0), plan.interpolates(1), plan.but(steps=(FillGaps(),)).interpolates(0)] == [
         True,
         False,
         False,
@@ -107,8 +104,8 @@ def test_denoising_step_of_an_earlier_plan_follows_from_its_provenance(links, tm
     path = tmp_path / "plan.json"
     plan = plan_for(VOLUME, restored_by=made_from(*links), sampler={"denoise_first": True}, folder=tmp_path)
     plans.write_plan(plan, path)
-    assert plans.read_plan(path).denoising == plan.denoising
-    content = {key: value for key, value in plan.as_json().items() if key != "denoising"}
+    assert plans.read_plan(path).steps == plan.steps
+    content = {key: value for key, value in plan.as_json().items() if key != "steps"}
     path.write_text(json.dumps(content | {"checksum": digest(content)}))
     assert plans.read_plan(path).denoising_step == (DENOISER in links)
 

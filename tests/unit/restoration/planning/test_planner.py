@@ -72,7 +72,7 @@ def test_plan_lists_the_files_on_which_its_input_was_trained(planned):
         ({"sampler": {"strength": 0.5}}, "weakens the denoising"),
         ({"sampler": {"consistent": True}}, "for thick slices"),
         ({"sampler": {"denoise_first": True}, "model": "denoiser"}, "fills no gaps"),
-        ({"denoiser": "upsampler"}, "does not denoise"),
+        ({"denoiser": "upsampler"}, "is no denoiser"),
         ({"denoiser": "denoiser", "model": "shipped", "sampler": {"uncertainty": True}}, "uncertainty"),
         ({"values": VALUES[:1]}, "single slice"),
     ],

@@ -21,7 +21,8 @@ import emdiffuse
 from emdiffuse.acquisition.acquire import acquire
 from emdiffuse.acquisition.conversion.on_demand import SourceVolume
 from emdiffuse.config.shipped import model_in_folder
-from emdiffuse.decision.decision import explicit_chain
+from emdiffuse.decision.decision import decide
+from emdiffuse.decision.request import Request
 from emdiffuse.readers import open_source
 from emdiffuse.restoration.output.assembly import TileValues
 from emdiffuse.restoration.running.in_memory import restore_box
@@ -56,7 +57,7 @@ def _one_thread():
 
 def on_demand(volume, model, wanted, **options):
     z, _, x = volume.header.voxel_size
-    chain = explicit_chain(model_in_folder(model), None, wanted.sampler, InputSurvey(True, z / x))
+    chain = decide(Request(model_in_folder(model), wanted.sampler, alone=True), InputSurvey(True, z / x))
     return RestoredVolume(volume, chain, wanted, **options)
 
 

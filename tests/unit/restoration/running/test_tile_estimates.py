@@ -14,6 +14,7 @@ from emdiffuse.acquisition.acquire import acquire
 from emdiffuse.config import Sampler, Tiling
 from emdiffuse.core.batch import Batch, cubic_interpolation, plain_estimate
 from emdiffuse.core.tiles import Tile
+from emdiffuse.decision.steps import FillGaps
 from emdiffuse.imaging.mirroring import Annotations
 from emdiffuse.restoration.corrections import denoising
 from emdiffuse.restoration.corrections.denoising import NoisyStack
@@ -182,7 +183,7 @@ def test_error_of_denoising_enters_the_map_unless_the_network_knows_it(sees_remo
     ],
 )
 def test_narrow_gap_is_interpolated_by_cubics(keys, weight, calls):
-    made = source(volume_of(VALUES, spacing=15), cubic=True, **keys)
+    made = source(volume_of(VALUES, spacing=15), filling=FillGaps(narrow_gaps=True), **keys)
     cubic = cubic_interpolation(Batch.of_gaps(SEEN[None, :4], torch.tensor([1 / 3]), 1.5))[0]
     assert_close(estimate(made).values, torch.lerp(cubic, between(SEEN[1:3], [1 / 3]) + 0.1, weight))
     assert len(made.model.calls) == calls
@@ -241,7 +242,7 @@ def test_local_flicker_is_hidden_from_the_network_and_put_back(tmp_path):
     measured, jump = result()
     kept, seen_jump = result(by_cell=True)
     steady, _ = result(by_cell=True, trust=0.0)
-    weakened, _ = result(by_cell=True, trust=0.0, sampler={"strength": 0.25})
+    weakened, _ = result(by_cell=True, trust=0.0, filling=FillGaps(removed_flicker=0.25))
     assert abs(seen_jump) < 0.2 * jump
     assert_close(kept[0], measured[0])
     assert_close(weakened, torch.lerp(kept, steady, 0.25))
@@ -303,13 +304,9 @@ def test_partly_denoised_slice_counts_its_remaining_noise_as_error():
     """Of the 0.1 that the network removes, 0.04 is left; independent errors add up in their squares."""
     model = Model(draws_residuals=True)
     model.uncertainty = True
-    for image, error in (
-        denoising.denoise_partially(model, NOISY, torch.tensor(0.6), uncertainty=True)[:2],
-        denoised_by(model, strength=0.6, uncertainty=True),
-    ):
-        assert_close(image, SEEN[0] + 0.06)
-        assert_close(error, np.hypot(0.03, 0.04))
-    assert_close(denoised_by(model, strength=0.6, samples=2)[1], 0.6 * 0.03)  # the spread of the samples
+    image, error, _ = denoising.denoise_partially(model, NOISY, torch.tensor(0.6), uncertainty=True)
+    assert_close(image, SEEN[0] + 0.06)
+    assert_close(error, np.hypot(0.03, 0.04))
 
 
 @pytest.mark.parametrize(("asked", "has_head"), [(True, False), (False, True)])
