@@ -172,7 +172,7 @@ def measure(folder: Path, gigavoxels: float, side: int, linear: bool) -> None:
     table.row("peak disk use (GB)", disk / 1e9, sum(cost.bytes for cost in costs) / 1e9)
     table.row("time of a core, relative to the reference machine", trials.slowness)
     if linear:
-        (exported,) = project.glob("results/exported/*.tif")
+        (exported,) = project.glob("results/exported/*-linear.tif")
         table.row("exported file (GB)", exported.stat().st_size / 1e9)
     else:
         table.row("voxels in 4 regions that differ from emdiffuse.restore", differing_voxels(project))

@@ -306,8 +306,8 @@ def clean(
 ) -> None:
     """Free disk space: list the converted volumes, registered volumes and patches, and delete them.
 
-    Raw data, models and results are never touched, and finished results stay finished. A store is made again
-    if later work needs it.
+    So are the results that the configuration no longer lists, and their exports. Raw data, models and listed
+    results are never touched. A store is made again if later work needs it.
     """
     from emdiffuse.project.running.data.cleaning import StoreCleaner, format_cleaning_plan
     from emdiffuse.project.running.folder import enter_run_folder, hold_lock

@@ -480,11 +480,16 @@ def export_result(
     out: Path,
     format: Annotated[layout.ExportFormat, typer.Option(help="The format to write.")],
     done: Annotated[Path, typer.Option(help="File that records which result was exported.")],
+    settings: SettingsOption = "",
+    images: Annotated[bool, typer.Option("--images", help="The dataset holds separate images.")] = False,
 ) -> None:
-    """Write the result of a project in another format, in place of its earlier export."""
+    """Write the result of a project in another format, in place of its earlier export.
+
+    With the settings of its dataset, a stack gets its measured slices, and separate images a file each.
+    """
     from emdiffuse.project.exports import export_result as run
 
-    run(restored, out, format, done)
+    run(restored, out, format, done, parse(Dataset, settings) if settings else None, images)
 
 
 @app.command(rich_help_panel=TOOLS_PANEL)

@@ -44,6 +44,8 @@ Factor = Annotated[int, Field(ge=MINIMUM_FACTOR, le=MAXIMUM_FACTOR)]
 Thickness = Annotated[float, Field(ge=0, le=1)]
 """The depth over which a slice averages, as a fraction of the slice spacing."""
 RepairKind = Literal["slices", "stripes", "brightness"]
+DELIVERY_KEYS = ("group", "notes")
+"""The keys of a dataset on which no voxel depends."""
 
 
 def repair_kinds(repair: bool | str | Sequence[str]) -> tuple[str, ...]:
@@ -385,6 +387,14 @@ class Dataset(Reading):
     alignment: Alignment = Field(
         default_factory=Alignment, description="Registration of pairs, and alignment check of slices."
     )
+    group: Name | None = added_field(
+        None,
+        description="Who receives the results. With `export`, the folder `results/exported/GROUP` holds all "
+        "that is theirs, and an index.",
+    )
+    notes: dict[str, str] = added_field(
+        {}, description="Texts for the pages, such as `{genotype: wild type}`; in a sheet, your own columns."
+    )
 
     @field_validator("pairs", mode="before")
     @classmethod
@@ -494,7 +504,7 @@ class Dataset(Reading):
 
     def for_conversion(self) -> str:
         """Return the settings that affect the conversion of the raw data, as canonical JSON."""
-        later_stage_keys = {"alignment", "tissue_mask", "keep_every", "degrade"}
+        later_stage_keys = {"alignment", "tissue_mask", "keep_every", "degrade", *DELIVERY_KEYS}
         keys = type(self).model_fields.keys() - later_stage_keys
         if self.aligned_by:  # only then does the instrument affect the conversion
             return self.canonical(keys)

@@ -24,6 +24,8 @@ EXPORT_EXTENSIONS: dict[ExportFormat, str] = {
     "precomputed": ".precomputed",
 }
 """The file extension of each export format."""
+INDEX_NAME = "index"
+"""The name of the page that lists the results of a group, without its extension."""
 
 
 def acquired_store(results: Path, dataset: str) -> Path:
@@ -80,14 +82,29 @@ def find_restored_stores(folder: Path) -> list[Path]:
     return []
 
 
-def exported_path(results: Path, name: str, format: ExportFormat) -> Path:
+def delivery_folder(results: Path, group: str | None = None) -> Path:
+    """Return the folder with the exports of a group, or with those that have none."""
+    return results / "exported" / (group or "")
+
+
+def withdrawn_folder(results: Path) -> Path:
+    """Return the folder that keeps the exports that the configuration no longer lists."""
+    return results / "withdrawn"
+
+
+def exported_path(results: Path, name: str, format: ExportFormat, group: str | None = None) -> Path:
     """Return the file or folder to which a result is exported; `name` is its `Restoration.file_name`."""
-    return results / "exported" / f"{name}{EXPORT_EXTENSIONS[format]}"
+    return delivery_folder(results, group) / f"{name}{EXPORT_EXTENSIONS[format]}"
 
 
-def specimen_page(results: Path, name: str) -> Path:
-    """Return the page that is handed over with an exported result; `name` is as for `exported_path`."""
-    return results / "exported" / f"{name}.html"
+def measured_name(dataset: str) -> str:
+    """Return the name of the exported measured slices, which no pattern such as ``DATASET*`` matches."""
+    return f"measured-{dataset}"
+
+
+def index_page(results: Path, group: str) -> Path:
+    """Return the page that lists the results of a group."""
+    return delivery_folder(results, group) / f"{INDEX_NAME}.html"
 
 
 def export_marker(results: Path, dataset: str, model: str) -> Path:
@@ -158,6 +175,11 @@ def model(run: Path, name: str) -> Path:
 def training_run(run: Path, name: str) -> Path:
     """Return the folder with the saved state of a model's training run."""
     return model(run, name).with_name("run")
+
+
+def raw_receipt(results: Path, dataset: str) -> Path:
+    """Return the file with the sizes and times of a dataset's raw files at their last comparison."""
+    return workflow_state(results.parent) / "raw" / f"{dataset}.json"
 
 
 def job_record(run: Path) -> Path:

@@ -4,6 +4,7 @@ Conventions
 -----------
 * The module `tables` splits it. The columns `name` and `source` are required; the others are keys of a
   dataset, with a dot before an inner key (`alignment.transforms`). Those of the voxel size need no prefix.
+* Any other column is the user's own, and goes to `notes`, unless its heading starts with ``#``.
 * An empty cell omits its key, and a row that starts with ``#`` is a comment.
 * A mapping or a list is written as in the configuration, or as in the option of the same name.
 * Cells stay text until the configuration validates them, so ``040`` is 40 as a number, but 040 as a name.
@@ -23,9 +24,9 @@ from typing import Any
 
 from emdiffuse.config import layout
 from emdiffuse.config.datasets import Dataset
-from emdiffuse.config.entries import Entries
 from emdiffuse.config.paths import existing_path
 from emdiffuse.config.settings import path_keys
+from emdiffuse.config.sheet_columns import VOXEL_SIZE_COLUMNS, column_advice, is_key
 from emdiffuse.config.tables import (
     CELL_SEPARATORS,
     DECIMAL_COMMA,
@@ -34,21 +35,14 @@ from emdiffuse.config.tables import (
     read_table,
     with_decimal_point,
 )
-from emdiffuse.config.text import SchemaNode, parse_yaml, read_text_file
+from emdiffuse.config.text import parse_yaml, read_text_file
 from emdiffuse.config.units import UNIT_BY_SPELLING
-from emdiffuse.config.unknown_keys import unknown_key_advice
 from emdiffuse.config.voxel_sizes import voxel_size_keys
 from emdiffuse.runtime.errors import ConfigError, error_sentences, printable, with_others
 
 EVERY_ROW = "*"
 """The dataset of a restoration that is repeated for every row."""
-VOXEL_SIZE_COLUMNS = ("z", "y", "x", "unit", "override")
 REQUIRED_COLUMNS = ("name", "source")
-ALLOWED_COLUMNS = ("name", *Dataset.model_fields, *VOXEL_SIZE_COLUMNS, "truth")
-"""Allowed column names. The column `alignment` holds the alignment method. `truth` names the ground truth,
-and goes to the dataset's restoration instead of the dataset."""
-NOTE_COLUMNS = ("notes", "remarks", "comments")
-"""Free-text columns, which are ignored."""
 
 
 def expand_sheet(values: Any, folders: Sequence[Path] = ()) -> Any:
@@ -188,19 +182,23 @@ def _read_rows(path: Path, table: Table) -> dict[int, dict[str, str]]:
     keys = _headings_as_keys(table.headings)
     header = f"{path}: line {table.header_line}"
     for key in keys:
-        if not key:
+        if not key or key.startswith("#"):
             continue
-        if key.partition(".")[0] not in (*ALLOWED_COLUMNS, *NOTE_COLUMNS):
-            advice = unknown_key_advice([key], "VALUE", ALLOWED_COLUMNS, SchemaNode.of(Entries), {})
-            hint = advice or f"known: {', '.join(ALLOWED_COLUMNS)}"
-            raise ConfigError(f"{header}: unknown column '{key}'; {hint}")
+        if not is_key(key) and (advice := column_advice(key)):
+            raise ConfigError(
+                f"{header}: unknown column '{key}', which is too like a key to be one of your own; {advice}"
+            )
         if keys.count(key) > 1:
             raise ConfigError(f"{header}: there are two columns '{key}'; keep one")
+    columns = [
+        key if is_key(key) or not key else f"notes.{heading}"
+        for key, heading in zip(keys, table.headings, strict=True)
+    ]
     if not table.rows:
         raise ConfigError(f"{path}: there are no rows below the header line; write one per dataset")
     rows = {}
     for line_number, cells in table.rows.items():
-        row = {key: cell for key, cell in zip(keys, cells, strict=True) if cell}
+        row = {column: cell for column, cell in zip(columns, cells, strict=True) if cell}
         rows[line_number] = row
         if "" in row:
             raise ConfigError(
@@ -254,7 +252,7 @@ def _parse_row(row: dict[str, str], where: str, has_decimal_commas: bool) -> dic
     """Convert a row to the entry of a dataset; its values are validated later, with the configuration."""
     dataset: dict[str, Any] = {}
     for column, cell in sorted(row.items()):  # so that `alignment` comes before `alignment.drift`
-        if column in ("name", "voxel_size", *VOXEL_SIZE_COLUMNS, *NOTE_COLUMNS):
+        if column in ("name", "voxel_size", *VOXEL_SIZE_COLUMNS) or column.startswith("notes.#"):
             continue
         value = _parse_cell(column, cell, f"{where}, column {column}")
         key, _, inner_key = column.partition(".")
@@ -271,6 +269,8 @@ def _parse_row(row: dict[str, str], where: str, has_decimal_commas: bool) -> dic
 
 def _parse_cell(column: str, cell: str, where: str) -> Any:
     """Convert the text of a cell to the value of its key."""
+    if column == "group" or column.startswith("notes."):
+        return cell
     # `repair` may list several words, with or without brackets.
     if column == "repair" and (parts := re.findall(r"[^][\s,;]+", cell)):
         return parts[0] if len(parts) == 1 else parts

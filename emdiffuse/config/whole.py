@@ -14,6 +14,7 @@ from pydantic import field_validator, model_validator
 from emdiffuse.config.datasets import Dataset
 from emdiffuse.config.entries import Entries
 from emdiffuse.config.further_errors import further_errors
+from emdiffuse.config.groups import check_groups
 from emdiffuse.config.migrations import VERSION_KEY, current_version, migrate
 from emdiffuse.config.paths import existing_path, require_lpips, resolve_entry_paths
 from emdiffuse.config.references import (
@@ -67,6 +68,7 @@ class Config(Entries):
         errors: list[ValueError] = []
         with collected_in(errors):
             require_distinct_names(self)
+            check_groups(self)
         for name in self.models:
             with collected_in(errors):
                 check_model(self, name)

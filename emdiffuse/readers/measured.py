@@ -20,7 +20,7 @@ from emdiffuse.stores.placement import CoordinateMap, GridStep
 def measured_values(raw: Source, steps: Sequence[GridStep] = ()) -> Source:
     """Return the measured values of a raw stack, warped through the given steps (crops, alignments)."""
     shape = steps[-1].shape if steps else raw.shape
-    return warp_labels(_BlankMissingSlices(as_upright(raw)), CoordinateMap.backwards(steps), shape)
+    return warp_labels(BlankMissingSlices(as_upright(raw)), CoordinateMap.backwards(steps), shape)
 
 
 class UncorrectedSource(SourceView):
@@ -35,7 +35,9 @@ class UncorrectedSource(SourceView):
         return self._values.read(z0, z1, y, x)
 
 
-class _BlankMissingSlices(SourceView):
+class BlankMissingSlices(SourceView):
+    """A source whose missing slices are black."""
+
     def __init__(self, source: Source) -> None:
         self.wrap(source)
 

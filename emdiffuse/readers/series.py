@@ -190,6 +190,8 @@ def open_series(
     stack = NumberedSlices(source, slices, first, reading, shapes)
     if first.tiff_transform:  # only a TIFF has this; it may also state the slice spacing
         stack.voxel_size = _size_with_spacing(first.files[0], list(shapes), len(slices)) or stack.voxel_size
+        if stack.stated_size[0] and is_own_output(first.files[0]):  # others may state the stage's position
+            stack.start = _first_position(first.files[0], stack.stated_size)
     if any(first.nominal_sides):
         skips_cuts = (
             not images and (reading.step or usual_step(list(number_slices(source, files).values()))) > 1
@@ -284,6 +286,17 @@ def _size_with_spacing(tiff: Path, files: Sequence[Path], depth: int) -> Size | 
     first, last = (re.fullmatch(r"slice_(\d+)\.tif", file.name) for file in (files[0], files[-1]))
     are_successive = first and last and int(last[1]) - int(first[1]) == depth - 1
     return size if are_successive and is_own_output(tiff) else None
+
+
+def _first_position(tiff: Path, size: Size) -> tuple[float, float, float]:
+    """Return the position of a stack's first voxel, which the file of its first slice states."""
+    from tifffile import TiffFile
+
+    from emdiffuse.readers.formats.tiff_sizes import stated_position
+
+    with TiffFile(tiff) as tif:
+        z, y, x = stated_position(tif, 0, size)
+    return z, y, x
 
 
 def _require_same_format(candidate: Source, first: Source, canvas: bool) -> None:

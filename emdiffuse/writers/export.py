@@ -69,7 +69,6 @@ def export_volume(
     labels: bool | None = None,
     like: Path | str | None = None,
     drawn_on: Path | str | None = None,
-    input_stamp: Stamp | None = None,
     in_pixels: bool = False,
 ) -> None:
     """Write anything that ``enhance`` reads, or labels, in another format, atomically.
@@ -82,12 +81,11 @@ def export_volume(
     * labels: whether the values are labels, which are kept; by default, this is detected.
     * like: a volume onto whose grid the labels are resampled.
     * drawn_on: the volume whose grid the labels have.
-    * input_stamp: identifies the source instead of its path.
     * in_pixels: whether `voxel_size` counts voxels of the source, which then need not state their size.
     """
     inputs = [parse_source(str(path)).path for path in (source, like, drawn_on) if path is not None]
     reading = reading or Reading()
-    input_stamp = input_stamp or make_stamp(source, out, reading, "export")
+    input_stamp = make_stamp(source, out, reading, "export")
     require_writable(out, inputs, format, input_stamp._replace(source_name=Path(source).name))
 
     # Open the source as labels on another grid, or as an image.
@@ -120,14 +118,25 @@ def export_volume(
         image = converted
     image = with_methods(image, methods, steps)
 
-    # Write it; an interrupted export resumes if the files and the request are unchanged.
+    request = repr((bits, span, voxel_size, reading, labels, like, drawn_on, in_pixels))
+    write_export(image, out, format, input_stamp, request)
+
+
+def open_result(store: Path) -> OutputImage:
+    """Open a restored store as an image, with its methods paragraph."""
+    image = _open_image(store, Reading(), labels=False)
+    return with_methods(image, earlier_methods(store, image.files), [])
+
+
+def write_export(
+    image: OutputImage, out: Path, format: VolumeFormat | None, input_stamp: Stamp, request: str = ""
+) -> None:
+    """Write an image with its stamp. An interrupted call resumes for the same files and `request`."""
     checksums = input_stamp.checksums() if input_stamp.content else quick_checksums(image.files)
     history = f"{input_stamp.with_content(checksums)}; {image.history}"
     image = replace(image, history=history, checksums=checksums, parallel=True)
-    request = repr((format, bits, span, voxel_size, reading, labels, like, drawn_on, image.history))
-    request += " in pixels" if in_pixels else ""
     # A source without local files, such as a URL, may have changed unnoticed, and so never resumes.
-    identity = fingerprint_files(image.files) + request if image.files else ""
+    identity = fingerprint_files(image.files) + repr((format, request, history)) if image.files else ""
     outcome = write(out, image, format, keep=True, identity=identity)
     logger.info("%s: %s", out, outcome)
 

@@ -368,7 +368,8 @@ class Life:
         return outcome
 
     def _readable_voxels(self, stack):
-        exports = (self.project / "results/exported").glob(f"{stack.name}-*")
+        folders = (self.project / "results" / name for name in ("exported", "withdrawn"))
+        exports = [path for folder in folders for path in folder.glob(f"{stack.name}-*")]
         counts = [np.count_nonzero(read(path)) for path in (self.project / stack.result, *exports)]
         return counts[0], max(counts[1:], default=0)
 

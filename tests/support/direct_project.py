@@ -13,12 +13,15 @@ from emdiffuse.config import Config, layout
 from emdiffuse.config.layout import RESULTS
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.project.completion import complete_config
+from emdiffuse.project.delivery import arrange_exports
+from emdiffuse.project.exports import export_result
 from emdiffuse.project.running.data.cleaning import StoreCleaner
 from emdiffuse.project.running.data.raw_inputs import RawInput
 from emdiffuse.restoration.output.stitch import pyramid, stitch
 from emdiffuse.restoration.planning.planner import make_plan
 from emdiffuse.restoration.running.worker import restore
 from emdiffuse.stores.array import Array
+from emdiffuse.writers.export_record import Export, export_of, planned_export
 
 ACQUIRED = layout.acquired_store(RESULTS, "a")
 REGISTERED = layout.registered_store(RESULTS, "a")
@@ -97,3 +100,13 @@ def measured_slices() -> np.ndarray:
 def add_labels() -> None:
     """Label each measured voxel with its value, so that the labels show which tissue they belong to."""
     zarr.create_array(LABELS, data=measured_slices(), overwrite=True)
+
+
+def deliver(config: Config) -> Export:
+    """Arrange the exports and run the job that exports the result, as a run with the key `export` does."""
+    arrange_exports(config, RESULTS)
+    export = planned_export(config, RESULTS, config.restorations[0])
+    marker = layout.export_marker(RESULTS, "a", "m")
+    dataset = config.datasets["a"]
+    export_result(RESTORED, export.path, export.format, marker, dataset, dataset.images)
+    return export_of(config, RESULTS, config.restorations[0])

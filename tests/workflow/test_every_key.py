@@ -47,6 +47,7 @@ THREADED = (
 def test_every_key_has_an_alternative_value():
     tables = {"datasets": DATASETS, "models": MODELS, "restorations": RESTORATIONS}
     known = {f"{section}.{key}" for section, table in tables.items() for key in table} | WHOLE.keys()
+    known |= {"datasets.group", "datasets.notes"}  # no result depends on them; see `test_handing_over`
     assert known <= set(KEYS)
     missing = [key for key in KEYS if key not in known and not key.startswith(HASHED)]
     assert not missing, "give each key a use and another value in `every_key`"

@@ -19,6 +19,7 @@ pytestmark = pytest.mark.slow
 
 MARKER = "zq4711"
 GRATING_PERIOD = 8
+IMAGES = (f"{MARKER} control", f"{MARKER} treated 10", f"{MARKER} treated 2")
 
 
 def grating(side, period=GRATING_PERIOD):
@@ -42,11 +43,12 @@ def save(path, values, noise):
 
 @pytest.fixture(scope="module")
 def project(tmp_path_factory, specimen, commands):
-    """A project in which a trained denoiser has restored the liver, and another group has an image."""
+    """A project in which a trained denoiser has restored the liver, and another group has images."""
     folder = tmp_path_factory.mktemp(MARKER)
     marked = 64 + specimen[:3, :96, :96] / 2 + 60 * grating(96)
     save(folder / "liver.tif", specimen[:16:4, 100:164, 100:164], noise=20)
-    save(folder / f"{MARKER}_group/{MARKER}.tif", marked[0], noise=10)
+    for name, image in zip(IMAGES, marked, strict=True):
+        save(folder / f"{MARKER}_group/{name}.tif", image, noise=10)
     for number, image in enumerate(marked):
         save(folder / f"{MARKER}_scans/fast/{MARKER}{number}.tif", image, noise=20)
         save(folder / f"{MARKER}_scans/slow/{MARKER}{number}.tif", image, noise=2)
@@ -55,8 +57,8 @@ def project(tmp_path_factory, specimen, commands):
     model = {"task": "emdiffuse-n", "datasets": [f"{MARKER}_pairs"], "patches": {"size": 32}}
     config = {
         "datasets": {
-            "liver": {"source": "liver.tif", "voxel_size": [40, 10, 10]},
-            f"{MARKER}_other": {"source": f"{MARKER}_group/{MARKER}.tif", "images": True},
+            "liver": {"source": "liver.tif", "voxel_size": [40, 10, 10], "group": "meier"},
+            f"{MARKER}_other": {"source": f"{MARKER}_group", "images": True, "group": f"{MARKER}_lab"},
             f"{MARKER}_pairs": pairs | {"voxel_size": [10, 10, 10]},
         },
         "models": {"mine": model | {"training": training}},
@@ -80,11 +82,26 @@ def test_report_shows_the_markers_and_the_training_of_the_denoiser(project):
     assert "restorer" not in text
 
 
-def test_page_holds_no_marker(project):
-    text = (project.folder / "results/exported/liver.html").read_text(encoding="utf-8")
+@pytest.mark.parametrize("name", ["liver.html", "index.html"])
+def test_page_holds_no_marker(project, name):
+    text = (project.folder / "results/exported/meier" / name).read_text(encoding="utf-8")
     pictures = embedded_pictures(text)
-    assert "mine" in text and MARKER not in text
+    assert "liver" in text and MARKER not in text
     assert len(pictures) >= 4 and not any(shows_grating(picture) for picture in pictures)
+
+
+def test_folder_of_a_group_holds_no_marker(project):
+    files = files_of(project.folder / "results/exported/meier")
+    assert len(files) == 5 and not [file for file in files if MARKER.encode() in file.read_bytes()]
+
+
+def test_each_image_is_exported_under_its_name(project):
+    folder = project.folder / f"results/exported/{MARKER}_lab/{MARKER}_other"
+    restored = {file.stem: tifffile.imread(file).astype(float) for file in folder.iterdir()}
+    assert restored.keys() == set(IMAGES)
+    for name in IMAGES:
+        raw = tifffile.imread(project.folder / f"{MARKER}_group/{name}.tif")
+        assert min(restored, key=lambda other: np.abs(restored[other] - raw).mean()) == name
 
 
 @pytest.mark.parametrize("format", layout.EXPORT_EXTENSIONS)
@@ -105,10 +122,10 @@ def test_model_holds_no_picture_and_no_folder(project):
 
 
 def test_deleted_page_is_made_again_by_the_report_alone(project):
-    page = project.folder / "results/exported/liver.html"
+    page = project.folder / "results/exported/meier/liver.html"
     moved = page.rename(project.folder / "sent.html")
     pending = project.pending()
-    refusal = project.run("--dry-run", "results/exported/liver.html", check=False)
+    refusal = project.run("--dry-run", "results/exported/meier/liver.html", check=False)
     moved.rename(page)
     assert pending == {"report"}
     assert "ask for results/report.html" in refusal.stdout + refusal.stderr

@@ -4,10 +4,10 @@
 rule export_result:
     """Write a result in the format of the key `export`, under the name of its dataset.
 
-    The file carries the voxel size and the methods paragraph. The job's cores share a large TIFF, MRC or HDF5 file, and an
+    A stack comes with its measured slices, and separate images get a file each. The job's cores share a large TIFF, MRC or HDF5 file, and an
     interrupted job resumes it.
 
-    Output: a file in results/exported, which is recorded in results/restored/{dataset}/{model}/exported.done.
+    Output: files in results/exported, which are recorded in results/restored/{dataset}/{model}/exported.done.
     """
     input:
         earlier_jobs("export_result"),

@@ -2,7 +2,7 @@
 
 
 rule report:
-    """Write the report of the whole project, and with `export` a page for each result.
+    """Write the report of the whole project, and with `export` a page for each result and an index for each group.
 
     They are built from the finished stores and scores, so their settings change no number. A job for each would
     take far longer to start than to draw its page.

@@ -14,7 +14,7 @@ from emdiffuse.runtime.wording import format_two_digits, plural
 
 
 def render(template: str, **values: object) -> str:
-    """Return the HTML of the template "report" or "specimen"."""
+    """Return the HTML of the template "report", "specimen" or "index"."""
     return _environment().get_template(f"{template}.html.j2").render(values)
 
 

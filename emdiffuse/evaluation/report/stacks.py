@@ -102,12 +102,15 @@ class StackSection:
         self.columns["kept_detail"] = 100 * comparison.kept if comparison else unmeasured
         self.columns["least_expected"] = 100 * (1 - comparison.explained) if comparison else unmeasured
 
+    def as_csv(self) -> str:
+        """Return the table of slices."""
+        return slice_table(self.metadata, self.columns, self.findings, slice_centres(self.grid))
+
     def write_table(self) -> None:
         """Write the table of slices, unless the results are read-only or a user's file has its name."""
-        text = slice_table(self.metadata, self.columns, self.findings, slice_centres(self.grid))
         with suppress(*WRITE_ERRORS):
             require_replaceable_file(self.table)
-            write_atomically(self.table, text)
+            write_atomically(self.table, self.as_csv())
 
     def section(self, budget: int) -> dict[str, Any]:
         """Return the values for the template, with pictures of at most `budget` bytes."""

@@ -21,7 +21,7 @@ from emdiffuse.evaluation.report.excerpts import WRITE_ERRORS, copy_store_metada
 from emdiffuse.evaluation.report.files import read_json
 from emdiffuse.evaluation.report.methods import cited_references
 from emdiffuse.evaluation.report.overview import RestorationRow, urgent_first
-from emdiffuse.evaluation.report.pages import write_page
+from emdiffuse.evaluation.report.pages import write_pages
 from emdiffuse.evaluation.report.pictures import MAX_REGION_SIDE
 from emdiffuse.evaluation.report.pipeline import pipeline_rows, stage_times
 from emdiffuse.evaluation.report.preparation import (
@@ -41,7 +41,6 @@ from emdiffuse.runtime.files.atomic import write_atomically, write_json
 from emdiffuse.runtime.files.embedded import PROGRAM
 from emdiffuse.runtime.files.outputs import require_replaceable_file
 from emdiffuse.runtime.paths import make_absolute
-from emdiffuse.runtime.progress import progress
 
 
 def write_report(
@@ -155,15 +154,11 @@ def _write_pages(
     config: Config, results: Path, specimens: Sequence[Specimen], report: Path
 ) -> dict[RestorationRow, dict[str, str]]:
     """Write the page of each exported result; return the name of its file, and a link from the report."""
-    if not config.export:
-        return {}
     exports = {}
-    for specimen in progress(specimens, len(specimens), "pages", "specimen"):
-        for row in specimen.rows:
-            file = layout.exported_path(results, row.item.file_name, config.export)
-            write_page(config, results, specimen, row, file)
-            link = os.path.relpath(layout.specimen_page(results, row.item.file_name), report.parent)
-            exports[row] = {"file": file.name, "link": Path(link).as_posix()}
+    for delivery in write_pages(config, results, specimens) if config.export else ():
+        file = delivery.export.path.relative_to(layout.delivery_folder(results))
+        link = os.path.relpath(delivery.export.page, report.parent)
+        exports[delivery.row] = {"file": file.as_posix(), "link": Path(link).as_posix()}
     return exports
 
 

@@ -4,7 +4,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from emdiffuse.config import Model
+from emdiffuse.config import Config, Model, layout
 from emdiffuse.config.registry import LOSSES, NETWORKS
 from emdiffuse.config.shipped import is_shipped_name, model_folder, name_or_successor, shipped_name
 from emdiffuse.decision.in_project import ProjectRequest
@@ -21,6 +21,7 @@ from emdiffuse.runtime.files.manifest import Manifest, describe_loss
 from emdiffuse.stores.metadata import is_finished
 from emdiffuse.stores.provenance import Provenance, raw_file_provenance, read_provenance
 from emdiffuse.version import __version__
+from emdiffuse.writers.export_record import export_of, read_export
 
 UNREADABLE = "unreadable"
 """The checksum of a file that cannot be read. The job then runs, and says what is wrong."""
@@ -70,11 +71,25 @@ def lost_file(store: Path) -> str | None:
     return describe_loss(lost) if lost else None
 
 
-def lost_export(out: Path) -> str | None:
-    """Return what an exported file or folder has lost."""
-    manifest = Manifest(out)
-    lost = manifest.missing() if out.is_file() or manifest.is_ours else out
-    return describe_loss(lost) if lost else None
+def lost_export(marker: Path) -> str | None:
+    """Return what the files and folders that a marker records have lost."""
+    export = read_export(marker)
+    for out in export.files if export else ():
+        manifest = Manifest(out)
+        if lost := manifest.missing() if out.is_file() or manifest.is_ours else out:
+            return describe_loss(lost)
+    return None
+
+
+def lost_page(config: Config, results: Path) -> str | None:
+    """Return which of the pages and tables that are handed over is missing."""
+    for item in config.restorations if config.export else ():
+        export = export_of(config, results, item)
+        group = config.datasets[item.dataset].group
+        for file in (export.page, export.table, layout.index_page(results, group) if group else None):
+            if file and not file.exists():
+                return f"{file} is missing"
+    return None
 
 
 def lost_weights(model: Path) -> str | None:

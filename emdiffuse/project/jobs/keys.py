@@ -8,6 +8,7 @@ from typing import TypedDict
 
 from emdiffuse.acquisition.conversion.provenance import selection_in_file
 from emdiffuse.config import Model, Restoration
+from emdiffuse.config.datasets import DELIVERY_KEYS
 from emdiffuse.config.instruments import Instrument
 from emdiffuse.config.published import PUBLISHED_DEFAULTS
 from emdiffuse.config.settings import Section
@@ -67,7 +68,7 @@ class Keys:
     def of_conversion(self, name: str) -> JobKeys:
         """Return the keys that convert or derive a dataset."""
         dataset = self.project.datasets[name]
-        sections = type(dataset).model_fields.keys() - {"alignment"}
+        sections = type(dataset).model_fields.keys() - {"alignment", *DELIVERY_KEYS}
         settings = _flat(dataset, sections)
         if not dataset.aligned_by:  # otherwise, only its presets matter
             settings.pop("instrument", None)

@@ -12,12 +12,13 @@ from emdiffuse.models.retired import retired_models_behind
 from emdiffuse.project.completion import Project
 from emdiffuse.project.jobs import findings, keys
 from emdiffuse.project.jobs.begun_trainings import with_begun_trainings
-from emdiffuse.project.jobs.job import Command, Job
+from emdiffuse.project.jobs.job import Command, Job, Settings
 from emdiffuse.project.patch_settings import model_with_patch_settings
 from emdiffuse.project.running.data.keeping import RawData
 from emdiffuse.project.running.data.remaking import StoreDependencies
 from emdiffuse.runtime.files.manifest import Manifest, describe_loss
 from emdiffuse.stores.metadata import is_finished
+from emdiffuse.writers.export_record import planned_export
 
 
 class JobList(dict[str, Job]):
@@ -302,19 +303,8 @@ class _Stages:
             has_share=partial(findings.has_share, plan),
         )
 
-        if format := project.export:
-            out = layout.exported_path(self.results, item.file_name, format)
-            marker = layout.export_marker(*names)
-            yield of_item(
-                "export_result",
-                command=_words("export-result", restored, out, "--format", format, "--done", marker),
-                record=marker,
-                outputs=[marker],
-                settings={"export": format},
-                asked={"export": format},
-                needs=[f"pyramid/{item.key}"],
-                damage=partial(findings.lost_export, out),
-            )
+        if project.export:
+            yield self._export(item)
         if checked:
             check = layout.check(*names)
             mask = project.tissue_mask(item.dataset)
@@ -338,6 +328,31 @@ class _Stages:
             yield from self._scoring(item)
         if other := project.calibrated_on(item):
             yield self._calibration(item, other)
+
+    def _export(self, item: Restoration) -> Job:
+        project = self.project
+        dataset = project.datasets[item.dataset]
+        export = planned_export(project, self.results, item)
+        marker = layout.export_marker(self.results, item.dataset, item.label)
+        command = _words("export-result", self._restored(item), export.path, "--format", export.format)
+        command += _words("--done", marker)
+        if not dataset.holds_pairs:
+            command += ["--settings", dataset.but(group=None, notes={}).canonical()]
+        if (project.written or project).datasets[item.dataset].images and not dataset.aligned_by:
+            command.append("--images")
+        # Files only move between groups. But a first group completes the export of an earlier release.
+        settings: Settings = {"export": export.format, **({"group": True} if dataset.group else {})}
+        return Job(
+            "export_result",
+            {"dataset": item.dataset, "model": item.label},
+            command,
+            record=marker,
+            outputs=[marker],
+            settings=settings,
+            asked=settings,
+            needs=[f"pyramid/{item.key}"],
+            damage=partial(findings.lost_export, marker),
+        )
 
     def _scoring(self, item: Restoration) -> Iterator[Job]:
         project = self.project
@@ -392,8 +407,7 @@ class _Stages:
         project = self.project
         report = layout.report(self.results)
         numbers = report.with_suffix(".json")
-        exported = project.restorations if project.export else ()
-        pages = [layout.specimen_page(self.results, item.file_name) for item in exported]
+        exports = [job.id for job in jobs if job.rule == "export_result"]
         # An excerpt stands in for the stores that were deleted.
         shown = [item for item in project.restorations if not needs_excerpt(project, item, self.results)]
         datasets = [item.dataset for item in project.restorations]
@@ -411,9 +425,9 @@ class _Stages:
                 job.id for job in jobs if job.rule in ("pyramid", "evaluate", "check") or job.id in trained
             ],
             reads=[self._store(name)[1] for item in shown for name in project.shown_stores(item)],
-            follows=[f"register/{name}" for name in dict.fromkeys(datasets)],
+            follows=[*(f"register/{name}" for name in dict.fromkeys(datasets)), *exports],
             change=lambda: findings.other_files_left_out(numbers, self.raw.left_out),
-            damage=lambda: next((f"{page} is missing" for page in pages if not page.exists()), None),
+            damage=partial(findings.lost_page, project, self.results),
             **self.keys.of_report(),
         )
 

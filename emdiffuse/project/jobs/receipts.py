@@ -78,7 +78,7 @@ def fingerprint(rule: str, record: Path) -> str | None:
                     plan.hash, plan.reliable, plan.facts.dataset, plan.facts.model, plan.facts.version
                 )
             case "export_result":
-                result_hash, format, _ = record.read_text(encoding="utf-8").splitlines()
+                result_hash, format, *_ = record.read_text(encoding="utf-8").splitlines()
                 return digest(result_hash, format)
             case "report":  # one that was written after failures has no inputs
                 return str(read_raw_metadata(record)["inputs"])

@@ -28,6 +28,7 @@ from snakemake_interface_logger_plugins.common import LogEvent
 from emdiffuse.acquisition.pairs.held_out import require_held_out
 from emdiffuse.config import layout
 from emdiffuse.config.restorations import shown_name
+from emdiffuse.project.delivery import arrange_exports
 from emdiffuse.project.jobs.orders import BLOCKED, FAILED, outcome, read_batch, read_order, stop_batch
 from emdiffuse.project.notices import startup_notices
 from emdiffuse.project.running.agenda import Agenda
@@ -49,7 +50,7 @@ from emdiffuse.project.running.status.outlook import describe_outlook
 from emdiffuse.project.running.status.terminal import StageProgress, hide_routine_messages
 from emdiffuse.project.running.targets import check_targets
 from emdiffuse.readers.arrivals import describe_waiting, stacks_ending_at
-from emdiffuse.runtime.errors import EmdiffuseError, escape_controls
+from emdiffuse.runtime.errors import ConfigError, EmdiffuseError, escape_controls
 from emdiffuse.runtime.files.additions import json_or_empty
 from emdiffuse.runtime.journal import record_folders
 from emdiffuse.runtime.mentions import forward_messages
@@ -63,7 +64,7 @@ from emdiffuse.runtime.status import (
     earlier_log,
     is_superseded,
 )
-from emdiffuse.runtime.wording import plural
+from emdiffuse.runtime.wording import abbreviated_list, plural
 from emdiffuse.stores.metadata import is_finished
 from emdiffuse.training.slurm import require_plain_folder
 from emdiffuse.writers import WRITING_ACTIVITY
@@ -240,6 +241,22 @@ class MainProcessListener(EventListener):
             self.scheduling.respell_gpus()
         for notice in startup_notices(config):
             logger.warning(notice)
+        self._arrange_exports()
+
+    def _arrange_exports(self) -> None:
+        """Leave in the folders that are handed over only what is listed, unless another run is active."""
+        if not (self.invocation.changes_results and self.run.results.is_dir()):
+            return
+        try:
+            with suppress(ConfigError):
+                hold_lock(Path.cwd())
+                if withdrawn := arrange_exports(self.run.config, self.run.results):
+                    names = abbreviated_list([path.name for path in withdrawn], 5)
+                    print_lines([f"Not to be handed over, and so moved to {withdrawn[0].parent}: {names}"])
+        except (EmdiffuseError, OSError) as error:
+            logger.warning(
+                f"warning: {layout.delivery_folder(self.run.results)} may hold outdated files: {error}"
+            )
 
     def _describe_raw_data(self, name: str) -> None:
         raw = self.run.raw[name]
@@ -352,6 +369,8 @@ class MainProcessListener(EventListener):
             logger.warning(TOUCH_WARNING)
         if self._refusals and self.invocation.is_dry_run:
             exit_with_error("\nerror: ".join(dict.fromkeys(self._refusals.values())))
+        if self._has_started:  # its jobs may have set earlier files aside
+            self._arrange_exports()
         if not self.invocation.is_dry_run:
             print_unlisted(run.config, run.folder)
         has_failed = self._conclude() if self._has_started and run.jobs else False
@@ -517,7 +536,7 @@ class MainProcessListener(EventListener):
         """Write a report on the restorations that finished despite failures; return whether there is one."""
         config = self.run.config
         results = self.run.results
-        unfinished = {job.name for job in jobs if job.state != "done"}
+        unfinished = {job.name for job in jobs if job.state != "done" and job.rule != "export_result"}
         finished = tuple(
             item
             for item in config.restorations
@@ -526,7 +545,8 @@ class MainProcessListener(EventListener):
         if not (finished and any(job.rule == "report" and job.state == "waiting" for job in jobs)):
             return False
         has_news = any(
-            job.rule in ("pyramid", "evaluate", "check") and job.state == "done" for job in self._submitted
+            job.rule in ("pyramid", "evaluate", "check", "export_result") and job.state == "done"
+            for job in self._submitted
         )
         has_news |= any(job.rule == "decide" for job in failed)  # a specimen has refused its model
         if "inputs" in json_or_empty(layout.report(results).with_suffix(".json")) and not has_news:
@@ -585,9 +605,11 @@ def has_saved_work(run: WorkflowRun, job: ScheduledJob, since: float) -> bool:
         return is_newer(layout.training_run(run.folder, job.name) / TRAINING_STATUS_FILE, since)
     if job.rule == "export_result" and (format := run.config.export):
         (item,) = (entry for entry in run.config.restorations if f"{entry.dataset}/{entry.label}" == job.name)
-        return has_new_files(
-            record_folders(layout.exported_path(run.results, item.file_name, format), WRITING_ACTIVITY), since
-        )
+        group = run.config.datasets[item.dataset].group
+        names = (layout.measured_name(item.dataset), item.file_name)
+        files = [layout.exported_path(run.results, name, format, group) for name in names]
+        is_writing = any(has_new_files(record_folders(file, WRITING_ACTIVITY), since) for file in files)
+        return is_writing or is_newer(files[0], since)  # finished measured slices are kept
     return has_new_files(job.work_folders(run.folder), since)
 
 

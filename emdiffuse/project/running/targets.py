@@ -10,6 +10,7 @@ from pathlib import Path
 from emdiffuse.config import layout
 from emdiffuse.project.running.configuration import exit_with_error
 from emdiffuse.project.running.run import WorkflowRun
+from emdiffuse.writers.export_record import export_of
 
 DECLARED_FILES = ("zarr.json", "restored.ome.zarr/zarr.json", "model.json", "best/model.json")
 """The files that stand for a store or a model, as seen from its folder or from the one that holds it."""
@@ -33,10 +34,10 @@ def _relative(path: Path) -> Path:
 def _declared_file(run: WorkflowRun, path: Path) -> str | None:
     """Return the output of a rule that stands for a path, if there is one."""
     files = [path, *(path / name for name in DECLARED_FILES)]
-    format = run.config.export
-    for item in run.config.restorations:
-        if format and path == layout.exported_path(run.results, item.file_name, format):
+    for item in run.config.restorations if run.config.export else ():
+        export = export_of(run.config, run.results, item)
+        if path in (export.path, *export.parts):
             files.append(layout.export_marker(run.results, item.dataset, item.label))
-        if format and path == layout.specimen_page(run.results, item.file_name):
+        if path in (export.page, export.table, export.path.parent, export.page.with_stem(layout.INDEX_NAME)):
             files.append(layout.report(run.results))
     return next((str(file) for file in files if run.invocation.has_rule_for(file)), None)

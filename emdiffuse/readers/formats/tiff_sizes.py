@@ -56,7 +56,7 @@ def tiff_axes(
     """
     size = voxel_size(tif, series, file)
     factors = level_factors(tif, series, level)
-    starts = _position(tif, series, size)
+    starts = stated_position(tif, series, size)
     interval = _frame_interval(tif, series)
     order = (0, 1, 2) if orientation < 5 else (0, 2, 1)  # the stored axis that is shown as z, y and x
     nominal = (None, *amt_pixel_size(tif.series[series].keyframe)) if size[1] is None else UNKNOWN_SIZE
@@ -147,7 +147,7 @@ def tiff_channels(tif: tifffile.TiffFile, series: int) -> list[Channel]:
     return []
 
 
-def _position(tif: tifffile.TiffFile, series: int, size: Size) -> list[float]:
+def stated_position(tif: tifffile.TiffFile, series: int, size: Size) -> list[float]:
     """Return the position (z, y, x) of the first voxel in nanometers, as far as it is stated."""
     origin = [0.0, 0.0, 0.0]
     with contextlib.suppress(KeyError, IndexError, ValueError, ElementTree.ParseError):

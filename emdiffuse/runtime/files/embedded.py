@@ -148,7 +148,7 @@ def _page_text(file: Path) -> str | None:
 
 def _marker_text(file: Path) -> str | None:
     """Recognise the file by which a job says that it is done, which the user may give any name."""
-    return _match_header(r"\A(done\n|[0-9a-f]{32}\n([a-z0-9.-]+\n.+\n)?)\Z", file)
+    return _match_header(r"\A(done\n\Z|[0-9a-f]{32}\n(\Z|[a-z0-9.-]+\n.+\n))", file)
 
 
 def _match_header(pattern: str, file: Path) -> str | None:

@@ -121,8 +121,14 @@ def test_cells_become_keys_of_a_dataset(tmp_path, columns, cells, keys):
     [
         ("", "the sheet is empty"),
         ("\nname|file\na|b", "no column 'source' in line 2"),
-        ("name|source||chanel\na|b|c|1", "unknown column 'chanel'; did you mean 'channel'"),
-        ("name|source|qqq\na|b|1", "unknown column 'qqq'; known: name, "),
+        ("name|source||chanel\na|b|c|1", "unknown column 'chanel'.*did you mean 'channel'"),
+        ("name|source|Gruop\na|b|1", "did you mean 'group'"),
+        ("name|source|corp\na|b|1", "did you mean 'crop'"),
+        ("name|source|thickness\na|b|1", "did you mean 'slice_thickness'"),
+        ("name|source|z (nm)\na|b|1", "did you mean 'z'"),
+        ("name|source|Pixel size [nm]\na|b|1", "did you mean 'voxel_size'"),
+        ("name|source|aligment.drift\na|b|keep", "did you mean 'alignment'"),
+        ("name|source|model\na|b|linear", "it belongs under restorations"),
         ("name|source|z|Z\na|b|1|2", "two columns 'z'"),
         ("name|source\na|b|c", "'c' is in a column without a heading"),
         ("name|source\n|b", "line 2 has no name"),
@@ -218,3 +224,11 @@ def test_error_in_the_configuration_is_not_blamed_on_the_sheet(tmp_path):
     (tmp_path / "a.tsv").write_text("name\tsource\nb\ta.tsv\n", encoding="utf-8")
     with pytest.raises(ConfigError, match=r"^config.yaml: datasets.b2.source"):
         validate({"sheet": "a.tsv", "datasets": {"b2": {"source": "no.tif"}}}, "config.yaml", [tmp_path])
+
+
+def test_columns_of_the_user_stay_text_under_their_headings(tmp_path):
+    own = ["Genotype", "tissue", "species", "sample", "date", "Dose (e/nm2)", "group leader", "notes", "No."]
+    rows = [["name", "source", "group", *own, "#price"], ["a", "b.tif", "007", *["[1, <b>]"] * len(own), "9"]]
+    (tmp_path / "a.tsv").write_text("\n".join("\t".join(row) for row in rows))
+    dataset = Dataset(**read_sheet(tmp_path / "a.tsv")["a"])
+    assert dataset.group == "007" and dataset.notes == dict.fromkeys(own, "[1, <b>]")

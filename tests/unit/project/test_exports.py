@@ -14,12 +14,8 @@ from direct_project import RESTORED
 import emdiffuse
 from emdiffuse.config import layout, validate
 from emdiffuse.project.completion import complete_config
-from emdiffuse.project.exports import (
-    existing_exports,
-    export_result,
-    export_stamp,
-    exported_file,
-)
+from emdiffuse.project.export_stamps import existing_exports, export_stamp
+from emdiffuse.project.exports import export_result
 from emdiffuse.project.jobs.findings import lost_export
 from emdiffuse.runtime.errors import ConfigError, OutputError
 from emdiffuse.runtime.files.manifest import Manifest
@@ -34,7 +30,7 @@ def test_export_has_the_voxels_and_is_replaced_in_a_moved_project(format, tmp_pa
     job = (RESTORED, out, format, Path("done"))
     export_result(*job)
     Path.cwd().rename(tmp_path / "moved")
-    assert lost_export(out) is None
+    assert lost_export(Path("done")) is None
     export_result(*job)
     exported = emdiffuse.open(out)
     np.testing.assert_array_equal(exported[:], emdiffuse.open(RESTORED)[:])
@@ -45,9 +41,9 @@ def test_export_is_recorded_and_its_loss_is_noticed():
     out = layout.exported_path(layout.RESULTS, "a-m", "tiff")
     marker = Path("done")
     export_result(RESTORED, out, "tiff", marker)
-    assert exported_file(marker) == out and lost_export(out) is None
+    assert lost_export(marker) is None
     out.unlink()
-    assert lost_export(out) == f"{out} was deleted"
+    assert lost_export(marker) == f"{out} was deleted"
 
 
 @pytest.mark.parametrize("format", ["mrc", pytest.param("tiff-slices", marks=pytest.mark.exhaustive)])
@@ -97,7 +93,7 @@ def test_file_that_another_program_has_saved_stays():
 def test_export_describes_its_result_and_is_not_replaced_by_another():
     out = Path("a.tif")
     export_result(RESTORED, out, "tiff", Path("done"))
-    assert "; methods: " in Manifest(out).history
+    assert "computed, not measured" in Manifest(out).history
     other = shutil.copytree(RESTORED, layout.restored_store(layout.RESULTS, "b", "m"))
     with pytest.raises(OutputError, match="export of another file"):
         export_result(other, out, "tiff", Path("done"))

@@ -2,14 +2,15 @@
 
 Converted volumes, registered volumes and training patches can be recomputed from the raw data. Such a store
 (a Zarr folder) is deleted only if it can be made again, if all results that need it are finished, and if
-users have added nothing to it.
+users have added nothing to it. The results that the configuration no longer lists are deleted under the same
+conditions, with their exports.
 """
 
-import shutil
 import uuid
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
+from functools import cached_property
 from pathlib import Path
 
 from tqdm import tqdm
@@ -22,13 +23,22 @@ from emdiffuse.evaluation.report.excerpts import copy_store_metadata
 from emdiffuse.evaluation.report.portraits import load_or_make_portrait, stack_datasets
 from emdiffuse.evaluation.report.write import keep_excerpts
 from emdiffuse.project.completion import Project
+from emdiffuse.project.delivery import arrange_exports
 from emdiffuse.project.jobs.judging import Judge
 from emdiffuse.project.jobs.listing import list_jobs
 from emdiffuse.project.running.data.raw_inputs import RawInput
 from emdiffuse.project.running.data.remaking import StoreDependencies
+from emdiffuse.project.running.data.unlisted import (
+    exports_of,
+    forget_dataset,
+    raw_data_loss,
+    unlisted_results,
+)
 from emdiffuse.runtime.errors import OutputError, StoreError
+from emdiffuse.runtime.files import hdf5_additions
 from emdiffuse.runtime.files.additions import NO_GRID, added_attributes
 from emdiffuse.runtime.files.manifest import Manifest
+from emdiffuse.runtime.files.moving import remove
 from emdiffuse.runtime.files.replacing import require_replaceable
 from emdiffuse.runtime.paths import files_below
 from emdiffuse.runtime.progress import progress
@@ -39,10 +49,11 @@ TRASH_PREFIX = ".deleted-"
 
 @dataclass(frozen=True)
 class IntermediateStore:
-    """An intermediate store; `kept` is the reason to keep it, or None if it can be deleted."""
+    """An intermediate store, or a part of an unlisted result; `kept` is the reason to keep it, if any."""
 
     path: Path
     kept: str | None = None
+    is_listed: bool = True
 
 
 class StoreCleaner:
@@ -56,16 +67,16 @@ class StoreCleaner:
         self._finished = [item for item in config.restorations if self._is_finished(item)]
 
     def stores(self) -> list[IntermediateStore]:
-        """Return all intermediate stores that exist, and the remains of an interrupted cleaning."""
+        """Return all intermediate stores and unlisted results, and the remains of an interrupted cleaning."""
         reasons = dict(self._reasons_to_keep())
-        named = set(self._configured_inputs())
+        named = self._named_inputs
         remaking = StoreDependencies(self.config, self.folder)
         stores = []
         for path in self._existing_stores():
             if path.name.startswith(TRASH_PREFIX):
                 reason = None
             elif path not in reasons:
-                reason = "it is not part of the configuration"
+                continue
             elif path.resolve() in named:
                 reason = "the configuration names it as raw data or as a mask"
             elif obstacle := remaking.obstacle(path):
@@ -73,7 +84,30 @@ class StoreCleaner:
             else:
                 reason = reasons[path] or _irreplaceable_content(path)
             stores.append(IntermediateStore(path, reason))
-        return stores
+        return stores + list(self._unlisted())
+
+    @cached_property
+    def _named_inputs(self) -> set[Path]:
+        return set(self._configured_inputs())
+
+    def _unlisted(self) -> Iterator[IntermediateStore]:
+        """Yield the stores and the exports that belong to no entry of the configuration."""
+        listed = dict(self._reasons_to_keep())
+        stores = [path for path in self._existing_stores() if path not in listed]
+        restored = unlisted_results(self.config, self.results)
+        seen = set()
+        for store in (*restored, *(path for path in stores if not path.name.startswith(TRASH_PREFIX))):
+            loss = raw_data_loss(store)
+            for path in (store, *(exports_of(store, self.config) if store in restored else ())):
+                if path.resolve() in self._named_inputs:
+                    reason = "the configuration names it as raw data or as a mask"
+                else:
+                    reason = (
+                        f"{loss}, so it could not be made again" if loss else _irreplaceable_content(path)
+                    )
+                if path not in seen:
+                    seen.add(path)
+                    yield IntermediateStore(path, reason, is_listed=False)
 
     def delete(self, stores: Sequence[Path]) -> None:
         """Delete stores, after saving what later reports and runs need of them."""
@@ -89,12 +123,24 @@ class StoreCleaner:
 
         # Check again, as files may have changed while the user was asked for confirmation.
         remaking = StoreDependencies(self.config, self.folder)
+        unlisted = {store.path: store.kept for store in self._unlisted()}
         for store in stores:
-            if not store.name.startswith(TRASH_PREFIX):
+            if reason := unlisted.get(store):
+                raise StoreError(f"nothing was deleted, because of a change to {store}: {reason}", store)
+            if not (store in unlisted or store.name.startswith(TRASH_PREFIX)):
                 _require_deletable(store, remaking)
+        names = {name for name in self._stored_datasets() if name not in self.config.datasets}
         for store in progress(stores, len(stores), "deleting", "store"):
-            trash = store.rename(store.with_name(f"{TRASH_PREFIX}{uuid.uuid4().hex}"))
-            shutil.rmtree(trash)
+            remove(store.rename(store.with_name(f"{TRASH_PREFIX}{uuid.uuid4().hex}")))
+        arrange_exports(self.config, self.results)
+        for name in names:
+            forget_dataset(self.results, name)
+
+    def _stored_datasets(self) -> Iterator[str]:
+        """Yield the names of the datasets that have a converted store or a result."""
+        yield from (store.parents[1].name for store in unlisted_results(self.config, self.results))
+        converted = self.results.glob(layout.acquired_store(Path(), "[!.]*").as_posix())
+        yield from (store.name.removesuffix(".ome.zarr") for store in converted)
 
     def _existing_stores(self) -> list[Path]:
         acquired = layout.acquired_store(self.results, "*").parent
@@ -105,6 +151,8 @@ class StoreCleaner:
         for folder in (acquired, registered, *pair_folders, patches):
             pattern = "[!.]*.zarr" if folder == patches else "[!.]*.ome.zarr"
             paths += sorted([*folder.glob(pattern), *folder.glob(f"{TRASH_PREFIX}*")])
+        for folders in ("restored/*/*", "withdrawn", "withdrawn/*", "exported", "exported/*", "exported/*/*"):
+            paths += sorted(self.results.glob(f"{folders}/{TRASH_PREFIX}*"))
         return paths
 
     def _reasons_to_keep(self) -> Iterator[tuple[Path, str | None]]:
@@ -177,8 +225,13 @@ def _irreplaceable_content(store: Path) -> str | None:
     """Return why a store holds more than the workflow could make again, if it does."""
     if store.is_symlink():
         return "it is a link"
-    if not Manifest(store).is_ours and any(files_below(store)):
+    if not Manifest(store).is_ours and (store.is_file() or any(files_below(store))):
         return "it is not marked as made by emdiffuse"
+    if Manifest(store).first_changed_file():
+        return "it was changed after emdiffuse wrote it"
+    if store.is_file():
+        has_additions = hdf5_additions.is_hdf5(store) and hdf5_additions.find_additions(store)
+        return "it holds data that emdiffuse did not write" if has_additions else None
     if added := Manifest(store).additions:
         return f"emdiffuse did not write {added[0].relative_to(store)}"
     if attribute := next(iter(added_attributes(store)), None):
@@ -189,16 +242,29 @@ def _irreplaceable_content(store: Path) -> str | None:
 def format_cleaning_plan(stores: Sequence[IntermediateStore]) -> str:
     """Return which stores are kept and why, and which will be deleted, with their sizes."""
     lines = [f"Keeping {store.path}: {store.kept}." for store in stores if store.kept]
-    unneeded = [store.path for store in stores if not store.kept]
+    if left := [store.path for store in stores if store.kept and not store.is_listed]:
+        size = _format_size(sum(_freed_bytes(left)))
+        lines.append(f"Of these, {size} are no longer in the configuration, and can be deleted by hand.")
+    unneeded = [store for store in stores if not store.kept]
     if not unneeded:
         return "\n".join([*lines, "There is nothing to delete."])
-    sizes = _freed_bytes(unneeded)
-    lines.append("These stores will be deleted; they are made again if later work needs them:")
-    lines += [
-        f"{tqdm.format_sizeof(size, 'B'):>8}  {path}" for path, size in zip(unneeded, sizes, strict=True)
-    ]
-    lines.append(f"This frees {tqdm.format_sizeof(sum(sizes), 'B')}. Raw data, models and results are kept.")
+    sizes = dict(zip(unneeded, _freed_bytes([store.path for store in unneeded]), strict=True))
+    for is_listed in (True, False):
+        part = {store.path: size for store, size in sizes.items() if store.is_listed == is_listed}
+        if part and is_listed:
+            lines.append("These stores will be deleted; they are made again if later work needs them:")
+        elif part:
+            total = _format_size(sum(part.values()))
+            lines.append(f"These results and stores ({total}) are no longer listed, and will be deleted:")
+        lines += [f"{_format_size(size):>8}  {path}" for path, size in part.items()]
+    lines.append(
+        f"This frees {_format_size(sum(sizes.values()))}. Raw data, models and listed results are kept."
+    )
     return "\n".join(lines)
+
+
+def _format_size(size: int) -> str:
+    return str(tqdm.format_sizeof(size, "B"))
 
 
 def _freed_bytes(stores: Sequence[Path]) -> list[int]:
@@ -210,7 +276,7 @@ def _freed_bytes(stores: Sequence[Path]) -> list[int]:
     sizes = []
     for store in stores:
         size = 0
-        for file in files_below(store):
+        for file in [store] if store.is_file() else files_below(store):
             status = file.lstat()
             deleted_links[status.st_ino] += 1
             if deleted_links[status.st_ino] == status.st_nlink:

@@ -29,7 +29,7 @@ from emdiffuse.acquisition.conversion.remote import keep_recorded_checksum, remo
 from emdiffuse.config import Config, Dataset, layout
 from emdiffuse.config.reading import ALL_CHANNELS
 from emdiffuse.config.sources import MARKER_FILES, is_pattern, parse_source, source_files
-from emdiffuse.project.exports import existing_exports, export_stamp
+from emdiffuse.project.export_stamps import existing_exports, export_stamp
 from emdiffuse.project.running.data.losses import MAX_HASHED_BYTES, lost_files, sha256_of
 from emdiffuse.project.running.earlier_runs import without_permissions
 from emdiffuse.readers import open_stack
@@ -85,7 +85,7 @@ class RawInput:
         self.location = dataset.pairs.folder if dataset.pairs else dataset.source or ""
         self.store = store
         self._results = store.parent.parent
-        self._receipt = layout.workflow_state(self._results.parent) / "raw" / f"{name}.json"
+        self._receipt = layout.raw_receipt(self._results, name)
         self._confirmation_file = store.parent / f".{digest(store.name)}.confirmed"
         self.missing: EmdiffuseError | None = None
         self.files: list[Path] = []

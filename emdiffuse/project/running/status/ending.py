@@ -14,12 +14,14 @@ from emdiffuse.evaluation.findings import finding_lines, findings_by_dataset
 from emdiffuse.evaluation.provenance import has_current_check
 from emdiffuse.evaluation.report.captions import model_name
 from emdiffuse.evaluation.result_warnings import result_warnings, warning_lines
-from emdiffuse.project.exports import exported_file
+from emdiffuse.project.running.data.unlisted import unlisted_results
 from emdiffuse.project.running.status.jobs import ScheduledJob
 from emdiffuse.runtime.errors import escape_controls
 from emdiffuse.runtime.files.additions import json_or_empty
 from emdiffuse.runtime.files.atomic import write_json
 from emdiffuse.runtime.wording import abbreviated_list, plural
+from emdiffuse.stores.metadata import is_finished
+from emdiffuse.writers.export_record import export_of
 
 MAX_ROWS = 30
 """Most results in the table; the report has all."""
@@ -86,7 +88,8 @@ def print_results(
     has_untested = any(not has_current_check(item, results) for item in unchecked)
     if has_report and has_untested and config.check is None:
         lines.append("To test every result on its own data, add `check: true` to the configuration.")
-    if exports := [exported_file(Path(job.outputs[0])) for job in done if job.rule == "export_result"]:
+    exported = [item for item in config.restorations if ("export_result", item.key) in finished]
+    if exports := {_handed_over(config, results, item) for item in exported}:
         lines.append(f"Exported: {abbreviated_list(sorted(exports), 3)}")
     if has_report:
         lines.append(f"The report, to open in a browser: {layout.report(results)}")
@@ -94,6 +97,12 @@ def print_results(
         path = shlex.quote(max(stores, key=lambda row: row.new).path)
         lines.append(f"To look at a result: emdiffuse view {path}")
     print_lines(lines)
+
+
+def _handed_over(config: Config, results: Path, item: Restoration) -> Path:
+    """Return what is sent of a restoration: the folder of its group, or else its own export."""
+    path = export_of(config, results, item).path
+    return path.parent if config.datasets[item.dataset].group else path
 
 
 def _describe_restoration(
@@ -142,16 +151,7 @@ def print_unlisted(config: Config, folder: Path) -> None:
 
 
 def _unlisted_results(config: Config, folder: Path) -> Iterator[Path]:
-    results = folder / layout.RESULTS
-    listed = {layout.restored_store(results, item.dataset, item.label) for item in config.restorations}
-    for metadata in results.glob(f"{layout.restored_store(Path(), '*', '*').as_posix()}/zarr.json"):
-        if metadata.parent not in listed:
-            yield metadata.parent
-    listed_folders = {store.parent for store in listed}
-    for marker in results.glob(layout.export_marker(Path(), "*", "*").as_posix()):
-        export = exported_file(marker)
-        if export.exists() and marker.parent not in listed_folders:
-            yield export
+    yield from filter(is_finished, unlisted_results(config, folder / layout.RESULTS))
     for run in folder.glob(layout.training_run(Path(), "*").as_posix()):
         model = layout.model(folder, run.parent.name)
         if run.parent.name not in config.models and model.exists():

@@ -88,6 +88,7 @@ def test_changed_key_is_named_by_the_jobs_that_read_it_and_by_no_other(
     "changes",
     [
         {"datasets.a.alignment.tolerance": 1.0, "restorations.a/m.sampler.seed": 0},  # defaults, written out
+        {"datasets.a.notes": {"genotype": "wild type"}},
         {"models.own.training.steps": 5, "models.own.training.minutes": 1},  # lower limits
         {"models.own.training.checkpoint_minutes": 9, "models.own.training.accumulate": 2},
     ],

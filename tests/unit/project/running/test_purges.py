@@ -95,9 +95,9 @@ def test_lost_slice_of_an_export_is_written_again(with_manifest):
     (out / "slice_0000.tif").unlink()
     if with_manifest:
         (out / ".emdiffuse").unlink()
-    assert "was deleted" in lost_export(out)
+    assert "was deleted" in lost_export(Path("done"))
     export_result(*job)
-    assert lost_export(out) is None and (out / "slice_0000.tif").exists()
+    assert lost_export(Path("done")) is None and (out / "slice_0000.tif").exists()
     assert Path("exported-earlier-1").exists() == with_manifest
 
 
@@ -116,7 +116,7 @@ def test_export_that_is_cut_short_is_written_again():
     export_result(*job)
     content = out.read_bytes()
     cut(out)
-    assert lost_export(out) == "a.tif is cut short"
+    assert lost_export(Path("done")) == "a.tif is cut short"
     export_result(*job)
     assert out.read_bytes() == content
 

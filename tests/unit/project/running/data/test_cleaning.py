@@ -205,6 +205,6 @@ def test_plan_counts_a_shared_file_with_its_last_link():
         "These stores will be deleted; they are made again if later work needs them:",
         "    150B  first",
         "  2.00kB  second",
-        "This frees 2.15kB. Raw data, models and results are kept.",
+        "This frees 2.15kB. Raw data, models and listed results are kept.",
     ]
     assert format_cleaning_plan(stores[1:2]) == "Keeping needed: it is needed.\nThere is nothing to delete."

@@ -461,7 +461,7 @@ def test_stores_of_other_settings_other_datasets_and_unfinished_models_are_kept(
     for folder in (patches, other, trash):
         folder.mkdir(parents=True)
     waiting = dict.fromkeys((ACQUIRED, REGISTERED, patches), "the model own is not finished")
-    expected = {**waiting, other: "it is not part of the configuration", trash: None}
+    expected = {**waiting, other: "its raw data are unknown, so it could not be made again", trash: None}
     assert kept(complete_config(Config.model_validate(values))) == expected
 
 

@@ -68,18 +68,14 @@ def test_long_table_keeps_the_new_results_and_counts_those_left_out(capsys):
 
 
 def test_result_that_is_no_longer_listed_is_named_once_each_time_that_it_is_dropped(capsys):
-    Path("results/exported").mkdir(parents=True)
     for name in "ab":
         restored(name)
-        export = layout.exported_path(layout.RESULTS, name, "tiff")
-        export.touch()
-        layout.export_marker(layout.RESULTS, name, "m").write_text(f"0\ntiff\n{export}\n", encoding="utf-8")
     is_named = []
     for names in ("ab", "a", "a", "ab", "a"):
         print_unlisted(project(*names), Path())
         said = capsys.readouterr().err
-        is_named.append("restored/b/m" in said and "b.tif" in said)
-        assert "restored/a/m" not in said and "a.tif" not in said
+        is_named.append("restored/b/m" in said)
+        assert "restored/a/m" not in said
     assert is_named == [False, True, False, False, True]
 
 

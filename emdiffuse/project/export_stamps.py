@@ -1,0 +1,64 @@
+"""Recognise the exports of a project by their stamps, also if every other record of them is lost.
+
+A *stamp* is a text in the metadata of an export that identifies the result and the raw files behind it.
+"""
+
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from glob import escape
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from emdiffuse.config import layout
+from emdiffuse.config.restorations import DEFAULT_LABEL
+from emdiffuse.runtime.files.manifest import Manifest
+from emdiffuse.stores.provenance import digest
+
+if TYPE_CHECKING:
+    from emdiffuse.writers.stamps import Stamp
+
+MEASURED_LABEL = ".measured"
+"""Stands for the label of a restoration in the stamp of measured slices; no name begins with a dot."""
+
+
+def export_stamp(
+    restored: Path, raw_files: Sequence[Path], checksums: Mapping[Path, str] | None = None
+) -> Stamp:
+    """Return the stamp of the export of a result, which stays the same if the project moves."""
+    from emdiffuse.writers.stamps import Stamp, quick_checksums  # the workflow need not import the readers
+
+    kinds = [(file.parent, file.suffix) for file in raw_files]
+    # The slices have the folder and suffix of the first file; this leaves out a mask.
+    slices = [file for file, kind in zip(raw_files, kinds, strict=True) if kind == kinds[0]]
+    path_in_project = restored.parts[-3:]  # dataset, label and name of the store
+    stamp = Stamp("export", digest(path_in_project)[:12]).with_files(slices)
+    if checksums:
+        return stamp.with_content([checksums[file] for file in slices])
+    return stamp._replace(checksums=lambda: quick_checksums(slices))
+
+
+def exported_result(results: Path, file: Path) -> Path | None:
+    """Return the store that a project has exported to a file or folder; None for anything else."""
+    from emdiffuse.writers.stamps import parse_stamp
+
+    path_digest = parse_stamp(Manifest(file).history).path_digest
+    names = (re.sub(r"-earlier-\d+", "", name) for name in (file.name, file.parent.name))
+    stems = {name.removesuffix(ending) for name in names for ending in layout.EXPORT_EXTENSIONS.values()}
+    stores = (layout.restored_store(results, *parts) for stem in stems for parts in _readings(stem))
+    return next((store for store in stores if export_stamp(store, []).path_digest == path_digest), None)
+
+
+def _readings(name: str) -> Iterator[tuple[str, str]]:
+    """Yield each dataset and label that the name of an export may stand for."""
+    yield name, DEFAULT_LABEL
+    yield name.removeprefix(layout.measured_name("")), MEASURED_LABEL
+    for hyphen in re.finditer("-", name):
+        yield name[: hyphen.start()], name[hyphen.end() :]
+
+
+def existing_exports(results: Path, dataset: str) -> dict[Path, Path]:
+    """Return the exports of a dataset in any format and group, each with the path of its result."""
+    patterns = (f"{group}{escape(dataset)}*" for group in ("", "*/"))
+    files = (file for pattern in patterns for file in layout.delivery_folder(results).glob(pattern))
+    stores = {file: exported_result(results, file) for file in files if "-earlier-" not in file.name}
+    return {file: store for file, store in stores.items() if store and store.parents[1].name == dataset}

@@ -1,0 +1,60 @@
+"""The results and the datasets that the configuration no longer lists, such as a past order."""
+
+from contextlib import suppress
+from pathlib import Path
+
+from emdiffuse.config import Config, layout
+from emdiffuse.config.sources import parse_source
+from emdiffuse.project.export_stamps import exported_result
+from emdiffuse.project.jobs.receipts import receipt_file
+from emdiffuse.runtime.errors import EmdiffuseError
+from emdiffuse.runtime.files.moving import remove
+from emdiffuse.stores.provenance import recorded_sources
+from emdiffuse.writers.export_record import read_export
+
+
+def unlisted_results(config: Config, results: Path) -> list[Path]:
+    """Return the stores of the results that are no longer listed."""
+    listed = {layout.restored_store(results, item.dataset, item.label) for item in config.restorations}
+    return sorted(set(results.glob(layout.restored_store(Path(), "*", "*").as_posix())) - listed)
+
+
+def exports_of(store: Path, config: Config) -> list[Path]:
+    """Return the exports of an unlisted result, with earlier copies, but none that a listed one shares."""
+    results = store.parents[3]
+    dataset = store.parents[1].name
+    export = read_export(layout.export_marker(results, dataset, store.parent.name))
+    files = set(export.files if export else ())
+    if export and config.restorations_of(dataset):
+        files.discard(export.measured)
+    for file in layout.withdrawn_folder(results).glob("*"):
+        if dataset in file.name and exported_result(results, file) == store:
+            files.add(file)
+    return sorted(file for file in files if file.exists())
+
+
+def raw_data_loss(store: Path) -> str | None:
+    """Return why the raw data of a store may be gone, which only its own metadata can still tell."""
+    sources = []
+    with suppress(EmdiffuseError, OSError):
+        sources = recorded_sources(store)
+    for source in sources:
+        file = Path(source.path)
+        is_changed = file.is_file() and source.bytes not in (None, file.stat().st_size)
+        if not parse_source(source.path).remote and (is_changed or not file.exists()):
+            return f"its raw file {file} is gone or changed"
+    return None if sources else "its raw data are unknown"
+
+
+def forget_dataset(results: Path, dataset: str) -> None:
+    """Remove the records of a dataset whose stores are all deleted, so that a new one can have its name."""
+    stores = [layout.acquired_store(results, dataset), layout.registered_store(results, dataset)]
+    restored = layout.restored_store(results, dataset, "*").parents[1]
+    if any(store.exists() for store in stores) or any(restored.glob("*/*.zarr")):
+        return
+    records = [layout.metadata_copy(results, store) for store in stores]
+    records += [layout.portrait(results, dataset), layout.excerpt(results, dataset, "*").parent]
+    records += [receipt_file(results, f"{rule}/{dataset}") for rule in ("acquire", "register")]
+    records.append(layout.raw_receipt(results, dataset))
+    for record in records:
+        remove(record)
