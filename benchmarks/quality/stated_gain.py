@@ -25,7 +25,7 @@ from scipy.ndimage import gaussian_filter, map_coordinates
 from scipy.signal import lfilter
 from skimage.registration import optical_flow_ilk
 
-from benchmarks.support.data import Images, acquired, temporary_folder, to_uint8
+from benchmarks.support.data import Images, temporary_folder, to_uint8
 from benchmarks.support.tables import Table
 from emdiffuse.acquisition.image_pairs import acquire_pairs
 from emdiffuse.config import Alignment, read_config
@@ -36,7 +36,6 @@ from emdiffuse.enhance.check import volume_to_test
 from emdiffuse.enhance.choosing import judge
 from emdiffuse.enhance.lazy import Restored
 from emdiffuse.enhance.settings import Enhancement
-from emdiffuse.models.description import read_description
 from emdiffuse.patches.cut import cut_patches
 from emdiffuse.project.creation.initialise import InitOptions, initialise
 from emdiffuse.registration.register import register
@@ -88,9 +87,9 @@ class Trial:
     def adapt_to_pairs(self, inputs: Iterable[Images], targets: Iterable[Images]) -> None:
         self.adapt(self.write_pairs(inputs, targets))
 
-    def train_in_project(self, raw: Path, store: Path, images: bool = False) -> None:
+    def train_in_project(self, raw: Path, store: Path) -> None:
         """Train the denoiser that `init` proposes for some raw data, on their converted `store`."""
-        options = InitOptions((str(raw),), images=images, task="emdiffuse-n", minutes=self.minutes)
+        options = InitOptions((str(raw),), task="emdiffuse-n", minutes=self.minutes)
         initialise(self.folder / "run", options)
         config = read_config(self.folder / "run" / "config.yaml")
         model = with_training_defaults(config.models["denoise"], config.learns_from_noisy("denoise"))
@@ -222,19 +221,9 @@ def anisotropic(trial: Trial) -> Iterator[Row]:
     yield trial.row("vemdiffuse-a", trial.gain([truth[::4]], [truth], model="vemdiffuse", factor=4))
 
 
-def noisy_alone(trial: Trial) -> Iterator[Row]:
-    """The fast scans of the spheres; the slow ones only score the result."""
-    noisy, clean = (trial.read(f"kriss_sem_dwell_{role}")[:9, :256, :256] for role in ("noisy", "clean"))
-    store = acquired(noisy, trial.folder / "scans.ome.zarr", (1, 1, 1), images=True)
-    trial.train_in_project(trial.write("scans", noisy), store, images=True)
-    gain = trial.gain(noisy[:4], registered_truths(noisy[:4], clean[:4]), fit=True)
-    name, steps, used, reason, *gains = trial.judged_row("noisy images alone", noisy[0], gain)
-    yield name, steps, used, f"{read_description(trial.model).underperformance_warning}; {reason}", *gains
-
-
 TRIALS: dict[str, Callable[[Trial], Iterator[Row]]] = {
     trial.__name__: trial
-    for trial in (streaks, denoising, isotropic, anisotropic, noisy_alone, enlarging, stacks, project)
+    for trial in (streaks, denoising, isotropic, anisotropic, enlarging, stacks, project)
 }
 
 

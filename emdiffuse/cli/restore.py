@@ -234,7 +234,7 @@ def adapt(
     roles: RolesOption = None,
     overwrite: OverwriteOption = False,
 ) -> None:
-    """Fine-tune a model on your own image pairs, or on a volume without ground truth.
+    """Fine-tune a model on your own image pairs or clean images, or on a volume with gaps.
 
     The starting model is kept unless the new one is clearly better on a held-out part of the data.
     """

@@ -2,7 +2,7 @@
 
 A native model fine-tunes the pretrained one of its task, with small batches of small patches, which allow the
 most steps. It starts from scratch if it has ``init_from: null`` or a network of its own, or if it learns from
-noisy images alone. The U-Nets, plug-ins and our own pretraining (`examples`) get nothing from here.
+repeated scans. The U-Nets, plug-ins and our own pretraining (`examples`) get nothing from here.
 
 No default depends on the device or on `minutes`, except for `steps`: the training would otherwise begin again
 with another profile or a longer time. ``python -m benchmarks training`` measures these settings.
@@ -83,6 +83,7 @@ def _supervised_defaults(model: Model) -> Recipe:
         return {"training": {"optimizer": "muon"}}
     recipe = fine_tuning_defaults(model.task)
     recipe["training"]["init_from"] = start
+    # Models that were finished with these two removed keys must keep their settings.
     if model.patches.left_out_slices:
         recipe["patches"].pop("restored_planes", None)
     if model.patches.context:

@@ -108,7 +108,7 @@ class Entries(Section):
         return names
 
     def learns_from_noisy(self, model: str) -> bool:
-        """Return whether a denoiser is trained on noisy images alone, because some data have no ground truth.
+        """Return whether a denoiser is trained on noisy images alone, as it is on repeated scans.
 
         Any of its datasets that do have ground truth are then used only to evaluate it.
         """

@@ -62,11 +62,7 @@ class Patches(Section):
         description="Axes of an isotropic volume along which gaps are cut (vemdiffuse-i). Fine-tuning uses "
         "all three, which gives more patches, but samples then vary too little along z.",
     )
-    left_out_slices: bool = Field(
-        False,
-        description="For vemdiffuse-a on thin slices: also train along z, by leaving out every second "
-        "slice and predicting it from its neighbours. Twice the volume's factor must not exceed 12.",
-    )
+    left_out_slices: SkipJsonSchema[bool] = False  # see `removed_keys`
     restored_planes: bool = added_field(
         False,
         description="For vemdiffuse-a, and its default in fine-tuning: cut the lateral planes from blocks "
@@ -99,11 +95,7 @@ class Patches(Section):
         "when it is averaged over their depth. By default, those that the model restores and that have no "
         "ground truth; `[]` for none. A later change to these data does not repeat the training.",
     )
-    context: Literal[0, 1] = Field(
-        0,
-        description="Number of neighbouring slices on each side that a native volume denoiser "
-        "(emdiffuse-n) is shown with the slice that it restores.",
-    )
+    context: SkipJsonSchema[Literal[0, 1]] = 0  # see `removed_keys`
     limit: int = Field(
         20000,
         ge=1,
@@ -270,11 +262,7 @@ class Training(Section):
         "variance of its errors, and for images without a reverse process their grain. With 1, the starting "
         "model's mean is kept.",
     )
-    blind_spot: tuple[BlindSpotRadius, BlindSpotRadius] | None = Field(
-        None,
-        description="For noisy images alone: how many pixels on each side of a hidden one are hidden too, "
-        "along y and x. By default, as far as the noise is correlated; [0, 0] is Noise2Void.",
-    )
+    blind_spot: SkipJsonSchema[tuple[BlindSpotRadius, BlindSpotRadius] | None] = None  # see `removed_keys`
     validate_every: int = Field(500, ge=1, description="Steps between validations.")
     feed: SkipJsonSchema[str] = "auto"  # see `removed_keys`
     checkpoint_minutes: float = Field(2.0, gt=0, description="Minutes between saved states.")
@@ -325,7 +313,7 @@ class Model(Section):
     datasets: tuple[Name, ...] = Field(
         (),
         description="The training datasets. The model is never evaluated on them, except on slices that "
-        "`keep_every` left out. If one has no clean images, emdiffuse-n learns from noisy data alone.",
+        "`keep_every` left out.",
     )
     weights: PathText | None = Field(
         None,
@@ -450,36 +438,27 @@ class Model(Section):
             )
         if patches.axes != Patches().axes and self.task != "vemdiffuse-i":
             raise ValueError("`patches.axes` is for vemdiffuse-i; remove it")
-        if patches.left_out_slices and self.task != "vemdiffuse-a":
-            raise ValueError("`patches.left_out_slices` is for vemdiffuse-a; remove it")
-        trains_on_planes = self.task == "vemdiffuse-a" and not patches.left_out_slices
-        if patches.restored_planes and not trains_on_planes:
-            raise ValueError("`patches.restored_planes` is for vemdiffuse-a without `left_out_slices`")
+        if patches.restored_planes and self.task != "vemdiffuse-a":
+            raise ValueError("`patches.restored_planes` is for vemdiffuse-a; remove it")
         if patches.measured_planes and self.task != "vemdiffuse-a":
             raise ValueError("`patches.measured_planes` is for vemdiffuse-a; remove it")
         if patches.sections and self.task != "vemdiffuse-i":
             raise ValueError("`patches.sections` is for vemdiffuse-i; remove it")
-        if patches.context and self.task != "emdiffuse-n":
-            raise ValueError("`patches.context` is for emdiffuse-n; remove it")
 
     def _check_training_options(self) -> None:
         """Refuse the training options that do not suit the task."""
-        sees_single_images = not (self.volumetric or self.patches.context)
-        is_denoiser = self.task == "emdiffuse-n"
         noise = self.augmentation.scan_noise
         adds_scan_noise = noise is not None and noise.share > 0
-        if adds_scan_noise and not (is_denoiser and sees_single_images):
-            raise ValueError("`augmentation.scan_noise.share` is for denoisers of single images; remove it")
+        if adds_scan_noise and self.task != "emdiffuse-n":
+            raise ValueError("`augmentation.scan_noise.share` is for emdiffuse-n; remove it")
         if self.training.uncertainty_share == 1 and not self.is_fine_tuned:
             raise ValueError("`training.uncertainty_share: 1` leaves no steps for the mean; lower it")
-        if self.training.blind_spot and not is_denoiser:
-            raise ValueError("`training.blind_spot` is for emdiffuse-n; remove it")
-        if self.network.mean and not sees_single_images:
-            raise ValueError("`network.mean` is for single images; remove it")
+        if self.network.mean and self.volumetric:
+            raise ValueError("`network.mean` is for images; remove it")
         if self.network.detail_channels and not self.volumetric:
             raise ValueError("`network.detail_channels` is for volumes; remove it")
-        if self.network.reverse_process and not sees_single_images:
-            raise ValueError("`network.reverse_process` is for single images; remove it")
+        if self.network.reverse_process and self.volumetric:
+            raise ValueError("`network.reverse_process` is for images; remove it")
 
     @model_validator(mode="after")
     def _check_examples(self) -> Model:
@@ -490,11 +469,10 @@ class Model(Section):
             raise ValueError("`examples` names no dataset; give `simulated` or `recorded`, or remove it")
         if unknown := example_datasets - set(self.datasets):
             raise ValueError(f"`examples` names {min(unknown)}, which is not in `datasets`")
-        if self.examples.simulated and (self.task == "vemdiffuse-a" or self.patches.context):
+        if self.examples.simulated and self.task == "vemdiffuse-a":
             raise ValueError("`examples.simulated` is for single images and isotropic volumes; remove it")
         teacher = self.examples.teacher
-        sees_neighbours = self.volumetric or self.patches.context
-        if sees_neighbours and (self.examples.heavy or teacher):
+        if self.volumetric and (self.examples.heavy or teacher):
             raise ValueError("`examples.heavy` and `examples.teacher` are for single images; remove them")
         if teacher and not teacher.startswith(self.task):
             raise ValueError(f"`examples.teacher` has another task; name a version of {self.task}")

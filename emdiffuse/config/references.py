@@ -71,7 +71,6 @@ def check_model(config: Entries, name: str) -> None:
                 f"models.{name}.patches.sections: it needs volumes, and `training.init_from`; "
                 f"remove '{dataset}'"
             )
-    _check_noisy_training(config, name)
     _check_init_from(config, name)
 
 
@@ -175,26 +174,6 @@ def _check_restorable(config: Entries, key: str, restoration: Restoration) -> No
         anisotropy_factor(size, f"{key}.dataset", isotropic=origin.repairs_slices or bool(origin.without))
 
 
-def _check_noisy_training(config: Entries, name: str) -> None:
-    """Refuse a mix of repeated scans and single images, and `context` without neighbouring slices."""
-    model = config.models[name]
-    datasets = [config.datasets[dataset] for dataset in model.datasets]
-    has_scans = [dataset.pairs is not None and bool(dataset.pairs.scans) for dataset in datasets]
-    if any(has_scans) and not all(dataset.holds_pairs for dataset in datasets):
-        raise ValueError(
-            f"models.{name}.datasets: a model cannot learn from both repeated scans (`pairs.scans`) and "
-            "single images; train one model for each"
-        )
-    for dataset, dataset_name in zip(datasets, model.datasets, strict=True):
-        has_separate_images = dataset.pairs is not None or (dataset.images and not dataset.degrade)
-        skips_slices = dataset.degrade is not None and dataset.degrade.every > 1
-        if model.patches.context and (has_separate_images or skips_slices):
-            raise ValueError(
-                f"models.{name}.patches.context: '{dataset_name}' contains separate images, which have no "
-                "neighbouring slices; remove this key"
-            )
-
-
 def _check_init_from(config: Entries, name: str) -> None:
     """Refuse a model that starts from itself, directly or indirectly, or from a different network."""
     ancestor = name
@@ -216,7 +195,7 @@ def _network_structure(model: Model) -> tuple[object, ...]:
     network = model.network
     blocks = None if network.architecture == "native" else network.blocks
     sizes = (network.channels, network.multipliers, network.detail_channels, blocks, network.options)
-    return (model.volumetric, model.patches.context, network.architecture, *sizes)
+    return (model.volumetric, network.architecture, *sizes)
 
 
 def _require_known(key: str, name: str, names: dict[str, Any]) -> None:

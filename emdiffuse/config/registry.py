@@ -55,13 +55,8 @@ _UNET = ArchitectureSupport(
 ARCHITECTURES = {
     "native": ArchitectureSupport(
         _SIZE_KEYS
-        | {"network.mean", "network.reverse_process", "patches.context", "patches.restored_planes"}
-        | {
-            "network.detail_channels",
-            "patches.sections",
-            "training.blind_spot",
-            "training.uncertainty_share",
-        },
+        | {"network.mean", "network.reverse_process", "patches.restored_planes"}
+        | {"network.detail_channels", "patches.sections", "training.uncertainty_share"},
         losses=("mse", "even"),
     ),
     "unet": replace(_UNET, keys=_UNET.keys | {"patches.published_range", "patches.measured_planes"}),

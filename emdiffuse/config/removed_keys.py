@@ -8,8 +8,14 @@ import logging
 from collections.abc import Iterator
 from typing import Any
 
-from emdiffuse.config.settings import Section
+from emdiffuse.config.entries import Entries
+from emdiffuse.config.models import Model
+from emdiffuse.config.restorations import Restoration
 from emdiffuse.runtime.errors import ConfigError
+
+SCAN_AGAIN = "scan some fields twice, or also slowly, and give the folder of these pairs to `emdiffuse init`"
+SINGLE_SCANS = f"a denoiser no longer learns from single noisy scans; {SCAN_AGAIN}"
+STOPPED_TRAINING = " (emdiffuse 0.8.0 can finish a stopped training of this kind)"
 
 IGNORED_KEYS = {
     "decide": "every specimen is restored, with the steps that its data need",
@@ -23,14 +29,17 @@ IGNORED_KEYS = {
 REFUSED_KEYS = {
     "sampler.ensemble": "remove it, as the flips and rotations gained almost nothing",
     "real_slices": "name that model as the `denoiser`, with `sampler: {denoise_first: true}`",
+    "training.blind_spot": SCAN_AGAIN,
+    "patches.context": "remove it, as every denoiser can use the neighbouring slices when it restores",
+    "patches.left_out_slices": "remove it, so that the model learns from the lateral planes alone",
 }
 """The keys that asked for something that can no longer be computed, each with its remedy."""
 
 logger = logging.getLogger(__name__)
 
 
-def warn_of_removed_keys(values: dict[str, Any], where: str) -> None:
-    """Name each removed key of a valid configuration once, however many of its entries have it."""
+def warn_of_removed_keys(values: dict[str, Any], config: Entries, where: str) -> None:
+    """Name each removed key among the `values` of a configuration once, however many entries have it."""
     entries = [values, *values.get("models", {}).values(), *values.get("restorations", ())]
     written = {key for entry in entries for key in _dotted_keys(entry)}
     for key, effect in IGNORED_KEYS.items():
@@ -39,13 +48,17 @@ def warn_of_removed_keys(values: dict[str, Any], where: str) -> None:
     for key, remedy in REFUSED_KEYS.items():
         if key in written:
             logger.warning("%s: `%s` now only keeps finished work; for new work, %s", where, key, remedy)
+    for name, model in config.models.items():
+        if not (model.volumetric or all(config.datasets[data].holds_pairs for data in model.datasets)):
+            logger.warning("%s: '%s' can be used only if it is finished, as %s", where, name, SINGLE_SCANS)
 
 
-def refuse_removed_keys(entry: Section, name: str) -> None:
+def refuse_removed_keys(entry: Model | Restoration, name: str) -> None:
     """Refuse to compute anything for a model or a restoration that needs a removed key."""
+    note = STOPPED_TRAINING if isinstance(entry, Model) else ""
     for key in _dotted_keys(entry.model_dump(exclude_defaults=True)):
         if key in REFUSED_KEYS:
-            raise ConfigError(f"{name}: `{key}` was removed after emdiffuse 0.8.0; {REFUSED_KEYS[key]}")
+            raise ConfigError(f"{name}: `{key}` was removed; {REFUSED_KEYS[key]}{note}")
 
 
 def _dotted_keys(values: Any) -> Iterator[str]:

@@ -116,7 +116,7 @@ def validate(
     values = expand_sheet(values, search_folders)
     with errors_at_their_lines(values, where, search_folders):
         config = _validate_expanded(values, where, search_folders, require_raw)
-    warn_of_removed_keys(written, where)
+    warn_of_removed_keys(written, config, where)
     return config
 
 

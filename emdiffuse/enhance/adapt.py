@@ -16,8 +16,6 @@ Conventions
 * All stages work in ``.NAME.adapting`` beside the model; see `runtime.files.work_folders`.
 * The model folder is moved into place by renaming: whenever the work is killed, `out` is the earlier model,
   missing, or the new one. An earlier model is kept next to it, unless the new one continues it.
-* From a volume, a denoiser is trained with the neighbouring slices (`distillation`). One that was itself
-  trained on noisy images continues to predict hidden pixels (`training.blind_spot`).
 """
 
 import json
@@ -40,20 +38,17 @@ from emdiffuse.config import Alignment, Model
 from emdiffuse.config.datasets import Degrade
 from emdiffuse.config.migrations import migrate, with_format_version
 from emdiffuse.config.reading import PAIR_READING_KEYS, Reading
+from emdiffuse.config.removed_keys import SINGLE_SCANS, STOPPED_TRAINING, refuse_removed_keys
 from emdiffuse.config.settings import parse, parse_record
 from emdiffuse.config.shipped import model_ref, shipped_model_for
-from emdiffuse.decision.decision import are_distant
 from emdiffuse.decision.request import ascii_name
 from emdiffuse.enhance.adapt_choice import (
     TargetData,
-    apply_choice,
     choose_on_targets,
-    has_new_weights,
     log_verdict,
 )
 from emdiffuse.enhance.adapt_settings import proposed_model, usable_pair_count
 from emdiffuse.enhance.check import volume_to_test
-from emdiffuse.enhance.distillation import MIN_SLICES, estimate_gain, write_pairs
 from emdiffuse.enhance.earlier_adaptations import predates_recorded_settings, read_original_recipe
 from emdiffuse.enhance.hints import log_hint
 from emdiffuse.enhance.inputs import OpenedInput
@@ -64,7 +59,6 @@ from emdiffuse.models.backups import MODEL_FILES as MODEL_FILES
 from emdiffuse.models.card import CARD_FILE
 from emdiffuse.models.description import DESCRIPTION_FILE, read_description
 from emdiffuse.models.devices import resolve_device
-from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.saving import require_model_folder
 from emdiffuse.models.unfinished import ADAPTATION_FILE, SHORTEST_MINUTES, for_adaptation
 from emdiffuse.patches.cut import cut_patches
@@ -72,7 +66,6 @@ from emdiffuse.project.creation.opening import SourceOptions
 from emdiffuse.project.creation.proposal import (
     GivenModel,
     ModelProposal,
-    ModelToTrain,
     TrainingChoices,
     propose,
 )
@@ -99,10 +92,10 @@ from emdiffuse.runtime.progress import logger
 from emdiffuse.runtime.remedies import Remedy, corrected_command
 from emdiffuse.runtime.system import shell_command
 from emdiffuse.runtime.wording import abbreviated_list
+from emdiffuse.stores.metadata import is_finished
 from emdiffuse.stores.placement import UNKNOWN_PIXEL_SIZE
-from emdiffuse.stores.provenance import digest, read_provenance
+from emdiffuse.stores.provenance import ESTIMATED_TARGETS, digest, read_provenance
 from emdiffuse.stores.volume import open_volume
-from emdiffuse.training.choice import choose
 from emdiffuse.training.launch import TrainingJob, train_locally
 from emdiffuse.training.provenance import SETTINGS_FILE, training_identity
 from emdiffuse.training.resuming import CURVES_FOLDER, STATE_FILES, copy_curves, copy_states
@@ -161,6 +154,7 @@ def adapt(
     model = proposed_model(proposal, settings, minutes, seed, predates_recorded_settings(recorded))
     if recorded and not predates_recorded_settings(recorded):
         model = _with_recorded_recipe(model, recorded, settings, out)
+    _refuse_removed_recipe(model, out)
     state: dict[str, Any] = {
         "settings": ResolvedSettings.of(settings).as_json(),
         "recipe": model.model_dump(mode="json", exclude={"datasets": True, "training": {"init_from"}}),
@@ -169,7 +163,7 @@ def adapt(
     }
 
     # Check the inputs and the output, and decide how many pairs to take.
-    inputs = [] if pairs else [_open_dataset(data, settings, proposal) for data in proposal.sources]
+    inputs = [] if pairs else [_open_dataset(data, settings) for data in proposal.sources]
     _require_free(out, [*(Path(path) for path in paths), *(path for data in inputs for path in data.inputs)])
     if recorded is not None:
         state["pairs"] = recorded.get("pairs")  # earlier versions took all
@@ -262,7 +256,7 @@ def _proposal(datasets: Sequence[RawData], settings: Enhancement) -> ModelPropos
     return proposal
 
 
-def _open_dataset(data: RawData, settings: Enhancement, proposal: ModelProposal) -> OpenedInput:
+def _open_dataset(data: RawData, settings: Enhancement) -> OpenedInput:
     """Open a dataset with the settings of the starting model, and warn of problems for the training."""
     path = data.typed_path
     opened = OpenedInput(path, settings)
@@ -272,23 +266,7 @@ def _open_dataset(data: RawData, settings: Enhancement, proposal: ModelProposal)
     start = read_description(settings.given_model)
     if start.fills_gaps and data.anisotropic and start.only_interpolates(data.ratio, settings.sampler):
         logger.warning("%s: its gaps are only interpolated, so this model will not restore it", path)
-    if _uses_distillation(proposal, settings) and data.shape[0] < MIN_SLICES:
-        raise DataError(
-            f"{path}: a denoiser learns from neighbouring slices, and needs {MIN_SLICES} or more; to "
-            "train it on separate noisy images, make a project with `emdiffuse init --train`"
-        )
-    if _uses_distillation(proposal, settings) and are_distant(opened.survey.slice_distance):
-        raise DataError(
-            f"{path}: the slices lie so far apart that a denoiser would learn from them to erase fine "
-            "tissue; give pairs with clean images, or make a project with `emdiffuse init --images --train`"
-        )
     return opened
-
-
-def _uses_distillation(proposal: ModelProposal, settings: Enhancement) -> bool:
-    """Return whether a denoiser is trained on targets that are estimated from neighbouring slices."""
-    is_noisy = isinstance(proposal.model, ModelToTrain) and proposal.model.noisy
-    return is_noisy and read_description(settings.given_model).learned_from != "hidden pixels"
 
 
 def _store_paths(job: TrainingJob, number: int) -> tuple[Path, Path]:
@@ -337,7 +315,7 @@ def _select_pairs(data: RawData, pairs: PairListing, count: int) -> dict[str, li
 def _train_without_pairs(
     inputs: Sequence[OpenedInput], proposal: ModelProposal, job: TrainingJob, settings: Enhancement
 ) -> None:
-    """Train on the data themselves, on degraded copies, or on targets from their neighbouring slices."""
+    """Train on degraded copies of clean images, or on volumes themselves, and test the result."""
     volumes, pairs = zip(*(_store_paths(job, number) for number in range(len(inputs))), strict=True)
     for data, volume in zip(inputs, volumes, strict=True):
         data.acquire(volume)
@@ -345,20 +323,10 @@ def _train_without_pairs(
         for derived, clean, out in zip(proposal.derived, volumes, pairs, strict=True):
             degrade(clean, parse(Degrade, derived.keys["degrade"]), out, derived.name, images=False)
         _train(job, pairs)
-        is_for_noisier_images = job.model.task == "emdiffuse-n"
-        choose_on_targets(_targets(inputs, proposal, job, settings), job, not is_for_noisier_images)
-    elif _uses_distillation(proposal, settings):  # a noisy volume, whose targets are estimated
-        noisy = [with_tissue_mask(open_volume(volume), settings.tissue_mask) for volume in volumes]
-        start = RestorationModel.load(settings.given_model.folder, resolve_device(settings.device))
-        with with_user_paths({}, quiet=True):
-            _train(job, [write_pairs(volume, start, out) for volume, out in zip(noisy, pairs, strict=True)])
-        if has_new_weights(job):
-            measurement = estimate_gain(noisy, start, job.experiment / "best")
-            apply_choice(choose("noisy stack", measurement), job)
-    else:  # self-supervised training on the data themselves
+    else:
         _train(job, volumes, settings.tissue_mask)
-        if job.model.volumetric:
-            choose_on_targets(_targets(inputs, proposal, job, settings), job)
+    is_for_noisier_images = job.model.task == "emdiffuse-n"
+    choose_on_targets(_targets(inputs, proposal, job, settings), job, not is_for_noisier_images)
 
 
 def _targets(
@@ -473,6 +441,14 @@ def _with_recorded_recipe(
             out,
         )
     return model
+
+
+def _refuse_removed_recipe(model: Model, out: Path) -> None:
+    """Refuse to touch the work of a stopped adaptation whose kind of training has been removed."""
+    refuse_removed_keys(model, str(out))
+    pairs = work_folder(out, "adapting") / "pairs.zarr"
+    if is_finished(pairs) and read_provenance(pairs).name == ESTIMATED_TARGETS:
+        raise DataError(f"{out}: {SINGLE_SCANS}{STOPPED_TRAINING}")
 
 
 def _recorded_settings(recorded: dict[str, Any], out: Path) -> ResolvedSettings:

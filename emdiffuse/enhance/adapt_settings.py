@@ -1,9 +1,8 @@
 """Choose the training recipe of `adapt`, for a training run that is limited only by time.
 
 A *recipe* is a dictionary with the sections `patches`, `augmentation`, `network` and `training` of a model's
-configuration. The recipe of `emdiffuse init` is used wherever it applies. This module has two extra recipes:
-one for the networks of the EMDiffuse paper (the *published* ones), whose own recipe needs days, and one for
-denoisers that are trained on noisy slices.
+configuration. The recipe of `emdiffuse init` is used wherever it applies. This module has an extra recipe
+for the networks of the EMDiffuse paper (the *published* ones), whose own recipe needs days.
 
 In a recipe, `mean_share` is the fraction of examples that train the posterior mean, rather than sampling.
 """
@@ -15,19 +14,16 @@ from emdiffuse.config import Model, Patches
 from emdiffuse.config.settings import parse
 from emdiffuse.enhance.earlier_adaptations import with_first_limits
 from emdiffuse.enhance.settings import Enhancement
-from emdiffuse.imaging.slabs import slab_depth
 from emdiffuse.models.description import ModelDescription, read_description
 from emdiffuse.models.devices import resolve_device
-from emdiffuse.models.specs import NativeSpec
-from emdiffuse.patches.gaps import gap_length, left_out_factor
+from emdiffuse.patches.gaps import gap_length
 from emdiffuse.project.creation.proposal import ModelProposal, ModelToTrain
 from emdiffuse.project.creation.settings import fine_tuning_settings, fitting_patch_size, smallest_shape
-from emdiffuse.runtime.errors import ConfigError
-from emdiffuse.training.recipes import DeviceKind, fit_to_time_budget, gpu_settings, local_cpu_kind
+from emdiffuse.training.recipes import DeviceKind, fit_to_time_budget, local_cpu_kind
 from emdiffuse.training.starting_model import inherited_network_settings
 
 DEFAULT_PATCHES = Patches(size=64, limit=4000)
-"""Largest size and number of patches in the two extra recipes. One core uses fewer in ten minutes."""
+"""Largest size and number of patches in the extra recipe. One core uses fewer in ten minutes."""
 TRAINING_SCHEDULE = {
     "learning_rate": 3e-4,
     "warmup": 50,
@@ -35,8 +31,6 @@ TRAINING_SCHEDULE = {
     "validate_every": 50,
     "checkpoint_minutes": 0.5,
 }
-SPLIT_MARGIN_ROWS = 16
-"""Rows between the training part and the validation part of a slice."""
 MIN_PAIRS = 8
 """Minimum number of pairs, however short the time is, so that two fields can be held out."""
 SECONDS_PER_PAIR = 4
@@ -60,18 +54,13 @@ def proposed_model(
     network = inherited_network_settings(start)
     device: DeviceKind = "gpu" if _has_gpu(settings) else local_cpu_kind()
 
-    # Choose one of the three recipes. Only a model that fills the gaps between slices has `factors`.
-    if model.noisy:
-        keys = _noisy_slices_recipe(proposal, description, start)
-        if device == "gpu" and not is_first_recipe:
-            _, gpu_training = gpu_settings(DEFAULT_PATCHES.size)
-            keys["training"] |= gpu_training
-    elif model.factors and (is_first_recipe or network["architecture"] != "native"):
+    # Only a model that fills the gaps between slices has `factors`.
+    if model.factors and (is_first_recipe or network["architecture"] != "native"):
         keys = _interpolated_planes_recipe(proposal, model.factors, description, settings.thickness)
     else:
         keys = fine_tuning_settings(proposal, model, start, device)
 
-    # Add the settings that all recipes share.
+    # Add the settings that both recipes share.
     if model.factors:
         keys["factor"] = model.factors
     keys["network"] = network | keys.get("network", {})
@@ -93,47 +82,16 @@ def _has_gpu(settings: Enhancement) -> bool:
     return resolve_device(settings.device).startswith("cuda")
 
 
-def _noisy_slices_recipe(proposal: ModelProposal, start: ModelDescription, name: str) -> dict[str, Any]:
-    """Return the recipe of a denoiser that is trained without clean images.
-
-    A starting model that was trained to predict hidden pixels continues to do so. Any other is trained on
-    targets that are estimated from neighbouring slices (`distillation`).
-    """
-    size = fitting_patch_size(DEFAULT_PATCHES, smallest_shape(proposal), SPLIT_MARGIN_ROWS)
-    patches = {"size": size, "limit": DEFAULT_PATCHES.limit, "context": start.context}
-    if start.learned_from == "hidden pixels":
-        blind_spot = getattr(start.network, "blind_spot", None)
-        return {"patches": patches, "training": {**TRAINING_SCHEDULE, "blind_spot": blind_spot}}
-    if not start.denoises_images:
-        raise ConfigError(f"--model {name}: it cannot be adapted without ground truth; give image pairs")
-    has_own_mean = getattr(start.network, "mean", None) or start.has_variance
-    return {
-        "patches": patches | {"overlap": 0.0},
-        "augmentation": {"transposition": False},  # scan noise has a direction
-        "training": {**TRAINING_SCHEDULE, "mean_share": 1.0 if has_own_mean else 0.75},
-    }
-
-
 def _interpolated_planes_recipe(
     proposal: ModelProposal, factors: tuple[int, ...], start: ModelDescription, thickness: float
 ) -> dict[str, Any]:
     """Return the recipe of a published network that fills gaps."""
-    # Training may also leave out every second slice and predict it. That doubles the anisotropy factor, so
-    # the network must support this factor, and the slices must be thin.
-    ratio = proposal.sources[0].ratio
-    doubled_factor = left_out_factor(ratio)
-    covers_doubled_factor = (
-        isinstance(start.network, NativeSpec)
-        and doubled_factor
-        and doubled_factor <= start.network.factors[1]
-    )
-    uses_left_out_slices = bool(covers_doubled_factor) and slab_depth(ratio, thickness) == 1
     size = fitting_patch_size(
         DEFAULT_PATCHES, smallest_shape(proposal), max(factors), gap_length(max(factors), thickness)
     )
     return {
         "thickness": thickness,
-        "patches": {"size": size, "limit": DEFAULT_PATCHES.limit, "left_out_slices": uses_left_out_slices},
+        "patches": {"size": size, "limit": DEFAULT_PATCHES.limit},
         "augmentation": {"gain": 0.3, "brightness_jump": 0.03, "disturbances": start.corrects_slices},
         "training": {**TRAINING_SCHEDULE, "mean_share": 0.75},
     }

@@ -38,7 +38,6 @@ from emdiffuse.decision.decision import (
     only_denoising,
 )
 from emdiffuse.decision.steps import Decision, Denoise, Enlarge, Step
-from emdiffuse.enhance.distillation import MIN_SLICES
 from emdiffuse.enhance.lazy import Restored
 from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.evaluation.checks.binned_copy import EnlargedRegion, measure_enlargement
@@ -136,8 +135,7 @@ def check_volume(
         return check_enlargement(volume, decision, name)
     result = check_noise(volume, decision, name, second)
     gain = _gain_in_stack(volume, decision, [removal.window for removal in result.removals])
-    usable = volume.array.shape[0] - len(volume.facts.missing)
-    return replace(result, stack_gain=gain, adaptable=gain is not None and usable >= MIN_SLICES)
+    return replace(result, stack_gain=gain)
 
 
 def _uses_own_network_in_narrow_gaps(volume: Volume, decision: EnhancementDecision) -> bool:

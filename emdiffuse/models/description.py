@@ -430,8 +430,8 @@ class ModelDescription(Record):
         return (
             f"its pixels are {size:g} nm, but {self.name or 'the model'} learned from pixels of "
             f"{trained_range} nm, where tissue looks different: compare the result with the input"
-            f"{bin_first}, or train the model on images like these (`emdiffuse adapt`, or `init_from` in "
-            "a configuration)"
+            f"{bin_first}, or fine-tune the model on such data with `emdiffuse adapt`, for which a "
+            "denoiser needs pairs"
         )
 
     def noise_warning(self, noise: float) -> str | None:

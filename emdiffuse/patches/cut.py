@@ -30,19 +30,19 @@ from contextlib import nullcontext
 from functools import cached_property
 from itertools import islice
 from pathlib import Path
-from typing import Any, Literal
+from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.config import Model
+from emdiffuse.config.removed_keys import SINGLE_SCANS, STOPPED_TRAINING, refuse_removed_keys
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.patches.blocks import Blocks, write_blocks
-from emdiffuse.patches.correlation import noise_correlation
 from emdiffuse.patches.earlier_stores import patches_as_blocks
 from emdiffuse.patches.gaps import BLOCK_SCALE_RANGE, GapSource
 from emdiffuse.patches.held_out import write_regions
-from emdiffuse.patches.images import NoisySource, PairSource
+from emdiffuse.patches.images import PairSource
 from emdiffuse.patches.lateral import RestoredSource, resumable_restoration
 from emdiffuse.patches.origins import (
     ORIGIN_COLUMNS,
@@ -62,7 +62,7 @@ from emdiffuse.runtime.paths import local_path
 from emdiffuse.runtime.progress import logger, progress
 from emdiffuse.runtime.threads import ThreadSafeCache
 from emdiffuse.stores.array import Array, create_array
-from emdiffuse.stores.facts import LateralPlanes, NoiseCorrelation, PatchMetadata, parse_metadata
+from emdiffuse.stores.facts import LateralPlanes, PatchMetadata, parse_metadata
 from emdiffuse.stores.pairs import holds_pairs
 from emdiffuse.stores.provenance import SourceFile, reuse_if_current, sources_as_json
 from emdiffuse.stores.volume import open_volume, read_store_metadata, write_group
@@ -71,11 +71,8 @@ PATCHES_PER_SHARD = 64
 """Patches in one file of the store."""
 FIXED_PATCHES = 256
 """Largest number of fixed patches of each split."""
-CORRELATION_IMAGES = 16
-"""Images per dataset in which the noise correlation is measured."""
 MAX_DECODED_POOLS = 4
 """Pools of blocks that a process keeps: 2 GB, of the 6 GB that a training job requests for it."""
-SelfSupervision = Literal["hidden pixels", "second scan"]
 
 
 def cut_patches(
@@ -110,14 +107,15 @@ def cut_patches(
     """
     stores = [local_path(store) for store in stores]
     out = local_path(out)
+    refuse_removed_keys(model, str(out))
     model = settings_for_store(model, out)
     masks = [(tissue_masks or {}).get(name) for name in model.datasets]
     datasets = zip(stores, validation_flags(model), masks, strict=True)
     sources = [_open_source(path, model, held_out, mask) for path, held_out, mask in datasets]
-    supervision = _set_up_self_supervision(sources)
+    is_noisy = _set_up_repeated_scans(sources)
     zoom = _common_zoom(sources)
     provenance = patches_provenance(model, [source.made for source in sources])
-    training_files = _training_files(sources, supervision)
+    training_files = _training_files(sources, is_noisy)
     if reuse_if_current(
         out,
         current_provenance=lambda: provenance,
@@ -151,9 +149,8 @@ def cut_patches(
             columns=ORIGIN_COLUMNS,
             sources=training_files,
             section_sources=section_files,
-            noisy=supervision,
-            measured=not supervision or any(source.validation_only for source in sources),
-            noise=_measure_correlation(sources) if supervision == "hidden pixels" else None,
+            noisy="second scan" if is_noisy else None,
+            measured=not is_noisy or any(source.validation_only for source in sources),
             pixels=_pixel_size_range(sources, model),
             lateral=lateral,
             zoom=zoom,
@@ -204,34 +201,26 @@ def _open_source(path: Path, model: Model, validated: bool, tissue_mask: Any) ->
         return source_class(path, model, validated, tissue_mask)
     if holds_pairs(path):
         return PairSource(path, model, validated)
-    return NoisySource(path, model, validated, tissue_mask)
+    if model.task == "emdiffuse-n":
+        raise DataError(f"{path}: {SINGLE_SCANS}{STOPPED_TRAINING}")
+    raise DataError(f"{path}: {model.task} learns from image pairs, but this is a volume")
 
 
-def _set_up_self_supervision(sources: list[PatchSource]) -> SelfSupervision | None:
-    """Return the kind of self-supervision that the datasets need, or None if all have ground truth.
+def _set_up_repeated_scans(sources: list[PatchSource]) -> bool:
+    """Return whether some datasets are repeated scans, which have no ground truth.
 
-    With self-supervision, any pairs with clean images are marked as validation data, and nothing is held out
-    of the noisy datasets.
+    Any pairs with clean images are then marked as validation data, and nothing is held out of the scans.
     """
-    pairs = [s for s in sources if isinstance(s, PairSource)]
-    scans = [s for s in pairs if s.facts.scans]
-    singles = [s for s in sources if isinstance(s, NoisySource)]
-    if scans and singles:
-        raise DataError(
-            f"{singles[0].path}: a model cannot learn from both these single noisy images and the repeated "
-            f"scans of {scans[0].path}; train one model for each"
-        )
-    if not scans and not singles:
-        return None
-    clean = [s for s in pairs if s not in scans]
-    for source in clean:
-        source.validation_only = True
-    if clean:
-        for noisy_source in (*scans, *singles):
-            noisy_source.validated = False
+    scans = [source for source in sources if isinstance(source, PairSource) and source.facts.scans]
+    clean = [source for source in sources if source not in scans]
+    if scans and clean:
+        for source in clean:
+            source.validation_only = True
+        for source in scans:
+            source.validated = False
         names = ", ".join(str(source.path) for source in clean)
         logger.info("%s: the clean images are only used to evaluate, not to train", names)
-    return "second scan" if scans else "hidden pixels"
+    return bool(scans)
 
 
 def _common_zoom(sources: list[PatchSource]) -> int | None:
@@ -245,10 +234,10 @@ def _common_zoom(sources: list[PatchSource]) -> int | None:
     return next((scale for scale in paths if scale > 2), None)
 
 
-def _training_files(sources: list[PatchSource], noisy: SelfSupervision | None) -> tuple[SourceFile, ...]:
-    """Return the raw files that the model is trained on; with self-supervision, they are marked as noisy."""
+def _training_files(sources: list[PatchSource], is_noisy: bool) -> tuple[SourceFile, ...]:
+    """Return the raw files that the model is trained on; repeated scans are marked as noisy."""
     files = [file for source in sources if not source.validation_only for file in source.facts.sources]
-    if noisy:
+    if is_noisy:
         files = [file.but(seen_as=file.seen_as or "noisy") for file in files]
     return tuple(files)
 
@@ -272,18 +261,6 @@ def _describe_lateral_planes(volumes: list[RestoredSource]) -> LateralPlanes:
             planes.objection,
         )
     return planes
-
-
-def _measure_correlation(sources: list[PatchSource]) -> NoiseCorrelation:
-    """Measure and log the noise correlation of single noisy images."""
-    noisy = [source for source in sources if isinstance(source, NoisySource)]
-    correlation = noise_correlation(image for source in noisy for image in source.samples(CORRELATION_IMAGES))
-    logger.info(
-        "the noise of neighbouring pixels is correlated by %.2f along x, the fast scan axis, and by %.2f "
-        "along y",
-        correlation.x[0], correlation.y[0],
-    )  # fmt: skip
-    return correlation
 
 
 def _draw_fixed_patches(sources: list[PatchSource], model: Model) -> list[PatchOrigin]:

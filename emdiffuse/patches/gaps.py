@@ -18,10 +18,6 @@ Conventions
   their true shape, and is mirrored if it is shorter than a patch. For restored planes, see `patches.lateral`.
 * With `patches.measured_planes`, y is depth and each row of a plane is a slice, so structures are flattened
   (Lu et al., doi 10.1038/s41467-024-49125-z).
-* With `patches.left_out_slices`, vemdiffuse-a also trains on gaps along z, of twice the volume's factor:
-  every second slice is left out and is the target between its neighbours. These planes are as sharp as those
-  that the model is applied to, whereas the lateral ones are partly interpolated; but they are fewer. Slices
-  must be thin: a thick slice is an average of the target slices.
 * Validation uses the far end of a volume: along z for vemdiffuse-i, and along y for vemdiffuse-a, whose
   volumes have few slices. A margin of one gap separates it from the training region.
 * A volume contributes only the factors that it is large enough for.
@@ -39,7 +35,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.config import MAXIMUM_FACTOR, Model, anisotropy_factor
+from emdiffuse.config import Model, anisotropy_factor
 from emdiffuse.config.instruments import MAX_ISOTROPIC_RATIO
 from emdiffuse.core.boxes import Box, expand, shape_of
 from emdiffuse.imaging.fill import inner_rectangle
@@ -75,7 +71,6 @@ class GapSource(VolumeSource):
 
     * stretch: the anisotropy factor; 1 for an isotropic volume.
     * rows_per_slice: rows of a lateral plane per slice of the volume.
-    * left_out: the factor of gaps made by leaving out every second slice, or None if there are none.
 
     It inherits the user's settings (`model`), the side of a patch (`size`), the opened `volume` with its
     `shape` and its metadata (`facts`), and whether a part is held out for validation (`validated`).
@@ -96,18 +91,10 @@ class GapSource(VolumeSource):
         else:
             self.stretch = 1.0
         self.rows_per_slice = 1.0 if model.patches.measured_planes else self.stretch
-        has_thin_slices = slab_depth(self.stretch, self.facts.thickness) == 1
-        doubled_factor = left_out_factor(self.stretch)
-        self.left_out = (
-            doubled_factor if model.patches.left_out_slices and has_thin_slices and depth >= 3 else None
-        )
 
     def extent(self, origin: PatchOrigin) -> Sequence[int]:
-        """Return the extent (z, y, x) of a patch in voxels; a left-out slice includes its two neighbours."""
-        size = self.size
-        if has_left_out_target(origin, self.model):
-            return 3, size, size
-        sides = [self.length(origin.factor) if i == origin.axis else size for i in range(3)]
+        """Return the extent (z, y, x) of a patch in voxels."""
+        sides = [self.length(origin.factor) if i == origin.axis else self.size for i in range(3)]
         if self.stretch > 1:
             sides[0] = self._slices_in_plane
         return sides
@@ -154,9 +141,6 @@ class GapSource(VolumeSource):
                 "or a smaller `patches.size` or `factor`"
             )
         yield from grids
-        if self.left_out is not None:
-            along_z = PatchOrigin(number, axis=0, z=0, y=0, x=0, factor=self.left_out, split=split)
-            yield from self._grids_of_kind(along_z)
 
     def blocks(self) -> NDArray[np.float16]:
         """Return blocks of tissue (N, z, y, x) from the training region, in which gaps are simulated."""
@@ -241,11 +225,10 @@ class GapSource(VolumeSource):
     def _grids_of_kind(self, kind: PatchOrigin) -> Iterator[OriginGrid]:
         """Yield the grids of origins at which gaps with the axis, factor and split of `kind` fit.
 
-        Each run of intact slices has its own grid, and so has each left-out slice.
+        Each run of intact slices has its own grid.
         """
         extent = self.extent(kind)
-        is_left_out = has_left_out_target(kind, self.model)
-        is_lateral = self.stretch > 1 and not is_left_out
+        is_lateral = self.stretch > 1
         for part in self._split_boxes(kind.split):
             stops = [side.stop for side in part]
             if is_lateral:  # a volume with too few slices is mirrored along z
@@ -258,7 +241,7 @@ class GapSource(VolumeSource):
             may_repeat = is_lateral and self.model.patches.measured_planes
             intact = [z for z in zs if may_repeat or not self._overlaps_missing(z, z + extent[0])]
             if intact and ys and xs:
-                breaks = np.flatnonzero((np.diff(intact) > 1) | is_left_out) + 1
+                breaks = np.flatnonzero(np.diff(intact) > 1) + 1
                 yield from (
                     OriginGrid(kind, (range(run[0], run[-1] + 1), ys, xs)) for run in np.split(intact, breaks)
                 )
@@ -271,13 +254,7 @@ class GapSource(VolumeSource):
         return voxel_flaws(self.volume, box)
 
     def planes(self, origin: PatchOrigin, box: Box) -> NDArray[np.float32]:
-        """Return the slices of the gaps in a box, with the gaps' axis as depth.
-
-        For a left-out slice: the seven slices around it; absent or untrusted ones are replaced by the nearest
-        trusted slice.
-        """
-        if has_left_out_target(origin, self.model):
-            return self._neighbourhood(origin, box)
+        """Return the slices of the gaps in a box, with the gaps' axis as depth."""
         values = self._read(expand(box, margin=0, shape=self.shape))  # the box, clipped to the volume
         if self.model.patches.measured_planes:
             values = mirror_pad(values, self._plane_height(box))
@@ -298,35 +275,13 @@ class GapSource(VolumeSource):
         sides = [range(first, last + 1), *others]
         return [sides.pop(origin.axis), *sides]
 
-    def _neighbourhood(self, origin: PatchOrigin, box: Box) -> NDArray[np.float32]:
-        """Return seven slices: the left-out one, which is ``origin.z + 1``, and three on either side."""
-        # An absent or missing outer neighbour is replaced by the inner one, as at the ends of a volume.
-        before = origin.z
-        after = before + 2
-        first = before - 2
-        last = after + 2
-        if first < 0 or self._overlaps_missing(first, before):
-            first = before
-        if last >= self.shape[0] or self._overlaps_missing(after + 1, last + 1):
-            last = after
-        values = self._read((slice(first, last + 1), *box[1:]))
-        slice_numbers = np.arange(before - 2, after + 3).clip(first, last)
-        return values[slice_numbers - first]
-
     def cut(self, origin: PatchOrigin) -> Patch:
         """Cut the gap at an origin; see `gap_from_planes`."""
         return gap_from_planes(self.planes(origin, self.box(origin)), origin, self.model)
 
 
-def has_left_out_target(origin: PatchOrigin, model: Model) -> bool:
-    """Return whether the target of a patch is a left-out real slice."""
-    return model.task == "vemdiffuse-a" and origin.axis == 0
-
-
 def with_random_thickness(origin: PatchOrigin, model: Model, random: np.random.Generator) -> PatchOrigin:
     """Draw the slice thickness of a gap, and whether it is the first of a volume."""
-    if has_left_out_target(origin, model):
-        return origin
     permille, end = draw_thickness(model, origin.factor, random)
     return origin._replace(permille=permille, end=end)
 
@@ -338,8 +293,6 @@ def gap_from_planes(planes: NDArray[np.float32], origin: PatchOrigin, model: Mod
     model's deepest gap.
     """
     depth = max(len(target_slices(f, slab_depth(f, model.thicknesses[1]), end=True)) for f in model.factors)
-    if has_left_out_target(origin, model):
-        return cut_gap(planes, factor=2, window=1, end=False, depth=depth)
     window = slab_depth(origin.factor, thickness=origin.permille / 1000)
     return cut_gap(planes, origin.factor, window, end=bool(origin.end), depth=depth)
 
@@ -384,15 +337,6 @@ def cut_gap(stack: NDArray[np.float32], factor: int, window: float, end: bool, d
     positions = np.full(depth, np.nan, np.float32)
     positions[: len(indices)] = (np.array(indices) - factor - (window - 1) / 2) / factor
     return Patch(condition, target, positions)
-
-
-def left_out_factor(ratio: float) -> int | None:
-    """Return the factor of gaps in which every second slice is left out, or None if it is too large.
-
-    `ratio` is the slice spacing divided by the pixel size.
-    """
-    factor = round(2 * ratio)
-    return factor if ratio > 1 and factor <= MAXIMUM_FACTOR else None
 
 
 def target_slices(factor: int, window: float, end: bool) -> range:

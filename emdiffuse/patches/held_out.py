@@ -124,7 +124,7 @@ def validation_boxes(
         if origin.split != VALIDATION:
             continue
         source = sources[origin.dataset]
-        if isinstance(source, PairSource) and not source.model.patches.context:
+        if isinstance(source, PairSource):
             field = origin.axis
             boxes[origin.dataset, field].append(source.input_box(source.box(origin)))
         elif isinstance(source, GapSource):

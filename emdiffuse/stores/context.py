@@ -38,6 +38,6 @@ def require_several_slices(slice_count: int, path: Path | str) -> None:
     if slice_count < 2:
         raise DataError(
             f"{path}: this model needs the neighbouring slices of a volume, but separate images "
-            "have none; use a model without `patches.context`",
+            "have none; use another model, such as emdiffuse-n",
             Path(path),
         )

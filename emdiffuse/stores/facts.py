@@ -274,7 +274,7 @@ At a ratio of 1.5, the gain that training reported on side views (lateral planes
 
 
 class NoiseCorrelation(Record):
-    """Noise correlation of pixels 1, 2, ... apart; see `patches.correlation`."""
+    """Noise correlation of pixels 1, 2, ... apart, in the patches that 0.8.0 cut from single scans."""
 
     y: tuple[float, ...]
     x: tuple[float, ...]

@@ -15,20 +15,17 @@ from scipy.special import stdtrit
 from emdiffuse.patches.provenance import Reference
 
 BlockErrors = NDArray[np.float64]
-Situation = Literal["held-out data", "simulated examples", "another zoom", "noisy stack"]
+Situation = Literal["held-out data", "simulated examples", "another zoom"]
 
 CONFIDENCE_LEVEL = 0.95
 """Level of the two-sided interval around a gain."""
 MIN_GAIN_DB = 0.05
 """Gain in dB below which a model is not replaced: gains differ by as much between parts of one volume."""
-MIN_ESTIMATED_GAIN_DB = 0.1
-"""Estimated gain in dB above which a model is replaced; a smaller estimate may hide a loss."""
 
 REQUIRED_GAINS: dict[Situation, Callable[[float], float]] = {
     "held-out data": lambda error: max(error, MIN_GAIN_DB),
     "simulated examples": lambda error: -max(error, MIN_GAIN_DB),  # the model is meant for other data too
     "another zoom": lambda error: -inf,  # the starting model cannot take its place
-    "noisy stack": lambda error: MIN_ESTIMATED_GAIN_DB,  # in `adapt`, after a win on held-out data
 }
 """The gain that a trained model must exceed in each situation, given the uncertainty of that gain."""
 

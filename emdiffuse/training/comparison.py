@@ -20,7 +20,6 @@ Conventions
   one. The difference between planes and slices is treated as noise. A gain on lateral planes need not hold
   along z, so these regions are also tested by leaving out measured slices.
 * If a model enlarges images less than the truth requires, cubic interpolation does the rest.
-* Denoisers that see neighbouring slices, or that have no clean images, are compared on patches instead.
 * Errors are averaged in blocks, whose paired differences give the uncertainty of a gain.
 """
 
@@ -32,34 +31,27 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 import numpy as np
-import torch
 from numpy.typing import NDArray
 from scipy.ndimage import gaussian_filter, zoom
 
 from emdiffuse.acquisition.acquire import keep_every
-from emdiffuse.config import Augmentation, Model, Restoration, Sampler, Tiling
+from emdiffuse.config import Model, Restoration, Sampler, Tiling
 from emdiffuse.config.datasets import Disturbances
-from emdiffuse.core.batch import Batch
 from emdiffuse.core.slice_grid import SliceGrid
 from emdiffuse.evaluation.metrics.left_out import error_block_means, leave_out_grids
 from emdiffuse.imaging.noise import haar_noise
 from emdiffuse.imaging.slabs import slab_depth
 from emdiffuse.imaging.tuning import best_sigmas
 from emdiffuse.models.inference import RestorationModel
-from emdiffuse.models.neighbours.risk import PROBE_STRENGTH
-from emdiffuse.patches.correlation import noise_like
-from emdiffuse.patches.cut import PatchStore
 from emdiffuse.patches.held_out import HeldOutRegion, write_region_image
-from emdiffuse.restoration.corrections.denoising import fuse_tensors
 from emdiffuse.restoration.planning.grids import slice_grid
 from emdiffuse.restoration.planning.planner import chain_from_settings, draft_plan, with_noise_verdicts
 from emdiffuse.restoration.running.in_memory import restore_box
 from emdiffuse.stores.placement import UNKNOWN_PIXEL_SIZE
 from emdiffuse.stores.volume import Volume, open_volume
 from emdiffuse.training.choice import BlockErrors, Improvement
-from emdiffuse.training.feed import read_batch
 from emdiffuse.training.recipes import TYPICAL_DISTURBANCES
-from emdiffuse.training.validation import crps, validation_rows
+from emdiffuse.training.validation import crps
 
 MAX_NOISE_FRACTION = 0.9
 """Largest fraction of an error against noisy pixels that is attributed to their (uncertain) noise level."""
@@ -205,49 +197,6 @@ def interpolation_scores(trials: Sequence[HeldOutTrial]) -> BlockScores:
         return np.concatenate(blocks)
 
     return BlockScores(errors(*best_sigmas(lambda sigma: errors(sigma).mean())))
-
-
-def denoising_scores(model: RestorationModel, patches: PatchStore, augmentation: Augmentation) -> BlockScores:
-    """Return the score of a denoiser on the validation patches.
-
-    Without clean images it is Stein's unbiased risk estimate (see `neighbours.risk`), for noise with the
-    measured correlation. Hiding pixels is no option, because the shipped model relies on the pixel itself.
-    """
-    errors = []
-    variances = []
-    for row in validation_rows(patches):
-        batch, target = read_batch(patches, row, augmentation if patches.facts.measured else None)
-        stack = batch.condition[0]
-        denoised = _denoise_middle_slice(model, stack)
-        truth = target[0, 0]
-        squared_error = float((denoised - truth).square().mean())
-        if patches.facts.noise and not patches.facts.measured:
-            # Add twice the part of the noise that the model keeps, which a small probe reveals.
-            noise = torch.from_numpy(noise_like(truth.numpy(), patches.facts.noise, row))
-            stack[len(stack) // 2] += PROBE_STRENGTH * noise
-            response = _denoise_middle_slice(model, stack) - denoised
-            squared_error += 2 * float((noise * response).mean()) / PROBE_STRENGTH
-            variances.append(float(noise.square().mean()))
-        errors.append(squared_error)
-    error = np.mean(errors, keepdims=True)
-    return BlockScores(error, np.minimum(np.mean(variances or [0]), MAX_NOISE_FRACTION * error))
-
-
-def _denoise_middle_slice(model: RestorationModel, stack: torch.Tensor) -> torch.Tensor:
-    """Denoise the middle of one or three slices (n, y, x); the outer ones may be the same."""
-    if model.description.context:
-        batch = Batch.of_images(stack[None])
-        # A single step gives the mean, so the sampler needs no noise.
-        restored = model.restore(batch, Sampler(steps=1), lambda sample, step: torch.empty(0))[0]
-        return restored[0, 0].cpu()
-    # `fuse_tensors` denoises the first slice of its input, so move the middle one to the front.
-    if len(stack) == 1:
-        order = [0]
-    elif stack[0].equal(stack[2]):  # there is only one neighbour
-        order = [1, 0]
-    else:
-        order = [1, 0, 2]
-    return fuse_tensors(model, stack[order].to(model.working_device)).denoised.cpu()
 
 
 def sample_errors(model: RestorationModel, trials: Sequence[HeldOutTrial]) -> BlockErrors:

@@ -29,7 +29,6 @@ from emdiffuse.models.microscope import disturb_gaps
 from emdiffuse.patches.cut import PatchStore
 from emdiffuse.runtime.threads import map_in_order, thread_count
 from emdiffuse.training.augmentation import RANDOM_COLUMN_COUNT, add_scan_noise, augment, denoise_some_gaps
-from emdiffuse.training.blind_spot import blind_spot_extent, hide_pixels
 from emdiffuse.training.crops import CPU, CropSampler, PatchCrop
 from emdiffuse.training.examples.mixture import draw_examples
 from emdiffuse.training.lateral import slice_axis
@@ -43,7 +42,6 @@ VALIDATION_STREAM = 2  # validation samples
 DROPOUT_STREAM = 3
 ADDED_NOISE_STREAM = 4  # white noise added by augmentation
 AUGMENTATION_STREAM = 5
-MASKING_STREAM = 6  # hidden pixels
 MICROSCOPE_STREAM = 7  # disturbances and scan noise
 CROPS_STREAM = 8  # positions of crops
 SECTIONS_STREAM = 9  # `training.sections`
@@ -111,16 +109,13 @@ def _augment_batch(
             stream_seed(training.seed, step, stream), training.batch, torch.from_numpy(slots), device
         )
 
-    spot = blind_spot_extent(patches, training)
     axis = slice_axis(patches, model, step)  # None, unless the patches are side views of a volume
-    # Hide pixels, or replace some inputs by their targets, which then get simulated noise.
-    if spot is not None:
-        condition, target = hide_pixels(condition, target, spot, draws(MASKING_STREAM).uniform)
-    elif (scan_noise := settings.scan_noise) and scan_noise.share and not patches.facts.noisy:
+    # Replace some inputs by their targets, which then get simulated noise.
+    if (scan_noise := settings.scan_noise) and scan_noise.share and not patches.facts.noisy:
         is_replaced = draws(SIMULATED_NOISE_STREAM).uniform(1, 1, 1) < scan_noise.share
         condition = torch.where(is_replaced, target, condition)
     is_clean = _is_target(condition, target)
-    if axis or (spot and spot[0] != spot[1]):  # rows and columns are not interchangeable
+    if axis:  # rows and columns are not interchangeable
         settings = settings.but(transposition=False)
     if axis and axis.transposed:
         condition, target = condition.mT, target.mT
@@ -153,8 +148,7 @@ def _simulate_microscope(batch: Batch, is_clean: Tensor, settings: Augmentation,
 
 def _is_target(condition: Tensor, target: Tensor) -> Tensor:
     """Return which images are their own target, (N, 1, 1, 1): only these get synthetic noise."""
-    middle = condition.shape[1] // 2
-    return (condition[:, middle : middle + 1] == target).all((1, 2, 3), keepdim=True)
+    return (condition[:, :1] == target).all((1, 2, 3), keepdim=True)
 
 
 def read_batch(patches: PatchStore, row: int, settings: Augmentation | None = None) -> tuple[Batch, Tensor]:

@@ -103,7 +103,7 @@ def _fit_to_gpu(recipe: Recipe, start: ModelDescription, side: int) -> None:
 
 
 def self_supervised_recipe(start: str | None, device: DeviceKind, side: int = 0) -> Recipe:
-    """Return the sections for a denoiser without clean images, from scratch if there is no `start`."""
+    """Return the sections for a denoiser of repeated scans, from scratch if there is no `start`."""
     patches: RecipeSection = {"size": 64}
     training: RecipeSection = {"validate_every": 100}
     network: RecipeSection = {"blocks": 1}  # half as many blocks allow twice as many steps

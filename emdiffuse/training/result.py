@@ -15,7 +15,6 @@ its ``model.json``. Throughout, `model` is the user's settings, and `facts` is t
 
 from collections.abc import Iterator
 from dataclasses import replace
-from functools import partial
 from math import sqrt
 from pathlib import Path
 from typing import Any
@@ -58,11 +57,9 @@ from emdiffuse.runtime.mentions import filter_messages
 from emdiffuse.runtime.progress import logger
 from emdiffuse.stores.placement import UNKNOWN_PIXEL_SIZE
 from emdiffuse.stores.provenance import SourceFile, read_provenance
-from emdiffuse.training.blind_spot import self_supervision_summary
 from emdiffuse.training.choice import MIN_GAIN_DB, Improvement, Measurement, WeightsChoice, choose
 from emdiffuse.training.comparison import (
     BlockScores,
-    denoising_scores,
     interpolation_scores,
     region_trials,
     restoration_scores,
@@ -73,7 +70,7 @@ from emdiffuse.training.convergence import assess_convergence
 from emdiffuse.training.feed import draw_batch
 from emdiffuse.training.finishing import TrainedModel
 from emdiffuse.training.run import TrainingRun
-from emdiffuse.training.state import TrainingState
+from emdiffuse.training.state import LEARNED_FROM_SCANS, TrainingState
 from emdiffuse.training.validation import PREVIEW_ROWS, batch_picture, restored_patches
 from emdiffuse.version import __version__
 
@@ -85,8 +82,6 @@ REVERSE_SAMPLER = DefaultSampler(name="ddim", steps=4)
 MAX_FILTER_COST_DB = 0.1
 """A denoiser keeps the filter that preserves periodic structure, unless that costs at least this many dB."""
 
-MAX_ESTIMATE_ERROR_DB = 2.0
-"""Largest error in dB that we saw when two denoisers were compared without clean images."""
 
 NOISE_SAMPLE_COUNT = 1000
 """Number of training images whose noise is measured."""
@@ -118,7 +113,7 @@ def _write_model(run: TrainingRun, best: Path) -> None:
         "steps": state.step,
         "seconds": round(state.seconds, 1),
         "device": str(run.ranks.device),
-        **self_supervision_summary(run.patches, run.model.training),
+        **({"learned": LEARNED_FROM_SCANS} if run.patches.facts.noisy else {}),
         # The targets of lateral planes were restored by a model.
         "targets": "estimated" if run.patches.facts.lateral else _reference(run.patches),
         "outlook": assess_convergence(state.history, run.stop_reason).as_json(),
@@ -164,7 +159,7 @@ def _compared(trained: TrainedModel, run: TrainingRun, work: Path) -> TrainedMod
     baseline = RestorationModel.load(shipped, str(run.ranks.device))
     comparison = _ModelComparison(baseline, run.model, run.patches, work / "shipped", step=3)
     gain = comparison.gain(kept.network, kept.description)
-    deficit = _deficit(gain, kept.description, run.patches)
+    deficit = round(-gain.decibels, 2) if -gain.decibels > MIN_GAIN_DB else None
     outcome = f"{deficit:.2f} dB worse" if deficit else NO_CLEAR_WIN
     if deficit is None and gain.is_clear:
         outcome = f"{gain.decibels:.2f} dB better"
@@ -174,15 +169,6 @@ def _compared(trained: TrainedModel, run: TrainingRun, work: Path) -> TrainedMod
 def _with_verdict(model: TrainedModel, verdict: str, deficit: float | None) -> TrainedModel:
     description = model.description.but(shortfall=deficit)
     return replace(model, description=description, metrics=model.metrics | {"verdict": verdict})
-
-
-def _deficit(gain: Improvement, description: ModelDescription, patches: PatchStore) -> float | None:
-    """Return by how many dB a model is worse than the pretrained one; 0 if unclear, None if not worse."""
-    if -gain.decibels > MIN_GAIN_DB:
-        return round(-gain.decibels, 2)
-    # Without clean images the scores are only estimates, so a small lead proves nothing.
-    is_estimated = description.learned_from == "hidden pixels" and not patches.facts.measured
-    return 0 if is_estimated and gain.decibels < MAX_ESTIMATE_ERROR_DB else None
 
 
 def _reference(patches: PatchStore) -> Reference:
@@ -256,11 +242,8 @@ class _ModelComparison:
 
     def gain(self, network: nn.Module, description: ModelDescription) -> Improvement:
         """Return the gain of a network over the other model."""
-        score = self._scores
-        if not self.trials and (description.context or description.learned_from == "hidden pixels"):
-            score = partial(denoising_scores, patches=self.patches, augmentation=self.model.augmentation)
-        other_scores = score(self.start)
-        trained_scores = score(self._save_and_load(network, description, "trained"))
+        other_scores = self._scores(self.start)
+        trained_scores = self._scores(self._save_and_load(network, description, "trained"))
         return trained_scores.gain_over(other_scores)
 
     def _choose_along_z(self, trained: RestorationModel, lateral: Improvement) -> WeightsChoice:
@@ -295,9 +278,9 @@ class _ModelComparison:
         data = "held-out regions" if self.trials else "held-out patches"
         if self.model.task == "vemdiffuse-a" and self.trials:
             data = "left-out slices"
-        elif self.model.task == "vemdiffuse-a" and not self.model.patches.left_out_slices:
+        elif self.model.task == "vemdiffuse-a":
             data = "held-out patches of lateral planes (the gain along z is unknown)"
-        elif self.model.task == "emdiffuse-n" and not self.model.patches.context:
+        elif self.model.task == "emdiffuse-n":
             data += " of single images"
         reference = _reference(self.patches)
         return Measurement(gain, reference, f"degraded copies of {data}" if reference == "degraded" else data)

@@ -22,6 +22,7 @@ import numpy as np
 from torch import Tensor
 
 from emdiffuse.config import Model, Training
+from emdiffuse.config.removed_keys import SINGLE_SCANS, STOPPED_TRAINING, refuse_removed_keys
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.batch import Batch
 from emdiffuse.models.devices import translate_device_errors
@@ -68,7 +69,10 @@ def open_run(
     store: Path, model: Model, name: str, experiment: Path, device: str, stop: StopRequest
 ) -> Iterator[TrainingRun]:
     """Begin or resume a training run; the arguments are those of `train`."""
+    refuse_removed_keys(model, name)
     patches = PatchStore(store)
+    if patches.facts.noisy == "hidden pixels":
+        raise DataError(f"{name}: {SINGLE_SCANS}{STOPPED_TRAINING}")
     require_matching_patches(patches, model)
     patches_provenance = require_provenance(patches.facts, store)
     provenance = provenance_to_train(model, name, patches_provenance, experiment)

@@ -29,7 +29,7 @@ from emdiffuse.config.migrations import migrate, with_format_version
 from emdiffuse.config.registry import PLUGIN_ARCHITECTURE, import_plugins
 from emdiffuse.config.shipped import model_folder, shipped_model_for
 from emdiffuse.config.tasks import TASKS
-from emdiffuse.core.batch import BlindSpotRadii, plain_estimate
+from emdiffuse.core.batch import plain_estimate
 from emdiffuse.core.flow import NativeProcess
 from emdiffuse.core.networks.native import NativeNetwork, blocks_per_level
 from emdiffuse.core.networks.reverse import ADAPTER_RANK
@@ -55,7 +55,6 @@ from emdiffuse.patches.cut import PatchStore
 from emdiffuse.runtime.errors import ConfigError, DataError, StoreError
 from emdiffuse.runtime.progress import logger
 from emdiffuse.training import checkpoints
-from emdiffuse.training.blind_spot import blind_spot_extent, self_supervision_summary
 from emdiffuse.training.earlier_states import spec_of_saved_run, upgrade_training_state
 from emdiffuse.training.examples.gaps import MAX_GAP_NARROWING
 from emdiffuse.training.feed import read_batch
@@ -72,6 +71,10 @@ PROGRESS_FIELDS = (
     "round_starts",
     "unused_steps",
     "revision",
+)
+LEARNED_FROM_SCANS = (
+    "learned from noisy images alone: each of two scans predicts the other (Noise2Noise). The model gives "
+    "the mean of the possible clean images, and draws no samples"
 )
 RESIDUAL_SCALE_PATCHES = 256
 """Number of patches on which the scale of the residual is measured."""
@@ -133,8 +136,7 @@ def new_state(
     import_plugins(model.plugins)
     torch.manual_seed(training.seed)
     # Measure the scale of the network's output.
-    spot = blind_spot_extent(patches, training)
-    scale = _residual_scale(patches, spot)
+    scale = _residual_scale(patches)
     noise = model.augmentation.scan_noise
     if noise is not None:
         # Add typical simulated noise: the geometric mean of its lowest and highest level, in a range of 2.
@@ -157,13 +159,10 @@ def new_state(
     # Refuse data and settings that cannot be trained.
     if scale == 0 and initial is None:
         raise DataError(f"{patches.path}: every target equals its plain estimate; there is nothing to learn")
-    for message in self_supervision_summary(patches, training).values():
-        logger.info("%s", message)
     if patches.facts.noisy:
-        if "training.blind_spot" not in model.network.kind.keys:
-            raise ConfigError(
-                "network.architecture: learning from noisy images alone needs the native network"
-            )
+        logger.info("%s", LEARNED_FROM_SCANS)
+        if model.network.architecture != "native":
+            raise ConfigError("network.architecture: learning from repeated scans needs the native network")
         if training.uncertainty_share:
             raise ConfigError(
                 "training.uncertainty_share: errors cannot be learned without clean images; remove it"
@@ -171,13 +170,13 @@ def new_state(
         if model.network.reverse_process:
             raise ConfigError("network.reverse_process: it cannot be learned without clean images; remove it")
     # Build the network and everything that updates it.
-    spec = network_spec(model, scale, initial, spot)
+    spec = network_spec(model, scale, initial)
     spec = spec_of_saved_run(spec, saved_weights, lambda: _published_spec(model))
     network, average = (build_network(spec, model.network.checkpointing) for _ in range(2))
     if start and not retired_start:
         _load_initial_weights(network, spec, start)
-    if start and getattr(initial, "blind_spot", None) != spot:
-        logger.info("the starting model sees pixels that are hidden here, so the two cannot be compared")
+    if start and getattr(initial, "blind_spot", None) is not None:
+        logger.info("the starting model has a blind spot, so the two cannot be compared")
         start = None
     network = network.to(device)
     average = average.to(device)
@@ -193,18 +192,15 @@ def new_state(
     return state
 
 
-def _residual_scale(patches: PatchStore, spot: BlindSpotRadii | None) -> float:
-    """Return the standard deviation of the targets about their plain estimates: the unit of the output.
-
-    With a blind spot, it includes the noise, which cannot be predicted.
-    """
-    if spot is None and patches.facts.residual_scale:  # a saved run may have begun with it
+def _residual_scale(patches: PatchStore) -> float:
+    """Return the standard deviation of the targets about their plain estimates: the unit of the output."""
+    if patches.facts.residual_scale:  # a saved run may have begun with it
         return patches.facts.residual_scale
     squares = []
     stride = max(len(patches.training) // RESIDUAL_SCALE_PATCHES, 1)
     for row in patches.training[::stride].tolist():
         batch, target = read_batch(patches, row)
-        estimate = plain_estimate(batch.condition, batch.positions, spot)
+        estimate = plain_estimate(batch.condition, batch.positions)
         squares.append(float((target - estimate).square().nanmean()))
     return math.sqrt(np.mean(squares))
 
@@ -273,19 +269,13 @@ def _copy_matching_weights(start: nn.Module, network: nn.Module, with_mean: bool
     network.load_state_dict(weights, strict=False)
 
 
-def network_spec(
-    model: Model,
-    residual_scale: float,
-    initial: NetworkSpec | None = None,
-    blind_spot: BlindSpotRadii | None = None,
-) -> NetworkSpec:
+def network_spec(model: Model, residual_scale: float, initial: NetworkSpec | None = None) -> NetworkSpec:
     """Return the network specified by a model's settings.
 
     A fine-tuned network keeps the width and the residual scale of its starting model, and
     covers the factors and thicknesses of both. It has at least as many blocks. It also keeps a separate
-    network for the mean, unless it can no longer see the whole image. The mean network is trained without the
-    filter that keeps periodic structure, which would put back any interference that the network learns to
-    remove (see `result`).
+    network for the mean. That is trained without the filter that keeps periodic structure, which would put
+    back any interference that the network learns to remove (see `result`).
     The networks of the uncertainty are kept too, unless the training asks only for a sampler of its own.
 
     * residual_scale: standard deviation of the targets about their plain estimates.
@@ -295,7 +285,7 @@ def network_spec(
     if settings.kind is PLUGIN_ARCHITECTURE:
         return plugin_spec(settings.architecture, TASKS[model.task].volumetric, dict(settings.options))
     if settings.architecture == "native":
-        return _native_spec(model, residual_scale, initial, blind_spot)
+        return _native_spec(model, residual_scale, initial)
     spec = _published_spec(model)
     if isinstance(initial, type(spec)):
         spec = spec.but(base_channels=initial.base_channels, multipliers=initial.multipliers)
@@ -307,9 +297,7 @@ def network_spec(
     return spec.but(in_channels=7, residual_scale=residual_scale)
 
 
-def _native_spec(
-    model: Model, residual_scale: float, initial: NetworkSpec | None, blind_spot: BlindSpotRadii | None
-) -> NativeSpec:
+def _native_spec(model: Model, residual_scale: float, initial: NetworkSpec | None) -> NativeSpec:
     settings = model.network
     training = model.training
     volumetric = TASKS[model.task].volumetric
@@ -328,7 +316,7 @@ def _native_spec(
     # Decide on the optional parts: a mean network, a reverse process, and the uncertainty.
     # When only a time estimate is made, the starting model is named but not loaded.
     starts_with_uncertainty = getattr(initial, "uncertainty", bool(training.init_from))
-    mean = _mean_spec(model, start, blind_spot)
+    mean = _mean_spec(model, start)
     reverse_process = settings.reverse_process or bool(mean and start and start.reverse_process)
     keeps_uncertainty = starts_with_uncertainty and (reverse_process or not training.trains_sampler)
     has_uncertainty = training.uncertainty_share > 0 or keeps_uncertainty
@@ -338,9 +326,8 @@ def _native_spec(
         mean = _default_mean_spec(settings, start)
     optional_keys = _multipliers(settings)
     if not volumetric:
-        optional_keys["conditions"] = 1 + 2 * model.patches.context
+        optional_keys["conditions"] = 1
     spec = NativeSpec(
-        blind_spot=blind_spot,
         factors=(min(factors), max(factors)),
         thickness=(min(thicknesses), max(thicknesses)),
         channels=settings.channels,
@@ -348,7 +335,7 @@ def _native_spec(
         detail_channels=settings.detail_channels,
         residual_scale=residual_scale,
         mean=mean,
-        uncertainty=blind_spot is None and has_uncertainty,
+        uncertainty=has_uncertainty,
         sees_removed=bool(model.augmentation.denoiser or getattr(initial, "sees_removed", False)),
         reverse_process=reverse_process,
         adapter_rank=ADAPTER_RANK if reverse_process else 0,
@@ -364,18 +351,13 @@ def _native_spec(
     return _match_depth(spec, start)
 
 
-def _mean_spec(model: Model, start: NativeSpec | None, blind_spot: BlindSpotRadii | None) -> MeanSpec | None:
+def _mean_spec(model: Model, start: NativeSpec | None) -> MeanSpec | None:
     """Return the separate network for the mean: that of the settings, or that of the starting model."""
     configured = model.network.mean
-    if configured is not None and blind_spot is not None:
-        raise ConfigError("network.mean: a model that learns from noisy images alone has none; remove it")
     mean = None if configured is None else MeanSpec(**dict(configured))
     if start is None or start.mean is None:
         return mean
     if mean is None:
-        sees_whole_image = blind_spot is None and not model.patches.context
-        if not sees_whole_image:
-            return None
         mean = start.mean
     elif all(getattr(start.mean, key) == value for key, value in configured or ()):
         mean = start.mean  # with its blocks at each level, which the settings cannot state

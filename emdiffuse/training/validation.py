@@ -28,8 +28,7 @@ from torch import Tensor, nn
 from emdiffuse.acquisition.intensities.statistics import HIGH_PERCENTILE, LOW_PERCENTILE
 from emdiffuse.config import Augmentation, Sampler
 from emdiffuse.core.batch import Batch, plain_estimate
-from emdiffuse.core.flow import NativeProcess
-from emdiffuse.core.process import Draws, Process
+from emdiffuse.core.process import Process
 from emdiffuse.core.published import PublishedProcess
 from emdiffuse.evaluation.metrics import psnr, ssim
 from emdiffuse.models.description import PUBLISHED_SAMPLER
@@ -38,10 +37,9 @@ from emdiffuse.patches.origins import MIN_PATCH_STD
 from emdiffuse.runtime.files.atomic import as_json_line, write_atomically
 from emdiffuse.runtime.progress import format_clock, logger
 from emdiffuse.training import checkpoints
-from emdiffuse.training.blind_spot import hide_pixels
 from emdiffuse.training.convergence import validation_score
 from emdiffuse.training.curve import STATS_FILE, describe_validation
-from emdiffuse.training.feed import MASKING_STREAM, VALIDATION_STREAM, read_batch, stream_seed
+from emdiffuse.training.feed import VALIDATION_STREAM, read_batch, stream_seed
 from emdiffuse.training.lateral import slice_axis
 from emdiffuse.training.state import TrainingState
 
@@ -144,7 +142,7 @@ def restored_patches(
     few: bool = False,
     stretch: bool = False,
 ) -> Iterator[RestoredPatch]:
-    """Restore evenly spaced validation patches, with hidden pixels if there is no other truth.
+    """Restore evenly spaced validation patches.
 
     * few: restore only as many patches as a published network has time for.
     * stretch: stretch the contrast of each patch to [-1, 1], for a store that is scaled as in the paper.
@@ -152,15 +150,9 @@ def restored_patches(
     steps = PUBLISHED_SAMPLER.steps if isinstance(process, PublishedProcess) else 1
     sampler = Sampler(name=PUBLISHED_SAMPLER.name, steps=steps)
     count = PATCHES_PER_VALIDATION // (PUBLISHED_SAMPLER.steps if few else steps)
-    spot = process.blind_spot if isinstance(process, NativeProcess) else None
     device = next(network.parameters()).device
     for row in validation_rows(patches, count):
         batch, target = read_batch(patches, row, augmentation if patches.facts.measured else None)
-        if spot is not None and not patches.facts.measured:
-            condition, target = hide_pixels(
-                batch.condition, target, spot, Draws(stream_seed(row, 0, MASKING_STREAM), 1).uniform
-            )
-            batch = batch._replace(condition=condition)
         centre, half_range = _measured_range(batch.condition) if stretch else (0.0, 1.0)
         network_batch = batch._replace(condition=(batch.condition - centre) / half_range).to(device)
         # Draw two samples, or compute the mean if the sampler has a single step.
@@ -169,7 +161,7 @@ def restored_patches(
             noises = [partial(_sampler_noise, row, batch, device, n * steps) for n in range(sample_count)]
             samples = [process.sample(network, network_batch, sampler, noise) for noise in noises]
         is_present = ~batch.positions[0].isnan()
-        plain = plain_estimate(batch.condition, batch.positions, spot)
+        plain = plain_estimate(batch.condition, batch.positions)
         estimates = [plain, *(sample.float().cpu() * half_range + centre for sample in samples)]
         if axis := slice_axis(patches):  # in side views of a volume, errors are averaged along z
             estimates = [axis.as_measured(estimate, target) for estimate in estimates]
@@ -214,23 +206,20 @@ def _validation_metrics(examples: Sequence[RestoredPatch], measured: bool) -> di
 
 
 def _preview(examples: Sequence[RestoredPatch]) -> Picture:
-    """Draw the first examples; where a target has only hidden pixels, the input fills the others."""
+    """Draw the first examples."""
     rows = []
     for source, plain, restored, target, _ in examples[:PREVIEW_ROWS]:
         images = [stack[len(stack) // 2] for stack in (plain, restored, target)]
-        rows.append([source, *(np.where(np.isnan(image), source, image) for image in images)])
+        rows.append([source, *images])
     return montage(rows)
 
 
 def batch_picture(batch: Batch, target: Tensor) -> Picture:
-    """Draw examples as the network sees them, one per row: the condition, then the middle of the target.
-
-    With hidden pixels, the target is black elsewhere.
-    """
+    """Draw examples as the network sees them, one per row: the condition, then the middle of the target."""
     is_slice_present = (~target.isnan()).any(dim=3).any(dim=2)  # (N, D)
     depths = is_slice_present.sum(dim=1).tolist()
     rows = [
-        [*source, truth[depth // 2].nan_to_num(-1.0).numpy()]
+        [*source, truth[depth // 2].numpy()]
         for source, truth, depth in zip(batch.condition.numpy(), target, depths, strict=True)
     ]
     return montage(rows)

@@ -197,7 +197,7 @@ def test_model_that_cannot_be_fine_tuned_is_used_as_it_is(raw, tmp_path, caplog)
             {"a_val_thin", "testing_thin"},
         ),
         ("emdiffuse-r", "clean.tif", ("test/a", "train/b"), "b_pairs", {"a_degraded"}),
-        ("emdiffuse-n", "noisy.tif", ("test/a", "train/b"), "b", set()),
+        ("emdiffuse-n", "clean.tif", ("test/a", "train/b"), "b_pairs", {"a_degraded"}),
     ],
 )
 def test_volumes_and_images_named_for_testing_are_not_trained_on(
@@ -291,14 +291,10 @@ def test_init_proposes_the_shipped_denoiser_for_noisy_images(raw, tmp_path):
     assert [item.model for item in config.restorations] == ["emdiffuse-n"] * 4
 
 
-def test_init_trains_on_noisy_images_alone_on_request(raw, tmp_path):
-    config = written(tmp_path / "run", raw, "noisy.tif", "scans", sizes=(CUBE,))
-    model = config.models["denoise"]
-    assert (model.task, model.datasets) == ("emdiffuse-n", ("noisy",))  # the others are too small
-    assert [item.dataset for item in config.restorations] == ["noisy", "cell_a", "cell_b", "cell_c"]
-    assert {item.model for item in config.restorations} == {"denoise"} and model.training.minutes
-    text = (tmp_path / "run/config.yaml").read_text()
-    assert "learns from the noisy images alone" in text
+def test_init_trains_no_denoiser_on_single_noisy_scans(raw, tmp_path):
+    with pytest.raises(EmdiffuseError, match="scan some fields twice"):
+        written(tmp_path / "run", raw, "noisy.tif", "scans", sizes=(CUBE,))
+    assert not (tmp_path / "run").exists()
 
 
 @pytest.mark.parametrize("other", ["sized.ome.zarr", "pairs"])

@@ -38,8 +38,6 @@ def train_briefly(monkeypatch, steps=2, samples=False):
     for name, value in {
         "training.recipes.steps_for_minutes": lambda minutes: steps,
         "training.recipes.DATA_SCALE_RANGE": (0.005, 0.005),
-        "enhance.distillation.TRAINING_WINDOWS": 3,
-        "enhance.distillation.TEST_WINDOWS": 1,
         "patches.held_out.MAX_VOLUME_REGIONS": 1,
         "patches.held_out.MAX_IMAGE_REGIONS": 1,
         "patches.held_out.MAX_REGION_GAPS": 4,

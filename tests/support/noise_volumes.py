@@ -3,7 +3,7 @@
 from dataclasses import replace
 
 import numpy as np
-from helpers import write_volume
+from helpers import write_pairs, write_volume
 
 from emdiffuse.config import Model
 from emdiffuse.patches.origins import TRAINING, PatchOrigin
@@ -21,6 +21,11 @@ def stored(folder, values, spacing=10, name="a", **facts):
     """Write a volume with pixels of 10 nm."""
     facts = {"intensity": UNIT_RANGE, **facts}
     return write_volume(folder / f"{name}.ome.zarr", values, (spacing, 10, 10), **facts)
+
+
+def equal_pairs(folder, values):
+    """Write pairs of two equal images, which networks see as these values."""
+    return write_pairs(folder / "a.ome.zarr", [(image, image) for image in 125 + 105 * values])
 
 
 def settings(task="vemdiffuse-i", patches=(), **keys):

@@ -162,7 +162,6 @@ MODEL: Values = {
 }
 OF_IMAGES: Values = {**{k: v for k, v in MODEL.items() if k != "factor"}, "task": "emdiffuse-n"}
 OF_PLANES: Values = {**MODEL, "task": "vemdiffuse-a", "datasets": ["coarse"]}
-OF_NOISE: Values = {**OF_IMAGES, "datasets": ["iso"]}
 OF_PAIRS: Values = {**OF_IMAGES, "datasets": ["pairs"]}
 OF_MEAN: Values = {**OF_PAIRS, "network": {**NETWORK, "mean": NETWORK}}
 OF_UNET: Values = {**MODEL, "network": {**NETWORK, "architecture": "unet", "channels": 32}}
@@ -183,8 +182,6 @@ MODELS: dict[str, tuple[Values, Any]] = {
     "patches.validation_datasets": (OF_TWO, ["iso"]),
     "patches.limit": (MODEL, 6),
     "patches.sections": (MODEL, []),
-    "patches.context": (OF_NOISE, 1),
-    "patches.left_out_slices": (OF_PLANES, True),
     "patches.restored_planes": (OF_PLANES, True),
     "patches.published_range": (OF_UNET, True),
     "patches.measured_planes": ({**OF_PLANES, "network": OF_UNET["network"]}, True),
@@ -203,7 +200,6 @@ MODELS: dict[str, tuple[Values, Any]] = {
     "training.batch": (MODEL, 3),  # not `steps`: more of them continue a training, whose rate has decayed
     "training.checkpoint_minutes": (MODEL, 1.0),
     "training.init_from": (MODEL, "begun"),
-    "training.blind_spot": (OF_NOISE, [1, 1]),
 }
 HASHED = (
     "models.augmentation.",

@@ -80,36 +80,3 @@ def test_scan_is_denoised_and_calibrated_by_ground_truth_or_a_second_scan(tmp_pa
     assert "were calibrated on held" in report and "a second noisy scan (second) stood in for it" in report
     calibration = json.loads((project.folder / "results/calibration/scan_truth/denoise.json").read_text())
     assert calibration["truth"] == "second" and calibration["noise"] == pytest.approx(25, rel=0.1)
-
-
-def test_scans_are_denoised_by_a_self_supervised_model(tmp_path, specimen, commands):
-    project = Project(tmp_path / "project", specimen, commands)
-    clean = specimen[:40:10, :96, :96]
-    noisy = np.clip(np.rint(np.random.default_rng(0).normal(clean, 15)), 0, 255).astype(np.uint8)
-    project.config["datasets"] = {}
-    for name, images in (("scans", noisy), ("truth", clean)):
-        tifffile.imwrite(project.folder / f"{name}.tif", images, photometric="minisblack")
-        size = {"z": 20, "y": 4, "x": 4}
-        project.config["datasets"][name] = {"source": f"{name}.tif", "images": True, "voxel_size": size}
-    model = project.config["models"].pop("gap v1.2")
-    del model["factor"]
-    training = {**model["training"], "steps": 40, "learning_rate": 3e-3, "ema": 0.9}
-    project.config["models"]["alone"] = {
-        **model,
-        "task": "emdiffuse-n",
-        "training": training,
-        "datasets": ["scans"],
-    }
-    project.config["restorations"] = [{"dataset": "scans", "model": "alone", "truth": "truth"}]
-    project.run(*ONE_WORKER)
-
-    metrics = json.loads((project.folder / "results/evaluation/scans/alone.json").read_text())
-    assert metrics["gain"]["psnr"]["mean"] > 2  # over the input
-    described = json.loads((project.folder / "experiments/alone/best/model.json").read_text())
-    assert described["learned_from"] == "hidden pixels" and described["network"]["blind_spot"] == [0, 0]
-    report = (project.folder / "results/report.html").read_text()
-    for sentence in (
-        "single pixels are hidden (Noise2Void), because the",
-        "had been trained on noisy images alone",
-    ):
-        assert sentence in report, sentence

@@ -54,10 +54,12 @@ def test_each_row_of_a_sheet_gets_its_own_steps(tmp_path, specimen, commands):
 
 def test_trained_model_that_loses_gives_way_to_the_pretrained_one(tmp_path, specimen, commands):
     save(tmp_path / "stack.tif", specimen[:4, :96, :64], 10, sigma=25)
+    save(tmp_path / "clean.tif", specimen[20:24, :96, :64], 10)
+    pairs = {"degrade": {"dataset": "clean", "noise": {"gaussian": 0.1}}}
     network = {"channels": 8, "multipliers": [1, 2], "blocks": 1}
-    model = {"task": "emdiffuse-n", "datasets": ["stack"], "network": network, "patches": {"size": 32}}
+    model = {"task": "emdiffuse-n", "datasets": ["pairs"], "network": network, "patches": {"size": 32}}
     config = {
-        "datasets": {"stack": {"source": "stack.tif"}},
+        "datasets": {"stack": {"source": "stack.tif"}, "clean": {"source": "clean.tif"}, "pairs": pairs},
         "models": {"mine": model | {"training": {"steps": 1, "batch": 2}}},
         "restorations": [{"dataset": "stack", "model": "mine", "name": "restorer"}],
     }

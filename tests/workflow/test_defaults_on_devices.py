@@ -42,14 +42,13 @@ TRAINING_DATA = {
 }
 PROJECTS = {
     **{f"{task} trained": f"{TRAINING_DATA[task]} --train" for task in TASKS},
-    "self-supervised": f"{NOISY_IMAGES} --train",
     "emdiffuse-n shipped": NOISY_IMAGES,
     "emdiffuse-r shipped": f"{NOISY_IMAGES} --model emdiffuse-r",
     "vemdiffuse shipped": SECTIONS,
 }
 """The options of `init`."""
 ADAPTATIONS = {
-    "stack": ("stack.tif --voxel-size 10,10,10", "--denoiser"),
+    "clean slices": ("clean.tif --voxel-size 10,10,10", "--denoiser"),
     "sections": ("sections.tif --voxel-size 30,10,10", "--model"),
 }
 """The input of `adapt`, and the option by which `enhance` takes its model."""

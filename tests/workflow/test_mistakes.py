@@ -161,7 +161,12 @@ def damaged_models(folder):
 
 def test_unusable_models_and_outputs_end_with_one_line_errors(folder, commands):
     models, text = damaged_models(folder)
-    small = {"task": "emdiffuse-n", "datasets": ["a"], "patches": {"size": 64}}  # of images of 32 x 32
+    small = {
+        "task": "vemdiffuse-i",
+        "datasets": ["a"],
+        "factor": 2,
+        "patches": {"size": 64},
+    }  # slices of 32 x 32
     config = {**GOOD, "models": {**models, "small": small}, "restorations": []}
     (folder / "my.yaml").write_text(yaml.safe_dump(config))
     (folder / "results/acquired/a.ome.zarr").mkdir(parents=True)

@@ -22,6 +22,7 @@ from typing import Any
 
 import numpy as np
 
+from emdiffuse.config.removed_keys import SCAN_AGAIN
 from emdiffuse.evaluation.checks.answer import JUDGE_ADVICE, RESTORE_ADVICE, CheckResult
 from emdiffuse.evaluation.checks.dense_texture import LostTexture
 from emdiffuse.evaluation.checks.drawing import Panel, draw_check_picture
@@ -77,7 +78,6 @@ class NoiseCheck(CheckResult):
     * neighbours, strength: the values of these settings in the tested restoration.
     * pixel_size: in nanometres, if it is known.
     * shipped: the result of the shipped model, if the user trained this one.
-    * adaptable: whether the data are a stack that `adapt` can train on.
     * interpolator: the model that the user asked to check, if that one mostly just interpolates, so that the
       denoiser which it runs first was tested instead.
     * texture: the largest loss of dense texture, if any was found.
@@ -91,7 +91,6 @@ class NoiseCheck(CheckResult):
     strength: float = 1.0
     pixel_size: float | None = None
     shipped: NoiseCheck | None = None
-    adaptable: bool = False
     interpolator: str | None = None
     texture: LostTexture | None = None
 
@@ -310,8 +309,7 @@ class NoiseCheck(CheckResult):
         if self.stack_gain and not self.neighbours:
             return "Check again with `--neighbours`, which denoises it as a volume."
         if self._meets_unfamiliar_noise:
-            command = "emdiffuse adapt --model emdiffuse-n" if self.adaptable else "emdiffuse init --train"
-            return f"The model does not know this noise: train it on these data with `{command}`."
+            return f"The model does not know this noise: {SCAN_AGAIN}, which trains a denoiser."
         if self.outcome == "better":
             return RESTORE_ADVICE
         if self.outcome == "good":

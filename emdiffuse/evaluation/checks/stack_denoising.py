@@ -14,12 +14,10 @@ import numpy as np
 from scipy.ndimage import gaussian_filter
 
 from emdiffuse.imaging.tuning import best_sigmas
-from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.neighbours.bands import FloatArray
 from emdiffuse.models.neighbours.fusion import GAIN_RAMP_DB
 from emdiffuse.models.neighbours.risk import StackDenoiser, error_estimator
 from emdiffuse.models.neighbours.wiener import WienerFilter
-from emdiffuse.restoration.corrections.denoising import fuse_array
 
 ErrorEstimator = Callable[[StackDenoiser], float]
 
@@ -37,13 +35,6 @@ class StackGain(NamedTuple):
 
     decibels: float
     dimensions: int
-
-
-def model_errors(estimators: Sequence[ErrorEstimator], model: RestorationModel) -> tuple[float, float]:
-    """Return the total errors of a denoiser on some stacks: with neighbouring slices, and without them."""
-    as_volume = _total_error(estimators, lambda stack: fuse_array(model, stack).denoised)
-    alone = _total_error(estimators, lambda stack: fuse_array(model, stack[:1]).denoised)
-    return as_volume, alone
 
 
 def gain_over_gaussians(stacks: Sequence[DenoisedStack]) -> StackGain | None:

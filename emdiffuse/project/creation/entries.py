@@ -74,8 +74,6 @@ def as_training_data(data: RawData, proposal: ModelProposal) -> RawData:
         return data
     if data.kind != "volume" or data.instrument:
         return data
-    if all(model.noisy for model in models) and not data.opening.needs_volume:
-        return data  # an alignment would blur the noise
     return replace(data, alignment=IF_NEEDED)
 
 

@@ -140,13 +140,6 @@ def validation_strip(volume: RawData) -> RawData:
     return _crop(strip, axis=0, start=0, stop=min(depth, max_gaps + 1))
 
 
-def validation_image(images: RawData, patch: int) -> RawData:
-    """Return the last of some noisy images, or the last rows of one, which are only used for validation."""
-    axis, length = (0, 1) if images.shape[0] > 1 else (1, patch)
-    _, (test,) = _split(images, axis, length)
-    return test
-
-
 def _split(data: RawData, axis: int, length: int) -> TrainTestSplit:
     """Split data along an axis into a training part and a test part of the given `length`."""
     border = data.shape[axis] - length

@@ -17,7 +17,7 @@ Conventions
   data, or else a few, if the user chose the training or there is nothing else to restore. Each kind of pairs
   trains a model of its own, and the first restores the other data.
 * Volumes and images whose names say "test" or "validation" are not trained on either.
-* Without pairs, clean images are degraded, and a denoiser learns from noisy ones alone.
+* Without pairs, clean images are degraded; noisy ones train no denoiser.
 * Training fine-tunes a shipped model on every device, and the shipped one is kept unless the result is
   better.
 * A project restores all the images and volumes that it was given, except isotropic volumes without an
@@ -35,6 +35,7 @@ from typing import Any
 from emdiffuse.acquisition.conversion.sizes import require_fillable
 from emdiffuse.acquisition.pairs.words import is_test_name
 from emdiffuse.config.datasets import MAX_FILLED_FACTOR, training_factors
+from emdiffuse.config.removed_keys import SINGLE_SCANS, STOPPED_TRAINING
 from emdiffuse.config.shipped import SHIPPED_TASKS, model_ref, shipped_model_for
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.decision.decision import default_model
@@ -56,7 +57,7 @@ DEFAULT_THINNING_FACTOR = 6
 SAME_PIXEL_SIZE_RATIO = 1.2
 """Ratio up to which images count as equally fine."""
 REQUIRED_TRAINING_DATA = {
-    "emdiffuse-n": "pairs of a fast and a slow scan, or images or a volume",
+    "emdiffuse-n": "pairs of a fast and a slow scan, or clean images",
     "emdiffuse-r": "pairs of a coarse and a fine scan, or fine images",
     "vemdiffuse-i": "an isotropic volume",
     "vemdiffuse-a": "an anisotropic volume",
@@ -90,8 +91,7 @@ class TrainingChoices:
     """The user's choices for training.
 
     * start: the model to fine-tune.
-    * for_project: whether a project is created. Otherwise there is no report to hold out test data for, and a
-      denoiser is trained on the neighbouring slices of a volume, however clean these are.
+    * for_project: whether a project is created. Otherwise there is no report to hold out test data for.
     * factor: the anisotropy factor for which isotropic volumes are to train a model.
     * minutes: the training time.
     * train: whether ``--train`` was given. Otherwise pairs train their models, and volumes beside them none.
@@ -131,7 +131,7 @@ class TrainingChoices:
 
 @dataclass(frozen=True)
 class ModelToTrain:
-    """A model to train. `factors` is empty for images; a `noisy` model learns without clean images.
+    """A model to train. `factors` is empty for images; a `noisy` model learns from repeated scans.
 
     `settings` holds its remaining keys in the configuration; see `settings.with_recipe`.
     """
@@ -288,9 +288,9 @@ def propose(datasets: Sequence[RawData], wish: TrainingChoices) -> ModelProposal
         return _propose_gap_filling(task, training, suitable_training_data(datasets, "vemdiffuse-a"), wish)
     if training[0].kind == "pairs":
         return _propose_from_pairs(training, _without_pairs(datasets))
-    uses_neighbours = not wish.for_project and all(data.kind == "volume" for data in training)
-    if task == "emdiffuse-n" and (uses_neighbours or _are_noisy(training)):
-        return _propose_from_noisy(training, wish)
+    if noisy := _single_noisy_scans(datasets, task):
+        note = "" if wish.for_project else STOPPED_TRAINING
+        raise ConfigError(f"{noisy[0].typed_path}: {SINGLE_SCANS}{note}")
     return _propose_from_clean(task, training, wish)
 
 
@@ -307,7 +307,14 @@ def with_unused_data_restored(proposal: ModelProposal, datasets: Sequence[RawDat
 
 def other_tasks(datasets: Sequence[RawData], *tasks: str) -> list[str]:
     """Return the tasks that the data also suit."""
-    return [task for task in TASKS if task not in tasks and suitable_training_data(datasets, task)]
+    others = (task for task in TASKS if task not in tasks and suitable_training_data(datasets, task))
+    return [task for task in others if not _single_noisy_scans(datasets, task)]
+
+
+def _single_noisy_scans(datasets: Sequence[RawData], task: str) -> list[RawData]:
+    """Return the data that would train a denoiser, but have no partner and are too noisy to be its truth."""
+    training = suitable_training_data(datasets, task) if task == "emdiffuse-n" else ()
+    return [data for data in _without_pairs(training) if _are_noisy([data])]
 
 
 def _require_supported_ratios(datasets: Sequence[RawData]) -> None:
@@ -377,21 +384,6 @@ def _large_enough_to_train(stacks: Sequence[RawData]) -> tuple[RawData, ...]:
             "images or a folder of pairs, or use a pretrained model as it is, such as `--model emdiffuse-n`"
         )
     return large
-
-
-def _propose_from_noisy(images: tuple[RawData, ...], wish: TrainingChoices) -> ModelProposal:
-    """Propose a denoiser that learns from noisy images alone."""
-    fits_patches = not wish.for_project and all(data.kind == "volume" for data in images)  # as `adapt` does
-    training, _ = holding_out.split_by_name(images)
-    if not fits_patches:
-        training = _large_enough_to_train(training)
-    model = ModelToTrain("denoise", "emdiffuse-n", _names(training), noisy=True)
-    last = _as_images(training[-1])
-    tests = (
-        (holding_out.validation_image(last, PATCH_SIZE),) if wish.is_stated and last.kind == "images" else ()
-    )
-    reason = "there are no pairs, so a denoiser learns from the noisy images alone"
-    return ModelProposal(model, images, reason=reason, tests=tests)
 
 
 def _propose_from_clean(task: str, images: tuple[RawData, ...], wish: TrainingChoices) -> ModelProposal:

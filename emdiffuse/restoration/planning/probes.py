@@ -114,14 +114,9 @@ def _window_in_mask(
     )
 
 
-def probe_stacks(
-    volume: Volume, count: int, slices: Sequence[int] | None = None
-) -> list[NDArray[np.float32]]:
-    """Return up to `count` stacks (n, y, x): windows of a slice, followed by its `denoising_slices`.
-
-    The windows are taken from the given `slices`, or from all.
-    """
-    usable = [z for z in slices or range(volume.array.shape[0]) if z not in volume.facts.missing]
+def probe_stacks(volume: Volume, count: int) -> list[NDArray[np.float32]]:
+    """Return up to `count` stacks (n, y, x): windows of a slice, followed by its `denoising_slices`."""
+    usable = [z for z in range(volume.array.shape[0]) if z not in volume.facts.missing]
     stacks = []
     for z, y, x in spread_windows(volume, usable, MAX_PROBE_SIDE, count):
         # Networks need sides that are multiples of `TILE_MULTIPLE`.

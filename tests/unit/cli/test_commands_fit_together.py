@@ -167,12 +167,6 @@ def test_related_images_are_one_stack():
     assert len(list(Path("copies").glob("*.tif"))) == 3
 
 
-def test_adapt_sends_separate_images_to_a_project():
-    save_fields(related=False, side=144)
-    with pytest.raises(EmdiffuseError, match="init --train"):
-        run("adapt fields --out mine")
-
-
 @pytest.mark.parametrize("dtype", [np.uint8, np.int16])
 def test_imagej_finds_the_spacing_of_ome_slices_or_the_log_says_why_not(dtype, specimen):
     Path("slices").mkdir()

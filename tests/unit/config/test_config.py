@@ -102,9 +102,6 @@ MISTAKES = {
     "pairs as images": (("datasets", "specimen_test_coarse", "images"), False, "'specimen_test_coarse'.*`images: true`"),
     "learned from the truth": (("models", "gap6", "datasets"), ["specimen_train", "specimen_test"], "restorations.0: .*'gap6'.*trained.*'specimen_test'"),
     "axes of images": (("models", "denoise", "patches", "axes"), ["x"], "denoise: `patches.axes`"),
-    "context of gaps": (("models", "gap6", "patches", "context"), 1, "gap6: `patches.context`"),
-    "neighbours of separate pairs": (("models", "denoise", "patches", "context"), 1, "models.denoise.patches.context: .*separate"),
-    "a blind spot of gaps": (("models", "gap6", "training", "blind_spot"), [0, 1], "gap6: `training.blind_spot`"),
     "a scan named twice": (("datasets", "x"), {"pairs": {"folder": "samples", "scans": ["a", "A"]}, "voxel_size": {"z": 1, "y": 1, "x": 1}}, "x.pairs: `scans`.*twice"),
     "a second scan of gaps": (("restorations", 1, "second_scan"), "islet_test_noisy", "restorations.1.second_scan: .*emdiffuse-n"),
     "a second scan of nothing": (("restorations", 1, "second_scan"), "other", "restorations.1.second_scan: .*'other'"),
@@ -188,13 +185,6 @@ def test_self_supervised_model_may_restore_its_training_data_without_samples():
             validate({**values, "restorations": [{**item, "sampler": sampler}]})
     with pytest.raises(ConfigError, match=r"restorations.0: .*'own'.*trained.*'scans'"):
         validate({**values, "restorations": [{**item, "truth": "scans"}]})
-    values["datasets"]["twice"] = {
-        "pairs": {"folder": "samples", "scans": ["a", "b"]},
-        "voxel_size": scans["voxel_size"],
-    }
-    values["models"]["own"]["datasets"] = ["scans", "twice"]
-    with pytest.raises(ConfigError, match=r"models.own.datasets: .*`pairs.scans`"):
-        validate(values)
 
 
 def test_model_may_have_existing_weights(tmp_path):

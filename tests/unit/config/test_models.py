@@ -9,7 +9,6 @@ from emdiffuse.runtime.errors import ConfigError
 
 KINDS = {
     "denoiser": {"task": "emdiffuse-n"},
-    "stack": {"task": "emdiffuse-n", "patches": {"context": 1}},
     "upsampler": {"task": "emdiffuse-r"},
     "isotropic": {"task": "vemdiffuse-i", "factor": 6},
     "lateral": {"task": "vemdiffuse-a", "factor": 6},
@@ -37,15 +36,11 @@ def model(kind, keys=""):
         ("augmentation: {scan_noise: {level: [0.2, 0.1]}}", ""),
         ("patches: {validation_datasets: [a]}", ALL),
         ("patches: {axes: [y]}", "isotropic"),
-        ("patches: {left_out_slices: true}", "lateral"),
         ("patches: {restored_planes: true}", "lateral"),
-        ("patches: {restored_planes: true, left_out_slices: true}", ""),
         ("patches: {measured_planes: true}, network: {architecture: unet}", "lateral"),
         ("patches: {sections: [a]}", "isotropic"),
-        ("patches: {context: 1}", "denoiser stack"),
         ("training: {uncertainty_share: 1, init_from: null}", ""),
         ("training: {uncertainty_share: 1, init_from: other}", ALL),
-        ("training: {blind_spot: [0, 1]}", "denoiser stack"),
         ("network: {mean: {}}", "denoiser upsampler"),
         ("network: {mean: {}, multipliers: [1, 2]}", ""),
         ("network: {reverse_process: true}", "denoiser upsampler"),

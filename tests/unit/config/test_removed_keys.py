@@ -30,6 +30,9 @@ def opened(text):
         (AFTER_DENOISING % "model: linear, real_slices: emdiffuse-n", "real_slices"),
         (MODEL % "training: {feed: nonsense}", "training.feed"),
         (MODEL % "patches: {restorer: vemdiffuse@9}", "patches.restorer"),
+        (MODEL % "patches: {left_out_slices: true}", "patches.left_out_slices"),
+        (MODEL % "patches: {context: 0}", "patches.context"),
+        (MODEL % "training: {blind_spot: null}", "training.blind_spot"),
     ],
 )
 def test_removed_key_is_named_once(text, key, caplog):
@@ -37,6 +40,12 @@ def test_removed_key_is_named_once(text, key, caplog):
     (message,) = caplog.messages
     assert f"`{key}`" in message
     assert f"'{key.rpartition('.')[2]}':" not in str(json_schema())
+
+
+def test_denoiser_of_single_scans_is_named_when_its_configuration_is_opened(caplog):
+    opened("models: {mine: {task: emdiffuse-n, datasets: [a]}}")
+    (message,) = caplog.messages
+    assert "'mine'" in message and "scan some fields twice" in message
 
 
 def test_current_keys_are_opened_in_silence(caplog):

@@ -16,7 +16,7 @@ import torch
 from dying import adapt_and_die, fork_server
 from exhaustive import subset
 from helpers import write_volume
-from learning import model_settings, skip_training, train_briefly, weights
+from learning import model_settings, train_briefly, weights
 from project_stages import run as run_command
 from tensorboard.backend.event_processing.event_accumulator import EventAccumulator
 from typer.testing import CliRunner
@@ -26,21 +26,15 @@ from emdiffuse.config import Model
 from emdiffuse.config.shipped import model_folder, model_ref
 from emdiffuse.enhance.adapt import adapt
 from emdiffuse.enhance.one_file import Enhancement
-from emdiffuse.models.description import ModelDescription, NativeSpec, read_description
-from emdiffuse.models.importing import have_same_weights
+from emdiffuse.models.description import read_description
 from emdiffuse.models.inference import RestorationModel
-from emdiffuse.models.networks.build import build_network
-from emdiffuse.models.networks.weights import save_model
-from emdiffuse.patches.cut import PatchStore, cut_patches
-from emdiffuse.patches.origins import ORIGIN_COLUMNS, TRAINING, VALIDATION
+from emdiffuse.patches.cut import cut_patches
 from emdiffuse.patches.provenance import patches_provenance
 from emdiffuse.project.creation.initialise import InitOptions, initialise
 from emdiffuse.runtime.errors import EmdiffuseError, OutputError
 from emdiffuse.runtime.files.work_folders import write_manifest
 from emdiffuse.runtime.interruption import Interrupted
-from emdiffuse.stores.intensity import network_input
 from emdiffuse.stores.pairs import open_pairs
-from emdiffuse.stores.volume import open_volume
 from emdiffuse.training import recipes
 from emdiffuse.training import train as training
 from emdiffuse.training.provenance import record_settings, training_provenance
@@ -199,7 +193,7 @@ def test_work_without_recorded_settings_learns_from_interpolated_planes(thin, tm
     settings = Enhancement(model_folder("vemdiffuse"), factor=Fraction(6))
     for _ in range(2):  # the first call stores this recipe
         _, model = recipe_of(monkeypatch, thin, tmp_path / "mine", settings)
-        assert model.patches.left_out_slices and not model.patches.restored_planes
+        assert not model.patches.restored_planes
 
 
 def test_interrupted_work_keeps_its_recipe_and_takes_the_new_time(thin, tmp_path, monkeypatch, caplog):
@@ -231,25 +225,22 @@ def test_work_without_a_stored_recipe_resumes_with_that_of_its_provenance(thin, 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("slices", "noise", "options", "task"),
+    ("slices", "options", "task"),
     [
-        (np.s_[:25:6], 0, {"voxel_size": (19.8, 3.3, 3.3)}, "vemdiffuse-a"),
-        (np.s_[:44], 0, {"voxel_size": (10, 10, 10)}, "vemdiffuse-i"),
-        (np.s_[:8], 25, {"voxel_size": (10, 10, 10)}, "emdiffuse-n"),
+        (np.s_[:25:6], {"voxel_size": (19.8, 3.3, 3.3)}, "vemdiffuse-a"),
+        (np.s_[:44], {"voxel_size": (10, 10, 10)}, "vemdiffuse-i"),
+        (np.s_[:8], {"voxel_size": (10, 10, 10)}, "emdiffuse-n"),
     ],
 )
-def test_adapt_trains_the_task_that_init_proposes(
-    specimen, tmp_path, monkeypatch, slices, noise, options, task
-):
+def test_adapt_trains_the_task_that_init_proposes(specimen, tmp_path, monkeypatch, slices, options, task):
     file = tmp_path / "volume.tif"
-    values = np.random.default_rng(0).normal(specimen[slices, :64, :64], noise)
-    tifffile.imwrite(file, values.clip(0, 255).astype(np.uint8), photometric="minisblack")
+    tifffile.imwrite(file, specimen[slices, :64, :64], photometric="minisblack")
     _, adapted = recipe_of(monkeypatch, file, tmp_path / "mine", Enhancement(None, **options))
     proposed = initialise(
         tmp_path / "run", InitOptions((str(file),), (options["voxel_size"],), train=True)
     ).model
     assert adapted.task == proposed.task == task
-    assert adapted.factors == (proposed.factors or (1,)) == ((1,) if noise else (6,))
+    assert adapted.factors == (proposed.factors or (1,)) == ((1,) if task == "emdiffuse-n" else (6,))
 
 
 @pytest.mark.exhaustive
@@ -282,19 +273,11 @@ def test_all_stacks_or_clean_images_of_a_folder_train_one_model(
     assert len(set(stores)) == len(recipe.datasets) == 3
 
 
-@pytest.mark.parametrize(
-    ("shape", "task", "message"),
-    [
-        ((5, 24, 84), None, "24 x 84"),
-        ((5, 100, 84), "emdiffuse-n", "a.tif: .*neighbouring"),
-    ],
-)
-def test_unsuitable_adaptation_is_refused(specimen, small_model, tmp_path, shape, task, message):
-    model = small_model if task is None else image_model(tmp_path / "model", task)
+def test_volume_that_is_too_small_is_refused(specimen, small_model, tmp_path):
     file = tmp_path / "a.tif"
-    tifffile.imwrite(file, specimen[tuple(slice(n) for n in shape)], photometric="minisblack")
-    settings = Enhancement(model, voxel_size=(60, 10, 10), device="cpu")
-    with pytest.raises(EmdiffuseError, match=message):
+    tifffile.imwrite(file, specimen[:5, :24, :84], photometric="minisblack")
+    settings = Enhancement(small_model, voxel_size=(60, 10, 10), device="cpu")
+    with pytest.raises(EmdiffuseError, match="24 x 84"):
         adapt(file, tmp_path / "mine", settings, 0.01)
     assert not (tmp_path / "mine").exists()
 
@@ -316,50 +299,25 @@ def test_device_is_checked_before_the_data_are_searched(tmp_path):
         adapt(tmp_path / "missing", tmp_path / "mine", Enhancement(None, device="cuda:99"))
 
 
-def test_denoiser_is_dropped_if_it_loses_on_its_stack(specimen, image_models, tmp_path, monkeypatch):
-    noisy = simulated.with_noise(specimen[:8, :64, :48], 25)
-    tifffile.imwrite(tmp_path / "a.tif", noisy, photometric="minisblack")
-    train_briefly(monkeypatch)
-    skip_training(monkeypatch, result=image_models / "emdiffuse-n")
-    start = model_folder("emdiffuse-n")
-    adapt(tmp_path / "a.tif", tmp_path / "mine", Enhancement(start, voxel_size=(10, 10, 10)))
-    card = (tmp_path / "mine/README.md").read_text(encoding="utf-8")
-    assert have_same_weights(tmp_path / "mine", start) and "dB worse" in card
-
-
-@pytest.mark.parametrize("voxel_size", [(46, 4.6, 4.6), None])
-def test_denoiser_does_not_learn_from_real_sections_alone(voxel_size, real_data, tmp_path):
-    sections = tifffile.imread(real_data / "more/vnc_sections_13x512.tif")[:8, :160, :160]
-    tifffile.imwrite(tmp_path / "a.tif", sections, photometric="minisblack")
-    settings = Enhancement(model_folder("emdiffuse-n"), voxel_size=voxel_size, device="cpu")
-    with pytest.raises(EmdiffuseError, match="far apart"):
-        adapt(tmp_path / "a.tif", tmp_path / "mine", settings, minutes=0.02)
+@pytest.mark.parametrize("box", [np.s_[:8, :100, :64], np.s_[0, :160, :96]], ids=["stack", "image"])
+def test_single_noisy_scans_are_refused_with_advice(box, specimen, tmp_path):
+    tifffile.imwrite(tmp_path / "a.tif", simulated.with_noise(specimen[box], 40), photometric="minisblack")
+    with pytest.raises(EmdiffuseError, match=r"a\.tif: .*scan some fields twice.*0\.8\.0 can finish"):
+        adapt(tmp_path / "a.tif", tmp_path / "mine", Enhancement(model_folder("emdiffuse-n")))
     assert [path.name for path in tmp_path.iterdir()] == ["a.tif"]
 
 
-def test_denoiser_is_adapted_to_a_narrow_stack(specimen, tmp_path, monkeypatch):
-    train_briefly(monkeypatch)
-    tifffile.imwrite(
-        tmp_path / "a.tif", simulated.with_noise(specimen[:8, :100, :48], 25), photometric="minisblack"
-    )
-    settings = Enhancement(model_folder("emdiffuse-n"), voxel_size=(10, 10, 10), device="cpu")
-    (store,), recipe = recipe_of(monkeypatch, tmp_path / "a.tif", tmp_path / "mine", settings, 3, 7)
-    assert recipe.patches.size <= 48 and not recipe.augmentation.transposition
-    assert (recipe.training.minutes, recipe.training.seed) == (3, 7)
-    assert len(open_pairs(store).fields) > 1, "it learns from pairs with estimated targets"
-
-
+@pytest.mark.slow
 def test_more_time_continues_a_finished_training_and_another_seed_begins_anew(
-    specimen, tmp_path, monkeypatch
+    specimen, image_models, tmp_path, monkeypatch
 ):
-    """The model is a denoiser that learns from the noisy images themselves."""
     monkeypatch.chdir(tmp_path)
-    tifffile.imwrite("noisy.tif", simulated.with_noise(specimen[:3, :100, :84], 20), photometric="minisblack")
-    model = image_model(tmp_path / "model", "emdiffuse-n", (0, 1))
+    tifffile.imwrite("clean.tif", specimen[:3, :100, :84], photometric="minisblack")
+    model = image_models / "emdiffuse-n"
 
     def validated_steps(steps, *options):
         train_briefly(monkeypatch, steps)
-        run_command("adapt", "noisy.tif", "--model", model, "--out", "mine", *options)
+        run_command("adapt", "clean.tif", "--model", model, "--out", "mine", *options)
         return [
             entry["step"] for entry in json.loads((tmp_path / "mine/metrics.json").read_text())["history"]
         ]
@@ -370,9 +328,7 @@ def test_more_time_continues_a_finished_training_and_another_seed_begins_anew(
     assert validated_steps(2, "--minutes", 10, "--seed", 1) == [0, 2]
     assert json.loads((tmp_path / "mine-earlier-1/metrics.json").read_text())["steps"] == 2
 
-    result = read_description(tmp_path / "mine")
-    assert result.network.blind_spot == (0, 1) and result.learned_from == "hidden pixels"
-    assert "noisy.tif" not in (tmp_path / "mine/run/adapting.json").read_text(), "a model may be passed on"
+    assert "clean.tif" not in (tmp_path / "mine/run/adapting.json").read_text(), "a model may be passed on"
 
 
 def test_adapt_takes_as_many_pairs_as_the_time_can_use_and_no_test_pairs(specimen, tmp_path, monkeypatch):
@@ -394,18 +350,11 @@ def test_adapt_takes_as_many_pairs_as_the_time_can_use_and_no_test_pairs(specime
     assert taken("short", 10) == few  # a resumed call keeps its pairs
 
 
-def image_model(folder, task, blind_spot=None):
-    spec = NativeSpec(conditions=1, channels=8, multipliers=(1, 2), blocks=1, blind_spot=blind_spot)
-    learned = "hidden pixels" if blind_spot else None
-    save_model(folder, build_network(spec), ModelDescription(task=task, network=spec, learned_from=learned))
-    return folder
-
-
 GAPS = model_settings().model_dump()
 ANISOTROPIC = {
     **GAPS,
     "task": "vemdiffuse-a",
-    "patches": {"size": 32, "validation": 0.25, "left_out_slices": True},
+    "patches": {"size": 32, "validation": 0.25},
 }
 
 
@@ -428,44 +377,3 @@ def test_fine_tuned_model_is_never_worse_than_its_start(settings, store, specime
     known, kept = read_description(small_model), read_description(tmp_path / "best")
     assert (kept.factors, kept.network) == (known.factors, known.network)
     assert "the starting model, unchanged" in (tmp_path / "best/README.md").read_text()
-
-
-@pytest.fixture
-def left_out(specimen, tmp_path):
-    """A volume of nine slices, and its patches with omitted slices."""
-
-    def cut(size=32, **facts):
-        settings = {**ANISOTROPIC, "patches": {**ANISOTROPIC["patches"], "size": size}}
-        volume = write_volume(tmp_path / "a.ome.zarr", specimen[:25:3, :100, :64], (30, 10, 10), **facts)
-        cut_patches([volume], Model.model_validate(settings), tmp_path / "p.zarr")
-        patches = PatchStore(tmp_path / "p.zarr")
-        axis, z, y, split = (patches.origins[:, ORIGIN_COLUMNS.index(n)] for n in ("axis", "z", "y", "split"))
-        return open_volume(volume), patches, axis == 0, z, y, split
-
-    return cut
-
-
-@pytest.mark.slow
-def test_left_out_slice_is_the_target_between_its_neighbours(left_out):
-    volume, patches, axial, z, y, split = left_out()
-    assert axial.any() and not axial.all() and set(patches.factor[axial]) == {6}
-    unit = network_input(volume.array[:, :, :], volume.intensity.at(range(9)))
-    for row in np.flatnonzero(axial):
-        (condition,), (target,) = patches.read(np.array([row]))
-        x = patches.origins[row, ORIGIN_COLUMNS.index("x")]
-        images = unit[:, y[row] : y[row] + 32, x : x + 32]
-        middle = z[row] + 1
-        first = middle - 3 if middle >= 3 else middle - 1
-        last = middle + 3 if middle + 3 < 9 else middle + 1
-        np.testing.assert_allclose(condition, images[[first, z[row], middle + 1, last]], atol=2e-3)
-        np.testing.assert_allclose(target[0], images[middle], atol=2e-3)
-        assert np.isnan(target[1:]).all() and patches.positions[row, 0] == 0.5
-    trained = axial & (split == TRAINING)
-    assert y[trained].max() + 32 + 3 <= y[split == VALIDATION].min()
-
-
-@pytest.mark.slow
-def test_held_out_slices_are_never_missing_or_thick(left_out):
-    _, _, axial, z, _, _ = left_out(size=16, missing=[8])
-    assert set(z[axial] + 1) == {1, 2, 3, 4, 5, 6}
-    assert not left_out(thickness=1.0)[2].any()

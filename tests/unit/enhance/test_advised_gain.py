@@ -18,14 +18,13 @@ from emdiffuse.acquisition.degradation import degrade_slice
 from emdiffuse.cli.app import app
 from emdiffuse.config import Model
 from emdiffuse.config.datasets import Degrade
-from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.networks.native import NativeNetwork
 from emdiffuse.decision.record import Verdict
 from emdiffuse.enhance.adapt import adapt
 from emdiffuse.enhance.adapt_settings import proposed_model
 from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.models.description import ModelDescription
-from emdiffuse.models.importing import have_same_weights, import_model
+from emdiffuse.models.importing import have_same_weights
 from emdiffuse.models.networks.weights import save_model
 from emdiffuse.models.specs import UNCERTAINTY_PREFIX
 from emdiffuse.patches.cut import cut_patches
@@ -192,18 +191,6 @@ def test_command_in_the_card_gives_the_stated_gain(way, task, reference, tissue,
         assert "only for single images" in card and gain_of_advice(tmp_path, truth, slices) > 0
         alone = np.asarray(emdiffuse.restore(tmp_path / "new.tif", tmp_path / "best", neighbours=False))
         assert np.std(tifffile.imread(tmp_path / "best.tif") - truth) < 0.9 * np.std(alone - truth)
-
-
-def test_card_after_a_noisy_stack_states_an_estimate_that_its_command_bears_out(tissue, tmp_path):
-    """This estimate needs a real denoiser to start from. A model that is no better states no gain."""
-    import_model(model_folder("emdiffuse-n"), "emdiffuse-n", tmp_path / "start")
-    write_noisy_stack(tmp_path / "data.tif", tissue[:8, :96, :64])
-    write_noisy_stack(tmp_path / "new.tif", truth := tissue[40:44, :64, :64])
-    adapt(tmp_path / "data.tif", tmp_path / "best", Enhancement(tmp_path / "start"), minutes=0.02)
-    card = card_of(tmp_path / "best")
-    assert "(an estimate" in card and "degraded" not in card
-    stated = json.loads((tmp_path / "best/metrics.json").read_text())["outlook"]["gain"]
-    assert gain_of_advice(tmp_path, truth, np.s_[:]) == pytest.approx(stated, abs=0.1)
 
 
 def test_start_is_kept_if_the_model_loses_on_the_volume_to_restore(tissue, tmp_path, monkeypatch):

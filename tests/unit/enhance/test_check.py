@@ -46,7 +46,7 @@ def test_a_few_masked_pixels_hardly_change_the_errors():
 def test_denoiser_is_tested_against_a_second_scan_and_knows_no_pixel_size():
     result = emdiffuse.check(noisy(1), "emdiffuse-n", second_scan=noisy(2))
     assert isinstance(result, NoiseCheck) and result.second_scans
-    assert (result.pixel_size, result.shipped, result.adaptable) == (None, None, False)
+    assert (result.pixel_size, result.shipped) == (None, None)
     (removal,) = result.removals
     np.testing.assert_array_equal(removal.scan, noisy(1))
     np.testing.assert_allclose(removal.restored, emdiffuse.restore(noisy(1)), atol=1)
@@ -133,7 +133,6 @@ def test_close_slices_promise_a_gain_from_their_neighbours():
     assert 0 not in [removal.window.z for removal in result.removals]
     assert result.stack_gain.decibels > 0 and result.stack_gain.dimensions == 3
     assert result.noise == pytest.approx(30, rel=0.2)
-    assert not result.adaptable, "five slices are too few to hold some out"
 
 
 def test_distant_slices_get_no_gain_and_no_advice_to_use_their_neighbours():

@@ -6,15 +6,24 @@ from itertools import product
 import numpy as np
 import pytest
 from helpers import write_pairs
-from noise_volumes import assert_close, masked, noise, numbered, origin_at, settings, slice_numbers, stored
+from noise_volumes import (
+    assert_close,
+    equal_pairs,
+    noise,
+    numbered,
+    origin_at,
+    settings,
+    slice_numbers,
+    stored,
+)
 from numpy.lib.stride_tricks import sliding_window_view
 
 from emdiffuse.patches import blocks
 from emdiffuse.patches.blocks import Blocks, write_blocks
 from emdiffuse.patches.earlier_stores import patches_as_blocks
 from emdiffuse.patches.gaps import GapSource
-from emdiffuse.patches.images import NoisySource, PairSource
-from emdiffuse.patches.origins import VALIDATION
+from emdiffuse.patches.images import PairSource
+from emdiffuse.patches.origins import EXCLUDED, VALIDATION
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.stores.metadata import is_finished
 
@@ -26,7 +35,7 @@ def tiny_shards(monkeypatch):
 
 
 def images(folder, values):
-    return NoisySource(stored(folder, values), settings("emdiffuse-n"), validated=False)
+    return PairSource(equal_pairs(folder, values), settings("emdiffuse-n"), validated=False)
 
 
 @pytest.mark.parametrize(("width", "offsets"), [(16, 3), (19, 12)])
@@ -117,7 +126,7 @@ def test_most_places_within_a_mask_are_offered_and_none_beyond_it(tmp_path):
     y, x = np.indices((44, 60))
     is_tissue = (x + y > 20) & (x - y < 35)  # two corners are cut off diagonally
     source = images(tmp_path, noise(1, 44, 60))
-    source.volume = masked(source.volume, np.s_[:, is_tissue])
+    source.flaws = lambda origin, box: np.uint8(EXCLUDED * ~is_tissue[None][box])
     write_blocks(tmp_path, [source], budget=10**9)
 
     fits = sliding_window_view(is_tissue, (16, 16)).all(axis=(2, 3))

@@ -5,7 +5,7 @@ import logging
 import numpy as np
 import pytest
 from helpers import raw_file, write_pairs, write_volume
-from noise_volumes import assert_close, noise, settings, stored
+from noise_volumes import assert_close, equal_pairs, noise, settings, stored
 
 from emdiffuse.patches import cut
 from emdiffuse.patches.cut import PatchStore, cut_patches
@@ -49,23 +49,9 @@ def test_store_of_gaps_holds_patches_cubes_sections_and_their_sources(tmp_path):
     assert store.sections.factors.tolist() == [4] and len(read_regions(store.path)) == 1
 
 
-def test_store_of_noisy_images_records_the_direction_of_their_noise(tmp_path, caplog):
-    caplog.set_level(logging.INFO, "emdiffuse")
-    white = noise(2, 32, 33)
-    lagging = (white[..., 1:] + white[..., :-1]) / 2  # adjacent pixels of a row share half of their noise
-    model = settings("emdiffuse-n", {"size": 32})
-    cut_patches([stored(tmp_path, lagging, sources=[raw_file("a")])], model, tmp_path / "p.zarr")
-
-    facts = PatchStore(tmp_path / "p.zarr").facts
-    assert (facts.noisy, facts.measured) == ("hidden pixels", False)
-    assert facts.sources == (SourceFile(**raw_file("a"), seen_as="noisy"),)
-    assert (facts.noise.y[0], facts.noise.x[0]) == pytest.approx((0, 0.5), abs=0.15)
-    assert f"{facts.noise.x[0]:.2f} along x" in caplog.text
-
-
 def test_store_is_reused_under_another_name_but_not_for_other_data(tmp_path):
     out = tmp_path / "p.zarr"
-    volume = stored(tmp_path, noise(2, 16, 16))
+    volume = equal_pairs(tmp_path, noise(2, 16, 16))
     cut_patches([volume], DENOISER, out)
     (out / "unchanged").touch()
     cut_patches([volume], DENOISER.but(datasets=("b",)), out)
@@ -73,22 +59,22 @@ def test_store_is_reused_under_another_name_but_not_for_other_data(tmp_path):
     (out / "unchanged").unlink()
 
     rescanned = noise(2, 16, 16, seed=1)
-    cut_patches([stored(tmp_path, rescanned)], DENOISER, out)
+    cut_patches([equal_pairs(tmp_path / "again", rescanned)], DENOISER, out)
     assert_close(PatchStore(out).target[:, :, :, :], rescanned[:, None], 1e-3)
 
 
 def test_each_dataset_has_its_own_mask_pixel_size_and_part_in_the_validation(tmp_path):
-    values = 125 + 100 * noise(2, 16, 48)
+    values = 125 + 100 * noise(40, 16, 48)
     volumes = [write_volume(tmp_path / str(pixel), values, (pixel,) * 3) for pixel in (8, 5)]
     mask = np.indices(values.shape)[2] >= 32
-    model = settings("emdiffuse-n", {"validation_datasets": ["b"], "overlap": 0}, datasets=["a", "b"])
+    model = settings("vemdiffuse-i", {"validation_datasets": ["b"], "overlap": 0}, datasets=["a", "b"])
     cut_patches(volumes, model, tmp_path / "p.zarr", tissue_masks={"b": mask})
 
     store = PatchStore(tmp_path / "p.zarr")
     origins = [PatchOrigin(*row) for row in store.origins.tolist()]
-    whole = [(0, TRAINING, x) for x in (0, 16, 32)] * 2
+    whole = [(0, TRAINING, x) for x in (0, 16, 32)]
     within_mask = [(1, TRAINING, 32), (1, VALIDATION, 32)]
-    assert [(origin.dataset, origin.split, origin.x) for origin in origins] == whole + within_mask
+    assert {(origin.dataset, origin.split, origin.x) for origin in origins} == {*whole, *within_mask}
     assert store.facts.pixels == (5, 8)
 
 
@@ -101,8 +87,9 @@ def test_each_dataset_has_its_own_mask_pixel_size_and_part_in_the_validation(tmp
     ],
 )
 def test_too_little_data_are_refused_and_leave_no_store(tmp_path, model, values, message):
+    write = stored if model.volumetric else equal_pairs
     with pytest.raises(DataError, match=rf"a\.ome\.zarr: {message}"):
-        cut_patches([stored(tmp_path, values)], model, tmp_path / "p.zarr")
+        cut_patches([write(tmp_path, values)], model, tmp_path / "p.zarr")
     assert not (tmp_path / "p.zarr").exists()
 
 
@@ -126,9 +113,6 @@ def test_store_records_a_zoom_above_two(tmp_path, scale, zoom):
 
 
 def test_datasets_that_need_different_models_are_refused(tmp_path):
-    scans, single = pairs(tmp_path, "scans", scans=("a", "b")), stored(tmp_path, noise(2, 16, 16))
-    with pytest.raises(DataError, match="repeated scans"):
-        cut_patches([scans, single], DENOISER.but(datasets=("a", "b")), tmp_path / "p.zarr")
     zooms = [pairs(tmp_path, f"x{scale}", scale) for scale in (2, 3)]
     with pytest.raises(DataError, match="scale 3"):
         cut_patches(zooms, settings("emdiffuse-r", {"size": 48}, datasets=["a", "b"]), tmp_path / "p.zarr")

@@ -32,11 +32,6 @@ def test_nearly_cubic_voxel_counts_as_isotropic(tmp_path):
     assert (source.stretch, source.pixel) == (1, 20)
 
 
-@pytest.mark.parametrize(("depth", "wanted", "factor"), [(3, True, 6), (2, True, None), (3, False, None)])
-def test_slices_are_left_out_on_request_if_there_are_three(tmp_path, depth, wanted, factor):
-    assert lateral(tmp_path, noise(depth, 2, 2), left_out_slices=wanted).left_out == factor
-
-
 def test_measured_planes_have_one_row_for_each_slice_and_may_hold_missing_ones(tmp_path):
     values = noise(20, 40, 18)
     source = lateral(tmp_path, values, facts={"missing": (8,)}, measured_planes=True)
@@ -198,11 +193,6 @@ def test_a_third_of_the_thicknesses_lies_at_each_end_of_the_range():
     assert gaps.draw_thickness(settings(factor=12), 12, random) == (0, 0)
 
 
-@pytest.mark.parametrize(("ratio", "factor"), [(1, None), (1.3, 3), (6.2, 12), (6.3, None)])
-def test_leaving_out_slices_doubles_the_factor_up_to_its_limit(ratio, factor):
-    assert gaps.left_out_factor(ratio) == factor
-
-
 def anisotropic(tmp_path, depth=12, patches=(), **facts):
     model = settings("vemdiffuse-a", factor=3, patches={"restored_planes": False, **dict(patches)})
     return GapSource(stored(tmp_path, numbered((depth, 64, 24)), spacing=30, **facts), model)
@@ -219,34 +209,6 @@ def test_lateral_planes_are_stretched_and_mirrored_if_the_stack_is_short(tmp_pat
     assert planes.shape == (10, 16, 16)
     assert 100 * planes.mean((0, 2)) == pytest.approx(rows, abs=0.01)
     assert corners(source, VALIDATION)[0] == (1, range(max(depth - 5, 1)), range(48, 55), range(9))
-
-
-@pytest.mark.parametrize(
-    ("z", "missing", "condition"),
-    [
-        (4, (), [2, 4, 6, 8]),
-        (2, (), [0, 2, 4, 6]),
-        (1, (), [1, 1, 3, 5]),
-        (7, (), [5, 7, 9, 11]),
-        (8, (), [6, 8, 10, 10]),
-        (4, (2, 8), [4, 4, 6, 6]),
-        (4, (1, 9), [2, 4, 6, 8]),
-    ],
-)
-def test_left_out_slice_is_the_target_between_trusted_neighbours(tmp_path, z, missing, condition):
-    source = anisotropic(tmp_path, patches={"left_out_slices": True}, missing=missing)
-    patch = source.cut(PatchOrigin(0, axis=0, z=z, y=0, x=0, factor=6, split=TRAINING))
-    assert slice_numbers(patch.condition) == condition
-    assert slice_numbers(patch.target[:1]) == [z + 1] and patch.positions[0] == 0.5
-
-
-def test_only_thin_slices_are_left_out_and_each_has_its_own_grid(tmp_path):
-    source = anisotropic(tmp_path, patches={"left_out_slices": True}, missing=(5,))
-    along_z = [grid for grid in source.grids(0, TRAINING) if grid.kind.axis == 0]
-    assert [(grid.kind.factor, *grid.corners[0]) for grid in along_z] == [
-        (6, z) for z in (0, 1, 2, 6, 7, 8, 9)
-    ]
-    assert anisotropic(tmp_path, patches={"left_out_slices": True}, thickness=1).left_out is None
 
 
 def test_blocks_for_simulation_are_equal_and_free_of_margins_and_missing_slices(tmp_path, monkeypatch):

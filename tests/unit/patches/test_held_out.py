@@ -40,8 +40,6 @@ def test_regions_of_pairs_are_spread_from_the_first_to_the_last(tmp_path, monkey
         assert_close(region.input.array[:, :, :], coarse[None, 1:9, 2:10])
         assert_close(region.truth.array[:, :, :], fine[None, 2:18, 4:20])
         assert (region.input.voxel_size, region.truth.voxel_size) == ((10, 10, 10), (5, 5, 5))
-    source.model = settings("emdiffuse-n", {"context": 1})
-    assert not held_out.validation_boxes([source], patches)
 
 
 def regions_around(folder, source, patches):

@@ -1,19 +1,17 @@
-"""The planes, flaws and splits of image pairs and of single noisy images."""
+"""The planes, flaws and splits of image pairs."""
 
 import numpy as np
 import pytest
 from helpers import write_pairs, write_volume
-from noise_volumes import assert_close, corners, noise, numbered, origin_at, settings, stored
+from noise_volumes import assert_close, corners, noise, numbered, origin_at, settings
 
 from emdiffuse.imaging.resampling import enlarge
-from emdiffuse.patches import images
-from emdiffuse.patches.images import NoisySource, PairSource
+from emdiffuse.patches.images import PairSource
 from emdiffuse.patches.origins import EXCLUDED, PADDING, TRAINING, VALIDATION, OriginGrid
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.stores.facts import PairField
 
 DENOISER = settings("emdiffuse-n")
-WITH_CONTEXT = settings("emdiffuse-n", {"context": 1})
 
 
 def grey(*shape, seed=0):
@@ -90,22 +88,6 @@ def test_fields_of_the_same_tissue_are_held_out_together(tmp_path):
     assert split_fields() == [[], [0, 1, 2, 3]]
 
 
-def test_pairs_are_neighbours_only_if_they_come_from_every_slice(tmp_path):
-    pairs = list(grey(3, 2, 16, 16))
-    store = write_pairs(tmp_path / "p", pairs, degraded={"every": 1})
-    source = PairSource(store, WITH_CONTEXT)
-    patch = source.cut(origin_at(axis=1))
-    assert_close(patch.condition, unit(np.array(pairs)[:, 0]))
-    assert_close(patch.target[0], unit(pairs[1][1]))
-    assert_close(source.truth(2, np.s_[0:1, 0:16, 0:16])[0], pairs[2][1])
-    for facts in (
-        {"degraded": {"every": 2}},
-        {"degraded": {"every": 1}, "fields": fields({}, {"excluded": "blurred"})},
-    ):
-        with pytest.raises(DataError, match="needs neighbouring slices"):
-            PairSource(write_pairs(tmp_path / "q", pairs[:1], **facts), WITH_CONTEXT)
-
-
 @pytest.mark.parametrize(("task", "scale", "wanted"), [("emdiffuse-n", 2, "1"), ("emdiffuse-r", 1, "2 to 4")])
 def test_pairs_of_another_scale_are_refused(tmp_path, task, scale, wanted):
     store = write_pairs(tmp_path / "p", [grey(2, 4, 4)], scale)
@@ -113,55 +95,13 @@ def test_pairs_of_another_scale_are_refused(tmp_path, task, scale, wanted):
         PairSource(store, settings(task))
 
 
-def test_noisy_image_is_its_own_target_between_trusted_neighbours(tmp_path):
-    values = noise(5, 18, 19)
-    values[2, 3, 4] = np.nan
-    path = stored(tmp_path, values, missing=(1,))
-    source = NoisySource(path, WITH_CONTEXT)
-    assert source.flaws(origin_at(axis=1), np.s_[0:1, 3:4, 3:6]).tolist() == [[[0, PADDING, 0]]]
-    box = np.s_[0:1, 4:18, 2:9]
-    assert_close(source.planes(origin_at(axis=1), box), values[[0, 2, 3, 2], 4:, 2:9])
-    assert_close(source.planes(origin_at(axis=3), box), values[[3, 4, 3, 4], 4:, 2:9])  # the last slice
-    assert_close(NoisySource(path, DENOISER).planes(origin_at(axis=2), box), values[[3, 3], 4:, 2:9])
-    blank_target = np.stack([values[0], 0 * values[0], 0 * values[0]])
-    assert not source.has_contrast(blank_target) and source.has_contrast(blank_target[::-1])
-    with pytest.raises(DataError, match="separate images"):
-        NoisySource(stored(tmp_path, values, kind="images"), WITH_CONTEXT)
-
-
-@pytest.mark.parametrize("widths", [[32, 28, 4, 0, 24], [500, 480, 16, 0, 150]], ids=["small", "large"])
-def test_slice_is_left_out_if_its_tissue_is_small_beside_both_a_patch_and_the_others(tmp_path, widths):
-    is_tissue = np.arange(512) < np.reshape(widths, (-1, 1, 1))
-    mask = np.broadcast_to(is_tissue, (5, 32, 512)).astype(np.uint8)
-    source = NoisySource(stored(tmp_path, np.ones_like(mask)), DENOISER, tissue_mask=mask)
-    assert (source.slices, source.area(0)) == ([0, 1, 4], ((0, 32), (0, widths[0])))
-
-
-def test_each_input_has_its_own_range_and_the_target_that_of_its_input(tmp_path):
+def test_target_has_the_range_of_its_input(tmp_path):
     pairs = grey(2, 2, 16, 16)
-    store = write_pairs(tmp_path / "p", list(pairs), degraded={"every": 1})
+    store = write_pairs(tmp_path / "p", list(pairs))
     write_volume(store / "0001/moving", pairs[1, :1], (5, 5, 5), intensity={"low": 0, "high": 500})
-    patch = PairSource(store, WITH_CONTEXT).cut(origin_at(axis=1))
-    assert_close(patch.condition[:2], [unit(pairs[0, 0]), pairs[1, 0] / 250 - 1])
+    patch = PairSource(store, DENOISER).cut(origin_at(axis=1))
+    assert_close(patch.condition[0], pairs[1, 0] / 250 - 1)
     assert_close(patch.target[0], pairs[1, 1] / 250 - 1)
-
-
-def test_samples_are_the_centres_of_trusted_slices_without_the_data_bar(tmp_path, monkeypatch):
-    monkeypatch.setattr(images, "MAX_SAMPLE_SIDE", 32)
-    values = noise(3, 50, 40)
-    source = NoisySource(stored(tmp_path, values, missing=(0,), valid=(0, 36, 0, 40)), DENOISER)
-    assert_close(list(source.samples(2)), values[1:, 2:34, 4:36])
-
-
-@pytest.mark.parametrize(
-    ("count", "context", "held_out", "unused"), [(8, 0, [6, 7], []), (8, 1, [6, 7], [4, 5])]
-)
-def test_whole_images_are_held_out_with_their_neighbours(tmp_path, count, context, held_out, unused):
-    model = settings("emdiffuse-n", patches={"context": context})
-    source = NoisySource(stored(tmp_path, numbered((count, 20, 24))), model)
-    trained = [field for field in range(count) if field not in held_out + unused]
-    assert corners(source, TRAINING) == [(field, range(1), range(5), range(9)) for field in trained]
-    assert [field for field, *_ in corners(source, VALIDATION)] == held_out
 
 
 def test_one_pair_is_split_by_rows_at_whole_pixels_of_the_coarse_image(tmp_path):
@@ -170,3 +110,9 @@ def test_one_pair_is_split_by_rows_at_whole_pixels_of_the_coarse_image(tmp_path)
     source = PairSource(store, settings("emdiffuse-r", patches={"validation": 0.3}))
     assert corners(source, TRAINING) == [(0, range(1), range(0, 40, 2), range(0, 9, 2))]
     assert corners(source, VALIDATION) == [(0, range(1), range(72, 87, 2), range(0, 9, 2))]
+
+
+def test_whole_fields_are_held_out(tmp_path):
+    source = PairSource(write_pairs(tmp_path / "p", list(grey(8, 2, 20, 24))), DENOISER)
+    assert corners(source, TRAINING) == [(field, range(1), range(5), range(9)) for field in range(6)]
+    assert [field for field, *_ in corners(source, VALIDATION)] == [6, 7]

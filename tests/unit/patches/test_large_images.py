@@ -4,24 +4,29 @@ import itertools
 
 import numpy as np
 import pytest
-from helpers import write_volume
+from helpers import write_pairs
 
 from emdiffuse.config import Model
-from emdiffuse.patches.images import NoisySource
+from emdiffuse.patches.images import PairSource
 from emdiffuse.patches.origins import MAX_POSITIONS, VALIDATION
 
 
-def origins(folder, side, slices):
-    """Return the origins (N, 9) in a volume that claims to have this size."""
+def origins(folder, side, fields):
+    """Return the origins (N, 9) in pairs that claim to have this size."""
 
-    class Large(NoisySource):
+    class Large(PairSource):
         def area(self, field):
             return (0, side), (0, side)
 
+        def sites(self):
+            return list(range(fields))
+
+        def directions(self, field):
+            return (0,)
+
     values = np.random.default_rng(0).integers(256, size=(2, 16, 16), dtype=np.uint8)
     model = Model(task="emdiffuse-n", datasets=("a",), patches={"validation": 0.01})
-    source = Large(write_volume(folder / "a.ome.zarr", values, (10, 10, 10)), model)
-    source.count = slices
+    source = Large(write_pairs(folder / "a.ome.zarr", [values]), model)
     return np.array(list(source.origins(0)))
 
 

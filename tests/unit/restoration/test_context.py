@@ -6,11 +6,9 @@ import numpy as np
 import pytest
 import tifffile
 import torch
-from helpers import raw_file, write_pairs, write_volume
+from helpers import write_volume
 from restoring import run
 
-from emdiffuse.config import Model
-from emdiffuse.enhance.adapt import adapt
 from emdiffuse.enhance.one_file import Enhancement, enhance
 from emdiffuse.models.description import ModelDescription
 from emdiffuse.models.inference import RestorationModel
@@ -18,7 +16,6 @@ from emdiffuse.models.networks.build import build_network
 from emdiffuse.models.networks.weights import save_model
 from emdiffuse.models.processes import Batch
 from emdiffuse.models.specs import NativeSpec
-from emdiffuse.patches.cut import PatchStore, cut_patches
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.stores.context import context_slices
 from emdiffuse.stores.intensity import from_network_units, network_input
@@ -41,42 +38,11 @@ def model(tmp_path_factory):
     return folder
 
 
-def settings(**patches):
-    return Model.model_validate(
-        {
-            "task": "emdiffuse-n",
-            "datasets": ["a"],
-            "patches": {"size": 32, "context": 1, "validation": 0.25, **patches},
-            "network": {"channels": 8, "multipliers": [1, 2], "blocks": 1},
-        }
-    )
-
-
 def test_slice_is_never_its_own_neighbour():
     assert [context_slices(z, 3) for z in range(3)] == [(1, 0, 1), (0, 1, 2), (1, 2, 1)]
     assert [context_slices(z, 5, missing=[1, 4]) for z in (0, 2, 3)] == [(2, 0, 2), (0, 2, 3), (2, 3, 2)]
     with pytest.raises(DataError, match="one slice"):
         context_slices(0, 2, missing=[1])
-
-
-@pytest.mark.slow
-def test_patches_hold_the_neighbours_and_share_no_slice_between_the_splits(specimen, tmp_path):
-    values = specimen[:12, :64, :64]
-    store = write_volume(tmp_path / "a.ome.zarr", values, (30, 10, 10), sources=[raw_file("x")], missing=[4])
-    cut_patches([store], settings(), tmp_path / "p.zarr")
-    patches = PatchStore(tmp_path / "p.zarr")
-    condition, target = patches.read(np.arange(len(patches.origins)))
-    assert condition.shape[1] == 3 and np.array_equal(condition[:, 1:2], target)
-    unit = network_input(values, open_volume(store).intensity.at(range(12))).astype(np.float16)
-    good = [z for z in range(12) if z != 4]
-    seen = {0: set(), 1: set()}  # of each split
-    for row, (origin, stack) in enumerate(zip(patches.origins, condition, strict=True)):
-        z = good[origin[1]]
-        y, x = origin[3:5]
-        slices = context_slices(z, 12, [4])
-        assert np.array_equal(stack, unit[list(slices), y : y + 32, x : x + 32].astype(np.float32)), row
-        seen[int(origin[6])] |= set(slices)
-    assert seen[0] and seen[1] and not seen[0] & seen[1]
 
 
 def test_tiles_read_the_neighbours(specimen, model, tmp_path):
@@ -113,9 +79,8 @@ def test_stack_is_denoised_with_context_and_then_interpolated(specimen, model, s
     assert len(filled) == 13 and np.array_equal(filled[::3], denoised)
 
     tifffile.imwrite(tmp_path / "one.tif", values[0], photometric="minisblack")
-    for work in (enhance, adapt):
-        with pytest.raises(DataError, match=r"one\.tif: .*neighbouring"):
-            work(tmp_path / "one.tif", tmp_path / "o.tif", context)
+    with pytest.raises(DataError, match=r"one\.tif: .*neighbouring"):
+        enhance(tmp_path / "one.tif", tmp_path / "o.tif", context)
     assert not (tmp_path / "o.tif").exists()
 
 
@@ -124,11 +89,3 @@ def test_images_without_neighbours_are_refused(specimen, model, tmp_path):
     words = r"i\.ome\.zarr: .*neighbouring"
     with pytest.raises(DataError, match=words):
         run(images, model, tmp_path / "r", samples=1, texture=None, steps=None, name=None)
-    with pytest.raises(DataError, match=words):
-        cut_patches([images], settings(), tmp_path / "p.zarr")
-    pairs = [(specimen[z, :64, :64],) * 2 for z in range(4)]
-    with pytest.raises(DataError, match=r"s\.ome\.zarr: `patches.context`"):
-        cut_patches([write_pairs(tmp_path / "s.ome.zarr", pairs)], settings(), tmp_path / "p.zarr")
-    degraded = write_pairs(tmp_path / "d.ome.zarr", pairs, degraded={"every": 1})
-    cut_patches([degraded], settings(), tmp_path / "p.zarr")
-    assert PatchStore(tmp_path / "p.zarr").condition.shape[1] == 3

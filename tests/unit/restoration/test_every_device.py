@@ -142,14 +142,14 @@ def test_check_gives_the_verdict_of_the_cpu(specimen, usage, task):
 
 @pytest.mark.each_value_once
 @pytest.mark.slow
-@pytest.mark.parametrize("task", ["gaps", "stack"])
+@pytest.mark.parametrize("task", ["gaps", "clean images"])
 @on_each(A100, M2)
 def test_model_is_adapted_on_each_device(
     specimen, small_model, image_models, tmp_path, usage, task, monkeypatch
 ):
     train_briefly(monkeypatch, samples=True)
     monkeypatch.chdir(tmp_path)
-    values = specimen[:25:6, :72, :36] if task == "gaps" else noisy(specimen[:8, :64, :64])
+    values = specimen[:25:6, :72, :36] if task == "gaps" else specimen[:8, :64, :64]
     tifffile.imwrite("input.tif", values, photometric="minisblack")
     model = [small_model, "--factor", 6] if task == "gaps" else [image_models / "emdiffuse-n"]
     arguments = ["adapt", "input.tif", "--out", "mine", "--model", *model]

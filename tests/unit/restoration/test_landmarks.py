@@ -106,10 +106,8 @@ CALLERS = {
     "restoration/running/removal_probes.py": "measures the bound",
     "evaluation/checks/stack_denoising.py": "adapt",
     "enhance/choosing.py": "adapt",
-    "enhance/distillation.py": "adapt",
     "training/augmentation.py": "makes the input of a network",
     "training/sections.py": "makes the input of a network",
-    "training/comparison.py": "validates a network",
 }
 """The modules that can run a denoiser, each with its column, or the reason why it needs none."""
 

@@ -19,7 +19,6 @@ def is_kept(situation, gain, error, **others):
         ("held-out data", 0.001, 0.2, 0.01),  # a significant gain may still be too small to matter
         ("simulated examples", 0.3, -0.1, -0.5),
         ("simulated examples", 0.001, -0.01, -0.2),
-        ("noisy stack", inf, 0.3, 0.03),
     ],
 )
 def test_each_situation_requires_its_own_gain(situation, error, enough, too_little):

@@ -8,16 +8,14 @@ from types import SimpleNamespace
 import numpy as np
 import pytest
 import tifffile
-import torch
 from helpers import write_pairs, write_volume
-from learning import model_settings, open_patches, save_tiny_model, tiny_model
+from learning import model_settings, save_tiny_model, tiny_model
 from scipy import ndimage, stats
 from scipy.ndimage import gaussian_filter
 
 import emdiffuse
-from emdiffuse.config import Augmentation, Model, Sampler
+from emdiffuse.config import Model, Sampler
 from emdiffuse.config.shipped import model_folder
-from emdiffuse.core.batch import Batch
 from emdiffuse.enhance.adapt import adapt
 from emdiffuse.enhance.one_file import Enhancement
 from emdiffuse.imaging.warping import identity_map, warp
@@ -26,7 +24,6 @@ from emdiffuse.models.inference import RestorationModel
 from emdiffuse.patches.cut import cut_patches
 from emdiffuse.patches.held_out import HeldOutRegion, read_regions
 from emdiffuse.runtime.errors import ConfigError
-from emdiffuse.stores.facts import NoiseCorrelation
 from emdiffuse.stores.volume import open_volume
 from emdiffuse.training import comparison
 from emdiffuse.training.comparison import (
@@ -334,64 +331,6 @@ def test_trial_is_restored_as_a_user_would(tiny_pairs, tmp_path):
     (trial,) = region_trials(read_regions(tiny_pairs), tiny_model(), tmp_path / "work")
     ours = trial.restore(RestorationModel.load(folder), Sampler())
     np.testing.assert_allclose(ours[0], emdiffuse.restore(trial.input.path, folder), atol=1)
-
-
-@pytest.fixture
-def shrinking_denoiser(monkeypatch):
-    """A denoiser that keeps three quarters of the first slice that it is given."""
-    monkeypatch.setattr(
-        comparison, "fuse_tensors", lambda _, stack: SimpleNamespace(denoised=0.75 * stack[0])
-    )
-    return SimpleNamespace(description=SimpleNamespace(context=0), working_device="cpu")
-
-
-def test_denoiser_is_scored_against_clean_patches(tiny_pairs, shrinking_denoiser):
-    patches = open_patches(tiny_pairs)
-    scans, truth = patches.read(patches.validation)
-    scores = comparison.denoising_scores(shrinking_denoiser, patches, Augmentation())
-    assert (*scores.errors, *scores.noise) == pytest.approx((np.mean((0.75 * scans - truth) ** 2), 0))
-
-
-@pytest.mark.parametrize(("brightness", "true_error"), [(0.8, 0.2**2 + 0.15**2), (0, 0.15**2)])
-def test_score_without_clean_patches_estimates_the_true_error(
-    shrinking_denoiser, monkeypatch, brightness, true_error
-):
-    scan = torch.from_numpy(np.random.default_rng(7).normal(brightness, 0.2, (1, 1, 160, 160))).float()
-    stack = torch.cat([0 * scan, scan, 0 * scan], 1)
-    monkeypatch.setattr(comparison, "read_batch", lambda *_: (SimpleNamespace(condition=stack), scan))
-    facts = SimpleNamespace(measured=False, noise=NoiseCorrelation(y=(0,), x=(0,)))
-    patches = SimpleNamespace(facts=facts, validation=[0])
-    scores = comparison.denoising_scores(shrinking_denoiser, patches, Augmentation())
-    assert scores.noise == pytest.approx([0.2**2], rel=0.05)
-    assert scores.errors - scores.noise == pytest.approx([true_error], rel=0.05)
-    monkeypatch.setattr(comparison, "MAX_NOISE_FRACTION", 0.25)
-    scores = comparison.denoising_scores(shrinking_denoiser, patches, Augmentation())
-    assert scores.noise == pytest.approx(scores.errors / 4)
-
-
-@pytest.mark.parametrize(("slices", "shown"), [([4, 5, 4], [5, 4]), ([4, 5, 6], [5, 4, 6])])
-def test_denoiser_sees_the_middle_slice_first_and_each_neighbour_once(
-    tiny_pairs, shrinking_denoiser, monkeypatch, slices, shown
-):
-    def fuse(model, stack):
-        assert stack[:, 0, 0].tolist() == shown
-        return SimpleNamespace(denoised=stack[0])
-
-    monkeypatch.setattr(comparison, "fuse_tensors", fuse)
-    patches = open_patches(tiny_pairs)
-    patches.condition = np.ones(patches.target.shape) * np.reshape(slices, (3, 1, 1))
-    patches.target = np.full(patches.target.shape, 7)
-    assert comparison.denoising_scores(shrinking_denoiser, patches, Augmentation()).errors == [(7 - 5) ** 2]
-
-
-def test_denoiser_with_context_is_scored_by_its_mean_of_all_three_slices(tiny_pairs, tmp_path):
-    model = RestorationModel.load(save_tiny_model(tmp_path / "m", network={"conditions": 3}))
-    patches = open_patches(tiny_pairs)
-    patches.condition = np.random.default_rng(0).normal(size=(patches.target.shape[0], 3, 16, 16))
-    stacks, truth = map(torch.from_numpy, patches.read(patches.validation))
-    means = model.process.mean(model.network, Batch.of_images(stacks))
-    scores = comparison.denoising_scores(model, patches, Augmentation())
-    assert scores.errors == pytest.approx([(means - truth).square().mean().item()], rel=1e-3)
 
 
 def test_samples_get_the_noise_of_the_truth(monkeypatch):

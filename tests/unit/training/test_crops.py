@@ -11,14 +11,14 @@ import torch
 from exhaustive import marked
 from helpers import write_pairs, write_volume
 from learning import open_patches, tiny_model
-from noise_volumes import noise, stored
+from noise_volumes import noise
 
 from emdiffuse.config import Model
 from emdiffuse.config.models import Examples
 from emdiffuse.core.boxes import overlaps
 from emdiffuse.patches.cut import PatchStore, cut_patches
 from emdiffuse.patches.gaps import GapSource
-from emdiffuse.patches.images import NoisySource, PairSource
+from emdiffuse.patches.images import PairSource
 from emdiffuse.patches.origins import PatchOrigin
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.training import crops
@@ -30,9 +30,8 @@ UNET = {"architecture": "unet", "channels": 32}
 KINDS = {
     "thin": {"task": "vemdiffuse-i", "factor": [2, 4], "patches": {"axes": ["z", "y", "x"]}},
     "thick": {"task": "vemdiffuse-i", "factor": [3, 4], "thickness": [0.2, 1]},
-    "interpolated": {"task": "vemdiffuse-a", "factor": 3, "patches": {"left_out_slices": True}},
+    "interpolated": {"task": "vemdiffuse-a", "factor": 3},
     "measured": {"task": "vemdiffuse-a", "factor": 3, "patches": {"measured_planes": True}, "network": UNET},
-    "noisy": {"task": "emdiffuse-n", "patches": {"context": 1}},
     "pairs": {"task": "emdiffuse-n"},
     "coarse": {"task": "emdiffuse-r"},
 }
@@ -69,18 +68,16 @@ def origin_of(crop, source):
     return None if z % 1 else block._replace(z=int(z), y=int(y), x=int(x))
 
 
-@pytest.mark.parametrize(
-    "kind", marked(["thick", "thin", "measured", "interpolated", "noisy", "pairs", "coarse"], 3)
-)
+@pytest.mark.parametrize("kind", marked(["thick", "thin", "measured", "interpolated", "pairs", "coarse"], 3))
 def test_crop_is_the_patch_at_its_place_and_avoids_padding_and_validation(kind, specimen, tmp_path):
-    depth, height = {"noisy": (8, 20), "thin": (40, 20), "thick": (48, 20)}.get(kind, (27, 54))
+    depth, height = {"thin": (40, 20), "thick": (48, 20)}.get(kind, (27, 54))
     values = specimen[:depth, :height, :33].copy()
     values[:, :, :8] = 0
     model = settings(kind)
     path = dataset(kind, values, tmp_path / "a")
     cut_patches([path], model, tmp_path / "p")
     patches = PatchStore(tmp_path / "p")
-    image_sources = {"noisy": NoisySource, "pairs": PairSource, "coarse": PairSource}
+    image_sources = {"pairs": PairSource, "coarse": PairSource}
     source = image_sources.get(kind, GapSource)(path, model)
     held_out = [PatchOrigin(*row) for row in patches.origins[patches.validation].tolist()]
     feed = CropSampler(patches, model, step=0)
@@ -113,8 +110,10 @@ def test_every_offset_is_cropped_except_at_missing_slices_and_beyond_the_mask(sp
 
 
 def test_limit_sets_the_amount_of_data(tmp_path):
-    images = stored(tmp_path, noise(12, SIZE, SIZE))  # each block is a single patch
-    cut_patches([images], settings("noisy", limit=5), tmp_path / "p")
+    images = write_pairs(
+        tmp_path / "a", list(125 + 100 * noise(12, 2, SIZE, SIZE))
+    )  # each block is a single patch
+    cut_patches([images], settings("pairs", limit=5), tmp_path / "p")
     assert len(PatchStore(tmp_path / "p").blocks.origins) == 5
 
 

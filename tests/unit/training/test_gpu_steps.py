@@ -36,7 +36,6 @@ MODELS = {
         "factor": 2,
         "patches": {"size": 16, "limit": 16, "restored_planes": True},
     },
-    "hidden pixels": {"task": "emdiffuse-n"},
     "published": {
         "task": "vemdiffuse-i",
         "factor": 3,
@@ -77,7 +76,6 @@ def write_data(path, kind, specimen):
         ("gaps", A100, {}, 1),
         ("gaps", T4, {"optimizer": "muon", "accumulate": 2}, 2),
         ("lateral planes", T4, {"optimizer": "muon"}, 2),
-        ("hidden pixels", A100, {}, 1),
         ("published", A100, {}, 1),
     ],
 )

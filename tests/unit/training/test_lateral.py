@@ -210,7 +210,7 @@ def test_gain_along_z_is_stated_and_counts_only_in_isotropic_tissue(
 
 @pytest.mark.parametrize(
     "changes",
-    [{"task": "vemdiffuse-i"}, {"patches": {"left_out_slices": True}}, {"network": {"architecture": "unet"}}],
+    [{"task": "vemdiffuse-i"}, {"network": {"architecture": "unet"}}],
 )
 def test_restored_planes_are_refused_where_they_do_not_apply(changes):
     with pytest.raises(ValidationError, match="restored_planes"):

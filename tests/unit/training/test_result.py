@@ -212,17 +212,6 @@ def test_store_without_regions_compares_the_models_on_its_patches(run_of, finish
 
 
 @pytest.mark.parametrize(
-    ("lead", "shortfall"), [(0.5, 0), pytest.param(6, None, marks=pytest.mark.exhaustive)]
-)
-def test_small_lead_over_the_shipped_model_proves_nothing_without_clean_images(
-    run_of, finish, lead, shortfall
-):
-    run = run_of(facts={"noisy": "hidden pixels", "measured": False})
-    written = finish(run, trained=20 + lead, shipped=20)
-    assert written.description.shortfall == shortfall and "Noise2Void" in written.metrics["learned"]
-
-
-@pytest.mark.parametrize(
     ("keys", "expected"),
     [
         ({}, {"sampler": result.NATIVE_SAMPLER, "untrained_sampler": False, "pixels": (5, 5), "noise": None}),

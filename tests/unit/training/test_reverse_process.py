@@ -210,7 +210,7 @@ def test_teacher_of_a_stage_changes_only_targets_of_the_first_step(name, scale, 
 @pytest.mark.parametrize(
     ("keys", "message"),
     [
-        ({"task": "vemdiffuse-i", "factor": 4}, "single images"),
+        ({"task": "vemdiffuse-i", "factor": 4}, "for images"),
         ({}, "uncertainty_share"),
         ({"training": {"init_from": "vemdiffuse", "uncertainty_share": 0.1}}, "no mean network"),
         ({"examples": {"heavy": {"a": 1}, "teacher": "emdiffuse-r@7"}}, "another task"),

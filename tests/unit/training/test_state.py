@@ -6,7 +6,6 @@ import torch
 from learning import TINY_NETWORK, open_patches, save_tiny_model, tiny_model
 
 from emdiffuse.config import Model
-from emdiffuse.core.batch import mean_of_surroundings
 from emdiffuse.core.networks.reverse import ADAPTER_RANK
 from emdiffuse.models.description import ModelDescription
 from emdiffuse.models.inference import RestorationModel
@@ -31,16 +30,15 @@ def denoiser(**keys):
     return NativeSpec(**{"conditions": 1, "residual_scale": 0.7, **keys})
 
 
-def spec_for(keys, start=None, blind_spot=None):
+def spec_for(keys, start=None):
     model = Model.model_validate({"task": "emdiffuse-n", "datasets": ["a"], **keys})
-    return network_spec(model, 0.3, start, blind_spot)
+    return network_spec(model, 0.3, start)
 
 
 @pytest.mark.parametrize(
     ("keys", "expected"),
     [
         ({}, {"conditions": 1, "residual_scale": 0.3, "mean": None, "uncertainty": False, "adapter_rank": 0}),
-        ({"patches": {"context": 1}}, {"conditions": 3}),
         ({"network": TINY_NETWORK}, {"channels": 8, "multipliers": (1,), "blocks": 1}),
         ({"training": {"uncertainty_share": 0.1}}, {"uncertainty": True}),
         ({"training": {"init_from": "unloaded", "mean_share": 1}}, {"uncertainty": True}),
@@ -92,7 +90,6 @@ def test_new_network_follows_its_settings(keys, expected):
             denoiser(mean=MEAN.but(drop_faint=True)),
             {"mean": MeanSpec(blocks=3, drop_faint=True)},
         ),
-        ({"patches": {"context": 1}}, denoiser(mean=MEAN), {"mean": None}),
         ({}, denoiser(**REVERSE, **TINY_NETWORK), REVERSE | {"channels": 32, "blocks": 2}),
         (
             {"network": {"architecture": "unet"}},
@@ -106,13 +103,6 @@ def test_new_network_follows_its_settings(keys, expected):
 def test_fine_tuned_network_keeps_what_its_start_has_learned(keys, start, expected):
     spec = spec_for(keys, start)
     assert {key: getattr(spec, key) for key in expected} == expected
-
-
-def test_network_with_a_blind_spot_has_no_part_that_sees_the_whole_image():
-    spec = spec_for({"training": {"mean_share": 1}}, denoiser(**REVERSE, **TINY_NETWORK), blind_spot=(0, 2))
-    assert (spec.blind_spot, spec.mean, spec.uncertainty, spec.channels) == ((0, 2), None, False, 32)
-    with pytest.raises(ConfigError, match=r"network\.mean"):
-        spec_for({"network": {"mean": {}}}, blind_spot=(0, 2))
 
 
 @pytest.mark.parametrize(
@@ -137,10 +127,7 @@ def test_unit_of_the_output_is_the_error_of_the_plain_estimate(tiny_pairs):
     scans, truth = map(torch.from_numpy, patches.read(patches.training))
     assert scale(tiny_model()) == pytest.approx((scans - truth).square().mean().sqrt().item())
 
-    # Earlier versions stored the unit. It does not hold with hidden pixels.
-    hiding = tiny_model(training={"blind_spot": [0, 1]})
-    expected = (mean_of_surroundings(scans, (0, 1)) - truth).square().mean().sqrt().item()
-    assert scale(hiding, noisy="hidden pixels", residual_scale=0.3) == pytest.approx(expected)
+    # Earlier versions stored the unit.
     with_noise = tiny_model(augmentation={"scan_noise": {"level": [0.1, 0.4]}})  # typically 0.2 of 2
     assert scale(with_noise, residual_scale=0.3) == pytest.approx(np.hypot(0.3, 0.4))
 
@@ -214,13 +201,6 @@ def test_inputs_for_what_a_denoiser_removed_begin_anew(tiny_gaps, tmp_path):
     keys = {"training": {"init_from": str(folder)}, "augmentation": {"denoiser": "emdiffuse-n@10"}}
     begun = new_state(tiny_model("vemdiffuse-i", **keys), open_patches(tiny_gaps, residual_scale=0.3), CPU)
     assert parts_unlike(begun.network, folder) == {"removed_entry", "bypass"}
-
-
-def test_blind_spot_network_says_that_it_starts_from_scratch_and_is_not_compared(tiny_pairs, tmp_path, log):
-    model = tiny_model(training={"init_from": str(save_tiny_model(tmp_path / "start", network=REVERSE))})
-    begun = new_state(model, open_patches(tiny_pairs, noisy="hidden pixels"), CPU)
-    assert "whole network starts from scratch" in log.text
-    assert begun.start is None and begun.process.blind_spot == (0, 0)
 
 
 def test_start_of_another_zoom_hands_on_only_its_mean(tiny_pairs, tmp_path):

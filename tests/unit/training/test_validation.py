@@ -11,8 +11,7 @@ from learning import open_patches
 from skimage.metrics import peak_signal_noise_ratio, structural_similarity
 
 from emdiffuse.config import Augmentation
-from emdiffuse.core.batch import Batch, plain_estimate
-from emdiffuse.core.flow import NativeProcess
+from emdiffuse.core.batch import Batch
 from emdiffuse.core.published import PublishedProcess
 from emdiffuse.stores.facts import LateralPlanes
 from emdiffuse.training import validation
@@ -73,20 +72,6 @@ def test_published_network_draws_two_independent_samples_of_fewer_patches(tiny_p
     np.testing.assert_allclose(np.cov(np.reshape(first, (4, -1))), np.eye(4), atol=0.25)
 
 
-@pytest.mark.parametrize(("measured", "scored"), [(False, 16), (True, 256)])
-def test_pixels_are_hidden_only_if_there_is_no_truth(tiny_pairs, monkeypatch, measured, scored):
-    monkeypatch.setattr(NativeProcess, "sample", lambda process, network, batch, *_: batch.condition)
-    patches = open_patches(tiny_pairs, noisy="hidden pixels", measured=measured)
-    example = next(
-        validation.restored_patches(NETWORK, NativeProcess(1, blind_spot=(0, 0)), patches, Augmentation())
-    )
-    scan, _ = patches.read(patches.validation[:1])
-    assert np.isfinite(example.target).sum() == scored
-    assert np.array_equal(example.restored, scan[0]) == measured
-    shown = torch.from_numpy(example.restored)[None]
-    np.testing.assert_array_equal(example.plain, plain_estimate(shown, None, (0, 0))[0])
-
-
 @pytest.fixture
 def validated(tmp_path, monkeypatch):
     """Return a function that gives the metrics and the picture of a validation with given results."""
@@ -128,7 +113,7 @@ def test_metrics_are_means_over_patches_in_a_range_of_two(validated):
     )
 
 
-def test_errors_against_noisy_pixels_count_only_the_hidden_ones(validated):
+def test_errors_against_noisy_pixels_are_losses(validated):
     plain, first, target, second = np.reshape([[0, 0, 0], [3, 2, 9], [1, 3, np.nan], [4, 5, 9]], (4, 1, 1, 3))
     example = RestoredPatch(plain[0], plain, first, target, second)
     metrics, _ = validated([example], measured=False)
@@ -166,9 +151,9 @@ def test_preview_shows_the_middle_slices_of_the_first_examples(validated):
     def stack(middle):
         return np.array([9, 9, middle, 9, 9])[:, None, None]
 
-    example = RestoredPatch(np.array([[0.2]]), stack(-3), stack(0.6), stack(np.nan), stack(0))
+    example = RestoredPatch(np.array([[0.2]]), stack(-3), stack(0.6), stack(1), stack(0))
     _, picture = validated([example] * 20, measured=False)
-    assert tiles(picture) == [[153, 0, 204, 153]] * validation.PREVIEW_ROWS
+    assert tiles(picture) == [[153, 0, 204, 255]] * validation.PREVIEW_ROWS
 
 
 def test_picture_of_a_batch_shows_its_slices_and_the_middle_of_each_target():
@@ -178,13 +163,6 @@ def test_picture_of_a_batch_shows_its_slices_and_the_middle_of_each_target():
         [51, 255, 204],
         *[[51, 255, 153]] * 6,
     ]
-
-
-def test_pixels_that_are_not_hidden_are_black_in_the_picture_of_a_batch():
-    target = torch.tensor([[0.2, torch.nan], [torch.nan, torch.nan]]).expand(1, 2, 2, 2).clone()
-    target[0, 1, 0, 0] = 0.6
-    picture = validation.batch_picture(Batch.of_images(torch.ones(1, 1, 2, 2)), target)
-    assert picture[2:4, 8:10].tolist() == [[204, 0], [0, 0]]
 
 
 def test_stretched_patch_is_scaled_back_after_its_restoration(tiny_pairs):

@@ -85,7 +85,6 @@ def test_fine_tuned_model_keeps_its_network_for_the_mean():
     assert network_spec(explicit, 1.0, begun).mean == in_training
     model = Model(task="emdiffuse-n", datasets=("a",))
     assert network_spec(model, 1.0, begun).mean == in_training
-    assert network_spec(model, 1.0, begun, blind_spot=(0, 0)).mean is None  # it would see the hidden pixels
     assert network_spec(model, 1.0).mean is None
 
 

@@ -161,8 +161,7 @@ def test_blank_image_has_no_noise_to_remove():
         (check(region(removed=0.12)), "ineffective", JUDGE),
         (check(region(reduction=52)), "good", JUDGE),
         (check(region(0.5, reduction=15)), "worse", JUDGE),
-        (check(region(0.1, 0.2, 20)), "ineffective", "on these data with `emdiffuse init --train`"),
-        (check(region(0.1, 0.2, 20), adaptable=True), "ineffective", "`emdiffuse adapt --model emdiffuse-n`"),
+        (check(region(0.1, 0.2, 20)), "ineffective", "scan some fields twice"),
         (check(region(0.1, 0.2, 20), strength=0.9), "ineffective", "a higher `strength`"),
         (
             check(region(0.1, 0.2, 20), shipped=check(region(reduction=5))),

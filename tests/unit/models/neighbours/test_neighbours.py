@@ -1,7 +1,5 @@
 """Stacks are denoised with their neighbouring slices, and gaps are filled from denoised slices."""
 
-import logging
-import re
 from dataclasses import replace
 from functools import partial
 
@@ -18,8 +16,6 @@ import emdiffuse
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.networks.mean import PlainBlock
 from emdiffuse.core.process import after_each_evaluation
-from emdiffuse.enhance.adapt import adapt
-from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.imaging.warping import identity_map, resample
 from emdiffuse.models.inference import RestorationModel, load_cached_model
 from emdiffuse.models.neighbours.bands import BAND_CENTRES, FrequencyBands, as_tensor
@@ -27,7 +23,6 @@ from emdiffuse.models.neighbours.fusion import make_draft
 from emdiffuse.models.neighbours.student import linear_draft
 from emdiffuse.models.neighbours.wiener import WienerFilter
 from emdiffuse.restoration.corrections.denoising import denoise, fuse_array, fuse_tensors, posterior_mean
-from emdiffuse.runtime.errors import DataError
 
 TISSUE = simulated.tissue((61, 96, 96))
 STACK = TISSUE[[3, 2, 4, 1, 5, 0, 6], :56, :64]
@@ -279,22 +274,3 @@ def test_even_denoises_thick_slices():
     scan = noisy(truth.reshape(4, 4, 48, 48).mean(1))
     fill = partial(emdiffuse.restore, scan, own("clean-filler"), factor=4, thickness=1)
     assert gain(fill(even=True), fill(), truth) > 4
-
-
-@pytest.mark.slow
-def test_denoiser_adapted_to_a_noisy_volume_is_not_worse(tmp_path, caplog, monkeypatch):
-    monkeypatch.setattr("emdiffuse.training.recipes.steps_for_minutes", lambda minutes: 3)
-    monkeypatch.setattr("emdiffuse.enhance.distillation.TRAINING_WINDOWS", 4)
-    monkeypatch.setattr("emdiffuse.enhance.distillation.TEST_WINDOWS", 2)
-    truth, settings = TISSUE[:8], Enhancement(model_folder("vemdiffuse"), model_named=False)
-    tifffile.imwrite(tmp_path / "fib.tif", scan := noisy(truth))
-    with caplog.at_level(logging.INFO, "emdiffuse"):
-        adapt(tmp_path / "fib.tif", tmp_path / "mine", settings, minutes=0.02)
-    assert re.search("in the end, kept: .*held-out.*an estimate", caplog.text)
-    card = (tmp_path / "mine/README.md").read_text(encoding="utf-8")
-    assert "has estimated" in card and "degraded" not in card and "input |" not in card
-    assert gain(emdiffuse.restore(scan, tmp_path / "mine"), emdiffuse.restore(scan), truth) > -0.03
-    tifffile.imwrite(tmp_path / "far.tif", np.stack([np.rot90(image, n) for n, image in enumerate(scan)]))
-    with pytest.raises(DataError, match="far apart"):
-        adapt(tmp_path / "far.tif", tmp_path / "other", settings, minutes=0.02)
-    assert not (tmp_path / "other").exists()

@@ -7,7 +7,6 @@ import pytest
 from emdiffuse.config.instruments import Instrument
 from emdiffuse.project.creation import entries
 from emdiffuse.project.creation.entries import RestorationEntry
-from emdiffuse.project.creation.opening import SourceOptions
 from emdiffuse.project.creation.proposal import GivenModel, ModelProposal, ModelToTrain
 from emdiffuse.project.creation.survey import RawData
 
@@ -53,9 +52,6 @@ def test_entry_uses_the_model_where_it_suits(restored, model, expected):
         (data("pairs"), [DENOISE], "restored", {}),
         (data("images"), [DENOISE], "restored", {}),
         (data(instrument=Instrument("fib-sem")), [GAPS], "training", {}),
-        (data(), [NOISY], "training", {}),
-        (data(), [NOISY, replace(GAPS, datasets=("b",))], "training", {"alignment": "if-needed"}),
-        (data(opening=SourceOptions(repair=True)), [NOISY], "training", {"alignment": "if-needed"}),
     ],
 )
 def test_training_data_state_their_conversion(given, models, role, keys):

@@ -72,11 +72,6 @@ def test_validation_strip_is_the_last_rows_of_the_first_slices(shape, box):
     assert box_in_file(holding_out.validation_strip(raw_data(shape, (5, 7, 11)))) == box
 
 
-@pytest.mark.parametrize(("count", "box"), [(2, ((6, 7, 11), (1, 80, 60))), (1, ((5, 63, 11), (1, 24, 60)))])
-def test_validation_image_is_the_last_one_or_its_last_rows(count, box):
-    assert box_in_file(holding_out.validation_image(raw_data((count, 80, 60), (5, 7, 11)), 24)) == box
-
-
 def test_last_of_several_files_is_held_out_whole():
     first, last = (raw_data((1, 80, 60), name=name) for name in "ab")
     assert holding_out.split_volumes([first, last], factor=4, thickness=0) == ((first,), (last,))

@@ -140,7 +140,7 @@ def test_model_that_cannot_be_fine_tuned_is_used_unchanged_unless_more_was_asked
     too_small = {"model": DENOISER, "train": True}
     with pytest.raises(ConfigError):
         init("image.tif", minutes=1, **too_small)
-    with pytest.raises(ConfigError, match="too few"):
+    with pytest.raises(ConfigError, match=r"image\.tif"):
         init("image.tif", model=None, train=True)
     init("image.tif", **too_small)
     assert "`--train` has no effect" in caplog.text

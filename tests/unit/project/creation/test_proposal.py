@@ -136,13 +136,13 @@ def test_super_resolution_learns_from_the_finest_images(pixel, is_trained_on):
     ("shape", "is_enough"),
     [((2, 96, 96), True), ((2, 40, 96), False), ((1, 256, 96), True), ((1, 96, 96), False)],
 )
-def test_noisy_images_must_hold_a_training_and_a_validation_patch(shape, is_enough):
-    images = [data("noisy", "images", shape)]
+def test_clean_images_must_hold_a_training_and_a_validation_patch(shape, is_enough):
+    images = [data("clean", "images", shape)]
     if is_enough:
-        assert propose(images, TrainingChoices()).model.noisy
+        assert propose(images, TrainingChoices(for_project=False)).derived
     else:
         with pytest.raises(ConfigError, match="too few to learn from"):
-            propose(images, TrainingChoices())
+            propose(images, TrainingChoices(for_project=False))
 
 
 def test_each_kind_of_pairs_trains_its_own_model():
@@ -254,20 +254,13 @@ def test_images_with_a_test_name_are_the_test_and_the_others_keep_their_names():
     assert (names(proposed.training), names(proposed.tests)) == (["images"], ["test"])
 
 
-def test_noisy_images_are_tested_only_if_the_user_chose():
-    noisy = data("noisy", "images", (10, 256, 256))
-    plain, chosen = (propose([noisy], wish) for wish in (TrainingChoices(), TrainingChoices("emdiffuse-n")))
-    assert (plain.tests, names(chosen.tests)) == ((), ["noisy_held_out"])
-    assert "from the noisy images alone" in plain.reason
-
-
-def test_outside_a_project_only_volumes_learn_from_their_neighbours_at_any_size():
-    wish = TrainingChoices("emdiffuse-n", for_project=False)
-    assert propose([data("small", shape=(9, 32, 32))], wish).model.noisy
-    assert not propose([CUBES, IMAGES], wish).model.noisy
-    assert not propose([CUBES], TrainingChoices("emdiffuse-n")).model.noisy
-    mixed = [data("noisy", shape=(9, 32, 32)), IMAGES]
-    assert propose(mixed, wish).model.datasets == ("images",)
+@pytest.mark.parametrize("for_project", [True, False])
+def test_single_noisy_scans_train_no_denoiser_and_are_not_offered_for_it(for_project):
+    datasets = [IMAGES, data("noisy")]
+    with pytest.raises(ConfigError, match=r"noisy.*scan some fields twice"):
+        propose(datasets, TrainingChoices("emdiffuse-n", for_project=for_project))
+    assert "emdiffuse-n" not in proposal.other_tasks(datasets)
+    assert "emdiffuse-n" in proposal.other_tasks([*datasets, PAIRS])
 
 
 def test_test_volumes_are_thinned_like_the_thickest_slices():

@@ -113,7 +113,7 @@ NATIVE = SimpleNamespace(network=NativeSpec(channels=8), fills_gaps=True)
 
 def test_probe_is_a_slice_followed_by_its_trusted_neighbours_and_fits_a_network():
     volume = volume_of(tissue(5, 40, 56), missing=(1, 2))
-    (stack,) = probes.probe_stacks(volume, 1, slices=[1, 3])
+    (stack,) = probes.probe_stacks(volume, 1)
     assert stack.shape == (3, 48, 64)  # multiples of 16
     np.testing.assert_allclose(stack[:, :40, :56], volume.array[[3, 4, 0]] / 100 - 1.2, atol=1e-6)
 

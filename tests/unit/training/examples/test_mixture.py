@@ -165,8 +165,6 @@ def changes_along_rows(images):
     ("facts", "keys", "step", "orientations"),
     [
         ({}, {}, 0, {False, True}),
-        ({"noisy": "hidden pixels"}, {"training": {"blind_spot": [0, 1]}}, 0, {True}),
-        ({"noisy": "hidden pixels"}, {"training": {"blind_spot": [1, 1]}}, 0, {False, True}),
         ({"lateral": LateralPlanes(spacing=3, roughness=1)}, {}, 2, {True}),
         ({"lateral": LateralPlanes(spacing=3, roughness=1)}, {}, 3, {False}),
         (
@@ -189,12 +187,11 @@ def test_examples_are_transposed_at_random_only_if_their_axes_are_alike(
         assert slice_axis(patches) == SliceAxis(3, transposed=False)
 
 
-@pytest.mark.parametrize(("channels", "noisy"), [(1, None), (3, None), (1, "second scan")])
-def test_only_inputs_that_equal_their_target_get_scan_noise(augmented, tiny_pairs, channels, noisy):
+@pytest.mark.parametrize("noisy", [None, "second scan"])
+def test_only_inputs_that_equal_their_target_get_scan_noise(augmented, tiny_pairs, noisy):
     target = torch.zeros(8, 1, 16, 16)
-    condition = torch.ones(8, channels, 16, 16)
-    condition[:, channels // 2] = 0
-    condition[4:, channels // 2, 0, 0] = 1
+    condition = torch.zeros(8, 1, 16, 16)
+    condition[4:, 0, 0, 0] = 1
     model = tiny_model(augmentation={"scan_noise": {"share": 1 if noisy else 0}})
     result = augmented(condition, target, open_patches(tiny_pairs, noisy=noisy), model)
     assert (result % 1 != 0).flatten(1).any(1).tolist() == [True] * 4 + [False] * 4
