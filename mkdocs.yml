@@ -41,7 +41,7 @@ nav:
       - Adjust a run to your cluster: how-to/slurm.md
       - Many datasets and large volumes: how-to/large-data.md
       - Choose the steps for a volume: how-to/steps.md
-      - Denoise stacks, frames and detectors: how-to/noisy-volumes.md
+      - Denoise stacks and frames: how-to/noisy-volumes.md
       - Misaligned, damaged and striped data: how-to/artefacts.md
       - Plug in a network or a loss: how-to/plug-ins.md
       - View volumes: how-to/viewing.md

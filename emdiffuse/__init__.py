@@ -38,9 +38,9 @@ def open(source: Any, *, voxel_size: Any = None, **settings: Any) -> "Scan":
         Size of a voxel (z, y, x) in nanometres, if the source does not state it.
     **settings
         Keys of a dataset in a configuration. `series`, `channel`, `timepoint`, `level`, `axes` and `crop`
-        select what is read. `frames=True` averages repeated scans of one field, and `channel="all"` combines
-        detectors. Other settings, such as `align`, `without` and `positions`, change no voxel here, as a
-        warning says; they apply when the array is passed to `restore`.
+        select what is read. `frames=True` averages repeated scans of one field. Other settings, such as
+        `align`, `without` and `positions`, change no voxel here, as a warning says; they apply when the array
+        is passed to `restore`.
 
     Returns
     -------

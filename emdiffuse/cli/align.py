@@ -67,11 +67,8 @@ def align(
     overwrite: OverwriteOption = False,
 ) -> None:
     """Align the slices of a stack (align STACK OUT), or one image to another (align IMAGE FIXED OUT)."""
-    if reading.combines:
-        raise ConfigError(
-            f"{moving}: frames or channels cannot be combined while aligning; align one channel, then apply "
-            "`--transforms` to the others"
-        )
+    if reading.frames:
+        raise ConfigError(f"{moving}: frames cannot be averaged while aligning; omit `--frames`")
 
     size = None if voxel_size is None else parse_voxel_size(voxel_size, "--voxel-size")
     # With three paths, one image is aligned to another. With two, `fixed` is the output for a stack.

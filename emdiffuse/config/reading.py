@@ -1,7 +1,7 @@
 """How a raw source is read: which part of it, and how missing or special values are interpreted.
 
 These keys appear next to `source` in a dataset, and are also command-line options. Indices count from 0.
-Only `square_pixels`, `frames`, `damage_mask` and `channel: all` change the values that are read.
+Only `square_pixels`, `frames` and `damage_mask` change the values that are read.
 """
 
 from typing import Any, Literal
@@ -15,6 +15,7 @@ from emdiffuse.config.slice_positions import SlicePositions, match_positions
 
 Interval = tuple[int, int]
 ALL_CHANNELS = "all"
+"""The `channel` with which detectors were combined; see `removed_keys`."""
 SELECTING_KEYS = ("series", "channel", "timepoint", "level", "axes", "crop", "raw", "step", "missing_chunks")
 """The keys that choose what is read of a source, and so no longer apply to an exported copy."""
 PAIR_READING_KEYS = ("series", "channel", "timepoint", "level", "axes", "crop", "raw", "data_bar", "without")
@@ -78,9 +79,7 @@ class Reading(Section):
     series: int | str | None = Field(
         None, description="Which image of a file that contains several: its number (from 0) or its name."
     )
-    channel: int | str | None = Field(
-        None, description="Which channel: its number (from 0) or its name; `all` combines the detectors."
-    )
+    channel: int | str | None = Field(None, description="Which channel: its number (from 0) or its name.")
     timepoint: int | None = Field(None, ge=0, description="Which time point (from 0).")
     level: int = Field(0, ge=0, description="Which level of a pyramid; 0 is the finest.")
     axes: str | None = Field(
@@ -117,8 +116,7 @@ class Reading(Section):
     auto_correct: bool = added_field(
         True,
         description="Correct what is detected in the input: leave out blank, repeated and other faulty "
-        "slices or frames, allow for the defects of a camera and for offsets between detectors, and restore "
-        "images of a few counts as float32.",
+        "slices or frames, allow for the defects of a camera, and restore images of a few counts as float32.",
     )
     odd_slices: Literal["auto", "correct", "keep"] = added_field(
         "auto",
@@ -199,7 +197,7 @@ class Reading(Section):
 
     @property
     def combines(self) -> bool:
-        """Whether frames or detectors are combined; `frames.sources.open_combined` opens such sources."""
+        """Whether frames are averaged, or the detectors of a finished conversion were combined."""
         return self.frames or self.channel == ALL_CHANNELS
 
     @property

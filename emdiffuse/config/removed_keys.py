@@ -29,6 +29,7 @@ IGNORED_KEYS = {
 REFUSED_KEYS = {
     "sampler.ensemble": "remove it, as the flips and rotations gained almost nothing",
     "real_slices": "name that model as the `denoiser`, with `sampler: {denoise_first: true}`",
+    "channel: all": "choose one channel, as detectors are no longer combined",
     "training.blind_spot": SCAN_AGAIN,
     "patches.context": "remove it, as every denoiser can use the neighbouring slices when it restores",
     "patches.left_out_slices": "remove it, so that the model learns from the lateral planes alone",
@@ -42,6 +43,7 @@ def warn_of_removed_keys(values: dict[str, Any], config: Entries, where: str) ->
     """Name each removed key among the `values` of a configuration once, however many entries have it."""
     entries = [values, *values.get("models", {}).values(), *values.get("restorations", ())]
     written = {key for entry in entries for key in _dotted_keys(entry)}
+    written |= {f"channel: {dataset.channel}" for dataset in config.datasets.values()}
     for key, effect in IGNORED_KEYS.items():
         if key in written:
             logger.warning("%s: `%s` no longer has an effect: %s", where, key, effect)
@@ -58,7 +60,12 @@ def refuse_removed_keys(entry: Model | Restoration, name: str) -> None:
     note = STOPPED_TRAINING if isinstance(entry, Model) else ""
     for key in _dotted_keys(entry.model_dump(exclude_defaults=True)):
         if key in REFUSED_KEYS:
-            raise ConfigError(f"{name}: `{key}` was removed; {REFUSED_KEYS[key]}{note}")
+            raise removed_key_error(key, name, note)
+
+
+def removed_key_error(key: str, subject: object, note: str = "") -> ConfigError:
+    """Return the error for new work that needs one of the `REFUSED_KEYS`."""
+    return ConfigError(f"{subject}: `{key}` was removed; {REFUSED_KEYS[key]}{note}")
 
 
 def _dotted_keys(values: Any) -> Iterator[str]:

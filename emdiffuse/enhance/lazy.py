@@ -64,7 +64,7 @@ READING_KEYS = (
 )  # fmt: skip
 """The settings that affect a `Scan`."""
 COMBINING_KEYS = ("without", "auto_correct", "data_bar")
-"""The settings that affect a `Scan` only if it combines frames or detectors."""
+"""The settings that affect a `Scan` only if it averages frames."""
 
 
 def source_fingerprint(source: Source) -> Provenance:
@@ -129,7 +129,7 @@ class Scan(_OpenedArray):
         """Open a source with the keywords of `emdiffuse.open`, and warn of those that have no effect."""
         with python_wording():
             settings = with_settings(_default_settings(source), overrides)
-            effective_keys = (*READING_KEYS, *(COMBINING_KEYS if settings.reading.combines else ()))
+            effective_keys = (*READING_KEYS, *(COMBINING_KEYS if settings.reading.frames else ()))
             given_keys = [key for key, value in overrides.items() if value is not None and value is not False]
             reason = "`emdiffuse.open` only reads voxels; pass this array to `emdiffuse.restore` to apply it"
             warn_no_effect((key for key in given_keys if key not in effective_keys), reason)
@@ -398,7 +398,7 @@ def _default_settings(source: Any) -> Enhancement:
 
 def _open_image_or_labels(given: Any, settings: Enhancement) -> Source:
     """Open data as an image, or as labels if the reader of images would refuse or convert their numbers."""
-    if not isinstance(given, str | Path) or settings.reading.combines:
+    if not isinstance(given, str | Path) or settings.reading.frames:
         return open_input_source(given, settings, images=True)
     try:
         image = open_input_source(given, settings, images=True)

@@ -22,7 +22,7 @@ from emdiffuse.acquisition.discovery import (
     only_source,
     with_distinct_names,
 )
-from emdiffuse.config.reading import ALL_CHANNELS, Reading
+from emdiffuse.config.reading import Reading
 from emdiffuse.config.sources import is_slice_file, parse_source
 from emdiffuse.decision.decision import SHIPPED_DENOISER
 from emdiffuse.enhance.calls import narrowed_to
@@ -158,8 +158,7 @@ def _refuse_second_scan(first: Path, second: Path) -> None:
 
 def _is_single_image(source: str, reading: Reading) -> bool:
     """Return whether a file holds just one image, rather than all the frames."""
-    channel = 0 if reading.channel == ALL_CHANNELS else reading.channel
-    as_stored = reading.but(channel=channel, frames=False, without=())
+    as_stored = reading.but(frames=False, without=())
     return open_source(source, reading=as_stored, images=True).shape[0] == 1
 
 

@@ -18,7 +18,6 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.acquisition.defects.findings import slice_files
-from emdiffuse.config.reading import ALL_CHANNELS
 from emdiffuse.enhance.forecast import Forecast, describe_shape, require_creatable
 from emdiffuse.enhance.hints import log_hint, log_steps
 from emdiffuse.enhance.inputs import OpenedInput
@@ -129,7 +128,7 @@ def _write_slices(
 ) -> None:
     """Write each slice of an image with the metadata of its own file."""
     reading = data.settings.reading
-    file_reading = reading.but(step=None, channel=0 if reading.channel == ALL_CHANNELS else reading.channel)
+    file_reading = reading.but(step=None)
     sources = {Path(file.path).name: file for file in plan.facts.sources}
     methods = methods_entry(methods_paragraph(plan, data.settings.instrument))
     front, top, left = image.origin

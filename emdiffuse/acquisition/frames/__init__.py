@@ -1,1 +1,1 @@
-"""Combine repeated measurements of one field, frames or detectors, into a single less noisy source."""
+"""Combine the frames of one field, its repeated scans, into a single less noisy source."""

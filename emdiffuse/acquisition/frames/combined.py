@@ -1,4 +1,4 @@
-"""Sources (lazily read stacks) that present several frames, or several detectors, as one.
+"""A source (a lazily read stack) that presents several frames as one.
 
 *Frames* are repeated scans of one field. A *data bar* is the strip of text that a microscope adds below the
 image; it is passed on unchanged.
@@ -6,25 +6,14 @@ image; it is passed on unchanged.
 
 import hashlib
 from collections.abc import Sequence
-from itertools import product
-from math import ceil
 from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.acquisition.frames.averaging import FrameAverage, average_frames
-from emdiffuse.acquisition.frames.detectors import (
-    HALO,
-    DetectorMatch,
-    fuse_detectors,
-    match_detector,
-    shows_structure,
-)
 from emdiffuse.acquisition.intensities.counts import announce_float32
 from emdiffuse.config.reading import Reading
-from emdiffuse.core.boxes import Box, expand, relative_to, shape_of
-from emdiffuse.imaging.sampling import tissue_region
 from emdiffuse.imaging.warping import Image
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.contents import format_shape
@@ -40,28 +29,6 @@ MIN_IMAGE_SIDE = 32
 """Pixels below which images are too small to be compared."""
 MIN_INTEGER_STD = 4.0
 """An average with a smaller standard deviation, as of electron counts, is not rounded but kept as float32."""
-PATCH_SIDE = 64
-"""Side of the patches in which detectors are compared, in pixels."""
-PATCHES_PER_SIDE = 6
-"""Maximum number of these patches along each side of a slice."""
-SAMPLED_SLICES = 4
-"""Maximum number of slices from which they are taken."""
-
-
-class _CombinedSource(SourceView):
-    """A source computed from several parts, with the metadata of the `primary` one.
-
-    `wrap` keeps the primary part as `_source`, and takes over its attributes, such as `name`, `shape` (z, y,
-    x), `valid` (the box (y, x) above the data bar) and `auto_correct` (whether defects may be corrected).
-    """
-
-    def __init__(self, primary: Source, parts: Sequence[Source], reading: Reading) -> None:
-        if reading.data_bar == "auto" and primary.upright:
-            primary.look_for_data_bar()
-        self.wrap(primary)
-        self.files = list(dict.fromkeys(file for part in parts for file in part.files))
-        self.compute_fingerprint = lambda: b"".join(part.metadata for part in parts)
-        _require_min_size(primary)
 
 
 def _require_min_size(source: Source) -> None:
@@ -72,11 +39,20 @@ def _require_min_size(source: Source) -> None:
         )
 
 
-class AveragedFrames(_CombinedSource):
-    """A single image: the aligned average of all slices of the stacks, computed on opening."""
+class AveragedFrames(SourceView):
+    """A single image: the aligned average of all slices of the stacks, computed on opening.
+
+    `wrap` takes over the attributes of the first stack, such as `name`, `shape` (z, y, x), `valid` (the box
+    (y, x) above the data bar) and `auto_correct` (whether defects may be corrected).
+    """
 
     def __init__(self, stacks: Sequence[Source], reading: Reading) -> None:
-        super().__init__(stacks[0], stacks, reading)
+        if reading.data_bar == "auto" and stacks[0].upright:
+            stacks[0].look_for_data_bar()
+        self.wrap(stacks[0])
+        self.files = list(dict.fromkeys(file for stack in stacks for file in stack.files))
+        self.compute_fingerprint = lambda: b"".join(stack.metadata for stack in stacks)
+        _require_min_size(stacks[0])
         _require_compatible(stacks)
         frames = [(stack, z) for stack in stacks for z in range(stack.shape[0])]
 
@@ -168,77 +144,3 @@ def _require_compatible(stacks: Sequence[Source]) -> None:
                 f"{stack.name}: has {describe(stack)}, but {stacks[0].name} has {describe(stacks[0])}; give "
                 "frames of the same size and type"
             )
-
-
-class FusedDetectors(_CombinedSource):
-    """The first channel that shows structure, with its noise reduced by the others.
-
-    Weights are estimated once, from patches spread over the stack. Voxels are computed when they are read,
-    and any region equals the same region of the whole.
-    """
-
-    def __init__(self, channels: Sequence[Source], reading: Reading) -> None:
-        _require_min_size(channels[0])
-        region = tissue_region(channels[0].voxels, channels[0].valid)
-        samples = [_sample_patches(channel, region) for channel in channels]
-        primary = next((number for number, patches in enumerate(samples) if shows_structure(patches)), 0)
-        super().__init__(channels[primary], channels, reading)
-        self.correction_history += "detectors fused "
-        self._matches: dict[Source, DetectorMatch] = {}
-        names = [channel.channel or str(number) for number, channel in enumerate(channels)]
-        for channel, patches, name in zip(channels, samples, names, strict=True):
-            if channel is self._source:
-                continue
-            match = match_detector(samples[primary], patches, self.auto_correct)
-            if match is None:
-                message = (
-                    "%s: channel %s is left out: its contrast or position does not agree with channel %s"
-                )
-                warn_once(message, self.name, name, names[primary])
-                continue
-            self._matches[channel] = match
-            if any(match.offset):
-                message = "%s: channel %s is moved by %.1f pixels to match channel %s"
-                announce(
-                    message + AUTO_CORRECT_HINT, self.name, name, np.hypot(*match.offset), names[primary]
-                )
-            inverted = ", inverted," if match.gain < 0 else ""
-            logger.info(
-                "%s: channel %s%s is added to channel %s where they agree, with a relative weight of %.2f",
-                self.name, name, inverted, names[primary], match.weights[0],
-            )  # fmt: skip
-
-    def _read(self, z0: int, z1: int, y: slice, x: slice) -> NDArray[Any]:
-        window = expand((y, x), HALO, self.shape[1:])
-        primary, *secondaries = (part.read(z0, z1, *window) for part in (self._source, *self._matches))
-        rows = self.valid[0].stop - window[0].start  # the rows of the window that lie above the data bar
-        for z in range(z1 - z0 if rows > 0 else 0):
-            first, *others = (stack[z, :rows].astype(np.float32) for stack in (primary, *secondaries))
-            primary[z, :rows] = cast_to(
-                fuse_detectors(first, others, list(self._matches.values())), self.dtype
-            )
-        return primary[:, *relative_to((y, x), window)].copy()
-
-
-def _sample_patches(source: Source, region: Box) -> list[Image]:
-    """Read patches on a regular grid in a region (y, x) of a few slices."""
-    depth = source.shape[0]
-
-    def patch_starts(first: int, length: int) -> NDArray[Any]:
-        count = min(ceil(length / PATCH_SIDE), PATCHES_PER_SIDE)
-        return first + np.linspace(0, max(length - PATCH_SIDE, 0), count, dtype=int)
-
-    height, width = shape_of(region)
-    tops = patch_starts(region[0].start, height)
-    lefts = patch_starts(region[1].start, width)
-    boxes = [
-        np.s_[top : top + PATCH_SIDE, left : left + PATCH_SIDE]
-        for top, left in product(tops.tolist(), lefts.tolist())
-    ]
-    patches = []
-    for z in np.linspace(0, depth - 1, min(depth, SAMPLED_SLICES), dtype=int).tolist():
-        plane = source.plane(z) if source.decodes_whole_slices else None  # to decode it only once
-        for box in boxes:
-            patch = source.plane(z, *box) if plane is None else plane[box]
-            patches.append(np.nan_to_num(patch.astype(np.float32)))
-    return patches

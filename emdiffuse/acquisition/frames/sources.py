@@ -1,14 +1,11 @@
-"""Open paths and arrays as sources, combining their detectors (`channel: all`) and frames (`frames`).
-
-A *source* is a stack of images that is read lazily. *Frames* are repeated scans of one field, which are
-aligned and averaged. Detectors are stored as channels, and are fused into one image with less noise.
-"""
+"""Open paths and arrays as sources, and with `frames` align and average the repeated scans of one field."""
 
 from pathlib import Path
 from typing import Any
 
 from emdiffuse.config import Dataset
 from emdiffuse.config.reading import ALL_CHANNELS, Reading
+from emdiffuse.config.removed_keys import removed_key_error
 from emdiffuse.readers import open_source
 from emdiffuse.readers.arrays import open_array
 from emdiffuse.readers.base import Source
@@ -29,7 +26,7 @@ def open_combined(
                 f"a {type(data).__name__} is neither a path nor an array; give one array, or set "
                 "`frames: true` to average scans of one field"
             )
-        source = _open_channels(data, reading, repair, images, canvas)
+        source = _open_stack(data, reading, repair, images, canvas)
         source.repair = repair
         return source
     from emdiffuse.acquisition.frames.combined import AveragedFrames  # imports OpenCV
@@ -38,7 +35,7 @@ def open_combined(
         raise DataError("the list of frames is empty; give two or more")
     as_stored = reading.but(frames=False, without=())
     stacks = [
-        _open_channels(item, as_stored, repair=False, images=True) for item in (data if is_list else [data])
+        _open_stack(item, as_stored, repair=False, images=True) for item in (data if is_list else [data])
     ]
     return AveragedFrames(stacks, reading)
 
@@ -55,22 +52,8 @@ def open_pair_image(path: Path, reading: Reading) -> Source:
     return open_combined(path, reading.but(crop=None, without=()), images=True)
 
 
-def _open_channels(data: Any, reading: Reading, repair: bool, images: bool, canvas: bool = False) -> Source:
-    def open_channel(channel: int | str | None) -> Source:
-        channel_reading = reading.but(channel=channel)
-        if isinstance(data, str | Path):
-            return open_source(data, repair, channel_reading, images, canvas)
-        return open_array(data, channel_reading)
-
-    if reading.channel != ALL_CHANNELS:
-        return open_channel(reading.channel)
-    from emdiffuse.acquisition.frames.combined import FusedDetectors
-
-    first = open_channel(0)
-    if first.channel_count == 1:
-        raise DataError(
-            f"{first.name}: there is only one channel; remove `channel`, or name the axis of the detectors, "
-            "such as `axes: cyx`"
-        )
-    others = [open_channel(number) for number in range(1, first.channel_count)]
-    return FusedDetectors([first, *others], reading)
+def _open_stack(data: Any, reading: Reading, repair: bool, images: bool, canvas: bool = False) -> Source:
+    is_path = isinstance(data, str | Path)
+    if reading.channel == ALL_CHANNELS:
+        raise removed_key_error("channel: all", data if is_path else "the array")
+    return open_source(data, repair, reading, images, canvas) if is_path else open_array(data, reading)

@@ -10,10 +10,8 @@ from emdiffuse.acquisition.defects.changes import find_changes
 from emdiffuse.acquisition.defects.odd_slices import OddSlices
 from emdiffuse.acquisition.defects.screening import classify_slices, screen_stack
 from emdiffuse.acquisition.defects.stripes import find_artefacts
-from emdiffuse.acquisition.frames.combined import FusedDetectors
 from emdiffuse.acquisition.intensities.brightness import EqualisedSource
 from emdiffuse.acquisition.intensities.statistics import StackStatistics
-from emdiffuse.config.reading import Reading
 from emdiffuse.readers.arrays import ArraySource
 from emdiffuse.stores.record import CellCache, LazyCellStatistics
 
@@ -104,13 +102,3 @@ def test_evened_slices_have_the_same_tissue(kind):
         levels = [measure(evened[z][volume.tissue[z]]) for z in np.flatnonzero(present)]
         assert np.ptp(levels) < tolerance * np.mean(levels)
     np.testing.assert_array_equal(evened[~present], values[~present])
-
-
-@pytest.mark.parametrize("kind", KINDS)
-def test_detectors_are_matched_in_the_tissue(kind):
-    volume = awkward(kind, canvas=WIDE)
-    noise = np.random.default_rng(1).normal(0, 8, volume.clean.shape) * (volume.clean > 0)
-    channels = [ArraySource(each.astype(np.float32)) for each in (volume.values, volume.clean + noise)]
-    fused = FusedDetectors(channels, Reading()).read(5, 6)[0]
-    before, after = ((each - volume.clean[5])[volume.tissue[5]].std() for each in (volume.values[5], fused))
-    assert after < 0.85 * before

@@ -25,6 +25,7 @@ def opened(text):
     ("text", "key"),
     [
         ("decide: false", "decide"),
+        ("datasets: {a: {source: a.tif, channel: all}}", "channel: all"),
         (RESTORATIONS % ("only_if_better: false", "only_if_better: true"), "only_if_better"),
         (RESTORATIONS % ("sampler: {ensemble: 8}", "sampler: {ensemble: 8}"), "sampler.ensemble"),
         (AFTER_DENOISING % "model: linear, real_slices: emdiffuse-n", "real_slices"),

@@ -1,4 +1,4 @@
-"""Frames and detectors are opened as one source, whose metadata and messages say how it was made."""
+"""Frames are opened as one source, whose metadata and messages say how it was made."""
 
 import numpy as np
 import pytest
@@ -12,7 +12,6 @@ from emdiffuse.runtime.errors import EmdiffuseError
 
 VOLUME = simulated.tissue().astype(np.float32)
 TISSUE, OTHER_TISSUE = VOLUME[5], VOLUME[55].T
-DETECTORS = Reading(channel="all", axes="cyx")
 FIELD = TISSUE[:48, :64]
 
 
@@ -31,7 +30,7 @@ def noisy(image, seed, sigma=16):
         ([TISSUE, VOLUME], {"frames": True}, "61 images"),
         (VOLUME[:, :9, :9], {"frames": True}, "too small"),
         (VOLUME[:3], {"frames": True, "without": "3"}, "`without`.* 3.* 2$"),
-        (TISSUE, {"channel": "all"}, "`channel`"),
+        (TISSUE, {"channel": "all"}, "was removed; choose one channel"),
     ],
 )
 def test_unusable_input_is_refused(data, settings, message):
@@ -62,16 +61,6 @@ def test_average_is_a_single_image_that_names_its_files_and_rejected_frames(tmp_
 def test_average_of_few_counts_is_not_rounded(divisor, auto_correct, dtype):
     frames = np.uint8([noisy(FIELD / divisor, seed, 0.5) for seed in range(2)])
     assert open_combined(frames, Reading(frames=True, auto_correct=auto_correct)).dtype == dtype
-
-
-def test_user_is_told_which_detectors_are_moved_inverted_or_left_out(caplog):
-    caplog.set_level("INFO")
-    shifted = -np.roll(TISSUE, 3, axis=1)
-    channels = np.stack([noisy(TISSUE, 0), noisy(shifted, 1), noisy(OTHER_TISSUE, 2)])[:, :96, :128]
-    fused = open_combined(channels, DETECTORS)
-    for part in ("channel 1 is moved", "channel 1, inverted", "channel 2 is left out"):
-        assert part in caplog.text
-    assert fused.correction_history != open_combined(channels, DETECTORS.but(channel=0)).correction_history
 
 
 def test_data_bar_of_frames_is_detected_and_taken_from_the_first(tmp_path):
