@@ -482,13 +482,19 @@ def export_result(
     done: Annotated[Path, typer.Option(help="File that records which result was exported.")],
     settings: SettingsOption = "",
     images: Annotated[bool, typer.Option("--images", help="The dataset holds separate images.")] = False,
+    if_pretrained: Annotated[
+        Path | None, typer.Option(help="The output if the trained model in its name has given way.")
+    ] = None,
 ) -> None:
     """Write the result of a project in another format, in place of its earlier export.
 
     With the settings of its dataset, a stack gets its measured slices, and separate images a file each.
     """
+    from emdiffuse.project.export_names import has_misleading_label
     from emdiffuse.project.exports import export_result as run
 
+    if if_pretrained and has_misleading_label(restored):
+        out = if_pretrained
     run(restored, out, format, done, parse(Dataset, settings) if settings else None, images)
 
 

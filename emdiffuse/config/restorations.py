@@ -228,6 +228,7 @@ class Restoration(Section):
         False, description="Use a trained model even on a specimen that refuses it."
     )
     real_slices: SkipJsonSchema[Name | None] = None  # see `removed_keys`; the label of a result's input
+    is_scored_row: SkipJsonSchema[bool] = Field(False, exclude=True)  # a sheet has given it its `truth`
     sampler: Sampler = Field(default_factory=Sampler, description="The sampler.")
     tiling: Tiling = Field(
         default_factory=Tiling, description="Tiles and blocks; by default fitted to the images."

@@ -153,7 +153,7 @@ def _repeat_for_rows(
         for name in names:
             row_restoration = {**restoration, "dataset": name}
             if name in truths:
-                row_restoration["truth"] = truths[name]
+                row_restoration |= {"truth": truths[name], "is_scored_row": True}
             expanded.append(row_restoration)
     return expanded
 

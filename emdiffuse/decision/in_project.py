@@ -172,6 +172,7 @@ def decide_restoration(
         else:
             request = fallback_request
         if choice.overruled and not request.overrule_test:
+            out.unlink(missing_ok=True)  # or else the next run would return to an earlier decision
             raise refusal(name, choice, "denoiser" if request.denoiser == trained else "model", task)
         announce("%s: %s", name, choice)
         choices.append(choice)

@@ -162,8 +162,11 @@ def _undecided_restorations(config: Config) -> set[str]:
 def _needs_its_model(item: Restoration, config: Config) -> bool:
     """Return whether a restoration must use exactly the model that it names, and no fallback.
 
-    This is so if it is scored or calibrated, or if it provides the input of another restoration.
+    This is so if it is scored or calibrated, or if it provides the input of another restoration. But the rows
+    of a sheet get the same model, even if some have a truth.
     """
+    if item.is_scored_row and not item.calibration:
+        return any(config.calibrated_on(other) == item for other in config.restorations)
     is_input = any(other.real_slices == item.label for other in config.restorations_of(item.dataset))
     return bool(item.truth or item.second_scan or item.calibration or is_input)
 

@@ -34,7 +34,7 @@ def keys_of(section: type[BaseModel], before: str = "") -> Iterator[str]:
     """Yield the keys of a section and of all in it, such as ``models.training.steps``."""
     for name, field in section.model_fields.items():
         inner = list(_sections(field.annotation))
-        if not inner:
+        if not (inner or field.exclude):
             yield f"{before}{name}"
         for entry in inner:
             yield from keys_of(entry, f"{before}{name}.")

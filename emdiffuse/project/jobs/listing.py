@@ -10,6 +10,7 @@ from emdiffuse.config.sources import parse_source
 from emdiffuse.evaluation.provenance import needs_check, needs_excerpt
 from emdiffuse.models.retired import retired_models_behind
 from emdiffuse.project.completion import Project
+from emdiffuse.project.export_names import pretrained_labels
 from emdiffuse.project.jobs import findings, keys
 from emdiffuse.project.jobs.begun_trainings import with_begun_trainings
 from emdiffuse.project.jobs.job import Command, Job, Settings
@@ -74,6 +75,7 @@ class _Stages:
         self.results = raw.results
         self.keys = keys.Keys(project)
         self._checksum = cache(findings.checksum)
+        self._pretrained_labels = pretrained_labels(project)
 
     def dataset(self, name: str) -> Iterator[Job]:
         yield self._conversion(name)
@@ -336,6 +338,9 @@ class _Stages:
         marker = layout.export_marker(self.results, item.dataset, item.label)
         command = _words("export-result", self._restored(item), export.path, "--format", export.format)
         command += _words("--done", marker)
+        if label := self._pretrained_labels.get(item.label):
+            renamed = planned_export(project, self.results, item.but(name=label))
+            command.append(f"--if-pretrained={renamed.path}")
         if not dataset.holds_pairs:
             command += ["--settings", dataset.but(group=None, notes={}).canonical()]
         if (project.written or project).datasets[item.dataset].images and not dataset.aligned_by:

@@ -45,7 +45,13 @@ from emdiffuse.project.running.invocation import PlannedJob, once_per_workflow
 from emdiffuse.project.running.retired_results import print_retired_work
 from emdiffuse.project.running.run import WorkflowRun
 from emdiffuse.project.running.status.ending import print_findings, print_lines, print_results, print_unlisted
-from emdiffuse.project.running.status.jobs import SILENT_END_PHRASE, ScheduledJob, is_newer, with_dependents
+from emdiffuse.project.running.status.jobs import (
+    SILENT_END_PHRASE,
+    ScheduledJob,
+    is_newer,
+    undecided,
+    with_dependents,
+)
 from emdiffuse.project.running.status.outlook import describe_outlook
 from emdiffuse.project.running.status.terminal import StageProgress, hide_routine_messages
 from emdiffuse.project.running.targets import check_targets
@@ -244,13 +250,21 @@ class MainProcessListener(EventListener):
         self._arrange_exports()
 
     def _arrange_exports(self) -> None:
-        """Leave in the folders that are handed over only what is listed, unless another run is active."""
+        """Leave in the folders that are handed over only what is listed, unless another run is active.
+
+        The earlier export of a specimen that refuses its model leaves too, as other weights have made it.
+        """
         if not (self.invocation.changes_results and self.run.results.is_dir()):
             return
+        config = self.run.config
+        refused = undecided(self.run.jobs.values())
+        config = config.but(
+            restorations=tuple(item for item in config.restorations if item.key not in refused)
+        )
         try:
             with suppress(ConfigError):
                 hold_lock(Path.cwd())
-                if withdrawn := arrange_exports(self.run.config, self.run.results):
+                if withdrawn := arrange_exports(config, self.run.results):
                     names = abbreviated_list([path.name for path in withdrawn], 5)
                     print_lines([f"Not to be handed over, and so moved to {withdrawn[0].parent}: {names}"])
         except (EmdiffuseError, OSError) as error:
@@ -369,8 +383,10 @@ class MainProcessListener(EventListener):
             logger.warning(TOUCH_WARNING)
         if self._refusals and self.invocation.is_dry_run:
             exit_with_error("\nerror: ".join(dict.fromkeys(self._refusals.values())))
-        if self._has_started:  # its jobs may have set earlier files aside
-            self._arrange_exports()
+        if self._has_started:
+            for number in self._members:  # with --quiet, `job_finished` is not called
+                self._read_outcomes(number)
+            self._arrange_exports()  # the jobs may have set earlier files aside
         if not self.invocation.is_dry_run:
             print_unlisted(run.config, run.folder)
         has_failed = self._conclude() if self._has_started and run.jobs else False
@@ -384,9 +400,7 @@ class MainProcessListener(EventListener):
             sys.exit(1)
 
     def _conclude(self) -> bool:
-        """Record the last jobs, list the results and the failures, and return whether there are any."""
-        for number in self._members:  # with --quiet, `job_finished` is not called
-            self._read_outcomes(number)
+        """List the results and the failures, and return whether there are any."""
         jobs = list(self.run.jobs.values())
         if self._is_stopped:
             stopped = [job for job in jobs if SILENT_END_PHRASE in job.reason]
@@ -548,7 +562,7 @@ class MainProcessListener(EventListener):
             job.rule in ("pyramid", "evaluate", "check", "export_result") and job.state == "done"
             for job in self._submitted
         )
-        has_news |= any(job.rule == "decide" for job in failed)  # a specimen has refused its model
+        has_news |= bool(undecided(failed))  # a specimen has refused its model
         if "inputs" in json_or_empty(layout.report(results).with_suffix(".json")) and not has_news:
             return False  # the earlier report is complete, and is current again if the change is undone
         failures = [

@@ -147,7 +147,11 @@ def test_rows_are_restored_with_their_truth(tmp_path):
     assert expand_sheet(values)["restorations"] == [{"dataset": "a", "truth": "b"}]
     assert expand_sheet(values | {"models": {"m": {}}})["restorations"] == [{"dataset": "a", "truth": "b"}]
     expanded = expand_sheet(values | {"restorations": [{"dataset": "c"}, {"dataset": "*"}]})
-    assert expanded["restorations"] == [{"dataset": "c"}, {"dataset": "a", "truth": "b"}, {"dataset": "b"}]
+    assert expanded["restorations"] == [
+        {"dataset": "c"},
+        {"dataset": "a", "truth": "b", "is_scored_row": True},
+        {"dataset": "b"},
+    ]
     with pytest.raises(ConfigError, match="'b' is also a dataset"):
         expand_sheet(values | {"datasets": {"b": {}, "c": {}}})
 

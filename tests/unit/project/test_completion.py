@@ -252,3 +252,14 @@ def test_model_that_starts_from_a_trained_one_must_beat_the_pretrained_one():
     models = OWN | {"next": OWN["own"] | {"training": {"init_from": "own"}}}
     config = project(models=models, restorations=[{"dataset": "a", "model": "next"}])
     assert config.requests["a/next"].fallbacks == (("next", "vemdiffuse"),)
+
+
+def test_rows_of_a_sheet_get_the_same_model_even_if_one_has_a_truth(tmp_path):
+    (tmp_path / "sheet.csv").write_text("name,source,truth\nb,b.tif,iso\nc,c.tif,\n")
+    config = project(
+        others={"iso": {"source": "iso.tif", "voxel_size": CUBES}},
+        sheet=str(tmp_path / "sheet.csv"),
+        models=OWN,
+        restorations=[{"dataset": "*", "model": "own"}],
+    )
+    assert [config.requests[f"{row}/own"].fallbacks for row in "bc"] == [(("own", "vemdiffuse"),)] * 2

@@ -15,7 +15,7 @@ from emdiffuse.evaluation.provenance import has_current_check
 from emdiffuse.evaluation.report.captions import model_name
 from emdiffuse.evaluation.result_warnings import result_warnings, warning_lines
 from emdiffuse.project.running.data.unlisted import unlisted_results
-from emdiffuse.project.running.status.jobs import ScheduledJob
+from emdiffuse.project.running.status.jobs import ScheduledJob, undecided
 from emdiffuse.runtime.errors import escape_controls
 from emdiffuse.runtime.files.additions import json_or_empty
 from emdiffuse.runtime.files.atomic import write_json
@@ -60,7 +60,7 @@ def print_results(
     """
     done = [job for job in jobs if job.state == "done" and all(map(os.path.exists, job.outputs))]
     finished = {(job.rule, job.name): job for job in done}
-    undecided = {job.name for job in jobs if job.rule == "decide" and job.state == "failed"}
+    refused = undecided(jobs)
     numbers = json_or_empty(layout.report(results).with_suffix(".json")) if has_report else {}
     entries = {f"{entry['dataset']}/{entry['label']}": entry for entry in numbers.get("results", ())}
     config = with_decisions(config, results)
@@ -79,7 +79,7 @@ def print_results(
             subject = _describe_restoration(config, item, entries.get(job.name, {}), warnings[item.title])
             rows.append(ResultRow(*subject, *_location(job, submitted)))
             stores.append(rows[-1])
-        elif item.key in undecided:
+        elif item.key in refused:
             rows.append(ResultRow(item.dataset, "", "", "No result; see the error below", "", ""))
 
     lines = _format_table(rows) + warning_lines(warnings)

@@ -153,6 +153,11 @@ class ScheduledJob:
                     yield describe_failure(path.resolve(), "written", error.errno)
 
 
+def undecided(jobs: Iterable[ScheduledJob]) -> set[str]:
+    """Return the keys of the restorations whose job `decide` has failed, as when a model is refused."""
+    return {job.name for job in jobs if job.rule == "decide" and job.state == "failed"}
+
+
 class JobRecord:
     """The file with the states of the jobs in a run's `folder`."""
 
